@@ -15,6 +15,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
+        with: {fetch-depth: 0} # the compatibility tests build earlier releases
       - run: git config --global --add safe.directory "$PWD"
       - run: make ci
 

@@ -1,0 +1,112 @@
+// Package released gives tests and benchmarks the source and the program of a release, taken from the history of the
+// repository that contains the working directory.
+//
+// Both are cached in permitd-releases under [os.UserCacheDir], which may be deleted between runs. Any number of goroutines
+// and processes may ask at once: one does the work, and the others wait for it.
+package released
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+)
+
+// A Release is the full hash of a released commit.
+type Release string
+
+// The releases, named for the storage format that they write.
+const (
+	Format1 Release = "5a33b60d21198c707ce60c6dc006f9c8dc01a60f"
+	Format2 Release = "4e410f4223076823166ae50eefed56030075486b"
+)
+
+// ErrNoHistory means that the repository lacks the release's commit, as a shallow clone does.
+var ErrNoHistory = errors.New("not in the git history: use a full clone, or run `git fetch --unshallow`")
+
+// String returns the short hash, by which the manual names the release.
+func (r Release) String() string { return fmt.Sprintf("%.7s", string(r)) }
+
+// Source returns the directory of the release's source tree, which callers must not change. Its error wraps
+// [ErrNoHistory] if the commit is missing.
+func (r Release) Source() (string, error) {
+	return r.cached("source", func(dir string) error {
+		if _, err := run("", "git", "cat-file", "-e", string(r)+"^{commit}"); err != nil {
+			return fmt.Errorf("%w (%w)", ErrNoHistory, err)
+		}
+		root, err := run("", "git", "rev-parse", "--show-toplevel") // elsewhere git archives only the subdirectory
+		if err != nil {
+			return err
+		}
+		archive := dir + ".tar"
+		if _, err := run(root, "git", "archive", "--output", archive, string(r)); err != nil {
+			return err
+		}
+		_, err = run(dir, "tar", "-xf", archive)
+		return errors.Join(err, os.Remove(archive))
+	})
+}
+
+// Program returns the path of the release's permitd. The first call builds it, which may download modules and take minutes.
+func (r Release) Program() (string, error) {
+	dir, err := r.cached(runtime.GOOS+"-"+runtime.GOARCH+"-"+runtime.Version(), func(dir string) error {
+		source, err := r.Source()
+		if err != nil {
+			return err
+		}
+		_, err = run(source, "go", "build", "-buildvcs=false", "-o", filepath.Join(dir, "permitd"), ".")
+		return err
+	})
+	if err != nil {
+		return "", err
+	}
+	return filepath.Join(dir, "permitd"), nil
+}
+
+// cached returns a directory of the cache, and calls fill to create its content if it is missing. The directory gets its
+// name only when it is complete, so a killed process leaves nothing that a later one would trust.
+func (r Release) cached(name string, fill func(dir string) error) (string, error) {
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		cache = os.TempDir()
+	}
+	dir := filepath.Join(cache, "permitd-releases", string(r), name)
+	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
+		return "", err
+	}
+	lock, err := os.Create(dir + ".lock")
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = lock.Close() }() // also unlocks
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
+		return "", fmt.Errorf("locking %s: %w", lock.Name(), err)
+	}
+	if _, err := os.Stat(dir); err == nil {
+		return dir, nil
+	}
+	partial := dir + ".partial"
+	if err := errors.Join(os.RemoveAll(partial), os.Mkdir(partial, 0o755)); err != nil {
+		return "", err
+	}
+	if err := fill(partial); err != nil {
+		return "", fmt.Errorf("release %s: %w", r, err)
+	}
+	return dir, os.Rename(partial, dir)
+}
+
+func run(dir, program string, args ...string) (string, error) {
+	cmd := exec.Command(program, args...)
+	cmd.Dir = dir
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("%s %s: %w: %s", program, args[0], err, strings.TrimSpace(stderr.String()))
+	}
+	return strings.TrimSpace(string(out)), nil
+}
