@@ -41,7 +41,7 @@ func (c *Client) Release(ctx context.Context, secret string, keep int) (Released
 
 // Definition says what a semaphore is. Durations are written "30s". What a Put leaves out gets its default.
 type Definition struct {
-	Limit       int      `json:"limit" yaml:"limit"`
+	Limit       int      `json:"limit,omitempty" yaml:"limit,omitempty"`             // required, unless Slots names the permits
 	TTL         string   `json:"ttl,omitempty" yaml:"ttl,omitempty"`                 // of requests that name none; 30 s
 	TTLMax      string   `json:"ttl_max,omitempty" yaml:"ttl_max,omitempty"`         // that a request may ask for; 1 h
 	MaxWaiters  int      `json:"max_waiters,omitempty" yaml:"max_waiters,omitempty"` // 100,000
@@ -54,6 +54,9 @@ type Definition struct {
 	Policy      *Binding `json:"policy,omitempty" yaml:"policy,omitempty"`
 	Shadow      *Binding `json:"shadow,omitempty" yaml:"shadow,omitempty"`
 	Description string   `json:"description,omitempty" yaml:"description,omitempty"`
+	BackoffMax  string   `json:"backoff_max,omitempty" yaml:"backoff_max,omitempty"` // the longest backoff of a release; 1 m with budgets, otherwise 0
+
+	*Limits `yaml:",inline"` // nil without budgets, overrides, and named or disabled slots
 }
 
 // Binding ties a semaphore to a policy.
@@ -90,6 +93,8 @@ type Status struct {
 	GrantedTotal  int64 `json:"granted_total"`
 	RestingMS     int64 `json:"resting_ms,omitempty"` // nothing is granted for so long: the nodes had lost their memory, and earlier leases must end first
 	Stalled       bool  `json:"stalled"`              // somebody waits, and nothing moves: probably a leak
+
+	Template string `json:"template,omitempty"` // the pattern of the template that defines it
 }
 
 // Semaphore reads a semaphore.
@@ -156,6 +161,13 @@ func (c *Client) Leases(ctx context.Context, f LeaseFilter) iter.Seq2[LeaseInfo,
 func (c *Client) Break(ctx context.Context, semaphore, id, reason string) (LeaseInfo, error) {
 	to := path("semaphores", semaphore, "/leases/"+url.PathEscape(id), nil)
 	return answer[LeaseInfo](ctx, c, http.MethodDelete, to, nil, map[string]string{"reason": reason})
+}
+
+// Revoke tells the holder of a lease to stop, and why. The lease is not renewed any more; its permits are free when it is released or
+// its TTL ends. id is the public one.
+func (c *Client) Revoke(ctx context.Context, semaphore, id, reason string) (LeaseInfo, error) {
+	to := path("semaphores", semaphore, "/leases/"+url.PathEscape(id)+"/revoke", nil)
+	return answer[LeaseInfo](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
 }
 
 // Waiter is a request in line.

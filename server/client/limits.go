@@ -1,0 +1,57 @@
+package client
+
+import (
+	"context"
+	"iter"
+	"net/http"
+	"net/url"
+	"time"
+)
+
+// Limits are the lists and maps of a Definition, which has them behind a pointer so that it can be compared.
+type Limits struct {
+	Budgets        map[string]Budget `json:"budgets,omitempty" yaml:"budgets,omitempty"`                 // by name, at most 8
+	ShareOverrides map[string]int    `json:"share_overrides,omitempty" yaml:"share_overrides,omitempty"` // replaces ShareMax for these shares
+	Slots          []string          `json:"slots,omitempty" yaml:"slots,omitempty"`                     // names of the permits; their number is the limit
+	DisabledSlots  []string          `json:"disabled_slots,omitempty" yaml:"disabled_slots,omitempty"`   // not granted again: names, or numbers if there are no Slots
+}
+
+// Budget is a token bucket.
+type Budget struct {
+	Rate  string `json:"rate" yaml:"rate"`                       // AMOUNT/DURATION, such as 500/1m
+	Burst int64  `json:"burst,omitempty" yaml:"burst,omitempty"` // the most that it holds; the amount of Rate
+}
+
+// Template defines every semaphore that matches its pattern and is not declared.
+type Template struct {
+	Pattern    string     `json:"pattern"` // * stands for any text
+	Rev        int64      `json:"rev"`
+	ChangedAt  time.Time  `json:"changed_at"`
+	ChangedBy  string     `json:"changed_by,omitempty"`
+	Definition Definition `json:"definition"`
+}
+
+// Template reads a template. If there is none, the error is a *Problem of the kind unknown_template.
+func (c *Client) Template(ctx context.Context, pattern string) (Template, error) {
+	return answer[Template](ctx, c, http.MethodGet, path("templates", pattern, "", nil), nil, nil)
+}
+
+// Templates reads all templates, by pattern. An error is the last that is yielded.
+func (c *Client) Templates(ctx context.Context) iter.Seq2[Template, error] {
+	return pages[Template](ctx, c, "/v1/templates", url.Values{})
+}
+
+// PutTemplate creates or replaces a template, which applies to existing semaphores at once. ifRev is as for Put.
+func (c *Client) PutTemplate(ctx context.Context, pattern string, d Definition, ifRev int64) (Template, error) {
+	return answer[Template](ctx, c, http.MethodPut, path("templates", pattern, "", nil), condition(ifRev), d)
+}
+
+// PatchTemplate changes fields of a template, as Patch does for a semaphore.
+func (c *Client) PatchTemplate(ctx context.Context, pattern string, fields map[string]any) (Template, error) {
+	return answer[Template](ctx, c, http.MethodPatch, path("templates", pattern, "", nil), nil, fields)
+}
+
+// DeleteTemplate removes a template. No lease ends because of it.
+func (c *Client) DeleteTemplate(ctx context.Context, pattern string) error {
+	return c.do(ctx, http.MethodDelete, path("templates", pattern, "", nil), nil, nil, nil)
+}
