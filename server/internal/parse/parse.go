@@ -1,0 +1,170 @@
+// Package parse reads values and files as people write them. Flags, files and the API share it, so a value means the same everywhere.
+// What is ambiguous is refused, and errors name the value, never a Go type.
+package parse
+
+import (
+	"fmt"
+	"math"
+	"math/big"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// valueMax bounds the bytes of a number or a duration.
+const valueMax = 64
+
+// Error is a value that cannot be read. Its text follows the name of a field: `must be an integer, not "2.5"`.
+type Error struct {
+	Value string // as it was written
+	Want  string // "an integer"
+}
+
+func (e *Error) Error() string { return "must be " + e.Expected() }
+
+// Expected is the text of the error without "must be".
+func (e *Error) Expected() string { return fmt.Sprintf("%s, not %.*q", e.Want, valueMax, e.Value) }
+
+// integer leaves out 1.000 and 1,000, which are one or a thousand depending on the country.
+var integer = regexp.MustCompile(`^[+-]?(\d+(_\d+)*(\.00?)?|\d+(\.\d+)?[eE]\+?\d\d?|0[xX][[:xdigit:]]+|0o[0-7]+|0b[01]+)$`)
+
+// Int64 reads an integer: 10, 010 (also ten), 2_000_000, 2e6, 5.0 or 0x10. The error is an *Error.
+func Int64(text string) (int64, error) {
+	digits := strings.TrimSpace(text)
+	if n, err := strconv.ParseInt(digits, 10, 64); err == nil {
+		return n, nil
+	}
+	if len(digits) <= valueMax && integer.MatchString(digits) {
+		if n, ok := new(big.Rat).SetString(digits); ok && n.IsInt() {
+			if !n.Num().IsInt64() {
+				return 0, &Error{text, "a smaller integer"}
+			}
+			return n.Num().Int64(), nil
+		}
+	}
+	if strings.ContainsAny(digits, ".,' ") {
+		return 0, &Error{text, "an integer without a fraction or separators"}
+	}
+	return 0, &Error{text, "an integer"}
+}
+
+// Int is Int64 for an int.
+func Int(text string) (int, error) {
+	n, err := Int64(text)
+	if int64(int(n)) != n {
+		return 0, &Error{text, "a smaller integer"}
+	}
+	return int(n), err
+}
+
+// Bool reads true, yes, on, 1 and their opposites, in any case. The error is an *Error.
+func Bool(text string) (bool, error) {
+	switch strings.ToLower(strings.TrimSpace(text)) {
+	case "true", "t", "yes", "y", "on", "1":
+		return true, nil
+	case "false", "f", "no", "n", "off", "0":
+		return false, nil
+	}
+	return false, &Error{text, "true or false"}
+}
+
+const decimal = `\d+(?:\.\d+)?`
+
+var (
+	bareNumber   = regexp.MustCompile(`^` + decimal + `$`)
+	durationPart = regexp.MustCompile(`^(` + decimal + `)\pZ*(\pL+)\pZ*`)
+	isoDuration  = regexp.MustCompile(strings.ReplaceAll(`(?i)^P((?:#W)?(?:#D)?)(?:T((?:#H)?(?:#M)?(?:#S)?))?$`, "#", decimal))
+)
+
+// Duration reads 90s, 1h30m, 1.5h, 1d, 2w, "5 min", "1 hour 30 minutes" or ISO 8601 such as PT2S. A day has 24 hours; there are no months
+// or years. Only 0 needs no unit. The result may be negative. The error is an *Error.
+func Duration(text string) (time.Duration, error) {
+	rest := strings.TrimSpace(text)
+	if d, err := time.ParseDuration(rest); err == nil {
+		return d, nil
+	}
+	invalid := &Error{text, `a duration with its unit, such as "25s" or "1h"`}
+	if len(rest) > valueMax {
+		return 0, invalid
+	}
+	if bareNumber.MatchString(rest) {
+		return 0, &Error{text, fmt.Sprintf(`a duration with its unit, such as "%ss" or "%[1]sm"`, rest)}
+	}
+	rest, negative := strings.CutPrefix(rest, "-")
+	if iso := isoDuration.FindStringSubmatch(rest); iso != nil {
+		rest = strings.ToLower(iso[1] + iso[2])
+	}
+	var sum float64 // exact to the nanosecond for 104 days
+	for more := true; more; more = rest != "" {
+		part := durationPart.FindStringSubmatch(rest)
+		if part == nil || unit(part[2]) == 0 {
+			return 0, invalid
+		}
+		n, _ := strconv.ParseFloat(part[1], 64) // the pattern has checked it
+		sum += math.Round(n * float64(unit(part[2])))
+		rest = rest[len(part[0]):]
+	}
+	if sum >= math.MaxInt64 {
+		return 0, &Error{text, "a duration of less than 292 years"}
+	}
+	if negative {
+		sum = -sum
+	}
+	return time.Duration(sum), nil
+}
+
+// unit returns the length of a unit of time, or 0.
+func unit(name string) time.Duration {
+	if name == "M" { // a month to systemd and Grafana
+		return 0
+	}
+	switch strings.ToLower(name) {
+	case "ns":
+		return time.Nanosecond
+	case "us", "µs", "μs":
+		return time.Microsecond
+	case "ms", "msec", "millisecond", "milliseconds":
+		return time.Millisecond
+	case "s", "sec", "secs", "second", "seconds":
+		return time.Second
+	case "m", "min", "mins", "minute", "minutes":
+		return time.Minute
+	case "h", "hr", "hrs", "hour", "hours":
+		return time.Hour
+	case "d", "day", "days":
+		return 24 * time.Hour
+	case "w", "week", "weeks":
+		return 7 * 24 * time.Hour
+	}
+	return 0
+}
+
+// FormatDuration writes 1h where time.Duration writes 1h0m0s. time.ParseDuration can read the result, too.
+func FormatDuration(d time.Duration) string {
+	text := d.String()
+	if strings.HasSuffix(text, "m0s") {
+		text = strings.TrimSuffix(text, "0s")
+	}
+	if strings.HasSuffix(text, "h0m") {
+		text = strings.TrimSuffix(text, "0m")
+	}
+	return text
+}
+
+// Rate reads AMOUNT/DURATION: 500/1m, 500/m, "2e6 / 30 s". Both results are positive. The error is an *Error.
+func Rate(text string) (amount int64, per time.Duration, err error) {
+	count, period, _ := strings.Cut(text, "/")
+	if per = unit(strings.TrimSpace(period)); per == 0 {
+		per, _ = Duration(period) // 0 is refused below
+	}
+	if amount, err = Int64(count); err != nil || amount < 1 || per <= 0 {
+		return 0, 0, &Error{text, `a positive integer per duration, such as "500/1m" or "1/2s"`}
+	}
+	return amount, per, nil
+}
+
+// FormatRate writes a rate as Rate reads it: 500/1m.
+func FormatRate(amount int64, per time.Duration) string {
+	return strconv.FormatInt(amount, 10) + "/" + FormatDuration(per)
+}

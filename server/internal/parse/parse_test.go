@@ -1,0 +1,98 @@
+package parse
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+)
+
+func check[T comparable](t *testing.T, read func(string) (T, error), good map[string]T, bad ...string) {
+	t.Helper()
+	for text, want := range good {
+		if got, err := read(text); got != want || err != nil {
+			t.Errorf("%q: %v, %v; want %v", text, got, err, want)
+		}
+	}
+	for _, text := range bad {
+		if got, err := read(text); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("%q", text)) {
+			t.Errorf("%q: %v, %v; want an error that names it", text, got, err)
+		}
+	}
+}
+
+func TestIntegersAreDecimalAndNeverRounded(t *testing.T) {
+	check(t, Int64, map[string]int64{"010": 10, "0_10": 10, "08": 8, " +5\r": 5, "-3": -3, "2_000": 2000, "1e+06": 1e6, "1.5e3": 1500, "5.0": 5, "0x10": 16},
+		"", "2.5", "0.5", "1.000", "1,000", "1 000", "1.25e1", "1e99", "9223372036854775808", "ten", "4/2", "_1", ".inf")
+}
+
+func TestDurationsNeedAUnit(t *testing.T) {
+	check(t, Duration, map[string]time.Duration{
+		"0": 0, "1d": 24 * time.Hour, "5 min": 5 * time.Minute, "5\u00a0Min": 5 * time.Minute, "PT2S": 2 * time.Second, "P1DT1M": 1441 * time.Minute,
+		"PT0.1S": 100 * time.Millisecond, "1 hour 30 minutes": 90 * time.Minute, "1.5d": 36 * time.Hour, "-1w": -168 * time.Hour,
+	}, "", "30", "1h30", "1M", "P1M", "P1Y", "P", "PT", "1,5h", "1:30", "s", "999999d", "1 000 s")
+	if _, err := Duration("30"); !strings.Contains(err.Error(), `unit, such as "30s"`) {
+		t.Error(err)
+	}
+}
+
+func TestRatesAreAnAmountPerDuration(t *testing.T) {
+	check(t, func(text string) (string, error) {
+		amount, per, err := Rate(text)
+		return FormatRate(amount, per), err
+	}, map[string]string{"500/m": "500/1m", "2e6 / 30 s": "2000000/30s", "010/day": "10/24h", "1/PT2S": "1/2s"},
+		"500", "500/", "/m", "0/m", "-1/m", "0.5/s", "5/0s", "5/-1s", "5/60", "5/M", "1/s/s")
+}
+
+func TestATokenSurvivesEditorsAndShells(t *testing.T) {
+	check(t, func(text string) (string, error) { return Token([]byte(text)) }, map[string]string{
+		"ab\r": "ab", "\ufeffab\r\n": "ab", "\xff\xfea\x00b\x00\r\x00\n\x00": "ab", "\xfe\xff\x00a\x00b": "ab", "a\x00b\x00": "ab",
+	})
+	for _, text := range []string{"secret\nsecret", "secret\xe9", "\xff\xfea", "\xff\xfe\x00\xd8"} {
+		if _, err := Token([]byte(text)); err == nil || strings.Contains(err.Error(), "secret") {
+			t.Errorf("%q: %v", text, err)
+		}
+	}
+}
+
+func TestPrintableShowsWhatATerminalWouldObey(t *testing.T) {
+	if got := Printable("é \"\x1b[2J\t\n\u009b\u202e\xff"); got != `é "\x1b[2J\t\n\u009b\u202e\xff` {
+		t.Error(got)
+	}
+}
+
+type item struct {
+	Limit  int      `yaml:"limit"`
+	Paused bool     `yaml:"paused"`
+	Names  []string `yaml:"names"`
+}
+
+func TestYAMLReadsEveryDocumentAndKeepsText(t *testing.T) {
+	var got map[string]item
+	lines, err := YAML([]byte("010: &a {limit: 010, paused: yes}\nnull: {<<: *a, limit: 2}\n---\n---\nno:\n  names: [no, 1e3, 1.10, ~, 2026-01-02]\n1e3:\n  names:\n"), &got)
+	want := map[string]item{"010": {10, true, nil}, "null": {2, true, nil}, "no": {Names: []string{"no", "1e3", "1.10", "~", "2026-01-02"}}, "1e3": {Names: []string{}}}
+	if err != nil || !reflect.DeepEqual(got, want) || lines.Of("no", "names", "other") != 6 {
+		t.Error(got, lines, err)
+	}
+}
+
+func TestYAMLErrorsNameTheValueAndTheLine(t *testing.T) {
+	for text, want := range map[string]string{
+		"a:\n  limit: 2.5":     `line 2: limit must be an integer without a fraction or separators, not "2.5"`,
+		"a: 5":                 `line 1: a must be a map (key: value), not "5"`,
+		"a: {limit: [1]}":      "limit must be a single value, not a list",
+		"a: {paused: maybe}":   `paused must be true or false, not "maybe"`,
+		"a: {limt: 1}":         "unknown field limt (known: limit, names, paused)",
+		"a: {}\na: {}":         "line 2: a is already defined in line 1",
+		"a: {}\n---\na: {}":    "line 3: a is already defined in line 1",
+		"a: {names: [!x y]}":   "put the value in quotes",
+		"a: {}\ncaf\xe9: {}":   "line 2: invalid text",
+		"a:\n\tlimit: 1":       "not tabs",
+		"a: &a {<<: [*a, *a]}": "nested",
+	} {
+		if _, err := YAML([]byte(text), new(map[string]item)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v; want %s", text, err, want)
+		}
+	}
+}

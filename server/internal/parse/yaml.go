@@ -1,0 +1,263 @@
+package parse
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// Limits of a YAML file. Aliases can make a small file expand without end.
+const (
+	entriesMax    = 5_000_000
+	mergeDepthMax = 16
+	errorsMax     = 100
+)
+
+// Lines tells where the values of a file stand.
+type Lines map[string]int
+
+// Of returns the line of a value by its keys and list indexes, or that of the nearest value around it.
+func (l Lines) Of(path ...string) int {
+	for ; len(path) > 0; path = path[:len(path)-1] {
+		if line, ok := l[pathKey(path)]; ok {
+			return line
+		}
+	}
+	return 1
+}
+
+func pathKey(path []string) string { return strings.Join(path, "\x00") }
+
+// YAML reads all documents of a file into a pointer to a struct with yaml tags, or to a slice. Later documents add to its maps and lists.
+// Unknown fields and repeated keys are refused. The error lists the problems with their lines.
+//
+// The type of a field decides how a value is read, where yaml.Unmarshal goes by its looks: it takes 010 for 8, cuts 2.5 to 2 and drops
+// the key null. A list that is named but left blank is empty, not nil.
+func YAML(file []byte, into any) (Lines, error) {
+	text, err := Text(file)
+	if err != nil {
+		return nil, err
+	}
+	d := decoder{lines: Lines{}}
+	for documents := yaml.NewDecoder(strings.NewReader(text)); ; {
+		var document yaml.Node
+		switch err := documents.Decode(&document); {
+		case errors.Is(err, io.EOF):
+			return d.lines, errors.Join(d.errs...)
+		case err != nil:
+			return nil, syntaxError(text, err)
+		case !isNull(document.Content[0]):
+			d.decode(document.Content[0], reflect.ValueOf(into).Elem(), "the file", nil)
+		}
+	}
+}
+
+func syntaxError(text string, err error) error {
+	hint := ""
+	if strings.Contains(text, "\n\t") {
+		hint = "; indent with spaces, not tabs"
+	}
+	return fmt.Errorf("invalid YAML: %s%s", strings.TrimPrefix(err.Error(), "yaml: "), hint)
+}
+
+func isNull(n *yaml.Node) bool { return n.ShortTag() == "!!null" }
+
+type decoder struct {
+	lines   Lines
+	errs    []error
+	entries int
+}
+
+func (d *decoder) fail(n *yaml.Node, format string, args ...any) {
+	if len(d.errs) < errorsMax {
+		d.errs = append(d.errs, fmt.Errorf("line %d: %s", n.Line, Printable(fmt.Sprintf(format, args...))))
+	}
+}
+
+// expect reports whether a node has the right kind, and counts its entries.
+func (d *decoder) expect(n *yaml.Node, kind yaml.Kind, name string) bool {
+	if d.entries > entriesMax {
+		return false
+	}
+	if d.entries += len(n.Content); d.entries > entriesMax {
+		d.fail(n, "the file expands to more than %d values", entriesMax)
+		return false
+	}
+	if n.Kind != kind && !isNull(n) {
+		kinds := map[yaml.Kind]string{yaml.ScalarNode: "a single value", yaml.SequenceNode: "a list", yaml.MappingNode: "a map (key: value)"}
+		got := kinds[n.Kind]
+		if n.Kind == yaml.ScalarNode && name != "the file" { // which may be a token's file, given by mistake
+			got = fmt.Sprintf("%.*q", valueMax, n.Value)
+		}
+		d.fail(n, "%s must be %s, not %s", name, kinds[kind], got)
+	}
+	return n.Kind == kind
+}
+
+// decode reads a node into v. Errors call it by name.
+func (d *decoder) decode(n *yaml.Node, v reflect.Value, name string, path []string) {
+	switch n = cmp.Or(n.Alias, n); {
+	case v.Kind() == reflect.Pointer:
+		d.decode(n, allocate(v), name, path)
+	case v.Kind() == reflect.Struct:
+		d.decodeStruct(n, v, name, path)
+	case v.Kind() == reflect.Map:
+		d.decodeMap(n, v, name, path)
+	case v.Kind() == reflect.Slice && v.Type().Elem().Kind() != reflect.Uint8:
+		d.decodeList(n, v, name, path)
+	case d.expect(n, yaml.ScalarNode, name):
+		if err := decodeScalar(n, v); err != nil {
+			d.fail(n, "%s %v", name, err)
+		}
+	}
+}
+
+// allocate follows a pointer, and makes its target if it is nil.
+func allocate(v reflect.Value) reflect.Value {
+	if v.Kind() == reflect.Pointer && v.IsNil() {
+		v.Set(reflect.New(v.Type().Elem()))
+	}
+	return reflect.Indirect(v)
+}
+
+func decodeScalar(n *yaml.Node, v reflect.Value) error {
+	text := n.Value
+	switch tag := n.ShortTag(); {
+	case tag == "!!binary" && n.Decode(&text) != nil:
+		return &Error{n.Value, "base64"}
+	case !strings.HasPrefix(tag, "!!"):
+		return fmt.Errorf("begins with the YAML tag %s: put the value in quotes", tag)
+	case v.CanInt():
+		number, err := Int64(text)
+		if v.OverflowInt(number) {
+			return &Error{text, "a smaller integer"}
+		}
+		v.SetInt(number)
+		return err
+	case v.Kind() == reflect.Bool:
+		on, err := Bool(text)
+		v.SetBool(on)
+		return err
+	case v.Kind() != reflect.Slice && !utf8.ValidString(text):
+		return &Error{text, "text in UTF-8"}
+	}
+	v.Set(reflect.ValueOf(text).Convert(v.Type()))
+	return nil
+}
+
+func (d *decoder) decodeList(n *yaml.Node, v reflect.Value, name string, path []string) {
+	if v.IsNil() {
+		v.Set(reflect.MakeSlice(v.Type(), 0, 0))
+	}
+	if !d.expect(n, yaml.SequenceNode, name) {
+		return
+	}
+	for _, item := range n.Content {
+		at, value := append(path, strconv.Itoa(v.Len())), reflect.New(v.Type().Elem()).Elem()
+		d.lines[pathKey(at)] = item.Line
+		d.decode(item, value, "an item of "+name, at)
+		v.Set(reflect.Append(v, value))
+	}
+}
+
+func (d *decoder) decodeMap(n *yaml.Node, v reflect.Value, name string, path []string) {
+	if v.IsNil() {
+		v.Set(reflect.MakeMap(v.Type()))
+	}
+	for _, p := range d.pairs(n, name, 0) {
+		at, value := append(path, p.name), reflect.New(v.Type().Elem()).Elem()
+		if first, ok := d.lines[pathKey(at)]; ok { // in an earlier document
+			d.fail(p.key, "%s is already defined in line %d", p.name, first)
+			continue
+		}
+		d.lines[pathKey(at)] = p.key.Line
+		d.decode(p.value, value, p.name, at)
+		v.SetMapIndex(reflect.ValueOf(p.name), value)
+	}
+}
+
+func (d *decoder) decodeStruct(n *yaml.Node, v reflect.Value, name string, path []string) {
+	fields := fieldIndexes(v.Type())
+	for _, p := range d.pairs(n, name, 0) {
+		if fields[p.name] == nil {
+			d.fail(p.key, "unknown field %s (known: %s)", p.name, strings.Join(slices.Sorted(maps.Keys(fields)), ", "))
+			continue
+		}
+		at, field := append(path, p.name), v
+		for _, i := range fields[p.name] {
+			field = allocate(field).Field(i)
+		}
+		d.lines[pathKey(at)] = p.key.Line
+		if !isNull(p.value) || field.Kind() == reflect.Slice {
+			d.decode(p.value, field, p.name, at)
+		}
+	}
+}
+
+// fieldIndexes finds the fields of a struct by their yaml tags, also those of inline structs.
+func fieldIndexes(t reflect.Type) map[string][]int {
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	fields := map[string][]int{}
+	for f := range t.Fields() {
+		switch name, options, _ := strings.Cut(f.Tag.Get("yaml"), ","); {
+		case strings.Contains(options, "inline"):
+			for name, index := range fieldIndexes(f.Type) {
+				fields[name] = slices.Concat(f.Index, index)
+			}
+		case name != "" && name != "-":
+			fields[name] = f.Index
+		}
+	}
+	return fields
+}
+
+type pair struct {
+	name       string
+	key, value *yaml.Node
+}
+
+// pairs returns the entries of a map: its own, then those that it merges with << and does not have yet.
+func (d *decoder) pairs(n *yaml.Node, name string, depth int) (pairs []pair) {
+	if depth > mergeDepthMax {
+		d.fail(n, "<< is nested more than %d deep", mergeDepthMax)
+		return nil
+	}
+	if n = cmp.Or(n.Alias, n); !d.expect(n, yaml.MappingNode, name) {
+		return nil
+	}
+	var merged []*yaml.Node
+	seen := map[string]int{}
+	for entry := range slices.Chunk(n.Content, 2) {
+		p := pair{key: entry[0], value: entry[1]}
+		d.decode(p.key, reflect.ValueOf(&p.name).Elem(), "a key", nil)
+		switch merges := p.key.ShortTag() == "!!merge"; {
+		case merges && p.value.Kind == yaml.SequenceNode:
+			merged = append(merged, p.value.Content...)
+		case merges:
+			merged = append(merged, p.value)
+		case seen[p.name] > 0:
+			d.fail(p.key, "%s is already defined in line %d", p.name, seen[p.name])
+		default:
+			seen[p.name], pairs = p.key.Line, append(pairs, p)
+		}
+	}
+	for _, other := range merged {
+		for _, p := range d.pairs(other, "<<", depth+1) {
+			if seen[p.name] == 0 {
+				seen[p.name], pairs = p.key.Line, append(pairs, p)
+			}
+		}
+	}
+	return pairs
+}
