@@ -84,7 +84,7 @@ func (s *Server) await(w http.ResponseWriter, r *http.Request, who *principal, t
 	defer look.Stop()
 	left, tokens := r.Context().Done(), s.cfg.Tokens.changes()
 	probe := interim(w)
-	for waited := false; ; waited = true {
+	for {
 		select {
 		case e := <-t.end:
 			switch {
@@ -92,7 +92,7 @@ func (s *Server) await(w http.ResponseWriter, r *http.Request, who *principal, t
 				return nil, e.Failed
 			case e.Refused != nil:
 				return nil, noPermit(e.Refused)
-			case (waited || r.Context().Err() != nil) && gone(r, probe):
+			case gone(r, probe):
 				return nil, errClientLeft
 			}
 			return e.Granted, nil

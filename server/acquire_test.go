@@ -273,6 +273,23 @@ func TestAClientThatLeavesWhileItWaitsLeavesTheLine(t *testing.T) {
 	}
 }
 
+// After a pipelined request the context of the first one does not end with the connection.
+func TestAClientThatPipelinesARequestAndLeavesJustBeforeItsGrantHoldsNothing(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	for _, way := range []string{"acquire", "hold"} {
+		held := s.take("db", "limit=1")
+		conn := s.dial(strings.Replace(waitingRequest, "acquire?", way+"?ttl=1h&", 1))
+		eventually(t, "it waits", s.waits(1))
+		_, err := io.WriteString(conn, "GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+		if err := errors.Join(err, conn.Close()); err != nil {
+			t.Fatal(err)
+		}
+		s.answers(200, "POST", db+"/release", "lease="+held)
+		eventually(t, way+": the permit is free", func() bool { return s.status("db").InUse == 0 })
+	}
+}
+
 // golang/go 18527: the context of such a request ends, although its client is there.
 func TestAClientThatClosesItsSendingHalfGetsItsAnswer(t *testing.T) {
 	t.Parallel()
