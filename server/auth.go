@@ -1,7 +1,6 @@
 package server
 
 import (
-	"bytes"
 	"context"
 	"crypto/hmac"
 	"crypto/sha256"
@@ -10,9 +9,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -20,9 +19,9 @@ import (
 	"unicode/utf8"
 
 	"github.com/gorilla/websocket"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // What a token may allow.
@@ -370,8 +369,8 @@ func (p *principal) check() error {
 		return errors.New("name must be a line of 1 to 128 bytes")
 	case len(p.Scopes) == 0 || slices.ContainsFunc(p.Scopes, func(scope string) bool { return !slices.Contains(everyScope, scope) }):
 		return errors.New("scopes must be one or more of lease, operate, read")
-	case p.Semaphores != nil && len(p.Semaphores) == 0 || len(p.Semaphores) > 100:
-		return errors.New(`semaphores must be 1 to 100 names; "*" stands for any text`)
+	case p.Semaphores != nil && len(p.Semaphores) == 0 || len(p.Semaphores) > 100 || slices.Contains(p.Semaphores, ""):
+		return errors.New(`semaphores must be 1 to 100 names; "*" stands for any text. Leave it out for a token for all`)
 	case p.PriorityMax < -priorityMax || p.PriorityMax > priorityMax:
 		return fmt.Errorf("priority_max must be from %d to %d", -priorityMax, priorityMax)
 	}
@@ -451,21 +450,20 @@ func (t *Tokens) find(hash [sha256.Size]byte) *principal {
 
 func readPrincipals(text []byte) (map[[sha256.Size]byte]*principal, error) {
 	var entries []struct {
-		Name        string
-		SHA256      string
-		Scopes      []string
-		Semaphores  []string
-		PriorityMax *int `yaml:"priority_max"`
+		Name        string   `yaml:"name"`
+		SHA256      string   `yaml:"sha256"`
+		Scopes      []string `yaml:"scopes"`
+		Semaphores  []string `yaml:"semaphores"`
+		PriorityMax *int     `yaml:"priority_max"`
 	}
-	decoder := yaml.NewDecoder(bytes.NewReader(text))
-	decoder.KnownFields(true)
-	switch err := decoder.Decode(&entries); {
+	lines, err := parse.YAML(text, &entries)
+	switch {
 	case len(text) > TokensFileMax || len(entries) > TokensMax:
 		return nil, fmt.Errorf("too large: at most %d tokens and %d bytes", TokensMax, TokensFileMax)
-	case errors.Is(err, io.EOF):
-		return nil, errors.New("the file is empty; write [] to admit nobody")
 	case err != nil:
 		return nil, err
+	case entries == nil:
+		return nil, errors.New("the file is empty; write [] to admit nobody")
 	}
 	var wrong error
 	byHash := make(map[[sha256.Size]byte]*principal, len(entries))
@@ -482,7 +480,7 @@ func readPrincipals(text []byte) (map[[sha256.Size]byte]*principal, error) {
 			err = errors.New("this sha256 is given twice")
 		}
 		if err != nil {
-			wrong = errors.Join(wrong, fmt.Errorf("token %d: %w", i+1, err))
+			wrong = errors.Join(wrong, fmt.Errorf("line %d: token %d: %w", lines.Of(strconv.Itoa(i)), i+1, err))
 		}
 		byHash[p.hash] = p
 	}

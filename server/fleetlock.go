@@ -1,10 +1,11 @@
 package server
 
 import (
-	"encoding/json"
 	"errors"
 	"net/http"
 	"regexp"
+
+	"github.com/go-json-experiment/json"
 
 	"github.com/permitd/permitd/engine"
 )
@@ -37,9 +38,9 @@ func machineOf(w http.ResponseWriter, r *http.Request, who *principal) (id, sema
 		return "", "", err
 	}
 	var q fleetlockRequest
-	switch err := json.Unmarshal(body, &q); {
+	switch err := json.Unmarshal(body, &q, json.MatchCaseInsensitiveNames(true)); {
 	case err != nil:
-		return "", "", badRequest("", "the body must be JSON: %v", err)
+		return "", "", explain(err)
 	case q.Client.ID == "":
 		return "", "", badRequest("id", "client_params.id is missing")
 	case !fleetlockGroup.MatchString(q.Client.Group):

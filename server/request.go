@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -19,6 +20,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // Limits of what a client may send.
@@ -193,7 +195,7 @@ func (o *object) addForm(form url.Values) {
 
 // addText adds a value of a form, converted to JSON for a field of this kind.
 func (o *object) addText(kind reflect.Kind, text string) {
-	switch value := jsontext.Value(text); {
+	switch {
 	case kind == reflect.Slice:
 		o.text = append(o.text, '[')
 		for i, part := range strings.Split(text, ",") {
@@ -205,9 +207,20 @@ func (o *object) addText(kind reflect.Kind, text string) {
 		o.text = append(o.text, ']')
 	case kind == reflect.Uint && strings.TrimLeft(text, "+- ") != text: // a change, such as +5
 		o.quote(text)
-	case kind != reflect.String && value.IsValid() && strings.Contains("0tf", string(value.Kind())):
-		o.text = append(o.text, text...) // a number, true or false
+	case kind == reflect.String:
+		o.quote(text)
 	default:
+		o.addScalar(kind, text)
+	}
+}
+
+// addScalar adds an integer, true or false in JSON's spelling. Anything else is a string, which the field may refuse.
+func (o *object) addScalar(kind reflect.Kind, text string) {
+	if on, err := parse.Bool(text); err == nil && (kind == reflect.Bool || text == "true" || text == "false") {
+		o.text = strconv.AppendBool(o.text, on)
+	} else if n, err := parse.Int64(text); err == nil {
+		o.text = strconv.AppendInt(o.text, n, 10)
+	} else {
 		o.quote(text)
 	}
 }
@@ -247,6 +260,8 @@ func explain(err error) error {
 			return badRequest(field, "unknown field %q", field)
 		case own:
 			return badRequest(field, "%s must be %s", field, string(wrong))
+		case e.GoType != nil && field != "" && len(e.JSONValue) > 0:
+			return badRequest(field, "%s must be %s, not %.64s", field, kindWords[e.GoType.Kind()], e.JSONValue)
 		case e.GoType != nil && field != "":
 			return badRequest(field, "%s must be %s", field, kindWords[e.GoType.Kind()])
 		}
@@ -283,11 +298,11 @@ func (e valueError) Error() string { return string(e) }
 type duration time.Duration
 
 func (d *duration) UnmarshalJSON(text []byte) error {
-	v, err := time.ParseDuration(strings.Trim(string(text), `"`))
-	switch {
+	v, err := parse.Duration(unquote(text))
+	switch invalid, _ := errors.AsType[*parse.Error](err); {
 	case string(text) == "null":
-	case err != nil || text[0] != '"' && v != 0:
-		return valueError(`a duration with its unit, such as "25s" or "1h"`)
+	case invalid != nil:
+		return valueError(invalid.Expected())
 	case v < 0:
 		return valueError("a duration that is not negative")
 	}
@@ -298,15 +313,14 @@ func (d *duration) UnmarshalJSON(text []byte) error {
 func (d duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
 
 // String writes 1h where time.Duration writes 1h0m0s.
-func (d duration) String() string {
-	text := time.Duration(d).String()
-	if strings.HasSuffix(text, "m0s") {
-		text = strings.TrimSuffix(text, "0s")
+func (d duration) String() string { return parse.FormatDuration(time.Duration(d)) }
+
+// unquote returns the content of a JSON string, and any other value as it is written.
+func unquote(value []byte) string {
+	if text, err := jsontext.AppendUnquote(nil, value); err == nil {
+		return string(text)
 	}
-	if strings.HasSuffix(text, "h0m") {
-		text = strings.TrimSuffix(text, "0m")
-	}
-	return text
+	return string(value)
 }
 
 // lifetime is a duration that cannot be written as 0, which stands for the default and would be misunderstood as no time, or for ever.
@@ -346,7 +360,7 @@ func (p *permits) UnmarshalJSON(text []byte) error {
 			return valueError(`an object of numbers, such as {"gpu":2,"licence":1}`)
 		}
 	case json.Unmarshal(text, &p.count) != nil || p.count < 1:
-		return valueError(`an integer of at least 1, or "all_free"`)
+		return valueError(fmt.Sprintf(`an integer of at least 1, or "all_free", not %.64s`, text))
 	}
 	return nil
 }
@@ -359,15 +373,12 @@ func (a *amount) UnmarshalJSON(text []byte) error {
 		*a = 0 // the default
 		return nil
 	}
-	change := strings.Replace(strings.Trim(string(text), `"`), " ", "+", 1) // in a form, a plus means a space
-	n := 0
-	if json.Unmarshal([]byte(strings.TrimPrefix(change, "+")), &n) != nil {
-		return valueError(`an integer of at least 1, or a change such as "+5"`)
+	written, relative := unquote(text), text[0] == '"'
+	n, err := parse.Int(written)
+	if err != nil || relative && strings.IndexAny(written, "+- ") != 0 { // in a form, a plus means a space
+		return valueError(fmt.Sprintf(`an integer of at least 1, or a change such as "+5", not %.64s`, text))
 	}
-	if text[0] == '"' {
-		if change[0] != '+' && change[0] != '-' {
-			return valueError(`an integer of at least 1, or a change such as "+5"`)
-		}
+	if relative {
 		n += int(*a)
 	}
 	if n < 1 {

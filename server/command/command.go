@@ -16,6 +16,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // Version is the release that this tree is, or is becoming. The build of a release sets it.
@@ -30,6 +32,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	root.SetIn(stdin)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
+	useParsers(root)
 	root.InitDefaultCompletionCmd()
 	for _, cmd := range root.Commands() {
 		if !cmd.Runnable() { // or cobra shows the help of a group for an unknown subcommand, too, and ends well
@@ -46,7 +49,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 			text = "usage: " + strings.TrimSuffix(cmd.UseLine(), " [flags]")
 		}
 		for line := range strings.SplitSeq(text, "\n") {
-			fmt.Fprintln(stderr, "permitd:", line)
+			fmt.Fprintln(stderr, "permitd:", parse.Printable(line))
 		}
 	}
 	return exitCode(err)
@@ -72,7 +75,9 @@ func newRoot() *cobra.Command {
 	root.Long = root.Short + ".\n\nWithout a command it serves, as permitd serve does."
 	root.SilenceUsage = true
 	root.SilenceErrors = true
-	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error { return readEnvironment(cmd.Flags()) }
+	root.PersistentPreRunE = func(cmd *cobra.Command, args []string) error {
+		return errors.Join(readEnvironment(cmd.Flags()), checkText(cmd, args))
+	}
 	for _, g := range []struct {
 		title    string
 		commands []*cobra.Command

@@ -14,9 +14,8 @@ import (
 	"syscall"
 	"time"
 
-	"go.yaml.in/yaml/v3"
-
 	"github.com/permitd/permitd/server"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // lookEvery is how often it is seen whether files have changed.
@@ -94,18 +93,11 @@ func exposed(path string) string {
 
 // withOwn adds this process's own token to those of a file. What is wrong with the file, its reader tells.
 func (s *serving) withOwn(text []byte) []byte {
-	var file, entry yaml.Node
-	if s.own == "" || yaml.Unmarshal(text, &file) != nil || len(file.Content) == 0 || file.Content[0].Kind != yaml.SequenceNode {
+	if _, err := server.ReadTokens(text); s.own == "" || err != nil {
 		return text
 	}
-	if entry.Encode(tokenEntry{Name: "permitd --declare", SHA256: hash(s.own), Scopes: []string{"read", "operate"}}) != nil {
-		return text
-	}
-	file.Content[0].Content = append(file.Content[0].Content, &entry)
-	if all, err := yaml.Marshal(&file); err == nil {
-		return all
-	}
-	return text
+	decoded, _ := parse.Text(text) // ReadTokens has decoded it, too
+	return fmt.Appendf(nil, "%s\n---\n- {name: permitd --declare, sha256: %s, scopes: [read, operate]}\n", decoded, hash(s.own))
 }
 
 // read takes the files' content if it is another one than before.

@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -176,6 +177,9 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 			if (len(args) == 1) == (ttl > 0) {
 				return errors.New("give a USER for an entry of the tokens file, or --ttl for a signed token")
 			}
+			if cmd.Flags().Changed("semaphores") && len(semaphores) == 0 { // as with an unset variable
+				return errors.New("--semaphores is empty: name some, or leave the flag out for a token for all")
+			}
 			if ttl > 0 {
 				return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
 					t, err := c.NewToken(ctx, semaphores, scopes, ttl)
@@ -189,6 +193,9 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 			entry, err := yaml.Marshal([]tokenEntry{{args[0], hash(token), scopes, semaphores}})
 			if err != nil {
 				return err
+			}
+			if _, err := server.ReadTokens(entry); err != nil {
+				return errors.New(strings.TrimPrefix(err.Error(), "line 1: token 1: "))
 			}
 			_, err = cmd.OutOrStdout().Write(entry)
 			if isTerminal(cmd.ErrOrStderr()) {

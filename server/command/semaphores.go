@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 const semaphoreColumns = "SEMAPHORE LIMIT IN_USE FREE WAITING OLDEST_WAIT STATE"
@@ -152,7 +153,7 @@ func printDetails(out io.Writer, s *client.Semaphore) error {
 		optional("changed", changed)
 	}
 	for _, row := range rows {
-		if _, err := fmt.Fprintf(out, "%-12s %s\n", row[0], row[1]); err != nil {
+		if _, err := fmt.Fprintf(out, "%-12s %s\n", row[0], parse.Printable(row[1])); err != nil {
 			return err
 		}
 	}
@@ -167,8 +168,8 @@ func newCreate() *cobra.Command {
 		Example: "  permitd create exports 5\n  permitd create mails 10 --min-hold 1s   # ten a second",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if d.Limit, err = strconv.Atoi(args[1]); err != nil {
-				return errors.New("LIMIT must be a number")
+			if d.Limit, err = parse.Int(args[1]); err != nil {
+				return fmt.Errorf("LIMIT %w", err)
 			}
 			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
 				s, err := c.Put(ctx, args[0], d, client.IfAbsent)
@@ -212,7 +213,7 @@ func patchCommand(use, short string, args int, fields func(args []string) map[st
 
 func newResize() *cobra.Command {
 	cmd := patchCommand("resize NAME LIMIT", "Change the limit, to a number or by +N or -N", 2, func(args []string) map[string]any {
-		if n, err := strconv.Atoi(args[1]); err == nil && strings.Trim(args[1], "0123456789") == "" {
+		if n, err := parse.Int(args[1]); err == nil && strings.IndexAny(strings.TrimSpace(args[1]), "+-") != 0 {
 			return map[string]any{"limit": n}
 		}
 		return map[string]any{"limit": args[1]}

@@ -95,7 +95,7 @@ func (d *decoder) expect(n *yaml.Node, kind yaml.Kind, name string) bool {
 	if n.Kind != kind && !isNull(n) {
 		kinds := map[yaml.Kind]string{yaml.ScalarNode: "a single value", yaml.SequenceNode: "a list", yaml.MappingNode: "a map (key: value)"}
 		got := kinds[n.Kind]
-		if n.Kind == yaml.ScalarNode && name != "the file" { // which may be a token's file, given by mistake
+		if n.Kind == yaml.ScalarNode && !strings.HasSuffix(name, "the file") { // which may be a token's file, given by mistake
 			got = fmt.Sprintf("%.*q", valueMax, n.Value)
 		}
 		d.fail(n, "%s must be %s, not %s", name, kinds[kind], got)

@@ -1,0 +1,73 @@
+package command
+
+import (
+	"fmt"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// useParsers makes the flags of a command and its subcommands read values as files and the API do. pflag itself takes 010 for 8.
+func useParsers(cmd *cobra.Command) {
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		switch f.Value.Type() {
+		case "int", "int64":
+			f.Value = parsedValue[int64]{f.Value, parse.Int64}
+		case "bool":
+			f.Value = parsedValue[bool]{f.Value, parse.Bool}
+		case "duration":
+			f.Value = parsedValue[time.Duration]{f.Value, parse.Duration}
+			if f.DefValue == "0s" {
+				f.DefValue = "0" // which the help leaves out
+			}
+		}
+	})
+	for _, sub := range cmd.Commands() {
+		useParsers(sub)
+	}
+}
+
+// parsedValue hands a flag its value in the canonical form.
+type parsedValue[T any] struct {
+	pflag.Value
+	parse func(string) (T, error)
+}
+
+func (v parsedValue[T]) Set(text string) error {
+	value, err := v.parse(text)
+	if err != nil {
+		return err
+	}
+	return v.Value.Set(fmt.Sprint(value))
+}
+
+// checkText refuses arguments for a server that are not UTF-8: in JSON, different names would become the same. Names of files and a
+// command to run may be any bytes.
+func checkText(cmd *cobra.Command, args []string) error {
+	if cmd.Flags().Lookup("url") == nil {
+		return nil
+	}
+	if dash := cmd.ArgsLenAtDash(); dash >= 0 && cmd.Name() == "run" {
+		args = args[:dash]
+	}
+	var texts []string
+	if !strings.Contains(cmd.Use, "FILE") {
+		texts = append(texts, args...)
+	}
+	cmd.Flags().Visit(func(f *pflag.Flag) {
+		if f.Name != "token" && f.Name != "url" && f.Name != "ca" && !strings.HasSuffix(f.Name, "-file") { // the first two may be secret
+			texts = append(texts, f.Value.String())
+		}
+	})
+	for _, text := range texts {
+		if !utf8.ValidString(text) {
+			return fmt.Errorf("%q is not UTF-8: check the encoding of your terminal or script", text)
+		}
+	}
+	return nil
+}
