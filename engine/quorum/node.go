@@ -54,6 +54,8 @@ type Record struct {
 	Time      time.Time     // the node's clock
 	Durable   bool          // it flushes every write to disk before it answers
 	Alone     bool          // no other replica can reach the node now: a file that this process has locked
+	Full      bool          // it is at its memory limit. It still takes writes, but the state should not grow
+	Bulk      bool          // pages after the first, and parts of a reload, may be up to 16 times MergeMax and PartMax
 	Warning   string        // what is wrong with it although it works, for people; "": nothing
 }
 
@@ -85,7 +87,7 @@ type Conn interface {
 	// MergeMax entries and PartMax bytes: only where the state machine made one such change. The slice is the caller's again when
 	// Write returns.
 	Write(ctx context.Context, p Promise, prev, last Last, batch []Entry) error
-	// Put adds part i (0, 1, …) of a reload, which is kept beside the state. It has at most MergeMax entries.
+	// Put adds part i (0, 1, …) of a reload, which is kept beside the state. It has at most MergeMax entries, but see Record.Bulk.
 	Put(ctx context.Context, p Promise, i int, entries []Entry) error
 	// End makes the reload of this many parts, one at least, the state, as of last. The node remembers from now on.
 	End(ctx context.Context, p Promise, parts int, last Last) error

@@ -13,6 +13,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/permitd/permitd/engine/internal/bulk"
 	"github.com/permitd/permitd/engine/quorum"
 )
 
@@ -28,6 +29,7 @@ var (
 	writeScript   = embedded("write.lua")
 	putScript     = embedded("put.lua")
 	endScript     = embedded("end.lua")
+	roomScript    = embedded("room.lua")
 	rightsScript  = embedded("rights.lua")
 )
 
@@ -46,8 +48,13 @@ type conn struct {
 	client *redis.Client
 	redis  *redis.Conn
 
-	run     string // of the server, see server.run
-	durable bool   // see server
+	run        string // of the server, see server.run
+	durable    bool   // see server
+	replicated bool   // likewise
+	declared   bool   // quorum.Cluster.Durable, as of the last promise
+	full       bool   // as of the last look at the record
+	warning    string // likewise
+	scale      int    // of the next page, see package bulk
 
 	promise  quorum.Promise // as written in promised
 	promised string
@@ -60,10 +67,10 @@ func (c *conn) prepare(ctx context.Context) error {
 	pipe := c.redis.Pipeline()
 	question := ask(ctx, pipe)
 	var loaded []*redis.StringCmd
-	for _, script := range []*script{rightsScript, promiseScript, readScript, writeScript, putScript, endScript} {
+	for _, script := range []*script{rightsScript, roomScript, promiseScript, readScript, writeScript, putScript, endScript} {
 		loaded = append(loaded, pipe.ScriptLoad(ctx, script.text))
 	}
-	missing := pipe.EvalSha(ctx, rightsScript.hash, []string{c.node.state, c.node.reload}, commands...)
+	missing := pipe.EvalSha(ctx, rightsScript.hash, []string{c.node.state, c.node.reload})
 	promised := pipe.HGet(ctx, c.node.state, ".promised")
 	_, err := pipe.Exec(ctx)
 	s, err := question.answer(err)
@@ -84,7 +91,7 @@ func (c *conn) prepare(ctx context.Context) error {
 		return explain(err)
 	}
 	_, _, before := cutPromised(promised.Val())
-	c.run, c.durable = s.run(before), s.durable
+	c.run, c.durable, c.replicated = s.run(before), s.durable, s.replicated()
 	return nil
 }
 
@@ -101,6 +108,7 @@ func (c *conn) Close() error {
 // call runs a script with c.args, which begin begins.
 func (c *conn) call(ctx context.Context) (any, error) {
 	defer c.closeAfter(ctx)()
+	defer clear(c.args) // they may point into a large part of a reload
 	cmd := redis.NewCmd(ctx, c.args...)
 	if err := c.redis.Process(ctx, cmd); err != nil {
 		return nil, explain(err)
@@ -119,25 +127,29 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	pipe := c.redis.Pipeline()
 	question := ask(ctx, pipe)
 	answer := pipe.EvalSha(ctx, promiseScript.hash, []string{c.node.state, c.node.reload}, c.run, c.durable)
+	room := pipe.EvalSha(ctx, roomScript.hash, nil)
 	_, err := pipe.Exec(ctx)
 	s, err := question.answer(err)
 	if err != nil {
 		return quorum.Record{}, err
 	}
-	if s.run(c.run) != c.run || s.durable != c.durable {
-		return quorum.Record{}, errors.New("it was a replica meanwhile, or its appendfsync was changed")
+	if s.run(c.run) != c.run || s.durable != c.durable || c.declared && s.replicated() != c.replicated {
+		return quorum.Record{}, errors.New("its replication or its appendfsync was changed")
 	}
+	c.replicated = s.replicated()
 	values, err := answer.Slice()
 	if err != nil {
 		return quorum.Record{}, explain(err)
 	}
+	c.full = redis.HasErrorPrefix(room.Err(), "OOM")
+	c.warning = s.warning(c.full)
 	record, _ := c.record(values)
-	record.Warning = s.warning()
 	return record, nil
 }
 
 func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
-	c.begin(promiseScript, c.run, c.durable || cluster.Durable, p.Term, p.Replica, cluster.Name)
+	c.declared = cluster.Durable
+	c.begin(promiseScript, c.run, c.durable || c.declared && !c.replicated, p.Term, p.Replica, cluster.Name)
 	answer, err := c.call(ctx)
 	if err != nil {
 		return quorum.Record{}, err
@@ -166,7 +178,7 @@ func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 	record = quorum.Record{
 		Remembers: text(1) == "1", Cluster: text(3), Parts: int(integer(text(5))),
 		Leader: text(6), Longest: time.Duration(integer(text(7))) * time.Millisecond,
-		Time: time.Unix(integer(text(8)), integer(text(9))*1000), Durable: c.durable,
+		Time: time.Unix(integer(text(8)), integer(text(9))*1000), Durable: c.durable, Full: c.full, Bulk: true, Warning: c.warning,
 	}
 	record.Promised.Term, record.Promised.Replica, _ = cutPromised(text(2))
 	if last := strings.Fields(text(4)); len(last) == 3 {
@@ -202,10 +214,12 @@ func lastOf(l quorum.Last) string { return number(l) + strconv.FormatInt(int64(l
 
 func (c *conn) Read(ctx context.Context, p quorum.Promise, cursor string, check bool) (page []quorum.Entry, next string, remembers bool, err error) {
 	if cursor == "" && !check {
-		cursor = "0"
+		cursor, c.scale = "0", 1
 	}
-	c.begin(readScript, c.proof(p), cursor, quorum.MergeMax, quorum.PartMax)
+	c.begin(readScript, c.proof(p), cursor, c.scale*quorum.MergeMax, c.scale*quorum.PartMax)
+	began := time.Now()
 	answer, err := c.call(ctx)
+	c.scale = bulk.Next(c.scale, time.Since(began))
 	if err != nil {
 		return nil, "", false, err
 	}

@@ -1,3 +1,4 @@
+#!lua flags=allow-oom
 -- Makes a reload the state.
 -- ARGV: the promise, how many parts there are, the batch that the reload is a copy of.
 local state, reload = KEYS[1], KEYS[2]

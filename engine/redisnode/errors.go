@@ -28,8 +28,11 @@ func explain(err error) error {
 	if !ok { // of the connection
 		return err
 	}
+	if command, _, echoed := strings.Cut(answer.Error(), ", with args beginning with"); echoed { // those of AUTH are secret
+		return errors.New(command)
+	}
 	word, text, _ := strings.Cut(answer.Error(), " ")
-	if strings.HasPrefix(text, "The user executing the script can't") { // what Redis 7.0 says in a script
+	if strings.HasPrefix(text, "The user executing the script can't") || strings.HasPrefix(text, "ACL failure in script") { // 7.0, and later
 		word = "NOPERM"
 	}
 	switch word {

@@ -1,3 +1,4 @@
+#!lua flags=allow-oom
 -- Allows one replica to write here, in one term, and answers the record; without a term it only answers.
 -- ARGV: the run of the server, whether it is durable (1 or 0); term, replica, name of the cluster.
 local state, reload = KEYS[1], KEYS[2]

@@ -9,13 +9,14 @@ local cursor = ARGV[2]
 if cursor == '' then
   return {remembers}
 end
-local page, bytes = {}, 0
+local page, length, bytes = {}, 0, 0
 repeat
   local found
-  cursor, found = unpack(redis.call('HSCAN', KEYS[1], cursor, 'COUNT', 10))
-  for _, text in ipairs(found) do
-    page[#page + 1] = text
-    bytes = bytes + #text
+  cursor, found = unpack(redis.call('HSCAN', KEYS[1], cursor, 'COUNT', '10'))
+  for i = 1, #found do
+    page[length + i] = found[i]
+    bytes = bytes + #found[i]
   end
-until cursor == '0' or #page >= 2 * ARGV[3] or bytes >= tonumber(ARGV[4])
+  length = length + #found
+until cursor == '0' or length >= 2 * ARGV[3] or bytes >= tonumber(ARGV[4])
 return {remembers, cursor, page}

@@ -1,8 +1,12 @@
--- Answers which of the commands in ARGV the user may not run.
+-- Answers which of the commands that the scripts use the user may not run. Newer servers check the number of arguments, too.
+local state, reload = KEYS[1], KEYS[2]
 local missing = {}
-for _, command in ipairs(ARGV) do
-  if not redis.acl_check_cmd(command, KEYS[1], KEYS[2]) then
-    table.insert(missing, command)
+for _, call in ipairs({
+  {'hget', state, 'field'}, {'hmget', state, 'field'}, {'hlen', state}, {'hscan', state, '0'}, {'hset', state, 'field', 'value'},
+  {'hdel', state, 'field'}, {'unlink', reload}, {'rename', reload, state}, {'time'},
+}) do
+  if not redis.acl_check_cmd(unpack(call)) then
+    table.insert(missing, call[1])
   end
 end
 return missing

@@ -13,10 +13,6 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// What the Redis user must be allowed: these commands, in scripts, on the keys PREFIX:*; and EVALSHA, SCRIPT LOAD and INFO.
-// CONFIG GET is asked for and may be missing. SELECT is needed for another database than 0.
-var commands = []any{"hget", "hmget", "hlen", "hscan", "hset", "hdel", "unlink", "rename", "time"}
-
 // server is what INFO and CONFIG GET tell.
 type server struct {
 	info    map[string]string
@@ -45,7 +41,7 @@ func (a asked) answer(failed error) (server, error) {
 		s.info[key] = value
 	}
 	config := a.config.Val() // none if the user may not ask
-	s.durable = s.info["aof_enabled"] == "1" && !s.followed() &&
+	s.durable = s.info["aof_enabled"] == "1" && !s.replicated() &&
 		config["appendfsync"] == "always" && config["no-appendfsync-on-rewrite"] == "no"
 	return s, s.unfit()
 }
@@ -54,15 +50,16 @@ func (a asked) answer(failed error) (server, error) {
 func (s server) unfit() error {
 	version, _, _ := strings.Cut(s.info["redis_version"], ".") // Valkey has it, too: 7.2.4
 	major, _ := strconv.Atoi(version)
+	mode := cmp.Or(s.info["redis_mode"], s.info["server_mode"]) // the second is Valkey's
 	switch {
 	case major < 7:
 		return fmt.Errorf("%w: it is Redis %s, permitd needs 7.0 or newer, or Valkey", quorum.ErrInvalidNode, s.info["redis_version"])
-	case s.info["redis_mode"] != "standalone":
-		return fmt.Errorf("%w: it runs in %s mode, permitd needs servers that stand alone", quorum.ErrInvalidNode, s.info["redis_mode"])
+	case mode != "standalone":
+		return fmt.Errorf("%w: it runs in %s mode, permitd needs servers that stand alone", quorum.ErrInvalidNode, mode)
 	case s.info["role"] != "master":
 		return fmt.Errorf("%w: it is a replica of %s, permitd needs masters", quorum.ErrInvalidNode, s.info["master_host"])
-	case s.info["maxmemory_policy"] != "noeviction":
-		return fmt.Errorf("%w: its maxmemory-policy is %s, so it may drop leases; set it to noeviction", quorum.ErrInvalidNode, s.info["maxmemory_policy"])
+	case strings.HasPrefix(s.info["maxmemory_policy"], "allkeys-"): // volatile-* evicts only keys with a TTL, and ours have none
+		return fmt.Errorf("%w: its maxmemory-policy is %s, so it may drop leases; set it to noeviction or volatile-lru", quorum.ErrInvalidNode, s.info["maxmemory_policy"])
 	case s.info["loading"] != "0":
 		return errors.New("it is still loading its data")
 	}
@@ -70,14 +67,26 @@ func (s server) unfit() error {
 }
 
 // warning is what is wrong with a server that works.
-func (s server) warning() string {
+func (s server) warning(full bool) string {
 	used, _ := strconv.ParseInt(s.info["used_memory"], 10, 64)
 	limit, _ := strconv.ParseInt(s.info["maxmemory"], 10, 64)
-	if limit > 0 && used > limit/10*9 {
-		return fmt.Sprintf("%d of %d MB of its maxmemory are used; raise that before it refuses writes", used>>20, limit>>20)
+	var warnings []string
+	if full {
+		warnings = append(warnings, "its maxmemory is used up: raise it")
+	} else if limit > 0 && used > limit/10*9 {
+		warnings = append(warnings, fmt.Sprintf("over 90%% of its maxmemory of %d MB is used: raise it before new leases are refused", limit>>20))
 	}
-	return ""
+	if s.hasReplicas() {
+		warnings = append(warnings, "it has replicas: one that is promoted may lack the latest leases, so it does not count as durable")
+	}
+	return strings.Join(warnings, "; ")
 }
+
+func (s server) hasReplicas() bool { return cmp.Or(s.info["connected_slaves"], "0") != "0" }
+
+// replicated reports a sign of replication. The next process at this address may then have an older copy of the data, whatever
+// appendfsync or the operator says.
+func (s server) replicated() bool { return s.followed() || s.hasReplicas() }
 
 // followed reports whether the server was a replica of another since it was started.
 func (s server) followed() bool { return strings.Trim(s.info["master_replid2"], "0") != "" }

@@ -25,7 +25,7 @@ func TestAddresses(t *testing.T) {
 	for addr, name := range map[string]string{
 		"r1:6379": "r1:6379", "r1": "r1:6379", "redis://r1": "r1:6379", "redis://u:secret@r1:1/2": "r1:1/2", "rediss://r1:7": "r1:7",
 		"[::1]:7": "[::1]:7", "": "", "http://r1": "", "unix:///redis.sock": "", "redis://u:sec/ret@r1": "", "redis://u:secret@r1/x": "",
-		"redis://:secret@r1?db=1": "", "r1:x": "",
+		"redis://:secret@r1?db=1": "", "r1:x": "", "redis://r1?password=secret": "", "password=secret": "", "redis://:secret": "", "redis://sec:1#ret@r1": "",
 	} {
 		n, err := redisnode.New(redisnode.Config{Addr: addr})
 		if name != "" && (err != nil || n.Name() != name) {
@@ -125,7 +125,6 @@ func TestErrorsOfRedisSayWhatToDoAndNothingIsHalfDone(t *testing.T) {
 		says        string
 		break_, fix []any
 	}{
-		{"raise it", []any{"CONFIG", "SET", "maxmemory", "1"}, []any{"CONFIG", "SET", "maxmemory", "0"}},
 		{"permitd needs masters", []any{"REPLICAOF", "127.0.0.1", "1"}, []any{"REPLICAOF", "NO", "ONE"}},
 		{"min-replicas-to-write", []any{"CONFIG", "SET", "min-replicas-to-write", "1"}, []any{"CONFIG", "SET", "min-replicas-to-write", "0"}},
 		{"loaded again", []any{"SCRIPT", "FLUSH"}, []any{"PING"}},

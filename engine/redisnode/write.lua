@@ -1,3 +1,4 @@
+#!lua flags=allow-oom
 -- Applies a batch to the state.
 -- ARGV: the promise, the batch before (without its clock), how many keys are deleted, these keys; then keys and values, .last among them.
 local state, first = KEYS[1], 4 + ARGV[3]

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/engine/internal/bulk"
 	"github.com/permitd/permitd/engine/quorum"
 )
 
@@ -375,6 +376,10 @@ func pages(n *node) {
 	for i := range 40 {
 		n.must(n.write(fmt.Sprintf("module/%d=%s", i, large)))
 	}
+	scale := 1
+	if n.record().Bulk {
+		scale = bulk.ScaleMax
+	}
 	for cursor, read := "", 0; read == 0 || cursor != ""; read++ {
 		n.must(n.call(func(ctx context.Context, c quorum.Conn) error {
 			page, next, _, err := c.Read(ctx, n.promise, cursor, false)
@@ -382,7 +387,7 @@ func pages(n *node) {
 			for _, e := range page {
 				size += len(e.Value)
 			}
-			if size > quorum.PartMax+10*len(large) { // it may be scanned by ten entries
+			if over := size - 10*len(large); over > scale*quorum.PartMax || read == 0 && over > quorum.PartMax { // it may be scanned by ten entries
 				n.Errorf("a page has %d bytes", size)
 			}
 			cursor = next
@@ -405,7 +410,7 @@ func values(n *node) {
 
 func largeBatch(n *node) {
 	n.fill("kept=1")
-	const size = 12_000
+	const size = bulk.ScaleMax * quorum.MergeMax
 	var set, deleted []string
 	for i := range size {
 		set, deleted = append(set, "k"+strconv.Itoa(i)+"=1"), append(deleted, "k"+strconv.Itoa(i)+"=")
@@ -415,6 +420,10 @@ func largeBatch(n *node) {
 	n.must(n.write(append(deleted, "more=2")...))
 	n.has("kept=1", "more=2")
 	n.is(true)
+	if n.record().Bulk {
+		n.fill(set...)
+		n.has(set...)
+	}
 }
 
 // reload stops a reload at each of its steps; a new promise starts over.

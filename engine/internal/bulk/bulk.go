@@ -1,0 +1,25 @@
+// Package bulk sizes the messages in which a whole state is copied. Each costs a round trip, so they should be large, and each must
+// be answered in time, so on a slow link they must stay small.
+package bulk
+
+import "time"
+
+const (
+	// ScaleMax is how many times larger than the first a message may get.
+	ScaleMax = 16
+
+	target = 500 * time.Millisecond // for a message, a quarter of what a node has for an answer
+)
+
+// Next returns the scale of the next message, 1 to ScaleMax, from that of the last one and the time that it took.
+func Next(scale int, took time.Duration) int {
+	switch {
+	case took > 2*target:
+		return max(1, scale/2)
+	case took > target:
+		return scale
+	case took > target/2:
+		return min(2*scale, ScaleMax)
+	}
+	return min(4*scale, ScaleMax)
+}

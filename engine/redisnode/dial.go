@@ -1,0 +1,78 @@
+package redisnode
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"syscall"
+
+	"github.com/permitd/permitd/engine/quorum"
+)
+
+// LocalIP is this machine's address in the latest connection to the server. It is not valid before the first.
+func (n *Node) LocalIP() netip.Addr {
+	ip, _ := n.localIP.Load().(netip.Addr)
+	return ip
+}
+
+// dialer makes one connection, and remembers enough of it to explain why the server hung up.
+type dialer struct {
+	node          *Node
+	certRequested bool
+}
+
+func (d *dialer) dial(ctx context.Context) (net.Conn, error) {
+	dial := new(net.Dialer).DialContext
+	if config := d.node.options.TLSConfig.Clone(); config != nil {
+		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			d.certRequested = true
+			return d.node.certificate()
+		}
+		dial = (&tls.Dialer{Config: config}).DialContext
+	}
+	wire, err := dial(ctx, "tcp", d.node.options.Addr)
+	if err != nil {
+		return nil, err
+	}
+	if local, ok := wire.LocalAddr().(*net.TCPAddr); ok {
+		d.node.localIP.Store(local.AddrPort().Addr().Unmap())
+	}
+	return wire, nil
+}
+
+// certificate reads the client certificate for each connection, so that it can be renewed. It is empty if none is configured.
+func (n *Node) certificate() (*tls.Certificate, error) {
+	if n.cert == "" && n.key == "" {
+		return &tls.Certificate{}, nil
+	}
+	pair, err := tls.LoadX509KeyPair(n.cert, n.key)
+	if err != nil {
+		return nil, fmt.Errorf("client certificate for Redis: %w", err)
+	}
+	return &pair, nil
+}
+
+// explain adds the likely cause to an error of a new connection. In TLS 1.3 a client learns only after the handshake that it was
+// rejected, and often by no more than a reset.
+func (d *dialer) explain(err error) error {
+	if _, unknown := errors.AsType[*tls.CertificateVerificationError](err); unknown {
+		return fmt.Errorf("%w; check the host name and --redis-ca", err)
+	}
+	op, _ := errors.AsType[*net.OpError](err)
+	alert := op != nil && op.Op == "remote error"
+	switch {
+	case !alert && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.EPIPE):
+		return err
+	case d.node.options.TLSConfig == nil:
+		return errors.New("it closed the new connection; if it uses TLS, its address must begin with rediss://")
+	case !d.certRequested:
+		return err
+	case d.node.cert == "":
+		return fmt.Errorf("%w: Redis wants a client certificate: pass --redis-cert and --redis-key", quorum.ErrInvalidNode)
+	}
+	return fmt.Errorf("%w: Redis rejected the certificate of --redis-cert: it must be valid, and signed by its tls-ca-cert-file", quorum.ErrInvalidNode)
+}

@@ -1,0 +1,153 @@
+package redisnode_test
+
+import (
+	"cmp"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/redisnode"
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestAServerAtMaxmemorySaysSoAndTakesAllWrites(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t, "--maxmemory", "1")
+	conn, p, last := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
+	must(t, conn.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: 2}, []quorum.Entry{{Key: "a", Value: "1"}}))
+	if page, _, _, err := conn.Read(t.Context(), p, "", false); err != nil || len(page) != 1 {
+		t.Errorf("%v, %v", page, err)
+	}
+	if record, err := conn.Record(t.Context()); err != nil || !record.Full || !strings.Contains(record.Warning, "raise it") {
+		t.Errorf("%+v, %v", record, err)
+	}
+	must(t, admin(t, server).ConfigSet(t.Context(), "maxmemory", "0").Err())
+	if record, err := conn.Record(t.Context()); err != nil || record.Full || record.Warning != "" {
+		t.Errorf("with room: %+v, %v", record, err)
+	}
+}
+
+func TestACacheThatEvictsVolatileKeysKeepsTheStateAndIsNotFull(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t, "--maxmemory", "5mb", "--maxmemory-policy", "volatile-lru")
+	conn, _, _ := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
+	cache := admin(t, server)
+	for i := range 200 {
+		must(t, cache.Set(t.Context(), fmt.Sprint(i), strings.Repeat("x", 50_000), time.Hour).Err())
+	}
+	if record, err := conn.Record(t.Context()); err != nil || record.Full || !record.Remembers {
+		t.Errorf("%+v, %v", record, err)
+	}
+}
+
+func TestAPromotedReplicaIsNotTrustedThoughDeclaredDurable(t *testing.T) {
+	for _, promotion := range []string{"command", "restart"} {
+		t.Run(promotion, func(t *testing.T) {
+			t.Parallel()
+			ctx, term := t.Context(), int64(10)
+			promise := func(server *redistest.Server) (quorum.Conn, quorum.Record) {
+				conn, err := node(t, redisnode.Config{Addr: server.Addr}).Connect(ctx)
+				must(t, err)
+				t.Cleanup(func() { _ = conn.Close() })
+				_, err = conn.Record(ctx)
+				must(t, err)
+				term++
+				record, err := conn.Promise(ctx, quorum.Promise{Term: term, Replica: "me"}, quorum.Cluster{Name: "a", Durable: true})
+				must(t, err)
+				return conn, record
+			}
+			primary, replica := redistest.Start(t, "--repl-diskless-sync-delay", "0"), redistest.Start(t, "--appendonly", "yes")
+			filled(t, node(t, redisnode.Config{Addr: primary.Addr}))
+			conn, _ := promise(primary)
+			client := admin(t, replica)
+			synced := func() {
+				for !strings.HasPrefix(client.HGet(ctx, "permitd:state", ".promised").Val(), fmt.Sprint(term)) ||
+					!strings.Contains(client.Info(ctx).Val(), "aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0") {
+					time.Sleep(10 * time.Millisecond)
+				}
+			}
+			host, port, _ := net.SplitHostPort(primary.Addr)
+			must(t, client.Do(ctx, "REPLICAOF", host, port).Err())
+			synced()
+			if promotion == "command" {
+				must(t, client.Do(ctx, "REPLICAOF", "NO", "ONE").Err())
+			} else { // which leaves no sign in INFO
+				if _, err := conn.Record(ctx); err == nil {
+					t.Error("the node has a replica now, and its record goes on saying that it is durable")
+				}
+				if _, record := promise(primary); !record.Remembers || !strings.Contains(record.Warning, "has replicas") {
+					t.Errorf("the primary: %+v", record)
+				}
+				synced()
+				replica.Stop()
+				replica.Restart()
+			}
+			if _, record := promise(replica); record.Remembers || record.Last.Number != 1 {
+				t.Errorf("the promoted replica: %+v", record)
+			}
+		})
+	}
+}
+
+// selfSigned writes a certificate for 127.0.0.1 and its key.
+func selfSigned(t *testing.T) (cert, key string) {
+	public, private, err := ed25519.GenerateKey(nil)
+	must(t, err)
+	template := &x509.Certificate{
+		Subject: pkix.Name{CommonName: rand.Text()}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
+	}
+	signed, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
+	must(t, err)
+	secret, err := x509.MarshalPKCS8PrivateKey(private)
+	cert, key = filepath.Join(t.TempDir(), "cert.pem"), filepath.Join(t.TempDir(), "key.pem")
+	must(t, cmp.Or(err,
+		os.WriteFile(cert, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: signed}), 0o600),
+		os.WriteFile(key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600)))
+	return cert, key
+}
+
+func TestRedisWithTLSGetsAClientCertificateOrTheErrorNamesTheFlag(t *testing.T) {
+	cert, key := selfSigned(t)
+	otherCert, otherKey := selfSigned(t)
+	client := admin(t, redistest.Start(t))
+	free, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	must(t, free.Close())
+	addr := free.Addr().String()
+	_, port, _ := net.SplitHostPort(addr)
+	must(t, client.Do(t.Context(), "CONFIG", "SET", "tls-cert-file", cert, "tls-key-file", key, "tls-ca-cert-file", cert, "tls-port", port).Err())
+	for says, config := range map[string]redisnode.Config{
+		"rediss://":                    {Addr: addr},
+		"--redis-ca":                   {Addr: "rediss://" + addr},
+		"--redis-cert and --redis-key": {Addr: "rediss://" + addr, CA: cert},
+		"rejected the certificate":     {Addr: "rediss://" + addr, CA: cert, Cert: otherCert, Key: otherKey},
+	} {
+		if _, err := node(t, config).Connect(t.Context()); err == nil || !strings.Contains(err.Error(), says) {
+			t.Errorf("got %v, want %q", err, says)
+		}
+	}
+	if _, err := redisnode.New(redisnode.Config{Addr: "rediss://" + addr, Cert: cert, Key: otherKey}); err == nil {
+		t.Error("the key of another certificate is accepted")
+	}
+	renewed := node(t, redisnode.Config{Addr: "rediss://" + addr, CA: cert, Cert: otherCert, Key: otherKey})
+	must(t, cmp.Or(os.Rename(cert, otherCert), os.Rename(key, otherKey)))
+	filled(t, renewed)
+}
