@@ -8,7 +8,6 @@ name: permitd
 
 x-permitd: &permitd
   image: permitd/permitd
-  build: ..
   environment:
     PERMITD_REDIS: redis1:6379,redis2:6379,redis3:6379
     PERMITD_INSECURE: "true" # whoever can reach the ports below; or mount a file and set PERMITD_TOKENS
@@ -24,9 +23,11 @@ x-redis: &redis
 services:
   permitd1:
     <<: *permitd
+    build: ..
     ports: ["127.0.0.1:7707:7707"]
   permitd2:
     <<: *permitd
+    pull_policy: never # permitd1 builds the image
     ports: ["127.0.0.1:7708:7707"]
 
   redis1:

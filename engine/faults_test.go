@@ -88,7 +88,6 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 			}
 			redisDo(t, s, "SAVE")
 		}},
-		{"maxmemory is used up", do("CONFIG", "SET", "maxmemory", "1"), do("CONFIG", "SET", "maxmemory", "0")},
 		{"replica of", do("REPLICAOF", "127.0.0.1", "1"), do("REPLICAOF", "NO", "ONE")},
 		{"busy with a script", func() {
 			go func() { _ = redisClient(s).Eval(context.Background(), "while true do end", nil).Err() }() // until it is killed
@@ -109,6 +108,8 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 		fault.fix()
 		isNode(t, e, "up after "+fault.reason, func(n NodeStatus) bool { return n.State == "up" && n.Behind < 100 })
 	}
+	redisDo(t, s, "CONFIG", "SET", "maxmemory", "1") // the two others have room, so the workers go on
+	isNode(t, e, "full", func(n NodeStatus) bool { return n.State == "up" && strings.Contains(n.Reason, "maxmemory is used up") })
 	for _, loss := range [][]any{{"FLUSHALL"}, {"HDEL", "permitd:state", "s/shared"}} {
 		redisDo(t, s, loss...)
 		isNode(t, e, fmt.Sprint("filled again after ", loss), func(n NodeStatus) bool {

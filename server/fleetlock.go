@@ -10,7 +10,7 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
-// FleetLock is the protocol by which machines with Zincati (Fedora CoreOS) or Flatcar's update agent ask before they reboot:
+// FleetLock is the protocol by which machines with Zincati (Fedora CoreOS) ask before they reboot:
 // https://coreos.github.io/zincati/development/fleetlock/protocol/. A group of machines is a semaphore, with one permit unless an
 // operator declares more.
 const (

@@ -45,6 +45,7 @@ func TestKubernetesKnowsEveryField(t *testing.T) {
 
 func TestPrometheusTakesItsFiles(t *testing.T) {
 	run(t, "promtool", "check", "config", "../prometheus/prometheus.yml")
+	run(t, "promtool", "check", "config", "--syntax-only", "../prometheus/kubernetes.yml") // its token is not here
 	run(t, "promtool", "test", "rules", "../prometheus/permitd.rules.test.yml")
 }
 

@@ -3,6 +3,8 @@
 #	permitd token new ops --scopes lease,read,operate >tokens.yaml
 #	kubectl create secret generic permitd-tokens --from-file=tokens.yaml
 #	kubectl apply -f deploy/kubernetes
+#
+# Prometheus needs a token, too: see deploy/prometheus/kubernetes.yml.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -17,9 +19,6 @@ spec:
   template:
     metadata:
       labels: {app: permitd}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "7707"
     spec:
       automountServiceAccountToken: false
       securityContext:
@@ -39,6 +38,9 @@ spec:
           env:
             - name: PERMITD_REDIS
               value: redis-0.redis:6379,redis-1.redis:6379,redis-2.redis:6379
+            - name: PERMITD_ADVERTISE
+              valueFrom:
+                fieldRef: {fieldPath: status.podIP}
             - name: PERMITD_TOKENS
               value: /etc/permitd/tokens.yaml
           ports:

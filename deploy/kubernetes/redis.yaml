@@ -29,7 +29,8 @@ spec:
       containers:
         - name: redis
           image: redis:7.4
-          args: [redis-server, --appendonly, "yes", --appendfsync, always, --maxmemory-policy, noeviction]
+          # maxmemory is under half of the limit below: a node that is refilled has two copies for a moment
+          args: [redis-server, --appendonly, "yes", --appendfsync, always, --maxmemory, 400mb, --maxmemory-policy, noeviction]
           ports:
             - {name: redis, containerPort: 6379}
           readinessProbe:

@@ -21,7 +21,15 @@ tests:
       - {series: 'permitd_acquire_wait_seconds_bucket{instance="a",le="5"}', values: 0+100x999}
       - {series: 'permitd_acquire_wait_seconds_bucket{instance="a",le="10"}', values: 0+100x999}
       - {series: 'permitd_acquire_wait_seconds_bucket{instance="a",le="+Inf"}', values: 0+100x999}
+      - {series: 'permitd_leader_connected{instance="b"}', values: 1x718 0 0 1x99}
+      - {series: 'permitd_elections_total{instance="a",reason="unreachable"}', values: 1x999}
+      - {series: 'permitd_recovery_remaining_seconds{instance="a"}', values: 0x999}
+      - {series: 'permitd_nodes_full{instance="a"}', values: 0x999}
     alert_rule_test: &silent
+      - {eval_time: 2h, alertname: PermitdLeaderUnreachable}
+      - {eval_time: 2h, alertname: PermitdLeaderReplaced}
+      - {eval_time: 2h, alertname: PermitdRecovering}
+      - {eval_time: 2h, alertname: PermitdNodesFull}
       - {eval_time: 2h, alertname: PermitdAbsent}
       - {eval_time: 2h, alertname: PermitdNoLeader}
       - {eval_time: 2h, alertname: PermitdNoSpareNode}
@@ -92,3 +100,21 @@ tests:
           - {labels: '{alertname="PermitdLeasesLost"}', value: 1}
           - {labels: '{alertname="PermitdPolicyFails"}', value: 1}
           - {labels: '{alertname="PermitdSlow"}', value: 1}
+
+  - name: there is a leader, and still no permits
+    interval: 10s
+    input_series:
+      - {series: 'permitd_build_info{instance="a"}', values: 1x99}
+      - {series: 'permitd_leader{instance="a"}', values: 1x99}
+      - {series: 'permitd_leader_connected{instance="b"}', values: 0x99}
+      - {series: 'permitd_elections_total{instance="a",reason="unreachable"}', values: 0 1x99}
+      - {series: 'permitd_recovery_remaining_seconds{instance="a"}', values: 3600-10x99}
+      - {series: 'permitd_nodes_full{instance="a"}', values: 0 1 0 1 0 1 0}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="PermitdLeaderUnreachable"}', value: 1}
+          - {labels: '{alertname="PermitdLeaderReplaced"}', value: 1}
+          - {labels: '{alertname="PermitdRecovering"}', value: 1}
+          - {labels: '{alertname="PermitdNodesFull"}', value: 1}

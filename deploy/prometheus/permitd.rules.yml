@@ -17,6 +17,34 @@ groups:
         annotations:
           summary: Nobody gets permits
           description: permitd has no leader, or fewer than half of the nodes work. `permitd nodes` says why.
+      - alert: PermitdLeaderUnreachable
+        expr: permitd_leader_connected == 0 and on () max(permitd_leader) == 1
+        for: 30s
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach the leader and answers 503"
+          description: Its log says why. Check `--advertise` of the leader, and the network between the servers.
+      - alert: PermitdLeaderReplaced
+        expr: sum(increase(permitd_elections_total{reason="unreachable"}[15m])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: A leader was replaced because no other server could reach it
+          description: The log of the new leader has its address. Check its `--advertise` and its firewall before it leads again.
+      - alert: PermitdRecovering
+        expr: max(permitd_recovery_remaining_seconds) > 0
+        for: 30s
+        labels: {severity: page}
+        annotations:
+          summary: Nobody gets permits for another {{ $value | humanizeDuration }}
+          description: >-
+            The nodes lost data, and permitd waits until all leases that it may have lost have expired.
+            If their holders have stopped, `permitd nodes resume` ends the pause.
+      - alert: PermitdNodesFull
+        expr: max(avg_over_time(permitd_nodes_full[5m])) > 0.1
+        labels: {severity: page}
+        annotations:
+          summary: Redis is at its maxmemory, and new leases are refused
+          description: Raise `maxmemory` on all nodes, or see with `permitd ps` who holds so many leases.
       - alert: PermitdNoSpareNode
         expr: max(permitd_nodes_in_quorum) == (max(permitd_nodes_configured) + 1) / 2 and max(permitd_nodes_configured) > 1
         for: 2m

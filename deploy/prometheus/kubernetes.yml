@@ -1,0 +1,13 @@
+# A job for the pods of deploy/kubernetes. /metrics needs a token, which the prometheus.io annotations cannot carry:
+#
+#	permitd token new prometheus --scopes read >>tokens.yaml 2>token
+#	kubectl create secret generic permitd-metrics --from-file=token
+#
+# Update the secret permitd-tokens, and mount the new one into Prometheus at the path below.
+rule_files: [permitd.rules.yml]
+scrape_configs:
+  - job_name: permitd
+    authorization: {credentials_file: /etc/prometheus/secrets/permitd-metrics/token}
+    kubernetes_sd_configs:
+      - role: pod
+        selectors: [{role: pod, label: app=permitd}]
