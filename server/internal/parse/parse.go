@@ -72,7 +72,6 @@ func Bool(text string) (bool, error) {
 const decimal = `\d+(?:\.\d+)?`
 
 var (
-	bareNumber   = regexp.MustCompile(`^` + decimal + `$`)
 	durationPart = regexp.MustCompile(`^(` + decimal + `)\pZ*(\pL+)\pZ*`)
 	isoDuration  = regexp.MustCompile(strings.ReplaceAll(`(?i)^P((?:#W)?(?:#D)?)(?:T((?:#H)?(?:#M)?(?:#S)?))?$`, "#", decimal))
 )
@@ -87,9 +86,6 @@ func Duration(text string) (time.Duration, error) {
 	invalid := &Error{text, `a duration with its unit, such as "25s" or "1h"`}
 	if len(rest) > valueMax {
 		return 0, invalid
-	}
-	if bareNumber.MatchString(rest) {
-		return 0, &Error{text, fmt.Sprintf(`a duration with its unit, such as "%ss" or "%[1]sm"`, rest)}
 	}
 	rest, negative := strings.CutPrefix(rest, "-")
 	if iso := isoDuration.FindStringSubmatch(rest); iso != nil {

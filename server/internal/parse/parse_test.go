@@ -32,7 +32,7 @@ func TestDurationsNeedAUnit(t *testing.T) {
 		"0": 0, "1d": 24 * time.Hour, "5 min": 5 * time.Minute, "5\u00a0Min": 5 * time.Minute, "PT2S": 2 * time.Second, "P1DT1M": 1441 * time.Minute,
 		"PT0.1S": 100 * time.Millisecond, "1 hour 30 minutes": 90 * time.Minute, "1.5d": 36 * time.Hour, "-1w": -168 * time.Hour,
 	}, "", "30", "1h30", "1M", "P1M", "P1Y", "P", "PT", "1,5h", "1:30", "s", "999999d", "1 000 s")
-	if _, err := Duration("30"); !strings.Contains(err.Error(), `unit, such as "30s"`) {
+	if _, err := Duration("30"); !strings.Contains(err.Error(), `unit, such as "25s" or "1h", not "30"`) {
 		t.Error(err)
 	}
 }
