@@ -12,33 +12,6 @@ import (
 	"time"
 )
 
-// Grant asks for a lease that nobody keeps alive: it ends with its TTL unless it is renewed or released. It is for programs
-// that end before the lease does; others use Acquire. The request may wait for up to 10 minutes; by default it is 10 s.
-func (c *Client) Grant(ctx context.Context, semaphore string, r Request) (Grant, error) {
-	to := path("semaphores", semaphore, "/acquire", nil)
-	if len(r.Also) > 0 {
-		to = "/v1/acquire"
-	}
-	return answer[Grant](ctx, c, http.MethodPost, to, nil, r.json(semaphore))
-}
-
-// Renew extends a lease to ttl from now; 0: by its TTL.
-func (c *Client) Renew(ctx context.Context, secret string, ttl time.Duration) (Grant, error) {
-	return answer[Grant](ctx, c, http.MethodPost, "/v1/renew", nil, renewal{secret, duration(ttl)})
-}
-
-// Released tells what a release did.
-type Released struct {
-	ID     string `json:"id"`
-	State  string `json:"state"`  // released, or held if some permits were kept
-	Weight int    `json:"weight"` // permits that are still held
-}
-
-// Release gives a lease back, or all but keep of its permits. Doing it again changes nothing.
-func (c *Client) Release(ctx context.Context, secret string, keep int) (Released, error) {
-	return answer[Released](ctx, c, http.MethodPost, "/v1/release", nil, map[string]any{"lease": secret, "keep": keep})
-}
-
 // Definition says what a semaphore is. Durations are written "30s". What a Put leaves out gets its default.
 type Definition struct {
 	Limit       int      `json:"limit,omitempty" yaml:"limit,omitempty"`             // required, unless Slots names the permits
@@ -311,7 +284,7 @@ func (c *Client) Policies(ctx context.Context) iter.Seq2[Policy, error] {
 func (c *Client) Module(ctx context.Context, name string) ([]byte, error) {
 	module, err := c.read(ctx, http.MethodGet, path("policies", name, "", nil), http.Header{"Accept": {"application/wasm"}}, nil)
 	if err == nil && !bytes.HasPrefix(module, []byte("\x00asm")) {
-		return nil, fmt.Errorf("%s has not answered with the module of %s", c.base, name)
+		return nil, fmt.Errorf("the server has not answered with the module of %s", name)
 	}
 	return module, err
 }

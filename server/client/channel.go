@@ -3,9 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -15,8 +13,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-
-	"github.com/gorilla/websocket"
 )
 
 const (
@@ -24,21 +20,22 @@ const (
 	graceMax      = 10 * time.Minute // the server cuts it to the TTL
 	answerTimeMax = 5 * time.Second  // for a release to be confirmed
 
-	dialTimeMax  = 5 * time.Second
-	writeTimeMax = 5 * time.Second
-	pingEvery    = 5 * time.Second
-	silenceMax   = 12 * time.Second // then another connection is tried, while leases of the usual TTL are still valid
-	answerLate   = 15 * time.Second // after the end of a wait; the server looks for a leader for 10 s
-	lookEvery    = 200 * time.Millisecond
-	redialFirst  = 50 * time.Millisecond
-	redialMax    = 2 * time.Second
-	never        = time.Duration(math.MaxInt64)
+	dialTimeMax = 5 * time.Second
+	pingEvery   = 5 * time.Second
+	silenceMax  = 12 * time.Second // then another connection is tried, while leases of the usual TTL are still valid
+	answerLate  = 15 * time.Second // after the end of a wait; the server looks for a leader for 10 s
+	lookEvery   = 200 * time.Millisecond
+	redialFirst = 50 * time.Millisecond
+	redialMax   = 2 * time.Second
+	never       = time.Duration(math.MaxInt64)
+
+	renewalSlackMin = 300 * time.Millisecond
+	suspendedAfter  = time.Second // between two looks at the clock
+
+	notRenewed = "it was not renewed in time"
 )
 
-var (
-	errClosed = errors.New("the client is closed")
-	errSilent = errors.New("it is connected but does not answer")
-)
+var errSilent = errors.New("it is connected but does not answer")
 
 // channel holds all leases of a client over one connection. When that breaks, it makes another one, attaches the leases and asks
 // again for those that wait, as long as there are any.
@@ -46,12 +43,13 @@ var (
 // Three goroutines serve it from the first request until close: run connects and reads, write sends what is queued, and watch
 // looks at the clock. None of them waits for another, so a lease is lost in time whatever the connection does.
 type channel struct {
-	client *Client
-	now    func() time.Duration // bootTime, but in tests
-	ctx    context.Context      // ends with close
-	stop   context.CancelFunc
-	work   sync.WaitGroup
-	wake   chan struct{} // there is something to connect for
+	client   *Client
+	now      func() time.Duration // bootTime, but in tests
+	ctx      context.Context      // ends with close
+	stop     context.CancelFunc
+	work     sync.WaitGroup
+	wake     chan struct{} // there is something to connect for
+	incoming message       // reused by the reader
 
 	mu        sync.Mutex        // guards what follows
 	leases    map[string]*Lease // by ref, from the request until the server has nothing to do with them any more
@@ -61,19 +59,11 @@ type channel struct {
 	closed    bool
 	conn      *connection // nil: there is none
 	failed    error       // why there was none
-	failedAt  time.Duration
 	clock     clock
 	pinged    time.Duration // when the ping was sent that is not answered; 0: there is none
 	nextPing  time.Duration
 	connected time.Duration // when the server was connected for certain
 	pause     time.Duration // before the next connection, as the server wishes
-}
-
-// connection is a WebSocket and what is to be sent over it.
-type connection struct {
-	ws    *websocket.Conn
-	queue []any         // guarded by channel.mu
-	more  chan struct{} // the queue is not empty
 }
 
 func newChannel(c *Client) *channel {
@@ -109,12 +99,12 @@ func (ch *channel) begin(l *Lease) error {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	if ch.closed {
-		return errClosed
+		return ErrClosed
 	}
 	ch.last++
 	l.ref = strconv.Itoa(ch.last)
 	l.began = ch.now()
-	l.deadline = l.began + max(0, l.request.Wait)
+	l.deadline = l.began + min(max(0, l.request.Wait), never/2)
 	ch.leases[l.ref] = l
 	if !ch.started {
 		ch.started = true
@@ -122,7 +112,8 @@ func (ch *channel) begin(l *Lease) error {
 		ch.work.Go(ch.watch)
 	}
 	if ch.conn != nil {
-		ch.resume(l)
+		ch.resume(l, l.began)
+		return nil
 	}
 	select {
 	case ch.wake <- struct{}{}:
@@ -139,7 +130,7 @@ func (ch *channel) giveBack(l *Lease) {
 	if l.releasing || ch.leases[l.ref] != l {
 		return
 	}
-	l.releasing = true
+	l.releasing, l.releasedAt = true, ch.now()
 	switch {
 	case ch.conn != nil:
 		ch.release(l)
@@ -174,175 +165,36 @@ func (ch *channel) close() {
 	}
 }
 
-// run keeps a connection as long as there is something to hold or to ask for.
-func (ch *channel) run() {
-	pause := time.Duration(0)
-	for ch.needed(pause) {
-		began := ch.now()
-		conn, err := ch.dial()
-		if err == nil {
-			err = ch.serve(conn)
-		}
-		pause = min(max(2*pause, redialFirst), redialMax)
-		if ch.now()-began > redialMax {
-			pause = redialFirst
-		}
-		pause = ch.broke(err, pause)
-	}
-}
-
-// needed waits until a connection is needed, and about as long as pause. It returns false after close.
-func (ch *channel) needed(pause time.Duration) bool {
-	if pause > 0 {
-		pause = pause/2 + rand.N(pause) // not all clients at once
-	}
-	select {
-	case <-ch.ctx.Done():
-		return false
-	case <-time.After(pause):
-	}
-	for {
-		ch.mu.Lock()
-		needed := len(ch.leases) > 0
-		ch.mu.Unlock()
-		if needed {
-			return true
-		}
-		select {
-		case <-ch.ctx.Done():
-			return false
-		case <-ch.wake:
-		}
-	}
-}
-
-// dial opens a connection. The error is a *Problem if the server refused.
-func (ch *channel) dial() (*connection, error) {
-	ctx, cancel := context.WithTimeout(ch.ctx, dialTimeMax)
-	defer cancel()
-	dialer := websocket.Dialer{Subprotocols: []string{"permitd.v1"}, Proxy: http.ProxyFromEnvironment, TLSClientConfig: ch.client.tls}
-	ws, response, err := dialer.DialContext(ctx, "ws"+strings.TrimPrefix(ch.client.base, "http")+"/v1/ws", ch.client.header())
-	if err == nil {
-		return &connection{ws: ws, more: make(chan struct{}, 1)}, nil
-	}
-	if response == nil {
-		return nil, err
-	}
-	text := make([]byte, 1<<10) // as much as there is of the body
-	n, _ := response.Body.Read(text)
-	return nil, problemOf(response.StatusCode, text[:n])
-}
-
-// serve takes up everything over a new connection, and then reads until it breaks.
-func (ch *channel) serve(conn *connection) error {
-	defer context.AfterFunc(ch.ctx, func() {
-		bye := websocket.FormatCloseMessage(websocket.CloseNormalClosure, "")
-		_ = conn.ws.WriteControl(websocket.CloseMessage, bye, time.Now().Add(time.Second)) // it is closed anyway
-		_ = conn.ws.Close()
-	})()
-	ch.work.Go(func() { ch.write(conn) })
-	ch.mu.Lock()
-	ch.conn = conn
-	ch.ping()
-	for _, l := range slices.SortedFunc(maps.Values(ch.leases), func(a, b *Lease) int { return cmp.Compare(a.began, b.began) }) {
-		ch.resume(l)
-	}
-	ch.mu.Unlock()
-	conn.ws.SetPingHandler(func(text string) error {
-		_ = conn.ws.WriteControl(websocket.PongMessage, []byte(text), time.Now().Add(writeTimeMax)) // the reader notices
-		return conn.ws.SetReadDeadline(time.Now().Add(silenceMax))
-	})
-	for {
-		if err := conn.ws.SetReadDeadline(time.Now().Add(silenceMax)); err != nil {
-			return err
-		}
-		_, text, err := conn.ws.ReadMessage()
-		if err != nil {
-			return err
-		}
-		if err := ch.hear(text); err != nil {
-			return err
-		}
-	}
-}
-
-// write sends what is queued until the connection ends.
-func (ch *channel) write(conn *connection) {
-	defer func() { _ = conn.ws.Close() }() // ends the reader
-	for range conn.more {
-		ch.mu.Lock()
-		queue := conn.queue
-		conn.queue = nil
-		ch.mu.Unlock()
-		for _, m := range queue {
-			if conn.ws.SetWriteDeadline(time.Now().Add(writeTimeMax)) != nil || conn.ws.WriteJSON(m) != nil {
-				return
-			}
-		}
-	}
-}
-
-// broke notes that there is no connection and why. It returns the pause before the next one: at least as long as the server wishes, but
-// short if a lease would be lost by it.
-func (ch *channel) broke(err error, pause time.Duration) time.Duration {
-	ch.mu.Lock()
-	defer ch.mu.Unlock()
-	if ch.conn != nil {
-		close(ch.conn.more)
-		ch.conn = nil
-	}
-	if websocket.IsCloseError(err, closeUnauthenticated) {
-		err = &Problem{Status: http.StatusUnauthorized, Kind: "unauthenticated", Detail: "a token is needed, or this one is not valid any more"}
-	}
-	refused, ok := errors.AsType[*Problem](err)
-	final := ok && refused.Status < http.StatusInternalServerError && !refused.temporary()
-	ch.failed, ch.failedAt, ch.pinged = err, ch.now(), 0
-	for _, l := range ch.leases {
-		switch {
-		case l.granted: // it is attached to the next connection, or lost in time
-		case final, l.releasing:
-			ch.answer(l, err)
-			ch.forget(l)
-		default:
-			l.tell(Waiting{Err: err})
-		}
-	}
-	pause, ch.pause = max(pause, ch.pause), 0
-	for _, l := range ch.leases {
-		if l.granted {
-			pause = min(pause, max(redialFirst, (l.until-ch.now())/8))
-		}
-	}
-	return pause
-}
-
 // hear takes in a message. Unknown ones are ignored.
 func (ch *channel) hear(text []byte) error {
-	var m message
-	if err := json.Unmarshal(text, &m); err != nil {
-		return fmt.Errorf("%s does not speak as permitd does: %w", ch.client.base, err)
+	m := &ch.incoming
+	if err := m.decode(text); err != nil {
+		return err
 	}
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
+	ch.conn.quietLooks = 0
 	switch l := ch.leases[m.Ref]; m.Type {
 	case "waiting":
 		if l != nil {
-			l.place = m.Place
-			l.tell(Waiting{
-				Ahead: m.Ahead, Expected: time.Duration(m.ExpectedMS) * time.Millisecond, Most: time.Duration(m.MostMS) * time.Millisecond,
-				Paused: m.Paused, Resting: time.Duration(m.RestingMS) * time.Millisecond,
-			})
+			l.place, l.failures = m.Place, 0
+			l.tell(m.waiting())
 		}
 	case "granted":
 		if l != nil && !l.releasing { // or it will be released: the server has been told
-			ch.grant(l, &m)
+			ch.grant(l, m)
 		}
 	case "renewed", "expiring":
 		if l = ch.ids[m.ID]; l != nil {
-			ch.extend(l, &m)
+			l.final = m.Type == "expiring"
+			ch.extend(l, m, ch.now())
+		}
+	case "revoked":
+		if l = ch.ids[m.ID]; l != nil && !l.releasing {
+			ch.revoke(l, m)
 		}
 	case "pong":
-		ch.pong(&m)
+		ch.pong(m)
 	case "lost":
 		switch l = ch.ids[m.ID]; {
 		case l == nil:
@@ -366,8 +218,8 @@ func (ch *channel) hear(text []byte) error {
 // What follows needs mu.
 
 // send queues a message for the connection, which there must be.
-func (ch *channel) send(m any) {
-	ch.conn.queue = append(ch.conn.queue, m)
+func (ch *channel) send(text []byte) {
+	ch.conn.queue = append(ch.conn.queue, text)
 	select {
 	case ch.conn.more <- struct{}{}:
 	default:
@@ -375,32 +227,49 @@ func (ch *channel) send(m any) {
 }
 
 // resume asks for a lease, attaches it, or gives it back, whatever is due.
-func (ch *channel) resume(l *Lease) {
-	l.again = 0
+func (ch *channel) resume(l *Lease, now time.Duration) {
+	l.again, l.asked = 0, now
 	if l.releasing {
 		ch.release(l)
 		return
 	}
-	l.asked = ch.now()
 	if l.granted {
-		ch.send(attachMessage{"attach", l.ref, l.Secret, graceMax.String()})
+		ch.send(encode(&attachMessage{"attach", l.ref, l.Secret, graceMax.String()}))
 		return
 	}
 	m := acquireMessage{Type: "acquire", Ref: l.ref, Grace: graceMax.String(), request: l.request.json(l.name)}
 	if len(l.request.Also) == 0 {
 		m.Semaphore = l.name
 	}
+	if !ch.conn.budgets {
+		m.Cost = nil
+	}
 	m.Place, m.Wait = l.place, max(0, l.deadline-l.asked).String()
-	ch.send(m)
+	text := encode(&m)
+	if err := checkSize(text); err != nil {
+		ch.answer(l, err)
+		ch.forget(l)
+		return
+	}
+	ch.send(text)
 }
 
 // release gives a lease back, or takes a request out of the line.
 func (ch *channel) release(l *Lease) {
-	if l.granted {
-		ch.send(releaseMessage{"release", back + l.ref, l.Secret})
+	if !l.granted {
+		ch.send(encode(&cancelMessage{"cancel", back + l.ref, l.ref}))
 		return
 	}
-	ch.send(cancelMessage{"cancel", back + l.ref, l.ref})
+	m := releaseMessage{Type: "release", Ref: back + l.ref, Lease: l.Secret}
+	if ch.conn.budgets && l.usageErr == nil {
+		m.usage = l.usage
+	}
+	text := encode(&m)
+	if err := checkSize(text); err != nil {
+		l.usageErr, m.usage = err, usage{}
+		text = encode(&m)
+	}
+	ch.send(text)
 }
 
 // grant takes in that a lease was granted, or is attached to this connection. A message that seems to be old may just come from a
@@ -412,46 +281,82 @@ func (ch *channel) grant(l *Lease, m *message) {
 	}
 	ch.ids[l.ID] = l
 	ch.clock.learn(l.asked, now, m.clock())
-	ch.extend(l, m)
+	ch.extend(l, m, now)
 	if !l.granted && ch.clock.when(l.end, now)-now < time.Duration(m.ValidityMS)*time.Millisecond/2 {
 		l.unsure = true
 		ch.ping()
 		return
 	}
-	ch.deliver(l)
+	ch.deliver(l, now)
 }
 
 // extend takes in a message that says how long a lease is valid.
-func (ch *channel) extend(l *Lease, m *message) {
-	l.renewed, l.end = ch.now(), m.end()
-	ch.connected = max(ch.connected, ch.clock.when(time.Duration(m.ClockMS)*time.Millisecond, ch.now())) // it was sent then, or later
-	l.extend(ch)
+func (ch *channel) extend(l *Lease, m *message, now time.Duration) {
+	l.renewed, l.end = now, m.end()
+	ch.connected = max(ch.connected, ch.clock.when(time.Duration(m.ClockMS)*time.Millisecond, now)) // it was sent then, or later
+	l.extend(ch, now)
 }
 
-func (ch *channel) deliver(l *Lease) {
+// deliver hands a lease to Acquire, unless its validity is over already.
+func (ch *channel) deliver(l *Lease, now time.Duration) {
 	l.unsure, l.granted = false, true
+	if now >= l.until {
+		ch.expire(l)
+	}
 	ch.answer(l, nil)
+}
+
+// revoke tells the holder to stop. The lease keeps its permits until the holder releases it.
+func (ch *channel) revoke(l *Lease, m *message) {
+	l.final, l.until = true, 0 // the end may be earlier than before
+	l.lost = cmp.Or(l.lost, &LostError{Reason: "revoked", Detail: m.Detail})
+	l.cancel(l.lost)
+	ch.extend(l, m, ch.now())
+	if !l.granted { // no work has begun
+		ch.answer(l, l.lost)
+		l.releasing = true
+		ch.release(l)
+	}
+}
+
+// expire ends a lease whose validity is over.
+func (ch *channel) expire(l *Lease) {
+	if ch.conn != nil && !l.final {
+		ch.release(l) // or the server would go on renewing it
+	}
+	if l.releasing {
+		ch.forget(l)
+	} else {
+		ch.lose(l, "expired", notRenewed)
+	}
 }
 
 func (ch *channel) ping() {
 	if ch.pinged == 0 {
 		ch.pinged = ch.now()
 		ch.nextPing = ch.pinged + pingEvery
-		ch.send(pingMessage{"ping", "ping"})
+		ch.send(encode(&pingMessage{"ping", "ping"}))
 	}
 }
 
 func (ch *channel) pong(m *message) {
+	now := ch.now()
 	if m.ClockMS > 0 { // a leader is known
-		ch.clock.learn(ch.pinged, ch.now(), m.clock())
+		ch.clock.learn(ch.pinged, now, m.clock())
+	} else if ch.client.servers.count > 1 { // the server may just have started: ask once more
+		if ch.conn.leaderless {
+			ch.conn.abort(errors.New("the server has no leader"))
+		}
+		ch.nextPing = now + time.Second
 	}
+	ch.conn.leaderless = m.ClockMS == 0
 	ch.connected, ch.pinged = max(ch.connected, ch.pinged), 0
 	for _, l := range ch.leases {
 		if l.granted || l.unsure {
-			l.extend(ch)
+			l.extend(ch, now)
 		}
-		if l.unsure {
-			ch.deliver(l)
+		if l.unsure && !l.releasing {
+			ch.deliver(l, now)
 		}
 	}
 }
@@ -463,12 +368,18 @@ func (ch *channel) refused(ref string, p *Problem) {
 	case l == nil:
 	case p.Field == "place" && l.place != "": // the cluster has lost everything, and its secret too
 		l.place = ""
-		ch.resume(l)
-	case p.temporary() && (l.granted || ch.now() < l.deadline):
+		ch.resume(l, ch.now())
+	case p.ofServer() && ch.client.servers.count > 1:
+		l.failures++
+		ch.conn.abort(p)
+	case p.temporary() && (l.granted || ch.now() < l.deadline), l.granted && p.Status >= http.StatusInternalServerError:
 		l.again = ch.now() + time.Second/2 + rand.N(time.Second)
 		if !l.granted {
 			l.tell(Waiting{Err: p})
 		}
+	case l.granted && ref != l.ref && l.usageErr == nil && (p.Is(ErrInvalid) || p.Kind == "upgrade_required"):
+		l.usageErr = p // a wrong amount must not keep the permits taken
+		ch.release(l)
 	case l.granted:
 		reason := strings.TrimPrefix(p.Kind, "lease_")
 		if p.Kind == "unknown_lease" {
@@ -483,7 +394,7 @@ func (ch *channel) refused(ref string, p *Problem) {
 
 // lose ends a lease that is not held any more.
 func (ch *channel) lose(l *Lease, reason, detail string) {
-	l.lost = &LostError{Reason: reason, Detail: detail}
+	l.lost = cmp.Or(l.lost, &LostError{Reason: reason, Detail: detail})
 	l.cancel(l.lost)
 	ch.answer(l, l.lost)
 	ch.forget(l)
@@ -503,7 +414,8 @@ func (ch *channel) forget(l *Lease) {
 	if ch.ids[l.ID] == l {
 		delete(ch.ids, l.ID)
 	}
-	ch.answer(l, errClosed) // unless there was another answer
+	ch.answer(l, ErrClosed) // unless there was another answer
+	l.over = true
 	close(l.done)
 }
 
@@ -511,16 +423,19 @@ func (ch *channel) forget(l *Lease) {
 func (ch *channel) watch() {
 	tick := time.NewTicker(lookEvery) // timers stand still while the machine is suspended
 	defer tick.Stop()
-	for {
+	for last := ch.now(); ; last = ch.now() {
 		select {
 		case <-ch.ctx.Done():
 			return
 		case <-tick.C:
 		}
+		if ch.now()-last > suspendedAfter { // renewals may be waiting in the socket: let the reader go first
+			time.Sleep(lookEvery / 2)
+		}
 		ch.mu.Lock()
 		now := ch.now()
-		if ch.conn != nil && now >= ch.nextPing {
-			ch.ping()
+		if ch.conn != nil {
+			ch.checkConnection(now)
 		}
 		for _, l := range ch.leases {
 			ch.look(l, now)
@@ -529,28 +444,35 @@ func (ch *channel) watch() {
 	}
 }
 
+// checkConnection pings, and gives a silent connection up. Counting looks leaves out the time for which the program was suspended.
+func (ch *channel) checkConnection(now time.Duration) {
+	if now >= ch.nextPing {
+		ch.ping()
+	}
+	if ch.conn.quietLooks++; ch.conn.quietLooks > int(silenceMax/lookEvery) {
+		ch.conn.abort(errSilent)
+	}
+}
+
 // look does what is due for a lease.
 func (ch *channel) look(l *Lease, now time.Duration) {
+	servers := ch.client.servers.count
 	switch {
 	case l.granted && now >= l.until:
-		if ch.conn != nil {
-			ch.release(l) // or the server would go on renewing it
-		}
-		if l.releasing {
-			ch.forget(l)
-		} else {
-			ch.lose(l, "expired", "it was not renewed in time")
-		}
-	case !l.granted && ch.conn == nil && ch.failedAt > l.began && now >= l.deadline,
-		!l.granted && !l.releasing && ch.conn != nil && now >= l.deadline+answerLate:
-		ch.answer(l, fmt.Errorf("no answer from %s in time: %w", ch.client.base, cmp.Or(ch.failed, errSilent)))
+		ch.expire(l)
+	case !l.granted && ch.conn == nil && l.failures >= servers && now >= l.deadline,
+		!l.granted && !l.releasing && now >= l.deadline+answerLate:
+		ch.answer(l, unavailable("no answer in time: %w", cmp.Or(ch.failed, errSilent)))
 		l.releasing = true
 		if ch.conn != nil {
 			ch.release(l)
 		} else {
 			ch.forget(l)
 		}
-	case l.again > 0 && now >= l.again && ch.conn != nil:
-		ch.resume(l)
+	case ch.conn == nil:
+	case l.again > 0 && now >= l.again:
+		ch.resume(l, now)
+	case servers > 1 && l.overdue(now):
+		ch.conn.abort(errors.New("a renewal is overdue"))
 	}
 }

@@ -2,7 +2,9 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 )
@@ -156,5 +158,95 @@ func TestAReleaseThatOvertakesAnAttachIsNoLoss(t *testing.T) {
 	s.hear(`{"type":"lost","id":"a","reason":"released"}`)
 	if err := l.Release(); err != nil {
 		t.Error(err)
+	}
+}
+
+// sent returns what was queued since the last call.
+func (s *script) sent() string {
+	text := fmt.Sprintf("%s", s.ch.conn.queue)
+	s.ch.conn.queue = nil
+	return text
+}
+
+// hold gets a lease that is valid for 28 s.
+func (s *script) hold() *Lease {
+	s.ping(0, 100*time.Second)
+	l := s.ask()
+	s.granted(100*time.Second, 28*time.Second)
+	s.sent()
+	return l
+}
+
+func TestAReleaseAfterTheValidityReportsTheLoss(t *testing.T) {
+	s := newScript(t)
+	l := s.hold()
+	s.now += time.Minute
+	s.ch.giveBack(l)
+	s.ch.look(l, s.now)
+	if err := l.Release(); !errors.Is(err, ErrLost) {
+		t.Error(err)
+	}
+}
+
+func TestRenewalsThatWereNotReadYetCountForARelease(t *testing.T) {
+	s := newScript(t)
+	l := s.hold()
+	s.now += 30 * time.Second
+	s.ch.giveBack(l)
+	s.hear(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":120000}`)
+	s.hear(`{"type":"released","ref":"-1"}`)
+	if err := l.Release(); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestAGrantThatIsReadAfterItsEndIsNotHandedOut(t *testing.T) {
+	s := newScript(t)
+	s.ping(0, 100*time.Second)
+	l := s.ask()
+	s.now += time.Minute
+	s.granted(100*time.Second, 28*time.Second)
+	s.hear(`{"type":"pong","ref":"ping","clock_ms":160000}`)
+	if err := <-l.answer; !errors.Is(err, ErrLost) {
+		t.Error(err)
+	}
+}
+
+func TestARevokedLeaseIsKeptUntilItsHolderReleasesIt(t *testing.T) {
+	s := newScript(t)
+	l := s.hold()
+	s.hear(`{"type":"revoked","id":"a","detail":"deploy","validity_ms":28000,"clock_ms":100000}`)
+	if err := context.Cause(l.Context()); !errors.Is(err, ErrRevoked) || !near(l.Validity(), 28*time.Second) {
+		t.Error(err, l.Validity())
+	}
+	s.ch.resume(l, s.now)
+	if sent := s.sent(); !strings.Contains(sent, "attach") || strings.Contains(sent, "release") {
+		t.Error(sent)
+	}
+	s.ch.giveBack(l)
+	s.hear(`{"type":"released","ref":"-1"}`)
+	if sent, err := s.sent(), l.Release(); !strings.Contains(sent, "release") || !errors.Is(err, ErrRevoked) {
+		t.Error(sent, err)
+	}
+}
+
+func TestOnlyAServerWithBudgetsHearsOfThem(t *testing.T) {
+	for _, budgets := range []bool{false, true} {
+		s := newScript(t)
+		s.ch.conn.budgets = budgets
+		l, waiter := s.hold(), s.ask()
+		l.Settle(map[string]int64{"tokens": 0})
+		l.Backoff(time.Second)
+		s.ch.giveBack(l)
+		s.sent()
+		waiter.request.Cost = map[string]int64{"tokens": 5}
+		s.ch.resume(l, s.now) // as after a reconnect
+		s.ch.resume(waiter, s.now)
+		sent := s.sent()
+		for _, field := range []string{`"cost":{"tokens":5}`, `"used":{"tokens":0}`, `"backoff":"1s"`} {
+			if strings.Contains(sent, field) != budgets {
+				t.Error(budgets, field, sent)
+			}
+		}
 	}
 }

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"fmt"
+	"maps"
 	"time"
 )
 
@@ -30,7 +30,9 @@ type Request struct {
 	Attributes map[string]string // for the semaphore's policy, and its ShareBy
 
 	Supersede        string // a group: ends the waiting requests of the same group, user and semaphore
-	SupersedeHolders bool   // breaks their leases, too
+	SupersedeHolders bool   // revokes their leases, too, and waits until they have ended
+
+	Cost map[string]int64 // what the work is expected to use, by budget; 1 of each. Budgets that the semaphores lack are ignored
 
 	// Waiting is called when the request is in line, when its place has changed, and when the server cannot be reached. It must
 	// not block and must not call the client. Used by Acquire alone.
@@ -45,6 +47,12 @@ type Waiting struct {
 	Paused   bool          // nothing is granted until an operator says so
 	Resting  time.Duration // nothing is granted for so long: the nodes had lost their memory, and earlier leases must end first
 	Err      error         // the server cannot be reached, and is tried again; nil: the request is in line
+
+	Cause    string // what it waits for: permits, budget, backoff, share, reserved, paused or recovering; older servers do not say
+	Budget   string // the budget that is short
+	Share    string // the share that is at its cap
+	ShareMax int    // that cap
+	Detail   string // the cause as a sentence for people
 }
 
 // Permits is what a lease has of one semaphore.
@@ -53,6 +61,9 @@ type Permits struct {
 	Requested int    `json:"requested"`
 	Weight    int    `json:"weight"` // how many it takes: what was requested, or what a policy made of that
 	Slots     []int  `json:"slots"`  // their numbers, from 0
+
+	SlotNames []string         `json:"slot_names,omitempty"` // their names, if the semaphore names its slots
+	Cost      map[string]int64 `json:"cost,omitempty"`       // what was charged, by budget
 }
 
 // Grant is a lease as the server tells of it. The times are those when the answer was sent; 0 of a lease that lives until it is
@@ -94,32 +105,30 @@ type Lease struct {
 	end       time.Duration // of the validity, on the leader's clock
 	until     time.Duration // when the validity is over, at the earliest
 	lost      *LostError
-}
 
-// LostError is why a lease ended without Release: the cause of its context.
-type LostError struct {
-	Reason string // expired, released, broken, moved or deleted
-	Detail string // what the operator who broke it said, or why it could not be renewed
-}
-
-func (e *LostError) Error() string {
-	text := "the lease was lost: " + e.Reason
-	if e.Detail != "" {
-		text += ": " + e.Detail
-	}
-	return text
+	failures   int  // how many servers could not take the request
+	final      bool // no more renewals come
+	over       bool // done is closed
+	releasedAt time.Duration
+	usage      usage // for the release
+	usageErr   error // why the release had to go without it
 }
 
 // Acquire waits for permits of a semaphore. The lease is kept alive until Release or Close.
 //
-// An error is that of ctx, a *Problem (of kind no_permit when the request's Wait is over), or tells why the server could not be
-// reached until then. Temporary failures are tried again as long as the request may wait.
+// An error is that of ctx, a *Problem (ErrNoPermit when the request's Wait is over), or ErrUnavailable if no server could be
+// reached until then. Temporary failures are tried again as long as the request may wait. Others, such as a wrong token or an
+// untrusted certificate, are returned at once.
 func (c *Client) Acquire(ctx context.Context, semaphore string, r Request) (*Lease, error) {
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
 	l := &Lease{channel: c.channel, name: semaphore, request: r, place: r.Place, answer: make(chan error, 1), done: make(chan struct{})}
 	l.request.Key = cmp.Or(r.Key, rand.Text())
 	l.request.Wait = cmp.Or(r.Wait, waitMax)
 	l.ctx, l.cancel = context.WithCancelCause(ctx)
 	if err := c.channel.begin(l); err != nil {
+		l.cancel(err)
 		return nil, err
 	}
 	select {
@@ -135,15 +144,16 @@ func (c *Client) Acquire(ctx context.Context, semaphore string, r Request) (*Lea
 	}
 }
 
-// Context ends when the lease is lost, and then has a *LostError as its cause. It also ends with Release and with the context
+// Context ends when the lease is lost or revoked, and then has a *LostError as its cause. It also ends with Release and with the context
 // that Acquire was given, whose values it has.
 func (l *Lease) Context() context.Context { return l.ctx }
 
-// Validity is how long the lease may still be trusted if it is not renewed. 0: it is over.
+// Validity is how long the lease may still be trusted if it is not renewed. 0: it is over. A revoked lease keeps its permits
+// for so long, which is the time that its work has to stop.
 func (l *Lease) Validity() time.Duration {
 	l.channel.mu.Lock()
 	defer l.channel.mu.Unlock()
-	if l.lost != nil || l.releasing {
+	if l.over || l.releasing {
 		return 0
 	}
 	return max(0, l.until-l.channel.now())
@@ -166,22 +176,60 @@ func (l *Lease) Silence() (time.Duration, error) {
 	return silence, nil
 }
 
+// Settle notes what the work really used, by budget. The release carries it, and the difference to Request.Cost is refunded or
+// charged. A later call replaces the amounts that it names. After Release it has no effect.
+func (l *Lease) Settle(used map[string]int64) {
+	l.channel.mu.Lock()
+	defer l.channel.mu.Unlock()
+	if l.releasing {
+		return
+	}
+	if l.usage.Used == nil {
+		l.usage.Used = map[string]int64{}
+	}
+	maps.Copy(l.usage.Used, used)
+}
+
+// Backoff makes the semaphore grant nothing for d from the release on, at most for its backoff_max: call it when the resource
+// answers 429. After Release it has no effect.
+func (l *Lease) Backoff(d time.Duration) {
+	l.channel.mu.Lock()
+	defer l.channel.mu.Unlock()
+	if !l.releasing {
+		l.usage.Backoff = duration(max(0, d))
+	}
+}
+
 // Release gives the permits back and waits until the server has confirmed it, for up to five seconds; after that it goes on in
-// the background. The error says that the lease was lost before, so that the work was not protected until its end, or that
-// there was no answer.
+// the background. The error is a *LostError if the lease was lost or revoked before, ErrUnavailable if there was no answer, or a
+// *Problem if the permits are free but the values of Settle or Backoff were refused.
 func (l *Lease) Release() error {
 	l.channel.giveBack(l)
+	timeout := time.NewTimer(answerTimeMax)
+	defer timeout.Stop()
 	select {
 	case <-l.done:
-	case <-time.After(answerTimeMax):
-		return fmt.Errorf("the server did not confirm the release of %s; its permits are free in %v at the latest", l.name, time.Duration(l.TTLMS)*time.Millisecond)
+	case <-timeout.C:
 	}
 	l.channel.mu.Lock()
 	defer l.channel.mu.Unlock()
-	if l.lost != nil {
+	switch {
+	case l.lost != nil:
 		return l.lost
+	case l.releasedAt >= l.until: // the program was suspended, and is quicker than the goroutine that watches the clock
+		return &LostError{Reason: "expired", Detail: notRenewed}
+	case !l.over:
+		return unavailable("the server did not confirm the release of %s; its permits are free in %v at the latest", l.name, l.ttl())
 	}
-	return nil
+	return l.usageErr
+}
+
+func (l *Lease) ttl() time.Duration { return time.Duration(l.TTLMS) * time.Millisecond }
+
+// overdue reports whether a renewal is so late that another server should be tried. One is due at each third of the TTL.
+func (l *Lease) overdue(now time.Duration) bool {
+	slack := max(l.ttl()/10, renewalSlackMin)
+	return l.granted && !l.final && l.TTLMS > 0 && now > l.renewed+l.ttl()/3+slack && now > l.asked+2*slack
 }
 
 // tell calls Request.Waiting.
@@ -193,11 +241,11 @@ func (l *Lease) tell(w Waiting) {
 
 // extend takes in what is known by now: the end of the validity, and until when the server was connected. If it sees the
 // connection break, the lease ends after the grace.
-func (l *Lease) extend(ch *channel) {
+func (l *Lease) extend(ch *channel, now time.Duration) {
 	grace := graceMax
 	if l.TTLMS > 0 {
-		grace = min(grace, time.Duration(l.TTLMS)*time.Millisecond)
+		grace = min(grace, l.ttl())
 	}
 	grace -= grace/20 + 250*time.Millisecond // for the drift of clocks, as in a validity
-	l.until = max(l.until, min(ch.clock.when(l.end, ch.now()), ch.connected+grace))
+	l.until = max(l.until, min(ch.clock.when(l.end, now), ch.connected+grace))
 }

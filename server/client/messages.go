@@ -2,8 +2,13 @@ package client
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
+	"net/http"
 	"time"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 )
 
 // back begins the refs of releases and cancels; behind it stands the ref of the acquire.
@@ -14,18 +19,61 @@ const closeUnauthenticated = 4401
 
 // message is what the server may say over the lease channel.
 type message struct {
-	Type             string `json:"type"`
-	Ref              string `json:"ref"`
-	Ahead            int    `json:"ahead"`
-	Place            string `json:"place"`
-	ExpectedMS       int64  `json:"expected_ms"`
-	MostMS           int64  `json:"most_ms"`
-	Paused           bool   `json:"paused"`
-	RestingMS        int64  `json:"resting_ms"`
-	Reason           string `json:"reason"`
-	Detail           string `json:"detail"`
-	ReconnectAfterMS int64  `json:"reconnect_after_ms"`
+	Type             string   `json:"type"`
+	Ref              string   `json:"ref"`
+	Ahead            int      `json:"ahead"`
+	Place            string   `json:"place"`
+	ExpectedMS       int64    `json:"expected_ms"`
+	MostMS           int64    `json:"most_ms"`
+	Paused           bool     `json:"paused"`
+	RestingMS        int64    `json:"resting_ms"`
+	Reason           string   `json:"reason"`
+	Detail           string   `json:"detail"`
+	ReconnectAfterMS int64    `json:"reconnect_after_ms"`
+	Features         []string `json:"features"`
+	Cause            string   `json:"cause"`
+	Budget           string   `json:"budget"`
+	Share            string   `json:"share"`
+	ShareMax         int      `json:"share_max"`
 	Grant
+}
+
+// lenient replaces invalid UTF-8, as encoding/json does, and saves the search for duplicate names.
+var lenient = json.JoinOptions(jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
+
+func (m *message) decode(text []byte) error {
+	*m = message{}
+	if err := json.Unmarshal(text, m, lenient); err != nil {
+		return fmt.Errorf("invalid message from the server: %w", err)
+	}
+	return nil
+}
+
+func encode(m any) []byte {
+	text, err := json.Marshal(m, lenient)
+	if err != nil {
+		panic(err) // the types of this file have only strings and integers
+	}
+	return text
+}
+
+// messageMax is the size in bytes above which a server closes the connection, with all its other leases.
+const messageMax = 64 << 10
+
+func checkSize(text []byte) error {
+	if len(text) <= messageMax {
+		return nil
+	}
+	detail := fmt.Sprintf("the request has %d bytes; the limit is %d", len(text), messageMax)
+	return &Problem{Status: http.StatusRequestEntityTooLarge, Kind: "too_large", Detail: detail}
+}
+
+func (m *message) waiting() Waiting {
+	return Waiting{
+		Ahead: m.Ahead, Expected: time.Duration(m.ExpectedMS) * time.Millisecond, Most: time.Duration(m.MostMS) * time.Millisecond,
+		Paused: m.Paused, Resting: time.Duration(m.RestingMS) * time.Millisecond,
+		Cause: m.Cause, Budget: m.Budget, Share: m.Share, ShareMax: m.ShareMax, Detail: m.Detail,
+	}
 }
 
 // clock is what the leader's clock showed, at most.
@@ -44,7 +92,7 @@ type (
 	acquireMessage struct {
 		Type      string `json:"type"`
 		Ref       string `json:"ref"`
-		Semaphore string `json:"semaphore,omitempty"`
+		Semaphore string `json:"semaphore,omitzero"`
 		Grace     string `json:"grace"`
 		request
 	}
@@ -58,6 +106,7 @@ type (
 		Type  string `json:"type"`
 		Ref   string `json:"ref"`
 		Lease string `json:"lease"`
+		usage
 	}
 	cancelMessage struct {
 		Type string `json:"type"`
@@ -72,24 +121,31 @@ type (
 
 // request is a Request on its way.
 type request struct {
-	Permits          any               `json:"permits,omitempty"` // a number, all_free, or a number for each semaphore
-	Wait             string            `json:"wait,omitempty"`
-	TTL              string            `json:"ttl,omitempty"`
-	Holder           string            `json:"holder,omitempty"`
-	Priority         int               `json:"priority,omitempty"`
-	Limit            int               `json:"limit,omitempty"`
-	Place            string            `json:"place,omitempty"`
-	Key              string            `json:"key,omitempty"`
+	Permits          any               `json:"permits,omitzero"` // a number, all_free, or a number for each semaphore
+	Wait             string            `json:"wait,omitzero"`
+	TTL              string            `json:"ttl,omitzero"`
+	Holder           string            `json:"holder,omitzero"`
+	Priority         int               `json:"priority,omitzero"`
+	Limit            int               `json:"limit,omitzero"`
+	Place            string            `json:"place,omitzero"`
+	Key              string            `json:"key,omitzero"`
 	Attributes       map[string]string `json:"attributes,omitempty"`
-	Supersede        string            `json:"supersede,omitempty"`
-	SupersedeHolders bool              `json:"supersede_holders,omitempty"`
+	Supersede        string            `json:"supersede,omitzero"`
+	SupersedeHolders bool              `json:"supersede_holders,omitzero"`
+	Cost             map[string]int64  `json:"cost,omitempty"`
+}
+
+// usage is what a release reports to the budgets.
+type usage struct {
+	Used    map[string]int64 `json:"used,omitempty"`
+	Backoff string           `json:"backoff,omitzero"`
 }
 
 // json leaves out what the server knows best. name is the semaphore.
 func (r *Request) json(name string) request {
 	j := request{
 		TTL: duration(r.TTL), Wait: duration(r.Wait), Holder: r.Holder, Priority: r.Priority, Limit: r.Limit, Place: r.Place, Key: r.Key,
-		Attributes: r.Attributes, Supersede: r.Supersede, SupersedeHolders: r.SupersedeHolders,
+		Attributes: r.Attributes, Supersede: r.Supersede, SupersedeHolders: r.SupersedeHolders, Cost: r.Cost,
 	}
 	switch {
 	case len(r.Also) > 0:
@@ -115,5 +171,5 @@ func duration(d time.Duration) string {
 // renewal is a renew over REST.
 type renewal struct {
 	Lease string `json:"lease"`
-	TTL   string `json:"ttl,omitempty"`
+	TTL   string `json:"ttl,omitzero"`
 }

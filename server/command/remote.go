@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"log/slog"
 	"net/http"
 	"os"
 	"strings"
@@ -35,7 +36,7 @@ type remote struct {
 // connects adds the flags that say which server to ask, and as whom. Call it after the command's own.
 func (r *remote) connects(cmd *cobra.Command) {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
-	flags.StringVar(&r.url, "url", "http://"+listenDefault, "of the server")
+	flags.StringVar(&r.url, "url", "http://"+listenDefault, "of the server, or of several with commas between them")
 	flags.StringVar(&r.token, "token", "", "for a server that wants one; others can see it in the list of processes")
 	flags.StringVar(&r.tokenFile, "token-file", "", "file with the token")
 	flags.StringVar(&r.ca, "ca", "", "file of the certificates that may sign the server's, instead of the system's")
@@ -74,7 +75,7 @@ func (r *remote) prints(cmd *cobra.Command) {
 
 // client makes a client as the flags say.
 func (r *remote) client() (*client.Client, error) {
-	cfg := client.Config{URL: r.url, Token: r.token}
+	cfg := client.Config{URL: r.url, Token: r.token, Log: slog.New(slog.DiscardHandler)} // commands say themselves what they wait for
 	if r.tokenFile != "" {
 		text, err := os.ReadFile(r.tokenFile)
 		if err != nil {
@@ -97,7 +98,7 @@ func (r *remote) client() (*client.Client, error) {
 	}
 	c, err := client.New(cfg)
 	if err != nil {
-		return nil, misconfigured("--url: %w", err)
+		return nil, misconfigured("--url or --token: %w", err)
 	}
 	return c, nil
 }

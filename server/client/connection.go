@@ -1,0 +1,287 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/gorilla/websocket"
+)
+
+const (
+	readBufferSize = 16 << 10 // bytes: about 50 grants
+	writeBufferMax = 64 << 10 // bytes that are collected for one write
+	warnEvery      = 30 * time.Second
+)
+
+// connection is a WebSocket and what is to be sent over it.
+type connection struct {
+	ws      *websocket.Conn
+	socket  *batchConn    // below ws and TLS
+	budgets bool          // the server understands cost, used and backoff
+	more    chan struct{} // the queue is not empty
+
+	// What follows is guarded by channel.mu.
+	queue      [][]byte
+	quietLooks int  // looks at the clock since the last message
+	leaderless bool // at the last pong
+	aborted    error
+}
+
+// abort ends the connection without blocking. Its leases are attached to the next one.
+func (c *connection) abort(why error) {
+	c.aborted = cmp.Or(c.aborted, why)
+	_ = c.socket.Close() // the reader notices
+}
+
+// run keeps a connection as long as there is something to hold or to ask for. It pauses only after every server has failed.
+func (ch *channel) run() {
+	servers := &ch.client.servers
+	var pause, backoff, nextWarning time.Duration
+	var failures, permanents int // in a row
+	for ch.needed(pause) {
+		server, timeout := servers.current.Load(), dialTimeMax
+		if failures < servers.count-1 {
+			timeout = probeTimeout
+		}
+		conn, err := ch.dial(server, timeout)
+		if began := ch.now(); err == nil {
+			err = ch.serve(conn)
+			if ch.now()-began > redialMax {
+				failures, backoff = 0, 0
+			}
+		}
+		servers.skip(server)
+		err = connectionError(server, err)
+		if permanents++; !permanent(err) {
+			permanents = 0
+		}
+		final := permanents >= servers.count || errors.Is(err, ErrUnauthenticated)
+		if conn == nil && !final && ch.ctx.Err() == nil && ch.now() >= nextWarning {
+			ch.client.log.Warn("permitd: cannot connect; retrying", "server", server.url, "error", err)
+			nextWarning = ch.now() + warnEvery
+		}
+		ch.broke(err, final)
+		if pause, failures = 0, failures+1; failures%servers.count == 0 {
+			backoff = min(max(2*backoff, redialFirst), redialMax)
+			pause = ch.redialAfter(backoff)
+		}
+	}
+}
+
+// connectionError is the error that callers see of a connection that failed.
+func connectionError(server *endpoint, err error) error {
+	if websocket.IsCloseError(err, closeUnauthenticated) {
+		return &Problem{Status: http.StatusUnauthorized, Kind: "unauthenticated", Detail: "a token is needed, or this one is not valid any more"}
+	}
+	if p, ok := errors.AsType[*Problem](err); ok {
+		return p
+	}
+	return unavailable("%s: %w", server.url, err)
+}
+
+// needed waits until a connection is needed, and about as long as pause. It returns false after close.
+func (ch *channel) needed(pause time.Duration) bool {
+	if pause > 0 {
+		pause = pause/2 + rand.N(pause) // not all clients at once
+	}
+	select {
+	case <-ch.ctx.Done():
+		return false
+	case <-time.After(pause):
+	}
+	for {
+		ch.mu.Lock()
+		needed := len(ch.leases) > 0
+		ch.mu.Unlock()
+		if needed {
+			return true
+		}
+		select {
+		case <-ch.ctx.Done():
+			return false
+		case <-ch.wake:
+		}
+	}
+}
+
+// dial opens a connection and reads the server's welcome. The error is a *Problem if the server refused.
+func (ch *channel) dial(server *endpoint, timeout time.Duration) (*connection, error) {
+	ctx, cancel := context.WithTimeout(ch.ctx, timeout)
+	defer cancel()
+	conn := &connection{socket: &batchConn{}, more: make(chan struct{}, 1)}
+	var keepOpen func() bool
+	dialer := websocket.Dialer{
+		Subprotocols: []string{"permitd.v1", "permitd.revoke"}, Proxy: http.ProxyFromEnvironment, TLSClientConfig: ch.client.tls,
+		ReadBufferSize: readBufferSize,
+		NetDialContext: func(_ context.Context, network, address string) (_ net.Conn, err error) {
+			if conn.socket.Conn, err = new(net.Dialer).DialContext(ctx, network, address); err != nil {
+				return nil, err
+			}
+			keepOpen = context.AfterFunc(ctx, func() { _ = conn.socket.Close() })
+			return conn.socket, nil
+		},
+	}
+	ws, response, err := dialer.DialContext(ctx, "ws"+strings.TrimPrefix(server.url, "http")+"/v1/ws", server.header())
+	if err != nil && response != nil {
+		text, _ := io.ReadAll(response.Body) // the dialer has kept its first kilobyte
+		return nil, problemOf(response.StatusCode, text)
+	}
+	var welcome message
+	if err == nil {
+		ws.SetReadLimit(answerMax)
+		err = ws.ReadJSON(&welcome)
+	}
+	if errors.Is(err, net.ErrClosed) || err == nil && !keepOpen() {
+		err = errSilent
+	}
+	if err != nil {
+		return nil, err
+	}
+	conn.ws, conn.budgets = ws, slices.Contains(welcome.Features, "budgets")
+	return conn, nil
+}
+
+// serve takes up everything over a new connection, and then reads until it breaks.
+func (ch *channel) serve(conn *connection) error {
+	hangUp := func() { _ = conn.socket.Close() } // ends reader and writer
+	defer hangUp()
+	defer context.AfterFunc(ch.ctx, func() {
+		defer time.AfterFunc(time.Second, hangUp).Stop() // the writer may be stuck
+		bye := websocket.FormatCloseMessage(websocket.CloseNormalClosure, "")
+		_ = conn.ws.WriteControl(websocket.CloseMessage, bye, time.Time{}) // it is closed anyway
+		_ = conn.ws.Close()
+	})()
+	ch.work.Go(func() { ch.write(conn) })
+	ch.mu.Lock()
+	ch.conn, ch.pause = conn, 0
+	ch.ping()
+	for _, l := range slices.SortedFunc(maps.Values(ch.leases), func(a, b *Lease) int { return cmp.Compare(a.began, b.began) }) {
+		ch.resume(l, ch.now())
+	}
+	ch.mu.Unlock()
+	err := ch.read(conn)
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	return cmp.Or(conn.aborted, err)
+}
+
+func (ch *channel) read(conn *connection) error {
+	var text bytes.Buffer
+	for {
+		_, r, err := conn.ws.NextReader()
+		if err != nil {
+			return err
+		}
+		text.Reset()
+		if _, err := text.ReadFrom(r); err != nil {
+			return err
+		}
+		if err := ch.hear(text.Bytes()); err != nil {
+			return err
+		}
+	}
+}
+
+// write sends what is queued, with one system call, until the connection ends. It needs no deadline: a connection that takes
+// no pings falls silent.
+func (ch *channel) write(conn *connection) {
+	defer func() { _ = conn.socket.Close() }() // ends the reader
+	var queue [][]byte
+	shared := false
+	for range conn.more {
+		if shared {
+			runtime.Gosched() // other callers that are ready to run get into the same write
+		}
+		clear(queue)
+		ch.mu.Lock()
+		queue, conn.queue, shared = conn.queue, queue[:0], len(ch.leases) > 1
+		ch.mu.Unlock()
+		for i, text := range queue {
+			conn.socket.expectMore(i < len(queue)-1)
+			if conn.ws.WriteMessage(websocket.TextMessage, text) != nil {
+				return
+			}
+		}
+	}
+}
+
+// broke notes that there is no connection and why. If the error is final, it ends the requests that wait.
+func (ch *channel) broke(err error, final bool) {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	connected := ch.conn != nil
+	if connected {
+		close(ch.conn.more)
+	}
+	ch.conn, ch.failed, ch.pinged = nil, err, 0
+	for _, l := range ch.leases {
+		if !connected {
+			l.failures++
+		}
+		switch {
+		case l.granted: // it is attached to the next connection, or lost in time
+		case l.releasing:
+			ch.forget(l)
+		case final:
+			ch.answer(l, err)
+			ch.forget(l)
+		default:
+			l.tell(Waiting{Err: err})
+		}
+	}
+}
+
+// redialAfter returns the pause before the next connection: at least as long as the server wishes, but short if a lease would be
+// lost by it.
+func (ch *channel) redialAfter(pause time.Duration) time.Duration {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	pause, ch.pause = max(pause, ch.pause), 0
+	for _, l := range ch.leases {
+		if l.granted {
+			pause = min(pause, max(redialFirst, (l.until-ch.now())/8))
+		}
+	}
+	return pause
+}
+
+// batchConn joins writes, since the WebSocket library makes one for each frame.
+type batchConn struct {
+	net.Conn
+	mu      sync.Mutex // the reader writes too, to answer pings
+	more    bool
+	pending []byte
+}
+
+// expectMore says whether the next writes may wait for a later one.
+func (c *batchConn) expectMore(more bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.more = more
+}
+
+func (c *batchConn) Write(b []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.pending = append(c.pending, b...)
+	if c.more && len(c.pending) < writeBufferMax {
+		return len(b), nil
+	}
+	_, err := c.Conn.Write(c.pending)
+	if c.pending = c.pending[:0]; err != nil {
+		return 0, err
+	}
+	return len(b), nil
+}

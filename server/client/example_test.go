@@ -1,0 +1,83 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/client/permitdtest"
+)
+
+// exampleClient returns a client of an in-memory server. A program calls client.New instead.
+func exampleClient() (*client.Client, func()) {
+	s, stop, err := permitdtest.New()
+	if err != nil {
+		log.Fatal(err)
+	}
+	return s.Client, func() { _ = stop() }
+}
+
+// With several servers, leases and places in line move to the next one when one fails.
+func ExampleNew() {
+	c, err := client.New(client.Config{URL: "https://permitd-a.example:7707,https://permitd-b.example:7707", Token: "…"})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+}
+
+// At most five exports run at once.
+func ExampleClient_Acquire() {
+	c, stop := exampleClient()
+	defer stop()
+
+	lease, err := c.Acquire(context.Background(), "exports", client.Request{Limit: 5})
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("exporting in slot", lease.Permits[0].Slots[0]) // real work gets lease.Context()
+	if err := lease.Release(); errors.Is(err, client.ErrLost) {
+		fmt.Println("the export was not protected until its end")
+	}
+	// Output: exporting in slot 0
+}
+
+// A job that is still running is not started again.
+func ExampleClient_Acquire_try() {
+	c, stop := exampleClient()
+	defer stop()
+
+	for range 2 {
+		_, err := c.Acquire(context.Background(), "backup", client.Request{Limit: 1, Wait: client.NoWait})
+		switch {
+		case errors.Is(err, client.ErrNoPermit):
+			fmt.Println("skipped")
+		case err != nil:
+			log.Fatal(err)
+		default:
+			fmt.Println("started")
+		}
+	}
+	// Output:
+	// started
+	// skipped
+}
+
+// The work stops when its lease ends, here by an operator.
+func ExampleLease_Context() {
+	c, stop := exampleClient()
+	defer stop()
+
+	lease, err := c.Acquire(context.Background(), "db", client.Request{Limit: 1})
+	if err != nil {
+		log.Fatal(err)
+	}
+	if _, err := c.Break(context.Background(), "db", lease.ID, "maintenance"); err != nil {
+		log.Fatal(err)
+	}
+	<-lease.Context().Done()
+	fmt.Println(context.Cause(lease.Context()))
+	// Output: the lease was lost: broken: maintenance
+}

@@ -1,0 +1,137 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/client/permitdtest"
+)
+
+// mock returns the address of a server with this handler.
+func mock(t *testing.T, h http.HandlerFunc) string {
+	s := httptest.NewServer(h)
+	t.Cleanup(s.Close)
+	return s.Listener.Addr().String()
+}
+
+func leaderless(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Path != "/v1/ws" {
+		http.Error(w, `{"kind":"no_leader"}`, http.StatusServiceUnavailable)
+		return
+	}
+	ws, err := new(websocket.Upgrader).Upgrade(w, r, nil)
+	if err != nil {
+		return
+	}
+	defer func() { _ = ws.Close() }()
+	for m := map[string]any{"type": "welcome"}; ws.WriteJSON(m) == nil && ws.ReadJSON(&m) == nil; {
+		m = map[string]any{"type": "refused", "ref": m["ref"], "status": 503, "kind": "no_leader"}
+	}
+}
+
+func TestEveryCallMovesOnToAHealthyServer(t *testing.T) {
+	t.Parallel()
+	for name, h := range map[string]http.HandlerFunc{
+		"down":        func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+		"silent":      func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() },
+		"bad gateway": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) },
+		"not permitd": http.NotFound,
+		"leaderless":  leaderless,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			list := mock(t, h) + "," + permitdtest.Start(t).URL
+			acquire(t, connect(t, list), "db", client.Request{Limit: 1, Wait: client.NoWait})
+			if s, err := connect(t, list).Patch(t.Context(), "db", map[string]any{"limit": "+1"}); err != nil || s.Definition.Limit != 2 {
+				t.Error(s, err)
+			}
+		})
+	}
+}
+
+func TestALostAnswerDoesNothingTwice(t *testing.T) {
+	t.Parallel()
+	addr := start(t).addr
+	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: addr})
+	list := mock(t, func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/readyz" {
+			forward.ServeHTTP(httptest.NewRecorder(), r)
+			panic(http.ErrAbortHandler)
+		}
+	}) + "," + addr
+	if _, err := connect(t, list).Grant(t.Context(), "db", client.Request{Limit: 2}); err != nil {
+		t.Error(err)
+	}
+	if _, err := connect(t, list).Patch(t.Context(), "db", map[string]any{"limit": "+1"}); !errors.Is(err, client.ErrUnavailable) {
+		t.Error(err)
+	}
+	if s, err := connect(t, list).Semaphore(t.Context(), "db"); err != nil || s.Definition.Limit != 3 || s.Status.InUse != 1 {
+		t.Error(s, err)
+	}
+}
+
+func TestALeaseMovesToTheNextServer(t *testing.T) {
+	t.Parallel()
+	p := start(t)
+	first := newProxy(t, p.addr)
+	c := connect(t, first.Addr().String()+","+p.addr)
+	l := acquire(t, c, "db", client.Request{Limit: 1})
+	_ = first.Close()
+	first.cut()
+	if _, err := c.Acquire(t.Context(), "db", client.Request{Wait: client.NoWait}); !errors.Is(err, client.ErrNoPermit) {
+		t.Error(err)
+	}
+	if err := errors.Join(context.Cause(l.Context()), l.Release()); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestErrorsThatRetryingCannotCureEndAWaitOfADay(t *testing.T) {
+	t.Parallel()
+	untrusted := httptest.NewUnstartedServer(nil)
+	untrusted.Config.ErrorLog = log.New(io.Discard, "", 0)
+	untrusted.StartTLS()
+	defer untrusted.Close()
+	plain := mock(t, http.NotFound)
+	for url, want := range map[string]string{
+		untrusted.URL:                      "certificate",
+		untrusted.Listener.Addr().String(): "400",
+		"https://me:secret@" + plain:       "TLS",
+		untrusted.URL + "," + plain:        "404",
+	} {
+		c, err := client.New(client.Config{URL: url})
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = c.Acquire(t.Context(), "db", client.Request{})
+		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {
+			t.Error(url, err)
+		}
+		c.Close()
+	}
+}
+
+func TestABadRequestFailsAlone(t *testing.T) {
+	t.Parallel()
+	c := permitdtest.Start(t).Client
+	l := acquire(t, c, "db", client.Request{Limit: 1, Holder: "not UTF-8: \xff"})
+	for _, r := range []client.Request{{Attributes: map[string]string{"a": strings.Repeat("x", 70_000)}}, {Priority: 1000}, {Permits: 2}} {
+		if _, err := c.Acquire(t.Context(), "db", r); !errors.Is(err, client.ErrInvalid) {
+			t.Error(err)
+		}
+	}
+	if err := l.Release(); err != nil {
+		t.Error(err)
+	}
+}

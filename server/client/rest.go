@@ -1,0 +1,221 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+)
+
+// answerMax bounds what is read of an answer: a page of 1,000 semaphores fits.
+const answerMax = 16 << 20 // bytes
+
+const (
+	callTimeout    = 30 * time.Second // of a call whose context has no deadline
+	uploadTimeout  = 10 * time.Minute
+	probeTimeout   = 2 * time.Second  // for one of several servers to show that it is there
+	healthyFor     = time.Second      // a server that was ready so recently is not probed again
+	grantWaitUsual = 10 * time.Second // the server's default
+)
+
+// Grant asks for a lease that nobody keeps alive: it ends with its TTL unless it is renewed or released. It is for programs
+// that end before the lease does; others use Acquire. The request may wait for up to 10 minutes; by default it is 10 s.
+func (c *Client) Grant(ctx context.Context, semaphore string, r Request) (Grant, error) {
+	to := path("semaphores", semaphore, "/acquire", nil)
+	if len(r.Also) > 0 {
+		to = "/v1/acquire"
+	}
+	if c.servers.count > 1 { // or the next server would grant a second lease if an answer is lost
+		r.Key = cmp.Or(r.Key, rand.Text())
+	}
+	wait := min(max(0, cmp.Or(r.Wait, grantWaitUsual)), waitMax)
+	deadline := time.Now().Add(wait)
+	text, err := c.failover(ctx, wait+callTimeout, true, func(ctx context.Context, e *endpoint) ([]byte, error) {
+		text, err := c.roundTrip(ctx, e, http.MethodPost, to, nil, encode(r.json(semaphore)))
+		r.Wait = cmp.Or(time.Until(deadline), NoWait)
+		if p, ok := errors.AsType[*Problem](err); ok {
+			r.Place = cmp.Or(p.Place, r.Place)
+		}
+		return text, err
+	})
+	if r.Cost != nil && lacksBudgets(err) {
+		r.Cost = nil
+		return c.Grant(ctx, semaphore, r)
+	}
+	var g Grant
+	if err == nil {
+		err = decode(text, &g)
+	}
+	return g, err
+}
+
+// Renew extends a lease to ttl from now; 0: by its TTL.
+func (c *Client) Renew(ctx context.Context, secret string, ttl time.Duration) (Grant, error) {
+	return answer[Grant](ctx, c, http.MethodPost, "/v1/renew", nil, renewal{secret, duration(ttl)})
+}
+
+// Released tells what a release did.
+type Released struct {
+	ID     string `json:"id"`
+	State  string `json:"state"`  // released, or held if some permits were kept
+	Weight int    `json:"weight"` // permits that are still held
+}
+
+// Release gives a lease back, or all but keep of its permits. Doing it again changes nothing.
+func (c *Client) Release(ctx context.Context, secret string, keep int) (Released, error) {
+	return answer[Released](ctx, c, http.MethodPost, "/v1/release", nil, map[string]any{"lease": secret, "keep": keep})
+}
+
+// ReleaseOptions is what a release may carry. Zero fields are left out.
+type ReleaseOptions struct {
+	Keep    int              // permits that stay held
+	Used    map[string]int64 // as in Lease.Settle
+	Backoff time.Duration    // as in Lease.Backoff
+}
+
+// ReleaseWith is Release with what the work used, or a backoff. They count once, however often it is repeated.
+func (c *Client) ReleaseWith(ctx context.Context, secret string, o ReleaseOptions) (Released, error) {
+	body := struct {
+		Lease string `json:"lease"`
+		Keep  int    `json:"keep"`
+		usage
+	}{secret, o.Keep, usage{o.Used, duration(o.Backoff)}}
+	released, err := answer[Released](ctx, c, http.MethodPost, "/v1/release", nil, body)
+	if lacksBudgets(err) {
+		return c.Release(ctx, secret, o.Keep)
+	}
+	return released, err
+}
+
+// lacksBudgets reports whether a server refused a request because it is older than budgets.
+func lacksBudgets(err error) bool {
+	p, ok := errors.AsType[*Problem](err)
+	return ok && strings.HasPrefix(p.Detail, "unknown field") && (p.Field == "cost" || p.Field == "used" || p.Field == "backoff")
+}
+
+// do sends body as JSON if there is one, and reads the answer into result if there is one.
+func (c *Client) do(ctx context.Context, method, path string, header http.Header, body, result any) error {
+	var content io.Reader
+	if body != nil {
+		text, err := json.Marshal(body)
+		if err != nil {
+			return err
+		}
+		content = bytes.NewReader(text)
+	}
+	return c.send(ctx, method, path, header, content, result)
+}
+
+func (c *Client) send(ctx context.Context, method, path string, header http.Header, content io.Reader, result any) error {
+	text, err := c.read(ctx, method, path, header, content)
+	if err != nil || result == nil || len(text) == 0 {
+		return err
+	}
+	return decode(text, result)
+}
+
+func decode(text []byte, result any) error {
+	if err := json.Unmarshal(text, result); err != nil {
+		return fmt.Errorf("invalid response from the server: %w", err)
+	}
+	return nil
+}
+
+// read returns the body of the answer. The error is a *Problem if the server refused.
+func (c *Client) read(ctx context.Context, method, path string, header http.Header, content io.Reader) (_ []byte, err error) {
+	var body []byte
+	if content != nil {
+		if body, err = io.ReadAll(content); err != nil {
+			return nil, err
+		}
+	}
+	timeout := callTimeout
+	if method == http.MethodPut && strings.HasPrefix(path, "/v1/policies/") {
+		timeout = uploadTimeout
+	}
+	idempotent := method == http.MethodGet || path == "/v1/release" || path == "/v1/renew"
+	return c.failover(ctx, timeout, idempotent, func(ctx context.Context, e *endpoint) ([]byte, error) {
+		return c.roundTrip(ctx, e, method, path, header, body)
+	})
+}
+
+// failover makes a call at a healthy server. If that server fails meanwhile, only an idempotent call is repeated at the next: a
+// change such as "+5" may have been applied.
+func (c *Client) failover(ctx context.Context, timeout time.Duration, idempotent bool, call func(context.Context, *endpoint) ([]byte, error)) (text []byte, err error) {
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	for range c.servers.count {
+		e := c.servers.current.Load()
+		if c.servers.count > 1 && (!idempotent || int64(bootTime()) > e.healthyUntil.Load()) {
+			e = c.probe(ctx, e)
+		}
+		text, err = call(ctx, e)
+		if p, refused := errors.AsType[*Problem](err); err == nil || refused && !p.ofServer() || ctx.Err() != nil {
+			break
+		}
+		c.servers.skip(e)
+		if !idempotent {
+			break
+		}
+	}
+	return text, err
+}
+
+// probe returns the first server from e on that is ready. If none is, it prefers one that answers: an operator needs it to see and
+// recover the nodes.
+func (c *Client) probe(ctx context.Context, e *endpoint) *endpoint {
+	var answering *endpoint
+	for range c.servers.count {
+		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+		_, err := c.roundTrip(ctx, e, http.MethodGet, "/readyz", nil, nil)
+		cancel()
+		if err == nil {
+			e.healthyUntil.Store(int64(bootTime() + healthyFor))
+			c.servers.current.Store(e)
+			return e
+		}
+		if _, ok := errors.AsType[*Problem](err); ok {
+			answering = cmp.Or(answering, e)
+		}
+		e = e.next
+	}
+	return cmp.Or(answering, e)
+}
+
+// roundTrip sends one request to one server.
+func (c *Client) roundTrip(ctx context.Context, e *endpoint, method, path string, header http.Header, body []byte) ([]byte, error) {
+	request, err := http.NewRequestWithContext(ctx, method, e.url+path, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	request.Header = e.header()
+	request.Header.Set("Accept", "application/json")
+	maps.Copy(request.Header, header)
+	response, err := c.http.Do(request)
+	if failed, ok := errors.AsType[*url.Error](err); ok {
+		err = failed.Err // without the URL, which says less than that of the server
+	}
+	if err != nil {
+		return nil, unavailable("cannot reach %s: %w", e.url, err)
+	}
+	text, err := io.ReadAll(io.LimitReader(response.Body, answerMax))
+	if err = errors.Join(err, response.Body.Close()); err != nil {
+		return nil, unavailable("reading the answer of %s: %w", e.url, err)
+	}
+	if response.StatusCode >= http.StatusBadRequest {
+		return nil, problemOf(response.StatusCode, text)
+	}
+	return text, nil
+}

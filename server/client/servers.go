@@ -1,0 +1,131 @@
+package client
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"unicode"
+)
+
+const defaultURL = "http://127.0.0.1:7707"
+
+// withEnvironment fills in a Config that has no URL. One with a URL stays as it is: the environment's token is meant for the
+// environment's server.
+func (cfg Config) withEnvironment() (Config, error) {
+	if cfg.URL != "" {
+		return cfg, nil
+	}
+	cfg.URL = cmp.Or(os.Getenv("PERMITD_URL"), defaultURL)
+	if file := os.Getenv("PERMITD_TOKEN_FILE"); file != "" && cfg.Token == "" {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return cfg, fmt.Errorf("PERMITD_TOKEN_FILE: %w", err)
+		}
+		cfg.Token = string(text)
+	}
+	cfg.Token = cmp.Or(cfg.Token, os.Getenv("PERMITD_TOKEN"))
+	if file := os.Getenv("PERMITD_CA"); file != "" && cfg.TLS == nil {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return cfg, fmt.Errorf("PERMITD_CA: %w", err)
+		}
+		cfg.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
+		if !cfg.TLS.RootCAs.AppendCertsFromPEM(text) {
+			return cfg, fmt.Errorf("PERMITD_CA: %s has no PEM certificates", file)
+		}
+	}
+	return cfg, nil
+}
+
+// endpoint is one server.
+type endpoint struct {
+	url           string // http or https, without credentials or a trailing slash: safe to show
+	authorization string
+	next          *endpoint    // the servers form a ring
+	healthyUntil  atomic.Int64 // on the clock of bootTime; later a REST call checks it first
+}
+
+func (e *endpoint) header() http.Header {
+	if e.authorization == "" {
+		return http.Header{}
+	}
+	return http.Header{"Authorization": {e.authorization}}
+}
+
+// servers are the servers of one cluster. A client stays with one until it fails.
+type servers struct {
+	count   int
+	current atomic.Pointer[endpoint]
+}
+
+// skip moves on from a server that failed, unless another call already has.
+func (s *servers) skip(failed *endpoint) {
+	failed.healthyUntil.Store(0)
+	s.current.CompareAndSwap(failed, failed.next)
+}
+
+// parse reads a comma-separated list of URLs. Its errors contain no token or password.
+func (s *servers) parse(list, token string) error {
+	token = strings.TrimSpace(token)
+	if strings.ContainsFunc(token, unicode.IsControl) {
+		return errors.New("invalid token: it contains a line break or another control character")
+	}
+	var all []*endpoint
+	for i, text := range strings.Split(list, ",") {
+		if text = strings.TrimSpace(text); text == "" {
+			continue
+		}
+		u, ok := parseURL(text)
+		if !ok {
+			shown := strconv.Quote(text)
+			if strings.ContainsAny(list, "@?#") {
+				shown = fmt.Sprintf("number %d", i+1)
+			}
+			return fmt.Errorf("invalid URL %s: expected host:port or http(s)://host[:port][/path]", shown)
+		}
+		e := &endpoint{url: u.Scheme + "://" + strings.ReplaceAll(u.Host, "%", "%25") + strings.TrimRight(u.EscapedPath(), "/")}
+		if token != "" {
+			e.authorization = "Bearer " + token
+		} else if password, _ := u.User.Password(); u.User != nil { // for a proxy
+			e.authorization = "Basic " + base64.StdEncoding.EncodeToString([]byte(u.User.Username()+":"+password))
+		}
+		all = append(all, e)
+	}
+	if len(all) == 0 {
+		return fmt.Errorf("invalid URL %q: it names no server", list)
+	}
+	for i, e := range all {
+		e.next = all[(i+1)%len(all)]
+	}
+	s.count = len(all)
+	s.current.Store(all[0])
+	return nil
+}
+
+// parseURL accepts host:port and the schemes http, https, ws and wss. The result's scheme is http or https.
+func parseURL(text string) (*url.URL, bool) {
+	if !strings.Contains(text, "://") {
+		address, _, _ := strings.Cut(text, "/")
+		if _, port, err := net.SplitHostPort(address); err != nil || port == "" {
+			return nil, false
+		}
+		text = "http://" + text
+	}
+	u, err := url.Parse(text)
+	if err != nil || u.Host == "" || strings.ContainsAny(text, "?#") {
+		return nil, false
+	}
+	u.Scheme = strings.Replace(u.Scheme, "ws", "http", 1)
+	_, err = strconv.ParseUint(cmp.Or(u.Port(), "80"), 10, 16)
+	return u, err == nil && (u.Scheme == "http" || u.Scheme == "https")
+}

@@ -1,0 +1,75 @@
+package client
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestSpellingsOfAURL(t *testing.T) {
+	for text, want := range map[string]string{
+		"a:1":                       "http://a:1",
+		"[::1]:7707/permitd/":       "http://[::1]:7707/permitd",
+		" HTTPS://a/ , ws://b:2,\n": "https://a http://b:2",
+		"WSS://me:secret@a/x%2Fy":   "https://a/x%2Fy",
+	} {
+		var s servers
+		if err := s.parse(text, ""); err != nil {
+			t.Fatal(err)
+		}
+		var got []string
+		for e := s.current.Load(); len(got) < s.count; e = e.next {
+			got = append(got, e.url)
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%q: %v", text, got)
+		}
+	}
+}
+
+func TestAnInvalidConfigIsRefusedWithoutShowingSecrets(t *testing.T) {
+	for _, cfg := range []Config{
+		{URL: ","},
+		{URL: "a"},
+		{URL: "http:/a"},
+		{URL: "a:99999"},
+		{URL: "a:1,ftp://b"},
+		{URL: "redis://:secret@a"},
+		{URL: "http://me:secret,x@a"},
+		{URL: "http://a?token=secret"},
+		{URL: "a:1", Token: "secret\nsecret"},
+	} {
+		if _, err := New(cfg); err == nil || strings.Contains(err.Error(), "secret") {
+			t.Errorf("%+v: %v", cfg, err)
+		}
+	}
+}
+
+func TestTheEnvironmentCountsOnlyWithoutAURL(t *testing.T) {
+	check := func(cfg Config, url, authorization string) {
+		t.Helper()
+		c, err := New(cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if e := c.servers.current.Load(); e.url != url || e.authorization != authorization {
+			t.Error(e.url, e.authorization)
+		}
+	}
+	t.Setenv("PERMITD_URL", "env:1")
+	t.Setenv("PERMITD_TOKEN", "env\n")
+	check(Config{}, "http://env:1", "Bearer env")
+	check(Config{Token: "code"}, "http://env:1", "Bearer code")
+	file := filepath.Join(t.TempDir(), "token")
+	if err := os.WriteFile(file, []byte("file\r\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PERMITD_TOKEN_FILE", file)
+	check(Config{}, "http://env:1", "Bearer file")
+	t.Setenv("PERMITD_CA", file)
+	check(Config{URL: "code:1"}, "http://code:1", "")
+	if _, err := New(Config{}); err == nil || !strings.Contains(err.Error(), "PERMITD_CA") {
+		t.Error(err)
+	}
+}
