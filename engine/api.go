@@ -49,6 +49,8 @@ type Config struct {
 	Now           func() time.Duration // likewise
 	Meter         Meter                // none
 	Log           *slog.Logger         // discarded
+
+	Seed func(context.Context) (map[string]string, error) // the records of a new cluster, see quorum.Config; none
 }
 
 // Dial connects to the replica that announced itself so. The other side hands the connection to its Engine.Serve.

@@ -45,6 +45,7 @@ func Open(cfg Config) (*Engine, error) {
 	var err error
 	e.quorum, err = quorum.Open(quorum.Config{
 		Nodes: cfg.Nodes, Announce: cfg.Announce, Lead: e.lead, Durable: cfg.Durable, Now: cfg.Now, Log: cfg.Log,
+		Seed: cfg.Seed,
 	})
 	if err != nil {
 		e.clients.close()
@@ -147,6 +148,7 @@ func (e *Engine) followOne(ctx context.Context, leader Leader, changed <-chan st
 	}
 	defer context.AfterFunc(dialing, func() { _ = conn.Close() })() // ends Receive
 	sender := newSender(conn)
+	sender.command(command{Ping: true, Version: &version{e.Format(), quorum.NewestFormat()}})
 	e.clients.connect(sender, leader.Term)
 	defer func() {
 		e.clients.disconnect(sender)
@@ -182,6 +184,9 @@ func (e *Engine) Serve(conn Conn, replica string) error {
 		if err := receive(conn, &commands); err != nil {
 			return err
 		}
+		if err := l.checkVersion(p, commands); err != nil {
+			return err
+		}
 		l.enqueue(p, commands...)
 	}
 }
@@ -191,7 +196,11 @@ func (e *Engine) lead(reign *quorum.Reign) {
 	if e.cfg.Meter != nil {
 		e.cfg.Meter.Elected(reign.Why())
 	}
-	l := newLeader(&e.cfg, reign)
+	l, err := newLeader(&e.cfg, reign)
+	if err != nil {
+		reign.Fail(err)
+		return
+	}
 	own := &peer{hear: e.clients.hear}
 	l.join(own)
 	e.mu.Lock()

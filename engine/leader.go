@@ -19,6 +19,7 @@ import (
 type leader struct {
 	cfg    *Config
 	reign  *quorum.Reign
+	began  time.Time
 	ctx    context.Context // ends with the reign
 	end    context.CancelFunc
 	state  *semaphore.State
@@ -43,6 +44,7 @@ type peer struct {
 	replica string // "": this one
 	hear    func([]answer)
 	cut     func() // ends its connection
+	newest  int    // see version; guarded by leader.mu
 }
 
 // item is a command of a peer, or a step of the leader's own.
@@ -75,20 +77,20 @@ func (o *outbox) add(p *peer, a answer) {
 	o.answers[p] = append(o.answers[p], a)
 }
 
-func newLeader(cfg *Config, reign *quorum.Reign) *leader {
+func newLeader(cfg *Config, reign *quorum.Reign) (*leader, error) {
 	l := &leader{
-		cfg: cfg, reign: reign, state: semaphore.New(cfg.MaxSemaphores), values: reign.State(),
+		cfg: cfg, reign: reign, began: time.Now(), state: semaphore.New(cfg.MaxSemaphores), values: reign.State(),
 		peers: map[*peer]bool{}, wake: make(chan struct{}, 1), requests: map[string]*asked{},
 	}
-	if err := l.state.Load(reign.Clock(), reign.Term(), l.values); err != nil {
-		cfg.Log.Warn("the nodes have lost a part of their memory, and these records cannot be used any more", "error", err)
+	if err := l.load(); err != nil {
+		return nil, err
 	}
 	l.ctx, l.end = context.WithCancel(context.Background())
 	maps.DeleteFunc(l.values, func(key, _ string) bool { return !isValue(key) })
 	if until := reign.RestsUntil(); until > 0 {
 		l.state.Rest(until)
 	}
-	return l
+	return l, nil
 }
 
 // isValue reports whether a key is for Engine.Read and Engine.Change.
@@ -179,7 +181,6 @@ func (l *leader) round() {
 	inbox := l.inbox
 	l.inbox = l.taken
 	l.mu.Unlock()
-	l.state.Term(l.reign.Term())
 	now := l.reign.Clock()
 	for i := range inbox {
 		if inbox[i].step != nil {
@@ -248,6 +249,8 @@ func (l *leader) apply(now time.Duration, from *peer, c *command) {
 		var lease semaphore.Lease
 		lease, err = l.state.Attach(now, *c.Attach)
 		a.Lease = &lease
+	case !c.Ping:
+		err = errUnknownCommand
 	}
 	if err != nil {
 		a = answer{N: c.N, Clock: now, Failed: asError(err)}

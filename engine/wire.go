@@ -20,6 +20,7 @@ type command struct {
 	Renew   *renew             `json:"renew,omitempty"`
 	Attach  *semaphore.Ref     `json:"attach,omitempty"`
 	Ping    bool               `json:"ping,omitempty"`
+	Version *version           `json:"version,omitempty"` // with the Ping that opens a connection
 }
 
 type cancel struct {

@@ -77,7 +77,7 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 		switch {
 		case err != nil || ctx.Err() != nil:
 			return errors.Join(err, ctx.Err())
-		case r.Cluster != "" && r.Cluster != cluster.Name:
+		case r.Cluster != "" && r.Cluster != cluster.Name && r.Cluster != cluster.Formerly:
 			return fmt.Errorf("%w: %s", quorum.ErrOtherCluster, r.Cluster)
 		case p.Term <= r.Promised.Term:
 			return fmt.Errorf("%w: term %d, replica %s", quorum.ErrRefused, r.Promised.Term, r.Promised.Replica)

@@ -161,6 +161,7 @@ func (r *Replica) returning(t *Reign) bool {
 func (r *Replica) campaign(ctx context.Context) {
 	defer r.withdraw()
 	r.mu.Lock()
+	r.chooseFormat()
 	p := Promise{Term: r.nextTerm(), Replica: r.cfg.ID}
 	r.asked, r.campaigned, r.random = p.Term, time.Now(), rand.Float64()
 	first, rest := r.links, []*link(nil)
@@ -331,15 +332,36 @@ func (r *Replica) takeOver(ctx context.Context, voters []*link, p Promise, cold 
 		r.mu.Unlock()
 		var state map[string]string
 		best.ask(best.read(p, func(s map[string]string) { state = s }))
-		r.wait(ctx, readMax, func() bool { return state != nil || !p.given(best) })
+		r.wait(ctx, readMax, func() bool { return state != nil || !p.given(best) || best.damage != nil })
 		r.mu.Lock()
 		if state == nil {
 			return
 		}
 		r.history = newHistory(state, base)
 	}
+	if base == (Last{}) {
+		if err := r.seed(ctx, voters); err != nil {
+			r.fail(err)
+			return
+		}
+		at = r.cfg.Now()
+	}
 	if cold { // rule: all nodes are reloaded after a cold start, as none has this batch
 		r.history = newHistory(r.history.state, Last{Term: p.Term, Number: base.Number, Clock: base.Clock})
 	}
 	r.rule(p, base, at, cold)
+}
+
+// seed makes the first state of a cluster, unless there was one that is damaged. The lock is held, but not during Config.Seed.
+func (r *Replica) seed(ctx context.Context, voters []*link) error {
+	if err := noSoundCopy(voters); err != nil || r.cfg.Seed == nil || r.newest != (Last{}) {
+		return err
+	}
+	r.mu.Unlock()
+	state, err := r.cfg.Seed(ctx)
+	r.mu.Lock()
+	if state != nil {
+		r.history = newHistory(state, Last{})
+	}
+	return err
 }

@@ -5,20 +5,22 @@ const historyMax = 16 << 20 // bytes
 
 // history is the state as a leader has it, and the latest of the batches that made it.
 type history struct {
-	state   map[string]string
-	before  Last // the batch before the first of batches
-	batches []batch
-	bytes   int
+	state    map[string]string
+	checksum checksum // of state
+	before   Last     // the batch before the first of batches
+	batches  []batch
+	bytes    int
 }
 
 type batch struct {
-	last    Last
-	entries []Entry
-	bytes   int // with what Go needs to keep it
+	last     Last
+	entries  []Entry
+	bytes    int      // with what Go needs to keep it
+	checksum checksum // of the state after it
 }
 
 func newHistory(state map[string]string, last Last) *history {
-	return &history{state: state, before: last}
+	return &history{state: state, checksum: checksumOf(state), before: last}
 }
 
 // newest is the last batch that the state contains.
@@ -30,8 +32,11 @@ func (h *history) newest() Last {
 }
 
 func (h *history) add(last Last, entries []Entry) {
-	put(h.state, entries)
-	b := batch{last, entries, 64}
+	for i, e := range entries { // one by one: a key may come twice
+		h.checksum.replace(e.Key, h.state[e.Key], e.Value)
+		put(h.state, entries[i:i+1])
+	}
+	b := batch{last, entries, 80, h.checksum}
 	for _, e := range entries {
 		b.bytes += 32 + len(e.Key) + len(e.Value)
 	}
@@ -60,8 +65,8 @@ func (h *history) after(last Last) (missing []batch, ok bool) {
 // parts copies the state for a reload.
 func (h *history) parts() [][]Entry {
 	var parts [][]Entry
-	var part []Entry
-	bytes := 0
+	part := []Entry{h.checksum.entry(h.newest())}
+	bytes := len(part[0].Key) + len(part[0].Value)
 	for key, value := range h.state {
 		size := len(key) + len(value)
 		if len(part) == MergeMax || len(part) > 0 && bytes+size > PartMax {
@@ -87,8 +92,9 @@ func (m *merger) merge(batches []batch) (last Last, entries []Entry) {
 	clear(m.at)
 	m.entries = m.entries[:0]
 	bytes := 0
+	var sum checksum
 	for i, b := range batches {
-		if bytes += b.bytes; i > 0 && (len(m.entries)+len(b.entries) > MergeMax || bytes > PartMax) {
+		if bytes += b.bytes; i > 0 && (len(m.entries)+len(b.entries) >= MergeMax || bytes > PartMax) {
 			break
 		}
 		for _, e := range b.entries {
@@ -99,7 +105,8 @@ func (m *merger) merge(batches []batch) (last Last, entries []Entry) {
 			m.at[e.Key] = len(m.entries)
 			m.entries = append(m.entries, e)
 		}
-		last = b.last
+		last, sum = b.last, b.checksum
 	}
+	m.entries = append(m.entries, sum.entry(last))
 	return last, m.entries
 }

@@ -42,6 +42,11 @@ type link struct {
 	confirmed    int64         // the term whose promise it still held in step 2 of the election
 	loading      bool
 	acknowledged int64 // the newest batch that it took in the present term
+
+	damage    error // found in its state as of damagedAt; nil: none
+	damagedAt Last
+	scrubAt   time.Time // when its state is verified next
+	scrubbing bool
 }
 
 // call uses the connection. Any error ends it.
@@ -84,7 +89,9 @@ func (l *link) serve(ctx context.Context) error {
 		case call := <-l.calls:
 			err = call(ctx, conn)
 		case <-poll.C:
-			err = l.poll(ctx, conn)
+			if err = l.poll(ctx, conn); err == nil {
+				err = l.scrub(ctx, conn)
+			}
 		case <-ctx.Done():
 			err = ctx.Err()
 		}
@@ -99,6 +106,9 @@ func (l *link) lost(err error) {
 	l.up, l.asked, l.promised, l.loading, l.err = false, 0, 0, false, err
 	l.note()
 	l.r.follow()
+	if l.lockedOut() && l.r.count((*link).lockedOut) >= l.r.quorum {
+		l.r.fail(fmt.Errorf("%s: %w", l.node.Name(), err))
+	}
 }
 
 // timed gives a call to the node its time, and measures it.
@@ -119,8 +129,8 @@ func (l *link) poll(ctx context.Context, conn Conn) error {
 		record, err = conn.Record(ctx)
 		return err
 	})
-	if err == nil && record.Cluster != "" && record.Cluster != l.r.cluster.Name {
-		err = fmt.Errorf("%w: it belongs to %s", ErrOtherCluster, record.Cluster)
+	if err == nil {
+		err = parseLabel(record.Cluster).check(l.r.list)
 	}
 	if err != nil {
 		return err
@@ -128,7 +138,7 @@ func (l *link) poll(ctx context.Context, conn Conn) error {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	l.up = true
-	l.observe(record)
+	l.observe(l.discount(record))
 	return nil
 }
 
@@ -143,6 +153,9 @@ func (l *link) observe(record Record) {
 		r.lively = l.polled
 	}
 	l.record = record
+	if record.Cluster != "" {
+		r.format = max(r.format, parseLabel(record.Cluster).format)
+	}
 	if record.Promised.Term > r.promised {
 		r.promised = record.Promised.Term
 		r.unfollowed++
@@ -167,7 +180,7 @@ func (l *link) ask(c call) {
 func (l *link) promise(p Promise) call {
 	return func(ctx context.Context, conn Conn) error {
 		l.r.mu.Lock()
-		late := p.Term != l.r.asked
+		late, cluster := p.Term != l.r.asked, l.r.cluster
 		l.r.mu.Unlock()
 		if late { // the node was away for a whole election
 			return nil
@@ -175,7 +188,7 @@ func (l *link) promise(p Promise) call {
 		var record Record
 		var at time.Duration
 		err := l.timed(func() (err error) {
-			record, err = conn.Promise(ctx, p, l.r.cluster)
+			record, err = conn.Promise(ctx, p, cluster)
 			at = l.r.cfg.Now()
 			return err
 		})
@@ -185,10 +198,14 @@ func (l *link) promise(p Promise) call {
 		if err != nil {
 			return err
 		}
+		record = l.discount(record)
 		if !record.Remembers && p.Term <= l.r.sealed { // rule: a node that is out joins before step 2 or not at all
 			return fmt.Errorf("%w: it comes back with the next term", ErrForgot)
 		}
 		l.promised, l.at, l.remembers, l.last, l.acknowledged = p.Term, at, record.Remembers, record.Last, 0
+		if l.damage != nil {
+			l.last = Last{} // no election takes its state
+		}
 		l.observe(record)
 		poke(l.wake)
 		return nil
@@ -213,33 +230,41 @@ func (l *link) confirm(p Promise) call {
 	}
 }
 
-// read fetches the state and hands it over.
+// read fetches the state and hands it over, unless it is damaged.
 func (l *link) read(p Promise, done func(map[string]string)) call {
 	return func(ctx context.Context, conn Conn) error {
-		state := map[string]string{}
-		for cursor := ""; ; {
-			var page []Entry
-			var remembers bool
-			err := l.timed(func() (err error) {
-				page, cursor, remembers, err = conn.Read(ctx, p, cursor, false)
-				return err
-			})
-			if err != nil {
-				return err
-			}
-			if l.remembers && !remembers { // rule: no state from a node that has just forgotten
-				return ErrForgot
-			}
-			put(state, page)
-			if cursor == "" {
-				break
-			}
+		state, err := readState(ctx, conn, p, l.remembers, l.timed)
+		if err != nil || !l.sound(state) {
+			return err
 		}
 		l.r.mu.Lock()
 		defer l.r.mu.Unlock()
 		done(state)
 		poke(l.r.wake)
 		return nil
+	}
+}
+
+// readState reads a node's whole state, each page through a call of each. remembered is what the node said when it promised.
+func readState(ctx context.Context, conn Conn, p Promise, remembered bool, each func(read func() error) error) (map[string]string, error) {
+	state := map[string]string{}
+	for cursor := ""; ; {
+		var page []Entry
+		var remembers bool
+		err := each(func() (err error) {
+			page, cursor, remembers, err = conn.Read(ctx, p, cursor, false)
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+		if remembered && !remembers { // rule: no state from a node that has just forgotten
+			return nil, ErrForgot
+		}
+		put(state, page)
+		if cursor == "" {
+			return state, nil
+		}
 	}
 }
 
@@ -297,7 +322,7 @@ func (l *link) load(ctx context.Context, conn Conn, t *Reign, p Promise, parts [
 		return err
 	}
 	r.mu.Lock()
-	l.loading, l.remembers, l.record.Remembers = false, true, true
+	l.loading, l.remembers, l.record.Remembers, l.damage = false, true, true, nil
 	l.note()
 	r.mu.Unlock()
 	l.took(t, p, last)
@@ -329,6 +354,8 @@ func (l *link) note() {
 		state, reason = "down", plain(l.err)
 	case l.loading:
 		state, reason = "loading", "it had lost its memory or was too far behind"
+	case l.damage != nil:
+		state, reason = "out", l.damage.Error()
 	case !l.record.Remembers && l.record.Last == Last{}:
 		state, reason = "out", "it is empty"
 	case !l.record.Remembers:

@@ -77,6 +77,13 @@ func (m *Memory) DeleteKey(key string) {
 	delete(m.kept.state, key)
 }
 
+// SetKey changes a value of the state behind the replicas' back, as damage does.
+func (m *Memory) SetKey(key, value string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.kept.state[key] = value
+}
+
 // State copies the state.
 func (m *Memory) State() map[string]string { return m.Snapshot().state }
 
@@ -137,7 +144,7 @@ func (c *memoryConn) Promise(ctx context.Context, p Promise, cluster Cluster) (R
 	switch {
 	case err != nil:
 		return Record{}, err
-	case k.cluster != "" && k.cluster != cluster.Name:
+	case k.cluster != "" && k.cluster != cluster.Name && k.cluster != cluster.Formerly:
 		return c.record(k), fmt.Errorf("%w: %s", ErrOtherCluster, k.cluster)
 	case p.Term <= k.promised.Term: // rule: a node promises larger terms only
 		return c.record(k), ErrRefused

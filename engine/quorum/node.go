@@ -38,8 +38,9 @@ type Promise struct {
 
 // Cluster is the nodes that belong together, as the replicas are configured.
 type Cluster struct {
-	Name    string // made of the list of nodes, readable: "r1:6379 r2:6379 r3:6379"
-	Durable bool   // the operator says that the nodes keep what they acknowledged when they restart, though they cannot tell
+	Name     string // made of the list of nodes, readable: "r1:6379 r2:6379 r3:6379"
+	Durable  bool   // the operator says that the nodes keep what they acknowledged when they restart, though they cannot tell
+	Formerly string // a node that has this name instead takes Name with the promise; "": none
 }
 
 // Record is what a node keeps about itself.
@@ -72,7 +73,7 @@ type Conn interface {
 	// Record reads the node's record.
 	Record(ctx context.Context) (Record, error)
 	// Promise has the node accept p alone from now on, and drops a half-done reload. ErrRefused if a promise of the same term or a
-	// later one was made before; the record tells which. The name of the cluster is written to a node that belongs to none,
+	// later one was made before; the record tells which. The name of the cluster is written to a node that belongs to none or to c.Formerly,
 	// and ErrOtherCluster is the answer of one that belongs to another. A durable node that was restarted and
 	// remembered before goes on remembering.
 	Promise(ctx context.Context, p Promise, c Cluster) (Record, error)

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -24,6 +23,12 @@ type Config struct {
 	Now      func() time.Duration // a clock that only grows and counts suspends; CLOCK_BOOTTIME
 	Log      *slog.Logger         // discarded
 	Hasty    bool                 // for tests that are not about it: a cold start does not wait a second for a living leader
+
+	// Check says whether an entry is readable. It is asked about states that have no valid checksum. nil: all are.
+	Check func(key, value string) error
+	// Seed returns the first state of a new cluster, with times on a clock that is 0 when it returns. The elected replica calls
+	// it when no node has a state; each node takes all of it or nothing. An error stops the replica. nil: an empty state.
+	Seed func(context.Context) (map[string]string, error)
 }
 
 // Leader is the replica that a quorum of the nodes names.
@@ -48,16 +53,20 @@ const deadAfter = 3 * time.Second // without a new batch, a leader is not named 
 
 // Replica elects a leader among the replicas that use the same nodes, and may become it. Safe for concurrent use.
 type Replica struct {
-	cfg     Config
-	cluster Cluster
-	quorum  int
-	links   []*link
-	wake    chan struct{} // something has happened that an election may wait for
-	stop    context.CancelFunc
-	work    sync.WaitGroup
-	led     chan struct{} // closed when the last call of Config.Lead has returned; for run's goroutine alone
+	cfg    Config
+	list   string        // see listName
+	failed chan struct{} // closed when failure is set
+	quorum int
+	links  []*link
+	wake   chan struct{} // something has happened that an election may wait for
+	stop   context.CancelFunc
+	work   sync.WaitGroup
+	led    chan struct{} // closed when the last call of Config.Lead has returned; for run's goroutine alone
 
 	mu      sync.Mutex
+	cluster Cluster // as of the last election
+	format  int     // the newest that a node has shown; 0: none has
+	failure error   // why the replica has stopped
 	leader  Leader
 	secret  string        // of the cluster
 	changed chan struct{} // closed when leader changes
@@ -89,25 +98,17 @@ func open(cfg Config, run func(*Replica, context.Context)) (*Replica, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	var names []string
-	for _, node := range cfg.Nodes {
-		names = append(names, node.Name())
-	}
-	slices.Sort(names)
-	switch {
-	case cfg.Lead == nil:
+	if cfg.Lead == nil {
 		return nil, errors.New("Config.Lead is missing")
-	case len(names)%2 == 0:
-		return nil, fmt.Errorf("%d nodes: an odd number is needed. Use 3 or 5: an even number survives no more failures than one node less", len(names))
-	case len(slices.Compact(slices.Clone(names))) < len(names):
-		return nil, fmt.Errorf("a node is listed twice: %s", strings.Join(names, " "))
 	}
+	list, err := listName(cfg.Nodes)
+	if err != nil {
+		return nil, err
+	}
+	ctx, stop := context.WithCancel(context.Background())
 	r := &Replica{
-		cfg: cfg, cluster: Cluster{Name: strings.Join(names, " "), Durable: cfg.Durable}, quorum: len(names)/2 + 1,
+		cfg: cfg, list: list, quorum: len(cfg.Nodes)/2 + 1, stop: stop, failed: make(chan struct{}),
 		wake: make(chan struct{}, 1), led: make(chan struct{}), changed: make(chan struct{}), history: newHistory(map[string]string{}, Last{}),
-	}
-	if len(names) == 1 {
-		r.cluster.Name = "a single node" // which may be moved
 	}
 	close(r.led)
 	for _, node := range cfg.Nodes {
@@ -119,8 +120,6 @@ func open(cfg Config, run func(*Replica, context.Context)) (*Replica, error) {
 	for _, l := range r.links {
 		r.work.Go(func() { l.run(connected) })
 	}
-	ctx, stop := context.WithCancel(context.Background())
-	r.stop = stop
 	r.work.Go(func() {
 		defer cut()
 		run(r, ctx)
@@ -177,7 +176,7 @@ func (r *Replica) follow() {
 	next := r.leader
 	if t := r.reign; t != nil && t.leads {
 		next = Leader{Term: t.begin, ID: r.cfg.ID, Announce: r.cfg.Announce, Self: true}
-	} else if time.Since(r.lively) > deadAfter {
+	} else if r.failure != nil || time.Since(r.lively) > deadAfter {
 		next = Leader{}
 	} else if named, secret, ok := r.named(); ok || next.Self {
 		next, r.secret = named, cmp.Or(secret, r.secret)
@@ -247,6 +246,7 @@ func (r *Replica) Ready(ctx context.Context) error {
 		}
 		select {
 		case <-changed:
+		case <-r.failed:
 		case <-poll.C:
 		case <-ctx.Done():
 			return err
@@ -258,6 +258,9 @@ func (r *Replica) Ready(ctx context.Context) error {
 func (r *Replica) trouble() (hopeless bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.failure != nil {
+		return true, r.failure
+	}
 	var reasons []string
 	unusable := 0
 	for _, l := range r.links {

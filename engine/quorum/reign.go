@@ -17,14 +17,15 @@ const (
 
 // Reign is the time for which this replica leads. It goes on in a new term when a lost node comes back. Safe for concurrent use.
 type Reign struct {
-	r     *Replica
-	begin int64 // the term in which the reign began
-	why   string
-	state map[string]string
-	rests time.Duration
-	ahead time.Duration // of the leader's clock, compared with Config.Now
-	wake  chan struct{} // a batch was committed, or the reign is over
-	done  chan struct{}
+	r      *Replica
+	begin  int64 // the term in which the reign began
+	format int
+	why    string
+	state  map[string]string
+	rests  time.Duration
+	ahead  time.Duration // of the leader's clock, compared with Config.Now
+	wake   chan struct{} // a batch was committed, or the reign is over
+	done   chan struct{}
 
 	// Guarded by Replica.mu.
 	promise   Promise
@@ -48,6 +49,20 @@ func (t *Reign) Term() int64 {
 	t.r.mu.Lock()
 	defer t.r.mu.Unlock()
 	return t.promise.Term
+}
+
+// Time is the wall clock of the nodes: their median, so that one wrong clock does not count.
+func (t *Reign) Time() time.Time {
+	t.r.mu.Lock()
+	defer t.r.mu.Unlock()
+	clocks := make([]time.Time, len(t.r.links))
+	for i, l := range t.r.links {
+		if !l.polled.IsZero() {
+			clocks[i] = l.record.Time.Add(time.Since(l.polled))
+		}
+	}
+	slices.SortFunc(clocks, time.Time.Compare)
+	return clocks[len(clocks)/2]
 }
 
 // Why says what the election was for: the leader before had stopped (handover), it was silent, or the nodes had lost their state or
@@ -162,6 +177,10 @@ func (r *Replica) rule(p Promise, base Last, at time.Duration, cold bool) {
 	if fresh {
 		t = &Reign{r: r, begin: p.Term, ahead: base.Clock - at, lively: time.Now(), wake: make(chan struct{}, 1), done: make(chan struct{})}
 		r.reign = t
+		t.format = parseLabel(r.cluster.Name).format
+		for _, l := range r.links {
+			l.scrubAt = time.Now().Add(scrubAfter)
+		}
 		switch {
 		case cold:
 			t.why = "cold_start"
@@ -190,6 +209,7 @@ func (r *Replica) rule(p Promise, base Last, at time.Duration, cold bool) {
 
 // lead begins to serve, once the nodes have shown that they take writes.
 func (t *Reign) lead() {
+	t.upgradeEmbedded()
 	r := t.r
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -149,7 +149,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 
 func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
 	c.declared = cluster.Durable
-	c.begin(promiseScript, c.run, c.durable || c.declared && !c.replicated, p.Term, p.Replica, cluster.Name)
+	c.begin(promiseScript, c.run, c.durable || c.declared && !c.replicated, p.Term, p.Replica, cluster.Name, cluster.Formerly)
 	answer, err := c.call(ctx)
 	if err != nil {
 		return quorum.Record{}, err

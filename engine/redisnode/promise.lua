@@ -1,8 +1,8 @@
 #!lua flags=allow-oom
 -- Allows one replica to write here, in one term, and answers the record; without a term it only answers.
--- ARGV: the run of the server, whether it is durable (1 or 0); term, replica, name of the cluster.
+-- ARGV: the run of the server, whether it is durable (1 or 0); term, replica, name of the cluster, its former name.
 local state, reload = KEYS[1], KEYS[2]
-local run, durable, term, replica, cluster = unpack(ARGV)
+local run, durable, term, replica, cluster, formerly = unpack(ARGV)
 
 local record = redis.call('HMGET', state, '.promised', '.fields', '.durable', '.cluster', '.last', 'leader', 'longest')
 local promised, fields, was_durable, its_cluster = unpack(record, 1, 4)
@@ -11,7 +11,7 @@ local remembers = tonumber(fields) == redis.call('HLEN', state) and (its_run == 
 local parts = redis.call('HGET', reload, '.last')
 
 local outcome = 'ok'
-if term and its_cluster and its_cluster ~= cluster then
+if term and its_cluster and its_cluster ~= cluster and its_cluster ~= formerly then
   outcome = 'other cluster'
 elseif term and tonumber(term) <= tonumber(its_term or 0) then
   outcome = 'refused'

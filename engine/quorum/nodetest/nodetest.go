@@ -294,6 +294,15 @@ func clusters(n *node) {
 	n.cluster = ours
 	n.must(n.write("b=2"))
 	n.has("a=1", "b=2")
+
+	n.cluster.Name, n.cluster.Formerly = "renamed", ours.Name
+	if r := n.next(); r.Cluster != "renamed" || !r.Remembers {
+		n.Errorf("after a rename: %+v", r)
+	}
+	n.has("a=1", "b=2")
+	n.cluster = ours
+	_, err = n.ask(200, "outdated")
+	n.want(err, quorum.ErrOtherCluster)
 }
 
 func batches(n *node) {

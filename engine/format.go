@@ -1,0 +1,100 @@
+package engine
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+// peersConnectWithin is how long after an election every running replica has connected to the new leader.
+const peersConnectWithin = 2 * time.Second
+
+// version opens every connection to a leader. Messages are versioned by the storage format. A replica that sends none knows format 2.
+type version struct {
+	Format int `json:"format"` // of the messages that follow: the cluster's, as the replica sees it
+	Newest int `json:"newest"` // that the replica's release knows
+}
+
+// Format returns the cluster's storage format, on any replica; 0 until a node has shown it. A cluster stays below
+// quorum.NewestFormat until FinishUpgrade.
+func (e *Engine) Format() int { return e.quorum.Format() }
+
+// Failed is closed when the engine has stopped for a reason that only an operator can remove, such as damaged data. Ready returns it.
+func (e *Engine) Failed() <-chan struct{} { return e.quorum.Failed() }
+
+// FinishUpgrade switches the cluster to the newest storage format, after which older releases cannot use it. It returns once a leader
+// serves in that format. It fails with ErrNotLeader on other replicas, and with an *Error of the kind upgrade_required while a
+// replica of an older release is connected.
+func (e *Engine) FinishUpgrade(ctx context.Context) error {
+	l := e.leader()
+	if l == nil {
+		return ErrNotLeader
+	}
+	if l.reign.Format() == quorum.NewestFormat() {
+		return nil
+	}
+	select {
+	case <-time.After(peersConnectWithin - time.Since(l.began)):
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if n := l.outdatedPeers(); n > 0 {
+		return &Error{Kind: "upgrade_required", Detail: fmt.Sprintf("an older release still runs on %d of the servers: upgrade or stop them first", n)}
+	}
+	l.reign.Upgrade()
+	if e.Format() != quorum.NewestFormat() {
+		return ErrNotLeader
+	}
+	<-l.ctx.Done()
+	return e.Ready(ctx)
+}
+
+func (l *leader) outdatedPeers() (n int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for p := range l.peers {
+		if p.replica != "" && p.newest < quorum.NewestFormat() {
+			n++
+		}
+	}
+	return n
+}
+
+// checkVersion notes the version at the start of a peer's message, and refuses a format that this release does not know.
+func (l *leader) checkVersion(p *peer, commands []command) error {
+	if len(commands) == 0 || commands[0].Version == nil {
+		return nil
+	}
+	v := commands[0].Version
+	if v.Format > quorum.NewestFormat() {
+		err := fmt.Errorf("another server uses format %d, this release knows up to %d: upgrade this server", v.Format, quorum.NewestFormat())
+		l.cfg.Log.Error("connection refused", "error", err)
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p.newest = v.Newest
+	return nil
+}
+
+var errUnknownCommand = &semaphore.Error{Kind: "upgrade_required", Detail: "the leader does not know this command: upgrade all servers to the same release"}
+
+// load takes over the state with which the reign began.
+func (l *leader) load() error {
+	// Fences follow the nodes' clock, 2^21 a second, so they also grow when the store is replaced by an empty or an older one. Terms
+	// run ahead of that clock when elections follow quickly, and count only when the last fence may be lost.
+	now, term := l.reign.Time(), int64(0)
+	if l.reign.Why() == "cold_start" {
+		term = l.reign.Term()
+	}
+	stored, _ := strconv.ParseInt(l.values["fence"], 10, 64) // none: 0
+	l.values["fence"] = strconv.FormatInt(max(stored, now.Unix()<<21+int64(now.Nanosecond())<<21/1e9), 10)
+	if err := l.state.Load(l.reign.Clock(), term, l.values); err != nil {
+		l.cfg.Log.Warn("the nodes have lost a part of their memory, and these records cannot be used any more", "error", err)
+	}
+	return nil
+}

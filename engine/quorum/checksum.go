@@ -1,0 +1,165 @@
+package quorum
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+)
+
+// keyChecksum goes to a node with every write: "term count sum". It is not part of history.state.
+const keyChecksum = "checksum"
+
+// An election reads one node only, so the leader verifies all of them in the background, one at a time.
+const (
+	scrubAfter    = 5 * time.Second // into a reign, and after an interrupted scrub
+	scrubEvery    = time.Hour
+	scrubStallMax = beatEvery + 3*tickEvery // without a commit, before a scrub gives way to writes
+)
+
+// checksum covers a whole state. It is the sum of its entries' hashes, so a change costs only the hashes of the old and the new value.
+type checksum struct {
+	count int
+	sum   uint64
+}
+
+func checksumOf(state map[string]string) (c checksum) {
+	for key, value := range state {
+		c.replace(key, "", value)
+	}
+	return c
+}
+
+// replace accounts for a changed value; "" is none.
+func (c *checksum) replace(key, old, value string) {
+	factor := xxhash.Sum64String(key) | 1 // odd, so that the product loses no bits
+	if old != "" {
+		c.count, c.sum = c.count-1, c.sum-factor*xxhash.Sum64String(old)
+	}
+	if value != "" {
+		c.count, c.sum = c.count+1, c.sum+factor*xxhash.Sum64String(value)
+	}
+}
+
+// entry is the checksum as stored with a batch. It covers the batch's clock too: a wrong one would end leases early.
+func (c checksum) entry(last Last) Entry {
+	return Entry{keyChecksum, fmt.Sprintf("%d %d %x", last.Term, c.count, c.sum+uint64(last.Number)+uint64(last.Clock))}
+}
+
+// verify removes the checksum from a state that was read from a node with this record, and returns an ErrDamaged unless the state
+// is sound. Where the checksum says nothing, check, if not nil, judges each entry.
+func verify(state map[string]string, record Record, check func(key, value string) error) error {
+	stored := state[keyChecksum]
+	delete(state, keyChecksum)
+	if stored == checksumOf(state).entry(record.Last).Value {
+		return nil
+	}
+	var term int64
+	var count int
+	_, _ = fmt.Sscan(stored, &term, &count) // both stay 0 if it is missing
+	current := stored != "" && term == record.Last.Term
+	switch {
+	case !record.Remembers && (!current || count != len(state)): // it is known to lack entries, which a cold start allows for
+	case !current && parseLabel(record.Cluster).format == oldestFormat && len(state) > 0: // the last leader's release has no checksums
+	default:
+		return fmt.Errorf("%w (checksum mismatch)", ErrDamaged)
+	}
+	for key, value := range state {
+		if check != nil && check(key, value) != nil {
+			return fmt.Errorf("%w (record %q is unreadable)", ErrDamaged, key)
+		}
+	}
+	return nil
+}
+
+// sound verifies a state that was just read from the node. If it is damaged, the node counts as one that lost its data from now on.
+func (l *link) sound(state map[string]string) bool {
+	r := l.r
+	r.mu.Lock()
+	record := Record{Cluster: l.record.Cluster, Last: l.last, Remembers: l.remembers}
+	r.mu.Unlock()
+	err := verify(state, record, r.cfg.Check)
+	if err == nil {
+		return true
+	}
+	r.cfg.Log.Warn("a node is damaged", "node", l.node.Name(), "error", err)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	l.damage, l.damagedAt, l.remembers, l.record.Remembers = err, l.last, false, false
+	l.note()
+	poke(l.wake)
+	return false
+}
+
+// discount marks the record of a damaged node as having lost data, until somebody has written to the node. The lock is held.
+func (l *link) discount(record Record) Record {
+	if record.Last != l.damagedAt {
+		l.damage = nil
+	}
+	record.Remembers = record.Remembers && l.damage == nil
+	return record
+}
+
+// noSoundCopy returns the error for a cold start that has found no state, or nil if none of the nodes is damaged. The lock is held.
+func noSoundCopy(links []*link) error {
+	var names []string
+	var damage error
+	for _, l := range links {
+		if l.damage != nil {
+			names, damage = append(names, l.node.Name()), l.damage
+		}
+	}
+	if damage == nil {
+		return nil
+	}
+	return fmt.Errorf("%s: %w and there is no sound copy: run `permitd restore`, with a backup if you have one", strings.Join(names, ", "), damage)
+}
+
+var errScrubInterrupted = errors.New("the node is needed for writes")
+
+// scrub verifies the node's state if that is due and the other nodes can commit meanwhile.
+func (l *link) scrub(ctx context.Context, conn Conn) error {
+	r := l.r
+	r.mu.Lock()
+	if !l.spare() || time.Now().Before(l.scrubAt) || r.count(func(o *link) bool { return o.scrubbing }) > 0 {
+		r.mu.Unlock()
+		return nil
+	}
+	p := r.reign.promise
+	l.scrubbing, l.scrubAt = true, time.Now().Add(scrubAfter)
+	r.mu.Unlock()
+
+	state, err := readState(ctx, conn, p, true, func(read func() error) error {
+		r.mu.Lock()
+		spare := l.spare()
+		r.mu.Unlock()
+		if !spare {
+			return errScrubInterrupted
+		}
+		return l.timed(read)
+	})
+	sound := err == nil && l.sound(state)
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	l.scrubbing = false
+	if sound {
+		l.scrubAt = time.Now().Add(scrubEvery)
+	}
+	if errors.Is(err, errScrubInterrupted) {
+		return nil
+	}
+	return err
+}
+
+// spare says whether the node takes this replica's writes, and a quorum does so without it. The lock is held.
+func (l *link) spare() bool {
+	t := l.r.reign
+	writes := func(o *link) bool {
+		return o.promised == t.promise.Term && o.acknowledged >= t.first && o.remembers && !o.loading
+	}
+	return t != nil && writes(l) && l.r.count(writes) > l.r.quorum && len(l.calls) == 0 && time.Since(t.lively) < scrubStallMax
+}

@@ -1,0 +1,155 @@
+package quorum
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// MoveConfig says what Move moves where.
+type MoveConfig struct {
+	From    []Node                        // the cluster's list; a quorum must answer
+	To      []Node                        // its new list; all must answer, and be unused or part of From
+	Note    string                        // tells To from other stores with the same node names, such as "(prefix b)"
+	Durable bool                          // see Config
+	Check   func(key, value string) error // see Config
+}
+
+// ErrNoState is the error of a move from nodes that have nothing.
+var ErrNoState = errors.New("there is no data to move")
+
+// Move moves a cluster to another list of nodes, with its whole state and in its storage format. Replicas that use the old list
+// can never commit again. After an error or a kill, call it again: at no time can both lists serve.
+//
+//  1. All nodes are labelled "moving", which locks every replica out.
+//  2. The newest state of the old nodes is copied to the new ones.
+//  3. The old nodes are labelled "moved". Until then a move to another list, or to the old one, may replace this one.
+//  4. The new nodes get the label of their own list.
+func Move(ctx context.Context, cfg MoveConfig) error {
+	from, errFrom := listName(cfg.From)
+	to, errTo := listName(cfg.To)
+	if err := errors.Join(errFrom, errTo); err != nil {
+		return err
+	}
+	m := &move{session: newSession(ctx, cfg.Durable), cfg: cfg, quorum: len(cfg.From)/2 + 1}
+	defer m.close()
+	if m.sources, m.missed = m.connect(cfg.From); len(m.sources) < m.quorum {
+		return fmt.Errorf("%d of the old nodes must answer: %w", m.quorum, m.missed)
+	}
+	var err error
+	if m.targets, err = m.connect(cfg.To); err != nil {
+		return fmt.Errorf("all new nodes must answer: %w", err)
+	}
+	format, where := formatOf(m.sources), strings.TrimSpace(strings.Join(sortedNames(cfg.To), " ")+" "+cfg.Note)
+	if err := (label{nodes: from, format: format}).check(from); err != nil {
+		return err
+	}
+	m.moving, m.moved, m.final = label{from, format, statusMoving + where}, label{from, format, statusMoved + where}, label{nodes: to, format: format}
+	if !slices.ContainsFunc(m.sources, m.handedOver) {
+		if err := m.checkNodes(); err != nil {
+			return err
+		}
+		if err := m.copy(); err != nil {
+			return err
+		}
+	}
+	return m.finish()
+}
+
+type move struct {
+	*session
+	cfg                  MoveConfig
+	quorum               int
+	sources, targets     []*member
+	missed               error // of the sources that do not answer
+	moving, moved, final label
+}
+
+// handedOver says whether an old node shows that the copy is complete.
+func (m *move) handedOver(source *member) bool {
+	return source.label() == m.moved || source.label() == m.final && m.final.nodes != m.moved.nodes
+}
+
+// shared says whether a new node is one of the old ones, under whichever address. Promises name a random replica, so they tell.
+func (m *move) shared(target *member) bool {
+	return target.record.Cluster != "" && slices.ContainsFunc(m.sources, func(source *member) bool {
+		return source.record.Cluster == target.record.Cluster && source.record.Promised == target.record.Promised
+	})
+}
+
+// checkNodes refuses a move that cannot work, before anything is changed.
+func (m *move) checkNodes() error {
+	for _, source := range m.sources {
+		l := source.label()
+		if strings.HasPrefix(l.status, statusMoving) {
+			l.status = ""
+		}
+		if err := l.check(m.moving.nodes); err != nil {
+			return fmt.Errorf("%s: %w", source.name, err)
+		}
+	}
+	if !slices.ContainsFunc(m.sources, func(source *member) bool { return source.record.Last != Last{} }) {
+		return fmt.Errorf("%s: %w", strings.Join(sortedNames(m.cfg.From), ", "), ErrNoState)
+	}
+	for _, target := range m.targets {
+		if l := target.label(); l.nodes != "" && l != m.moving && !strings.HasPrefix(l.status, statusMoved) && !m.shared(target) {
+			return fmt.Errorf("%s: %w (%s): choose an unused node or prefix", target.name, ErrOtherCluster, l)
+		}
+	}
+	return m.enough(len(filter(m.sources, func(source *member) bool { return source.record.Remembers || m.durable })))
+}
+
+// enough applies the rule of elections: a quorum of nodes that have kept their data, or else all nodes.
+func (m *move) enough(complete int) error {
+	if complete < m.quorum && m.missed != nil {
+		return fmt.Errorf("too many of the old nodes have lost data, so all must answer: %w", m.missed)
+	}
+	return nil
+}
+
+// copy is steps 1 and 2.
+func (m *move) copy() error {
+	unused := filter(m.targets, func(target *member) bool { return !m.shared(target) }) // first: if one refuses, the cluster still serves
+	if err := m.relabel(slices.Concat(unused, m.sources, m.targets), m.moving); err != nil {
+		return err
+	}
+	images, err := m.read(m.sources)
+	if err != nil {
+		return err
+	}
+	sound := soundImages(images, m.cfg.Check)
+	complete := filter(sound, func(i Image) bool { return i.Record.Remembers })
+	if err := m.enough(len(complete)); err != nil {
+		return err
+	}
+	switch {
+	case len(complete) >= m.quorum:
+		return m.fill(m.targets, complete[0])
+	case len(sound) == 0:
+		err := fmt.Errorf("%w on all old nodes: run `permitd restore` there first", ErrDamaged)
+		return errors.Join(err, m.relabel(m.sources, label{nodes: m.moving.nodes, format: m.moving.format}))
+	}
+	sound[0].pause(max(images[0].Record.Longest, sound[0].Record.Longest)) // as after a cold start
+	return m.fill(m.targets, sound[0])
+}
+
+// finish is steps 3 and 4.
+func (m *move) finish() error {
+	moving := filter(m.sources, func(source *member) bool { return source.label() == m.moving })
+	if len(moving)+len(filter(m.sources, m.handedOver)) < m.quorum {
+		return fmt.Errorf("%w: too few of the old nodes are part of this move", ErrOtherCluster)
+	}
+	waiting := filter(m.targets, func(target *member) bool {
+		l := target.label()
+		return l == m.moving || l == m.moved
+	})
+	if len(waiting) == 0 && !slices.ContainsFunc(m.targets, func(target *member) bool { return target.label() == m.final }) {
+		return fmt.Errorf("%w already, and the new nodes do not have its data: check their prefix, or run `permitd restore` there", ErrMoved)
+	}
+	if err := m.relabel(moving, m.moved); err != nil {
+		return err
+	}
+	return m.relabel(waiting, m.final)
+}

@@ -1,0 +1,166 @@
+package quorum
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// offlineCallMax bounds each call to a node during a move or a restore.
+const offlineCallMax = 10 * time.Second
+
+// Image is all that a node stores.
+type Image struct {
+	Record Record
+	State  map[string]string
+}
+
+// session is one run of Move or Restore. It takes nodes out of service by relabelling them, and uses the calls of an election.
+type session struct {
+	ctx     context.Context
+	durable bool
+	promise Promise
+	members []*member
+}
+
+// member is a node that a session has reached.
+type member struct {
+	name   string
+	conn   Conn
+	record Record
+}
+
+func (m *member) label() label { return parseLabel(m.record.Cluster) }
+
+func newSession(ctx context.Context, durable bool) *session {
+	return &session{ctx: ctx, durable: durable, promise: Promise{Replica: rand.Text()[:10]}}
+}
+
+func (s *session) close() {
+	for _, m := range s.members {
+		_ = m.conn.Close() // all that it wrote was acknowledged
+	}
+}
+
+// call bounds the time of do, and names the node in its error.
+func (s *session) call(m *member, do func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(s.ctx, offlineCallMax)
+	defer cancel()
+	if err := do(ctx); err != nil {
+		return fmt.Errorf("%s: %w", m.name, err)
+	}
+	return nil
+}
+
+// connect returns the nodes that answer, and the errors of the others.
+func (s *session) connect(nodes []Node) (reached []*member, missed error) {
+	for _, node := range nodes {
+		m := &member{name: node.Name()}
+		err := s.call(m, func(ctx context.Context) (err error) {
+			if m.conn, err = node.Connect(ctx); err == nil {
+				s.members = append(s.members, m)
+				m.record, err = m.conn.Record(ctx)
+			}
+			return err
+		})
+		if missed = errors.Join(missed, err); err == nil {
+			reached = append(reached, m)
+			s.promise.Term = max(s.promise.Term, m.record.Promised.Term, m.record.Last.Term)
+		}
+	}
+	return reached, missed
+}
+
+// relabel takes the members' promises in a new term and changes their labels, in order. It fails on a label that somebody else has
+// changed. Members may be the same node under two names.
+func (s *session) relabel(members []*member, to label) error {
+	s.promise.Term++
+	for _, m := range members {
+		err := s.call(m, func(ctx context.Context) error {
+			record, err := m.conn.Record(ctx)
+			if err != nil {
+				return err
+			}
+			if record.Promised.Replica == s.promise.Replica {
+				m.record = record
+			}
+			if record.Promised != s.promise {
+				m.record, err = m.conn.Promise(ctx, s.promise, Cluster{Name: to.String(), Formerly: m.record.Cluster, Durable: s.durable})
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// read returns what the members store, the newest first. It also confirms that they all still hold their promise.
+func (s *session) read(members []*member) (images []Image, _ error) {
+	for _, m := range members {
+		ctx, cancel := context.WithTimeout(s.ctx, readMax)
+		state, err := readState(ctx, m.conn, s.promise, m.record.Remembers, func(read func() error) error { return read() })
+		cancel()
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", m.name, err)
+		}
+		images = append(images, Image{m.record, state})
+	}
+	slices.SortFunc(images, func(a, b Image) int {
+		if order := b.Record.Last.Compare(a.Record.Last); order != 0 {
+			return order
+		}
+		return len(b.State) - len(a.State) // the other has holes
+	})
+	return images, nil
+}
+
+// soundImages returns those that have a state which is not damaged.
+func soundImages(images []Image, check func(key, value string) error) []Image {
+	return filter(images, func(i Image) bool { return verify(i.State, i.Record, check) == nil && i.Record.Last != Last{} })
+}
+
+// pause has nothing granted for at least d after a leader takes the image over.
+func (i Image) pause(d time.Duration) {
+	if d > 0 {
+		i.State[KeyRests] = milliseconds(max(duration(i.State[KeyRests]), i.Record.Last.Clock+d))
+	}
+}
+
+// fill replaces the state of each member with that of the image, as a batch of the session's term. The leader's clock stands still
+// in between, so no lease ends early.
+func (s *session) fill(members []*member, image Image) error {
+	delete(image.State, KeyLeader) // the first server need not wait for it
+	last := image.Record.Last
+	last.Term = s.promise.Term
+	parts := newHistory(image.State, last).parts()
+	for _, m := range members {
+		for i, part := range parts {
+			if err := s.call(m, func(ctx context.Context) error { return m.conn.Put(ctx, s.promise, i, part) }); err != nil {
+				return err
+			}
+		}
+		if err := s.call(m, func(ctx context.Context) error { return m.conn.End(ctx, s.promise, len(parts), last) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// formatOf returns the newest format among the members' labels; 0 if they have none.
+func formatOf(members []*member) (format int) {
+	for _, m := range members {
+		if m.record.Cluster != "" {
+			format = max(format, m.label().format)
+		}
+	}
+	return format
+}
+
+func filter[T any](list []T, keep func(T) bool) []T {
+	return slices.DeleteFunc(slices.Clone(list), func(v T) bool { return !keep(v) })
+}

@@ -1,0 +1,124 @@
+package quorum
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// RestoreConfig says what Restore puts where.
+type RestoreConfig struct {
+	Nodes   []Node                                      // all must answer
+	Backup  *Image                                      // Restore changes it; nil: the best that Nodes have
+	Salvage bool                                        // without a sound state, take the entries that pass Check
+	Wait    func(state map[string]string) time.Duration // required: for how long nothing is granted
+	Durable bool                                        // see Config
+	Check   func(key, value string) error               // required; see Config
+}
+
+// Restored is what Restore has done.
+type Restored struct {
+	Wait     time.Duration // without grants, counted while a replica leads
+	Salvaged bool          // there was no sound state: entries may be missing or wrong
+}
+
+// ErrInUse is the error of a restore on nodes that a leader writes to.
+var ErrInUse = errors.New("a server is using these nodes: stop all servers first")
+
+// Restore puts a state into service that may lack leases, with a pause in which these end. It replaces what the nodes have.
+// Replicas are locked out meanwhile; after an error or a kill, call it again.
+func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
+	list, err := listName(cfg.Nodes)
+	if err != nil {
+		return done, err
+	}
+	s := newSession(ctx, cfg.Durable)
+	defer s.close()
+	members, err := s.connect(cfg.Nodes)
+	if err != nil {
+		return done, fmt.Errorf("all nodes must answer: %w", err)
+	}
+	if err := s.checkStopped(members, list); err != nil {
+		return done, err
+	}
+	var image Image
+	format := formatOf(members)
+	if backup := cfg.Backup; backup != nil {
+		l := parseLabel(backup.Record.Cluster)
+		image, done.Salvaged, err = cfg.choose([]Image{*backup})
+		if err := cmp.Or(l.check(l.nodes), err); err != nil {
+			return done, err
+		}
+		if l.nodes != "" {
+			format = max(format, l.format)
+		}
+		s.promise.Term = max(s.promise.Term, backup.Record.Last.Term)
+	}
+	format = cmp.Or(format, newestFormat)
+	if err := s.relabel(members, label{list, format, statusRestoring}); err != nil {
+		return done, err
+	}
+	if cfg.Backup == nil {
+		images, err := s.read(members)
+		if err == nil {
+			image, done.Salvaged, err = cfg.choose(images)
+		}
+		if err != nil {
+			return done, err
+		}
+	}
+	done.Wait = cfg.Wait(image.State)
+	delete(image.State, KeyRests)
+	image.pause(done.Wait)
+	if err := s.fill(members, image); err != nil {
+		return done, err
+	}
+	return done, s.relabel(members, label{nodes: list, format: format})
+}
+
+// choose returns the first sound image, or what is readable of the first one.
+func (cfg RestoreConfig) choose(images []Image) (image Image, salvaged bool, err error) {
+	if sound := soundImages(images, cfg.Check); len(sound) > 0 {
+		image = sound[0]
+	} else {
+		image, salvaged = Image{images[0].Record, map[string]string{}}, true
+		maps.Copy(image.State, images[0].State)
+	}
+	before := len(image.State)
+	maps.DeleteFunc(image.State, func(key, value string) bool { return key == "" || value == "" || cfg.Check(key, value) != nil })
+	if salvaged = salvaged || len(image.State) < before; salvaged && !cfg.Salvage {
+		return image, true, fmt.Errorf("the backup cannot be used: %w", ErrDamaged)
+	}
+	return image, salvaged, nil
+}
+
+// checkStopped refuses nodes of another cluster, and those on which a leader's heartbeat shows.
+func (s *session) checkStopped(members []*member, list string) error {
+	if slices.ContainsFunc(members, func(m *member) bool { return m.record.Leader != "" && !m.record.Alone }) {
+		select {
+		case <-time.After(silenceMax):
+		case <-s.ctx.Done():
+		}
+	}
+	for _, m := range members {
+		err := s.call(m, func(ctx context.Context) error {
+			l := m.label()
+			if l.status == statusRestoring {
+				l.status = ""
+			}
+			record, err := m.conn.Record(ctx)
+			if err == nil && record.Last != m.record.Last {
+				err = ErrInUse
+			}
+			return cmp.Or(l.check(list), err)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
