@@ -31,7 +31,7 @@ type row struct {
 	measure    func(*bench)
 }
 
-var rows = []row{
+var rows = append([]row{
 	{"spread", "acquire and release through the engine, 100 callers, 100 semaphores", func(b *bench) { b.pairs(100, 1) }},
 	{"single", "the same, one semaphore of limit 100", func(b *bench) { b.pairs(1, 100) }},
 	{"lone", "a lone acquire through the engine, p50", (*bench).lone},
@@ -58,7 +58,7 @@ var rows = []row{
 	}},
 	{"idle", "10,000 idle holders, lease channel, memory of the server", (*bench).idle},
 	{"policy", "a numeric policy, a call", (*bench).policy},
-}
+}, networkRows...)
 
 func main() {
 	policies.CompileChild()

@@ -1,7 +1,7 @@
 // Package chaos lets things go wrong for real: redis-servers and permitd processes are killed, paused, emptied and cut off from each
 // other, while clients take permits and write down what they are told. Afterwards that must be a history that semaphores can have.
 //
-//	go test ./deploy/chaos -time 10m [-seed 1234]
+//	go test ./deploy/chaos -time 10m [-seed 1234] [-rtt 40ms] [-leases 20000]
 package chaos
 
 import (
@@ -48,8 +48,9 @@ func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
 	if *seed == 0 {
 		*seed = rand.Uint64N(1_000_000) + 1
 	}
-	t.Logf("again: go test ./deploy/chaos -time %v -seed %d", *length, *seed)
+	t.Logf("again: go test ./deploy/chaos -time %v -seed %d -rtt %v -leases %d", *length, *seed, *rtt, *ballast)
 	w := start(t)
+	w.addBallast()
 	ctx, cancel := context.WithTimeout(t.Context(), *length)
 	defer cancel()
 	var work sync.WaitGroup
@@ -62,6 +63,7 @@ func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
 	work.Wait()
 	w.recovers()
 	w.empties()
+	w.keptBallast()
 	t.Logf("%d leases, %v", len(w.history.leases), w.history.failures)
 	if len(w.history.leases) == 0 {
 		t.Error("nothing was ever granted")

@@ -101,6 +101,7 @@ var replicaFaults = []fault{
 var wayFaults = []fault{
 	func(w *world, dice *rand.Rand) (string, func()) { return w.block("cut", dice, (*way).cut) },
 	func(w *world, dice *rand.Rand) (string, func()) { return w.block("silent", dice, (*way).silence) },
+	func(w *world, dice *rand.Rand) (string, func()) { return w.block("slow", dice, (*way).slow) },
 }
 
 // block does something to some of the ways.

@@ -3,12 +3,17 @@ package chaos
 import (
 	"net"
 	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/permitd/permitd/deploy/internal/latency"
 )
 
 // way carries connections from a replica to a node, or to a replica from the others.
 type way struct {
 	name, to string
 	flow     sync.RWMutex // held for writing while the way is silent
+	isSlow   atomic.Bool
 
 	mu    sync.Mutex // guards what follows
 	isCut bool
@@ -81,18 +86,13 @@ func (x *way) carry(from net.Conn, first []byte) {
 
 // copy closes both connections at the end of one.
 func (x *way) copy(to, from net.Conn) {
-	buffer := make([]byte, 32<<10)
-	for {
-		n, err := from.Read(buffer)
-		if err == nil {
-			err = x.write(to, buffer[:n])
+	latency.Copy(func(data []byte) error { return x.write(to, data) }, from, func() time.Duration {
+		if x.isSlow.Load() {
+			return (*rtt + congestion) / 2
 		}
-		if err != nil {
-			_ = from.Close()
-			_ = to.Close()
-			return
-		}
-	}
+		return *rtt / 2
+	})
+	_ = to.Close()
 }
 
 func (x *way) write(to net.Conn, data []byte) error {
@@ -121,4 +121,12 @@ func (x *way) cut() (undo func()) {
 func (x *way) silence() (undo func()) {
 	x.flow.Lock()
 	return x.flow.Unlock
+}
+
+const congestion = 150 * time.Millisecond
+
+// slow adds congestion to the round-trip time.
+func (x *way) slow() (undo func()) {
+	x.isSlow.Store(true)
+	return func() { x.isSlow.Store(false) }
 }

@@ -80,6 +80,18 @@ spec:
   ports:
     - {name: http, port: 7707, targetPort: http}
 ---
+apiVersion: v1
+kind: Service
+metadata:
+  name: permitd-pods # for Prometheus: every pod, also one that is not ready
+  labels: {app: permitd}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app: permitd}
+  ports:
+    - {name: http, port: 7707, targetPort: http}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -8,6 +8,5 @@ rule_files: [permitd.rules.yml]
 scrape_configs:
   - job_name: permitd
     authorization: {credentials_file: /etc/prometheus/secrets/permitd-metrics/token}
-    kubernetes_sd_configs:
-      - role: pod
-        selectors: [{role: pod, label: app=permitd}]
+    dns_sd_configs:
+      - {type: SRV, names: [_http._tcp.permitd-pods.default.svc.cluster.local]} # in the namespace default

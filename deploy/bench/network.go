@@ -1,0 +1,125 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/permitd/permitd/deploy/internal/latency"
+	"github.com/permitd/permitd/server/client"
+)
+
+// networkRows are failovers with a round-trip time between the servers and the nodes.
+var networkRows = []row{
+	{"rtt40", "leader killed, 40 ms to the nodes, 100,000 released, 2 servers left", remoteFailover{rtt: 40, released: 100_000, left: 2, bar: 4}.measure},
+	{"rtt150", "the same, 150 ms, 20,000 released", remoteFailover{rtt: 150, released: 20_000, left: 2, bar: 7}.measure},
+	{"rtt150x1", "the same, 1 server left", remoteFailover{rtt: 150, released: 20_000, left: 1, bar: 7}.measure},
+	{"rtt150x4", "the same, 4 servers left", remoteFailover{rtt: 150, released: 20_000, left: 4, bar: 7}.measure},
+	{"held40", "leader killed, 40 ms to the nodes, 100,000 held, 2 servers left", remoteFailover{rtt: 40, held: 100_000, left: 2, bar: 7}.measure},
+	{"held150", "the same, 150 ms, 20,000 held", remoteFailover{rtt: 150, held: 20_000, left: 2, bar: 7}.measure},
+	{"unreachable", "no other server reaches the leader, to the first grant", (*bench).unreachableLeader},
+}
+
+// remoteFailover is the death of a busy leader whose nodes are far away.
+type remoteFailover struct {
+	rtt            int     // milliseconds
+	held, released int     // leases
+	left           int     // servers
+	bar            float64 // seconds
+}
+
+// measure reports the time from the kill until each of the other servers has granted a permit.
+func (f remoteFailover) measure(b *bench) {
+	addrs := b.redis()
+	for i, addr := range addrs {
+		addrs[i] = b.delayed(addr, time.Duration(f.rtt)*time.Millisecond)
+	}
+	e := b.engine(b.nodes(addrs, "permitd"))
+	each(f.held, 2000, func(int) { b.acquire(e, "held", f.held) })
+	each(f.released, 2000, func(int) { b.release(e, b.acquire(e, "released", f.released)) })
+	e.Close()
+	var servers []*process
+	for range f.left + 1 {
+		servers = append(servers, b.permitd(addrs...))
+	}
+	leads := slices.IndexFunc(servers, b.leads)
+	if leads < 0 {
+		b.Fatalf("bench: all servers are ready, and none leads")
+	}
+	leader := servers[leads]
+
+	// Under load the nodes differ in their last batch when the leader dies, and the next one has more to do.
+	busy, stop := context.WithCancel(context.Background())
+	var load sync.WaitGroup
+	c := b.client(leader.url)
+	for range 200 {
+		load.Go(func() { _, _ = c.Grant(busy, "load", client.Request{Limit: 200}) }) // the last ones die with the leader
+		time.Sleep(5 * time.Millisecond)
+	}
+	killed := time.Now()
+	leader.end(syscall.SIGKILL)
+	stop()
+	b.grantThroughAll(slices.Delete(servers, leads, leads+1))
+	b.atMost(f.bar, time.Since(killed).Seconds(), "s")
+	load.Wait()
+}
+
+// grantThroughAll returns when each server has granted a permit.
+func (b *bench) grantThroughAll(servers []*process) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	var work sync.WaitGroup
+	for i, p := range servers {
+		c := b.client(p.url)
+		work.Go(func() {
+			_, err := c.Acquire(ctx, fmt.Sprint("probe", i), client.Request{Limit: 1})
+			b.check(err)
+		})
+	}
+	work.Wait()
+}
+
+// unreachableLeader gives the first server an address at which nothing ever answers.
+func (b *bench) unreachableLeader() {
+	addrs := b.redis()
+	b.run("serve", "--advertise", b.listen().Addr().String(), "--redis", addrs[0], "--redis", addrs[1], "--redis", addrs[2])
+	began := time.Now()
+	b.grantThroughAll([]*process{b.permitd(addrs...)})
+	b.atMost(15, time.Since(began).Seconds(), "s")
+}
+
+func (b *bench) listen() net.Listener {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	b.check(err)
+	b.Cleanup(func() { _ = l.Close() })
+	return l
+}
+
+// delayed returns the address of a proxy to addr that adds a round-trip time. Its connections end with the server behind it.
+func (b *bench) delayed(addr string, rtt time.Duration) string {
+	relay := func(to, from net.Conn) {
+		latency.Copy(func(data []byte) error {
+			_, err := to.Write(data)
+			return err
+		}, from, func() time.Duration { return rtt / 2 })
+		_ = to.Close()
+	}
+	l := b.listen()
+	go func() {
+		for {
+			near, err := l.Accept()
+			if err != nil {
+				return
+			}
+			far, err := net.Dial("tcp", addr)
+			b.check(err)
+			go relay(far, near)
+			go relay(near, far)
+		}
+	}()
+	return l.Addr().String()
+}
