@@ -1,0 +1,174 @@
+// Package format1 reads what release 5a33b60 stored, in a directory or on Redis, and converts it to format 2, which
+// every later release opens. It never writes.
+//
+// That release had no leader. Each node kept registers (definitions, the cluster secret, the policy index), in which the
+// highest ballot wins, and leases, which are held if a majority of the nodes has them. [ReadDirectory] and [ReadRedis]
+// take a snapshot of each node, merge combines the snapshots, and convert encodes the result.
+package format1
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+// ErrInUse means that a server of release 5a33b60 is still using the data.
+var ErrInUse = errors.New("a server of release 5a33b60 is still running: stop all of them first")
+
+// State is the converted data.
+type State struct {
+	Records map[string]string // in format 2
+	Clock   time.Duration     // the leader's clock, on which the times in Records are measured
+
+	Semaphores, Leases, Policies int
+
+	Pause       time.Duration // without grants, because leases may be missing; 0 if none can be
+	PauseReason string
+}
+
+// snapshot is the content of one node, or of all after a merge. Its times are relative to the moment of reading.
+type snapshot struct {
+	complete    bool // the node has lost no write that it acknowledged
+	definitions map[string]register
+	values      map[string]register // "secret" and "policies"
+	leases      []lease
+	cooling     []lease             // permits that min_hold keeps after a release
+	released    map[attempt]version // the newest owner whom a release applies to
+	modules     map[string]string   // by SHA-256
+	fence       int64               // no fence was larger
+	longestTTL  time.Duration
+	pause       time.Duration
+	pauseReason string
+}
+
+func newSnapshot() *snapshot {
+	return &snapshot{
+		definitions: map[string]register{}, values: map[string]register{}, released: map[attempt]version{}, modules: map[string]string{},
+	}
+}
+
+func (s *snapshot) pauseFor(d time.Duration, reason string) {
+	if d > s.pause {
+		s.pause, s.pauseReason = d, reason
+	}
+}
+
+const alreadyPaused = "the old release had paused grants after a loss of data"
+
+// version orders the ballots of a register and the owners of a lease.
+type version struct {
+	counter int64
+	nonce   string
+}
+
+func (v version) compare(w version) int {
+	return cmp.Or(cmp.Compare(v.counter, w.counter), cmp.Compare(v.nonce, w.nonce))
+}
+
+type register struct {
+	ballot  version
+	deleted bool
+	data    string
+}
+
+// attempt identifies one try to get a lease. A failed try may have left records under the same lease ID.
+type attempt struct{ semaphore, id, nonce string }
+
+type lease struct {
+	attempt
+	owner     version
+	slots     []int // ascending
+	fence     int64
+	revision  int64         // grows with each partial release
+	left, age time.Duration // left may be semaphore.Never
+	info      string        // JSON
+}
+
+// slotMax bounds what a damaged record can make us allocate.
+const slotMax = semaphore.LimitMax
+
+func microseconds(n int64) time.Duration { return time.Duration(n) * time.Microsecond }
+
+// merge combines the snapshots of all nodes of a cluster.
+func merge(nodes []*snapshot) *snapshot {
+	merged := newSnapshot()
+	for _, node := range nodes {
+		mergeRegisters(merged.definitions, node.definitions)
+		mergeRegisters(merged.values, node.values)
+		maps.Copy(merged.modules, node.modules)
+		merged.cooling = append(merged.cooling, node.cooling...)
+		merged.fence, merged.longestTTL = max(merged.fence, node.fence), max(merged.longestTTL, node.longestTTL)
+		merged.pauseFor(node.pause, node.pauseReason)
+	}
+	merged.leases = mergeLeases(nodes)
+	return merged
+}
+
+func mergeRegisters(into, from map[string]register) {
+	for name, r := range from {
+		if r.ballot.compare(into[name].ballot) > 0 {
+			into[name] = r
+		}
+	}
+}
+
+// mergeLeases returns every lease that may be held, those with the most copies first. A lease is certainly over only if
+// a node saw its release, or if a majority of the nodes lack it although they lost nothing.
+func mergeLeases(nodes []*snapshot) []lease {
+	copies, votes, incomplete := map[string][]lease{}, map[string]int{}, 0
+	for _, node := range nodes {
+		if !node.complete {
+			incomplete++
+		}
+		for _, l := range node.leases {
+			if l.left <= 0 || slices.ContainsFunc(nodes, l.releasedOn) {
+				continue
+			}
+			copies[l.id] = append(copies[l.id], l)
+			if node.complete {
+				votes[l.id]++
+			}
+		}
+	}
+	var held []lease
+	for id, all := range copies {
+		if votes[id]+incomplete > len(nodes)/2 {
+			held = append(held, mergeCopies(all))
+		}
+	}
+	slices.SortFunc(held, func(a, b lease) int {
+		return cmp.Or(cmp.Compare(len(copies[b.id]), len(copies[a.id])), cmp.Compare(b.fence, a.fence), cmp.Compare(a.id, b.id))
+	})
+	return held
+}
+
+func (l lease) releasedOn(node *snapshot) bool {
+	owner, released := node.released[l.attempt]
+	return released && l.owner.compare(owner) <= 0
+}
+
+// mergeCopies picks the newest copy of a lease, or else the one that most nodes agree on, and gives it the latest end.
+func mergeCopies(copies []lease) lease {
+	agreeing := func(l lease) (n int) {
+		for _, other := range copies {
+			if other.fence == l.fence && slices.Equal(other.slots, l.slots) {
+				n++
+			}
+		}
+		return n
+	}
+	best := slices.MaxFunc(copies, func(a, b lease) int {
+		if a.attempt == b.attempt && a.revision != b.revision {
+			return cmp.Compare(a.revision, b.revision)
+		}
+		return cmp.Or(cmp.Compare(agreeing(a), agreeing(b)), cmp.Compare(a.fence, b.fence))
+	})
+	for _, l := range copies {
+		best.left = max(best.left, l.left)
+	}
+	return best
+}

@@ -1,0 +1,225 @@
+package format1
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+// A Redis node of format 1 has these keys, among others. ERA grew whenever the node was refilled, and only keys of the
+// current era count. Times are microseconds on the node's clock.
+//
+//	PREFIX:node           hash: the cluster, the node's era, and the run of Redis in which it was last complete
+//	PREFIX:sem:ERA:NAME   hash: definition, data, state, lease:ID
+//	PREFIX:reg:ERA:NAME   hash: definition and data of a cluster-wide value
+//	PREFIX:cool:ERA:NAME  sorted set: "SLOTS ID" by the end of min_hold
+//	PREFIX:gone:ERA:*     hashes: recent releases by "ID ERA:NAME"
+//	PREFIX:blob:SHA256    hash: the pieces of a module
+
+// OnRedis reports whether a node has data of format 1. A user who may not read its keys cannot have written any.
+func OnRedis(ctx context.Context, node *redis.Client, prefix string) (bool, error) {
+	used, err := node.HGet(ctx, prefix+":node", "ever_ok").Result()
+	if errors.Is(err, redis.Nil) || redis.HasErrorPrefix(err, "NOPERM") || redis.HasErrorPrefix(err, "WRONGTYPE") {
+		return false, nil
+	}
+	return used == "1", err
+}
+
+// ReadRedis converts a cluster, all of whose nodes must answer. durable says that a restart of Redis loses no write. If a
+// majority may have lost writes, the state pauses grants for the longest TTL, as the old release would have. The error
+// wraps [ErrInUse] if an old server is seen to be connected.
+func ReadRedis(ctx context.Context, nodes []*redis.Client, prefix string, durable bool) (*State, error) {
+	var snapshots []*snapshot
+	cluster, trusted := "", 0
+	for _, node := range nodes {
+		r := &redisReader{snapshot: newSnapshot(), client: node, prefix: prefix + ":"}
+		if err := r.read(ctx, len(nodes)); err != nil {
+			return nil, fmt.Errorf("%s: %w", node.Options().Addr, err)
+		}
+		if cluster = cmp.Or(cluster, r.cluster); r.cluster != "" && r.cluster != cluster {
+			return nil, fmt.Errorf("%s belongs to another cluster than the nodes before it: list the nodes that the old servers used", node.Options().Addr)
+		}
+		if r.complete || durable && r.cluster != "" {
+			trusted++
+		}
+		snapshots = append(snapshots, r.snapshot)
+	}
+	merged := merge(snapshots)
+	if trusted <= len(nodes)/2 {
+		merged.pauseFor(max(merged.longestTTL, time.Minute), "most Redis nodes were restarted or emptied, and may have lost leases")
+	}
+	return convert(merged)
+}
+
+type redisReader struct {
+	*snapshot
+	client               *redis.Client
+	prefix, cluster, era string
+	now                  time.Duration
+	malformed            bool
+}
+
+func (r *redisReader) read(ctx context.Context, clusterSize int) error {
+	// Every old server subscribes to this channel. The ACL may forbid the question; then the operator's word must do.
+	if channel := r.prefix + "wake:*"; r.client.PubSubNumSub(ctx, channel).Val()[channel] > 0 {
+		return ErrInUse
+	}
+	record, clock, info := r.client.HGetAll(ctx, r.prefix+"node"), r.client.Time(ctx), r.client.Info(ctx, "server")
+	node := record.Val()
+	if err := cmp.Or(record.Err(), clock.Err(), info.Err()); err != nil || node["ever_ok"] != "1" {
+		return err
+	}
+	if node["n"] != strconv.Itoa(clusterSize) {
+		return fmt.Errorf("the old cluster had %s nodes, not %d: list the nodes that the old servers used", node["n"], clusterSize)
+	}
+	eras, index := strings.Split(node["known"], ","), r.int(node["index"])
+	r.now, r.fence = microseconds(clock.Val().UnixMicro()), r.int(cmp.Or(node["floor"], "0"))
+	r.longestTTL = r.time(cmp.Or(node["longest"], "0"))
+	r.pauseFor(r.time(cmp.Or(node["wait"], "0"))-r.now, alreadyPaused)
+	if r.malformed || index >= int64(len(eras)) {
+		return fmt.Errorf("key %q: %w", r.prefix+"node", errRecord)
+	}
+	r.cluster, r.era = node["cluster"], eras[index]
+	r.complete = node["state"] == "ok" && strings.Contains(info.Val(), "run_id:"+node["run_id"]+"\r")
+
+	seen := map[string]bool{} // SCAN may repeat a key
+	keys := r.client.Scan(ctx, 0, r.prefix+"*", 1000).Iterator()
+	for keys.Next(ctx) {
+		key := keys.Val()
+		if seen[key] {
+			continue
+		}
+		seen[key] = true
+		if err := r.readKey(ctx, key); err != nil || r.malformed {
+			return fmt.Errorf("key %q: %w", key, cmp.Or(err, errRecord))
+		}
+	}
+	return keys.Err()
+}
+
+func (r *redisReader) readKey(ctx context.Context, key string) error {
+	kind, rest, _ := strings.Cut(strings.TrimPrefix(key, r.prefix), ":")
+	name, current := strings.CutPrefix(rest, r.era+":")
+	var add func(name string, hash map[string]string)
+	switch {
+	case kind == "blob":
+		add = r.addBlob
+	case kind == "sem" && current:
+		add = r.addSemaphore
+	case kind == "reg" && current:
+		add = func(name string, hash map[string]string) { r.values[name] = r.register(hash) }
+	case kind == "gone" && current:
+		add = r.addReleases
+	case kind == "cool" && current:
+		members, err := r.client.ZRangeWithScores(ctx, key, 0, -1).Result()
+		for _, m := range members {
+			f := r.fields(fmt.Sprint(m.Member), 2)
+			r.cooling = append(r.cooling, lease{attempt: attempt{semaphore: name, id: f[1]}, slots: r.slots(f[0]), left: microseconds(int64(m.Score)) - r.now})
+		}
+		return err
+	default:
+		return nil
+	}
+	hash, err := r.client.HGetAll(ctx, key).Result()
+	add(name, hash)
+	return err
+}
+
+func (r *redisReader) addBlob(_ string, pieces map[string]string) {
+	var module []byte
+	for i := range len(pieces) {
+		module = append(module, pieces[strconv.Itoa(i)]...)
+	}
+	r.addModule(module)
+}
+
+func (r *redisReader) register(hash map[string]string) register {
+	if hash["definition"] == "" {
+		return register{}
+	}
+	f := r.fields(hash["definition"], 6) // ballot (2), limit, min_hold, paused, deleted
+	return register{version{r.int(f[0]), f[1]}, f[5] == "1", hash["data"]}
+}
+
+func (r *redisReader) addSemaphore(name string, hash map[string]string) {
+	r.definitions[name] = r.register(hash)
+	if state := hash["state"]; state != "" {
+		f := r.fields(state, 7) // fence, used, top, longest TTL, due, end of the pause, odd
+		r.fence, r.longestTTL = max(r.fence, r.int(f[0])), max(r.longestTTL, r.time(f[3]))
+		r.pauseFor(r.time(f[5])-r.now, alreadyPaused)
+	}
+	for field, value := range hash {
+		id, isLease := strings.CutPrefix(field, "lease:")
+		if !isLease {
+			continue
+		}
+		id, _, _ = strings.Cut(id, " ") // a second attempt has its nonce here
+		f := r.fields(value, 14)        // end, fence, revision, slots, nonce, owner (2), ballot (2), flags (2), granted, changed, info
+		l := lease{
+			attempt: attempt{name, id, f[4]}, owner: version{r.int(f[5]), f[6]}, slots: r.slots(f[3]), fence: r.int(f[1]),
+			revision: r.int(f[2]), left: semaphore.Never, age: r.now - r.time(f[11]), info: f[13],
+		}
+		if f[0] != "never" {
+			l.left = r.time(f[0]) - r.now
+		}
+		r.leases = append(r.leases, l)
+	}
+}
+
+func (r *redisReader) addReleases(_ string, hash map[string]string) {
+	for field, value := range hash {
+		id, name, _ := strings.Cut(field, " "+r.era+":")
+		for release := range strings.SplitSeq(value, ",") {
+			f := r.fields(release, 7) // nonce, kept until, for any owner, owner (2), reason, since
+			owner := version{r.int(f[3]), f[4]}
+			if f[2] == "1" {
+				owner.counter = math.MaxInt64
+			}
+			if key := (attempt{name, id, f[0]}); r.time(f[1]) > r.now && owner.compare(r.released[key]) >= 0 {
+				r.released[key] = owner
+			}
+		}
+	}
+}
+
+// fields splits text at spaces into exactly n fields. Like the parsers below, it notes a failure in r.malformed.
+func (r *redisReader) fields(text string, n int) []string {
+	if f := strings.SplitN(text, " ", n); len(f) == n {
+		return f
+	}
+	r.malformed = true
+	return make([]string, n)
+}
+
+func (r *redisReader) int(text string) int64 {
+	n, err := strconv.ParseUint(text, 10, 63)
+	r.malformed = r.malformed || err != nil
+	return int64(n)
+}
+
+func (r *redisReader) time(text string) time.Duration { return microseconds(r.int(text)) }
+
+// slots parses "0-3,7".
+func (r *redisReader) slots(text string) (slots []int) {
+	for part := range strings.SplitSeq(text, ",") {
+		from, to, _ := strings.Cut(part, "-")
+		first, last := r.int(from), r.int(cmp.Or(to, from))
+		if first > last || last > slotMax || len(slots) > slotMax {
+			r.malformed = true
+			return nil
+		}
+		for n := first; n <= last; n++ {
+			slots = append(slots, int(n))
+		}
+	}
+	return slots
+}
