@@ -70,7 +70,6 @@ type leaseRecord struct {
 	Attach  int               `cbor:"a"`
 	Policy  map[string]string `cbor:"v,omitempty"`
 	Ended   string            `cbor:"x,omitempty"`
-	EndedAt time.Duration     `cbor:"z,omitempty"`
 }
 
 type permitsRecord struct {
@@ -86,10 +85,7 @@ type span struct {
 	Last  int `cbor:"l"`
 }
 
-const (
-	modulePiece = 256 << 10      // bytes
-	minHoldMax  = 24 * time.Hour // in format 1
-)
+const modulePiece = 256 << 10 // bytes
 
 type slot struct {
 	semaphore string
@@ -105,9 +101,9 @@ type converter struct {
 
 // convert encodes a merged snapshot.
 func convert(from *snapshot) (*State, error) {
-	state := &State{Records: map[string]string{}, Clock: minHoldMax, Pause: from.pause, PauseReason: from.pauseReason}
+	state := &State{Records: map[string]string{}, Pause: from.pause, PauseReason: from.pauseReason}
 	for _, l := range from.leases {
-		state.Clock, from.fence = max(state.Clock, l.age), max(from.fence, l.fence) // no grant lies before the clock's start
+		from.fence = max(from.fence, l.fence)
 	}
 	c := &converter{state, from, map[string]definition{}, map[slot]bool{}}
 	if err := errors.Join(c.addSemaphores(), c.addLeases(), c.addCooling(), c.addPolicies()); err != nil {
@@ -119,7 +115,7 @@ func convert(from *snapshot) (*State, error) {
 		state.Records["secret"] = secret // it has signed the lease strings that holders have
 	}
 	if state.Pause > 0 {
-		state.Records["rests"] = strconv.FormatInt((state.Clock + state.Pause).Milliseconds(), 10)
+		state.Records["rests"] = strconv.FormatInt(state.Pause.Milliseconds(), 10)
 	}
 	return state, nil
 }
@@ -176,10 +172,10 @@ func (c *converter) addLeases() error {
 		}
 		record := leaseRecord{
 			Permits: []permitsRecord{{Semaphore: l.semaphore, Requested: cmp.Or(info.Requested, len(l.slots)), Weight: len(l.slots), Slots: spans(l.slots)}},
-			Fence:   l.fence, Holder: info, Granted: c.Clock - max(l.age, 0), TTL: semaphore.Never, End: semaphore.Never, Attach: 1,
+			Fence:   l.fence, Holder: info, Granted: -max(l.age, 0), TTL: semaphore.Never, End: semaphore.Never, Attach: 1,
 		}
 		if l.left != semaphore.Never {
-			record.TTL, record.End = info.TTL, c.Clock+l.left
+			record.TTL, record.End = info.TTL, l.left
 			if info.TTL <= 0 || info.TTL > semaphore.TTLMaxMax { // a request for ttl=0 that was never confirmed
 				record.TTL = d.TTL
 			}
@@ -233,7 +229,7 @@ func (c *converter) addCooling() error {
 		}
 		if err := c.put(fmt.Sprintf("l/%s-%d", l.id, i), leaseRecord{
 			Permits: []permitsRecord{{l.semaphore, len(slots), len(slots), spans(slots), spans(slots)}},
-			Fence:   int64(i + 1), TTL: d.TTL, Granted: c.Clock + min(l.left-d.MinHold, 0), End: c.Clock, Ended: "released", EndedAt: c.Clock,
+			Fence:   int64(i + 1), TTL: d.TTL, Granted: min(l.left-d.MinHold, 0), Ended: "released",
 		}); err != nil {
 			return err
 		}

@@ -21,8 +21,7 @@ var ErrInUse = errors.New("a server of release 5a33b60 is still running: stop al
 
 // State is the converted data.
 type State struct {
-	Records map[string]string // in format 2
-	Clock   time.Duration     // the leader's clock, on which the times in Records are measured
+	Records map[string]string // in format 2, with times on a clock that was 0 when the data was read
 
 	Semaphores, Leases, Policies int
 
