@@ -291,7 +291,7 @@ func (e *Engine) Ask(a Acquire, place string, keep bool, tell func(Event)) *Requ
 func (e *Engine) Attach(semaphoreName, secret string, tell func(Event)) *Request {
 	c := &e.clients
 	r := &Request{clients: c, tell: tell, keep: true}
-	id, err := leaseID(e.quorum.Secret(), secret)
+	id, err := leaseID(e.quorum.Secret(), semaphoreName, secret)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err != nil {
@@ -486,7 +486,7 @@ func (e *Engine) Release(ctx context.Context, semaphoreName, secret string, keep
 
 // ReleaseThen is Release without the wait. done is called under locks of the engine: it must not block, nor call the engine.
 func (e *Engine) ReleaseThen(semaphoreName, secret string, keep int, done func(Released, error)) {
-	about(e, secret, func(id string) command {
+	about(e, semaphoreName, secret, func(id string) command {
 		return command{Release: &release{semaphore.Ref{ID: id, Semaphore: semaphoreName}, keep}}
 	}, func(a *answer) Released { return *a.Released }, done)
 }
@@ -498,15 +498,15 @@ func (e *Engine) Renew(ctx context.Context, semaphoreName, secret string, ttl ti
 
 // RenewThen is Renew without the wait. done is called as by ReleaseThen.
 func (e *Engine) RenewThen(semaphoreName, secret string, ttl time.Duration, done func(Lease, error)) {
-	about(e, secret, func(id string) command {
+	about(e, semaphoreName, secret, func(id string) command {
 		return command{Renew: &renew{semaphore.Ref{ID: id, Semaphore: semaphoreName}, ttl}}
 	}, func(a *answer) Lease { return *e.clients.told(a.Lease) }, done)
 }
 
 // about sends a command about the lease that has this string. done is called with the result that the answer has, or with an error.
-func about[T any](e *Engine, secret string, ask func(id string) command, result func(*answer) T, done func(T, error)) {
+func about[T any](e *Engine, semaphoreName, secret string, ask func(id string) command, result func(*answer) T, done func(T, error)) {
 	var none T
-	id, err := leaseID(e.quorum.Secret(), secret)
+	id, err := leaseID(e.quorum.Secret(), semaphoreName, secret)
 	if err != nil {
 		done(none, err)
 		return

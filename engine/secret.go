@@ -66,12 +66,12 @@ func leaseString(secret, id string) string {
 }
 
 // leaseID returns the ID in a lease string; ErrUnknownLease if the string is not ours.
-func leaseID(secret, text string) (string, error) {
+func leaseID(secret, semaphoreName, text string) (string, error) {
 	id, _, _ := strings.Cut(text, ".")
 	if secret == "" {
 		return "", ErrNoLeader
 	}
-	if !hmac.Equal([]byte(leaseString(secret, id)), []byte(text)) {
+	if !hmac.Equal([]byte(leaseString(secret, id)), []byte(text)) && !isFormat1Lease(secret, semaphoreName, text) {
 		return "", &semaphore.Error{Kind: semaphore.ErrUnknownLease.Kind, Detail: "this is no lease string of this cluster: that is the lease that an acquire answers, not its id"}
 	}
 	return id, nil

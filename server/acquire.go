@@ -42,7 +42,7 @@ func (s *Server) acquire(w http.ResponseWriter, r *http.Request, who *principal)
 		return err
 	}
 	wait := newWait()
-	request := s.ask(r.Context(), ask, q.Place, false, wait.tell)
+	request := s.ask(r.Context(), ask, q.Place, false, q.deprecatedErrors(wait.tell))
 	granted, err := s.await(w, r, who, wait)
 	if err == nil && sendLease(w, r, granted) != nil {
 		err = errClientLeft

@@ -93,6 +93,7 @@ type asked struct {
 	ref       string
 	request   *engine.Request // only used by the reader
 	grace     time.Duration
+	semaphore string // as the client named it
 	id        string // of the lease; "" until the client is told. Guarded by channel.mu, as the next
 	releasing bool   // by a message of this channel: its answer reports the end of the lease
 }
@@ -174,7 +175,7 @@ func (c *channel) read() {
 
 func (c *channel) greet() {
 	who := c.who.Load()
-	c.send(welcomeMessage{"welcome", c.server.cfg.Version, who.Name, who.Scopes, aliveAfter.Milliseconds()})
+	c.send(welcomeMessage{"welcome", c.server.cfg.Version, who.Name, who.Scopes, aliveAfter.Milliseconds(), c.server.deprecatedWelcome()})
 }
 
 // receive reads and serves a message. At the end of the connection it cleans up and returns false.
@@ -256,11 +257,11 @@ func (c *channel) acquire(m *acquireMessage) error {
 	if err != nil {
 		return err
 	}
-	a := &asked{ref: m.Ref, grace: time.Duration(m.Grace)}
+	a := &asked{ref: m.Ref, semaphore: m.Semaphore, grace: time.Duration(m.Grace)}
 	if err := c.enter(a); err != nil {
 		return err
 	}
-	a.request = c.server.ask(context.Background(), ask, m.Place, true, func(e engine.Event) { c.tell(a, e) })
+	a.request = c.server.ask(context.Background(), ask, m.Place, true, m.deprecatedErrors(func(e engine.Event) { c.tell(a, e) }))
 	return nil
 }
 
@@ -269,7 +270,7 @@ func (c *channel) attach(m *attachMessage) error {
 	if err := m.Grace.within("grace", graceMax); err != nil {
 		return err
 	}
-	a := &asked{ref: m.Ref, grace: time.Duration(m.Grace)}
+	a := &asked{ref: m.Ref, semaphore: m.Semaphore, grace: time.Duration(m.Grace)}
 	if err := c.enter(a); err != nil {
 		return err
 	}
@@ -329,7 +330,7 @@ func (c *channel) forget(a *asked) {
 func (c *channel) release(m *releaseMessage) error {
 	c.releasing(m.Lease, m.Keep == 0)
 	return c.later(m.Ref, func(answer func(any, error)) {
-		c.server.engine.ReleaseThen("", m.Lease, m.Keep, func(done engine.Released, err error) {
+		c.server.engine.ReleaseThen(c.semaphoreOfOld(m.Lease), m.Lease, m.Keep, func(done engine.Released, err error) {
 			if err != nil {
 				c.releasing(m.Lease, false)
 			}
@@ -355,8 +356,8 @@ func (c *channel) renew(m *renewMessage) error {
 		return badRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection")
 	}
 	return c.later(m.Ref, func(answer func(any, error)) {
-		c.server.engine.RenewThen("", m.Lease, ttl, func(l engine.Lease, err error) {
-			answer(renewedMessage{"renewed", m.Ref, l.ID, l.Validity.Milliseconds(), l.Clock.Milliseconds()}, err)
+		c.server.engine.RenewThen(c.semaphoreOfOld(m.Lease), m.Lease, ttl, func(l engine.Lease, err error) {
+			answer(renewedOf("renewed", m.Ref, l.ID, &l), err)
 		})
 	})
 }
@@ -399,7 +400,7 @@ func (c *channel) cancel(m *cancelMessage) error {
 	if a != nil {
 		c.forget(a)
 	}
-	c.sendLocked(cancelledMessage{"cancelled", m.Ref, m.Of})
+	c.sendLocked(cancelledMessage{"cancelled", m.Ref, m.Of, deprecatedCancelledOf(a)})
 	return nil
 }
 

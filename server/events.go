@@ -87,6 +87,7 @@ func (e *events) after(id string) ([]event, <-chan struct{}) {
 // acted records what an operator did, as an event and in the log.
 func (s *Server) acted(r *http.Request, who *principal, v event) {
 	v.By, v.Address = who.Name, s.addressOf(r, who)
+	s.metrics.deprecated.acts.WithLabelValues(v.Type).Inc()
 	s.events.add(v)
 	fields := []any{"act", v.Type, "by", v.By, "address", v.Address}
 	for name, value := range map[string]string{

@@ -42,7 +42,7 @@ func (s *Server) hold(w http.ResponseWriter, r *http.Request, who *principal) er
 		return err
 	}
 	st := &stream{server: s, w: w, r: r, rc: http.NewResponseController(w), text: wantsText(r), ready: make(chan struct{}, 1)}
-	request := s.ask(r.Context(), ask, q.Place, true, st.tell)
+	request := s.ask(r.Context(), ask, q.Place, true, q.deprecatedErrors(st.tell))
 	err = st.run(who)
 	switch {
 	case st.id == "":

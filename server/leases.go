@@ -33,6 +33,7 @@ func (s *Server) listLeases(w http.ResponseWriter, r *http.Request, who *princip
 		Semaphore string   `json:"semaphore"`
 		Holder    string   `json:"holder"`
 		OlderThan duration `json:"older_than"`
+		deprecatedLeaseFilter
 	}
 	if err := decode(w, r, &q); err != nil {
 		return err
@@ -61,7 +62,7 @@ func (s *Server) listLeases(w http.ResponseWriter, r *http.Request, who *princip
 	}
 	items, now := make([]leaseInfo, 0, len(found)), time.Now()
 	for i := range found {
-		if l := leaseInfoOf(&found[i], who, now); len(l.Permits) > 0 {
+		if l := leaseInfoOf(&found[i], who, now); len(l.Permits) > 0 && q.matchesPrincipal(&l) {
 			items = append(items, l)
 		}
 	}
@@ -78,7 +79,7 @@ func leaseInfoOf(l *engine.LeaseInfo, who *principal, now time.Time) leaseInfo {
 	if l.EndsIn != engine.Never {
 		told.EndsInMS = new(l.EndsIn.Milliseconds())
 	}
-	return told
+	return told.withDeprecated(l)
 }
 
 // breakLease ends a lease, and tells its holder why.
@@ -111,7 +112,7 @@ func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *princip
 		return err
 	}
 	s.acted(r, who, event{Type: "lease_broken", Semaphore: name, Lease: broken.ID, Holder: broken.Holder.Name, Reason: q.Reason})
-	return sendJSON(w, http.StatusOK, leaseInfoOf(&broken, who, time.Now()))
+	return sendJSON(w, http.StatusOK, leaseInfoOf(&broken, who, time.Now()).asBroken())
 }
 
 // listWaiters lists the requests in line.
@@ -152,7 +153,8 @@ func (s *Server) listWaiters(w http.ResponseWriter, r *http.Request, who *princi
 		items[i] = waiterInfo{
 			ID: waiter.ID, Ahead: i, Permits: permits, Holder: waiter.Holder.Name, Principal: waiter.Holder.Principal, Address: waiter.Holder.Address,
 			Via: waiter.Holder.Via, Priority: waiter.Priority, WaitedMS: waiter.Waited.Milliseconds(), Away: waiter.Away,
+			deprecatedWaiter: deprecatedWaiterOf(&waiter),
 		}
 	}
-	return sendJSON(w, http.StatusOK, page(items, ""))
+	return sendJSON(w, http.StatusOK, s.withDeprecatedWaiters(page(items, "")))
 }

@@ -24,6 +24,7 @@ type acquireRequest struct {
 	Attributes       map[string]string `json:"attributes,omitempty"`                                                                               // for the semaphore's policy and for share_by; in a form attr.tier=gold
 	Supersede        string            `json:"supersede,omitempty" maxLength:"128" example:"main"`                                                 // a group: ends the waiting requests of the same group, user and semaphore
 	SupersedeHolders bool              `json:"supersede_holders,omitempty" default:"false"`                                                        // breaks their leases, too
+	deprecatedAcquire
 }
 
 // holdRequest asks for permits that are held as long as the connection is open.
@@ -55,6 +56,7 @@ type lease struct {
 	ValidityMS   int64          `json:"validity_ms,omitempty"`    // counted from the arrival of the message; stop working when it is over
 	RenewAfterMS int64          `json:"renew_after_ms,omitempty"` // a good time to renew
 	ClockMS      int64          `json:"clock_ms"`                 // the leader's clock when this was sent; compare it with that of a pong
+	deprecatedLease
 }
 
 // leasePermits are the permits of one semaphore in a lease.
@@ -68,6 +70,7 @@ type leasePermits struct {
 func leaseOf(l *engine.Lease) lease {
 	told := lease{
 		Lease: l.Secret, ID: l.ID, Permits: permitsOf(l.Permits), Fence: l.Fence, Holder: l.Holder.Name, ClockMS: l.Clock.Milliseconds(),
+		deprecatedLease: deprecatedLeaseOf(l),
 	}
 	if l.TTL != engine.Never {
 		told.TTLMS, told.ValidityMS, told.RenewAfterMS = l.TTL.Milliseconds(), l.Validity.Milliseconds(), l.RenewAfter.Milliseconds()
@@ -147,6 +150,7 @@ type (
 		Principal string   `json:"principal"`
 		Scopes    []string `json:"scopes"`
 		AliveMS   int64    `json:"alive_ms"` // if the server is silent for longer, the connection is broken
+		deprecatedWelcome
 	}
 	waitingMessage struct {
 		Type      string `json:"type"`
@@ -178,6 +182,7 @@ type (
 		ID         string `json:"id"`
 		ValidityMS int64  `json:"validity_ms"` // as in a lease
 		ClockMS    int64  `json:"clock_ms"`
+		deprecatedRenewed
 	}
 	lostMessage struct {
 		Type   string `json:"type"`
@@ -189,6 +194,7 @@ type (
 		Type string `json:"type"`
 		Ref  string `json:"ref"`
 		Of   string `json:"of"`
+		deprecatedCancelled
 	}
 	pongMessage struct {
 		Type    string `json:"type"`
@@ -220,6 +226,7 @@ type stateMessage struct {
 	Nodes      *nodes            `json:"nodes,omitempty"`      // of nodes
 	Events     []event           `json:"events,omitempty"`     // of events
 	Gone       []string          `json:"gone,omitempty"`       // names of semaphores and policies, ids of leases and waiters that are not in the topic any more
+	deprecatedState
 }
 
 // errorMessage answers a message that is not valid. Nothing else changes: the connection and its leases stay.
@@ -255,6 +262,7 @@ type semaphoreStatus struct {
 	GrantedTotal  int64 `json:"granted_total"`         // since this leader was elected
 	RestingMS     int64 `json:"resting_ms,omitempty"`  // nothing is granted for so long: the nodes had lost their memory, and earlier leases must end first
 	Stalled       bool  `json:"stalled"`               // somebody waits, but nothing was granted, renewed or released for longer than the longest TTL
+	deprecatedStatus
 }
 
 // definition is what operators can set. A field that is left out gets its default in a PUT, and is not changed by a PATCH.
@@ -282,6 +290,7 @@ type binding struct {
 	OnFault   string   `json:"on_fault,omitempty" enums:"deny,allow_requested,unavailable"` // what happens when the policy gives no answer; deny
 	Timeout   duration `json:"timeout,omitempty" swaggertype:"string" default:"50ms"`       // of one evaluation
 	Isolation string   `json:"isolation,omitempty" enums:"pooled,fresh"`                    // fresh: each request has a new instance; pooled
+	deprecatedBinding
 }
 
 // leaseInfo is a lease, as lists show it.
@@ -297,6 +306,7 @@ type leaseInfo struct {
 	AgeMS     int64          `json:"age_ms"`
 	EndsInMS  *int64         `json:"ends_in_ms,omitempty"` // if it is not renewed; left out if the lease lives until it is released
 	Cooling   bool           `json:"cooling,omitempty"`    // it was released, but min_hold is not over
+	deprecatedLeaseInfo
 }
 
 // waiterInfo is a request in line, as lists show it.
@@ -311,6 +321,7 @@ type waiterInfo struct {
 	Priority  int            `json:"priority"`
 	WaitedMS  int64          `json:"waited_ms"`
 	Away      bool           `json:"away,omitempty"` // its client has left; the place is kept for a while
+	deprecatedWaiter
 }
 
 // list is a page of items. Next is the parameter after for the next page; null on the last one.
@@ -329,6 +340,10 @@ func estimateOf(e engine.Estimate) estimate {
 	return estimate{e.Expected.Milliseconds(), e.Most.Milliseconds()}
 }
 
+func renewedOf(kind, ref, id string, l *engine.Lease) renewedMessage {
+	return renewedMessage{Type: kind, Ref: ref, ID: id, ValidityMS: l.Validity.Milliseconds(), ClockMS: l.Clock.Milliseconds()}.withDeprecated()
+}
+
 // message returns the message about an event of the engine, for hold streams and the lease channel. id is that of the lease.
 func (s *Server) message(e *engine.Event, ref, id string) any {
 	switch {
@@ -339,9 +354,9 @@ func (s *Server) message(e *engine.Event, ref, id string) any {
 	case e.Granted != nil:
 		return grantedMessage{"granted", ref, leaseOf(e.Granted)}
 	case e.Renewed != nil && e.Renewed.Final:
-		return renewedMessage{"expiring", "", id, e.Renewed.Validity.Milliseconds(), e.Renewed.Clock.Milliseconds()}
+		return renewedOf("expiring", "", id, e.Renewed)
 	case e.Renewed != nil:
-		return renewedMessage{"renewed", "", id, e.Renewed.Validity.Milliseconds(), e.Renewed.Clock.Milliseconds()}
+		return renewedOf("renewed", "", id, e.Renewed)
 	case e.Refused != nil:
 		return refusedMessage{"refused", ref, noPermit(e.Refused)}
 	case e.Failed != nil:

@@ -23,8 +23,9 @@ var buckets = []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1
 
 // metrics counts what happens. It is the engine's Meter. What is a state, and not an event, is read when somebody asks.
 type metrics struct {
-	server  *Server
-	handler http.Handler
+	server     *Server
+	handler    http.Handler
+	deprecated *deprecatedMetrics
 
 	acquires *prometheus.CounterVec // semaphore, outcome
 	releases *prometheus.CounterVec // reason
@@ -73,9 +74,10 @@ func newMetrics(s *Server) *metrics {
 	for _, reason := range []string{"cold_start", "handover", "silence"} {
 		m.elected.WithLabelValues(reason)
 	}
+	m.deprecated = newDeprecatedMetrics(s)
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(
-		m.acquires, m.releases, m.lost, m.waits, m.holds, m.elected, m.commits, m.requests, build, (*stateCollector)(s),
+		m.acquires, m.releases, m.lost, m.waits, m.holds, m.elected, m.commits, m.requests, build, (*stateCollector)(s), m.deprecated,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 	)
 	m.handler = promhttp.HandlerFor(registry, promhttp.HandlerOpts{Registry: registry, MaxRequestsInFlight: scrapesMax, ErrorHandling: promhttp.ContinueOnError})

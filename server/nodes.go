@@ -26,6 +26,7 @@ type node struct {
 	Since     time.Time `json:"since"`
 	Behind    int       `json:"behind"`     // batches that it has not acknowledged
 	LatencyMS float64   `json:"latency_ms"` // of the last answer
+	deprecatedNode
 }
 
 func (s *Server) nodes() nodes {
@@ -36,9 +37,9 @@ func (s *Server) nodes() nodes {
 		told.Leader = "this server"
 	}
 	for i, n := range found {
-		told.Items[i] = node{n.Name, n.State, n.Reason, n.Since.UTC().Truncate(time.Millisecond), n.Behind, milliseconds(n.Latency)}
+		told.Items[i] = node{n.Name, n.State, n.Reason, n.Since.UTC().Truncate(time.Millisecond), n.Behind, milliseconds(n.Latency), deprecatedNode{}}
 	}
-	return told
+	return told.withDeprecated()
 }
 
 // milliseconds returns three decimals: a node may answer within a few microseconds.
@@ -65,6 +66,7 @@ func (s *Server) showNodes(w http.ResponseWriter, r *http.Request, who *principa
 type recoverRequest struct {
 	Without []string `json:"without" validate:"required"` // names of nodes that are lost for good; what only they knew is gone
 	Reason  string   `json:"reason,omitempty"`
+	deprecatedRecover
 }
 
 // recoverTimeMax is how long a recovery may wait for a leader. An election takes two seconds.
@@ -89,6 +91,7 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *princ
 	if len(q.Without) == 0 {
 		return badRequest("without", "without must name the nodes that are lost for good")
 	}
+	s.resolveIndexes(q.Without)
 	known := map[string]bool{}
 	for _, n := range s.engine.Nodes() {
 		known[n.Name] = true
@@ -101,18 +104,22 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *princ
 	if err := checkReason(q.Reason); err != nil {
 		return err
 	}
+	if q.DryRun {
+		return sendJSON(w, http.StatusOK, s.withDeprecatedRecovery(q.Without))
+	}
 	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeMax)
 	defer cancel()
 	if err := s.engine.Recover(ctx, q.Without); err != nil {
 		return newProblem(kindQuorumUnavailable, "%v", err)
 	}
 	s.acted(r, who, event{Type: "nodes_recovered", Node: strings.Join(q.Without, ", "), Reason: q.Reason})
-	return sendJSON(w, http.StatusOK, s.nodes())
+	return sendJSON(w, http.StatusOK, s.withDeprecatedRecovery(q.Without))
 }
 
 type health struct {
 	Status  string `json:"status"`
 	Version string `json:"version,omitempty"`
+	deprecatedHealth
 }
 
 // healthz says that the process works: for a supervisor that restarts it.
@@ -131,7 +138,7 @@ func (s *Server) healthy(w http.ResponseWriter, r *http.Request, status string) 
 	if wantsText(r) {
 		return sendText(w, "%s", status)
 	}
-	return sendJSON(w, http.StatusOK, health{status, s.cfg.Version})
+	return sendJSON(w, http.StatusOK, health{status, s.cfg.Version, s.deprecatedHealth(status)})
 }
 
 // readyz says whether requests should be sent here: for a load balancer.

@@ -37,6 +37,7 @@ type problem struct {
 
 	*busy             // of no_permit
 	*policies.Refusal // of invalid_module
+	deprecatedProblem
 
 	cause error
 }
@@ -123,6 +124,11 @@ var statuses = map[string]int{
 	kindNoLeader:             http.StatusServiceUnavailable,
 	kindDraining:             http.StatusServiceUnavailable,
 	kindTooManyConnections:   http.StatusServiceUnavailable,
+
+	// Only for requests of deprecated.go.
+	"definition_conflict": http.StatusConflict,
+	"not_needed":          http.StatusConflict,
+	"bad_ticket":          http.StatusUnprocessableEntity,
 }
 
 func newProblem(kind, format string, args ...any) *problem {
@@ -227,6 +233,7 @@ func noPermit(r *engine.Refusal) *problem {
 		p.Detail += "; the limit was lowered, and nothing is granted until use fits"
 	}
 	p.Semaphore, p.Place = r.Semaphore, r.Place
+	p.deprecatedProblem = deprecatedProblemOf(p)
 	p.busy = &busy{r.Limit, r.InUse, r.Waiting, r.Ahead, r.RetryAfter.Milliseconds(), estimateOf(r.Estimate)}
 	return p
 }
@@ -269,6 +276,7 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 		p.Value = cmp.Or(p.Detail, p.Title)
 	}
 	h := w.Header()
+	p = p.withDeprecated(h)
 	switch p.Kind {
 	case kindTooManyConnections:
 		h.Set("Connection", "close")

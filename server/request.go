@@ -439,6 +439,9 @@ func (q *acquireRequest) ask(name string, who *principal, holder engine.Holder, 
 	if a.TTL, err = ttlOf(q.TTL, who); err != nil {
 		return a, err
 	}
+	if err := q.applyDeprecated(&a); err != nil {
+		return a, err
+	}
 	return a, policies.CheckAttributes(q.Attributes)
 }
 

@@ -209,6 +209,9 @@ func plainJSON(value any) string {
 }
 
 func (s *Server) put(name string, d *definition, c engine.Condition, who *principal) (engine.Semaphore, bool, error) {
+	if err := d.applyDeprecated(); err != nil {
+		return engine.Semaphore{}, false, err
+	}
 	want := d.engine()
 	if p, shadow := want.Policy, want.Shadow; p.Name == shadow.Name && p.Version == shadow.Version && p.Config == shadow.Config {
 		want.Shadow = engine.Binding{} // it decides now: there is nothing to compare
@@ -363,6 +366,7 @@ func semaphoreOf(s *engine.Semaphore) semaphore {
 			InUse: st.InUse, Cooling: st.Cooling, Available: st.Available, OverCommitted: st.OverCommitted, Leases: st.Leases,
 			Waiting: st.Waiting, OldestWaitMS: st.OldestWait.Milliseconds(), NextEndMS: st.NextEnd.Milliseconds(),
 			GrantedTotal: st.GrantedTotal, RestingMS: st.Resting.Milliseconds(), Stalled: st.Stalled,
+			deprecatedStatus: deprecatedStatus{st.NextEnd.Milliseconds(), st.Resting.Milliseconds()},
 		},
 	}
 }
@@ -389,7 +393,7 @@ func bindingOf(b *engine.Binding) *binding {
 	if *b == (engine.Binding{}) {
 		return nil
 	}
-	return &binding{b.Name, b.Version, b.Config, b.OnFault, duration(b.Timeout), b.Isolation}
+	return &binding{b.Name, b.Version, b.Config, b.OnFault, duration(b.Timeout), b.Isolation, deprecatedBinding{}}
 }
 
 func (b *binding) engine() engine.Binding {

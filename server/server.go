@@ -319,6 +319,8 @@ func (s *Server) routes() {
 	handle("PUT "+ofPolicy, scopeOperate, policy(ofAll(s.putPolicy)))
 	handle("DELETE "+ofPolicy, scopeOperate, policy(ofAll(s.deletePolicy)))
 	handle("POST "+ofPolicy+"/evaluate", scopeOperate, policy(s.evaluatePolicy))
+
+	s.deprecatedRoutes(handle)
 }
 
 // ServeHTTP serves one request.

@@ -40,6 +40,7 @@ type watch struct {
 	ref     string
 	topic   string
 	told    map[string]*item // what the client knows, by key; nil: nothing yet. Only the topic's reader uses it
+	seq     int64            // of the last message
 }
 
 // item is a part of a topic, in the form of the REST API.
@@ -195,7 +196,7 @@ func (w *watch) tell(items []*item) {
 	}
 	w.told = now
 	if changed {
-		c.sendLocked(m)
+		c.sendLocked(m.withDeprecated(w))
 	}
 }
 
@@ -261,7 +262,7 @@ func (s *Server) readTopic(topic string) ([]*item, error) {
 	}
 	waiters, err := readItems(s, fmt.Sprintf("%s/waiters?count=%d", path, topicPeople), func(w waiterInfo, _ time.Time) *item {
 		steady := w
-		steady.WaitedMS = 0
+		steady.WaitedMS, steady.deprecatedWaiter = 0, deprecatedWaiter{}
 		return &item{key: w.ID, value: w, steady: steady}
 	})
 	return slices.Concat([]*item{semaphoreItem(one, time.Now())}, leases, waiters), err
@@ -270,6 +271,7 @@ func (s *Server) readTopic(topic string) ([]*item, error) {
 func semaphoreItem(v semaphore, now time.Time) *item {
 	steady := v
 	steady.Status.OldestWaitMS, steady.Status.NextEndMS, steady.Status.RestingMS = 0, 0, min(1, v.Status.RestingMS)
+	steady.Status.deprecatedStatus = deprecatedStatus{}
 	return &item{key: v.Name, value: v, steady: steady, ends: now.Add(time.Duration(v.Status.NextEndMS) * time.Millisecond)}
 }
 
@@ -279,6 +281,7 @@ func leaseItem(l leaseInfo, now time.Time) *item {
 		i.ends = now.Add(time.Duration(*l.EndsInMS) * time.Millisecond)
 	}
 	l.AgeMS, l.EndsInMS, l.GrantedAt = 0, nil, time.Time{}
+	l.deprecatedLeaseInfo = deprecatedLeaseInfo{}
 	i.steady = l
 	return i
 }

@@ -39,10 +39,14 @@ func generate(swagger, dir string) error {
 	if err := json.Unmarshal([]byte(rename(string(text))), &old); err != nil {
 		return err
 	}
+	if err := writeSwagger(dir, &old); err != nil {
+		return err
+	}
 	doc, err := openapi2conv.ToV3(&old)
 	if err != nil {
 		return err
 	}
+	markDeprecated(doc)
 	for _, name := range []string{"problem", "refusedMessage"} { // the rest depends on the kind
 		schema := doc.Components.Schemas[name].Value
 		schema.Required = slices.DeleteFunc(schema.Required, func(field string) bool { return !slices.Contains([]string{"type", "title", "status", "kind"}, field) })

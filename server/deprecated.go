@@ -1,0 +1,589 @@
+package server
+
+// This file has the fields, routes and metrics that only programs written for release 5a33b60 use. Each struct is embedded
+// in the message that it extends. The OpenAPI generator marks a field whose comment starts with "deprecated:", and
+// web/docs/upgrading.md lists what could not be kept.
+
+import (
+	"cmp"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/openapi"
+	"github.com/permitd/permitd/policies"
+)
+
+// Requests
+
+type deprecatedAcquire struct {
+	Create *creation `json:"create,omitempty"` // deprecated: use limit, or declare the semaphore. Also the limit alone
+	Ticket string    `json:"ticket,omitempty"` // deprecated: use place
+}
+
+// creation defines a semaphore that a request creates.
+type creation struct {
+	Limit      amount   `json:"limit" swaggertype:"integer"`
+	TTL        lifetime `json:"ttl,omitempty" swaggertype:"string"`
+	TTLMax     lifetime `json:"ttl_max,omitempty" swaggertype:"string"`
+	MinHold    duration `json:"min_hold,omitempty" swaggertype:"string"`
+	HoldMax    duration `json:"hold_max,omitempty" swaggertype:"string"`
+	MaxWaiters amount   `json:"max_waiters,omitempty" swaggertype:"integer"`
+}
+
+// UnmarshalJSONFrom also accepts the limit alone.
+func (c *creation) UnmarshalJSONFrom(in *jsontext.Decoder) error {
+	if in.PeekKind() != '{' {
+		return json.UnmarshalDecode(in, &c.Limit)
+	}
+	type fields creation
+	return json.UnmarshalDecode(in, (*fields)(c))
+}
+
+// oldTicket matches a ticket that the old release issued. Its queue is gone, so the request starts at the end of the line.
+var oldTicket = regexp.MustCompile(`^0[0-9a-z]+[g-z][0-9a-z]*$`)
+
+// A ticket is a place in hex, because scripts cut it out of a header with [0-9a-z]*.
+const ticketPrefix = "t"
+
+func ticketOf(place string) string {
+	if place == "" {
+		return ""
+	}
+	return ticketPrefix + hex.EncodeToString([]byte(place))
+}
+
+func badTicket() *problem {
+	return newProblem("bad_ticket", "the ticket is not from a refusal of this request; leave it out to start at the end of the line")
+}
+
+// applyDeprecated turns create into the limit and definition of a, and ticket into q.Place.
+func (q *acquireRequest) applyDeprecated(a *engine.Acquire) error {
+	if c := q.Create; c != nil {
+		if q.Limit != 0 {
+			return badRequest("create", "use limit or create, not both")
+		}
+		if c.Limit == 0 {
+			return badRequest("create.limit", "create.limit is missing")
+		}
+		a.Limit = int(c.Limit)
+	}
+	if q.Ticket == "" || oldTicket.MatchString(q.Ticket) {
+		return nil
+	}
+	if q.Place != "" {
+		return badRequest("ticket", "use place or ticket, not both")
+	}
+	place, _ := hex.DecodeString(q.Ticket[len(ticketPrefix):])
+	if q.Place = string(place); ticketOf(q.Place) != q.Ticket {
+		return badTicket()
+	}
+	return nil
+}
+
+// deprecatedErrors wraps tell, so that errors about create and ticket have the kinds that belong to those fields.
+func (q *deprecatedAcquire) deprecatedErrors(tell func(engine.Event)) func(engine.Event) {
+	if *q == (deprecatedAcquire{}) {
+		return tell
+	}
+	create, ticket := q.Create != nil, q.Ticket != ""
+	return func(event engine.Event) {
+		switch e, ok := errors.AsType[*engine.Error](event.Failed); {
+		case ok && create && e.Kind == "limit_mismatch":
+			event.Failed = newProblem("definition_conflict", "%s was created with another definition (limit %d); leave create out, or declare it", e.Semaphore, e.Limit)
+		case ok && ticket && e.Field == "place":
+			event.Failed = badTicket()
+		}
+		tell(event)
+	}
+}
+
+type deprecatedBinding struct {
+	Mode string `json:"mode,omitempty" enums:"enforce,shadow"` // deprecated: use the definition's policy or shadow
+}
+
+// UnmarshalJSONFrom also accepts the name of the policy alone.
+func (b *binding) UnmarshalJSONFrom(in *jsontext.Decoder) error {
+	if in.PeekKind() == '"' {
+		*b = binding{}
+		if err := json.UnmarshalDecode(in, &b.Name); err != nil || b.Name != "" {
+			return err
+		}
+		return valueError("the name of a policy, or an object")
+	}
+	type fields binding
+	return json.UnmarshalDecode(in, (*fields)(b))
+}
+
+// applyDeprecated moves the binding to where its mode says. A mode without a name refers to the shadow.
+func (d *definition) applyDeprecated() error {
+	if d.Shadow != nil && d.Shadow.Mode != "" {
+		return badRequest("shadow.mode", "mode belongs to policy")
+	}
+	if d.Policy == nil || d.Policy.Mode == "" {
+		return nil
+	}
+	b, mode := d.Policy, d.Policy.Mode
+	if old := d.Shadow; old != nil && (b.Name == "" || b.Name == old.Name) {
+		b, d.Shadow = &binding{
+			Name: old.Name, Version: cmp.Or(b.Version, old.Version), Config: cmp.Or(b.Config, old.Config),
+			OnFault: cmp.Or(b.OnFault, old.OnFault), Timeout: cmp.Or(b.Timeout, old.Timeout), Isolation: cmp.Or(b.Isolation, old.Isolation),
+		}, nil
+	}
+	switch {
+	case b.Name == "":
+		return badRequest("policy.name", "policy.name is missing")
+	case mode == "enforce":
+		d.Policy = b
+	case mode == "shadow":
+		d.Policy, d.Shadow = nil, b
+	default:
+		return badRequest("policy.mode", "policy.mode must be enforce or shadow")
+	}
+	return nil
+}
+
+// Leases
+
+// deprecatedPermits is empty for a lease of several semaphores.
+type deprecatedPermits struct {
+	Semaphore string            `json:"semaphore,omitempty"`             // deprecated: use permits
+	Requested int               `json:"requested,omitempty"`             // deprecated: use permits
+	Weight    int               `json:"weight,omitempty"`                // deprecated: use permits
+	Slots     string            `json:"slots,omitempty" example:"0-3,7"` // deprecated: use permits
+	Policy    *deprecatedPolicy `json:"policy,omitempty"`                // deprecated: the policy that weighed the request
+}
+
+type deprecatedPolicy struct {
+	Name string `json:"name"`
+}
+
+func deprecatedPermitsOf(l *rules.Lease) (d deprecatedPermits) {
+	if len(l.Permits) != 1 {
+		return d
+	}
+	p := &l.Permits[0]
+	d.Semaphore, d.Requested, d.Weight = p.Semaphore, p.Requested, p.Weight
+	if p.Weight == 1 && len(p.Slots) == 1 {
+		d.Slots = strconv.Itoa(p.Slots[0].First) // most grants; no allocation below 100
+	} else {
+		d.Slots = p.Slots.String()
+	}
+	if l.Policy.Name != "" {
+		d.Policy = &deprecatedPolicy{l.Policy.Name}
+	}
+	return d
+}
+
+type deprecatedLease struct {
+	deprecatedPermits
+	Replayed bool `json:"replayed" validate:"optional"` // deprecated: the lease was granted before this request
+}
+
+func deprecatedLeaseOf(l *engine.Lease) deprecatedLease {
+	return deprecatedLease{deprecatedPermitsOf(&l.Lease), l.Attach > 1}
+}
+
+type deprecatedLeaseInfo struct {
+	deprecatedPermits
+	State       string `json:"state,omitempty" enums:"held,cooling,broken"` // deprecated: use cooling
+	ExpiresInMS *int64 `json:"expires_in_ms,omitempty"`                     // deprecated: use ends_in_ms
+}
+
+func (l leaseInfo) withDeprecated(from *engine.LeaseInfo) leaseInfo {
+	l.deprecatedLeaseInfo = deprecatedLeaseInfo{deprecatedPermitsOf(&from.Lease), "held", l.EndsInMS}
+	if l.Cooling {
+		l.State = "cooling"
+	}
+	return l
+}
+
+type deprecatedLeaseFilter struct {
+	Principal string `json:"principal"`
+}
+
+func (f deprecatedLeaseFilter) matchesPrincipal(l *leaseInfo) bool {
+	return f.Principal == "" || f.Principal == l.Principal
+}
+
+func (l leaseInfo) asBroken() leaseInfo {
+	l.State = "broken"
+	return l
+}
+
+type deprecatedProblem struct {
+	Type        string `json:"type,omitempty" swaggerignore:"true"` // over REST; in a message, the message's type hides it
+	Ticket      string `json:"ticket,omitempty"`                    // deprecated: use place
+	PlaceKeptMS int64  `json:"place_kept_ms,omitempty"`             // deprecated: how long a key keeps the place
+}
+
+func deprecatedProblemOf(p *problem) deprecatedProblem {
+	d := deprecatedProblem{Type: "/problems#" + p.Kind, Ticket: ticketOf(p.Place)}
+	if p.Place != "" {
+		d.PlaceKeptMS = rules.PlaceKept.Milliseconds()
+	}
+	return d
+}
+
+// withDeprecated returns a copy for an answer over REST, and sets the old header.
+func (p problem) withDeprecated(h http.Header) *problem {
+	if p.deprecatedProblem = deprecatedProblemOf(&p); p.Ticket != "" {
+		h.Set("Permitd-Ticket", p.Ticket)
+	}
+	return &p
+}
+
+// The lease channel
+
+type deprecatedWelcome struct {
+	Replica string           `json:"replica,omitempty"` // deprecated: differs for each start of a server
+	Limits  map[string]int64 `json:"limits,omitempty"`  // deprecated: the manual has the limits of a connection
+}
+
+var deprecatedLimits = map[string]int64{
+	"frame_bytes": messageMax, "requests": requestsMax, "watches": watchesMax, "wait_ms": waitMaxHeld.Milliseconds(),
+}
+
+func (s *Server) deprecatedWelcome() deprecatedWelcome {
+	return deprecatedWelcome{strings.TrimSuffix(s.events.prefix, "-"), deprecatedLimits}
+}
+
+type deprecatedRenewed struct {
+	Leases []deprecatedRenewal `json:"leases,omitempty"` // deprecated: use id and validity_ms
+	Reason string              `json:"reason,omitempty"` // deprecated: of expiring, always hold_max
+}
+
+type deprecatedRenewal struct {
+	ID         string `json:"id"`
+	ValidityMS int64  `json:"validity_ms"`
+}
+
+func (m renewedMessage) withDeprecated() renewedMessage {
+	if m.Type == "expiring" {
+		m.Reason = "hold_max"
+	} else {
+		m.Leases = []deprecatedRenewal{{m.ID, m.ValidityMS}}
+	}
+	return m
+}
+
+type deprecatedLost struct {
+	Semaphore string `json:"semaphore,omitempty"` // deprecated: the grant with this id names it
+}
+
+type deprecatedCancelled struct {
+	Was string `json:"was,omitempty" enums:"waiting,granted,unknown"` // deprecated: nothing is held in any case
+}
+
+// deprecatedCancelledOf describes a request, which may be nil. channel.mu is held.
+func deprecatedCancelledOf(a *asked) deprecatedCancelled {
+	switch {
+	case a == nil:
+		return deprecatedCancelled{"unknown"}
+	case a.id == "":
+		return deprecatedCancelled{"waiting"}
+	}
+	return deprecatedCancelled{"granted"}
+}
+
+// semaphoreOfOld returns the semaphore under which this connection attached a lease string of the old release, which
+// cannot be verified without it. It returns "" for other lease strings.
+func (c *channel) semaphoreOfOld(lease string) string {
+	const oldSignatureLen = 26
+	id, signature, _ := strings.Cut(lease, ".")
+	if len(signature) != oldSignatureLen {
+		return ""
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if a := c.leases[id]; a != nil {
+		return a.semaphore
+	}
+	return ""
+}
+
+type deprecatedState struct {
+	Seq   int64 `json:"seq,omitempty"`                      // deprecated: counts the messages of a watch
+	Items []any `json:"items,omitzero" validate:"optional"` // deprecated: use the list of each kind. Not sent to a client that offers permitd.revoke
+}
+
+// withDeprecated repeats the items in the old layout. That doubles the message, so clients that are known to be newer are spared.
+func (m stateMessage) withDeprecated(w *watch) stateMessage {
+	w.seq++
+	m.Seq, m.Items = w.seq, []any{}
+	add := func(kind string, item any) {
+		if strings.HasPrefix(m.Topic, oneSemaphore) {
+			item = map[string]any{kind: item}
+		}
+		m.Items = append(m.Items, item)
+	}
+	for _, v := range m.Semaphores {
+		add("semaphore", v)
+	}
+	for _, v := range m.Leases {
+		add("lease", v)
+	}
+	for _, v := range m.Waiters {
+		add("waiter", v)
+	}
+	for _, v := range m.Events {
+		add("event", v)
+	}
+	for _, v := range m.Policies {
+		add("policy", struct {
+			policyWithDeprecated
+			Users int `json:"users"`
+		}{withDeprecatedPolicy(v), len(v.UsedBy)})
+	}
+	for _, v := range cmp.Or(m.Nodes, &nodes{}).Items {
+		add("node", struct {
+			node
+			Quorum int `json:"quorum"`
+		}{v, m.Nodes.Quorum})
+	}
+	return m
+}
+
+// Semaphores, policies and nodes
+
+type deprecatedStatus struct {
+	NextExpiryMS int64 `json:"next_expiry_ms,omitempty"` // deprecated: use next_end_ms
+	GrantingInMS int64 `json:"granting_in_ms,omitempty"` // deprecated: use resting_ms
+}
+
+type deprecatedWaiter struct {
+	Weight    int   `json:"weight,omitempty"`               // deprecated: use permits
+	WaitingMS int64 `json:"waiting_ms" validate:"optional"` // deprecated: use waited_ms
+	Present   bool  `json:"present" validate:"optional"`    // deprecated: use away
+}
+
+func deprecatedWaiterOf(w *engine.WaiterInfo) deprecatedWaiter {
+	d := deprecatedWaiter{WaitingMS: w.Waited.Milliseconds(), Present: !w.Away}
+	if len(w.Wants) == 1 {
+		d.Weight = w.Wants[0].Weight
+	}
+	return d
+}
+
+// withDeprecatedWaiters adds the waiters at other replicas: none, since the leader lists all.
+func (s *Server) withDeprecatedWaiters(waiters list[waiterInfo]) any {
+	return struct {
+		list[waiterInfo]
+		Replica string `json:"replica"`
+		Others  [0]any `json:"others"`
+	}{list: waiters, Replica: s.deprecatedWelcome().Replica}
+}
+
+type policyWithDeprecated struct {
+	policies.Policy
+	SHA256  string          `json:"sha256"`
+	ABI     int             `json:"abi"`
+	Report  policies.Report `json:"report"`
+	Here    string          `json:"here"`
+	HereRev int64           `json:"here_rev"`
+}
+
+func withDeprecatedPolicy(p policies.Policy) policyWithDeprecated {
+	d := policyWithDeprecated{Policy: p, Here: "ready", HereRev: p.Rev} // an idle policy is loaded by its first request
+	switch p.State {
+	case "loading":
+		d.Here, d.HereRev = "compiling", 0
+	case "failed":
+		d.Here, d.HereRev = "failed", 0
+	}
+	if len(p.Versions) > 0 {
+		d.SHA256, d.ABI, d.Report = p.Versions[0].SHA256, p.Versions[0].ABI, p.Versions[0].Report
+	}
+	return d
+}
+
+func withDeprecatedPolicies(all []policies.Policy) (list []policyWithDeprecated) {
+	for _, p := range all {
+		list = append(list, withDeprecatedPolicy(p))
+	}
+	return list
+}
+
+// withDeprecatedReport extends the answer to a dry run, which had the shape of a policy.
+func withDeprecatedReport(name string, r policies.Report) any {
+	return struct {
+		policies.Report
+		Name   string          `json:"name"`
+		Nested policies.Report `json:"report"`
+	}{r, name, r}
+}
+
+type deprecatedNode struct {
+	Node    string `json:"node,omitempty"`            // deprecated: use name
+	Index   int    `json:"index" validate:"optional"` // deprecated: use name
+	Warning string `json:"warning,omitempty"`         // deprecated: use reason
+}
+
+func (n nodes) withDeprecated() nodes {
+	for i := range n.Items {
+		item := &n.Items[i]
+		if item.Node, item.Index = item.Name, i; item.State == "up" {
+			item.Warning = item.Reason
+		}
+	}
+	return n
+}
+
+type deprecatedHealth struct {
+	Nodes  int `json:"nodes,omitempty"`  // deprecated: use /v1/nodes
+	Voting int `json:"voting,omitempty"` // deprecated: use /v1/nodes
+	Quorum int `json:"quorum,omitempty"` // deprecated: use /v1/nodes
+}
+
+func (s *Server) deprecatedHealth(status string) (d deprecatedHealth) {
+	if status != "ready" {
+		return d
+	}
+	for _, n := range s.engine.Nodes() {
+		d.Nodes++
+		d.Voting += int(oneIf(n.State == "up"))
+	}
+	d.Quorum = d.Nodes/2 + 1
+	return d
+}
+
+type deprecatedRecover struct {
+	DryRun bool `json:"dry_run,omitempty"` // deprecated: only check the request, and answer with gives_up
+}
+
+// resolveIndexes replaces the indexes among the names of nodes.
+func (s *Server) resolveIndexes(names []string) {
+	for index, n := range s.engine.Nodes() {
+		if i := slices.Index(names, strconv.Itoa(index)); i >= 0 {
+			names[i] = n.Name
+		}
+	}
+}
+
+func (s *Server) withDeprecatedRecovery(without []string) any {
+	return struct {
+		nodes
+		GivesUp []string `json:"gives_up"`
+	}{s.nodes(), []string{"what only " + strings.Join(without, " and ") + " knew; nothing is granted until the longest TTL has passed"}}
+}
+
+// Routes
+
+func (s *Server) deprecatedRoutes(handle func(pattern, scope string, h handler)) {
+	handle("GET /problems", scopeNone, listProblems)
+	handle("GET /swagger.json", scopeNone, showSwagger)
+	handle("POST /v1/nodes/:node/readmit", scopeOperate, ofAll(readmitNode))
+}
+
+// listProblems lists the kinds of errors.
+//
+//	@Summary	The kinds of errors; the manual explains them
+//	@ID			problems
+//	@Tags		about
+//	@Deprecated
+//	@Produce	plain
+//	@Success	200	{string}	string	"A line each: kind, status, title"
+//	@Router		/problems [get]
+func listProblems(w http.ResponseWriter, _ *http.Request, _ *principal) error {
+	var text []byte
+	for _, kind := range slices.Sorted(maps.Keys(statuses)) {
+		text = fmt.Appendf(text, "%s\t%s\t%[2]s\n", kind, http.StatusText(statuses[kind]))
+	}
+	return send(w, http.StatusOK, textType, text)
+}
+
+// showSwagger answers with the API in Swagger 2.0.
+//
+//	@Summary	The API in Swagger 2.0; use /openapi.json
+//	@ID			swagger
+//	@Tags		about
+//	@Deprecated
+//	@Produce	json
+//	@Success	200	{object}	object
+//	@Router		/swagger.json [get]
+func showSwagger(w http.ResponseWriter, _ *http.Request, _ *principal) error {
+	return send(w, http.StatusOK, jsonType, openapi.Swagger)
+}
+
+// readmitNode answers as the old release did for a node that needed no help, which now is every node.
+//
+//	@Summary	Never needed: the leader refills a node by itself
+//	@ID			readmit-node
+//	@Tags		cluster
+//	@Deprecated
+//	@Param		node	path		string	true	"Its name"
+//	@Failure	409		{object}	problem	"not_needed"
+//	@Security	Bearer
+//	@Router		/v1/nodes/{node}/readmit [post]
+func readmitNode(http.ResponseWriter, *http.Request, *principal) error {
+	return newProblem("not_needed", "the leader refills a node by itself; permitd nodes shows the progress")
+}
+
+// Metrics
+
+var (
+	oldVoting      = desc("nodes_voting", "Deprecated: use permitd_nodes_in_quorum.")
+	oldQuorum      = desc("quorum_nodes", "Deprecated: more than half of permitd_nodes_configured.")
+	oldQueued      = desc("node_lane_queued_requests", "Deprecated: use permitd_node_batches_behind.", "node")
+	oldEvaluations = desc("policy_evaluations_total", "Deprecated: use permitd_policy_calls_total.", "policy", "outcome")
+	oldFaults      = desc("policy_faults_total", "Deprecated: use permitd_policy_failures_total.", "policy", "kind")
+	oldDifferences = desc("policy_shadow_differences_total", "Deprecated: use differs in /v1/policies.", "policy")
+)
+
+// deprecatedMetrics is a collector of the old metrics that still mean something.
+type deprecatedMetrics struct {
+	server *Server
+	acts   *prometheus.CounterVec
+}
+
+func newDeprecatedMetrics(s *Server) *deprecatedMetrics {
+	return &deprecatedMetrics{server: s, acts: counters("operator_acts_total", "Deprecated: use /v1/events.", "act")}
+}
+
+// Describe sends nothing, as for stateCollector.
+func (*deprecatedMetrics) Describe(chan<- *prometheus.Desc) {}
+
+// Collect reads the state.
+func (d *deprecatedMetrics) Collect(ch chan<- prometheus.Metric) {
+	gauge := func(desc *prometheus.Desc, v int, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(v), labels...)
+	}
+	counter := func(desc *prometheus.Desc, v uint64, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(v), labels...)
+	}
+	d.acts.Collect(ch)
+	health := d.server.deprecatedHealth("ready")
+	gauge(oldVoting, health.Voting)
+	gauge(oldQuorum, health.Quorum)
+	for _, n := range d.server.engine.Nodes() {
+		gauge(oldQueued, n.Behind, n.Name)
+	}
+	if d.server.cfg.Policies == nil {
+		return
+	}
+	for name, m := range d.server.cfg.Policies.Metrics() {
+		for outcome, n := range m.Calls {
+			counter(oldEvaluations, n, name, outcome)
+		}
+		for _, kind := range policies.FaultKinds {
+			counter(oldFaults, m.Failures[kind], name, kind)
+		}
+		var differences uint64
+		for _, n := range m.Differs {
+			differences += n
+		}
+		counter(oldDifferences, differences, name)
+	}
+}
