@@ -1,10 +1,12 @@
 package localnode
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"strconv"
 	"time"
 
@@ -21,17 +23,30 @@ func (c *conn) Close() error { return nil }
 // load reads the record; that of a new file is empty.
 func load(tx *bolt.Tx) (r record, err error) {
 	if data := tx.Bucket(recordBucket).Get(recordKey); data != nil {
-		err = json.Unmarshal(data, &r)
+		err = r.decode(data)
 	}
 	return r, err
 }
 
+const crcField = `,"crc":`
+
+func (r *record) decode(data []byte) error {
+	err := json.Unmarshal(data, r)
+	covered, _, hasCRC := bytes.Cut(data, []byte(crcField))
+	if err != nil || hasCRC && r.CRC != crc32.ChecksumIEEE(covered) || r.State != 0 && r.State != 1 {
+		return quorum.ErrDamaged
+	}
+	return nil
+}
+
 func (r record) save(tx *bolt.Tx) error {
+	r.CRC = 0
 	data, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
-	return tx.Bucket(recordBucket).Put(recordKey, data)
+	data = data[:len(data)-1]
+	return tx.Bucket(recordBucket).Put(recordKey, fmt.Appendf(data, "%s%d}", crcField, crc32.ChecksumIEEE(data)))
 }
 
 func (r record) state(tx *bolt.Tx) *bolt.Bucket { return tx.Bucket(stateBuckets[r.State]) }

@@ -52,22 +52,32 @@ type record struct {
 	Promised quorum.Promise `json:"promised"`
 	Run      string         `json:"run"` // in which that was promised
 	Last     quorum.Last    `json:"last"`
-	Whole    bool           `json:"whole"` // there is a state
-	State    int            `json:"state"` // which of the buckets has it; the other is for reloads
-	Parts    int            `json:"parts"` // of a reload
+	Whole    bool           `json:"whole"`         // there is a state
+	State    int            `json:"state"`         // which of the buckets has it; the other is for reloads
+	Parts    int            `json:"parts"`         // of a reload
+	CRC      uint32         `json:"crc,omitempty"` // of the text before this field; release 4e410f4 drops it
 }
 
-// Open opens the file, or makes it. It fails at once if another process has it.
+// Open opens the file, or makes it. It fails at once if another process has it, and with a quorum.ErrDamaged, leaving
+// the file as it is, if its structure is damaged.
 func Open(c Config) (*Node, error) {
 	dir := cmp.Or(c.Dir, "permitd-data")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
 	path := filepath.Join(dir, fileName)
+	_, err := ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		err = create(path)
+	} else if errors.Is(err, quorum.ErrDamaged) {
+		err = fmt.Errorf("%w: run `permitd restore`, with a backup if you have one", err)
+	}
+	if err != nil {
+		return nil, err
+	}
 	db, err := open(path)
 	if errors.Is(err, bolterrors.ErrTimeout) {
-		owner, _ := os.ReadFile(filepath.Join(dir, ownerName)) // for people only
-		return nil, fmt.Errorf("%s is in use by %s: stop that, or choose another directory", path, cmp.Or(string(owner), "another process"))
+		return nil, inUse(path)
 	} else if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
@@ -89,13 +99,8 @@ func Open(c Config) (*Node, error) {
 	return n, nil
 }
 
-// open opens the database, which panics if the file is damaged.
-func open(path string) (db *bolt.DB, err error) {
-	defer func() {
-		if damage := recover(); damage != nil {
-			err = fmt.Errorf("it is damaged (%v): put a copy back, or remove it and begin anew once all holders have stopped", damage)
-		}
-	}()
+// open opens a database that is new, or that ReadFile has accepted.
+func open(path string) (*bolt.DB, error) {
 	return bolt.Open(path, 0o600, &bolt.Options{Timeout: lockWait, NoFreelistSync: true, FreelistType: bolt.FreelistMapType})
 }
 

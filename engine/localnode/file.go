@@ -1,0 +1,152 @@
+package localnode
+
+import (
+	"cmp"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"time"
+
+	bolt "go.etcd.io/bbolt"
+	bolterrors "go.etcd.io/bbolt/errors"
+
+	"github.com/permitd/permitd/engine/quorum"
+)
+
+// Path returns the store's file in a data directory.
+func Path(dir string) string { return filepath.Join(dir, fileName) }
+
+// ReadFile reads a store's file, or a copy of one, without changing it. It fails if a server has the file open. With a
+// quorum.ErrDamaged it still returns all that is readable. The state's checksum is left to package quorum.
+func ReadFile(path string) (quorum.Image, error) {
+	unlock, err := lock(path)
+	if err != nil {
+		return quorum.Image{}, err
+	}
+	defer unlock()
+	file, err := os.ReadFile(path)
+	if err != nil {
+		return quorum.Image{}, err
+	}
+	buckets, damage := scan(file)
+	stored := buckets[string(recordBucket)][string(recordKey)]
+	states := [2]map[string]string{buckets[string(stateBuckets[0])], buckets[string(stateBuckets[1])]}
+	var r record
+	if stored != "" || len(states[0])+len(states[1]) > 0 {
+		if r.decode([]byte(stored)) != nil {
+			damage, r = cmp.Or(damage, errors.New("its header record is invalid")), record{Whole: true, Last: r.Last}
+			if len(states[1]) > len(states[0]) {
+				r.State = 1
+			}
+		}
+	}
+	if len(buckets) > 0 && (states[0] == nil || states[1] == nil) {
+		damage = cmp.Or(damage, errors.New("a bucket is missing"))
+	}
+	image := quorum.Image{Record: quorum.Record{Cluster: r.Cluster, Remembers: r.Whole, Promised: r.Promised, Last: r.Last}, State: states[r.State]}
+	if damage != nil {
+		return image, fmt.Errorf("%s: %w (%w)", path, quorum.ErrDamaged, damage)
+	}
+	return image, nil
+}
+
+// lock keeps servers from opening the file. One that is missing or has no valid header needs no lock.
+func lock(path string) (unlock func(), _ error) {
+	db, err := bolt.Open(path, 0, &bolt.Options{Timeout: lockWait, ReadOnly: true}) // reads only the meta pages
+	switch {
+	case errors.Is(err, bolterrors.ErrTimeout):
+		return nil, inUse(path)
+	case err != nil:
+		return func() {}, nil
+	}
+	return func() { _ = db.Close() }, nil // nothing was written
+}
+
+func inUse(path string) error {
+	owner, _ := os.ReadFile(filepath.Join(filepath.Dir(path), ownerName)) // for people only
+	return fmt.Errorf("%s is in use by %s: stop that, or choose another directory", path, cmp.Or(string(owner), "another process"))
+}
+
+// create makes the file under another name first, so that an empty or short file is always damage and never an interrupted start.
+func create(path string) error {
+	temp := path + ".new-" + rand.Text()[:8]
+	defer func() { _ = os.Remove(temp) }()
+	db, err := open(temp)
+	if err != nil {
+		return err
+	}
+	if err := db.Close(); err != nil {
+		return err
+	}
+	// A link never replaces the file of a server that was faster. Where there are no links, open creates the file in place.
+	_ = os.Link(temp, path)
+	return syncPath(filepath.Dir(path))
+}
+
+// Backup saves a consistent copy beside the file, with the suffix added to its name, and returns its path. It replaces an earlier one.
+func (n *Node) Backup(suffix string) (string, error) {
+	path, temp := n.Name()+suffix, n.Name()+suffix+".new"
+	defer func() { _ = os.Remove(temp) }()
+	if err := n.db.View(func(tx *bolt.Tx) error { return tx.CopyFile(temp, 0o600) }); err != nil {
+		return "", err
+	}
+	return path, install(temp, path)
+}
+
+// Replace has fill write a new store, and then puts that in the place of the one in dir, in one step. The old file may be damaged, but
+// not in use. kept is the path of its copy; "" if there was none.
+func Replace(dir string, fill func(*Node) error) (kept string, _ error) {
+	path, staging := Path(dir), filepath.Join(dir, "permitd.restoring")
+	unlock, err := lock(path)
+	if err != nil {
+		return "", err
+	}
+	defer unlock()
+	if err := os.RemoveAll(staging); err != nil { // of an interrupted run
+		return "", err
+	}
+	defer func() { _ = os.RemoveAll(staging) }()
+	n, err := Open(Config{Dir: staging})
+	if err != nil {
+		return "", err
+	}
+	if err := errors.Join(fill(n), n.Close()); err != nil {
+		return "", err
+	}
+	old, err := os.ReadFile(path)
+	if err == nil {
+		kept = path + ".replaced-" + time.Now().UTC().Format("20060102T150405.000")
+		err = cmp.Or(os.WriteFile(kept, old, 0o600), syncPath(kept))
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", err
+	}
+	return kept, install(n.Name(), path)
+}
+
+// install renames a file so that after a power cut path is the old file or the whole new one.
+func install(temp, path string) error {
+	if err := syncPath(temp); err != nil {
+		return err
+	}
+	if err := os.Rename(temp, path); err != nil {
+		return err
+	}
+	return syncPath(filepath.Dir(path))
+}
+
+// syncPath flushes a file or a directory to disk.
+func syncPath(path string) error {
+	if runtime.GOOS == "windows" { // which cannot flush a directory, or a file that is open for reading
+		return nil
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
