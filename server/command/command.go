@@ -44,7 +44,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	if err == nil {
 		return 0
 	}
-	if text := err.Error(); text != "" {
+	if text := redact(err.Error()); text != "" {
 		if strings.Contains(text, " arg(s), ") { // cobra's "accepts 2 arg(s), received 1"
 			text = "usage: " + strings.TrimSuffix(cmd.UseLine(), " [flags]")
 		}

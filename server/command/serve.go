@@ -25,7 +25,6 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/localnode"
 	"github.com/permitd/permitd/engine/quorum"
-	"github.com/permitd/permitd/engine/redisnode"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/client"
@@ -51,14 +50,15 @@ type serving struct {
 	origins, hosts    []string
 	proxies           []string
 
-	data          string
-	redis         []string
-	prefix        string
-	redisCA       string
-	durable       bool
-	maxSemaphores int
-	declare       string
-	logRequests   bool
+	data                string
+	redis               []string
+	prefix              string
+	redisCert, redisKey string
+	redisCA             string
+	durable             bool
+	maxSemaphores       int
+	declare             string
+	logRequests         bool
 
 	declared chan *declaration // of --declare: the newest that was read, and is not declared yet
 	own      string            // a token that this process gives itself for that
@@ -90,9 +90,11 @@ func newServe() *cobra.Command {
 	flags.StringSliceVar(&s.hosts, "allow-host", nil, "the only Host names to serve besides those of this machine")
 	flags.StringSliceVar(&s.proxies, "trusted-proxies", nil, "addresses or CIDRs whose X-Forwarded-For is believed")
 	flags.StringVar(&s.data, "data", "./permitd-data", "directory of the embedded store, or "+inMemory+" to keep nothing")
-	flags.StringSliceVar(&s.redis, "redis", nil, "Redis nodes instead of the embedded store, an odd number: host:port, redis:// or rediss:// URLs")
+	flags.StringArrayVar(&s.redis, "redis", nil, "Redis `nodes` instead of the embedded store, an odd number with commas between: host:port, redis:// or rediss:// URLs")
 	flags.StringVar(&s.prefix, "redis-prefix", "permitd", "what its keys on Redis begin with")
 	flags.StringVar(&s.redisCA, "redis-ca", "", "file of the certificates that may sign those of rediss:// nodes, instead of the system's")
+	flags.StringVar(&s.redisCert, "redis-cert", "", "file of the client certificate for rediss:// nodes")
+	flags.StringVar(&s.redisKey, "redis-key", "", "file of its key")
 	flags.BoolVar(&s.durable, "durable-nodes", false, "the Redis nodes keep what they acknowledged (appendfsync always), but do not say so")
 	flags.StringVar(&s.advertise, "advertise", "", "host:port at which other servers reach this one (default: where the first Redis node sees it, with the port of --listen)")
 	flags.StringVar(&s.declare, "declare", "", "YAML file of semaphores and policies to declare at the start and when it changes, as permitd import does")
@@ -110,10 +112,16 @@ func (s *serving) validate(given func(flag string) bool) error {
 			wrong = append(wrong, fmt.Errorf(format, args...))
 		}
 	}
+	var err error
+	if s.redis, err = splitAddresses(s.redis); err != nil {
+		return misconfigured("--redis: %w", err)
+	}
 	redis := len(s.redis) > 0
 	check(!redis || !given("data"), "use --data or --redis, not both")
 	check(redis || !given("redis-prefix"), "--redis-prefix needs --redis")
 	check(redis || s.redisCA == "", "--redis-ca needs --redis")
+	check(redis || s.redisCert == "", "--redis-cert needs --redis")
+	check((s.redisCert == "") == (s.redisKey == ""), "--redis-cert and --redis-key need each other")
 	check(redis || !s.durable, "--durable-nodes needs --redis")
 	check(redis || s.advertise == "", "--advertise needs --redis: servers find each other there")
 	check(!s.insecure || s.tokens == "", "use --tokens or --insecure, not both")
@@ -374,19 +382,7 @@ func (s *serving) nodes() (nodes []engine.Node, err error) {
 		}
 		return []engine.Node{node}, nil
 	}
-	var wrong []error
-	for _, addr := range s.redis {
-		node, err := redisnode.New(redisnode.Config{Addr: addr, Prefix: s.prefix, CA: s.redisCA})
-		if err != nil {
-			wrong = append(wrong, fmt.Errorf("--redis: %w", err))
-			continue
-		}
-		nodes = append(nodes, node)
-	}
-	if len(wrong) > 0 {
-		return nil, &exitError{exitConfiguration, errors.Join(wrong...)}
-	}
-	return nodes, nil
+	return s.redisNodes("--redis", s.redis, s.prefix)
 }
 
 // reachableAt is the address that other replicas are told. A server that listens on all addresses takes the one from which this

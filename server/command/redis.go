@@ -1,0 +1,69 @@
+package command
+
+import (
+	"encoding/csv"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/redisnode"
+)
+
+var errAddressList = errors.New(`invalid list of Redis addresses: begin each that has a password with redis:// or rediss://, ` +
+	`and in the password write a comma as %2C and " as %22`)
+
+// splitAddresses splits the values of a flag at commas. A StringSlice flag would do so, but quotes the value in its errors, and
+// turns the halves of a password into host names, which are logged and looked up.
+func splitAddresses(values []string) (addrs []string, _ error) {
+	for _, value := range values {
+		if value == "" {
+			continue
+		}
+		pieces, err := csv.NewReader(strings.NewReader(value)).Read()
+		if err != nil {
+			return nil, errAddressList
+		}
+		for i, piece := range pieces {
+			mayBeCut := i > 0 && strings.Contains(piece, "@") && !strings.Contains(piece, "://")
+			if mayBeCut && (!bareLogin.MatchString(piece) || !bareLogin.MatchString(pieces[i-1])) {
+				return nil, errAddressList
+			}
+			addrs = append(addrs, strings.TrimSpace(piece))
+		}
+	}
+	return addrs, nil
+}
+
+// bareLogin matches [user]:password@host, without a scheme.
+var bareLogin = regexp.MustCompile(`^[^/@]*:[^/]*@`)
+
+// redisNodes returns the nodes at the addresses of a flag, without connecting. Errors give an address's position, never its text.
+func (s *serving) redisNodes(flag string, addrs []string, prefix string) (nodes []engine.Node, _ error) {
+	var wrong []error
+	for i, addr := range addrs {
+		node, err := redisnode.New(redisnode.Config{Addr: addr, Prefix: prefix, CA: s.redisCA, Cert: s.redisCert, Key: s.redisKey})
+		if err != nil {
+			wrong = append(wrong, fmt.Errorf("%s: node %d of %d: %w", flag, i+1, len(addrs), err))
+		}
+		nodes = append(nodes, node)
+	}
+	if len(wrong) > 0 {
+		return nil, &exitError{exitConfiguration, errors.Join(wrong...)}
+	}
+	return nodes, nil
+}
+
+// urlLogin matches the user and password of a URL, but not the redis://[[user]:password@] of our own advice.
+var urlLogin = regexp.MustCompile(`://[^\s\[]\S*@`)
+
+// redact hides logins in an error. Libraries quote what they reject, such as a URL that was passed in the wrong place.
+func redact(text string) string {
+	return urlLogin.ReplaceAllStringFunc(text, func(login string) string {
+		if login == "://user:password@" { // advice, too
+			return login
+		}
+		return "://***@"
+	})
+}

@@ -1,0 +1,47 @@
+package command
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestNoPartOfAPasswordIsShown(t *testing.T) {
+	check := func(r result) {
+		t.Helper()
+		if r.code == 0 || r.stderr == "" || strings.Contains(r.out+r.stderr, "s3c") || strings.Contains(r.stderr, "4711") {
+			t.Errorf("%+v", r)
+		}
+	}
+	for _, args := range [][]string{
+		{"serve", "redis://:s3c@127.0.0.1:0"},
+		{"serve", "--durable-nodes=redis://:s3c@127.0.0.1:0"},
+		{"serve", "--listen", "redis://:s3c@127.0.0.1:0"},
+		{"ls", "--url", "ftp://me:s3c@127.0.0.1:0"},
+		{"ls", "--url", "http://me:s3c/s3c@127.0.0.1:0"},
+		{"ls", "--url", "http://127.0.0.1:0", "--token", "s3c\ns3c"},
+	} {
+		check(permitd(t, "", args...))
+	}
+	for _, password := range []string{`s3c,s3c`, `s3c"s3c`, `4711,s3c,s3c`, `s3c@s3c,s3c:s3c`, `4711#s3c`, `s3c/s3c`, `s3c?s3c`, `s3c%s3c`, `s3c s3c`, "s3c\ns3c"} {
+		t.Setenv("PERMITD_REDIS", "redis://:"+password+"@127.0.0.1:0")
+		r := permitd(t, "", "serve", "--listen", "127.0.0.1:0")
+		if check(r); r.code != exitConfiguration || !strings.Contains(r.stderr, "%2C") {
+			t.Errorf("%q: %+v", password, r)
+		}
+	}
+}
+
+func TestListsOfAddressesAreSplitAtCommas(t *testing.T) {
+	for value, want := range map[string][]string{
+		"":                      nil,
+		"a:1, b:2":              {"a:1", "b:2"},
+		"a,redis://:x%2Cy@b":    {"a", "redis://:x%2Cy@b"},
+		`"redis://:x,y@a",b`:    {"redis://:x,y@a", "b"},
+		":secret@a,me:secret@b": {":secret@a", "me:secret@b"},
+	} {
+		if got, err := splitAddresses([]string{value}); err != nil || !slices.Equal(got, want) {
+			t.Errorf("%s: %q, %v", value, got, err)
+		}
+	}
+}
