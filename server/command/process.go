@@ -3,78 +3,226 @@
 package command
 
 import (
+	"encoding/gob"
+	"errors"
+	"fmt"
+	"io"
 	"os"
 	"os/exec"
-	"os/signal"
-	"runtime"
+	"slices"
+	"strconv"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// child is the command that holds the permits.
-type child struct {
-	cmd  *exec.Cmd
-	own  bool          // it leads a process group of its own
-	done chan struct{} // closed when it has ended
+// stopSignals ask the whole job to end.
+var stopSignals = []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT}
+
+// job is a command and all its descendants, as permitd run sees them. One goroutine uses it.
+type job struct {
+	tree       processTree
+	supervisor *exec.Cmd
+	conn       *os.File
+	encoder    *gob.Encoder
+	events     chan jobEvent // closed after the supervisor's last one
+	stderr     io.Writer
+
+	deadline time.Time           // the last one sent to the supervisor
+	status   *syscall.WaitStatus // nil: the command is running
+	empty    bool                // the supervisor has reaped its last child
+	stopping bool                // all processes were asked to end
+	killAt   time.Time           // zero: not scheduled
+	reported map[int]bool        // processes that may not be signalled
 }
 
-// start starts a command. In a terminal's foreground it stays in this process's group, so that it may read from there and the
-// terminal's own signals reach it. Else it gets a group, to which all signals go; also those that stop and continue jobs, or it
-// would go on without anyone to watch the lease.
-func start(cmd *exec.Cmd, signals chan<- os.Signal) (*child, error) {
-	c := &child{cmd: cmd, own: !foreground(), done: make(chan struct{})}
-	if c.own {
-		signal.Notify(signals, syscall.SIGTSTP, syscall.SIGCONT)
+// startJob starts a supervisor with the environment and streams of cmd, and waits until that has started the command.
+func startJob(cmd *exec.Cmd, spec jobSpec) (*job, error) {
+	conn, err := startSupervisor(cmd)
+	if err != nil {
+		return nil, fmt.Errorf("starting the job's supervisor: %w", err)
 	}
-	cmd.SysProcAttr = attributes(c.own)
-	started := make(chan error)
-	go func() {
-		runtime.LockOSThread() // the command dies with the thread that started it
-		defer runtime.UnlockOSThread()
-		err := cmd.Start()
-		started <- err
-		if err != nil {
+	j := &job{supervisor: cmd, conn: conn, encoder: gob.NewEncoder(conn), events: make(chan jobEvent), stderr: cmd.Stderr, reported: map[int]bool{}}
+	_ = j.encoder.Encode(spec) // a failure closes events
+	go readJobEvents(conn, j.events)
+	first, ok := <-j.events
+	if first.PID == 0 {
+		j.close()
+		if !ok {
+			first.Error = "the job's supervisor ended before the command started"
+		}
+		return nil, errors.New(first.Error)
+	}
+	j.tree = processTree{supervisor: cmd.Process.Pid, command: first.PID, ownGroup: spec.OwnGroup}
+	return j, nil
+}
+
+// startSupervisor returns a connection to the new process. Its end is inherited under the number that it has here: ExtraFiles would
+// replace descriptor 3, which may be meant for the command.
+func startSupervisor(cmd *exec.Cmd) (conn *os.File, err error) {
+	if cmd.Path, err = ownExecutable(); err != nil {
+		return nil, err
+	}
+	syscall.ForkLock.RLock()
+	pair, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
+	if err == nil {
+		syscall.CloseOnExec(pair[0])
+	}
+	syscall.ForkLock.RUnlock()
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = syscall.Close(pair[1]) }()
+	_ = syscall.SetNonblock(pair[0], true) // so that Close interrupts a read
+	conn = os.NewFile(uintptr(pair[0]), supervisorName)
+	cmd.Args = []string{supervisorName, strconv.Itoa(pair[1])}
+	if err := cmd.Start(); err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+	return conn, nil
+}
+
+func readJobEvents(conn io.Reader, events chan<- jobEvent) {
+	defer close(events)
+	for decoder := gob.NewDecoder(conn); ; {
+		var e jobEvent
+		if decoder.Decode(&e) != nil {
 			return
 		}
-		_ = cmd.Wait() // result tells
-		if c.own {
-			_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // what it has left behind; as a rule nothing
+		if events <- e; e.Empty {
+			return
 		}
-		close(c.done)
-	}()
-	return c, <-started
+	}
+}
+
+// close ends the supervisor. Processes that are still running live on.
+func (j *job) close() {
+	_ = j.supervisor.Process.Kill()
+	_ = j.supervisor.Wait()
+	_ = j.conn.Close()
+	if j.events != nil {
+		for range j.events {
+		}
+	}
+}
+
+// handle takes in what was received from events.
+func (j *job) handle(e jobEvent, ok bool) {
+	switch {
+	case e.Exited:
+		j.status = &e.Status
+	case e.Empty:
+		j.empty = true
+	case e.Signal != 0 && os.Getpid() != 1: // as PID 1 it may be the echo of a signal to the whole namespace
+		j.forward(e.Signal)
+	case !ok:
+		j.events, j.tree.supervisor = nil, 0
+		if j.status == nil {
+			fmt.Fprintln(j.stderr, "permitd: the job's supervisor was killed; processes outside the command's process group may still run")
+			j.status = new(syscall.WaitStatus(syscall.SIGKILL))
+		}
+	}
+}
+
+// setDeadline has the supervisor kill the job in d, unless it is called again. That holds while this process is suspended.
+func (j *job) setDeadline(d time.Duration) {
+	if at := time.Now().Add(d); at.Sub(j.deadline).Abs() > 10*time.Millisecond {
+		j.deadline = at
+		_ = j.encoder.Encode(d) // a failure closes events
+	}
+}
+
+// forward passes on a signal that this process got.
+func (j *job) forward(s syscall.Signal) {
+	switch {
+	case slices.Contains(stopSignals, s):
+		j.stop(s)
+	case j.status == nil:
+		_ = syscall.Kill(j.tree.target(), s) // it may have ended
+	}
+}
+
+// stop sends a signal to all processes. From then on the job lasts until the last of them has ended.
+func (j *job) stop(s syscall.Signal) {
+	j.stopping = true
+	fromKeyboard := (s == syscall.SIGINT || s == syscall.SIGQUIT) && !j.tree.ownGroup && foreground()
+	for _, p := range j.tree.signal(s, fromKeyboard) {
+		j.reportDenied(p, "waiting for it to end")
+	}
+}
+
+// killWithin schedules SIGKILL, unless it is due earlier already.
+func (j *job) killWithin(d time.Duration) {
+	if at := time.Now().Add(d); j.killAt.IsZero() || at.Before(j.killAt) {
+		j.killAt = at
+	}
+}
+
+// advance sends the signals that are due, and reports whether the job is over. Processes that outlive a command which failed or was
+// stopped have the grace to end.
+func (j *job) advance(grace time.Duration) (over bool) {
+	switch {
+	case j.status == nil:
+	case j.empty && adoptsOrphans:
+		return true
+	case *j.status == 0 && !j.stopping:
+		return j.killLeftovers()
+	case j.events == nil && len(j.tree.members()) == 0:
+		return true
+	default:
+		if !j.stopping {
+			j.stop(syscall.SIGTERM)
+		}
+		j.killWithin(grace)
+	}
+	if !j.killAt.IsZero() && !time.Now().Before(j.killAt) {
+		j.stop(syscall.SIGKILL)
+	}
+	return false
+}
+
+// killLeftovers kills what a successful command left in a process group of its own, and reports whether that is gone.
+func (j *job) killLeftovers() (gone bool) {
+	if !j.tree.ownGroup || errors.Is(syscall.Kill(j.tree.target(), syscall.SIGKILL), syscall.ESRCH) {
+		return true
+	}
+	for _, p := range j.tree.members() {
+		if p.group != j.tree.command {
+			continue
+		}
+		if !errors.Is(syscall.Kill(p.pid, 0), syscall.EPERM) {
+			return false
+		}
+		j.reportDenied(p, "it goes on without the permits")
+	}
+	return true
+}
+
+func (j *job) reportDenied(p processInfo, consequence string) {
+	if !j.reported[p.pid] {
+		j.reported[p.pid] = true
+		fmt.Fprintf(j.stderr, "permitd: not permitted to signal process %d (%s); %s\n", p.pid, p.name, consequence)
+	}
 }
 
 // result is nil if the command has ended well.
-func (c *child) result() error {
-	switch status := c.cmd.ProcessState.Sys().(syscall.WaitStatus); {
-	case status.Signaled():
-		return signalled(status.Signal())
-	case status.ExitStatus() != 0:
-		return &exitError{status.ExitStatus(), nil}
+func (j *job) result() error {
+	switch {
+	case j.status.Signaled():
+		return signalled(j.status.Signal())
+	case j.status.ExitStatus() != 0:
+		return &exitError{j.status.ExitStatus(), nil}
 	}
 	return nil
 }
 
-// signal sends a signal to the command and what it has started.
-func (c *child) signal(s syscall.Signal) {
-	if c.own {
-		_ = syscall.Kill(-c.cmd.Process.Pid, s) // it may have ended
-		return
-	}
-	for _, pid := range family(c.cmd.Process.Pid) {
-		_ = syscall.Kill(pid, s)
-	}
-}
-
-// forward passes on a signal that this process got. Those of the terminal's keys have reached the whole group.
-func (c *child) forward(s syscall.Signal) {
-	switch {
-	case c.own:
-		c.signal(s)
-	case s != syscall.SIGINT && s != syscall.SIGQUIT:
-		_ = c.cmd.Process.Signal(s) // it may have ended
+// reapAsInit reaps the orphans that PID 1 inherits from outside the job, such as those of a container's health checks.
+func reapAsInit() {
+	for os.Getpid() == 1 {
+		if pid, _ := syscall.Wait4(-1, nil, syscall.WNOHANG, nil); pid <= 0 {
+			return
+		}
 	}
 }
 

@@ -1,12 +1,13 @@
 package command
 
 import (
-	"fmt"
+	"bytes"
 	"os"
-	"path/filepath"
+	"os/exec"
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -17,21 +18,48 @@ func attributes(ownGroup bool) *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: ownGroup, Pdeathsig: syscall.SIGKILL}
 }
 
-// family returns a process and all that it and its children have started.
-func family(pid int) []int {
-	all := []int{pid}
-	for i := 0; i < len(all); i++ {
-		lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", all[i]))
-		for _, list := range lists {
-			text, _ := os.ReadFile(list) // it may have ended
-			for child := range strings.FieldsSeq(string(text)) {
-				if n, err := strconv.Atoi(child); err == nil {
-					all = append(all, n)
-				}
-			}
-		}
+// adoptsOrphans says that a job has no process left when its supervisor has no child.
+const adoptsOrphans = true
+
+// adoptOrphans makes this process the parent of descendants whose own parent ends.
+func adoptOrphans() {
+	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+	_ = os.WriteFile("/proc/self/comm", []byte(supervisorName), 0) // or ps would call it "exe"
+}
+
+// ownExecutable returns a path to this program that still works after an upgrade has replaced the file.
+func ownExecutable() (string, error) {
+	const self = "/proc/self/exe"
+	if _, err := os.Stat(self); err != nil {
+		return exec.LookPath(os.Args[0])
 	}
-	return all
+	return self, nil
+}
+
+// listProcesses returns all live processes, or nil if /proc is missing or belongs to another PID namespace.
+func listProcesses() (table []processInfo) {
+	if self, _ := os.Readlink("/proc/self"); self != strconv.Itoa(os.Getpid()) {
+		return nil
+	}
+	entries, _ := os.ReadDir("/proc")
+	for _, entry := range entries {
+		pid, err := strconv.Atoi(entry.Name())
+		if err != nil {
+			continue
+		}
+		stat, _ := os.ReadFile("/proc/" + entry.Name() + "/stat") // it may have ended
+		from, to := bytes.IndexByte(stat, '('), bytes.LastIndexByte(stat, ')')
+		const state, parent, group, threads, started = 0, 1, 2, 17, 19 // after the name; see proc_pid_stat(5)
+		fields := strings.Fields(string(stat[to+1:]))
+		if len(fields) <= started || fields[state] == "Z" && fields[threads] == "1" { // threads can outlive the main one
+			continue
+		}
+		p := processInfo{pid: pid, name: string(stat[from+1 : to]), started: fields[started]}
+		p.parent, _ = strconv.Atoi(fields[parent])
+		p.group, _ = strconv.Atoi(fields[group])
+		table = append(table, p)
+	}
+	return table
 }
 
 // raise ends this process by a signal. Go's runtime would make a crash report of some, and the command has left its core dump.
@@ -40,5 +68,5 @@ func raise(s syscall.Signal) {
 	var byDefault [4]uint64 // a struct sigaction of zeros: SIG_DFL
 	_, _, _ = unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(s), uintptr(unsafe.Pointer(&byDefault)), 0, 8, 0, 0)
 	_ = unix.Kill(os.Getpid(), s)
-	select {} // the signal is on its way
+	time.Sleep(time.Second) // the signal is on its way, unless it is blocked
 }

@@ -3,8 +3,11 @@
 package command
 
 import (
+	"fmt"
 	"os"
+	"os/exec"
 	"os/signal"
+	"strings"
 	"syscall"
 	"time"
 )
@@ -12,8 +15,29 @@ import (
 // attributes cannot have the command killed when this process is: that takes Linux.
 func attributes(ownGroup bool) *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: ownGroup} }
 
-// family returns the process alone: its children are not easily found here.
-func family(pid int) []int { return []int{pid} }
+// adoptsOrphans is false: here an orphan is found only by its process group, or if it was seen before its parent ended.
+const adoptsOrphans = false
+
+func adoptOrphans() {}
+
+func ownExecutable() (string, error) { return os.Executable() }
+
+// listProcesses returns all live processes, or nil if ps fails.
+func listProcesses() (table []processInfo) {
+	ps := exec.Command("/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat=", "-o", "lstart=", "-o", "ucomm=")
+	ps.Env = []string{"LC_ALL=C"}
+	out, _ := ps.Output() // the supervisor's own wait may reap it first
+	for line := range strings.Lines(string(out)) {
+		var p processInfo
+		const state, started, name = 3, 4, 9 // a start time has five words
+		fields := strings.Fields(line)
+		if _, err := fmt.Sscan(line, &p.pid, &p.parent, &p.group); err == nil && len(fields) > name && fields[state][0] != 'Z' && p.pid != ps.Process.Pid {
+			p.started, p.name = strings.Join(fields[started:name], " "), strings.Join(fields[name:], " ")
+			table = append(table, p)
+		}
+	}
+	return table
+}
 
 // raise ends this process by a signal.
 func raise(s syscall.Signal) {

@@ -3,29 +3,31 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
 	"time"
+	"unicode"
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 )
 
 const (
 	killBefore   = 300 * time.Millisecond // the end of the validity: the command is gone by then
 	validityLook = 100 * time.Millisecond // timers stand still while the machine is suspended
+	watchdogLag  = 100 * time.Millisecond // after the validity, the supervisor kills; the permits stay taken for 300 ms or more
 	sayTimeMax   = time.Second            // for the server to say what is wrong with it
 )
 
@@ -50,11 +52,12 @@ func newRun() *cobra.Command {
 
 		DisableFlagsInUseLine: true,
 		Long: `Waits for permits, runs the command, and gives them back however it ends. If the lease is lost, or the server cannot be
-reached for so long that it may be, the command is stopped before anyone else can have the permits, except when an operator
-or --supersede-holders breaks the lease: then the permits are free at once.
+reached for so long that it may be, the command and all its descendants are stopped before anyone else can have the permits.
+Only permitd break frees the permits at once. Signals are passed on.
 
-The command finds PERMITD_SEMAPHORE, PERMITD_SLOTS (the numbers of its permits: 4,5), PERMITD_SLOT (the first), PERMITD_FENCE and
-PERMITD_HOLDER in its environment. Signals are passed on to it. What it has started is killed when it ends, except on a terminal.
+The command finds PERMITD_SEMAPHORE, PERMITD_SLOTS (the numbers of its permits: 4,5), PERMITD_SLOT (the first), PERMITD_SLOT_NAMES
+and PERMITD_SLOT_NAME in its environment; for the second semaphore they end in _2, and so on. It also finds PERMITD_FENCE,
+PERMITD_HOLDER, and PERMITD_REPORT: a file to which it may append lines like "used tokens=9000" and "backoff 20s".
 
 The exit code is that of the command, or
    64  wrong usage                             77  a token is missing, or not for this; denied by a policy
@@ -94,7 +97,7 @@ The exit code is that of the command, or
 		return nil
 	})
 	flags.StringVar(&r.onLost, "on-lost", "term", "what the command gets when the lease is lost: term (and kill if it does not end), kill or ignore")
-	flags.DurationVar(&r.stopGrace, "stop-grace", 10*time.Second, "how long it may take to end then; a third of the TTL at most")
+	flags.DurationVar(&r.stopGrace, "stop-grace", 10*time.Second, "how long a stopped job may take to end; less if the lease ends sooner")
 	flags.IntVarP(&r.busyCode, "busy-code", "E", exitNoPermit, "exit code when there is no permit in time")
 	flags.BoolVarP(&r.quiet, "quiet", "q", false, "say nothing")
 	r.connects(cmd)
@@ -113,27 +116,20 @@ func (r *running) run(cmd *cobra.Command, names, command []string) error {
 	if r.onLost != "term" && r.onLost != "kill" && r.onLost != "ignore" {
 		return errors.New("--on-lost must be term, kill or ignore")
 	}
-	program, err := exec.LookPath(command[0])
-	switch {
-	case errors.Is(err, exec.ErrNotFound), errors.Is(err, fs.ErrNotExist):
-		return &exitError{exitNotFound, fmt.Errorf("%s: not found", command[0])}
-	case err != nil:
-		return &exitError{exitCannotRun, err}
+	if r.stopGrace < 0 {
+		return errors.New("--stop-grace must not be negative")
 	}
-	if r.request.Holder == "" {
-		host, _ := os.Hostname()
-		r.request.Holder = host + " " + filepath.Base(command[0])
+	program, err := findProgram(command[0])
+	if err != nil {
+		return err
 	}
+	r.request.Holder = cmp.Or(r.request.Holder, defaultHolder(command[0]))
 	c, err := r.client()
 	if err != nil {
 		return err
 	}
 	signals := make(chan os.Signal, 16)
-	for _, s := range []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2} {
-		if !signal.Ignored(s) { // by nohup, or a shell's &: then the command ignores it, too
-			signal.Notify(signals, s)
-		}
-	}
+	notifyForwarded(signals)
 	defer signal.Stop(signals)
 	ctx, cancel := context.WithCancel(cmd.Context())
 	defer cancel()
@@ -144,25 +140,58 @@ func (r *running) run(cmd *cobra.Command, names, command []string) error {
 		c.Close() // leaves the line
 		return endAs(err)
 	}
-	child, err := start(&exec.Cmd{
-		Path: program, Args: command, Env: append(os.Environ(), environment(lease)...),
-		Stdin: cmd.InOrStdin(), Stdout: cmd.OutOrStdout(), Stderr: cmd.ErrOrStderr(),
-	}, signals)
-	if err != nil {
-		c.Close()
-		return &exitError{exitCannotRun, err}
-	}
-	lost := r.supervise(c, lease, child, signals, cmd.ErrOrStderr())
+	result := r.execute(cmd, c, lease, names, jobSpec{Path: program, Args: command}, signals)
 	err = lease.Release()
 	if _, gone := errors.AsType[*client.LostError](err); err != nil && !gone {
 		fmt.Fprintf(cmd.ErrOrStderr(), "permitd: %v\n", err)
 	} else {
 		c.Close()
 	}
+	return endAs(result)
+}
+
+// defaultHolder names this machine and a program in a way that the server accepts, whatever the file is called.
+func defaultHolder(program string) string {
+	host, _ := os.Hostname()
+	holder := strings.Join(strings.FieldsFunc(host+" "+filepath.Base(program), unicode.IsControl), " ")
+	return strings.ToValidUTF8(holder[:min(len(holder), semaphore.HolderMax)], "")
+}
+
+// execute runs the job to its end, notes its report in the lease, and returns how run ends.
+func (r *running) execute(cmd *cobra.Command, c *client.Client, lease *client.Lease, wants []string, spec jobSpec, signals chan os.Signal) error {
+	stderr := cmd.ErrOrStderr()
+	path, err := createReport()
+	if err != nil && len(r.request.Cost) > 0 { // most jobs report nothing, and must run on a read-only file system
+		fmt.Fprintf(stderr, "permitd: $PERMITD_REPORT is ignored: %v; set TMPDIR to a writable directory\n", err)
+	}
+	defer func() { _ = os.Remove(path) }()
+	spec.TempFile, spec.OwnGroup = path, !foreground()
+	if r.onLost == "term" {
+		spec.Grace = r.stopGrace
+	}
+	if r.onLost != "ignore" {
+		spec.Deadline = max(1, lease.Validity())
+	}
+	if spec.OwnGroup { // or the job would go on without anyone to watch the lease
+		signal.Notify(signals, syscall.SIGTSTP, syscall.SIGCONT)
+	}
+	env := environment(lease, wants, cmp.Or(path, os.DevNull))
+	j, err := startJob(&exec.Cmd{Env: env, Stdin: cmd.InOrStdin(), Stdout: cmd.OutOrStdout(), Stderr: stderr}, spec)
+	if err != nil {
+		return &exitError{exitCannotRun, err}
+	}
+	lost := r.supervise(c, lease, j, signals, stderr)
+	j.close()
+	report, err := readReport(path)
+	if err != nil {
+		fmt.Fprintf(stderr, "permitd: $PERMITD_REPORT: %v\n", err)
+	}
+	lease.Settle(report.used)
+	lease.Backoff(report.backoff)
 	if lost {
 		return &exitError{exitLost, nil}
 	}
-	return endAs(child.result())
+	return j.result()
 }
 
 // signalled is a signal that ends the command, or that came while there was none yet.
@@ -173,7 +202,9 @@ func (s signalled) Error() string { return syscall.Signal(s).String() }
 // endAs ends this process as a signal has ended another one, so that a shell's loop stops at ^C. Other errors are returned.
 func endAs(err error) error {
 	if s, ok := errors.AsType[signalled](err); ok {
-		raise(syscall.Signal(s))
+		if os.Getpid() != 1 { // the kernel drops the signals that PID 1 sends itself
+			raise(syscall.Signal(s))
+		}
 		return &exitError{128 + int(s), nil} // it did not end us
 	}
 	return err
@@ -206,6 +237,7 @@ func (r *running) wait(ctx context.Context, c *client.Client, semaphore string, 
 		case s := <-signals:
 			return nil, signalled(s.(syscall.Signal))
 		case <-tick.C:
+			reapAsInit()
 			if !r.quiet {
 				p.show()
 			}
@@ -213,46 +245,75 @@ func (r *running) wait(ctx context.Context, c *client.Client, semaphore string, 
 	}
 }
 
-// supervise passes signals on until the command has ended. When the lease is lost, or its validity is about to end, the command is
-// stopped: by then nobody else has the permits.
-func (r *running) supervise(c *client.Client, lease *client.Lease, child *child, signals <-chan os.Signal, stderr io.Writer) (lost bool) {
-	grace := min(r.stopGrace, millis(lease.TTLMS)/3) // renewals come at each third
+// stopMargins returns how long before the end of its validity the job of a lease that is not renewed gets SIGTERM and SIGKILL. Both
+// shrink with a short TTL: just before a renewal, a healthy lease of 1 s is valid for only 370 ms less two round trips to the nodes.
+func (r *running) stopMargins(ttl time.Duration) (term, kill time.Duration) {
+	spare := max(0, ttl-time.Second)
+	kill = min(killBefore, spare/10)
 	if r.onLost == "kill" {
-		grace = killBefore
+		return kill, kill
 	}
-	ended, look := lease.Context().Done(), time.NewTicker(validityLook)
+	return max(kill, min(r.stopGrace, ttl/3, max(spare/2, ttl/20))), kill
+}
+
+// supervise passes signals on until the job is over. When the lease is lost, or its validity is about to end, the job is
+// stopped: by then nobody else has the permits.
+func (r *running) supervise(c *client.Client, lease *client.Lease, j *job, signals <-chan os.Signal, stderr io.Writer) (lost bool) {
+	ttl := cmp.Or(millis(lease.TTLMS), time.Minute) // --key may have taken over a lease without one
+	termMargin, killMargin := r.stopMargins(ttl)
+	ended, look := lease.Context().Done(), time.NewTicker(min(validityLook, ttl/50))
 	defer look.Stop()
-	var killAt time.Time // once the lease is lost
 	var saying sync.WaitGroup
 	defer saying.Wait()
-	for {
+	for expired := false; ; {
 		left := lease.Validity()
 		why, _ := errors.AsType[*client.LostError](context.Cause(lease.Context()))
-		byPerson := why != nil && why.Reason != "expired" && why.Reason != "moved" // then the permits are gone, and there is time to end well
-		switch {
-		case lost && (time.Now().After(killAt) || left <= killBefore && !byPerson):
-			child.signal(syscall.SIGKILL)
-		case lost || left > grace:
-		case r.onLost == "ignore":
-			saying.Go(func() { r.say(stderr, c, lease, why, "the command goes on without it") })
-			grace = -1
-		default:
-			saying.Go(func() { r.say(stderr, c, lease, why, "stopping the command") })
-			lost, killAt = true, time.Now().Add(grace)
-			if r.onLost == "term" {
-				child.signal(syscall.SIGTERM)
+		if why != nil && why.Reason != "expired" && why.Reason != "moved" && why.Reason != "revoked" {
+			left = ttl/3 + killMargin // a person has freed the permits, so there is time to end well
+		}
+		if expired && why == nil {
+			why = &client.LostError{Reason: "expired", Detail: "permitd run was suspended"}
+		}
+		if !lost && (why != nil || left <= termMargin) {
+			lost = true
+			what := r.onLoss(j, left > killMargin)
+			saying.Go(func() { r.say(stderr, c, lease, why, what) })
+		}
+		if r.onLost != "ignore" {
+			j.setDeadline(left - killMargin + watchdogLag)
+			if lost {
+				j.killWithin(min(r.stopGrace, left-killMargin))
 			}
 		}
+		if len(signals) == 0 && j.advance(r.stopGrace) { // a pending ^C may be why the command has ended
+			return lost && r.onLost != "ignore"
+		}
 		select {
-		case <-child.done:
-			return lost
+		case e, ok := <-j.events:
+			j.handle(e, ok)
+			expired = expired || e.Expired
 		case s := <-signals:
-			child.forward(s.(syscall.Signal))
+			j.forward(s.(syscall.Signal))
 		case <-ended:
 			ended = nil
 		case <-look.C:
+			reapAsInit()
 		}
 	}
+}
+
+// onLoss does what --on-lost says, and describes it.
+func (r *running) onLoss(j *job, timeLeft bool) string {
+	switch {
+	case r.onLost == "ignore":
+		return "the command goes on without it"
+	case r.onLost == "term" && timeLeft:
+		j.stop(syscall.SIGTERM)
+	default:
+		j.stop(syscall.SIGKILL)
+		j.killWithin(0) // also what was forked meanwhile
+	}
+	return "stopping the command"
 }
 
 // say tells the user that the lease is lost, and what that means.
@@ -286,94 +347,4 @@ func rootOf(err error) error {
 		err = errors.Unwrap(err)
 	}
 	return err
-}
-
-// environment tells the command what it holds. Of several semaphores that is the first.
-func environment(l *client.Lease) []string {
-	held := l.Permits[0]
-	slots := make([]string, len(held.Slots))
-	for i, slot := range held.Slots {
-		slots[i] = strconv.Itoa(slot)
-	}
-	return []string{
-		"PERMITD_SEMAPHORE=" + held.Semaphore, "PERMITD_SLOTS=" + strings.Join(slots, ","), "PERMITD_SLOT=" + slots[0],
-		"PERMITD_FENCE=" + strconv.FormatInt(l.Fence, 10), "PERMITD_HOLDER=" + l.Holder,
-	}
-}
-
-// progress tells people what a request waits for, once that takes longer than a second.
-type progress struct {
-	what  string
-	to    io.Writer
-	began time.Time
-
-	mu      sync.Mutex      // guards what follows
-	now     *client.Waiting // nil: there was no answer yet
-	heardAt time.Time
-	told    string
-	toldAt  time.Time
-	toldErr bool // there was no connection then
-	visible bool
-}
-
-func (p *progress) heard(w client.Waiting) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.now, p.heardAt = &w, time.Now()
-}
-
-// show tells how it goes: in place on a terminal; else when that has changed, every 30 s at most, or when the connection is lost or back.
-func (p *progress) show() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	text := "waiting for " + p.what
-	switch {
-	case p.now == nil:
-	case p.now.Err != nil:
-		text += " · no answer yet: " + p.now.Err.Error()
-	default:
-		text += " · " + ordinal(p.now.Ahead+1) + " in line"
-		rest := p.now.Resting - time.Since(p.heardAt)
-		switch {
-		case p.now.Paused:
-			text += " · paused"
-		case rest > 0:
-			text += " · " + resting(rest.Milliseconds())
-		case p.now.Expected > 0:
-			text += fmt.Sprintf(" · about %s, rarely over %s", age(p.now.Expected), age(p.now.Most))
-		}
-	}
-	failed := p.now != nil && p.now.Err != nil
-	waited := time.Since(p.began)
-	switch {
-	case isTerminal(p.to):
-		fmt.Fprintf(p.to, "\r\x1b[K%s · %d:%02d", text, int(waited.Minutes()), int(waited.Seconds())%60)
-		p.visible = true
-	case text != p.told && (failed != p.toldErr || time.Since(p.toldAt) >= 30*time.Second):
-		fmt.Fprintln(p.to, "permitd:", text)
-		p.told, p.toldAt, p.toldErr = text, time.Now(), failed
-	}
-}
-
-// clear removes what show has written on a terminal.
-func (p *progress) clear() {
-	if p.visible {
-		fmt.Fprint(p.to, "\r\x1b[K")
-	}
-}
-
-// ordinal writes 1st, 2nd, 3rd, 4th.
-func ordinal(n int) string {
-	suffix := "th"
-	if n%100 < 11 || n%100 > 13 {
-		switch n % 10 {
-		case 1:
-			suffix = "st"
-		case 2:
-			suffix = "nd"
-		case 3:
-			suffix = "rd"
-		}
-	}
-	return strconv.Itoa(n) + suffix
 }

@@ -1,0 +1,180 @@
+//go:build unix
+
+package command
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/gob"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"os/signal"
+	"strconv"
+	"syscall"
+	"time"
+)
+
+// The supervisor is a second copy of this program, between permitd run and the command. It adopts the job's orphans, so that they
+// can be found, and it ends the job when run cannot: after kill -9, or while run is suspended. Over a socket it reads a jobSpec and then
+// deadlines, and writes jobEvents.
+//
+// Its name does not contain "permitd", so that whoever kills run by name leaves it to clean up.
+const supervisorName = "job-supervisor"
+
+// Dispatching here works in every program that calls Run. It also starts the command from the main thread, as Pdeathsig needs.
+func init() {
+	if len(os.Args) == 2 && os.Args[0] == supervisorName {
+		if fd, err := strconv.Atoi(os.Args[1]); err == nil {
+			syscall.CloseOnExec(fd)
+			superviseJob(os.NewFile(uintptr(fd), "run"))
+			os.Exit(0)
+		}
+	}
+}
+
+// jobSpec says what the supervisor starts.
+type jobSpec struct {
+	Path     string
+	Args     []string
+	OwnGroup bool          // false in a terminal's foreground, where the command must be able to read and to get ^C
+	Grace    time.Duration // between SIGTERM and SIGKILL when run has died
+	Deadline time.Duration // the first one; 0: none
+	TempFile string        // to remove when run has died
+}
+
+// jobEvent is one thing that the supervisor reports. The first has PID or Error.
+type jobEvent struct {
+	PID     int
+	Error   string
+	Signal  syscall.Signal // was sent to the supervisor, as by kill $PPID
+	Expired bool           // the deadline has passed, and the job is being killed
+	Exited  bool           // the command has ended with Status
+	Status  syscall.WaitStatus
+	Empty   bool // no child is left; the last event
+}
+
+// notifyForwarded subscribes to the signals that are passed on to a job.
+func notifyForwarded(signals chan<- os.Signal) {
+	for _, s := range append([]syscall.Signal{syscall.SIGUSR1, syscall.SIGUSR2}, stopSignals...) {
+		if !signal.Ignored(s) { // by nohup, or a shell's &: then the command ignores it, too
+			signal.Notify(signals, s)
+		}
+	}
+}
+
+// superviseJob is the supervisor's main function. Its goroutines end with the process.
+func superviseJob(conn *os.File) {
+	decoder, encoder := gob.NewDecoder(conn), gob.NewEncoder(conn)
+	report := func(e jobEvent) { _ = encoder.Encode(e) } // run may have died
+	var spec jobSpec
+	if decoder.Decode(&spec) != nil {
+		return
+	}
+	signals := make(chan os.Signal, 16)
+	notifyForwarded(signals)
+	pid, err := spec.start()
+	if err != nil {
+		report(jobEvent{Error: fmt.Sprintf("%s: %v", spec.Args[0], err)})
+		return
+	}
+	report(jobEvent{PID: pid})
+	go func() {
+		for s := range signals {
+			report(jobEvent{Signal: s.(syscall.Signal)})
+		}
+	}()
+	empty := make(chan struct{})
+	go func() {
+		reapChildren(pid, report)
+		close(empty)
+	}()
+
+	tree := processTree{supervisor: os.Getpid(), command: pid, ownGroup: spec.OwnGroup}
+	killAt := spec.awaitFailure(decoder)
+	report(jobEvent{Expired: true})
+	_ = os.Remove(spec.TempFile)
+	if time.Now().Before(killAt) {
+		tree.signal(syscall.SIGTERM, false)
+	}
+	for empty != nil || len(tree.members()) > 0 {
+		pause := min(validityLook, time.Until(killAt))
+		if pause <= 0 {
+			tree.signal(syscall.SIGKILL, false)
+			pause = validityLook
+		}
+		select {
+		case <-empty:
+			empty = nil
+		case <-time.After(pause):
+		}
+	}
+}
+
+// awaitFailure waits until run has died or has missed its deadline, and returns when the job must be killed. If all goes well it
+// does not return: run kills the supervisor.
+func (spec jobSpec) awaitFailure(decoder *gob.Decoder) (killAt time.Time) {
+	deadlines := make(chan time.Duration)
+	go func() {
+		defer close(deadlines)
+		for d := time.Duration(0); decoder.Decode(&d) == nil; {
+			deadlines <- d
+		}
+	}()
+	for deadline := time.Now().Add(cmp.Or(spec.Deadline, math.MaxInt64/2)); ; {
+		select {
+		case d, alive := <-deadlines:
+			if !alive {
+				return time.Now().Add(min(spec.Grace, time.Until(deadline)))
+			}
+			deadline = time.Now().Add(d)
+		case <-time.After(time.Until(deadline)):
+			return deadline
+		}
+	}
+}
+
+// start starts the command, and takes this process out of run's process group, which may be killed or suspended as a whole.
+func (spec jobSpec) start() (pid int, err error) {
+	adoptOrphans()
+	if spec.OwnGroup {
+		_ = syscall.Setpgid(0, 0)
+	} else {
+		defer func() { _, _ = syscall.Setsid() }() // once the command has inherited the group and the terminal
+	}
+	attr := &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}, Sys: attributes(spec.OwnGroup)}
+	pid, err = syscall.ForkExec(spec.Path, spec.Args, attr)
+	if errors.Is(err, syscall.ENOEXEC) && isScript(spec.Path) {
+		return syscall.ForkExec("/bin/sh", append([]string{"sh", "--", spec.Path}, spec.Args[1:]...), attr)
+	}
+	return pid, err
+}
+
+// isScript tells a script without #! from a program for another machine, as shells do: its first line is text.
+func isScript(path string) bool {
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = f.Close() }()
+	head := make([]byte, 128)
+	n, _ := f.Read(head)
+	line, _, _ := bytes.Cut(head[:n], []byte("\n"))
+	return bytes.IndexByte(line, 0) < 0
+}
+
+// reapChildren waits for the command and for all adopted orphans.
+func reapChildren(command int, report func(jobEvent)) {
+	for {
+		var status syscall.WaitStatus
+		switch pid, err := syscall.Wait4(-1, &status, 0, nil); {
+		case pid == command:
+			report(jobEvent{Exited: true, Status: status})
+			command = 0 // the pid may be used again
+		case errors.Is(err, syscall.ECHILD):
+			report(jobEvent{Empty: true})
+			return
+		}
+	}
+}

@@ -1,0 +1,80 @@
+//go:build unix
+
+package command
+
+import (
+	"errors"
+	"os"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// processInfo is a row of the system's process table.
+type processInfo struct {
+	pid, parent, group int
+	name               string
+	started            string // tells it from a later process with the same pid
+}
+
+// processTree finds and signals the processes of a job.
+type processTree struct {
+	supervisor int // 0: it has ended
+	command    int
+	ownGroup   bool           // the command leads a process group
+	known      map[int]string // start times by pid, from the last look: only on Linux do orphans stay below the supervisor
+}
+
+// target is the command's process group if it has one, or else the command, as kill(2) takes them.
+func (t *processTree) target() int {
+	if t.ownGroup {
+		return -t.command
+	}
+	return t.command
+}
+
+// members returns the job's live processes.
+func (t *processTree) members() []processInfo { return t.filter(listProcesses()) }
+
+// filter picks the job's processes from a process table.
+func (t *processTree) filter(table []processInfo) (members []processInfo) {
+	children := map[int][]processInfo{}
+	for _, p := range table {
+		if t.supervisor != 0 && p.parent == t.supervisor || t.ownGroup && p.group == t.command || t.known[p.pid] == p.started {
+			members = append(members, p)
+		} else {
+			children[p.parent] = append(children[p.parent], p)
+		}
+	}
+	t.known = map[int]string{}
+	for i := 0; i < len(members); i++ {
+		t.known[members[i].pid] = members[i].started
+		members = append(members, children[members[i].pid]...)
+	}
+	return members
+}
+
+// signal sends s once to each process, and returns those that it may not signal. A signal from the keyboard has reached this
+// process's group already.
+func (t *processTree) signal(s syscall.Signal, fromKeyboard bool) (denied []processInfo) {
+	table := listProcesses()
+	switch {
+	case fromKeyboard:
+	case table == nil && os.Getpid() == 1: // a PID namespace without its own /proc; all of it ends with this process anyway
+		_ = syscall.Kill(-1, s)
+	case table == nil, t.ownGroup: // a signal to a group also reaches a child that is being forked
+		_ = syscall.Kill(t.target(), s)
+	}
+	for _, p := range t.filter(table) {
+		send := s
+		if t.ownGroup && p.group == t.command || fromKeyboard && p.group == unix.Getpgrp() {
+			send = 0 // only checks the permission
+		}
+		if errors.Is(syscall.Kill(p.pid, send), syscall.EPERM) {
+			denied = append(denied, p)
+		} else if s == syscall.SIGTERM {
+			_ = syscall.Kill(p.pid, syscall.SIGCONT) // a suspended process could not use its grace
+		}
+	}
+	return denied
+}

@@ -1,0 +1,136 @@
+//go:build unix
+
+package command
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+const (
+	reportMax   = 1 << 20 // bytes of $PERMITD_REPORT
+	usedMax     = 1 << 53 // the largest amount of a budget
+	defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+)
+
+// findProgram looks for a program as a shell does: also in relative directories of PATH, and in the usual ones if PATH is not set.
+func findProgram(name string) (string, error) {
+	program, err := exec.LookPath(name)
+	if _, set := os.LookupEnv("PATH"); !set && !strings.Contains(name, "/") {
+		for _, dir := range filepath.SplitList(defaultPath) {
+			if program, err = exec.LookPath(filepath.Join(dir, name)); err == nil {
+				break
+			}
+		}
+	}
+	switch {
+	case err == nil, errors.Is(err, exec.ErrDot):
+		return program, nil
+	case errors.Is(err, exec.ErrNotFound), errors.Is(err, fs.ErrNotExist):
+		return "", &exitError{exitNotFound, fmt.Errorf("%s: not found", name)}
+	}
+	return "", &exitError{exitCannotRun, err}
+}
+
+// environment tells the command what it holds. wants are the NAME[=PERMITS] of the command line; the variables of the second one
+// end in _2, and so on. Those of a permitd run around this one are dropped.
+func environment(l *client.Lease, wants []string, report string) []string {
+	own := []string{"PERMITD_FENCE=" + strconv.FormatInt(l.Fence, 10), "PERMITD_HOLDER=" + l.Holder, "PERMITD_REPORT=" + report}
+	for i := range wants {
+		name, _ := readWants(wants[i:i+1], &client.Request{}) // they were checked before the acquire
+		suffix := "="
+		if i > 0 {
+			suffix = fmt.Sprintf("_%d=", i+1)
+		}
+		addList := func(variable string, values []string) {
+			if len(values) > 0 {
+				own = append(own, variable+suffix+values[0], variable+"S"+suffix+strings.Join(values, ","))
+			}
+		}
+		own = append(own, "PERMITD_SEMAPHORE"+suffix+name)
+		for _, held := range l.Permits {
+			if held.Semaphore == name {
+				slots := make([]string, len(held.Slots))
+				for i, slot := range held.Slots {
+					slots[i] = strconv.Itoa(slot)
+				}
+				addList("PERMITD_SLOT", slots)
+				addList("PERMITD_SLOT_NAME", held.SlotNames)
+			}
+		}
+	}
+	return append(slices.DeleteFunc(os.Environ(), jobVariable.MatchString), own...)
+}
+
+// createReport makes the empty file for $PERMITD_REPORT.
+func createReport() (path string, err error) {
+	dir, err := filepath.Abs(os.TempDir()) // the job may change its directory
+	if err != nil {
+		return "", err
+	}
+	f, err := os.CreateTemp(dir, "permitd-report-")
+	if err != nil {
+		return "", err
+	}
+	return f.Name(), f.Close()
+}
+
+// usageReport is what a job wrote to $PERMITD_REPORT.
+type usageReport struct {
+	used    map[string]int64
+	backoff time.Duration
+}
+
+// readReport adds up the valid lines of a report. The error names the first invalid one. A missing file is an empty report.
+func readReport(path string) (usageReport, error) {
+	report := usageReport{used: map[string]int64{}}
+	f, err := os.Open(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return report, nil
+	} else if err != nil {
+		return report, err
+	}
+	defer func() { _ = f.Close() }()
+	text, err := io.ReadAll(io.LimitReader(f, reportMax+1))
+	if len(text) > reportMax {
+		return report, errors.New("ignored: it is larger than 1 MiB")
+	}
+	for i, line := range strings.Split(strings.TrimPrefix(string(text), "\ufeff"), "\n") {
+		if words := strings.Fields(line); len(words) > 0 && !report.add(words) && err == nil {
+			err = fmt.Errorf(`line %d ignored: %.80q is not like "used tokens=9000" or "backoff 20s"`, i+1, line)
+		}
+	}
+	return report, err
+}
+
+// add takes in the words of a line, and reports whether they are valid.
+func (r *usageReport) add(words []string) bool {
+	if len(words) != 2 {
+		return false
+	}
+	switch words[0] {
+	case "used":
+		budget, amount, _ := strings.Cut(words[1], "=")
+		if n, err := strconv.ParseInt(amount, 10, 64); err == nil && budget != "" && n >= 0 && n <= usedMax-r.used[budget] {
+			r.used[budget] += n
+			return true
+		}
+	case "backoff":
+		if d, err := time.ParseDuration(words[1]); err == nil && d >= 0 {
+			r.backoff = max(r.backoff, d)
+			return true
+		}
+	}
+	return false
+}

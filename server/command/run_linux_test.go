@@ -1,0 +1,286 @@
+package command
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/creack/pty"
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+// slowWorker ends only when it got a signal and the test then lets it.
+const slowWorker = `trap 'echo > $1.signalled' TERM INT
+echo $$ > $1.pid
+until [ -e $1.signalled -a -e finish ] || [ ! -e worker ]; do sleep 0.1; done
+echo > $1.finished
+`
+
+// testJob is permitd run in a directory that has slowWorker as "worker".
+type testJob struct {
+	*exec.Cmd
+	t *testing.T
+}
+
+func newTestJob(t *testing.T, url string, args ...string) testJob {
+	j := testJob{process(t, append([]string{"run", t.Name(), "--limit", "1", "--url", url}, args...)...), t}
+	j.Dir, j.SysProcAttr = t.TempDir(), &syscall.SysProcAttr{Setsid: true}
+	j.write("worker", slowWorker)
+	return j
+}
+
+func (j testJob) check(err error) {
+	j.t.Helper()
+	if err != nil {
+		j.t.Fatal(err)
+	}
+}
+
+func (j testJob) write(name, text string) {
+	syscall.ForkLock.RLock() // a parallel test's fork would keep the file busy
+	defer syscall.ForkLock.RUnlock()
+	j.check(os.WriteFile(filepath.Join(j.Dir, name), []byte(text), 0o755))
+}
+
+// await waits for a file, and returns the number in it.
+func (j testJob) await(name string) int {
+	j.t.Helper()
+	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		if text, _ := os.ReadFile(filepath.Join(j.Dir, name)); len(text) > 0 {
+			n, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+			return n
+		}
+	}
+	j.t.Fatal("the job did not write ", name)
+	return 0
+}
+
+func (j testJob) start(onTerminal bool) (keyboard io.Writer) {
+	if !onTerminal {
+		j.check(j.Start())
+		return nil
+	}
+	terminal, err := pty.Start(j.Cmd)
+	j.check(err)
+	j.t.Cleanup(func() { _ = terminal.Close() })
+	return terminal
+}
+
+func TestAllDescendantsOfAStoppedJobGetTheSignalAndTheGrace(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	for _, how := range []string{"term", "interrupt", "kill9", "killgroup", "break", "revoke", "crash"} {
+		for _, onTerminal := range []bool{false, true} {
+			t.Run(fmt.Sprint(how, "-", onTerminal), func(t *testing.T) {
+				j := newTestJob(t, url, "--ttl", "10m", "--stop-grace", "3m", "-c",
+					"echo $$ > shell.pid; setsid -f sh worker orphan; timeout 200 sh worker grouped; exit 3")
+				keyboard := j.start(onTerminal)
+				workers := []int{j.await("orphan.pid"), j.await("grouped.pid")}
+				switch how {
+				case "term":
+					j.check(j.Process.Signal(syscall.SIGTERM))
+				case "interrupt":
+					if onTerminal {
+						fmt.Fprint(keyboard, "\x03")
+					} else {
+						j.check(j.Process.Signal(syscall.SIGINT))
+					}
+				case "kill9":
+					j.check(j.Process.Kill())
+				case "killgroup":
+					j.check(syscall.Kill(-j.Process.Pid, syscall.SIGKILL))
+				case "crash":
+					j.check(syscall.Kill(j.await("shell.pid"), syscall.SIGKILL))
+				default:
+					ok(t, how, t.Name(), strings.Fields(ok(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+				}
+				j.await("orphan.signalled")
+				j.await("grouped.signalled")
+				if how != "break" && free(t, url, t.Name()) {
+					t.Error("the permit is free while the workers run")
+				}
+				j.write("finish", "")
+				status := ended(t, j.Cmd)
+				if !strings.HasPrefix(how, "kill") && (alive(workers[0]) || alive(workers[1]) || !free(t, url, t.Name())) {
+					t.Error("run has ended, but a worker or the lease has not")
+				}
+				if (how == "break" || how == "revoke") != (status.ExitStatus() == exitLost) {
+					t.Error(status)
+				}
+				j.await("orphan.finished")
+				j.await("grouped.finished")
+			})
+		}
+	}
+}
+
+func TestAWorkerThatDoesNotStopIsKilledBeforeTheNextHolderStarts(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	for s, grace := range map[syscall.Signal]string{syscall.SIGTERM: "100ms", syscall.SIGKILL: "1h"} {
+		t.Run(s.String(), func(t *testing.T) {
+			j := newTestJob(t, url, "--ttl", "4s", "--stop-grace", grace, "-c", "timeout 200 sh worker a; echo done")
+			j.start(false)
+			worker := j.await("a.pid")
+			j.check(j.Process.Signal(s))
+			ok(t, "acquire", t.Name(), "--wait", "1m", "--url", url)
+			if alive(worker) {
+				t.Error("the worker runs beside the next holder")
+			}
+		})
+	}
+}
+
+func TestAJobEndsWithItsLeaseWhileRunIsSuspended(t *testing.T) {
+	t.Parallel()
+	j := newTestJob(t, serve(t, "--data", ":memory:"), "--ttl", "3s", "-c", "sh worker a; echo done")
+	j.start(false)
+	worker := j.await("a.pid")
+	j.check(j.Process.Signal(syscall.SIGSTOP))
+	eventually(t, "the worker is gone", func() bool { return !alive(worker) })
+	j.check(j.Process.Signal(syscall.SIGCONT))
+	if status := ended(t, j.Cmd); status.ExitStatus() != exitLost {
+		t.Error(status)
+	}
+}
+
+func TestADaemonOfASuccessfulCommandLivesOn(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	for _, onTerminal := range []bool{false, true} {
+		j := newTestJob(t, url, "-c", "setsid -f sh worker a; until [ -s a.pid ]; do sleep 0.05; done")
+		j.start(onTerminal)
+		if status := ended(t, j.Cmd); status != 0 || !free(t, url, t.Name()) {
+			t.Error(status)
+		}
+		j.write("a.signalled", "")
+		j.write("finish", "")
+		j.await("a.finished")
+	}
+}
+
+func TestRunAsPID1ReapsOrphansAndExitsWith128PlusTheSignal(t *testing.T) {
+	t.Parallel()
+	j := newTestJob(t, serve(t, "--data", ":memory:"), "-c", `orphan=$(sleep 0.1 & echo $!); while kill -0 $orphan; do sleep 0.05; done
+		setsid -f sh worker a; until [ -s a.pid ]; do sleep 0.05; done; echo > finish; kill -USR1 $$`)
+	j.SysProcAttr.Cloneflags = syscall.CLONE_NEWPID
+	if err := j.Start(); err != nil {
+		t.Skip("cannot create a PID namespace: ", err)
+	}
+	if status := ended(t, j.Cmd); status.ExitStatus() != 128+int(syscall.SIGUSR1) {
+		t.Error(status)
+	}
+	j.await("a.finished")
+}
+
+func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.T) {
+	t.Parallel()
+	withoutKill := exec.Command("setpriv", "--bounding-set", "-kill")
+	if os.Getuid() != 0 || withoutKill.Err != nil {
+		t.Skip("needs root and setpriv")
+	}
+	url := serve(t, "--data", ":memory:")
+	j := newTestJob(t, url, "--stop-grace", "0", "-c", "setpriv --reuid 65534 sh -c 'echo $$; read line'; echo done")
+	j.Path, j.Args = withoutKill.Path, append(withoutKill.Args, j.Args...)
+	var stderr buffer
+	j.Stderr = &stderr
+	input, err := j.StdinPipe()
+	j.check(err)
+	pid := started(t, j.Cmd)
+	j.check(j.Process.Signal(syscall.SIGTERM))
+	eventually(t, "it is reported", func() bool { return strings.Contains(stderr.String(), "not permitted to signal process "+pid+" (sh)") })
+	if free(t, url, t.Name()) {
+		t.Error("the permit is free")
+	}
+	j.check(input.Close())
+	if status := ended(t, j.Cmd); status.Signal() != syscall.SIGTERM {
+		t.Error(status)
+	}
+}
+
+func TestRunStartsWhatAShellStarts(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	oddName := "a\t\xff" + strings.Repeat("ü", 120)
+	for _, test := range []struct{ script, want string }{
+		{`"$@" -- ./plain 'a b'`, "plain a b\n"},
+		{`PATH=. "$@" -- plain` + " \xff", "plain \xff\n"},
+		{`"$@" -- './` + oddName + `'`, "odd\n"},
+		{`unset PATH; "$@" -- echo found`, "found\n"},
+		{`"$@" -c 'cat <&3' 3<plain`, "echo plain $1\n"},
+		{`TMPDIR=/nonexistent "$@" -c 'echo $PERMITD_REPORT'`, "/dev/null\n"},
+		{`"$@" -- ./foreign; echo $?`, "permitd: ./foreign: exec format error\n126\n"},
+	} {
+		j := newTestJob(t, url)
+		j.write("plain", "echo plain $1\n")
+		j.write(oddName, "echo odd")
+		j.write("foreign", "\x7fELF\x00\x00")
+		j.Path, j.Args = "/bin/sh", append([]string{"sh", "-c", test.script, "sh"}, j.Args...)
+		if out, err := j.CombinedOutput(); err != nil || string(out) != test.want {
+			t.Errorf("%s: %q %v", test.script, out, err)
+		}
+	}
+}
+
+func TestVariablesFollowTheOrderOfTheCommandLine(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	cmd := process(t, "run", "gpu=2", "db", "memory=3", "--limit", "4", "--url", url, "-c", "env | grep -E '^PERMITD_(SEM|SLOT)' | LC_ALL=C sort")
+	cmd.Env = append(cmd.Env, "PERMITD_SLOT_NAME=outer", "PERMITD_SLOTS_4=outer")
+	out, err := cmd.CombinedOutput()
+	want := "SEMAPHORE=gpu SEMAPHORE_2=db SEMAPHORE_3=memory SLOT=0 SLOTS=0,1 SLOTS_2=0 SLOTS_3=0,1,2 SLOT_2=0 SLOT_3=0 "
+	if got := strings.NewReplacer("PERMITD_", "", "\n", " ").Replace(string(out)); got != want {
+		t.Errorf("%.300s %v", got, err)
+	}
+	for pair := range strings.Lines(string(out)) {
+		if !jobVariable.MatchString(pair) {
+			t.Error("serve would refuse", pair)
+		}
+	}
+}
+
+func TestAHealthyLeaseNeverComesNearItsStopMargin(t *testing.T) {
+	t.Parallel()
+	const roundTrip = 80 * time.Millisecond
+	for _, onLost := range []string{"term", "kill"} {
+		for ttl := time.Second; ttl < time.Hour; ttl += ttl / 10 {
+			term, kill := (&running{onLost: onLost, stopGrace: time.Hour}).stopMargins(ttl)
+			if lowest := ttl - ttl/20 - 250*time.Millisecond - ttl/3 - 3*roundTrip; term >= lowest || kill > term {
+				t.Errorf("ttl %v: margins %v and %v, validity down to %v", ttl, term, kill, lowest)
+			}
+		}
+	}
+}
+
+func TestAReportAddsUpItsValidLines(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "report")
+	for _, bad := range []string{"", "used tokens=null", "used tokens=-1", "used =1", "used tokens=9007199254740992", "backoff -1s", "backoff", "cost a=1"} {
+		if err := os.WriteFile(path, []byte("\ufeffused tokens=5\r\n"+bad+"\nbackoff 20s\n backoff\t1s\nused tokens=7"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		got, err := readReport(path)
+		if !cmp.Equal(got.used, map[string]int64{"tokens": 12}) || got.backoff != 20*time.Second || strings.HasPrefix(fmt.Sprint(err), "line 2") != (bad != "") {
+			t.Errorf("%q: %v %v", bad, got, err)
+		}
+	}
+}
+
+func TestRunSaysWhyItWaits(t *testing.T) {
+	t.Parallel()
+	var out buffer
+	p := &progress{what: "llm", to: &out}
+	p.heard(client.Waiting{Cause: "budget", Detail: "tokens are short"})
+	if p.show(); out.String() != "permitd: waiting for llm · 1st in line · tokens are short\n" {
+		t.Error(&out)
+	}
+}

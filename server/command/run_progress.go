@@ -1,0 +1,93 @@
+//go:build unix
+
+package command
+
+import (
+	"fmt"
+	"io"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+// progress tells people what a request waits for, once that takes longer than a second.
+type progress struct {
+	what  string
+	to    io.Writer
+	began time.Time
+
+	mu      sync.Mutex      // guards what follows
+	now     *client.Waiting // nil: there was no answer yet
+	heardAt time.Time
+	told    string
+	toldAt  time.Time
+	toldErr bool // there was no connection then
+	visible bool
+}
+
+func (p *progress) heard(w client.Waiting) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.now, p.heardAt = &w, time.Now()
+}
+
+// show tells how it goes: in place on a terminal; else when that has changed, every 30 s at most, or when the connection is lost or back.
+func (p *progress) show() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	text := "waiting for " + p.what
+	switch {
+	case p.now == nil:
+	case p.now.Err != nil:
+		text += " · no answer yet: " + p.now.Err.Error()
+	default:
+		text += " · " + ordinal(p.now.Ahead+1) + " in line"
+		rest := p.now.Resting - time.Since(p.heardAt)
+		switch {
+		case p.now.Paused:
+			text += " · paused"
+		case rest > 0:
+			text += " · " + resting(rest.Milliseconds())
+		case p.now.Detail != "" && p.now.Cause != "permits": // being in line says that much
+			text += " · " + p.now.Detail
+		case p.now.Expected > 0:
+			text += fmt.Sprintf(" · about %s, rarely over %s", age(p.now.Expected), age(p.now.Most))
+		}
+	}
+	failed := p.now != nil && p.now.Err != nil
+	waited := time.Since(p.began)
+	switch {
+	case isTerminal(p.to):
+		// Line wrap is off meanwhile: only the last row of a wrapped line would be overwritten.
+		fmt.Fprintf(p.to, "\r\x1b[K\x1b[?7l%s · %d:%02d\x1b[?7h", text, int(waited.Minutes()), int(waited.Seconds())%60)
+		p.visible = true
+	case text != p.told && (failed != p.toldErr || time.Since(p.toldAt) >= 30*time.Second):
+		fmt.Fprintln(p.to, "permitd:", text)
+		p.told, p.toldAt, p.toldErr = text, time.Now(), failed
+	}
+}
+
+// clear removes what show has written on a terminal.
+func (p *progress) clear() {
+	if p.visible {
+		fmt.Fprint(p.to, "\r\x1b[K")
+	}
+}
+
+// ordinal writes 1st, 2nd, 3rd, 4th.
+func ordinal(n int) string {
+	suffix := "th"
+	if n%100 < 11 || n%100 > 13 {
+		switch n % 10 {
+		case 1:
+			suffix = "st"
+		case 2:
+			suffix = "nd"
+		case 3:
+			suffix = "rd"
+		}
+	}
+	return strconv.Itoa(n) + suffix
+}
