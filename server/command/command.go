@@ -82,7 +82,7 @@ func newRoot() *cobra.Command {
 		title    string
 		commands []*cobra.Command
 	}{
-		{"Take permits:", []*cobra.Command{newRun(), newAcquire(), newRenew(), newRelease()}},
+		{"Take permits:", []*cobra.Command{newRun(), newProxy(), newAcquire(), newRenew(), newRelease()}},
 		{"Look:", []*cobra.Command{newLs(), newGet(), newWatch(), newPs(), newLine(), newEvents()}},
 		{"Change:", []*cobra.Command{newCreate(), newResize(), newPause(), newResume(), newDelete(), newBreak(), newExport(), newImport(), newPolicy()}},
 		{"The server:", []*cobra.Command{newServe(), newNodes(), newToken(), newHealth()}},
@@ -181,18 +181,21 @@ func twins(flags *pflag.FlagSet) {
 
 // unknownVariable finds a variable that looks like permitd's and is not: a mistyped PERMITD_REDIS would have a server keep permits of its own.
 func unknownVariable(root *cobra.Command) error {
-	known := []string{"PERMITD_SEMAPHORE", "PERMITD_SLOTS", "PERMITD_SLOT", "PERMITD_FENCE", "PERMITD_HOLDER"} // of permitd run
+	var known []string
 	for _, cmd := range append(root.Commands(), root) {
 		cmd.Flags().VisitAll(func(f *pflag.Flag) { known = append(known, f.Annotations["environment"]...) })
 	}
 	for _, pair := range os.Environ() {
 		name, _, _ := strings.Cut(pair, "=")
-		if strings.HasPrefix(name, "PERMITD_") && !slices.Contains(known, name) && !ofKubernetes.MatchString(name) {
+		if strings.HasPrefix(name, "PERMITD_") && !slices.Contains(known, name) && !ofKubernetes.MatchString(name) && !jobVariable.MatchString(pair) {
 			return misconfigured("unknown variable %s: unset it, or see permitd serve --help for the name that you meant", name)
 		}
 	}
 	return nil
 }
+
+// jobVariable matches the NAME=value pairs that permitd run gives to its command.
+var jobVariable = regexp.MustCompile(`^PERMITD_(FENCE|HOLDER|REPORT|(SEMAPHORE|SLOTS?|SLOT_NAMES?)(_\d+)?)=`)
 
 // ofKubernetes matches what a pod is told of a service that is called permitd, too.
 var ofKubernetes = regexp.MustCompile(`_(SERVICE_HOST|(SERVICE_)?PORT(_.*)?)$`)

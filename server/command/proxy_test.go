@@ -1,0 +1,337 @@
+//go:build unix
+
+package command
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os/exec"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/gorilla/websocket"
+	"github.com/labstack/echo/v4"
+
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/middleware"
+)
+
+// countingService is an upstream that counts its own requests.
+type countingService struct {
+	url                  string
+	limit                int64
+	active, total, above atomic.Int64
+}
+
+func newCountingService(t *testing.T, limit int64) *countingService {
+	s := &countingService{limit: limit}
+	server := httptest.NewServer(s)
+	t.Cleanup(server.Close)
+	s.url = server.URL
+	return s
+}
+
+func (s *countingService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if s.active.Add(1) > s.limit {
+		s.above.Add(1)
+	}
+	s.total.Add(1)
+	defer s.active.Add(-1)
+	control := http.NewResponseController(w)
+	switch r.URL.Path {
+	case "/stream":
+		_ = control.Flush()
+		fallthrough
+	case "/hang":
+		<-r.Context().Done()
+		time.Sleep(20 * time.Millisecond) // it takes a moment to notice
+	case "/crash":
+		panic(http.ErrAbortHandler)
+	case "/flood":
+		_, _ = io.Copy(w, rand.NewChaCha8([32]byte{}))
+	case "/duplex":
+		_ = control.EnableFullDuplex()
+		for lines := bufio.NewScanner(r.Body); lines.Scan(); _ = control.Flush() {
+			fmt.Fprintln(w, lines.Text())
+		}
+	case "/socket":
+		if ws, err := (&websocket.Upgrader{}).Upgrade(w, r, nil); err == nil {
+			for text := ""; ws.ReadJSON(&text) == nil && ws.WriteJSON(text) == nil; {
+			}
+			_ = ws.Close()
+		}
+	case "/busy":
+		w.Header().Set("Retry-After", "600")
+		w.WriteHeader(http.StatusTooManyRequests)
+	case "/usage":
+		fmt.Fprint(w, `{"usage":{"total":100}}`)
+	default:
+		n, _ := io.Copy(io.Discard, r.Body)
+		time.Sleep(10 * time.Millisecond)
+		fmt.Fprint(w, r.RequestURI, " ", n, " ", r.Header)
+	}
+}
+
+// proxy starts permitd proxy for the semaphore "svc".
+func (s *countingService) proxy(t *testing.T, url string, args ...string) (*exec.Cmd, string) {
+	cmd := process(t, append([]string{"proxy", "svc", "--limit", fmt.Sprint(s.limit), "--listen", "127.0.0.1:0", "--upstream", s.url, "--url", url}, args...)...)
+	return cmd, announced.FindStringSubmatch(started(t, cmd))[1]
+}
+
+func proxyCall(ctx context.Context, url string, body io.Reader) (*http.Response, error) {
+	r, _ := http.NewRequestWithContext(ctx, http.MethodPost, url, body)
+	return (&http.Transport{DisableKeepAlives: true, DisableCompression: true}).RoundTrip(r)
+}
+
+func proxyExpect(t *testing.T, status int, url string, body io.Reader) *http.Response {
+	t.Helper()
+	r, err := proxyCall(t.Context(), url, body)
+	if err != nil || r.StatusCode != status {
+		t.Fatalf("%s: want %d, got %v %v", url, status, r, err)
+	}
+	t.Cleanup(func() { _ = r.Body.Close() })
+	return r
+}
+
+func awaitNoLeases(t *testing.T, url string) {
+	eventually(t, "use returns to 0", func() bool { return permitd(t, "", "ps", "--url", url) == result{} })
+}
+
+func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
+	t.Parallel()
+	redis := redistest.Start(t).Addr
+	leader, first := startServer(t, "--listen", "127.0.0.1:0", "--redis", redis)
+	ok(t, "acquire", "warmup", "--limit", "1", "--wait", "5m", "--ttl", "5s", "--url", first)
+	_, second := startServer(t, "--listen", "127.0.0.1:0", "--redis", redis)
+	service := newCountingService(t, 6)
+	flags := []string{"--ttl", "8s", "--upstream-timeout", "500ms", "--abort-grace", "1s"}
+	doomed, a := service.proxy(t, first+","+second, flags...)
+	_, b := service.proxy(t, first+","+second, flags...)
+	proxyExpect(t, 200, a+"/stream", nil) // held until its proxy is killed
+
+	outcomes := []struct {
+		path   string
+		status int
+		seen   atomic.Int64
+	}{{path: "/", status: 200}, {path: "/stream", status: 200}, {path: "/hang", status: 504}, {path: "/crash", status: 502}}
+	ctx, stop := context.WithCancel(t.Context())
+	var callers sync.WaitGroup
+	for caller := range 16 {
+		callers.Go(func() {
+			for i := caller / 2; ctx.Err() == nil; i++ {
+				o := &outcomes[i%len(outcomes)]
+				r, err := proxyCall(ctx, []string{a, b}[caller%2]+o.path, nil)
+				if err != nil {
+					time.Sleep(100 * time.Millisecond)
+				} else if _ = r.Body.Close(); r.StatusCode == o.status {
+					o.seen.Add(1)
+				}
+			}
+		})
+	}
+	for _, victim := range []*exec.Cmd{leader, doomed, nil} {
+		for i := range outcomes {
+			outcomes[i].seen.Store(0)
+		}
+		for i := range outcomes {
+			eventually(t, "each outcome occurs", func() bool { return outcomes[i].seen.Load() >= 5 })
+		}
+		if victim != nil {
+			_ = victim.Process.Kill()
+		}
+	}
+	stop()
+	callers.Wait()
+	awaitNoLeases(t, second)
+	if service.above.Load() > 0 || service.active.Load() > 0 {
+		t.Errorf("%d of %d requests were above the limit, and %d still run", service.above.Load(), service.total.Load(), service.active.Load())
+	}
+}
+
+func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	_, proxy := newCountingService(t, 1).proxy(t, url, "--wait", "0", "--token", "permitd-only")
+	got, _ := io.ReadAll(proxyExpect(t, 200, proxy+"/a%2Fb//c?x=1;y", strings.NewReader(strings.Repeat("x", 3<<20))).Body)
+	if text := string(got); !strings.HasPrefix(text, "/a%2Fb//c?x=1;y 3145728 ") || !strings.Contains(text, "For:[127.0.0.1]") || strings.Contains(text, "permitd-only") {
+		t.Error(text)
+	}
+	awaitNoLeases(t, url)
+
+	body, send := io.Pipe()
+	lines := bufio.NewScanner(proxyExpect(t, 200, proxy+"/duplex", io.MultiReader(strings.NewReader("0\n"), body)).Body)
+	for i := range 3 { // each line is sent only when the one before has come back
+		if !lines.Scan() || lines.Text() != fmt.Sprint(i) {
+			t.Fatal(lines.Text(), lines.Err())
+		}
+		fmt.Fprintln(send, i+1)
+	}
+	if proxyExpect(t, 429, proxy, nil).Header.Get("Retry-After") == "" {
+		t.Error("no Retry-After")
+	}
+	_ = send.Close()
+	awaitNoLeases(t, url)
+}
+
+func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
+	t.Parallel()
+	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 1)
+	_, proxy := service.proxy(t, url, "--wait", "1h", "--max-waiting", "1")
+	held := strings.TrimSpace(ok(t, "acquire", "svc", "--limit", "1", "--ttl", "1h", "--url", url))
+	waits := func() bool { return strings.Contains(ok(t, "line", "svc", "--url", url), "waits") }
+	full := strings.Repeat("x", 1<<20)
+	for _, rest := range []string{
+		"\r\n", "Content-Length: 1048576\r\n\r\n" + full,
+		"Transfer-Encoding: chunked\r\n\r\n100000\r\n" + full + "\r\n0\r\n\r\n", "Transfer-Encoding: chunked\r\n\r\n5\r\nha",
+	} {
+		conn, err := net.Dial("tcp", strings.TrimPrefix(proxy, "http://"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		fmt.Fprint(conn, "POST / HTTP/1.1\r\nHost: svc\r\n", rest)
+		eventually(t, "it waits", waits)
+		proxyExpect(t, 429, proxy, nil) // above --max-waiting
+		_ = conn.Close()
+		eventually(t, "it has left the queue", func() bool { return !waits() })
+	}
+	ok(t, "release", held, "--url", url)
+	if proxyExpect(t, 200, proxy, nil); service.total.Load() != 1 {
+		t.Error("requests at the upstream:", service.total.Load())
+	}
+}
+
+func TestALostLeaseOrAStalledCallerCancelsTheUpstreamRequest(t *testing.T) {
+	t.Parallel()
+	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 1)
+	_, proxy := service.proxy(t, url, "--send-timeout", "1s", "--ttl", "1h")
+	for _, how := range []string{"break", "revoke"} {
+		r := proxyExpect(t, 200, proxy+"/stream", nil)
+		ok(t, how, "svc", strings.Fields(ok(t, "ps", "svc", "--url", url))[1], "--yes", "--url", url)
+		if _, err := io.ReadAll(r.Body); err == nil {
+			t.Error(how, "the cut response looks complete")
+		}
+	}
+	proxyExpect(t, 200, proxy+"/flood", nil)
+	awaitNoLeases(t, url)
+	eventually(t, "the upstream is idle", func() bool { return service.active.Load() == 0 })
+}
+
+func TestAStoppingProxyLetsAWebSocketFinishUntilASecondSignal(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	for _, second := range []bool{false, true} {
+		cmd, proxy := newCountingService(t, 1).proxy(t, url, "--wait", "0")
+		ws, _, err := websocket.DefaultDialer.Dial("ws"+proxy[4:]+"/socket", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = cmd.Process.Signal(syscall.SIGTERM)
+		eventually(t, "it accepts no more", func() bool { _, err := proxyCall(t.Context(), proxy, nil); return err != nil })
+		if text := ""; ws.WriteJSON("hello") != nil || ws.ReadJSON(&text) != nil || text != "hello" || free(t, url, "svc") {
+			t.Error("the WebSocket or its permit has ended")
+		}
+		if second {
+			_ = cmd.Process.Signal(syscall.SIGTERM)
+		} else {
+			_ = ws.Close()
+		}
+		if status := ended(t, cmd); status != 0 || !free(t, url, "svc") {
+			t.Error(second, status)
+		}
+		_ = ws.Close()
+	}
+}
+
+func TestWithoutPermitdAProxyAnswers503OrUsesItsLocalLimit(t *testing.T) {
+	t.Parallel()
+	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", ":memory:")
+	service := newCountingService(t, 1)
+	_, strict := service.proxy(t, url, "--unavailable-after", "100ms", "--wait", "1h")
+	_, lenient := service.proxy(t, url, "--unavailable-after", "1s", "--wait", "0", "--local-limit", "1")
+	_, mistaken := service.proxy(t, url, "--limit", "0", "--local-limit", "1", "--unavailable-after", "1m")
+	proxyExpect(t, 503, mistaken, nil) // an unknown semaphore is no outage
+	_ = server.Process.Signal(syscall.SIGSTOP)
+	proxyExpect(t, 503, strict, nil)
+	proxyExpect(t, 200, lenient+"/stream", nil)
+	proxyExpect(t, 429, lenient, nil)
+	_ = server.Process.Signal(syscall.SIGCONT)
+	eventually(t, "permits come from permitd again", func() bool {
+		r, err := proxyCall(t.Context(), lenient, nil)
+		return err == nil && r.StatusCode == 200
+	})
+}
+
+func TestProxyAndRunReportUsageAndBackOff(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	const definition = "{limit: 1, backoff_max: 10m, budgets: {tokens: {rate: 1/1h, burst: 1000}}}"
+	if r := permitd(t, "semaphores: {svc: "+definition+", job: "+definition+"}", "import", "-", "--url", url); r.code != 0 {
+		t.Fatal(r)
+	}
+	_, proxy := newCountingService(t, 1).proxy(t, url, "--cost", "tokens=800", "--used", "tokens=json:usage.total")
+	proxyExpect(t, 200, proxy+"/usage", nil)
+	proxyExpect(t, 200, proxy+"/usage", nil) // fits only after the refund
+	proxyExpect(t, 429, proxy+"/busy", nil)
+	for _, line := range []string{"used tokens=100", "used tokens=100", "backoff 10m"} {
+		ok(t, "run", "job", "--cost", "tokens=800", "--wait", "0", "--url", url, "-c", "echo "+line+" >> $PERMITD_REPORT")
+	}
+	awaitNoLeases(t, url)
+	c, _ := client.New(client.Config{URL: url})
+	defer c.Close()
+	for _, name := range []string{"svc", "job"} {
+		_, err := c.Acquire(t.Context(), name, client.Request{Wait: client.NoWait, Cost: map[string]int64{"tokens": 0}})
+		if p, _ := errors.AsType[*client.Problem](err); p == nil || p.Cause != "backoff" {
+			t.Error(name, err)
+		}
+	}
+}
+
+func TestTheMiddlewareWorksInEcho(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	c, _ := client.New(client.Config{URL: url})
+	defer c.Close()
+	limiter, err := middleware.New(middleware.Config{Client: c, Semaphore: "svc", Request: client.Request{Limit: 1, Wait: client.NoWait}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	e := echo.New()
+	e.Use(echo.WrapMiddleware(limiter.Handler))
+	e.POST("/stream", echo.WrapHandler(&countingService{}))
+	e.POST("/error", func(echo.Context) error { return echo.ErrTeapot })
+	server := httptest.NewServer(e)
+	t.Cleanup(server.Close)
+	stream := proxyExpect(t, 200, server.URL+"/stream", nil)
+	proxyExpect(t, 429, server.URL+"/error", nil)
+	_ = stream.Body.Close()
+	awaitNoLeases(t, url)
+	proxyExpect(t, 418, server.URL+"/error", strings.NewReader("unread"))
+	awaitNoLeases(t, url)
+}
+
+func TestTheProxyRefusesWrongFlagsAtItsStart(t *testing.T) {
+	t.Parallel()
+	service := newCountingService(t, 1)
+	for flag, says := range map[string]string{
+		"--upstream=": "http or https URL", "--upstream=http://a:b@" + service.url[7:]: "credentials", "--listen=" + service.url[7:]: "own address",
+		"--used=tokens=usage": "json:usage.total_tokens", "--used=tokens=json:a..b": "invalid source", "--header=X-A: b": "name of a header",
+		"--header=Path": "built-in", "--local-limit=-1": "local-limit", "--max-waiting=0": "above 0", "--ttl=1ms": "ttl", "--key=k": "unknown flag",
+	} {
+		r := permitd(t, "", "proxy", "svc", "--listen", "127.0.0.1:0", "--url", service.url, "--upstream", service.url, flag)
+		if r.code != exitUsage || !strings.Contains(r.stderr, says) {
+			t.Errorf("%s: %+v", flag, r)
+		}
+	}
+}
