@@ -27,6 +27,7 @@ type (
 	Status     = semaphore.Status
 	Version    = semaphore.Version
 	WaiterInfo = semaphore.WaiterInfo
+	Usage      = semaphore.Usage
 	Want       = semaphore.Want
 
 	Entry      = quorum.Entry
@@ -97,6 +98,7 @@ type Event struct {
 	Waiting *Waiting
 	Granted *Lease
 	Renewed *Lease   // of leases that the engine keeps; Final: it will not be renewed again
+	Revoked *Lease   // likewise, once: the holder is to stop and release. The request lives on, and ends as any other
 	Refused *Refusal // the end
 	Failed  error    // the end: an *Error or one of the errors below
 	Lost    string   // the end: expired, released, broken, moved, deleted
@@ -117,6 +119,7 @@ type Waiting struct {
 	Resting  time.Duration // nothing is granted for so long: leases may have been forgotten, and must end first
 	Place    string        // as in Refusal
 	Estimate Estimate
+	Obstacle semaphore.Obstacle
 }
 
 // Errors besides *Error. What a caller asked for did not happen, unless said otherwise.

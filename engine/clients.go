@@ -1,10 +1,7 @@
 package engine
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -56,7 +53,7 @@ func (c *call) again(now time.Duration) command {
 	repeated := c.command
 	if a := repeated.Acquire; a != nil {
 		repeated.Acquire = new(*a)
-		repeated.Acquire.Wait = max(0, a.Wait-(now-c.asked))
+		repeated.Acquire.Wait = max(min(a.Wait, 1), a.Wait-(now-c.asked)) // a request that waits does not become a try
 	}
 	return repeated
 }
@@ -83,7 +80,7 @@ func (c *clients) connect(l link, term int64) {
 		l.command(c.calls[n].again(now))
 	}
 	for _, r := range c.kept { // the end of a lease is told once, and may have been missed
-		if r.lease.TTL/3 > checkWithin {
+		if r.lease.TTL/3 > checkWithin || r.lease.Revoked {
 			r.renewAfter(rand.N(checkWithin))
 		}
 	}
@@ -188,6 +185,12 @@ func (c *clients) hear(answers []answer) {
 			}
 			continue
 		}
+		if a.Revoked != nil {
+			if r := c.kept[a.Revoked.ID]; r != nil && r.lease.Attach == a.Revoked.Attach {
+				r.revoked(a.Revoked)
+			}
+			continue
+		}
 		call := c.calls[a.N]
 		if call == nil {
 			continue // it was answered before, or nobody waits any more
@@ -249,299 +252,6 @@ func (c *clients) told(l *semaphore.Lease) *Lease {
 }
 
 const validityMargin = 250 * time.Millisecond
-
-// Request is a request for a lease, and the lease that came of it. It ends with an event that says so, or by one of its methods;
-// nothing is told once they return.
-type Request struct {
-	clients *clients
-	tell    func(Event)
-	keep    bool
-
-	// What follows is guarded by clients.mu.
-	acquire *semaphore.Acquire // nil: it attaches to a lease
-	n       int64              // of the command that is not answered; 0: none was sent
-	lease   *semaphore.Lease   // nil: none yet
-	renewal *time.Timer
-	over    bool
-}
-
-// Ask asks for a lease. What becomes of it is told in order, one call at a time, the first perhaps before Ask returns. tell is
-// called under locks of the engine: it must not block, nor call the engine. With keep the engine renews the lease as long as the
-// request lives. place is that of an earlier Waiting or Refusal, or "".
-func (e *Engine) Ask(a Acquire, place string, keep bool, tell func(Event)) *Request {
-	c := &e.clients
-	a.ID, a.Keep = newID(), keep
-	r := &Request{clients: c, tell: tell, keep: keep, acquire: &a}
-	err := a.Validate()
-	if err == nil && place != "" {
-		err = takePlace(e.quorum.Secret(), place, &a)
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if err != nil {
-		r.end(Event{Failed: err})
-		return r
-	}
-	r.n = c.call(command{Acquire: &a}, r.heard)
-	return r
-}
-
-// Attach takes over a lease: from now on it is kept for this request, and whoever kept it hears that it moved. semaphore is what
-// it is of; "" for whichever.
-func (e *Engine) Attach(semaphoreName, secret string, tell func(Event)) *Request {
-	c := &e.clients
-	r := &Request{clients: c, tell: tell, keep: true}
-	id, err := leaseID(e.quorum.Secret(), semaphoreName, secret)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if err != nil {
-		r.end(Event{Failed: err})
-		return r
-	}
-	r.n = c.call(command{Attach: &semaphore.Ref{ID: id, Semaphore: semaphoreName}}, r.heard)
-	return r
-}
-
-// heard takes in an answer to an acquire or an attach. clients.mu is held, as in all that follows.
-func (r *Request) heard(a *answer, err error) {
-	switch {
-	case r.over:
-	case err != nil:
-		if r.n != 0 {
-			r.giveBack()
-		}
-		r.end(Event{Failed: err})
-	case a.Failed != nil:
-		r.end(Event{Failed: a.Failed, Took: a.Took})
-	case a.Refused != nil:
-		r.end(Event{Refused: &Refusal{*a.Refused, r.place(a.Refused.Arrival)}, Took: a.Took})
-	case a.Waiting != nil:
-		r.waits(a)
-	case a.Lease != nil:
-		r.granted(a.Lease, a.Took)
-	}
-}
-
-// waits notes what a next leader has to know of the request, and tells its place.
-func (r *Request) waits(a *answer) {
-	next := *r.acquire // the one before may be on its way
-	if a.Weighed != nil {
-		next = *a.Weighed
-	}
-	next.Wait, next.Arrival, next.Told = r.acquire.Wait, a.Waiting.Arrival, Never // it waits as long as this replica asks
-	r.acquire = &next
-	if call := r.clients.calls[r.n]; call != nil {
-		call.command.Acquire = r.acquire
-	}
-	r.tell(Event{Waiting: &Waiting{
-		Ahead: a.Waiting.Ahead, Paused: a.Waiting.Paused, Resting: a.Waiting.Resting, Place: r.place(a.Waiting.Arrival), Estimate: a.Waiting.Estimate,
-	}})
-}
-
-func (r *Request) place(arrival time.Duration) string {
-	c := r.clients
-	return placeString(c.secret(), arrival, c.clock.latest(c.now()), cmp.Or(r.acquire.Key, r.acquire.ID), r.acquire.Wants)
-}
-
-func (r *Request) granted(l *semaphore.Lease, took Took) {
-	told := r.clients.told(l)
-	if told.Validity == 0 { // somebody else may have its permits by now
-		r.giveBack()
-		r.end(Event{Failed: &Error{
-			Kind: semaphore.ErrExpired.Kind, Detail: fmt.Sprintf("the nodes took longer to confirm the lease than its ttl of %v; ask again", l.TTL),
-		}, Took: took})
-		return
-	}
-	r.lease = l
-	if r.keep {
-		if before := r.clients.kept[l.ID]; before != nil && before != r {
-			before.end(Event{Lost: "moved"})
-		}
-		r.clients.kept[l.ID] = r
-		r.renewLater()
-	}
-	r.tell(Event{Granted: told, Took: took})
-}
-
-// renewLater has the lease renewed when a third of its TTL is over.
-func (r *Request) renewLater() {
-	if r.lease.End != Never && !r.lease.Final {
-		r.renewAfter(r.lease.TTL / 3)
-	}
-}
-
-func (r *Request) renewAfter(pause time.Duration) {
-	if r.renewal != nil {
-		r.renewal.Stop()
-	}
-	r.renewal = time.AfterFunc(pause, func() {
-		r.clients.mu.Lock()
-		defer r.clients.mu.Unlock()
-		if !r.over {
-			r.n = r.clients.call(command{Renew: &renew{Ref: r.ref()}}, r.renewed)
-		}
-	})
-}
-
-func (r *Request) ref() semaphore.Ref { return semaphore.Ref{ID: r.lease.ID, Attach: r.lease.Attach} }
-
-func (r *Request) renewed(a *answer, err error) {
-	switch {
-	case r.over:
-	case err != nil:
-		r.end(Event{Failed: err})
-	case a.Failed != nil:
-		r.end(Event{Lost: endOf(a.Failed), Reason: a.Failed.Reason})
-	default:
-		r.lease = a.Lease
-		r.renewLater()
-		r.tell(Event{Renewed: r.clients.told(a.Lease)})
-	}
-}
-
-// endOf says how a lease ended that could not be renewed.
-func endOf(err *semaphore.Error) string {
-	switch {
-	case errors.Is(err, semaphore.ErrReleased):
-		return "released"
-	case errors.Is(err, semaphore.ErrBroken):
-		return "broken"
-	case errors.Is(err, semaphore.ErrMoved):
-		return "moved"
-	}
-	return "expired"
-}
-
-// end tells the last event of a request.
-func (r *Request) end(last Event) {
-	if !r.over {
-		r.stop()
-		r.tell(last)
-	}
-}
-
-// stop forgets the request. It reports whether it lived.
-func (r *Request) stop() bool {
-	lived := !r.over
-	r.over = true
-	if r.renewal != nil {
-		r.renewal.Stop()
-	}
-	if r.lease != nil && r.clients.kept[r.lease.ID] == r {
-		delete(r.clients.kept, r.lease.ID)
-	}
-	delete(r.clients.calls, r.n)
-	return lived
-}
-
-// giveBack takes the request out of the line, or has its lease released.
-func (r *Request) giveBack() {
-	switch {
-	case r.lease != nil && r.keep:
-		r.clients.call(command{Release: &release{Ref: r.ref()}}, nil)
-	case r.acquire != nil: // or the client was not told of its lease, and may ask again
-		r.clients.call(command{Cancel: &cancel{ID: r.acquire.ID, Keep: r.acquire.Key != ""}}, nil)
-	}
-}
-
-// Cancel takes the request out of the line, or releases its lease. With a Key its place is kept for a while. It also takes back
-// a lease that the client could not be told of.
-func (r *Request) Cancel() { r.Leave(0) }
-
-// Leave is for a client whose connection has ended: as Cancel, but a lease lives on for grace.
-func (r *Request) Leave(grace time.Duration) {
-	r.clients.mu.Lock()
-	defer r.clients.mu.Unlock()
-	switch {
-	case !r.stop(): // it has ended
-	case grace > 0:
-		r.clients.call(command{Leave: &leave{r.ref(), grace}}, nil)
-	default:
-		r.giveBack()
-	}
-}
-
-// Untold is for a client whose connection ended before it was told of a lease. It holds nothing by the request, but may ask again with
-// the same Key. A lease that it was about to attach ends with its TTL, unless somebody attaches it.
-func (r *Request) Untold() {
-	r.clients.mu.Lock()
-	defer r.clients.mu.Unlock()
-	r.stop()
-	r.lease = nil
-	r.giveBack()
-}
-
-// Abandon renews the lease no more: it ends with its TTL, unless somebody attaches it.
-func (r *Request) Abandon() {
-	r.clients.mu.Lock()
-	defer r.clients.mu.Unlock()
-	r.stop()
-}
-
-// Release gives a lease back, or all but keep of its permits. Whoever has the lease string may do so; semaphore is what the
-// lease is of, "" for whichever. Released again, it answers as before. It goes on after the end of ctx.
-func (e *Engine) Release(ctx context.Context, semaphoreName, secret string, keep int) (Released, error) {
-	return wait(ctx, nil, func(done func(Released, error)) { e.ReleaseThen(semaphoreName, secret, keep, done) })
-}
-
-// ReleaseThen is Release without the wait. done is called under locks of the engine: it must not block, nor call the engine.
-func (e *Engine) ReleaseThen(semaphoreName, secret string, keep int, done func(Released, error)) {
-	about(e, semaphoreName, secret, func(id string) command {
-		return command{Release: &release{semaphore.Ref{ID: id, Semaphore: semaphoreName}, keep}}
-	}, func(a *answer) Released { return *a.Released }, done)
-}
-
-// Renew lengthens a lease to ttl from now on; 0: to its own TTL.
-func (e *Engine) Renew(ctx context.Context, semaphoreName, secret string, ttl time.Duration) (Lease, error) {
-	return wait(ctx, nil, func(done func(Lease, error)) { e.RenewThen(semaphoreName, secret, ttl, done) })
-}
-
-// RenewThen is Renew without the wait. done is called as by ReleaseThen.
-func (e *Engine) RenewThen(semaphoreName, secret string, ttl time.Duration, done func(Lease, error)) {
-	about(e, semaphoreName, secret, func(id string) command {
-		return command{Renew: &renew{semaphore.Ref{ID: id, Semaphore: semaphoreName}, ttl}}
-	}, func(a *answer) Lease { return *e.clients.told(a.Lease) }, done)
-}
-
-// about sends a command about the lease that has this string. done is called with the result that the answer has, or with an error.
-func about[T any](e *Engine, semaphoreName, secret string, ask func(id string) command, result func(*answer) T, done func(T, error)) {
-	var none T
-	id, err := leaseID(e.quorum.Secret(), semaphoreName, secret)
-	if err != nil {
-		done(none, err)
-		return
-	}
-	e.clients.mu.Lock()
-	defer e.clients.mu.Unlock()
-	e.clients.call(ask(id), func(a *answer, err error) {
-		switch {
-		case err != nil:
-			done(none, err)
-		case a.Failed != nil:
-			done(none, a.Failed)
-		default:
-			done(result(a), nil)
-		}
-	})
-}
-
-// wait begins something, and waits until that calls done, the reign is over or ctx ends.
-func wait[T any](ctx context.Context, over <-chan struct{}, begin func(done func(T, error))) (result T, err error) {
-	type outcome struct {
-		result T
-		err    error
-	}
-	got := make(chan outcome, 1)
-	begin(func(result T, err error) { got <- outcome{result, err} })
-	select {
-	case o := <-got:
-		return o.result, o.err
-	case <-over:
-		return result, ErrNoLeader
-	case <-ctx.Done():
-		return result, ctx.Err()
-	}
-}
 
 // Clock is the latest time that the leader's clock may show now. Clients compare it with that of their leases.
 func (e *Engine) Clock() time.Duration {

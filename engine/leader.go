@@ -110,6 +110,12 @@ func (l *leader) join(p *peer) {
 		}
 	}
 	l.peers[p] = true
+	l.inbox = append(l.inbox, item{step: func(now time.Duration) {
+		for _, lease := range l.state.Revoked() { // the last leader may not have got that far
+			l.out.add(p, answer{Clock: now, Revoked: lease})
+		}
+	}})
+	l.wakeUp()
 }
 
 // part ends the service of a peer. The places of its clients are kept for a while.
@@ -239,7 +245,7 @@ func (l *leader) apply(now time.Duration, from *peer, c *command) {
 		l.state.Disconnected(now, c.Leave.Ref, c.Leave.Grace)
 	case c.Release != nil:
 		var released semaphore.Released
-		released, err = l.state.Release(now, c.Release.Ref, c.Release.Keep)
+		released, err = l.state.ReleaseWith(now, c.Release.Ref, c.Release.Keep, c.Release.Usage)
 		a.Released = &released
 	case c.Renew != nil:
 		var lease semaphore.Lease
@@ -275,7 +281,7 @@ func (l *leader) acquire(now time.Duration, r *asked) {
 	}
 	semaphores := make([]Semaphore, len(r.request.Wants))
 	for i, w := range r.request.Wants {
-		semaphores[i], _ = l.state.Semaphore(now, w.Semaphore) // one that is to be created has no policy
+		semaphores[i] = l.state.Preview(now, w.Semaphore)
 	}
 	l.weighing.Go(func() {
 		request, err := l.weigh(*r.request, semaphores)
@@ -311,6 +317,10 @@ func (l *leader) tell(now time.Duration, e *semaphore.Event) {
 		l.ended(now, e.Ended)
 		return
 	}
+	if e.Revoked != nil {
+		l.broadcast(answer{Clock: now, Revoked: e.Revoked})
+		return
+	}
 	r := l.requests[e.ID]
 	if r == nil {
 		return // its replica is gone
@@ -334,14 +344,17 @@ func (l *leader) ended(now time.Duration, e *semaphore.Ended) {
 			l.cfg.Meter.Ended(p.Semaphore, e.Why, now-e.Lease.Granted)
 		}
 	}
-	if !e.Lease.Kept {
-		return
+	if e.Lease.Kept {
+		l.broadcast(answer{Clock: now, Lost: &lost{e.Lease.ID, e.Lease.Attach, e.Why, e.Reason}})
 	}
+}
+
+// broadcast tells all replicas, once the batch is committed.
+func (l *leader) broadcast(a answer) {
 	l.mu.Lock()
-	peers := maps.Clone(l.peers)
-	l.mu.Unlock()
-	for p := range peers {
-		l.out.add(p, answer{Clock: now, Lost: &lost{e.Lease.ID, e.Lease.Attach, e.Why, e.Reason}})
+	defer l.mu.Unlock()
+	for p := range l.peers {
+		l.out.add(p, a)
 	}
 }
 

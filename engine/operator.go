@@ -60,6 +60,13 @@ func (e *Engine) Break(ctx context.Context, semaphoreName, id, reason string) (L
 	})
 }
 
+// Revoke tells the holder of a lease to stop, and renews it no more; see semaphore.State.Revoke.
+func (e *Engine) Revoke(ctx context.Context, semaphoreName, id, reason string) (LeaseInfo, error) {
+	return do(ctx, e, true, func(l *leader, now time.Duration) (LeaseInfo, error) {
+		return l.state.Revoke(now, semaphoreName, id, reason)
+	})
+}
+
 // Semaphore reads a semaphore with its status.
 func (e *Engine) Semaphore(ctx context.Context, name string) (Semaphore, error) {
 	return do(ctx, e, false, func(l *leader, now time.Duration) (Semaphore, error) { return l.state.Semaphore(now, name) })

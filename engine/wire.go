@@ -29,8 +29,9 @@ type cancel struct {
 }
 
 type release struct {
-	Ref  semaphore.Ref `json:"ref"`
-	Keep int           `json:"keep,omitempty"`
+	Ref   semaphore.Ref `json:"ref"`
+	Keep  int           `json:"keep,omitempty"`
+	Usage Usage         `json:"usage,omitzero"`
 }
 
 type leave struct {
@@ -55,7 +56,8 @@ type answer struct {
 	Released *semaphore.Released `json:"released,omitempty"`
 	Failed   *semaphore.Error    `json:"failed,omitempty"`
 	Lost     *lost               `json:"lost,omitempty"`
-	Took     Took                `json:"took,omitzero"` // with the end of an acquire
+	Revoked  *semaphore.Lease    `json:"revoked,omitempty"` // without N, as Lost
+	Took     Took                `json:"took,omitzero"`     // with the end of an acquire
 }
 
 type lost struct {

@@ -14,7 +14,8 @@ type Error struct {
 	Yours     int    `json:"yours,omitempty"`     // of limit_mismatch: the request's
 	Requested int    `json:"requested,omitempty"` // of weight_exceeds_limit
 	Weight    int    `json:"weight,omitempty"`    // of weight_exceeds_limit
-	Reason    string `json:"reason,omitempty"`    // of lease_broken: the operator's; of denied_by_policy: the policy's
+	Reason    string `json:"reason,omitempty"`    // of lease_broken and lease_revoked: the operator's; of denied_by_policy: the policy's
+	Budget    string `json:"budget,omitempty"`    // of cost_exceeds_burst
 }
 
 func (e *Error) Error() string {
@@ -47,6 +48,10 @@ var (
 	ErrMoved            = &Error{Kind: "lease_moved"} // it was attached elsewhere since
 	ErrRevMismatch      = &Error{Kind: "rev_mismatch"}
 	ErrInUse            = &Error{Kind: "semaphore_in_use"}
+	ErrRevoked          = &Error{Kind: "lease_revoked"} // it is not renewed any more, and can still be released
+	ErrCost             = &Error{Kind: "cost_exceeds_burst"}
+	ErrUnknownTemplate  = &Error{Kind: "unknown_template"}
+	ErrUpgradeRequired  = &Error{Kind: "upgrade_required"} // the cluster's storage format cannot hold this, see State.SetFormat
 )
 
 func invalid(field, format string, args ...any) *Error {

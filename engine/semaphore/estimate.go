@@ -25,17 +25,19 @@ func (h *holds) add(weight int, held time.Duration) {
 	h.variance = (1 - alpha) * (h.variance + alpha*off*off)
 }
 
+// usual is what few leases exceed.
+func (h *holds) usual() float64 { return h.mean + 2*math.Sqrt(h.variance) }
+
 // estimate says how long it may take until a request with so many ahead is served. They use permits one after the other, and shares have
 // equal parts of them.
 func (sem *semaphore) estimate(now time.Duration, ahead int) Estimate {
-	if sem.holds.count < holdsFirst || sem.def.Paused {
+	if sem.holds.count < holdsFirst || sem.closed() {
 		return Estimate{}
 	}
-	usual := sem.holds.mean + 2*math.Sqrt(sem.holds.variance)
-	if held := (now.Seconds()*float64(sem.inUse) - sem.since) / float64(max(1, sem.leases)); held > usual {
+	if held := (now.Seconds()*float64(sem.inUse) - sem.since) / float64(max(1, sem.ends.Len())); held > sem.holds.usual() {
 		return Estimate{} // the present holders take longer than those before
 	}
-	leases, permits := float64(ahead+1), float64(sem.def.Limit)/float64(max(1, len(sem.shares)))
+	leases, permits := float64(ahead+1), float64(sem.def.enabled())/float64(max(1, sem.shares.count()))
 	if sem.def.ShareMax > 0 {
 		permits = min(permits, float64(sem.def.ShareMax))
 	}

@@ -20,23 +20,45 @@ func (s *State) grant(r *request) {
 	s.fence++
 	l := r.lease
 	l.Fence, l.Granted, l.End, l.Attach = s.fence, s.now, after(s.now, l.TTL), 1
+	l.Waited = s.now - r.arrival
 	for i, sem := range r.semaphores {
 		p := &l.Permits[i]
 		if r.place.allFree {
-			p.Weight = min(s.room(sem, r), WeightMax)
+			p.Weight = min(sem.room(r), WeightMax)
 			p.Requested = p.Weight
 		}
-		p.Slots = sem.free.take(p.Weight)
-		s.use(r, i, p.Weight)
-		sem.leases++
+		p.Slots, p.SlotNames = sem.pool.take(p.Weight)
+		p.Cost = sem.budgets.charge(s.now, r.place.cost)
+		s.changeUsage(sem)
+		s.serveShare(sem, p)
+		s.touch(sem)
+		sem.use(r, p.Weight)
+		sem.holders.Set(l.Fence, r)
 		sem.granted++
 	}
 	s.stop(&r.place.timeout)
-	r.place, r.attributes = nil, nil
+	r.state, r.place, r.attributes = stateHeld, nil, keptAttributes(r.attributes)
 	s.leases.Set(l.Fence, r)
 	s.count(l.TTL, 1)
 	s.schedule(r)
 	s.tell(Event{ID: r.caller, Granted: l})
+}
+
+// use notes that r has n permits more in use, or fewer.
+func (sem *semaphore) use(r *request, n int) {
+	sem.inUse += n
+	sem.since += float64(n) * r.lease.Granted.Seconds()
+}
+
+// taken returns how many permits of its semaphore i r holds or cools.
+func (r *request) taken(i int) (n int) {
+	if r.state == stateHeld {
+		n = r.lease.Permits[i].Weight
+	}
+	if r.cooling != nil {
+		n += r.cooling[i].Len()
+	}
+	return n
 }
 
 // after returns the end of a lease that is renewed now.
@@ -49,9 +71,7 @@ func after(now, ttl time.Duration) time.Duration {
 
 // edit returns the lease of r to be changed. It is a new one: others have the old.
 func (s *State) edit(r *request) *Lease {
-	for _, sem := range r.semaphores {
-		sem.ends.Delete(r.ends())
-	}
+	s.unschedule(r)
 	r.lease = new(*r.lease)
 	return r.lease
 }
@@ -66,7 +86,27 @@ func (s *State) schedule(r *request) {
 		}
 		s.wake(&sem.due, r.lease.End)
 	}
+	if r.lease.Revoked {
+		s.revoked.Set(r.lease.Fence, r.lease)
+	}
+	if g := r.group; g != nil && r.lease.Revoked {
+		g.revoked.Set(r.ends())
+	} else if g != nil {
+		g.holders.Set(r.holder())
+	}
 	s.change(r)
+}
+
+// unschedule undoes schedule.
+func (s *State) unschedule(r *request) {
+	for _, sem := range r.semaphores {
+		sem.ends.Delete(r.ends())
+	}
+	s.revoked.Delete(r.lease.Fence)
+	if g := r.group; g != nil {
+		g.revoked.Delete(r.ends())
+		g.holders.Delete(r.holder())
+	}
 }
 
 // ends is r in semaphore.ends.
@@ -88,21 +128,29 @@ func (s *State) count(ttl time.Duration, n int) {
 // end ends a lease and frees its permits. It is remembered for EndedKept.
 func (s *State) end(r *request, how string) {
 	s.count(r.lease.TTL, -1)
+	s.unschedule(r)
+	r.state, r.how, r.endedAt = stateEnded, how, s.now
 	for i, sem := range r.semaphores {
-		sem.ends.Delete(r.ends())
 		sem.activeAt = s.now
 		if how == released || how == expired {
 			sem.holds.add(r.lease.Permits[i].Weight, s.now-r.lease.Granted)
+			sem.holdTimes.add(1, s.now-r.lease.Granted)
 		}
-		if sem.leases--; sem.leases == 0 {
+		if sem.ends.Len() == 0 {
 			sem.longest = 0
 		}
 		s.free(r, i, r.lease.Permits[i].Slots)
 	}
-	r.how, r.endedAt = how, s.now
 	s.tell(Event{Ended: &Ended{r.lease, how, r.reason}})
 	if how == expired {
 		s.freeKey(r)
+	}
+	if r.group != nil {
+		s.resumeDeferred(r.group)
+	}
+	if s.format >= 3 && how != broken && r.group == nil { // a tombstone says all that anybody will ask
+		s.forget(r)
+		return
 	}
 	s.ended = append(s.ended, r)
 	s.fade(r)
@@ -110,38 +158,55 @@ func (s *State) end(r *request, how string) {
 
 // free gives slots of a lease back. Those that were granted less than MinHold ago cool first.
 func (s *State) free(r *request, i int, slots Slots) {
-	sem, n := r.semaphores[i], slots.Len()
-	s.use(r, i, -n)
-	sem.usedAt = s.now
+	sem := r.semaphores[i]
+	sem.use(r, -slots.Len())
 	if over := r.lease.Granted + sem.def.MinHold; s.now < over {
-		if r.cooling == nil {
-			r.cooling = make([]Slots, len(r.semaphores))
-		}
-		r.cooling[i] = r.cooling[i].Union(slots)
-		sem.cooling += n
-		sem.cool.Set(r.lease.Fence, r)
+		r.cool(i, slots)
 		s.wake(&sem.due, over)
 		return
 	}
-	sem.free.put(slots)
+	s.vacate(r, i, slots)
+}
+
+// cool keeps slots of r's semaphore i from being granted again.
+func (r *request) cool(i int, slots Slots) {
+	if r.cooling == nil {
+		r.cooling = make([]Slots, len(r.semaphores))
+	}
+	r.cooling[i] = r.cooling[i].Union(slots)
+	r.semaphores[i].cooling += slots.Len()
+	r.semaphores[i].cool.Set(r.lease.Fence, r)
+}
+
+// vacate makes slots available that r neither holds nor cools any more.
+func (s *State) vacate(r *request, i int, slots Slots) {
+	sem := r.semaphores[i]
+	if sem.pool.put(slots); len(sem.pool.listed) > 0 {
+		s.changeUsage(sem)
+	}
+	if r.taken(i) == 0 {
+		sem.holders.Delete(r.lease.Fence)
+	}
+	s.countShare(sem, r.lease.Permits[i].Share, -slots.Len())
+	s.used(sem)
 	s.touch(sem)
 }
 
 // cooled frees the slots of r that MinHold kept from being granted again.
 func (s *State) cooled(r *request, sem *semaphore) {
 	i := slices.Index(r.semaphores, sem)
+	slots := r.cooling[i]
 	sem.cool.Delete(r.lease.Fence)
-	sem.cooling -= r.cooling[i].Len()
-	sem.free.put(r.cooling[i])
-	r.cooling[i] = nil
-	s.touch(sem)
+	sem.cooling -= slots.Len()
+	sem.activeAt, r.cooling[i] = s.now, nil
+	s.vacate(r, i, slots)
 	s.change(r)
-	if r.how != "" {
+	if r.state >= stateEnded {
 		s.fade(r)
 	}
 }
 
-// fade drops what an ended lease is no longer needed for: its permits once they have cooled, everything after EndedKept.
+// fade drops what an ended lease is no longer needed for: its permits once they have cooled, everything once it is forgotten.
 func (s *State) fade(r *request) {
 	s.change(r)
 	if slices.ContainsFunc(r.cooling, func(slots Slots) bool { return len(slots) > 0 }) {
@@ -150,16 +215,19 @@ func (s *State) fade(r *request) {
 	if r.lease != nil {
 		s.leases.Delete(r.lease.Fence)
 	}
-	if r.forgotten {
+	if r.state == stateForgotten {
 		s.remove(r)
 	} else if r.how != broken { // a repeated Break is answered as the first
-		r.lease, r.semaphores, r.cooling = nil, nil, nil
+		r.lease, r.semaphores, r.cooling, r.attributes = nil, nil, nil, nil
 	}
 }
 
-// forget is called EndedKept after the end of a lease.
+// forget drops an ended lease. Before EndedKept is over it leaves a tombstone, if the format has them.
 func (s *State) forget(r *request) {
-	r.forgotten = true
+	if s.format >= 3 && s.now < r.endedAt+EndedKept {
+		s.bury(r)
+	}
+	r.state = stateForgotten
 	s.freeKey(r)
 	s.fade(r)
 }
@@ -183,11 +251,19 @@ func (r *request) gone() *Error {
 
 // find finds a lease, also one that has ended.
 func (s *State) find(id, semaphore string) (*request, error) {
-	r := s.requests[id]
-	if r == nil || r.id != id || r.place != nil || semaphore != "" && r.lease != nil && !r.lease.isOf(semaphore) {
+	r := s.byID(id)
+	if r == nil || r.id != id || r.state < stateHeld || semaphore != "" && r.lease != nil && !r.lease.isOf(semaphore) {
 		return nil, &Error{Kind: ErrUnknownLease.Kind, Semaphore: semaphore, Detail: fmt.Sprintf("there is no lease %s; if there was one, it ended more than %v ago", id, EndedKept)}
 	}
 	return r, nil
+}
+
+func (l *Lease) semaphoreNames() []string {
+	names := make([]string, len(l.Permits))
+	for i, p := range l.Permits {
+		names[i] = p.Semaphore
+	}
+	return names
 }
 
 func (l *Lease) isOf(semaphore string) bool {
@@ -200,17 +276,23 @@ func (s *State) held(ref Ref) (*request, error) {
 	if err != nil {
 		return nil, err
 	}
-	if r.how != "" {
+	if r.state != stateHeld {
 		return nil, r.gone()
 	}
 	if ref.Attach != 0 && ref.Attach != r.lease.Attach {
 		return nil, &Error{Kind: ErrMoved.Kind, Detail: "the lease was attached by another connection since"}
 	}
+	s.applyTemplates(r.semaphores...)
 	return r, nil
 }
 
 // Release ends a lease, or gives back all but keep of its permits if it is of one semaphore. Releasing again changes nothing.
 func (s *State) Release(now time.Duration, ref Ref, keep int) (Released, error) {
+	return s.ReleaseWith(now, ref, keep, Usage{})
+}
+
+// ReleaseWith is Release with a report of usage, which counts once, when the lease ends by it. With keep it is ErrInvalid.
+func (s *State) ReleaseWith(now time.Duration, ref Ref, keep int, u Usage) (Released, error) {
 	s.Expire(now)
 	defer s.settle()
 	if r, err := s.find(ref.ID, ref.Semaphore); err == nil && r.how == released {
@@ -223,11 +305,22 @@ func (s *State) Release(now time.Duration, ref Ref, keep int) (Released, error) 
 	if keep < 0 || keep > 0 && len(r.semaphores) > 1 {
 		return Released{}, invalid("keep", "must be 0, or the number of permits to keep of a lease of one semaphore")
 	}
+	if keep > 0 && (len(u.Used) > 0 || u.Backoff != 0) {
+		return Released{}, invalid("keep", "must be 0 with used or backoff: send them with the last release")
+	}
 	if keep > 0 {
 		return Released{ID: r.id, Weight: s.shrink(r, keep)}, nil
 	}
+	if err := u.Validate(); err != nil {
+		return Released{}, err
+	}
+	s.account(r, u)
+	result := Released{ID: r.id}
+	for _, sem := range r.semaphores {
+		result.Cooling = max(result.Cooling, r.lease.Granted+sem.def.MinHold-s.now)
+	}
 	s.end(r, released)
-	return Released{ID: r.id}, nil
+	return result, nil
 }
 
 // shrink gives back all but keep permits of a lease of one semaphore. It returns how many are left.
@@ -237,7 +330,7 @@ func (s *State) shrink(r *request, keep int) int {
 		return p.Weight
 	}
 	all := p.Slots
-	p.Weight, p.Slots = keep, all.Lowest(keep)
+	p.Weight, p.Slots, p.SlotNames = keep, all.Lowest(keep), p.SlotNames[:min(keep, len(p.SlotNames))]
 	s.edit(r).Permits = []Permits{p}
 	s.schedule(r)
 	s.free(r, 0, all.Minus(p.Slots))
@@ -245,7 +338,7 @@ func (s *State) shrink(r *request, keep int) int {
 }
 
 // Disconnected tells that the connection which kept a lease has ended: the lease is released, or ends after grace if nobody attaches
-// or renews it. Grace is cut to the TTL, and adds nothing beyond HoldMax.
+// or renews it. Grace is cut to the TTL, and adds nothing beyond HoldMax or to a revoked lease.
 func (s *State) Disconnected(now time.Duration, ref Ref, grace time.Duration) {
 	s.Expire(now)
 	defer s.settle()
@@ -256,7 +349,7 @@ func (s *State) Disconnected(now time.Duration, ref Ref, grace time.Duration) {
 		s.end(r, released)
 	default:
 		end := s.now + min(grace, r.lease.TTL)
-		if s.tooOld(r) {
+		if s.final(r) {
 			end = min(end, r.lease.End)
 		}
 		s.edit(r).End = end
@@ -266,12 +359,15 @@ func (s *State) Disconnected(now time.Duration, ref Ref, grace time.Duration) {
 
 // Renew extends a lease to ttl from now; 0: by its TTL, and not to an earlier end than it has. The TTL of a
 // lease that a connection keeps never gets shorter. A lease older than the HoldMax of one of its semaphores is returned
-// unchanged, with Final set.
+// unchanged, with Final set. So is a revoked one to the connection that keeps it; others get ErrRevoked.
 func (s *State) Renew(now time.Duration, ref Ref, ttl time.Duration) (Lease, error) {
 	s.Expire(now)
 	r, err := s.held(ref)
 	if err != nil {
 		return Lease{}, err
+	}
+	if r.lease.Revoked && ref.Attach == 0 {
+		return Lease{}, r.lease.revokedError()
 	}
 	if err := checkTTL(ttl, r.semaphores); err != nil {
 		return Lease{}, err
@@ -288,16 +384,16 @@ func (s *State) move(r *request, kept bool) {
 	r.lease.Kept = kept
 }
 
-// tooOld reports whether a lease has reached the HoldMax of one of its semaphores.
-func (s *State) tooOld(r *request) bool {
-	return slices.ContainsFunc(r.semaphores, func(sem *semaphore) bool {
+// final reports whether a lease is revoked, or has reached the HoldMax of one of its semaphores.
+func (s *State) final(r *request) bool {
+	return r.lease.Revoked || slices.ContainsFunc(r.semaphores, func(sem *semaphore) bool {
 		return sem.def.HoldMax > 0 && s.now-r.lease.Granted >= sem.def.HoldMax
 	})
 }
 
 func (s *State) renew(r *request, ttl time.Duration) {
 	l := s.edit(r)
-	l.Final = s.tooOld(r)
+	l.Final = s.final(r)
 	switch {
 	case l.Final:
 	case ttl == 0, l.Kept && ttl < l.TTL: // whoever keeps it renews it after a third of its TTL
@@ -317,6 +413,7 @@ func (s *State) Attach(now time.Duration, ref Ref) (Lease, error) {
 	if err != nil {
 		return Lease{}, err
 	}
+	r.revocable = ref.Revocable
 	s.move(r, true)
 	return *r.lease, nil
 }
@@ -329,11 +426,11 @@ func (s *State) Break(now time.Duration, semaphore, id, reason string) (LeaseInf
 	if err != nil {
 		return LeaseInfo{}, err
 	}
-	if r.how == "" {
+	if r.state == stateHeld {
 		r.reason = reason
 		s.end(r, broken)
 	}
-	if r.how != broken {
+	if r.how != broken || r.lease == nil {
 		return LeaseInfo{}, r.gone()
 	}
 	return r.lease.info(r.endedAt), nil

@@ -1,93 +1,119 @@
 package semaphore
 
 import (
-	"cmp"
 	"slices"
-	"sort"
+	"strings"
 	"time"
 )
 
-// place is a request's place in the lines of its semaphores. In all of them it has the same order, so there is no deadlock.
+// This file says who is next; capacity.go says whether that request fits.
 //
-// A request for several semaphores waits for one of them at a time, the first that it could not be served by when it was
-// looked at last. There it stands in line like any other, and those behind it wait. In its other lines it is passed over. But if
-// it is first in all its lines, what is free for it there is kept: so it gets everything together in the end.
+// Each request waits in a lane: that of its share, or that of all requests for the same set of semaphores. Only the head of a lane
+// competes, in the line of one semaphore, and whoever comes after it there waits. A request for several semaphores is passed over in
+// its other lines, but reserves what it needs of them once it is first in its own. Reservations hold only against younger requests,
+// so the oldest request waits for no other, and there is no deadlock.
+
+// place is what a request has until it is granted.
 type place struct {
-	entry    // at is the arrival less the head start of its priority
-	priority int
-	allFree  bool
-	waitsFor int   // the index of a semaphore
-	away     bool  // nobody waits for the answer; the place is kept until the timeout
-	aside    bool  // not served: it is away, or one of its several semaphores is paused
-	told     int   // how many were ahead, as the client was told last
-	timeout  alarm // the end of the wait
+	entry         // at is the arrival less the head start of its priority
+	priority      int
+	allFree       bool
+	awaitsRevoked bool             // it is deferred while its group has revoked leases
+	cost          map[string]int64 // see costOf
+	lane          *lane            // in stateQueued
+	waitsFor      int              // the index of a semaphore
+	told          int              // how many were ahead, as the client was told last
+	timeout       alarm            // the end of the wait
 }
 
-// line is everybody who waits for a semaphore. Each stands in one of the three.
+// lane has requests that are served strictly in order.
+type lane struct {
+	queue
+	name  string     // in State.lanes, unless it is a share's
+	share *share     // or nil
+	at    *semaphore // in whose line the head competes; nil: the lane is empty, or its share at the cap
+	head  entry      // as that line has it
+}
+
+// line is everybody who waits for a semaphore.
 type line struct {
-	here      queue // who waits for this semaphore
-	elsewhere queue // who waits for another one, and is passed over here
-	aside     queue // who is not served, see place
-	away      int   // of these, those for whose answer nobody waits
+	all   queue // queued or deferred, in the order of arrival
+	away  queue
+	heads queue // of the lanes that wait for this semaphore, in the order of service
+
+	// Requests that are first in another line. The oldest of each has its reservation here.
+	costClaims   queue
+	permitClaims queue    // without those that wait for a refill or a backoff
+	claimant     *request // the first of heads, if it has claims in other lines
+	refilling    bool     // the claimant claims no permits
+
+	demand demand
+	update positionUpdate
 }
 
 // nobody is the line of all semaphores for which nobody waits. It is never changed.
 var nobody = newLine()
 
-func newLine() *line { return &line{here: newQueue(), elsewhere: newQueue(), aside: newQueue()} }
-
-func (l *line) len() int { return l.here.Len() + l.elsewhere.Len() + l.aside.Len() }
-
-// first returns who comes first of those who can be served; nil if there is nobody.
-func (l *line) first() *request {
-	here, ok1 := l.here.Min()
-	elsewhere, ok2 := l.elsewhere.Min()
-	if ok2 && (!ok1 || elsewhere.before(here)) {
-		return elsewhere.r
-	}
-	return here.r
+func newLine() *line {
+	return &line{all: newQueue(), away: newQueue(), heads: newQueue(), costClaims: newQueue(), permitClaims: newQueue()}
 }
 
-// ahead counts those who wait for the semaphore and come before r; of r's share if the semaphore has shares.
-func (sem *semaphore) ahead(r *request) int {
-	queue, place := sem.line.here, r.place.entry
-	if r.sharesLine() {
-		queue, place = sem.share(r).line, r.turn()
+func (l *line) len() int { return l.all.Len() + l.away.Len() }
+
+// list returns the first n of all who are in line.
+func (l *line) list(n int) []entry {
+	var list []entry
+	for _, queue := range []queue{l.all, l.away} {
+		end := len(list) + n
+		queue.Scan(func(e entry) bool {
+			list = append(list, e)
+			return len(list) < end
+		})
 	}
-	return sort.Search(queue.Len(), func(i int) bool {
-		other, _ := queue.GetAt(i)
-		return !other.before(place)
-	})
+	slices.SortFunc(list, entry.compare)
+	return list[:min(n, len(list))]
 }
 
-// stands returns where r stands in the line of its semaphore i.
-func (r *request) stands(i int) queue {
-	line := r.semaphores[i].line
+// queueOf returns where r stands.
+func (l *line) queueOf(r *request) queue {
+	if r.state == stateAway {
+		return l.away
+	}
+	return l.all
+}
+
+// firstBefore returns the first request of q if it comes before e, else nil.
+func firstBefore(q queue, e entry) *request {
+	if first, ok := q.Min(); ok && first.before(e) {
+		return first.r
+	}
+	return nil
+}
+
+// predecessor returns a request that a semaphore must serve before r; nil if r is next.
+func (sem *semaphore) predecessor(r *request) *request {
+	if sem.shares == nil {
+		return firstBefore(sem.line.heads, r.place.entry)
+	}
+	sh := sem.shares.of(r.lease.Permits[0].Share)
+	if first := firstBefore(sh.lane.queue, r.place.entry); first != nil {
+		return first
+	}
+	return firstBefore(sem.line.heads, sem.shares.position(sh, r))
+}
+
+// linedKept is how long it is remembered that somebody waited, so that it is not written for each line that comes and goes.
+const linedKept = 10 * time.Second
+
+// enter puts r in line. With away nobody waits for the answer, and it is not served.
+func (s *State) enter(r *request, away bool) {
 	switch {
-	case r.place.aside:
-		return line.aside
-	case r.place.waitsFor == i:
-		return line.here
-	}
-	return line.elsewhere
-}
-
-// waitFor has r wait for its semaphore i from now on.
-func (r *request) waitFor(i int) {
-	before := r.place.waitsFor
-	r.stands(before).Delete(r.place.entry)
-	r.stands(i).Delete(r.place.entry)
-	r.place.waitsFor = i
-	r.stands(before).Set(r.place.entry)
-	r.stands(i).Set(r.place.entry)
-}
-
-// enter puts r in line.
-func (s *State) enter(r *request) {
-	shares := r.sharesLine() && !r.place.away
-	r.place.aside = r.place.away || shares
-	for _, sem := range r.semaphores {
-		r.place.aside = r.place.aside || len(r.semaphores) > 1 && sem.def.Paused
+	case away:
+		r.state = stateAway
+	case r.place.awaitsRevoked && r.group.revoked.Len() > 0:
+		r.state = stateDeferred
+	default:
+		r.state = stateQueued
 	}
 	for i, sem := range r.semaphores {
 		if sem.line == nobody {
@@ -98,55 +124,119 @@ func (s *State) enter(r *request) {
 			s.changeSemaphore(sem)
 			s.wake(&sem.due, s.now+linedKept)
 		}
-		if first := sem.line.first(); first != nil && !r.place.aside && r.place.before(first.place.entry) {
-			s.touch(first.semaphores...) // nothing is kept for it any more
-		}
-		r.stands(i).Set(r.place.entry)
-		if r.place.away {
-			sem.line.away++
-		}
+		sem.line.queueOf(r).Set(r.place.entry)
+		sem.line.demand.add(r, i)
 	}
-	if shares {
-		sh := r.semaphores[0].openShare(r)
-		sh.line.Set(r.turn())
-		s.seat(r.semaphores[0], sh)
+	if r.state == stateQueued {
+		r.place.lane = s.openLane(r)
+		r.place.lane.Set(r.place.entry)
+		s.seat(r.place.lane)
 	}
-	s.touch(r.semaphores...)
 }
 
 // leave takes r out of line.
 func (s *State) leave(r *request) {
-	for i, sem := range r.semaphores {
-		r.stands(i).Delete(r.place.entry)
-		if r.place.away {
-			sem.line.away--
-		}
+	if lane := r.place.lane; lane != nil {
+		r.place.lane = nil
+		lane.Delete(r.place.entry)
+		s.seat(lane)
+	}
+	for _, sem := range r.semaphores {
+		sem.line.queueOf(r).Delete(r.place.entry)
 		if sem.line.len() == 0 {
 			sem.line = nobody
 		} else {
-			sem.moved = true
-			s.wake(&sem.due, sem.toldAt+tellEvery)
+			sem.line.update.needed = true
+			s.wake(&sem.due, sem.nextUpdate())
 		}
-		sem.usedAt = s.now
+		s.used(sem)
 	}
-	if r.sharesLine() && !r.place.away {
-		sh := r.semaphores[0].share(r)
-		sh.line.Delete(r.turn())
-		if sh.next == r {
-			sh.next = nil
-		}
-		s.seat(r.semaphores[0], sh)
-	}
-	s.touch(r.semaphores...)
+	r.state = stateNew
 }
 
-// touch notes that somebody in the lines of these semaphores may be served now.
-func (s *State) touch(semaphores ...*semaphore) {
-	for _, sem := range semaphores {
-		if !sem.unsettled && sem.line != nobody {
-			sem.unsettled = true
-			s.unsettled = append(s.unsettled, sem)
+// openLane returns the lane that r is about to enter.
+func (s *State) openLane(r *request) *lane {
+	if shares := r.semaphores[0].shares; shares != nil {
+		return &shares.open(r.lease.Permits[0].Share).lane
+	}
+	names := r.lease.semaphoreNames()
+	slices.Sort(names)
+	name := strings.Join(names, "\x00")
+	if s.lanes[name] == nil {
+		s.lanes[name] = &lane{queue: newQueue(), name: name}
+	}
+	return s.lanes[name]
+}
+
+// seat has the head of a lane compete where it waits. Call it after any change of the lane or its share.
+func (s *State) seat(l *lane) {
+	head, competes := l.Min()
+	if l.share != nil {
+		head, competes = l.share.refresh(head.r)
+	} else if !competes {
+		delete(s.lanes, l.name)
+	}
+	var at *semaphore
+	if competes {
+		at = head.r.awaited()
+	}
+	before := l.at
+	if at == before && head == l.head {
+		return
+	}
+	if before != nil {
+		before.line.heads.Delete(l.head)
+	}
+	if l.at, l.head = at, head; at != nil {
+		at.line.heads.Set(head)
+	}
+	for _, sem := range []*semaphore{before, at} {
+		if sem != nil {
+			s.claim(sem)
+			s.touch(sem)
 		}
+	}
+}
+
+// claim has the first request of a line, and no other of it, claim what it needs in its other lines.
+func (s *State) claim(sem *semaphore) {
+	l := sem.line
+	var claimant *request
+	refilling := false
+	if first, ok := l.heads.Min(); ok && len(first.r.semaphores) > 1 && !sem.closed() {
+		ready, _ := sem.readyAt(first.r)
+		claimant, refilling = first.r, ready > s.now
+	}
+	if claimant == l.claimant && refilling == l.refilling {
+		return
+	}
+	if r := l.claimant; r != nil {
+		for _, other := range r.semaphores {
+			other.line.costClaims.Delete(r.place.entry)
+			other.line.permitClaims.Delete(r.place.entry)
+			s.touch(other)
+		}
+	}
+	if l.claimant, l.refilling = claimant, refilling; claimant == nil {
+		return
+	}
+	for _, other := range claimant.semaphores {
+		if other == sem {
+			continue
+		}
+		other.line.costClaims.Set(claimant.place.entry)
+		if !refilling {
+			other.line.permitClaims.Set(claimant.place.entry)
+		}
+		s.touch(other)
+	}
+}
+
+// touch notes that somebody in the line of a semaphore may be served now.
+func (s *State) touch(sem *semaphore) {
+	if !sem.unsettled && sem.line != nobody {
+		sem.unsettled = true
+		s.unsettled = append(s.unsettled, sem)
 	}
 }
 
@@ -163,127 +253,46 @@ func (s *State) settle() {
 		last := len(s.unsettled) - 1
 		sem := s.unsettled[last]
 		s.unsettled = s.unsettled[:last]
+		s.serve(sem)
 		sem.unsettled = false
-		for {
-			first, ok := sem.line.here.Min()
-			if !ok {
-				break
+	}
+}
+
+// serve goes through the line of a semaphore until its first request has to wait for it.
+func (s *State) serve(sem *semaphore) {
+	for first, ok := sem.line.heads.Min(); ok; first, ok = sem.line.heads.Min() {
+		r := first.r
+		if s.applyTemplates(r.semaphores...) {
+			continue
+		}
+		switch lacks := s.lacks(r); lacks {
+		case -1:
+			s.leave(r)
+			s.grant(r)
+		case r.place.waitsFor:
+			if ready, _ := sem.readyAt(r); ready > s.now {
+				s.wake(&sem.due, ready)
 			}
-			r := first.r
-			lacks := s.lacks(r)
-			if lacks == r.place.waitsFor {
-				break // and all behind it wait, too
-			}
-			if lacks < 0 {
-				s.leave(r)
-				s.grant(r)
-			} else {
-				r.waitFor(lacks)
-			}
+			s.claim(sem)
+			return
+		default:
+			r.place.waitsFor = lacks
+			s.seat(r.place.lane)
 		}
 	}
 }
 
-// lacks returns the index of a semaphore that cannot serve r now, the one it waits for if that cannot; -1 if all can.
+// lacks returns the index of a semaphore that cannot serve r now; -1 if all can. It prefers a closed one, where r is in nobody's
+// way, and then the one that r waits for already.
 func (s *State) lacks(r *request) int {
+	if i := slices.IndexFunc(r.semaphores, (*semaphore).closed); i >= 0 {
+		return i
+	}
 	for i := range r.semaphores {
 		i = (r.place.waitsFor + i) % len(r.semaphores)
-		if s.room(r.semaphores[i], r) < r.lease.Permits[i].Weight {
+		if sem := r.semaphores[i]; sem.predecessor(r) != nil || s.shortage(sem, r) != "" {
 			return i
 		}
 	}
 	return -1
-}
-
-// room returns how many permits of a semaphore r may take now.
-func (s *State) room(sem *semaphore, r *request) int {
-	if s.now < s.rest || sem.def.Paused || s.returning(sem, r) {
-		return 0
-	}
-	if first, ok := sem.line.here.Min(); ok && first.before(r.place.entry) {
-		return 0
-	}
-	room := sem.available()
-	if r.sharesLine() {
-		sh := sem.share(r)
-		if first, ok := sh.line.Min(); ok && first.before(r.turn()) {
-			return 0
-		}
-		if sem.def.ShareMax > 0 {
-			room = min(room, sem.def.ShareMax-sh.inUse)
-		}
-	}
-	if first, ok := sem.line.elsewhere.Min(); ok && first.before(r.place.entry) && first.r.leads() {
-		room -= first.r.permits(sem).Weight
-	}
-	return max(0, room)
-}
-
-// linedKept is how long it is remembered that somebody waited, so that it is not written for each line that comes and goes.
-const linedKept = 10 * time.Second
-
-// returning reports whether r came under this leader, while others may still come back who waited under the last one.
-func (s *State) returning(sem *semaphore, r *request) bool {
-	return s.now < sem.returnsUntil && r.arrival >= s.loaded
-}
-
-// permits returns what r takes of a semaphore.
-func (r *request) permits(sem *semaphore) Permits {
-	return r.lease.Permits[slices.Index(r.semaphores, sem)]
-}
-
-// leads reports whether r is first in all its lines.
-func (r *request) leads() bool {
-	for _, sem := range r.semaphores {
-		if sem.line.first() != r {
-			return false
-		}
-	}
-	return true
-}
-
-// tellEvery is how often those in line are told how far they have come.
-const tellEvery = time.Second
-
-// tellPlaces tells those for whom a tenth of those ahead are gone.
-func (s *State) tellPlaces(sem *semaphore) {
-	sem.toldAt, sem.moved = s.now, false
-	tell := func(line queue) {
-		ahead := 0
-		line.Scan(func(e entry) bool {
-			if gone := e.r.place.told - ahead; gone > 0 && gone*10 >= e.r.place.told {
-				s.tellPlace(e.r, ahead)
-			}
-			ahead++
-			return true
-		})
-	}
-	if sem.shares == nil {
-		tell(sem.line.here)
-	}
-	for _, sh := range sem.shares {
-		tell(sh.line)
-	}
-}
-
-func (s *State) tellPlace(r *request, ahead int) {
-	r.place.told = ahead
-	sem := r.semaphores[r.place.waitsFor]
-	s.tell(Event{ID: r.caller, Waiting: &Waiting{
-		Ahead: ahead, Paused: sem.def.Paused, Resting: s.resting(), Arrival: r.arrival, Estimate: sem.estimate(s.now, ahead),
-	}})
-}
-
-// list returns the first n of all who are in line.
-func (l *line) list(n int) []entry {
-	var list []entry
-	for _, queue := range []queue{l.here, l.elsewhere, l.aside} {
-		end := len(list) + n
-		queue.Scan(func(e entry) bool {
-			list = append(list, e)
-			return len(list) < end
-		})
-	}
-	slices.SortFunc(list, func(a, b entry) int { return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.sequence, b.sequence)) })
-	return list[:min(n, len(list))]
 }

@@ -2,36 +2,59 @@ package semaphore
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
-	"hash/fnv"
 	"slices"
-	"strings"
 	"time"
 )
 
-// request is what a client has asked for, until EndedKept after the end of its lease. While it has a place it waits; then it
-// is a lease, until how is set.
+// requestState is where a request is in its life.
+type requestState uint8
+
+const (
+	stateNew       requestState = iota // in no line: about to be queued, granted or refused
+	stateQueued                        // waits in a lane
+	stateDeferred                      // waits for the end of the leases that it has revoked, and is passed over meanwhile
+	stateAway                          // nobody waits for the answer; its place is kept for PlaceKept
+	stateHeld                          // is a lease
+	stateEnded                         // was one, and is remembered for EndedKept
+	stateForgotten                     // is not remembered any more; its permits may still cool
+)
+
+// request is what a client has asked for, until EndedKept after the end of its lease.
 type request struct {
-	id         string            // of the lease
-	caller     string            // the ID of the latest call for it, which hears the events
-	key        key               // zero: it has none
-	print      uint64            // of its parameters, if it has a key
-	group      group             // zero: it is in none
-	arrival    time.Duration     // in line
-	semaphores []*semaphore      // those of lease.Permits
-	share      string            // to which it belongs, if its semaphore has shares
-	attributes map[string]string // while it waits, to name the share anew
-	place      *place            // in line; nil: it does not wait
-	lease      *Lease            // never changed once it is granted, see edit; nil: it has ended, and nobody needs to know more
-	cooling    []Slots           // released before MinHold was over, by semaphore; nil: none
-
-	how       string // released, expired, broken, deleted; "": the lease has not ended
-	reason    string // of a break
-	endedAt   time.Duration
-	forgotten bool // EndedKept is over, and it only cools
-
+	state     requestState
+	revocable bool // see Acquire.Revocable
 	recorded
+
+	id            string            // of the lease
+	caller        string            // the ID of the latest call for it, which hears the events
+	formerCallers []string          // the last formerCallersMax of those that a later call took over from
+	key           key               // zero: it has none
+	print         uint64            // of its parameters, if it has a key
+	group         *group            // or nil
+	arrival       time.Duration     // in line
+	sequence      int64             // orders equal arrivals
+	semaphores    []*semaphore      // those of lease.Permits
+	attributes    map[string]string // to name the share anew; of a lease, see keptAttributes
+	place         *place            // before stateHeld
+	lease         *Lease            // never changed once it is granted, see edit; nil: it has ended, and nobody needs to know more
+	cooling       []Slots           // released before MinHold was over, by semaphore; nil: none
+
+	how     string // from stateEnded on: released, expired, broken, deleted
+	reason  string // of a break
+	endedAt time.Duration
+}
+
+const formerCallersMax = 4
+
+func (r *request) inLine() bool { return stateNew < r.state && r.state < stateHeld }
+
+// awaited returns the semaphore in whose line r competes as the head of its lane.
+func (r *request) awaited() *semaphore { return r.semaphores[r.place.waitsFor] }
+
+// permits returns what r takes of a semaphore.
+func (r *request) permits(sem *semaphore) *Permits {
+	return &r.lease.Permits[slices.Index(r.semaphores, sem)]
 }
 
 // key is a client's own name for a request.
@@ -47,21 +70,26 @@ func (s *State) Acquire(now time.Duration, a Acquire) (weigh bool) {
 		s.fail(a.ID, err.(*Error))
 		return false
 	}
-	k := key{a.Holder.Principal, a.Key}
-	r := s.requests[a.ID]
-	if r == nil && a.Key != "" {
-		r = s.keys[k]
-		if r != nil && r.print != a.print(r.print&1 == 1) {
-			s.fail(a.ID, &Error{Kind: ErrKeyReused.Kind, Detail: fmt.Sprintf("the key %q was used for a request with other parameters; choose a new key for each request", a.Key)})
-			return false
+	if s.format < 3 {
+		a.Cost = nil // there are no budgets, and the next leader may not know it as a part of the fingerprint
+	}
+	for _, want := range a.Wants {
+		if s.templates.sweep.set {
+			s.lookup(want.Semaphore) // which may end requests and drop semaphores, so before any is in hand
 		}
 	}
+	r, err := s.known(&a)
 	if r != nil {
 		s.again(r, &a)
 		return false
 	}
-
-	semaphores, err := s.wanted(&a)
+	if err == nil && a.Arrival == 0 {
+		err = s.refusal
+	}
+	var semaphores []*semaphore
+	if err == nil {
+		semaphores, err = s.wanted(&a)
+	}
 	if err != nil {
 		s.fail(a.ID, err)
 		return false
@@ -70,48 +98,76 @@ func (s *State) Acquire(now time.Duration, a Acquire) (weigh bool) {
 		return true
 	}
 	for _, sem := range semaphores {
+		if err := sem.unaffordable(a.Cost); err != nil {
+			s.fail(a.ID, err)
+			return false
+		}
+	}
+	for _, sem := range semaphores {
 		sem.usedAt = s.now
 		if sem.due.ring == nil { // it is new
 			s.add(sem)
 		}
 	}
-	r = s.newRequest(&a, semaphores)
-	if !s.supersede(r) {
-		return false
-	}
-	if a.Key != "" {
-		r.key, r.print = k, a.print(a.Weighed)
-	}
-	s.begin(r, a.Wait)
-	if a.SupersedeHolders {
-		s.supersedeHolders(r)
+	if r = s.newRequest(&a, semaphores); s.supersede(r) {
+		s.begin(r, a.Wait)
 	}
 	return false
+}
+
+// known returns the request that a call repeats; nil if it is new.
+func (s *State) known(a *Acquire) (*request, *Error) {
+	if r := s.byID(a.ID); r != nil || a.Key == "" {
+		return r, nil
+	}
+	r := s.keys[key{a.Holder.Principal, a.Key}]
+	if r == nil {
+		r = s.tombstones.find(a.Holder.Principal, a.Key)
+	}
+	if r != nil && !a.repeats(r) {
+		return nil, &Error{Kind: ErrKeyReused.Kind, Detail: fmt.Sprintf("the key %q was used for a request with other parameters; choose a new key for each request", a.Key)}
+	}
+	return r, nil
+}
+
+// byID returns the request whose lease or latest call has this ID, or a stand-in for one that has ended; nil if there is none.
+func (s *State) byID(id string) *request {
+	r := s.requests[id]
+	if r == nil {
+		if r = s.tombstones.find(id); r != nil {
+			r.id = id
+		}
+	}
+	return r
 }
 
 // wanted returns the semaphores of a new request. Those that there are not are made, but not yet added to the state.
 func (s *State) wanted(a *Acquire) ([]*semaphore, *Error) {
 	found := make([]*semaphore, len(a.Wants))
-	created := s.created
+	made := 0
 	for i, want := range a.Wants {
 		sem, ok := s.semaphores.Get(want.Semaphore)
 		if !ok {
-			if a.Limit == 0 {
-				return nil, unknownSemaphore(want.Semaphore)
-			}
-			if created++; created > s.maxCreated {
-				return nil, &Error{Kind: ErrTooMany.Kind, Detail: fmt.Sprintf("at most %d semaphores may be created on use; unused ones disappear after %v", s.maxCreated, UnusedKept)}
-			}
-			sem = newSemaphore(want.Semaphore, Definition{Limit: a.Limit}.WithDefaults())
+			made++
+			sem = s.fromTemplate(want.Semaphore)
 		}
-		limit := sem.def.Limit
-		if a.Limit != 0 && a.Limit != limit && !sem.declared {
+		if a.Limit == 0 && (sem == nil || sem.orphaned) {
+			return nil, unknownSemaphore(want.Semaphore)
+		}
+		if sem == nil {
+			d := cmp.Or(a.Create, &Definition{Limit: a.Limit}).WithDefaults()
+			if err := s.storable(&d); err != nil {
+				return nil, err.(*Error)
+			}
+			sem = s.newSemaphore(want.Semaphore, d)
+		}
+		if limit := sem.def.Limit; a.Limit != 0 && a.Limit != limit && !sem.declared && sem.template == "" {
 			return nil, &Error{
 				Kind: ErrLimitMismatch.Kind, Semaphore: sem.name, Limit: limit, Yours: a.Limit,
 				Detail: fmt.Sprintf("%s has the limit %d, you said %d; leave limit out, or change it with permitd resize", sem.name, limit, a.Limit),
 			}
 		}
-		if err := unservable(sem.name, &sem.def, want.Permits, cmp.Or(want.Weight, want.Permits), len(a.Wants) > 1); err != nil {
+		if err := sem.unservable(new(a.permits(i, sem)), len(a.Wants) > 1); err != nil {
 			return nil, err
 		}
 		if a.AllFree && sem.def.Policy.Name != "" {
@@ -119,7 +175,31 @@ func (s *State) wanted(a *Acquire) ([]*semaphore, *Error) {
 		}
 		found[i] = sem
 	}
+	for made > 0 && s.created+made > s.maxCreated {
+		if !s.evict(found) {
+			return nil, &Error{Kind: ErrTooMany.Kind, Detail: fmt.Sprintf("at most %d semaphores may be created on use; unused ones disappear after %v", s.maxCreated, UnusedKept)}
+		}
+	}
 	return found, checkTTL(a.TTL, found)
+}
+
+// permits returns what a asks of its semaphore i. With AllFree that is one permit, and grant takes the rest.
+func (a *Acquire) permits(i int, sem *semaphore) Permits {
+	want := a.Wants[i]
+	p := Permits{Semaphore: sem.name, Requested: want.Permits, Weight: cmp.Or(want.Weight, want.Permits), Share: sem.def.shareName(&a.Holder, a.Attributes)}
+	if a.AllFree {
+		p.Weight = 1
+	}
+	return p
+}
+
+// defaultTTL is the shortest TTL of the definitions.
+func defaultTTL(semaphores []*semaphore) time.Duration {
+	ttl := Never
+	for _, sem := range semaphores {
+		ttl = min(ttl, sem.def.TTL)
+	}
+	return ttl
 }
 
 // checkTTL returns an error unless a lease of these semaphores may have this TTL.
@@ -135,99 +215,129 @@ func checkTTL(ttl time.Duration, semaphores []*semaphore) *Error {
 	return nil
 }
 
+// newRequest makes a request part of the state.
 func (s *State) newRequest(a *Acquire, semaphores []*semaphore) *request {
-	l := &Lease{ID: a.ID, Holder: a.Holder, TTL: a.TTL, Kept: a.Keep, Policy: a.Policy, Permits: make([]Permits, len(a.Wants))}
-	for i, want := range a.Wants {
-		l.Permits[i] = Permits{Semaphore: want.Semaphore, Requested: want.Permits, Weight: cmp.Or(want.Weight, want.Permits)}
-		if a.AllFree {
-			l.Permits[i].Weight = 1 // at least; grant takes the rest
-		}
-		if ttl := semaphores[i].def.TTL; a.TTL == 0 && (l.TTL == 0 || ttl < l.TTL) {
-			l.TTL = ttl
-		}
+	l := &Lease{ID: a.ID, Holder: a.Holder, TTL: cmp.Or(a.TTL, defaultTTL(semaphores)), Kept: a.Keep, Policy: a.Policy, Permits: make([]Permits, len(a.Wants))}
+	for i, sem := range semaphores {
+		l.Permits[i] = a.permits(i, sem)
 	}
-	r := &request{id: a.ID, caller: a.ID, group: groupOf(l, a.Supersede), semaphores: semaphores, attributes: a.Attributes, lease: l}
-	r.nameShare()
-	r.arrival = s.now
+	s.sequence++
+	r := &request{
+		id: a.ID, caller: a.ID, revocable: a.Revocable, arrival: s.now, sequence: s.sequence, semaphores: semaphores, attributes: a.Attributes, lease: l,
+	}
 	if a.Arrival > 0 && a.Arrival < s.now && s.now-max(a.Told, s.loaded) <= PlaceValid {
 		r.arrival = a.Arrival
 	}
-	s.sequence++
-	r.place = &place{
-		entry:    entry{r.arrival - time.Duration(a.Priority)*PriorityStep, s.sequence, r, 0},
-		priority: a.Priority, allFree: a.AllFree,
+	if a.Key != "" {
+		r.key, r.print = key{a.Holder.Principal, a.Key}, a.fingerprint(a.Weighed)
 	}
+	r.place = &place{
+		entry:    entry{at: r.arrival - time.Duration(a.Priority)*cmp.Or(semaphores[0].def.PriorityStep, PriorityStep), sequence: r.sequence, r: r},
+		priority: a.Priority, allFree: a.AllFree, awaitsRevoked: a.SupersedeHolders, cost: a.Cost,
+	}
+	s.register(r)
+	s.join(r, a.Supersede)
 	return r
+}
+
+// register lets calls find r, until remove.
+func (s *State) register(r *request) {
+	s.requests[r.id] = r
+	if r.caller != r.id {
+		s.requests[r.caller] = r
+	}
+	if r.key.name != "" {
+		s.keys[r.key] = r
+	}
 }
 
 // begin grants a new request, refuses it, or puts it in line.
 func (s *State) begin(r *request, wait time.Duration) {
-	if r.sharesLine() {
-		r.place.rank = r.semaphores[0].share(r).inUse
-	}
 	lacks := s.lacks(r)
 	r.place.waitsFor = max(0, lacks)
 	if lacks >= 0 && wait == 0 {
-		s.refuse(r)
+		s.refuse(r, r.awaited())
+		s.remove(r)
 		return
 	}
-	for _, sem := range r.semaphores {
-		if lacks >= 0 && sem.line.len()-sem.line.away >= sem.def.MaxWaiters {
-			s.fail(r.caller, &Error{Kind: ErrTooManyWaiters.Kind, Semaphore: sem.name, Detail: fmt.Sprintf("at most %d requests may wait for %s; try again later", sem.def.MaxWaiters, sem.name)})
-			return
-		}
+	if lacks >= 0 && !s.makeRoomInLine(r) {
+		return
 	}
-	s.requests[r.id] = r
-	if r.key.name != "" {
-		s.keys[r.key] = r
+	if r.place.awaitsRevoked {
+		s.supersedeHolders(r)
 	}
-	s.join(r)
-	if lacks < 0 {
+	if lacks < 0 && (!r.place.awaitsRevoked || r.group.revoked.Len() == 0) {
 		s.grant(r)
 		return
 	}
 	r.place.timeout.ring = func() { s.timeout(r) }
-	s.enter(r)
+	s.enter(r, false)
 	s.wait(r, wait)
+}
+
+// makeRoomInLine keeps to MaxWaiters by rejecting r or another request, and reports whether r may wait.
+func (s *State) makeRoomInLine(r *request) bool {
+	for _, sem := range r.semaphores {
+		if sem.line.all.Len() < sem.def.MaxWaiters {
+			continue
+		}
+		rejected := cmp.Or(sem.displaced(r), r)
+		s.reject(rejected, &Error{
+			Kind: ErrTooManyWaiters.Kind, Semaphore: sem.name,
+			Detail: fmt.Sprintf("at most %d requests may wait for %s; try again later", sem.def.MaxWaiters, sem.name),
+		})
+		return rejected != r
+	}
+	return true
 }
 
 // wait has a request that is in line wait from now on, and tells it so.
 func (s *State) wait(r *request, wait time.Duration) {
+	until := s.now + wait
+	if r.state == stateDeferred {
+		until = max(until, r.group.revokedUntil()+1) // their end comes first
+	}
 	s.stop(&r.place.timeout)
-	s.wake(&r.place.timeout, s.now+wait)
-	s.tellPlace(r, r.semaphores[r.place.waitsFor].ahead(r))
+	s.wake(&r.place.timeout, until)
+	s.tellPlace(r, r.blockedAt().ahead(r))
+}
+
+func repeatedCall() *Error {
+	return &Error{Kind: ErrSuperseded.Kind, Detail: "the same request was made again, and the newer call took over"}
 }
 
 // again answers a call for a request that was made before.
 func (s *State) again(r *request, a *Acquire) {
-	if r.how != "" {
+	older := r.caller
+	switch {
+	case r.state >= stateEnded:
 		s.fail(a.ID, r.gone())
 		return
-	}
-	older := r.caller
-	s.answerTo(r, a.ID)
-	if r.place == nil {
-		if older != a.ID {
-			s.move(r, a.Keep)
-		}
-		s.tell(Event{ID: a.ID, Granted: r.lease})
+	case a.ID != older && (a.ID == r.id || slices.Contains(r.formerCallers, a.ID)): // its replica repeats it, and has not heard of that
+		s.fail(a.ID, repeatedCall())
 		return
+	case a.ID != older:
+		s.answerTo(r, a)
 	}
-
-	if r.place.away {
-		s.leave(r)
-		if !s.supersede(r) {
-			s.remove(r)
+	switch r.state {
+	case stateHeld:
+		l := *r.lease
+		l.Replayed = a.ID != r.id
+		s.tell(Event{ID: a.ID, Granted: &l})
+		return
+	case stateAway:
+		if s.leave(r); !s.supersede(r) {
 			return
 		}
-		r.place.away = false
-		s.enter(r)
+		s.enter(r, false)
 		s.settle()
-	} else if older != a.ID {
-		s.fail(older, &Error{Kind: ErrSuperseded.Kind, Detail: "the same request was made again, and the newer call took over"})
+	default:
+		if older != a.ID {
+			s.fail(older, repeatedCall())
+		}
 	}
 	switch {
-	case r.place == nil: // it was granted
+	case !r.inLine(): // it was granted
 	case a.Wait == 0:
 		s.timeout(r)
 	default:
@@ -235,73 +345,66 @@ func (s *State) again(r *request, a *Acquire) {
 	}
 }
 
-// answerTo makes id the latest call for r. The lease has the ID of the call that it was granted to.
-func (s *State) answerTo(r *request, id string) {
-	if r.caller != r.id || r.place != nil {
-		delete(s.requests, r.caller)
+// answerTo makes a the latest call for r. The lease has the ID of the call that it was granted to.
+func (s *State) answerTo(r *request, a *Acquire) {
+	delete(s.requests, r.caller)
+	r.formerCallers = append(r.formerCallers[max(0, len(r.formerCallers)+1-formerCallersMax):], r.caller)
+	r.caller, r.revocable = a.ID, a.Revocable
+	if r.state == stateHeld {
+		s.move(r, a.Keep)
+	} else {
+		r.id, r.lease.ID, r.lease.Kept = a.ID, a.ID, a.Keep
 	}
-	if r.place != nil {
-		r.id, r.lease.ID = id, id
-	}
-	r.caller = id
-	s.requests[id] = r
+	s.requests[r.id], s.requests[r.caller] = r, r
 }
 
 // timeout ends a wait, or the time for which a place was kept.
 func (s *State) timeout(r *request) {
-	s.leave(r)
-	if !r.place.away {
-		s.refuse(r)
-		if r.key.name != "" {
-			s.keepPlace(r)
-			return
-		}
+	away, sem := r.state == stateAway, r.blockedAt()
+	if s.leave(r); !away {
+		s.refuse(r, sem)
+	}
+	if away || r.key.name == "" {
+		s.remove(r)
+	} else {
+		s.keepPlace(r)
+	}
+}
+
+// reject ends a request that has no lease with an error.
+func (s *State) reject(r *request, err *Error) {
+	if r.inLine() {
+		s.leave(r)
 	}
 	s.remove(r)
+	s.fail(r.caller, err)
 }
-
-// refuse tells that no permit was free in time.
-func (s *State) refuse(r *request) {
-	sem := r.semaphores[r.place.waitsFor]
-	ahead := sem.ahead(r)
-	resting, returning := s.resting(), s.returning(sem, r)
-	if returning {
-		resting = max(resting, sem.returnsUntil-s.now)
-	}
-	s.tell(Event{ID: r.caller, Refused: &Refusal{
-		Semaphore: sem.name, Limit: sem.def.Limit, InUse: sem.inUse, Waiting: sem.line.len(), Ahead: ahead,
-		Paused: sem.def.Paused, Resting: resting, Returning: returning, RetryAfter: cmp.Or(resting, min(sem.nextFree()-s.now, retryMax)),
-		Arrival: r.arrival, Estimate: sem.estimate(s.now, ahead),
-	}})
-}
-
-// retryMax bounds Refusal.RetryAfter, since most leases are released before they end.
-const retryMax = 5 * time.Second
 
 // keepPlace puts r, which has left the line, back as one for whose answer nobody waits.
 func (s *State) keepPlace(r *request) {
-	r.place.away = true
-	s.enter(r)
+	s.enter(r, true)
 	s.stop(&r.place.timeout)
 	s.wake(&r.place.timeout, s.now+PlaceKept)
 }
 
 // Cancel ends the request whose latest call has this ID. It leaves the line, but with keep the place of a request with a Key
-// is kept for PlaceKept. A lease that was granted to this very call is released. Nothing is told, and an unknown ID is fine.
+// is kept for PlaceKept. A lease that was granted to this very call, and to no other since, is released and refunded.
+// Nothing is told, and an unknown ID is fine.
 func (s *State) Cancel(now time.Duration, id string, keep bool) {
 	s.Expire(now)
 	defer s.settle()
 	r := s.requests[id]
 	switch {
-	case r == nil || r.caller != id || r.how != "":
-	case r.place == nil && r.id != id: // an earlier call heard of the lease
-	case r.place == nil:
+	case r == nil || r.caller != id || r.state >= stateEnded:
+	case r.state == stateHeld && r.lease.Attach > 1: // another call may have heard of the lease
+	case r.state == stateHeld:
+		s.refund(r)
 		s.freeKey(r) // the client never heard of the lease, and may ask again
 		s.end(r, released)
 	case !keep || r.key.name == "":
 		s.leave(r)
 		s.remove(r)
-	case !r.place.away:
+	case r.state != stateAway:
 		s.leave(r)
 		s.keepPlace(r)
 	}
@@ -312,7 +415,7 @@ func (s *State) Cancel(now time.Duration, id string, keep bool) {
 func (s *State) Away(now time.Duration, id string) {
 	s.Expire(now)
 	defer s.settle()
-	if r := s.requests[id]; r != nil && r.caller == id && r.place != nil && !r.place.away {
+	if r := s.requests[id]; r != nil && r.caller == id && r.inLine() && r.state != stateAway {
 		s.leave(r)
 		s.keepPlace(r)
 	}
@@ -335,100 +438,4 @@ func (s *State) freeKey(r *request) {
 		delete(s.keys, r.key)
 		r.key, r.print = key{}, 0
 	}
-}
-
-// print is a fingerprint of what a request with a key must have in common with its repetitions. A policy changes TTL and
-// priority, so they do not count for a request that was weighed, which the lowest bit tells.
-func (a *Acquire) print(weighed bool) uint64 {
-	same := Acquire{Wants: slices.Clone(a.Wants), AllFree: a.AllFree, Limit: a.Limit, Attributes: a.Attributes}
-	for i := range same.Wants {
-		same.Wants[i].Weight = 0
-	}
-	slices.SortFunc(same.Wants, func(a, b Want) int { return cmp.Compare(a.Semaphore, b.Semaphore) })
-	bit := uint64(1)
-	if !weighed {
-		same.TTL, same.Priority, bit = a.TTL, a.Priority, 0
-	}
-	hash := fnv.New64a()
-	if err := json.NewEncoder(hash).Encode(same); err != nil {
-		panic(err) // strings and numbers always can
-	}
-	return hash.Sum64()&^1 | bit
-}
-
-// group is of requests that supersede each other, see Acquire.Supersede. State.groups has those that wait, those that have a lease, and the
-// latest that have ended, until EndedKept after that.
-type group struct{ name, principal, semaphores string }
-
-// groupOf returns the group that a lease, or a request for it, belongs to by this name.
-func groupOf(l *Lease, name string) group {
-	if name == "" {
-		return group{}
-	}
-	names := make([]string, len(l.Permits))
-	for i, p := range l.Permits {
-		names[i] = p.Semaphore
-	}
-	return group{name, l.Holder.Principal, strings.Join(names, "\x00")}
-}
-
-// supersede ends the older requests of r's group that wait. It returns false if r is an older one itself, which comes back. The newer
-// one may have ended since: what it did would be undone.
-func (s *State) supersede(r *request) bool {
-	others := slices.Clone(s.groups[r.group])
-	if len(others) == 0 {
-		return true
-	}
-	superseded := &Error{Kind: ErrSuperseded.Kind, Detail: r.group.tookOver()}
-	latest := slices.MaxFunc(others, func(a, b *request) int { return cmp.Compare(a.arrival, b.arrival) })
-	if latest.arrival > r.arrival {
-		s.fail(r.caller, superseded)
-		return false
-	}
-	for _, other := range others {
-		switch {
-		case other.how != "" && other != latest:
-			s.part(other)
-		case other.place != nil && !other.place.away: // who is away hears it on coming back
-			s.leave(other)
-			s.remove(other)
-			s.fail(other.caller, superseded)
-		}
-	}
-	return true
-}
-
-// supersedeHolders breaks the other leases of r's group, unless r was refused or has to wait for the end of a pause.
-func (s *State) supersedeHolders(r *request) {
-	if s.requests[r.id] != r || slices.ContainsFunc(r.semaphores, func(sem *semaphore) bool { return sem.def.Paused }) {
-		return
-	}
-	for _, other := range slices.Clone(s.groups[r.group]) {
-		if other != r && other.place == nil && other.how == "" {
-			other.reason = r.group.tookOver()
-			s.end(other, broken)
-		}
-	}
-}
-
-func (g group) tookOver() string { return "a newer request of the group " + g.name + " took over" }
-
-// join makes r a member of its group.
-func (s *State) join(r *request) {
-	if r.group != (group{}) {
-		s.groups[r.group] = append(s.groups[r.group], r)
-	}
-}
-
-func (s *State) part(r *request) {
-	if r.group == (group{}) {
-		return
-	}
-	others := slices.DeleteFunc(s.groups[r.group], func(other *request) bool { return other == r })
-	if len(others) == 0 {
-		delete(s.groups, r.group)
-	} else {
-		s.groups[r.group] = others
-	}
-	r.group = group{}
 }

@@ -2,6 +2,9 @@
 //
 // It is plain data and functions. State is owned by one goroutine, the leader's loop. Nothing here reads a clock: each
 // call is told the time, which is the leader's clock, a duration that only grows and goes on with the next leader.
+//
+// A request (request.go) waits until it is next (line.go, share.go) and fits (capacity.go, budget.go), and then is a lease (lease.go)
+// with slots (pool.go). What the next leader needs is written by record.go and read by load.go.
 package semaphore
 
 import (
@@ -30,7 +33,7 @@ const (
 	PlaceValid = 10 * time.Minute // how long an Acquire.Arrival counts
 	ReturnMax  = 4 * time.Second  // how long a new leader lets nobody else in before those who waited under the last one
 	EndedKept  = time.Minute      // how long it is remembered how a lease ended
-	EndedMax   = 100_000          // how many ended leases are remembered; beyond it the oldest are forgotten earlier
+	EndedMax   = 100_000          // how many ended leases are remembered in full; of the others only how they ended, and in format 2 nothing
 	UnusedKept = time.Hour        // how long a semaphore that was created on use outlives its last use
 )
 
@@ -40,7 +43,7 @@ const Never = time.Duration(1<<63 - 1)
 // Definition says what a semaphore is. Zero fields take the default that their comment names; a State keeps definitions
 // with the defaults filled in.
 type Definition struct {
-	Limit      int           `json:"limit"`                // 1 to LimitMax; required
+	Limit      int           `json:"limit"`                // 1 to LimitMax; required, unless Limits names the slots
 	TTL        time.Duration `json:"ttl"`                  // of requests that name none; 30 s, at most TTLMax
 	TTLMax     time.Duration `json:"ttl_max"`              // the longest that a request may ask for; 1 h, at least TTL
 	MaxWaiters int           `json:"max_waiters"`          // beyond it requests are refused at once; 100,000
@@ -55,6 +58,9 @@ type Definition struct {
 	Description string  `json:"description,omitempty"` // for people
 	Policy      Binding `json:"policy,omitzero"`       // decides what a request weighs; none
 	Shadow      Binding `json:"shadow,omitzero"`       // is asked too, and only recorded; none
+	Limits      *Limits `json:"limits,omitempty"`      // budgets, share overrides, named and disabled slots; none
+
+	PriorityStep time.Duration `json:"priority_step,omitempty"` // up to 24 h; the constant PriorityStep
 }
 
 // Binding ties a semaphore to a policy. What its fields mean is the business of package policies. The zero value is none.
@@ -102,11 +108,15 @@ type Acquire struct {
 	Holder   Holder `json:"holder,omitzero"`
 	Keep     bool   `json:"keep,omitempty"` // a connection keeps the lease: Lease.Kept
 
+	Create *Definition `json:"create,omitempty"` // the whole definition of the semaphores that Limit creates, without Limits; the defaults
+
 	Attributes map[string]string `json:"attributes,omitempty"` // for the policy, and for ShareBy
+	Cost       map[string]int64  `json:"cost,omitempty"`       // by budget, 0 to AmountMax; 1 of each that is not named. Names that no semaphore has are ignored
+	Revocable  bool              `json:"revocable,omitempty"`  // the client stops and releases when it hears that its lease is revoked
 
 	// Supersede names a group, of which only the latest request counts: those of the same group, by the same principal and for the same
-	// semaphores, which came before and still wait, hear ErrSuperseded. With SupersedeHolders their leases are broken, too, if this one gets
-	// in line and nothing is paused.
+	// semaphores, which came before and still wait, hear ErrSuperseded. With SupersedeHolders their leases are revoked, or broken unless
+	// Revocable, if this one gets in line and nothing is paused. It then waits until the revoked ones have ended, even beyond its Wait.
 	Supersede        string `json:"supersede,omitempty"`
 	SupersedeHolders bool   `json:"supersede_holders,omitempty"`
 
@@ -115,7 +125,7 @@ type Acquire struct {
 	// after the beginning of the leader.
 	Arrival time.Duration `json:"arrival,omitempty"`
 	Told    time.Duration `json:"told,omitempty"`
-	// Weighed tells that the policy was asked: Weight, TTL and Priority are its word, and Policy is the version that said so.
+	// Weighed tells that the policy was asked: Weight, Cost, TTL and Priority are its word, and Policy is the version that said so.
 	Weighed bool    `json:"weighed,omitempty"`
 	Policy  Version `json:"policy,omitzero"`
 }
@@ -132,6 +142,10 @@ type Permits struct {
 	Requested int    `json:"requested"`
 	Weight    int    `json:"weight"`
 	Slots     Slots  `json:"slots"`
+
+	SlotNames []string         `json:"slot_names,omitempty"` // of Slots, in their order, if the semaphore names them
+	Cost      map[string]int64 `json:"cost,omitempty"`       // what was charged, by budget; in Ended, as the release corrected it
+	Share     string           `json:"share,omitempty"`      // with ShareBy: whose permits these are
 }
 
 // Lease is a grant.
@@ -147,6 +161,11 @@ type Lease struct {
 	Final   bool          `json:"final,omitempty"` // HoldMax is reached: it was not renewed, and ends at End
 	Kept    bool          `json:"kept,omitempty"`  // a replica renews it as long as a connection lasts, and wants to hear of its end
 	Policy  Version       `json:"policy,omitzero"`
+
+	Waited       time.Duration `json:"waited,omitempty"`        // from the arrival of the request to the grant
+	Revoked      bool          `json:"revoked,omitempty"`       // the holder is to stop and release; the lease is Final
+	RevokeReason string        `json:"revoke_reason,omitempty"` // for people
+	Replayed     bool          `json:"replayed,omitempty"`      // only in a grant: an earlier call with the same Key was granted this lease
 }
 
 // Ref names a lease in a release or a renewal.
@@ -157,6 +176,7 @@ type Ref struct {
 	Attach int `json:"attach,omitempty"`
 	// Semaphore is what the caller believes the lease is of; ErrUnknownLease if it has no permits of it. "": not said.
 	Semaphore string `json:"semaphore,omitempty"`
+	Revocable bool   `json:"revocable,omitempty"` // for Attach: as in Acquire
 }
 
 // Released tells what a release did.
@@ -164,6 +184,8 @@ type Released struct {
 	ID     string `json:"id"`
 	Weight int    `json:"weight"` // what is still held, of all semaphores
 	Again  bool   `json:"again"`  // it had ended by a release before: this one changed nothing
+
+	Cooling time.Duration `json:"cooling,omitempty"` // what is left of MinHold
 }
 
 // Refusal says that a request was not granted in time, and how things stood. It is no error.
@@ -179,16 +201,18 @@ type Refusal struct {
 	RetryAfter time.Duration `json:"retry_after"`         // when trying again may help; > 0
 	Estimate   Estimate      `json:"estimate,omitzero"`   // of a request that came now
 	Arrival    time.Duration `json:"arrival"`             // see Acquire.Arrival
+	Obstacle   Obstacle      `json:"obstacle,omitzero"`
 }
 
 // Event tells what became of a request or a lease. One of the fields behind ID is set.
 type Event struct {
-	ID      string   // of the request, as its latest Acquire.ID has it; not with Ended
+	ID      string   // of the request, as its latest Acquire.ID has it; not with Ended and Revoked
 	Waiting *Waiting // it is in line; again when at least a tenth of those ahead are gone, at most once a second
 	Granted *Lease
 	Refused *Refusal
 	Failed  *Error // refused for another reason than that no permit was free
 	Ended   *Ended
+	Revoked *Lease
 }
 
 // Ended tells of the end of a lease, or that it was attached elsewhere.
@@ -205,6 +229,7 @@ type Waiting struct {
 	Resting  time.Duration `json:"resting,omitempty"` // nothing is granted for so long, see State.Rest
 	Arrival  time.Duration `json:"arrival"`
 	Estimate Estimate      `json:"estimate,omitzero"`
+	Obstacle Obstacle      `json:"obstacle,omitzero"`
 }
 
 // Estimate says how long a request may have to wait, if leases are held as long as lately and nobody with a higher priority comes. The
@@ -223,15 +248,16 @@ type Condition struct {
 // Semaphore is a semaphore, for people.
 type Semaphore struct {
 	Name       string
-	Rev        int64 // grows by one with each change of the definition
-	Declared   bool  // or resized by an operator; else created on use
+	Rev        int64  // grows by one with each change of the definition
+	Declared   bool   // or resized by an operator; else created on use
+	Template   string // the pattern of the template that defines it; "": none
 	ChangedAt  time.Time
 	ChangedBy  string
 	Definition Definition
 	Status     Status
 }
 
-// Status is what a semaphore does now. Limit = InUse + Cooling + Available - OverCommitted.
+// Status is what a semaphore does now. Limit = InUse + Cooling + Disabled + Available - OverCommitted.
 type Status struct {
 	InUse         int
 	Cooling       int // released, but MinHold is not over
@@ -243,7 +269,16 @@ type Status struct {
 	NextEnd       time.Duration // until the next lease ends if it is not renewed; 0: none will
 	GrantedTotal  int64         // by this leader
 	Resting       time.Duration // nothing is granted for so long, see State.Rest
-	Stalled       bool          // somebody waits, and for longer than the longest TTL of its leases nothing was granted, renewed or released
+	Stalled       bool          // somebody waits for held permits, and for longer than the longest TTL of its leases nothing was granted, renewed or released
+
+	NextEndKept bool          // a connection renews the lease that NextEnd is of
+	HeldLong    bool          // not Stalled, but somebody waits for held permits, and a lease is older than that TTL and three times what is usual
+	Disabled    int           // permits that would be available if their slots were enabled
+	Shares      int           // that hold permits or wait
+	Backoff     time.Duration // nothing is granted for so long, because a holder asked for it
+	IdleFor     time.Duration // since the last request ended, or this leader began; 0 while anybody holds or waits
+	Obstacle    Obstacle      // of the first waiter; zero: there is none
+	Detail      *Detail       // nil: no budgets, shares, named or disabled slots
 }
 
 // LeaseInfo is a lease, for people.
@@ -261,5 +296,7 @@ type WaiterInfo struct {
 	Holder   Holder
 	Priority int
 	Waited   time.Duration
-	Away     bool // its client is gone, and the place is kept for PlaceKept
+	Away     bool             // its client is gone, and the place is kept for PlaceKept
+	Share    string           // with ShareBy
+	Cost     map[string]int64 // as in Acquire
 }

@@ -1,102 +1,243 @@
 package semaphore
 
-// share is a part of a semaphore with ShareBy: the permits and the requests of one user, for instance.
-//
-// Of its requests only the first stands in line, where it comes before those of shares that have more permits. The others stand aside.
-// Who asks for several semaphores cannot name one with shares.
+import (
+	"cmp"
+	"math"
+	"slices"
+
+	"github.com/tidwall/btree"
+)
+
+// shares divides a semaphore with ShareBy among its users or tenants. Next is the share with the fewest permits. With budgets it is
+// the one with the lowest tag instead, which is start-time fair queueing. Ties go round robin.
+type shares struct {
+	sem    *semaphore
+	byName map[string]*share
+	active *btree.BTreeG[*share] // that wait or have permits, the busiest first
+	idle   *btree.BTreeG[*share] // the others, while their tag is ahead of virtual; by tag
+
+	turns   int64   // numbers the turns
+	virtual float64 // the tag that was served last
+}
+
+// share is the permits and the requests of one user or tenant.
 type share struct {
-	name  string
-	inUse int
-	line  queue    // its requests that wait, in order
-	next  *request // the first of them; nil if there is none, or it has to wait until the share has fewer permits
+	of      *shares
+	name    string
+	permits int // in use or cooling
+	lane    lane
+	turn    int64
+	tag     float64 // seconds of the semaphore that it has used
+	passed  tally
+
+	filed struct { // as shares.active or shares.idle has it
+		waiting, permits int
+		tag              float64
+	}
 }
 
-// countShares finds out how many permits each share has.
-func (sem *semaphore) countShares() {
-	sem.shares = nil
+// idleSharesMax bounds shares.idle. Beyond it the virtual time moves on, so that newcomers without end starve nobody.
+const idleSharesMax = 1000
+
+// attributesKept is how many bytes of attributes a lease keeps, for a ShareBy that is switched on while it is held.
+const attributesKept = 512
+
+func newShares(sem *semaphore) *shares {
 	if sem.def.ShareBy == "" {
-		return
+		return nil
 	}
-	sem.shares = map[string]*share{}
-	sem.ends.Scan(func(e entry) bool {
-		sem.openShare(e.r).inUse += e.r.permits(sem).Weight
-		return true
-	})
+	return &shares{
+		sem: sem, byName: map[string]*share{},
+		active: newTree(func(a, b *share) bool {
+			return cmp.Or(b.filed.waiting-a.filed.waiting, b.filed.permits-a.filed.permits, cmp.Compare(a.name, b.name)) < 0
+		}),
+		idle: newTree(func(a, b *share) bool {
+			return cmp.Or(cmp.Compare(a.filed.tag, b.filed.tag), cmp.Compare(a.name, b.name)) < 0
+		}),
+	}
 }
 
-// noShare is each share that has neither permits nor requests. It is never changed.
-var noShare = &share{line: newQueue()}
-
-// share returns the share that r belongs to.
-func (sem *semaphore) share(r *request) *share {
-	if sh := sem.shares[r.share]; sh != nil {
-		return sh
+// shareName returns the share that a request belongs to.
+func (d *Definition) shareName(holder *Holder, attributes map[string]string) string {
+	switch d.ShareBy {
+	case "":
+		return ""
+	case "user":
+		return holder.Principal
 	}
-	return noShare
+	return attributes[d.ShareBy]
 }
 
-// openShare is share for callers that change it: noShare must stay as it is.
-func (sem *semaphore) openShare(r *request) *share {
-	sh := sem.share(r)
-	if sh == noShare {
-		sh = &share{name: r.share, line: newQueue()}
-		sem.shares[sh.name] = sh
+// shareMax returns the cap of a share; 0: none.
+func (d *Definition) shareMax(name string) int {
+	return cmp.Or(d.limits().ShareOverrides[name], d.ShareMax)
+}
+
+// shareRoom returns how many more permits a share may have.
+func (sem *semaphore) shareRoom(name string) int {
+	if most := sem.def.shareMax(name); most > 0 {
+		return most - sem.shares.of(name).permits
+	}
+	return math.MaxInt
+}
+
+// keptAttributes returns what a lease keeps of its request's attributes.
+func keptAttributes(attributes map[string]string) map[string]string {
+	size := 0
+	for name, value := range attributes {
+		size += len(name) + len(value)
+	}
+	if size > attributesKept {
+		return nil
+	}
+	return attributes
+}
+
+// noShare is each share that nothing is known of. It is never changed.
+var noShare = &share{lane: lane{queue: newQueue()}}
+
+func (ss *shares) of(name string) *share { return cmp.Or(ss.byName[name], noShare) }
+
+// open is of for callers that change the share, and then seat its lane.
+func (ss *shares) open(name string) *share {
+	sh := ss.byName[name]
+	if sh == nil {
+		sh = &share{of: ss, name: name}
+		sh.lane = lane{queue: newQueue(), share: sh}
+		ss.byName[name] = sh
 	}
 	return sh
 }
 
-// nameShare finds out to which share r belongs.
-func (r *request) nameShare() {
-	switch by := r.semaphores[0].def.ShareBy; by {
-	case "":
-		r.share = ""
-	case "user":
-		r.share = r.lease.Holder.Principal
-	default:
-		r.share = r.attributes[by]
+// count returns how many shares wait or have permits. ss may be nil.
+func (ss *shares) count() int {
+	if ss == nil {
+		return 0
 	}
+	return ss.active.Len()
 }
 
-// sharesLine reports whether r waits in the line of a share, unless its client is away.
-func (r *request) sharesLine() bool { return r.semaphores[0].shares != nil }
+func (ss *shares) byCost() bool { return len(ss.sem.budgets.buckets) > 0 }
 
-// turn is r's place among the requests of its share.
-func (r *request) turn() entry { return entry{r.place.at, r.place.sequence, r, 0} }
-
-// use notes that r has n permits more of its semaphore i, or fewer.
-func (s *State) use(r *request, i, n int) {
-	sem := r.semaphores[i]
-	sem.inUse += n
-	sem.since += float64(n) * r.lease.Granted.Seconds()
-	if sem.shares != nil {
-		sh := sem.openShare(r)
-		sh.inUse += n
-		s.seat(sem, sh)
+// position returns where r competes as the head of a share.
+func (ss *shares) position(sh *share, r *request) entry {
+	e := entry{rank: float64(sh.permits), sequence: sh.turn, r: r}
+	if sh.filed.waiting == 0 {
+		e.sequence = ss.turns + 1
 	}
+	if ss.byCost() {
+		e.rank = sh.tag
+		if sh.lane.at == nil { // time in which it did not compete earns no credit
+			e.rank = max(sh.tag, ss.virtual)
+		}
+	}
+	return e
 }
 
-// seat puts the first request of a share into line, with the number of permits that the share has now.
-func (s *State) seat(sem *semaphore, sh *share) {
-	if sh.next != nil {
-		sh.next.stand(true, 0)
-		sh.next = nil
-		s.touch(sem) // who came after it may be next
+// refresh takes in a change of the share, whose first request is head or nil, and returns where that competes.
+func (sh *share) refresh(head *request) (e entry, competes bool) {
+	ss := sh.of
+	if head != nil {
+		e = ss.position(sh, head)
+		sh.turn, ss.turns = e.sequence, max(ss.turns, e.sequence)
+		if ss.byCost() {
+			sh.tag = e.rank
+		}
+		competes = head.lease.Permits[0].Weight <= ss.sem.shareRoom(sh.name)
 	}
-	first, ok := sh.line.Min()
+	ss.active.Delete(sh)
+	ss.idle.Delete(sh)
+	sh.filed.waiting, sh.filed.permits, sh.filed.tag = sh.lane.Len(), sh.permits, sh.tag
 	switch {
-	case !ok && sh.inUse == 0:
-		delete(sem.shares, sh.name)
-	case !ok || sem.def.ShareMax > 0 && sh.inUse+first.r.permits(sem).Weight > sem.def.ShareMax:
+	case head != nil || sh.permits > 0:
+		ss.active.Set(sh)
+	case sh.tag > ss.virtual:
+		ss.idle.Set(sh)
 	default:
-		sh.next = first.r
-		first.r.stand(false, sh.inUse)
-		s.touch(sem)
+		delete(ss.byName, sh.name)
+	}
+	for first, ok := ss.idle.Min(); ok && (first.tag <= ss.virtual || ss.idle.Len() > idleSharesMax); first, ok = ss.idle.Min() {
+		ss.virtual = max(ss.virtual, first.tag)
+		ss.idle.Delete(first)
+		delete(ss.byName, first.name)
+	}
+	return e, competes
+}
+
+// service returns how many seconds of the semaphore a grant uses up: those of its scarcest resource.
+func (sem *semaphore) service(weight int, cost map[string]int64) float64 {
+	const least = 1e-6 // so that requests which cost nothing take turns, too
+	return max(least, sem.budgets.refillSeconds(cost), float64(weight)*sem.holdTimes.mean/float64(sem.def.Limit))
+}
+
+// serveShare counts a grant for its share, which goes to the back.
+func (s *State) serveShare(sem *semaphore, p *Permits) {
+	ss := sem.shares
+	if ss == nil {
+		return
+	}
+	sh := ss.open(p.Share)
+	if ss.byCost() {
+		start := ss.position(sh, nil).rank
+		ss.virtual, sh.tag = max(ss.virtual, start), start+sem.service(p.Weight, p.Cost)
+	}
+	ss.turns++
+	sh.turn = ss.turns
+	s.countShare(sem, p.Share, p.Weight)
+}
+
+// correctShare takes in that permits, for which so much was charged, have another cost now.
+func (s *State) correctShare(sem *semaphore, p *Permits, charged map[string]int64) {
+	if sem.shares != nil {
+		sh := sem.shares.open(p.Share)
+		sh.tag += sem.service(p.Weight, p.Cost) - sem.service(p.Weight, charged)
+		s.seat(&sh.lane)
 	}
 }
 
-// stand moves r, which waits for one semaphore, between the line and aside.
-func (r *request) stand(aside bool, rank int) {
-	r.stands(0).Delete(r.place.entry)
-	r.place.aside, r.place.rank = aside, rank
-	r.stands(0).Set(r.place.entry)
+// countShare notes that a share has n permits more, or fewer.
+func (s *State) countShare(sem *semaphore, name string, n int) {
+	if sem.shares != nil {
+		sh := sem.shares.open(name)
+		sh.permits += n
+		s.seat(&sh.lane)
+	}
+}
+
+// recountShares makes the shares anew from the leases, while nobody is in line. With rename, ShareBy has changed.
+func (s *State) recountShares(sem *semaphore, rename bool) {
+	sem.shares = newShares(sem)
+	for _, r := range sem.holders.Values() {
+		i := slices.Index(r.semaphores, sem)
+		if rename {
+			r.lease = new(*r.lease)
+			r.lease.Permits = slices.Clone(r.lease.Permits)
+			r.lease.Permits[i].Share = sem.def.shareName(&r.lease.Holder, r.attributes)
+			s.change(r)
+		}
+		s.countShare(sem, r.lease.Permits[i].Share, r.taken(i))
+	}
+}
+
+// displaced returns who makes room for r in a full line: the last request of the longest lane, unless that of r would be longer then.
+func (sem *semaphore) displaced(r *request) *request {
+	if sem.shares.count() == 0 {
+		return nil
+	}
+	longest, _ := sem.shares.active.Min()
+	if longest.lane.Len() <= sem.shares.of(r.lease.Permits[0].Share).lane.Len()+1 {
+		return nil
+	}
+	last, _ := longest.lane.Max()
+	return last.r
+}
+
+func (ss *shares) status() (list []ShareStatus) {
+	if ss != nil {
+		ss.active.Scan(func(sh *share) bool {
+			list = append(list, ShareStatus{Name: sh.name, Permits: sh.permits, Waiting: sh.lane.Len(), Max: ss.sem.def.shareMax(sh.name)})
+			return len(list) < SharesListed
+		})
+	}
+	return list
 }

@@ -15,6 +15,7 @@ type tenants struct {
 	limit, most int
 	inLine      []*asking // in order
 	held        map[string]*asking
+	turns       []string // a tenant goes to the back when it begins to wait and when it is served
 }
 
 type asking struct {
@@ -35,7 +36,7 @@ func (m *tenants) has(tenant string) (n int) {
 func (m *tenants) next() (next *asking) {
 	seen := map[string]bool{}
 	for _, r := range m.inLine {
-		if !seen[r.tenant] && m.has(r.tenant)+r.weight <= m.most && (next == nil || m.has(r.tenant) < m.has(next.tenant)) {
+		if !seen[r.tenant] && m.has(r.tenant)+r.weight <= m.most && (next == nil || m.before(r.tenant, next.tenant)) {
 			next = r
 		}
 		seen[r.tenant] = true
@@ -43,10 +44,19 @@ func (m *tenants) next() (next *asking) {
 	return next
 }
 
+func (m *tenants) before(a, b string) bool {
+	return m.has(a) < m.has(b) || m.has(a) == m.has(b) && slices.Index(m.turns, a) < slices.Index(m.turns, b)
+}
+
+func (m *tenants) toBack(tenant string) {
+	m.turns = append(slices.DeleteFunc(m.turns, func(other string) bool { return other == tenant }), tenant)
+}
+
 func (m *tenants) serve() (granted []string) {
 	for next := m.next(); next != nil && m.has("")+next.weight <= m.limit; next = m.next() {
 		m.inLine = slices.DeleteFunc(m.inLine, func(r *asking) bool { return r == next })
 		m.held[next.id] = next
+		m.toBack(next.tenant)
 		granted = append(granted, next.id)
 	}
 	return granted
@@ -54,8 +64,7 @@ func (m *tenants) serve() (granted []string) {
 
 func TestWhoeverHasTheFewestPermitsIsNext(t *testing.T) {
 	t.Parallel()
-	for range 50 {
-		seed := rand.Uint64()
+	for seed := range uint64(50) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		s, m := New(0), &tenants{held: map[string]*asking{}}
 		declare := func() {
@@ -74,6 +83,9 @@ func TestWhoeverHasTheFewestPermitsIsNext(t *testing.T) {
 				a := Acquire{
 					ID: r.id, Wants: []Want{{Semaphore: "db", Permits: r.weight}}, Attributes: map[string]string{"tenant": r.tenant},
 					Wait: time.Duration(n) * time.Hour, TTL: time.Hour,
+				}
+				if !slices.ContainsFunc(m.inLine, func(other *asking) bool { return other.tenant == r.tenant }) {
+					m.toBack(r.tenant)
 				}
 				m.inLine = append(m.inLine, r)
 				if s.Acquire(0, a); n == 0 {
@@ -112,8 +124,8 @@ func TestWhoeverHasTheFewestPermitsIsNext(t *testing.T) {
 			s.Cancel(0, r.id, false)
 			_, _ = s.Release(0, Ref{ID: r.id}, 0)
 		}
-		if sem, _ := s.semaphores.Get("db"); len(sem.shares) > 0 {
-			t.Errorf("seed %d: %d shares are left", seed, len(sem.shares))
+		if sem, _ := s.semaphores.Get("db"); len(sem.shares.byName) > 0 {
+			t.Errorf("seed %d: %d shares are left", seed, len(sem.shares.byName))
 		}
 	}
 }
@@ -203,19 +215,18 @@ func TestEstimatesAreHonest(t *testing.T) {
 func (w *watched) checkShares() {
 	w.semaphores.Scan(func(name string, sem *semaphore) bool {
 		has := map[string]int{}
-		for _, l := range w.held {
-			r := w.requests[l.ID]
-			if i := slices.Index(r.semaphores, sem); i >= 0 && sem.shares != nil {
-				has[sem.share(r).name] += l.Permits[i].Weight
+		for _, r := range w.leases.Values() {
+			if i := slices.Index(r.semaphores, sem); i >= 0 {
+				has[sem.def.shareName(&r.lease.Holder, r.attributes)] += r.taken(i)
 			}
 		}
-		for of, sh := range sem.shares {
-			if sh.inUse != has[of] || sh.inUse == 0 && sh.line.Len() == 0 {
-				w.Errorf("%s: the share %q has %d permits and %d requests, its leases have %d permits", name, of, sh.inUse, sh.line.Len(), has[of])
+		for _, sh := range sem.shares.status() {
+			if sh.Permits != has[sh.Name] || sh.Permits == 0 && sh.Waiting == 0 {
+				w.Errorf("%s: the leases of the share %+v have %d permits", name, sh, has[sh.Name])
 			}
 		}
 		for _, e := range sem.line.list(math.MaxInt32) {
-			if !e.r.place.away && w.lacks(e.r) < 0 {
+			if e.r.state == stateQueued && w.lacks(e.r) < 0 {
 				w.Errorf("%s: %s waits, and could be served", name, e.r.id)
 			}
 		}

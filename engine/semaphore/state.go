@@ -2,6 +2,8 @@ package semaphore
 
 import (
 	"bytes"
+	"cmp"
+	"fmt"
 	"time"
 
 	"github.com/tidwall/btree"
@@ -14,15 +16,22 @@ type State struct {
 	now        time.Duration // the latest that a call has told
 	rest       time.Duration // nothing is granted before
 	loaded     time.Duration // when this leader began
+	emptied    time.Duration // see EmptyBudgets; 0: never
+	refusal    *Error        // see RefuseNew
 	maxCreated int
+	format     int
 
 	semaphores btree.Map[string, *semaphore]
-	created    int                        // how many semaphores were created on use
-	requests   map[string]*request        // by the ID of the lease, and by that of the latest call
-	keys       map[key]*request           // of those that have a key
-	groups     map[group][]*request       // that wait or have a lease
+	created    int                 // how many semaphores were created on use
+	requests   map[string]*request // by the ID of the lease, and by that of the latest call
+	keys       map[key]*request    // of those that have a key
+	groups     map[groupKey]*group
+	lanes      map[string]*lane           // but those of shares
+	revoked    btree.Map[int64, *Lease]   // held, by fence
 	leases     btree.Map[int64, *request] // held or cooling, by fence
-	ended      []*request                 // leases that are remembered for EndedKept, in the order of their ends
+	ended      []*request                 // leases that are remembered in full for EndedKept, in the order of their ends
+	tombstones tombstones                 // of the others
+	templates  templates
 
 	sequence  int64 // numbers requests and alarms
 	alarms    *btree.BTreeG[*alarm]
@@ -42,11 +51,34 @@ func New(maxCreated int) *State {
 		maxCreated: maxCreated,
 		requests:   map[string]*request{},
 		keys:       map[key]*request{},
-		groups:     map[group][]*request{},
-		alarms:     btree.NewBTreeGOptions(earlier, btree.Options{NoLocks: true}),
+		format:     3,
+		groups:     map[groupKey]*group{},
+		lanes:      map[string]*lane{},
+		tombstones: tombstones{index: map[uint64]tombstone{}},
+		alarms:     newTree(earlier),
 	}
 	s.restOver.ring = s.touchAll
+	s.templates.sweep.ring = s.sweepTemplates
+	s.templates.evictable = newTree(func(a, b *semaphore) bool { return a.evictAt < b.evictAt || a.evictAt == b.evictAt && a.name < b.name })
 	return s
+}
+
+// Work that grows with the number of waiters or semaphores is done in slices, so that grants go on in between.
+const (
+	sliceMax   = 250
+	slicePause = time.Millisecond
+)
+
+// SetFormat sets the storage format, 2 or 3; a new State has 3. In format 2 it writes only records that a leader of that format
+// can take over, and refuses Limits, templates and Revoke with ErrUpgradeRequired. The format must never go down.
+func (s *State) SetFormat(format int) { s.format = format }
+
+func (s *State) needsFormat3(feature string) error {
+	if s.format >= 3 {
+		return nil
+	}
+	return &Error{Kind: ErrUpgradeRequired.Kind, Detail: fmt.Sprintf(
+		"this cluster's storage format %d does not support %s; upgrade all servers, then run `permitd upgrade finish`", s.format, feature)}
 }
 
 // Term tells that the same leader goes on in a later term: fences are at least term<<21 from now on.
@@ -58,6 +90,9 @@ func (s *State) Rest(until time.Duration) {
 	s.stop(&s.restOver)
 	s.wake(&s.restOver, until)
 }
+
+// RefuseNew has requests fail with err that have not waited before; nil ends that.
+func (s *State) RefuseNew(err *Error) { s.refusal = err }
 
 func (s *State) resting() time.Duration { return max(0, s.rest-s.now) }
 
@@ -79,13 +114,14 @@ func (s *State) Expire(now time.Duration) {
 		s.ended[0], s.ended = nil, s.ended[1:]
 		s.forget(r)
 	}
+	s.expireTombstones()
 }
 
 // Next returns when Expire has something to do; Never if nothing is to come.
 func (s *State) Next() time.Duration {
-	next := Never
+	next := s.tombstones.nextExpiry()
 	if a, ok := s.alarms.Min(); ok {
-		next = a.at
+		next = min(next, a.at)
 	}
 	if len(s.ended) > 0 {
 		next = min(next, s.ended[0].endedAt+EndedKept)
@@ -114,7 +150,7 @@ type entry struct {
 	at       time.Duration
 	sequence int64
 	r        *request
-	rank     int // only in lines: how many permits the share of r has, see share
+	rank     float64 // only of the heads of shares, see shares.position
 }
 
 func (e entry) before(f entry) bool {
@@ -124,7 +160,15 @@ func (e entry) before(f entry) bool {
 	return e.at < f.at || e.at == f.at && e.sequence < f.sequence
 }
 
-func newQueue() queue { return btree.NewBTreeGOptions(entry.before, btree.Options{NoLocks: true}) }
+func (e entry) compare(f entry) int {
+	return cmp.Or(cmp.Compare(e.rank, f.rank), cmp.Compare(e.at, f.at), cmp.Compare(e.sequence, f.sequence))
+}
+
+func newQueue() queue { return newTree(entry.before) }
+
+func newTree[T any](less func(a, b T) bool) *btree.BTreeG[T] {
+	return btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})
+}
 
 // alarm is something to do at a time. It may ring too early: who rings looks at what is due, and sets it again.
 type alarm struct {

@@ -32,8 +32,7 @@ var names = []string{"a", "b", "c"}
 // TestRandomCallsKeepThePromises makes random calls, and checks after each what must always be true.
 func TestRandomCallsKeepThePromises(t *testing.T) {
 	t.Parallel()
-	for range 20 {
-		seed := rand.Uint64()
+	for seed := range uint64(20) {
 		w := &watched{T: t, State: New(2), random: rand.New(rand.NewPCG(seed, 0)), records: map[string]string{}, held: map[string]Lease{}, shares: seed%2 == 0}
 		for range 1000 {
 			call := w.call()
@@ -101,7 +100,7 @@ func (w *watched) call() string {
 	case n < 75:
 		keep := w.random.IntN(2) == 0
 		for id, l := range w.held {
-			if r := w.requests[id]; r != nil && r.caller == ref.ID && r.id == ref.ID {
+			if r := w.requests[id]; r != nil && r.caller == ref.ID && r.lease.Attach == 1 {
 				delete(w.held, l.ID)
 			}
 		}
@@ -190,34 +189,32 @@ func (w *watched) check() {
 
 // checkLine checks that nobody waits without a reason.
 func (w *watched) checkLine() {
-	inLine := map[string][]*request{} // those who can be served, by semaphore
-	w.semaphores.Scan(func(name string, sem *semaphore) bool {
+	inLine := map[*semaphore][]*request{} // those who can be served
+	for _, sem := range w.semaphores.Values() {
 		for _, e := range sem.line.list(math.MaxInt32) {
-			if !e.r.place.away && !slices.ContainsFunc(e.r.semaphores, func(of *semaphore) bool { return of.def.Paused }) {
-				inLine[name] = append(inLine[name], e.r)
+			if e.r.state == stateQueued && !slices.ContainsFunc(e.r.semaphores, (*semaphore).closed) {
+				inLine[sem] = append(inLine[sem], e.r)
 			}
 		}
-		return true
-	})
-	fits := func(r *request, sem *semaphore) bool { return r.permits(sem).Weight <= sem.available() }
-	first := func(r *request) bool {
-		return !slices.ContainsFunc(r.semaphores, func(sem *semaphore) bool { return inLine[sem.name][0] != r })
 	}
-	for name, line := range inLine {
-		for i, r := range line {
-			// Its permits are free, and those before it are passed over here: they wait for another semaphore, and nothing is kept
-			// for them.
-			served := !slices.ContainsFunc(r.semaphores, func(sem *semaphore) bool {
-				if !fits(r, sem) {
-					return true
+	before := func(r *request, sem *semaphore) []*request { return inLine[sem][:slices.Index(inLine[sem], r)] }
+	next := func(r *request, sem *semaphore) bool {
+		return !slices.ContainsFunc(before(r, sem), func(other *request) bool { return other.blockedAt() == sem })
+	}
+	for sem, line := range inLine {
+		for _, r := range line {
+			if r.blockedAt() != sem || !next(r, sem) {
+				continue
+			}
+			free := sem.available()
+			for _, other := range before(r, sem) { // permits are kept for the oldest that is first where it waits
+				if next(other, other.blockedAt()) {
+					free -= other.permits(sem).Weight
+					break
 				}
-				before := inLine[sem.name][:slices.Index(inLine[sem.name], r)]
-				return slices.ContainsFunc(before, func(other *request) bool {
-					return !fits(other, sem) || first(other) || !slices.ContainsFunc(other.semaphores, func(of *semaphore) bool { return !fits(other, of) })
-				})
-			})
-			if served {
-				w.Errorf("%s: %s waits as number %d, and everything that it needs is free", name, r.id, i)
+			}
+			if r.permits(sem).Weight <= free {
+				w.Errorf("%s: %s waits for it, and %d permits are free", sem.name, r.id, free)
 			}
 		}
 	}
@@ -239,6 +236,9 @@ func (w *watched) checkRecords() {
 	changes, _ := next.Take()
 	again := map[string]string{}
 	keep(again, changes)
+	for _, block := range next.tombstones.blocks {
+		again[block.key] = block.record
+	}
 	for _, key := range []string{fenceKey, longestKey} {
 		if value, ok := w.records[key]; ok {
 			again[key] = value
@@ -261,7 +261,7 @@ func (w *watched) checkRecords() {
 		if err1 == nil && err2 == nil {
 			ours, _ := w.semaphores.Get(name)
 			theirs, _ := next.semaphores.Get(name)
-			if a, b := fmt.Sprint(ours.free.spans.KeyValues()), fmt.Sprint(theirs.free.spans.KeyValues()); a != b {
+			if a, b := fmt.Sprint(ours.pool.free.spans.KeyValues()), fmt.Sprint(theirs.pool.free.spans.KeyValues()); a != b {
 				w.Errorf("the next leader has other free slots of %s: %s; was %s", name, b, a)
 			}
 		}
@@ -278,7 +278,7 @@ func (w *watched) end() {
 	w.hear()
 	delete(w.records, fenceKey)
 	delete(w.records, longestKey)
-	if n := len(w.requests) + len(w.keys) + len(w.groups) + w.leases.Len() + w.alarms.Len() + w.ttls.Len() + len(w.State.ended) + len(w.records) + w.created; n > 0 {
+	if n := len(w.requests) + len(w.keys) + len(w.groups) + len(w.lanes) + len(w.tombstones.index) + w.leases.Len() + w.alarms.Len() + w.ttls.Len() + len(w.State.ended) + len(w.records) + w.created; n > 0 {
 		w.Errorf("left: %v, %v, %d leases, %d alarms, %v", w.requests, w.keys, w.leases.Len(), w.alarms.Len(), w.records)
 	}
 }
@@ -376,8 +376,7 @@ func TestLightAndHeavyRequestsWaitForABoundedTime(t *testing.T) { // golang/go 5
 // Requests for several semaphores neither lock each other out nor starve, however many want one of them only.
 func TestRequestsForSeveralSemaphoresAreServed(t *testing.T) {
 	t.Parallel()
-	for range 30 {
-		seed := rand.Uint64()
+	for seed := range uint64(30) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		limits := map[string]int{"a": 1 + random.IntN(3), "b": 1 + random.IntN(3), "c": 1 + random.IntN(3), "d": 1}
 		all := slices.Sorted(maps.Keys(limits))

@@ -9,11 +9,24 @@ import (
 // Semaphore returns a semaphore as it is now.
 func (s *State) Semaphore(now time.Duration, name string) (Semaphore, error) {
 	s.Expire(now)
-	sem, ok := s.semaphores.Get(name)
+	sem, ok := s.lookup(name)
 	if !ok {
 		return Semaphore{}, unknownSemaphore(name)
 	}
-	return s.describe(sem), nil
+	return s.inspect(sem), nil
+}
+
+// Preview returns a semaphore as a request would find it, also one that a template has yet to make, with the Detail of a list. It is
+// zero if there is neither.
+func (s *State) Preview(now time.Duration, name string) Semaphore {
+	s.Expire(now)
+	sem, ok := s.lookup(name)
+	if !ok {
+		if sem = s.fromTemplate(name); sem == nil {
+			return Semaphore{}
+		}
+	}
+	return s.describe(sem)
 }
 
 // Semaphores returns at most count of the semaphores whose names have the prefix and come after after, in byte order, and
@@ -30,34 +43,84 @@ func (s *State) Semaphores(now time.Duration, prefix, after string, count int) (
 			more = true
 			return false
 		}
+		s.applyTemplates(sem)
 		list = append(list, s.describe(sem))
 		return true
 	})
 	return list, more
 }
 
+// inspect is describe with all of the Detail.
+func (s *State) inspect(sem *semaphore) Semaphore {
+	described := s.describe(sem)
+	if detail := described.Status.Detail; detail != nil {
+		detail.Shares, detail.Slots = sem.shares.status(), sem.pool.status()
+	}
+	return described
+}
+
 func (s *State) describe(sem *semaphore) Semaphore {
+	untaken := sem.def.Limit - sem.inUse - sem.cooling
 	status := Status{
 		InUse:         sem.inUse,
 		Cooling:       sem.cooling,
 		Available:     sem.available(),
-		OverCommitted: max(0, sem.inUse+sem.cooling-sem.def.Limit),
-		Leases:        sem.leases,
+		Disabled:      max(0, untaken) - sem.available(),
+		OverCommitted: max(0, -untaken),
+		Leases:        sem.ends.Len(),
 		Waiting:       sem.line.len(),
+		Shares:        sem.shares.count(),
 		GrantedTotal:  sem.granted,
 		Resting:       s.resting(),
+		Backoff:       max(0, sem.budgets.backoffUntil-s.now),
 	}
-	for _, e := range sem.line.list(oldestAmong) {
-		status.OldestWait = max(status.OldestWait, s.now-e.r.arrival)
+	if !sem.busy() {
+		status.IdleFor = s.now - sem.usedAt
 	}
 	if first, ok := sem.ends.Min(); ok && first.at != Never {
-		status.NextEnd = first.at - s.now
+		status.NextEnd, status.NextEndKept = first.at-s.now, first.r.lease.Kept && !first.r.lease.Final
 	}
-	status.Stalled = !sem.def.Paused && status.Resting == 0 && min(status.OldestWait, s.now-sem.activeAt) > cmp.Or(sem.longest, sem.def.TTL)
-	return Semaphore{
+	if sem.line != nobody {
+		s.describeLine(sem, &status)
+	}
+	if sem.def.Limits != nil || sem.shares != nil {
+		status.Detail = &Detail{}
+		for _, b := range sem.budgets.buckets {
+			status.Detail.Budgets = append(status.Detail.Budgets, BudgetStatus{Name: b.Name, Budget: b.budget, Balance: b.refilled(s.now).Balance})
+		}
+	}
+	described := Semaphore{
 		Name: sem.name, Rev: sem.rev, Declared: sem.declared, ChangedAt: sem.changedAt, ChangedBy: sem.changedBy,
 		Definition: sem.def, Status: status,
 	}
+	if !sem.orphaned {
+		described.Template = sem.template
+	}
+	return described
+}
+
+// describeLine says how long the waiters have waited, why, and whether a holder is to blame.
+func (s *State) describeLine(sem *semaphore, status *Status) {
+	for _, queue := range []queue{sem.line.all, sem.line.away} {
+		left := oldestAmong
+		queue.Scan(func(e entry) bool {
+			status.OldestWait = max(status.OldestWait, s.now-e.r.arrival)
+			left--
+			return left > 0
+		})
+	}
+	next, _ := sem.line.heads.Min()
+	oldest, _ := sem.line.all.Min()
+	away, _ := sem.line.away.Min()
+	first := cmp.Or(next.r, oldest.r, away.r)
+	status.Obstacle = s.obstacle(first.blockedAt(), first, 0)
+	if cause := s.shortage(sem, first); cause != CausePermits && cause != CauseShare || status.Leases == 0 {
+		return
+	}
+	ttl := cmp.Or(sem.longest, sem.def.TTL)
+	status.Stalled = sem.cooling == 0 && min(status.OldestWait, s.now-sem.activeAt) > max(ttl, sem.def.MinHold)
+	_, holder, _ := sem.holders.Min()
+	status.HeldLong = !status.Stalled && s.now-holder.lease.Granted > max(ttl, sem.def.MinHold, 3*seconds(sem.holdTimes.usual()))
 }
 
 // oldestAmong is among how many of the first in line the oldest is looked for. Priorities may hide an older one behind.
@@ -67,15 +130,20 @@ const oldestAmong = 100
 // holder choose those of one; "" means all.
 func (s *State) Leases(now time.Duration, semaphore, holder string, olderThan time.Duration, after int64, count int) (list []LeaseInfo, more bool, err error) {
 	s.Expire(now)
-	if _, ok := s.semaphores.Get(semaphore); !ok && semaphore != "" {
-		return nil, false, unknownSemaphore(semaphore)
+	leases := &s.leases
+	if semaphore != "" {
+		sem, ok := s.lookup(semaphore)
+		if !ok {
+			return nil, false, unknownSemaphore(semaphore)
+		}
+		leases = &sem.holders
 	}
-	s.leases.Ascend(after+1, func(_ int64, r *request) bool {
+	leases.Ascend(after+1, func(_ int64, r *request) bool {
 		l := r.lease
 		if s.now-l.Granted < olderThan {
 			return false // as are all behind it
 		}
-		if holder != "" && l.Holder.Name != holder || semaphore != "" && !l.isOf(semaphore) {
+		if holder != "" && l.Holder.Name != holder {
 			return true
 		}
 		if len(list) >= count {
@@ -83,7 +151,7 @@ func (s *State) Leases(now time.Duration, semaphore, holder string, olderThan ti
 			return false
 		}
 		info := l.info(s.now)
-		if r.how != "" {
+		if r.state != stateHeld {
 			info.Cooling, info.EndsIn = true, 0
 		}
 		list = append(list, info)
@@ -104,14 +172,17 @@ func (l *Lease) info(now time.Duration) LeaseInfo {
 // Waiters returns the first count requests in line for a semaphore.
 func (s *State) Waiters(now time.Duration, name string, count int) ([]WaiterInfo, error) {
 	s.Expire(now)
-	sem, ok := s.semaphores.Get(name)
+	sem, ok := s.lookup(name)
 	if !ok {
 		return nil, unknownSemaphore(name)
 	}
 	var list []WaiterInfo
 	for _, e := range sem.line.list(count) {
 		place, l := e.r.place, e.r.lease
-		info := WaiterInfo{ID: l.ID, Holder: l.Holder, Priority: place.priority, Waited: s.now - e.r.arrival, Away: place.away}
+		info := WaiterInfo{
+			ID: l.ID, Holder: l.Holder, Priority: place.priority, Waited: s.now - e.r.arrival, Away: e.r.state == stateAway,
+			Share: e.r.permits(sem).Share, Cost: place.cost,
+		}
 		for _, p := range l.Permits {
 			info.Wants = append(info.Wants, Want{Semaphore: p.Semaphore, Permits: p.Requested, Weight: p.Weight})
 		}

@@ -1,0 +1,83 @@
+package engine
+
+import (
+	"context"
+	"time"
+
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+// Release gives a lease back, or all but keep of its permits. Whoever has the lease string may do so; semaphore is what the
+// lease is of, "" for whichever. Released again, it answers as before. It goes on after the end of ctx.
+func (e *Engine) Release(ctx context.Context, semaphoreName, secret string, keep int) (Released, error) {
+	return e.ReleaseWith(ctx, semaphoreName, secret, keep, Usage{})
+}
+
+// ReleaseWith is Release with a report of usage, see semaphore.State.ReleaseWith.
+func (e *Engine) ReleaseWith(ctx context.Context, semaphoreName, secret string, keep int, u Usage) (Released, error) {
+	return wait(ctx, nil, func(done func(Released, error)) { e.ReleaseWithThen(semaphoreName, secret, keep, u, done) })
+}
+
+// ReleaseThen is Release without the wait. done is called under locks of the engine: it must not block, nor call the engine.
+func (e *Engine) ReleaseThen(semaphoreName, secret string, keep int, done func(Released, error)) {
+	e.ReleaseWithThen(semaphoreName, secret, keep, Usage{}, done)
+}
+
+// ReleaseWithThen is ReleaseWith without the wait. done is called as by ReleaseThen.
+func (e *Engine) ReleaseWithThen(semaphoreName, secret string, keep int, u Usage, done func(Released, error)) {
+	about(e, semaphoreName, secret, func(id string) command {
+		return command{Release: &release{semaphore.Ref{ID: id, Semaphore: semaphoreName}, keep, u}}
+	}, func(a *answer) Released { return *a.Released }, done)
+}
+
+// Renew lengthens a lease to ttl from now on; 0: to its own TTL.
+func (e *Engine) Renew(ctx context.Context, semaphoreName, secret string, ttl time.Duration) (Lease, error) {
+	return wait(ctx, nil, func(done func(Lease, error)) { e.RenewThen(semaphoreName, secret, ttl, done) })
+}
+
+// RenewThen is Renew without the wait. done is called as by ReleaseThen.
+func (e *Engine) RenewThen(semaphoreName, secret string, ttl time.Duration, done func(Lease, error)) {
+	about(e, semaphoreName, secret, func(id string) command {
+		return command{Renew: &renew{semaphore.Ref{ID: id, Semaphore: semaphoreName}, ttl}}
+	}, func(a *answer) Lease { return *e.clients.told(a.Lease) }, done)
+}
+
+// about sends a command about the lease that has this string. done is called with the result that the answer has, or with an error.
+func about[T any](e *Engine, semaphoreName, secret string, ask func(id string) command, result func(*answer) T, done func(T, error)) {
+	var none T
+	id, err := leaseID(e.quorum.Secret(), semaphoreName, secret)
+	if err != nil {
+		done(none, err)
+		return
+	}
+	e.clients.mu.Lock()
+	defer e.clients.mu.Unlock()
+	e.clients.call(ask(id), func(a *answer, err error) {
+		switch {
+		case err != nil:
+			done(none, err)
+		case a.Failed != nil:
+			done(none, a.Failed)
+		default:
+			done(result(a), nil)
+		}
+	})
+}
+
+// wait begins something, and waits until that calls done, the reign is over or ctx ends.
+func wait[T any](ctx context.Context, over <-chan struct{}, begin func(done func(T, error))) (result T, err error) {
+	type outcome struct {
+		result T
+		err    error
+	}
+	got := make(chan outcome, 1)
+	begin(func(result T, err error) { got <- outcome{result, err} })
+	select {
+	case o := <-got:
+		return o.result, o.err
+	case <-over:
+		return result, ErrNoLeader
+	case <-ctx.Done():
+		return result, ctx.Err()
+	}
+}

@@ -1,0 +1,267 @@
+package engine
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+// Request is a request for a lease, and the lease that came of it. It ends with an event that says so, or by one of its methods;
+// nothing is told once they return.
+type Request struct {
+	clients *clients
+	tell    func(Event)
+	keep    bool
+
+	// What follows is guarded by clients.mu.
+	acquire   *semaphore.Acquire // nil: it attaches to a lease
+	n         int64              // of the command that is not answered; 0: none was sent
+	lease     *semaphore.Lease   // nil: none yet
+	renewal   *time.Timer
+	over      bool
+	withdrawn bool
+}
+
+// Ask asks for a lease. What becomes of it is told in order, one call at a time, the first perhaps before Ask returns. tell is
+// called under locks of the engine: it must not block, nor call the engine. With keep the engine renews the lease as long as the
+// request lives. place is that of an earlier Waiting or Refusal, or "".
+func (e *Engine) Ask(a Acquire, place string, keep bool, tell func(Event)) *Request {
+	c := &e.clients
+	a.ID, a.Keep = newID(), keep
+	r := &Request{clients: c, tell: tell, keep: keep, acquire: &a}
+	err := a.Validate()
+	if err == nil && place != "" {
+		err = takePlace(e.quorum.Secret(), place, &a)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err != nil {
+		r.end(Event{Failed: err})
+		return r
+	}
+	r.n = c.call(command{Acquire: &a}, r.heard)
+	return r
+}
+
+// Attach takes over a lease: from now on it is kept for this request, and whoever kept it hears that it moved. semaphore is what
+// it is of; "" for whichever.
+func (e *Engine) Attach(semaphoreName, secret string, tell func(Event)) *Request {
+	return e.AttachWith(semaphoreName, secret, false, tell)
+}
+
+// AttachWith is Attach for a client that may be revocable, see Acquire.Revocable.
+func (e *Engine) AttachWith(semaphoreName, secret string, revocable bool, tell func(Event)) *Request {
+	c := &e.clients
+	r := &Request{clients: c, tell: tell, keep: true}
+	id, err := leaseID(e.quorum.Secret(), semaphoreName, secret)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err != nil {
+		r.end(Event{Failed: err})
+		return r
+	}
+	r.n = c.call(command{Attach: &semaphore.Ref{ID: id, Semaphore: semaphoreName, Revocable: revocable}}, r.heard)
+	return r
+}
+
+// heard takes in an answer to an acquire or an attach. clients.mu is held, as in all that follows.
+func (r *Request) heard(a *answer, err error) {
+	switch {
+	case r.over:
+	case err != nil:
+		if r.n != 0 {
+			r.giveBack()
+		}
+		r.end(Event{Failed: err})
+	case a.Failed != nil:
+		r.end(Event{Failed: a.Failed, Took: a.Took})
+	case a.Refused != nil:
+		r.end(Event{Refused: &Refusal{*a.Refused, r.place(a.Refused.Arrival)}, Took: a.Took})
+	case a.Waiting != nil:
+		r.waits(a)
+	case a.Lease != nil:
+		r.granted(a.Lease, a.Took)
+	}
+}
+
+// waits notes what a next leader has to know of the request, and tells its place.
+func (r *Request) waits(a *answer) {
+	next := *r.acquire // the one before may be on its way
+	if a.Weighed != nil {
+		next = *a.Weighed
+	}
+	next.Wait, next.Arrival, next.Told = r.acquire.Wait, a.Waiting.Arrival, Never // it waits as long as this replica asks
+	r.acquire = &next
+	if call := r.clients.calls[r.n]; call != nil {
+		call.command.Acquire = r.acquire
+	}
+	r.tell(Event{Waiting: &Waiting{
+		Ahead: a.Waiting.Ahead, Paused: a.Waiting.Paused, Resting: a.Waiting.Resting, Place: r.place(a.Waiting.Arrival), Estimate: a.Waiting.Estimate,
+		Obstacle: a.Waiting.Obstacle,
+	}})
+}
+
+func (r *Request) place(arrival time.Duration) string {
+	c := r.clients
+	return placeString(c.secret(), arrival, c.clock.latest(c.now()), cmp.Or(r.acquire.Key, r.acquire.ID), r.acquire.Wants)
+}
+
+func (r *Request) granted(l *semaphore.Lease, took Took) {
+	told := r.clients.told(l)
+	if told.Validity == 0 { // somebody else may have its permits by now
+		r.giveBack()
+		r.end(Event{Failed: &Error{
+			Kind: semaphore.ErrExpired.Kind, Detail: fmt.Sprintf("the nodes took longer to confirm the lease than its ttl of %v; ask again", l.TTL),
+		}, Took: took})
+		return
+	}
+	r.lease = l
+	if r.keep {
+		if before := r.clients.kept[l.ID]; before != nil && before != r {
+			before.end(Event{Lost: "moved"})
+		}
+		r.clients.kept[l.ID] = r
+		r.renewLater()
+	}
+	r.tell(Event{Granted: told, Took: took})
+	if r.keep && l.Revoked {
+		r.tell(Event{Revoked: told})
+	}
+}
+
+// revoked tells the holder to stop, unless it was told.
+func (r *Request) revoked(l *semaphore.Lease) {
+	if !r.lease.Revoked {
+		r.lease = l
+		r.tell(Event{Revoked: r.clients.told(l)})
+	}
+}
+
+// renewLater has the lease renewed when a third of its TTL is over.
+func (r *Request) renewLater() {
+	if r.lease.End != Never && !r.lease.Final {
+		r.renewAfter(r.lease.TTL / 3)
+	}
+}
+
+func (r *Request) renewAfter(pause time.Duration) {
+	if r.renewal != nil {
+		r.renewal.Stop()
+	}
+	r.renewal = time.AfterFunc(pause, func() {
+		r.clients.mu.Lock()
+		defer r.clients.mu.Unlock()
+		if !r.over {
+			r.n = r.clients.call(command{Renew: &renew{Ref: r.ref()}}, r.renewed)
+		}
+	})
+}
+
+func (r *Request) ref() semaphore.Ref { return semaphore.Ref{ID: r.lease.ID, Attach: r.lease.Attach} }
+
+func (r *Request) renewed(a *answer, err error) {
+	switch {
+	case r.over:
+	case err != nil:
+		r.end(Event{Failed: err})
+	case a.Failed != nil:
+		r.end(Event{Lost: endOf(a.Failed), Reason: a.Failed.Reason})
+	case a.Lease.Revoked:
+		r.revoked(a.Lease)
+	default:
+		r.lease = a.Lease
+		r.renewLater()
+		r.tell(Event{Renewed: r.clients.told(a.Lease)})
+	}
+}
+
+// endOf says how a lease ended that could not be renewed.
+func endOf(err *semaphore.Error) string {
+	switch {
+	case errors.Is(err, semaphore.ErrReleased):
+		return "released"
+	case errors.Is(err, semaphore.ErrBroken):
+		return "broken"
+	case errors.Is(err, semaphore.ErrMoved):
+		return "moved"
+	}
+	return "expired"
+}
+
+// end tells the last event of a request.
+func (r *Request) end(last Event) {
+	if !r.over {
+		r.stop()
+		r.tell(last)
+	}
+}
+
+// stop forgets the request. It reports whether it lived.
+func (r *Request) stop() bool {
+	lived := !r.over
+	r.over = true
+	if r.renewal != nil {
+		r.renewal.Stop()
+	}
+	if r.lease != nil && r.clients.kept[r.lease.ID] == r {
+		delete(r.clients.kept, r.lease.ID)
+	}
+	delete(r.clients.calls, r.n)
+	return lived
+}
+
+// giveBack takes the request out of the line, or has its lease released.
+func (r *Request) giveBack() {
+	switch {
+	case r.lease != nil && r.keep:
+		r.clients.call(command{Release: &release{Ref: r.ref()}}, nil)
+	case r.acquire != nil: // or the client was not told of its lease, and may ask again
+		r.clients.call(command{Cancel: &cancel{ID: r.acquire.ID, Keep: r.acquire.Key != "" && !r.withdrawn}}, nil)
+	}
+}
+
+// Cancel takes the request out of the line, or releases its lease. With a Key its place is kept for a while. It also takes back
+// a lease that the client could not be told of.
+func (r *Request) Cancel() { r.Leave(0) }
+
+// Withdraw is Cancel for a client that will not ask again: no place is kept.
+func (r *Request) Withdraw() {
+	r.clients.mu.Lock()
+	defer r.clients.mu.Unlock()
+	if r.withdrawn = true; r.stop() {
+		r.giveBack()
+	}
+}
+
+// Leave is for a client whose connection has ended: as Cancel, but a lease lives on for grace.
+func (r *Request) Leave(grace time.Duration) {
+	r.clients.mu.Lock()
+	defer r.clients.mu.Unlock()
+	switch {
+	case !r.stop(): // it has ended
+	case grace > 0:
+		r.clients.call(command{Leave: &leave{r.ref(), grace}}, nil)
+	default:
+		r.giveBack()
+	}
+}
+
+// Untold is for a client whose connection ended before it was told of a lease. It holds nothing by the request, but may ask again with
+// the same Key. A lease that it was about to attach ends with its TTL, unless somebody attaches it.
+func (r *Request) Untold() {
+	r.clients.mu.Lock()
+	defer r.clients.mu.Unlock()
+	r.stop()
+	r.lease = nil
+	r.giveBack()
+}
+
+// Abandon renews the lease no more: it ends with its TTL, unless somebody attaches it.
+func (r *Request) Abandon() {
+	r.clients.mu.Lock()
+	defer r.clients.mu.Unlock()
+	r.stop()
+}

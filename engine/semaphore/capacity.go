@@ -1,0 +1,127 @@
+package semaphore
+
+import (
+	"fmt"
+	"time"
+)
+
+// shortage returns why r does not fit into a semaphore now, as an Obstacle.Cause; "" if it does. Whose turn it is does not matter here.
+func (s *State) shortage(sem *semaphore, r *request) string {
+	p := r.permits(sem)
+	ready, _ := sem.readyAt(r)
+	switch {
+	case sem.closed():
+		return CausePaused
+	case s.now < s.rest || s.returning(sem, r):
+		return CauseRecovering
+	case sem.shareRoom(p.Share) < p.Weight:
+		return CauseShare
+	case s.now < sem.budgets.backoffUntil:
+		return CauseBackoff
+	case s.now < ready:
+		return CauseBudget
+	case sem.available() < p.Weight:
+		return CausePermits
+	case sem.room(r) < p.Weight:
+		return CauseReserved
+	}
+	return ""
+}
+
+// enabled returns how many slots are not disabled.
+func (d *Definition) enabled() int { return d.Limit - len(d.limits().DisabledSlots) }
+
+// closed reports whether nothing is granted until an operator acts.
+func (sem *semaphore) closed() bool { return sem.def.Paused || sem.def.enabled() == 0 }
+
+// available returns how many permits can be granted.
+func (sem *semaphore) available() int {
+	return max(0, sem.def.Limit-sem.inUse-sem.cooling-sem.pool.parked.Len())
+}
+
+// room returns how many of the available permits r may take.
+func (sem *semaphore) room(r *request) int {
+	room := sem.available()
+	if older := firstBefore(sem.line.permitClaims, r.place.entry); older != nil {
+		room -= older.permits(sem).Weight
+	}
+	return min(room, sem.shareRoom(r.permits(sem).Share))
+}
+
+// readyAt returns when budgets and backoff allow r, and the bucket that takes longest, if any.
+func (sem *semaphore) readyAt(r *request) (time.Duration, *bucket) {
+	return sem.budgets.readyAt(r, firstBefore(sem.line.costClaims, r.place.entry))
+}
+
+// returning reports whether r came under this leader, while others may still come back who waited under the last one.
+func (s *State) returning(sem *semaphore, r *request) bool {
+	return s.now < sem.returnsUntil && r.arrival >= s.loaded
+}
+
+// unservable says why a request for these permits can never be served; nil if it can.
+func (sem *semaphore) unservable(p *Permits, several bool) *Error {
+	d := &sem.def
+	tooHeavy := func(limit int, why string) *Error {
+		return &Error{Kind: ErrWeight.Kind, Semaphore: sem.name, Limit: limit, Requested: p.Requested, Weight: p.Weight, Detail: sem.name + " " + why}
+	}
+	switch most := d.shareMax(p.Share); {
+	case sem.orphaned && sem.closed(): // nobody is going to open it
+		return unknownSemaphore(sem.name)
+	case p.Weight > d.Limit:
+		return tooHeavy(d.Limit, fmt.Sprintf("has the limit %d, and the request takes %d permits", d.Limit, p.Weight))
+	case p.Weight > d.enabled() && d.enabled() > 0:
+		return tooHeavy(d.enabled(), fmt.Sprintf("has %d of its %d slots enabled, and the request takes %d", d.enabled(), d.Limit, p.Weight))
+	case most > 0 && p.Weight > most && most == d.ShareMax:
+		return tooHeavy(most, fmt.Sprintf("gives at most %d permits to each %s, and the request takes %d", most, d.ShareBy, p.Weight))
+	case most > 0 && p.Weight > most:
+		return tooHeavy(most, fmt.Sprintf("gives at most %d permits to the %s %q, and the request takes %d", most, d.ShareBy, p.Share, p.Weight))
+	case d.ShareBy != "" && several: // its turn would differ from line to line
+		return invalid("permits", "%s has share_by: ask for it in a request of its own", sem.name)
+	}
+	return nil
+}
+
+// unaffordable says why a cost can never be paid; nil if it can.
+func (sem *semaphore) unaffordable(cost map[string]int64) *Error {
+	for _, b := range sem.budgets.buckets {
+		if n, burst := costOf(cost, b.Name), b.budget.Capacity(); n > burst {
+			return &Error{
+				Kind: ErrCost.Kind, Semaphore: sem.name, Budget: b.Name,
+				Detail: fmt.Sprintf("the budget %s of %s has the burst %d, and the request costs %d; split the work, or raise the burst", b.Name, sem.name, burst, n),
+			}
+		}
+	}
+	return nil
+}
+
+// demand is the most that any request has asked for since a line began. While that fits, a new definition need not look at each waiter.
+type demand struct {
+	weight  int
+	cost    map[string]int64
+	unknown bool // callers have named more budgets than cost keeps
+}
+
+func (d *demand) add(r *request, i int) {
+	d.weight = max(d.weight, r.lease.Permits[i].Weight)
+	for name, n := range r.place.cost {
+		if d.unknown = len(d.cost) >= CostsMax; d.unknown {
+			return
+		}
+		if d.cost == nil {
+			d.cost = map[string]int64{}
+		}
+		d.cost[name] = max(d.cost[name], n)
+	}
+}
+
+// meetsDemand reports whether all who wait can surely be served some day.
+func (sem *semaphore) meetsDemand() bool {
+	d := &sem.line.demand
+	for _, most := range sem.def.limits().ShareOverrides {
+		if d.weight > most {
+			return false
+		}
+	}
+	return !d.unknown && (sem.def.ShareMax == 0 || d.weight <= sem.def.ShareMax) &&
+		sem.unservable(&Permits{Weight: d.weight}, false) == nil && sem.unaffordable(d.cost) == nil
+}

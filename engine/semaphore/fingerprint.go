@@ -1,0 +1,73 @@
+package semaphore
+
+import (
+	"cmp"
+	"encoding/json"
+	"hash/fnv"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// fingerprint hashes what a request with a key must have in common with its repetitions. A policy changes TTL, priority and cost, so
+// they do not count for a request that was weighed, which the lowest bit tells.
+//
+// Fingerprints are stored, so the text must stay byte for byte what encoding/json made of these fields in format 2.
+func (a *Acquire) fingerprint(weighed bool) uint64 {
+	wants := a.Wants
+	if len(wants) > 1 {
+		wants = slices.SortedFunc(slices.Values(wants), func(a, b Want) int { return cmp.Compare(a.Semaphore, b.Semaphore) })
+	}
+	b := append(make([]byte, 0, 256), `{"id":"","wants":[`...)
+	for _, w := range wants {
+		b = appendQuoted(append(b, `{"semaphore":`...), w.Semaphore)
+		b = append(strconv.AppendInt(append(b, `,"permits":`...), int64(w.Permits), 10), "},"...)
+	}
+	b[len(b)-1] = ']'
+	if a.AllFree {
+		b = append(b, `,"all_free":true`...)
+	}
+	bit := uint64(1)
+	if !weighed {
+		bit = 0
+		b = appendNonzero(b, `,"ttl":`, int64(a.TTL))
+		b = appendNonzero(b, `,"priority":`, int64(a.Priority))
+	}
+	b = appendNonzero(b, `,"limit":`, int64(a.Limit))
+	if len(a.Attributes) > 0 {
+		b = append(b, `,"attributes":{`...)
+		for _, name := range slices.Sorted(maps.Keys(a.Attributes)) {
+			b = append(appendQuoted(append(appendQuoted(b, name), ':'), a.Attributes[name]), ',')
+		}
+		b[len(b)-1] = '}'
+	}
+	if !weighed && len(a.Cost) > 0 {
+		for _, name := range slices.Sorted(maps.Keys(a.Cost)) {
+			b = strconv.AppendInt(appendQuoted(b, name), a.Cost[name], 10)
+		}
+	}
+	hash := fnv.New64a()
+	_, _ = hash.Write(append(b, "}\n"...)) // never fails
+	return hash.Sum64()&^1 | bit
+}
+
+// repeats reports whether a has the parameters of r. It compares the half of the fingerprints that tombstones keep.
+func (a *Acquire) repeats(r *request) bool {
+	return uint32(a.fingerprint(r.print&1 == 1)) == uint32(r.print)
+}
+
+func appendNonzero(b []byte, field string, n int64) []byte {
+	if n == 0 {
+		return b
+	}
+	return strconv.AppendInt(append(b, field...), n, 10)
+}
+
+func appendQuoted(b []byte, text string) []byte {
+	if strings.ContainsAny(text, `"\<>&`) || strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' }) {
+		quoted, _ := json.Marshal(text) // a string always can
+		return append(b, quoted...)
+	}
+	return append(append(append(b, '"'), text...), '"')
+}

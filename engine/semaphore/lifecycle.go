@@ -1,0 +1,171 @@
+package semaphore
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/tidwall/btree"
+)
+
+// semaphore is a semaphore with its permits, its leases and its line.
+type semaphore struct {
+	name      string
+	def       Definition
+	rev       int64
+	declared  bool
+	changedAt time.Time
+	changedBy string
+	recorded
+
+	template   string        // the pattern that def is from
+	generation int64         // of the templates that it follows
+	orphaned   bool          // no template matches it any more
+	evictAt    time.Duration // in templates.evictable; Never: it is not there
+
+	pool      pool
+	budgets   budgets
+	usage     recorded // of these two
+	inUse     int
+	cooling   int
+	holders   btree.Map[int64, *request] // with permits that are held or cooling, by fence
+	ends      queue                      // held, by End and fence
+	cool      btree.Map[int64, *request] // with cooling permits, by fence, so in the order in which they cool
+	line      *line
+	lined     bool    // somebody waited lately
+	shares    *shares // nil without ShareBy
+	holds     holds
+	holdTimes holds   // as if each lease weighed 1
+	since     float64 // when the permits in use were granted: the sum of the seconds
+
+	returnsUntil time.Duration // see ReturnMax
+	due          alarm         // when something ends, cools, is to be told, or the semaphore is unused
+	usedAt       time.Duration // the last request, or the end of one
+	activeAt     time.Duration // the last grant, renewal or release
+	longest      time.Duration // TTL since there were no leases
+	toldAt       time.Duration // when those in line heard how far they have come
+	granted      int64
+	unsettled    bool // is in State.unsettled
+}
+
+// newSemaphore makes a semaphore that is not part of the state yet, see add.
+func (s *State) newSemaphore(name string, d Definition) *semaphore {
+	sem := &semaphore{
+		name: name, def: d, rev: 1, generation: s.templates.generation, evictAt: Never, line: nobody, pool: pool{free: everySlot()}, ends: newQueue(),
+	}
+	sem.pool.define(d.limits())
+	sem.budgets.define(s.now, &d, s.emptied)
+	sem.shares = newShares(sem)
+	return sem
+}
+
+// lookup finds a semaphore, as the templates define it now.
+func (s *State) lookup(name string) (*semaphore, bool) {
+	sem, ok := s.semaphores.Get(name)
+	if ok && s.applyTemplates(sem) {
+		s.Expire(s.now)
+		return s.semaphores.Get(name)
+	}
+	return sem, ok
+}
+
+// busy reports whether anybody holds or waits, or permits cool.
+func (sem *semaphore) busy() bool { return sem.inUse > 0 || sem.cooling > 0 || sem.line != nobody }
+
+// used notes that a request for a semaphore has begun or ended.
+func (s *State) used(sem *semaphore) {
+	sem.usedAt = s.now
+	s.offerForEviction(sem)
+	if sem.orphaned {
+		s.wake(&sem.due, s.now)
+	}
+}
+
+// nextFree returns when the next permit gets free if nothing is released or renewed; Never if none does.
+func (sem *semaphore) nextFree() time.Duration {
+	next := Never
+	if first, ok := sem.ends.Min(); ok {
+		next = first.at
+	}
+	return min(next, sem.nextCool())
+}
+
+// nextCool returns when the next permit has cooled; Never if none does.
+func (sem *semaphore) nextCool() time.Duration {
+	if _, r, ok := sem.cool.Min(); ok {
+		return r.lease.Granted + sem.def.MinHold
+	}
+	return Never
+}
+
+// add makes a semaphore part of the state.
+func (s *State) add(sem *semaphore) {
+	s.semaphores.Set(sem.name, sem)
+	if !sem.declared {
+		s.created++
+	}
+	sem.usedAt, sem.activeAt = s.now, s.now
+	sem.due.ring = func() { s.expire(sem) }
+	s.wake(&sem.due, s.now) // which sets it to the right time
+	s.changeSemaphore(sem)
+	s.changeUsage(sem)
+}
+
+// expire does what is due at a semaphore, and sets its alarm again.
+func (s *State) expire(sem *semaphore) {
+	s.applyTemplates(sem)
+	for first, ok := sem.ends.Min(); ok && first.at <= s.now; first, ok = sem.ends.Min() {
+		s.end(first.r, expired)
+	}
+	for sem.nextCool() <= s.now {
+		_, r, _ := sem.cool.Min()
+		s.cooled(r, sem)
+	}
+	s.wake(&sem.due, sem.nextFree())
+
+	if sem.nextUpdate() <= s.now {
+		s.updatePositions(sem)
+	}
+	s.wake(&sem.due, sem.nextUpdate())
+
+	if sem.lined && sem.line == nobody && s.now >= max(sem.returnsUntil, sem.usedAt+linedKept) {
+		sem.lined = false
+		s.changeSemaphore(sem)
+	} else if sem.lined {
+		s.wake(&sem.due, s.now+linedKept)
+	}
+	if s.now < sem.returnsUntil {
+		s.wake(&sem.due, sem.returnsUntil)
+	}
+	s.touch(sem)
+	s.dropIfUnused(sem)
+}
+
+// dropIfUnused drops a semaphore whose time is over, or has its alarm ring when it may be.
+func (s *State) dropIfUnused(sem *semaphore) {
+	kept := sem.def.ExpiresIn
+	if !sem.declared {
+		kept = cmp.Or(kept, UnusedKept)
+	}
+	if sem.busy() || kept > 0 && sem.def.Paused && sem.template == "" { // the next one would not be paused
+		sem.usedAt = s.now
+	}
+	switch until := max(sem.usedAt+kept, sem.budgets.fullAt()); {
+	case sem.orphaned && !sem.busy(), kept > 0 && s.now >= until:
+		s.drop(sem)
+	case kept > 0:
+		s.wake(&sem.due, until)
+		s.offerForEviction(sem)
+	}
+}
+
+// drop takes a semaphore out of the state that nobody holds or waits for.
+func (s *State) drop(sem *semaphore) {
+	s.stop(&sem.due)
+	s.semaphores.Delete(sem.name)
+	if !sem.declared {
+		s.created--
+	}
+	s.templates.evictable.Delete(sem)
+	s.changeUsage(sem)
+	s.changeSemaphore(sem)
+}

@@ -1,0 +1,119 @@
+package semaphore
+
+import (
+	"cmp"
+	"time"
+)
+
+// Bounds of Limits, costs and templates.
+const (
+	BudgetsMax        = 8       // of a semaphore
+	BudgetNameMax     = 64      // bytes
+	CostsMax          = 128     // budgets that a request or a release may name
+	AmountMax         = 1 << 53 // of a rate, a burst or a cost
+	SlotNamesMax      = 1000    // named or disabled slots of a semaphore
+	ShareOverridesMax = 1000
+	SharesListed      = 100 // in Detail.Shares
+	TemplatesMax      = 1000
+)
+
+// Limits are the parts of a Definition that need storage format 3. They are shared, so never change them: make a copy.
+type Limits struct {
+	Budgets        map[string]Budget `json:"budgets,omitempty"`         // by name: letters, digits, _ and -
+	BackoffMax     *time.Duration    `json:"backoff_max,omitempty"`     // 0 to 24 h; nil: see Definition.BackoffMax
+	ShareOverrides map[string]int    `json:"share_overrides,omitempty"` // replace ShareMax for these shares; 1 to the limit
+	Slots          []string          `json:"slots,omitempty"`           // names of the slots; the limit is their number
+	DisabledSlots  []string          `json:"disabled_slots,omitempty"`  // not granted again: names, or decimal numbers without Slots
+}
+
+var noLimits Limits
+
+func (d *Definition) limits() *Limits { return cmp.Or(d.Limits, &noLimits) }
+
+// BackoffMax is the longest backoff that a release may ask for. The default is a minute with budgets, and 0 without.
+func (d Definition) BackoffMax() time.Duration {
+	switch l := d.limits(); {
+	case l.BackoffMax != nil:
+		return *l.BackoffMax
+	case len(l.Budgets) > 0:
+		return time.Minute
+	}
+	return 0
+}
+
+// Budget is a token bucket that refills steadily by Amount in each Per.
+type Budget struct {
+	Amount int64         `json:"amount"`          // 1 to AmountMax
+	Per    time.Duration `json:"per"`             // 1 ms to 366 days
+	Burst  int64         `json:"burst,omitempty"` // up to AmountMax; 0: Amount
+}
+
+// Capacity is the most that the bucket holds: Burst, or its default.
+func (b Budget) Capacity() int64 { return cmp.Or(b.Burst, b.Amount) }
+
+// Usage is what a holder reports with its release. The zero value reports nothing.
+type Usage struct {
+	Used    map[string]int64 `json:"used,omitempty"`    // the real cost by budget, 0 to AmountMax; budgets that were not charged are ignored
+	Backoff time.Duration    `json:"backoff,omitempty"` // grant nothing for so long; cut to each semaphore's BackoffMax
+}
+
+// Values of Obstacle.Cause.
+const (
+	CausePermits    = "permits"    // too few are free
+	CauseReserved   = "reserved"   // what is free is reserved for an older request for several semaphores
+	CauseBudget     = "budget"     // a budget is short
+	CauseBackoff    = "backoff"    // a holder asked for a backoff
+	CauseShare      = "share"      // the request's share is at its cap
+	CausePaused     = "paused"     // the semaphore is paused, or all its slots are disabled
+	CauseRecovering = "recovering" // after a loss of data or a failover; see State.Rest and ReturnMax
+	CauseRevoking   = "revoking"   // the holders that the request supersedes have not stopped yet
+)
+
+// Obstacle says why a request waits. Behind others in the queue, it is what the first one waits for.
+type Obstacle struct {
+	Cause     string        `json:"cause,omitempty"` // "" from a leader of an earlier release
+	Semaphore string        `json:"semaphore,omitempty"`
+	Budget    string        `json:"budget,omitempty"`    // with CauseBudget
+	Share     string        `json:"share,omitempty"`     // with CauseShare
+	ShareMax  int           `json:"share_max,omitempty"` // with CauseShare
+	For       time.Duration `json:"for,omitempty"`       // with CauseBudget: about so long; CauseBackoff: so long; CauseRevoking: at most
+}
+
+// Detail is the state of a semaphore's budgets, shares and slots. Lists of semaphores have only the Budgets.
+type Detail struct {
+	Budgets []BudgetStatus // by name
+	Shares  []ShareStatus  // the SharesListed with the most waiters, then the most permits
+	Slots   []SlotStatus   // those that are named or disabled
+}
+
+// BudgetStatus is a budget as it is now.
+type BudgetStatus struct {
+	Name    string
+	Budget  Budget
+	Balance int64 // negative: debt
+}
+
+// ShareStatus is a share that holds permits or waits.
+type ShareStatus struct {
+	Name    string
+	Permits int // in use or cooling
+	Waiting int
+	Max     int // 0: no cap
+}
+
+// SlotStatus is a slot as it is now.
+type SlotStatus struct {
+	Number   int    // a name keeps its number while it is listed or held
+	Name     string // "" on an ordinary semaphore
+	Taken    bool   // held or cooling
+	Disabled bool   // also of a name that is still held and no longer listed
+}
+
+// Template defines the semaphores that match its pattern and are not declared.
+type Template struct {
+	Pattern    string     `json:"pattern"` // * stands for any text
+	Rev        int64      `json:"rev"`     // grows by one with each change
+	ChangedAt  time.Time  `json:"changed_at,omitzero"`
+	ChangedBy  string     `json:"changed_by,omitempty"`
+	Definition Definition `json:"definition"`
+}

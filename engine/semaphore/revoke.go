@@ -1,0 +1,44 @@
+package semaphore
+
+import "time"
+
+// Revoke asks the holder of a lease to stop. The lease is not renewed any more, and keeps its permits until it is released or expires;
+// one without a TTL gets that of its semaphore. Revoking it again changes nothing. Errors are those of Release, and ErrUpgradeRequired.
+func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseInfo, error) {
+	s.Expire(now)
+	defer s.settle()
+	if err := s.needsFormat3("revoking"); err != nil {
+		return LeaseInfo{}, err
+	}
+	r, err := s.held(Ref{ID: id, Semaphore: semaphore})
+	if err != nil {
+		return LeaseInfo{}, err
+	}
+	if !r.lease.Revoked {
+		s.revoke(r, reason)
+	}
+	return r.lease.info(s.now), nil
+}
+
+func (s *State) revoke(r *request, reason string) {
+	l := s.edit(r)
+	l.Revoked, l.Final, l.RevokeReason = true, true, reason
+	if l.TTL == Never {
+		l.TTL = defaultTTL(r.semaphores)
+		l.End = min(l.End, s.now+l.TTL)
+		s.count(l.TTL, 1)
+	}
+	s.schedule(r)
+	s.tell(Event{Revoked: l})
+}
+
+// Revoked returns the revoked leases that have not ended, by fence, for a replica that may have missed the events.
+func (s *State) Revoked() []*Lease { return s.revoked.Values() }
+
+func (l *Lease) revokedError() *Error {
+	detail := "the lease was revoked"
+	if l.RevokeReason != "" {
+		detail += " (" + l.RevokeReason + ")"
+	}
+	return &Error{Kind: ErrRevoked.Kind, Reason: l.RevokeReason, Detail: detail + ": stop the work, then release it"}
+}

@@ -1,0 +1,220 @@
+package semaphore
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/tidwall/btree"
+)
+
+// templates has the templates of a state. A change only begins a new generation. Each semaphore follows when it is next used or looked
+// at, and a sweep in slices reaches the rest.
+type templates struct {
+	list       []*Template // the most specific first
+	generation int64
+	sweep      alarm
+	sweepFrom  string
+	evictable  *btree.BTreeG[*semaphore] // by evictAt: made from a template, and idle when they were put here
+}
+
+// Matches reports whether a name fits a pattern, in which * stands for any text.
+func Matches(pattern, name string) bool {
+	first, rest, star := strings.Cut(pattern, "*")
+	if !star {
+		return pattern == name
+	}
+	name, ok := strings.CutPrefix(name, first)
+	for ok {
+		part, next, more := strings.Cut(rest, "*")
+		if !more {
+			return strings.HasSuffix(name, part)
+		}
+		_, name, ok = strings.Cut(name, part)
+		rest = next
+	}
+	return false
+}
+
+// find returns where a pattern is in the list, or belongs.
+func (ts *templates) find(pattern string) (int, bool) {
+	literals := func(pattern string) int { return utf8.RuneCountInString(pattern) - strings.Count(pattern, "*") }
+	return slices.BinarySearchFunc(ts.list, pattern, func(t *Template, pattern string) int {
+		return cmp.Or(literals(pattern)-literals(t.Pattern), cmp.Compare(t.Pattern, pattern))
+	})
+}
+
+func (ts *templates) set(t *Template) {
+	if i, ok := ts.find(t.Pattern); ok {
+		ts.list[i] = t
+	} else {
+		ts.list = slices.Insert(ts.list, i, t)
+	}
+}
+
+// match returns the template for a name; nil if there is none.
+func (ts *templates) match(name string) *Template {
+	for _, t := range ts.list {
+		if Matches(t.Pattern, name) {
+			return t
+		}
+	}
+	return nil
+}
+
+// Template returns the template with exactly this pattern, or ErrUnknownTemplate.
+func (s *State) Template(pattern string) (Template, error) {
+	i, ok := s.templates.find(pattern)
+	if !ok {
+		return Template{}, &Error{Kind: ErrUnknownTemplate.Kind, Detail: fmt.Sprintf("there is no template %s", pattern)}
+	}
+	return *s.templates.list[i], nil
+}
+
+// Templates returns all templates, in the byte order of their patterns.
+func (s *State) Templates() []Template {
+	list := make([]Template, len(s.templates.list))
+	for i, t := range s.templates.list {
+		list[i] = *t
+	}
+	slices.SortFunc(list, func(a, b Template) int { return cmp.Compare(a.Pattern, b.Pattern) })
+	return list
+}
+
+// PutTemplate sets a template as Put declares a semaphore, and applies it to the semaphores that it is the best match for. Errors are
+// ErrInvalid, also beyond TemplatesMax, ErrRevMismatch and ErrUpgradeRequired.
+func (s *State) PutTemplate(now time.Duration, at time.Time, pattern string, d Definition, c Condition, by string) (result Template, created bool, err error) {
+	s.Expire(now)
+	if err := cmp.Or(ValidText("pattern", pattern, 1, NameMax), d.Validate(), s.needsFormat3("templates")); err != nil {
+		return Template{}, false, err
+	}
+	d = d.WithDefaults()
+	old, _ := s.Template(pattern)
+	same := old.Definition.equal(&d)
+	if same && old.ChangedBy == by && c.ledTo(old.Rev) {
+		return old, c.IfAbsent, nil
+	}
+	if err := c.check("template", pattern, old.Rev); err != nil {
+		return Template{}, false, err
+	}
+	if same {
+		return old, false, nil
+	}
+	if old.Rev == 0 && len(s.templates.list) >= TemplatesMax {
+		return Template{}, false, invalid("pattern", "there are %d templates already; delete one, or use a wider pattern", TemplatesMax)
+	}
+	t := &Template{Pattern: pattern, Rev: old.Rev + 1, ChangedAt: at, ChangedBy: by, Definition: d}
+	s.templates.set(t)
+	s.templateChanged(pattern, s.encode(t))
+	return *t, old.Rev == 0, nil
+}
+
+// DeleteTemplate removes a template. Its semaphores follow the next best one. Without one they keep their definition for those who hold
+// and wait, and go when they are idle. Errors are ErrUnknownTemplate and ErrRevMismatch.
+func (s *State) DeleteTemplate(now time.Duration, pattern string, c Condition) error {
+	s.Expire(now)
+	t, err := s.Template(pattern)
+	if err = cmp.Or(err, Condition{IfRev: c.IfRev}.check("template", pattern, t.Rev)); err != nil {
+		return err
+	}
+	i, _ := s.templates.find(pattern)
+	s.templates.list = slices.Delete(s.templates.list, i, i+1)
+	s.templateChanged(pattern, "")
+	return nil
+}
+
+func (s *State) templateChanged(pattern, record string) {
+	s.changes.set(templatePrefix+pattern, record)
+	s.templates.generation++
+	s.templates.sweepFrom = ""
+	s.wake(&s.templates.sweep, s.now)
+	s.Expire(s.now)
+}
+
+// sweepTemplates applies the templates to the next slice of the semaphores.
+func (s *State) sweepTemplates() {
+	left := sliceMax
+	s.semaphores.Ascend(s.templates.sweepFrom, func(name string, sem *semaphore) bool {
+		if left--; left < 0 {
+			s.templates.sweepFrom = name
+			s.wake(&s.templates.sweep, s.now+slicePause)
+			return false
+		}
+		s.applyTemplates(sem)
+		return true
+	})
+}
+
+// applyTemplates brings semaphores up to date with the templates, and reports whether that changed any. It removes none.
+func (s *State) applyTemplates(semaphores ...*semaphore) (changed bool) {
+	for _, sem := range semaphores {
+		if sem.declared || sem.generation == s.templates.generation {
+			continue
+		}
+		t := s.templates.match(sem.name)
+		sem.generation, sem.orphaned = s.templates.generation, t == nil && sem.template != ""
+		switch {
+		case sem.orphaned:
+			s.redefine(sem, sem.def)
+			changed = true
+		case t == nil:
+		case t.Pattern == sem.template && t.Definition.equal(&sem.def):
+			sem.def = t.Definition // one copy for all
+		default:
+			sem.rev++
+			sem.template, sem.changedAt, sem.changedBy = t.Pattern, t.ChangedAt, t.ChangedBy
+			s.redefine(sem, t.Definition)
+			changed = true
+		}
+	}
+	return changed
+}
+
+// fromTemplate returns the semaphore that a request for this name would create; nil if no template matches.
+func (s *State) fromTemplate(name string) *semaphore {
+	t := s.templates.match(name)
+	if t == nil {
+		return nil
+	}
+	sem := s.newSemaphore(name, t.Definition)
+	sem.template, sem.changedAt, sem.changedBy = t.Pattern, t.ChangedAt, t.ChangedBy
+	return sem
+}
+
+// offerForEviction notes a semaphore that its template could make again.
+func (s *State) offerForEviction(sem *semaphore) {
+	if sem.template == "" || sem.busy() {
+		return
+	}
+	if at := max(s.now, sem.budgets.fullAt()); at < sem.evictAt {
+		s.templates.evictable.Delete(sem)
+		sem.evictAt = at
+		s.templates.evictable.Set(sem)
+	}
+}
+
+// evict drops one idle semaphore that was made from a template and is not needed, and reports whether there was one.
+func (s *State) evict(needed []*semaphore) bool {
+	for {
+		var sem *semaphore
+		s.templates.evictable.Scan(func(next *semaphore) bool {
+			if !slices.Contains(needed, next) {
+				sem = next
+			}
+			return sem == nil
+		})
+		if sem == nil || sem.evictAt > s.now {
+			return false
+		}
+		if sem.template != "" && !sem.busy() && sem.budgets.fullAt() <= s.now {
+			s.drop(sem)
+			return true
+		}
+		s.templates.evictable.Delete(sem)
+		sem.evictAt = Never
+		s.offerForEviction(sem)
+	}
+}

@@ -1,0 +1,39 @@
+package engine
+
+import (
+	"context"
+	"time"
+
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+// PutTemplate sets a template to exactly this definition; see semaphore.State.PutTemplate. created tells that there was none.
+func (e *Engine) PutTemplate(ctx context.Context, pattern string, d Definition, c Condition, by string) (t semaphore.Template, created bool, err error) {
+	type put struct {
+		template semaphore.Template
+		created  bool
+	}
+	p, err := do(ctx, e, true, func(l *leader, now time.Duration) (p put, err error) {
+		p.template, p.created, err = l.state.PutTemplate(now, time.Now(), pattern, d, c, by)
+		return p, err
+	})
+	return p.template, p.created, err
+}
+
+// DeleteTemplate removes a template and ends no lease; see semaphore.State.DeleteTemplate.
+func (e *Engine) DeleteTemplate(ctx context.Context, pattern string, c Condition) error {
+	_, err := do(ctx, e, true, func(l *leader, now time.Duration) (struct{}, error) {
+		return struct{}{}, l.state.DeleteTemplate(now, pattern, c)
+	})
+	return err
+}
+
+// Template reads the template with exactly this pattern; semaphore.ErrUnknownTemplate if there is none.
+func (e *Engine) Template(ctx context.Context, pattern string) (semaphore.Template, error) {
+	return do(ctx, e, false, func(l *leader, _ time.Duration) (semaphore.Template, error) { return l.state.Template(pattern) })
+}
+
+// Templates lists all templates, at most semaphore.TemplatesMax, in the byte order of their patterns.
+func (e *Engine) Templates(ctx context.Context) ([]semaphore.Template, error) {
+	return do(ctx, e, false, func(l *leader, _ time.Duration) ([]semaphore.Template, error) { return l.state.Templates(), nil })
+}
