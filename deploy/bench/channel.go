@@ -70,30 +70,31 @@ func (b *bench) hold(c *client.Client, limit int) (release func()) {
 	return func() { b.check(l.Release()) }
 }
 
-// handover has two clients pass one permit on to each other, and compares the time from a release to the next grant with a bare write.
-// Both begin after a pause: cores that sleep take longer.
+// handover compares the time from a release to the next grant with that of the last released version.
 func (b *bench) handover() {
-	const pause = 5 * time.Millisecond
-	addrs := b.redis()
-	url := b.permitd(addrs...).url
-	clients := []*client.Client{b.client(url), b.client(url)}
-	plain, r := newBare(b, b.nodes(addrs, "bare")), b.records()
-	var ours, best times
+	passOurs, passOld := b.passing(b.permitd(b.redis()...)), b.passing(b.released(b.redis()...))
+	var ours, old times
+	for began := time.Now(); time.Since(began) < b.length/2; {
+		passOurs(&ours)
+		passOld(&old)
+	}
+	b.atMost(1.1, float64(ours.at(0.5))/float64(old.at(0.5)), "x the release")
+	b.note = fmt.Sprintf("%v beside %v", ours.at(0.5), old.at(0.5))
+}
+
+// passing returns a function that has one of two clients pass a permit on to the other, and notes how long that took.
+func (b *bench) passing(p *process) func(*times) {
+	clients := []*client.Client{b.client(p.url), b.client(p.url)}
 	release := b.hold(clients[0], 1)
-	for began := time.Now(); time.Since(began) < b.length; {
+	return func(took *times) {
 		granted := make(chan func())
-		go func() { granted <- b.hold(clients[(len(ours)+1)%2], 1) }()
-		time.Sleep(pause) // until the other stands in line
-		before := release
-		ours.add(func() {
-			go before() // which waits for its answer
+		go func() { granted <- b.hold(clients[(len(*took)+1)%2], 1) }()
+		time.Sleep(5 * time.Millisecond) // until the other stands in line
+		took.add(func() {
+			go release() // which waits for its answer
 			release = <-granted
 		})
-		time.Sleep(pause)
-		best.add(func() { r.acquire(plain, len(best)) })
 	}
-	b.atMost(3, float64(ours.at(0.5))/float64(best.at(0.5)), "x bare")
-	b.note = fmt.Sprintf("%v beside %v", ours.at(0.5), best.at(0.5))
 }
 
 // idle tells what holders cost the server that do nothing.

@@ -1,12 +1,11 @@
-// Command bench measures the numbers that permitd's design promises. Absolute numbers of a busy machine say little, so most are
-// ratios to something simpler that does the same work in the same run:
+// Command bench measures the figures of web/docs/performance.md, and prints them as a Markdown table. Absolute numbers of a busy
+// machine say little, so most are ratios to something that does the same work in the same run:
 //
+//   - the release is the last one, built from the git history, with its own Go client
 //   - the control is a Go channel as a semaphore: fair, first come first served, in one process
-//   - bare writes as much as the engine does through the same connections to the same kind of nodes, merges what queues up, and waits
-//     for a quorum: see bare.go
 //
-// It starts its own redis-servers and permitd processes on free ports of 127.0.0.1, prints a line for each row, and fails where more
-// permits were in use than there are.
+// It needs Linux, and starts its own redis-servers and permitd processes on free ports of 127.0.0.1. It fails if a bar is missed,
+// or more permits were in use than there are.
 package main
 
 import (
@@ -15,6 +14,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"syscall"
@@ -25,16 +25,20 @@ import (
 	"github.com/permitd/permitd/server/command"
 )
 
-// row is one of "Numbers to reach". Three Redis nodes, unless it says otherwise.
+// row is one measurement. Three Redis nodes without persistence, unless it says otherwise.
 type row struct {
 	name, what string
 	measure    func(*bench)
 }
 
-var rows = append([]row{
-	{"spread", "acquire and release through the engine, 100 callers, 100 semaphores", func(b *bench) { b.pairs(100, 1) }},
-	{"single", "the same, one semaphore of limit 100", func(b *bench) { b.pairs(1, 100) }},
-	{"lone", "a lone acquire through the engine, p50", (*bench).lone},
+var rows = slices.Concat([]row{
+	{"shared", "100 callers on one connection, fsync", func(b *bench) { b.besideRelease(2, false) }},
+	{"separate", "100 callers with a connection each, fsync", func(b *bench) { b.besideRelease(1.5, false, "-connections=100") }},
+	{"embedded", "100 callers on one connection, embedded store", func(b *bench) { b.besideRelease(3, true) }},
+	{"lone", "a lone caller's pair, p50", (*bench).lone},
+	{"weights", "100 callers, fsync, with the compiled weights policy", (*bench).withWeights},
+	{"budgets", "100 callers, fsync, with two budgets and shares", (*bench).withBudgets},
+	{"quota", "200 workers share a provider's quota, fsync", (*bench).quota},
 	{"few", "5 clients, 3 permits, 50 ms, lease channel", func(b *bench) {
 		b.crowd(crowd{clients: 5, permits: 3, hold: 50 * time.Millisecond}, 1, 0.98, 4*time.Millisecond)
 	}},
@@ -56,48 +60,72 @@ var rows = append([]row{
 	{"bound", "leader killed, to the next grant that a Go policy weighs", func(b *bench) {
 		b.failover(failover{signal: syscall.SIGKILL, policy: true, within: 3500 * time.Millisecond})
 	}},
-	{"idle", "10,000 idle holders, lease channel, memory of the server", (*bench).idle},
+	{"idle", "memory of 10,000 idle connections with a lease each", (*bench).idle},
+	{"held", "memory of 100,000 leases, lease channel", (*bench).leaseMemory},
+	{"queued", "memory of 100,000 waiters, lease channel", (*bench).waiterMemory},
 	{"policy", "a numeric policy, a call", (*bench).policy},
-}, networkRows...)
+}, networkRows)
+
+// soakRow comes after all others, since it takes about as long as they do together.
+var soakRow = row{"soak", "five minutes at full speed, fsync: the last beside the third", (*bench).soak}
+
+func allRows() []row { return slices.Concat(rows, []row{soakRow}, peerRows) }
 
 func main() {
 	policies.CompileChild()
-	if len(os.Args) > 1 {
-		switch os.Args[1] { // this program is its own permitd, and what that is compared with
-		case "serve":
-			go endWithParent()
-			os.Exit(command.Run(context.Background(), os.Args[1:], nil, os.Stdout, os.Stderr))
-		case "bare":
-			go endWithParent()
-			serveBare(os.Args[3], os.Args[4]) // after --listen
-		}
+	if len(os.Args) > 1 && os.Args[1] == "serve" { // this program is its own permitd
+		go endWithParent()
+		os.Exit(command.Run(context.Background(), os.Args[1:], nil, os.Stdout, os.Stderr))
 	}
 	length := flag.Duration("time", 10*time.Second, "how long to measure for each row")
 	flag.Usage = usage
 	flag.Parse()
-	for _, name := range flag.Args() {
-		if !slices.ContainsFunc(rows, func(r row) bool { return r.name == name }) {
-			usage()
-			os.Exit(2)
+	selected := selectRows(flag.Args())
+	var missed []string
+	fmt.Println("| row | what | result | bar | figures |\n|---|---|---|---|---|")
+	for _, r := range selected {
+		b := &bench{length: *length}
+		r.measure(b)
+		b.End()
+		fmt.Printf("| `%s` | %s | %s |\n", r.name, r.what, b)
+		if b.missed {
+			missed = append(missed, r.name)
 		}
+		debug.FreeOSMemory() // or the next row would pay for this one's garbage
 	}
-	for _, r := range rows {
-		if flag.NArg() == 0 || slices.Contains(flag.Args(), r.name) {
-			b := &bench{length: *length}
-			r.measure(b)
-			b.End()
-			fmt.Printf("%-67s %s\n", r.what, b)
-		}
+	if load, err := os.ReadFile("/proc/loadavg"); err == nil {
+		fmt.Printf("\n%d cores, %s, load %s\n", runtime.NumCPU(), runtime.Version(), strings.Join(strings.Fields(string(load))[:3], " "))
 	}
-	if load, err := os.ReadFile("/proc/loadavg"); err == nil { // Linux
-		fmt.Printf("%d cores, load %s\n", runtime.NumCPU(), strings.Join(strings.Fields(string(load))[:3], " "))
+	if missed != nil {
+		fmt.Fprintln(os.Stderr, "bench: missed bars:", strings.Join(missed, " "))
+		os.Exit(1)
 	}
 }
 
+// selectRows returns the rows that have these names, or belong to these groups. An unknown name ends the program.
+func selectRows(names []string) (selected []row) {
+	groups := map[string][]row{"quick": rows, "peers": peerRows}
+	for _, r := range allRows() {
+		groups[r.name] = append(groups[r.name], r)
+	}
+	if len(names) == 0 {
+		names = []string{"quick", "soak"}
+	}
+	for _, name := range names {
+		if groups[name] == nil {
+			fmt.Fprintf(os.Stderr, "bench: unknown row %q\n", name)
+			usage()
+			os.Exit(2)
+		}
+		selected = append(selected, groups[name]...)
+	}
+	return selected
+}
+
 func usage() {
-	fmt.Fprintln(os.Stderr, "usage: bench [-time 10s] [row…]")
-	for _, r := range rows {
-		fmt.Fprintf(os.Stderr, "  %-9s %s\n", r.name, r.what)
+	fmt.Fprintln(os.Stderr, "usage: bench [-time 10s] [row…]\nquick stands for the rows above soak, peers for those below. The default is: quick soak")
+	for _, r := range allRows() {
+		fmt.Fprintf(os.Stderr, "  %-10s %s\n", r.name, r.what)
 	}
 }
 
@@ -116,9 +144,18 @@ func (b *bench) atLeast(bar, got float64, unit string) { b.compare(">=", bar, go
 func (b *bench) atMost(bar, got float64, unit string) { b.compare("<=", bar, got, unit, got <= bar) }
 
 func (b *bench) compare(sign string, bar, got float64, unit string, met bool) {
-	b.got = append(b.got, fmt.Sprintf("%.2f %s", got, unit))
+	b.report(got, unit)
 	b.bars = append(b.bars, fmt.Sprintf("%s %v", sign, bar))
 	b.missed = b.missed || !met
+}
+
+// report adds a result that has no bar.
+func (b *bench) report(got float64, unit string) {
+	format := "%.3g %s"
+	if got >= 100 {
+		format = "%.0f %s"
+	}
+	b.got = append(b.got, fmt.Sprintf(format, got, unit))
 }
 
 func (b *bench) check(err error) {
@@ -128,9 +165,9 @@ func (b *bench) check(err error) {
 }
 
 func (b *bench) String() string {
-	verdict := "met"
+	bars := strings.Join(b.bars, ", ")
 	if b.missed {
-		verdict = "MISSED"
+		bars += " **missed**"
 	}
-	return fmt.Sprintf("%-42s bar %-14s %-7s %s", strings.Join(b.got, ", "), strings.Join(b.bars, ", "), verdict, b.note)
+	return strings.Join(b.got, ", ") + " | " + bars + " | " + b.note
 }

@@ -14,36 +14,57 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// process is a permitd, or what takes its place in a comparison: this program, started as that.
+// process is a permitd: this program, started as that, or a release.
 type process struct {
 	*exec.Cmd
-	url  string
-	args []string
+	program string
+	source  string // the directory of a release; "": the checkout
+	url     string
+	args    []string
 }
 
 // permitd starts a server on these Redis nodes, or on a file of its own if there are none.
-func (b *bench) permitd(redis ...string) *process {
+func (b *bench) permitd(redis ...string) *process { return b.run("serve", b.storeFlags(redis)...) }
+
+// released is permitd for the last release.
+func (b *bench) released(redis ...string) *process {
+	program, err := baseline.Program()
+	b.check(err)
+	source, err := baseline.Source()
+	b.check(err)
+	return b.launch(&process{program: program, source: source}, "serve", b.storeFlags(redis))
+}
+
+func (b *bench) storeFlags(redis []string) []string {
 	if len(redis) == 0 {
-		return b.run("serve", "--data", b.TempDir())
+		return []string{"--data", b.TempDir()}
 	}
-	return b.run("serve", "--redis", strings.Join(redis, ","))
+	return []string{"--redis", strings.Join(redis, ",")}
 }
 
 // run starts a server on a free port and waits until it is ready.
 func (b *bench) run(what string, args ...string) *process {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	b.check(err)
-	_ = l.Close()
-	addr := l.Addr().String()
-	p := &process{url: "http://" + addr, args: append([]string{what, "--listen", addr}, args...)}
+	return b.launch(&process{program: os.Args[0]}, what, args)
+}
+
+func (b *bench) launch(p *process, what string, args []string) *process {
+	addr := b.freeAddress()
+	p.url, p.args = "http://"+addr, append([]string{what, "--listen", addr}, args...)
 	b.Cleanup(func() { p.end(syscall.SIGKILL) })
 	b.start(p)
 	return p
 }
 
+func (b *bench) freeAddress() string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	b.check(err)
+	b.check(l.Close())
+	return l.Addr().String()
+}
+
 // start starts a process, also again after its end.
 func (b *bench) start(p *process) {
-	p.Cmd = exec.Command(os.Args[0], p.args...)
+	p.Cmd = exec.Command(p.program, p.args...)
 	_, err := p.StdinPipe() // ends with this program: see endWithParent
 	b.check(err)
 	b.check(p.Start())
@@ -78,6 +99,18 @@ func (b *bench) resident(p *process) int {
 	_, err = fmt.Sscan(string(text), &size, &resident)
 	b.check(err)
 	return resident * os.Getpagesize()
+}
+
+// cpu is the time that a process has run, in user and kernel mode.
+func (b *bench) cpu(pid int) time.Duration {
+	const tick = 10 * time.Millisecond // USER_HZ
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	b.check(err)
+	_, afterName, _ := strings.Cut(string(text), ") ")
+	var user, system time.Duration
+	_, err = fmt.Sscan(strings.Join(strings.Fields(afterName)[11:13], " "), &user, &system)
+	b.check(err)
+	return (user + system) * tick
 }
 
 func (b *bench) client(url string) *client.Client {

@@ -1,0 +1,69 @@
+// Command driver acquires and releases through the Go client as fast as it can, each caller on its own semaphore.
+//
+// The benchmark builds this one file against the checkout and against the last release, so it may use only what that release has.
+// Like the drivers of the peers, it reads a number of milliseconds from each line of stdin, runs for so long, and prints the
+// number of pairs, the seconds that they took, and the median of a pair in nanoseconds.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"log"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+func main() {
+	url := flag.String("url", "", "of the server")
+	callers := flag.Int("callers", 100, "goroutines")
+	connections := flag.Int("connections", 1, "clients that the callers share")
+	text := flag.String("request", `{"Limit":1}`, "a client.Request as JSON")
+	flag.Parse()
+	var request client.Request
+	check(json.Unmarshal([]byte(*text), &request))
+	clients := make([]*client.Client, *connections)
+	for i := range clients {
+		c, err := client.New(client.Config{URL: *url})
+		check(err)
+		clients[i] = c
+	}
+	for {
+		var millis int64
+		if _, err := fmt.Scan(&millis); err != nil {
+			return
+		}
+		took := make([][]time.Duration, *callers)
+		began := time.Now()
+		end := began.Add(time.Duration(millis) * time.Millisecond)
+		var work sync.WaitGroup
+		for i := range took {
+			work.Go(func() { took[i] = pairs(clients[i%len(clients)], "bench"+strconv.Itoa(i), request, end) })
+		}
+		work.Wait()
+		seconds, all := time.Since(began).Seconds(), slices.Concat(took...)
+		slices.Sort(all)
+		fmt.Println(len(all), seconds, all[len(all)/2].Nanoseconds())
+	}
+}
+
+func pairs(c *client.Client, name string, r client.Request, end time.Time) (took []time.Duration) {
+	for began := time.Now(); began.Before(end) || took == nil; began = time.Now() {
+		lease, err := c.Acquire(context.Background(), name, r)
+		check(err)
+		check(lease.Release())
+		took = append(took, time.Since(began))
+	}
+	return took
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}

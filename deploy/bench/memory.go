@@ -1,0 +1,44 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+// memoryEach reports by how much a server grows for each of 100,000 requests that add makes over 20 connections.
+func (b *bench) memoryEach(p *process, add func(*client.Client)) {
+	const count = 100_000
+	clients := make([]*client.Client, 20)
+	for i := range clients {
+		clients[i] = b.client(p.url)
+	}
+	before := b.resident(p)
+	each(count, callers, func(i int) { add(clients[i%len(clients)]) })
+	after := b.resident(p)
+	b.report(float64(after-before)/count/1024, "KB each")
+	b.note = fmt.Sprintf("from %d to %d MB", before>>20, after>>20)
+}
+
+func (b *bench) leaseMemory() {
+	b.memoryEach(b.permitd(b.redis()...), func(c *client.Client) { b.hold(c, 1_000_000) })
+}
+
+func (b *bench) waiterMemory() {
+	p := b.permitd(b.redis()...)
+	_, err := b.client(p.url).Put(context.Background(), "bench", client.Definition{Limit: 1, Paused: true}, 0)
+	b.check(err)
+	b.memoryEach(p, func(c *client.Client) {
+		queued := make(chan error, 2)
+		var first sync.Once
+		go func() { // until the client is closed
+			tell := func(w client.Waiting) { first.Do(func() { queued <- w.Err }) }
+			_, err := c.Acquire(context.Background(), "bench", client.Request{Wait: time.Hour, Waiting: tell})
+			queued <- err
+		}()
+		b.check(<-queued)
+	})
+}

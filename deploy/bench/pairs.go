@@ -1,0 +1,183 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/server/client"
+)
+
+// baseline is the release that the checkout is compared with.
+const baseline = released.Format2
+
+// fsync makes a Redis node flush each write, as the manual recommends.
+var fsync = []string{"--appendonly", "yes", "--appendfsync", "always"}
+
+// driver is a process that acquires and releases when told to: see driver/main.go.
+type driver struct {
+	pid    int
+	in     io.Writer
+	out    *bufio.Reader
+	server *process // nil of a peer
+}
+
+// sample is what a driver did.
+type sample struct {
+	pairs, seconds       float64
+	medians              times // of a pair, one for each turn
+	serverCPU, clientCPU time.Duration
+}
+
+func (s sample) rate() float64 { return s.pairs / s.seconds }
+
+func (s sample) cpu() string {
+	return fmt.Sprintf("%.0f + %.0f µs", s.serverCPU.Seconds()*1e6/s.pairs, s.clientCPU.Seconds()*1e6/s.pairs)
+}
+
+// command runs a program in dir and returns its output.
+func (b *bench) command(dir, program string, args ...string) string {
+	cmd := exec.Command(program, args...)
+	cmd.Dir, cmd.Stderr = dir, os.Stderr
+	out, err := cmd.Output()
+	if err != nil {
+		b.Fatalf("bench: %v: %v\n%s", cmd, err, out)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+// inCheckout returns the absolute path of a file of the repository.
+func (b *bench) inCheckout(path string) string {
+	return filepath.Join(filepath.Dir(b.command("", "go", "env", "GOMOD")), path)
+}
+
+func (b *bench) startDriver(program string, args ...string) *driver {
+	cmd := exec.Command(program, args...)
+	cmd.Stderr = os.Stderr
+	in, err := cmd.StdinPipe()
+	b.check(err)
+	out, err := cmd.StdoutPipe()
+	b.check(err)
+	b.check(cmd.Start())
+	b.Cleanup(func() { _, _ = cmd.Process.Kill(), cmd.Wait() })
+	return &driver{pid: cmd.Process.Pid, in: in, out: bufio.NewReader(out)}
+}
+
+// drive starts a driver with the Go client of the server's own version.
+func (b *bench) drive(server *process, args ...string) *driver {
+	program := filepath.Join(b.TempDir(), "driver")
+	b.command(server.source, "go", "build", "-buildvcs=false", "-o", program, b.inCheckout("deploy/bench/driver/main.go"))
+	d := b.startDriver(program, append(args, "-url", server.url)...)
+	d.server = server
+	return d
+}
+
+// turn runs a driver for a time, and adds the result to s.
+func (b *bench) turn(d *driver, length time.Duration, s *sample) {
+	_, err := fmt.Fprintln(d.in, length.Milliseconds())
+	b.check(err)
+	var pairs, seconds float64
+	var median time.Duration
+	if _, err := fmt.Fscanln(d.out, &pairs, &seconds, &median); err != nil {
+		b.Fatalf("bench: the driver failed: %v", err)
+	}
+	s.pairs, s.seconds, s.medians = s.pairs+pairs, s.seconds+seconds, append(s.medians, median)
+}
+
+// alternate warms two drivers up, and measures them by turns.
+func (b *bench) alternate(one, other *driver) (sample, sample) {
+	drivers := [2]*driver{one, other}
+	var samples [2]sample
+	countCPU := func() { // called twice, it leaves the difference
+		for i, d := range drivers {
+			if s := &samples[i]; d.server != nil {
+				s.serverCPU, s.clientCPU = b.cpu(d.server.Process.Pid)-s.serverCPU, b.cpu(d.pid)-s.clientCPU
+			}
+		}
+	}
+	for _, d := range drivers {
+		b.turn(d, b.length/turns, &sample{})
+	}
+	countCPU()
+	for range turns {
+		for i, d := range drivers {
+			b.turn(d, b.length/turns/2, &samples[i])
+		}
+	}
+	countCPU()
+	return samples[0], samples[1]
+}
+
+// besideRelease compares the rates of the checkout and the release, on three nodes with fsync or on the embedded store.
+func (b *bench) besideRelease(bar float64, embedded bool, args ...string) {
+	var nodes, oldNodes []string
+	if !embedded {
+		nodes, oldNodes = b.redis(fsync...), b.redis(fsync...)
+	}
+	ours, old := b.alternate(b.drive(b.permitd(nodes...), args...), b.drive(b.released(oldNodes...), args...))
+	b.atLeast(bar, ours.rate()/old.rate(), "x the release")
+	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; CPU %s beside %s", ours.rate(), old.rate(), ours.cpu(), old.cpu())
+}
+
+// lone compares the time of a pair while nothing else goes on.
+func (b *bench) lone() {
+	ours, old := b.alternate(b.drive(b.permitd(b.redis()...), "-callers=1"), b.drive(b.released(b.redis()...), "-callers=1"))
+	now, before := ours.medians.at(0.5), old.medians.at(0.5)
+	b.atMost(0.7, now.Seconds()/before.Seconds(), "x the release")
+	b.note = fmt.Sprintf("%v beside %v; CPU %s beside %s", now, before, ours.cpu(), old.cpu())
+}
+
+// besidePlain compares semaphores of this definition with plain ones on another server.
+func (b *bench) besidePlain(server *process, d client.Definition, request string) {
+	c := b.client(server.url)
+	for i := range callers {
+		_, err := c.Put(context.Background(), "bench"+strconv.Itoa(i), d, 0)
+		b.check(err)
+	}
+	ours, plain := b.alternate(b.drive(server, "-request", request), b.drive(b.permitd(b.redis(fsync...)...)))
+	b.atLeast(0.8, ours.rate()/plain.rate(), "of plain")
+	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; CPU %s beside %s", ours.rate(), plain.rate(), ours.cpu(), plain.cpu())
+}
+
+func (b *bench) withWeights() {
+	server := b.permitd(b.redis(fsync...)...)
+	module, err := os.ReadFile(b.inCheckout("policies/guests/c/weights.wasm"))
+	b.check(err)
+	_, err = b.client(server.url).PutPolicy(context.Background(), "weights", bytes.NewReader(module))
+	b.check(err)
+	policy := &client.Binding{Name: "weights", Config: "attribute tier\ngold 1\nsilver 2\n* 4\n", Timeout: "1s"} // the machine is busy
+	b.besidePlain(server, client.Definition{Limit: 2, Policy: policy}, `{"Attributes":{"tier":"silver"}}`)
+}
+
+func (b *bench) withBudgets() {
+	ample := &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "1000000/1m"}, "tokens": {Rate: "1000000000/1m"}}}
+	d := client.Definition{Limit: 2, ShareBy: "tenant", ShareMax: 1, Limits: ample}
+	b.besidePlain(b.permitd(b.redis(fsync...)...), d, `{"Attributes":{"tenant":"acme"},"Cost":{"tokens":1000}}`)
+}
+
+// soak runs at full speed for five minutes, and compares the last with the third.
+func (b *bench) soak() {
+	const readings = 12 // of the memory in a minute: it rises and falls with each collection
+	d := b.drive(b.permitd(b.redis(fsync...)...))
+	var rates, megabytes [5]float64
+	for minute := range rates {
+		var s sample
+		for range readings {
+			b.turn(d, time.Minute/readings, &s)
+			megabytes[minute] += float64(b.resident(d.server)) / (1 << 20) / readings
+		}
+		rates[minute] = s.rate()
+	}
+	b.atLeast(0.9, rates[4]/rates[2], "x the rate")
+	b.atMost(1.1, megabytes[4]/megabytes[2], "x the memory")
+	b.note = fmt.Sprintf("by minute: %.0f pairs/s, %.0f MB", rates, megabytes)
+}
