@@ -8,7 +8,7 @@ This waits in line. The lease is kept alive until the block ends, through restar
 same with asyncio.
 """
 
-from ._channel import LostError, Permits, Problem, Request, Waiting
 from ._client import AsyncClient, AsyncLease, Client, Lease
+from ._request import LostError, Permits, Problem, Request, Waiting
 
 __all__ = ["AsyncClient", "AsyncLease", "Client", "Lease", "LostError", "Permits", "Problem", "Request", "Waiting"]

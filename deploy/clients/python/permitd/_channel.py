@@ -3,170 +3,51 @@
 import asyncio
 import contextlib
 import json
+import logging
 import math
+import os
 import random
-import re
-import secrets
-import ssl
-import time
+import weakref
 from collections.abc import Callable
-from dataclasses import dataclass, field
-from typing import Any, TypedDict
+from typing import Any
 
-from websockets.asyncio.client import connect
-from websockets.exceptions import ConnectionClosed, InvalidStatus, WebSocketException
-from websockets.typing import Subprotocol
+from websockets.asyncio.client import ClientConnection
+from websockets.exceptions import ConnectionClosed
 
-WAIT_MAX = 24 * 3600.0  # seconds, as all times here
-GRACE_MAX = 600.0  # the server cuts it to the TTL
+from ._clock import Clock, duration, now
+from ._request import Asked, LostError, Problem, Waiting
+from ._servers import Servers, explain, permanent
+
+GRACE_MAX = 600.0  # seconds, as all times here; the server cuts it to the TTL
 ANSWER_TIME_MAX = 5.0  # for a release to be confirmed
 
 DIAL_TIME_MAX = 5.0
 PING_EVERY = 5.0
 SILENCE_MAX = 7.0  # after a ping; then another connection is tried, while leases of the usual TTL are still valid
 ANSWER_LATE = 15.0  # after the end of a wait; the server looks for a leader for 10 s
-LOOK_EVERY = 0.2
+LOOK_EVERY = 0.18
+READ_TIME = 0.02  # for messages that have arrived to be read
+CLOSE_TIME_MAX = 1.0
 REDIAL_FIRST = 0.05
 REDIAL_MAX = 2.0
 
-UNAUTHENTICATED = 4401  # close code
 BACK = "-"  # begins the refs of releases and cancels; behind it stands the ref of the acquire
+TRY_ELSEWHERE = ("no_leader", "quorum_unavailable", "draining")  # refusals that another server may not give
 
-Duration = str | float
-"""A duration: "90s", "1h30m", or seconds."""
-
-
-class Problem(Exception):
-    """An error that the server reports. kind is stable: no_permit, limit_mismatch, …"""
-
-    def __init__(self, kind: str, detail: str = "", status: int = 0, **fields: Any) -> None:
-        super().__init__(f"{kind}: {detail}" if detail else kind)
-        self.kind = kind
-        self.detail = detail  # for people: what is wrong and what to do
-        self.status = status  # of HTTP
-        self.fields = fields  # the others that the documentation of the API lists
-
-    @property
-    def temporary(self) -> bool:
-        """Whether the same request may work soon."""
-        return self.status == 503 or self.kind == "too_many_requests"
-
-
-class LostError(Exception):
-    """Why a lease ended without release. reason is expired, released, broken, moved or deleted."""
-
-    def __init__(self, reason: str, detail: str = "") -> None:
-        super().__init__(f"the lease was lost: {reason}" + (f": {detail}" if detail else ""))
-        self.reason = reason
-        self.detail = detail  # what the operator who broke it said, or why it could not be renewed
-
-
-@dataclass(frozen=True)
-class Waiting:
-    """How a request waits."""
-
-    ahead: int = 0  # requests before it
-    expected: float = 0  # seconds that it may take, if leases are held as long as lately; 0: not known
-    most: float = 0  # seconds; 9 of 10 such waits are over by then
-    error: Exception | None = None  # the server cannot be reached, and is tried again; None: the request is in line
-
-
-@dataclass(frozen=True)
-class Permits:
-    """The permits of one semaphore that a lease has."""
-
-    semaphore: str
-    requested: int
-    weight: int  # how many it takes: what was requested, or what a policy made of that
-    slots: list[int]  # their numbers, from 0
-
-
-class Request(TypedDict, total=False):
-    """What to ask for. Every field may be left out."""
-
-    permits: int | str  # default: 1. "all_free": as many as are free now; it never waits
-    also: dict[str, int]  # permits of further semaphores in the same lease: all are granted, or none
-    limit: int  # creates missing semaphores with this limit; without it, a missing one is an error
-    wait: Duration  # how long to wait in line. Default and maximum: 24h. 0: only try, and never overtake a waiter
-    ttl: Duration  # how long the lease outlives its holder. Default: the semaphore's, usually 30s. 0, for operators: until its release
-    holder: str  # who it is, for people. Default: user and address
-    priority: int  # a head start in line of 10 s each, -100 to 100. Default: 0
-    key: str  # names the request: asking again with it, on any machine, is the same request. Default: random
-    place: str  # takes up the place in line that an earlier refusal names
-    attributes: dict[str, str]  # for the semaphore's policy, and its share_by
-    supersede: str  # a group: ends the waiting requests of the same group, user and semaphore
-    supersede_holders: bool  # breaks their leases, too
-    on_waiting: Callable[[Waiting], None]  # called when the request is in line, when its place has changed, and when the server
-    # cannot be reached. It must not block
-
-
-@dataclass(eq=False)
-class Asked:
-    """A request, and the lease that comes of it."""
-
-    semaphore: str
-    message: dict[str, Any]
-    began: float
-    deadline: float  # of the wait
-    on_waiting: Callable[[Waiting], None]
-    ref: str = ""
-    answer: asyncio.Future[None] = field(init=False)  # done when it is granted
-    done: asyncio.Event = field(default_factory=asyncio.Event)  # the server has nothing to do with it any more
-    on_lost: Callable[[], None] = lambda: None
-    grant: dict[str, Any] = field(default_factory=dict)  # as it was when it was granted
-    asked: float = 0  # when the last acquire or attach was sent
-    again: float = math.inf  # when to ask again after a temporary refusal
-    granted: bool = False
-    unsure: bool = False  # granted, but a ping has to tell whether the message was old
-    releasing: bool = False
-    end: float = 0  # of the validity, on the leader's clock
-    until: float = 0  # when the validity is over, at the earliest
-    lost: LostError | None = None
-
-    def validity(self) -> float:
-        return 0 if self.lost or self.releasing else max(0, self.until - now())
-
-    def tell(self, waiting: Waiting) -> None:
-        """Has on_waiting called, whose errors are the program's own."""
-        if not self.releasing:
-            asyncio.get_running_loop().call_soon(self.on_waiting, waiting)
-
-    def reply(self, error: Exception | None) -> None:
-        """Tells acquire what became of its request. Only the first answer counts."""
-        if self.answer.done():
-            return
-        if error:
-            self.answer.set_exception(error)
-        else:
-            self.answer.set_result(None)
-
-
-def ask(semaphore: str, request: Request) -> Asked:
-    """Makes a request for Channel.acquire."""
-    message: dict[str, Any] = {"key": secrets.token_urlsafe(16), **request}
-    wait, ttl = seconds(message.pop("wait", WAIT_MAX)), seconds(message.get("ttl", 0))
-    if message.get("permits") == "all_free":
-        wait = 0
-    if "ttl" in message:
-        message["ttl"] = duration(ttl)
-    if also := message.pop("also", None):
-        message["permits"] = {**also, semaphore: message.get("permits", 1)}
-    else:
-        message["semaphore"] = semaphore
-    on_waiting, began = message.pop("on_waiting", lambda _: None), now()
-    return Asked(semaphore, message, began, began + wait, on_waiting)
+log = logging.getLogger("permitd")
 
 
 class Channel:
     """Holds all leases of a client. When the connection breaks, it makes another one, attaches the leases, and asks again for those
     that wait. All its methods belong to one event loop."""
 
-    def __init__(self, url: str, token: str | None, tls: ssl.SSLContext | None) -> None:
-        if not re.match(r"https?://[^/]", url):
-            raise ValueError(f"{url!r} is not an http or https URL")
-        self._url = "ws" + url.rstrip("/").removeprefix("http") + "/v1/ws"
-        self._headers = {"Authorization": f"Bearer {token}"} if token else {}
-        self._tls = tls
+    def __init__(self, servers: Servers) -> None:
+        self._servers = servers
+        self._turn = 0  # counts connections, which go round the servers
+        self._pid = os.getpid()
+        self._ws: ClientConnection | None = None
+        self._dropped: Exception | None = None  # why this client ended the connection
+        self._budgets = False  # whether the server knows cost, used and backoff
         self._asked: dict[str, Asked] = {}  # by ref, from acquire until the server has nothing to do with them any more
         self._leases: dict[str, Asked] = {}  # the granted ones, by id
         self._last = 0  # ref
@@ -174,18 +55,33 @@ class Channel:
         self._task: asyncio.Task[None] | None = None
         self._queue: asyncio.Queue[dict[str, Any]] | None = None  # to be sent; None: there is no connection
         self._failed: Exception | None = None  # why there was none
-        self._failed_at = 0.0
+        self._rejections = 0  # permanent failures in a row
+        self._logged: set[str] = set()  # since the server last served a request
+        self._heard = 0.0  # when the server last said something
         self._clock = Clock()
         self._pinged = 0.0  # when the ping was sent that is not answered; 0: there is none
         self._next_ping = 0.0
         self._connected = 0.0  # when the server was connected for certain
         self._pause = 0.0  # before the next connection, as the server wishes
+        _channels.add(self)
+
+    @property
+    def inherited(self) -> bool:
+        """Whether this is a forked child's copy. The connection and the leases belong to the parent."""
+        return self._pid != os.getpid()
+
+    def disown(self) -> None:
+        """Lets go of the parent's socket in a forked child: the child must neither write to it nor keep it open."""
+        if self._ws and not self._ws.transport.is_closing():
+            with open(os.devnull, "rb") as null:  # the socket object still owns the number, so that must stay taken
+                os.dup2(null.fileno(), self._ws.transport.get_extra_info("socket").fileno(), inheritable=False)
+        self._ws = None
 
     async def acquire(self, a: Asked) -> None:
         """Waits until a request is granted."""
         if self._closed:
             a.done.set()
-            raise _closed()
+            raise closed_error()
         self._last += 1
         a.ref, a.answer = str(self._last), asyncio.get_running_loop().create_future()
         self._asked[a.ref] = a
@@ -205,7 +101,8 @@ class Channel:
             async with asyncio.timeout(ANSWER_TIME_MAX):
                 await a.done.wait()
         except TimeoutError:
-            raise TimeoutError(f"the server did not confirm the release of {a.semaphore}; the lease ends when its TTL is over") from None
+            text = f"the server did not confirm the release of {a.semaphore}; the lease ends when its TTL is over"
+            raise a.lost or TimeoutError(text) from None
         if a.lost:
             raise a.lost
 
@@ -225,81 +122,122 @@ class Channel:
     async def _run(self) -> None:
         """Keeps a connection as long as there is something to hold or to ask for."""
         look = asyncio.create_task(self._look())
-        pause = 0.0
+        backoff, failures = 0.0, 0
         try:
             while self._asked:
                 began = now()
-                error = await self._serve()
-                pause = REDIAL_FIRST if now() - began > REDIAL_MAX else min(max(2 * pause, REDIAL_FIRST), REDIAL_MAX)
-                pause = max(pause, self._pause)
-                for a in self._leases.values():
-                    pause = min(pause, max(REDIAL_FIRST, (a.until - now()) / 8))  # or the lease is lost by it
+                self._broke(await self._serve())
+                if self._heard - began > REDIAL_MAX:  # it worked for a while
+                    backoff, failures = 0, 0
+                self._turn += 1
+                failures += 1
+                if failures % len(self._servers) == 0:
+                    backoff = min(max(2 * backoff, REDIAL_FIRST), REDIAL_MAX)
+                    pause = min(max(backoff, self._pause), max(REDIAL_FIRST, self._time_left() / 8))  # or a lease is lost by it
+                    await asyncio.sleep(pause * random.uniform(0.5, 1.5))  # not all clients at once
                 self._pause = 0
-                self._broke(error)
-                await asyncio.sleep(pause * random.uniform(0.5, 1.5))  # not all clients at once
-        finally:
+        except asyncio.CancelledError:  # not finally, which also runs when a forked child collects its copy of this task
             look.cancel()
             for a in list(self._asked.values()):
                 self._forget(a)
+            raise
+        look.cancel()
+
+    def _time_left(self) -> float:
+        """The shortest validity of all leases."""
+        return min((a.until for a in self._leases.values()), default=math.inf) - now()
 
     async def _serve(self) -> Exception:
         """Makes a connection, takes up everything over it, and returns why it ended."""
+        patience = min(DIAL_TIME_MAX, max(1, self._time_left() / 2)) if len(self._servers) > 1 else DIAL_TIME_MAX
+        queue: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+        writer = self._dropped = None
         try:
-            async with connect(
-                self._url, subprotocols=[Subprotocol("permitd.v1")], additional_headers=self._headers, ssl=self._tls,
-                open_timeout=DIAL_TIME_MAX, close_timeout=1, ping_interval=PING_EVERY, ping_timeout=SILENCE_MAX,
-            ) as ws:  # fmt: skip
-                self._queue = asyncio.Queue()
-                writer = asyncio.create_task(_write(ws.send, self._queue))
-                self._pinged = 0
-                self._ping()
-                for a in list(self._asked.values()):
-                    self._resume(a)
-                try:
-                    while True:
-                        self._hear(json.loads(await ws.recv()))
-                except asyncio.CancelledError:  # the event loop ends
-                    for a in list(self._asked.values()):
-                        self._give_back(a)
-                    while not self._queue.empty():
-                        await ws.send(json.dumps(self._queue.get_nowait()))
-                    raise
-                finally:
-                    self._queue = None
-                    writer.cancel()
-        except InvalidStatus as refused:
-            return problem_of(refused.response.status_code, refused.response.body)
-        except ConnectionClosed as closed:
-            if closed.rcvd and closed.rcvd.code == UNAUTHENTICATED:
-                return Problem("unauthenticated", "a token is needed, or this one is not valid any more", 401)
-            return closed
-        except (OSError, WebSocketException, ValueError, LookupError) as error:  # the last two: it does not speak as permitd does
-            return error
+            async with asyncio.timeout(patience):
+                ws = self._ws = await self._servers.connect(self._turn)
+                writer = asyncio.create_task(_write(ws.send, queue))
+                self._pinged, self._next_ping = now(), now() + PING_EVERY
+                queue.put_nowait({"type": "ping", "ref": "ping"})
+                m = json.loads(await ws.recv())  # the welcome
+            self._queue, self._budgets, self._rejections = queue, "budgets" in (m.get("features") or ()), 0
+            for a in list(self._asked.values()):
+                self._resume(a)
+            while True:
+                self._hear(m)
+                m = json.loads(await ws.recv())
+        except asyncio.CancelledError:  # the client is closed, or the event loop ends
+            if writer:
+                writer.cancel()
+            await self._leave()
+            raise
+        except Exception as error:  # whatever it is, callers must hear of it
+            if writer:
+                writer.cancel()
+            reason = self._dropped or explain(error)
+            self._drop(reason)
+            return reason
+
+    async def _leave(self) -> None:
+        """Releases everything and closes the connection, without waiting long for a server that is silent."""
+        if (ws := self._ws) and (queue := self._queue):
+            for a in list(self._asked.values()):
+                self._give_back(a)
+            with contextlib.suppress(TimeoutError, ConnectionClosed):
+                async with asyncio.timeout(CLOSE_TIME_MAX):
+                    while not queue.empty():
+                        await ws.send(json.dumps(queue.get_nowait()))
+                    await ws.close()
+        self._drop(closed_error())
+
+    def _drop(self, why: Exception) -> None:
+        """Ends the connection at once."""
+        if self._ws:
+            self._ws.transport.abort()
+        self._ws, self._queue, self._dropped = None, None, why
 
     def _broke(self, error: Exception) -> None:
         """Notes that there is no connection and why."""
-        self._failed, self._failed_at = error, now()
-        final = isinstance(error, Problem) and error.status < 500 and not error.temporary
+        self._failed = error
+        self._rejections = self._rejections + 1 if permanent(error) else 0
+        final = self._rejections >= len(self._servers) or isinstance(error, Problem) and error.status == 401
         for a in list(self._asked.values()):
             if a.granted:
                 continue  # it is attached to the next connection, or lost in time
-            if final or a.releasing:
+            a.failures += 1
+            if a.releasing:
+                self._forget(a)
+            elif final:
                 a.reply(error)
                 self._forget(a)
             else:
                 a.tell(Waiting(error=error))
+        if self._asked:
+            self._log_retry(error)
+
+    def _log_retry(self, error: Exception) -> None:
+        """Logs each kind of error once for each server and outage."""
+        name = self._servers.name(self._turn)
+        if (key := f"{name} {getattr(error, 'kind', type(error))}") not in self._logged:
+            self._logged.add(key)
+            log.warning("permitd at %s: %s; retrying", name, error)
 
     def _hear(self, m: dict[str, Any]) -> None:
         """Takes in a message. Unknown ones are ignored."""
+        self._heard = now()
+        if m["type"] in ("waiting", "granted"):
+            self._logged.clear()
         a, lease = self._asked.get(m.get("ref", "")), self._leases.get(m.get("id", ""))
         match m["type"]:
             case "waiting" if a:
                 a.message["place"] = m.get("place", "")
-                a.tell(Waiting(m["ahead"], m.get("expected_ms", 0) / 1000, m.get("most_ms", 0) / 1000))
+                cause = {name: m[name] for name in ("cause", "budget", "share", "share_max", "detail") if name in m}
+                a.tell(Waiting(m["ahead"], m.get("expected_ms", 0) / 1000, m.get("most_ms", 0) / 1000, **cause))
             case "granted" if a and not a.releasing:  # or it will be released: the server has been told
                 self._grant(a, m)
             case "renewed" | "expiring" if lease:
                 self._extend(lease, m)
+            case "revoked" if lease and not lease.releasing:
+                self._revoke(lease, m)
             case "pong":
                 self._pong(m)
             case "lost" if lease and lease.releasing and m["reason"] == "released":
@@ -316,12 +254,15 @@ class Channel:
                 self._pause = m["reconnect_after_ms"] / 1000
 
     def _send(self, type: str, ref: str, **fields: Any) -> None:
-        assert self._queue is not None  # all callers have looked
-        self._queue.put_nowait({"type": type, "ref": ref, **fields})
+        if not self._budgets:
+            fields = {name: value for name, value in fields.items() if name not in ("cost", "used", "backoff")}
+        if self._queue:  # or all is said again over the next connection
+            self._queue.put_nowait({"type": type, "ref": ref, **fields})
 
     def _resume(self, a: Asked) -> None:
         """Asks for a lease, attaches it, or gives it back, whatever is due."""
         a.again = math.inf
+        a.expect_renewal()
         if a.releasing:
             self._release(a)
             return
@@ -335,7 +276,7 @@ class Channel:
         """Releases a lease, or takes its request out of the line."""
         if a.releasing or a.ref not in self._asked:
             return
-        a.releasing = True
+        a.releasing, a.held_until = True, now()
         if self._queue:
             self._release(a)
         elif not a.granted:  # the server has noticed that the connection is gone
@@ -343,7 +284,7 @@ class Channel:
 
     def _release(self, a: Asked) -> None:
         if a.granted:
-            self._send("release", BACK + a.ref, lease=a.grant["lease"])
+            self._send("release", BACK + a.ref, lease=a.grant["lease"], **a.settlement)
         else:
             self._send("cancel", BACK + a.ref, of=a.ref)
 
@@ -351,6 +292,7 @@ class Channel:
         """Takes in that a lease was granted, or is attached to this connection. A message that seems to be old may just come from a
         leader whose clock is behind that of the one before, so a ping tells before anyone trusts the lease."""
         if not a.granted:
+            self._leases.pop(a.grant.get("id", ""), None)  # of an earlier connection, and never delivered
             a.grant = m
             self._leases[m["id"]] = a
         self._clock.learn(a.asked, (m["clock_ms"] + 1) / 1000)
@@ -367,10 +309,20 @@ class Channel:
 
     def _extend(self, a: Asked, m: dict[str, Any]) -> None:
         """Takes in a message that says how long a lease is valid. One without a TTL lives until it is released."""
+        a.final = a.final or m["type"] in ("expiring", "revoked")
+        a.expect_renewal()
         forever = m["type"] == "granted" and "ttl_ms" not in m
         a.end = math.inf if forever else (m["clock_ms"] + m.get("validity_ms", 0)) / 1000
         self._connected = max(self._connected, self._clock.when(m["clock_ms"] / 1000))  # it was sent then, or later
         self._trust(a)
+
+    def _revoke(self, a: Asked, m: dict[str, Any]) -> None:
+        """Tells the program to stop. The lease stays until the program releases it, since the work still runs."""
+        self._extend(a, m)
+        a.until = min(a.until, self._clock.when(a.end))
+        self._signal(a, LostError("revoked", m.get("detail", "")))
+        if not a.granted:
+            self._give_back(a)
 
     def _trust(self, a: Asked) -> None:
         """Takes in what is known by now: the end of the validity, and until when the server was connected. If it sees the connection
@@ -390,15 +342,23 @@ class Channel:
         self._connected, self._pinged = max(self._connected, self._pinged), 0
         for a in self._leases.values():
             self._trust(a)
-            if a.unsure:
+            if a.unsure and not a.releasing:
                 self._deliver(a)
 
     def _refused(self, a: Asked, problem: Problem) -> None:
         """Takes in that a request failed. Temporary failures are tried again."""
+        may_wait = a.granted or now() < a.deadline
         if problem.fields.get("field") == "place" and a.message.pop("place", ""):
             self._resume(a)  # the cluster has lost everything, and its secret too
-        elif problem.temporary and (a.granted or now() < a.deadline):
+        elif problem.kind in TRY_ELSEWHERE and len(self._servers) > 1 and (may_wait or a.failures < len(self._servers) - 1):
+            self._drop(problem)
+        elif problem.kind in ("bad_request", "upgrade_required") and a.releasing and a.settlement:
+            log.warning("permitd: %s; releasing %s without settle and backoff", problem, a.semaphore)
+            a.settlement = {}
+            self._release(a)
+        elif problem.temporary and may_wait or a.granted and problem.status >= 500:
             a.again = now() + random.uniform(0.5, 1.5)
+            self._log_retry(problem)
             if not a.granted:
                 a.tell(Waiting(error=problem))
         elif a.granted:
@@ -410,39 +370,56 @@ class Channel:
 
     def _lose(self, a: Asked, reason: str, detail: str) -> None:
         """Ends a lease that is not held any more."""
-        a.lost = LostError(reason, detail)
-        a.reply(a.lost)
-        a.on_lost()
+        self._signal(a, LostError(reason, detail))
         self._forget(a)
+
+    def _signal(self, a: Asked, lost: LostError) -> None:
+        """Tells the program of a loss, once."""
+        if not a.lost:
+            a.lost = lost
+            a.reply(lost)
+            a.on_lost()
 
     def _forget(self, a: Asked) -> None:
         """Drops a request that the server has nothing to do with any more."""
         self._asked.pop(a.ref, None)
         self._leases.pop(a.grant.get("id", ""), None)
-        a.reply(_closed())  # unless there was another answer
+        a.reply(closed_error())  # unless there was another answer
         a.done.set()
 
     async def _look(self) -> None:
         """Does what is due by the clock, again and again: timers stand still while the machine is suspended."""
         while True:
             await asyncio.sleep(LOOK_EVERY)
-            if self._queue and now() >= self._next_ping:
-                self._ping()
+            time = now()
+            await asyncio.sleep(READ_TIME)  # if the loop was blocked, renewals from before that time are waiting
+            if self._queue:
+                self._check_connection(time)
             for a in list(self._asked.values()):
-                self._look_at(a, now())
+                self._look_at(a, time)
+
+    def _check_connection(self, time: float) -> None:
+        if self._pinged and time > max(self._pinged, self._heard) + SILENCE_MAX:
+            self._drop(ConnectionError("it is connected but does not answer"))
+        elif len(self._servers) > 1 and any(time > a.renewal_due and not a.final for a in self._leases.values()):
+            self._drop(ConnectionError("it does not renew leases"))
+        elif time >= self._next_ping:
+            self._ping()
 
     def _look_at(self, a: Asked, time: float) -> None:
+        if self._queue:
+            overdue = not a.releasing and time >= a.deadline + ANSWER_LATE * len(self._servers)
+        else:
+            overdue = a.failures >= len(self._servers) and time >= a.deadline
         if a.granted and time >= a.until:
-            if self._queue:
+            if not a.final:
                 self._release(a)  # or the server would go on renewing it
-            if a.releasing:
+            if a.held_until < a.until:
                 self._forget(a)
             else:
                 self._lose(a, "expired", "it was not renewed in time")
-        elif not a.granted and (
-            not a.releasing and time >= a.deadline + ANSWER_LATE if self._queue else self._failed_at > a.began and time >= a.deadline
-        ):
-            error = ConnectionError(f"no answer from {self._url} in time: {self._failed or 'it is connected but does not answer'}")
+        elif not a.granted and overdue:
+            error = ConnectionError(f"no answer from {self._servers} in time: {self._failed or 'it is connected but does not answer'}")
             error.__cause__ = self._failed
             a.reply(error)
             self._give_back(a)
@@ -450,55 +427,19 @@ class Channel:
             self._resume(a)
 
 
-class Clock:
-    """Bounds what the leader's clock shows by now: a message may be read late, and the time in it is then over."""
-
-    def __init__(self) -> None:
-        self._ahead = math.inf  # of this machine's clock, at most
-        self._at = 0.0  # when that was learned
-
-    def learn(self, sent: float, shown: float) -> None:
-        """Takes in what the leader's clock showed some time after sent."""
-        ahead, time = shown - sent, now()
-        known = self._ahead + (time - self._at) / 1000  # clocks drift apart by a thousandth at most
-        if ahead <= known or shown - time > known:  # or it is another cluster's
-            self._ahead, self._at = ahead, time
-
-    def when(self, t: float) -> float:
-        """The earliest time on this machine's clock at which the leader's may show t."""
-        return t - self._ahead - (now() - self._at) / 1000
+_channels: weakref.WeakSet[Channel] = weakref.WeakSet()
 
 
-def now() -> float:
-    """Only grows, and on Linux counts the time that the machine is suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
+def _after_fork() -> None:
+    for channel in _channels:
+        channel.disown()
 
 
-_UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
 
 
-def seconds(duration: Duration) -> float:
-    """Reads "90s" and "1h30m". Numbers are seconds already."""
-    if not isinstance(duration, str):
-        return duration
-    if not re.fullmatch(r"([\d.]+(ms|s|m|h))+", duration):
-        raise ValueError(f'{duration!r} is not a duration such as "90s" or "1h30m"')
-    return sum(float(n) * _UNITS[unit] for n, unit in re.findall(r"([\d.]+)([a-z]+)", duration))
-
-
-def duration(seconds: float) -> str:
-    return f"{math.ceil(seconds * 1000)}ms"
-
-
-def problem_of(status: int, body: bytes | bytearray) -> Problem:
-    """Reads a problem. What is none, from a proxy for example, gets the kind unexpected."""
-    try:
-        return Problem(**{**json.loads(body), "status": status})
-    except (ValueError, TypeError):
-        return Problem("unexpected", f"the server answered with the status {status}", status)
-
-
-def _closed() -> Exception:
+def closed_error() -> Exception:
     return RuntimeError("the client is closed")
 
 

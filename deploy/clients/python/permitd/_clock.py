@@ -1,0 +1,53 @@
+"""Clocks and durations, in seconds."""
+
+import math
+import re
+import sys
+import time
+from datetime import timedelta
+
+Duration = str | float | timedelta
+"""A duration: "90s", "1h30m", a timedelta, or seconds."""
+
+
+class Clock:
+    """Bounds what the leader's clock shows by now: a message may be read late, and the time in it is then over."""
+
+    def __init__(self) -> None:
+        self._ahead = math.inf  # of this machine's clock, at most
+        self._at = 0.0  # when that was learned
+
+    def learn(self, sent: float, shown: float) -> None:
+        """Takes in what the leader's clock showed some time after sent."""
+        ahead, time = shown - sent, now()
+        known = self._ahead + (time - self._at) / 1000  # clocks drift apart by a thousandth at most
+        if ahead <= known or shown - time > known:  # or it is another cluster's
+            self._ahead, self._at = ahead, time
+
+    def when(self, t: float) -> float:
+        """The earliest time on this machine's clock at which the leader's may show t."""
+        return t - self._ahead - (now() - self._at) / 1000
+
+
+def now() -> float:
+    """Only grows, and counts the time that the machine is suspended, which time.monotonic does not on Linux and macOS."""
+    clock = getattr(time, "CLOCK_MONOTONIC_RAW" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
+    return time.monotonic() if clock is None else time.clock_gettime(clock)
+
+
+_UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
+
+
+def seconds(duration: Duration) -> float:
+    """Reads "90s" and "1h30m". Numbers are seconds already."""
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    if not isinstance(duration, str) and math.isfinite(duration * 1000):
+        return float(duration)
+    if not isinstance(duration, str) or not re.fullmatch(r"([\d.]+(ms|s|m|h))+", duration):
+        raise ValueError(f'{duration!r} is not a duration such as "90s" or "1h30m"')
+    return sum(float(n) * _UNITS[unit] for n, unit in re.findall(r"([\d.]+)([a-z]+)", duration))
+
+
+def duration(seconds: float) -> str:
+    return f"{math.ceil(seconds * 1000)}ms"

@@ -1,0 +1,171 @@
+"""Requests, and the answers and errors that come of them."""
+
+import asyncio
+import json
+import math
+import secrets
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, TypedDict
+
+from ._clock import Duration, duration, now, seconds
+
+WAIT_MAX = 24 * 3600.0  # seconds, as all times here
+REQUEST_MAX = 63 * 1024  # bytes; the server closes the connection at 64 KB, and the channel adds fields of its own
+
+
+class Problem(Exception):
+    """An error that the server reports. kind is stable: no_permit, limit_mismatch, …"""
+
+    def __init__(self, kind: str, detail: str = "", status: int = 0, **fields: Any) -> None:
+        super().__init__(f"{kind}: {detail}" if detail else kind)
+        self.kind = kind
+        self.detail = detail  # for people: what is wrong and what to do
+        self.status = status  # of HTTP
+        self.fields = fields  # the others that the documentation of the API lists
+
+    @property
+    def temporary(self) -> bool:
+        """Whether the same request may work soon."""
+        return self.status == 503 or self.kind == "too_many_requests"
+
+
+class LostError(Exception):
+    """Why a lease ended without release. reason is expired, revoked, released, broken, moved or deleted."""
+
+    def __init__(self, reason: str, detail: str = "") -> None:
+        super().__init__(f"the lease was lost: {reason}" + (f": {detail}" if detail else ""))
+        self.reason = reason
+        self.detail = detail  # what the operator who revoked or broke it said, or why it could not be renewed
+
+
+@dataclass(frozen=True)
+class Waiting:
+    """How a request waits."""
+
+    ahead: int = 0  # requests before it
+    expected: float = 0  # seconds that it may take, if leases are held as long as lately; 0: not known
+    most: float = 0  # seconds; 9 of 10 such waits are over by then
+    error: Exception | None = None  # the server cannot be reached, and is tried again; None: the request is in line
+    cause: str = ""  # what it waits for: permits, budget, backoff, share, reserved, paused or recovering
+    budget: str = ""  # the budget that is short
+    share: str = ""  # the share that is at its cap
+    share_max: int = 0  # that cap
+    detail: str = ""  # the cause as a sentence for people
+
+
+@dataclass(frozen=True)
+class Permits:
+    """The permits of one semaphore that a lease has."""
+
+    semaphore: str
+    requested: int
+    weight: int  # how many it takes: what was requested, or what a policy made of that
+    slots: list[int]  # their numbers, from 0
+    slot_names: list[str] = field(default_factory=list)  # if the semaphore names its slots
+    cost: dict[str, int] = field(default_factory=dict)  # what was charged, by budget
+
+
+class Request(TypedDict, total=False):
+    """What to ask for. Every field may be left out."""
+
+    permits: int | str  # default: 1. "all_free": as many as are free now; it never waits
+    also: dict[str, int]  # permits of further semaphores in the same lease: all are granted, or none
+    cost: dict[str, int]  # what the work is expected to use, by budget. Default: 1 of each
+    limit: int  # creates missing semaphores with this limit; without it, a missing one is an error
+    wait: Duration  # how long to wait in line. Default and maximum: 24h. 0: only try, and never overtake a waiter
+    ttl: Duration  # how long the lease outlives its holder. Default: the semaphore's, usually 30s. 0, for operators: until its release
+    holder: str  # who it is, for people. Default: user and address
+    priority: int  # a head start in line of 10 s each, -100 to 100. Default: 0
+    key: str  # names the request: asking again with it, on any machine, is the same request. Default: random
+    place: str  # takes up the place in line that an earlier refusal names
+    attributes: dict[str, str]  # for the semaphore's policy, and its share_by
+    supersede: str  # a group: ends the waiting requests of the same group, user and semaphore
+    supersede_holders: bool  # revokes their leases, too, and waits until those have ended
+    on_waiting: Callable[[Waiting], None]  # called when the request is in line, when its place has changed, and when the server
+    # cannot be reached. It must not block
+
+
+@dataclass(eq=False, repr=False)  # a repr would show the secret of the lease
+class Asked:
+    """A request, and the lease that comes of it."""
+
+    semaphore: str
+    message: dict[str, Any]
+    began: float
+    deadline: float  # of the wait
+    on_waiting: Callable[[Waiting], None]
+    ref: str = ""
+    answer: asyncio.Future[None] = field(init=False)  # done when it is granted
+    done: asyncio.Event = field(default_factory=asyncio.Event)  # the server has nothing to do with it any more
+    on_lost: Callable[[], None] = lambda: None
+    grant: dict[str, Any] = field(default_factory=dict)  # as it was when it was granted
+    asked: float = 0  # when the last acquire or attach was sent
+    again: float = math.inf  # when to ask again after a temporary refusal
+    granted: bool = False
+    unsure: bool = False  # granted, but a ping has to tell whether the message was old
+    releasing: bool = False
+    end: float = 0  # of the validity, on the leader's clock
+    until: float = 0  # when the validity is over, at the earliest
+    lost: LostError | None = None
+    failures: int = 0  # connections that failed since it began
+    renewal_due: float = math.inf  # when the next renewal is overdue
+    final: bool = False  # the server renews it no more
+    held_until: float = math.inf  # when the program released it
+    settlement: dict[str, Any] = field(default_factory=dict)  # used and backoff, for the release
+
+    def validity(self) -> float:
+        return 0 if self.lost or self.releasing else max(0, self.until - now())
+
+    def expect_renewal(self) -> None:
+        """Restarts the wait for a renewal. They come at each third of the TTL."""
+        ttl = self.grant.get("ttl_ms", math.inf) / 1000
+        self.renewal_due = now() + max(ttl / 2, ttl / 3 + 0.5)
+
+    def tell(self, waiting: Waiting) -> None:
+        """Has on_waiting called, whose errors are the program's own."""
+        if not self.releasing:
+            asyncio.get_running_loop().call_soon(self.on_waiting, waiting)
+
+    def reply(self, error: Exception | None) -> None:
+        """Tells acquire what became of its request. Only the first answer counts."""
+        if self.answer.done():
+            return
+        if error:
+            self.answer.set_exception(error)
+        else:
+            self.answer.set_result(None)
+
+
+def ask(semaphore: str, request: Request) -> Asked:
+    """Makes a request for Channel.acquire."""
+    if reserved := request.keys() & {"type", "ref", "grace"}:
+        raise TypeError(f"acquire() got an unexpected keyword argument {min(reserved)!r}")
+    message: dict[str, Any] = {**request, "key": request.get("key") or secrets.token_urlsafe(16)}
+    wait, ttl = seconds(message.pop("wait", WAIT_MAX)), seconds(message.get("ttl", 0))
+    if message.get("permits") == "all_free":
+        wait = 0
+    if "ttl" in message:
+        message["ttl"] = duration(ttl)
+    if also := message.pop("also", None):
+        message["permits"] = {**also, semaphore: message.get("permits", 1)}
+    else:
+        message["semaphore"] = semaphore
+    on_waiting, began = message.pop("on_waiting", None) or (lambda _: None), now()
+    return Asked(semaphore, checked(message), began, began + wait, on_waiting)
+
+
+def checked(fields: dict[str, Any]) -> dict[str, Any]:
+    """Copies the fields of a message. Raises TypeError or ValueError if they cannot be sent, so that only their own call fails."""
+    text = json.dumps(fields, allow_nan=False)
+    if len(text) > REQUEST_MAX:
+        raise ValueError(f"the request is too large: {len(text)} bytes, and at most {REQUEST_MAX} are allowed")
+    return dict(json.loads(text))
+
+
+def problem_of(status: int, body: bytes | bytearray) -> Problem:
+    """Reads a problem. What is none, from a proxy for example, gets the kind unexpected."""
+    try:
+        return Problem(**{**json.loads(body), "status": status})
+    except (ValueError, TypeError):
+        return Problem("unexpected", f"the server answered with the status {status}", status)

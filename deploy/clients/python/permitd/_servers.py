@@ -1,0 +1,133 @@
+"""Which servers a client uses, how it connects to them, and what a failure means."""
+
+import ipaddress
+import logging
+import os
+import re
+import ssl
+from pathlib import Path
+from urllib.parse import SplitResult, urlsplit
+
+from websockets.asyncio.client import ClientConnection, connect
+from websockets.exceptions import ConnectionClosed, InvalidProxy, InvalidStatus, InvalidURI
+from websockets.typing import Subprotocol
+from websockets.uri import parse_uri
+
+from ._request import Problem, problem_of
+
+DEFAULT_URL = "http://127.0.0.1:7707"
+SCHEMES = {"http": "ws", "https": "wss", "ws": "ws", "wss": "wss"}
+SUBPROTOCOLS = [Subprotocol("permitd.v1"), Subprotocol("permitd.revoke")]
+UNAUTHENTICATED = 4401  # close code
+ANSWER_MAX = 16 << 20  # bytes
+
+# At DEBUG, websockets logs headers and frames: the token and the secrets of leases.
+_wire_log = logging.getLogger("permitd.websockets")
+_wire_log.setLevel(logging.INFO)
+
+
+class ProxyError(ConnectionError):
+    """The proxy that the environment names cannot be used."""
+
+
+class Servers:
+    """A list of servers, with the credentials for them. Turn n is that of server n modulo their number."""
+
+    def __init__(self, url: str | None, token: str | None, tls: ssl.SSLContext | None) -> None:
+        if not url:  # only then: the environment's token is not meant for a server that the program names
+            url = os.environ.get("PERMITD_URL") or DEFAULT_URL
+            if not token:
+                file = os.environ.get("PERMITD_TOKEN_FILE")
+                token = Path(file).read_text(errors="replace") if file else os.environ.get("PERMITD_TOKEN")
+            if not tls and (ca := os.environ.get("PERMITD_CA")):
+                try:
+                    tls = ssl.create_default_context(cafile=ca)
+                except OSError as error:
+                    raise OSError(f"PERMITD_CA: cannot read certificates from {ca}: {error}") from error
+        self._urls = [_parse(item.strip()) for item in url.split(",") if item.strip()] or [_parse("")]
+        token = (token or "").strip()
+        if not (token.isascii() and token.isprintable()):
+            raise ValueError("invalid token: it must be one line of printable ASCII")
+        self._headers = {"Authorization": f"Bearer {token}"} if token else {}
+        self._tls = tls
+
+    def __len__(self) -> int:
+        return len(self._urls)
+
+    def __str__(self) -> str:
+        return ", ".join(map(self.name, range(len(self))))
+
+    def name(self, turn: int) -> str:
+        """The URL without its credentials."""
+        return _redact(self._urls[turn % len(self)].geturl())
+
+    async def connect(self, turn: int) -> ClientConnection:
+        """Opens a connection. The caller bounds the time."""
+        url = self._urls[turn % len(self)]
+        if url.scheme == "wss" and not self._tls:
+            self._tls = ssl.create_default_context()
+        return await connect(
+            url.geturl(),
+            subprotocols=SUBPROTOCOLS,
+            additional_headers=self._headers,
+            ssl=self._tls if url.scheme == "wss" else None,
+            proxy=None if _is_loopback(url.hostname or "") else True,
+            ping_interval=None,
+            close_timeout=1,
+            max_size=ANSWER_MAX,
+            logger=_wire_log,
+        )
+
+
+def _parse(text: str) -> SplitResult:
+    """Makes the URL of the lease channel from that of a server."""
+    try:
+        url = urlsplit("http://" + text if re.fullmatch(r"[^/]+:\d+(/.*)?", text) else text)
+        url = SplitResult(SCHEMES[url.scheme], url.netloc, url.path.rstrip("/") + "/v1/ws", "", "")
+        if parse_uri(url.geturl()).host.encode("idna") and not re.search(r"\s", text):
+            return url
+    except (ValueError, KeyError, InvalidURI):
+        pass  # not chained: its text may quote a password
+    raise ValueError(f"invalid server URL {_redact(text)!r}: use host:port, or an http, https, ws or wss URL")
+
+
+def _redact(url: str) -> str:
+    return re.sub(r"^(\w+://)?.*@", r"\1", url, flags=re.DOTALL).partition("?")[0]
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def explain(error: Exception) -> Exception:
+    """Turns the failure of a connection into the error that the program sees."""
+    match error:
+        case InvalidStatus(response=response):
+            return problem_of(response.status_code, response.body)
+        case ConnectionClosed(rcvd=close) if close and close.code == UNAUTHENTICATED:
+            return Problem("unauthenticated", "a token is needed, or this one is not valid any more", 401)
+        case InvalidProxy():  # its own text has the proxy's password
+            return ProxyError(f"invalid proxy in the environment: {error.msg}")
+        case ImportError():  # SOCKS needs another package
+            return ProxyError(str(error))
+        case InvalidURI():
+            return Problem("unexpected", "the server redirects to another URL; use that one", 302)
+        case TimeoutError():
+            return TimeoutError("timed out while connecting")
+        case ssl.SSLError():  # ConnectionError is what callers catch
+            failure = ConnectionError(f"TLS failed: {error}")
+            failure.__cause__ = error
+            return failure
+    return error
+
+
+def permanent(error: Exception) -> bool:
+    """Whether connecting to the same server again cannot cure an error that explain returned."""
+    if isinstance(error, Problem):
+        return error.status < 500 and error.status not in (408, 429)
+    if isinstance(tls := error.__cause__, ssl.SSLError):  # the last two: the server does not speak TLS
+        return getattr(tls, "reason", "") in ("CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+    return isinstance(error, ProxyError)
