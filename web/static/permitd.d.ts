@@ -1,10 +1,14 @@
+/// <reference lib="esnext.disposable" />
+
 /** A duration: "90s", "1h30m", or milliseconds. */
 export type Duration = string | number
 
 export interface Options {
   /** The token, or a function that fetches one for each connection: tokens of pages are short-lived. */
   token?: string | (() => string | Promise<string>)
-  /** Called when the connection is made and when it breaks. */
+  /** In Node: the certificates, as PEM text, that may sign the server's, instead of the system's. */
+  ca?: string
+  /** Called when the connection is made and when it breaks. Without it, failures go to console.warn. */
   onConnection?: (connection: Connection) => void
 }
 
@@ -18,6 +22,8 @@ export interface Request {
   permits?: number | "all_free"
   /** Permits of further semaphores in the same lease: all are granted, or none. */
   also?: Record<string, number>
+  /** What the work is expected to use, by budget. Default: 1 of each. */
+  cost?: Record<string, number>
   /** Creates missing semaphores with this limit. Without it, a missing one is an error. */
   limit?: number
   /** How long to wait in line. Default and maximum: 24h. 0: only try, and never overtake a waiter. */
@@ -36,7 +42,7 @@ export interface Request {
   attributes?: Record<string, string>
   /** A group: ends the waiting requests of the same group, user and semaphore. */
   supersede?: string
-  /** Breaks their leases, too. */
+  /** Revokes their leases, too, and waits until those have ended. */
   supersedeHolders?: boolean
   /** Ends the wait, and later the signal of the lease. */
   signal?: AbortSignal
@@ -52,6 +58,16 @@ export interface Waiting {
   expected?: number
   /** Milliseconds; 9 of 10 such waits are over by then. */
   most?: number
+  /** What it waits for. */
+  cause?: "permits" | "budget" | "backoff" | "share" | "reserved" | "paused" | "recovering"
+  /** The budget that is short. */
+  budget?: string
+  /** The share that is at its cap. */
+  share?: string
+  /** That cap. */
+  shareMax?: number
+  /** The cause as a sentence for people. */
+  detail?: string
   /** The server cannot be reached, and is tried again. Without it the request is in line. */
   error?: Error
 }
@@ -64,6 +80,10 @@ export interface Permits {
   weight: number
   /** Their numbers, from 0. */
   slots: number[]
+  /** Their names, if the semaphore names its slots. */
+  slot_names?: string[]
+  /** What was charged, by budget. */
+  cost?: Record<string, number>
 }
 
 /** A grant that is kept alive until it is released. */
@@ -73,6 +93,10 @@ export class Lease implements AsyncDisposable {
   readonly permits: Permits[]
   /** The numbers of the permits of the semaphore that acquire named, from 0. */
   readonly slots: number[]
+  /** Their names. Empty unless the semaphore names its slots. */
+  readonly slotNames: string[]
+  /** What that semaphore charged, by budget. */
+  readonly cost: Record<string, number>
   /** Larger than that of every earlier grant: a fencing token. */
   readonly fence: number
   readonly holder: string
@@ -80,6 +104,13 @@ export class Lease implements AsyncDisposable {
   readonly signal: AbortSignal
   /** For how many milliseconds the lease can still be trusted without a renewal. 0: it is over. */
   validity(): number
+  /**
+   * Notes what the work really used, by budget. The release refunds or charges the difference from the cost, so call it before. The
+   * last amount for each budget counts. Throws a RangeError unless all are whole numbers from 0 to 2^53.
+   */
+  settle(used: Record<string, number>): void
+  /** Notes that the semaphore should grant nothing for so long after the release, up to its backoff_max: after a 429, say. */
+  backoff(pause: Duration): void
   /**
    * Gives the permits back and waits until the server has confirmed it, for up to five seconds. It fails with a LostError if the
    * lease was lost before, so that the work was not protected until its end.
@@ -104,7 +135,10 @@ export interface State {
 
 /** A client. It keeps one connection for all its leases and watches, as long as there are any. */
 export class Permitd implements AsyncDisposable {
-  /** The URL may have a path, if a proxy serves permitd below it. In a page it may be relative. Default: http://127.0.0.1:7707 */
+  /**
+   * url is a server, or several with commas between: host:port, or a URL that may have a path. In a page it may be relative. Without it,
+   * Node reads PERMITD_URL, PERMITD_TOKEN_FILE, PERMITD_TOKEN and PERMITD_CA. Default: http://127.0.0.1:7707
+   */
   constructor(url?: string | URL, options?: Options)
   /**
    * Waits for permits of a semaphore. It fails with the reason of the signal, with a Problem (of kind no_permit when the wait is
@@ -134,7 +168,7 @@ export class Problem extends Error {
 
 /** Why a lease ended without release: the reason of its signal. */
 export class LostError extends Error {
-  reason: "expired" | "released" | "broken" | "moved" | "deleted"
-  /** What the operator who broke it said, or why it could not be renewed. */
+  reason: "expired" | "revoked" | "released" | "broken" | "moved" | "deleted"
+  /** What the operator who revoked or broke it said, or why it could not be renewed. */
   detail: string
 }

@@ -8,11 +8,14 @@ const dialTimeMax = 5000
 const pingEvery = 5000
 const silenceMax = 7000 // after a ping; then another connection is tried, while leases of the usual TTL are still valid
 const answerLate = 15_000 // after the end of a wait; the server looks for a leader for 10 s
-const lookEvery = 200
+const lookEvery = 180
+const readTime = 20 // for a page to read the messages that have arrived
 const redialFirst = 50
 const redialMax = 2000
 const idleMax = 1000 // then an unused connection is closed, which lets Node exit
 
+const requestMax = 63 * 1024 // bytes; the server closes the connection at 64 KB, and the channel adds fields of its own
+const tryElsewhere = ["no_leader", "quorum_unavailable", "draining"] // refusals that another server may not give
 const unauthenticated = 4401 // close code
 const back = "-" // begins the refs of releases and cancels; behind it stands the ref of the acquire
 
@@ -45,7 +48,10 @@ export class Lease {
     this.#client = client
     this.id = id
     this.permits = permits
-    this.slots = permits.find(p => p.semaphore === request.semaphore).slots
+    const named = permits.find(p => p.semaphore === request.semaphore)
+    this.slots = named.slots
+    this.slotNames = named.slot_names ?? []
+    this.cost = named.cost ?? {}
     this.fence = fence
     this.holder = holder
     this.signal = request.controller.signal
@@ -53,6 +59,21 @@ export class Lease {
 
   validity() {
     return this.signal.aborted ? 0 : Math.max(0, this.#request.until - now())
+  }
+
+  /** @param {Record<string, number>} used */
+  settle(used) {
+    if (typeof used !== "object") throw new TypeError("settle takes amounts by budget, such as {tokens: 9000}")
+    for (const [name, amount] of Object.entries(used)) {
+      if (!Number.isInteger(amount) || amount < 0 || amount > 2 ** 53) throw new RangeError(`${name} must be a whole number from 0 to 2^53`)
+    }
+    this.#request.used = checked({...this.#request.used, ...used})
+  }
+
+  /** @param {string | number} pause */
+  backoff(pause) {
+    if (milliseconds(pause) < 0) throw new RangeError("a backoff must not be negative")
+    this.#request.backoff = duration(milliseconds(pause))
   }
 
   release() {
@@ -68,13 +89,8 @@ export class Lease {
 export class Permitd {
   #channel
 
-  constructor(url = "http://127.0.0.1:7707", {token, onConnection} = {}) {
-    const at = new URL(url, globalThis.location?.href)
-    if (!at.protocol.startsWith("http")) throw new TypeError(`"${url}" is not an http or https URL`)
-    at.protocol = at.protocol.replace("http", "ws")
-    at.pathname = at.pathname.replace(/\/*$/, "/v1/ws")
-    at.search = at.hash = ""
-    this.#channel = new Channel(at.href, token, onConnection)
+  constructor(url, {token, ca, onConnection} = {}) {
+    this.#channel = new Channel(new Servers(url, token, ca), onConnection)
   }
 
   acquire(semaphore, options) {
@@ -105,7 +121,11 @@ class Channel {
   #closed = false
   #socket = null // an open connection
   #failed // why there was none
-  #failedAt = 0
+  #rejections = 0 // permanent failures in a row
+  #logged = new Set() // since the server last served a request
+  #budgets = false // whether the server knows cost, used and backoff
+  #interrupt = () => {} // ends the connection, the attempt to make one, or the pause before it
+  #servers
   #clock = new Clock()
   #pinged = 0 // when the ping was sent that is not answered; 0: there is none
   #nextPing = 0
@@ -114,9 +134,8 @@ class Channel {
   #pause = 0 // before the next connection, as the server wishes
   #used = 0 // when the connection was last needed
 
-  constructor(url, token, onConnection) {
-    this.url = url
-    this.token = token
+  constructor(servers, onConnection) {
+    this.#servers = servers
     this.onConnection = onConnection
   }
 
@@ -127,13 +146,14 @@ class Channel {
     const began = now()
     const {promise, resolve, reject} = Promise.withResolvers()
     const r = {
-      ref: String(++this.#last), semaphore, place, onWaiting, resolve, reject, done: Promise.withResolvers(), controller: new AbortController(),
-      began, deadline: began + milliseconds(wait), until: 0,
-      message: {key: randomKey(), ...rest, permits, supersede_holders: supersedeHolders},
+      ref: String(++this.#last), semaphore: String(semaphore), onWaiting, resolve, reject, done: Promise.withResolvers(), controller: new AbortController(),
+      deadline: began + milliseconds(wait ?? 0), until: 0, failures: 0,
+      message: {...rest, key: rest.key || randomKey(), place, permits, supersede_holders: supersedeHolders},
     }
     if (ttl !== undefined) r.message.ttl = duration(milliseconds(ttl))
     if (also) r.message.permits = {...also, [semaphore]: permits ?? 1}
     else r.message.semaphore = semaphore
+    r.message = checked(r.message)
     const stop = () => {
       r.controller.abort(signal.reason)
       r.reject(signal.reason)
@@ -149,13 +169,14 @@ class Channel {
   async release(r) {
     this.#giveBack(r)
     if (!await within(answerTimeMax, r.done.promise)) {
-      throw new Error(`the server did not confirm the release of ${r.semaphore}; the lease ends when its TTL is over`)
+      throw r.lost ?? new Error(`the server did not confirm the release of ${r.semaphore}; the lease ends when its TTL is over`)
     }
     if (r.lost) throw r.lost
   }
 
   watch(topic, listener) {
     this.#mustBeOpen()
+    checked({topic})
     const watch = this.#watches.get(topic) ?? {listeners: new Set()}
     watch.listeners.add(listener)
     this.#watches.set(topic, watch)
@@ -174,7 +195,7 @@ class Channel {
     for (const r of all) this.#giveBack(r)
     await within(answerTimeMax, Promise.all(all.map(r => r.done.promise)))
     for (const r of this.#requests.values()) this.#forget(r)
-    this.#socket?.end()
+    this.#interrupt()
   }
 
   #needed() {
@@ -187,6 +208,7 @@ class Channel {
 
   // use asks for something over the connection, and makes one if there is none.
   #use(ask) {
+    this.#used = now()
     if (this.#socket) ask()
     if (!this.#running) this.#run()
   }
@@ -194,73 +216,132 @@ class Channel {
   // run keeps a connection as long as there is something to hold, to ask for or to watch.
   async #run() {
     this.#running = true
-    const looks = setInterval(() => this.#look(), lookEvery)
+    const looks = setInterval(() => {
+      const time = now()
+      afterReading(() => this.#look(time)) // if the event loop was blocked, renewals from before that time are waiting
+    }, lookEvery)
     const leaves = () => this.#leave()
     globalThis.addEventListener?.("pagehide", leaves)
-    for (let pause = 0; this.#needed();) {
+    for (let backoff = 0, failures = 0; this.#needed();) {
       const began = now()
       const error = await this.#serve()
-      pause = now() - began > redialMax ? redialFirst : Math.min(Math.max(2 * pause, redialFirst), redialMax)
-      pause = Math.max(pause, this.#pause)
-      for (const r of this.#leases.values()) pause = Math.min(pause, Math.max(redialFirst, (r.until - now()) / 8)) // or the lease is lost by it
-      pause *= 0.5 + Math.random() // not all clients at once
+      if (!error) continue // it was not needed any more
+      if (this.#heard - began > redialMax) backoff = failures = 0 // it worked for a while
+      let pause = 0
+      if (++failures % this.#servers.count === 0) {
+        backoff = Math.min(Math.max(2 * backoff, redialFirst), redialMax)
+        pause = Math.min(Math.max(backoff, this.#pause), Math.max(redialFirst, this.#timeLeft() / 8)) // or a lease is lost by it
+        pause *= 0.5 + Math.random() // not all clients at once
+      }
       this.#pause = 0
       this.#broke(error, pause)
-      if (this.#needed()) await new Promise(resolve => setTimeout(resolve, pause))
+      this.#servers.next()
+      if (this.#needed()) await within(pause, new Promise(resolve => this.#interrupt = resolve))
     }
     clearInterval(looks)
     globalThis.removeEventListener?.("pagehide", leaves)
     this.#running = false
   }
 
+  /** @returns {number} the shortest validity of all leases */
+  #timeLeft() {
+    return [...this.#leases.values()].reduce((least, r) => Math.min(least, r.until), Infinity) - now()
+  }
+
   // serve makes a connection, takes up everything over it, and returns why it ended.
   async #serve() {
-    let socket
-    try {
-      const token = typeof this.token === "function" ? await this.token() : this.token
-      socket = new WebSocket(this.url, token ? ["permitd.v1", "permitd.token." + base64url(token)] : ["permitd.v1"])
-    } catch (error) {
-      return error
-    }
+    const {name, count} = this.#servers
     const {promise, resolve} = Promise.withResolvers()
-    socket.end = error => { // without waiting for the other side
-      socket.onopen = socket.onmessage = socket.onclose = this.#socket = null
-      socket.close()
+    const ended = new AbortController()
+    let socket
+    const end = this.#interrupt = error => { // without waiting for the other side
+      if (ended.signal.aborted) return
+      ended.abort()
+      if (socket) socket.onopen = socket.onmessage = socket.onclose = socket.onerror = this.#socket = null
+      socket?.close()
       resolve(error)
     }
-    const dialing = setTimeout(() => socket.end(new Error(`no answer from ${this.url}`)), dialTimeMax)
-    socket.onopen = () => {
-      clearTimeout(dialing)
-      this.#socket = socket
-      this.#pinged = 0
-      this.#ping()
-      for (const r of this.#requests.values()) this.#resume(r)
-      for (const [topic, watch] of this.#watches) this.#watch(topic, watch)
+    const patience = count > 1 ? Math.min(dialTimeMax, Math.max(1000, this.#timeLeft() / 2)) : dialTimeMax
+    const dialing = setTimeout(() => this.#socket || end(new Error(`no answer from ${socket ? name : "the token function"}`)), patience)
+    this.#servers.protocols().then(protocols => {
+      if (ended.signal.aborted) return
+      socket = this.#servers.connect(protocols)
+      this.#listen(socket, end, ended.signal)
+    }).catch(error => end(error ?? new Error("the token function failed")))
+    return promise.finally(() => clearTimeout(dialing))
+  }
+
+  /**
+   * Handles the events of a new socket.
+   * @param {WebSocket} socket
+   * @param {(error: Error) => void} end
+   * @param {AbortSignal} ended
+   */
+  #listen(socket, end, ended) {
+    const {name} = this.#servers
+    socket.onerror = socket.onclose = () => { // Node 22 fires no close after a failed handshake
+      socket.onerror = socket.onclose = null
+      if (this.#requests.size > this.#leases.size) this.#servers.diagnose(ended).then(end) // somebody waits, and must hear why
+      else end(new Error(`cannot reach ${name}: the connection failed`))
     }
-    socket.onmessage = ({data}) => this.#hear(JSON.parse(data))
-    socket.onclose = ({code, reason}) => resolve(code === unauthenticated
-      ? new Problem({status: 401, kind: "unauthenticated", detail: "a token is needed, or this one is not valid any more"})
-      : new Error(`cannot reach ${this.url}: ${reason || "the connection " + (this.#socket ? "broke" : "failed")}`))
-    const error = await promise
-    clearTimeout(dialing)
-    return error
+    socket.onopen = () => {
+      socket.onerror = socket.onclose = ({code, reason}) => end(code === unauthenticated
+        ? new Problem({status: 401, kind: "unauthenticated", detail: "a token is needed, or this one is not valid any more"})
+        : new Error(`cannot reach ${name}: ${reason || "the connection broke"}`))
+      this.#pinged = 0
+      this.#ping(socket)
+    }
+    socket.onmessage = ({data}) => {
+      try {
+        const m = JSON.parse(data)
+        if (!this.#socket) this.#adopt(socket, m.features ?? [])
+        this.#hear(m)
+      } catch { // without the cause, which may quote the secret of a lease
+        end(new Error(`invalid response from ${name}`))
+      }
+    }
+  }
+
+  /**
+   * Begins to use a connection, at its welcome.
+   * @param {WebSocket} socket
+   * @param {string[]} features
+   */
+  #adopt(socket, features) {
+    this.#socket = socket
+    this.#budgets = features.includes("budgets")
+    this.#rejections = 0
+    for (const r of this.#requests.values()) this.#resume(r)
+    for (const [topic, watch] of this.#watches) this.#watch(topic, watch)
   }
 
   // broke notes that there is no connection and why.
   #broke(error, pause) {
-    this.#socket = null
     this.#failed = error
-    this.#failedAt = now()
+    this.#rejections = permanent(error) ? this.#rejections + 1 : 0
+    const final = this.#rejections >= this.#servers.count || error instanceof Problem && error.status === 401
     if (this.#needed()) call(this.onConnection, {connected: false, error, retryMs: pause})
     for (const r of this.#requests.values()) {
       if (r.granted) continue // it is attached to the next connection, or lost in time
-      if (error instanceof Problem || r.releasing) {
+      r.failures++
+      if (final || r.releasing) {
         r.reject(error)
         this.#forget(r)
       } else {
         call(r.onWaiting, {error})
       }
     }
+    if (this.#needed() && !this.onConnection) this.#logRetry(error)
+  }
+
+  /**
+   * Logs each kind of error once for each server and outage.
+   * @param {Error & {kind?: string}} error
+   */
+  #logRetry(error) {
+    const key = `${this.#servers.name} ${error.kind ?? error.cause?.code}`
+    if (!this.#logged.has(key)) console.warn(`permitd: ${error.message ?? error}; retrying`)
+    this.#logged.add(key)
   }
 
   // leave gives everything back when a page is closed. If it is shown again, its leases are lost.
@@ -275,6 +356,7 @@ class Channel {
   // hear takes in a message. Unknown ones are ignored.
   #hear(m) {
     this.#heard = now()
+    if (["waiting", "granted", "state"].includes(m.type)) this.#logged.clear()
     const r = this.#requests.get(m.ref)
     const lease = this.#leases.get(m.id)
     switch (m.type) {
@@ -283,8 +365,9 @@ class Channel {
         break
       case "waiting":
         if (r) {
-          r.place = m.place
-          if (!r.releasing) call(r.onWaiting, {ahead: m.ahead, expected: m.expected_ms, most: m.most_ms})
+          r.message.place = m.place
+          const {ahead, expected_ms: expected, most_ms: most, cause, budget, share, share_max: shareMax, detail} = m
+          if (!r.releasing) call(r.onWaiting, {ahead, expected, most, cause, budget, share, shareMax, detail})
         }
         break
       case "granted":
@@ -293,6 +376,9 @@ class Channel {
       case "renewed":
       case "expiring":
         if (lease) this.#extend(lease, m)
+        break
+      case "revoked":
+        if (lease && !lease.releasing) this.#revoke(lease, m)
         break
       case "pong":
         this.#pong(m)
@@ -317,8 +403,9 @@ class Channel {
     }
   }
 
-  #send(message) {
-    if (this.#socket.readyState === WebSocket.OPEN) this.#socket.send(JSON.stringify(message)) // or all is said again over the next one
+  #send(message, socket = this.#socket) {
+    if (!this.#budgets) message = {...message, cost: undefined, used: undefined, backoff: undefined}
+    if (socket?.readyState === WebSocket.OPEN) socket.send(JSON.stringify(message)) // or all is said again over the next one
   }
 
   #watch(topic, watch) {
@@ -329,11 +416,12 @@ class Channel {
   // resume asks for a lease, attaches it, or gives it back, whatever is due.
   #resume(r) {
     r.again = 0
+    r.renewed = now()
     if (r.releasing) return this.#release(r)
     r.asked = now()
     if (r.granted) return this.#send({type: "attach", ref: r.ref, lease: r.secret, grace: duration(graceMax)})
     const wait = duration(Math.max(0, r.deadline - r.asked))
-    this.#send({type: "acquire", ref: r.ref, ...r.message, place: r.place, wait, grace: duration(graceMax)})
+    this.#send({...r.message, type: "acquire", ref: r.ref, wait, grace: duration(graceMax)})
   }
 
   // giveBack releases a lease, or takes its request out of the line.
@@ -341,18 +429,21 @@ class Channel {
     r.controller.abort()
     if (r.releasing || !this.#requests.has(r.ref)) return
     r.releasing = true
+    r.heldUntil = now()
     if (this.#socket) this.#release(r)
     else if (!r.granted) this.#forget(r) // the server has noticed that the connection is gone
   }
 
   #release(r) {
-    this.#send(r.granted ? {type: "release", ref: back + r.ref, lease: r.secret} : {type: "cancel", ref: back + r.ref, of: r.ref})
+    if (r.granted) this.#send({type: "release", ref: back + r.ref, lease: r.secret, used: r.used, backoff: r.backoff})
+    else this.#send({type: "cancel", ref: back + r.ref, of: r.ref})
   }
 
   // grant takes in that a lease was granted, or is attached to this connection. A message that seems to be old may just come from a
   // leader whose clock is behind that of the one before, so a ping tells before anyone trusts the lease.
   #grant(r, m) {
     if (!r.granted) {
+      this.#leases.delete(r.id) // of an earlier connection, and never delivered
       Object.assign(r, {id: m.id, secret: m.lease, ttl: m.ttl_ms, lease: new Lease(r, this, m)})
       this.#leases.set(r.id, r)
     }
@@ -374,9 +465,23 @@ class Channel {
 
   // extend takes in a message that says how long a lease is valid. One without a TTL lives until it is released.
   #extend(r, m) {
+    r.final ||= m.type === "expiring" || m.type === "revoked" // the server renews it no more
+    r.renewed = now()
     r.end = m.type === "granted" && !m.ttl_ms ? Infinity : m.clock_ms + (m.validity_ms ?? 0)
     this.#connected = Math.max(this.#connected, this.#clock.when(m.clock_ms)) // it was sent then, or later
     this.#trust(r)
+  }
+
+  /**
+   * Tells the program to stop. The lease stays until the program releases it, since the work still runs.
+   * @param {Record<string, any>} r
+   * @param {{detail?: string}} m
+   */
+  #revoke(r, m) {
+    this.#extend(r, m)
+    r.until = Math.min(r.until, this.#clock.when(r.end))
+    this.#signal(r, new LostError("revoked", m.detail))
+    if (!r.granted) this.#giveBack(r)
   }
 
   // trust takes in what is known by now: the end of the validity, and until when the server was connected. If it sees the connection
@@ -386,11 +491,11 @@ class Channel {
     r.until = Math.max(r.until, Math.min(this.#clock.when(r.end), this.#connected + grace))
   }
 
-  #ping() {
+  #ping(socket = this.#socket) {
     if (this.#pinged) return
     this.#pinged = now()
     this.#nextPing = this.#pinged + pingEvery
-    this.#send({type: "ping", ref: "ping"})
+    this.#send({type: "ping", ref: "ping"}, socket)
   }
 
   #pong(m) {
@@ -399,7 +504,7 @@ class Channel {
     this.#pinged = 0
     for (const r of this.#leases.values()) {
       this.#trust(r)
-      if (r.unsure) this.#deliver(r)
+      if (r.unsure && !r.releasing) this.#deliver(r)
     }
   }
 
@@ -408,13 +513,22 @@ class Channel {
     const {type, ref, ...problem} = m
     const r = this.#requests.get(ref?.replace(back, ""))
     const temporary = problem.status === 503 || problem.kind === "too_many_requests"
+    const mayWait = r?.granted || now() < r?.deadline
+    const others = this.#servers.count - 1
     if (!r) {
       const watch = [...this.#watches.values()].find(watch => watch.ref === ref)
       for (const {onError} of watch?.listeners ?? []) call(onError, new Problem(problem))
-    } else if (problem.field === "place" && r.place) { // the cluster has lost everything, and its secret too
-      r.place = undefined
+    } else if (problem.field === "place" && r.message.place) { // the cluster has lost everything, and its secret too
+      r.message.place = undefined
       this.#resume(r)
-    } else if (temporary && (r.granted || now() < r.deadline)) {
+    } else if (tryElsewhere.includes(problem.kind) && others > 0 && (mayWait || r.failures < others)) {
+      this.#interrupt(new Problem(problem))
+    } else if (["bad_request", "upgrade_required"].includes(problem.kind) && r.releasing && (r.used || r.backoff)) {
+      console.warn(`permitd: ${problem.detail}; releasing ${r.semaphore} without settle and backoff`)
+      r.used = r.backoff = undefined
+      this.#release(r)
+    } else if (temporary && mayWait || r.granted && problem.status >= 500) {
+      this.#logRetry(new Problem(problem))
       r.again = now() + 500 + 1000 * Math.random()
       if (!r.granted && !r.releasing) call(r.onWaiting, {error: new Problem(problem)})
     } else if (r.granted) {
@@ -427,10 +541,19 @@ class Channel {
 
   // lose ends a lease that is not held any more.
   #lose(r, reason, detail) {
-    r.lost = new LostError(reason, detail)
+    this.#signal(r, new LostError(reason, detail))
+    this.#forget(r)
+  }
+
+  /**
+   * Tells the program of a loss. The first one counts.
+   * @param {Record<string, any>} r
+   * @param {LostError} lost
+   */
+  #signal(r, lost) {
+    r.lost ??= lost
     r.controller.abort(r.lost)
     r.reject(r.lost)
-    this.#forget(r)
   }
 
   // forget drops a request that the server has nothing to do with any more.
@@ -443,14 +566,17 @@ class Channel {
   }
 
   // look does what is due by the clock.
-  #look() {
-    const time = now()
+  #look(time) {
+    const {name, count} = this.#servers
+    const unrenewed = r => !r.final && time > r.renewed + Math.max(r.ttl / 2, r.ttl / 3 + 500) // renewals come at each third
     if (this.#needed()) this.#used = time
-    if (this.#socket) {
+    if (time > this.#used + idleMax) {
+      this.#interrupt()
+    } else if (this.#socket) {
       if (this.#pinged && time > Math.max(this.#pinged, this.#heard) + silenceMax) {
-        this.#socket.end(new Error(`${this.url} is connected but does not answer`))
-      } else if (time > this.#used + idleMax) {
-        this.#socket.end()
+        this.#interrupt(new Error(`${name} is connected but does not answer`))
+      } else if (count > 1 && [...this.#leases.values()].some(unrenewed)) {
+        this.#interrupt(new Error(`${name} does not renew leases`))
       } else if (time >= this.#nextPing) {
         this.#ping()
       }
@@ -459,18 +585,162 @@ class Channel {
   }
 
   #lookAt(r, time) {
-    const overdue = this.#socket ? !r.releasing && time >= r.deadline + answerLate : this.#failedAt > r.began && time >= r.deadline
+    const {count} = this.#servers
+    const overdue = this.#socket ? !r.releasing && time >= r.deadline + answerLate * count : r.failures >= count && time >= r.deadline
     if (r.granted && time >= r.until) {
-      if (this.#socket) this.#release(r) // or the server would go on renewing it
-      if (r.releasing) this.#forget(r)
+      if (!r.final) this.#release(r) // or the server would go on renewing it
+      if (r.heldUntil < r.until) this.#forget(r)
       else this.#lose(r, "expired", "it was not renewed in time")
     } else if (!r.granted && overdue) {
-      r.reject(new Error(`no answer from ${this.url} in time`, {cause: this.#failed}))
+      r.reject(new Error(`no answer from ${this.#servers} in time`, {cause: this.#failed}))
       this.#giveBack(r)
     } else if (r.again && time >= r.again && this.#socket) {
       this.#resume(r)
     }
   }
+}
+
+// Servers is a list of servers, with the credentials for them. One of them is the current one.
+class Servers {
+  #urls
+  #token
+  #dispatcher // of Node's fetch and WebSocket, for a certificate authority of our own
+
+  /**
+   * @param {string | URL} [url]
+   * @param {string | (() => string | Promise<string>)} [token]
+   * @param {string} [ca]
+   */
+  constructor(url, token, ca) {
+    const fs = builtin("node:fs")
+    if (!url && fs) { // only then: the environment's token is not meant for a server that the program names
+      const {PERMITD_URL, PERMITD_TOKEN, PERMITD_TOKEN_FILE, PERMITD_CA} = globalThis.process.env
+      url = PERMITD_URL || undefined
+      token ||= PERMITD_TOKEN_FILE ? fs.readFileSync(PERMITD_TOKEN_FILE, "utf8") : PERMITD_TOKEN
+      ca ||= PERMITD_CA && fs.readFileSync(PERMITD_CA, "utf8")
+    }
+    if (!globalThis.WebSocket) throw new TypeError("permitd needs WebSocket: use a browser, or Node 22 or newer")
+    const items = String(url ?? "http://127.0.0.1:7707").split(",").map(item => item.trim()).filter(Boolean)
+    this.#urls = (items.length ? items : [""]).map(channelURL)
+    this.count = this.#urls.length
+    this.#token = token
+    if (ca && fs) { // Node does not export the class of its dispatcher
+      const standard = globalThis[Symbol.for("undici.globalDispatcher.2")] ?? globalThis[Symbol.for("undici.globalDispatcher.1")]
+      this.#dispatcher = new standard.constructor({connect: {ca}})
+    }
+  }
+
+  /** @returns {string} the current URL without its credentials */
+  get name() {
+    return redact(this.#urls[0])
+  }
+
+  toString() {
+    return this.#urls.map(redact).join(", ")
+  }
+
+  next() {
+    this.#urls.push(this.#urls.shift())
+  }
+
+  /** @returns {Promise<string[]>} the subprotocols to offer, which carry the token */
+  async protocols() {
+    const token = String((typeof this.#token === "function" ? await this.#token() : this.#token) || "").trim()
+    const bytes = String.fromCharCode(...new TextEncoder().encode(token))
+    return ["permitd.v1", "permitd.revoke", ...token ? ["permitd.token." + base64url(bytes)] : []]
+  }
+
+  /**
+   * @param {string[]} protocols
+   * @returns {WebSocket}
+   */
+  connect(protocols) {
+    return new WebSocket(this.#urls[0], this.#dispatcher ? {protocols, dispatcher: this.#dispatcher} : protocols)
+  }
+
+  /**
+   * Finds out by a plain request why a handshake failed, which WebSocket does not tell.
+   * @param {AbortSignal} signal
+   * @returns {Promise<Error>}
+   */
+  async diagnose(signal) {
+    const {name} = this
+    try {
+      const response = await fetch(name.replace("ws", "http"), {signal, dispatcher: this.#dispatcher, headers: {accept: "application/json"}})
+      const {status} = response
+      const problem = await response.json().catch(() => null)
+      // This is what a healthy server says to a plain request. It may just have started.
+      if (problem?.kind === "bad_request") return new Error(`${name} answers, but the WebSocket failed: does a proxy pass it on?`)
+      return new Problem({kind: "unexpected", detail: `${name} answered with the status ${status}`, ...problem?.kind && problem, status})
+    } catch ({cause}) {
+      return new Error(`cannot reach ${name}: ${cause?.message || cause?.code || "the connection failed"}`, {cause})
+    }
+  }
+}
+
+/**
+ * Makes the URL of the lease channel from that of a server.
+ * @param {string} text
+ * @returns {string}
+ */
+function channelURL(text) {
+  const full = /^[^/]+:\d+(\/|$)/.test(text) ? "http://" + text : text
+  const base = globalThis.location?.href
+  const url = URL.canParse(full, base) && new URL(full, base)
+  if (!/^(http|ws)s?:$/.test(url.protocol)) {
+    throw new TypeError(`invalid server URL "${redact(text)}": use host:port, or an http, https, ws or wss URL`)
+  }
+  url.protocol = url.protocol.replace("http", "ws")
+  url.pathname = url.pathname.replace(/\/*$/, "/v1/ws")
+  url.search = url.hash = ""
+  return url.href
+}
+
+/** @type {(url: string) => string} */
+const redact = url => url.replace(/^(\w+:\/\/)?.*@/s, "$1").split("?")[0]
+
+/**
+ * Reports whether connecting to the same server again cannot cure an error.
+ * @param {Error} error
+ * @returns {boolean}
+ */
+function permanent(error) {
+  if (error instanceof Problem) return error.status < 500 && error.status !== 408 && error.status !== 429
+  return error.name === "SecurityError" || /CERT|UNABLE_TO_VERIFY|SSL_WRONG_VERSION|SSL_PACKET_LENGTH/.test(error.cause?.code)
+}
+
+/** @type {(name: string) => any} a module of Node; undefined in a page */
+const builtin = name => globalThis.process?.getBuiltinModule?.(name)
+
+// Node's WebSocket waits for ever for the answer to its close, which would keep the program from exiting when a server is silent. So our
+// sockets do not keep Node alive. The timer of a channel does, as long as it is needed.
+builtin("node:diagnostics_channel")?.subscribe("undici:client:sendHeaders", ({headers, socket}) => {
+  if (String(headers).includes("permitd.v1, permitd.revoke")) socket.unref()
+})
+
+/**
+ * Calls f when the messages that have arrived by now are read.
+ * @param {() => void} f
+ */
+function afterReading(f) {
+  if (globalThis.setImmediate) globalThis.setImmediate(f)
+  else if (globalThis.document?.hidden) f() // another timer could take a minute
+  else setTimeout(f, readTime)
+}
+
+/**
+ * Copies the fields of a message. It throws if they cannot be sent, so that only their own call fails.
+ * @param {object} fields
+ * @returns {object}
+ */
+function checked(fields) {
+  const text = JSON.stringify(fields, (name, value) => {
+    if (typeof value === "number" && !Number.isFinite(value)) throw new RangeError(`${name} must not be ${value}`)
+    return value
+  })
+  const {length} = new TextEncoder().encode(text)
+  if (length > requestMax) throw new RangeError(`the request is too large: ${length} bytes, and at most ${requestMax} are allowed`)
+  return JSON.parse(text)
 }
 
 // Clock bounds what the leader's clock shows by now: a message may be read late, and the time in it is then over.
@@ -503,7 +773,7 @@ function now() {
   return performance.now() + suspended
 }
 
-const os = globalThis.process?.getBuiltinModule?.("node:os")
+const os = builtin("node:os")
 const wall = os ? () => os.uptime() * 1000 : Date.now
 let wallAhead = wall() - performance.now()
 let suspended = 0
@@ -512,8 +782,8 @@ const units = {ms: 1, s: 1000, m: 60_000, h: 3600_000}
 
 // milliseconds reads "90s" and "1h30m". Numbers are milliseconds already.
 function milliseconds(duration) {
-  if (typeof duration !== "string") return duration
-  if (!/^([\d.]+(ms|s|m|h))+$/.test(duration)) throw new TypeError(`"${duration}" is not a duration such as "90s" or "1h30m"`)
+  if (Number.isFinite(duration)) return duration
+  if (!/^((\d+\.?\d*|\.\d+)(ms|s|m|h))+$/.test(duration)) throw new TypeError(`"${duration}" is not a duration such as "90s" or "1h30m"`)
   return [...duration.matchAll(/([\d.]+)([a-z]+)/g)].reduce((sum, [, n, unit]) => sum + n * units[unit], 0)
 }
 
