@@ -102,7 +102,7 @@ type reader struct {
 func newReader(t *testing.T, bin string) *reader {
 	r := &reader{t: t, dir: t.TempDir()}
 	var to, from []string
-	for _, port := range []string{"7707", "7708", "8000", "6381", "6382", "6383"} {
+	for _, port := range []string{"7707", "7708", "8000", "8080", "6381", "6382", "6383"} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
