@@ -178,6 +178,9 @@ func (ch *channel) hear(text []byte) error {
 	case "waiting":
 		if l != nil {
 			l.place, l.failures = m.Place, 0
+			if m.RevokingMS > 0 { // the server extends the wait until the holders have stopped
+				l.deadline = max(l.deadline, ch.now()+min(time.Duration(m.RevokingMS)*time.Millisecond, waitMax))
+			}
 			l.tell(m.waiting())
 		}
 	case "granted":

@@ -13,22 +13,19 @@ import (
 	"runtime"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/server/internal/batch"
 )
 
-const (
-	readBufferSize = 16 << 10 // bytes: about 50 grants
-	writeBufferMax = 64 << 10 // bytes that are collected for one write
-	warnEvery      = 30 * time.Second
-)
+const warnEvery = 30 * time.Second
 
 // connection is a WebSocket and what is to be sent over it.
 type connection struct {
 	ws      *websocket.Conn
-	socket  *batchConn    // below ws and TLS
+	socket  *batch.Conn   // below ws and TLS
 	budgets bool          // the server understands cost, used and backoff
 	more    chan struct{} // the queue is not empty
 
@@ -120,11 +117,10 @@ func (ch *channel) needed(pause time.Duration) bool {
 func (ch *channel) dial(server *endpoint, timeout time.Duration) (*connection, error) {
 	ctx, cancel := context.WithTimeout(ch.ctx, timeout)
 	defer cancel()
-	conn := &connection{socket: &batchConn{}, more: make(chan struct{}, 1)}
+	conn := &connection{socket: &batch.Conn{}, more: make(chan struct{}, 1)}
 	var keepOpen func() bool
 	dialer := websocket.Dialer{
 		Subprotocols: []string{"permitd.v1", "permitd.revoke"}, Proxy: http.ProxyFromEnvironment, TLSClientConfig: ch.client.tls,
-		ReadBufferSize: readBufferSize,
 		NetDialContext: func(_ context.Context, network, address string) (_ net.Conn, err error) {
 			if conn.socket.Conn, err = new(net.Dialer).DialContext(ctx, network, address); err != nil {
 				return nil, err
@@ -209,7 +205,7 @@ func (ch *channel) write(conn *connection) {
 		queue, conn.queue, shared = conn.queue, queue[:0], len(ch.leases) > 1
 		ch.mu.Unlock()
 		for i, text := range queue {
-			conn.socket.expectMore(i < len(queue)-1)
+			conn.socket.ExpectMore(i < len(queue)-1)
 			if conn.ws.WriteMessage(websocket.TextMessage, text) != nil {
 				return
 			}
@@ -255,33 +251,4 @@ func (ch *channel) redialAfter(pause time.Duration) time.Duration {
 		}
 	}
 	return pause
-}
-
-// batchConn joins writes, since the WebSocket library makes one for each frame.
-type batchConn struct {
-	net.Conn
-	mu      sync.Mutex // the reader writes too, to answer pings
-	more    bool
-	pending []byte
-}
-
-// expectMore says whether the next writes may wait for a later one.
-func (c *batchConn) expectMore(more bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.more = more
-}
-
-func (c *batchConn) Write(b []byte) (int, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.pending = append(c.pending, b...)
-	if c.more && len(c.pending) < writeBufferMax {
-		return len(b), nil
-	}
-	_, err := c.Conn.Write(c.pending)
-	if c.pending = c.pending[:0]; err != nil {
-		return 0, err
-	}
-	return len(b), nil
 }

@@ -126,7 +126,7 @@ func TestABadRequestFailsAlone(t *testing.T) {
 	t.Parallel()
 	c := permitdtest.Start(t).Client
 	l := acquire(t, c, "db", client.Request{Limit: 1, Holder: "not UTF-8: \xff"})
-	for _, r := range []client.Request{{Attributes: map[string]string{"a": strings.Repeat("x", 70_000)}}, {Priority: 1000}, {Permits: 2}} {
+	for _, r := range []client.Request{{Attributes: map[string]string{"a": strings.Repeat("x", 70_000)}}, {Priority: 1000}, {Permits: 2}, {Key: "\xff"}} {
 		if _, err := c.Acquire(t.Context(), "db", r); !errors.Is(err, client.ErrInvalid) {
 			t.Error(err)
 		}

@@ -48,7 +48,7 @@ type Waiting struct {
 	Resting  time.Duration // nothing is granted for so long: the nodes had lost their memory, and earlier leases must end first
 	Err      error         // the server cannot be reached, and is tried again; nil: the request is in line
 
-	Cause    string // what it waits for: permits, budget, backoff, share, reserved, paused or recovering; older servers do not say
+	Cause    string // what it waits for: permits, budget, backoff, share, reserved, revoking, paused or recovering; older servers do not say
 	Budget   string // the budget that is short
 	Share    string // the share that is at its cap
 	ShareMax int    // that cap
@@ -122,6 +122,9 @@ type Lease struct {
 func (c *Client) Acquire(ctx context.Context, semaphore string, r Request) (*Lease, error) {
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
+	}
+	if err := r.validate(semaphore); err != nil {
+		return nil, err
 	}
 	l := &Lease{channel: c.channel, name: semaphore, request: r, place: r.Place, answer: make(chan error, 1), done: make(chan struct{})}
 	l.request.Key = cmp.Or(r.Key, rand.Text())

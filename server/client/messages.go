@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/http"
 	"time"
+	"unicode/utf8"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -27,6 +28,7 @@ type message struct {
 	MostMS           int64    `json:"most_ms"`
 	Paused           bool     `json:"paused"`
 	RestingMS        int64    `json:"resting_ms"`
+	RevokingMS       int64    `json:"revoking_ms"`
 	Reason           string   `json:"reason"`
 	Detail           string   `json:"detail"`
 	ReconnectAfterMS int64    `json:"reconnect_after_ms"`
@@ -158,6 +160,18 @@ func (r *Request) json(name string) request {
 		j.Permits = r.Permits
 	}
 	return j
+}
+
+// validate refuses invalid UTF-8 where it identifies something: JSON would turn different names into the same one.
+func (r *Request) validate(name string) error {
+	valid := utf8.ValidString(name) && utf8.ValidString(r.Key) && utf8.ValidString(r.Supersede)
+	for also := range r.Also {
+		valid = valid && utf8.ValidString(also)
+	}
+	if !valid {
+		return &Problem{Status: http.StatusBadRequest, Kind: "bad_request", Detail: "semaphore names, key and supersede must be valid UTF-8"}
+	}
+	return nil
 }
 
 // duration writes a duration; "" is the default, and a negative one means 0.

@@ -25,11 +25,15 @@ const (
 	probeTimeout   = 2 * time.Second  // for one of several servers to show that it is there
 	healthyFor     = time.Second      // a server that was ready so recently is not probed again
 	grantWaitUsual = 10 * time.Second // the server's default
+	revokeWaitMax  = 10 * time.Minute // by which the server may extend a wait over REST
 )
 
 // Grant asks for a lease that nobody keeps alive: it ends with its TTL unless it is renewed or released. It is for programs
 // that end before the lease does; others use Acquire. The request may wait for up to 10 minutes; by default it is 10 s.
 func (c *Client) Grant(ctx context.Context, semaphore string, r Request) (Grant, error) {
+	if err := r.validate(semaphore); err != nil {
+		return Grant{}, err
+	}
 	to := path("semaphores", semaphore, "/acquire", nil)
 	if len(r.Also) > 0 {
 		to = "/v1/acquire"
@@ -39,6 +43,9 @@ func (c *Client) Grant(ctx context.Context, semaphore string, r Request) (Grant,
 	}
 	wait := min(max(0, cmp.Or(r.Wait, grantWaitUsual)), waitMax)
 	deadline := time.Now().Add(wait)
+	if r.SupersedeHolders {
+		wait += revokeWaitMax
+	}
 	text, err := c.failover(ctx, wait+callTimeout, true, func(ctx context.Context, e *endpoint) ([]byte, error) {
 		text, err := c.roundTrip(ctx, e, http.MethodPost, to, nil, encode(r.json(semaphore)))
 		r.Wait = cmp.Or(time.Until(deadline), NoWait)

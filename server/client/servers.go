@@ -76,7 +76,7 @@ func (s *servers) skip(failed *endpoint) {
 
 // parse reads a comma-separated list of URLs. Its errors contain no token or password.
 func (s *servers) parse(list, token string) error {
-	token = strings.TrimSpace(token)
+	token = strings.TrimSpace(strings.TrimPrefix(token, "\ufeff")) // editors add a byte order mark
 	if strings.ContainsFunc(token, unicode.IsControl) {
 		return errors.New("invalid token: it contains a line break or another control character")
 	}

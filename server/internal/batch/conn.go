@@ -1,0 +1,79 @@
+// Package batch saves system calls below a WebSocket, whose library makes one for each frame that it writes, and keeps its read
+// buffer as long as the connection lives.
+package batch
+
+import (
+	"net"
+	"sync"
+)
+
+const bufferSize = 16 << 10 // bytes: about 50 grants, and one TLS record
+
+type buffer [bufferSize]byte
+
+var buffers = sync.Pool{New: func() any { return new(buffer) }}
+
+// Conn joins writes and reads ahead. It borrows buffers only during a burst, so an idle connection stays small. One goroutine may
+// read while any number write.
+type Conn struct {
+	net.Conn
+
+	busy    bool // the last read filled its buffer, so more is probably waiting
+	in      *buffer
+	unread  []byte // of in
+	readErr error  // that came with unread
+
+	mu      sync.Mutex // guards what follows
+	more    bool
+	out     *buffer
+	pending []byte // begins in out
+}
+
+func (c *Conn) Read(b []byte) (n int, err error) {
+	if c.in == nil && !c.busy {
+		n, err = c.Conn.Read(b)
+		c.busy = n == len(b)
+		return n, err
+	}
+	if c.in == nil {
+		c.in = buffers.Get().(*buffer)
+		n, c.readErr = c.Conn.Read(c.in[:])
+		c.unread, c.busy = c.in[:n], n == bufferSize
+	}
+	n = copy(b, c.unread)
+	if c.unread = c.unread[n:]; len(c.unread) > 0 {
+		return n, nil
+	}
+	buffers.Put(c.in)
+	c.in, c.unread = nil, nil
+	return n, c.readErr
+}
+
+// ExpectMore says whether writes may be held back. The first write after ExpectMore(false) sends them all, and reports their error.
+func (c *Conn) ExpectMore(more bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.more = more
+}
+
+func (c *Conn) Write(b []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.out == nil && !c.more {
+		return c.Conn.Write(b)
+	}
+	if c.out == nil {
+		c.out = buffers.Get().(*buffer)
+		c.pending = c.out[:0]
+	}
+	c.pending = append(c.pending, b...)
+	if c.more && len(c.pending)+2*len(b) < bufferSize { // the next one will probably fit
+		return len(b), nil
+	}
+	_, err := c.Conn.Write(c.pending)
+	buffers.Put(c.out)
+	if c.out, c.pending = nil, nil; err != nil {
+		return 0, err
+	}
+	return len(b), nil
+}
