@@ -61,8 +61,9 @@ type request struct {
 	requested, limit, available, waiting int64
 
 	attributes map[string]string
-	ttlMax     time.Duration // for set_ttl_ms; an hour
-	now        time.Time     // for now_ms; the time of the call
+	cost       map[string]int64 // by budget
+	ttlMax     time.Duration    // for set_ttl_ms; an hour
+	now        time.Time        // for now_ms; the time of the call
 }
 
 // CheckAttributes checks the limits of a client's attributes: 64 of them, keys of 128 bytes, values of 1 KiB, 16 KiB in all. The
@@ -123,6 +124,7 @@ type said struct {
 	reason   string
 	priority *int
 	ttl      time.Duration
+	cost     map[string]int64
 	logs     []LogLine
 }
 
@@ -150,6 +152,7 @@ func (c *call) begin(r *request, now time.Time) {
 func (c *call) answer(n int64) Answer {
 	a := Answer{
 		Decision: Allowed, Weight: n, Reason: c.said.reason, Priority: c.said.priority, TTLMS: c.said.ttl.Milliseconds(), Logs: c.said.logs,
+		Cost: c.said.cost,
 	}
 	switch n {
 	case answerNone:
@@ -187,6 +190,8 @@ var hostFunctions = []hostFunction{
 	{"set_ttl_ms", signature("I", ""), setTTL, evaluating},
 	{"log", signature("iii", ""), writeLog, configuring},
 	{"now_ms", signature("", "I"), nowMS, evaluating},
+	{"cost_get", signature("ii", "I"), costGet, evaluating},
+	{"set_cost", signature("iiI", ""), setCost, evaluating},
 }
 
 var abortFunction = hostFunction{"abort", signature("iiii", ""), abort, starting}

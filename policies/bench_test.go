@@ -112,3 +112,19 @@ func BenchmarkSwaps(b *testing.B) {
 		swapUnderLoad(b, 500)
 	}
 }
+
+// BenchmarkWeighByTable is builtin:weights, compiled.
+func BenchmarkWeighByTable(b *testing.B) {
+	h, _ := newHost(b, Config{})
+	weights := builtins["builtin:weights"]
+	put(b, h, "p", weights.module)
+	semaphores := []engine.Semaphore{sem("p", "")}
+	semaphores[0].Definition.Policy.Config = weights.Config
+	a := engine.Acquire{Wants: []engine.Want{{Semaphore: "db", Permits: 1}}, Attributes: weights.Attributes}
+	b.ReportAllocs()
+	for b.Loop() {
+		if said, err := h.Weigh(a, semaphores); err != nil || said.Wants[0].Weight != 2 {
+			b.Fatal(said, err)
+		}
+	}
+}

@@ -22,6 +22,8 @@
 //	set_reason   : (ptr, len i32) -> ()                  of a denial, up to 256 bytes
 //	set_priority : (i32) -> ()                           instead of the request's; clamped to -100 … 100
 //	set_ttl_ms   : (i64) -> ()                           instead of the request's; clamped to what the semaphore allows, 0: as if not called
+//	cost_get     : (budget, len i32) -> i64              what the request says it costs in a budget; 1 if it says nothing
+//	set_cost     : (budget, len i32, cost i64) -> ()     instead of the request's, 0 … 2^53; up to 8 budgets in each call
 //	log          : (level, ptr, len i32) -> ()           8 lines in each call, of 512 bytes; also in configure
 //	now_ms       : () -> i64                             the time when the call began
 //
@@ -41,6 +43,8 @@
 // An upload goes through parsing (package wasm), the checks of imports and exports, a compiler in a child process, and a trial with a dozen
 // requests. Then the module is stored in the state of the engine, and new requests are weighed by it. Only the leader runs policies. A new
 // leader loads those that are bound: interpreted at once, and compiled as soon as that is done.
+//
+// The built-in policies are modules of guests/c that are embedded in the program instead of stored.
 //
 // A Host has policies, and a policy has versions. A runner runs one version, in several instances: each serves one call at a time. A runner
 // is closed after its version was replaced and its last call has ended.

@@ -211,7 +211,7 @@ func (h *Host) isKnown() bool {
 func (h *Host) learn(ctx context.Context, s Store) error {
 	h.changing.Lock()
 	defer h.changing.Unlock()
-	records, err := readRecords(ctx, s)
+	records, err := readAllRecords(ctx, s)
 	if err != nil {
 		return err
 	}
@@ -317,7 +317,7 @@ func (h *Host) start(s Store, name, sum string, l *loaded) {
 	if first == Compiler && !h.compiler.has(sum) {
 		first = Interpreter
 	}
-	module, err := readStored(h.ctx, s, sum)
+	module, err := readModule(h.ctx, s, name, sum)
 	if err == nil {
 		err = h.run(first, name, sum, module, l)
 	}
@@ -409,13 +409,16 @@ func (h *Host) drop(name string) {
 		ended = p.end(nil)
 		delete(h.policies, name)
 	}
+	if b := builtins[name]; b != nil {
+		h.set(name, b.record)
+	}
 	h.mu.Unlock()
 	release(ended)
 }
 
 // describe returns all that is known about a policy.
 func (h *Host) describe(name string, r *record, uses []use) Policy {
-	p := Policy{Name: name, Rev: r.Rev, Versions: r.Versions, UsedBy: []Use{}, State: "idle"}
+	p := Policy{Name: name, Rev: r.Rev, Versions: r.Versions, UsedBy: []Use{}, State: "idle", Builtin: r.builtin}
 	for _, u := range uses {
 		p.UsedBy = append(p.UsedBy, u.Use)
 	}
@@ -439,13 +442,15 @@ func (h *Host) describe(name string, r *record, uses []use) Policy {
 	return p
 }
 
-// Metrics returns the metrics of each policy, by name.
+// Metrics returns the metrics of each policy, by name; of a built-in one only once it was needed.
 func (h *Host) Metrics() map[string]Metrics {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	all := make(map[string]Metrics, len(h.policies))
 	for name, p := range h.policies {
-		all[name], _ = p.meter.read()
+		if p.builtin == nil || len(p.versions) > 0 {
+			all[name], _ = p.meter.read()
+		}
 	}
 	return all
 }

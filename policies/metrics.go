@@ -19,7 +19,7 @@ type Difference struct {
 	At        time.Time `json:"at"`
 	Semaphore string    `json:"semaphore"`
 	Holder    string    `json:"holder,omitempty"`
-	Kind      string    `json:"kind"` // would fail, deny or allow; or its weight, priority or ttl differs
+	Kind      string    `json:"kind"` // would fail, deny or allow; or its weight, priority, ttl or cost differs
 	Decided   Answer    `json:"decided"`
 	Shadow    Answer    `json:"shadow"`
 }
@@ -32,6 +32,7 @@ const (
 	OtherWeight    = "weight"
 	OtherPriority  = "priority"
 	OtherTTL       = "ttl"
+	OtherCost      = "cost"
 	differencesMax = 20
 )
 
@@ -60,7 +61,7 @@ func (m *meter) count(a Answer) Answer {
 
 // compare notes whether a shadow differs from what was decided.
 func (m *meter) compare(q *request, decided, shadow Answer) {
-	kind := difference(&decided, &shadow)
+	kind := difference(&decided, &shadow, q.cost)
 	if kind == "" {
 		return
 	}
@@ -73,7 +74,7 @@ func (m *meter) compare(q *request, decided, shadow Answer) {
 	m.differences = m.differences[max(0, len(m.differences)-differencesMax):]
 }
 
-func difference(decided, shadow *Answer) string {
+func difference(decided, shadow *Answer, cost map[string]int64) string {
 	priority := func(a *Answer) int {
 		if a.Priority == nil {
 			return 0
@@ -96,6 +97,8 @@ func difference(decided, shadow *Answer) string {
 		return OtherPriority
 	case shadow.TTLMS != decided.TTLMS:
 		return OtherTTL
+	case !maps.Equal(overrideCosts(cost, shadow.Cost), overrideCosts(cost, decided.Cost)):
+		return OtherCost
 	}
 	return ""
 }

@@ -2,6 +2,8 @@ package policies
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/permitd/permitd/engine"
@@ -46,11 +48,12 @@ const (
 // Policy is a policy, for people.
 type Policy struct {
 	Name     string    `json:"name"`
-	Rev      int64     `json:"rev"`              // grows with each change of any policy
-	Versions []Version `json:"versions"`         // the newest first, which is in use unless a binding names another
-	UsedBy   []Use     `json:"used_by"`          // by semaphore
-	State    string    `json:"state"`            // of the first version: ready, loading, failed, or idle if nobody needed it yet
-	Reason   string    `json:"reason,omitempty"` // of failed
+	Rev      int64     `json:"rev"`               // grows with each change of any policy
+	Versions []Version `json:"versions"`          // the newest first, which is in use unless a binding names another
+	UsedBy   []Use     `json:"used_by"`           // by semaphore
+	State    string    `json:"state"`             // of the first version: ready, loading, failed, or idle if nobody needed it yet
+	Reason   string    `json:"reason,omitempty"`  // of failed
+	Builtin  *Builtin  `json:"builtin,omitempty"` // of a policy that comes with permitd
 
 	Calls       map[string]uint64 `json:"calls"`       // since the leader's process started, by decision: allow, deny, none, fault
 	Seconds     float64           `json:"seconds"`     // of all calls
@@ -66,11 +69,12 @@ type Version struct {
 	By string    `json:"by,omitempty"`
 }
 
-// Use is a semaphore that is bound to a policy.
+// Use is a semaphore or a template that is bound to a policy.
 type Use struct {
 	Semaphore string `json:"semaphore"`
 	Version   string `json:"version,omitempty"` // if the binding names one
 	Shadow    bool   `json:"shadow,omitempty"`
+	Template  bool   `json:"template,omitempty"` // semaphore is the pattern of a template
 }
 
 // Question is an invented request, to try a policy. Zero fields take the default that their comment names.
@@ -85,18 +89,20 @@ type Question struct {
 	Available  *int              `json:"available,omitempty"` // the limit
 	Waiting    int               `json:"waiting,omitempty"`
 	Attributes map[string]string `json:"attributes,omitempty"`
+	Cost       map[string]int64  `json:"cost,omitempty"` // by budget; 1
 }
 
 // Answer is what a policy decides about a request.
 type Answer struct {
-	Decision   string    `json:"decision"`         // one of those below
-	Weight     int64     `json:"weight,omitempty"` // not of a denied request; may exceed the limit
-	Reason     string    `json:"reason,omitempty"`
-	Priority   *int      `json:"priority,omitempty"` // overrides the request's
-	TTLMS      int64     `json:"ttl_ms,omitempty"`   // overrides the request's
-	Fault      *Fault    `json:"fault,omitempty"`
-	Logs       []LogLine `json:"logs,omitempty"`
-	EvaluateNS int64     `json:"evaluate_ns,omitempty"`
+	Decision   string           `json:"decision"`         // one of those below
+	Weight     int64            `json:"weight,omitempty"` // not of a denied request; may exceed the limit
+	Reason     string           `json:"reason,omitempty"`
+	Priority   *int             `json:"priority,omitempty"` // overrides the request's
+	TTLMS      int64            `json:"ttl_ms,omitempty"`   // overrides the request's
+	Cost       map[string]int64 `json:"cost,omitempty"`     // by budget; overrides the request's
+	Fault      *Fault           `json:"fault,omitempty"`
+	Logs       []LogLine        `json:"logs,omitempty"`
+	EvaluateNS int64            `json:"evaluate_ns,omitempty"`
 }
 
 // Decisions of a policy.
@@ -118,6 +124,9 @@ func (a Answer) String() string {
 	}
 	if a.TTLMS > 0 {
 		text += " ttl " + (time.Duration(a.TTLMS) * time.Millisecond).String()
+	}
+	for _, budget := range slices.Sorted(maps.Keys(a.Cost)) {
+		text += fmt.Sprintf(" cost %s=%d", budget, a.Cost[budget])
 	}
 	if a.Reason != "" {
 		text += ": " + a.Reason

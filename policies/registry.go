@@ -39,6 +39,8 @@ const (
 type record struct {
 	Rev      int64     `json:"rev"`
 	Versions []Version `json:"versions"` // the first is in use
+
+	builtin *Builtin // nil if it is stored
 }
 
 // find returns the SHA-256 of a version by its first digits; "" is the one in use.
@@ -120,33 +122,90 @@ func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_
 	}
 	h.changing.Lock()
 	defer h.changing.Unlock()
-	uses, err := readUses(ctx, s)
-	room := 0
-	if err == nil {
-		room, err = roomFor(ctx, s, name, len(module), uses[name])
-	}
-	if err != nil {
-		program.close()
-		return Policy{}, false, err
-	}
 	run := newRunner(report.SHA256, program, h.slots, h.background)
-	if err := h.warm(run, name, uses[name]); err != nil {
+	uses, room, err := h.admit(ctx, s, name, run, len(module))
+	if err != nil {
 		run.release()
 		return Policy{}, false, err
 	}
 	version := Version{report, time.Now().UTC().Truncate(time.Millisecond), c.By}
-	next := func(old *record) []Version { return old.with(version, uses[name], room) }
+	next := func(old *record) []Version { return old.with(version, uses, room) }
 	r, created, err := writeVersion(ctx, s, name, version, string(module), next, c)
 	if err != nil {
 		run.release()
 		return Policy{}, false, err
 	}
-	h.install(name, r, run, uses[name])
+	h.install(name, r, run, uses)
 	h.tidy(ctx, s)
-	return h.describe(name, r, uses[name]), created, nil
+	return h.describe(name, r, uses), created, nil
 }
 
-// Check is a dry run of Put: it checks a module and stores nothing. It works without a leader.
+// admit checks that a new version has room and accepts the configurations that are bound. room is that of roomFor.
+func (h *Host) admit(ctx context.Context, s Store, name string, run *runner, size int) (_ []use, room int, err error) {
+	uses, err := readUses(ctx, s)
+	if err != nil {
+		return nil, 0, err
+	}
+	if room, err = roomFor(ctx, s, name, size, uses[name]); err != nil {
+		return nil, 0, err
+	}
+	return uses[name], room, h.warm(run, name, uses[name])
+}
+
+// CheckPut is a dry run of Put, with the same errors.
+func (h *Host) CheckPut(ctx context.Context, name string, module []byte) (Report, error) {
+	s, err := h.leading()
+	if err := cmp.Or(semaphore.ValidText("name", name, 1, semaphore.NameMax), err); err != nil {
+		return Report{}, err
+	}
+	program, report, err := h.build(ctx, module)
+	if err != nil {
+		return report, err
+	}
+	run := newRunner(report.SHA256, program, h.slots, h.background)
+	defer run.release()
+	_, _, err = h.admit(ctx, s, name, run, len(module))
+	return report, err
+}
+
+// AddVersion stores a module of an existing policy for bindings that name its version; the version in use stays. The next Put may drop it
+// if nothing is bound to it by then. Errors: those of Put, ErrUnknown.
+func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Change) (Policy, error) {
+	s, err := h.leading()
+	if err != nil {
+		return Policy{}, err
+	}
+	report, err := h.Check(ctx, module)
+	if err != nil {
+		return Policy{}, err
+	}
+	h.changing.Lock()
+	defer h.changing.Unlock()
+	p, err := h.Get(ctx, name)
+	if err != nil || slices.ContainsFunc(p.Versions, func(v Version) bool { return v.SHA256 == report.SHA256 }) {
+		return p, err
+	}
+	size := len(module)
+	for _, v := range p.Versions {
+		size += v.Size
+	}
+	if _, err := roomFor(ctx, s, name, size, nil); err != nil {
+		return Policy{}, err
+	}
+	version := Version{report, time.Now().UTC().Truncate(time.Millisecond), c.By}
+	c.IfRev = cmp.Or(c.IfRev, p.Rev) // another leader may delete the policy meanwhile
+	r, _, err := writeVersion(ctx, s, name, version, string(module), func(old *record) []Version { return append(old.Versions, version) }, c)
+	if err != nil {
+		return Policy{}, err
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.set(name, r)
+	p.Rev, p.Versions = r.Rev, r.Versions
+	return p, nil
+}
+
+// Check checks a module and stores nothing. It works without a leader.
 func (h *Host) Check(ctx context.Context, module []byte) (Report, error) {
 	p, report, err := h.build(ctx, module)
 	if err == nil {
@@ -172,7 +231,7 @@ func (h *Host) Module(ctx context.Context, name, version string) ([]byte, error)
 	if err != nil {
 		return nil, err
 	}
-	records, err := readRecords(ctx, s)
+	records, err := readAllRecords(ctx, s)
 	if err != nil {
 		return nil, err
 	}
@@ -184,7 +243,7 @@ func (h *Host) Module(ctx context.Context, name, version string) ([]byte, error)
 	if err != nil {
 		return nil, err
 	}
-	return readStored(ctx, s, sum)
+	return readModule(ctx, s, name, sum)
 }
 
 // roomFor refuses a module for which there is no room, and returns how many bytes of earlier versions may be kept beside it. They fill at
@@ -193,6 +252,9 @@ func roomFor(ctx context.Context, s Store, name string, size int, uses []use) (i
 	records, err := readRecords(ctx, s)
 	if err != nil {
 		return 0, err
+	}
+	if records[name] == nil && builtins[name] != nil {
+		return 0, errBuiltin(name)
 	}
 	if records[name] == nil && len(records) >= PoliciesMax {
 		return 0, &engine.Error{Kind: ErrTooMany.Kind, Detail: fmt.Sprintf("there are %d policies, which is the most; delete one first", PoliciesMax)}
@@ -289,10 +351,13 @@ func (h *Host) Delete(ctx context.Context, name string, c Change) error {
 		return err
 	}
 	if users := uses[name]; len(users) > 0 {
-		return &engine.Error{Kind: ErrInUse.Kind, Detail: fmt.Sprintf("%d semaphores use the policy, %q for one: end these bindings first", len(users), users[0].Semaphore)}
+		return &engine.Error{Kind: ErrInUse.Kind, Detail: fmt.Sprintf("%d semaphores or templates use the policy, %q for one: end these bindings first", len(users), users[0].Semaphore)}
 	}
 	if err := s.Change(ctx, func(read func(string) string) ([]engine.Entry, error) {
 		value := read(policyPrefix + name)
+		if value == "" && builtins[name] != nil {
+			return nil, errBuiltin(name)
+		}
 		if value == "" || name == "" {
 			return nil, unknown(name)
 		}
@@ -314,6 +379,9 @@ func (h *Host) Delete(ctx context.Context, name string, c Change) error {
 func (h *Host) tidy(ctx context.Context, s Store) {
 	sums, err := dropUnused(ctx, s)
 	if err == nil && h.compiler != nil {
+		for _, b := range builtins {
+			sums[b.record.Versions[0].SHA256] = true
+		}
 		err = h.compiler.keep(sums)
 	}
 	if err != nil {
@@ -393,47 +461,19 @@ func readRecords(ctx context.Context, s Store) (map[string]*record, error) {
 	return records, nil
 }
 
-// use is a binding of a semaphore.
-type use struct {
-	Use
-	config string
-}
-
-// named reports whether one of the bindings names a version.
-func named(uses []use, sum string) bool {
-	return slices.ContainsFunc(uses, func(u use) bool { return u.Version != "" && strings.HasPrefix(sum, u.Version) })
-}
-
-// readUses returns the bindings of all semaphores, by policy.
-func readUses(ctx context.Context, s Store) (map[string][]use, error) {
-	uses := map[string][]use{}
-	for after := ""; ; {
-		list, more, err := s.Semaphores(ctx, "", after, 1000)
-		if err != nil {
-			return nil, err
-		}
-		for _, sem := range list {
-			after = sem.Name
-			if b := sem.Definition.Policy; b.Name != "" {
-				uses[b.Name] = append(uses[b.Name], use{Use{sem.Name, b.Version, false}, b.Config})
-			}
-			if b := sem.Definition.Shadow; b.Name != "" {
-				uses[b.Name] = append(uses[b.Name], use{Use{sem.Name, b.Version, true}, b.Config})
-			}
-		}
-		if !more || len(list) == 0 {
-			return uses, nil
-		}
-	}
-}
-
-// List returns all policies, by name.
+// List returns the uploaded policies, by name.
 func (h *Host) List(ctx context.Context) ([]Policy, error) {
+	all, err := h.ListAll(ctx)
+	return slices.DeleteFunc(all, func(p Policy) bool { return p.Builtin != nil }), err
+}
+
+// ListAll is List with the built-in policies.
+func (h *Host) ListAll(ctx context.Context) ([]Policy, error) {
 	s, err := h.leading()
 	if err != nil {
 		return nil, err
 	}
-	records, err := readRecords(ctx, s)
+	records, err := readAllRecords(ctx, s)
 	if err != nil {
 		return nil, err
 	}
@@ -450,7 +490,7 @@ func (h *Host) List(ctx context.Context) ([]Policy, error) {
 
 // Get returns a policy, or ErrUnknown.
 func (h *Host) Get(ctx context.Context, name string) (Policy, error) {
-	list, err := h.List(ctx)
+	list, err := h.ListAll(ctx)
 	if err != nil {
 		return Policy{}, err
 	}
@@ -458,39 +498,6 @@ func (h *Host) Get(ctx context.Context, name string) (Policy, error) {
 		return list[at], nil
 	}
 	return Policy{}, unknown(name)
-}
-
-// CheckBinding checks whether a binding can work: its fields, whether the policy and the version exist, and whether the module accepts the
-// configuration. Errors: invalid, with the field of the binding; ErrUnknown, ErrUnknownVersion, ErrUnavailable.
-func (h *Host) CheckBinding(ctx context.Context, b engine.Binding) error {
-	switch {
-	case b.Timeout != 0 && (b.Timeout < TimeoutMin || b.Timeout > TimeoutMax):
-		return invalid("timeout", "%v is not between %v and %v", b.Timeout, TimeoutMin, TimeoutMax)
-	case len(b.Config) > semaphore.ConfigMax:
-		return invalid("config", "it has %d bytes; at most %d", len(b.Config), semaphore.ConfigMax)
-	case !slices.Contains([]string{"", OnFaultDeny, OnFaultAllow, OnFaultUnavailable}, b.OnFault):
-		return invalid("on_fault", "%.40q is not one of %s, %s, %s", b.OnFault, OnFaultDeny, OnFaultAllow, OnFaultUnavailable)
-	case !slices.Contains([]string{"", IsolationPooled, IsolationFresh}, b.Isolation):
-		return invalid("isolation", "%.40q is not %s or %s", b.Isolation, IsolationPooled, IsolationFresh)
-	}
-	if _, err := h.leading(); err != nil {
-		return err
-	}
-	r, err := h.runner(ctx, b.Name, b.Version)
-	if err != nil {
-		return err
-	}
-	defer r.release()
-	i, logs, err := r.program.instantiatePatiently(b.Config)
-	if err != nil {
-		text := "the policy does not accept it: " + err.Error()
-		for _, line := range logs {
-			text += "; " + line.Text
-		}
-		return invalid("config", "%s", text)
-	}
-	i.close()
-	return nil
 }
 
 func unknown(name string) error {

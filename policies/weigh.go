@@ -13,7 +13,7 @@ import (
 )
 
 // Weigh asks the policies of a request's semaphores, and returns the request with what they decided: it is the engine.Config.Weigh. If there
-// are several policies, the highest priority and the shortest TTL count. Shadows are asked in the background and change nothing. The error is
+// are several policies, the highest priority and cost and the shortest TTL count. Shadows are asked in the background and change nothing. The error is
 // an *engine.Error: invalid (attributes), ErrDenied, ErrFailed or ErrUnavailable.
 func (h *Host) Weigh(a engine.Acquire, semaphores []engine.Semaphore) (engine.Acquire, error) {
 	if err := CheckAttributes(a.Attributes); err != nil {
@@ -27,6 +27,7 @@ func (h *Host) Weigh(a engine.Acquire, semaphores []engine.Semaphore) (engine.Ac
 	said.Weighed, said.Wants = true, slices.Clone(a.Wants)
 	var priority *int
 	var ttl time.Duration
+	var cost map[string]int64
 	for i := range semaphores {
 		s := &semaphores[i]
 		q := h.question(&a, s, a.Wants[i].Permits, ttlMax)
@@ -53,7 +54,9 @@ func (h *Host) Weigh(a engine.Acquire, semaphores []engine.Semaphore) (engine.Ac
 		if d := time.Duration(answer.TTLMS) * time.Millisecond; d > 0 && (ttl == 0 || d < ttl) {
 			ttl = d
 		}
+		cost = highestCosts(cost, answer.Cost)
 	}
+	said.Cost = overrideCosts(a.Cost, cost)
 	if priority != nil {
 		said.Priority = *priority
 	}
@@ -71,7 +74,7 @@ func (h *Host) question(a *engine.Acquire, s *engine.Semaphore, permits int, ttl
 	return &request{
 		semaphore: s.Name, client: a.Holder.Principal, holder: a.Holder.Name, id: a.ID,
 		requested: int64(permits), limit: int64(s.Definition.Limit), available: int64(s.Status.Available), waiting: int64(s.Status.Waiting),
-		attributes: a.Attributes, ttlMax: ttlMax,
+		attributes: a.Attributes, cost: a.Cost, ttlMax: ttlMax,
 	}
 }
 
@@ -91,6 +94,9 @@ func (h *Host) decide(b *engine.Binding, q *request) (a Answer, sum string, err 
 	case a.Weight > semaphore.WeightMax: // no Fault, or one client that asks for much would open the breaker for all
 		return a, sum, &engine.Error{Kind: ErrFailed.Kind, Semaphore: q.semaphore, Detail: fmt.Sprintf(
 			"the policy %q gives the request the weight %d, but a request may weigh %d at most", b.Name, a.Weight, semaphore.WeightMax)}
+	case !validCosts(a.Cost): // no Fault either
+		return a, sum, &engine.Error{Kind: ErrFailed.Kind, Semaphore: q.semaphore, Detail: fmt.Sprintf(
+			"the policy %q gives the request a cost that is not between 0 and 2^53", b.Name)}
 	case a.Fault == nil:
 		return a, sum, nil
 	}
@@ -202,6 +208,8 @@ func (q *Question) request() (*request, error) {
 	switch {
 	case len(q.Config) > semaphore.ConfigMax:
 		return nil, invalid("config", "it has %d bytes; at most %d", len(q.Config), semaphore.ConfigMax)
+	case !validCosts(q.Cost):
+		return nil, invalid("cost", "must be between 0 and 2^53")
 	case q.Requested < 0 || limit < 1 || available < 0 || q.Waiting < 0:
 		return nil, invalid("requested", "requested and limit must be 1 or more, available and waiting 0 or more")
 	}
@@ -210,6 +218,6 @@ func (q *Question) request() (*request, error) {
 	}
 	return &request{
 		semaphore: q.Semaphore, client: q.Client, holder: q.Holder, requested: int64(cmp.Or(q.Requested, 1)), limit: int64(limit),
-		available: int64(available), waiting: int64(q.Waiting), attributes: q.Attributes, ttlMax: time.Hour,
+		available: int64(available), waiting: int64(q.Waiting), attributes: q.Attributes, cost: q.Cost, ttlMax: time.Hour,
 	}, nil
 }

@@ -51,6 +51,7 @@ func (s *Server) needsPolicies(h handler) handler {
 //	@Summary	List policies
 //	@ID			list-policies
 //	@Tags		policies
+//	@Param		builtin	query	bool	false	"Also those that come with permitd"
 //	@Param		count	query	int		false	"Items of a page, 1 to 1000; 100"
 //	@Param		after	query	string	false	"next of the previous page"
 //	@Produce	json
@@ -59,7 +60,10 @@ func (s *Server) needsPolicies(h handler) handler {
 //	@Security	Bearer
 //	@Router		/v1/policies [get]
 func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *principal) error {
-	var q pageQuery
+	var q struct {
+		pageQuery
+		Builtin bool `json:"builtin"`
+	}
 	if err := decode(w, r, &q); err != nil {
 		return err
 	}
@@ -67,11 +71,13 @@ func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *princ
 	if err != nil {
 		return err
 	}
-	found, err := s.cfg.Policies.List(s.ctx)
+	found, err := s.cfg.Policies.ListAll(s.ctx)
 	if err != nil {
 		return err
 	}
-	found = slices.DeleteFunc(found, func(p policies.Policy) bool { return p.Name <= q.After && q.After != "" })
+	found = slices.DeleteFunc(found, func(p policies.Policy) bool {
+		return p.Name <= q.After && q.After != "" || p.Builtin != nil && !q.Builtin
+	})
 	next := ""
 	if len(found) > count {
 		found, next = found[:count], found[count-1].Name
@@ -95,6 +101,7 @@ func (p *principal) hide(of *policies.Policy) {
 //	@Tags			policies
 //	@Description	With Accept: application/wasm it answers with the module itself.
 //	@Param			name	path	string	true	"Its name"
+//	@Param			version	query	string	false	"Of the module: at least 8 digits of its SHA-256; the one in use"
 //	@Produce		json,application/wasm
 //	@Success		200		{object}	policies.Policy
 //	@Header			200		{string}	ETag	"The revision"
@@ -104,7 +111,7 @@ func (p *principal) hide(of *policies.Policy) {
 //	@Router			/v1/policies/{name} [get]
 func (s *Server) getPolicy(w http.ResponseWriter, r *http.Request, who *principal) error {
 	if r.Header.Get("Accept") == "application/wasm" {
-		module, err := s.cfg.Policies.Module(s.ctx, nameOf(r), "")
+		module, err := s.cfg.Policies.Module(s.ctx, nameOf(r), r.URL.Query().Get("version"))
 		if err != nil {
 			return err
 		}
@@ -137,6 +144,7 @@ func change(r *http.Request, who *principal) (policies.Change, error) {
 //	@Tags			policies
 //	@Param			name			path	string	true	"Its name"
 //	@Param			dry_run			query	bool	false	"Only check the module"
+//	@Param			inactive		query	bool	false	"Store it only for bindings that name its version"
 //	@Param			module			body	string	true	"Up to 8 MiB"
 //	@Param			If-Match		header	string	false	"Change only this revision"
 //	@Param			If-None-Match	header	string	false	"*: only if there is none"
@@ -153,7 +161,8 @@ func change(r *http.Request, who *principal) (policies.Change, error) {
 //	@Router			/v1/policies/{name} [put]
 func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q struct {
-		DryRun bool `json:"dry_run"`
+		DryRun   bool `json:"dry_run"`
+		Inactive bool `json:"inactive"`
 	}
 	query, err := objectOf(r, nil, &q) // the body may be a module
 	if err == nil {
@@ -174,14 +183,20 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principa
 		if q.DryRun {
 			return badRequest("dry_run", "dry_run checks a module that is uploaded; a stored version has been checked")
 		}
+		if q.Inactive {
+			return badRequest("inactive", "inactive is for a module that is uploaded")
+		}
 		return s.revertPolicy(w, r, who, text, c)
 	}
 	if q.DryRun {
-		report, err := s.cfg.Policies.Check(s.ctx, body)
+		return s.checkPolicy(w, nameOf(r), body, q.Inactive)
+	}
+	if q.Inactive {
+		put, err := s.cfg.Policies.AddVersion(s.ctx, nameOf(r), body, c)
 		if err != nil {
 			return err
 		}
-		return sendJSON(w, http.StatusOK, report)
+		return s.policyPut(w, r, http.StatusOK, &put, who)
 	}
 	put, created, err := s.cfg.Policies.Put(s.ctx, nameOf(r), body, c)
 	if err != nil {
@@ -192,6 +207,20 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principa
 		status = http.StatusCreated
 	}
 	return s.policyPut(w, r, status, &put, who)
+}
+
+// checkPolicy answers the dry run of an upload. An inactive version need not accept the configurations that are bound.
+func (s *Server) checkPolicy(w http.ResponseWriter, name string, module []byte, inactive bool) (err error) {
+	var report policies.Report
+	if inactive {
+		report, err = s.cfg.Policies.Check(s.ctx, module)
+	} else {
+		report, err = s.cfg.Policies.CheckPut(s.ctx, name, module)
+	}
+	if err != nil {
+		return err
+	}
+	return sendJSON(w, http.StatusOK, report)
 }
 
 func (s *Server) revertPolicy(w http.ResponseWriter, r *http.Request, who *principal, text []byte, c policies.Change) error {

@@ -1,11 +1,12 @@
 # Rebuilds the compiled guests from their sources. C needs clang and lld; Rust needs rustc with the standard library of
 # wasm32-unknown-unknown (Debian: rustc, libstd-rust-dev-wasm32); AssemblyScript needs npm. The tests build the Go examples.
+# The built-in policies are c/weights, c/shares, c/hours and c/size.
 CLANG ?= clang
 RUSTC ?= /usr/bin/rustc
 ASC   ?= npm exec --yes --package=assemblyscript@0.28.20 -- asc
 
-EXAMPLES := gold weights shares hours
-C    := $(EXAMPLES:%=c/%.wasm)
+EXAMPLES := gold weights shares hours starter
+C    := $(EXAMPLES:%=c/%.wasm) c/size.wasm
 RUST := $(EXAMPLES:%=rust/%.wasm)
 AS   := $(EXAMPLES:%=assemblyscript/%.wasm)
 

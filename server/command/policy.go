@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -17,12 +19,13 @@ import (
 
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 func newPolicy() *cobra.Command {
 	cmd := &cobra.Command{Use: "policy", Short: "WebAssembly policies, which decide how many permits a request weighs"}
 	cmd.AddCommand(
-		newPolicyCheck(), newPolicyEval(), newPolicyPut(), newPolicyLs(), newPolicyRm(),
+		newPolicyNew(), newPolicyCheck(), newPolicyEval(), newPolicyPut(), newPolicyLs(), newPolicyRm(),
 		newPolicyBind("bind", "policy", "Have a policy decide what requests for a semaphore weigh"),
 		newPolicyBind("shadow", "shadow", "Have a policy asked beside the one that decides, to compare them"),
 	)
@@ -42,11 +45,13 @@ func readAll(cmd *cobra.Command, file string) (text []byte, err error) {
 	return text, nil
 }
 
-// tryModule runs a module in this process, without a server.
+// tryModule runs a module or a built-in policy in this process, without a server.
 func tryModule(cmd *cobra.Command, file string, try func(*policies.Host, []byte) error) (err error) {
-	module, err := readAll(cmd, file)
-	if err != nil {
-		return err
+	module := policies.BuiltinModule(file)
+	if module == nil {
+		if module, err = readAll(cmd, file); err != nil {
+			return err
+		}
 	}
 	host, err := policies.New(policies.Config{})
 	if err != nil {
@@ -109,19 +114,32 @@ func readConfig(text, file string) (string, error) {
 		return "", errors.New("use --config or --config-file, not both")
 	}
 	b, err := os.ReadFile(file)
-	return string(b), err
+	if err == nil {
+		text, err = parse.Text(b)
+	}
+	if err != nil {
+		return "", fmt.Errorf("--config-file: %w", err)
+	}
+	return text, nil
 }
 
 func newPolicyEval() *cobra.Command {
 	r, q, attributes, available, file := &remote{}, policies.Question{}, []string(nil), 0, ""
+	var costs map[string]string
 	cmd := &cobra.Command{
 		Use:     "eval FILE",
 		Short:   "Ask a module about a request, without a server",
-		Example: "  permitd policy eval gold.wasm --attr tier=gold --limit 100 --available 20",
+		Example: "  permitd policy eval gold.wasm --attr tier=gold --limit 100 --available 20\n  permitd policy eval builtin:size --config 'bytes 1000' --attr bytes=2500",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if q.Attributes, err = readAttributes(attributes); err != nil {
 				return err
+			}
+			q.Cost = map[string]int64{}
+			for budget, text := range costs {
+				if q.Cost[budget], err = parse.Int64(text); err != nil {
+					return fmt.Errorf("--cost %s %w", budget, err)
+				}
 			}
 			if q.Config, err = readConfig(q.Config, file); err != nil {
 				return err
@@ -144,6 +162,7 @@ func newPolicyEval() *cobra.Command {
 	flags.IntVar(&available, "available", 0, "permits that are free (default: the limit)")
 	flags.IntVar(&q.Waiting, "waiting", 0, "how many wait")
 	flags.StringArrayVar(&attributes, "attr", nil, "KEY=VALUE of the client; may be repeated")
+	flags.StringToStringVar(&costs, "cost", nil, "BUDGET=AMOUNT that the request says it costs; may be repeated")
 	configures(flags, &q.Config, &file)
 	flags.BoolVar(&r.json, "json", false, "print JSON")
 	return cmd
@@ -166,6 +185,9 @@ func (r *remote) printAnswer(out io.Writer, a *policies.Answer) error {
 	}
 	if a.TTLMS > 0 {
 		fmt.Fprintln(out, "ttl      ", millis(a.TTLMS))
+	}
+	for _, budget := range slices.Sorted(maps.Keys(a.Cost)) {
+		fmt.Fprintf(out, "cost      %s=%d\n", budget, a.Cost[budget])
 	}
 	if a.Fault != nil {
 		fmt.Fprintln(out, "fault    ", a.Fault.Kind, a.Fault.Detail)
@@ -228,14 +250,18 @@ func (r *remote) printPut(cmd *cobra.Command) func(client.Policy, error) error {
 }
 
 func newPolicyLs() *cobra.Command {
-	r := &remote{}
+	r, all := &remote{}, false
 	cmd := &cobra.Command{
 		Use:   "ls",
 		Short: "List policies",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
-				list, err := collect(c.Policies(ctx))
+				read := c.Policies
+				if all || !r.json && isTerminal(cmd.OutOrStdout()) {
+					read = c.AllPolicies
+				}
+				list, err := collect(read(ctx))
 				if err != nil {
 					return err
 				}
@@ -254,6 +280,7 @@ func newPolicyLs() *cobra.Command {
 			})
 		},
 	}
+	cmd.Flags().BoolVar(&all, "all", false, "also the built-in policies, as on a terminal")
 	r.prints(cmd)
 	return cmd
 }

@@ -9,15 +9,17 @@ import {ask, bytes, clock, count, Empty, exact, faint, Field, html, Icon, micros
 const short = sha => sha.slice(0, 7)
 const sum = counts => Object.values(counts).reduce((a, b) => a + b, 0)
 
-// uses are the versions of a policy that do something: {policy, sha256, mode, semaphores}. Without any, it is the newest.
+// uses are the versions of a policy that do something: {policy, sha256, mode, semaphores, users}. Without any, it is the newest.
 function uses(policy) {
   const newest = policy.versions[0].sha256
   const found = new Map()
-  for (const {semaphore, version = newest, shadow} of policy.used_by) {
+  for (const user of policy.used_by) {
+    const {semaphore, version = newest, shadow} = user
     const mode = shadow ? "shadow" : "enforced"
-    const use = found.get(version + mode) ?? {policy, sha256: version, mode, semaphores: []}
+    const use = found.get(version + mode) ?? {policy, sha256: version, mode, semaphores: [], users: []}
     found.set(version + mode, use)
     use.semaphores.push(semaphore)
+    use.users.push(user)
   }
   if (!found.size) found.set("", {policy, sha256: newest, mode: "not bound", semaphores: []})
   return [...found.values()].sort((a, b) => a.mode.localeCompare(b.mode)).map((use, i, all) => ({...use, first: i === 0, last: i === all.length - 1}))
@@ -45,26 +47,55 @@ export function Policies() {
   const state = useTopic("policies")
   const {semaphores = new Map()} = useTopic("semaphores")
   if (!state.policies) return html`<${Unknown} state=${state} />`
-  const all = [...state.policies.values()]
+  const builtins = [...state.policies.values()].filter(p => p.builtin)
+  const all = [...state.policies.values()].filter(p => !p.builtin || p.used_by.length)
   const policy = state.policies.get(route.value.name) ?? all.find(p => p.used_by.some(u => u.shadow)) ?? all[0]
   const head = html`<h1>Policies</h1><p>A policy decides how many permits a request weighs.</p>`
   return html`
     ${all.length ? html`<${Table} label="Policies" items=${all.flatMap(uses)} id=${u => u.policy.name + u.sha256 + u.mode} columns=${columns}
         mark=${u => u.last ? "" : "goes-on"} head=${head} />`
       : html`<h1 class="alone">Policies</h1><${Empty} title="There is no policy yet">
-        A policy is a WebAssembly module that decides how many permits a request weighs.
-        ${" "}<a href="docs/policies">Write one in Go, C, Rust or AssemblyScript</a>.<//>`}
+        A policy decides how many permits a request weighs. Use a built-in one, or
+        ${" "}<a href="docs/policies">write one in Go, C, Rust or AssemblyScript</a>.<//>`}
     <div class="policy-page">
       <div>${policy && html`
-        ${uses(policy).filter(u => u.mode === "shadow").map(u => html`<${Comparison} key=${u.sha256} use=${u} semaphores=${semaphores} />`)}
-        <${Versions} policy=${policy} semaphores=${semaphores} />
+        ${uses(policy).filter(u => u.mode === "shadow").map(u => html`<${Comparison} key=${u.sha256} use=${u} />`)}
+        ${!policy.builtin && html`<${Versions} policy=${policy} semaphores=${semaphores} />`}
         ${may("operate") && html`<${Trial} key=${policy.name} policy=${policy} />`}`}
+        <${Builtins} policies=${builtins} semaphores=${semaphores} />
       </div>
       ${may("operate") && html`<${Upload} policies=${state.policies} semaphores=${semaphores} />`}
     </div>`
 }
 
-const change = (semaphore, definition) => api("PATCH", at("semaphores", semaphore), definition)
+/** Offers the policies that come with permitd. */
+function Builtins({policies, semaphores}) {
+  return html`<section>
+    <div class="head"><h2>Built in</h2><p><a href="docs/policies#built-in-policies">How to configure them</a></p></div>
+    <ul class="builtins">${policies.map(p => html`<li key=${p.name}>
+      <div><b>${p.name}</b><p>${p.builtin.summary}</p></div>
+      <pre class="mono">${p.builtin.config}</pre>
+      ${may("operate") && html`<span class="actions">
+        <button class="small" aria-label="Try ${p.name}" onClick=${() => showTrial(p.name)}>Try</button>
+        <button class="small" aria-label="Shadow ${p.name}" onClick=${() => askToBind("shadow", p, "", semaphores)}>Shadow…</button>
+        <button class="small" aria-label="Enforce ${p.name}" onClick=${() => askToBind("policy", p, "", semaphores)}>Enforce…</button>
+      </span>`}</li>`)}</ul>
+  </section>`
+}
+
+/** @param {string} name of a policy */
+function showTrial(name) {
+  location.hash = link("policies", name)
+  requestAnimationFrame(() => document.getElementById("trial")?.scrollIntoView())
+}
+
+/** @param {{value?: string}} props the text to begin with; an input would drop its line breaks */
+const Configuration = ({value = ""}) => html`<label class="field config"><span>Configuration</span>
+  <textarea name="config" class="mono" rows="4" spellcheck=${false} defaultValue=${value}></textarea></label>`
+
+/** @param {{semaphore: string, template?: boolean}} user an item of used_by */
+const pathOf = ({semaphore, template}) => at(template ? "templates" : "semaphores", semaphore)
+const change = (user, definition) => api("PATCH", pathOf(user), definition)
 
 // askToBind lets a version work on a semaphore: as its shadow, which decides nothing, or as its policy.
 function askToBind(as, policy, sha256, semaphores) {
@@ -73,27 +104,31 @@ function askToBind(as, policy, sha256, semaphores) {
   const names = [...semaphores.keys()]
   ask({
     title: shadow ? `Run ${policy.name} ${short(sha256)} as a shadow` : `Enforce ${policy.name} ${short(sha256)}`,
-    verb: names.length > 0 && (shadow ? "Run the shadow" : "Enforce the version"),
+    verb: names.length > 0 && (shadow ? "Run the shadow" : policy.builtin ? "Enforce the policy" : "Enforce the version"),
     body: names.length === 0 ? html`<p>There is no semaphore yet that could have a policy.</p>` : html`
       <p>${shadow ? "It is asked about each request and decides nothing. You see here what it would have decided differently."
         : "It decides what new requests weigh. Leases keep the weight they have."}</p>
       <label class="field"><span>Semaphore</span>
         <select name="semaphore">${names.map(name => html`<option selected=${name === used}>${name}</option>`)}</select></label>
-      <${Field} name="config" label="Configuration" hint="What the policy reads; most need none"
-        value=${semaphores.get(used)?.definition.policy?.config} />`,
-    run: ({semaphore, config}) => change(semaphore, {[as]: {name: policy.name, version: sha256, config}}),
+      <${Configuration} value=${semaphores.get(used)?.definition.policy?.config ?? policy.builtin?.config} />`,
+    run: ({semaphore, config}) => change({semaphore}, {[as]: {name: policy.name, version: sha256, config}}),
   })
 }
 
 const differences = {
   weight: "Weighs otherwise", deny: "Denied, was allowed", allow: "Allowed, was denied", fail: "Fails", priority: "Other priority", ttl: "Other TTL",
+  cost: "Other cost",
 }
 
-function verdict({decision, fault, reason, weight, priority, ttl_ms}) {
+function verdict({decision, fault, reason, weight, priority, ttl_ms, cost = {}}) {
   if (fault) return `fails: ${fault.kind}`
   if (decision === "deny") return reason ? `denied: ${reason}` : "denied"
-  return plural(weight, "permit") + (priority ? `, priority ${priority}` : "") + (ttl_ms ? `, TTL ${ttl_ms / 1000} s` : "")
+  return plural(weight, "permit") + (priority ? `, priority ${priority}` : "") + (ttl_ms ? `, TTL ${ttl_ms / 1000} s` : "") +
+    Object.entries(cost).map(([budget, n]) => `, costs ${count(n)} ${budget}`).join("")
 }
+
+/** The log says which line of a configuration is wrong. */
+const verdictWithLogs = answer => [verdict(answer), ...(answer.logs ?? []).map(line => line.text)].join("; ")
 
 const latest = [
   {title: "Latest", class: "at-2", width: 90, cell: d => html`<time title=${exact(d.at)}>${clock(d.at)}</time>`},
@@ -104,16 +139,16 @@ const latest = [
 ]
 
 // Comparison shows what a shadow would have decided otherwise.
-function Comparison({use: {policy, sha256, semaphores: names}, semaphores}) {
+function Comparison({use: {policy, sha256, semaphores: names, users}}) {
   const total = sum(policy.differs)
   const most = Math.max(...Object.values(policy.differs))
   const enforce = () => ask({
     title: `Enforce ${policy.name} ${short(sha256)}?`, verb: "Enforce the version",
     body: html`<p>From now on it decides what new requests for ${names.join(", ")} weigh. Leases keep the weight they have, and you can go back
       at any time.</p>`,
-    run: () => Promise.all(names.map(name => {
-      const config = semaphores.get(name)?.definition.shadow?.config ?? ""
-      return change(name, {policy: {name: policy.name, version: sha256, config}, shadow: null})
+    run: () => Promise.all(users.map(async user => {
+      const config = (await api("GET", pathOf(user))).definition.shadow?.config ?? ""
+      return change(user, {policy: {name: policy.name, version: policy.builtin ? "" : sha256, config}, shadow: null})
     })),
   })
   const bar = ([kind, text]) => {
@@ -130,15 +165,15 @@ function Comparison({use: {policy, sha256, semaphores: names}, semaphores}) {
       <div class="compact">
         <${Table} label="Latest differences" items=${policy.differences.toReversed()} id=${d => d.at + d.holder} columns=${latest} /></div>`}
     ${may("operate") && html`<p class="buttons"><button class="main" onClick=${enforce}>Enforce ${short(sha256)}…</button>
-      <button onClick=${() => names.forEach(name => change(name, {shadow: null}))}>Stop comparing</button></p>`}
+      <button onClick=${() => users.forEach(user => change(user, {shadow: null}))}>Stop comparing</button></p>`}
   </section>`
 }
 
 function Versions({policy, semaphores}) {
   const inUse = uses(policy).filter(u => u.semaphores.length)
   const enforced = policy.versions.findIndex(v => inUse.some(u => u.mode === "enforced" && u.sha256 === v.sha256))
-  const use = ({mode, semaphores: names}) => html`, ${mode === "shadow" ? shadowMark : mode} on
-    ${names.map((name, i) => html`${i ? ", " : " "}<a href=${toSemaphore(name)}>${name}</a>`)}`
+  const use = ({mode, users}) => html`, ${mode === "shadow" ? shadowMark : mode} on
+    ${users.map(({semaphore: name, template}, i) => [i ? ", " : " ", template ? name : html`<a href=${toSemaphore(name)}>${name}</a>`])}`
   return html`<section>
     <div class="head"><h2>Versions of ${policy.name}</h2><p>${policy.versions.length === 1 ? "the only one" : "the newest first"}</p></div>
     <ul class="versions">${policy.versions.map((v, i) => html`<li key=${v.sha256}>
@@ -164,19 +199,20 @@ function Trial({policy}) {
     const versions = new Set([...uses(policy).map(u => u.sha256), policy.versions[0].sha256])
     setAnswers(Object.fromEntries(await Promise.all([...versions].map(async version => {
       const answer = api("POST", at("policies", policy.name, "/evaluate"), {...question, version})
-      return [short(version), await answer.then(verdict, error => error.message)]
+      return [policy.builtin ? "Answer" : short(version), await answer.then(verdictWithLogs, error => error.message)]
     }))))
   }
   return html`<section id="trial">
     <div class="head"><h2>Try ${policy.name} with values</h2><p>nobody gets a permit</p></div>
     <form class="trial" onSubmit=${ask}>
-      <${Field} name="requested" label="Permits" type="number" min="1" value="1" />
-      <${Field} name="limit" label="Limit" type="number" min="1" value="10" />
+      <${Field} name="requested" label="Permits" type="number" min="1" defaultValue="1" />
+      <${Field} name="limit" label="Limit" type="number" min="1" defaultValue="10" />
       <${Field} name="available" label="Free" type="number" min="0" placeholder="all" />
       <${Field} name="waiting" label="Waiting" type="number" min="0" placeholder="0" />
       <${Field} name="holder" label="Holder" />
-      <${Field} name="attributes" label="Attributes" placeholder="tier=gold" />
-      <${Field} name="config" label="Configuration" />
+      <${Field} name="attributes" label="Attributes" placeholder="tier=gold"
+        defaultValue=${Object.entries(policy.builtin?.attributes ?? {}).map(pair => pair.join("=")).join(" ")} />
+      <${Configuration} value=${policy.builtin?.config} />
       <button>Ask the policy</button>
     </form>
     <div role="status"><${Pairs} of=${answers} /></div>
@@ -190,8 +226,8 @@ async function upload(file, name, before) {
   const done = result => uploads.value = [{key: Date.now(), file: file.name, name, ...result}, ...uploads.value.filter(u => !u.busy)].slice(0, 3)
   done({busy: true})
   try {
-    for (const {semaphore, version, shadow} of before?.used_by ?? []) {
-      if (!version) await change(semaphore, {[shadow ? "shadow" : "policy"]: {version: before.versions[0].sha256}})
+    for (const user of before?.used_by ?? []) {
+      if (!user.version && !before.builtin) await change(user, {[user.shadow ? "shadow" : "policy"]: {version: before.versions[0].sha256}})
     }
     done({policy: await api("PUT", at("policies", name), file)})
   } catch (error) {
@@ -236,10 +272,6 @@ function Uploaded({file, name, busy, policy, error, semaphores}) {
       <p>${sentence(error.hint ?? error.message)}</p></article>`
   }
   const v = policy.versions[0]
-  const tryIt = () => {
-    location.hash = link("policies", name)
-    requestAnimationFrame(() => document.getElementById("trial")?.scrollIntoView())
-  }
   return html`<article><h3><${Icon} of="done" />${name} ${short(v.sha256)} is stored</h3>
     <${Pairs} of=${{
       "SHA-256": html`<code title=${v.sha256}>${v.sha256.slice(0, 8)}…${v.sha256.slice(-4)}</code>`,
@@ -249,5 +281,5 @@ function Uploaded({file, name, busy, policy, error, semaphores}) {
     }} />
     ${v.warnings && html`<p class="warned"><${Icon} of="warn" />${v.warnings.map(w => warnings[w] ?? w).join(" ")}</p>`}
     <p class="buttons"><button class="main" onClick=${() => askToBind("shadow", policy, v.sha256, semaphores)}>Shadow…</button>
-      <button onClick=${tryIt}>Try with values</button></p></article>`
+      <button onClick=${() => showTrial(name)}>Try with values</button></p></article>`
 }

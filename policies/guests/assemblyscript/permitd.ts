@@ -11,6 +11,8 @@
 @external("permitd_v1", "set_reason") declare function set_reason(text: usize, len: i32): void;
 @external("permitd_v1", "set_priority") declare function set_priority(priority: i32): void;
 @external("permitd_v1", "set_ttl_ms") declare function set_ttl_ms(ms: i64): void;
+@external("permitd_v1", "cost_get") declare function cost_get(budget: usize, len: i32): i64;
+@external("permitd_v1", "set_cost") declare function set_cost(budget: usize, len: i32, cost: i64): void;
 @external("permitd_v1", "log") declare function log_line(level: i32, text: usize, len: i32): void;
 @external("permitd_v1", "now_ms") declare function now_ms(): i64;
 
@@ -51,6 +53,18 @@ export function setPriority(priority: i32): void {
 
 export function setTTL(ms: i64): void {
   set_ttl_ms(ms);
+}
+
+// What the request says it costs in a budget; 1 if it says nothing.
+export function cost(budget: string): i64 {
+  const name = String.UTF8.encode(budget);
+  return cost_get(changetype<usize>(name), name.byteLength);
+}
+
+// Overrides the request's cost in a budget, 0 to 2^53. Up to 8 budgets a call.
+export function setCost(budget: string, amount: i64): void {
+  const name = String.UTF8.encode(budget);
+  set_cost(changetype<usize>(name), name.byteLength, amount);
 }
 
 export function log(level: i32, line: string): void {

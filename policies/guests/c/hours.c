@@ -89,10 +89,8 @@ int configure(void) {
 		permitd_text rest = line;
 		permitd_word first = permitd_next_word(&rest);
 		if (first.len == 0 || first.text[0] == '#') continue;
-		if (read_line(first, rest) < 0) {
-			permitd_log(3, line.at, (int)(line.end - line.at));
-			return 1;
-		}
+		if (read_line(first, rest) < 0)
+			return permitd_refuse_line(text, line, PERMITD_TEXT("expected a line such as: open 1-5 08:00-18:00, utc +60, outside deny, outside times 3"));
 	}
 	if (opens == 0) {
 		permitd_log(3, PERMITD_TEXT("the configuration needs a line: open DAYS HOURS"));

@@ -23,6 +23,10 @@ PERMITD_IMPORT("config_get") int permitd_config_get(char *buf, int cap);
 PERMITD_IMPORT("set_reason") void permitd_set_reason(const char *text, int len);
 PERMITD_IMPORT("set_priority") void permitd_set_priority(int priority);
 PERMITD_IMPORT("set_ttl_ms") void permitd_set_ttl_ms(long long ms);
+/* What the request says it costs in a budget; 1 if it says nothing. */
+PERMITD_IMPORT("cost_get") long long permitd_cost_get(const char *budget, int len);
+/* Overrides the request's cost in a budget, 0 to 2^53. Up to 8 budgets a call. */
+PERMITD_IMPORT("set_cost") void permitd_set_cost(const char *budget, int len, long long cost);
 PERMITD_IMPORT("log") void permitd_log(int level, const char *text, int len);
 PERMITD_IMPORT("now_ms") long long permitd_now_ms(void);
 
@@ -84,6 +88,20 @@ static inline int permitd_number(permitd_word word) {
 		n = 10 * n + (word.text[i] - '0');
 	}
 	return n;
+}
+
+/* Logs a wrong line of the configuration with its number, and a hint. Returns the result for configure. */
+static inline int permitd_refuse_line(const char *config, permitd_text line, const char *hint, int hint_len) {
+	static char out[128] = "line ";
+	int number = 1, len = 5;
+	for (; config < line.at; config++) number += *config == '\n';
+	for (int place = 10000; place > 0; place /= 10)
+		if (number >= place) out[len++] = (char)('0' + number / place % 10);
+	out[len++] = ':', out[len++] = ' ';
+	while (line.at < line.end && *line.at != '\r' && len < (int)sizeof out) out[len++] = *line.at++;
+	permitd_log(3, out, len);
+	permitd_log(3, hint, hint_len);
+	return 1;
 }
 
 #endif

@@ -26,7 +26,9 @@ static int read_over(permitd_word first, permitd_text rest) {
 }
 
 PERMITD_EXPORT("configure")
-int configure(void) { return permitd_table_load(&table, read_over); }
+int configure(void) {
+	return permitd_table_load(&table, read_over, PERMITD_TEXT("expected a line such as: acme 50, over deny, over priority -20"));
+}
 
 PERMITD_EXPORT("evaluate")
 long long evaluate(long long requested, long long limit, long long available, long long waiting) {

@@ -12,7 +12,7 @@
 static permitd_table table;
 
 PERMITD_EXPORT("configure")
-int configure(void) { return permitd_table_load(&table, 0); }
+int configure(void) { return permitd_table_load(&table, 0, PERMITD_TEXT("expected a value and an integer factor, such as: gold 2")); }
 
 PERMITD_EXPORT("evaluate")
 long long evaluate(long long requested, long long limit, long long available, long long waiting) {

@@ -18,6 +18,8 @@ mod host {
         pub fn set_reason(text: *const u8, len: usize);
         pub fn set_priority(priority: i32);
         pub fn set_ttl_ms(ms: i64);
+        pub fn cost_get(budget: *const u8, len: usize) -> i64;
+        pub fn set_cost(budget: *const u8, len: usize, cost: i64);
         pub fn log(level: i32, text: *const u8, len: usize);
         pub fn now_ms() -> i64;
     }
@@ -79,6 +81,16 @@ pub fn set_priority(priority: i32) {
 
 pub fn set_ttl_ms(ms: i64) {
     unsafe { host::set_ttl_ms(ms) }
+}
+
+/// What the request says it costs in a budget; 1 if it says nothing.
+pub fn cost(budget: &str) -> i64 {
+    unsafe { host::cost_get(budget.as_ptr(), budget.len()) }
+}
+
+/// Overrides the request's cost in a budget, 0 to 2^53. Up to 8 budgets a call.
+pub fn set_cost(budget: &str, cost: i64) {
+    unsafe { host::set_cost(budget.as_ptr(), budget.len(), cost) }
 }
 
 pub fn log(level: i32, text: &str) {

@@ -36,6 +36,12 @@ func setPriority(priority int32)
 //go:wasmimport permitd_v1 set_ttl_ms
 func setTTL(ms int64)
 
+//go:wasmimport permitd_v1 cost_get
+func costGet(budget string) int64
+
+//go:wasmimport permitd_v1 set_cost
+func setCost(budget string, cost int64)
+
 //go:wasmimport permitd_v1 log
 func writeLog(level int32, text string)
 
@@ -103,6 +109,12 @@ func SetPriority(priority int) { setPriority(int32(min(max(priority, -100), 100)
 
 // SetTTL overrides the request's TTL, within what the semaphore allows. 0 changes nothing.
 func SetTTL(ttl time.Duration) { setTTL(ttl.Milliseconds()) }
+
+// Cost returns what the request says it costs in a budget; 1 if it says nothing.
+func Cost(budget string) int64 { return costGet(budget) }
+
+// SetCost overrides the request's cost in a budget, 0 to 2^53. Up to 8 budgets a call.
+func SetCost(budget string, cost int64) { setCost(budget, cost) }
 
 // Log writes a line of up to 512 bytes, 8 lines a call.
 func Log(level int32, text string) { writeLog(level, text) }

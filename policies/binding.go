@@ -1,0 +1,132 @@
+package policies
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+// use is a binding of a semaphore or a template.
+type use struct {
+	Use
+	config string
+}
+
+// named reports whether one of the bindings names a version.
+func named(uses []use, sum string) bool {
+	return slices.ContainsFunc(uses, func(u use) bool { return u.Version != "" && strings.HasPrefix(sum, u.Version) })
+}
+
+// templateStore is a Store that has templates, too.
+type templateStore interface {
+	Templates(ctx context.Context) ([]semaphore.Template, error)
+}
+
+var _ templateStore = (*engine.Engine)(nil)
+
+// readUses returns the bindings of all semaphores and templates, by policy. A template stands for the semaphores that it defines.
+func readUses(ctx context.Context, s Store) (map[string][]use, error) {
+	uses := map[string][]use{}
+	add := func(name string, d *engine.Definition, template bool) {
+		for i, b := range []engine.Binding{d.Policy, d.Shadow} {
+			if b.Name != "" {
+				uses[b.Name] = append(uses[b.Name], use{Use{Semaphore: name, Version: b.Version, Shadow: i == 1, Template: template}, b.Config})
+			}
+		}
+	}
+	if s, ok := s.(templateStore); ok {
+		templates, err := s.Templates(ctx)
+		if err != nil {
+			return nil, err
+		}
+		for _, t := range templates {
+			add(t.Pattern, &t.Definition, true)
+		}
+	}
+	for after := ""; ; {
+		list, more, err := s.Semaphores(ctx, "", after, 1000)
+		if err != nil {
+			return nil, err
+		}
+		for _, sem := range list {
+			if after = sem.Name; sem.Template == "" {
+				add(sem.Name, &sem.Definition, false)
+			}
+		}
+		if !more || len(list) == 0 {
+			return uses, nil
+		}
+	}
+}
+
+// CheckBinding checks whether a binding can work: its fields, whether the policy and the version exist, and whether the module accepts the
+// configuration. Errors: invalid, with the field of the binding; ErrUnknown, ErrUnknownVersion, ErrUnavailable.
+func (h *Host) CheckBinding(ctx context.Context, b engine.Binding) error {
+	if err := checkBindingFields(b); err != nil {
+		return err
+	}
+	if _, err := h.leading(); err != nil {
+		return err
+	}
+	r, err := h.runner(ctx, b.Name, b.Version)
+	if err != nil {
+		return err
+	}
+	defer r.release()
+	if builtin := builtins[b.Name]; builtin != nil && builtin.record.has(r.sum) && b.Version != "" {
+		return invalid("version", "a built-in policy is upgraded with permitd: leave the version out")
+	}
+	return r.program.checkConfig(b.Config)
+}
+
+// CheckModuleBinding is CheckBinding for a module that is not stored. It ignores the binding's name and version. Errors: invalid, and
+// those of an unusable module.
+func CheckModuleBinding(module []byte, b engine.Binding) error {
+	if err := checkBindingFields(b); err != nil {
+		return err
+	}
+	m, interruptible, err := inspect(module)
+	if err != nil {
+		return err
+	}
+	p, err := newProgram(Interpreter, "", m, interruptible)
+	if err != nil {
+		return err
+	}
+	defer p.close()
+	return p.checkConfig(b.Config)
+}
+
+func checkBindingFields(b engine.Binding) error {
+	switch {
+	case b.Timeout != 0 && (b.Timeout < TimeoutMin || b.Timeout > TimeoutMax):
+		return invalid("timeout", "%v is not between %v and %v", b.Timeout, TimeoutMin, TimeoutMax)
+	case len(b.Config) > semaphore.ConfigMax:
+		return invalid("config", "it has %d bytes; at most %d", len(b.Config), semaphore.ConfigMax)
+	case !slices.Contains([]string{"", OnFaultDeny, OnFaultAllow, OnFaultUnavailable}, b.OnFault):
+		return invalid("on_fault", "%.40q is not one of %s, %s, %s", b.OnFault, OnFaultDeny, OnFaultAllow, OnFaultUnavailable)
+	case !slices.Contains([]string{"", IsolationPooled, IsolationFresh}, b.Isolation):
+		return invalid("isolation", "%.40q is not %s or %s", b.Isolation, IsolationPooled, IsolationFresh)
+	}
+	return nil
+}
+
+// checkConfig refuses a configuration with which the module does not start, in the module's own words if it logs any.
+func (p *program) checkConfig(config string) error {
+	i, logs, err := p.instantiatePatiently(config)
+	if err == nil {
+		i.close()
+		return nil
+	}
+	var reasons []string
+	if len(logs) == 0 || err.(*Fault).Kind != FaultBadResult {
+		reasons = append(reasons, err.Error())
+	}
+	for _, line := range logs {
+		reasons = append(reasons, line.Text)
+	}
+	return invalid("config", "the policy does not accept it: %s", strings.Join(reasons, "; "))
+}

@@ -1,0 +1,91 @@
+package policies
+
+import (
+	"context"
+	"crypto/sha256"
+	"embed"
+	"fmt"
+	"slices"
+)
+
+//go:embed guests/c/weights.wasm guests/c/hours.wasm guests/c/shares.wasm guests/c/size.wasm
+var builtinFiles embed.FS
+
+// Builtin describes a policy that comes with permitd.
+type Builtin struct {
+	Summary    string            `json:"summary"`
+	Config     string            `json:"config"`               // an example
+	Attributes map[string]string `json:"attributes,omitempty"` // of a request with which to try the example
+}
+
+// builtin is a policy whose module is in the program instead of the store. It runs like any other.
+type builtin struct {
+	Builtin
+	module []byte
+	record *record
+}
+
+var builtins = map[string]*builtin{
+	"builtin:weights": newBuiltin("weights", Builtin{
+		"Multiplies a request's permits by a factor for each value of an attribute. 0 denies.",
+		"attribute tier\ngold 1\nsilver 2\n* 4",
+		map[string]string{"tier": "silver"},
+	}),
+	"builtin:size": newBuiltin("size", Builtin{
+		"Weighs a request by an attribute divided by a number. With a budget's name as a third word, sets its cost instead.",
+		"bytes 1000",
+		map[string]string{"bytes": "2500"},
+	}),
+	"builtin:hours": newBuiltin("hours", Builtin{
+		"Denies requests outside office hours, or makes them weigh more.",
+		"utc +60\nopen 1-5 08:00-18:00\noutside times 3", nil,
+	}),
+	"builtin:shares": newBuiltin("shares", Builtin{
+		"Denies or delays a request for more than its tenant's percentage of the free permits.",
+		"attribute tenant\nacme 50\n* 5\nover priority -20",
+		map[string]string{"tenant": "other"},
+	}),
+}
+
+func newBuiltin(file string, about Builtin) *builtin {
+	module, err := builtinFiles.ReadFile("guests/c/" + file + ".wasm")
+	if err != nil {
+		panic(err)
+	}
+	report := Report{SHA256: fmt.Sprintf("%x", sha256.Sum256(module)), ABI: abiVersion, Size: len(module)}
+	return &builtin{about, module, &record{Versions: []Version{{Report: report}}, builtin: &about}}
+}
+
+// BuiltinModule returns the module of a policy such as builtin:weights, or nil if there is none of that name.
+func BuiltinModule(name string) []byte {
+	if b := builtins[name]; b != nil {
+		return slices.Clone(b.module)
+	}
+	return nil
+}
+
+// readAllRecords is readRecords with the built-in policies. An upload that had its name first keeps it.
+func readAllRecords(ctx context.Context, s Store) (map[string]*record, error) {
+	records, err := readRecords(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	for name, b := range builtins {
+		if records[name] == nil {
+			records[name] = b.record
+		}
+	}
+	return records, nil
+}
+
+// readModule returns a version of a policy, built in or stored.
+func readModule(ctx context.Context, s Store, name, sum string) ([]byte, error) {
+	if b := builtins[name]; b != nil && b.record.has(sum) {
+		return BuiltinModule(name), nil
+	}
+	return readStored(ctx, s, sum)
+}
+
+func errBuiltin(name string) error {
+	return invalid("name", "%s is built in and cannot be replaced or deleted", name)
+}

@@ -1,0 +1,105 @@
+package policies
+
+import (
+	"errors"
+	"maps"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+func TestBuiltinPoliciesRunTheirExamplesAndCannotBeChanged(t *testing.T) {
+	t.Parallel()
+	h, s := newHost(t, Config{})
+	for name, b := range builtins {
+		if a, err := h.Evaluate(t.Context(), name, Question{Config: b.Config, Attributes: b.Attributes}); err != nil || a.Weight < 1 {
+			t.Error(name, a, err)
+		}
+		err := h.CheckBinding(t.Context(), engine.Binding{Name: name, Config: strings.Repeat("# comment\r\n", 11) + "what is this\r\n"})
+		if err == nil || !strings.Contains(err.Error(), "line 12: what is this; expected") {
+			t.Error(name, err)
+		}
+		_, _, replaced := h.Put(t.Context(), name, answers(1), Change{})
+		pinned := h.CheckBinding(t.Context(), engine.Binding{Name: name, Config: b.Config, Version: b.record.Versions[0].SHA256})
+		for i, err := range []error{replaced, pinned, h.Delete(t.Context(), name, Change{})} {
+			if !errors.Is(err, semaphore.ErrInvalid) {
+				t.Error(name, i, err)
+			}
+		}
+	}
+	if s.changes > 0 {
+		t.Error("the store was written")
+	}
+}
+
+func TestAnUploadWithTheNameOfABuiltinPolicyKeepsIt(t *testing.T) {
+	t.Parallel()
+	h, s := newHost(t, Config{Engine: Interpreter})
+	put(t, h, "p", answers(7))
+	b := engine.Binding{Name: "builtin:size", Config: "bytes 1"}
+	s.values[policyPrefix+b.Name] = s.values[policyPrefix+"p"]
+	if err := h.Lead(t.Context(), s); err != nil || ask(h, b, 1).Weight != 7 {
+		t.Error("the upload does not run:", err)
+	}
+	if err := h.Delete(t.Context(), b.Name, Change{}); err != nil || ask(h, b, 1).Decision != NoOpinion {
+		t.Error("the built-in policy does not run:", err)
+	}
+}
+
+func TestSizeDividesAndRoundsUp(t *testing.T) {
+	t.Parallel()
+	h, _ := newHost(t, Config{Engine: Interpreter})
+	for _, c := range []struct{ config, bytes, want string }{
+		{"bytes 1000", "0", "allow 1"},
+		{"bytes 1000", "1000", "allow 1"},
+		{"bytes 1000", "1001", "allow 2"},
+		{"bytes 1073741824", "5000000000", "allow 5"},
+		{"other 1000", "5000", "none 1"},
+		{"bytes 4 tokens", "010", "none 1 cost tokens=3"},
+		{"bytes 4 tokens", "0", "none 1 cost tokens=0"},
+		{"bytes 1", "10001", "deny 0"},
+		{"bytes 1", "-1", "deny 0"},
+		{"bytes 1", "2.5", "deny 0"},
+		{"bytes 1 tokens", strings.Repeat("9", 30), "deny 0"},
+		{"", "1", FaultBadResult},
+		{"bytes 0", "1", FaultBadResult},
+		{"bytes 1,000", "1", FaultBadResult},
+		{"bytes 1 a b", "1", FaultBadResult},
+		{"bytes 1\nbytes 2", "1", FaultBadResult},
+	} {
+		a, err := h.Evaluate(t.Context(), "builtin:size", Question{Config: c.config, Attributes: map[string]string{"bytes": c.bytes}})
+		if got, _, _ := strings.Cut(a.String(), ":"); err != nil || got != c.want {
+			t.Errorf("%+v: %v %v", c, a, err)
+		}
+	}
+}
+
+func TestPoliciesReadAndSetCostsInAllLanguages(t *testing.T) {
+	t.Parallel()
+	type costs = map[string]int64
+	for language, module := range languages(t, "starter") {
+		h, s := newHost(t, Config{Engine: Interpreter})
+		put(t, h, "double", module)
+		semaphores := []engine.Semaphore{
+			s.bind("a", engine.Binding{Name: "double", Timeout: patient}, engine.Binding{}),
+			s.bind("b", engine.Binding{Name: "builtin:size", Config: "bytes 1 tokens", Timeout: patient}, engine.Binding{}),
+		}
+		for _, c := range []struct {
+			bytes      string
+			cost, want costs
+		}{
+			{"0", nil, costs{"tokens": 2}},
+			{"9", costs{"tokens": 1 << 40, "calls": 3}, costs{"tokens": 1 << 41, "calls": 3}},
+			{"9", costs{"tokens": 4}, costs{"tokens": 9}},
+			{"9", costs{"tokens": 1 << 53}, nil},
+		} {
+			a := engine.Acquire{Wants: []engine.Want{{Permits: 1}, {Permits: 1}}, Cost: maps.Clone(c.cost), Attributes: map[string]string{"bytes": c.bytes}}
+			got, err := h.Weigh(a, semaphores)
+			if errors.Is(err, ErrFailed) != (c.want == nil) || c.want != nil && !maps.Equal(got.Cost, c.want) || !maps.Equal(a.Cost, c.cost) {
+				t.Errorf("%s: %+v: %v %v", language, c, got.Cost, err)
+			}
+		}
+	}
+}

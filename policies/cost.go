@@ -1,0 +1,69 @@
+package policies
+
+import (
+	"fmt"
+	"maps"
+
+	"github.com/tetratelabs/wazero/api"
+
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+func costGet(c *call, memory api.Memory, stack []uint64) {
+	cost, named := c.request.cost[c.budgetAt(memory, stack[0], stack[1])]
+	if !named {
+		cost = 1
+	}
+	stack[0] = uint64(cost)
+}
+
+func setCost(c *call, memory api.Memory, stack []uint64) {
+	if c.said.cost == nil {
+		c.said.cost = map[string]int64{}
+	}
+	c.said.cost[c.budgetAt(memory, stack[0], stack[1])] = int64(stack[2])
+	if len(c.said.cost) > semaphore.BudgetsMax {
+		c.end(FaultBadCall, fmt.Sprintf("set_cost for more than %d budgets", semaphore.BudgetsMax))
+	}
+}
+
+// budgetAt reads the name of a budget from the module's memory.
+func (c *call) budgetAt(memory api.Memory, pointer, length uint64) string {
+	name := c.memoryAt(memory, pointer, length)
+	if len(name) == 0 || len(name) > semaphore.BudgetNameMax {
+		c.end(FaultBadCall, fmt.Sprintf("the name of a budget has 1 to %d bytes, not %d", semaphore.BudgetNameMax, len(name)))
+	}
+	return printable(name, semaphore.BudgetNameMax)
+}
+
+// validCosts reports whether a request may have these costs.
+func validCosts(costs map[string]int64) bool {
+	for _, cost := range costs {
+		if cost < 0 || cost > semaphore.AmountMax {
+			return false
+		}
+	}
+	return true
+}
+
+// highestCosts adds the costs that one policy set to those of others. all may be nil.
+func highestCosts(all, more map[string]int64) map[string]int64 {
+	if all == nil {
+		return maps.Clone(more)
+	}
+	for budget, cost := range more {
+		all[budget] = max(all[budget], cost)
+	}
+	return all
+}
+
+// overrideCosts returns the costs of a request after policies have set some. It changes neither map.
+func overrideCosts(requested, set map[string]int64) map[string]int64 {
+	if len(set) == 0 {
+		return requested
+	}
+	costs := make(map[string]int64, len(requested)+len(set))
+	maps.Copy(costs, requested)
+	maps.Copy(costs, set)
+	return costs
+}

@@ -1,0 +1,41 @@
+package client
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"iter"
+	"net/http"
+	"net/url"
+	"strings"
+)
+
+// AllPolicies is Policies with those that are built into the server.
+func (c *Client) AllPolicies(ctx context.Context) iter.Seq2[Policy, error] {
+	return pages[Policy](ctx, c, "/v1/policies", url.Values{"builtin": {"true"}})
+}
+
+// ModuleVersion reads a stored module of a policy, named by at least 8 digits of its SHA-256.
+func (c *Client) ModuleVersion(ctx context.Context, name, version string) ([]byte, error) {
+	from := path("policies", name, "", url.Values{"version": {version}})
+	module, err := c.read(ctx, http.MethodGet, from, http.Header{"Accept": {"application/wasm"}}, nil)
+	if err == nil && !strings.HasPrefix(fmt.Sprintf("%x", sha256.Sum256(module)), version) {
+		return nil, fmt.Errorf("the server did not send version %.12s of the policy %s: upgrade the server", version, name)
+	}
+	return module, err
+}
+
+// AddPolicyVersion stores a module of an existing policy for bindings that name its version. The version in use stays.
+func (c *Client) AddPolicyVersion(ctx context.Context, name string, module io.Reader) (Policy, error) {
+	var p Policy
+	err := c.send(ctx, http.MethodPut, path("policies", name, "", url.Values{"inactive": {"true"}}), nil, module, &p)
+	return p, err
+}
+
+// CheckPolicyVersion checks a module for AddPolicyVersion, and changes nothing. The policy need not exist yet.
+func (c *Client) CheckPolicyVersion(ctx context.Context, name string, module io.Reader) (Report, error) {
+	var r Report
+	err := c.send(ctx, http.MethodPut, path("policies", name, "", url.Values{"inactive": {"true"}, "dry_run": {"true"}}), nil, module, &r)
+	return r, err
+}
