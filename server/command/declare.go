@@ -1,80 +1,47 @@
 package command
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"math"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
-	"go.yaml.in/yaml/v3"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // declaration is what permitd export writes, and import and serve --declare take.
 type declaration struct {
 	Policies   map[string]module            `yaml:"policies,omitempty"`
 	Semaphores map[string]client.Definition `yaml:"semaphores"`
+	Templates  map[string]client.Definition `yaml:"templates,omitempty"`
 
-	text yaml.Node // to find lines
-}
-
-type module struct {
-	Module binary `yaml:"module"`
-}
-
-// binary is written as base64.
-type binary []byte
-
-func (b binary) MarshalYAML() (any, error) { return string(b), nil } // the package writes what is no text as !!binary
-
-func (b *binary) UnmarshalYAML(n *yaml.Node) error {
-	var text string
-	err := n.Decode(&text)
-	*b = binary(text)
-	return err
+	lines parse.Lines
 }
 
 // readDeclaration reads a file strictly. The error has all problems, with their lines.
-func readDeclaration(text []byte) (*declaration, error) {
-	d := &declaration{}
-	strict := yaml.NewDecoder(bytes.NewReader(text))
-	strict.KnownFields(true)
-	if err := strict.Decode(d); err != nil && !errors.Is(err, io.EOF) {
-		if problems, ok := errors.AsType[*yaml.TypeError](err); ok {
-			inGo := regexp.MustCompile(`field (.*) not found in type .*`)
-			return nil, errors.New(inGo.ReplaceAllString(strings.Join(problems.Errors, "\n"), "unknown field $1"))
-		}
-		return nil, err
-	}
-	return d, yaml.Unmarshal(text, &d.text)
+func readDeclaration(text []byte) (d *declaration, err error) {
+	d = &declaration{}
+	d.lines, err = parse.YAML(text, d)
+	return d, err
 }
 
-// line finds where something stands, as far as the path leads.
-func (d *declaration) line(path ...string) int {
-	if len(d.text.Content) == 0 {
-		return 1
-	}
-	line, at := 1, d.text.Content[0]
-	for _, name := range path {
-		i := slices.IndexFunc(at.Content, func(n *yaml.Node) bool { return n.Value == name })
-		if i < 0 || i+1 >= len(at.Content) {
-			break
-		}
-		line, at = at.Content[i].Line, at.Content[i+1]
-	}
-	return line
+// hasModule reports whether there is a binding, and its policy is in the declaration.
+func (d *declaration) hasModule(b *client.Binding) bool {
+	return b != nil && d.Policies[b.Name].Module != nil
+}
+
+func isNotFound(err error) bool {
+	p, ok := errors.AsType[*client.Problem](err)
+	return ok && p.Status == http.StatusNotFound
 }
 
 // problems collects what is wrong with a declaration.
@@ -87,12 +54,12 @@ type problems struct {
 // add notes a problem of a semaphore or a policy. The server may have named the field.
 func (p *problems) add(err error, path ...string) {
 	if problem, ok := errors.AsType[*client.Problem](err); ok && problem.Field != "" {
-		path = append(path, problem.Field)
+		path = append(path, strings.Split(problem.Field, ".")...)
 	}
 	if exitCode(failure(err)) == exitUnavailable {
 		p.code = exitUnavailable
 	}
-	p.all = append(p.all, fmt.Errorf("line %d: %s: %w", p.of.line(path...), path[1], err))
+	p.all = append(p.all, fmt.Errorf("line %d: %s: %w", p.of.lines.Of(path...), path[1], err))
 }
 
 func (p *problems) err() error {
@@ -107,108 +74,181 @@ func (p *problems) err() error {
 // the server can find beforehand, nothing is changed. told hears what was done, a line each.
 func declare(ctx context.Context, c *client.Client, d *declaration, lower bool, told func(string)) error {
 	wrong := &problems{of: d}
-	modules, err := newModules(ctx, c, d, wrong)
+	lowered, checker := &problems{of: d}, &bindingChecker{c, d.Policies, map[client.Binding]error{}}
+	stored, err := checkModules(ctx, c, d, wrong)
 	if err != nil {
 		return failure(err)
 	}
-	before, wanted, lowered := map[string]client.Semaphore{}, maps.Clone(d.Semaphores), &problems{of: d}
-	for _, name := range slices.Sorted(maps.Keys(d.Semaphores)) {
-		if err := checkDefinition(ctx, c, d, name); err != nil {
-			wrong.add(err, "semaphores", name)
-			continue
-		}
-		s, err := c.Semaphore(ctx, name)
-		if p, ok := errors.AsType[*client.Problem](err); ok && p.Status == http.StatusNotFound {
-			continue
-		}
-		if err != nil {
+	entries := d.entries()
+	for _, e := range entries {
+		before, err := e.load(ctx, c)
+		if exitCode(failure(err)) == exitUnavailable {
 			return failure(err)
 		}
-		before[name] = s
-		definition := wanted[name]
-		if definition.Limit < s.Definition.Limit && !lower {
-			err := fmt.Errorf("the limit stays %d; permitd import --lower lowers it to %d", s.Definition.Limit, definition.Limit)
-			lowered.add(&exitError{exitData, err}, "semaphores", name, "limit")
-			definition.Limit = s.Definition.Limit
-		}
-		definition.Paused = definition.Paused || s.Definition.Paused
-		definition.Policy = cmp.Or(definition.Policy, s.Definition.Policy)
-		definition.Shadow = cmp.Or(definition.Shadow, s.Definition.Shadow)
-		wanted[name] = definition
-	}
-	if wrong.all != nil {
-		wrong.all = append(wrong.all, lowered.all...)
-		return wrong.err()
-	}
-	for _, name := range modules {
-		if _, err := c.PutPolicy(ctx, name, bytes.NewReader(d.Policies[name].Module)); err != nil {
-			wrong.add(err, "policies", name)
+		if err != nil && !isNotFound(err) {
+			wrong.add(err, e.section, e.name)
 			continue
 		}
-		told("uploaded the policy " + name)
-	}
-	for _, name := range slices.Sorted(maps.Keys(d.Semaphores)) {
-		s, err := c.Put(ctx, name, wanted[name], 0)
-		switch {
-		case err != nil:
-			wrong.add(err, "semaphores", name)
-		case before[name].Rev == 0:
-			told("declared " + name)
-		case s.Rev != before[name].Rev:
-			told("changed " + name)
+		if !e.check(ctx, checker, wrong) {
+			continue
 		}
+		written := e.definition
+		if err := e.keepLimit(before, lower); err != nil {
+			lowered.add(err, e.section, e.name, "limit")
+		}
+		if e.keepUnnamed(before); e.definition != written {
+			e.check(ctx, checker, wrong)
+		}
+	}
+	checkTemplateCount(ctx, c, entries, wrong)
+	if wrong.all == nil {
+		d.apply(ctx, c, stored, entries, wrong, told)
 	}
 	wrong.all = append(wrong.all, lowered.all...)
 	return wrong.err()
 }
 
-// checkDefinition asks the server what it would say to a definition, by a change of a revision that there will never be.
-func checkDefinition(ctx context.Context, c *client.Client, d *declaration, name string) error {
-	definition := d.Semaphores[name]
-	for _, b := range []**client.Binding{&definition.Policy, &definition.Shadow} {
-		if *b != nil && d.Policies[(*b).Name].Module != nil {
-			*b = nil // the server may not have this policy yet
-		}
+// checkTemplateCount refuses more new templates than there is room for, which the server cannot tell from one at a time.
+func checkTemplateCount(ctx context.Context, c *client.Client, entries []*definitionEntry, wrong *problems) {
+	added := slices.DeleteFunc(slices.Clone(entries), func(e *definitionEntry) bool { return e.section != sectionTemplates || e.rev > 0 })
+	if len(added) == 0 {
+		return
 	}
-	_, err := c.Put(ctx, name, definition, math.MaxInt64)
-	if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "rev_mismatch" {
-		return nil
+	stored, err := collect(c.Templates(ctx))
+	if count := len(stored) + len(added); count > semaphore.TemplatesMax {
+		err = &exitError{exitData, fmt.Errorf("there would be %d templates; the server keeps at most %d", count, semaphore.TemplatesMax)}
 	}
-	return err
+	if err != nil {
+		wrong.add(err, sectionTemplates, added[len(added)-1].name)
+	}
 }
 
-// newModules checks the modules that the server does not have yet, and returns the names of their policies.
-func newModules(ctx context.Context, c *client.Client, d *declaration, wrong *problems) (names []string, err error) {
-	if len(d.Policies) == 0 {
-		return nil, nil
-	}
-	newest := map[string]string{}
-	for p, err := range c.Policies(ctx) {
-		if err != nil {
-			return nil, err
-		}
-		newest[p.Name] = p.Versions[0].SHA256
-	}
+// apply makes the changes that have been checked. Templates come last, so that they never apply to a semaphore that overrides them.
+func (d *declaration) apply(ctx context.Context, c *client.Client, stored map[string]client.Policy, entries []*definitionEntry, wrong *problems, told func(string)) {
 	for _, name := range slices.Sorted(maps.Keys(d.Policies)) {
-		text := d.Policies[name].Module
-		if newest[name] == fmt.Sprintf("%x", sha256.Sum256(text)) {
-			continue
-		}
-		if _, err := c.CheckPolicy(ctx, name, bytes.NewReader(text)); err != nil {
+		if err := d.Policies[name].upload(ctx, c, name, stored[name], told); err != nil {
 			wrong.add(err, "policies", name)
+			return
 		}
-		names = append(names, name)
 	}
-	return names, nil
+	for _, e := range entries {
+		label := e.name
+		if e.section == sectionTemplates {
+			label = "the template " + e.name
+		}
+		switch rev, err := e.put(ctx, c, e.definition, 0); {
+		case err != nil:
+			wrong.add(err, e.section, e.name)
+		case e.rev == 0:
+			told("declared " + label)
+		case e.rev != rev:
+			told("changed " + label)
+		}
+	}
+}
+
+const sectionSemaphores, sectionTemplates = "semaphores", "templates"
+
+// definitionEntry is a semaphore or a template of a declaration.
+type definitionEntry struct {
+	section, name string
+	definition    client.Definition
+	rev           int64 // on the server before the import; 0: it is new
+}
+
+func (d *declaration) entries() (entries []*definitionEntry) {
+	for _, name := range slices.Sorted(maps.Keys(d.Semaphores)) {
+		entries = append(entries, &definitionEntry{sectionSemaphores, name, d.Semaphores[name], 0})
+	}
+	for _, pattern := range slices.Sorted(maps.Keys(d.Templates)) {
+		entries = append(entries, &definitionEntry{sectionTemplates, pattern, d.Templates[pattern], 0})
+	}
+	return entries
+}
+
+// load notes the revision on the server and returns the definition there. A semaphore that follows a template counts as new: what an
+// import does must not depend on whether someone has used the name lately.
+func (e *definitionEntry) load(ctx context.Context, c *client.Client) (client.Definition, error) {
+	if e.section == sectionTemplates {
+		t, err := c.Template(ctx, e.name)
+		e.rev = t.Rev
+		return t.Definition, err
+	}
+	s, err := c.Semaphore(ctx, e.name)
+	if s.Status.Template != "" {
+		return client.Definition{}, err
+	}
+	e.rev = s.Rev
+	return s.Definition, err
+}
+
+func (e *definitionEntry) put(ctx context.Context, c *client.Client, d client.Definition, ifRev int64) (rev int64, err error) {
+	if e.section == sectionTemplates {
+		t, err := c.PutTemplate(ctx, e.name, d, ifRev)
+		return t.Rev, err
+	}
+	s, err := c.Put(ctx, e.name, d, ifRev)
+	return s.Rev, err
+}
+
+// check reports whether the server would accept the entry. It asks by a change of a revision that there will never be.
+func (e *definitionEntry) check(ctx context.Context, checker *bindingChecker, wrong *problems) bool {
+	d, known := e.definition, len(wrong.all)
+	checkHere := func(field string, b *client.Binding) *client.Binding {
+		if !wrong.of.hasModule(b) {
+			return b
+		}
+		if err := checker.check(ctx, *b); err != nil {
+			wrong.add(err, e.section, e.name, field)
+		}
+		return nil
+	}
+	d.Policy, d.Shadow = checkHere("policy", d.Policy), checkHere("shadow", d.Shadow)
+	_, err := e.put(ctx, checker.client, d, math.MaxInt64)
+	if p, ok := errors.AsType[*client.Problem](err); err != nil && (!ok || p.Kind != "rev_mismatch") {
+		wrong.add(err, e.section, e.name)
+	}
+	return len(wrong.all) == known
+}
+
+func copyLimits(d client.Definition) *client.Limits { return new(*cmp.Or(d.Limits, &client.Limits{})) }
+
+// keepLimit keeps a higher limit and its slots unless lower is set, and then returns an error that says so.
+func (e *definitionEntry) keepLimit(before client.Definition, lower bool) error {
+	limits := copyLimits(e.definition)
+	limit := cmp.Or(e.definition.Limit, len(limits.Slots))
+	if limit >= before.Limit || lower {
+		return nil
+	}
+	limits.Slots = copyLimits(before).Slots
+	e.definition.Limit, e.definition.Limits = before.Limit, limits
+	return &exitError{exitData, fmt.Errorf("the limit stays %d; permitd import --lower lowers it to %d", before.Limit, limit)}
+}
+
+// keepUnnamed keeps what operators set by hand and the file does not name: a pause, policies, and disabled slots that still exist.
+func (e *definitionEntry) keepUnnamed(before client.Definition) {
+	d := &e.definition
+	d.Paused = d.Paused || before.Paused
+	d.Policy, d.Shadow = cmp.Or(d.Policy, before.Policy), cmp.Or(d.Shadow, before.Shadow)
+	limits := copyLimits(*d)
+	if limits.DisabledSlots != nil {
+		return
+	}
+	for _, slot := range copyLimits(before).DisabledSlots {
+		if number, err := parse.Int(slot); slices.Contains(limits.Slots, slot) || len(limits.Slots) == 0 && err == nil && number < d.Limit {
+			limits.DisabledSlots = append(limits.DisabledSlots, slot)
+			d.Limits = limits
+		}
+	}
 }
 
 func newImport() *cobra.Command {
 	r, lower := &remote{}, false
 	cmd := &cobra.Command{
 		Use:   "import FILE",
-		Short: "Declare the semaphores and policies of a YAML file",
-		Long: `Declares the semaphores and policies of a YAML file, as permitd export writes it, and leaves others alone. Doing it again
-changes nothing. All problems are told at once, with their lines.`,
+		Short: "Declare the semaphores, templates and policies of a YAML file",
+		Long: `Declares the semaphores, templates and policies of a YAML file, as permitd export writes it, and leaves others alone.
+Doing it again changes nothing. All problems are told at once, with their lines.`,
 		Example: "  printf 'semaphores:\\n  exports: {limit: 5}\\n' | permitd import -",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -228,59 +268,4 @@ changes nothing. All problems are told at once, with their lines.`,
 	cmd.Flags().BoolVar(&lower, "lower", false, "also lower limits")
 	r.connects(cmd)
 	return cmd
-}
-
-func newExport() *cobra.Command {
-	r, all := &remote{}, false
-	cmd := &cobra.Command{
-		Use:   "export",
-		Short: "Write the declared semaphores and the policies as YAML, for import",
-		Args:  cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return r.ask(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
-				d := declaration{Policies: map[string]module{}, Semaphores: map[string]client.Definition{}}
-				for s, err := range c.Semaphores(ctx, "") {
-					if err != nil {
-						return err
-					}
-					if s.Declared || all {
-						d.Semaphores[s.Name] = withoutDefaults(s.Definition)
-					}
-				}
-				for p, err := range c.Policies(ctx) {
-					if err != nil {
-						return err
-					}
-					text, err := c.Module(ctx, p.Name)
-					if err != nil {
-						return err
-					}
-					d.Policies[p.Name] = module{text}
-				}
-				fmt.Fprintf(cmd.OutOrStdout(), "# permitd export, %s\n", time.Now().Format(time.DateTime))
-				e := yaml.NewEncoder(cmd.OutOrStdout())
-				e.SetIndent(2)
-				return errors.Join(e.Encode(d), e.Close())
-			})
-		},
-	}
-	cmd.Flags().BoolVar(&all, "all", false, "also semaphores that requests have created")
-	r.connects(cmd)
-	return cmd
-}
-
-// withoutDefaults leaves out what need not be said, so that the file stays readable.
-func withoutDefaults(d client.Definition) client.Definition {
-	for _, f := range []struct {
-		value   *string
-		usually string
-	}{{&d.TTL, "30s"}, {&d.TTLMax, "1h"}, {&d.MinHold, "0s"}, {&d.HoldMax, "0s"}, {&d.ExpiresIn, "0s"}} {
-		if *f.value == f.usually {
-			*f.value = ""
-		}
-	}
-	if d.MaxWaiters == 100_000 {
-		d.MaxWaiters = 0
-	}
-	return d
 }

@@ -2,6 +2,7 @@ package parse
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"reflect"
 	"strings"
 	"testing"
@@ -93,6 +94,24 @@ func TestYAMLErrorsNameTheValueAndTheLine(t *testing.T) {
 	} {
 		if _, err := YAML([]byte(text), new(map[string]item)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v; want %s", text, err, want)
+		}
+	}
+}
+
+func TestWrittenYAMLReadsBackTheSame(t *testing.T) {
+	pieces := []string{"a", "010", "no", "null", "<<", " ", "\t", "\n", "\n", "\r", "#", ":", "---", "*", "!", `"`, "'", "\x00", "\x1b", "\u0085", "\u2028", "\ufeff", "😀"}
+	random := rand.New(rand.NewPCG(1, 2))
+	for range 5000 {
+		var text, file strings.Builder
+		for range random.IntN(5) {
+			text.WriteString(pieces[random.IntN(len(pieces))])
+		}
+		want, got := map[string]item{text.String(): {1, true, []string{text.String()}}}, map[string]item{}
+		if err := WriteYAML(&file, want); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := YAML([]byte(file.String()), &got); err != nil || !reflect.DeepEqual(got, want) {
+			t.Fatalf("%q as %q: %v, %v", text.String(), file.String(), got, err)
 		}
 	}
 }

@@ -1,0 +1,71 @@
+package parse
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// WriteYAML writes a struct with yaml tags so that YAML reads the same back. yaml.Marshal does not: it leaves the key << without quotes,
+// and mangles multi-line text that begins with white space.
+func WriteYAML(w io.Writer, value any) error {
+	e := yaml.NewEncoder(w)
+	e.SetIndent(2)
+	return errors.Join(e.Encode(encode(reflect.ValueOf(value))), e.Close())
+}
+
+func encode(v reflect.Value) *yaml.Node {
+	n := &yaml.Node{Kind: yaml.MappingNode}
+	switch v = reflect.Indirect(v); v.Kind() {
+	case reflect.Struct:
+		for _, index := range slices.SortedFunc(maps.Values(fieldIndexes(v.Type())), slices.Compare) {
+			name, options, _ := strings.Cut(v.Type().FieldByIndex(index).Tag.Get("yaml"), ",")
+			field, err := v.FieldByIndexErr(index) // fails inside an inline struct that is nil
+			if err == nil && (!strings.Contains(options, "omitempty") || !isEmpty(field)) {
+				n.Content = append(n.Content, encodeText(name), encode(field))
+			}
+		}
+	case reflect.Map:
+		for _, key := range slices.SortedFunc(v.Seq(), func(a, b reflect.Value) int { return strings.Compare(a.String(), b.String()) }) {
+			n.Content = append(n.Content, encodeText(key.String()), encode(v.MapIndex(key)))
+		}
+	case reflect.Slice:
+		if v.Type().Elem().Kind() == reflect.Uint8 {
+			n.SetString(string(v.Bytes())) // as base64, unless it is UTF-8
+			return n
+		}
+		n.Kind = yaml.SequenceNode
+		for _, item := range v.Seq2() {
+			n.Content = append(n.Content, encode(item))
+		}
+	case reflect.String:
+		return encodeText(v.String())
+	default:
+		n.Kind, n.Value = yaml.ScalarNode, fmt.Sprint(v)
+	}
+	return n
+}
+
+func isEmpty(v reflect.Value) bool {
+	return v.IsZero() || (v.Kind() == reflect.Map || v.Kind() == reflect.Slice) && v.Len() == 0
+}
+
+// special matches what is not text to readers of YAML 1.1. The encoder quotes the other such values itself.
+var special = regexp.MustCompile(`(?i)^(<<|=|y|n|yes|no|on|off|[-+]?[\d_]+(:[\d._]+)+)$`)
+
+func encodeText(text string) *yaml.Node {
+	n := &yaml.Node{}
+	n.SetString(text)
+	if line := strings.ReplaceAll(text, "\n", ""); Printable(line) != line || strings.IndexFunc(text, unicode.IsSpace) == 0 || special.MatchString(text) {
+		n.Style = yaml.DoubleQuotedStyle
+	}
+	return n
+}
