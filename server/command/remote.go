@@ -21,6 +21,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // askTimeMax is how long a command waits for an answer that should be there at once.
@@ -75,16 +76,21 @@ func (r *remote) prints(cmd *cobra.Command) {
 
 // client makes a client as the flags say.
 func (r *remote) client() (*client.Client, error) {
-	cfg := client.Config{URL: r.url, Token: r.token, Log: slog.New(slog.DiscardHandler)} // commands say themselves what they wait for
+	cfg := client.Config{URL: r.url, Log: slog.New(slog.DiscardHandler)} // commands say themselves what they wait for
+	token, source := []byte(r.token), "--token"
 	if r.tokenFile != "" {
 		text, err := os.ReadFile(r.tokenFile)
 		if err != nil {
 			return nil, misconfigured("--token-file: %w", err)
 		}
-		cfg.Token = strings.TrimSpace(string(text))
+		token, source = text, "--token-file"
 		if advice := exposed(r.tokenFile); advice != "" {
 			fmt.Fprintln(os.Stderr, "permitd:", advice)
 		}
+	}
+	var err error
+	if cfg.Token, err = parse.Token(token); err != nil {
+		return nil, misconfigured("%s: %w", source, err)
 	}
 	if r.ca != "" {
 		text, err := os.ReadFile(r.ca)
@@ -164,6 +170,11 @@ func printJSON(w io.Writer, value any) error {
 
 // printTable prints rows for people on a terminal, or else with tabs between and no header, for scripts.
 func printTable(w io.Writer, header string, rows [][]string) error {
+	for _, row := range rows {
+		for i, cell := range row {
+			row[i] = parse.Printable(cell)
+		}
+	}
 	if !isTerminal(w) {
 		for _, row := range rows {
 			if _, err := fmt.Fprintln(w, strings.Join(row, "\t")); err != nil {
