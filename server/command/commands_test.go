@@ -111,7 +111,7 @@ func TestAnImportTellsAllProblemsWithTheirLines(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	ok(t, "create", "db", "3", "--url", url)
 	for _, test := range []struct{ file, says string }{
-		{"semaphores:\n  db:\n    limit: x\n    tll: 5\n", "line 3: cannot unmarshal"},
+		{"semaphores:\n  db:\n    limit: x\n    tll: 5\n", `line 3: limit must be an integer, not "x"`},
 		{"semaphores:\n  db:\n    limit: 3\n    tll: 5\n", "line 4: unknown field tll"},
 		{"semaphores:\n  a: {limit: 0}\n  b:\n    limit: 1\n    ttl: soon\n", "line 5: b: bad_request: ttl"},
 		{"semaphores: [", "line 1"},
