@@ -234,7 +234,7 @@ type Token struct {
 // 0: 10 minutes.
 func (c *Client) NewToken(ctx context.Context, semaphores, scopes []string, ttl time.Duration) (Token, error) {
 	body := struct {
-		Semaphores []string `json:"semaphores,omitempty"`
+		Semaphores []string `json:"semaphores,omitzero"` // an empty list is refused, not taken for all
 		Scopes     []string `json:"scopes,omitempty"`
 		TTL        string   `json:"ttl,omitempty"`
 	}{semaphores, scopes, duration(ttl)}
