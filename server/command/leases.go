@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // requests adds the flags that say what to ask for.
@@ -35,7 +36,7 @@ func readWants(args []string, r *client.Request) (semaphore string, err error) {
 	for i, arg := range args {
 		name, permits := arg, 1
 		if at := strings.LastIndexByte(arg, '='); at > 0 {
-			n, err := strconv.Atoi(arg[at+1:])
+			n, err := parse.Int(arg[at+1:])
 			switch {
 			case arg[at+1:] == "all_free":
 				n = client.AllFree
