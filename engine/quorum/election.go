@@ -107,7 +107,7 @@ func (r *Replica) due() bool {
 		return r.returning(t)
 	}
 	switch {
-	case r.alone():
+	case r.alone(), r.challengeDue():
 		return true
 	case cold && r.ledLast(): // it alone may have the newest state
 		return time.Since(r.campaigned) >= retryEvery
@@ -162,6 +162,7 @@ func (r *Replica) campaign(ctx context.Context) {
 	defer r.withdraw()
 	r.mu.Lock()
 	r.chooseFormat()
+	challenge, leader := r.challengeDue(), r.leader
 	p := Promise{Term: r.nextTerm(), Replica: r.cfg.ID}
 	r.asked, r.campaigned, r.random = p.Term, time.Now(), rand.Float64()
 	first, rest := r.links, []*link(nil)
@@ -203,6 +204,12 @@ func (r *Replica) campaign(ctx context.Context) {
 	}
 	if !r.confirmed(ctx, voters, p) { // rule: all still hold their promise
 		return
+	}
+	if challenge {
+		r.cfg.Log.Warn("no replica reaches the leader, so this one takes over", "leader", leader.Announce)
+		r.mu.Lock()
+		r.challenged = p.Term
+		r.mu.Unlock()
 	}
 	r.takeOver(ctx, voters, p, cold)
 }
@@ -308,6 +315,8 @@ func (r *Replica) confirmed(ctx context.Context, voters []*link, p Promise) bool
 func (r *Replica) takeOver(ctx context.Context, voters []*link, p Promise, cold bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.reading = p
+	defer func() { r.reading = Promise{} }()
 	best := slices.MaxFunc(voters, func(a, b *link) int {
 		if c := a.last.Compare(b.last); c != 0 || a.remembers == b.remembers {
 			return c

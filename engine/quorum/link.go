@@ -6,13 +6,17 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"syscall"
 	"time"
+
+	"github.com/permitd/permitd/engine/internal/bulk"
 )
 
 const (
 	pollEvery = 250 * time.Millisecond // for the nodes' records, and at most so often a node is dialled
 	answerMax = 2 * time.Second        // for each answer of a node
+	warnEvery = time.Minute            // at most, for a node
 )
 
 // link is a node and the one connection to it, which a goroutine of its own uses.
@@ -23,16 +27,20 @@ type link struct {
 	wake   chan struct{} // there may be something to write
 	merger merger        // for the goroutine alone, as the next
 	late   *time.Timer   // ends the connection when an answer does not come
+	parts  int           // of a reload, written since the promise
+	putAt  time.Time     // when the last of them was, or the promise
 
 	// Guarded by Replica.mu.
-	up      bool // connected, and record was read since
-	record  Record
-	polled  time.Time // when the record was last read
-	changed time.Time // when it last showed a new batch, promise or part of a reload
-	err     error     // why the last connection ended; nil after a success
-	status  NodeStatus
-	wasUp   bool
-	twice   bool // another node of the list is the same server
+	up          bool // connected, and record was read since
+	record      Record
+	polled      time.Time // when the record was last read
+	changed     time.Time // when it last showed a new batch, promise or part of a reload
+	leaderSince time.Time // when its Leader last changed
+	err         error     // why the last connection ended; nil after a success
+	status      NodeStatus
+	warnedAt    time.Time
+	wasUp       bool
+	twice       bool // another node of the list is the same server
 
 	asked        int64         // the term whose promise the node is asked for on this connection
 	promised     int64         // the term in which it is ours; 0: none
@@ -90,6 +98,9 @@ func (l *link) serve(ctx context.Context) error {
 			err = call(ctx, conn)
 		case <-poll.C:
 			if err = l.poll(ctx, conn); err == nil {
+				err = l.heartbeat(ctx, conn)
+			}
+			if err == nil {
 				err = l.scrub(ctx, conn)
 			}
 		case <-ctx.Done():
@@ -152,6 +163,8 @@ func (l *link) observe(record Record) {
 	if !l.record.Time.IsZero() && record.Last.Compare(l.record.Last) > 0 {
 		r.lively = l.polled
 	}
+	l.watchLeader(record)
+	l.warn(record)
 	l.record = record
 	if record.Cluster != "" {
 		r.format = max(r.format, parseLabel(record.Cluster).format)
@@ -165,6 +178,19 @@ func (l *link) observe(record Record) {
 	}
 	l.note()
 	r.follow()
+}
+
+// warn logs what is wrong with a node that works. record is about to replace l.record. The lock is held.
+func (l *link) warn(record Record) {
+	r := l.r
+	if record.Warning != "" && record.Warning != l.record.Warning && time.Since(l.warnedAt) >= warnEvery {
+		r.cfg.Log.Warn("node needs attention", "node", l.node.Name(), "reason", record.Warning)
+		l.warnedAt = time.Now()
+	}
+	if first := l.record.Time.IsZero(); first && len(r.links) == 1 && !record.Durable && !record.Alone && !r.cfg.Durable {
+		r.cfg.Log.Warn("the only node may lose data in a restart, and then nothing is granted for the longest TTL in use: "+
+			"set appendonly yes and appendfsync always, or use three nodes", "node", l.node.Name())
+	}
 }
 
 // ask has the node's goroutine make a call of an election.
@@ -203,6 +229,7 @@ func (l *link) promise(p Promise) call {
 			return fmt.Errorf("%w: it comes back with the next term", ErrForgot)
 		}
 		l.promised, l.at, l.remembers, l.last, l.acknowledged = p.Term, at, record.Remembers, record.Last, 0
+		l.parts, l.putAt = 0, time.Now()
 		if l.damage != nil {
 			l.last = Last{} // no election takes its state
 		}
@@ -233,7 +260,12 @@ func (l *link) confirm(p Promise) call {
 // read fetches the state and hands it over, unless it is damaged.
 func (l *link) read(p Promise, done func(map[string]string)) call {
 	return func(ctx context.Context, conn Conn) error {
-		state, err := readState(ctx, conn, p, l.remembers, l.timed)
+		state, err := readState(ctx, conn, p, l.remembers, func(read func() error) error {
+			if err := l.heartbeat(ctx, conn); err != nil {
+				return err
+			}
+			return l.timed(read)
+		})
 		if err != nil || !l.sound(state) {
 			return err
 		}
@@ -304,12 +336,16 @@ func (l *link) advance(ctx context.Context, conn Conn) error {
 // load writes the whole state, as of the batch last.
 func (l *link) load(ctx context.Context, conn Conn, t *Reign, p Promise, parts [][]Entry, last Last) error {
 	r := l.r
-	for i, part := range parts {
-		err := l.timed(func() error { return conn.Put(ctx, p, i, part) })
-		if err != nil {
+	for scale := 1; len(parts) > 0; {
+		n := min(scale, len(parts))
+		if err := l.put(ctx, conn, p, slices.Concat(parts[:n]...)); err != nil {
 			return err
 		}
+		parts = parts[n:]
 		r.mu.Lock()
+		if l.record.Bulk {
+			scale = bulk.Next(scale, l.status.Latency)
+		}
 		t.lively = time.Now()
 		over := t.ended
 		r.mu.Unlock()
@@ -317,7 +353,8 @@ func (l *link) load(ctx context.Context, conn Conn, t *Reign, p Promise, parts [
 			return errors.New("the reign was over before the node had the whole state")
 		}
 	}
-	err := l.timed(func() error { return conn.End(ctx, p, len(parts), last) })
+	err := l.timed(func() error { return conn.End(ctx, p, l.parts, last) })
+	l.parts = 0
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"github.com/permitd/permitd/engine/internal/bulk"
 )
 
 // Memory is a Node in the memory of this process. It keeps to the same rules as a Redis server and can be restarted like one.
@@ -98,7 +100,9 @@ type memoryConn struct {
 	node   *Memory
 	run    int
 	closed bool
-	keys   []string // of the state that is being read
+	keys   []string  // of the state that is being read
+	scale  int       // of the last page, see package bulk
+	readAt time.Time // when that was read
 }
 
 var errReset = errors.New("connection reset")
@@ -133,6 +137,7 @@ func (c *memoryConn) record(k *Snapshot) Record {
 	return Record{
 		Cluster: k.cluster, Remembers: c.remembers(k), Promised: k.promised, Last: k.last,
 		Leader: k.state[KeyLeader], Longest: time.Duration(longest) * time.Millisecond, Parts: k.parts, Time: time.Now(), Alone: c.node.conns == 1,
+		Bulk: true,
 	}
 }
 
@@ -176,13 +181,14 @@ func (c *memoryConn) Read(ctx context.Context, p Promise, cursor string, check b
 	if err != nil || check {
 		return nil, "", c.remembers(k), err
 	}
+	c.scale, c.readAt = bulk.Next(c.scale, time.Since(c.readAt)), time.Now()
 	if cursor == "" {
-		c.keys = slices.Sorted(maps.Keys(k.state))
+		c.keys, c.scale = slices.Sorted(maps.Keys(k.state)), 1
 	}
 	from, _ := strconv.Atoi(cursor)
 	size := 0
 	for i, key := range c.keys[from:] {
-		if i == MergeMax || size >= PartMax {
+		if i == c.scale*MergeMax || size >= c.scale*PartMax {
 			next = strconv.Itoa(from + i)
 			break
 		}

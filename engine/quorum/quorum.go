@@ -24,6 +24,8 @@ type Config struct {
 	Log      *slog.Logger         // discarded
 	Hasty    bool                 // for tests that are not about it: a cold start does not wait a second for a living leader
 
+	// AnnounceFunc, if set, replaces Announce as a reign begins, when the nodes are connected. It must not block or call the Replica.
+	AnnounceFunc func() string
 	// Check says whether an entry is readable. It is asked about states that have no valid checksum. nil: all are.
 	Check func(key, value string) error
 	// Seed returns the first state of a new cluster, with times on a clock that is 0 when it returns. The elected replica calls
@@ -82,6 +84,8 @@ type Replica struct {
 	asked      int64         // the term of this replica's last election
 	campaigned time.Time     // when it began
 	sealed     int64         // likewise, of the last one that reached step 2
+	reading    Promise       // of the election that is reading the state; zero: none is
+	challenged int64         // the term in which this replica replaced an unreachable leader; 0: it may do so
 	random     float64       // drawn for each election
 }
 
@@ -175,7 +179,7 @@ func (r *Replica) Secret() string {
 func (r *Replica) follow() {
 	next := r.leader
 	if t := r.reign; t != nil && t.leads {
-		next = Leader{Term: t.begin, ID: r.cfg.ID, Announce: r.cfg.Announce, Self: true}
+		next = Leader{Term: t.begin, ID: r.cfg.ID, Announce: t.announce, Self: true}
 	} else if r.failure != nil || time.Since(r.lively) > deadAfter {
 		next = Leader{}
 	} else if named, secret, ok := r.named(); ok || next.Self {

@@ -3,7 +3,6 @@ package quorum
 import (
 	"cmp"
 	"crypto/rand"
-	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -17,15 +16,15 @@ const (
 
 // Reign is the time for which this replica leads. It goes on in a new term when a lost node comes back. Safe for concurrent use.
 type Reign struct {
-	r      *Replica
-	begin  int64 // the term in which the reign began
-	format int
-	why    string
-	state  map[string]string
-	rests  time.Duration
-	ahead  time.Duration // of the leader's clock, compared with Config.Now
-	wake   chan struct{} // a batch was committed, or the reign is over
-	done   chan struct{}
+	r        *Replica
+	begin    int64 // the term in which the reign began
+	format   int
+	why      string
+	state    map[string]string
+	announce string
+	ahead    time.Duration // of the leader's clock, compared with Config.Now
+	wake     chan struct{} // a batch was committed, or the reign is over
+	done     chan struct{}
 
 	// Guarded by Replica.mu.
 	promise   Promise
@@ -36,6 +35,8 @@ type Reign struct {
 	waiting   []waiter  // in order
 	leads     bool      // the first batch is committed
 	ended     bool
+	solo      bool // see SetSolo
+	rests     time.Duration
 }
 
 // waiter waits for a batch to be committed.
@@ -65,8 +66,8 @@ func (t *Reign) Time() time.Time {
 	return clocks[len(clocks)/2]
 }
 
-// Why says what the election was for: the leader before had stopped (handover), it was silent, or the nodes had lost their state or
-// never had one (cold_start).
+// Why says what the election was for: the leader before had stopped (handover), it was silent or unreachable, or the nodes had lost
+// their state or never had one (cold_start).
 func (t *Reign) Why() string { return t.why }
 
 // State is the state as the reign began. It belongs to the caller.
@@ -74,7 +75,28 @@ func (t *Reign) State() map[string]string { return t.state }
 
 // RestsUntil is the time on the leader's clock before which nothing may be granted, because leases may have been forgotten;
 // 0 if there is no such time.
-func (t *Reign) RestsUntil() time.Duration { return t.rests }
+func (t *Reign) RestsUntil() time.Duration {
+	t.r.mu.Lock()
+	defer t.r.mu.Unlock()
+	return t.rests
+}
+
+// EndRest makes RestsUntil 0. That holds for later leaders, too, once a batch written after it is committed.
+func (t *Reign) EndRest() {
+	t.r.mu.Lock()
+	defer t.r.mu.Unlock()
+	t.rests = 0
+	t.write([]Entry{{KeyRests, ""}}, nil)
+}
+
+// Full reports that there is no quorum without nodes that are at their memory limit. Writes work, but the state should not grow.
+func (t *Reign) Full() bool {
+	r := t.r
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	full := r.count(func(l *link) bool { return l.up && l.record.Full })
+	return full > 0 && r.count(func(l *link) bool { return l.up })-full < r.quorum
+}
 
 // Clock is the leader's clock. It is never ahead of that of an earlier leader.
 func (t *Reign) Clock() time.Duration { return t.r.cfg.Now() + t.ahead }
@@ -177,6 +199,9 @@ func (r *Replica) rule(p Promise, base Last, at time.Duration, cold bool) {
 	if fresh {
 		t = &Reign{r: r, begin: p.Term, ahead: base.Clock - at, lively: time.Now(), wake: make(chan struct{}, 1), done: make(chan struct{})}
 		r.reign = t
+		if t.announce = r.cfg.Announce; r.cfg.AnnounceFunc != nil {
+			t.announce = r.cfg.AnnounceFunc()
+		}
 		t.format = parseLabel(r.cluster.Name).format
 		for _, l := range r.links {
 			l.scrubAt = time.Now().Add(scrubAfter)
@@ -184,6 +209,8 @@ func (r *Replica) rule(p Promise, base Last, at time.Duration, cold bool) {
 		switch {
 		case cold:
 			t.why = "cold_start"
+		case r.challenged == p.Term:
+			t.why = "unreachable"
 		case r.count(r.namesNobody) >= r.quorum:
 			t.why = "handover"
 		default:
@@ -197,7 +224,7 @@ func (r *Replica) rule(p Promise, base Last, at time.Duration, cold bool) {
 		r.secret = cmp.Or(r.history.state[KeySecret], r.secret, rand.Text())
 		first = append(first, Entry{KeyRests, milliseconds(t.rests)}, Entry{KeySecret, r.secret})
 	}
-	first = append(first, Entry{KeyLeader, fmt.Sprint(t.begin, " ", r.cfg.ID, " ", r.secret, " ", r.cfg.Announce)})
+	first = append(first, t.leaderEntry())
 	if !fresh {
 		t.write(first, nil)
 		return

@@ -42,6 +42,7 @@ type ledger struct {
 	t        *testing.T
 	careless bool // a quorum may lose its memory
 	began    time.Time
+	ballast  []quorum.Entry // makes the state several pages long
 
 	mu      sync.Mutex
 	entries map[int]string          // by position
@@ -80,6 +81,12 @@ type reign struct {
 func (l *ledger) lead(term *quorum.Reign, name string) {
 	r := &reign{Reign: term, state: term.State(), allowed: time.Now().Add(term.RestsUntil() - term.Clock())}
 	r.length, _ = strconv.Atoi(r.state["length"])
+	if r.length == 0 {
+		term.Write(l.ballast, nil)
+	} else if len(r.state) < len(l.ballast) {
+		l.t.Errorf("term %d has only %d entries", term.Term(), len(r.state))
+	}
+	term.SetSolo(term.Term()%4 == 0) // others then replace a leader that is writing
 	for i := r.length; ; i++ {
 		id := fmt.Sprintf("%s in %d", name, term.Term())
 		batch := []quorum.Entry{{"length", strconv.Itoa(i + 1)}, {position(i), id}, {position(i - kept), ""}, {quorum.KeyLongest, "30000"}}
@@ -171,6 +178,7 @@ type weather struct {
 	cut  bool
 	slow time.Duration // at most, each way
 	lose float64
+	rtt  time.Duration // in any weather
 }
 
 func (w *weather) change(cut bool, slow time.Duration, lose float64) {
@@ -183,7 +191,7 @@ func (w *weather) draw() (there, back time.Duration, arrives, answered bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	random := func() time.Duration { return time.Duration(w.r.Int64N(int64(w.slow + 50*time.Microsecond))) }
-	return random(), random(), !w.cut && w.r.Float64() >= w.lose, !w.cut && w.r.Float64() >= w.lose
+	return w.rtt/2 + random(), w.rtt/2 + random(), !w.cut && w.r.Float64() >= w.lose, !w.cut && w.r.Float64() >= w.lose
 }
 
 // fault delays, loses and delivers late, as the weather is.
@@ -213,6 +221,10 @@ func simulate(t *testing.T, seed uint64) {
 	size := []int{3, 3, 5}[r.IntN(3)]
 	c := newCluster(t, size)
 	l := &ledger{t: t, began: time.Now(), entries: map[int]string{}, ahead: map[int64]time.Duration{}, careless: r.IntN(4) == 0}
+	rtt := []time.Duration{0, 0, 0, 40, 150}[seed%5] * time.Millisecond
+	if seed%8 == 0 {
+		l.ballast = ballast(6000)
+	}
 	var replicas []*replica
 	var sky [][]*weather
 	started := 0
@@ -229,7 +241,7 @@ func simulate(t *testing.T, seed uint64) {
 		replicas = append(replicas, nil)
 		sky = append(sky, nil)
 		for range size {
-			sky[i] = append(sky[i], &weather{r: rand.New(rand.NewPCG(seed, r.Uint64())), slow: time.Millisecond})
+			sky[i] = append(sky[i], &weather{r: rand.New(rand.NewPCG(seed, r.Uint64())), slow: time.Millisecond, rtt: rtt})
 		}
 		start(i)
 	}

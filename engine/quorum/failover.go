@@ -1,0 +1,87 @@
+package quorum
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// Replicas see each other only through the nodes. This file has the two signals that they leave there for that: a candidate's
+// heartbeat, and a leader's mark that nobody is connected to it. Both only decide when an election starts, never who may write.
+
+const (
+	// soloMark begins KeyLeader while no other replica is connected to the leader. Earlier releases read it as the sign of the term.
+	soloMark = "+"
+
+	soloMax     = 4 * time.Second  // that a replica sees the mark before it takes over; it has tried to connect all that time
+	stableAfter = 10 * time.Second // without the mark, before a replica may take over again
+)
+
+// heartbeat shows the other replicas that this one is alive while it reads the state, which they would take for silence. It writes
+// an empty part of a reload: that changes the node's record and not its state.
+func (l *link) heartbeat(ctx context.Context, conn Conn) error {
+	l.r.mu.Lock()
+	p := l.r.reading
+	due := p.Term != 0 && p.given(l) && time.Since(l.putAt) >= beatEvery
+	l.r.mu.Unlock()
+	if due { // rule: a candidate that reads the state is not silent
+		return l.put(ctx, conn, p, nil)
+	}
+	return nil
+}
+
+// put writes the next part of a reload.
+func (l *link) put(ctx context.Context, conn Conn, p Promise, part []Entry) error {
+	err := l.timed(func() error { return conn.Put(ctx, p, l.parts, part) })
+	l.parts, l.putAt = l.parts+1, time.Now()
+	return err
+}
+
+// SetSolo tells the other replicas whether none of them is connected to this one. After some seconds of that, one of them takes
+// over. A reign that never calls it is never replaced for this reason.
+func (t *Reign) SetSolo(solo bool) {
+	t.r.mu.Lock()
+	defer t.r.mu.Unlock()
+	if handsOver := t.r.history.state[KeyLeader] == ""; solo != t.solo && !handsOver {
+		t.solo = solo
+		t.write([]Entry{t.leaderEntry()}, nil)
+	}
+}
+
+// leaderEntry is KeyLeader in this reign. The lock is held.
+func (t *Reign) leaderEntry() Entry {
+	value := fmt.Sprint(t.begin, " ", t.r.cfg.ID, " ", t.r.secret, " ", t.announce)
+	if t.solo {
+		value = soloMark + value
+	}
+	return Entry{KeyLeader, value}
+}
+
+// watchLeader notes for how long a node has said the same about the leader. record is about to replace l.record. The lock is held.
+func (l *link) watchLeader(record Record) {
+	if record.Leader != l.record.Leader || l.status.State == "down" {
+		l.leaderSince = l.polled
+	}
+	followed := record.Last != l.record.Last && !strings.HasPrefix(record.Leader, soloMark)
+	if followed && l.polled.Sub(l.leaderSince) >= stableAfter {
+		l.r.challenged = 0
+	}
+}
+
+// challengeDue decides whether this replica should replace a living leader that no replica reaches. The lock is held.
+func (r *Replica) challengeDue() bool {
+	if r.reign != nil || r.cfg.Announce == "" || time.Since(r.campaigned) < returnsEvery {
+		return false
+	}
+	if r.challenged != 0 { // rule: a replica replaces an unreachable leader once, until a leader is reached
+		return false
+	}
+	patience := soloMax + time.Duration(r.random*float64(randomMax))
+	return r.count(func(l *link) bool {
+		if !strings.HasPrefix(l.record.Leader, soloMark) { // rule: a leader that some replica reaches stays
+			return false
+		}
+		return l.up && l.record.Promised.Replica == r.leader.ID && l.polled.Sub(l.leaderSince) >= patience
+	}) >= r.quorum
+}

@@ -1,0 +1,122 @@
+package quorum_test
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+)
+
+// delayed puts a round-trip time, give or take a tenth, between a replica and its nodes. A page of the state takes perPage more.
+func delayed(rtt, perPage time.Duration) func(*quorum.Config) {
+	return func(cfg *quorum.Config) {
+		for _, node := range cfg.Nodes {
+			node.(*quorumtest.Wire).Set(func(_ context.Context, op string, deliver func() error) error {
+				time.Sleep(rtt*4/10 + rand.N(rtt/5))
+				defer time.Sleep(rtt/2 + map[string]time.Duration{"connect": 2 * rtt, "read": perPage}[op])
+				return deliver()
+			})
+		}
+	}
+}
+
+// reportTo sends the reigns of several replicas to one channel.
+func reportTo(reigns chan *quorum.Reign) func(*quorum.Config) {
+	return func(cfg *quorum.Config) {
+		cfg.Lead = func(reign *quorum.Reign) {
+			reigns <- reign
+			<-reign.Done()
+		}
+	}
+}
+
+func ballast(n int) (entries []quorum.Entry) {
+	for i := range n {
+		entries = append(entries, quorum.Entry{Key: "ballast/" + strconv.Itoa(i), Value: "x"})
+	}
+	return entries
+}
+
+func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
+	const ms = time.Millisecond
+	for _, test := range []struct {
+		rtt, perPage  time.Duration
+		entries, left int
+		within        time.Duration
+	}{
+		{40 * ms, 0, 100_000, 2, 4 * time.Second},
+		{150 * ms, 0, 20_000, 1, 7 * time.Second},
+		{150 * ms, 0, 20_000, 2, 7 * time.Second},
+		{150 * ms, 0, 20_000, 5, 7 * time.Second},
+		{10 * ms, time.Second, 10_000, 2, 15 * time.Second}, // reading takes longer than any replica waits in silence
+	} {
+		t.Run(fmt.Sprint(test.rtt, " ", test.entries, " entries ", test.left, " left"), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, reigns := newCluster(t, 3), make(chan *quorum.Reign, 100)
+				old := c.start("old")
+				defer old.Close()
+				reign := old.leads(t)
+				write(t, reign, ballast(test.entries)...)
+				for i := range test.left {
+					defer c.start(fmt.Sprint("r", i), delayed(test.rtt, test.perPage), reportTo(reigns)).Close()
+					time.Sleep(rand.N(250 * ms))
+				}
+				time.Sleep(2 * time.Second)
+				for _, wire := range old.wires { // no two nodes have the same last batch, so one must be reloaded, too
+					reign.Write(nil, nil)
+					synctest.Wait()
+					wire.Set(quorumtest.Silence)
+				}
+				killed := time.Now()
+				select {
+				case next := <-reigns:
+					t.Log(time.Since(killed))
+					if got := len(next.State()); got < test.entries {
+						t.Errorf("%d entries are left", got)
+					}
+				case <-time.After(test.within):
+					t.Fatal("no leader within", test.within)
+				}
+				if time.Sleep(5 * time.Second); len(reigns) > 0 {
+					t.Error("the new leader was replaced")
+				}
+			})
+		})
+	}
+}
+
+func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, reigns := newCluster(t, 3), make(chan *quorum.Reign, 100)
+		for _, name := range []string{"a", "b"} {
+			defer c.start(name, reportTo(reigns)).Close()
+			time.Sleep(2 * time.Second)
+		}
+		reign := <-reigns
+		for range 2 { // outages
+			reign.SetSolo(false)
+			if time.Sleep(time.Minute); len(reigns) > 0 {
+				t.Fatal("a leader that is reached was replaced")
+			}
+			for range 2 { // each replica tries
+				reign.SetSolo(true)
+				if time.Sleep(5 * time.Second); len(reigns) != 1 {
+					t.Fatalf("%d replicas took over", len(reigns))
+				}
+				if reign = <-reigns; reign.Why() != "unreachable" {
+					t.Error(reign.Why())
+				}
+			}
+			reign.SetSolo(true)
+			if time.Sleep(time.Minute); len(reigns) > 0 {
+				t.Fatal("replicas that do not reach each other go on taking turns")
+			}
+		}
+	})
+}
