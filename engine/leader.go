@@ -341,7 +341,7 @@ func (l *leader) tell(now time.Duration, e *semaphore.Event) {
 func (l *leader) ended(now time.Duration, e *semaphore.Ended) {
 	if l.cfg.Meter != nil && e.Why != "moved" {
 		for _, p := range e.Lease.Permits {
-			l.cfg.Meter.Ended(p.Semaphore, e.Why, now-e.Lease.Granted)
+			l.meterOf(p.Semaphore).Ended(p.Semaphore, e.Why, now-e.Lease.Granted)
 		}
 	}
 	if e.Lease.Kept {
@@ -373,11 +373,11 @@ func (l *leader) count(now time.Duration, r *asked, a *answer) {
 	for _, w := range r.request.Wants {
 		switch {
 		case a.Lease != nil:
-			l.cfg.Meter.Granted(w.Semaphore, now-r.since)
+			l.meterOf(w.Semaphore).Granted(w.Semaphore, now-r.since)
 		case a.Refused != nil:
-			l.cfg.Meter.Refused(w.Semaphore, "no_permit")
+			l.meterOf(w.Semaphore).Refused(w.Semaphore, "no_permit")
 		default:
-			l.cfg.Meter.Refused(w.Semaphore, a.Failed.Kind)
+			l.meterOf(w.Semaphore).Refused(w.Semaphore, a.Failed.Kind)
 		}
 	}
 }

@@ -37,3 +37,20 @@ func (e *Engine) Template(ctx context.Context, pattern string) (semaphore.Templa
 func (e *Engine) Templates(ctx context.Context) ([]semaphore.Template, error) {
 	return do(ctx, e, false, func(l *leader, _ time.Duration) ([]semaphore.Template, error) { return l.state.Templates(), nil })
 }
+
+// TemplateMeter is a Meter that tells the semaphores of templates apart.
+type TemplateMeter interface {
+	Meter
+	// OfTemplate returns the Meter for the semaphores of the template with this pattern. It is called for each of their events.
+	OfTemplate(pattern string) Meter
+}
+
+// meterOf returns the Meter that hears of a semaphore.
+func (l *leader) meterOf(name string) Meter {
+	if m, ok := l.cfg.Meter.(TemplateMeter); ok {
+		if pattern := l.state.TemplateOf(name); pattern != "" {
+			return m.OfTemplate(pattern)
+		}
+	}
+	return l.cfg.Meter
+}

@@ -23,7 +23,7 @@ import (
 //	@Failure		404		{object}	problem	"unknown_semaphore"
 //	@Failure		409		{object}	problem	"limit_mismatch, superseded"
 //	@Failure		410		{object}	problem	"lease_released, lease_broken: for a minute, with a key"
-//	@Failure		422		{object}	problem	"weight_exceeds_limit, key_reused"
+//	@Failure		422		{object}	problem	"weight_exceeds_limit, cost_exceeds_burst, key_reused"
 //	@Failure		423		{object}	problem	"no_permit"
 //	@Failure		429		{object}	problem	"too_many_waiters"
 //	@Failure		500		{object}	problem	"policy_failed"
@@ -98,6 +98,7 @@ func (s *Server) await(w http.ResponseWriter, r *http.Request, who *principal, t
 			return e.Granted, nil
 		case <-look.C:
 			look.Reset(lookEvery)
+			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeMax)) // revoked holders may take longer than waitMax
 		case <-left:
 			left = nil
 		case <-tokens:
@@ -163,7 +164,7 @@ func (s *Server) release(w http.ResponseWriter, r *http.Request, _ *principal) e
 	if q.Lease == "" {
 		return badRequest("lease", "lease is missing")
 	}
-	done, err := s.engine.Release(s.ctx, nameOf(r), q.Lease, q.Keep)
+	done, err := s.engine.ReleaseWith(s.ctx, nameOf(r), q.Lease, q.Keep, q.usage())
 	if err != nil {
 		return err
 	}
@@ -183,7 +184,7 @@ func (s *Server) release(w http.ResponseWriter, r *http.Request, _ *principal) e
 //	@Produce	json,plain
 //	@Success	200		{object}	lease	"In text its validity in milliseconds"
 //	@Failure	404		{object}	problem	"unknown_lease"
-//	@Failure	410		{object}	problem	"lease_expired, lease_released, lease_broken"
+//	@Failure	410		{object}	problem	"lease_expired, lease_released, lease_broken, lease_revoked"
 //	@Failure	default	{object}	problem	"The common errors"
 //	@Router		/v1/semaphores/{name}/renew [post]
 //	@Router		/v1/renew [post]

@@ -21,6 +21,7 @@ import (
 	"github.com/gorilla/websocket"
 
 	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -83,7 +84,7 @@ func (p *principal) mayUse(semaphore string) error {
 
 // sees reports whether the token is for a semaphore. Lists leave out the others.
 func (p *principal) sees(semaphore string) bool {
-	return p.Semaphores == nil || slices.ContainsFunc(p.Semaphores, func(pattern string) bool { return matches(pattern, semaphore) })
+	return p.Semaphores == nil || slices.ContainsFunc(p.Semaphores, func(pattern string) bool { return rules.Matches(pattern, semaphore) })
 }
 
 // ofAll refuses tokens for some semaphores: what the handler does concerns all.
@@ -118,29 +119,6 @@ func (c *crowd) leave(name string) {
 	defer c.mu.Unlock()
 	if c.of[name]--; c.of[name] == 0 {
 		delete(c.of, name)
-	}
-}
-
-// matches reports whether a text fits a pattern, in which * stands for any text.
-func matches(pattern, text string) bool {
-	first, rest, star := strings.Cut(pattern, "*")
-	if !star {
-		return pattern == text
-	}
-	text, ok := strings.CutPrefix(text, first)
-	if !ok {
-		return false
-	}
-	for {
-		part, next, more := strings.Cut(rest, "*")
-		if !more {
-			return strings.HasSuffix(text, part)
-		}
-		i := strings.Index(text, part)
-		if i < 0 {
-			return false
-		}
-		text, rest = text[i+len(part):], next
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
 func hashOf(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
@@ -175,7 +177,7 @@ func TestPatternsNameSemaphores(t *testing.T) {
 		{"ci/*", "ci/a*", true},
 		{"ci/a*", "ci/*", false}, // one pattern covers another
 	} {
-		if got := matches(test.pattern, test.text); got != test.want {
+		if got := rules.Matches(test.pattern, test.text); got != test.want {
 			t.Errorf("%+v", test)
 		}
 	}

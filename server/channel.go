@@ -66,11 +66,12 @@ var upgrader = websocket.Upgrader{
 // channel is one connection of the lease channel. One goroutine reads and calls the engine. Another runs while there is something to
 // write. Events of the engine are only queued; they arrive under locks of the engine, so nobody may call the engine while holding mu.
 type channel struct {
-	server *Server
-	conn   *websocket.Conn
-	holder engine.Holder
-	who    atomic.Pointer[principal] // replaced when the tokens change
-	heard  atomic.Int64              // when the client last said something, in Unix seconds
+	server    *Server
+	conn      *websocket.Conn
+	holder    engine.Holder
+	revocable bool                      // the client understands the message revoked
+	who       atomic.Pointer[principal] // replaced when the tokens change
+	heard     atomic.Int64              // when the client last said something, in Unix seconds
 
 	mu       sync.Mutex        // guards what follows
 	asked    map[string]*asked // by ref: what waits or is held
@@ -107,11 +108,11 @@ type outgoing struct {
 // openChannel upgrades a request and returns, so that idle holders do not keep the goroutine and the buffers of the HTTP server.
 //
 //	@Summary		The lease channel, over WebSocket
-//	@Description	Its messages are in /channel.schema.json. A browser sends its token as the subprotocol permitd.token.BASE64URL, beside permitd.v1.
+//	@Description	Its messages are in /channel.schema.json. A browser sends its token as the subprotocol permitd.token.BASE64URL, beside permitd.v1. A client that understands the message revoked also offers permitd.revoke.
 //	@ID				channel
 //	@Tags			leases
-//	@Success		101		{object}	object{client=object{acquire=acquireMessage,attach=attachMessage,release=releaseMessage,renew=renewMessage,cancel=cancelMessage,watch=watchMessage,unwatch=watchMessage,ping=head},server=object{welcome=welcomeMessage,waiting=waitingMessage,granted=grantedMessage,refused=refusedMessage,released=releasedMessage,renewed=renewedMessage,expiring=renewedMessage,lost=lostMessage,cancelled=cancelledMessage,pong=pongMessage,state=stateMessage,unwatched=unwatchedMessage,alive=plainMessage,draining=drainingMessage,error=errorMessage}}	"The upgrade"
-//	@Failure		default	{object}	problem																																																																																																																																				"The common errors"
+//	@Success		101		{object}	object{client=object{acquire=acquireMessage,attach=attachMessage,release=releaseMessage,renew=renewMessage,cancel=cancelMessage,watch=watchMessage,unwatch=watchMessage,ping=head},server=object{welcome=welcomeMessage,waiting=waitingMessage,granted=grantedMessage,refused=refusedMessage,released=releasedMessage,renewed=renewedMessage,expiring=renewedMessage,revoked=revokedMessage,lost=lostMessage,cancelled=cancelledMessage,pong=pongMessage,state=stateMessage,unwatched=unwatchedMessage,alive=plainMessage,draining=drainingMessage,error=errorMessage}}	"The upgrade"
+//	@Failure		default	{object}	problem																																																																																																																																									"The common errors"
 //	@Security		Bearer
 //	@Router			/v1/ws [get]
 func (s *Server) openChannel(w http.ResponseWriter, r *http.Request, _ *principal) error {
@@ -130,7 +131,7 @@ func (s *Server) openChannel(w http.ResponseWriter, r *http.Request, _ *principa
 		s.channels.work.Done()
 		return err
 	}
-	c := &channel{server: s, conn: socket, holder: s.holder(r, who, "channel")}
+	c := &channel{server: s, conn: socket, holder: s.holder(r, who, "channel"), revocable: understandsRevoke(r)}
 	c.who.Store(who)
 	c.written.L = &c.mu
 	switch own := connOf(r); {
@@ -175,7 +176,7 @@ func (c *channel) read() {
 
 func (c *channel) greet() {
 	who := c.who.Load()
-	c.send(welcomeMessage{"welcome", c.server.cfg.Version, who.Name, who.Scopes, aliveAfter.Milliseconds(), c.server.deprecatedWelcome()})
+	c.send(welcomeMessage{"welcome", c.server.cfg.Version, who.Name, who.Scopes, aliveAfter.Milliseconds(), features, c.server.deprecatedWelcome()})
 }
 
 // receive reads and serves a message. At the end of the connection it cleans up and returns false.
@@ -257,6 +258,7 @@ func (c *channel) acquire(m *acquireMessage) error {
 	if err != nil {
 		return err
 	}
+	ask.Revocable = c.revocable
 	a := &asked{ref: m.Ref, semaphore: m.Semaphore, grace: time.Duration(m.Grace)}
 	if err := c.enter(a); err != nil {
 		return err
@@ -274,7 +276,7 @@ func (c *channel) attach(m *attachMessage) error {
 	if err := c.enter(a); err != nil {
 		return err
 	}
-	a.request = c.server.engine.Attach(m.Semaphore, m.Lease, func(e engine.Event) { c.tell(a, e) })
+	a.request = c.server.engine.AttachWith(m.Semaphore, m.Lease, c.revocable, func(e engine.Event) { c.tell(a, e) })
 	return nil
 }
 
@@ -301,10 +303,15 @@ func (c *channel) tell(a *asked, e engine.Event) {
 	switch {
 	case c.bye != nil: // nothing is sent any more
 		return
+	case c.asked[a.ref] != a: // the client has heard of its end
+		return
+	case e.Revoked != nil && !c.revocable:
+		c.forget(a)
+		e = asBroken(e.Revoked)
 	case e.Granted != nil:
 		a.id = e.Granted.ID
 		c.leases[a.id] = a
-	case e.Waiting != nil, e.Renewed != nil:
+	case e.Waiting != nil, e.Renewed != nil, e.Revoked != nil:
 	default:
 		c.forget(a)
 		if a.id != "" && e.Failed != nil { // no leader: another replica may find one
@@ -330,7 +337,7 @@ func (c *channel) forget(a *asked) {
 func (c *channel) release(m *releaseMessage) error {
 	c.releasing(m.Lease, m.Keep == 0)
 	return c.later(m.Ref, func(answer func(any, error)) {
-		c.server.engine.ReleaseThen(c.semaphoreOfOld(m.Lease), m.Lease, m.Keep, func(done engine.Released, err error) {
+		c.server.engine.ReleaseWithThen(c.semaphoreOfOld(m.Lease), m.Lease, m.Keep, m.usage(), func(done engine.Released, err error) {
 			if err != nil {
 				c.releasing(m.Lease, false)
 			}
@@ -393,7 +400,7 @@ func (c *channel) cancel(m *cancelMessage) error {
 	a := c.asked[m.Of]
 	c.mu.Unlock()
 	if a != nil {
-		a.request.Cancel()
+		a.request.Withdraw()
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

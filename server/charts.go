@@ -2,7 +2,6 @@ package server
 
 import (
 	"net/http"
-	"slices"
 	"time"
 
 	"github.com/permitd/permitd/engine"
@@ -116,32 +115,23 @@ func sampleOf(s *engine.Semaphore, at time.Time) sample {
 	}
 }
 
-// samples returns the history of a semaphore.
+// samples returns the history of a semaphore. Do not change it.
 func (m *metrics) samples(semaphore string) []sample {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if t := m.tallies[semaphore]; t != nil {
-		return slices.Clone(t.samples)
-	}
-	return nil
+	return m.charts[semaphore]
 }
 
-// sample notes how a semaphore is.
-func (m *metrics) sample(s *engine.Semaphore, at time.Time) {
+// recentGrants returns the grants of the last 30 s, of the semaphores that have a chart.
+func (m *metrics) recentGrants() map[string]int32 {
 	m.mu.Lock()
-	defer m.mu.Unlock()
-	t := m.of(s.Name)
-	if t == m.other {
-		return
+	charts := m.charts
+	m.mu.Unlock()
+	grants := make(map[string]int32, len(charts))
+	for name, samples := range charts {
+		for _, v := range samples[max(0, len(samples)-samplesOfUse):] {
+			grants[name] += v.grants
+		}
 	}
-	v := sampleOf(s, at)
-	v.grants, v.refusals = t.grants, t.refusals
-	if n := len(t.waits); n > 0 {
-		slices.Sort(t.waits)
-		v.waitP50, v.waitP99 = t.waits[n/2], t.waits[n*99/100]
-	}
-	if len(t.samples) == samplesMax {
-		t.samples = slices.Delete(t.samples, 0, 1)
-	}
-	t.samples, t.grants, t.refusals, t.waits = append(t.samples, v), 0, 0, t.waits[:0]
+	return grants
 }

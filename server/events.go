@@ -10,8 +10,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-
-	"github.com/permitd/permitd/engine"
 )
 
 // eventsMax is how many events the leader keeps, in memory.
@@ -21,19 +19,24 @@ const eventsMax = 1000
 type event struct {
 	ID        string    `json:"id"`
 	At        time.Time `json:"at"`
-	Type      string    `json:"type" enums:"semaphore_declared,semaphore_changed,semaphore_deleted,lease_broken,leases_expired,policy_put,policy_deleted,nodes_recovered,node_changed,leader_elected,tokens_changed"`
+	Type      string    `json:"type" enums:"semaphore_declared,semaphore_changed,semaphore_deleted,template_put,template_deleted,lease_revoked,lease_broken,leases_expired,policy_put,policy_deleted,nodes_recovered,node_changed,leader_elected,tokens_changed"`
 	By        string    `json:"by,omitempty"` // the operator
 	Address   string    `json:"address,omitempty"`
 	Semaphore string    `json:"semaphore,omitempty"`
-	Rev       int64     `json:"rev,omitempty"`    // of the semaphore or the policy
-	Lease     string    `json:"lease,omitempty"`  // its id
-	Holder    string    `json:"holder,omitempty"` // of the lease
-	Count     int       `json:"count,omitempty"`  // how many leases expired within a second
+	Template  string    `json:"template,omitempty"` // its pattern
+	Rev       int64     `json:"rev,omitempty"`      // of the semaphore, the template or the policy
+	Lease     string    `json:"lease,omitempty"`    // its id
+	Holder    string    `json:"holder,omitempty"`   // of the lease
+	Count     int       `json:"count,omitempty"`    // how many leases expired within a second
 	Node      string    `json:"node,omitempty"`
 	State     string    `json:"state,omitempty"` // of the node
 	Policy    string    `json:"policy,omitempty"`
 	SHA256    string    `json:"sha256,omitempty"` // of the policy's module
 	Reason    string    `json:"reason,omitempty"`
+}
+
+func (v *event) visibleTo(who *principal) bool {
+	return (v.Semaphore == "" || who.sees(v.Semaphore)) && (v.Template == "" || who.sees(v.Template))
 }
 
 // events are the last that happened. Safe for concurrent use.
@@ -54,10 +57,11 @@ func (e *events) add(v event) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, o := range slices.Backward(e.kept) {
-		if v.Rev == 0 || strings.HasSuffix(o.Type, "_deleted") && o.Semaphore == v.Semaphore && o.Policy == v.Policy {
+		same := o.Semaphore == v.Semaphore && o.Template == v.Template && o.Policy == v.Policy
+		if v.Rev == 0 || strings.HasSuffix(o.Type, "_deleted") && same {
 			break
 		}
-		if o.Semaphore == v.Semaphore && o.Policy == v.Policy && o.Rev == v.Rev {
+		if same && o.Rev == v.Rev {
 			return // nothing has changed
 		}
 	}
@@ -92,6 +96,7 @@ func (s *Server) acted(r *http.Request, who *principal, v event) {
 	fields := []any{"act", v.Type, "by", v.By, "address", v.Address}
 	for name, value := range map[string]string{
 		"semaphore": v.Semaphore, "lease": v.Lease, "holder": v.Holder, "node": v.Node, "policy": v.Policy, "sha256": v.SHA256, "reason": v.Reason,
+		"template": v.Template,
 	} {
 		if value != "" {
 			fields = append(fields, name, value)
@@ -122,7 +127,7 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *princip
 		return err
 	}
 	hidden := func(v event) bool {
-		return q.Semaphore != "" && v.Semaphore != q.Semaphore || v.Semaphore != "" && !who.sees(v.Semaphore)
+		return q.Semaphore != "" && v.Semaphore != q.Semaphore || !v.visibleTo(who)
 	}
 	if !strings.Contains(r.Header.Get("Accept"), "text/event-stream") {
 		found, _ := s.events.after(q.After)
@@ -181,7 +186,8 @@ func (s *Server) streamEvents(w http.ResponseWriter, r *http.Request, who *princ
 type observer struct {
 	leads   bool
 	sampled time.Time
-	states  map[string]string // of nodes
+	states  map[string]string  // of nodes
+	loads   map[string]float64 // of semaphores, see track
 }
 
 func (s *Server) observe(o *observer, now time.Time) {
@@ -212,11 +218,5 @@ func (s *Server) observe(o *observer, now time.Time) {
 		return
 	}
 	o.sampled = now
-	there := map[string]bool{}
-	if s.eachSemaphore(s.cfg.MetricsSemaphores, func(v *engine.Semaphore) {
-		there[v.Name] = true
-		s.metrics.sample(v, now)
-	}) == nil {
-		s.metrics.prune(there)
-	}
+	o.loads = s.track(o.loads, now)
 }

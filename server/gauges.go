@@ -1,6 +1,8 @@
 package server
 
 import (
+	"cmp"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/permitd/permitd/engine"
@@ -10,7 +12,7 @@ import (
 // stateCollector reads semaphores and nodes when it is scraped.
 type stateCollector Server
 
-// semaphoreGauge is a metric of a semaphore; those of _other are added up, or the largest counts.
+// semaphoreGauge is a metric of a semaphore; those of a template or of _other are added up, or the largest counts.
 type semaphoreGauge struct {
 	desc    *prometheus.Desc
 	value   func(*engine.Semaphore) float64
@@ -25,7 +27,12 @@ var semaphoreGauges = []semaphoreGauge{
 	gaugeOf("waiters", "Requests in line.", func(s *engine.Semaphore) float64 { return float64(s.Status.Waiting) }),
 	gaugeOf("leases", "Leases.", func(s *engine.Semaphore) float64 { return float64(s.Status.Leases) }),
 	gaugeOf("over_committed", "Permits in use beyond a limit that was lowered.", func(s *engine.Semaphore) float64 { return float64(s.Status.OverCommitted) }),
-	gaugeOf("stalled", "1 if somebody waits and nothing moved for longer than the longest TTL in use.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Stalled) }),
+	gaugeOf("stalled", "Semaphores on which somebody waits and nothing moved for longer than the longest TTL in use.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Stalled) }),
+	gaugeOf("held_long", "Semaphores on which somebody waits for a live holder that takes unusually long.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.HeldLong) }),
+	gaugeOf("disabled", "Permits that would be free if their slots were enabled.", func(s *engine.Semaphore) float64 { return float64(s.Status.Disabled) }),
+	gaugeOf("shares", "Shares that hold permits or wait.", func(s *engine.Semaphore) float64 { return float64(s.Status.Shares) }),
+	{desc("semaphores", "Semaphores that are added up under this label.", "semaphore"), func(*engine.Semaphore) float64 { return 1 }, false},
+	{desc("semaphore_backoff_seconds", "How long nothing is granted because a holder asked for a backoff.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.Backoff.Seconds() }, true},
 	{desc("semaphore_oldest_wait_seconds", "How long the first in line has waited.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.OldestWait.Seconds() }, true},
 }
 
@@ -49,6 +56,9 @@ var (
 	policyCalls    = desc("policy_calls_total", "What policies said.", "policy", "outcome")
 	policySeconds  = desc("policy_seconds", "Time that policies took, in all.", "policy")
 	policyFailures = desc("policy_failures_total", "Calls of policies that gave no answer.", "policy", "kind")
+	budgetBalance  = desc("budget_balance", "What is left of a budget; negative: debt.", "semaphore", "budget")
+	budgetBurst    = desc("budget_burst", "The most that a budget holds.", "semaphore", "budget")
+	budgetRate     = desc("budget_refill_per_second", "The rate of a budget.", "semaphore", "budget")
 )
 
 // Describe sends nothing: what there is depends on the cluster.
@@ -89,30 +99,65 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 			counter(policySeconds, m.Time.Seconds(), name)
 		}
 	}
+	for label, t := range s.metrics.counts() {
+		for series, n := range t {
+			counter(series.desc, n, label, series.label)
+		}
+	}
 	if leader.Self {
 		s.collectSemaphores(gauge)
 	}
 }
 
 func (s *Server) collectSemaphores(gauge func(*prometheus.Desc, float64, ...string)) {
-	read, others := 0, make([]float64, len(semaphoreGauges))
-	_ = s.eachSemaphore(1_000_000, func(v *engine.Semaphore) { // whoever does not lead any more has nothing to say
-		read++
-		for i, g := range semaphoreGauges {
-			switch value := g.value(v); {
-			case read <= s.cfg.MetricsSemaphores:
-				gauge(g.desc, value, v.Name)
-			case g.largest:
-				others[i] = max(others[i], value)
-			default:
-				others[i] += value
-			}
+	labels, sums := s.metrics.labelled(), map[string]*gaugeSums{}
+	err := s.eachSemaphore(func(v *engine.Semaphore) {
+		label := cmp.Or(v.Template, otherSemaphores)
+		if v.Template == "" && (labels[v.Name] || len(labels) < s.cfg.MetricsSemaphores) {
+			label, labels[v.Name] = v.Name, true
 		}
+		if sums[label] == nil {
+			sums[label] = &gaugeSums{make([]float64, len(semaphoreGauges)), tally{}}
+		}
+		sums[label].add(v)
 	})
-	if read > s.cfg.MetricsSemaphores {
+	if err != nil { // whoever does not lead any more has nothing to say
+		return
+	}
+	for label, sum := range sums {
 		for i, g := range semaphoreGauges {
-			gauge(g.desc, others[i], otherSemaphores)
+			gauge(g.desc, sum.values[i], label)
 		}
+		if label == otherSemaphores { // their budgets have nothing in common, and any number of names
+			continue
+		}
+		for series, value := range sum.budgets {
+			gauge(series.desc, value, label, series.label)
+		}
+	}
+}
+
+// gaugeSums adds up the semaphores that have one label.
+type gaugeSums struct {
+	values  []float64 // of semaphoreGauges
+	budgets tally
+}
+
+func (sum *gaugeSums) add(s *engine.Semaphore) {
+	for i, g := range semaphoreGauges {
+		if g.largest {
+			sum.values[i] = max(sum.values[i], g.value(s))
+		} else {
+			sum.values[i] += g.value(s)
+		}
+	}
+	if s.Status.Detail == nil {
+		return
+	}
+	for _, b := range s.Status.Detail.Budgets {
+		sum.budgets[series{budgetBalance, b.Name}] += float64(b.Balance)
+		sum.budgets[series{budgetBurst, b.Name}] += float64(b.Budget.Capacity())
+		sum.budgets[series{budgetRate, b.Name}] += float64(b.Budget.Amount) / b.Budget.Per.Seconds()
 	}
 }
 
@@ -121,22 +166,4 @@ func oneIf(yes bool) float64 {
 		return 1
 	}
 	return 0
-}
-
-// eachSemaphore calls do for the first semaphores, in the order of their names.
-func (s *Server) eachSemaphore(most int, do func(*engine.Semaphore)) error {
-	for after := ""; most > 0; {
-		found, more, err := s.engine.Semaphores(s.ctx, "", after, min(most, pageUsual)) // short steps, so that the leader goes on
-		if err != nil {
-			return err
-		}
-		for i := range found {
-			do(&found[i])
-		}
-		if !more {
-			return nil
-		}
-		most, after = most-len(found), found[len(found)-1].Name
-	}
-	return nil
 }

@@ -24,8 +24,9 @@ const (
 //	@Summary		Hold permits as long as the answer is read
 //	@Description	The lines are the messages of the lease channel as JSON; in text one word and its value: waiting 3, granted LEASE, renewed 28250, lost expired. An empty line comes at least every 15 s.
 //	@Tags			leases
-//	@Param			name	path	string		true	"The semaphore"
-//	@Param			request	body	holdRequest	false	"What is asked for"
+//	@Param			name				path	string		true	"The semaphore"
+//	@Param			request				body	holdRequest	false	"What is asked for"
+//	@Param			Permitd-Features	header	string		false	"revoke: the client understands the line revoked, stops its work and then ends the stream"
 //	@Produce		application/x-ndjson,plain
 //	@Success		200		{string}	string	"Also when the request had to wait and was refused later, which a line says"
 //	@Failure		default	{object}	problem	"As for acquire"
@@ -41,6 +42,7 @@ func (s *Server) hold(w http.ResponseWriter, r *http.Request, who *principal) er
 	if err != nil {
 		return err
 	}
+	ask.Revocable = understandsRevoke(r)
 	st := &stream{server: s, w: w, r: r, rc: http.NewResponseController(w), text: wantsText(r), ready: make(chan struct{}, 1)}
 	request := s.ask(r.Context(), ask, q.Place, true, q.deprecatedErrors(st.tell))
 	err = st.run(who)
@@ -149,6 +151,9 @@ func (st *stream) writeEvents() (over bool, err error) {
 	st.queue = nil
 	st.mu.Unlock()
 	for _, e := range queue {
+		if e.Revoked != nil && !understandsRevoke(st.r) {
+			e = asBroken(e.Revoked)
+		}
 		if e.Granted != nil {
 			st.id = e.Granted.ID
 		}
@@ -167,9 +172,11 @@ func (st *stream) writeEvents() (over bool, err error) {
 		if err := st.write(line); err != nil {
 			return true, err
 		}
-		over = over || e.Refused != nil || e.Failed != nil || e.Lost != ""
+		if e.Refused != nil || e.Failed != nil || e.Lost != "" {
+			return true, nil
+		}
 	}
-	return over, nil
+	return false, nil
 }
 
 // drain says that the server stops. The lease lives for its TTL, and can be renewed or attached at another replica.

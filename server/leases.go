@@ -75,6 +75,10 @@ func leaseInfoOf(l *engine.LeaseInfo, who *principal, now time.Time) leaseInfo {
 	told := leaseInfo{
 		ID: l.ID, Permits: permitsOf(seen), Fence: l.Fence, Holder: l.Holder.Name, Principal: l.Holder.Principal, Address: l.Holder.Address,
 		Via: l.Holder.Via, GrantedAt: now.Add(-l.Age).UTC().Truncate(time.Millisecond), AgeMS: l.Age.Milliseconds(), Cooling: l.Cooling,
+		Kept: l.Kept && !l.Final && !l.Cooling, Revoked: l.Revoked,
+	}
+	for _, p := range seen {
+		told.Share = cmp.Or(told.Share, p.Share)
 	}
 	if l.EndsIn != engine.Never {
 		told.EndsInMS = new(l.EndsIn.Milliseconds())
@@ -153,6 +157,7 @@ func (s *Server) listWaiters(w http.ResponseWriter, r *http.Request, who *princi
 		items[i] = waiterInfo{
 			ID: waiter.ID, Ahead: i, Permits: permits, Holder: waiter.Holder.Name, Principal: waiter.Holder.Principal, Address: waiter.Holder.Address,
 			Via: waiter.Holder.Via, Priority: waiter.Priority, WaitedMS: waiter.Waited.Milliseconds(), Away: waiter.Away,
+			Share: waiter.Share, Cost: waiter.Cost,
 			deprecatedWaiter: deprecatedWaiterOf(&waiter),
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 )
 
@@ -22,8 +23,9 @@ type acquireRequest struct {
 	Place            string            `json:"place,omitempty"`                                                                                    // from an earlier refusal or waiting message: gives the same place in line again, for ten minutes
 	Key              string            `json:"key,omitempty" maxLength:"128"`                                                                      // names the request: with the same key, asking again continues it
 	Attributes       map[string]string `json:"attributes,omitempty"`                                                                               // for the semaphore's policy and for share_by; in a form attr.tier=gold
+	Cost             costs             `json:"cost,omitempty" swaggertype:"object,integer"`                                                        // by budget: 1 of each that is not named, and unknown names are ignored; in a form cost.tokens=12000
 	Supersede        string            `json:"supersede,omitempty" maxLength:"128" example:"main"`                                                 // a group: ends the waiting requests of the same group, user and semaphore
-	SupersedeHolders bool              `json:"supersede_holders,omitempty" default:"false"`                                                        // breaks their leases, too
+	SupersedeHolders bool              `json:"supersede_holders,omitempty" default:"false"`                                                        // revokes their leases, too, and waits until they have ended; breaks those of clients that do not understand revoking
 	deprecatedAcquire
 }
 
@@ -35,8 +37,10 @@ type holdRequest struct {
 
 // releaseRequest gives a lease back.
 type releaseRequest struct {
-	Lease string `json:"lease" validate:"required"`
-	Keep  int    `json:"keep,omitempty" minimum:"0" default:"0"` // permits to keep
+	Lease   string   `json:"lease" validate:"required"`
+	Keep    int      `json:"keep,omitempty" minimum:"0" default:"0"`               // permits to keep
+	Used    costs    `json:"used,omitempty" swaggertype:"object,integer"`          // the real cost by budget: the difference is refunded or becomes debt; in a form used.tokens=9000
+	Backoff duration `json:"backoff,omitempty" swaggertype:"string" example:"20s"` // the semaphore grants nothing for so long, at most its backoff_max
 }
 
 // renewRequest makes a lease live longer.
@@ -65,6 +69,9 @@ type leasePermits struct {
 	Requested int    `json:"requested"`
 	Weight    int    `json:"weight"` // how many permits it takes: as many as were requested, unless a policy decided otherwise
 	Slots     []int  `json:"slots"`  // the numbers of the permits, from 0
+
+	SlotNames []string         `json:"slot_names,omitempty"` // of slots, in their order, if the semaphore names them
+	Cost      map[string]int64 `json:"cost,omitempty"`       // what was charged, by budget
 }
 
 func leaseOf(l *engine.Lease) lease {
@@ -85,7 +92,7 @@ func permitsOf(list []engine.Permits) []leasePermits {
 		for slot := range p.Slots.All() {
 			slots = append(slots, slot)
 		}
-		told[i] = leasePermits{Semaphore: p.Semaphore, Requested: p.Requested, Weight: p.Weight, Slots: slots}
+		told[i] = leasePermits{Semaphore: p.Semaphore, Requested: p.Requested, Weight: p.Weight, Slots: slots, SlotNames: p.SlotNames, Cost: p.Cost}
 	}
 	return told
 }
@@ -150,6 +157,7 @@ type (
 		Principal string   `json:"principal"`
 		Scopes    []string `json:"scopes"`
 		AliveMS   int64    `json:"alive_ms"` // if the server is silent for longer, the connection is broken
+		Features  []string `json:"features"` // revoke, budgets
 		deprecatedWelcome
 	}
 	waitingMessage struct {
@@ -160,6 +168,9 @@ type (
 		Paused    bool   `json:"paused,omitempty"`     // nothing is granted until an operator says so
 		RestingMS int64  `json:"resting_ms,omitempty"` // nothing is granted for so long, since the nodes had lost their memory
 		estimate
+		obstacle
+		Detail     string `json:"detail,omitempty"`      // the cause, for people
+		RevokingMS int64  `json:"revoking_ms,omitempty"` // the superseded holders may take so long to stop; the wait is extended by that
 	}
 	grantedMessage struct {
 		Type string `json:"type"`
@@ -249,7 +260,7 @@ type semaphore struct {
 	Status     semaphoreStatus `json:"status"`
 }
 
-// semaphoreStatus is the present state of a semaphore: limit = in_use + cooling + available - over_committed.
+// semaphoreStatus is the present state of a semaphore: limit = in_use + cooling + disabled + available - over_committed.
 type semaphoreStatus struct {
 	InUse         int   `json:"in_use"`
 	Cooling       int   `json:"cooling"` // released before min_hold was over, and not available yet
@@ -262,12 +273,13 @@ type semaphoreStatus struct {
 	GrantedTotal  int64 `json:"granted_total"`         // since this leader was elected
 	RestingMS     int64 `json:"resting_ms,omitempty"`  // nothing is granted for so long: the nodes had lost their memory, and earlier leases must end first
 	Stalled       bool  `json:"stalled"`               // somebody waits, but nothing was granted, renewed or released for longer than the longest TTL
+	limitsStatus
 	deprecatedStatus
 }
 
 // definition is what operators can set. A field that is left out gets its default in a PUT, and is not changed by a PATCH.
 type definition struct {
-	Limit       amount   `json:"limit" swaggertype:"integer" validate:"required" minimum:"1" maximum:"1000000"` // in a PATCH also "+5"
+	Limit       amount   `json:"limit" swaggertype:"integer" validate:"optional" minimum:"1" maximum:"1000000"` // required without slots; in a PATCH also "+5"
 	TTL         lifetime `json:"ttl" swaggertype:"string" default:"30s"`                                        // of leases whose requests name no ttl
 	TTLMax      lifetime `json:"ttl_max" swaggertype:"string" default:"1h"`                                     // the longest ttl of a request
 	MaxWaiters  amount   `json:"max_waiters" swaggertype:"integer" default:"100000"`                            // beyond it requests are refused at once
@@ -280,6 +292,7 @@ type definition struct {
 	Policy      *binding `json:"policy,omitempty"`                                                              // decides what each request weighs
 	Shadow      *binding `json:"shadow,omitempty"`                                                              // is asked too, but its answers are only compared and recorded
 	Description string   `json:"description" maxLength:"1000"`
+	limits
 }
 
 // binding ties a semaphore to a policy.
@@ -306,21 +319,26 @@ type leaseInfo struct {
 	AgeMS     int64          `json:"age_ms"`
 	EndsInMS  *int64         `json:"ends_in_ms,omitempty"` // if it is not renewed; left out if the lease lives until it is released
 	Cooling   bool           `json:"cooling,omitempty"`    // it was released, but min_hold is not over
+	Kept      bool           `json:"kept,omitempty"`       // it is renewed as long as its holder is connected
+	Revoked   bool           `json:"revoked,omitempty"`    // its holder was told to stop, and it is not renewed any more
+	Share     string         `json:"share,omitempty"`      // with share_by
 	deprecatedLeaseInfo
 }
 
 // waiterInfo is a request in line, as lists show it.
 type waiterInfo struct {
-	ID        string         `json:"id"`    // its lease will have the same id
-	Ahead     int            `json:"ahead"` // requests ahead of it
-	Permits   map[string]int `json:"permits"`
-	Holder    string         `json:"holder"`
-	Principal string         `json:"principal"`
-	Address   string         `json:"address"`
-	Via       string         `json:"via" enums:"http,hold,channel"`
-	Priority  int            `json:"priority"`
-	WaitedMS  int64          `json:"waited_ms"`
-	Away      bool           `json:"away,omitempty"` // its client has left; the place is kept for a while
+	ID        string           `json:"id"`    // its lease will have the same id
+	Ahead     int              `json:"ahead"` // requests ahead of it
+	Permits   map[string]int   `json:"permits"`
+	Holder    string           `json:"holder"`
+	Principal string           `json:"principal"`
+	Address   string           `json:"address"`
+	Via       string           `json:"via" enums:"http,hold,channel"`
+	Priority  int              `json:"priority"`
+	WaitedMS  int64            `json:"waited_ms"`
+	Away      bool             `json:"away,omitempty"`  // its client has left; the place is kept for a while
+	Share     string           `json:"share,omitempty"` // with share_by
+	Cost      map[string]int64 `json:"cost,omitempty"`  // by budget
 	deprecatedWaiter
 }
 
@@ -340,6 +358,17 @@ func estimateOf(e engine.Estimate) estimate {
 	return estimate{e.Expected.Milliseconds(), e.Most.Milliseconds()}
 }
 
+func waitingOf(ref string, w *engine.Waiting) waitingMessage {
+	m := waitingMessage{
+		Type: "waiting", Ref: ref, Ahead: w.Ahead, Place: w.Place, Paused: w.Paused, RestingMS: w.Resting.Milliseconds(),
+		estimate: estimateOf(w.Estimate), obstacle: obstacleOf(w.Obstacle), Detail: explainObstacle(w.Obstacle),
+	}
+	if m.Cause == rules.CauseRevoking {
+		m.RevokingMS = w.Obstacle.For.Milliseconds()
+	}
+	return m
+}
+
 func renewedOf(kind, ref, id string, l *engine.Lease) renewedMessage {
 	return renewedMessage{Type: kind, Ref: ref, ID: id, ValidityMS: l.Validity.Milliseconds(), ClockMS: l.Clock.Milliseconds()}.withDeprecated()
 }
@@ -348,11 +377,11 @@ func renewedOf(kind, ref, id string, l *engine.Lease) renewedMessage {
 func (s *Server) message(e *engine.Event, ref, id string) any {
 	switch {
 	case e.Waiting != nil:
-		return waitingMessage{
-			"waiting", ref, e.Waiting.Ahead, e.Waiting.Place, e.Waiting.Paused, e.Waiting.Resting.Milliseconds(), estimateOf(e.Waiting.Estimate),
-		}
+		return waitingOf(ref, e.Waiting)
 	case e.Granted != nil:
 		return grantedMessage{"granted", ref, leaseOf(e.Granted)}
+	case e.Revoked != nil:
+		return revokedMessage{"revoked", id, e.Revoked.RevokeReason, e.Revoked.Validity.Milliseconds(), e.Revoked.Clock.Milliseconds()}
 	case e.Renewed != nil && e.Renewed.Final:
 		return renewedOf("expiring", "", id, e.Renewed)
 	case e.Renewed != nil:
@@ -384,6 +413,8 @@ func (s *Server) line(e *engine.Event) string {
 		return fmt.Sprintf("waiting %d\n", e.Waiting.Ahead)
 	case e.Granted != nil:
 		return fmt.Sprintf("granted %s\n", e.Granted.Secret)
+	case e.Revoked != nil:
+		return fmt.Sprintf("revoked %d\n", e.Revoked.Validity.Milliseconds())
 	case e.Renewed != nil && e.Renewed.Final:
 		return fmt.Sprintf("expiring %d\n", e.Renewed.Validity.Milliseconds())
 	case e.Renewed != nil:

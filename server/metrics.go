@@ -10,6 +10,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/permitd/permitd/engine"
 )
 
 const (
@@ -21,41 +23,55 @@ const (
 // Buckets from half a millisecond to the longest wait over REST.
 var buckets = []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300, 600}
 
-// metrics counts what happens. It is the engine's Meter. What is a state, and not an event, is read when somebody asks.
+// metrics counts what happens. What is a state, and not an event, is read when somebody asks.
 type metrics struct {
 	server     *Server
 	handler    http.Handler
 	deprecated *deprecatedMetrics
 
-	acquires *prometheus.CounterVec // semaphore, outcome
 	releases *prometheus.CounterVec // reason
-	lost     *prometheus.CounterVec // semaphore, reason
 	waits    prometheus.Histogram
 	holds    prometheus.Histogram
 	requests *prometheus.HistogramVec // method, route, code
 	elected  *prometheus.CounterVec   // reason
 	commits  prometheus.Histogram
 
-	mu      sync.Mutex // guards what follows
-	tallies map[string]*tally
-	other   *tally
-	expired map[string]int // leases, since the last event about them
+	mu      sync.Mutex          // guards what follows
+	tallies tallies             // of the semaphores that have a label of their own
+	groups  tallies             // of templates and _other
+	active  map[string]activity // since the last sample
+	charts  map[string][]sample // the oldest first; the map is replaced, never changed
+	expired map[string]int      // leases, since the last event about them
 }
 
-// tally is what is counted of one semaphore.
-type tally struct {
-	label            string
-	granted          prometheus.Counter
-	grants, refusals int32           // since the last sample
-	waits            []time.Duration // of these grants; up to waitsMax
-	samples          []sample        // the oldest first
+// tally has the counters of one value of the label semaphore. They are not in a CounterVec, where deleting a label searches all
+// series under a lock that the leader needs.
+type tally map[series]float64
+
+// series is a counter with the value of its other label.
+type series struct {
+	desc  *prometheus.Desc
+	label string
+}
+
+var (
+	acquiresTotal = desc("acquires_total", "Requests for permits, by outcome: granted, no_permit, cancelled, or why they failed.", "semaphore", "outcome")
+	lostTotal     = desc("leases_lost_total", "Leases that ended although nobody gave them back.", "semaphore", "reason")
+)
+
+type tallies map[string]tally
+
+// of returns the tally of a label, and creates it if there is none.
+func (ts tallies) of(label string) tally {
+	if ts[label] == nil {
+		ts[label] = tally{{acquiresTotal, "granted"}: 0, {lostTotal, "expired"}: 0} // from 0, or a rate would miss the first
+	}
+	return ts[label]
 }
 
 func newMetrics(s *Server) *metrics {
-	m := &metrics{server: s, tallies: map[string]*tally{}, expired: map[string]int{}}
-	m.acquires = counters("acquires_total", "Requests for permits, by outcome: granted, no_permit, cancelled, or why they failed.", "semaphore", "outcome")
+	m := &metrics{server: s, tallies: tallies{}, groups: tallies{}, active: map[string]activity{}, expired: map[string]int{}}
 	m.releases = counters("releases_total", "Leases that ended.", "reason")
-	m.lost = counters("leases_lost_total", "Leases that ended although nobody gave them back.", "semaphore", "reason")
 	m.waits = histogram("acquire_wait_seconds", "From the request to the grant.")
 	m.holds = histogram("hold_seconds", "From the grant to the end of a lease.")
 	m.elected = counters("elections_total", "How often this replica became the leader, by what had become of the one before.", "reason")
@@ -67,7 +83,7 @@ func newMetrics(s *Server) *metrics {
 		Name: "permitd_build_info", Help: "Always 1.", ConstLabels: prometheus.Labels{"version": s.cfg.Version, "goversion": runtime.Version()},
 	})
 	build.Set(1)
-	m.other = m.newTally(otherSemaphores)
+	m.groups.of(otherSemaphores)
 	for _, reason := range []string{"released", "expired", "broken", "deleted"} { // from 0, or a rate would miss the first
 		m.releases.WithLabelValues(reason)
 	}
@@ -77,7 +93,7 @@ func newMetrics(s *Server) *metrics {
 	m.deprecated = newDeprecatedMetrics(s)
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(
-		m.acquires, m.releases, m.lost, m.waits, m.holds, m.elected, m.commits, m.requests, build, (*stateCollector)(s), m.deprecated,
+		m.releases, m.waits, m.holds, m.elected, m.commits, m.requests, build, (*stateCollector)(s), m.deprecated,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 	)
 	m.handler = promhttp.HandlerFor(registry, promhttp.HandlerOpts{Registry: registry, MaxRequestsInFlight: scrapesMax, ErrorHandling: promhttp.ContinueOnError})
@@ -116,41 +132,53 @@ func (m *metrics) request(r *http.Request, status int, took time.Duration) {
 	m.requests.WithLabelValues(method, route, strconv.Itoa(status)).Observe(took.Seconds())
 }
 
+// meter is the engine's Meter.
+type meter struct {
+	*metrics
+	template string // of the semaphores that it hears of; "": none
+}
+
+// OfTemplate implements engine.TemplateMeter.
+func (m meter) OfTemplate(pattern string) engine.Meter { return meter{m.metrics, pattern} }
+
 // Elected counts a reign of this replica. Like those below it is called by the engine.
-func (m *metrics) Elected(why string) { m.elected.WithLabelValues(why).Inc() }
+func (m meter) Elected(why string) { m.elected.WithLabelValues(why).Inc() }
 
 // Committed measures a batch.
-func (m *metrics) Committed(took time.Duration) { m.commits.Observe(took.Seconds()) }
+func (m meter) Committed(took time.Duration) { m.commits.Observe(took.Seconds()) }
 
 // Granted counts a grant.
-func (m *metrics) Granted(semaphore string, waited time.Duration) {
+func (m meter) Granted(semaphore string, waited time.Duration) {
 	m.waits.Observe(waited.Seconds())
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	t := m.of(semaphore)
-	t.granted.Inc()
-	t.grants++
-	if len(t.waits) < waitsMax {
-		t.waits = append(t.waits, waited)
+	m.of(semaphore)[series{acquiresTotal, "granted"}]++
+	a := m.active[semaphore]
+	a.grants++
+	if len(a.waits) < waitsMax {
+		a.waits = append(a.waits, waited)
 	}
+	m.active[semaphore] = a
 }
 
 // Refused counts a request that got nothing.
-func (m *metrics) Refused(semaphore, kind string) {
+func (m meter) Refused(semaphore, kind string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	t := m.other
+	t := m.groups[otherSemaphores]
 	if kind != "unknown_semaphore" { // whose names anybody can make up
 		t = m.of(semaphore)
 	}
-	m.acquires.WithLabelValues(t.label, kind).Inc()
+	t[series{acquiresTotal, kind}]++
 	if kind == kindNoPermit || kind == "too_many_waiters" {
-		t.refusals++
+		a := m.active[semaphore]
+		a.refusals++
+		m.active[semaphore] = a
 	}
 }
 
 // Ended counts the end of a lease.
-func (m *metrics) Ended(semaphore, reason string, held time.Duration) {
+func (m meter) Ended(semaphore, reason string, held time.Duration) {
 	m.releases.WithLabelValues(reason).Inc()
 	m.holds.Observe(held.Seconds())
 	if reason == "released" {
@@ -158,39 +186,35 @@ func (m *metrics) Ended(semaphore, reason string, held time.Duration) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.lost.WithLabelValues(m.of(semaphore).label, reason).Inc()
+	m.of(semaphore)[series{lostTotal, reason}]++
 	if reason == "expired" {
 		m.expired[semaphore]++
 	}
 }
 
-// of returns the tally of a semaphore: the first have their own. mu is held.
-func (m *metrics) of(semaphore string) *tally {
-	t := m.tallies[semaphore]
-	if t == nil {
-		if len(m.tallies) >= m.server.cfg.MetricsSemaphores {
-			return m.other
-		}
-		t = m.newTally(semaphore)
-		m.tallies[semaphore] = t
+// of returns the tally that counts a semaphore. mu is held.
+func (m meter) of(semaphore string) tally {
+	switch {
+	case m.template != "":
+		return m.groups.of(m.template)
+	case m.tallies[semaphore] == nil && len(m.tallies) >= m.server.cfg.MetricsSemaphores:
+		return m.groups[otherSemaphores]
 	}
-	return t
+	return m.tallies.of(semaphore)
 }
 
-func (m *metrics) newTally(label string) *tally {
-	m.lost.WithLabelValues(label, "expired") // from 0, as above
-	return &tally{label: label, granted: m.acquires.WithLabelValues(label, "granted")}
-}
-
-// prune forgets semaphores that are no more.
-func (m *metrics) prune(there map[string]bool) {
+// counts returns a copy of all tallies. A semaphore that is named like a template or _other is added to that.
+func (m *metrics) counts() tallies {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for name := range m.tallies {
-		if !there[name] {
-			delete(m.tallies, name)
-			m.acquires.DeletePartialMatch(prometheus.Labels{"semaphore": name})
-			m.lost.DeletePartialMatch(prometheus.Labels{"semaphore": name})
+	all := make(tallies, len(m.tallies)+len(m.groups))
+	for _, ts := range []tallies{m.tallies, m.groups} {
+		for label, t := range ts {
+			sum := all.of(label)
+			for counter, n := range t {
+				sum[counter] += n
+			}
 		}
 	}
+	return all
 }

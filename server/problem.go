@@ -15,6 +15,7 @@ import (
 	"github.com/labstack/echo/v4"
 
 	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 )
 
@@ -30,12 +31,13 @@ type problem struct {
 	Semaphore string `json:"semaphore,omitempty"`
 	Yours     int    `json:"yours,omitempty"`      // of limit_mismatch: the limit that was asked for
 	Existing  int    `json:"existing,omitempty"`   // of limit_mismatch: the limit that the semaphore has
-	Reason    string `json:"reason,omitempty"`     // of lease_broken and denied_by_policy: given by the operator or the policy
+	Reason    string `json:"reason,omitempty"`     // of lease_broken, lease_revoked and denied_by_policy: given by the operator or the policy
 	Place     string `json:"place,omitempty"`      // a new request with it within ten minutes gets the same place in line
 	RequestID string `json:"request_id,omitempty"` // of internal: the log has the cause under this id
 	Value     string `json:"value,omitempty"`      // for FleetLock, whose clients look there: the same as detail
 
 	*busy             // of no_permit
+	obstacle          // of no_permit; budget also of cost_exceeds_burst
 	*policies.Refusal // of invalid_module
 	deprecatedProblem
 
@@ -92,6 +94,7 @@ var statuses = map[string]int{
 	kindNotFound:             http.StatusNotFound,
 	"unknown_semaphore":      http.StatusNotFound,
 	"unknown_lease":          http.StatusNotFound,
+	"unknown_template":       http.StatusNotFound,
 	"unknown_policy":         http.StatusNotFound, // in a definition: 422, see invalidDefinition
 	"unknown_policy_version": http.StatusNotFound,
 	kindMethodNotAllowed:     http.StatusMethodNotAllowed,
@@ -102,8 +105,10 @@ var statuses = map[string]int{
 	"policy_in_use":          http.StatusConflict,
 	"too_many_policies":      http.StatusConflict,
 	"lease_moved":            http.StatusConflict,
+	"upgrade_required":       http.StatusConflict,
 	"lease_released":         http.StatusGone,
 	"lease_broken":           http.StatusGone,
+	"lease_revoked":          http.StatusGone,
 	"lease_expired":          http.StatusGone,
 	"rev_mismatch":           http.StatusPreconditionFailed,
 	kindTooLarge:             http.StatusRequestEntityTooLarge,
@@ -111,6 +116,7 @@ var statuses = map[string]int{
 	kindInvalidDefinition:    http.StatusUnprocessableEntity,
 	kindInvalidModule:        http.StatusUnprocessableEntity,
 	"weight_exceeds_limit":   http.StatusUnprocessableEntity,
+	"cost_exceeds_burst":     http.StatusUnprocessableEntity,
 	"key_reused":             http.StatusUnprocessableEntity,
 	kindNoPermit:             http.StatusLocked,
 	kindTooManyRequests:      http.StatusTooManyRequests,
@@ -175,7 +181,7 @@ func problemOfEngine(e *engine.Error) *problem {
 		kind = kindBadRequest
 	}
 	p := newProblem(kind, "%s", e.Detail)
-	p.Field, p.Semaphore, p.Reason = e.Field, e.Semaphore, e.Reason
+	p.Field, p.Semaphore, p.Reason, p.Budget = e.Field, e.Semaphore, e.Reason, e.Budget
 	if kind == "limit_mismatch" {
 		p.Yours, p.Existing = e.Yours, e.Limit
 	}
@@ -223,7 +229,7 @@ func noPermit(r *engine.Refusal) *problem {
 	p := newProblem(kindNoPermit, "%d of %d permits of %s are in use, %d requests wait", r.InUse, r.Limit, r.Semaphore, r.Waiting)
 	switch {
 	case r.Paused:
-		p.Detail += "; the semaphore is paused"
+		p.Detail += "; the semaphore is paused, or all its slots are disabled"
 	case r.Returning:
 		p.Detail += "; whoever waited before the restart comes first, if they come back within seconds"
 	case r.Resting > 0:
@@ -231,8 +237,10 @@ func noPermit(r *engine.Refusal) *problem {
 			max(time.Second, r.Resting.Round(time.Second)))
 	case r.InUse > r.Limit:
 		p.Detail += "; the limit was lowered, and nothing is granted until use fits"
+	case r.Obstacle.Cause != "" && r.Obstacle.Cause != rules.CausePermits:
+		p.Detail = explainObstacle(r.Obstacle)
 	}
-	p.Semaphore, p.Place = r.Semaphore, r.Place
+	p.Semaphore, p.Place, p.obstacle = r.Semaphore, r.Place, obstacleOf(r.Obstacle)
 	p.deprecatedProblem = deprecatedProblemOf(p)
 	p.busy = &busy{r.Limit, r.InUse, r.Waiting, r.Ahead, r.RetryAfter.Milliseconds(), estimateOf(r.Estimate)}
 	return p
@@ -244,6 +252,8 @@ func (p *problem) retryAfter() int {
 	const least, most = time.Second, 30 * time.Second
 	hint := 2 * time.Second
 	switch {
+	case p.Cause == rules.CauseBudget, p.Cause == rules.CauseBackoff: // the time is known, and earlier is useless
+		return int(max(1, (p.RetryAfterMS+999)/1000))
 	case p.busy != nil:
 		hint = min(max(time.Duration(p.RetryAfterMS)*time.Millisecond, least), most)
 	case p.Status != http.StatusTooManyRequests && p.Status != http.StatusServiceUnavailable:

@@ -165,32 +165,37 @@ func (o *object) addMembers(other []byte) {
 	o.text = append(o.text, bytes.TrimSuffix(other, []byte("}"))...)
 }
 
-// addForm adds the pairs of a form: attr.KEY=VALUE belongs to attributes.
+// formObjects are the objects that a form writes as PREFIX.KEY=VALUE, by prefix.
+var formObjects = map[string]struct {
+	field  string
+	values reflect.Kind
+}{
+	"attr": {"attributes", reflect.String}, "cost": {"cost", reflect.Int}, "used": {"used", reflect.Int},
+	"share_overrides": {"share_overrides", reflect.Int},
+}
+
+// addForm adds the pairs of a form.
 func (o *object) addForm(form url.Values) {
-	var attributes []string
+	inner := map[string]*object{}
 	for _, name := range slices.Sorted(maps.Keys(form)) {
-		if strings.HasPrefix(name, "attr.") && o.fields["attributes"] != 0 {
-			attributes = append(attributes, name)
-			continue
+		into, key, kind := o, name, o.fields[name]
+		prefix, rest, dotted := strings.Cut(name, ".")
+		if f := formObjects[prefix]; dotted && o.fields[f.field] != 0 {
+			if inner[f.field] == nil {
+				inner[f.field] = &object{text: []byte{'{'}}
+			}
+			into, key, kind = inner[f.field], rest, f.values
 		}
 		for _, text := range form[name] {
-			o.addName(name)
-			o.addText(o.fields[name], text)
+			into.addName(key)
+			into.addText(kind, text)
 		}
 	}
-	if attributes == nil {
-		return
+	for field, members := range inner {
+		o.addName(field)
+		o.text = append(append(o.text, members.text...), '}')
+		o.err = errors.Join(o.err, members.err)
 	}
-	o.addName("attributes")
-	inner := object{text: []byte{'{'}}
-	for _, name := range attributes {
-		for _, text := range form[name] {
-			inner.addName(strings.TrimPrefix(name, "attr."))
-			inner.addText(reflect.String, text)
-		}
-	}
-	o.text = append(append(o.text, inner.text...), '}')
-	o.err = errors.Join(o.err, inner.err)
 }
 
 // addText adds a value of a form, converted to JSON for a field of this kind.
@@ -403,7 +408,7 @@ func nameOf(r *http.Request) string {
 func (q *acquireRequest) ask(name string, who *principal, holder engine.Holder, most time.Duration) (engine.Acquire, error) {
 	a := engine.Acquire{
 		Key: q.Key, AllFree: q.Permits.allFree, Wait: waitUsual, Priority: min(q.Priority, who.PriorityMax), Limit: q.Limit,
-		Holder: holder, Attributes: q.Attributes, Supersede: q.Supersede, SupersedeHolders: q.SupersedeHolders,
+		Holder: holder, Cost: q.Cost, Attributes: q.Attributes, Supersede: q.Supersede, SupersedeHolders: q.SupersedeHolders,
 	}
 	if a.Holder.Name = q.Holder; q.Holder == "" {
 		a.Holder.Name = holder.Principal + "@" + holder.Address

@@ -126,7 +126,7 @@ func sendSemaphore(w http.ResponseWriter, status int, found *engine.Semaphore) e
 //	@ID			put-semaphore
 //	@Tags		semaphores
 //	@Param		name			path	string		true	"Its name"
-//	@Param		definition		body	definition	true	"Only limit is required; what is left out gets its default"
+//	@Param		definition		body	definition	true	"Only limit or slots is required; what is left out gets its default"
 //	@Param		If-Match		header	string		false	"Change only this revision"
 //	@Param		If-None-Match	header	string		false	"*: only if there is none"
 //	@Produce	json
@@ -177,6 +177,11 @@ func changes(before, after *engine.Definition) string {
 		{"expires_in", was.ExpiresIn, is.ExpiresIn},
 		{"share_by", was.ShareBy, is.ShareBy},
 		{"share_max", was.ShareMax, is.ShareMax},
+		{"backoff_max", duration(before.BackoffMax()), duration(after.BackoffMax())},
+		{"budgets", plainJSON(limits{Budgets: was.Budgets}), plainJSON(limits{Budgets: is.Budgets})},
+		{"share_overrides", plainJSON(limits{ShareOverrides: was.ShareOverrides}), plainJSON(limits{ShareOverrides: is.ShareOverrides})},
+		{"slots", plainJSON(was.Slots), plainJSON(is.Slots)},
+		{"disabled_slots", plainJSON(was.DisabledSlots), plainJSON(is.DisabledSlots)},
 		{"policy", before.Policy, after.Policy},
 		{"shadow", before.Shadow, after.Shadow},
 		{"description", was.Description, is.Description},
@@ -208,9 +213,10 @@ func plainJSON(value any) string {
 	return strings.Trim(string(text), `"`)
 }
 
-func (s *Server) put(name string, d *definition, c engine.Condition, who *principal) (engine.Semaphore, bool, error) {
+// checkDefinition converts a definition, and checks the policies that it names. The engine checks the rest.
+func (s *Server) checkDefinition(d *definition) (engine.Definition, error) {
 	if err := d.applyDeprecated(); err != nil {
-		return engine.Semaphore{}, false, err
+		return engine.Definition{}, err
 	}
 	want := d.engine()
 	if p, shadow := want.Policy, want.Shadow; p.Name == shadow.Name && p.Version == shadow.Version && p.Config == shadow.Config {
@@ -221,11 +227,19 @@ func (s *Server) put(name string, d *definition, c engine.Condition, who *princi
 			continue
 		}
 		if s.cfg.Policies == nil {
-			return engine.Semaphore{}, false, badRequest(field, "this server runs no policies")
+			return engine.Definition{}, badRequest(field, "this server runs no policies")
 		}
 		if err := s.cfg.Policies.CheckBinding(s.ctx, b); err != nil {
-			return engine.Semaphore{}, false, invalidDefinition(err)
+			return engine.Definition{}, invalidDefinition(err)
 		}
+	}
+	return want, nil
+}
+
+func (s *Server) put(name string, d *definition, c engine.Condition, who *principal) (engine.Semaphore, bool, error) {
+	want, err := s.checkDefinition(d)
+	if err != nil {
+		return engine.Semaphore{}, false, err
 	}
 	put, created, err := s.engine.Put(s.ctx, name, want, c, who.Name)
 	return put, created, invalidDefinition(err)
@@ -271,8 +285,8 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 		if err != nil {
 			return err
 		}
-		d := definitionOf(&before.Definition)
-		if err := unmarshal(patch, &d); err != nil {
+		d, err := patched(&before.Definition, patch)
+		if err != nil {
 			return err
 		}
 		after, _, err := s.put(name, &d, engine.Condition{IfRev: cmp.Or(condition.IfRev, before.Rev)}, who)
@@ -286,6 +300,16 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 		return sendSemaphore(w, http.StatusOK, &after)
 	}
 	return errRevMismatch
+}
+
+// patched applies the body of a PATCH to a copy of a definition.
+func patched(before *engine.Definition, patch []byte) (definition, error) {
+	d := definitionOf(before)
+	err := unmarshal(patch, &d)
+	if slots := len(convertNames[string](d.Slots)); slots > 0 && int(d.Limit) == before.Limit {
+		d.Limit = amount(slots)
+	}
+	return d, err
 }
 
 // deleteSemaphore removes a semaphore, with break=true also one that has holders. Their leases end.
@@ -365,7 +389,7 @@ func semaphoreOf(s *engine.Semaphore) semaphore {
 		Status: semaphoreStatus{
 			InUse: st.InUse, Cooling: st.Cooling, Available: st.Available, OverCommitted: st.OverCommitted, Leases: st.Leases,
 			Waiting: st.Waiting, OldestWaitMS: st.OldestWait.Milliseconds(), NextEndMS: st.NextEnd.Milliseconds(),
-			GrantedTotal: st.GrantedTotal, RestingMS: st.Resting.Milliseconds(), Stalled: st.Stalled,
+			GrantedTotal: st.GrantedTotal, RestingMS: st.Resting.Milliseconds(), Stalled: st.Stalled, limitsStatus: limitsStatusOf(s),
 			deprecatedStatus: deprecatedStatus{st.NextEnd.Milliseconds(), st.Resting.Milliseconds()},
 		},
 	}
@@ -375,7 +399,7 @@ func definitionOf(d *engine.Definition) definition {
 	return definition{
 		Limit: amount(d.Limit), TTL: lifetime(d.TTL), TTLMax: lifetime(d.TTLMax), MaxWaiters: amount(d.MaxWaiters),
 		MinHold: duration(d.MinHold), HoldMax: duration(d.HoldMax), ExpiresIn: duration(d.ExpiresIn), Paused: d.Paused,
-		ShareBy: d.ShareBy, ShareMax: d.ShareMax,
+		ShareBy: d.ShareBy, ShareMax: d.ShareMax, limits: limitsOf(d.Limits),
 		Policy: bindingOf(&d.Policy), Shadow: bindingOf(&d.Shadow), Description: d.Description,
 	}
 }
@@ -384,7 +408,7 @@ func (d *definition) engine() engine.Definition {
 	return engine.Definition{
 		Limit: int(d.Limit), TTL: time.Duration(d.TTL), TTLMax: time.Duration(d.TTLMax), MaxWaiters: int(d.MaxWaiters),
 		MinHold: time.Duration(d.MinHold), HoldMax: time.Duration(d.HoldMax), ExpiresIn: time.Duration(d.ExpiresIn), Paused: d.Paused,
-		ShareBy: d.ShareBy, ShareMax: d.ShareMax,
+		ShareBy: d.ShareBy, ShareMax: d.ShareMax, Limits: d.limits.engine(),
 		Policy: d.Policy.engine(), Shadow: d.Shadow.engine(), Description: d.Description,
 	}
 }

@@ -73,7 +73,7 @@ type Config struct {
 	MaxConnections int            // 20,000, or fewer if the limit of open files is low
 	MaxRequests    int            // requests for permits of one principal at once; 10,000
 
-	MetricsSemaphores int                  // semaphores with their own metrics; 1,000. The others are added up as _other
+	MetricsSemaphores int                  // semaphores with their own metrics and charts; 1,000. The others are added up by template, or as _other
 	Web               http.Handler         // the console and the documentation: / and /docs/; none
 	Log               *slog.Logger         // discarded
 	LogRequests       bool                 // a line each, but for health checks
@@ -100,6 +100,7 @@ type Server struct {
 	asking  crowd
 
 	rebooting sync.Mutex // held while a machine asks for its reboot, so that one that asks twice gets one permit
+	scanning  sync.Mutex // held during an overview, so that any number of consoles use at most one core
 
 	channels channels
 	busy     atomic.Int64  // requests under way, except health checks and those of replicas
@@ -115,7 +116,7 @@ func New(cfg Config) (*Server, error) {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	cfg.MaxRequests = cmp.Or(cfg.MaxRequests, requestsUsual)
-	cfg.MetricsSemaphores = cmp.Or(cfg.MetricsSemaphores, metricNamesUsual)
+	cfg.MetricsSemaphores = max(0, cmp.Or(cfg.MetricsSemaphores, metricNamesUsual))
 	origins, err := readOrigins(cfg.AllowOrigins)
 	if err != nil {
 		return nil, err
@@ -155,7 +156,7 @@ func (s *Server) openEngine() error {
 	if cfg.Log == nil {
 		cfg.Log = s.log
 	}
-	cfg.Meter = s.metrics
+	cfg.Meter = meter{metrics: s.metrics}
 	if s.cfg.Advertise != "" {
 		cfg.Announce, cfg.Dial = s.announcement(), s.dial
 	}
@@ -301,10 +302,19 @@ func (s *Server) routes() {
 	handle("GET "+semaphore+"/leases", scopeRead, leader(s.listLeases))
 	handle("GET /v1/leases", scopeRead, leader(s.listLeases))
 	handle("DELETE "+semaphore+"/leases/:id", scopeOperate, leader(s.breakLease))
+	handle("POST "+semaphore+"/leases/:id/revoke", scopeOperate, leader(s.revokeLease))
 	handle("GET "+semaphore+"/waiters", scopeRead, leader(s.listWaiters))
+	handle("GET /v1/overview", scopeRead, leader(s.showOverview))
 	handle("GET /v1/history", scopeRead, leader(s.showHistory))
 	handle("GET /v1/events", scopeRead, leader(s.listEvents))
 	handle("POST /v1/tokens", scopeOperate, s.makeToken)
+
+	const template = "/v1/templates/:pattern"
+	handle("GET /v1/templates", scopeRead, leader(s.listTemplates))
+	handle("GET "+template, scopeRead, leader(s.getTemplate))
+	handle("PUT "+template, scopeOperate, leader(s.putTemplate))
+	handle("PATCH "+template, scopeOperate, leader(s.patchTemplate))
+	handle("DELETE "+template, scopeOperate, leader(s.deleteTemplate))
 
 	handle("POST "+fleetlockPath+"pre-reboot", scopeLease, leader(s.preReboot))
 	handle("POST "+fleetlockPath+"steady-state", scopeLease, leader(s.steadyState))

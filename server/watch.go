@@ -221,7 +221,7 @@ func (m *stateMessage) add(value any, who *principal) bool {
 	case nodes:
 		m.Nodes = &v
 	case event:
-		if v.Semaphore != "" && !who.sees(v.Semaphore) {
+		if !v.visibleTo(who) {
 			return false
 		}
 		m.Events = append(m.Events, v)
@@ -271,6 +271,7 @@ func (s *Server) readTopic(topic string) ([]*item, error) {
 func semaphoreItem(v semaphore, now time.Time) *item {
 	steady := v
 	steady.Status.OldestWaitMS, steady.Status.NextEndMS, steady.Status.RestingMS = 0, 0, min(1, v.Status.RestingMS)
+	steady.Status.BackoffMS = (v.Status.BackoffMS + 999) / 1000
 	steady.Status.deprecatedStatus = deprecatedStatus{}
 	return &item{key: v.Name, value: v, steady: steady, ends: now.Add(time.Duration(v.Status.NextEndMS) * time.Millisecond)}
 }

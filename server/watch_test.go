@@ -165,7 +165,8 @@ func TestTheLastMinutesAreRemembered(t *testing.T) {
 		t.Errorf("%+v", use)
 	}
 	s.answers(404, "GET", "/v1/history?semaphore=none", "")
-	s.metrics.prune(map[string]bool{})
+	s.answers(204, "DELETE", db+"?break=true", "")
+	s.track(nil, time.Now())
 	if text := s.answers(200, "GET", "/metrics", ""); strings.Contains(text, `permitd_acquires_total{outcome="granted",semaphore="db"}`) {
 		t.Error("a semaphore that is no more has metrics")
 	}

@@ -74,6 +74,23 @@ func (s *State) Template(pattern string) (Template, error) {
 	return *s.templates.list[i], nil
 }
 
+// TemplateOf returns the pattern of the template that defines a semaphore, or would create it; "" if there is none. It changes nothing.
+func (s *State) TemplateOf(name string) string {
+	if len(s.templates.list) == 0 {
+		return ""
+	}
+	switch sem, ok := s.semaphores.Get(name); {
+	case ok && sem.declared:
+		return ""
+	case ok && sem.generation == s.templates.generation && !sem.orphaned:
+		return sem.template
+	}
+	if t := s.templates.match(name); t != nil {
+		return t.Pattern
+	}
+	return ""
+}
+
 // Templates returns all templates, in the byte order of their patterns.
 func (s *State) Templates() []Template {
 	list := make([]Template, len(s.templates.list))

@@ -1,0 +1,231 @@
+package server
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/go-json-experiment/json"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// Budgets, shares and slots, as the API has them.
+
+// limits are the budgets, share overrides and slots of a definition. A PATCH merges the objects, where null removes an entry, and
+// replaces the lists.
+type limits struct {
+	Budgets        map[string]*budget `json:"budgets,omitempty"`                                       // token buckets by name, at most 8
+	BackoffMax     *duration          `json:"backoff_max,omitempty" swaggertype:"string" example:"1m"` // the longest backoff of a release; 1m with budgets, otherwise 0s
+	ShareOverrides map[string]*int    `json:"share_overrides,omitempty"`                               // replaces share_max for these shares
+	Slots          []slotName         `json:"slots,omitempty" swaggertype:"array,string"`              // names of the permits; their number is the limit
+	DisabledSlots  []slotName         `json:"disabled_slots,omitempty" swaggertype:"array,string"`     // not granted again: names, or numbers without slots
+}
+
+// budget is a token bucket.
+type budget struct {
+	Rate  rate   `json:"rate" swaggertype:"string" example:"500/1m"` // at which it refills
+	Burst *int64 `json:"burst,omitempty" minimum:"1"`                // the most that it holds; the amount of the rate
+}
+
+type rate struct {
+	amount int64
+	per    time.Duration
+}
+
+func (r *rate) UnmarshalJSON(text []byte) (err error) {
+	if r.amount, r.per, err = parse.Rate(unquote(text)); err != nil {
+		return valueError(fmt.Sprintf(`AMOUNT/DURATION, such as "500/1m", not %.64s`, text))
+	}
+	return nil
+}
+
+func (r rate) MarshalText() ([]byte, error) { return []byte(parse.FormatRate(r.amount, r.per)), nil }
+
+// slotName is written as a string or a number.
+type slotName string
+
+func (n *slotName) UnmarshalJSON(text []byte) error {
+	if text[0] != '"' && (text[0] < '0' || text[0] > '9') {
+		return valueError(fmt.Sprintf("the name or the number of a slot, not %.64s", text))
+	}
+	*n = slotName(unquote(text))
+	return nil
+}
+
+// costs are amounts by budget. An amount cannot be null, which is how JavaScript writes NaN: it would cost nothing.
+type costs map[string]int64
+
+func (c *costs) UnmarshalJSON(text []byte) error {
+	var amounts map[string]*int64
+	valid := json.Unmarshal(text, &amounts) == nil
+	*c = make(costs, len(amounts))
+	for name, n := range amounts {
+		if valid = valid && n != nil; valid {
+			(*c)[name] = *n
+		}
+	}
+	if !valid {
+		return valueError(fmt.Sprintf(`an integer for each budget, such as {"tokens":12000}, not %.64s`, text))
+	}
+	return nil
+}
+
+func (q *releaseRequest) usage() rules.Usage {
+	return rules.Usage{Used: q.Used, Backoff: time.Duration(q.Backoff)}
+}
+
+// limitsOf makes a deep copy, since a PATCH is decoded into it.
+func limitsOf(l *rules.Limits) limits {
+	if l == nil {
+		return limits{}
+	}
+	out := limits{
+		Budgets: map[string]*budget{}, ShareOverrides: map[string]*int{},
+		Slots: convertNames[slotName](l.Slots), DisabledSlots: convertNames[slotName](l.DisabledSlots),
+	}
+	if l.BackoffMax != nil {
+		out.BackoffMax = new(duration(*l.BackoffMax))
+	}
+	for name, b := range l.Budgets {
+		out.Budgets[name] = &budget{Rate: rate{b.Amount, b.Per}}
+		if b.Burst != 0 {
+			out.Budgets[name].Burst = &b.Burst
+		}
+	}
+	for share, most := range l.ShareOverrides {
+		out.ShareOverrides[share] = &most
+	}
+	return out
+}
+
+// engine returns nil if nothing is set.
+func (l *limits) engine() *rules.Limits {
+	out := &rules.Limits{
+		Budgets: map[string]rules.Budget{}, BackoffMax: (*time.Duration)(l.BackoffMax), ShareOverrides: map[string]int{},
+		Slots: convertNames[string](l.Slots), DisabledSlots: convertNames[string](l.DisabledSlots),
+	}
+	for name, b := range l.Budgets {
+		if b != nil {
+			out.Budgets[name] = b.engine()
+		}
+	}
+	for share, most := range l.ShareOverrides {
+		if most != nil {
+			out.ShareOverrides[share] = *most
+		}
+	}
+	if out.BackoffMax == nil && len(out.Budgets)+len(out.ShareOverrides)+len(out.Slots)+len(out.DisabledSlots) == 0 {
+		return nil
+	}
+	return out
+}
+
+func (b *budget) engine() rules.Budget {
+	out := rules.Budget{Amount: b.Rate.amount, Per: b.Rate.per}
+	if b.Burst != nil {
+		out.Burst = cmp.Or(*b.Burst, -1) // have 0 refused: it reads as no burst, but would get the default
+	}
+	return out
+}
+
+func convertNames[To, From ~string](names []From) (out []To) {
+	if len(names) == 1 && names[0] == "" { // the empty list in a form
+		return nil
+	}
+	for _, name := range names {
+		out = append(out, To(name))
+	}
+	return out
+}
+
+// limitsStatus is the state of a semaphore's budgets, shares and slots.
+type limitsStatus struct {
+	Template   string           `json:"template,omitempty"`    // the pattern of the template that defines it
+	HeldLong   bool             `json:"held_long,omitempty"`   // somebody waits, and a holder that is alive has had its lease unusually long
+	Disabled   int              `json:"disabled,omitempty"`    // permits that would be available if their slots were enabled
+	BackoffMS  int64            `json:"backoff_ms,omitempty"`  // nothing is granted for so long, because a holder asked for it
+	Blocked    *obstacle        `json:"blocked,omitempty"`     // why the first waiter waits
+	Balances   map[string]int64 `json:"balances,omitempty"`    // what is left of each budget; negative: debt
+	ShareCount int              `json:"share_count,omitempty"` // shares that hold permits or wait
+	Shares     []shareStatus    `json:"shares,omitempty"`      // not in lists: the 100 with the most waiters, then the most permits
+	Slots      []slotStatus     `json:"slots,omitempty"`       // not in lists: those that are named or disabled
+}
+
+// shareStatus is a share that holds permits or waits.
+type shareStatus struct {
+	Name    string `json:"name"`
+	Permits int    `json:"permits"` // in use or cooling
+	Waiting int    `json:"waiting"`
+	Max     int    `json:"max"` // its cap; 0: none
+}
+
+// slotStatus is a slot that is named or disabled.
+type slotStatus struct {
+	Number   int    `json:"number"`
+	Name     string `json:"name,omitempty"`
+	Taken    bool   `json:"taken"` // held or cooling
+	Disabled bool   `json:"disabled"`
+}
+
+func limitsStatusOf(s *engine.Semaphore) limitsStatus {
+	st := &s.Status
+	out := limitsStatus{Template: s.Template, HeldLong: st.HeldLong, Disabled: st.Disabled, BackoffMS: st.Backoff.Milliseconds(), ShareCount: st.Shares}
+	switch {
+	case st.Obstacle.Cause == "":
+	case st.Obstacle.Semaphore == s.Name:
+		out.Blocked = new(obstacleOf(st.Obstacle))
+	default: // the reader's token may not be for that one
+		out.Blocked = &obstacle{Cause: "other_semaphore"}
+	}
+	if st.Detail == nil {
+		return out
+	}
+	out.Balances = map[string]int64{}
+	for _, b := range st.Detail.Budgets {
+		out.Balances[b.Name] = b.Balance
+	}
+	for _, share := range st.Detail.Shares {
+		out.Shares = append(out.Shares, shareStatus(share))
+	}
+	for _, slot := range st.Detail.Slots {
+		out.Slots = append(out.Slots, slotStatus(slot))
+	}
+	return out
+}
+
+// obstacle says why a request waits. Behind others in line, it is what the first one waits for.
+type obstacle struct {
+	Cause    string `json:"cause,omitempty" enums:"permits,budget,backoff,share,reserved,paused,recovering,revoking,other_semaphore"`
+	Budget   string `json:"budget,omitempty"`    // that is short
+	Share    string `json:"share,omitempty"`     // that is at its cap
+	ShareMax int    `json:"share_max,omitempty"` // that cap
+}
+
+func obstacleOf(o rules.Obstacle) obstacle { return obstacle{o.Cause, o.Budget, o.Share, o.ShareMax} }
+
+// explainObstacle says in a sentence why a request waits; "" if the leader did not say.
+func explainObstacle(o rules.Obstacle) string {
+	left := duration(max(time.Second, o.For.Round(time.Second)))
+	switch o.Cause {
+	case rules.CausePermits:
+		return fmt.Sprintf("too few permits of %s are free", o.Semaphore)
+	case rules.CauseBudget:
+		return fmt.Sprintf("the budget %s of %s is short for about %s", o.Budget, o.Semaphore, left)
+	case rules.CauseBackoff:
+		return fmt.Sprintf("%s grants nothing for another %s: a holder asked for a backoff", o.Semaphore, left)
+	case rules.CauseShare:
+		return fmt.Sprintf("the share %q of %s would exceed its cap of %d", o.Share, o.Semaphore, o.ShareMax)
+	case rules.CauseReserved:
+		return fmt.Sprintf("what is free of %s is reserved for an older request for several semaphores", o.Semaphore)
+	case rules.CauseRevoking:
+		return fmt.Sprintf("the superseded holders of %s are stopping, for at most %s", o.Semaphore, left)
+	case rules.CauseRecovering:
+		return fmt.Sprintf("%s grants nothing while the cluster recovers", o.Semaphore)
+	case rules.CausePaused:
+		return o.Semaphore + " is paused, or all its slots are disabled"
+	}
+	return ""
+}

@@ -1,0 +1,200 @@
+package server
+
+import (
+	"cmp"
+	"net/http"
+	"strings"
+
+	"github.com/permitd/permitd/engine"
+)
+
+const (
+	scanPage   = 100       // semaphores that one step of the leader reads; it grants permits between the steps
+	troubleMax = 20        // semaphores in trouble that an overview names
+	offsetMax  = 1_000_000 // of a page of the overview
+)
+
+// eachSemaphore calls do for all semaphores, in the order of their names. It fails if this replica does not lead.
+func (s *Server) eachSemaphore(do func(*engine.Semaphore)) error {
+	for after := ""; ; {
+		found, more, err := s.engine.Semaphores(s.ctx, "", after, scanPage)
+		if err != nil {
+			return err
+		}
+		for i := range found {
+			do(&found[i])
+		}
+		if !more {
+			return nil
+		}
+		after = found[len(found)-1].Name
+	}
+}
+
+// severity says how urgently a semaphore needs an operator; 0: not at all.
+func severity(s *engine.Semaphore) float64 {
+	switch st := &s.Status; {
+	case st.Stalled:
+		return 4
+	case st.Waiting > 0 && (s.Definition.Paused || st.Disabled >= s.Definition.Limit):
+		return 3
+	case st.OverCommitted > 0:
+		return 2
+	case st.HeldLong:
+		return 1
+	}
+	return 0
+}
+
+// overview sums up all semaphores that the token is for, and has one page of them.
+type overview struct {
+	Total     int               `json:"total"`   // semaphores
+	Waiting   int               `json:"waiting"` // requests
+	Found     int               `json:"found"`   // semaphores on all pages
+	Items     []overviewItem    `json:"items"`
+	Troubled  int               `json:"troubled"` // semaphores that are stalled, paused with waiters, above their limit or held unusually long
+	Trouble   []semaphore       `json:"trouble"`  // the worst 20 of them, whatever the filters are
+	Templates []templateSummary `json:"templates"`
+}
+
+type overviewItem struct {
+	semaphore
+	Recent recentUse `json:"recent"`
+}
+
+// templateSummary adds up the semaphores of a template.
+type templateSummary struct {
+	template
+	Semaphores int `json:"semaphores"`
+	InUse      int `json:"in_use"`
+	Waiting    int `json:"waiting"`
+	Troubled   int `json:"troubled"`
+}
+
+type overviewQuery struct {
+	Search   string `json:"search"`
+	Template string `json:"template"`
+	Sort     string `json:"sort"`
+	Offset   int    `json:"offset"`
+	Count    int    `json:"count"`
+}
+
+// showOverview sorts, filters and searches semaphores.
+//
+//	@Summary		Sort and search semaphores, and find those in trouble
+//	@Description	Without search and template, the semaphores of templates are not listed, only added up.
+//	@ID				overview
+//	@Tags			semaphores
+//	@Param			search		query	string	false	"Only names that contain this, in any case"
+//	@Param			template	query	string	false	"Only semaphores of the template with this pattern"
+//	@Param			sort		query	string	false	"name, use, waiting, oldest_wait or grants; descending with a - before it. name"
+//	@Param			offset		query	int		false	"Items to skip; 0"
+//	@Param			count		query	int		false	"Items of a page, 1 to 1000; 100"
+//	@Produce		json
+//	@Success		200		{object}	overview
+//	@Failure		default	{object}	problem	"The common errors"
+//	@Security		Bearer
+//	@Router			/v1/overview [get]
+func (s *Server) showOverview(w http.ResponseWriter, r *http.Request, who *principal) error {
+	var q overviewQuery
+	err := decode(w, r, &q)
+	if err != nil {
+		return err
+	}
+	if q.Count, err = (&pageQuery{Count: q.Count}).count(); err != nil {
+		return err
+	}
+	if q.Offset < 0 || q.Offset > offsetMax {
+		return badRequest("offset", "offset must be from 0 to %d", offsetMax)
+	}
+	score, err := s.sortScore(q.Sort)
+	if err != nil {
+		return err
+	}
+	o, err := s.readOverview(&q, who, score)
+	if err != nil {
+		return err
+	}
+	return sendJSON(w, http.StatusOK, o)
+}
+
+// sortScore returns the score that puts the semaphores of one scan in an order, the highest first.
+func (s *Server) sortScore(order string) (func(*engine.Semaphore) float64, error) {
+	by, descending := strings.CutPrefix(cmp.Or(order, "name"), "-")
+	use := func(v *engine.Semaphore) float64 { return float64(v.Status.InUse) / float64(v.Definition.Limit) }
+	var value func(*engine.Semaphore) float64
+	switch by {
+	case "name":
+		position := 0.0 // a scan goes by name
+		value = func(*engine.Semaphore) float64 { position++; return position }
+	case "use":
+		value = use
+	case "waiting":
+		value = func(v *engine.Semaphore) float64 { return float64(v.Status.Waiting) }
+	case "oldest_wait": // where nobody waits, one that has granted permits lately or holds some ranks above the idle ones
+		grants := s.metrics.recentGrants()
+		value = func(v *engine.Semaphore) float64 {
+			return float64(v.Status.OldestWait) + oneIf(grants[v.Name] > 0 || v.Status.InUse > 0)
+		}
+	case "grants":
+		grants := s.metrics.recentGrants()
+		value = func(v *engine.Semaphore) float64 { return float64(grants[v.Name]) }
+	default:
+		return nil, badRequest("sort", "sort must be name, use, waiting, oldest_wait or grants, with a - before it for descending order")
+	}
+	if descending {
+		return value, nil
+	}
+	return func(v *engine.Semaphore) float64 { return -value(v) }, nil
+}
+
+func (s *Server) readOverview(q *overviewQuery, who *principal, score func(*engine.Semaphore) float64) (*overview, error) {
+	s.scanning.Lock()
+	defer s.scanning.Unlock()
+	templates, err := s.visibleTemplates(who)
+	if err != nil {
+		return nil, err
+	}
+	o := &overview{Items: []overviewItem{}, Trouble: []semaphore{}, Templates: make([]templateSummary, len(templates))}
+	groups := map[string]*templateSummary{}
+	for i, t := range templates {
+		o.Templates[i].template, groups[t.Pattern] = t, &o.Templates[i]
+	}
+	found, trouble := ranking[*engine.Semaphore]{size: q.Offset + q.Count}, ranking[*engine.Semaphore]{size: troubleMax}
+	search := strings.ToLower(q.Search)
+	err = s.eachSemaphore(func(v *engine.Semaphore) {
+		if !who.sees(v.Name) {
+			return
+		}
+		o.Total++
+		o.Waiting += v.Status.Waiting
+		if level := severity(v); level > 0 {
+			trouble.offer(v.Name, level, v)
+		}
+		group := groups[v.Template]
+		if group != nil {
+			group.add(v)
+		}
+		listed := v.Template == q.Template || q.Template == "" && (search != "" || group == nil)
+		if listed && strings.Contains(strings.ToLower(v.Name), search) {
+			found.offer(v.Name, score(v), v)
+		}
+	})
+	o.Found, o.Troubled = found.offered, trouble.offered
+	for _, e := range found.best()[min(q.Offset, o.Found):] {
+		o.Items = append(o.Items, overviewItem{semaphoreOf(e.item), useOf(e.name, s.samplesOf(e.item))})
+	}
+	for _, e := range trouble.best() {
+		o.Trouble = append(o.Trouble, semaphoreOf(e.item))
+	}
+	return o, err
+}
+
+func (t *templateSummary) add(s *engine.Semaphore) {
+	t.Semaphores++
+	t.InUse += s.Status.InUse
+	t.Waiting += s.Status.Waiting
+	if severity(s) > 0 {
+		t.Troubled++
+	}
+}

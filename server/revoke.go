@@ -1,0 +1,77 @@
+package server
+
+import (
+	"cmp"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/engine"
+)
+
+// features are what the welcome message announces.
+var features = []string{"revoke", "budgets"}
+
+// revokedMessage tells a holder to stop its work, and then to release. The lease is not renewed any more.
+type revokedMessage struct {
+	Type       string `json:"type"`
+	ID         string `json:"id"`
+	Detail     string `json:"detail,omitempty"` // the operator's reason
+	ValidityMS int64  `json:"validity_ms"`      // as in a lease
+	ClockMS    int64  `json:"clock_ms"`
+}
+
+// understandsRevoke reports whether a client has announced that it handles revokedMessage. It does so outside its messages, since older
+// servers refuse unknown fields.
+func understandsRevoke(r *http.Request) bool {
+	for feature := range strings.SplitSeq(strings.Join(r.Header.Values("Permitd-Features"), ","), ",") {
+		if strings.EqualFold(strings.TrimSpace(feature), "revoke") {
+			return true
+		}
+	}
+	return slices.Contains(websocket.Subprotocols(r), "permitd.revoke")
+}
+
+// asBroken is what a client that does not understand revoking hears instead. Its permits stay taken all the same.
+func asBroken(revoked *engine.Lease) engine.Event {
+	return engine.Event{Lost: "broken", Reason: revoked.RevokeReason}
+}
+
+// revokeLease tells the holder of a lease to stop.
+//
+//	@Summary		Revoke a lease
+//	@Description	The holder is told at once and the lease is not renewed any more. Its permits are free when it is released or its TTL ends.
+//	@ID				revoke-lease
+//	@Tags			leases
+//	@Param			name	path	string	true	"The semaphore"
+//	@Param			id		path	string	true	"Of the lease"
+//	@Param			reason	query	string	false	"The holder is told"
+//	@Produce		json
+//	@Success		200		{object}	leaseInfo	"Also when repeated"
+//	@Failure		404		{object}	problem		"unknown_lease"
+//	@Failure		409		{object}	problem		"upgrade_required"
+//	@Failure		410		{object}	problem		"lease_released, lease_expired, lease_broken"
+//	@Failure		default	{object}	problem		"The common errors"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/leases/{id}/revoke [post]
+func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *principal) error {
+	var q struct {
+		Reason string `json:"reason"`
+	}
+	name := nameOf(r)
+	if err := cmp.Or(who.mayUse(name), decode(w, r, &q)); err != nil {
+		return err
+	}
+	if err := checkReason(q.Reason); err != nil {
+		return err
+	}
+	revoked, err := s.engine.Revoke(s.ctx, name, r.PathValue("id"), q.Reason)
+	if err != nil {
+		return err
+	}
+	s.acted(r, who, event{Type: "lease_revoked", Semaphore: name, Lease: revoked.ID, Holder: revoked.Holder.Name, Reason: q.Reason})
+	return sendJSON(w, http.StatusOK, leaseInfoOf(&revoked, who, time.Now()))
+}

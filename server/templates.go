@@ -1,0 +1,226 @@
+package server
+
+import (
+	"cmp"
+	"errors"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+)
+
+// template defines every semaphore that matches its pattern and is not declared.
+type template struct {
+	Pattern    string     `json:"pattern" example:"deploy/*"` // * stands for any text
+	Rev        int64      `json:"rev"`                        // grows with each change; its ETag
+	ChangedAt  time.Time  `json:"changed_at"`
+	ChangedBy  string     `json:"changed_by,omitempty"`
+	Definition definition `json:"definition"`
+}
+
+func templateOf(t *rules.Template) template {
+	return template{t.Pattern, t.Rev, t.ChangedAt.UTC().Truncate(time.Millisecond), t.ChangedBy, definitionOf(&t.Definition)}
+}
+
+// patternOf returns the pattern in the path, or that in ?name= if the path has "-". The token must be for all that it can match.
+func patternOf(r *http.Request, who *principal) (string, error) {
+	r.SetPathValue("name", r.PathValue("pattern")) // for nameOf and decode
+	pattern := nameOf(r)
+	if !who.sees(pattern) { // a * only matches a *
+		return "", newProblem(kindForbidden, "the token of %s is not for all semaphores that %s can match", who.Name, pattern)
+	}
+	return pattern, nil
+}
+
+// visibleTemplates returns the templates that the token covers, by pattern.
+func (s *Server) visibleTemplates(who *principal) ([]template, error) {
+	all, err := s.engine.Templates(s.ctx)
+	var visible []template
+	for i := range all {
+		if who.sees(all[i].Pattern) {
+			visible = append(visible, templateOf(&all[i]))
+		}
+	}
+	return visible, err
+}
+
+// listTemplates lists the templates that the token covers.
+//
+//	@Summary	List templates
+//	@ID			list-templates
+//	@Tags		semaphores
+//	@Param		count	query	int		false	"Items of a page, 1 to 1000; 100"
+//	@Param		after	query	string	false	"next of the previous page"
+//	@Produce	json
+//	@Success	200		{object}	list[template]
+//	@Failure	default	{object}	problem	"The common errors"
+//	@Security	Bearer
+//	@Router		/v1/templates [get]
+func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *principal) error {
+	var q pageQuery
+	if err := decode(w, r, &q); err != nil {
+		return err
+	}
+	count, err := q.count()
+	if err != nil {
+		return err
+	}
+	items, err := s.visibleTemplates(who)
+	if err != nil {
+		return err
+	}
+	items, next := slices.DeleteFunc(items, func(t template) bool { return t.Pattern <= q.After }), ""
+	if len(items) > count {
+		items, next = items[:count], items[count-1].Pattern
+	}
+	return sendJSON(w, http.StatusOK, page(items, next))
+}
+
+// getTemplate reads a template.
+//
+//	@Summary	Read a template
+//	@ID			get-template
+//	@Tags		semaphores
+//	@Param		pattern	path	string	true	"Its pattern"
+//	@Produce	json
+//	@Success	200		{object}	template
+//	@Header		200		{string}	ETag	"The revision"
+//	@Failure	404		{object}	problem	"unknown_template"
+//	@Failure	default	{object}	problem	"The common errors"
+//	@Security	Bearer
+//	@Router		/v1/templates/{pattern} [get]
+func (s *Server) getTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
+	pattern, err := patternOf(r, who)
+	if err != nil {
+		return err
+	}
+	found, err := s.engine.Template(s.ctx, pattern)
+	if err != nil {
+		return err
+	}
+	w.Header().Set("ETag", etag(found.Rev))
+	return sendJSON(w, http.StatusOK, templateOf(&found))
+}
+
+// putTemplate creates or replaces a template.
+//
+//	@Summary	Define all semaphores that match a pattern, existing ones included
+//	@ID			put-template
+//	@Tags		semaphores
+//	@Param		pattern			path	string		true	"* stands for any text"
+//	@Param		definition		body	definition	true	"What is left out gets its default"
+//	@Param		If-Match		header	string		false	"Change only this revision"
+//	@Param		If-None-Match	header	string		false	"*: only if there is none"
+//	@Produce	json
+//	@Success	200		{object}	template
+//	@Success	201		{object}	template
+//	@Header		200		{string}	ETag	"The revision"
+//	@Failure	409		{object}	problem	"upgrade_required"
+//	@Failure	412		{object}	problem	"rev_mismatch"
+//	@Failure	422		{object}	problem	"invalid_definition"
+//	@Failure	default	{object}	problem	"The common errors"
+//	@Security	Bearer
+//	@Router		/v1/templates/{pattern} [put]
+func (s *Server) putTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
+	var d definition
+	pattern, forbidden := patternOf(r, who)
+	condition, err := conditionOf(r)
+	if err := cmp.Or(forbidden, err, decode(w, r, &d)); err != nil {
+		return err
+	}
+	return s.storeTemplate(w, r, who, pattern, &d, condition)
+}
+
+// storeTemplate sets a template and answers with it.
+func (s *Server) storeTemplate(w http.ResponseWriter, r *http.Request, who *principal, pattern string, d *definition, c engine.Condition) error {
+	want, err := s.checkDefinition(d)
+	if err != nil {
+		return err
+	}
+	before, unknown := s.engine.Template(s.ctx, pattern)
+	put, created, err := s.engine.PutTemplate(s.ctx, pattern, want, c, who.Name)
+	if err != nil {
+		return invalidDefinition(err)
+	}
+	status, did := http.StatusOK, event{Type: "template_put", Template: pattern, Rev: put.Rev}
+	if created {
+		status = http.StatusCreated
+	} else if unknown == nil {
+		did.Reason = changes(&before.Definition, &put.Definition)
+	}
+	s.acted(r, who, did)
+	w.Header().Set("ETag", etag(put.Rev))
+	return sendJSON(w, status, templateOf(&put))
+}
+
+// patchTemplate changes the fields that are given.
+//
+//	@Summary	Change what is named, as for a semaphore
+//	@ID			patch-template
+//	@Tags		semaphores
+//	@Param		pattern		path	string		true	"Its pattern"
+//	@Param		definition	body	definition	true	"null stands for the default"
+//	@Param		If-Match	header	string		false	"Change only this revision"
+//	@Produce	json
+//	@Success	200		{object}	template
+//	@Header		200		{string}	ETag	"The revision"
+//	@Failure	404		{object}	problem	"unknown_template"
+//	@Failure	412		{object}	problem	"rev_mismatch"
+//	@Failure	422		{object}	problem	"invalid_definition"
+//	@Failure	default	{object}	problem	"The common errors"
+//	@Security	Bearer
+//	@Router		/v1/templates/{pattern} [patch]
+func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
+	pattern, forbidden := patternOf(r, who)
+	condition, invalid := conditionOf(r)
+	patch, err := parameters(w, r, &definition{})
+	if err := cmp.Or(forbidden, invalid, err); err != nil {
+		return err
+	}
+	if condition.IfAbsent {
+		return badRequest("If-None-Match", "a template that does not exist cannot be changed; PUT creates it")
+	}
+	for try := 1; ; try++ {
+		before, err := s.engine.Template(s.ctx, pattern)
+		if err != nil {
+			return err
+		}
+		d, err := patched(&before.Definition, patch)
+		if err != nil {
+			return err
+		}
+		err = s.storeTemplate(w, r, who, pattern, &d, engine.Condition{IfRev: cmp.Or(condition.IfRev, before.Rev)})
+		if !errors.Is(err, errRevMismatch) || condition.IfRev > 0 || try == patchTries {
+			return err
+		}
+	}
+}
+
+// deleteTemplate removes a template.
+//
+//	@Summary	Delete a template; no lease ends because of it
+//	@ID			delete-template
+//	@Tags		semaphores
+//	@Param		pattern		path	string	true	"Its pattern"
+//	@Param		If-Match	header	string	false	"Delete only this revision"
+//	@Success	204
+//	@Failure	404		{object}	problem	"unknown_template"
+//	@Failure	412		{object}	problem	"rev_mismatch"
+//	@Failure	default	{object}	problem	"The common errors"
+//	@Security	Bearer
+//	@Router		/v1/templates/{pattern} [delete]
+func (s *Server) deleteTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
+	pattern, forbidden := patternOf(r, who)
+	condition, err := conditionOf(r)
+	if err := cmp.Or(forbidden, err, decode(w, r, &struct{}{})); err != nil {
+		return err
+	}
+	if err := s.engine.DeleteTemplate(s.ctx, pattern, condition); err != nil {
+		return err
+	}
+	s.acted(r, who, event{Type: "template_deleted", Template: pattern})
+	w.WriteHeader(http.StatusNoContent)
+	return nil
+}
