@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
 const (
@@ -45,7 +46,7 @@ func Open(cfg Config) (*Engine, error) {
 	var err error
 	e.quorum, err = quorum.Open(quorum.Config{
 		Nodes: cfg.Nodes, Announce: cfg.Announce, Lead: e.lead, Durable: cfg.Durable, Now: cfg.Now, Log: cfg.Log,
-		Seed: cfg.Seed,
+		Seed: cfg.Seed, Check: semaphore.CheckRecord,
 	})
 	if err != nil {
 		e.clients.close()

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"time"
@@ -43,7 +44,7 @@ func (e *Engine) FinishUpgrade(ctx context.Context) error {
 		return ctx.Err()
 	}
 	if n := l.outdatedPeers(); n > 0 {
-		return &Error{Kind: "upgrade_required", Detail: fmt.Sprintf("an older release still runs on %d of the servers: upgrade or stop them first", n)}
+		return &Error{Kind: semaphore.ErrUpgradeRequired.Kind, Detail: fmt.Sprintf("an older release still runs on %d of the servers: upgrade or stop them first", n)}
 	}
 	l.reign.Upgrade()
 	if e.Format() != quorum.NewestFormat() {
@@ -81,7 +82,7 @@ func (l *leader) checkVersion(p *peer, commands []command) error {
 	return nil
 }
 
-var errUnknownCommand = &semaphore.Error{Kind: "upgrade_required", Detail: "the leader does not know this command: upgrade all servers to the same release"}
+var errUnknownCommand = &semaphore.Error{Kind: semaphore.ErrUpgradeRequired.Kind, Detail: "the leader does not know this command: upgrade all servers to the same release"}
 
 // load takes over the state with which the reign began.
 func (l *leader) load() error {
@@ -93,8 +94,15 @@ func (l *leader) load() error {
 	}
 	stored, _ := strconv.ParseInt(l.values["fence"], 10, 64) // none: 0
 	l.values["fence"] = strconv.FormatInt(max(stored, now.Unix()<<21+int64(now.Nanosecond())<<21/1e9), 10)
-	if err := l.state.Load(l.reign.Clock(), term, l.values); err != nil {
+	l.state.SetFormat(l.reign.Format())
+	if err := l.state.Load(l.reign.Clock(), term, l.values); errors.Is(err, semaphore.ErrDamaged) {
+		return fmt.Errorf("%w (%w): run `permitd restore`, with a backup if you have one", quorum.ErrDamaged, err)
+	} else if err != nil {
 		l.cfg.Log.Warn("the nodes have lost a part of their memory, and these records cannot be used any more", "error", err)
+	}
+	if l.values[quorum.KeyIncomplete] != "" {
+		l.state.EmptyBudgets()
+		l.entries = append(l.entries, Entry{Key: quorum.KeyIncomplete})
 	}
 	return nil
 }

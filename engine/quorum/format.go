@@ -18,6 +18,10 @@ const (
 // NewestFormat returns the storage format of new clusters, the newest that this release knows.
 func NewestFormat() int { return newestFormat }
 
+// KeyIncomplete is set in a state that may lack committed changes, after a cold start or a restore. The leader's state machine deletes
+// it once it has allowed for that.
+const KeyIncomplete = "incomplete"
+
 // Errors that stop a replica; see Replica.Failed.
 var (
 	ErrNewerFormat = errors.New("the data was written by a newer release of permitd")

@@ -1,16 +1,30 @@
 package quorum
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 )
 
 // offlineCallMax bounds each call to a node during a move or a restore.
-const offlineCallMax = 10 * time.Second
+const offlineCallMax = 5 * time.Second
+
+// ErrInterrupted matches the errors of Move and Restore that are failed calls to a node: trying again may help.
+var ErrInterrupted = errors.New("a call to a node failed")
+
+type nodeError struct {
+	node string
+	err  error
+}
+
+func (e nodeError) Error() string { return e.node + ": " + e.err.Error() }
+func (e nodeError) Unwrap() error { return e.err }
+func (e nodeError) Is(target error) bool {
+	return target == ErrInterrupted && !errors.Is(e.err, ErrInvalidNode)
+}
 
 // Image is all that a node stores.
 type Image struct {
@@ -50,7 +64,7 @@ func (s *session) call(m *member, do func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(s.ctx, offlineCallMax)
 	defer cancel()
 	if err := do(ctx); err != nil {
-		return fmt.Errorf("%s: %w", m.name, err)
+		return nodeError{m.name, cmp.Or(ctx.Err(), err)}
 	}
 	return nil
 }
@@ -106,7 +120,7 @@ func (s *session) read(members []*member) (images []Image, _ error) {
 		state, err := readState(ctx, m.conn, s.promise, m.record.Remembers, func(read func() error) error { return read() })
 		cancel()
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", m.name, err)
+			return nil, nodeError{m.name, err}
 		}
 		images = append(images, Image{m.record, state})
 	}
@@ -124,8 +138,9 @@ func soundImages(images []Image, check func(key, value string) error) []Image {
 	return filter(images, func(i Image) bool { return verify(i.State, i.Record, check) == nil && i.Record.Last != Last{} })
 }
 
-// pause has nothing granted for at least d after a leader takes the image over.
+// pause marks the image as incomplete, and has nothing granted for at least d after a leader takes it over.
 func (i Image) pause(d time.Duration) {
+	i.State[KeyIncomplete] = "1"
 	if d > 0 {
 		i.State[KeyRests] = milliseconds(max(duration(i.State[KeyRests]), i.Record.Last.Clock+d))
 	}

@@ -105,19 +105,23 @@ func (s *session) checkStopped(members []*member, list string) error {
 		}
 	}
 	for _, m := range members {
-		err := s.call(m, func(ctx context.Context) error {
-			l := m.label()
-			if l.status == statusRestoring {
-				l.status = ""
-			}
-			record, err := m.conn.Record(ctx)
-			if err == nil && record.Last != m.record.Last {
-				err = ErrInUse
-			}
-			return cmp.Or(l.check(list), err)
+		before := m.record.Last
+		err := s.call(m, func(ctx context.Context) (err error) {
+			m.record, err = m.conn.Record(ctx)
+			return err
 		})
 		if err != nil {
 			return err
+		}
+		l := m.label()
+		if l.status == statusRestoring {
+			l.status = ""
+		}
+		if err := l.check(list); err != nil {
+			return fmt.Errorf("%s: %w", m.name, err)
+		}
+		if m.record.Last != before {
+			return ErrInUse
 		}
 	}
 	return nil

@@ -216,13 +216,24 @@ func (s *serving) attend(ctx context.Context, srv *server.Server, l net.Listener
 	served := make(chan error, 1)
 	go func() { served <- srv.Serve(l) }()
 	ready := make(chan struct{})
+	readyUnlessFailed := func(try context.Context) error {
+		err := srv.Ready(try)
+		select {
+		case <-srv.Failed():
+			<-ctx.Done() // the reason is printed once, on exit
+		default:
+		}
+		return err
+	}
 	work.Go(func() {
-		if untilReady(ctx, srv.Ready, log) {
+		if untilReady(ctx, readyUnlessFailed, log) {
 			close(ready)
 		}
 	})
 	select { // as a rule it is ready at once, and then what is announced works
 	case <-ready:
+	case <-srv.Failed():
+		return &exitError{exitConfiguration, srv.Ready(ctx)}
 	case <-time.After(startTimeMax):
 	case <-ctx.Done():
 	}
@@ -242,6 +253,8 @@ func (s *serving) attend(ctx context.Context, srv *server.Server, l net.Listener
 			fmt.Fprintln(stdout, tryIt)
 		case <-ctx.Done():
 			return nil
+		case <-srv.Failed():
+			return &exitError{exitConfiguration, srv.Ready(ctx)}
 		case err := <-served:
 			return &exitError{exitInternal, fmt.Errorf("serving ended: %w", err)}
 		case <-alive:

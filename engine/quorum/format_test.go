@@ -1,0 +1,162 @@
+package quorum_test
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+)
+
+// store fills the nodes as another release would: under this cluster name, and without a checksum.
+func (c *cluster) store(name string, entries ...quorum.Entry) {
+	ctx, p := c.t.Context(), quorum.Promise{Term: 1, Replica: "other"}
+	for _, node := range c.nodes {
+		conn, _ := node.Connect(ctx)
+		_, err := conn.Promise(ctx, p, quorum.Cluster{Name: name})
+		if err := errors.Join(err, conn.Put(ctx, p, 0, entries), conn.End(ctx, p, 1, quorum.Last{Term: 1, Number: 1}), conn.Close()); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+}
+
+func TestAClusterKeepsItsFormatUntilItIsUpgraded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		if format := newCluster(t, 3).mustServe().Format(); format != 3 {
+			t.Errorf("a new cluster has format %d", format)
+		}
+		nodes := newCluster(t, 3)
+		nodes.store("a b c", heldLease...)
+		nodes.nodes[a].Forget()
+		r := nodes.start("r")
+		defer r.Close()
+		old := r.leads(t)
+		follower := nodes.start("follower")
+		defer follower.Close()
+		expect := func(format int, name string) {
+			t.Helper()
+			time.Sleep(10 * time.Second)
+			for _, node := range nodes.nodes {
+				if got := record(t, node).Cluster; got != name || r.Format() != format || follower.Format() != format {
+					t.Errorf("%s belongs to %q; formats %d and %d", node.Name(), got, r.Format(), follower.Format())
+				}
+			}
+		}
+		expect(2, "a b c")
+		r.wires[c].Set(quorumtest.Silence)
+		old.Upgrade()
+		if next := r.leads(t); old.Format() != 2 || next.Format() != 3 || next.State()["lease"] != "held" || next.RestsUntil() != 0 {
+			t.Errorf("format %d with %v", next.Format(), next.State())
+		}
+		r.wires[c].Set(nil)
+		expect(3, "a b c; format 3")
+	})
+}
+
+func TestUnusableDataStopsAReplicaAndStaysAsItIs(t *testing.T) {
+	for name, want := range map[string]error{
+		"a b c; format 4": quorum.ErrNewerFormat, "a b c; format 3; moved to d": quorum.ErrMoved, "a b c": quorum.ErrDamaged, "a b c; format 3": quorum.ErrDamaged,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			nodes := newCluster(t, 3)
+			nodes.store(name, quorum.Entry{"lease", "garbage"})
+			if _, err := nodes.serve(); !errors.Is(err, want) {
+				t.Errorf("%s: %v", name, err)
+			}
+			for _, node := range nodes.nodes {
+				if !maps.Equal(node.State(), map[string]string{"lease": "garbage"}) || record(t, node).Cluster != name {
+					t.Errorf("%s: %v", name, node.State())
+				}
+			}
+		})
+	}
+}
+
+func TestDamagedNodesAreRefilledFromASoundOne(t *testing.T) {
+	for kind, damage := range map[string]func(*quorum.Memory){
+		"value":               func(m *quorum.Memory) { m.SetKey("lease", "hold") },
+		"key":                 func(m *quorum.Memory) { m.DeleteKey("lease"); m.SetKey("leash", "held") },
+		"checksum":            func(m *quorum.Memory) { m.SetKey("checksum", "1") },
+		"value and a restart": func(m *quorum.Memory) { m.SetKey("lease", "hold"); m.Restart(m.Snapshot()) },
+	} {
+		for _, damaged := range []string{"a", "b", "c", "ab", "bc", "ac", "abc"} {
+			t.Run(kind+" on "+damaged, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					nodes := newCluster(t, 3)
+					nodes.mustServe(heldLease...)
+					for _, node := range nodes.subset(damaged).nodes {
+						damage(node)
+					}
+					r := nodes.start("next")
+					defer r.Close()
+					if len(damaged) == 3 {
+						if err := r.Ready(t.Context()); !errors.Is(err, quorum.ErrDamaged) {
+							t.Fatal(err)
+						}
+						<-r.Failed()
+						return
+					}
+					if reign := r.leads(t); reign.State()["lease"] != "held" || len(damaged) == 1 && reign.RestsUntil() != 0 {
+						t.Error(reign.State())
+					}
+					time.Sleep(20 * time.Second)
+					for i, node := range nodes.nodes {
+						if node.State()["lease"] != "held" || r.Nodes()[i].State != "up" {
+							t.Errorf("%+v has %v", r.Nodes()[i], node.State())
+						}
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestADamagedNodeDoesNotVoteForOneThatLags(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		nodes := newCluster(t, 3)
+		first := nodes.start("first")
+		reign := first.leads(t)
+		time.Sleep(time.Second)
+		first.wires[c].Set(quorumtest.Silence)
+		write(t, reign, heldLease...)
+		first.Close()
+		nodes.nodes[a].SetKey("lease", "hold")
+		next := nodes.start("next", func(cfg *quorum.Config) { cfg.Nodes[b].(*quorumtest.Wire).Set(quorumtest.Silence) })
+		defer next.Close()
+		time.Sleep(20 * time.Second)
+		next.wires[b].Set(nil)
+		if state := next.leads(t).State(); state["lease"] != "held" {
+			t.Error(state)
+		}
+	})
+}
+
+func TestASeedSurvivesAKillAtAnyStep(t *testing.T) {
+	for filled := range 4 {
+		synctest.Test(t, func(t *testing.T) {
+			nodes, calls := newCluster(t, 3), 0
+			seeded := func(cfg *quorum.Config) {
+				cfg.Seed = func(context.Context) (map[string]string, error) {
+					calls++
+					return map[string]string{"lease": "held"}, nil
+				}
+			}
+			first := nodes.start("first", seeded, func(cfg *quorum.Config) {
+				for _, node := range cfg.Nodes[filled:] {
+					node.(*quorumtest.Wire).Set(killedAfter(2))
+				}
+			})
+			time.Sleep(2 * time.Second)
+			first.Close()
+			next := nodes.start("next", seeded)
+			defer next.Close()
+			if state := next.leads(t).State(); state["lease"] != "held" || (calls == 1) != (filled > 0) {
+				t.Errorf("%d nodes were filled: %v after %d calls", filled, state, calls)
+			}
+		})
+	}
+}

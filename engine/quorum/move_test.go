@@ -1,0 +1,250 @@
+package quorum_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+)
+
+// subset is the cluster of the nodes with these letters.
+func (c *cluster) subset(names string) *cluster {
+	sub := &cluster{t: c.t, began: c.began, size: len(names)}
+	for _, name := range names {
+		sub.nodes = append(sub.nodes, c.nodes[name-'a'])
+	}
+	return sub
+}
+
+func (c *cluster) wired(fault quorumtest.Fault) (nodes []quorum.Node) {
+	for _, node := range c.nodes {
+		w := quorumtest.NewWire(node)
+		w.Set(fault)
+		nodes = append(nodes, w)
+	}
+	return nodes
+}
+
+// serve runs a replica for a while, has it write the entries, and returns its reign; nil and the reason if it does not get to lead.
+func (c *cluster) serve(entries ...quorum.Entry) (*quorum.Reign, error) {
+	r := c.start(fmt.Sprint("r", time.Now().UnixNano()), func(cfg *quorum.Config) { cfg.Check = readable })
+	defer r.Close()
+	ctx, cancel := context.WithTimeout(c.t.Context(), 20*time.Second)
+	defer cancel()
+	if err := r.Ready(ctx); err != nil {
+		return nil, err
+	}
+	reign := r.leads(c.t)
+	write(c.t, reign, entries...)
+	time.Sleep(2 * time.Second) // all nodes catch up
+	return reign, nil
+}
+
+func (c *cluster) mustServe(entries ...quorum.Entry) *quorum.Reign {
+	c.t.Helper()
+	reign, err := c.serve(entries...)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return reign
+}
+
+func readable(_, value string) error {
+	if value == "garbage" {
+		return errors.New("unreadable")
+	}
+	return nil
+}
+
+var (
+	heldLease = []quorum.Entry{{"lease", "held"}, {quorum.KeyLongest, "3600000"}}
+	errKilled = errors.New("killed")
+)
+
+// killedAfter lets so many calls change a node, and no more.
+func killedAfter(changes int) quorumtest.Fault {
+	return func(_ context.Context, op string, deliver func() error) error {
+		if op == "promise" || op == "put" || op == "end" {
+			if changes--; changes < 0 {
+				return errKilled
+			}
+		}
+		return deliver()
+	}
+}
+
+func move(from, to *cluster, fault quorumtest.Fault) error {
+	return quorum.Move(from.t.Context(), quorum.MoveConfig{From: from.wired(fault), To: to.wired(fault)})
+}
+
+func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.T) {
+	for _, lists := range [][2]string{{"a", "b"}, {"a", "bcd"}, {"a", "abc"}, {"abc", "abcde"}, {"abc", "abd"}, {"abc", "def"}, {"abcde", "a"}} {
+		t.Run(lists[0]+" to "+lists[1], func(t *testing.T) {
+			for steps, done := 0, false; !done && !t.Failed(); steps++ {
+				synctest.Test(t, func(t *testing.T) {
+					nodes := newCluster(t, 6)
+					from, to := nodes.subset(lists[0]), nodes.subset(lists[1])
+					first := from.mustServe(heldLease...)
+					err := move(from, to, killedAfter(steps))
+					if done = err == nil; !done && !errors.Is(err, errKilled) {
+						t.Fatal(err)
+					}
+					between := "" // what was committed between the two runs
+					if _, err := from.serve(quorum.Entry{"between", "old"}); err == nil {
+						between += "old"
+					}
+					if steps > 0 { // before, the new nodes are just empty
+						if _, err := to.serve(quorum.Entry{"between", "new"}); err == nil {
+							between += "new"
+						}
+					}
+					if err := move(from, to, nil); err != nil {
+						t.Fatalf("after %d steps: %v", steps, err)
+					}
+					next := to.mustServe()
+					state := next.State()
+					if state["lease"] != "held" || state["between"] != between || state[quorum.KeySecret] != first.State()[quorum.KeySecret] ||
+						next.RestsUntil() != 0 || next.Term() <= first.Term() || next.Clock() > first.Clock() {
+						t.Errorf("after %d steps, with %q serving in between: %v", steps, between, state)
+					}
+					if _, err := from.serve(); err == nil {
+						t.Errorf("after %d steps the old list serves", steps)
+					}
+				})
+			}
+		})
+	}
+}
+
+func TestAMoveStopsTheLeaderAndDoesWithoutADeadNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		nodes := newCluster(t, 4)
+		from, to := nodes.subset("abc"), nodes.subset("abd")
+		r := from.start("old")
+		defer r.Close()
+		reign := r.leads(t)
+		write(t, reign, heldLease...)
+		time.Sleep(time.Second)
+		cfg := quorum.MoveConfig{From: from.wired(nil), To: to.wired(nil)}
+		cfg.From[c].(*quorumtest.Wire).Set(quorumtest.Silence)
+		if err := quorum.Move(t.Context(), cfg); err != nil {
+			t.Fatal(err)
+		}
+		reign.Write(nil, func() { t.Error("the old leader commits") })
+		if next := to.mustServe(); next.State()["lease"] != "held" || next.RestsUntil() != 0 {
+			t.Error(next.State())
+		}
+		<-reign.Done()
+	})
+}
+
+func TestARefusedMoveChangesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		nodes := newCluster(t, 7)
+		for _, list := range []string{"abc", "d", "e"} {
+			nodes.subset(list).mustServe(quorum.Entry{"list", list})
+		}
+		for lists, want := range map[[2]string]error{
+			{"abc", "abd"}: quorum.ErrOtherCluster, {"d", "e"}: quorum.ErrOtherCluster, {"a", "f"}: quorum.ErrOtherCluster, {"f", "g"}: quorum.ErrNoState,
+		} {
+			if err := move(nodes.subset(lists[0]), nodes.subset(lists[1]), killedAfter(0)); !errors.Is(err, want) {
+				t.Errorf("%v: %v, want %v", lists, err, want)
+			}
+		}
+		if err := move(nodes.subset("d"), nodes.subset("f"), nil); err != nil {
+			t.Fatal(err)
+		}
+		nodes.subset("f").nodes[0].Forget()
+		for _, to := range []string{"d", "f", "g"} {
+			if err := move(nodes.subset("d"), nodes.subset(to), killedAfter(0)); !errors.Is(err, quorum.ErrMoved) {
+				t.Errorf("the old store moves again, to %s: %v", to, err)
+			}
+		}
+	})
+}
+
+func TestAnInterruptedMoveCanBeTakenBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		nodes := newCluster(t, 6)
+		from, to := nodes.subset("abc"), nodes.subset("def")
+		from.mustServe(heldLease...)
+		if err := move(from, to, killedAfter(10)); !errors.Is(err, errKilled) {
+			t.Fatal(err)
+		}
+		if err := move(from, from, nil); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := to.serve(); err == nil || from.mustServe().State()["lease"] != "held" {
+			t.Error("the old list alone should serve, with its lease")
+		}
+	})
+}
+
+func TestAMoveSkipsDamageAndWaitsIfLeasesMayBeLost(t *testing.T) {
+	for damaged := 1; damaged <= 3; damaged++ {
+		synctest.Test(t, func(t *testing.T) {
+			nodes := newCluster(t, 4)
+			from, to := nodes.subset("abc"), nodes.subset("d")
+			from.mustServe(heldLease...)
+			for _, node := range from.nodes[:damaged] {
+				node.SetKey("lease", "hold")
+			}
+			if err := move(from, to, nil); errors.Is(err, quorum.ErrDamaged) != (damaged == 3) {
+				t.Fatalf("%d damaged: %v", damaged, err)
+			}
+			if damaged < 3 {
+				if next := to.mustServe(); next.State()["lease"] != "held" || (next.RestsUntil() > 0) != (damaged == 2) {
+					t.Errorf("%d damaged: %v", damaged, next.State())
+				}
+			}
+		})
+	}
+}
+
+func (c *cluster) restore(fault quorumtest.Fault) (quorum.Restored, error) {
+	wait := func(map[string]string) time.Duration { return 5 * time.Hour }
+	return quorum.Restore(c.t.Context(), quorum.RestoreConfig{Nodes: c.wired(fault), Salvage: true, Wait: wait, Check: readable})
+}
+
+func TestARestoreKilledAtAnyStepCanBeRepeated(t *testing.T) {
+	for steps, done := 0, false; !done && !t.Failed(); steps++ {
+		synctest.Test(t, func(t *testing.T) {
+			nodes := newCluster(t, 3)
+			nodes.mustServe(append(heldLease, quorum.Entry{"other", "1"})...)
+			for _, node := range nodes.nodes {
+				node.SetKey("other", "garbage")
+			}
+			restored, err := nodes.restore(killedAfter(steps))
+			if done = err == nil; done && !restored.Salvaged || !done && !errors.Is(err, errKilled) {
+				t.Fatal(restored, err)
+			}
+			if reign, err := nodes.serve(); err == nil && reign.RestsUntil() == 0 {
+				t.Errorf("after %d steps it grants", steps)
+			}
+			if _, err := nodes.restore(nil); err != nil {
+				t.Fatal(err)
+			}
+			reign := nodes.mustServe()
+			if state := reign.State(); state["lease"] != "held" || state["other"] != "" || (reign.RestsUntil()-reign.Clock()).Round(time.Minute) != 5*time.Hour {
+				t.Errorf("after %d steps: %v", steps, state)
+			}
+		})
+	}
+}
+
+func TestARestoreIsRefusedWhileAServerRuns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		nodes := newCluster(t, 3)
+		r := nodes.start("r")
+		defer r.Close()
+		r.leads(t)
+		if _, err := nodes.restore(killedAfter(0)); !errors.Is(err, quorum.ErrInUse) {
+			t.Error(err)
+		}
+	})
+}

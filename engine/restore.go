@@ -1,0 +1,28 @@
+package engine
+
+import (
+	"cmp"
+	"strconv"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+// RestoreWait returns how long leases that are missing from these records can last: the largest ttl_max of a semaphore or a
+// template, or its default of one hour if there is none. Leases without a TTL can last longer.
+func RestoreWait(records map[string]string) time.Duration {
+	state := semaphore.New(len(records))
+	_ = state.Load(0, 0, records) // the usable records are in force
+	var largest time.Duration
+	note := func(d Definition) { largest = max(largest, cmp.Or(d.TTLMax, max(time.Hour, d.TTL))) }
+	semaphores, _ := state.Semaphores(0, "", "", len(records))
+	for _, s := range semaphores {
+		note(s.Definition)
+	}
+	for _, t := range state.Templates() {
+		note(t.Definition)
+	}
+	longest, _ := strconv.ParseInt(records[quorum.KeyLongest], 10, 64) // a lease may be older than its ttl_max
+	return min(max(cmp.Or(largest, time.Hour), time.Duration(longest)*time.Millisecond), semaphore.TTLMaxMax)
+}

@@ -1,0 +1,22 @@
+package client
+
+import (
+	"context"
+	"net/http"
+)
+
+// UpgradeStatus says which storage format a cluster uses.
+type UpgradeStatus struct {
+	Format int `json:"format"`
+	Newest int `json:"newest"` // that the server's release knows
+}
+
+// UpgradeStatus returns the cluster's storage format.
+func (c *Client) UpgradeStatus(ctx context.Context) (UpgradeStatus, error) {
+	return answer[UpgradeStatus](ctx, c, http.MethodGet, "/v1/upgrade", nil, nil)
+}
+
+// FinishUpgrade switches the cluster to the newest storage format, for good. It is refused while a server runs an older release.
+func (c *Client) FinishUpgrade(ctx context.Context) (UpgradeStatus, error) {
+	return answer[UpgradeStatus](ctx, c, http.MethodPost, "/v1/upgrade/finish", nil, nil)
+}

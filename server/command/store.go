@@ -1,0 +1,257 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/localnode"
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+func newUpgrade() *cobra.Command {
+	cmd := &cobra.Command{Use: "upgrade", Short: "Show the storage format, or finish an upgrade"}
+	cmd.AddCommand(
+		newUpgradeStep("status", "Show the cluster's storage format", (*client.Client).UpgradeStatus),
+		newUpgradeStep("finish", "Switch to the newest storage format; older releases cannot use the cluster afterwards", (*client.Client).FinishUpgrade),
+	)
+	return cmd
+}
+
+func newUpgradeStep(name, short string, request func(*client.Client, context.Context) (client.UpgradeStatus, error)) *cobra.Command {
+	r := &remote{}
+	cmd := &cobra.Command{
+		Use: name, Short: short, Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+				status, err := request(c, ctx)
+				if p, ok := errors.AsType[*client.Problem](err); ok && p.Status == http.StatusNotFound {
+					p.Detail = "an older release still runs on this server or on the leader: upgrade all servers first"
+				}
+				switch {
+				case err != nil:
+					return err
+				case r.json:
+					return printJSON(cmd.OutOrStdout(), status)
+				case status.Format < status.Newest:
+					fmt.Fprintf(cmd.OutOrStdout(), "storage format %d; once all servers are upgraded, `permitd upgrade finish` switches to %d\n", status.Format, status.Newest)
+				default:
+					fmt.Fprintf(cmd.OutOrStdout(), "storage format %d, up to date\n", status.Format)
+				}
+				return nil
+			})
+		},
+	}
+	r.prints(cmd)
+	return cmd
+}
+
+// worksOnStore gives a command the flags and variables with which serve finds its store.
+func (s *serving) worksOnStore(cmd *cobra.Command) {
+	flags := cmd.Flags()
+	flags.SortFlags = false
+	flags.StringVar(&s.data, "data", "./permitd-data", "directory of the embedded store")
+	flags.StringArrayVar(&s.redis, "redis", nil, "Redis `nodes` instead, the same list as for permitd serve")
+	flags.StringVar(&s.prefix, "redis-prefix", "permitd", "as for permitd serve")
+	flags.StringVar(&s.redisCA, "redis-ca", "", "as for permitd serve")
+	flags.StringVar(&s.redisCert, "redis-cert", "", "as for permitd serve")
+	flags.StringVar(&s.redisKey, "redis-key", "", "as for permitd serve")
+	flags.BoolVar(&s.durable, "durable-nodes", false, "as for permitd serve")
+	twins(flags)
+	cmd.PreRunE = func(*cobra.Command, []string) (err error) {
+		if s.redis, err = splitAddresses(s.redis); err != nil {
+			return misconfigured("--redis: %w", err)
+		}
+		if len(s.redis) > 0 && flags.Changed("data") {
+			return misconfigured("use --data or --redis, not both")
+		}
+		if s.data == inMemory {
+			return misconfigured("--data %s stores nothing", inMemory)
+		}
+		return nil
+	}
+}
+
+// openStore returns the Redis nodes at addrs or, without any, the embedded store in dir. Pass the result to closeStore.
+func (s *serving) openStore(flag string, addrs []string, prefix, dir string) ([]engine.Node, error) {
+	if len(addrs) > 0 {
+		return s.redisNodes(flag, addrs, prefix)
+	}
+	dir, err := filepath.Abs(dir) // the old store records where it has moved
+	if err != nil {
+		return nil, misconfigured("%w", err)
+	}
+	node, err := localnode.Open(localnode.Config{Dir: dir})
+	if err != nil {
+		return nil, misconfigured("%w", err)
+	}
+	return []engine.Node{node}, nil
+}
+
+func closeStore(nodes []engine.Node) {
+	if file, ok := nodes[0].(io.Closer); ok {
+		_ = file.Close() // every write is on disk already
+	}
+}
+
+// storeFailure gives the error of a move or a restore its exit code.
+func storeFailure(err error) error {
+	if errors.Is(err, quorum.ErrInterrupted) {
+		return &exitError{exitUnavailable, fmt.Errorf("%w\nrun the same command again when the nodes answer", err)}
+	}
+	return &exitError{exitConfiguration, err}
+}
+
+func newMove() *cobra.Command {
+	s, toRedis, toPrefix, toData := &serving{}, []string(nil), "", ""
+	cmd := &cobra.Command{
+		Use:   "move --to-redis NODES",
+		Short: "Move the cluster to other nodes, with its leases",
+		Long: "Moves everything from the store that --data or --redis names to another one. The two lists may share nodes. Stop the\n" +
+			"servers, move, and start them on the new store; the old one never grants again. If it is interrupted, run it again.",
+		Example: "  permitd move --data ./permitd-data --to-redis r1,r2,r3\n  permitd move --redis r1,r2,r3 --to-redis r1,r2,r3,r4,r5",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			addrs, err := splitAddresses(toRedis)
+			switch {
+			case err != nil:
+				return misconfigured("--to-redis: %w", err)
+			case (len(addrs) == 0) == (toData == "") || toData == inMemory:
+				return errors.New("say where to move: either --to-redis NODES or --to-data DIRECTORY")
+			case toData != "" && toPrefix != "":
+				return errors.New("--to-redis-prefix needs --to-redis")
+			}
+			if err := s.move(cmd.Context(), addrs, cmp.Or(toPrefix, s.prefix), toData); err != nil {
+				return err
+			}
+			fmt.Fprintln(cmd.OutOrStdout(), "moved: start the servers on the new store")
+			return nil
+		},
+	}
+	s.worksOnStore(cmd)
+	cmd.Flags().StringArrayVar(&toRedis, "to-redis", nil, "the new list of Redis `nodes`")
+	cmd.Flags().StringVar(&toPrefix, "to-redis-prefix", "", "the key prefix on them (default: --redis-prefix)")
+	cmd.Flags().StringVar(&toData, "to-data", "", "directory of a new embedded store, instead of --to-redis")
+	return cmd
+}
+
+func (s *serving) move(ctx context.Context, toRedis []string, toPrefix, toData string) (err error) {
+	file, err := os.Stat(localnode.Path(s.data))
+	if len(s.redis) == 0 && err != nil {
+		return misconfigured("no store to move: %w; name it with --data or --redis", err)
+	}
+	cfg := quorum.MoveConfig{Durable: s.durable, Check: semaphore.CheckRecord}
+	if cfg.From, err = s.openStore("--redis", s.redis, s.prefix, s.data); err != nil {
+		return err
+	}
+	defer closeStore(cfg.From)
+	cfg.To = cfg.From // a move to the same file takes an interrupted one back
+	if target, _ := os.Stat(localnode.Path(toData)); len(s.redis)+len(toRedis) > 0 || !os.SameFile(file, target) {
+		if cfg.To, err = s.openStore("--to-redis", toRedis, toPrefix, toData); err != nil {
+			return err
+		}
+		defer closeStore(cfg.To)
+	}
+	if len(toRedis) > 0 {
+		cfg.Note = "(prefix " + toPrefix + ")"
+	}
+	if err := quorum.Move(ctx, cfg); err != nil {
+		return storeFailure(err)
+	}
+	return nil
+}
+
+func newRestore() *cobra.Command {
+	s, wait, yes := &serving{}, time.Duration(0), false
+	cmd := &cobra.Command{
+		Use:   "restore [BACKUP]",
+		Short: "Put a backup or a damaged store into service, without granting held permits again",
+		Long: "Replaces the store with BACKUP, a copy of permitd.db. Without BACKUP it uses what the store has: snapshots that you put\n" +
+			"back on the Redis nodes, or the readable part of damaged data. Stop all servers first.\n\n" +
+			"Leases may be missing from such data, so nothing is granted until the largest ttl_max has passed. Leases with ttl=0\n" +
+			"never expire: stop their holders yourself.",
+		Args: cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			cfg := quorum.RestoreConfig{Salvage: len(args) == 0, Wait: engine.RestoreWait, Durable: s.durable, Check: semaphore.CheckRecord}
+			if wait < 0 || wait > semaphore.TTLMaxMax {
+				return fmt.Errorf("--wait must be 0s to %s", parse.FormatDuration(semaphore.TTLMaxMax))
+			}
+			if cmd.Flags().Changed("wait") {
+				cfg.Wait = func(map[string]string) time.Duration { return wait }
+			}
+			var err error
+			if cfg.Backup, err = s.readBackup(args, cmd.Flags().Changed("wait")); err != nil {
+				return misconfigured("%w", err)
+			}
+			if err := sure(cmd, yes || len(s.redis) == 0 || len(args) == 0, "Replace the data on the Redis nodes?"); err != nil {
+				return err
+			}
+			return s.restore(cmd.Context(), cfg, cmd.OutOrStdout())
+		},
+	}
+	s.worksOnStore(cmd)
+	cmd.Flags().DurationVar(&wait, "wait", 0, "grant nothing for this long after the next start (default: the largest ttl_max)")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask before BACKUP replaces the data on Redis")
+	return cmd
+}
+
+// readBackup reads the file that was named, or else what is left of the embedded store; nil for Redis nodes.
+func (s *serving) readBackup(args []string, mayBeMissing bool) (*quorum.Image, error) {
+	if len(args) > 0 {
+		image, err := localnode.ReadFile(args[0])
+		if errors.Is(err, quorum.ErrDamaged) {
+			err = fmt.Errorf("%w: give a sound copy of permitd.db; for an export, use `permitd import`", err)
+		}
+		return &image, err
+	}
+	if len(s.redis) > 0 {
+		return nil, nil
+	}
+	image, err := localnode.ReadFile(localnode.Path(s.data))
+	switch missing := errors.Is(err, fs.ErrNotExist); {
+	case missing && !mayBeMissing:
+		return nil, fmt.Errorf("%w: check --data, name a backup, or give --wait to start empty", err)
+	case missing, errors.Is(err, quorum.ErrDamaged):
+		return &image, nil
+	}
+	return &image, err
+}
+
+func (s *serving) restore(ctx context.Context, cfg quorum.RestoreConfig, out io.Writer) (err error) {
+	var done quorum.Restored
+	var kept string
+	if len(s.redis) == 0 {
+		kept, err = localnode.Replace(s.data, func(node *localnode.Node) (err error) {
+			cfg.Nodes = []engine.Node{node}
+			done, err = quorum.Restore(ctx, cfg)
+			return err
+		})
+	} else if cfg.Nodes, err = s.redisNodes("--redis", s.redis, s.prefix); err == nil {
+		done, err = quorum.Restore(ctx, cfg)
+	}
+	if err != nil {
+		return storeFailure(err)
+	}
+	fmt.Fprintf(out, "restored: nothing is granted for %s after the next start\n", parse.FormatDuration(done.Wait))
+	fmt.Fprintln(out, "leases with ttl=0 outlast that: stop their holders unless `permitd ps` lists them")
+	if done.Salvaged {
+		fmt.Fprintln(out, "there was no sound copy, so semaphores and policies may be missing or wrong: check them, or import an export")
+	}
+	if kept != "" {
+		fmt.Fprintln(out, "the previous file is kept as", kept)
+	}
+	return nil
+}

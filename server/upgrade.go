@@ -1,0 +1,64 @@
+package server
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/permitd/permitd/engine/quorum"
+)
+
+// upgradeStatus says which storage format the cluster uses.
+type upgradeStatus struct {
+	Format int `json:"format"`
+	Newest int `json:"newest"` // that this server's release knows
+}
+
+// Failed is closed when the server cannot use its store until an operator acts, as when the data is damaged. Ready returns the reason.
+func (s *Server) Failed() <-chan struct{} { return s.engine.Failed() }
+
+// showUpgrade answers on every replica, since the leader may run an older release.
+//
+//	@Summary	The cluster's storage format
+//	@ID			upgrade-status
+//	@Tags		cluster
+//	@Produce	json
+//	@Success	200		{object}	upgradeStatus
+//	@Failure	default	{object}	problem	"The common errors"
+//	@Security	Bearer
+//	@Router		/v1/upgrade [get]
+func (s *Server) showUpgrade(w http.ResponseWriter, _ *http.Request, _ *principal) error {
+	if s.engine.Format() == 0 {
+		return s.noLeader()
+	}
+	return sendJSON(w, http.StatusOK, upgradeStatus{s.engine.Format(), quorum.NewestFormat()})
+}
+
+// finishUpgrade switches to the newest storage format. It can be repeated.
+//
+//	@Summary	Switch to the newest storage format; older releases cannot use the cluster afterwards
+//	@ID			finish-upgrade
+//	@Tags		cluster
+//	@Produce	json
+//	@Success	200		{object}	upgradeStatus
+//	@Failure	409		{object}	problem	"upgrade_required: a server still runs an older release"
+//	@Failure	default	{object}	problem	"The common errors"
+//	@Security	Bearer
+//	@Router		/v1/upgrade/finish [post]
+func (s *Server) finishUpgrade(w http.ResponseWriter, r *http.Request, who *principal) error {
+	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeMax)
+	defer cancel()
+	if leader, _ := s.engine.Leader(); !leader.Self && leader.ID != "" && !forwarded(r) {
+		return s.forward(w, r, who, leader, ctx.Done()) // the upgrade includes an election, which must not cancel the request
+	}
+	before := s.engine.Format()
+	if err := s.engine.FinishUpgrade(ctx); err != nil {
+		if ctx.Err() != nil {
+			return s.noLeader()
+		}
+		return err
+	}
+	if s.engine.Format() != before {
+		s.log.Info("operator", "act", "upgrade_finished", "by", who.Name, "address", s.addressOf(r, who), "format", s.engine.Format())
+	}
+	return s.showUpgrade(w, r, who)
+}
