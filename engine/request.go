@@ -143,7 +143,8 @@ func (r *Request) revoked(l *semaphore.Lease) {
 // renewLater has the lease renewed when a third of its TTL is over.
 func (r *Request) renewLater() {
 	if r.lease.End != Never && !r.lease.Final {
-		r.renewAfter(r.lease.TTL / 3)
+		ttl, left := r.lease.TTL, r.lease.End-r.clients.clock.latest(r.clients.now()) // the commit has used some of it
+		r.renewAfter(min(ttl/3, max(ttl/10, left-2*ttl/3)))
 	}
 }
 

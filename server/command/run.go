@@ -246,7 +246,7 @@ func (r *running) wait(ctx context.Context, c *client.Client, semaphore string, 
 }
 
 // stopMargins returns how long before the end of its validity the job of a lease that is not renewed gets SIGTERM and SIGKILL. Both
-// shrink with a short TTL: just before a renewal, a healthy lease of 1 s is valid for only 370 ms less two round trips to the nodes.
+// shrink with a short TTL: just before a renewal, a healthy lease of 1 s is valid for only 370 ms less the time of a commit.
 func (r *running) stopMargins(ttl time.Duration) (term, kill time.Duration) {
 	spare := max(0, ttl-time.Second)
 	kill = min(killBefore, spare/10)
