@@ -1,8 +1,8 @@
 package server
 
 import (
+	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"io"
 	"maps"
@@ -51,17 +51,6 @@ var (
 	closeSlow            = closing{4429, "answers are not read fast enough; come back later"}
 	closeTooLarge        = closing{websocket.CloseMessageTooBig, "the message is too large"}
 )
-
-// Small buffers: most connections are idle holders, and messages are short.
-var upgrader = websocket.Upgrader{
-	HandshakeTimeout: upgradeTime,
-	ReadBufferSize:   512,
-	WriteBufferSize:  1 << 10,
-	WriteBufferPool:  &sync.Pool{},
-	Subprotocols:     []string{channelProtocol},
-	CheckOrigin:      func(*http.Request) bool { return true }, // admit has checked it
-	Error:            func(http.ResponseWriter, *http.Request, int, error) {},
-}
 
 // channel is one connection of the lease channel. One goroutine reads and calls the engine. Another runs while there is something to
 // write. Events of the engine are only queued; they arrive under locks of the engine, so nobody may call the engine while holding mu.
@@ -144,63 +133,11 @@ func (s *Server) openChannel(w http.ResponseWriter, r *http.Request, _ *principa
 	return nil
 }
 
-// upgrade makes a WebSocket of a request.
-func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Conn, error) {
-	a := w.(*answer)
-	socket, err := upgrader.Upgrade(a.ResponseWriter, r, nil)
-	if err == nil {
-		a.status, a.begun = http.StatusSwitchingProtocols, true
-		return socket, nil
-	}
-	if _, ok := errors.AsType[websocket.HandshakeError](err); ok {
-		return nil, badRequest("", "%v", err)
-	}
-	return nil, errClientLeft
-}
-
-// read serves messages until the connection ends. It calls NextReader itself, since a shallow stack saves memory for idle holders.
-func (c *channel) read() {
-	c.conn.SetReadLimit(messageMax)
-	c.conn.SetPongHandler(func(string) error {
-		c.heard.Store(time.Now().Unix())
-		return nil
-	})
-	c.greet()
-	for {
-		_, r, err := c.conn.NextReader()
-		if !c.receive(r, err) {
-			return
-		}
-	}
-}
-
-func (c *channel) greet() {
-	who := c.who.Load()
-	c.send(welcomeMessage{"welcome", c.server.cfg.Version, who.Name, who.Scopes, aliveAfter.Milliseconds(), features, c.server.deprecatedWelcome()})
-}
-
-// receive reads and serves a message. At the end of the connection it cleans up and returns false.
-func (c *channel) receive(r io.Reader, err error) bool {
-	var text []byte
-	if err == nil {
-		text, err = io.ReadAll(r) // up to messageMax
-	}
-	if err != nil {
-		c.end(err)
-		return false
-	}
-	c.heard.Store(time.Now().Unix())
-	c.mu.Lock()
-	for len(c.queue) >= queueFull && c.bye == nil {
-		c.written.Wait()
-	}
-	c.mu.Unlock()
-	c.handle(text)
-	return true
-}
-
 // handle serves a message. An invalid one is answered by an error and changes nothing else.
 func (c *channel) handle(text []byte) {
+	if serveAs(c, text, "acquire", c.acquire) || serveAs(c, text, "release", c.release) {
+		return
+	}
 	var h head
 	err := unmarshalHead(text, &h)
 	if err == nil {
@@ -235,6 +172,29 @@ func (c *channel) serve(h *head, text []byte) error {
 	}
 	return badRequest("type", "unknown type %q", h.Type)
 }
+
+// serveAs serves a valid message of a frequent type without decoding its head first. It returns false and does nothing if the
+// message is invalid, or does not name that type near its start.
+func serveAs[M any, P interface {
+	*M
+	header() *head
+}](c *channel, text []byte, messageType string, handle func(P) error) bool {
+	const near = 24 // bytes
+	if !bytes.Contains(text[:min(near, len(text))], []byte(messageType)) {
+		return false
+	}
+	m := P(new(M))
+	h := m.header()
+	if unmarshal(text, m) != nil || h.Type != messageType || h.Ref == "" || len(h.Ref) > refMax {
+		return false
+	}
+	if err := handle(m); err != nil {
+		c.send(c.server.refusal(h.Ref, err))
+	}
+	return true
+}
+
+func (h *head) header() *head { return h }
 
 // with decodes a message for its handler.
 func with[M any](text []byte, handle func(*M) error) error {
@@ -459,115 +419,6 @@ func (c *channel) end(err error) {
 func isTimeout(err error) bool {
 	e, ok := errors.AsType[net.Error](err)
 	return ok && e.Timeout()
-}
-
-// send queues a message. It never blocks.
-func (c *channel) send(m any) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.sendLocked(m)
-}
-
-func (c *channel) sendLocked(m any) {
-	if c.bye != nil {
-		return
-	}
-	if len(c.queue) >= queueMax {
-		c.closeLocked(closeSlow)
-		return
-	}
-	c.queue = append(c.queue, m)
-	c.writeLocked()
-}
-
-// writeLocked starts the writer unless it runs.
-func (c *channel) writeLocked() {
-	if !c.writing {
-		c.writing = true
-		c.server.channels.work.Go(c.write)
-	}
-}
-
-// write sends the queue, and ends when it is empty.
-func (c *channel) write() {
-	for {
-		queue, ping, bye := c.take()
-		if queue == nil && !ping && bye == nil {
-			return
-		}
-		if err := c.writeAll(queue, ping, bye); err != nil {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			c.failed, c.queue, c.writing = err, nil, false
-			c.written.Broadcast()
-			if !errors.Is(err, websocket.ErrCloseSent) { // the library has closed the connection, because of a message that is too large
-				_ = c.conn.Close() // the reader notices
-			}
-			return
-		}
-	}
-}
-
-// take returns what must be written next. If there is nothing, the writer must end.
-func (c *channel) take() (queue []any, ping bool, bye *closing) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	queue, ping = c.queue, c.ping
-	c.queue, c.ping = nil, false
-	switch {
-	case queue != nil:
-		c.told = time.Now()
-	case ping:
-	case c.bye != nil && !c.byeTaken:
-		bye, c.byeTaken = c.bye, true
-	default:
-		c.writing = false
-	}
-	c.written.Broadcast()
-	return queue, ping, bye
-}
-
-func (c *channel) writeAll(queue []any, ping bool, bye *closing) error {
-	if err := c.conn.SetWriteDeadline(time.Now().Add(streamWrite)); err != nil {
-		return err
-	}
-	for _, m := range queue {
-		if e, ok := m.(outgoing); ok {
-			m = c.server.message(&e.Event, e.ref, e.id)
-		}
-		text, err := json.Marshal(m)
-		if err == nil {
-			err = c.conn.WriteMessage(websocket.TextMessage, text)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	if ping {
-		if err := c.conn.WriteMessage(websocket.PingMessage, nil); err != nil {
-			return err
-		}
-	}
-	if bye == nil {
-		return nil
-	}
-	return c.conn.WriteMessage(websocket.CloseMessage, websocket.FormatCloseMessage(bye.code, bye.reason))
-}
-
-// close closes the connection and tells the client why. Only the first call counts.
-func (c *channel) close(why closing) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.closeLocked(why)
-}
-
-func (c *channel) closeLocked(why closing) {
-	if c.bye != nil {
-		return
-	}
-	c.bye = &why
-	c.writeLocked()
-	_ = c.conn.SetReadDeadline(time.Now()) // wakes the reader, if there is one
 }
 
 // channels are the open connections of the lease channel.

@@ -1,0 +1,226 @@
+package server
+
+// This file reads and writes the frames of the lease channel. channel.go serves its messages.
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/server/internal/batch"
+)
+
+// Small buffers: most connections are idle holders, and messages are short.
+var upgrader = websocket.Upgrader{
+	HandshakeTimeout: upgradeTime,
+	ReadBufferSize:   512,
+	WriteBufferSize:  1 << 10,
+	WriteBufferPool:  &sync.Pool{},
+	Subprotocols:     []string{channelProtocol},
+	CheckOrigin:      func(*http.Request) bool { return true }, // admit has checked it
+	Error:            func(http.ResponseWriter, *http.Request, int, error) {},
+}
+
+// batchHijacker puts a batch.Conn between the WebSocket and the network.
+type batchHijacker struct{ http.ResponseWriter }
+
+func (h batchHijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	conn, buffered, err := http.NewResponseController(h.ResponseWriter).Hijack()
+	return &batch.Conn{Conn: conn}, buffered, err
+}
+
+// messageBuffer holds the text of one message.
+type messageBuffer struct {
+	bytes.Buffer
+	encoder *json.Encoder // writes to Buffer
+}
+
+var messageBuffers = sync.Pool{New: func() any {
+	b := &messageBuffer{}
+	b.encoder = json.NewEncoder(b)
+	return b
+}}
+
+func (b *messageBuffer) free() {
+	if b.Reset(); b.Cap() <= messageMax {
+		messageBuffers.Put(b)
+	}
+}
+
+// upgrade makes a WebSocket of a request.
+func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Conn, error) {
+	a := w.(*answer)
+	socket, err := upgrader.Upgrade(batchHijacker{a.ResponseWriter}, r, nil)
+	if err == nil {
+		a.status, a.begun = http.StatusSwitchingProtocols, true
+		return socket, nil
+	}
+	if _, ok := errors.AsType[websocket.HandshakeError](err); ok {
+		return nil, badRequest("", "%v", err)
+	}
+	return nil, errClientLeft
+}
+
+// read serves messages until the connection ends. It calls NextReader itself, since a shallow stack saves memory for idle holders.
+func (c *channel) read() {
+	c.conn.SetReadLimit(messageMax)
+	c.conn.SetPongHandler(func(string) error {
+		c.heard.Store(time.Now().Unix())
+		return nil
+	})
+	c.greet()
+	for {
+		_, r, err := c.conn.NextReader()
+		if !c.receive(r, err) {
+			return
+		}
+	}
+}
+
+func (c *channel) greet() {
+	who := c.who.Load()
+	c.send(welcomeMessage{"welcome", c.server.cfg.Version, who.Name, who.Scopes, aliveAfter.Milliseconds(), features, c.server.deprecatedWelcome()})
+}
+
+// receive reads and serves a message. At the end of the connection it cleans up and returns false.
+func (c *channel) receive(r io.Reader, err error) bool {
+	buf := messageBuffers.Get().(*messageBuffer)
+	defer buf.free()
+	if err == nil {
+		_, err = buf.ReadFrom(r) // up to messageMax
+	}
+	if err != nil {
+		c.end(err)
+		return false
+	}
+	c.heard.Store(time.Now().Unix())
+	c.mu.Lock()
+	for len(c.queue) >= queueFull && c.bye == nil {
+		c.written.Wait()
+	}
+	c.mu.Unlock()
+	c.handle(buf.Bytes())
+	return true
+}
+
+// send queues a message. It never blocks.
+func (c *channel) send(m any) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.sendLocked(m)
+}
+
+func (c *channel) sendLocked(m any) {
+	if c.bye != nil {
+		return
+	}
+	if len(c.queue) >= queueMax {
+		c.closeLocked(closeSlow)
+		return
+	}
+	c.queue = append(c.queue, m)
+	c.writeLocked()
+}
+
+// writeLocked starts the writer unless it runs.
+func (c *channel) writeLocked() {
+	if !c.writing {
+		c.writing = true
+		c.server.channels.work.Go(c.write)
+	}
+}
+
+// write sends the queue, and ends when it is empty.
+func (c *channel) write() {
+	for {
+		queue, ping, bye := c.take()
+		if queue == nil && !ping && bye == nil {
+			return
+		}
+		if err := c.writeAll(queue, ping, bye); err != nil {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.failed, c.queue, c.writing = err, nil, false
+			c.written.Broadcast()
+			if !errors.Is(err, websocket.ErrCloseSent) { // the library has closed the connection, because of a message that is too large
+				_ = c.conn.Close() // the reader notices
+			}
+			return
+		}
+	}
+}
+
+// take returns what must be written next. If there is nothing, the writer must end.
+func (c *channel) take() (queue []any, ping bool, bye *closing) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	queue, ping = c.queue, c.ping
+	c.queue, c.ping = nil, false
+	switch {
+	case queue != nil:
+		c.told = time.Now()
+	case ping:
+	case c.bye != nil && !c.byeTaken:
+		bye, c.byeTaken = c.bye, true
+	default:
+		c.writing = false
+	}
+	c.written.Broadcast()
+	return queue, ping, bye
+}
+
+func (c *channel) writeAll(queue []any, ping bool, bye *closing) error {
+	if err := c.conn.SetWriteDeadline(time.Now().Add(streamWrite)); err != nil {
+		return err
+	}
+	socket, buf := c.conn.NetConn().(*batch.Conn), messageBuffers.Get().(*messageBuffer)
+	defer buf.free()
+	defer socket.ExpectMore(false)
+	for i, m := range queue {
+		if e, ok := m.(outgoing); ok {
+			m = c.server.message(&e.Event, e.ref, e.id)
+		}
+		buf.Reset()
+		err := buf.encoder.Encode(m)
+		if err == nil {
+			socket.ExpectMore(i < len(queue)-1)
+			err = c.conn.WriteMessage(websocket.TextMessage, buf.Bytes()[:buf.Len()-1]) // without the newline
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if ping {
+		if err := c.conn.WriteMessage(websocket.PingMessage, nil); err != nil {
+			return err
+		}
+	}
+	if bye == nil {
+		return nil
+	}
+	return c.conn.WriteMessage(websocket.CloseMessage, websocket.FormatCloseMessage(bye.code, bye.reason))
+}
+
+// close closes the connection and tells the client why. Only the first call counts.
+func (c *channel) close(why closing) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closeLocked(why)
+}
+
+func (c *channel) closeLocked(why closing) {
+	if c.bye != nil {
+		return
+	}
+	c.bye = &why
+	c.writeLocked()
+	_ = c.conn.SetReadDeadline(time.Now()) // wakes the reader, if there is one
+}
