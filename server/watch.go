@@ -235,7 +235,7 @@ func (s *Server) readTopic(topic string) ([]*item, error) {
 	case "semaphores":
 		return readItems(s, fmt.Sprintf("/v1/semaphores?count=%d", topicItems), semaphoreItem)
 	case "policies":
-		return readItems(s, fmt.Sprintf("/v1/policies?count=%d", topicItems), func(p policies.Policy, _ time.Time) *item {
+		return readItems(s, fmt.Sprintf("/v1/policies?builtin=true&count=%d", topicItems), func(p policies.Policy, _ time.Time) *item {
 			return &item{key: p.Name, value: p, steady: p}
 		})
 	case "events":
