@@ -1,21 +1,26 @@
 package command
 
 import (
+	"cmp"
 	"context"
+	"log/slog"
 	"os"
+	"slices"
+	"strings"
 
+	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracegrpc"
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp"
 	"go.opentelemetry.io/otel/sdk/resource"
 	"go.opentelemetry.io/otel/sdk/trace"
 	semconv "go.opentelemetry.io/otel/semconv/v1.37.0"
 )
 
-// startTraces sends spans to where OpenTelemetry's variables say; nil if they say nothing. The SDK reads the others by itself.
+// startTraces sends spans to where OpenTelemetry's variables say; nil if nowhere. The SDK reads the others by itself.
 func startTraces(ctx context.Context) (*trace.TracerProvider, error) {
-	if os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT") == "" && os.Getenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") == "" {
+	if !tracesWanted() {
 		return nil, nil
 	}
-	exporter, err := otlptracehttp.New(ctx)
+	exporter, err := newExporter(ctx)
 	if err != nil {
 		return nil, misconfigured("OTEL_EXPORTER_OTLP_ENDPOINT: %w", err)
 	}
@@ -24,4 +29,33 @@ func startTraces(ctx context.Context) (*trace.TracerProvider, error) {
 		return nil, misconfigured("OTEL_RESOURCE_ATTRIBUTES: %w", err)
 	}
 	return trace.NewTracerProvider(trace.WithBatcher(exporter), trace.WithResource(about)), nil
+}
+
+// tracesWanted reads the switches that OpenTelemetry specifies and its Go SDK leaves to the program.
+func tracesWanted() bool {
+	if otelSetting("SDK_DISABLED") == "true" || otelSetting("EXPORTER_OTLP_ENDPOINT")+otelSetting("EXPORTER_OTLP_TRACES_ENDPOINT") == "" {
+		return false
+	}
+	exporters := cmp.Or(otelSetting("TRACES_EXPORTER"), "otlp")
+	wanted := slices.Contains(strings.Split(exporters, ","), "otlp")
+	if !wanted && exporters != "none" {
+		slog.Warn("no traces are sent: OTEL_TRACES_EXPORTER must be otlp or none", "value", exporters)
+	}
+	return wanted
+}
+
+func newExporter(ctx context.Context) (trace.SpanExporter, error) {
+	switch protocol := cmp.Or(otelSetting("EXPORTER_OTLP_TRACES_PROTOCOL"), otelSetting("EXPORTER_OTLP_PROTOCOL")); protocol {
+	case "grpc":
+		return otlptracegrpc.New(ctx)
+	case "", "http/protobuf", "http/json":
+	default: // no reason to stop serving
+		slog.Warn("traces are sent as http/protobuf: OTEL_EXPORTER_OTLP_PROTOCOL must be that, http/json or grpc", "value", protocol)
+	}
+	return otlptracehttp.New(ctx)
+}
+
+// otelSetting returns a variable in lower case and without spaces.
+func otelSetting(name string) string {
+	return strings.ToLower(strings.ReplaceAll(os.Getenv("OTEL_"+name), " ", ""))
 }

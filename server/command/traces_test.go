@@ -3,6 +3,7 @@ package command
 import (
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 )
 
@@ -25,5 +26,39 @@ func TestTracesGoWhereOpenTelemetrysVariablesSay(t *testing.T) {
 	}
 	if path := <-asked; path != "/v1/traces" {
 		t.Error(path)
+	}
+}
+
+func TestTracesObeyOpenTelemetrysSwitchesAndProtocol(t *testing.T) {
+	for settings, want := range map[string]string{
+		"SDK_DISABLED=True": "", "TRACES_EXPORTER=none": "", "TRACES_EXPORTER=zipkin": "",
+		"SDK_DISABLED=false TRACES_EXPORTER=console,otlp":                     "application/x-protobuf",
+		"EXPORTER_OTLP_PROTOCOL=grpc":                                         "application/grpc",
+		"EXPORTER_OTLP_PROTOCOL=grpc EXPORTER_OTLP_TRACES_PROTOCOL=http/json": "application/json",
+	} {
+		t.Run(settings, func(t *testing.T) {
+			var got buffer
+			collector := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				_, _ = got.Write([]byte(r.Header.Get("Content-Type")))
+			}))
+			collector.Config.Protocols = new(http.Protocols)
+			collector.Config.Protocols.SetHTTP1(true)
+			collector.Config.Protocols.SetUnencryptedHTTP2(true)
+			collector.Start()
+			defer collector.Close()
+			for setting := range strings.FieldsSeq(settings + " EXPORTER_OTLP_ENDPOINT=" + collector.URL) {
+				name, value, _ := strings.Cut(setting, "=")
+				t.Setenv("OTEL_"+name, value)
+			}
+			traces, err := startTraces(t.Context())
+			if traces != nil {
+				_, span := traces.Tracer("test").Start(t.Context(), "test")
+				span.End()
+				err = traces.Shutdown(t.Context())
+			}
+			if err != nil || got.String() != want {
+				t.Errorf("the collector got %q: %v", &got, err)
+			}
+		})
 	}
 }
