@@ -58,7 +58,7 @@ type world struct {
 	rand     *rand.Rand
 	replicas []*replica
 	beliefs  map[string]belief // by lease ID
-	fences   map[int64]bool
+	fences   map[int64]string
 	grants   int
 }
 
@@ -78,7 +78,7 @@ type belief struct {
 func simulate(t *testing.T, seed uint64) {
 	w := &world{
 		t: t, network: newNetwork(), now: since(), rand: rand.New(rand.NewPCG(seed, 0)),
-		beliefs: map[string]belief{}, fences: map[int64]bool{},
+		beliefs: map[string]belief{}, fences: map[int64]string{},
 	}
 	for i := range 3 {
 		w.nodes = append(w.nodes, quorum.NewMemory(fmt.Sprintf("node%d", i+1)))
@@ -179,39 +179,35 @@ func (w *world) fault(n int, closing *sync.WaitGroup) {
 
 func semaphoreKey(n int) string { return fmt.Sprintf("s/s%d", n) }
 
-// client takes permits again and again.
+// client takes permits again and again, as ours do: with a key, which it repeats at any replica when it hears nothing.
 func (w *world) client(ctx context.Context) {
 	for ctx.Err() == nil {
-		w.mu.Lock()
-		e := w.replicas[w.rand.IntN(3)].Engine
-		n := 1 + w.rand.IntN(simSemaphores)
+		n, keep := 1+w.pick(simSemaphores), w.pick(2) == 0
 		a := Acquire{
-			Wants: []Want{{Semaphore: fmt.Sprintf("s%d", n), Permits: 1 + w.rand.IntN(n)}}, Limit: n,
-			Wait: time.Duration(w.rand.IntN(20)) * time.Second, TTL: time.Second + time.Duration(w.rand.IntN(5000))*time.Millisecond,
+			Key: newID(), Wants: []Want{{Semaphore: fmt.Sprintf("s%d", n), Permits: 1 + w.pick(n)}}, Limit: n, Revocable: keep,
+			Wait: time.Duration(w.pick(20)) * time.Second, TTL: time.Second + w.random(5*time.Second),
 		}
-		keep := w.rand.IntN(2) == 0
-		hold := time.Duration(w.rand.IntN(4000)) * time.Millisecond
-		w.mu.Unlock()
-		ended := make(chan bool, 1)
-		var lease Lease // of the callback, until it has told of the grant
-		var once sync.Once
-		r := e.Ask(a, "", keep, func(event Event) {
-			switch {
-			case event.Granted != nil:
-				lease = *event.Granted
-				w.believes(&lease, true)
-				once.Do(func() { ended <- true })
-			case event.Renewed != nil:
-				w.believes(event.Renewed, false)
-			case event.Refused != nil || event.Failed != nil || event.Lost != "":
-				once.Do(func() { ended <- false })
-			}
-		})
-		if !<-ended {
+		abandoned := func() {}
+		if w.pick(3) == 0 { // the answer to a first call is lost, and its replica notices that late
+			abandoned = w.anyReplica().Ask(a, "", keep, func(Event) {}).Untold
 			time.Sleep(w.random(time.Second))
+		}
+		e := w.anyReplica()
+		r, lease := w.await(func(tell func(Event)) *Request { return e.Ask(a, "", keep, tell) })
+		time.Sleep(w.random(2 * time.Second))
+		abandoned()
+		if lease == nil {
 			continue
 		}
-		time.Sleep(hold)
+		switch w.pick(6) {
+		case 0: // its connection breaks
+			r.Abandon()
+			r, _ = w.await(func(tell func(Event)) *Request { return w.anyReplica().Attach("", lease.Secret, tell) })
+			keep = true
+		case 1:
+			_, _ = e.Revoke(ctx, "", lease.ID, "") // if it leads
+		}
+		time.Sleep(w.random(2 * time.Second))
 		w.forget(lease.ID)
 		if keep {
 			r.Cancel()
@@ -223,6 +219,29 @@ func (w *world) client(ctx context.Context) {
 	}
 }
 
+func (w *world) anyReplica() *Engine {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.replicas[w.rand.IntN(len(w.replicas))].Engine
+}
+
+// await makes a request and waits for its lease; nil if it gets none.
+func (w *world) await(request func(tell func(Event)) *Request) (*Request, *Lease) {
+	ended := make(chan *Lease, 2) // the grant and the loss
+	r := request(func(event Event) {
+		switch {
+		case event.Granted != nil:
+			w.believes(event.Granted, true)
+			ended <- event.Granted
+		case event.Renewed != nil:
+			w.believes(event.Renewed, false)
+		case event.Refused != nil || event.Failed != nil || event.Lost != "":
+			ended <- nil
+		}
+	})
+	return r, <-ended
+}
+
 // believes notes that a client was told of a lease, and looks whether anybody else may believe in the same slots.
 func (w *world) believes(l *Lease, granted bool) {
 	w.mu.Lock()
@@ -230,10 +249,10 @@ func (w *world) believes(l *Lease, granted bool) {
 	now := w.now()
 	if granted {
 		w.grants++
-		if w.fences[l.Fence] {
+		if id, ok := w.fences[l.Fence]; ok && id != l.ID {
 			w.t.Errorf("fence %d was granted twice", l.Fence)
 		}
-		w.fences[l.Fence] = true
+		w.fences[l.Fence] = l.ID
 	} else if _, held := w.beliefs[l.ID]; !held {
 		return // its client has let it go
 	}

@@ -64,7 +64,7 @@ var rows = slices.Concat([]row{
 	{"held", "memory of 100,000 leases, lease channel", (*bench).leaseMemory},
 	{"queued", "memory of 100,000 waiters, lease channel", (*bench).waiterMemory},
 	{"policy", "a numeric policy, a call", (*bench).policy},
-}, networkRows)
+}, networkRows, scaleRows)
 
 // soakRow comes after all others, since it takes about as long as they do together.
 var soakRow = row{"soak", "five minutes at full speed, fsync: the last beside the third", (*bench).soak}

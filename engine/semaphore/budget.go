@@ -35,8 +35,8 @@ func (b bucket) refilled(now time.Duration) bucket {
 // add changes the balance, which stays within one burst of zero.
 func (b *bucket) add(tokens int64) {
 	burst := b.budget.Capacity()
-	if b.Balance = max(b.Balance+tokens, -burst); b.Balance >= burst {
-		b.Balance, b.Fraction = burst, 0
+	if b.Balance += tokens; b.Balance >= burst || b.Balance < -burst {
+		b.Balance, b.Fraction = max(-burst, min(burst, b.Balance)), 0
 	}
 }
 
@@ -170,6 +170,7 @@ func (s *State) account(r *request, u Usage) {
 		}
 		s.correctShare(sem, p, charged)
 		s.changeUsage(sem)
+		s.claim(sem) // before any other line is served
 		s.touch(sem)
 	}
 	s.edit(r).Permits = permits

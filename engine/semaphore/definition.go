@@ -151,6 +151,7 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	}
 	s.changeSemaphore(sem)
 	s.changeUsage(sem)
+	s.claim(sem)
 	s.touch(sem)
 	s.wake(&sem.due, s.now)
 }

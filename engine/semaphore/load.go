@@ -115,7 +115,9 @@ func (s *State) Load(now time.Duration, term int64, records map[string]string) e
 	s.templates.generation++ // the last leader may have been in a sweep
 
 	for _, sem := range s.changes.semaphores { // all is written already
+		names := slices.Clone(sem.pool.names)
 		sem.pool.define(sem.def.limits()) // now that it is known which slots are taken
+		copy(sem.pool.names, names)       // only an edit forgets those that are no longer listed
 		sem.changed, sem.usage.changed = false, false
 	}
 	for _, r := range s.changes.requests {

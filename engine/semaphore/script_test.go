@@ -2,6 +2,7 @@ package semaphore
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -21,17 +22,14 @@ import (
 //	a: acquire db=2 gpu wait=10s key=k by=anna   a request with the ID a
 //	release a keep=1 attach=1 of=db           likewise leave, renew, attach, break
 //	cancel a keep · away a · delete db break · rest 5s · new leader
-//	status db · leases · line db
+//	status db · leases · line db · why db
+//	template db/* limit=1 rate=5/1s · untemplate db/* · revoke a · format 2 · data lost
 func TestScripts(t *testing.T) {
 	t.Parallel()
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
-		w := &scripted{State: New(3), records: map[string]string{}, now: time.Minute}
+		w := newScripted()
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
-			w.out.Reset()
-			for line := range strings.Lines(d.Input) {
-				w.run(t, strings.TrimSpace(line))
-			}
-			return w.out.String()
+			return w.do(t, strings.Split(d.Input, "\n")...)
 		})
 	})
 }
@@ -42,6 +40,19 @@ type scripted struct {
 	records map[string]string
 	now     time.Duration
 	out     strings.Builder
+}
+
+func newScripted() *scripted {
+	return &scripted{State: New(3), records: map[string]string{}, now: time.Minute}
+}
+
+// do runs calls and returns what they print.
+func (w *scripted) do(t *testing.T, calls ...string) string {
+	w.out.Reset()
+	for _, call := range calls {
+		w.run(t, call)
+	}
+	return w.out.String()
 }
 
 func (w *scripted) print(format string, args ...any) { fmt.Fprintf(&w.out, format+"\n", args...) }
@@ -60,6 +71,29 @@ func (o options) duration(name string) time.Duration {
 func (o options) int(name string) int {
 	n, _ := strconv.Atoi(o[name])
 	return n
+}
+
+// tokens reads an amount of the budget that rate= defines.
+func (o options) tokens(name string) map[string]int64 {
+	if o[name] == "" {
+		return nil
+	}
+	return map[string]int64{"tokens": int64(o.int(name))}
+}
+
+func (o options) limits() *Limits {
+	comma := func(r rune) bool { return r == ',' }
+	l := &Limits{Slots: strings.FieldsFunc(o["slots"], comma), DisabledSlots: strings.FieldsFunc(o["disabled"], comma), Budgets: map[string]Budget{}}
+	for option, name := range map[string]string{"rate": "tokens", "requests": "requests"} {
+		if amount, per, ok := strings.Cut(o[option], "/"); ok {
+			rate := options{"amount": amount, "per": per}
+			l.Budgets[name] = Budget{Amount: int64(rate.int("amount")), Per: rate.duration("per"), Burst: int64(o.int("burst"))}
+		}
+	}
+	if o["acme"] != "" {
+		l.ShareOverrides = map[string]int{"acme": o.int("acme")}
+	}
+	return l
 }
 
 func (w *scripted) run(t *testing.T, line string) {
@@ -93,15 +127,29 @@ func (w *scripted) run(t *testing.T, line string) {
 		w.Rest(w.now + d)
 	case "new":
 		w.take()
+		format := w.format
 		w.State = New(3)
+		w.SetFormat(format)
 		err = w.Load(w.now, 0, w.records)
-	case "put":
-		err = w.put(first, o)
+	case "format":
+		w.SetFormat(int(first[0] - '0'))
+	case "data":
+		w.EmptyBudgets()
+	case "put", "template":
+		err = w.put(verb, first, o)
+	case "untemplate":
+		err = w.DeleteTemplate(w.now, first, Condition{})
+	case "revoke":
+		_, err = w.Revoke(w.now, "", first, o["reason"])
+	case "why":
+		sem, _ := w.Semaphore(w.now, first)
+		text, _ := json.Marshal(sem.Status.Obstacle)
+		w.print("%s%s", text, map[bool]string{true: ", held unusually long"}[sem.Status.HeldLong])
 	case "acquire":
 		w.acquire(id, words[1:], o)
 	case "release":
 		var r Released
-		if r, err = w.Release(w.now, ref, o.int("keep")); err == nil {
+		if r, err = w.ReleaseWith(w.now, ref, o.int("keep"), Usage{o.tokens("used"), o.duration("backoff")}); err == nil {
 			w.print("released, %d held%s", r.Weight, map[bool]string{true: ", again"}[r.Again])
 		}
 	case "renew":
@@ -150,12 +198,17 @@ func (w *scripted) run(t *testing.T, line string) {
 	w.take()
 }
 
-func (w *scripted) put(name string, o options) error {
+func (w *scripted) put(verb, name string, o options) error {
 	_, paused := o["paused"]
 	_, absent := o["if_absent"]
 	d := Definition{
 		Limit: o.int("limit"), TTL: o.duration("ttl"), TTLMax: o.duration("ttl_max"), MaxWaiters: o.int("max_waiters"), MinHold: o.duration("min_hold"),
 		ShareBy: o["share_by"], ShareMax: o.int("share_max"), HoldMax: o.duration("hold_max"), ExpiresIn: o.duration("expires_in"), Paused: paused, Policy: Binding{Name: o["policy"]},
+		Limits: o.limits(),
+	}
+	if verb == "template" {
+		_, _, err := w.PutTemplate(w.now, time.Time{}, name, d, Condition{IfRev: int64(o.int("if_rev"))}, "")
+		return err
 	}
 	sem, created, err := w.Put(w.now, time.Time{}, name, d, Condition{IfRev: int64(o.int("if_rev")), IfAbsent: absent}, o["by"])
 	if err == nil {
@@ -165,13 +218,15 @@ func (w *scripted) put(name string, o options) error {
 }
 
 func (w *scripted) acquire(id string, words []string, o options) {
-	known := []string{"wait", "ttl", "key", "by", "priority", "limit", "all_free", "arrival", "told", "weight", "supersede", "holders", "tenant"}
+	known := []string{"wait", "ttl", "key", "by", "priority", "limit", "all_free", "arrival", "told", "weight", "supersede", "holders", "tenant", "cost", "revocable"}
+	_, revocable := o["revocable"]
 	_, allFree := o["all_free"]
 	_, holders := o["holders"]
 	a := Acquire{
 		Supersede: o["supersede"], SupersedeHolders: holders, Attributes: map[string]string{"tenant": o["tenant"]},
 		ID: id, Key: o["key"], AllFree: allFree, Wait: o.duration("wait"), TTL: o.duration("ttl"), Priority: o.int("priority"), Limit: o.int("limit"),
 		Holder: Holder{Principal: o["by"]}, Arrival: o.duration("arrival"), Told: cmp.Or(o.duration("told"), Never),
+		Cost: o.tokens("cost"), Revocable: revocable,
 	}
 	for _, word := range words {
 		name, permits, some := strings.Cut(word, "=")
@@ -203,6 +258,17 @@ func (w *scripted) status(name string) error {
 	if s.NextEnd > 0 {
 		w.print("next end in %v", s.NextEnd)
 	}
+	if d := s.Detail; d != nil {
+		for _, b := range d.Budgets {
+			w.print("%d %s", b.Balance, b.Name)
+		}
+		for _, sh := range d.Shares {
+			w.print("%+v", sh)
+		}
+		for _, slot := range d.Slots {
+			w.print("%+v", slot)
+		}
+	}
 	if s.Stalled {
 		w.print("stalled")
 	}
@@ -219,7 +285,7 @@ func rests(d time.Duration) string {
 func (w *scripted) lease(l *Lease) string {
 	text := l.ID
 	for _, p := range l.Permits {
-		text += fmt.Sprintf(" %s[%s]", p.Semaphore, p.Slots)
+		text += fmt.Sprintf(" %s[%s]%s", p.Semaphore, p.Slots, strings.Join(p.SlotNames, ","))
 	}
 	if l.End == Never {
 		text += " until released"
@@ -248,6 +314,8 @@ func (w *scripted) take() {
 		case e.Refused != nil:
 			r := e.Refused
 			w.print("%s < refused by %s: %d of %d in use, %d wait, %d ahead, retry after %v", e.ID, r.Semaphore, r.InUse, r.Limit, r.Waiting, r.Ahead, r.RetryAfter)
+		case e.Revoked != nil:
+			w.print("revoked %s: %s", w.lease(e.Revoked), e.Revoked.RevokeReason)
 		case e.Failed != nil:
 			w.print("%s < %s: %s", e.ID, e.Failed.Kind, e.Failed.Detail)
 		default:

@@ -1,0 +1,191 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+// scaleRows show that no step of the leader grows with the size of the state.
+var scaleRows = []row{
+	{"several", "a release with 1,000 requests for two semaphores, and with 10,000", func(b *bench) { b.tenfold(1000, releaseAmongSeveral) }},
+	{"list", "listing one semaphore's lease among 10,000 others, and among 100,000", func(b *bench) { b.tenfold(10_000, listOneLease) }},
+	{"edit", "editing a description with 10,000 waiters, and with 100,000", func(b *bench) { b.tenfold(10_000, editDescription) }},
+	{"supersede", "superseding among 500 holders, and among 5,000", func(b *bench) { b.tenfold(500, supersedeAmongHolders) }},
+	{"stall-waiters", "longest stall of the leader with 100,000 waiters, engine in memory", func(b *bench) { b.stalls(1, 1) }},
+	{"stall-shares", "the same with 100,000 shares", func(b *bench) { b.stalls(1, 100_000) }},
+	{"stall-semaphores", "the same with 100,000 semaphores", func(b *bench) { b.stalls(100_000, 1) }},
+}
+
+// rules is the leader's state without nodes and clients. Its clock stands still.
+type rules struct {
+	*semaphore.State
+	*bench
+	calls int
+}
+
+func (r *rules) acquire(a semaphore.Acquire, names ...string) {
+	r.calls++
+	a.ID, a.Wait, a.Limit = strconv.Itoa(r.calls), time.Hour, max(a.Limit, 1)
+	for _, name := range names {
+		a.Wants = append(a.Wants, semaphore.Want{Semaphore: name, Permits: 1})
+	}
+	r.Acquire(0, a)
+}
+
+// tenfold compares an operation at a size and at ten times that size. The two take turns, and the medians count.
+func (b *bench) tenfold(size int, prepare func(r *rules, size int) (operation func())) {
+	const rounds, repeats = 101, 200
+	var took [2][]time.Duration
+	small, large := prepare(&rules{State: semaphore.New(10), bench: b}, size), prepare(&rules{State: semaphore.New(10), bench: b}, 10*size)
+	for range rounds {
+		for i, operation := range []func(){small, large} {
+			began := time.Now()
+			for range repeats {
+				operation()
+			}
+			took[i] = append(took[i], time.Since(began)/repeats)
+		}
+	}
+	slices.Sort(took[0])
+	slices.Sort(took[1])
+	b.atMost(1.5, float64(took[1][rounds/2])/float64(took[0][rounds/2]), "x")
+	b.note = fmt.Sprint(took[0][rounds/2], " and ", took[1][rounds/2])
+}
+
+// releaseAmongSeveral keeps C held, with a waiter for C and one for A and C. Whoever releases A, B or both asks for them again.
+func releaseAmongSeveral(r *rules, size int) func() {
+	r.acquire(semaphore.Acquire{}, "C")
+	r.Take()
+	for _, names := range slices.Concat([][]string{{"A"}, {"B"}, {"C"}, {"A", "C"}}, slices.Repeat([][]string{{"A", "B"}, {"A"}, {"B"}}, size)) {
+		r.acquire(semaphore.Acquire{}, names...)
+	}
+	var held []*semaphore.Lease
+	return func() {
+		_, events := r.Take()
+		for _, e := range events {
+			if e.Granted != nil {
+				held = append(held, e.Granted)
+			}
+		}
+		var names []string
+		for _, p := range held[0].Permits {
+			names = append(names, p.Semaphore)
+		}
+		r.acquire(semaphore.Acquire{}, names...)
+		_, err := r.Release(0, semaphore.Ref{ID: held[0].ID}, 0)
+		r.check(err)
+		held = held[1:]
+	}
+}
+
+func listOneLease(r *rules, size int) func() {
+	for range size {
+		r.acquire(semaphore.Acquire{Limit: size}, "others")
+	}
+	r.acquire(semaphore.Acquire{}, "db")
+	return func() {
+		_, _, err := r.Leases(0, "db", "", 0, 0, 100)
+		r.check(err)
+	}
+}
+
+func editDescription(r *rules, size int) func() {
+	for range size + 1 {
+		r.acquire(semaphore.Acquire{}, "db")
+	}
+	return func() {
+		r.calls++
+		_, _, err := r.Put(0, time.Time{}, "db", semaphore.Definition{Limit: 1, Description: strconv.Itoa(r.calls)}, semaphore.Condition{}, "")
+		r.check(err)
+		r.Take()
+	}
+}
+
+func supersedeAmongHolders(r *rules, size int) func() {
+	supersede := func() {
+		r.acquire(semaphore.Acquire{Limit: size, Supersede: "main"}, "db")
+		r.Take()
+	}
+	for range size {
+		supersede()
+	}
+	return supersede
+}
+
+// stalls spreads 100,000 requests over semaphores and shares, and measures for how long the leader does not answer.
+func (b *bench) stalls(semaphores, shares int) {
+	ctx := context.Background()
+	e, err := engine.Open(engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}})
+	b.check(err)
+	defer e.Close()
+	b.check(e.Ready(ctx))
+	define := func(limit int) {
+		d := engine.Definition{Limit: limit, TTL: time.Hour}
+		if shares > 1 {
+			d.ShareBy, d.ShareMax = "user", limit
+		}
+		_, _, err := e.PutTemplate(ctx, "*", d, engine.Condition{}, "")
+		b.check(err)
+	}
+	define(2)
+	requests := make([]*engine.Request, 100_000)
+	for from := 0; from < len(requests); from += 1000 {
+		var answered sync.WaitGroup
+		for i := from; i < from+1000; i++ {
+			answered.Add(1)
+			done := sync.OnceFunc(answered.Done)
+			requests[i] = e.Ask(engine.Acquire{
+				Wants: []engine.Want{{Semaphore: strconv.Itoa(i % semaphores), Permits: 1}}, Wait: time.Hour, Holder: engine.Holder{Principal: strconv.Itoa(i % shares)},
+			}, "", false, func(event engine.Event) {
+				b.check(event.Failed)
+				done()
+			})
+		}
+		answered.Wait()
+	}
+	b.longestStall(e, "ms scrape", func() { // as the server reads the semaphores
+		for after, more := "", true; more; {
+			var page []engine.Semaphore
+			page, more, err = e.Semaphores(ctx, "", after, 100)
+			b.check(err)
+			after = page[len(page)-1].Name
+		}
+	})
+	b.longestStall(e, "ms template", func() { define(1) })
+	b.longestStall(e, "ms positions", func() { // so many leave that all others hear of it
+		for part := range slices.Chunk(requests[2:11_000], 50) {
+			for _, r := range part {
+				r.Cancel()
+			}
+			time.Sleep(time.Millisecond)
+		}
+	})
+}
+
+// longestStall asks the leader every millisecond during some work and the three seconds after it.
+func (b *bench) longestStall(e *engine.Engine, unit string, work func()) {
+	runtime.GC() // of what came before
+	working, stop := context.WithCancel(context.Background())
+	go func() {
+		defer stop()
+		work()
+		time.Sleep(3 * time.Second)
+	}()
+	var longest time.Duration
+	for ; working.Err() == nil; time.Sleep(time.Millisecond) {
+		began := time.Now()
+		_, err := e.Templates(context.Background())
+		b.check(err)
+		longest = max(longest, time.Since(began))
+	}
+	b.atMost(10, longest.Seconds()*1000, unit)
+}

@@ -1,0 +1,32 @@
+package engine
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestARevokedHolderIsToldOnceAndKeepsItsPermitThroughAFailover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, nodes, now := newNetwork(), memories(3), since()
+		a := n.start(t, "a", nodes, Config{Now: now})
+		b := n.start(t, "b", nodes, Config{Now: now})
+		holder := ask(b, one("db", 0), true)
+		lease, began := holder.granted(t), time.Now()
+		waiter := ask(b, one("db", time.Hour), true)
+		n.cut("a") // so b misses it
+		if _, err := a.Revoke(t.Context(), "db", lease.ID, "stuck"); err != nil {
+			t.Fatal(err)
+		}
+		a.Close()
+		if e := <-holder.events; e.Revoked == nil || e.Revoked.RevokeReason != "stuck" || time.Since(began) > time.Second {
+			t.Fatalf("%+v after %v", e, time.Since(began))
+		}
+		if waiter.granted(t); time.Since(began) < lease.TTL {
+			t.Errorf("the permit was free after %v", time.Since(began))
+		}
+		if e := <-holder.events; e.Lost != "expired" {
+			t.Errorf("%+v, want the lease to expire", e)
+		}
+	})
+}

@@ -1,0 +1,108 @@
+package semaphore
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// A state that is saved and loaded at any point answers calls about leases as the original does, late and repeated ones included.
+func TestSimulationOfSavingAndLoading(t *testing.T) {
+	t.Parallel()
+	for seed := range *simSeeds {
+		n := rand.New(rand.NewPCG(seed, 2)).IntN
+		original, loaded := newScripted(), newScripted()
+		calls := []string{fmt.Sprint("format ", 2+min(seed%4, 1)), "put db limit=3"}
+		for i := range 400 {
+			id := fmt.Sprint("r", i/4+n(4))
+			acquire := fmt.Sprintf("%s: acquire db=%d key=k%d tenant=%d cost=3", id, 1+n(9)/8, i/30+n(4), n(9)/8)
+			calls = append(calls, []string{
+				acquire, acquire, acquire, acquire, "cancel " + id + " keep", "cancel " + id, "release " + id + " used=1", "release " + id + " keep=1",
+				"attach " + id, "renew " + id + " attach=1", "revoke " + id, "break " + id, "leave " + id + " grace=2s", "leases", "status db",
+				fmt.Sprintf("after %ds", n(12)),
+				"put db " + []string{"limit=3 min_hold=5s", "slots=a,b,c", "slots=d,b,a disabled=b", "limit=3 rate=9/1m", "limit=3 share_by=tenant share_max=2"}[n(5)],
+			}[n(17)])
+		}
+		for i, call := range calls {
+			if n(4) == 0 {
+				loaded.run(t, "new leader")
+			}
+			if want, got := original.do(t, call), loaded.do(t, call); got != want {
+				t.Fatalf("seed %d, after\n%s\nthe loaded state says\n%sthe original\n%s", seed, strings.Join(calls[max(0, i-20):i+1], "\n"), got, want)
+			}
+		}
+	}
+}
+
+func TestFingerprintsAreThoseOfFormat2(t *testing.T) {
+	t.Parallel()
+	for _, a := range []Acquire{
+		{Wants: []Want{{Semaphore: "db", Permits: 1}}},
+		{Wants: []Want{{Semaphore: "db"}}, AllFree: true, TTL: Never, Priority: -3, Limit: 7},
+		{Wants: []Want{{Semaphore: `a"<\&>`, Permits: 2}, {Semaphore: "ü🙂", Permits: 1}}, Attributes: map[string]string{"z": "\n\u2028\x7f\xff", "a": ""}},
+	} {
+		hash := fnv.New64a()
+		if err := json.NewEncoder(hash).Encode(a); err != nil {
+			t.Fatal(err)
+		}
+		slices.Reverse(a.Wants)
+		if got, want := a.fingerprint(false), hash.Sum64()&^1; got != want {
+			t.Errorf("%+v: %x, want %x", a, got, want)
+		}
+	}
+}
+
+func TestOtherClientsDoNotEvictAReleasedKey(t *testing.T) {
+	t.Parallel()
+	w := newScripted()
+	w.do(t, "a: acquire db limit=1 key=mine", "release a")
+	for i := range EndedMax + 1000 {
+		id := fmt.Sprint(i)
+		w.Acquire(w.now, Acquire{ID: id, Wants: []Want{{Semaphore: "db", Permits: 1}}})
+		if w.Cancel(w.now, id, false); i%1000 == 0 {
+			changes, _ := w.Take()
+			keep(w.records, changes)
+		}
+	}
+	w.do(t, "new leader", "after 59s")
+	if got := w.do(t, "b: acquire db limit=1 key=mine"); !strings.Contains(got, "lease_released") || len(w.records) > 200 {
+		t.Errorf("%s, with %d records", got, len(w.records))
+	}
+}
+
+func TestADamagedRecordIsReportedAndKept(t *testing.T) {
+	t.Parallel()
+	w := newScripted()
+	w.do(t, "template db* limit=2 rate=5/1s", "a: acquire db", "b: acquire db", "release b")
+	for key, value := range w.records {
+		if err := CheckRecord(key, value); err != nil {
+			t.Error(err)
+		}
+		w.records[key] = value + "x"
+		s := New(1)
+		err := s.Load(w.now, 0, w.records)
+		if changes, _ := s.Take(); !errors.Is(err, ErrDamaged) || CheckRecord(key, value+"x") == nil || slices.ContainsFunc(changes, func(c Change) bool { return c.Value == "" }) {
+			t.Errorf("%s: %v, and then %v", key, err, changes)
+		}
+		w.records[key] = value
+	}
+}
+
+func TestFormat2HasOnlyTheRecordsOfItsRelease(t *testing.T) {
+	t.Parallel()
+	w := newScripted()
+	w.do(t, "format 2", "a: acquire db limit=1 key=k", "release a", "data lost")
+	for _, call := range []string{"put db limit=1 rate=1/1s", "put db slots=a", "put db limit=1 policy=builtin:size", "template x* limit=1", "revoke a"} {
+		if got := w.do(t, call); !strings.Contains(got, "permitd upgrade finish") {
+			t.Errorf("%s: %s", call, got)
+		}
+	}
+	if w.do(t, "after 1s"); len(w.records) != 4 || w.records["l/a"] == "" {
+		t.Errorf("%q", w.records)
+	}
+}
