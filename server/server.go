@@ -320,6 +320,8 @@ func (s *Server) routes() {
 	handle("POST "+fleetlockPath+"steady-state", scopeLease, leader(s.steadyState))
 
 	handle("GET /v1/nodes", scopeRead, s.showNodes)
+	handle("GET /v1/upgrade", scopeRead, s.showUpgrade)
+	handle("POST /v1/upgrade/finish", scopeOperate, ofAll(s.finishUpgrade))
 	handle("POST /v1/nodes/recover", scopeOperate, ofAll(s.recoverNodes))
 
 	const ofPolicy = "/v1/policies/:name"

@@ -220,7 +220,11 @@ func (r *Replica) rule(p Promise, base Last, at time.Duration, cold bool) {
 	t.promise, t.first = p, r.history.newest().Number+1
 	var first []Entry
 	if fresh {
-		t.rests = r.rests(t.Clock(), cold && (base != Last{} || r.newest != Last{}))
+		forgotten := cold && (base != Last{} || r.newest != Last{})
+		if forgotten {
+			first = append(first, Entry{KeyIncomplete, "1"})
+		}
+		t.rests = r.rests(t.Clock(), forgotten)
 		r.secret = cmp.Or(r.history.state[KeySecret], r.secret, rand.Text())
 		first = append(first, Entry{KeyRests, milliseconds(t.rests)}, Entry{KeySecret, r.secret})
 	}

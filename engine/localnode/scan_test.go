@@ -1,0 +1,104 @@
+package localnode_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine/localnode"
+	"github.com/permitd/permitd/engine/quorum"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// writeRandomly grows and shrinks a state, and calls each with the file and the state after every batch.
+func writeRandomly(t *testing.T, batches, keys int, each func(file []byte, state map[string]string)) {
+	random, n, state := rand.New(rand.NewPCG(1, 2)), open(t, t.TempDir()), map[string]string{}
+	conn, p, err := filled(t.Context(), n)
+	must(t, err)
+	for i := range batches {
+		var batch []quorum.Entry
+		from := random.IntN(keys)
+		for k := range random.IntN(keys) {
+			e := quorum.Entry{Key: fmt.Sprintf("%060d", (from+k)%keys)}
+			delete(state, e.Key)
+			if i%3 != 2 && random.IntN(4) > 0 {
+				e.Value = strings.Repeat(fmt.Sprint(i%10), 1+random.IntN(1<<random.IntN(14)))
+				state[e.Key] = e.Value
+			}
+			batch = append(batch, e)
+		}
+		must(t, conn.Write(t.Context(), p, last(i), last(i+1), batch))
+		file, err := os.ReadFile(n.Name())
+		must(t, err)
+		each(file, state)
+	}
+}
+
+func TestASoundFileIsNeverTakenForDamaged(t *testing.T) {
+	path := localnode.Path(t.TempDir())
+	writeRandomly(t, 60, 1500, func(file []byte, state map[string]string) {
+		must(t, os.WriteFile(path, file, 0o600))
+		if image, err := localnode.ReadFile(path); err != nil || !maps.Equal(image.State, state) {
+			t.Fatalf("%d of %d entries: %v", len(image.State), len(state), err)
+		}
+	})
+}
+
+// Changed entries are left to the checksum of package quorum. All other damage must be refused here, or be harmless.
+func TestDamageIsRefusedWithoutAPanicOrAWrite(t *testing.T) {
+	const batches = 5
+	var file []byte
+	writeRandomly(t, batches, 40, func(written []byte, _ map[string]string) { file = written })
+	dir, random, page := t.TempDir(), rand.New(rand.NewPCG(3, 4)), os.Getpagesize()
+	refused := func(damaged []byte) bool {
+		must(t, os.WriteFile(localnode.Path(dir), damaged, 0o600))
+		n, err := localnode.Open(localnode.Config{Dir: dir})
+		if err != nil {
+			after, _ := os.ReadFile(localnode.Path(dir))
+			if !errors.Is(err, quorum.ErrDamaged) || !strings.Contains(err.Error(), dir) || !bytes.Equal(after, damaged) {
+				t.Fatal(err)
+			}
+			return true
+		}
+		defer func() { must(t, n.Close()) }()
+		conn, _ := n.Connect(t.Context())
+		if record, err := conn.Record(t.Context()); err != nil || !record.Remembers || record.Last != last(batches) {
+			t.Fatalf("%+v, %v", record, err)
+		}
+		return false
+	}
+	for _, size := range []int{0, 1, page, 2 * page, 4*page + 1} {
+		if !refused(file[:size]) {
+			t.Errorf("cut to %d bytes, it opens", size)
+		}
+	}
+	for _, text := range []string{`"whole"`, `"Number":5`, "record", "state 1"} {
+		if !refused(bytes.ReplaceAll(file, []byte(text), []byte(text[:len(text)-1]+"7"))) {
+			t.Errorf("with %s changed, it opens", text)
+		}
+	}
+	for at := 0; at < len(bytes.TrimRight(file, "\x00")); at += page {
+		zeroed := slices.Clone(file)
+		clear(zeroed[at : at+page])
+		if !refused(zeroed) {
+			continue // a free page, or the middle of a value
+		}
+		for range 40 {
+			flipped := slices.Clone(file)
+			flipped[at+random.IntN(128)] ^= 1 << random.IntN(8)
+			refused(flipped)
+		}
+	}
+}
