@@ -94,6 +94,7 @@ func newRoot() *cobra.Command {
 		}
 	}
 	root.AddCommand(newVersion())
+	addDeprecated(root)
 	return root
 }
 

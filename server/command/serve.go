@@ -59,6 +59,8 @@ type serving struct {
 	maxSemaphores       int
 	declare             string
 	logRequests         bool
+	oldServersStopped   bool
+	deprecated          deprecatedServing
 
 	declared chan *declaration // of --declare: the newest that was read, and is not declared yet
 	own      string            // a token that this process gives itself for that
@@ -100,6 +102,8 @@ func newServe() *cobra.Command {
 	flags.StringVar(&s.declare, "declare", "", "YAML file of semaphores and policies to declare at the start and when it changes, as permitd import does")
 	flags.IntVar(&s.maxSemaphores, "max-semaphores", 100_000, "how many semaphores requests may create")
 	flags.BoolVar(&s.logRequests, "log-requests", false, "log each request, but for health checks")
+	flags.BoolVar(&s.oldServersStopped, "old-servers-stopped", false, "confirm that no server of release 5a33b60 runs, so that its data on Redis can be migrated")
+	s.deprecated.addFlags(cmd)
 	twins(flags)
 	return cmd
 }
@@ -149,6 +153,9 @@ func (s *serving) serve(ctx context.Context, stdout, stderr io.Writer) (err erro
 	if cfg.TrustedProxies, err = prefixes(s.proxies); err != nil {
 		return err
 	}
+	if err := s.deprecated.apply(&cfg, log); err != nil {
+		return err
+	}
 	files, err := s.readFiles(&cfg)
 	if err != nil {
 		return err
@@ -170,7 +177,8 @@ func (s *serving) serve(ctx context.Context, stdout, stderr io.Writer) (err erro
 		}
 	}()
 	cfg.Advertise = s.reachableAt(l.Addr())
-	if cfg.Policies, err = policies.New(policies.Config{Log: log}); err != nil {
+	cfg.Engine.Seed = s.migrateFormat1(cfg.Engine.Nodes, log)
+	if cfg.Policies, err = policies.New(policies.Config{Engine: s.deprecated.wasmEngine.Engine, Log: log}); err != nil {
 		return &exitError{exitInternal, fmt.Errorf("policies: %w", err)}
 	}
 	defer func() { _ = cfg.Policies.Close() }() // the server has closed it, unless the start failed

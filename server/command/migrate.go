@@ -1,0 +1,79 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/redisnode"
+	"github.com/permitd/permitd/server/internal/format1"
+)
+
+// migrateFormat1 returns the engine's Seed, which converts the data of release 5a33b60 if there is any. The engine calls it
+// only for nodes that never had a state, and stores the result atomically.
+func (s *serving) migrateFormat1(nodes []engine.Node, log *slog.Logger) func(context.Context) (map[string]string, error) {
+	return func(ctx context.Context) (map[string]string, error) {
+		state, err := s.readFormat1(ctx, nodes)
+		for isConnectionError(err) {
+			log.Warn("cannot check Redis for data of release 5a33b60; retrying", "error", err)
+			select {
+			case <-ctx.Done():
+				return nil, ctx.Err()
+			case <-time.After(time.Second):
+			}
+			state, err = s.readFormat1(ctx, nodes)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("migrating the data of release 5a33b60: %w", err)
+		}
+		if state == nil {
+			return nil, nil
+		}
+		log.Info("migrating the data of release 5a33b60", "semaphores", state.Semaphores, "leases", state.Leases, "policies", state.Policies)
+		if state.Pause > 0 {
+			log.Warn("grants are paused until unknown leases have expired", "for", state.Pause.Round(time.Second), "reason", state.PauseReason)
+		}
+		return state.Records, nil
+	}
+}
+
+func isConnectionError(err error) bool {
+	_, network := errors.AsType[*net.OpError](err)
+	return network || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, context.DeadlineExceeded) ||
+		redis.IsLoadingError(err) || redis.IsMaxClientsError(err)
+}
+
+// readFormat1 returns nil if there is no such data.
+func (s *serving) readFormat1(ctx context.Context, nodes []engine.Node) (*format1.State, error) {
+	if len(s.redis) == 0 && s.data != inMemory && format1.InDirectory(s.data) {
+		return format1.ReadDirectory(s.data)
+	}
+	var clients []*redis.Client
+	prefix, found := cmp.Or(s.prefix, "permitd"), false
+	for _, node := range nodes {
+		if node, ok := node.(*redisnode.Node); ok {
+			c := node.NewClient()
+			defer func() { _ = c.Close() }() // it only reads
+			has, err := format1.OnRedis(ctx, c, prefix)
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", node.Name(), err)
+			}
+			clients, found = append(clients, c), found || has
+		}
+	}
+	switch {
+	case !found:
+		return nil, nil
+	case !s.oldServersStopped:
+		return nil, errors.New("its servers would grant the same permits as this one: stop all of them, then start with --old-servers-stopped")
+	}
+	return format1.ReadRedis(ctx, clients, prefix, s.durable)
+}
