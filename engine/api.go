@@ -43,6 +43,7 @@ const Never = semaphore.Never
 type Config struct {
 	Nodes         []Node               // required, an odd number
 	Announce      string               // how other replicas reach this one, for their Dial; "" if there are none
+	AnnounceFunc  func() string        // see quorum.Config
 	Dial          Dial                 // connects to the leader when that is another replica; nil: there are no others
 	Weigh         Weigh                // asks the policies; nil: semaphores with a policy refuse all requests
 	MaxSemaphores int                  // that may be created on use; 100,000

@@ -34,6 +34,7 @@ type clients struct {
 	pinger     *time.Timer
 	closed     bool
 	clock      clock
+	restsUntil time.Duration       // as the last ping was told
 	n          int64               // of the last command
 	calls      map[int64]*call     // that are not answered
 	kept       map[string]*Request // by lease ID: what this replica renews
@@ -196,6 +197,9 @@ func (c *clients) hear(answers []answer) {
 			continue // it was answered before, or nobody waits any more
 		}
 		c.clock.learn(call.sent, now, a.Clock)
+		if call.command.Ping {
+			c.restsUntil = a.RestsUntil
+		}
 		if a.Waiting == nil {
 			delete(c.calls, a.N)
 		}

@@ -46,7 +46,7 @@ func Open(cfg Config) (*Engine, error) {
 	var err error
 	e.quorum, err = quorum.Open(quorum.Config{
 		Nodes: cfg.Nodes, Announce: cfg.Announce, Lead: e.lead, Durable: cfg.Durable, Now: cfg.Now, Log: cfg.Log,
-		Seed: cfg.Seed, Check: semaphore.CheckRecord,
+		Seed: cfg.Seed, AnnounceFunc: cfg.AnnounceFunc, Check: semaphore.CheckRecord,
 	})
 	if err != nil {
 		e.clients.close()
@@ -90,15 +90,6 @@ func (e *Engine) Leaderless() bool {
 
 // Nodes returns the state of each node.
 func (e *Engine) Nodes() []NodeStatus { return e.quorum.Nodes() }
-
-// Resting is for how long this replica, if it leads, grants nothing: the nodes had lost their memory, and leases that may have been
-// forgotten must end first.
-func (e *Engine) Resting() time.Duration {
-	if l := e.leader(); l != nil {
-		return max(0, l.reign.RestsUntil()-l.reign.Clock())
-	}
-	return 0
-}
 
 // Recover gives up nodes that are lost for good, by name, so that the others may start without them. Use it only when the
 // lost nodes will never come back with their data: what they alone knew is gone.

@@ -110,6 +110,7 @@ func (l *leader) join(p *peer) {
 		}
 	}
 	l.peers[p] = true
+	l.reportPeers()
 	l.inbox = append(l.inbox, item{step: func(now time.Duration) {
 		for _, lease := range l.state.Revoked() { // the last leader may not have got that far
 			l.out.add(p, answer{Clock: now, Revoked: lease})
@@ -122,6 +123,7 @@ func (l *leader) join(p *peer) {
 func (l *leader) part(p *peer) {
 	l.mu.Lock()
 	delete(l.peers, p)
+	l.reportPeers()
 	l.mu.Unlock()
 	l.push(item{step: func(now time.Duration) {
 		for id, r := range l.requests {
@@ -187,6 +189,7 @@ func (l *leader) round() {
 	inbox := l.inbox
 	l.inbox = l.taken
 	l.mu.Unlock()
+	l.checkRoom()
 	now := l.reign.Clock()
 	for i := range inbox {
 		if inbox[i].step != nil {
@@ -255,7 +258,9 @@ func (l *leader) apply(now time.Duration, from *peer, c *command) {
 		var lease semaphore.Lease
 		lease, err = l.state.Attach(now, *c.Attach)
 		a.Lease = &lease
-	case !c.Ping:
+	case c.Ping:
+		a.RestsUntil = l.reign.RestsUntil()
+	default:
 		err = errUnknownCommand
 	}
 	if err != nil {

@@ -58,6 +58,8 @@ type answer struct {
 	Lost     *lost               `json:"lost,omitempty"`
 	Revoked  *semaphore.Lease    `json:"revoked,omitempty"` // without N, as Lost
 	Took     Took                `json:"took,omitzero"`     // with the end of an acquire
+
+	RestsUntil time.Duration `json:"rests_until,omitempty"` // to a ping: see quorum.Reign
 }
 
 type lost struct {

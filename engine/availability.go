@@ -1,0 +1,60 @@
+package engine
+
+import (
+	"context"
+	"time"
+)
+
+// ErrNodesFull refuses a new request while the nodes are at their memory limit. Those in line, renewals and releases go on.
+var ErrNodesFull = &Error{
+	Kind:   "nodes_full",
+	Detail: "the Redis nodes are at their maxmemory; try again when leases have ended, or raise it",
+}
+
+// Full reports that this replica leads and refuses new requests with ErrNodesFull.
+func (e *Engine) Full() bool {
+	l := e.leader()
+	return l != nil && l.reign.Full()
+}
+
+// checkRoom keeps the state from growing on nodes that are full.
+func (l *leader) checkRoom() {
+	if l.reign.Full() {
+		l.state.RefuseNew(ErrNodesFull)
+	} else {
+		l.state.RefuseNew(nil)
+	}
+}
+
+// Resting is for how long the leader grants nothing: the nodes lost data, and leases that may be missing must expire first. Another
+// replica learns of a change within a second. It is 0 without a leader.
+func (e *Engine) Resting() time.Duration {
+	if l := e.leader(); l != nil {
+		return max(0, l.reign.RestsUntil()-l.reign.Clock())
+	}
+	c := &e.clients
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.link == nil {
+		return 0
+	}
+	return max(0, c.restsUntil-c.clock.latest(c.now()))
+}
+
+// Resume ends the time of Resting, also for later leaders, and returns how much of it was left. If holders of lost leases are
+// still at work, limits may be exceeded. ErrNotLeader unless this replica leads.
+func (e *Engine) Resume(ctx context.Context) (skipped time.Duration, _ error) {
+	return do(ctx, e, true, func(l *leader, now time.Duration) (time.Duration, error) {
+		left := max(0, l.reign.RestsUntil()-now)
+		l.reign.EndRest()
+		l.state.Rest(now)
+		return left, nil
+	})
+}
+
+// reportPeers lets the other replicas know if none of them is connected, so that one that can be reached takes over. mu is held.
+func (l *leader) reportPeers() {
+	if l.cfg.Dial != nil {
+		l.reign.SetSolo(len(l.peers) == 1)
+	}
+}

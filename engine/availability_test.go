@@ -1,0 +1,60 @@
+package engine
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+)
+
+func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
+	for _, unreachable := range [][]string{{"a"}, {"a", "b"}} {
+		synctest.Test(t, func(t *testing.T) {
+			n, nodes, cfg := newNetwork(), memories(3), Config{Now: since()}
+			replicas := []*Engine{n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg), n.start(t, "c", nodes, cfg)}
+			lease := ask(replicas[0], one("db", 0), true).granted(t)
+			for _, name := range unreachable {
+				n.cut(name)
+			}
+			time.Sleep(15 * time.Second)
+			first, _ := replicas[2].Leader()
+			for range 2 {
+				for i, e := range replicas {
+					leader, _ := e.Leader()
+					if _, err := e.Renew(t.Context(), "db", lease.Secret, 0); err != nil || leader.Term != first.Term {
+						t.Errorf("without %v, replica %d: %v; %+v leads after %+v", unreachable, i, err, leader, first)
+					}
+				}
+				time.Sleep(time.Minute)
+			}
+		})
+	}
+}
+
+func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, nodes, cfg := newNetwork(), memories(1), Config{Now: since()}
+		a := n.start(t, "a", nodes, cfg)
+		long := one("long", 0)
+		long.TTL = time.Hour
+		ask(a, long, false).granted(t)
+		nodes[0].(*quorum.Memory).Restart(quorum.Snapshot{})
+		time.Sleep(5 * time.Second)
+		b := n.start(t, "b", nodes, cfg)
+		waiter := ask(b, one("db", time.Hour), false)
+		time.Sleep(5 * time.Second)
+		if a.Resting() < 59*time.Minute || b.Resting() < 59*time.Minute {
+			t.Fatalf("the pause is %v, and %v on the other replica", a.Resting(), b.Resting())
+		}
+		if skipped, err := a.Resume(t.Context()); err != nil || skipped < 59*time.Minute {
+			t.Fatal(skipped, err)
+		}
+		waiter.granted(t)
+		if time.Sleep(2 * time.Second); b.Resting() != 0 {
+			t.Error("the other replica still reports", b.Resting())
+		}
+		a.Close()
+		ask(b, one("next", time.Hour), false).granted(t)
+	})
+}
