@@ -53,7 +53,7 @@ type Semaphore struct {
 	Status     Status     `json:"status"`
 }
 
-// Status is what a semaphore does: limit = in use + cooling + available - over-committed.
+// Status is what a semaphore does: limit = in use + cooling + disabled + available - over-committed.
 type Status struct {
 	InUse         int   `json:"in_use"`
 	Cooling       int   `json:"cooling"`
@@ -67,7 +67,14 @@ type Status struct {
 	RestingMS     int64 `json:"resting_ms,omitempty"` // nothing is granted for so long: the nodes had lost their memory, and earlier leases must end first
 	Stalled       bool  `json:"stalled"`              // somebody waits, and nothing moves: probably a leak
 
-	Template string `json:"template,omitempty"` // the pattern of the template that defines it
+	Template   string   `json:"template,omitempty"`    // the pattern of the template that defines it
+	HeldLong   bool     `json:"held_long,omitempty"`   // somebody waits, and a holder that is alive has had its lease unusually long
+	Disabled   int      `json:"disabled,omitempty"`    // permits that would be available if their slots were enabled
+	BackoffMS  int64    `json:"backoff_ms,omitempty"`  // nothing is granted for so long, because a holder asked for it
+	Blocked    Obstacle `json:"blocked,omitzero"`      // why the first waiter waits
+	ShareCount int      `json:"share_count,omitempty"` // shares that hold permits or wait
+
+	*StatusDetail // nil without budgets, shares, and named or disabled slots
 }
 
 // Semaphore reads a semaphore.
@@ -110,6 +117,9 @@ type LeaseInfo struct {
 	AgeMS     int64     `json:"age_ms"`
 	EndsInMS  *int64    `json:"ends_in_ms,omitempty"` // if it is not renewed; nil: it lives until it is released
 	Cooling   bool      `json:"cooling,omitempty"`
+	Kept      bool      `json:"kept,omitempty"`    // it is renewed as long as its holder is connected
+	Revoked   bool      `json:"revoked,omitempty"` // its holder was told to stop
+	Share     string    `json:"share,omitempty"`
 }
 
 // LeaseFilter says which leases to list. Empty fields match all.
@@ -145,16 +155,18 @@ func (c *Client) Revoke(ctx context.Context, semaphore, id, reason string) (Leas
 
 // Waiter is a request in line.
 type Waiter struct {
-	ID        string         `json:"id"`
-	Ahead     int            `json:"ahead"`
-	Permits   map[string]int `json:"permits"`
-	Holder    string         `json:"holder"`
-	Principal string         `json:"principal"`
-	Address   string         `json:"address"`
-	Via       string         `json:"via"`
-	Priority  int            `json:"priority"`
-	WaitedMS  int64          `json:"waited_ms"`
-	Away      bool           `json:"away,omitempty"` // its client is gone, and the place is kept for a while
+	ID        string           `json:"id"`
+	Ahead     int              `json:"ahead"`
+	Permits   map[string]int   `json:"permits"`
+	Holder    string           `json:"holder"`
+	Principal string           `json:"principal"`
+	Address   string           `json:"address"`
+	Via       string           `json:"via"`
+	Priority  int              `json:"priority"`
+	WaitedMS  int64            `json:"waited_ms"`
+	Away      bool             `json:"away,omitempty"` // its client is gone, and the place is kept for a while
+	Share     string           `json:"share,omitempty"`
+	Cost      map[string]int64 `json:"cost,omitempty"` // by budget
 }
 
 // Waiters reads the line of a semaphore, in order, as far as one page has it.
@@ -180,6 +192,7 @@ type Event struct {
 	State     string    `json:"state,omitempty"` // of the node
 	Policy    string    `json:"policy,omitempty"`
 	SHA256    string    `json:"sha256,omitempty"`
+	Template  string    `json:"template,omitempty"` // its pattern
 	Reason    string    `json:"reason,omitempty"`
 }
 

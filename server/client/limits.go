@@ -22,6 +22,37 @@ type Budget struct {
 	Burst int64  `json:"burst,omitempty" yaml:"burst,omitempty"` // the most that it holds; the amount of Rate
 }
 
+// Obstacle says why a request waits.
+type Obstacle struct {
+	Cause    string `json:"cause"`               // permits, budget, backoff, share, reserved, paused, recovering, revoking or other_semaphore
+	Budget   string `json:"budget,omitempty"`    // that is short
+	Share    string `json:"share,omitempty"`     // that is at its cap
+	ShareMax int    `json:"share_max,omitempty"` // that cap
+}
+
+// StatusDetail is the state of a semaphore's budgets, shares and slots. Lists of semaphores have only the Balances.
+type StatusDetail struct {
+	Balances map[string]int64 `json:"balances,omitempty"` // what is left of each budget; negative: debt
+	Shares   []ShareStatus    `json:"shares,omitempty"`   // the 100 with the most waiters, then the most permits
+	Slots    []SlotStatus     `json:"slots,omitempty"`    // those that are named or disabled
+}
+
+// ShareStatus is a share that holds permits or waits.
+type ShareStatus struct {
+	Name    string `json:"name"`
+	Permits int    `json:"permits"` // in use or cooling
+	Waiting int    `json:"waiting"`
+	Max     int    `json:"max"` // its cap; 0: none
+}
+
+// SlotStatus is a slot that is named or disabled.
+type SlotStatus struct {
+	Number   int    `json:"number"`
+	Name     string `json:"name,omitempty"`
+	Taken    bool   `json:"taken"` // held or cooling
+	Disabled bool   `json:"disabled"`
+}
+
 // Template defines every semaphore that matches its pattern and is not declared.
 type Template struct {
 	Pattern    string     `json:"pattern"` // * stands for any text

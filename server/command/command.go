@@ -84,7 +84,7 @@ func newRoot() *cobra.Command {
 	}{
 		{"Take permits:", []*cobra.Command{newRun(), newProxy(), newAcquire(), newRenew(), newRelease()}},
 		{"Look:", []*cobra.Command{newLs(), newGet(), newWatch(), newPs(), newLine(), newEvents()}},
-		{"Change:", []*cobra.Command{newCreate(), newResize(), newPause(), newResume(), newDelete(), newBreak(), newExport(), newImport(), newPolicy()}},
+		{"Change:", []*cobra.Command{newCreate(), newResize(), newEdit(), newPause(), newResume(), newDelete(), newRevoke(), newBreak(), newTemplate(), newExport(), newImport(), newPolicy()}},
 		{"The server:", []*cobra.Command{newServe(), newNodes(), newToken(), newHealth(), newUpgrade(), newMove(), newRestore()}},
 	} {
 		root.AddGroup(&cobra.Group{ID: g.title, Title: g.title})

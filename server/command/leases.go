@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,7 +29,30 @@ func requests(flags *pflag.FlagSet, r *client.Request, attributes *[]string, wai
 	flags.StringVar(&r.Key, "key", "", "names the request: asking again with it takes over its place or its lease")
 	flags.StringArrayVar(attributes, "attr", nil, "KEY=VALUE for the semaphore's policy, and its --share-by; may be repeated")
 	flags.StringVar(&r.Supersede, "supersede", "", "a group: ends the waiting requests of the same group")
-	flags.BoolVar(&r.SupersedeHolders, "supersede-holders", false, "breaks their leases, too")
+	flags.BoolVar(&r.SupersedeHolders, "supersede-holders", false, "revokes their leases, too, and waits until they have ended")
+	funcFlag(flags, "cost", "`BUDGET=AMOUNT` that the work costs (default: 1 of each budget); may be repeated", amountsFlag(&r.Cost))
+}
+
+// amountsFlag returns the setter of a flag that adds BUDGET=AMOUNT pairs, separated by commas, to a map.
+func amountsFlag(amounts *map[string]int64) func(string) error {
+	return func(pairs string) error {
+		if *amounts == nil {
+			*amounts = map[string]int64{}
+		}
+		for pair := range strings.SplitSeq(pairs, ",") {
+			name, text, _ := strings.Cut(pair, "=")
+			name = strings.TrimSpace(name)
+			n, err := parse.Int64(text)
+			if err != nil || n < 0 || name == "" {
+				return errors.New("write BUDGET=AMOUNT with an integer of at least 0, such as tokens=12000")
+			}
+			if _, twice := (*amounts)[name]; twice {
+				return fmt.Errorf("%s is given twice", name)
+			}
+			(*amounts)[name] = n
+		}
+		return nil
+	}
 }
 
 // readWants reads NAME[=PERMITS] into a request, and returns the first name.
@@ -106,6 +130,9 @@ func newAcquire() *cobra.Command {
 				return err
 			}
 			limit := request.Wait + askTimeMax
+			if request.SupersedeHolders {
+				limit += time.Hour // revoked holders may take their TTL, and this is the default of ttl_max
+			}
 			request.Wait = cmp.Or(request.Wait, client.NoWait)
 			if cmd.Flags().Changed("ttl") && request.TTL == 0 {
 				request.TTL = client.Forever
@@ -188,14 +215,14 @@ func newRenew() *cobra.Command {
 }
 
 func newRelease() *cobra.Command {
-	r, keep := &remote{}, 0
+	r, options := &remote{}, client.ReleaseOptions{}
 	cmd := &cobra.Command{
 		Use:   "release LEASE",
 		Short: "Give permits back; doing it again changes nothing",
 		Args:  cobra.MatchAll(cobra.ExactArgs(1), isLease),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
-				released, err := c.Release(ctx, args[0], keep)
+				released, err := c.ReleaseWith(ctx, args[0], options)
 				if err == nil && r.json {
 					return printJSON(cmd.OutOrStdout(), released)
 				}
@@ -203,7 +230,9 @@ func newRelease() *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().IntVar(&keep, "keep", 0, "permits to keep")
+	cmd.Flags().IntVar(&options.Keep, "keep", 0, "permits to keep")
+	funcFlag(cmd.Flags(), "used", "`BUDGET=AMOUNT` that the work really cost; may be repeated", amountsFlag(&options.Used))
+	cmd.Flags().DurationVar(&options.Backoff, "backoff", 0, "the semaphore grants nothing for so long, at most its backoff_max")
 	r.prints(cmd)
 	return cmd
 }
@@ -232,7 +261,7 @@ func newPs() *cobra.Command {
 						rows = append(rows, leaseRow(&l, &p))
 					}
 				}
-				return printTable(cmd.OutOrStdout(), "SEMAPHORE ID PERMITS SLOTS HOLDER FROM AGE ENDS_IN", rows)
+				return printWideTable(cmd.OutOrStdout(), "SEMAPHORE ID PERMITS SLOTS HOLDER FROM AGE ENDS_IN", rows)
 			})
 		},
 	}
@@ -249,7 +278,26 @@ func leaseRow(l *client.LeaseInfo, p *client.Permits) []string {
 	} else if l.EndsInMS != nil {
 		ends = age(millis(*l.EndsInMS))
 	}
-	return []string{p.Semaphore, l.ID, strconv.Itoa(p.Weight), slots(p.Slots), l.Holder, l.Address, age(millis(l.AgeMS)), ends}
+	if l.Revoked && !l.Cooling {
+		ends += " (revoked)"
+	}
+	return []string{
+		p.Semaphore, l.ID, strconv.Itoa(p.Weight), cmp.Or(strings.Join(p.SlotNames, ","), slots(p.Slots)), l.Holder, l.Address, age(millis(l.AgeMS)), ends,
+		l.Share, formatAmounts(p.Cost),
+	}
+}
+
+// printWideTable prints rows that end in a share and a cost, without those of the last columns that are empty in all rows.
+func printWideTable(out io.Writer, header string, rows [][]string) error {
+	columns := strings.Fields(header + " SHARE COST")
+	width := len(columns)
+	for width > len(columns)-2 && !slices.ContainsFunc(rows, func(row []string) bool { return row[width-1] != "" }) {
+		width--
+	}
+	for i := range rows {
+		rows[i] = rows[i][:width]
+	}
+	return printTable(out, strings.Join(columns[:width], " "), rows)
 }
 
 // slots writes numbers of permits with runs shortened: 0-3,7.
@@ -268,13 +316,27 @@ func slots(numbers []int) string {
 	return strings.Join(parts, ",")
 }
 
+func newRevoke() *cobra.Command {
+	cmd := endCommand("revoke NAME ID", (*client.Client).Revoke)
+	cmd.Short = "Tell the holder of a lease to stop, by its id in permitd ps"
+	cmd.Long = "Tells the holder of a lease to stop. The lease is not renewed any more; its permits are free when it is released or its TTL ends."
+	return cmd
+}
+
 func newBreak() *cobra.Command {
+	cmd := endCommand("break NAME ID", (*client.Client).Break)
+	cmd.Short = "End somebody's lease at once, even if the holder still works"
+	cmd.Long = "Ends somebody's lease. Its permits are free at once, and its holder is told; but one that does not listen goes on working.\n" +
+		"permitd revoke keeps the permits taken until the holder has stopped."
+	return cmd
+}
+
+// endCommand ends a lease after asking.
+func endCommand(use string, end func(c *client.Client, ctx context.Context, semaphore, id, reason string) (client.LeaseInfo, error)) *cobra.Command {
 	r, yes, reason := &remote{}, false, ""
 	cmd := &cobra.Command{
-		Use:   "break NAME ID",
-		Short: "End somebody's lease, by its id in permitd ps",
-		Long:  "Ends somebody's lease. Its permits are free at once, and its holder is told; but one that does not listen goes on working.",
-		Args:  cobra.ExactArgs(2),
+		Use:  use,
+		Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			question := ""
 			if !yes {
@@ -290,7 +352,7 @@ func newBreak() *cobra.Command {
 				return err
 			}
 			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
-				l, err := c.Break(ctx, args[0], args[1], reason)
+				l, err := end(c, ctx, args[0], args[1], reason)
 				if err == nil && r.json {
 					return printJSON(cmd.OutOrStdout(), l)
 				}
@@ -340,9 +402,10 @@ func newLine() *cobra.Command {
 					}
 					rows[i] = []string{
 						strconv.Itoa(w.Ahead + 1), strconv.Itoa(w.Permits[args[0]]), w.Holder, w.Address, strconv.Itoa(w.Priority), age(millis(w.WaitedMS)), state,
+						w.Share, formatAmounts(w.Cost),
 					}
 				}
-				return printTable(cmd.OutOrStdout(), "PLACE PERMITS HOLDER FROM PRIORITY WAITED STATE", rows)
+				return printWideTable(cmd.OutOrStdout(), "PLACE PERMITS HOLDER FROM PRIORITY WAITED STATE", rows)
 			})
 		},
 	}

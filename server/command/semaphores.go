@@ -29,6 +29,12 @@ func semaphoreRow(s *client.Semaphore) []string {
 		state = "above its limit"
 	case s.Status.Stalled:
 		state = "stalled"
+	case s.Status.HeldLong:
+		state = "held unusually long"
+	case s.Status.BackoffMS > 0:
+		state = "backoff for " + age(millis(s.Status.BackoffMS))
+	case s.Status.Disabled > 0:
+		state = fmt.Sprintf("%d disabled", s.Status.Disabled)
 	}
 	return []string{
 		s.Name, strconv.Itoa(s.Definition.Limit), strconv.Itoa(s.Status.InUse), strconv.Itoa(s.Status.Available), strconv.Itoa(s.Status.Waiting),
@@ -101,95 +107,6 @@ func newGet() *cobra.Command {
 			})
 		},
 	}
-	r.prints(cmd)
-	return cmd
-}
-
-// printDetails prints what there is to know about a semaphore, a line each.
-func printDetails(out io.Writer, s *client.Semaphore) error {
-	d, st := &s.Definition, &s.Status
-	rows := [][]string{
-		{"name", s.Name},
-		{"limit", strconv.Itoa(d.Limit)},
-		{"in_use", strconv.Itoa(st.InUse)},
-		{"leases", strconv.Itoa(st.Leases)},
-		{"free", strconv.Itoa(st.Available)},
-		{"waiting", strconv.Itoa(st.Waiting)},
-		{"ttl", d.TTL + ", at most " + d.TTLMax},
-	}
-	optional := func(name, value string) {
-		if value != "" && value != "0s" && value != "0" {
-			rows = append(rows, []string{name, value})
-		}
-	}
-	optional("cooling", strconv.Itoa(st.Cooling))
-	optional("above_limit", strconv.Itoa(st.OverCommitted))
-	optional("oldest_wait", age(millis(st.OldestWaitMS)))
-	optional("min_hold", d.MinHold)
-	optional("hold_max", d.HoldMax)
-	optional("expires_in", d.ExpiresIn)
-	optional("share_by", d.ShareBy)
-	optional("share_max", strconv.Itoa(d.ShareMax))
-	for name, b := range map[string]*client.Binding{"policy": d.Policy, "shadow": d.Shadow} {
-		if b != nil {
-			optional(name, b.Name)
-		}
-	}
-	optional("description", d.Description)
-	if d.Paused {
-		optional("paused", "yes: nothing is granted")
-	}
-	if st.RestingMS > 0 {
-		optional("resting", resting(st.RestingMS))
-	}
-	if st.Stalled {
-		optional("stalled", "yes: somebody waits and nothing moves; permitd ps "+s.Name+" shows who holds the permits")
-	}
-	if !s.ChangedAt.IsZero() { // as by --limit of a request
-		changed := s.ChangedAt.Local().Format(time.DateTime)
-		if s.ChangedBy != "" {
-			changed += " by " + s.ChangedBy
-		}
-		optional("changed", changed)
-	}
-	for _, row := range rows {
-		if _, err := fmt.Fprintf(out, "%-12s %s\n", row[0], parse.Printable(row[1])); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func newCreate() *cobra.Command {
-	r, d := &remote{}, client.Definition{}
-	cmd := &cobra.Command{
-		Use:     "create NAME LIMIT",
-		Short:   "Declare a semaphore",
-		Example: "  permitd create exports 5\n  permitd create mails 10 --min-hold 1s   # ten a second",
-		Args:    cobra.ExactArgs(2),
-		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if d.Limit, err = parse.Int(args[1]); err != nil {
-				return fmt.Errorf("LIMIT %w", err)
-			}
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
-				s, err := c.Put(ctx, args[0], d, client.IfAbsent)
-				if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "rev_mismatch" {
-					return &exitError{exitConfiguration, fmt.Errorf("%s exists already; change it with permitd resize, or permitd import", args[0])}
-				}
-				return r.printSemaphore(cmd)(s, err)
-			})
-		},
-	}
-	flags := cmd.Flags()
-	flags.StringVar(&d.TTL, "ttl", "", "how long leases live without being renewed, if the request does not say (default 30s)")
-	flags.StringVar(&d.TTLMax, "ttl-max", "", "the longest TTL that requests may ask for (default 1h)")
-	flags.StringVar(&d.MinHold, "min-hold", "", "a permit is not granted again earlier than this after its grant")
-	flags.StringVar(&d.HoldMax, "hold-max", "", "leases older than this are not renewed any more")
-	flags.StringVar(&d.ExpiresIn, "expires-in", "", "unused for this long, the semaphore disappears")
-	flags.IntVar(&d.MaxWaiters, "max-waiters", 0, "requests beyond it are refused at once (default 100000)")
-	flags.StringVar(&d.ShareBy, "share-by", "", "serve next whoever has the fewest permits: each user, or each value of an attribute")
-	flags.IntVar(&d.ShareMax, "share-max", 0, "permits that one of them may have (default: no limit)")
-	flags.StringVar(&d.Description, "description", "", "for people")
 	r.prints(cmd)
 	return cmd
 }
@@ -279,7 +196,7 @@ func newEvents() *cobra.Command {
 				}
 				rows := make([][]string, len(events))
 				for i, e := range events {
-					what := strings.TrimSpace(cmp.Or(e.Semaphore, e.Policy, e.Node) + " " + cmp.Or(e.Lease, e.State))
+					what := strings.TrimSpace(cmp.Or(e.Semaphore, e.Template, e.Policy, e.Node) + " " + cmp.Or(e.Lease, e.State))
 					if e.Count > 0 {
 						what += fmt.Sprintf(" (%d)", e.Count)
 					}

@@ -1,0 +1,294 @@
+package command
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// definitionFields are the fields of a definition that flags have set, as the body of a PATCH.
+type definitionFields map[string]any
+
+// definitionFlags adds a flag for each field of a definition. The result is filled when they are parsed.
+func definitionFlags(flags *pflag.FlagSet) definitionFields {
+	fields := definitionFields{}
+	add := func(name, usage string, read func(string) (any, error)) {
+		funcFlag(flags, name, usage, func(text string) (err error) {
+			field := strings.ReplaceAll(name, "-", "_")
+			if fields[field] = nil; text != "" {
+				fields[field], err = read(text)
+			}
+			return err
+		})
+	}
+	text := func(text string) (any, error) { return text, nil }
+	number := func(text string) (any, error) { return parse.Int64(text) }
+	list := func(text string) (any, error) {
+		names := strings.Split(text, ",")
+		for i := range names {
+			names[i] = strings.TrimSpace(names[i])
+		}
+		return names, nil
+	}
+	add("ttl", "the `duration` that leases live without being renewed, if the request does not say (default 30s)", text)
+	add("ttl-max", "the longest `duration` that requests may ask for as their TTL (default 1h)", text)
+	add("min-hold", "a permit is not granted again earlier than this `duration` after its grant", text)
+	add("hold-max", "leases older than this `duration` are not renewed any more", text)
+	add("expires-in", "unused for this `duration`, the semaphore disappears", text)
+	add("max-waiters", "requests beyond this `number` are refused at once (default 100000)", number)
+	add("share-by", "serve next whoever has the fewest permits: each user, or each value of an `attribute`", text)
+	add("share-max", "the `number` of permits that one of them may have (default: no limit)", number)
+	funcFlag(flags, "share-override", "`SHARE=PERMITS` replaces --share-max for one share; may be repeated", fields.entry("share_overrides", number))
+	funcFlag(flags, "budget", "`NAME=RATE[,burst=N]` is a token bucket: tokens=2000000/1m; may be repeated", fields.entry("budgets", readBudget))
+	add("backoff-max", "the longest `duration` of a backoff (default: 1m with budgets, otherwise 0)", text)
+	add("slots", "`names` of the permits, with commas; their number is the limit", list)
+	add("disabled-slots", "`names` or numbers of the slots that are not granted, with commas", list)
+	add("policy", "the `name` of the policy that decides on requests", func(name string) (any, error) {
+		return map[string]any{"name": name, "version": nil}, nil
+	})
+	add("description", "`text` for people", text)
+	return fields
+}
+
+// funcFlag is flags.Func with the test of checkText, which cannot see the values of such flags.
+func funcFlag(flags *pflag.FlagSet, name, usage string, set func(string) error) {
+	flags.Func(name, usage, func(text string) error {
+		if !utf8.ValidString(text) {
+			return errors.New("not UTF-8: check the encoding of your terminal or script")
+		}
+		return set(text)
+	})
+}
+
+// entry returns the setter of a flag that adds KEY=VALUE to an object. An empty value removes the key.
+func (f definitionFields) entry(field string, read func(string) (any, error)) func(string) error {
+	entries := map[string]any{}
+	return func(pair string) (err error) {
+		key, text, found := strings.Cut(pair, "=")
+		if _, twice := entries[key]; twice || !found {
+			return errors.New("write NAME=VALUE, and each name once")
+		}
+		if f[field], entries[key] = entries, nil; text != "" {
+			entries[key], err = read(text)
+		}
+		return err
+	}
+}
+
+func readBudget(text string) (any, error) {
+	rate, burst, hasBurst := strings.Cut(text, ",burst=")
+	if _, _, err := parse.Rate(rate); err != nil {
+		return nil, fmt.Errorf("the rate %w", err)
+	}
+	if !hasBurst {
+		return client.Budget{Rate: rate}, nil
+	}
+	n, err := parse.Int64(burst)
+	if err != nil || n < 1 {
+		return nil, fmt.Errorf("burst must be an integer of at least 1, not %q", burst)
+	}
+	return client.Budget{Rate: rate, Burst: n}, nil
+}
+
+// setLimit reads the optional LIMIT behind the name.
+func (f definitionFields) setLimit(args []string) (err error) {
+	if len(args) > 1 {
+		if f["limit"], err = parse.Int(args[1]); err != nil {
+			return fmt.Errorf("LIMIT %w", err)
+		}
+	}
+	return nil
+}
+
+// definition returns the whole definition for the arguments NAME [LIMIT].
+func (f definitionFields) definition(args []string) (d client.Definition, err error) {
+	if err := f.setLimit(args); err != nil {
+		return d, err
+	}
+	if f["limit"] == nil && f["slots"] == nil {
+		return d, errors.New("LIMIT is missing: give the number of permits, or name them with --slots")
+	}
+	text, err := json.Marshal(f)
+	if err == nil {
+		err = json.Unmarshal(text, &d)
+	}
+	return d, err
+}
+
+func newCreate() *cobra.Command {
+	r := &remote{}
+	cmd := &cobra.Command{
+		Use:   "create NAME [LIMIT]",
+		Short: "Declare a semaphore",
+		Example: `  permitd create exports 5
+  permitd create mails 10 --min-hold 1s   # ten a second
+  permitd create llm 50 --budget requests=500/1m,burst=20 --budget tokens=2000000/1m
+  permitd create staging --slots staging-a,staging-b`,
+		Args: cobra.RangeArgs(1, 2),
+	}
+	fields := definitionFlags(cmd.Flags())
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		d, err := fields.definition(args)
+		if err != nil {
+			return err
+		}
+		return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			s, err := c.Put(ctx, args[0], d, client.IfAbsent)
+			if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "rev_mismatch" {
+				return misconfigured("%s exists already; change it with permitd resize, permitd edit or permitd import", args[0])
+			}
+			return r.printSemaphore(cmd)(s, err)
+		})
+	}
+	r.prints(cmd)
+	return cmd
+}
+
+// editCommand changes the fields that its flags name.
+func editCommand(use, what string, r *remote, patch func(context.Context, *cobra.Command, *client.Client, string, definitionFields) error) *cobra.Command {
+	cmd := &cobra.Command{Use: use, Short: "Change settings of a " + what + "; an empty value removes one", Args: cobra.RangeArgs(1, 2)}
+	fields := definitionFlags(cmd.Flags())
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if len(args) > 1 && strings.HasPrefix(args[1], "+") {
+			fields["limit"] = args[1] // as for resize
+		} else if err := fields.setLimit(args); err != nil {
+			return err
+		}
+		if len(fields) == 0 {
+			return fmt.Errorf("nothing to change; %s --help lists the settings", cmd.CommandPath())
+		}
+		return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error { return patch(ctx, cmd, c, args[0], fields) })
+	}
+	r.prints(cmd)
+	return cmd
+}
+
+func newEdit() *cobra.Command {
+	r := &remote{}
+	cmd := editCommand("edit NAME [LIMIT]", "semaphore", r,
+		func(ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields definitionFields) error {
+			return r.printSemaphore(cmd)(c.Patch(ctx, name, fields))
+		})
+	cmd.Example = "  permitd edit staging --disabled-slots staging-b\n  permitd edit llm --budget tokens=4000000/1m --share-override acme="
+	return cmd
+}
+
+func newTemplate() *cobra.Command {
+	r := &remote{}
+	edit := editCommand("edit PATTERN [LIMIT]", "template", r,
+		func(ctx context.Context, cmd *cobra.Command, c *client.Client, pattern string, fields definitionFields) error {
+			return r.printTemplate(cmd)(c.PatchTemplate(ctx, pattern, fields))
+		})
+	cmd := &cobra.Command{Use: "template", Short: "Define all semaphores whose names match a pattern"}
+	cmd.AddCommand(newTemplatePut(), newTemplateLs(), newTemplateGet(), edit, newTemplateDelete())
+	return cmd
+}
+
+func (r *remote) printTemplate(cmd *cobra.Command) func(client.Template, error) error {
+	return func(t client.Template, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case r.json:
+			return printJSON(cmd.OutOrStdout(), t)
+		}
+		rows := details{{"pattern", t.Pattern}, {"limit", strconv.Itoa(t.Definition.Limit)}}
+		rows.addDefinition(&t.Definition)
+		rows.addChanged(t.ChangedAt, t.ChangedBy)
+		return rows.print(cmd.OutOrStdout())
+	}
+}
+
+func newTemplatePut() *cobra.Command {
+	r := &remote{}
+	cmd := &cobra.Command{
+		Use:     "put PATTERN [LIMIT]",
+		Short:   "Create or replace a template; it applies to existing semaphores at once",
+		Example: "  permitd template put 'deploy/*' 1 --hold-max 30m",
+		Args:    cobra.RangeArgs(1, 2),
+	}
+	fields := definitionFlags(cmd.Flags())
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		d, err := fields.definition(args)
+		if err != nil {
+			return err
+		}
+		return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.printTemplate(cmd)(c.PutTemplate(ctx, args[0], d, 0))
+		})
+	}
+	r.prints(cmd)
+	return cmd
+}
+
+func newTemplateLs() *cobra.Command {
+	r := &remote{}
+	cmd := &cobra.Command{
+		Use:   "ls",
+		Short: "List templates",
+		Args:  cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+				templates, err := collect(c.Templates(ctx))
+				if err != nil {
+					return err
+				}
+				if r.json {
+					return printJSON(cmd.OutOrStdout(), templates)
+				}
+				rows := make([][]string, len(templates))
+				for i, t := range templates {
+					rows[i] = []string{t.Pattern, strconv.Itoa(t.Definition.Limit), t.Definition.Description}
+				}
+				return printTable(cmd.OutOrStdout(), "PATTERN LIMIT DESCRIPTION", rows)
+			})
+		},
+	}
+	r.prints(cmd)
+	return cmd
+}
+
+func newTemplateGet() *cobra.Command {
+	r := &remote{}
+	cmd := &cobra.Command{
+		Use:   "get PATTERN",
+		Short: "Show a template",
+		Args:  cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+				return r.printTemplate(cmd)(c.Template(ctx, args[0]))
+			})
+		},
+	}
+	r.prints(cmd)
+	return cmd
+}
+
+func newTemplateDelete() *cobra.Command {
+	r, yes := &remote{}, false
+	cmd := &cobra.Command{
+		Use:     "rm PATTERN",
+		Aliases: []string{"delete"},
+		Short:   "Delete a template; nobody loses a lease",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := sure(cmd, yes, "Delete the template "+args[0]+"?"); err != nil {
+				return err
+			}
+			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error { return c.DeleteTemplate(ctx, args[0]) })
+		},
+	}
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	r.connects(cmd)
+	return cmd
+}

@@ -1,0 +1,82 @@
+package command
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	lease := ""
+	for _, step := range []struct {
+		args string
+		code int
+		says string
+	}{
+		{"create llm", 64, "LIMIT is missing"},
+		{"create llm 5 --budget tokens=many", 64, "the rate must be"},
+		{"create llm 5 --budget tokens=1/1m,burst=0", 64, "burst must be"},
+		{"create llm 5 --budget tokens=1/24h,burst=100 --share-by tenant --share-max 1 --share-override acme=2", 0, "llm\t5\t"},
+		{"acquire llm --cost tokens=1,000", 64, "write BUDGET=AMOUNT"},
+		{"acquire llm --cost tokens=1 --cost tokens=2", 64, "tokens is given twice"},
+		{"acquire llm --cost tokens=101", 64, "cost_exceeds_burst"},
+		{"acquire llm --cost tokens=60 --attr tenant=acme", 0, "."},
+		{"acquire llm --cost tokens=60 --wait 0", 75, "the budget tokens of llm is short"},
+		{"ps llm", 0, "\tacme\ttokens=60\n"},
+		{"get llm", 0, "balance      tokens=40\nshare        acme: 1 of 2 in use, 0 waiting\n"},
+		{"edit llm", 64, "nothing to change"},
+		{"edit llm +1 --backoff-max 1h --share-override acme=", 0, "llm\t6\t"},
+		{"get llm", 0, "share_max    1\nbudget       tokens=1/24h,burst=100\nbackoff_max  1h\n"},
+		{"release LEASE --used tokens=10 --backoff 1h", 0, ""},
+		{"get llm", 0, "balance      tokens=90\n"},
+		{"ls llm", 0, "\tbackoff for "},
+
+		{"create gpu 2 --disabled-slots 0", 0, "\t1 disabled\n"},
+		{"get gpu", 0, "disabled     0\n"},
+		{"edit gpu --slots a,b,c --disabled-slots=", 0, "gpu\t3\t0\t3\t"},
+		{"acquire gpu=2 --ttl 1h", 0, "."},
+		{"ps gpu", 0, "\t2\ta,b\t"},
+		{"revoke gpu ID", 64, "--yes"},
+		{"revoke gpu ID --yes --reason repair", 0, ""},
+		{"ps gpu", 0, " (revoked)\n"},
+		{"renew LEASE", 79, "lease_revoked: the lease was revoked (repair)"},
+		{"release LEASE", 0, ""},
+
+		{"template put deploy/* 1 --hold-max 30m", 0, "hold_max     30m\n"},
+		{"acquire deploy/shop --limit 9", 0, "."},
+		{"get deploy/shop", 0, "template     deploy/*\n"},
+		{"template edit deploy/* 2", 0, "hold_max     30m\n"},
+		{"ls deploy/", 0, "deploy/shop\t2\t1\t"},
+		{"template ls", 0, "deploy/*\t2\t\n"},
+		{"events", 0, "\ttemplate_put\tdeploy/*\t\tlimit 1 → 2\n"},
+		{"template delete deploy/* --yes", 0, ""},
+		{"template get deploy/*", 64, "unknown_template"},
+	} {
+		id, _, _ := strings.Cut(lease, ".")
+		args := strings.Fields(strings.NewReplacer("LEASE", lease, "ID", id).Replace(step.args))
+		r := permitd(t, "", append(args, "--url", url)...)
+		if r.code != step.code || !strings.Contains(r.out+r.stderr, step.says) {
+			t.Errorf("%s: %+v", step.args, r)
+		}
+		if args[0] == "acquire" && r.code == 0 {
+			lease = strings.TrimSpace(r.out)
+		}
+	}
+}
+
+func TestTheLineShowsSharesAndCosts(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	ok(t, "create", "llm", "1", "--share-by", "tenant", "--budget", "tokens=100/1m", "--url", url)
+	lease := strings.TrimSpace(ok(t, "acquire", "llm", "--ttl", "1h", "--url", url))
+	done := make(chan result)
+	go func() {
+		done <- permitd(t, "", "acquire", "llm", "--attr", "tenant=acme", "--cost", "tokens=7", "--wait", "5m", "--url", url)
+	}()
+	eventually(t, "it is listed", func() bool { return strings.HasSuffix(ok(t, "line", "llm", "--url", url), "\twaits\tacme\ttokens=7\n") })
+	ok(t, "release", lease, "--url", url)
+	if r := <-done; r.code != 0 {
+		t.Errorf("%+v", r)
+	}
+}

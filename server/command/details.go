@@ -1,0 +1,126 @@
+package command
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// sharesShown is how many shares permitd get prints; its JSON has up to 100.
+const sharesShown = 10
+
+// details are the lines that describe a semaphore or a template: a name and a value each.
+type details [][2]string
+
+// printDetails prints what there is to know about a semaphore, a line each.
+func printDetails(out io.Writer, s *client.Semaphore) error {
+	st := &s.Status
+	rows := details{
+		{"name", s.Name},
+		{"limit", strconv.Itoa(s.Definition.Limit)},
+		{"in_use", strconv.Itoa(st.InUse)},
+		{"leases", strconv.Itoa(st.Leases)},
+		{"free", strconv.Itoa(st.Available)},
+		{"waiting", strconv.Itoa(st.Waiting)},
+	}
+	rows.addDefinition(&s.Definition)
+	rows.add("template", st.Template)
+	rows.add("cooling", strconv.Itoa(st.Cooling))
+	rows.add("above_limit", strconv.Itoa(st.OverCommitted))
+	rows.add("oldest_wait", age(millis(st.OldestWaitMS)))
+	rows.add("waits_for", strings.TrimSpace(st.Blocked.Cause+" "+st.Blocked.Budget+st.Blocked.Share))
+	rows.add("backoff", age(millis(st.BackoffMS)))
+	if st.StatusDetail != nil {
+		rows.addUse(st)
+	}
+	if st.RestingMS > 0 {
+		rows.add("resting", resting(st.RestingMS))
+	}
+	if st.Stalled {
+		rows.add("stalled", "yes: somebody waits and nothing moves; permitd ps "+s.Name+" shows who holds the permits")
+	}
+	if st.HeldLong {
+		rows.add("held_long", "yes: somebody waits for a holder that takes unusually long; permitd ps "+s.Name+" shows it first")
+	}
+	rows.addChanged(s.ChangedAt, s.ChangedBy)
+	return rows.print(out)
+}
+
+// add adds a line unless its value is empty or zero.
+func (rows *details) add(name, value string) {
+	if value != "" && value != "0s" && value != "0" {
+		*rows = append(*rows, [2]string{name, value})
+	}
+}
+
+func (rows *details) addDefinition(d *client.Definition) {
+	rows.add("ttl", d.TTL+", at most "+d.TTLMax)
+	rows.add("min_hold", d.MinHold)
+	rows.add("hold_max", d.HoldMax)
+	rows.add("expires_in", d.ExpiresIn)
+	rows.add("share_by", d.ShareBy)
+	rows.add("share_max", strconv.Itoa(d.ShareMax))
+	limits := cmp.Or(d.Limits, &client.Limits{})
+	rows.add("overrides", formatAmounts(limits.ShareOverrides))
+	for _, name := range slices.Sorted(maps.Keys(limits.Budgets)) {
+		b := limits.Budgets[name]
+		rows.add("budget", strings.TrimSuffix(fmt.Sprintf("%s=%s,burst=%d", name, b.Rate, b.Burst), ",burst=0"))
+	}
+	rows.add("backoff_max", d.BackoffMax)
+	if len(limits.Slots) > 0 { // add would drop the slot 0
+		*rows = append(*rows, [2]string{"slots", strings.Join(limits.Slots, ",")})
+	}
+	if len(limits.DisabledSlots) > 0 {
+		*rows = append(*rows, [2]string{"disabled", strings.Join(limits.DisabledSlots, ",")})
+	}
+	rows.add("policy", cmp.Or(d.Policy, &client.Binding{}).Name)
+	rows.add("shadow", cmp.Or(d.Shadow, &client.Binding{}).Name)
+	rows.add("description", d.Description)
+	if d.Paused {
+		rows.add("paused", "yes: nothing is granted")
+	}
+}
+
+// addUse adds the balances of the budgets, and the shares.
+func (rows *details) addUse(st *client.Status) {
+	rows.add("balance", formatAmounts(st.Balances))
+	for _, share := range st.Shares[:min(len(st.Shares), sharesShown)] {
+		held := strings.TrimSuffix(fmt.Sprintf("%d of %d", share.Permits, share.Max), " of 0")
+		rows.add("share", fmt.Sprintf("%s: %s in use, %d waiting", cmp.Or(share.Name, `""`), held, share.Waiting))
+	}
+	if st.ShareCount > sharesShown {
+		rows.add("share", fmt.Sprintf("and %d more", st.ShareCount-sharesShown))
+	}
+}
+
+func (rows *details) addChanged(at time.Time, by string) {
+	if !at.IsZero() { // as by --limit of a request
+		rows.add("changed", strings.TrimSuffix(at.Local().Format(time.DateTime)+" by "+by, " by "))
+	}
+}
+
+func (rows *details) print(out io.Writer) error {
+	for _, row := range *rows {
+		if _, err := fmt.Fprintf(out, "%-12s %s\n", row[0], parse.Printable(row[1])); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// formatAmounts writes requests=1,tokens=12000.
+func formatAmounts[N int | int64](amounts map[string]N) string {
+	var pairs []string
+	for _, name := range slices.Sorted(maps.Keys(amounts)) {
+		pairs = append(pairs, fmt.Sprintf("%s=%d", name, amounts[name]))
+	}
+	return strings.Join(pairs, ",")
+}
