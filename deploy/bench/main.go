@@ -64,6 +64,9 @@ var rows = slices.Concat([]row{
 	{"held", "memory of 100,000 leases, lease channel", (*bench).leaseMemory},
 	{"queued", "memory of 100,000 waiters, lease channel", (*bench).waiterMemory},
 	{"policy", "a numeric policy, a call", (*bench).policy},
+	{"proxy", "latency that permitd proxy adds to a lone request, p50", func(b *bench) { b.proxyLatency() }},
+	{"proxysync", "the same, fsync", func(b *bench) { b.proxyLatency(fsync...) }},
+	{"stream", "memory of permitd proxy while a response of 1 GiB passes", (*bench).proxyStream},
 }, networkRows, scaleRows)
 
 // soakRow comes after all others, since it takes about as long as they do together.
@@ -73,7 +76,7 @@ func allRows() []row { return slices.Concat(rows, []row{soakRow}, peerRows) }
 
 func main() {
 	policies.CompileChild()
-	if len(os.Args) > 1 && os.Args[1] == "serve" { // this program is its own permitd
+	if len(os.Args) > 1 && (os.Args[1] == "serve" || os.Args[1] == "proxy") { // this program is its own permitd
 		go endWithParent()
 		os.Exit(command.Run(context.Background(), os.Args[1:], nil, os.Stdout, os.Stderr))
 	}
