@@ -1,0 +1,240 @@
+// Package upgrade_test upgrades, rolls back and moves clusters of real processes, with release 4e410f4 among them.
+package upgrade_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command"
+)
+
+// The programs under test. The test binary stands in for this release.
+var previous, current string
+
+func TestMain(m *testing.M) {
+	if os.Getenv("BE_PERMITD") != "" {
+		os.Exit(command.Run(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
+	}
+	var err error
+	if previous, err = released.Format2.Program(); err == nil {
+		current, err = os.Executable()
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+	m.Run()
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func eventually(t *testing.T, what string, is func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(time.Minute); !is(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("timed out: ", what)
+		}
+	}
+}
+
+func process(ctx context.Context, program string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Env = append(os.Environ(), "BE_PERMITD=1")
+	return cmd
+}
+
+// expect runs a command of this release, which must exit with the code and print the text.
+func expect(t *testing.T, code int, text string, args ...string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	cmd := process(ctx, current, args...)
+	out, err := cmd.CombinedOutput()
+	t.Logf("permitd %s\n%s", strings.Join(args, " "), out)
+	if cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), text) {
+		t.Fatalf("%v, want exit code %d and %q", err, code, text)
+	}
+}
+
+func startRedis(t *testing.T, n int) (nodes []*redistest.Server) {
+	for range n {
+		nodes = append(nodes, redistest.Start(t))
+	}
+	return nodes
+}
+
+func list(nodes ...*redistest.Server) string {
+	var addrs []string
+	for _, node := range nodes {
+		addrs = append(addrs, node.Addr)
+	}
+	return strings.Join(addrs, ",")
+}
+
+// server is an address at which one process after another serves.
+type server struct {
+	t        *testing.T
+	url, log string
+	cmd      *exec.Cmd
+}
+
+func newServer(t *testing.T) *server {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	must(t, l.Close())
+	s := &server{t: t, url: "http://" + l.Addr().String(), log: filepath.Join(t.TempDir(), "log")}
+	t.Cleanup(func() {
+		if s.stop(); t.Failed() {
+			t.Log(s.url, s.logged())
+		}
+	})
+	return s
+}
+
+func (s *server) logged() string {
+	text, _ := os.ReadFile(s.log)
+	return string(text)
+}
+
+func (s *server) stop() {
+	if s.cmd != nil {
+		_ = s.cmd.Process.Signal(syscall.SIGTERM)
+		_ = s.cmd.Wait()
+		s.cmd = nil
+	}
+}
+
+func (s *server) launch(program string, store ...string) {
+	s.stop()
+	log, err := os.Create(s.log)
+	must(s.t, err)
+	cmd := process(context.Background(), program, append([]string{"serve", "--listen", strings.TrimPrefix(s.url, "http://")}, store...)...)
+	cmd.Stderr = log
+	must(s.t, cmd.Start())
+	s.cmd = cmd
+	must(s.t, log.Close())
+}
+
+// restart replaces the process, and waits until the new one is ready.
+func (s *server) restart(program string, store ...string) {
+	s.t.Helper()
+	s.launch(program, store...)
+	eventually(s.t, "ready", func() bool { return s.answers("/readyz") })
+}
+
+// lockedOut starts the previous release, which must refuse the store.
+func (s *server) lockedOut(store ...string) {
+	s.t.Helper()
+	s.launch(previous, store...)
+	eventually(s.t, "the previous release gives up", func() bool { return strings.Contains(s.logged(), "; format 3") })
+	time.Sleep(3 * time.Second) // longer than an election takes
+	if s.answers("/readyz") || strings.Contains(s.logged(), "this replica leads") {
+		s.t.Fatal("the previous release serves")
+	}
+	s.stop()
+}
+
+func (s *server) answers(path string) bool {
+	response, err := http.Get(s.url + path)
+	return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
+}
+
+func connect(t *testing.T, url string) *client.Client {
+	c, err := client.New(client.Config{URL: url, Log: slog.New(slog.DiscardHandler)})
+	must(t, err)
+	t.Cleanup(c.Close)
+	return c
+}
+
+// grant takes the only permit of a semaphore for an hour.
+func grant(t *testing.T, c *client.Client, semaphore string) client.Grant {
+	t.Helper()
+	g, err := c.Grant(t.Context(), semaphore, client.Request{Limit: 1, TTL: time.Hour, Wait: time.Minute})
+	must(t, err)
+	return g
+}
+
+// refuses checks that the semaphore grants nothing now.
+func (s *server) refuses(semaphore string) {
+	s.t.Helper()
+	_, err := connect(s.t, s.url).Grant(s.t.Context(), semaphore, client.Request{Limit: 1, Wait: client.NoWait})
+	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Kind != "no_permit" {
+		s.t.Fatalf("%s: %v, want no permit", semaphore, err)
+	}
+}
+
+// holds checks that the lease can be renewed, and that nobody else gets its permit.
+func (s *server) holds(g client.Grant) {
+	s.t.Helper()
+	renewed, err := connect(s.t, s.url).Renew(s.t.Context(), g.Secret, 0)
+	if err != nil || renewed.Fence != g.Fence {
+		s.t.Fatalf("fence %d, was %d: %v", renewed.Fence, g.Fence, err)
+	}
+	s.refuses(g.Permits[0].Semaphore)
+}
+
+// startLoad gives each server a client that holds a lease throughout, and three that compete for one permit. They check that no lease
+// is lost, that the permit has one holder, and that fences grow. progress waits until each server has granted more.
+func startLoad(t *testing.T, servers ...*server) (progress func()) {
+	var work sync.WaitGroup
+	var holders, fence atomic.Int64
+	grants, kept := make([]atomic.Int64, len(servers)), make([]*client.Lease, len(servers))
+	for i, s := range servers {
+		c := connect(t, s.url)
+		var err error
+		kept[i], err = c.Acquire(t.Context(), fmt.Sprint("kept", i), client.Request{Limit: 1, TTL: 2 * time.Minute})
+		must(t, err)
+		for range 3 {
+			work.Go(func() {
+				for {
+					lease, err := c.Acquire(t.Context(), "busy", client.Request{Limit: 1})
+					if t.Context().Err() != nil {
+						return
+					} else if err != nil {
+						t.Error(err)
+						return
+					}
+					n, before := holders.Add(1), fence.Swap(lease.Fence)
+					time.Sleep(10 * time.Millisecond)
+					if n != 1 || lease.Fence <= before || lease.Context().Err() != nil && t.Context().Err() == nil {
+						t.Errorf("%d holders, fence %d after %d, lost: %v", n, lease.Fence, before, context.Cause(lease.Context()))
+					}
+					holders.Add(-1)
+					_ = lease.Release() // the client repeats it while the server is away
+					grants[i].Add(1)
+				}
+			})
+		}
+	}
+	t.Cleanup(work.Wait)
+	return func() {
+		t.Helper()
+		for i, s := range servers {
+			goal := grants[i].Load() + 5
+			eventually(t, "grants through "+s.url, func() bool { return grants[i].Load() >= goal })
+			must(t, context.Cause(kept[i].Context()))
+			s.refuses(fmt.Sprint("kept", i))
+		}
+	}
+}

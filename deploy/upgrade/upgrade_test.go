@@ -1,0 +1,215 @@
+package upgrade_test
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/server/client"
+)
+
+func TestARollingUpgradeAndItsRollbackLoseNoLease(t *testing.T) {
+	t.Parallel()
+	store := []string{"--redis", list(startRedis(t, 3)...)}
+	a, b := newServer(t), newServer(t)
+	a.restart(previous, store...)
+	b.restart(previous, store...)
+	c := connect(t, a.url)
+	leases := []client.Grant{grant(t, c, "from-previous")}
+	progress := startLoad(t, a, b)
+	roll := func(s *server, program string) {
+		t.Helper()
+		s.stop()
+		eventually(t, "the other server leads", func() bool { return a.answers("/leader") || b.answers("/leader") })
+		s.restart(program, store...)
+		progress()
+		for _, lease := range leases {
+			s.holds(lease)
+		}
+	}
+
+	roll(a, current) // it follows the previous release
+	expect(t, 64, "an older release still runs", "upgrade", "finish", "--url", a.url)
+	roll(b, current)
+	leases = append(leases, grant(t, c, "from-current"))
+	expect(t, 0, "storage format 2", "upgrade", "status", "--url", b.url)
+	_, err := c.Revoke(t.Context(), "from-current", leases[1].ID, "test")
+	if p, ok := errors.AsType[*client.Problem](err); !ok || !strings.Contains(p.Detail, "permitd upgrade finish") {
+		t.Errorf("a feature of format 3: %v", err)
+	}
+
+	roll(b, previous) // it follows this release
+	expect(t, 64, "an older release still runs on 1 of the servers", "upgrade", "finish", "--url", a.url)
+	roll(a, previous)
+	if strings.Contains(b.logged(), "cannot be used") {
+		t.Error("the previous release dropped records")
+	}
+
+	roll(a, current)
+	roll(b, current)
+	for range 2 {
+		expect(t, 0, "storage format 3, up to date", "upgrade", "finish", "--url", b.url)
+		progress()
+	}
+	a.stop()
+	b.stop()
+	newServer(t).lockedOut(store...)
+	a.restart(current, store...)
+	roll(b, current)
+	_, err = c.Revoke(t.Context(), "from-current", leases[1].ID, "test")
+	must(t, err)
+}
+
+func TestTheEmbeddedStoreUpgradesByItselfAndKeepsACopy(t *testing.T) {
+	t.Parallel()
+	dir, s := t.TempDir(), newServer(t)
+	s.restart(previous, "--data", dir)
+	lease := grant(t, connect(t, s.url), "before")
+	s.restart(current, "--data", dir)
+	expect(t, 0, "storage format 3", "upgrade", "status", "--url", s.url)
+	s.holds(lease)
+	grant(t, connect(t, s.url), "after")
+	s.lockedOut("--data", dir)
+
+	expect(t, 0, "nothing is granted for 1h", "restore", filepath.Join(dir, "permitd.db.format2"), "--data", dir)
+	s.restart(previous, "--data", dir)
+	s.holds(lease)
+	s.refuses("after")
+}
+
+func TestMovesKeepLeasesUnderLoad(t *testing.T) {
+	t.Parallel()
+	dir, nodes, s := t.TempDir(), startRedis(t, 6), newServer(t)
+	store := []string{"--data", dir}
+	s.restart(current, store...)
+	lease, progress := grant(t, connect(t, s.url), "db"), startLoad(t, s)
+	expect(t, 78, "is in use by process", "move", "--data", dir, "--to-redis", list(nodes[:3]...))
+	moveTo := func(kind, where string) {
+		t.Helper()
+		s.stop()
+		for range 2 {
+			expect(t, 0, "moved", append([]string{"move", "--to-" + kind, where}, store...)...)
+		}
+		store = []string{"--" + kind, where}
+		s.restart(current, store...)
+		progress()
+		s.holds(lease)
+	}
+	moveTo("redis", list(nodes[:3]...))
+	expect(t, 78, "the cluster has moved to", "serve", "--listen", "127.0.0.1:0", "--data", dir)
+	expect(t, 78, "an odd number", "move", "--redis", store[1], "--to-redis", list(nodes[:4]...))
+	moveTo("redis", list(nodes[:5]...))
+	nodes[0].Kill()
+	expect(t, 69, "all new nodes must answer", "move", "--redis", store[1], "--to-redis", list(nodes[:3]...))
+	progress()
+	moveTo("redis", list(nodes[1:]...))
+	moveTo("redis", strings.Replace(list(nodes[1:]...), "127.0.0.1", "localhost", 1)) // the same node under another name
+	moveTo("data", dir)
+}
+
+func TestADamagedFileStopsTheServerUntilItIsRestored(t *testing.T) {
+	t.Parallel()
+	dir, s := t.TempDir(), newServer(t)
+	s.restart(current, "--data", dir)
+	grant(t, connect(t, s.url), "database")
+	s.stop()
+	path := filepath.Join(dir, "permitd.db")
+	file, err := os.ReadFile(path)
+	must(t, err)
+	for _, damaged := range [][]byte{
+		{}, file[:8192], append(make([]byte, 4096), file[4096:]...), bytes.ReplaceAll(file, []byte("hdatabase"), []byte("hdatabasf")), // in the lease
+	} {
+		must(t, os.WriteFile(path, damaged, 0o600))
+		for range 2 {
+			expect(t, 78, path+": the stored data is damaged", "serve", "--listen", "127.0.0.1:0", "--data", dir)
+		}
+		expect(t, 78, "damaged", "restore", path, "--data", t.TempDir())
+		expect(t, 0, "the previous file is kept", "restore", "--data", dir)
+		s.restart(current, "--data", dir)
+		s.refuses("database")
+		s.stop()
+	}
+}
+
+func TestDamageOnRedisIsRepairedWhileThereIsASoundCopy(t *testing.T) {
+	t.Parallel()
+	for name, writer := range map[string]string{"format 2": previous, "format 3": current} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			nodes, s := startRedis(t, 3), newServer(t)
+			store := []string{"--redis", list(nodes...)}
+			s.restart(writer, store...)
+			lease := grant(t, connect(t, s.url), "db")
+			do := func(node *redistest.Server, command string, args ...any) string {
+				c := redis.NewClient(&redis.Options{Addr: node.Addr})
+				defer func() { _ = c.Close() }()
+				text, _ := c.Do(t.Context(), append([]any{command, "permitd:state", "l/" + lease.ID}, args...)...).Text()
+				return text
+			}
+			damage := func(damaged ...*redistest.Server) {
+				for _, node := range nodes {
+					eventually(t, "the node has the lease", func() bool { return len(do(node, "HGET")) > len("garbage") })
+				}
+				s.stop()
+				for _, node := range damaged {
+					do(node, "HSET", "garbage")
+				}
+			}
+			damage(nodes[0])
+			s.restart(current, store...)
+			s.refuses("db")
+			grant(t, connect(t, s.url), "other")
+
+			damage(nodes...)
+			expect(t, 78, "run `permitd restore`", append([]string{"serve", "--listen", "127.0.0.1:0"}, store...)...)
+			if do(nodes[0], "HGET") != "garbage" {
+				t.Error("the record was changed")
+			}
+			expect(t, 0, "no sound copy", append([]string{"restore"}, store...)...)
+			s.restart(current, store...)
+			s.refuses("db")
+		})
+	}
+}
+
+func TestARestoreWaitsAndFencesGrow(t *testing.T) {
+	t.Parallel()
+	old, dir, s := t.TempDir(), t.TempDir(), newServer(t)
+	backup := filepath.Join(old, "permitd.db")
+	s.restart(current, "--data", old)
+	expect(t, 0, "", "create", "db", "1", "--ttl-max", "3h", "--url", s.url)
+	var fence int64
+	grants := func(store ...string) {
+		t.Helper()
+		s.restart(current, store...)
+		next := grant(t, connect(t, s.url), "db").Fence
+		if next <= fence {
+			t.Errorf("fence %d after %d", next, fence)
+		}
+		fence = next
+	}
+	grants("--data", dir)
+	expect(t, 78, "is in use by process", "restore", backup, "--data", dir)
+	s.stop()
+	expect(t, 0, "nothing is granted for 3h", "restore", backup, "--data", dir)
+	for range 2 { // the pause outlives a restart
+		s.restart(current, "--data", dir)
+		s.refuses("db")
+	}
+	s.stop()
+	expect(t, 0, "nothing is granted for 200ms", "restore", backup, "--data", dir, "--wait", "200ms")
+	grants("--data", dir)
+	node := list(startRedis(t, 1)...)
+	expect(t, 64, "nothing was done", "restore", backup, "--redis", node)
+	expect(t, 0, "restored", "restore", backup, "--redis", node, "--wait", "0s", "--yes")
+	grants("--redis", node)
+	grants("--data", t.TempDir())
+	grants("--data", t.TempDir())
+	expect(t, 78, "check --data", "restore", "--data", t.TempDir())
+}

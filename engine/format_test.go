@@ -1,0 +1,87 @@
+package engine
+
+import (
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+func TestALeaderRefusesUnknownCommandsAndNewerMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork()
+		n.start(t, "leader", memories(1), Config{})
+		conn, err := n.dial("newer")(t.Context(), "leader")
+		if err != nil {
+			t.Fatal(err)
+		}
+		exchange := func(message string) (answers []answer, err error) {
+			err = errors.Join(conn.Send([]byte(message)), receive(conn, &answers))
+			return answers, err
+		}
+		if got, err := exchange(`[{"ping":true,"version":{"format":3,"newest":4}}]`); err != nil || got[0].Failed != nil {
+			t.Errorf("a newer release in our format: %+v, %v", got, err)
+		}
+		if got, err := exchange(`[{"n":1,"transfer":{}}]`); err != nil || got[0].Failed == nil || got[0].Failed.Kind != "upgrade_required" {
+			t.Errorf("an unknown command: %+v, %v", got, err)
+		}
+		if got, err := exchange(`[{"ping":true,"version":{"format":4,"newest":4}}]`); err == nil {
+			t.Errorf("a newer format: %+v", got)
+		}
+	})
+}
+
+func TestFencesGrowThroughQuickRestartsAndFreshStarts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var fence int64
+		for range 3 {
+			nodes := memories(1)
+			for _, name := range []string{"a", "b", "c"} {
+				time.Sleep(time.Millisecond)
+				e := open(t, Config{Nodes: nodes})
+				next := ask(e, one(name, 0), false).granted(t).Fence
+				if next <= fence {
+					t.Errorf("fence %d after %d", next, fence)
+				}
+				fence = next
+				e.Close()
+			}
+		}
+	})
+}
+
+func TestBudgetsAreEmptiedOnceWhenGrantsMayBeLost(t *testing.T) {
+	for name, lose := range map[string]func(*testing.T, *quorum.Memory){
+		"cold start": func(_ *testing.T, node *quorum.Memory) { node.Restart(node.Snapshot()) },
+		"restore": func(t *testing.T, node *quorum.Memory) {
+			done, err := quorum.Restore(t.Context(), quorum.RestoreConfig{Nodes: []Node{node}, Wait: RestoreWait, Check: semaphore.CheckRecord})
+			if err != nil || done.Wait != 2*time.Second {
+				t.Fatal(done, err)
+			}
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			node := quorum.NewMemory("memory")
+			cfg := Config{Nodes: []Node{node}, Now: since()}
+			e := open(t, cfg)
+			limits := &semaphore.Limits{Budgets: map[string]semaphore.Budget{"calls": {Amount: 1, Per: 30 * time.Second}}}
+			if _, _, err := e.Put(t.Context(), "api", Definition{Limit: 1, TTLMax: 2 * time.Second, Limits: limits}, Condition{}, ""); err != nil {
+				t.Fatal(err)
+			}
+			e.Close()
+			lose(t, node)
+			for _, want := range []time.Duration{30 * time.Second, 0} {
+				e, began := open(t, cfg), time.Now()
+				ask(e, one("api", time.Minute), false).granted(t)
+				if waited := time.Since(began).Round(10 * time.Second); waited != want {
+					t.Errorf("%s: waited %v, want %v", name, waited, want)
+				}
+				time.Sleep(time.Minute)
+				e.Close()
+			}
+		})
+	}
+}
