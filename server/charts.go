@@ -67,9 +67,9 @@ func useOf(semaphore string, samples []sample) recentUse {
 //	@Param		count		query	int		false	"Without a name: items of a page, 1 to 1000; 100"
 //	@Param		after		query	string	false	"Without a name: next of the previous page"
 //	@Produce	json
-//	@Success	200		{object}	historyColumns	"Without a name a list[recentUse]"
-//	@Failure	404		{object}	problem			"unknown_semaphore"
-//	@Failure	default	{object}	problem			"The common errors"
+//	@Success	200		{object}	object{one=historyColumns,all=list[recentUse]}	"With a name its columns, without one a list"
+//	@Failure	404		{object}	problem											"unknown_semaphore"
+//	@Failure	default	{object}	problem											"The common errors"
 //	@Security	Bearer
 //	@Router		/v1/history [get]
 func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *principal) error {

@@ -54,10 +54,14 @@ type announcement struct {
 }
 
 func (s *Server) announcement() string {
-	if s.linkTLS != nil {
-		return "https://" + s.cfg.Advertise + " " + s.linkTLS.fingerprint
+	address := s.cfg.Advertise
+	if s.cfg.AdvertiseFunc != nil {
+		address = s.cfg.AdvertiseFunc()
 	}
-	return "http://" + s.cfg.Advertise
+	if s.linkTLS != nil {
+		return "https://" + address + " " + s.linkTLS.fingerprint
+	}
+	return "http://" + address
 }
 
 func readAnnouncement(text string) (a announcement, at *url.URL, err error) {

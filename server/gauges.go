@@ -47,6 +47,9 @@ func desc(name, help string, labels ...string) *prometheus.Desc {
 var (
 	leads          = desc("leader", "1 if this replica leads.")
 	term           = desc("term", "Of the leader that this replica follows.")
+	connected      = desc("leader_connected", "1 if this replica leads, or is connected to the leader.")
+	recovery       = desc("recovery_remaining_seconds", "How long nothing is granted, because the nodes lost data.")
+	nodesFull      = desc("nodes_full", "1 if this replica leads, and refuses new leases because the nodes are at their memory limit.")
 	nodesAll       = desc("nodes_configured", "Nodes of the cluster.")
 	nodesUp        = desc("nodes_in_quorum", "Nodes that work and are up to date.")
 	nodeState      = desc("node_state", "1 for the state that a node is in.", "node", "state")
@@ -85,6 +88,9 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	gauge(leads, oneIf(leader.Self))
 	gauge(term, float64(leader.Term))
+	gauge(connected, oneIf(s.engine.Ready(ended) == nil))
+	gauge(recovery, s.engine.Resting().Seconds())
+	gauge(nodesFull, oneIf(s.engine.Full()))
 	gauge(nodesAll, float64(len(found)))
 	gauge(nodesUp, float64(up))
 	gauge(sockets, float64(len(s.channels.all())))

@@ -87,7 +87,7 @@ func newMetrics(s *Server) *metrics {
 	for _, reason := range []string{"released", "expired", "broken", "deleted"} { // from 0, or a rate would miss the first
 		m.releases.WithLabelValues(reason)
 	}
-	for _, reason := range []string{"cold_start", "handover", "silence"} {
+	for _, reason := range []string{"cold_start", "handover", "silence", "unreachable"} {
 		m.elected.WithLabelValues(reason)
 	}
 	m.deprecated = newDeprecatedMetrics(s)

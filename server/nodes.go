@@ -116,9 +116,44 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *princ
 	return sendJSON(w, http.StatusOK, s.withDeprecatedRecovery(q.Without))
 }
 
+// resumeRequest ends the pause after a loss of data.
+type resumeRequest struct {
+	Reason string `json:"reason,omitempty"` // for the log
+}
+
+// resumeGrants ends the pause that follows a loss of data. Without one it does nothing.
+//
+//	@Summary	Grant again after a loss of data, without waiting for lost leases to expire
+//	@ID			resume-grants
+//	@Tags		cluster
+//	@Param		request	body	resumeRequest	false	"Why"
+//	@Produce	json
+//	@Success	200		{object}	nodes
+//	@Failure	default	{object}	problem	"The common errors"
+//	@Security	Bearer
+//	@Router		/v1/nodes/resume [post]
+func (s *Server) resumeGrants(w http.ResponseWriter, r *http.Request, who *principal) error {
+	var q resumeRequest
+	if err := decode(w, r, &q); err != nil {
+		return err
+	}
+	if err := checkReason(q.Reason); err != nil {
+		return err
+	}
+	skipped, err := s.engine.Resume(s.ctx)
+	if err != nil {
+		return err
+	}
+	if skipped > 0 {
+		s.acted(r, who, event{Type: "grants_resumed", Reason: q.Reason})
+	}
+	return sendJSON(w, http.StatusOK, s.nodes())
+}
+
 type health struct {
-	Status  string `json:"status"`
-	Version string `json:"version,omitempty"`
+	Status    string `json:"status"`
+	Version   string `json:"version,omitempty"`
+	RestingMS int64  `json:"resting_ms,omitempty"` // nothing is granted for so long, because the nodes lost data; renewals and releases work
 	deprecatedHealth
 }
 
@@ -138,7 +173,7 @@ func (s *Server) healthy(w http.ResponseWriter, r *http.Request, status string) 
 	if wantsText(r) {
 		return sendText(w, "%s", status)
 	}
-	return sendJSON(w, http.StatusOK, health{status, s.cfg.Version, s.deprecatedHealth(status)})
+	return sendJSON(w, http.StatusOK, health{status, s.cfg.Version, s.engine.Resting().Milliseconds(), s.deprecatedHealth(status)})
 }
 
 // readyz says whether requests should be sent here: for a load balancer.

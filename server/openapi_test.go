@@ -107,3 +107,21 @@ func TestMessagesOfClientsFitTheSchema(t *testing.T) {
 		}
 	}
 }
+
+func TestHistoryFitsItsSchemaWithANameAndWithout(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.answers(201, "PUT", db, `{"limit":2}`)
+	doc, err := openapi3.NewLoader().LoadFromData(openapi.Document)
+	if err != nil {
+		t.Fatal(err)
+	}
+	schema := doc.Paths.Find("/v1/history").Get.Responses.Value("200").Value.Content["application/json"].Schema.Value
+	for _, query := range []string{"", "?semaphore=db"} {
+		var v any
+		read(t, s.answers(200, "GET", "/v1/history"+query, ""), &v)
+		if err := schema.VisitJSON(v); err != nil {
+			t.Errorf("%q: %v", query, err)
+		}
+	}
+}

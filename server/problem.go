@@ -121,6 +121,7 @@ var statuses = map[string]int{
 	kindNoPermit:             http.StatusLocked,
 	kindTooManyRequests:      http.StatusTooManyRequests,
 	"too_many_waiters":       http.StatusTooManyRequests,
+	"nodes_full":             http.StatusTooManyRequests,
 	"too_many_semaphores":    http.StatusTooManyRequests,
 	kindInternal:             http.StatusInternalServerError,
 	"policy_failed":          http.StatusInternalServerError,

@@ -62,8 +62,10 @@ type Config struct {
 	Policies *policies.Host // none: semaphores cannot have policies. Shutdown closes it
 	Version  string         // for people
 
-	Advertise string      // host:port at which other replicas reach this one; "" if there are none
-	TLS       *tls.Config // plain HTTP. GetCertificate may return a new certificate at any time
+	Advertise string // host:port at which other replicas reach this one; "" if there are none
+	// AdvertiseFunc, if set beside Advertise, replaces it whenever this replica begins to lead. It must not block or call the Server.
+	AdvertiseFunc func() string
+	TLS           *tls.Config // plain HTTP. GetCertificate may return a new certificate at any time
 
 	Tokens         *Tokens        // who may do what; everybody everything
 	LocalOnly      bool           // serve only the Host names of this machine, for a loopback address without tokens
@@ -159,6 +161,7 @@ func (s *Server) openEngine() error {
 	cfg.Meter = meter{metrics: s.metrics}
 	if s.cfg.Advertise != "" {
 		cfg.Announce, cfg.Dial = s.announcement(), s.dial
+		cfg.AnnounceFunc = s.announcement
 	}
 	if s.cfg.Policies != nil {
 		cfg.Weigh = s.cfg.Policies.Weigh
@@ -322,6 +325,7 @@ func (s *Server) routes() {
 	handle("GET /v1/nodes", scopeRead, s.showNodes)
 	handle("GET /v1/upgrade", scopeRead, s.showUpgrade)
 	handle("POST /v1/upgrade/finish", scopeOperate, ofAll(s.finishUpgrade))
+	handle("POST /v1/nodes/resume", scopeOperate, ofAll(s.onLeader(s.resumeGrants)))
 	handle("POST /v1/nodes/recover", scopeOperate, ofAll(s.recoverNodes))
 
 	const ofPolicy = "/v1/policies/:name"

@@ -17,6 +17,8 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0} # the compatibility tests build earlier releases
       - run: git config --global --add safe.directory "$PWD"
+      - uses: mamba-org/setup-micromamba@v2 # for the newest Redis and Valkey
+        with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none, generate-run-shell: false}
       - run: make ci
 
   release:
@@ -29,7 +31,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0}
       - uses: actions/setup-go@v6
-        with: {go-version-file: go.mod}
+        with: {go-version: "1.26", check-latest: true} # go.mod names 1.26.0, which lacks the security fixes since
       - run: make release
       - run: gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --generate-notes
         env:

@@ -39,6 +39,7 @@ func generate(swagger, dir string) error {
 	if err := json.Unmarshal([]byte(rename(string(text))), &old); err != nil {
 		return err
 	}
+	old.Paths["/v1/history"].Get.Responses["200"].Schema.Value.Properties = nil // one of two, which Swagger 2.0 cannot say
 	if err := writeSwagger(dir, &old); err != nil {
 		return err
 	}
@@ -113,6 +114,9 @@ func channel(doc *openapi3.T) any {
 func complete(doc *openapi3.T) {
 	doc.Servers = openapi3.Servers{{URL: ".", Description: "where this document is from"}}
 	doc.Components.SecuritySchemes["Bearer"].Value = openapi3.NewSecurityScheme().WithType("http").WithScheme("bearer")
+	doc.Paths.Find("/v1/history").Get.Responses.Value("200").Value.Content["application/json"].Schema.Value.OneOf = openapi3.SchemaRefs{
+		{Ref: "#/components/schemas/historyColumns"}, {Ref: "#/components/schemas/listOfRecentUse"},
+	}
 	for path, item := range doc.Paths.Map() {
 		for _, op := range item.Operations() {
 			if op.OperationID == "" { // several paths share a comment

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"strconv"
 	"strings"
@@ -34,7 +35,7 @@ func newNodes() *cobra.Command {
 		},
 	}
 	r.prints(cmd)
-	cmd.AddCommand(newRecover())
+	cmd.AddCommand(newRecover(), newResumeGrants())
 	return cmd
 }
 
@@ -60,9 +61,7 @@ func (r *remote) printNodes(cmd *cobra.Command) func(client.Nodes, error) error 
 		if err := printTable(out, "NODE STATE FOR BEHIND LATENCY REASON", rows); err != nil {
 			return err
 		}
-		if n.RestingMS > 0 {
-			fmt.Fprintln(cmd.ErrOrStderr(), "permitd:", resting(n.RestingMS))
-		}
+		warnOfPause(cmd, n.RestingMS)
 		if !isTerminal(out) {
 			return nil
 		}
@@ -99,6 +98,46 @@ func newRecover() *cobra.Command {
 	return cmd
 }
 
+// warnOfPause prints a line if grants are paused after a loss of data.
+func warnOfPause(cmd *cobra.Command, restingMS int64) {
+	if restingMS > 0 {
+		fmt.Fprintf(cmd.ErrOrStderr(), "permitd: %s. If their holders have stopped, run: permitd nodes resume\n", resting(restingMS))
+	}
+}
+
+func newResumeGrants() *cobra.Command {
+	r, reason, yes := &remote{}, "", false
+	cmd := &cobra.Command{
+		Use:   "resume",
+		Short: "End the pause that follows a loss of data",
+		Long: "After the nodes lost data, nothing is granted until all leases that may be missing have expired. This ends the pause now.\n" +
+			"Make sure first that everyone who still works under a permit is listed by permitd ps, or limits will be exceeded.",
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := sure(cmd, yes, "Grant again, although holders of lost leases may still be at work?"); err != nil {
+				return err
+			}
+			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+				for { // through a change of leader
+					nodes, err := c.ResumeGrants(ctx, reason)
+					if p, ok := errors.AsType[*client.Problem](err); !ok || p.Status != http.StatusServiceUnavailable {
+						return r.printNodes(cmd)(nodes, err)
+					}
+					select {
+					case <-time.After(readyPause):
+					case <-ctx.Done():
+						return err
+					}
+				}
+			})
+		},
+	}
+	cmd.Flags().StringVar(&reason, "reason", "", "why, for the log")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	r.prints(cmd)
+	return cmd
+}
+
 // newHealth is for supervisors that can only run a command, such as that of containers.
 func newHealth() *cobra.Command {
 	r := &remote{}
@@ -106,11 +145,17 @@ func newHealth() *cobra.Command {
 		Use:   "health",
 		Short: "Exit with 0 if the server can grant permits, else with 69 and the reason",
 		Long: "Exits with 0 if the server can grant permits, else with 69 and the reason. Without --url it asks the server on this machine,\n" +
-			"at the port of PERMITD_LISTEN, with TLS or without.",
+			"at the port of PERMITD_LISTEN, with TLS or without. During the pause after a loss of data it prints a line and exits with 0:\n" +
+			"renewals and releases work, and a restart would not help.",
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			check := func(ctx context.Context, c *client.Client) error {
+				health, err := c.Health(ctx)
+				warnOfPause(cmd, health.RestingMS)
+				return err
+			}
 			if cmd.Flags().Changed("url") {
-				return r.ask(cmd, healthTimeMax, func(ctx context.Context, c *client.Client) error { return c.Ready(ctx) })
+				return r.ask(cmd, healthTimeMax, check)
 			}
 			_, port, err := net.SplitHostPort(cmp.Or(os.Getenv("PERMITD_LISTEN"), listenDefault))
 			if err != nil {
@@ -118,7 +163,7 @@ func newHealth() *cobra.Command {
 			}
 			ctx, cancel := context.WithTimeout(cmd.Context(), healthTimeMax)
 			defer cancel()
-			if err := healthHere(ctx, port); err != nil {
+			if err := healthHere(ctx, port, check); err != nil {
 				return &exitError{exitUnavailable, err}
 			}
 			return nil
@@ -132,14 +177,14 @@ const healthTimeMax = 5 * time.Second
 
 // healthHere asks a server of this machine. Its certificate is for another name than 127.0.0.1, so it is not checked; no secret
 // is sent.
-func healthHere(ctx context.Context, port string) error {
+func healthHere(ctx context.Context, port string, check func(context.Context, *client.Client) error) error {
 	var err error
 	for _, scheme := range []string{"http", "https"} {
 		c, wrong := client.New(client.Config{URL: scheme + "://127.0.0.1:" + port, TLS: &tls.Config{InsecureSkipVerify: true}})
 		if wrong != nil {
 			return wrong
 		}
-		err = c.Ready(ctx)
+		err = check(ctx, c)
 		c.Close()
 		if p, answered := errors.AsType[*client.Problem](err); !answered || p.Kind != "unexpected" { // as a server with TLS answers without
 			return err

@@ -4,6 +4,8 @@ import (
 	"encoding/csv"
 	"errors"
 	"fmt"
+	"net"
+	"net/netip"
 	"regexp"
 	"strings"
 
@@ -53,6 +55,27 @@ func (s *serving) redisNodes(flag string, addrs []string, prefix string) (nodes 
 		return nil, &exitError{exitConfiguration, errors.Join(wrong...)}
 	}
 	return nodes, nil
+}
+
+// reachableAt is the address that other replicas are told. A server that listens on all addresses takes the one from which it
+// connects to the nodes, which is known by the time it leads.
+func (s *serving) reachableAt(at net.Addr, nodes []engine.Node) string {
+	tcp, ok := at.(*net.TCPAddr)
+	ip, err := netip.ParseAddr(s.advertise)
+	if len(s.redis) == 0 || !ok || s.advertise != "" && err != nil {
+		return s.advertise
+	}
+	if s.advertise == "" && tcp.IP.IsUnspecified() {
+		for _, node := range nodes {
+			if n, ok := node.(*redisnode.Node); ok && n.LocalIP().IsValid() && (!ip.IsValid() || ip.IsLoopback()) {
+				ip = n.LocalIP()
+			}
+		}
+	}
+	if !ip.IsValid() {
+		return tcp.String()
+	}
+	return netip.AddrPortFrom(ip, uint16(tcp.Port)).String()
 }
 
 // urlLogin matches the user and password of a URL, but not the redis://[[user]:password@] of our own advice.

@@ -10,7 +10,6 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"net/url"
 	"os"
 	"os/signal"
 	"runtime/debug"
@@ -98,7 +97,7 @@ func newServe() *cobra.Command {
 	flags.StringVar(&s.redisCert, "redis-cert", "", "file of the client certificate for rediss:// nodes")
 	flags.StringVar(&s.redisKey, "redis-key", "", "file of its key")
 	flags.BoolVar(&s.durable, "durable-nodes", false, "the Redis nodes keep what they acknowledged (appendfsync always), but do not say so")
-	flags.StringVar(&s.advertise, "advertise", "", "host:port at which other servers reach this one (default: where the first Redis node sees it, with the port of --listen)")
+	flags.StringVar(&s.advertise, "advertise", "", "host:port or IP at which other servers reach this one (default: the IP from which it connects to Redis, with the port of --listen)")
 	flags.StringVar(&s.declare, "declare", "", "YAML file of semaphores and policies to declare at the start and when it changes, as permitd import does")
 	flags.IntVar(&s.maxSemaphores, "max-semaphores", 100_000, "how many semaphores requests may create")
 	flags.BoolVar(&s.logRequests, "log-requests", false, "log each request, but for health checks")
@@ -176,7 +175,8 @@ func (s *serving) serve(ctx context.Context, stdout, stderr io.Writer) (err erro
 			}
 		}
 	}()
-	cfg.Advertise = s.reachableAt(l.Addr())
+	cfg.AdvertiseFunc = func() string { return s.reachableAt(l.Addr(), cfg.Engine.Nodes) }
+	cfg.Advertise = cfg.AdvertiseFunc()
 	cfg.Engine.Seed = s.migrateFormat1(cfg.Engine.Nodes, log)
 	if cfg.Policies, err = policies.New(policies.Config{Engine: s.deprecated.wasmEngine.Engine, Log: log}); err != nil {
 		return &exitError{exitInternal, fmt.Errorf("policies: %w", err)}
@@ -404,33 +404,6 @@ func (s *serving) nodes() (nodes []engine.Node, err error) {
 		return []engine.Node{node}, nil
 	}
 	return s.redisNodes("--redis", s.redis, s.prefix)
-}
-
-// reachableAt is the address that other replicas are told. A server that listens on all addresses takes the one from which this
-// machine reaches the first Redis node.
-func (s *serving) reachableAt(at net.Addr) string {
-	tcp, ok := at.(*net.TCPAddr)
-	if s.advertise != "" || len(s.redis) == 0 || !ok {
-		return s.advertise
-	}
-	if !tcp.IP.IsUnspecified() {
-		return tcp.String()
-	}
-	for _, node := range s.redis {
-		if u, err := url.Parse(node); err == nil && u.Host != "" {
-			node = u.Host
-		}
-		if _, _, err := net.SplitHostPort(node); err != nil {
-			node = net.JoinHostPort(node, "6379")
-		}
-		if conn, err := net.Dial("udp", node); err == nil { // sends nothing
-			ip := conn.LocalAddr().(*net.UDPAddr).IP
-			_ = conn.Close()
-			return (&net.TCPAddr{IP: ip, Port: tcp.Port}).String()
-		}
-	}
-	host, _ := os.Hostname() // no node's name resolves yet
-	return net.JoinHostPort(host, fmt.Sprint(tcp.Port))
 }
 
 // prefixes reads addresses and CIDRs.

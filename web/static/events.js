@@ -13,6 +13,7 @@ const said = {
   policy_put: e => `uploaded ${e.policy} or went back to it`,
   policy_deleted: e => `deleted the policy ${e.policy}`,
   nodes_recovered: e => `went on without ${e.node}`,
+  grants_resumed: () => "ended the pause after a loss of data",
   node_changed: e => e.state === "up" ? `${e.node} works again` : html`<${Tag} icon="bad">${e.node} is ${e.state}<//>`,
   leader_elected: () => "a server became the leader",
   tokens_changed: () => "the tokens were read again",

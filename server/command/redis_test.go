@@ -1,0 +1,178 @@
+package command
+
+import (
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"os/exec"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/server/client"
+)
+
+// make redis-matrix runs the tests that begin with TestRedis on each kind of Redis.
+
+// redisCluster is two servers on some nodes.
+type redisCluster struct {
+	nodes     []*redistest.Server
+	leader    *exec.Cmd
+	leaderLog buffer
+	url       string // of the other server
+}
+
+func startRedisCluster(t *testing.T, nodes int, redisArgs ...string) *redisCluster {
+	c, args := &redisCluster{}, []string{"--listen", "127.0.0.1:0"}
+	for i := range nodes {
+		c.nodes = append(c.nodes, redistest.Start(t, redisArgs...))
+		args = append(args, "--redis", c.nodes[i].Addr)
+	}
+	c.leader = process(t, args...)
+	c.leader.Stderr = &c.leaderLog
+	if err := c.leader.Start(); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the first leads", func() bool { return strings.Contains(c.leaderLog.String(), "msg=ready") })
+	c.url = serve(t, args...)
+	c.awaitMetric(t, "permitd_leader_connected 1")
+	return c
+}
+
+func (c *redisCluster) awaitMetric(t *testing.T, prefix string) {
+	eventually(t, prefix, func() bool {
+		time.Sleep(100 * time.Millisecond)
+		response, err := http.Get(c.url + "/metrics")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = response.Body.Close() }()
+		text, _ := io.ReadAll(response.Body)
+		return strings.Contains(string(text), "\n"+prefix)
+	})
+}
+
+func TestRedisFailoverKeepsLeasesWithTheSettingsOfAManagedService(t *testing.T) {
+	t.Parallel()
+	c := startRedisCluster(t, 3, "--maxmemory-policy", "volatile-lru", "--rename-command", "CONFIG", "")
+	lease := strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", c.url))
+	eventually(t, "all nodes are up", func() bool { return strings.Count(ok(t, "nodes", "--url", c.url), "\tup\t") == 3 })
+	_ = c.leader.Process.Kill()
+	c.nodes[0].Kill()
+	c.awaitMetric(t, "permitd_leader 1")
+	if r := permitd(t, "", "acquire", "db", "--wait", "0", "--url", c.url); r.code != exitNoPermit {
+		t.Errorf("while the permit is held: %+v", r)
+	}
+	ok(t, "release", lease, "--url", c.url)
+	ok(t, "run", "db", "--url", c.url, "--", "true")
+}
+
+func TestRedisAtMaxmemoryRefusesOnlyNewLeasesAndHealsWhenTheyExpire(t *testing.T) {
+	t.Parallel()
+	c := startRedisCluster(t, 1)
+	admin := redis.NewClient(&redis.Options{Addr: c.nodes[0].Addr})
+	defer func() { _ = admin.Close() }()
+	used := func() int {
+		n, _ := strconv.Atoi(admin.InfoMap(t.Context(), "memory").Item("Memory", "used_memory"))
+		return n
+	}
+	api, err := client.New(client.Config{URL: c.url})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer api.Close()
+	leases := make([]string, 3660)
+	forAll := func(do func(i int) error) {
+		var work sync.WaitGroup
+		for first := range 20 {
+			work.Go(func() {
+				for i := first; i < len(leases); i += 20 {
+					if err := do(i); err != nil {
+						t.Error(err)
+						return
+					}
+				}
+			})
+		}
+		work.Wait()
+	}
+	grant := func() (string, error) {
+		g, err := api.Grant(t.Context(), "db", client.Request{Limit: 10_000, TTL: time.Hour, Holder: strings.Repeat("x", 100)})
+		return g.Secret, err
+	}
+	empty := used()
+	forAll(func(i int) (err error) {
+		leases[i], err = grant()
+		return err
+	})
+	if err := admin.ConfigSet(t.Context(), "maxmemory", strconv.Itoa(empty+(used()-empty)*2/3)).Err(); err != nil {
+		t.Fatal(err)
+	}
+	_ = c.leader.Process.Kill()
+	c.awaitMetric(t, "permitd_nodes_full 1")
+	_, err = grant()
+	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Kind != "nodes_full" || p.Status != http.StatusTooManyRequests {
+		t.Errorf("a new lease: %v", err)
+	}
+	ok(t, "release", leases[0], "--url", c.url)
+	leases = leases[1:]
+	forAll(func(i int) error {
+		_, err := api.Renew(t.Context(), leases[i], time.Second)
+		return err
+	})
+	eventually(t, "new leases are granted", func() bool {
+		_, err := grant()
+		return err == nil
+	})
+}
+
+func TestRedisThatLostItsDataPausesGrantsVisiblyUntilAnOperatorResumes(t *testing.T) {
+	t.Parallel()
+	c := startRedisCluster(t, 1)
+	if log := c.leaderLog.String(); !strings.Contains(log, "appendfsync always") {
+		t.Errorf("no warning at the start:\n%s", log)
+	}
+	ok(t, "acquire", "db", "--limit", "2", "--ttl", "1h", "--url", c.url)
+	c.nodes[0].Restart()
+	c.awaitMetric(t, "permitd_recovery_remaining_seconds 3")
+	if r := permitd(t, "", "health", "--url", c.url); r.code != 0 || !strings.Contains(r.stderr, "permitd nodes resume") {
+		t.Errorf("%+v", r)
+	}
+	if r := permitd(t, "", "nodes", "resume", "--url", c.url); r.code == 0 {
+		t.Error("it did not ask")
+	}
+	_ = c.leader.Process.Kill() // the command waits for the next one
+	ok(t, "nodes", "resume", "--yes", "--reason", "workers are stopped", "--url", c.url)
+	ok(t, "run", "db", "--limit", "2", "--url", c.url, "--", "true")
+	if events := ok(t, "events", "--url", c.url); !strings.Contains(events, "workers are stopped") {
+		t.Error(events)
+	}
+	if r := permitd(t, "", "health", "--url", c.url); r != (result{}) {
+		t.Errorf("%+v", r)
+	}
+}
+
+func TestTheAdvertisedAddressIsFoundAfterConnecting(t *testing.T) {
+	t.Parallel()
+	s, everywhere := &serving{redis: []string{redistest.Start(t).Addr}}, &net.TCPAddr{IP: net.IPv6unspecified, Port: 7707}
+	nodes, err := s.redisNodes("--redis", s.redis, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn, err := nodes[0].Connect(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = conn.Close()
+	for flag, want := range map[string]string{"": "127.0.0.1:7707", "10.0.0.5": "10.0.0.5:7707", "fd00::5": "[fd00::5]:7707", "me:1": "me:1"} {
+		if s.advertise = flag; s.reachableAt(everywhere, nodes) != want {
+			t.Errorf("--advertise %q: %s", flag, s.reachableAt(everywhere, nodes))
+		}
+	}
+}
