@@ -39,7 +39,7 @@ func generate(swagger, dir string) error {
 	if err := json.Unmarshal([]byte(rename(string(text))), &old); err != nil {
 		return err
 	}
-	old.Paths["/v1/history"].Get.Responses["200"].Schema.Value.Properties = nil // one of two, which Swagger 2.0 cannot say
+	old.Paths["/v1/history"].Get.Responses.Value("200").Schema.Value.Properties = nil // one of two, which Swagger 2.0 cannot say
 	if err := writeSwagger(dir, &old); err != nil {
 		return err
 	}
