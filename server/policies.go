@@ -3,6 +3,8 @@ package server
 import (
 	"bytes"
 	"cmp"
+	"crypto/sha256"
+	"fmt"
 	"net/http"
 	"slices"
 	"sync"
@@ -196,7 +198,8 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principa
 		if err != nil {
 			return err
 		}
-		return s.policyPut(w, r, http.StatusOK, &put, who)
+		s.acted(r, who, event{Type: "policy_put", Policy: put.Name, Rev: put.Rev, SHA256: fmt.Sprintf("%x", sha256.Sum256(body)), Reason: "inactive"})
+		return sendPolicy(w, http.StatusOK, &put, who)
 	}
 	put, created, err := s.cfg.Policies.Put(s.ctx, nameOf(r), body, c)
 	if err != nil {

@@ -82,7 +82,7 @@ func declare(ctx context.Context, c *client.Client, d *declaration, lower bool, 
 	entries := d.entries()
 	for _, e := range entries {
 		before, err := e.load(ctx, c)
-		if exitCode(failure(err)) == exitUnavailable {
+		if code := exitCode(failure(err)); code == exitUnavailable || code == exitForbidden {
 			return failure(err)
 		}
 		if err != nil && !isNotFound(err) {
@@ -259,6 +259,9 @@ Doing it again changes nothing. All problems are told at once, with their lines.
 			d, err := readDeclaration(text)
 			if err != nil {
 				return &exitError{exitData, err}
+			}
+			if len(d.lines) == 0 { // as a failed export leaves it
+				fmt.Fprintln(cmd.ErrOrStderr(), "permitd: the file is empty: nothing to import")
 			}
 			return r.ask(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
 				return declare(ctx, c, d, lower, func(did string) { fmt.Fprintln(cmd.OutOrStdout(), did) })

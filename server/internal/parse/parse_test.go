@@ -89,6 +89,7 @@ func TestYAMLErrorsNameTheValueAndTheLine(t *testing.T) {
 		"a: {}\n---\na: {}":    "line 3: a is already defined in line 1",
 		"a: {names: [!x y]}":   "put the value in quotes",
 		"a: {}\ncaf\xe9: {}":   "line 2: invalid text",
+		"a:\u00a0{}\nb: {}":    "no-break spaces",
 		"a:\n\tlimit: 1":       "not tabs",
 		"a: &a {<<: [*a, *a]}": "nested",
 	} {

@@ -63,8 +63,13 @@ func YAML(file []byte, into any) (Lines, error) {
 
 func syntaxError(text string, err error) error {
 	hint := ""
-	if strings.Contains(text, "\n\t") {
+	switch {
+	case strings.HasPrefix(text, "```"):
+		hint = "; remove the ``` lines"
+	case strings.Contains(text, "\n\t"):
 		hint = "; indent with spaces, not tabs"
+	case strings.Contains(text, "\u00a0"):
+		hint = "; replace the no-break spaces (U+00A0) with plain ones"
 	}
 	return fmt.Errorf("invalid YAML: %s%s", strings.TrimPrefix(err.Error(), "yaml: "), hint)
 }
