@@ -1,0 +1,171 @@
+package server
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// failOver stops the leader, and waits until the next one serves.
+func failOver(t *testing.T, leader, next *replica) {
+	t.Helper()
+	if err := leader.Shutdown(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the next one leads", func() bool {
+		return next.ask("GET", "/leader", "").Code == 200 && next.ask("GET", "/v1/templates", "").Code == 200
+	})
+}
+
+func TestBudgetsSharesTemplatesAndSlotsSurviveAChangeOfLeader(t *testing.T) {
+	t.Parallel()
+	leader, others := leading(t, replicas(t, 2))
+	s := others[0]
+	const at = "/v1/semaphores/"
+	for path, d := range map[string]string{
+		at + "llm":                 `{"limit":50,"budgets":{"tokens":{"rate":"1/24h","burst":1000}},"share_by":"tenant"}`,
+		at + "throttled":           `{"limit":1,"backoff_max":"1h"}`,
+		at + "jobs":                `{"limit":100,"share_by":"customer","share_max":3,"share_overrides":{"acme":10}}`,
+		at + "staging":             `{"slots":["a","b","c"],"disabled_slots":["b"]}`,
+		"/v1/templates/deploy%2F*": `{"limit":1,"hold_max":"30m"}`,
+	} {
+		s.answers(201, "PUT", path, d)
+	}
+	settled, unsettled := s.take("llm", "cost.tokens=500&ttl=10m"), s.take("llm", "cost.tokens=400&ttl=10m")
+	s.answers(200, "POST", "/v1/release", "used.tokens=300&lease="+settled)
+	s.answers(200, "POST", "/v1/release", "backoff=1h&lease="+s.take("throttled", ""))
+	s.take("jobs", "permits=3&attr.customer=small&ttl=10m")
+	s.take("jobs", "permits=9&attr.customer=acme&ttl=10m")
+	s.take("deploy%2Fshop", "limit=5&ttl=10m")
+	s.take("staging", "ttl=10m")
+
+	failOver(t, leader, s)
+	s.answers(200, "POST", "/v1/release", "used.tokens=300&lease="+settled) // counts once
+	s.answers(200, "POST", "/v1/release", "used.tokens=450&lease="+unsettled)
+	for _, step := range []struct {
+		name, request string
+		status        int
+		want          string
+	}{
+		{"llm", "cost.tokens=251", 423, `"cause":"budget","budget":"tokens"`},
+		{"llm", "cost.tokens=250&cost.other=5", 200, `"cost":{"tokens":250}`},
+		{"throttled", "", 423, `"cause":"backoff"`},
+		{"jobs", "attr.customer=small", 423, `"cause":"share","share":"small","share_max":3`},
+		{"jobs", "attr.customer=acme", 200, ""},
+		{"jobs", "attr.customer=acme", 423, `the share \"acme\" of jobs would exceed its cap of 10`},
+		{"deploy%2Fshop", "limit=5", 423, "1 of 1 permits"},
+		{"deploy%2Fmail", "", 200, ""},
+		{"staging", "", 200, `"slot_names":["c"]`},
+		{"staging", "", 423, "2 of 3 permits"},
+	} {
+		contains(t, s.answers(step.status, "POST", at+step.name+"/acquire?wait=0&ttl=10m", step.request), step.want)
+	}
+}
+
+func TestCostsAndSlotNamesGoOverHoldStreamAndChannel(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.answers(201, "PUT", db, `{"slots":["a","b"],"budgets":{"tokens":{"rate":"1/24h","burst":100}}}`)
+	w := s.open()
+	w.send(`{"type":"acquire","ref":"1","semaphore":"db","cost":{"tokens":60}}`)
+	granted := w.expect("granted")
+	contains(t, fmt.Sprint(granted["permits"]), "cost:map[tokens:60]", "slot_names:[a]")
+	retry := s.ask("POST", db+"/acquire", "cost.tokens=41&wait=0").Header().Get("Retry-After")
+	if seconds, _ := strconv.Atoi(retry); seconds < 85_000 || seconds > 86_401 {
+		t.Errorf("Retry-After: %s, and a token takes a day", retry)
+	}
+	h := s.holds("cost.tokens=60&wait=1h")
+	contains(t, fmt.Sprint(h.expect("waiting")), "cause:budget", "budget:tokens", "detail:the budget tokens of db is short")
+	contains(t, s.answers(200, "GET", db, ""), `"blocked":{"cause":"budget","budget":"tokens"}`, `"balances":{"tokens":40}`)
+	contains(t, s.answers(200, "GET", "/metrics", ""), `permitd_budget_balance{budget="tokens",semaphore="db"} 40`)
+	w.send(`{"type":"release","ref":"2","lease":"%s","used":{"tokens":40}}`, granted["lease"])
+	w.expect("released")
+	contains(t, fmt.Sprint(h.expect("granted")["permits"]), "cost:map[tokens:60]", "slot_names:[b]")
+	w.send(`{"type":"watch","ref":"3","topic":"semaphore:db"}`)
+	contains(t, fmt.Sprint(w.expect("state")), "balances:map[tokens:0]", "rate:1/24h")
+}
+
+func TestAPatchMergesObjectsAndReplacesLists(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.answers(201, "PUT", db, `{"limit":4,"share_by":"user","budgets":{"a":{"rate":"5/m","burst":2}},"disabled_slots":[3]}`)
+	for _, step := range [][2]string{
+		{`{"budgets":{"a":{"rate":"6/m"},"b":{"rate":"1/s"}}}`, `"budgets":{"a":{"rate":"6/1m","burst":2},"b":{"rate":"1/1s"}},"disabled_slots":["3"]`},
+		{`{"budgets":{"a":null}}`, `"budgets":{"b":`},
+		{`share_overrides.a.com=2`, `"share_overrides":{"a.com":2}`},
+		{`slots=x,y&disabled_slots=`, `"limit":2,`},
+		{`{"slots":["y","z","x"]}`, `"limit":3,`},
+	} {
+		contains(t, s.answers(200, "PATCH", db, step[0]), step[1])
+	}
+	text := s.answers(200, "PATCH", db, `{"budgets":null,"slots":null,"share_overrides":{"a.com":null}}`)
+	if strings.Contains(text, "budgets") || strings.Contains(text, "slots") || strings.Contains(text, "overrides") {
+		t.Error(text)
+	}
+}
+
+func TestInvalidLimitsAreRefusedAndChangeNothing(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.answers(201, "PUT", db, `{"slots":["a","b"],"backoff_max":"5s","budgets":{"t":{"rate":"5/24h","burst":5}}}`)
+	lease := s.take("db", "ttl=1h")
+	definition := func() string { return strings.Split(s.answers(200, "GET", db, ""), `"status"`)[0] }
+	before := definition()
+	for _, test := range []struct {
+		status             int
+		method, path, body string
+		want               string
+	}{
+		{400, "PATCH", "", `{"budgets":{"t":{"rate":5}}}`, "budgets.t.rate must be AMOUNT/DURATION"},
+		{400, "PATCH", "", `{"budgets":{"t":{"brust":5}}}`, "unknown field"},
+		{422, "PATCH", "", `{"backoff_max":"9s","budgets":{"t":{"burst":0}}}`, "budgets.t.burst"},
+		{422, "PATCH", "", `{"budgets":{"new":{"burst":1}}}`, "budgets.new.rate"},
+		{400, "PATCH", "", `{"slots":[null]}`, "the name or the number of a slot"},
+		{422, "PATCH", "", `{"slots":["x","x"]}`, "twice"},
+		{422, "PATCH", "", `limit=3`, "number of named slots"},
+		{422, "PATCH", "", `disabled_slots=c`, "not among the slots"},
+		{400, "POST", "/acquire", `{"cost":{"t":null}}`, "an integer for each budget"},
+		{400, "POST", "/acquire", `cost.t=1.5`, "an integer for each budget"},
+		{400, "POST", "/acquire", `cost=1`, "an integer for each budget"},
+		{400, "POST", "/acquire", `cost.t=1&cost.t=2`, "twice"},
+		{400, "POST", "/acquire", `cost.t=-1`, "must be 0 to"},
+		{422, "POST", "/acquire", `cost.t=6`, `"budget":"t"`},
+		{400, "POST", "/release", "used.t=-1&lease=" + lease, "must be 0 to"},
+		{400, "POST", "/release", "backoff=20&lease=" + lease, "backoff must be"},
+	} {
+		contains(t, s.answers(test.status, test.method, db+test.path, test.body), test.want)
+	}
+	if after, st := definition(), s.status("db"); after != before || st.InUse != 1 || st.Balances["t"] != 4 {
+		t.Errorf("%s\n%s\n%+v", before, after, st)
+	}
+}
+
+func TestATemplateTakesATokenForAllThatItCanMatch(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	const at = "/v1/templates/-?name="
+	s.answers(201, "PUT", at+"secret/*", "limit=1", ops)
+	s.answers(200, "POST", "/v1/semaphores/secret%2Fa/acquire", "", ops)
+	s.answers(403, "PUT", at+"ci/*", "limit=1", ci)
+	for _, method := range []string{"PUT", "PATCH", "GET", "DELETE"} {
+		for _, pattern := range []string{"*", "team*", "*team/a", "secret/*"} {
+			s.answers(403, method, at+pattern, "", team)
+		}
+	}
+	s.answers(201, "PUT", at+"team/a*", "limit=1", team)
+	s.answers(412, "PUT", at+"team/a*", "limit=2", team, "If-None-Match: *")
+	s.answers(412, "PATCH", at+"team/a*", "limit=2", team, `If-Match: "7"`)
+	s.answers(422, "PUT", at+"team/a*", "ttl=1m", team, `If-Match: "7"`)
+	contains(t, s.answers(200, "PATCH", at+"team/a*", `{"limit":"+2"}`, team), `"rev":2`, `"limit":3`)
+	for _, path := range []string{"/v1/templates", "/v1/events", "/v1/overview"} {
+		if text := s.answers(200, "GET", path, "", team); strings.Contains(text, "secret") || !strings.Contains(text, "team/a*") {
+			t.Errorf("%s: %s", path, text)
+		}
+	}
+	contains(t, s.answers(200, "GET", "/v1/overview", "", team), `"total":0`)
+	contains(t, s.answers(200, "GET", "/v1/templates?count=1", "", ops), `"next":"secret/*"`)
+	contains(t, s.answers(200, "GET", "/v1/templates?count=1&after=secret/*", "", ops), "team/a*", `"next":null`)
+	s.answers(204, "DELETE", at+"team/a*", "", team)
+	s.answers(404, "GET", at+"team/a*", "", team)
+}

@@ -1,0 +1,117 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/quorum"
+)
+
+func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := serveInBubble(t)
+		for i := range 3000 {
+			s.answers(201, "PUT", fmt.Sprintf("/v1/semaphores/cust%%2F%04d", i), "limit=1")
+		}
+		time.Sleep(2 * sampleEvery) // they have all labels and charts
+		s.answers(201, "PUT", "/v1/templates/deploy-*", "limit=1")
+		for _, name := range []string{"zzz", "deploy-a", "deploy-b"} {
+			s.take(name, "limit=1&ttl=0")
+			go s.ask("POST", "/v1/semaphores/"+name+"/acquire", "wait=10m")
+		}
+		for range 45 {
+			s.answers(200, "POST", "/v1/release", "lease="+s.take("db", "limit=5"))
+			time.Sleep(time.Second)
+		}
+		s.answers(200, "POST", "/v1/release", "lease="+s.take("once", "limit=1"))
+		time.Sleep(2 * sampleEvery)
+
+		for query, want := range map[string]string{
+			"sort=-oldest_wait&count=3":  "3003 zzz db cust/0000",
+			"sort=-grants&count=1":       "3003 db",
+			"sort=-waiting&count=1":      "3003 zzz",
+			"sort=use&offset=3002":       "3003 zzz",
+			"sort=-name&count=2":         "3003 zzz once",
+			"offset=1500&count=2":        "3003 cust/1500 cust/1501",
+			"offset=5000":                "3003",
+			"search=ZZ":                  "1 zzz",
+			"search=y-b":                 "1 deploy-b",
+			"template=deploy-*":          "2 deploy-a deploy-b",
+			"template=deploy-*&search=z": "0",
+		} {
+			var o overview
+			read(t, s.answers(200, "GET", "/v1/overview?"+query, ""), &o)
+			got := []string{fmt.Sprint(o.Found)}
+			for _, item := range o.Items {
+				got = append(got, item.Name)
+			}
+			if strings.Join(got, " ") != want || o.Total != 3005 || o.Waiting != 3 || len(o.Trouble) != 3 || o.Templates[0].Troubled != 2 {
+				t.Errorf("%s: %s of %d, %d in trouble; want %s", query, got, o.Total, o.Troubled, want)
+			}
+		}
+		for _, query := range []string{"sort=size", "offset=-1", "count=1001"} {
+			s.answers(400, "GET", "/v1/overview?"+query, "")
+		}
+		var h historyColumns
+		if read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h); len(h.At) < 9 || slices.Max(h.Grants) < 5 {
+			t.Errorf("the chart of db: %v", h.Grants)
+		}
+		text := s.answers(200, "GET", "/metrics", "")
+		contains(t, text, `stalled{semaphore="zzz"} 1`, `stalled{semaphore="deploy-*"} 2`, `stalled{semaphore="_other"} 0`,
+			`{outcome="granted",semaphore="db"}`, `{outcome="granted",semaphore="deploy-*"} 2`, `permitd_semaphores{semaphore="_other"} 2003`)
+		if strings.Contains(text, `"deploy-a"`) || strings.Contains(text, `"once"`) {
+			t.Error("a semaphore of a template, or one that was used once, has a label")
+		}
+	})
+}
+
+// BenchmarkScan reads 100,000 semaphores, and reports how long other calls had to wait for the leader meanwhile.
+func BenchmarkScan(b *testing.B) {
+	s, err := New(Config{Engine: engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}}})
+	if err != nil {
+		b.Fatal(err)
+	}
+	defer func() { _ = s.Shutdown(context.Background()) }()
+	err = s.Ready(b.Context())
+	for i := 0; i < 100_000 && err == nil; i++ {
+		_, _, err = s.engine.Put(b.Context(), fmt.Sprint("cust/", i), engine.Definition{Limit: 1}, engine.Condition{}, "")
+	}
+	if err != nil {
+		b.Fatal(err)
+	}
+	for name, path := range map[string]string{"scrape": "/metrics", "overview": "/v1/overview?sort=-oldest_wait"} {
+		b.Run(name, func(b *testing.B) {
+			var waits []time.Duration
+			for b.Loop() {
+				status := make(chan int, 1)
+				go func() {
+					w := httptest.NewRecorder()
+					s.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
+					status <- w.Code
+				}()
+				for ; len(status) == 0; time.Sleep(time.Millisecond) {
+					begun := time.Now()
+					if _, err := s.engine.Semaphore(b.Context(), "cust/0"); err != nil {
+						b.Fatal(err)
+					}
+					waits = append(waits, time.Since(begun))
+				}
+				if code := <-status; code != http.StatusOK {
+					b.Fatal(code)
+				}
+			}
+			slices.Sort(waits)
+			b.ReportMetric(milliseconds(waits[len(waits)*99/100]), "ms/p99-wait")
+			b.ReportMetric(milliseconds(waits[len(waits)-1]), "ms/longest-wait")
+		})
+	}
+}

@@ -1,0 +1,111 @@
+package server
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+const revocable = "Sec-WebSocket-Protocol: permitd.v1, permitd.revoke"
+
+func (s *replica) revoke(id any) {
+	s.t.Helper()
+	contains(s.t, s.answers(200, "POST", fmt.Sprintf("%s/leases/%s/revoke", db, id), "reason=repair"), `"revoked":true`)
+}
+
+func contains(t *testing.T, text string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(text, part) {
+			t.Errorf("no %s in %.2000s", part, text)
+		}
+	}
+}
+
+func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
+	t.Parallel()
+	leader, others := leading(t, replicas(t, 2))
+	s := others[0]
+	w := s.open(revocable)
+	contains(t, fmt.Sprint(w.expect("welcome")["features"]), "revoke", "budgets")
+	w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"1h"}`)
+	granted := w.expect("granted")
+	contains(t, s.answers(200, "GET", db+"/leases", ""), `"kept":true`)
+	s.revoke(granted["id"])
+	s.revoke(granted["id"])
+	if m := w.expect("revoked"); m["id"] != granted["id"] || m["detail"] != "repair" || m["validity_ms"].(float64) <= 0 {
+		t.Errorf("%v", m)
+	}
+	contains(t, s.answers(200, "GET", "/v1/events", ""), `"type":"lease_revoked"`, `"reason":"repair"`)
+
+	failOver(t, leader, s)
+	contains(t, s.answers(410, "POST", "/v1/renew", fmt.Sprint("lease=", granted["lease"])), "lease_revoked")
+	s.answers(423, "POST", db+"/acquire", "wait=0")
+	w = s.open(revocable)
+	w.send(`{"type":"attach","ref":"1","lease":"%s"}`, granted["lease"])
+	w.expect("granted")
+	w.expect("revoked")
+	w.send(`{"type":"release","ref":"2","lease":"%s"}`, granted["lease"])
+	w.expect("released")
+	s.take("db", "")
+}
+
+func TestAClientThatDoesNotUnderstandRevokingHearsBrokenAndItsPermitLastsForTheTTL(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := serveInBubble(t)
+		w, h := s.open(), s.holds("limit=2&ttl=5s")
+		w.send(`{"type":"acquire","ref":"1","semaphore":"db","ttl":"5s"}`)
+		for _, expect := range []func(string) message{w.expect, h.expect} {
+			s.revoke(expect("granted")["id"])
+			if m := expect("lost"); m["reason"] != "broken" || m["detail"] != "repair" {
+				t.Errorf("%v", m)
+			}
+		}
+		time.Sleep(4 * time.Second)
+		s.answers(423, "POST", db+"/acquire", "wait=0")
+		w.send(`{"type":"acquire","ref":"1","semaphore":"db","permits":2}`) // the ref is free, and the old lease's end is not told again
+		w.expect("granted")
+		_ = w.Close()
+	})
+}
+
+func TestSupersedingWaitsForARevokedHoldStream(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	old := s.holds("limit=1&ttl=1h&supersede=main", "Permitd-Features: other, Revoke", "Accept: text/plain")
+	contains(t, old.line(), "granted ")
+	next := s.holds("supersede=main&supersede_holders=true&wait=1ms")
+	if m := next.expect("waiting"); m["cause"] != "revoking" || m["revoking_ms"].(float64) < 3e6 {
+		t.Errorf("%v", m)
+	}
+	contains(t, old.line(), "revoked ")
+	old.leave()
+	next.expect("granted")
+}
+
+func TestRevokingChecksItsRequest(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	const path = db + "/leases/none/revoke"
+	s.answers(403, "POST", path, "", ci)
+	s.answers(403, "POST", path, "", team)
+	s.answers(400, "POST", path, "reason=a%0Ab", ops)
+	s.answers(404, "POST", path, "", ops)
+}
+
+func TestACancelledRequestWithAKeyKeepsNoPlace(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.take("db", "limit=1&ttl=1h")
+	w := s.open()
+	w.send(`{"type":"acquire","ref":"1","semaphore":"db","key":"k","wait":"1h"}`)
+	w.expect("waiting")
+	w.send(`{"type":"cancel","ref":"2","of":"1"}`)
+	w.expect("cancelled")
+	if st := s.status("db"); st.Waiting != 0 {
+		t.Errorf("%+v", st)
+	}
+}
