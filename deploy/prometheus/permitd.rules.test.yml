@@ -118,3 +118,15 @@ tests:
           - {labels: '{alertname="PermitdLeaderReplaced"}', value: 1}
           - {labels: '{alertname="PermitdRecovering"}', value: 1}
           - {labels: '{alertname="PermitdNodesFull"}', value: 1}
+
+  - name: two stalled semaphores under one label page, and one that is only held long does not
+    interval: 10s
+    input_series:
+      - {series: 'permitd_build_info{instance="a"}', values: 1x99}
+      - {series: 'permitd_semaphore_stalled{instance="a",semaphore="_other"}', values: 2x99}
+      - {series: 'permitd_semaphore_held_long{instance="a",semaphore="db"}', values: 1x99}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 10m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="PermitdStalled",alertstate="firing",semaphore="_other",severity="page"}', value: 1}

@@ -60,14 +60,15 @@ groups:
           summary: Only one permitd is left
           description: If it fails too, nobody gets permits.
       - alert: PermitdStalled
-        expr: max by (semaphore) (permitd_semaphore_stalled) == 1
+        expr: max by (semaphore) (permitd_semaphore_stalled) > 0
         for: 1m
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.semaphore }} is stuck"
           description: >-
             Somebody waits, and for longer than the longest TTL nothing was granted, renewed or released.
-            `permitd ps '{{ $labels.semaphore }}'` lists the holders, `permitd break` frees the permits of one that is gone.
+            `permitd ps '{{ $labels.semaphore }}'` lists the holders, `permitd revoke` stops one, `permitd break` frees the permits of one that is gone.
+            For a template or _other, `permitd ls | grep stalled` finds the names.
       - alert: PermitdStarving
         expr: >-
           max by (semaphore) (permitd_semaphore_available) == 0
