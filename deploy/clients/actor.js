@@ -1,46 +1,72 @@
-// Does what the tests say with the JavaScript client, in Node or in a page, and tells what comes of it.
+// Does what the tests say with the JavaScript client, in Node or in a page, and tells what comes of it. README.md has the protocol.
 import {LostError, Permitd} from "../../web/static/permitd.js"
 
-const clients = {} // by name
-const asked = {} // by name: what ends the wait, and the lease
+const clients = {} // by name: the client, or why there is none
+const asked = {} // by name: what ends the wait, what ends the work, and the lease
 
-function actor(tell) {
-  const acquire = async ({client, as, semaphore, request}) => {
+function actor({tell, append, read, describe}) {
+  const hold = async (lease, {as, work, linger}) => {
+    const write = () => work && (linger || lease.validity() > 0) && append(work, `${lease.slots[0]} ${lease.fence}\n`)
+    write()
+    const working = work && setInterval(write, 20)
+    tell({as, is: "granted", id: lease.id, slots: lease.slots, fence: lease.fence, slot_names: lease.slotNames, cost: lease.cost})
+    await new Promise(end => {
+      Object.assign(asked[as], {lease, end})
+      lease.signal.onabort = linger ? () => tell({as, is: "stopping"}) : end
+      if (lease.signal.aborted) lease.signal.onabort()
+    })
+    lease.signal.onabort = null
+    clearInterval(working)
+    await lease.release().then(() => tell({as, is: "released"}), error => {
+      tell(error instanceof LostError ? {as, is: "lost", reason: error.reason, detail: error.detail} : {as, is: "unconfirmed"})
+    })
+  }
+  const acquire = async order => {
+    const {client, as, semaphore, request} = order
     const wait = asked[as] = new AbortController()
-    const onWaiting = ({ahead, error}) => tell(error ? {as, is: "unreachable", detail: String(error)} : {as, is: "waiting", ahead})
+    const onWaiting = ({error, ...how}) => tell(error ? {as, is: "unreachable", detail: describe(error)} : {as, is: "waiting", ...how})
     try {
-      const lease = await clients[client].acquire(semaphore, {...request, signal: wait.signal, onWaiting})
-      asked[as].lease = lease
-      const {reason} = lease.signal
-      if (reason) throw reason
-      lease.signal.onabort = () => {
-        const {reason} = lease.signal
-        if (reason instanceof LostError) tell({as, is: "lost", reason: reason.reason, detail: reason.detail})
-      }
-      tell({as, is: "granted", id: lease.id, slots: lease.slots, fence: lease.fence})
+      if (clients[client] instanceof Error) throw clients[client]
+      await hold(await clients[client].acquire(semaphore, {...request, signal: wait.signal, onWaiting}), order)
     } catch (error) {
-      tell({as, is: "failed", kind: error.kind ?? error.name, detail: String(error)})
+      tell({as, is: "failed", kind: error.kind ?? error.name, detail: describe(error)})
     }
   }
   return {
-    connect: ({client, url, token}) => clients[client] = new Permitd(url, {token}),
+    connect: ({client, url, token, ca}) => {
+      try {
+        clients[client] = new Permitd(url, {token, ca: ca && read?.(ca, "utf8")})
+      } catch (error) {
+        clients[client] = error
+      }
+    },
     acquire,
     cancel: ({as}) => asked[as].abort(),
-    release: ({as}) => asked[as].lease.release().then(() => tell({as, is: "released"}), error => {
-      if (!(error instanceof LostError)) tell({as, is: "unconfirmed"})
-    }),
+    settle: ({as, used, backoff}) => {
+      if (used) asked[as].lease.settle(used)
+      if (backoff) asked[as].lease.backoff(backoff)
+    },
+    release: ({as}) => asked[as].end(),
     close: ({client, as}) => clients[client].close().then(() => tell({as, is: "closed"})),
   }
 }
 
 if (globalThis.process) {
   const {createInterface} = await import("node:readline")
-  const node = actor(event => console.log(JSON.stringify(event)))
+  const {appendFileSync: append, readFileSync: read} = await import("node:fs")
+  const {inspect: describe} = await import("node:util")
+  const node = actor({tell: event => console.log(JSON.stringify(event)), append, read, describe})
   for await (const line of createInterface({input: process.stdin})) {
     const command = JSON.parse(line)
     node[command.do](command)
   }
   process.exit()
 } else {
-  globalThis.page = {...actor(event => tell(JSON.stringify(event))), validity: as => asked[as].lease.validity()}
+  const append = (file, line) => { // synchronous, so that the line is written before the lease is released
+    const request = new XMLHttpRequest()
+    request.open("POST", "/work?" + new URLSearchParams({file}), false)
+    request.send(line)
+  }
+  const describe = error => `${error} ${error.cause ?? ""}`
+  globalThis.page = {...actor({tell: event => tell(JSON.stringify(event)), append, describe}), validity: as => asked[as].lease.validity()}
 }

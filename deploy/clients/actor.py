@@ -1,114 +1,150 @@
-"""Does what the tests say with the Python client, and tells what comes of it. With the argument "threads" it does so without asyncio."""
+"""Does what the tests say with the Python client, and tells what comes of it. With the argument "threads" it does so without asyncio.
+README.md has the protocol."""
 
 import asyncio
 import json
+import os
+import ssl
 import sys
 import threading
+import traceback
 
 import permitd
 
-clients = {}  # by name
-asked = {}  # by name: what ends the wait, and the lease
+clients = {}  # by name: the client, or why there is none
+asked = {}  # by name: the job
 
 
 def tell(name, what, **fields):
-    sys.stdout.write(json.dumps({"as": name, "is": what, **fields}) + "\n")
-    sys.stdout.flush()
+    os.write(1, json.dumps({"as": name, "is": what, **fields}).encode() + b"\n")
 
 
-def tell_waiting(name):
-    return lambda w: tell(name, "unreachable", detail=str(w.error)) if w.error else tell(name, "waiting", ahead=w.ahead)
+def describe(error):
+    return "".join(traceback.format_exception(error, limit=0))
 
 
-def tell_granted(name, lease):
-    tell(name, "granted", id=lease.id, slots=lease.slots, fence=lease.fence)
+class Job:
+    """An acquire, and the work under its lease."""
 
+    def __init__(self, order):
+        self.order, self.name, self.linger = order, order["as"], order.get("linger")
+        self.end = threading.Event()
+        asked[self.name] = self
 
-def tell_error(name, error):
-    if isinstance(error, permitd.LostError):
-        tell(name, "lost", reason=error.reason, detail=error.detail)
-    elif isinstance(error, TimeoutError):
-        tell(name, "unconfirmed")
-    else:
-        tell(name, "failed", kind=getattr(error, "kind", type(error).__name__), detail=str(error))
+    def acquire(self):
+        client = clients[self.order["client"]]
+        if isinstance(client, Exception):
+            raise client
+        return client.acquire(self.order["semaphore"], on_waiting=self.waiting, **self.order.get("request", {}))
 
+    def waiting(self, w):
+        if w.error:
+            tell(self.name, "unreachable", detail=describe(w.error))
+        else:
+            tell(self.name, "waiting", ahead=w.ahead, cause=w.cause, budget=w.budget)
 
-class Threads:
-    """Holds each lease in a thread of its own."""
+    def granted(self, lease):
+        self.lease = lease
+        self.write()
+        tell(self.name, "granted", id=lease.id, slots=lease.slots, fence=lease.fence, slot_names=lease.slot_names, cost=lease.cost)
 
-    def connect(self, client, url, token=None, **_):
-        clients[client] = permitd.Client(url, token=token)
+    def write(self):
+        if "work" in self.order and (self.linger or self.lease.validity()):
+            with open(self.order["work"], "a") as file:
+                file.write(f"{self.lease.slots[0]} {self.lease.fence}\n")
 
-    def acquire(self, client, semaphore, request={}, **rest):
-        name = rest["as"]
-        asked[name] = end = threading.Event()
+    def failed(self, error):
+        if isinstance(error, permitd.LostError):
+            tell(self.name, "lost", reason=error.reason, detail=error.detail)
+        elif isinstance(error, TimeoutError):
+            tell(self.name, "unconfirmed")
+        else:
+            tell(self.name, "failed", kind=getattr(error, "kind", type(error).__name__), detail=describe(error))
 
-        def hold():
-            try:
-                with clients[client].acquire(semaphore, on_waiting=tell_waiting(name), **request) as lease:
-                    tell_granted(name, lease)
-                    while not end.wait(0.05):
+    def in_thread(self):
+        try:
+            with self.acquire() as lease:
+                self.granted(lease)
+                try:
+                    while not self.end.wait(0.02):
                         lease.check()
-                tell(name, "released")
-            except Exception as error:
-                tell_error(name, error)
+                        self.write()
+                finally:
+                    if self.linger and lease.lost:
+                        tell(self.name, "stopping")
+                        while not self.end.wait(0.02):
+                            self.write()
+            tell(self.name, "released")
+        except Exception as error:
+            self.failed(error)
 
-        threading.Thread(target=hold, daemon=True).start()
+    async def in_task(self):
+        async def work():
+            while not self.end.is_set():
+                self.write()
+                await asyncio.sleep(0.02)
 
-    def release(self, **rest):
-        asked[rest["as"]].set()
+        try:
+            async with self.acquire() as lease:
+                self.granted(lease)
+                try:
+                    await work()
+                finally:
+                    if self.linger and lease.lost:
+                        tell(self.name, "stopping")
+                        await work()
+            tell(self.name, "released")
+        except (Exception, asyncio.CancelledError) as error:
+            self.failed(error)
 
-    def close(self, client, **rest):
-        clients[client].close()
-        tell(rest["as"], "closed")
 
-
-class Tasks:
-    """Holds each lease in a task of its own."""
-
-    def connect(self, client, url, token=None, **_):
-        clients[client] = permitd.AsyncClient(url, token=token)
-
-    def acquire(self, client, semaphore, request={}, **rest):
-        name = rest["as"]
-        end = asyncio.Event()
-
-        async def hold():
+def obey(order, kind):
+    """Follows the orders that are the same with and without asyncio."""
+    match order["do"]:
+        case "connect":
+            tls = ssl.create_default_context(cafile=order["ca"]) if "ca" in order else None
             try:
-                async with clients[client].acquire(semaphore, on_waiting=tell_waiting(name), **request) as lease:
-                    tell_granted(name, lease)
-                    await end.wait()
-                tell(name, "released")
-            except (Exception, asyncio.CancelledError) as error:
-                tell_error(name, error)
-
-        asked[name] = end, asyncio.create_task(hold())
-
-    def cancel(self, **rest):
-        asked[rest["as"]][1].cancel()
-
-    def release(self, **rest):
-        asked[rest["as"]][0].set()
-
-    def close(self, client, **rest):
-        async def close():
-            await clients[client].close()
-            tell(rest["as"], "closed")
-
-        asked[rest["as"]] = asyncio.create_task(close())
+                clients[order["client"]] = kind(order.get("url"), token=order.get("token"), ssl=tls)
+            except ValueError as error:
+                clients[order["client"]] = error
+        case "settle":
+            if "used" in order:
+                asked[order["as"]].lease.settle(**order["used"])
+            if "backoff" in order:
+                asked[order["as"]].lease.backoff(order["backoff"])
+        case "release":
+            asked[order["as"]].end.set()
 
 
-async def main():
-    tasks = Tasks()
+def with_threads():
+    for order in map(json.loads, sys.stdin):
+        match order["do"]:
+            case "acquire":
+                threading.Thread(target=Job(order).in_thread, daemon=True).start()
+            case "close":
+                clients[order["client"]].close()
+                tell(order["as"], "closed")
+            case _:
+                obey(order, permitd.Client)
+
+
+async def with_tasks():
+    tasks = {}
     while line := await asyncio.to_thread(sys.stdin.readline):
-        command = json.loads(line)
-        getattr(tasks, command.pop("do"))(**command)
+        order = json.loads(line)
+        match order["do"]:
+            case "acquire":
+                tasks[order["as"]] = asyncio.create_task(Job(order).in_task())
+            case "cancel":
+                tasks[order["as"]].cancel()
+            case "close":
+                await clients[order["client"]].close()
+                tell(order["as"], "closed")
+            case _:
+                obey(order, permitd.AsyncClient)
 
 
 if "threads" in sys.argv:
-    threads = Threads()
-    for line in sys.stdin:
-        command = json.loads(line)
-        getattr(threads, command.pop("do"))(**command)
+    with_threads()
 else:
-    asyncio.run(main())
+    asyncio.run(with_tasks())

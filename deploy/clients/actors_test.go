@@ -4,22 +4,28 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
+	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
 
+	"github.com/permitd/permitd/deploy/internal/judge"
 	"github.com/permitd/permitd/server/client"
 )
 
-// actor uses a client in some language as it is told.
+// patience bounds each wait of a test, so that a client which hangs fails its own scenario only.
+const patience = 90 * time.Second
+
+// actor uses a client in some language as it is told. README.md has the protocol.
 type actor struct {
 	t     *testing.T
 	doing sync.Mutex
@@ -27,23 +33,37 @@ type actor struct {
 
 	mu   sync.Mutex
 	asks map[string]*ask // by name
+	said strings.Builder // its errors and its log
 }
 
 type order struct {
-	Do        string         `json:"do"` // connect, acquire, cancel, release or close
-	Client    string         `json:"client,omitempty"`
-	As        string         `json:"as,omitempty"`
-	URL       string         `json:"url,omitempty"`
-	Token     string         `json:"token,omitempty"`
-	Semaphore string         `json:"semaphore,omitempty"`
-	Request   client.Request `json:"-"`
-	Options   map[string]any `json:"request,omitempty"` // the request for other languages
+	Do        string           `json:"do"` // connect, acquire, cancel, settle, release or close
+	Client    string           `json:"client,omitempty"`
+	As        string           `json:"as,omitempty"`
+	URL       string           `json:"url,omitempty"`
+	Token     string           `json:"token,omitempty"`
+	Semaphore string           `json:"semaphore,omitempty"`
+	CA        string           `json:"ca,omitempty"`
+	Request   request          `json:"request,omitzero"`
+	Work      string           `json:"work,omitempty"`
+	Linger    bool             `json:"linger,omitempty"`
+	Used      map[string]int64 `json:"used,omitempty"`
+	Backoff   string           `json:"backoff,omitempty"`
+}
+
+type request struct {
+	Permits    string            `json:"permits,omitempty"`
+	Limit      int               `json:"limit,omitempty"`
+	Wait       string            `json:"wait,omitempty"`
+	TTL        string            `json:"ttl,omitempty"`
+	Attributes map[string]string `json:"attributes,omitempty"`
+	Cost       map[string]int64  `json:"cost,omitempty"`
 }
 
 // event is what an actor tells of an ask.
 type event struct {
 	As     string `json:"as"`
-	Is     string `json:"is"` // waiting, unreachable, granted, failed, lost, released, unconfirmed or closed
+	Is     string `json:"is"` // waiting, unreachable, granted, failed, stopping, lost, released, unconfirmed or closed
 	Ahead  int    `json:"ahead"`
 	ID     string `json:"id"`
 	Slots  []int  `json:"slots"`
@@ -51,6 +71,11 @@ type event struct {
 	Kind   string `json:"kind"`
 	Reason string `json:"reason"`
 	Detail string `json:"detail"`
+
+	Cause     string           `json:"cause"`
+	Budget    string           `json:"budget"`
+	SlotNames []string         `json:"slot_names"`
+	Cost      map[string]int64 `json:"cost"`
 }
 
 // ask is an acquire, or another order that is answered.
@@ -65,7 +90,21 @@ func newActor(t *testing.T) *actor { return &actor{t: t, asks: map[string]*ask{}
 func (a *actor) tell(e event) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	a.said.WriteString(e.Detail)
 	a.asks[e.As].events <- e
+}
+
+// Write takes the actor's log.
+func (a *actor) Write(text []byte) (int, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.said.Write(text)
+}
+
+func (a *actor) hasSaid(text string) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return strings.Contains(a.said.String(), text)
 }
 
 func (a *actor) tellOf(c order, e event) {
@@ -94,22 +133,24 @@ func (a *actor) connect(name, url, token string) {
 	a.order(order{Do: "connect", Client: name, URL: url, Token: token})
 }
 
-// acquire asks for a lease. Of the request, only AllFree, Limit, Wait and TTL count.
+// acquire asks for a lease. Of the request, only AllFree, Limit, Wait, TTL, Attributes and Cost count.
 func (a *actor) acquire(from, semaphore string, r client.Request) *ask {
-	options := map[string]any{}
+	return a.work(from, semaphore, r, "")
+}
+
+// work is acquire for a holder that writes to the judge's file.
+func (a *actor) work(from, semaphore string, r client.Request, file string) *ask {
+	options := request{Limit: r.Limit, Attributes: r.Attributes, Cost: r.Cost}
 	if r.Permits == client.AllFree {
-		options["permits"] = "all_free"
-	}
-	if r.Limit > 0 {
-		options["limit"] = r.Limit
+		options.Permits = "all_free"
 	}
 	if r.Wait != 0 {
-		options["wait"] = max(0, r.Wait).String()
+		options.Wait = fmt.Sprint(r.Wait.Milliseconds(), "ms")
 	}
 	if r.TTL != 0 {
-		options["ttl"] = r.TTL.String()
+		options.TTL = fmt.Sprint(r.TTL.Milliseconds(), "ms")
 	}
-	return a.ask(order{Do: "acquire", Client: from, Semaphore: semaphore, Request: r, Options: options})
+	return a.ask(order{Do: "acquire", Client: from, Semaphore: semaphore, Request: options, Work: file})
 }
 
 func (a *actor) close(client string) {
@@ -119,10 +160,14 @@ func (a *actor) close(client string) {
 
 // wait waits until something is told. Another end is none to wait beyond.
 func (k *ask) wait(is string) (event, bool) {
-	for {
-		e := <-k.events
-		if e.Is == is || e.Is != "waiting" && e.Is != "unreachable" {
-			return e, e.Is == is
+	for timeout := time.After(patience + *length); ; {
+		select {
+		case e := <-k.events:
+			if e.Is == is || e.Is != "waiting" && e.Is != "unreachable" {
+				return e, e.Is == is
+			}
+		case <-timeout:
+			return event{Is: "silent"}, false
 		}
 	}
 }
@@ -142,22 +187,50 @@ func (k *ask) release() {
 	k.expect("released")
 }
 
-// actors start an actor in each language, whose pages have the origin.
-var actors = map[string]func(*testing.T) *actor{
-	"Go":                  inGo,
-	"JavaScript in Node":  func(t *testing.T) *actor { return process(t, "node", "actor.js") },
-	"JavaScript in a tab": func(t *testing.T) *actor { return newTab(t).actor },
-	"Python":              func(t *testing.T) *actor { return process(t, "python", "actor.py", "threads") },
-	"Python with asyncio": func(t *testing.T) *actor { return process(t, "python", "actor.py") },
+// abilities are what a scenario needs of an actor.
+type abilities int
+
+const (
+	library abilities = 1 << iota // has several leases, settles and closes
+	native                        // has an environment and its own TLS: no page
+	cancels                       // can end a wait
+)
+
+const node, python = ".venv/bin/node", ".venv/bin/python" // make tools installs them
+
+// starter starts an actor, with additions to its environment.
+type starter func(t *testing.T, env ...string) *actor
+
+// actors are the clients under test.
+var actors = map[string]struct {
+	can   abilities
+	start starter
+}{
+	"Go":                  {library | native | cancels, inGo},
+	"JavaScript in Node":  {library | native | cancels, program(node, "actor.js")},
+	"JavaScript in a tab": {library | cancels, func(t *testing.T, _ ...string) *actor { return newTab(t).actor }},
+	"Python":              {library | native, program(python, "actor.py", "threads")},
+	"Python with asyncio": {library | native | cancels, program(python, "actor.py")},
+	"permitd run":         {native | cancels, underRun},
 }
 
-// process runs a program that make tools has installed.
-func process(t *testing.T, name string, args ...string) *actor {
+var inGo = program(os.Args[0], "actor")
+
+// program is an actor that speaks over stdin and stdout.
+func program(name string, args ...string) starter {
+	return func(t *testing.T, env ...string) *actor { return process(t, env, name, args...) }
+}
+
+func environment(more ...string) []string {
+	return append(append(os.Environ(), "PYTHONPATH=python", "PYTHONPYCACHEPREFIX=.venv/cache", "GORACE=atexit_sleep_ms=0"), more...)
+}
+
+func process(t *testing.T, env []string, name string, args ...string) *actor {
 	t.Helper()
 	a := newActor(t)
-	program := exec.Command(".venv/bin/"+name, args...)
-	program.Env = append(os.Environ(), "PYTHONPATH=python", "PYTHONDONTWRITEBYTECODE=1")
-	program.Stderr = os.Stderr
+	program := exec.Command(name, args...)
+	program.Env = environment(env...)
+	program.Stderr = io.MultiWriter(a, t.Output())
 	in, err := program.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -177,6 +250,7 @@ func process(t *testing.T, name string, args ...string) *actor {
 	})
 	t.Cleanup(func() {
 		_ = in.Close() // which ends it
+		defer time.AfterFunc(patience, func() { _ = program.Process.Kill() }).Stop()
 		reader.Wait()
 		if err := program.Wait(); err != nil {
 			t.Errorf("%s: %v", name, err)
@@ -216,6 +290,15 @@ var (
 func prepareBrowser() func() {
 	files := http.FileServer(http.Dir("../.."))
 	pages = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if file := r.URL.Query().Get("file"); r.URL.Path == "/work" {
+			var slot int
+			var fence int64
+			_, judged := workFiles.Load(file)
+			if _, err := fmt.Fscan(r.Body, &slot, &fence); err != nil || !judged || judge.Work(file, slot, fence) != nil {
+				w.WriteHeader(http.StatusBadRequest) // the judge will miss this holder
+			}
+			return
+		}
 		if r.URL.Path != "/" {
 			files.ServeHTTP(w, r)
 			return
@@ -223,7 +306,8 @@ func prepareBrowser() func() {
 		_, _ = fmt.Fprint(w, `<!doctype html><title>tab</title><script type="module" src="deploy/clients/actor.js"></script>`)
 	}))
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.NoSandbox, chromedp.DisableGPU,
-		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true))
+		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true),
+		chromedp.Flag("ignore-certificate-errors-spki-list", certificate.pin))
 	allocator, end := chromedp.NewExecAllocator(context.Background(), options...)
 	var endBrowser context.CancelFunc
 	browser, endBrowser = chromedp.NewContext(allocator)
@@ -275,73 +359,4 @@ func (p *tab) run(steps ...chromedp.Action[chromedp.Void]) {
 	if err := chromedp.Do(p.ctx, steps...); err != nil {
 		p.t.Error(err)
 	}
-}
-
-// inGo starts an actor in this process.
-func inGo(t *testing.T) *actor {
-	a := newActor(t)
-	clients := map[string]*client.Client{}
-	type work struct {
-		cancel context.CancelFunc
-		end    chan struct{} // closed to release the lease
-	}
-	asked := map[string]work{}
-	var all sync.WaitGroup
-	t.Cleanup(all.Wait)
-	a.do = func(c order) {
-		switch c.Do {
-		case "connect":
-			var err error
-			if clients[c.Client], err = client.New(client.Config{URL: c.URL, Token: c.Token}); err != nil {
-				t.Error(err)
-			}
-			t.Cleanup(clients[c.Client].Close)
-		case "acquire":
-			ctx, cancel := context.WithCancel(t.Context())
-			w := work{cancel, make(chan struct{})}
-			asked[c.As] = w
-			from := clients[c.Client]
-			all.Go(func() { a.hold(ctx, from, c, w.end) })
-		case "cancel":
-			asked[c.As].cancel()
-		case "release":
-			close(asked[c.As].end)
-		case "close":
-			clients[c.Client].Close()
-			a.tellOf(c, event{Is: "closed"})
-		}
-	}
-	return a
-}
-
-// hold tells what becomes of a lease in this process.
-func (a *actor) hold(ctx context.Context, from *client.Client, c order, end chan struct{}) {
-	c.Request.Waiting = func(w client.Waiting) {
-		if w.Err != nil {
-			a.tellOf(c, event{Is: "unreachable", Detail: w.Err.Error()})
-			return
-		}
-		a.tellOf(c, event{Is: "waiting", Ahead: w.Ahead})
-	}
-	lease, err := from.Acquire(ctx, c.Semaphore, c.Request)
-	told := event{Is: "released"}
-	if err == nil {
-		a.tellOf(c, event{Is: "granted", ID: lease.ID, Slots: lease.Permits[0].Slots, Fence: lease.Fence})
-		select {
-		case <-lease.Context().Done():
-		case <-end:
-		}
-		if err = lease.Release(); err != nil {
-			told.Is = "unconfirmed"
-		}
-	} else {
-		told = event{Is: "failed", Detail: err.Error()}
-	}
-	if lost, ok := errors.AsType[*client.LostError](err); ok {
-		told = event{Is: "lost", Reason: lost.Reason, Detail: lost.Detail}
-	}
-	if refused, ok := errors.AsType[*client.Problem](err); ok {
-		told.Kind = refused.Kind
-	}
-	a.tellOf(c, told)
 }

@@ -2,15 +2,15 @@
 package clients
 
 import (
-	"bytes"
 	"context"
+	"flag"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -23,7 +23,7 @@ import (
 	"github.com/permitd/permitd/server/command"
 )
 
-// TestMain makes this program a permitd, too.
+// TestMain makes this program a permitd and the Go actor, too.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "serve" {
 		go func() {
@@ -32,6 +32,14 @@ func TestMain(m *testing.M) {
 		}()
 		os.Exit(command.Run(context.Background(), os.Args[1:], nil, os.Stdout, os.Stderr))
 	}
+	if len(os.Args) > 1 && os.Args[1] == "run" {
+		os.Exit(command.Run(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
+	}
+	if len(os.Args) > 1 && os.Args[1] == "actor" {
+		goActor()
+		return
+	}
+	_ = flag.Set("test.parallel", "8") // scenarios mostly wait; the command line still wins
 	closeBrowser := prepareBrowser()
 	code := m.Run()
 	closeBrowser()
@@ -50,6 +58,12 @@ type permitd struct {
 
 func start(t *testing.T, args ...string) *permitd {
 	t.Helper()
+	return startFor(t, client.Config{URL: "http://"}, args...)
+}
+
+// startFor starts a server that this operator can use, whose URL is only the scheme.
+func startFor(t *testing.T, operator client.Config, args ...string) *permitd {
+	t.Helper()
 	// Connections within this machine come from 127.0.0.1, so nobody takes the port while the process is dead.
 	l, err := net.Listen("tcp", "127.0.0.2:0")
 	if err != nil {
@@ -57,9 +71,10 @@ func start(t *testing.T, args ...string) *permitd {
 	}
 	addr := l.Addr().String()
 	_ = l.Close()
-	p := &permitd{t: t, url: "http://" + addr}
+	operator.URL += addr
+	p := &permitd{t: t, url: operator.URL}
 	p.args = append([]string{"serve", "--listen", addr, "--allow-origin", pages.URL}, args...)
-	if p.Client, err = client.New(client.Config{URL: p.url}); err != nil {
+	if p.Client, err = client.New(operator); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { p.end(syscall.SIGKILL) })
@@ -80,13 +95,7 @@ func (p *permitd) start() {
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	for ready := false; !ready; time.Sleep(10 * time.Millisecond) {
-		answer, err := http.Get(p.url + "/readyz")
-		if err == nil {
-			ready = answer.StatusCode == http.StatusOK
-			_ = answer.Body.Close()
-		}
-	}
+	eventually(p.t, "the server is ready", func() bool { return p.Ready(p.t.Context()) == nil })
 }
 
 func (p *permitd) end(with syscall.Signal) {
@@ -97,44 +106,68 @@ func (p *permitd) end(with syscall.Signal) {
 // await waits until so many permits are in use and so many requests wait.
 func (p *permitd) await(name string, inUse, waiting int) {
 	p.t.Helper()
-	for {
+	eventually(p.t, fmt.Sprintf("%d are in use and %d wait", inUse, waiting), func() bool {
 		s, err := p.Semaphore(p.t.Context(), name)
-		if err != nil {
-			p.t.Fatal(err)
-		}
-		if s.Status.InUse == inUse && s.Status.Waiting == waiting {
-			return
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
+		return err == nil && s.Status.InUse == inUse && s.Status.Waiting == waiting
+	})
 }
 
 func (p *permitd) breaks(name string, lease event, reason string) {
 	p.t.Helper()
-	if _, err := p.Break(p.t.Context(), name, lease.ID, reason); err != nil {
+	if _, err := p.Break(p.t.Context(), name, p.idOf(lease), reason); err != nil {
 		p.t.Error(err)
 	}
 }
 
 func TestAllClientsBehaveAlike(t *testing.T) {
-	for language, begin := range actors {
-		for _, test := range []struct {
-			name string
-			run  func(*testing.T, *actor)
-		}{
-			{"wait in line", waitInLine},
-			{"are told why a lease was lost", areToldWhy},
-			{"notice nothing when the server restarts", noticeNoRestart},
-			{"stop trusting a lease when the server is gone for too long", stopTrusting},
-			{"do not believe renewals that come late, nor the clock of an earlier cluster", ignoreLateRenewals},
-			{"take all that is free without waiting", takeAllFree},
-			{"need a token", needAToken},
-			{"say why they were refused", sayWhyRefused},
-			{"give everything back when they are closed", giveBack},
-		} {
-			t.Run(language+" clients "+test.name, func(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		name  string
+		needs abilities
+		run   func(*testing.T, *actor)
+	}{
+		{"wait in line", 0, waitInLine},
+		{"are told why a lease was lost", 0, areToldWhy},
+		{"notice nothing when the server restarts", library, noticeNoRestart},
+		{"stop trusting a lease when the server is gone for too long", library, stopTrusting},
+		{"do not believe renewals that come late, nor the clock of an earlier cluster", library, ignoreLateRenewals},
+		{"take all that is free without waiting", library, takeAllFree},
+		{"need a token", 0, needAToken},
+		{"say why they were refused", library, sayWhyRefused},
+		{"give everything back when they are closed", library, giveBack},
+		{"leave the line when cancelled", cancels, leaveTheLine},
+
+		{"keep the limit over TLS with tokens, latency, cuts and a restart", 0, keepTheLimit},
+		{"stop working before the next holder starts when cut off", 0, stopWhenCutOff},
+		{"keep a revoked lease until the work has stopped", 0, keepRevokedLease},
+		{"get the same lease when a grant was lost", library, recoverLostGrant},
+		{"keep a short lease through a short outage", 0, surviveShortOutage},
+		{"move on from a server that goes down or silent", 0, failOver},
+		{"try every server even without a wait", 0, tryEveryServer},
+		{"do not wait for ever for a silent server", library, boundSilence},
+
+		{"accept the same spellings of a URL", 0, acceptSpellings},
+		{"fail at once when a retry cannot help", native, failAtOnce},
+		{"fail only the call that is too large", library, failOversizedCall},
+		{"keep secrets out of errors and logs", 0, keepSecrets},
+
+		{"pay costs and get slot names", 0, payCosts},
+		{"settle across a cut, and when closed", library, settle},
+		{"ask for a backoff", library, backOff},
+		{"send no cost to a server without budgets", 0, omitCosts},
+	} {
+		forActors(t, test.needs, " clients "+test.name, func(t *testing.T, begin starter) { test.run(t, begin(t)) })
+	}
+	forActors(t, native, " clients read the environment only without a URL", readEnvironment)
+	forActors(t, native, " clients use no proxy on loopback", skipProxy)
+}
+
+func forActors(t *testing.T, needs abilities, name string, run func(*testing.T, starter)) {
+	for language, kind := range actors {
+		if kind.can&needs == needs {
+			t.Run(language+name, func(t *testing.T) {
 				t.Parallel()
-				test.run(t, begin(t))
+				run(t, kind.start)
 			})
 		}
 	}
@@ -295,15 +328,7 @@ func takeAllFree(t *testing.T, a *actor) {
 }
 
 func needAToken(t *testing.T, a *actor) {
-	var entry, told bytes.Buffer
-	if code := command.Run(t.Context(), []string{"token", "new", "anna"}, nil, &entry, &told); code != 0 {
-		t.Fatal(told.String())
-	}
-	token := strings.TrimSpace(told.String())
-	tokens := filepath.Join(t.TempDir(), "tokens.yaml")
-	if err := os.WriteFile(tokens, entry.Bytes(), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	tokens := tokensFile(t)
 	s := start(t, "--data", ":memory:", "--tokens", tokens)
 	for name, wrong := range map[string]string{"nobody": "", "mallory": "wrong"} {
 		a.connect(name, s.url, wrong)
@@ -311,7 +336,7 @@ func needAToken(t *testing.T, a *actor) {
 			t.Errorf("%+v", e)
 		}
 	}
-	a.connect("anna", s.url, token)
+	a.connect("anna", s.url, token+"\n")
 	a.acquire("anna", "gpu", client.Request{Limit: 1}).expect("granted")
 }
 
@@ -341,28 +366,33 @@ func giveBack(t *testing.T, a *actor) {
 	a.acquire("anna", "gpu", client.Request{}).expect("granted")
 }
 
-func TestWhoIsCancelledLeavesTheLine(t *testing.T) {
-	for _, language := range []string{"Go", "JavaScript in Node", "Python with asyncio"} {
-		t.Run(language, func(t *testing.T) {
-			t.Parallel()
-			s, a := start(t, "--data", ":memory:"), actors[language](t)
-			a.connect("anna", s.url, "")
-			a.connect("ben", "http://127.0.0.2:1", "") // where nobody answers
-			first := a.acquire("anna", "gpu", client.Request{Limit: 1})
-			first.expect("granted")
-			second, lost := a.acquire("anna", "gpu", client.Request{}), a.acquire("ben", "gpu", client.Request{})
-			second.expect("waiting")
-			lost.expect("unreachable")
-			for _, k := range []*ask{second, lost} {
-				a.order(order{Do: "cancel", As: k.as})
-				if e := k.expect("failed"); strings.Contains(e.Detail, "closed") {
-					t.Errorf("%+v", e)
-				}
-			}
-			first.release()
-			a.acquire("anna", "gpu", client.Request{}).expect("granted")
-		})
+func leaveTheLine(t *testing.T, a *actor) {
+	s := start(t, "--data", ":memory:")
+	a.connect("anna", s.url, "")
+	a.connect("ben", deadURL(t), "")
+	first := a.acquire("anna", "gpu", client.Request{Limit: 1})
+	first.expect("granted")
+	all := []*ask{a.acquire("ben", "gpu", client.Request{})}
+	for range 10 {
+		all = append(all, a.acquire("anna", "gpu", client.Request{}))
 	}
+	all[0].expect("unreachable")
+	s.await("gpu", 1, 10)
+	for _, k := range all {
+		a.order(order{Do: "cancel", As: k.as})
+		if e := k.expect("failed"); strings.Contains(e.Detail, "closed") {
+			t.Errorf("%+v", e)
+		}
+	}
+	eventually(t, "nobody waits", func() bool {
+		waiters, err := s.Waiters(t.Context(), "gpu")
+		if err != nil || len(waiters) > 0 && waiters[0].Away {
+			t.Fatalf("places are kept: %+v, %v", waiters, err)
+		}
+		return len(waiters) == 0
+	})
+	first.release()
+	a.acquire("anna", "gpu", client.Request{}).expect("granted")
 }
 
 func TestThePythonClientIsTyped(t *testing.T) {

@@ -26,6 +26,7 @@ const restartEvery = 5 * time.Second
 type crowd struct {
 	*testing.T
 	limit    int
+	file     string // for the judge
 	restarts atomic.Int64
 	over     atomic.Bool
 	leases   atomic.Int64
@@ -40,13 +41,17 @@ func TestNobodyLosesALeaseWhenReplicasAreRestartedInTurn(t *testing.T) {
 		nodes = append(nodes, redistest.Start(t).Addr)
 	}
 	replicas := []*permitd{start(t, "--redis", strings.Join(nodes, ",")), start(t, "--redis", strings.Join(nodes, ","))}
-	c := &crowd{T: t, limit: *clients, slots: map[int]string{}}
+	c := &crowd{T: t, limit: *clients, file: workFile(t), slots: map[int]string{}}
 	var work sync.WaitGroup
 	for _, language := range []string{"Go", "JavaScript in Node", "Python with asyncio"} {
-		a := actors[language](t)
+		a := actors[language].start(t)
 		for i := range *clients {
 			name := fmt.Sprint(language, " ", i)
-			a.connect(name, replicas[i%2].url, "")
+			url := replicas[i%2].url
+			if i%4 >= 2 {
+				url += "," + replicas[1-i%2].url
+			}
+			a.connect(name, url, "")
 			work.Go(func() { c.work(a, name) })
 		}
 	}
@@ -59,13 +64,14 @@ func TestNobodyLosesALeaseWhenReplicasAreRestartedInTurn(t *testing.T) {
 	}
 	c.over.Store(true)
 	work.Wait()
+	judgeWork(t, c.file, c.limit, int(c.leases.Load()))
 	t.Logf("%d clients had %d leases during %d restarts", 3**clients, c.leases.Load(), c.restarts.Load())
 }
 
 // work takes a permit again and again. It holds some for a moment, and others until a replica has restarted.
 func (c *crowd) work(a *actor, name string) {
 	for !c.over.Load() {
-		k := a.acquire(name, "load", client.Request{Limit: c.limit})
+		k := a.work(name, "load", client.Request{Limit: c.limit}, c.file)
 		lease, ok := k.wait("granted")
 		if !ok {
 			c.Errorf("%s was not granted a lease: %+v", name, lease)

@@ -1,0 +1,137 @@
+package clients
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"log"
+	"os"
+	"time"
+
+	"github.com/permitd/permitd/deploy/internal/judge"
+	"github.com/permitd/permitd/server/client"
+)
+
+// goJob is an acquire of the Go actor, and the work under its lease.
+type goJob struct {
+	order
+	cancel context.CancelFunc
+	lease  chan *client.Lease // has it from the grant on
+	end    chan struct{}      // closed to release it
+}
+
+// goActor follows the orders on stdin with the Go client.
+func goActor() {
+	clients, invalid, jobs := map[string]*client.Client{}, map[string]error{}, map[string]*goJob{}
+	for orders := json.NewDecoder(os.Stdin); ; {
+		var o order
+		if orders.Decode(&o) != nil {
+			return
+		}
+		switch j := jobs[o.As]; o.Do {
+		case "connect":
+			cfg := client.Config{URL: o.URL, Token: o.Token}
+			if o.CA != "" {
+				cfg.TLS = trusting(must(os.ReadFile(o.CA)))
+			}
+			clients[o.Client], invalid[o.Client] = client.New(cfg)
+		case "acquire":
+			if err := invalid[o.Client]; err != nil {
+				o.reportError("failed", err)
+				continue
+			}
+			ctx, cancel := context.WithCancel(context.Background())
+			jobs[o.As] = &goJob{o, cancel, make(chan *client.Lease, 1), make(chan struct{})}
+			go jobs[o.As].hold(ctx, clients[o.Client])
+		case "cancel":
+			j.cancel()
+		case "settle":
+			lease := <-j.lease
+			if o.Used != nil {
+				lease.Settle(o.Used)
+			}
+			if o.Backoff != "" {
+				lease.Backoff(must(time.ParseDuration(o.Backoff)))
+			}
+			j.lease <- lease
+		case "release":
+			close(j.end)
+		case "close":
+			clients[o.Client].Close()
+			o.report(event{Is: "closed"})
+		}
+	}
+}
+
+func (j *goJob) hold(ctx context.Context, from *client.Client) {
+	r := client.Request{Limit: j.Request.Limit, Attributes: j.Request.Attributes, Cost: j.Request.Cost}
+	r.Wait = cmp.Or(must(time.ParseDuration(cmp.Or(j.Request.Wait, "24h"))), client.NoWait)
+	r.TTL = must(time.ParseDuration(cmp.Or(j.Request.TTL, "0")))
+	if j.Request.Permits != "" {
+		r.Permits, r.Wait = client.AllFree, 0
+	}
+	r.Waiting = func(w client.Waiting) {
+		if w.Err != nil {
+			j.reportError("unreachable", w.Err)
+			return
+		}
+		j.report(event{Is: "waiting", Ahead: w.Ahead, Cause: w.Cause, Budget: w.Budget})
+	}
+	lease, err := from.Acquire(ctx, j.Semaphore, r)
+	if err != nil {
+		j.reportError("failed", err)
+		return
+	}
+	j.lease <- lease
+	j.write(lease)
+	held := lease.Permits[0]
+	j.report(event{Is: "granted", ID: lease.ID, Fence: lease.Fence, Slots: held.Slots, SlotNames: held.SlotNames, Cost: held.Cost})
+	if j.work(lease, lease.Context().Done()) && j.Linger {
+		j.report(event{Is: "stopping"})
+		j.work(lease, nil)
+	}
+	if err := lease.Release(); err != nil {
+		j.reportError("unconfirmed", err)
+		return
+	}
+	j.report(event{Is: "released"})
+}
+
+// work writes until the order to release, or until it is stopped.
+func (j *goJob) work(lease *client.Lease, stop <-chan struct{}) (stopped bool) {
+	for {
+		select {
+		case <-stop:
+			return true
+		case <-j.end:
+			return false
+		case <-time.After(20 * time.Millisecond):
+			j.write(lease)
+		}
+	}
+}
+
+func (j *goJob) write(lease *client.Lease) {
+	if j.Work != "" && (j.Linger || lease.Validity() > 0) {
+		if err := judge.Work(j.Work, lease.Permits[0].Slots[0], lease.Fence); err != nil {
+			log.Print(err)
+		}
+	}
+}
+
+func (o order) report(e event) {
+	e.As = o.As
+	must(os.Stdout.Write(append(must(json.Marshal(e)), '\n')))
+}
+
+func (o order) reportError(is string, err error) {
+	e := event{Is: is, Detail: err.Error()}
+	if lost, ok := errors.AsType[*client.LostError](err); ok {
+		e = event{Is: "lost", Reason: lost.Reason, Detail: lost.Detail}
+	}
+	if refused, ok := errors.AsType[*client.Problem](err); ok {
+		e.Kind = refused.Kind
+	}
+	o.report(e)
+}

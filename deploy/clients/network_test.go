@@ -1,0 +1,204 @@
+package clients
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/base64"
+	"encoding/pem"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func eventually(t *testing.T, what string, done func() bool) {
+	t.Helper()
+	for began := time.Now(); !done(); time.Sleep(20 * time.Millisecond) {
+		if time.Since(began) > patience {
+			t.Fatalf("timed out waiting until %s", what)
+		}
+	}
+}
+
+func tempFile(t *testing.T, content []byte) string {
+	name := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(name, content, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return name
+}
+
+// token may do everything on a server with the tokensFile.
+const token = "token-of-the-conformance-suite"
+
+func tokensFile(t *testing.T) string {
+	return tempFile(t, fmt.Appendf(nil, "- {name: anna, sha256: %x, scopes: [lease, read, operate]}\n", sha256.Sum256([]byte(token))))
+}
+
+// certificate is for the loopback addresses, and signs itself. Chromium trusts it by its pin.
+var certificate = func() (c struct {
+	cert, key []byte
+	pin       string
+},
+) {
+	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	template := &x509.Certificate{
+		Subject: pkix.Name{CommonName: "permitd"}, DNSNames: []string{"localhost"}, IPAddresses: []net.IP{{127, 0, 0, 1}, {127, 0, 0, 2}},
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
+		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
+	}
+	c.cert = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: must(x509.CreateCertificate(rand.Reader, template, template, key.Public(), key))})
+	c.key = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(key))})
+	pin := sha256.Sum256(must(x509.MarshalPKIXPublicKey(key.Public())))
+	c.pin = base64.StdEncoding.EncodeToString(pin[:])
+	return c
+}()
+
+func trusting(ca []byte) *tls.Config {
+	cfg := &tls.Config{RootCAs: x509.NewCertPool()}
+	cfg.RootCAs.AppendCertsFromPEM(ca)
+	return cfg
+}
+
+// startSecure starts a server that needs TLS and the token.
+func startSecure(t *testing.T) (s *permitd, ca string) {
+	ca = tempFile(t, certificate.cert)
+	return startFor(t, client.Config{URL: "https://", Token: token, TLS: trusting(certificate.cert)},
+		"--data", t.TempDir(), "--tokens", tokensFile(t), "--tls-cert", ca, "--tls-key", tempFile(t, certificate.key)), ca
+}
+
+// deadURL refuses connections. Its port is the near end of a connection of ours, so nobody else comes to listen there.
+func deadURL(t *testing.T) string {
+	l := must(net.Listen("tcp", "127.0.0.1:0"))
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IP{127, 0, 0, 3}}}
+	conn := must(dialer.Dial("tcp", l.Addr().String()))
+	t.Cleanup(func() { _, _ = conn.Close(), l.Close() })
+	return "http://" + conn.LocalAddr().String()
+}
+
+// link is a faulty network between clients and a server.
+type link struct {
+	url                       string
+	latency                   time.Duration // each way
+	down                      atomic.Bool   // new connections are reset
+	dropRequests, dropAnswers atomic.Bool
+	accepted                  atomic.Int64
+	conns                     sync.Map
+}
+
+func (p *permitd) link(latency time.Duration) *link {
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	scheme, server, _ := strings.Cut(p.url, "://")
+	l := &link{url: scheme + "://" + listener.Addr().String(), latency: latency}
+	var accepting, copying sync.WaitGroup
+	accepting.Go(func() {
+		for near, err := listener.Accept(); err == nil; near, err = listener.Accept() {
+			l.accepted.Add(1)
+			l.conns.Store(near, nil)
+			if !l.down.Load() {
+				if far, err := net.Dial("tcp", server); err == nil {
+					l.conns.Store(far, nil)
+					copying.Go(func() { l.copy(far, near, &l.dropRequests) })
+					copying.Go(func() { l.copy(near, far, &l.dropAnswers) })
+					continue
+				}
+			}
+			_ = near.Close()
+		}
+	})
+	p.t.Cleanup(func() {
+		_ = listener.Close()
+		accepting.Wait()
+		l.reset()
+		copying.Wait()
+	})
+	return l
+}
+
+func (l *link) copy(to, from net.Conn, drop *atomic.Bool) {
+	buffer := make([]byte, 32<<10)
+	for n, err := from.Read(buffer); err == nil; n, err = from.Read(buffer) {
+		time.Sleep(l.latency)
+		if !drop.Load() {
+			_, _ = to.Write(buffer[:n]) // its reader notices
+		}
+	}
+	if !drop.Load() {
+		_ = to.Close()
+	}
+}
+
+// reset ends all connections.
+func (l *link) reset() {
+	for conn := range l.conns.Range {
+		_ = conn.(net.Conn).Close()
+	}
+}
+
+// cut ends all connections and refuses new ones.
+func (l *link) cut() {
+	l.down.Store(true)
+	l.reset()
+}
+
+// silence loses everything, and closes nothing.
+func (l *link) silence() {
+	l.dropRequests.Store(true)
+	l.dropAnswers.Store(true)
+}
+
+// restore lets new connections work after a cut.
+func (l *link) restore() {
+	l.dropRequests.Store(false)
+	l.dropAnswers.Store(false)
+	l.down.Store(false)
+}
+
+type message = map[string]any
+
+// fakeServer announces no features, and answers each message but pings by the function.
+func fakeServer(t *testing.T, answer func(message) message) (url string) {
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		upgrader := websocket.Upgrader{Subprotocols: []string{"permitd.v1"}, CheckOrigin: func(*http.Request) bool { return true }}
+		ws, err := upgrader.Upgrade(w, r, nil)
+		if err != nil {
+			return
+		}
+		defer func() { _ = ws.Close() }()
+		for reply := (message{"type": "welcome"}); ws.WriteJSON(reply) == nil; {
+			var m message
+			if ws.ReadJSON(&m) != nil {
+				return
+			}
+			if reply = (message{"type": "pong"}); m["type"] != "ping" {
+				reply = answer(m)
+			}
+			reply["ref"] = m["ref"]
+		}
+	}))
+	t.Cleanup(s.Close)
+	return s.URL
+}

@@ -1,0 +1,65 @@
+// What only a client in Node can get wrong. runtime_test.go runs each case as a program of its own, which must exit by itself.
+import assert from "node:assert/strict"
+import {execFileSync} from "node:child_process"
+import {setTimeout as sleep} from "node:timers/promises"
+import {LostError, Permitd, Problem} from "../../web/static/permitd.js"
+
+const {URL: url, TOKEN: token, DEAD_URL, PERMITD, SERVER_PID} = process.env
+const permits = new Permitd(url, {token})
+const warnings = []
+console.warn = text => warnings.push(text)
+
+const cases = {
+  async testALossWhileTheLoopWasBlockedIsThrown() {
+    const lease = await permits.acquire("gpu", {limit: 1, ttl: "2s"})
+    execFileSync(PERMITD, ["run", "gpu", "-q", "--url", url, "--token", token, "--", "true"])
+    await assert.rejects(lease.release(), LostError)
+  },
+
+  async testRenewalsThatWaitedForABlockedLoopCount() {
+    for (const thenAwaits of [true, false]) {
+      const lease = await permits.acquire("gpu", {limit: 1, ttl: "4s"})
+      execFileSync("sleep", ["4"])
+      if (thenAwaits) await sleep(500)
+      lease.signal.throwIfAborted()
+      await lease.release()
+    }
+  },
+
+  async testBadInputFailsItsOwnCallOnly() {
+    const cycle = {}
+    cycle.tenant = cycle
+    const first = permits.acquire("gpu", {limit: 2})
+    for (const request of [{attributes: {tenant: 1n}}, {attributes: cycle}, {wait: NaN}, {ttl: "1.2.3s"}, {cost: {tokens: NaN}}]) {
+      await assert.rejects(permits.acquire("gpu", request), /TypeError|RangeError/)
+    }
+    const lease = await first
+    for (const request of [{attributes: {tenant: 7}}, {limt: 1}]) await assert.rejects(permits.acquire("gpu", request), Problem)
+    assert.throws(() => permits.watch("x".repeat(70_000), () => {}), RangeError)
+    for (const tokens of [-1, 1.5, undefined, 2 ** 60]) assert.throws(() => lease.settle({tokens}), RangeError)
+    assert.throws(() => lease.backoff("soon"), TypeError)
+    lease.backoff(1e30) // which only the server refuses
+    await lease.release()
+    await (await permits.acquire("gpu", {permits: 2, wait: 0})).release()
+  },
+
+  async testTheProgramExitsAlthoughTheServerIsSilent() {
+    await (await permits.acquire("gpu", {limit: 1})).release()
+    process.kill(Number(SERVER_PID), "SIGSTOP")
+    await assert.rejects(new Permitd(url, {token}).acquire("gpu", {wait: 0}), /no answer/)
+  },
+
+  async testATokenFunctionThatHangsDoesNotHangTheClient() {
+    const answers = [new Promise(() => {}), token]
+    await (await new Permitd(url, {token: () => answers.shift() ?? token}).acquire("gpu", {limit: 1})).release()
+    assert.match(warnings[0], /token function/)
+  },
+
+  async testAnOutageIsLoggedOnce() {
+    await assert.rejects(new Permitd(DEAD_URL).acquire("gpu", {wait: 500}), /no answer/)
+    assert.equal(warnings.length, 1)
+    assert.match(warnings[0], /ECONNREFUSED/)
+  },
+}
+
+await cases[process.argv[2]]()
