@@ -22,12 +22,12 @@ function actor({tell, append, read, describe}) {
     })
   }
   const acquire = async order => {
-    const {client, as, semaphore, request} = order
+    const {client, as, semaphore, request: {supersede_holders: supersedeHolders, ...request} = {}} = order
     const wait = asked[as] = new AbortController()
     const onWaiting = ({error, ...how}) => tell(error ? {as, is: "unreachable", detail: describe(error)} : {as, is: "waiting", ...how})
     try {
       if (clients[client] instanceof Error) throw clients[client]
-      await hold(await clients[client].acquire(semaphore, {...request, signal: wait.signal, onWaiting}), order)
+      await hold(await clients[client].acquire(semaphore, {...request, supersedeHolders, signal: wait.signal, onWaiting}), order)
     } catch (error) {
       tell({as, is: "failed", kind: error.kind ?? error.name, detail: describe(error)})
     }

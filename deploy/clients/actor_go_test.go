@@ -66,6 +66,7 @@ func goActor() {
 
 func (j *goJob) hold(ctx context.Context, from *client.Client) {
 	r := client.Request{Limit: j.Request.Limit, Attributes: j.Request.Attributes, Cost: j.Request.Cost}
+	r.Supersede, r.SupersedeHolders = j.Request.Supersede, j.Request.SupersedeHolders
 	r.Wait = cmp.Or(must(time.ParseDuration(cmp.Or(j.Request.Wait, "24h"))), client.NoWait)
 	r.TTL = must(time.ParseDuration(cmp.Or(j.Request.TTL, "0")))
 	if j.Request.Permits != "" {

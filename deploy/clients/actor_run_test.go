@@ -71,9 +71,10 @@ func underRun(t *testing.T, env ...string) *actor {
 
 func runArguments(connect, acquire order) []string {
 	r := acquire.Request
-	args := []string{"run", acquire.Semaphore, "--stop-grace", patience.String()}
+	args := []string{"run", acquire.Semaphore, "--stop-grace", patience.String(), fmt.Sprint("--supersede-holders=", r.SupersedeHolders)}
 	for flag, value := range map[string]string{
 		"--url": connect.URL, "--token": connect.Token, "--ca": connect.CA, "--wait": r.Wait, "--ttl": r.TTL, "--limit": strconv.Itoa(r.Limit),
+		"--supersede": r.Supersede,
 	} {
 		if value != "" && value != "0" {
 			args = append(args, flag, value)

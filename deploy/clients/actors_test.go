@@ -58,6 +58,9 @@ type request struct {
 	TTL        string            `json:"ttl,omitempty"`
 	Attributes map[string]string `json:"attributes,omitempty"`
 	Cost       map[string]int64  `json:"cost,omitempty"`
+
+	Supersede        string `json:"supersede,omitempty"`
+	SupersedeHolders bool   `json:"supersede_holders,omitempty"`
 }
 
 // event is what an actor tells of an ask.

@@ -140,6 +140,7 @@ func TestAllClientsBehaveAlike(t *testing.T) {
 		{"keep the limit over TLS with tokens, latency, cuts and a restart", 0, keepTheLimit},
 		{"stop working before the next holder starts when cut off", 0, stopWhenCutOff},
 		{"keep a revoked lease until the work has stopped", 0, keepRevokedLease},
+		{"wait for the holder that they supersede", 0, awaitSuperseded},
 		{"get the same lease when a grant was lost", library, recoverLostGrant},
 		{"keep a short lease through a short outage", 0, surviveShortOutage},
 		{"move on from a server that goes down or silent", 0, failOver},

@@ -135,6 +135,31 @@ func keepRevokedLease(t *testing.T, a *actor) {
 	judgeWork(t, file, 1, 2)
 }
 
+// The new request has no wait of its own, and loses its connection meanwhile.
+func awaitSuperseded(t *testing.T, a *actor) {
+	s := start(t, "--data", ":memory:")
+	l, file := s.link(0), workFile(t)
+	a.connect("old", s.url, "")
+	a.connect("new", l.url, "")
+	deploy := request{Limit: 1, TTL: "600000ms", Wait: "0ms", Supersede: "main", SupersedeHolders: true}
+	old := a.ask(order{Do: "acquire", Client: "old", Semaphore: "gpu", Request: deploy, Work: file, Linger: true})
+	old.expect("granted")
+	next := a.ask(order{Do: "acquire", Client: "new", Semaphore: "gpu", Request: deploy, Work: file})
+	old.expect("stopping")
+	next.expect("waiting")
+	l.cut()
+	next.expect("unreachable")
+	time.Sleep(500 * time.Millisecond) // for a client to give up
+	l.restore()
+	next.expect("waiting")
+	a.order(order{Do: "release", As: old.as})
+	old.expect("lost")
+	next.expect("granted")
+	awaitWork(t, file)
+	next.release()
+	judgeWork(t, file, 1, 2)
+}
+
 func recoverLostGrant(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	l := s.link(0)

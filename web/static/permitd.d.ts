@@ -59,7 +59,7 @@ export interface Waiting {
   /** Milliseconds; 9 of 10 such waits are over by then. */
   most?: number
   /** What it waits for. */
-  cause?: "permits" | "budget" | "backoff" | "share" | "reserved" | "paused" | "recovering"
+  cause?: "permits" | "budget" | "backoff" | "share" | "reserved" | "revoking" | "paused" | "recovering"
   /** The budget that is short. */
   budget?: string
   /** The share that is at its cap. */

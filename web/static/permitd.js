@@ -366,6 +366,7 @@ class Channel {
       case "waiting":
         if (r) {
           r.message.place = m.place
+          if (m.revoking_ms) r.deadline = Math.max(r.deadline, now() + m.revoking_ms) // for the holders that it supersedes
           const {ahead, expected_ms: expected, most_ms: most, cause, budget, share, share_max: shareMax, detail} = m
           if (!r.releasing) call(r.onWaiting, {ahead, expected, most, cause, budget, share, shareMax, detail})
         }

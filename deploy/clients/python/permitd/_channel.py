@@ -230,6 +230,8 @@ class Channel:
         match m["type"]:
             case "waiting" if a:
                 a.message["place"] = m.get("place", "")
+                if "revoking_ms" in m:  # the server waits for the holders that this request supersedes
+                    a.deadline = max(a.deadline, now() + m["revoking_ms"] / 1000)
                 cause = {name: m[name] for name in ("cause", "budget", "share", "share_max", "detail") if name in m}
                 a.tell(Waiting(m["ahead"], m.get("expected_ms", 0) / 1000, m.get("most_ms", 0) / 1000, **cause))
             case "granted" if a and not a.releasing:  # or it will be released: the server has been told

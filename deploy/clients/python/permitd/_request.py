@@ -47,7 +47,7 @@ class Waiting:
     expected: float = 0  # seconds that it may take, if leases are held as long as lately; 0: not known
     most: float = 0  # seconds; 9 of 10 such waits are over by then
     error: Exception | None = None  # the server cannot be reached, and is tried again; None: the request is in line
-    cause: str = ""  # what it waits for: permits, budget, backoff, share, reserved, paused or recovering
+    cause: str = ""  # what it waits for: permits, budget, backoff, share, reserved, revoking, paused or recovering
     budget: str = ""  # the budget that is short
     share: str = ""  # the share that is at its cap
     share_max: int = 0  # that cap
