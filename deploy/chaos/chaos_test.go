@@ -42,6 +42,7 @@ type world struct {
 	replicas []*replica
 	ways     []*way // from each replica to each node, and to each replica from the others
 	history  history
+	dir      string // of the logs, and the judge's files
 }
 
 func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
@@ -60,7 +61,9 @@ func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
 	for i, faults := range [][]fault{nodeFaults, replicaFaults, wayFaults} {
 		work.Go(func() { w.suffer(ctx, dice(workers+i), faults) })
 	}
+	work.Go(func() { w.runJobs(ctx) })
 	work.Wait()
+	w.judgeWork()
 	w.recovers()
 	w.empties()
 	w.keptBallast()
@@ -91,7 +94,7 @@ func start(t *testing.T) *world {
 			t.Error(err)
 		}
 	})
-	w := &world{t: t, began: time.Now()}
+	w := &world{t: t, dir: dir, began: time.Now()}
 	args := []string{"--appendonly", "yes", "--appendfsync", "always"}
 	for i := range replicas {
 		args = append(args, "--user", fmt.Sprintf("replica%d", i), "on", ">secret", "~*", "&*", "+@all")

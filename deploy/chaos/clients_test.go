@@ -70,6 +70,7 @@ func (w *world) overChannel(dice *rand.Rand, l lease, request client.Request, ho
 	for end := l.from + hold; held.Context().Err() == nil && w.now() < end; time.Sleep(5 * time.Millisecond) {
 		now := w.now()
 		l.until = max(l.until, now+held.Validity())
+		w.use(l)
 	}
 	l.until = min(l.until, w.now())
 	w.history.add(l)
@@ -89,7 +90,9 @@ func (w *world) overREST(dice *rand.Rand, l lease, request client.Request, hold 
 	}
 	l.granted(w.now(), granted)
 	for end := l.from + hold; w.now() < min(end, l.until); {
+		w.use(l)
 		time.Sleep(min(end-w.now(), ttlMin/4))
+		w.use(l)
 		if w.now() < end {
 			_ = w.ask(dice, &l, func(ctx context.Context, c *client.Client) (client.Grant, error) {
 				return c.Renew(ctx, granted.Secret, 0)

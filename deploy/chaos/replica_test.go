@@ -28,6 +28,9 @@ func TestMain(m *testing.M) {
 		}()
 		os.Exit(command.Run(context.Background(), os.Args[1:], nil, os.Stdout, os.Stderr))
 	}
+	if len(os.Args) > 1 && os.Args[1] == "run" {
+		os.Exit(command.Run(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
+	}
 	os.Exit(m.Run())
 }
 
@@ -35,6 +38,7 @@ func TestMain(m *testing.M) {
 type replica struct {
 	w      *world
 	name   string
+	addr   string
 	args   []string
 	log    string // a file
 	client *client.Client
@@ -52,7 +56,7 @@ func (w *world) newReplica(i int, entrances []string, dir string) *replica {
 	}
 	addr := l.Addr().String()
 	_ = l.Close()
-	r := &replica{w: w, name: fmt.Sprintf("replica%d", i)}
+	r := &replica{w: w, addr: addr, name: fmt.Sprintf("replica%d", i)}
 	r.log = filepath.Join(dir, r.name+".log")
 	var urls []string
 	for _, at := range entrances {

@@ -1,0 +1,59 @@
+package chaos
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/permitd/permitd/deploy/internal/judge"
+)
+
+func (w *world) workFile(semaphore string) string { return filepath.Join(w.dir, semaphore+".work") }
+
+// use does a step of work for the judge, if the holder still trusts its lease.
+func (w *world) use(l lease) {
+	for _, slot := range l.slots {
+		if w.now() >= l.until {
+			return
+		}
+		if err := judge.Work(w.workFile(l.semaphore), slot, l.fence); err != nil {
+			w.t.Error(err)
+		}
+	}
+}
+
+// runJobs competes with the other clients through permitd run. The work is done by a grandchild that never ends by itself.
+func (w *world) runJobs(ctx context.Context) {
+	var urls []string
+	for _, r := range w.replicas {
+		urls = append(urls, r.addr)
+	}
+	codes := map[int]int{}
+	for ctx.Err() == nil {
+		job := exec.Command(os.Args[0], "run", "two", "--limit", "2", "--url", strings.Join(urls, ","), "--ttl", ttlMin.String(),
+			"--wait", waitMax.String(), "-c", "while "+judge.ShellWork+"; do sleep 0.02; done & sleep 1")
+		job.Env = append(os.Environ(), "WORK="+w.workFile("two"))
+		job.WaitDelay = answerMax
+		said, err := job.CombinedOutput()
+		code := job.ProcessState.ExitCode()
+		if !slices.Contains([]int{0, 69, 75, 79}, code) { // done, no server, no permit, lost
+			w.t.Errorf("permitd run: %v\n%s", err, said)
+			return
+		}
+		codes[code]++
+	}
+	w.tell("exit codes of permitd run: %v", codes)
+}
+
+func (w *world) judgeWork() {
+	for name, limit := range semaphores {
+		holders, err := judge.Check(w.workFile(name), limit)
+		if err != nil {
+			w.t.Error(err)
+		}
+		w.tell("the judge saw %d holders of %s work", holders, name)
+	}
+}
