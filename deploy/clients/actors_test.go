@@ -225,7 +225,7 @@ func program(name string, args ...string) starter {
 }
 
 func environment(more ...string) []string {
-	return append(append(os.Environ(), "PYTHONPATH=python", "PYTHONPYCACHEPREFIX=.venv/cache", "GORACE=atexit_sleep_ms=0"), more...)
+	return append(append(os.Environ(), "PYTHONPATH=python", "PYTHONDONTWRITEBYTECODE=1", "GORACE=atexit_sleep_ms=0"), more...)
 }
 
 func process(t *testing.T, env []string, name string, args ...string) *actor {
