@@ -12,7 +12,7 @@ console.warn = text => warnings.push(text)
 const cases = {
   async testALossWhileTheLoopWasBlockedIsThrown() {
     const lease = await permits.acquire("gpu", {limit: 1, ttl: "2s"})
-    execFileSync(PERMITD, ["run", "gpu", "-q", "--url", url, "--token", token, "--", "true"])
+    execFileSync(PERMITD, ["run", "gpu", "-q", "--wait=2m", "--url", url, "--token", token, "--", "true"])
     await assert.rejects(lease.release(), LostError)
   },
 

@@ -27,7 +27,7 @@ logging.getLogger("permitd").addHandler(logging.NullHandler())
 
 
 def block_until_another_had(semaphore):
-    subprocess.run([os.environ["PERMITD"], "run", semaphore, "-q", "--url", URL, "--token", TOKEN, "--", "true"], check=True)
+    subprocess.run([os.environ["PERMITD"], "run", semaphore, "-q", "--wait=2m", "--url", URL, "--token", TOKEN, "--", "true"], check=True)
 
 
 def is_taken(semaphore):
