@@ -3,6 +3,7 @@
 import asyncio
 import importlib
 import os
+import select
 import selectors
 import sys
 import threading
@@ -30,12 +31,22 @@ def _start_daemon(run: Callable[[], None]) -> None:
         threading.Thread(target=run, name="permitd", daemon=True).start()
 
 
+def _selector() -> selectors.BaseSelector:
+    """Not epoll: a forked child shares its state, and could unregister the parent's sockets."""
+    if not (hasattr(selectors, "PollSelector") and hasattr(select, "poll")):
+        return selectors.SelectSelector()
+
+    class NativePollSelector(selectors.PollSelector):
+        _selector_cls = _unpatched("select", "poll")  # gevent's works only in the thread that made it
+
+    return NativePollSelector() if uses_gevent() else selectors.PollSelector()
+
+
 class BackgroundLoop(asyncio.SelectorEventLoop):
     """An event loop that is safe beside forks and never delays the exit of the program."""
 
     def __init__(self) -> None:
-        # Not epoll: a forked child shares its state, and could unregister the parent's sockets.
-        super().__init__(getattr(selectors, "PollSelector", selectors.SelectSelector)())
+        super().__init__(_selector())
         self._pid = os.getpid()
         self._ident = 0
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
 from websockets.asyncio.client import ClientConnection, connect
-from websockets.exceptions import ConnectionClosed, InvalidProxy, InvalidStatus, InvalidURI
+from websockets.exceptions import ConnectionClosed, InvalidMessage, InvalidProxy, InvalidStatus, InvalidURI
 from websockets.typing import Subprotocol
 from websockets.uri import parse_uri
 
@@ -107,6 +107,8 @@ def explain(error: Exception) -> Exception:
     match error:
         case InvalidStatus(response=response):
             return problem_of(response.status_code, response.body)
+        case InvalidMessage() if "HTTP/1.0 400" in str(error.__cause__):  # how a TLS port answers plain text
+            return Problem("unexpected", "the server answered with the status 400; does it need https?", 400)
         case ConnectionClosed(rcvd=close) if close and close.code == UNAUTHENTICATED:
             return Problem("unauthenticated", "a token is needed, or this one is not valid any more", 401)
         case InvalidProxy():  # its own text has the proxy's password
