@@ -247,7 +247,7 @@ func (ch *channel) resume(l *Lease, now time.Duration) {
 	if !ch.conn.budgets {
 		m.Cost = nil
 	}
-	m.Place, m.Wait = l.place, max(0, l.deadline-l.asked).String()
+	m.Place, m.Wait = l.place, l.request.waitLeft(l.deadline-now).String()
 	text := encode(&m)
 	if err := checkSize(text); err != nil {
 		ch.answer(l, err)

@@ -164,18 +164,9 @@ func TestACancelledRequestLeavesTheLine(t *testing.T) {
 	if _, err := c.Acquire(ctx, "db", client.Request{Waiting: func(w client.Waiting) { places <- w }}); !errors.Is(err, boring) {
 		t.Error(err)
 	}
-	s, err := c.Semaphore(t.Context(), "db")
-	for ; err == nil && s.Status.Waiting > 0; s, err = c.Semaphore(t.Context(), "db") {
-		waiters, err := c.Waiters(t.Context(), "db")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if len(waiters) == 1 && waiters[0].Away { // the place is kept for a while, but nobody waits there
-			break
-		}
-	}
-	if err != nil {
-		t.Fatal(err)
+	_, err := c.Acquire(t.Context(), "db", client.Request{Wait: client.NoWait}) // follows the cancel on the same connection
+	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Waiting != 0 {
+		t.Error(err)
 	}
 }
 

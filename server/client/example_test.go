@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"time"
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/client/permitdtest"
@@ -80,4 +81,25 @@ func ExampleLease_Context() {
 	<-lease.Context().Done()
 	fmt.Println(context.Cause(lease.Context()))
 	// Output: the lease was lost: broken: maintenance
+}
+
+// A call to a provider is charged by its estimate, and corrected after the reply.
+func ExampleLease_Settle() {
+	c, stop := exampleClient()
+	defer stop()
+	callModel := func(context.Context) (tokens int64, retryAfter time.Duration) { return 9_000, 0 }
+
+	quota := &client.Limits{Budgets: map[string]client.Budget{"tokens": {Rate: "2000000/1m"}}}
+	if _, err := c.Put(context.Background(), "llm", client.Definition{Limit: 50, Limits: quota}, 0); err != nil {
+		log.Fatal(err)
+	}
+	lease, err := c.Acquire(context.Background(), "llm", client.Request{Cost: map[string]int64{"tokens": 12_000}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	used, retryAfter := callModel(lease.Context())
+	lease.Settle(map[string]int64{"tokens": used})
+	lease.Backoff(retryAfter) // after a 429, all workers pause
+	fmt.Println(lease.Permits[0].Cost, lease.Release())
+	// Output: map[tokens:12000] <nil>
 }

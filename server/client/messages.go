@@ -162,6 +162,14 @@ func (r *Request) json(name string) request {
 	return j
 }
 
+// waitLeft is the wait to ask for when this much time is left. A request that may wait never becomes a try, which could not supersede.
+func (r *Request) waitLeft(left time.Duration) time.Duration {
+	if r.Wait < 0 {
+		return 0
+	}
+	return max(left, time.Millisecond)
+}
+
 // validate refuses invalid UTF-8 where it identifies something: JSON would turn different names into the same one.
 func (r *Request) validate(name string) error {
 	valid := utf8.ValidString(name) && utf8.ValidString(r.Key) && utf8.ValidString(r.Supersede)

@@ -48,7 +48,7 @@ func (c *Client) Grant(ctx context.Context, semaphore string, r Request) (Grant,
 	}
 	text, err := c.failover(ctx, wait+callTimeout, true, func(ctx context.Context, e *endpoint) ([]byte, error) {
 		text, err := c.roundTrip(ctx, e, http.MethodPost, to, nil, encode(r.json(semaphore)))
-		r.Wait = cmp.Or(time.Until(deadline), NoWait)
+		r.Wait = cmp.Or(r.waitLeft(time.Until(deadline)), NoWait)
 		if p, ok := errors.AsType[*Problem](err); ok {
 			r.Place = cmp.Or(p.Place, r.Place)
 		}

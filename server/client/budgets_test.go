@@ -1,0 +1,84 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/client/permitdtest"
+)
+
+// withBudget returns a client of a server whose semaphore llm has one named slot, and 1,000 tokens that hardly refill.
+func withBudget(t *testing.T) *client.Client {
+	c := permitdtest.Start(t).Client
+	limits := &client.Limits{Slots: []string{"key-a"}, Budgets: map[string]client.Budget{"tokens": {Rate: "1/1h", Burst: 1000}}}
+	if _, err := c.Put(t.Context(), "llm", client.Definition{Limit: 1, Limits: limits}, 0); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+func tokens(n int64) map[string]int64 { return map[string]int64{"tokens": n} }
+
+func TestCostsAreChargedSettledAndNamedInAWait(t *testing.T) {
+	t.Parallel()
+	c := withBudget(t)
+	l := acquire(t, c, "llm", client.Request{Cost: tokens(1000)})
+	if p := l.Permits[0]; p.Cost["tokens"] != 1000 || p.SlotNames[0] != "key-a" {
+		t.Error(p)
+	}
+	l.Settle(tokens(400))
+	if err := l.Release(); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancelCause(t.Context())
+	_, err := c.Acquire(ctx, "llm", client.Request{Cost: tokens(700), Waiting: func(w client.Waiting) { cancel(errors.New(w.Cause + " " + w.Budget)) }})
+	if err == nil || err.Error() != "budget tokens" {
+		t.Fatal(err)
+	}
+	l = acquire(t, c, "llm", client.Request{Cost: tokens(500), Wait: client.NoWait})
+	l.Backoff(time.Minute)
+	if err := l.Release(); err != nil {
+		t.Fatal(err)
+	}
+	_, err = c.Grant(t.Context(), "llm", client.Request{Wait: client.NoWait})
+	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Cause != "backoff" || p.Waiting != 0 {
+		t.Errorf("%#v", err)
+	}
+}
+
+func TestAWrongSettlementStillFreesThePermit(t *testing.T) {
+	t.Parallel()
+	c := withBudget(t)
+	for _, used := range []map[string]int64{tokens(-1), {strings.Repeat("x", 70_000): 1}} {
+		l := acquire(t, c, "llm", client.Request{Wait: client.NoWait})
+		l.Settle(used)
+		if err := l.Release(); !errors.Is(err, client.ErrInvalid) {
+			t.Error(err)
+		}
+	}
+	acquire(t, c, "llm", client.Request{Wait: client.NoWait})
+}
+
+func TestASupersededHolderKeepsItsPermitUntilItHasStopped(t *testing.T) {
+	t.Parallel()
+	c := permitdtest.Start(t).Client
+	r := client.Request{Limit: 1, Supersede: "main", SupersedeHolders: true, Wait: time.Millisecond}
+	old := acquire(t, c, "deploy", r)
+	next := make(chan error)
+	go func() {
+		_, err := c.Acquire(t.Context(), "deploy", r)
+		next <- err
+	}()
+	<-old.Context().Done()
+	await(t, c, "deploy", 1, 1)
+	if err := old.Release(); !errors.Is(err, client.ErrRevoked) {
+		t.Error(err)
+	}
+	if err := <-next; err != nil {
+		t.Error(err)
+	}
+}
