@@ -35,6 +35,7 @@ var rows = slices.Concat([]row{
 	{"shared", "100 callers on one connection, fsync", func(b *bench) { b.besideRelease(2, false) }},
 	{"separate", "100 callers with a connection each, fsync", func(b *bench) { b.besideRelease(1.5, false, "-connections=100") }},
 	{"embedded", "100 callers on one connection, embedded store", func(b *bench) { b.besideRelease(3, true) }},
+	{"fsync", "100 callers on one connection, with fsync beside without", (*bench).fsyncCost},
 	{"lone", "a lone caller's pair, p50", (*bench).lone},
 	{"weights", "100 callers, fsync, with the compiled weights policy", (*bench).withWeights},
 	{"budgets", "100 callers, fsync, with two budgets and shares", (*bench).withBudgets},

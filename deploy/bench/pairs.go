@@ -128,6 +128,12 @@ func (b *bench) besideRelease(bar float64, embedded bool, args ...string) {
 	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; CPU %s beside %s", ours.rate(), old.rate(), ours.cpu(), old.cpu())
 }
 
+func (b *bench) fsyncCost() {
+	with, without := b.alternate(b.drive(b.permitd(b.redis(fsync...)...)), b.drive(b.permitd(b.redis()...)))
+	b.report(with.rate()/without.rate(), "x the rate")
+	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s", with.rate(), without.rate())
+}
+
 // lone compares the time of a pair while nothing else goes on.
 func (b *bench) lone() {
 	ours, old := b.alternate(b.drive(b.permitd(b.redis()...), "-callers=1"), b.drive(b.released(b.redis()...), "-callers=1"))
