@@ -96,15 +96,16 @@ type Refusal struct {
 
 // Event is what becomes of a request. One of the fields is set.
 type Event struct {
-	Waiting *Waiting
-	Granted *Lease
-	Renewed *Lease   // of leases that the engine keeps; Final: it will not be renewed again
-	Revoked *Lease   // likewise, once: the holder is to stop and release. The request lives on, and ends as any other
-	Refused *Refusal // the end
-	Failed  error    // the end: an *Error or one of the errors below
-	Lost    string   // the end: expired, released, broken, moved, deleted
-	Reason  string   // of a break
-	Took    Took     // with Granted, Refused and Failed, if the leader said so
+	Waiting   *Waiting
+	Granted   *Lease
+	Renewed   *Lease   // of leases that the engine keeps; Final: it will not be renewed again
+	Revoked   *Lease   // likewise, once: the holder is to stop and release. The request lives on, and ends as any other
+	Refused   *Refusal // the end
+	Failed    error    // the end: an *Error or one of the errors below
+	Lost      string   // the end: expired, released, broken, moved, deleted
+	Reason    string   // of a break
+	Semaphore string   // with Lost: the first semaphore of the lease
+	Took      Took     // with Granted, Refused and Failed, if the leader said so
 }
 
 // Took is what a request spent its time with before it was decided; the rest went into the commit and the way to the leader.

@@ -196,6 +196,9 @@ func endOf(err *semaphore.Error) string {
 func (r *Request) end(last Event) {
 	if !r.over {
 		r.stop()
+		if last.Lost != "" && r.lease != nil && len(r.lease.Permits) > 0 {
+			last.Semaphore = r.lease.Permits[0].Semaphore
+		}
 		r.tell(last)
 	}
 }

@@ -53,7 +53,9 @@ func (c *creation) UnmarshalJSONFrom(in *jsontext.Decoder) error {
 }
 
 // oldTicket matches a ticket that the old release issued. Its queue is gone, so the request starts at the end of the line.
-var oldTicket = regexp.MustCompile(`^0[0-9a-z]+[g-z][0-9a-z]*$`)
+var oldTicket = regexp.MustCompile(`^[0z][0-9a-z]+$`)
+
+const oldTicketMin = 93 // characters
 
 // A ticket is a place in hex, because scripts cut it out of a header with [0-9a-z]*.
 const ticketPrefix = "t"
@@ -78,9 +80,13 @@ func (q *acquireRequest) applyDeprecated(a *engine.Acquire) error {
 		if c.Limit == 0 {
 			return badRequest("create.limit", "create.limit is missing")
 		}
-		a.Limit = int(c.Limit)
+		d := definition{Limit: c.Limit, TTL: c.TTL, TTLMax: c.TTLMax, MinHold: c.MinHold, HoldMax: c.HoldMax, MaxWaiters: c.MaxWaiters}
+		a.Limit, a.Create = int(c.Limit), new(d.engine())
+		if e, ok := errors.AsType[*engine.Error](a.Create.Validate()); ok {
+			return badRequest("create."+e.Field, "create: %s", e.Detail)
+		}
 	}
-	if q.Ticket == "" || oldTicket.MatchString(q.Ticket) {
+	if q.Ticket == "" || len(q.Ticket) >= oldTicketMin && oldTicket.MatchString(q.Ticket) {
 		return nil
 	}
 	if q.Place != "" {
@@ -108,6 +114,10 @@ func (q *deprecatedAcquire) deprecatedErrors(tell func(engine.Event)) func(engin
 		}
 		tell(event)
 	}
+}
+
+type deprecatedDefinition struct {
+	PriorityStep lifetime `json:"priority_step,omitempty" swaggertype:"string"` // deprecated: the head start of one priority, if it is not 10 s
 }
 
 type deprecatedBinding struct {
@@ -190,10 +200,15 @@ func deprecatedPermitsOf(l *rules.Lease) (d deprecatedPermits) {
 type deprecatedLease struct {
 	deprecatedPermits
 	Replayed bool `json:"replayed" validate:"optional"` // deprecated: the lease was granted before this request
+	Attached bool `json:"attached,omitempty"`           // deprecated: a connection has taken the lease over
 }
 
 func deprecatedLeaseOf(l *engine.Lease) deprecatedLease {
-	return deprecatedLease{deprecatedPermitsOf(&l.Lease), l.Attach > 1}
+	return deprecatedLease{deprecatedPermitsOf(&l.Lease), l.Replayed || l.Attach > 1, l.Attach > 1}
+}
+
+type deprecatedReleased struct {
+	CoolingMS int64 `json:"cooling_ms" validate:"optional"` // deprecated: what is left of min_hold
 }
 
 type deprecatedLeaseInfo struct {
@@ -227,10 +242,13 @@ type deprecatedProblem struct {
 	Type        string `json:"type,omitempty" swaggerignore:"true"` // over REST; in a message, the message's type hides it
 	Ticket      string `json:"ticket,omitempty"`                    // deprecated: use place
 	PlaceKeptMS int64  `json:"place_kept_ms,omitempty"`             // deprecated: how long a key keeps the place
+	Requested   int    `json:"requested,omitempty"`                 // deprecated: of weight_exceeds_limit
+	Weight      int    `json:"weight,omitempty"`                    // deprecated: of weight_exceeds_limit
 }
 
 func deprecatedProblemOf(p *problem) deprecatedProblem {
-	d := deprecatedProblem{Type: "/problems#" + p.Kind, Ticket: ticketOf(p.Place)}
+	d := p.deprecatedProblem
+	d.Type, d.Ticket = "/problems#"+p.Kind, ticketOf(p.Place)
 	if p.Place != "" {
 		d.PlaceKeptMS = rules.PlaceKept.Milliseconds()
 	}
@@ -321,6 +339,9 @@ type deprecatedState struct {
 
 // withDeprecated repeats the items in the old layout. That doubles the message, so clients that are known to be newer are spared.
 func (m stateMessage) withDeprecated(w *watch) stateMessage {
+	if w.channel.revocable {
+		return m
+	}
 	w.seq++
 	m.Seq, m.Items = w.seq, []any{}
 	add := func(kind string, item any) {
@@ -339,7 +360,11 @@ func (m stateMessage) withDeprecated(w *watch) stateMessage {
 		add("waiter", v)
 	}
 	for _, v := range m.Events {
-		add("event", v)
+		replica, _, _ := strings.Cut(v.ID, "-")
+		add("event", struct {
+			event
+			Replica string `json:"replica"`
+		}{v, replica})
 	}
 	for _, v := range m.Policies {
 		add("policy", struct {
@@ -420,9 +445,24 @@ func withDeprecatedPolicies(all []policies.Policy) (list []policyWithDeprecated)
 func withDeprecatedReport(name string, r policies.Report) any {
 	return struct {
 		policies.Report
-		Name   string          `json:"name"`
-		Nested policies.Report `json:"report"`
-	}{r, name, r}
+		Name    string          `json:"name"`
+		Nested  policies.Report `json:"report"`
+		Rev     int64           `json:"rev"` // 0: nothing was stored
+		HereRev int64           `json:"here_rev"`
+	}{Report: r, Name: name, Nested: r}
+}
+
+// withDeprecatedAnswer names the version in use, unless another one was asked.
+func (s *Server) withDeprecatedAnswer(name, version string, a policies.Answer) any {
+	p, err := s.cfg.Policies.Get(s.ctx, name)
+	if err != nil || version != "" {
+		return a
+	}
+	return struct {
+		policies.Answer
+		Generation int64  `json:"generation"`
+		SHA256     string `json:"sha256"`
+	}{a, p.Rev, withDeprecatedPolicy(p).SHA256}
 }
 
 type deprecatedNode struct {

@@ -102,13 +102,14 @@ type released struct {
 	ID     string `json:"id"`
 	State  string `json:"state" enums:"released,held"` // held: some permits were kept
 	Weight int    `json:"weight"`                      // permits that are still held
+	deprecatedReleased
 }
 
 func releasedOf(r engine.Released) released {
 	if r.Weight > 0 {
-		return released{ID: r.ID, State: "held", Weight: r.Weight}
+		return released{ID: r.ID, State: "held", Weight: r.Weight, deprecatedReleased: deprecatedReleased{r.Cooling.Milliseconds()}}
 	}
-	return released{ID: r.ID, State: "released"}
+	return released{ID: r.ID, State: "released", deprecatedReleased: deprecatedReleased{r.Cooling.Milliseconds()}}
 }
 
 // Messages that clients send over the lease channel. Each has a type and a ref of up to 64 characters, which its answers repeat.
@@ -200,6 +201,7 @@ type (
 		ID     string `json:"id"`
 		Reason string `json:"reason" enums:"expired,released,broken,moved,deleted"`
 		Detail string `json:"detail,omitempty"` // the reason that the operator who broke it gave
+		deprecatedLost
 	}
 	cancelledMessage struct {
 		Type string `json:"type"`
@@ -293,6 +295,7 @@ type definition struct {
 	Shadow      *binding `json:"shadow,omitempty"`                                                              // is asked too, but its answers are only compared and recorded
 	Description string   `json:"description" maxLength:"1000"`
 	limits
+	deprecatedDefinition
 }
 
 // binding ties a semaphore to a policy.
@@ -391,7 +394,7 @@ func (s *Server) message(e *engine.Event, ref, id string) any {
 	case e.Failed != nil:
 		return s.refusal(ref, e.Failed)
 	}
-	return lostMessage{"lost", id, e.Lost, e.Reason}
+	return lostMessage{"lost", id, e.Lost, e.Reason, deprecatedLost{e.Semaphore}}
 }
 
 // refusal returns the message about an error: error answers an invalid message, refused a request that failed.

@@ -87,7 +87,7 @@ func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *princ
 	for i := range found {
 		who.hide(&found[i])
 	}
-	return sendJSON(w, http.StatusOK, page(found, next))
+	return sendJSON(w, http.StatusOK, page(withDeprecatedPolicies(found), next))
 }
 
 // hide removes semaphores that the token is not for.
@@ -129,7 +129,7 @@ func (s *Server) getPolicy(w http.ResponseWriter, r *http.Request, who *principa
 func sendPolicy(w http.ResponseWriter, status int, p *policies.Policy, who *principal) error {
 	who.hide(p)
 	w.Header().Set("ETag", etag(p.Rev))
-	return sendJSON(w, status, p)
+	return sendJSON(w, status, withDeprecatedPolicy(*p))
 }
 
 // change says who changes a policy, and what the change depends on.
@@ -223,7 +223,7 @@ func (s *Server) checkPolicy(w http.ResponseWriter, name string, module []byte, 
 	if err != nil {
 		return err
 	}
-	return sendJSON(w, http.StatusOK, report)
+	return sendJSON(w, http.StatusOK, withDeprecatedReport(name, report))
 }
 
 func (s *Server) revertPolicy(w http.ResponseWriter, r *http.Request, who *principal, text []byte, c policies.Change) error {
@@ -301,5 +301,5 @@ func (s *Server) evaluatePolicy(w http.ResponseWriter, r *http.Request, who *pri
 	if err != nil {
 		return err
 	}
-	return sendJSON(w, http.StatusOK, answer)
+	return sendJSON(w, http.StatusOK, s.withDeprecatedAnswer(nameOf(r), q.Version, answer))
 }

@@ -183,6 +183,7 @@ func problemOfEngine(e *engine.Error) *problem {
 	}
 	p := newProblem(kind, "%s", e.Detail)
 	p.Field, p.Semaphore, p.Reason, p.Budget = e.Field, e.Semaphore, e.Reason, e.Budget
+	p.Requested, p.Weight = e.Requested, e.Weight
 	if kind == "limit_mismatch" {
 		p.Yours, p.Existing = e.Yours, e.Limit
 	}

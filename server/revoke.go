@@ -37,7 +37,7 @@ func understandsRevoke(r *http.Request) bool {
 
 // asBroken is what a client that does not understand revoking hears instead. Its permits stay taken all the same.
 func asBroken(revoked *engine.Lease) engine.Event {
-	return engine.Event{Lost: "broken", Reason: revoked.RevokeReason}
+	return engine.Event{Lost: "broken", Reason: revoked.RevokeReason, Semaphore: revoked.Permits[0].Semaphore}
 }
 
 // revokeLease tells the holder of a lease to stop.

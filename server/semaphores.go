@@ -401,6 +401,7 @@ func definitionOf(d *engine.Definition) definition {
 		MinHold: duration(d.MinHold), HoldMax: duration(d.HoldMax), ExpiresIn: duration(d.ExpiresIn), Paused: d.Paused,
 		ShareBy: d.ShareBy, ShareMax: d.ShareMax, limits: limitsOf(d.Limits),
 		Policy: bindingOf(&d.Policy), Shadow: bindingOf(&d.Shadow), Description: d.Description,
+		deprecatedDefinition: deprecatedDefinition{lifetime(d.PriorityStep)},
 	}
 }
 
@@ -409,7 +410,7 @@ func (d *definition) engine() engine.Definition {
 		Limit: int(d.Limit), TTL: time.Duration(d.TTL), TTLMax: time.Duration(d.TTLMax), MaxWaiters: int(d.MaxWaiters),
 		MinHold: time.Duration(d.MinHold), HoldMax: time.Duration(d.HoldMax), ExpiresIn: time.Duration(d.ExpiresIn), Paused: d.Paused,
 		ShareBy: d.ShareBy, ShareMax: d.ShareMax, Limits: d.limits.engine(),
-		Policy: d.Policy.engine(), Shadow: d.Shadow.engine(), Description: d.Description,
+		Policy: d.Policy.engine(), Shadow: d.Shadow.engine(), Description: d.Description, PriorityStep: time.Duration(d.PriorityStep),
 	}
 }
 

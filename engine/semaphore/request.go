@@ -161,7 +161,8 @@ func (s *State) wanted(a *Acquire) ([]*semaphore, *Error) {
 			}
 			sem = s.newSemaphore(want.Semaphore, d)
 		}
-		if limit := sem.def.Limit; a.Limit != 0 && a.Limit != limit && !sem.declared && sem.template == "" {
+		differs := a.Limit != sem.def.Limit || a.Create != nil && a.Create.WithDefaults() != sem.def
+		if limit := sem.def.Limit; a.Limit != 0 && differs && !sem.declared && sem.template == "" {
 			return nil, &Error{
 				Kind: ErrLimitMismatch.Kind, Semaphore: sem.name, Limit: limit, Yours: a.Limit,
 				Detail: fmt.Sprintf("%s has the limit %d, you said %d; leave limit out, or change it with permitd resize", sem.name, limit, a.Limit),

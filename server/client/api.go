@@ -29,6 +29,8 @@ type Definition struct {
 	Description string   `json:"description,omitempty" yaml:"description,omitempty"`
 	BackoffMax  string   `json:"backoff_max,omitempty" yaml:"backoff_max,omitempty"` // the longest backoff of a release; 1 m with budgets, otherwise 0
 
+	PriorityStep string `json:"priority_step,omitempty" yaml:"priority_step,omitempty"` // the head start of one priority, kept from release 5a33b60; 10 s
+
 	*Limits `yaml:",inline"` // nil without budgets, overrides, and named or disabled slots
 }
 

@@ -53,7 +53,7 @@ func tryModule(cmd *cobra.Command, file string, try func(*policies.Host, []byte)
 			return err
 		}
 	}
-	host, err := policies.New(policies.Config{})
+	host, err := policies.New(policies.Config{Engine: wasmEngineOf(cmd)})
 	if err != nil {
 		return &exitError{exitInternal, err}
 	}

@@ -1,0 +1,90 @@
+package server
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+)
+
+// deploy/compat compares all answers with those of the released program.
+
+func TestDeprecatedRequestsAreServedOrClearlyRefused(t *testing.T) {
+	t.Parallel()
+	s := servePolicies(t)
+	s.answers(201, "PUT", "/v1/policies/gold", gold(t))
+	const issuedByOldRelease = "00000036hsrsw0000006d3khpr000000h9ach8xhq3bze000001kbycjwzm5a3nwptenhv2sk4vd3kscy3c7vv9te2d4p"
+	for _, c := range []struct {
+		status                   int
+		method, path, body, want string
+	}{
+		{400, "POST", db + "/acquire", "create=0", `"field":"create"`},
+		{400, "POST", db + "/acquire", "create=1&limit=1", "not both"},
+		{400, "POST", db + "/acquire", `{"create":{}}`, "create.limit is missing"},
+		{400, "POST", db + "/acquire", `{"create":{"limit":1,"paused":true}}`, `"field":"create.paused"`},
+		{400, "POST", db + "/acquire", `{"create":{"limit":1,"ttl":"2h","ttl_max":"1h"}}`, `"field":"create.ttl"`},
+		{200, "POST", db + "/acquire", "create=9&permits=2&ttl=1h", `"semaphore":"db","requested":2,"weight":2,"slots":"0-1"`},
+		{409, "POST", db + "/hold", "create=8", "definition_conflict"},
+		{422, "POST", db + "/acquire", "ticket=t00", "bad_ticket"},
+		{422, "POST", db + "/acquire", "ticket=t", "bad_ticket"},
+		{200, "POST", db + "/acquire", "ticket=" + issuedByOldRelease, `"slots":"2"`},
+		{200, "GET", "/v1/leases?principal=anonymous", "", `"state":"held"`},
+		{200, "GET", "/v1/leases?principal=other", "", `"items":[]`},
+		{400, "PATCH", db, `{"policy":{"mode":"enforce"}}`, "policy.name is missing"},
+		{400, "PATCH", db, `{"policy":{"name":"gold","mode":"loud"}}`, "enforce or shadow"},
+		{400, "PATCH", db, "policy=", "the name of a policy"},
+		{200, "PATCH", db, `{"policy":"gold"}`, `"policy":{"name":"gold"}`},
+		{200, "PATCH", db, `{"policy":{"mode":"shadow","config":"x"}}`, `"paused":false,"shadow":{"name":"gold","config":"x"}`},
+		{200, "PATCH", db, `{"policy":{"mode":"enforce"}}`, `"policy":{"name":"gold","config":"x"},"description"`},
+		{422, "PATCH", db, "priority_step=25h", "priority_step"},
+		{200, "POST", "/v1/nodes/recover", "without=0&dry_run=true", `"gives_up":["what only memory knew`},
+		{409, "POST", "/v1/nodes/0/readmit", "", "not_needed"},
+		{200, "GET", "/problems", "", "no_permit\tLocked\t"},
+		{200, "GET", "/swagger.json", "", `"swagger": "2.0"`},
+	} {
+		if got := s.answers(c.status, c.method, c.path, c.body); !strings.Contains(got, c.want) {
+			t.Errorf("%s %s %s: no %s in %.500s", c.method, c.path, c.body, c.want, got)
+		}
+	}
+}
+
+func TestATicketFromTheHeaderKeepsThePlaceInLine(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	held := s.take("db", "create=1&ttl=1h")
+	header := s.ask("POST", db+"/acquire", "wait=10ms", "Accept: text/plain").Header().Get("Permitd-Ticket")
+	ticket := regexp.MustCompile(`^[0-9a-z]*`).FindString(header) // as that release's README did
+	granted := make(chan string)
+	for i, form := range []string{"holder=later", "holder=first&ticket=" + ticket} {
+		go func() { granted <- s.answers(200, "POST", db+"/acquire", "wait=5m&ttl=1h&"+form) }()
+		eventually(t, "it waits", func() bool { return s.status("db").Waiting == i+1 })
+	}
+	for _, want := range []string{"first", "later"} {
+		s.answers(200, "POST", db+"/release", "lease="+held)
+		var l lease
+		read(t, <-granted, &l)
+		if held = l.Lease; l.Holder != want {
+			t.Errorf("%s was granted, want %s", l.Holder, want)
+		}
+	}
+}
+
+func BenchmarkDeprecatedFieldsOfAGrant(b *testing.B) {
+	l := &engine.Lease{Secret: strings.Repeat("x", 41), Lease: rules.Lease{
+		ID: strings.Repeat("x", 16), Permits: []engine.Permits{{Semaphore: "db", Requested: 1, Weight: 1, Slots: rules.Slots{{First: 3, Last: 3}}}},
+	}}
+	for _, variant := range []string{"filled", "empty"} {
+		b.Run(variant, func(b *testing.B) {
+			b.ReportAllocs()
+			for b.Loop() {
+				grant := leaseOf(l)
+				if variant == "empty" {
+					grant.deprecatedLease = deprecatedLease{}
+				}
+				encode(&grant)
+			}
+		})
+	}
+}
