@@ -282,6 +282,7 @@ func ignoreLateRenewals(t *testing.T, a *actor) {
 			}
 		}()
 		granted := int64(0)
+		err = ws.WriteJSON(map[string]any{"type": "welcome"})
 		for err == nil {
 			select {
 			case m := <-heard:

@@ -135,13 +135,13 @@ func keepRevokedLease(t *testing.T, a *actor) {
 	judgeWork(t, file, 1, 2)
 }
 
-// The new request has no wait of its own, and loses its connection meanwhile.
+// The new request has no connection when its own wait ends.
 func awaitSuperseded(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	l, file := s.link(0), workFile(t)
 	a.connect("old", s.url, "")
 	a.connect("new", l.url, "")
-	deploy := request{Limit: 1, TTL: "600000ms", Wait: "0ms", Supersede: "main", SupersedeHolders: true}
+	deploy := request{Limit: 1, TTL: "600000ms", Wait: "3000ms", Supersede: "main", SupersedeHolders: true}
 	old := a.ask(order{Do: "acquire", Client: "old", Semaphore: "gpu", Request: deploy, Work: file, Linger: true})
 	old.expect("granted")
 	next := a.ask(order{Do: "acquire", Client: "new", Semaphore: "gpu", Request: deploy, Work: file})
@@ -149,7 +149,7 @@ func awaitSuperseded(t *testing.T, a *actor) {
 	next.expect("waiting")
 	l.cut()
 	next.expect("unreachable")
-	time.Sleep(500 * time.Millisecond) // for a client to give up
+	time.Sleep(3500 * time.Millisecond)
 	l.restore()
 	next.expect("waiting")
 	a.order(order{Do: "release", As: old.as})

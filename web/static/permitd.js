@@ -147,7 +147,7 @@ class Channel {
     const {promise, resolve, reject} = Promise.withResolvers()
     const r = {
       ref: String(++this.#last), semaphore: String(semaphore), onWaiting, resolve, reject, done: Promise.withResolvers(), controller: new AbortController(),
-      deadline: began + milliseconds(wait ?? 0), until: 0, failures: 0,
+      began, deadline: began + milliseconds(wait ?? 0), until: 0, failures: 0,
       message: {...rest, key: rest.key || randomKey(), place, permits, supersede_holders: supersedeHolders},
     }
     if (ttl !== undefined) r.message.ttl = duration(milliseconds(ttl))
@@ -421,7 +421,7 @@ class Channel {
     if (r.releasing) return this.#release(r)
     r.asked = now()
     if (r.granted) return this.#send({type: "attach", ref: r.ref, lease: r.secret, grace: duration(graceMax)})
-    const wait = duration(Math.max(0, r.deadline - r.asked))
+    const wait = duration(Math.max(r.deadline > r.began ? 1 : 0, r.deadline - r.asked)) // a used-up wait must not turn into a try
     this.#send({...r.message, type: "acquire", ref: r.ref, wait, grace: duration(graceMax)})
   }
 

@@ -272,7 +272,8 @@ class Channel:
         if a.granted:
             self._send("attach", a.ref, lease=a.grant["lease"], grace=duration(GRACE_MAX))
         else:
-            self._send("acquire", a.ref, **a.message, wait=duration(max(0, a.deadline - a.asked)), grace=duration(GRACE_MAX))
+            least = 0.001 if a.deadline > a.began else 0  # a wait that is used up must not turn into a try
+            self._send("acquire", a.ref, **a.message, wait=duration(max(least, a.deadline - a.asked)), grace=duration(GRACE_MAX))
 
     def _give_back(self, a: Asked) -> None:
         """Releases a lease, or takes its request out of the line."""
