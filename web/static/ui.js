@@ -126,7 +126,7 @@ export function Dialog() {
     }
     setBusy(false)
   }
-  return html`<dialog key=${asked.title} ref=${ref} aria-labelledby="dialog-title" onClose=${() => dialog.value = null}>
+  return html`<dialog key=${asked.title} ref=${ref} aria-labelledby="dialog-title" onClose=${() => { if (dialog.peek() === asked) dialog.value = null }}>
     <form onSubmit=${run}>
       <h2 id="dialog-title">${asked.title}</h2>
       ${typeof asked.body === "function" ? html`<${asked.body} />` : asked.body}
