@@ -33,7 +33,7 @@ type leader struct {
 	// What follows is of the loop alone.
 	taken    []item            // the inbox of the last round, to be filled again
 	requests map[string]*asked // by Acquire.ID: those that are not answered for good
-	weighing sync.WaitGroup    // policies that are being asked
+	weighing workers           // policies that are being asked
 	places   outbox            // of this round: places in line. They are told at once, since the nodes do not know them
 	out      outbox            // of this round: all else, which is told when the batch is committed
 	entries  []quorum.Entry    // values that were changed in this round
@@ -66,15 +66,20 @@ type asked struct {
 
 // outbox is what is to be told.
 type outbox struct {
-	answers map[*peer][]answer
-	then    []func()
+	answers  map[*peer][]answer
+	then     []func()
+	expected int // answers for each peer
 }
 
 func (o *outbox) add(p *peer, a answer) {
 	if o.answers == nil {
 		o.answers = map[*peer][]answer{}
 	}
-	o.answers[p] = append(o.answers[p], a)
+	answers := o.answers[p]
+	if answers == nil {
+		answers = make([]answer, 0, o.expected)
+	}
+	o.answers[p] = append(answers, a)
 }
 
 func newLeader(cfg *Config, reign *quorum.Reign) (*leader, error) {
@@ -164,7 +169,7 @@ func (l *leader) wakeUp() {
 
 // run is the loop. It returns when the reign is over.
 func (l *leader) run() {
-	defer l.weighing.Wait()
+	defer l.weighing.running.Wait()
 	defer l.end()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -188,6 +193,7 @@ func (l *leader) round() {
 	l.mu.Lock()
 	inbox := l.inbox
 	l.inbox = l.taken
+	l.out.expected = 2 * len(inbox) / max(1, len(l.peers)) // a release has an answer, and the end of its lease
 	l.mu.Unlock()
 	l.checkRoom()
 	now := l.reign.Clock()
@@ -288,7 +294,7 @@ func (l *leader) acquire(now time.Duration, r *asked) {
 	for i, w := range r.request.Wants {
 		semaphores[i] = l.state.Preview(now, w.Semaphore)
 	}
-	l.weighing.Go(func() {
+	l.weighing.do(l.ctx, func() {
 		request, err := l.weigh(*r.request, semaphores)
 		l.push(item{step: func(now time.Duration) { l.weighed(now, r, request, err) }})
 	})

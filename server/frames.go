@@ -140,6 +140,7 @@ func (c *channel) writeLocked() {
 
 // write sends the queue, and ends when it is empty.
 func (c *channel) write() {
+	growStack(0)
 	for {
 		queue, ping, bye := c.take()
 		if queue == nil && !ping && bye == nil {
@@ -156,6 +157,15 @@ func (c *channel) write() {
 			return
 		}
 	}
+}
+
+// growStack gives a new goroutine 8 KB of stack while that is cheap. Growing in the depth of the JSON encoder, twice, would cost
+// more than the encoding.
+//
+//go:noinline
+func growStack(i int) byte {
+	var frame [4 << 10]byte
+	return frame[i]
 }
 
 // take returns what must be written next. If there is nothing, the writer must end.

@@ -168,7 +168,7 @@ func ValidText(field, text string, shortest, longest int) error {
 		return invalid(field, "must be valid UTF-8")
 	}
 	if i := strings.IndexFunc(text, func(r rune) bool {
-		return unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r) || r == '\u2028' || r == '\u2029'
+		return unicode.IsControl(r) || r > unicode.MaxLatin1 && unicode.Is(unicode.Bidi_Control, r) || r == '\u2028' || r == '\u2029'
 	}); i >= 0 {
 		r, _ := utf8.DecodeRuneInString(text[i:])
 		return invalid(field, "must not have the control character %U", r)

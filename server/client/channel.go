@@ -35,6 +35,8 @@ const (
 	notRenewed = "it was not renewed in time"
 )
 
+var graceText = graceMax.String()
+
 var errSilent = errors.New("it is connected but does not answer")
 
 // channel holds all leases of a client over one connection. When that breaks, it makes another one, attaches the leases and asks
@@ -49,6 +51,7 @@ type channel struct {
 	stop     context.CancelFunc
 	work     sync.WaitGroup
 	wake     chan struct{} // there is something to connect for
+	drained  chan struct{} // closed when the last lease is forgotten after close
 	incoming message       // reused by the reader
 
 	mu        sync.Mutex        // guards what follows
@@ -67,7 +70,7 @@ type channel struct {
 }
 
 func newChannel(c *Client) *channel {
-	ch := &channel{client: c, now: bootTime, wake: make(chan struct{}, 1), leases: map[string]*Lease{}, ids: map[string]*Lease{}}
+	ch := &channel{client: c, now: bootTime, wake: make(chan struct{}, 1), drained: make(chan struct{}), leases: map[string]*Lease{}, ids: map[string]*Lease{}}
 	ch.ctx, ch.stop = context.WithCancel(context.Background())
 	return ch
 }
@@ -148,12 +151,10 @@ func (ch *channel) close() {
 	for _, l := range all {
 		ch.giveBack(l)
 	}
-	limit := time.After(answerTimeMax)
-	for _, l := range all {
+	if len(all) > 0 {
 		select {
-		case <-l.done:
-		case <-limit:
-			limit = time.After(0)
+		case <-ch.drained:
+		case <-time.After(answerTimeMax):
 		}
 	}
 	ch.stop()
@@ -237,10 +238,10 @@ func (ch *channel) resume(l *Lease, now time.Duration) {
 		return
 	}
 	if l.granted {
-		ch.send(encode(&attachMessage{"attach", l.ref, l.Secret, graceMax.String()}))
+		ch.send(encode(&attachMessage{"attach", l.ref, l.Secret, graceText}))
 		return
 	}
-	m := acquireMessage{Type: "acquire", Ref: l.ref, Grace: graceMax.String(), request: l.request.json(l.name)}
+	m := acquireMessage{Type: "acquire", Ref: l.ref, Grace: graceText, request: l.request.json(l.name)}
 	if len(l.request.Also) == 0 {
 		m.Semaphore = l.name
 	}
@@ -419,7 +420,10 @@ func (ch *channel) forget(l *Lease) {
 	}
 	ch.answer(l, ErrClosed) // unless there was another answer
 	l.over = true
-	close(l.done)
+	l.finish()
+	if ch.closed && len(ch.leases) == 0 {
+		close(ch.drained)
+	}
 }
 
 // watch looks at the clock until close.
@@ -459,6 +463,9 @@ func (ch *channel) checkConnection(now time.Duration) {
 
 // look does what is due for a lease.
 func (ch *channel) look(l *Lease, now time.Duration) {
+	if l.releasing && now >= l.releasedAt+answerTimeMax {
+		l.finish()
+	}
 	servers := ch.client.servers.count
 	switch {
 	case l.granted && now >= l.until:

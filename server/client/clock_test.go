@@ -250,3 +250,18 @@ func TestOnlyAServerWithBudgetsHearsOfThem(t *testing.T) {
 		}
 	}
 }
+
+func TestAReleaseTimesOutAndGoesOnInTheBackground(t *testing.T) {
+	s := newScript(t)
+	l := s.hold()
+	s.ch.giveBack(l)
+	s.now += answerTimeMax
+	s.ch.look(l, s.now)
+	if err := l.Release(); !errors.Is(err, ErrUnavailable) {
+		t.Error(err)
+	}
+	s.hear(`{"type":"released","ref":"-1"}`)
+	if err := l.Release(); err != nil {
+		t.Error(err)
+	}
+}

@@ -90,7 +90,7 @@ type Lease struct {
 	ctx     context.Context
 	cancel  context.CancelCauseFunc
 	answer  chan error    // of the request: nil when it was granted
-	done    chan struct{} // closed when the server has nothing to do with it any more
+	done    chan struct{} // closed when it is over, or its release has timed out
 
 	// What follows is guarded by channel.mu. Times are on this machine's clock, except end.
 	began     time.Duration
@@ -108,7 +108,7 @@ type Lease struct {
 
 	failures   int  // how many servers could not take the request
 	final      bool // no more renewals come
-	over       bool // done is closed
+	over       bool // the server has nothing to do with it any more
 	releasedAt time.Duration
 	usage      usage // for the release
 	usageErr   error // why the release had to go without it
@@ -208,12 +208,7 @@ func (l *Lease) Backoff(d time.Duration) {
 // *Problem if the permits are free but the values of Settle or Backoff were refused.
 func (l *Lease) Release() error {
 	l.channel.giveBack(l)
-	timeout := time.NewTimer(answerTimeMax)
-	defer timeout.Stop()
-	select {
-	case <-l.done:
-	case <-timeout.C:
-	}
+	<-l.done
 	l.channel.mu.Lock()
 	defer l.channel.mu.Unlock()
 	switch {
@@ -225,6 +220,15 @@ func (l *Lease) Release() error {
 		return unavailable("the server did not confirm the release of %s; its permits are free in %v at the latest", l.name, l.ttl())
 	}
 	return l.usageErr
+}
+
+// finish lets Release return. channel.mu is held.
+func (l *Lease) finish() {
+	select {
+	case <-l.done:
+	default:
+		close(l.done)
+	}
 }
 
 func (l *Lease) ttl() time.Duration { return time.Duration(l.TTLMS) * time.Millisecond }

@@ -8,8 +8,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
+	"github.com/segmentio/encoding/json" // with encoding/json, the messages would take half of the client's time
 )
 
 // back begins the refs of releases and cancels; behind it stands the ref of the acquire.
@@ -40,19 +39,17 @@ type message struct {
 	Grant
 }
 
-// lenient replaces invalid UTF-8, as encoding/json does, and saves the search for duplicate names.
-var lenient = json.JoinOptions(jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
-
 func (m *message) decode(text []byte) error {
 	*m = message{}
-	if err := json.Unmarshal(text, m, lenient); err != nil {
+	if _, err := json.Parse(text, m, json.DontMatchCaseInsensitiveStructFields); err != nil {
 		return fmt.Errorf("invalid message from the server: %w", err)
 	}
 	return nil
 }
 
 func encode(m any) []byte {
-	text, err := json.Marshal(m, lenient)
+	const usual = 160 // bytes
+	text, err := json.Append(make([]byte, 0, usual), m, 0)
 	if err != nil {
 		panic(err) // the types of this file have only strings and integers
 	}
@@ -94,7 +91,7 @@ type (
 	acquireMessage struct {
 		Type      string `json:"type"`
 		Ref       string `json:"ref"`
-		Semaphore string `json:"semaphore,omitzero"`
+		Semaphore string `json:"semaphore,omitempty"`
 		Grace     string `json:"grace"`
 		request
 	}
@@ -123,24 +120,24 @@ type (
 
 // request is a Request on its way.
 type request struct {
-	Permits          any               `json:"permits,omitzero"` // a number, all_free, or a number for each semaphore
-	Wait             string            `json:"wait,omitzero"`
-	TTL              string            `json:"ttl,omitzero"`
-	Holder           string            `json:"holder,omitzero"`
-	Priority         int               `json:"priority,omitzero"`
-	Limit            int               `json:"limit,omitzero"`
-	Place            string            `json:"place,omitzero"`
-	Key              string            `json:"key,omitzero"`
+	Permits          any               `json:"permits,omitempty"` // a number, all_free, or a number for each semaphore
+	Wait             string            `json:"wait,omitempty"`
+	TTL              string            `json:"ttl,omitempty"`
+	Holder           string            `json:"holder,omitempty"`
+	Priority         int               `json:"priority,omitempty"`
+	Limit            int               `json:"limit,omitempty"`
+	Place            string            `json:"place,omitempty"`
+	Key              string            `json:"key,omitempty"`
 	Attributes       map[string]string `json:"attributes,omitempty"`
-	Supersede        string            `json:"supersede,omitzero"`
-	SupersedeHolders bool              `json:"supersede_holders,omitzero"`
+	Supersede        string            `json:"supersede,omitempty"`
+	SupersedeHolders bool              `json:"supersede_holders,omitempty"`
 	Cost             map[string]int64  `json:"cost,omitempty"`
 }
 
 // usage is what a release reports to the budgets.
 type usage struct {
 	Used    map[string]int64 `json:"used,omitempty"`
-	Backoff string           `json:"backoff,omitzero"`
+	Backoff string           `json:"backoff,omitempty"`
 }
 
 // json leaves out what the server knows best. name is the semaphore.
@@ -193,5 +190,5 @@ func duration(d time.Duration) string {
 // renewal is a renew over REST.
 type renewal struct {
 	Lease string `json:"lease"`
-	TTL   string `json:"ttl,omitzero"`
+	TTL   string `json:"ttl,omitempty"`
 }
