@@ -228,7 +228,9 @@ func TestAnOperatorSeesWhatIsWrongAndMendsIt(t *testing.T) {
 	v.clicks("Overview")
 	v.clicks("See who holds it")
 	v.until(`document.querySelector("tbody tr").innerText.includes("hangs")`) // who has held longest is the first
-	v.clicksOn(`[aria-label="Break the lease of hangs"]`)
+	v.clicksOn(`[aria-label="Revoke the lease of hangs"]`)
+	v.clicks("Break it at once instead…")
+	v.sees("Break this lease?")
 	v.until(`document.activeElement.textContent === "Cancel"`)
 	v.pictures("break")
 	v.types("reason", "it hangs")

@@ -94,7 +94,7 @@ function Search({page}) {
   const box = useRef()
   const q = page?.searches ? route.value.query.q ?? "" : ""
   const search = ({target: {value}}) => {
-    if (page?.searches) setQuery({q: value})
+    if (page?.searches) setQuery({q: value, from: ""})
     else location.hash = link("", undefined, {q: value})
   }
   const key = event => {

@@ -9,6 +9,9 @@ const said = {
   semaphore_changed: () => "changed the semaphore",
   semaphore_deleted: () => "deleted the semaphore",
   lease_broken: e => html`broke the lease of <${Name} of=${e.holder} />`,
+  lease_revoked: e => html`revoked the lease of <${Name} of=${e.holder} />`,
+  template_put: e => html`set the template <${Name} of=${e.template} />`,
+  template_deleted: e => html`deleted the template <${Name} of=${e.template} />`,
   leases_expired: e => html`<${Tag} icon="warn">${plural(e.count, "lease")} expired<//>`,
   policy_put: e => `uploaded ${e.policy} or went back to it`,
   policy_deleted: e => `deleted the policy ${e.policy}`,
@@ -42,7 +45,7 @@ export function Events() {
   const {q = ""} = route.value.query
   const wanted = q.toLowerCase()
   const all = [...state.events.values()].reverse()
-  const texts = e => [e.by, e.semaphore, e.holder, e.policy, e.node, e.lease, e.reason]
+  const texts = e => [e.by, e.semaphore, e.template, e.holder, e.policy, e.node, e.lease, e.reason]
   const found = q ? all.filter(e => texts(e).some(text => text?.toLowerCase().includes(wanted))) : all
   const head = html`<h1>Events</h1><p>
     What operators did and what happened, ${q ? `${count(found.length)} of ${count(all.length)} with “${q}”` : "the latest first"}</p>`

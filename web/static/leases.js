@@ -1,9 +1,9 @@
 import {signal} from "@preact/signals"
 import {api, heldSince, may, useAnswer} from "./live.js"
 import {route, toSemaphore} from "./route.js"
-import {breakColumn} from "./semaphore.js"
+import {breakColumn, Ends} from "./semaphore.js"
 import {Table} from "./table.js"
-import {count, Empty, html, Name, Since, Until} from "./ui.js"
+import {count, Empty, html, Name, Since} from "./ui.js"
 
 const all = signal(null)
 const more = signal(false) // than most
@@ -41,8 +41,8 @@ const columns = [
     cell: l => html`<${Since} at=${heldSince(l)} />`,
   },
   {
-    title: "Ends in", class: "right", width: 112,
-    cell: l => l.cooling ? "cooling" : l.ends_in_ms === undefined ? "–" : html`<${Until} at=${l.told + l.ends_in_ms} />`,
+    title: "Ends in", class: "right", width: 150,
+    cell: l => html`<${Ends} of=${l} />`,
   },
   {title: "From", class: "from at-4", width: 170, sort: l => l.address, cell: l => html`<${Name} of=${l.address || "–"} />`},
   {title: "Id", class: "recent", width: 160, cell: l => html`<span class="mono">${l.id}</span>`},

@@ -83,13 +83,15 @@ export async function api(method, path, body, headers = {}) {
   return value
 }
 
-// useAnswer asks for something again and again while it is shown and the console is live. Changes of key begin anew.
+// useAnswer asks for something again and again while it is shown and the console is live. Changes of key begin anew. A slow
+// answer makes the pause longer. ask is given a function that tells whether its answer is still wanted.
 export function useAnswer(ask, every, key) {
   useEffect(() => {
     let timer
     const next = async () => {
-      if (!paused.peek() && !document.hidden) await ask().catch(() => {}) // the pill tells of lost connections
-      if (timer !== null) timer = setTimeout(next, every)
+      const begun = Date.now()
+      if (!paused.peek() && !document.hidden) await ask(() => timer !== null).catch(() => {}) // the pill tells of lost connections
+      if (timer !== null) timer = setTimeout(next, Math.max(every, Math.min(5 * (Date.now() - begun), 5000)))
     }
     next()
     return () => {

@@ -6,26 +6,63 @@ import {ask, count, Field, html, Name, plural, span} from "./ui.js"
 
 const path = (name, below) => at("semaphores", name, below)
 
+/**
+ * revokeLease is the safe way to end a lease, and offers the immediate one.
+ * @param {any} lease
+ * @param {string} name of the semaphore
+ */
+export const revokeLease = (lease, name) => ask({
+  title: "Revoke this lease?",
+  body: html`<p><b><${Name} of=${lease.holder} max=${50} /></b> has held ${plural(permitsOf(lease, name).weight, "permit")}
+    ${` of ${name} for ${span(now.value - heldSince(lease))}`}, from ${lease.address}. It is told to stop, and the next in line gets the permits
+    ${" "}when it has released them, or when its TTL ends.</p>
+    <${Field} name="reason" label="Reason" hint="The holder is told, and the events keep it." required maxlength="200" />
+    <button type="button" class="link bad" onClick=${() => breakLease(lease, name)}>Break it at once instead…</button>`,
+  verb: "Revoke the lease",
+  run: ({reason}) => api("POST", path(name, `/leases/${lease.id}/revoke`), {reason}),
+})
+
+/**
+ * Detaches warns that a change takes a semaphore out of its template.
+ * @param {{template?: string}} props
+ */
+const Detaches = ({template}) => template && html`<p>This declares the semaphore: changes of the template ${template} will not apply to it until it is deleted.</p>`
+
+/**
+ * toggleSlot disables a named slot, or enables it again.
+ * @param {any} semaphore
+ * @param {string} slot
+ */
+export function toggleSlot({name, rev, definition: {disabled_slots: disabled = []}, status}, slot) {
+  const [verb, outcome, next] = disabled.includes(slot) ? ["Enable", "It can be granted again at once.", disabled.filter(other => other !== slot)]
+    : ["Disable", "It is not granted again. A holder keeps it until the lease ends.", [...disabled, slot]]
+  ask({
+    title: `${verb} ${slot}?`, body: html`<p>${outcome}</p><${Detaches} template=${status.template} />`, verb: `${verb} the slot`,
+    run: () => api("PATCH", path(name), {disabled_slots: next}, {"If-Match": `"${rev}"`}),
+  })
+}
+
 export const breakLease = (lease, name) => ask({
   title: "Break this lease?",
   body: html`<p><b><${Name} of=${lease.holder} max=${50} /></b> has held ${plural(permitsOf(lease, name).weight, "permit")}
     ${` of ${name} for ${span(now.value - heldSince(lease))}`}, from ${lease.address}. It is told to stop, and the next in line gets the permits
-    at once.</p>
+    ${" "}at once. If it still works, the limit is exceeded.</p>
     <${Field} name="reason" label="Reason" hint="The holder is told, and the events keep it." required maxlength="200" />`,
   verb: "Break the lease", danger: true,
   run: ({reason}) => api("DELETE", `${path(name, "/leases/" + lease.id)}&reason=${encodeURIComponent(reason)}`),
 })
 
-export function pause({name, definition: {paused}, status: {waiting}}) {
+export function pause({name, definition: {paused}, status: {waiting, template}}) {
   const after = paused ? `${plural(waiting, "request waits", "requests wait")}; they are served in their order.`
     : "Nothing more is granted. Those who hold permits keep them, and the line stays as it is."
   const verb = paused ? "Resume grants" : "Pause grants"
-  ask({title: `${verb} of ${name}?`, body: html`<p>${after}</p>`, verb, run: () => api("PATCH", path(name), {paused: !paused})})
+  const body = html`<p>${after}</p><${Detaches} template=${template} />`
+  ask({title: `${verb} of ${name}?`, body, verb, run: () => api("PATCH", path(name), {paused: !paused})})
 }
 
 const Limit = props => html`<${Field} name="limit" label="Limit" type="number" min="1" max="1000000" required ...${props} />`
 
-export function resize({name, definition, status: {in_use, cooling, waiting}}) {
+export function resize({name, definition, status: {in_use, cooling, waiting, template}}) {
   const outcome = limit => {
     const over = in_use + cooling - limit
     const more = limit - definition.limit
@@ -35,7 +72,8 @@ export function resize({name, definition, status: {in_use, cooling, waiting}}) {
   }
   const Body = () => {
     const [limit, setLimit] = useState(definition.limit)
-    return html`<${Limit} value=${limit} onInput=${e => setLimit(e.target.valueAsNumber || 0)} /><p aria-live="polite">${outcome(limit)}</p>`
+    return html`<${Limit} value=${limit} onInput=${e => setLimit(e.target.valueAsNumber || 0)} /><p aria-live="polite">${outcome(limit)}</p>
+      <${Detaches} template=${template} />`
   }
   ask({title: `Resize ${name}`, body: Body, verb: "Resize it", run: ({limit}) => api("PATCH", path(name), {limit: Number(limit)})})
 }
@@ -48,26 +86,66 @@ const settings = [
   ["max_waiters", "Longest line", "Beyond it requests are refused at once"],
   ["share_by", "Share by", "user, or an attribute: whoever has the fewest permits is next"],
   ["share_max", "Largest share", "Permits that one of them may have; 0: no limit"],
+  ["share_overrides", "Other caps", "of some shares: acme=25, beta=5"],
+  ["budgets", "Budgets", "requests=500/1m burst 20, tokens=2000000/1m"],
+  ["backoff_max", "Longest backoff", "that a release may ask for"],
+  ["slots", "Named slots", "a, b, c; their number is the limit"],
+  ["disabled_slots", "Disabled slots", "Names or numbers that are not granted"],
   ["expires_in", "Expires", "Unused for so long, it disappears; 0s: never"],
   ["description", "Description", ""],
 ]
 
-const Settings = ({of}) => html`<div class="fields">
-  ${settings.map(([name, label, hint]) => html`<${Field} ...${{name, label, hint}} value=${of?.[name]} />`)}</div>`
+/** @type {(text: string) => string[]} */
+const items = text => text.split(",").map(item => item.trim()).filter(Boolean)
 
-// definition is what a form says. Numbers and times that were left empty keep their value or get their default.
-function definition(fields) {
-  const said = Object.entries(fields).filter(([, value]) => value !== "")
-  return Object.fromEntries(said.map(([name, value]) => [name, ["limit", "max_waiters", "share_max"].includes(name) ? Number(value) : value]))
+/** @type {(text: string, pattern: RegExp, example: string) => string[][]} */
+const pairs = (text, pattern, example) => items(text).map(item => {
+  const found = item.match(pattern)
+  if (!found) throw new Error(`Cannot read “${item}”: write ${example}`)
+  return found.slice(1)
+})
+
+/** @type {Record<string, {write?: (value: any) => string, read: (text: string) => unknown}>} the settings that are not plain text */
+const formats = {
+  limit: {read: Number}, max_waiters: {read: Number}, share_max: {read: Number},
+  slots: {write: list => list.join(", "), read: items},
+  disabled_slots: {write: list => list.join(", "), read: items},
+  share_overrides: {
+    write: caps => Object.entries(caps).map(pair => pair.join("=")).join(", "),
+    read: text => Object.fromEntries(pairs(text, /^(.+?)\s*=\s*(\d+)$/, "acme=25").map(([share, cap]) => [share, Number(cap)])),
+  },
+  budgets: {
+    write: budgets => Object.entries(budgets).map(([name, {rate, burst}]) =>
+      `${name}=${rate}${burst && burst !== Number.parseInt(rate) ? " burst " + burst : ""}`).join(", "),
+    read: text => Object.fromEntries(pairs(text, /^(.+?)\s*=\s*(.+?)(?:\s+burst\s+(\d+))?$/, "requests=500/1m burst 20")
+      .map(([name, rate, burst]) => [name, {rate, burst: burst && Number(burst)}])),
+  },
+}
+
+/** @type {(of: any, name: string) => string} */
+const textOf = (of, name) => of?.[name] === undefined ? "" : (formats[name]?.write ?? String)(of[name])
+
+const Settings = ({of}) => html`<div class="fields">
+  ${settings.map(([name, label, hint]) => html`<${Field} ...${{name, label, hint}} defaultValue=${textOf(of, name)} />`)}</div>`
+
+// definition is what a form makes of the one before. A field that was emptied gets its default.
+function definition(fields, before) {
+  const d = {...before}
+  for (const [name, text] of Object.entries(fields)) {
+    if (text === textOf(before, name)) continue
+    d[name] = text === "" ? undefined : (formats[name]?.read ?? String)(text)
+    if (Number.isNaN(d[name])) throw new Error(`${name} must be a number, not “${text}”`)
+  }
+  if (d.slots) delete d.limit
+  return d
 }
 
 export const edit = s => ask({
   title: `Edit ${s.name}`,
-  body: html`<${Settings} of=${s.definition} />
+  body: html`<${Settings} of=${s.definition} /><${Detaches} template=${s.status.template} />
     <button type="button" class="link bad" onClick=${() => remove(s)}>Delete this semaphore…</button>`,
   verb: "Save the settings",
-  run: ({description, share_by, ...fields}) =>
-    api("PATCH", path(s.name), {...definition(fields), description, share_by}, {"If-Match": `"${s.rev}"`}),
+  run: fields => api("PUT", path(s.name), definition(fields, s.definition), {"If-Match": `"${s.rev}"`}),
 })
 
 function remove({name, status: {in_use, waiting}}) {
@@ -95,5 +173,33 @@ export const create = () => ask({
   run: async ({name, ...fields}) => {
     await api("PUT", path(name), definition(fields), {"If-None-Match": "*"})
     location.hash = toSemaphore(name)
+  },
+})
+
+export const createTemplate = () => ask({
+  title: "New template",
+  body: html`<div class="fields"><${Field} name="pattern" label="Pattern" hint="* stands for any text: deploy/*" required maxlength="200" />
+    <${Limit} defaultValue="1" /></div><details><summary>More settings</summary><${Settings} /></details>`,
+  verb: "Make the template",
+  run: ({pattern, ...fields}) => api("PUT", at("templates", pattern), definition(fields), {"If-None-Match": "*"}),
+})
+
+/** @param {any} template an item of the overview's templates */
+export const editTemplate = ({pattern, rev, definition: before, semaphores}) => ask({
+  title: `Edit ${pattern}`,
+  body: html`<p>A change applies to ${plural(semaphores, "semaphore")} at once.</p><${Limit} defaultValue=${before.limit} /><${Settings} of=${before} />
+    <button type="button" class="link bad" onClick=${() => removeTemplate(pattern)}>Delete this template…</button>`,
+  verb: "Save the template",
+  run: fields => api("PUT", at("templates", pattern), definition(fields, before), {"If-Match": `"${rev}"`}),
+})
+
+/** @param {string} pattern */
+const removeTemplate = pattern => ask({
+  title: `Delete ${pattern}?`,
+  body: html`<p>Nobody loses a lease. Requests for new names will need a limit, unless another template matches.</p>`,
+  verb: "Delete the template", danger: true,
+  run: async () => {
+    await api("DELETE", at("templates", pattern))
+    location.hash = link("")
   },
 })

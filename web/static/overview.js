@@ -1,79 +1,109 @@
 // The first page: what needs somebody, and all semaphores.
-import {signal} from "@preact/signals"
+import {useState} from "preact/hooks"
 import {api, may, now, useAnswer, useTopic, waitingSince} from "./live.js"
-import {create} from "./operate.js"
+import {create, createTemplate, editTemplate} from "./operate.js"
 import {link, route, setQuery, toSemaphore} from "./route.js"
 import {Marks} from "./semaphore.js"
 import {Legend, Spark, Strip, Tip} from "./strip.js"
-import {Table} from "./table.js"
+import {pageSize, Table} from "./table.js"
 import {run} from "./tryit.js"
 import {clock, Copy, count, Empty, faint, html, Name, plural, Since, Tag, Unknown} from "./ui.js"
 
-const recent = signal(new Map()) // the last 15 minutes of each semaphore
-const Recent = ({name}) => html`<${Spark} use=${recent.value.get(name)} />`
-
-// rate is in grants a second, over the last half minute.
-const rate = name => (recent.value.get(name)?.grants.at(-1) ?? 0) / 30
-const Rate = ({name}) => {
-  const r = rate(name)
+// Rate is in grants a second, over the last half minute.
+const Rate = ({of}) => {
+  const r = of.recent.grants.at(-1) / 30
   return r === 0 ? faint(0) : r < 0.1 ? "< 0.1" : r < 100 ? Math.round(r * 10) / 10 : count(Math.round(r))
 }
 
+// The server sorts: sort is its name for the order.
 const columns = [
   {
-    title: "Name", class: "name at-1", sort: s => s.name,
+    title: "Name", class: "name at-1", sort: "name",
     cell: s => html`<a class="row" href=${toSemaphore(s.name)}><${Name} of=${s.name} /></a><${Marks} of=${s} />`,
   },
   {
-    title: "In use", class: "use at-2", width: 132, down: true, sort: s => s.status.in_use / s.definition.limit,
+    title: "In use", class: "use at-2", width: 132, down: true, sort: "use",
     cell: s => html`<b>${count(s.status.in_use)}</b> of ${count(s.definition.limit)}`,
   },
   {
     title: "Permits", class: "at-3", width: 278,
     cell: s => html`<${Strip} name=${s.name} limit=${s.definition.limit} status=${s.status} />`,
   },
-  {title: "Last 15 min", class: "recent", width: 120, cell: s => html`<${Recent} name=${s.name} />`},
+  {title: "Last 15 min", class: "recent", width: 120, cell: s => html`<${Spark} use=${s.recent} />`},
   {
-    title: "Waiting", class: "right at-4", width: 76, down: true, sort: s => s.status.waiting,
+    title: "Waiting", class: "right at-4", width: 76, down: true, sort: "waiting",
     cell: ({status: {waiting}}) => waiting ? html`<b>${count(waiting)}<span class="phone"> waiting</span></b>` : faint(0),
   },
   {
-    title: "Longest wait", class: "right at-5", width: 116, down: true, sort: s => s.status.waiting && now.peek() - waitingSince(s),
+    title: "Longest wait", class: "right at-5", width: 116, down: true, sort: "oldest_wait",
     cell: s => s.status.waiting ? html`<span class="phone">longest </span><${Since} at=${waitingSince(s)} />` : faint("–"),
   },
-  {title: "Grants/s", class: "right", width: 80, down: true, sort: s => rate(s.name), cell: s => html`<${Rate} name=${s.name} />`},
+  {title: "Grants/s", class: "right", width: 80, down: true, sort: "grants", cell: s => html`<${Rate} of=${s} />`},
   {
     title: "Policy", class: "policy", width: 180,
     cell: ({definition: {policy, shadow}}) => html`${(policy ?? shadow)?.name ?? faint("–")}${shadow && html` <span class="shadow">shadow</span>`}`,
   },
 ]
 
-const most = 1000 // semaphores that the server tells of
+const templateColumns = [
+  {
+    title: "Pattern", class: "name at-1",
+    cell: t => html`<a class="row" href=${link("", undefined, {template: t.pattern})}><${Name} of=${t.pattern} /></a>
+      ${t.troubled > 0 && html`<${Tag} icon="warn">${plural(t.troubled, "needs", "need")} attention<//>`}`,
+  },
+  {title: "Semaphores", class: "right at-2", width: 132, cell: t => html`${count(t.semaphores)}<span class="phone"> semaphores</span>`},
+  {title: "Limit of each", class: "right", width: 132, cell: t => count(t.definition.limit)},
+  {title: "In use", class: "right at-4", width: 132, cell: t => t.in_use ? html`<b>${count(t.in_use)}<span class="phone"> in use</span></b>` : faint(0)},
+  {title: "Waiting", class: "right at-5", width: 132, cell: t => t.waiting ? html`<b>${count(t.waiting)}<span class="phone"> waiting</span></b>` : faint(0)},
+]
+
+/**
+ * useOverview polls for the page of semaphores that the address asks for. The result has the query that it answers.
+ * @returns {Record<string, any>}
+ */
+function useOverview() {
+  const {q = "", template = "", sort = "-Longest wait", from = "0"} = route.value.query
+  const order = columns.find(c => c.title === sort.replace(/^-/, ""))?.sort ?? "name"
+  const offset = Math.max(0, Number.parseInt(from) || 0)
+  const query = new URLSearchParams({
+    search: q, template, sort: (sort.startsWith("-") ? "-" : "") + order, offset: String(offset), count: String(pageSize),
+  }).toString()
+  const [state, setState] = useState({})
+  useAnswer(async wanted => {
+    const page = await api("GET", "overview?" + query).catch(error => error.status === 403 ? {error} : Promise.reject(error))
+    if (!wanted()) return
+    if (offset && offset >= page.found) return setQuery({from: ""})
+    for (const s of [...page.items ?? [], ...page.trouble ?? []]) s.told = Date.now()
+    setState({...page, q, template, sort, from: offset})
+  }, 500, query)
+  return state
+}
 
 export function Overview() {
-  const state = useTopic("semaphores")
-  useAnswer(async () => {
-    const {items} = await api("GET", `history?count=${most}`)
-    recent.value = new Map(items.map(use => [use.semaphore, use]))
-  }, 15_000)
-  if (!state.semaphores) return html`<${Unknown} state=${state} />`
-  const all = [...state.semaphores.values()]
-  if (!all.length) return html`<${Attention} semaphores=${all} /><h1 class="alone">Semaphores</h1><${Nothing} />`
-  const {q = ""} = route.value.query
-  const found = q ? all.filter(s => s.name.toLowerCase().includes(q.toLowerCase())) : all
-  const waiting = all.reduce((sum, s) => sum + s.status.waiting, 0)
-  const head = html`<h1>Semaphores</h1><p>
-    ${all.length < most ? `${count(all.length)} in all` : `The first ${count(most)} by name`}${waiting > 0 && `, ${count(waiting)} waiting`}
-    ${q && html`. ${plural(found.length, "has", "have")} “${q}” in the name`}</p>`
+  const state = useOverview()
+  if (!state.items) return html`<${Unknown} state=${state} />`
+  const {items, total, waiting, found, templates, q, template, sort, from} = state
+  const attention = html`<${Attention} of=${state} />`
+  if (!total && !templates.length) return html`${attention}<h1 class="alone">Semaphores</h1><${Nothing} />`
+  const chosen = templates.find(t => t.pattern === template)
+  const grouped = !q && !template && templates.length > 0
+  const head = html`<h1>Semaphores${template && html` of <${Name} of=${template} />`}</h1><p>
+    ${count(chosen?.semaphores ?? total)} in all${!template && waiting > 0 && `, ${count(waiting)} waiting`}
+    ${grouped && found < total && `. ${count(total - found)} of them are grouped under their templates`}
+    ${q && html`. ${plural(found, "has", "have")} “${q}” in the name`}</p>`
   return html`
-    <${Attention} semaphores=${all} />
-    <${Table} label="Semaphores" items=${found} columns=${columns} order="-Longest wait" head=${head} foot=${html`<${Legend} />`}>
-      ${may("operate") && html`<button class="small" onClick=${create}>New semaphore</button>`}
+    ${attention}
+    <${Table} label="Semaphores" items=${items} columns=${columns} head=${head} foot=${html`<${Legend} />`}
+      paged=${{sort, from, total: found, setFrom: n => setQuery({from: n})}}>
+      ${may("operate") && (chosen ? html`<button class="small" onClick=${() => editTemplate(chosen)}>Edit the template…</button>` : html`
+        <button class="small" onClick=${createTemplate}>New template</button>
+        <button class="small" onClick=${create}>New semaphore</button>`)}
     <//>
-    ${found.length === 0 && html`<${Empty} title="No name has “${q}” in it">
+    ${q && found === 0 && html`<${Empty} title="No name has “${q}” in it">
       <a href=${link("leases", undefined, {q})}>Look for it among holders and ids</a>
-      ${all.length >= most && html`, <a href=${toSemaphore(q)}>open the semaphore of exactly this name</a>`}
-      ${", or "}<button class="link" onClick=${() => setQuery({q: ""})}>show all semaphores</button>.<//>`}
+      ${", or "}<button class="link" onClick=${() => setQuery({q: "", template: ""})}>show all semaphores</button>.<//>`}
+    ${grouped && html`<section><${Table} label="Templates" items=${templates} id=${t => t.pattern} columns=${templateColumns}
+      head=${html`<h2>Templates</h2><p>A request for a matching name creates the semaphore</p>`} /></section>`}
     <${Tip} />`
 }
 
@@ -104,9 +134,14 @@ const stalled = semaphores => semaphores.filter(s => s.status.stalled).map(s => 
   to: toSemaphore(s.name), toText: "See who holds it", since: waitingSince(s),
 }))
 
-const pausedWithLine = semaphores => semaphores.filter(s => s.definition.paused && s.status.waiting).map(s => ({
+const heldLong = semaphores => semaphores.filter(s => s.status.held_long && !s.status.stalled).map(s => ({
+  name: s.name, tag: "held long", text: `${plural(s.status.waiting, "waits", "wait")}. A holder is alive, but has held its permits unusually long.`,
+  to: toSemaphore(s.name), toText: "See who holds it", since: waitingSince(s),
+}))
+
+const pausedWithLine = semaphores => semaphores.filter(s => (s.definition.paused || s.status.disabled >= s.definition.limit) && s.status.waiting).map(s => ({
   name: s.name, tag: "paused", icon: "paused",
-  text: `${plural(s.status.waiting, "waits", "wait")}, and nobody gets a permit until grants are resumed.`,
+  text: `${plural(s.status.waiting, "waits", "wait")}, and nobody gets a permit until ${s.definition.paused ? "grants are resumed" : "a slot is enabled"}.`,
   to: toSemaphore(s.name), toText: "See who waits", since: waitingSince(s),
 }))
 
@@ -143,16 +178,16 @@ function lostLeases({events = new Map()}) {
 
 const attentionMax = 5
 
-function Attention({semaphores}) {
+function Attention({of: {items, trouble: semaphores, troubled}}) {
   const [nodes, policies, events] = [useTopic("nodes"), useTopic("policies"), useTopic("events")]
-  const found = [...lostNodes(nodes), ...resting(semaphores), ...stalled(semaphores), ...pausedWithLine(semaphores), ...overLimit(semaphores),
-    ...failingPolicies(policies), ...lostLeases(events)]
+  const found = [...lostNodes(nodes), ...resting(items), ...stalled(semaphores), ...pausedWithLine(semaphores), ...overLimit(semaphores),
+    ...failingPolicies(policies), ...heldLong(semaphores), ...lostLeases(events)]
   if (!found.length) return null
   return html`<ul class="attention" aria-label="What needs attention">
     ${found.slice(0, attentionMax).map(p => html`<li key=${p.name + p.tag}>
       <span class="name"><strong><${Name} of=${p.name} /></strong><${Tag} icon=${p.icon ?? "warn"} kind="warn">${p.tag}<//></span>
       <span class="text">${p.text} <a href=${p.to}>${p.toText}</a></span>
       ${p.since && html`<small>since ${clock(p.since)}</small>`}</li>`)}
-    ${found.length > attentionMax && html`<li><span class="text">And ${count(found.length - attentionMax)} more.</span></li>`}
+    ${found.length > attentionMax && html`<li><span class="text">And ${count(found.length - attentionMax + troubled - semaphores.length)} more.</span></li>`}
   </ul>`
 }

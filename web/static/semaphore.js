@@ -1,8 +1,9 @@
 // The page of a semaphore: how it is, who holds its permits, who waits, and how the last minutes were.
 import {useMemo, useState} from "preact/hooks"
 import {Chart} from "./chart.js"
+import {Budgets, NamedSlots, Shares, whyWaiting} from "./limits.js"
 import {api, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
-import {breakLease, edit, pause, resize} from "./operate.js"
+import {breakLease, edit, pause, resize, revokeLease} from "./operate.js"
 import {link, route} from "./route.js"
 import {Table} from "./table.js"
 import {clock, count, Empty, faint, html, Icon, Name, Pairs, plural, Since, span, Tag, Unknown, Until} from "./ui.js"
@@ -12,6 +13,8 @@ const words = duration => span([...duration.matchAll(/([\d.]+)(h|ms|m|s)/g)].red
 
 export const Marks = ({of: {status, definition}}) => html`
   ${status.stalled && html`<${Tag} icon="warn">stalled<//>`}
+  ${status.held_long && !status.stalled && html`<${Tag} icon="warn">held long<//>`}
+  ${status.backoff_ms > 0 && html`<${Tag} icon="paused">backoff<//>`}
   ${status.over_committed > 0 && html`<${Tag} icon="over" kind="warn">${count(status.over_committed)} over<//>`}
   ${definition.paused && html`<${Tag} icon="paused" kind=${status.waiting ? "warn" : ""}>paused<//>`}`
 
@@ -30,22 +33,25 @@ export function Semaphore() {
       It was deleted, or nobody has used it for a while. <a href=${link("")}>See those there are</a>.<//>`
   }
   const waiters = [...state.waiters.values()].sort((a, b) => a.ahead - b.ahead)
+  const leases = [...state.leases.values()].filter(lease => !lease.cooling)
   const {definition: d} = s
   const policy = of => of && html`<a href=${link("policies", of.name)}>${of.name}</a>`
   return html`
     <header class="title">
       <div>
         <h1><a href=${link("")}>Semaphores /</a> <${Name} of=${name} max=${60} /></h1>
-        <p class="answer"><${Answer} of=${s} /></p>
+        <p class="answer"><${Answer} of=${s} leases=${leases} /></p>
       </div>
       ${may("operate") && html`<span class="actions">
         <button onClick=${() => pause(s)}>${d.paused ? "Resume grants" : "Pause grants"}</button>
-        <button onClick=${() => resize(s)}>Resize…</button>
+        ${!d.slots && html`<button onClick=${() => resize(s)}>Resize…</button>`}
         <button onClick=${() => edit(s)}>Edit…</button>
       </span>`}
     </header>
     <${Pairs} class="facts" of=${{
       Limit: count(d.limit),
+      Template: s.status.template && html`<a href=${link("", undefined, {template: s.status.template})}>${s.status.template}</a>`,
+      "Disabled slots": !d.slots && d.disabled_slots?.join(", "),
       TTL: words(d.ttl),
       "Longest hold": d.hold_max !== "0s" && words(d.hold_max),
       "Shortest hold": d.min_hold !== "0s" && words(d.min_hold),
@@ -56,7 +62,12 @@ export function Semaphore() {
       Changed: s.changed_at && html`<${Since} at=${new Date(s.changed_at)} ago=" ago" />${s.changed_by && ` by ${s.changed_by}`}`,
       For: d.description,
     }} />
-    <${Holders} of=${s} leases=${[...state.leases.values()].filter(lease => !lease.cooling)} usual=${usualHold(history)} />
+    <div class="limits">
+      ${d.budgets && html`<${Budgets} of=${s} />`}
+      ${d.share_by && html`<${Shares} of=${s} />`}
+      ${d.slots && html`<${NamedSlots} of=${s} leases=${[...state.leases.values()]} />`}
+    </div>
+    <${Holders} of=${s} leases=${leases} usual=${usualHold(history)} />
     <div class="halves">
       <${Line} waiters=${waiters} of=${s} />
       ${history && html`<${History} of=${history} events=${events} />`}
@@ -64,7 +75,8 @@ export function Semaphore() {
 }
 
 // Answer says in a sentence how a semaphore is.
-function Answer({of: {status: st, definition: d, told}}) {
+function Answer({of, leases}) {
+  const {status: st, definition: d, told} = of
   const waiting = st.waiting > 0 ? ` ${plural(st.waiting, "waits", "wait")}.` : ""
   const over = st.over_committed
   if (st.resting_ms) {
@@ -75,13 +87,35 @@ function Answer({of: {status: st, definition: d, told}}) {
   if (d.paused) return html`<b>Paused.</b> Nobody waits. Nothing is granted until grants are resumed.`
   if (over) return html`<b>${count(over)} over the limit.</b>${waiting} No grants until ${plural(over, "permit comes", "permits come")} back.`
   if (st.stalled) return html`<b>Stalled.</b>${waiting} Nobody has renewed or released for a long time.`
-  if (st.available === 0 && st.next_end_ms) {
-    return html`<b>Full.</b>${waiting} The next lease ends in <${Until} at=${told + st.next_end_ms} /> at the latest.`
-  }
-  if (st.available === 0) return html`<b>Full.</b>${waiting}`
+  if (st.backoff_ms) return html`<b>Backing off</b> for <${Until} at=${told + st.backoff_ms} />, as a holder asked.${waiting}`
+  if (st.disabled >= d.limit) return html`<b class="warn">All slots are disabled.</b>${waiting}`
+  if (st.held_long) return html`<b>Held unusually long.</b>${waiting} The oldest holder is alive, but does not release.`
+  if (st.available === 0) return html`<b>Full.</b>${waiting} <${NextEnd} leases=${leases} all=${leases.length === st.leases} />`
   const free = st.available === d.limit ? "Free." : `${count(st.available)} of ${count(d.limit)} free.`
-  const why = d.share_max ? "They need more, or have their largest share." : "The first in line needs more."
-  return html`<b>${free}</b>${waiting ? `${waiting} ${why}` : " Nobody waits."}`
+  return html`<b>${free}</b>${waiting ? `${waiting} ${whyWaiting(of)}` : " Nobody waits."}`
+}
+
+/**
+ * NextEnd says when permits come back. Only a revoked lease has a certain end.
+ * @param {{leases: any[], all: boolean}} props all: these are all leases of the semaphore
+ */
+function NextEnd({leases, all}) {
+  if (!all || !leases.length) return null
+  if (leases.every(l => l.kept)) return "The leases renew while their holders are connected."
+  const end = l => l.told + l.ends_in_ms
+  const [next] = leases.filter(l => !l.kept && l.ends_in_ms !== undefined).sort((a, b) => end(a) - end(b))
+  return next && html`The next lease ends in <${Until} at=${end(next)} /> ${next.revoked ? "at the latest" : "unless it is renewed"}.`
+}
+
+/**
+ * Ends is the cell that says when a lease ends.
+ * @param {{of: any}} props
+ */
+export function Ends({of: l}) {
+  if (l.cooling) return "cooling"
+  if (l.kept) return html`<span title="It is renewed while its holder is connected">renews</span>`
+  if (l.ends_in_ms === undefined) return "–"
+  return html`${l.revoked && html`<span class="shadow">revoked</span> `}<${Until} at=${l.told + l.ends_in_ms} />`
 }
 
 // usualHold is how long permits were held on average in the last minutes, but for one that may be the odd one: by Little's law, use
@@ -106,9 +140,11 @@ function Slots({of, n}) {
 
 const SlotNumbers = ({n}) => html`<span class="numbers" aria-label="Slots">${Array.from({length: n}, (_, i) => html`<span>${i}</span>`)}</span>`
 
-const holderColumns = (name, n, usual, mayBreak) => [
-  {title: "Holder", class: "name at-1", sort: l => l.holder, cell: l => html`<span title=${l.id}><${Name} of=${l.holder} /></span>`},
-  {
+const shareOf = ({share}) => share && html` <span class="shadow" title="Its share"><${Name} of=${share} max=${16} /></span>`
+
+const holderColumns = (name, n, named, usual, mayBreak) => [
+  {title: "Holder", class: "name at-1", sort: l => l.holder, cell: l => html`<span title=${l.id}><${Name} of=${l.holder} /></span>${shareOf(l)}`},
+  named ? {title: "Slots", class: "from at-3", width: 200, cell: l => permitsOf(l, name).slot_names?.join(", ")} : {
     title: n <= 16 ? html`<${SlotNumbers} n=${n} />` : "Slots", class: "at-3", width: n <= slotsMax ? Math.max(80, n * pitch(n) + 40) : 200,
     cell: l => html`<${Slots} of=${permitsOf(l, name).slots} n=${n} />`,
   },
@@ -118,22 +154,25 @@ const holderColumns = (name, n, usual, mayBreak) => [
     title: "Usual", unseen: true, class: "odd", width: 150,
     cell: l => now.peek() - heldSince(l) > Math.max(60_000, 10 * usual) && html`<${Tag} icon="warn">usually ${span(usual)}<//>`,
   },
-  {title: "Ends in", class: "right", width: 112, cell: l => l.ends_in_ms === undefined ? "–" : html`<${Until} at=${l.told + l.ends_in_ms} />`},
+  {title: "Ends in", class: "right", width: 150, cell: l => html`<${Ends} of=${l} />`},
   {title: "From", class: "from at-4", width: 170, cell: l => html`<${Name} of=${l.address || "–"} />`},
   {title: "Fence", class: "fence", width: 96, cell: l => html`<span class="mono" title=${l.fence}>…${String(l.fence).slice(-4)}</span>`},
   ...mayBreak ? [breakColumn(() => name)] : [],
 ]
 
 export const breakColumn = nameOf => ({
-  title: "Break", unseen: true, class: "right at-5", width: 92,
-  cell: l => html`<button class="small quiet" aria-label="Break the lease of ${l.holder}"
-    onClick=${() => breakLease(l, nameOf(l))}>Break…</button>`,
+  title: "Revoke or break", unseen: true, class: "right at-5", width: 100,
+  cell: l => {
+    const [verb, end] = l.revoked || l.cooling ? ["Break", breakLease] : ["Revoke", revokeLease]
+    return html`<button class="small quiet" aria-label="${verb} the lease of ${l.holder}" onClick=${() => end(l, nameOf(l))}>${verb}…</button>`
+  },
 })
 
 function Holders({of: {name, definition, status}, leases, usual}) {
   const slots = Math.max(definition.limit, ...leases.flatMap(l => permitsOf(l, name).slots.map(slot => slot + 1)))
   const about = Number(usual.toPrecision(1)) // or all rows would be drawn anew each time
-  const columns = useMemo(() => holderColumns(name, slots, about, may("operate")), [name, slots, about, may("operate")])
+  const named = Boolean(definition.slots)
+  const columns = useMemo(() => holderColumns(name, slots, named, about, may("operate")), [name, slots, named, about, may("operate")])
   const head = html`<h2>Holders</h2><p>
     ${leases.length ? `${plural(status.leases, "lease holds", "leases hold")} ${plural(status.in_use, "permit")}` : "Nobody holds a permit"}
     ${status.leases > leases.length && `, the ${leases.length} oldest are shown`}</p>`
@@ -144,22 +183,26 @@ const lineColumns = name => [
   {title: "#", width: 34, class: "hash", cell: w => w.ahead + 1},
   {
     title: "Waiter", class: "name at-1",
-    cell: w => html`<${Name} of=${w.holder} />${w.away && html` <span class="shadow" title="The client is gone; its place is kept">away</span>`}`,
+    cell: w => html`<${Name} of=${w.holder} />${shareOf(w)}
+      ${w.away && html` <span class="shadow" title="The client is gone; its place is kept">away</span>`}`,
   },
   {title: "Permits", class: "right", width: 72, cell: w => count(w.permits[name])},
   {title: "Priority", class: "right", width: 84, cell: w => w.priority ? (w.priority > 0 ? "+" : "") + w.priority : faint(0)},
   {title: "Waited", class: "right at-2", width: 104, cell: w => html`<${Since} at=${w.told - w.waited_ms} />`},
 ]
 
-function Line({waiters, of: {name, definition: {paused, share_by: by}, status: {available}}}) {
+function Line({waiters, of: {name, definition: {paused, share_by: by, budgets}, status: {available, blocked}}}) {
   const columns = useMemo(() => lineColumns(name), [name])
   const first = waiters[0]
   if (!first) return html`<section><div class="head"><h2>In line</h2><p>nobody waits</p></div></section>`
   const free = paused ? "grants are paused" : available ? `${count(available)} ${available === 1 ? "is" : "are"} free` : "none is free"
-  const head = html`<h2>In line</h2><p><${Name} of=${first.holder} /> needs ${count(first.permits[name])}, ${free}</p>`
+  const needs = blocked?.cause === "budget" ? `${count(first.cost?.[blocked.budget] ?? 1)} of the budget ${blocked.budget}`
+    : `${count(first.permits[name])}, ${blocked?.cause === "share" ? "and its share is at its cap" : free}`
+  const head = html`<h2>In line</h2><p><${Name} of=${first.holder} /> needs ${needs}</p>`
+  const turn = budgets ? "Shares take turns by cost." : `The ${by} with the fewest permits is next.`
   return html`<section class="compact">
     <${Table} label="In line" items=${waiters} id=${w => w.id} columns=${columns} head=${head} />
-    <p class="hint">${by ? `The ${by} with the fewest permits is next. Each has a line of its own, and # is the place in that.`
+    <p class="hint">${by ? `${turn} Each has a line of its own.`
       : "The first in line waits for all its permits, and those behind it wait too. So small requests never starve a large one."}</p>
   </section>`
 }

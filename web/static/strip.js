@@ -12,6 +12,7 @@ const solid = (x, y, h) => `M${x} ${y}h6v${h}h-6z`
 const outline = (x, y, h) => `M${x + 0.5} ${y + 0.5}h5v${h - 1}h-5z`
 const lower = (x, y, h) => solid(x, y + h / 2, h / 2)
 const triangle = (x, y, h) => `M${x} ${y}h6l-6 ${h}z`
+const slash = (x, y, h) => `M${x} ${y + h}l6 -${h}`
 
 export function Strip({name, limit, status}) {
   const {in_use, cooling, over_committed: over} = status
@@ -36,9 +37,10 @@ export function Strip({name, limit, status}) {
     return d
   }
   const [x, y] = place(limit, n)
+  const usable = Math.min(limit, held + cooling + status.available) // the rest is disabled
   return html`<svg class="strip" role="img" aria-label=${words} data-name=${name} data-held=${in_use} width=${Math.min(n, oneRow) * 8 + 3} height="14">
     <path class="held" d=${marks(0, held, solid) + marks(held, held + cooling, lower)} />
-    <path class="free" d=${marks(held, limit, outline)} />
+    <path class="free" d=${marks(held, usable, outline) + marks(usable, limit, slash)} />
     ${over > 0 && html`<path class="line" d="M${x} ${y - 1}h2v16h-2z" /><path class="over" d=${marks(limit, n, triangle, 3)} />`}
   </svg>`
 }
@@ -47,6 +49,7 @@ export const Legend = () => html`<span class="legend">
   <span><svg width="6" height="14"><path class="held" d=${solid(0, 0, 14)} /></svg>held</span>
   <span><svg width="6" height="14"><path class="free" d=${outline(0, 0, 14)} /><path class="held" d=${lower(0, 0, 14)} /></svg>cooling</span>
   <span><svg width="6" height="14"><path class="free" d=${outline(0, 0, 14)} /></svg>free</span>
+  <span><svg width="6" height="14"><path class="free" d=${slash(0, 0, 14)} /></svg>disabled</span>
   <span><svg width="6" height="14"><path class="over" d=${triangle(0, 0, 14)} /></svg>over the limit</span>
   <span class="wide">One mark is one permit; above 64, a bar.</span>
 </span>`
@@ -69,10 +72,11 @@ export function Tip() {
     }
   }, [])
   if (!tip.value) return null
-  const {x, y, slot, lease} = tip.value
+  const {x, y, label, lease} = tip.value
   return html`<div class="tip" role="tooltip" style=${{left: x + "px", top: y + "px"}}>
-    <strong>Slot ${slot}</strong> <${Name} of=${lease.holder} /><br />
-    held ${span(lease.age_ms)}${lease.ends_in_ms !== undefined && `, ends in ${span(lease.ends_in_ms)} at the latest`}
+    <strong>Slot ${label}</strong> <${Name} of=${lease.holder} /><br />
+    held ${span(lease.age_ms)}${lease.kept ? ", renews while its holder is connected"
+      : lease.ends_in_ms !== undefined && `, ends in ${span(lease.ends_in_ms)} ${lease.revoked ? "at the latest" : "unless it is renewed"}`}
   </div>`
 }
 
@@ -83,7 +87,9 @@ async function rest(x, y) {
   const {left, top} = strip.getBoundingClientRect()
   const mark = Math.floor((x - left) / 8) + (y - top > 7 && held > oneRow ? oneRow : 0)
   const {items} = await api("GET", at("semaphores", name, "/leases") + "&count=100")
-  const slots = items.filter(lease => !lease.cooling).flatMap(lease => permitsOf(lease, name).slots.map(slot => ({slot, lease})))
+  const slots = items.filter(lease => !lease.cooling).flatMap(lease => permitsOf(lease, name).slots.map((slot, i) => ({
+    slot, lease, label: permitsOf(lease, name).slot_names?.[i] ?? slot,
+  })))
   const found = slots.sort((a, b) => a.slot - b.slot)[mark]
   if (found) tip.value = {x: Math.min(x + 8, innerWidth - 260), y: y + 16, ...found}
 }

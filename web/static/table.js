@@ -4,7 +4,7 @@ import {useRef, useState} from "preact/hooks"
 import {route, setQuery} from "./route.js"
 import {count, dialog, html} from "./ui.js"
 
-const pageSize = 60
+export const pageSize = 60
 
 // Row is drawn again only when its item is another one.
 class Row extends Component {
@@ -22,10 +22,12 @@ const compare = (a, b) => typeof a === "string" ? alphabetic(a, b) : a - b
 
 // Table shows items in columns: {title, cell, class, width, sort}. sort is the value to sort by, the largest first where down is set. The
 // columns must be the same array each time. head stands above the table, the children on its right, and foot below.
-export function Table({label, items, columns, id = item => item.name, order = "", mark, head, foot, children}) {
-  const sort = route.value.query.sort ?? order
+// With paged, {sort, from, total, setFrom}, the items are one page that the server has sorted.
+export function Table({label, items, columns, id = item => item.name, order = "", mark, head, foot, paged, children}) {
+  const sort = paged?.sort ?? route.value.query.sort ?? order
   const held = useRef({pointer: false, focus: false, keys: []}).current
-  const [from, setFrom] = useState(0)
+  const [from, setOwnFrom] = useState(0)
+  const setFrom = paged?.setFrom ?? setOwnFrom
   const [, redraw] = useState(0)
   const hold = change => {
     Object.assign(held, change)
@@ -35,7 +37,7 @@ export function Table({label, items, columns, id = item => item.name, order = ""
   const column = columns.find(c => c.sort && c.title === sort.replace(/^-/, ""))
   const sign = sort.startsWith("-") ? -1 : 1
   let rows = items
-  if (column) {
+  if (column && !paged) {
     const values = new Map(items.map(item => [item, column.sort(item)]))
     rows = items.toSorted((a, b) => sign * compare(values.get(a), values.get(b)) || compare(id(a), id(b)))
   }
@@ -50,12 +52,13 @@ export function Table({label, items, columns, id = item => item.name, order = ""
   } else {
     Object.assign(held, {keys: sorted, sort})
   }
-  const first = Math.min(from, Math.max(0, Math.ceil(rows.length / pageSize) - 1) * pageSize)
-  const last = Math.min(first + pageSize, rows.length)
+  const total = paged?.total ?? rows.length
+  const first = paged?.from ?? Math.min(from, Math.max(0, Math.ceil(rows.length / pageSize) - 1) * pageSize)
+  const last = Math.min(first + pageSize, total)
 
   const by = c => {
     const ways = c.down ? ["-" + c.title, c.title] : [c.title, "-" + c.title]
-    setQuery({sort: ways.find(way => way !== sort)})
+    setQuery({sort: ways.find(way => way !== sort), from: ""})
   }
   const arrows = event => {
     const step = {ArrowDown: 1, ArrowUp: -1}[event.key]
@@ -85,13 +88,13 @@ export function Table({label, items, columns, id = item => item.name, order = ""
       onPointerEnter=${e => e.pointerType === "mouse" && hold({pointer: true})} onPointerLeave=${() => hold({pointer: false})}
       onFocusIn=${() => hold({focus: true})} onFocusOut=${e => e.currentTarget.contains(e.relatedTarget) || hold({focus: false})}>
       <thead role="rowgroup"><tr role="row">${columns.map(header)}</tr></thead>
-      <tbody role="rowgroup">${rows.slice(first, last).map(item => html`<${Row} key=${id(item)} ...${{item, columns, mark}} />`)}</tbody>
+      <tbody role="rowgroup">${(paged ? rows : rows.slice(first, last)).map(item => html`<${Row} key=${id(item)} ...${{item, columns, mark}} />`)}</tbody>
     </table>
-    ${(foot || rows.length > pageSize) && html`<div class="foot">${foot}
+    ${(foot || total > pageSize) && html`<div class="foot">${foot}
       <span class="actions">
         ${first > 0 && html`<button class="plain" onClick=${() => setFrom(first - pageSize)}>Previous</button>`}
-        ${rows.length > 1 && `${count(first + 1)}–${count(last)} of ${count(rows.length)}`}
-        ${last < rows.length && html`<button class="plain" onClick=${() => setFrom(last)}>Next</button>`}
+        ${total > 1 && `${count(first + 1)}–${count(last)} of ${count(total)}`}
+        ${last < total && html`<button class="plain" onClick=${() => setFrom(last)}>Next</button>`}
       </span>
     </div>`}`
 }

@@ -1,0 +1,61 @@
+package web
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+)
+
+func TestAnOperatorSeesAndChangesBudgetsSlotsAndTemplates(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.asks("PUT", "semaphores/llm", `{"limit":50,"share_by":"tenant","share_max":10,"share_overrides":{"acme":25},
+		"budgets":{"requests":{"rate":"500/1m","burst":20},"tokens":{"rate":"2000000/24h"}}}`)
+	s.asks("POST", "semaphores/llm/acquire", "ttl=1h&holder=summary-7&attr.tenant=acme&cost.tokens=1500000")
+	s.waits("semaphores/llm/acquire", "wait=10m&holder=chat-2&attr.tenant=beta&cost.tokens=900000")
+	s.asks("PUT", "semaphores/staging", `{"slots":["staging-a","staging-b"],"disabled_slots":["staging-b"]}`)
+	s.waits("semaphores/staging/hold", "holder=pr-17&ttl=1h")
+	s.asks("PUT", "templates/cust-*", "limit=3")
+	for i := range 1100 {
+		s.asks("POST", fmt.Sprintf("semaphores/cust-%04d/acquire", i), "ttl=1h")
+	}
+	s.asks("PUT", "semaphores/zzz", "limit=1&ttl=1s")
+	s.asks("POST", "semaphores/zzz/acquire", "ttl=0")
+	s.waits("semaphores/zzz/acquire", "wait=10m")
+
+	v := opens(t, s.url)
+	v.sees("1,103 in all", "1,100 of them are grouped", "stalled", "See who holds it")
+	v.pictures("templates")
+	v.clicks("cust-*")
+	v.sees("1–60 of 1,100")
+	v.clicks("Next")
+	v.sees("61–120 of 1,100", "cust-0060")
+	v.clicks("Edit the template…")
+	v.types("limit", "7")
+	v.clicks("Save the template")
+	v.sees("1 of 7")
+
+	v.does(chromedp.Navigate(s.url + "/#/semaphores/llm"))
+	v.sees("The first waits for the budget tokens to refill.", "needs 900,000 of the budget tokens", "1 of 25", "2,000,000/24h")
+	v.pictures("budgets")
+	v.clicks("Edit…")
+	v.types("budgets", "requests=9/1s burst 3")
+	v.clicks("Save the settings")
+	v.sees("Nobody waits.")
+	if now := s.asks("GET", "semaphores/llm", ""); !strings.Contains(now, `"budgets":{"requests":{"rate":"9/1s","burst":3}},"share_overrides":{"acme":25}`) {
+		t.Error(now)
+	}
+
+	v.does(chromedp.Navigate(s.url + "/#/semaphores/staging"))
+	v.sees("The leases renew while their holders are connected.", "renews", "disabled")
+	v.clicksOn(`[aria-label="Revoke the lease of pr-17"]`)
+	v.types("reason", "needed for a release")
+	v.clicks("Revoke the lease")
+	v.sees("Full.", "revoked", "at the latest", "Break…")
+	v.pictures("slots")
+	v.clicksOn(`[aria-label="Enable staging-b"]`)
+	v.clicks("Enable the slot")
+	v.sees("1 of 2 free.")
+}
