@@ -1,7 +1,7 @@
 # Every target is a line of `make help`.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build test race ci deploy-check release tools sim mutate chaos bench guests lint fmt fmtcheck tidy cover fuzz openapi openapicheck openapi/into
+.PHONY: help run cluster build test race ci deploy-check release tools sim mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz openapi openapicheck openapi/into
 
 GO          ?= go
 GOFUMPT     := $(GO) run mvdan.cc/gofumpt@v0.12.0
@@ -69,9 +69,12 @@ chaos: tools ## kill, stop, cut off and empty real processes for CHAOSTIME=2m, a
 	$(GO) test -count=1 -timeout 0 -v ./deploy/chaos -time=$(CHAOSTIME)
 	$(GO) test -count=1 -timeout 0 -v ./deploy/clients -run=Restarted -clients=200 -time=$(CHAOSTIME)
 
-bench: tools ## measure the numbers that the design promises, BENCHTIME=10s each; ROWS="lone rest" for some
+bench: tools ## measure the figures of web/docs/performance.md; ROWS=quick or ROWS="lone rest" for some
 	$(GO) run ./deploy/bench -time $(BENCHTIME) $(ROWS)
 	[ -n "$(ROWS)" ] || $(GO) test -run '^$$' -bench Console -benchtime 1x ./web
+
+bench-peers: tools ## measure beside Redisson and etcd, which it downloads (needs Maven and Java 17)
+	$(GO) run ./deploy/bench -time $(BENCHTIME) peers
 
 guests: ## rebuild the compiled example policies (clang, lld, rustc with wasm32, npm)
 	$(MAKE) -C policies/guests
