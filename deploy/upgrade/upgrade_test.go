@@ -137,6 +137,24 @@ func TestADamagedFileStopsTheServerUntilItIsRestored(t *testing.T) {
 	}
 }
 
+func TestAKilledServerKeepsItsLeasesAndItsFileAloneIsOnlyABackup(t *testing.T) {
+	t.Parallel()
+	dir, copied, s := t.TempDir(), t.TempDir(), newServer(t)
+	s.restart(current, "--data", dir)
+	lease := grant(t, connect(t, s.url), "db")
+	must(t, s.cmd.Process.Kill())
+	s.stop()
+	must(t, os.CopyFS(copied, os.DirFS(dir)))
+	s.restart(current, "--data", dir)
+	s.holds(lease)
+
+	must(t, os.Remove(filepath.Join(copied, "permitd.db-journal")))
+	expect(t, 78, "journal is missing", "serve", "--listen", "127.0.0.1:0", "--data", copied)
+	expect(t, 0, "restored", "restore", filepath.Join(copied, "permitd.db"), "--data", copied)
+	s.restart(current, "--data", copied)
+	s.refuses("db")
+}
+
 func TestDamageOnRedisIsRepairedWhileThereIsASoundCopy(t *testing.T) {
 	t.Parallel()
 	for name, writer := range map[string]string{"format 2": previous, "format 3": current} {

@@ -15,7 +15,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// conn is a Conn without anything to connect: the file keeps all that is known. Each call is one transaction.
+// conn is a Conn without anything to connect: the file keeps all that is known. Each call is one transaction, or one frame of the journal.
 type conn struct{ node *Node }
 
 func (c *conn) Close() error { return nil }
@@ -65,30 +65,43 @@ func (c *conn) held(ctx context.Context, tx *bolt.Tx, p quorum.Promise) (record,
 	return r, nil
 }
 
-// tell returns the record as others see it.
-func (r record) tell(tx *bolt.Tx) quorum.Record {
-	state := r.state(tx)
-	longest, _ := strconv.ParseInt(string(state.Get([]byte(quorum.KeyLongest))), 10, 64) // none: 0
+// tell returns the record as others see it, with the changes that only the journal has.
+func (r record) tell(tx *bolt.Tx, changes map[string]string) quorum.Record {
+	value := func(key string) string {
+		if changed, ok := changes[key]; ok {
+			return changed
+		}
+		return string(r.state(tx).Get([]byte(key)))
+	}
+	longest, _ := strconv.ParseInt(value(quorum.KeyLongest), 10, 64) // none: 0
 	return quorum.Record{
 		Cluster: r.Cluster, Remembers: r.Whole, Promised: r.Promised, Last: r.Last, Parts: r.Parts,
-		Leader: string(state.Get([]byte(quorum.KeyLeader))), Longest: time.Duration(longest) * time.Millisecond,
+		Leader: value(quorum.KeyLeader), Longest: time.Duration(longest) * time.Millisecond,
 		Time: time.Now(), Durable: true, Alone: true,
 	}
 }
 
 func (c *conn) Record(ctx context.Context) (told quorum.Record, err error) {
+	c.node.mu.Lock()
+	defer c.node.mu.Unlock()
 	err = c.node.db.View(func(tx *bolt.Tx) error {
+		if j := c.node.journal; j != nil {
+			told = j.record.tell(tx, j.changes)
+			return ctx.Err()
+		}
 		r, err := load(tx)
-		told = r.tell(tx)
+		told = r.tell(tx, nil)
 		return errors.Join(err, ctx.Err())
 	})
 	return told, err
 }
 
 func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (told quorum.Record, err error) {
+	c.node.mu.Lock()
+	defer c.node.mu.Unlock()
 	err = c.node.update(func(tx *bolt.Tx) error {
 		r, err := load(tx)
-		told = r.tell(tx)
+		told = r.tell(tx, nil)
 		switch {
 		case err != nil || ctx.Err() != nil:
 			return errors.Join(err, ctx.Err())
@@ -100,13 +113,18 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 			err = empty(tx, stateBuckets[1-r.State])
 		}
 		r.Cluster, r.Promised, r.Run, r.Parts = cluster.Name, p, c.node.run, 0
-		told = r.tell(tx)
+		told = r.tell(tx, nil)
 		return errors.Join(err, r.save(tx))
 	})
 	return told, err
 }
 
 func (c *conn) Read(ctx context.Context, p quorum.Promise, cursor string, check bool) (page []quorum.Entry, next string, remembers bool, err error) {
+	c.node.mu.Lock()
+	defer c.node.mu.Unlock()
+	if err := c.node.checkpoint(); err != nil {
+		return nil, "", false, err
+	}
 	err = c.node.db.View(func(tx *bolt.Tx) error {
 		r, err := c.held(ctx, tx, p)
 		if err != nil || check {
@@ -128,8 +146,18 @@ func (c *conn) Read(ctx context.Context, p quorum.Promise, cursor string, check 
 }
 
 func (c *conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.Last, batch []quorum.Entry) error {
-	return c.node.update(func(tx *bolt.Tx) error {
-		r, err := c.held(ctx, tx, p)
+	c.node.mu.Lock()
+	defer c.node.mu.Unlock()
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	j := c.node.journal
+	if j != nil && j.record.Promised == p && j.record.Last.Compare(prev) == 0 && j.add(c.node.journalFile, last, batch) {
+		return nil
+	}
+	var r record
+	err := c.node.update(func(tx *bolt.Tx) (err error) {
+		r, err = c.held(ctx, tx, p)
 		switch {
 		case err != nil:
 			return err
@@ -138,12 +166,18 @@ func (c *conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.La
 		case r.Last.Compare(prev) != 0:
 			return fmt.Errorf("%w: its last batch is %+v", quorum.ErrRefused, r.Last)
 		}
-		r.Last = last
+		r.Last, r.Journal = last, c.node.nextJournal(r)
 		return errors.Join(put(r.state(tx), batch), r.save(tx))
 	})
+	if err == nil && r.Journal != 0 {
+		c.node.journal = newJournal(r)
+	}
+	return err
 }
 
 func (c *conn) Put(ctx context.Context, p quorum.Promise, i int, entries []quorum.Entry) error {
+	c.node.mu.Lock()
+	defer c.node.mu.Unlock()
 	return c.node.update(func(tx *bolt.Tx) error {
 		r, err := c.held(ctx, tx, p)
 		if err != nil {
@@ -157,6 +191,8 @@ func (c *conn) Put(ctx context.Context, p quorum.Promise, i int, entries []quoru
 }
 
 func (c *conn) End(ctx context.Context, p quorum.Promise, parts int, last quorum.Last) error {
+	c.node.mu.Lock()
+	defer c.node.mu.Unlock()
 	return c.node.update(func(tx *bolt.Tx) error {
 		r, err := c.held(ctx, tx, p)
 		if err != nil {

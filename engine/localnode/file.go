@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -20,7 +21,7 @@ import (
 // Path returns the store's file in a data directory.
 func Path(dir string) string { return filepath.Join(dir, fileName) }
 
-// ReadFile reads a store's file, or a copy of one, without changing it. It fails if a server has the file open. With a
+// ReadFile reads a store's file, or a copy of one, and its journal without changing them. It fails if a server has the file open. With a
 // quorum.ErrDamaged it still returns all that is readable. The state's checksum is left to package quorum.
 func ReadFile(path string) (quorum.Image, error) {
 	unlock, err := lock(path)
@@ -46,6 +47,15 @@ func ReadFile(path string) (quorum.Image, error) {
 	}
 	if len(buckets) > 0 && (states[0] == nil || states[1] == nil) {
 		damage = cmp.Or(damage, errors.New("a bucket is missing"))
+	}
+	if state := states[r.State]; r.Journal != 0 && state != nil {
+		j, err := readJournal(path+journalSuffix, r)
+		if j == nil {
+			return quorum.Image{}, err
+		}
+		maps.Copy(state, j.changes)
+		maps.DeleteFunc(state, func(_, value string) bool { return value == "" })
+		r, damage = j.record, cmp.Or(damage, err)
 	}
 	image := quorum.Image{Record: quorum.Record{Cluster: r.Cluster, Remembers: r.Whole, Promised: r.Promised, Last: r.Last}, State: states[r.State]}
 	if damage != nil {
@@ -89,6 +99,11 @@ func create(path string) error {
 
 // Backup saves a consistent copy beside the file, with the suffix added to its name, and returns its path. It replaces an earlier one.
 func (n *Node) Backup(suffix string) (string, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if err := n.checkpoint(); err != nil {
+		return "", err
+	}
 	path, temp := n.Name()+suffix, n.Name()+suffix+".new"
 	defer func() { _ = os.Remove(temp) }()
 	if err := n.db.View(func(tx *bolt.Tx) error { return tx.CopyFile(temp, 0o600) }); err != nil {
@@ -125,7 +140,13 @@ func Replace(dir string, fill func(*Node) error) (kept string, _ error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", err
 	}
-	return kept, install(n.Name(), path)
+	if err := install(n.Name(), path); err != nil {
+		return "", err
+	}
+	if kept != "" {
+		_ = os.Rename(path+journalSuffix, kept+journalSuffix) // there is one only after a crash
+	}
+	return kept, nil
 }
 
 // install renames a file so that after a power cut path is the old file or the whole new one.

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -44,6 +45,11 @@ type Node struct {
 	dir string
 	db  *bolt.DB
 	run string // differs each time the file is opened
+
+	mu          sync.Mutex // held during every call
+	journal     *journal   // nil: db has everything
+	journalFile *os.File   // nil: not created
+	journalErr  error      // why it could not be; every batch is a transaction then
 }
 
 // record is what the node keeps about itself.
@@ -52,10 +58,11 @@ type record struct {
 	Promised quorum.Promise `json:"promised"`
 	Run      string         `json:"run"` // in which that was promised
 	Last     quorum.Last    `json:"last"`
-	Whole    bool           `json:"whole"`         // there is a state
-	State    int            `json:"state"`         // which of the buckets has it; the other is for reloads
-	Parts    int            `json:"parts"`         // of a reload
-	CRC      uint32         `json:"crc,omitempty"` // of the text before this field; release 4e410f4 drops it
+	Whole    bool           `json:"whole"`             // there is a state
+	State    int            `json:"state"`             // which of the buckets has it; the other is for reloads
+	Parts    int            `json:"parts"`             // of a reload
+	Journal  uint64         `json:"journal,omitempty"` // the ID of the one that has later batches; 0: none
+	CRC      uint32         `json:"crc,omitempty"`     // of the text before this field; release 4e410f4 drops it
 }
 
 // Open opens the file, or makes it. It fails at once if another process has it, and with a quorum.ErrDamaged, leaving
@@ -82,6 +89,9 @@ func Open(c Config) (*Node, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	n := &Node{dir: dir, db: db, run: rand.Text()}
+	if err := n.recoverJournal(); err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
 	err = n.update(func(tx *bolt.Tx) error {
 		_, err := tx.CreateBucketIfNotExists(recordBucket)
 		for _, name := range stateBuckets {
@@ -105,7 +115,57 @@ func open(path string) (*bolt.DB, error) {
 }
 
 // Close closes the file, so that another process may open it. Calls that come later fail.
-func (n *Node) Close() error { return n.db.Close() }
+func (n *Node) Close() error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	err := n.checkpoint()
+	if n.journalFile != nil {
+		if err = errors.Join(err, n.journalFile.Close()); err == nil {
+			_ = os.Remove(n.journalFile.Name()) // one that is left is ignored
+		}
+	}
+	n.journal, n.journalFile = nil, nil
+	return errors.Join(err, n.db.Close())
+}
+
+// recoverJournal reads the journal of a process that was killed, for the next update.
+func (n *Node) recoverJournal() error {
+	return n.db.View(func(tx *bolt.Tx) error {
+		if tx.Bucket(recordBucket) == nil {
+			return nil
+		}
+		r, err := load(tx)
+		if err == nil && r.Journal != 0 {
+			n.journal, err = readJournal(n.Name()+journalSuffix, r)
+		}
+		return err
+	})
+}
+
+// nextJournal returns the ID of a journal to follow the record, or 0 if there can be none. Format 2, whose cluster names have no
+// format, must stay readable for a release without journals.
+func (n *Node) nextJournal(r record) uint64 {
+	if !strings.Contains(r.Cluster, "; format ") {
+		return 0
+	}
+	if n.journalFile == nil && n.journalErr == nil {
+		n.journalFile, n.journalErr = createJournal(n.Name() + journalSuffix)
+	}
+	if n.journalErr != nil {
+		return 0
+	}
+	var id [8]byte
+	_, _ = rand.Read(id[:]) // never fails
+	return little.Uint64(id[:]) | 1
+}
+
+// checkpoint empties the journal into the database. The lock is held.
+func (n *Node) checkpoint() error {
+	if n.journal == nil {
+		return nil
+	}
+	return n.update(func(*bolt.Tx) error { return nil })
+}
 
 // Name is the path of the file.
 func (n *Node) Name() string { return filepath.Join(n.dir, fileName) }
@@ -113,10 +173,20 @@ func (n *Node) Name() string { return filepath.Join(n.dir, fileName) }
 // Connect always succeeds until the node is closed.
 func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) { return &conn{node: n}, ctx.Err() }
 
-// update is a transaction that is on disk when it returns nil, and changed nothing otherwise.
+// update is a transaction that is on disk when it returns nil, and changed nothing otherwise. It begins with the journal's
+// batches. The lock is held.
 func (n *Node) update(change func(tx *bolt.Tx) error) error {
-	err := n.db.Update(change)
+	err := n.db.Update(func(tx *bolt.Tx) error {
+		if n.journal != nil {
+			n.journal.end = journalSize // a commit that reports an error may still have ended it
+			if err := n.journal.checkpoint(tx); err != nil {
+				return err
+			}
+		}
+		return change(tx)
+	})
 	if err == nil {
+		n.journal = nil
 		return nil
 	}
 	for _, full := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG} {

@@ -58,7 +58,7 @@ func filled(ctx context.Context, n *localnode.Node) (quorum.Conn, quorum.Promise
 	return conn, p, err
 }
 
-var clusterOfOne = quorum.Cluster{Name: "a"}
+var clusterOfOne = quorum.Cluster{Name: "a" + format3}
 
 func last(number int) quorum.Last { return quorum.Last{Term: 1, Number: int64(number)} }
 

@@ -40,6 +40,8 @@ func writeRandomly(t *testing.T, batches, keys int, each func(file []byte, state
 			batch = append(batch, e)
 		}
 		must(t, conn.Write(t.Context(), p, last(i), last(i+1), batch))
+		_, _, _, err := conn.Read(t.Context(), p, "", false) // empties the journal
+		must(t, err)
 		file, err := os.ReadFile(n.Name())
 		must(t, err)
 		each(file, state)

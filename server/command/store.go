@@ -39,7 +39,7 @@ func newUpgradeStep(name, short string, request func(*client.Client, context.Con
 			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
 				status, err := request(c, ctx)
 				if p, ok := errors.AsType[*client.Problem](err); ok && p.Status == http.StatusNotFound {
-					p.Detail = "an older release still runs on this server or on the leader: upgrade all servers first"
+					p.Kind, p.Detail = semaphore.ErrUpgradeRequired.Kind, "an older release still runs on this server or on the leader: upgrade all servers first"
 				}
 				switch {
 				case err != nil:
@@ -212,6 +212,9 @@ func newRestore() *cobra.Command {
 func (s *serving) readBackup(args []string, mayBeMissing bool) (*quorum.Image, error) {
 	if len(args) > 0 {
 		image, err := localnode.ReadFile(args[0])
+		if errors.Is(err, localnode.ErrJournal) { // the backup is only a little older
+			return &image, nil
+		}
 		if errors.Is(err, quorum.ErrDamaged) {
 			err = fmt.Errorf("%w: give a sound copy of permitd.db; for an export, use `permitd import`", err)
 		}
