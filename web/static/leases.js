@@ -1,7 +1,7 @@
 import {signal} from "@preact/signals"
 import {api, heldSince, may, useAnswer} from "./live.js"
 import {route, toSemaphore} from "./route.js"
-import {breakColumn, Ends} from "./semaphore.js"
+import {badges, breakColumn, Ends} from "./semaphore.js"
 import {Table} from "./table.js"
 import {count, Empty, html, Name, Since} from "./ui.js"
 
@@ -29,7 +29,7 @@ const permits = l => l.permits.reduce((sum, p) => sum + p.weight, 0)
 const columns = [
   {
     title: "Holder", class: "name at-1", sort: l => l.holder,
-    cell: l => html`<a class="row" href=${toSemaphore(names(l)[0])}><${Name} of=${l.holder} max=${32} /></a>`,
+    cell: l => html`<a class="row" href=${toSemaphore(names(l)[0])}><${Name} of=${l.holder} max=${32} /></a>${badges(l)}`,
   },
   {
     title: "Semaphore", class: "policy at-3", width: 250, sort: l => names(l)[0],
@@ -41,7 +41,7 @@ const columns = [
     cell: l => html`<${Since} at=${heldSince(l)} />`,
   },
   {
-    title: "Ends in", class: "right", width: 150,
+    title: "Ends in", class: "right", width: 112,
     cell: l => html`<${Ends} of=${l} />`,
   },
   {title: "From", class: "from at-4", width: 170, sort: l => l.address, cell: l => html`<${Name} of=${l.address || "–"} />`},

@@ -88,12 +88,12 @@ export async function api(method, path, body, headers = {}) {
 export function useAnswer(ask, every, key) {
   useEffect(() => {
     let timer
-    const next = async () => {
+    const next = async (first = false) => {
       const begun = Date.now()
-      if (!paused.peek() && !document.hidden) await ask(() => timer !== null).catch(() => {}) // the pill tells of lost connections
+      if (first || !paused.peek() && !document.hidden) await ask(() => timer !== null).catch(() => {}) // the pill tells of lost connections
       if (timer !== null) timer = setTimeout(next, Math.max(every, Math.min(5 * (Date.now() - begun), 5000)))
     }
-    next()
+    next(true) // or a paused console could not search
     return () => {
       clearTimeout(timer)
       timer = null

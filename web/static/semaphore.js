@@ -115,7 +115,7 @@ export function Ends({of: l}) {
   if (l.cooling) return "cooling"
   if (l.kept) return html`<span title="It is renewed while its holder is connected">renews</span>`
   if (l.ends_in_ms === undefined) return "–"
-  return html`${l.revoked && html`<span class="shadow">revoked</span> `}<${Until} at=${l.told + l.ends_in_ms} />`
+  return html`<${Until} at=${l.told + l.ends_in_ms} />`
 }
 
 // usualHold is how long permits were held on average in the last minutes, but for one that may be the odd one: by Little's law, use
@@ -140,10 +140,12 @@ function Slots({of, n}) {
 
 const SlotNumbers = ({n}) => html`<span class="numbers" aria-label="Slots">${Array.from({length: n}, (_, i) => html`<span>${i}</span>`)}</span>`
 
-const shareOf = ({share}) => share && html` <span class="shadow" title="Its share"><${Name} of=${share} max=${16} /></span>`
+/** @type {(of: {share?: string, revoked?: boolean}) => unknown} what stands behind the name of a holder or waiter */
+export const badges = ({share, revoked}) => html`${share && html` <span class="shadow" title="Its share"><${Name} of=${share} max=${16} /></span>`}
+  ${revoked && html` <span class="shadow">revoked</span>`}`
 
 const holderColumns = (name, n, named, usual, mayBreak) => [
-  {title: "Holder", class: "name at-1", sort: l => l.holder, cell: l => html`<span title=${l.id}><${Name} of=${l.holder} /></span>${shareOf(l)}`},
+  {title: "Holder", class: "name at-1", sort: l => l.holder, cell: l => html`<span title=${l.id}><${Name} of=${l.holder} /></span>${badges(l)}`},
   named ? {title: "Slots", class: "from at-3", width: 200, cell: l => permitsOf(l, name).slot_names?.join(", ")} : {
     title: n <= 16 ? html`<${SlotNumbers} n=${n} />` : "Slots", class: "at-3", width: n <= slotsMax ? Math.max(80, n * pitch(n) + 40) : 200,
     cell: l => html`<${Slots} of=${permitsOf(l, name).slots} n=${n} />`,
@@ -154,7 +156,7 @@ const holderColumns = (name, n, named, usual, mayBreak) => [
     title: "Usual", unseen: true, class: "odd", width: 150,
     cell: l => now.peek() - heldSince(l) > Math.max(60_000, 10 * usual) && html`<${Tag} icon="warn">usually ${span(usual)}<//>`,
   },
-  {title: "Ends in", class: "right", width: 150, cell: l => html`<${Ends} of=${l} />`},
+  {title: "Ends in", class: "right", width: 112, cell: l => html`<${Ends} of=${l} />`},
   {title: "From", class: "from at-4", width: 170, cell: l => html`<${Name} of=${l.address || "–"} />`},
   {title: "Fence", class: "fence", width: 96, cell: l => html`<span class="mono" title=${l.fence}>…${String(l.fence).slice(-4)}</span>`},
   ...mayBreak ? [breakColumn(() => name)] : [],
@@ -183,7 +185,7 @@ const lineColumns = name => [
   {title: "#", width: 34, class: "hash", cell: w => w.ahead + 1},
   {
     title: "Waiter", class: "name at-1",
-    cell: w => html`<${Name} of=${w.holder} />${shareOf(w)}
+    cell: w => html`<${Name} of=${w.holder} />${badges(w)}
       ${w.away && html` <span class="shadow" title="The client is gone; its place is kept">away</span>`}`,
   },
   {title: "Permits", class: "right", width: 72, cell: w => count(w.permits[name])},
