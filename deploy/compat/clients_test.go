@@ -1,0 +1,90 @@
+package compat
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/deploy/internal/released"
+)
+
+// Each program in testdata uses a released client, and fails unless the server behaves as that release did.
+func TestReleasedGoClientsWork(t *testing.T) {
+	t.Parallel()
+	for _, r := range releases {
+		source, dir := must(r.Source()), t.TempDir()
+		overlay, program := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "client")
+		check(t, os.WriteFile(overlay, must(json.Marshal(map[string]map[string]string{"Replace": {
+			filepath.Join(source, "compat", "main.go"): must(filepath.Abs("testdata/" + r.String() + "/main.go")),
+		}})), 0o600))
+		run(t, 0, "go", "build", "-C", source, "-buildvcs=false", "-overlay", overlay, "-o", program, "./compat")
+		for _, server := range []string{must(r.Program()), current} { // the first shows that the program expects the right things
+			run(t, 0, program, start(t, server, "--data=:memory:").url, filepath.Join(source, "policies/guests/c/gold.wasm"))
+		}
+	}
+}
+
+func TestReleasedPythonAndJavaScriptClientsWork(t *testing.T) {
+	t.Parallel()
+	const tools = "../clients/.venv/bin/" // see make tools
+	s, source := start(t, current, "--data=:memory:"), must(released.Format2.Source())
+	run(t, 0, tools+"python", "-B", "testdata/4e410f4/client_test.py", s.url, filepath.Join(source, "deploy/clients/python"))
+	run(t, 0, tools+"node", "testdata/4e410f4/client.test.mjs", s.url, filepath.Join(source, "web/static/permitd.js"))
+}
+
+func TestReleasedCommandLinesWork(t *testing.T) {
+	t.Parallel()
+	type step struct {
+		line, prints string
+		code         int
+	}
+	scripts := map[released.Release][]step{
+		released.Format1: {
+			{"health", "ready", 0},
+			{"nodes", "memory", 0},
+			{"policy put gold MODULE --dry-run", "sha256", 0},
+			{"policy put gold MODULE", "evaluate", 0},
+			{"policy ls", "ready", 0},
+			{"policy shadow db gold", "db", 0},
+			{"policy bind db", "gold", 0},
+			{"policy bind db --none", "db", 0},
+			{"policy rm gold --yes", "", 0},
+		},
+		released.Format2: {
+			{"health", "", 0},
+			{"nodes", "memory", 0},
+			{"run db -- printenv PERMITD_SLOTS", "0", 0},
+			{"acquire db --ttl 1h --holder nightly", ".", 0},
+			{"run db --wait 0 -- true", "in use", 75},
+			{"ps", "nightly", 0},
+			{"resize db 7", "7", 0},
+			{"ls", "db", 0},
+			{"export", "limit: 7", 0},
+			{"policy put gold MODULE", "sha256", 0},
+			{"policy bind db gold", "db", 0},
+			{"policy ls", "db", 0},
+			{"get none", "none", 64},
+		},
+	}
+	for r, script := range scripts {
+		programs := []string{must(r.Program())}
+		if r == released.Format2 { // its output and exit codes also hold for today's command line
+			programs = append(programs, current)
+		}
+		for _, program := range programs {
+			s := start(t, current, "--data=:memory:")
+			s.expect(201, "PUT "+semaphores+"db", "limit=1")
+			for _, step := range script {
+				args := []string{"PERMITD_URL=" + s.url, program}
+				for arg := range strings.FieldsSeq(step.line) {
+					args = append(args, strings.Replace(arg, "MODULE", filepath.Join(must(r.Source()), "policies/guests/c/gold.wasm"), 1))
+				}
+				if out := run(t, step.code, "env", args...); !strings.Contains(out, step.prints) {
+					t.Errorf("%s %s: no %q in\n%s", program, step.line, step.prints, out)
+				}
+			}
+		}
+	}
+}

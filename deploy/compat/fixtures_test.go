@@ -1,0 +1,124 @@
+package compat
+
+import (
+	"compress/gzip"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/permitd/permitd/deploy/internal/released"
+)
+
+var record = flag.Bool("record", false, "have the released programs write the fixtures that are missing")
+
+// fixture is a store that a released program wrote, and what that program answered. Once committed it never changes.
+type fixture struct {
+	Answers answers
+	Content map[string]value // by file name, or by "NODE KEY"
+}
+
+// value is a file, or a Redis key of any type that a release used.
+type value struct {
+	Bytes  []byte            `json:",omitempty"`
+	Hash   map[string][]byte `json:",omitempty"`
+	Set    []string          `json:",omitempty"`
+	Sorted []redis.Z         `json:",omitempty"`
+}
+
+func TestStoredFixturesOpenWhole(t *testing.T) {
+	eachStore(t, releases, func(t *testing.T, r released.Release, kind string) {
+		path := fmt.Sprintf("testdata/%s-%s.json.gz", r, kind)
+		if _, err := os.Stat(path); err != nil && *record {
+			recordFixture(t, r, kind, path)
+		}
+		var f fixture
+		check(t, json.NewDecoder(must(gzip.NewReader(strings.NewReader(string(must(os.ReadFile(path))))))).Decode(&f))
+		data := newStore(t, kind)
+		data.restore(t, f.Content)
+		s := start(t, current, data.flags(confirm, "--durable-nodes")...)
+		if strings.Contains(s.log(), "the machine was restarted") { // format 1 trusts its journal only within one boot
+			s.expect(423, "POST "+semaphores+"weighed/acquire", "wait=0")
+			run(t, 0, current, "nodes", "resume", "--yes", "--url", s.url)
+		}
+		verify(s, r, f.Answers)
+	})
+}
+
+func recordFixture(t *testing.T, r released.Release, kind, path string) {
+	data := newStore(t, kind)
+	old := start(t, must(r.Program()), data.flags("--durable-nodes")...)
+	a := populate(old, r)
+	old.kill()
+	file := must(os.Create(path))
+	w := gzip.NewWriter(file)
+	check(t, errors.Join(json.NewEncoder(w).Encode(fixture{a, data.dump(t)}), w.Close(), file.Close()))
+}
+
+func (s *store) dump(t *testing.T) map[string]value {
+	content, ctx := map[string]value{}, t.Context()
+	if s.dir != "" {
+		check(t, fs.WalkDir(os.DirFS(s.dir), ".", func(name string, entry fs.DirEntry, err error) error {
+			if err == nil && !entry.IsDir() {
+				content[name] = value{Bytes: must(os.ReadFile(filepath.Join(s.dir, name)))}
+			}
+			return err
+		}))
+	}
+	for i, c := range s.clients {
+		for _, key := range must(c.Keys(ctx, "*").Result()) {
+			var v value
+			switch c.Type(ctx, key).Val() {
+			case "hash":
+				v.Hash = map[string][]byte{}
+				for field, text := range must(c.HGetAll(ctx, key).Result()) {
+					v.Hash[field] = []byte(text)
+				}
+			case "set":
+				v.Set = slices.Sorted(slices.Values(must(c.SMembers(ctx, key).Result())))
+			case "zset":
+				v.Sorted = must(c.ZRangeWithScores(ctx, key, 0, -1).Result())
+			case "string":
+				v.Bytes = must(c.Get(ctx, key).Bytes())
+			}
+			content[fmt.Sprint(i, " ", key)] = v
+		}
+	}
+	return content
+}
+
+func (s *store) restore(t *testing.T, content map[string]value) {
+	ctx := t.Context()
+	for name, v := range content {
+		if s.dir != "" {
+			path := filepath.Join(s.dir, name)
+			check(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, v.Bytes, 0o600)))
+			continue
+		}
+		node, key, _ := strings.Cut(name, " ")
+		switch c := s.clients[must(strconv.Atoi(node))]; {
+		case v.Hash != nil:
+			for field, text := range v.Hash {
+				if field == ".cluster" { // format 2 names the nodes' addresses, which differ in each run
+					text = []byte(strings.Join(slices.Sorted(slices.Values(s.addresses())), " "))
+				}
+				check(t, c.HSet(ctx, key, field, text).Err())
+			}
+		case v.Set != nil:
+			check(t, c.SAdd(ctx, key, v.Set).Err())
+		case v.Sorted != nil:
+			check(t, c.ZAdd(ctx, key, v.Sorted...).Err())
+		default:
+			check(t, c.Set(ctx, key, v.Bytes, 0).Err())
+		}
+	}
+}

@@ -1,0 +1,195 @@
+// Package compat guards two promises: what a release stored opens whole, and a program written for a release keeps working.
+// Its tests run the released programs and clients, which they build from git history.
+package compat
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/internal/released"
+)
+
+const patience = 2 * time.Minute
+
+var (
+	releases = []released.Release{released.Format1, released.Format2}
+	current  string // the program of this tree
+)
+
+func TestMain(m *testing.M) {
+	dir := must(os.MkdirTemp("", "permitd-compat"))
+	defer func() { _ = os.RemoveAll(dir) }()
+	current = filepath.Join(dir, "permitd")
+	if out, err := exec.Command("go", "build", "-o", current, "../..").CombinedOutput(); err != nil {
+		panic(fmt.Sprintf("%v: %s", err, out))
+	}
+	for _, r := range releases {
+		must(r.Program())
+	}
+	m.Run()
+}
+
+// must is for the set-up, where an error says nothing about permitd.
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func eventually(t *testing.T, what string, done func() bool) {
+	t.Helper()
+	for end := time.Now().Add(patience); !done(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("timed out until %s", what)
+		}
+	}
+}
+
+// run runs a program to its end, checks the exit code and returns the output.
+func run(t *testing.T, code int, program string, args ...string) string {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, program, args...)
+	out, err := cmd.CombinedOutput()
+	if cmd.ProcessState.ExitCode() != code {
+		t.Fatalf("%s %q: %v, want exit code %d\n%s", program, args, err, code, out)
+	}
+	return string(out)
+}
+
+type server struct {
+	t       *testing.T
+	url     string
+	logFile string
+	kill    func()
+}
+
+// launch starts a server and does not wait for it.
+func launch(t *testing.T, program string, args ...string) *server {
+	s := &server{t: t, logFile: filepath.Join(t.TempDir(), "log")}
+	log := must(os.Create(s.logFile))
+	cmd := exec.Command(program, append([]string{"--listen=127.0.0.1:0"}, args...)...)
+	cmd.Stdout, cmd.Stderr, cmd.Env = log, log, append(os.Environ(), "TMPDIR="+t.TempDir())
+	check(t, cmd.Start())
+	s.kill = sync.OnceFunc(func() { _, _, _ = cmd.Process.Kill(), cmd.Wait(), log.Close() })
+	t.Cleanup(func() {
+		if s.kill(); t.Failed() {
+			t.Logf("%s %q:\n%s", program, args, s.log())
+		}
+	})
+	return s
+}
+
+var serverURL = regexp.MustCompile(`http://127\.0\.0\.1:\d+`)
+
+func start(t *testing.T, program string, args ...string) *server {
+	t.Helper()
+	s := launch(t, program, args...)
+	eventually(t, "the server is ready", func() bool {
+		if strings.Contains("\n"+s.log(), "\npermitd: ") {
+			t.Fatal("the server refused to start")
+		}
+		if s.url = serverURL.FindString(s.log()); s.url == "" {
+			return false
+		}
+		status, _ := s.request("GET /readyz", "")
+		return status == http.StatusOK
+	})
+	return s
+}
+
+func (s *server) log() string { return string(must(os.ReadFile(s.logFile))) }
+
+// request sends "METHOD /path".
+func (s *server) request(line, body string) (status int, answer string) {
+	s.t.Helper()
+	method, path, _ := strings.Cut(line, " ")
+	response, err := http.DefaultClient.Do(must(http.NewRequest(method, s.url+path, strings.NewReader(body))))
+	check(s.t, err)
+	defer func() { _ = response.Body.Close() }()
+	return response.StatusCode, string(must(io.ReadAll(response.Body)))
+}
+
+// expect checks the status of a request. It repeats one that gets 503, as a client does on a slow machine.
+func (s *server) expect(want int, line, body string) document {
+	s.t.Helper()
+	var status int
+	var answer string
+	eventually(s.t, line+" is answered", func() bool {
+		status, answer = s.request(line, body)
+		return status != http.StatusServiceUnavailable
+	})
+	if status != want {
+		s.t.Fatalf("%s %.80q: %d %s, want %d", line, body, status, answer, want)
+	}
+	return flatten(answer)
+}
+
+// document has the scalars of a JSON value by their path, such as "items.0.name".
+type document map[string]any
+
+func flatten(text string) document {
+	d := document{}
+	var walk func(path string, v any)
+	walk = func(path string, v any) {
+		switch v := v.(type) {
+		case map[string]any:
+			for key, member := range v {
+				walk(path+"."+key, member)
+			}
+		case []any:
+			for i, item := range v {
+				walk(fmt.Sprint(path, ".", i), item)
+			}
+		default:
+			d[strings.TrimPrefix(path, ".")] = v
+		}
+	}
+	var v any
+	if json.Unmarshal([]byte(text), &v) == nil {
+		walk("", v)
+	}
+	return d
+}
+
+func (d document) text(path string) string { return fmt.Sprint(d[path]) }
+
+func (d document) number(path string) float64 {
+	n, _ := d[path].(float64)
+	return n
+}
+
+// has checks pairs such as "status.in_use=1".
+func (d document) has(t *testing.T, pairs ...string) {
+	t.Helper()
+	for _, pair := range pairs {
+		if path, want, _ := strings.Cut(pair, "="); d.text(path) != want {
+			t.Errorf("%s is %v, want %s, in %v", path, d[path], want, d)
+		}
+	}
+}
+
+// guest returns a compiled example policy of a release.
+func guest(r released.Release, name string) string {
+	return string(must(os.ReadFile(filepath.Join(must(r.Source()), "policies/guests", name))))
+}

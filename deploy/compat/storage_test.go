@@ -1,0 +1,249 @@
+package compat
+
+import (
+	"encoding/binary"
+	"fmt"
+	"net/url"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/redis/go-redis/v9"
+
+	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+)
+
+const (
+	semaphores = "/v1/semaphores/"
+	confirm    = "--old-servers-stopped"
+)
+
+var oddName = url.PathEscape("ci/größe: 1, *")
+
+// store is a directory, or three Redis nodes.
+type store struct {
+	dir     string
+	nodes   []*redistest.Server
+	clients []*redis.Client
+}
+
+func newStore(t *testing.T, kind string) *store {
+	if kind == "file" {
+		return &store{dir: t.TempDir()}
+	}
+	s := &store{}
+	for range 3 {
+		node := redistest.Start(t, "--appendonly", "yes")
+		client := redis.NewClient(&redis.Options{Addr: node.Addr})
+		t.Cleanup(func() { _ = client.Close() })
+		s.nodes, s.clients = append(s.nodes, node), append(s.clients, client)
+	}
+	return s
+}
+
+func (s *store) addresses() (list []string) {
+	for _, node := range s.nodes {
+		list = append(list, node.Addr)
+	}
+	return list
+}
+
+// flags returns the flags of serve, with more for Redis.
+func (s *store) flags(forRedis ...string) []string {
+	if s.dir != "" {
+		return []string{"--data", s.dir}
+	}
+	return append(forRedis, "--redis", strings.Join(s.addresses(), ","))
+}
+
+func eachStore(t *testing.T, releases []released.Release, test func(t *testing.T, r released.Release, kind string)) {
+	t.Parallel()
+	for _, r := range releases {
+		for _, kind := range []string{"file", "redis"} {
+			t.Run(r.String()+"-"+kind, func(t *testing.T) {
+				t.Parallel()
+				test(t, r, kind)
+			})
+		}
+	}
+}
+
+// answers is what a released server told its clients, by a name for each request.
+type answers map[string]document
+
+// populate stores one of everything that does not expire.
+func populate(s *server, r released.Release) answers {
+	const padding = 600 << 10 // a custom section, so that both formats store the module in several pieces
+	large := guest(r, "c/gold.wasm") + string(binary.AppendUvarint([]byte{0}, padding)) + "\x03pad" + strings.Repeat("x", padding-4)
+	s.expect(201, "PUT /v1/policies/gold", guest(r, "rust/gold.wasm"))
+	a := answers{"policy": s.expect(200, "PUT /v1/policies/gold", large)}
+	shadow := `"shadow":{"name":"gold"}`
+	if r == released.Format1 {
+		shadow = `"policy":{"name":"gold","mode":"shadow"},"priority_step":"1m"`
+	}
+	for name, definition := range map[string]string{
+		"db":      `{"limit":1}`,
+		"deleted": `{"limit":1}`,
+		"weighed": `{"limit":100,"policy":{"name":"gold","config":"x","on_fault":"unavailable","timeout":"500ms","isolation":"fresh"}}`,
+		"tried":   `{"limit":3,"paused":true,` + shadow + `}`,
+		oddName:   `{"limit":9,"ttl":"45s","ttl_max":"2h","max_waiters":7,"description":"größer \"x\""}`,
+	} {
+		s.expect(201, "PUT "+semaphores+name, definition)
+	}
+	s.expect(204, "DELETE "+semaphores+"deleted", "")
+	a["db"] = s.expect(200, "POST "+semaphores+"db/acquire", "ttl=0&holder=nightly")
+	a["released"] = s.expect(200, "POST "+semaphores+oddName+"/acquire", "ttl=0&permits=2")
+	a["partial"] = s.expect(200, "POST "+semaphores+oddName+"/acquire", "ttl=0&permits=5")
+	s.expect(200, "POST "+semaphores+oddName+"/release", "lease="+a["released"].text("lease"))
+	s.expect(200, "POST "+semaphores+oddName+"/release", "keep=3&lease="+a["partial"].text("lease"))
+	a["definition"] = s.expect(200, "PATCH "+semaphores+oddName, `{"limit":2}`)
+	return a
+}
+
+// verify checks that a server has all that populate stored, and that the holders can go on.
+func verify(s *server, r released.Release, a answers) {
+	t := s.t
+	got := s.expect(200, "GET "+semaphores+oddName, "")
+	for path, want := range a["definition"] {
+		if !strings.HasPrefix(path, "status.") && path != "changed_at" && path != "definition.priority_step" { // the default step is not shown
+			got.has(t, fmt.Sprint(path, "=", want))
+		}
+	}
+	changed := func(d document) int64 { return must(time.Parse(time.RFC3339, d.text("changed_at"))).UnixMilli() }
+	if changed(got) != changed(a["definition"]) {
+		t.Errorf("changed_at is %v, was %v", got["changed_at"], a["definition"]["changed_at"])
+	}
+	got.has(t, "status.in_use=3", "status.over_committed=1", "status.leases=1")
+	s.expect(404, "GET "+semaphores+"deleted", "")
+	tried := s.expect(200, "GET "+semaphores+"tried", "")
+	tried.has(t, "definition.shadow.name=gold", "definition.policy.name=<nil>", "definition.paused=true")
+	if r == released.Format1 {
+		tried.has(t, "definition.priority_step=1m")
+	}
+	s.expect(200, "GET "+semaphores+"weighed", "").has(t,
+		"definition.policy.config=x", "definition.policy.on_fault=unavailable", "definition.policy.timeout=500ms", "definition.policy.isolation=fresh")
+
+	s.expect(200, "GET /v1/policies/gold", "").has(t, "rev="+a["policy"].text("rev"), "versions.0.sha256="+a["policy"].text("versions.0.sha256"))
+	s.expect(200, "POST "+semaphores+"weighed/acquire", "permits=3").has(t, "permits.0.weight=6")
+	s.expect(200, "PUT /v1/policies/gold", fmt.Sprintf(`{"sha256":%q}`, a["policy"]["versions.1.sha256"]))
+
+	s.expect(200, "GET "+semaphores+"db/leases", "").has(t, "items.0.id="+a["db"].text("id"), "items.0.holder=nightly", "items.0.ends_in_ms=<nil>")
+	s.expect(423, "POST "+semaphores+"db/acquire", "wait=0")
+	s.expect(404, "POST "+semaphores+"db/release", "lease="+a["db"].text("id")+"."+strings.Repeat("0", 26))
+	s.expect(404, "POST "+semaphores+"db/release", "lease="+a["partial"].text("lease"))
+	for name, lease := range map[string]document{"db": a["db"], oddName: a["partial"]} {
+		renewed := s.expect(200, "POST "+semaphores+name+"/renew", "lease="+lease.text("lease"))
+		s.expect(200, "POST "+semaphores+name+"/release", "lease="+lease.text("lease"))
+		next := s.expect(200, "POST "+semaphores+name+"/acquire", "")
+		if renewed.number("fence") < lease.number("fence") || next.number("fence") <= renewed.number("fence") {
+			t.Errorf("%s: fences %v, renewed %v, next %v", name, lease["fence"], renewed["fence"], next["fence"])
+		}
+	}
+}
+
+func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
+	eachStore(t, releases, func(t *testing.T, r released.Release, kind string) {
+		data := newStore(t, kind)
+		old := start(t, must(r.Program()), data.flags()...)
+		a := populate(old, r)
+		old.expect(201, "PUT "+semaphores+"rate", "limit=2&min_hold=1h")
+		old.expect(200, "POST "+semaphores+"rate/release", "lease="+old.expect(200, "POST "+semaphores+"rate/acquire", "").text("lease"))
+		timed := old.expect(200, "POST "+semaphores+"rate/acquire", "ttl=1h").text("lease")
+		old.kill()
+
+		start(t, current, data.flags(confirm)...).kill()
+		s := start(t, current, data.flags()...)
+		rate := s.expect(200, "GET "+semaphores+"rate", "")
+		rate.has(t, "status.in_use=1", "status.cooling=1", "status.available=0", "status.resting_ms=<nil>")
+		if left := time.Duration(rate.number("status.next_end_ms")) * time.Millisecond; left > time.Hour || left < 30*time.Minute {
+			t.Errorf("the lease of an hour ends in %v", left)
+		}
+		verify(s, r, a)
+
+		c := s.dial()
+		c.exchange(`{"type":"attach","ref":"1","semaphore":"rate","lease":"`+timed+`"}`, "granted").has(t, "ttl_ms=3.6e+06")
+		c.exchange(`{"type":"renew","ref":"2","lease":"`+timed+`"}`, "renewed")
+		c.exchange(`{"type":"release","ref":"3","lease":"`+timed+`"}`, "released")
+		s.kill()
+		start(t, current, data.flags(confirm)...).expect(200, "GET "+semaphores+"rate", "").has(t, "status.in_use=0", "status.cooling=2")
+	})
+}
+
+func TestFormat1IsMigratedOnlyWhenItsServersAreStoppedAndStaysUntouched(t *testing.T) {
+	eachStore(t, releases[:1], func(t *testing.T, r released.Release, kind string) {
+		data := newStore(t, kind)
+		refuses := func(advice string, flags ...string) {
+			t.Helper()
+			if out := run(t, 78, current, append(flags, "--listen=127.0.0.1:0")...); !strings.Contains(out, advice) {
+				t.Errorf("no %q in\n%s", advice, out)
+			}
+		}
+		old := start(t, must(r.Program()), data.flags()...)
+		a := populate(old, r)
+		refuses("still running", data.flags(confirm)...)
+		old.kill()
+		if kind == "redis" {
+			refuses(confirm, data.flags()...)
+		}
+		before := data.dump(t)
+		for i := range 4 { // killed during the start, and right after reading the old data
+			s := launch(t, current, data.flags(confirm)...)
+			time.Sleep(time.Duration(i) * 10 * time.Millisecond)
+			for end := time.Now().Add(patience); i == 3 && time.Now().Before(end); time.Sleep(200 * time.Microsecond) {
+				if log := s.log(); strings.Contains(log, "migrating") || strings.Contains(log, "msg=ready") {
+					break
+				}
+			}
+			s.kill()
+		}
+		verify(start(t, current, data.flags(confirm)...), r, a)
+		after := data.dump(t)
+		for name, content := range before {
+			if ours := strings.HasPrefix(name, "permitd.") || strings.HasSuffix(name, ":state"); !ours && !cmp.Equal(content, after[name]) {
+				t.Errorf("%s was changed", name)
+			}
+		}
+	})
+}
+
+func TestFormat1IsMigratedFromNodesThatDisagree(t *testing.T) {
+	t.Parallel()
+	data := newStore(t, "redis")
+	old := start(t, must(released.Format1.Program()), data.flags()...)
+	stale := old.expect(200, "POST "+semaphores+"stale/acquire", "create=1&ttl=0")
+	check(t, data.clients[1].FlushAll(t.Context()).Err())
+	eventually(t, "the emptied node is refilled in a new era", func() bool {
+		nodes := old.expect(200, "GET /v1/nodes", "")
+		return nodes.number("items.1.era") > nodes.number("items.0.era") && nodes.text("items.1.state") == "up"
+	})
+	data.nodes[0].Stop()
+	old.expect(200, "POST "+semaphores+"stale/release", "lease="+stale.text("lease"))
+	old.expect(200, "PATCH "+semaphores+"stale", "limit=4")
+	a := populate(old, released.Format1)
+	old.kill()
+	data.nodes[0].Restart()
+
+	s := start(t, current, data.flags(confirm)...)
+	s.expect(200, "GET "+semaphores+"stale", "").has(t, "definition.limit=4", "status.in_use=0")
+	verify(s, released.Format1, a)
+}
+
+func TestGrantsPauseIfMostNodesOfFormat1MayHaveLostLeases(t *testing.T) {
+	t.Parallel()
+	data := newStore(t, "redis")
+	old := start(t, must(released.Format1.Program()), data.flags()...)
+	lease := old.expect(200, "POST "+semaphores+"db/acquire", "create=2&ttl=1h")
+	eventually(t, "the last node has the lease", func() bool {
+		keys := data.clients[2].Keys(t.Context(), "permitd:sem:*").Val()
+		return len(keys) == 1 && strings.Contains(data.clients[2].HGet(t.Context(), keys[0], "state").Val(), " 3600000000 ")
+	})
+	old.kill()
+	for _, client := range data.clients[:2] {
+		check(t, client.FlushAll(t.Context()).Err())
+	}
+	s := start(t, current, data.flags(confirm)...)
+	s.expect(423, "POST "+semaphores+"db/acquire", "wait=0").has(t, "in_use=1")
+	s.expect(200, "POST "+semaphores+"db/renew", "lease="+lease.text("lease"))
+}

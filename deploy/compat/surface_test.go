@@ -1,0 +1,227 @@
+package compat
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/deploy/internal/released"
+)
+
+type channel struct {
+	t    *testing.T
+	conn *websocket.Conn
+}
+
+func (s *server) dial() *channel {
+	conn, _, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(s.url, "http")+"/v1/ws", nil)
+	check(s.t, err)
+	s.t.Cleanup(func() { _ = conn.Close() })
+	return &channel{t: s.t, conn: conn}
+}
+
+// exchange sends a message, unless it is empty, and returns its answer of the given type.
+func (c *channel) exchange(message, answer string) document {
+	c.t.Helper()
+	if message != "" {
+		check(c.t, c.conn.WriteMessage(websocket.TextMessage, []byte(message)))
+	}
+	check(c.t, c.conn.SetReadDeadline(time.Now().Add(patience)))
+	for {
+		_, text, err := c.conn.ReadMessage()
+		check(c.t, err)
+		switch d := flatten(string(text)); {
+		case d["type"] == answer && d["ref"] == flatten(message)["ref"]:
+			return d
+		case d["type"] == "error" || d["type"] == "refused":
+			c.t.Fatalf("%s: %s", message, text)
+		}
+	}
+}
+
+var metricLine = regexp.MustCompile(`(?m)^# TYPE (permitd_\w+) (\w+)`)
+
+// tour uses the API as a program written for r does, and returns all answers.
+func tour(s *server, r released.Release) answers {
+	const db = semaphores + "db"
+	a, c := answers{}, s.dial()
+	rest := func(status int, line, body string) document {
+		d := s.expect(status, line, body)
+		a[fmt.Sprint(line, " ", status)] = d
+		return d
+	}
+	message := func(text, answer string) document {
+		d := c.exchange(text, answer)
+		a[answer+" "+d.text("ref")] = d
+		return d
+	}
+	message("", "welcome")
+	rest(201, "PUT /v1/policies/gold", guest(r, "c/gold.wasm"))
+	rest(200, "PUT /v1/policies/gold?dry_run=true", guest(r, "c/gold.wasm"))
+	rest(422, "PUT /v1/policies/bad", "\x00asm")
+	rest(200, "POST /v1/policies/gold/evaluate", "requested=2")
+	rest(201, "PUT "+db, `{"limit":3,"policy":{"name":"gold","timeout":"500ms","on_fault":"unavailable"}}`)
+	rest(409, "DELETE /v1/policies/gold", "")
+	lease := rest(200, "POST "+db+"/acquire", "permits=2&ttl=1h&attr.tier=gold")
+	rest(200, "POST "+db+"/renew", "lease="+lease.text("lease"))
+	rest(423, "POST "+db+"/acquire", "permits=2&wait=200ms&key=k&attr.tier=gold")
+	rest(422, "POST "+db+"/acquire", "permits=4&attr.tier=gold")
+	rest(400, "POST "+db+"/acquire", "wait=soon")
+	rest(404, "POST "+semaphores+"none/acquire", "")
+
+	const acquire = `{"type":"acquire","semaphore":"db","ttl":"1h","attributes":{"tier":"gold"},`
+	held := message(acquire+`"ref":"held"}`, "granted")
+	message(`{"type":"renew","ref":"renew","lease":"`+held.text("lease")+`"}`, "renewed")
+	message(acquire+`"ref":"try","wait":"0"}`, "refused")
+	message(acquire+`"ref":"waiter","wait":"1h"}`, "waiting")
+	rest(403, "POST "+db+"/acquire", "")
+	for _, path := range []string{
+		"/healthz", "/readyz", "/v1/nodes", "/v1/semaphores", db, db + "/leases", db + "/waiters", "/v1/leases", "/v1/policies", "/v1/policies/gold",
+	} {
+		rest(200, "GET "+path, "")
+	}
+	for _, topic := range []string{"semaphores", "semaphore:db", "nodes", "policies", "events"} {
+		message(fmt.Sprintf(`{"type":"watch","ref":%q,"topic":%[1]q}`, topic), "state")
+		message(fmt.Sprintf(`{"type":"unwatch","ref":"unwatch","topic":%q}`, topic), "unwatched")
+	}
+	message(`{"type":"cancel","ref":"cancel","of":"waiter"}`, "cancelled")
+	message(`{"type":"ping","ref":"ping"}`, "pong")
+	a["break"] = s.expect(200, "DELETE "+db+"/leases/"+held.text("id"), "")
+	message("", "lost")
+	rest(200, "POST "+db+"/release", "keep=1&lease="+lease.text("lease"))
+	message(`{"type":"attach","ref":"attach","semaphore":"db","lease":"`+lease.text("lease")+`"}`, "granted")
+	message(`{"type":"release","ref":"release","lease":"`+lease.text("lease")+`"}`, "released")
+	rest(410, "POST "+db+"/renew", "lease="+lease.text("lease"))
+
+	_, metrics := s.request("GET /metrics", "")
+	a["metrics"] = document{}
+	for _, m := range metricLine.FindAllStringSubmatch(metrics, -1) {
+		a["metrics"][m[1]+".kind"] = m[2]
+	}
+	for path := range s.expect(200, "GET /openapi.json", "") {
+		if route, ok := strings.CutSuffix(path, ".operationId"); ok {
+			a[route] = document{"route": true}
+		}
+	}
+	return a
+}
+
+var (
+	indexes = regexp.MustCompile(`\.\d+`)
+	// These have the same value in every run, outside of lists.
+	stableField = regexp.MustCompile(`(^|\.)(kind|status|type|state|semaphore|requested|weight|limit|replayed|was|ttl_ms|in_use|priority_step)$`)
+	// Whether these appear depends on timing.
+	unsteadyField = regexp.MustCompile(`^state events: events.node$|warnings|fault\.|evaluate_ns$`)
+)
+
+// shape returns the fields of all answers, each with its value if that is stable, and otherwise with its type.
+func (a answers) shape() map[string]string {
+	fields := map[string]string{}
+	for request, d := range a {
+		for path, v := range d {
+			field := request + ": " + indexes.ReplaceAllString(path, "")
+			if stableField.MatchString(path) && !indexes.MatchString(path) {
+				fields[field] = fmt.Sprintf("%#v", v)
+			} else if v != nil && !unsteadyField.MatchString(field) {
+				fields[field] = fmt.Sprintf("%T", v)
+			}
+		}
+	}
+	return fields
+}
+
+// Release 4e410f4 has no exceptions. Those of 5a33b60 are in a file, and on the upgrade page.
+func TestAnswersMessagesAndMetricsHaveAllThatAReleaseHad(t *testing.T) {
+	t.Parallel()
+	for _, r := range releases {
+		var exceptions []*regexp.Regexp
+		for line := range strings.Lines(string(must(os.ReadFile("testdata/5a33b60-exceptions.txt")))) {
+			if line = strings.TrimSpace(line); r == released.Format1 && line != "" && line[0] != '#' {
+				exceptions = append(exceptions, regexp.MustCompile(line))
+			}
+		}
+		was := tour(start(t, must(r.Program()), "--data=:memory:"), r).shape()
+		is := tour(start(t, current, "--data=:memory:"), r).shape()
+		for _, field := range slices.Sorted(maps.Keys(was)) {
+			if was[field] != is[field] && !slices.ContainsFunc(exceptions, func(e *regexp.Regexp) bool { return e.MatchString(field) }) {
+				t.Errorf("%s: %s was %s, is %q", r, field, was[field], is[field])
+			}
+		}
+	}
+}
+
+var (
+	helpFlag    = regexp.MustCompile(`(?m)^ +(?:(-\w), )?(--[a-z0-9-]+)( \w+)?`)
+	helpCommand = regexp.MustCompile(`(?m)^  ([a-z]+) +[A-Z0-9]`)
+)
+
+func TestEveryCommandAndFlagOfAReleaseIsAccepted(t *testing.T) {
+	t.Parallel()
+	samples := map[string]string{"": "true", " duration": "1s", " int": "1"}
+	for _, r := range releases {
+		commands := [][]string{nil}
+		for i := 0; i < len(commands); i++ {
+			args := append(slices.Clone(commands[i]), "--help")
+			help := run(t, 0, must(r.Program()), args...)
+			for _, m := range helpCommand.FindAllStringSubmatch(help, -1) {
+				if !slices.Contains([]string{"permitd", "help", "completion", "readmit"}, m[1]) {
+					commands = append(commands, append(slices.Clone(commands[i]), m[1]))
+				}
+			}
+			for _, m := range helpFlag.FindAllStringSubmatch(help, -1) {
+				sample, typed := samples[m[3]]
+				if !typed {
+					sample = "1"
+				}
+				if m[2] == "--wasm-engine" {
+					sample = "interpreter"
+				}
+				for _, name := range strings.Fields(m[1] + " " + m[2]) {
+					args = append(args, name+"="+sample)
+				}
+			}
+			if usage := strings.Join(append([]string{"  permitd"}, commands[i]...), " "); !strings.Contains(run(t, 0, current, args...), usage) {
+				t.Errorf("%s: there is no%s", r, usage)
+			}
+		}
+		if len(commands) < 10 {
+			t.Errorf("%s: found only the commands %q", r, commands)
+		}
+	}
+}
+
+func TestReleasedPolicyModulesDecideAsBefore(t *testing.T) {
+	t.Parallel()
+	for _, r := range releases {
+		for _, language := range []string{"c", "rust", "assemblyscript"} {
+			module := filepath.Join(must(r.Source()), "policies/guests", language, "gold.wasm")
+			flatten(run(t, 0, current, "policy", "eval", module, "-n3", "--wasm-engine=interpreter", "--json")).has(t, "weight=6", "ttl_ms=5000")
+		}
+	}
+}
+
+func TestFlagsAndVariablesOf5a33b60TakeEffect(t *testing.T) {
+	t.Setenv("PERMITD_METRICS_SEMAPHORES", "1")
+	t.Setenv("PERMITD_NODE_TIMEOUT", "2s")
+	s := start(t, current, "--data=:memory:", "--wasm-engine=interpreter", "--max-requests=50", "--max-connections=50")
+	s.expect(201, "PUT "+semaphores+"a", "limit=1")
+	s.expect(201, "PUT "+semaphores+"b", "limit=7")
+	if _, metrics := s.request("GET /metrics", ""); !strings.Contains(metrics, `permitd_semaphore_limit{semaphore="_other"} 7`) {
+		t.Error("PERMITD_METRICS_SEMAPHORES is ignored")
+	}
+	first := s.expect(201, "PUT /v1/policies/gold", guest(released.Format1, "c/gold.wasm")).text("sha256")
+	s.expect(200, "PUT /v1/policies/gold", guest(released.Format1, "rust/gold.wasm"))
+	run(t, 0, current, "policy", "put", "gold", "--sha256", first, "--url", s.url)
+	s.expect(200, "GET /v1/policies/gold", "").has(t, "sha256="+first)
+	run(t, 0, current, "health", s.url)
+	run(t, 0, current, "--version")
+	run(t, 78, current, "--data=:memory:", "--listen=127.0.0.1:0", "--max-requests=-1")
+}
