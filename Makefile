@@ -1,7 +1,7 @@
 # Every target is a line of `make help`.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build test race ci deploy-check release tools sim mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz openapi openapicheck openapi/into
+.PHONY: help run cluster build test race ci deploy-check release tools sim mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz openapi openapicheck apicheck openapi/into
 
 GO          ?= go
 GOFUMPT     := $(GO) run mvdan.cc/gofumpt@v0.12.0
@@ -33,7 +33,7 @@ test: tools ## run all tests
 race: tools ## run all tests under the race detector, in random order
 	$(GO) test -race -shuffle=on ./...
 
-ci: tidy fmtcheck openapicheck lint race sim deploy-check ## what CI runs
+ci: tidy fmtcheck openapicheck apicheck lint race sim deploy-check ## what CI runs
 
 deploy-check: tools ## check every file in deploy/, and run the cluster of compose.yaml
 	$(ACTIONLINT)
@@ -92,6 +92,9 @@ openapi: ## write the documents in openapi/ anew, from the comments and types of
 openapicheck: ## fail where make openapi would change a document
 	@new=$$(mktemp -d) && $(MAKE) -s openapi/into INTO=$$new && \
 		for document in $$new/*; do cmp $$document openapi/$${document##*/} || exit 1; done && rm -rf $$new || { echo "run make openapi"; exit 1; }
+
+apicheck: ## fail where the Go API or the OpenAPI document breaks programs written for the last release
+	deploy/compat/apicheck.sh
 
 openapi/into:
 	@swagger=$$(mktemp -d) && $(SWAG) init -q -d server,policies -g server.go --ot json --requiredByDefault -o $$swagger && \
