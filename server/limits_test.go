@@ -57,7 +57,7 @@ func TestBudgetsSharesTemplatesAndSlotsSurviveAChangeOfLeader(t *testing.T) {
 		{"deploy%2Fshop", "limit=5", 423, "1 of 1 permits"},
 		{"deploy%2Fmail", "", 200, ""},
 		{"staging", "", 200, `"slot_names":["c"]`},
-		{"staging", "", 423, "2 of 3 permits"},
+		{"staging", "", 423, "1 of 3 slots are disabled"},
 	} {
 		contains(t, s.answers(step.status, "POST", at+step.name+"/acquire?wait=0&ttl=10m", step.request), step.want)
 	}

@@ -230,8 +230,8 @@ var ended = func() context.Context {
 func noPermit(r *engine.Refusal) *problem {
 	p := newProblem(kindNoPermit, "%d of %d permits of %s are in use, %d requests wait", r.InUse, r.Limit, r.Semaphore, r.Waiting)
 	switch {
-	case r.Paused:
-		p.Detail += "; the semaphore is paused, or all its slots are disabled"
+	case r.Paused && r.Disabled < r.Limit:
+		p.Detail += "; the semaphore is paused"
 	case r.Returning:
 		p.Detail += "; whoever waited before the restart comes first, if they come back within seconds"
 	case r.Resting > 0:
@@ -239,8 +239,10 @@ func noPermit(r *engine.Refusal) *problem {
 			max(time.Second, r.Resting.Round(time.Second)))
 	case r.InUse > r.Limit:
 		p.Detail += "; the limit was lowered, and nothing is granted until use fits"
-	case r.Obstacle.Cause != "" && r.Obstacle.Cause != rules.CausePermits:
+	case r.Obstacle.Cause != "" && r.Obstacle.Cause != rules.CausePermits && !r.Paused:
 		p.Detail = explainObstacle(r.Obstacle)
+	case r.Disabled > 0:
+		p.Detail += fmt.Sprintf("; %d of %d slots are disabled", r.Disabled, r.Limit)
 	}
 	p.Semaphore, p.Place, p.obstacle = r.Semaphore, r.Place, obstacleOf(r.Obstacle)
 	p.deprecatedProblem = deprecatedProblemOf(p)

@@ -85,7 +85,7 @@ func (s *State) tellPlace(r *request, ahead int) {
 func (s *State) refuse(r *request, sem *semaphore) {
 	no := &Refusal{
 		Semaphore: sem.name, Limit: sem.def.Limit, InUse: sem.inUse, Waiting: sem.line.len(), Ahead: sem.ahead(r),
-		Paused: sem.closed(), Resting: s.resting(), Returning: s.returning(sem, r), Arrival: r.arrival,
+		Disabled: len(sem.def.limits().DisabledSlots), Paused: sem.closed(), Resting: s.resting(), Returning: s.returning(sem, r), Arrival: r.arrival,
 	}
 	if no.Returning {
 		no.Resting = max(no.Resting, sem.returnsUntil-s.now)
