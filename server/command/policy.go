@@ -125,7 +125,6 @@ func readConfig(text, file string) (string, error) {
 
 func newPolicyEval() *cobra.Command {
 	r, q, attributes, available, file := &remote{}, policies.Question{}, []string(nil), 0, ""
-	var costs map[string]string
 	cmd := &cobra.Command{
 		Use:     "eval FILE",
 		Short:   "Ask a module about a request, without a server",
@@ -134,12 +133,6 @@ func newPolicyEval() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if q.Attributes, err = readAttributes(attributes); err != nil {
 				return err
-			}
-			q.Cost = map[string]int64{}
-			for budget, text := range costs {
-				if q.Cost[budget], err = parse.Int64(text); err != nil {
-					return fmt.Errorf("--cost %s %w", budget, err)
-				}
 			}
 			if q.Config, err = readConfig(q.Config, file); err != nil {
 				return err
@@ -162,7 +155,7 @@ func newPolicyEval() *cobra.Command {
 	flags.IntVar(&available, "available", 0, "permits that are free (default: the limit)")
 	flags.IntVar(&q.Waiting, "waiting", 0, "how many wait")
 	flags.StringArrayVar(&attributes, "attr", nil, "KEY=VALUE of the client; may be repeated")
-	flags.StringToStringVar(&costs, "cost", nil, "BUDGET=AMOUNT that the request says it costs; may be repeated")
+	funcFlag(flags, "cost", "`BUDGET=AMOUNT` that the request says it costs; may be repeated", amountsFlag(&q.Cost))
 	configures(flags, &q.Config, &file)
 	flags.BoolVar(&r.json, "json", false, "print JSON")
 	return cmd
