@@ -1,7 +1,7 @@
 # Every target is a line of `make help`.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build test race ci deploy-check release tools sim mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz openapi openapicheck apicheck openapi/into
+.PHONY: help run cluster build test race ci deploy-check redis-matrix release tools sim mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz openapi openapicheck apicheck openapi/into
 
 GO          ?= go
 GOFUMPT     := $(GO) run mvdan.cc/gofumpt@v0.12.0
@@ -33,11 +33,14 @@ test: tools ## run all tests
 race: tools ## run all tests under the race detector, in random order
 	$(GO) test -race -shuffle=on ./...
 
-ci: tidy fmtcheck openapicheck apicheck lint race sim deploy-check ## what CI runs
+ci: tidy fmtcheck openapicheck apicheck lint race sim redis-matrix deploy-check ## what CI runs
 
 deploy-check: tools ## check every file in deploy/, and run the cluster of compose.yaml
 	$(ACTIONLINT)
 	cd deploy/check && $(GO) mod tidy -diff && $(GO) vet . && $(GO) test -count=1 -timeout 15m .
+
+redis-matrix: tools ## test nodes and failover on the installed Redis, the newest Redis and the newest Valkey (needs micromamba or conda)
+	GO=$(GO) deploy/redis-matrix.sh
 
 release: ## build archives for all systems, an SBOM and checksums into dist/; the version is that of the tag
 	deploy/release.sh
@@ -67,6 +70,7 @@ mutate: ## take each rule of the protocol out, and see a test fail (some minutes
 
 chaos: tools ## kill, stop, cut off and empty real processes for CHAOSTIME=2m, and check what clients were told
 	$(GO) test -count=1 -timeout 0 -v ./deploy/chaos -time=$(CHAOSTIME)
+	$(GO) test -count=1 -timeout 0 -v ./deploy/chaos -time=$(CHAOSTIME) -rtt=40ms -leases=20000
 	$(GO) test -count=1 -timeout 0 -v ./deploy/clients -run=Restarted -clients=200 -time=$(CHAOSTIME)
 
 bench: tools ## measure the figures of web/docs/performance.md; ROWS=quick or ROWS="lone rest" for some
