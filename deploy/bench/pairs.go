@@ -160,7 +160,7 @@ func (b *bench) withWeights() {
 	b.check(err)
 	_, err = b.client(server.url).PutPolicy(context.Background(), "weights", bytes.NewReader(module))
 	b.check(err)
-	policy := &client.Binding{Name: "weights", Config: "attribute tier\ngold 1\nsilver 2\n* 4\n", Timeout: "1s"} // the machine is busy
+	policy := &client.Binding{Name: "weights", Config: "attribute tier\ngold 1\nsilver 2\n* 4\n", Timeout: "500ms"} // the machine is busy
 	b.besidePlain(server, client.Definition{Limit: 2, Policy: policy}, `{"Attributes":{"tier":"silver"}}`)
 }
 
