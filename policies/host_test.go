@@ -166,7 +166,7 @@ func TestABoundPolicyIsNotDeleted(t *testing.T) {
 	put(t, h, "p", answers(1))
 	s.bind("db", engine.Binding{Name: "p"}, engine.Binding{})
 	s.bind("gpu", engine.Binding{}, engine.Binding{Name: "p"})
-	if p, err := h.Get(t.Context(), "p"); err != nil || fmt.Sprint(p.UsedBy) != "[{db  false} {gpu  true}]" {
+	if p, err := h.Get(t.Context(), "p"); err != nil || fmt.Sprint(p.UsedBy) != "[{db  false false} {gpu  true false}]" {
 		t.Errorf("%v %v", p.UsedBy, err)
 	}
 	if err := h.Delete(t.Context(), "p", Change{}); !errors.Is(err, ErrInUse) || !strings.Contains(err.Error(), `"db"`) {
@@ -436,7 +436,7 @@ func TestUploadsDeletionsAndCallsOfTheSameModuleAtOnce(t *testing.T) {
 		})
 	}
 	all.Wait()
-	if list, err := h.List(t.Context()); err != nil || len(list) != 0 || len(s.modules()) != 0 || len(h.policies) != 0 {
+	if list, err := h.List(t.Context()); err != nil || len(list) != 0 || len(s.modules()) != 0 || len(h.policies) != len(builtins) {
 		t.Errorf("left over: %v %v %v %v", list, s.modules(), h.policies, err)
 	}
 }
