@@ -2,6 +2,7 @@
 # Fails if the Go API or the OpenAPI document has changed in a way that breaks a program written for the last release.
 set -eu
 release=4e410f4223076823166ae50eefed56030075486b
+accepted=deploy/compat/oasdiff-accepted.txt
 module=github.com/permitd/permitd
 apidiff="go run golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
 oasdiff="go run github.com/oasdiff/oasdiff@v1.39.0"
@@ -21,5 +22,5 @@ if [ -s "$work/changes" ]; then
 	cat "$work/changes"
 	status=1
 fi
-$oasdiff breaking --fail-on ERR --format singleline "$work/openapi/openapi.json" openapi/openapi.json || status=1
+$oasdiff breaking --fail-on WARN --format singleline --err-ignore "$accepted" --warn-ignore "$accepted" "$work/openapi/openapi.json" openapi/openapi.json || status=1
 exit $status
