@@ -528,7 +528,8 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 		now := func() time.Duration { return time.Since(start) + time.Second }
 		nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
 		l := &pipes{make(chan net.Conn), make(chan struct{})}
-		leader := serveAt(t, l, l.dial, nodes, func(c *Config) { c.Engine.Now, c.Advertise = now, "127.0.0.1:1" })
+		// Without Advertise it never says that nobody reaches it, so it is not replaced.
+		leader := serveAt(t, l, l.dial, nodes, func(c *Config) { c.Engine.Now, c.Advertise, c.Engine.Announce = now, "", "http://127.0.0.1:1" })
 		lease := leader.take("db", `{"limit":1,"ttl":"10m"}`)
 		l = &pipes{make(chan net.Conn), make(chan struct{})}
 		s, err := New(Config{Engine: engine.Config{Nodes: nodes, Now: now}, Advertise: "127.0.0.1:2", LocalOnly: true})
