@@ -53,6 +53,7 @@ func TestATokenAllowsWhatItsScopesAndSemaphoresSay(t *testing.T) {
 		{201, "PUT", "/v1/semaphores/team%2Fx?limit=1", team},
 		{403, "PUT", "/v1/semaphores/x?limit=1", team},
 		{403, "POST", "/v1/nodes/recover", team}, // concerns all semaphores
+		{403, "POST", "/v1/upgrade/finish", team},
 		{403, "GET", "/metrics", team},
 	} {
 		s.answers(test.status, test.method, test.path, "", test.who)

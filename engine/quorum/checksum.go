@@ -99,6 +99,12 @@ func (l *link) discount(record Record) Record {
 	if record.Last != l.damagedAt {
 		l.damage = nil
 	}
+	if record.Last == (Last{}) { // it would pass for an empty node
+		l.damage, l.damagedAt = nil, Last{}
+		if record.Remembers || record.Leader != "" || record.Longest > 0 {
+			l.damage = fmt.Errorf("%w (the number of its last write is unreadable)", ErrDamaged)
+		}
+	}
 	record.Remembers = record.Remembers && l.damage == nil
 	return record
 }

@@ -160,3 +160,20 @@ func TestASeedSurvivesAKillAtAnyStep(t *testing.T) {
 		})
 	}
 }
+
+func TestAStateWhoseLastBatchIsUnreadableIsNoFreshStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		nodes, ctx, p := newCluster(t, 1), t.Context(), quorum.Promise{Term: 1, Replica: "other"}
+		nodes.store("a single node", heldLease...)
+		conn, _ := nodes.nodes[0].Connect(ctx)
+		if err := errors.Join(conn.Write(ctx, p, quorum.Last{Term: 1, Number: 1}, quorum.Last{}, nil), conn.Close()); err != nil {
+			t.Fatal(err)
+		}
+		for range 2 {
+			if _, err := nodes.serve(); !errors.Is(err, quorum.ErrDamaged) {
+				t.Fatal(err)
+			}
+			nodes.nodes[0].Restart(nodes.nodes[0].Snapshot())
+		}
+	})
+}
