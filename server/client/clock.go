@@ -1,0 +1,90 @@
+package client
+
+import (
+	"cmp"
+	"errors"
+	"time"
+)
+
+// clock bounds what the leader's clock shows by now: a message may be read late, and the time in it is then over.
+type clock struct {
+	ahead time.Duration // of this machine's clock, at most
+	at    time.Duration // when that was learned; 0: never
+}
+
+// learn takes in what the leader's clock showed some time after sent.
+func (c *clock) learn(sent, now, shown time.Duration) {
+	ahead, known := shown-sent, c.ahead+(now-c.at)/1000   // clocks drift apart by a thousandth at most
+	if c.at == 0 || ahead <= known || shown-now > known { // or it is another cluster's
+		c.ahead, c.at = ahead, now
+	}
+}
+
+// when returns the earliest time on this machine's clock at which the leader's may show t.
+func (c *clock) when(t, now time.Duration) time.Duration {
+	if t == never {
+		return never
+	}
+	return t - c.ahead - (now-c.at)/1000
+}
+
+// watch looks at the clock until close.
+func (ch *channel) watch() {
+	tick := time.NewTicker(lookEvery) // timers stand still while the machine is suspended
+	defer tick.Stop()
+	for last := ch.now(); ; last = ch.now() {
+		select {
+		case <-ch.ctx.Done():
+			return
+		case <-tick.C:
+		}
+		if ch.now()-last > suspendedAfter { // renewals may be waiting in the socket: let the reader go first
+			time.Sleep(lookEvery / 2)
+		}
+		ch.mu.Lock()
+		now := ch.now()
+		if ch.conn != nil {
+			ch.checkConnection(now)
+		}
+		for _, l := range ch.leases {
+			ch.look(l, now)
+		}
+		ch.mu.Unlock()
+	}
+}
+
+// checkConnection pings, and gives a silent connection up. Counting looks leaves out the time for which the program was suspended.
+func (ch *channel) checkConnection(now time.Duration) {
+	if now >= ch.nextPing {
+		ch.ping()
+	}
+	if ch.conn.quietLooks++; ch.conn.quietLooks > int(silenceMax/lookEvery) {
+		ch.conn.abort(errSilent)
+	}
+}
+
+// look does what is due for a lease.
+func (ch *channel) look(l *Lease, now time.Duration) {
+	if l.releasing && now >= l.releasedAt+answerTimeMax {
+		l.finish()
+	}
+	servers := ch.client.servers.count
+	switch {
+	case l.granted && now >= l.until:
+		ch.expire(l)
+	case !l.granted && ch.conn == nil && l.failures >= servers && now >= l.deadline,
+		!l.granted && !l.releasing && now >= l.deadline+answerLate:
+		ch.answer(l, unavailable("no answer in time: %w", cmp.Or(ch.failed, errSilent)))
+		l.releasing = true
+		if ch.conn != nil {
+			ch.release(l)
+		} else {
+			ch.forget(l)
+		}
+	case ch.conn == nil:
+	case l.again > 0 && now >= l.again:
+		ch.resume(l, now)
+	case servers > 1 && l.overdue(now):
+		ch.conn.abort(errors.New("a renewal is overdue"))
+	}
+}
