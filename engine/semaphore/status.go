@@ -43,6 +43,9 @@ func (s *State) Semaphores(now time.Duration, prefix, after string, count int) (
 			more = true
 			return false
 		}
+		if list == nil {
+			list = make([]Semaphore, 0, min(count, s.semaphores.Len()))
+		}
 		s.applyTemplates(sem)
 		list = append(list, s.describe(sem))
 		return true
