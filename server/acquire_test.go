@@ -39,9 +39,9 @@ func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 		t.Errorf("%+v", renewed)
 	}
 	for _, step := range []struct{ body, want string }{
-		{"keep=1&lease=", `"state":"held","weight":1}`},
-		{"lease=", `"state":"released","weight":0}`},
-		{"lease=", `"state":"released","weight":0}`}, // as often as one likes
+		{"keep=1&lease=", `"state":"held","weight":1,"cooling_ms":0}`},
+		{"lease=", `"state":"released","weight":0,"cooling_ms":0}`},
+		{"lease=", `"state":"released","weight":0,"cooling_ms":0}`}, // as often as one likes
 	} {
 		if text := s.answers(200, "POST", "/v1/release", step.body+got.Lease); !strings.HasSuffix(text, step.want) {
 			t.Errorf("%s: %s", step.body, text)
