@@ -65,7 +65,7 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	lease := ask(e, Acquire{Wants: []Want{{Semaphore: "long", Permits: 1}}, Limit: 1, TTL: time.Hour}, false).granted(t)
-	stop := workers(t, e)
+	stop := startWorkers(t, e)
 
 	s := servers[0]
 	do := func(command ...any) func() { return func() { redisDo(t, s, command...) } }
@@ -146,8 +146,8 @@ func isNode(t *testing.T, e *Engine, should string, is func(NodeStatus) bool) {
 	}
 }
 
-// workers take and release permits of "shared" until stop is called, and check that no two have the same slot.
-func workers(t *testing.T, e *Engine) (stop func()) {
+// startWorkers take and release permits of "shared" until stop is called, and check that no two have the same slot.
+func startWorkers(t *testing.T, e *Engine) (stop func()) {
 	const limit = 3
 	var slots [limit]atomic.Bool
 	var running sync.WaitGroup
