@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -23,6 +24,7 @@ import (
 	"github.com/chromedp/cdproto/input"
 	"github.com/chromedp/chromedp"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/policies"
@@ -163,7 +165,7 @@ func (p *permitd) waits(path string, bodies ...string) {
 }
 
 // chromium is one browser for all tests.
-var chromium = sync.OnceValue(func() context.Context {
+var chromium = sync.OnceValues(func() (context.Context, error) {
 	dir, err := os.MkdirTemp("", "chromium")
 	if err != nil {
 		panic(err)
@@ -173,13 +175,13 @@ var chromium = sync.OnceValue(func() context.Context {
 	allocator, _ := chromedp.NewExecAllocator(context.Background(), options...)
 	ctx, _ := chromedp.NewContext(allocator)
 	if err := chromedp.Do(ctx); err != nil {
-		panic(fmt.Sprintf("the tests of the console need Chromium, which make tools installs: %v", err))
+		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
 	stopChromium = func() {
 		_ = chromedp.Cancel(ctx)
 		_ = os.RemoveAll(dir)
 	}
-	return ctx
+	return ctx, nil
 })
 
 var stopChromium = func() {}
@@ -203,7 +205,13 @@ var browsersOwn = regexp.MustCompile(`favicon.ico|/v1/|WebSocket connection to|5
 // opens opens an address in a new tab, with storage and a cache of its own.
 func opens(t testing.TB, address string) *view {
 	t.Helper()
-	ctx, cancel := chromedp.NewContext(chromium(), chromedp.WithNewBrowserContext())
+	browser, err := chromium()
+	if errors.Is(err, exec.ErrNotFound) {
+		testenv.Missing(t, "chromium")
+	} else if err != nil {
+		t.Fatalf("starting Chromium: %v", err)
+	}
+	ctx, cancel := chromedp.NewContext(browser, chromedp.WithNewBrowserContext())
 	v := &view{t, ctx, cancel}
 	var reading sync.WaitGroup
 	t.Cleanup(reading.Wait)

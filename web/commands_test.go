@@ -19,6 +19,9 @@ import (
 	"github.com/yuin/goldmark"
 	"github.com/yuin/goldmark/ast"
 	"github.com/yuin/goldmark/text"
+
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/redisnode/redistest"
 )
 
 // All that the documentation tells people to type is typed here, page by page: each has a shell, an empty directory and a
@@ -100,6 +103,7 @@ type reader struct {
 }
 
 func newReader(t *testing.T, bin string) *reader {
+	testenv.Need(t, "bash")
 	r := &reader{t: t, dir: t.TempDir()}
 	var to, from []string
 	for _, port := range []string{"7707", "7708", "8000", "8080", "6381", "6382", "6383"} {
@@ -184,6 +188,9 @@ func (r *reader) follow(b block) {
 			r.t.Errorf("line %d: this is not policies/guests/c/%s: %v", b.line, b.note, err)
 		}
 	case b.note != "":
+		if b.language == "sh" {
+			r.needToolsOf(b.text)
+		}
 		file := filepath.Join(r.dir, b.note)
 		if err := os.WriteFile(file, []byte(r.ports.Replace(b.text)), 0o700); err != nil {
 			r.t.Fatal(err)
@@ -210,9 +217,27 @@ func (r *reader) follow(b block) {
 
 var serves = regexp.MustCompile(`^permitd( serve| --|$)`)
 
+var toolCall = regexp.MustCompile(`\b(curl|make|redis-server|redis-cli|java|javac|mvn|python|pytest|pip|node|npm)3?(?: |$)`)
+
+// needToolsOf skips the rest of the page if the script calls a program that is not installed.
+func (r *reader) needToolsOf(script string) {
+	r.t.Helper()
+	for _, call := range toolCall.FindAllStringSubmatch(script, -1) {
+		switch tool := call[1]; tool {
+		case "python", "pytest", "pip", "node", "npm":
+			testenv.Need(r.t, "../deploy/clients/.venv/bin/"+tool)
+		case "redis-server":
+			redistest.Start(r.t).Kill() // also checks the version
+		default:
+			testenv.Need(r.t, tool)
+		}
+	}
+}
+
 // try runs a command and compares what it prints.
 func (r *reader) try(line int, command, want string) {
 	r.t.Helper()
+	r.needToolsOf(command)
 	var got string
 	if serves.MatchString(command) && !strings.Contains(command, "||") {
 		got = r.serve(r.ports.Replace(command))
@@ -267,6 +292,7 @@ func (r *reader) talk(b block) {
 
 // proxy starts nginx with these locations.
 func (r *reader) proxy(locations string) {
+	testenv.Need(r.t, "nginx", "curl")
 	config := "daemon off; pid nginx.pid; error_log stderr; events {} http { access_log off;\n"
 	for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
 		config += kind + "_temp_path " + kind + ";\n"

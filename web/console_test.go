@@ -26,6 +26,7 @@ import (
 	"github.com/chromedp/chromedp/kb"
 	"github.com/gorilla/websocket"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/server"
@@ -138,6 +139,7 @@ func TestANewcomerTakesAPermitAndSeesItComeBack(t *testing.T) {
 
 func TestTheProgramsOfTheTryItPageTakeAPermit(t *testing.T) {
 	t.Parallel()
+	testenv.Need(t, "curl", "../deploy/clients/.venv/bin/python")
 	s := serve(t)
 	v := opens(t, s.url+"/#/try")
 	env := append(os.Environ(), "PYTHONPATH="+abs(t, "../deploy/clients/python"),

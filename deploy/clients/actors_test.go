@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -19,6 +20,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/permitd/permitd/deploy/internal/judge"
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -230,6 +232,7 @@ func environment(more ...string) []string {
 
 func process(t *testing.T, env []string, name string, args ...string) *actor {
 	t.Helper()
+	testenv.Need(t, name)
 	a := newActor(t)
 	program := exec.Command(name, args...)
 	program.Env = environment(env...)
@@ -325,7 +328,9 @@ var startBrowser = sync.OnceValue(func() error { return chromedp.Do(browser) })
 
 func newTab(t *testing.T) *tab {
 	t.Helper()
-	if err := startBrowser(); err != nil {
+	if err := startBrowser(); errors.Is(err, exec.ErrNotFound) {
+		testenv.Missing(t, "chromium")
+	} else if err != nil {
 		t.Fatalf("make tools installs chromium: %v", err)
 	}
 	p := &tab{actor: newActor(t)}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/server/client"
 )
@@ -36,6 +37,7 @@ type crowd struct {
 }
 
 func TestNobodyLosesALeaseWhenReplicasAreRestartedInTurn(t *testing.T) {
+	testenv.Need(t, node, python)
 	var nodes []string
 	for range 3 {
 		nodes = append(nodes, redistest.Start(t).Addr)

@@ -10,11 +10,14 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 // succeeds runs a program, which must end by itself with 0, and returns what it printed.
 func succeeds(t *testing.T, dir string, env []string, name string, args ...string) string {
 	t.Helper()
+	testenv.Need(t, name)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	program := exec.CommandContext(ctx, must(filepath.Abs(name)), args...)
@@ -47,6 +50,7 @@ func TestClientsFitTheirRuntime(t *testing.T) {
 
 func TestTheJavaScriptPackageHasTheClientAloneAndStrictTypes(t *testing.T) {
 	t.Parallel()
+	testenv.Need(t, node)
 	dir := t.TempDir()
 	for name, text := range map[string]string{
 		"package.json": `{"type": "module"}`, "use.ts": `

@@ -8,11 +8,13 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 // Each program in testdata uses a released client, and fails unless the server behaves as that release did.
 func TestReleasedGoClientsWork(t *testing.T) {
 	t.Parallel()
+	released.Need(t)
 	for _, r := range releases {
 		source, dir := must(r.Source()), t.TempDir()
 		overlay, program := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "client")
@@ -28,7 +30,9 @@ func TestReleasedGoClientsWork(t *testing.T) {
 
 func TestReleasedPythonAndJavaScriptClientsWork(t *testing.T) {
 	t.Parallel()
+	released.Need(t)
 	const tools = "../clients/.venv/bin/" // see make tools
+	testenv.Need(t, tools+"python", tools+"node")
 	s, source := start(t, current, "--data=:memory:"), must(released.Format2.Source())
 	run(t, 0, tools+"python", "-B", "testdata/4e410f4/client_test.py", s.url, filepath.Join(source, "deploy/clients/python"))
 	run(t, 0, tools+"node", "testdata/4e410f4/client.test.mjs", s.url, filepath.Join(source, "web/static/permitd.js"))
@@ -36,6 +40,7 @@ func TestReleasedPythonAndJavaScriptClientsWork(t *testing.T) {
 
 func TestReleasedCommandLinesWork(t *testing.T) {
 	t.Parallel()
+	released.Need(t)
 	type step struct {
 		line, prints string
 		code         int

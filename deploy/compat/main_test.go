@@ -5,6 +5,7 @@ package compat
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -35,7 +36,9 @@ func TestMain(m *testing.M) {
 		panic(fmt.Sprintf("%v: %s", err, out))
 	}
 	for _, r := range releases {
-		must(r.Program())
+		if _, err := r.Program(); err != nil && !errors.Is(err, released.ErrNoHistory) {
+			panic(err)
+		}
 	}
 	m.Run()
 }

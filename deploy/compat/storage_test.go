@@ -144,6 +144,7 @@ func verify(s *server, r released.Release, a answers) {
 }
 
 func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
+	released.Need(t)
 	eachStore(t, releases, func(t *testing.T, r released.Release, kind string) {
 		data := newStore(t, kind)
 		old := start(t, must(r.Program()), data.flags()...)
@@ -172,6 +173,7 @@ func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 }
 
 func TestFormat1IsMigratedOnlyWhenItsServersAreStoppedAndStaysUntouched(t *testing.T) {
+	released.Need(t)
 	eachStore(t, releases[:1], func(t *testing.T, r released.Release, kind string) {
 		data := newStore(t, kind)
 		refuses := func(advice string, flags ...string) {
@@ -210,6 +212,7 @@ func TestFormat1IsMigratedOnlyWhenItsServersAreStoppedAndStaysUntouched(t *testi
 
 func TestFormat1IsMigratedFromNodesThatDisagree(t *testing.T) {
 	t.Parallel()
+	released.Need(t)
 	data := newStore(t, "redis")
 	old := start(t, must(released.Format1.Program()), data.flags()...)
 	stale := old.expect(200, "POST "+semaphores+"stale/acquire", "create=1&ttl=0")
@@ -232,6 +235,7 @@ func TestFormat1IsMigratedFromNodesThatDisagree(t *testing.T) {
 
 func TestGrantsPauseIfMostNodesOfFormat1MayHaveLostLeases(t *testing.T) {
 	t.Parallel()
+	released.Need(t)
 	data := newStore(t, "redis")
 	old := start(t, must(released.Format1.Program()), data.flags()...)
 	lease := old.expect(200, "POST "+semaphores+"db/acquire", "create=2&ttl=1h")

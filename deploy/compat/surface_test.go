@@ -141,6 +141,7 @@ func (a answers) shape() map[string]string {
 // Release 4e410f4 has no exceptions. Those of 5a33b60 are in a file, and on the upgrade page.
 func TestAnswersMessagesAndMetricsHaveAllThatAReleaseHad(t *testing.T) {
 	t.Parallel()
+	released.Need(t)
 	for _, r := range releases {
 		var exceptions []*regexp.Regexp
 		for line := range strings.Lines(string(must(os.ReadFile("testdata/5a33b60-exceptions.txt")))) {
@@ -165,6 +166,7 @@ var (
 
 func TestEveryCommandAndFlagOfAReleaseIsAccepted(t *testing.T) {
 	t.Parallel()
+	released.Need(t)
 	samples := map[string]string{"": "true", " duration": "1s", " int": "1"}
 	for _, r := range releases {
 		commands := [][]string{nil}
@@ -200,6 +202,7 @@ func TestEveryCommandAndFlagOfAReleaseIsAccepted(t *testing.T) {
 
 func TestReleasedPolicyModulesDecideAsBefore(t *testing.T) {
 	t.Parallel()
+	released.Need(t)
 	for _, r := range releases {
 		for _, language := range []string{"c", "rust", "assemblyscript"} {
 			module := filepath.Join(must(r.Source()), "policies/guests", language, "gold.wasm")
@@ -209,6 +212,7 @@ func TestReleasedPolicyModulesDecideAsBefore(t *testing.T) {
 }
 
 func TestFlagsAndVariablesOf5a33b60TakeEffect(t *testing.T) {
+	released.Need(t)
 	t.Setenv("PERMITD_METRICS_SEMAPHORES", "1")
 	t.Setenv("PERMITD_NODE_TIMEOUT", "2s")
 	s := start(t, current, "--data=:memory:", "--wasm-engine=interpreter", "--max-requests=50", "--max-connections=50")

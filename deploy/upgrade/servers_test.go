@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 		os.Exit(command.Run(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 	}
 	var err error
-	if previous, err = released.Format2.Program(); err == nil {
+	if previous, err = released.Format2.Program(); err == nil || errors.Is(err, released.ErrNoHistory) {
 		current, err = os.Executable()
 	}
 	if err != nil {
@@ -126,6 +126,9 @@ func (s *server) stop() {
 }
 
 func (s *server) launch(program string, store ...string) {
+	if program == previous {
+		released.Need(s.t)
+	}
 	s.stop()
 	log, err := os.Create(s.log)
 	must(s.t, err)

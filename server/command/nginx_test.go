@@ -14,6 +14,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 // nginxConf is what a person would write to put nginx in front of permitd. /hasty gives up on an answer after a second, and may
@@ -49,6 +51,7 @@ http {
 // behindNginx starts permitd and nginx in front of it. It returns the server's own URL, and a client that asks nginx.
 func behindNginx(t *testing.T) (url string, through *http.Client) {
 	t.Helper()
+	testenv.Need(t, "nginx")
 	binary, err := exec.LookPath("nginx")
 	if err != nil {
 		binary = "/usr/sbin/nginx" // which not everybody's PATH has

@@ -15,6 +15,7 @@ import (
 	"github.com/creack/pty"
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -174,7 +175,8 @@ func TestRunAsPID1ReapsOrphansAndExitsWith128PlusTheSignal(t *testing.T) {
 		setsid -f sh worker a; until [ -s a.pid ]; do sleep 0.05; done; echo > finish; kill -USR1 $$`)
 	j.SysProcAttr.Cloneflags = syscall.CLONE_NEWPID
 	if err := j.Start(); err != nil {
-		t.Skip("cannot create a PID namespace: ", err)
+		t.Log(err)
+		testenv.Missing(t, "root with CAP_SYS_ADMIN")
 	}
 	if status := ended(t, j.Cmd); status.ExitStatus() != 128+int(syscall.SIGUSR1) {
 		t.Error(status)
@@ -185,8 +187,9 @@ func TestRunAsPID1ReapsOrphansAndExitsWith128PlusTheSignal(t *testing.T) {
 func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.T) {
 	t.Parallel()
 	withoutKill := exec.Command("setpriv", "--bounding-set", "-kill")
-	if os.Getuid() != 0 || withoutKill.Err != nil {
-		t.Skip("needs root and setpriv")
+	testenv.Need(t, "setpriv")
+	if os.Getuid() != 0 {
+		testenv.Missing(t, "root")
 	}
 	url := serve(t, "--data", ":memory:")
 	j := newTestJob(t, url, "--stop-grace", "0", "-c", "setpriv --reuid 65534 sh -c 'echo $$; read line'; echo done")

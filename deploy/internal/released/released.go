@@ -14,6 +14,9 @@ import (
 	"runtime"
 	"strings"
 	"syscall"
+	"testing"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 // A Release is the full hash of a released commit.
@@ -27,6 +30,16 @@ const (
 
 // ErrNoHistory means that the repository lacks the release's commit, as a shallow clone does.
 var ErrNoHistory = errors.New("not in the git history: use a full clone, or run `git fetch --unshallow`")
+
+// Need skips a test if the repository lacks a release, as [testenv.Need] does for a tool.
+func Need(t testing.TB) {
+	t.Helper()
+	for _, r := range []Release{Format1, Format2} {
+		if _, err := r.Source(); errors.Is(err, ErrNoHistory) {
+			testenv.Missing(t, "the git history")
+		}
+	}
+}
 
 // String returns the short hash, by which the manual names the release.
 func (r Release) String() string { return fmt.Sprintf("%.7s", string(r)) }

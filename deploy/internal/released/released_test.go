@@ -11,6 +11,7 @@ import (
 
 func TestSourceIsTheWholeTreeOfTheRelease(t *testing.T) {
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
+	Need(t)
 	dir, err := Format1.Source()
 	if err != nil {
 		t.Fatal(err)

@@ -8,9 +8,14 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"regexp"
 	"strconv"
+	"sync"
 	"syscall"
+	"testing"
 	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 // TB is what Start needs of a *testing.T or *testing.B. A program has its own: see Main.
@@ -35,11 +40,23 @@ type Server struct {
 	output  *bytes.Buffer // of the process, read after its end
 }
 
+// installed returns an error unless the redis-server on $PATH is new enough.
+var installed = sync.OnceValue(func() error {
+	version, err := exec.Command("redis-server", "--version").Output()
+	if regexp.MustCompile(` v=[0-6]\.`).Match(version) {
+		return fmt.Errorf("found %s", bytes.TrimSpace(version))
+	}
+	return err
+})
+
 // Start starts a server that writes nothing to disk, waits until it answers, and kills it when the test ends. args change that:
-// "--appendonly", "yes".
+// "--appendonly", "yes". Without redis-server 7.0 or newer, the test is skipped, or fails if $CI is "true".
 func Start(t TB, args ...string) *Server {
 	t.Helper()
-	if _, err := exec.LookPath("redis-server"); err != nil {
+	if err := installed(); err != nil {
+		if test, ok := t.(testing.TB); ok {
+			testenv.Missing(test, "redis-server 7.0 or newer")
+		}
 		t.Fatalf("redis-server 7.0 or newer is needed here: `make tools` installs it where that is allowed (%v)", err)
 	}
 	listener, err := net.Listen("tcp", "127.0.0.1:0") // finds a port that is free
