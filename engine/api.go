@@ -47,6 +47,7 @@ type Config struct {
 	Dial          Dial                 // connects to the leader when that is another replica; nil: there are no others
 	Weigh         Weigh                // asks the policies; nil: semaphores with a policy refuse all requests
 	MaxSemaphores int                  // that may be created on use; 100,000
+	MaxBytes      int                  // of waiters, leases and semaphores, as estimated; no limit. Both are limits of a semaphore.Quota
 	Durable       bool                 // see quorum.Config
 	Now           func() time.Duration // likewise
 	Meter         Meter                // none

@@ -38,6 +38,8 @@ type clients struct {
 	n          int64               // of the last command
 	calls      map[int64]*call     // that are not answered
 	kept       map[string]*Request // by lease ID: what this replica renews
+	memory     semaphore.Quota     // estimated bytes of the requests, by user
+	pending    semaphore.Quota     // unanswered commands about leases, by lease ID: they need no token
 }
 
 // call is a command that is not answered yet.
@@ -46,7 +48,8 @@ type call struct {
 	asked   time.Duration // when it was sent first
 	sent    time.Duration // to the present leader
 	// done is called with the answer, or with err if there will be none; for an acquire, with each answer. nil if nobody waits.
-	done func(a *answer, err error)
+	done   func(a *answer, err error)
+	charge semaphore.Charge // until it leaves clients.calls
 }
 
 // again is the command as it is repeated: a request has waited for a part of its time.
@@ -144,6 +147,7 @@ func (c *clients) endAll(err error) {
 		done := call.done
 		call.done = nil
 		if call.command.Release == nil {
+			call.charge.Release()
 			delete(c.calls, n)
 		}
 		done(nil, err)
@@ -166,7 +170,7 @@ func (c *clients) call(command command, done func(*answer, error)) int64 {
 	c.n++
 	command.N = c.n
 	now := c.now()
-	c.calls[c.n] = &call{command, now, now, done}
+	c.calls[c.n] = &call{command: command, asked: now, sent: now, done: done}
 	if c.link != nil {
 		c.link.command(command)
 	}
@@ -201,6 +205,7 @@ func (c *clients) hear(answers []answer) {
 			c.restsUntil = a.RestsUntil
 		}
 		if a.Waiting == nil {
+			call.charge.Release()
 			delete(c.calls, a.N)
 		}
 		if call.done != nil {

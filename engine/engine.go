@@ -42,6 +42,7 @@ func Open(cfg Config) (*Engine, error) {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	e := &Engine{cfg: cfg}
+	e.clients.memory.Limit, e.clients.pending.Limit = cfg.MaxBytes, pendingMax
 	e.clients.open(cfg.Now, func() string { return e.quorum.Secret() })
 	var err error
 	e.quorum, err = quorum.Open(quorum.Config{
@@ -167,7 +168,7 @@ func (e *Engine) Serve(conn Conn, replica string) error {
 	}
 	sender := newSender(conn)
 	defer sender.close()
-	p := &peer{replica: replica, hear: func(answers []answer) { send(sender, answers) }, cut: func() { _ = conn.Close() }}
+	p := &peer{replica: replica, hear: sender.answer, cut: func() { _ = conn.Close() }}
 	l.join(p)
 	defer l.part(p)
 	defer context.AfterFunc(l.ctx, func() { _ = conn.Close() })()

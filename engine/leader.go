@@ -87,6 +87,7 @@ func newLeader(cfg *Config, reign *quorum.Reign) (*leader, error) {
 		cfg: cfg, reign: reign, began: time.Now(), state: semaphore.New(cfg.MaxSemaphores), values: reign.State(),
 		peers: map[*peer]bool{}, wake: make(chan struct{}, 1), requests: map[string]*asked{},
 	}
+	l.state.LimitMemory(cfg.MaxBytes)
 	if err := l.load(); err != nil {
 		return nil, err
 	}

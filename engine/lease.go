@@ -52,7 +52,11 @@ func about[T any](e *Engine, semaphoreName, secret string, ask func(id string) c
 	}
 	e.clients.mu.Lock()
 	defer e.clients.mu.Unlock()
-	e.clients.call(ask(id), func(a *answer, err error) {
+	if !e.clients.pending.Admits(id, 1) {
+		done(none, errBacklog)
+		return
+	}
+	n := e.clients.call(ask(id), func(a *answer, err error) {
 		switch {
 		case err != nil:
 			done(none, err)
@@ -62,6 +66,9 @@ func about[T any](e *Engine, semaphoreName, secret string, ask func(id string) c
 			done(result(a), nil)
 		}
 	})
+	if n != 0 {
+		e.clients.calls[n].charge = e.clients.pending.Charge(id, 1)
+	}
 }
 
 // wait begins something, and waits until that calls done, the reign is over or ctx ends.

@@ -20,6 +20,7 @@ type Request struct {
 	acquire   *semaphore.Acquire // nil: it attaches to a lease
 	n         int64              // of the command that is not answered; 0: none was sent
 	lease     *semaphore.Lease   // nil: none yet
+	charge    semaphore.Charge
 	renewal   *time.Timer
 	over      bool
 	withdrawn bool
@@ -42,6 +43,12 @@ func (e *Engine) Ask(a Acquire, place string, keep bool, tell func(Event)) *Requ
 		r.end(Event{Failed: err})
 		return r
 	}
+	size := a.Footprint()
+	if err := c.memory.CheckMemory(a.Holder.Principal, size); err != nil {
+		r.end(Event{Failed: err})
+		return r
+	}
+	r.charge = c.memory.Charge(a.Holder.Principal, size)
 	r.n = c.call(command{Acquire: &a}, r.heard)
 	return r
 }
@@ -63,6 +70,11 @@ func (e *Engine) AttachWith(semaphoreName, secret string, revocable bool, tell f
 		r.end(Event{Failed: err})
 		return r
 	}
+	if !c.pending.Admits(id, 1) {
+		r.end(Event{Failed: errBacklog})
+		return r
+	}
+	r.charge = c.pending.Charge(id, 1)
 	r.n = c.call(command{Attach: &semaphore.Ref{ID: id, Semaphore: semaphoreName, Revocable: revocable}}, r.heard)
 	return r
 }
@@ -119,6 +131,9 @@ func (r *Request) granted(l *semaphore.Lease, took Took) {
 		return
 	}
 	r.lease = l
+	if !r.keep || r.acquire == nil {
+		r.charge.Release()
+	}
 	if r.keep {
 		if before := r.clients.kept[l.ID]; before != nil && before != r {
 			before.end(Event{Lost: "moved"})
@@ -207,6 +222,7 @@ func (r *Request) end(last Event) {
 func (r *Request) stop() bool {
 	lived := !r.over
 	r.over = true
+	r.charge.Release()
 	if r.renewal != nil {
 		r.renewal.Stop()
 	}
@@ -223,7 +239,9 @@ func (r *Request) giveBack() {
 	case r.lease != nil && r.keep:
 		r.clients.call(command{Release: &release{Ref: r.ref()}}, nil)
 	case r.acquire != nil: // or the client was not told of its lease, and may ask again
-		r.clients.call(command{Cancel: &cancel{ID: r.acquire.ID, Keep: r.acquire.Key != "" && !r.withdrawn}}, nil)
+		c := r.clients
+		n := c.call(command{Cancel: &cancel{ID: r.acquire.ID, Keep: r.acquire.Key != "" && !r.withdrawn}}, nil)
+		c.calls[n].charge = c.memory.Charge(r.acquire.Holder.Principal, r.acquire.Footprint()) // the acquire may still be in a queue
 	}
 }
 

@@ -126,6 +126,17 @@ func send[T any](s *sender, list []T) {
 
 func (s *sender) command(c command) { send(s, []command{c}) }
 
+// answer queues answers, or ends the connection if the replica has fallen answersMax behind.
+func (s *sender) answer(answers []answer) {
+	s.mu.Lock()
+	if len(s.queue) >= answersMax && !s.closed {
+		s.queue, s.closed = nil, true
+		s.done.Go(func() { _ = s.conn.Close() }) // over TLS that may block
+	}
+	s.mu.Unlock()
+	send(s, answers)
+}
+
 // close ends the connection and waits for the goroutine.
 func (s *sender) close() {
 	_ = s.conn.Close()

@@ -123,8 +123,8 @@ func (s *Server) openChannel(w http.ResponseWriter, r *http.Request, _ *principa
 	c := &channel{server: s, conn: socket, holder: s.holder(r, who, "channel"), revocable: understandsRevoke(r)}
 	c.who.Store(who)
 	c.written.L = &c.mu
-	switch own := connOf(r); {
-	case own != nil && own.spare:
+	switch {
+	case !connOf(r).assign(who.Name, false):
 		c.close(closeOverloaded)
 	case refused != nil:
 		c.close(closeUnauthenticated)

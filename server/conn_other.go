@@ -15,4 +15,4 @@ func (c *conn) state(cancelled bool) tcpState {
 	return tcpOpen
 }
 
-func fileLimit() int { return connectionsUsual + filesAside }
+func fileLimit() int { return 1 << 30 }

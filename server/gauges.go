@@ -91,6 +91,7 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge(connected, oneIf(s.engine.Ready(ended) == nil))
 	gauge(recovery, s.engine.Resting().Seconds())
 	gauge(nodesFull, oneIf(s.engine.Full()))
+	s.collectQuotas(gauge)
 	gauge(nodesAll, float64(len(found)))
 	gauge(nodesUp, float64(up))
 	gauge(sockets, float64(len(s.channels.all())))

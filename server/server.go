@@ -72,7 +72,8 @@ type Config struct {
 	AllowHosts     []string       // serve only these Host names and those of this machine
 	AllowOrigins   []string       // pages that may use the API besides the server's own: scheme://host[:port]
 	TrustedProxies []netip.Prefix // whose X-Forwarded-For is believed
-	MaxConnections int            // 20,000, or fewer if the limit of open files is low
+	MaxConnections int            // 20,000, or fewer if MemoryLimit or the limit of open files is low. Light users get an eighth more
+	MemoryLimit    int            // bytes that the process may use; it gives Engine.MaxBytes its default. None
 	MaxRequests    int            // requests for permits of one principal at once; 10,000
 
 	MetricsSemaphores int                  // semaphores with their own metrics and charts; 1,000. The others are added up by template, or as _other
@@ -119,15 +120,17 @@ func New(cfg Config) (*Server, error) {
 	}
 	cfg.MaxRequests = cmp.Or(cfg.MaxRequests, requestsUsual)
 	cfg.MetricsSemaphores = max(0, cmp.Or(cfg.MetricsSemaphores, metricNamesUsual))
+	cfg.deriveQuotas()
 	origins, err := readOrigins(cfg.AllowOrigins)
 	if err != nil {
 		return nil, err
 	}
 	s := &Server{
-		cfg: cfg, log: cfg.Log, id: rand.Text(), origins: origins, events: newEvents(), gate: gate{max: cfg.MaxConnections},
+		cfg: cfg, log: cfg.Log, id: rand.Text(), origins: origins, events: newEvents(),
 		asking: crowd{of: map[string]int{}},
 		opened: make(chan struct{}), led: make(chan struct{}), draining: make(chan struct{}),
 	}
+	s.gate.quota.Limit = cfg.MaxConnections
 	if cfg.TLS != nil {
 		if s.linkTLS, err = newLinkCertificate(); err != nil {
 			return nil, err
@@ -394,6 +397,9 @@ func (s *Server) endpoint(scope string, h handler) echo.HandlerFunc {
 			return err
 		}
 		w.(*answer).who = who
+		if err := s.admitConnection(w, r, who, scope); err != nil {
+			return err
+		}
 		if scope == scopeLease {
 			if err := s.asking.enter(who.Name, s.cfg.MaxRequests); err != nil {
 				return err

@@ -68,7 +68,10 @@ func (s *State) Put(now time.Duration, at time.Time, name string, d Definition, 
 			return Semaphore{}, false, err
 		}
 		sem = s.newSemaphore(name, d)
-		sem.declared, sem.changedAt, sem.changedBy = true, at, by
+		if err := s.memory.CheckMemory(by, sem.footprint()); err != nil {
+			return Semaphore{}, false, err
+		}
+		sem.declared, sem.changedAt, sem.changedBy, sem.creator = true, at, by, by
 		s.add(sem)
 		return s.inspect(sem), true, nil
 	}
@@ -86,7 +89,7 @@ func (s *State) Put(now time.Duration, at time.Time, name string, d Definition, 
 	}
 	if !sem.declared {
 		sem.declared, sem.template, sem.orphaned = true, "", false
-		s.created--
+		sem.created.Release()
 	}
 	sem.rev++
 	sem.changedAt, sem.changedBy = at, by
@@ -121,6 +124,7 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 		}
 	}
 	sem.def = d
+	sem.memory.resize(sem.footprint())
 	sem.pool.define(d.limits())
 	sem.budgets.define(s.now, &d, s.emptied)
 	if regroup {
@@ -179,7 +183,7 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 	}
 	if sem.declared && !breaking && (sem.busy() || sem.budgets.fullAt() > s.now) && s.templates.match(name) != nil {
 		sem.declared, sem.generation = false, -1
-		s.created++
+		sem.created = s.created.Charge(sem.creator, 1)
 		s.applyTemplates(sem)
 		return nil
 	}

@@ -40,9 +40,10 @@ var (
 	ErrWeight           = &Error{Kind: "weight_exceeds_limit"}
 	ErrTooManyWaiters   = &Error{Kind: "too_many_waiters"}
 	ErrTooMany          = &Error{Kind: "too_many_semaphores"}
-	ErrSuperseded       = &Error{Kind: "superseded"}     // the same request was made again, or another of its group, and took over
-	ErrKeyReused        = &Error{Kind: "key_reused"}     // with other parameters
-	ErrReleased         = &Error{Kind: "lease_released"} // likewise of a request whose key's lease was
+	ErrOverloaded       = &Error{Kind: "too_many_requests"} // see Quota
+	ErrSuperseded       = &Error{Kind: "superseded"}        // the same request was made again, or another of its group, and took over
+	ErrKeyReused        = &Error{Kind: "key_reused"}        // with other parameters
+	ErrReleased         = &Error{Kind: "lease_released"}    // likewise of a request whose key's lease was
 	ErrBroken           = &Error{Kind: "lease_broken"}
 	ErrExpired          = &Error{Kind: "lease_expired"}
 	ErrMoved            = &Error{Kind: "lease_moved"} // it was attached elsewhere since

@@ -38,6 +38,9 @@ func (s *State) grant(r *request) {
 	}
 	s.stop(&r.place.timeout)
 	r.state, r.place, r.attributes = stateHeld, nil, keptAttributes(r.attributes)
+	if !l.Kept { // else its replica still has the whole request
+		r.memory.resize(r.footprint())
+	}
 	s.leases.Set(l.Fence, r)
 	s.count(l.TTL, 1)
 	s.schedule(r)
@@ -219,6 +222,7 @@ func (s *State) fade(r *request) {
 		s.remove(r)
 	} else if r.how != broken { // a repeated Break is answered as the first
 		r.lease, r.semaphores, r.cooling, r.attributes = nil, nil, nil, nil
+		r.memory.resize(r.footprint())
 	}
 }
 

@@ -17,6 +17,10 @@ type semaphore struct {
 	changedBy string
 	recorded
 
+	creator string // the user whom it is charged to
+	memory  Charge
+	created Charge // unless it is declared
+
 	template   string        // the pattern that def is from
 	generation int64         // of the templates that it follows
 	orphaned   bool          // no template matches it any more
@@ -100,8 +104,9 @@ func (sem *semaphore) nextCool() time.Duration {
 // add makes a semaphore part of the state.
 func (s *State) add(sem *semaphore) {
 	s.semaphores.Set(sem.name, sem)
+	sem.memory = s.memory.Charge(sem.creator, sem.footprint())
 	if !sem.declared {
-		s.created++
+		sem.created = s.created.Charge(sem.creator, 1)
 	}
 	sem.usedAt, sem.activeAt = s.now, s.now
 	sem.due.ring = func() { s.expire(sem) }
@@ -162,9 +167,8 @@ func (s *State) dropIfUnused(sem *semaphore) {
 func (s *State) drop(sem *semaphore) {
 	s.stop(&sem.due)
 	s.semaphores.Delete(sem.name)
-	if !sem.declared {
-		s.created--
-	}
+	sem.memory.Release()
+	sem.created.Release()
 	s.templates.evictable.Delete(sem)
 	s.changeUsage(sem)
 	s.changeSemaphore(sem)

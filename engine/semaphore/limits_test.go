@@ -100,7 +100,7 @@ func TestBucketsAreExact(t *testing.T) {
 func TestATemplateChangeHoldsAtOnceAndIsWrittenInSlices(t *testing.T) {
 	t.Parallel()
 	w := newScripted()
-	w.maxCreated = 10_000
+	w.created.Limit = 10_000
 	w.do(t, "template * limit=2", "y1: acquire y", "y2: acquire y", "y3: acquire y wait=1h", "z1: acquire z")
 	for i := range 4 * sliceMax {
 		w.do(t, fmt.Sprintf("%d: acquire cust/%d", i, i))

@@ -147,7 +147,7 @@ func (s *State) restoreSemaphore(name, value string) error {
 	}
 	sem := s.newSemaphore(name, record.Definition)
 	sem.rev, sem.declared, sem.changedAt, sem.changedBy = record.Rev, record.Declared, record.ChangedAt, record.ChangedBy
-	sem.template, sem.pool = record.Template, pool{free: everySlot()}
+	sem.creator, sem.template, sem.pool = record.Creator, record.Template, pool{free: everySlot()}
 	s.add(sem)
 	sem.written, sem.lined, sem.pool.names = true, record.Lined, record.SlotNames
 	if sem.lined {
@@ -205,6 +205,7 @@ func (s *State) restoreLease(id, value string) error {
 	if len(record.Permits) > 0 {
 		s.restorePermits(r, &record)
 	}
+	r.memory = s.memory.Charge(cmp.Or(record.Holder.Principal, record.Principal), r.footprint())
 	return nil
 }
 

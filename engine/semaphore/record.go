@@ -33,6 +33,7 @@ type semaphoreRecord struct {
 	Lined      bool       `json:"l,omitempty"`
 	Template   string     `json:"p,omitempty"`
 	SlotNames  []string   `json:"n,omitempty"` // pool.names
+	Creator    string     `json:"c,omitempty"` // a leader of format 2 may erase it
 }
 
 // usageRecord is what grants change of a semaphore. It is apart, so that they do not write the definition.
@@ -163,7 +164,7 @@ func (s *State) records() []Change {
 	for _, sem := range c.semaphores {
 		value := ""
 		if now, _ := s.semaphores.Get(sem.name); now == sem {
-			value = s.encode(semaphoreRecord{sem.def, sem.rev, sem.declared, sem.changedAt, sem.changedBy, sem.lined, sem.template, sem.pool.names})
+			value = s.encode(semaphoreRecord{sem.def, sem.rev, sem.declared, sem.changedAt, sem.changedBy, sem.lined, sem.template, sem.pool.names, sem.creator})
 		}
 		sem.write(c, semaphorePrefix+sem.name, value)
 	}

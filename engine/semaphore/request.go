@@ -25,6 +25,7 @@ type request struct {
 	state     requestState
 	revocable bool // see Acquire.Revocable
 	recorded
+	memory Charge
 
 	id            string            // of the lease
 	caller        string            // the ID of the latest call for it, which hears the events
@@ -83,8 +84,9 @@ func (s *State) Acquire(now time.Duration, a Acquire) (weigh bool) {
 		s.again(r, &a)
 		return false
 	}
-	if err == nil && a.Arrival == 0 {
-		err = s.refusal
+	size := a.Footprint()
+	if err == nil {
+		err = s.admit(&a, size)
 	}
 	var semaphores []*semaphore
 	if err == nil {
@@ -106,10 +108,13 @@ func (s *State) Acquire(now time.Duration, a Acquire) (weigh bool) {
 	for _, sem := range semaphores {
 		sem.usedAt = s.now
 		if sem.due.ring == nil { // it is new
+			sem.creator = a.Holder.Principal
 			s.add(sem)
 		}
 	}
-	if r = s.newRequest(&a, semaphores); s.supersede(r) {
+	r = s.newRequest(&a, semaphores)
+	r.memory = s.memory.Charge(a.Holder.Principal, size)
+	if s.supersede(r) {
 		s.begin(r, a.Wait)
 	}
 	return false
@@ -176,10 +181,8 @@ func (s *State) wanted(a *Acquire) ([]*semaphore, *Error) {
 		}
 		found[i] = sem
 	}
-	for made > 0 && s.created+made > s.maxCreated {
-		if !s.evict(found) {
-			return nil, &Error{Kind: ErrTooMany.Kind, Detail: fmt.Sprintf("at most %d semaphores may be created on use; unused ones disappear after %v", s.maxCreated, UnusedKept)}
-		}
+	if err := s.makeRoomForSemaphores(a.Holder.Principal, made, found); err != nil {
+		return nil, err
 	}
 	return found, checkTTL(a.TTL, found)
 }
@@ -427,6 +430,7 @@ func (s *State) remove(r *request) {
 	if r.place != nil {
 		s.stop(&r.place.timeout)
 	}
+	r.memory.Release()
 	delete(s.requests, r.id)
 	delete(s.requests, r.caller)
 	s.freeKey(r)

@@ -13,16 +13,18 @@ import (
 //
 // What a call changes and whom it concerns is collected for Take. Each call first does what has become due, see Expire.
 type State struct {
-	now        time.Duration // the latest that a call has told
-	rest       time.Duration // nothing is granted before
-	loaded     time.Duration // when this leader began
-	emptied    time.Duration // see EmptyBudgets; 0: never
-	refusal    *Error        // see RefuseNew
-	maxCreated int
-	format     int
+	now     time.Duration // the latest that a call has told
+	rest    time.Duration // nothing is granted before
+	loaded  time.Duration // when this leader began
+	emptied time.Duration // see EmptyBudgets; 0: never
+	format  int
+
+	memory      Quota  // estimated bytes
+	created     Quota  // semaphores that were created on use
+	refusal     *Error // see RefuseNew
+	refusalSize int    // of memory, when refusal was set
 
 	semaphores btree.Map[string, *semaphore]
-	created    int                 // how many semaphores were created on use
 	requests   map[string]*request // by the ID of the lease, and by that of the latest call
 	keys       map[key]*request    // of those that have a key
 	groups     map[groupKey]*group
@@ -45,10 +47,10 @@ type State struct {
 	restOver alarm
 }
 
-// New returns a state without semaphores. maxCreated bounds how many may be created on use.
+// New returns a state without semaphores. maxCreated is the limit of the Quota of those created on use.
 func New(maxCreated int) *State {
 	s := &State{
-		maxCreated: maxCreated,
+		created:    Quota{Limit: maxCreated},
 		requests:   map[string]*request{},
 		keys:       map[key]*request{},
 		format:     3,
@@ -90,9 +92,6 @@ func (s *State) Rest(until time.Duration) {
 	s.stop(&s.restOver)
 	s.wake(&s.restOver, until)
 }
-
-// RefuseNew has requests fail with err that have not waited before; nil ends that.
-func (s *State) RefuseNew(err *Error) { s.refusal = err }
 
 func (s *State) resting() time.Duration { return max(0, s.rest-s.now) }
 

@@ -278,7 +278,7 @@ func (w *watched) end() {
 	w.hear()
 	delete(w.records, fenceKey)
 	delete(w.records, longestKey)
-	if n := len(w.requests) + len(w.keys) + len(w.groups) + len(w.lanes) + len(w.tombstones.index) + w.leases.Len() + w.alarms.Len() + w.ttls.Len() + len(w.State.ended) + len(w.records) + w.created; n > 0 {
+	if n := len(w.requests) + len(w.keys) + len(w.groups) + len(w.lanes) + len(w.tombstones.index) + w.leases.Len() + w.alarms.Len() + w.ttls.Len() + len(w.State.ended) + len(w.records) + w.created.used + len(w.memory.byUser); n > 0 {
 		w.Errorf("left: %v, %v, %d leases, %d alarms, %v", w.requests, w.keys, w.leases.Len(), w.alarms.Len(), w.records)
 	}
 }

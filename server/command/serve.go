@@ -27,6 +27,7 @@ import (
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/memlimit"
 	"github.com/permitd/permitd/web"
 )
 
@@ -147,7 +148,7 @@ func (s *serving) serve(ctx context.Context, stdout, stderr io.Writer) (err erro
 	}
 	cfg := server.Config{
 		Version: Version, Log: log, LocalOnly: !s.insecure && s.tokens == "", AllowHosts: s.hosts, AllowOrigins: s.origins, Web: web.Handler(),
-		LogRequests: s.logRequests,
+		LogRequests: s.logRequests, MemoryLimit: memlimit.Apply(),
 	}
 	if cfg.TrustedProxies, err = prefixes(s.proxies); err != nil {
 		return err

@@ -1,0 +1,32 @@
+package engine
+
+import (
+	"context"
+	"time"
+
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+// Every command that a client causes is charged to clients.memory or clients.pending until it is answered. That bounds all queues on
+// its way: the calls of its replica, the connection to the leader, the inbox, the policy workers and the uncommitted batches.
+const (
+	pendingMax = 100_000 // unanswered renewals, releases and attachments of one replica
+	answersMax = 500_000 // unsent, before the leader cuts a replica off; it reconnects and asks again
+)
+
+var errBacklog = &Error{Kind: semaphore.ErrOverloaded.Kind, Detail: "too many renewals and releases are under way; try again in a second"}
+
+// Quotas returns the use of "memory", in estimated bytes, and of "semaphores" that are created on use. A replica that does not
+// lead returns only the memory of its own clients' requests.
+func (e *Engine) Quotas(ctx context.Context) map[string]semaphore.QuotaStatus {
+	quotas, err := do(ctx, e, false, func(l *leader, _ time.Duration) (map[string]semaphore.QuotaStatus, error) {
+		memory, semaphores := l.state.Quotas()
+		return map[string]semaphore.QuotaStatus{"memory": memory, "semaphores": semaphores}, nil
+	})
+	if err == nil {
+		return quotas
+	}
+	e.clients.mu.Lock()
+	defer e.clients.mu.Unlock()
+	return map[string]semaphore.QuotaStatus{"memory": e.clients.memory.Status()}
+}

@@ -1,0 +1,113 @@
+package engine
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+func askAs(e *Engine, user string, a Acquire) (client, Event) {
+	a.Holder.Principal, a.TTL = user, 10*time.Minute
+	c := ask(e, a, false)
+	return c, <-c.events
+}
+
+func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
+	for name, test := range map[string]struct {
+		request func(i int) Acquire
+		want    error
+	}{
+		"leases": {func(int) Acquire { a := one("bug", 0); a.Limit = 9999; return a }, semaphore.ErrOverloaded},
+		"waiters": {func(int) Acquire {
+			a := one("bug", time.Minute)
+			a.Attributes = map[string]string{"a": strings.Repeat("x", 1000)}
+			return a
+		}, semaphore.ErrOverloaded},
+		"semaphores": {func(i int) Acquire { return one(fmt.Sprint("bug", i), 0) }, semaphore.ErrTooMany},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n, nodes, cfg := newNetwork(), memories(3), Config{Now: since(), MaxBytes: 200_000, MaxSemaphores: 40}
+				leader, follower := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
+				_, first := askAs(follower, "bug", test.request(0))
+				var admitted []client
+				for i := 1; i < 200; i++ {
+					if c, e := askAs(follower, "bug", test.request(i)); e.Failed == nil {
+						admitted = append(admitted, c)
+					}
+				}
+				check := func(when string) {
+					if _, e := askAs(follower, "bug", test.request(200)); !errors.Is(e.Failed, test.want) || len(admitted) < 39 {
+						t.Errorf("%s, after %d requests: %+v", when, len(admitted), e)
+					}
+					if _, e := askAs(follower, "other", one(when, 0)); e.Granted == nil {
+						t.Errorf("%s, another user: %+v", when, e)
+					}
+					if _, err := follower.Renew(t.Context(), "", first.Granted.Secret, 0); err != nil {
+						t.Error(when, err)
+					}
+				}
+				check("before")
+				leader.Close()
+				time.Sleep(10 * time.Second)
+				check("after")
+				for _, c := range admitted {
+					for len(c.events) > 0 {
+						if e := <-c.events; e.Waiting == nil {
+							t.Fatalf("a waiter lost its place: %+v", e)
+						}
+					}
+				}
+				time.Sleep(75 * time.Minute)
+				if q := follower.Quotas(t.Context()); q["memory"].Used+q["semaphores"].Used+follower.clients.memory.Used()+follower.clients.pending.Used() != 0 {
+					t.Errorf("still charged when all has expired: %+v", q)
+				}
+			})
+		})
+	}
+}
+
+func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := open(t, Config{MaxBytes: 100_000})
+		flooded, other := ask(e, one("a", 0), false).granted(t), ask(e, one("b", 0), false).granted(t)
+		e.clients.pending.Limit = 40
+		working, stalled := e.clients.link, &sentTo{}
+		e.clients.connect(stalled, e.clients.term)
+		for range 200 {
+			ask(e, one("a", time.Minute), true).Cancel()
+			e.RenewThen("", flooded.Secret, 0, func(Lease, error) {})
+		}
+		if n := stalled.commands.Load(); n > 2*50+40 {
+			t.Errorf("%d commands are queued", n)
+		}
+		renewed := make(chan error, 1)
+		e.RenewThen("", other.Secret, 0, func(_ Lease, err error) { renewed <- err })
+		e.clients.connect(working, e.clients.term)
+		if err := <-renewed; err != nil {
+			t.Error("another lease:", err)
+		}
+		if synctest.Wait(); e.clients.memory.Used()+e.clients.pending.Used() != 0 {
+			t.Error("answered commands are still charged")
+		}
+	})
+}
+
+func TestAReplicaThatDoesNotReadItsAnswersIsCutOff(t *testing.T) {
+	synctest.Test(t, func(*testing.T) {
+		p := &pipe{done: make(chan struct{}), close: &sync.Once{}}
+		s, answers := newSender(p), make([]answer, 1000)
+		defer s.close()
+		for range answersMax/len(answers) + 2 {
+			s.answer(answers)
+			synctest.Wait()
+		}
+		<-p.done // or the test fails as a deadlock
+	})
+}

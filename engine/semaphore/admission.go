@@ -1,0 +1,127 @@
+package semaphore
+
+import "fmt"
+
+// Estimates of live memory in bytes, over all layers of a server. engine/RATIONALE.md says why it is not measured.
+const (
+	requestBytes   = 1000
+	endedBytes     = 500      // a request of which only the end is remembered
+	wantBytes      = 200      // for each semaphore of a request
+	callBytes      = 800      // while a replica waits for the grant, or renews the lease
+	handlerBytes   = 36 << 10 // the same with an HTTP connection of its own
+	mapBytes       = 300
+	entryBytes     = 80 // of a map or a list, without its text
+	semaphoreBytes = 1400
+)
+
+// Footprint estimates the bytes of a server's memory that the request takes while it waits, or a connection keeps its lease.
+func (a *Acquire) Footprint() int {
+	n := requestBytes + a.Holder.callFootprint() + 2*(len(a.Key)+len(a.Holder.Name)+len(a.Supersede)) + attributesFootprint(a.Attributes)
+	for _, want := range a.Wants {
+		n += wantBytes + len(want.Semaphore)
+	}
+	for name := range a.Cost {
+		n += entryBytes + len(name)
+	}
+	if a.Create != nil {
+		n += a.Create.footprint()
+	}
+	return n
+}
+
+func (h *Holder) callFootprint() int {
+	if h.Via == "http" || h.Via == "hold" {
+		return handlerBytes
+	}
+	return callBytes
+}
+
+func attributesFootprint(attributes map[string]string) int {
+	if len(attributes) == 0 {
+		return 0
+	}
+	n := mapBytes
+	for name, value := range attributes {
+		n += entryBytes + len(name) + len(value)
+	}
+	return n
+}
+
+// footprint is that of a request which was granted. Its texts are in its record, too.
+func (r *request) footprint() int {
+	if r.lease == nil {
+		return endedBytes
+	}
+	n := requestBytes + 2*(len(r.key.name)+len(r.lease.Holder.Name)+attributesFootprint(r.attributes))
+	for i := range r.lease.Permits {
+		p := &r.lease.Permits[i]
+		n += wantBytes + len(p.Semaphore) + entryBytes*(len(p.Cost)+len(p.SlotNames))
+	}
+	if r.lease.Kept {
+		n += r.lease.Holder.callFootprint()
+	}
+	return n
+}
+
+func (d *Definition) footprint() int {
+	l := d.limits()
+	return semaphoreBytes + 2*(len(d.Description)+len(d.Policy.Config)+len(d.Shadow.Config)) +
+		2*entryBytes*(len(l.Budgets)+len(l.ShareOverrides)+len(l.Slots)+len(l.DisabledSlots))
+}
+
+func (sem *semaphore) footprint() int { return 2*len(sem.name) + sem.def.footprint() }
+
+// LimitMemory sets the limit of the Quota for the estimated bytes of waiters, leases and semaphores; 0: none. New ones that it does
+// not admit fail with ErrOverloaded.
+func (s *State) LimitMemory(bytes int) { s.memory.Limit = bytes }
+
+// Quotas returns the estimated bytes in use, and the number of semaphores that were created on use.
+func (s *State) Quotas() (memory, semaphores QuotaStatus) {
+	return s.memory.Status(), s.created.Status()
+}
+
+// RefuseNew has requests fail with err that have not waited before; nil ends that. Light users still get the reserve of a Quota
+// whose limit is the size of the state when the refusals began.
+func (s *State) RefuseNew(err *Error) {
+	if s.refusal == nil {
+		s.refusalSize = s.memory.used
+	}
+	s.refusal = err
+}
+
+// admit returns an error unless there is room for a new request of size bytes.
+func (s *State) admit(a *Acquire, size int) *Error {
+	user, q := a.Holder.Principal, &s.memory
+	if s.refusal != nil && a.Arrival == 0 && !fitsReserve(s.refusalSize, max(q.used, s.refusalSize)+size, q.byUser[user]) {
+		return s.refusal
+	}
+	if a.Told == Never && q.used+size <= q.Ceiling() { // an earlier leader admitted it
+		return nil
+	}
+	return q.CheckMemory(user, size)
+}
+
+// CheckMemory is Admits for a quota of bytes. It returns nil, or an ErrOverloaded that says how much the user has.
+func (q *Quota) CheckMemory(user string, bytes int) *Error {
+	if q.Admits(user, bytes) {
+		return nil
+	}
+	return &Error{Kind: ErrOverloaded.Kind, Detail: fmt.Sprintf(
+		"the server is near its memory limit, and the waiters, leases and semaphores of %q take %d%% of what is in use; release some, or try again later",
+		user, 100*int64(q.byUser[user])/int64(max(1, q.used)))}
+}
+
+// makeRoomForSemaphores returns an error unless user may create n semaphores on use. It evicts idle ones of templates first.
+func (s *State) makeRoomForSemaphores(user string, n int, needed []*semaphore) *Error {
+	q := &s.created
+	for n > 0 && q.used+n > q.Limit {
+		if s.evict(needed) {
+			continue
+		}
+		if fitsReserve(q.Limit, q.used+n, q.byUser[user]) {
+			break
+		}
+		return &Error{Kind: ErrTooMany.Kind, Detail: fmt.Sprintf("at most %d semaphores may be created on use; unused ones disappear after %v", q.Limit, UnusedKept)}
+	}
+	return nil
+}

@@ -1,0 +1,182 @@
+package server
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	rules "github.com/permitd/permitd/engine/semaphore"
+)
+
+// Limits of connections.
+const (
+	connectionsUsual = 20_000
+	filesAside       = 100 // open files that are not connections of clients
+	spareMax         = 16  // connections beyond the limit and its reserve that are open at once
+)
+
+// gate counts connections by user, those of lease channels included, which net/http no longer knows. Beyond the limit a new
+// connection is spare until a request shows whose it is. When there are too many of these, the oldest is closed, so that silent
+// connections cannot lock others out.
+type gate struct {
+	mu    sync.Mutex // guards what follows
+	quota rules.Quota
+	spare []*conn // the oldest first
+}
+
+// conn is a connection of a client.
+type conn struct {
+	net.Conn
+	gate   *gate
+	silent atomic.Bool // it ended because the client did not answer any more
+
+	// What follows is guarded by gate.mu.
+	user          string       // of its last request
+	charge        rules.Charge // none while it is spare
+	spare, closed bool
+}
+
+func (c *conn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if err != nil && errors.Is(err, syscall.ETIMEDOUT) {
+		c.silent.Store(true)
+	}
+	return n, err
+}
+
+type gatedListener struct {
+	net.Listener
+	gate *gate
+}
+
+func (g *gate) listener(l net.Listener) net.Listener {
+	return &gatedListener{l, g}
+}
+
+func (l *gatedListener) Accept() (net.Conn, error) {
+	inner, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	limitSilence(inner)
+	return l.gate.enter(inner), nil
+}
+
+func (g *gate) enter(inner net.Conn) *conn {
+	c := &conn{Conn: inner, gate: g, user: nobody.Name}
+	var oldest *conn
+	g.mu.Lock()
+	if g.quota.Used() < g.quota.Limit {
+		c.charge = g.quota.Charge(c.user, 1)
+	} else {
+		c.spare, g.spare = true, append(g.spare, c)
+	}
+	if len(g.spare) > spareMax+max(0, g.quota.Ceiling()-g.quota.Used()) {
+		oldest = g.spare[0]
+	}
+	g.mu.Unlock()
+	if oldest != nil {
+		_ = oldest.Close()
+	}
+	return c
+}
+
+// assign counts c for a user, and reports whether the quota admits that; with force it does. A proxy may use one connection for many
+// users in turn. c may be nil.
+func (c *conn) assign(user string, force bool) bool {
+	if c == nil {
+		return true
+	}
+	g := c.gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if c.closed || !c.spare && c.user == user {
+		return true
+	}
+	added := 0
+	if c.spare {
+		added = 1
+	}
+	if !force && !g.quota.Admits(user, added) {
+		return false
+	}
+	g.remove(c)
+	c.user, c.charge = user, g.quota.Charge(user, 1)
+	return true
+}
+
+// remove stops counting c. mu is held.
+func (g *gate) remove(c *conn) {
+	c.charge.Release()
+	if c.spare {
+		c.spare, g.spare = false, slices.DeleteFunc(g.spare, func(other *conn) bool { return other == c })
+	}
+}
+
+func (c *conn) Close() error {
+	c.gate.mu.Lock()
+	c.closed = true
+	c.gate.remove(c)
+	c.gate.mu.Unlock()
+	return c.Conn.Close()
+}
+
+type connKey struct{}
+
+// withConn is http.Server.ConnContext: requests know their connection.
+func withConn(ctx context.Context, c net.Conn) context.Context {
+	if overTLS, ok := c.(*tls.Conn); ok {
+		c = overTLS.NetConn()
+	}
+	return context.WithValue(ctx, connKey{}, c)
+}
+
+// connOf returns the connection of a request; nil in tests without one.
+func connOf(r *http.Request) *conn {
+	c, _ := r.Context().Value(connKey{}).(*conn)
+	return c
+}
+
+// tcpState says which halves of a connection are still open.
+type tcpState int
+
+const (
+	tcpOpen       tcpState = iota
+	tcpHalfClosed          // the client sends no more: it closed its sending half, or all
+	tcpClosed
+)
+
+// gone reports whether the client of a waiting request has left. The request's context cannot be used: it ends when a client closes
+// only its sending half, and it does not end at all once a second request has come over the same connection (golang/go 20617). A client
+// that has left looks like one that has closed its sending half, until something is sent to it, which is what probe does. In HTTP/1.0,
+// which nginx uses by default, nothing can be sent before the answer, so a client that closes its sending half is taken to have left.
+func gone(r *http.Request, probe func()) bool {
+	c := connOf(r)
+	if c == nil {
+		return r.Context().Err() != nil
+	}
+	switch c.state(r.Context().Err() != nil) {
+	case tcpOpen:
+		return false
+	case tcpClosed:
+		return true
+	}
+	if !r.ProtoAtLeast(1, 1) {
+		return true
+	}
+	probe()
+	for pause := time.Millisecond; pause < 100*time.Millisecond; pause *= 2 { // until the client's kernel has answered
+		time.Sleep(pause)
+		if c.state(true) == tcpClosed {
+			return true
+		}
+	}
+	return false
+}
