@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/gorilla/websocket"
+	fastjson "github.com/segmentio/encoding/json"
 
 	"github.com/permitd/permitd/server/internal/batch"
 )
@@ -38,16 +39,19 @@ func (h batchHijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 }
 
 // messageBuffer holds the text of one message.
-type messageBuffer struct {
-	bytes.Buffer
-	encoder *json.Encoder // writes to Buffer
-}
+type messageBuffer struct{ bytes.Buffer }
 
-var messageBuffers = sync.Pool{New: func() any {
-	b := &messageBuffer{}
-	b.encoder = json.NewEncoder(b)
-	return b
-}}
+var messageBuffers = sync.Pool{New: func() any { return &messageBuffer{*bytes.NewBuffer(make([]byte, 0, 2*bytes.MinRead))} }}
+
+// encode returns a message as JSON, valid until the next use of b. The two messages of every lease take the faster encoder, which
+// does not know omitzero.
+func (b *messageBuffer) encode(m any) ([]byte, error) {
+	switch m.(type) {
+	case grantedMessage, releasedMessage:
+		return fastjson.Append(b.AvailableBuffer(), m, fastjson.EscapeHTML|fastjson.SortMapKeys)
+	}
+	return json.Marshal(m)
+}
 
 func (b *messageBuffer) free() {
 	if b.Reset(); b.Cap() <= messageMax {
@@ -198,11 +202,10 @@ func (c *channel) writeAll(queue []any, ping bool, bye *closing) error {
 		if e, ok := m.(outgoing); ok {
 			m = c.server.message(&e.Event, e.ref, e.id)
 		}
-		buf.Reset()
-		err := buf.encoder.Encode(m)
+		text, err := buf.encode(m)
 		if err == nil {
 			socket.ExpectMore(i < len(queue)-1)
-			err = c.conn.WriteMessage(websocket.TextMessage, buf.Bytes()[:buf.Len()-1]) // without the newline
+			err = c.conn.WriteMessage(websocket.TextMessage, text)
 		}
 		if err != nil {
 			return err

@@ -40,7 +40,11 @@ type message struct {
 }
 
 func (m *message) decode(text []byte) error {
-	*m = message{}
+	permits := m.Permits
+	if len(permits) > 0 || permits == nil { // a lease may keep them. Left to itself, the decoder would make room for ten
+		permits = make([]Permits, 0, 1)
+	}
+	*m = message{Grant: Grant{Permits: permits}}
 	if _, err := json.Parse(text, m, json.DontMatchCaseInsensitiveStructFields); err != nil {
 		return fmt.Errorf("invalid message from the server: %w", err)
 	}

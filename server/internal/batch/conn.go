@@ -5,6 +5,7 @@ package batch
 import (
 	"net"
 	"sync"
+	"time"
 )
 
 const bufferSize = 16 << 10 // bytes: about 50 grants, and one TLS record
@@ -23,10 +24,11 @@ type Conn struct {
 	unread  []byte // of in
 	readErr error  // that came with unread
 
-	mu      sync.Mutex // guards what follows
-	more    bool
-	out     *buffer
-	pending []byte // begins in out
+	mu       sync.Mutex // guards what follows
+	deadline time.Time
+	more     bool
+	out      *buffer
+	pending  []byte // begins in out
 }
 
 func (c *Conn) Read(b []byte) (n int, err error) {
@@ -54,6 +56,17 @@ func (c *Conn) ExpectMore(more bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.more = more
+}
+
+// SetWriteDeadline skips a deadline that is set already, as it is for each further frame of a burst. It waits for a write under way.
+func (c *Conn) SetWriteDeadline(t time.Time) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.out != nil && t.Equal(c.deadline) {
+		return nil
+	}
+	c.deadline = t
+	return c.Conn.SetWriteDeadline(t)
 }
 
 func (c *Conn) Write(b []byte) (int, error) {
