@@ -110,6 +110,8 @@ tests:
       - {series: 'permitd_elections_total{instance="a",reason="unreachable"}', values: 0 1x99}
       - {series: 'permitd_recovery_remaining_seconds{instance="a"}', values: 3600-10x99}
       - {series: 'permitd_nodes_full{instance="a"}', values: 0 1 0 1 0 1 0}
+      - {series: 'permitd_quota_used{instance="a",resource="memory"}', values: 95x99}
+      - {series: 'permitd_quota_limit{instance="a",resource="memory"}', values: 100x99}
     promql_expr_test:
       - expr: *firing
         eval_time: 1m
@@ -118,6 +120,7 @@ tests:
           - {labels: '{alertname="PermitdLeaderReplaced"}', value: 1}
           - {labels: '{alertname="PermitdRecovering"}', value: 1}
           - {labels: '{alertname="PermitdNodesFull"}', value: 1}
+          - {labels: '{alertname="PermitdOverloaded"}', value: 1}
 
   - name: two stalled semaphores under one label page, and one that is only held long does not
     interval: 10s

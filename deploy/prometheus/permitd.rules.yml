@@ -45,6 +45,12 @@ groups:
         annotations:
           summary: Redis is at its maxmemory, and new leases are refused
           description: Raise `maxmemory` on all nodes, or see with `permitd ps` who holds so many leases.
+      - alert: PermitdOverloaded
+        expr: max by (resource) (permitd_quota_used / permitd_quota_limit) > 0.9
+        labels: {severity: ticket}
+        annotations:
+          summary: permitd is near its limit of {{ $labels.resource }}
+          description: The heaviest user is refused first; `permitd_quota_heaviest_user` names it.
       - alert: PermitdNoSpareNode
         expr: max(permitd_nodes_in_quorum) == (max(permitd_nodes_configured) + 1) / 2 and max(permitd_nodes_configured) > 1
         for: 2m

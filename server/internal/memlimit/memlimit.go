@@ -13,6 +13,15 @@ import (
 
 const unlimited = math.MaxInt64
 
+// rlimits count mappings, used or not. Of what the process has not mapped at its start, one of so many parts is set aside.
+var rlimits = []struct {
+	name, usage string
+	parts       int64
+}{
+	{"Max data size", "VmData:", 10},    // for gaps in the heap and thread stacks
+	{"Max address space", "VmSize:", 3}, // also for the file of the embedded store
+}
+
 // Apply lowers the garbage collector's limit (GOMEMLIMIT) to nine tenths of what the system allows, and returns the limit then in
 // force, in bytes; 0 if none is known. The system's limits are only known on Linux.
 func Apply() int {
@@ -33,11 +42,10 @@ func systemLimit(root fs.FS) int64 {
 	if kb, ok := numberAfter(root, "proc/meminfo", "MemTotal:"); ok {
 		limit = min(limit, kb<<10)
 	}
-	for rlimit, usage := range map[string]string{"Max address space": "VmSize:", "Max data size": "VmData:"} {
-		if bytes, ok := numberAfter(root, "proc/self/limits", rlimit); ok {
-			kb, _ := numberAfter(root, "proc/self/status", usage)
-			// These count mappings, used or not: what Go reserved at the start, gaps in the heap, thread stacks, the store's file.
-			limit = min(limit, max(bytes-kb<<10, 32<<20)/3*2)
+	for _, r := range rlimits {
+		if bytes, ok := numberAfter(root, "proc/self/limits", r.name); ok {
+			kb, _ := numberAfter(root, "proc/self/status", r.usage)
+			limit = min(limit, max(bytes-kb<<10, 32<<20)/r.parts*(r.parts-1))
 		}
 	}
 	return limit
