@@ -57,20 +57,26 @@ func (s *serving) readFormat1(ctx context.Context, nodes []engine.Node) (*format
 		return format1.ReadDirectory(s.data)
 	}
 	var clients []*redis.Client
+	var unreachable error
 	prefix, found := cmp.Or(s.prefix, "permitd"), false
 	for _, node := range nodes {
 		if node, ok := node.(*redisnode.Node); ok {
 			c := node.NewClient()
 			defer func() { _ = c.Close() }() // it only reads
 			has, err := format1.OnRedis(ctx, c, prefix)
-			if err != nil {
+			if isConnectionError(err) {
+				unreachable = fmt.Errorf("%s: %w", node.Name(), err)
+				continue
+			} else if err != nil {
 				return nil, fmt.Errorf("%s: %w", node.Name(), err)
 			}
 			clients, found = append(clients, c), found || has
 		}
 	}
 	switch {
-	case !found:
+	case unreachable != nil && (found || len(clients) <= len(nodes)/2):
+		return nil, unreachable
+	case !found: // all nodes have just voted, except those that `permitd nodes recover` gave up
 		return nil, nil
 	case !s.oldServersStopped:
 		return nil, errors.New("its servers would grant the same permits as this one: stop all of them, then start with --old-servers-stopped")

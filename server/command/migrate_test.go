@@ -1,0 +1,40 @@
+package command
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/redisnode"
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+)
+
+func TestEmptyNodesRecoverWithoutALostOneUnlessThereIsDataToMigrate(t *testing.T) {
+	t.Parallel()
+	lost := redistest.Start(t)
+	s := &serving{redis: []string{lost.Addr, redistest.Start(t).Addr, redistest.Start(t).Addr}, oldServersStopped: true}
+	lost.Kill()
+	nodes, err := s.redisNodes("--redis", s.redis, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	replica, err := quorum.Open(quorum.Config{Nodes: nodes, Hasty: true, Lead: func(*quorum.Reign) {}, Seed: s.migrateFormat1(nodes, slog.New(slog.DiscardHandler))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer replica.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	if err := replica.Recover(ctx, []string{lost.Addr}); err != nil {
+		t.Fatal(err)
+	}
+
+	admin := nodes[1].(*redisnode.Node).NewClient()
+	defer func() { _ = admin.Close() }()
+	admin.HSet(ctx, "permitd:node", "ever_ok", "1")
+	if _, err := s.readFormat1(ctx, nodes); !isConnectionError(err) {
+		t.Errorf("a migration must wait for all nodes: %v", err)
+	}
+}
