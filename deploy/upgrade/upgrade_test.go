@@ -231,3 +231,18 @@ func TestARestoreWaitsAndFencesGrow(t *testing.T) {
 	grants("--data", t.TempDir())
 	expect(t, 78, "check --data", "restore", "--data", t.TempDir())
 }
+
+func TestARestoreOutwaitsTheLeasesOfTheStoreThatItReplaces(t *testing.T) {
+	t.Parallel()
+	old, s := t.TempDir(), newServer(t)
+	s.restart(current, "--data", old)
+	expect(t, 0, "", "create", "db", "1", "--ttl-max", "1m", "--url", s.url)
+	for _, store := range [][]string{{"--data", t.TempDir()}, {"--redis", list(startRedis(t, 1)...)}} {
+		s.restart(current, store...)
+		expect(t, 0, "", "acquire", "created-later", "--limit", "1", "--ttl", "50m", "--url", s.url)
+		s.stop()
+		for range 2 { // as after an interruption
+			expect(t, 0, "nothing is granted for 50m", append([]string{"restore", filepath.Join(old, "permitd.db"), "--yes"}, store...)...)
+		}
+	}
+}

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strconv"
 	"time"
 
 	bolt "go.etcd.io/bbolt"
@@ -58,6 +59,8 @@ func ReadFile(path string) (quorum.Image, error) {
 		r, damage = j.record, cmp.Or(damage, err)
 	}
 	image := quorum.Image{Record: quorum.Record{Cluster: r.Cluster, Remembers: r.Whole, Promised: r.Promised, Last: r.Last}, State: states[r.State]}
+	longest, _ := strconv.ParseInt(image.State[quorum.KeyLongest], 10, 64) // none: 0
+	image.Record.Longest = time.Duration(longest) * time.Millisecond
 	if damage != nil {
 		return image, fmt.Errorf("%s: %w (%w)", path, quorum.ErrDamaged, damage)
 	}

@@ -16,6 +16,7 @@ type RestoreConfig struct {
 	Backup  *Image                                      // Restore changes it; nil: the best that Nodes have
 	Salvage bool                                        // without a sound state, take the entries that pass Check
 	Wait    func(state map[string]string) time.Duration // required: for how long nothing is granted
+	Longest time.Duration                               // the longest TTL in a store that Nodes replace; Wait sees it, and that of Nodes, in KeyLongest
 	Durable bool                                        // see Config
 	Check   func(key, value string) error               // required; see Config
 }
@@ -70,6 +71,12 @@ func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 		if err != nil {
 			return done, err
 		}
+	}
+	for _, m := range members {
+		cfg.Longest = max(cfg.Longest, m.record.Longest)
+	}
+	if cfg.Longest > duration(image.State[KeyLongest]) { // of a lease that was granted after the backup
+		image.State[KeyLongest] = milliseconds(cfg.Longest)
 	}
 	done.Wait = cfg.Wait(image.State)
 	delete(image.State, KeyRests)

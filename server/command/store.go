@@ -237,6 +237,8 @@ func (s *serving) restore(ctx context.Context, cfg quorum.RestoreConfig, out io.
 	var done quorum.Restored
 	var kept string
 	if len(s.redis) == 0 {
+		replaced, _ := localnode.ReadFile(localnode.Path(s.data)) // as far as it is readable
+		cfg.Longest = replaced.Record.Longest
 		kept, err = localnode.Replace(s.data, func(node *localnode.Node) (err error) {
 			cfg.Nodes = []engine.Node{node}
 			done, err = quorum.Restore(ctx, cfg)
