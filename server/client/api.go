@@ -42,6 +42,8 @@ type Binding struct {
 	OnFault   string `json:"on_fault,omitempty" yaml:"on_fault,omitempty"` // deny, allow_requested or unavailable; deny
 	Timeout   string `json:"timeout,omitempty" yaml:"timeout,omitempty"`   // 50 ms
 	Isolation string `json:"isolation,omitempty" yaml:"isolation,omitempty"`
+
+	Mode string `json:"mode,omitempty" yaml:"-"` // enforce or shadow, in requests only; kept from release 5a33b60: use Definition.Shadow
 }
 
 // Semaphore is a semaphore as the server tells of it.
@@ -75,6 +77,9 @@ type Status struct {
 	BackoffMS  int64    `json:"backoff_ms,omitempty"`  // nothing is granted for so long, because a holder asked for it
 	Blocked    Obstacle `json:"blocked,omitzero"`      // why the first waiter waits
 	ShareCount int      `json:"share_count,omitempty"` // shares that hold permits or wait
+
+	NextExpiryMS int64 `json:"next_expiry_ms,omitempty"` // Deprecated: use NextEndMS.
+	GrantingInMS int64 `json:"granting_in_ms,omitempty"` // Deprecated: use RestingMS.
 
 	*StatusDetail // nil without budgets, shares, and named or disabled slots
 }
@@ -222,6 +227,9 @@ type Node struct {
 	Since     time.Time `json:"since"`
 	Behind    int       `json:"behind"` // batches that it has not acknowledged
 	LatencyMS float64   `json:"latency_ms"`
+
+	Node    string `json:"node,omitempty"`    // Deprecated: use Name.
+	Warning string `json:"warning,omitempty"` // Deprecated: use Reason.
 }
 
 // Nodes reads the nodes as the leader sees them.

@@ -164,6 +164,9 @@ func (ch *channel) hear(text []byte) error {
 		}
 	case "granted":
 		if l != nil && !l.releasing { // or it will be released: the server has been told
+			if l.hold != nil && !l.granted {
+				_ = decode(text, l.hold) // it was decoded above
+			}
 			ch.grant(l, m)
 		}
 	case "renewed", "expiring":
@@ -228,6 +231,9 @@ func (ch *channel) resume(l *Lease, now time.Duration) {
 	}
 	m.Place, m.Wait = l.place, l.request.waitLeft(l.deadline-now).String()
 	text := encode(&m)
+	if l.hold != nil {
+		text = encode(l.hold.rewrite(m))
+	}
 	if err := checkSize(text); err != nil {
 		ch.answer(l, err)
 		ch.forget(l)

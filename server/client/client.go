@@ -45,6 +45,7 @@ type Config struct {
 	Token string       // none; white space around it is ignored
 	TLS   *tls.Config  // the system's certificate authorities
 	Log   *slog.Logger // gets a warning, at most every 30 s, while connections fail and are retried; slog.Default()
+	HTTP  *http.Client // one that uses TLS; without TLS, the lease channel takes that of its *http.Transport
 }
 
 // Client asks a server. It keeps one connection for all its leases, of which a server allows 10,000. Safe for concurrent use.
@@ -64,7 +65,11 @@ func New(cfg Config) (*Client, error) {
 		return nil, err
 	}
 	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: cfg.TLS, MaxIdleConnsPerHost: 100, IdleConnTimeout: time.Minute}
-	c := &Client{http: &http.Client{Transport: transport}, tls: cfg.TLS, log: cmp.Or(cfg.Log, slog.Default())}
+	c := &Client{http: cmp.Or(cfg.HTTP, &http.Client{Transport: transport}), tls: cfg.TLS, log: cmp.Or(cfg.Log, slog.Default())}
+	if t, ok := c.http.Transport.(*http.Transport); ok && c.tls == nil && t.TLSClientConfig != nil {
+		c.tls = t.TLSClientConfig.Clone()
+		c.tls.NextProtos = nil // a WebSocket needs HTTP/1.1
+	}
 	if err := c.servers.parse(cfg.URL, cfg.Token); err != nil {
 		return nil, err
 	}

@@ -25,6 +25,7 @@ const warnEvery = 30 * time.Second
 // connection is a WebSocket and what is to be sent over it.
 type connection struct {
 	ws      *websocket.Conn
+	welcome Welcome
 	socket  *batch.Conn   // below ws and TLS
 	budgets bool          // the server understands cost, used and backoff
 	more    chan struct{} // the queue is not empty
@@ -40,6 +41,12 @@ type connection struct {
 func (c *connection) abort(why error) {
 	c.aborted = cmp.Or(c.aborted, why)
 	_ = c.socket.Close() // the reader notices
+}
+
+func (c *connection) closeNormally() {
+	bye := websocket.FormatCloseMessage(websocket.CloseNormalClosure, "")
+	_ = c.ws.WriteControl(websocket.CloseMessage, bye, time.Time{}) // it is closed anyway
+	_ = c.ws.Close()
 }
 
 // run keeps a connection as long as there is something to hold or to ask for. It pauses only after every server has failed.
@@ -134,7 +141,10 @@ func (ch *channel) dial(server *endpoint, timeout time.Duration) (*connection, e
 		text, _ := io.ReadAll(response.Body) // the dialer has kept its first kilobyte
 		return nil, problemOf(response.StatusCode, text)
 	}
-	var welcome message
+	var welcome struct {
+		Welcome
+		Features []string `json:"features"`
+	}
 	if err == nil {
 		ws.SetReadLimit(answerMax)
 		err = ws.ReadJSON(&welcome)
@@ -145,7 +155,7 @@ func (ch *channel) dial(server *endpoint, timeout time.Duration) (*connection, e
 	if err != nil {
 		return nil, err
 	}
-	conn.ws, conn.budgets = ws, slices.Contains(welcome.Features, "budgets")
+	conn.ws, conn.welcome, conn.budgets = ws, welcome.Welcome, slices.Contains(welcome.Features, "budgets")
 	return conn, nil
 }
 
@@ -155,9 +165,7 @@ func (ch *channel) serve(conn *connection) error {
 	defer hangUp()
 	defer context.AfterFunc(ch.ctx, func() {
 		defer time.AfterFunc(time.Second, hangUp).Stop() // the writer may be stuck
-		bye := websocket.FormatCloseMessage(websocket.CloseNormalClosure, "")
-		_ = conn.ws.WriteControl(websocket.CloseMessage, bye, time.Time{}) // it is closed anyway
-		_ = conn.ws.Close()
+		conn.closeNormally()
 	})()
 	ch.work.Go(func() { ch.write(conn) })
 	ch.mu.Lock()

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"time"
 )
 
 // Errors for errors.Is. The details are in a *Problem or a *LostError, for errors.As.
@@ -62,6 +63,14 @@ type Problem struct {
 	Got   string `json:"got"`
 	Want  string `json:"want"`
 	Hint  string `json:"hint"`
+
+	Title       string        `json:"title,omitempty"`      // the status as text
+	RequestID   string        `json:"request_id,omitempty"` // of internal: the server's log has the cause under it
+	Requested   int           `json:"requested,omitempty"`  // of weight_exceeds_limit, like the next
+	Weight      int           `json:"weight,omitempty"`
+	Ticket      string        `json:"ticket,omitempty"`        // Place, for Ask.Ticket
+	PlaceKeptMS int64         `json:"place_kept_ms,omitempty"` // how long the request's key keeps its place
+	RetryAfter  time.Duration `json:"-"`                       // RetryAfterMS
 }
 
 func (p *Problem) Error() string {
@@ -113,6 +122,7 @@ func problemOf(status int, text []byte) *Problem {
 	if json.Unmarshal(text, p) != nil || p.Kind == "" {
 		p = &Problem{Kind: "unexpected", Detail: fmt.Sprintf("%d %s", status, http.StatusText(status))}
 	}
+	p.RetryAfter = time.Duration(p.RetryAfterMS) * time.Millisecond
 	if status != 0 { // else it came over the lease channel, and has its own
 		p.Status = status
 	}

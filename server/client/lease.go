@@ -84,6 +84,7 @@ type Grant struct {
 type Lease struct {
 	Grant   // as it was when it was granted
 	channel *channel
+	hold    *Hold // nil unless a Channel asked
 	request Request
 	name    string
 	ref     string
@@ -120,17 +121,21 @@ type Lease struct {
 // reached until then. Temporary failures are tried again as long as the request may wait. Others, such as a wrong token or an
 // untrusted certificate, are returned at once.
 func (c *Client) Acquire(ctx context.Context, semaphore string, r Request) (*Lease, error) {
+	return c.channel.acquire(ctx, semaphore, r, nil)
+}
+
+func (ch *channel) acquire(ctx context.Context, semaphore string, r Request, hold *Hold) (*Lease, error) {
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
 	if err := r.validate(semaphore); err != nil {
 		return nil, err
 	}
-	l := &Lease{channel: c.channel, name: semaphore, request: r, place: r.Place, answer: make(chan error, 1), done: make(chan struct{})}
+	l := &Lease{channel: ch, hold: hold, name: semaphore, request: r, place: r.Place, answer: make(chan error, 1), done: make(chan struct{})}
 	l.request.Key = cmp.Or(r.Key, rand.Text())
 	l.request.Wait = cmp.Or(r.Wait, waitMax)
 	l.ctx, l.cancel = context.WithCancelCause(ctx)
-	if err := c.channel.begin(l); err != nil {
+	if err := ch.begin(l); err != nil {
 		l.cancel(err)
 		return nil, err
 	}
@@ -142,7 +147,7 @@ func (c *Client) Acquire(ctx context.Context, semaphore string, r Request) (*Lea
 		}
 		return l, nil
 	case <-ctx.Done():
-		c.channel.giveBack(l)
+		ch.giveBack(l)
 		return nil, context.Cause(ctx)
 	}
 }

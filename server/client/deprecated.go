@@ -1,0 +1,279 @@
+package client
+
+// This file has the names of release 5a33b60 that no later release has given another meaning. web/docs/upgrading.md lists the others.
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"sync/atomic"
+	"time"
+)
+
+// Values of Problem.Kind.
+//
+// Deprecated: use errors.Is with ErrNoPermit, ErrLost or ErrUnavailable.
+const (
+	NoPermit     = "no_permit"
+	LeaseExpired = "lease_expired"
+	Draining     = "draining"
+)
+
+// Ask is a request over a Channel.
+//
+// Deprecated: use Request.
+type Ask struct {
+	Permits    int           // 1; or AllFree
+	Wait       time.Duration // 10 s; or NoWait
+	TTL        time.Duration // the semaphore's
+	Holder     string
+	Priority   int
+	Key        string
+	Ticket     string // of a Problem: resumes its place in line
+	Attributes map[string]string
+	Grace      time.Duration // ignored: a lease outlives a broken connection by its TTL
+	Create     *Definition   // creates the semaphore if there is none
+}
+
+// Welcome is a server's first message on a Channel.
+type Welcome struct {
+	Version   string   `json:"version"`
+	Replica   string   `json:"replica"`
+	Principal string   `json:"principal"`
+	Scopes    []string `json:"scopes"`
+}
+
+// Channel holds leases until it is closed. It reconnects by itself, and is safe for concurrent use.
+//
+// Deprecated: use Client.Acquire.
+type Channel struct {
+	channel *channel
+	welcome Welcome
+}
+
+// Dial checks that the server accepts a connection, and returns a Channel. A *Problem tells why it does not.
+//
+// Deprecated: use Client.Acquire.
+func (c *Client) Dial(ctx context.Context) (*Channel, error) {
+	server := c.servers.current.Load()
+	conn, err := (&channel{client: c, ctx: ctx}).dial(server, dialTimeMax)
+	if err != nil {
+		c.servers.skip(server)
+		return nil, cmp.Or(ctx.Err(), connectionError(server, err))
+	}
+	conn.closeNormally()
+	return &Channel{newChannel(c), conn.welcome}, nil
+}
+
+// Welcome returns what the server said to Dial.
+func (ch *Channel) Welcome() Welcome { return ch.welcome }
+
+// Close releases all leases of the channel. The error is always nil.
+func (ch *Channel) Close() error {
+	ch.channel.close()
+	return nil
+}
+
+// Done is closed by Close.
+func (ch *Channel) Done() <-chan struct{} { return ch.channel.ctx.Done() }
+
+// Err returns ErrClosed after Close, and nil before.
+func (ch *Channel) Err() error {
+	if ch.channel.ctx.Err() != nil {
+		return ErrClosed
+	}
+	return nil
+}
+
+// Acquire waits for permits. ctx bounds only the wait. Errors are those of Client.Acquire.
+func (ch *Channel) Acquire(ctx context.Context, semaphore string, ask Ask) (*Hold, error) {
+	r := Request{Permits: ask.Permits, Wait: ask.Wait, TTL: ask.TTL, Holder: ask.Holder, Priority: ask.Priority, Key: ask.Key, Attributes: ask.Attributes}
+	return ch.hold(ctx, semaphore, r, func(m acquireMessage) any {
+		if m.Place != "" {
+			ask.Ticket = ""
+		}
+		return struct {
+			acquireMessage
+			Create *Definition `json:"create,omitempty"`
+			Ticket string      `json:"ticket,omitempty"`
+		}{m, ask.Create, ask.Ticket}
+	})
+}
+
+// Attach takes over a lease that is held elsewhere; a *Problem tells that it has ended. The duration is ignored, like Ask.Grace.
+func (ch *Channel) Attach(ctx context.Context, semaphore, capability string, _ time.Duration) (*Hold, error) {
+	return ch.hold(ctx, semaphore, Request{}, func(m acquireMessage) any {
+		return map[string]string{"type": "attach", "ref": m.Ref, "semaphore": semaphore, "lease": capability, "grace": m.Grace}
+	})
+}
+
+func (ch *Channel) hold(ctx context.Context, semaphore string, r Request, rewrite func(acquireMessage) any) (*Hold, error) {
+	r.Wait = cmp.Or(r.Wait, grantWaitUsual)
+	h := &Hold{rewrite: rewrite, lost: make(chan struct{})}
+	waiting, cancel := context.WithCancel(context.Background())
+	stop := context.AfterFunc(ctx, cancel)
+	l, err := ch.channel.acquire(waiting, semaphore, r, h)
+	if !stop() {
+		if err == nil {
+			ch.channel.giveBack(l)
+		}
+		return nil, ctx.Err()
+	} else if err != nil {
+		return nil, err
+	}
+	h.lease, h.TTL = l, l.ttl()
+	h.Validity, h.RenewAfter = time.Duration(l.ValidityMS)*time.Millisecond, time.Duration(l.RenewAfterMS)*time.Millisecond
+	context.AfterFunc(l.ctx, func() {
+		if h.Reason() != "" {
+			close(h.lost)
+		}
+	})
+	return h, nil
+}
+
+// Hold is a lease of a Channel. The fields are as they were granted. It is safe for concurrent use.
+//
+// Deprecated: use Lease.
+type Hold struct {
+	Capability string `json:"lease"`
+	ID         string
+	Semaphore  string
+	Requested  int
+	Weight     int
+	Slots      string // "0-3,7"
+	Fence      int64
+	Holder     string
+	TTL        time.Duration
+	Validity   time.Duration
+	RenewAfter time.Duration
+	Replayed   bool // it was granted before this request
+	Policy     LeasePolicy
+
+	lease    *Lease
+	rewrite  func(acquireMessage) any // makes the message that asks for the lease
+	lost     chan struct{}
+	released atomic.Bool // before it was lost
+}
+
+// LeasePolicy is the policy that weighed a Hold; zero if none did.
+type LeasePolicy struct {
+	Name       string `json:"name"`
+	Generation int64  `json:"generation"`
+}
+
+// Lost is closed when the lease ends or is revoked, unless it was released before.
+func (h *Hold) Lost() <-chan struct{} { return h.lost }
+
+// Reason tells why the lease was lost; "" if it was not.
+func (h *Hold) Reason() string {
+	cause := context.Cause(h.lease.ctx)
+	if lost, ok := errors.AsType[*LostError](cause); ok {
+		return lost.Reason
+	} else if cause != nil && !h.released.Load() {
+		return "the connection ended"
+	}
+	return ""
+}
+
+// Valid returns how long the lease may still be trusted.
+func (h *Hold) Valid() time.Duration { return h.lease.Validity() }
+
+// Renew extends the lease to ttl from now; 0: by its TTL. The server renews it anyway.
+func (h *Hold) Renew(ctx context.Context, ttl time.Duration) error {
+	l, ch := h.lease, h.lease.channel
+	g, err := ch.client.Renew(ctx, l.Secret, ttl)
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	if err == nil && !l.final {
+		l.TTLMS, l.end = max(l.TTLMS, g.TTLMS), max(l.end, (&message{Grant: g}).end())
+		l.extend(ch, ch.now())
+	}
+	return err
+}
+
+// Close releases the lease in the background. The error is always nil.
+func (h *Hold) Close() error {
+	if h.lease.ctx.Err() == nil {
+		h.released.Store(true)
+	}
+	h.lease.channel.giveBack(h.lease)
+	return nil
+}
+
+// Release releases the lease and waits for the server's answer. It may be repeated, also after the lease was lost.
+func (h *Hold) Release(ctx context.Context) error {
+	_ = h.Close()
+	select {
+	case <-h.lease.done:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if err := h.lease.Release(); !errors.Is(err, ErrLost) {
+		return err
+	}
+	return nil
+}
+
+// ReleaseAllBut releases all but keep permits.
+func (h *Hold) ReleaseAllBut(ctx context.Context, keep int) error {
+	if keep == 0 {
+		return h.Release(ctx)
+	}
+	_, err := h.lease.channel.client.Release(ctx, h.lease.Secret, keep)
+	return err
+}
+
+// PolicyReport is a Report.
+//
+// Deprecated: use Report.
+type PolicyReport = Report
+
+// Policy reads a policy.
+func (c *Client) Policy(ctx context.Context, name string) (Policy, error) {
+	return answer[Policy](ctx, c, http.MethodGet, path("policies", name, "", nil), nil, nil)
+}
+
+// Evaluate is an invented request for EvaluatePolicy. Zero fields take the server's defaults.
+type Evaluate struct {
+	Requested  int               `json:"requested,omitempty"`
+	Limit      int               `json:"limit,omitempty"`
+	Available  *int              `json:"available,omitempty"`
+	Waiting    int               `json:"waiting,omitempty"`
+	Attributes map[string]string `json:"attributes,omitempty"`
+	Config     string            `json:"config,omitempty"`
+}
+
+// EvaluatePolicy returns a policy's decision as JSON, and grants nothing.
+func (c *Client) EvaluatePolicy(ctx context.Context, name string, e Evaluate) (json.RawMessage, error) {
+	return answer[json.RawMessage](ctx, c, http.MethodPost, path("policies", name, "/evaluate", nil), nil, e)
+}
+
+// Bind changes the fields of a semaphore's binding that b sets. Another policy does not inherit the configuration. nil removes
+// the policy and the shadow.
+//
+// Deprecated: use Patch.
+func (c *Client) Bind(ctx context.Context, semaphore string, b *Binding) (Semaphore, error) {
+	if b == nil {
+		return c.Patch(ctx, semaphore, map[string]any{"policy": nil, "shadow": nil})
+	}
+	s, err := c.Semaphore(ctx, semaphore)
+	if err != nil {
+		return s, err
+	}
+	d := s.Definition
+	old := cmp.Or(d.Policy, d.Shadow, &Binding{})
+	if b.Name != "" && b.Name != old.Name {
+		old.Config, old.Version = "", ""
+	}
+	next := &Binding{
+		Name: cmp.Or(b.Name, old.Name), Version: cmp.Or(b.Version, old.Version), Config: cmp.Or(b.Config, old.Config),
+		OnFault: cmp.Or(b.OnFault, old.OnFault), Timeout: cmp.Or(b.Timeout, old.Timeout), Isolation: cmp.Or(b.Isolation, old.Isolation), Mode: b.Mode,
+	}
+	if old == d.Shadow {
+		next.Mode, d.Shadow = cmp.Or(b.Mode, "shadow"), nil
+	}
+	d.Policy = next
+	return c.Put(ctx, semaphore, d, s.Rev)
+}

@@ -1,0 +1,62 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+func TestChannelsAndHoldsOfRelease5a33b60Work(t *testing.T) {
+	t.Parallel()
+	ctx, c := t.Context(), connect(t, start(t).addr)
+	dial := func() *client.Channel {
+		ch, err := c.Dial(ctx)
+		if err != nil || ch.Welcome().Principal != "anonymous" {
+			t.Fatal(ch, err)
+		}
+		t.Cleanup(func() { _ = ch.Close() })
+		return ch
+	}
+	ch, other := dial(), dial()
+	waiting, cancel := context.WithCancel(ctx)
+	h, err := ch.Acquire(waiting, "db", client.Ask{Permits: 3, Create: &client.Definition{Limit: 3, TTL: "2m"}})
+	cancel() // the lease outlives it
+	if err != nil || h.Semaphore != "db" || h.Weight != 3 || h.Slots != "0-2" || h.TTL != 2*time.Minute || h.Fence == 0 || h.Replayed {
+		t.Fatalf("%+v, %v", h, err)
+	}
+	if err := h.Renew(ctx, time.Hour); err != nil || h.Valid() < 3*time.Minute {
+		t.Error(h.Valid(), err)
+	}
+	if _, err := ch.Acquire(waiting, "db", client.Ask{Wait: time.Hour}); !errors.Is(err, context.Canceled) {
+		t.Error(err)
+	}
+	_, err = ch.Acquire(ctx, "db", client.Ask{Wait: 200 * time.Millisecond})
+	p, ok := errors.AsType[*client.Problem](err)
+	if !ok || p.Kind != client.NoPermit || p.Ticket == "" || p.RetryAfter == 0 {
+		t.Fatalf("%#v", err)
+	}
+	if err := h.ReleaseAllBut(ctx, 1); err != nil {
+		t.Error(err)
+	}
+	next, err := ch.Acquire(ctx, "db", client.Ask{Ticket: p.Ticket})
+	if err != nil || next.Release(ctx) != nil || next.Reason() != "" || h.Reason() != "" {
+		t.Fatalf("%+v, %v", next, err)
+	}
+
+	moved, err := other.Attach(ctx, "db", h.Capability, 0)
+	if err != nil || !moved.Replayed || moved.Weight != 1 {
+		t.Fatalf("%+v, %v", moved, err)
+	}
+	if <-h.Lost(); h.Reason() != "moved" {
+		t.Error(h.Reason())
+	}
+	_ = other.Close()
+	<-moved.Lost()
+	if <-other.Done(); !errors.Is(other.Err(), client.ErrClosed) || ch.Err() != nil {
+		t.Error(other.Err(), ch.Err())
+	}
+	await(t, c, "db", 0, 0)
+}
