@@ -54,6 +54,9 @@ type Config struct {
 	Log           *slog.Logger         // discarded
 
 	Seed func(context.Context) (map[string]string, error) // the records of a new cluster, see quorum.Config; none
+
+	// Ended is called on the leader for each semaphore of a lease whose end is committed. It must not block. None.
+	Ended func(HistoryEntry)
 }
 
 // Dial connects to the replica that announced itself so. The other side hands the connection to its Engine.Serve.

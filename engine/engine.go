@@ -63,6 +63,9 @@ func Open(cfg Config) (*Engine, error) {
 func (e *Engine) Close() {
 	e.clients.close()
 	e.stop()
+	if l := e.leader(); l != nil {
+		l.recorder.flush()
+	}
 	e.quorum.Close()
 	e.work.Wait()
 }
@@ -201,6 +204,7 @@ func (e *Engine) lead(reign *quorum.Reign) {
 	e.mu.Unlock()
 	link := &localLink{l, own}
 	e.clients.connect(link, reign.Term())
+	e.work.Go(l.recorder.run)
 	l.run()
 	e.clients.disconnect(link)
 	e.mu.Lock()

@@ -284,12 +284,22 @@ func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
 	})
 }
 
-func TestNamesUsedOnceLeaveNothingOnTheNodes(t *testing.T) {
+func TestNamesUsedOnceLeaveOnlyACappedHistoryOnTheNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := quorum.NewMemory("memory")
 		e := open(t, Config{Nodes: []Node{node}})
-		before := len(node.State())
-		for i := range *many {
+		const historyNames = 2000
+		count := func() (history, others int) {
+			state := node.State()
+			for key := range state {
+				if strings.HasPrefix(key, "h/") {
+					history++
+				}
+			}
+			return history, len(state) - history
+		}
+		_, before := count()
+		for i := range max(*many, historyNames+100) {
 			c := ask(e, one(fmt.Sprint(i), 0), false)
 			c.granted(t)
 			if i%2 == 0 {
@@ -297,8 +307,9 @@ func TestNamesUsedOnceLeaveNothingOnTheNodes(t *testing.T) {
 			}
 		}
 		time.Sleep(semaphore.UnusedKept + 2*semaphore.EndedKept)
-		if after := node.State(); len(after) > before+2 { // the last fence and the longest TTL
-			t.Errorf("%d keys are left: %.500v", len(after), after)
+		// Besides: the last fence and the longest TTL; the timeline and what was forgotten.
+		if history, after := count(); after > before+2 || history > historyNames+2 {
+			t.Errorf("%d keys are left, and %d of the history", after, history)
 		}
 	})
 }

@@ -25,6 +25,8 @@ type leader struct {
 	state  *semaphore.State
 	values map[string]string // of the state: what is not package semaphore's
 
+	recorder *recorder
+
 	mu    sync.Mutex // guards what follows
 	inbox []item
 	peers map[*peer]bool
@@ -92,6 +94,7 @@ func newLeader(cfg *Config, reign *quorum.Reign) (*leader, error) {
 		return nil, err
 	}
 	l.ctx, l.end = context.WithCancel(context.Background())
+	l.recorder = newRecorder(l)
 	maps.DeleteFunc(l.values, func(key, _ string) bool { return !isValue(key) })
 	if until := reign.RestsUntil(); until > 0 {
 		l.state.Rest(until)
@@ -101,7 +104,7 @@ func newLeader(cfg *Config, reign *quorum.Reign) (*leader, error) {
 
 // isValue reports whether a key is for Engine.Read and Engine.Change.
 func isValue(key string) bool {
-	return strings.HasPrefix(key, "policy/") || strings.HasPrefix(key, "module/")
+	return strings.HasPrefix(key, "policy/") || strings.HasPrefix(key, "module/") || strings.HasPrefix(key, ActsPrefix)
 }
 
 // join begins to serve a peer. Another connection of the same replica is cut, and what it still delivers does not count: the replica
@@ -198,6 +201,7 @@ func (l *leader) round() {
 	l.mu.Unlock()
 	l.checkRoom()
 	now := l.reign.Clock()
+	l.recorder.syncClock(now)
 	for i := range inbox {
 		if inbox[i].step != nil {
 			inbox[i].step(now)
@@ -212,6 +216,7 @@ func (l *leader) round() {
 	for i := range events {
 		l.tell(now, &events[i])
 	}
+	l.recorder.endRound(now)
 	entries := slices.Grow(l.entries, len(changes))
 	for _, c := range changes {
 		entries = append(entries, quorum.Entry(c))
@@ -255,7 +260,7 @@ func (l *leader) apply(now time.Duration, from *peer, c *command) {
 		l.state.Disconnected(now, c.Leave.Ref, c.Leave.Grace)
 	case c.Release != nil:
 		var released semaphore.Released
-		released, err = l.state.ReleaseWith(now, c.Release.Ref, c.Release.Keep, c.Release.Usage)
+		released, err = l.release(now, c.Release.Ref, c.Release.Keep, c.Release.Usage)
 		a.Released = &released
 	case c.Renew != nil:
 		var lease semaphore.Lease
@@ -274,6 +279,19 @@ func (l *leader) apply(now time.Duration, from *peer, c *command) {
 		a = answer{N: c.N, Clock: now, Failed: asError(err)}
 	}
 	l.out.add(from, a)
+}
+
+// release ends or shrinks a lease. The state has no event for the latter, so the recorder is told here.
+func (l *leader) release(now time.Duration, ref semaphore.Ref, keep int, u Usage) (Released, error) {
+	if keep == 0 {
+		return l.state.ReleaseWith(now, ref, 0, u)
+	}
+	before, held := l.state.HeldLease(ref.ID)
+	released, err := l.state.ReleaseWith(now, ref, keep, u)
+	if held && err == nil && !released.Again {
+		l.recorder.shrunk(now, before, keep)
+	}
+	return released, err
 }
 
 // asError is err as other replicas are told it.
@@ -355,6 +373,9 @@ func (l *leader) ended(now time.Duration, e *semaphore.Ended) {
 		for _, p := range e.Lease.Permits {
 			l.meterOf(p.Semaphore).Ended(p.Semaphore, e.Why, now-e.Lease.Granted)
 		}
+	}
+	if e.Why != "moved" {
+		l.recorder.ended(now, e)
 	}
 	if e.Lease.Kept {
 		l.broadcast(answer{Clock: now, Lost: &lost{e.Lease.ID, e.Lease.Attach, e.Why, e.Reason}})

@@ -109,7 +109,7 @@ func (e *Engine) Waiters(ctx context.Context, name string, count int) ([]WaiterI
 const BatchMax = 512 << 10 // bytes
 
 // Read returns the values whose keys have a prefix. Values are part of the state beside semaphores: policies and their modules,
-// under keys that begin with "policy/" or "module/".
+// under keys that begin with "policy/" or "module/", and what operators did, under ActsPrefix.
 func (e *Engine) Read(ctx context.Context, prefix string) (map[string]string, error) {
 	return do(ctx, e, false, func(l *leader, _ time.Duration) (map[string]string, error) {
 		found := map[string]string{}

@@ -56,6 +56,7 @@ type Record struct {
 	Durable   bool          // it flushes every write to disk before it answers
 	Alone     bool          // no other replica can reach the node now: a file that this process has locked
 	Full      bool          // it is at its memory limit. It still takes writes, but the state should not grow
+	LowMemory bool          // it is near that limit, and should not be sent what is dispensable
 	Bulk      bool          // pages after the first, and parts of a reload, may be up to 16 times MergeMax and PartMax
 	Warning   string        // what is wrong with it although it works, for people; "": nothing
 }

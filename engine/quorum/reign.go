@@ -98,6 +98,13 @@ func (t *Reign) Full() bool {
 	return full > 0 && r.count(func(l *link) bool { return l.up })-full < r.quorum
 }
 
+// LowMemory reports that a node is at or near its memory limit.
+func (t *Reign) LowMemory() bool {
+	t.r.mu.Lock()
+	defer t.r.mu.Unlock()
+	return t.r.count(func(l *link) bool { return l.up && (l.record.Full || l.record.LowMemory) }) > 0
+}
+
 // Clock is the leader's clock. It is never ahead of that of an earlier leader.
 func (t *Reign) Clock() time.Duration { return t.r.cfg.Now() + t.ahead }
 

@@ -52,6 +52,7 @@ type conn struct {
 	durable    bool   // see server
 	replicated bool   // likewise
 	declared   bool   // quorum.Cluster.Durable, as of the last promise
+	lowMemory  bool
 	full       bool   // as of the last look at the record
 	warning    string // likewise
 	scale      int    // of the next page, see package bulk
@@ -142,7 +143,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 		return quorum.Record{}, explain(err)
 	}
 	c.full = redis.HasErrorPrefix(room.Err(), "OOM")
-	c.warning = s.warning(c.full)
+	c.warning, c.lowMemory = s.warning(c.full), s.lowMemory()
 	record, _ := c.record(values)
 	return record, nil
 }
@@ -179,6 +180,7 @@ func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 		Remembers: text(1) == "1", Cluster: text(3), Parts: int(integer(text(5))),
 		Leader: text(6), Longest: time.Duration(integer(text(7))) * time.Millisecond,
 		Time: time.Unix(integer(text(8)), integer(text(9))*1000), Durable: c.durable, Full: c.full, Bulk: true, Warning: c.warning,
+		LowMemory: c.lowMemory,
 	}
 	record.Promised.Term, record.Promised.Replica, _ = cutPromised(text(2))
 	if last := strings.Fields(text(4)); len(last) == 3 {

@@ -66,10 +66,24 @@ func (s server) unfit() error {
 	return nil
 }
 
+// memory is in bytes; a limit of 0 is none.
+func (s server) memory() (used, limit int64) {
+	used, _ = strconv.ParseInt(s.info["used_memory"], 10, 64)
+	limit, _ = strconv.ParseInt(s.info["maxmemory"], 10, 64)
+	return used, limit
+}
+
+// headroomMin is twice what the lease history can add between two looks at a server.
+const headroomMin = 8 << 20
+
+func (s server) lowMemory() bool {
+	used, limit := s.memory()
+	return limit > 0 && limit-used < max(limit/10, headroomMin)
+}
+
 // warning is what is wrong with a server that works.
 func (s server) warning(full bool) string {
-	used, _ := strconv.ParseInt(s.info["used_memory"], 10, 64)
-	limit, _ := strconv.ParseInt(s.info["maxmemory"], 10, 64)
+	used, limit := s.memory()
 	var warnings []string
 	if full {
 		warnings = append(warnings, "its maxmemory is used up: raise it")

@@ -39,7 +39,7 @@ func TestAServerAtMaxmemorySaysSoAndTakesAllWrites(t *testing.T) {
 		t.Errorf("%+v, %v", record, err)
 	}
 	must(t, admin(t, server).ConfigSet(t.Context(), "maxmemory", "0").Err())
-	if record, err := conn.Record(t.Context()); err != nil || record.Full || record.Warning != "" {
+	if record, err := conn.Record(t.Context()); err != nil || record.Full || record.LowMemory || record.Warning != "" {
 		t.Errorf("with room: %+v, %v", record, err)
 	}
 }
@@ -52,7 +52,7 @@ func TestACacheThatEvictsVolatileKeysKeepsTheStateAndIsNotFull(t *testing.T) {
 	for i := range 200 {
 		must(t, cache.Set(t.Context(), fmt.Sprint(i), strings.Repeat("x", 50_000), time.Hour).Err())
 	}
-	if record, err := conn.Record(t.Context()); err != nil || record.Full || !record.Remembers {
+	if record, err := conn.Record(t.Context()); err != nil || record.Full || !record.LowMemory || !record.Remembers {
 		t.Errorf("%+v, %v", record, err)
 	}
 }

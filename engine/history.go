@@ -1,0 +1,90 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/history"
+)
+
+type (
+	// HistoryEntry is what one lease held of one semaphore, and when. Its slices and maps must not be changed.
+	HistoryEntry = history.Entry
+	// HistoryGap is a time, From and To, in which leases ended that may be missing: their leader failed before it stored them.
+	HistoryGap = history.Gap
+)
+
+// HistoryFilter selects the leases of a semaphore that were held at any time from Since to Until, both included.
+type HistoryFilter struct {
+	Semaphore    string    // need not exist any more
+	Since, Until time.Time // zero: no bound
+	Before       int64     // only leases with a smaller fence; 0: all
+	Count        int       // at most so many leases; 100
+}
+
+// History is a page of leases, the latest grant first.
+type History struct {
+	Entries       []HistoryEntry // a lease that has shrunk has several
+	More          bool           // there are earlier ones
+	Now           time.Time
+	CompleteSince time.Time    // all leases that were held since then are known, but for Gaps
+	Gaps          []HistoryGap // after CompleteSince and the filter's Since
+	Stored        bool         // false: leases that end now are lost with this leader, because of format 2 or nodes low on memory
+}
+
+// History returns recent leases, held or ended. It fails with ErrNotLeader on other replicas.
+func (e *Engine) History(ctx context.Context, f HistoryFilter) (History, error) {
+	l := e.leader()
+	if l == nil {
+		return History{}, ErrNotLeader
+	}
+	f.Before, f.Count = cmp.Or(f.Before, math.MaxInt64), cmp.Or(f.Count, 100)
+	if f.Until.IsZero() {
+		f.Until = time.Unix(math.MaxInt32<<8, 0)
+	}
+	return wait(ctx, l.reign.Done(), func(done func(History, error)) {
+		l.recorder.submit(ctx, func() { done(l.recorder.find(f)) })
+	})
+}
+
+func (r *recorder) find(f HistoryFilter) (History, error) {
+	var h History
+	if err := r.drain(func(now time.Duration) { h = r.findHeld(now, f) }); err != nil {
+		return History{}, err
+	}
+	ended, complete := r.log().Find(f.Semaphore, f.Since, f.Until, f.Before)
+	if complete.After(h.CompleteSince) {
+		h.CompleteSince = complete
+	}
+	h.Gaps = slices.DeleteFunc(h.Gaps, func(g HistoryGap) bool { return g.To.Before(f.Since) || g.To.Before(h.CompleteSince) })
+	h.Entries = append(ended, h.Entries...)
+	slices.SortFunc(h.Entries, func(a, b HistoryEntry) int { return cmp.Compare(b.Fence, a.Fence) })
+	for i := max(1, f.Count); i < len(h.Entries); i++ {
+		if h.Entries[i].Fence != h.Entries[i-1].Fence {
+			h.Entries, h.More = h.Entries[:i], true
+		}
+	}
+	return h, nil
+}
+
+// findHeld is the part of an answer that the leader's loop knows.
+func (r *recorder) findHeld(now time.Duration, f HistoryFilter) History {
+	t := &r.timeline
+	h := History{Now: t.Wall(now), CompleteSince: t.Began, Gaps: slices.Clone(t.Gaps), Stored: r.canStore()}
+	for lease := range r.leader.state.Held(f.Semaphore, f.Before) {
+		if len(h.Entries) > f.Count || f.Since.After(h.Now.Add(clockSkewMax)) {
+			break
+		}
+		if start := t.Wall(lease.Granted); !start.After(f.Until) {
+			i := slices.IndexFunc(lease.Permits, func(p Permits) bool { return p.Semaphore == f.Semaphore })
+			h.Entries = append(h.Entries, (&leaseSpan{lease: lease, start: start, outcome: "held"}).entry(i))
+		}
+	}
+	return h
+}
+
+// clockSkewMax is how far in the future a time still means now.
+const clockSkewMax = time.Minute

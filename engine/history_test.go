@@ -1,0 +1,124 @@
+package engine
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+)
+
+func holdAs(t *testing.T, e *Engine, holder string) client {
+	t.Helper()
+	a := one("db", time.Minute)
+	a.Holder.Name = holder
+	c := ask(e, a, true)
+	c.granted(t)
+	time.Sleep(time.Second)
+	return c
+}
+
+func wantHistory(t *testing.T, e *Engine, at time.Time, want string, gaps int) History {
+	t.Helper()
+	h, err := e.History(t.Context(), HistoryFilter{Semaphore: "db", Since: at, Until: at})
+	var got []string
+	for _, entry := range h.Entries {
+		got = append(got, entry.Holder+":"+entry.Outcome)
+	}
+	if err != nil || strings.Join(got, " ") != want || len(h.Gaps) != gaps {
+		t.Fatalf("%+v, %v; want %s and %d gaps", h, err, want, gaps)
+	}
+	return h
+}
+
+func TestHistoryKeepsItsTimesThroughAnHourWithoutAServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := Config{Nodes: memories(3), Now: since()}
+		e := open(t, cfg)
+		began := time.Now()
+		holdAs(t, e, "ann").Cancel()
+		holdAs(t, e, "bob")
+		e.Close()
+		time.Sleep(time.Hour)
+		e = open(t, cfg)
+		wantHistory(t, e, began.Add(-time.Second), "", 0)
+		wantHistory(t, e, began.Add(500*time.Millisecond), "ann:released", 0)
+		wantHistory(t, e, began.Add(1500*time.Millisecond), "bob:held", 0)
+		time.Sleep(time.Minute)
+		if h := wantHistory(t, e, began.Add(time.Minute), "bob:expired", 0); h.CompleteSince.After(began) || !h.Stored {
+			t.Errorf("%+v", h)
+		}
+	})
+}
+
+func TestALeaderThatFailsLeavesAGapOnlyForLeasesThatItHadNotStored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := Config{Nodes: memories(3), Now: since()}
+		e := open(t, cfg)
+		holdAs(t, e, "ann").Cancel()
+		time.Sleep(saveAfter + time.Second)
+		e.quorum.Close() // without a last save
+		e = open(t, cfg)
+		wantHistory(t, e, time.Time{}, "ann:released", 0)
+		holdAs(t, e, "bob").Cancel()
+		lost := time.Now()
+		time.Sleep(time.Second)
+		e.quorum.Close()
+		e = open(t, cfg)
+		if gap := wantHistory(t, e, time.Time{}, "ann:released", 1).Gaps[0]; gap.From.After(lost) || gap.To.Before(lost) {
+			t.Errorf("%v is not in %v", lost, gap)
+		}
+		wantHistory(t, e, time.Now().Add(time.Second), "", 0)
+	})
+}
+
+// tightNode is low on memory while low is set, and counts the records of lease history that it is sent.
+type tightNode struct {
+	Node
+	low     atomic.Bool
+	written atomic.Int32
+}
+
+type tightConn struct {
+	quorum.Conn
+	node *tightNode
+}
+
+func (n *tightNode) Connect(ctx context.Context) (quorum.Conn, error) {
+	c, err := n.Node.Connect(ctx)
+	return tightConn{c, n}, err
+}
+
+func (c tightConn) Record(ctx context.Context) (quorum.Record, error) {
+	r, err := c.Conn.Record(ctx)
+	r.LowMemory = c.node.low.Load()
+	return r, err
+}
+
+func (c tightConn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.Last, batch []Entry) error {
+	for _, e := range batch {
+		if strings.HasPrefix(e.Key, "h/l/") {
+			c.node.written.Add(1)
+		}
+	}
+	return c.Conn.Write(ctx, p, prev, last, batch)
+}
+
+func TestHistoryWaitsInMemoryUntilTheNodesHaveRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node := &tightNode{Node: quorum.NewMemory("tight")}
+		node.low.Store(true)
+		e := open(t, Config{Nodes: []Node{node}})
+		holdAs(t, e, "ann").Cancel()
+		for _, room := range []bool{false, true} {
+			node.low.Store(!room)
+			time.Sleep(time.Minute)
+			if h := wantHistory(t, e, time.Time{}, "ann:released", 0); h.Stored != room || node.written.Load() > 0 != room {
+				t.Errorf("room %v: stored %v, %d records", room, h.Stored, node.written.Load())
+			}
+		}
+	})
+}

@@ -1,0 +1,250 @@
+// Package history keeps leases that have ended, within a fixed size. It is plain data: the engine feeds it and stores its records.
+//
+// Each semaphore has a series of chunks, one record each. Only the newest chunk grows, and only the oldest is dropped. Chunks are
+// decoded when somebody asks. Times in integers are Unix milliseconds.
+package history
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"sort"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/permitd/permitd/engine/quorum"
+)
+
+// Prefix begins the keys of a Log.
+const Prefix = "h/l/"
+
+const (
+	forgottenKey = Prefix + "forgotten"
+
+	totalBytesMax  = 4 << 20
+	seriesBytesMax = 512 << 10
+	seriesMax      = 2000
+	ageMax         = 30 * 24 * time.Hour
+	chunkBytes     = 1000 // a chunk takes no further entry beyond it
+	chunkOverhead  = 100  // bytes of a record besides the name and the entries
+	batchBytes     = 64 << 10
+)
+
+// Log is the ended leases of all semaphores. It is not safe for concurrent use.
+type Log struct {
+	series    map[string]*series
+	number    int64    // of the newest chunk
+	forgotten int64    // the latest end in a series that was dropped as a whole
+	deleted   []string // keys of such series, until Changes
+}
+
+type series struct {
+	name    string
+	chunks  []chunk // the oldest first
+	bytes   int
+	prev    Entry    // the last one of the newest chunk; zero after Load
+	deleted []string // keys, until Changes
+}
+
+type chunk struct {
+	number        int64
+	since, last   int64 // the latest end before this chunk, and up to its end
+	entries       []byte
+	stored, dirty bool
+}
+
+func (s *series) key(c *chunk) string { return fmt.Sprintf("%s%d/%s", Prefix, c.number, s.name) }
+func (s *series) size(c *chunk) int   { return chunkOverhead + len(s.name) + len(c.entries) }
+func (s *series) newest() *chunk      { return &s.chunks[len(s.chunks)-1] }
+
+// Load returns the Log that wrote these records, without those that are damaged.
+func Load(records []quorum.Entry) *Log {
+	l := &Log{series: map[string]*series{}}
+	for _, r := range records {
+		d := decoder{rest: []byte(r.Value)}
+		if r.Key == forgottenKey {
+			l.forgotten = d.int()
+			continue
+		}
+		digits, name, _ := strings.Cut(strings.TrimPrefix(r.Key, Prefix), "/")
+		number, err := strconv.ParseInt(digits, 10, 64)
+		c := chunk{number: number, since: d.int(), last: d.int(), stored: true}
+		if err != nil || d.failed {
+			l.deleted = append(l.deleted, r.Key)
+			continue
+		}
+		c.entries = d.rest
+		l.seriesOf(name).push(c)
+		l.number = max(l.number, number)
+	}
+	for _, s := range l.series {
+		slices.SortFunc(s.chunks, func(a, b chunk) int { return cmp.Compare(a.number, b.number) })
+	}
+	return l
+}
+
+func (l *Log) seriesOf(name string) *series {
+	s := l.series[name]
+	if s == nil {
+		s = &series{name: name}
+		l.series[name] = s
+	}
+	return s
+}
+
+func (s *series) push(c chunk) {
+	s.chunks = append(s.chunks, c)
+	s.bytes += s.size(&c)
+}
+
+// Add records a lease that has ended.
+func (l *Log) Add(e *Entry) {
+	s := l.seriesOf(e.Semaphore)
+	if s.prev.End.IsZero() || len(s.newest().entries) >= chunkBytes {
+		since := l.forgotten
+		if len(s.chunks) > 0 {
+			since = s.newest().last
+		}
+		l.number++
+		s.push(chunk{number: l.number, since: since, last: since})
+		s.prev = Entry{}
+	}
+	c := s.newest()
+	s.bytes -= len(c.entries)
+	c.entries, c.last, c.dirty = appendEntry(c.entries, e, &s.prev), max(c.last, e.End.UnixMilli()), true
+	s.bytes += len(c.entries)
+	s.prev = *e
+	l.shrink(s, seriesBytesMax, 0)
+}
+
+// shrink drops the oldest chunks of a series while it has more bytes, or they ended before a time.
+func (l *Log) shrink(s *series, bytes int, before int64) {
+	last := s.newest().last
+	for len(s.chunks) > 0 && (s.bytes > bytes || s.chunks[0].last < before) {
+		c := &s.chunks[0]
+		if c.stored {
+			s.deleted = append(s.deleted, s.key(c))
+		}
+		s.bytes -= s.size(c)
+		*c, s.chunks = chunk{}, s.chunks[1:]
+	}
+	if len(s.chunks) == 0 {
+		delete(l.series, s.name)
+		l.forgotten, l.deleted = max(l.forgotten, last), append(l.deleted, s.deleted...)
+	}
+}
+
+// Trim enforces the overall limits, at the expense of the largest series.
+func (l *Log) Trim(now time.Time) {
+	if len(l.series) > seriesMax {
+		l.trimNames()
+	}
+	sizes := make([]int, 0, len(l.series))
+	for _, s := range l.series {
+		sizes = append(sizes, s.bytes)
+	}
+	share := fairShare(sizes, totalBytesMax)
+	for _, s := range l.series {
+		l.shrink(s, share, now.Add(-ageMax).UnixMilli())
+	}
+}
+
+// trimNames drops the least recently used series of the largest families, so that a flood of job-1, job-2, … leaves backup alone.
+func (l *Log) trimNames() {
+	all := slices.SortedFunc(maps.Values(l.series), func(a, b *series) int { return cmp.Compare(b.newest().last, a.newest().last) })
+	sizes := map[string]int{}
+	for _, s := range all {
+		sizes[family(s.name)]++
+	}
+	share, room := max(1, fairShare(slices.Collect(maps.Values(sizes)), seriesMax)), seriesMax
+	clear(sizes)
+	for _, s := range all {
+		if f := family(s.name); sizes[f] < share && room > 0 {
+			sizes[f]++
+			room--
+		} else {
+			l.shrink(s, 0, 0)
+		}
+	}
+}
+
+// family is the letters with which a name begins.
+func family(name string) string {
+	return strings.TrimSuffix(name, strings.TrimLeftFunc(name, unicode.IsLetter))
+}
+
+// fairShare is the largest cap on each of the sizes with which their sum is within total.
+func fairShare(sizes []int, total int) int {
+	return sort.Search(total, func(share int) bool {
+		sum := 0
+		for _, size := range sizes {
+			sum += min(size, share+1)
+		}
+		return sum > total
+	})
+}
+
+// Changes yields the records that have changed since the last call, in batches; "" deletes. A series is never split, so the records
+// are a valid Log after each batch.
+func (l *Log) Changes() iter.Seq[[]quorum.Entry] {
+	return func(yield func([]quorum.Entry) bool) {
+		batch, size := appendDeletions(nil, l.deleted), 0
+		batch = append(batch, quorum.Entry{Key: forgottenKey, Value: string(appendInts(nil, l.forgotten))})
+		l.deleted = nil
+		for _, s := range l.series {
+			if size >= batchBytes {
+				if !yield(batch) {
+					return
+				}
+				batch, size = nil, 0
+			}
+			batch, s.deleted = appendDeletions(batch, s.deleted), nil
+			for i := range s.chunks {
+				if c := &s.chunks[i]; c.dirty {
+					batch = append(batch, quorum.Entry{Key: s.key(c), Value: string(appendInts(nil, c.since, c.last)) + string(c.entries)})
+					size += s.size(c)
+					c.stored, c.dirty = true, false
+				}
+			}
+		}
+		yield(batch)
+	}
+}
+
+func appendDeletions(batch []quorum.Entry, keys []string) []quorum.Entry {
+	for _, key := range keys {
+		batch = append(batch, quorum.Entry{Key: key})
+	}
+	return batch
+}
+
+// Find returns the leases of a semaphore that were held at any time from since to until and have a fence below before, in the order
+// of their ends. No lease that ended at or after complete was dropped.
+func (l *Log) Find(name string, since, until time.Time, before int64) (found []Entry, complete time.Time) {
+	s := l.series[name]
+	if s == nil {
+		return nil, time.UnixMilli(l.forgotten + 1)
+	}
+	var dropped, last int64
+	for _, c := range s.chunks {
+		if c.since != last { // the chunk before it is gone
+			dropped = c.since
+		}
+		if last = c.last; last < since.UnixMilli() {
+			continue
+		}
+		e := Entry{Semaphore: name}
+		for d := (decoder{rest: c.entries}); len(d.rest) > 0; {
+			if d.next(&e); d.failed {
+				dropped = last
+			} else if e.Fence < before && !e.Start.After(until) && e.End.UnixMilli() >= since.UnixMilli() {
+				found = append(found, e)
+			}
+		}
+	}
+	return found, time.UnixMilli(dropped + 1)
+}

@@ -1,0 +1,287 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/history"
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+// ActsPrefix begins the keys of the values that record what operators did. Use them only from format 3 on.
+const ActsPrefix = "h/a/"
+
+const (
+	timelineKey = "h/timeline"
+	unsavedKey  = "h/unsaved" // the end of the first lease that is not stored yet. A leader that finds it has found a gap
+
+	saveAfter    = 3 * time.Second
+	lastSaveMax  = time.Second // in Close
+	drainAt      = 1024        // ended leases in the queue
+	recordingMax = 200_000     // likewise; beyond it they become a gap
+)
+
+// recorder keeps the lease history of one reign. The leader's loop only queues the leases that end. A goroutine of the recorder
+// encodes them, stores them and answers queries.
+type recorder struct {
+	leader *leader
+	jobs   chan func()
+	first  chan struct{} // capacity 1: the queue has got its first lease
+	full   chan struct{} // capacity 1: it has drainAt
+
+	// Of the leader's loop.
+	timeline history.Timeline
+	queue    []leaseSpan
+	unsaved  bool // unsavedKey is set
+	steps    []func(now time.Duration)
+
+	// Of the recorder's goroutine.
+	log     func() *history.Log // loads it on first use
+	spare   []leaseSpan
+	changed bool // since the last save
+}
+
+// leaseSpan is a lease with its wall times.
+type leaseSpan struct {
+	lease           *semaphore.Lease
+	start, end      time.Time
+	outcome, reason string
+}
+
+// entry describes the permits of the lease's semaphore i.
+func (s *leaseSpan) entry(i int) HistoryEntry {
+	l, p := s.lease, &s.lease.Permits[i]
+	return HistoryEntry{
+		Semaphore: p.Semaphore, ID: l.ID, Fence: l.Fence, Slots: p.Slots, SlotNames: p.SlotNames, Share: p.Share, Cost: p.Cost,
+		Holder: l.Holder.Name, Principal: l.Holder.Principal, Address: l.Holder.Address, Waited: l.Waited,
+		Start: s.start, End: s.end, Outcome: s.outcome, Revoked: l.Revoked, Reason: cmp.Or(s.reason, l.RevokeReason),
+	}
+}
+
+// newRecorder takes over the history in the state with which the reign began.
+func newRecorder(l *leader) *recorder {
+	var records []Entry
+	for key, value := range l.values {
+		if strings.HasPrefix(key, history.Prefix) {
+			records = append(records, Entry{Key: key, Value: value})
+		}
+	}
+	r := &recorder{
+		leader: l, jobs: make(chan func()), first: make(chan struct{}, 1), full: make(chan struct{}, 1),
+		log: sync.OnceValue(func() *history.Log { return history.Load(records) }),
+	}
+	if json.Unmarshal([]byte(l.values[timelineKey]), &r.timeline) != nil {
+		r.timeline = history.Timeline{} // complete from now on
+	}
+	clock, wall := l.reign.Clock(), time.Now()
+	if from, err := time.Parse(time.RFC3339, l.values[unsavedKey]); err == nil {
+		r.timeline.AddGap(from, wall)
+		r.markUnsaved()
+	} else if l.values[quorum.KeyIncomplete] != "" && !r.timeline.Began.IsZero() {
+		r.timeline.AddGap(r.timeline.Wall(clock), wall)
+	}
+	r.timeline.Sync(clock, wall)
+	r.putTimeline()
+	return r
+}
+
+// put adds a small record to the batch of this round. Like the methods down to endRound, it runs in the leader's loop.
+func (r *recorder) put(key, value string) {
+	if r.leader.reign.Format() >= 3 {
+		r.leader.entries = append(r.leader.entries, Entry{Key: key, Value: value})
+	}
+}
+
+func (r *recorder) putTimeline() {
+	value, _ := json.Marshal(&r.timeline) // numbers and present times
+	r.put(timelineKey, string(value))
+}
+
+// markUnsaved records that all ended leases are stored but those in the queue.
+func (r *recorder) markUnsaved() {
+	if r.unsaved = len(r.queue) > 0; r.unsaved {
+		r.put(unsavedKey, r.queue[0].end.UTC().Format(time.RFC3339Nano))
+	} else {
+		r.put(unsavedKey, "")
+	}
+}
+
+// syncClock follows steps of the wall clock.
+func (r *recorder) syncClock(now time.Duration) {
+	if !r.timeline.Drifted(now, time.Now()) {
+		return
+	}
+	if clock, wall := r.leader.reign.Clock(), time.Now(); r.timeline.Drifted(clock, wall) { // else the loop paused between the readings
+		r.timeline.Sync(now, wall.Add(now-clock))
+		r.putTimeline()
+	}
+}
+
+func (r *recorder) ended(now time.Duration, e *semaphore.Ended) {
+	span := leaseSpan{e.Lease, r.timeline.Wall(e.Lease.Granted), r.timeline.Wall(now), e.Why, e.Reason}
+	if span.start.After(span.end) { // the wall clock was set back
+		span.start = span.end
+	}
+	if len(r.queue) == recordingMax {
+		r.timeline.AddGap(r.queue[0].end, span.end)
+		r.putTimeline()
+		r.queue = nil
+	}
+	switch r.queue = append(r.queue, span); len(r.queue) {
+	case 1:
+		notify(r.first)
+	case drainAt:
+		notify(r.full)
+	}
+	if !r.unsaved {
+		r.markUnsaved()
+	}
+	if tell := r.leader.cfg.Ended; tell != nil {
+		for i := range e.Lease.Permits {
+			entry := span.entry(i)
+			r.leader.out.then = append(r.leader.out.then, func() { tell(entry) })
+		}
+	}
+}
+
+func notify(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// shrunk records the slots that a lease gave back when it kept only some. Its cost is recorded at its end.
+func (r *recorder) shrunk(now time.Duration, before semaphore.Lease, keep int) {
+	if p := before.Permits[0]; keep < p.Weight {
+		p.Slots, p.SlotNames, p.Cost = p.Slots.Minus(p.Slots.Lowest(keep)), p.SlotNames[min(keep, len(p.SlotNames)):], nil
+		before.Permits = []Permits{p}
+		r.ended(now, &semaphore.Ended{Lease: &before, Why: "shrunk"})
+	}
+}
+
+// endRound runs the recorder's steps. Only now is each lease either held or queued.
+func (r *recorder) endRound(now time.Duration) {
+	for _, step := range r.steps {
+		step(now)
+	}
+	r.steps = nil
+}
+
+// run is the recorder's goroutine. It returns when the reign is over, which is also the only error of drain and save.
+func (r *recorder) run() {
+	var due <-chan time.Time
+	for {
+		select {
+		case <-r.first:
+			if due == nil {
+				due = time.After(saveAfter)
+			}
+		case <-r.full:
+			_ = r.drain(nil)
+		case <-due:
+			if due = nil; r.save() == nil && r.changed && r.leader.reign.Format() >= 3 {
+				due = time.After(saveAfter) // until the nodes have room
+			}
+		case job := <-r.jobs:
+			job()
+		case <-r.leader.reign.Done():
+			return
+		}
+	}
+}
+
+// submit hands a job to the recorder's goroutine, unless ctx or the reign ends first.
+func (r *recorder) submit(ctx context.Context, job func()) {
+	select {
+	case r.jobs <- job:
+	case <-ctx.Done():
+	case <-r.leader.reign.Done():
+	}
+}
+
+// inLoop runs a step at the end of a round of the leader's loop, and waits until it calls done.
+func (r *recorder) inLoop(step func(now time.Duration, done func())) error {
+	_, err := wait(context.Background(), r.leader.reign.Done(), func(done func(struct{}, error)) {
+		r.leader.push(item{step: func(time.Duration) {
+			r.steps = append(r.steps, func(now time.Duration) { step(now, func() { done(struct{}{}, nil) }) })
+		}})
+	})
+	return err
+}
+
+// drain moves the queue into the log. also, if not nil, runs in the leader's loop at the instant when the queue is taken.
+func (r *recorder) drain(also func(now time.Duration)) error {
+	spans := r.spare
+	r.spare = nil
+	err := r.inLoop(func(now time.Duration, done func()) {
+		spans, r.queue = r.queue, spans
+		if also != nil {
+			also(now)
+		}
+		done()
+	})
+	if err != nil {
+		return err
+	}
+	for _, span := range spans {
+		for i := range span.lease.Permits {
+			entry := span.entry(i)
+			r.log().Add(&entry)
+		}
+		r.changed = true
+	}
+	if len(spans) <= 4*drainAt {
+		clear(spans)
+		r.spare = spans[:0]
+	}
+	return nil
+}
+
+func (r *recorder) canStore() bool {
+	return r.leader.reign.Format() >= 3 && !r.leader.reign.LowMemory()
+}
+
+// save stores the leases that have ended, one batch at a time, so that grants pass in between.
+func (r *recorder) save() error {
+	if err := r.drain(nil); err != nil || !r.changed {
+		return err
+	}
+	if r.log().Trim(time.Now()); !r.canStore() {
+		return nil
+	}
+	for batch := range r.log().Changes() {
+		if err := r.commit(func() { r.leader.entries = append(r.leader.entries, batch...) }); err != nil {
+			return err
+		}
+	}
+	r.changed = false
+	return r.commit(r.markUnsaved)
+}
+
+// commit runs change in the leader's loop, and waits until a quorum has the batch of that round.
+func (r *recorder) commit(change func()) error {
+	return r.inLoop(func(_ time.Duration, done func()) {
+		change()
+		r.leader.out.then = append(r.leader.out.then, done)
+	})
+}
+
+// flush saves before a handover. If that fails, the next leader reports a gap.
+func (r *recorder) flush() {
+	ctx, cancel := context.WithTimeout(context.Background(), lastSaveMax)
+	defer cancel()
+	r.submit(ctx, func() {
+		_ = r.save()
+		cancel()
+	})
+	select {
+	case <-ctx.Done():
+	case <-r.leader.reign.Done():
+	}
+}
