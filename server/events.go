@@ -9,10 +9,11 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
-// eventsMax is how many events the leader keeps, in memory.
+// eventsMax is how many acts of operators the leader keeps, and how many other events.
 const eventsMax = 1000
 
 // event is something that operators did, or may want to know. Acquiring and releasing are no events.
@@ -33,6 +34,9 @@ type event struct {
 	Policy    string    `json:"policy,omitempty"`
 	SHA256    string    `json:"sha256,omitempty"` // of the policy's module
 	Reason    string    `json:"reason,omitempty"`
+
+	act    bool  // of an operator
+	number int64 // in ID; 0 if it was loaded
 }
 
 func (v *event) visibleTo(who *principal) bool {
@@ -41,11 +45,12 @@ func (v *event) visibleTo(who *principal) bool {
 
 // events are the last that happened. Safe for concurrent use.
 type events struct {
-	prefix string // of ids: distinguishes them from those of other replicas and of earlier runs
+	prefix    string       // of ids: distinguishes them from those of other replicas and of earlier runs
+	savedUpTo atomic.Int64 // the number of the last act that is stored
 
 	mu      sync.Mutex // guards what follows
 	kept    []event    // the oldest first
-	first   int        // the number of the first event in kept
+	last    int64      // the number of the newest event
 	changed chan struct{}
 }
 
@@ -65,33 +70,48 @@ func (e *events) add(v event) {
 			return // nothing has changed
 		}
 	}
-	if len(e.kept) == eventsMax {
-		e.kept = slices.Delete(e.kept, 0, eventsMax/10)
-		e.first += eventsMax / 10
-	}
-	v.ID, v.At = e.prefix+strconv.Itoa(e.first+len(e.kept)), time.Now().UTC().Truncate(time.Millisecond)
+	e.last++
+	v.number = e.last
+	v.ID, v.At = e.prefix+strconv.FormatInt(v.number, 10), time.Now().UTC().Truncate(time.Millisecond)
 	e.kept = append(e.kept, v)
+	e.trim(v.act)
 	close(e.changed)
 	e.changed = make(chan struct{})
+}
+
+// trim drops the oldest acts, or the oldest other events, beyond eventsMax. mu is held.
+func (e *events) trim(acts bool) {
+	count := 0
+	for i := len(e.kept) - 1; i >= 0; i-- {
+		if e.kept[i].act != acts {
+			continue
+		}
+		if count++; count > eventsMax {
+			e.kept = slices.Delete(e.kept, i, i+1)
+		}
+	}
 }
 
 // after returns the events after an id, or all if the id is unknown, and a channel that is closed by the next event.
 func (e *events) after(id string) ([]event, <-chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	from := 0
-	if text, ours := strings.CutPrefix(id, e.prefix); ours {
-		if number, err := strconv.Atoi(text); err == nil {
-			from = min(max(number+1-e.first, 0), len(e.kept))
+	from := 1 + slices.IndexFunc(e.kept, func(v event) bool { return v.ID == id })
+	if text, ours := strings.CutPrefix(id, e.prefix); ours && from == 0 { // it was dropped, but older ones of the other kind may be left
+		if number, err := strconv.ParseInt(text, 10, 64); err == nil {
+			for from < len(e.kept) && e.kept[from].number <= number {
+				from++
+			}
 		}
 	}
 	return slices.Clone(e.kept[from:]), e.changed
 }
 
-// acted records what an operator did, as an event and in the log.
+// acted records what an operator did, as a stored event and in the log.
 func (s *Server) acted(r *http.Request, who *principal, v event) {
-	v.By, v.Address = who.Name, s.addressOf(r, who)
+	v.By, v.Address, v.act = who.Name, s.addressOf(r, who), true
 	s.metrics.deprecated.acts.WithLabelValues(v.Type).Inc()
+	_ = s.loadActs() // without them, a repeated request may be listed twice
 	s.events.add(v)
 	fields := []any{"act", v.Type, "by", v.By, "address", v.Address}
 	for name, value := range map[string]string{
@@ -103,6 +123,7 @@ func (s *Server) acted(r *http.Request, who *principal, v event) {
 		}
 	}
 	s.log.Info("operator", fields...)
+	s.saveActs()
 }
 
 // listEvents answers with the recorded events, the oldest first, and with Accept: text/event-stream also with those to come.
@@ -124,6 +145,9 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *princip
 		After     string `json:"after"`
 	}
 	if err := decode(w, r, &q); err != nil {
+		return err
+	}
+	if err := s.loadActs(); err != nil {
 		return err
 	}
 	hidden := func(v event) bool {
@@ -199,6 +223,7 @@ func (s *Server) observe(o *observer, now time.Time) {
 	if o.leads = leader.Self; !o.leads {
 		return
 	}
+	s.retryActs()
 	known := o.states
 	o.states = map[string]string{}
 	for _, n := range s.engine.Nodes() {

@@ -70,6 +70,7 @@ func TestAnswersFitTheirSchemas(t *testing.T) {
 		"listOfEvent":     s.answers(200, "GET", "/v1/events", ""),
 		"nodes":           s.answers(200, "GET", "/v1/nodes", ""),
 		"historyColumns":  s.answers(200, "GET", "/v1/history?semaphore=db", ""),
+		"leaseHistory":    s.answers(200, "GET", db+"/history", ""),
 		"health":          s.answers(200, "GET", "/healthz", ""),
 		"signedToken":     s.answers(200, "POST", "/v1/tokens", ""),
 		"released":        s.answers(200, "POST", "/v1/release", "lease="+l.Lease),

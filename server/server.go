@@ -58,7 +58,7 @@ const (
 
 // Config is what a Server needs. Zero fields take the default that their comment names.
 type Config struct {
-	Engine   engine.Config  // Nodes are required. New sets Announce, Dial, Weigh and Meter
+	Engine   engine.Config  // Nodes are required. New sets Announce, Dial, Weigh and Meter, and Ended with a LeaseLog
 	Policies *policies.Host // none: semaphores cannot have policies. Shutdown closes it
 	Version  string         // for people
 
@@ -80,6 +80,7 @@ type Config struct {
 	Web               http.Handler         // the console and the documentation: / and /docs/; none
 	Log               *slog.Logger         // discarded
 	LogRequests       bool                 // a line each, but for health checks
+	LeaseLog          *slog.Logger         // gets a line for each lease that ends while this replica leads; none. If it may block, Log needs another handler
 	Traces            trace.TracerProvider // none
 }
 
@@ -101,6 +102,9 @@ type Server struct {
 	linkTLS *linkCertificate // nil: plain HTTP
 	proxies proxies
 	asking  crowd
+
+	acts     actStore
+	leaseLog leaseLog
 
 	rebooting sync.Mutex // held while a machine asks for its reboot, so that one that asks twice gets one permit
 	scanning  sync.Mutex // held during an overview, so that any number of consoles use at most one core
@@ -128,6 +132,7 @@ func New(cfg Config) (*Server, error) {
 	s := &Server{
 		cfg: cfg, log: cfg.Log, id: rand.Text(), origins: origins, events: newEvents(),
 		asking: crowd{of: map[string]int{}},
+		acts:   actStore{turn: make(chan struct{}, 1)},
 		opened: make(chan struct{}), led: make(chan struct{}), draining: make(chan struct{}),
 	}
 	s.gate.quota.Limit = cfg.MaxConnections
@@ -169,8 +174,13 @@ func (s *Server) openEngine() error {
 	if s.cfg.Policies != nil {
 		cfg.Weigh = s.cfg.Policies.Weigh
 	}
+	if s.cfg.LeaseLog != nil {
+		s.leaseLog.start(s.cfg.LeaseLog)
+		cfg.Ended = s.leaseLog.add
+	}
 	e, err := engine.Open(cfg)
 	if err != nil {
+		s.leaseLog.close(context.Background())
 		return err
 	}
 	s.engine = e
@@ -226,6 +236,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop()
 	s.work.Wait()
 	s.proxies.close()
+	s.leaseLog.close(ctx)
 	if s.cfg.Policies != nil {
 		err = errors.Join(err, s.cfg.Policies.Close())
 	}
@@ -310,6 +321,7 @@ func (s *Server) routes() {
 	handle("DELETE "+semaphore+"/leases/:id", scopeOperate, leader(s.breakLease))
 	handle("POST "+semaphore+"/leases/:id/revoke", scopeOperate, leader(s.revokeLease))
 	handle("GET "+semaphore+"/waiters", scopeRead, leader(s.listWaiters))
+	handle("GET "+semaphore+"/history", scopeRead, leader(s.showLeaseHistory))
 	handle("GET /v1/overview", scopeRead, leader(s.showOverview))
 	handle("GET /v1/history", scopeRead, leader(s.showHistory))
 	handle("GET /v1/events", scopeRead, leader(s.listEvents))

@@ -83,7 +83,7 @@ func newRoot() *cobra.Command {
 		commands []*cobra.Command
 	}{
 		{"Take permits:", []*cobra.Command{newRun(), newProxy(), newAcquire(), newRenew(), newRelease()}},
-		{"Look:", []*cobra.Command{newLs(), newGet(), newWatch(), newPs(), newLine(), newEvents()}},
+		{"Look:", []*cobra.Command{newLs(), newGet(), newWatch(), newPs(), newLine(), newHistory(), newEvents()}},
 		{"Change:", []*cobra.Command{newCreate(), newResize(), newEdit(), newPause(), newResume(), newDelete(), newRevoke(), newBreak(), newTemplate(), newExport(), newImport(), newPolicy()}},
 		{"The server:", []*cobra.Command{newServe(), newNodes(), newToken(), newHealth(), newUpgrade(), newMove(), newRestore()}},
 	} {

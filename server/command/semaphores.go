@@ -183,7 +183,7 @@ func newEvents() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "events [NAME]",
 		Short: "List who did what, and what happened, the oldest first",
-		Long:  "Lists who did what, and what happened, the oldest first: the last 1,000 events, which the leader keeps in memory. Its log has them all.",
+		Long:  "Lists who did what, and what happened, the oldest first: the last 1,000 acts of operators, and the leader's last 1,000 other events.",
 		Args:  cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {

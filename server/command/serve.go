@@ -59,6 +59,8 @@ type serving struct {
 	maxSemaphores       int
 	declare             string
 	logRequests         bool
+	logLeases           bool
+	logFormat           string
 	oldServersStopped   bool
 	deprecated          deprecatedServing
 
@@ -102,6 +104,8 @@ func newServe() *cobra.Command {
 	flags.StringVar(&s.declare, "declare", "", "YAML file of semaphores and policies to declare at the start and when it changes, as permitd import does")
 	flags.IntVar(&s.maxSemaphores, "max-semaphores", 100_000, "how many semaphores requests may create")
 	flags.BoolVar(&s.logRequests, "log-requests", false, "log each request, but for health checks")
+	flags.BoolVar(&s.logLeases, "log-leases", false, "log each lease that ends")
+	flags.StringVar(&s.logFormat, "log-format", "text", "text or json")
 	flags.BoolVar(&s.oldServersStopped, "old-servers-stopped", false, "confirm that no server of release 5a33b60 runs, so that its data on Redis can be migrated")
 	s.deprecated.addFlags(cmd)
 	twins(flags)
@@ -130,6 +134,7 @@ func (s *serving) validate(given func(flag string) bool) error {
 	check(redis || s.advertise == "", "--advertise needs --redis: servers find each other there")
 	check(!s.insecure || s.tokens == "", "use --tokens or --insecure, not both")
 	check((s.tlsCert == "") == (s.tlsKey == ""), "--tls-cert and --tls-key need each other")
+	check(s.logFormat == "text" || s.logFormat == "json", "--log-format must be text or json, not %q", s.logFormat)
 	check(s.maxSemaphores > 0, "--max-semaphores must be at least 1")
 	for _, host := range s.hosts {
 		check(host != "" && !strings.ContainsAny(host, "/*: "), "--allow-host %q: give a plain name, without a port", host)
@@ -142,13 +147,14 @@ func (s *serving) validate(given func(flag string) bool) error {
 
 // serve serves until ctx ends or a signal comes.
 func (s *serving) serve(ctx context.Context, stdout, stderr io.Writer) (err error) {
-	log := slog.New(slog.NewTextHandler(stderr, nil))
+	log, leaseLog, flushLog := s.openLogs(stderr)
+	defer flushLog()
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(75) // 10,000 idle holders then take 145 MB instead of 165
 	}
 	cfg := server.Config{
 		Version: Version, Log: log, LocalOnly: !s.insecure && s.tokens == "", AllowHosts: s.hosts, AllowOrigins: s.origins, Web: web.Handler(),
-		LogRequests: s.logRequests, MemoryLimit: memlimit.Apply(),
+		LogRequests: s.logRequests, LeaseLog: leaseLog, MemoryLimit: memlimit.Apply(),
 	}
 	if cfg.TrustedProxies, err = prefixes(s.proxies); err != nil {
 		return err

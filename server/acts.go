@@ -1,0 +1,122 @@
+package server
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"github.com/permitd/permitd/engine"
+)
+
+// What operators did is stored in a ring of eventsMax records, so that the next leader can tell it, too.
+const (
+	actCountKey  = engine.ActsPrefix + "count"
+	actsPerBatch = 50
+	actReasonMax = 500 // characters that are stored
+)
+
+// storedAct is a part of the storage format.
+type storedAct struct {
+	Number int   `json:"number"`
+	Event  event `json:"event"`
+}
+
+// actStore keeps the events of a leader and the stored acts the same.
+type actStore struct {
+	turn chan struct{} // capacity 1: held while it waits for the engine
+	term int64         // in which the acts were loaded
+}
+
+// loadActs adds the stored acts to the events, once in each term.
+func (s *Server) loadActs() error {
+	s.acts.turn <- struct{}{}
+	defer func() { <-s.acts.turn }()
+	leader, _ := s.engine.Leader()
+	if leader.Term == s.acts.term {
+		return nil
+	}
+	values, err := s.engine.Read(s.ctx, engine.ActsPrefix)
+	if err != nil {
+		return err
+	}
+	var stored []storedAct
+	for key, value := range values {
+		if a := (storedAct{}); key != actCountKey && json.Unmarshal([]byte(value), &a) == nil {
+			stored = append(stored, a)
+		}
+	}
+	slices.SortFunc(stored, func(a, b storedAct) int { return cmp.Compare(a.Number, b.Number) })
+	s.events.merge(stored)
+	s.acts.term = leader.Term
+	return nil
+}
+
+// saveActs returns when the acts so far are stored, or cannot be now. A later call tries again.
+func (s *Server) saveActs() {
+	if s.engine.Format() < 3 || s.engine.Full() {
+		return
+	}
+	s.acts.turn <- struct{}{}
+	defer func() { <-s.acts.turn }()
+	for batch := range slices.Chunk(s.events.unsavedActs(), actsPerBatch) {
+		err := s.engine.Change(s.ctx, func(read func(string) string) (entries []engine.Entry, _ error) {
+			count, _ := strconv.Atoi(read(actCountKey)) // none: 0
+			for _, v := range batch {
+				v.Reason = fmt.Sprintf("%.*s", actReasonMax, v.Reason)
+				value, _ := json.Marshal(storedAct{count, v}) // of strings and numbers: it cannot fail
+				entries = append(entries, engine.Entry{Key: engine.ActsPrefix + strconv.Itoa(count%eventsMax), Value: string(value)})
+				count++
+			}
+			return append(entries, engine.Entry{Key: actCountKey, Value: strconv.Itoa(count)}), nil
+		})
+		if err != nil {
+			return
+		}
+		s.events.savedUpTo.Store(batch[len(batch)-1].number)
+	}
+}
+
+// retryActs stores the acts that could not be stored when they happened.
+func (s *Server) retryActs() {
+	if len(s.events.unsavedActs()) > 0 {
+		s.work.Go(s.saveActs)
+	}
+}
+
+func (e *events) unsavedActs() (acts []event) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	saved := e.savedUpTo.Load()
+	for i := range e.kept {
+		if v := &e.kept[i]; v.act && v.number > saved {
+			acts = append(acts, *v)
+		}
+	}
+	return acts
+}
+
+// merge adds the acts that are not known yet, by their time. It keeps the order of both lists, whatever the clocks did.
+func (e *events) merge(stored []storedAct) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	known := map[string]bool{}
+	for _, v := range e.kept {
+		known[v.ID] = true
+	}
+	var merged []event
+	rest := e.kept
+	for _, a := range stored {
+		if known[a.Event.ID] {
+			continue
+		}
+		for len(rest) > 0 && rest[0].At.Before(a.Event.At) {
+			merged, rest = append(merged, rest[0]), rest[1:]
+		}
+		known[a.Event.ID], a.Event.act = true, true
+		merged = append(merged, a.Event)
+	}
+	e.kept = slices.Concat(merged, rest)
+	e.trim(true)
+}

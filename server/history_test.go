@@ -1,0 +1,102 @@
+package server
+
+import (
+	"fmt"
+	"io"
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine"
+)
+
+func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
+	t.Parallel()
+	log := &logLines{}
+	leader, others := leading(t, replicas(t, 2, func(c *Config) { c.LeaseLog = log.logger() }))
+	s := others[0]
+	const definition = `{"slots":["a","b","c"],"share_by":"tenant","budgets":{"tokens":{"rate":"1000/1s"}}}`
+	s.answers(201, "PUT", db, definition)
+	secret := s.take("db", "holder=ann&permits=3&attr.tenant=acme&cost.tokens=12")
+	s.answers(200, "POST", "/v1/release", "keep=1&lease="+secret)
+	s.answers(200, "POST", "/v1/release", "used.tokens=9&lease="+secret)
+	var held lease
+	read(t, s.answers(200, "POST", db+"/acquire", "holder=bob&ttl=1h&attr.tenant=acme"), &held)
+	s.revoke(held.ID)
+	var events list[event]
+	read(t, s.answers(200, "GET", "/v1/events?semaphore=db", ""), &events)
+	if err := leader.Shutdown(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	contains(t, log.String(), "msg=lease semaphore=db", "outcome=shrunk slot_names=b,c", "outcome=released slot_names=a share=acme cost.tokens=9")
+	if strings.Contains(log.String(), secret) {
+		t.Error("the lease string is in the log")
+	}
+
+	s.status("db")
+	var first leaseHistory
+	read(t, s.answers(200, "GET", db+"/history?since=1h&count=1", ""), &first)
+	if len(first.Items) != 1 || first.Items[0].Outcome != "held" || first.Items[0].Reason != "repair" || first.Next == nil {
+		t.Fatalf("%+v", first)
+	}
+	contains(t, s.answers(200, "GET", db+"/history?count=1&after="+*first.Next, ""),
+		`"slots":[1,2],"slot_names":["b","c"],"holder":"ann"`, `"cost":{"tokens":9}`, `"next":null`, `"gaps":[],"stored":true`)
+	contains(t, s.answers(200, "GET", db+"/history?at=1h", ""), `"items":[]`)
+
+	s.answers(200, "PUT", db, definition) // changes nothing
+	s.events.add(event{Type: "leases_expired"})
+	before, _ := s.events.after("")
+	for range eventsMax {
+		s.events.add(event{Type: "leases_expired"})
+	}
+	var kept list[event]
+	if read(t, s.answers(200, "GET", "/v1/events?semaphore=db", ""), &kept); len(kept.Items) != 2 || !slices.Equal(kept.Items, events.Items) {
+		t.Errorf("%+v, want %+v", kept.Items, events.Items)
+	}
+	for _, id := range []string{events.Items[1].ID, before[len(before)-1].ID} { // of the last leader, and a dropped one
+		contains(t, s.answers(200, "GET", "/v1/events?semaphore=db&after="+id, ""), `"items":[]`)
+	}
+}
+
+func TestOnlyTheLatestActsAreStored(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	for i := range eventsMax + 5 {
+		s.answers(201, "PUT", fmt.Sprint(db, i), "limit=1")
+	}
+	if err := s.Shutdown(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	s = serveOn(t, s.cfg.Engine.Nodes)
+	text := s.answers(200, "GET", "/v1/events", "")
+	stored, err := s.engine.Read(t.Context(), engine.ActsPrefix)
+	if n := strings.Count(text, "semaphore_declared"); n != eventsMax || strings.Contains(text, `"db4"`) || len(stored) != eventsMax+1 {
+		t.Errorf("%d acts in %d records, %v", n, len(stored), err)
+	}
+}
+
+func TestLeaseHistoryRefusesBadTimesAndOtherPeoplesSemaphores(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	s.answers(403, "GET", db+"/history", "", team)
+	s.answers(401, "GET", db+"/history", "")
+	for _, query := range []string{"at=03:00", "since=-1h", "until=x", "at=1h&since=2h", "since=1h&until=2h", "after=x", "count=1001"} {
+		s.answers(400, "GET", db+"/history?"+query, "", ops)
+	}
+}
+
+func TestABlockedLeaseLogDelaysNoGrantAndCountsWhatItDrops(t *testing.T) {
+	t.Parallel()
+	out, in := io.Pipe()
+	defer func() { _ = out.Close() }()
+	s := serve(t, func(c *Config) { c.LeaseLog = slog.New(slog.NewTextHandler(in, nil)) })
+	for range leaseLogMax + 1 { // one is being written
+		s.leaseLog.queue <- engine.HistoryEntry{}
+	}
+	for range 3 {
+		s.answers(200, "POST", "/v1/release", "lease="+s.take("db", "limit=1"))
+	}
+	s.take("db", "limit=1")
+	contains(t, s.answers(200, "GET", "/metrics", ""), "permitd_lease_log_dropped_total 3")
+}

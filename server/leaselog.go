@@ -1,0 +1,88 @@
+package server
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/permitd/permitd/engine"
+)
+
+// leaseLogMax is how many lines wait for a slow log. Further ones are dropped.
+const leaseLogMax = 10_000
+
+// leaseLog writes a line for each lease that ends, from a goroutine of its own.
+type leaseLog struct {
+	queue   chan engine.HistoryEntry // nil: it is off
+	done    chan struct{}
+	dropped atomic.Int64
+}
+
+func (l *leaseLog) start(log *slog.Logger) {
+	l.queue, l.done = make(chan engine.HistoryEntry, leaseLogMax), make(chan struct{})
+	go func() {
+		defer close(l.done)
+		var reported int64
+		for e := range l.queue {
+			log.LogAttrs(context.Background(), slog.LevelInfo, "lease", leaseAttrs(&e)...)
+			if n := l.dropped.Load(); n > reported && (len(l.queue) == 0 || n-reported >= leaseLogMax) {
+				log.Warn("the log is too slow: lease lines were dropped", "count", n-reported)
+				reported = n
+			}
+		}
+	}()
+}
+
+// add never blocks.
+func (l *leaseLog) add(e engine.HistoryEntry) {
+	select {
+	case l.queue <- e:
+	default:
+		l.dropped.Add(1)
+	}
+}
+
+// close waits for the remaining lines until ctx ends. The engine must be closed.
+func (l *leaseLog) close(ctx context.Context) {
+	if l.queue == nil {
+		return
+	}
+	close(l.queue)
+	select {
+	case <-l.done:
+	case <-ctx.Done():
+	}
+}
+
+func (l *leaseLog) collector() prometheus.Collector {
+	return prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "permitd_lease_log_dropped_total", Help: "Lines of --log-leases that were dropped because the log was too slow.",
+	}, func() float64 { return float64(l.dropped.Load()) })
+}
+
+func leaseAttrs(e *engine.HistoryEntry) []slog.Attr {
+	attrs := append(make([]slog.Attr, 0, 17),
+		slog.String("semaphore", e.Semaphore), slog.String("id", e.ID), slog.Int64("fence", e.Fence), slog.Int("permits", e.Slots.Len()),
+		slog.String("slots", e.Slots.String()), slog.String("holder", e.Holder), slog.String("principal", e.Principal),
+		slog.String("address", e.Address), slog.Time("granted_at", e.Start.UTC()), slog.Int64("waited_ms", e.Waited.Milliseconds()),
+		slog.Int64("held_ms", e.End.Sub(e.Start).Milliseconds()), slog.String("outcome", e.Outcome),
+	)
+	if e.Revoked {
+		attrs = append(attrs, slog.Bool("revoked", true))
+	}
+	for _, optional := range [][2]string{{"reason", e.Reason}, {"slot_names", strings.Join(e.SlotNames, ",")}, {"share", e.Share}} {
+		if optional[1] != "" {
+			attrs = append(attrs, slog.String(optional[0], optional[1]))
+		}
+	}
+	var cost []slog.Attr
+	for _, budget := range slices.Sorted(maps.Keys(e.Cost)) {
+		cost = append(cost, slog.Int64(budget, e.Cost[budget]))
+	}
+	return append(attrs, slog.GroupAttrs("cost", cost...)) // left out if it is empty
+}
