@@ -1,3 +1,4 @@
+import {day} from "./history.js"
 import {useTopic} from "./live.js"
 import {link, route, toSemaphore} from "./route.js"
 import {Table} from "./table.js"
@@ -23,7 +24,7 @@ const said = {
 }
 
 const columns = [
-  {title: "Time", class: "at-2", width: 112, cell: e => html`<time title=${exact(e.at)}>${clock(e.at)}</time>`},
+  {title: "Time", class: "at-2", width: 150, cell: e => html`<time title=${exact(e.at)}>${day(e.at)} ${clock(e.at)}</time>`},
   {
     title: "Who", class: "from at-4", width: 170,
     cell: e => e.by ? html`<span title=${e.address}><${Name} of=${e.by} max=${20} /></span>` : faint("–"),
@@ -51,5 +52,5 @@ export function Events() {
     What operators did and what happened, ${q ? `${count(found.length)} of ${count(all.length)} with “${q}”` : "the latest first"}</p>`
   return html`<${Table} label="Events" items=${found} id=${e => e.id} columns=${columns} head=${head} />
     ${found.length === 0 && html`<${Empty} title=${q ? `No event has “${q}” in it` : "Nothing has happened yet"}>
-      The leader keeps the last 1,000 events in memory. Older ones are in its log.<//>`}`
+      The last 1,000 acts of operators are kept. Older ones are in the log.<//>`}`
 }

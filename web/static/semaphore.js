@@ -1,6 +1,7 @@
 // The page of a semaphore: how it is, who holds its permits, who waits, and how the last minutes were.
 import {useMemo, useState} from "preact/hooks"
 import {Chart} from "./chart.js"
+import {LeaseHistory, toHistory} from "./history.js"
 import {Budgets, NamedSlots, Shares, whyWaiting} from "./limits.js"
 import {api, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
 import {breakLease, edit, pause, resize, revokeLease} from "./operate.js"
@@ -18,7 +19,9 @@ export const Marks = ({of: {status, definition}}) => html`
   ${status.over_committed > 0 && html`<${Tag} icon="over" kind="warn">${count(status.over_committed)} over<//>`}
   ${definition.paused && html`<${Tag} icon="paused" kind=${status.waiting ? "warn" : ""}>paused<//>`}`
 
-export function Semaphore() {
+export const Semaphore = () => html`<${route.value.query.view === "history" ? LeaseHistory : Current} />`
+
+function Current() {
   const {name} = route.value
   const state = useTopic("semaphore:" + name)
   const [{history, events}, setPast] = useState({})
@@ -30,7 +33,7 @@ export function Semaphore() {
   if (!state.semaphores) return html`<${Unknown} state=${state} />`
   if (!s) {
     return html`<${Empty} title="There is no semaphore “${name}”" heading="h1">
-      It was deleted, or nobody has used it for a while. <a href=${link("")}>See those there are</a>.<//>`
+      It was deleted, or nobody has used it for a while. <a href=${link("")}>See those there are</a>, or <a href=${toHistory(name)}>who held it</a>.<//>`
   }
   const waiters = [...state.waiters.values()].sort((a, b) => a.ahead - b.ahead)
   const leases = [...state.leases.values()].filter(lease => !lease.cooling)
@@ -177,7 +180,8 @@ function Holders({of: {name, definition, status}, leases, usual}) {
   const columns = useMemo(() => holderColumns(name, slots, named, about, may("operate")), [name, slots, named, about, may("operate")])
   const head = html`<h2>Holders</h2><p>
     ${leases.length ? `${plural(status.leases, "lease holds", "leases hold")} ${plural(status.in_use, "permit")}` : "Nobody holds a permit"}
-    ${status.leases > leases.length && `, the ${leases.length} oldest are shown`}</p>`
+    ${status.leases > leases.length && `, the ${leases.length} oldest are shown`}</p>
+    <a href=${toHistory(name)}>Who held it before?</a>`
   return html`<section><${Table} label="Holders" items=${leases} id=${l => l.id} columns=${columns} order="-Held for" head=${head} /></section>`
 }
 
