@@ -40,11 +40,12 @@ const (
 type meter struct {
 	mu          sync.Mutex // guards what follows
 	metrics     Metrics
+	timings     map[string]Timings
 	differences []Difference // the newest last
 }
 
 func newMeter() *meter {
-	return &meter{metrics: Metrics{Calls: map[string]uint64{}, Failures: map[string]uint64{}, Differs: map[string]uint64{}}}
+	return &meter{timings: map[string]Timings{}, metrics: Metrics{Calls: map[string]uint64{}, Failures: map[string]uint64{}, Differs: map[string]uint64{}}}
 }
 
 // count counts an answer and returns it.
@@ -52,6 +53,7 @@ func (m *meter) count(a Answer) Answer {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.metrics.Calls[a.Decision]++
+	m.timings[a.Decision] = m.timings[a.Decision].with(time.Duration(a.EvaluateNS))
 	m.metrics.Time += time.Duration(a.EvaluateNS)
 	if a.Fault != nil {
 		m.metrics.Failures[a.Fault.Kind]++

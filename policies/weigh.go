@@ -36,7 +36,7 @@ func (h *Host) Weigh(a engine.Acquire, semaphores []engine.Semaphore) (engine.Ac
 			var sum string
 			answer, sum, err = h.decide(b, q)
 			if said.Policy.Name == "" {
-				said.Policy = engine.Version{Name: b.Name, SHA256: sum}
+				said.Policy = engine.Version{Name: b.Name, SHA256: sum, Generation: h.generation(b.Name, sum)}
 			}
 		}
 		if b := &s.Definition.Shadow; b.Name != "" {

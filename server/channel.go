@@ -380,6 +380,7 @@ func (c *channel) end(err error) {
 	if c.failed != nil {
 		err = c.failed
 	}
+	c.server.metrics.deprecated.closed(c.bye, err)
 	byServer := c.bye != nil
 	if !byServer {
 		c.bye, c.byeTaken = &closing{}, true

@@ -1,6 +1,6 @@
 package server
 
-// This file has the fields, routes and metrics that only programs written for release 5a33b60 use. Each struct is embedded
+// This file has the fields and routes that only programs written for release 5a33b60 use. Each struct is embedded
 // in the message that it extends. The OpenAPI generator marks a field whose comment starts with "deprecated:", and
 // web/docs/upgrading.md lists what could not be kept.
 
@@ -15,10 +15,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
-	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
@@ -177,7 +177,8 @@ type deprecatedPermits struct {
 }
 
 type deprecatedPolicy struct {
-	Name string `json:"name"`
+	Name       string `json:"name"`
+	Generation int64  `json:"generation,omitempty"` // its rev at that time
 }
 
 func deprecatedPermitsOf(l *rules.Lease) (d deprecatedPermits) {
@@ -192,7 +193,7 @@ func deprecatedPermitsOf(l *rules.Lease) (d deprecatedPermits) {
 		d.Slots = p.Slots.String()
 	}
 	if l.Policy.Name != "" {
-		d.Policy = &deprecatedPolicy{l.Policy.Name}
+		d.Policy = &deprecatedPolicy{l.Policy.Name, l.Policy.Generation}
 	}
 	return d
 }
@@ -244,6 +245,34 @@ type deprecatedProblem struct {
 	PlaceKeptMS int64  `json:"place_kept_ms,omitempty"`             // deprecated: how long a key keeps the place
 	Requested   int    `json:"requested,omitempty"`                 // deprecated: of weight_exceeds_limit
 	Weight      int    `json:"weight,omitempty"`                    // deprecated: of weight_exceeds_limit
+
+	UsedBy   []string `json:"used_by,omitempty"` // deprecated: of policy_in_use; read the policy
+	exceeded int      // the limit of weight_exceeds_limit
+}
+
+// withDeprecatedLimit adds the limit to weight_exceeds_limit. In a problem, that name belongs to the fields of no_permit.
+func (p *problem) withDeprecatedLimit() any {
+	if p.Kind != rules.ErrWeight.Kind {
+		return p
+	}
+	return struct {
+		*problem
+		Limit int `json:"limit,omitempty"`
+	}{p, p.exceeded}
+}
+
+// withDeprecatedUsers adds the semaphores that the caller may see to policy_in_use.
+func (s *Server) withDeprecatedUsers(err error, name string, who *principal) error {
+	if !errors.Is(err, policies.ErrInUse) {
+		return err
+	}
+	p := s.problemOf(err)
+	policy, _ := s.cfg.Policies.Get(s.ctx, name) // the refusal stands without the list
+	who.hide(&policy)
+	for _, u := range policy.UsedBy {
+		p.UsedBy = append(p.UsedBy, u.Semaphore)
+	}
+	return p
 }
 
 func deprecatedProblemOf(p *problem) deprecatedProblem {
@@ -469,6 +498,9 @@ type deprecatedNode struct {
 	Node    string `json:"node,omitempty"`            // deprecated: use name
 	Index   int    `json:"index" validate:"optional"` // deprecated: use name
 	Warning string `json:"warning,omitempty"`         // deprecated: use reason
+
+	ClockOffsetMS int64     `json:"clock_offset_ms" validate:"optional"`      // deprecated: from the median of the nodes; leases do not depend on it
+	GrantingAt    time.Time `json:"granting_at,omitzero" validate:"optional"` // deprecated: use resting_ms
 }
 
 func (n nodes) withDeprecated() nodes {
@@ -476,6 +508,9 @@ func (n nodes) withDeprecated() nodes {
 		item := &n.Items[i]
 		if item.Node, item.Index = item.Name, i; item.State == "up" {
 			item.Warning = item.Reason
+		}
+		if n.RestingMS > 0 {
+			item.GrantingAt = time.Now().UTC().Add(time.Duration(n.RestingMS) * time.Millisecond).Truncate(time.Millisecond)
 		}
 	}
 	return n
@@ -569,61 +604,4 @@ func showSwagger(w http.ResponseWriter, _ *http.Request, _ *principal) error {
 //	@Router		/v1/nodes/{node}/readmit [post]
 func readmitNode(http.ResponseWriter, *http.Request, *principal) error {
 	return newProblem("not_needed", "the leader refills a node by itself; permitd nodes shows the progress")
-}
-
-// Metrics
-
-var (
-	oldVoting      = desc("nodes_voting", "Deprecated: use permitd_nodes_in_quorum.")
-	oldQuorum      = desc("quorum_nodes", "Deprecated: more than half of permitd_nodes_configured.")
-	oldQueued      = desc("node_lane_queued_requests", "Deprecated: use permitd_node_batches_behind.", "node")
-	oldEvaluations = desc("policy_evaluations_total", "Deprecated: use permitd_policy_calls_total.", "policy", "outcome")
-	oldFaults      = desc("policy_faults_total", "Deprecated: use permitd_policy_failures_total.", "policy", "kind")
-	oldDifferences = desc("policy_shadow_differences_total", "Deprecated: use differs in /v1/policies.", "policy")
-)
-
-// deprecatedMetrics is a collector of the old metrics that still mean something.
-type deprecatedMetrics struct {
-	server *Server
-	acts   *prometheus.CounterVec
-}
-
-func newDeprecatedMetrics(s *Server) *deprecatedMetrics {
-	return &deprecatedMetrics{server: s, acts: counters("operator_acts_total", "Deprecated: use /v1/events.", "act")}
-}
-
-// Describe sends nothing, as for stateCollector.
-func (*deprecatedMetrics) Describe(chan<- *prometheus.Desc) {}
-
-// Collect reads the state.
-func (d *deprecatedMetrics) Collect(ch chan<- prometheus.Metric) {
-	gauge := func(desc *prometheus.Desc, v int, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(v), labels...)
-	}
-	counter := func(desc *prometheus.Desc, v uint64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(v), labels...)
-	}
-	d.acts.Collect(ch)
-	health := d.server.deprecatedHealth("ready")
-	gauge(oldVoting, health.Voting)
-	gauge(oldQuorum, health.Quorum)
-	for _, n := range d.server.engine.Nodes() {
-		gauge(oldQueued, n.Behind, n.Name)
-	}
-	if d.server.cfg.Policies == nil {
-		return
-	}
-	for name, m := range d.server.cfg.Policies.Metrics() {
-		for outcome, n := range m.Calls {
-			counter(oldEvaluations, n, name, outcome)
-		}
-		for _, kind := range policies.FaultKinds {
-			counter(oldFaults, m.Failures[kind], name, kind)
-		}
-		var differences uint64
-		for _, n := range m.Differs {
-			differences += n
-		}
-		counter(oldDifferences, differences, name)
-	}
 }

@@ -111,6 +111,7 @@ func (c *channel) receive(r io.Reader, err error) bool {
 		c.written.Wait()
 	}
 	c.mu.Unlock()
+	c.server.metrics.deprecated.in.Inc()
 	c.handle(buf.Bytes())
 	return true
 }
@@ -211,6 +212,7 @@ func (c *channel) writeAll(queue []any, ping bool, bye *closing) error {
 			return err
 		}
 	}
+	c.server.metrics.deprecated.out.Add(float64(len(queue)))
 	if ping {
 		if err := c.conn.WriteMessage(websocket.PingMessage, nil); err != nil {
 			return err

@@ -108,7 +108,11 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	for label, t := range s.metrics.counts() {
 		for series, n := range t {
-			counter(series.desc, n, label, series.label)
+			if series.desc == oldLastGrant {
+				gauge(series.desc, n, label)
+			} else {
+				counter(series.desc, n, label, series.label)
+			}
 		}
 	}
 	if leader.Self {

@@ -37,7 +37,7 @@ func (s *Server) nodes() nodes {
 		told.Leader = "this server"
 	}
 	for i, n := range found {
-		told.Items[i] = node{n.Name, n.State, n.Reason, n.Since.UTC().Truncate(time.Millisecond), n.Behind, milliseconds(n.Latency), deprecatedNode{}}
+		told.Items[i] = node{n.Name, n.State, n.Reason, n.Since.UTC().Truncate(time.Millisecond), n.Behind, milliseconds(n.Latency), deprecatedNode{ClockOffsetMS: n.ClockOffset.Milliseconds()}}
 	}
 	return told.withDeprecated()
 }

@@ -269,7 +269,7 @@ func (s *Server) deletePolicy(w http.ResponseWriter, r *http.Request, who *princ
 		return err
 	}
 	if err := s.cfg.Policies.Delete(s.ctx, nameOf(r), c); err != nil {
-		return err
+		return s.withDeprecatedUsers(err, nameOf(r), who)
 	}
 	s.acted(r, who, event{Type: "policy_deleted", Policy: nameOf(r)})
 	w.WriteHeader(http.StatusNoContent)

@@ -183,7 +183,7 @@ func problemOfEngine(e *engine.Error) *problem {
 	}
 	p := newProblem(kind, "%s", e.Detail)
 	p.Field, p.Semaphore, p.Reason, p.Budget = e.Field, e.Semaphore, e.Reason, e.Budget
-	p.Requested, p.Weight = e.Requested, e.Weight
+	p.Requested, p.Weight, p.exceeded = e.Requested, e.Weight, e.Limit
 	if kind == "limit_mismatch" {
 		p.Yours, p.Existing = e.Yours, e.Limit
 	}
@@ -307,7 +307,7 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 		_ = send(w, p.Status, textType, []byte(strings.Join(strings.Fields(p.Error()), " ")+"\n")) // a client that has left needs no answer
 		return
 	}
-	_ = send(w, p.Status, problemType, encode(p))
+	_ = send(w, p.Status, problemType, encode(p.withDeprecatedLimit()))
 }
 
 // answer notes what became of a request, for metrics and the log.

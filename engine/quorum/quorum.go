@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -49,6 +50,8 @@ type NodeStatus struct {
 	Since   time.Time
 	Behind  int           // batches that it has not acknowledged, seen by the leader
 	Latency time.Duration // of the last answer
+
+	ClockOffset time.Duration // of its clock from the median of the nodes that answer
 }
 
 const deadAfter = 3 * time.Second // without a new batch, a leader is not named any more
@@ -224,8 +227,18 @@ func (r *Replica) Nodes() []NodeStatus {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var nodes []NodeStatus
+	var offsets []time.Duration
+	for _, l := range r.links {
+		if l.up {
+			offsets = append(offsets, l.record.Time.Sub(l.polled))
+		}
+	}
+	slices.Sort(offsets)
 	for _, l := range r.links {
 		status := l.status
+		if l.up {
+			status.ClockOffset = l.record.Time.Sub(l.polled) - offsets[len(offsets)/2]
+		}
 		if r.reign != nil {
 			status.Behind = int(max(0, r.history.newest().Number-l.last.Number))
 		}

@@ -134,6 +134,8 @@ type Acquire struct {
 type Version struct {
 	Name   string `json:"name"`
 	SHA256 string `json:"sha256"`
+
+	Generation int64 `json:"g,omitempty"` // the policy's revision at that time; 0: unknown, or a pinned version
 }
 
 // Permits is what a lease has of one semaphore.

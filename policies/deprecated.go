@@ -1,0 +1,82 @@
+package policies
+
+// This file has what only the fields and metrics of release 5a33b60 need.
+
+import (
+	"maps"
+	"slices"
+	"time"
+)
+
+var evaluateBounds = [...]float64{1e-6, 2e-6, 5e-6, 1e-5, 2e-5, 5e-5, 1e-4, 5e-4, 1e-3, 5e-3, 2e-2, 5e-2, 0.1} // seconds
+
+// Timings is a histogram of the time that calls spent in a module.
+type Timings struct {
+	Count  uint64
+	Sum    time.Duration
+	counts [len(evaluateBounds) + 1]uint64
+}
+
+func (t Timings) with(d time.Duration) Timings {
+	bucket, _ := slices.BinarySearch(evaluateBounds[:], d.Seconds())
+	t.counts[bucket]++
+	t.Count, t.Sum = t.Count+1, t.Sum+d
+	return t
+}
+
+// Buckets returns cumulative counts by upper bound in seconds.
+func (t Timings) Buckets() map[float64]uint64 {
+	buckets, count := map[float64]uint64{}, uint64(0)
+	for i, bound := range evaluateBounds {
+		count += t.counts[i]
+		buckets[bound] = count
+	}
+	return buckets
+}
+
+// RuntimeStats describes how a policy runs on this server.
+type RuntimeStats struct {
+	Generation  int64              // the policy's revision; 0: the version in use is not loaded
+	BreakerOpen bool               // of any version, for calls that decide
+	Busy, Idle  int                // instances
+	Timings     map[string]Timings // by Answer.Decision
+}
+
+// RuntimeStats returns those of a policy; zero if it is unknown.
+func (h *Host) RuntimeStats(name string) (s RuntimeStats) {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	p := h.policies[name]
+	if p == nil {
+		return s
+	}
+	for sum, l := range p.versions {
+		if r := l.runner; r != nil {
+			s.Generation = max(s.Generation, p.generation(sum))
+			r.mu.Lock()
+			s.Busy, s.Idle = s.Busy+len(r.slots), s.Idle+len(r.idle)
+			r.mu.Unlock()
+			r.breaker.mu.Lock()
+			s.BreakerOpen = s.BreakerOpen || r.breaker.open > 0
+			r.breaker.mu.Unlock()
+		}
+	}
+	p.meter.mu.Lock()
+	defer p.meter.mu.Unlock()
+	s.Timings = maps.Clone(p.meter.timings)
+	return s
+}
+
+// generation is the revision if sum is the version in use, and otherwise 0. Host.mu is held; p may be nil.
+func (p *policy) generation(sum string) int64 {
+	if p == nil || p.Versions[0].SHA256 != sum {
+		return 0
+	}
+	return p.Rev
+}
+
+func (h *Host) generation(name, sum string) int64 {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	return h.policies[name].generation(sum)
+}

@@ -1,0 +1,107 @@
+package server
+
+// This file has the metrics that only dashboards written for release 5a33b60 use.
+
+import (
+	"errors"
+	"strconv"
+
+	"github.com/gorilla/websocket"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/permitd/permitd/policies"
+)
+
+var (
+	oldVoting      = desc("nodes_voting", "Deprecated: use permitd_nodes_in_quorum.")
+	oldQuorum      = desc("quorum_nodes", "Deprecated: more than half of permitd_nodes_configured.")
+	oldQueued      = desc("node_lane_queued_requests", "Deprecated: use permitd_node_batches_behind.", "node")
+	oldClockOffset = desc("node_clock_offset_seconds", "Deprecated: a node's clock minus the median. Leases do not depend on it.", "node")
+	oldLastGrant   = desc("semaphore_last_grant_timestamp_seconds", "Deprecated: use permitd_semaphore_stalled.", "semaphore")
+	oldEvaluate    = desc("policy_evaluate_seconds", "Deprecated: use permitd_policy_seconds.", "policy", "outcome")
+	oldBreaker     = desc("policy_breaker_open", "Deprecated: use the kind breaker_open of permitd_policy_failures_total.", "policy")
+	oldInstances   = desc("policy_instances", "Deprecated: instances of a policy's modules.", "policy", "state")
+	oldGeneration  = desc("policy_generation", "Deprecated: use rev and state in /v1/policies.", "policy")
+	oldEvaluations = desc("policy_evaluations_total", "Deprecated: use permitd_policy_calls_total.", "policy", "outcome")
+	oldFaults      = desc("policy_faults_total", "Deprecated: use permitd_policy_failures_total.", "policy", "kind")
+	oldDifferences = desc("policy_shadow_differences_total", "Deprecated: use differs in /v1/policies.", "policy")
+)
+
+// deprecatedMetrics is a collector of the old metrics that still mean something.
+type deprecatedMetrics struct {
+	server                             *Server
+	acts, messages, closes, coldStarts *prometheus.CounterVec
+	in, out                            prometheus.Counter // of messages
+}
+
+func newDeprecatedMetrics(s *Server) *deprecatedMetrics {
+	d := &deprecatedMetrics{
+		server:     s,
+		acts:       counters("operator_acts_total", "Deprecated: use /v1/events.", "act"),
+		messages:   counters("websocket_messages_total", "Deprecated: messages of the lease channel.", "direction"),
+		closes:     counters("websocket_closes_total", "Deprecated: ended lease channels, by close code.", "code"),
+		coldStarts: counters("cold_starts_total", "Deprecated: use the reason cold_start of permitd_elections_total."),
+	}
+	d.in, d.out = d.messages.WithLabelValues("in"), d.messages.WithLabelValues("out")
+	d.closes.WithLabelValues("1006") // from 0, or a rate would miss the first
+	d.coldStarts.WithLabelValues()
+	return d
+}
+
+// closed counts a lease channel that the server closed with bye, or else whose reader failed with err.
+func (d *deprecatedMetrics) closed(bye *closing, err error) {
+	code := websocket.CloseAbnormalClosure
+	if e, ok := errors.AsType[*websocket.CloseError](err); bye != nil {
+		code = bye.code
+	} else if ok && e.Code <= websocket.CloseTLSHandshake { // clients choose among thousands of others
+		code = e.Code
+	}
+	d.closes.WithLabelValues(strconv.Itoa(code)).Inc()
+}
+
+// Describe sends nothing, as for stateCollector.
+func (*deprecatedMetrics) Describe(chan<- *prometheus.Desc) {}
+
+// Collect reads the state.
+func (d *deprecatedMetrics) Collect(ch chan<- prometheus.Metric) {
+	gauge := func(desc *prometheus.Desc, v int, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(v), labels...)
+	}
+	counter := func(desc *prometheus.Desc, v uint64, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(v), labels...)
+	}
+	for _, c := range []*prometheus.CounterVec{d.acts, d.messages, d.closes, d.coldStarts} {
+		c.Collect(ch)
+	}
+	health := d.server.deprecatedHealth("ready")
+	gauge(oldVoting, health.Voting)
+	gauge(oldQuorum, health.Quorum)
+	for _, n := range d.server.engine.Nodes() {
+		gauge(oldQueued, n.Behind, n.Name)
+		ch <- prometheus.MustNewConstMetric(oldClockOffset, prometheus.GaugeValue, n.ClockOffset.Seconds(), n.Name)
+	}
+	if d.server.cfg.Policies == nil {
+		return
+	}
+	for name, m := range d.server.cfg.Policies.Metrics() {
+		for outcome, n := range m.Calls {
+			counter(oldEvaluations, n, name, outcome)
+		}
+		for _, kind := range policies.FaultKinds {
+			counter(oldFaults, m.Failures[kind], name, kind)
+		}
+		var differences uint64
+		for _, n := range m.Differs {
+			differences += n
+		}
+		counter(oldDifferences, differences, name)
+		stats := d.server.cfg.Policies.RuntimeStats(name)
+		gauge(oldGeneration, int(stats.Generation), name)
+		gauge(oldBreaker, int(oneIf(stats.BreakerOpen)), name)
+		gauge(oldInstances, stats.Busy, name, "busy")
+		gauge(oldInstances, stats.Idle, name, "idle")
+		for outcome, t := range stats.Timings {
+			ch <- prometheus.MustNewConstHistogram(oldEvaluate, t.Count, t.Sum.Seconds(), t.Buckets(), name, outcome)
+		}
+	}
+}
