@@ -5,6 +5,8 @@ package command
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +15,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os/exec"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -294,6 +297,57 @@ func TestProxyAndRunReportUsageAndBackOff(t *testing.T) {
 		_, err := c.Acquire(t.Context(), name, client.Request{Wait: client.NoWait, Cost: map[string]int64{"tokens": 0}})
 		if p, _ := errors.AsType[*client.Problem](err); p == nil || p.Cause != "backoff" {
 			t.Error(name, err)
+		}
+	}
+}
+
+func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
+	t.Parallel()
+	if runtime.GOOS == "darwin" {
+		t.Skip("SSL_CERT_FILE has no effect")
+	}
+	url, service := serve(t, "--data", ":memory:"), &countingService{limit: 1}
+	upstream := httptest.NewUnstartedServer(service)
+	upstream.TLS = &tls.Config{NextProtos: []string{"h2", "http/1.1"}}
+	upstream.StartTLS()
+	t.Cleanup(upstream.Close)
+	service.url = upstream.URL
+	untrusting, proxy := service.proxy(t, url)
+	proxyExpect(t, 502, proxy, nil)
+
+	cmd := process(t, untrusting.Args[1:]...)
+	cmd.Env = append(cmd.Env, "SSL_CERT_FILE="+fileWith(t, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: upstream.Certificate().Raw}))))
+	proxy = announced.FindStringSubmatch(started(t, cmd))[1]
+	if got, _ := io.ReadAll(proxyExpect(t, 200, proxy, strings.NewReader("hello")).Body); !strings.HasPrefix(string(got), "/ 5 ") {
+		t.Errorf("%s", got)
+	}
+	_ = proxyExpect(t, 200, proxy+"/stream", nil).Body.Close()
+	ws, _, err := websocket.DefaultDialer.Dial("ws"+proxy[4:]+"/socket", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if text := ""; ws.WriteJSON("hello") != nil || ws.ReadJSON(&text) != nil || text != "hello" {
+		t.Error("the WebSocket does not echo")
+	}
+	_ = ws.Close()
+	awaitNoLeases(t, url)
+	eventually(t, "the upstream is idle", func() bool { return service.active.Load() == 0 })
+}
+
+func TestTheProxyAnswersFinalRefusalsItselfEvenWithALocalLimit(t *testing.T) {
+	t.Parallel()
+	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 2)
+	if r := permitd(t, `semaphores: {svc: {limit: 2, policy: {name: "builtin:size", config: content_length 1}}}`, "import", "-", "--url", url); r.code != 0 {
+		t.Fatal(r)
+	}
+	_, proxy := service.proxy(t, url, "--local-limit", "1", "--unavailable-after", "5m")
+	for _, test := range []struct {
+		bytes, status int
+		says          string
+	}{{2, 200, "/ 2 "}, {3, 422, "weight_exceeds_limit"}, {10_001, 403, "denied_by_policy"}} {
+		r := proxyExpect(t, test.status, proxy, strings.NewReader(strings.Repeat("x", test.bytes)))
+		if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), test.says) || r.Header.Get("Retry-After") != "" || service.total.Load() != 1 {
+			t.Errorf("%d bytes: %s %v; %d requests at the upstream", test.bytes, body, r.Header, service.total.Load())
 		}
 	}
 }
