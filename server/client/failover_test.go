@@ -135,3 +135,21 @@ func TestABadRequestFailsAlone(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestInvalidUTF8IsRefusedAndNotReplaced(t *testing.T) {
+	t.Parallel()
+	c := permitdtest.Start(t).Client
+	for text, want := range map[string]error{"M\xfcller": client.ErrInvalid, "M\ufffdller": nil, `M\ufffdller`: nil, "\\\xff": client.ErrInvalid} {
+		if _, err := c.Put(t.Context(), "named", client.Definition{Limits: &client.Limits{Slots: []string{text}}}, 0); !errors.Is(err, want) {
+			t.Errorf("slot %q: %v", text, err)
+		}
+		for _, r := range []client.Request{
+			{Attributes: map[string]string{"tenant": text}}, {Attributes: map[string]string{text: "a"}}, {Cost: map[string]int64{text: 1}},
+		} {
+			r.Limit = 100
+			if _, err := c.Acquire(t.Context(), "db", r); !errors.Is(err, want) {
+				t.Errorf("%q, %v: %v", r.Attributes, r.Cost, err)
+			}
+		}
+	}
+}

@@ -177,8 +177,14 @@ func (r *Request) validate(name string) error {
 	for also := range r.Also {
 		valid = valid && utf8.ValidString(also)
 	}
+	for attribute, value := range r.Attributes {
+		valid = valid && utf8.ValidString(attribute) && utf8.ValidString(value)
+	}
+	for budget := range r.Cost {
+		valid = valid && utf8.ValidString(budget)
+	}
 	if !valid {
-		return &Problem{Status: http.StatusBadRequest, Kind: "bad_request", Detail: "semaphore names, key and supersede must be valid UTF-8"}
+		return &Problem{Status: http.StatusBadRequest, Kind: "bad_request", Detail: "semaphore and budget names, attributes, key and supersede must be valid UTF-8"}
 	}
 	return nil
 }

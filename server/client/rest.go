@@ -117,6 +117,10 @@ func (c *Client) do(ctx context.Context, method, path string, header http.Header
 		if err != nil {
 			return err
 		}
+		// Marshal writes this escape for an invalid byte only, and a real U+FFFD as it is.
+		if strings.Contains(strings.ReplaceAll(string(text), `\\`, ""), `\ufffd`) {
+			return &Problem{Status: http.StatusBadRequest, Kind: "bad_request", Detail: "the request contains text that is not valid UTF-8"}
+		}
 		content = bytes.NewReader(text)
 	}
 	return c.send(ctx, method, path, header, content, result)
