@@ -2,8 +2,12 @@ package semaphore
 
 import "time"
 
+// graceMax is how long a client trusts a lease without a TTL after it has lost its connection, and with it the news of a revoke.
+const graceMax = 10 * time.Minute
+
 // Revoke asks the holder of a lease to stop. The lease is not renewed any more, and keeps its permits until it is released or expires;
-// one without a TTL gets that of its semaphore. Revoking it again changes nothing. Errors are those of Release, and ErrUpgradeRequired.
+// one without a TTL gets that of its semaphore, and at least 10 minutes if it is Kept. Revoking it again changes nothing.
+// Errors are those of Release, and ErrUpgradeRequired.
 func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseInfo, error) {
 	s.Expire(now)
 	defer s.settle()
@@ -25,6 +29,9 @@ func (s *State) revoke(r *request, reason string) {
 	l.Revoked, l.Final, l.RevokeReason = true, true, reason
 	if l.TTL == Never {
 		l.TTL = defaultTTL(r.semaphores)
+		if l.Kept {
+			l.TTL = max(l.TTL, graceMax)
+		}
 		l.End = min(l.End, s.now+l.TTL)
 		s.count(l.TTL, 1)
 	}
