@@ -142,6 +142,7 @@ func TestAllClientsBehaveAlike(t *testing.T) {
 		{"keep a revoked lease until the work has stopped", 0, keepRevokedLease},
 		{"wait for the holder that they supersede", 0, awaitSuperseded},
 		{"get the same lease when a grant was lost", library, recoverLostGrant},
+		{"discard a grant that is read after its end", library, discardStaleGrant},
 		{"keep a short lease through a short outage", 0, surviveShortOutage},
 		{"move on from a server that goes down or silent", 0, failOver},
 		{"try every server even without a wait", 0, tryEveryServer},

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -173,6 +174,34 @@ func recoverLostGrant(t *testing.T, a *actor) {
 	k.expect("granted")
 	k.release()
 	s.await("gpu", 0, 0)
+}
+
+// So a process finds things that was suspended while it waited. If it asks again, nobody else will release the second grant.
+func discardStaleGrant(t *testing.T, a *actor) {
+	for _, hangsUp := range []bool{true, false} {
+		var grants atomic.Int64
+		name := fmt.Sprint(hangsUp)
+		a.connect(name, fakeServer(t, func(m message) message {
+			if m["type"] != "acquire" {
+				return message{"type": "released"}
+			}
+			n := grants.Add(1)
+			grant := message{
+				"type": "granted", "id": fmt.Sprint(n), "lease": fmt.Sprint(n, ".secret"), "fence": n, "holder": "anna",
+				"ttl_ms": 600_000, "validity_ms": 500_000, "clock_ms": n * 1_000_000,
+				"permits": []message{{"semaphore": "gpu", "requested": 1, "weight": 1, "slots": []int{0}}},
+			}
+			if n == 1 {
+				grant["validity_ms"], grant["last"] = 50, hangsUp
+				time.Sleep(100 * time.Millisecond)
+			}
+			return grant
+		}), "")
+		e, granted := a.acquire(name, "gpu", client.Request{}).wait("granted")
+		if hangsUp && e.Fence != 2 || !hangsUp && (granted || e.Is == "silent") {
+			t.Errorf("the server hangs up: %v; got %+v", hangsUp, e)
+		}
+	}
 }
 
 func surviveShortOutage(t *testing.T, a *actor) {

@@ -179,7 +179,7 @@ func (l *link) restore() {
 
 type message = map[string]any
 
-// fakeServer announces no features, and answers each message but pings by the function.
+// fakeServer announces no features, and answers each message but pings by the function. It hangs up after an answer with "last".
 func fakeServer(t *testing.T, answer func(message) message) (url string) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		upgrader := websocket.Upgrader{Subprotocols: []string{"permitd.v1"}, CheckOrigin: func(*http.Request) bool { return true }}
@@ -190,7 +190,7 @@ func fakeServer(t *testing.T, answer func(message) message) (url string) {
 		defer func() { _ = ws.Close() }()
 		for reply := (message{"type": "welcome"}); ws.WriteJSON(reply) == nil; {
 			var m message
-			if ws.ReadJSON(&m) != nil {
+			if ws.ReadJSON(&m) != nil || reply["last"] == true {
 				return
 			}
 			if reply = (message{"type": "pong"}); m["type"] != "ping" {

@@ -234,6 +234,10 @@ func (ch *channel) broke(err error, final bool) {
 		if !connected {
 			l.failures++
 		}
+		if l.unsure { // it is asked for again, and the answer may be another lease
+			delete(ch.ids, l.ID)
+			l.unsure, l.final, l.until = false, false, 0
+		}
 		switch {
 		case l.granted: // it is attached to the next connection, or lost in time
 		case l.releasing:

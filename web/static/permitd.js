@@ -323,6 +323,10 @@ class Channel {
     if (this.#needed()) call(this.onConnection, {connected: false, error, retryMs: pause})
     for (const r of this.#requests.values()) {
       if (r.granted) continue // it is attached to the next connection, or lost in time
+      if (r.unsure) { // it is asked for again, and the answer may be another lease
+        this.#leases.delete(r.id)
+        Object.assign(r, {unsure: false, final: false, until: 0})
+      }
       r.failures++
       if (final || r.releasing) {
         r.reject(error)
@@ -444,7 +448,6 @@ class Channel {
   // leader whose clock is behind that of the one before, so a ping tells before anyone trusts the lease.
   #grant(r, m) {
     if (!r.granted) {
-      this.#leases.delete(r.id) // of an earlier connection, and never delivered
       Object.assign(r, {id: m.id, secret: m.lease, ttl: m.ttl_ms, lease: new Lease(r, this, m)})
       this.#leases.set(r.id, r)
     }
@@ -459,8 +462,9 @@ class Channel {
   }
 
   #deliver(r) {
-    r.unsure = false
     r.granted = true
+    if (r.unsure && now() >= r.until) this.#lookAt(r, now()) // which reports the loss instead
+    r.unsure = false
     r.resolve(r.lease)
   }
 

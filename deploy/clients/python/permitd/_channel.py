@@ -203,6 +203,9 @@ class Channel:
         for a in list(self._asked.values()):
             if a.granted:
                 continue  # it is attached to the next connection, or lost in time
+            if a.unsure:  # it is asked for again, and the answer may be another lease
+                self._leases.pop(a.grant["id"], None)
+                a.unsure, a.final, a.until = False, False, 0
             a.failures += 1
             if a.releasing:
                 self._forget(a)
@@ -295,7 +298,6 @@ class Channel:
         """Takes in that a lease was granted, or is attached to this connection. A message that seems to be old may just come from a
         leader whose clock is behind that of the one before, so a ping tells before anyone trusts the lease."""
         if not a.granted:
-            self._leases.pop(a.grant.get("id", ""), None)  # of an earlier connection, and never delivered
             a.grant = m
             self._leases[m["id"]] = a
         self._clock.learn(a.asked, (m["clock_ms"] + 1) / 1000)
@@ -307,7 +309,10 @@ class Channel:
             self._deliver(a)
 
     def _deliver(self, a: Asked) -> None:
+        stale = a.unsure and now() >= a.until
         a.unsure, a.granted = False, True
+        if stale:
+            self._look_at(a, now())  # which reports the loss instead
         a.reply(None)
 
     def _extend(self, a: Asked, m: dict[str, Any]) -> None:
@@ -343,7 +348,7 @@ class Channel:
         if "clock_ms" in m:  # a leader is known
             self._clock.learn(self._pinged, (m["clock_ms"] + 1) / 1000)
         self._connected, self._pinged = max(self._connected, self._pinged), 0
-        for a in self._leases.values():
+        for a in list(self._leases.values()):
             self._trust(a)
             if a.unsure and not a.releasing:
                 self._deliver(a)
