@@ -35,6 +35,8 @@ type event struct {
 	SHA256    string    `json:"sha256,omitempty"` // of the policy's module
 	Reason    string    `json:"reason,omitempty"`
 
+	Generation int64 `json:"generation,omitempty"` // deprecated: of policy_put; use rev
+
 	act    bool  // of an operator
 	number int64 // in ID; 0 if it was loaded
 }

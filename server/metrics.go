@@ -142,7 +142,10 @@ type meter struct {
 func (m meter) OfTemplate(pattern string) engine.Meter { return meter{m.metrics, pattern} }
 
 // Elected counts a reign of this replica. Like those below it is called by the engine.
-func (m meter) Elected(why string) { m.elected.WithLabelValues(why).Inc() }
+func (m meter) Elected(why string) {
+	m.elected.WithLabelValues(why).Inc()
+	m.deprecated.coldStarts.WithLabelValues().Add(oneIf(why == "cold_start"))
+}
 
 // Committed measures a batch.
 func (m meter) Committed(took time.Duration) { m.commits.Observe(took.Seconds()) }
@@ -152,7 +155,9 @@ func (m meter) Granted(semaphore string, waited time.Duration) {
 	m.waits.Observe(waited.Seconds())
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.of(semaphore)[series{acquiresTotal, "granted"}]++
+	t := m.of(semaphore)
+	t[series{acquiresTotal, "granted"}]++
+	t[series{desc: oldLastGrant}] = float64(time.Now().Unix())
 	a := m.active[semaphore]
 	a.grants++
 	if len(a.waits) < waitsMax {

@@ -241,7 +241,7 @@ func (s *Server) revertPolicy(w http.ResponseWriter, r *http.Request, who *princ
 }
 
 func (s *Server) policyPut(w http.ResponseWriter, r *http.Request, status int, put *policies.Policy, who *principal) error {
-	v := event{Type: "policy_put", Policy: put.Name, Rev: put.Rev}
+	v := event{Type: "policy_put", Policy: put.Name, Rev: put.Rev, Generation: put.Rev}
 	if len(put.Versions) > 0 {
 		v.SHA256 = put.Versions[0].SHA256
 	}
