@@ -1,0 +1,46 @@
+package io.github.permitd;
+
+/** Relates the leader's clock to ours, in milliseconds. "How long to trust a lease" in web/docs/channel.md has the formulas. */
+final class Clock {
+  static final double NEVER = Double.POSITIVE_INFINITY;
+  private static final double MIN_JUMP = 50; // above the resolution of wall clocks
+  private static final long ORIGIN = System.nanoTime();
+
+  private static double lastMonotonic;
+  private static long lastWall = System.currentTimeMillis();
+  private static double suspended;
+
+  private double offset = NEVER;
+  private double learned;
+
+  /** Monotonic time plus forward jumps of the wall clock, because nanoTime stands still while the machine is suspended. */
+  static synchronized double now() {
+    double before = (System.nanoTime() - ORIGIN) / 1e6;
+    long wall = System.currentTimeMillis();
+    double after = (System.nanoTime() - ORIGIN) / 1e6; // a pause between the readings is no jump
+    double jump = wall - lastWall - (after - lastMonotonic);
+    if (jump > MIN_JUMP) {
+      suspended += jump;
+    }
+    lastWall = wall;
+    lastMonotonic = before;
+    return after + suspended;
+  }
+
+  void learn(long leaderTime, double sent) {
+    double shown = leaderTime + 1.0;
+    if (shown - sent <= bound() || shown - now() > bound()) {
+      offset = shown - sent;
+      learned = now();
+    }
+  }
+
+  /** The earliest local time at which the leader's clock shows this. */
+  double local(double leaderTime) {
+    return leaderTime - bound();
+  }
+
+  private double bound() {
+    return offset + (now() - learned) / 1000;
+  }
+}

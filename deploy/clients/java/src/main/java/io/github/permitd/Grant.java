@@ -1,0 +1,202 @@
+package io.github.permitd;
+
+import java.util.HashMap;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+
+/** The protocol state of a lease. It belongs to the event loop, except for isOver, release, and the volatile and final fields. */
+final class Grant {
+  static final long GRACE_MS = 600_000;
+  static final String GRACE = GRACE_MS + "ms";
+
+  final String id;
+  final CompletableFuture<LeaseLostException> lost = new CompletableFuture<>();
+  volatile double until;
+  volatile Map<String, Long> used = Map.of();
+  volatile String backoff;
+  boolean watched; // for expiry: not while its waiter compares the clocks
+
+  private final Channel channel;
+  private final String secret;
+  private final double ttl;
+  private final CompletableFuture<Void> outcome = new CompletableFuture<>(); // of the release
+  private volatile boolean closing;
+  private double releasedAt = Clock.NEVER;
+  private double retryAt = Clock.NEVER;
+  private double end; // on the leader's clock
+  private double heardAt;
+  private boolean attached;
+  private boolean renewable = true;
+  private boolean settlementRefused;
+  private boolean ended;
+
+  Grant(Channel channel, Message granted) {
+    this.channel = channel;
+    id = granted.text("id");
+    secret = granted.text("lease");
+    ttl = granted.number("ttl_ms") > 0 ? granted.number("ttl_ms") : Clock.NEVER;
+    receive(granted);
+  }
+
+  boolean isOver() {
+    return closing || lost.isDone();
+  }
+
+  CompletableFuture<Void> release() {
+    closing = true;
+    double now = Clock.now();
+    channel.execute(() -> {
+      if (!ended && !isReleasing()) {
+        releasedAt = now;
+        send();
+      }
+    });
+    return outcome;
+  }
+
+  void receive(Message message) {
+    switch (message.text("type")) {
+      case "granted", "renewed" -> extend(message);
+      case "expiring" -> {
+        renewable = false;
+        extend(message);
+      }
+      case "revoked" -> {
+        renewable = false;
+        extend(message);
+        until = Math.min(until, channel.clock.local(end));
+        lost.complete(new LeaseLostException("revoked", message.text("detail")));
+      }
+      case "lost" -> lose(message.text("reason"), message.text("detail"));
+      default -> { }
+    }
+  }
+
+  private void extend(Message message) {
+    long clock = message.number("clock_ms");
+    end = message.is("granted") && message.number("ttl_ms") == 0 ? Clock.NEVER : clock + message.number("validity_ms");
+    attached = true;
+    heardAt = Clock.now();
+    connectedAt(channel.clock.local(clock));
+  }
+
+  /** The connection was up at this time, so the server's grace period began no earlier. */
+  void connectedAt(double time) {
+    if (attached) {
+      until = Math.max(until, Math.min(channel.clock.local(end), time + Math.min(ttl, GRACE_MS) * 0.95 - 250));
+    }
+  }
+
+  void reconnected() {
+    attached = false;
+    heardAt = Clock.now();
+    send();
+  }
+
+  boolean isRenewalOverdue(double now) {
+    return renewable && now - heardAt > Math.max(ttl / 2, ttl / 3 + 500);
+  }
+
+  void tick(double now) {
+    if (watched && now >= until) {
+      expire();
+      return;
+    }
+    if (now >= releasedAt + Channel.RELEASE_TIMEOUT_MS && !outcome.isDone()) {
+      report(false);
+    }
+    if (now >= retryAt) {
+      send();
+    }
+  }
+
+  void expire() {
+    if (releasedAt >= until) {
+      String detail = renewable ? "no renewal arrived in time" + channel.connection.describeFailure() : "hold_max was reached";
+      lost.complete(new LeaseLostException("expired", detail));
+    }
+    if (renewable && channel.connection.isOpen()) {
+      sendRelease();
+    }
+    finish(false);
+  }
+
+  void lose(String reason, String detail) {
+    if (!(isReleasing() && reason.equals("released"))) {
+      lost.complete(new LeaseLostException(reason, detail));
+    }
+    finish(true);
+  }
+
+  void finish(boolean confirmed) {
+    ended = true;
+    channel.grants.remove(id, this);
+    report(confirmed);
+  }
+
+  private void report(boolean confirmed) {
+    if (lost.isDone()) {
+      outcome.completeExceptionally(lost.join());
+    } else if (confirmed) {
+      outcome.complete(null);
+    } else {
+      outcome.completeExceptionally(
+          new PermitdException("timeout", "the release was not confirmed; the permits are free within the TTL"));
+    }
+  }
+
+  private boolean isReleasing() {
+    return releasedAt != Clock.NEVER;
+  }
+
+  private void send() {
+    retryAt = Clock.NEVER;
+    if (!channel.connection.isOpen()) {
+      return;
+    }
+    if (isReleasing()) {
+      sendRelease();
+    } else {
+      channel.call("attach", Map.of("lease", secret, "grace", GRACE), answer -> {
+        if (!isReleasing()) { // otherwise the answer to the release decides
+          answered(answer);
+        }
+      });
+    }
+  }
+
+  private void sendRelease() {
+    Map<String, Object> fields = new HashMap<>(Map.of("lease", secret));
+    boolean settles = channel.hasBudgets && !settlementRefused && (!used.isEmpty() || backoff != null);
+    if (settles) {
+      fields.put("used", used.isEmpty() ? null : used); // nulls are left out
+      fields.put("backoff", backoff);
+    }
+    channel.call("release", fields, answer -> {
+      if (settles && Set.of("bad_request", "upgrade_required").contains(answer.text("kind"))) {
+        Futures.warn("releasing lease " + id + " without settle and backoff: " + answer.text("detail"));
+        settlementRefused = true;
+        sendRelease();
+      } else {
+        answered(answer);
+      }
+    });
+  }
+
+  private void answered(Message answer) {
+    if (ended) {
+      return;
+    }
+    String kind = answer.text("kind");
+    if (answer.is("granted")) {
+      extend(answer);
+    } else if (answer.is("released")) {
+      finish(true);
+    } else if (answer.number("status") >= 500 || kind.equals("too_many_requests")) {
+      retryAt = Clock.now() + Channel.RETRY_MS;
+    } else {
+      lose(kind.equals("unknown_lease") ? "expired" : kind.replaceFirst("^lease_", ""), answer.text("reason"));
+    }
+  }
+}

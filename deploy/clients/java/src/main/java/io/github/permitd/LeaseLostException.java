@@ -1,0 +1,28 @@
+package io.github.permitd;
+
+/** A lease ended before the program released it. {@link #detail} is the operator's text, or why it was not renewed. */
+public final class LeaseLostException extends PermitdException {
+  private static final long serialVersionUID = 1;
+
+  private final String reason;
+
+  LeaseLostException(String reason, String detail) {
+    super("lease_lost", detail);
+    this.reason = reason;
+  }
+
+  /** Returns expired, revoked, broken, released, moved or deleted. */
+  public String reason() {
+    return reason;
+  }
+
+  @Override
+  public String getMessage() {
+    return "the lease was lost (" + reason + ")" + (detail().isEmpty() ? "" : ": " + detail());
+  }
+
+  @Override
+  LeaseLostException copy() {
+    return new LeaseLostException(reason, detail());
+  }
+}

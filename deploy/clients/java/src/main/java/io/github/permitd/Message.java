@@ -1,0 +1,77 @@
+package io.github.permitd;
+
+import com.google.gson.Gson;
+import com.google.gson.GsonBuilder;
+import com.google.gson.JsonElement;
+import com.google.gson.JsonObject;
+import com.google.gson.JsonParser;
+import java.nio.charset.StandardCharsets;
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.function.Function;
+
+/** A JSON object from the server, which leaves out fields that are zero or empty. */
+record Message(JsonObject json) {
+  private static final int MAX_BYTES = 63 * 1024; // the server's limit, less room for ref and place
+  private static final Gson GSON = new GsonBuilder().disableHtmlEscaping().create();
+
+  static Message parse(String text) {
+    return new Message(JsonParser.parseString(text).getAsJsonObject());
+  }
+
+  static String encode(Map<String, ?> fields) {
+    return GSON.toJson(fields, Map.class);
+  }
+
+  /** Throws in the caller's thread for what would otherwise break the connection of all leases. */
+  static void checkSendable(Map<String, ?> fields) {
+    String text = encode(fields);
+    if (!StandardCharsets.UTF_8.newEncoder().canEncode(text)) {
+      throw new IllegalArgumentException("the request has a string that is not valid Unicode");
+    }
+    int size = text.getBytes(StandardCharsets.UTF_8).length;
+    if (size > MAX_BYTES) {
+      throw new IllegalArgumentException("the request has " + size + " bytes, the limit is " + MAX_BYTES);
+    }
+  }
+
+  /** Rounds up, since zero has a meaning of its own. */
+  static String duration(Duration value) {
+    if (value.isNegative()) {
+      throw new IllegalArgumentException("negative duration: " + value);
+    }
+    return value.plusNanos(999_999).toMillis() + "ms";
+  }
+
+  boolean has(String field) {
+    return json.has(field) && !json.get(field).isJsonNull();
+  }
+
+  boolean is(String type) {
+    return text("type").equals(type);
+  }
+
+  String text(String field) {
+    return has(field) ? json.get(field).getAsString() : "";
+  }
+
+  long number(String field) {
+    return has(field) ? json.get(field).getAsLong() : 0;
+  }
+
+  Message object(String field) {
+    return new Message(has(field) ? json.getAsJsonObject(field) : new JsonObject());
+  }
+
+  <T> List<T> list(String field, Function<JsonElement, T> convert) {
+    return has(field) ? json.getAsJsonArray(field).asList().stream().map(convert).toList() : List.of();
+  }
+
+  Map<String, Long> numbers(String field) {
+    Map<String, Long> numbers = new HashMap<>();
+    object(field).json.asMap().forEach((name, value) -> numbers.put(name, value.getAsLong()));
+    return Map.copyOf(numbers);
+  }
+}

@@ -1,0 +1,111 @@
+package io.github.permitd;
+
+import java.nio.file.Path;
+import java.util.Objects;
+import java.util.Optional;
+import javax.net.ssl.SSLContext;
+
+/**
+ * A client of permitd. It is safe for concurrent use, shares one connection among its leases, and starts only daemon threads.
+ *
+ * <pre>{@code
+ * try (Permitd permits = Permitd.create(); Lease lease = permits.semaphore("db").acquire()) {
+ *   export(lease.fence());
+ * }
+ * }</pre>
+ */
+public final class Permitd implements AutoCloseable {
+  private final Channel channel;
+  private final Rest rest;
+
+  private Permitd(Servers servers) {
+    channel = new Channel(servers);
+    rest = new Rest(servers);
+  }
+
+  /** Returns a client configured by PERMITD_URL (default http://127.0.0.1:7707), PERMITD_TOKEN_FILE or PERMITD_TOKEN, and PERMITD_CA. */
+  public static Permitd create() {
+    return builder().build();
+  }
+
+  /** Returns a client without a token. See {@link Builder#url}. */
+  public static Permitd create(String url) {
+    return builder().url(url).build();
+  }
+
+  /** Returns a builder, to set a token or certificates. */
+  public static Builder builder() {
+    return new Builder();
+  }
+
+  /** Returns a handle for the semaphore of this name. It sends no request. */
+  public RemoteSemaphore semaphore(String name) {
+    return new RemoteSemaphore(Objects.requireNonNull(name, "name"), channel, rest);
+  }
+
+  /** Ends all waits and releases all leases, which report a loss. Waits up to 5 s for the server. Stop the work first. */
+  @Override
+  public void close() {
+    rest.close();
+    Futures.join(channel.close());
+  }
+
+  /** Settings of a client. Null and empty values count as not set. */
+  public static final class Builder {
+    private String url;
+    private String token;
+    private Path ca;
+    private SSLContext sslContext;
+
+    private Builder() {}
+
+    /** Sets the servers: a comma-separated list of host:port or URLs. With it, no environment variable is read. */
+    public Builder url(String url) {
+      this.url = url;
+      return this;
+    }
+
+    /** Sets the bearer token. White space around it is ignored. */
+    public Builder token(String token) {
+      this.token = token;
+      return this;
+    }
+
+    /** Trusts the certificates in this PEM file instead of the JVM's trust store. */
+    public Builder ca(Path pemFile) {
+      this.ca = pemFile;
+      return this;
+    }
+
+    /** Sets the whole TLS configuration. It takes precedence over {@link #ca}. */
+    public Builder sslContext(SSLContext context) {
+      this.sslContext = context;
+      return this;
+    }
+
+    /**
+     * Returns the client, which connects on first use.
+     *
+     * @throws IllegalArgumentException if a URL, the token or a file is invalid
+     */
+    public Permitd build() {
+      if (url != null && !url.isBlank()) {
+        return new Permitd(new Servers(url, token, tls(ca)));
+      }
+      String secret = token;
+      if (secret == null || secret.isEmpty()) {
+        secret = env("PERMITD_TOKEN_FILE").map(Servers::readToken).or(() -> env("PERMITD_TOKEN")).orElse(null);
+      }
+      Path pemFile = ca != null ? ca : env("PERMITD_CA").map(Path::of).orElse(null);
+      return new Permitd(new Servers(env("PERMITD_URL").orElse("http://127.0.0.1:7707"), secret, tls(pemFile)));
+    }
+
+    private SSLContext tls(Path pemFile) {
+      return sslContext != null || pemFile == null ? sslContext : Servers.trusting(pemFile);
+    }
+
+    private static Optional<String> env(String name) {
+      return Optional.ofNullable(System.getenv(name)).filter(value -> !value.isBlank());
+    }
+  }
+}

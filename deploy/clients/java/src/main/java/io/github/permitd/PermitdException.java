@@ -1,0 +1,68 @@
+package io.github.permitd;
+
+import java.net.http.WebSocketHandshakeException;
+import java.util.Optional;
+
+/** The server refused a request, or could not be reached. */
+public class PermitdException extends RuntimeException {
+  private static final long serialVersionUID = 1;
+
+  private final String kind;
+  private final String detail;
+  private final String problem; // JSON
+
+  PermitdException(String kind, String detail) {
+    this(kind, detail, "{}", null);
+  }
+
+  PermitdException(Message refusal) {
+    this(refusal.text("kind"), refusal.text("detail"), refusal.json().toString(), null);
+  }
+
+  private PermitdException(String kind, String detail, String problem, Throwable cause) {
+    super(kind + ": " + detail, cause);
+    this.kind = kind;
+    this.detail = detail;
+    this.problem = problem;
+  }
+
+  static PermitdException closed() {
+    return new PermitdException("closed", "the client is closed");
+  }
+
+  static PermitdException from(String url, Throwable thrown) {
+    Throwable cause = Futures.unwrap(thrown);
+    if (cause instanceof PermitdException known) {
+      return known;
+    }
+    String what = cause instanceof WebSocketHandshakeException refused
+        ? "the WebSocket upgrade got HTTP status " + refused.getResponse().statusCode() + "; check the URL's scheme and path, and any proxy"
+        : cause.toString();
+    return new PermitdException("unreachable", url + ": " + what, "{}", cause);
+  }
+
+  /** Returns the server's stable kind, such as no_permit or limit_mismatch, or the client's: unreachable, timeout, closed, lease_lost. */
+  public String kind() {
+    return kind;
+  }
+
+  /** Returns what went wrong, for people. */
+  public String detail() {
+    return detail;
+  }
+
+  /** Returns the HTTP status of a refusal, or 0. */
+  public int status() {
+    return (int) Message.parse(problem).number("status");
+  }
+
+  /** Returns another field of a refusal, such as place, cause or retry_after_ms. */
+  public Optional<String> field(String name) {
+    return Optional.ofNullable(Message.parse(problem).json().get(name)).map(v -> v.isJsonPrimitive() ? v.getAsString() : v.toString());
+  }
+
+  /** Each throw needs its own instance: for the caller's stack trace, and because try-with-resources cannot suppress one in itself. */
+  PermitdException copy() {
+    return new PermitdException(kind, detail, problem, getCause());
+  }
+}

@@ -1,0 +1,195 @@
+package io.github.permitd;
+
+import java.time.Duration;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.function.Function;
+
+/**
+ * A semaphore on the server. It is safe for concurrent use.
+ *
+ * <p>Calls fail with {@link PermitdException} when the server refuses or cannot be reached, and with IllegalArgumentException for a
+ * request that cannot be sent. An acquire retries outages while its wait lasts; other calls try each server once, for up to 10 s.
+ *
+ * <p>An interrupt, or cancelling or timing out a future, leaves the queue and releases a grant that arrives at the same moment.
+ * If {@code cancel} returns false, the future already has its lease, and closing it is up to you. Callbacks may block.
+ */
+public final class RemoteSemaphore {
+  private final String name;
+  private final Channel channel;
+  private final Rest rest;
+
+  RemoteSemaphore(String name, Channel channel, Rest rest) {
+    this.name = name;
+    this.channel = channel;
+    this.rest = rest;
+  }
+
+  /** Waits for one permit, for up to 24 hours. */
+  public Lease acquire() throws InterruptedException {
+    return acquire(1);
+  }
+
+  /** Waits for this many permits, for up to 24 hours. */
+  public Lease acquire(int permits) throws InterruptedException {
+    return acquire(Request.permits(permits));
+  }
+
+  /** Waits for a lease. Fails with the kind no_permit when the wait is over. */
+  public Lease acquire(Request request) throws InterruptedException {
+    if (Thread.interrupted()) {
+      throw new InterruptedException();
+    }
+    CompletableFuture<Lease> result = channel.acquire(name, request);
+    try {
+      return result.get();
+    } catch (InterruptedException e) {
+      result.cancel(false);
+      result.thenAccept(Lease::releaseAsync); // if the grant came first
+      throw e;
+    } catch (ExecutionException e) {
+      throw Futures.unchecked(e.getCause());
+    }
+  }
+
+  /** Takes a permit if one is free and nobody is ahead. */
+  public Optional<Lease> tryAcquire() {
+    return tryAcquire(1);
+  }
+
+  /** Takes this many permits if they are free and nobody is ahead. */
+  public Optional<Lease> tryAcquire(int permits) {
+    return Futures.join(tryAcquireAsync(permits));
+  }
+
+  /** Waits for one permit. The result is empty if none was free in time. */
+  public Optional<Lease> tryAcquire(Duration wait) throws InterruptedException {
+    return tryAcquire(1, wait);
+  }
+
+  /** Waits for this many permits. The result is empty if they were not free in time. */
+  public Optional<Lease> tryAcquire(int permits, Duration wait) throws InterruptedException {
+    return tryAcquire(Request.permits(permits), wait);
+  }
+
+  /** Waits for a lease, for this long instead of the request's maxWait. An outage is an exception, not an empty result. */
+  public Optional<Lease> tryAcquire(Request request, Duration wait) throws InterruptedException {
+    try {
+      return Optional.of(acquire(request.maxWait(wait)));
+    } catch (PermitdException e) {
+      if (e.kind().equals("no_permit")) {
+        return Optional.empty();
+      }
+      throw e;
+    }
+  }
+
+  /** Takes all free permits in one lease. The result is empty if there are none. */
+  public Optional<Lease> drainPermits() {
+    return Futures.join(drainPermitsAsync());
+  }
+
+  /** Returns the number of free permits. Needs the scope read. A missing semaphore is the error unknown_semaphore. */
+  public int availablePermits() {
+    return Futures.join(availablePermitsAsync());
+  }
+
+  /** Declares the semaphore with a limit of 1 to 1,000,000, or returns false if it exists. Needs the scope operate. */
+  public boolean trySetPermits(int limit) {
+    return Futures.join(trySetPermitsAsync(limit));
+  }
+
+  /** Changes an existing semaphore's limit. Holders keep their permits. Needs the scopes read and operate. */
+  public void setPermits(int limit) {
+    Futures.join(setPermitsAsync(limit));
+  }
+
+  /** Like {@link #setPermits}, but relative. It is never retried: after an outage the change may or may not have been made. */
+  public void addPermits(int delta) {
+    Futures.join(addPermitsAsync(delta));
+  }
+
+  /** {@link #acquire()} without blocking. */
+  public CompletableFuture<Lease> acquireAsync() {
+    return acquireAsync(1);
+  }
+
+  /** {@link #acquire(int)} without blocking. */
+  public CompletableFuture<Lease> acquireAsync(int permits) {
+    return acquireAsync(Request.permits(permits));
+  }
+
+  /** {@link #acquire(Request)} without blocking. */
+  public CompletableFuture<Lease> acquireAsync(Request request) {
+    return submit(request, lease -> lease, null);
+  }
+
+  /** {@link #tryAcquire()} without blocking. */
+  public CompletableFuture<Optional<Lease>> tryAcquireAsync() {
+    return tryAcquireAsync(1);
+  }
+
+  /** {@link #tryAcquire(int)} without blocking. */
+  public CompletableFuture<Optional<Lease>> tryAcquireAsync(int permits) {
+    return tryAcquireAsync(permits, Duration.ZERO);
+  }
+
+  /** {@link #tryAcquire(Duration)} without blocking. */
+  public CompletableFuture<Optional<Lease>> tryAcquireAsync(Duration wait) {
+    return tryAcquireAsync(1, wait);
+  }
+
+  /** {@link #tryAcquire(int, Duration)} without blocking. */
+  public CompletableFuture<Optional<Lease>> tryAcquireAsync(int permits, Duration wait) {
+    return tryAcquireAsync(Request.permits(permits), wait);
+  }
+
+  /** {@link #tryAcquire(Request, Duration)} without blocking. */
+  public CompletableFuture<Optional<Lease>> tryAcquireAsync(Request request, Duration wait) {
+    return submit(request.maxWait(wait), Optional::of, Optional.empty());
+  }
+
+  /** {@link #drainPermits()} without blocking. */
+  public CompletableFuture<Optional<Lease>> drainPermitsAsync() {
+    return tryAcquireAsync(Request.allFree(), Duration.ZERO);
+  }
+
+  /** {@link #availablePermits()} without blocking. */
+  public CompletableFuture<Integer> availablePermitsAsync() {
+    return rest.get(name).thenApply(semaphore -> (int) semaphore.object("status").number("available"));
+  }
+
+  /** {@link #trySetPermits(int)} without blocking. */
+  public CompletableFuture<Boolean> trySetPermitsAsync(int limit) {
+    return rest.create(name, Request.positive("limit", limit)).thenApply(created -> true).exceptionallyCompose(error ->
+        Futures.hasKind(error, "rev_mismatch") ? CompletableFuture.completedFuture(false) : CompletableFuture.failedFuture(error));
+  }
+
+  /** {@link #setPermits(int)} without blocking. */
+  public CompletableFuture<Void> setPermitsAsync(int limit) {
+    return rest.resize(name, Request.positive("limit", limit)).thenApply(changed -> null);
+  }
+
+  /** {@link #addPermits(int)} without blocking. */
+  public CompletableFuture<Void> addPermitsAsync(int delta) {
+    return rest.resize(name, (delta < 0 ? "" : "+") + delta).thenApply(changed -> null);
+  }
+
+  /** If noPermit is null, the end of the wait is an error. */
+  private <T> CompletableFuture<T> submit(Request request, Function<Lease, T> wrap, T noPermit) {
+    CompletableFuture<Lease> result = channel.acquire(name, request);
+    CompletableFuture<T> future = new Futures.Cancelling<>(null);
+    future.whenComplete((value, error) -> result.cancel(false));
+    result.whenCompleteAsync((lease, error) -> {
+      if (noPermit != null && Futures.hasKind(error, "no_permit")) {
+        future.complete(noPermit);
+      } else if (error != null) {
+        future.completeExceptionally(error);
+      } else if (!future.complete(wrap.apply(lease))) {
+        lease.releaseAsync();
+      }
+    }, Futures.POOL);
+    return future;
+  }
+}

@@ -1,0 +1,120 @@
+package io.github.permitd;
+
+import java.io.IOException;
+import java.io.InputStream;
+import java.net.Proxy;
+import java.net.ProxySelector;
+import java.net.SocketAddress;
+import java.net.URI;
+import java.net.URISyntaxException;
+import java.net.http.HttpClient;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.security.GeneralSecurityException;
+import java.security.KeyStore;
+import java.security.cert.Certificate;
+import java.security.cert.CertificateException;
+import java.security.cert.CertificateFactory;
+import java.util.Arrays;
+import java.util.Base64;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.regex.Pattern;
+import javax.net.ssl.SSLContext;
+import javax.net.ssl.TrustManagerFactory;
+
+/** Where the servers are and how to reach them. No error made here quotes a token or a password. */
+final class Servers {
+  private static final Pattern LOOPBACK = Pattern.compile("(?i)(.+\\.)?localhost\\.?|127(\\.\\d+){3}|\\[[0:]*:0*1]");
+
+  /** The URL is http(s), without credentials or a trailing slash. */
+  record Server(String url, Map<String, String> headers) {}
+
+  final List<Server> list;
+  final HttpClient http;
+
+  Servers(String urls, String token, SSLContext tls) {
+    String secret = token == null ? "" : token.strip();
+    if (!secret.matches("[ -~]*")) {
+      throw new IllegalArgumentException("invalid token: it must be one line of ASCII");
+    }
+    list = Arrays.stream(urls.split(",")).filter(url -> !url.isBlank()).map(url -> parse(url.strip(), secret)).toList();
+    if (list.isEmpty()) {
+      throw invalidUrl();
+    }
+    HttpClient.Builder builder = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).executor(Futures.POOL).proxy(new Proxies());
+    http = (tls == null ? builder : builder.sslContext(tls)).build();
+  }
+
+  private static Server parse(String url, String token) {
+    URI uri;
+    try {
+      uri = new URI(url.contains("://") ? url : "http://" + url);
+    } catch (URISyntaxException quotesTheUrl) {
+      throw invalidUrl();
+    }
+    String scheme = String.valueOf(uri.getScheme()).toLowerCase(Locale.ROOT).replaceFirst("^ws", "http");
+    if (!scheme.matches("https?") || uri.getHost() == null || uri.getPort() > 65535
+        || uri.getQuery() != null || uri.getFragment() != null) {
+      throw invalidUrl();
+    }
+    Map<String, String> headers = new HashMap<>();
+    if (!token.isEmpty()) {
+      headers.put("Authorization", "Bearer " + token);
+    } else if (uri.getUserInfo() != null) {
+      headers.put("Authorization", "Basic " + Base64.getEncoder().encodeToString(uri.getUserInfo().getBytes(StandardCharsets.UTF_8)));
+    }
+    String port = uri.getPort() < 0 ? "" : ":" + uri.getPort();
+    return new Server(scheme + "://" + uri.getHost() + port + uri.getRawPath().replaceFirst("/+$", ""), headers);
+  }
+
+  private static IllegalArgumentException invalidUrl() {
+    return new IllegalArgumentException(
+        "invalid server URL: use host:port or http(s)://host:port/prefix, with commas between servers and no underscore in a host");
+  }
+
+  static String readToken(String file) {
+    try {
+      byte[] bytes = Files.readAllBytes(Path.of(file));
+      boolean utf16 = bytes.length > 0 && (bytes[0] & 0xfe) == 0xfe; // a byte order mark, as Windows PowerShell writes
+      return new String(bytes, utf16 ? StandardCharsets.UTF_16 : StandardCharsets.UTF_8).replace("\ufeff", "");
+    } catch (IOException e) {
+      throw new IllegalArgumentException("cannot read PERMITD_TOKEN_FILE: " + e, e);
+    }
+  }
+
+  static SSLContext trusting(Path pemFile) {
+    try (InputStream in = Files.newInputStream(pemFile)) {
+      KeyStore store = KeyStore.getInstance(KeyStore.getDefaultType());
+      store.load(null, null);
+      for (Certificate certificate : CertificateFactory.getInstance("X.509").generateCertificates(in)) {
+        store.setCertificateEntry("ca" + store.size(), certificate);
+      }
+      if (store.size() == 0) {
+        throw new CertificateException("the file is empty");
+      }
+      TrustManagerFactory trust = TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
+      trust.init(store);
+      SSLContext context = SSLContext.getInstance("TLS");
+      context.init(null, trust.getTrustManagers(), null);
+      return context;
+    } catch (IOException | GeneralSecurityException e) {
+      throw new IllegalArgumentException("cannot read CA certificates from " + pemFile + ": " + e, e);
+    }
+  }
+
+  /** The JVM's proxies, except for loopback addresses. */
+  private static final class Proxies extends ProxySelector {
+    @Override
+    public List<Proxy> select(URI uri) {
+      ProxySelector system = ProxySelector.getDefault();
+      return system == null || LOOPBACK.matcher(uri.getHost()).matches() ? List.of(Proxy.NO_PROXY) : system.select(uri);
+    }
+
+    @Override
+    public void connectFailed(URI uri, SocketAddress address, IOException error) {}
+  }
+}

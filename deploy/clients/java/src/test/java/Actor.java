@@ -1,0 +1,152 @@
+import com.google.gson.FieldNamingPolicy;
+import com.google.gson.Gson;
+import com.google.gson.GsonBuilder;
+import com.google.gson.JsonObject;
+import com.google.gson.JsonParser;
+import com.google.gson.annotations.SerializedName;
+import io.github.permitd.Lease;
+import io.github.permitd.LeaseLostException;
+import io.github.permitd.Permitd;
+import io.github.permitd.PermitdException;
+import io.github.permitd.Request;
+import io.github.permitd.Waiting;
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.StandardOpenOption;
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.TimeUnit;
+
+/** Drives the client for the conformance suite. deploy/clients/README.md has the protocol. */
+final class Actor {
+  private static final Gson GSON = new GsonBuilder().setFieldNamingPolicy(FieldNamingPolicy.LOWER_CASE_WITH_UNDERSCORES).create();
+  private static final Map<String, CompletableFuture<Permitd>> CLIENTS = new HashMap<>();
+  private static final Map<String, Actor> JOBS = new HashMap<>();
+
+  record Order(String client, String as, String url, String token, String ca, String semaphore, Options request, String work,
+      boolean linger, Map<String, Long> used, String backoff) {}
+
+  record Options(String permits, int limit, String ttl, Map<String, String> attributes, Map<String, Long> cost, String supersede,
+      boolean supersedeHolders, @SerializedName("wait") String maxWait) {}
+
+  private final Order order;
+  private final Thread thread;
+  private final CountDownLatch release = new CountDownLatch(1);
+  private volatile Lease lease;
+
+  private Actor(Order order, CompletableFuture<Permitd> client) {
+    this.order = order;
+    thread = new Thread(() -> run(client));
+    thread.setDaemon(true);
+  }
+
+  public static void main(String[] args) {
+    new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8)).lines().forEach(line -> {
+      JsonObject json = JsonParser.parseString(line).getAsJsonObject();
+      obey(json.get("do").getAsString(), GSON.fromJson(json, Order.class));
+    });
+  }
+
+  private static void obey(String verb, Order order) {
+    Actor job = JOBS.get(order.as);
+    switch (verb) {
+      case "connect" -> CLIENTS.put(order.client, CompletableFuture.supplyAsync(
+          Permitd.builder().url(order.url).token(order.token).ca(order.ca == null ? null : Path.of(order.ca))::build, Runnable::run));
+      case "acquire" -> JOBS.computeIfAbsent(order.as, name -> new Actor(order, CLIENTS.get(order.client))).thread.start();
+      case "cancel" -> job.thread.interrupt();
+      case "release" -> job.release.countDown();
+      case "settle" -> {
+        orEmpty(order.used).forEach(job.lease::settle);
+        Optional.ofNullable(order.backoff).map(Actor::duration).ifPresent(job.lease::backoff);
+      }
+      case "close" -> {
+        CLIENTS.get(order.client).join().close();
+        tell(order, "closed", Map.of());
+      }
+      default -> throw new IllegalArgumentException(verb);
+    }
+  }
+
+  private void run(CompletableFuture<Permitd> client) {
+    try {
+      try (Lease held = client.join().semaphore(order.semaphore).acquire(request(order.request).onWaiting(this::waiting))) {
+        lease = held;
+        work();
+      }
+      tell(order, "released", Map.of());
+    } catch (LeaseLostException e) {
+      tell(order, "lost", Map.of("reason", e.reason(), "detail", e.detail()));
+    } catch (PermitdException e) {
+      tell(order, lease == null ? "failed" : "unconfirmed", Map.of("kind", e.kind(), "detail", describe(e)));
+    } catch (IOException | InterruptedException | RuntimeException e) {
+      tell(order, "failed", Map.of("detail", describe(e)));
+    }
+  }
+
+  private void work() throws IOException, InterruptedException {
+    write();
+    tell(order, "granted",
+        Map.of("id", lease.id(), "fence", lease.fence(), "slots", lease.slots(), "slot_names", lease.slotNames(), "cost", lease.cost()));
+    lease.onLost().thenRun(order.linger ? () -> tell(order, "stopping", Map.of()) : release::countDown);
+    while (!release.await(20, TimeUnit.MILLISECONDS)) {
+      write();
+    }
+  }
+
+  private void write() throws IOException {
+    if (order.work != null && (order.linger || !lease.validity().isZero())) {
+      Files.writeString(Path.of(order.work), lease.slots().get(0) + " " + lease.fence() + "\n", StandardOpenOption.APPEND);
+    }
+  }
+
+  private void waiting(Waiting waiting) {
+    waiting.error().ifPresentOrElse(
+        error -> tell(order, "unreachable", Map.of("detail", describe(error))),
+        () -> tell(order, "waiting", Map.of("ahead", waiting.ahead(), "cause", waiting.cause(), "budget", waiting.budget())));
+  }
+
+  private static Request request(Options o) {
+    if (o == null) {
+      return Request.permits(1);
+    }
+    Request r = o.permits == null ? Request.permits(1) : Request.allFree();
+    r = o.limit == 0 ? r : r.limit(o.limit);
+    r = o.maxWait == null ? r : r.maxWait(duration(o.maxWait));
+    r = o.ttl == null ? r : r.ttl(duration(o.ttl));
+    r = o.supersede == null ? r : o.supersedeHolders ? r.supersedeHolders(o.supersede) : r.supersede(o.supersede);
+    for (var attribute : orEmpty(o.attributes).entrySet()) {
+      r = r.attribute(attribute.getKey(), attribute.getValue());
+    }
+    for (var cost : orEmpty(o.cost).entrySet()) {
+      r = r.cost(cost.getKey(), cost.getValue());
+    }
+    return r;
+  }
+
+  private static <T> Map<String, T> orEmpty(Map<String, T> map) {
+    return map == null ? Map.of() : map;
+  }
+
+  private static Duration duration(String text) {
+    return Duration.ofMillis(Long.parseLong(text.replace("ms", "")));
+  }
+
+  private static String describe(Throwable error) {
+    return error == null ? "" : error + "\n" + describe(error.getCause());
+  }
+
+  private static void tell(Order order, String is, Map<String, Object> fields) {
+    Map<String, Object> event = new HashMap<>(fields);
+    event.put("as", order.as);
+    event.put("is", is);
+    System.out.println(GSON.toJson(event));
+  }
+}

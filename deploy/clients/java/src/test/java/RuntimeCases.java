@@ -1,0 +1,277 @@
+import io.github.permitd.Lease;
+import io.github.permitd.LeaseLostException;
+import io.github.permitd.Permitd;
+import io.github.permitd.PermitdException;
+import io.github.permitd.RemoteSemaphore;
+import io.github.permitd.Request;
+import io.github.permitd.Waiting;
+import java.net.InetSocketAddress;
+import java.net.ProxySelector;
+import java.net.URI;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.BooleanSupplier;
+import java.util.function.Function;
+import java.util.logging.Logger;
+
+/** What only a Java client can get wrong. java_test.go runs this with assertions on and a server; it must exit by itself. */
+final class RuntimeCases {
+  private static final String URL = System.getenv("URL");
+  private static final Request ONE = Request.permits(1);
+  private static final Duration LONG = Duration.ofSeconds(60);
+  private static final Logger LOG = Logger.getLogger("io.github.permitd");
+  private static final List<String> LOGGED = new CopyOnWriteArrayList<>();
+  private static final Permitd PERMITS = connect(URL);
+
+  interface Action {
+    void run() throws Exception;
+  }
+
+  public static void main(String[] args) throws Exception {
+    LOG.setFilter(record -> !LOGGED.add(record.getMessage()));
+    limitsCanBeReadAndChanged();
+    everyOptionReachesTheServer();
+    aTryDoesNotOvertake();
+    anyThreadReleasesAndOnlyOnce();
+    anInterruptAtTheGrantLeaksNothing();
+    aCancelAtTheGrantLeaksNothing();
+    aTimeoutOnADerivedStageEndsTheWait();
+    callbacksMayBlockAndThrow();
+    aLossIsSignalledAndThrown();
+    badInputFailsItsOwnCallOnly();
+    anOutageIsLoggedOnceAndIsNoEmptyResult();
+    loopbackSkipsTheProxy();
+    renewalsThatWaitedForAPausedJvmCount();
+    theJvmExitsWithALeaseAWaiterAndASilentServer();
+  }
+
+  static void limitsCanBeReadAndChanged() {
+    RemoteSemaphore s = connect(System.getenv("DEAD_URL") + "," + URL).semaphore("ci/a b+c&\u20ac");
+    refused("unknown_semaphore", s::availablePermits);
+    assert s.trySetPermits(3) && !s.trySetPermits(9);
+    s.addPermits(4);
+    s.addPermits(0);
+    s.addPermits(-2);
+    assert s.availablePermits() == 5;
+    thrown(PermitdException.class, () -> s.addPermits(-5));
+    try (Lease two = s.tryAcquire(2).orElseThrow(); Lease rest = s.drainPermits().orElseThrow()) {
+      assert two.slots().size() == 2 && rest.slots().size() == 3 && s.drainPermits().isEmpty();
+      s.setPermits(1);
+      assert s.availablePermits() == 0;
+    }
+    assert s.availablePermits() == 1;
+    refused("unauthenticated", Permitd.create(URL).semaphore("a")::availablePermits);
+  }
+
+  static void everyOptionReachesTheServer() throws Exception {
+    RemoteSemaphore s = PERMITS.semaphore("z");
+    Request request = Request.permits(2).also("a", 1).limit(2).holder("anna").priority(1).key("k").ttl(Duration.ZERO);
+    Lease first = s.acquire(request.maxWait(Duration.ofSeconds(Long.MAX_VALUE)));
+    assert first.slots().equals(List.of(0, 1)) && first.permits().size() == 2 && first.holder().equals("anna");
+    assert first.validity().toMinutes() > 5;
+    String place = refused("no_permit", () -> s.acquire(ONE.maxWait(Duration.ofMillis(50)))).field("place").orElseThrow();
+    try (Lease second = s.acquire(request)) {
+      assert second.id().equals(first.id()) && first.onLost().get().reason().equals("moved");
+    }
+    s.acquire(ONE.place(place)).close();
+  }
+
+  static void aTryDoesNotOvertake() throws Exception {
+    RemoteSemaphore s = declare("fair", 2);
+    Lease first = s.acquire();
+    CompletableFuture<Lease> both = queued(s, Request.permits(2));
+    assert s.tryAcquire().isEmpty() && s.tryAcquire(Duration.ofMillis(10)).isEmpty();
+    first.close();
+    both.get().close();
+  }
+
+  static void anyThreadReleasesAndOnlyOnce() throws Exception {
+    RemoteSemaphore s = declare("threads", 1);
+    Lease lease = s.acquire();
+    CompletableFuture.runAsync(() -> {
+      Thread.currentThread().interrupt();
+      lease.close();
+      assert Thread.interrupted();
+    }).get();
+    lease.close();
+    assert s.availablePermits() == 1 && lease.validity().isZero() && !lease.onLost().isDone();
+  }
+
+  static void anInterruptAtTheGrantLeaksNothing() throws Exception {
+    RemoteSemaphore s = declare("interrupts", 1);
+    raceTheGrant(s, nanos -> {
+      CompletableFuture<Boolean> gaveUp = new CompletableFuture<>();
+      Thread thread = new Thread(() -> {
+        try {
+          s.acquire().close();
+          gaveUp.complete(false);
+        } catch (InterruptedException e) {
+          gaveUp.complete(true);
+        }
+      });
+      thread.start();
+      LockSupport.parkNanos(nanos);
+      thread.interrupt();
+      return gaveUp.join();
+    });
+  }
+
+  static void aCancelAtTheGrantLeaksNothing() throws Exception {
+    RemoteSemaphore s = declare("cancels", 1);
+    raceTheGrant(s, nanos -> {
+      CompletableFuture<Optional<Lease>> future = s.tryAcquireAsync(LONG);
+      LockSupport.parkNanos(nanos);
+      if (!future.cancel(true)) {
+        future.join().orElseThrow().close();
+      }
+      return future.isCancelled();
+    });
+  }
+
+  /** Moves the moment of giving up towards that of the grant, whatever the machine's speed, until each has come first 50 times. */
+  private static void raceTheGrant(RemoteSemaphore s, Function<Long, Boolean> givesUpAfter) throws Exception {
+    long nanos = 1_000_000;
+    for (int[] wins = {0, 0}; Math.min(wins[0], wins[1]) < 50; ) {
+      boolean gaveUp = givesUpAfter.apply(nanos);
+      wins[gaveUp ? 1 : 0]++;
+      nanos = gaveUp ? nanos * 5 / 4 + 1000 : nanos * 4 / 5;
+      s.tryAcquire(LONG).orElseThrow().close();
+    }
+  }
+
+  static void aTimeoutOnADerivedStageEndsTheWait() throws Exception {
+    RemoteSemaphore s = declare("stages", 1);
+    Lease first = s.acquire();
+    CompletableFuture<Lease> future = queued(s, ONE);
+    CompletableFuture<Void> stage = future.thenApply(lease -> lease).thenAccept(Lease::close).orTimeout(1, TimeUnit.MILLISECONDS);
+    assert thrown(ExecutionException.class, stage::get).getCause() instanceof TimeoutException;
+    eventually(future::isCancelled);
+    first.close();
+    s.tryAcquire(LONG).orElseThrow().close();
+  }
+
+  static void callbacksMayBlockAndThrow() throws Exception {
+    RemoteSemaphore s = declare("callbacks", 1);
+    Lease first = s.acquire();
+    s.acquireAsync(ONE.onWaiting(waiting -> {
+      first.close();
+      throw new IllegalStateException("a bug in the program");
+    })).thenAccept(Lease::close).get();
+    eventually(() -> LOGGED.toString().contains("a bug in the program"));
+  }
+
+  static void aLossIsSignalledAndThrown() throws Exception {
+    RemoteSemaphore s = declare("losses", 1);
+    Lease old = s.acquire(ONE.supersede("main"));
+    Permitd other = connect(URL);
+    CompletableFuture<Lease> next = other.semaphore("losses").acquireAsync(ONE.supersedeHolders("main"));
+    assert old.onLost().get().reason().equals("revoked") && !next.isDone();
+    thrown(LeaseLostException.class, () -> {
+      try (old) {
+        old.check();
+        assert false;
+      }
+    });
+    next.get().check();
+    other.close();
+    assert next.get().onLost().get().reason().equals("released") && s.availablePermits() == 1;
+    refused("closed", other.semaphore("losses")::acquire);
+    refused("closed", other.semaphore("losses")::availablePermits);
+  }
+
+  static void badInputFailsItsOwnCallOnly() throws Exception {
+    RemoteSemaphore s = declare("input", 1);
+    try (Lease lease = s.acquire()) {
+      for (Action bad : List.<Action>of(() -> s.acquire(0), () -> s.acquire(ONE.holder("\ud83d")), () -> s.acquire(ONE.also("input", 1)),
+          () -> lease.settle("tokens", -1), () -> lease.settle("x".repeat(70_000), 1), () -> lease.backoff(LONG.negated()),
+          () -> Permitd.builder().ca(Path.of("README.md")).url(URL).build())) {
+        thrown(IllegalArgumentException.class, bad);
+      }
+      thrown(NullPointerException.class, () -> ONE.attribute("tenant", null));
+      refused("bad_request", PERMITS.semaphore("a\nb")::acquire);
+      lease.backoff(Duration.ofDays(1_000_000)); // the server refuses this, and the release goes without it
+    }
+    assert s.availablePermits() == 1;
+  }
+
+  static void anOutageIsLoggedOnceAndIsNoEmptyResult() throws Exception {
+    String url = System.getenv("DEAD_URL") + "/outage";
+    RemoteSemaphore s = connect(url).semaphore("a");
+    for (int i = 0; i < 3; i++) {
+      refused("unreachable", s::tryAcquire);
+    }
+    eventually(() -> LOGGED.stream().filter(line -> line.contains(url)).count() == 1);
+  }
+
+  static void loopbackSkipsTheProxy() {
+    URI dead = URI.create(System.getenv("DEAD_URL"));
+    ProxySelector.setDefault(ProxySelector.of(new InetSocketAddress(dead.getHost(), dead.getPort())));
+    declare("proxy", 1);
+    connect(URL).semaphore("proxy").tryAcquire().orElseThrow().close();
+  }
+
+  static void renewalsThatWaitedForAPausedJvmCount() throws Exception {
+    try (Lease lease = declare("pauses", 1).acquire(ONE.ttl(Duration.ofSeconds(3)))) {
+      shell("kill -STOP $0; sleep 4; kill -CONT $0", Long.toString(ProcessHandle.current().pid()));
+      lease.check();
+    }
+  }
+
+  static void theJvmExitsWithALeaseAWaiterAndASilentServer() throws Exception {
+    RemoteSemaphore s = declare("exit", 1);
+    s.acquire();
+    queued(s, ONE);
+    shell("kill -STOP $0", System.getenv("SERVER_PID"));
+    assert Thread.getAllStackTraces().keySet().stream().filter(thread -> !thread.isDaemon()).count() == 1;
+  }
+
+  private static Permitd connect(String url) {
+    return Permitd.builder().url(url).token(System.getenv("TOKEN")).build();
+  }
+
+  private static RemoteSemaphore declare(String name, int limit) {
+    assert PERMITS.semaphore(name).trySetPermits(limit);
+    return PERMITS.semaphore(name);
+  }
+
+  private static CompletableFuture<Lease> queued(RemoteSemaphore s, Request request) {
+    CompletableFuture<Waiting> waiting = new CompletableFuture<>();
+    CompletableFuture<Lease> future = s.acquireAsync(request.onWaiting(waiting::complete));
+    assert waiting.join().error().isEmpty();
+    return future;
+  }
+
+  private static void shell(String script, String argument) throws Exception {
+    assert new ProcessBuilder("sh", "-c", script, argument).start().waitFor() == 0;
+  }
+
+  private static void eventually(BooleanSupplier condition) throws InterruptedException {
+    for (long began = System.nanoTime(); !condition.getAsBoolean(); Thread.sleep(10)) {
+      assert System.nanoTime() - began < LONG.toNanos();
+    }
+  }
+
+  private static PermitdException refused(String kind, Action action) {
+    PermitdException error = thrown(PermitdException.class, action);
+    assert error.kind().equals(kind) : error;
+    return error;
+  }
+
+  private static <T> T thrown(Class<T> type, Action action) {
+    try {
+      action.run();
+    } catch (Exception e) {
+      assert type.isInstance(e) : e;
+      return type.cast(e);
+    }
+    throw new AssertionError("no " + type.getSimpleName());
+  }
+}
