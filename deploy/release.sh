@@ -1,23 +1,49 @@
 #!/bin/sh
-# Puts a release into dist/: an archive for each system, the source with the Dockerfile, an SBOM and checksums. The version is that of
-# the tag.
+# Puts a release into dist/: an archive for each system, the source with the Dockerfile, the wheel, the npm tarball, the jar, an SBOM and
+# checksums. The version is that of the tag. Needs Go, Python with pip, npm, Java 17 and Maven.
+#
+# release.sh --host DIR VERSION is the quick form for tests: for this system only, from Go's usual build cache, and without an SBOM.
 set -eu
-cd "$(dirname "$0")/.."
-version=$(git describe --tags --always --dirty)
+if [ "${1:-}" = --host ]; then
+	mkdir "$2"
+	dist=$(cd "$2" && pwd) version=$3 systems=$(go env GOOS)/$(go env GOARCH) full=
+	cd "$(dirname "$0")/.."
+else
+	cd "$(dirname "$0")/.."
+	dist=$PWD/dist version=$(git describe --tags --always --dirty) full=yes
+	systems="linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 windows/amd64 windows/arm64"
+	export CGO_ENABLED=0
+	rm -rf dist
+	mkdir dist
+fi
 version=${version#v}
-rm -rf dist
-for system in linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 windows/amd64 windows/arm64; do
-	export GOOS=${system%/*} GOARCH=${system#*/} CGO_ENABLED=0
-	name=permitd_${version}_${GOOS}_$GOARCH
-	kind=tar.gz
-	[ $GOOS = windows ] && kind=zip
-	go build -trimpath -ldflags "-s -w -X github.com/permitd/permitd/server/command.Version=$version" -o "dist/$system/" .
-	git archive --prefix="$name/" --add-file="$(ls dist/$system/permitd*)" -o "dist/$name.$kind" HEAD README.md CHANGELOG.md LICENSE
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+git archive --prefix="permitd_$version/" -o "$dist/permitd_${version}_source.tar.gz" HEAD
+git ls-files deploy/clients/python deploy/clients/java web/static | tar -cf - -T - | tar -xf - -C "$work"
+python=$work/deploy/clients/python java=$work/deploy/clients/java js=$work/web/static
+mkdir -p "$java/src/main/resources/META-INF"
+for package in "$python" "$js" "$java/src/main/resources/META-INF"; do cp LICENSE "$package"; done
+# Between tags the packages keep the version of their sources: pip and npm refuse what git describe prints.
+if echo "$version" | grep -Eqx '[0-9]+\.[0-9]+\.[0-9]+(-(alpha|beta|rc)\.?[0-9]+)?'; then
+	sed -i.bak -E "s/^(version = \"|  \"version\": \"|  <version>)[^\"<]+/\\1$version/" "$python/pyproject.toml" "$js/package.json" "$java/pom.xml"
+fi
+python3 -m pip wheel -q --no-deps --wheel-dir "$dist" "$python"
+(cd "$dist" && npm pack --loglevel=error "$js" >/dev/null)
+mvn -B -q -f "$java" -Dmaven.test.skip package
+cp "$java"/target/permitd-*.jar "$dist"
+
+for system in $systems; do
+	os=${system%/*} arch=${system#*/} kind=tar.gz
+	name=permitd_${version}_${os}_$arch
+	[ "$os" = windows ] && kind=zip
+	GOOS=$os GOARCH=$arch go build ${full:+-trimpath} -ldflags "-s -w -X github.com/permitd/permitd/server/command.Version=$version" -o "$work/$system/" .
+	git archive --prefix="$name/" --add-file="$(ls "$work/$system"/permitd*)" -o "$dist/$name.$kind" HEAD README.md CHANGELOG.md LICENSE
 done
-unset GOOS GOARCH
-git archive --prefix="permitd_$version/" -o "dist/permitd_${version}_source.tar.gz" HEAD
-go run github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0 bin -json -version "v$version" -output "dist/permitd_$version.cdx.json" dist/linux/amd64/permitd
-rm -r dist/linux dist/darwin dist/windows
-cd dist
-sha256sum permitd_* >checksums.txt
+if [ -n "$full" ]; then
+	go run github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0 bin -json -version "v$version" -output "$dist/permitd_$version.cdx.json" "$work/linux/amd64/permitd"
+fi
+cd "$dist"
+sha256sum permitd* >checksums.txt
 cat checksums.txt

@@ -212,6 +212,7 @@ var actors = map[string]struct {
 	start starter
 }{
 	"Go":                  {library | native | cancels, inGo},
+	"Java":                {library | native | cancels, inJava},
 	"JavaScript in Node":  {library | native | cancels, program(node, "actor.js")},
 	"JavaScript in a tab": {library | cancels, func(t *testing.T, _ ...string) *actor { return newTab(t).actor }},
 	"Python":              {library | native, program(python, "actor.py", "threads")},

@@ -38,6 +38,7 @@ type crowd struct {
 
 func TestNobodyLosesALeaseWhenReplicasAreRestartedInTurn(t *testing.T) {
 	testenv.Need(t, node, python)
+	needJava(t)
 	var nodes []string
 	for range 3 {
 		nodes = append(nodes, redistest.Start(t).Addr)
@@ -45,7 +46,7 @@ func TestNobodyLosesALeaseWhenReplicasAreRestartedInTurn(t *testing.T) {
 	replicas := []*permitd{start(t, "--redis", strings.Join(nodes, ",")), start(t, "--redis", strings.Join(nodes, ","))}
 	c := &crowd{T: t, limit: *clients, file: workFile(t), slots: map[int]string{}}
 	var work sync.WaitGroup
-	for _, language := range []string{"Go", "JavaScript in Node", "Python with asyncio"} {
+	for _, language := range []string{"Go", "Java", "JavaScript in Node", "Python with asyncio"} {
 		a := actors[language].start(t)
 		for i := range *clients {
 			name := fmt.Sprint(language, " ", i)
@@ -67,7 +68,7 @@ func TestNobodyLosesALeaseWhenReplicasAreRestartedInTurn(t *testing.T) {
 	c.over.Store(true)
 	work.Wait()
 	judgeWork(t, c.file, c.limit, int(c.leases.Load()))
-	t.Logf("%d clients had %d leases during %d restarts", 3**clients, c.leases.Load(), c.restarts.Load())
+	t.Logf("%d clients had %d leases during %d restarts", 4**clients, c.leases.Load(), c.restarts.Load())
 }
 
 // work takes a permit again and again. It holds some for a moment, and others until a replica has restarted.

@@ -9,6 +9,7 @@ import java.net.InetSocketAddress;
 import java.net.ProxySelector;
 import java.net.URI;
 import java.nio.file.Path;
+import java.security.KeyStore;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
@@ -21,6 +22,8 @@ import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import java.util.logging.Logger;
+import javax.net.ssl.SSLContext;
+import javax.net.ssl.TrustManagerFactory;
 
 /** What only a Java client can get wrong. java_test.go runs this with assertions on and a server; it must exit by itself. */
 final class RuntimeCases {
@@ -48,6 +51,7 @@ final class RuntimeCases {
     aLossIsSignalledAndThrown();
     badInputFailsItsOwnCallOnly();
     anOutageIsLoggedOnceAndIsNoEmptyResult();
+    anEmptyTrustStoreFailsAtOnce();
     loopbackSkipsTheProxy();
     renewalsThatWaitedForAPausedJvmCount();
     theJvmExitsWithALeaseAWaiterAndASilentServer();
@@ -73,7 +77,7 @@ final class RuntimeCases {
 
   static void everyOptionReachesTheServer() throws Exception {
     RemoteSemaphore s = PERMITS.semaphore("z");
-    Request request = Request.permits(2).also("a", 1).limit(2).holder("anna").priority(1).key("k").ttl(Duration.ZERO);
+    Request request = Request.permits(2).also("a", 1).limit(2).holder("anna").priority(1).key("k").ttl(Duration.ofHours(1));
     Lease first = s.acquire(request.maxWait(Duration.ofSeconds(Long.MAX_VALUE)));
     assert first.slots().equals(List.of(0, 1)) && first.permits().size() == 2 && first.holder().equals("anna");
     assert first.validity().toMinutes() > 5;
@@ -209,6 +213,16 @@ final class RuntimeCases {
       refused("unreachable", s::tryAcquire);
     }
     eventually(() -> LOGGED.stream().filter(line -> line.contains(url)).count() == 1);
+  }
+
+  static void anEmptyTrustStoreFailsAtOnce() throws Exception {
+    KeyStore empty = KeyStore.getInstance("PKCS12");
+    empty.load(null, null);
+    TrustManagerFactory trust = TrustManagerFactory.getInstance("PKIX");
+    trust.init(empty);
+    SSLContext tls = SSLContext.getInstance("TLS");
+    tls.init(null, trust.getTrustManagers(), null);
+    refused("unreachable", Permitd.builder().url(URL).sslContext(tls).build().semaphore("a")::acquire);
   }
 
   static void loopbackSkipsTheProxy() {

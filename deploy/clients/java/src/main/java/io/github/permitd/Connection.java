@@ -4,6 +4,7 @@ import java.io.IOException;
 import java.net.URI;
 import java.net.http.WebSocket;
 import java.net.http.WebSocketHandshakeException;
+import java.security.InvalidAlgorithmParameterException;
 import java.security.cert.CertificateException;
 import java.time.Duration;
 import java.util.Locale;
@@ -17,10 +18,13 @@ import javax.net.ssl.SSLException;
 final class Connection {
   private static final double MIN_CONNECT_MS = 1000;
   private static final double MAX_CONNECT_MS = 5000;
+  private static final double COLD_CONNECT_MS = 12_000; // loading the HTTP and TLS classes takes seconds in a throttled container
   private static final double MIN_BACKOFF_MS = 50;
   private static final double MAX_BACKOFF_MS = 2000;
   private static final int MAX_MESSAGE_CHARS = 16 << 20;
   private static final int UNAUTHENTICATED = 4401;
+
+  private static volatile boolean warm; // whether this JVM has had a connection
 
   private final Channel channel;
   private final Servers servers;
@@ -58,7 +62,7 @@ final class Connection {
   }
 
   private void connect() {
-    double timeout = MAX_CONNECT_MS;
+    double timeout = warm ? MAX_CONNECT_MS : COLD_CONNECT_MS;
     if (servers.list.size() > 1) {
       timeout = Math.max(MIN_CONNECT_MS, Math.min(timeout, channel.shortestValidity() / 2));
     }
@@ -108,11 +112,14 @@ final class Connection {
     }
     // The JDK has no exception type for a peer that does not speak TLS. A handshake that is merely cut off is worth a retry.
     boolean noTls = error instanceof SSLException && String.valueOf(error.getMessage()).toLowerCase(Locale.ROOT).contains("unrecognized ");
-    return noTls || error instanceof CertificateException || error.getCause() != null && isPermanent(error.getCause());
+    boolean untrusted = error instanceof CertificateException
+        || error instanceof InvalidAlgorithmParameterException; // an empty trust store
+    return noTls || untrusted || error.getCause() != null && isPermanent(error.getCause());
   }
 
   private void receive(Message message) {
     if (message.is("welcome")) {
+      warm = true;
       socket.openedAt = Clock.now();
       channel.opened(message);
     } else if (message.is("draining")) {

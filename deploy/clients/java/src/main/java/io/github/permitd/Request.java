@@ -42,7 +42,7 @@ public final class Request {
     return with("limit", positive("limit", limit));
   }
 
-  /** Sets how long the lease outlives a dead holder: 1 s or more, by default the semaphore's. Zero, for operators, is no TTL. */
+  /** Sets how long the lease outlives a dead holder: 1 s or more, by default the semaphore's. */
   public Request ttl(Duration ttl) {
     return with("ttl", Message.duration(ttl));
   }

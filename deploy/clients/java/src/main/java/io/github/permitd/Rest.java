@@ -72,7 +72,7 @@ final class Rest {
     if (answer.has("kind")) {
       throw new PermitdException(answer);
     }
-    if (!answer.has("limit")) {
+    if (!answer.has("rev")) {
       throw new JsonParseException("invalid response with HTTP status " + response.statusCode());
     }
     preferred = index;

@@ -1,0 +1,56 @@
+package clients
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"testing"
+
+	"github.com/permitd/permitd/deploy/testenv"
+)
+
+// buildJava compiles the client and its test programs, and returns their class path. It has its own output directory, because the
+// manual's test may run Maven at the same time.
+var buildJava = sync.OnceValues(func() (string, error) {
+	// Listing the sources makes go test's cache depend on them.
+	if err := filepath.WalkDir("java/src", func(_ string, _ fs.DirEntry, err error) error { return err }); err != nil {
+		return "", err
+	}
+	target := must(filepath.Abs("java/target/conformance"))
+	maven := exec.Command("mvn", "-B", "-q", "-f", "java", "-Dpermitd.target="+target,
+		"test-compile", "dependency:build-classpath", "-Dmdep.outputFile="+target+"/classpath")
+	if said, err := maven.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("%w\n%s", err, said)
+	}
+	libraries, err := os.ReadFile(target + "/classpath")
+	return fmt.Sprintf("%s/classes:%[1]s/test-classes:%s", target, libraries), err
+})
+
+// needJava returns the options of a JVM that has the client and starts cheaply.
+func needJava(t *testing.T) []string {
+	t.Helper()
+	testenv.Need(t, "java", "javac", "mvn")
+	classPath, err := buildJava()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return []string{"-ea", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-cp", classPath}
+}
+
+func inJava(t *testing.T, env ...string) *actor {
+	return process(t, env, "java", append(needJava(t), "Actor")...)
+}
+
+func TestTheJavaClientFitsItsRuntime(t *testing.T) {
+	t.Parallel()
+	options := needJava(t)
+	s, ca := startSecure(t)
+	store := filepath.Join(t.TempDir(), "trust.p12") // trusted as the JVM's own certificates are
+	java := must(filepath.EvalSymlinks(must(exec.LookPath("java"))))
+	succeeds(t, "", nil, filepath.Join(java, "../keytool"), "-importcert", "-noprompt", "-file", ca, "-keystore", store, "-storepass", "changeit")
+	env := []string{"URL=" + s.url, "TOKEN=" + token, "DEAD_URL=" + deadURL(t), fmt.Sprint("SERVER_PID=", s.process.Process.Pid)}
+	succeeds(t, "", env, java, append(options, "-Djavax.net.ssl.trustStore="+store, "-Djavax.net.ssl.trustStorePassword=changeit", "RuntimeCases")...)
+}
