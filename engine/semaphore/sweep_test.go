@@ -23,7 +23,8 @@ func TestSimulationOfCallsDuringATemplateSweep(t *testing.T) {
 				}
 			}
 			w.do(t, "untemplate x*", "untemplate *1", "delete x1 break", "delete x2 break", "delete x3 break", "delete x4 break", "after 2m")
-			if len(w.requests)+len(w.keys)+len(w.groups)+len(w.lanes)+w.leases.Len()+w.revoked.Len()+w.alarms.Len()+w.templates.evictable.Len() > 0 {
+			if len(w.requests)+len(w.keys)+len(w.groups)+len(w.lanes)+w.leases.Len()+w.revoked.Len()+w.alarms.Len()+w.templates.evictable.Len() > 0 ||
+				w.created.Used() != 0 {
 				t.Errorf("something is left: %+v", w.State)
 			}
 			if len(w.records) > sliceMax+2 {
