@@ -15,6 +15,7 @@ import (
 const (
 	baseBytes       = 32 << 20 // what a server needs without clients, and its log of recent batches
 	statePercent    = 60       // of the rest, for waiters, leases and semaphores; the others are for the reserve, connections and garbage
+	clusterPercent  = 45       // the same with other replicas: a new leader loads and renews all leases beside its own copies
 	connectionBytes = 32 << 10 // of the limit for each connection that is allowed
 )
 
@@ -22,7 +23,11 @@ const (
 func (cfg *Config) deriveQuotas() {
 	connections := connectionsUsual
 	if limit := cfg.MemoryLimit; limit > 0 {
-		cfg.Engine.MaxBytes = cmp.Or(cfg.Engine.MaxBytes, max(limit-baseBytes, limit/2)/100*statePercent)
+		percent := statePercent
+		if cfg.Advertise != "" {
+			percent = clusterPercent
+		}
+		cfg.Engine.MaxBytes = cmp.Or(cfg.Engine.MaxBytes, max(limit-baseBytes, limit/2)/100*percent)
 		connections = min(connections, max(1, limit/connectionBytes))
 	}
 	cfg.MaxConnections = min(cmp.Or(cfg.MaxConnections, connections), rules.QuotaWithin(fileLimit()-filesAside))

@@ -18,7 +18,7 @@ var rlimits = []struct {
 	name, usage string
 	parts       int64
 }{
-	{"Max data size", "VmData:", 10},    // for gaps in the heap and thread stacks
+	{"Max data size", "VmData:", 5},     // for gaps in the heap and thread stacks
 	{"Max address space", "VmSize:", 3}, // also for the file of the embedded store
 }
 
