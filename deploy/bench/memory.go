@@ -24,7 +24,10 @@ func (b *bench) memoryEach(p *process, add func(*client.Client)) {
 }
 
 func (b *bench) leaseMemory() {
-	b.memoryEach(b.permitd(b.redis()...), func(c *client.Client) { b.hold(c, 1_000_000) })
+	b.memoryEach(b.permitd(b.redis()...), func(c *client.Client) {
+		_, err := c.Acquire(context.Background(), "bench", client.Request{Limit: 1_000_000, TTL: 10 * time.Minute})
+		b.check(err)
+	})
 }
 
 func (b *bench) waiterMemory() {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"runtime"
 	"slices"
@@ -146,7 +147,9 @@ func (b *bench) stalls(semaphores, shares int) {
 			requests[i] = e.Ask(engine.Acquire{
 				Wants: []engine.Want{{Semaphore: strconv.Itoa(i % semaphores), Permits: 1}}, Wait: time.Hour, Holder: engine.Holder{Principal: strconv.Itoa(i % shares)},
 			}, "", false, func(event engine.Event) {
-				b.check(event.Failed)
+				if !errors.Is(event.Failed, engine.ErrClosed) { // that ends the waiters after the row
+					b.check(event.Failed)
+				}
 				done()
 			})
 		}
