@@ -1,7 +1,9 @@
 package command
 
 import (
+	"fmt"
 	"io"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -19,6 +21,23 @@ func TestATimeOfDayIsTheLastOneInTheLocalZone(t *testing.T) {
 		if (err != nil) != (want == "") || err == nil && got.UTC().Format("01-02 15:04:05") != want {
 			t.Errorf("%q: %v, %v; want %s", text, got, err, want)
 		}
+	}
+}
+
+func TestHistoryListsAllPagesTheOldestFirst(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for i := range 1001 {
+		answer, err := http.Post(fmt.Sprintf("%s/v1/semaphores/db/acquire?limit=2000&ttl=1h&holder=job-%d", url, i), "", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, _ = io.Copy(io.Discard, answer.Body)
+		_ = answer.Body.Close()
+	}
+	rows := strings.Split(strings.TrimSpace(ok(t, "history", "db", "--since", "1h", "--url", url)), "\n")
+	if len(rows) != 1001 || !strings.Contains(rows[0], "\tjob-0\t") || !strings.Contains(rows[1000], "\tjob-1000\t") {
+		t.Errorf("%d rows, from %s to %s", len(rows), rows[0], rows[len(rows)-1])
 	}
 }
 

@@ -24,7 +24,7 @@ const said = {
 }
 
 const columns = [
-  {title: "Time", class: "at-2", width: 150, cell: e => html`<time title=${exact(e.at)}>${day(e.at)} ${clock(e.at)}</time>`},
+  {title: "Time", class: "at-2", width: 160, cell: e => html`<time title=${exact(e.at)}>${day(e.at)} ${clock(e.at)}</time>`},
   {
     title: "Who", class: "from at-4", width: 170,
     cell: e => e.by ? html`<span title=${e.address}><${Name} of=${e.by} max=${20} /></span>` : faint("–"),

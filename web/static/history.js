@@ -33,8 +33,8 @@ const columns = [
     cell: l => html`<span title="${l.principal} from ${l.address}, lease ${l.id}, fence ${l.fence}"><${Name} of=${l.holder} /></span>
       ${l.share && html` <span class="shadow" title="Its share"><${Name} of=${l.share} max=${16} /></span>`}`,
   },
-  {title: "Slots", class: "from at-3", width: 160, cell: l => html`<${Name} of=${(l.slot_names ?? l.slots).join(", ")} max=${20} />`},
-  {title: "Granted", class: "at-2", width: 150, cell: l => html`<time title=${exact(l.granted_at)}>${day(l.granted_at)} ${clock(l.granted_at)}</time>`},
+  {title: "Slots", class: "from at-3", width: 200, cell: l => html`<${Name} of=${(l.slot_names ?? l.slots).join(", ")} max=${20} />`},
+  {title: "Granted", class: "at-2", width: 160, cell: l => html`<time title=${exact(l.granted_at)}>${day(l.granted_at)} ${clock(l.granted_at)}</time>`},
   {title: "Waited", class: "right", width: 104, cell: l => l.waited_ms ? length(l.waited_ms) : faint(0)},
   {title: "Held for", class: "right at-5", width: 112, cell: l => length(l.held_ms)},
   {title: "Outcome", class: "at-4", width: 240, cell: l => lost(l) ? html`<${Tag} icon="warn"><${Name} of=${outcome(l)} max=${28} /><//>` : outcome(l)},
