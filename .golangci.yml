@@ -1,8 +1,6 @@
 version: "2"
 
-run:
-  timeout: 10m
-
+# staticcheck, which also finds unused code, runs on its own: see .ci/lint.sh.
 linters:
   default: none
   enable: # few, and each finds mistakes
@@ -10,9 +8,7 @@ linters:
     - errorlint
     - ineffassign
     - nolintlint
-    - staticcheck
     - unconvert
-    - unused
   settings:
     errcheck:
       exclude-functions: # nobody can do anything about the terminal
@@ -25,5 +21,7 @@ linters:
     nolintlint:
       require-explanation: true
       require-specific: true
-    staticcheck:
-      checks: ["SA*", "S1*"] # no matters of taste
+
+issues:
+  max-issues-per-linter: 0
+  max-same-issues: 0

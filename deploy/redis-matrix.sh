@@ -1,6 +1,6 @@
 #!/bin/sh
-# Runs the tests that depend on the kind of Redis on three: the one on PATH, which is 7.0 on Debian 12, and the newest Redis and
-# Valkey of conda-forge. Those are installed into $REDIS_CACHE; delete it to get newer ones.
+# Runs the tests that depend on the kind of Redis on the newest Redis and Valkey of conda-forge; make test covers the one on PATH.
+# They are installed into $REDIS_CACHE; delete it to get newer ones.
 set -eu
 cd "$(dirname "$0")/.."
 cache=${REDIS_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/permitd}
@@ -14,8 +14,8 @@ for package in redis-server valkey-server; do
 done
 tests=$(mktemp -d)
 trap 'rm -r "$tests"' EXIT
-${GO:-go} test -c -o "$tests" ./engine/redisnode ./server/command
-for path in "$PATH" "$cache/redis-server/bin:$PATH" "$cache/valkey-server/bin:$PATH"; do
+${GO:-go} test -vet=off -c -o "$tests" ./engine/redisnode ./server/command
+for path in "$cache/redis-server/bin:$PATH" "$cache/valkey-server/bin:$PATH"; do
 	PATH=$path
 	redis-server --version
 	(cd engine/redisnode && "$tests/redisnode.test" -test.timeout 5m)

@@ -1,4 +1,4 @@
-# Runs make ci; for a tag also make release, and publishes what that has made.
+# Runs .ci/run and govulncheck; for a tag also make release, and publishes what that has made.
 name: CI
 on:
   push:
@@ -11,7 +11,9 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    container: golang:1.26-bookworm # root on Debian, so that make tools can install what tests start
+    container:
+      image: golang:1.26-bookworm # root on Debian, so that make tools can install what tests start
+      options: --init --cap-add SYS_ADMIN # tests leave orphans to reap, and one needs a PID namespace
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
@@ -19,11 +21,19 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2 # for the newest Redis and Valkey
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none, generate-run-shell: false}
-      - run: make ci
+      - run: .ci/run
+
+  govulncheck:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with: {go-version: "1.26", check-latest: true}
+      - run: go run golang.org/x/vuln/cmd/govulncheck@latest ./...
 
   release:
     if: startsWith(github.ref, 'refs/tags/v')
-    needs: ci
+    needs: [ci, govulncheck]
     runs-on: ubuntu-latest
     permissions:
       contents: write

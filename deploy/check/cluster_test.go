@@ -18,10 +18,13 @@ import (
 	"time"
 
 	"sigs.k8s.io/yaml"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 // TestTheClusterOfComposeYAML runs all that compose.yaml describes, but Grafana.
 func TestTheClusterOfComposeYAML(t *testing.T) {
+	testenv.Need(t, "redis-server", "prometheus")
 	c, err := newCluster(t.Context(), t.TempDir(), []string{"observe"}, t.Output())
 	if err != nil {
 		t.Fatal(err)
@@ -82,12 +85,14 @@ func (c *cluster) testProxies(t *testing.T) {
 	proxy := strings.TrimSuffix(c.addresses["permitd1"], "1") + "0"
 	addresses := strings.NewReplacer("10.0.0.1", c.addresses["permitd1"], "10.0.0.2", c.addresses["permitd2"],
 		"listen 80", "listen "+proxy+":8001", "bind :80", "bind "+proxy+":8002")
+	const tempPaths = "client_body_temp_path b; proxy_temp_path p; fastcgi_temp_path f; uwsgi_temp_path u; scgi_temp_path s;" // the defaults need root
 	for _, test := range []struct{ file, port, around, command string }{
-		{"../nginx.conf", "8001", "pid nginx.pid; daemon off; events {} http { access_log off;\n%s}", "nginx -e stderr -p . -c"},
+		{"../nginx.conf", "8001", "pid nginx.pid; daemon off; events {} http { access_log off;" + tempPaths + "\n%s}", "nginx -e stderr -p . -c"},
 		{"../haproxy.cfg", "8002", "%s", "haproxy -f"},
 	} {
 		t.Run(filepath.Base(test.file), func(t *testing.T) {
 			t.Parallel()
+			testenv.Need(t, strings.Fields(test.command)[0])
 			text, err := os.ReadFile(test.file)
 			if err != nil {
 				t.Fatal(err)

@@ -13,6 +13,8 @@ import (
 	networking "k8s.io/api/networking/v1"
 	policy "k8s.io/api/policy/v1"
 	"sigs.k8s.io/yaml"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 func TestKubernetesKnowsEveryField(t *testing.T) {
@@ -65,6 +67,7 @@ func TestSystemdTakesTheUnit(t *testing.T) {
 
 func run(t *testing.T, name string, args ...string) {
 	t.Helper()
+	testenv.Need(t, name)
 	if said, err := exec.Command(name, args...).CombinedOutput(); err != nil {
 		t.Errorf("%s: %v\n%s", name, err, said)
 	}

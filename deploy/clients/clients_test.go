@@ -19,6 +19,7 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command"
 )
@@ -400,6 +401,7 @@ func leaveTheLine(t *testing.T, a *actor) {
 
 func TestThePythonClientIsTyped(t *testing.T) {
 	t.Parallel()
+	testenv.Need(t, ".venv/bin/mypy")
 	check := exec.Command("../.venv/bin/mypy", "--cache-dir=../.venv/mypy")
 	check.Dir = "python"
 	if said, err := check.CombinedOutput(); err != nil {
@@ -409,6 +411,7 @@ func TestThePythonClientIsTyped(t *testing.T) {
 
 func TestAPythonProgramThatIsInterruptedKeepsNoPermit(t *testing.T) {
 	t.Parallel()
+	testenv.Need(t, python)
 	program := exec.Command(".venv/bin/python", "interrupted.py", start(t, "--data", ":memory:").url)
 	program.Env = append(os.Environ(), "PYTHONPATH=python", "PYTHONDONTWRITEBYTECODE=1")
 	if said, err := program.CombinedOutput(); err != nil {

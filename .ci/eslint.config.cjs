@@ -1,0 +1,13 @@
+// CommonJS, because only require() follows NODE_PATH to the packages of make tools.
+const js = require("@eslint/js")
+const globals = require("globals")
+const typescript = require("typescript-eslint")
+
+module.exports = [
+  js.configs.recommended,
+  {files: ["web/static/**"], languageOptions: {globals: globals.browser}},
+  {files: ["**/*.{js,mjs,cjs}"], ignores: ["web/static/**"], languageOptions: {globals: globals.node}},
+  ...typescript.configs.recommended.map(config => ({...config, files: ["**/*.ts"]})),
+  // The policy ABI fixes the parameters of evaluate.
+  {files: ["policies/guests/**/*.ts"], rules: {"@typescript-eslint/no-unused-vars": ["error", {args: "none"}]}},
+]

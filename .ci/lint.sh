@@ -1,0 +1,98 @@
+#!/bin/bash
+# Runs the linters and type checkers of the languages given as arguments, or of all. It goes on after a finding.
+# The main Go module is checked whole. Elsewhere, files that existed at $baseline are exempt, and tests need no types.
+# shellcheck disable=SC2317,SC2329 # functions are called through variables
+set -uo pipefail
+cd "$(dirname "$0")/.." || exit
+baseline=4e410f4223076823166ae50eefed56030075486b
+go=${GO:-go}
+staticcheck=("$go" run honnef.co/go/tools/cmd/staticcheck@v0.8.2 -checks 'inherit,SA*')
+golangci=("$go" run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0 run)
+actionlint=("$go" run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12)
+venv=$PWD/deploy/clients/.venv
+PATH=$venv/bin:$venv/node_modules/.bin:$PATH
+no_tests=(':!*/testdata/*' ':!*_test.*' ':!*.test.*' ':!*/test_*' ':!*/conftest.py' ':(exclude,glob)deploy/clients/*')
+status=0
+
+check() {
+	echo "$*"
+	"$@" && return
+	[ $? != 127 ] || echo "to install $1, run: make tools"
+	echo "FAILED: $*"
+	status=1
+}
+
+# select_new sets $files to the new files that match the pathspecs, and fails if there is none.
+select_new() {
+	local old file
+	old=$(git ls-tree -r --name-only "$baseline") || { echo "linting needs the git history: run git fetch --unshallow"; exit 1; }
+	files=()
+	while IFS= read -r file; do
+		[ ! -f "$file" ] || files+=("$file")
+	done < <(git ls-files --cached --others --exclude-standard -- "$@" | grep -v '^web/vendor/' | grep -vxF "$old")
+	[ ${#files[@]} -gt 0 ]
+}
+
+lint_go() {
+	check "$go" vet ./...
+	check "$go" fix -stringsbuilder=false -diff ./...
+	check "${staticcheck[@]}" ./...
+	check "${golangci[@]}" ./...
+}
+
+lint_modules() {
+	local module new
+	for module in $(git ls-files '*/go.mod' ':!*/testdata/*'); do
+		select_new "${module%go.mod}*.go" && new=true || new=false
+		echo "in ${module%go.mod}"
+		pushd "${module%go.mod}" >/dev/null || exit
+		if $new; then lint_go; else check "$go" vet ./...; fi
+		popd >/dev/null || exit
+	done
+}
+
+lint_python() {
+	select_new '*.py' && check ruff check --no-cache --config .ci/ruff.toml "${files[@]}"
+	select_new '*.py' "${no_tests[@]}" && check mypy --strict --follow-imports=silent --cache-dir="$venv/mypy" "${files[@]}"
+}
+
+lint_javascript() {
+	select_new '*.js' '*.mjs' '*.cjs' '*.ts' && NODE_PATH=$venv/node_modules check eslint --config .ci/eslint.config.cjs "${files[@]}"
+	select_new 'web/static/*.js' && check tsc_only "${files[@]}"
+}
+
+# tsc_only drops the errors in files that are merely imported, which tsc has no option for.
+tsc_only() {
+	local output
+	output=$(tsc --project .ci/tsconfig.json --pretty false) && return
+	[[ $output == *"error TS"* ]] || return 127
+	! grep -e '^error' -e '^\.ci/' -f <(printf '^%s(\n' "$@") <<<"$output"
+}
+
+lint_java() {
+	check mvn -B -q -f deploy/clients/java test-compile checkstyle:check
+}
+
+lint_scripts() {
+	select_new '*.sh' && check shellcheck "${files[@]}"
+	select_new '*.lua' && check luacheck "${files[@]}" --quiet --std lua51 --no-max-line-length --read-globals redis KEYS ARGV
+	check "${actionlint[@]}"
+}
+
+lint_guests() {
+	local file
+	select_new '*.c' && check cppcheck --quiet --enable=warning,portability --error-exitcode=1 "${files[@]}"
+	select_new 'policies/guests/go/*/main.go' && for file in "${files[@]}"; do
+		check env GOOS=wasip1 GOARCH=wasm "$go" vet "./${file%/*}"
+	done
+	select_new '*.rs' && for file in "${files[@]}"; do
+		check clippy-driver --crate-type lib --emit metadata --out-dir "$venv/clippy" -C panic=abort -D warnings "$file"
+	done
+}
+
+[ $# -gt 0 ] || set -- go modules python javascript java scripts guests
+for language; do
+	declare -F "lint_$language" >/dev/null || { echo "unknown language $language: see $0"; exit 2; }
+	"lint_$language"
+done
+exit $status

@@ -1,0 +1,33 @@
+#!/bin/sh
+# Runs all tests that this machine allows, and names what was left out: see deploy/testenv. Arguments are flags for the
+# tests of the main module.
+set -u
+cd -P "$(dirname "$0")/.." || exit
+go=${GO:-go}
+TESTENV_REPORT=$(mktemp) || exit
+export TESTENV_REPORT
+trap 'rm -f "$TESTENV_REPORT"' EXIT
+trap 'exit 130' INT TERM
+
+# Most tests wait for other processes, so a small machine runs more of them at once than it has cores.
+[ "$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 1)" -gt 4 ] || set -- -p 4 -parallel 6 "$@"
+status=0
+$go test -vet=off -timeout 20m "$@" ./... || status=1
+if [ "$($go env GOOS)" = linux ]; then
+	$go test -C deploy/check -vet=off -timeout 15m -count=1 . || status=1 # the cache does not see files outside the module
+else
+	printf 'Linux\t%s\n' "$PWD/deploy/check" >>"$TESTENV_REPORT"
+fi
+
+if [ -s "$TESTENV_REPORT" ]; then
+	printf '\nLeft out, for lack of:\n'
+	sort -u "$TESTENV_REPORT" | awk -F '\t' -v root="$PWD/" '
+		{ tests[$1]++ }
+		!seen[$1, $2]++ { packages[$1] = packages[$1] " " substr($2, length(root) + 1) }
+		END { for (need in tests) printf "  %-32s %3d %s in%s\n", need, tests[need], tests[need] == 1 ? "test " : "tests", packages[need] }' | sort
+	if grep -q '^the git history' "$TESTENV_REPORT"; then echo "For the history, use a full clone, or run: git fetch --unshallow"; fi
+	if grep -Eqv '^(the git history|root|Linux)' "$TESTENV_REPORT"; then echo "To install the programs, run: make tools"; fi
+elif [ $status = 0 ]; then
+	echo "All tests passed, and none was left out."
+fi
+exit $status
