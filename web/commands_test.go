@@ -45,6 +45,9 @@ func TestEveryCommandInTheDocumentationWorks(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, file := range append(files, "../README.md") {
+		if file == installPage {
+			continue // it has its own test
+		}
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			t.Parallel()
 			r := newReader(t, bin)

@@ -30,7 +30,7 @@ import (
 var files embed.FS
 
 // pages are the files in docs/, in the order in which the documentation lists them.
-var pages = []string{"index", "commands", "api", "channel", "proxy", "limits", "recipes", "policies", "configuration", "operating", "history", "redis", "overload", "upgrading", "performance", "how-it-works"}
+var pages = []string{"index", "commands", "clients", "java", "api", "channel", "proxy", "limits", "recipes", "policies", "configuration", "operating", "history", "redis", "overload", "upgrading", "performance", "how-it-works"}
 
 // What a page may load. The documentation has no scripts; of the console's, the import map is the only one that stands in the page.
 const (

@@ -28,7 +28,7 @@ export interface Request {
   limit?: number
   /** How long to wait in line. Default and maximum: 24h. 0: only try, and never overtake a waiter. */
   wait?: Duration
-  /** How long the lease outlives its holder. Default: the semaphore's, usually 30s. 0, for operators: until its release. */
+  /** How long the lease outlives its holder. Default: the semaphore's, usually 30s. */
   ttl?: Duration
   /** Who it is, for people. Default: user and address. */
   holder?: string

@@ -74,7 +74,7 @@ class Request(TypedDict, total=False):
     cost: dict[str, int]  # what the work is expected to use, by budget. Default: 1 of each
     limit: int  # creates missing semaphores with this limit; without it, a missing one is an error
     wait: Duration  # how long to wait in line. Default and maximum: 24h. 0: only try, and never overtake a waiter
-    ttl: Duration  # how long the lease outlives its holder. Default: the semaphore's, usually 30s. 0, for operators: until its release
+    ttl: Duration  # how long the lease outlives its holder. Default: the semaphore's, usually 30s
     holder: str  # who it is, for people. Default: user and address
     priority: int  # a head start in line of 10 s each, -100 to 100. Default: 0
     key: str  # names the request: asking again with it, on any machine, is the same request. Default: random
