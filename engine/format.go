@@ -98,7 +98,7 @@ func (l *leader) load() error {
 	if err := l.state.Load(l.reign.Clock(), term, l.values); errors.Is(err, semaphore.ErrDamaged) {
 		return fmt.Errorf("%w (%w): run `permitd restore`, with a backup if you have one", quorum.ErrDamaged, err)
 	} else if err != nil {
-		l.cfg.Log.Warn("the nodes have lost a part of their memory, and these records cannot be used any more", "error", err)
+		l.cfg.Log.Warn("the nodes lost part of their data, and these records cannot be used", "error", err)
 	}
 	if l.values[quorum.KeyIncomplete] != "" {
 		l.state.EmptyBudgets()

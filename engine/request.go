@@ -126,7 +126,7 @@ func (r *Request) granted(l *semaphore.Lease, took Took) {
 	if told.Validity == 0 { // somebody else may have its permits by now
 		r.giveBack()
 		r.end(Event{Failed: &Error{
-			Kind: semaphore.ErrExpired.Kind, Detail: fmt.Sprintf("the nodes took longer to confirm the lease than its ttl of %v; ask again", l.TTL),
+			Kind: semaphore.ErrExpired.Kind, Detail: fmt.Sprintf("the nodes took longer to confirm the lease than its ttl of %v; retry", l.TTL),
 		}, Took: took})
 		return
 	}

@@ -72,7 +72,7 @@ func leaseID(secret, semaphoreName, text string) (string, error) {
 		return "", ErrNoLeader
 	}
 	if !hmac.Equal([]byte(leaseString(secret, id)), []byte(text)) && !isFormat1Lease(secret, semaphoreName, text) {
-		return "", &semaphore.Error{Kind: semaphore.ErrUnknownLease.Kind, Detail: "this is no lease string of this cluster: that is the lease that an acquire answers, not its id"}
+		return "", &semaphore.Error{Kind: semaphore.ErrUnknownLease.Kind, Detail: "invalid lease: pass `lease` from a grant of this cluster, not `id`"}
 	}
 	return id, nil
 }
@@ -102,7 +102,7 @@ func takePlace(secret, place string, a *semaphore.Acquire) error {
 	if !hmac.Equal([]byte(placeString(secret, a.Arrival, a.Told, a.Key, a.Wants)), []byte(place)) {
 		return &semaphore.Error{
 			Kind: semaphore.ErrInvalid.Kind, Field: "place",
-			Detail: "place: this is not the place of an earlier answer to this request; leave it out to start at the end of the line",
+			Detail: "place: not from an earlier response to this request; omit it to join the end of the queue",
 		}
 	}
 	return nil

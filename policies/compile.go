@@ -277,7 +277,7 @@ func compileInChild(ctx context.Context, dir string, interruptible []byte) error
 // childFailure says why a module was not compiled: because of the module, or because the machine is too busy.
 func childFailure(child *os.ProcessState, workMax time.Duration, late bool, err error, said string) error {
 	if child == nil {
-		return fmt.Errorf("start the process that compiles: %w", err)
+		return fmt.Errorf("start the compiler process: %w", err)
 	}
 	worked := child.SystemTime() + child.UserTime()
 	switch code := child.ExitCode(); {
@@ -288,14 +288,14 @@ func childFailure(child *os.ProcessState, workMax time.Duration, late bool, err 
 		)
 	case late:
 		return &engine.Error{Kind: ErrBusy.Kind, Detail: fmt.Sprintf(
-			"this machine is too busy: compiling the module got %v of processor time in %v. Try again when there is less to do",
+			"this machine is too busy: compiling the module got %v of processor time in %v. Retry when the load is lower",
 			worked.Round(time.Millisecond), compileTimeMax)}
 	case code == childRefused:
 		return refuse(StageCompile, said, "a valid module", "check it with wasm-validate")
 	case code != childBroken:
 		return refuse(StageCompile, "the compiler crashed: "+said, "a module that compiles in little memory", "smaller functions, less nesting")
 	}
-	return fmt.Errorf("the process that compiles: %s", said)
+	return fmt.Errorf("the compiler process: %s", said)
 }
 
 // privateDir is a temporary directory that is removed with the process: by remove, or by the next process if this one was killed.

@@ -97,7 +97,7 @@ type Change struct {
 func (c Change) check(r *record) error {
 	switch {
 	case c.IfAbsent && r != nil:
-		return &engine.Error{Kind: semaphore.ErrRevMismatch.Kind, Detail: "there is such a policy already"}
+		return &engine.Error{Kind: semaphore.ErrRevMismatch.Kind, Detail: "the policy already exists"}
 	case c.IfRev > 0 && r == nil:
 		return &engine.Error{Kind: semaphore.ErrRevMismatch.Kind, Detail: "the policy was deleted meanwhile"}
 	case c.IfRev > 0 && r.Rev != c.IfRev:
@@ -257,7 +257,7 @@ func roomFor(ctx context.Context, s Store, name string, size int, uses []use) (i
 		return 0, errBuiltin(name)
 	}
 	if records[name] == nil && len(records) >= PoliciesMax {
-		return 0, &engine.Error{Kind: ErrTooMany.Kind, Detail: fmt.Sprintf("there are %d policies, which is the most; delete one first", PoliciesMax)}
+		return 0, &engine.Error{Kind: ErrTooMany.Kind, Detail: fmt.Sprintf("there are %d policies, which is the maximum; delete one first", PoliciesMax)}
 	}
 	for other, r := range records {
 		for _, v := range r.Versions {
@@ -293,7 +293,7 @@ func writeVersion(ctx context.Context, s Store, name string, v Version, module s
 	}
 	err = s.Change(ctx, func(read func(string) string) ([]engine.Entry, error) {
 		if slices.ContainsFunc(pieces, func(p engine.Entry) bool { return read(p.Key) == "" }) {
-			return nil, errors.New("another replica led during the upload: try again") // and may have removed the pieces, which no policy had yet
+			return nil, errors.New("the leader changed during the upload; retry") // and may have removed the pieces, which no policy had yet
 		}
 		old, err := decode(name, read(policyPrefix+name))
 		if err != nil {
@@ -501,5 +501,5 @@ func (h *Host) Get(ctx context.Context, name string) (Policy, error) {
 }
 
 func unknown(name string) error {
-	return &engine.Error{Kind: ErrUnknown.Kind, Detail: fmt.Sprintf("there is no policy %q; `permitd policy ls` lists them", name)}
+	return &engine.Error{Kind: ErrUnknown.Kind, Detail: fmt.Sprintf("there is no policy %q; `permitd policy ls --all` lists them", name)}
 }

@@ -101,7 +101,7 @@ func (h *Host) decide(b *engine.Binding, q *request) (a Answer, sum string, err 
 		return a, sum, nil
 	}
 	if !a.Fault.temporary() { // there are not many of these, since the breaker opens
-		h.log.Warn("a policy gave no answer", "policy", b.Name, "sha256", sum, "semaphore", q.semaphore, "fault", a.Fault.Error())
+		h.log.Warn("a policy failed", "policy", b.Name, "sha256", sum, "semaphore", q.semaphore, "fault", a.Fault.Error())
 	}
 	if b.OnFault == OnFaultAllow {
 		return Answer{Decision: NoOpinion, Weight: q.requested}, sum, nil
@@ -114,7 +114,7 @@ func (h *Host) decide(b *engine.Binding, q *request) (a Answer, sum string, err 
 	if why == FaultNotLoaded {
 		why = a.Fault.Detail
 	}
-	return a, sum, &engine.Error{Kind: kind, Semaphore: q.semaphore, Detail: fmt.Sprintf("the policy %q gave no answer: %s", b.Name, why)}
+	return a, sum, &engine.Error{Kind: kind, Semaphore: q.semaphore, Detail: fmt.Sprintf("the policy %q failed: %s", b.Name, why)}
 }
 
 // ask asks the policy of a binding. It waits if the policy is being loaded.

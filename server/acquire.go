@@ -122,11 +122,11 @@ func interim(w http.ResponseWriter) func() {
 
 // drained tells a waiting client to ask again, and its place in line.
 func drained(t *wait) error {
-	p := newProblem(kindDraining, "the server is restarting; ask again, with this place to keep yours in line")
+	p := newProblem(kindDraining, "the server is restarting; retry with this place to keep your position in the queue")
 	select {
 	case p.Place = <-t.place:
 	default:
-		p.Detail = "the server is restarting; ask again"
+		p.Detail = "the server is restarting; retry"
 	}
 	return p
 }

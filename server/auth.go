@@ -91,7 +91,7 @@ func (p *principal) sees(semaphore string) bool {
 func ofAll(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request, who *principal) error {
 		if who.Semaphores != nil {
-			return newProblem(kindForbidden, "the token of %s is for some semaphores, and this concerns all", who.Name)
+			return newProblem(kindForbidden, "the token of %s is limited to some semaphores, and this needs access to all", who.Name)
 		}
 		return h(w, r, who)
 	}
@@ -108,7 +108,7 @@ func (c *crowd) enter(name string, most int) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.of[name] >= most {
-		return newProblem(kindTooManyRequests, "%s has %d requests under way already", name, most)
+		return newProblem(kindTooManyRequests, "%s has %d requests in flight already", name, most)
 	}
 	c.of[name]++
 	return nil
@@ -157,7 +157,7 @@ func forwarded(r *http.Request) bool { return r.Header.Get(forwardedHeader) != "
 func (s *Server) verifyForwarded(r *http.Request) (*principal, error) {
 	who, err := s.verify(r.Header.Get(forwardedHeader), "forward")
 	if err == nil && who.For != r.Method+" "+r.RequestURI {
-		err = newProblem(kindUnauthenticated, "the signature is of another request")
+		err = newProblem(kindUnauthenticated, "the signature does not match the request")
 	}
 	return who, err
 }

@@ -44,11 +44,11 @@ type closing struct {
 }
 
 var (
-	closeRestart         = closing{websocket.CloseServiceRestart, "come back and attach your leases, here or at another replica"}
-	closeOverloaded      = closing{websocket.CloseTryAgainLater, "too many connections are open; come back later"}
-	closeUnauthenticated = closing{4401, "a token is needed, or this one is not valid any more"}
-	closeSilent          = closing{4408, "no answer to pings"}
-	closeSlow            = closing{4429, "answers are not read fast enough; come back later"}
+	closeRestart         = closing{websocket.CloseServiceRestart, "reconnect and attach your leases, here or at another replica"}
+	closeOverloaded      = closing{websocket.CloseTryAgainLater, "too many connections are open; retry later"}
+	closeUnauthenticated = closing{4401, "the token is missing, invalid or expired"}
+	closeSilent          = closing{4408, "ping timeout"}
+	closeSlow            = closing{4429, "slow consumer: responses are not read fast enough; retry later"}
 	closeTooLarge        = closing{websocket.CloseMessageTooBig, "the message is too large"}
 )
 
@@ -338,7 +338,7 @@ func (c *channel) later(ref string, begin func(answer func(any, error))) error {
 	}
 	c.mu.Unlock()
 	if full {
-		return newProblem(kindTooManyRequests, "too many releases and renewals are under way")
+		return newProblem(kindTooManyRequests, "too many releases and renewals are in flight")
 	}
 	c.server.channels.work.Add(1)
 	begin(func(answer any, err error) {

@@ -201,7 +201,7 @@ func (s *Server) onLeader(h handler) handler {
 	}
 }
 
-var errLeaderChanged = errors.New("the leader did not answer, and another replica is taking over; ask again")
+var errLeaderChanged = errors.New("the leader did not answer, and another replica is taking over; retry")
 
 // forward passes a request on as it came, with a signature that says who asks. It gives up when changed is closed: a leader whose
 // machine has vanished never answers.

@@ -119,7 +119,7 @@ func TestARequestToALeaderThatHasVanishedEndsWithItsReign(t *testing.T) {
 	if err := s.forward(&answer{ResponseWriter: told}, httptest.NewRequest("GET", "/v1/semaphores", nil), everyone, leader, changed); err != nil {
 		t.Error(err)
 	}
-	if p := problemIn(t, told.Body.String()); p.Kind != kindNoLeader || !strings.Contains(p.Detail, "ask again") {
+	if p := problemIn(t, told.Body.String()); p.Kind != kindNoLeader || !strings.Contains(p.Detail, "retry") {
 		t.Errorf("%+v", p)
 	}
 }

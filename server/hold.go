@@ -182,7 +182,7 @@ func (st *stream) writeEvents() (over bool, err error) {
 // drain says that the server stops. The lease lives for its TTL, and can be renewed or attached at another replica.
 func (st *stream) drain() error {
 	if !st.begun {
-		return newProblem(kindDraining, "the server is restarting; ask again")
+		return newProblem(kindDraining, "the server is restarting; retry")
 	}
 	m := newDraining()
 	line := string(encode(m))

@@ -206,7 +206,7 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *principal) er
 //	@Router		/leader [get]
 func (s *Server) isLeader(w http.ResponseWriter, r *http.Request, _ *principal) error {
 	if leader, _ := s.engine.Leader(); !leader.Self || s.isDraining() {
-		return newProblem(kindNoLeader, "this replica does not lead")
+		return newProblem(kindNoLeader, "this replica is not the leader")
 	}
 	return s.healthy(w, r, "leader")
 }

@@ -165,13 +165,13 @@ func (s *Server) problemOf(err error) *problem {
 	}
 	switch {
 	case errors.Is(err, echo.ErrNotFound):
-		return newProblem(kindNotFound, "there is nothing at this path; a / within a name is written %%2F")
+		return newProblem(kindNotFound, "path not found; a / within a name is written %%2F")
 	case errors.Is(err, engine.ErrClosed):
-		return newProblem(kindDraining, "this server is shutting down; ask again")
+		return newProblem(kindDraining, "this server is shutting down; retry")
 	case errors.Is(err, engine.ErrNoLeader), errors.Is(err, engine.ErrNotLeader):
 		return s.noLeader()
 	}
-	p := newProblem(kindInternal, "the server has failed; its log has the cause under this request_id")
+	p := newProblem(kindInternal, "internal server error; the log has the cause under this request_id")
 	p.cause = err
 	return p
 }
@@ -216,7 +216,7 @@ func (s *Server) noLeader() *problem {
 	if err := s.Ready(ended); err != nil {
 		return newProblem(kind, "%v", err)
 	}
-	return newProblem(kind, "the leader has just changed; ask again")
+	return newProblem(kind, "the leader has just changed; retry")
 }
 
 // ended is a context that has ended, for calls that must not wait.
@@ -235,7 +235,7 @@ func noPermit(r *engine.Refusal) *problem {
 	case r.Returning:
 		p.Detail += "; whoever waited before the restart comes first, if they come back within seconds"
 	case r.Resting > 0:
-		p.Detail += fmt.Sprintf("; nothing is granted for another %s: after the nodes lost their memory, earlier leases must end first",
+		p.Detail += fmt.Sprintf("; nothing is granted for another %s: after the nodes lost their data, earlier leases must end first",
 			max(time.Second, r.Resting.Round(time.Second)))
 	case r.InUse > r.Limit:
 		p.Detail += "; the limit was lowered, and nothing is granted until use fits"
@@ -267,7 +267,7 @@ func (p *problem) retryAfter() int {
 }
 
 // errClientLeft is returned when there is nobody to answer.
-var errClientLeft = errors.New("the client left")
+var errClientLeft = errors.New("the client disconnected")
 
 const statusClientLeft = 499 // in metrics; nginx uses the same number
 

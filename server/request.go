@@ -67,7 +67,7 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 	_, err := io.Copy(&body, io.LimitReader(patientReader{r.Body, rc}, most+1))
 	switch {
 	case err != nil:
-		return nil, badRequest("", "the body did not arrive completely")
+		return nil, badRequest("", "incomplete request body")
 	case int64(body.Len()) > most:
 		return nil, tooLarge
 	}
@@ -102,7 +102,7 @@ func objectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 	o := object{text: []byte{'{'}, fields: fieldsOf(into)}
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
-		return nil, badRequest("", "the query is damaged: %v", err)
+		return nil, badRequest("", "malformed query string: %v", err)
 	}
 	if query.Has("lease") {
 		return nil, badRequest("lease", "lease is a secret and belongs in the body, not in the URL")
@@ -471,7 +471,7 @@ func ttlOf(ttl *duration, who *principal) (time.Duration, error) {
 	case *ttl > 0:
 		return time.Duration(*ttl), nil
 	case who.may(scopeOperate) != nil:
-		return 0, newProblem(kindForbidden, "a lease without an end (ttl=0) needs a token with the scope operate")
+		return 0, newProblem(kindForbidden, "a lease that never expires (ttl=0) needs a token with the scope operate")
 	}
 	return engine.Never, nil
 }

@@ -245,7 +245,7 @@ func (s *Server) put(name string, d *definition, c engine.Condition, who *princi
 	return put, created, invalidDefinition(err)
 }
 
-var errRevMismatch = &engine.Error{Kind: "rev_mismatch", Detail: "the semaphore was changed again and again meanwhile; try again"}
+var errRevMismatch = &engine.Error{Kind: "rev_mismatch", Detail: "too many concurrent updates of the semaphore; retry"}
 
 // patchTries is how often a change is tried when others change the semaphore at the same time.
 const patchTries = 8

@@ -281,7 +281,7 @@ func (s *Server) routes() {
 			return
 		}
 		if errors.Is(err, echo.ErrMethodNotAllowed) {
-			err = newProblem(kindMethodNotAllowed, "%s does not work here; use %s", r.Method, strings.TrimPrefix(w.Header().Get("Allow"), "OPTIONS, "))
+			err = newProblem(kindMethodNotAllowed, "method %s is not allowed here; use %s", r.Method, strings.TrimPrefix(w.Header().Get("Allow"), "OPTIONS, "))
 		}
 		s.fail(w, r, err)
 	}

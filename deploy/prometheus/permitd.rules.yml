@@ -57,7 +57,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: If one more Redis node fails, nobody gets permits
-          description: "{{ $value }} nodes work. `permitd nodes` says what the others suffer from. Start them again, empty if need be."
+          description: "{{ $value }} nodes work. `permitd nodes` says what is wrong with the others. Start them again, empty if need be."
       - alert: PermitdNoSpareServer
         expr: count(permitd_build_info) == 1 and count(permitd_build_info offset 1h) > 1
         for: 2m

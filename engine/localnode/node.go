@@ -191,7 +191,7 @@ func (n *Node) update(change func(tx *bolt.Tx) error) error {
 	}
 	for _, full := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG} {
 		if strings.Contains(err.Error(), full.Error()) { // bbolt does not wrap all of them
-			return fmt.Errorf("the disk with %s is full: make room, then permitd goes on by itself (%w)", n.dir, err)
+			return fmt.Errorf("the disk with %s is full: free some space, and permitd resumes automatically (%w)", n.dir, err)
 		}
 	}
 	return err

@@ -72,7 +72,7 @@ func (r *Replica) tend() {
 	}
 	switch {
 	case r.count(r.obeysOther) >= r.quorum:
-		t.end("a quorum of the nodes has promised another replica")
+		t.end("a quorum of the nodes voted for another replica")
 	case time.Since(t.lively) > commitsMax:
 		t.end("a quorum of the nodes did not answer for " + commitsMax.String())
 	case time.Since(t.written) >= beatEvery:

@@ -226,7 +226,7 @@ func (l *link) promise(p Promise) call {
 		}
 		record = l.discount(record)
 		if !record.Remembers && p.Term <= l.r.sealed { // rule: a node that is out joins before step 2 or not at all
-			return fmt.Errorf("%w: it comes back with the next term", ErrForgot)
+			return fmt.Errorf("%w: it rejoins in the next term", ErrForgot)
 		}
 		l.promised, l.at, l.remembers, l.last, l.acknowledged = p.Term, at, record.Remembers, record.Last, 0
 		l.parts, l.putAt = 0, time.Now()
@@ -350,7 +350,7 @@ func (l *link) load(ctx context.Context, conn Conn, t *Reign, p Promise, parts [
 		over := t.ended
 		r.mu.Unlock()
 		if over {
-			return errors.New("the reign was over before the node had the whole state")
+			return errors.New("leadership ended before the node was in sync")
 		}
 	}
 	err := l.timed(func() error { return conn.End(ctx, p, l.parts, last) })
@@ -390,7 +390,7 @@ func (l *link) note() {
 	case !l.up:
 		state, reason = "down", plain(l.err)
 	case l.loading:
-		state, reason = "loading", "it had lost its memory or was too far behind"
+		state, reason = "loading", "it lost its data or was too far behind"
 	case l.damage != nil:
 		state, reason = "out", l.damage.Error()
 	case !l.record.Remembers && l.record.Last == Last{}:

@@ -105,8 +105,8 @@ const (
 
 // Errors of nodes. They are wrapped with more to tell.
 var (
-	ErrRefused      = errors.New("the node has promised another replica")
-	ErrForgot       = errors.New("the node has lost its memory")
+	ErrRefused      = errors.New("the node voted for another replica")
+	ErrForgot       = errors.New("the node lost its data")
 	ErrOtherCluster = errors.New("the node belongs to another cluster, or to one with another list of nodes")
 	ErrInvalidNode  = errors.New("the node cannot be used as it is configured") // a missing right, eviction, an old version: only a person can help
 )

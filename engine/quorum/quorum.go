@@ -159,7 +159,7 @@ func (r *Replica) handOver() {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	t.end("it stops")
+	t.end("shutdown")
 }
 
 // Leader is the replica that a quorum of the nodes names, as long as it writes, and a channel that is closed when that changes. It may

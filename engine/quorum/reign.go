@@ -190,7 +190,7 @@ func (t *Reign) end(why string) {
 		return
 	}
 	if t.leads {
-		t.r.cfg.Log.Info("this replica does not lead any more", "term", t.promise.Term, "reason", why)
+		t.r.cfg.Log.Info("this replica is no longer the leader", "term", t.promise.Term, "reason", why)
 	}
 	t.ended, t.waiting = true, nil
 	t.r.reign = nil

@@ -41,11 +41,11 @@ func explain(err error) error {
 	case "FORGOT":
 		return quorum.ErrForgot
 	case "NOAUTH":
-		return fmt.Errorf("%w: Redis wants a password: redis://user:password@host:port", quorum.ErrInvalidNode)
+		return fmt.Errorf("%w: Redis requires a password: redis://user:password@host:port", quorum.ErrInvalidNode)
 	case "WRONGPASS":
 		return fmt.Errorf("%w: wrong user or password for Redis, or the user is disabled", quorum.ErrInvalidNode)
 	case "NOPERM":
-		return fmt.Errorf("%w: the Redis user lacks a right: %w", quorum.ErrInvalidNode, err)
+		return fmt.Errorf("%w: the Redis user lacks an ACL permission: %w", quorum.ErrInvalidNode, err)
 	}
 	if advice[word] != "" {
 		return fmt.Errorf("%s (%w)", advice[word], err)

@@ -55,7 +55,7 @@ func (s server) unfit() error {
 	case major < 7:
 		return fmt.Errorf("%w: it is Redis %s, permitd needs 7.0 or newer, or Valkey", quorum.ErrInvalidNode, s.info["redis_version"])
 	case mode != "standalone":
-		return fmt.Errorf("%w: it runs in %s mode, permitd needs servers that stand alone", quorum.ErrInvalidNode, mode)
+		return fmt.Errorf("%w: it runs in %s mode, permitd needs standalone servers", quorum.ErrInvalidNode, mode)
 	case s.info["role"] != "master":
 		return fmt.Errorf("%w: it is a replica of %s, permitd needs masters", quorum.ErrInvalidNode, s.info["master_host"])
 	case strings.HasPrefix(s.info["maxmemory_policy"], "allkeys-"): // volatile-* evicts only keys with a TTL, and ours have none

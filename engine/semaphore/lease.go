@@ -242,7 +242,7 @@ func (r *request) gone() *Error {
 	case released:
 		return &Error{Kind: ErrReleased.Kind, Detail: "the lease was released"}
 	case expired:
-		return &Error{Kind: ErrExpired.Kind, Detail: "the lease was not renewed in time and has ended; its permits may be held by others"}
+		return &Error{Kind: ErrExpired.Kind, Detail: "the lease was not renewed in time and has expired; its permits may be held by others"}
 	case deleted:
 		return &Error{Kind: ErrBroken.Kind, Reason: "the semaphore was deleted", Detail: "the semaphore was deleted, and the lease with it"}
 	}

@@ -87,7 +87,7 @@ func (ch *channel) run() {
 // connectionError is the error that callers see of a connection that failed.
 func connectionError(server *endpoint, err error) error {
 	if websocket.IsCloseError(err, closeUnauthenticated) {
-		return &Problem{Status: http.StatusUnauthorized, Kind: "unauthenticated", Detail: "a token is needed, or this one is not valid any more"}
+		return &Problem{Status: http.StatusUnauthorized, Kind: "unauthenticated", Detail: "the token is missing, invalid or expired"}
 	}
 	if p, ok := errors.AsType[*Problem](err); ok {
 		return p

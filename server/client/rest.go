@@ -223,7 +223,7 @@ func (c *Client) roundTrip(ctx context.Context, e *endpoint, method, path string
 	}
 	text, err := io.ReadAll(io.LimitReader(response.Body, answerMax))
 	if err = errors.Join(err, response.Body.Close()); err != nil {
-		return nil, unavailable("reading the answer of %s: %w", e.url, err)
+		return nil, unavailable("reading the response from %s: %w", e.url, err)
 	}
 	if response.StatusCode >= http.StatusBadRequest {
 		return nil, problemOf(response.StatusCode, text)

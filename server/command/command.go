@@ -83,9 +83,9 @@ func newRoot() *cobra.Command {
 		commands []*cobra.Command
 	}{
 		{"Take permits:", []*cobra.Command{newRun(), newProxy(), newAcquire(), newRenew(), newRelease()}},
-		{"Look:", []*cobra.Command{newLs(), newGet(), newWatch(), newPs(), newLine(), newHistory(), newEvents()}},
-		{"Change:", []*cobra.Command{newCreate(), newResize(), newEdit(), newPause(), newResume(), newDelete(), newRevoke(), newBreak(), newTemplate(), newExport(), newImport(), newPolicy()}},
-		{"The server:", []*cobra.Command{newServe(), newNodes(), newToken(), newHealth(), newUpgrade(), newMove(), newRestore()}},
+		{"Inspect:", []*cobra.Command{newLs(), newGet(), newWatch(), newPs(), newLine(), newHistory(), newEvents()}},
+		{"Manage:", []*cobra.Command{newCreate(), newResize(), newEdit(), newPause(), newResume(), newDelete(), newRevoke(), newBreak(), newTemplate(), newExport(), newImport(), newPolicy()}},
+		{"Server and cluster:", []*cobra.Command{newServe(), newNodes(), newToken(), newHealth(), newUpgrade(), newMove(), newRestore()}},
 	} {
 		root.AddGroup(&cobra.Group{ID: g.title, Title: g.title})
 		for _, cmd := range g.commands {

@@ -144,7 +144,7 @@ func (files watchedFiles) follow(ctx context.Context, log *slog.Logger) {
 			}
 			switch {
 			case err != nil && (asked || complaint != f.complaint):
-				log.Error("cannot use "+f.flag+"; what was read before stays in use", "error", err)
+				log.Error("cannot use "+f.flag+"; the previous version stays in use", "error", err)
 			case err == nil && changed:
 				log.Info("read " + f.flag + " again")
 			}

@@ -21,14 +21,14 @@ import (
 
 // requests adds the flags that say what to ask for.
 func requests(flags *pflag.FlagSet, r *client.Request, attributes *[]string, wait time.Duration) {
-	flags.IntVar(&r.Limit, "limit", 0, "creates the semaphore with so many permits if there is none")
-	flags.DurationVar(&r.Wait, "wait", wait, "how long to wait in line; 0 is a try")
-	flags.DurationVar(&r.TTL, "ttl", 0, "how long the lease lives without being renewed (default: the semaphore's, as a rule 30s)")
-	flags.StringVar(&r.Holder, "holder", "", "who this is, for people")
-	flags.IntVar(&r.Priority, "priority", 0, "a head start in line of 10s each, -100 to 100")
-	flags.StringVar(&r.Key, "key", "", "names the request: asking again with it takes over its place or its lease")
+	flags.IntVar(&r.Limit, "limit", 0, "create the semaphore with this limit if it does not exist")
+	flags.DurationVar(&r.Wait, "wait", wait, "timeout for waiting in the queue; 0 does not wait")
+	flags.DurationVar(&r.TTL, "ttl", 0, "how long the lease lives without being renewed (default: the semaphore's, usually 30s)")
+	flags.StringVar(&r.Holder, "holder", "", "holder name to show in lists and logs")
+	flags.IntVar(&r.Priority, "priority", 0, "queue priority, -100 to 100; each point is a head start of 10s")
+	flags.StringVar(&r.Key, "key", "", "idempotency key: a retry with it keeps the queue position or the lease")
 	flags.StringArrayVar(attributes, "attr", nil, "KEY=VALUE for the semaphore's policy, and its --share-by; may be repeated")
-	flags.StringVar(&r.Supersede, "supersede", "", "a group: ends the waiting requests of the same group")
+	flags.StringVar(&r.Supersede, "supersede", "", "group name: cancel older waiting requests of this group")
 	flags.BoolVar(&r.SupersedeHolders, "supersede-holders", false, "revokes their leases, too, and waits until they have ended")
 	funcFlag(flags, "cost", "`BUDGET=AMOUNT` that the work costs (default: 1 of each budget); may be repeated", amountsFlag(&r.Cost))
 }
@@ -65,7 +65,7 @@ func readWants(args []string, r *client.Request) (semaphore string, err error) {
 			case arg[at+1:] == "all_free":
 				n = client.AllFree
 			case err != nil || n < 1:
-				return "", fmt.Errorf("%s: after = stands the number of permits, or all_free", arg)
+				return "", fmt.Errorf("%s: expected a number of permits or all_free after =", arg)
 			}
 			name, permits = arg[:at], n
 		}
@@ -209,7 +209,7 @@ func newRenew() *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().DurationVar(&ttl, "ttl", 0, "how long it lives from now on (default: as before)")
+	cmd.Flags().DurationVar(&ttl, "ttl", 0, "new TTL, counted from now (default: unchanged)")
 	r.prints(cmd)
 	return cmd
 }
@@ -218,7 +218,7 @@ func newRelease() *cobra.Command {
 	r, options := &remote{}, client.ReleaseOptions{}
 	cmd := &cobra.Command{
 		Use:   "release LEASE",
-		Short: "Give permits back; doing it again changes nothing",
+		Short: "Release a lease; safe to retry",
 		Args:  cobra.MatchAll(cobra.ExactArgs(1), isLease),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
@@ -360,7 +360,7 @@ func endCommand(use string, end func(c *client.Client, ctx context.Context, sema
 			})
 		},
 	}
-	cmd.Flags().StringVar(&reason, "reason", "", "why, for its holder and the log")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason, shown to the holder and logged")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
 	r.prints(cmd)
 	return cmd
@@ -383,7 +383,7 @@ func newLine() *cobra.Command {
 	r := &remote{}
 	cmd := &cobra.Command{
 		Use:   "line NAME",
-		Short: "List who waits for a semaphore, in order",
+		Short: "List the queue of a semaphore, in order",
 		Args:  cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {

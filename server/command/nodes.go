@@ -26,7 +26,7 @@ func newNodes() *cobra.Command {
 	r := &remote{}
 	cmd := &cobra.Command{
 		Use:   "nodes",
-		Short: "Show the nodes on which permits live, and who leads",
+		Short: "Show the storage nodes and the leader",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
@@ -74,8 +74,8 @@ func newRecover() *cobra.Command {
 	r, without, reason, yes := &remote{}, []string(nil), "", false
 	cmd := &cobra.Command{
 		Use:   "recover --without NODE",
-		Short: "Go on without nodes that are lost for good",
-		Long: "Goes on without nodes that are lost for good, when too few others remember the state. What the lost nodes alone knew is\n" +
+		Short: "Recover from the permanent loss of nodes",
+		Long: "Recovers from the permanent loss of nodes, when too few others have the state. What the lost nodes alone knew is\n" +
 			"gone: nothing is granted until the longest TTL has passed. Nodes that can be started again need no recovery: start them.\n" +
 			"More than half of all nodes must answer: where too few are left, start empty ones at the old addresses first.",
 		Args: cobra.NoArgs,
@@ -92,7 +92,7 @@ func newRecover() *cobra.Command {
 		},
 	}
 	cmd.Flags().StringSliceVar(&without, "without", nil, "nodes that are lost, as permitd nodes names them")
-	cmd.Flags().StringVar(&reason, "reason", "", "why, for the log")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason to log")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
 	r.prints(cmd)
 	return cmd
@@ -132,7 +132,7 @@ func newResumeGrants() *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().StringVar(&reason, "reason", "", "why, for the log")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason to log")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
 	r.prints(cmd)
 	return cmd
@@ -194,7 +194,7 @@ func healthHere(ctx context.Context, port string, check func(context.Context, *c
 }
 
 func newToken() *cobra.Command {
-	cmd := &cobra.Command{Use: "token", Short: "Tokens: who may do what"}
+	cmd := &cobra.Command{Use: "token", Short: "Create access tokens"}
 	cmd.AddCommand(newTokenNew())
 	return cmd
 }
@@ -250,9 +250,9 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 			return err
 		},
 	}
-	cmd.Flags().StringSliceVar(&scopes, "scopes", []string{"lease"}, "lease (take permits), read (look), operate (change and break)")
-	cmd.Flags().StringSliceVar(&semaphores, "semaphores", nil, "names it is for, * stands for any text (default: all)")
-	cmd.Flags().DurationVar(&ttl, "ttl", 0, "makes a signed token that is good for so long")
+	cmd.Flags().StringSliceVar(&scopes, "scopes", []string{"lease"}, "lease (take permits), read (view state), operate (change and break)")
+	cmd.Flags().StringSliceVar(&semaphores, "semaphores", nil, "semaphores it may access; * is a wildcard (default: all)")
+	cmd.Flags().DurationVar(&ttl, "ttl", 0, "create a signed token that expires after this time")
 	r.connects(cmd)
 	return cmd
 }

@@ -26,8 +26,8 @@ func newPolicy() *cobra.Command {
 	cmd := &cobra.Command{Use: "policy", Short: "WebAssembly policies, which decide how many permits a request weighs"}
 	cmd.AddCommand(
 		newPolicyNew(), newPolicyCheck(), newPolicyEval(), newPolicyPut(), newPolicyLs(), newPolicyRm(),
-		newPolicyBind("bind", "policy", "Have a policy decide what requests for a semaphore weigh"),
-		newPolicyBind("shadow", "shadow", "Have a policy asked beside the one that decides, to compare them"),
+		newPolicyBind("bind", "policy", "Bind a policy to a semaphore"),
+		newPolicyBind("shadow", "shadow", "Run a policy in shadow mode, to compare it with the enforced one"),
 	)
 	return cmd
 }
@@ -69,7 +69,7 @@ func newPolicyCheck() *cobra.Command {
 	r := &remote{}
 	cmd := &cobra.Command{
 		Use:   "check FILE",
-		Short: "Say whether a module can be a policy, without a server",
+		Short: "Validate a policy module, without a server",
 		Args:  cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return tryModule(cmd, args[0], func(host *policies.Host, module []byte) error {
@@ -102,7 +102,7 @@ func (r *remote) printReport(out io.Writer, report client.Report) error {
 
 // configures adds the flags of a policy's configuration.
 func configures(flags *pflag.FlagSet, text, file *string) {
-	flags.StringVar(text, "config", "", "what the policy reads")
+	flags.StringVar(text, "config", "", "configuration of the policy")
 	flags.StringVar(file, "config-file", "", "file with it")
 }
 
@@ -127,7 +127,7 @@ func newPolicyEval() *cobra.Command {
 	r, q, attributes, available, file := &remote{}, policies.Question{}, []string(nil), 0, ""
 	cmd := &cobra.Command{
 		Use:     "eval FILE",
-		Short:   "Ask a module about a request, without a server",
+		Short:   "Evaluate a policy for one request, without a server",
 		Example: "  permitd policy eval gold.wasm --attr tier=gold --limit 100 --available 20\n  permitd policy eval builtin:size --config 'bytes 1000' --attr bytes=2500",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
@@ -150,8 +150,8 @@ func newPolicyEval() *cobra.Command {
 		},
 	}
 	flags := cmd.Flags()
-	flags.IntVar(&q.Requested, "permits", 1, "that the request asks for")
-	flags.IntVar(&q.Limit, "limit", 100, "of the semaphore")
+	flags.IntVar(&q.Requested, "permits", 1, "permits requested")
+	flags.IntVar(&q.Limit, "limit", 100, "limit of the semaphore")
 	flags.IntVar(&available, "available", 0, "permits that are free (default: the limit)")
 	flags.IntVar(&q.Waiting, "waiting", 0, "how many wait")
 	flags.StringArrayVar(&attributes, "attr", nil, "KEY=VALUE of the client; may be repeated")
@@ -196,7 +196,7 @@ func newPolicyPut() *cobra.Command {
 	r, dry, version := &remote{}, false, ""
 	cmd := &cobra.Command{
 		Use:   "put POLICY [FILE]",
-		Short: "Upload a module and put it to work, or go back to a stored version",
+		Short: "Upload and activate a module, or roll back to a stored version",
 		Args:  cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if (len(args) == 2) == (version != "") {
@@ -222,7 +222,7 @@ func newPolicyPut() *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&dry, "dry-run", false, "only check the module, on the server")
-	cmd.Flags().StringVar(&version, "version", "", "SHA-256 of a stored version to go back to, or its first 8 digits")
+	cmd.Flags().StringVar(&version, "version", "", "SHA-256 of a stored version to roll back to, or its first 8 digits")
 	cmd.MarkFlagsMutuallyExclusive("dry-run", "version")
 	r.prints(cmd)
 	return cmd
@@ -286,7 +286,7 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 		Args:  cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if (len(args) == 2) == none || !none && args[1] == "" { // as that of an unset variable
-				return errors.New("give a POLICY, or --none for no policy any more")
+				return errors.New("give a POLICY, or --none to unbind")
 			}
 			config, err := readConfig(b.Config, file)
 			if err != nil {
@@ -304,10 +304,10 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 		},
 	}
 	flags := cmd.Flags()
-	flags.BoolVar(&none, "none", false, "no policy any more")
+	flags.BoolVar(&none, "none", false, "unbind the policy")
 	flags.StringVar(&b.Version, "version", "", "SHA-256 of the module (default: the newest)")
-	flags.StringVar(&b.OnFault, "on-fault", "", "when the policy gives no answer: deny, allow_requested or unavailable (default deny)")
-	flags.StringVar(&b.Timeout, "timeout", "", "of one evaluation, 20ms to 500ms (default 50ms)")
+	flags.StringVar(&b.OnFault, "on-fault", "", "when the policy fails: deny, allow_requested or unavailable (default deny)")
+	flags.StringVar(&b.Timeout, "timeout", "", "timeout of one evaluation, 20ms to 500ms (default 50ms)")
 	flags.StringVar(&b.Isolation, "isolation", "", "pooled, or fresh: a new instance for each request (default pooled)")
 	configures(flags, &b.Config, &file)
 	r.prints(cmd)

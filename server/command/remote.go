@@ -38,9 +38,9 @@ type remote struct {
 func (r *remote) connects(cmd *cobra.Command) {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	flags.StringVar(&r.url, "url", "http://"+listenDefault, "of the server, or of several with commas between them")
-	flags.StringVar(&r.token, "token", "", "for a server that wants one; others can see it in the list of processes")
+	flags.StringVar(&r.token, "token", "", "access token; visible in the process list, so prefer --token-file")
 	flags.StringVar(&r.tokenFile, "token-file", "", "file with the token")
-	flags.StringVar(&r.ca, "ca", "", "file of the certificates that may sign the server's, instead of the system's")
+	flags.StringVar(&r.ca, "ca", "", "CA certificates (PEM file) to verify the server, instead of the system's")
 	twins(flags)
 	cmd.Flags().SortFlags = false
 	cmd.Flags().AddFlagSet(flags)
@@ -70,7 +70,7 @@ func (r *remote) complete(cmd *cobra.Command, args []string, begun string) (name
 
 // prints adds --json and what connects adds.
 func (r *remote) prints(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&r.json, "json", false, "print JSON, as the API has it")
+	cmd.Flags().BoolVar(&r.json, "json", false, "print the API's JSON")
 	r.connects(cmd)
 }
 
@@ -120,7 +120,7 @@ func (r *remote) ask(cmd *cobra.Command, limit time.Duration, do func(context.Co
 	defer cancel()
 	err = do(ctx, c)
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "unknown_semaphore" && cmd.Flags().Lookup("limit") == nil {
-		p.Detail = fmt.Sprintf("there is no semaphore %s; permitd ls lists those that there are", p.Semaphore)
+		p.Detail = fmt.Sprintf("there is no semaphore %s; permitd ls lists them", p.Semaphore)
 	}
 	return failure(err)
 }
@@ -207,7 +207,7 @@ func sure(cmd *cobra.Command, yes bool, question string) error {
 		return nil
 	}
 	if !isTerminal(cmd.InOrStdin()) {
-		return &exitError{exitUsage, errors.New("nothing was done: say --yes if you are sure")}
+		return &exitError{exitUsage, errors.New("nothing was done: pass --yes to confirm")}
 	}
 	fmt.Fprint(cmd.ErrOrStderr(), question+" [y/N] ")
 	answer, _ := bufio.NewReader(cmd.InOrStdin()).ReadString('\n')

@@ -99,7 +99,7 @@ The exit code is that of the command, or
 	flags.StringVar(&r.onLost, "on-lost", "term", "what the command gets when the lease is lost: term (and kill if it does not end), kill or ignore")
 	flags.DurationVar(&r.stopGrace, "stop-grace", 10*time.Second, "how long a stopped job may take to end; less if the lease ends sooner")
 	flags.IntVarP(&r.busyCode, "busy-code", "E", exitNoPermit, "exit code when there is no permit in time")
-	flags.BoolVarP(&r.quiet, "quiet", "q", false, "say nothing")
+	flags.BoolVarP(&r.quiet, "quiet", "q", false, "suppress progress and warnings")
 	r.connects(cmd)
 	return cmd
 }

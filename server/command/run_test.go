@@ -87,7 +87,7 @@ func TestRunEndsWithACodeThatSaysWhy(t *testing.T) {
 		{"run one --wait 0 -E 0 -q -- true", 0, ""},
 		{"run one --limit 2 -- true", 78, "one has the limit 1, you said 2"},
 		{"run none -- true", 64, "none"},
-		{"run one=x -- true", 64, "after = stands the number of permits"},
+		{"run one=x -- true", 64, "expected a number of permits"},
 		{"run one", 64, "permitd run NAME"},
 		{"run one -c echo hi", 64, "hi is not part of the command"},
 		{"run one -- no-such-command", 127, "not found"},

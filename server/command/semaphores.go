@@ -44,7 +44,7 @@ func semaphoreRow(s *client.Semaphore) []string {
 
 // resting says why nothing is granted for a while.
 func resting(ms int64) string {
-	return "nothing is granted for another " + age(millis(ms)) + ": the nodes had lost their memory, and earlier leases must end first"
+	return "nothing is granted for another " + age(millis(ms)) + ": the nodes lost their data, and earlier leases must end first"
 }
 
 func (r *remote) printSemaphores(out io.Writer, list []client.Semaphore) error {
@@ -141,13 +141,13 @@ func newResize() *cobra.Command {
 }
 
 func newPause() *cobra.Command {
-	return patchCommand("pause NAME", "Grant nothing more; the line and the leases stay", 1, func([]string) map[string]any {
+	return patchCommand("pause NAME", "Pause grants; the queue and the leases stay", 1, func([]string) map[string]any {
 		return map[string]any{"paused": true}
 	})
 }
 
 func newResume() *cobra.Command {
-	return patchCommand("resume NAME", "Grant permits again", 1, func([]string) map[string]any {
+	return patchCommand("resume NAME", "Resume grants", 1, func([]string) map[string]any {
 		return map[string]any{"paused": false}
 	})
 }
@@ -172,7 +172,7 @@ func newDelete() *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&breaking, "break", false, "also if it has holders: their leases end")
-	cmd.Flags().StringVar(&reason, "reason", "", "why, for them and the log")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason, shown to the holders and logged")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
 	r.connects(cmd)
 	return cmd
@@ -182,7 +182,7 @@ func newEvents() *cobra.Command {
 	r := &remote{}
 	cmd := &cobra.Command{
 		Use:   "events [NAME]",
-		Short: "List who did what, and what happened, the oldest first",
+		Short: "List operator actions and cluster events, oldest first",
 		Long:  "Lists who did what, and what happened, the oldest first: the last 1,000 acts of operators, and the leader's last 1,000 other events.",
 		Args:  cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -255,7 +255,7 @@ func newWatch() *cobra.Command {
 			}
 		},
 	}
-	cmd.Flags().DurationVar(&every, "every", every, "how often to look")
+	cmd.Flags().DurationVar(&every, "every", every, "polling interval")
 	r.prints(cmd)
 	return cmd
 }

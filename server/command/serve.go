@@ -72,9 +72,9 @@ func newServe() *cobra.Command {
 	s := &serving{}
 	cmd := &cobra.Command{
 		Use:   "serve",
-		Short: "Serve REST and the lease channel",
-		Long: "Serves REST and the lease channel. SIGHUP has it read its tokens and certificates again, which it also does when they\n" +
-			"change. SIGTERM stops it: whoever waits is sent elsewhere, leases live on. A second one ends it at once.",
+		Short: "Start the server: REST, WebSocket and the console",
+		Long: "Serves REST and the lease channel. It reloads its tokens and certificates on SIGHUP and when they\n" +
+			"change. SIGTERM starts a graceful shutdown: waiters retry, leases stay valid. A second one exits at once.",
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := cmp.Or(unknownVariable(cmd.Root()), s.validate(cmd.Flags().Changed)); err != nil {
@@ -85,25 +85,25 @@ func newServe() *cobra.Command {
 	}
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	flags.StringVar(&s.listen, "listen", listenDefault, "address to serve on")
-	flags.StringVar(&s.tokens, "tokens", "", "file of tokens: who may do what")
+	flags.StringVar(&s.listen, "listen", listenDefault, "address to listen on")
+	flags.StringVar(&s.tokens, "tokens", "", "YAML file of access tokens; enables authentication")
 	flags.BoolVar(&s.insecure, "insecure", false, "serve everyone who can reach the address, without tokens")
-	flags.StringVar(&s.tlsCert, "tls-cert", "", "file of the certificate and those that signed it")
-	flags.StringVar(&s.tlsKey, "tls-key", "", "file of its key")
-	flags.StringSliceVar(&s.origins, "allow-origin", nil, "pages that may use the API besides the server's own: https://app.example")
+	flags.StringVar(&s.tlsCert, "tls-cert", "", "TLS certificate chain (PEM file)")
+	flags.StringVar(&s.tlsKey, "tls-key", "", "private key of that certificate (PEM file)")
+	flags.StringSliceVar(&s.origins, "allow-origin", nil, "allowed CORS origins besides the server's own: https://app.example")
 	flags.StringSliceVar(&s.hosts, "allow-host", nil, "the only Host names to serve besides those of this machine")
-	flags.StringSliceVar(&s.proxies, "trusted-proxies", nil, "addresses or CIDRs whose X-Forwarded-For is believed")
+	flags.StringSliceVar(&s.proxies, "trusted-proxies", nil, "addresses or CIDRs whose X-Forwarded-For is trusted")
 	flags.StringVar(&s.data, "data", "./permitd-data", "directory of the embedded store, or "+inMemory+" to keep nothing")
 	flags.StringArrayVar(&s.redis, "redis", nil, "Redis `nodes` instead of the embedded store, an odd number with commas between: host:port, redis:// or rediss:// URLs")
-	flags.StringVar(&s.prefix, "redis-prefix", "permitd", "what its keys on Redis begin with")
-	flags.StringVar(&s.redisCA, "redis-ca", "", "file of the certificates that may sign those of rediss:// nodes, instead of the system's")
+	flags.StringVar(&s.prefix, "redis-prefix", "permitd", "prefix of the Redis keys")
+	flags.StringVar(&s.redisCA, "redis-ca", "", "CA certificates (PEM file) to verify rediss:// nodes, instead of the system's")
 	flags.StringVar(&s.redisCert, "redis-cert", "", "file of the client certificate for rediss:// nodes")
-	flags.StringVar(&s.redisKey, "redis-key", "", "file of its key")
-	flags.BoolVar(&s.durable, "durable-nodes", false, "the Redis nodes keep what they acknowledged (appendfsync always), but do not say so")
+	flags.StringVar(&s.redisKey, "redis-key", "", "private key of that certificate (PEM file)")
+	flags.BoolVar(&s.durable, "durable-nodes", false, "assume appendfsync always on Redis nodes that block CONFIG GET")
 	flags.StringVar(&s.advertise, "advertise", "", "host:port or IP at which other servers reach this one (default: the IP from which it connects to Redis, with the port of --listen)")
 	flags.StringVar(&s.declare, "declare", "", "YAML file of semaphores and policies to declare at the start and when it changes, as permitd import does")
 	flags.IntVar(&s.maxSemaphores, "max-semaphores", 100_000, "how many semaphores requests may create")
-	flags.BoolVar(&s.logRequests, "log-requests", false, "log each request, but for health checks")
+	flags.BoolVar(&s.logRequests, "log-requests", false, "access log: log each request except health checks")
 	flags.BoolVar(&s.logLeases, "log-leases", false, "log each lease that ends")
 	flags.StringVar(&s.logFormat, "log-format", "text", "text or json")
 	flags.BoolVar(&s.oldServersStopped, "old-servers-stopped", false, "confirm that no server of release 5a33b60 runs, so that its data on Redis can be migrated")
@@ -216,7 +216,7 @@ func (s *serving) serve(ctx context.Context, stdout, stderr io.Writer) (err erro
 	stopping, cancel := context.WithTimeout(context.Background(), stopTimeMax)
 	defer cancel()
 	if cut := srv.Shutdown(stopping); cut != nil {
-		log.Warn("not everything ended in time", "error", cut)
+		log.Warn("shutdown timed out", "error", cut)
 	}
 	return err
 }

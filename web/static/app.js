@@ -34,7 +34,7 @@ function App() {
     <main class=${live.value ? "" : "stale"}>
       ${error?.kind === "unauthenticated" ? html`<${Token} />`
         : page ? html`<${page.show} key=${path + "/" + (name ?? "")} />`
-        : html`<${Empty} title="There is no such page" heading="h1"><a href=${link("")}>See the semaphores</a>.<//>`}
+        : html`<${Empty} title="Page not found" heading="h1"><a href=${link("")}>See the semaphores</a>.<//>`}
     </main>
     <${Dialog} />`
 }
@@ -126,7 +126,7 @@ const togglePause = () => paused.value = !paused.value
 const showKeys = () => ask({
   title: "Keys",
   body: html`<${Pairs} of=${{
-    "/": "find", p: "pause, or go on", "↑ ↓": "go through the rows of a table", Enter: "open a row", Esc: "leave a dialog, or clear the search",
+    "/": "find", p: "pause or resume", "↑ ↓": "go through the rows of a table", Enter: "open a row", Esc: "leave a dialog, or clear the search",
     "?": "show this",
   }} />`,
 })
@@ -149,8 +149,8 @@ function Token() {
     keepToken(event.target.elements.token.value.trim())
   }
   return html`<form class="token" onSubmit=${use}>
-    <h1>This server wants a token</h1>
-    <p>${sessionStorage.token ? "The one you gave is not valid, or not any more." : "Ask whoever runs it."}
+    <h1>This server requires a token</h1>
+    <p>${sessionStorage.token ? "The token is invalid or has expired." : "Ask its operator for one."}
       ${" "}It is kept in this tab only, until you close it.</p>
     <${Field} name="token" label="Token" type="password" required autofocus />
     <button class="main">Use the token</button>

@@ -20,7 +20,7 @@ const said = {
   grants_resumed: () => "ended the pause after a loss of data",
   node_changed: e => e.state === "up" ? `${e.node} works again` : html`<${Tag} icon="bad">${e.node} is ${e.state}<//>`,
   leader_elected: () => "a server became the leader",
-  tokens_changed: () => "the tokens were read again",
+  tokens_changed: () => "the tokens were reloaded",
 }
 
 const columns = [
@@ -52,5 +52,5 @@ export function Events() {
     What operators did and what happened, ${q ? `${count(found.length)} of ${count(all.length)} with “${q}”` : "the latest first"}</p>`
   return html`<${Table} label="Events" items=${found} id=${e => e.id} columns=${columns} head=${head} />
     ${found.length === 0 && html`<${Empty} title=${q ? `No event has “${q}” in it` : "Nothing has happened yet"}>
-      The last 1,000 acts of operators are kept. Older ones are in the log.<//>`}`
+      The last 1,000 operator actions are kept. Older ones are in the log.<//>`}`
 }

@@ -41,7 +41,7 @@ export function Nodes() {
     <${Pairs} class="facts" of=${{
       Leader: nodes.leader ?? "none", "Leads for": elected && html`<${Since} at=${new Date(elected.at)} />`, Term: nodes.term,
     }} />
-    <section><${Table} label="Nodes" items=${rows} columns=${columns} head=${html`<h2>Where permits are kept</h2>`} /></section>
+    <section><${Table} label="Nodes" items=${rows} columns=${columns} head=${html`<h2>Storage nodes</h2>`} /></section>
     ${measured.length > 1 && html`<section>
       <div class="head"><h2>Latency</h2><p>since ${clock(measured[0].at)}, when you opened this page</p></div>
       <${Chart} at=${at} height=${120} times labelSpace=${240} lines=${lines} />

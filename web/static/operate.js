@@ -154,8 +154,8 @@ function remove({name, status: {in_use, waiting}}) {
     title: `Delete ${name}?`,
     body: used ? html`<p>${plural(in_use, "permit is", "permits are")} in use and ${plural(waiting, "request waits", "requests wait")}.
         All of them are told that the semaphore is gone.</p>
-        <${Field} name="typed" label="Type its name to delete it all the same" required />`
-      : html`<p>Nobody uses it. The next request that names a limit makes it anew.</p>`,
+        <${Field} name="typed" label="Type its name to delete it anyway" required />`
+      : html`<p>Nobody uses it. The next request that names a limit creates it again.</p>`,
     verb: "Delete the semaphore", danger: true,
     run: async ({typed}) => {
       if (used && typed !== name) throw new Error(`That is not its name. It is ${name}`)

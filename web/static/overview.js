@@ -126,7 +126,7 @@ function lostNodes({nodes}) {
 
 const resting = semaphores => semaphores.filter(s => s.status.resting_ms).slice(0, 1).map(s => ({
   name: "All semaphores", tag: "no grants", to: link("nodes"), toText: "See the nodes",
-  text: `Nothing is granted until ${clock(s.told + s.status.resting_ms)}: the nodes had lost their memory, and earlier leases must end first.`,
+  text: `Nothing is granted until ${clock(s.told + s.status.resting_ms)}: the nodes lost their data, and earlier leases must end first.`,
 }))
 
 const stalled = semaphores => semaphores.filter(s => s.status.stalled).map(s => ({
@@ -160,7 +160,7 @@ function failingPolicies({policies = new Map()}) {
     const [failures, calls] = [sum(p.failures), sum(p.calls)]
     const found = {name: p.name, tag: "policy fails", to: link("policies", p.name), toText: "See the policy"}
     if (p.state === "failed") return {...found, text: `It cannot be loaded: ${p.reason}.`}
-    return failures * 100 > calls ? {...found, text: `It gave no answer to ${count(failures)} of ${plural(calls, "request")}.`} : []
+    return failures * 100 > calls ? {...found, text: `It failed on ${count(failures)} of ${plural(calls, "request")}.`} : []
   })
 }
 

@@ -286,7 +286,7 @@ class Channel {
     }
     socket.onopen = () => {
       socket.onerror = socket.onclose = ({code, reason}) => end(code === unauthenticated
-        ? new Problem({status: 401, kind: "unauthenticated", detail: "a token is needed, or this one is not valid any more"})
+        ? new Problem({status: 401, kind: "unauthenticated", detail: "the token is missing, invalid or expired"})
         : new Error(`cannot reach ${name}: ${reason || "the connection broke"}`))
       this.#pinged = 0
       this.#ping(socket)

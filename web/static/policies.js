@@ -261,7 +261,7 @@ function Upload({policies, semaphores}) {
 const warnings = {
   nondeterministic: "The same request got different answers. Does it keep state between calls?",
   faults: "Some requests of the trial failed:",
-  needs_configuration: "It wants a configuration, so it was not tried.",
+  needs_configuration: "It needs a configuration, so it was not tested.",
 }
 
 function Uploaded({file, name, busy, policy, error, semaphores}) {

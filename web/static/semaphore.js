@@ -33,7 +33,7 @@ function Current() {
   if (!state.semaphores) return html`<${Unknown} state=${state} />`
   if (!s) {
     return html`<${Empty} title="There is no semaphore “${name}”" heading="h1">
-      It was deleted, or nobody has used it for a while. <a href=${link("")}>See those there are</a>, or <a href=${toHistory(name)}>who held it</a>.<//>`
+      It was deleted, or nobody has used it for a while. <a href=${link("")}>See all semaphores</a>, or <a href=${toHistory(name)}>who held it</a>.<//>`
   }
   const waiters = [...state.waiters.values()].sort((a, b) => a.ahead - b.ahead)
   const leases = [...state.leases.values()].filter(lease => !lease.cooling)
@@ -83,7 +83,7 @@ function Answer({of, leases}) {
   const waiting = st.waiting > 0 ? ` ${plural(st.waiting, "waits", "wait")}.` : ""
   const over = st.over_committed
   if (st.resting_ms) {
-    return html`<b class="warn">No grants</b> for <${Until} at=${told + st.resting_ms} />: the nodes had lost their memory, and earlier leases must
+    return html`<b class="warn">No grants</b> for <${Until} at=${told + st.resting_ms} />: the nodes lost their data, and earlier leases must
       end first.${waiting}`
   }
   if (d.paused && waiting) return html`<b class="warn"><${Icon} of="paused" /> Paused:${waiting}</b> Nobody gets a permit until grants are resumed.`
@@ -200,11 +200,11 @@ const lineColumns = name => [
 function Line({waiters, of: {name, definition: {paused, share_by: by, budgets}, status: {available, blocked}}}) {
   const columns = useMemo(() => lineColumns(name), [name])
   const first = waiters[0]
-  if (!first) return html`<section><div class="head"><h2>In line</h2><p>nobody waits</p></div></section>`
+  if (!first) return html`<section><div class="head"><h2>Queue</h2><p>nobody waits</p></div></section>`
   const free = paused ? "grants are paused" : available ? `${count(available)} ${available === 1 ? "is" : "are"} free` : "none is free"
   const needs = blocked?.cause === "budget" ? `${count(first.cost?.[blocked.budget] ?? 1)} of the budget ${blocked.budget}`
     : `${count(first.permits[name])}, ${blocked?.cause === "share" ? "and its share is at its cap" : free}`
-  const head = html`<h2>In line</h2><p><${Name} of=${first.holder} /> needs ${needs}</p>`
+  const head = html`<h2>Queue</h2><p><${Name} of=${first.holder} /> needs ${needs}</p>`
   const turn = budgets ? "Shares take turns by cost." : `The ${by} with the fewest permits is next.`
   return html`<section class="compact">
     <${Table} label="In line" items=${waiters} id=${w => w.id} columns=${columns} head=${head} />

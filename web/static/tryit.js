@@ -58,7 +58,7 @@ export function TryIt() {
   }, [state])
   if (may("read") && !may("lease")) {
     return html`<h1 class="alone">Try it</h1><${Empty} title="Not allowed">
-      Your token may look, but not take permits. Ask for one with the scope “lease”.<//>`
+      Your token cannot take permits. Ask for one with the scope “lease”.<//>`
   }
   const waiters = [...state.waiters?.values() ?? []].sort((a, b) => a.ahead - b.ahead)
   const {definition, status} = state.semaphores?.get(semaphore) ?? {definition: {limit}, status: {available: limit}}
@@ -75,7 +75,7 @@ export function TryIt() {
         ${asked && html`<button class="large" onClick=${take}>Take another</button>`}
         <p>Open this page in <a href=${location.href} target="_blank">another tab</a>, then close one. Its permit goes to the next in line.</p>
       </div>
-      <div class="in-line"><h2>In line</h2>
+      <div class="in-line"><h2>Queue</h2>
         ${waiters.length === 0 && html`<p>nobody</p>`}
         <ol>${waiters.slice(0, 6).map(w => html`<li key=${w.id}><b>${w.ahead + 1}</b> <${Who} of=${w.holder} />
           ${" "}<small>waits ${span(time - w.told + w.waited_ms)}</small></li>`)}</ol>

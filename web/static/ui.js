@@ -84,9 +84,9 @@ export function Unknown({state: {error}}) {
     return html`<${Empty} title="Not allowed" heading="h1">${sentence(error.detail ?? error.message)} Ask for another token if you need this.<//>`
   }
   if (connection.value.error) {
-    return html`<${Empty} title="Not connected" heading="h1">The server does not answer. This page goes on by itself when it does.<//>`
+    return html`<${Empty} title="Not connected" heading="h1">The server does not answer. This page reconnects automatically.<//>`
   }
-  return html`<div class="late"><${Empty} title="One moment" heading="h1">The server has been asked.<//></div>`
+  return html`<div class="late"><${Empty} title="One moment" heading="h1">Waiting for the server.<//></div>`
 }
 
 export function Copy({text}) {
