@@ -121,6 +121,9 @@ func problemOf(status int, text []byte) *Problem {
 	p := &Problem{}
 	if json.Unmarshal(text, p) != nil || p.Kind == "" {
 		p = &Problem{Kind: "unexpected", Detail: fmt.Sprintf("%d %s", status, http.StatusText(status))}
+		if status == http.StatusBadRequest && strings.Contains(string(text), "HTTPS") { // as net/http and nginx answer plain HTTP
+			p.Detail += ": the server expects TLS; use an https:// URL"
+		}
 	}
 	p.RetryAfter = time.Duration(p.RetryAfterMS) * time.Millisecond
 	if status != 0 { // else it came over the lease channel, and has its own

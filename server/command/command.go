@@ -3,6 +3,7 @@ package command
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -47,6 +48,9 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	if text := redact(err.Error()); text != "" {
 		if strings.Contains(text, " arg(s), ") { // cobra's "accepts 2 arg(s), received 1"
 			text = "usage: " + strings.TrimSuffix(cmd.UseLine(), " [flags]")
+		}
+		if _, untrusted := errors.AsType[x509.UnknownAuthorityError](err); untrusted && cmd.Flag("ca") != nil {
+			text += "; pass the CA certificate with --ca or PERMITD_CA"
 		}
 		for line := range strings.SplitSeq(text, "\n") {
 			fmt.Fprintln(stderr, "permitd:", parse.Printable(line))

@@ -188,6 +188,16 @@ func TestTLSServesRunAndHealthAndIsReadAgain(t *testing.T) {
 	eventually(t, "the new certificate is used", func() bool { return permitd(t, "", "ls", "--url", url, "--ca", cert).code == 0 })
 }
 
+func TestTLSMistakesSayWhatToDo(t *testing.T) {
+	t.Parallel()
+	cert, key := certificate(t, t.TempDir())
+	url := serve(t, "--data", inMemory, "--tls-cert", cert, "--tls-key", key)
+	for _, command := range [][]string{{"ls"}, {"run", "job", "-c", "true"}} {
+		expectRun(t, 64, "use an https:// URL", "", append(command, "--url", strings.TrimPrefix(url, "https://"))...)
+		expectRun(t, 69, "--ca or PERMITD_CA", "", append(command, "--url", url)...)
+	}
+}
+
 func TestWhatAFileDeclaresIsThereAfterTheStartAndAfterAChange(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
