@@ -38,6 +38,21 @@ func TestEveryFlagOfServeIsInTheDocumentation(t *testing.T) {
 	}
 }
 
+func TestBothTablesOfPagesAreComplete(t *testing.T) {
+	t.Parallel()
+	for _, file := range []string{"../README.md", "docs/index.md"} {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, name := range pages[1:] { // the first is the index
+			if !regexp.MustCompile(`(?m)^\| \[[^]]+\]\((web/docs/)?` + name + `\.md\) \|`).Match(text) {
+				t.Errorf("%s has no row for %s.md", file, name)
+			}
+		}
+	}
+}
+
 func TestEveryPageIsListedAndEveryLinkLeadsSomewhere(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob("docs/*.md")
@@ -50,7 +65,7 @@ func TestEveryPageIsListedAndEveryLinkLeadsSomewhere(t *testing.T) {
 			anchors[p.Path+"#"+id[1]] = true
 		}
 	}
-	for _, file := range append(files, "../README.md", "../CONTRIBUTING.md") {
+	for _, file := range append(files, "../README.md", "../deploy/README.md", "../CONTRIBUTING.md") {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
