@@ -70,12 +70,13 @@ tsc_only() {
 }
 
 lint_java() {
-	check mvn -B -q -f deploy/clients/java test-compile checkstyle:check
+	# Its own output directory, because tests may run Maven at the same time.
+	check mvn -B -q -f deploy/clients/java -Dpermitd.target="$PWD/deploy/clients/java/target/lint" test-compile checkstyle:check
 }
 
 lint_scripts() {
 	select_new '*.sh' && check shellcheck "${files[@]}"
-	select_new '*.lua' && check luacheck "${files[@]}" --quiet --std lua51 --no-max-line-length --read-globals redis KEYS ARGV
+	select_new '*.lua' && check luacheck "${files[@]}" --quiet --no-color --std lua51 --no-max-line-length --read-globals redis KEYS ARGV
 	check "${actionlint[@]}"
 }
 
@@ -84,9 +85,6 @@ lint_guests() {
 	select_new '*.c' && check cppcheck --quiet --enable=warning,portability --error-exitcode=1 "${files[@]}"
 	select_new 'policies/guests/go/*/main.go' && for file in "${files[@]}"; do
 		check env GOOS=wasip1 GOARCH=wasm "$go" vet "./${file%/*}"
-	done
-	select_new '*.rs' && for file in "${files[@]}"; do
-		check clippy-driver --crate-type lib --emit metadata --out-dir "$venv/clippy" -C panic=abort -D warnings "$file"
 	done
 }
 

@@ -186,7 +186,7 @@ func TestEveryCommandAndFlagOfAReleaseIsAccepted(t *testing.T) {
 				if m[2] == "--wasm-engine" {
 					sample = "interpreter"
 				}
-				for _, name := range strings.Fields(m[1] + " " + m[2]) {
+				for name := range strings.FieldsSeq(m[1] + " " + m[2]) {
 					args = append(args, name+"="+sample)
 				}
 			}

@@ -26,6 +26,7 @@ import (
 	"github.com/gorilla/websocket"
 	"github.com/labstack/echo/v4"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/middleware"
@@ -304,7 +305,7 @@ func TestProxyAndRunReportUsageAndBackOff(t *testing.T) {
 func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS == "darwin" {
-		t.Skip("SSL_CERT_FILE has no effect")
+		testenv.Missing(t, "Linux") // SSL_CERT_FILE has no effect
 	}
 	url, service := serve(t, "--data", ":memory:"), &countingService{limit: 1}
 	upstream := httptest.NewUnstartedServer(service)

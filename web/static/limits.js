@@ -5,6 +5,7 @@ import {Table} from "./table.js"
 import {count, faint, html, Name, Tag} from "./ui.js"
 
 /** @typedef {{name: string, rev: number, definition: Record<string, any>, status: Record<string, any>}} Semaphore as the API has it */
+/** @typedef {{title: string, class?: string, width?: number, unseen?: boolean, cell: (item: any) => unknown}} Column of a Table */
 
 /**
  * whyWaiting says why the first request waits although permits are free.
@@ -28,6 +29,7 @@ export function whyWaiting({status: {blocked}}) {
 const Bar = ({part}) => html`<svg class="strip" aria-hidden="true" width="80" height="6">
   <path class="free" d="M.5 .5h79v5h-79z" /><path class="held" d="M0 0h${Math.round(80 * Math.min(1, Math.max(0, part)))}v6H0z" /></svg>`
 
+/** @type {Column[]} */
 const budgetColumns = [
   {title: "Budget", class: "name at-1", cell: b => html`<${Name} of=${b.name} />${b.short && html`<${Tag} icon="paused">short<//>`}`},
   {title: "Left", class: "right at-2", width: 190, cell: b => html`<b>${count(b.balance)}</b> of ${count(b.burst)}`},
@@ -45,6 +47,7 @@ export function Budgets({of: {definition, status}}) {
 
 const sharesShown = 10
 
+/** @type {Column[]} */
 const shareColumns = [
   {title: "Share", class: "name at-1", cell: s => s.name ? html`<${Name} of=${s.name} />` : "without a name"},
   {title: "Permits", class: "right at-2", width: 130, cell: s => html`<b>${count(s.permits)}</b>${s.max > 0 && ` of ${count(s.max)}`}`},
@@ -57,6 +60,7 @@ export function Shares({of: {definition, status: {shares = [], share_count: all 
   return html`<section class="compact"><${Table} label="Shares" items=${shares.slice(0, sharesShown)} columns=${shareColumns} head=${head} /></section>`
 }
 
+/** @type {Column[]} */
 const slotColumns = [
   {title: "Slot", class: "name at-1", cell: s => html`<${Name} of=${s.name} />${s.disabled && html`<${Tag} icon="paused">disabled<//>`}`},
   {
@@ -76,7 +80,7 @@ const slotColumns = [
 
 /** @param {{of: Semaphore, leases: any[]}} props leases may be only the oldest */
 export function NamedSlots({of, leases}) {
-  const byName = new Map(leases.flatMap(lease => (permitsOf(lease, of.name).slot_names ?? []).map(name => [name, lease])))
-  const slots = (of.status.slots ?? []).map(slot => ({...slot, of, lease: byName.get(slot.name)}))
+  const byName = new Map(leases.flatMap(lease => (permitsOf(lease, of.name).slot_names ?? []).map((/** @type {string} */ name) => [name, lease])))
+  const slots = (of.status.slots ?? []).map((/** @type {{name: string}} */ slot) => ({...slot, of, lease: byName.get(slot.name)}))
   return html`<section class="compact"><${Table} label="Slots" items=${slots} columns=${slotColumns} head=${html`<h2>Slots</h2>`} /></section>`
 }
