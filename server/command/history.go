@@ -40,7 +40,8 @@ func newHistory() *cobra.Command {
 				}
 				defer printCompleteness(cmd.ErrOrStderr(), &h)
 				if len(h.Items) == 0 {
-					fmt.Fprintf(cmd.ErrOrStderr(), "No lease of %s is on record for that time.\n", parse.Printable(args[0]))
+					fmt.Fprintf(cmd.ErrOrStderr(), "No lease of %s is on record%s%s%s.\n",
+						parse.Printable(args[0]), timeClause("at", at), timeClause("since", since), timeClause("until", until))
 					return nil
 				}
 				return printWideTable(cmd.OutOrStdout(), "GRANTED HELD WAITED SLOTS HOLDER USER FROM OUTCOME", historyRows(h.Items))
@@ -91,6 +92,14 @@ func lastTimeOfDay(text string, now time.Time) (time.Time, bool) {
 		}
 	}
 	return time.Time{}, false
+}
+
+// timeClause shows which day and zone a time flag was taken to mean. It is empty for the zero time.
+func timeClause(preposition string, t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	return " " + preposition + " " + t.Local().Format(time.DateTime+" MST")
 }
 
 func historyRows(entries []client.HistoryEntry) [][]string {
