@@ -560,7 +560,7 @@ func TestTheDocumentationLooksLikeTheConsole(t *testing.T) {
 	v.sees("Documentation", "The lease channel")
 	v.pictures("docs")
 	v.clicks("Policies")
-	v.sees("Write one in Go")
+	v.sees("A policy in Go")
 	v.pictures("docs-policies")
 	v.clicks("Console")
 	v.sees("There is no semaphore yet")
