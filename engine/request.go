@@ -249,13 +249,18 @@ func (r *Request) giveBack() {
 // a lease that the client could not be told of.
 func (r *Request) Cancel() { r.Leave(0) }
 
-// Withdraw is Cancel for a client that will not ask again: no place is kept.
+// Withdraw is Cancel for a client that will not ask again: no place is kept. A lease that was granted to this request alone is
+// refunded, so release one that was used.
 func (r *Request) Withdraw() {
 	r.clients.mu.Lock()
 	defer r.clients.mu.Unlock()
-	if r.withdrawn = true; r.stop() {
-		r.giveBack()
+	if r.withdrawn = true; !r.stop() {
+		return
 	}
+	if r.lease != nil && r.keep && r.acquire != nil { // Cancel refunds, but leaves a lease that another call had to the release
+		r.clients.call(command{Cancel: &cancel{ID: r.acquire.ID}}, nil)
+	}
+	r.giveBack()
 }
 
 // Leave is for a client whose connection has ended: as Cancel, but a lease lives on for grace.

@@ -169,3 +169,23 @@ func TestATemplateTakesATokenForAllThatItCanMatch(t *testing.T) {
 	s.answers(204, "DELETE", at+"team/a*", "", team)
 	s.answers(404, "GET", at+"team/a*", "", team)
 }
+
+func TestACancelThatCrossesItsGrantIsRefundedUnlessAnotherCallHadTheLease(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.answers(201, "PUT", db, `{"limit":1,"budgets":{"tokens":{"rate":"1/24h","burst":100}}}`)
+	for i, balance := range []int{100, 40} {
+		var w *wire
+		for range i + 1 { // the second call with a key takes the lease over
+			w = s.open()
+			w.send(`{"type":"acquire","ref":"1","semaphore":"db","key":"job-%d","ttl":"10m","cost":{"tokens":60}}`, i)
+			w.expect("granted")
+		}
+		w.send(`{"type":"cancel","ref":"2","of":"1"}`)
+		w.expect("cancelled")
+		eventually(t, "nothing is held", func() bool { return s.status("db").InUse == 0 })
+		if got := s.answers(200, "GET", db, ""); !strings.Contains(got, fmt.Sprintf(`"balances":{"tokens":%d}`, balance)) {
+			t.Fatalf("want a balance of %d: %s", balance, got)
+		}
+	}
+}
