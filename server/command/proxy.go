@@ -192,6 +192,10 @@ func reverseProxy(upstream *url.URL, transport http.RoundTripper, log *slog.Logg
 				http.Error(w, "the request lost its permit", http.StatusServiceUnavailable)
 				return
 			}
+			if errors.Is(err, middleware.ErrIncompleteBody) {
+				http.Error(w, middleware.ErrIncompleteBody.Error(), http.StatusBadRequest)
+				return
+			}
 			log.Warn("the upstream request failed", "method", r.Method, "path", r.URL.Path, "error", err)
 			if os.IsTimeout(err) {
 				http.Error(w, "the upstream did not respond in time", http.StatusGatewayTimeout)

@@ -53,7 +53,7 @@ type Config struct {
 	LocalLimit       int           // requests at once in this process while permitd is away; 0: they get 503
 
 	// AbortGrace keeps the permit of an aborted request for so long after the handler has returned, for work elsewhere that has yet
-	// to notice. Aborted: cancelled before the response was complete, panicked, hijacked, or answered with 502 or 504. 0.
+	// to notice. Aborted: cancelled before the response was complete, stalled in its upload, panicked, hijacked, or answered with 502 or 504. 0.
 	AbortGrace time.Duration
 
 	Log *slog.Logger // gets failures of permitd, at most every 10 s; slog.Default()
@@ -241,7 +241,7 @@ func (l *Limiter) refuse(w http.ResponseWriter, r *http.Request, err error) {
 	case errors.Is(err, client.ErrNoPermit), errors.Is(err, client.ErrOverloaded):
 		status = http.StatusTooManyRequests
 	case errors.Is(err, client.ErrDenied), errors.Is(err, client.ErrSuperseded), status == http.StatusUnprocessableEntity:
-	case errors.Is(err, errIncompleteBody):
+	case errors.Is(err, ErrIncompleteBody):
 		status, kind = http.StatusBadRequest, "bad_request"
 	default:
 		status, kind, detail = http.StatusServiceUnavailable, "unavailable", "the concurrency limiter is unavailable"

@@ -1,12 +1,15 @@
 package middleware
 
 import (
+	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -86,5 +89,53 @@ func TestAttributesAreValidAndHoldNoCredential(t *testing.T) {
 	}
 	if diff := cmp.Diff(want, l.attributes(r)); diff != "" {
 		t.Error(diff)
+	}
+}
+
+func TestAChunkedBodyHasTheConfiguredContentLength(t *testing.T) {
+	l := &Limiter{cfg: Config{Request: client.Request{Attributes: map[string]string{"content_length": "9000"}}}}
+	for length, want := range map[int64]string{-1: "9000", 0: "0", 5: "5"} {
+		r := httptest.NewRequest("POST", "/", nil)
+		r.ContentLength = length
+		if got := l.attributes(r)["content_length"]; got != want {
+			t.Errorf("length %d: %q", length, got)
+		}
+	}
+}
+
+func TestAnUploadMayBeSlowButMayStallOnlyOnceTheResponseHasBegun(t *testing.T) {
+	for name, test := range map[string]struct {
+		pause           time.Duration
+		duplex, aborted bool
+	}{
+		"slow":    {pause: bodyTimeout - time.Second},
+		"stalled": {pause: time.Hour, aborted: true},
+		"duplex":  {pause: time.Hour, duplex: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			source, caller := io.Pipe()
+			go func() {
+				for range 3 {
+					time.Sleep(test.pause)
+					_, _ = caller.Write([]byte("x"))
+				}
+				_ = caller.Close()
+			}()
+			r, body := readAhead(t.Context(), httptest.NewRequest("POST", "/", source))
+			w := &responseWriter{ResponseWriter: httptest.NewRecorder(), request: r, body: body}
+			if err := body.start(r); err != nil {
+				t.Fatal(err)
+			}
+			if test.duplex {
+				time.AfterFunc(time.Second, w.Flush)
+			}
+			text, err := io.ReadAll(r.Body)
+			_ = source.Close()
+			time.Sleep(4 * test.pause)
+			synctest.Wait()
+			if errors.Is(err, ErrIncompleteBody) != test.aborted || w.aborted() != test.aborted || !test.aborted && string(text) != "xxx" {
+				t.Errorf("%s: %q, %v, aborted %v", name, text, err, w.aborted())
+			}
+		})
 	}
 }

@@ -25,15 +25,16 @@ import (
 const (
 	headersMax  = 32          // with valueMax, within the server's limits for attributes
 	valueMax    = 200         // bytes of an attribute
-	bodyTimeout = time.Minute // for a body that fits the buffer to arrive
+	bodyTimeout = time.Minute // for a body that fits the buffer to arrive, and for the next bytes of any other
 )
 
 var (
 	headerName     = regexp.MustCompile(`^[A-Za-z0-9_-]{1,128}$`)
 	credentialName = regexp.MustCompile(`(auth|authorization|cookie|key|password|secret|token)$`)
-
-	errIncompleteBody = errors.New("the request body did not arrive completely")
 )
+
+// ErrIncompleteBody is what a handler reads from a request body of which nothing arrives for a minute before the response has begun.
+var ErrIncompleteBody = errors.New("the request body did not arrive completely")
 
 // headerAttribute is a request header that becomes an attribute.
 type headerAttribute struct {
@@ -113,6 +114,8 @@ type requestBody struct {
 	buffer  bytes.Buffer
 	err     error // of the source
 	closed  bool
+	duplex  bool // the response has begun, so the caller may pause
+	stalled bool
 }
 
 // readAhead returns a copy of r with ctx, whose body is read ahead from start on.
@@ -144,7 +147,7 @@ func (b *requestBody) start(r *http.Request) error {
 	case <-r.Context().Done():
 		return r.Context().Err()
 	case <-time.After(bodyTimeout):
-		return errIncompleteBody
+		return ErrIncompleteBody
 	}
 }
 
@@ -174,13 +177,37 @@ func (b *requestBody) complete() bool {
 	return errors.Is(b.err, io.EOF)
 }
 
+// allowPauses ends the timeout of Read.
+func (b *requestBody) allowPauses() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.duplex = true
+}
+
+func (b *requestBody) timeOut() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.stalled = b.stalled || !b.duplex
+	b.changed.Broadcast()
+}
+
+func (b *requestBody) timedOut() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.stalled
+}
+
 func (b *requestBody) Read(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for b.buffer.Len() == 0 && b.err == nil && !b.closed {
+	for b.buffer.Len() == 0 && b.err == nil && !b.closed && !b.stalled {
+		timeout := time.AfterFunc(bodyTimeout, b.timeOut)
 		b.changed.Wait()
+		timeout.Stop()
 	}
 	switch {
+	case b.stalled:
+		return 0, ErrIncompleteBody
 	case b.buffer.Len() > 0:
 		b.changed.Broadcast()
 		return b.buffer.Read(p)

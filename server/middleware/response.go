@@ -44,6 +44,7 @@ func (w *responseWriter) begin(status int) {
 		return
 	}
 	w.status = status
+	w.body.allowPauses()
 	w.usage.begin(w.Header().Get("Content-Type"))
 	if w.request.ProtoMajor == 1 && !w.body.complete() { // or net/http would first wait for the rest of the body, and discard it
 		w.Header().Set("Connection", "close")
@@ -78,7 +79,7 @@ func (w *responseWriter) aborted() bool {
 	case http.StatusSwitchingProtocols, http.StatusBadGateway, http.StatusGatewayTimeout:
 		return true
 	}
-	return w.request.Context().Err() != nil && w.Header().Get("Content-Length") != strconv.FormatInt(w.written, 10)
+	return w.body.timedOut() || w.request.Context().Err() != nil && w.Header().Get("Content-Length") != strconv.FormatInt(w.written, 10)
 }
 
 // retryAfter reads Retry-After, in seconds or as a date. 0: there is no valid one.
