@@ -245,7 +245,9 @@ func (r *reader) try(line int, command, want string) {
 	if serves.MatchString(command) && !strings.Contains(command, "||") {
 		got = r.serve(r.ports.Replace(command))
 	} else {
-		if r.server == nil {
+		if strings.HasSuffix(command, "# stop the server first") {
+			r.stopServer()
+		} else if r.server == nil {
 			r.serve("permitd serve")
 		}
 		var code string
@@ -326,14 +328,20 @@ func (r *reader) run(command string) (said, code string) {
 	}
 }
 
-// serve starts a server instead of the one before, and waits until it grants permits.
-func (r *reader) serve(command string) (said string) {
+// stopServer stops the page's server, if it has one.
+func (r *reader) stopServer() {
 	if r.server != nil {
 		_ = r.server.Process.Signal(syscall.SIGTERM)
 		if err := r.server.Wait(); err != nil {
 			r.t.Errorf("the server before ended with %v", err)
 		}
 	}
+	r.server = nil
+}
+
+// serve starts a server instead of the one before, and waits until it grants permits.
+func (r *reader) serve(command string) (said string) {
+	r.stopServer()
 	var out *bufio.Reader
 	r.server, _, out = r.start(command + " 2>>log")
 	for !strings.Contains(said, "Try it") {
