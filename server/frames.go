@@ -44,7 +44,7 @@ type messageBuffer struct{ bytes.Buffer }
 var messageBuffers = sync.Pool{New: func() any { return &messageBuffer{*bytes.NewBuffer(make([]byte, 0, 2*bytes.MinRead))} }}
 
 // encode returns a message as JSON, valid until the next use of b. The two messages of every lease take the faster encoder, which
-// does not know omitzero.
+// does not know omitzero, and misreads omitempty fields of embedded pointers.
 func (b *messageBuffer) encode(m any) ([]byte, error) {
 	switch m.(type) {
 	case grantedMessage, releasedMessage:

@@ -90,15 +90,19 @@ func (ch *Channel) Err() error {
 // Acquire waits for permits. ctx bounds only the wait. Errors are those of Client.Acquire.
 func (ch *Channel) Acquire(ctx context.Context, semaphore string, ask Ask) (*Hold, error) {
 	r := Request{Permits: ask.Permits, Wait: ask.Wait, TTL: ask.TTL, Holder: ask.Holder, Priority: ask.Priority, Key: ask.Key, Attributes: ask.Attributes}
+	var create json.RawMessage
+	if ask.Create != nil {
+		create, _ = json.Marshal(ask.Create) // never fails; encode cannot take a Definition
+	}
 	return ch.hold(ctx, semaphore, r, func(m acquireMessage) any {
 		if m.Place != "" {
 			ask.Ticket = ""
 		}
 		return struct {
 			acquireMessage
-			Create *Definition `json:"create,omitempty"`
-			Ticket string      `json:"ticket,omitempty"`
-		}{m, ask.Create, ask.Ticket}
+			Create json.RawMessage `json:"create,omitempty"`
+			Ticket string          `json:"ticket,omitempty"`
+		}{m, create, ask.Ticket}
 	})
 }
 

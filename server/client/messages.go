@@ -51,6 +51,7 @@ func (m *message) decode(text []byte) error {
 	return nil
 }
 
+// encode returns a message as JSON. It must embed no pointer: the library would look for its omitempty fields in the wrong memory.
 func encode(m any) []byte {
 	const usual = 160 // bytes
 	text, err := json.Append(make([]byte, 0, usual), m, 0)
