@@ -66,7 +66,7 @@ func test(t *testing.T, file, text string) (output string, err error) {
 			t.Fatal(err)
 		}
 	}
-	out, err := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-timeout=1m", "-skip=Simulation",
+	out, err := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-failfast", "-timeout=1m", "-skip=Simulation",
 		"-overlay="+filepath.Join(dir, "overlay.json"), "./...").CombinedOutput()
 	return string(out), err
 }
