@@ -45,8 +45,10 @@ const columns = [
 
 export function Policies() {
   const state = useTopic("policies")
-  const {semaphores = new Map()} = useTopic("semaphores")
+  const listed = useTopic("semaphores")
+  const {semaphores} = listed
   if (!state.policies) return html`<${Unknown} state=${state} />`
+  if (!semaphores) return html`<${Unknown} state=${listed} />` // or the dialog that binds would say that there are none
   const builtins = [...state.policies.values()].filter(p => p.builtin)
   const all = [...state.policies.values()].filter(p => !p.builtin || p.used_by.length)
   const policy = state.policies.get(route.value.name) ?? all.find(p => p.used_by.some(u => u.shadow)) ?? all[0]
