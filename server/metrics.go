@@ -36,6 +36,8 @@ type metrics struct {
 	elected  *prometheus.CounterVec   // reason
 	commits  prometheus.Histogram
 
+	sampling sync.Mutex // held by track, which appends to the charts without mu
+
 	mu      sync.Mutex          // guards what follows
 	tallies tallies             // of the semaphores that have a label of their own
 	groups  tallies             // of templates and _other

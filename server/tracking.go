@@ -34,6 +34,8 @@ func trackingScore(s *engine.Semaphore, load float64, tracked bool) float64 {
 // metrics.mu for each grant, so that is not held during the scan.
 func (s *Server) track(loads map[string]float64, now time.Time) map[string]float64 {
 	m := s.metrics
+	m.sampling.Lock()
+	defer m.sampling.Unlock()
 	m.mu.Lock()
 	active, charts := m.active, m.charts
 	m.active = map[string]activity{}
