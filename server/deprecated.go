@@ -261,6 +261,16 @@ func (p *problem) withDeprecatedLimit() any {
 	}{p, p.exceeded}
 }
 
+func (m refusedMessage) withDeprecatedLimit() any {
+	if m.Kind != rules.ErrWeight.Kind {
+		return m
+	}
+	return struct {
+		refusedMessage
+		Limit int `json:"limit,omitempty"`
+	}{m, m.exceeded}
+}
+
 // withDeprecatedUsers adds the semaphores that the caller may see to policy_in_use.
 func (s *Server) withDeprecatedUsers(err error, name string, who *principal) error {
 	if !errors.Is(err, policies.ErrInUse) {

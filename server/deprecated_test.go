@@ -60,6 +60,23 @@ func TestDeprecatedRequestsAreServedOrClearlyRefused(t *testing.T) {
 	}
 }
 
+func TestMessagesAndEventsHaveTheirDeprecatedFields(t *testing.T) {
+	t.Parallel()
+	s := servePolicies(t)
+	refused, _ := new(messageBuffer).encode(s.refusal("1", &engine.Error{Kind: rules.ErrWeight.Kind, Limit: 9}))
+	if text := string(refused); !strings.HasPrefix(text, `{"type":"refused","ref":"1"`) || !strings.Contains(text, `"limit":9`) {
+		t.Error(text)
+	}
+	s.answers(201, "PUT", "/v1/policies/gold", gold(t))
+	s.answers(201, "PUT", db, `{"limit":9,"policy":{"name":"gold","timeout":"500ms"}}`)
+	var held lease
+	read(t, s.answers(200, "POST", db+"/acquire", ""), &held)
+	s.answers(200, "DELETE", db+"/leases/"+held.ID, "")
+	if text := s.answers(200, "GET", "/v1/events", ""); !regexp.MustCompile(`"lease_broken"[^}]*"generation":1`).MatchString(text) {
+		t.Error(text)
+	}
+}
+
 func TestATicketFromTheHeaderKeepsThePlaceInLine(t *testing.T) {
 	t.Parallel()
 	s := serve(t)

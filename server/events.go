@@ -35,7 +35,7 @@ type event struct {
 	SHA256    string    `json:"sha256,omitempty"` // of the policy's module
 	Reason    string    `json:"reason,omitempty"`
 
-	Generation int64 `json:"generation,omitempty"` // deprecated: of policy_put; use rev
+	Generation int64 `json:"generation,omitempty"` // deprecated: the rev of the policy
 
 	act    bool  // of an operator
 	number int64 // in ID; 0 if it was loaded

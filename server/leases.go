@@ -115,7 +115,9 @@ func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *princip
 	if err != nil {
 		return err
 	}
-	s.acted(r, who, event{Type: "lease_broken", Semaphore: name, Lease: broken.ID, Holder: broken.Holder.Name, Reason: q.Reason})
+	act := event{Type: "lease_broken", Semaphore: name, Lease: broken.ID, Holder: broken.Holder.Name, Reason: q.Reason}
+	act.Policy, act.Generation = broken.Policy.Name, broken.Policy.Generation
+	s.acted(r, who, act)
 	return sendJSON(w, http.StatusOK, leaseInfoOf(&broken, who, time.Now()).asBroken())
 }
 

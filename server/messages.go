@@ -406,7 +406,7 @@ func (s *Server) refusal(ref string, err error) any {
 	if p.Kind == kindBadRequest {
 		return errorMessage{"error", ref, p.Kind, p.Detail, p.Field}
 	}
-	return refusedMessage{"refused", ref, p}
+	return refusedMessage{"refused", ref, p}.withDeprecatedLimit()
 }
 
 // line is like message, but for scripts: one word and its value.
