@@ -13,6 +13,7 @@ import (
 	"time"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/socket"
 )
 
 // Limits of connections.
@@ -66,7 +67,7 @@ func (l *gatedListener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	limitSilence(inner)
-	return l.gate.enter(inner), nil
+	return l.gate.enter(socket.Wrap(inner)), nil
 }
 
 func (g *gate) enter(inner net.Conn) *conn {

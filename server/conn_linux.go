@@ -44,8 +44,8 @@ func (c *conn) state(cancelled bool) tcpState {
 
 // control calls do with the file descriptor of a TCP connection. It returns false if c is none.
 func control(c net.Conn, do func(fd int)) bool {
-	tcp, ok := c.(*net.TCPConn)
-	if !ok {
+	tcp, ok := c.(syscall.Conn)
+	if !ok || c.LocalAddr().Network() != "tcp" {
 		return false
 	}
 	raw, err := tcp.SyscallConn()

@@ -25,6 +25,7 @@ import (
 	"go.opentelemetry.io/otel/propagation"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/socket"
 )
 
 // A replica that does not lead passes requests on to the leader. Requests about leases go over one connection, which the engine uses
@@ -44,7 +45,7 @@ func dialReplica(ctx context.Context, network, address string) (net.Conn, error)
 	if err == nil {
 		limitSilence(c)
 	}
-	return c, err
+	return socket.Wrap(c), err
 }
 
 // announcement is what a leader writes to the nodes, so that other replicas can reach it.

@@ -19,6 +19,11 @@ func (n *Node) LocalIP() netip.Addr {
 	return ip
 }
 
+// Dialer makes the TCP connections to a server, below TLS. It must be safe for concurrent use.
+type Dialer interface {
+	DialContext(ctx context.Context, network, address string) (net.Conn, error)
+}
+
 // dialer makes one connection, and remembers enough of it to explain why the server hung up.
 type dialer struct {
 	node          *Node
@@ -26,22 +31,27 @@ type dialer struct {
 }
 
 func (d *dialer) dial(ctx context.Context) (net.Conn, error) {
-	dial := new(net.Dialer).DialContext
-	if config := d.node.options.TLSConfig.Clone(); config != nil {
-		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			d.certRequested = true
-			return d.node.certificate()
-		}
-		dial = (&tls.Dialer{Config: config}).DialContext
-	}
-	wire, err := dial(ctx, "tcp", d.node.options.Addr)
+	wire, err := d.node.dialer.DialContext(ctx, "tcp", d.node.options.Addr)
 	if err != nil {
 		return nil, err
 	}
 	if local, ok := wire.LocalAddr().(*net.TCPAddr); ok {
 		d.node.localIP.Store(local.AddrPort().Addr().Unmap())
 	}
-	return wire, nil
+	config := d.node.options.TLSConfig.Clone()
+	if config == nil {
+		return wire, nil
+	}
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		d.certRequested = true
+		return d.node.certificate()
+	}
+	secure := tls.Client(wire, config)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		_ = wire.Close() // it is of no use anyway
+		return nil, err
+	}
+	return secure, nil
 }
 
 // certificate reads the client certificate for each connection, so that it can be renewed. It is empty if none is configured.

@@ -38,6 +38,7 @@ type Config struct {
 	Prefix    string // of all keys, 1 to 64 of A-Z a-z 0-9 . _ -; "permitd"
 	CA        string // a file of PEM certificates that may sign the server's, for rediss://; those of the system
 	Cert, Key string // PEM files of a client certificate and its key, for rediss://, read for each connection; none
+	Dialer    Dialer // a net.Dialer
 }
 
 var prefixes = regexp.MustCompile(`^[A-Za-z0-9._-]+$`) // a bound in it would take half a millisecond at each start
@@ -46,8 +47,9 @@ var prefixes = regexp.MustCompile(`^[A-Za-z0-9._-]+$`) // a bound in it would ta
 type Node struct {
 	name          string
 	options       redis.Options
-	state, reload string       // keys
-	cert, key     string       // files
+	state, reload string // keys
+	cert, key     string // files
+	dialer        Dialer
 	localIP       atomic.Value // a netip.Addr
 }
 
@@ -75,7 +77,10 @@ func New(c Config) (*Node, error) {
 	if options.DB != 0 {
 		name += "/" + strconv.Itoa(options.DB)
 	}
-	n := &Node{name: name, options: options, state: prefix + ":state", reload: prefix + ":reload", cert: c.Cert, key: c.Key}
+	n := &Node{name: name, options: options, state: prefix + ":state", reload: prefix + ":reload", cert: c.Cert, key: c.Key, dialer: c.Dialer}
+	if n.dialer == nil {
+		n.dialer = new(net.Dialer)
+	}
 	if _, err := n.certificate(); err != nil {
 		return nil, err
 	}

@@ -19,7 +19,7 @@ func TestImportsGoOneWay(t *testing.T) {
 		websocket, wasm = "github.com/gorilla/websocket", "github.com/tetratelabs/wazero"
 		redis, bolt     = "github.com/redis/go-redis", "go.etcd.io/bbolt"
 		metrics         = "github.com/prometheus/client_golang"
-		shared          = "server/internal/batch" // by both ends of the lease channel
+		batch, socket   = "server/internal/batch", "server/internal/socket" // shared by both ends of the lease channel
 	)
 	packages := list(t)
 	for name, forbidden := range map[string][]string{
@@ -28,7 +28,8 @@ func TestImportsGoOneWay(t *testing.T) {
 		"engine/redisnode": {own + "engine/semaphore", own + "engine/localnode", own + "policies", own + "server", bolt},
 		"engine/localnode": {own + "engine/semaphore", own + "engine/redisnode", own + "policies", own + "server", redis},
 		"engine":           {own + "engine/redisnode", own + "engine/localnode", own + "policies", own + "server", websocket, wasm, redis, bolt, metrics},
-		shared:             {own},
+		batch:              {own},
+		socket:             {own},
 		"policies/wasm":    {own},
 		"policies":         {own + "engine/redisnode", own + "engine/localnode", own + "server", websocket, redis, bolt, metrics},
 		"server":           {own + "engine/redisnode", own + "engine/localnode", own + "server/client", own + "server/command", redis, bolt},
@@ -39,7 +40,7 @@ func TestImportsGoOneWay(t *testing.T) {
 			t.Errorf("there is no package %s", name)
 		}
 		for _, dep := range deps {
-			if name == "server/client" && dep == own+shared {
+			if name == "server/client" && (dep == own+batch || dep == own+socket) {
 				continue
 			}
 			if dep != own+name && slices.ContainsFunc(forbidden, func(f string) bool { return strings.HasPrefix(dep+"/", strings.TrimSuffix(f, "/")+"/") }) {
