@@ -108,7 +108,18 @@ func (s *State) Load(now time.Duration, term int64, records map[string]string) e
 	restore(templatePrefix, s.restoreTemplate)
 	restore(semaphorePrefix, s.restoreSemaphore)
 	restore(usagePrefix, s.restoreUsage)
-	restore(leasePrefix, s.restoreLease)
+	var leases []entry
+	restore(leasePrefix, func(id, value string) error {
+		r, err := s.restoreRequest(id, value)
+		if err == nil && r.lease != nil {
+			leases = append(leases, entry{sequence: r.lease.Fence, r: r})
+		}
+		return err
+	})
+	slices.SortFunc(leases, entry.compare) // the trees fill several times faster in order
+	for _, e := range leases {
+		s.restorePermits(e.r)
+	}
 	restore(tombstonePrefix, s.tombstones.restore)
 	slices.SortFunc(s.tombstones.blocks, func(a, b tombstoneBlock) int { return cmp.Compare(a.key, b.key) })
 	slices.SortFunc(s.ended, func(a, b *request) int { return cmp.Compare(a.endedAt, b.endedAt) })
@@ -175,11 +186,11 @@ func (s *State) restoreUsage(name, value string) error {
 	return nil
 }
 
-// restoreLease makes a lease from its record.
-func (s *State) restoreLease(id, value string) error {
+// restoreRequest makes a request from the record of its lease. If it has one, call restorePermits next.
+func (s *State) restoreRequest(id, value string) (*request, error) {
 	record, err := decode[leaseRecord](value)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	s.sequence++
 	r := &request{
@@ -190,7 +201,7 @@ func (s *State) restoreLease(id, value string) error {
 	for _, p := range record.Permits {
 		sem, ok := s.semaphores.Get(p.Semaphore)
 		if !ok && record.How == "" {
-			return unknownSemaphore(p.Semaphore)
+			return nil, unknownSemaphore(p.Semaphore)
 		} else if !ok {
 			sem = s.newSemaphore(p.Semaphore, Definition{}) // was deleted since
 		}
@@ -203,14 +214,17 @@ func (s *State) restoreLease(id, value string) error {
 		s.ended = append(s.ended, r)
 	}
 	if len(record.Permits) > 0 {
-		s.restorePermits(r, &record)
+		r.restoreLease(&record)
+	}
+	if r.state == stateHeld {
+		s.join(r, record.Group)
 	}
 	r.memory = s.memory.Charge(cmp.Or(record.Holder.Principal, record.Principal), r.footprint())
-	return nil
+	return r, nil
 }
 
-// restorePermits gives r its lease, and takes what that holds or cools.
-func (s *State) restorePermits(r *request, record *leaseRecord) {
+// restoreLease gives r its lease, and takes the slots that cool.
+func (r *request) restoreLease(record *leaseRecord) {
 	r.lease = &Lease{
 		ID: r.id, Fence: record.Fence, Holder: record.Holder, TTL: record.TTL, Granted: record.Granted, End: record.End, Waited: record.Waited,
 		Attach: record.Attach, Final: record.Final, Kept: record.Kept, Policy: record.Policy, Revoked: record.Revoked, RevokeReason: record.RevokeReason,
@@ -228,19 +242,26 @@ func (s *State) restorePermits(r *request, record *leaseRecord) {
 			sem.pool.free.remove(p.Cooling)
 			r.cool(i, p.Cooling)
 		}
+	}
+}
+
+// restorePermits takes the slots that r holds, and enters it into the indexes of leases.
+func (s *State) restorePermits(r *request) {
+	l := r.lease
+	for i, sem := range r.semaphores {
+		p := &l.Permits[i]
 		if r.state == stateHeld {
 			sem.pool.free.remove(p.Slots)
 			sem.use(r, p.Weight)
 		}
 		if n := r.taken(i); n > 0 {
 			s.countShare(sem, p.Share, n)
-			sem.holders.Set(record.Fence, r)
-			s.leases.Set(record.Fence, r)
+			sem.holders.Set(l.Fence, r)
+			s.leases.Set(l.Fence, r)
 		}
 	}
 	if r.state == stateHeld {
-		s.join(r, record.Group)
-		s.count(record.TTL, 1)
+		s.count(l.TTL, 1)
 		s.schedule(r)
 	}
 }
