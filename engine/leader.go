@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -25,7 +26,8 @@ type leader struct {
 	state  *semaphore.State
 	values map[string]string // of the state: what is not package semaphore's
 
-	recorder *recorder
+	recorder    *recorder
+	uncommitted atomic.Int32 // batches
 
 	mu    sync.Mutex // guards what follows
 	inbox []item
@@ -35,6 +37,7 @@ type leader struct {
 	// What follows is of the loop alone.
 	taken    []item            // the inbox of the last round, to be filled again
 	requests map[string]*asked // by Acquire.ID: those that are not answered for good
+	keepers  map[string]*peer  // by lease ID: who was granted a lease that it keeps
 	weighing workers           // policies that are being asked
 	places   outbox            // of this round: places in line. They are told at once, since the nodes do not know them
 	out      outbox            // of this round: all else, which is told when the batch is committed
@@ -87,7 +90,7 @@ func (o *outbox) add(p *peer, a answer) {
 func newLeader(cfg *Config, reign *quorum.Reign) (*leader, error) {
 	l := &leader{
 		cfg: cfg, reign: reign, began: time.Now(), state: semaphore.New(cfg.MaxSemaphores), values: reign.State(),
-		peers: map[*peer]bool{}, wake: make(chan struct{}, 1), requests: map[string]*asked{},
+		peers: map[*peer]bool{}, wake: make(chan struct{}, 1), requests: map[string]*asked{}, keepers: map[string]*peer{},
 	}
 	l.state.LimitMemory(cfg.MaxBytes)
 	if err := l.load(); err != nil {
@@ -180,7 +183,9 @@ func (l *leader) run() {
 	for {
 		select {
 		case <-l.wake:
-			runtime.Gosched() // who is ready to ask as well gets into the same batch
+			if l.uncommitted.Load() > 0 {
+				runtime.Gosched() // who is ready to ask as well gets into the same batch
+			}
 		case <-timer.C:
 		case <-l.reign.Done():
 			return
@@ -228,7 +233,9 @@ func (l *leader) round() {
 		return
 	}
 	decided := time.Now()
+	l.uncommitted.Add(1)
 	l.reign.Write(entries, func() {
+		l.uncommitted.Add(-1)
 		if l.cfg.Meter != nil {
 			l.cfg.Meter.Committed(time.Since(decided))
 		}
@@ -348,7 +355,7 @@ func (l *leader) tell(now time.Duration, e *semaphore.Event) {
 		return
 	}
 	if e.Revoked != nil {
-		l.broadcast(answer{Clock: now, Revoked: e.Revoked})
+		l.tellKeeper(e.Revoked.ID, answer{Clock: now, Revoked: e.Revoked})
 		return
 	}
 	r := l.requests[e.ID]
@@ -362,12 +369,15 @@ func (l *leader) tell(now time.Duration, e *semaphore.Event) {
 		return
 	}
 	delete(l.requests, e.ID)
+	if e.Granted != nil && e.Granted.Kept {
+		l.keepers[e.Granted.ID] = r.from
+	}
 	l.count(now, r, &a)
 	a.Took = Took{r.policy, now - r.since - r.policy}
 	l.out.add(r.from, a)
 }
 
-// ended tells all replicas of the end of a lease, if a connection keeps it.
+// ended records the end of a lease, and tells the replica that keeps it.
 func (l *leader) ended(now time.Duration, e *semaphore.Ended) {
 	if l.cfg.Meter != nil && e.Why != "moved" {
 		for _, p := range e.Lease.Permits {
@@ -378,14 +388,20 @@ func (l *leader) ended(now time.Duration, e *semaphore.Ended) {
 		l.recorder.ended(now, e)
 	}
 	if e.Lease.Kept {
-		l.broadcast(answer{Clock: now, Lost: &lost{e.Lease.ID, e.Lease.Attach, e.Why, e.Reason}})
+		l.tellKeeper(e.Lease.ID, answer{Clock: now, Lost: &lost{e.Lease.ID, e.Lease.Attach, e.Why, e.Reason}})
+		delete(l.keepers, e.Lease.ID)
 	}
 }
 
-// broadcast tells all replicas, once the batch is committed.
-func (l *leader) broadcast(a answer) {
+// tellKeeper tells the replica that keeps a lease, once the batch is committed. It tells all if the lease has moved, was granted by
+// another leader, or over a connection that has ended.
+func (l *leader) tellKeeper(id string, a answer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if p := l.keepers[id]; l.peers[p] {
+		l.out.add(p, a)
+		return
+	}
 	for p := range l.peers {
 		l.out.add(p, a)
 	}

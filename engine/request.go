@@ -99,8 +99,8 @@ func (r *Request) heard(a *answer, err error) {
 	}
 }
 
-// waits notes what a next leader has to know of the request, and tells its place.
-func (r *Request) waits(a *answer) {
+// notePlace notes what a next leader has to know of a request that waits.
+func (r *Request) notePlace(a *answer) {
 	next := *r.acquire // the one before may be on its way
 	if a.Weighed != nil {
 		next = *a.Weighed
@@ -109,6 +109,13 @@ func (r *Request) waits(a *answer) {
 	r.acquire = &next
 	if call := r.clients.calls[r.n]; call != nil {
 		call.command.Acquire = r.acquire
+	}
+}
+
+// waits tells the request's place.
+func (r *Request) waits(a *answer) {
+	if a.Weighed != nil || r.acquire.Told != Never || r.acquire.Arrival != a.Waiting.Arrival {
+		r.notePlace(a)
 	}
 	r.tell(Event{Waiting: &Waiting{
 		Ahead: a.Waiting.Ahead, Paused: a.Waiting.Paused, Resting: a.Waiting.Resting, Place: r.place(a.Waiting.Arrival), Estimate: a.Waiting.Estimate,

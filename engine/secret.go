@@ -31,7 +31,7 @@ func (e *Engine) Sign(use string, text []byte) []byte {
 	if secret == "" {
 		return nil
 	}
-	return sign(nil, secret, use, string(text))
+	return sign(nil, secret, use, text)
 }
 
 // macs are HMACs that have taken in their key, which costs more than a signature.
@@ -44,7 +44,7 @@ type mac struct {
 }
 
 // sign appends a signature for one use to b.
-func sign(b []byte, secret, use, text string) []byte {
+func sign[T string | []byte](b []byte, secret, use string, text T) []byte {
 	m, _ := macs.Get().(*mac)
 	if m == nil || m.secret != secret {
 		m = &mac{Hash: hmac.New(sha256.New, []byte(secret)), secret: secret}
@@ -52,8 +52,9 @@ func sign(b []byte, secret, use, text string) []byte {
 	defer macs.Put(m)
 	m.Reset()
 	m.buffer = append(append(append(append(m.buffer[:0], "permitd "...), use...), 0), text...)
-	_, _ = m.Write(m.buffer) // never fails
-	return m.Sum(b)
+	_, _ = m.Write(m.buffer)       // never fails
+	m.buffer = m.Sum(m.buffer[:0]) // not into b, which would move to the heap
+	return append(b, m.buffer...)
 }
 
 // LeaseString makes the lease string of an ID, for FleetLock, whose clients keep none.
@@ -80,12 +81,15 @@ func leaseID(secret, semaphoreName, text string) (string, error) {
 // placeString signs when a request got in line, and when that was told, for its semaphores. It also has the request's key, or its ID for
 // want of one: whoever comes back with a place is that request, so one place does not get many leases.
 func placeString(secret string, arrival, told time.Duration, key string, wants []semaphore.Want) string {
-	place := strconv.FormatInt(int64(arrival), 36) + "." + strconv.FormatInt(int64(told), 36) + "." + encoding.EncodeToString([]byte(key))
+	place := append(strconv.AppendInt(make([]byte, 0, 256), int64(arrival), 36), '.')
+	place = append(strconv.AppendInt(place, int64(told), 36), '.')
+	place = encoding.AppendEncode(place, []byte(key))
 	signed := place
 	for _, w := range wants {
-		signed += "\x00" + w.Semaphore
+		signed = append(append(signed, 0), w.Semaphore...)
 	}
-	return place + "." + encoding.EncodeToString(sign(nil, secret, "place", signed)[:10])
+	signature := sign(make([]byte, 0, sha256.Size), secret, "place", signed)
+	return string(encoding.AppendEncode(append(place, '.'), signature[:10]))
 }
 
 // takePlace makes a request the one that was told this place.

@@ -1,10 +1,11 @@
 package engine
 
 import (
-	"encoding/json"
 	"slices"
 	"sync"
 	"time"
+
+	json "github.com/go-json-experiment/json/v1" // encoding/json, but twice as fast at decoding
 
 	"github.com/permitd/permitd/engine/semaphore"
 )
@@ -45,7 +46,7 @@ type renew struct {
 }
 
 // answer is what the leader says. N is the command that it answers; an acquire is answered by any number of Waiting and then by one
-// of the others. Lost has no N: every replica hears of the end of a lease that some connection keeps.
+// of the others. Lost has no N: a replica may hear of the end of a lease that another one keeps.
 type answer struct {
 	N        int64               `json:"n,omitempty"`
 	Clock    time.Duration       `json:"clock"` // the leader's clock after the command came

@@ -424,7 +424,9 @@ func isTimeout(err error) bool {
 
 // channels are the open connections of the lease channel.
 type channels struct {
-	work sync.WaitGroup // readers, writers, releases and renewals
+	work        sync.WaitGroup // readers, writers, releases and renewals
+	unwritten   chan *channel  // to an idle writer
+	idleWriters atomic.Int32
 
 	mu     sync.Mutex // guards what follows
 	open   map[*channel]struct{}

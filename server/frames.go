@@ -43,11 +43,11 @@ type messageBuffer struct{ bytes.Buffer }
 
 var messageBuffers = sync.Pool{New: func() any { return &messageBuffer{*bytes.NewBuffer(make([]byte, 0, 2*bytes.MinRead))} }}
 
-// encode returns a message as JSON, valid until the next use of b. The two messages of every lease take the faster encoder, which
+// encode returns a message as JSON, valid until the next use of b. The frequent messages take the faster encoder, which
 // does not know omitzero, and misreads omitempty fields of embedded pointers.
 func (b *messageBuffer) encode(m any) ([]byte, error) {
 	switch m.(type) {
-	case grantedMessage, releasedMessage:
+	case grantedMessage, releasedMessage, waitingMessage, renewedMessage:
 		return fastjson.Append(b.AvailableBuffer(), m, fastjson.EscapeHTML|fastjson.SortMapKeys)
 	}
 	return json.Marshal(m)
@@ -135,17 +135,42 @@ func (c *channel) sendLocked(m any) {
 	c.writeLocked()
 }
 
-// writeLocked starts the writer unless it runs.
+// writeLocked hands the connection to a writer unless it has one.
 func (c *channel) writeLocked() {
-	if !c.writing {
-		c.writing = true
-		c.server.channels.work.Go(c.write)
+	if c.writing {
+		return
+	}
+	c.writing = true
+	cs := &c.server.channels
+	select {
+	case cs.unwritten <- c:
+	default:
+		cs.work.Go(func() { cs.write(c) })
+	}
+}
+
+// idleWritersMax is how many writers wait for the next connection. A new goroutine would first have to grow its stack, which costs
+// more than a message.
+const idleWritersMax = 128
+
+// write is a writer. It serves c, and then other connections until the server drains.
+func (cs *channels) write(c *channel) {
+	draining := c.server.draining
+	for c != nil {
+		c.write()
+		c = nil
+		if cs.idleWriters.Add(1) <= idleWritersMax {
+			select {
+			case c = <-cs.unwritten:
+			case <-draining:
+			}
+		}
+		cs.idleWriters.Add(-1)
 	}
 }
 
 // write sends the queue, and ends when it is empty.
 func (c *channel) write() {
-	growStack(0)
 	for {
 		queue, ping, bye := c.take()
 		if queue == nil && !ping && bye == nil {
@@ -162,15 +187,6 @@ func (c *channel) write() {
 			return
 		}
 	}
-}
-
-// growStack gives a new goroutine 8 KB of stack while that is cheap. Growing in the depth of the JSON encoder, twice, would cost
-// more than the encoding.
-//
-//go:noinline
-func growStack(i int) byte {
-	var frame [4 << 10]byte
-	return frame[i]
 }
 
 // take returns what must be written next. If there is nothing, the writer must end.

@@ -322,7 +322,7 @@ func (d duration) String() string { return parse.FormatDuration(time.Duration(d)
 
 // unquote returns the content of a JSON string, and any other value as it is written.
 func unquote(value []byte) string {
-	if text, err := jsontext.AppendUnquote(nil, value); err == nil {
+	if text, err := jsontext.AppendUnquote(make([]byte, 0, 32), value); err == nil {
 		return string(text)
 	}
 	return string(value)
@@ -425,9 +425,10 @@ func (q *acquireRequest) ask(name string, who *principal, holder engine.Holder, 
 		}
 	case q.Permits.of == nil:
 		return a, badRequest("permits", `permits must name the semaphores: {"gpu":2,"licence":1}`)
-	}
-	for _, semaphore := range slices.Sorted(maps.Keys(q.Permits.of)) {
-		a.Wants = append(a.Wants, engine.Want{Semaphore: semaphore, Permits: q.Permits.of[semaphore]})
+	default:
+		for _, semaphore := range slices.Sorted(maps.Keys(q.Permits.of)) {
+			a.Wants = append(a.Wants, engine.Want{Semaphore: semaphore, Permits: q.Permits.of[semaphore]})
+		}
 	}
 	for _, want := range a.Wants {
 		if err := who.mayUse(want.Semaphore); err != nil {

@@ -135,6 +135,7 @@ func New(cfg Config) (*Server, error) {
 		acts:   actStore{turn: make(chan struct{}, 1)},
 		opened: make(chan struct{}), led: make(chan struct{}), draining: make(chan struct{}),
 	}
+	s.channels.unwritten = make(chan *channel)
 	s.gate.quota.Limit = cfg.MaxConnections
 	if cfg.TLS != nil {
 		if s.linkTLS, err = newLinkCertificate(); err != nil {

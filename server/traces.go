@@ -30,10 +30,10 @@ func (s *Server) ask(ctx context.Context, a engine.Acquire, place string, keep b
 	if s.cfg.Traces == nil {
 		return s.engine.Ask(a, place, keep, tell)
 	}
-	at := time.Now()
+	at, wants := time.Now(), a.Wants // capturing a would copy it to the heap, traced or not
 	return s.engine.Ask(a, place, keep, func(e engine.Event) {
 		if e.Granted != nil || e.Refused != nil || e.Failed != nil {
-			s.trace(ctx, at, a.Wants, e)
+			s.trace(ctx, at, wants, e)
 		}
 		tell(e)
 	})

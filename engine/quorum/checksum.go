@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 	"time"
 
@@ -46,7 +47,9 @@ func (c *checksum) replace(key, old, value string) {
 
 // entry is the checksum as stored with a batch. It covers the batch's clock too: a wrong one would end leases early.
 func (c checksum) entry(last Last) Entry {
-	return Entry{keyChecksum, fmt.Sprintf("%d %d %x", last.Term, c.count, c.sum+uint64(last.Number)+uint64(last.Clock))}
+	b := append(strconv.AppendInt(make([]byte, 0, 64), last.Term, 10), ' ')
+	b = append(strconv.AppendInt(b, int64(c.count), 10), ' ')
+	return Entry{keyChecksum, string(strconv.AppendUint(b, c.sum+uint64(last.Number)+uint64(last.Clock), 16))}
 }
 
 // verify removes the checksum from a state that was read from a node with this record, and returns an ErrDamaged unless the state

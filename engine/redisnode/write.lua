@@ -23,6 +23,6 @@ for i = first, #ARGV, 4000 do
   after = after + redis.call('HSET', state, unpack(ARGV, i, math.min(i + 3999, #ARGV)))
 end
 if after ~= before then
-  redis.call('HSET', state, '.fields', after)
+  redis.call('HSET', state, '.fields', string.format('%d', after)) -- Redis would format a number as a float, slowly
 end
 return 'OK'

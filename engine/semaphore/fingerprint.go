@@ -65,7 +65,7 @@ func appendNonzero(b []byte, field string, n int64) []byte {
 }
 
 func appendQuoted(b []byte, text string) []byte {
-	if strings.ContainsAny(text, `"\<>&`) || strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' }) {
+	if strings.ContainsAny(text, `"\<>&`) || !printableASCII(text) {
 		quoted, _ := json.Marshal(text) // a string always can
 		return append(b, quoted...)
 	}

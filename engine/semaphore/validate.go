@@ -164,6 +164,8 @@ func ValidText(field, text string, shortest, longest int) error {
 		return invalid(field, "must not be empty")
 	case len(text) > longest:
 		return invalid(field, "must be at most %d bytes", longest)
+	case printableASCII(text):
+		return nil
 	case !utf8.ValidString(text):
 		return invalid(field, "must be valid UTF-8")
 	}
@@ -174,6 +176,15 @@ func ValidText(field, text string, shortest, longest int) error {
 		return invalid(field, "must not have the control character %U", r)
 	}
 	return nil
+}
+
+func printableASCII(text string) bool {
+	for i := range len(text) {
+		if text[i] < ' ' || text[i] > '~' {
+			return false
+		}
+	}
+	return true
 }
 
 // Validate returns an *Error that names the first parameter which is out of its range, whatever the semaphores are.
