@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -26,8 +25,7 @@ type leader struct {
 	state  *semaphore.State
 	values map[string]string // of the state: what is not package semaphore's
 
-	recorder    *recorder
-	uncommitted atomic.Int32 // batches
+	recorder *recorder
 
 	mu    sync.Mutex // guards what follows
 	inbox []item
@@ -183,9 +181,7 @@ func (l *leader) run() {
 	for {
 		select {
 		case <-l.wake:
-			if l.uncommitted.Load() > 0 {
-				runtime.Gosched() // who is ready to ask as well gets into the same batch
-			}
+			runtime.Gosched() // who is ready to ask as well gets into the same batch
 		case <-timer.C:
 		case <-l.reign.Done():
 			return
@@ -233,9 +229,7 @@ func (l *leader) round() {
 		return
 	}
 	decided := time.Now()
-	l.uncommitted.Add(1)
 	l.reign.Write(entries, func() {
-		l.uncommitted.Add(-1)
 		if l.cfg.Meter != nil {
 			l.cfg.Meter.Committed(time.Since(decided))
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"runtime"
 	"slices"
 	"syscall"
 	"time"
@@ -93,6 +94,7 @@ func (l *link) serve(ctx context.Context) error {
 	for err == nil {
 		select {
 		case <-l.wake:
+			runtime.Gosched() // requests that have been read already get into the same write
 			err = l.advance(ctx, conn)
 		case call := <-l.calls:
 			err = call(ctx, conn)
