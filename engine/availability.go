@@ -17,8 +17,9 @@ func (e *Engine) Full() bool {
 	return l != nil && l.reign.Full()
 }
 
-// checkRoom keeps the state from growing on nodes that are full.
+// checkRoom keeps the state from growing on nodes that are full, or in a process that is.
 func (l *leader) checkRoom() {
+	l.state.FreezeMemory(l.lowMemory())
 	if l.reign.Full() {
 		l.state.RefuseNew(ErrNodesFull)
 	} else {

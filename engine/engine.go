@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -25,6 +26,8 @@ type Engine struct {
 	work    sync.WaitGroup
 	stop    context.CancelFunc // ends follow
 	clients clients            // the requests of this replica's clients
+
+	lowMemory atomic.Bool
 
 	mu      sync.Mutex // guards leading
 	leading *leader    // nil: another replica leads, or none
@@ -192,7 +195,7 @@ func (e *Engine) lead(reign *quorum.Reign) {
 	if e.cfg.Meter != nil {
 		e.cfg.Meter.Elected(reign.Why())
 	}
-	l, err := newLeader(&e.cfg, reign)
+	l, err := newLeader(&e.cfg, reign, e.lowMemory.Load)
 	if err != nil {
 		reign.Fail(err)
 		return

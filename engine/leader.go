@@ -25,7 +25,8 @@ type leader struct {
 	state  *semaphore.State
 	values map[string]string // of the state: what is not package semaphore's
 
-	recorder *recorder
+	recorder  *recorder
+	lowMemory func() bool // see Engine.SetLowMemory
 
 	mu    sync.Mutex // guards what follows
 	inbox []item
@@ -85,9 +86,9 @@ func (o *outbox) add(p *peer, a answer) {
 	o.answers[p] = append(answers, a)
 }
 
-func newLeader(cfg *Config, reign *quorum.Reign) (*leader, error) {
+func newLeader(cfg *Config, reign *quorum.Reign, lowMemory func() bool) (*leader, error) {
 	l := &leader{
-		cfg: cfg, reign: reign, began: time.Now(), state: semaphore.New(cfg.MaxSemaphores), values: reign.State(),
+		cfg: cfg, reign: reign, began: time.Now(), state: semaphore.New(cfg.MaxSemaphores), values: reign.State(), lowMemory: lowMemory,
 		peers: map[*peer]bool{}, wake: make(chan struct{}, 1), requests: map[string]*asked{}, keepers: map[string]*peer{},
 	}
 	l.state.LimitMemory(cfg.MaxBytes)

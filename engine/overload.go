@@ -30,3 +30,12 @@ func (e *Engine) Quotas(ctx context.Context) map[string]semaphore.QuotaStatus {
 	defer e.clients.mu.Unlock()
 	return map[string]semaphore.QuotaStatus{"memory": e.clients.memory.Status()}
 }
+
+// SetLowMemory says whether this process is short of memory, whatever the estimates are. Meanwhile Config.MaxBytes is lowered to what
+// was in use, see semaphore.Quota.Freeze.
+func (e *Engine) SetLowMemory(low bool) {
+	e.lowMemory.Store(low)
+	e.clients.mu.Lock()
+	defer e.clients.mu.Unlock()
+	e.clients.memory.Freeze(low)
+}

@@ -19,7 +19,7 @@ import (
 // Limits of connections.
 const (
 	connectionsUsual = 20_000
-	filesAside       = 100 // open files that are not connections of clients
+	filesAside       = 100 // open files that the limit of connections leaves; its reserve may take half of them
 	spareMax         = 16  // connections beyond the limit and its reserve that are open at once
 )
 
@@ -74,7 +74,7 @@ func (g *gate) enter(inner net.Conn) *conn {
 	c := &conn{Conn: inner, gate: g, user: nobody.Name}
 	var oldest *conn
 	g.mu.Lock()
-	if g.quota.Used() < g.quota.Limit {
+	if !g.quota.Full() {
 		c.charge = g.quota.Charge(c.user, 1)
 	} else {
 		c.spare, g.spare = true, append(g.spare, c)

@@ -16,7 +16,7 @@ const (
 	baseBytes       = 32 << 20 // what a server needs without clients, and its log of recent batches
 	statePercent    = 60       // of the rest, for waiters, leases and semaphores; the others are for the reserve, connections and garbage
 	clusterPercent  = 45       // the same with other replicas: a new leader loads and renews all leases beside its own copies
-	connectionBytes = 32 << 10 // of the limit for each connection that is allowed
+	connectionBytes = 16 << 10 // of the limit for each connection that is allowed
 )
 
 // deriveQuotas fills in the limits that follow from the memory and the files that the process may use.
@@ -30,7 +30,7 @@ func (cfg *Config) deriveQuotas() {
 		cfg.Engine.MaxBytes = cmp.Or(cfg.Engine.MaxBytes, max(limit-baseBytes, limit/2)/100*percent)
 		connections = min(connections, max(1, limit/connectionBytes))
 	}
-	cfg.MaxConnections = min(cmp.Or(cfg.MaxConnections, connections), rules.QuotaWithin(fileLimit()-filesAside))
+	cfg.MaxConnections = min(cmp.Or(cfg.MaxConnections, connections), max(1, fileLimit()-filesAside))
 }
 
 // admitConnection refuses a request whose user has too many connections. Renewals, releases, health checks and the links between
@@ -43,8 +43,32 @@ func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *pr
 		w.Header().Set("Connection", "close")
 		return nil
 	}
-	return newProblem(kindTooManyConnections, "the server is at its limit of %d connections and takes no more of %q; close some, or try again later",
-		s.cfg.MaxConnections, who.Name)
+	return newProblem(kindTooManyConnections, "the server is at its limit of connections and takes no more of %q; close some, or try again later", who.Name)
+}
+
+// SetLowMemory says whether the process is near Config.MemoryLimit. Meanwhile the limits of connections and of the state are lowered to
+// what was in use, so that only light users get more. Safe for concurrent use.
+func (s *Server) SetLowMemory(low bool) {
+	if low {
+		s.log.Warn("memory is low: the heaviest users get no more connections, waiters or leases", "limit_mib", s.cfg.MemoryLimit>>20)
+	} else {
+		s.log.Info("memory is no longer low")
+	}
+	s.engine.SetLowMemory(low)
+	s.gate.mu.Lock()
+	defer s.gate.mu.Unlock()
+	s.gate.quota.Freeze(low)
+}
+
+// warnOfOverload logs each quota that is nine tenths used, as the alert has it, once a minute. warned has the last times by resource.
+func (s *Server) warnOfOverload(warned map[string]time.Time, now time.Time) {
+	for resource, q := range s.quotas() {
+		if q.Limit > 0 && q.Used >= q.Limit-q.Limit/10 && now.Sub(warned[resource]) >= time.Minute {
+			warned[resource] = now
+			s.log.Warn("a limit is nearly reached; beyond it the heaviest user is refused first",
+				"resource", resource, "used", q.Used, "limit", q.Limit, "user", q.Heaviest, "user_has", q.HeaviestUsed)
+		}
+	}
 }
 
 var (
@@ -53,15 +77,20 @@ var (
 	quotaHeaviest = desc("quota_heaviest_user", "What the user has who has the most of a resource, once half of its limit is used.", "resource", "user")
 )
 
-// collectQuotas reports the quotas to a scrape.
-func (s *Server) collectQuotas(gauge func(*prometheus.Desc, float64, ...string)) {
+// quotas returns the use of each shared resource.
+func (s *Server) quotas() map[string]rules.QuotaStatus {
 	ctx, cancel := context.WithTimeout(s.ctx, 5*time.Second)
 	defer cancel()
 	quotas := s.engine.Quotas(ctx)
 	s.gate.mu.Lock()
+	defer s.gate.mu.Unlock()
 	quotas["connections"] = s.gate.quota.Status()
-	s.gate.mu.Unlock()
-	for resource, q := range quotas {
+	return quotas
+}
+
+// collectQuotas reports the quotas to a scrape.
+func (s *Server) collectQuotas(gauge func(*prometheus.Desc, float64, ...string)) {
+	for resource, q := range s.quotas() {
 		gauge(quotaUsed, float64(q.Used), resource)
 		if q.Limit == 0 {
 			continue

@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/gorilla/websocket"
 
@@ -70,4 +71,30 @@ func TestNearTheMemoryLimitOnlyTheHeaviestUserIsRefused(t *testing.T) {
 		t.Errorf("%+v", p)
 	}
 	s.answers(200, "POST", db+"/acquire", "", ops)
+}
+
+func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
+	t.Parallel()
+	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit, c.MaxConnections = 20<<20, 100 })
+	for range 32 {
+		s.open(ci).expect("welcome")
+	}
+	for range 600 {
+		s.answers(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
+	}
+	s.SetLowMemory(true)
+	if code := s.open(ci).closed(); code != websocket.CloseTryAgainLater {
+		t.Error(code)
+	}
+	s.answers(429, "POST", db+"/acquire", "", ci)
+	s.open(ops).expect("welcome")
+	s.answers(200, "POST", db+"/acquire", "", ops)
+	warned, now := map[string]time.Time{}, time.Now()
+	s.warnOfOverload(warned, now)
+	if s.warnOfOverload(warned, now.Add(time.Second)); len(warned) != 2 || !warned["memory"].Equal(now) {
+		t.Error(warned)
+	}
+	s.SetLowMemory(false)
+	s.open(ci).expect("welcome")
+	s.answers(200, "POST", db+"/acquire", "", ci)
 }

@@ -72,7 +72,7 @@ type Config struct {
 	AllowHosts     []string       // serve only these Host names and those of this machine
 	AllowOrigins   []string       // pages that may use the API besides the server's own: scheme://host[:port]
 	TrustedProxies []netip.Prefix // whose X-Forwarded-For is believed
-	MaxConnections int            // 20,000, or fewer if MemoryLimit or the limit of open files is low. Light users get an eighth more
+	MaxConnections int            // 20,000, or fewer if MemoryLimit or the limit of open files is low. Light users get up to an eighth more
 	MemoryLimit    int            // bytes that the process may use; it gives Engine.MaxBytes its default. None
 	MaxRequests    int            // requests for permits of one principal at once; 10,000
 
@@ -136,7 +136,7 @@ func New(cfg Config) (*Server, error) {
 		opened: make(chan struct{}), led: make(chan struct{}), draining: make(chan struct{}),
 	}
 	s.channels.unwritten = make(chan *channel)
-	s.gate.quota.Limit = cfg.MaxConnections
+	s.gate.quota.Limit, s.gate.quota.Max = cfg.MaxConnections, max(cfg.MaxConnections, fileLimit()-filesAside/2)
 	if cfg.TLS != nil {
 		if s.linkTLS, err = newLinkCertificate(); err != nil {
 			return nil, err
@@ -258,11 +258,13 @@ func (s *Server) tick() {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	var o observer
+	warned := map[string]time.Time{}
 	for {
 		select {
 		case now := <-ticker.C:
 			s.tickChannels(now)
 			s.observe(&o, now)
+			s.warnOfOverload(warned, now)
 		case <-s.ctx.Done():
 			return
 		}

@@ -73,7 +73,7 @@ var rows = slices.Concat([]row{
 // soakRow comes after all others, since it takes about as long as they do together.
 var soakRow = row{"soak", "five minutes at full speed, fsync: the last beside the third", (*bench).soak}
 
-func allRows() []row { return slices.Concat(rows, []row{soakRow}, peerRows) }
+func allRows() []row { return slices.Concat(rows, overloadRows, []row{soakRow}, peerRows) }
 
 func main() {
 	policies.CompileChild()
@@ -108,12 +108,12 @@ func main() {
 
 // selectRows returns the rows that have these names, or belong to these groups. An unknown name ends the program.
 func selectRows(names []string) (selected []row) {
-	groups := map[string][]row{"quick": rows, "peers": peerRows}
+	groups := map[string][]row{"quick": rows, "floods": overloadRows, "peers": peerRows}
 	for _, r := range allRows() {
 		groups[r.name] = append(groups[r.name], r)
 	}
 	if len(names) == 0 {
-		names = []string{"quick", "soak"}
+		names = []string{"quick", "floods", "soak"}
 	}
 	for _, name := range names {
 		if groups[name] == nil {
@@ -127,9 +127,9 @@ func selectRows(names []string) (selected []row) {
 }
 
 func usage() {
-	fmt.Fprintln(os.Stderr, "usage: bench [-time 10s] [row…]\nquick stands for the rows above soak, peers for those below. The default is: quick soak")
+	fmt.Fprintln(os.Stderr, "usage: bench [-time 10s] [row…]\nquick stands for the rows above the floods, peers for those below soak. The default is: quick floods soak")
 	for _, r := range allRows() {
-		fmt.Fprintf(os.Stderr, "  %-10s %s\n", r.name, r.what)
+		fmt.Fprintf(os.Stderr, "  %-16s %s\n", r.name, r.what)
 	}
 }
 

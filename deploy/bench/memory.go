@@ -34,14 +34,22 @@ func (b *bench) waiterMemory() {
 	p := b.permitd(b.redis()...)
 	_, err := b.client(p.url).Put(context.Background(), "bench", client.Definition{Limit: 1, Paused: true}, 0)
 	b.check(err)
-	b.memoryEach(p, func(c *client.Client) {
-		queued := make(chan error, 2)
-		var first sync.Once
-		go func() { // until the client is closed
-			tell := func(w client.Waiting) { first.Do(func() { queued <- w.Err }) }
-			_, err := c.Acquire(context.Background(), "bench", client.Request{Wait: time.Hour, Waiting: tell})
-			queued <- err
-		}()
-		b.check(<-queued)
-	})
+	b.memoryEach(p, func(c *client.Client) { b.check(enqueue(c, "bench", client.Request{Wait: time.Hour})) })
+}
+
+// enqueue returns when a request waits or is granted, which lasts until the client is closed. It does not retry a refusal.
+func enqueue(c *client.Client, semaphore string, r client.Request) error {
+	queued := make(chan error, 2)
+	ctx, cancel := context.WithCancel(context.Background())
+	var first sync.Once
+	r.Waiting = func(w client.Waiting) {
+		if first.Do(func() { queued <- w.Err }); w.Err != nil {
+			cancel()
+		}
+	}
+	go func() {
+		_, err := c.Acquire(ctx, semaphore, r)
+		queued <- err
+	}()
+	return <-queued
 }

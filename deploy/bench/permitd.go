@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
@@ -21,6 +22,12 @@ type process struct {
 	source  string // the directory of a release; "": the checkout
 	url     string
 	args    []string
+	env     []string    // beside that of this program
+	tls     *tls.Config // of its clients; nil: it serves plain HTTP
+}
+
+func (p *process) config(token string) client.Config {
+	return client.Config{URL: p.url, TLS: p.tls, Token: token}
 }
 
 // permitd starts a server on these Redis nodes, or on a file of its own if there are none.
@@ -50,6 +57,9 @@ func (b *bench) run(what string, args ...string) *process {
 func (b *bench) launch(p *process, what string, args []string) *process {
 	addr := b.freeAddress()
 	p.url, p.args = "http://"+addr, append([]string{what, "--listen", addr}, args...)
+	if p.tls != nil {
+		p.url = "https://" + addr
+	}
 	b.Cleanup(func() { p.end(syscall.SIGKILL) })
 	b.start(p)
 	return p
@@ -65,10 +75,11 @@ func (b *bench) freeAddress() string {
 // start starts a process, also again after its end.
 func (b *bench) start(p *process) {
 	p.Cmd = exec.Command(p.program, p.args...)
+	p.Env = append(os.Environ(), p.env...)
 	_, err := p.StdinPipe() // ends with this program: see endWithParent
 	b.check(err)
 	b.check(p.Start())
-	c := b.client(p.url)
+	c := b.clientOf(p, "")
 	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 		err := c.Ready(context.Background())
 		if err == nil {
@@ -113,8 +124,10 @@ func (b *bench) cpu(pid int) time.Duration {
 	return (user + system) * tick
 }
 
-func (b *bench) client(url string) *client.Client {
-	c, err := client.New(client.Config{URL: url})
+func (b *bench) client(url string) *client.Client { return b.clientOf(&process{url: url}, "") }
+
+func (b *bench) clientOf(p *process, token string) *client.Client {
+	c, err := client.New(p.config(token))
 	b.check(err)
 	b.Cleanup(c.Close)
 	return c

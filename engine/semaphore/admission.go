@@ -12,6 +12,7 @@ const (
 	mapBytes       = 300
 	entryBytes     = 80 // of a map or a list, without its text
 	semaphoreBytes = 1400
+	tombstoneBytes = 100 // with two entries of the index
 )
 
 // Footprint estimates the bytes of a server's memory that the request takes while it waits, or a connection keeps its lease.
@@ -75,6 +76,9 @@ func (sem *semaphore) footprint() int { return 2*len(sem.name) + sem.def.footpri
 // not admit fail with ErrOverloaded.
 func (s *State) LimitMemory(bytes int) { s.memory.Limit = bytes }
 
+// FreezeMemory is Quota.Freeze for that quota.
+func (s *State) FreezeMemory(frozen bool) { s.memory.Freeze(frozen) }
+
 // Quotas returns the estimated bytes in use, and the number of semaphores that were created on use.
 func (s *State) Quotas() (memory, semaphores QuotaStatus) {
 	return s.memory.Status(), s.created.Status()
@@ -92,10 +96,10 @@ func (s *State) RefuseNew(err *Error) {
 // admit returns an error unless there is room for a new request of size bytes.
 func (s *State) admit(a *Acquire, size int) *Error {
 	user, q := a.Holder.Principal, &s.memory
-	if s.refusal != nil && a.Arrival == 0 && !fitsReserve(s.refusalSize, max(q.used, s.refusalSize)+size, q.byUser[user]) {
+	if s.refusal != nil && a.Arrival == 0 && !fitsReserve(withReserve(s.refusalSize), max(q.used, s.refusalSize)+size, q.byUser[user]) {
 		return s.refusal
 	}
-	if a.Told == Never && q.used+size <= q.Ceiling() { // an earlier leader admitted it
+	if a.Told == Never && q.used+size <= withReserve(q.Limit) { // an earlier leader admitted it
 		return nil
 	}
 	return q.CheckMemory(user, size)
@@ -107,7 +111,7 @@ func (q *Quota) CheckMemory(user string, bytes int) *Error {
 		return nil
 	}
 	return &Error{Kind: ErrOverloaded.Kind, Detail: fmt.Sprintf(
-		"the server is near its memory limit, and the waiters, leases and semaphores of %q take %d%% of what is in use; release some, or try again later",
+		"the server is near its memory limit, and the waiters, semaphores and held or just released leases of %q take %d%% of what is in use; release some, or try again later",
 		user, 100*int64(q.byUser[user])/int64(max(1, q.used)))}
 }
 
@@ -118,7 +122,7 @@ func (s *State) makeRoomForSemaphores(user string, n int, needed []*semaphore) *
 		if s.evict(needed) {
 			continue
 		}
-		if fitsReserve(q.Limit, q.used+n, q.byUser[user]) {
+		if fitsReserve(q.Ceiling(), q.used+n, q.byUser[user]) {
 			break
 		}
 		return &Error{Kind: ErrTooMany.Kind, Detail: fmt.Sprintf("at most %d semaphores may be created on use; unused ones disappear after %v", q.Limit, UnusedKept)}

@@ -1,10 +1,13 @@
 package semaphore
 
+import "cmp"
+
 // The reserve of a Quota is its limit divided by reserveDivisor. Within it, a user may have reserveFactor times what is left of it:
 // half of the limit at first, and nothing at its end.
 const (
 	reserveDivisor = 8
 	reserveFactor  = 4
+	frozenDivisor  = 16 // see Freeze
 )
 
 // Quota counts what each user has of a shared resource. Up to Limit everybody is admitted. Beyond it there is a reserve of an
@@ -12,29 +15,46 @@ const (
 // be copied once it has a Charge.
 type Quota struct {
 	Limit int // 0: none
+	Max   int // ends the reserve early; at least Limit, or 0 for a whole reserve
 
+	frozen int // replaces Limit unless it is 0
 	used   int
 	byUser map[string]int
 }
 
-// QuotaWithin returns the Limit of a Quota that stays within ceiling with its reserve; at least 1.
-func QuotaWithin(ceiling int) int { return max(1, ceiling-(ceiling+1)/(reserveDivisor+1)) }
+// Freeze lowers the limit to what is in use now, so that only light users get more; false ends that. A sixteenth of Limit is always
+// left. Freezing again changes nothing.
+func (q *Quota) Freeze(frozen bool) {
+	if !frozen {
+		q.frozen = 0
+	} else if q.frozen == 0 {
+		q.frozen = min(q.Limit, max(q.used, q.Limit/frozenDivisor))
+	}
+}
+
+func (q *Quota) limit() int { return cmp.Or(q.frozen, q.Limit) }
+
+// Full reports that the limit is reached, and only the reserve is left.
+func (q *Quota) Full() bool { return q.Limit > 0 && q.used >= q.limit() }
 
 // Used returns the sum of all charges.
 func (q *Quota) Used() int { return q.used }
 
-// Ceiling returns Limit plus the reserve.
-func (q *Quota) Ceiling() int { return q.Limit + q.Limit/reserveDivisor }
+// Ceiling returns where the reserve ends.
+func (q *Quota) Ceiling() int {
+	ceiling := withReserve(q.limit())
+	return min(ceiling, cmp.Or(q.Max, ceiling))
+}
+
+func withReserve(limit int) int { return limit + limit/reserveDivisor }
 
 // Admits reports whether user may take n more.
 func (q *Quota) Admits(user string, n int) bool {
-	return q.Limit == 0 || q.used+n <= q.Limit || fitsReserve(q.Limit, q.used+n, q.byUser[user])
+	return q.Limit == 0 || q.used+n <= q.limit() || fitsReserve(q.Ceiling(), q.used+n, q.byUser[user])
 }
 
-// fitsReserve reports whether a user who has own may raise the total to used, which is above limit.
-func fitsReserve(limit, used, own int) bool {
-	return own <= reserveFactor*(limit+limit/reserveDivisor-used)
-}
+// fitsReserve reports whether a user who has own may raise the total to used, in a reserve that ends at ceiling.
+func fitsReserve(ceiling, used, own int) bool { return own <= reserveFactor*(ceiling-used) }
 
 // Charge is an amount that counts against a Quota until it is released. The zero value is none.
 type Charge struct {
@@ -82,7 +102,7 @@ type QuotaStatus struct {
 
 // Status takes time in proportion to the number of users.
 func (q *Quota) Status() QuotaStatus {
-	status := QuotaStatus{Limit: q.Limit, Used: q.used}
+	status := QuotaStatus{Limit: q.limit(), Used: q.used}
 	for user, n := range q.byUser {
 		if n > status.HeaviestUsed || n == status.HeaviestUsed && user < status.Heaviest {
 			status.Heaviest, status.HeaviestUsed = user, n

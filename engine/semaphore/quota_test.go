@@ -10,21 +10,62 @@ import (
 func TestEachGreedyUserLeavesRoomForLighterOnes(t *testing.T) {
 	q := Quota{Limit: 8000}
 	for i, want := range []int{8000, 800, 160, 32, 6, 1, 1, 0} {
-		user, got := fmt.Sprint(i), 0
-		for ; q.Admits(user, 1); got++ {
-			q.Charge(user, 1)
-		}
-		if got != want {
+		if got := fill(&q, fmt.Sprint(i)); got != want {
 			t.Errorf("user %d got %d, want %d", i, got, want)
 		}
 	}
 	if got := q.Status(); got != (QuotaStatus{8000, 9000, "0", 8000}) {
 		t.Errorf("%+v", got)
 	}
-	for ceiling := 1; ceiling < 100; ceiling++ {
-		if q := (Quota{Limit: QuotaWithin(ceiling)}); q.Ceiling() > ceiling || q.Ceiling() < ceiling-1 {
-			t.Errorf("%d is the ceiling of a quota within %d", q.Ceiling(), ceiling)
+}
+
+func fill(q *Quota, user string) (got int) {
+	for ; q.Admits(user, 1); got++ {
+		q.Charge(user, 1)
+	}
+	return got
+}
+
+func TestAShortReserveTakesNothingFromALoneUser(t *testing.T) {
+	q := Quota{Limit: 924, Max: 974}
+	if heavy, light := fill(&q, "heavy"), fill(&q, "light"); heavy != 924 || light != 40 {
+		t.Error(heavy, light)
+	}
+}
+
+func TestAFrozenQuotaAdmitsOnlyLightUsers(t *testing.T) {
+	for had, want := range map[int][2]int{0: {500, 49}, 4000: {0, 400}, 9000: {0, 0}} {
+		q := Quota{Limit: 8000}
+		q.Charge("heavy", had)
+		q.Freeze(true)
+		got := [2]int{fill(&q, "heavy"), fill(&q, "light")}
+		if q.Freeze(true); got != want || q.Admits("light", 1) {
+			t.Errorf("frozen at %d: %v more, want %v", had, got, want)
 		}
+		q.Freeze(false)
+		if fill(&q, "heavy"); q.Used() < q.Limit {
+			t.Errorf("%d are in use after the end of the freeze", q.Used())
+		}
+	}
+}
+
+func TestReleasedLeasesCountAsMemoryWhileTheyAreRemembered(t *testing.T) {
+	s, calls := New(1), 0
+	s.LimitMemory(1000 * tombstoneBytes)
+	pairs := func(now time.Duration, user string) (n int) {
+		for ; n < 2000; n++ {
+			calls++
+			s.Acquire(now, Acquire{ID: fmt.Sprint(calls), Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 1, Holder: Holder{Principal: user}})
+			_, err := s.Release(now, Ref{ID: fmt.Sprint(calls)}, 0)
+			if s.Take(); err != nil {
+				break
+			}
+		}
+		return n
+	}
+	heavy, light, later := pairs(1, "heavy"), pairs(1, "light"), pairs(1+EndedKept, "heavy")
+	if heavy < 900 || heavy > 1000 || light < 50 || later != heavy {
+		t.Error(heavy, light, later)
 	}
 }
 

@@ -32,6 +32,7 @@ type tombstone struct {
 type tombstoneBlock struct {
 	key, record string
 	until       time.Duration
+	charges     []Charge // of memory, one for each user
 }
 
 const (
@@ -83,6 +84,18 @@ func (s *State) bury(r *request) {
 	ts.open = append(ts.open, byte(slices.Index(endings, r.how)))
 	ts.blocks[len(ts.blocks)-1].until, ts.dirty = s.now+EndedKept, true
 	eachTombstone(ts.open[from:], ts.add)
+	ts.blocks[len(ts.blocks)-1].charge(&s.memory, r.memory.user)
+}
+
+// charge counts a tombstone of a user until the block expires.
+func (b *tombstoneBlock) charge(memory *Quota, user string) {
+	for i := range b.charges {
+		if c := &b.charges[i]; c.user == user {
+			c.resize(c.amount + tombstoneBytes)
+			return
+		}
+	}
+	b.charges = append(b.charges, memory.Charge(user, tombstoneBytes))
 }
 
 func (ts *tombstones) add(hash uint64, t tombstone) { ts.index[hash] = t }
@@ -121,6 +134,9 @@ func (ts *tombstones) nextExpiry() time.Duration {
 func (s *State) expireTombstones() {
 	ts := &s.tombstones
 	for len(ts.blocks) > 0 && (ts.nextExpiry() <= s.now || len(ts.index) > tombstonesMax) {
+		for _, c := range ts.blocks[0].charges {
+			c.Release()
+		}
 		if len(ts.blocks) == 1 {
 			s.changes.set(ts.blocks[0].key, "")
 			*ts = tombstones{index: map[uint64]tombstone{}, next: ts.next} // a map never shrinks
@@ -145,14 +161,15 @@ func checkTombstones(record string) error {
 	return nil
 }
 
-// restore takes in a record. The caller sorts the blocks.
+// restore takes in a record. The caller sorts the blocks. It is charged to nobody, since it does not name users: a charge that is no
+// user's would make the heaviest look light.
 func (ts *tombstones) restore(name, record string) error {
 	number, err := strconv.ParseUint(name, 16, 64)
 	if err = errors.Join(err, checkTombstones(record)); err != nil {
 		return err
 	}
 	b := []byte(record)
-	ts.blocks = append(ts.blocks, tombstoneBlock{tombstonePrefix + name, record, time.Duration(binary.BigEndian.Uint64(b)) + EndedKept})
+	ts.blocks = append(ts.blocks, tombstoneBlock{key: tombstonePrefix + name, record: record, until: time.Duration(binary.BigEndian.Uint64(b)) + EndedKept})
 	ts.next = max(ts.next, number+1)
 	eachTombstone(b[tombstoneHeader:], ts.add)
 	return nil

@@ -1,4 +1,4 @@
-// Package memlimit finds out how much memory the process may use.
+// Package memlimit finds out how much memory the process may use, and when little of it is left.
 package memlimit
 
 import (

@@ -1,0 +1,188 @@
+package main
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+var overloadRows = []row{
+	{"flood-waiters", "512 MiB, one user sends 40,000 waiters with 15 KB of attributes", func(b *bench) { b.overload(512, (*flood).waiters) }},
+	{"flood-leases", "512 MiB, 200,000 leases that the server renews", func(b *bench) { b.overload(512, (*flood).leases) }},
+	{"flood-sockets", "512 MiB, 15,000 WebSockets, then the waiters", func(b *bench) { b.overload(512, (*flood).sockets, (*flood).waiters) }},
+	{"flood-http", "512 MiB, the waiters, then 15,000 idle HTTP connections", func(b *bench) { b.overload(512, (*flood).waiters, (*flood).keepAlives) }},
+	{"flood-pairs", "128 MiB, a minute of pairs at full speed", func(b *bench) { b.overload(128, (*flood).pairs) }},
+}
+
+// flood is a user with a bug.
+type flood struct {
+	*bench
+	server   *process
+	clients  []*client.Client
+	admitted atomic.Int64
+	cleanup  sync.Mutex // guards bench.Cleanup
+}
+
+// overload floods a server that is sized for a cgroup of so many MiB. Meanwhile another user holds a lease, and keeps connecting anew
+// for a pair.
+func (b *bench) overload(mebibytes int, steps ...func(*flood)) {
+	f := &flood{bench: b, server: b.secured(fmt.Sprint("GOMEMLIMIT=", mebibytes<<20/10*9), "bug", "other")}
+	for range 25 {
+		c := b.clientOf(f.server, "bug")
+		b.hold(c, 2)() // connects
+		f.clients = append(f.clients, c)
+	}
+	release := b.hold(b.clientOf(f.server, "other"), 2)
+	ctx, stop := context.WithCancel(context.Background())
+	var admitted []int64
+	go func() {
+		defer stop()
+		for _, step := range steps {
+			step(f)
+			admitted = append(admitted, f.admitted.Swap(0))
+		}
+		time.Sleep(12 * time.Second) // in which each lease is renewed
+	}()
+	var took times
+	failures := 0
+	for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
+		c, err := client.New(f.server.config("other"))
+		b.check(err)
+		took.add(func() {
+			if l, err := c.Acquire(context.Background(), "bench", client.Request{Wait: client.NoWait}); err != nil || l.Release() != nil {
+				failures++
+			}
+		})
+		c.Close()
+	}
+	release()
+	b.atMost(float64(mebibytes), b.peakMebibytes(f.server), "MiB at most")
+	b.atMost(0, float64(failures), "failures of another user")
+	b.note = fmt.Sprintf("admitted %v; the other's p99 %v", admitted, took.at(0.99).Round(time.Millisecond))
+}
+
+// secured starts a server with TLS, a variable in its environment, and users whose names are their tokens.
+func (b *bench) secured(env string, users ...string) *process {
+	sample := httptest.NewTLSServer(nil) // for its certificate
+	sample.Close()
+	key, err := x509.MarshalPKCS8PrivateKey(sample.TLS.Certificates[0].PrivateKey)
+	b.check(err)
+	files := map[string][]byte{
+		"tls-cert": pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: sample.Certificate().Raw}),
+		"tls-key":  pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}),
+	}
+	for _, user := range users {
+		files["tokens"] = fmt.Appendf(files["tokens"], "- {name: %s, sha256: %x, scopes: [lease]}\n", user, sha256.Sum256([]byte(user)))
+	}
+	args := b.storeFlags(b.redis())
+	for flag, content := range files {
+		path := filepath.Join(b.TempDir(), flag)
+		b.check(os.WriteFile(path, content, 0o600))
+		args = append(args, "--"+flag, path)
+	}
+	return b.launch(&process{program: os.Args[0], env: []string{env}, tls: sample.Client().Transport.(*http.Transport).TLSClientConfig}, "serve", args)
+}
+
+// peakMebibytes is the most that a process has had resident, less the files that it has mapped now: the kernel can drop those.
+func (b *bench) peakMebibytes(p *process) float64 {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Process.Pid))
+	b.check(err)
+	kilobytes := func(label string) (n float64) {
+		_, rest, _ := strings.Cut(string(text), label)
+		_, err := fmt.Sscan(rest, &n)
+		b.check(err)
+		return n
+	}
+	return (kilobytes("VmHWM:") - kilobytes("RssFile:")) / 1024
+}
+
+func (f *flood) count(err error) {
+	if err == nil {
+		f.admitted.Add(1)
+	}
+}
+
+// leak keeps a connection until the row ends.
+func (f *flood) leak(end func()) {
+	f.cleanup.Lock()
+	defer f.cleanup.Unlock()
+	f.Cleanup(end)
+}
+
+func (f *flood) waiters() {
+	attributes := map[string]string{}
+	for i := range 15 {
+		attributes[strconv.Itoa(i)] = strings.Repeat("x", 1000)
+	}
+	each(40_000, callers, func(i int) {
+		err := enqueue(f.clients[i%len(f.clients)], "waited", client.Request{Limit: 1, Attributes: attributes})
+		f.count(err)
+	})
+}
+
+func (f *flood) leases() {
+	each(200_000, callers, func(i int) {
+		_, err := f.clients[i%len(f.clients)].Acquire(context.Background(), "held", client.Request{Limit: 1_000_000, Wait: client.NoWait})
+		f.count(err)
+	})
+}
+
+func (f *flood) pairs() {
+	rate(callers, time.Minute, func(int) {
+		l, err := f.clients[0].Acquire(context.Background(), "paired", client.Request{Limit: callers, Wait: client.NoWait})
+		if err == nil {
+			f.count(l.Release())
+		}
+	})
+}
+
+func (f *flood) sockets() {
+	dialer := websocket.Dialer{TLSClientConfig: f.server.tls}
+	each(15_000, 10, func(int) {
+		ws, _, err := dialer.Dial("ws"+strings.TrimPrefix(f.server.url, "http")+"/v1/ws", http.Header{"Authorization": {"Bearer bug"}})
+		if err != nil {
+			return
+		}
+		f.leak(func() { _ = ws.Close() })
+		_, _, err = ws.ReadMessage() // the welcome
+		f.count(err)
+		go func() {
+			for err == nil { // answers pings
+				_, _, err = ws.ReadMessage()
+			}
+			_ = ws.Close()
+		}()
+	})
+}
+
+func (f *flood) keepAlives() {
+	each(15_000, 10, func(int) {
+		transport := &http.Transport{TLSClientConfig: f.server.tls}
+		f.leak(transport.CloseIdleConnections)
+		r, err := http.NewRequest(http.MethodPost, f.server.url+"/v1/semaphores/none/acquire", nil)
+		f.check(err)
+		r.Header.Set("Authorization", "Bearer bug")
+		if response, err := transport.RoundTrip(r); err == nil {
+			_, err = io.Copy(io.Discard, response.Body)
+			if _ = response.Body.Close(); !response.Close {
+				f.count(err)
+			}
+		}
+	})
+}
