@@ -1,0 +1,45 @@
+package engine
+
+import (
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestTheEndOfALeaseReachesItsKeeperAtOnce(t *testing.T) {
+	for _, keeper := range []string{"as granted", "reconnected", "attached elsewhere"} {
+		t.Run(keeper, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n, nodes, cfg := newNetwork(), memories(3), Config{Now: since()}
+				a, b := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
+				var broadcast atomic.Bool
+				a.leader().join(&peer{replica: "bystander", hear: func(answers []answer) {
+					broadcast.CompareAndSwap(false, slices.ContainsFunc(answers, func(a answer) bool { return a.Lost != nil }))
+				}})
+				holder := ask(b, one("db", 0), true)
+				lease := holder.granted(t)
+				switch keeper {
+				case "reconnected":
+					n.cut("b")
+					time.Sleep(time.Second)
+				case "attached elsewhere":
+					events := make(chan Event, 10)
+					holder = client{a.Attach("", lease.Secret, func(e Event) { events <- e }), events}
+					holder.granted(t)
+				}
+				began := time.Now()
+				if _, err := a.Break(t.Context(), "db", lease.ID, ""); err != nil {
+					t.Fatal(err)
+				}
+				if e := <-holder.events; e.Lost != "broken" || time.Since(began) > 0 {
+					t.Errorf("%+v after %v", e, time.Since(began))
+				}
+				if synctest.Wait(); keeper == "as granted" && broadcast.Load() || len(a.leader().keepers) > 0 {
+					t.Error("another replica was told, or the keeper is still remembered")
+				}
+			})
+		})
+	}
+}
