@@ -58,6 +58,10 @@ func (t *transfer) call(trap, fd uintptr) {
 	}
 }
 
+// writes tells the race detector that a write happens before later reads, as package syscall does. Programs may guard a variable
+// with a semaphore.
+var writes atomic.Uint32
+
 func (c *conn) Read(b []byte) (int, error) {
 	if len(b) == 0 {
 		return c.TCPConn.Read(b)
@@ -66,6 +70,7 @@ func (c *conn) Read(b []byte) (int, error) {
 	if err := c.raw.Read(t.read); err != nil || t.errno != 0 {
 		return 0, c.opError("read", err, t.errno)
 	}
+	writes.Load()
 	if t.n == 0 {
 		return 0, io.EOF
 	}
@@ -73,6 +78,7 @@ func (c *conn) Read(b []byte) (int, error) {
 }
 
 func (c *conn) Write(b []byte) (int, error) {
+	writes.Add(1)
 	t := &transfer{b: b}
 	if err := c.raw.Write(t.write); err != nil || t.errno != 0 {
 		return t.n, c.opError("write", err, t.errno)
@@ -90,13 +96,14 @@ func (c *conn) opError(op string, err error, errno syscall.Errno) error {
 
 const timeSlice = 10 * time.Millisecond // of a goroutine, before the monitor preempts it
 
-var monitorDue atomic.Bool
+var monitorWoken atomic.Int64 // in Unix nanoseconds
 
 // keepPreemption has the monitor run within a time slice, or a message that starts a long computation could hold up all other
 // goroutines. The monitor sleeps until the next timer that it knows of, and an ordinary system call makes it look again.
 func keepPreemption() {
-	if !monitorDue.Load() && !monitorDue.Swap(true) {
-		time.AfterFunc(timeSlice, func() { monitorDue.Store(false) })
+	now, last := time.Now().UnixNano(), monitorWoken.Load()
+	if (now < last || now-last >= int64(timeSlice)) && monitorWoken.CompareAndSwap(last, now) {
+		time.AfterFunc(timeSlice, func() {})
 		_, _, _ = syscall.Syscall(syscall.SYS_GETPID, 0, 0, 0) // never fails
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/net/nettest"
@@ -37,6 +38,7 @@ func pair(t *testing.T) (client, server *conn) {
 // Without keepPreemption the monitor sleeps for a minute.
 func TestAComputationThatAMessageStartsIsPreempted(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	synctest.Test(t, func(*testing.T) { keepPreemption() }) // its timer never fires
 	client, server := pair(t)
 	_ = client.raw.Control(func(fd uintptr) { // the kernel sends it after 200 ms, when this process is idle
 		_, _ = syscall.SendmsgN(int(fd), []byte{1}, nil, nil, syscall.MSG_MORE)
@@ -84,4 +86,15 @@ func TestErrorsAreThoseOfPackageNet(t *testing.T) {
 	expect("write", server.Write, net.ErrClosed)
 	expect("read", client.Read, syscall.ECONNRESET)
 	expect("write", client.Write, syscall.EPIPE)
+}
+
+func TestTheRaceDetectorSeesThatAWriteComesBeforeItsRead(t *testing.T) {
+	client, server := pair(t)
+	guarded := 0
+	for i := range 100 {
+		go func() { guarded++; _, _ = client.Write([]byte{0}) }()
+		if _, err := server.Read(make([]byte, 1)); err != nil || guarded != i+1 {
+			t.Fatal(guarded, err)
+		}
+	}
 }
