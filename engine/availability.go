@@ -19,7 +19,8 @@ func (e *Engine) Full() bool {
 
 // checkRoom keeps the state from growing on nodes that are full, or in a process that is.
 func (l *leader) checkRoom() {
-	l.state.FreezeMemory(l.lowMemory())
+	culprit, _ := l.culprit.Load().(string)
+	l.state.FreezeMemory(culprit)
 	if l.reign.Full() {
 		l.state.RefuseNew(ErrNodesFull)
 	} else {

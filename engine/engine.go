@@ -27,7 +27,7 @@ type Engine struct {
 	stop    context.CancelFunc // ends follow
 	clients clients            // the requests of this replica's clients
 
-	lowMemory atomic.Bool
+	culprit atomic.Value // a string, see FreezeMemory
 
 	mu      sync.Mutex // guards leading
 	leading *leader    // nil: another replica leads, or none
@@ -195,7 +195,7 @@ func (e *Engine) lead(reign *quorum.Reign) {
 	if e.cfg.Meter != nil {
 		e.cfg.Meter.Elected(reign.Why())
 	}
-	l, err := newLeader(&e.cfg, reign, e.lowMemory.Load)
+	l, err := newLeader(&e.cfg, reign, &e.culprit)
 	if err != nil {
 		reign.Fail(err)
 		return

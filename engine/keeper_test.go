@@ -9,25 +9,29 @@ import (
 )
 
 func TestTheEndOfALeaseReachesItsKeeperAtOnce(t *testing.T) {
-	for _, keeper := range []string{"as granted", "reconnected", "attached elsewhere"} {
+	for _, keeper := range []string{"as granted", "reconnected", "attached elsewhere", "attached before a replay"} {
 		t.Run(keeper, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n, nodes, cfg := newNetwork(), memories(3), Config{Now: since()}
 				a, b := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
 				var broadcast atomic.Bool
-				a.leader().join(&peer{replica: "bystander", hear: func(answers []answer) {
+				bystander := &peer{replica: "bystander", hear: func(answers []answer) {
 					broadcast.CompareAndSwap(false, slices.ContainsFunc(answers, func(a answer) bool { return a.Lost != nil }))
-				}})
+				}}
+				a.leader().join(bystander)
 				holder := ask(b, one("db", 0), true)
-				lease := holder.granted(t)
+				lease, first := holder.granted(t), holder.acquire
 				switch keeper {
 				case "reconnected":
 					n.cut("b")
 					time.Sleep(time.Second)
-				case "attached elsewhere":
+				case "attached elsewhere", "attached before a replay":
 					events := make(chan Event, 10)
 					holder = client{a.Attach("", lease.Secret, func(e Event) { events <- e }), events}
 					holder.granted(t)
+				}
+				if keeper == "attached before a replay" {
+					a.leader().enqueue(bystander, command{N: 1, Acquire: first})
 				}
 				began := time.Now()
 				if _, err := a.Break(t.Context(), "db", lease.ID, ""); err != nil {

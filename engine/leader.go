@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -25,8 +26,8 @@ type leader struct {
 	state  *semaphore.State
 	values map[string]string // of the state: what is not package semaphore's
 
-	recorder  *recorder
-	lowMemory func() bool // see Engine.SetLowMemory
+	recorder *recorder
+	culprit  *atomic.Value // the engine's
 
 	mu    sync.Mutex // guards what follows
 	inbox []item
@@ -86,9 +87,9 @@ func (o *outbox) add(p *peer, a answer) {
 	o.answers[p] = append(answers, a)
 }
 
-func newLeader(cfg *Config, reign *quorum.Reign, lowMemory func() bool) (*leader, error) {
+func newLeader(cfg *Config, reign *quorum.Reign, culprit *atomic.Value) (*leader, error) {
 	l := &leader{
-		cfg: cfg, reign: reign, began: time.Now(), state: semaphore.New(cfg.MaxSemaphores), values: reign.State(), lowMemory: lowMemory,
+		cfg: cfg, reign: reign, began: time.Now(), state: semaphore.New(cfg.MaxSemaphores), values: reign.State(), culprit: culprit,
 		peers: map[*peer]bool{}, wake: make(chan struct{}, 1), requests: map[string]*asked{}, keepers: map[string]*peer{},
 	}
 	l.state.LimitMemory(cfg.MaxBytes)
@@ -364,7 +365,7 @@ func (l *leader) tell(now time.Duration, e *semaphore.Event) {
 		return
 	}
 	delete(l.requests, e.ID)
-	if e.Granted != nil && e.Granted.Kept {
+	if e.Granted != nil && e.Granted.Kept && e.Granted.Attach == 1 { // after a move, this may be the repeated call of a former keeper
 		l.keepers[e.Granted.ID] = r.from
 	}
 	l.count(now, r, &a)

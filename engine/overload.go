@@ -31,11 +31,11 @@ func (e *Engine) Quotas(ctx context.Context) map[string]semaphore.QuotaStatus {
 	return map[string]semaphore.QuotaStatus{"memory": e.clients.memory.Status()}
 }
 
-// SetLowMemory says whether this process is short of memory, whatever the estimates are. Meanwhile Config.MaxBytes is lowered to what
-// was in use, see semaphore.Quota.Freeze.
-func (e *Engine) SetLowMemory(low bool) {
-	e.lowMemory.Store(low)
+// FreezeMemory is for a process that is short of memory, whatever the estimates are: it applies semaphore.Quota.Freeze to
+// Config.MaxBytes, also in later reigns, until it is called with "".
+func (e *Engine) FreezeMemory(culprit string) {
+	e.culprit.Store(culprit)
 	e.clients.mu.Lock()
 	defer e.clients.mu.Unlock()
-	e.clients.memory.Freeze(low)
+	e.clients.memory.Freeze(culprit)
 }

@@ -111,3 +111,22 @@ func TestAReplicaThatDoesNotReadItsAnswersIsCutOff(t *testing.T) {
 		<-p.done // or the test fails as a deadlock
 	})
 }
+
+func TestWaitersThatReturnToALeaderWithLowMemoryLeaveRoomForOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, nodes, cfg := newNetwork(), memories(3), Config{Now: since(), MaxBytes: 1 << 20}
+		leader, follower := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
+		for range 250 {
+			askAs(follower, "bug", one("bug", time.Hour))
+		}
+		follower.FreezeMemory("bug")
+		leader.Close()
+		time.Sleep(10 * time.Second)
+		if _, e := askAs(follower, "other", one("db", 0)); e.Granted == nil {
+			t.Error(e.Failed)
+		}
+		if _, e := askAs(follower, "bug", one("bug", time.Hour)); !errors.Is(e.Failed, semaphore.ErrOverloaded) {
+			t.Errorf("%+v", e)
+		}
+	})
+}

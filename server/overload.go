@@ -16,7 +16,7 @@ const (
 	baseBytes       = 32 << 20 // what a server needs without clients, and its log of recent batches
 	statePercent    = 60       // of the rest, for waiters, leases and semaphores; the others are for the reserve, connections and garbage
 	clusterPercent  = 45       // the same with other replicas: a new leader loads and renews all leases beside its own copies
-	connectionBytes = 16 << 10 // of the limit for each connection that is allowed
+	connectionBytes = 16 << 10 // an idle lease channel; with TLS or HTTP up to twice as much
 )
 
 // deriveQuotas fills in the limits that follow from the memory and the files that the process may use.
@@ -46,18 +46,25 @@ func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *pr
 	return newProblem(kindTooManyConnections, "the server is at its limit of connections and takes no more of %q; close some, or try again later", who.Name)
 }
 
-// SetLowMemory says whether the process is near Config.MemoryLimit. Meanwhile the limits of connections and of the state are lowered to
-// what was in use, so that only light users get more. Safe for concurrent use.
+// SetLowMemory says whether the process is near Config.MemoryLimit. Meanwhile the user who has the most memory, in connections or in
+// the state, gets no more of either, and others get a little. Calls must not overlap.
 func (s *Server) SetLowMemory(low bool) {
+	culprit := ""
 	if low {
-		s.log.Warn("memory is low: the heaviest users get no more connections, waiters or leases", "limit_mib", s.cfg.MemoryLimit>>20)
+		quotas := s.quotas()
+		heaviest := quotas["memory"]
+		if q := quotas["connections"]; q.HeaviestUsed*connectionBytes > heaviest.HeaviestUsed {
+			heaviest = q
+		}
+		culprit = cmp.Or(heaviest.Heaviest, nobody.Name)
+		s.log.Warn("memory is low: the heaviest user gets no more connections, waiters or leases", "user", culprit, "limit_mib", s.cfg.MemoryLimit>>20)
 	} else {
 		s.log.Info("memory is no longer low")
 	}
-	s.engine.SetLowMemory(low)
+	s.engine.FreezeMemory(culprit)
 	s.gate.mu.Lock()
 	defer s.gate.mu.Unlock()
-	s.gate.quota.Freeze(low)
+	s.gate.quota.Freeze(culprit)
 }
 
 // warnOfOverload logs each quota that is nine tenths used, as the alert has it, once a minute. warned has the last times by resource.

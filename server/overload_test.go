@@ -98,3 +98,17 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 	s.open(ci).expect("welcome")
 	s.answers(200, "POST", db+"/acquire", "", ci)
 }
+
+func TestConnectionsThatFillTheMemoryDoNotCostAnotherUserItsLeases(t *testing.T) {
+	t.Parallel()
+	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = 10 << 20 })
+	for range 32 {
+		s.open(ci).expect("welcome")
+	}
+	for range 250 {
+		s.answers(200, "POST", db+"/acquire", "limit=999&ttl=1h", ops)
+	}
+	s.SetLowMemory(true)
+	s.answers(429, "POST", db+"/acquire", "", ci)
+	s.answers(200, "POST", db+"/acquire", "", ops)
+}

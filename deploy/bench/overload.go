@@ -27,8 +27,11 @@ var overloadRows = []row{
 	{"flood-leases", "512 MiB, 200,000 leases that the server renews", func(b *bench) { b.overload(512, (*flood).leases) }},
 	{"flood-sockets", "512 MiB, 15,000 WebSockets, then the waiters", func(b *bench) { b.overload(512, (*flood).sockets, (*flood).waiters) }},
 	{"flood-http", "512 MiB, the waiters, then 15,000 idle HTTP connections", func(b *bench) { b.overload(512, (*flood).waiters, (*flood).keepAlives) }},
+	{"flood-small", "128 MiB, the WebSockets, then the waiters", func(b *bench) { b.overload(128, (*flood).sockets, (*flood).waiters) }},
 	{"flood-pairs", "128 MiB, a minute of pairs at full speed", func(b *bench) { b.overload(128, (*flood).pairs) }},
 }
+
+const othersLeases = 1500
 
 // flood is a user with a bug.
 type flood struct {
@@ -39,16 +42,17 @@ type flood struct {
 	cleanup  sync.Mutex // guards bench.Cleanup
 }
 
-// overload floods a server that is sized for a cgroup of so many MiB. Meanwhile another user holds a lease, and keeps connecting anew
+// overload floods a server that is sized for a cgroup of so many MiB. Meanwhile another user holds leases, and keeps connecting anew
 // for a pair.
 func (b *bench) overload(mebibytes int, steps ...func(*flood)) {
 	f := &flood{bench: b, server: b.secured(fmt.Sprint("GOMEMLIMIT=", mebibytes<<20/10*9), "bug", "other")}
 	for range 25 {
 		c := b.clientOf(f.server, "bug")
-		b.hold(c, 2)() // connects
+		b.hold(c, othersLeases+1)() // connects
 		f.clients = append(f.clients, c)
 	}
-	release := b.hold(b.clientOf(f.server, "other"), 2)
+	other, releases := b.clientOf(f.server, "other"), make([]func(), othersLeases)
+	each(othersLeases, callers, func(i int) { releases[i] = b.hold(other, othersLeases+1) })
 	ctx, stop := context.WithCancel(context.Background())
 	var admitted []int64
 	go func() {
@@ -71,7 +75,7 @@ func (b *bench) overload(mebibytes int, steps ...func(*flood)) {
 		})
 		c.Close()
 	}
-	release()
+	each(othersLeases, callers, func(i int) { releases[i]() }) // fails if one was lost
 	b.atMost(float64(mebibytes), b.peakMebibytes(f.server), "MiB at most")
 	b.atMost(0, float64(failures), "failures of another user")
 	b.note = fmt.Sprintf("admitted %v; the other's p99 %v", admitted, took.at(0.99).Round(time.Millisecond))

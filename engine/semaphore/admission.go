@@ -77,7 +77,7 @@ func (sem *semaphore) footprint() int { return 2*len(sem.name) + sem.def.footpri
 func (s *State) LimitMemory(bytes int) { s.memory.Limit = bytes }
 
 // FreezeMemory is Quota.Freeze for that quota.
-func (s *State) FreezeMemory(frozen bool) { s.memory.Freeze(frozen) }
+func (s *State) FreezeMemory(culprit string) { s.memory.Freeze(culprit) }
 
 // Quotas returns the estimated bytes in use, and the number of semaphores that were created on use.
 func (s *State) Quotas() (memory, semaphores QuotaStatus) {
@@ -85,10 +85,10 @@ func (s *State) Quotas() (memory, semaphores QuotaStatus) {
 }
 
 // RefuseNew has requests fail with err that have not waited before; nil ends that. Light users still get the reserve of a Quota
-// whose limit is the size of the state when the refusals began.
+// whose limit is the size of the state when the refusals began. Tombstones do not count here: they are small on the nodes.
 func (s *State) RefuseNew(err *Error) {
 	if s.refusal == nil {
-		s.refusalSize = s.memory.used
+		s.refusalSize = s.memory.used - s.buried.used
 	}
 	s.refusal = err
 }
@@ -96,10 +96,12 @@ func (s *State) RefuseNew(err *Error) {
 // admit returns an error unless there is room for a new request of size bytes.
 func (s *State) admit(a *Acquire, size int) *Error {
 	user, q := a.Holder.Principal, &s.memory
-	if s.refusal != nil && a.Arrival == 0 && !fitsReserve(withReserve(s.refusalSize), max(q.used, s.refusalSize)+size, q.byUser[user]) {
+	if s.refusal != nil && a.Arrival == 0 &&
+		!fitsReserve(withReserve(s.refusalSize), max(q.used-s.buried.used, s.refusalSize)+size, q.byUser[user]-s.buried.byUser[user]) {
 		return s.refusal
 	}
 	if a.Told == Never && q.used+size <= withReserve(q.Limit) { // an earlier leader admitted it
+		q.frozen = max(q.frozen, q.used+size) // or it would use up what a freeze leaves for others
 		return nil
 	}
 	return q.CheckMemory(user, size)
@@ -110,8 +112,12 @@ func (q *Quota) CheckMemory(user string, bytes int) *Error {
 	if q.Admits(user, bytes) {
 		return nil
 	}
+	if q.blames(user) {
+		return &Error{Kind: ErrOverloaded.Kind, Detail: fmt.Sprintf(
+			"the server is low on memory, and %q had the most of it; close connections, end waits and leases, or try again later", user)}
+	}
 	return &Error{Kind: ErrOverloaded.Kind, Detail: fmt.Sprintf(
-		"the server is near its memory limit, and the waiters, semaphores and held or just released leases of %q take %d%% of what is in use; release some, or try again later",
+		"the server is near its memory limit, and the waiters, semaphores and held or just released leases of %q take %d%% of what is in use; release some, or try again in a minute",
 		user, 100*int64(q.byUser[user])/int64(max(1, q.used)))}
 }
 

@@ -7,7 +7,12 @@ import "cmp"
 const (
 	reserveDivisor = 8
 	reserveFactor  = 4
-	frozenDivisor  = 16 // see Freeze
+)
+
+// In a frozen Quota the culprit may always fill Limit/floorDivisor, and others get Limit/headroomDivisor more than the culprit.
+const (
+	floorDivisor    = 32
+	headroomDivisor = 16
 )
 
 // Quota counts what each user has of a shared resource. Up to Limit everybody is admitted. Beyond it there is a reserve of an
@@ -17,32 +22,42 @@ type Quota struct {
 	Limit int // 0: none
 	Max   int // ends the reserve early; at least Limit, or 0 for a whole reserve
 
-	frozen int // replaces Limit unless it is 0
-	used   int
-	byUser map[string]int
+	culprit string // see Freeze; "": not frozen
+	frozen  int    // the limit for the culprit
+	used    int
+	byUser  map[string]int
 }
 
-// Freeze lowers the limit to what is in use now, so that only light users get more; false ends that. A sixteenth of Limit is always
-// left. Freezing again changes nothing.
-func (q *Quota) Freeze(frozen bool) {
-	if !frozen {
-		q.frozen = 0
-	} else if q.frozen == 0 {
-		q.frozen = min(q.Limit, max(q.used, q.Limit/frozenDivisor))
+// Freeze stops culprit from raising the total above what it is now, and leaves others a sixteenth of Limit more before their reserve
+// begins. The culprit need not have any of this resource. "" ends the freeze; until then, freezing again changes nothing.
+func (q *Quota) Freeze(culprit string) {
+	if culprit == "" || q.culprit == "" {
+		q.culprit, q.frozen = culprit, max(q.used, q.Limit/floorDivisor)
 	}
 }
 
-func (q *Quota) limit() int { return cmp.Or(q.frozen, q.Limit) }
+func (q *Quota) blames(user string) bool { return q.culprit != "" && user == q.culprit }
 
-// Full reports that the limit is reached, and only the reserve is left.
-func (q *Quota) Full() bool { return q.Limit > 0 && q.used >= q.limit() }
+// limit returns the total up to which user is always admitted; with "", anybody but the culprit.
+func (q *Quota) limit(user string) int {
+	switch q.culprit {
+	case "":
+		return q.Limit
+	case user:
+		return min(q.Limit, q.frozen)
+	}
+	return min(q.Limit, q.frozen+q.Limit/headroomDivisor)
+}
+
+// Full reports that not everybody is admitted any more.
+func (q *Quota) Full() bool { return q.Limit > 0 && q.used >= q.limit(q.culprit) }
 
 // Used returns the sum of all charges.
 func (q *Quota) Used() int { return q.used }
 
 // Ceiling returns where the reserve ends.
 func (q *Quota) Ceiling() int {
-	ceiling := withReserve(q.limit())
+	ceiling := withReserve(q.limit(""))
 	return min(ceiling, cmp.Or(q.Max, ceiling))
 }
 
@@ -50,7 +65,7 @@ func withReserve(limit int) int { return limit + limit/reserveDivisor }
 
 // Admits reports whether user may take n more.
 func (q *Quota) Admits(user string, n int) bool {
-	return q.Limit == 0 || q.used+n <= q.limit() || fitsReserve(q.Ceiling(), q.used+n, q.byUser[user])
+	return q.Limit == 0 || q.used+n <= q.limit(user) || !q.blames(user) && fitsReserve(q.Ceiling(), q.used+n, q.byUser[user])
 }
 
 // fitsReserve reports whether a user who has own may raise the total to used, in a reserve that ends at ceiling.
@@ -102,11 +117,12 @@ type QuotaStatus struct {
 
 // Status takes time in proportion to the number of users.
 func (q *Quota) Status() QuotaStatus {
-	status := QuotaStatus{Limit: q.limit(), Used: q.used}
+	status := QuotaStatus{Used: q.used}
 	for user, n := range q.byUser {
 		if n > status.HeaviestUsed || n == status.HeaviestUsed && user < status.Heaviest {
 			status.Heaviest, status.HeaviestUsed = user, n
 		}
 	}
+	status.Limit = q.limit(status.Heaviest)
 	return status
 }

@@ -33,16 +33,16 @@ func TestAShortReserveTakesNothingFromALoneUser(t *testing.T) {
 	}
 }
 
-func TestAFrozenQuotaAdmitsOnlyLightUsers(t *testing.T) {
-	for had, want := range map[int][2]int{0: {500, 49}, 4000: {0, 400}, 9000: {0, 0}} {
+func TestAFrozenQuotaKeepsItsLastRoomFromTheCulprit(t *testing.T) {
+	for had, want := range map[int][2]int{0: {250, 500}, 4000: {0, 849}, 9000: {0, 0}} {
 		q := Quota{Limit: 8000}
 		q.Charge("heavy", had)
-		q.Freeze(true)
+		q.Freeze("heavy")
 		got := [2]int{fill(&q, "heavy"), fill(&q, "light")}
-		if q.Freeze(true); got != want || q.Admits("light", 1) {
+		if q.Freeze("heavy"); got != want || q.Admits("light", 1) {
 			t.Errorf("frozen at %d: %v more, want %v", had, got, want)
 		}
-		q.Freeze(false)
+		q.Freeze("")
 		if fill(&q, "heavy"); q.Used() < q.Limit {
 			t.Errorf("%d are in use after the end of the freeze", q.Used())
 		}
@@ -55,7 +55,7 @@ func TestReleasedLeasesCountAsMemoryWhileTheyAreRemembered(t *testing.T) {
 	pairs := func(now time.Duration, user string) (n int) {
 		for ; n < 2000; n++ {
 			calls++
-			s.Acquire(now, Acquire{ID: fmt.Sprint(calls), Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 1, Holder: Holder{Principal: user}})
+			s.Acquire(now, Acquire{ID: fmt.Sprint(calls), Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 101, Holder: Holder{Principal: user}})
 			_, err := s.Release(now, Ref{ID: fmt.Sprint(calls)}, 0)
 			if s.Take(); err != nil {
 				break
@@ -66,6 +66,14 @@ func TestReleasedLeasesCountAsMemoryWhileTheyAreRemembered(t *testing.T) {
 	heavy, light, later := pairs(1, "heavy"), pairs(1, "light"), pairs(1+EndedKept, "heavy")
 	if heavy < 900 || heavy > 1000 || light < 50 || later != heavy {
 		t.Error(heavy, light, later)
+	}
+	s.LimitMemory(0)
+	for i := range 100 {
+		s.Acquire(time.Hour, Acquire{ID: fmt.Sprint("held", i), Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 101})
+	}
+	s.RefuseNew(&Error{Kind: "nodes_full"})
+	if n := pairs(time.Hour, "light"); n != 2000 {
+		t.Errorf("full nodes refused a user who holds nothing after %d pairs", n)
 	}
 }
 

@@ -20,6 +20,7 @@ type State struct {
 	format  int
 
 	memory      Quota  // estimated bytes
+	buried      Quota  // the part of memory that is tombstones
 	created     Quota  // semaphores that were created on use
 	refusal     *Error // see RefuseNew
 	refusalSize int    // of memory, when refusal was set

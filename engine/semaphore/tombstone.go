@@ -32,7 +32,7 @@ type tombstone struct {
 type tombstoneBlock struct {
 	key, record string
 	until       time.Duration
-	charges     []Charge // of memory, one for each user
+	charges     []Charge // one for each quota and user
 }
 
 const (
@@ -82,15 +82,17 @@ func (s *State) bury(r *request) {
 	be.PutUint64(ts.open, uint64(s.now))
 	ts.open = be.AppendUint32(be.AppendUint64(be.AppendUint64(ts.open, hashOf(r.id)), key), uint32(r.print))
 	ts.open = append(ts.open, byte(slices.Index(endings, r.how)))
-	ts.blocks[len(ts.blocks)-1].until, ts.dirty = s.now+EndedKept, true
+	block := &ts.blocks[len(ts.blocks)-1]
+	block.until, ts.dirty = s.now+EndedKept, true
 	eachTombstone(ts.open[from:], ts.add)
-	ts.blocks[len(ts.blocks)-1].charge(&s.memory, r.memory.user)
+	block.charge(&s.memory, r.memory.user)
+	block.charge(&s.buried, r.memory.user)
 }
 
 // charge counts a tombstone of a user until the block expires.
 func (b *tombstoneBlock) charge(memory *Quota, user string) {
 	for i := range b.charges {
-		if c := &b.charges[i]; c.user == user {
+		if c := &b.charges[i]; c.quota == memory && c.user == user {
 			c.resize(c.amount + tombstoneBytes)
 			return
 		}
