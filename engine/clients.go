@@ -38,8 +38,9 @@ type clients struct {
 	n          int64               // of the last command
 	calls      map[int64]*call     // that are not answered
 	kept       map[string]*Request // by lease ID: what this replica renews
-	memory     semaphore.Quota     // estimated bytes of the requests, by user
-	pending    semaphore.Quota     // unanswered commands about leases, by lease ID: they need no token
+	renewals   renewals
+	memory     semaphore.Quota // estimated bytes of the requests, by user
+	pending    semaphore.Quota // unanswered commands about leases, by lease ID: they need no token
 }
 
 // call is a command that is not answered yet.
@@ -66,6 +67,7 @@ func (c *clients) open(now func() time.Duration, secret func() string) {
 	c.now, c.secret = now, secret
 	c.connects, c.calls, c.kept = make(chan struct{}), map[int64]*call{}, map[string]*Request{}
 	c.giveUp = time.AfterFunc(leaderlessMax, c.isLeaderless)
+	c.renewals.timer = time.AfterFunc(Never, c.renewDue)
 	c.pinger = time.AfterFunc(pingEvery, c.ping)
 }
 
@@ -85,7 +87,7 @@ func (c *clients) connect(l link, term int64) {
 	}
 	for _, r := range c.kept { // the end of a lease is told once, and may have been missed
 		if r.lease.TTL/3 > checkWithin || r.lease.Revoked {
-			r.renewAfter(rand.N(checkWithin))
+			c.renewals.schedule(r, rand.N(checkWithin))
 		}
 	}
 	close(c.connects)
@@ -135,6 +137,7 @@ func (c *clients) close() {
 	c.closed = true
 	c.giveUp.Stop()
 	c.pinger.Stop()
+	c.renewals.timer.Stop()
 	c.endAll(ErrClosed)
 }
 

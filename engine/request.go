@@ -21,7 +21,8 @@ type Request struct {
 	n         int64              // of the command that is not answered; 0: none was sent
 	lease     *semaphore.Lease   // nil: none yet
 	charge    semaphore.Charge
-	renewal   *time.Timer
+	renewAt   time.Time // zero: it is not in clients.renewals
+	index     int       // there
 	over      bool
 	withdrawn bool
 }
@@ -166,21 +167,8 @@ func (r *Request) revoked(l *semaphore.Lease) {
 func (r *Request) renewLater() {
 	if r.lease.End != Never && !r.lease.Final {
 		ttl, left := r.lease.TTL, r.lease.End-r.clients.clock.latest(r.clients.now()) // the commit has used some of it
-		r.renewAfter(min(ttl/3, max(ttl/10, left-2*ttl/3)))
+		r.clients.renewals.schedule(r, min(ttl/3, max(ttl/10, left-2*ttl/3)))
 	}
-}
-
-func (r *Request) renewAfter(pause time.Duration) {
-	if r.renewal != nil {
-		r.renewal.Stop()
-	}
-	r.renewal = time.AfterFunc(pause, func() {
-		r.clients.mu.Lock()
-		defer r.clients.mu.Unlock()
-		if !r.over {
-			r.n = r.clients.call(command{Renew: &renew{Ref: r.ref()}}, r.renewed)
-		}
-	})
 }
 
 func (r *Request) ref() semaphore.Ref { return semaphore.Ref{ID: r.lease.ID, Attach: r.lease.Attach} }
@@ -230,9 +218,7 @@ func (r *Request) stop() bool {
 	lived := !r.over
 	r.over = true
 	r.charge.Release()
-	if r.renewal != nil {
-		r.renewal.Stop()
-	}
+	r.clients.renewals.cancel(r)
 	if r.lease != nil && r.clients.kept[r.lease.ID] == r {
 		delete(r.clients.kept, r.lease.ID)
 	}

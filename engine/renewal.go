@@ -1,0 +1,82 @@
+package engine
+
+import (
+	"container/heap"
+	"time"
+)
+
+// renewalsAtOnce is how many renewals are sent before others get the lock.
+const renewalsAtOnce = 250
+
+// renewals is a heap of the leases that a replica keeps, by when they are due. A timer for each would start a goroutine for each, and
+// after a failover all are due together. Guarded by clients.mu.
+type renewals struct {
+	heap  []*Request
+	timer *time.Timer // calls clients.renewDue
+	at    time.Time   // when it does; zero: it is not set
+}
+
+func (q *renewals) Len() int { return len(q.heap) }
+
+func (q *renewals) Less(i, j int) bool { return q.heap[i].renewAt.Before(q.heap[j].renewAt) }
+
+func (q *renewals) Swap(i, j int) {
+	q.heap[i], q.heap[j] = q.heap[j], q.heap[i]
+	q.heap[i].index, q.heap[j].index = i, j
+}
+
+func (q *renewals) Push(request any) {
+	r := request.(*Request)
+	r.index, q.heap = len(q.heap), append(q.heap, r)
+}
+
+func (q *renewals) Pop() any {
+	last := len(q.heap) - 1
+	r := q.heap[last]
+	r.renewAt, q.heap[last], q.heap = time.Time{}, nil, q.heap[:last]
+	return r
+}
+
+// schedule replaces the next renewal of r.
+func (q *renewals) schedule(r *Request, pause time.Duration) {
+	q.cancel(r)
+	r.renewAt = time.Now().Add(pause)
+	heap.Push(q, r)
+	q.setTimer()
+}
+
+func (q *renewals) cancel(r *Request) {
+	if !r.renewAt.IsZero() {
+		heap.Remove(q, r.index)
+	}
+}
+
+// setTimer has the timer fire no later than the first renewal is due.
+func (q *renewals) setTimer() {
+	if len(q.heap) > 0 && (q.at.IsZero() || q.heap[0].renewAt.Before(q.at)) {
+		q.at = q.heap[0].renewAt
+		q.timer.Reset(time.Until(q.at))
+	}
+}
+
+// renewDue sends the renewals that are due.
+func (c *clients) renewDue() {
+	for c.renewSome() {
+	}
+}
+
+func (c *clients) renewSome() (more bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	q, now := &c.renewals, time.Now()
+	for range renewalsAtOnce {
+		if q.Len() == 0 || q.heap[0].renewAt.After(now) {
+			q.at = time.Time{}
+			q.setTimer()
+			return false
+		}
+		r := heap.Pop(q).(*Request)
+		r.n = c.call(command{Renew: &renew{Ref: r.ref()}}, r.renewed)
+	}
+	return true
+}
