@@ -46,6 +46,7 @@ type closing struct {
 var (
 	closeRestart         = closing{websocket.CloseServiceRestart, "reconnect and attach your leases, here or at another replica"}
 	closeOverloaded      = closing{websocket.CloseTryAgainLater, "too many connections are open; retry later"}
+	closeNoBuffer        = closing{websocket.CloseTryAgainLater, "too many large messages are under way; retry later"}
 	closeUnauthenticated = closing{4401, "the token is missing, invalid or expired"}
 	closeSilent          = closing{4408, "ping timeout"}
 	closeSlow            = closing{4429, "slow consumer: responses are not read fast enough; retry later"}
@@ -57,6 +58,7 @@ var (
 type channel struct {
 	server    *Server
 	conn      *websocket.Conn
+	tcp       *conn // below it and TLS; nil in tests without one
 	holder    engine.Holder
 	revocable bool                      // the client understands the message revoked
 	who       atomic.Pointer[principal] // replaced when the tokens change
@@ -120,11 +122,11 @@ func (s *Server) openChannel(w http.ResponseWriter, r *http.Request, _ *principa
 		s.channels.work.Done()
 		return err
 	}
-	c := &channel{server: s, conn: socket, holder: s.holder(r, who, "channel"), revocable: understandsRevoke(r)}
+	c := &channel{server: s, conn: socket, tcp: connOf(r), holder: s.holder(r, who, "channel"), revocable: understandsRevoke(r)}
 	c.who.Store(who)
 	c.written.L = &c.mu
 	switch {
-	case !connOf(r).assign(who.Name, false):
+	case !c.tcp.assign(who.Name, false):
 		c.close(closeOverloaded)
 	case refused != nil:
 		c.close(closeUnauthenticated)
@@ -382,6 +384,7 @@ func (c *channel) end(err error) {
 	}
 	c.server.metrics.deprecated.closed(c.bye, err)
 	byServer := c.bye != nil
+	linger := byServer && *c.bye != closeNoBuffer // that would keep the buffers of TLS
 	if !byServer {
 		c.bye, c.byeTaken = &closing{}, true
 	}
@@ -410,7 +413,7 @@ func (c *channel) end(err error) {
 	c.mu.Unlock()
 	if byServer { // read on, or the connection might be reset before the client has read the close frame
 		socket := c.conn.NetConn()
-		if socket.SetReadDeadline(time.Now().Add(lingerTime)) == nil {
+		if linger && socket.SetReadDeadline(time.Now().Add(lingerTime)) == nil {
 			_, _ = io.Copy(io.Discard, socket)
 		}
 		_ = socket.Close() // nothing can be done about it

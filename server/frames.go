@@ -39,9 +39,12 @@ func (h batchHijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 }
 
 // messageBuffer holds the text of one message.
-type messageBuffer struct{ bytes.Buffer }
+type messageBuffer struct {
+	bytes.Buffer
+	start io.LimitedReader // here, it costs no allocation
+}
 
-var messageBuffers = sync.Pool{New: func() any { return &messageBuffer{*bytes.NewBuffer(make([]byte, 0, 2*bytes.MinRead))} }}
+var messageBuffers = sync.Pool{New: func() any { return &messageBuffer{Buffer: *bytes.NewBuffer(make([]byte, 0, 2*bytes.MinRead))} }}
 
 // encode returns a message as JSON, valid until the next use of b. The frequent messages take the faster encoder, which
 // does not know omitzero, and misreads omitempty fields of embedded pointers.
@@ -99,7 +102,7 @@ func (c *channel) receive(r io.Reader, err error) bool {
 	buf := messageBuffers.Get().(*messageBuffer)
 	defer buf.free()
 	if err == nil {
-		_, err = buf.ReadFrom(r) // up to messageMax
+		err = c.readMessage(buf, r)
 	}
 	if err != nil {
 		c.end(err)
@@ -114,6 +117,22 @@ func (c *channel) receive(r io.Reader, err error) bool {
 	c.server.metrics.deprecated.in.Inc()
 	c.handle(buf.Bytes())
 	return true
+}
+
+// readMessage reads up to messageMax bytes. It closes the connection if the user has too many large messages under way.
+func (c *channel) readMessage(buf *messageBuffer, r io.Reader) error {
+	buf.start = io.LimitedReader{R: r, N: bufferUncounted}
+	if n, err := buf.ReadFrom(&buf.start); err != nil || n < bufferUncounted {
+		return err
+	}
+	release, err := c.server.buffers.reserve(c.holder.Principal, messageMax)
+	if err != nil {
+		c.close(closeNoBuffer)
+		return err
+	}
+	defer release()
+	_, err = buf.ReadFrom(r)
+	return err
 }
 
 // send queues a message. It never blocks.
@@ -254,4 +273,15 @@ func (c *channel) closeLocked(why closing) {
 	c.bye = &why
 	c.writeLocked()
 	_ = c.conn.SetReadDeadline(time.Now()) // wakes the reader, if there is one
+}
+
+// dropIfIdle cuts a connection that has no request and no lease. A close frame would take memory, and time to be read.
+func (c *channel) dropIfIdle() bool {
+	c.mu.Lock()
+	idle := len(c.asked)+c.underWay == 0 && c.tcp != nil
+	if idle {
+		c.bye, c.byeTaken = &closeOverloaded, true
+	}
+	c.mu.Unlock()
+	return idle && c.tcp.Close() == nil
 }

@@ -67,9 +67,30 @@ func (s *Server) SetLowMemory(low bool) {
 	s.gate.quota.Freeze(culprit)
 }
 
-// warnOfOverload logs each quota that is nine tenths used, as the alert has it, once a minute. warned has the last times by resource.
+// CloseIdleConnections frees memory: it closes all idle HTTP connections, and the lease channels without requests and leases of
+// the user who has the most connections. Safe for concurrent use.
+func (s *Server) CloseIdleConnections() {
+	s.gate.mu.Lock()
+	user := s.gate.quota.Status().Heaviest
+	s.gate.mu.Unlock()
+	closed, address := 0, ""
+	for _, c := range s.channels.all() {
+		if c.holder.Principal == user && c.dropIfIdle() {
+			closed, address = closed+1, c.holder.Address
+		}
+	}
+	s.http.SetKeepAlivesEnabled(false)
+	s.http.SetKeepAlivesEnabled(true)
+	s.log.Warn("memory is nearly used up: closed idle connections", "user", user, "channels", closed, "one_from", address)
+}
+
+// warnOfOverload logs each quota that is nine tenths used, and full nodes, once a minute. warned has the last times by resource.
 func (s *Server) warnOfOverload(warned map[string]time.Time, now time.Time) {
 	for resource, q := range s.quotas() {
+		if resource == "memory" && s.engine.Full() && now.Sub(warned["nodes"]) >= time.Minute {
+			warned["nodes"] = now
+			s.log.Warn("the nodes are at their maxmemory: the heaviest user gets no new leases", "user", q.Heaviest)
+		}
 		if q.Limit > 0 && q.Used >= q.Limit-q.Limit/10 && now.Sub(warned[resource]) >= time.Minute {
 			warned[resource] = now
 			s.log.Warn("a limit is nearly reached; beyond it the heaviest user is refused first",
@@ -79,7 +100,7 @@ func (s *Server) warnOfOverload(warned map[string]time.Time, now time.Time) {
 }
 
 var (
-	quotaLimit    = desc("quota_limit", "From where on the heaviest users are refused; memory is in estimated bytes.", "resource")
+	quotaLimit    = desc("quota_limit", "From where on the heaviest users are refused; memory and buffers are in estimated bytes.", "resource")
 	quotaUsed     = desc("quota_used", "What all users have of a resource.", "resource")
 	quotaHeaviest = desc("quota_heaviest_user", "What the user has who has the most of a resource, once half of its limit is used.", "resource", "user")
 )
@@ -89,6 +110,7 @@ func (s *Server) quotas() map[string]rules.QuotaStatus {
 	ctx, cancel := context.WithTimeout(s.ctx, 5*time.Second)
 	defer cancel()
 	quotas := s.engine.Quotas(ctx)
+	quotas["buffers"] = s.buffers.status()
 	s.gate.mu.Lock()
 	defer s.gate.mu.Unlock()
 	quotas["connections"] = s.gate.quota.Status()

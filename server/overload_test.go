@@ -112,3 +112,62 @@ func TestConnectionsThatFillTheMemoryDoNotCostAnotherUserItsLeases(t *testing.T)
 	s.answers(429, "POST", db+"/acquire", "", ci)
 	s.answers(200, "POST", db+"/acquire", "", ops)
 }
+
+func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
+	t.Parallel()
+	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = 16 * 16 * messageMax })
+	for range 100 {
+		s.answers(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
+	}
+	await := func(bytes int) {
+		for s.buffers.status().Used != bytes {
+			time.Sleep(time.Millisecond)
+		}
+	}
+	padding := strings.Repeat(" ", 20_000)
+	var stuck []*wire
+	for range 16 {
+		w := s.open(ops)
+		half, _ := w.NextWriter(websocket.TextMessage)
+		_, _ = half.Write([]byte(padding))
+		stuck = append(stuck, w)
+	}
+	await(16 * messageMax)
+	heavy, light := s.open(ops), s.open(ci)
+	for _, w := range []*wire{heavy, light} {
+		w.send(`{"type":"ping","ref":"small"}`)
+		w.expect("pong")
+		_ = w.WriteMessage(websocket.TextMessage, []byte(`{"type":"ping",`+padding+`"ref":"large"}`)) // may be cut short
+	}
+	if light.expect("pong"); heavy.closed() != websocket.CloseTryAgainLater {
+		t.Error("the heavy user's large message was read")
+	}
+	s.answers(429, "GET", "/v1/leases", "", ops)
+	s.answers(429, "POST", db+"/acquire", "{"+padding+"}", ops)
+	s.answers(200, "POST", db+"/acquire", "", ops)
+	for _, w := range stuck {
+		_ = w.Close()
+	}
+	await(0)
+	s.answers(200, "GET", "/v1/leases", "", ops)
+}
+
+func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
+	t.Parallel()
+	s := serve(t, withUsers(t))
+	holder, waiter, idle, other := s.open(ci), s.open(ci), s.open(ci), s.open(ops)
+	const acquire = `{"type":"acquire","ref":"1","semaphore":"db","limit":1,"wait":"1h"}`
+	holder.send(acquire)
+	holder.expect("granted")
+	waiter.send(acquire)
+	waiter.expect("waiting")
+	idle.expect("welcome")
+	s.CloseIdleConnections()
+	if code := idle.closed(); code != websocket.CloseAbnormalClosure {
+		t.Error(code)
+	}
+	for _, w := range []*wire{holder, waiter, other} {
+		w.send(`{"type":"ping","ref":"2"}`)
+		w.expect("pong")
+	}
+}

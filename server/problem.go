@@ -316,6 +316,10 @@ type answer struct {
 	who    *principal // nobody until it is known
 	status int
 	begun  bool
+
+	buffers   *buffers // nil until who is known
+	refusable bool     // the request changes nothing, so it may be refused when its answer is ready
+	onWrite   func()   // called before each write of the body; may be nil
 }
 
 func (a *answer) WriteHeader(status int) {
@@ -326,7 +330,9 @@ func (a *answer) WriteHeader(status int) {
 }
 
 func (a *answer) Write(b []byte) (int, error) {
-	a.begun = true
+	if a.begun = true; a.onWrite != nil {
+		a.onWrite()
+	}
 	return a.ResponseWriter.Write(b)
 }
 
@@ -349,8 +355,15 @@ const (
 	largeAnswerTime = time.Minute
 )
 
-// send writes a whole response. The error is errClientLeft.
+// send writes a whole response. The error is errClientLeft, or that of buffers.reserve.
 func send(w http.ResponseWriter, status int, contentType []string, body []byte) error {
+	if a, ok := w.(*answer); ok && a.refusable && status == http.StatusOK {
+		release, err := a.buffers.reserve(a.who.Name, len(body))
+		if err != nil {
+			return err
+		}
+		defer release()
+	}
 	if len(body) > largeAnswer {
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(largeAnswerTime)) // fails only without a connection
 	}

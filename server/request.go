@@ -61,6 +61,13 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" {
 		return nil, badRequest("Content-Encoding", "send the body uncompressed")
 	}
+	if a, ok := w.(*answer); ok && a.buffers != nil {
+		release, err := a.buffers.reserve(a.who.Name, int(r.ContentLength))
+		if err != nil {
+			return nil, err
+		}
+		defer release()
+	}
 	rc := http.NewResponseController(w)
 	var body bytes.Buffer
 	body.Grow(int(min(max(r.ContentLength, 0), 4<<10)) + bytes.MinRead) // not as much as is announced, which may never come

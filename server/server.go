@@ -94,6 +94,7 @@ type Server struct {
 	id      string        // of this process, for other replicas
 	echo    *echo.Echo
 	http    *http.Server
+	buffers buffers
 	gate    gate
 	origins map[string]bool
 	metrics *metrics
@@ -136,6 +137,7 @@ func New(cfg Config) (*Server, error) {
 		opened: make(chan struct{}), led: make(chan struct{}), draining: make(chan struct{}),
 	}
 	s.channels.unwritten = make(chan *channel)
+	s.buffers.quota.Limit = cfg.MemoryLimit / buffersDivisor
 	s.gate.quota.Limit, s.gate.quota.Max = cfg.MaxConnections, max(cfg.MaxConnections, fileLimit()-filesAside/2)
 	if cfg.TLS != nil {
 		if s.linkTLS, err = newLinkCertificate(); err != nil {
@@ -296,11 +298,12 @@ func (s *Server) routes() {
 		}
 	}
 	leader := s.onLeader
+	listing := (&listings{byUser: map[string]*listingQueue{}}).limit
 
 	handle("GET /healthz", scopeNone, s.healthz)
 	handle("GET /readyz", scopeNone, s.readyz)
 	handle("GET /leader", scopeNone, s.isLeader)
-	handle("GET /metrics", scopeRead, ofAll(s.metrics.serve))
+	handle("GET /metrics", scopeRead, ofAll(listing(s.metrics.serve)))
 	handle("GET /openapi.json", scopeNone, s.showAPI)
 	handle("GET /channel.schema.json", scopeNone, s.showSchema)
 
@@ -314,24 +317,24 @@ func (s *Server) routes() {
 	}
 
 	const semaphore = "/v1/semaphores/:name"
-	handle("GET /v1/semaphores", scopeRead, leader(s.listSemaphores))
+	handle("GET /v1/semaphores", scopeRead, leader(listing(s.listSemaphores)))
 	handle("GET "+semaphore, scopeRead, leader(s.getSemaphore))
 	handle("PUT "+semaphore, scopeOperate, leader(s.putSemaphore))
 	handle("PATCH "+semaphore, scopeOperate, leader(s.patchSemaphore))
 	handle("DELETE "+semaphore, scopeOperate, leader(s.deleteSemaphore))
-	handle("GET "+semaphore+"/leases", scopeRead, leader(s.listLeases))
-	handle("GET /v1/leases", scopeRead, leader(s.listLeases))
+	handle("GET "+semaphore+"/leases", scopeRead, leader(listing(s.listLeases)))
+	handle("GET /v1/leases", scopeRead, leader(listing(s.listLeases)))
 	handle("DELETE "+semaphore+"/leases/:id", scopeOperate, leader(s.breakLease))
 	handle("POST "+semaphore+"/leases/:id/revoke", scopeOperate, leader(s.revokeLease))
-	handle("GET "+semaphore+"/waiters", scopeRead, leader(s.listWaiters))
-	handle("GET "+semaphore+"/history", scopeRead, leader(s.showLeaseHistory))
-	handle("GET /v1/overview", scopeRead, leader(s.showOverview))
-	handle("GET /v1/history", scopeRead, leader(s.showHistory))
+	handle("GET "+semaphore+"/waiters", scopeRead, leader(listing(s.listWaiters)))
+	handle("GET "+semaphore+"/history", scopeRead, leader(listing(s.showLeaseHistory)))
+	handle("GET /v1/overview", scopeRead, leader(listing(s.showOverview)))
+	handle("GET /v1/history", scopeRead, leader(listing(s.showHistory)))
 	handle("GET /v1/events", scopeRead, leader(s.listEvents))
 	handle("POST /v1/tokens", scopeOperate, s.makeToken)
 
 	const template = "/v1/templates/:pattern"
-	handle("GET /v1/templates", scopeRead, leader(s.listTemplates))
+	handle("GET /v1/templates", scopeRead, leader(listing(s.listTemplates)))
 	handle("GET "+template, scopeRead, leader(s.getTemplate))
 	handle("PUT "+template, scopeOperate, leader(s.putTemplate))
 	handle("PATCH "+template, scopeOperate, leader(s.patchTemplate))
@@ -411,7 +414,8 @@ func (s *Server) endpoint(scope string, h handler) echo.HandlerFunc {
 		if err != nil {
 			return err
 		}
-		w.(*answer).who = who
+		a := w.(*answer)
+		a.who, a.buffers, a.refusable = who, &s.buffers, r.Method == http.MethodGet
 		if err := s.admitConnection(w, r, who, scope); err != nil {
 			return err
 		}

@@ -205,7 +205,7 @@ func (s *serving) serve(ctx context.Context, stdout, stderr io.Writer) (err erro
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	var work sync.WaitGroup
 	work.Go(func() { files.follow(ctx, log) })
-	work.Go(func() { memlimit.Watch(ctx, cfg.MemoryLimit, srv.SetLowMemory) })
+	work.Go(func() { memlimit.Watch(ctx, cfg.MemoryLimit, srv.SetLowMemory, srv.CloseIdleConnections) })
 	if s.declare != "" {
 		work.Go(func() { s.declareIt(ctx, srv, l.Addr(), log) })
 	}

@@ -2,6 +2,7 @@ package memlimit
 
 import (
 	"context"
+	"runtime"
 	"runtime/metrics"
 	"time"
 )
@@ -11,24 +12,43 @@ import (
 const (
 	lowPercent      = 70
 	relievedPercent = 60
-	lookEvery       = 50 * time.Millisecond
+	criticalPercent = 80
+
+	collectEvery  = 10 * time.Second // while memory is low: a quiet process would take two minutes to notice the end
+	criticalEvery = 10 * time.Second
+	lookEvery     = 50 * time.Millisecond
 )
 
-// Watch calls tell whenever memory becomes low or stops being so, until ctx ends. limit is in bytes; with 0 it returns at once.
-func Watch(ctx context.Context, limit int, tell func(low bool)) { watch(ctx, limit, inUse, tell) }
+// Watch calls tell whenever memory becomes low or stops being so, and shed every 10 s while 80 % of it are in use, until ctx ends.
+// limit is in bytes; with 0 it returns at once.
+func Watch(ctx context.Context, limit int, tell func(low bool), shed func()) {
+	watch(ctx, limit, inUse, tell, shed)
+}
 
-func watch(ctx context.Context, limit int, used func() int, tell func(low bool)) {
+func watch(ctx context.Context, limit int, used func() int, tell func(low bool), shed func()) {
+	var shedAt time.Time
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
+	collect := time.NewTicker(collectEvery)
+	defer collect.Stop()
 	for low := false; limit > 0; {
 		select {
 		case <-tick.C:
+		case <-collect.C:
+			if low {
+				runtime.GC()
+			}
 		case <-ctx.Done():
 			return
 		}
-		if n := used(); !low && n >= limit/100*lowPercent || low && n < limit/100*relievedPercent {
+		n := used()
+		if !low && n >= limit/100*lowPercent || low && n < limit/100*relievedPercent {
 			low = !low
 			tell(low)
+		}
+		if n >= limit/100*criticalPercent && time.Since(shedAt) >= criticalEvery {
+			shedAt = time.Now()
+			shed()
 		}
 	}
 }
