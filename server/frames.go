@@ -275,10 +275,10 @@ func (c *channel) closeLocked(why closing) {
 	_ = c.conn.SetReadDeadline(time.Now()) // wakes the reader, if there is one
 }
 
-// dropIfIdle cuts a connection that has no request and no lease. A close frame would take memory, and time to be read.
+// dropIfIdle cuts a connection that has no request, lease, watch or unsent message. A close frame would take memory, and time to be read.
 func (c *channel) dropIfIdle() bool {
 	c.mu.Lock()
-	idle := len(c.asked)+c.underWay == 0 && c.tcp != nil
+	idle := len(c.asked)+c.underWay+len(c.watches) == 0 && !c.writing && c.tcp != nil
 	if idle {
 		c.bye, c.byeTaken = &closeOverloaded, true
 	}

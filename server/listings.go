@@ -1,8 +1,11 @@
 package server
 
 import (
+	"bytes"
+	"io"
 	"net/http"
 	"sync"
+	"time"
 )
 
 // listingsMax is how many lists are made for one user at a time. Each takes a turn of the leader's loop, and up to megabytes.
@@ -22,8 +25,16 @@ type listingQueue struct {
 // limit runs h in its user's turn. The turn ends when the response begins, since the client may read it slowly.
 func (l *listings) limit(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request, who *principal) error {
+		body, err := readBody(w, r, bodyMax) // before the turn, since the client may send it slowly
+		if err != nil {
+			return err
+		}
+		r.Body = io.NopCloser(bytes.NewReader(body))
 		q := l.count(who.Name, 1)
-		q.running <- struct{}{}
+		if !q.wait(w, r) {
+			l.count(who.Name, -1)
+			return errClientLeft
+		}
 		endTurn := sync.OnceFunc(func() {
 			<-q.running
 			l.count(who.Name, -1)
@@ -31,6 +42,20 @@ func (l *listings) limit(h handler) handler {
 		defer endTurn()
 		w.(*answer).onWrite = endTurn
 		return h(w, r, who)
+	}
+}
+
+// wait takes a turn, or returns false if the client leaves before it gets one.
+func (q *listingQueue) wait(w http.ResponseWriter, r *http.Request) bool {
+	for {
+		select {
+		case q.running <- struct{}{}:
+			return true
+		case <-time.After(lookEvery):
+			if gone(r, interim(w)) {
+				return false
+			}
+		}
 	}
 }
 

@@ -1,14 +1,18 @@
 package server
 
 import (
+	"context"
+	"errors"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 )
 
-func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowReaders(t *testing.T) {
+func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := listings{byUser: map[string]*listingQueue{}}
 		var started atomic.Int32
@@ -20,11 +24,25 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowReaders(t *testing.T) {
 			<-read
 			return err
 		})
+		get := func(ctx context.Context, user string, body io.Reader) error {
+			return list(&answer{ResponseWriter: httptest.NewRecorder()}, httptest.NewRequestWithContext(ctx, "GET", "/", body), &principal{Name: user})
+		}
+		stalled, _ := io.Pipe()
+		defer func() { _ = stalled.Close() }()
+		for range listingsMax {
+			go func() { _ = get(t.Context(), "ops", stalled) }()
+		}
+		synctest.Wait()
 		for _, user := range []string{"bug", "bug", "bug", "bug", "bug", "ops"} {
-			go func() { _ = list(&answer{ResponseWriter: httptest.NewRecorder()}, nil, &principal{Name: user}) }()
+			go func() { _ = get(t.Context(), user, nil) }()
 		}
 		if synctest.Wait(); started.Load() != listingsMax+1 {
 			t.Errorf("%d are being made", started.Load())
+		}
+		impatient, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if err := get(impatient, "bug", nil); !errors.Is(err, errClientLeft) {
+			t.Error(err)
 		}
 		close(made)
 		if synctest.Wait(); started.Load() != 6 || len(l.byUser) > 0 {

@@ -47,7 +47,7 @@ func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *pr
 }
 
 // SetLowMemory says whether the process is near Config.MemoryLimit. Meanwhile the user who has the most memory, in connections or in
-// the state, gets no more of either, and others get a little. Calls must not overlap.
+// the state, gets no more of either, and others get a little. Each call picks that user anew. Calls must not overlap.
 func (s *Server) SetLowMemory(low bool) {
 	culprit := ""
 	if low {
@@ -67,7 +67,7 @@ func (s *Server) SetLowMemory(low bool) {
 	s.gate.quota.Freeze(culprit)
 }
 
-// CloseIdleConnections frees memory: it closes all idle HTTP connections, and the lease channels without requests and leases of
+// CloseIdleConnections frees memory: it closes all idle HTTP connections, and the lease channels without requests, leases and watches of
 // the user who has the most connections. Safe for concurrent use.
 func (s *Server) CloseIdleConnections() {
 	s.gate.mu.Lock()

@@ -1,6 +1,8 @@
 package server
 
 import (
+	"io"
+	"net"
 	"net/http"
 	"strings"
 	"testing"
@@ -110,7 +112,9 @@ func TestConnectionsThatFillTheMemoryDoNotCostAnotherUserItsLeases(t *testing.T)
 	}
 	s.SetLowMemory(true)
 	s.answers(429, "POST", db+"/acquire", "", ci)
-	s.answers(200, "POST", db+"/acquire", "", ops)
+	for range 100 {
+		s.answers(200, "POST", db+"/acquire", "ttl=1h", ops)
+	}
 }
 
 func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
@@ -120,8 +124,10 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 		s.answers(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
 	await := func(bytes int) {
-		for s.buffers.status().Used != bytes {
-			time.Sleep(time.Millisecond)
+		for began := time.Now(); s.buffers.status().Used != bytes; time.Sleep(time.Millisecond) {
+			if time.Since(began) > time.Minute {
+				t.Fatalf("%+v, want %d in use", s.buffers.status(), bytes)
+			}
 		}
 	}
 	padding := strings.Repeat(" ", 20_000)
@@ -134,6 +140,8 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	}
 	await(16 * messageMax)
 	heavy, light := s.open(ops), s.open(ci)
+	heavy.send(`{"type":"acquire","ref":"1","semaphore":"db","ttl":"1h"}`)
+	held := heavy.expect("granted")["lease"].(string)
 	for _, w := range []*wire{heavy, light} {
 		w.send(`{"type":"ping","ref":"small"}`)
 		w.expect("pong")
@@ -142,6 +150,7 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	if light.expect("pong"); heavy.closed() != websocket.CloseTryAgainLater {
 		t.Error("the heavy user's large message was read")
 	}
+	s.answers(200, "POST", db+"/renew", "lease="+held)
 	s.answers(429, "GET", "/v1/leases", "", ops)
 	s.answers(429, "POST", db+"/acquire", "{"+padding+"}", ops)
 	s.answers(200, "POST", db+"/acquire", "", ops)
@@ -150,6 +159,13 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	}
 	await(0)
 	s.answers(200, "GET", "/v1/leases", "", ops)
+	chunked, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = chunked.Close() }()
+	_, _ = io.WriteString(chunked, "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nffff\r\n"+padding)
+	await(bodyMax)
 }
 
 func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
@@ -162,6 +178,13 @@ func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
 	waiter.send(acquire)
 	waiter.expect("waiting")
 	idle.expect("welcome")
+	for _, c := range s.channels.all() { // until the welcome's writer has ended
+		c.mu.Lock()
+		for c.writing {
+			c.written.Wait()
+		}
+		c.mu.Unlock()
+	}
 	s.CloseIdleConnections()
 	if code := idle.closed(); code != websocket.CloseAbnormalClosure {
 		t.Error(code)

@@ -61,17 +61,21 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" {
 		return nil, badRequest("Content-Encoding", "send the body uncompressed")
 	}
-	if a, ok := w.(*answer); ok && a.buffers != nil {
-		release, err := a.buffers.reserve(a.who.Name, int(r.ContentLength))
-		if err != nil {
-			return nil, err
-		}
-		defer release()
-	}
 	rc := http.NewResponseController(w)
 	var body bytes.Buffer
 	body.Grow(int(min(max(r.ContentLength, 0), 4<<10)) + bytes.MinRead) // not as much as is announced, which may never come
-	_, err := io.Copy(&body, io.LimitReader(patientReader{r.Body, rc}, most+1))
+	rest := io.LimitReader(patientReader{r.Body, rc}, most+1)
+	n, err := body.ReadFrom(io.LimitReader(rest, bufferUncounted))
+	if err == nil && n == bufferUncounted {
+		if a, ok := w.(*answer); ok && a.buffers != nil {
+			release, err := a.buffers.reserve(a.who.Name, int(most)) // a chunked body does not tell its length
+			if err != nil {
+				return nil, err
+			}
+			defer release()
+		}
+		_, err = body.ReadFrom(rest)
+	}
 	switch {
 	case err != nil:
 		return nil, badRequest("", "incomplete request body")

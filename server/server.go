@@ -303,7 +303,7 @@ func (s *Server) routes() {
 	handle("GET /healthz", scopeNone, s.healthz)
 	handle("GET /readyz", scopeNone, s.readyz)
 	handle("GET /leader", scopeNone, s.isLeader)
-	handle("GET /metrics", scopeRead, ofAll(listing(s.metrics.serve)))
+	handle("GET /metrics", scopeRead, ofAll(s.metrics.serve))
 	handle("GET /openapi.json", scopeNone, s.showAPI)
 	handle("GET /channel.schema.json", scopeNone, s.showSchema)
 
@@ -415,7 +415,7 @@ func (s *Server) endpoint(scope string, h handler) echo.HandlerFunc {
 			return err
 		}
 		a := w.(*answer)
-		a.who, a.buffers, a.refusable = who, &s.buffers, r.Method == http.MethodGet
+		a.who, a.buffers, a.refusable = who, &s.buffers, r.Method == http.MethodGet && scope != scopeNone
 		if err := s.admitConnection(w, r, who, scope); err != nil {
 			return err
 		}

@@ -29,11 +29,12 @@ type Quota struct {
 }
 
 // Freeze stops culprit from raising the total above what it is now, and leaves others a sixteenth of Limit more before their reserve
-// begins. The culprit need not have any of this resource. "" ends the freeze; until then, freezing again changes nothing.
+// begins. The culprit need not have any of this resource. "" ends the freeze; until then, freezing again changes only the culprit.
 func (q *Quota) Freeze(culprit string) {
-	if culprit == "" || q.culprit == "" {
-		q.culprit, q.frozen = culprit, max(q.used, q.Limit/floorDivisor)
+	if q.culprit == "" {
+		q.frozen = max(q.used, q.Limit/floorDivisor)
 	}
+	q.culprit = culprit
 }
 
 func (q *Quota) blames(user string) bool { return q.culprit != "" && user == q.culprit }

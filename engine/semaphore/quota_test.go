@@ -42,6 +42,9 @@ func TestAFrozenQuotaKeepsItsLastRoomFromTheCulprit(t *testing.T) {
 		if q.Freeze("heavy"); got != want || q.Admits("light", 1) {
 			t.Errorf("frozen at %d: %v more, want %v", had, got, want)
 		}
+		if q.Freeze("light"); q.blames("heavy") {
+			t.Error("the first culprit is still blamed")
+		}
 		q.Freeze("")
 		if fill(&q, "heavy"); q.Used() < q.Limit {
 			t.Errorf("%d are in use after the end of the freeze", q.Used())

@@ -15,12 +15,12 @@ const (
 	criticalPercent = 80
 
 	collectEvery  = 10 * time.Second // while memory is low: a quiet process would take two minutes to notice the end
-	criticalEvery = 10 * time.Second
+	criticalEvery = 3 * time.Second
 	lookEvery     = 50 * time.Millisecond
 )
 
-// Watch calls tell whenever memory becomes low or stops being so, and shed every 10 s while 80 % of it are in use, until ctx ends.
-// limit is in bytes; with 0 it returns at once.
+// Watch calls tell whenever memory becomes low or stops being so, and every 10 s in between. It calls shed every 3 s while 80 % are
+// in use. It returns when ctx ends. limit is in bytes; with 0 it returns at once.
 func Watch(ctx context.Context, limit int, tell func(low bool), shed func()) {
 	watch(ctx, limit, inUse, tell, shed)
 }
@@ -37,6 +37,9 @@ func watch(ctx context.Context, limit int, used func() int, tell func(low bool),
 		case <-collect.C:
 			if low {
 				runtime.GC()
+			}
+			if low && used() >= limit/100*relievedPercent {
+				tell(true)
 			}
 		case <-ctx.Done():
 			return
