@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	json "github.com/go-json-experiment/json/v1" // encoding/json, but twice as fast at decoding
+	json "github.com/go-json-experiment/json/v1" // behaves as encoding/json, on the decoder of version 2
 
 	"github.com/permitd/permitd/engine/semaphore"
 )

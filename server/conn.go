@@ -113,6 +113,12 @@ func (c *conn) assign(user string, force bool) bool {
 	return true
 }
 
+func (g *gate) status() rules.QuotaStatus {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.quota.Status()
+}
+
 // remove stops counting c. mu is held.
 func (g *gate) remove(c *conn) {
 	c.charge.Release()

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"time"
@@ -60,9 +59,6 @@ func (n *slotName) UnmarshalJSON(text []byte) error {
 type costs map[string]int64
 
 func (c *costs) UnmarshalJSON(text []byte) error {
-	if !bytes.Contains(text, []byte("null")) && json.Unmarshal(text, (*map[string]int64)(c)) == nil {
-		return nil // the usual case needs no second map
-	}
 	var amounts map[string]*int64
 	valid := json.Unmarshal(text, &amounts) == nil
 	*c = make(costs, len(amounts))

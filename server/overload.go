@@ -70,9 +70,7 @@ func (s *Server) SetLowMemory(low bool) {
 // CloseIdleConnections frees memory: it closes all idle HTTP connections, and the lease channels without requests, leases and watches of
 // the user who has the most connections. Safe for concurrent use.
 func (s *Server) CloseIdleConnections() {
-	s.gate.mu.Lock()
-	user := s.gate.quota.Status().Heaviest
-	s.gate.mu.Unlock()
+	user := s.gate.status().Heaviest
 	closed, address := 0, ""
 	for _, c := range s.channels.all() {
 		if c.holder.Principal == user && c.dropIfIdle() {
@@ -86,11 +84,12 @@ func (s *Server) CloseIdleConnections() {
 
 // warnOfOverload logs each quota that is nine tenths used, and full nodes, once a minute. warned has the last times by resource.
 func (s *Server) warnOfOverload(warned map[string]time.Time, now time.Time) {
-	for resource, q := range s.quotas() {
-		if resource == "memory" && s.engine.Full() && now.Sub(warned["nodes"]) >= time.Minute {
-			warned["nodes"] = now
-			s.log.Warn("the nodes are at their maxmemory: the heaviest user gets no new leases", "user", q.Heaviest)
-		}
+	quotas := s.quotas()
+	if s.engine.Full() && now.Sub(warned["nodes"]) >= time.Minute {
+		warned["nodes"] = now
+		s.log.Warn("the nodes are at their maxmemory: the heaviest user gets no new leases", "user", quotas["memory"].Heaviest)
+	}
+	for resource, q := range quotas {
 		if q.Limit > 0 && q.Used >= q.Limit-q.Limit/10 && now.Sub(warned[resource]) >= time.Minute {
 			warned[resource] = now
 			s.log.Warn("a limit is nearly reached; beyond it the heaviest user is refused first",
@@ -111,9 +110,7 @@ func (s *Server) quotas() map[string]rules.QuotaStatus {
 	defer cancel()
 	quotas := s.engine.Quotas(ctx)
 	quotas["buffers"] = s.buffers.status()
-	s.gate.mu.Lock()
-	defer s.gate.mu.Unlock()
-	quotas["connections"] = s.gate.quota.Status()
+	quotas["connections"] = s.gate.status()
 	return quotas
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"hash/fnv"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -36,13 +37,13 @@ func (a *Acquire) fingerprint(weighed bool) uint64 {
 	b = appendNonzero(b, `,"limit":`, int64(a.Limit))
 	if len(a.Attributes) > 0 {
 		b = append(b, `,"attributes":{`...)
-		for _, name := range sortedKeys(a.Attributes, make([]string, 0, 8)) {
+		for _, name := range slices.Sorted(maps.Keys(a.Attributes)) {
 			b = append(appendQuoted(append(appendQuoted(b, name), ':'), a.Attributes[name]), ',')
 		}
 		b[len(b)-1] = '}'
 	}
 	if !weighed && len(a.Cost) > 0 {
-		for _, name := range sortedKeys(a.Cost, make([]string, 0, 8)) {
+		for _, name := range slices.Sorted(maps.Keys(a.Cost)) {
 			b = strconv.AppendInt(appendQuoted(b, name), a.Cost[name], 10)
 		}
 	}
@@ -54,15 +55,6 @@ func (a *Acquire) fingerprint(weighed bool) uint64 {
 // repeats reports whether a has the parameters of r. It compares the half of the fingerprints that tombstones keep.
 func (a *Acquire) repeats(r *request) bool {
 	return uint32(a.fingerprint(r.print&1 == 1)) == uint32(r.print)
-}
-
-// sortedKeys fills an empty slice, which unlike that of slices.Sorted can stay on the stack.
-func sortedKeys[V any](m map[string]V, keys []string) []string {
-	for key := range m {
-		keys = append(keys, key)
-	}
-	slices.Sort(keys)
-	return keys
 }
 
 func appendNonzero(b []byte, field string, n int64) []byte {

@@ -116,7 +116,7 @@ func (s *State) Load(now time.Duration, term int64, records map[string]string) e
 		}
 		return err
 	})
-	slices.SortFunc(leases, entry.compare) // the trees fill several times faster in order
+	slices.SortFunc(leases, entry.compare) // the trees fill faster in order
 	for _, e := range leases {
 		s.restorePermits(e.r)
 	}
