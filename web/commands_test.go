@@ -43,7 +43,8 @@ import (
 //	```sh unchecked     is not run, since it needs what tests do not have
 //	<!-- test: SCRIPT -->  does what the text asks of the reader, such as waiting or pressing Ctrl-C
 //
-// A command that serves goes on in the background, and replaces the permitd that the page had.
+// A command that serves goes on in the background, and replaces the permitd that the page had. The files in testdata/transcripts are
+// followed in the same way. They have the cases that are too rare for the manual.
 func TestEveryCommandInTheDocumentationWorks(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "bash")
@@ -52,7 +53,11 @@ func TestEveryCommandInTheDocumentationWorks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, file := range append(files, "../README.md") {
+	transcripts, err := filepath.Glob("testdata/transcripts/*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, file := range slices.Concat(files, transcripts, []string{"../README.md"}) {
 		if installsSomething(file) {
 			continue // it has its own test
 		}

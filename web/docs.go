@@ -23,21 +23,12 @@ var contents = []struct {
 	title string
 	names []string
 }{
-	{"Start", []string{"index", "limits", "install", "tutorial"}},
-	{"Concepts", []string{"leases", "queue", "semaphores", "rates", "tenants", "policies", "guarantees", "how-it-works"}},
-	{"Guides", []string{
-		"recipes", "cron", "ci-locks", "gpus", "readers-writer", "workers", "one-leader", "editor-lock", "api-keys", "openai", "model-apis",
-		"interactive-first", "changing-limits", "policy-writing", "policy-testing",
-	}},
+	{"Start", []string{"index", "tutorial", "limits"}},
+	{"Concepts", []string{"leases", "queue", "semaphores", "rates", "tenants", "policies", "guarantees"}},
+	{"Guides", []string{"scripts", "programs", "model-apis", "proxy", "limits-in-git", "policy-writing"}},
 	{"Languages", []string{"clients", "python", "javascript", "go", "java"}},
-	{"Operating", []string{
-		"troubleshooting", "operating", "kubernetes", "security", "console", "limits-in-git", "redis", "redis-sentinel", "redis-failures", "redis-maintenance",
-		"backups", "monitoring", "alerts", "history", "overload", "upgrading", "upgrading-older", "sizing", "performance", "benchmarks",
-	}},
-	{"Reference", []string{
-		"commands", "run", "configuration", "definitions", "api", "api-retries", "api-admin", "explorer", "channel", "writing-a-client", "proxy",
-		"middleware", "policy-abi", "hard-limits", "glossary",
-	}},
+	{"Operating", []string{"troubleshooting", "operating", "security", "redis", "redis-failures", "backups", "monitoring", "performance", "upgrading"}},
+	{"Reference", []string{"commands", "definitions", "api", "explorer", "channel", "glossary"}},
 }
 
 // handleDocs adds the pages and the text that their search reads. They are rendered for the first reader, so that a server starts sooner.
