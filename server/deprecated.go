@@ -2,7 +2,7 @@ package server
 
 // This file has the fields and routes that only programs written for release 0.1 use. Each struct is embedded
 // in the message that it extends. The OpenAPI generator marks a field whose comment starts with "deprecated:", and
-// web/docs/upgrading-older.md lists what could not be kept.
+// deploy/upgrade/README.md lists what could not be kept.
 
 import (
 	"cmp"
@@ -31,18 +31,18 @@ import (
 // Requests
 
 type deprecatedAcquire struct {
-	Create *creation `json:"create,omitempty"` // deprecated: use limit, or declare the semaphore. Also the limit alone
-	Ticket string    `json:"ticket,omitempty"` // deprecated: use place
+	Create *creation `json:"create,omitempty"` // Deprecated. Use `limit`, or declare the semaphore. It has the definition, or just the limit, with which to create the semaphore.
+	Ticket string    `json:"ticket,omitempty"` // Deprecated. Use `place`.
 }
 
 // creation defines a semaphore that a request creates.
 type creation struct {
-	Limit      amount   `json:"limit" swaggertype:"integer"`
-	TTL        lifetime `json:"ttl,omitempty" swaggertype:"string"`
-	TTLMax     lifetime `json:"ttl_max,omitempty" swaggertype:"string"`
-	MinHold    duration `json:"min_hold,omitempty" swaggertype:"string"`
-	HoldMax    duration `json:"hold_max,omitempty" swaggertype:"string"`
-	MaxWaiters amount   `json:"max_waiters,omitempty" swaggertype:"integer"`
+	Limit      amount   `json:"limit" swaggertype:"integer"` // The number of permits.
+	TTL        lifetime `json:"ttl,omitempty" swaggertype:"string"` // How long a lease lasts without a renewal, if the request names no TTL.
+	TTLMax     lifetime `json:"ttl_max,omitempty" swaggertype:"string"` // The longest TTL that a request may ask for.
+	MinHold    duration `json:"min_hold,omitempty" swaggertype:"string"` // The shortest time between two grants of the same permit.
+	HoldMax    duration `json:"hold_max,omitempty" swaggertype:"string"` // A lease older than this is no longer renewed.
+	MaxWaiters amount   `json:"max_waiters,omitempty" swaggertype:"integer"` // When this many requests wait, further requests are refused at once.
 }
 
 // UnmarshalJSONFrom also accepts the limit alone.
@@ -119,11 +119,11 @@ func (q *deprecatedAcquire) deprecatedErrors(tell func(engine.Event)) func(engin
 }
 
 type deprecatedDefinition struct {
-	PriorityStep lifetime `json:"priority_step,omitempty" swaggertype:"string"` // deprecated: the head start of one priority, if it is not 10 s
+	PriorityStep lifetime `json:"priority_step,omitempty" swaggertype:"string"` // Deprecated. It is the head start in the queue that one point of priority gives, if that is not 10 s.
 }
 
 type deprecatedBinding struct {
-	Mode string `json:"mode,omitempty" enums:"enforce,shadow"` // deprecated: use the definition's policy or shadow
+	Mode string `json:"mode,omitempty" enums:"enforce,shadow"` // Deprecated. Put the binding into the definition's `policy` or `shadow` instead.
 }
 
 // UnmarshalJSONFrom also accepts the name of the policy alone.
@@ -171,16 +171,16 @@ func (d *definition) applyDeprecated() error {
 
 // deprecatedPermits is empty for a lease of several semaphores.
 type deprecatedPermits struct {
-	Semaphore string            `json:"semaphore,omitempty"`             // deprecated: use permits
-	Requested int               `json:"requested,omitempty"`             // deprecated: use permits
-	Weight    int               `json:"weight,omitempty"`                // deprecated: use permits
-	Slots     string            `json:"slots,omitempty" example:"0-3,7"` // deprecated: use permits
-	Policy    *deprecatedPolicy `json:"policy,omitempty"`                // deprecated: the policy that weighed the request
+	Semaphore string            `json:"semaphore,omitempty"` // Deprecated. Use `permits`.
+	Requested int               `json:"requested,omitempty"` // Deprecated. Use `permits`.
+	Weight    int               `json:"weight,omitempty"` // Deprecated. Use `permits`.
+	Slots     string            `json:"slots,omitempty" example:"0-3,7"` // Deprecated. Use `permits`.
+	Policy    *deprecatedPolicy `json:"policy,omitempty"` // Deprecated. It names the policy that decided on the request.
 }
 
 type deprecatedPolicy struct {
-	Name       string `json:"name"`
-	Generation int64  `json:"generation,omitempty"` // its rev at that time
+	Name       string `json:"name"` // The policy's name.
+	Generation int64  `json:"generation,omitempty"` // The policy's revision at the time of the decision.
 }
 
 func deprecatedPermitsOf(l *rules.Lease) (d deprecatedPermits) {
@@ -202,8 +202,8 @@ func deprecatedPermitsOf(l *rules.Lease) (d deprecatedPermits) {
 
 type deprecatedLease struct {
 	deprecatedPermits
-	Replayed bool `json:"replayed" validate:"optional"` // deprecated: the lease was granted before this request
-	Attached bool `json:"attached,omitempty"`           // deprecated: a connection has taken the lease over
+	Replayed bool `json:"replayed" validate:"optional"` // Deprecated. It is true if the lease had been granted before this request.
+	Attached bool `json:"attached,omitempty"` // Deprecated. It is true if a connection has taken the lease over.
 }
 
 func deprecatedLeaseOf(l *engine.Lease) deprecatedLease {
@@ -211,13 +211,13 @@ func deprecatedLeaseOf(l *engine.Lease) deprecatedLease {
 }
 
 type deprecatedReleased struct {
-	CoolingMS int64 `json:"cooling_ms" validate:"optional"` // deprecated: what is left of min_hold
+	CoolingMS int64 `json:"cooling_ms" validate:"optional"` // Deprecated. It has the milliseconds that are left of the semaphore's `min_hold`.
 }
 
 type deprecatedLeaseInfo struct {
 	deprecatedPermits
-	State       string `json:"state,omitempty" enums:"held,cooling,broken"` // deprecated: use cooling
-	ExpiresInMS *int64 `json:"expires_in_ms,omitempty"`                     // deprecated: use ends_in_ms
+	State       string `json:"state,omitempty" enums:"held,cooling,broken"` // Deprecated. Use `cooling`.
+	ExpiresInMS *int64 `json:"expires_in_ms,omitempty"` // Deprecated. Use `ends_in_ms`.
 }
 
 func (l leaseInfo) withDeprecated(from *engine.LeaseInfo) leaseInfo {
@@ -243,12 +243,12 @@ func (l leaseInfo) asBroken() leaseInfo {
 
 type deprecatedProblem struct {
 	Type        string `json:"type,omitempty" swaggerignore:"true"` // over REST; in a message, the message's type hides it
-	Ticket      string `json:"ticket,omitempty"`                    // deprecated: use place
-	PlaceKeptMS int64  `json:"place_kept_ms,omitempty"`             // deprecated: how long a key keeps the place
-	Requested   int    `json:"requested,omitempty"`                 // deprecated: of weight_exceeds_limit
-	Weight      int    `json:"weight,omitempty"`                    // deprecated: of weight_exceeds_limit
+	Ticket      string `json:"ticket,omitempty"` // Deprecated. Use `place`.
+	PlaceKeptMS int64  `json:"place_kept_ms,omitempty"` // Deprecated. It says for how many milliseconds a key keeps your place in the queue.
+	Requested   int    `json:"requested,omitempty"` // Deprecated. With `weight_exceeds_limit`, it is how many permits you asked for.
+	Weight      int    `json:"weight,omitempty"` // Deprecated. With `weight_exceeds_limit`, it is how many permits the request would take.
 
-	UsedBy   []string `json:"used_by,omitempty"` // deprecated: of policy_in_use; read the policy
+	UsedBy   []string `json:"used_by,omitempty"` // Deprecated. With `policy_in_use`, it lists the semaphores that use the policy. Read the policy instead.
 	exceeded int      // the limit of weight_exceeds_limit
 }
 
@@ -306,8 +306,8 @@ func (p problem) withDeprecated(h http.Header) *problem {
 // The lease channel
 
 type deprecatedWelcome struct {
-	Replica string           `json:"replica,omitempty"` // deprecated: differs for each start of a server
-	Limits  map[string]int64 `json:"limits,omitempty"`  // deprecated: the manual has the limits of a connection
+	Replica string           `json:"replica,omitempty"` // Deprecated. It is an id that differs for each start of a server.
+	Limits  map[string]int64 `json:"limits,omitempty"` // Deprecated. The manual has the limits of a connection.
 }
 
 var deprecatedLimits = map[string]int64{
@@ -319,13 +319,13 @@ func (s *Server) deprecatedWelcome() deprecatedWelcome {
 }
 
 type deprecatedRenewed struct {
-	Leases []deprecatedRenewal `json:"leases,omitempty"` // deprecated: use id and validity_ms
-	Reason string              `json:"reason,omitempty"` // deprecated: of expiring, always hold_max
+	Leases []deprecatedRenewal `json:"leases,omitempty"` // Deprecated. Use `id` and `validity_ms`.
+	Reason string              `json:"reason,omitempty"` // Deprecated. In the message `expiring`, it is always `hold_max`.
 }
 
 type deprecatedRenewal struct {
-	ID         string `json:"id"`
-	ValidityMS int64  `json:"validity_ms"`
+	ID         string `json:"id"` // The lease's id.
+	ValidityMS int64  `json:"validity_ms"` // For how many milliseconds the lease is valid.
 }
 
 func (m renewedMessage) withDeprecated() renewedMessage {
@@ -338,11 +338,11 @@ func (m renewedMessage) withDeprecated() renewedMessage {
 }
 
 type deprecatedLost struct {
-	Semaphore string `json:"semaphore,omitempty"` // deprecated: the grant with this id names it
+	Semaphore string `json:"semaphore,omitempty"` // Deprecated. The grant with this id names the semaphore.
 }
 
 type deprecatedCancelled struct {
-	Was string `json:"was,omitempty" enums:"waiting,granted,unknown"` // deprecated: nothing is held in any case
+	Was string `json:"was,omitempty" enums:"waiting,granted,unknown"` // Deprecated. Whatever the request's state was, it holds nothing now.
 }
 
 // deprecatedCancelledOf describes a request, which may be nil. channel.mu is held.
@@ -373,8 +373,8 @@ func (c *channel) semaphoreOfOld(lease string) string {
 }
 
 type deprecatedState struct {
-	Seq   int64 `json:"seq,omitempty"`                      // deprecated: counts the messages of a watch
-	Items []any `json:"items,omitzero" validate:"optional"` // deprecated: use the list of each kind. Not sent to a client that offers permitd.revoke
+	Seq   int64 `json:"seq,omitempty"` // Deprecated. It counts the messages of a watch.
+	Items []any `json:"items,omitzero" validate:"optional"` // Deprecated. Use the list for each kind of item. A client that offers `permitd.revoke` does not get this field.
 }
 
 // withDeprecated repeats the items in the old layout. That doubles the message, so clients that are known to be newer are spared.
@@ -424,14 +424,14 @@ func (m stateMessage) withDeprecated(w *watch) stateMessage {
 // Semaphores, policies and nodes
 
 type deprecatedStatus struct {
-	NextExpiryMS int64 `json:"next_expiry_ms,omitempty"` // deprecated: use next_end_ms
-	GrantingInMS int64 `json:"granting_in_ms,omitempty"` // deprecated: use resting_ms
+	NextExpiryMS int64 `json:"next_expiry_ms,omitempty"` // Deprecated. Use `next_end_ms`.
+	GrantingInMS int64 `json:"granting_in_ms,omitempty"` // Deprecated. Use `resting_ms`.
 }
 
 type deprecatedWaiter struct {
-	Weight    int   `json:"weight,omitempty"`               // deprecated: use permits
-	WaitingMS int64 `json:"waiting_ms" validate:"optional"` // deprecated: use waited_ms
-	Present   bool  `json:"present" validate:"optional"`    // deprecated: use away
+	Weight    int   `json:"weight,omitempty"` // Deprecated. Use `permits`.
+	WaitingMS int64 `json:"waiting_ms" validate:"optional"` // Deprecated. Use `waited_ms`.
+	Present   bool  `json:"present" validate:"optional"` // Deprecated. Use `away`.
 }
 
 func deprecatedWaiterOf(w *engine.WaiterInfo) deprecatedWaiter {
@@ -499,12 +499,12 @@ func (s *Server) withDeprecatedAnswer(name, version string, a policies.Answer) a
 }
 
 type deprecatedNode struct {
-	Node    string `json:"node,omitempty"`            // deprecated: use name
-	Index   int    `json:"index" validate:"optional"` // deprecated: use name
-	Warning string `json:"warning,omitempty"`         // deprecated: use reason
+	Node    string `json:"node,omitempty"` // Deprecated. Use `name`.
+	Index   int    `json:"index" validate:"optional"` // Deprecated. Use `name`.
+	Warning string `json:"warning,omitempty"` // Deprecated. Use `reason`.
 
-	ClockOffsetMS int64     `json:"clock_offset_ms" validate:"optional"`      // deprecated: from the median of the nodes; leases do not depend on it
-	GrantingAt    time.Time `json:"granting_at,omitzero" validate:"optional"` // deprecated: use resting_ms
+	ClockOffsetMS int64     `json:"clock_offset_ms" validate:"optional"` // Deprecated. It says how far the node's clock is from the median of all nodes. Leases do not depend on it.
+	GrantingAt    time.Time `json:"granting_at,omitzero" validate:"optional"` // Deprecated. Use `resting_ms`.
 }
 
 func (n nodes) withDeprecated() nodes {
@@ -521,9 +521,9 @@ func (n nodes) withDeprecated() nodes {
 }
 
 type deprecatedHealth struct {
-	Nodes  int `json:"nodes,omitempty"`  // deprecated: use /v1/nodes
-	Voting int `json:"voting,omitempty"` // deprecated: use /v1/nodes
-	Quorum int `json:"quorum,omitempty"` // deprecated: use /v1/nodes
+	Nodes  int `json:"nodes,omitempty"` // Deprecated. Use `/v1/nodes`.
+	Voting int `json:"voting,omitempty"` // Deprecated. Use `/v1/nodes`.
+	Quorum int `json:"quorum,omitempty"` // Deprecated. Use `/v1/nodes`.
 }
 
 func (s *Server) deprecatedHealth(status string) (d deprecatedHealth) {
@@ -541,7 +541,7 @@ func (s *Server) deprecatedHealth(status string) (d deprecatedHealth) {
 }
 
 type deprecatedRecover struct {
-	DryRun bool `json:"dry_run,omitempty"` // deprecated: only check the request, and answer with gives_up
+	DryRun bool `json:"dry_run,omitempty"` // Deprecated. If true, the request is only checked, and the answer has the field `gives_up`.
 }
 
 // resolveIndexes replaces the indexes among the names of nodes.

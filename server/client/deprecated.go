@@ -1,6 +1,6 @@
 package client
 
-// This file has the names of release 0.1 that no later release has given another meaning. web/docs/upgrading-older.md lists the others.
+// This file has the names of release 0.1 that no later release has given another meaning. deploy/upgrade/README.md lists the others.
 
 import (
 	"cmp"

@@ -1,7 +1,7 @@
 package command
 
 // This file has the flags and commands that only scripts written for release 0.1 use. The help hides them, and
-// web/docs/upgrading-older.md lists them.
+// deploy/upgrade/README.md lists them.
 
 import (
 	"errors"
