@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"html"
 	"html/template"
+	"maps"
 	"net/http"
 	"regexp"
 	"slices"
@@ -14,11 +15,12 @@ import (
 	"github.com/yuin/goldmark"
 	"github.com/yuin/goldmark/ast"
 	"github.com/yuin/goldmark/extension"
+	tables "github.com/yuin/goldmark/extension/ast"
 	"github.com/yuin/goldmark/parser"
 	"github.com/yuin/goldmark/text"
 )
 
-// contents lists the files in docs/ as the navigation shows them. People link to pages, so a released name must stay.
+// contents lists the files in docs/ as the navigation shows them. People link to pages, so a released name that goes is added to moved.
 var contents = []struct {
 	title string
 	names []string
@@ -29,6 +31,22 @@ var contents = []struct {
 	{"Languages", []string{"clients", "python", "javascript", "go", "java"}},
 	{"Operating", []string{"troubleshooting", "operating", "security", "redis", "redis-failures", "backups", "monitoring", "performance", "upgrading"}},
 	{"Reference", []string{"commands", "definitions", "api", "explorer", "channel", "glossary"}},
+}
+
+// moved has the pages of earlier releases, and the places that took them in.
+var moved = map[string]string{
+	"install": "./#installing", "api-admin": "api#administration", "api-retries": "api#idempotency-keys",
+	"writing-a-client": "channel#writing-a-client", "run": "commands#run", "hard-limits": "definitions#hard-limits",
+	"how-it-works": "guarantees#how-it-works", "recipes": "limits#guides", "changing-limits": "limits-in-git#trying-a-limit-on-real-traffic",
+	"openai": "model-apis#staying-under-a-providers-rate-limits", "alerts": "monitoring#alerts", "history": "monitoring#history",
+	"configuration": "operating#configuring-the-server", "console": "operating#the-console", "kubernetes": "operating#kubernetes",
+	"benchmarks": "performance#how-the-benchmarks-were-run", "overload": "performance#overload", "sizing": "performance#memory",
+	"policy-abi": "policy-writing#the-policy-abi", "policy-testing": "policy-writing#changing-a-policy-safely",
+	"api-keys": "programs#a-rate-limit-for-each-api-key", "editor-lock": "programs#an-editor-lock-in-a-web-page",
+	"one-leader": "programs#leader-election", "workers": "programs#celery-workers", "middleware": "proxy#go-middleware",
+	"redis-sentinel": "redis#sentinel-and-cluster-mode", "redis-maintenance": "redis-failures", "ci-locks": "scripts#a-deploy-lock-in-ci",
+	"cron": "scripts#a-cron-job-on-ten-machines", "gpus": "scripts#give-each-job-its-own-gpus",
+	"readers-writer": "scripts#readers-and-one-writer", "interactive-first": "tenants#interactive-work-first", "upgrading-older": "upgrading",
 }
 
 // handleDocs adds the pages and the text that their search reads. They are rendered for the first reader, so that a server starts sooner.
@@ -47,10 +65,18 @@ func handleDocs(mux *http.ServeMux) {
 		}
 	}
 	handle("search.json", func() http.Handler { return file(".json", searchText(), "") })
-	mux.HandleFunc("GET /docs", func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Location", "docs/") // relative; http.Redirect would make it absolute
+	mux.Handle("GET /docs", redirect("docs/"))
+	for name, place := range moved { // a fragment would replace the heading that the old link names, so docs/search.js gets both and chooses
+		mux.Handle("GET /docs/"+name, redirect(strings.Replace(place, "#", "?section=", 1)))
+	}
+}
+
+// redirect leaves its address relative, which [http.RedirectHandler] would make absolute.
+func redirect(to string) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Location", to)
 		w.WriteHeader(http.StatusFound)
-	})
+	}
 }
 
 // page is a page of the documentation. The exported fields are for the template.
@@ -61,6 +87,8 @@ type page struct {
 	Body     template.HTML
 	Part     string  // the title of the part that has this page
 	Parts    []*part // all of them
+
+	Previous, Next *page
 
 	html []byte
 }
@@ -76,12 +104,17 @@ type part struct {
 var manual = sync.OnceValue(func() map[string]*page {
 	pages := map[string]*page{}
 	var parts []*part
+	var previous *page
 	for _, c := range contents {
 		group := &part{Title: c.title}
 		for _, name := range c.names {
-			pages[name] = parse(name)
-			pages[name].Part = c.title
-			group.Pages = append(group.Pages, pages[name])
+			p := parse(name)
+			p.Part = c.title
+			if previous != nil {
+				p.Previous, previous.Next = previous, p
+			}
+			pages[name], previous = p, p
+			group.Pages = append(group.Pages, p)
 		}
 		parts = append(parts, group)
 	}
@@ -103,10 +136,12 @@ type passage struct {
 	Page    string `json:"page"`
 	Heading string `json:"heading"`
 	Text    string `json:"text"`
+	Cited   string `json:"cited"` // the words with which other pages link to it
 }
 
 var (
 	heading = regexp.MustCompile(`<h\d id="([^"]*)">(.*?)</h\d>`)
+	link    = regexp.MustCompile(`(?s)<a href="([^"]*)">(.*?)</a>`)
 	tag     = regexp.MustCompile(`<[^>]*>`)
 )
 
@@ -115,14 +150,24 @@ func searchText() []byte {
 	plain := func(markup string) string {
 		return strings.Join(strings.Fields(html.UnescapeString(tag.ReplaceAllString(markup, ""))), " ")
 	}
-	var passages []passage
-	for _, p := range manual() {
-		texts := heading.Split(string(p.Body), -1)[1:]
-		for i, h := range heading.FindAllStringSubmatch(string(p.Body), -1) {
-			passages = append(passages, passage{p.Path + "#" + h[1], p.Title, plain(h[2]), plain(texts[i])})
+	pages := slices.SortedFunc(maps.Values(manual()), func(a, b *page) int { return strings.Compare(a.Path, b.Path) }) // every server has the same ETag
+	cited := map[string]string{}
+	for _, p := range pages {
+		for _, a := range link.FindAllStringSubmatch(string(p.Body), -1) {
+			cited[a[1]] += a[2] + " "
 		}
 	}
-	slices.SortFunc(passages, func(a, b passage) int { return strings.Compare(a.Link, b.Link) }) // every server has the same ETag
+	var passages []passage
+	for _, p := range pages {
+		texts := heading.Split(string(p.Body), -1)[1:]
+		for i, h := range heading.FindAllStringSubmatch(string(p.Body), -1) {
+			id := p.Path + "#" + h[1]
+			if i == 0 {
+				cited[id] += cited[p.Path]
+			}
+			passages = append(passages, passage{id, p.Title, plain(h[2]), plain(texts[i]), plain(cited[id])})
+		}
+	}
 	encoded, err := json.Marshal(passages)
 	if err != nil {
 		panic(err)
@@ -133,26 +178,40 @@ func searchText() []byte {
 // forEverybody lets keys scroll code and tables that are too wide, and has no headers that say nothing.
 var forEverybody = strings.NewReplacer("<pre>", `<pre tabindex="0">`, "<table>", `<table tabindex="0">`, "<th></th>", "<td></td>")
 
+var (
+	inlineMarkup = regexp.MustCompile("`" + `|\[(.*?)\][(\[].*?[)\]]`) // a backtick, or a link with its text
+	transcript   = regexp.MustCompile(`(?s)<code class="language-console">.*?</code>`)
+	prompted     = regexp.MustCompile(`(?m)(^|>)\$ ((?:.*\\\n)*.*)`) // a command, with its continuation lines
+)
+
+// markCommands sets the commands of a transcript apart from their output. The style sheet draws the prompt, so that nobody copies it.
+func markCommands(markup string) string { return prompted.ReplaceAllString(markup, "$1<kbd>$2</kbd>") }
+
 func parse(name string) *page {
 	source := read("docs/" + name + ".md")
 	p := &page{Path: pathOf(name + ".md")}
 	markdown := goldmark.New(goldmark.WithExtensions(extension.Table), goldmark.WithParserOptions(parser.WithAutoHeadingID()))
 	document := markdown.Parser().Parse(text.NewReader(source))
+	titleOf := func(n ast.Node) string { return inlineMarkup.ReplaceAllString(string(n.Lines().Value(source)), "$1") }
 	_ = ast.Walk(document, func(n ast.Node, entering bool) (ast.WalkStatus, error) { // fails only if this function does
+		if !entering {
+			return ast.WalkContinue, nil
+		}
 		switch n := n.(type) {
 		case *ast.Link:
-			if entering {
-				n.Destination = []byte(pathOf(string(n.Destination)))
-			}
+			n.Destination = []byte(pathOf(string(n.Destination)))
 		case *ast.Heading:
 			id, _ := n.AttributeString("id")
-			title := string(n.Lines().Value(source))
-			switch {
-			case !entering:
-			case n.Level == 1:
-				p.Title = strings.ReplaceAll(title, "`", "")
-			case n.Level == 2:
-				p.Sections = append(p.Sections, section{string(id.([]byte)), strings.ReplaceAll(title, "`", "")})
+			switch n.Level {
+			case 1:
+				p.Title = titleOf(n)
+			case 2:
+				p.Sections = append(p.Sections, section{string(id.([]byte)), titleOf(n)})
+			}
+		case *tables.TableRow: // a phone shows the cells below each other, so each needs its header
+			header := n.Parent().FirstChild().FirstChild()
+			for cell := n.FirstChild(); cell != nil; cell, header = cell.NextSibling(), header.NextSibling() {
+				cell.SetAttributeString("data-header", titleOf(header))
 			}
 		}
 		return ast.WalkContinue, nil
@@ -161,7 +220,7 @@ func parse(name string) *page {
 	if err := markdown.Renderer().Render(&body, source, document); err != nil {
 		panic(err)
 	}
-	p.Body = template.HTML(forEverybody.Replace(body.String()))
+	p.Body = template.HTML(forEverybody.Replace(transcript.ReplaceAllStringFunc(body.String(), markCommands)))
 	return p
 }
 

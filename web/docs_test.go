@@ -1,8 +1,12 @@
 package web
 
 import (
+	"encoding/json"
+	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/chromedp/chromedp"
 )
 
 func TestTheDocumentationLooksLikeTheConsole(t *testing.T) {
@@ -11,10 +15,18 @@ func TestTheDocumentationLooksLikeTheConsole(t *testing.T) {
 	v := opens(t, s.url+"/docs/")
 	v.sees("Documentation", "Start", "Concepts", "Guides", "Languages", "Operating", "Reference")
 	v.pictures("docs")
-	v.clicksOn("details:last-of-type summary")
-	v.clicksOn(`nav a[href="configuration"]`)
+	const commandAndOutput = `[document.querySelector("kbd"), document.querySelector("kbd").parentNode].map(e => getComputedStyle(e))`
+	v.until(`(([command, output]) => command.color !== output.color && command.fontWeight !== output.fontWeight)(` + commandAndOutput + `)`)
+	copied := v.says(`getSelection().selectAllChildren(document.querySelector("kbd").parentNode), getSelection().toString()`)
+	if !strings.HasPrefix(copied, "permitd ") || strings.Contains(copied, "\n$ ") {
+		t.Errorf("a copy has prompts:\n%s", copied)
+	}
+	v.clicks("Next: Tutorial")
+	v.sees("Previous: What permitd is")
+	v.clicksOn("#menu details:last-of-type summary")
+	v.clicksOn(`nav a[href="commands"]`)
 	v.sees("PERMITD_LISTEN")
-	v.pictures("docs-configuration")
+	v.pictures("docs-commands")
 	const broken = `[...document.querySelectorAll("td code")].filter(c => !c.innerText.includes(" ") && c.offsetHeight > 30).map(c => c.innerText).join()`
 	if names := v.says(broken); names != "" {
 		t.Errorf("a table breaks the names %s", names)
@@ -22,6 +34,63 @@ func TestTheDocumentationLooksLikeTheConsole(t *testing.T) {
 	v.clicks("Console")
 	v.sees("There is no semaphore yet")
 	v.pictures("empty")
+}
+
+func TestAPhoneShowsTheTextFirstAndEveryTableWhole(t *testing.T) {
+	t.Parallel()
+	v := opens(t, serve(t).url+"/docs/")
+	v.does(size(375))
+	if top := v.number(`document.querySelector("article").offsetTop`); top > 160 {
+		t.Errorf("the text begins at %v px", top)
+	}
+	v.clicksOn("#menu > summary")
+	v.clicks("Which limit do you need?")
+	v.until(`location.pathname === "/docs/limits" && document.querySelector(".turn")`)
+	if label := v.says(`getComputedStyle(document.querySelector("tbody td:nth-child(4)"), "::before").content`); !strings.HasPrefix(label, `"etcd's mutex`) {
+		t.Errorf("the cell about etcd has the label %s", label)
+	}
+	// Each page's text is put into this page, which is much faster than loading them all.
+	const tooWide = `(article => {
+		article.innerHTML = %s
+		const cut = [document.documentElement, ...article.querySelectorAll("table")].filter(e => e.scrollWidth > Math.min(e.clientWidth, 375))
+		return cut.map(e => e.innerText.slice(0, 100)).join("\n\n")
+	})(document.querySelector("article"))`
+	for name, p := range manual() {
+		body, err := json.Marshal(p.Body)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if text := v.says(fmt.Sprintf(tooWide, body)); text != "" {
+			t.Errorf("%s: this is wider than the screen:\n%s", name, text)
+		}
+	}
+}
+
+func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
+	t.Parallel()
+	v := opens(t, serve(t).url+"/docs/")
+	for query, want := range map[string]string{
+		"websocket":              "channel#websocket-lease-channel",
+		"mutex":                  "limits#a-distributed-lock-or-mutex",
+		"429":                    "troubleshooting#callers-get-429-too-many-requests",
+		"connection refused":     "troubleshooting#connection-refused-or-no-answer",
+		"high availability":      "operating#high-availability",
+		"fairness":               "limits#fairness-between-customers",
+		"priorities":             "queue#priority", // another ending
+		"restore":                "backups#restoring",
+		"how do I renew a lease": "leases#renewing-a-lease-yourself", // a question
+		"failover":               "guarantees#failover",              // of several such headings, the one that other pages link to
+		"rate limit":             "rates#rates-and-quotas",
+		"kuberntes":              "operating#kubernetes",  // a typo
+		"fencin":                 "leases#fencing-tokens", // half typed
+	} {
+		const paste = `void Object.assign(document.querySelector("[name=search]"), {value: %q}).dispatchEvent(new Event("input"))`
+		v.does(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(paste, query)))
+		v.sees("Results for “" + query + "”")
+		if got := v.says(`document.querySelector("#found a").getAttribute("href")`); got != want {
+			t.Errorf("%q finds %s first, want %s", query, got, want)
+		}
+	}
 }
 
 func TestTheSearchFindsASettingAndSaysWhenNothingMatches(t *testing.T) {
@@ -41,8 +110,19 @@ func TestTheSearchFindsASettingAndSaysWhenNothingMatches(t *testing.T) {
 
 func TestALinkToAHeadingThatMovedLeadsToItsNewPage(t *testing.T) {
 	t.Parallel()
-	v := opens(t, serve(t).url+"/docs/#glossary")
-	v.until(`location.href.endsWith("/docs/glossary#glossary")`)
+	docs := serve(t).url + "/docs/"
+	v := opens(t, docs)
+	for old, want := range map[string]string{
+		"cron":                             "/docs/scripts#a-cron-job-on-ten-machines",
+		"cron#rerunning-a-job-that-failed": "/docs/scripts#rerunning-a-job-that-failed",
+		"gpus#what-a-failure-does":         "/docs/scripts#give-each-job-its-own-gpus", // the heading is gone
+		"workers#failing-open":             "/docs/clients#failing-open",               // it went elsewhere than its page
+		"operating#backup":                 "/docs/backups#backup",                     // its page stayed
+		"install":                          "/docs/#installing",
+	} {
+		v.does(chromedp.Evaluate[chromedp.Void](fmt.Sprintf("void location.assign(%q)", docs+old)))
+		v.until(fmt.Sprintf(`location.pathname + location.hash === %q && document.querySelector(":target").getBoundingClientRect().top < 400`, want))
+	}
 }
 
 // A request to another host would break the page's policy, which the browser's console reports.

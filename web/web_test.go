@@ -5,47 +5,44 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
 
-func TestEveryFlagOfServeIsInTheDocumentation(t *testing.T) {
-	t.Parallel()
-	page, err := os.ReadFile("docs/configuration.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	help, err := exec.Command(build(t)+"/permitd", "serve", "--help").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	flags := regexp.MustCompile(`(?m)^ +(--[a-z-]+) .*\(\$([A-Z_]+)\)(?: \(default "?(.*?)"?\))?$`).FindAllStringSubmatch(string(help), -1)
-	for _, f := range flags {
-		row := "| `" + f[1] + "` | `" + f[2] + "` | "
-		if f[3] != "" {
-			row += "`" + f[3] + "` "
-		}
-		if !strings.Contains(string(page), row+"| ") {
-			t.Errorf("configuration.md has no row %s", row)
-		}
-	}
-	if rows := strings.Count(string(page), "| `--"); len(flags) == 0 || rows != len(flags) {
-		t.Errorf("configuration.md has %d flags, permitd serve has %d", rows, len(flags))
-	}
-}
+// releasedNames are the pages and files below /docs/ that people may have linked to.
+const releasedNames = `style.css search.js search.json explorer.js
+	alerts api api-admin api-keys api-retries backups benchmarks changing-limits channel ci-locks clients commands configuration
+	console cron definitions editor-lock explorer glossary go gpus guarantees hard-limits history how-it-works install
+	interactive-first java javascript kubernetes leases limits limits-in-git middleware model-apis monitoring one-leader openai
+	operating overload performance policies policy-abi policy-testing policy-writing proxy python queue rates readers-writer recipes
+	redis redis-failures redis-maintenance redis-sentinel run security semaphores sizing tenants troubleshooting tutorial upgrading
+	upgrading-older workers writing-a-client`
 
-func TestEveryReleasedAddressOfTheManualAnswers(t *testing.T) {
+func TestEveryReleasedAddressOfTheManualEndsAtAPageAndItsSection(t *testing.T) {
 	t.Parallel()
-	handler := Handler()
-	for name := range strings.SplitSeq(" commands clients java api channel proxy limits recipes policies configuration operating history redis "+
-		"overload upgrading performance how-it-works style.css", " ") {
-		w := httptest.NewRecorder()
-		if handler.ServeHTTP(w, httptest.NewRequest("GET", "/docs/"+name, nil)); w.Code != http.StatusOK {
-			t.Errorf("/docs/%s: %d", name, w.Code)
+	server := httptest.NewServer(http.StripPrefix("/below", Handler()))
+	defer server.Close()
+	addresses := []string{"/docs", "/docs/"}
+	for name := range strings.FieldsSeq(releasedNames) {
+		addresses = append(addresses, "/docs/"+name)
+	}
+	for _, address := range addresses {
+		answer, err := http.Get(server.URL + "/below" + address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		html, err := io.ReadAll(answer.Body)
+		_ = answer.Body.Close()
+		at := answer.Request.URL // after redirects
+		if err != nil || answer.StatusCode != http.StatusOK {
+			t.Errorf("%s leads to %s: %s %v", address, at, answer.Status, err)
+		}
+		if id := at.Query().Get("section"); id != "" && !strings.Contains(string(html), ` id="`+id+`"`) {
+			t.Errorf("%s leads to %s, which has no such section", address, at)
 		}
 	}
 }
@@ -56,14 +53,13 @@ func TestEveryPageIsListedAndEveryLinkLeadsSomewhere(t *testing.T) {
 	if err != nil || len(files) != len(manual()) {
 		t.Errorf("%d files, %d pages: %v", len(files), len(manual()), err)
 	}
-	anchors := map[string]bool{}
-	for _, p := range manual() {
-		for _, id := range regexp.MustCompile(` id="([^"]+)"`).FindAllStringSubmatch(string(p.html), -1) {
-			anchors[p.Path+"#"+id[1]] = true
+	for _, dirs := range []string{"../", "../*/", "../*/*/", "../*/*/*/"} {
+		for _, name := range []string{"README.md", "RATIONALE.md"} {
+			found, _ := filepath.Glob(dirs + name) // the pattern is valid
+			files = append(files, found...)
 		}
 	}
-	for _, file := range append(files, "../README.md", "../CHANGELOG.md", "../CONTRIBUTING.md", "../deploy/README.md", "../deploy/clients/README.md",
-		"../deploy/clients/python/README.md", "../deploy/clients/java/README.md", "static/README.md") {
+	for _, file := range append(files, "../CHANGELOG.md", "../CONTRIBUTING.md") {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
@@ -77,10 +73,65 @@ func TestEveryPageIsListedAndEveryLinkLeadsSomewhere(t *testing.T) {
 			if to == "" {
 				path = file
 			}
-			if _, err := os.Stat(path); err != nil || section != "" && !anchors[pathOf(filepath.Base(path))+"#"+section] {
+			if _, err := os.Stat(path); err != nil || section != "" && !hasAnchor(t, path, section) {
 				t.Errorf("%s: %s leads nowhere", file, link[1])
 			}
 		}
+	}
+}
+
+var (
+	fencedCode      = regexp.MustCompile("(?ms)^```.*?^```")
+	markdownHeading = regexp.MustCompile(`(?m)^#+ (.*)`)
+	punctuation     = regexp.MustCompile(`[^\pL\pN_ -]`)
+)
+
+// hasAnchor looks into a page of the manual as permitd serves it, and into any other file as GitHub shows it.
+func hasAnchor(t *testing.T, file, anchor string) bool {
+	t.Helper()
+	if p := manual()[strings.TrimSuffix(filepath.Base(file), ".md")]; p != nil {
+		return strings.Contains(string(p.Body), ` id="`+anchor+`"`)
+	}
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	headings := markdownHeading.FindAllStringSubmatch(fencedCode.ReplaceAllString(string(text), ""), -1)
+	return slices.ContainsFunc(headings, func(h []string) bool {
+		return strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-") == anchor
+	})
+}
+
+func TestTheNextLinksLeadThroughAllPagesAndThePreviousLinksBack(t *testing.T) {
+	t.Parallel()
+	var pages []*page
+	for _, part := range contents {
+		for _, name := range part.names {
+			pages = append(pages, manual()[name])
+		}
+	}
+	for i, p := range pages {
+		var got, want []string
+		if i > 0 {
+			want = append(want, "prev", pages[i-1].Path)
+		}
+		if i < len(pages)-1 {
+			want = append(want, "next", pages[i+1].Path)
+		}
+		for _, link := range regexp.MustCompile(`<a rel="(\w+)" href="(.*?)"`).FindAllStringSubmatch(string(p.html), -1) {
+			got = append(got, link[1:]...)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%s links to %v, want %v", p.Path, got, want)
+		}
+	}
+}
+
+func TestACommandIsMarkedWithItsContinuationLinesAndWithoutItsPrompt(t *testing.T) {
+	t.Parallel()
+	got := markCommands("<code>$ a \\\n  $1 &gt;$ x\ncosts $ 5 \\\n$ b\n</code>")
+	if want := "<code><kbd>a \\\n  $1 &gt;$ x</kbd>\ncosts $ 5 \\\n<kbd>b</kbd>\n</code>"; got != want {
+		t.Errorf("%q, want %q", got, want)
 	}
 }
 

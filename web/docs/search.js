@@ -3,24 +3,30 @@
 /** @typedef {{id: string, page: string, heading: string, text: string}} Passage The text below a heading. Its id is a link. */
 
 const resultsMax = 20
+const fillers = /\b(a|an|the|i|my|is|are|do|does|can|how|what|to|of|in|on|for|with) (?=\S)/gi // they say nothing about a question's topic
 const input = /** @type {HTMLInputElement} */ (document.querySelector("[name=search]"))
 const [found, title, list, article] = /** @type {HTMLElement[]} */ (["#found", "#found h1", "#found ol", "article"].map(s => document.querySelector(s)))
 
 /** @returns {Promise<Passage[]>} */
 const fetchPassages = async () => (await fetch("search.json")).json()
 
+/** @type {(word: string) => string} Cuts off an English ending, so that "fairness" finds "fair" and "policies" finds "policy". */
+const stem = word => word.toLowerCase().replace(/(?<=\p{L}{3})(ness|ing|ies|ed|es|e|y|(?<!s)s)$/u, "")
+
 /** @returns {Promise<(query: string) => (Passage & {terms: string[]})[]>} a function that finds passages, the best first */
 async function loadSearch() {
 	const library = "../vendor/minisearch.js" // in a variable, so that the type checker leaves the library alone
 	const {default: MiniSearch} = await import(library)
 	const index = new MiniSearch({
-		fields: ["heading", "page", "text"],
+		fields: ["heading", "page", "text", "cited"],
 		storeFields: ["heading", "page", "text"],
 		tokenize: (/** @type {string} */ text) => text.split(/[^\p{L}\p{N}_]+/u), // min_hold is one word
+		processTerm: (/** @type {string} */ word) => [stem(word), word.toLowerCase()], // the whole word is for a query that is half typed
 	})
 	index.addAll(await fetchPassages())
-	return query => {
-		const options = {prefix: true, boost: {heading: 4, page: 2}}
+	return typed => {
+		const query = typed.replace(fillers, "")
+		const options = {prefix: true, processTerm: stem, boost: {heading: 4, page: 2, cited: 2}}
 		const withAllWords = index.search(query, {...options, combineWith: "AND"})
 		return withAllWords.length ? withAllWords : index.search(query, {...options, fuzzy: 0.2})
 	}
@@ -53,11 +59,14 @@ async function showResults() {
 	}
 }
 
-// A link from an older release may name a heading that has moved to another page.
+// A link from an older release may name a heading that has moved to another page, or is gone. If the link's whole page is gone, the server
+// has redirected it, and named the section that took the page in.
 async function followMovedHeading() {
-	if (!location.hash || document.getElementById(decodeURIComponent(location.hash.slice(1)))) return
-	const moved = (await fetchPassages()).filter(passage => passage.id.endsWith(location.hash))
+	if (document.getElementById(decodeURIComponent(location.hash.slice(1)))) return
+	const section = new URLSearchParams(location.search).get("section")
+	const moved = location.hash ? (await fetchPassages()).filter(passage => passage.id.endsWith(location.hash)) : []
 	if (moved.length === 1) location.replace(moved[0].id)
+	else if (section) location.replace(`#${section}`)
 }
 
 input.addEventListener("input", showResults)
