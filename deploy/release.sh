@@ -1,6 +1,6 @@
 #!/bin/sh
-# Puts a release into dist/: an archive for each system, the source with the Dockerfile, the wheel, the npm tarball, the jar, an SBOM and
-# checksums. The version is that of the tag. Needs Go, Python with pip, npm, Java 17 and Maven.
+# Puts a release into dist/: an archive for each system, the source with the Dockerfile, the wheel, the npm tarball, the jar and its sources,
+# an SBOM and checksums. The version is that of the tag. Needs Go, Python with pip, npm, Java 17 and Maven.
 #
 # release.sh --host DIR VERSION is the quick form for tests: for this system only, from Go's usual build cache, and without an SBOM.
 set -eu
@@ -32,6 +32,8 @@ fi
 python3 -m pip wheel -q --no-deps --wheel-dir "$dist" "$python"
 (cd "$dist" && npm pack --loglevel=error "$js" >/dev/null)
 mvn -B -q -f "$java" -Dmaven.test.skip package
+# Users install permitd-*.jar, which must match only one file.
+mv "$java"/target/permitd-*-sources.jar "$dist/permitd_${version}_java_sources.jar"
 cp "$java"/target/permitd-*.jar "$dist"
 
 for system in $systems; do

@@ -11,10 +11,25 @@ import (
 	"github.com/permitd/permitd/deploy/testenv"
 )
 
-const installPage = "docs/install.md"
+const installPage = "docs/index.md"
 
-// languagePages install a library each. Those that have a release file come with the script that uninstalls the library again.
-var languagePages = []struct{ file, emptyProject, uninstall string }{
+// languagePage installs a library. Its scripts have one command on each line.
+type languagePage struct {
+	file         string
+	emptyProject string // makes the project in which the page is followed
+	more         string // a transcript that is followed after the page, in the same project
+	uninstall    string // removes the library, if it has a release file
+	checkRelease string // runs when the release file is installed
+}
+
+var languagePages = []languagePage{
+	{
+		file:         "docs/java.md",
+		emptyProject: `mkdir -p src/test/java && cp "$SRC/web/testdata/projects/Instances.java" src/test/java`,
+		more:         "testdata/projects/java.md",
+		uninstall:    "sed -i.bak -E '/io.github.permitd/s/<version>[^<]+/<version>0.0.1/' pom.xml", // Maven's local repository keeps both jars
+		checkRelease: `cmp "$DIST"/permitd_0.0.1_java_sources.jar "${installed%/*/*}"/0.0.1/permitd-0.0.1-sources.jar`,
+	},
 	{file: "docs/go.md", emptyProject: "go mod init example/export"},
 	{
 		file:         "docs/python.md",
@@ -26,24 +41,15 @@ var languagePages = []struct{ file, emptyProject, uninstall string }{
 		emptyProject: "echo {} >package.json",
 		uninstall:    "rm -r node_modules package-lock.json && echo {} >package.json",
 	},
-	{
-		file:      "docs/java.md",
-		uninstall: "sed -i.bak -E '/io.github.permitd/s/<version>[^<]+/<version>0.0.1/' pom.xml", // Maven's local repository keeps both jars
-	},
 }
 
 // installsSomething reports whether the test in this file follows the page.
 func installsSomething(file string) bool {
-	for _, page := range languagePages {
-		if page.file == file {
-			return true
-		}
-	}
-	return file == installPage
+	return file == installPage || slices.ContainsFunc(languagePages, func(page languagePage) bool { return page.file == file })
 }
 
-// The program is installed from the checkout, and each language's page is followed in an empty project of its own. Then all is uninstalled
-// and installed again from release files, and the test that each page shows runs once more.
+// The program is installed twice, from the checkout and from release files. Each language's page is followed in an empty project of its own,
+// with the program from the checkout. Then the project changes to the released program and library, and the page's test runs once more.
 func TestTheProgramAndEachClientInstallAsTheManualSays(t *testing.T) {
 	t.Parallel()
 	const venv = "../deploy/clients/.venv/bin/"
@@ -55,56 +61,55 @@ func TestTheProgramAndEachClientInstallAsTheManualSays(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	bin, dist := t.TempDir(), filepath.Join(t.TempDir(), "dist")
+	checkoutBin, releaseBin, dist := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "dist")
 	pinned := filepath.Join(root, ".ci/requirements.txt") // also for what the pages install
-	newProject := func() *reader {
-		r := newReader(t, bin)
-		r.env = append(r.env, "SRC="+root, "BIN="+bin, "DIST="+dist, "GOWORK=off", "PYTHONPATH=", "PIP_COMPILE=false",
+	newProject := func(t *testing.T) *reader {
+		r := newReader(t, checkoutBin)
+		r.env = append(r.env, "SRC="+root, "BIN="+releaseBin, "DIST="+dist, "GOWORK=off", "PYTHONPATH=", "PIP_COMPILE=false",
 			"JAVA_TOOL_OPTIONS=-XX:TieredStopAtLevel=1 -XX:+UseSerialGC", "npm_config_audit=false", "npm_config_update_notifier=false",
 			"PIP_CONSTRAINT="+pinned, "PIP_BUILD_CONSTRAINT="+pinned)
 		r.openShell()
 		return r
 	}
-	machine := newProject()
-	installProgram := func(heading string) {
-		blocks, _ := splitSection(t, installPage, heading)
-		for _, b := range blocks {
-			machine.script(strings.ReplaceAll(b.text, "linux_amd64", runtime.GOOS+"_"+runtime.GOARCH))
-		}
-	}
-	const release = "Installing from release files"
+	const useRelease = `PATH=$BIN:$PATH && permitd version | grep -F 0.0.1`
 
+	machine := newProject(t)
 	machine.script(`"$SRC/deploy/release.sh" --host "$DIST" v0.0.1
-		(cd "$DIST" && sha256sum -c checksums.txt && test "$(grep -c 'permitd-0.0.1[-.]' checksums.txt)" = 3)`)
-	installProgram("From a checkout")
-	_, others := splitSection(t, installPage, "From a checkout", "From release files")
-	machine.followAll(installPage, others)
-	projects := map[string]*reader{}
-	for _, page := range languagePages {
-		r := newProject()
-		projects[page.file] = r
-		r.script(page.emptyProject)
-		blocks := blocksOf(readPage(t, page.file))
-		if page.uninstall != "" {
-			_, blocks = splitSection(t, page.file, release)
-		}
-		r.followAll(page.file, blocks)
+		(cd "$DIST" && sha256sum -c checksums.txt && test "$(grep -cE 'permitd-0.0.1[-.]|_java_sources.jar' checksums.txt)" = 4)`)
+	install, introduction := splitSection(t, installPage, "From a checkout", "From release files")
+	for _, b := range install {
+		machine.script(strings.ReplaceAll(b.text, "linux_amd64", runtime.GOOS+"_"+runtime.GOARCH))
 	}
-
-	machine.script(`rm "$BIN/permitd"`)
-	installProgram("From release files")
-	machine.script("permitd version | grep -F 0.0.1")
-	machine.script("grep -q wazero permitd_0.0.1_*/THIRD_PARTY_NOTICES.txt")
+	machine.script(`"$GOBIN/permitd" version
+		grep -q wazero permitd_0.0.1_*/THIRD_PARTY_NOTICES.txt
+		` + useRelease)
+	machine.serve(releaseBin + "/permitd serve")
 	machine.try(0, "permitd run exports --limit 1 -- true")
+
+	t.Run(filepath.Base(installPage), func(t *testing.T) {
+		t.Parallel()
+		newProject(t).followAll(installPage, introduction)
+	})
 	for _, page := range languagePages {
-		if page.uninstall == "" {
-			continue
-		}
-		r := projects[page.file]
-		r.script(page.uninstall)
-		install, _ := splitSection(t, page.file, release)
-		tests, _ := splitSection(t, page.file, "Testing")
-		r.followAll(page.file, append(install, slices.DeleteFunc(tests, func(b block) bool { return b.language != "console" })...))
+		t.Run(filepath.Base(page.file), func(t *testing.T) {
+			t.Parallel()
+			r := newProject(t)
+			r.script(page.emptyProject)
+			if page.uninstall == "" {
+				r.followFile(page.file)
+				return
+			}
+			install, others := splitSection(t, page.file, "Installing from release files")
+			r.followAll(page.file, others)
+			if page.more != "" {
+				r.followAll(page.more, blocksOf(readPage(t, page.more)))
+			}
+
+			r.script(page.uninstall + "\n" + useRelease)
+			tests, _ := splitSection(t, page.file, "Testing")
+			r.followAll(page.file, append(install, slices.DeleteFunc(tests, func(b block) bool { return b.language != "console" })...))
+			r.script(page.checkRelease)
+		})
 	}
 }
 

@@ -195,7 +195,7 @@ class _BaseClient:
         weakref.finalize(self, _retire, self._channels).atexit = False
 
     def __getstate__(self) -> dict[str, Any]:
-        """A copy has the servers and the token, but no connection or lease."""
+        """A copy has the servers and the token, but no connection or lease. A client that was given ssl cannot be pickled."""
         return self.__dict__ | {"_channels": None, "_servers": self._servers.in_effect()}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -268,7 +268,8 @@ class AsyncClient(_BaseClient):
 
     async def close(self) -> None:
         """Ends all waits, signals the loss of all leases, and releases them. Another task's block is cancelled and keeps its permits
-        until it has ended; close waits five seconds for that."""
+        until it has ended; close waits five seconds for that. On Python 3.10, a task that has itself been cancelled cancels no blocks
+        when it calls close, so cancel the tasks that hold leases too."""
         self._closed = True
         own = self._channel(asyncio.get_running_loop())
         for (_, loop, _), channel in list(self._channels.items()):
@@ -363,7 +364,8 @@ class Client(_BaseClient):
         return decorate
 
     def close(self) -> None:
-        """Ends all waits, signals the loss of all leases, releases them and closes the connection. Stop the work first."""
+        """Ends all waits, signals the loss of all leases, releases them and closes the connection. Stop the work first.
+        Later calls raise RuntimeError."""
         self._closed = True
         self._channel(background_loop())  # so that a call that is just beginning finds a closed one
         for channel in list(self._channels.values()):

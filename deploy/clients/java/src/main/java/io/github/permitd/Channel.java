@@ -15,7 +15,7 @@ import java.util.concurrent.TimeoutException;
 import java.util.function.Consumer;
 
 /**
- * The lease channel, as web/docs/writing-a-client.md describes it. One thread, the event loop, owns the state of this class,
+ * The lease channel, as deploy/clients/README.md describes it. One thread, the event loop, owns the state of this class,
  * Connection, Waiter and Grant. Other threads enter through submit, close and execute. The program's code never runs on the loop.
  */
 final class Channel {

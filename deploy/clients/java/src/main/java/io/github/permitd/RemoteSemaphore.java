@@ -11,9 +11,11 @@ import java.util.function.Function;
  *
  * <p>Calls fail with {@link PermitdException} when the server refuses or cannot be reached, and with IllegalArgumentException for a
  * request that cannot be sent. An acquire retries outages while its wait lasts; other calls try each server once, for up to 10 s.
+ * Those that read or set the limit need a token in ASCII, as {@code permitd token new} makes it.
  *
  * <p>An interrupt, or cancelling or timing out a future, leaves the queue and releases a grant that arrives at the same moment.
  * If {@code cancel} returns false, the future already has its lease, and closing it is up to you. Callbacks may block.
+ * Cancelling a later future of a chain also ends the wait, but never closes a lease.
  */
 public final class RemoteSemaphore {
   private final String name;
@@ -109,7 +111,7 @@ public final class RemoteSemaphore {
     return Futures.join(drainPermitsAsync());
   }
 
-  /** Returns the number of free permits. Needs the scope read. A missing semaphore is the error unknown_semaphore. */
+  /** Returns the number of free permits, never below 0. Needs the scope read. A missing semaphore is the error unknown_semaphore. */
   public int availablePermits() {
     return Futures.join(availablePermitsAsync());
   }
@@ -119,7 +121,10 @@ public final class RemoteSemaphore {
     return Futures.join(trySetPermitsAsync(limit));
   }
 
-  /** Changes an existing semaphore's limit. Holders keep their permits. Needs the scopes read and operate. */
+  /**
+   * Changes an existing semaphore's limit. Holders keep their permits. Needs the scopes read and operate.
+   * If it throws in an outage, the limit may have changed anyway.
+   */
   public void setPermits(int limit) {
     Futures.join(setPermitsAsync(limit));
   }
