@@ -164,6 +164,19 @@ func (l *ledger) committed() int {
 	return l.commits
 }
 
+// awaitKnown waits until every replica has seen that the cluster has a state, which split votes can delay beyond calm. To a replica
+// that never saw one, nodes that all forgot look like those of a new cluster, and guarantees.md promises no pause.
+func (l *ledger) awaitKnown() {
+	for l.committed() == 0 {
+		if time.Since(l.began) > time.Minute {
+			l.t.Error("nothing is committed without any fault")
+			return
+		}
+		time.Sleep(time.Second)
+	}
+	time.Sleep(time.Second) // replicas poll four times as often
+}
+
 func (l *ledger) enter(r *reign, i int, id string) {
 	if old, ok := l.entries[i]; ok && old != id {
 		l.t.Errorf("term %d commits %q as entry %d, where %q was committed before", r.Term(), id, i, old)
@@ -247,6 +260,9 @@ func simulate(t *testing.T, seed uint64) {
 	}
 	old := make([]quorum.Snapshot, size)
 	time.Sleep(calm)
+	if l.careless {
+		l.awaitKnown()
+	}
 	for range 150 {
 		time.Sleep(time.Duration(r.IntN(800)) * time.Millisecond)
 		i, n := r.IntN(len(replicas)), r.IntN(size)
