@@ -1,8 +1,6 @@
 #!/bin/sh
 # Fails if the Go API or the OpenAPI document has changed in a way that breaks a program written for a release since 0.2.
 set -eu
-releases="4e410f4223076823166ae50eefed56030075486b e6d9f5177265e0fe2b5c8252c34fb08293165349 6c62c424601f1328d6eda60cff24c93fca80cfb1
-	4e01c7ded43fe5b45486173f2ffab32be1b5dc97"
 accepted=deploy/compat/oasdiff-accepted.txt
 module=github.com/permitd/permitd
 apidiff="go run golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
@@ -37,12 +35,11 @@ moved_type_changes() {
 without_width() { grep -v '^ *"format": "int64",$' "$1/openapi/openapi.json"; }
 without_width . >"$work/new.json"
 status=0
-for release in $releases; do
-	git cat-file -e "$release" || { echo "commit $release is not in the git history: run git fetch --unshallow" >&2; exit 1; }
-	git archive --prefix="$release/" "$release" | tar -xf - -C "$work"
-	(cd "$work/$release" && $apidiff -m -w "$work/old.api" "$module")
+go run ./deploy/internal/released/sources >"$work/releases"
+while read -r release; do
+	(cd "$release" && $apidiff -m -w "$work/old.api" "$module")
 	$apidiff -m -incompatible "$work/old.api" "$work/new.api" >"$work/reported" # exits with 0 whatever it finds
-	(cd "$work/$release" && $apidiff -w "$work/rules.api" "$module/engine/semaphore")
+	(cd "$release" && $apidiff -w "$work/rules.api" "$module/engine/semaphore")
 	moved_type_changes "$work/rules.api" >>"$work/reported"
 	without_moves <"$work/reported" >"$work/changes"
 	if [ -s "$work/changes" ]; then
@@ -50,7 +47,7 @@ for release in $releases; do
 		cat "$work/changes"
 		status=1
 	fi
-	without_width "$work/$release" >"$work/old.json"
+	without_width "$release" >"$work/old.json"
 	$oasdiff breaking --fail-on WARN --format singleline --err-ignore "$accepted" --warn-ignore "$accepted" "$work/old.json" "$work/new.json" || status=1
-done
+done <"$work/releases"
 exit $status
