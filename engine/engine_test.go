@@ -66,9 +66,10 @@ func one(semaphore string, wait time.Duration) Acquire {
 // granted waits for the lease.
 func (c client) granted(t *testing.T) Lease {
 	t.Helper()
+	var e Event
 	for {
 		select {
-		case e := <-c.events:
+		case e = <-c.events:
 			if e.Granted != nil {
 				return *e.Granted
 			}
@@ -76,7 +77,7 @@ func (c client) granted(t *testing.T) Lease {
 				t.Fatalf("%+v, not a grant", e)
 			}
 		case <-time.After(time.Minute):
-			t.Fatal("no grant within a minute")
+			t.Fatalf("no grant within a minute; last saw: %+v", e.Waiting)
 		}
 	}
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/permitd/permitd/engine/redisnode"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // many is how often the tests below do what went wrong once in many thousand times.
@@ -63,9 +64,7 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 	for _, s := range servers {
 		redisDo(t, s, "ACL", "SETUSER", "permitd", "+hset")
 	}
-	for e.Ready(t.Context()) != nil { // until the nodes were tried again
-		time.Sleep(10 * time.Millisecond)
-	}
+	testenv.AwaitEqual(t, "the nodes were tried again", nil, func() error { return e.Ready(t.Context()) })
 	lease := ask(e, Acquire{Wants: []Want{{Semaphore: "long", Permits: 1}}, Limit: 1, TTL: time.Hour}, false).granted(t)
 	stop := startWorkers(t, e)
 
@@ -141,11 +140,10 @@ func redisDo(t *testing.T, s *redistest.Server, command ...any) {
 // isNode waits until the first node is as it should be.
 func isNode(t *testing.T, e *Engine, should string, is func(NodeStatus) bool) {
 	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !is(e.Nodes()[0]); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("%+v, want it %s", e.Nodes()[0], should)
-		}
-	}
+	testenv.Await(t, "the node is "+should, func() (NodeStatus, bool) {
+		n := e.Nodes()[0]
+		return n, is(n)
+	})
 }
 
 // startWorkers take and release permits of "shared" until stop is called, and check that no two have the same slot.

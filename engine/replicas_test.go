@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // network connects the replicas of a test.
@@ -204,7 +205,7 @@ func TestWhatIsQueuedForAReplicaIsCutIntoMessages(t *testing.T) {
 	send(s, make([]command, 10*messageMax+1))
 	for sent := 0; sent < 10*messageMax+1; {
 		var list []command
-		if err := json.Unmarshal(<-p.out, &list); err != nil || len(list) > messageMax {
+		if err := json.Unmarshal(testenv.Receive(t, fmt.Sprint("more than ", sent, " are sent"), p.out), &list); err != nil || len(list) > messageMax {
 			t.Fatalf("%d in a message, %v", len(list), err)
 		}
 		sent += len(list)

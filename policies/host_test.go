@@ -233,7 +233,7 @@ func TestANewLeaderRunsWhatIsBoundAndWhatWasUploadedMeanwhile(t *testing.T) {
 	if err := second.Lead(t.Context(), s); err != nil {
 		t.Fatal(err)
 	}
-	if a := <-asked; a.Weight != 1 {
+	if a := testenv.Receive(t, "the policy answers", asked); a.Weight != 1 {
 		t.Errorf("%v", a)
 	}
 	list, err := second.List(t.Context())
@@ -300,15 +300,16 @@ func TestAPolicyIsInterpretedUntilItIsCompiled(t *testing.T) {
 	interpreted := second.running("p", "")
 	interpreted.release()
 	<-second.compiler.bench
-	testenv.Eventually(t, "the compiled module runs", func() bool {
+	testenv.Await(t, "the compiled module runs", func() ([]any, bool) {
 		if a := ask(second, engine.Binding{Name: "p"}, 1); a.Weight != 3 {
 			t.Errorf("%v", a)
 		}
 		now := second.running("p", "")
 		now.release()
-		return now != interpreted
+		list, err := second.List(t.Context())
+		return []any{list, err}, now != interpreted
 	})
-	testenv.Eventually(t, "the interpreted one has ended", func() bool { return interpreted.refs.Load() == 0 })
+	testenv.AwaitEqual(t, "the interpreted one has no references", 0, interpreted.refs.Load)
 }
 
 func TestAModuleThatRefusesABoundConfigurationIsNotPutToWork(t *testing.T) {

@@ -2,7 +2,6 @@ package policies
 
 import (
 	"fmt"
-	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -10,6 +9,7 @@ import (
 	"github.com/tetratelabs/wazero/api"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/testenv"
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
@@ -119,7 +119,7 @@ func TestAnInstanceWhoseDeadlineHasPassedIsNotUsedAgain(t *testing.T) {
 	i := take(t, r, "")
 	fired, finish := make(chan struct{}), make(chan struct{})
 	i.call.deadline = &deadline{done: make(chan struct{}), timer: time.AfterFunc(0, func() { close(fired); <-finish })}
-	<-fired // the timer is not done yet
+	testenv.Receive(t, "the timer fires", fired) // the timer is not done yet
 	if i.call.stop() || i.call.Err() == nil || !i.spent(time.Now()) {
 		t.Errorf("the deadline has passed, and still: %v", i.call.Err())
 	}
@@ -200,11 +200,11 @@ func TestFreshInstancesArePreparedAhead(t *testing.T) {
 	defer r.release()
 	for range 10 {
 		ask(h, engine.Binding{Name: "p", Isolation: IsolationFresh}, 1)
-		for idle := 0; idle != 1; runtime.Gosched() { // until the next one is there
+		testenv.AwaitEqual(t, "the next instance is idle", 1, func() int {
 			r.mu.Lock()
-			idle = len(r.idle)
-			r.mu.Unlock()
-		}
+			defer r.mu.Unlock()
+			return len(r.idle)
+		})
 	}
 }
 

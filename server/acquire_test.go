@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 )
@@ -105,11 +106,11 @@ func TestARequestWithAKeyIsTheSameWhenItIsMadeAgain(t *testing.T) {
 	for range 2 {
 		go func() { answers <- s.ask("POST", db+"/acquire", "key=k&wait=1m").Body.String() }()
 	}
-	if text := <-answers; !strings.Contains(text, `"superseded"`) {
+	if text := testenv.Receive(t, "one call is superseded", answers); !strings.Contains(text, `"superseded"`) {
 		t.Error(text)
 	}
 	s.answers(204, "DELETE", db+"?break=true", "")
-	<-answers
+	testenv.Receive(t, "the other call ends", answers)
 }
 
 // unwritable is a response to a client that has left.
@@ -232,7 +233,8 @@ func (s *replica) dial(text string) net.Conn {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.t.Cleanup(func() { _ = conn.Close() }) // most tests have closed it
+	s.t.Cleanup(func() { _ = conn.Close() })               // most tests have closed it
+	_ = conn.SetDeadline(time.Now().Add(testenv.Patience)) // the write fails if this does
 	if _, err := io.WriteString(conn, text); err != nil {
 		s.t.Fatal(err)
 	}
@@ -240,8 +242,6 @@ func (s *replica) dial(text string) net.Conn {
 }
 
 const waitingRequest = "POST /v1/semaphores/db/acquire?wait=1m HTTP/1.1\r\nHost: localhost\r\nAccept: text/plain\r\n\r\n"
-
-func (s *replica) waits(n int) func() bool { return func() bool { return s.status("db").Waiting == n } }
 
 func TestAClientThatLeavesWhileItWaitsLeavesTheLine(t *testing.T) {
 	t.Parallel()
@@ -260,12 +260,13 @@ func TestAClientThatLeavesWhileItWaitsLeavesTheLine(t *testing.T) {
 			return errors.Join(err, c.Close())
 		}},
 	} {
+		t.Log(test.how)
 		conn := s.dial(test.request)
-		eventually(t, "it waits", s.waits(1))
+		s.awaitWaiting(1)
 		if err := test.leave(conn.(*net.TCPConn)); err != nil {
 			t.Fatal(test.how, err)
 		}
-		eventually(t, test.how+": nobody waits", s.waits(0))
+		s.awaitWaiting(0)
 	}
 	s.answers(200, "POST", db+"/release", "lease="+held)
 	if st := s.status("db"); st.InUse != 0 {
@@ -278,15 +279,16 @@ func TestAClientThatPipelinesARequestAndLeavesJustBeforeItsGrantHoldsNothing(t *
 	t.Parallel()
 	s := serve(t)
 	for _, way := range []string{"acquire", "hold"} {
+		t.Log(way)
 		held := s.take("db", "limit=1")
 		conn := s.dial(strings.Replace(waitingRequest, "acquire?", way+"?ttl=1h&", 1))
-		eventually(t, "it waits", s.waits(1))
+		s.awaitWaiting(1)
 		_, err := io.WriteString(conn, "GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
 		if err := errors.Join(err, conn.Close()); err != nil {
 			t.Fatal(err)
 		}
 		s.answers(200, "POST", db+"/release", "lease="+held)
-		eventually(t, way+": the permit is free", func() bool { return s.status("db").InUse == 0 })
+		s.awaitFree()
 	}
 }
 
@@ -296,7 +298,7 @@ func TestAClientThatClosesItsSendingHalfGetsItsAnswer(t *testing.T) {
 	s := serve(t)
 	held := s.take("db", "limit=1")
 	conn := s.dial(waitingRequest)
-	eventually(t, "it waits", s.waits(1))
+	s.awaitWaiting(1)
 	if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
@@ -332,7 +334,7 @@ func TestAClientThatClosesItsSendingHalfAtTheInstantOfTheGrantIsTold(t *testing.
 	held := s.take("db", "limit=1")
 	for range *rounds {
 		conn := s.dial(waitingRequest)
-		eventually(t, "it waits", s.waits(1))
+		s.awaitWaiting(1)
 		var both sync.WaitGroup
 		both.Go(func() { s.answers(200, "POST", db+"/release", "lease="+held) })
 		both.Go(func() {
@@ -354,13 +356,13 @@ func TestAStoppedServerTellsWhoWaitsItsPlace(t *testing.T) {
 	s.take("db", "limit=1")
 	answer := make(chan string, 1)
 	go func() { answer <- s.ask("POST", db+"/acquire", "wait=1m").Body.String() }()
-	eventually(t, "it waits", s.waits(1))
+	s.awaitWaiting(1)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	if err := s.Shutdown(ctx); err != nil {
 		t.Error(err)
 	}
-	p := problemIn(t, <-answer)
+	p := problemIn(t, testenv.Receive(t, "the waiter is answered", answer))
 	if p.Kind != kindDraining || p.Place == "" {
 		t.Errorf("%+v", p)
 	}
@@ -377,22 +379,22 @@ func TestWhoWaitsKeepsThePlaceThroughARestartOfTheOnlyServer(t *testing.T) {
 	held := first.take("db", "limit=1&ttl=10m")
 	answer := make(chan string, 1)
 	go func() { answer <- first.ask("POST", db+"/acquire", "wait=1m").Body.String() }()
-	eventually(t, "it waits", first.waits(1))
+	first.awaitWaiting(1)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	if err := first.Shutdown(ctx); err != nil {
 		t.Error(err)
 	}
-	place := problemIn(t, <-answer).Place
+	place := problemIn(t, testenv.Receive(t, "the waiter is answered", answer)).Place
 	second := serveOn(t, node)
 	go second.ask("POST", db+"/acquire", "wait=1m&holder=later")
-	eventually(t, "the other waits", second.waits(1))
+	second.awaitWaiting(1)
 	go second.ask("POST", db+"/acquire", "wait=1m&holder=earlier&place="+place)
-	eventually(t, "both wait", second.waits(2))
+	second.awaitWaiting(2)
 	var line list[waiterInfo]
 	if read(t, second.answers(200, "GET", db+"/waiters", ""), &line); line.Items[0].Holder != "earlier" {
 		t.Errorf("%+v", line.Items)
 	}
 	second.answers(200, "POST", "/v1/release", "lease="+held) // which has lived through the restart
-	eventually(t, "one is granted", second.waits(1))
+	second.awaitWaiting(1)
 }

@@ -3,6 +3,8 @@ package server
 import (
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 func TestAnAttemptOverRESTIsRefusedOnceALaterOneHasArrived(t *testing.T) {
@@ -35,9 +37,10 @@ func TestTheErrorForARepeatedRequestKeepsItsFirstWords(t *testing.T) {
 	s.take("db", "limit=1")
 	first := make(chan string)
 	go func() { first <- s.answers(409, "POST", target, body) }()
-	eventually(t, "the first call waits", func() bool { return s.status("db").Waiting == 1 })
+	s.awaitWaiting(1)
 	s.answers(423, "POST", target, "key=k&wait=1ms")
-	if p := problemIn(t, <-first); p.Kind != "superseded" || p.Field != "key" || !strings.HasPrefix(p.Detail, "the same request") {
+	p := problemIn(t, testenv.Receive(t, "the first call is answered", first))
+	if p.Kind != "superseded" || p.Field != "key" || !strings.HasPrefix(p.Detail, "the same request") {
 		t.Errorf("%+v", p)
 	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/server/internal/auth"
@@ -25,7 +26,8 @@ import (
 type wire struct {
 	*websocket.Conn
 	t     *testing.T
-	quick bool // messages are not compared with the schema, which takes longer than the server does
+	last  []byte // the last message, for a wait that fails
+	quick bool   // messages are not compared with the schema, which takes longer than the server does
 }
 
 type message = map[string]any
@@ -54,17 +56,32 @@ func (w *wire) send(format string, args ...any) {
 	}
 }
 
+// startWait sets one deadline for all reads that follow, since the server's own messages would put off that of a single read forever.
+func (w *wire) startWait() {
+	w.t.Helper()
+	if err := w.SetReadDeadline(time.Now().Add(testenv.Patience)); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+// next reads any message. If there is none, it fails with what is awaited.
+func (w *wire) next(awaited string) (m message) {
+	w.t.Helper()
+	_, text, err := w.ReadMessage()
+	if err != nil {
+		w.t.Fatalf("instead of %s: %v; last saw: %s", awaited, err, w.last)
+	}
+	w.last = text
+	read(w.t, string(text), &m)
+	return m
+}
+
 // expect reads a message of this type. Those that come by themselves are passed over.
 func (w *wire) expect(want string) message {
 	w.t.Helper()
+	w.startWait()
 	for {
-		if err := w.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
-			w.t.Fatal(err)
-		}
-		var m message
-		if err := w.ReadJSON(&m); err != nil {
-			w.t.Fatalf("instead of %s: %v", want, err)
-		}
+		m := w.next(want)
 		if !w.quick {
 			if err := serverMessages.Validate(m); err != nil { // whatever the test is about
 				w.t.Errorf("%v: %v", m, err)
@@ -83,16 +100,15 @@ func (w *wire) expect(want string) message {
 // closed reads until the connection ends and returns the code.
 func (w *wire) closed() int {
 	w.t.Helper()
+	w.startWait()
 	for {
-		if err := w.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
-			w.t.Fatal(err)
+		_, text, err := w.ReadMessage()
+		if e, ok := errors.AsType[*websocket.CloseError](err); ok {
+			return e.Code
+		} else if err != nil {
+			w.t.Fatalf("no close frame: %v; last saw: %s", err, w.last)
 		}
-		if _, _, err := w.ReadMessage(); err != nil {
-			if e, ok := errors.AsType[*websocket.CloseError](err); ok {
-				return e.Code
-			}
-			w.t.Fatalf("no close frame: %v", err)
-		}
+		w.last = text
 	}
 }
 
@@ -136,7 +152,7 @@ func TestALeaseIsGrantedRenewedAndReleasedOverTheChannel(t *testing.T) {
 	if m := w.expect("pong"); m["clock_ms"] == nil {
 		t.Errorf("%v", m)
 	}
-	eventually(t, "nothing is held", func() bool { return s.status("db").InUse == 0 })
+	s.awaitFree()
 }
 
 func TestAnInvalidMessageIsAnsweredAndCostsNoLease(t *testing.T) {
@@ -231,14 +247,14 @@ func TestWhatHappensToALeaseDependsOnHowItsConnectionEnds(t *testing.T) {
 			if err := test.leave(w); err != nil {
 				t.Fatal(err)
 			}
-			eventually(t, "nobody waits", s.waits(0))
+			s.awaitWaiting(0)
 			if test.held {
 				other := s.open()
 				other.send(`{"type":"attach","ref":"1","lease":"%s"}`, lease)
 				other.expect("granted")
 				return
 			}
-			eventually(t, "nothing is held", func() bool { return s.status("db").InUse == 0 })
+			s.awaitFree()
 		})
 	}
 }
@@ -300,10 +316,10 @@ func TestAGrantThatComesTooLateToBeToldIsGivenBack(t *testing.T) {
 	c := s.channels.all()[0]
 	c.mu.Lock()
 	go s.ask("POST", "/v1/release", "lease="+held)
-	eventually(t, "the grant is on its way", s.waits(0))
+	s.awaitWaiting(0)
 	c.closeLocked(closeRestart)
 	c.mu.Unlock()
-	eventually(t, "nothing is held", func() bool { return s.status("db").InUse == 0 })
+	s.awaitFree()
 	again := s.open()
 	again.send(ask)
 	again.expect("granted")
@@ -329,11 +345,11 @@ func TestALeaseSurvivesConnectionsThatEndWhileItIsAttached(t *testing.T) {
 		}
 		for began := time.Now(); !end(); {
 			if time.Since(began) > time.Minute {
-				t.Fatal("the lease is lost")
+				t.Fatalf("the lease is not attached: %+v", s.status("db"))
 			}
 		}
 		_ = w.Close()
-		eventually(t, "it is closed", func() bool { return len(s.channels.all()) == 0 })
+		testenv.AwaitEqual(t, "no channel is open", 0, func() int { return len(s.channels.all()) })
 	}
 	w := s.open()
 	w.send("%s", attach)
@@ -358,7 +374,7 @@ func TestARestartTellsItsChannelsAndLeavesTheirLeases(t *testing.T) {
 	if code := w.closed(); code != websocket.CloseServiceRestart {
 		t.Error(code)
 	}
-	if err := <-stopped; err != nil {
+	if err := testenv.Receive(t, "Shutdown returns", stopped); err != nil {
 		t.Error(err)
 	}
 }
@@ -385,7 +401,7 @@ func TestAConnectionHasOnlySoManyRequests(t *testing.T) {
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "nobody waits", s.waits(0))
+	s.awaitWaiting(0)
 }
 
 func TestWaitersLeaveRoomForWhatTheHolderAsksNext(t *testing.T) {
@@ -538,7 +554,7 @@ func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 			t.Error(text)
 		}
 		node.down.Store(false)
-		eventually(t, "it goes on", func() bool { return s.ask("GET", "/readyz", "").Code == 200 })
+		s.awaitOK("/readyz")
 		if st := s.status("db"); st.InUse != 1 {
 			t.Errorf("%+v", st)
 		}

@@ -43,9 +43,7 @@ func TestOnlyOperatorsOfASemaphoreSeeWhatItsPolicySaid(t *testing.T) {
 	expect(s.answers(200, "GET", db+"/leases", "", dba), `"policy_reason":"only gold`, "policy_fault")
 	expect(s.answers(200, "GET", db+"/leases", "", reader), `"weight":4`, reason)
 
-	eventually(t, "the shadow is logged", func() bool {
-		return strings.Contains(s.answers(200, "GET", log+"?differences=true", "", dba), "secret")
-	})
+	s.awaitText("secret", log+"?differences=true", dba)
 	s.answers(403, "GET", log, "", reader)
 	s.answers(403, "GET", log+"?semaphore=other", "", dba)
 	s.answers(400, "GET", log+"?faults=true&differences=true", "", dba)

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
@@ -87,12 +88,12 @@ func TestATicketFromTheHeaderKeepsThePlaceInLine(t *testing.T) {
 	granted := make(chan string)
 	for i, form := range []string{"holder=later", "holder=first&ticket=" + ticket} {
 		go func() { granted <- s.answers(200, "POST", db+"/acquire", "wait=5m&ttl=1h&"+form) }()
-		eventually(t, "it waits", func() bool { return s.status("db").Waiting == i+1 })
+		s.awaitWaiting(i + 1)
 	}
 	for _, want := range []string{"first", "later"} {
 		s.answers(200, "POST", db+"/release", "lease="+held)
 		var l lease
-		read(t, <-granted, &l)
+		read(t, testenv.Receive(t, want+" is granted", granted), &l)
 		if held = l.Lease; l.Holder != want {
 			t.Errorf("%s was granted, want %s", l.Holder, want)
 		}

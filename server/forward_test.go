@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/server/internal/auth"
@@ -36,16 +37,19 @@ func replicas(t *testing.T, n int, change ...func(*Config)) []*replica {
 // leading sorts replicas: the leader first.
 func leading(t *testing.T, list []*replica) (leader *replica, others []*replica) {
 	t.Helper()
-	eventually(t, "one leads", func() bool {
+	testenv.Await(t, "one leads", func() ([]string, bool) {
 		leader, others = nil, nil
+		var said []string
 		for _, s := range list {
-			if s.ask("GET", "/leader", "").Code == 200 {
+			w := s.ask("GET", "/leader", "")
+			said = append(said, w.Body.String())
+			if w.Code == 200 {
 				leader = s
 			} else {
 				others = append(others, s)
 			}
 		}
-		return leader != nil
+		return said, leader != nil
 	})
 	return leader, others
 }
@@ -159,7 +163,9 @@ func TestEventsAreStreamedFromTheLeader(t *testing.T) {
 	_, others := leading(t, replicas(t, 2))
 	s := others[0]
 	s.answers(201, "PUT", db, "limit=1")
-	r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, s.url+"/v1/events?semaphore=db", nil)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.Patience)
+	defer cancel()
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, s.url+"/v1/events?semaphore=db", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,10 +30,11 @@ func TestAFrameHasSeveralMessagesOnlyByAgreement(t *testing.T) {
 	}
 	w := s.open("Sec-WebSocket-Protocol: permitd.lines, permitd.v1")
 	w.send("%s\n", strings.Join(lines, "\n"))
+	w.startWait()
 	for next := 0; next <= pings; {
 		_, frame, err := w.ReadMessage()
 		if err != nil || len(frame) > 2*frameFull {
-			t.Fatalf("%d bytes: %v", len(frame), err)
+			t.Fatalf("answer %d: %d bytes: %v", next, len(frame), err)
 		}
 		for line := range strings.SplitSeq(string(frame), "\n") {
 			if strings.Contains(line, `"welcome"`) {

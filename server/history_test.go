@@ -7,7 +7,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
@@ -90,7 +92,11 @@ func TestABlockedLeaseLogDelaysNoGrantAndCountsWhatItDrops(t *testing.T) {
 	defer func() { _ = out.Close() }()
 	s := serve(t, func(c *Config) { c.LeaseLog = slog.New(slog.NewTextHandler(in, nil)) })
 	s.leaseLog.Add(engine.HistoryEntry{})
+	late := time.AfterFunc(testenv.Patience, func() { _ = out.Close() })
 	_, _ = out.Read(make([]byte, 1)) // the rest of this line blocks the log
+	if !late.Stop() {
+		t.Fatal("timed out waiting for the first byte of the log")
+	}
 	for range monitor.LeaseLogMax {
 		s.leaseLog.Add(engine.HistoryEntry{})
 	}

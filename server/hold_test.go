@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 )
@@ -23,6 +24,7 @@ type held struct {
 	lines *bufio.Scanner
 	leave func()
 	*http.Response
+	last string // the last line, for a wait that fails
 }
 
 // holds opens a hold stream. Its client leaves with the test.
@@ -47,15 +49,22 @@ func (s *replica) holds(parameters string, headers ...string) *held {
 		_ = response.Body.Close() // it was cut
 		transport.CloseIdleConnections()
 	})
-	return &held{s.t, bufio.NewScanner(response.Body), leave, response}
+	return &held{s.t, bufio.NewScanner(response.Body), leave, response, ""}
 }
 
 // line reads the next line that is not empty; "" at the end.
 func (h *held) line() string {
+	h.t.Helper()
+	late := time.AfterFunc(testenv.Patience, h.leave)
+	defer late.Stop()
 	for h.lines.Scan() {
 		if text := h.lines.Text(); text != "" {
+			h.last = text
 			return text
 		}
+	}
+	if !late.Stop() {
+		h.t.Fatalf("timed out waiting for a line; last saw: %s", h.last)
 	}
 	return ""
 }
@@ -63,11 +72,12 @@ func (h *held) line() string {
 // expect reads lines up to a message of this type, passing over waiting and renewed.
 func (h *held) expect(want string) message {
 	h.t.Helper()
+	defer time.AfterFunc(testenv.Patience, h.leave).Stop() // however many renewals come
 	for {
 		line := h.line()
 		var m message
 		if err := json.Unmarshal([]byte(line), &m); err != nil {
-			h.t.Fatalf("%q instead of %s: %v", line, want, err)
+			h.t.Fatalf("%q instead of %s: %v; last saw: %s", line, want, err, h.last)
 		}
 		switch m["type"] {
 		case want:
@@ -97,7 +107,7 @@ func TestAHoldStreamHoldsAsLongAsItsClientIsThere(t *testing.T) {
 	first.leave()
 	second.expect("granted")
 	second.leave()
-	eventually(t, "nothing is held", func() bool { return s.status("db").InUse == 0 })
+	s.awaitFree()
 }
 
 func TestAHoldStreamInTextIsForScripts(t *testing.T) {
@@ -120,9 +130,10 @@ func TestAHoldStreamInTextIsForScripts(t *testing.T) {
 	}
 	id, _, _ := strings.Cut(lease, ".")
 	s.answers(200, "DELETE", db+"/leases/"+id, "")
+	defer time.AfterFunc(testenv.Patience, first.leave).Stop()
 	for line := first.line(); line != "lost broken"; line = first.line() {
 		if !strings.HasPrefix(line, "renewed ") {
-			t.Fatal(line)
+			t.Fatalf("%q instead of the loss; last saw: %s", line, first.last)
 		}
 	}
 	if line := first.line(); line != "" || first.lines.Err() != nil {
@@ -190,9 +201,9 @@ func TestAClientThatLeavesBeforeItIsToldOfItsGrantHoldsNothing(t *testing.T) {
 			defer func() { _ = recover() }() // http.ErrAbortHandler: there is nobody to answer
 			s.ServeHTTP(w, r)
 		})
-		eventually(t, "it waits", s.waits(1))
+		s.awaitWaiting(1)
 		s.answers(200, "POST", "/v1/release", "lease="+held)
-		eventually(t, "it is granted", s.waits(0))
+		s.awaitWaiting(0)
 		leave()
 		close(w.read)
 		stream.Wait()

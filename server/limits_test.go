@@ -13,9 +13,8 @@ func failOver(t *testing.T, leader, next *replica) {
 	if err := leader.Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the next one leads", func() bool {
-		return next.ask("GET", "/leader", "").Code == 200 && next.ask("GET", "/v1/templates", "").Code == 200
-	})
+	next.awaitOK("/leader")
+	next.awaitOK("/v1/templates")
 }
 
 func TestBudgetsSharesTemplatesAndSlotsSurviveAChangeOfLeader(t *testing.T) {
@@ -194,7 +193,7 @@ func TestACancelThatCrossesItsGrantIsRefundedUnlessAnotherCallHadTheLease(t *tes
 		}
 		w.send(`{"type":"cancel","ref":"2","of":"1"}`)
 		w.expect("cancelled")
-		eventually(t, "nothing is held", func() bool { return s.status("db").InUse == 0 })
+		s.awaitFree()
 		if got := s.answers(200, "GET", db, ""); !strings.Contains(got, fmt.Sprintf(`"balances":{"tokens":%d}`, balance)) {
 			t.Fatalf("want a balance of %d: %s", balance, got)
 		}

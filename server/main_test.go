@@ -65,7 +65,7 @@ func serveAt(t *testing.T, l net.Listener, dial func(context.Context, string, st
 				t.Error("shutdown:", err)
 			}
 		}
-		if err := <-ended; err != nil {
+		if err := testenv.Receive(t, "Serve returns", ended); err != nil {
 			t.Error("serve:", err)
 		}
 	})
@@ -96,7 +96,6 @@ func (s *replica) ask(method, target, body string, headers ...string) *httptest.
 	}
 	w := httptest.NewRecorder()
 	s.ServeHTTP(w, r)
-	testenv.Saw(s.t, fmt.Sprint(method, " ", target, ": ", w.Code, " ", w.Body))
 	return w
 }
 
@@ -139,7 +138,38 @@ func problemIn(t *testing.T, text string) problem {
 	return p
 }
 
-var eventually = testenv.Eventually
+// awaitWaiting waits until n requests wait for db.
+func (s *replica) awaitWaiting(n int) {
+	s.t.Helper()
+	testenv.Await(s.t, fmt.Sprint(n, " wait for db"), func() (semaphoreStatus, bool) {
+		status := s.status("db")
+		return status, status.Waiting == n
+	})
+}
+
+// awaitFree waits until no permit of db is in use.
+func (s *replica) awaitFree() {
+	s.t.Helper()
+	testenv.Await(s.t, "db is free", func() (semaphoreStatus, bool) {
+		status := s.status("db")
+		return status, status.InUse == 0
+	})
+}
+
+// awaitOK waits until a GET answers 200.
+func (s *replica) awaitOK(target string, headers ...string) {
+	s.t.Helper()
+	testenv.Await(s.t, target+" answers 200", func() (string, bool) {
+		w := s.ask("GET", target, "", headers...)
+		return fmt.Sprint(w.Code, " ", w.Body), w.Code == 200
+	})
+}
+
+// awaitText waits until the answer to a GET contains a text. Each answer must be a 200.
+func (s *replica) awaitText(text, target string, headers ...string) {
+	s.t.Helper()
+	testenv.AwaitText(s.t, text, func() string { return s.answers(200, "GET", target, "", headers...) })
+}
 
 // logLines collects what is logged.
 type logLines struct {

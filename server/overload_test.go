@@ -10,6 +10,7 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 )
@@ -124,11 +125,8 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 		s.answers(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
 	await := func(bytes int) {
-		for began := time.Now(); s.buffers.Status().Used != bytes; time.Sleep(time.Millisecond) {
-			if time.Since(began) > time.Minute {
-				t.Fatalf("%+v, want %d in use", s.buffers.Status(), bytes)
-			}
-		}
+		t.Helper()
+		testenv.AwaitEqual(t, "the buffers' bytes are counted", bytes, func() int { return s.buffers.Status().Used })
 	}
 	padding := strings.Repeat(" ", 20_000)
 	var stuck []*wire
@@ -178,12 +176,12 @@ func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
 	waiter.send(acquire)
 	waiter.expect("waiting")
 	idle.expect("welcome")
-	for _, c := range s.channels.all() { // until the welcome's writer has ended
-		c.mu.Lock()
-		for c.writing {
-			c.written.Wait()
-		}
-		c.mu.Unlock()
+	for _, c := range s.channels.all() {
+		testenv.AwaitEqual(t, "the welcome's writer has ended", false, func() bool {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			return c.writing
+		})
 	}
 	s.CloseIdleConnections()
 	if code := idle.closed(); code != websocket.CloseAbnormalClosure {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/server/internal/auth"
@@ -120,12 +121,11 @@ func (end tokenEnd) check(t *testing.T, count int) {
 	waiter.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h"}`)
 	rest := make(chan int, 1)
 	go func() { rest <- s.ask("POST", db+"/acquire", "wait=1m", token).Code }()
-	waiting := func(n int) func() bool {
-		return func() bool {
-			return strings.Contains(s.ask("GET", db, "", ops).Body.String(), fmt.Sprintf(`"leases":1,"waiting":%d,`, n))
-		}
+	awaitWaiting := func(n int) {
+		t.Helper()
+		testenv.AwaitText(t, fmt.Sprintf(`"leases":1,"waiting":%d,`, n), func() string { return s.ask("GET", db, "", ops).Body.String() })
 	}
-	eventually(t, "all wait", waiting(3))
+	awaitWaiting(3)
 	watcher.send(`{"type":"watch","ref":"1","topic":"events"}`)
 	watcher.expect("state")
 
@@ -137,7 +137,7 @@ func (end tokenEnd) check(t *testing.T, count int) {
 		s.answers(204, "POST", "/v1/secret/rotate", "", ops)
 	}
 	events()
-	if code, m := <-rest, hold.expect("error"); code != statuses[end.kind] || m["kind"] != end.kind {
+	if code, m := testenv.Receive(t, "the waiting call is answered", rest), hold.expect("error"); code != statuses[end.kind] || m["kind"] != end.kind {
 		t.Error(code, m)
 	}
 	if end.kind == kindUnauthenticated {
@@ -154,15 +154,14 @@ func (end tokenEnd) check(t *testing.T, count int) {
 			waiter.refuses(m, end.kind)
 		}
 	}
-	eventually(t, "nobody waits, and the lease stays", waiting(0))
+	awaitWaiting(0) // and the lease stays
 	contains(t, s.answers(200, "POST", "/v1/renew", "lease="+lease), lease)
 }
 
 func (w *wire) expectEndOfWatch(kind string) {
-	for m := (message{}); m["kind"] != kind; {
-		if err := w.ReadJSON(&m); err != nil {
-			w.t.Fatal(err)
-		}
+	w.t.Helper()
+	w.startWait()
+	for w.next(kind)["kind"] != kind {
 	}
 }
 
@@ -229,7 +228,10 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 	leader, follower := serveOn(t, nodes, tokens), serveOn(t, lagging, tokens)
 	frozen.Store(true)
 	leader.answers(204, "POST", "/v1/secret/rotate", "", ops)
-	eventually(t, "its connection has ended", func() bool { return follower.engine.Ready(ended) != nil })
+	testenv.Await(t, "its connection has ended", func() (any, bool) {
+		err := follower.engine.Ready(ended)
+		return err, err != nil
+	})
 	token, lease := leader.signed(ops, "scopes=read"), leader.answers(200, "POST", db+"/acquire", "limit=1&ttl=1h", ops, asText)
 	place := leader.ask("POST", db+"/acquire", "wait=1ms", ops, asText).Header().Get("Permitd-Place")
 	follower.answers(503, "GET", db, "", ops)
@@ -240,7 +242,7 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 		t.Error(code)
 	}
 	frozen.Store(false)
-	eventually(t, "it has caught up", func() bool { return follower.ask("GET", db, "", token).Code == 200 })
+	follower.awaitOK(db, token)
 }
 
 func TestLeasesOutliveSeveralSecretsAndSignedStreamsDoNot(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/openapi"
 	"github.com/permitd/permitd/policies"
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
@@ -85,8 +86,9 @@ func markedScene(s *replica) {
 			_, _, err = w.ReadMessage()
 		}
 	}()
-	eventually(s.t, "the shadows have answered", func() bool {
-		return strings.Count(s.ask("GET", "/v1/policies/tattler/decisions", "", ops).Body.String(), `"shadow":true`) == 12
+	testenv.Await(s.t, "the shadows have answered", func() (string, bool) {
+		log := s.ask("GET", "/v1/policies/tattler/decisions", "", ops).Body.String()
+		return log, strings.Count(log, `"shadow":true`) == 12
 	})
 }
 
@@ -149,11 +151,8 @@ func (s *replica) readEverything(token string) map[string]string {
 	for _, topic := range topics {
 		w.send(`{"type":"watch","ref":%q,"topic":%[1]q}`, topic)
 		var m message
-		for m["ref"] != topic {
-			m = nil
-			if err := w.ReadJSON(&m); err != nil {
-				s.t.Fatal(err)
-			}
+		for w.startWait(); m["ref"] != topic; {
+			m = w.next(topic)
 		}
 		answers["watch "+topic] = strings.ReplaceAll(fmt.Sprint(m), strings.TrimPrefix(topic, oneSemaphore), "")
 	}

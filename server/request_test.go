@@ -187,7 +187,7 @@ func TestWhoWaitsIsListedInOrder(t *testing.T) {
 	s.take("db", "limit=2&permits=2")
 	for i, priority := range []int{0, 0, 5} {
 		go s.ask("POST", db+"/acquire", fmt.Sprintf("wait=1m&holder=%d&priority=%d", i, priority))
-		eventually(t, "it waits", s.waits(i+1))
+		s.awaitWaiting(i + 1)
 	}
 	var line list[waiterInfo]
 	read(t, s.answers(200, "GET", db+"/waiters", ""), &line)
@@ -214,7 +214,7 @@ func TestAWaiterIsListedWithTheWeightThatAPolicyGaveIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	go s.ask("POST", db+"/acquire", "permits=5&wait=1m")
-	eventually(t, "it waits", s.waits(1))
+	s.awaitWaiting(1)
 	if text := s.answers(200, "GET", db+"/waiters", ""); !strings.Contains(text, `"permits":{"db":1}`) {
 		t.Error(text)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/internal/admission"
 )
 
@@ -54,10 +55,10 @@ func TestAServerThatStopsIsHealthyButNotReadyUntilItsLastRequestIsDone(t *testin
 	t.Parallel()
 	s := serve(t)
 	upload := s.dial("POST /v1/semaphores/db/acquire HTTP/1.1\r\nHost: localhost\r\nContent-Length: 7\r\n\r\nlim")
-	eventually(t, "it has begun", func() bool { return s.busy.Load() == 1 })
+	testenv.AwaitEqual(t, "one request has begun", 1, s.busy.Load)
 	stopped := make(chan error, 1)
 	go func() { stopped <- s.Shutdown(t.Context()) }()
-	eventually(t, "it stops", s.isDraining)
+	testenv.AwaitEqual(t, "it drains", true, s.isDraining)
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	for path, want := range map[string]int{"/healthz": 200, "/readyz": 503} {
 		response, err := client.Get(s.url + path)
@@ -72,7 +73,7 @@ func TestAServerThatStopsIsHealthyButNotReadyUntilItsLastRequestIsDone(t *testin
 		t.Fatal(err)
 	}
 	_ = upload.Close()
-	if err := <-stopped; err != nil {
+	if err := testenv.Receive(t, "Shutdown returns", stopped); err != nil {
 		t.Error(err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
@@ -94,14 +95,14 @@ func (s *replica) treats(name string, d engine.Definition, a engine.Acquire, per
 	events := make(chan engine.Event, 100)
 	a.Wants, a.Wait = []engine.Want{{Semaphore: name, Permits: permits}}, time.Minute
 	defer s.engine.Ask(a, "", false, func(e engine.Event) { events <- e }).Cancel()
-	e := <-events
+	e := testenv.Receive(s.t, "the request is answered", events)
 	if e.Failed != nil {
 		return treatment{refused: true}
 	}
 	waiters, err := s.engine.Waiters(s.ctx, name, 1)
 	put(false)
 	for e.Waiting != nil {
-		e = <-events
+		e = testenv.Receive(s.t, fmt.Sprintf("the request ends after %+v", *e.Waiting), events)
 	}
 	if err != nil || e.Granted == nil {
 		s.t.Fatalf("%+v, %v", e, err)
@@ -134,17 +135,13 @@ func (now treatment) change(then treatment) string {
 }
 
 // shadowed waits for the entry of a shadow about a semaphore.
-func (s *replica) shadowed(policy, name string) (found policies.Decision) {
+func (s *replica) shadowed(policy, name string) policies.Decision {
 	s.t.Helper()
-	eventually(s.t, "the shadow is logged", func() bool {
+	return testenv.Await(s.t, "the shadow is logged", func() ([]policies.Decision, bool) {
 		var log list[policies.Decision]
 		read(s.t, s.answers(200, "GET", "/v1/policies/"+policy+"/decisions?count=1&semaphore="+name, ""), &log)
-		for _, found = range log.Items {
-			return found.Shadow
-		}
-		return false
-	})
-	return found
+		return log.Items, len(log.Items) > 0 && log.Items[0].Shadow
+	})[0]
 }
 
 func TestWhatAShadowPredictsIsWhatEnforcingDoes(t *testing.T) {
@@ -210,7 +207,7 @@ func TestEachShadowHasItsOwnCountsWhichSayWhenTheyBegan(t *testing.T) {
 	s.answers(201, "PUT", db, fmt.Sprintf(shadow, 5))
 	expect := func(want string, since time.Time) {
 		t.Helper()
-		eventually(t, want, func() bool {
+		testenv.AwaitEqual(t, "the comparisons are counted", want, func() string {
 			var p struct {
 				Comparisons []struct {
 					Semaphore   string
@@ -225,7 +222,7 @@ func TestEachShadowHasItsOwnCountsWhichSayWhenTheyBegan(t *testing.T) {
 			for _, c := range p.Comparisons {
 				got += fmt.Sprint(c.Semaphore, " ", c.Requests, c.Differs, len(c.Differences), !c.Since.Before(since.Truncate(time.Millisecond)), "; ")
 			}
-			return got == want
+			return got
 		})
 	}
 	began := time.Now()

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
@@ -100,11 +101,11 @@ func TestATokenThatIsRevokedEndsWhatItHasOpen(t *testing.T) {
 	stream.expect("waiting")
 	waiting := make(chan int, 1)
 	go func() { waiting <- s.ask("POST", db+"/acquire", "wait=1m", ci).Code }()
-	eventually(t, "both wait", func() bool { return strings.Contains(s.answers(200, "GET", db, "", ops), `"waiting":2`) })
+	s.awaitText(`"waiting":2`, db, ops)
 	if err := tokens.Replace([]byte(opsEntry)); err != nil {
 		t.Fatal(err)
 	}
-	if code := <-waiting; code != 401 {
+	if code := testenv.Receive(t, "the waiting call is answered", waiting); code != 401 {
 		t.Error(code)
 	}
 	if m := stream.expect("error"); m["kind"] != "unauthenticated" {
@@ -132,10 +133,10 @@ func TestAPrincipalHasOnlySoManyRequestsUnderWay(t *testing.T) {
 	held := s.answers(200, "POST", db+"/acquire", "limit=1", signed, "Accept: text/plain")
 	waited := make(chan int, 1)
 	go func() { waited <- s.ask("POST", db+"/acquire", "wait=1m", signed).Code }()
-	eventually(t, "it waits", func() bool { return strings.Contains(s.answers(200, "GET", db, "", signed), `"waiting":1`) })
+	s.awaitText(`"waiting":1`, db, signed)
 	s.answers(429, "POST", db+"/acquire", "", signed)
 	s.answers(200, "POST", db+"/release", "lease="+held) // never held up
-	if code := <-waited; code != 200 {
+	if code := testenv.Receive(t, "the waiting call is answered", waited); code != 200 {
 		t.Error(code)
 	}
 }

@@ -8,6 +8,8 @@ import (
 
 	"go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 func TestARequestHasASpanWithWhatItsTimeWentInto(t *testing.T) {
@@ -16,7 +18,7 @@ func TestARequestHasASpanWithWhatItsTimeWentInto(t *testing.T) {
 	s := serve(t, func(c *Config) { c.Traces = trace.NewTracerProvider(trace.WithSpanProcessor(spans)) })
 	lease := s.take("db", "limit=1")
 	go func() {
-		eventually(t, "somebody waits", func() bool { return strings.Contains(s.answers(200, "GET", db+"/waiters", ""), `"id"`) })
+		s.awaitText(`"id"`, db+"/waiters")
 		s.answers(200, "POST", "/v1/release", "lease="+lease)
 	}()
 	request, err := http.NewRequestWithContext(t.Context(), "POST", s.url+db+"/acquire", strings.NewReader("wait=1m"))
@@ -31,7 +33,7 @@ func TestARequestHasASpanWithWhatItsTimeWentInto(t *testing.T) {
 	_ = answer.Body.Close()
 	const route = "POST /v1/semaphores/:name/acquire"
 	parents := map[string]string{}
-	eventually(t, "the request has its span", func() bool {
+	testenv.Await(t, "the request has its span", func() (map[string]string, bool) {
 		names := map[string]string{"b7ad6b7169203331": "the client's"}
 		for _, span := range spans.Ended() {
 			names[span.SpanContext().SpanID().String()] = span.Name()
@@ -41,7 +43,7 @@ func TestARequestHasASpanWithWhatItsTimeWentInto(t *testing.T) {
 				parents[span.Name()] = names[span.Parent().SpanID().String()]
 			}
 		}
-		return parents[route] != ""
+		return parents, parents[route] != ""
 	})
 	if parents[route] != "the client's" || parents["acquire"] != route || parents["wait"] != "acquire" || parents["commit"] != "acquire" {
 		t.Errorf("%v", parents)
@@ -70,12 +72,11 @@ func TestNoSpanHasTheSecretOfALeaseStringInAPath(t *testing.T) {
 			t.Errorf("%s: %s", path, answer.Status)
 		}
 	}
-	var exported []byte
-	eventually(t, "both requests have a span with the lease's ID", func() bool {
-		exported, _ = json.Marshal(tracetest.SpanStubsFromReadOnlySpans(spans.Ended()))
-		return strings.Count(string(exported), "/"+id) == 2
+	exported := testenv.Await(t, "both requests have a span with the lease's ID", func() (string, bool) {
+		text, _ := json.Marshal(tracetest.SpanStubsFromReadOnlySpans(spans.Ended()))
+		return string(text), strings.Count(string(text), "/"+id) == 2
 	})
-	if strings.Contains(string(exported), secret) {
+	if strings.Contains(exported, secret) {
 		t.Errorf("%s", exported)
 	}
 }

@@ -9,9 +9,19 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
+
+// awaitState reads states until done accepts one, and returns it.
+func (w *wire) awaitState(what string, done func(message) bool) message {
+	w.t.Helper()
+	return testenv.Await(w.t, what, func() (message, bool) {
+		m := w.expect("state")
+		return m, done(m)
+	})
+}
 
 func TestWatchingTellsWhatThereIsAndThenWhatChanges(t *testing.T) {
 	t.Parallel()
@@ -47,17 +57,12 @@ func TestWatchingASemaphoreTellsWhoHoldsAndWhoWaits(t *testing.T) {
 			t.Errorf("%v", m)
 		}
 		go s.ask("POST", db+"/acquire", "wait=1m&holder=bert&ttl=1s")
-		for {
-			m := w.expect("state")
-			if waiters, ok := m["waiters"].([]any); ok {
-				if waiter := waiters[0].(message); waiter["holder"] != "bert" || waiter["ahead"] != 0.0 {
-					t.Errorf("%v", m)
-				}
-				break
-			}
+		m := w.awaitState("it has waiters", func(m message) bool { return m["waiters"] != nil })
+		if waiter := m["waiters"].([]any)[0].(message); waiter["holder"] != "bert" || waiter["ahead"] != 0.0 {
+			t.Errorf("%v", m)
 		}
 		s.answers(200, "POST", "/v1/release", "lease="+held)
-		eventually(t, "the lease of bert has expired", func() bool { return s.status("db").InUse == 0 })
+		s.awaitFree()
 	}
 }
 
@@ -72,13 +77,9 @@ func TestNodesAndEventsAreWatchedByThoseWhoMay(t *testing.T) {
 	w.send(`{"type":"watch","ref":"e","topic":"events"}`)
 	w.expect("state")
 	s.answers(200, "PATCH", db, "limit=7", ops)
-	for {
-		if m := w.expect("state"); m["topic"] == "events" {
-			if m["events"].([]any)[0].(message)["type"] != "semaphore_changed" {
-				t.Errorf("%v", m)
-			}
-			break
-		}
+	m := w.awaitState("an event comes", func(m message) bool { return m["topic"] == "events" })
+	if m["events"].([]any)[0].(message)["type"] != "semaphore_changed" {
+		t.Errorf("%v", m)
 	}
 	other := s.open(ci)
 	other.send(`{"type":"watch","ref":"w","topic":"nodes"}`)
@@ -99,7 +100,7 @@ func TestATokenHearsNothingOfSemaphoresThatItIsNotFor(t *testing.T) {
 	operator.send(`{"type":"watch","ref":"w","topic":"semaphores"}`)
 	operator.expect("state")
 	s.answers(204, "DELETE", "/v1/semaphores/secret", "", ops)
-	eventually(t, "the deletion is published", func() bool { return operator.expect("state")["gone"] != nil })
+	operator.awaitState("the deletion is published", func(m message) bool { return m["gone"] != nil })
 	s.answers(200, "PATCH", db, "limit=7", ops)
 	if m := w.expect("state"); m["gone"] != nil || len(m["semaphores"].([]any)) != 1 {
 		t.Errorf("%v", m)
@@ -109,12 +110,12 @@ func TestATokenHearsNothingOfSemaphoresThatItIsNotFor(t *testing.T) {
 	s.answers(200, "POST", "/v1/acquire", both, ops)
 	go s.ask("POST", "/v1/acquire", both, ops)
 	for _, path := range []string{db + "/leases", db + "/waiters"} {
-		eventually(t, "it is listed", func() bool {
+		testenv.AwaitText(t, `"db"`, func() string {
 			text := s.answers(200, "GET", path, "", "Authorization: Bearer "+page)
 			if strings.Contains(text, "secret") {
 				t.Errorf("%s: %s", path, text)
 			}
-			return strings.Contains(text, `"db"`)
+			return text
 		})
 	}
 	s.answers(204, "DELETE", "/v1/semaphores/secret?break=true", "", ops)

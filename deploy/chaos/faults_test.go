@@ -84,9 +84,13 @@ var nodeFaults = []fault{
 // empty has a node lose its data, once the last node that did is filled again. If two lacked their data, a new leader would rightly
 // grant nothing for the longest TTL, which is an hour.
 func (w *world) empty(node int, loseData func() error) {
-	for deadline := time.Now().Add(calmMax); !w.emptiedAt.IsZero() && !w.refilled(); time.Sleep(100 * time.Millisecond) {
+	for deadline := time.Now().Add(calmMax); !w.emptiedAt.IsZero(); time.Sleep(100 * time.Millisecond) {
+		seen, done := w.refilled()
+		if done {
+			break
+		}
 		if time.Now().After(deadline) {
-			w.t.Errorf("node %d was not filled again within %v", w.emptied, calmMax)
+			w.t.Errorf("node %d was not filled again within %v; last saw: %+v", w.emptied, calmMax, seen)
 			break
 		}
 	}
@@ -97,16 +101,18 @@ func (w *world) empty(node int, loseData func() error) {
 }
 
 // refilled reports whether the leader has taken the emptied node back.
-func (w *world) refilled() bool {
+func (w *world) refilled() (seen []any, done bool) {
 	isBack := func(n client.Node) bool {
 		return n.Name == w.entrances[w.emptied] && n.State == "up" && n.Since.After(w.emptiedAt)
 	}
-	return slices.ContainsFunc(w.replicas, func(r *replica) bool {
+	done = slices.ContainsFunc(w.replicas, func(r *replica) bool {
 		ctx, cancel := context.WithTimeout(w.t.Context(), time.Second)
 		defer cancel()
 		list, err := r.client.Nodes(ctx)
+		seen = append(seen, list.Items, err)
 		return err == nil && slices.ContainsFunc(list.Items, isBack)
 	})
+	return seen, done
 }
 
 var replicaFaults = []fault{

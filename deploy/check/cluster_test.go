@@ -122,7 +122,13 @@ func (c *cluster) testProxies(t *testing.T) {
 			if err := cmd.Start(); err != nil {
 				t.Fatal(err)
 			}
-			defer func() { _, _ = cmd.Process.Signal(syscall.SIGTERM), cmd.Wait() }()
+			defer func() {
+				defer time.AfterFunc(testenv.Patience, func() {
+					t.Error("the proxy goes on after SIGTERM")
+					_ = cmd.Process.Kill()
+				}).Stop()
+				_, _ = cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()
+			}()
 			url := "http://" + proxy + ":" + test.port
 			await(t, url+"/readyz")
 			if said := c.permitd(t, url, "run", "proxied", "--limit", "2", "--", "echo", "done"); said != "done" { // over a WebSocket

@@ -123,10 +123,10 @@ func (a *actor) Write(text []byte) (int, error) {
 	return a.said.Write(text)
 }
 
-func (a *actor) hasSaid(text string) bool {
+func (a *actor) logged() string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return strings.Contains(a.said.String(), text)
+	return a.said.String()
 }
 
 func (a *actor) tellOf(c order, e event) {

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -30,7 +31,7 @@ func payCosts(t *testing.T, a *actor) {
 	}
 	a.acquire("anna", "llm", client.Request{Cost: map[string]int64{"tokens": 40, "tokns": 1}}).expect("granted")
 	if !strings.Contains(t.Name(), "a_tab") {
-		eventually(t, "the unknown name is logged", func() bool { return a.hasSaid("tokns") })
+		testenv.AwaitText(t, "tokns", a.logged)
 	}
 }
 
@@ -85,7 +86,7 @@ func consume(t *testing.T, a *actor) {
 	a.order(order{Do: "settle", As: k.as, Used: tokens(7)})
 	a.order(order{Do: "release", As: k.as})
 	k.isLostAs("broken")
-	eventually(t, "the use is charged", func() bool { return must(s.Semaphore(t.Context(), "llm")).Status.Detail().Balances["tokens"] == 3 })
+	testenv.AwaitEqual(t, "the use is charged", 3, func() int64 { return must(s.Semaphore(t.Context(), "llm")).Status.Detail().Balances["tokens"] })
 
 	a.connect("old", fakeServer(t, func(message) message { return message{"type": "error", "kind": "bad_request"} }), "")
 	a.ask(order{Do: "consume", Client: "old", Semaphore: "llm"}).failsAs("upgrade_required")

@@ -35,7 +35,10 @@ func awaitWork(t *testing.T, file string) {
 	t.Helper()
 	for range 5 {
 		before := must(os.Stat(file)).Size()
-		eventually(t, "somebody works", func() bool { return must(os.Stat(file)).Size() > before })
+		testenv.Await(t, fmt.Sprint("the record of work has more than ", before, " bytes"), func() (int64, bool) {
+			size := must(os.Stat(file)).Size()
+			return size, size > before
+		})
 	}
 }
 
@@ -239,8 +242,8 @@ func failOver(t *testing.T, a *actor) {
 		fault(l)
 		held = append(held, k)
 	}
-	eventually(t, "both leases are attached", func() bool { return next.count("granted") >= 2 })
-	time.Sleep(ttl) // only renewals through the next server keep them so long
+	next.awaitSent(t, 2, "granted") // both leases are attached
+	time.Sleep(ttl)                 // only renewals through the next server keep them so long
 	for _, k := range held {
 		k.release()
 	}

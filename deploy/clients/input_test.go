@@ -89,7 +89,7 @@ func keepSecrets(t *testing.T, a *actor) {
 	} {
 		a.connect(o.URL+o.Token, o.URL, o.Token)
 		e := a.acquire(o.URL+o.Token, "gpu", client.Request{Wait: client.NoWait}).expect("failed")
-		if a.hasSaid(secret) {
+		if strings.Contains(a.logged(), secret) {
 			t.Fatalf("the secret shows with the URL %q and the token %q: %s", o.URL, o.Token, e.Detail)
 		}
 	}

@@ -12,12 +12,12 @@ import (
 	"encoding/base64"
 	"encoding/pem"
 	"fmt"
-	"maps"
 	"net"
 	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -36,8 +36,6 @@ func must[T any](value T, err error) T {
 	}
 	return value
 }
-
-var eventually = testenv.Eventually
 
 func tempFile(t *testing.T, content []byte) string {
 	name := filepath.Join(t.TempDir(), "file")
@@ -191,11 +189,31 @@ func (l *link) count(messageType string) int {
 	return bytes.Count(l.answers, []byte(`"type":"`+messageType+`"`))
 }
 
-// hasStalledCall reports whether more than a ping is kept. A client's frames are masked, so only their size tells.
-func (l *link) hasStalledCall() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.ContainsFunc(slices.Collect(maps.Values(l.stalled)), func(data []byte) bool { return len(data) > 120 })
+// awaitSent waits until the server has sent n messages of these types.
+func (l *link) awaitSent(t *testing.T, n int, messageTypes ...string) {
+	t.Helper()
+	testenv.Await(t, fmt.Sprint("the server has sent ", n, " of ", messageTypes), func() (string, bool) {
+		sent := 0
+		for _, messageType := range messageTypes {
+			sent += l.count(messageType)
+		}
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return strconv.Quote(string(l.answers[max(0, len(l.answers)-1000):])), sent >= n
+	})
+}
+
+// awaitStalledCall waits until more than a ping is kept. A client's frames are masked, so only their size tells.
+func (l *link) awaitStalledCall(t *testing.T) {
+	t.Helper()
+	testenv.Await(t, "a call is stalled", func() (sizes []int, _ bool) {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		for _, data := range l.stalled {
+			sizes = append(sizes, len(data))
+		}
+		return sizes, len(sizes) > 0 && slices.Max(sizes) > 120
+	})
 }
 
 // deliver passes on what was stalled.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -57,7 +58,7 @@ func releaseLongLeaseLate(t *testing.T, a *actor) {
 	k := a.acquire("anna", "gpu", client.Request{})
 	k.expect("granted")
 	k.isLostAs("expired")
-	eventually(t, "the release is repeated", func() bool { return releases.Load() > 1 })
+	testenv.Await(t, "the release is repeated", func() (any, bool) { return releases.Load(), releases.Load() > 1 })
 }
 
 var outage = flag.Duration("outage", 0, "how long a frozen server stays so after the calls have timed out")
@@ -126,7 +127,7 @@ func (p *permitd) stall(a *actor, r request, work string) stalledCall {
 	second.down.Store(true)
 	a.connect(first.url, first.url+","+second.url, "")
 	k := a.ask(order{Do: "acquire", Client: first.url, Semaphore: "gpu", Request: r, Work: work})
-	eventually(p.t, "the first attempt is stalled", first.hasStalledCall)
+	first.awaitStalledCall(p.t)
 	first.down.Store(true)
 	second.restore()
 	return stalledCall{k, first, second}
@@ -135,9 +136,7 @@ func (p *permitd) stall(a *actor, r request, work string) stalledCall {
 // arrive delivers the first attempt, and waits for the server's answer to it.
 func (c stalledCall) arrive() {
 	c.first.deliver()
-	eventually(c.actor.t, "the late attempt is answered", func() bool {
-		return c.first.count("refused")+c.first.count("waiting")+c.first.count("granted") > 0
-	})
+	c.first.awaitSent(c.actor.t, 1, "refused", "waiting", "granted")
 }
 
 func holdThroughStall(t *testing.T, a *actor) {
@@ -169,7 +168,7 @@ func giveUpDuringStall(t *testing.T, a *actor) {
 	older := s.stall(a, request{Wait: "5000ms", Supersede: "main", SupersedeHolders: true}, "")
 	older.expect("failed")
 	if older.second.count("refused") == 0 { // a slow client has not reached the second server in its time
-		eventually(t, "the call is cancelled", func() bool { return older.second.count("cancelled") > 0 })
+		older.second.awaitSent(t, 1, "cancelled")
 	}
 	if err := blocker.Release(); err != nil {
 		t.Fatal(err)

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 func TestAllClientsReconnectAlike(t *testing.T) {
@@ -105,10 +107,10 @@ func returnToRestartedServer(t *testing.T, a *actor) {
 
 	// Time is what is tested: a try waits 2 s for a server that drains, and a slow machine may need more.
 	name := "finn"
-	eventually(t, "a try outlasts a quick refusal", func() bool {
+	testenv.AwaitEqual(t, "a try outlasts a quick refusal", "no_permit", func() string {
 		name += "+"
 		a.connect(name, restartingServers(t, 0), "")
-		return a.request(name, "gpu", request{Wait: "0ms"}).expect("failed").Kind == "no_permit"
+		return a.request(name, "gpu", request{Wait: "0ms"}).expect("failed").Kind
 	})
 }
 
@@ -190,9 +192,9 @@ func cancelPastStall(t *testing.T, a *actor) {
 		}
 	}), "")
 	// Time is what is tested: on a slow machine, a call may time out before it was sent.
-	eventually(t, "a call times out at the server", func() bool {
+	testenv.AwaitEqual(t, "a call times out at the server", true, func() bool {
 		a.request("dora", "gpu", request{Timeout: "300ms"}).failsAs("unavailable")
 		return asked.Load()
 	})
-	eventually(t, "its cancel comes over a new connection", overtaken.Load)
+	testenv.AwaitEqual(t, "its cancel comes over a new connection", true, overtaken.Load)
 }

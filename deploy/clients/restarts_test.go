@@ -64,10 +64,13 @@ func TestNobodyLosesALeaseWhenReplicasAreUpgradedAndRestartedInTurn(t *testing.T
 			a.connect(name, url, "")
 			work.Go(func() { c.work(a, name) })
 		}
-		a.connect(language, replicas[0].url+","+replicas[1].url, "")
-		work.Go(func() { c.try(a, language) })
+		// A try gives up after 15 s. It gets a process of its own, because hundreds of clients that redial can stall one event loop that long.
+		trier := actors[language].start(t)
+		trier.connect(language, replicas[0].url+","+replicas[1].url, "")
+		work.Go(func() { c.try(trier, language) })
 	}
-	eventually(t, "all languages work", func() bool { return c.leases.Load() > 0 && c.triers.Load() == 4 })
+	testenv.AwaitEqual(t, "all languages try", 4, c.triers.Load)
+	testenv.Await(t, "a lease is granted", func() (any, bool) { return c.leases.Load(), c.leases.Load() > 0 })
 	for began, i := time.Now(), 0; i < 4 || time.Since(began) < *length; i++ {
 		next := time.After(restartEvery)
 		replicas[i%2].end(syscall.SIGTERM)

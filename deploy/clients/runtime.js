@@ -7,12 +7,16 @@ import {isUnavailable, LostError, Permitd, Problem} from "../../web/static/permi
 
 const {URL: url, TOKEN: token, DEAD_URL, PERMITD, SERVER_PID} = process.env
 const permits = new Permitd(url, {token})
+const patience = 60_000
 const warnings = []
 console.warn = text => warnings.push(text)
 
 async function freezeServer() {
   process.kill(Number(SERVER_PID), "SIGSTOP")
-  while (!readFileSync(`/proc/${SERVER_PID}/stat`, "utf8").includes(") T ")) await sleep(10) // until then it still answers
+  const status = () => readFileSync(`/proc/${SERVER_PID}/stat`, "utf8")
+  for (const deadline = Date.now() + patience; !status().includes(") T "); await sleep(10)) { // until then it still answers
+    assert.ok(Date.now() < deadline, `the server does not stop: ${status()}`)
+  }
 }
 
 const cases = {
@@ -75,7 +79,9 @@ const cases = {
     }
     let connections = 0
     const page = new Permitd(url, {token: sign, onConnection: ({connected}) => connections += connected})
+    const late = setTimeout(() => assert.fail(`timed out after ${connections} connections; warnings: ${warnings}`), patience)
     await new Promise((resolve, reject) => page.watch("semaphores", () => connections > 1 && resolve(), reject))
+    clearTimeout(late)
     await page.close()
   },
 

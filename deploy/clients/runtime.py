@@ -8,6 +8,7 @@ if "gevent" in sys.argv[1] and "late" not in sys.argv[1]:
     monkey.patch_all()
 
 import asyncio
+import faulthandler
 import gc
 import inspect
 import logging
@@ -25,6 +26,7 @@ URL, TOKEN, SERVER = os.environ["URL"].replace("127.0.0.1", "localhost"), os.env
 check = TestCase()
 permits, async_permits = permitd.Client(URL, token=TOKEN), permitd.AsyncClient(URL, token=TOKEN)
 logging.getLogger("permitd").addHandler(logging.NullHandler())
+faulthandler.register(signal.SIGQUIT)  # runtime_test.go sends it to a case that hangs
 
 
 def block_until_another_had(semaphore):
@@ -209,7 +211,9 @@ def test_a_used_client_can_be_pickled_and_a_dropped_one_closes_after_its_leases(
         with pickle.loads(pickle.dumps(permits)).acquire("gpu"):
             gc.collect()
             check.assertTrue(is_taken("gpu"))
-    while len(os.listdir("/dev/fd")) > before:
+    deadline = time.monotonic() + 60
+    while (now := len(os.listdir("/dev/fd"))) > before:
+        check.assertLess(time.monotonic(), deadline, f"{now} files are still open, not {before}")
         time.sleep(0.02)
 
 

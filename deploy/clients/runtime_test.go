@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
@@ -23,6 +24,7 @@ func succeeds(t *testing.T, dir string, env []string, name string, args ...strin
 	defer cancel()
 	program := exec.CommandContext(ctx, must(filepath.Abs(name)), args...)
 	program.Dir, program.Env, program.WaitDelay = dir, environment(env...), time.Second
+	program.Cancel = func() error { return program.Process.Signal(syscall.SIGQUIT) } // Java and runtime.py print where they wait
 	said, err := program.CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v\n%s", err, said)

@@ -6,11 +6,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
+	"strconv"
 	"syscall"
 	"testing"
 	"unicode/utf16"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -53,9 +54,9 @@ func (s tokenServer) rotate(old, next, file string, content []byte) {
 		s.signal(syscall.SIGHUP)
 		c := must(client.New(client.Config{URL: s.url, Token: token}))
 		defer c.Close()
-		eventually(s.t, "the server has read its tokens", func() bool {
+		testenv.Await(s.t, "the server has read its tokens", func() (any, bool) {
 			_, err := c.Semaphore(s.t.Context(), "gpu")
-			return (err == nil) == valid
+			return err, (err == nil) == valid
 		})
 	}
 	replaceFile(s.t, s.entries, tokenEntries(old, next))
@@ -108,7 +109,10 @@ func followTokenFile(t *testing.T, begin starter) {
 			try.expect("granted")
 			try.release()
 		}
-		eventually(t, "the waiter is back", func() bool { return !slices.Contains([]string{"", before}, s.waiter()) })
+		testenv.Await(t, "the waiter is back with another ID than "+before, func() (string, bool) {
+			id := s.waiter()
+			return strconv.Quote(id), id != "" && id != before
+		})
 		old = next.token
 	}
 	holder.release()

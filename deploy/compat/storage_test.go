@@ -283,9 +283,11 @@ func TestFormat1IsMigratedOnlyWhenItsServersAreStoppedAndStaysUntouched(t *testi
 		for i := range 4 { // killed during the start, and right after reading the old data
 			s := launch(t, current, data.flags(confirm)...)
 			time.Sleep(time.Duration(i) * 10 * time.Millisecond)
-			for end := time.Now().Add(patience); i == 3 && time.Now().Before(end); time.Sleep(200 * time.Microsecond) {
+			for end := time.Now().Add(patience); i == 3; time.Sleep(200 * time.Microsecond) {
 				if log := s.log(); strings.Contains(log, "migrating") || strings.Contains(log, "msg=ready") {
 					break
+				} else if time.Now().After(end) {
+					t.Fatal("the server does not read the old data:\n", log)
 				}
 			}
 			s.kill()

@@ -37,9 +37,13 @@ func (c *channel) exchange(message, answer string) document {
 		check(c.t, c.conn.WriteMessage(websocket.TextMessage, []byte(message)))
 	}
 	check(c.t, c.conn.SetReadDeadline(time.Now().Add(patience)))
+	var last []byte
 	for {
 		_, text, err := c.conn.ReadMessage()
-		check(c.t, err)
+		if err != nil {
+			c.t.Fatalf("instead of %s: %v; last saw: %s", answer, err, last)
+		}
+		last = text
 		switch d := flatten(string(text)); {
 		case d["type"] == answer && d["ref"] == flatten(message)["ref"]:
 			return d

@@ -193,9 +193,9 @@ func serve(t *testing.T, flags ...string) *server {
 	cmd.Env = append(os.Environ(), "TMPDIR="+temporary, "TMP="+temporary) // a killed server leaves files there
 	s := &server{process: start(t, cmd)}
 	s.url = s.await(`permitd \S+ on (http://[\d.:]+),`)
-	testenv.Eventually(t, "the server is ready", func() bool {
+	testenv.AwaitEqual(t, "the server is ready", http.StatusOK, func() int {
 		status, _ := s.get("/readyz")
-		return status == http.StatusOK
+		return status
 	})
 	return s
 }

@@ -40,11 +40,28 @@ func Await[T any](t testing.TB, what string, look func() (seen T, done bool)) T 
 	return testenv.Await(t, what, look)
 }
 
-// Eventually waits until done returns true: see [testenv.Eventually].
-func Eventually(t testing.TB, what string, done func() bool) {
+// AwaitEqual waits until get returns want: see [testenv.AwaitEqual].
+func AwaitEqual[T comparable](t testing.TB, what string, want T, get func() T) {
 	t.Helper()
-	testenv.Eventually(t, what, done)
+	testenv.AwaitEqual(t, what, want, get)
 }
 
-// Saw notes an answer, which Eventually prints if it times out: see [testenv.Saw].
-func Saw(t testing.TB, seen any) { testenv.Saw(t, seen) }
+// AwaitText waits until get returns a text that contains part: see [testenv.AwaitText].
+func AwaitText(t testing.TB, part string, get func() string) string {
+	t.Helper()
+	return testenv.AwaitText(t, part, get)
+}
+
+// Receive is <-from with a deadline: see [testenv.Receive].
+func Receive[T any](t testing.TB, what string, from <-chan T) T {
+	t.Helper()
+	return testenv.Receive(t, what, from)
+}
+
+// Eventually waits until done returns true.
+//
+// Deprecated: use [Await], which shows what it saw last.
+func Eventually(t testing.TB, what string, done func() bool) {
+	t.Helper()
+	AwaitEqual(t, what, true, done)
+}

@@ -51,7 +51,7 @@ func TestABackupDuringAnUpgradeCanStillBeRolledBack(t *testing.T) {
 			expect(t, 64, "an older release", "backup", file, "--url", b.url)
 		}
 		a.stop()
-		eventually(t, "the other leads", func() bool { return b.answers("/leader") })
+		awaitOK(t, "/leader", b)
 		a.restart(current, "--redis", nodes[0].Addr)
 		expect(t, 0, "saved", "backup", file, "--url", a.url)
 		expect(t, 0, "restored", "restore", file, "--redis", nodes[1].Addr, "--yes")

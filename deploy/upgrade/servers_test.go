@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -65,9 +66,6 @@ func must(t *testing.T, err error) {
 		t.Fatal(err)
 	}
 }
-
-// eventually has nothing to show, because a test that fails prints the logs of its servers.
-var eventually = testenv.Eventually
 
 func process(ctx context.Context, program string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, program, args...)
@@ -153,24 +151,42 @@ func (s *server) launch(program string, store ...string) {
 func (s *server) restart(program string, store ...string) {
 	s.t.Helper()
 	s.launch(program, store...)
-	eventually(s.t, "ready", func() bool { return s.answers("/readyz") })
+	awaitOK(s.t, "/readyz", s)
 }
 
 // lockedOut starts an older release, which must refuse the store.
 func (s *server) lockedOut(previous string, store ...string) {
 	s.t.Helper()
 	s.launch(previous, store...)
-	eventually(s.t, "the previous release gives up", func() bool { return strings.Contains(s.logged(), "format 6") })
-	time.Sleep(3 * time.Second) // longer than an election takes
-	if s.answers("/readyz") || strings.Contains(s.logged(), "this replica leads") {
+	testenv.AwaitText(s.t, "format 6", s.logged) // it gives up
+	time.Sleep(3 * time.Second)                  // longer than an election takes
+	if s.get("/readyz") == nil || strings.Contains(s.logged(), "this replica leads") {
 		s.t.Fatal("the previous release serves")
 	}
 	s.stop()
 }
 
-func (s *server) answers(path string) bool {
+// get fails unless the status is 200.
+func (s *server) get(path string) error {
 	response, err := (&http.Client{Timeout: testenv.Patience}).Get(s.url + path)
-	return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
+	if err != nil {
+		return err
+	}
+	if response.StatusCode != http.StatusOK {
+		err = fmt.Errorf("%s%s: %s", s.url, path, response.Status)
+	}
+	return errors.Join(err, response.Body.Close())
+}
+
+// awaitOK waits until one of the servers answers 200.
+func awaitOK(t *testing.T, path string, servers ...*server) {
+	t.Helper()
+	testenv.Await(t, path+" answers 200", func() (errs []error, _ bool) {
+		for _, s := range servers {
+			errs = append(errs, s.get(path))
+		}
+		return errs, slices.Contains(errs, nil)
+	})
 }
 
 func connect(t *testing.T, url string) *client.Client {

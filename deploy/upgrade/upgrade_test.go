@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/server/client"
 )
@@ -29,7 +31,7 @@ func rollAndRollBack(t *testing.T, previous string, format int) {
 	roll := func(s *server, program string) {
 		t.Helper()
 		s.stop()
-		eventually(t, "the other server leads", func() bool { return a.answers("/leader") || b.answers("/leader") })
+		awaitOK(t, "/leader", a, b)
 		s.restart(program, store...)
 		progress()
 		for _, lease := range leases {
@@ -207,7 +209,10 @@ func TestDamageOnRedisIsRepairedWhileThereIsASoundCopy(t *testing.T) {
 			}
 			damage := func(damaged ...*redistest.Server) {
 				for _, node := range nodes {
-					eventually(t, "the node has the lease", func() bool { return len(do(node, "HGET")) > len("garbage") })
+					testenv.Await(t, "the node has the lease", func() (string, bool) {
+						stored := do(node, "HGET")
+						return strconv.Quote(stored), len(stored) > len("garbage")
+					})
 				}
 				s.stop()
 				for _, node := range damaged {

@@ -10,10 +10,12 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/permitd/permitd/engine/localnode"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/nodetest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestLocalNodesAreNodes(t *testing.T) {
@@ -125,12 +127,16 @@ func TestWhatWasAcknowledgedSurvivesAKill(t *testing.T) {
 		t.Fatal(err)
 	}
 	acknowledged := 0
+	late := time.AfterFunc(testenv.Patience, func() { _ = victim.Process.Kill() })
 	for lines := bufio.NewScanner(output); lines.Scan(); {
 		if _, err := fmt.Sscanf(lines.Text(), "acknowledged %d", &acknowledged); err == nil && acknowledged == 100 {
 			_ = victim.Process.Kill() // what it has printed by then is still read
 		}
 	}
 	_ = victim.Wait() // it was killed
+	if !late.Stop() {
+		t.Fatal("timed out waiting for write 100; last acknowledged: ", acknowledged)
+	}
 
 	n := open(t, dir)
 	conn, err := n.Connect(t.Context())

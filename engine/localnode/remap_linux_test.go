@@ -100,17 +100,17 @@ func TestAReplicaCommitsTheBatchWhoseRemapFailed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	testenv.Eventually(t, "it leads", func() bool { return reign.Load() != nil })
+	testenv.Await(t, "it leads", func() (any, bool) { return r.Nodes(), reign.Load() != nil })
 	broken := n.File()
 	breakMmap(t, n)
 	var committed atomic.Bool
 	var asked *quorum.Reign
-	testenv.Eventually(t, "the batch is committed", func() bool {
+	testenv.Await(t, "the batch is committed", func() (any, bool) {
 		if now := reign.Load(); now != asked { // on a slow machine a reign may end
 			asked = now
 			now.Write([]quorum.Entry{{Key: "large", Value: strings.Repeat("v", 2<<20)}}, func() { committed.Store(true) })
 		}
-		return committed.Load()
+		return r.Nodes(), committed.Load()
 	})
 	if n.File() == broken {
 		t.Error("no remap has failed")

@@ -33,10 +33,10 @@ func (n *names) DialContext(ctx context.Context, network, addr string) (net.Conn
 // connects waits for a connection: on a slow machine a lookup can time out.
 func connects(t *testing.T, n *redisnode.Node) (conn quorum.Conn) {
 	t.Helper()
-	testenv.Eventually(t, "it connects", func() bool {
+	testenv.Await(t, "it connects", func() (any, bool) {
 		var err error
 		conn, err = n.Connect(t.Context())
-		return err == nil
+		return err, err == nil
 	})
 	t.Cleanup(func() { _ = conn.Close() })
 	return conn
@@ -44,12 +44,12 @@ func connects(t *testing.T, n *redisnode.Node) (conn quorum.Conn) {
 
 func refuses(t *testing.T, n *redisnode.Node, says string) (err error) {
 	t.Helper()
-	testenv.Eventually(t, says, func() bool {
+	testenv.Await(t, "the error has "+says, func() (any, bool) {
 		var conn quorum.Conn
 		if conn, err = n.Connect(t.Context()); err == nil {
 			_ = conn.Close()
 		}
-		return err != nil && strings.Contains(err.Error(), says)
+		return err, err != nil && strings.Contains(err.Error(), says)
 	})
 	return err
 }
@@ -57,10 +57,10 @@ func refuses(t *testing.T, n *redisnode.Node, says string) (err error) {
 // reports waits until the warning or the error of a connection says something.
 func reports(t *testing.T, conn quorum.Conn, says string) (record quorum.Record, err error) {
 	t.Helper()
-	testenv.Eventually(t, says, func() bool {
+	testenv.Await(t, "the warning or the error has "+says, func() ([]any, bool) {
 		time.Sleep(50 * time.Millisecond)
 		record, err = conn.Record(t.Context())
-		return strings.Contains(record.Warning, says) || err != nil && strings.Contains(err.Error(), says)
+		return []any{record, err}, strings.Contains(record.Warning, says) || err != nil && strings.Contains(err.Error(), says)
 	})
 	return record, err
 }
@@ -115,10 +115,10 @@ func TestAConnectionOnWhichAllMembersAgreedOutlastsAForeignOne(t *testing.T) {
 	conn := connects(t, node(t, redisnode.Config{Addr: "redis+cluster://x+y", Dialer: hosts}))
 	_, _ = reports(t, conn, "cannot ask 1")
 	hosts.give("y", ours.Addr)
-	testenv.Eventually(t, "the warning ends", func() bool {
+	testenv.Await(t, "the warning ends", func() ([]any, bool) {
 		time.Sleep(50 * time.Millisecond)
 		record, err := conn.Record(t.Context())
-		return err == nil && record.Warning == "" && record.HostsDown == 0
+		return []any{record, err}, err == nil && record.Warning == "" && record.HostsDown == 0
 	})
 	hosts.give("y", foreign.Addr)
 	if record, err := reports(t, conn, "different Redis clusters"); err != nil || record.HostsDown != 1 {
@@ -187,21 +187,21 @@ func TestAnEmptyStoreIsUsedOnlyOnceEveryListedMemberHasAnswered(t *testing.T) {
 	}
 	waitsFor := func(r *quorum.Replica, host string) {
 		t.Helper()
-		testenv.Eventually(t, "it waits for "+host, func() bool {
+		testenv.Await(t, "it waits for "+host, func() (any, bool) {
 			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 			defer cancel()
 			err := r.Ready(ctx)
 			if err == nil {
 				t.Fatal("it leads on a store that not all members vouch for")
 			}
-			return strings.Contains(err.Error(), "waiting for "+host+" to answer")
+			return err, strings.Contains(err.Error(), "waiting for "+host+" to answer")
 		})
 	}
 	leads := func(r *quorum.Replica) {
 		t.Helper()
-		testenv.Eventually(t, "it leads", func() bool {
+		testenv.Await(t, "it leads", func() (any, bool) {
 			leader, _ := r.Leader()
-			return leader.Self
+			return leader, leader.Self
 		})
 		r.Close()
 	}

@@ -302,11 +302,12 @@ func TestABusyServerIsNamed(t *testing.T) {
 	running.Go(func() { _ = client.Eval(context.Background(), "while true do end", nil).Err() })
 	defer client.ScriptKill(context.Background())
 	var err error
-	for err == nil {
+	testenv.Await(t, "a write fails", func() (quorum.Last, bool) {
 		next := quorum.Last{Term: last.Term, Number: last.Number + 1}
 		err = conn.Write(t.Context(), p, last, next, nil)
 		last = next
-	}
+		return last, err != nil
+	})
 	if !strings.Contains(err.Error(), "SCRIPT KILL") {
 		t.Error(err)
 	}

@@ -12,7 +12,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 )
@@ -104,25 +103,39 @@ func Await[T any](t testing.TB, what string, look func() (seen T, done bool)) T 
 	}
 }
 
-// Eventually is [Await] for a condition that only says true or false. It fails with what the condition last gave to [Saw].
-func Eventually(t testing.TB, what string, done func() bool) {
+// AwaitEqual waits until get returns want.
+func AwaitEqual[T comparable](t testing.TB, what string, want T, get func() T) {
 	t.Helper()
-	lastSeen.Store(t, "that it is not so")
-	defer lastSeen.Delete(t)
-	Await(t, what, func() (any, bool) {
-		ok := done()
-		seen, _ := lastSeen.Load(t)
-		return seen, ok
+	Await(t, fmt.Sprintf("%s (want %+v)", what, want), func() (T, bool) {
+		got := get()
+		return got, got == want
 	})
 }
 
-// lastSeen has an entry for each test that is in Eventually.
-var lastSeen sync.Map
+// AwaitText waits until get returns a text that contains part, and returns that text.
+func AwaitText(t testing.TB, part string, get func() string) string {
+	t.Helper()
+	return Await(t, fmt.Sprintf("the text has %q", part), func() (string, bool) {
+		text := get()
+		return text, strings.Contains(text, part)
+	})
+}
 
-// Saw notes an answer, which [Eventually] prints if it times out. A package's helper for requests or commands calls it, so that each
-// wait has something to show. Outside a wait it does nothing.
-func Saw(t testing.TB, seen any) {
-	if _, waits := lastSeen.Load(t); waits {
-		lastSeen.Store(t, seen)
+// Receive is <-from, but fails the test after [Patience].
+func Receive[T any](t testing.TB, what string, from <-chan T) (value T) {
+	t.Helper()
+	select {
+	case value = <-from:
+	case <-time.After(Patience):
+		t.Fatalf("timed out waiting until %s; received nothing", what)
 	}
+	return value
+}
+
+// Eventually waits until done returns true.
+//
+// Deprecated: use [Await], which shows what it saw last.
+func Eventually(t testing.TB, what string, done func() bool) {
+	t.Helper()
+	AwaitEqual(t, what, true, done)
 }

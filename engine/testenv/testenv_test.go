@@ -102,16 +102,18 @@ func TestAWaitEndsAtItsDeadlineWithWhatItSawLast(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		if r := record(t, func(t testing.TB) {
-			Eventually(t, "it is time", func() bool { return time.Since(began) >= Patience })
+			AwaitEqual(t, "it is time", Patience, func() time.Duration { return time.Since(began) })
 		}); r.outcome != "ran" {
 			t.Errorf("a condition that holds just in time: %s", r.message)
 		}
-		for _, wait := range []func(testing.TB){
-			func(t testing.TB) { Await(t, "two wait", func() (string, bool) { return "one waits", false }) },
-			func(t testing.TB) { Eventually(t, "two wait", func() bool { Saw(t, "one waits"); return false }) },
+		for want, wait := range map[string]func(testing.TB){
+			"two wait; last saw: one waits":           func(t testing.TB) { Await(t, "two wait", func() (string, bool) { return "one waits", false }) },
+			"all wait (want 2); last saw: 1":          func(t testing.TB) { AwaitEqual(t, "all wait", 2, func() int { return 1 }) },
+			`the text has "two"; last saw: one waits`: func(t testing.TB) { AwaitText(t, "two", func() string { return "one waits" }) },
+			"it ends; received nothing":               func(t testing.TB) { Receive(t, "it ends", make(chan int)) },
 		} {
-			if r := record(t, wait); r.message != "timed out waiting until two wait; last saw: one waits" {
-				t.Errorf("a condition that never holds: %s %s", r.outcome, r.message)
+			if r := record(t, wait); r.message != "timed out waiting until "+want {
+				t.Errorf("%s with %q, want %q", r.outcome, r.message, want)
 			}
 		}
 	})

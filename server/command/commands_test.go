@@ -232,11 +232,14 @@ func TestWatchPrintsWhatHasChanged(t *testing.T) {
 	out, code := &buffer{}, make(chan int)
 	go func() { code <- Run(ctx, []string{"watch", "--every", "10ms", "--url", url}, nil, out, out) }()
 	ok(t, "create", "a", "1", "--url", url)
-	eventually(t, "the first is shown", func() bool { return out.String() == "a\t1\t0\t1\t0\t0s\tok\n" })
+	testenv.AwaitEqual(t, "the first is shown", "a\t1\t0\t1\t0\t0s\tok\n", out.String)
 	ok(t, "pause", "a", "--url", url)
-	eventually(t, "the change is shown", func() bool { return strings.HasSuffix(out.String(), "ok\na\t1\t0\t1\t0\t0s\tpaused\n") })
+	testenv.Await(t, "the change is shown", func() (string, bool) {
+		text := out.String()
+		return text, strings.HasSuffix(text, "ok\na\t1\t0\t1\t0\t0s\tpaused\n")
+	})
 	stop()
-	if code := <-code; code != 0 {
+	if code := testenv.Receive(t, "watch ends", code); code != 0 {
 		t.Error(code, out)
 	}
 }

@@ -136,7 +136,7 @@ func TestFilesFromWindowsWork(t *testing.T) {
 	url := serve(t, "--data", inMemory, "--tokens", utf16File(ok(t, "token", "new", "first")+"---\n"+made.out),
 		"--declare", utf16File("semaphores:\n  db: {limit: 1}\n"))
 	token := utf16File(made.stderr)
-	eventually(t, "db is declared", func() bool { return ok(t, "ls", "--token-file", token, "--url", url) != "" })
+	awaitOutput(t, "db\t", "ls", "--token-file", token, "--url", url)
 	ok(t, "ls", "--token", "\ufeff"+strings.TrimSpace(made.stderr)+"\r", "--url", url)
 	expectRun(t, exitForbidden, "a token is needed", "semaphores: {db: {limit: 1}}", "import", "-", "--url", url)
 	expectRun(t, exitForbidden, "the token of 010", "", "pause", "db", "--token-file", token, "--url", url)

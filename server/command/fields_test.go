@@ -9,7 +9,6 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -161,9 +160,7 @@ func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
 		put()
 	}
 
-	if err := errors.Join(leader.Process.Signal(syscall.SIGTERM), leader.Wait()); err != nil {
-		t.Fatal(err)
-	}
+	terminate(t, leader)
 	expect("the next leader", connect(serve(t, "--data", dir)), want)
 	other := serve(t, "--data", inMemory)
 	expectRun(t, 0, "declared all", file, "import", "-", "--url", other)

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 func TestATimeOfDayIsTheLastOneInTheLocalZone(t *testing.T) {
@@ -68,7 +70,7 @@ func TestWithLogLeasesNoLineWaitsForABlockedLog(t *testing.T) {
 	}
 	lines := &buffer{}
 	go func() { _, _ = io.Copy(lines, out) }()
-	awaitText(t, lines, `were dropped","count":`)
+	testenv.AwaitText(t, `were dropped","count":`, lines.String)
 	if n := strings.Count(lines.String(), `"msg":"x","took":"1s"}`); n < logQueueMax {
 		t.Errorf("%d lines", n)
 	}

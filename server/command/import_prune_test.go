@@ -122,7 +122,7 @@ func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
 		"template put ci/one/* 1", "pause ci/one/1", "template put ci/all/* 1", "pause ci/all/*", "template put c*x 1")
 	waiter := make(chan result)
 	go func() { waiter <- permitd(t, "", "acquire", "ci/awaited", "--wait", "1h", "--url", url) }()
-	eventually(t, "it waits", func() bool { return ok(t, "line", "ci/awaited", "--url", url) != "" })
+	awaitOutput(t, "\twaits\t", "line", "ci/awaited", "--url", url)
 
 	before := exported(t, url)
 	for flags, says := range map[string]string{"--prefix=ci/": "needs --prune", "--prune --prefix=": "needs --prune", "--prune --prefix=ci/*": "without a *"} {

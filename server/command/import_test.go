@@ -45,7 +45,7 @@ func TestAFileNamesAModuleBesideIt(t *testing.T) {
 		if err := os.WriteFile(module, wasm, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "the module is in use", func() bool { return strings.Contains(ok(t, "policy", "ls", "--url", declared), versionOf(wasm)[:8]) })
+		awaitOutput(t, versionOf(wasm)[:8], "policy", "ls", "--url", declared)
 	}
 }
 
@@ -54,7 +54,7 @@ func TestDeclareLowersALimitOnlyIfThatIsAllowed(t *testing.T) {
 	file := fileWith(t, "semaphores: {db: {limit: 10}}")
 	keeps, lowers := serve(t, "--data", inMemory, "--declare", file), serve(t, "--data", inMemory, "--declare", file, "--declare-lower")
 	lists := func(url, text string) {
-		eventually(t, text, func() bool { return strings.Contains(ok(t, "ls", "--url", url), text) })
+		awaitOutput(t, text, "ls", "--url", url)
 	}
 	lists(keeps, "db\t10")
 	lists(lowers, "db\t10")

@@ -14,9 +14,7 @@ func TestTheLineShowsSharesAndCosts(t *testing.T) {
 	go func() {
 		done <- permitd(t, "", "acquire", "llm", "--attr", "tenant=acme", "--cost", "tokens=7", "--wait", "5m", "--url", url)
 	}()
-	eventually(t, "it is listed", func() bool {
-		return strings.Contains(ok(t, "line", "llm", "--url", url), "\twaits\tacme\ttokens=7\tllm\t")
-	})
+	awaitOutput(t, "\twaits\tacme\ttokens=7\tllm\t", "line", "llm", "--url", url)
 	ok(t, "release", lease, "--url", url)
 	if r := <-done; r.code != 0 {
 		t.Errorf("%+v", r)

@@ -4,6 +4,8 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"errors"
+	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -68,7 +70,7 @@ func urlIn(t *testing.T, out io.Reader) string {
 			return m[1]
 		}
 	}
-	t.Fatal("the server has not said where it is")
+	t.Fatal("the server has not said where it is: ", lines.Err())
 	return ""
 }
 
@@ -100,10 +102,11 @@ func serve(t *testing.T, args ...string) (url string) {
 	}()
 	t.Cleanup(func() {
 		stop()
-		if code := <-code; code != 0 {
+		if code := testenv.Receive(t, "the server ends", code); code != 0 {
 			t.Errorf("the server ended with %d: %s", code, log)
 		}
 	})
+	defer time.AfterFunc(testenv.Patience, func() { _ = out.CloseWithError(fmt.Errorf("timed out; the log has: %s", log)) }).Stop()
 	return urlIn(t, out)
 }
 
@@ -135,9 +138,13 @@ type result struct {
 func permitd(t *testing.T, in string, args ...string) result {
 	t.Helper()
 	var out, stderr bytes.Buffer
-	code := Run(t.Context(), args, strings.NewReader(in), &out, &stderr)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*testenv.Patience) // some outlast a restart, or compile a policy
+	defer cancel()
+	code := Run(ctx, args, strings.NewReader(in), &out, &stderr)
 	r := result{code, out.String(), stderr.String()}
-	testenv.Saw(t, r)
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		t.Errorf("permitd %s timed out: %+v", strings.Join(args, " "), r)
+	}
 	return r
 }
 
@@ -151,13 +158,23 @@ func ok(t *testing.T, args ...string) string {
 	return r.out
 }
 
-var eventually = testenv.Eventually
-
-// awaitText waits until a buffer contains a text.
-func awaitText(t *testing.T, b *buffer, text string) {
+// awaitOutput repeats a command, which must work, until its output contains a text. It returns that output.
+func awaitOutput(t *testing.T, text string, args ...string) string {
 	t.Helper()
-	testenv.Await(t, "the output has "+text, func() (string, bool) {
-		got := b.String()
-		return got, strings.Contains(got, text)
+	return testenv.AwaitText(t, text, func() string { return ok(t, args...) })
+}
+
+// awaitResult repeats a command, which may fail meanwhile, until done accepts its result.
+func awaitResult(t *testing.T, what string, done func(result) bool, args ...string) result {
+	t.Helper()
+	return testenv.Await(t, what, func() (result, bool) {
+		r := permitd(t, "", args...)
+		return r, done(r)
 	})
+}
+
+// awaitExit repeats a command until it exits with a code.
+func awaitExit(t *testing.T, code int, args ...string) {
+	t.Helper()
+	awaitResult(t, fmt.Sprint(args[0], " exits with ", code), func(r result) bool { return r.code == code }, args...)
 }

@@ -79,12 +79,12 @@ func behindNginx(t *testing.T) (url string, through *http.Client) {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(dir, "nginx.sock"))
 	}
-	eventually(t, "nginx answers", func() bool {
+	testenv.Await(t, "nginx answers", func() (any, bool) {
 		conn, err := dial(t.Context(), "", "")
 		if err == nil {
 			_ = conn.Close()
 		}
-		return err == nil
+		return err, err == nil
 	})
 	transport := &http.Transport{DialContext: dial}
 	t.Cleanup(transport.CloseIdleConnections)
@@ -106,7 +106,7 @@ func TestAHoldStreamThroughNginxIsHeardAtOnceAndEndsWithItsClient(t *testing.T) 
 	t.Parallel()
 	url, nginx := behindNginx(t)
 	hold := func() (line *bufio.Scanner, leave func()) {
-		ctx, cancel := context.WithCancel(t.Context())
+		ctx, cancel := context.WithTimeout(t.Context(), testenv.Patience)
 		response, err := post(ctx, nginx, "/v1/semaphores/db/hold", "limit=1&wait=1h")
 		if err != nil {
 			t.Fatal(err)
@@ -118,18 +118,18 @@ func TestAHoldStreamThroughNginxIsHeardAtOnceAndEndsWithItsClient(t *testing.T) 
 	}
 	first, leave := hold()
 	if !first.Scan() || !strings.HasPrefix(first.Text(), "granted ") {
-		t.Fatalf("%q", first.Text())
+		t.Fatalf("%q, %v", first.Text(), first.Err())
 	}
 	next, leaveToo := hold()
 	if !next.Scan() || next.Text() != "waiting 0" {
-		t.Fatalf("%q", next.Text())
+		t.Fatalf("%q, %v", next.Text(), next.Err())
 	}
 	leave()
 	if !next.Scan() || !strings.HasPrefix(next.Text(), "granted ") {
-		t.Fatalf("%q", next.Text())
+		t.Fatalf("%q, %v", next.Text(), next.Err())
 	}
 	leaveToo()
-	eventually(t, "the permit is free", func() bool { return free(t, url, "db") })
+	awaitFree(t, url, "db")
 }
 
 func TestNginxThatGivesUpLeavesNoSecondRequestBehind(t *testing.T) {
@@ -146,7 +146,7 @@ func TestNginxThatGivesUpLeavesNoSecondRequestBehind(t *testing.T) {
 		if response.StatusCode == http.StatusOK && verb == "acquire" || strings.Contains(string(text), "granted") {
 			t.Errorf("%s: %s %s", verb, response.Status, text)
 		}
-		eventually(t, "nobody waits", func() bool { return ok(t, "line", "db", "--url", url) == "" })
+		testenv.AwaitEqual(t, "nobody waits", "", func() string { return ok(t, "line", "db", "--url", url) })
 	}
 	ok(t, "release", lease, "--url", url)
 	if !free(t, url, "db") {

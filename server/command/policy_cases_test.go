@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 const guests = "../../policies/guests/"
@@ -111,8 +113,6 @@ func TestAPolicyIsLoggedReplayedShadowedAndReplaced(t *testing.T) {
 		t.Errorf("%q", rows)
 	}
 	run("", "acquire", "db")
-	eventually(t, "the shadow differs", func() bool {
-		return strings.Contains(run("", "policy", "log", "p", "--differences").out, "shadow    allow 2 ttl 5s")
-	})
+	testenv.AwaitText(t, "shadow    allow 2 ttl 5s", func() string { return run("", "policy", "log", "p", "--differences").out })
 	run("still pinned to version "+old+": db.", "policy", "put", "p", "--version", version)
 }

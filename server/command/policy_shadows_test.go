@@ -14,12 +14,10 @@ func TestAnUnchangedPolicyPassesItsLogWhileAShadowIsBound(t *testing.T) {
 	ok(t, "policy", "bind", "db", "p", "--timeout", "500ms", url, server)
 	version := strings.Fields(ok(t, "policy", "put", "p", guests+"c/size.wasm", "--inactive", url, server))[1]
 	ok(t, "policy", "shadow", "db", "p", "--version", version, "--config", "rows 1", "--timeout", "500ms", url, server)
-	differences := func(want string) (log result) {
-		eventually(t, want, func() bool {
-			log = permitd(t, "", "policy", "log", "p", "--differences", "--json", url, server)
-			return strings.Contains(log.stderr, "the shadow of db differed on "+want+" requests since 20")
-		})
-		return log
+	differences := func(want string) result {
+		want = "the shadow of db differed on " + want + " requests since 20"
+		says := func(r result) bool { return strings.Contains(r.stderr, want) }
+		return awaitResult(t, want, says, "policy", "log", "p", "--differences", "--json", url, server)
 	}
 	differences("0 of 0")
 	ok(t, "acquire", "db", "--attr", "rows=7", url, server)

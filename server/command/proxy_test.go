@@ -101,7 +101,9 @@ func proxyCall(ctx context.Context, url string, body io.Reader) (*http.Response,
 
 func proxyExpect(t *testing.T, status int, url string, body io.Reader) *http.Response {
 	t.Helper()
-	r, err := proxyCall(t.Context(), url, body)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*testenv.Patience) // also for reading the body
+	t.Cleanup(cancel)
+	r, err := proxyCall(ctx, url, body)
 	if err != nil || r.StatusCode != status {
 		t.Fatalf("%s: want %d, got %v %v", url, status, r, err)
 	}
@@ -110,7 +112,8 @@ func proxyExpect(t *testing.T, status int, url string, body io.Reader) *http.Res
 }
 
 func awaitNoLeases(t *testing.T, url string) {
-	eventually(t, "use returns to 0", func() bool { return permitd(t, "", "ps", "--url", url) == result{} })
+	t.Helper()
+	awaitResult(t, "no lease is left", func(r result) bool { return r == result{} }, "ps", "--url", url)
 }
 
 func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
@@ -150,7 +153,10 @@ func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
 			outcomes[i].seen.Store(0)
 		}
 		for i := range outcomes {
-			eventually(t, "each outcome occurs", func() bool { return outcomes[i].seen.Load() >= 5 })
+			testenv.Await(t, fmt.Sprint("outcome ", i, " has occurred 5 times"), func() (any, bool) {
+				n := outcomes[i].seen.Load()
+				return n, n >= 5
+			})
 		}
 		if victim != nil {
 			_ = victim.Process.Kill()
@@ -194,7 +200,6 @@ func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
 	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 1)
 	_, proxy := service.proxy(t, url, "--wait", "1h", "--max-waiting", "1")
 	held := strings.TrimSpace(ok(t, "acquire", "svc", "--limit", "1", "--ttl", "1h", "--url", url))
-	waits := func() bool { return strings.Contains(ok(t, "line", "svc", "--url", url), "waits") }
 	full := strings.Repeat("x", 1<<20)
 	for _, rest := range []string{
 		"\r\n", "Content-Length: 1048576\r\n\r\n" + full,
@@ -205,10 +210,13 @@ func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
 			t.Fatal(err)
 		}
 		fmt.Fprint(conn, "POST / HTTP/1.1\r\nHost: svc\r\n", rest)
-		eventually(t, "it waits", waits)
+		awaitOutput(t, "waits", "line", "svc", "--url", url)
 		proxyExpect(t, 429, proxy, nil) // above --max-waiting
 		_ = conn.Close()
-		eventually(t, "it has left the queue", func() bool { return !waits() })
+		testenv.Await(t, "it has left the queue", func() (string, bool) {
+			line := ok(t, "line", "svc", "--url", url)
+			return line, !strings.Contains(line, "waits")
+		})
 	}
 	ok(t, "release", held, "--url", url)
 	if proxyExpect(t, 200, proxy, nil); service.total.Load() != 1 {
@@ -223,13 +231,13 @@ func TestALostLeaseOrAStalledCallerCancelsTheUpstreamRequest(t *testing.T) {
 	for _, how := range []string{"break", "revoke"} {
 		r := proxyExpect(t, 200, proxy+"/stream", nil)
 		ok(t, how, "svc", strings.Fields(ok(t, "ps", "svc", "--url", url))[1], "--yes", "--url", url)
-		if _, err := io.ReadAll(r.Body); err == nil {
-			t.Error(how, "the cut response looks complete")
+		if _, err := io.ReadAll(r.Body); err == nil || errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("%s: the response is not cut: %v", how, err)
 		}
 	}
 	proxyExpect(t, 200, proxy+"/flood", nil)
 	awaitNoLeases(t, url)
-	eventually(t, "the upstream is idle", func() bool { return service.active.Load() == 0 })
+	testenv.AwaitEqual(t, "the upstream is idle", 0, service.active.Load)
 }
 
 func TestAStoppingProxyLetsAWebSocketFinishUntilASecondSignal(t *testing.T) {
@@ -241,8 +249,12 @@ func TestAStoppingProxyLetsAWebSocketFinishUntilASecondSignal(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		_ = ws.SetReadDeadline(time.Now().Add(testenv.Patience)) // a read fails if this does
 		_ = cmd.Process.Signal(syscall.SIGTERM)
-		eventually(t, "it accepts no more", func() bool { _, err := proxyCall(t.Context(), proxy, nil); return err != nil })
+		testenv.Await(t, "it accepts no more", func() (*http.Response, bool) {
+			r, err := proxyCall(t.Context(), proxy, nil)
+			return r, err != nil
+		})
 		if text := ""; ws.WriteJSON("hello") != nil || ws.ReadJSON(&text) != nil || text != "hello" || free(t, url, "svc") {
 			t.Error("the WebSocket or its permit has ended")
 		}
@@ -272,9 +284,9 @@ func TestWithoutPermitdAProxyAnswers503OrUsesItsLocalLimit(t *testing.T) {
 	proxyExpect(t, 200, lenient+"/stream", nil)
 	proxyExpect(t, 429, lenient, nil)
 	_ = server.Process.Signal(syscall.SIGCONT)
-	eventually(t, "permits come from permitd again", func() bool {
+	testenv.Await(t, "permits come from permitd again", func() (string, bool) {
 		r, err := proxyCall(t.Context(), lenient, nil)
-		return err == nil && r.StatusCode == 200
+		return fmt.Sprint(r, err), err == nil && r.StatusCode == 200
 	})
 }
 
@@ -328,12 +340,13 @@ func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	_ = ws.SetReadDeadline(time.Now().Add(testenv.Patience)) // a read fails if this does
 	if text := ""; ws.WriteJSON("hello") != nil || ws.ReadJSON(&text) != nil || text != "hello" {
 		t.Error("the WebSocket does not echo")
 	}
 	_ = ws.Close()
 	awaitNoLeases(t, url)
-	eventually(t, "the upstream is idle", func() bool { return service.active.Load() == 0 })
+	testenv.AwaitEqual(t, "the upstream is idle", 0, service.active.Load)
 }
 
 func TestTheProxyAnswersFinalRefusalsItselfEvenWithALocalLimit(t *testing.T) {
@@ -431,10 +444,10 @@ func TestWithAnAbortGraceACallerThatLeavesCancelsItsRequest(t *testing.T) {
 	_, proxy := service.proxy(t, url, "--abort-grace", "1h")
 	ctx, leave := context.WithCancel(t.Context())
 	go func() { _, _ = proxyCall(ctx, proxy+"/hang", nil) }()
-	eventually(t, "it runs", func() bool { return service.active.Load() == 1 })
+	testenv.AwaitEqual(t, "it runs", 1, service.active.Load)
 	leave()
 	left := time.Now()
-	eventually(t, "it is cancelled", func() bool { return service.active.Load() == 0 })
+	testenv.AwaitEqual(t, "it is cancelled", 0, service.active.Load)
 	if time.Since(left) >= 5*time.Minute || free(t, url, "svc") {
 		t.Error("the request ran on, or its permit was not kept")
 	}
@@ -447,7 +460,7 @@ func TestByDefaultARequestOutlastsItsCallerAndARestartOfPermitd(t *testing.T) {
 	_, proxy := service.proxy(t, url, "--ttl", "5m")
 	ctx, leave := context.WithCancel(t.Context())
 	go func() { _, _ = proxyCall(ctx, proxy+"/hang", nil) }()
-	eventually(t, "it runs", func() bool { return service.active.Load() == 1 })
+	testenv.AwaitEqual(t, "it runs", 1, service.active.Load)
 	leave()
 	_ = server.Process.Signal(syscall.SIGTERM)
 	ended(t, server)

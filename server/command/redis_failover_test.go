@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/server/client"
 )
@@ -19,9 +20,10 @@ import (
 func underLoad(t *testing.T, args ...string) (recovered func(nodes int)) {
 	urls := []string{serve(t, args...), serve(t, args...)}
 	allUp := func(nodes int) {
-		eventually(t, "all nodes are up", func() bool {
+		testenv.Await(t, "all nodes are up", func() (result, bool) {
 			time.Sleep(100 * time.Millisecond)
-			return strings.Count(permitd(t, "", "nodes", "--url", urls[0]).out, "\tup\t") == nodes
+			r := permitd(t, "", "nodes", "--url", urls[0])
+			return r, strings.Count(r.out, "\tup\t") == nodes
 		})
 	}
 	lease := strings.TrimSpace(ok(t, "acquire", "kept", "--limit", "1", "--ttl", "1h", "--wait", "1m", "--url", urls[0]))
@@ -56,7 +58,7 @@ func underLoad(t *testing.T, args ...string) (recovered func(nodes int)) {
 		t.Helper()
 		allUp(nodes)
 		goal := grants.Load() + 10
-		eventually(t, "grants go on", func() bool { return grants.Load() >= goal })
+		testenv.Await(t, fmt.Sprint("the grants reach ", goal), func() (any, bool) { return grants.Load(), grants.Load() >= goal })
 		ok(t, "renew", lease, "--url", urls[1])
 	}
 }
@@ -129,7 +131,5 @@ func TestThreeDatabasesOfOneRedisAreWarnedOf(t *testing.T) {
 	t.Parallel()
 	addr := redistest.Start(t).Addr
 	url := serve(t, "--redis", addr+"/0,"+addr+"/1,"+addr+"/2")
-	eventually(t, "each names another", func() bool {
-		return strings.Count(permitd(t, "", "nodes", "--url", url).out, "on the same server as "+addr) == 3
-	})
+	awaitResult(t, "each names another", func(r result) bool { return strings.Count(r.out, "on the same server as "+addr) == 3 }, "nodes", "--url", url)
 }

@@ -36,14 +36,15 @@ func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
 	}
-	awaitText(t, &log, "msg=ready")
+	testenv.AwaitText(t, "msg=ready", log.String)
 	c := &redisCluster{url: "http://" + addr}
 	lease := strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", c.url))
-	eventually(t, "the first dead Sentinel shows", func() bool {
+	testenv.Await(t, "the first dead Sentinel shows", func() (string, bool) {
 		const warning = "cannot ask 1 of its 3 Sentinels ("
 		nodes := ok(t, "nodes", "--url", c.url)
-		return strings.Count(nodes, "\tup\t") == 3 && strings.Count(nodes, warning+old[0].Addr+": connection refused)") == 3 && strings.Contains(log.String(), "cannot ask")
+		return nodes, strings.Count(nodes, "\tup\t") == 3 && strings.Count(nodes, warning+old[0].Addr+": connection refused)") == 3
 	})
+	testenv.AwaitText(t, "cannot ask", log.String)
 	name, _, _ := strings.Cut(ok(t, "nodes", "--url", c.url), "\t")
 	c.awaitMetric(t, fmt.Sprintf("permitd_node_hosts_down{node=%q} 1", name))
 	old[1].Kill()
@@ -56,9 +57,9 @@ func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 		t.Errorf("a dry run changed %v to %v", before, after)
 	}
 	ok(t, "move", "--redis", list(old), "--to-redis", list(next)) // the old server is left running
-	eventually(t, "the old server is locked out", func() bool { return permitd(t, "", "health", "--url", c.url).code == exitUnavailable })
+	awaitExit(t, exitUnavailable, "health", "--url", c.url)
 	url := serve(t, "--redis", list(next))
-	eventually(t, "the server is ready", func() bool { return permitd(t, "", "health", "--url", url).code == 0 })
+	awaitExit(t, 0, "health", "--url", url)
 	if r := permitd(t, "", "acquire", "db", "--wait", "0", "--url", url); r.code != exitNoPermit {
 		t.Errorf("while the permit is held: %+v", r)
 	}
@@ -76,9 +77,9 @@ func TestRedisCopiesAreNotTakenForTheOldNodesUnderNewNames(t *testing.T) {
 	node := "redis+sentinel://" + sentinel.Addr + "/main/"
 	old := node + "0," + node + "1," + node + "2"
 	server, url := startServer(t, "--redis", old)
-	eventually(t, "all nodes are up", func() bool { return strings.Count(ok(t, "nodes", "--url", url), "\tup\t") == 3 })
+	awaitThreeNodesUp(t, url)
 	_ = server.Process.Signal(syscall.SIGTERM)
-	_ = server.Wait()
+	ended(t, server)
 	sentinel.Kill()
 	for db := range 3 {
 		original.Do("EVAL", "redis.call('SELECT', ARGV[1]) return redis.call('COPY', KEYS[1], KEYS[1], 'DB', ARGV[1] + 3)", 1, "permitd:state", db)
@@ -108,7 +109,7 @@ func TestRedisDryRunOfAMoveWorksBesideAnEmbeddedServerAndCreatesNothing(t *testi
 		t.Error(out)
 	}
 	url := serve(t, "--redis", node.Addr)
-	eventually(t, "the server is ready", func() bool { return permitd(t, "", "health", "--url", url).code == 0 })
+	awaitExit(t, 0, "health", "--url", url)
 	ok(t, "create", "db", "1", "--url", url)
 	refusedMove(t, "choose an unused node", "--data", dir, "--to-redis", node.Addr, "--dry-run")
 	refusedMove(t, "is in use by", "--redis", node.Addr, "--to-data", dir, "--dry-run")

@@ -14,6 +14,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/server/client"
 )
@@ -39,14 +40,23 @@ func startRedisCluster(t *testing.T, nodes int, redisArgs ...string) *redisClust
 	if err := c.leader.Start(); err != nil {
 		t.Fatal(err)
 	}
-	awaitText(t, &c.leaderLog, "msg=ready")
+	testenv.AwaitText(t, "msg=ready", c.leaderLog.String)
 	c.url = serve(t, args...)
 	c.awaitMetric(t, "permitd_leader_connected 1")
 	return c
 }
 
+func awaitThreeNodesUp(t *testing.T, url string) {
+	t.Helper()
+	testenv.Await(t, "three nodes are up", func() (string, bool) {
+		nodes := ok(t, "nodes", "--url", url)
+		return nodes, strings.Count(nodes, "\tup\t") == 3
+	})
+}
+
 func (c *redisCluster) awaitMetric(t *testing.T, prefix string) {
-	eventually(t, prefix, func() bool {
+	t.Helper()
+	testenv.AwaitText(t, "\n"+prefix, func() string {
 		time.Sleep(100 * time.Millisecond)
 		response, err := http.Get(c.url + "/metrics")
 		if err != nil {
@@ -54,7 +64,7 @@ func (c *redisCluster) awaitMetric(t *testing.T, prefix string) {
 		}
 		defer func() { _ = response.Body.Close() }()
 		text, _ := io.ReadAll(response.Body)
-		return strings.Contains(string(text), "\n"+prefix)
+		return string(text)
 	})
 }
 
@@ -62,7 +72,7 @@ func TestRedisFailoverKeepsLeasesWithTheSettingsOfAManagedService(t *testing.T) 
 	t.Parallel()
 	c := startRedisCluster(t, 3, "--maxmemory-policy", "volatile-lru", "--rename-command", "CONFIG", "")
 	lease := strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", c.url))
-	eventually(t, "all nodes are up", func() bool { return strings.Count(ok(t, "nodes", "--url", c.url), "\tup\t") == 3 })
+	awaitThreeNodesUp(t, c.url)
 	_ = c.leader.Process.Kill()
 	c.nodes[0].Kill()
 	c.awaitMetric(t, "permitd_leader 1")
@@ -126,9 +136,9 @@ func TestRedisAtMaxmemoryRefusesOnlyNewLeasesAndHealsWhenTheyExpire(t *testing.T
 		_, err := api.Renew(t.Context(), leases[i], time.Second)
 		return err
 	})
-	eventually(t, "new leases are granted", func() bool {
+	testenv.Await(t, "new leases are granted", func() (any, bool) {
 		_, err := grant()
-		return err == nil
+		return err, err == nil
 	})
 }
 

@@ -49,9 +49,7 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 		said = append(said, alsoKeyed(t, url, codes, "-E", "3", "--", "false"))
 	}
 	for _, stderr := range said {
-		testenv.Await(t, "it waits for the key", func() (string, bool) {
-			return stderr.String(), strings.Contains(stderr.String(), `the key "v42" is in use by first`)
-		})
+		testenv.AwaitText(t, `the key "v42" is in use by first`, stderr.String)
 	}
 	_ = server.Process.Kill()
 	ended(t, server)
@@ -83,21 +81,22 @@ func TestEvenATryTakesOverFromADeadRunWhoseJobIsKilledEarly(t *testing.T) {
 	first, _, job := keyed(t, url, "trap '' TERM; echo $$; exec sleep 600")
 	_ = first.Process.Signal(syscall.SIGKILL)
 	ended(t, first)
-	eventually(t, "a try takes over", func() bool { // the server may not have seen the connection end yet
+	testenv.Await(t, "a try takes over", func() (*buffer, bool) { // the server may not have seen the connection end yet
 		try := make(chan int, 1)
 		stderr := alsoKeyed(t, url, try, "--wait=0", "--", "true")
 		code := <-try
-		testenv.Saw(t, stderr)
 		if strings.Contains(stderr.String(), "may still reconnect") && code != 0 {
 			t.Fatal("a try gave up on a holder that is disconnected:", stderr)
 		}
-		return code == 0
+		return stderr, code == 0
 	})
 	pid, err := strconv.Atoi(job)
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the job is killed long before --stop-grace is over", func() bool { return syscall.Kill(pid, 0) != nil })
+	testenv.Await(t, "the job is killed long before --stop-grace is over", func() (string, bool) {
+		return procStatus(pid), syscall.Kill(pid, 0) != nil
+	})
 }
 
 func TestARetryWithTheKeyOfAFailedRunIsToldWhatToDo(t *testing.T) {

@@ -55,14 +55,14 @@ func (j testJob) write(name, text string) {
 // await waits for a file, and returns the number in it.
 func (j testJob) await(name string) int {
 	j.t.Helper()
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if text, _ := os.ReadFile(filepath.Join(j.Dir, name)); len(text) > 0 {
-			n, _ := strconv.Atoi(strings.TrimSpace(string(text)))
-			return n
-		}
-	}
-	j.t.Fatal("the job did not write ", name)
-	return 0
+	var text []byte
+	testenv.Await(j.t, "the job has written "+name, func() ([]os.DirEntry, bool) {
+		text, _ = os.ReadFile(filepath.Join(j.Dir, name)) // it may not exist yet
+		files, _ := os.ReadDir(j.Dir)
+		return files, len(text) > 0
+	})
+	n, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+	return n
 }
 
 func (j testJob) start(onTerminal bool) (keyboard io.Writer) {
@@ -147,7 +147,7 @@ func TestAJobEndsWithItsLeaseWhileRunIsSuspended(t *testing.T) {
 	j.start(false)
 	worker := j.await("a.pid")
 	j.check(j.Process.Signal(syscall.SIGSTOP))
-	eventually(t, "the worker is gone", func() bool { return !alive(worker) })
+	awaitGone(t, worker)
 	j.check(j.Process.Signal(syscall.SIGCONT))
 	if status := ended(t, j.Cmd); status.ExitStatus() != exitLost {
 		t.Error(status)
@@ -160,12 +160,14 @@ func TestWhatASuccessfulCommandLeavesMayFinishUnderItsPermit(t *testing.T) {
 	j := newTestJob(t, url, "--stop-grace", "3m", "-c", "echo $$ > shell.pid; echo > left.signalled; sh worker left &")
 	j.start(false)
 	shell := j.await("shell.pid")
-	eventually(t, "the command has ended", func() bool { return !alive(shell) })
+	awaitGone(t, shell)
 	if free(t, url, t.Name()) {
 		t.Error("the permit is free while the worker runs")
 	}
 	j.write("finish", "")
-	j.check(j.Wait())
+	if status := ended(t, j.Cmd); status != 0 {
+		t.Fatal(status)
+	}
 	j.await("left.finished")
 }
 
@@ -215,7 +217,7 @@ func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.
 	j.check(err)
 	pid := started(t, j.Cmd)
 	j.check(j.Process.Signal(syscall.SIGTERM))
-	awaitText(t, &stderr, "not permitted to signal process "+pid+" (sh)")
+	testenv.AwaitText(t, "not permitted to signal process "+pid+" (sh)", stderr.String)
 	if free(t, url, t.Name()) {
 		t.Error("the permit is free")
 	}
@@ -243,10 +245,18 @@ func TestRunStartsWhatAShellStarts(t *testing.T) {
 		j.write(oddName, "echo odd")
 		j.write("foreign", "\x7fELF\x00\x00")
 		j.Path, j.Args = "/bin/sh", append([]string{"sh", "-c", test.script, "sh"}, j.Args...)
-		if out, err := j.CombinedOutput(); err != nil || string(out) != test.want {
+		if out, err := output(t, j.Cmd); err != nil || out != test.want {
 			t.Errorf("%s: %q %v", test.script, out, err)
 		}
 	}
+}
+
+// output is CombinedOutput with a deadline.
+func output(t *testing.T, cmd *exec.Cmd) (string, error) {
+	defer killIfLate(t, cmd, "end")()
+	cmd.WaitDelay = testenv.Patience // a child may keep the output open
+	out, err := cmd.CombinedOutput()
+	return string(out), err
 }
 
 func TestVariablesFollowTheOrderOfTheCommandLine(t *testing.T) {
@@ -254,9 +264,9 @@ func TestVariablesFollowTheOrderOfTheCommandLine(t *testing.T) {
 	url := serve(t, "--data", ":memory:")
 	cmd := process(t, "run", "gpu=2", "db", "memory=3", "--limit", "4", "--url", url, "-c", "env | grep -E '^PERMITD_(SEM|SLOT)' | LC_ALL=C sort")
 	cmd.Env = append(cmd.Env, "PERMITD_SLOT_NAME=outer", "PERMITD_SLOTS_4=outer")
-	out, err := cmd.CombinedOutput()
+	out, err := output(t, cmd)
 	want := "SEMAPHORE=gpu SEMAPHORE_2=db SEMAPHORE_3=memory SLOT=0 SLOTS=0,1 SLOTS_2=0 SLOTS_3=0,1,2 SLOT_2=0 SLOT_3=0 "
-	if got := strings.NewReplacer("PERMITD_", "", "\n", " ").Replace(string(out)); got != want {
+	if got := strings.NewReplacer("PERMITD_", "", "\n", " ").Replace(out); got != want {
 		t.Errorf("%.300s %v", got, err)
 	}
 	for pair := range strings.Lines(string(out)) {

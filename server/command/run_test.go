@@ -33,6 +33,17 @@ func ended(t *testing.T, cmd *exec.Cmd) syscall.WaitStatus {
 	return cmd.ProcessState.Sys().(syscall.WaitStatus)
 }
 
+// terminate sends SIGTERM, upon which the process must exit with 0.
+func terminate(t *testing.T, cmd *exec.Cmd) {
+	t.Helper()
+	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	if ended(t, cmd) != 0 {
+		t.Fatal("after SIGTERM:", cmd.ProcessState)
+	}
+}
+
 // started starts permitd run and waits until its command has written a line, which is returned.
 func started(t *testing.T, cmd *exec.Cmd) string {
 	t.Helper()
@@ -55,12 +66,18 @@ func free(t *testing.T, url, name string) bool {
 	return strings.Contains(ok(t, "ls", name, "--url", url), name+"\t1\t0\t1\t")
 }
 
+func awaitFree(t *testing.T, url, name string) {
+	t.Helper()
+	awaitOutput(t, name+"\t1\t0\t1\t", "ls", name, "--url", url)
+}
+
 func TestRunHoldsAPermitWhileTheCommandRuns(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
 	cmd := process(t, "run", "gpu=2", "--limit", "4", "--holder", "anna", "--url", url, "-c",
 		`echo $PERMITD_SEMAPHORE $PERMITD_SLOTS $PERMITD_SLOT $PERMITD_HOLDER; read line; cat; echo "$line"; exit 7`)
 	cmd.Stdin = strings.NewReader("first\nsecond\n")
+	defer killIfLate(t, cmd, "end")()
 	out, err := cmd.Output()
 	if want := "gpu 0,1 0 anna\nsecond\nfirst\n"; string(out) != want {
 		t.Errorf("%q %v", out, err)
@@ -81,16 +98,12 @@ func TestWhyFindsTheDeadlockOfNestedRuns(t *testing.T) {
 	if err := outer.Start(); err != nil {
 		t.Fatal(err)
 	}
-	var said string
-	eventually(t, "the innermost run waits", func() bool {
-		said = ok(t, "why", "anna", "--url", url)
-		return strings.Contains(said, "has waited")
-	})
+	said := awaitOutput(t, "has waited", "why", "anna", "--url", url)
 	if !strings.Contains(said, "anna waits for permits that it holds itself") {
 		t.Fatal(said)
 	}
 	ok(t, append(offered(said)[0], "--url", url)...)
-	_ = outer.Wait()
+	ended(t, outer)
 	if outer.ProcessState.ExitCode() != exitLost {
 		t.Error(outer.ProcessState)
 	}
@@ -104,11 +117,7 @@ func TestWhyTakesTwoRunsOfOneCommandForAQueue(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	var said string
-	eventually(t, "one of them waits", func() bool {
-		said = ok(t, "why", "backup", "--url", url)
-		return strings.Contains(said, "has waited")
-	})
+	said := awaitOutput(t, "has waited", "why", "backup", "--url", url)
 	if strings.Contains(said, "deadlock") || !strings.Contains(said, "To stop that holder") {
 		t.Error(said)
 	}
@@ -184,7 +193,7 @@ func TestASignalWhileWaitingLeavesTheLineAtOnce(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "somebody waits", func() bool { return strings.Contains(ok(t, "line", "job", "--url", url), "waits") })
+	awaitOutput(t, "waits", "line", "job", "--url", url)
 	if err := cmd.Process.Signal(syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
@@ -198,8 +207,18 @@ func TestASignalWhileWaitingLeavesTheLineAtOnce(t *testing.T) {
 
 // alive reports whether a process exists and is no zombie. Where nothing tells zombies apart, one counts as alive until it is reaped.
 func alive(pid int) bool {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)) // only Linux has it
-	return !strings.Contains(string(status), ") Z ") && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH)
+	return !strings.Contains(procStatus(pid), ") Z ") && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH)
+}
+
+// procStatus has the name and the state of a process. It is empty except on Linux.
+func procStatus(pid int) string {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	return string(status)
+}
+
+func awaitGone(t *testing.T, pid int) {
+	t.Helper()
+	testenv.Await(t, fmt.Sprint("process ", pid, " is gone"), func() (string, bool) { return procStatus(pid), !alive(pid) })
 }
 
 func TestAKilledWrapperLeavesNoChildAndItsPermitIsFreeWithinTheTTL(t *testing.T) {
@@ -217,8 +236,8 @@ func TestAKilledWrapperLeavesNoChildAndItsPermitIsFreeWithinTheTTL(t *testing.T)
 		t.Fatal(err)
 	}
 	ended(t, cmd)
-	eventually(t, "the command is gone", func() bool { return !alive(child) })
-	eventually(t, "the permit is free", func() bool { return free(t, url, "job") })
+	awaitGone(t, child)
+	awaitFree(t, url, "job")
 }
 
 func TestWhatTheCommandLeavesBehindIsKilled(t *testing.T) {
@@ -234,7 +253,7 @@ func TestWhatTheCommandLeavesBehindIsKilled(t *testing.T) {
 	if status := ended(t, cmd); status != 0 || !strings.Contains(said.String(), "("+strconv.Itoa(left)+"), still running 2s after") {
 		t.Error(status, said.String())
 	}
-	eventually(t, "it is gone", func() bool { return !alive(left) })
+	awaitGone(t, left)
 }
 
 func TestALostLeaseStopsTheCommand(t *testing.T) {
@@ -256,7 +275,7 @@ func TestALostLeaseStopsTheCommand(t *testing.T) {
 		started(t, cmd)
 		id := strings.Fields(ok(t, "ps", "job", "--url", url))[1]
 		ok(t, "break", "job", id, "--yes", "--reason", "maintenance", "--url", url)
-		awaitText(t, &stderr, "broken: maintenance")
+		testenv.AwaitText(t, "broken: maintenance", stderr.String)
 		if err := os.WriteFile(file, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -351,7 +370,7 @@ func TestRunSurvivesARestartOfTheServer(t *testing.T) {
 			ended(t, server)
 		}
 	}
-	eventually(t, "the lease is attached", func() bool { return strings.Contains(permitd(t, "", "ps", "job", "--url", url).out, "job") })
+	awaitResult(t, "the lease is attached", func(r result) bool { return strings.Contains(r.out, "job") }, "ps", "job", "--url", url)
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -371,7 +390,7 @@ func TestAcquireSurvivesARestartOfTheServer(t *testing.T) {
 	waits := make(chan result)
 	go func() { waits <- permitd(t, "", "acquire", "job", "--wait", "10m", "--url", url) }()
 	for _, end := range []os.Signal{syscall.SIGTERM, syscall.SIGKILL} {
-		eventually(t, "it waits", func() bool { return strings.Contains(permitd(t, "", "line", "job", "--url", url).out, "waits") })
+		awaitResult(t, "it waits", func(r result) bool { return strings.Contains(r.out, "waits") }, "line", "job", "--url", url)
 		if err := server.Process.Signal(end); err != nil {
 			t.Fatal(err)
 		}
@@ -401,6 +420,7 @@ func TestControlCEndsACommandAndTheLoopAroundIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = terminal.Close() }()
+	defer killIfLate(t, shell, "close its terminal")()
 	var seen strings.Builder
 	buf := make([]byte, 1000)
 	for {
@@ -430,11 +450,13 @@ func TestATerminalShowsWhatIsWaitedFor(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
 	secret := strings.TrimSpace(ok(t, "acquire", "gpu=2", "--limit", "2", "--ttl", "1h", "--url", url))
-	terminal, err := pty.Start(process(t, "run", "gpu=2", "--url", url, "--", "echo", "done"))
+	cmd := process(t, "run", "gpu=2", "--url", url, "--", "echo", "done")
+	terminal, err := pty.Start(cmd)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = terminal.Close() }()
+	defer killIfLate(t, cmd, "run its command")()
 	var seen strings.Builder
 	buf := make([]byte, 1000)
 	for !strings.Contains(seen.String(), "done\r\n") {

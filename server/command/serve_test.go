@@ -126,7 +126,7 @@ func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
 	if err := cmd.Process.Signal(syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the second token works", func() bool { return permitd(t, "", "ls", "--url", url, "--token", second).code == 0 })
+	awaitExit(t, 0, "ls", "--url", url, "--token", second)
 	if r := permitd(t, "", "ls", "--url", url, "--token", first); r.code != 77 {
 		t.Errorf("%+v", r)
 	}
@@ -142,15 +142,15 @@ func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	for err == nil {
+	for err = conn.SetReadDeadline(time.Now().Add(testenv.Patience)); err == nil; {
 		_, _, err = conn.ReadMessage()
 	}
 	if !websocket.IsCloseError(err, websocket.CloseServiceRestart) {
 		t.Error(err)
 	}
 	_ = conn.Close()
-	if err := cmd.Wait(); err != nil {
-		t.Error(err)
+	if ended(t, cmd) != 0 {
+		t.Error(cmd.ProcessState)
 	}
 }
 
@@ -185,7 +185,7 @@ func TestTLSServesRunAndHealthAndIsReadAgain(t *testing.T) {
 	t.Setenv("PERMITD_LISTEN", strings.TrimPrefix(url, "https://"))
 	ok(t, "health") // as in a container, which has no --ca
 	certificate(t, dir)
-	eventually(t, "the new certificate is used", func() bool { return permitd(t, "", "ls", "--url", url, "--ca", cert).code == 0 })
+	awaitExit(t, 0, "ls", "--url", url, "--ca", cert)
 }
 
 func TestTLSMistakesSayWhatToDo(t *testing.T) {
@@ -205,13 +205,14 @@ func TestWhatAFileDeclaresIsThereAfterTheStartAndAfterAChange(t *testing.T) {
 	words := strings.Fields(entry.stderr)
 	file := write(t, dir+"/declare", "semaphores:\n  db: {limit: 3}\n")
 	url := serve(t, "--data", inMemory, "--tokens", write(t, dir+"/tokens", entry.out), "--declare", file)
-	has := func(lines string) func() bool {
-		return func() bool { return permitd(t, "", "ls", "--url", url, "--token", words[len(words)-1]).out == lines }
+	lists := func(lines string) {
+		t.Helper()
+		awaitResult(t, "it lists "+lines, func(r result) bool { return r.out == lines }, "ls", "--url", url, "--token", words[len(words)-1])
 	}
-	eventually(t, "it is declared", has("db\t3\t0\t3\t0\t0s\tok\n"))
+	lists("db\t3\t0\t3\t0\t0s\tok\n")
 	write(t, file, "semaphores:\n  db: {limit: 4}\n  gpu: {limit") // half of it
 	write(t, file, "semaphores:\n  db: {limit: 4}\n  gpu: {limit: 1}\n")
-	eventually(t, "the change is declared", has("db\t4\t0\t4\t0\t0s\tok\ngpu\t1\t0\t1\t0\t0s\tok\n"))
+	lists("db\t4\t0\t4\t0\t0s\tok\ngpu\t1\t0\t1\t0\t0s\tok\n")
 }
 
 // Two replicas on three Redis nodes are restarted in turn, while some clients hold permits and others compete for them.
@@ -227,11 +228,7 @@ func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
 	begin := func(i int) {
 		cmd, url := startServer(t, "--listen", listen[i], "--redis", strings.Join(nodes, ","))
 		urls[i] = url
-		stop[i] = func() {
-			if err := errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()); err != nil {
-				t.Error(err)
-			}
-		}
+		stop[i] = func() { terminate(t, cmd) }
 	}
 	begin(0)
 	begin(1)
@@ -282,17 +279,16 @@ func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
 	for round := range 4 {
 		stop[round%2]()
 		begin(round % 2)
-		before := grants.Load()
-		eventually(t, "permits are granted again", func() bool { return grants.Load() > before+clients })
+		goal := grants.Load() + clients
+		testenv.Await(t, fmt.Sprint("the grants exceed ", goal), func() (any, bool) { return grants.Load(), grants.Load() > goal })
 	}
 	enough()
 	work.Wait()
 	for _, l := range leases {
 		release(l)
 	}
-	eventually(t, "all is given back", func() bool {
-		return ok(t, "ls", "held", "--url", urls[0]) == fmt.Sprintf("held\t%d\t0\t%[1]d\t0\t0s\tok\n", clients)
-	})
+	want := fmt.Sprintf("held\t%d\t0\t%[1]d\t0\t0s\tok\n", clients)
+	testenv.AwaitEqual(t, "all is given back", want, func() string { return ok(t, "ls", "held", "--url", urls[0]) })
 }
 
 func TestSystemdIsToldWhenTheServerIsReady(t *testing.T) {
@@ -344,13 +340,13 @@ func TestThreeRedisNodesServeWithoutOneOfThemAndSayWhyNotWithoutTwo(t *testing.T
 	}
 	url := serve(t, "--redis", strings.Join(urls, ","))
 	// A node that is lost before all are filled leaves no quorum that has the state.
-	eventually(t, "all nodes are up", func() bool { return strings.Count(permitd(t, "", "nodes", "--url", url).out, "\tup\t") == 3 })
+	awaitResult(t, "all nodes are up", func(r result) bool { return strings.Count(r.out, "\tup\t") == 3 }, "nodes", "--url", url)
 	servers[0].Kill()
 	ok(t, "run", "db", "--limit", "1", "--url", url, "--", "true")
 	servers[1].Kill()
-	eventually(t, "it says which nodes are missing", func() bool {
+	testenv.Await(t, "it says which nodes are missing", func() (result, bool) {
 		r := permitd(t, "", "health", "--url", url)
-		return r.code == 69 && strings.Contains(r.stderr, servers[0].Addr) && strings.Contains(r.stderr, servers[1].Addr)
+		return r, r.code == 69 && strings.Contains(r.stderr, servers[0].Addr) && strings.Contains(r.stderr, servers[1].Addr)
 	})
 	if r := permitd(t, "", "run", "db", "--wait", "0", "--url", url, "--", "true"); r.code != 69 || strings.Contains(r.stderr, password) {
 		t.Errorf("%+v", r)

@@ -12,6 +12,8 @@ import (
 
 	"go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 func TestTracesGoWhereOpenTelemetrysVariablesSay(t *testing.T) {
@@ -31,7 +33,7 @@ func TestTracesGoWhereOpenTelemetrysVariablesSay(t *testing.T) {
 	if err := traces.Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if path := <-asked; path != "/v1/traces" {
+	if path := testenv.Receive(t, "the collector is asked", asked); path != "/v1/traces" {
 		t.Error(path)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 func TestTheCommandThatWhyPrintsRemovesTheWaiter(t *testing.T) {
@@ -20,12 +22,12 @@ func TestTheCommandThatWhyPrintsRemovesTheWaiter(t *testing.T) {
 	run("create licence 1")
 	run("acquire licence --ttl 1h --holder render-7")
 	big := ask("gpu=3 licence --holder big-job -- true")
-	eventually(t, "big-job waits", func() bool { return strings.Contains(run("line gpu"), "\twaits\t\t\tlicence\t") })
+	testenv.AwaitText(t, "\twaits\t\t\tlicence\t", func() string { return run("line gpu") })
 	if got := run("get gpu"); !strings.Contains(got, "waits_for    other_semaphore licence\n") {
 		t.Error(got)
 	}
 	small := ask("gpu=2 --holder my-job -- true")
-	eventually(t, "my-job waits", func() bool { return strings.Contains(run("line gpu"), "my-job") })
+	testenv.AwaitText(t, "my-job", func() string { return run("line gpu") })
 
 	found := regexp.MustCompile(`^my-job has waited \w+ for 2 permits of gpu. All 4 are free, but 3 are reserved for big-job.
 big-job has waited \w+ for gpu=3 and licence. licence \(1 of 1\) is held by render-7, for \w+.
@@ -74,7 +76,7 @@ func TestTheCommandsThatWhyPrintsOpenAClosedSemaphoreAndRefillATenant(t *testing
 	run("pause db")
 	done := make(chan result, 1)
 	go func() { done <- permitd(t, "", "acquire", "db", "--attr", "tenant=acme", "--wait", "5m", "--url", url) }()
-	eventually(t, "it waits", func() bool { return strings.Contains(run("why db"), "has waited") })
+	testenv.AwaitText(t, "has waited", func() string { return run("why db") })
 	for _, want := range []int{2, 1} {
 		said := run("why db")
 		if len(offered(said)) != want {
@@ -99,8 +101,11 @@ func TestTheRefillThatWhyOffersLeavesTheTenantsQuotasAlone(t *testing.T) {
 	go func() {
 		done <- permitd(t, "", "consume", "llm/a", "--attr", "tenant=beta", "--cost", "tokens=100", "--wait", "5m", "--url", url)
 	}()
-	eventually(t, "beta waits", func() bool { return len(offered(run("why llm/a"))) == 1 })
-	run(strings.Join(offered(run("why llm/a"))[0], " "))
+	advice := testenv.Await(t, "beta waits", func() (string, bool) {
+		text := run("why llm/a")
+		return text, len(offered(text)) == 1
+	})
+	run(strings.Join(offered(advice)[0], " "))
 	if r := <-done; r.code != 0 {
 		t.Errorf("%+v", r)
 	}

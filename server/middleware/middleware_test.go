@@ -15,6 +15,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -164,12 +165,8 @@ func TestTheLocalLimitEndsWhenPermitdIsBackEvenWithoutRequests(t *testing.T) {
 	l, _ := New(Config{Client: c, Semaphore: "s", LocalLimit: 1, UnavailableAfter: 200 * time.Millisecond, Log: log})
 	defer l.Wait()
 	l.Handler(http.NotFoundHandler()).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
-	<-probed
-	for end := time.Now().Add(time.Minute); l.Bypassing(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("permitd is still bypassed")
-		}
-	}
+	testenv.Receive(t, "/readyz is probed", probed)
+	testenv.AwaitEqual(t, "the bypass ends", false, l.Bypassing)
 }
 
 func TestACallerThatLeftBehindALargeBodyIsNoticedBeforeTheHandlerRuns(t *testing.T) {

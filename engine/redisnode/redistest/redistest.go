@@ -138,7 +138,13 @@ func (s *Server) end(signal syscall.Signal) {
 		return
 	}
 	s.signal(signal)
-	<-s.ended
+	select {
+	case <-s.ended:
+	case <-time.After(startMax):
+		s.signal(syscall.SIGKILL)
+		<-s.ended
+		s.t.Fatalf("redis-server went on %v after the signal %q:\n%s", startMax, signal, s.output)
+	}
 }
 
 func (s *Server) signal(signal syscall.Signal) {

@@ -32,8 +32,6 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-var eventually = testenv.Eventually
-
 func serve(t *testing.T, handler http.HandlerFunc) string {
 	server := httptest.NewServer(handler)
 	t.Cleanup(server.Close)
@@ -64,13 +62,8 @@ func start(t *testing.T, upstream string, changes ...func(*Config)) *rig {
 	go func() { ended <- p.Serve(t.Context(), listener, admin, r.signals) }()
 	t.Cleanup(func() {
 		r.stop()
-		select {
-		case err := <-ended:
-			if err != nil {
-				t.Error(err)
-			}
-		case <-time.After(time.Minute):
-			t.Error("the proxy does not stop")
+		if err := testenv.Receive(t, "the proxy stops", ended); err != nil {
+			t.Error(err)
 		}
 	})
 	return r
@@ -95,7 +88,6 @@ func (r *rig) expect(status int, method, url, body string) (http.Header, string)
 	r.Helper()
 	response := must(send(r.Context(), method, url, body))
 	text, _ := io.ReadAll(response.Body)
-	testenv.Saw(r.T, string(text))
 	if response.StatusCode != status {
 		r.Errorf("%s %s %.80s: %s %.200s", method, url, body, response.Status, text)
 	}
@@ -125,9 +117,9 @@ func (r *rig) expectSpent(name string, want int64) {
 func (r *rig) awaitMetrics(lines ...string) {
 	r.Helper()
 	for _, line := range lines {
-		eventually(r.T, line, func() bool {
+		testenv.AwaitText(r.T, "\npermitd_proxy_"+line+"\n", func() string {
 			_, text := r.expect(200, "GET", r.admin+"/metrics", "")
-			return strings.Contains(text, "\npermitd_proxy_"+line+"\n")
+			return text
 		})
 	}
 }

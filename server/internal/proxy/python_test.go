@@ -24,7 +24,9 @@ import (
 func python(t *testing.T, args ...string) *exec.Cmd {
 	bin := must(filepath.Abs("../../../deploy/clients/.venv/bin"))
 	testenv.Need(t, bin+"/gunicorn", bin+"/uvicorn")
-	cmd := exec.CommandContext(t.Context(), bin+"/python", append([]string{"-B"}, args...)...)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*testenv.Patience) // the SDKs need many seconds of CPU to load
+	t.Cleanup(cancel)
+	cmd := exec.CommandContext(ctx, bin+"/python", append([]string{"-B"}, args...)...)
 	cmd.Dir, cmd.Env, cmd.Stderr, cmd.SysProcAttr = "testdata", []string{"HOME=" + t.TempDir()}, t.Output(), &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	t.Cleanup(func() { _ = cmd.Wait() })
@@ -70,7 +72,7 @@ func TestGunicornAndUvicornStayWithinTheLimitWhileCallersTimeOut(t *testing.T) {
 			}
 			var callers sync.WaitGroup
 			most := 0
-			eventually(t, "six reports are done", func() bool {
+			testenv.Await(t, "six reports are done", func() (int, bool) {
 				ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 				defer cancel()
 				for range 4 {
@@ -80,7 +82,7 @@ func TestGunicornAndUvicornStayWithinTheLimitWhileCallersTimeOut(t *testing.T) {
 				_, counts := r.expect(200, "GET", r.url+"/health", "")
 				done := 0
 				must(fmt.Sscan(counts, &most, &done))
-				return done >= 6
+				return done, done >= 6
 			})
 			if most > 2 {
 				t.Errorf("%d ran at once", most)

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/middleware"
 )
 
@@ -157,15 +158,15 @@ func TestExchangesLookTheSameDirectlyAndThroughProxyAndMiddleware(t *testing.T) 
 		for way, url := range ways {
 			// A request that has to wait is watched for its caller's leaving: its body is asked for, and a half-close ends it.
 			// That wait is what the middleware measures, and the sockets must be real. So a request that took so long is sent again.
-			mustNotWait, got := q.halfClose || q.body == "never sent", ""
-			eventually(t, way+" answers "+q.line+" without a wait", func() bool {
+			mustNotWait := q.halfClose || q.body == "never sent"
+			got := testenv.Await(t, way+" answers "+q.line+" without a wait", func() (string, bool) {
 				if mustNotWait {
 					r.awaitFree("svc")
 					models.awaitFree("svc/default")
 				}
 				began := time.Now()
-				got = q.transcript(url)
-				return got == want || !mustNotWait || time.Since(began) < halfCloseWait
+				got := q.transcript(url)
+				return got, got == want || !mustNotWait || time.Since(began) < halfCloseWait
 			})
 			if got != want {
 				t.Errorf("%s %q\ndirect: %s\n%s: %s", q.line, q.headers, want, way, got)
@@ -173,5 +174,8 @@ func TestExchangesLookTheSameDirectlyAndThroughProxyAndMiddleware(t *testing.T) 
 		}
 	}
 	r.awaitFree("svc")
-	eventually(t, "no temporary file is left", func() bool { return len(must(os.ReadDir(temporary))) == 0 })
+	testenv.Await(t, "no temporary file is left", func() ([]os.DirEntry, bool) {
+		files := must(os.ReadDir(temporary))
+		return files, len(files) == 0
+	})
 }

@@ -16,6 +16,7 @@ import java.security.KeyStore;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutionException;
@@ -154,7 +155,9 @@ final class RuntimeCases {
   /** Moves the moment of giving up towards that of the grant, whatever the machine's speed, until each has come first 50 times. */
   private static void raceTheGrant(RemoteSemaphore s, Function<Long, Boolean> givesUpAfter) throws Exception {
     long nanos = 1_000_000;
+    long began = System.nanoTime();
     for (int[] wins = {0, 0}; Math.min(wins[0], wins[1]) < 50; ) {
+      assert System.nanoTime() - began < 3 * LONG.toNanos() : "timed out after " + wins[0] + " grants and " + wins[1] + " give-ups";
       boolean gaveUp = givesUpAfter.apply(nanos);
       wins[gaveUp ? 1 : 0]++;
       nanos = gaveUp ? nanos * 5 / 4 + 1000 : nanos * 4 / 5;
@@ -168,7 +171,8 @@ final class RuntimeCases {
     CompletableFuture<Lease> future = queued(s, ONE);
     CompletableFuture<Void> stage = future.thenApply(lease -> lease).thenAccept(Lease::close).orTimeout(1, TimeUnit.MILLISECONDS);
     assert thrown(ExecutionException.class, stage::get).getCause() instanceof TimeoutException;
-    eventually(future::isCancelled);
+    thrown(CancellationException.class, () -> future.get(LONG.toSeconds(), TimeUnit.SECONDS));
+    assert future.isCancelled();
     first.close();
     s.tryAcquire(LONG).orElseThrow().close();
   }
@@ -180,7 +184,7 @@ final class RuntimeCases {
       first.close();
       throw new IllegalStateException("a bug in the program");
     })).thenAccept(Lease::close).get();
-    eventually(() -> LOGGED.toString().contains("a bug in the program"));
+    awaitLog(() -> LOGGED.toString().contains("a bug in the program"));
   }
 
   static void aLossIsSignalledAndThrown() throws Exception {
@@ -223,7 +227,7 @@ final class RuntimeCases {
     for (int i = 0; i < 3; i++) {
       refused("unreachable", s::tryAcquire);
     }
-    eventually(() -> LOGGED.stream().filter(line -> line.contains(url)).count() == 1);
+    awaitLog(() -> LOGGED.stream().filter(line -> line.contains(url)).count() == 1);
   }
 
   static void anEmptyTrustStoreFailsAtOnce() throws Exception {
@@ -278,7 +282,7 @@ final class RuntimeCases {
     assert new ProcessBuilder("sh", "-c", script, argument).start().waitFor() == 0;
   }
 
-  private static void eventually(BooleanSupplier condition) throws InterruptedException {
+  private static void awaitLog(BooleanSupplier condition) throws InterruptedException {
     for (long began = System.nanoTime(); !condition.getAsBoolean(); Thread.sleep(10)) {
       assert System.nanoTime() - began < LONG.toNanos() : "timed out; the log has " + LOGGED;
     }
