@@ -1,7 +1,7 @@
 # Every target is a line of `make help`.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build test test-short race ci deploy-check redis-matrix platforms release tools sim mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz openapi openapicheck apicheck openapi/into
+.PHONY: help run cluster build test test-short race ci deploy-check redis-matrix platforms release tools sim mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs openapi openapicheck apicheck openapi/into
 
 GO          ?= go
 export GO
@@ -78,6 +78,9 @@ guests: ## rebuild the compiled example policies (clang, lld, rustc with wasm32,
 
 lint: ## install and run the linters and type checkers; LANGUAGES="go python" for some
 	@.ci/lint.sh $(LANGUAGES)
+
+docs: ## write the manual's tables of commands, flags and metrics anew, from their help texts
+	$(GO) test -count=1 ./server/command -run TablesOfTheManual -rewrite
 
 openapi: ## write the documents in openapi/ anew, from the comments and types of package server
 	$(SWAG) fmt -d server -g server.go

@@ -14,7 +14,7 @@ func newConsume() *cobra.Command {
 	r, request, attributes := &remote{}, client.Request{}, []string(nil)
 	cmd := &cobra.Command{
 		Use:   "consume NAME[=PERMITS]...",
-		Short: "Pass a rate limit: charge budgets without taking a lease",
+		Short: "Count one call against a rate limit; there is no lease to release",
 		Long:  "Charges budgets without taking a lease. It exits with 75 if one is short; --json prints what remains.",
 		Example: `  permitd consume mails && send-mail
   permitd consume llm --cost tokens=12000 --wait 1m`,

@@ -34,7 +34,7 @@ func newGet() *cobra.Command {
 	r := &remote{}
 	cmd := &cobra.Command{
 		Use:     "get NAME",
-		Short:   "Show a semaphore",
+		Short:   "Show a semaphore in full: its settings, its use, and what keeps its queue waiting",
 		Example: "  permitd get exports",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

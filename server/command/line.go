@@ -15,8 +15,9 @@ func newLine() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "line NAME",
 		Aliases: []string{"queue"},
-		Short:   "List the queue of a semaphore, in order",
-		Long: "Lists the queue of a semaphore. FROM is the caller's address, and SHARE its tenant. STATE is waits, or away while the caller is gone\n" +
+		Short:   "List the requests that wait, in the order of service",
+		Long: "Lists the queue of a semaphore in the order of service, which includes priority. With tenants, that order holds within each tenant.\n" +
+			"FROM is the caller's address, and SHARE its tenant. STATE is waits, or away while the caller is gone\n" +
 			"and keeps its place. WAITS_FOR is the semaphore that keeps a request waiting, which differs if it needs several.\n" +
 			"permitd why ID explains its wait, and permitd revoke NAME ID removes it.",
 		Example: "  permitd line gpu",

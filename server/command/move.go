@@ -19,7 +19,7 @@ func newMove() *cobra.Command {
 	s, toRedis, toPrefix, toData, dryRun := &serving{}, []string(nil), "", "", false
 	cmd := &cobra.Command{
 		Use:   "move --to-redis NODES",
-		Short: "Move the cluster to other nodes, with its leases",
+		Short: "Move the data to other nodes while the servers are stopped",
 		Long: "Moves everything from the store that --data or --redis names to another one. The two lists may share nodes. Stop the\n" +
 			"servers, move, and start them on the new store; the old one never grants again. If it is interrupted, run it again.\n" +
 			"The new list may also name the same nodes in a new way, as after you have replaced their Sentinels or listed members.",

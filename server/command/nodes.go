@@ -71,7 +71,7 @@ func newRecover() *cobra.Command {
 	r, without, reason, yes := &remote{}, []string(nil), "", false
 	cmd := &cobra.Command{
 		Use:   "recover --without NODE",
-		Short: "Recover from the permanent loss of nodes",
+		Short: "Go on without Redis nodes that are lost for good",
 		Long: "Recovers from the permanent loss of nodes, when too few others have the state. What the lost nodes alone knew is\n" +
 			"gone: nothing is granted until the longest TTL has passed. Nodes that can be started again need no recovery: start them.\n" +
 			"More than half of all nodes must answer: where too few are left, start empty ones at the old addresses first.",

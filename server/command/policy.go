@@ -23,8 +23,8 @@ func newPolicy() *cobra.Command {
 	cmd.AddCommand(
 		newPolicyNew(), newPolicyCheck(), newPolicyEval(), newPolicyTest(), newPolicyPut(), newPolicyLs(), newPolicyVersions(), newPolicyLog(),
 		newPolicyRm(),
-		newPolicyBind("bind", "policy", "Bind a policy to a semaphore or a template"),
-		newPolicyBind("shadow", "shadow", "Run a policy in shadow mode, to compare it with the enforced one"),
+		newPolicyBind("bind", "policy", "Make a semaphore or a template use a policy"),
+		newPolicyBind("shadow", "shadow", "Run a policy on real requests without enforcing its decisions"),
 	)
 	return cmd
 }

@@ -41,10 +41,10 @@ type remote struct {
 func (r *remote) connects(cmd *cobra.Command) {
 	r.log = slog.New(warningHandler{slog.DiscardHandler, func(text string) { warn(cmd, "%s", text) }})
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
-	flags.StringVar(&r.url, "url", "http://"+listenDefault, "of the server, or of several with commas between them")
-	flags.StringVar(&r.token, "token", "", "access token; visible in the process list, so prefer --token-file")
-	flags.StringVar(&r.tokenFile, "token-file", "", "file with the token; it is read again for each connection")
-	flags.StringVar(&r.ca, "ca", "", "CA certificates (PEM file) to verify the server, instead of the system's")
+	flags.StringVar(&r.url, "url", "http://"+listenDefault, "URL of the server, or of several servers with commas between them")
+	flags.StringVar(&r.token, "token", "", "the token itself. Other users of the machine can see it in the process list, so prefer --token-file")
+	flags.StringVar(&r.tokenFile, "token-file", "", "file that contains your token; it is read again for each connection")
+	flags.StringVar(&r.ca, "ca", "", "PEM file with the CA certificates that verify the server, in place of the system's")
 	twins(flags)
 	cmd.Flags().SortFlags = false
 	cmd.Flags().AddFlagSet(flags)

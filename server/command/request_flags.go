@@ -16,15 +16,15 @@ import (
 // requests adds the flags that say what to ask for.
 func requests(flags *pflag.FlagSet, r *client.Request, attributes *[]string, wait time.Duration) {
 	flags.IntVar(&r.Limit, "limit", 0, "create the semaphore with this limit if it does not exist")
-	flags.DurationVar(&r.Wait, "wait", wait, "timeout for waiting in the queue; 0 does not wait")
-	flags.DurationVar(&r.TTL, "ttl", 0, "how long the lease lives without being renewed (default: the semaphore's, usually 30s)")
-	flags.StringVar(&r.Holder, "holder", "", "holder name to show in lists and logs")
-	flags.IntVar(&r.Priority, "priority", 0, "queue priority, -100 to 100; each point is a head start of 10s")
+	flags.DurationVar(&r.Wait, "wait", wait, "how long to wait in the queue; 0 gives up at once if no permit is free")
+	flags.DurationVar(&r.TTL, "ttl", 0, "how long the lease lasts without a renewal (default: the semaphore's, usually 30s)")
+	flags.StringVar(&r.Holder, "holder", "", "name under which lists and logs show the holder")
+	flags.IntVar(&r.Priority, "priority", 0, "from -100 to 100; each point is a head start of 10s in the queue")
 	flags.StringVar(&r.Key, "key", "", "idempotency key: a retry with it keeps the queue position or the lease")
-	flags.StringArrayVar(attributes, "attr", nil, "KEY=VALUE for the semaphore's policy, and its --share-by; may be repeated")
-	flags.StringVar(&r.Supersede, "supersede", "", "group name: cancel older waiting requests of this group")
-	flags.BoolVar(&r.SupersedeHolders, "supersede-holders", false, "revokes their leases, too, and waits until they have ended")
-	funcFlag(flags, "cost", "`BUDGET=AMOUNT` that the work costs (default: 1 of each budget); may be repeated", amountsFlag(&r.Cost))
+	flags.StringArrayVar(attributes, "attr", nil, "attribute such as tenant=acme, for tenants or a policy; may be repeated")
+	flags.StringVar(&r.Supersede, "supersede", "", "name of a group; this request replaces the older waiters of the group")
+	flags.BoolVar(&r.SupersedeHolders, "supersede-holders", false, "also tell the holders of the --supersede group to stop, and wait until they have stopped")
+	funcFlag(flags, "cost", "what the work is expected to take from a budget, as `BUDGET=AMOUNT`; may be repeated (default: 1 of each budget)", amountsFlag(&r.Cost))
 }
 
 // amountsFlag returns the setter of a flag that adds BUDGET=AMOUNT pairs, separated by commas, to a map.

@@ -104,17 +104,17 @@ The exit code is that of the command, or
 	}
 	flags := cmd.Flags()
 	requests(flags, &r.request, &r.attrs, 24*time.Hour)
-	flags.Lookup("key").Usage = "name of this job, so that a restart takes over from a run that has died"
-	flags.FuncP("shell", "c", "a `command` for the shell, instead of one after --", func(command string) error {
+	flags.Lookup("key").Usage = "name of this job, so that a restarted run takes over from one that has died"
+	flags.FuncP("shell", "c", "a `command` for /bin/sh, in place of the command after --", func(command string) error {
 		r.shell, r.named = command, flags.NArg()
 		return nil
 	})
-	flags.StringVar(&r.onLost, "on-lost", "term", "what the command gets when the lease is lost: term (and kill if it does not end), kill or ignore")
-	flags.DurationVar(&r.stopGrace, "stop-grace", 10*time.Second, "how long a stopped job may take to end; less if the lease ends sooner")
-	flags.DurationVar(&r.request.Timeout, "timeout", 0, "timeout for getting the permits, connecting included; exits with 69 if no server answered")
-	flags.BoolVar(&r.request.ReleaseOnDisconnect, "release-on-disconnect", false, "free the permits at once when the connection breaks, which kills the command")
-	flags.IntVarP(&r.busyCode, "busy-code", "E", exitNoPermit, "exit code when there is no permit in time")
-	flags.BoolVarP(&r.quiet, "quiet", "q", false, "suppress progress and warnings")
+	flags.StringVar(&r.onLost, "on-lost", "term", "what to do when the lease is lost: term sends SIGTERM and later SIGKILL, kill sends only SIGKILL, and ignore lets the job run on")
+	flags.DurationVar(&r.stopGrace, "stop-grace", 10*time.Second, "time between SIGTERM and SIGKILL when a job is stopped; less if the lease ends sooner")
+	flags.DurationVar(&r.request.Timeout, "timeout", 0, "strict deadline for getting the permits, including the time to connect. It does not limit how long the command runs. Without it, run waits 15s longer than --wait for a frozen server")
+	flags.BoolVar(&r.request.ReleaseOnDisconnect, "release-on-disconnect", false, "free the permits as soon as the connection breaks, which also kills the job")
+	flags.IntVarP(&r.busyCode, "busy-code", "E", exitNoPermit, "exit code when no permit was free in time")
+	flags.BoolVarP(&r.quiet, "quiet", "q", false, "print no warnings, and do not show the place in the queue")
 	r.connects(cmd)
 	return cmd
 }

@@ -36,7 +36,7 @@ func newTokenNew() *cobra.Command {
 	r, ttl, scopes, semaphores := &remote{}, time.Duration(0), []string(nil), []string(nil)
 	cmd := &cobra.Command{
 		Use:   "new [USER]",
-		Short: "Make a token",
+		Short: "Make a token for the server's tokens file, or with --ttl a short-lived signed token",
 		Long: `With a USER, makes a token for the file that permitd serve --tokens reads: prints the entry, and the token to stderr. The file has
 only its hash. With --ttl, asks a server for a signed token that needs no entry and is good for that long, at most a day.`,
 		Example: "  permitd token new anna --scopes lease,read >> tokens.yaml\n  permitd token new --ttl 10m --semaphores 'ci/*'",

@@ -16,8 +16,8 @@ const (
 )
 
 var (
-	costTotal      = desc("cost_total", "What work cost, as corrected by used. A lease counts when it ends.", "semaphore", "budget")
-	unchargedTotal = desc("cost_uncharged_total", "Cost that was not charged: beyond debt_max, or of a quota window that was over.", "semaphore", "budget")
+	costTotal      = desc("cost_total", "What work cost in each budget, counted when its lease ends. That is the real cost if the caller reported it, and otherwise the estimate.", "semaphore", "budget")
+	unchargedTotal = desc("cost_uncharged_total", "Cost that callers reported but did not have to pay, because it exceeded debt_max or its quota had reset meanwhile.", "semaphore", "budget")
 )
 
 // Costs are amounts by budget. There are many, and a map would take ten times the memory.

@@ -21,25 +21,25 @@ type semaphoreGauge struct {
 }
 
 var semaphoreGauges = []semaphoreGauge{
-	gaugeOf("limit", "Permits.", func(s *engine.Semaphore) float64 { return float64(s.Definition.Limit) }),
-	gaugeOf("in_use", "Permits that leases have.", func(s *engine.Semaphore) float64 { return float64(s.Status.InUse) }),
-	gaugeOf("cooling", "Permits that were given back before min_hold was over.", func(s *engine.Semaphore) float64 { return float64(s.Status.Cooling) }),
-	gaugeOf("available", "Free permits.", func(s *engine.Semaphore) float64 { return float64(s.Status.Available) }),
-	gaugeOf("waiters", "Requests in line.", func(s *engine.Semaphore) float64 { return float64(s.Status.Waiting) }),
-	gaugeOf("leases", "Leases.", func(s *engine.Semaphore) float64 { return float64(s.Status.Leases) }),
-	gaugeOf("over_committed", "Permits in use beyond a limit that was lowered.", func(s *engine.Semaphore) float64 { return float64(overCommitted(s)) }),
-	gaugeOf("observing", "Semaphores that only observe, and hold nobody back for their limits.", func(s *engine.Semaphore) float64 { return oneIf(s.Definition.ObserveOnly) }),
-	gaugeOf("stalled", "Semaphores on which somebody waits and nothing moved for longer than the longest TTL in use.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Stalled) }),
-	gaugeOf("held_long", "Semaphores on which somebody waits for a live holder that takes unusually long.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.HeldLong) }),
-	gaugeOf("throttled", "Semaphores on which somebody waits for a budget, or was refused by one in the last minute.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Throttled != "") }),
-	gaugeOf("emptied", "Semaphores with a quota that a loss of data has emptied, until a refill or the next window.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Emptied) }),
-	gaugeOf("disabled", "Permits that would be free if their slots were enabled.", func(s *engine.Semaphore) float64 { return float64(s.Status.Disabled) }),
-	gaugeOf("shares", "Shares that hold permits or wait.", func(s *engine.Semaphore) float64 { return float64(s.Status.Shares) }),
+	gaugeOf("limit", "The number of permits.", func(s *engine.Semaphore) float64 { return float64(s.Definition.Limit) }),
+	gaugeOf("in_use", "Permits that are held.", func(s *engine.Semaphore) float64 { return float64(s.Status.InUse) }),
+	gaugeOf("cooling", "Released permits that min_hold still keeps back.", func(s *engine.Semaphore) float64 { return float64(s.Status.Cooling) }),
+	gaugeOf("available", "Permits that are free.", func(s *engine.Semaphore) float64 { return float64(s.Status.Available) }),
+	gaugeOf("waiters", "Requests in the queue.", func(s *engine.Semaphore) float64 { return float64(s.Status.Waiting) }),
+	gaugeOf("leases", "Leases that are held.", func(s *engine.Semaphore) float64 { return float64(s.Status.Leases) }),
+	gaugeOf("over_committed", "Permits in use above a limit that was lowered. It is 0 while the semaphore only observes.", func(s *engine.Semaphore) float64 { return float64(overCommitted(s)) }),
+	gaugeOf("observing", "1 while the semaphore only observes, and holds nobody back.", func(s *engine.Semaphore) float64 { return oneIf(s.Definition.ObserveOnly) }),
+	gaugeOf("stalled", "1 if requests wait, and nothing was granted, renewed or released for longer than the longest TTL in use.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Stalled) }),
+	gaugeOf("held_long", "1 if requests wait, and a live holder has had its permit for over three times as long as is usual.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.HeldLong) }),
+	gaugeOf("throttled", "1 if a request waits for a budget, or a budget refused a request in the last minute.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Throttled != "") }),
+	gaugeOf("emptied", "1 while a quota of the semaphore is empty because data was lost.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Emptied) }),
+	gaugeOf("disabled", "Unused permits that cannot be granted, because their slots are disabled.", func(s *engine.Semaphore) float64 { return float64(s.Status.Disabled) }),
+	gaugeOf("shares", "Tenants that hold permits or wait.", func(s *engine.Semaphore) float64 { return float64(s.Status.Shares) }),
 	{desc("semaphores", "Semaphores that are added up under this label.", "semaphore"), func(*engine.Semaphore) float64 { return 1 }, false},
-	{desc("semaphore_backoff_seconds", "How long nothing is granted because a holder asked for a backoff.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.Backoff.Seconds() }, true},
-	{desc("semaphore_throttled_wait_seconds", "How long the wait for a budget is, from its start to its expected end.", "semaphore"), func(s *engine.Semaphore) float64 { return throttledWait(s).Seconds() }, true},
-	{desc("semaphore_starved_seconds", "While somebody waits for held permits: the age of the newest lease.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.Starved.Seconds() }, true},
-	{desc("semaphore_oldest_wait_seconds", "How long the first in line has waited.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.OldestWait.Seconds() }, true},
+	{desc("semaphore_backoff_seconds", "The time that is left of a backoff.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.Backoff.Seconds() }, true},
+	{desc("semaphore_throttled_wait_seconds", "The expected total wait for a budget, including the time that the oldest request has waited already.", "semaphore"), func(s *engine.Semaphore) float64 { return throttledWait(s).Seconds() }, true},
+	{desc("semaphore_starved_seconds", "The age of the newest lease, while requests wait for permits that others hold. A high value means that the queue does not move.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.Starved.Seconds() }, true},
+	{desc("semaphore_oldest_wait_seconds", "How long the oldest request in the queue has waited.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.OldestWait.Seconds() }, true},
 }
 
 func gaugeOf(name, help string, value func(*engine.Semaphore) float64) semaphoreGauge {
@@ -51,27 +51,27 @@ func desc(name, help string, labels ...string) *prometheus.Desc {
 }
 
 var (
-	leads          = desc("leader", "1 if this replica leads.")
-	term           = desc("term", "Of the leader that this replica follows.")
-	connected      = desc("leader_connected", "1 if this replica leads, or is connected to the leader.")
-	recovery       = desc("recovery_remaining_seconds", "How long nothing is granted, because the nodes lost data.")
-	nodesFull      = desc("nodes_full", "1 if this replica leads, and refuses new leases because the nodes are at their memory limit.")
-	nodesAll       = desc("nodes_configured", "Nodes of the cluster.")
+	leads          = desc("leader", "1 if this server is the leader.")
+	term           = desc("term", "A number that grows with each election.")
+	connected      = desc("leader_connected", "1 if this server is the leader or is connected to it.")
+	recovery       = desc("recovery_remaining_seconds", "The time that is left of the pause after a loss of data.")
+	nodesFull      = desc("nodes_full", "1 on the leader while it refuses new requests because Redis has reached its maxmemory.")
+	nodesAll       = desc("nodes_configured", "The number of nodes.")
 	nodesUp        = desc("nodes_in_quorum", "Nodes that work and are up to date.")
-	nodeState      = desc("node_state", "1 for the state that a node is in.", "node", "state")
-	nodeBehind     = desc("node_batches_behind", "Batches that a node has not acknowledged.", "node")
-	nodeLatency    = desc("node_write_seconds", "How long the last answer of a node took.", "node")
-	nodeHostsDown  = desc("node_hosts_down", "Sentinels or listed cluster members of a node that cannot be asked for its master.", "node")
-	sockets        = desc("websocket_connections", "Open lease channels.")
-	policyCalls    = desc("policy_calls_total", "What policies said.", "policy", "outcome")
-	policySeconds  = desc("policy_seconds", "Time that policies took, in all.", "policy")
-	policyFailures = desc("policy_failures_total", "Calls of policies that gave no answer.", "policy", "kind")
-	calendarAhead  = desc("calendar_ahead_seconds", "How far in the future the windows of quotas lie, because a clock was wrong.")
-	budgetBalance  = desc("budget_balance", "What is left of a budget; negative: debt.", "semaphore", "budget")
-	budgetBurst    = desc("budget_burst", "The most that a budget holds.", "semaphore", "budget")
-	budgetRate     = desc("budget_refill_per_second", "The rate of a budget.", "semaphore", "budget")
+	nodeState      = desc("node_state", "1 for the state that a node is in: up, loading, out or down.", "node", "state")
+	nodeBehind     = desc("node_batches_behind", "Writes that a node has not confirmed yet.", "node")
+	nodeLatency    = desc("node_write_seconds", "How long a node's most recent answer took.", "node")
+	nodeHostsDown  = desc("node_hosts_down", "How many of a node's Sentinels or listed cluster members do not answer.", "node")
+	sockets        = desc("websocket_connections", "Open WebSockets, such as those of the client libraries.")
+	policyCalls    = desc("policy_calls_total", "Calls of each policy, by outcome.", "policy", "outcome")
+	policySeconds  = desc("policy_seconds", "The total time of the calls of each policy.", "policy")
+	policyFailures = desc("policy_failures_total", "Calls in which a policy gave no answer, by the kind of fault.", "policy", "kind")
+	calendarAhead  = desc("calendar_ahead_seconds", "How far the leader's calendar is ahead of the real time, because a clock was wrong. Quotas reset that much later.")
+	budgetBalance  = desc("budget_balance", "What a budget has left. A negative value is debt.", "semaphore", "budget")
+	budgetBurst    = desc("budget_burst", "The most that a budget can hold.", "semaphore", "budget")
+	budgetRate     = desc("budget_refill_per_second", "How much a budget gains each second.", "semaphore", "budget")
 
-	templateEmptied = desc("template_emptied", "1 if a loss of data has emptied the quotas of all names of a template, also of those not in use.", "semaphore")
+	templateEmptied = desc("template_emptied", "1 while a template's quotas are empty because data was lost, even if nobody is using its semaphores.", "semaphore")
 )
 
 // Describe sends nothing: what there is depends on the cluster.
@@ -198,9 +198,9 @@ func oneIf(yes bool) float64 {
 }
 
 var (
-	quotaLimit    = desc("quota_limit", "From where on the heaviest users are refused; memory and buffers are in estimated bytes.", "resource")
-	quotaUsed     = desc("quota_used", "What all users have of a resource.", "resource")
-	quotaHeaviest = desc("quota_heaviest_user", "What the user has who has the most of a resource, once half of its limit is used.", "resource", "user")
+	quotaLimit    = desc("quota_limit", "The amount of a resource at which the server begins to refuse callers. Memory and buffers are in estimated bytes.", "resource")
+	quotaUsed     = desc("quota_used", "How much of a resource of the server all callers use together.", "resource")
+	quotaHeaviest = desc("quota_heaviest_user", "The largest amount of a resource that one user has. It appears once half of the limit is used.", "resource", "user")
 )
 
 // collectQuotas reports the quotas to a scrape.

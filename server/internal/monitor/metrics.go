@@ -81,9 +81,9 @@ type series struct {
 }
 
 var (
-	acquiresTotal = desc("acquires_total", "Requests for permits, by outcome: granted, no_permit, cancelled, or why they failed.", "semaphore", "outcome")
-	overTotal     = desc("over_limit_total", "Requests that a semaphore with observe_only would have held back, by cause.", "semaphore", "cause")
-	lostTotal     = desc("leases_lost_total", "Leases that ended although nobody gave them back.", "semaphore", "reason")
+	acquiresTotal = desc("acquires_total", "Requests for permits, by outcome: granted, no_permit, cancelled, or another kind of error.", "semaphore", "outcome")
+	overTotal     = desc("over_limit_total", "Requests that a semaphore which only observes would have held back, by cause: permits, budget, share or share_budget.", "semaphore", "cause")
+	lostTotal     = desc("leases_lost_total", "Leases that ended without a release, by reason.", "semaphore", "reason")
 )
 
 type tallies map[string]tally
@@ -101,16 +101,16 @@ func New(cfg Config) *Monitor {
 	cfg.Semaphores = max(0, cmp.Or(cfg.Semaphores, metricNamesUsual))
 	m := &Monitor{cfg: cfg, tallies: tallies{}, groups: tallies{}, active: map[string]activity{}, expired: map[string]int{}}
 	m.totals = [2]shareTotals{newShareTotals(time.Now()), newShareTotals(time.Now())}
-	m.releases = counters("releases_total", "Leases that ended.", "reason")
-	m.waits = histogram("acquire_wait_seconds", "From the request to the grant.")
-	m.holds = histogram("hold_seconds", "From the grant to the end of a lease.")
-	m.elected = counters("elections_total", "How often this replica became the leader, by what had become of the one before.", "reason")
-	m.commits = histogram("batch_commit_seconds", "From a decision of the leader until a quorum of the nodes had it.")
+	m.releases = counters("releases_total", "Leases that ended, by reason: released, expired, broken or deleted.", "reason")
+	m.waits = histogram("acquire_wait_seconds", "A histogram of how long granted requests waited.")
+	m.holds = histogram("hold_seconds", "A histogram of how long leases were held.")
+	m.elected = counters("elections_total", "How often this server became the leader, by reason. The previous leader stepped down (handover), stopped answering (silence), was cut off (unreachable), or did not exist (cold_start).", "reason")
+	m.commits = histogram("batch_commit_seconds", "A histogram of how long it took to store a decision, such as a grant. It grows when disks or the network are slow.")
 	m.requests = prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "permitd_http_request_duration_seconds", Help: "HTTP requests; the time that an acquire waits counts.", Buckets: buckets,
+		Name: "permitd_http_request_duration_seconds", Help: "A histogram of HTTP requests, by method, route and code. It includes the wait for a permit.", Buckets: buckets,
 	}, []string{"method", "route", "code"})
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "permitd_build_info", Help: "Always 1.", ConstLabels: prometheus.Labels{"version": cfg.Version, "goversion": runtime.Version()},
+		Name: "permitd_build_info", Help: "Always 1, with the version as a label.", ConstLabels: prometheus.Labels{"version": cfg.Version, "goversion": runtime.Version()},
 	})
 	build.Set(1)
 	m.groups.of(otherSemaphores)

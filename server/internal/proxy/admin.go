@@ -22,11 +22,11 @@ func newMetrics(cfg Config) *metrics {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{label})
 	}
 	m := &metrics{
-		requests: counter("permitd_proxy_requests_total", "Requests that have ended. In a dry run, the refused ones were passed on.", "outcome"),
-		cost:     counter("permitd_proxy_cost_total", "What requests used, or else their estimates; also in a dry run and under the local limit.", "budget"),
-		missing:  counter("permitd_proxy_missing_usage_total", "Successful responses without usage, which paid their estimate, and WebSockets to a model API, which paid nothing.", "budget"),
+		requests: counter("permitd_proxy_requests_total", "Requests that have ended, by outcome. In a dry run, the refused ones were passed on.", "outcome"),
+		cost:     counter("permitd_proxy_cost_total", "What requests cost in each budget, or their estimates if that is unknown. It also counts in a dry run and under --local-limit.", "budget"),
+		missing:  counter("permitd_proxy_missing_usage_total", "Responses whose real cost is unknown, which paid their estimate, and WebSockets to a model API, which paid no tokens.", "budget"),
 		waits: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "permitd_proxy_wait_seconds", Help: "Time until a request got its permit or refusal.", Buckets: prometheus.ExponentialBuckets(0.001, 4, 10),
+			Name: "permitd_proxy_wait_seconds", Help: "A histogram of the time until a request got its permit or its refusal.", Buckets: prometheus.ExponentialBuckets(0.001, 4, 10),
 		}),
 	}
 	for _, outcome := range []middleware.Outcome{ // a series that begins at 1 shows no increase
@@ -69,10 +69,10 @@ func (p *Proxy) adminHandler() http.Handler {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(
 		p.metrics.requests, p.metrics.cost, p.metrics.missing, p.metrics.waits,
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "permitd_proxy_waiting", Help: "Requests that count against --max-waiting."},
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "permitd_proxy_waiting", Help: "Requests that wait now, and so count against --max-waiting."},
 			func() float64 { return float64(p.limiter.Waiting()) }),
-		flag("permitd_proxy_local_fallback", "1 while requests do without permitd because it is unavailable.", p.limiter.Bypassing),
-		flag("permitd_proxy_dry_run", "1 if refused requests are passed on.", func() bool { return p.cfg.DryRun }),
+		flag("permitd_proxy_local_fallback", "1 while the proxy serves without permitd, because permitd is unavailable.", p.limiter.Bypassing),
+		flag("permitd_proxy_dry_run", "1 with --dry-run.", func() bool { return p.cfg.DryRun }),
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 	)
 	mux := http.NewServeMux()
