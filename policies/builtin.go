@@ -13,9 +13,9 @@ var builtinFiles embed.FS
 
 // Builtin describes a policy that comes with permitd.
 type Builtin struct {
-	Summary    string            `json:"summary"`
-	Config     string            `json:"config"`               // an example
-	Attributes map[string]string `json:"attributes,omitempty"` // of a request with which to try the example
+	Summary    string            `json:"summary"`              // What the policy does, in one line.
+	Config     string            `json:"config"`               // An example of the policy's configuration.
+	Attributes map[string]string `json:"attributes,omitempty"` // The attributes of a request with which you can try the example.
 }
 
 // builtin is a policy whose module is in the program instead of the store. It runs like any other.

@@ -26,17 +26,17 @@ const (
 
 // Decision is an entry of the decision log: what a policy was asked, and what it answered.
 type Decision struct {
-	ID      int64    `json:"id"`      // grows with each entry; starts again with another leader
-	Request Question `json:"request"` // can be sent to evaluate as it is
+	ID      int64    `json:"id"`      // The number of the entry. It grows with each entry, and starts again under a new leader.
+	Request Question `json:"request"` // Everything that the policy saw. You can send it to the route `evaluate` as it is.
 	Answer  Answer   `json:"answer"`
 
-	TimeoutMS int64  `json:"timeout_ms,omitempty"` // of the binding, unless it has the default
-	Isolation string `json:"isolation,omitempty"`  // likewise
-	OnFault   string `json:"on_fault,omitempty"`   // what became of the request after a fault; not for a shadow
+	TimeoutMS int64  `json:"timeout_ms,omitempty"` // How long the policy was allowed to run, in milliseconds. It is left out if it is the default.
+	Isolation string `json:"isolation,omitempty"`  // The binding's setting `isolation`. It is left out if it is the default.
+	OnFault   string `json:"on_fault,omitempty"`   // What became of the request, if the policy failed. It is left out for a shadow.
 
-	Shadow     bool    `json:"shadow,omitempty"`     // the policy was asked as a shadow, and its answer had no effect
-	Enforced   *Answer `json:"enforced,omitempty"`   // for a shadow: the answer that had effect
-	Difference string  `json:"difference,omitempty"` // for a shadow that differs from it: fail, deny, allow, weight, priority, ttl or cost
+	Shadow     bool    `json:"shadow,omitempty"`     // True if the policy ran as a shadow: on trial, so that its answer had no effect.
+	Enforced   *Answer `json:"enforced,omitempty"`   // For a shadow, the answer that was really applied.
+	Difference string  `json:"difference,omitempty"` // For a shadow, how its answer differs: `fail`, `deny`, `allow`, `weight`, `priority`, `ttl` or `cost`.
 
 	Semaphores []string `json:"-"` // all that the request asked for
 }

@@ -16,12 +16,14 @@ type Metrics struct {
 
 // Difference is a request that a shadow would have treated otherwise.
 type Difference struct {
-	At        time.Time `json:"at"`
-	Semaphore string    `json:"semaphore"`
-	Holder    string    `json:"holder,omitempty"`
-	Kind      string    `json:"kind"` // would fail, deny or allow; or its weight, priority, ttl or cost differs. deny includes an answer that the server would refuse
-	Decided   Answer    `json:"decided"`
-	Shadow    Answer    `json:"shadow"`
+	At        time.Time `json:"at"`               // When the request was decided.
+	Semaphore string    `json:"semaphore"`        // The semaphore that the request asked for.
+	Holder    string    `json:"holder,omitempty"` // The name of the request's holder.
+	// How the answer in `shadow` differs from the one in `decided`, which was applied. The shadow would `fail`, `deny` or `allow`, or give another
+	// `weight`, `priority`, `ttl` or `cost`. An answer that the server would refuse counts as `deny`.
+	Kind    string `json:"kind"`
+	Decided Answer `json:"decided"`
+	Shadow  Answer `json:"shadow"`
 }
 
 // Kinds of differences.

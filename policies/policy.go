@@ -47,88 +47,88 @@ const (
 
 // Policy is a policy, for people.
 type Policy struct {
-	Name     string    `json:"name"`
-	Rev      int64     `json:"rev"`               // grows with each change of any policy
-	Versions []Version `json:"versions"`          // the newest first, which is in use unless a binding names another
-	UsedBy   []Use     `json:"used_by"`           // by semaphore
-	State    string    `json:"state"`             // of the first version: ready, loading, failed, or idle if nobody needed it yet
-	Reason   string    `json:"reason,omitempty"`  // of failed
-	Builtin  *Builtin  `json:"builtin,omitempty"` // of a policy that comes with permitd
+	Name     string    `json:"name"`              // The policy's name.
+	Rev      int64     `json:"rev"`               // The revision, which is also the `ETag`. It grows with each change of any policy.
+	Versions []Version `json:"versions"`          // The stored versions. The first is the active one, which applies unless a binding names another.
+	UsedBy   []Use     `json:"used_by"`           // The semaphores and templates that are bound to the policy.
+	State    string    `json:"state"`             // The state of the active version: `ready`, `loading`, `failed`, or `idle` if nobody has needed it yet.
+	Reason   string    `json:"reason,omitempty"`  // Why the module could not be loaded, if the state is `failed`.
+	Builtin  *Builtin  `json:"builtin,omitempty"` // A summary and an example, if the policy comes with permitd.
 
-	Calls       map[string]uint64 `json:"calls"`       // since the leader's process started, by decision: allow, deny, none, fault
-	Seconds     float64           `json:"seconds"`     // of all calls
-	Failures    map[string]uint64 `json:"failures"`    // by kind of fault
-	Differs     map[string]uint64 `json:"differs"`     // how often it would have decided otherwise as a shadow, by kind of difference; the sum of Results
-	Differences []Difference      `json:"differences"` // the last 20 of those, the newest last
+	Calls       map[string]uint64 `json:"calls"`       // The number of calls since the leader started, for each decision: `allow`, `deny`, `none` and `fault`.
+	Seconds     float64           `json:"seconds"`     // How long all these calls took together, in seconds.
+	Failures    map[string]uint64 `json:"failures"`    // The number of calls that failed, for each kind of fault.
+	Differs     map[string]uint64 `json:"differs"`     // How often the policy, as a shadow, would have decided otherwise, for each kind of difference. It is the sum over `results`.
+	Differences []Difference      `json:"differences"` // The last 20 requests on which the policy differed as a shadow, the newest last.
 
-	Results []Result `json:"results,omitempty"` // for each version and configuration that is bound now
+	Results []Result `json:"results,omitempty"` // Separate counts for each version and configuration that is bound now.
 
-	Comparisons []Comparison `json:"comparisons,omitempty"` // for each semaphore and template that has it as a shadow
+	Comparisons []Comparison `json:"comparisons,omitempty"` // One item for each semaphore and template that has the policy as its shadow.
 
 	bound map[variant]bool // those that Differs and Differences are of
 }
 
 // Result counts what one version of a policy has decided with one configuration, on this leader.
 type Result struct {
-	SHA256     string            `json:"sha256"`
-	Semaphores []string          `json:"semaphores"` // that are bound to this version and configuration, or the patterns of templates
-	Calls      map[string]uint64 `json:"calls"`      // by decision
-	Differs    map[string]uint64 `json:"differs"`    // as a shadow, by kind of difference
+	SHA256     string            `json:"sha256"`     // The version that was counted, as the SHA-256 of its module.
+	Semaphores []string          `json:"semaphores"` // The semaphores, and the patterns of templates, that are bound to this version and configuration.
+	Calls      map[string]uint64 `json:"calls"`      // The number of calls under this leader, for each decision.
+	Differs    map[string]uint64 `json:"differs"`    // How often it would have decided otherwise as a shadow, for each kind of difference.
 
-	Shadow bool `json:"shadow,omitempty"` // all of these bindings are shadows
+	Shadow bool `json:"shadow,omitempty"` // True if all these bindings are shadows.
 }
 
 // Version is a module that was uploaded as a policy.
 type Version struct {
 	Report
-	At time.Time `json:"at"`
-	By string    `json:"by,omitempty"`
+	At time.Time `json:"at"`           // When the version was uploaded.
+	By string    `json:"by,omitempty"` // The user who uploaded it.
 }
 
 // Use is a semaphore or a template that is bound to a policy.
 type Use struct {
-	Semaphore string `json:"semaphore"`
-	Version   string `json:"version,omitempty"` // if the binding names one
-	Shadow    bool   `json:"shadow,omitempty"`
-	Template  bool   `json:"template,omitempty"` // semaphore is the pattern of a template
+	Semaphore string `json:"semaphore"`          // The semaphore's name, or the template's pattern.
+	Version   string `json:"version,omitempty"`  // The version to which the binding is pinned. It is left out if the binding follows the active version.
+	Shadow    bool   `json:"shadow,omitempty"`   // True if the policy is bound as a shadow, so that its answers have no effect.
+	Template  bool   `json:"template,omitempty"` // True if `semaphore` is the pattern of a template.
 }
 
 // Question is all that a policy sees of a request: one from the decision log, or one invented to try the policy.
 // Zero fields take the default that their comment names.
 type Question struct {
-	Version    string            `json:"version,omitempty"`   // of the policy, by its SHA-256; the newest
-	Config     string            `json:"config,omitempty"`    // none
-	Semaphore  string            `json:"semaphore,omitempty"` // permitd.semaphore
-	Client     string            `json:"client,omitempty"`    // permitd.client
-	Holder     string            `json:"holder,omitempty"`    // permitd.holder
-	Requested  int               `json:"requested,omitempty"` // 1
-	Limit      int               `json:"limit,omitempty"`     // 100
-	Available  *int              `json:"available,omitempty"` // the limit
-	Waiting    int               `json:"waiting,omitempty"`
-	Attributes map[string]string `json:"attributes,omitempty"`
-	Cost       map[string]int64  `json:"cost,omitempty"` // by budget; 1
+	Version    string            `json:"version,omitempty"`    // The version of the policy to ask, as the SHA-256 of its module. Default: the active version.
+	Config     string            `json:"config,omitempty"`     // The configuration that the policy reads, up to 16 KiB. Default: empty.
+	Semaphore  string            `json:"semaphore,omitempty"`  // The semaphore's name, which the policy reads as `permitd.semaphore`.
+	Client     string            `json:"client,omitempty"`     // The user who asks, which the policy reads as `permitd.client`. Over REST, the default is your own name.
+	Holder     string            `json:"holder,omitempty"`     // The holder's name, which the policy reads as `permitd.holder`.
+	Requested  int               `json:"requested,omitempty"`  // How many permits the request asks for. Default: 1.
+	Limit      int               `json:"limit,omitempty"`      // The semaphore's limit. Default: 100.
+	Available  *int              `json:"available,omitempty"`  // How many permits are free. Default: the limit.
+	Waiting    int               `json:"waiting,omitempty"`    // How many requests wait. Default: 0.
+	Attributes map[string]string `json:"attributes,omitempty"` // The request's attributes, such as `{"tier":"gold"}`.
+	Cost       map[string]int64  `json:"cost,omitempty"`       // The request's cost for each budget. Default: 1 of each.
 
-	RequestID string    `json:"request_id,omitempty"`              // permitd.request_id, which is the id of the request's lease
-	Time      time.Time `json:"time,omitzero" validate:"optional"` // what now_ms returns; now
-	TTLMaxMS  int64     `json:"ttl_max_ms,omitempty"`              // the longest TTL that the policy can set; an hour
+	RequestID string    `json:"request_id,omitempty"`              // The id of the request and its lease, which the policy reads as `permitd.request_id`.
+	Time      time.Time `json:"time,omitzero" validate:"optional"` // The time that the policy gets from `now_ms`. Default: now.
+	TTLMaxMS  int64     `json:"ttl_max_ms,omitempty"`              // The longest TTL that the policy may set, in milliseconds. Default: one hour.
 
-	ObserveOnly bool `json:"observe_only,omitempty"` // the semaphore refuses no weight for being above its limit; the policy is not told
+	ObserveOnly bool `json:"observe_only,omitempty"` // True if the semaphore only observes, and so accepts a weight above its limit. The policy is not told.
 }
 
 // Answer is what a policy decides about a request.
 type Answer struct {
-	Decision   string           `json:"decision"`         // one of those below
-	Weight     int64            `json:"weight,omitempty"` // not of a denied request; may exceed the limit
-	Reason     string           `json:"reason,omitempty"`
-	Priority   *int             `json:"priority,omitempty"` // overrides the request's
-	TTLMS      int64            `json:"ttl_ms,omitempty"`   // overrides the request's
-	Cost       map[string]int64 `json:"cost,omitempty"`     // by budget; overrides the request's
+	Decision   string           `json:"decision"`           // The policy said `allow` or `deny`, had no opinion (`none`), or failed (`fault`). With `none`, the request takes the permits that it asked for.
+	Weight     int64            `json:"weight,omitempty"`   // How many permits the request takes, which may be more than the limit. It is left out if the request is denied.
+	Reason     string           `json:"reason,omitempty"`   // The policy's explanation, for people.
+	Priority   *int             `json:"priority,omitempty"` // The priority that replaces the request's own, if the policy set one.
+	TTLMS      int64            `json:"ttl_ms,omitempty"`   // The TTL that replaces the request's own, in milliseconds, if the policy set one.
+	Cost       map[string]int64 `json:"cost,omitempty"`     // The costs that replace the request's own, for each budget that the policy set.
 	Fault      *Fault           `json:"fault,omitempty"`
-	Logs       []LogLine        `json:"logs,omitempty"`
-	Warnings   []string         `json:"warnings,omitempty"` // about the configuration of a built-in policy
-	EvaluateNS int64            `json:"evaluate_ns,omitempty"`
-	Refused    string           `json:"refused,omitempty"` // why the server refuses the request although the policy allows it: an error kind, a colon and a text
-}
+	Logs       []LogLine        `json:"logs,omitempty"`        // The lines that the policy logged during the call.
+	Warnings   []string         `json:"warnings,omitempty"`    // What is probably a mistake in the configuration of a built-in policy.
+	EvaluateNS int64            `json:"evaluate_ns,omitempty"` // How long the policy ran, in nanoseconds.
+	Refused    string           `json:"refused,omitempty"`     // Why the server refuses a request that the policy allowed, as `KIND: DETAIL`. For example, the weight is above the limit.
+} //	@Description	What a policy answered for one request.
 
 // Decisions of a policy.
 const (
@@ -161,15 +161,15 @@ func (a Answer) String() string {
 
 // LogLine is a line that a module logged, with the level that it chose. Standard output has level 1, standard error 3.
 type LogLine struct {
-	Level int32  `json:"level"`
-	Text  string `json:"text"`
+	Level int32  `json:"level"` // The level that the policy chose. Its standard output has level 1, and its standard error level 3.
+	Text  string `json:"text"`  // The text of the line.
 }
 
 // Fault says why a policy gave no answer. Detail is for the author of the module.
 type Fault struct {
-	Kind   string `json:"kind"`
-	Detail string `json:"detail,omitempty"`
-}
+	Kind   string `json:"kind"`             // How the policy failed: `bad_pointer`, `bad_call`, `trap`, `exit`, `timeout`, `bad_result`, `overloaded`, `breaker_open` or `not_loaded`.
+	Detail string `json:"detail,omitempty"` // What happened, for the policy's author.
+} //	@Description	Why a policy gave no answer.
 
 // Kinds of faults. The first six are the module's. Five timeouts in ten seconds open the breaker of the semaphore and user that caused them.
 const (

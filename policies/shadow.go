@@ -12,13 +12,13 @@ import (
 // Comparison is what the shadow of one semaphore or template would have done otherwise, with its present version and configuration.
 // Only the leader's memory has it.
 type Comparison struct {
-	Semaphore   string            `json:"semaphore"`
-	Template    bool              `json:"template,omitempty"` // semaphore is the pattern of a template
-	SHA256      string            `json:"sha256"`
-	Requests    uint64            `json:"requests"`    // that were compared
-	Since       time.Time         `json:"since"`       // the first of them; without any, when the leader was elected or the definition was changed
-	Differs     map[string]uint64 `json:"differs"`     // by kind of difference
-	Differences []Difference      `json:"differences"` // the last 20 at most, the newest last
+	Semaphore   string            `json:"semaphore"`          // The semaphore's name, or the template's pattern.
+	Template    bool              `json:"template,omitempty"` // True if `semaphore` is the pattern of a template.
+	SHA256      string            `json:"sha256"`             // The shadow's version, as the SHA-256 of its module.
+	Requests    uint64            `json:"requests"`           // How many requests were compared.
+	Since       time.Time         `json:"since"`              // When the first request was compared. Until then, it is when the leader was elected or the definition was changed.
+	Differs     map[string]uint64 `json:"differs"`            // How often the shadow would have decided otherwise, for each kind of difference.
+	Differences []Difference      `json:"differences"`        // The last 20 requests on which the shadow differed, the newest last.
 }
 
 // shadowed is a request that a shadow is asked about, at one of its semaphores.

@@ -32,14 +32,14 @@ const (
 
 // Report is what the checks found out about a module.
 type Report struct {
-	SHA256        string   `json:"sha256"`
-	ABI           int      `json:"abi"`
-	Size          int      `json:"size"`   // bytes
-	Memory        int      `json:"memory"` // bytes, of an instance that has answered
-	CompileMS     int64    `json:"compile_ms"`
-	InstantiateUS int64    `json:"instantiate_us"`
-	EvaluateNS    int64    `json:"evaluate_ns"` // the median of the trial requests; 0: there was no trial
-	Warnings      []string `json:"warnings,omitempty"`
+	SHA256        string   `json:"sha256"`             // The SHA-256 of the module, which names this version.
+	ABI           int      `json:"abi"`                // The version of the policy ABI that the module uses.
+	Size          int      `json:"size"`               // The size of the module, in bytes.
+	Memory        int      `json:"memory"`             // The memory of one instance after it has answered, in bytes.
+	CompileMS     int64    `json:"compile_ms"`         // How long the module took to compile, in milliseconds.
+	InstantiateUS int64    `json:"instantiate_us"`     // How long an instance took to start, in microseconds.
+	EvaluateNS    int64    `json:"evaluate_ns"`        // The median time of the trial calls at the upload, in nanoseconds. It is 0 if there was no trial.
+	Warnings      []string `json:"warnings,omitempty"` // What is allowed in the module, but probably a mistake.
 }
 
 // Warnings of a Report.

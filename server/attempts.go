@@ -14,8 +14,8 @@ const callHeader = "Permitd-Call"
 
 // attempt tells the copies of a request apart, so that one which arrives late changes nothing.
 type attempt struct {
-	Call    string `json:"call,omitempty" maxLength:"64"`                      // random, and the same in all attempts of a call; also the default of key
-	Attempt uint32 `json:"attempt,omitempty" minimum:"1" maximum:"2147483647"` // needed with call; it grows with each acquire, consume and attach
+	Call    string `json:"call,omitempty" maxLength:"64"`                      // A random id that is the same in all attempts of one call. It is also the default of `key`.
+	Attempt uint32 `json:"attempt,omitempty" minimum:"1" maximum:"2147483647"` // The number of this attempt, which `call` requires. It must grow with each `acquire`, `consume` and `attach`.
 }
 
 func (t attempt) call() engine.Call { return engine.Call{ID: t.Call, Attempt: t.Attempt} }

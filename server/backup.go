@@ -10,14 +10,14 @@ import (
 
 // backup sends all that is stored, as of one commit.
 //
-//	@Summary	A consistent copy of the store for `permitd restore`; it has the signing secret
-//	@ID			backup
-//	@Tags		cluster
-//	@Produce	octet-stream
-//	@Success	200		{file}		binary
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/backup [get]
+//	@Summary		Download a backup
+//	@Description	Returns a consistent copy of the store for `permitd restore`. Keep it safe, because it contains the signing secret. It needs the scope `operate`.
+//	@ID				backup
+//	@Tags			cluster
+//	@Produce		octet-stream
+//	@Success		200	{file}	binary
+//	@Security		Bearer
+//	@Router			/v1/backup [get]
 func (s *Server) backup(w http.ResponseWriter, r *http.Request, who *principal) error {
 	if who.Expires > 0 {
 		return newProblem(kindForbidden, "a backup has the signing secret, which would outlast a signed token; use a token of the tokens file")

@@ -13,13 +13,13 @@ import (
 
 // budget is a token bucket with rate, or a calendar quota with quota and per.
 type budget struct {
-	Rate    rate   `json:"rate" swaggertype:"string" validate:"optional" example:"500/1m"` // at which it refills; "" for a quota
-	Burst   *int64 `json:"burst,omitempty" minimum:"1"`                                    // the most that it holds; the amount of the rate
-	Quota   *int64 `json:"quota,omitempty" minimum:"1"`                                    // what it has anew at the start of each hour, day or month
-	Per     string `json:"per,omitempty" enums:"hour,day,month"`
-	Zone    string `json:"zone,omitempty" example:"America/Los_Angeles"` // of per; UTC
-	Counts  string `json:"counts,omitempty" example:"tokens"`            // the name of the cost that it is charged; its own
-	DebtMax *int64 `json:"debt_max,omitempty" minimum:"1"`               // the largest debt, which then also stops a cost of 0; one burst or quota
+	Rate    rate   `json:"rate" swaggertype:"string" validate:"optional" example:"500/1m"` // How fast the budget refills, as an amount for a duration from `1ms` to `366d`. It is empty for a quota.
+	Burst   *int64 `json:"burst,omitempty" minimum:"1"`                                    // The most that a budget with a rate can hold. Default: the amount in `rate`.
+	Quota   *int64 `json:"quota,omitempty" minimum:"1"`                                    // The amount that is available in each calendar period. Set either `rate`, or `quota` and `per`.
+	Per     string `json:"per,omitempty" enums:"hour,day,month"`                           // The calendar period of the quota.
+	Zone    string `json:"zone,omitempty" example:"America/Los_Angeles"`                   // The time zone of the quota's calendar. Default: UTC.
+	Counts  string `json:"counts,omitempty" example:"tokens"`                              // Which of a request's costs this budget charges. Default: the cost with the budget's own name.
+	DebtMax *int64 `json:"debt_max,omitempty" minimum:"1"`                                 // How far the balance can go below zero. If you set it, a debt this large also stops requests that cost 0. Default: the burst or the quota.
 
 	before rules.Budget // in a PATCH
 }
@@ -97,16 +97,16 @@ func (b budget) engine() rules.Budget {
 
 // report is what a grant or a refusal tells of budgets.
 type report struct {
-	Budgets  map[string]balance `json:"budgets,omitempty"`  // what remains, by name; of several with one name, the lowest
-	Warnings []string           `json:"warnings,omitempty"` // for people: what was ignored of the request
+	Budgets  map[string]balance `json:"budgets,omitempty"`  // What is left of each budget, by its name. If several budgets have the same name, this is the lowest.
+	Warnings []string           `json:"warnings,omitempty"` // Sentences about the parts of your request that were ignored.
 }
 
 // balance is what remains of a budget.
 type balance struct {
-	Remaining int64 `json:"remaining"` // negative: debt
-	Quota     int64 `json:"quota"`     // what the budget gives in each window_ms
-	WindowMS  int64 `json:"window_ms"` // a month counts as 30 days
-	RefillMS  int64 `json:"refill_ms"` // until there is more to spend; 0: it is full
+	Remaining int64 `json:"remaining"` // How much is left. A negative number is debt.
+	Quota     int64 `json:"quota"`     // How much the budget gives in each `window_ms`.
+	WindowMS  int64 `json:"window_ms"` // The period of the rate or quota, in milliseconds. A month counts as 30 days.
+	RefillMS  int64 `json:"refill_ms"` // The milliseconds until there is more to spend. It is 0 if the budget is full.
 }
 
 func reportOf(r *rules.Report) report {
@@ -122,9 +122,9 @@ func reportOf(r *rules.Report) report {
 
 // refillRequest says which balances to fill. Without fields: all of the semaphore and of its shares.
 type refillRequest struct {
-	Budget string `json:"budget,omitempty"` // only those with this name
-	Share  string `json:"share,omitempty"`  // only those of this share
-	Common bool   `json:"common,omitempty"` // only the common ones, and none of any share; not with share
+	Budget string `json:"budget,omitempty"` // Fills only the budgets with this name. Default: all budgets.
+	Share  string `json:"share,omitempty"`  // Fills only the budgets of this tenant.
+	Common bool   `json:"common,omitempty"` // If true, no tenant's budget is filled. You cannot combine it with `share`.
 }
 
 func (q refillRequest) String() string {
@@ -139,17 +139,17 @@ func (q refillRequest) String() string {
 
 // refillSemaphore fills budgets.
 //
-//	@Summary	Fill budgets, and cancel their debt
-//	@ID			refill-semaphore
-//	@Tags		semaphores
-//	@Param		name	path	string			true	"Its name"
-//	@Param		request	body	refillRequest	false	"Which budgets"
-//	@Produce	json
-//	@Success	200		{object}	semaphore
-//	@Failure	404		{object}	problem	"unknown_semaphore"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/semaphores/{name}/refill [post]
+//	@Summary		Refill a semaphore's budgets
+//	@Description	Fills the budgets and cancels their debt. Without fields, it fills all budgets, including those of tenants.
+//	@ID				refill-semaphore
+//	@Tags			semaphores
+//	@Param			name	path	string			true	"The semaphore's name."
+//	@Param			request	body	refillRequest	false	"Which budgets to fill."
+//	@Produce		json
+//	@Success		200	{object}	semaphore
+//	@Failure		404	{object}	problem	"unknown_semaphore"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/refill [post]
 func (s *Server) refillSemaphore(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q refillRequest
 	name := nameOf(r)
@@ -166,17 +166,17 @@ func (s *Server) refillSemaphore(w http.ResponseWriter, r *http.Request, who *pr
 
 // refillTemplate fills the budgets of all semaphores of a template.
 //
-//	@Summary	Fill budgets of all semaphores of a template
-//	@ID			refill-template
-//	@Tags		semaphores
-//	@Param		pattern	path	string			true	"Its pattern"
-//	@Param		request	body	refillRequest	false	"Which budgets"
-//	@Produce	json
-//	@Success	200		{object}	template
-//	@Failure	404		{object}	problem	"unknown_template"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/templates/{pattern}/refill [post]
+//	@Summary		Refill the budgets of a template's semaphores
+//	@Description	Fills the budgets of all semaphores that the template defines, and cancels their debt.
+//	@ID				refill-template
+//	@Tags			semaphores
+//	@Param			pattern	path	string			true	"The template's pattern, in which `*` matches any text."
+//	@Param			request	body	refillRequest	false	"Which budgets to fill."
+//	@Produce		json
+//	@Success		200	{object}	template
+//	@Failure		404	{object}	problem	"unknown_template"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern}/refill [post]
 func (s *Server) refillTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q refillRequest
 	pattern, forbidden := patternOf(r, who)

@@ -10,29 +10,29 @@ import (
 
 // historyColumns are the last 15 minutes of a semaphore, a column for each number.
 type historyColumns struct {
-	Semaphore    string      `json:"semaphore"`
-	At           []time.Time `json:"at"`
-	Limit        []int32     `json:"limit"`
-	InUse        []int32     `json:"in_use"`
-	Waiting      []int32     `json:"waiting"`
-	OldestWaitMS []int64     `json:"oldest_wait_ms"`
-	Grants       []int32     `json:"grants"`      // in the 5 s before, as the next three
-	Refusals     []int32     `json:"refusals"`    // of requests that got no permit in time
-	WaitP50MS    []float64   `json:"wait_p50_ms"` // of the grants
-	WaitP99MS    []float64   `json:"wait_p99_ms"`
+	Semaphore    string      `json:"semaphore"`      // The semaphore's name.
+	At           []time.Time `json:"at"`             // The times of the samples, 5 s apart. The other lists have one number for each of these times.
+	Limit        []int32     `json:"limit"`          // The limit at each time.
+	InUse        []int32     `json:"in_use"`         // The permits that were held at each time.
+	Waiting      []int32     `json:"waiting"`        // The requests that waited at each time.
+	OldestWaitMS []int64     `json:"oldest_wait_ms"` // How long the oldest waiting request had waited at each time, in milliseconds.
+	Grants       []int32     `json:"grants"`         // The grants in the 5 s before each time.
+	Refusals     []int32     `json:"refusals"`       // The requests whose wait ended without a permit in the 5 s before each time.
+	WaitP50MS    []float64   `json:"wait_p50_ms"`    // The median wait of the grants in those 5 s, in milliseconds.
+	WaitP99MS    []float64   `json:"wait_p99_ms"`    // The 99th percentile of those waits, in milliseconds.
 
-	Cost        map[string][]float64          `json:"cost,omitempty"`          // by budget, in the 5 s before; a lease counts when it ends
-	ShareCost   map[string]map[string]float64 `json:"share_cost,omitempty"`    // totals by share and budget, of the 100 largest shares
-	ShareCostMS int64                         `json:"share_cost_ms,omitempty"` // the time that they cover: the last 5 to 10 minutes
+	Cost        map[string][]float64          `json:"cost,omitempty"`          // What was spent of each budget in the 5 s before each time. A lease counts when it ends.
+	ShareCost   map[string]map[string]float64 `json:"share_cost,omitempty"`    // What each of the 100 largest tenants has spent of each budget, during `share_cost_ms`.
+	ShareCostMS int64                         `json:"share_cost_ms,omitempty"` // The milliseconds that `share_cost` covers, which are the last 5 to 10 minutes.
 }
 
 // recentUse is how a semaphore was used in the last 15 minutes, a number for every 30 s: for a chart as small as a word.
 type recentUse struct {
-	Semaphore string  `json:"semaphore"`
-	Limit     []int32 `json:"limit"`
-	InUse     []int32 `json:"in_use"` // the most
-	Grants    []int32 `json:"grants"`
-}
+	Semaphore string  `json:"semaphore"` // The semaphore's name.
+	Limit     []int32 `json:"limit"`     // The limit in each step of 30 s.
+	InUse     []int32 `json:"in_use"`    // The most permits that were held in each step.
+	Grants    []int32 `json:"grants"`    // The number of grants in each step.
+} //	@Description	How a semaphore was used in the last 15 minutes, in steps of 30 s.
 
 func useOf(semaphore string, samples []monitor.Sample) recentUse {
 	u := recentUse{Semaphore: semaphore}
@@ -49,18 +49,18 @@ func useOf(semaphore string, samples []monitor.Sample) recentUse {
 
 // showHistory tells the last minutes of a semaphore, or in short those of all.
 //
-//	@Summary	The last 15 minutes of a semaphore, every 5 s; without a name those of all, every 30 s
-//	@ID			history
-//	@Tags		cluster
-//	@Param		semaphore	query	string	false	"Its name"
-//	@Param		count		query	int		false	"Without a name: items of a page, 1 to 1000; 100"
-//	@Param		after		query	string	false	"Without a name: next of the previous page"
-//	@Produce	json
-//	@Success	200		{object}	object{one=historyColumns,all=list[recentUse]}	"With a name its columns, without one a list"
-//	@Failure	404		{object}	problem											"unknown_semaphore"
-//	@Failure	default	{object}	problem											"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/history [get]
+//	@Summary		Get the data for a chart of the last 15 minutes
+//	@Description	With `semaphore`, it returns that semaphore's numbers for every 5 s, and what each tenant spent. Without it, it lists fewer numbers for all semaphores, for every 30 s.
+//	@ID				history
+//	@Tags			cluster
+//	@Param			semaphore	query	string	false	"The semaphore's name."
+//	@Param			count		query	int		false	"Without `semaphore`, the most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after		query	string	false	"Without `semaphore`, the value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	object{one=historyColumns,all=list[recentUse]}	"The numbers of one semaphore, or a list of all semaphores."
+//	@Failure		404	{object}	problem											"unknown_semaphore"
+//	@Security		Bearer
+//	@Router			/v1/history [get]
 func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q struct {
 		pageQuery
@@ -103,14 +103,14 @@ func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *princi
 
 // showMetrics answers a scrape.
 //
-//	@Summary	Metrics for Prometheus
-//	@ID			metrics
-//	@Tags		health
-//	@Produce	plain
-//	@Success	200		{string}	string
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/metrics [get]
+//	@Summary		Get the metrics
+//	@Description	Returns this server's metrics in the text format of Prometheus.
+//	@ID				metrics
+//	@Tags			health
+//	@Produce		plain
+//	@Success		200	{string}	string
+//	@Security		Bearer
+//	@Router			/metrics [get]
 func (s *Server) showMetrics(w http.ResponseWriter, r *http.Request, _ *principal) error {
 	s.metrics.ServeHTTP(w, r)
 	return nil

@@ -10,21 +10,20 @@ import (
 
 // listDecisions answers with a policy's decision log. Attributes can be secrets, so its route needs the scope operate.
 //
-//	@Summary		List a policy's latest decisions, the newest first
-//	@Description	The leader keeps the last 1,000 decisions of each policy in memory, and apart from them its last 100 faults and its last 100 differences as a shadow.
+//	@Summary		List a policy's latest decisions
+//	@Description	The newest comes first. The leader keeps each policy's last 1,000 decisions in memory, and also its last 100 faults and 100 differences. It needs the scope `operate`.
 //	@ID				list-decisions
 //	@Tags			policies
-//	@Param			name		path	string	true	"The policy"
-//	@Param			semaphore	query	string	false	"Only for this semaphore"
-//	@Param			faults		query	bool	false	"The calls in which the module failed"
-//	@Param			differences	query	bool	false	"Where it differed as a shadow; without version, only with the versions and configurations that are bound"
-//	@Param			version		query	string	false	"Only of this version: the first digits of its SHA-256"
-//	@Param			count		query	int		false	"Items of a page at most, 1 to 1000; 100"
-//	@Param			after		query	string	false	"next of the previous page"
+//	@Param			name		path	string	true	"The policy's name."
+//	@Param			semaphore	query	string	false	"Lists only the decisions for this semaphore."
+//	@Param			faults		query	bool	false	"If true, lists the calls in which the policy failed."
+//	@Param			differences	query	bool	false	"If true, lists the calls in which the policy differed as a shadow. Without `version`, only the versions and configurations that are bound now count."
+//	@Param			version		query	string	false	"Lists only the decisions of the version whose SHA-256 begins with these digits."
+//	@Param			count		query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after		query	string	false	"The value of `next` from the previous page."
 //	@Produce		json
-//	@Success		200		{object}	list[policies.Decision]
-//	@Failure		404		{object}	problem	"unknown_policy"
-//	@Failure		default	{object}	problem	"The common errors"
+//	@Success		200	{object}	list[policies.Decision]
+//	@Failure		404	{object}	problem	"unknown_policy"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name}/decisions [get]
 func (s *Server) listDecisions(w http.ResponseWriter, r *http.Request, who *principal) error {

@@ -37,11 +37,11 @@ type deprecatedAcquire struct {
 
 // creation defines a semaphore that a request creates.
 type creation struct {
-	Limit      amount   `json:"limit" swaggertype:"integer"` // The number of permits.
-	TTL        lifetime `json:"ttl,omitempty" swaggertype:"string"` // How long a lease lasts without a renewal, if the request names no TTL.
-	TTLMax     lifetime `json:"ttl_max,omitempty" swaggertype:"string"` // The longest TTL that a request may ask for.
-	MinHold    duration `json:"min_hold,omitempty" swaggertype:"string"` // The shortest time between two grants of the same permit.
-	HoldMax    duration `json:"hold_max,omitempty" swaggertype:"string"` // A lease older than this is no longer renewed.
+	Limit      amount   `json:"limit" swaggertype:"integer"`                 // The number of permits.
+	TTL        lifetime `json:"ttl,omitempty" swaggertype:"string"`          // How long a lease lasts without a renewal, if the request names no TTL.
+	TTLMax     lifetime `json:"ttl_max,omitempty" swaggertype:"string"`      // The longest TTL that a request may ask for.
+	MinHold    duration `json:"min_hold,omitempty" swaggertype:"string"`     // The shortest time between two grants of the same permit.
+	HoldMax    duration `json:"hold_max,omitempty" swaggertype:"string"`     // A lease older than this is no longer renewed.
 	MaxWaiters amount   `json:"max_waiters,omitempty" swaggertype:"integer"` // When this many requests wait, further requests are refused at once.
 }
 
@@ -171,15 +171,15 @@ func (d *definition) applyDeprecated() error {
 
 // deprecatedPermits is empty for a lease of several semaphores.
 type deprecatedPermits struct {
-	Semaphore string            `json:"semaphore,omitempty"` // Deprecated. Use `permits`.
-	Requested int               `json:"requested,omitempty"` // Deprecated. Use `permits`.
-	Weight    int               `json:"weight,omitempty"` // Deprecated. Use `permits`.
+	Semaphore string            `json:"semaphore,omitempty"`             // Deprecated. Use `permits`.
+	Requested int               `json:"requested,omitempty"`             // Deprecated. Use `permits`.
+	Weight    int               `json:"weight,omitempty"`                // Deprecated. Use `permits`.
 	Slots     string            `json:"slots,omitempty" example:"0-3,7"` // Deprecated. Use `permits`.
-	Policy    *deprecatedPolicy `json:"policy,omitempty"` // Deprecated. It names the policy that decided on the request.
+	Policy    *deprecatedPolicy `json:"policy,omitempty"`                // Deprecated. It names the policy that decided on the request.
 }
 
 type deprecatedPolicy struct {
-	Name       string `json:"name"` // The policy's name.
+	Name       string `json:"name"`                 // The policy's name.
 	Generation int64  `json:"generation,omitempty"` // The policy's revision at the time of the decision.
 }
 
@@ -203,7 +203,7 @@ func deprecatedPermitsOf(l *rules.Lease) (d deprecatedPermits) {
 type deprecatedLease struct {
 	deprecatedPermits
 	Replayed bool `json:"replayed" validate:"optional"` // Deprecated. It is true if the lease had been granted before this request.
-	Attached bool `json:"attached,omitempty"` // Deprecated. It is true if a connection has taken the lease over.
+	Attached bool `json:"attached,omitempty"`           // Deprecated. It is true if a connection has taken the lease over.
 }
 
 func deprecatedLeaseOf(l *engine.Lease) deprecatedLease {
@@ -217,7 +217,7 @@ type deprecatedReleased struct {
 type deprecatedLeaseInfo struct {
 	deprecatedPermits
 	State       string `json:"state,omitempty" enums:"held,cooling,broken"` // Deprecated. Use `cooling`.
-	ExpiresInMS *int64 `json:"expires_in_ms,omitempty"` // Deprecated. Use `ends_in_ms`.
+	ExpiresInMS *int64 `json:"expires_in_ms,omitempty"`                     // Deprecated. Use `ends_in_ms`.
 }
 
 func (l leaseInfo) withDeprecated(from *engine.LeaseInfo) leaseInfo {
@@ -243,10 +243,10 @@ func (l leaseInfo) asBroken() leaseInfo {
 
 type deprecatedProblem struct {
 	Type        string `json:"type,omitempty" swaggerignore:"true"` // over REST; in a message, the message's type hides it
-	Ticket      string `json:"ticket,omitempty"` // Deprecated. Use `place`.
-	PlaceKeptMS int64  `json:"place_kept_ms,omitempty"` // Deprecated. It says for how many milliseconds a key keeps your place in the queue.
-	Requested   int    `json:"requested,omitempty"` // Deprecated. With `weight_exceeds_limit`, it is how many permits you asked for.
-	Weight      int    `json:"weight,omitempty"` // Deprecated. With `weight_exceeds_limit`, it is how many permits the request would take.
+	Ticket      string `json:"ticket,omitempty"`                    // Deprecated. Use `place`.
+	PlaceKeptMS int64  `json:"place_kept_ms,omitempty"`             // Deprecated. It says for how many milliseconds a key keeps your place in the queue.
+	Requested   int    `json:"requested,omitempty"`                 // Deprecated. With `weight_exceeds_limit`, it is how many permits you asked for.
+	Weight      int    `json:"weight,omitempty"`                    // Deprecated. With `weight_exceeds_limit`, it is how many permits the request would take.
 
 	UsedBy   []string `json:"used_by,omitempty"` // Deprecated. With `policy_in_use`, it lists the semaphores that use the policy. Read the policy instead.
 	exceeded int      // the limit of weight_exceeds_limit
@@ -307,7 +307,7 @@ func (p problem) withDeprecated(h http.Header) *problem {
 
 type deprecatedWelcome struct {
 	Replica string           `json:"replica,omitempty"` // Deprecated. It is an id that differs for each start of a server.
-	Limits  map[string]int64 `json:"limits,omitempty"` // Deprecated. The manual has the limits of a connection.
+	Limits  map[string]int64 `json:"limits,omitempty"`  // Deprecated. The manual has the limits of a connection.
 }
 
 var deprecatedLimits = map[string]int64{
@@ -324,7 +324,7 @@ type deprecatedRenewed struct {
 }
 
 type deprecatedRenewal struct {
-	ID         string `json:"id"` // The lease's id.
+	ID         string `json:"id"`          // The lease's id.
 	ValidityMS int64  `json:"validity_ms"` // For how many milliseconds the lease is valid.
 }
 
@@ -373,7 +373,7 @@ func (c *channel) semaphoreOfOld(lease string) string {
 }
 
 type deprecatedState struct {
-	Seq   int64 `json:"seq,omitempty"` // Deprecated. It counts the messages of a watch.
+	Seq   int64 `json:"seq,omitempty"`                      // Deprecated. It counts the messages of a watch.
 	Items []any `json:"items,omitzero" validate:"optional"` // Deprecated. Use the list for each kind of item. A client that offers `permitd.revoke` does not get this field.
 }
 
@@ -429,9 +429,9 @@ type deprecatedStatus struct {
 }
 
 type deprecatedWaiter struct {
-	Weight    int   `json:"weight,omitempty"` // Deprecated. Use `permits`.
+	Weight    int   `json:"weight,omitempty"`               // Deprecated. Use `permits`.
 	WaitingMS int64 `json:"waiting_ms" validate:"optional"` // Deprecated. Use `waited_ms`.
-	Present   bool  `json:"present" validate:"optional"` // Deprecated. Use `away`.
+	Present   bool  `json:"present" validate:"optional"`    // Deprecated. Use `away`.
 }
 
 func deprecatedWaiterOf(w *engine.WaiterInfo) deprecatedWaiter {
@@ -499,11 +499,11 @@ func (s *Server) withDeprecatedAnswer(name, version string, a policies.Answer) a
 }
 
 type deprecatedNode struct {
-	Node    string `json:"node,omitempty"` // Deprecated. Use `name`.
+	Node    string `json:"node,omitempty"`            // Deprecated. Use `name`.
 	Index   int    `json:"index" validate:"optional"` // Deprecated. Use `name`.
-	Warning string `json:"warning,omitempty"` // Deprecated. Use `reason`.
+	Warning string `json:"warning,omitempty"`         // Deprecated. Use `reason`.
 
-	ClockOffsetMS int64     `json:"clock_offset_ms" validate:"optional"` // Deprecated. It says how far the node's clock is from the median of all nodes. Leases do not depend on it.
+	ClockOffsetMS int64     `json:"clock_offset_ms" validate:"optional"`      // Deprecated. It says how far the node's clock is from the median of all nodes. Leases do not depend on it.
 	GrantingAt    time.Time `json:"granting_at,omitzero" validate:"optional"` // Deprecated. Use `resting_ms`.
 }
 
@@ -521,7 +521,7 @@ func (n nodes) withDeprecated() nodes {
 }
 
 type deprecatedHealth struct {
-	Nodes  int `json:"nodes,omitempty"` // Deprecated. Use `/v1/nodes`.
+	Nodes  int `json:"nodes,omitempty"`  // Deprecated. Use `/v1/nodes`.
 	Voting int `json:"voting,omitempty"` // Deprecated. Use `/v1/nodes`.
 	Quorum int `json:"quorum,omitempty"` // Deprecated. Use `/v1/nodes`.
 }
@@ -570,12 +570,13 @@ func (s *Server) deprecatedRoutes(handle func(pattern, scope string, h handler))
 
 // listProblems lists the kinds of errors.
 //
-//	@Summary	The kinds of errors; the manual explains them
-//	@ID			problems
-//	@Tags		about
+//	@Summary		List the kinds of errors
+//	@Description	Deprecated. The manual lists and explains the errors.
+//	@ID				problems
+//	@Tags			about
 //	@Deprecated
 //	@Produce	plain
-//	@Success	200	{string}	string	"A line each: kind, status, title"
+//	@Success	200	{string}	string	"One line for each kind, with its status and title."
 //	@Router		/problems [get]
 func listProblems(w http.ResponseWriter, _ *http.Request, _ *principal) error {
 	var text []byte
@@ -587,9 +588,10 @@ func listProblems(w http.ResponseWriter, _ *http.Request, _ *principal) error {
 
 // showSwagger answers with the API in Swagger 2.0.
 //
-//	@Summary	The API in Swagger 2.0; use /openapi.json
-//	@ID			swagger
-//	@Tags		about
+//	@Summary		Get this document in Swagger 2.0
+//	@Description	Deprecated. Use `/openapi.json`.
+//	@ID				swagger
+//	@Tags			about
 //	@Deprecated
 //	@Produce	json
 //	@Success	200	{object}	object
@@ -600,11 +602,12 @@ func showSwagger(w http.ResponseWriter, _ *http.Request, _ *principal) error {
 
 // readmitNode answers as the old release did for a node that needed no help, which now is every node.
 //
-//	@Summary	Never needed: the leader refills a node by itself
-//	@ID			readmit-node
-//	@Tags		cluster
+//	@Summary		Readmit a node
+//	@Description	Deprecated. It always answers `not_needed`, because the leader copies the data to an empty node by itself.
+//	@ID				readmit-node
+//	@Tags			cluster
 //	@Deprecated
-//	@Param		node	path		string	true	"Its name"
+//	@Param		node	path		string	true	"The node's name."
 //	@Failure	409		{object}	problem	"not_needed"
 //	@Security	Bearer
 //	@Router		/v1/nodes/{node}/readmit [post]

@@ -22,27 +22,27 @@ const eventsMax = 1000
 
 // event is something that operators did, or may want to know. Acquiring and releasing are no events.
 type event struct {
-	ID        string    `json:"id"`
-	At        time.Time `json:"at"`
-	Type      string    `json:"type" enums:"semaphore_declared,semaphore_changed,semaphore_deleted,template_put,template_deleted,budgets_refilled,lease_revoked,waiter_revoked,lease_broken,leases_expired,policy_put,policy_deleted,nodes_recovered,grants_resumed,node_changed,leader_elected,tokens_changed,secret_rotated,budgets_emptied,upgrade_finished"`
-	By        string    `json:"by,omitempty"`     // the operator
-	Issuer    string    `json:"issuer,omitempty"` // who made the operator's signed token
-	Address   string    `json:"address,omitempty"`
-	Semaphore string    `json:"semaphore,omitempty"`
-	Template  string    `json:"template,omitempty"` // its pattern
-	Rev       int64     `json:"rev,omitempty"`      // of the semaphore, the template or the policy
-	Lease     string    `json:"lease,omitempty"`    // its id
-	Holder    string    `json:"holder,omitempty"`   // of the lease
-	Count     int       `json:"count,omitempty"`    // how many leases expired within a second, or were broken by a delete
-	Node      string    `json:"node,omitempty"`
-	State     string    `json:"state,omitempty"` // of the node
-	Policy    string    `json:"policy,omitempty"`
-	SHA256    string    `json:"sha256,omitempty"` // of the policy's module
-	Reason    string    `json:"reason,omitempty"` // the operator's; of a change the old and new values
+	ID        string    `json:"id"`                                                                                                                                                                                                                                                                                                                              // The event's id. Pass it as `after` to get the events that follow.
+	At        time.Time `json:"at"`                                                                                                                                                                                                                                                                                                                              // When it happened.
+	Type      string    `json:"type" enums:"semaphore_declared,semaphore_changed,semaphore_deleted,template_put,template_deleted,budgets_refilled,lease_revoked,waiter_revoked,lease_broken,leases_expired,policy_put,policy_deleted,nodes_recovered,grants_resumed,node_changed,leader_elected,tokens_changed,secret_rotated,budgets_emptied,upgrade_finished"` // What happened. Later releases may add types.
+	By        string    `json:"by,omitempty"`                                                                                                                                                                                                                                                                                                                    // The user who did it.
+	Issuer    string    `json:"issuer,omitempty"`                                                                                                                                                                                                                                                                                                                // Who made that user's signed token.
+	Address   string    `json:"address,omitempty"`                                                                                                                                                                                                                                                                                                               // The address from which that user's request came.
+	Semaphore string    `json:"semaphore,omitempty"`                                                                                                                                                                                                                                                                                                             // The semaphore that the event is about.
+	Template  string    `json:"template,omitempty"`                                                                                                                                                                                                                                                                                                              // The pattern of the template that the event is about.
+	Rev       int64     `json:"rev,omitempty"`                                                                                                                                                                                                                                                                                                                   // The revision of the semaphore, the template or the policy.
+	Lease     string    `json:"lease,omitempty"`                                                                                                                                                                                                                                                                                                                 // The id of the lease that the event is about.
+	Holder    string    `json:"holder,omitempty"`                                                                                                                                                                                                                                                                                                                // The name of that lease's holder.
+	Count     int       `json:"count,omitempty"`                                                                                                                                                                                                                                                                                                                 // How many leases expired within one second, or were broken by deleting their semaphore.
+	Node      string    `json:"node,omitempty"`                                                                                                                                                                                                                                                                                                                  // The node that the event is about.
+	State     string    `json:"state,omitempty"`                                                                                                                                                                                                                                                                                                                 // That node's new state.
+	Policy    string    `json:"policy,omitempty"`                                                                                                                                                                                                                                                                                                                // The policy that the event is about.
+	SHA256    string    `json:"sha256,omitempty"`                                                                                                                                                                                                                                                                                                                // The SHA-256 of that policy's module.
+	Reason    string    `json:"reason,omitempty"`                                                                                                                                                                                                                                                                                                                // The reason that the operator gave. For a change, it has the old and the new values.
 
-	Definition string `json:"definition,omitempty"` // the values of what was declared or deleted, without defaults
+	Definition string `json:"definition,omitempty"` // The settings that were declared or deleted, without those that have their default.
 
-	Generation int64 `json:"generation,omitempty"` // deprecated: the rev of the policy
+	Generation int64 `json:"generation,omitempty"` // Deprecated. Use `rev`.
 
 	act    bool  // of an operator
 	number int64 // in ID; 0 if it was loaded
@@ -147,17 +147,17 @@ func actsOn(l *rules.Lease, act, reason string) (acts []event) {
 
 // listEvents answers with the recorded events, the oldest first, and with Accept: text/event-stream also with those to come.
 //
-//	@Summary	Who did what, and what happened
-//	@ID			events
-//	@Tags		cluster
-//	@Param		semaphore		query	string	false	"Only of this one"
-//	@Param		after			query	string	false	"Only those after this id"
-//	@Param		Last-Event-ID	header	string	false	"The same as after"
-//	@Produce	json,text/event-stream
-//	@Success	200		{object}	list[event]
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/events [get]
+//	@Summary		List who did what
+//	@Description	Lists the last 1,000 events, such as changed definitions and revoked leases. Grants and releases are no events. With `Accept: text/event-stream`, it streams the events as they happen.
+//	@ID				events
+//	@Tags			cluster
+//	@Param			semaphore		query	string	false	"Lists only the events of this semaphore."
+//	@Param			after			query	string	false	"Lists only the events after the one with this id."
+//	@Param			Last-Event-ID	header	string	false	"In a stream, it does the same as `after`."
+//	@Produce		json,text/event-stream
+//	@Success		200	{object}	list[event]
+//	@Security		Bearer
+//	@Router			/v1/events [get]
 func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q struct {
 		Semaphore string `json:"semaphore"`

@@ -22,9 +22,9 @@ const (
 // fleetlockRequest is what a machine sends.
 type fleetlockRequest struct {
 	Client struct {
-		ID    string `json:"id"`
-		Group string `json:"group"`
-	} `json:"client_params"`
+		ID    string `json:"id"`    // The machine's unique id, which becomes the name of the holder.
+		Group string `json:"group"` // The machine's group, in letters, digits, dots and hyphens.
+	} `json:"client_params"` // The machine that asks.
 }
 
 var fleetlockGroup = regexp.MustCompile(`^[a-zA-Z0-9.-]+$`)
@@ -67,15 +67,14 @@ func (s *Server) rebootLeases(id, semaphore string) (held []engine.LeaseInfo, er
 
 // preReboot lets a machine reboot. It keeps its permit until steadyState, however long that takes.
 //
-//	@Summary		May this machine reboot? (FleetLock)
-//	@Description	Takes a permit of the semaphore fleetlock/GROUP for the machine, which has the limit 1 unless it is declared. Asking again takes no second one.
+//	@Summary		Ask whether a machine may reboot
+//	@Description	Takes a permit of the semaphore `fleetlock/GROUP`, which has the limit 1 unless you declare it. The machine keeps the permit until it calls `steady-state`. Asking again takes no second permit.
 //	@ID				fleetlock-pre-reboot
 //	@Tags			fleetlock
-//	@Param			fleet-lock-protocol	header	string				true	"true"
-//	@Param			request				body	fleetlockRequest	true	"The machine"
-//	@Success		200					"It may"
+//	@Param			fleet-lock-protocol	header	string				true	"It must be `true`."
+//	@Param			request				body	fleetlockRequest	true	"The machine that wants to reboot."
+//	@Success		200					"The machine may reboot."
 //	@Failure		409					{object}	problem	"failed_lock_semaphore_full: ask again later"
-//	@Failure		default				{object}	problem	"The common errors"
 //	@Security		Bearer
 //	@Router			/fleetlock/v1/pre-reboot [post]
 func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *principal) error {
@@ -106,15 +105,15 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *principa
 
 // steadyState takes back what preReboot gave. A machine says so after each start.
 //
-//	@Summary	This machine is up again (FleetLock)
-//	@ID			fleetlock-steady-state
-//	@Tags		fleetlock
-//	@Param		fleet-lock-protocol	header	string				true	"true"
-//	@Param		request				body	fleetlockRequest	true	"The machine"
-//	@Success	200					"It holds no permit now"
-//	@Failure	default				{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/fleetlock/v1/steady-state [post]
+//	@Summary		Report that a machine is up again
+//	@Description	Gives back the permit that the machine took with `pre-reboot`, if it has one.
+//	@ID				fleetlock-steady-state
+//	@Tags			fleetlock
+//	@Param			fleet-lock-protocol	header	string				true	"It must be `true`."
+//	@Param			request				body	fleetlockRequest	true	"The machine that is up."
+//	@Success		200					"The machine holds no permit now."
+//	@Security		Bearer
+//	@Router			/fleetlock/v1/steady-state [post]
 func (s *Server) steadyState(w http.ResponseWriter, r *http.Request, who *principal) error {
 	id, semaphore, err := machineOf(w, r, who)
 	if err != nil {

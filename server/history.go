@@ -14,38 +14,38 @@ import (
 
 // leaseHistory is a page of the recent leases of a semaphore, the latest grant first.
 type leaseHistory struct {
-	Items         []historyEntry `json:"items"`
-	Next          *string        `json:"next" extensions:"x-nullable"`
-	Now           time.Time      `json:"now"`            // on the leader
-	CompleteSince time.Time      `json:"complete_since"` // leases that ended earlier may be missing
-	Gaps          []historyGap   `json:"gaps"`           // so may those that ended in these times
-	Stored        bool           `json:"stored"`         // false: new entries are only in the leader's memory
+	Items         []historyEntry `json:"items"`                        // The leases on this page, the latest grant first.
+	Next          *string        `json:"next" extensions:"x-nullable"` // Pass this value as `after` to get the next page. It is null on the last page.
+	Now           time.Time      `json:"now"`                          // The leader's time when it answered.
+	CompleteSince time.Time      `json:"complete_since"`               // Leases that ended before this time may be missing.
+	Gaps          []historyGap   `json:"gaps"`                         // Leases that ended during these periods may be missing too, because a leader could not store them.
+	Stored        bool           `json:"stored"`                       // False if new entries are only in the leader's memory, so that a restart loses them.
 }
 
 // historyGap is a time for which a leader failed to store the leases that ended.
 type historyGap struct {
-	From time.Time `json:"from"`
-	To   time.Time `json:"to"`
+	From time.Time `json:"from"` // When the period began.
+	To   time.Time `json:"to"`   // When the period ended.
 }
 
 // historyEntry is what a lease held of a semaphore, and when.
 type historyEntry struct {
-	ID        string           `json:"id"`
-	Fence     int64            `json:"fence"`
-	Slots     []int            `json:"slots"`
-	SlotNames []string         `json:"slot_names,omitempty"`
-	Holder    string           `json:"holder"`
-	Principal string           `json:"principal"`
-	Address   string           `json:"address"`
-	Share     string           `json:"share,omitempty"`
-	Cost      map[string]int64 `json:"cost,omitempty"` // as the release corrected it
-	WaitedMS  int64            `json:"waited_ms"`
-	GrantedAt time.Time        `json:"granted_at"`
-	EndedAt   *time.Time       `json:"ended_at,omitempty"` // left out while it is held
-	HeldMS    int64            `json:"held_ms"`
-	Outcome   string           `json:"outcome" enums:"held,released,expired,broken,deleted,shrunk"` // shrunk: these slots were given back, others kept
-	Revoked   bool             `json:"revoked,omitempty"`
-	Reason    string           `json:"reason,omitempty"` // of a break or a revocation
+	ID        string           `json:"id"`                                                          // The lease's id.
+	Fence     int64            `json:"fence"`                                                       // The lease's fencing token.
+	Slots     []int            `json:"slots"`                                                       // The numbers of the permits that the lease held, from 0.
+	SlotNames []string         `json:"slot_names,omitempty"`                                        // The names of those permits, if the semaphore has named slots.
+	Holder    string           `json:"holder"`                                                      // The holder's name, as lists and logs show it.
+	Principal string           `json:"principal"`                                                   // The user who asked, which is the name of the request's token.
+	Address   string           `json:"address"`                                                     // The network address from which the request came.
+	Share     string           `json:"share,omitempty"`                                             // The tenant, if the semaphore has `share_by`.
+	Cost      map[string]int64 `json:"cost,omitempty"`                                              // What the lease cost of each budget, after the correction by its release.
+	WaitedMS  int64            `json:"waited_ms"`                                                   // How long the request waited for the grant, in milliseconds.
+	GrantedAt time.Time        `json:"granted_at"`                                                  // When the lease was granted.
+	EndedAt   *time.Time       `json:"ended_at,omitempty"`                                          // When the lease ended. It is left out while the lease is held.
+	HeldMS    int64            `json:"held_ms"`                                                     // How long the lease was held, or has been held so far, in milliseconds.
+	Outcome   string           `json:"outcome" enums:"held,released,expired,broken,deleted,shrunk"` // How the lease ended, or `held` if it has not. With `shrunk`, the holder gave these slots back and kept others.
+	Revoked   bool             `json:"revoked,omitempty"`                                           // True if the holder was told to stop.
+	Reason    string           `json:"reason,omitempty"`                                            // The reason that was given for revoking or breaking the lease.
 }
 
 type historyQuery struct {
@@ -57,20 +57,20 @@ type historyQuery struct {
 
 // showLeaseHistory tells who held a semaphore, also one that no longer exists.
 //
-//	@Summary	Recent leases, held or ended, the latest grant first
-//	@ID			lease-history
-//	@Tags		leases
-//	@Param		name	path	string	true	"The semaphore"
-//	@Param		at		query	string	false	"Only those held at this time: RFC 3339, or a duration before now such as 2h"
-//	@Param		since	query	string	false	"Only those held at or after this time"
-//	@Param		until	query	string	false	"Only those held at or before this time"
-//	@Param		count	query	int		false	"Leases of a page, 1 to 1000; 100"
-//	@Param		after	query	string	false	"next of the previous page"
-//	@Produce	json
-//	@Success	200		{object}	leaseHistory
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/semaphores/{name}/history [get]
+//	@Summary		List who held a semaphore in the past
+//	@Description	Lists recent leases, whether they are held or have ended. The latest grant comes first.
+//	@ID				lease-history
+//	@Tags			leases
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Param			at		query	string	false	"Lists only the leases that were held at this time. Give a time in RFC 3339, or a duration before now, such as `2h`."
+//	@Param			since	query	string	false	"Lists only the leases that were held at or after this time, in the same format as `at`."
+//	@Param			until	query	string	false	"Lists only the leases that were held at or before this time, in the same format as `at`."
+//	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after	query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	leaseHistory
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/history [get]
 func (s *Server) showLeaseHistory(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q historyQuery
 	name := nameOf(r)

@@ -20,16 +20,16 @@ const (
 // hold answers with a stream of lines, and the lease lives as long as the stream. It is a POST: proxies and browsers repeat a GET, and
 // would take a second lease.
 //
-//	@Summary		Hold permits as long as the answer is read
-//	@Description	The lines are the messages of the lease channel as JSON; in text one word and its value: waiting 3, granted LEASE, renewed 28250, lost expired. An empty line comes at least every 15 s.
-//	@Description	Prefer query parameters to a body: Caddy and Traefik sometimes cut the answer to a request with a body.
+//	@Summary		Hold permits while the connection is open
+//	@Description	The server renews the lease for as long as the connection is open, and releases it when you close the connection. `/v1/hold` does that for several semaphores.
+//	@Description	The answer is a stream of the lease channel's messages, one on each line. In plain text, a line is a word and a value, such as `granted LEASE`. An empty line comes at least every 15 s.
+//	@Description	Put the fields into the URL, and send no body. Caddy and Traefik sometimes cut the answer to a request with a body, which releases the lease.
 //	@Tags			leases
-//	@Param			name				path	string		true	"The semaphore"
-//	@Param			request				body	holdRequest	false	"What is asked for"
-//	@Param			Permitd-Features	header	string		false	"revoke: the client understands the line revoked, stops its work and then ends the stream"
+//	@Param			name				path	string		true	"The semaphore's name."
+//	@Param			request				body	holdRequest	false	"The fields of `acquire`, and `grace`."
+//	@Param			Permitd-Features	header	string		false	"Send `revoke` if you understand the line `revoked`, upon which you stop your work and then close the stream."
 //	@Produce		application/x-ndjson,plain
-//	@Success		200		{string}	string	"Also when the request had to wait and was refused later, which a line says"
-//	@Failure		default	{object}	problem	"As for acquire"
+//	@Success		200	{string}	string	"The stream has begun. If the request waits and is refused later, a line says so."
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/hold [post]
 //	@Router			/v1/hold [post]

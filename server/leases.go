@@ -14,21 +14,21 @@ import (
 
 // listLeases lists leases.
 //
-//	@Summary	List leases, the oldest first
-//	@Tags		leases
-//	@Param		name		path	string	true	"The semaphore"
-//	@Param		semaphore	query	string	false	"Where the path names none"
-//	@Param		holder		query	string	false	"Only of this holder"
-//	@Param		older_than	query	string	false	"Only those held for longer, such as 10m"
-//	@Param		count		query	int		false	"Items of a page, 1 to 1000; 100"
-//	@Param		after		query	string	false	"next of the previous page"
-//	@Produce	json
-//	@Success	200		{object}	list[leaseInfo]
-//	@Failure	404		{object}	problem	"unknown_semaphore"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/semaphores/{name}/leases [get]
-//	@Router		/v1/leases [get]
+//	@Summary		List leases
+//	@Description	Lists who holds what, since when and from which address. The oldest lease comes first.
+//	@Tags			leases
+//	@Param			name		path	string	true	"The semaphore's name."
+//	@Param			semaphore	query	string	false	"Lists only the leases of this semaphore, if the path names none."
+//	@Param			holder		query	string	false	"Lists only the leases of this holder."
+//	@Param			older_than	query	string	false	"Lists only the leases that have been held for longer than this duration, such as `10m`."
+//	@Param			count		query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after		query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	list[leaseInfo]
+//	@Failure		404	{object}	problem	"unknown_semaphore"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/leases [get]
+//	@Router			/v1/leases [get]
 func (s *Server) listLeases(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q struct {
 		pageQuery
@@ -107,18 +107,18 @@ func dropLeaseSecret(r *http.Request) {
 
 // breakLease ends a lease, and tells its holder why.
 //
-//	@Summary	Break a lease
-//	@ID			break-lease
-//	@Tags		leases
-//	@Param		name	path	string	true	"The semaphore"
-//	@Param		id		path	string	true	"Of the lease"
-//	@Param		reason	query	string	false	"The holder is told"
-//	@Produce	json
-//	@Success	200		{object}	leaseInfo	"Also when repeated"
-//	@Failure	404		{object}	problem		"unknown_lease"
-//	@Failure	default	{object}	problem		"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/semaphores/{name}/leases/{id} [delete]
+//	@Summary		Break a lease
+//	@Description	Frees the permits at once. If the holder still works, the limit is exceeded, so prefer to revoke the lease.
+//	@ID				break-lease
+//	@Tags			leases
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Param			id		path	string	true	"The lease's id."
+//	@Param			reason	query	string	false	"A text of up to 200 bytes that is passed on to the holder."
+//	@Produce		json
+//	@Success		200	{object}	leaseInfo	"The lease was broken, now or earlier."
+//	@Failure		404	{object}	problem		"unknown_lease"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/leases/{id} [delete]
 func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q struct {
 		Reason string `json:"reason"`
@@ -144,17 +144,17 @@ func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *princip
 
 // listWaiters lists the requests in line.
 //
-//	@Summary	List who waits, in order
-//	@ID			list-waiters
-//	@Tags		semaphores
-//	@Param		name	path	string	true	"The semaphore"
-//	@Param		count	query	int		false	"At most this many, 1 to 1000; 100"
-//	@Produce	json
-//	@Success	200		{object}	list[waiterInfo]
-//	@Failure	404		{object}	problem	"unknown_semaphore"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/semaphores/{name}/waiters [get]
+//	@Summary		List waiting requests
+//	@Description	Lists the semaphore's queue in the order of service.
+//	@ID				list-waiters
+//	@Tags			semaphores
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Param			count	query	int		false	"The most requests to list, from 1 to 1,000. Default: 100."
+//	@Produce		json
+//	@Success		200	{object}	list[waiterInfo]
+//	@Failure		404	{object}	problem	"unknown_semaphore"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/waiters [get]
 func (s *Server) listWaiters(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q pageQuery
 	name := nameOf(r)

@@ -17,13 +17,13 @@ import (
 // limits are the budgets, share overrides and slots of a definition. A PATCH merges the objects, where null removes an entry, and
 // replaces the lists.
 type limits struct {
-	Budgets        map[string]*budget `json:"budgets,omitempty"`                                       // rates and quotas by name, at most 8
-	BackoffMax     *duration          `json:"backoff_max,omitempty" swaggertype:"string" example:"1m"` // the longest backoff of a release; 1m with budgets, otherwise 0s
-	ShareOverrides map[string]*int    `json:"share_overrides,omitempty"`                               // replaces share_max for these shares
-	Slots          []slotName         `json:"slots,omitempty" swaggertype:"array,string"`              // names of the permits; their number is the limit
-	DisabledSlots  []slotName         `json:"disabled_slots,omitempty" swaggertype:"array,string"`     // not granted again: names, or numbers without slots; in a PATCH also "+3" and "-2"
+	Budgets        map[string]*budget `json:"budgets,omitempty"`                                       // The rates and quotas that every request pays, by name. There can be up to 8.
+	BackoffMax     *duration          `json:"backoff_max,omitempty" swaggertype:"string" example:"1m"` // The longest backoff that a release may ask for, up to `24h`. Default: `1m` with budgets, and otherwise `0s`, which ignores backoffs.
+	ShareOverrides map[string]*int    `json:"share_overrides,omitempty"`                               // Caps for up to 1,000 single tenants, which replace `share_max`.
+	Slots          []slotName         `json:"slots,omitempty" swaggertype:"array,string"`              // Up to 1,000 names for the permits. Leave `limit` out, because the limit is the number of names.
+	DisabledSlots  []slotName         `json:"disabled_slots,omitempty" swaggertype:"array,string"`     // Slots that are not granted, by name, or by number if they have no names. A PATCH can also add one with `"+3"` or remove one with `"-2"`.
 
-	ShareBudgets map[string]map[string]*budget `json:"share_budgets,omitempty"` // each share's own budgets: those under its name, or else under "*"
+	ShareBudgets map[string]map[string]*budget `json:"share_budgets,omitempty"` // Budgets for up to 1,000 single tenants. The entry `"*"` applies to each tenant that is not listed.
 
 	slotsChanged bool // a PATCH gave DisabledSlots as changes
 }
@@ -118,39 +118,41 @@ func convertNames[To, From ~string](names []From) (out []To) {
 
 // limitsStatus is the state of a semaphore's budgets, shares and slots.
 type limitsStatus struct {
-	Template   string           `json:"template,omitempty"`    // the pattern of the template that defines it
-	HeldLong   bool             `json:"held_long,omitempty"`   // somebody waits, and a holder that is alive has had its lease unusually long
-	Disabled   int              `json:"disabled,omitempty"`    // permits that would be available if their slots were enabled
-	BackoffMS  int64            `json:"backoff_ms,omitempty"`  // nothing is granted for so long, because a holder asked for it
-	Blocked    *obstacle        `json:"blocked,omitempty"`     // why the first waiter waits
-	Throttled  string           `json:"throttled,omitempty"`   // the budget that the first waiter waits for, or that refused a request in the last minute
-	ShortMS    int64            `json:"short_ms,omitempty"`    // about so long the first waiter has yet to wait for it
-	Emptied    bool             `json:"emptied,omitempty"`     // a loss of data has emptied a quota of it or of its shares, until a refill or the next window
-	Balances   map[string]int64 `json:"balances,omitempty"`    // what is left of each budget; negative: debt
-	ShareCount int              `json:"share_count,omitempty"` // shares that hold permits or wait
-	Shares     []shareStatus    `json:"shares,omitempty"`      // not in lists: the 100 with the most waiters, then the most permits; then idle ones with a balance
-	Slots      []slotStatus     `json:"slots,omitempty"`       // not in lists: those that are named or disabled
+	Template string `json:"template,omitempty"` // The pattern of the template that defines the semaphore.
+	// True if a holder is alive but seems to hang: somebody waits, and a lease has lasted over three times as long as is usual. It is false until
+	// the leader has seen three leases end.
+	HeldLong   bool             `json:"held_long,omitempty"`
+	Disabled   int              `json:"disabled,omitempty"`    // Permits that are not available because their slots were taken out of service.
+	BackoffMS  int64            `json:"backoff_ms,omitempty"`  // For how many more milliseconds nothing is granted, because a holder asked for a backoff.
+	Blocked    *obstacle        `json:"blocked,omitempty"`     // Why the first waiter waits.
+	Throttled  string           `json:"throttled,omitempty"`   // The budget that the first waiter waits for, or that refused a request in the last minute.
+	ShortMS    int64            `json:"short_ms,omitempty"`    // About how many more milliseconds the first waiter must wait for the budget in `throttled`.
+	Emptied    bool             `json:"emptied,omitempty"`     // True if a loss of data or a restore has emptied a quota. A refill or the next calendar period ends that.
+	Balances   map[string]int64 `json:"balances,omitempty"`    // What is left of each budget. A negative number is debt.
+	ShareCount int              `json:"share_count,omitempty"` // The number of tenants that hold permits or wait.
+	Shares     []shareStatus    `json:"shares,omitempty"`      // Up to 100 tenants, those with the most waiters first, and then those with the most permits. Lists of semaphores leave this out.
+	Slots      []slotStatus     `json:"slots,omitempty"`       // The slots that are named or disabled. Lists of semaphores leave this out.
 
-	DisabledTaken int          `json:"disabled_taken,omitempty"` // slots that are disabled, but still held or cooling
-	Observed      *observation `json:"observed,omitempty"`       // not in lists: with observe_only. The names of a template are counted at the template
+	DisabledTaken int          `json:"disabled_taken,omitempty"` // The number of disabled slots that are still held or cooling.
+	Observed      *observation `json:"observed,omitempty"`       // What a semaphore with `observe_only` has seen. Lists leave this out, and a template counts for all its semaphores.
 }
 
 // shareStatus is a share that holds permits, waits, or has spent of its own budgets.
 type shareStatus struct {
-	Name    string `json:"name"`
-	Permits int    `json:"permits"` // in use or cooling
-	Waiting int    `json:"waiting"`
-	Max     int    `json:"max"` // its cap; 0: none
+	Name    string `json:"name"`    // The tenant's name.
+	Permits int    `json:"permits"` // The tenant's permits that are held or cooling.
+	Waiting int    `json:"waiting"` // The number of the tenant's waiting requests.
+	Max     int    `json:"max"`     // The most permits that the tenant may hold, or 0 if it has no cap.
 
-	Balances map[string]int64 `json:"balances,omitempty"` // what is left of its own budgets
+	Balances map[string]int64 `json:"balances,omitempty"` // What is left of each of the tenant's own budgets.
 }
 
 // slotStatus is a slot that is named or disabled.
 type slotStatus struct {
-	Number   int    `json:"number"`
-	Name     string `json:"name,omitempty"`
-	Taken    bool   `json:"taken"` // held or cooling
-	Disabled bool   `json:"disabled"`
+	Number   int    `json:"number"`         // The slot's number, from 0.
+	Name     string `json:"name,omitempty"` // The slot's name, if it has one.
+	Taken    bool   `json:"taken"`          // True if the slot is held or cooling.
+	Disabled bool   `json:"disabled"`       // True if the slot was taken out of service.
 }
 
 func limitsStatusOf(s *engine.Semaphore) limitsStatus {
@@ -192,10 +194,10 @@ func balancesOf(budgets []rules.BudgetStatus) map[string]int64 {
 
 // obstacle says why a request waits. Behind others in line, it is what the first one waits for.
 type obstacle struct {
-	Cause    string `json:"cause,omitempty" enums:"permits,budget,backoff,share,reserved,paused,recovering,revoking,other_semaphore"`
-	Budget   string `json:"budget,omitempty"`    // that is short
-	Share    string `json:"share,omitempty"`     // that is at its cap, or whose own budget is short
-	ShareMax int    `json:"share_max,omitempty"` // that cap
+	Cause    string `json:"cause,omitempty" enums:"permits,budget,backoff,share,reserved,paused,recovering,revoking,other_semaphore"` // Why the request waits, or why the first request ahead of it waits. The manual's page on the queue explains each cause.
+	Budget   string `json:"budget,omitempty"`                                                                                         // The budget that has too little left, or that is too small for the cost.
+	Share    string `json:"share,omitempty"`                                                                                          // The tenant that has reached its cap, or whose own budget has too little left.
+	ShareMax int    `json:"share_max,omitempty"`                                                                                      // The most permits that this tenant may hold.
 }
 
 func obstacleOf(o rules.Obstacle) obstacle { return obstacle{o.Cause, o.Budget, o.Share, o.ShareMax} }

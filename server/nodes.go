@@ -11,21 +11,21 @@ import (
 
 // nodes says who leads, and how the nodes are.
 type nodes struct {
-	Leader    string `json:"leader,omitempty"`     // the address for other replicas; left out while there is no leader
-	Term      int64  `json:"term"`                 // of the leader
-	Quorum    int    `json:"quorum"`               // how many nodes must work
-	RestingMS int64  `json:"resting_ms,omitempty"` // nothing is granted for so long: the nodes had lost their memory, and earlier leases must end first
-	Items     []node `json:"items"`
+	Leader    string `json:"leader,omitempty"`     // The address at which other servers reach the leader. It is left out while there is no leader.
+	Term      int64  `json:"term"`                 // The number of the leader's term, which grows with each election.
+	Quorum    int    `json:"quorum"`               // How many nodes must work.
+	RestingMS int64  `json:"resting_ms,omitempty"` // For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work meanwhile.
+	Items     []node `json:"items"`                // The nodes that store the data.
 }
 
 // node is a Redis server, or the local file.
 type node struct {
-	Name      string    `json:"name"`
-	State     string    `json:"state" enums:"up,loading,out,down"` // loading: it is being brought up to date; out: it has lost its data, or cannot be used
-	Reason    string    `json:"reason,omitempty"`                  // why it is not up; or a warning
-	Since     time.Time `json:"since"`
-	Behind    int       `json:"behind"`     // batches that it has not acknowledged
-	LatencyMS float64   `json:"latency_ms"` // of the last answer
+	Name      string    `json:"name"`                              // The node's name.
+	State     string    `json:"state" enums:"up,loading,out,down"` // A node that is `loading` is being brought up to date. One that is `out` has lost its data or cannot be used, and one that is `down` does not answer.
+	Reason    string    `json:"reason,omitempty"`                  // Why the node is not up, or a warning about it.
+	Since     time.Time `json:"since"`                             // When the node entered this state.
+	Behind    int       `json:"behind"`                            // How many batches of changes the node has not acknowledged yet.
+	LatencyMS float64   `json:"latency_ms"`                        // How long the node's last answer took, in milliseconds.
 	deprecatedNode
 }
 
@@ -47,14 +47,14 @@ func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 
 
 // showNodes answers with what the leader sees, or without a leader with what this replica sees.
 //
-//	@Summary	Who leads, and how the nodes are
-//	@ID			nodes
-//	@Tags		cluster
-//	@Produce	json
-//	@Success	200		{object}	nodes
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/nodes [get]
+//	@Summary		Show the leader and the nodes
+//	@Description	The leader is the server that decides on all grants. The nodes, which are Redis servers or a local file, store the data.
+//	@ID				nodes
+//	@Tags			cluster
+//	@Produce		json
+//	@Success		200	{object}	nodes
+//	@Security		Bearer
+//	@Router			/v1/nodes [get]
 func (s *Server) showNodes(w http.ResponseWriter, r *http.Request, who *principal) error {
 	if leader, changed := s.engine.Leader(); !leader.Self && !forwarded(r) && s.engine.Ready(ended) == nil {
 		return s.forward(w, r, who, leader, changed)
@@ -64,8 +64,8 @@ func (s *Server) showNodes(w http.ResponseWriter, r *http.Request, who *principa
 
 // recoverRequest names nodes that are given up.
 type recoverRequest struct {
-	Without []string `json:"without" validate:"required"` // names of nodes that are lost for good; what only they knew is gone
-	Reason  string   `json:"reason,omitempty"`
+	Without []string `json:"without" validate:"required"` // The names of the nodes that are lost for good, as `/v1/nodes` lists them. Data that only they had is given up.
+	Reason  string   `json:"reason,omitempty"`            // Why you do this, in up to 200 bytes, for the list of events.
 	deprecatedRecover
 }
 
@@ -74,15 +74,15 @@ const recoverTimeMax = 20 * time.Second
 
 // recoverNodes goes on without nodes that are lost for good. It works on every replica, since there may be no leader.
 //
-//	@Summary	Go on without nodes that are lost for good
-//	@ID			recover-nodes
-//	@Tags		cluster
-//	@Param		request	body	recoverRequest	true	"Which nodes are given up"
-//	@Produce	json
-//	@Success	200		{object}	nodes
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/nodes/recover [post]
+//	@Summary		Go on without nodes that are lost for good
+//	@Description	Tells permitd to stop waiting for these nodes. That can lose data, so first read the manual's page on Redis failures.
+//	@ID				recover-nodes
+//	@Tags			cluster
+//	@Param			request	body	recoverRequest	true	"The nodes to give up."
+//	@Produce		json
+//	@Success		200	{object}	nodes
+//	@Security		Bearer
+//	@Router			/v1/nodes/recover [post]
 func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q recoverRequest
 	if err := decode(w, r, &q); err != nil {
@@ -118,20 +118,20 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *princ
 
 // resumeRequest ends the pause after a loss of data.
 type resumeRequest struct {
-	Reason string `json:"reason,omitempty"` // for the log
+	Reason string `json:"reason,omitempty"` // Why you do this, in up to 200 bytes, for the list of events.
 }
 
 // resumeGrants ends the pause that follows a loss of data. Without one it does nothing.
 //
-//	@Summary	Grant again after a loss of data, without waiting for lost leases to expire
-//	@ID			resume-grants
-//	@Tags		cluster
-//	@Param		request	body	resumeRequest	false	"Why"
-//	@Produce	json
-//	@Success	200		{object}	nodes
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/nodes/resume [post]
+//	@Summary		End the pause after a loss of data
+//	@Description	Grants again without waiting for the lost leases to expire. If their holders still work, the limit can be exceeded.
+//	@ID				resume-grants
+//	@Tags			cluster
+//	@Param			request	body	resumeRequest	false	"Why you end the pause."
+//	@Produce		json
+//	@Success		200	{object}	nodes
+//	@Security		Bearer
+//	@Router			/v1/nodes/resume [post]
 func (s *Server) resumeGrants(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q resumeRequest
 	if err := decode(w, r, &q); err != nil {
@@ -151,20 +151,21 @@ func (s *Server) resumeGrants(w http.ResponseWriter, r *http.Request, who *princ
 }
 
 type health struct {
-	Status    string `json:"status"`
-	Version   string `json:"version,omitempty"`
-	RestingMS int64  `json:"resting_ms,omitempty"` // nothing is granted for so long, because the nodes lost data; renewals and releases work
+	Status    string `json:"status"`               // It is `ok`, `ready` or `leader`, depending on the route.
+	Version   string `json:"version,omitempty"`    // The server's release.
+	RestingMS int64  `json:"resting_ms,omitempty"` // For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work meanwhile.
 	deprecatedHealth
 }
 
 // healthz says that the process works: for a supervisor that restarts it.
 //
-//	@Summary	200 as long as the process works
-//	@ID			healthz
-//	@Tags		health
-//	@Produce	json,plain
-//	@Success	200	{object}	health
-//	@Router		/healthz [get]
+//	@Summary		Check that the process works
+//	@Description	Answers 200 while the process works. Use it to decide on a restart.
+//	@ID				healthz
+//	@Tags			health
+//	@Produce		json,plain
+//	@Success		200	{object}	health
+//	@Router			/healthz [get]
 func (s *Server) healthz(w http.ResponseWriter, r *http.Request, _ *principal) error {
 	return s.healthy(w, r, "ok")
 }
@@ -178,13 +179,14 @@ func (s *Server) healthy(w http.ResponseWriter, r *http.Request, status string) 
 
 // readyz says whether requests should be sent here: for a load balancer.
 //
-//	@Summary	200 if requests should be sent here
-//	@ID			readyz
-//	@Tags		health
-//	@Produce	json,plain
-//	@Success	200	{object}	health
-//	@Failure	503	{object}	problem	"draining, quorum_unavailable, no_leader, with the reason"
-//	@Router		/readyz [get]
+//	@Summary		Check that the server can take requests
+//	@Description	Use it in a load balancer. It answers 503 with the reason while the server shuts down, has no leader or reaches too few nodes.
+//	@ID				readyz
+//	@Tags			health
+//	@Produce		json,plain
+//	@Success		200	{object}	health
+//	@Failure		503	{object}	problem	"draining, quorum_unavailable, no_leader"
+//	@Router			/readyz [get]
 func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *principal) error {
 	if s.isDraining() {
 		return engine.ErrClosed
@@ -197,13 +199,14 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *principal) er
 
 // isLeader is for load balancers that send requests directly to the leader.
 //
-//	@Summary	200 on the replica that leads, 503 on others
-//	@ID			leader
-//	@Tags		health
-//	@Produce	json,plain
-//	@Success	200	{object}	health
-//	@Failure	503	{object}	problem
-//	@Router		/leader [get]
+//	@Summary		Check that the server is the leader
+//	@Description	Answers 200 only on the leader. The other servers forward requests to the leader, so a load balancer saves a hop by choosing the leader.
+//	@ID				leader
+//	@Tags			health
+//	@Produce		json,plain
+//	@Success		200	{object}	health
+//	@Failure		503	{object}	problem
+//	@Router			/leader [get]
 func (s *Server) isLeader(w http.ResponseWriter, r *http.Request, _ *principal) error {
 	if leader, _ := s.engine.Leader(); !leader.Self || s.isDraining() {
 		return newProblem(kindNoLeader, "this replica is not the leader")

@@ -8,36 +8,39 @@ import (
 
 // showAPI answers with the OpenAPI document.
 //
-//	@Summary	This document
-//	@ID			openapi
-//	@Tags		about
-//	@Produce	json
-//	@Success	200	{object}	object
-//	@Router		/openapi.json [get]
+//	@Summary		Get this document
+//	@Description	Returns the description of the API in OpenAPI 3.0, from which you can generate a client.
+//	@ID				openapi
+//	@Tags			about
+//	@Produce		json
+//	@Success		200	{object}	object
+//	@Router			/openapi.json [get]
 func (s *Server) showAPI(w http.ResponseWriter, _ *http.Request, _ *principal) error {
 	return send(w, http.StatusOK, jsonType, openapi.Document)
 }
 
 // showSchema answers with the schema of the lease channel.
 //
-//	@Summary	The messages of the lease channel, in JSON Schema
-//	@ID			channel-schema
-//	@Tags		about
-//	@Produce	json
-//	@Success	200	{object}	object
-//	@Router		/channel.schema.json [get]
+//	@Summary		Get the schema of the lease channel
+//	@Description	Returns a JSON Schema of all messages that clients and servers send over the WebSocket.
+//	@ID				channel-schema
+//	@Tags			about
+//	@Produce		json
+//	@Success		200	{object}	object
+//	@Router			/channel.schema.json [get]
 func (s *Server) showSchema(w http.ResponseWriter, _ *http.Request, _ *principal) error {
 	return send(w, http.StatusOK, jsonType, openapi.Channel)
 }
 
 // showImportSchema answers with the schema of the file of definitions.
 //
-//	@Summary	The file of permitd import, in JSON Schema
-//	@ID			import-schema
-//	@Tags		about
-//	@Produce	json
-//	@Success	200	{object}	object
-//	@Router		/import.schema.json [get]
+//	@Summary		Get the schema of a file of definitions
+//	@Description	Returns a JSON Schema of the file that `permitd import` reads, with which an editor can check that file.
+//	@ID				import-schema
+//	@Tags			about
+//	@Produce		json
+//	@Success		200	{object}	object
+//	@Router			/import.schema.json [get]
 func (s *Server) showImportSchema(w http.ResponseWriter, _ *http.Request, _ *principal) error {
 	return send(w, http.StatusOK, jsonType, openapi.Import)
 }

@@ -1,8 +1,13 @@
 package server
 
 import (
+	"bufio"
 	"bytes"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
 	"net/http"
+	"net/url"
 	"regexp"
 	"slices"
 	"strings"
@@ -34,6 +39,111 @@ func TestEveryRouteIsDocumentedAndNoOther(t *testing.T) {
 	slices.Sort(served)
 	if !slices.Equal(documented, served) {
 		t.Errorf("documented\n%s\nserved\n%s", strings.Join(documented, "\n"), strings.Join(served, "\n"))
+	}
+}
+
+func apiDocument(t *testing.T) *openapi3.T {
+	t.Helper()
+	doc, err := openapi3.NewLoader().LoadFromData(openapi.Document)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return doc
+}
+
+func TestEveryPropertyParameterAndOperationIsDescribedInSentences(t *testing.T) {
+	t.Parallel()
+	sentences := regexp.MustCompile(`(?s)^[A-Z].*\.$`)
+	check := func(what, description string) {
+		if !sentences.MatchString(description) {
+			t.Errorf("%s has the description %q; write sentences in its comment, and run make openapi", what, description)
+		}
+	}
+	var checkProperties func(name string, schema *openapi3.Schema)
+	checkProperties = func(name string, schema *openapi3.Schema) {
+		for field, property := range schema.Properties {
+			check(name+"."+field, property.Value.Description) // a bare reference has the description of its schema
+			if property.Ref == "" {
+				checkProperties(name+"."+field, property.Value)
+			}
+		}
+	}
+	doc := apiDocument(t)
+	for name, schema := range doc.Components.Schemas {
+		checkProperties(name, schema.Value)
+	}
+	for path, item := range doc.Paths.Map() {
+		for method, op := range item.Operations() {
+			check(method+" "+path, op.Description)
+			for _, p := range op.Parameters {
+				check(p.Value.Name+" of "+method+" "+path, p.Value.Description)
+			}
+			if op.RequestBody != nil {
+				check("the body of "+method+" "+path, op.RequestBody.Value.Description)
+			}
+		}
+	}
+	var channel struct {
+		Defs map[string]struct {
+			Properties map[string]struct{ Description string }
+		} `json:"$defs"`
+	}
+	read(t, string(openapi.Channel), &channel)
+	for name, message := range channel.Defs {
+		for field, property := range message.Properties {
+			if doc.Components.Schemas[name] == nil {
+				check(name+"."+field, property.Description)
+			}
+		}
+	}
+}
+
+func TestTheExampleOfEveryRequestBodyIsAccepted(t *testing.T) {
+	t.Parallel()
+	doc, s := apiDocument(t), servePolicies(t)
+	s.answers(201, "PUT", "/v1/policies/demo", gold(t))
+	send := func(method, path string) {
+		op := doc.Paths.Value(path).GetOperation(method)
+		example := op.RequestBody.Value.Content["application/json"].Example
+		body, isText := example.(string)
+		if !isText {
+			text, _ := json.Marshal(example)
+			body = string(text)
+		}
+		if strings.Contains(body, "LEASE") {
+			body = strings.Replace(body, "LEASE", s.take("demo", "wait=0"), 1)
+		}
+		body = strings.NewReplacer("NODE", "memory", "HASH", fmt.Sprintf("%x", sha256.Sum256([]byte(gold(t))))).Replace(body)
+		header := http.Header{"Content-Type": {"application/json"}}
+		for _, p := range op.Parameters {
+			if value, ok := p.Value.Example.(string); ok && p.Value.In == "header" {
+				header.Set(p.Value.Name, value)
+			} else if ok {
+				path = strings.Replace(path, "{"+p.Value.Name+"}", url.PathEscape(value), 1)
+			}
+		}
+		r, err := http.NewRequestWithContext(t.Context(), method, s.url+path, strings.NewReader(body))
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Header = header
+		answer, err := http.DefaultClient.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = answer.Body.Close() }()
+		firstLine, _ := bufio.NewReader(answer.Body).ReadString('\n') // a hold stream has no end
+		if example == nil || answer.StatusCode >= 300 || strings.Contains(firstLine, `"refused"`) || strings.Contains(firstLine, `"fault"`) {
+			t.Errorf("%s %s %s: %s %s", method, path, body, answer.Status, firstLine)
+		}
+	}
+	send("POST", "/v1/semaphores/{name}/acquire") // the explorer's first route needs nothing before it
+	for _, method := range []string{"PUT", "PATCH", "POST"} {
+		for _, path := range doc.Paths.InMatchingOrder() {
+			if op := doc.Paths.Value(path).GetOperation(method); op != nil && op.RequestBody != nil {
+				send(method, path)
+			}
+		}
 	}
 }
 
@@ -75,10 +185,7 @@ func TestAnswersFitTheirSchemas(t *testing.T) {
 		"signedToken":     s.answers(200, "POST", "/v1/tokens", ""),
 		"released":        s.answers(200, "POST", "/v1/release", "lease="+l.Lease),
 	}
-	doc, err := openapi3.NewLoader().LoadFromData(openapi.Document)
-	if err != nil {
-		t.Fatal(err)
-	}
+	doc := apiDocument(t)
 	for name, text := range answers {
 		var v any
 		read(t, text, &v)
@@ -113,10 +220,7 @@ func TestHistoryFitsItsSchemaWithANameAndWithout(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	s.answers(201, "PUT", db, `{"limit":2}`)
-	doc, err := openapi3.NewLoader().LoadFromData(openapi.Document)
-	if err != nil {
-		t.Fatal(err)
-	}
+	doc := apiDocument(t)
 	schema := doc.Paths.Find("/v1/history").Get.Responses.Value("200").Value.Content["application/json"].Schema.Value
 	for _, query := range []string{"", "?semaphore=db"} {
 		var v any

@@ -16,13 +16,13 @@ const (
 
 // overview sums up all semaphores that the token is for, and has one page of them.
 type overview struct {
-	Total     int               `json:"total"`   // semaphores
-	Waiting   int               `json:"waiting"` // requests
-	Found     int               `json:"found"`   // semaphores on all pages
-	Items     []overviewItem    `json:"items"`
-	Troubled  int               `json:"troubled"` // semaphores that are stalled, paused with waiters, above their limit, held unusually long, throttled for long or emptied
-	Trouble   []semaphore       `json:"trouble"`  // the worst of them, whatever the filters are
-	Templates []templateSummary `json:"templates"`
+	Total     int               `json:"total"`     // The number of semaphores that your token may read.
+	Waiting   int               `json:"waiting"`   // The number of requests that wait for them.
+	Found     int               `json:"found"`     // How many semaphores match the filters, on all pages together.
+	Items     []overviewItem    `json:"items"`     // The semaphores on this page.
+	Troubled  int               `json:"troubled"`  // How many semaphores are in trouble: stalled, paused with waiters, above their limit, held unusually long, throttled for long, or emptied.
+	Trouble   []semaphore       `json:"trouble"`   // The semaphores in trouble, the worst first. The filters do not apply to this list.
+	Templates []templateSummary `json:"templates"` // The totals of each template's semaphores.
 }
 
 type overviewItem struct {
@@ -33,11 +33,11 @@ type overviewItem struct {
 // templateSummary adds up the semaphores of a template.
 type templateSummary struct {
 	template
-	Semaphores int `json:"semaphores"`
-	InUse      int `json:"in_use"`
-	Waiting    int `json:"waiting"`
-	Troubled   int `json:"troubled"`
-	Throttled  int `json:"throttled,omitempty"`
+	Semaphores int `json:"semaphores"`          // The number of the template's semaphores.
+	InUse      int `json:"in_use"`              // The permits that are held, in all of these semaphores together.
+	Waiting    int `json:"waiting"`             // The requests that wait, in all of these semaphores together.
+	Troubled   int `json:"troubled"`            // How many of these semaphores are in trouble.
+	Throttled  int `json:"throttled,omitempty"` // How many of these semaphores are held back by a budget.
 }
 
 type overviewQuery struct {
@@ -52,20 +52,20 @@ type overviewQuery struct {
 
 // showOverview sorts, filters and searches semaphores.
 //
-//	@Summary		Sort and search semaphores, and find those in trouble
-//	@Description	Without search and template, the semaphores of templates are not listed, only added up.
+//	@Summary		Search and sort semaphores, and find those in trouble
+//	@Description	Returns what a dashboard needs: totals, the semaphores that are in trouble, and one page of semaphores in `items`.
+//	@Description	A template may have thousands of semaphores. So `items` has them only if you pass `search` or `template`, and `templates` has their totals.
 //	@ID				overview
 //	@Tags			semaphores
-//	@Param			search		query	string	false	"Only names that contain this, in any case"
-//	@Param			template	query	string	false	"Only semaphores of the template with this pattern"
-//	@Param			sort		query	string	false	"name, use, waiting, oldest_wait or grants; descending with a - before it. name"
-//	@Param			offset		query	int		false	"Items to skip; 0"
-//	@Param			count		query	int		false	"Items of a page, 1 to 1000; 100"
-//	@Param			brief		query	bool	false	"As for the list of semaphores"
-//	@Param			trouble		query	int		false	"Semaphores in trouble to name, 1 to 1000; 20"
+//	@Param			search		query	string	false	"Lists only names that contain this text, in upper or lower case."
+//	@Param			template	query	string	false	"Lists only the semaphores of the template with this pattern."
+//	@Param			sort		query	string	false	"Sorts by `name` (the default), `use` (the fraction of the permits that is held), `waiting`, `oldest_wait` or recent `grants`. Put `-` in front for descending order."
+//	@Param			offset		query	int		false	"How many semaphores to skip. Default: 0."
+//	@Param			count		query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			brief		query	bool	false	"If true, the semaphores of a template are listed without the budgets, slots, `share_overrides` and `backoff_max` that they have from it."
+//	@Param			trouble		query	int		false	"How many of the semaphores in trouble to return, from 1 to 1,000. Default: 20."
 //	@Produce		json
-//	@Success		200		{object}	overview
-//	@Failure		default	{object}	problem	"The common errors"
+//	@Success		200	{object}	overview
 //	@Security		Bearer
 //	@Router			/v1/overview [get]
 func (s *Server) showOverview(w http.ResponseWriter, r *http.Request, who *principal) error {

@@ -51,17 +51,17 @@ func (s *Server) needsPolicies(h handler) handler {
 
 // listPolicies lists all policies.
 //
-//	@Summary	List policies
-//	@ID			list-policies
-//	@Tags		policies
-//	@Param		builtin	query	bool	false	"Also those that come with permitd"
-//	@Param		count	query	int		false	"Items of a page, 1 to 1000; 100"
-//	@Param		after	query	string	false	"next of the previous page"
-//	@Produce	json
-//	@Success	200		{object}	list[policies.Policy]
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/policies [get]
+//	@Summary		List policies
+//	@Description	A policy is a WebAssembly module that allows or denies each request for a semaphore, and can change how many permits it takes.
+//	@ID				list-policies
+//	@Tags			policies
+//	@Param			builtin	query	bool	false	"If true, the list also has the policies that come with permitd."
+//	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after	query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	list[policies.Policy]
+//	@Security		Bearer
+//	@Router			/v1/policies [get]
 func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q struct {
 		pageQuery
@@ -92,17 +92,17 @@ func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *princ
 
 // getPolicy answers with a policy.
 //
-//	@Summary		Read a policy: its versions, who uses it, what it did
+//	@Summary		Read a policy
+//	@Description	Returns the policy's versions, the semaphores that use it, and counts of its decisions. With `Accept: application/wasm`, it returns the module itself.
+//	@Description	Reasons, log lines and the texts of faults may quote attributes, so only a token with the scope `operate` sees them.
 //	@ID				get-policy
 //	@Tags			policies
-//	@Description	With Accept: application/wasm it answers with the module itself.
-//	@Param			name	path	string	true	"Its name"
-//	@Param			version	query	string	false	"Of the module: at least 8 digits of its SHA-256; the one in use"
+//	@Param			name	path	string	true	"The policy's name."
+//	@Param			version	query	string	false	"Which module to download: at least the first 8 digits of its SHA-256. Default: the active version."
 //	@Produce		json,application/wasm
-//	@Success		200		{object}	policies.Policy
-//	@Header			200		{string}	ETag	"The revision"
-//	@Failure		404		{object}	problem	"unknown_policy"
-//	@Failure		default	{object}	problem	"The common errors"
+//	@Success		200	{object}	policies.Policy
+//	@Header			200	{string}	ETag	"The revision, which you can send in `If-Match`."
+//	@Failure		404	{object}	problem	"unknown_policy"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name} [get]
 func (s *Server) getPolicy(w http.ResponseWriter, r *http.Request, who *principal) error {
@@ -133,25 +133,24 @@ func (s *Server) change(r *http.Request, who *principal) (policies.Change, error
 
 // putPolicy uploads a module and uses it from now on, or goes back to a stored version.
 //
-//	@Summary		Upload a policy, or go back to a stored version
-//	@Description	The body is the module itself (curl -T policy.wasm), or {"sha256":"…"}. After the answer, all new requests are weighed by it.
+//	@Summary		Upload a policy, or activate a stored version
+//	@Description	Uploads the module in the body and activates it, as in `curl -T policy.wasm`. The body `{"sha256":"HASH"}` activates a version that is already stored.
 //	@ID				put-policy
 //	@Tags			policies
-//	@Param			name			path	string	true	"Its name"
-//	@Param			dry_run			query	bool	false	"Only check the module"
-//	@Param			inactive		query	bool	false	"Store it only for bindings that name its version"
-//	@Param			module			body	string	true	"Up to 8 MiB"
-//	@Param			If-Match		header	string	false	"Change only this revision"
-//	@Param			If-None-Match	header	string	false	"*: only if there is none"
+//	@Param			name			path	string	true	"The policy's name."
+//	@Param			dry_run			query	bool	false	"If true, the module is only checked."
+//	@Param			inactive		query	bool	false	"If true, the module is only stored, for bindings that name its version."
+//	@Param			module			body	string	true	"The WebAssembly module, of up to 8 MiB."
+//	@Param			If-Match		header	string	false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Param			If-None-Match	header	string	false	"With `*`, the request only creates. If the name exists already, you get 412 `rev_mismatch`."
 //	@Accept			application/wasm,json
 //	@Produce		json
-//	@Success		200		{object}	policies.Policy	"With dry_run a policies.Report"
-//	@Success		201		{object}	policies.Policy
-//	@Failure		404		{object}	problem	"unknown_policy_version"
-//	@Failure		412		{object}	problem	"rev_mismatch"
-//	@Failure		413		{object}	problem	"too_large"
-//	@Failure		422		{object}	problem	"invalid_module: stage, got, want and hint say why"
-//	@Failure		default	{object}	problem	"The common errors"
+//	@Success		200	{object}	policies.Policy	"The policy was changed. With `dry_run`, the answer describes only the module, as an item of `versions` does."
+//	@Success		201	{object}	policies.Policy
+//	@Failure		404	{object}	problem	"unknown_policy_version"
+//	@Failure		412	{object}	problem	"rev_mismatch"
+//	@Failure		413	{object}	problem	"too_large"
+//	@Failure		422	{object}	problem	"invalid_module: the fields `stage`, `got`, `want` and `hint` say why"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name} [put]
 func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principal) error {
@@ -244,18 +243,18 @@ func (s *Server) policyPut(w http.ResponseWriter, r *http.Request, status int, p
 
 // deletePolicy removes a policy that nobody uses.
 //
-//	@Summary	Delete a policy that no semaphore is bound to
-//	@ID			delete-policy
-//	@Tags		policies
-//	@Param		name		path	string	true	"Its name"
-//	@Param		If-Match	header	string	false	"Delete only this revision"
-//	@Success	204
-//	@Failure	404		{object}	problem	"unknown_policy"
-//	@Failure	409		{object}	problem	"policy_in_use"
-//	@Failure	412		{object}	problem	"rev_mismatch"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/policies/{name} [delete]
+//	@Summary		Delete a policy
+//	@Description	Deletes the policy with all its versions. That fails while a semaphore or template uses the policy.
+//	@ID				delete-policy
+//	@Tags			policies
+//	@Param			name		path	string	true	"The policy's name."
+//	@Param			If-Match	header	string	false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Success		204
+//	@Failure		404	{object}	problem	"unknown_policy"
+//	@Failure		409	{object}	problem	"policy_in_use"
+//	@Failure		412	{object}	problem	"rev_mismatch"
+//	@Security		Bearer
+//	@Router			/v1/policies/{name} [delete]
 func (s *Server) deletePolicy(w http.ResponseWriter, r *http.Request, who *principal) error {
 	c, err := s.change(r, who)
 	if err := cmp.Or(err, decode(w, r, &struct{}{})); err != nil {
@@ -271,17 +270,17 @@ func (s *Server) deletePolicy(w http.ResponseWriter, r *http.Request, who *princ
 
 // evaluatePolicy tries a policy with an invented request.
 //
-//	@Summary	Try a policy on given values
-//	@ID			evaluate-policy
-//	@Tags		policies
-//	@Param		name	path	string				true	"Its name"
-//	@Param		request	body	policies.Question	false	"What the policy sees"
-//	@Produce	json
-//	@Success	200		{object}	policies.Answer
-//	@Failure	404		{object}	problem	"unknown_policy, unknown_policy_version"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/policies/{name}/evaluate [post]
+//	@Summary		Try a policy
+//	@Description	Returns what the policy would decide for a request that you describe. No permit is taken.
+//	@ID				evaluate-policy
+//	@Tags			policies
+//	@Param			name	path	string				true	"The policy's name."
+//	@Param			request	body	policies.Question	false	"What the policy sees of the request. All fields are optional."
+//	@Produce		json
+//	@Success		200	{object}	policies.Answer
+//	@Failure		404	{object}	problem	"unknown_policy, unknown_policy_version"
+//	@Security		Bearer
+//	@Router			/v1/policies/{name}/evaluate [post]
 func (s *Server) evaluatePolicy(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q policies.Question
 	if err := decode(w, r, &q); err != nil {

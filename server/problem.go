@@ -21,20 +21,20 @@ import (
 // problem is an error as a client sees it (RFC 9457): a kind for programs, which never changes, and a detail for people, which
 // says what to do. The cause only goes to the log.
 type problem struct {
-	Title  string `json:"title"`
-	Status int    `json:"status"`
-	Kind   string `json:"kind"`
-	Detail string `json:"detail,omitempty"`
-	Field  string `json:"field,omitempty"` // the parameter that is wrong
+	Title  string `json:"title"`            // The name of the HTTP status.
+	Status int    `json:"status"`           // The HTTP status.
+	Kind   string `json:"kind"`             // The kind of error. Programs should test this field, because a kind never changes.
+	Detail string `json:"detail,omitempty"` // What went wrong and what to do, for people.
+	Field  string `json:"field,omitempty"`  // The parameter that is wrong.
 
-	Semaphore string `json:"semaphore,omitempty"`
-	Yours     int    `json:"yours,omitempty"`      // of limit_mismatch: the limit that was asked for
-	Existing  int    `json:"existing,omitempty"`   // of limit_mismatch: the limit that the semaphore has
-	Reason    string `json:"reason,omitempty"`     // of lease_broken, lease_revoked and denied_by_policy: given by the operator or the policy
-	Place     string `json:"place,omitempty"`      // a new request with it within ten minutes gets the same place in line
-	RequestID string `json:"request_id,omitempty"` // of internal: the log has the cause under this id
-	Value     string `json:"value,omitempty"`      // for FleetLock, whose clients look there: the same as detail
-	Burst     int64  `json:"burst,omitempty"`      // of cost_exceeds_burst: the largest cost that the budget allows
+	Semaphore string `json:"semaphore,omitempty"`  // The semaphore that the error is about.
+	Yours     int    `json:"yours,omitempty"`      // With `limit_mismatch`, the limit that you sent.
+	Existing  int    `json:"existing,omitempty"`   // With `limit_mismatch`, the limit that the semaphore has.
+	Reason    string `json:"reason,omitempty"`     // With `lease_broken`, `lease_revoked` and `denied_by_policy`, the text of the operator or the policy.
+	Place     string `json:"place,omitempty"`      // Send this value as `place` with your next request, within ten minutes, to get your position in the queue back.
+	RequestID string `json:"request_id,omitempty"` // With `internal`, the id under which the server's log has the cause.
+	Value     string `json:"value,omitempty"`      // The same as `detail`, for clients of FleetLock.
+	Burst     int64  `json:"burst,omitempty"`      // With `cost_exceeds_burst`, the largest cost that the budget allows.
 
 	report            // of no_permit
 	*busy             // of no_permit
@@ -47,11 +47,11 @@ type problem struct {
 
 // busy describes the semaphore when no permit was free in time.
 type busy struct {
-	Limit        int   `json:"limit"`
-	InUse        int   `json:"in_use"`
-	Waiting      int   `json:"waiting"`
-	Ahead        int   `json:"ahead"` // requests that were ahead in line
-	RetryAfterMS int64 `json:"retry_after_ms"`
+	Limit        int   `json:"limit"`          // With `no_permit`, the semaphore's limit.
+	InUse        int   `json:"in_use"`         // With `no_permit`, how many permits are held.
+	Waiting      int   `json:"waiting"`        // With `no_permit`, how many requests wait.
+	Ahead        int   `json:"ahead"`          // With `no_permit`, how many requests were ahead of yours.
+	RetryAfterMS int64 `json:"retry_after_ms"` // With `no_permit`, after how many milliseconds you should try again.
 	estimate
 }
 

@@ -21,18 +21,18 @@ import (
 
 // listSemaphores lists the semaphores that the token is for, with each name of a template that has a balance.
 //
-//	@Summary	List semaphores
-//	@ID			list-semaphores
-//	@Tags		semaphores
-//	@Param		prefix	query	string	false	"Only names that begin with this"
-//	@Param		brief	query	bool	false	"Leave out the budgets, share overrides and slots that a semaphore has from its template"
-//	@Param		count	query	int		false	"Items of a page, 1 to 1000; 100"
-//	@Param		after	query	string	false	"next of the previous page"
-//	@Produce	json
-//	@Success	200		{object}	list[semaphore]
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/semaphores [get]
+//	@Summary		List semaphores
+//	@Description	Lists the semaphores with their definitions and their status.
+//	@ID				list-semaphores
+//	@Tags			semaphores
+//	@Param			prefix	query	string	false	"Lists only names that begin with this text."
+//	@Param			brief	query	bool	false	"If true, the semaphores of a template are listed without the budgets, slots, `share_overrides` and `backoff_max` that they have from it."
+//	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after	query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	list[semaphore]
+//	@Security		Bearer
+//	@Router			/v1/semaphores [get]
 func (s *Server) listSemaphores(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q struct {
 		pageQuery
@@ -50,17 +50,17 @@ func (s *Server) listSemaphores(w http.ResponseWriter, r *http.Request, who *pri
 
 // getSemaphore reads a semaphore, also a name of a template that is not in use.
 //
-//	@Summary	Read a semaphore
-//	@ID			get-semaphore
-//	@Tags		semaphores
-//	@Param		name	path	string	true	"Its name"
-//	@Produce	json
-//	@Success	200		{object}	semaphore
-//	@Header		200		{string}	ETag	"The revision"
-//	@Failure	404		{object}	problem	"unknown_semaphore"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/semaphores/{name} [get]
+//	@Summary		Read a semaphore
+//	@Description	Returns the semaphore's definition and its status.
+//	@ID				get-semaphore
+//	@Tags			semaphores
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Produce		json
+//	@Success		200	{object}	semaphore
+//	@Header			200	{string}	ETag	"The revision, which you can send in `If-Match`."
+//	@Failure		404	{object}	problem	"unknown_semaphore"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name} [get]
 func (s *Server) getSemaphore(w http.ResponseWriter, r *http.Request, who *principal) error {
 	name := nameOf(r)
 	if err := who.MayUse(name); err != nil {
@@ -123,22 +123,22 @@ func removedInVain[T any](what string, given, had map[string]*T) (warnings []str
 
 // putSemaphore declares a semaphore.
 //
-//	@Summary	Declare a semaphore, or change it to exactly this
-//	@ID			put-semaphore
-//	@Tags		semaphores
-//	@Param		name			path	string		true	"Its name"
-//	@Param		definition		body	definition	true	"Only limit or slots is required; what is left out gets its default"
-//	@Param		If-Match		header	string		false	"Change only this revision"
-//	@Param		If-None-Match	header	string		false	"*: only if there is none"
-//	@Produce	json
-//	@Success	200		{object}	semaphore
-//	@Success	201		{object}	semaphore
-//	@Header		200		{string}	ETag	"The revision"
-//	@Failure	412		{object}	problem	"rev_mismatch"
-//	@Failure	422		{object}	problem	"invalid_definition"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/semaphores/{name} [put]
+//	@Summary		Create a semaphore, or replace its definition
+//	@Description	Settings that you leave out get their defaults. Send JSON if you set budgets. If the semaphore's template is paused, the semaphore stays paused unless you send `"paused":false`.
+//	@ID				put-semaphore
+//	@Tags			semaphores
+//	@Param			name			path	string		true	"The semaphore's name."
+//	@Param			definition		body	definition	true	"The whole definition. It needs `limit`, `slots` or `budgets`."
+//	@Param			If-Match		header	string		false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Param			If-None-Match	header	string		false	"With `*`, the request only creates. If the name exists already, you get 412 `rev_mismatch`."
+//	@Produce		json
+//	@Success		200	{object}	semaphore
+//	@Success		201	{object}	semaphore
+//	@Header			200	{string}	ETag	"The revision, which you can send in `If-Match`."
+//	@Failure		412	{object}	problem	"rev_mismatch"
+//	@Failure		422	{object}	problem	"invalid_definition"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name} [put]
 func (s *Server) putSemaphore(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var d definition
 	name := nameOf(r)
@@ -226,21 +226,22 @@ const patchTries = 8
 
 // patchSemaphore changes the fields that are given, and leaves the others as they are.
 //
-//	@Summary	Change what is named: {"limit":20}, {"limit":"+5"}, {"paused":true}, {"policy":null}
-//	@ID			patch-semaphore
-//	@Tags		semaphores
-//	@Param		name		path	string		true	"Its name"
-//	@Param		definition	body	definition	true	"null stands for the default"
-//	@Param		If-Match	header	string		false	"Change only this revision"
-//	@Produce	json
-//	@Success	200		{object}	semaphore
-//	@Header		200		{string}	ETag	"The revision"
-//	@Failure	404		{object}	problem	"unknown_semaphore"
-//	@Failure	412		{object}	problem	"rev_mismatch"
-//	@Failure	422		{object}	problem	"invalid_definition"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/semaphores/{name} [patch]
+//	@Summary		Change some settings of a semaphore
+//	@Description	Changes only the settings that you name. A list, such as `slots`, is replaced as a whole. An object is merged, so `{"budgets":{"tokens":null}}` removes one budget and keeps the others.
+//	@Description	A relative change such as `{"limit":"+5"}` is applied each time that you send it, so do not retry it blindly.
+//	@ID				patch-semaphore
+//	@Tags			semaphores
+//	@Param			name		path	string		true	"The semaphore's name."
+//	@Param			definition	body	definition	true	"The settings to change. With `null`, a setting returns to its default."
+//	@Param			If-Match	header	string		false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Produce		json
+//	@Success		200	{object}	semaphore
+//	@Header			200	{string}	ETag	"The revision, which you can send in `If-Match`."
+//	@Failure		404	{object}	problem	"unknown_semaphore"
+//	@Failure		412	{object}	problem	"rev_mismatch"
+//	@Failure		422	{object}	problem	"invalid_definition"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name} [patch]
 func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *principal) error {
 	name := nameOf(r)
 	condition, err := s.conditionOf(r, name, s.semaphoreRev)
@@ -305,19 +306,19 @@ func patched(before *engine.Definition, patch []byte) (definition, error) {
 
 // deleteSemaphore removes a semaphore, with break=true also one that has holders. Their leases end.
 //
-//	@Summary	Delete a semaphore
-//	@ID			delete-semaphore
-//	@Tags		semaphores
-//	@Param		name	path	string	true	"Its name"
-//	@Param		break	query	bool	false	"Even if it has holders: their leases are broken"
-//	@Param		reason	query	string	false	"For the events"
-//	@Success	204
-//	@Failure	404		{object}	problem	"unknown_semaphore"
-//	@Failure	409		{object}	problem	"semaphore_in_use"
-//	@Failure	412		{object}	problem	"rev_mismatch"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/semaphores/{name} [delete]
+//	@Summary		Delete a semaphore
+//	@Description	Deletes the semaphore and refuses its waiting requests. That fails while it has holders, unless you pass `break`. If a template matches the name, the semaphore follows the template again.
+//	@ID				delete-semaphore
+//	@Tags			semaphores
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Param			break	query	bool	false	"If true, the semaphore is deleted even if it has holders, and their leases are broken."
+//	@Param			reason	query	string	false	"Why you delete it, in up to 200 bytes, for the list of events."
+//	@Success		204
+//	@Failure		404	{object}	problem	"unknown_semaphore"
+//	@Failure		409	{object}	problem	"semaphore_in_use"
+//	@Failure		412	{object}	problem	"rev_mismatch"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name} [delete]
 func (s *Server) deleteSemaphore(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q struct {
 		Break  bool   `json:"break"`

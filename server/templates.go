@@ -13,16 +13,16 @@ import (
 
 // template defines every semaphore that matches its pattern and is not declared.
 type template struct {
-	Pattern    string     `json:"pattern" example:"deploy/*"` // * stands for any text
-	Rev        int64      `json:"rev"`                        // grows with each change; its ETag
-	ChangedAt  time.Time  `json:"changed_at"`
-	ChangedBy  string     `json:"changed_by,omitempty"`
+	Pattern    string     `json:"pattern" example:"deploy/*"` // The names that the template defines. `*` matches any text.
+	Rev        int64      `json:"rev"`                        // The revision of the definition, which is also the `ETag`. It grows with each change.
+	ChangedAt  time.Time  `json:"changed_at"`                 // When the definition was last changed.
+	ChangedBy  string     `json:"changed_by,omitempty"`       // The user who last changed the definition.
 	Definition definition `json:"definition"`
-	Pause      *pause     `json:"pause,omitempty"`    // as for a semaphore
-	Emptied    bool       `json:"emptied,omitempty"`  // a loss of data has emptied the quotas of its names, until a refill of the template or the next window
-	Warnings   []string   `json:"warnings,omitempty"` // as for a semaphore
+	Pause      *pause     `json:"pause,omitempty"`    // Who paused the template, when and why. It is left out unless the template is paused.
+	Emptied    bool       `json:"emptied,omitempty"`  // True if a loss of data or a restore has emptied the quotas of its semaphores. A refill of the template or the next calendar period ends that.
+	Warnings   []string   `json:"warnings,omitempty"` // After a PUT or PATCH, sentences about values that are valid but probably not what you meant.
 
-	Observed *observation `json:"observed,omitempty"` // with observe_only: of all its names
+	Observed *observation `json:"observed,omitempty"` // What a template with `observe_only` has seen, in all its semaphores together.
 }
 
 func templateOf(t *rules.Template) template {
@@ -56,16 +56,16 @@ func (s *Server) visibleTemplates(who *principal) ([]template, error) {
 
 // listTemplates lists the templates that the token covers.
 //
-//	@Summary	List templates
-//	@ID			list-templates
-//	@Tags		semaphores
-//	@Param		count	query	int		false	"Items of a page, 1 to 1000; 100"
-//	@Param		after	query	string	false	"next of the previous page"
-//	@Produce	json
-//	@Success	200		{object}	list[template]
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/templates [get]
+//	@Summary		List templates
+//	@Description	A template is one definition for all semaphores whose names match a pattern, such as `deploy/*`.
+//	@ID				list-templates
+//	@Tags			semaphores
+//	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after	query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	list[template]
+//	@Security		Bearer
+//	@Router			/v1/templates [get]
 func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q pageQuery
 	if err := decode(w, r, &q); err != nil {
@@ -90,17 +90,17 @@ func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *prin
 
 // getTemplate reads a template.
 //
-//	@Summary	Read a template
-//	@ID			get-template
-//	@Tags		semaphores
-//	@Param		pattern	path	string	true	"Its pattern"
-//	@Produce	json
-//	@Success	200		{object}	template
-//	@Header		200		{string}	ETag	"The revision"
-//	@Failure	404		{object}	problem	"unknown_template"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/templates/{pattern} [get]
+//	@Summary		Read a template
+//	@Description	Returns the template's definition. `/v1/overview` has the totals of its semaphores.
+//	@ID				get-template
+//	@Tags			semaphores
+//	@Param			pattern	path	string	true	"The template's pattern, in which `*` matches any text."
+//	@Produce		json
+//	@Success		200	{object}	template
+//	@Header			200	{string}	ETag	"The revision, which you can send in `If-Match`."
+//	@Failure		404	{object}	problem	"unknown_template"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern} [get]
 func (s *Server) getTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
 	pattern, err := patternOf(r, who)
 	if err != nil {
@@ -116,23 +116,23 @@ func (s *Server) getTemplate(w http.ResponseWriter, r *http.Request, who *princi
 
 // putTemplate creates or replaces a template.
 //
-//	@Summary	Define all semaphores that match a pattern, existing ones included
-//	@ID			put-template
-//	@Tags		semaphores
-//	@Param		pattern			path	string		true	"* stands for any text"
-//	@Param		definition		body	definition	true	"What is left out gets its default"
-//	@Param		If-Match		header	string		false	"Change only this revision"
-//	@Param		If-None-Match	header	string		false	"*: only if there is none"
-//	@Produce	json
-//	@Success	200		{object}	template
-//	@Success	201		{object}	template
-//	@Header		200		{string}	ETag	"The revision"
-//	@Failure	409		{object}	problem	"upgrade_required"
-//	@Failure	412		{object}	problem	"rev_mismatch"
-//	@Failure	422		{object}	problem	"invalid_definition"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/templates/{pattern} [put]
+//	@Summary		Create a template, or replace its definition
+//	@Description	The definition applies to all semaphores that match the pattern and are not declared, including those that exist already.
+//	@ID				put-template
+//	@Tags			semaphores
+//	@Param			pattern			path	string		true	"The template's pattern, in which `*` matches any text."
+//	@Param			definition		body	definition	true	"The whole definition. Settings that you leave out get their defaults."
+//	@Param			If-Match		header	string		false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Param			If-None-Match	header	string		false	"With `*`, the request only creates. If the name exists already, you get 412 `rev_mismatch`."
+//	@Produce		json
+//	@Success		200	{object}	template
+//	@Success		201	{object}	template
+//	@Header			200	{string}	ETag	"The revision, which you can send in `If-Match`."
+//	@Failure		409	{object}	problem	"upgrade_required"
+//	@Failure		412	{object}	problem	"rev_mismatch"
+//	@Failure		422	{object}	problem	"invalid_definition"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern} [put]
 func (s *Server) putTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var d definition
 	pattern, forbidden := patternOf(r, who)
@@ -193,21 +193,21 @@ func (s *Server) warnOfTakenNames(pattern string, d *definition) (warnings []str
 
 // patchTemplate changes the fields that are given.
 //
-//	@Summary	Change what is named, as for a semaphore
-//	@ID			patch-template
-//	@Tags		semaphores
-//	@Param		pattern		path	string		true	"Its pattern"
-//	@Param		definition	body	definition	true	"null stands for the default"
-//	@Param		If-Match	header	string		false	"Change only this revision"
-//	@Produce	json
-//	@Success	200		{object}	template
-//	@Header		200		{string}	ETag	"The revision"
-//	@Failure	404		{object}	problem	"unknown_template"
-//	@Failure	412		{object}	problem	"rev_mismatch"
-//	@Failure	422		{object}	problem	"invalid_definition"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/templates/{pattern} [patch]
+//	@Summary		Change some settings of a template
+//	@Description	Changes only the settings that you name, in the same way as a PATCH of a semaphore.
+//	@ID				patch-template
+//	@Tags			semaphores
+//	@Param			pattern		path	string		true	"The template's pattern, in which `*` matches any text."
+//	@Param			definition	body	definition	true	"The settings to change. With `null`, a setting returns to its default."
+//	@Param			If-Match	header	string		false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Produce		json
+//	@Success		200	{object}	template
+//	@Header			200	{string}	ETag	"The revision, which you can send in `If-Match`."
+//	@Failure		404	{object}	problem	"unknown_template"
+//	@Failure		412	{object}	problem	"rev_mismatch"
+//	@Failure		422	{object}	problem	"invalid_definition"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern} [patch]
 func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
 	pattern, forbidden := patternOf(r, who)
 	condition, invalid := s.conditionOf(r, pattern, s.templateRev)
@@ -233,17 +233,17 @@ func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *prin
 
 // deleteTemplate removes a template.
 //
-//	@Summary	Delete a template; no lease ends because of it
-//	@ID			delete-template
-//	@Tags		semaphores
-//	@Param		pattern		path	string	true	"Its pattern"
-//	@Param		If-Match	header	string	false	"Delete only this revision"
-//	@Success	204
-//	@Failure	404		{object}	problem	"unknown_template"
-//	@Failure	412		{object}	problem	"rev_mismatch"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/templates/{pattern} [delete]
+//	@Summary		Delete a template
+//	@Description	No lease ends. Each of the template's semaphores follows the next best template that matches it.
+//	@ID				delete-template
+//	@Tags			semaphores
+//	@Param			pattern		path	string	true	"The template's pattern, in which `*` matches any text."
+//	@Param			If-Match	header	string	false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Success		204
+//	@Failure		404	{object}	problem	"unknown_template"
+//	@Failure		412	{object}	problem	"rev_mismatch"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern} [delete]
 func (s *Server) deleteTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
 	pattern, forbidden := patternOf(r, who)
 	condition, err := s.conditionOf(r, pattern, s.templateRev)

@@ -50,29 +50,29 @@ const (
 
 // tokenRequest asks for a signed token.
 type tokenRequest struct {
-	Name        string    `json:"name,omitempty" maxLength:"128"`                                // for people, in lists and the log; your own
-	Semaphores  []string  `json:"semaphores,omitempty" example:"exports,ci/*"`                   // what the token is for, * stands for any text; all that yours is for
-	Scopes      []string  `json:"scopes,omitempty" enums:"lease,read,operate"`                   // lease
-	PriorityMax *int      `json:"priority_max,omitempty" default:"0"`                            // the highest priority it may ask for
-	TTL         *duration `json:"ttl,omitempty" swaggertype:"string" default:"10m" example:"1h"` // at most a day
+	Name        string    `json:"name,omitempty" maxLength:"128"`                                // The user's name in lists and logs. Default: your own.
+	Semaphores  []string  `json:"semaphores,omitempty" example:"exports,ci/*"`                   // The names for which the token is valid. `*` matches any text. Default: those of your own token.
+	Scopes      []string  `json:"scopes,omitempty" enums:"lease,read,operate"`                   // What the token may do. Default: only `lease`.
+	PriorityMax *int      `json:"priority_max,omitempty" default:"0"`                            // The highest priority that the token may ask for.
+	TTL         *duration `json:"ttl,omitempty" swaggertype:"string" default:"10m" example:"1h"` // How long the token is valid, at most a day.
 }
 
 type signedToken struct {
-	Token     string `json:"token"`
-	ExpiresMS int64  `json:"expires_in_ms"`
+	Token     string `json:"token"`         // The token. Send it in the header `Authorization: Bearer TOKEN`.
+	ExpiresMS int64  `json:"expires_in_ms"` // For how many milliseconds the token is valid.
 }
 
 // makeToken makes a token that a web page or a job can use for a while. It is signed, not stored, and works at every replica.
 //
-//	@Summary	A short-lived token for a web page or a job
-//	@ID			make-token
-//	@Tags		tokens
-//	@Param		request	body	tokenRequest	false	"What it may do"
-//	@Produce	json,plain
-//	@Success	200		{object}	signedToken	"In text only the token"
-//	@Failure	default	{object}	problem		"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/tokens [post]
+//	@Summary		Make a signed token
+//	@Description	Makes a short-lived token for a web page or a job.
+//	@ID				make-token
+//	@Tags			tokens
+//	@Param			request	body	tokenRequest	false	"What the token may do, and for how long."
+//	@Produce		json,plain
+//	@Success		200	{object}	signedToken	"The token was made. In plain text, the answer is only the token."
+//	@Security		Bearer
+//	@Router			/v1/tokens [post]
 func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q tokenRequest
 	if err := decode(w, r, &q); err != nil {
@@ -110,14 +110,14 @@ func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *principa
 
 // rotateSecret replaces the cluster's signing secret.
 //
-//	@Summary	Replace the signing secret: all signed tokens end, and leases stay
-//	@ID			rotate-secret
-//	@Tags		tokens
-//	@Success	204
-//	@Failure	409		{object}	problem	"upgrade_required"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/secret/rotate [post]
+//	@Summary		Replace the signing secret
+//	@Description	All signed tokens end. Leases stay valid.
+//	@ID				rotate-secret
+//	@Tags			tokens
+//	@Success		204
+//	@Failure		409	{object}	problem	"upgrade_required"
+//	@Security		Bearer
+//	@Router			/v1/secret/rotate [post]
 func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *principal) error {
 	ctx, cancel := context.WithTimeout(s.ctx, recoverTimeMax)
 	defer cancel()

@@ -10,8 +10,8 @@ import (
 
 // upgradeStatus says which storage format the cluster uses.
 type upgradeStatus struct {
-	Format int `json:"format"`
-	Newest int `json:"newest"` // that this server's release knows
+	Format int `json:"format"` // The number of the storage format that the cluster uses.
+	Newest int `json:"newest"` // The newest format that this server's release knows.
 }
 
 // Failed is closed when the server cannot use its store until an operator acts, as when the data is damaged. Ready returns the reason.
@@ -19,14 +19,14 @@ func (s *Server) Failed() <-chan struct{} { return s.engine.Failed() }
 
 // showUpgrade answers on every replica, since the leader may run an older release.
 //
-//	@Summary	The cluster's storage format
-//	@ID			upgrade-status
-//	@Tags		cluster
-//	@Produce	json
-//	@Success	200		{object}	upgradeStatus
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/upgrade [get]
+//	@Summary		Show the storage format
+//	@Description	If `format` is lower than `newest`, an upgrade has not been finished yet.
+//	@ID				upgrade-status
+//	@Tags			cluster
+//	@Produce		json
+//	@Success		200	{object}	upgradeStatus
+//	@Security		Bearer
+//	@Router			/v1/upgrade [get]
 func (s *Server) showUpgrade(w http.ResponseWriter, _ *http.Request, _ *principal) error {
 	if s.engine.Format() == 0 {
 		return s.noLeader()
@@ -36,15 +36,15 @@ func (s *Server) showUpgrade(w http.ResponseWriter, _ *http.Request, _ *principa
 
 // finishUpgrade switches to the newest storage format. It can be repeated.
 //
-//	@Summary	Switch to the newest storage format; older releases cannot use the cluster afterwards
-//	@ID			finish-upgrade
-//	@Tags		cluster
-//	@Produce	json
-//	@Success	200		{object}	upgradeStatus
-//	@Failure	409		{object}	problem	"upgrade_required: a server still runs an older release"
-//	@Failure	default	{object}	problem	"The common errors"
-//	@Security	Bearer
-//	@Router		/v1/upgrade/finish [post]
+//	@Summary		Finish an upgrade
+//	@Description	Switches to the newest storage format. Servers of older releases cannot use the cluster afterwards.
+//	@ID				finish-upgrade
+//	@Tags			cluster
+//	@Produce		json
+//	@Success		200	{object}	upgradeStatus
+//	@Failure		409	{object}	problem	"upgrade_required: a server still runs an older release"
+//	@Security		Bearer
+//	@Router			/v1/upgrade/finish [post]
 func (s *Server) finishUpgrade(w http.ResponseWriter, r *http.Request, who *principal) error {
 	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeMax)
 	defer cancel()

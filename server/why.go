@@ -10,15 +10,13 @@ import (
 
 // explainWaits says why requests wait.
 //
-//	@Summary		Explain why a request waits
-//	@Description	Follows each wait from obstacle to obstacle, as far as the token may read, and names what would help and the token may do.
-//	@Description	For a semaphore without waiters, the note says what a request would meet now.
+//	@Summary		Explain why requests wait
+//	@Description	Like `permitd why`, it follows each wait to its cause, as far as your token may read. Each item has the explanation in `steps`, and commands that would help in `actions`.
 //	@ID				why
 //	@Tags			semaphores
-//	@Param			q	query	string	false	"The id of a request, a semaphore, a holder or a part of one; without it, the longest waits"
+//	@Param			q	query	string	false	"A request's id, a semaphore, a holder, or a part of a holder's name. Without it, the longest waits are explained."
 //	@Produce		json
-//	@Success		200		{object}	why.Answer	"Also if nothing matches"
-//	@Failure		default	{object}	problem		"The common errors"
+//	@Success		200	{object}	why.Answer	"The explanations. The list is empty if nothing matches."
 //	@Security		Bearer
 //	@Router			/v1/why [get]
 func (s *Server) explainWaits(w http.ResponseWriter, r *http.Request, who *principal) error {

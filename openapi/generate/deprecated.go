@@ -8,11 +8,11 @@ import (
 	"github.com/getkin/kin-openapi/openapi3"
 )
 
-// markDeprecated marks the fields whose comment starts with "deprecated:". Swagger 2.0 cannot say this of a field.
+// markDeprecated marks the fields whose comment starts with "Deprecated.". Swagger 2.0 cannot say this of a field.
 func markDeprecated(doc *openapi3.T) {
 	for _, schema := range doc.Components.Schemas {
 		for _, field := range schema.Value.Properties {
-			if field.Ref == "" && strings.HasPrefix(field.Value.Description, "deprecated:") {
+			if field.Ref == "" && strings.HasPrefix(field.Value.Description, "Deprecated.") {
 				field.Value.Deprecated = true
 			}
 		}

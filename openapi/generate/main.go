@@ -40,6 +40,7 @@ func generate(swagger, dir string) error {
 		return err
 	}
 	old.Paths["/v1/history"].Get.Responses.Value("200").Schema.Value.Properties = nil // one of two, which Swagger 2.0 cannot say
+	addDefaultErrors(&old)
 	if err := writeSwagger(dir, &old); err != nil {
 		return err
 	}
@@ -57,6 +58,7 @@ func generate(swagger, dir string) error {
 	}
 	complete(doc)
 	correctSchemas(doc)
+	addExamples(doc)
 	if err := validate(doc); err != nil {
 		return err
 	}
@@ -75,6 +77,17 @@ func rename(text string) string {
 		}
 		return strings.ToLower(parts[3][:1]) + parts[3][1:]
 	})
+}
+
+// addDefaultErrors says of every route that it can fail in the ways that its comment does not list.
+func addDefaultErrors(doc *openapi2.T) {
+	for _, item := range doc.Paths {
+		for _, op := range item.Operations() {
+			op.Responses.Set("default", &openapi2.Response{
+				Description: "Any other error. Its `kind` says which.", Schema: &openapi2.SchemaRef{Ref: "#/definitions/problem"},
+			})
+		}
+	}
 }
 
 // channel takes the messages of the lease channel out of the document and makes a JSON Schema of them. The upgrade's response has

@@ -17,12 +17,12 @@ const schemaPrefix = "#/components/schemas/"
 
 func correctSchemas(doc *openapi3.T) {
 	schemas := doc.Components.Schemas
-	schemas["problem"].Value.WithProperty("type", &openapi3.Schema{Type: &openapi3.Types{"string"}, Description: "a URI reference to the page on its kind"})
+	schemas["problem"].Value.WithProperty("type", &openapi3.Schema{Type: &openapi3.Types{"string"}, Description: "A URI reference that names the kind of error."})
 	splitDefinition(doc)
 	for _, route := range []string{"acquire", "hold", "consume"} {
 		several := copyOf(schemas[route+"Request"].Value)
 		permits := openapi3.NewObjectSchema().WithAdditionalProperties(openapi3.NewIntegerSchema().WithMin(1).WithMax(10_000))
-		permits.Description = `by semaphore: {"gpu":2,"licence":1}`
+		permits.Description = "How many permits to take of each semaphore, by its name. You can name up to 16 semaphores."
 		schemas[route+"SeveralRequest"] = several.WithProperty("permits", permits).WithRequired([]string{"permits"}).NewRef()
 		doc.Paths.Find("/v1/" + route).Post.RequestBody.Value.WithJSONSchemaRef(openapi3.NewSchemaRef(schemaPrefix+route+"SeveralRequest", nil))
 	}
@@ -86,7 +86,7 @@ func describeDefaults(s *openapi3.Schema) {
 	for name, ref := range s.Properties {
 		field := copyOf(ref.Value)
 		if field.Default != nil {
-			field.Description, field.Default = fmt.Sprintf("%s (default %v)", field.Description, field.Default), nil
+			field.Description, field.Default = fmt.Sprintf("%s Default: `%v`.", field.Description, field.Default), nil
 		}
 		s.Properties[name] = field.NewRef()
 	}

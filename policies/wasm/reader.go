@@ -7,10 +7,10 @@ import (
 
 // Refusal says why a module was refused: at which stage, what the module has, what was wanted, and what its author can do about it.
 type Refusal struct {
-	Stage string `json:"stage"`
-	Got   string `json:"got"`
-	Want  string `json:"want"`
-	Hint  string `json:"hint,omitempty"`
+	Stage string `json:"stage"`          // With `invalid_module`, the check that the module failed, such as `imports` or `compile`.
+	Got   string `json:"got"`            // With `invalid_module`, what the check found.
+	Want  string `json:"want"`           // With `invalid_module`, what the check expected.
+	Hint  string `json:"hint,omitempty"` // With `invalid_module`, what the module's author can do about it.
 }
 
 // Stages at which this package refuses modules.

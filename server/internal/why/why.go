@@ -39,62 +39,62 @@ type Source interface {
 
 // Answer explains the longest wait that matches at each semaphore, for up to 5 semaphores.
 type Answer struct {
-	Matches int           `json:"matches"`        // waiting requests that match
-	Items   []Explanation `json:"items"`          // the longest wait first
-	Note    string        `json:"note,omitempty"` // for people: what was left out, or what a request would meet if none waits
+	Matches int           `json:"matches"`        // How many waiting requests match.
+	Items   []Explanation `json:"items"`          // An explanation of the longest matching wait at each of up to 5 semaphores, the longest wait first.
+	Note    string        `json:"note,omitempty"` // A sentence about what was left out, or about what a request would meet now if none waits.
 } //	@name	whyAnswer
 
 // Explanation says why one request waits.
 type Explanation struct {
-	Steps     []Step   `json:"steps"`               // that request, then the one that keeps it waiting, and so on; at most 8
-	Cycle     bool     `json:"cycle,omitempty"`     // holders wait for each other, which is a deadlock if their acquires are nested
-	Truncated bool     `json:"truncated,omitempty"` // the chain goes on after the last step
-	Actions   []Action `json:"actions"`             // what would help and the token may do, beginning at the end of the chain
+	Steps     []Step   `json:"steps"`               // The request, then the request that keeps it waiting, and so on, for up to 8 steps.
+	Cycle     bool     `json:"cycle,omitempty"`     // True if holders wait for each other. That is a deadlock if they keep their leases while they wait.
+	Truncated bool     `json:"truncated,omitempty"` // True if the chain goes on after the last step.
+	Actions   []Action `json:"actions"`             // What would help and your token may do, beginning at the end of the chain.
 } //	@name	whyExplanation
 
 // Step is a request that waits, and its obstacle.
 type Step struct {
-	Text     string         `json:"text"` // for people; the wording may change
-	ID       string         `json:"id"`
-	FirstID  string         `json:"first_id"` // names it as long as it waits, while each poll gives it a new id
-	Holder   string         `json:"holder"`
-	WaitedMS int64          `json:"waited_ms"`
-	Permits  map[string]int `json:"permits"`
-	Away     bool           `json:"away,omitempty"` // its client has left; the place is kept for a while
+	Text     string         `json:"text"`           // The step as a sentence for people. Its wording may change.
+	ID       string         `json:"id"`             // The id of the waiting request.
+	FirstID  string         `json:"first_id"`       // The id of the request's first call. It stays the same, while `id` changes each time the client asks again.
+	Holder   string         `json:"holder"`         // The holder's name, as lists and logs show it.
+	WaitedMS int64          `json:"waited_ms"`      // How long the request has waited, in milliseconds.
+	Permits  map[string]int `json:"permits"`        // How many permits the request asks for, for each semaphore.
+	Away     bool           `json:"away,omitempty"` // True if the client has left. Its place is kept for a while, in case it asks again.
 
-	Semaphore string   `json:"semaphore,omitempty"` // that keeps it waiting; left out with other_semaphore, which the token may not read
-	Cause     string   `json:"cause" enums:"permits,budget,backoff,share,reserved,paused,recovering,revoking,other_semaphore"`
-	Ahead     int      `json:"ahead"`               // requests ahead of it there; with share_by, of its share
-	Next      string   `json:"next,omitempty"`      // the id of the waiting request that it depends on
-	Budget    string   `json:"budget,omitempty"`    // that is short or reserved
-	Share     string   `json:"share,omitempty"`     // that is at its cap, or whose own budget is short
-	ShareMax  int      `json:"share_max,omitempty"` // that cap
-	ForMS     int64    `json:"for_ms,omitempty"`    // how long the budget, backoff, recovery or revoking is expected to take
-	PausedBy  string   `json:"paused_by,omitempty"`
-	Reason    string   `json:"reason,omitempty"`   // of the pause
-	Holders   []Holder `json:"holders,omitempty"`  // the 3 oldest that are in its way
-	UsualMS   int64    `json:"usual_ms,omitempty"` // the mean time for which the semaphore was held lately
+	Semaphore string   `json:"semaphore,omitempty"`                                                                            // The semaphore that keeps the request waiting. If your token may not read it, it is left out and the cause is `other_semaphore`.
+	Cause     string   `json:"cause" enums:"permits,budget,backoff,share,reserved,paused,recovering,revoking,other_semaphore"` // Why the request waits. The manual's page on the queue explains each cause.
+	Ahead     int      `json:"ahead"`                                                                                          // How many requests are ahead of it at that semaphore. With `share_by`, only those of its tenant count.
+	Next      string   `json:"next,omitempty"`                                                                                 // The id of the waiting request that this one depends on.
+	Budget    string   `json:"budget,omitempty"`                                                                               // The budget that has too little left, or is reserved.
+	Share     string   `json:"share,omitempty"`                                                                                // The tenant that has reached its cap, or whose own budget has too little left.
+	ShareMax  int      `json:"share_max,omitempty"`                                                                            // The most permits that this tenant may hold.
+	ForMS     int64    `json:"for_ms,omitempty"`                                                                               // How many milliseconds the wait for the budget, backoff, recovery or revoked holders is expected to take.
+	PausedBy  string   `json:"paused_by,omitempty"`                                                                            // The user who paused the semaphore.
+	Reason    string   `json:"reason,omitempty"`                                                                               // The reason that was given for the pause.
+	Holders   []Holder `json:"holders,omitempty"`                                                                              // The three oldest leases that are in the request's way.
+	UsualMS   int64    `json:"usual_ms,omitempty"`                                                                             // The mean time for which the semaphore was held lately, in milliseconds.
 } //	@name	whyStep
 
 // Holder is a lease that is in the way.
 type Holder struct {
-	ID      string `json:"id"`
-	Holder  string `json:"holder"`
-	Permits int    `json:"permits"`
-	AgeMS   int64  `json:"age_ms"`
-	Revoked bool   `json:"revoked,omitempty"`
+	ID      string `json:"id"`                // The lease's id.
+	Holder  string `json:"holder"`            // The holder's name, as lists and logs show it.
+	Permits int    `json:"permits"`           // How many permits of the semaphore the lease holds.
+	AgeMS   int64  `json:"age_ms"`            // The milliseconds since the grant.
+	Revoked bool   `json:"revoked,omitempty"` // True if the holder was told to stop.
 } //	@name	whyHolder
 
 // Action is something that an operator can do about an obstacle. It is never to break a lease, which could exceed the limit.
 type Action struct {
-	Kind      string `json:"kind" enums:"revoke_lease,revoke_waiter,resume,refill,enable_slots,resume_nodes"`
-	Semaphore string `json:"semaphore,omitempty"`
-	ID        string `json:"id,omitempty"` // of the lease or the waiter
-	Budget    string `json:"budget,omitempty"`
-	Share     string `json:"share,omitempty"`
-	Common    bool   `json:"common,omitempty"` // a refill must leave the budgets of shares alone
-	Text      string `json:"text" example:"To remove big-job"`
-	Command   string `json:"command" example:"permitd revoke gpu 2f8h01sdd2ek0pq5"` // for a POSIX shell
+	Kind      string `json:"kind" enums:"revoke_lease,revoke_waiter,resume,refill,enable_slots,resume_nodes"` // What to do.
+	Semaphore string `json:"semaphore,omitempty"`                                                             // The semaphore to do it to.
+	ID        string `json:"id,omitempty"`                                                                    // The id of the lease or the waiting request to revoke.
+	Budget    string `json:"budget,omitempty"`                                                                // The budget to refill.
+	Share     string `json:"share,omitempty"`                                                                 // The tenant whose budget to refill.
+	Common    bool   `json:"common,omitempty"`                                                                // True if the refill must leave the budgets of tenants alone.
+	Text      string `json:"text" example:"To remove big-job"`                                                // What the command achieves, for people.
+	Command   string `json:"command" example:"permitd revoke gpu 2f8h01sdd2ek0pq5"`                           // The command that does it, for a POSIX shell.
 } //	@name	whyAction
 
 // Explain explains the requests that text names: by an id, a semaphore, a holder, or else a part of a holder in any case. An empty
