@@ -7,25 +7,91 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/permitd/permitd/deploy/testenv"
 )
 
-func TestTheManualsHoldScriptSendsNoBodyAndStopsItsWorkWithoutAPermit(t *testing.T) {
-	t.Parallel()
-	testenv.Need(t, "bash", "curl")
-	page, err := os.ReadFile("docs/api-retries.md")
+// restExample returns the block of code that has this first line on the page about REST.
+func restExample(t *testing.T, header string) string {
+	t.Helper()
+	page, err := os.ReadFile("docs/api.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, script, _ := strings.Cut(string(page), "```bash hold.sh\n")
-	script, _, _ = strings.Cut(script, "```")
+	_, code, _ := strings.Cut(string(page), "```"+header+"\n")
+	code, _, _ = strings.Cut(code, "```")
+	return code
+}
+
+// The program has twelve steps here, each of 5 s on a clock of its own. Its lease is valid for a good 28 s, and due for renewal after 10 s.
+func TestTheManualsRESTCallerRenewsAndStopsBeforeItsLeaseRunsOut(t *testing.T) {
+	t.Parallel()
+	const python = "../deploy/clients/.venv/bin/python"
+	testenv.Need(t, python)
+	const ownClock = "import time\nclock = [1000]\ntime.monotonic = lambda: clock[0]\n"
+	for name, c := range map[string]struct {
+		outage          int32 // so many renewals fail after the first
+		broken          bool  // before the second renewal
+		steps, renewals int
+		last            string
+	}{
+		"all goes well":    {steps: 12, renewals: 6, last: "step 11"},
+		"a short outage":   {outage: 2, steps: 12, renewals: 7, last: "step 11"},
+		"a lasting outage": {outage: 100, steps: 5, renewals: 5, last: "the lease runs out"},
+		"a broken lease":   {broken: true, steps: 2, renewals: 2, last: "the lease is lost"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := serve(t)
+			target, err := url.Parse(s.url)
+			if err != nil {
+				t.Fatal(err)
+			}
+			var renewals atomic.Int32
+			front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == "/v1/renew" {
+					earlier := renewals.Add(1) - 1
+					if earlier > 0 && earlier <= c.outage {
+						w.WriteHeader(http.StatusServiceUnavailable)
+						return
+					}
+					if earlier > 0 && c.broken {
+						s.breaksAll("reports")
+					}
+				}
+				httputil.NewSingleHostReverseProxy(target).ServeHTTP(w, r)
+			}))
+			defer front.Close()
+			edit := strings.NewReplacer(
+				"http://127.0.0.1:7707", front.URL, "range(3)", "range(12)", "timeout=2,", "timeout=60,", `print("step", step)`, `print("step", step); clock[0] += 5`,
+			)
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			defer cancel()
+			out, err := exec.CommandContext(ctx, python, "-u", "-c", ownClock+edit.Replace(restExample(t, "python renew.py"))).CombinedOutput()
+			said := string(out)
+			if strings.Count(said, "step ") != c.steps || !strings.HasSuffix(said, c.last+"\n") || (err == nil) != (c.steps == 12) || int(renewals.Load()) != c.renewals {
+				t.Errorf("after %d renewals it ended with %v, and said:\n%s", renewals.Load(), err, said)
+			}
+			if held := s.asks("GET", "leases", ""); !strings.Contains(held, `"items":[]`) {
+				t.Errorf("the lease was not released: %s", held)
+			}
+		})
+	}
+}
+
+func TestTheManualsHoldScriptSendsNoBodyAndStopsItsWorkWithoutAPermit(t *testing.T) {
+	t.Parallel()
+	testenv.Need(t, "bash", "curl")
+	script := restExample(t, "bash hold.sh")
 	const slowToStop = `trap "sleep 0.3; touch stopped; exit" TERM`
 	for name, c := range map[string]struct{ last, trap string }{
 		"the stream ends":       {"", ":"},

@@ -3,4 +3,44 @@
 /** @type {(options: object) => void} */
 const swaggerUI = Reflect.get(window, "SwaggerUIBundle")
 
-swaggerUI({url: new URL("../openapi.json", location.href).href, dom_id: "#swagger", validatorUrl: null, defaultModelsExpandDepth: 0})
+const tags = ["leases", "semaphores", "policies", "tokens", "cluster", "health", "fleetlock", "about", "deprecated"]
+const first = ["post /v1/semaphores/{name}/acquire", "post /v1/renew", "post /v1/release", "post /v1/semaphores/{name}/consume", "put /v1/semaphores/{name}"]
+const endless = /\/(hold|ws)$/ // Swagger UI shows an answer only when it has ended
+
+const spec = await (await fetch("../openapi.json")).json()
+spec.servers = [{url: new URL("..", location.href).href.replace(/\/$/, "")}]
+spec.tags = tags.map((name) => ({name}))
+for (const operation of Object.values(spec.paths).flatMap(Object.values)) {
+	if (operation.deprecated) operation.tags = ["deprecated"]
+	// Only one type of body is offered, because Swagger UI would fill a form with invented values instead of the example.
+	const content = operation.requestBody?.content ?? {}
+	delete content[content["application/wasm"] ? "application/json" : "application/x-www-form-urlencoded"]
+	for (const [status, response] of Object.entries(operation.responses)) {
+		if (Number(status) >= 400) delete response.content // all errors have the same fields, which "default" shows once
+	}
+}
+
+/** @param {Map<string, string>} route */
+const rank = (route) => first.indexOf(`${route.get("method")} ${route.get("path")}`) + 1 || first.length + 1
+
+let lease = "LEASE" // the latest grant's lease string, which replaces this word in the examples
+
+swaggerUI({
+	spec,
+	dom_id: "#swagger",
+	validatorUrl: null,
+	defaultModelsExpandDepth: 0,
+	defaultModelExpandDepth: 2,
+	operationsSorter: (/** @type {any} */ a, /** @type {any} */ b) => rank(a) - rank(b),
+	plugins: [{statePlugins: {spec: {selectors: {allowTryItOutFor: (/** @type {unknown} */ _, /** @type {string} */ path) => !endless.test(path)}}}}],
+	requestInterceptor: (/** @type {{body?: unknown}} */ request) => {
+		if (typeof request.body === "string") request.body = request.body.replace('"LEASE"', JSON.stringify(lease))
+		return request
+	},
+	responseInterceptor: (/** @type {{body?: {lease?: string}}} */ response) => {
+		lease = response.body?.lease ?? lease
+		return response
+	},
+})
+
+export {} // a module may await at its top level

@@ -1,0 +1,28 @@
+package web
+
+import (
+	"fmt"
+	"testing"
+)
+
+func TestTheExplorerBeginsWithAcquireAndItsExamplesWorkAsTheyAre(t *testing.T) {
+	t.Parallel()
+	v := opens(t, serve(t).url+"/docs/explorer")
+	v.until(`[...document.querySelectorAll(".opblock")].map(o => +o.matches(".opblock-deprecated")).join("").match(/^0+1+$/)`)
+	for _, route := range []struct{ id, answer string }{
+		{"leases-semaphores-acquire", `"ttl_ms": 300000`},
+		{"leases-renew", `"ttl_ms": 300000`},
+		{"leases-release", `"state": "released"`},
+		{"semaphores-put-semaphore", `"rate": "100/1m"`},
+		{"policies-evaluate-policy", `"weight": 4`},
+	} {
+		block := "#operations-" + route.id
+		for _, button := range []string{".opblock-summary-control", ".try-out__btn", ".execute"} {
+			v.clicksOn(block + " " + button)
+		}
+		v.until(fmt.Sprintf(`document.querySelector("%s .live-responses-table").innerText.includes(%q)`, block, route.answer))
+	}
+	v.until(`document.querySelector(".opblock").id === "operations-leases-semaphores-acquire"`) // also once it has been opened
+	v.clicksOn("#operations-leases-hold .opblock-summary-control")
+	v.until(`document.querySelector("#operations-leases-hold .responses-wrapper") && !document.querySelector("#operations-leases-hold .try-out__btn")`)
+}
