@@ -18,6 +18,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/mattn/go-isatty"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
@@ -190,11 +191,7 @@ func printTable(w io.Writer, header string, rows [][]string) error {
 // isTerminal reports whether a person reads or types there.
 func isTerminal(file any) bool {
 	f, ok := file.(*os.File)
-	if !ok {
-		return false
-	}
-	info, err := f.Stat()
-	return err == nil && info.Mode()&os.ModeCharDevice != 0 && info.Name() != "null"
+	return ok && isatty.IsTerminal(f.Fd())
 }
 
 // sure asks before something that cannot be undone; yes is the flag that answers.
