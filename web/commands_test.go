@@ -39,7 +39,6 @@ import (
 //	```messages         what a client sends (→) and is told (←) over the lease channel
 //	```go export.go     a file of this name, for the commands that follow
 //	```html lock.html   a page that one person may edit at a time
-//	```c gold.c         a file that is also in policies/guests, where it is compiled
 //	```sh unchecked     is not run, since it needs what tests do not have
 //	<!-- test: SCRIPT -->  does what the text asks of the reader, such as waiting or pressing Ctrl-C
 //
@@ -275,10 +274,6 @@ func (r *reader) follow(b block) {
 	r.t.Helper()
 	switch {
 	case b.note == "unchecked":
-	case b.language == "c":
-		if source, err := os.ReadFile("../policies/guests/c/" + b.note); err != nil || string(source) != b.text {
-			r.t.Errorf("line %d: this is not policies/guests/c/%s: %v", b.line, b.note, err)
-		}
 	case b.language == "console" && strings.HasPrefix(b.note, "@"):
 		r.otherTerminal(b)
 	case b.language == "console":

@@ -37,7 +37,7 @@ groups:
         annotations:
           summary: Nobody gets permits for another {{ $value | humanizeDuration }}
           description: >-
-            The nodes lost data, and permitd waits until all leases that it may have lost have expired.
+            The nodes lost data, and permitd waits for the longest TTL that it knows, so that lost leases can expire.
             If their holders have stopped, `permitd nodes resume` ends the pause.
       - alert: PermitdNodesFull
         expr: max(avg_over_time(permitd_nodes_full[5m])) > 0.1
