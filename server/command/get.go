@@ -164,8 +164,9 @@ func (rows *details) addUse(st *client.Status) {
 		}
 		rows.add("share", text)
 	}
-	if st.ShareCount > sharesShown {
-		rows.add("share", fmt.Sprintf("and %d more", st.ShareCount-sharesShown))
+	known := max(st.ShareCount, len(st.Shares)) // the count leaves out idle shares, which may have a balance
+	if known > sharesShown {
+		rows.add("share", fmt.Sprintf("and %d more", known-sharesShown))
 	}
 }
 
