@@ -272,11 +272,12 @@ func (v *view) number(expression string) float64 {
 func (v *view) until(condition string) {
 	v.t.Helper()
 	for end := time.Now().Add(patience); ; time.Sleep(50 * time.Millisecond) {
-		if holds, err := chromedp.Run(v.ctx, chromedp.Evaluate[bool]("Boolean("+condition+")")); err == nil && holds {
+		holds, err := chromedp.Run(v.ctx, chromedp.Evaluate[bool]("Boolean("+condition+")"))
+		if err == nil && holds {
 			return
 		}
 		if time.Now().After(end) {
-			v.t.Fatalf("never %s\nThe page says:\n%s", condition, v.says("document.body.innerText"))
+			v.t.Fatalf("never %s (error: %v)\nThe page says:\n%s", condition, err, v.says("document.body.innerText"))
 		}
 	}
 }

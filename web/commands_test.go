@@ -470,8 +470,10 @@ var computes = regexp.MustCompile(`\b(go|make|mvn|npm|pip|python|java) |release\
 func (r *reader) stopServer() {
 	if r.server != nil {
 		_ = r.server.Process.Signal(syscall.SIGTERM)
+		server := r.server.Process
+		defer time.AfterFunc(r.patience, func() { _ = server.Signal(syscall.SIGQUIT) }).Stop() // it logs what it does
 		if err := r.server.Wait(); err != nil {
-			r.t.Errorf("the server before ended with %v", err)
+			r.t.Errorf("the server before ended with %v\n%s", err, r.logs())
 		}
 	}
 	r.server = nil

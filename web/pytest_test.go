@@ -1,6 +1,7 @@
 package web
 
 import (
+	"context"
 	"os"
 	"os/exec"
 	"testing"
@@ -12,9 +13,12 @@ func TestThePytestFixturesStartAServerOrSayWhyNot(t *testing.T) {
 	t.Parallel()
 	const pytest = "../deploy/clients/.venv/bin/pytest"
 	testenv.Need(t, pytest)
-	cmd := exec.Command(pytest, "-q", "-p", "no:cacheprovider", "--basetemp", t.TempDir(), "testdata/test_fixtures.py")
+	ctx, cancel := context.WithTimeout(t.Context(), 5*testenv.Patience) // it starts many processes
+	defer cancel()
+	cmd := exec.CommandContext(ctx, pytest, "-q", "-p", "no:cacheprovider", "--basetemp", t.TempDir(), "testdata/test_fixtures.py")
 	cmd.Env = append(os.Environ(), "PATH="+build(t)+":"+os.Getenv("PATH"), "PYTHONPATH="+abs(t, "../deploy/clients/python"),
 		"PYTHONDONTWRITEBYTECODE=1", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1")
+	cmd.WaitDelay = testenv.Patience // for children that keep the output open
 	if said, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, said)
 	}
