@@ -110,6 +110,8 @@ var explainedAt = map[string]string{
 	"revoke": "leases.md#revoke-and-break", "break": "leases.md#revoke-and-break", "template": "semaphores.md#templates",
 	"export": "limits-in-git.md", "import": "limits-in-git.md", "policy": "policies.md",
 	"policy new": "policy-writing.md", "policy check": "policy-writing.md", "policy eval": "policy-writing.md", "policy test": "policy-writing.md",
+	"policy put": "policy-writing.md#uploading-a-policy", "policy versions": "policy-writing.md#replacing-a-policy",
+	"policy log": "policy-writing.md#the-decision-log", "policy shadow": "policy-writing.md#trying-a-change-as-a-shadow",
 	"serve": "#flags-of-serve", "nodes": "redis-failures.md", "token": "security.md#tokens", "health": "troubleshooting.md#nothing-is-granted",
 	"upgrade": "upgrading.md", "move": "redis-failures.md#moving-to-other-nodes", "backup": "backups.md", "restore": "backups.md",
 }

@@ -18,7 +18,7 @@ func newPolicyEval() *cobra.Command {
 	r, q, attributes, available, file := &remote{}, policies.Question{}, []string(nil), 0, ""
 	cmd := &cobra.Command{
 		Use:     "eval FILE",
-		Short:   "Evaluate a policy for one request, without a server",
+		Short:   "Evaluate a module or a built-in policy for one request, without a server",
 		Example: "  permitd policy eval gold.wasm --attr tier=gold --limit 100 --available 20\n  permitd policy eval builtin:size --config 'bytes 1000' --attr bytes=2500",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {

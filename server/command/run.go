@@ -111,7 +111,7 @@ The exit code is that of the command, or
 	})
 	flags.StringVar(&r.onLost, "on-lost", "term", "what to do when the lease is lost: term sends SIGTERM and later SIGKILL, kill sends only SIGKILL, and ignore lets the job run on")
 	flags.DurationVar(&r.stopGrace, "stop-grace", 10*time.Second, "time between SIGTERM and SIGKILL when a job is stopped; less if the lease ends sooner")
-	flags.DurationVar(&r.request.Timeout, "timeout", 0, "strict deadline for getting the permits, including the time to connect. It does not limit how long the command runs. Without it, run waits 15s longer than --wait for a frozen server")
+	flags.DurationVar(&r.request.Timeout, "timeout", 0, "strict deadline for getting the permits, including the time to connect. It does not limit how long the command runs (default: if no server answers, run gives up 15s after --wait is over)")
 	flags.BoolVar(&r.request.ReleaseOnDisconnect, "release-on-disconnect", false, "free the permits as soon as the connection breaks, which also kills the job")
 	flags.IntVarP(&r.busyCode, "busy-code", "E", exitNoPermit, "exit code when no permit was free in time")
 	flags.BoolVarP(&r.quiet, "quiet", "q", false, "print no warnings, and do not show the place in the queue")
