@@ -17,7 +17,7 @@ const (
 
 var (
 	costTotal      = desc("cost_total", "What work cost in each budget, counted when its lease ends. That is the real cost if the caller reported it, and otherwise the estimate.", "semaphore", "budget")
-	unchargedTotal = desc("cost_uncharged_total", "Cost that callers reported but did not have to pay, because it exceeded debt_max or its quota had reset meanwhile.", "semaphore", "budget")
+	unchargedTotal = desc("cost_uncharged_total", "Reported cost that was not charged, because the budget had reached its largest debt (debt_max), or was a quota that had reset since the grant.", "semaphore", "budget")
 )
 
 // Costs are amounts by budget. There are many, and a map would take ten times the memory.

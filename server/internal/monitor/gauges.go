@@ -38,7 +38,7 @@ var semaphoreGauges = []semaphoreGauge{
 	{desc("semaphores", "Semaphores that are added up under this label.", "semaphore"), func(*engine.Semaphore) float64 { return 1 }, false},
 	{desc("semaphore_backoff_seconds", "The time that is left of a backoff.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.Backoff.Seconds() }, true},
 	{desc("semaphore_throttled_wait_seconds", "The expected total wait for a budget, including the time that the oldest request has waited already.", "semaphore"), func(s *engine.Semaphore) float64 { return throttledWait(s).Seconds() }, true},
-	{desc("semaphore_starved_seconds", "The age of the newest lease, while requests wait for permits that others hold. A high value means that the queue does not move.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.Starved.Seconds() }, true},
+	{desc("semaphore_starved_seconds", "How long ago the last of the present leases was granted. It is 0 unless requests wait for held permits. A high value means that the queue does not move.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.Starved.Seconds() }, true},
 	{desc("semaphore_oldest_wait_seconds", "How long the oldest request in the queue has waited.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.OldestWait.Seconds() }, true},
 }
 

@@ -82,7 +82,7 @@ type series struct {
 
 var (
 	acquiresTotal = desc("acquires_total", "Requests for permits, by outcome: granted, no_permit, cancelled, or another kind of error.", "semaphore", "outcome")
-	overTotal     = desc("over_limit_total", "Requests that a semaphore which only observes would have held back, by cause: permits, budget, share or share_budget.", "semaphore", "cause")
+	overTotal     = desc("over_limit_total", "Requests that an observing semaphore would have held back, by cause: permits, budget, share (the cap of a tenant) or share_budget (the budget of a tenant).", "semaphore", "cause")
 	lostTotal     = desc("leases_lost_total", "Leases that ended without a release, by reason.", "semaphore", "reason")
 )
 

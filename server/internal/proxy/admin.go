@@ -24,7 +24,7 @@ func newMetrics(cfg Config) *metrics {
 	m := &metrics{
 		requests: counter("permitd_proxy_requests_total", "Requests that have ended, by outcome. In a dry run, the refused ones were passed on.", "outcome"),
 		cost:     counter("permitd_proxy_cost_total", "What requests cost in each budget, or their estimates if that is unknown. It also counts in a dry run and under --local-limit.", "budget"),
-		missing:  counter("permitd_proxy_missing_usage_total", "Responses whose real cost is unknown, which paid their estimate, and WebSockets to a model API, which paid no tokens.", "budget"),
+		missing:  counter("permitd_proxy_missing_usage_total", "Requests whose real cost is unknown. Examples are a response without a token count, and a WebSocket to a model API.", "budget"),
 		waits: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name: "permitd_proxy_wait_seconds", Help: "A histogram of the time until a request got its permit or its refusal.", Buckets: prometheus.ExponentialBuckets(0.001, 4, 10),
 		}),
