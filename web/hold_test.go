@@ -40,13 +40,15 @@ func TestTheManualsRESTCallerRenewsAndStopsBeforeItsLeaseRunsOut(t *testing.T) {
 	const ownClock = "import time\nclock = [1000]\ntime.monotonic = lambda: clock[0]\n"
 	for name, c := range map[string]struct {
 		outage          int32 // so many renewals fail after the first
+		status          int   // with which they fail
 		broken          bool  // before the second renewal
 		steps, renewals int
 		last            string
 	}{
 		"all goes well":    {steps: 12, renewals: 6, last: "step 11"},
-		"a short outage":   {outage: 2, steps: 12, renewals: 7, last: "step 11"},
-		"a lasting outage": {outage: 100, steps: 5, renewals: 5, last: "the lease runs out"},
+		"a short outage":   {outage: 2, status: 503, steps: 12, renewals: 7, last: "step 11"},
+		"a lasting outage": {outage: 100, status: 503, steps: 5, renewals: 5, last: "the lease runs out"},
+		"a lost record":    {outage: 100, status: 404, steps: 2, renewals: 2, last: "the lease is lost"},
 		"a broken lease":   {broken: true, steps: 2, renewals: 2, last: "the lease is lost"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -61,7 +63,7 @@ func TestTheManualsRESTCallerRenewsAndStopsBeforeItsLeaseRunsOut(t *testing.T) {
 				if r.URL.Path == "/v1/renew" {
 					earlier := renewals.Add(1) - 1
 					if earlier > 0 && earlier <= c.outage {
-						w.WriteHeader(http.StatusServiceUnavailable)
+						w.WriteHeader(c.status)
 						return
 					}
 					if earlier > 0 && c.broken {
