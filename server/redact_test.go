@@ -151,7 +151,8 @@ func (s *replica) readEverything(token string) map[string]string {
 	for _, topic := range topics {
 		w.send(`{"type":"watch","ref":%q,"topic":%[1]q}`, topic)
 		var m message
-		for w.startWait(); m["ref"] != topic; {
+		w.startWait()
+		for m["ref"] != topic {
 			m = w.next(topic)
 		}
 		answers["watch "+topic] = strings.ReplaceAll(fmt.Sprint(m), strings.TrimPrefix(topic, oneSemaphore), "")

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/client/permitdtest"
 )
@@ -73,12 +74,12 @@ func TestASupersededHolderKeepsItsPermitUntilItHasStopped(t *testing.T) {
 		_, err := c.Acquire(t.Context(), "deploy", r)
 		next <- err
 	}()
-	<-old.Context().Done()
+	testenv.Receive(t, "the holder is told to stop", old.Context().Done())
 	await(t, c, "deploy", 1, 1)
 	if err := old.Release(); !errors.Is(err, client.ErrRevoked) {
 		t.Error(err)
 	}
-	if err := <-next; err != nil {
+	if err := testenv.Receive(t, "the newer request is granted", next); err != nil {
 		t.Error(err)
 	}
 }

@@ -60,7 +60,7 @@ func (p *place) stop() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	if err := errors.Join(p.server.Shutdown(ctx), <-p.served); err != nil {
+	if err := errors.Join(p.server.Shutdown(ctx), testenv.Receive(p.t, "Serve returns", p.served)); err != nil {
 		p.t.Error(err)
 	}
 	p.server = nil
@@ -88,16 +88,13 @@ func acquire(t *testing.T, c *client.Client, name string, r client.Request) *cli
 // await waits until so many permits are in use and so many requests wait.
 func await(t *testing.T, c *client.Client, name string, inUse, waiting int) {
 	t.Helper()
-	for {
+	testenv.Await(t, fmt.Sprint(name, " has ", inUse, " in use and ", waiting, " waiting"), func() (any, bool) {
 		s, err := c.Semaphore(t.Context(), name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if s.Status.InUse == inUse && s.Status.Waiting == waiting {
-			return
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
+		return s.Status, s.Status.InUse == inUse && s.Status.Waiting == waiting
+	})
 }
 
 func TestManyLeasesShareAConnectionAndNeverExceedTheLimit(t *testing.T) {
@@ -186,7 +183,7 @@ func TestCloseGivesEverythingBack(t *testing.T) {
 	}()
 	await(t, other, "db", 5, 1)
 	c.Close()
-	if err := <-waits; err == nil {
+	if err := testenv.Receive(t, "the waiting call ends", waits); err == nil {
 		t.Error("a closed client has got a lease")
 	}
 	s, err := other.Semaphore(t.Context(), "db")
@@ -210,7 +207,7 @@ func TestALostLeaseSaysWhy(t *testing.T) {
 	if _, err := c.Break(t.Context(), "db", l.ID, "maintenance"); err != nil {
 		t.Fatal(err)
 	}
-	<-l.Context().Done()
+	testenv.Receive(t, "the lease is lost", l.Context().Done())
 	lost, ok := errors.AsType[*client.LostError](context.Cause(l.Context()))
 	if !ok || lost.Reason != "broken" || lost.Detail != "maintenance" {
 		t.Error(context.Cause(l.Context()))
@@ -260,7 +257,7 @@ func TestLeasesAndPlacesInLineSurviveARestartOfTheOnlyServer(t *testing.T) {
 				t.Error(err)
 			}
 		}()
-		<-waits
+		testenv.Receive(t, "the request waits", waits)
 	}
 	p.stop()
 	p.start()
@@ -272,7 +269,11 @@ func TestLeasesAndPlacesInLineSurviveARestartOfTheOnlyServer(t *testing.T) {
 	if err := held.Release(); err != nil {
 		t.Error(err)
 	}
-	if got := []int{<-order, <-order, <-order}; !slices.IsSorted(got) {
+	var got []int
+	for range 3 {
+		got = append(got, testenv.Receive(t, fmt.Sprint("a waiter is served after ", got), order))
+	}
+	if !slices.IsSorted(got) {
 		t.Errorf("the line was served as %v", got)
 	}
 }
@@ -291,8 +292,8 @@ func TestWhoWaitsGoesOnWaitingWhenTheServerHasForgottenEverything(t *testing.T) 
 	p.stop()
 	p.node = quorum.NewMemory("another")
 	p.start()
-	<-held.Context().Done()
-	if err := <-got; err != nil {
+	testenv.Receive(t, "the forgotten lease is lost", held.Context().Done())
+	if err := testenv.Receive(t, "the waiter is granted", got); err != nil {
 		t.Error(err)
 	}
 }
@@ -385,7 +386,7 @@ func TestWithoutAServerARequestFailsWhenItsWaitIsOver(t *testing.T) {
 		if _, isProblem := errors.AsType[*client.Problem](err); err == nil || isProblem {
 			t.Error(err)
 		}
-		if w := <-told; w.Err == nil {
+		if w := testenv.Receive(t, "Waiting is called", told); w.Err == nil {
 			t.Error("it was in line")
 		}
 	}

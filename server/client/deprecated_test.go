@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -50,12 +51,14 @@ func TestChannelsAndHoldsOfRelease5a33b60Work(t *testing.T) {
 	if err != nil || !moved.Replayed || moved.Weight != 1 {
 		t.Fatalf("%+v, %v", moved, err)
 	}
-	if <-h.Lost(); h.Reason() != "moved" {
+	testenv.Receive(t, "the first hold is lost", h.Lost())
+	if h.Reason() != "moved" {
 		t.Error(h.Reason())
 	}
 	_ = other.Close()
-	<-moved.Lost()
-	if <-other.Done(); !errors.Is(other.Err(), client.ErrClosed) || ch.Err() != nil {
+	testenv.Receive(t, "the moved hold is lost", moved.Lost())
+	testenv.Receive(t, "the channel ends", other.Done())
+	if !errors.Is(other.Err(), client.ErrClosed) || ch.Err() != nil {
 		t.Error(other.Err(), ch.Err())
 	}
 	await(t, c, "db", 0, 0)

@@ -269,7 +269,7 @@ func TestVariablesFollowTheOrderOfTheCommandLine(t *testing.T) {
 	if got := strings.NewReplacer("PERMITD_", "", "\n", " ").Replace(out); got != want {
 		t.Errorf("%.300s %v", got, err)
 	}
-	for pair := range strings.Lines(string(out)) {
+	for pair := range strings.Lines(out) {
 		if !jobVariable.MatchString(pair) {
 			t.Error("serve would refuse", pair)
 		}
