@@ -57,7 +57,7 @@ export function Policies() {
         mark=${u => u.last ? "" : "goes-on"} head=${head} />`
       : html`<h1 class="alone">Policies</h1><${Empty} title="There is no policy yet">
         A policy decides how many permits a request weighs. Use a built-in one, or
-        ${" "}<a href="docs/policies">write one in Go, C, Rust or AssemblyScript</a>.<//>`}
+        ${" "}<a href="docs/policy-writing">write one in Go, C, Rust or AssemblyScript</a>.<//>`}
     <div class="policy-page">
       <div>${policy && html`
         ${policy.comparisons?.map((/** @type {any} */ c) => html`<${Comparison} key=${title(c)} policy=${policy} of=${c} />`)}
