@@ -1,7 +1,7 @@
 package server
 
 // This file has the fields and routes that only programs written for release 0.1 use. Each struct is embedded
-// in the message that it extends. The OpenAPI generator marks a field whose comment starts with "deprecated:", and
+// in the message that it extends. The OpenAPI generator marks a field whose comment starts with "Deprecated.", and
 // deploy/upgrade/README.md lists what could not be kept.
 
 import (

@@ -119,8 +119,8 @@ func convertNames[To, From ~string](names []From) (out []To) {
 // limitsStatus is the state of a semaphore's budgets, shares and slots.
 type limitsStatus struct {
 	Template string `json:"template,omitempty"` // The pattern of the template that defines the semaphore.
-	// True if a holder is alive but seems to hang: somebody waits, and a lease has lasted over three times as long as is usual. It is false until
-	// the leader has seen three leases end.
+	// True if a holder is alive but seems to hang: somebody waits, and a lease has lasted over three times as long as is usual, and longer than
+	// the TTL. It is false until the leader has seen three leases end.
 	HeldLong   bool             `json:"held_long,omitempty"`
 	Disabled   int              `json:"disabled,omitempty"`    // Permits that are not available because their slots were taken out of service.
 	BackoffMS  int64            `json:"backoff_ms,omitempty"`  // For how many more milliseconds nothing is granted, because a holder asked for a backoff.

@@ -307,7 +307,8 @@ func patched(before *engine.Definition, patch []byte) (definition, error) {
 // deleteSemaphore removes a semaphore, with break=true also one that has holders. Their leases end.
 //
 //	@Summary		Delete a semaphore
-//	@Description	Deletes the semaphore and refuses its waiting requests. That fails while it has holders, unless you pass `break`. If a template matches the name, the semaphore follows the template again.
+//	@Description	Deletes the semaphore and refuses its waiting requests. That fails while it has holders, unless you pass `break`.
+//	@Description	If a template matches the name of a declared semaphore, the semaphore follows the template instead. It then keeps its holders and waiting requests, unless you pass `break`.
 //	@ID				delete-semaphore
 //	@Tags			semaphores
 //	@Param			name	path	string	true	"The semaphore's name."

@@ -65,7 +65,7 @@ Any number of proxies share the limit. SIGTERM lets accepted requests finish; a 
 	flags.BoolVar(&o.cfg.Request.ReleaseOnDisconnect, "release-on-disconnect", false, "if the connection to permitd breaks, free the permits at once and cancel the HTTP requests that hold them")
 	flags.StringSliceVar(&o.cfg.Headers, "header", nil, "request header that becomes an attribute; the usual credentials are hashed")
 	flags.StringSliceVar(&o.cfg.SecretHeaders, "secret-header", nil, "like --header, but always hashed")
-	flags.IntVar(&o.cfg.MaxWaiting, "max-waiting", 1000, "how many requests may wait in this proxy; each keeps up to 1 MiB of its body in memory")
+	flags.IntVar(&o.cfg.MaxWaiting, "max-waiting", 1000, "how many requests may wait in this proxy; each keeps up to 1 MiB of its body in memory, or more if the proxy has to read a call to a model API")
 	flags.IntVar(&o.cfg.LocalLimit, "local-limit", 0, "how many requests this proxy lets through at once while permitd is unavailable (default: none, so they get 503)")
 	flags.DurationVar(&o.cfg.UnavailableAfter, "unavailable-after", 5*time.Second, "how long requests wait for a permitd server that cannot be reached")
 	flags.DurationVar(&o.cfg.FinishTimeout, "finish-timeout", 5*time.Minute, "how long a request runs on with its permit after its caller has left; 0 cancels the request at once. Setting --abort-grace changes the default to 0")

@@ -30,7 +30,7 @@ var semaphoreGauges = []semaphoreGauge{
 	gaugeOf("over_committed", "Permits in use above a limit that was lowered. It is 0 while the semaphore only observes.", func(s *engine.Semaphore) float64 { return float64(overCommitted(s)) }),
 	gaugeOf("observing", "1 while the semaphore only observes, and holds nobody back.", func(s *engine.Semaphore) float64 { return oneIf(s.Definition.ObserveOnly) }),
 	gaugeOf("stalled", "1 if requests wait, and nothing was granted, renewed or released for longer than the longest TTL in use.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Stalled) }),
-	gaugeOf("held_long", "1 if requests wait, and a live holder has had its permit for over three times as long as is usual.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.HeldLong) }),
+	gaugeOf("held_long", "1 if requests wait, and a live holder has had its permit for over three times as long as is usual, and for longer than the TTL.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.HeldLong) }),
 	gaugeOf("throttled", "1 if a request waits for a budget, or a budget refused a request in the last minute.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Throttled != "") }),
 	gaugeOf("emptied", "1 while a quota of the semaphore is empty because data was lost.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Emptied) }),
 	gaugeOf("disabled", "Unused permits that cannot be granted, because their slots are disabled.", func(s *engine.Semaphore) float64 { return float64(s.Status.Disabled) }),
