@@ -98,7 +98,7 @@ func newServe() *cobra.Command {
 	flags.StringVar(&s.tlsCert, "tls-cert", "", "PEM file with the TLS certificate chain; the port then serves only HTTPS")
 	flags.StringVar(&s.tlsKey, "tls-key", "", "PEM file with the private key of --tls-cert")
 	flags.StringSliceVar(&s.origins, "allow-origin", nil, "websites whose pages may call the server (CORS), such as https://app.example; the server's own pages always may")
-	flags.StringSliceVar(&s.hosts, "allow-host", nil, "host names under which the server may be called, besides localhost and loopback addresses (default: any name with --tokens or --insecure, otherwise none)")
+	flags.StringSliceVar(&s.hosts, "allow-host", nil, "host names under which the server may be called, besides localhost and loopback addresses (default: none, but a server with --tokens or --insecure accepts every name)")
 	flags.StringSliceVar(&s.proxies, "trusted-proxies", nil, "addresses or CIDR ranges of your reverse proxies; the server believes their X-Forwarded-For header")
 	flags.StringVar(&s.data, "data", "./permitd-data", "directory for the data; with "+inMemory+" the data is lost when the server stops")
 	flags.StringArrayVar(&s.redis, "redis", nil, "an odd number of Redis `nodes` to use instead of --data, with commas between them. Each is host:port or a URL with redis://, rediss://, unix://, redis+sentinel:// or redis+cluster://")

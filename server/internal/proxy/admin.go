@@ -22,7 +22,7 @@ func newMetrics(cfg Config) *metrics {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{label})
 	}
 	m := &metrics{
-		requests: counter("permitd_proxy_requests_total", "Requests that have ended, by outcome. In a dry run, the refused ones were passed on.", "outcome"),
+		requests: counter("permitd_proxy_requests_total", "Requests that have ended, by outcome. With --dry-run, a request that would have been refused counts as refused, although the proxy forwards it.", "outcome"),
 		cost:     counter("permitd_proxy_cost_total", "What requests cost in each budget, or their estimates if that is unknown. It also counts in a dry run and under --local-limit.", "budget"),
 		missing:  counter("permitd_proxy_missing_usage_total", "Requests whose real cost is unknown. Examples are a response without a token count, and a WebSocket to a model API.", "budget"),
 		waits: prometheus.NewHistogram(prometheus.HistogramOpts{
