@@ -16,6 +16,7 @@ const (
 	readMax      = time.Minute            // for that
 	coldWait     = time.Second            // in which a leader that lives can stop a cold start
 	yieldMax     = 200 * time.Millisecond // likewise, for another replica that begins one
+	rivalPause   = 400 * time.Millisecond // see rivalAtWork; with a poll before and after it, still shorter than coldWait
 	returnsEvery = time.Second            // at most so often a leader takes a new term to bring nodes back
 	retryEvery   = 100 * time.Millisecond // likewise, while it has no quorum
 	finishMax    = 250 * time.Millisecond // for an election of a replica that stops: one left half-done delays the next
@@ -108,6 +109,9 @@ func (r *Replica) due() bool {
 	if up < r.quorum || cold && r.count(r.needed)+r.count(r.mayBeForeign) > 0 {
 		return false
 	}
+	if cold && r.count(r.rivalAtWork) > 0 { // rule: a cold start is not interrupted while it makes progress
+		return false
+	}
 	if t := r.reign; t != nil {
 		return r.returning(t)
 	}
@@ -142,6 +146,12 @@ func (r *Replica) mayBeForeign(l *link) bool {
 // othersSince says whether the node has promised another replica since this one last asked it.
 func (r *Replica) othersSince(l *link) bool {
 	return l.up && l.record.Promised.Replica != r.cfg.ID && l.record.Promised.Term >= r.asked
+}
+
+// rivalAtWork says whether the node has just taken another replica's promise, or a part of its reload. Two former leaders can each
+// take their state for the newest, and would interrupt each other for ever.
+func (r *Replica) rivalAtWork(l *link) bool {
+	return r.othersSince(l) && l.polled.Sub(l.changed) < rivalPause
 }
 
 func (r *Replica) namesNobody(l *link) bool { return l.up && l.record.Leader == "" }

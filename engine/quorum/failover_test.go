@@ -13,15 +13,20 @@ import (
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 )
 
-// delayed puts a round-trip time, give or take a tenth, between a replica and its nodes. A page of the state takes perPage more.
+// distant is a round-trip time, give or take a tenth. A page of the state takes perPage more.
+func distant(rtt, perPage time.Duration) quorumtest.Fault {
+	return func(_ context.Context, op string, deliver func() error) error {
+		time.Sleep(rtt*4/10 + rand.N(rtt/5))
+		defer time.Sleep(rtt/2 + map[string]time.Duration{"connect": 2 * rtt, "read": perPage}[op])
+		return deliver()
+	}
+}
+
+// delayed makes a replica's nodes distant.
 func delayed(rtt, perPage time.Duration) func(*quorum.Config) {
 	return func(cfg *quorum.Config) {
 		for _, node := range cfg.Nodes {
-			node.(*quorumtest.Wire).Set(func(_ context.Context, op string, deliver func() error) error {
-				time.Sleep(rtt*4/10 + rand.N(rtt/5))
-				defer time.Sleep(rtt/2 + map[string]time.Duration{"connect": 2 * rtt, "read": perPage}[op])
-				return deliver()
-			})
+			node.(*quorumtest.Wire).Set(distant(rtt, perPage))
 		}
 	}
 }
@@ -168,4 +173,44 @@ func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 			t.Errorf("%d leaders", len(reigns))
 		}
 	})
+}
+
+// Each of the two has a newer state than the nodes show, and does not know of the other's.
+func TestTwoFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
+	for _, rtt := range []time.Duration{40 * time.Millisecond, 150 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCluster(t, 3)
+			reigns := make(chan *quorum.Reign, 100)
+			slowReload := func(ctx context.Context, op string, deliver func() error) error {
+				if op == "put" {
+					defer time.Sleep(200 * time.Millisecond)
+				}
+				return distant(rtt, 0)(ctx, op, deliver)
+			}
+			var former []*replica
+			for _, name := range []string{"first", "second"} {
+				r := c.start(name, reportTo(reigns))
+				defer r.Close()
+				write(t, <-reigns, ballast(6000)...)
+				for _, w := range r.wires {
+					w.Set(quorumtest.Silence)
+				}
+				former = append(former, r)
+			}
+			time.Sleep(5 * time.Second)
+			for _, node := range c.nodes {
+				node.Restart(quorum.Snapshot{})
+			}
+			for _, r := range former {
+				for _, w := range r.wires {
+					w.Set(slowReload)
+				}
+			}
+			select {
+			case <-reigns:
+			case <-time.After(15 * time.Second):
+				t.Errorf("with a round trip of %v nobody leads: %+v", rtt, former[0].Nodes())
+			}
+		})
+	}
 }
