@@ -110,8 +110,8 @@ func TestTheExampleOfEveryRequestBodyIsAccepted(t *testing.T) {
 			text, _ := json.Marshal(example)
 			body = string(text)
 		}
-		if strings.Contains(body, "LEASE") {
-			body = strings.Replace(body, "LEASE", s.take("demo", "wait=0"), 1)
+		if before, after, found := strings.Cut(body, "LEASE"); found {
+			body = before + s.take("demo", "wait=0") + after
 		}
 		body = strings.NewReplacer("NODE", "memory", "HASH", fmt.Sprintf("%x", sha256.Sum256([]byte(gold(t))))).Replace(body)
 		header := http.Header{"Content-Type": {"application/json"}}
