@@ -17,6 +17,8 @@ test) programs="$programs redis-server:redis-server nginx:nginx-light chromium:c
 lint) programs="$programs shellcheck:shellcheck luacheck:lua-check cppcheck:cppcheck" ;;
 *) echo "usage: $0 [test|lint]" >&2; exit 2 ;;
 esac
+# Debian also has a Chromium without windows, with which the console's tests are faster.
+if [ "$purpose" = test ] && grep -qs '^ID=debian' /etc/os-release; then programs="$programs chromium-headless-shell:chromium-headless-shell"; fi
 
 has() { command -v "$1" >/dev/null; }
 has_rust() { has cargo && [ -d "$(rustc --edition 2024 --target wasm32-unknown-unknown --print target-libdir 2>/dev/null)" ]; }

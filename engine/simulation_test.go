@@ -13,10 +13,11 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 var (
-	simSeeds = flag.Int("sim.seeds", 30, "how many seeds of the simulation to run")
+	simSeeds = flag.Int("sim.seeds", testenv.Seeds(30), "how many seeds of the simulation to run")
 	simSeed  = flag.Uint64("sim.seed", 0, "run this seed of the simulation alone")
 )
 

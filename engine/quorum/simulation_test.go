@@ -16,10 +16,11 @@ import (
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 var (
-	seeds     = flag.Int("sim.seeds", 50, "how many seeds TestSimulation runs")
+	seeds     = flag.Int("sim.seeds", testenv.Seeds(50), "how many seeds TestSimulation runs")
 	firstSeed = flag.Uint64("sim.seed", 1, "the first of them")
 )
 

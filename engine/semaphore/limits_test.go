@@ -36,6 +36,7 @@ func TestANewcomerWaitsForOneGrantToEachOtherShare(t *testing.T) {
 }
 
 func TestSharesGetEqualPartsOfABudgetWhateverTheyEstimate(t *testing.T) {
+	longIfRacing(t)
 	t.Parallel()
 	for _, c := range []struct{ workers, estimate int }{{3, 100_000}, {1, 100_000}, {3, 1000}} {
 		w := newScripted()
@@ -80,6 +81,7 @@ func TestARequestForTwoSemaphoresIsServedThoughOlderOnesWaitElsewhere(t *testing
 }
 
 func TestATemplateChangeHoldsAtOnceAndIsWrittenInSlices(t *testing.T) {
+	longIfRacing(t)
 	t.Parallel()
 	w := newScripted()
 	w.created.Limit = 10_000

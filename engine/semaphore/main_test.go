@@ -4,19 +4,19 @@ import (
 	"flag"
 	"os"
 	"runtime/debug"
-	"slices"
 	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
-var simSeeds = flag.Uint64("sim.seeds", defaultSeeds(), "how many seeds of each simulation to run")
+var simSeeds = flag.Uint64("sim.seeds", uint64(testenv.Seeds(10)), "how many seeds of each simulation to run")
 
-// defaultSeeds is low under the race detector, which makes a seed ten times as slow. A State runs on one goroutine, and make sim has
-// all seeds.
-func defaultSeeds() uint64 {
-	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
-		return 2
+// longIfRacing leaves a test out of the short run under the race detector. It is for tests that compute much, on one goroutine.
+func longIfRacing(t *testing.T) {
+	t.Helper()
+	if testenv.Racing() {
+		testenv.Long(t)
 	}
-	return 10
 }
 
 // seedsUpTo is for simulations to which further seeds add little.

@@ -11,6 +11,7 @@ import (
 // Workloads in which settings get in each other's way, with the outcome that is right.
 
 func TestSharesDivideWhateverIsShort(t *testing.T) {
+	longIfRacing(t)
 	t.Parallel()
 	type tenant struct{ cost, hold, begins, permits, tokens float64 } // seconds, and the per cent that it gets
 	for name, c := range map[string]struct {

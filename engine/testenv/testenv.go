@@ -11,6 +11,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime/debug"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -49,6 +51,20 @@ func Long(t testing.TB) {
 	if testing.Short() {
 		Missing(t, "time")
 	}
+}
+
+// Racing reports whether the race detector is on, which makes computing ten times as slow.
+func Racing() bool {
+	info, ok := debug.ReadBuildInfo()
+	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
+}
+
+// Seeds is the default number of seeds of a simulation: usual, or a fifth of it under the race detector. `make sim` has all seeds.
+func Seeds(usual int) int {
+	if Racing() {
+		return usual / 5
+	}
+	return usual
 }
 
 // Missing skips the test for lack of something that [Need] cannot look for, such as "root" or "Java 17".
