@@ -109,7 +109,8 @@ func (r *Replica) due() bool {
 	if up < r.quorum || cold && r.count(r.needed)+r.count(r.mayBeForeign) > 0 {
 		return false
 	}
-	if cold && r.count(r.rivalAtWork) > 0 { // rule: a cold start is not interrupted while it makes progress
+	triedInVain := r.newest.Term < r.asked
+	if cold && triedInVain && r.count(r.rivalAtWork) > 0 { // rule: a replica interrupts a cold start only once
 		return false
 	}
 	if t := r.reign; t != nil {
@@ -151,7 +152,11 @@ func (r *Replica) othersSince(l *link) bool {
 // rivalAtWork says whether the node has just taken another replica's promise, or a part of its reload. Two former leaders can each
 // take their state for the newest, and would interrupt each other for ever.
 func (r *Replica) rivalAtWork(l *link) bool {
-	return r.othersSince(l) && l.polled.Sub(l.changed) < rivalPause
+	pause := rivalPause
+	if l.record.Parts > 0 { // parts of a large state take long
+		pause = answerMax
+	}
+	return r.othersSince(l) && l.polled.Sub(l.changed) < pause
 }
 
 func (r *Replica) namesNobody(l *link) bool { return l.up && l.record.Leader == "" }

@@ -183,7 +183,7 @@ func TestTwoFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 			reigns := make(chan *quorum.Reign, 100)
 			slowReload := func(ctx context.Context, op string, deliver func() error) error {
 				if op == "put" {
-					defer time.Sleep(200 * time.Millisecond)
+					defer time.Sleep(900 * time.Millisecond) // as the parts of a large state take
 				}
 				return distant(rtt, 0)(ctx, op, deliver)
 			}
@@ -208,7 +208,7 @@ func TestTwoFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 			}
 			select {
 			case <-reigns:
-			case <-time.After(15 * time.Second):
+			case <-time.After(30 * time.Second):
 				t.Errorf("with a round trip of %v nobody leads: %+v", rtt, former[0].Nodes())
 			}
 		})
