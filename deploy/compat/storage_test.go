@@ -292,9 +292,14 @@ func TestFormat1IsMigratedOnlyWhenItsServersAreStoppedAndStaysUntouched(t *testi
 			}
 			s.kill()
 		}
+		written := 0 // nodes that have the new state
+		for _, node := range data.clients {
+			if node.HExists(t.Context(), "permitd:state", "leader").Val() {
+				written++
+			}
+		}
 		s := start(t, current, data.flags(confirm)...)
-		if !strings.Contains(s.log(), "migrating") && strings.Contains(s.log(), "reason=cold_start") {
-			// The last server was killed when only a minority of the nodes had the new state. That looks like a loss of data.
+		if written == 1 { // one of three looks like a loss of data
 			s.expect(200, "POST /v1/nodes/resume", "reason=killed")
 		}
 		verify(s, r, a)
