@@ -109,7 +109,8 @@ func (c *cluster) start(name string) error {
 				return err
 			}
 		}
-		cmd = exec.Command("prometheus", "--config.file=prometheus.yml", "--web.listen-address="+address+":9090", "--log.level=warn")
+		cmd = exec.Command("prometheus", "--config.file=prometheus.yml", "--web.listen-address="+address+":9090", "--log.level=warn",
+			"--storage.tsdb.path=data") // Debian's default is the directory of the system's Prometheus
 	default:
 		return nil // Grafana, which is not to be had as a package
 	}
