@@ -173,7 +173,7 @@ var chromium = sync.OnceValues(func() (context.Context, error) {
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.DisableGPU, chromedp.UserDataDir(dir),
 		chromedp.Flag("no-sandbox", os.Getuid() == 0), chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true))
 	if shell, err := exec.LookPath("chromium-headless-shell"); err == nil { // the same engine without windows, for half of the CPU time
-		options = append(options, chromedp.ExecPath(shell))
+		options = append(options, chromedp.ExecPath(shell), chromedp.Flag("enable-bfcache", true))
 	}
 	allocator, _ := chromedp.NewExecAllocator(context.Background(), options...)
 	ctx, _ := chromedp.NewContext(allocator)
