@@ -9,7 +9,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -19,18 +18,17 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // racing is set under the race detector, which makes everything slow: above all the child that compiles, which is this program too.
-var racing bool
+var racing = testenv.Racing()
 
 // sharedCode is a directory with the machine code of large modules: see shareCode.
 var sharedCode string
 
 func TestMain(m *testing.M) {
 	CompileChild()
-	info, _ := debug.ReadBuildInfo()
-	racing = slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 	patience = patient
 	var err error
 	if sharedCode, err = os.MkdirTemp("", "permitd-code-"); err != nil {

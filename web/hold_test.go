@@ -23,11 +23,7 @@ import (
 // restExample returns the block of code that has this first line on the page about REST.
 func restExample(t *testing.T, header string) string {
 	t.Helper()
-	page, err := os.ReadFile("docs/api.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, code, _ := strings.Cut(string(page), "```"+header+"\n")
+	_, code, _ := strings.Cut(string(readPage(t, "docs/api.md")), "```"+header+"\n")
 	code, _, _ = strings.Cut(code, "```")
 	return code
 }

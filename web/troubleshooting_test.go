@@ -1,7 +1,6 @@
 package web
 
 import (
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -44,13 +43,7 @@ var (
 // Whatever else troubleshooting.md has in backticks, the program must have printed in a transcript, or a Go test must provoke it.
 func TestEveryMessageThatTroubleshootingQuotesIsProvokedByATest(t *testing.T) {
 	t.Parallel()
-	read := func(file string) string {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return string(text)
-	}
+	read := func(file string) string { return string(readPage(t, file)) }
 	page := read("docs/troubleshooting.md")
 	printed := slices.Concat(outputsOf(page), outputsOf(read("testdata/transcripts/troubleshooting-messages.md")))
 	for _, p := range provokedInGo {

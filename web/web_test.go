@@ -92,11 +92,7 @@ func hasAnchor(t *testing.T, file, anchor string) bool {
 	if p := manual()[strings.TrimSuffix(filepath.Base(file), ".md")]; p != nil {
 		return strings.Contains(string(p.Body), ` id="`+anchor+`"`)
 	}
-	text, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	headings := markdownHeading.FindAllStringSubmatch(fencedCode.ReplaceAllString(string(text), ""), -1)
+	headings := markdownHeading.FindAllStringSubmatch(fencedCode.ReplaceAllString(string(readPage(t, file)), ""), -1)
 	return slices.ContainsFunc(headings, func(h []string) bool {
 		return strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-") == anchor
 	})
