@@ -110,7 +110,7 @@ func (r *Replica) due() bool {
 		return false
 	}
 	triedInVain := r.newest.Term < r.asked
-	if cold && triedInVain && r.count(r.rivalAtWork) > 0 { // rule: a replica interrupts a cold start only once
+	if cold && triedInVain && r.count(r.rivalAtWork) > 0 { // rule: after one try, a replica leaves a busy rival alone
 		return false
 	}
 	if t := r.reign; t != nil {
