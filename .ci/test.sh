@@ -28,17 +28,7 @@ esac
 [ "$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 1)" -gt 4 ] || set -- -p 4 -parallel 6 "$@"
 status=0
 # Packages start in this order. The longest come first, so that none of them is left to run alone at the end.
-{ $go test -vet=off -timeout 20m "$@" ./web ./deploy/clients ./server/command ./policies ./... 2>&1 || echo "go test failed"; } | tee "$work/log"
-if grep -qx "go test failed" "$work/log"; then
-	# This retry stays, because its cause is outside the project: Go's race detector itself sometimes crashes in tests on virtual time
-	# (golang/go#78156). If nothing else failed, those packages run again.
-	crashed=$(awk '/^ThreadSanitizer: CHECK failed/ { crash = 1 }
-		/^ *--- FAIL|^WARNING: DATA RACE/ { other = 1 }
-		/^FAIL\t/ { if (crash) packages = packages " " $2; else other = 1; crash = 0 }
-		END { if (!other) print packages }' "$work/log")
-	# shellcheck disable=SC2086 # a list of words
-	[ -n "$crashed" ] && $go test -vet=off -timeout 20m "$@" $crashed || status=1
-fi
+$go test -vet=off -timeout 20m "$@" ./web ./deploy/clients ./server/command ./policies ./... || status=1
 wait
 if [ -f "$work/deploy" ]; then
 	cat "$work/deploy"

@@ -2,15 +2,15 @@ package engine
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 	for _, unreachable := range [][]string{{"a"}, {"a", "b"}} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			n, nodes, cfg := newNetwork(), memories(3), Config{Now: since()}
 			replicas := []*Engine{n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg), n.start(t, "c", nodes, cfg)}
 			lease := ask(replicas[0], one("db", 0), true).granted(t)
@@ -33,7 +33,7 @@ func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 }
 
 func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes, cfg := newNetwork(), memories(1), Config{Now: since()}
 		a := n.start(t, "a", nodes, cfg)
 		long := one("long", 0)

@@ -3,15 +3,15 @@ package engine
 import (
 	"errors"
 	"testing"
-	"testing/synctest"
 
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // A client would repeat a cancel that fails, although a leader of release 0.4 will never understand it.
 func TestCancellingACallSucceedsUnderALeaderThatDoesNotKnowCalls(t *testing.T) {
 	for failure, want := range map[*Error]error{errUnknownCommand: nil, semaphore.ErrOverloaded: semaphore.ErrOverloaded} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			var e Engine
 			e.clients.open(since(), func() string { return "" })
 			defer e.clients.close()

@@ -10,6 +10,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // wired is a node in memory behind a wire.
@@ -19,7 +20,7 @@ func wired() (*quorumtest.Wire, []Node) {
 }
 
 func TestAWaitEndsInTimeHoweverOftenTheLeaderChanges(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := wired()
 		e := open(t, Config{Nodes: nodes})
 		ask(e, one("db", 0), true).granted(t)
@@ -44,7 +45,7 @@ func TestAWaitEndsInTimeHoweverOftenTheLeaderChanges(t *testing.T) {
 }
 
 func TestNothingPilesUpWhileThereIsNoLeader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := wired()
 		e := open(t, Config{Nodes: nodes})
 		wire.Set(quorumtest.Silence)
@@ -63,7 +64,7 @@ func TestNothingPilesUpWhileThereIsNoLeader(t *testing.T) {
 }
 
 func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), memories(3)
 		now := since()
 		a := n.start(t, "a", nodes, Config{Now: now})
@@ -95,7 +96,7 @@ func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {
 }
 
 func TestAPlaceInLineOutlivesARestart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		_, nodes := wired()
 		start := time.Now()
 		now := func() time.Duration { return time.Since(start) + 100*time.Hour } // the machine has run for long, the cluster has not
@@ -117,7 +118,7 @@ func TestAPlaceInLineOutlivesARestart(t *testing.T) {
 
 // A client that sends an old place with every request does not keep those behind it waiting.
 func TestAPlaceInLineGetsOneLease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
 		before := ask(e, one("db", 0), false).granted(t)
 		place := (<-ask(e, one("db", 0), false).events).Refused.Place
@@ -143,7 +144,7 @@ func TestAPlaceInLineGetsOneLease(t *testing.T) {
 }
 
 func TestALeaseThatIsOverWhenTheNodesConfirmItIsNotGranted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := wired()
 		e := open(t, Config{Nodes: nodes})
 		wire.Set(func(_ context.Context, op string, deliver func() error) error {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // since is the clock of a test: synctest fakes it.
@@ -83,7 +84,7 @@ func (c client) granted(t *testing.T) Lease {
 }
 
 func TestAReleaseServesTheNextInLine(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
 		first := ask(e, one("db", 0), false).granted(t)
 		second := ask(e, one("db", time.Minute), false)

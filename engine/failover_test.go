@@ -4,15 +4,15 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // withThreeReplicas runs a test in virtual time. The first replica leads.
 func withThreeReplicas(t *testing.T, test func(t *testing.T, w *world, leader, b, c *replica)) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		w := newWorld(t, 0)
 		for i := range 3 {
 			w.replicas = append(w.replicas, w.open(fmt.Sprint("r", i)))

@@ -16,7 +16,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -186,7 +185,7 @@ func TestNodesThatDoNotAnswerAtTheStartSlowNobody(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
 				nodes := memories(5)
 				first, second := quorumtest.NewWire(nodes[0]), quorumtest.NewWire(nodes[1])
 				nodes[0], nodes[1] = first, second
@@ -213,7 +212,7 @@ func TestNodesThatDoNotAnswerAtTheStartSlowNobody(t *testing.T) {
 
 // What a real full disk does to the file is tested in localnode.
 func TestGrantsGoOnAtOnceWhenThereIsRoomOnTheDisk(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		node := quorumtest.NewWire(memories(1)[0])
 		e := open(t, Config{Nodes: []Node{node}})
 		ask(e, one("db", 0), false).granted(t)
@@ -238,7 +237,7 @@ func TestGrantsGoOnAtOnceWhenThereIsRoomOnTheDisk(t *testing.T) {
 }
 
 func TestAFullDiskIsOneWarningAndDownUntilAWriteSucceeds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		var log strings.Builder
 		node := quorumtest.NewWire(memories(1)[0])
 		e := open(t, Config{Nodes: []Node{node}, Log: slog.New(slog.NewTextHandler(&log, nil))})
@@ -272,7 +271,7 @@ func TestAFullDiskIsOneWarningAndDownUntilAWriteSucceeds(t *testing.T) {
 
 // All permits are taken, all leases expire at the same moment, and all can be taken again.
 func TestATryIsNeverRefusedWhilePermitsAreFree(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
 		a := Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: *many, TTL: time.Second}
 		for range 3 {
@@ -294,7 +293,7 @@ func TestATryIsNeverRefusedWhilePermitsAreFree(t *testing.T) {
 
 // Leases without a TTL, so that a permit that is lost stays lost.
 func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), memories(3)
 		now := since()
 		replicas := []*Engine{n.start(t, "a", nodes, Config{Now: now}), n.start(t, "b", nodes, Config{Now: now})}
@@ -318,7 +317,7 @@ func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
 }
 
 func TestNamesUsedOnceLeaveOnlyACappedHistoryOnTheNodes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		node := quorum.NewMemory("memory")
 		e := open(t, Config{Nodes: []Node{node}})
 		const historyNames = 2000
@@ -348,7 +347,7 @@ func TestNamesUsedOnceLeaveOnlyACappedHistoryOnTheNodes(t *testing.T) {
 }
 
 func TestAllLeasesOutliveTheDeathOfTheirReplica(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), memories(3)
 		now := since()
 		dies := n.start(t, "dies", nodes, Config{Now: now})

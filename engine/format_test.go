@@ -5,15 +5,15 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestALeaderRefusesUnknownCommandsAndNewerMessages(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		n := newNetwork()
 		n.start(t, "leader", memories(1), Config{})
 		conn, err := n.dial("newer")(t.Context(), "leader")
@@ -37,7 +37,7 @@ func TestALeaderRefusesUnknownCommandsAndNewerMessages(t *testing.T) {
 }
 
 func TestFencesGrowThroughQuickRestartsAndFreshStarts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		var fence int64
 		for range 3 {
 			nodes := memories(1)
@@ -65,7 +65,7 @@ func TestBudgetsAreEmptiedOnceWhenGrantsMayBeLost(t *testing.T) {
 			}
 		},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			node := quorum.NewMemory("memory")
 			var log strings.Builder
 			cfg := Config{Nodes: []Node{node}, Now: since(), Log: slog.New(slog.NewTextHandler(&log, nil))}
@@ -93,7 +93,7 @@ func TestBudgetsAreEmptiedOnceWhenGrantsMayBeLost(t *testing.T) {
 }
 
 func TestALossOfDataThatEmptiesNoBudgetWarnsThatSpendingIsForgotten(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		var log strings.Builder
 		node := quorum.NewMemory("memory")
 		cfg := Config{Nodes: []Node{node}, Now: since(), Log: slog.New(slog.NewTextHandler(&log, nil)), RecoveryPauseMax: new(time.Duration(0))}

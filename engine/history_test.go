@@ -5,10 +5,10 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func holdAs(t *testing.T, e *Engine, holder string) client {
@@ -35,7 +35,7 @@ func wantHistory(t *testing.T, e *Engine, at time.Time, want string, gaps int) H
 }
 
 func TestHistoryKeepsItsTimesThroughAnHourWithoutAServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		cfg := Config{Nodes: memories(3), Now: since()}
 		e := open(t, cfg)
 		began := time.Now()
@@ -55,7 +55,7 @@ func TestHistoryKeepsItsTimesThroughAnHourWithoutAServer(t *testing.T) {
 }
 
 func TestALeaderThatFailsLeavesAGapOnlyForLeasesThatItHadNotStored(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		cfg := Config{Nodes: memories(3), Now: since()}
 		e := open(t, cfg)
 		holdAs(t, e, "ann").Cancel()
@@ -108,7 +108,7 @@ func (c tightConn) Write(ctx context.Context, p quorum.Promise, prev, last quoru
 }
 
 func TestHistoryWaitsInMemoryUntilTheNodesHaveRoom(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		node := &tightNode{Node: quorum.NewMemory("tight")}
 		node.low.Store(true)
 		e := open(t, Config{Nodes: []Node{node}})
@@ -125,7 +125,7 @@ func TestHistoryWaitsInMemoryUntilTheNodesHaveRoom(t *testing.T) {
 
 func TestANewSecretAndAnUpgradeKeepTheLastLeasesInTheHistory(t *testing.T) {
 	for name, change := range map[string]func(*Engine, context.Context) error{"rotate": (*Engine).RotateSecret, "upgrade": (*Engine).FinishUpgrade} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			wire, nodes := wired()
 			conn, _ := nodes[0].Connect(t.Context())
 			if _, err := conn.Promise(t.Context(), quorum.Promise{Term: 1}, quorum.Cluster{Name: "a single node; format 4"}); err != nil {

@@ -6,12 +6,14 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestTheEndOfALeaseReachesItsKeeperAtOnce(t *testing.T) {
 	for _, keeper := range []string{"as granted", "reconnected", "attached elsewhere", "attached before a replay"} {
 		t.Run(keeper, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
 				n, nodes, cfg := newNetwork(), memories(3), Config{Now: since()}
 				a, b := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
 				var broadcast atomic.Bool

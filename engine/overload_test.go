@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func askAs(e *Engine, user string, a Acquire) (client, Event) {
@@ -32,7 +33,7 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 		"semaphores": {func(i int) Acquire { return one(fmt.Sprint("bug", i), 0) }, semaphore.ErrTooMany},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
 				now, skip := skippable()
 				n, nodes, cfg := newNetwork(), memories(3), Config{Now: now, MaxBytes: 200_000, MaxSemaphores: 40}
 				leader, follower := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
@@ -75,7 +76,7 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 }
 
 func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{MaxBytes: 100_000})
 		flooded, other := ask(e, one("a", 0), false).granted(t), ask(e, one("b", 0), false).granted(t)
 		e.clients.pending.Limit = 40
@@ -101,7 +102,7 @@ func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 }
 
 func TestAReplicaThatDoesNotReadItsAnswersIsCutOff(t *testing.T) {
-	synctest.Test(t, func(*testing.T) {
+	testenv.VirtualTime(t, func(*testing.T) {
 		p := &pipe{done: make(chan struct{}), close: &sync.Once{}}
 		s, answers := newSender(p), make([]answer, 1000)
 		defer s.close()
@@ -114,7 +115,7 @@ func TestAReplicaThatDoesNotReadItsAnswersIsCutOff(t *testing.T) {
 }
 
 func TestWaitersThatReturnToALeaderWithLowMemoryLeaveRoomForOthers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes, cfg := newNetwork(), memories(3), Config{Now: since(), MaxBytes: 1 << 20}
 		leader, follower := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
 		for range 250 {

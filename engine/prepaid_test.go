@@ -14,6 +14,7 @@ import (
 	"github.com/permitd/permitd/engine/internal/codec"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // busyRate gives a token each millisecond. Its first caller takes half of the burst, so that it is neither full nor empty afterwards.
@@ -31,7 +32,7 @@ func consume(name string, cost int64) Acquire {
 }
 
 func TestABusyRateIsAnsweredWithoutTheNodesButNotForLong(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		wire := quorumtest.NewWire(memories(1)[0])
 		e := open(t, Config{Nodes: []Node{wire}})
 		defineBusyRates(t, e)

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestAShortLeaseIsRenewedInTimeOnDistantNodes(t *testing.T) {
@@ -19,7 +19,7 @@ func TestAShortLeaseIsRenewedInTimeOnDistantNodes(t *testing.T) {
 		nodes, leases    int
 		roundTrip, spare time.Duration
 	}{{1, 1, 120 * ms, 100 * ms}, {1, 1, 150 * ms, 50 * ms}, {3, 1, 150 * ms, 50 * ms}, {3, 7, 150 * ms, 50 * ms}} { // with 7 leases, writes never pause
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			var nodes []Node
 			for i := range test.nodes {
 				nodes = append(nodes, quorumtest.NewWire(quorum.NewMemory(fmt.Sprint("distant", i))))
@@ -65,7 +65,7 @@ func holdShortLease(e *Engine, spare time.Duration) error {
 }
 
 func TestEachOfManyLeasesIsRenewedAtItsOwnPace(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
 		ttls, renewals := []time.Duration{30 * time.Second, 3 * time.Second, 9 * time.Second}, []int{1, 10, 3}
 		holders := make([]client, 6*renewalsAtOnce)

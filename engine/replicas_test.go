@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -148,7 +147,7 @@ func memories(n int) []Node {
 }
 
 func TestClientsOfOtherReplicasNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), memories(3)
 		now := since()
 		a := n.start(t, "a", nodes, Config{Now: now})
@@ -182,7 +181,7 @@ type sentTo struct{ commands atomic.Int32 }
 func (s *sentTo) command(command) { s.commands.Add(1) }
 
 func TestALateConnectionToAnEarlierLeaderIsNotUsed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		var c clients
 		c.open(since(), func() string { return "" })
 		defer c.close()

@@ -2,12 +2,13 @@ package engine
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestARevokedHolderIsToldOnceAndKeepsItsPermitThroughAFailover(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes, now := newNetwork(), memories(3), since()
 		a := n.start(t, "a", nodes, Config{Now: now})
 		b := n.start(t, "b", nodes, Config{Now: now})

@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -37,7 +36,7 @@ func eachSeed(t *testing.T, simulate func(t *testing.T, seed uint64)) {
 	}
 	for _, seed := range seeds {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { simulate(t, seed) })
+			testenv.VirtualTime(t, func(t *testing.T) { simulate(t, seed) })
 			if t.Failed() {
 				t.Logf("run it again: go test -run TestSimulation ./engine -sim.seed=%d", seed)
 			}

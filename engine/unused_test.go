@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // Each cancel refunds a grant that was on its way. The refund pays for the grant of the next waiter, which is being cancelled too.
@@ -22,7 +23,7 @@ func TestTheHistoryLeavesOutGrantsThatWereCancelledUnused(t *testing.T) {
 		{"hold", false, ran},
 		{"channel", false, ran + cancelled}, // a client that does not number its calls may cancel a lease that it has used
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			logged := make(chan HistoryEntry, ran+cancelled)
 			e := open(t, Config{Nodes: memories(1), Now: since(), Ended: func(entry HistoryEntry) { logged <- entry }})
 			limits := &semaphore.Limits{Budgets: map[string]semaphore.Budget{"calls": {Amount: 1, Per: time.Minute}}}

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/deploy/testenv"
@@ -23,7 +22,7 @@ func TestAlertsFindOneNameOfATemplate(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "promtool")
 	var scrapes []string
-	synctest.Test(t, func(t *testing.T) { scrapes = scrapeTroubledTemplates(t) })
+	testenv.VirtualTime(t, func(t *testing.T) { scrapes = scrapeTroubledTemplates(t) })
 	rulesFile, _ := filepath.Abs("../deploy/prometheus/permitd.rules.yml")
 	test := fmt.Sprintf(`
 rule_files: [%q]

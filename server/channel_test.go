@@ -11,7 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/gorilla/websocket"
@@ -459,7 +458,7 @@ func TestThousandsOfHoldersComeBackAtOnce(t *testing.T) {
 // The holder behind a link that drops everything may still trust its lease (bullmq 2857).
 func TestWhatASilentConnectionHoldsIsLeftToItsTTL(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		s := serveInBubble(t)
 		w := s.open()
 		w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"10m","grace":"1s"}`)
@@ -474,7 +473,7 @@ func TestWhatASilentConnectionHoldsIsLeftToItsTTL(t *testing.T) {
 
 func TestAClientThatAnswersPingsStays(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		s := serveInBubble(t)
 		w := s.open()
 		start := time.Now()
@@ -521,7 +520,7 @@ func (c *failingConn) Write(ctx context.Context, p quorum.Promise, prev, last qu
 
 func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		start := time.Now()
 		node := &failing{Node: quorum.NewMemory("memory")}
 		l := &pipes{make(chan net.Conn), make(chan struct{})}
@@ -563,7 +562,7 @@ func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 
 func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		start := time.Now()
 		now := func() time.Duration { return time.Since(start) + time.Second }
 		nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
@@ -593,7 +592,7 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 
 func TestAShutdownWaitsNoLongerThanItIsAllowed(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		const allowed = 50 * time.Millisecond
 		s := serveInBubble(t)
 		stuck := make(chan struct{})

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/deploy/testenv"
@@ -263,7 +262,7 @@ func serveInBubble(t *testing.T, change ...func(*Config)) *replica {
 
 func TestAClientHearsSomethingEveryFifteenSeconds(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		s := serveInBubble(t)
 		h := s.holds("limit=1&ttl=10m")
 		h.expect("granted")

@@ -11,11 +11,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/internal/admission"
 )
 
 func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		var s Server
 		var started atomic.Int32
 		made, read := make(chan struct{}), make(chan struct{})

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/server/internal/monitor"
@@ -18,7 +18,7 @@ import (
 
 func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		s := serveInBubble(t)
 		for i := range 3000 {
 			s.answers(201, "PUT", fmt.Sprintf("/v1/semaphores/cust%%2F%04d", i), "limit=1")

@@ -11,7 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/gorilla/websocket"
@@ -167,7 +166,7 @@ func (w *wire) expectEndOfWatch(kind string) {
 
 func TestAnExpiredTokenEndsStreamsAndWatchesButNoWaitOrLease(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		s := serveInBubble(t, func(c *Config) { c.Tokens, _ = ReadTokens([]byte(dbEntry)) })
 		start := time.Now()
 		token := s.signed(dba, "ttl=5s&scopes=lease,read")

@@ -4,8 +4,9 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 const revocable = "Sec-WebSocket-Protocol: permitd.v1, permitd.revoke"
@@ -54,7 +55,7 @@ func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
 
 func TestAClientThatDoesNotUnderstandRevokingHearsBrokenAndItsPermitLastsForTheTTL(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		s := serveInBubble(t)
 		w, h := s.open(), s.holds("limit=2&ttl=5s")
 		w.send(`{"type":"acquire","ref":"1","semaphore":"db","ttl":"5s"}`)

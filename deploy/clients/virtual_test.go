@@ -18,7 +18,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/deploy/testenv"
@@ -45,7 +44,7 @@ func bubbleOf(t *testing.T) *bubble {
 }
 
 func onVirtualTime(t *testing.T, test func(*testing.T)) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		bubbles.Store(t, &bubble{began: time.Now()})
 		t.Cleanup(func() {
 			time.Sleep(time.Minute) // goroutines that still sleep must end before the clock stops

@@ -28,6 +28,12 @@ func Missing(t testing.TB, needs ...string) {
 	testenv.Missing(t, needs...)
 }
 
+// VirtualTime runs test on virtual time: see [testenv.VirtualTime].
+func VirtualTime(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	testenv.VirtualTime(t, test)
+}
+
 // Address reserves a port of 127.0.0.1 until the test ends: see [testenv.Address].
 func Address(t testenv.Owner) string {
 	t.Helper()

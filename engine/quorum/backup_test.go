@@ -7,14 +7,14 @@ import (
 	"reflect"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestABackupIsReadWholeOrNotAtAll(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		image := newCluster(t, 3).mustServe(quorum.Entry{Key: "module", Value: "\x00\xff"}).Snapshot()
 		var file bytes.Buffer
 		if err := quorum.WriteBackup(&file, image); err != nil {
@@ -52,7 +52,7 @@ func BenchmarkBackupOf100000Leases(b *testing.B) {
 
 func TestARestoreUnderAnotherListCanBeRepeatedButMixesNoClusters(t *testing.T) {
 	for steps, done := 0, false; !done && !t.Failed(); steps++ {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			nodes := newCluster(t, 5)
 			nodes.subset("abc").mustServe(heldLease...)
 			nodes.subset("e").mustServe()
@@ -79,7 +79,7 @@ func TestARestoreUnderAnotherListCanBeRepeatedButMixesNoClusters(t *testing.T) {
 
 func TestABackupIsRestoredOnASurvivorOfItsClusterAndNewNodes(t *testing.T) {
 	for steps, done := 0, false; !done && !t.Failed(); steps++ {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			nodes := newCluster(t, 6)
 			nodes.subset("abc").mustServe(heldLease...)
 			nodes.subset("f").mustServe()
@@ -102,7 +102,7 @@ func TestABackupIsRestoredOnASurvivorOfItsClusterAndNewNodes(t *testing.T) {
 
 // All clusters of one node have the same name, so nothing shows that the node and the backup belong together.
 func TestTheOnlyNodeOfAnotherClusterIsNoSurvivor(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 4)
 		nodes.subset("a").mustServe()
 		nodes.subset("b").mustServe(heldLease...)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // distant is a round-trip time, give or take a tenth. A page of the state takes perPage more.
@@ -62,7 +63,7 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 		{10 * ms, time.Second, 10_000, 2, 15 * time.Second}, // reading takes longer than any replica waits in silence
 	} {
 		t.Run(fmt.Sprint(test.rtt, " ", test.entries, " entries ", test.left, " left"), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
 				c, reigns := newCluster(t, 3), make(chan *quorum.Reign, 100)
 				old := c.start("old")
 				defer old.Close()
@@ -97,7 +98,7 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 }
 
 func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		c, reigns := newCluster(t, 3), make(chan *quorum.Reign, 100)
 		for _, name := range []string{"a", "b"} {
 			defer c.start(name, reportTo(reigns)).Close()
@@ -127,7 +128,7 @@ func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
 }
 
 func TestASuspectedLeaderIsReplacedQuicklyUnlessItKeepsWriting(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		a := c.start("a")
 		defer a.Close()
@@ -151,7 +152,7 @@ func TestASuspectedLeaderIsReplacedQuicklyUnlessItKeepsWriting(t *testing.T) {
 }
 
 func TestASplitVoteIsRepeatedSoon(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		c, reigns := newCluster(t, 3), make(chan *quorum.Reign, 100)
 		old := c.start("old")
 		old.leads(t)
@@ -178,7 +179,7 @@ func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 // Each of the two has a newer state than the nodes show, and does not know of the other's.
 func TestTwoFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 	for _, rtt := range []time.Duration{40 * time.Millisecond, 150 * time.Millisecond} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			c := newCluster(t, 3)
 			reigns := make(chan *quorum.Reign, 100)
 			slowReload := func(ctx context.Context, op string, deliver func() error) error {

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"maps"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // store fills the nodes as another release would: under this cluster name, and without a checksum.
@@ -25,7 +25,7 @@ func (c *cluster) store(name string, entries ...quorum.Entry) {
 }
 
 func TestAClusterKeepsItsFormatUntilItIsUpgraded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		if format := newCluster(t, 3).mustServe().Format(); format != 6 {
 			t.Errorf("a new cluster has format %d", format)
 		}
@@ -58,7 +58,7 @@ func TestAClusterKeepsItsFormatUntilItIsUpgraded(t *testing.T) {
 }
 
 func TestAnUpgradeTakesAlongNodesOfEachOlderFormat(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 3)
 		nodes.store("a b c", heldLease...)
 		nodes.mustServe(heldLease...)
@@ -91,7 +91,7 @@ func TestUnusableDataStopsAReplicaAndStaysAsItIs(t *testing.T) {
 	for name, want := range map[string]error{
 		"a b c; format 7": quorum.ErrNewerFormat, "a b c; format 3; moved to d": quorum.ErrMoved, "a b c": quorum.ErrDamaged, "a b c; format 3": quorum.ErrDamaged,
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			nodes := newCluster(t, 3)
 			nodes.store(name, quorum.Entry{"lease", "garbage"})
 			if _, err := nodes.serve(); !errors.Is(err, want) {
@@ -115,7 +115,7 @@ func TestDamagedNodesAreRefilledFromASoundOne(t *testing.T) {
 	} {
 		for _, damaged := range []string{"a", "b", "c", "ab", "bc", "ac", "abc"} {
 			t.Run(kind+" on "+damaged, func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
+				testenv.VirtualTime(t, func(t *testing.T) {
 					nodes := newCluster(t, 3)
 					nodes.mustServe(heldLease...)
 					for _, node := range nodes.subset(damaged).nodes {
@@ -146,7 +146,7 @@ func TestDamagedNodesAreRefilledFromASoundOne(t *testing.T) {
 }
 
 func TestADamagedNodeDoesNotVoteForOneThatLags(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 3)
 		first := nodes.start("first")
 		reign := first.leads(t)
@@ -167,7 +167,7 @@ func TestADamagedNodeDoesNotVoteForOneThatLags(t *testing.T) {
 
 func TestASeedSurvivesAKillAtAnyStep(t *testing.T) {
 	for filled := range 4 {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			nodes, calls := newCluster(t, 3), 0
 			seeded := func(cfg *quorum.Config) {
 				cfg.Seed = func(context.Context) (map[string]string, error) {
@@ -192,7 +192,7 @@ func TestASeedSurvivesAKillAtAnyStep(t *testing.T) {
 }
 
 func TestAStateWhoseLastBatchIsUnreadableIsNoFreshStart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes, ctx, p := newCluster(t, 1), t.Context(), quorum.Promise{Term: 1, Replica: "other"}
 		nodes.store("a single node", heldLease...)
 		conn, _ := nodes.nodes[0].Connect(ctx)

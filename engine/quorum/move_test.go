@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // subset is the cluster of the nodes with these letters.
@@ -90,7 +90,7 @@ func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.
 	for _, lists := range [][2]string{{"a", "b"}, {"a", "bcd"}, {"a", "abc"}, {"abc", "abcde"}, {"abc", "abd"}, {"abc", "def"}, {"abcde", "a"}} {
 		t.Run(lists[0]+" to "+lists[1], func(t *testing.T) {
 			for steps, done := 0, false; !done && !t.Failed(); steps++ {
-				synctest.Test(t, func(t *testing.T) {
+				testenv.VirtualTime(t, func(t *testing.T) {
 					nodes := newCluster(t, 6)
 					from, to := nodes.subset(lists[0]), nodes.subset(lists[1])
 					first := from.mustServe(heldLease...)
@@ -126,7 +126,7 @@ func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.
 }
 
 func TestAMoveStopsTheLeaderAndDoesWithoutADeadNode(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 4)
 		from, to := nodes.subset("abc"), nodes.subset("abd")
 		r := from.start("old")
@@ -148,7 +148,7 @@ func TestAMoveStopsTheLeaderAndDoesWithoutADeadNode(t *testing.T) {
 }
 
 func TestARefusedMoveChangesNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 7)
 		for _, list := range []string{"abc", "d", "e"} {
 			nodes.subset(list).mustServe(quorum.Entry{"list", list})
@@ -173,7 +173,7 @@ func TestARefusedMoveChangesNothing(t *testing.T) {
 }
 
 func TestAnInterruptedMoveCanBeTakenBack(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 6)
 		from, to := nodes.subset("abc"), nodes.subset("def")
 		from.mustServe(heldLease...)
@@ -191,7 +191,7 @@ func TestAnInterruptedMoveCanBeTakenBack(t *testing.T) {
 
 func TestAMoveSkipsDamageAndWaitsIfLeasesMayBeLost(t *testing.T) {
 	for damaged := 1; damaged <= 3; damaged++ {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			nodes := newCluster(t, 4)
 			from, to := nodes.subset("abc"), nodes.subset("d")
 			from.mustServe(heldLease...)
@@ -217,7 +217,7 @@ func (c *cluster) restore(fault quorumtest.Fault) (quorum.Restored, error) {
 
 func TestARestoreKilledAtAnyStepCanBeRepeated(t *testing.T) {
 	for steps, done := 0, false; !done && !t.Failed(); steps++ {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			nodes := newCluster(t, 3)
 			nodes.mustServe(append(heldLease, quorum.Entry{"other", "1"})...)
 			for _, node := range nodes.nodes {
@@ -242,7 +242,7 @@ func TestARestoreKilledAtAnyStepCanBeRepeated(t *testing.T) {
 }
 
 func TestARestoreIsRefusedWhileAServerRuns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 3)
 		r := nodes.start("r")
 		defer r.Close()

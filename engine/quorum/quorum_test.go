@@ -9,11 +9,11 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // cluster is some nodes in memory and the replicas that a test starts.
@@ -93,7 +93,7 @@ func write(t *testing.T, term *quorum.Reign, entries ...quorum.Entry) {
 func TestTheFirstStart(t *testing.T) {
 	for size, most := range map[int]time.Duration{1: 0, 3: 1200 * time.Millisecond, 5: 1200 * time.Millisecond} {
 		t.Run(fmt.Sprint(size, " nodes"), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
 				r := newCluster(t, size).start("r1")
 				defer r.Close()
 				began := time.Now()
@@ -117,7 +117,7 @@ func TestReplicasThatStartTogetherAgreeSoon(t *testing.T) {
 	const starts = 50
 	var took time.Duration
 	for range starts {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			c := newCluster(t, 3)
 			led := make(chan struct{}, 100)
 			for i := range 3 {
@@ -145,7 +145,7 @@ func TestReplicasThatStartTogetherAgreeSoon(t *testing.T) {
 }
 
 func TestAReplicaThatHearsLateLeavesTheLeaderAlone(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		leader := c.start("leader")
 		defer leader.Close()
@@ -181,7 +181,7 @@ func TestTheNextLeader(t *testing.T) {
 		}, 2500 * time.Millisecond, "silence"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
 				c := newCluster(t, 3)
 				first := c.start("first")
 				defer first.Close()
@@ -221,7 +221,7 @@ func TestTheNextLeader(t *testing.T) {
 }
 
 func TestANodeThatFailsSlowsNobody(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		r := c.start("r1")
 		defer r.Close()
@@ -290,7 +290,7 @@ func TestReadySaysWhyThereIsNoLeader(t *testing.T) {
 		"nobody there":          {err: syscall.ECONNREFUSED, text: "no leader, 2 of 3 nodes are needed: a: connection refused; b: connection refused; c: connection refused"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
 				c := newCluster(t, 3)
 				if test.before != "" {
 					for _, node := range c.nodes {
@@ -326,7 +326,7 @@ func TestReadySaysWhyThereIsNoLeader(t *testing.T) {
 }
 
 func TestDurableNodesRememberAfterARestart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		durable := func(cfg *quorum.Config) { cfg.Durable = true }
 		first := c.start("first", durable)
@@ -344,7 +344,7 @@ func TestDurableNodesRememberAfterARestart(t *testing.T) {
 }
 
 func TestTheNextLeaderRestsToo(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		first := c.start("first")
 		write(t, first.leads(t), quorum.Entry{quorum.KeyLongest, "30000"})

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // newName is a node under a new name.
@@ -53,7 +53,7 @@ func (c *cluster) serveRenamed() (*quorum.Reign, error) {
 func TestARenameKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.T) {
 	for _, list := range []string{"abc", "abd", "dab", "abcde"} {
 		for steps, done := 1, false; !done && !t.Failed(); steps++ {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
 				nodes := newCluster(t, 5)
 				from, to := nodes.subset("abc"), nodes.subset(list)
 				from.mustServe(heldLease...)
@@ -112,7 +112,7 @@ func TestARenameRefusesWhatMayNotBeTheOldNodes(t *testing.T) {
 			return "d", "e"
 		},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			nodes := newCluster(t, 6)
 			nodes.subset("abc").mustServe(heldLease...)
 			from, to := prepare(nodes)

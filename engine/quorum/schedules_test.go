@@ -13,6 +13,7 @@ import (
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // Each schedule here is the reason for a rule of the protocol: without the rule it breaks a guarantee, and make mutate sees that it does.
@@ -32,7 +33,7 @@ type stage struct {
 
 func play(t *testing.T, schedule func(*stage)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		s := &stage{T: t, cluster: newCluster(t, 3), term: time.Now().Unix()}
 		defer func() {
 			for _, p := range s.players {

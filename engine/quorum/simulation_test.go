@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -29,7 +28,7 @@ func TestSimulation(t *testing.T) {
 	for n := range uint64(*seeds) {
 		seed := *firstSeed + n
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { simulate(t, seed) })
+			testenv.VirtualTime(t, func(t *testing.T) { simulate(t, seed) })
 			if t.Failed() {
 				t.Logf("again: go test ./engine/quorum -run TestSimulation -sim.seeds=1 -sim.seed=%d", seed)
 			}

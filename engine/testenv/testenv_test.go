@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 )
 
@@ -99,7 +98,7 @@ func TestAPortWithAListenerIsNotReserved(t *testing.T) {
 }
 
 func TestAWaitEndsAtItsDeadlineWithWhatItSawLast(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	VirtualTime(t, func(t *testing.T) {
 		began := time.Now()
 		if r := record(t, func(t testing.TB) {
 			AwaitEqual(t, "it is time", Patience, func() time.Duration { return time.Since(began) })

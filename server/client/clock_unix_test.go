@@ -4,12 +4,13 @@ package client
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 func TestTimePassesWithoutTheSystemsBootClock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		now := systemClock(1000) // there is none of this number
 		before := now()
 		time.Sleep(time.Minute)

@@ -12,11 +12,11 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/gorilla/websocket"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/client/permitdtest"
 )
@@ -105,7 +105,7 @@ func TestACallOverRESTLeavesItsServerOnlyForABetterOne(t *testing.T) {
 		"stopping":     {a: readiness{kind: "draining"}, took: time.Minute, grantedBy: "a:1"},
 		"nobody leads": {a: readiness{kind: "no_leader"}, b: readiness{kind: "no_leader"}, took: time.Minute, grantedBy: "a:1"},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			began := time.Now()
 			answers := map[string]readiness{"a:1/readyz": test.a, "b:1/readyz": test.b, "a:1/v1/semaphores/db/acquire": {after: time.Minute}}
 			c, err := client.New(client.Config{URL: "a:1,b:1", HTTP: &http.Client{Transport: roundTripper(func(r *http.Request) (*http.Response, error) {
@@ -135,7 +135,7 @@ func TestACallOverRESTLeavesItsServerOnlyForABetterOne(t *testing.T) {
 
 func TestAWaitOverRESTOutlastsARollingRestart(t *testing.T) {
 	for waits, want := range map[time.Duration]error{time.Second: nil, 0: client.ErrUnavailable} { // at once: all are stopping
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			calls := 0
 			c, err := client.New(client.Config{URL: "a:1,b:1", HTTP: &http.Client{Transport: roundTripper(func(r *http.Request) (*http.Response, error) {
 				status := http.StatusOK

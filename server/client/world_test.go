@@ -17,9 +17,9 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/server"
@@ -73,7 +73,7 @@ type process struct {
 func inWorld(t *testing.T, test func(w *world)) { inWorldWithMemory(t, 0, test) }
 
 func inWorldWithMemory(t *testing.T, maxBytes int, test func(w *world)) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		w := &world{
 			t: t, began: time.Now(), servers: []string{"a", "b", "c"}, node: quorum.NewMemory("node"), maxBytes: maxBytes,
 			processes: map[string]*process{}, listeners: map[string]*listener{}, cuts: map[route]time.Time{}, misled: map[string]time.Time{},

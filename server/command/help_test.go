@@ -4,10 +4,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 )
@@ -124,7 +124,7 @@ func TestShellsCompleteLeasesPoliciesBudgetsAndSlots(t *testing.T) {
 // expectCompletion asks as a shell does. Completion gives up after 300 ms, but virtual time stands still while it waits for the server.
 func expectCompletion(t *testing.T, want string, typed ...string) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		if got := ok(t, append([]string{"__complete"}, typed...)...); got != want {
 			t.Errorf("%q is completed as %q, want %q", typed, got, want)
 		}

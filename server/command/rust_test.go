@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/permitd/permitd/engine/testenv"
 )
@@ -59,7 +58,7 @@ func (p rustProject) write(name, text string) {
 // expectCases runs cases.yaml against policy.wasm. Virtual time stands still while the policy computes, so it cannot time out.
 func (p rustProject) expectCases(code int, said string) {
 	p.t.Helper()
-	synctest.Test(p.t, func(t *testing.T) {
+	testenv.VirtualTime(p.t, func(t *testing.T) {
 		r := permitd(t, "", "policy", "test", filepath.Join(p.dir, "policy.wasm"), filepath.Join(p.dir, "cases.yaml"))
 		if r.code != code || !strings.Contains(r.out+r.stderr, said) {
 			t.Errorf("%+v; want %d and %q", r, code, said)

@@ -21,7 +21,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/gorilla/websocket"
@@ -307,7 +306,7 @@ func TestSystemdIsToldWhenTheServerIsReady(t *testing.T) {
 
 func TestWhyAServerIsNotReadyIsLoggedOncePerReason(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		var log bytes.Buffer
 		tries, began := 0, time.Now()
 		ready := func(context.Context) error { // fails at once, as with a wrong password

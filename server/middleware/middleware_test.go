@@ -73,7 +73,7 @@ func TestAnUploadMayBeSlowButMayStallOnlyOnceTheResponseHasBegun(t *testing.T) {
 		"stalled": {pause: time.Hour, aborted: true},
 		"duplex":  {pause: time.Hour, duplex: true},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			source, caller := io.Pipe()
 			go func() {
 				for range 3 {
@@ -182,7 +182,7 @@ func TestACallerThatLeftBehindALargeBodyIsNoticedBeforeTheHandlerRuns(t *testing
 		{size: 3 * bufferMax, pause: time.Second},
 		{size: 2 * socketsMax, leaves: true},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.VirtualTime(t, func(t *testing.T) {
 			ctx, leave := context.WithCancel(t.Context())
 			defer leave()
 			source, caller := io.Pipe()

@@ -7,9 +7,9 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/server/internal/auth"
@@ -65,7 +65,7 @@ func issue(t *testing.T, a *auth.Authority, issuer string, ttl time.Duration) st
 }
 
 func TestATokenHasTheRightsOfItsEntry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
 		login(t, a, "", "unauthenticated")
 		login(t, a, "stranger", "unauthenticated")
@@ -81,7 +81,7 @@ func TestATokenHasTheRightsOfItsEntry(t *testing.T) {
 }
 
 func TestAnIssuedTokenAllowsNoMoreThanItsIssuers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
 		if who := login(t, a, issue(t, a, "team", time.Hour), ""); who.Name != "guest" || who.Issuer != "team" || who.Realm != "team" || who.Sees("team/b") {
 			t.Errorf("%+v", who)
@@ -102,7 +102,7 @@ func TestAnIssuedTokenAllowsNoMoreThanItsIssuers(t *testing.T) {
 }
 
 func TestATokenExpiresWithItsIssuersButAWaitingRequestGoesOn(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
 		token := issue(t, a, issue(t, a, "team", time.Minute), time.Hour)
 		time.Sleep(59 * time.Second)
@@ -114,7 +114,7 @@ func TestATokenExpiresWithItsIssuersButAWaitingRequestGoesOn(t *testing.T) {
 }
 
 func TestASignatureHoldsOnlyForItsTextItsUseAndItsCluster(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
 		token := issue(t, a, "team", time.Hour)
 		login(t, newAuthority(t), token, "unauthenticated")
@@ -127,7 +127,7 @@ func TestASignatureHoldsOnlyForItsTextItsUseAndItsCluster(t *testing.T) {
 }
 
 func TestReplacingTheFileRevokesAndNarrowsTokensInUse(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		a, wants := newAuthority(t), []engine.Want{{Semaphore: "team/a"}}
 		who, issued, changed := login(t, a, "team", ""), login(t, a, issue(t, a, "team", time.Hour), ""), a.Changes()
 		expect(t, "", a.Tokens.Replace([]byte(entry("team", "scopes: [lease], semaphores: [team/b]"))))

@@ -8,12 +8,13 @@ import (
 	"runtime/debug"
 	"testing"
 	"testing/fstest"
-	"testing/synctest"
 	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 func TestLowMemoryDoesNotFlap(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		readings, i, told := []int{69, 70, 69, 71, 60, 59, 69, 90, 91}, -1, ""
@@ -31,7 +32,7 @@ func TestLowMemoryDoesNotFlap(t *testing.T) {
 
 func TestALimitThatChangesIsFollowed(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(unlimited))
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		ctx, stop := context.WithTimeout(t.Context(), 5*time.Second)
 		defer stop()
 		file, limits, told := &fstest.MapFile{}, []string{"2000000000", "1000000000", "2000000000"}, ""

@@ -114,7 +114,7 @@ func TestATimeoutCancelsTheUpstreamRequestAndFreesItsPermitExactlyWhenItIsDue(t 
 		"the caller stops reading the response": {Config{SendTimeout: timeout}, "/flood", long, time.Second + timeout, http.StatusOK},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
 				cancelled := make(chan struct{})
 				proxy := startInBubble(t, &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 					if r.URL.Path != test.path {
@@ -151,7 +151,7 @@ func TestATimeoutCancelsTheUpstreamRequestAndFreesItsPermitExactlyWhenItIsDue(t 
 
 func TestIdleConnectionsToTheUpstreamAreClosed(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
 		closed := make(chan struct{})
 		startInBubble(t, &http.Server{Handler: http.HandlerFunc(scripted), ConnState: func(_ net.Conn, s http.ConnState) {
 			if s == http.StateClosed {

@@ -1,0 +1,45 @@
+package testenv
+
+import (
+	"runtime"
+	"sync"
+	"testing"
+	"testing/synctest"
+)
+
+// VirtualTime is [synctest.Test], made safe for the race detector of Go 1.26. There, all timers of a bubble share one context of the
+// detector, which crashes if two threads fire timers at once (golang/go#78156, fixed in Go 1.27). So under the detector, the process
+// runs on one thread while a bubble exists. Races are still found: the detector looks for missing synchronization, not for overlap.
+func VirtualTime(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	if Racing() {
+		oneThread.enter()
+		defer oneThread.leave()
+	}
+	synctest.Test(t, test)
+}
+
+var oneThread threadLimit
+
+// threadLimit keeps GOMAXPROCS at 1 from the first enter to the last leave. Parallel tests overlap.
+type threadLimit struct {
+	mu      sync.Mutex
+	entered int
+	usual   int // GOMAXPROCS before the first enter
+}
+
+func (l *threadLimit) enter() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.entered++; l.entered == 1 {
+		l.usual = runtime.GOMAXPROCS(1)
+	}
+}
+
+func (l *threadLimit) leave() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.entered--; l.entered == 0 {
+		runtime.GOMAXPROCS(l.usual)
+	}
+}
