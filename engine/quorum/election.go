@@ -17,6 +17,7 @@ const (
 	coldWait     = time.Second            // in which a leader that lives can stop a cold start
 	yieldMax     = 200 * time.Millisecond // likewise, for another replica that begins one
 	rivalPause   = 400 * time.Millisecond // see rivalAtWork; with a poll before and after it, still shorter than coldWait
+	vainMax      = 4                      // elections without a batch, after which rivalPause has proved too short
 	returnsEvery = time.Second            // at most so often a leader takes a new term to bring nodes back
 	retryEvery   = 100 * time.Millisecond // likewise, while it has no quorum
 	finishMax    = 250 * time.Millisecond // for an election of a replica that stops: one left half-done delays the next
@@ -153,7 +154,7 @@ func (r *Replica) othersSince(l *link) bool {
 // take their state for the newest, and would interrupt each other for ever.
 func (r *Replica) rivalAtWork(l *link) bool {
 	pause := rivalPause
-	if l.record.Parts > 0 { // parts of a large state take long
+	if l.record.Parts > 0 || r.unfollowed > vainMax { // parts of a large state take long, and the node shows the first only when it has arrived
 		pause = answerMax
 	}
 	return r.othersSince(l) && l.polled.Sub(l.changed) < pause

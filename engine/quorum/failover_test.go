@@ -176,21 +176,33 @@ func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 	})
 }
 
-// Each of the two has a newer state than the nodes show, and does not know of the other's.
-func TestTwoFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
-	for _, rtt := range []time.Duration{40 * time.Millisecond, 150 * time.Millisecond} {
+// Each has a newer state than the nodes show, and does not know of the others'.
+func TestFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
+	const ms = time.Millisecond
+	for _, test := range []struct {
+		leaders        int
+		rtt            time.Duration
+		sending, reply time.Duration // of a part, as with a large state; the node shows it in between
+	}{
+		{2, 40 * ms, 0, 900 * ms},
+		{2, 150 * ms, 0, 900 * ms},
+		{2, 2 * ms, 900 * ms, 0},
+		{3, 40 * ms, 900 * ms, 0},
+		{3, 150 * ms, 900 * ms, 0},
+	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			c := newCluster(t, 3)
 			reigns := make(chan *quorum.Reign, 100)
 			slowReload := func(ctx context.Context, op string, deliver func() error) error {
 				if op == "put" {
-					defer time.Sleep(900 * time.Millisecond) // as the parts of a large state take
+					time.Sleep(test.sending)
+					defer time.Sleep(test.reply)
 				}
-				return distant(rtt, 0)(ctx, op, deliver)
+				return distant(test.rtt, 0)(ctx, op, deliver)
 			}
 			var former []*replica
-			for _, name := range []string{"first", "second"} {
-				r := c.start(name, reportTo(reigns))
+			for i := range test.leaders {
+				r := c.start(fmt.Sprint("r", i), reportTo(reigns))
 				defer r.Close()
 				write(t, <-reigns, ballast(6000)...)
 				for _, w := range r.wires {
@@ -210,7 +222,7 @@ func TestTwoFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 			select {
 			case <-reigns:
 			case <-time.After(30 * time.Second):
-				t.Errorf("with a round trip of %v nobody leads: %+v", rtt, former[0].Nodes())
+				t.Errorf("%v: nobody leads: %+v", test, former[0].Nodes())
 			}
 		})
 	}
