@@ -16,6 +16,7 @@ import (
 	"github.com/getkin/kin-openapi/openapi3"
 	"github.com/santhosh-tekuri/jsonschema/v6"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/openapi"
 )
 
@@ -127,7 +128,7 @@ func TestTheExampleOfEveryRequestBodyIsAccepted(t *testing.T) {
 			t.Fatal(err)
 		}
 		r.Header = header
-		answer, err := http.DefaultClient.Do(r)
+		answer, err := (&http.Client{Timeout: testenv.Patience}).Do(r)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 // script plays the server against a channel without a connection. The clock stands still between the steps.
@@ -102,7 +104,7 @@ func TestTheClockOfANewLeaderMayBeBehind(t *testing.T) {
 	default:
 	}
 	s.hear(`{"type":"pong","ref":"ping","clock_ms":1000000}`)
-	if err := <-l.answer; err != nil || !near(l.Validity(), 28*time.Second) {
+	if err := testenv.Receive(t, "the request is answered", l.answer); err != nil || !near(l.Validity(), 28*time.Second) {
 		t.Error(err, l.Validity())
 	}
 }
@@ -250,7 +252,7 @@ func TestAGrantThatIsReadAfterItsEndIsNotHandedOut(t *testing.T) {
 	s.now += time.Minute
 	s.granted(100*time.Second, 28*time.Second)
 	s.hear(`{"type":"pong","ref":"ping","clock_ms":160000}`)
-	if err := <-l.answer; !errors.Is(err, ErrLost) {
+	if err := testenv.Receive(t, "the request is answered", l.answer); !errors.Is(err, ErrLost) {
 		t.Error(err)
 	}
 }

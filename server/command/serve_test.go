@@ -298,6 +298,7 @@ func TestSystemdIsToldWhenTheServerIsReady(t *testing.T) {
 	defer func() { _ = socket.Close() }()
 	t.Setenv("NOTIFY_SOCKET", socket.LocalAddr().String())
 	serve(t, "--data", inMemory)
+	_ = socket.SetReadDeadline(time.Now().Add(testenv.Patience)) // the read fails if this does
 	text := make([]byte, 100)
 	if n, err := socket.Read(text); err != nil || string(text[:n]) != "READY=1" {
 		t.Errorf("%q %v", text[:n], err)
