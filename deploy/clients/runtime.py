@@ -16,6 +16,7 @@ import os
 import pickle
 import signal
 import subprocess
+import threading
 import time
 import uuid
 from unittest import TestCase, mock
@@ -190,6 +191,42 @@ async def test_closing_the_client_tells_the_blocks_of_other_loops():
 
     with check.assertRaisesRegex(permitd.LostError, "closed"):
         await work()
+
+
+async def test_closing_the_client_grants_nothing_to_a_loop_that_is_told_late():
+    queued, answered = threading.Event(), threading.Event()
+
+    async def wait():
+        loop = asyncio.get_running_loop()
+
+        def on_waiting(_):  # as if the thread that closes were preempted while the first loop releases its lease
+            loop.call_soon_threadsafe = lambda *_: answered.wait(60)
+            queued.set()
+
+        try:
+            await async_permits.acquire("gpu", on_waiting=on_waiting)
+        finally:
+            del loop.call_soon_threadsafe
+            answered.set()
+
+    await async_permits.acquire("gpu", limit=1)
+    waiter = asyncio.create_task(asyncio.to_thread(asyncio.run, wait()))
+    check.assertTrue(await asyncio.to_thread(queued.wait, 60))
+    await asyncio.to_thread(asyncio.run, async_permits.close())
+    with check.assertRaisesRegex(RuntimeError, "client is closed"):
+        await waiter
+    permits.acquire("gpu", wait=10).release()
+
+
+def test_closing_the_client_ends_the_waits_of_a_stopped_loop():
+    loop = asyncio.new_event_loop()
+    waiter = loop.create_task(async_permits.acquire("gpu", wait=30, on_waiting=lambda _: loop.stop()))
+    with permits.acquire("gpu", limit=1):
+        loop.run_forever()
+        asyncio.run(async_permits.close())
+        with check.assertRaisesRegex(RuntimeError, "client is closed"):
+            loop.run_until_complete(waiter)
+    loop.run_until_complete(asyncio.to_thread(block_until_another_had, "gpu"))
 
 
 async def test_a_decorated_function_holds_a_permit():

@@ -272,9 +272,12 @@ class AsyncClient(_BaseClient):
         when it calls close, so cancel the tasks that hold leases too."""
         self._closed = True
         own = self._channel(asyncio.get_running_loop())
+        for channel in list(self._channels.values()):
+            channel.closed = True  # before any of them releases a permit that another waits for
         for (_, loop, _), channel in list(self._channels.items()):
-            if channel is not own and not channel.inherited and loop.is_running():  # in another thread
-                asyncio.run_coroutine_threadsafe(channel.close(), loop)
+            if channel is not own and not channel.inherited:
+                with contextlib.suppress(RuntimeError):  # the loop is closed; one that is only stopped acts when it runs again
+                    loop.call_soon_threadsafe(lambda other: asyncio.create_task(other.close()), channel)
         await own.close()
 
     async def __aenter__(self) -> Self:
