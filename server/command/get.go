@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/parse"
 )
@@ -79,7 +80,7 @@ func printDetails(out io.Writer, s *client.Semaphore) error {
 	rows.add("throttled", throttling(st))
 	rows.add("backoff", parse.FormatAge(millis(st.BackoffMS)))
 	if st.StatusDetail != nil {
-		rows.addUse(st)
+		rows.addUse(st, cmp.Or(s.Definition.Limits, &client.Limits{}))
 	}
 	if st.RestingMS > 0 {
 		rows.add("resting", resting(st.RestingMS))
@@ -149,7 +150,7 @@ func (rows *details) addPause(p client.Pause) {
 }
 
 // addUse adds the disabled slots that are held, the balances of the budgets, and the shares.
-func (rows *details) addUse(st *client.Status) {
+func (rows *details) addUse(st *client.Status, limits *client.Limits) {
 	for _, slot := range st.Slots {
 		if slot.Disabled && slot.Taken {
 			rows.add("still_held", "the disabled slot "+cmp.Or(slot.Name, strconv.Itoa(slot.Number)))
@@ -165,7 +166,9 @@ func (rows *details) addUse(st *client.Status) {
 		rows.add("share", text)
 	}
 	known := max(st.ShareCount, len(st.Shares)) // the count leaves out idle shares, which may have a balance
-	if known > sharesShown {
+	if len(st.Shares) >= semaphore.SharesListed && len(limits.ShareBudgets) > 0 {
+		rows.add("share", fmt.Sprintf("and at least %d more", known-sharesShown))
+	} else if known > sharesShown {
 		rows.add("share", fmt.Sprintf("and %d more", known-sharesShown))
 	}
 }
