@@ -211,7 +211,12 @@ func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
 		}
 		fmt.Fprint(conn, "POST / HTTP/1.1\r\nHost: svc\r\n", rest)
 		awaitOutput(t, "waits", "line", "svc", "--url", url)
-		proxyExpect(t, 429, proxy, nil) // above --max-waiting
+		refusal, err := io.ReadAll(proxyExpect(t, 429, proxy, nil).Body)
+		for _, want := range []string{`"kind":"no_permit"`, "too many requests, waiters or semaphores", "--max-waiting"} {
+			if !strings.Contains(string(refusal), want) {
+				t.Errorf("the refusal lacks %s: %s, %v", want, refusal, err)
+			}
+		}
 		_ = conn.Close()
 		testenv.Await(t, "it has left the queue", func() (string, bool) {
 			line := ok(t, "line", "svc", "--url", url)

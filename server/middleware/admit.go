@@ -3,6 +3,7 @@ package middleware
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -23,7 +24,7 @@ func (l *Limiter) admit(t *ticket) (err error) {
 	case l.waiting <- struct{}{}:
 		defer func() { <-l.waiting }()
 	default:
-		return client.ErrOverloaded
+		return fmt.Errorf("%w: the proxy's --max-waiting (MaxWaiting in the middleware) is reached", client.ErrOverloaded)
 	}
 	defer func() { l.buffered.Add(-t.buffered) }()
 	if err := t.body.await(); err != nil {
