@@ -19,7 +19,10 @@ type BuiltinConfig struct {
 	Warnings []string
 }
 
-const configWarningsMax = 20
+const (
+	configWarningsMax = 20
+	opensMax          = 32 // plain open lines; OPEN_MAX in guests/c/hours.c
+)
 
 var sizeUnit = regexp.MustCompile(`(?i)^([kmgt]i?b?|b)$`)
 
@@ -53,6 +56,10 @@ func ReadBuiltinConfig(policy, config string, isBudget func(name string) bool) B
 		default:
 			r.readRow(words, policy == "builtin:shares")
 		}
+		if r.opens > opensMax { // the module refuses this line and quotes it, before it gets to those added at the end
+			r.lines[r.at] = fmt.Sprintf("more than %d open lines (one that crosses midnight or the end of the week counts as up to four)", opensMax)
+			break
+		}
 		if !slices.Equal(words, written) {
 			r.lines[r.at] = strings.Join(words, " ")
 		}
@@ -69,6 +76,7 @@ func isComment(word string) bool { return word[0] == '#' }
 type configReader struct {
 	lines    []string
 	at       int            // the index of the current line
+	opens    int            // how many plain open lines there are so far
 	seen     map[string]int // line numbers, by first word
 	warnings []string
 }
@@ -115,7 +123,9 @@ func (r *configReader) readRow(words []string, percent bool) {
 
 func (r *configReader) readHours(words []string) {
 	if words[0] == "open" && len(words) == 3 {
-		for i, span := range openSpans(words[1], words[2]) {
+		spans := openSpans(words[1], words[2])
+		r.opens += max(1, len(spans))
+		for i, span := range spans {
 			if i == 0 {
 				copy(words[1:], span[:])
 			} else {

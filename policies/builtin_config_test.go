@@ -1,6 +1,7 @@
 package policies
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -38,6 +39,25 @@ func TestBuiltinPoliciesReadWhatPeopleWrite(t *testing.T) {
 		err := h.CheckBinding(t.Context(), engine.Binding{Name: "builtin:hours", Config: nights + "\n" + line})
 		if err == nil || !strings.Contains(err.Error(), "line 3: "+line) {
 			t.Error(line, err)
+		}
+	}
+}
+
+func TestTooManyOpenLinesAreRefusedAtTheFirstThatDoesNotFit(t *testing.T) {
+	t.Parallel()
+	h, _ := newHost(t, Config{Engine: Interpreter})
+	const day, night, weekend = "open 1 08:00-09:00\n", "open Mon 22:00-06:00\n", "open Sat-Mon 22:00-06:00\n"
+	for config, want := range map[string]string{
+		strings.Repeat(day, 32):                    "<nil>",
+		strings.Repeat(weekend, 8) + "utc +01:00":  "<nil>",
+		strings.Repeat(day, 33):                    "line 33: more than 32 open lines",
+		strings.Repeat(night, 17):                  "line 17: more than 32 open lines",
+		strings.Repeat(night, 16) + day + day:      "line 17: more than 32 open lines",
+		"# nights\n" + strings.Repeat(weekend, 40): "line 10: more than 32 open lines",
+	} {
+		err := h.CheckBinding(t.Context(), engine.Binding{Name: "builtin:hours", Config: config})
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %s", err, want)
 		}
 	}
 }
