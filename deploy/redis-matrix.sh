@@ -15,9 +15,19 @@ done
 tests=$(mktemp -d)
 trap 'rm -r "$tests"' EXIT
 ${GO:-go} test -vet=off -c -o "$tests" ./engine/redisnode ./server/command
-for path in "$cache/redis-server/bin:$PATH" "$cache/valkey-server/bin:$PATH"; do
-	PATH=$path
-	redis-server --version
-	(cd engine/redisnode && "$tests/redisnode.test" -test.timeout 5m)
-	(cd server/command && "$tests/command.test" -test.timeout 5m -test.parallel 4 -test.run '^TestRedis')
-done
+
+# test_on prints its output in one piece, since the two run side by side.
+test_on() (
+	PATH=$cache/$1/bin:$PATH
+	trap 'cat "$tests/$1.log"' EXIT
+	{
+		redis-server --version
+		(cd engine/redisnode && "$tests/redisnode.test" -test.timeout 5m) &&
+			(cd server/command && "$tests/command.test" -test.timeout 5m -test.parallel 4 -test.run '^TestRedis')
+	} >"$tests/$1.log" 2>&1
+)
+status=0
+test_on redis-server &
+test_on valkey-server || status=1
+wait $! || status=1
+exit $status
