@@ -149,7 +149,7 @@ func TestReplicasReachEachOtherOverTLS(t *testing.T) {
 	roots.AppendCertsFromPEM(nil)
 	certificate, _ := x509.ParseCertificate(der)
 	roots.AddCert(certificate)
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "permitd.example"}}}
+	client := &http.Client{Timeout: testenv.Patience, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "permitd.example"}}}
 	defer client.CloseIdleConnections()
 	response, err := client.Get(leader.url + "/healthz")
 	if err != nil {

@@ -36,7 +36,7 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 		t.Error(code)
 	}
 	s.open(ops).expect("welcome")
-	proxy := &http.Client{Transport: &http.Transport{}} // one connection for several users
+	proxy := &http.Client{Timeout: testenv.Patience, Transport: &http.Transport{}} // one connection for several users
 	defer proxy.CloseIdleConnections()
 	for _, step := range []struct {
 		token, path, body string

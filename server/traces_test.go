@@ -26,7 +26,7 @@ func TestARequestHasASpanWithWhatItsTimeWentInto(t *testing.T) {
 		t.Fatal(err)
 	}
 	request.Header.Set("traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
-	answer, err := http.DefaultClient.Do(request)
+	answer, err := testenv.HTTP.Do(request)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,7 +64,7 @@ func TestNoSpanHasTheSecretOfALeaseStringInAPath(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		answer, err := http.DefaultClient.Do(request)
+		answer, err := testenv.HTTP.Do(request)
 		if err != nil {
 			t.Fatal(err)
 		}

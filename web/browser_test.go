@@ -130,7 +130,7 @@ func (p *permitd) asks(method, path, body string) string {
 		p.t.Fatal(err)
 	}
 	r.Header.Set("Authorization", "Bearer "+p.token)
-	answer, err := http.DefaultClient.Do(r)
+	answer, err := testenv.HTTP.Do(r)
 	if err != nil {
 		if p.t.Context().Err() == nil {
 			p.t.Error(err)

@@ -378,16 +378,16 @@ func TestAThousandSemaphoresAndTenThousandLeases(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = ws.Close() })
+	go func() { // reading also answers the server's pings
+		for err := error(nil); err == nil; _, _, err = ws.ReadMessage() {
+		}
+	}()
 	for i := range 10_000 {
-		message := fmt.Sprintf(`{"type":"acquire","ref":"%d","semaphore":"job-%03d","limit":64,"holder":"worker-%d"}`, i, i%1000, i%1000)
+		message := fmt.Sprintf(`{"type":"acquire","ref":"%d","semaphore":"job-%03d","limit":64,"ttl":"1h","holder":"worker-%d"}`, i, i%1000, i%1000)
 		if err := ws.WriteMessage(websocket.TextMessage, []byte(message)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	go func() {
-		for err := error(nil); err == nil; _, _, err = ws.ReadMessage() {
-		}
-	}()
 	v := opens(t, s.url)
 	v.sees("1–60 of 1,000")
 	v.presses("/")

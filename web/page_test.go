@@ -9,7 +9,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 // edit opens a page of the documentation in two tabs: one person may edit, and when that one is gone, the next.
@@ -28,7 +28,7 @@ func (r *reader) edit(page string) {
 		r.t.Cleanup(files.Close)
 	}
 	testenv.Await(r.t, site+" answers", func() (any, bool) {
-		answer, err := http.Get(site)
+		answer, err := testenv.HTTP.Get(site)
 		return err, err == nil && answer.Body.Close() == nil
 	})
 	if page == "editor-lock.html" {

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 // releasedNames are the pages and files below /docs/ that people may have linked to.
@@ -31,7 +33,7 @@ func TestEveryReleasedAddressOfTheManualEndsAtAPageAndItsSection(t *testing.T) {
 		addresses = append(addresses, "/docs/"+name)
 	}
 	for _, address := range addresses {
-		answer, err := http.Get(server.URL + "/below" + address)
+		answer, err := testenv.HTTP.Get(server.URL + "/below" + address)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -138,7 +140,7 @@ func TestEveryPageIsFoundBelowAPath(t *testing.T) {
 	defer server.Close()
 	found := map[string]bool{"/below/": true}
 	for next := []string{"/below/"}; len(next) > 0; next = next[1:] {
-		answer, err := http.Get(server.URL + next[0])
+		answer, err := testenv.HTTP.Get(server.URL + next[0])
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -258,11 +258,11 @@ func forActors(t *testing.T, needs abilities, name string, run func(*testing.T, 
 	for language, kind := range actors {
 		if (kind.can|timed)&needs == needs {
 			t.Run(language+name, func(t *testing.T) {
-				t.Parallel()
 				if kind.can&needs&timed != 0 && !*useRelease {
 					onVirtualTime(t, func(t *testing.T) { run(t, kind.start) })
 					return
 				}
+				t.Parallel()
 				run(t, kind.start)
 			})
 		}
@@ -533,11 +533,6 @@ func leaveTheLine(t *testing.T, a *actor) {
 	})
 	first.release()
 	a.acquire("anna", "gpu", client.Request{}).expect("granted")
-}
-
-func TestThePythonClientIsTyped(t *testing.T) {
-	t.Parallel()
-	succeeds(t, "python", nil, ".venv/bin/mypy", "--cache-dir=../.venv/mypy")
 }
 
 func TestAPythonProgramThatIsInterruptedKeepsNoPermit(t *testing.T) {

@@ -43,6 +43,8 @@ func bubbleOf(t *testing.T) *bubble {
 	return b
 }
 
+// onVirtualTime runs a test in a bubble. Call it without t.Parallel: a bubble never waits, and under the race detector it would take the
+// only thread from the links of the tests in real time.
 func onVirtualTime(t *testing.T, test func(*testing.T)) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		bubbles.Store(t, &bubble{began: time.Now()})

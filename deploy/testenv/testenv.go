@@ -2,6 +2,7 @@
 package testenv
 
 import (
+	"net/http"
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -9,6 +10,9 @@ import (
 
 // Patience is how long a test waits for what should happen at once.
 const Patience = testenv.Patience
+
+// HTTP is like [http.DefaultClient], but gives up a request after [Patience].
+var HTTP = &http.Client{Timeout: Patience}
 
 // Need skips the test under -short, and unless all tools are installed: see [testenv.Need].
 func Need(t testing.TB, tools ...string) {

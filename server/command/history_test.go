@@ -3,7 +3,6 @@ package command
 import (
 	"fmt"
 	"io"
-	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -30,7 +29,7 @@ func TestHistoryListsAllPagesTheOldestFirst(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	for i := range 1001 {
-		answer, err := http.Post(fmt.Sprintf("%s/v1/semaphores/db/acquire?limit=2000&ttl=1h&holder=job-%d", url, i), "", nil)
+		answer, err := testenv.HTTP.Post(fmt.Sprintf("%s/v1/semaphores/db/acquire?limit=2000&ttl=1h&holder=job-%d", url, i), "", nil)
 		if err != nil {
 			t.Fatal(err)
 		}

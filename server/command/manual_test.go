@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -17,6 +16,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the manual's tables of commands, flags and metrics anew")
@@ -61,7 +62,7 @@ func TestEveryMetricOfAScrapeIsInTheManual(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	okAll(t, url, "create api 1 --rate 1/s", "template put key/* 1")
-	answer, err := http.Get(url + "/metrics")
+	answer, err := testenv.HTTP.Get(url + "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -88,7 +88,7 @@ func behindNginx(t *testing.T) (url string, through *http.Client) {
 	})
 	transport := &http.Transport{DialContext: dial}
 	t.Cleanup(transport.CloseIdleConnections)
-	return url, &http.Client{Transport: transport}
+	return url, &http.Client{Timeout: testenv.Patience, Transport: transport}
 }
 
 // post sends a form through nginx.

@@ -2,9 +2,10 @@ package command
 
 import (
 	"io"
-	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 // shell runs commands against a server of its own.
@@ -39,7 +40,7 @@ func (s shell) ends(code int, in, command string, texts ...string) {
 }
 
 func (s shell) metrics() string {
-	response, err := http.Get(s.url + "/metrics")
+	response, err := testenv.HTTP.Get(s.url + "/metrics")
 	if err != nil {
 		s.Fatal(err)
 	}

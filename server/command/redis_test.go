@@ -58,7 +58,7 @@ func (c *redisCluster) awaitMetric(t *testing.T, prefix string) {
 	t.Helper()
 	testenv.AwaitText(t, "\n"+prefix, func() string {
 		time.Sleep(100 * time.Millisecond)
-		response, err := http.Get(c.url + "/metrics")
+		response, err := testenv.HTTP.Get(c.url + "/metrics")
 		if err != nil {
 			t.Fatal(err)
 		}

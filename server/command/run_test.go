@@ -153,7 +153,9 @@ func TestRunEndsWithACodeThatSaysWhy(t *testing.T) {
 		if !strings.Contains(test.args, "--url") {
 			args = append(args[:2:2], append([]string{"--url", url}, args[2:]...)...)
 		}
-		if r := permitd(t, "", args...); r.code != test.code || !strings.Contains(r.stderr, test.says) || test.says == "" && r.stderr != "" {
+		r := permitd(t, "", args...)
+		said := strings.TrimPrefix(r.stderr, "permitd: waiting for two\n") // on a slow machine
+		if r.code != test.code || !strings.Contains(said, test.says) || test.says == "" && said != "" {
 			t.Errorf("%s: %+v", test.args, r)
 		}
 	}
