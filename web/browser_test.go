@@ -125,12 +125,17 @@ func (p *permitd) start(change ...func(*server.Config)) {
 // asks sends a request, which must succeed. What is to be deleted may be gone already, and the server may stop meanwhile.
 func (p *permitd) asks(method, path, body string) string {
 	p.t.Helper()
+	return p.asksWith(testenv.HTTP, method, path, body)
+}
+
+func (p *permitd) asksWith(c *http.Client, method, path, body string) string {
+	p.t.Helper()
 	r, err := http.NewRequestWithContext(p.t.Context(), method, p.url+"/v1/"+path, strings.NewReader(body))
 	if err != nil {
 		p.t.Fatal(err)
 	}
 	r.Header.Set("Authorization", "Bearer "+p.token)
-	answer, err := testenv.HTTP.Do(r)
+	answer, err := c.Do(r)
 	if err != nil {
 		if p.t.Context().Err() == nil {
 			p.t.Error(err)
@@ -160,7 +165,7 @@ func (p *permitd) breaksAll(name string) {
 // waits has requests wait in line until the test ends.
 func (p *permitd) waits(path string, bodies ...string) {
 	for _, body := range bodies {
-		go p.asks("POST", path, body)
+		go p.asksWith(http.DefaultClient, "POST", path, body) // which has no deadline
 	}
 }
 
