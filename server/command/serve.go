@@ -165,7 +165,7 @@ func (s *serving) serve(ctx context.Context, stdout, stderr io.Writer) (err erro
 	log, leaseLog, flushLog := s.openLogs(stderr)
 	defer flushLog()
 	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(75) // 10,000 idle holders then take 145 MB instead of 165
+		debug.SetGCPercent(60) // for less memory than with the usual 100: see the row idle of make bench
 	}
 	memory := memlimit.New()
 	cfg := server.Config{
