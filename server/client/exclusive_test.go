@@ -29,7 +29,8 @@ func TestALiveHolderKeepsItsExclusiveKey(t *testing.T) {
 				request := client.Request{Limit: 2, TTL: time.Minute, Key: "k", ExclusiveKey: true, Wait: time.Minute}
 				first, err := w.client("anna", "a,b,c", nil).Acquire(w.t.Context(), "db", request)
 				w.must(first, err)
-				time.AfterFunc(time.Second, func() { fault(w) })
+				// Between ben's first two attempts. One that is under way could still reach the leader, and rightly start anna's 3 s.
+				time.AfterFunc(time.Second/4, func() { fault(w) })
 				_, err = w.client("ben", "a", nil).Acquire(w.t.Context(), "db", request)
 				if p, ok := errors.AsType[*client.Problem](err); !ok || p.Kind != "key_in_use" {
 					w.t.Error("the second call ended with", err)
