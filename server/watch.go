@@ -324,7 +324,11 @@ func semaphoreItem(v semaphore, now time.Time) *item {
 		steady.Status.Observed = &observation{Requests: o.Requests}
 	}
 	steady.Status.deprecatedStatus = deprecatedStatus{}
-	return &item{key: v.Name, value: v, steady: steady, ends: now.Add(time.Duration(v.Status.NextEndMS) * time.Millisecond)}
+	i := &item{key: v.Name, value: v, steady: steady}
+	if v.Status.NextEndMS > 0 {
+		i.ends = now.Add(time.Duration(v.Status.NextEndMS) * time.Millisecond)
+	}
+	return i
 }
 
 func leaseItem(l leaseInfo, now time.Time) *item {

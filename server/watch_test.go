@@ -39,11 +39,30 @@ func TestWatchingTellsWhatThereIsAndThenWhatChanges(t *testing.T) {
 		t.Errorf("%v", m)
 	}
 	s.answers(204, "DELETE", "/v1/semaphores/idle", "")
-	if m := w.expect("state"); fmt.Sprint(m["gone"]) != "[idle]" {
+	if m := w.awaitState("one is gone", func(m message) bool { return m["gone"] != nil }); fmt.Sprint(m["gone"]) != "[idle]" {
 		t.Errorf("%v", m)
 	}
 	w.send(`{"type":"unwatch","ref":"u","topic":"semaphores"}`)
 	w.expect("unwatched")
+}
+
+// The readings of a large topic are seconds apart.
+func TestTimeAloneChangesNoWatchedSemaphore(t *testing.T) {
+	now := time.Now()
+	read := func(after time.Duration, nextEndMS int64) *item {
+		var v semaphore
+		v.Status.NextEndMS = nextEndMS
+		return semaphoreItem(v, now.Add(after))
+	}
+	if read(5*time.Second, 0).differs(read(0, 0)) {
+		t.Error("an idle semaphore has changed")
+	}
+	if read(5*time.Second, 25_000).differs(read(0, 30_000)) {
+		t.Error("a semaphore has changed whose lease only got older")
+	}
+	if !read(5*time.Second, 30_000).differs(read(0, 30_000)) {
+		t.Error("a renewal is no change")
+	}
 }
 
 func TestWatchingASemaphoreTellsWhoHoldsAndWhoWaits(t *testing.T) {
