@@ -123,7 +123,8 @@ func TestTheManualsHoldScriptSendsNoBodyAndStopsItsWorkWithoutAPermit(t *testing
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			work := "sh -c '" + c.trap + "; echo working; for i in $(seq 200); do sleep 0.2; done; echo finished'; :"
-			edit := strings.NewReplacer("http://127.0.0.1:7707", server.URL, `echo "exporting"`, work)
+			const watching = "watcher=$!" // after which a busy machine holds the script up
+			edit := strings.NewReplacer("http://127.0.0.1:7707", server.URL, `echo "exporting"`, work, watching, watching+"; sleep 1")
 			cmd := exec.CommandContext(ctx, "bash", "-c", edit.Replace(script))
 			cmd.Dir = dir
 			pipe, err := cmd.StdoutPipe()
