@@ -70,3 +70,39 @@ func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 		ask(b, one("next", time.Hour), false).granted(t)
 	})
 }
+
+// The third leader has never seen the forgotten lease: it starts after the first loss.
+func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
+	for _, between := range []time.Duration{10 * time.Second, 10 * time.Minute} {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			w := newWorld(t, 1)
+			start := func(name string) *replica {
+				r := w.open(name)
+				t.Cleanup(r.Close)
+				time.Sleep(5 * time.Second)
+				return r
+			}
+			loseAllAnd := func(leader *replica) {
+				time.Sleep(time.Second) // for the others to poll the nodes
+				w.kill(leader)
+				for _, node := range w.nodes {
+					node.Restart(quorum.Snapshot{})
+				}
+				time.Sleep(10 * time.Second)
+			}
+			first, second := start("first"), start("second")
+			long := one("long", 0)
+			long.TTL = time.Hour
+			ask(first.Engine, long, false).granted(t)
+			loseAllAnd(first)
+
+			third := start("third")
+			time.Sleep(between)
+			ask(third.Engine, one("new", time.Hour), false) // a change, with which the leader brings all its records up to date
+			loseAllAnd(second)
+			if leader, _ := third.Leader(); !leader.Self || third.Resting() < 59*time.Minute {
+				t.Errorf("with %v between the losses, the pause is %v, and the leader is %+v", between, third.Resting(), leader)
+			}
+		})
+	}
+}

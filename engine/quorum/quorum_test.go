@@ -364,6 +364,28 @@ func TestTheNextLeaderRestsToo(t *testing.T) {
 	})
 }
 
+func TestAPauseOutlivesASecondLossOfAllData(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		leader := c.start("first")
+		write(t, leader.leads(t), quorum.Entry{quorum.KeyLongest, "30000"})
+		for _, name := range []string{"second", "third"} {
+			next := c.start(name)
+			time.Sleep(time.Second)
+			leader.Close()
+			for _, node := range c.nodes {
+				node.Restart(quorum.Snapshot{})
+			}
+			term := next.leads(t)
+			if left := term.RestsUntil() - term.Clock(); left < 29*time.Second {
+				t.Errorf("the %s leader pauses for %v, want 30s", name, max(0, left))
+			}
+			leader = next
+		}
+		leader.Close()
+	})
+}
+
 func TestConfigurationsThatCannotWork(t *testing.T) {
 	a, b := quorum.NewMemory("a"), quorum.NewMemory("b")
 	for want, nodes := range map[string][]quorum.Node{"an odd number": {a, b}, "0 nodes": nil, "listed twice": {a, b, a}} {

@@ -249,7 +249,11 @@ func (r *Replica) rule(p Promise, base Last, at time.Duration, cold bool) {
 		} else if forgotten {
 			r.cfg.Log.Warn("recent grants may be lost, and with --recovery-pause-max budgets keep their balances: what those grants cost can be spent again")
 		}
-		t.rests = r.rests(t.Clock(), forgotten)
+		longest := max(r.longest, duration(r.history.state[KeyLongest]))
+		if forgotten { // rule: other replicas learn how long forgotten leases last, in case the nodes forget again
+			first = append(first, Entry{KeyLongest, milliseconds(longest)})
+		}
+		t.rests = r.rests(t.Clock(), forgotten, longest)
 		r.secret = cmp.Or(r.history.state[KeySecret], r.secret, rand.Text())
 		first = append(first, Entry{KeyRests, milliseconds(t.rests)}, Entry{KeySecret, r.secret})
 	}
@@ -285,10 +289,10 @@ func (t *Reign) lead() {
 }
 
 // rests returns until when nothing may be granted: if leases may have been forgotten, until the longest TTL that is known has passed.
-func (r *Replica) rests(clock time.Duration, forgotten bool) time.Duration {
+func (r *Replica) rests(clock time.Duration, forgotten bool, longest time.Duration) time.Duration {
 	until := duration(r.history.state[KeyRests])
 	if forgotten { // rule: no grants for a while after a cold start
-		pause := max(r.longest, duration(r.history.state[KeyLongest]))
+		pause := longest
 		if most := r.cfg.RecoveryPauseMax; most != nil {
 			pause = min(pause, *most)
 		}
