@@ -128,7 +128,7 @@ func TestTheExampleOfEveryRequestBodyIsAccepted(t *testing.T) {
 			t.Fatal(err)
 		}
 		r.Header = header
-		answer, err := (&http.Client{Timeout: testenv.Patience}).Do(r)
+		answer, err := testenv.HTTP.Do(r)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -61,7 +61,7 @@ func await(t *testing.T, url string) string {
 
 // get fails unless the status is 200.
 func get(url string) (string, error) {
-	answer, err := (&http.Client{Timeout: testenv.Patience}).Get(url)
+	answer, err := testenv.HTTP.Get(url)
 	if err != nil {
 		return "", err
 	}

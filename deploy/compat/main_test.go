@@ -28,7 +28,6 @@ const (
 )
 
 var (
-	web      = &http.Client{Timeout: patience}
 	releases = released.All
 	current  string // the program of this tree, for which the test binary stands in
 )
@@ -122,7 +121,7 @@ func start(t *testing.T, program string, args ...string) *server {
 		if strings.Contains("\n"+s.log(), "\npermitd: ") {
 			t.Fatal("the server refused to start")
 		}
-		response, err := web.Get(s.url + "/readyz")
+		response, err := testenv.HTTP.Get(s.url + "/readyz")
 		if err != nil {
 			return err, false
 		}
@@ -137,7 +136,7 @@ func (s *server) log() string { return string(must(os.ReadFile(s.logFile))) }
 func (s *server) request(line, body string) (status int, answer string) {
 	s.t.Helper()
 	method, path, _ := strings.Cut(line, " ")
-	response, err := web.Do(must(http.NewRequest(method, s.url+path, strings.NewReader(body))))
+	response, err := testenv.HTTP.Do(must(http.NewRequest(method, s.url+path, strings.NewReader(body))))
 	check(s.t, err)
 	defer func() { _ = response.Body.Close() }()
 	return response.StatusCode, string(must(io.ReadAll(response.Body)))

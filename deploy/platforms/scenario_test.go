@@ -202,7 +202,7 @@ func serve(t *testing.T, flags ...string) *server {
 
 // get returns the status 0 if the server does not answer.
 func (s *server) get(path string) (status int, contentType string) {
-	response, err := (&http.Client{Timeout: testenv.Patience}).Get(s.url + path)
+	response, err := testenv.HTTP.Get(s.url + path)
 	if err != nil {
 		return 0, ""
 	}

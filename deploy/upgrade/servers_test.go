@@ -168,7 +168,7 @@ func (s *server) lockedOut(previous string, store ...string) {
 
 // get fails unless the status is 200.
 func (s *server) get(path string) error {
-	response, err := (&http.Client{Timeout: testenv.Patience}).Get(s.url + path)
+	response, err := testenv.HTTP.Get(s.url + path)
 	if err != nil {
 		return err
 	}

@@ -31,15 +31,17 @@ type threadLimit struct {
 func (l *threadLimit) enter() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.entered++; l.entered == 1 {
+	if l.entered == 0 {
 		l.usual = runtime.GOMAXPROCS(1)
 	}
+	l.entered++
 }
 
 func (l *threadLimit) leave() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.entered--; l.entered == 0 {
+	l.entered--
+	if l.entered == 0 {
 		runtime.GOMAXPROCS(l.usual)
 	}
 }
