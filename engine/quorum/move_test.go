@@ -241,6 +241,30 @@ func TestARestoreKilledAtAnyStepCanBeRepeated(t *testing.T) {
 	}
 }
 
+func TestThePauseOfARestoreOutlivesALossOfAllData(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		nodes := newCluster(t, 3)
+		nodes.mustServe(heldLease...)
+		restored, err := nodes.restore(nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		leader := nodes.start("leader")
+		leader.leads(t)
+		next := nodes.start("next")
+		defer next.Close()
+		time.Sleep(time.Second)
+		leader.Close()
+		for _, node := range nodes.nodes {
+			node.Restart(quorum.Snapshot{})
+		}
+		reign := next.leads(t)
+		if left := reign.RestsUntil() - reign.Clock(); left < restored.Wait-time.Minute {
+			t.Errorf("the next leader pauses for %v, want %v", max(0, left), restored.Wait)
+		}
+	})
+}
+
 func TestARestoreIsRefusedWhileAServerRuns(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 3)

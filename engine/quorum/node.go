@@ -13,7 +13,7 @@ type Entry struct{ Key, Value string }
 // Keys of the state that every replica reads with a node's record.
 const (
 	KeyLeader  = "leader"  // what the leader says of itself: the term in which its reign began, its ID, the cluster's secret, Config.Announce
-	KeyLongest = "longest" // the longest TTL in use, in milliseconds; the leader's state machine writes it, and does not lower it while it rests
+	KeyLongest = "longest" // the longest TTL in use, in milliseconds; the leader's state machine writes it. During a rest it also covers forgotten leases
 	KeySecret  = "secret"  // see Replica.Secret; not read with the record
 	KeyRests   = "rests"   // no grants before, in milliseconds on the leader's clock; not read with the record
 )

@@ -152,6 +152,7 @@ func (i Image) pause(d time.Duration) {
 	i.State[KeyIncomplete] = "1"
 	if d > 0 {
 		i.State[KeyRests] = milliseconds(max(duration(i.State[KeyRests]), i.Record.Last.Clock+d))
+		i.State[KeyLongest] = milliseconds(max(duration(i.State[KeyLongest]), d))
 	}
 }
 

@@ -243,17 +243,11 @@ func (r *Replica) rule(p Promise, base Last, at time.Duration, cold bool) {
 	t.promise, t.first = p, r.history.newest().Number+1
 	var first []Entry
 	if fresh {
-		forgotten := cold && (base != Last{} || r.newest != Last{})
-		if forgotten && r.cfg.RecoveryPauseMax == nil {
-			first = append(first, Entry{KeyIncomplete, "1"})
-		} else if forgotten {
-			r.cfg.Log.Warn("recent grants may be lost, and with --recovery-pause-max budgets keep their balances: what those grants cost can be spent again")
+		var pause time.Duration
+		if cold && (base != Last{} || r.newest != Last{}) { // rule: no grants for a while after a cold start
+			pause, first = r.allowForLoss()
 		}
-		longest := max(r.longest, duration(r.history.state[KeyLongest]))
-		if forgotten { // rule: other replicas learn how long forgotten leases last, in case the nodes forget again
-			first = append(first, Entry{KeyLongest, milliseconds(longest)})
-		}
-		t.rests = r.rests(t.Clock(), forgotten, longest)
+		t.rests = r.rests(t.Clock(), pause)
 		r.secret = cmp.Or(r.history.state[KeySecret], r.secret, rand.Text())
 		first = append(first, Entry{KeyRests, milliseconds(t.rests)}, Entry{KeySecret, r.secret})
 	}
@@ -288,16 +282,21 @@ func (t *Reign) lead() {
 	})
 }
 
-// rests returns until when nothing may be granted: if leases may have been forgotten, until the longest TTL that is known has passed.
-func (r *Replica) rests(clock time.Duration, forgotten bool, longest time.Duration) time.Duration {
-	until := duration(r.history.state[KeyRests])
-	if forgotten { // rule: no grants for a while after a cold start
-		pause := longest
-		if most := r.cfg.RecoveryPauseMax; most != nil {
-			pause = min(pause, *most)
-		}
-		until = max(until, clock+pause)
+// allowForLoss returns the pause after leases may have been forgotten, which is the longest TTL that is known, and the entries that
+// record the loss. That TTL is among them, so that other replicas pause as well if the nodes forget again.
+func (r *Replica) allowForLoss() (pause time.Duration, entries []Entry) {
+	longest := max(r.longest, duration(r.history.state[KeyLongest]))
+	entries = []Entry{{KeyLongest, milliseconds(longest)}}
+	if most := r.cfg.RecoveryPauseMax; most != nil {
+		r.cfg.Log.Warn("recent grants may be lost, and with --recovery-pause-max budgets keep their balances: what those grants cost can be spent again")
+		return min(longest, *most), entries
 	}
+	return longest, append(entries, Entry{KeyIncomplete, "1"})
+}
+
+// rests returns until when nothing may be granted: for pause from clock on, or longer if the state says so. 0: grants may begin now.
+func (r *Replica) rests(clock, pause time.Duration) time.Duration {
+	until := max(duration(r.history.state[KeyRests]), clock+pause)
 	if until <= clock {
 		return 0
 	}
