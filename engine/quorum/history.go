@@ -50,13 +50,14 @@ func (h *history) add(last Last, entries []Entry) {
 	}
 }
 
-// after returns the batches that a node lacks whose last one is this. ok is false if last is not among those kept.
+// after returns the batches that a node lacks whose last one is this. ok is false if last is not among those kept. The clock must match
+// too: nodes that have lost everything may promise a term twice, and another leader's batch can then have the same term and number.
 func (h *history) after(last Last) (missing []batch, ok bool) {
-	if last.Compare(h.before) == 0 {
+	if last == h.before {
 		return h.batches, true
 	}
 	i := last.Number - h.before.Number
-	if i < 1 || i > int64(len(h.batches)) || h.batches[i-1].last.Compare(last) != 0 {
+	if i < 1 || i > int64(len(h.batches)) || h.batches[i-1].last != last {
 		return nil, false
 	}
 	return h.batches[i:], true

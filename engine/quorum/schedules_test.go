@@ -591,3 +591,32 @@ func TestAKeyThatIsDeletedAndMadeAgainInOneWrite(t *testing.T) {
 		}
 	})
 }
+
+// Nodes that have lost everything may promise a term twice. Batches of the two leaders then have the same terms and numbers.
+func TestAFormerLeaderDoesNotTakeAnothersBatchesForItsOwn(t *testing.T) {
+	play(t, func(s *stage) {
+		old := s.enter("old")
+		old.elect()
+		time.Sleep(100 * time.Millisecond)
+		old.write(quorum.Entry{"x", "old"})
+		old.write(quorum.Entry{"y", "old"})
+		old.cut(all...)
+		for _, n := range all {
+			s.nodes[n].Forget()
+		}
+		s.term--
+		fresh := s.enter("fresh")
+		fresh.elect()
+		if !*fresh.write(quorum.Entry{"x", "new"}) {
+			s.Fatal("not committed")
+		}
+		fresh.dies()
+		time.Sleep(5 * time.Second)
+		old.mend(all...)
+		old.elect()
+		if !old.leads() || old.last.State()["x"] != "new" {
+			s.Errorf("old leads: %v, with the state %v", old.leads(), old.last.State())
+		}
+		s.expect("new", all...)
+	})
+}
