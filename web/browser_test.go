@@ -253,7 +253,8 @@ func (v *view) does(actions ...chromedp.Action[chromedp.Void]) {
 	ctx, cancel := context.WithTimeout(v.ctx, patience)
 	defer cancel()
 	if err := chromedp.Do(ctx, actions...); err != nil {
-		v.t.Fatalf("%v\nThe page says:\n%s", err, v.says("document.body.innerText"))
+		const files = `performance.getEntries().filter(e => e.responseEnd).map(e => e.name + " after " + Math.round(e.responseEnd) + " ms").join("\n")`
+		v.t.Fatalf("%v\nThe page has loaded:\n%s\nIt says:\n%s", err, v.says(files), v.says("document.body.innerText"))
 	}
 }
 
