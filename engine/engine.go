@@ -142,6 +142,7 @@ func (e *Engine) lead(reign *quorum.Reign) {
 	e.mu.Lock()
 	e.leading = nil
 	e.mu.Unlock()
+	close(l.retired)
 }
 
 // localLink takes commands to the leader in this process.

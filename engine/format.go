@@ -51,7 +51,7 @@ func (e *Engine) FinishUpgrade(ctx context.Context) error {
 	if e.Format() != quorum.NewestFormat() {
 		return ErrNotLeader
 	}
-	<-l.ctx.Done()
+	<-l.retired
 	return e.Ready(ctx)
 }
 

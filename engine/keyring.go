@@ -89,7 +89,7 @@ func (e *Engine) RotateSecret(ctx context.Context) error {
 		replaced = l.reign.ReplaceSecret(e.keyring().rotated(l.state, now))
 	}})
 	select {
-	case <-l.ctx.Done(): // the loop has returned
+	case <-l.retired:
 	case <-ctx.Done():
 		return ctx.Err()
 	}

@@ -46,3 +46,25 @@ func TestAReplacedSecretVerifiesNoLaterLeaseAndGoesWithItsOwn(t *testing.T) {
 		t.Errorf("%d replaced secrets are kept; want the last one, and one for each lease", replaced)
 	}
 }
+
+// A leader that has ended waits for its policies before it makes way for the next.
+func TestRotateSecretReturnsOnlyWhenTheNextLeaderServes(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		slow := func(request Acquire, _ []Semaphore) (Acquire, error) {
+			time.Sleep(3 * time.Second)
+			return request, nil
+		}
+		e := open(t, Config{Nodes: memories(1), Weigh: slow})
+		if _, _, err := e.Put(t.Context(), "db", Definition{Limit: 1, Policy: Binding{Name: "slow"}}, Condition{}, ""); err != nil {
+			t.Fatal(err)
+		}
+		request := ask(e, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Minute}, false)
+		time.Sleep(time.Millisecond)
+		for i := range 2 {
+			if err := e.RotateSecret(t.Context()); err != nil {
+				t.Errorf("rotation %d: %v", i+1, err)
+			}
+		}
+		request.granted(t)
+	})
+}
