@@ -31,8 +31,8 @@ test: tools ## install what the tests need, and run them all; TESTFLAGS go to go
 test-short: ## the quick tests that need only Go, which is go test -short; the last line names the rest
 	@.ci/test.sh -short $(TESTFLAGS)
 
-race: tools ## make test under the race detector, in random order; two packages at a time, since each needs far more CPU
-	@TEST_SUDO=true .ci/test.sh -race -shuffle=on -p 2 $(TESTFLAGS)
+race: tools ## make test under the race detector, in random order; fewer at a time, since each needs far more CPU
+	@TEST_SUDO=true .ci/test.sh -race -shuffle=on -p 2 -parallel 4 $(TESTFLAGS)
 
 ci: ## what CI runs (needs root and micromamba)
 	@.ci/run

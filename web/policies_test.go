@@ -16,6 +16,7 @@ func TestAnOperatorTriesAndBindsABuiltinPolicy(t *testing.T) {
 	v.clicks("Ask the policy")
 	v.sees("2 permits")
 	v.clicksOn(`[aria-label="Enforce builtin:weights"]`)
+	v.types("timeout", "500ms") // the machine may be busy
 	v.clicks("Enforce the policy")
 	v.sees("enforced")
 	v.pictures("builtin-policies")

@@ -87,7 +87,7 @@ func TestAClickOnALeaseShowsItsDetails(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.asks("PUT", "policies/starter", string(module))
-	s.asks("PUT", "semaphores/llm", `{"limit":8,"share_by":"tenant","budgets":{"tokens":{"rate":"9000/1h"}},"policy":{"name":"starter"}}`)
+	s.asks("PUT", "semaphores/llm", `{"limit":8,"share_by":"tenant","budgets":{"tokens":{"rate":"9000/1h"}},"policy":{"name":"starter","timeout":"500ms"}}`)
 	s.asks("POST", "semaphores/llm/acquire", "ttl=10m&holder=chat-1&attr.tenant=acme&cost.tokens=1200")
 	v := opens(t, s.url+"/#/semaphores/llm")
 	v.clicks("chat-1")
