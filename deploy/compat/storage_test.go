@@ -305,7 +305,9 @@ func TestFormat1IsMigratedOnlyWhenItsServersAreStoppedAndStaysUntouched(t *testi
 		verify(s, r, a)
 		after := data.dump(t)
 		for name, content := range before {
-			if ours := strings.HasPrefix(name, "permitd.") || strings.HasSuffix(name, ":state"); !ours && !reflect.DeepEqual(content, after[name]) {
+			// Release 0.1 has none of these. A server that reads slowly writes the key reload as its heartbeat, also if it then refuses.
+			ours := strings.HasPrefix(name, "permitd.") || strings.HasSuffix(name, ":state") || strings.HasSuffix(name, ":reload")
+			if !ours && !reflect.DeepEqual(content, after[name]) {
 				t.Errorf("%s was changed", name)
 			}
 		}

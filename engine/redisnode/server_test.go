@@ -50,10 +50,11 @@ func TestAddresses(t *testing.T) {
 }
 
 func TestAServerThatMayLoseLeasesIsRefused(t *testing.T) {
+	_, bus, _ := net.SplitHostPort(testenv.Address(t)) // Redis would add 10000 to its port, and that one is not reserved
 	for says, args := range map[string][]string{
 		"allkeys-lru":  {"--maxmemory-policy", "allkeys-lru"},
 		"replica of":   {"--replicaof", "127.0.0.1 1"},
-		"cluster mode": {"--cluster-enabled", "yes"},
+		"cluster mode": {"--cluster-enabled", "yes", "--cluster-port", bus},
 		"password":     {"--requirepass", "secret"},
 	} {
 		server := redistest.Start(t, args...)
