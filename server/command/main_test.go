@@ -74,10 +74,10 @@ func urlIn(t *testing.T, out io.Reader) string {
 	return ""
 }
 
-// startServer runs a server in a process of its own, and returns its URL.
+// startServer runs a server in a process of its own, on a free port unless args name another, and returns its URL.
 func startServer(t *testing.T, args ...string) (server *exec.Cmd, url string) {
 	t.Helper()
-	server = process(t, append([]string{"serve"}, args...)...)
+	server = process(t, append([]string{"serve", "--listen", "127.0.0.1:0"}, args...)...)
 	out, err := server.StdoutPipe()
 	if err == nil {
 		err = server.Start()
