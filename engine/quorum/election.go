@@ -362,6 +362,7 @@ func (r *Replica) takeOver(ctx context.Context, voters []*link, p Promise, cold 
 	_, known := r.history.after(base)
 	if cold {
 		known = own.Compare(base) >= 0
+		r.longest = max(r.longest, best.record.Longest) // own may only look newer, if the nodes once lost everything and promised its term again
 	}
 	if r.reign != nil && (cold || !known) {
 		r.reign.end("its state was not the newest, or the nodes have lost theirs")

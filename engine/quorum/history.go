@@ -53,11 +53,15 @@ func (h *history) add(last Last, entries []Entry) {
 // after returns the batches that a node lacks whose last one is this. ok is false if last is not among those kept. The clock must match
 // too: nodes that have lost everything may promise a term twice, and another leader's batch can then have the same term and number.
 func (h *history) after(last Last) (missing []batch, ok bool) {
-	if last == h.before {
-		return h.batches, true
-	}
 	i := last.Number - h.before.Number
-	if i < 1 || i > int64(len(h.batches)) || h.batches[i-1].last != last {
+	if i < 0 || i > int64(len(h.batches)) {
+		return nil, false
+	}
+	own := h.before
+	if i > 0 {
+		own = h.batches[i-1].last
+	}
+	if own != last { // rule: a batch with the number of one of ours may be another leader's
 		return nil, false
 	}
 	return h.batches[i:], true

@@ -620,3 +620,38 @@ func TestAFormerLeaderDoesNotTakeAnothersBatchesForItsOwn(t *testing.T) {
 		s.expect("new", all...)
 	})
 }
+
+// After a term was promised twice, the former leader's batches look newer than those of its successor, so a cold start takes the wrong state.
+func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
+	play(t, func(s *stage) {
+		old := s.enter("old")
+		old.elect()
+		for range 10 {
+			old.write(quorum.Entry{quorum.KeyLongest, "30000"})
+		}
+		time.Sleep(time.Second) // it polls the nodes, and sees its own batches there
+		old.cut(all...)
+		for _, n := range all {
+			s.nodes[n].Forget()
+		}
+		s.term--
+		fresh := s.enter("fresh")
+		fresh.elect()
+		if !*fresh.write(quorum.Entry{quorum.KeyLongest, "3600000"}) {
+			s.Fatal("not committed")
+		}
+		fresh.dies()
+		for _, n := range all {
+			s.nodes[n].Restart(s.nodes[n].Snapshot())
+		}
+		time.Sleep(5 * time.Second)
+		old.mend(all...)
+		old.elect()
+		if !old.leads() {
+			s.Fatal("old does not lead")
+		}
+		if left := old.last.RestsUntil() - old.last.Clock(); left < 59*time.Minute {
+			s.Errorf("the pause is %v, want 1h", left)
+		}
+	})
+}
