@@ -51,8 +51,12 @@ func (e *Engine) FinishUpgrade(ctx context.Context) error {
 	if e.Format() != quorum.NewestFormat() {
 		return ErrNotLeader
 	}
-	<-l.retired
-	return e.Ready(ctx)
+	select {
+	case <-l.retired:
+		return e.Ready(ctx)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 func (l *leader) outdatedPeers() (n int) {

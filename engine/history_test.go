@@ -124,13 +124,10 @@ func TestHistoryWaitsInMemoryUntilTheNodesHaveRoom(t *testing.T) {
 }
 
 func TestANewSecretAndAnUpgradeKeepTheLastLeasesInTheHistory(t *testing.T) {
-	for name, change := range map[string]func(*Engine, context.Context) error{"rotate": (*Engine).RotateSecret, "upgrade": (*Engine).FinishUpgrade} {
+	for name, change := range changesOfLeader {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			wire, nodes := wired()
-			conn, _ := nodes[0].Connect(t.Context())
-			if _, err := conn.Promise(t.Context(), quorum.Promise{Term: 1}, quorum.Cluster{Name: "a single node; format 4"}); err != nil {
-				t.Fatal(err)
-			}
+			useFormat4(t, nodes[0])
 			e := open(t, Config{Nodes: nodes, Now: since()})
 			wire.Set(slowBy(5 * time.Millisecond))
 			time.Sleep(peersConnectWithin)

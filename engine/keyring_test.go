@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
@@ -48,23 +49,41 @@ func TestAReplacedSecretVerifiesNoLaterLeaseAndGoesWithItsOwn(t *testing.T) {
 }
 
 // A leader that has ended waits for its policies before it makes way for the next.
-func TestRotateSecretReturnsOnlyWhenTheNextLeaderServes(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
-		slow := func(request Acquire, _ []Semaphore) (Acquire, error) {
-			time.Sleep(3 * time.Second)
-			return request, nil
-		}
-		e := open(t, Config{Nodes: memories(1), Weigh: slow})
-		if _, _, err := e.Put(t.Context(), "db", Definition{Limit: 1, Policy: Binding{Name: "slow"}}, Condition{}, ""); err != nil {
-			t.Fatal(err)
-		}
-		request := ask(e, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Minute}, false)
-		time.Sleep(time.Millisecond)
-		for i := range 2 {
-			if err := e.RotateSecret(t.Context()); err != nil {
-				t.Errorf("rotation %d: %v", i+1, err)
+func TestANewSecretAndAnUpgradeReturnOnlyWhenTheNextLeaderServes(t *testing.T) {
+	slow := func(request Acquire, _ []Semaphore) (Acquire, error) {
+		time.Sleep(3 * time.Second)
+		return request, nil
+	}
+	for name, change := range changesOfLeader {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			nodes := memories(1)
+			useFormat4(t, nodes[0])
+			e := open(t, Config{Nodes: nodes, Weigh: slow})
+			if _, _, err := e.Put(t.Context(), "db", Definition{Limit: 1, Policy: Binding{Name: "slow"}}, Condition{}, ""); err != nil {
+				t.Fatal(err)
 			}
-		}
-		request.granted(t)
-	})
+			time.Sleep(peersConnectWithin)
+			request := ask(e, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Minute}, false)
+			time.Sleep(time.Millisecond)
+			if err := change(e, t.Context()); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+			if err := e.RotateSecret(t.Context()); err != nil {
+				t.Errorf("the command after %s: %v", name, err)
+			}
+			request.granted(t)
+		})
+	}
+}
+
+// changesOfLeader are the commands that end the leader's reign and begin the next.
+var changesOfLeader = map[string]func(*Engine, context.Context) error{"rotate": (*Engine).RotateSecret, "upgrade": (*Engine).FinishUpgrade}
+
+// useFormat4 leaves a single node as release 0.4 would, so that there is an upgrade to finish.
+func useFormat4(t *testing.T, node Node) {
+	t.Helper()
+	conn, _ := node.Connect(t.Context())
+	if _, err := conn.Promise(t.Context(), quorum.Promise{Term: 1}, quorum.Cluster{Name: "a single node; format 4"}); err != nil {
+		t.Fatal(err)
+	}
 }
