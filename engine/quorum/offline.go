@@ -151,8 +151,15 @@ func soundImages(images []Image, check func(key, value string) error) []Image {
 func (i Image) pause(d time.Duration) {
 	i.State[KeyIncomplete] = "1"
 	if d > 0 {
-		i.State[KeyRests] = milliseconds(max(duration(i.State[KeyRests]), i.Record.Last.Clock+d))
-		i.State[KeyLongest] = milliseconds(max(duration(i.State[KeyLongest]), d))
+		i.raise(KeyRests, i.Record.Last.Clock+d)
+		i.raise(KeyLongest, d) // so that the pause starts over if the nodes lose their data during it
+	}
+}
+
+// raise sets the duration under key to d, unless it is longer already.
+func (i Image) raise(key string, d time.Duration) {
+	if d > duration(i.State[key]) {
+		i.State[key] = milliseconds(d)
 	}
 }
 

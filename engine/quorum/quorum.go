@@ -26,7 +26,8 @@ type Config struct {
 	Hasty    bool                 // for tests that are not about it: a cold start does not wait a second for a living leader
 
 	// RecoveryPauseMax bounds the pause after a cold start, which then sets no KeyIncomplete either: a lost lease that lasts longer can
-	// exceed its limit, and lost spending its budget. It does not shorten the pause of a restore. nil: no bound.
+	// exceed its limit, and lost spending its budget. It does not shorten the pause of a restore, unless the nodes lose their data during
+	// that pause. nil: no bound.
 	RecoveryPauseMax *time.Duration
 	// AnnounceFunc, if set, replaces Announce as a reign begins, when the nodes are connected. It must not block or call the Replica.
 	AnnounceFunc func() string

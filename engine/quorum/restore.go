@@ -94,9 +94,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 	for _, m := range members {
 		cfg.Longest = max(cfg.Longest, m.record.Longest)
 	}
-	if cfg.Longest > duration(image.State[KeyLongest]) { // of a lease that was granted after the backup
-		image.State[KeyLongest] = milliseconds(cfg.Longest)
-	}
+	image.raise(KeyLongest, cfg.Longest) // of a lease that was granted after the backup
 	done.Wait = cfg.Wait(image.State)
 	delete(image.State, KeyRests)
 	image.pause(done.Wait)
