@@ -28,10 +28,10 @@ build: ## build ./permitd
 test: tools ## install what the tests need, and run them all; TESTFLAGS go to go test
 	@TEST_SUDO=true .ci/test.sh $(TESTFLAGS)
 
-test-short: ## the quick tests that need only Go, which is go test -short; the last line names the rest
+test-short: ## the quick tests that need only Go, which is go test -short; the last line says what it left out
 	@.ci/test.sh -short $(TESTFLAGS)
 
-race: tools ## make test under the race detector, in random order; fewer at a time, since each needs far more CPU
+race: tools ## make test under the race detector, in random order; it runs fewer tests at once, since each needs far more CPU
 	@TEST_SUDO=true .ci/test.sh -race -shuffle=on -p 2 -parallel 4 $(TESTFLAGS)
 
 ci: ## what CI runs (needs root and micromamba)

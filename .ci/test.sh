@@ -39,6 +39,7 @@ need_root=$(awk -F '\t' '/^root/ { printf "%s^%s$", bar, $3; bar = "|" }' "$TEST
 if [ -n "$need_root" ] && [ "${TEST_SUDO:-}" = true ] && [ "$(id -u)" != 0 ] && command -v sudo >/dev/null; then
 	others=$(grep -v '^root' "$TESTENV_REPORT")
 	printf '%s' "$others" >"$TESTENV_REPORT"
+	echo "These tests need root, so they run through sudo: $need_root"
 	$go test -vet=off -count=1 -exec 'sudo env CI=true' -run "$need_root" ./server/command || status=1
 fi
 

@@ -84,8 +84,8 @@ if ! grep -qs "^$versions .*$purpose" "$venv/installed"; then
 	plan install_packages "into deploy/clients/.venv: the Python packages of .ci/requirements.txt, Node, and the packages of .ci/package.json"
 fi
 
-if [ -n "$steps" ] && [ "$purpose" = test ]; then
-	list="$list  while the tests run: libraries and permitd's Java client into ~/.m2, crates into ~/.cargo, and earlier releases into your cache\n"
-fi
 [ -z "$steps" ] || printf 'make %s will install:\n%b' "$purpose" "$list"
+if [ "$purpose" = test ]; then
+	echo "The tests install libraries and permitd's Java client into ~/.m2, crates into ~/.cargo, and earlier releases into your cache."
+fi
 for step in $steps; do "$step"; done
