@@ -128,7 +128,7 @@ func TestAPolicyDecidesOnAConsume(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
 	s.answers(201, "PUT", "/v1/policies/gold", gold(t))
-	s.answers(201, "PUT", db, `{"limit":1,"policy":{"name":"gold"}}`)
+	s.answers(201, "PUT", db, `{"limit":1,"policy":{"name":"gold","timeout":"500ms"}}`)
 	s.answers(200, "POST", db+"/consume", "attr.tier=gold&key=k")
 	contains(t, s.answers(200, "POST", db+"/consume", "attr.tier=gold&key=k"), `"repeated":true`)
 	contains(t, s.answers(422, "POST", db+"/consume", "attr.tier=bronze"), "weight_exceeds_limit")

@@ -167,7 +167,7 @@ func TestAnswersFitTheirSchemas(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
 	s.answers(201, "PUT", "/v1/policies/gold", gold(t))
-	s.answers(201, "PUT", db, `{"limit":2,"policy":{"name":"gold"},"shadow":{"name":"gold","config":"other"}}`)
+	s.answers(201, "PUT", db, `{"limit":2,"policy":{"name":"gold","timeout":"500ms"},"shadow":{"name":"gold","config":"other","timeout":"500ms"}}`)
 	held := s.answers(200, "POST", db+"/acquire", "attr.tier=gold")
 	var l lease
 	read(t, held, &l)

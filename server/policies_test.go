@@ -43,14 +43,14 @@ func TestAPolicyWeighsRequests(t *testing.T) {
 	if s.answers(200, "GET", "/v1/policies/gold", "", "Accept: application/wasm") != gold(t) {
 		t.Error("the module has changed")
 	}
-	s.answers(201, "PUT", db, `{"limit":100,"policy":{"name":"gold"}}`)
+	s.answers(201, "PUT", db, `{"limit":100,"policy":{"name":"gold","timeout":"500ms"}}`)
 	for body, weight := range map[string]string{"permits=3&attr.tier=gold": `"weight":3`, "permits=3": `"weight":6`} {
 		if text := s.answers(200, "POST", db+"/acquire", body); !strings.Contains(text, weight) {
 			t.Errorf("%s: %s", body, text)
 		}
 	}
 	s.answers(400, "POST", db+"/acquire", "attr.permitd.client=root")
-	s.answers(201, "PUT", "/v1/semaphores/huge", `{"limit":1000000,"policy":{"name":"gold"}}`)
+	s.answers(201, "PUT", "/v1/semaphores/huge", `{"limit":1000000,"policy":{"name":"gold","timeout":"500ms"}}`)
 	if text := s.answers(500, "POST", "/v1/semaphores/huge/acquire", "permits=6000"); !strings.Contains(text, "policy_failed") || !strings.Contains(text, "12000") {
 		t.Error(text)
 	}

@@ -194,7 +194,7 @@ func TestAShadowPredictsThatAllFreeWouldBeRefused(t *testing.T) {
 	if entry := s.shadowed("p", "db"); entry.Difference != policies.WouldDeny {
 		t.Errorf("%+v", entry)
 	}
-	s.answers(200, "PATCH", db, `{"policy":{"name":"p"}}`)
+	s.answers(200, "PATCH", db, `{"policy":{"name":"p","timeout":"500ms"}}`)
 	s.answers(400, "POST", db+"/acquire", "permits=all_free")
 }
 

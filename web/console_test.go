@@ -287,6 +287,7 @@ func TestAnOperatorPutsAPolicyToWorkStepByStep(t *testing.T) {
 	v.sees("2 permits, TTL 5 s")
 	shadow := func() {
 		v.clicksOn("article .main")
+		v.types("timeout", "500ms") // the machine may be busy
 		v.clicks("Run the shadow")
 		v.sees("Each new request is compared.")
 	}

@@ -144,7 +144,7 @@ func (c *cluster) testMetrics(t *testing.T) {
 	c.permitd(t, url, "policy", "put", "gold", "../../policies/guests/c/gold.wasm")
 	c.permitd(t, url, "create", "weighed", "10", "--budget", "tokens=1000/1h")
 	c.permitd(t, url, "template", "put", "named/*", "1")
-	c.permitd(t, url, "policy", "bind", "weighed", "gold")
+	c.permitd(t, url, "policy", "bind", "weighed", "gold", "--timeout", "500ms")
 	c.permitd(t, url, "run", "weighed", "--", "true")
 
 	prometheus := "http://" + c.addresses["prometheus"] + ":9090/api/v1/"

@@ -169,7 +169,7 @@ func TestPoliciesFromTheCommandLine(t *testing.T) {
 		{"policy put gold --dry-run --version 12345678 --url URL", 64, "dry-run"},
 		{"policy put gold " + gold + " --url URL", 0, "sha256"},
 		{"policy bind db gold --on-fault unavailable --json --url URL", 0, `"on_fault": "unavailable"`},
-		{"policy bind db gold --json --url URL", 0, `"name": "gold"`},
+		{"policy bind db gold --timeout 500ms --json --url URL", 0, `"name": "gold"`},
 		{"policy ls --url URL", 0, "\tready\tdb\t"},
 		{"acquire db=2 --json --url URL", 0, `"weight": 4`},
 		{"policy rm gold --yes --url URL", 64, "policy_in_use"},

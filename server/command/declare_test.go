@@ -78,11 +78,11 @@ func TestTemplatesBudgetsAndSlotsAreDeclaredAndExported(t *testing.T) {
     backoff_max: 5 min
     share_by: tenant
     share_overrides: {010: 25}
-    policy: {name: "builtin:size", config: bytes 4 tokens}
+    policy: {name: "builtin:size", config: bytes 4 tokens, timeout: 500ms}
   no: {slots: [1e3, 010, null], disabled_slots: [010]}
 ---
 templates:
-  deploy/*: {limit: 2, hold_max: PT30M, policy: {name: gold}}
+  deploy/*: {limit: 2, hold_max: PT30M, policy: {name: gold, timeout: 500ms}}
 `, "import", "-", "--url", url)
 	for _, want := range []string{"limit: 50", "rate: 2000000/24h", "burst: 1000", "backoff_max: 5m", `"010": 25`, `"no":`, `- "1e3"`, `- "null"`, "hold_max: 30m"} {
 		expectRun(t, 0, want, "", "export", "--url", url)

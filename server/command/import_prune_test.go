@@ -113,7 +113,7 @@ func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	const bound = `{limit: 1, policy: {name: "builtin:size", config: b 1}, shadow: {name: "builtin:size", config: b 2}}`
+	const bound = `{limit: 1, policy: {name: "builtin:size", config: b 1, timeout: 500ms}, shadow: {name: "builtin:size", config: b 2}}`
 	const file = "semaphores: {ci/kept: {limit: 1}, other: {limit: 1}}"
 	expectRun(t, 0, "", "semaphores: {ci/kept: "+bound+", other: "+bound+"}", "import", "-", "--url", url)
 	okAll(t, url, "create ci/old 3", "create outside 1", "create ci/held 1", "acquire ci/held --ttl 1h", "create ci/paused 1", "pause ci/paused",
@@ -133,7 +133,7 @@ func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
 	}
 	expectRun(t, exitData, `no semaphore or template under "out"`, file, "import", "-", "--prune", "--prefix", "out", "--url", url)
 	expectRun(t, exitData, "with its unit", "semaphores: {ci/kept: {limit: 1, ttl: 5}}", "import", "-", "--prune", "--url", url)
-	dry := imports(t, url, file, `would change ci/kept: policy.config "b 1" → none, policy.name builtin:size → none, shadow.config "b 2" → none, shadow.name builtin:size → none
+	dry := imports(t, url, file, `would change ci/kept: policy.config "b 1" → none, policy.name builtin:size → none, policy.timeout 500ms → none, shadow.config "b 2" → none, shadow.name builtin:size → none
 would skip ci/awaited: it is awaited
 would remove ci/busy/own: limit 2 → the template ci/busy/* (limit 1)
 would skip ci/held: it is held

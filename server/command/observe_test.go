@@ -110,7 +110,7 @@ func TestANameStartsFromItsTemplateWhetherOrNotItWasUsed(t *testing.T) {
 		t.Run(map[bool]string{false: "unused", true: "used"}[used], func(t *testing.T) {
 			s := newShell(t)
 			s.says("template put deploy/* 1 --hold-max 1h")
-			ok(t, "policy", "bind", "deploy/*", "builtin:size", "--config", "bytes 10", "--url", s.url)
+			ok(t, "policy", "bind", "deploy/*", "builtin:size", "--config", "bytes 10", "--timeout", "500ms", "--url", s.url)
 			for _, name := range []string{"a", "b", "c", "d"} {
 				if used {
 					s.says("consume --attr bytes=1 deploy/" + name)

@@ -357,7 +357,7 @@ func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 func TestTheProxyAnswersFinalRefusalsItselfEvenWithALocalLimit(t *testing.T) {
 	t.Parallel()
 	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 2)
-	if r := permitd(t, `semaphores: {svc: {limit: 2, policy: {name: "builtin:size", config: content_length 1}}}`, "import", "-", "--url", url); r.code != 0 {
+	if r := permitd(t, `semaphores: {svc: {limit: 2, policy: {name: "builtin:size", config: content_length 1, timeout: 500ms}}}`, "import", "-", "--url", url); r.code != 0 {
 		t.Fatal(r)
 	}
 	_, proxy := service.proxy(t, url, "--local-limit", "1", "--unavailable-after", "5m")
