@@ -1,14 +1,15 @@
 package engine_test
 
 import (
-	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestNothingHereImportsDeployNotEvenATest(t *testing.T) {
 	t.Parallel()
-	out, err := exec.Command("go", "list", "-f", "{{.ImportPath}} imports {{.Imports}} {{.TestImports}} {{.XTestImports}}", "./...").Output()
+	out, err := testenv.Command("go", "list", "-f", "{{.ImportPath}} imports {{.Imports}} {{.TestImports}} {{.XTestImports}}", "./...").Output()
 	if err != nil {
 		t.Fatal(err)
 	}

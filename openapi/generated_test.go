@@ -2,7 +2,6 @@ package openapi_test
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 
@@ -31,7 +30,7 @@ func TestAGeneratedClientDeclaresAcquiresEditsIsRefusedAndReleases(t *testing.T)
 		{"go", "get", "gopkg.in/validator.v2@v2.0.1"},
 		{"go", "run", ".", permitdtest.Start(t).URL},
 	} {
-		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
+		cmd := testenv.Command(args[0], args[1:]...)
 		cmd.Dir, cmd.Env = dir, append(os.Environ(), "JDK_JAVA_OPTIONS=-XX:TieredStopAtLevel=1 -XX:+UseSerialGC") // for short runs
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%v: %v\n%s", cmd, err, out)

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
@@ -173,7 +174,7 @@ func TestWhereMachineCodeIsForbiddenPoliciesRunInterpreted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := exec.Command(self, probeCommand).Output()
+	out, err := testenv.Command(self, probeCommand).Output()
 	if got := strings.TrimSpace(string(out)); err != nil || got != string(Interpreter) {
 		t.Errorf("%q, %v", got, err)
 	}
@@ -196,7 +197,7 @@ func TestAModuleCompilesUnderLowerLimitsAndWithoutTheProgramsFile(t *testing.T) 
 	if !raceDetector() {
 		script = "ulimit -v 3000000 && " + script
 	}
-	cmd := exec.Command("sh", "-c", script, os.Args[0], filepath.Join(t.TempDir(), "copy"), t.Name())
+	cmd := testenv.Command("sh", "-c", script, os.Args[0], filepath.Join(t.TempDir(), "copy"), t.Name())
 	cmd.Env = append(os.Environ(), "POLICIES_CONFINED=1")
 	runtime.LockOSThread() // for good: its children lack root's rights to raise limits, which other users lack anyway
 	_, _ = unix.Prctl(unix.PR_CAPBSET_DROP, unix.CAP_SYS_NICE, 0, 0, 0), unix.Prctl(unix.PR_CAPBSET_DROP, unix.CAP_SYS_RESOURCE, 0, 0, 0)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -26,7 +25,7 @@ var goGuests = sync.OnceValues(func() (map[string][]byte, error) {
 	guests := map[string][]byte{}
 	for _, source := range []string{"guests/go/gold", "guests/go/weights", "guests/go/shares", "guests/go/hours", "guests/go/estimate", "guests/go/starter", "testdata/moody", "testdata/large"} {
 		name := filepath.Base(source)
-		build := exec.Command("go", "build", "-buildmode=c-shared", "-ldflags=-s -w", "-o", filepath.Join(dir, name), "./"+source)
+		build := testenv.Command("go", "build", "-buildmode=c-shared", "-ldflags=-s -w", "-o", filepath.Join(dir, name), "./"+source)
 		build.Env = append(os.Environ(), "GOOS=wasip1", "GOARCH=wasm", "CGO_ENABLED=0")
 		if said, err := build.CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("%s: %w\n%s", source, err, said)

@@ -74,7 +74,7 @@ func TestEveryCommandInTheDocumentationWorks(t *testing.T) {
 // programDir is where build puts the program. TestMain makes and removes it.
 var programDir string
 
-var buildOnce = sync.OnceValues(func() ([]byte, error) { return exec.Command("go", "build", "-o", programDir, "..").CombinedOutput() })
+var buildOnce = sync.OnceValues(func() ([]byte, error) { return testenv.Command("go", "build", "-o", programDir, "..").CombinedOutput() })
 
 // build returns a directory with the program.
 func build(t *testing.T) string {

@@ -183,7 +183,7 @@ func (n *namespace) kubectl(args ...string) (string, error) {
 		"--kubeconfig", n.config, "--cache-dir", filepath.Dir(n.config), "--namespace", n.name, "--warnings-as-errors",
 		"--request-timeout", testenv.Patience.String(),
 	}
-	said, err := exec.CommandContext(n.t.Context(), "kubectl", append(flags, args...)...).CombinedOutput()
+	said, err := testenv.Command("kubectl", append(flags, args...)...).CombinedOutput()
 	return strings.TrimSpace(string(said)), err
 }
 

@@ -2,7 +2,6 @@ package platforms
 
 import (
 	"debug/buildinfo"
-	"os/exec"
 	"strings"
 	"testing"
 
@@ -16,7 +15,7 @@ func testNotices(t *testing.T) {
 	if err != nil || len(info.Deps) == 0 {
 		t.Fatal(info, err)
 	}
-	cmd := exec.CommandContext(t.Context(), "sh", "../notices.sh")
+	cmd := testenv.Command("sh", "../notices.sh")
 	cmd.Stderr = t.Output()
 	notices, err := cmd.Output()
 	if err != nil {

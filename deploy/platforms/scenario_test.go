@@ -48,7 +48,7 @@ func build(t *testing.T) string {
 		_ = filepath.WalkDir("../../"+source, func(string, fs.DirEntry, error) error { return nil }) // the build reports what is missing
 	}
 	path := filepath.Join(t.TempDir(), "permitd.exe") // Windows needs the suffix, and the others do not mind
-	if said, err := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s -w", "-o", path, "../..").CombinedOutput(); err != nil {
+	if said, err := testenv.Command("go", "build", "-ldflags=-s -w", "-o", path, "../..").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, said)
 	}
 	return path

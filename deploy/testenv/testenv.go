@@ -3,6 +3,7 @@ package testenv
 
 import (
 	"net/http"
+	"os/exec"
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -67,6 +68,9 @@ func Receive[T any](t testing.TB, what string, from <-chan T) T {
 	t.Helper()
 	return testenv.Receive(t, what, from)
 }
+
+// Command is [exec.Command] with a deadline: see [testenv.Command].
+func Command(name string, args ...string) *exec.Cmd { return testenv.Command(name, args...) }
 
 // Eventually waits until done returns true.
 //

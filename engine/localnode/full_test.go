@@ -5,13 +5,13 @@ package localnode_test
 import (
 	"errors"
 	"os"
-	"os/exec"
 	"os/signal"
 	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // TestAFullDiskIsNamedAndDoesNoHarm limits the size of files, which ends writes as a full disk does. The limit is the process's, so
@@ -19,7 +19,7 @@ import (
 func TestAFullDiskIsNamedAndDoesNoHarm(t *testing.T) {
 	if os.Getenv("LOCALNODE_FULL") == "" {
 		t.Setenv("LOCALNODE_FULL", "1")
-		if out, err := exec.Command(os.Args[0], "-test.run", "^"+t.Name()+"$").CombinedOutput(); err != nil {
+		if out, err := testenv.Command(os.Args[0], "-test.run", "^"+t.Name()+"$").CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
 		return

@@ -5,11 +5,12 @@ package quorum_test
 import (
 	"encoding/json"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // rule is a line with a condition that a comment calls a rule of the protocol.
@@ -66,7 +67,7 @@ func test(t *testing.T, file, text string) (output string, err error) {
 			t.Fatal(err)
 		}
 	}
-	out, err := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-failfast", "-timeout=1m", "-skip=Simulation",
+	out, err := testenv.Command("go", "test", "-vet=off", "-failfast", "-timeout=1m", "-skip=Simulation",
 		"-overlay="+filepath.Join(dir, "overlay.json"), "./...").CombinedOutput()
 	return string(out), err
 }

@@ -19,6 +19,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // bookkeeping has the methods of the table in serve.go, and those with which a balance marks its record, by the directory of their package.
@@ -362,7 +364,7 @@ func (m *mutation) writeOverlay(t *testing.T) {
 func (m *mutation) binary(t *testing.T, dir string) string {
 	path := filepath.Join(m.dir, fmt.Sprintf("%x.test", dir))
 	build, _ := m.builds.LoadOrStore(dir, sync.OnceValues(
-		exec.Command("go", "test", "-c", "-vet=off", "-overlay", filepath.Join(m.dir, "overlay.json"), "-o", path, dir).CombinedOutput))
+		testenv.Command("go", "test", "-c", "-vet=off", "-overlay", filepath.Join(m.dir, "overlay.json"), "-o", path, dir).CombinedOutput))
 	if output, err := build.(func() ([]byte, error))(); err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}

@@ -1,11 +1,12 @@
 // Package testenv lets permitd's own tests declare what they need besides Go, reserve ports and wait for conditions. It is not for
 // other modules, and is outside internal only because every top-level directory imports it.
 //
-// A test that lacks something is skipped, and `make test` names it at its end. If $CI is "true", the test fails instead.
-// Under `go test -short`, every test that needs more than Go is skipped and named, whatever is installed and whatever $CI is.
+// A test that lacks something is skipped, and `make test` says at its end what was lacking. If $CI is "true", the test fails instead.
+// Under `go test -short`, every test that needs more than Go is skipped and counted, whatever is installed and whatever $CI is.
 package testenv
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -20,6 +21,9 @@ import (
 
 // Patience is how long a test waits for what should happen at once. Even a slow and busy machine needs far less.
 const Patience = time.Minute
+
+// commandMax is how long a [Command] may run. It allows for a first build with downloads, and is below the suite's own timeout.
+const commandMax = 10 * time.Minute
 
 // Need skips the test under -short, and unless all tools are installed. A tool is a program on $PATH or in /usr/sbin, or the path of
 // a program. Like t.Skip, it must be called from the test's goroutine.
@@ -146,6 +150,18 @@ func Receive[T any](t testing.TB, what string, from <-chan T) (value T) {
 		t.Fatalf("timed out waiting until %s; received nothing", what)
 	}
 	return value
+}
+
+// Command is [exec.Command] for a program that should end by itself, such as a compiler. Ten minutes after the call, it kills the
+// program, so that the test fails with the output so far instead of hanging.
+func Command(name string, args ...string) *exec.Cmd { return commandWithin(commandMax, name, args...) }
+
+func commandWithin(limit time.Duration, name string, args ...string) *exec.Cmd {
+	ctx, cancel := context.WithCancel(context.Background())
+	time.AfterFunc(limit, cancel)
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.WaitDelay = Patience // its children may keep the output open
+	return cmd
 }
 
 // Eventually waits until done returns true.

@@ -117,3 +117,14 @@ func TestAWaitEndsAtItsDeadlineWithWhatItSawLast(t *testing.T) {
 		}
 	})
 }
+
+func TestACommandThatHangsIsKilled(t *testing.T) {
+	if os.Getenv("TESTENV_HANGS") != "" {
+		time.Sleep(Patience)
+		return
+	}
+	t.Setenv("TESTENV_HANGS", "1")
+	if out, err := commandWithin(100*time.Millisecond, os.Args[0], "-test.run", "^"+t.Name()+"$").CombinedOutput(); err == nil {
+		t.Errorf("it ran to its end: %s", out)
+	}
+}

@@ -4,11 +4,12 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/deploy/testenv"
 )
 
 // The architecture: a request goes server -> policies -> engine -> nodes, and imports go the same way.
@@ -79,7 +80,7 @@ func TestTheRootHasOneGoFile(t *testing.T) {
 // list returns what each package depends on, tests aside.
 func list(t *testing.T) map[string][]string {
 	t.Helper()
-	cmd := exec.Command("go", "list", "-json=ImportPath,Deps", "./...")
+	cmd := testenv.Command("go", "list", "-json=ImportPath,Deps", "./...")
 	cmd.Dir = "../.."
 	out, err := cmd.Output()
 	if err != nil {

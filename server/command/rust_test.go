@@ -2,7 +2,6 @@ package command
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -34,7 +33,7 @@ func (p rustProject) shell(script string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	cmd := exec.CommandContext(p.t.Context(), "sh", "-c", script)
+	cmd := testenv.Command("sh", "-c", script)
 	cmd.Dir, cmd.Env = p.dir, append(os.Environ(), "PATH="+tools+":"+os.Getenv("PATH"))
 	out, err := cmd.CombinedOutput()
 	return string(out), err

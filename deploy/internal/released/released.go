@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -94,7 +93,7 @@ func (r Release) Program() (string, error) {
 }
 
 func run(dir, program string, args ...string) (string, error) {
-	cmd := exec.Command(program, args...)
+	cmd := testenv.Command(program, args...)
 	cmd.Dir = dir
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
