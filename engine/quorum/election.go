@@ -361,8 +361,11 @@ func (r *Replica) takeOver(ctx context.Context, voters []*link, p Promise, cold 
 	own := r.history.newest()
 	_, known := r.history.after(base)
 	if cold {
+		// If the nodes lost everything and promised a term twice, own can look newer than another leader's state.
+		if !known { // rule: the pause after a cold start covers the leases of a state that it replaces
+			r.longest = max(r.longest, best.record.Longest)
+		}
 		known = own.Compare(base) >= 0
-		r.longest = max(r.longest, best.record.Longest) // own may only look newer, if the nodes once lost everything and promised its term again
 	}
 	if r.reign != nil && (cold || !known) {
 		r.reign.end("its state was not the newest, or the nodes have lost theirs")

@@ -626,6 +626,7 @@ func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
 	play(t, func(s *stage) {
 		old := s.enter("old")
 		old.elect()
+		time.Sleep(100 * time.Millisecond) // on virtual time, both leaders would otherwise write at the same nanosecond of their reigns
 		for range 10 {
 			old.write(quorum.Entry{quorum.KeyLongest, "30000"})
 		}
@@ -652,6 +653,28 @@ func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
 		}
 		if left := old.last.RestsUntil() - old.last.Clock(); left < 59*time.Minute {
 			s.Errorf("the pause is %v, want 1h", left)
+		}
+	})
+}
+
+func TestALeaderDoesNotPauseForALeaseInASnapshotThatItSawEnd(t *testing.T) {
+	play(t, func(s *stage) {
+		leader := s.enter("leader")
+		leader.elect()
+		leader.write(quorum.Entry{quorum.KeyLongest, "3600000"})
+		snapshot := s.nodes[0].Snapshot()
+		leader.write(quorum.Entry{quorum.KeyLongest, "30000"})
+		time.Sleep(time.Second)
+		for _, n := range all {
+			s.nodes[n].Restart(snapshot)
+		}
+		time.Sleep(time.Second)
+		leader.elect()
+		if !leader.leads() {
+			s.Fatal("nobody leads")
+		}
+		if left := leader.last.RestsUntil() - leader.last.Clock(); left < 29*time.Second || left > 30*time.Second {
+			s.Errorf("the pause is %v, want 30s", left)
 		}
 	})
 }
