@@ -50,21 +50,9 @@ func TestAReplacedSecretVerifiesNoLaterLeaseAndGoesWithItsOwn(t *testing.T) {
 
 // A leader that has ended waits for its policies before it makes way for the next.
 func TestANewSecretAndAnUpgradeReturnOnlyWhenTheNextLeaderServes(t *testing.T) {
-	slow := func(request Acquire, _ []Semaphore) (Acquire, error) {
-		time.Sleep(3 * time.Second)
-		return request, nil
-	}
 	for name, change := range changesOfLeader {
 		testenv.VirtualTime(t, func(t *testing.T) {
-			nodes := memories(1)
-			useFormat4(t, nodes[0])
-			e := open(t, Config{Nodes: nodes, Weigh: slow})
-			if _, _, err := e.Put(t.Context(), "db", Definition{Limit: 1, Policy: Binding{Name: "slow"}}, Condition{}, ""); err != nil {
-				t.Fatal(err)
-			}
-			time.Sleep(peersConnectWithin)
-			request := ask(e, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Minute}, false)
-			time.Sleep(time.Millisecond)
+			e, request := weighingSlowly(t)
 			if err := change(e, t.Context()); err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
@@ -74,6 +62,40 @@ func TestANewSecretAndAnUpgradeReturnOnlyWhenTheNextLeaderServes(t *testing.T) {
 			request.granted(t)
 		})
 	}
+}
+
+func TestANewSecretAndAnUpgradeStopWaitingWhenTheirContextEnds(t *testing.T) {
+	for name, change := range changesOfLeader {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			e, request := weighingSlowly(t)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			began := time.Now()
+			if err := change(e, ctx); !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > time.Second {
+				t.Errorf("%s: %v after %v", name, err, time.Since(began))
+			}
+			request.granted(t)
+		})
+	}
+}
+
+// weighingSlowly returns an engine in format 4, and a request that its policy has just begun to weigh for three seconds.
+func weighingSlowly(t *testing.T) (*Engine, client) {
+	t.Helper()
+	slow := func(request Acquire, _ []Semaphore) (Acquire, error) {
+		time.Sleep(3 * time.Second)
+		return request, nil
+	}
+	nodes := memories(1)
+	useFormat4(t, nodes[0])
+	e := open(t, Config{Nodes: nodes, Weigh: slow})
+	if _, _, err := e.Put(t.Context(), "db", Definition{Limit: 1, Policy: Binding{Name: "slow"}}, Condition{}, ""); err != nil {
+		t.Fatal(err)
+	}
+	time.Sleep(peersConnectWithin)
+	request := ask(e, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Minute}, false)
+	time.Sleep(time.Millisecond)
+	return e, request
 }
 
 // changesOfLeader are the commands that end the leader's reign and begin the next.

@@ -22,8 +22,8 @@ import (
 // Patience is how long a test waits for what should happen at once. Even a slow and busy machine needs far less.
 const Patience = time.Minute
 
-// commandMax is how long a [Command] may run. It allows for a first build with downloads, and is below the suite's own timeout.
-const commandMax = 10 * time.Minute
+// commandMax is how long a [Command] may run. It allows for a first build with downloads, and is below the default timeout of go test.
+const commandMax = 8 * time.Minute
 
 // Need skips the test under -short, and unless all tools are installed. A tool is a program on $PATH or in /usr/sbin, or the path of
 // a program. Like t.Skip, it must be called from the test's goroutine.
@@ -152,7 +152,7 @@ func Receive[T any](t testing.TB, what string, from <-chan T) (value T) {
 	return value
 }
 
-// Command is [exec.Command] for a program that should end by itself, such as a compiler. Ten minutes after the call, it kills the
+// Command is [exec.Command] for a program that should end by itself, such as a compiler. Eight minutes after the call, it kills the
 // program, so that the test fails with the output so far instead of hanging.
 func Command(name string, args ...string) *exec.Cmd { return commandWithin(commandMax, name, args...) }
 
