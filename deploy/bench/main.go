@@ -12,6 +12,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"log"
 	"os"
 	"runtime"
 	"runtime/debug"
@@ -81,6 +82,9 @@ func main() {
 	if len(os.Args) > 1 && os.Args[1] == "run" {
 		os.Exit(command.Run(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 	}
+	if len(os.Args) == 4 && os.Args[1] == "delay" {
+		serveDelayed(os.Args[2], os.Args[3])
+	}
 	length := flag.Duration("time", 10*time.Second, "how long to measure for each row")
 	flag.Usage = usage
 	flag.Parse()
@@ -105,8 +109,10 @@ func main() {
 	}
 }
 
-// run measures the row and prints it.
+// run measures the row and prints it. A row that hangs ends the program, and with it all that the row has started.
 func (r row) run(length time.Duration) *bench {
+	limit := 10*time.Minute + 10*length // soak, the longest row, takes five minutes
+	defer time.AfterFunc(limit, func() { log.Fatalf("bench: the row %s has not ended within %v", r.name, limit) }).Stop()
 	b := &bench{row: r.name, length: length}
 	r.measure(b)
 	b.End()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"os"
 	"slices"
 	"sync"
 	"syscall"
@@ -100,11 +101,23 @@ func (b *bench) listen() net.Listener {
 }
 
 // delayed returns the address of a proxy to addr that adds a round-trip time. Its connections end with the server behind it.
-func (b *bench) delayed(addr string, rtt time.Duration) string {
-	return b.relay(addr, rtt, func(int, []byte) bool { return false })
+// It is a process of its own, because thousands of busy clients in this one would starve it, and so cut the servers off from the nodes.
+func (b *bench) delayed(addr string, rtt time.Duration) (proxy string) {
+	_, err := fmt.Fscanln(b.startDriver(os.Args[0], "delay", addr, rtt.String()).out, &proxy)
+	b.check(err)
+	return proxy
 }
 
-// relay is delayed, and loses the data of a connection while drops says so. That is told its number, and its first bytes.
+// serveDelayed is the process that delayed starts. It prints its address.
+func serveDelayed(addr, rtt string) {
+	b := &bench{}
+	delay, err := time.ParseDuration(rtt)
+	b.check(err)
+	fmt.Println(b.relay(addr, delay, func(int, []byte) bool { return false }))
+	endWithParent()
+}
+
+// relay returns the address of such a proxy in this process. It loses the data of a connection while drops, given its number and first bytes, says so.
 func (b *bench) relay(addr string, rtt time.Duration, drops func(n int, first []byte) bool) string {
 	l := b.listen()
 	go func() {

@@ -226,7 +226,7 @@ func (b *bench) largeFailovers() {
 }
 
 // calm counts the changes of leader and the reconnects that nothing called for. Each client waits, and so hears of its reconnects.
-// Clients and relays share this process, which cannot keep 10,000 of them going beside busy loops.
+// The clients share this process, which cannot keep 10,000 of them going beside busy loops.
 func (b *bench) calm(connections, busyLoops int) {
 	nodes := b.redis(fsync...)
 	for i, addr := range nodes {
