@@ -361,9 +361,11 @@ func (r *Replica) takeOver(ctx context.Context, voters []*link, p Promise, cold 
 	own := r.history.newest()
 	_, known := r.history.after(base)
 	if cold {
-		// If the nodes lost everything and promised a term twice, own can look newer than another leader's state.
-		if !known { // rule: the pause after a cold start covers the leases of a state that it replaces
-			r.longest = max(r.longest, best.record.Longest)
+		// If the nodes once lost everything and promised a term twice, the state that looks newest may not be.
+		for _, l := range voters {
+			if _, ours := r.history.after(l.last); !ours { // rule: the pause after a cold start covers the leases of a state that it replaces
+				r.longest = max(r.longest, l.record.Longest)
+			}
 		}
 		known = own.Compare(base) >= 0
 	}

@@ -86,7 +86,7 @@ type Replica struct {
 
 	promised   int64         // the largest term that any node has shown
 	newest     Last          // the newest batch that any node has shown
-	longest    time.Duration // the longest TTL as of then
+	longest    time.Duration // the longest TTL as of then; a cold start raises it to that of the states that it replaces
 	unfollowed int           // promises seen since that batch; elections back off by them
 	lively     time.Time     // when a node last showed a new batch
 	asked      int64         // the term of this replica's last election

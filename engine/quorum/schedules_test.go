@@ -623,38 +623,59 @@ func TestAFormerLeaderDoesNotTakeAnothersBatchesForItsOwn(t *testing.T) {
 
 // After a term was promised twice, the former leader's batches look newer than those of its successor, so a cold start takes the wrong state.
 func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
-	play(t, func(s *stage) {
-		old := s.enter("old")
-		old.elect()
-		time.Sleep(100 * time.Millisecond) // on virtual time, both leaders would otherwise write at the same nanosecond of their reigns
-		for range 10 {
-			old.write(quorum.Entry{quorum.KeyLongest, "30000"})
-		}
-		time.Sleep(time.Second) // it polls the nodes, and sees its own batches there
-		old.cut(all...)
-		for _, n := range all {
-			s.nodes[n].Forget()
-		}
-		s.term--
-		fresh := s.enter("fresh")
-		fresh.elect()
-		if !*fresh.write(quorum.Entry{quorum.KeyLongest, "3600000"}) {
-			s.Fatal("not committed")
-		}
-		fresh.dies()
-		for _, n := range all {
-			s.nodes[n].Restart(s.nodes[n].Snapshot())
-		}
-		time.Sleep(5 * time.Second)
-		old.mend(all...)
-		old.elect()
-		if !old.leads() {
-			s.Fatal("old does not lead")
-		}
-		if left := old.last.RestsUntil() - old.last.Clock(); left < 59*time.Minute {
-			s.Errorf("the pause is %v, want 1h", left)
-		}
-	})
+	for _, test := range []struct {
+		name        string
+		oldSnapshot bool // one node comes back with the former leader's state
+		oldDies     bool
+	}{
+		{name: "the former leader has the old state"},
+		{name: "it and one node have it", oldSnapshot: true},
+		{name: "only one node has it", oldSnapshot: true, oldDies: true},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			play(t, func(s *stage) {
+				old := s.enter("old")
+				old.elect()
+				time.Sleep(100 * time.Millisecond) // on virtual time, both leaders would otherwise write at the same nanosecond of their reigns
+				for range 10 {
+					old.write(quorum.Entry{quorum.KeyLongest, "30000"})
+				}
+				time.Sleep(time.Second) // it polls the nodes, and sees its own batches there
+				old.cut(all...)
+				snapshot := s.nodes[0].Snapshot()
+				for _, n := range all {
+					s.nodes[n].Forget()
+				}
+				s.term--
+				fresh := s.enter("fresh")
+				fresh.elect()
+				if !*fresh.write(quorum.Entry{quorum.KeyLongest, "3600000"}) {
+					s.Fatal("not committed")
+				}
+				fresh.dies()
+				for _, n := range all {
+					s.nodes[n].Restart(s.nodes[n].Snapshot())
+				}
+				if test.oldSnapshot {
+					s.nodes[0].Restart(snapshot)
+				}
+				time.Sleep(5 * time.Second)
+				next := old
+				if test.oldDies {
+					old.dies()
+					next = s.enter("next")
+				}
+				next.mend(all...)
+				next.elect()
+				if !next.leads() {
+					s.Fatal("nobody leads")
+				}
+				if left := next.last.RestsUntil() - next.last.Clock(); left < 59*time.Minute {
+					s.Errorf("the pause is %v, want 1h", left)
+				}
+			})
+		})
+	}
 }
 
 func TestALeaderDoesNotPauseForALeaseInASnapshotThatItSawEnd(t *testing.T) {
