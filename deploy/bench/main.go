@@ -12,7 +12,6 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"log"
 	"os"
 	"runtime"
 	"runtime/debug"
@@ -112,8 +111,8 @@ func main() {
 // run measures the row and prints it. A row that hangs ends the program, and with it all that the row has started.
 func (r row) run(length time.Duration) *bench {
 	limit := 10*time.Minute + 10*length // soak, the longest row, takes five minutes
-	defer time.AfterFunc(limit, func() { log.Fatalf("bench: the row %s has not ended within %v", r.name, limit) }).Stop()
 	b := &bench{row: r.name, length: length}
+	defer time.AfterFunc(limit, func() { b.Fatalf("bench: the row %s has not ended within %v", r.name, limit) }).Stop()
 	r.measure(b)
 	b.End()
 	fmt.Printf("| `%s` | %s | %s |\n", r.name, r.what, b)

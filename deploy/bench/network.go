@@ -103,8 +103,14 @@ func (b *bench) listen() net.Listener {
 // delayed returns the address of a proxy to addr that adds a round-trip time. Its connections end with the server behind it.
 // It is a process of its own, because thousands of busy clients in this one would starve it, and so cut the servers off from the nodes.
 func (b *bench) delayed(addr string, rtt time.Duration) (proxy string) {
-	_, err := fmt.Fscanln(b.startDriver(os.Args[0], "delay", addr, rtt.String()).out, &proxy)
+	child := b.startDriver(os.Args[0], "delay", addr, rtt.String())
+	_, err := fmt.Fscanln(child.out, &proxy)
 	b.check(err)
+	b.Cleanup(func() { // or a row could pass with two of its three nodes
+		if _, err := fmt.Fprintln(child.in); err != nil {
+			b.Fatalf("bench: the proxy to %s ended before the row did", addr)
+		}
+	})
 	return proxy
 }
 

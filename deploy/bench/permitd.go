@@ -92,7 +92,7 @@ func (b *bench) start(p *process) {
 
 // endWithParent ends this process when the one that started it has gone, however that ended.
 func endWithParent() {
-	_, _ = io.Copy(io.Discard, os.Stdin) // nobody writes
+	_, _ = io.Copy(io.Discard, os.Stdin) // until the parent closes it
 	os.Exit(1)
 }
 
