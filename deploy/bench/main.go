@@ -112,7 +112,11 @@ func main() {
 func (r row) run(length time.Duration) *bench {
 	limit := 10*time.Minute + 10*length // soak, the longest row, takes five minutes
 	b := &bench{row: r.name, length: length}
-	defer time.AfterFunc(limit, func() { b.Fatalf("bench: the row %s has not ended within %v", r.name, limit) }).Stop()
+	watchdog := time.AfterFunc(limit, func() {
+		time.AfterFunc(10*time.Second, func() { os.Exit(1) }) // the cleanups may hang on what the row hangs on
+		b.Fatalf("bench: the row %s has not ended within %v", r.name, limit)
+	})
+	defer watchdog.Stop()
 	r.measure(b)
 	b.End()
 	fmt.Printf("| `%s` | %s | %s |\n", r.name, r.what, b)
