@@ -363,7 +363,8 @@ func (r *Replica) takeOver(ctx context.Context, voters []*link, p Promise, cold 
 	if cold {
 		// If the nodes once lost everything and promised a term twice, the state that looks newest may not be.
 		for _, l := range voters {
-			if _, ours := r.history.after(l.last); !ours { // rule: the pause after a cold start covers the leases of a state that it replaces
+			_, ours := r.history.after(l.last)
+			if !ours { // rule: the pause after a cold start covers the leases of a state that it replaces
 				r.longest = max(r.longest, l.record.Longest)
 			}
 		}
