@@ -107,11 +107,16 @@ func (e *Engine) awaitSuccessor(ctx context.Context, leader Leader) {
 }
 
 // Serve answers another replica over its connection as long as this one leads. It returns when the connection ends.
-func (e *Engine) Serve(conn Conn, replica string) error {
+func (e *Engine) Serve(conn Conn, replica string) error { return e.ServeTerm(conn, replica, 0) }
+
+// ServeTerm is Serve for a replica that was authenticated while Leader had this Term. It returns ErrNotLeader if another reign has begun
+// since, because that one may have another secret. A term of 0 stands for any.
+func (e *Engine) ServeTerm(conn Conn, replica string, term int64) error {
 	sender := newSender(conn)
 	defer sender.close()
 	l := e.loadedLeader(sender)
-	if l == nil {
+	elected, _ := e.quorum.Leader()
+	if l == nil || term != 0 && term != elected.Term {
 		return ErrNotLeader
 	}
 	e.clustered.Store(true)

@@ -295,8 +295,13 @@ func (s *Server) serveReplica(w http.ResponseWriter, r *http.Request, who *princ
 	if who.For != "GET "+replicaPath {
 		return newProblem(kindForbidden, "this is for replicas of the cluster; clients use the paths in /openapi.json")
 	}
-	if leader, _ := s.engine.Leader(); !leader.Self {
+	leader, _ := s.engine.Leader()
+	if !leader.Self {
 		return s.noLeader()
+	}
+	// Since the request was authenticated, this reign may have begun with a new secret. A replica must not join without that secret.
+	if _, err := s.verifyForwarded(r); err != nil {
+		return err
 	}
 	s.work.Add(1) // Shutdown waits for this request first, until it is upgraded
 	defer s.work.Done()
@@ -304,7 +309,7 @@ func (s *Server) serveReplica(w http.ResponseWriter, r *http.Request, who *princ
 	if err != nil {
 		return err
 	}
-	if err := s.engine.Serve(newLink(socket), who.Name); err != nil {
+	if err := s.engine.ServeTerm(newLink(socket), who.Name, leader.Term); err != nil {
 		s.log.Debug("the connection of a replica ended", "address", r.RemoteAddr, "error", err)
 	}
 	return nil

@@ -2,10 +2,12 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"iter"
 	"net/http"
+	"net/http/httptest"
 	"regexp"
 	"strings"
 	"sync"
@@ -242,6 +244,47 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 	}
 	frozen.Store(false)
 	follower.awaitOK(db, token)
+}
+
+// A follower dials again as soon as a rotation ends the reign, so the election can fall between its authentication and the handler.
+func TestAReplicaIsRefusedIfTheSecretIsReplacedAfterItsAuthentication(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	signed, err := s.auth.Sign(&principal{Name: "follower", For: "GET " + replicaPath}, "forward")
+	if err != nil {
+		t.Fatal(err)
+	}
+	request := httptest.NewRequest("GET", replicaPath, nil)
+	request.Header.Set(forwardedHeader, signed)
+	who, err := s.authenticate(request, auth.ScopeNone)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.answers(204, "POST", "/v1/secret/rotate", "")
+	_, want := s.authenticate(request, auth.ScopeNone)
+	if got := s.serveReplica(httptest.NewRecorder(), request, who); want == nil || got == nil || got.Error() != want.Error() {
+		t.Errorf("the handler answers %v, want the refusal %v", got, want)
+	}
+}
+
+// hungUp is the connection of a replica that has left.
+type hungUp struct{}
+
+func (hungUp) Send([]byte) error        { return io.EOF }
+func (hungUp) Receive() ([]byte, error) { return nil, io.EOF }
+func (hungUp) Close() error             { return nil }
+
+func TestAReplicaJoinsOnlyTheReignThatAuthenticatedIt(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	before, _ := s.engine.Leader()
+	s.answers(204, "POST", "/v1/secret/rotate", "")
+	after, _ := s.engine.Leader()
+	for term, want := range map[int64]error{before.Term: engine.ErrNotLeader, after.Term: io.EOF} {
+		if err := s.engine.ServeTerm(hungUp{}, "follower", term); !errors.Is(err, want) {
+			t.Errorf("term %d, with a leader of term %d: %v, want %v", term, after.Term, err, want)
+		}
+	}
 }
 
 func TestLeasesOutliveSeveralSecretsAndSignedStreamsDoNot(t *testing.T) {
