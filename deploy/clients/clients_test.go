@@ -524,6 +524,8 @@ func leaveTheLine(t *testing.T, a *actor) {
 			t.Errorf("%+v", e)
 		}
 	}
+	// A waiter is away for a moment while the server cancels it. This grant comes after the cancels, on the same connection.
+	a.acquire("anna", "other", client.Request{Limit: 1}).expect("granted")
 	testenv.Await(t, "nobody waits", func() ([]client.Waiter, bool) {
 		waiters, err := s.Waiters(t.Context(), "gpu")
 		if err != nil || len(waiters) > 0 && waiters[0].Away {
