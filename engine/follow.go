@@ -109,8 +109,8 @@ func (e *Engine) awaitSuccessor(ctx context.Context, leader Leader) {
 // Serve answers another replica over its connection as long as this one leads. It returns when the connection ends.
 func (e *Engine) Serve(conn Conn, replica string) error { return e.ServeTerm(conn, replica, 0) }
 
-// ServeTerm is Serve for a replica that was authenticated while Leader had this Term. It returns ErrNotLeader if another reign has begun
-// since, because that one may have another secret. A term of 0 stands for any.
+// ServeTerm is Serve for a replica that was authenticated in the given term, as [Engine.Leader] reports it. It returns ErrNotLeader if a
+// later term has begun, because the secret may have been replaced since. A term of 0 stands for any.
 func (e *Engine) ServeTerm(conn Conn, replica string, term int64) error {
 	sender := newSender(conn)
 	defer sender.close()

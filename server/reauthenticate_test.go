@@ -1,11 +1,14 @@
 package server
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"iter"
+	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"regexp"
@@ -264,6 +267,41 @@ func TestAReplicaIsRefusedIfTheSecretIsReplacedAfterItsAuthentication(t *testing
 	_, want := s.authenticate(request, auth.ScopeNone)
 	if got := s.serveReplica(httptest.NewRecorder(), request, who); want == nil || got == nil || got.Error() != want.Error() {
 		t.Errorf("the handler answers %v, want the refusal %v", got, want)
+	}
+}
+
+// interruptedUpgrade calls meanwhile just before the connection becomes a WebSocket.
+type interruptedUpgrade struct {
+	http.ResponseWriter
+	meanwhile func()
+}
+
+func (w interruptedUpgrade) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	w.meanwhile()
+	return http.NewResponseController(w.ResponseWriter).Hijack()
+}
+
+func TestAReplicaIsRefusedIfTheSecretIsReplacedDuringItsUpgrade(t *testing.T) {
+	t.Parallel()
+	var log logLines
+	s := serve(t, func(c *Config) { c.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug})) })
+	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		s.ServeHTTP(interruptedUpgrade{w, func() { s.answers(204, "POST", "/v1/secret/rotate", "") }}, r)
+	}))
+	defer front.Close()
+	signed, err := s.auth.Sign(&principal{Name: "follower", For: "GET " + replicaPath}, "forward")
+	if err != nil {
+		t.Fatal(err)
+	}
+	socket, response, err := websocket.DefaultDialer.Dial("ws://"+front.Listener.Addr().String()+replicaPath, http.Header{forwardedHeader: {signed}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+	defer socket.Close()
+	const ended = "the connection of a replica ended"
+	if _, why, _ := strings.Cut(testenv.AwaitText(t, ended, log.String), ended); !strings.Contains(why, engine.ErrNotLeader.Error()) {
+		t.Errorf("the replica was served until%s", why)
 	}
 }
 
