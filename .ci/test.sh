@@ -9,18 +9,19 @@ export TESTENV_REPORT="$work/report"
 : >"$TESTENV_REPORT"
 trap 'rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
+case " $* " in *" -short "*) short=true ;; *) short=false ;; esac
 
 # permitd compiles policies at the priority 10, and gives up after a minute. The whole suite would starve that compiler, so it runs at
 # the same priority. The short tests do not have permitd compile large modules.
-case " $* " in *" -short "*) ;; *) go="nice -n 10 $go" ;; esac
+$short || go="nice -n 10 $go"
 
 # Several tests build the program. They would all compile the same packages at once.
 $go build ./server/command || exit
 
 # The deployment files have a module of their own, which is tested at the same time. The cache does not see files outside that module.
-case "$($go env GOOS) $* " in
-linux*" -short "*) printf 'time\t%s\n' "$PWD/deploy/check" >>"$TESTENV_REPORT" ;;
-linux*) { $go test -C deploy/check -vet=off -timeout 15m -count=1 . || echo "go test failed"; } >"$work/deploy" 2>&1 & ;;
+case "$($go env GOOS) $short" in
+"linux true") printf 'time\t%s\n' "$PWD/deploy/check" >>"$TESTENV_REPORT" ;;
+"linux false") { $go test -C deploy/check -vet=off -timeout 15m -count=1 . || echo "go test failed"; } >"$work/deploy" 2>&1 & ;;
 *) printf 'Linux\t%s\n' "$PWD/deploy/check" >>"$TESTENV_REPORT" ;;
 esac
 
@@ -46,8 +47,12 @@ fi
 if [ $status = 0 ]; then result="The tests passed."; else result="Tests FAILED."; fi
 if [ -s "$TESTENV_REPORT" ]; then
 	count=$(cut -f 2,3 "$TESTENV_REPORT" | sort -u | grep -c .)
-	needs=$(cut -f 1 "$TESTENV_REPORT" | sed 's/ in deploy.*//' | sort -fu | paste -sd , - | sed 's/,/, /g')
-	echo "$result $count were left out, which need: $needs."
+	needs=$(cut -f 1 "$TESTENV_REPORT" | grep -vx time | sed 's/ in deploy.*//' | sort -fu | paste -sd , - | sed 's/,/, /g')
+	if $short; then
+		echo "$result $count were left to \`make test\`, because they take long or use more than Go${needs:+: $needs}."
+	else
+		echo "$result $count were left out, which need: $needs."
+	fi
 else
 	echo "$result None was left out."
 fi
