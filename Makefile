@@ -15,11 +15,12 @@ CHAOSTIME   ?= 2m
 help: ## this list
 	@sed -nE 's/^([a-z-]+):[^#]*## (.*)/  make \1|\2/p' $(MAKEFILE_LIST) | awk -F'|' '{ printf "%-22s %s\n", $$1, $$2 }'
 
-# `go run` would leave the server running when make is terminated. Without git's stamp, a checkout of another user builds too.
+# `go run` would leave the server running when make is terminated. -buildvcs=false is for a checkout that another user
+# owns, which git refuses to read.
 run: ## serve on 127.0.0.1:7707 from ./permitd-data
 	@[ "$$($(GO) list -f '{{.Stale}}' ./server/command)" = false ] || echo "Compiling permitd. The first time, that takes a few minutes."
-	$(GO) build -buildvcs=false -o permitd .
-	./permitd
+	$(GO) build -buildvcs=false -o .run/permitd .
+	.run/permitd
 
 cluster: tools ## run what deploy/compose.yaml describes without Docker; PROFILE=observe adds Prometheus
 	cd deploy/check && $(GO) run . $(PROFILE)
