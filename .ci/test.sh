@@ -47,11 +47,12 @@ fi
 if [ $status = 0 ]; then result="The tests passed."; else result="Tests FAILED."; fi
 if [ -s "$TESTENV_REPORT" ]; then
 	count=$(cut -f 2,3 "$TESTENV_REPORT" | sort -u | grep -c .)
-	needs=$(cut -f 1 "$TESTENV_REPORT" | grep -vx time | sed 's/ in deploy.*//' | sort -fu | paste -sd , - | sed 's/,/, /g')
+	needs() { cut -f 1 | sed 's/ in deploy.*//' | sort -fu | paste -sd , - | sed 's/,/, /g'; }
 	if $short; then
-		echo "$result $count were left to \`make test\`, because they take long or use more than Go${needs:+: $needs}."
+		tools=$(grep -vw ^time "$TESTENV_REPORT" | needs)
+		echo "$result $count were left out, because they take long or need more than Go${tools:+: $tools}. \`make test\` runs those that this system can."
 	else
-		echo "$result $count were left out, which need: $needs."
+		echo "$result $count were left out, which need: $(needs <"$TESTENV_REPORT")."
 	fi
 else
 	echo "$result None was left out."
