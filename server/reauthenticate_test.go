@@ -284,7 +284,9 @@ func (w interruptedUpgrade) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 func TestAReplicaIsRefusedIfTheSecretIsReplacedDuringItsUpgrade(t *testing.T) {
 	t.Parallel()
 	var log logLines
-	s := serve(t, func(c *Config) { c.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug})) })
+	s := serve(t, func(c *Config) {
+		c.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	})
 	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.ServeHTTP(interruptedUpgrade{w, func() { s.answers(204, "POST", "/v1/secret/rotate", "") }}, r)
 	}))
@@ -293,12 +295,11 @@ func TestAReplicaIsRefusedIfTheSecretIsReplacedDuringItsUpgrade(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	socket, response, err := websocket.DefaultDialer.Dial("ws://"+front.Listener.Addr().String()+replicaPath, http.Header{forwardedHeader: {signed}})
+	socket, _, err := websocket.DefaultDialer.Dial("ws://"+front.Listener.Addr().String()+replicaPath, http.Header{forwardedHeader: {signed}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer response.Body.Close()
-	defer socket.Close()
+	defer func() { _ = socket.Close() }()
 	const ended = "the connection of a replica ended"
 	if _, why, _ := strings.Cut(testenv.AwaitText(t, ended, log.String), ended); !strings.Contains(why, engine.ErrNotLeader.Error()) {
 		t.Errorf("the replica was served until%s", why)
