@@ -23,7 +23,7 @@ run: ## serve on 127.0.0.1:7707 from ./permitd-data
 	.run/permitd
 
 cluster: tools ## run what deploy/compose.yaml describes without Docker; PROFILE=observe adds Prometheus
-	cd deploy/check && $(GO) run . $(PROFILE)
+	cd deploy/tests/check && $(GO) run . $(PROFILE)
 
 build: ## build ./permitd
 	CGO_ENABLED=0 $(GO) build -trimpath -o permitd .
@@ -41,13 +41,13 @@ ci: ## what CI runs (needs root and micromamba)
 	@.ci/run
 
 deploy-check: ## the part of make test that checks the deployment files and runs the cluster of compose.yaml
-	$(GO) test -C deploy/check -count=1 -timeout 15m -v .
+	$(GO) test -C deploy/tests/check -count=1 -timeout 15m -v .
 
 redis-matrix: ## test nodes and failover on the newest Redis and Valkey (needs micromamba or conda)
 	deploy/redis-matrix.sh
 
 platforms: ## test on an emulated arm64, and the Kubernetes files against a real API server (needs apt-get, and micromamba or conda)
-	deploy/platforms/run.sh
+	deploy/tests/platforms/run.sh
 
 release: ## build archives for all systems, the client packages, an SBOM and checksums into dist/; the version is that of the tag
 	deploy/release.sh
@@ -62,12 +62,12 @@ mutate: ## take out each bookkeeping call of the rules and each rule of the prot
 	$(GO) test -count=1 -timeout 0 -tags mutate -run '^TestMutants$$' ./engine/semaphore ./engine/quorum
 
 chaos: tools ## kill, stop, cut off and empty real processes for CHAOSTIME=2m, and check what clients were told
-	$(GO) test -count=1 -timeout 0 -v ./deploy/chaos -time=$(CHAOSTIME)
-	$(GO) test -count=1 -timeout 0 -v ./deploy/chaos -time=$(CHAOSTIME) -rtt=40ms -leases=20000
-	$(GO) test -count=1 -timeout 0 -v ./deploy/chaos -time=$(CHAOSTIME) -mixed
-	$(GO) test -count=1 -timeout 0 -v ./deploy/clients -run=Restarted -clients=200 -time=$(CHAOSTIME)
-	$(GO) test -count=1 -timeout 0 -v ./deploy/clients -run=AccountedFor -time=$(CHAOSTIME)
-	$(GO) test -count=1 -timeout 0 ./deploy/clients -run=Alike/frozen -outage=70s
+	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -time=$(CHAOSTIME)
+	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -time=$(CHAOSTIME) -rtt=40ms -leases=20000
+	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -time=$(CHAOSTIME) -mixed
+	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/conformance -run=Restarted -clients=200 -time=$(CHAOSTIME)
+	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/conformance -run=AccountedFor -time=$(CHAOSTIME)
+	$(GO) test -count=1 -timeout 0 ./deploy/tests/conformance -run=Alike/frozen -outage=70s
 
 bench: tools ## measure the figures of web/docs/performance.md; ROWS=quick or ROWS="lone rest" for some
 	$(GO) run ./deploy/bench -time $(BENCHTIME) $(ROWS)
@@ -94,7 +94,7 @@ openapicheck: ## fail where make openapi would change a document
 		for document in $$new/*; do cmp $$document openapi/$${document##*/} || exit 1; done && rm -rf $$new || { echo "run make openapi"; exit 1; }
 
 apicheck: ## fail where the Go API or the OpenAPI document breaks programs written for the last release
-	deploy/compat/apicheck.sh
+	deploy/tests/compat/apicheck.sh
 
 openapi/into:
 	@swagger=$$(mktemp -d) && $(SWAG) init -q -d server,policies -g server.go --ot json --requiredByDefault -o $$swagger && \
@@ -108,7 +108,7 @@ fmtcheck: ## fail where fmt would change something
 
 tidy: ## fail where go mod tidy would change something
 	$(GO) mod tidy -diff
-	$(GO) -C deploy/check mod tidy -diff
+	$(GO) -C deploy/tests/check mod tidy -diff
 	$(GO) -C deploy/bench/peers/etcd mod tidy -diff
 
 cover: ## coverage of all packages by all tests, in cover.out

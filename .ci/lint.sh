@@ -5,13 +5,15 @@
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 baseline=4e410f4223076823166ae50eefed56030075486b
+# A file keeps its exemption when it moves. These expressions turn its path at $baseline into today's.
+moves='s#^deploy/(chaos|check)/#deploy/tests/\1/#; s#^deploy/clients/([^/]+)$#deploy/tests/conformance/\1#'
 go=${GO:-go}
 staticcheck=("$go" run honnef.co/go/tools/cmd/staticcheck@v0.8.2 -checks 'inherit,SA*')
 golangci=("$go" run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0 run)
 actionlint=("$go" run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12)
 venv=$PWD/deploy/clients/.venv
 PATH=$venv/bin:$venv/node_modules/.bin:$PATH
-no_tests=(':!*/testdata/*' ':!*_test.*' ':!*.test.*' ':!*/test_*' ':!*/conftest.py' ':(exclude,glob)deploy/clients/*')
+no_tests=(':!*/testdata/*' ':!*_test.*' ':!*.test.*' ':!*/test_*' ':!*/conftest.py' ':!deploy/tests/conformance/*')
 status=0
 
 check() {
@@ -25,6 +27,7 @@ check() {
 select_new() {
 	local old file
 	old=$(git ls-tree -r --name-only "$baseline") || { echo "linting needs the git history: run git fetch --unshallow"; exit 1; }
+	old=$(sed -E "$moves" <<<"$old")
 	files=()
 	while IFS= read -r file; do
 		[ ! -f "$file" ] || files+=("$file")

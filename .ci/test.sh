@@ -20,16 +20,16 @@ $go build ./server/command || exit
 
 # The deployment files have a module of their own, which is tested at the same time. The cache does not see files outside that module.
 case "$($go env GOOS) $short" in
-"linux true") printf 'time\t%s\n' "$PWD/deploy/check" >>"$TESTENV_REPORT" ;;
-"linux false") { $go test -C deploy/check -vet=off -timeout 15m -count=1 . || echo "go test failed"; } >"$work/deploy" 2>&1 & ;;
-*) printf 'Linux\t%s\n' "$PWD/deploy/check" >>"$TESTENV_REPORT" ;;
+"linux true") printf 'time\t%s\n' "$PWD/deploy/tests/check" >>"$TESTENV_REPORT" ;;
+"linux false") { $go test -C deploy/tests/check -vet=off -timeout 15m -count=1 . || echo "go test failed"; } >"$work/deploy" 2>&1 & ;;
+*) printf 'Linux\t%s\n' "$PWD/deploy/tests/check" >>"$TESTENV_REPORT" ;;
 esac
 
 # Most tests wait for other processes, so a small machine runs more of them at once than it has cores.
 [ "$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 1)" -gt 4 ] || set -- -p 4 -parallel 6 "$@"
 status=0
 # Packages start in this order. The longest come first, so that none of them is left to run alone at the end.
-$go test -vet=off -timeout 20m "$@" ./web ./deploy/clients ./server/command ./policies ./... || status=1
+$go test -vet=off -timeout 20m "$@" ./web ./deploy/tests/conformance ./server/command ./policies ./... || status=1
 wait
 if [ -f "$work/deploy" ]; then
 	cat "$work/deploy"

@@ -11,7 +11,7 @@ import (
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
-// deploy/compat compares all answers with those of the released program.
+// deploy/tests/compat compares all answers with those of the released program.
 
 func TestDeprecatedRequestsAreServedOrClearlyRefused(t *testing.T) {
 	t.Parallel()

@@ -15,7 +15,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// The tests in deploy/compat migrate what the released program writes. These cover what it cannot be made to write.
+// The tests in deploy/tests/compat migrate what the released program writes. These cover what it cannot be made to write.
 
 // fixture copies a directory that release 0.1 wrote: a policy, and db with a lease of an hour and one without an end.
 func fixture(t *testing.T) (dir, bootID string) {

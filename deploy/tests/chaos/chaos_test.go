@@ -1,0 +1,192 @@
+// Package chaos lets things go wrong for real: redis-servers and permitd processes are killed, paused, emptied and cut off from each
+// other and from their clients, while those take permits and write down what they are told. Afterwards that must be a history that
+// semaphores can have.
+//
+//	go test ./deploy/tests/chaos -time 10m [-seed 1234] [-rtt 40ms] [-leases 20000] [-mixed]
+package chaos
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/server/client"
+)
+
+var (
+	length = flag.Duration("time", 20*time.Second, "how long things go wrong")
+	seed   = flag.Uint64("seed", 0, "of the faults and of what clients do (default: random)")
+	mixed  = flag.Bool("mixed", false, "make the cluster with the last release, and start that again every other time")
+)
+
+const (
+	nodes    = 3
+	replicas = 3
+	workers  = 16
+	calmMax  = time.Minute // for everything to work again after the last fault; seconds, unless the machine is very busy
+)
+
+// semaphores are the limits of what clients use, by name.
+var semaphores = map[string]int{"one": 1, "two": 2, "six": 6, strict: 4}
+
+// strict is the semaphore whose leases have a TTL of an hour, so that one which is stranded shows at the end.
+const strict = "strict"
+
+// world is what there is to break.
+type world struct {
+	t        *testing.T
+	began    time.Time
+	nodes    []*redistest.Server
+	replicas []*replica
+	ways     []*way         // from each replica to each node, and to each replica from the others
+	fronts   string         // the list of all replicas, over the ways of clients
+	roaming  *client.Client // uses that list
+	history  history
+	dir      string // of the logs, and the judge's files
+
+	entrances []string  // the names of the nodes
+	emptied   int       // the last node that lost its data
+	emptiedAt time.Time // zero: none has
+}
+
+func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
+	if *seed == 0 {
+		*seed = rand.Uint64N(1_000_000) + 1
+	}
+	t.Logf("again: go test ./deploy/tests/chaos -time %v -seed %d -rtt %v -leases %d -mixed=%v", *length, *seed, *rtt, *ballast, *mixed)
+	w := start(t)
+	w.addBallast()
+	ctx, cancel := context.WithTimeout(t.Context(), *length)
+	defer cancel()
+	var work sync.WaitGroup
+	for i := range workers {
+		work.Go(func() { w.work(ctx, dice(i), i) })
+	}
+	for i, faults := range [][]fault{nodeFaults, replicaFaults, wayFaults, clientFaults} {
+		work.Go(func() { w.suffer(ctx, dice(workers+i), faults) })
+	}
+	work.Go(func() { w.runJobs(ctx) })
+	work.Wait()
+	w.judgeWork()
+	w.recovers()
+	w.empties()
+	w.keptBallast()
+	t.Logf("%d leases, %v", len(w.history.leases), w.history.failures)
+	if len(w.history.leases) == 0 {
+		t.Error("nothing was ever granted")
+	}
+	for _, wrong := range w.history.check(semaphores) {
+		t.Error(wrong)
+	}
+}
+
+// dice are random numbers that only depend on the seed.
+func dice(stream int) *rand.Rand { return rand.New(rand.NewPCG(*seed, uint64(stream))) }
+
+var user = regexp.MustCompile(`replica\d`)
+
+// start starts all processes. Their logs are kept if the test fails.
+func start(t *testing.T) *world {
+	dir, err := os.MkdirTemp("", "permitd-chaos-")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("the logs of the replicas are in %s", dir)
+		} else if err := os.RemoveAll(dir); err != nil {
+			t.Error(err)
+		}
+	})
+	w := &world{t: t, dir: dir, began: time.Now()}
+	args := []string{"--appendonly", "yes", "--appendfsync", "always"}
+	for i := range replicas {
+		args = append(args, "--user", fmt.Sprintf("replica%d", i), "on", ">secret", "~*", "&*", "+@all")
+	}
+	for i := range nodes {
+		node := redistest.Start(t, args...)
+		w.nodes = append(w.nodes, node)
+		from := map[string]*way{}
+		for n := range replicas {
+			name := fmt.Sprintf("replica%d", n)
+			from[name] = w.newWay(fmt.Sprintf("%s-node%d", name, i), node.Addr)
+		}
+		// All replicas must be told the same addresses of the nodes. They say who they are when they log in.
+		w.entrances = append(w.entrances, w.entrance(func(first []byte) *way { return from[string(user.Find(first))] }))
+	}
+	for i := range replicas {
+		w.replicas = append(w.replicas, w.newReplica(i, w.entrances, dir))
+	}
+	var addrs []string
+	for _, r := range w.replicas {
+		r.start()
+		addrs = append(addrs, r.front)
+	}
+	w.fronts = strings.Join(addrs, ",")
+	w.roaming = w.newClient(w.fronts)
+	w.recovers()
+	return w
+}
+
+func (w *world) newClient(url string) *client.Client {
+	c, err := client.New(client.Config{URL: url})
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.t.Cleanup(c.Close)
+	return c
+}
+
+// recovers waits until everybody can get all permits through each replica.
+func (w *world) recovers() {
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(w.t.Context(), calmMax)
+	defer cancel()
+	for name, limit := range semaphores {
+		for _, r := range w.replicas {
+			request := client.Request{Permits: limit, Limit: limit, TTL: ttlMin}
+			lease, err := r.client.Acquire(ctx, name, request)
+			if err != nil {
+				w.t.Fatalf("%s grants no permits of %s: %v", r.name, name, err)
+			}
+			if err := lease.Release(); err != nil {
+				w.t.Errorf("%s does not take back all permits of %s: %v", r.name, name, err)
+			}
+		}
+	}
+	w.tell("all permits can be had from all replicas, after %v", time.Since(began).Round(time.Millisecond))
+}
+
+// empties waits until nothing is in use and nobody in line. The places of clients that are gone are kept for 15 s.
+func (w *world) empties() {
+	ctx, cancel := context.WithTimeout(w.t.Context(), calmMax)
+	defer cancel()
+	for name := range semaphores {
+		for {
+			s, err := w.replicas[0].client.Semaphore(ctx, name)
+			if err == nil && s.Status.InUse == 0 && s.Status.Waiting == 0 {
+				break
+			}
+			if ctx.Err() != nil {
+				w.t.Errorf("%s is still in use when all is over: %+v, %v", name, s.Status, err)
+				break
+			}
+			sleep(ctx, 100*time.Millisecond)
+		}
+	}
+}
+
+// tell adds a line to the story.
+func (w *world) tell(format string, args ...any) {
+	w.t.Logf("%7.3f s  "+format, append([]any{w.now().Seconds()}, args...)...)
+}
+
+func (w *world) now() time.Duration { return time.Since(w.began) }

@@ -1,0 +1,53 @@
+#!/bin/sh
+# Fails if the Go API or the OpenAPI document has changed in a way that breaks a program written for a release since 0.2.
+set -eu
+accepted=deploy/tests/compat/oasdiff-accepted.txt
+module=github.com/permitd/permitd
+apidiff="go run golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
+oasdiff="go run github.com/oasdiff/oasdiff@v1.39.0"
+
+cd "$(dirname "$0")/../../.."
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+$apidiff -m -w "$work/new.api" "$module"
+
+# apidiff takes a type that has moved behind an alias for another type, and then does not compare its fields and methods.
+# So without_moves drops the changes that differ only in such a package, and moved_type_changes compares the moved types.
+moved=$(sed -n 's/^\t[A-Za-z]* = \([a-z]*\.[A-Za-z]*\)$/\1/p' engine/semaphore/aliases.go)
+parts=$(echo "$moved" | cut -d. -f1 | sort -u)
+for part in $parts; do $apidiff -w "$work/$part.api" "$module/engine/internal/$part"; done
+without_moves() {
+	awk -v packages="$module/engine/(semaphore|internal/[a-z]+)[.]" '{
+		types = $0
+		gsub(packages, "", types)
+		if (!sub(/^[^:]*: changed from /, "", types) || split(types, side, " to ") != 2 || side[1] != side[2]) print
+	}'
+}
+moved_type_changes() {
+	for part in $parts; do
+		names=$(echo "$moved" | sed -n "s/^$part\.//p" | paste -sd'|')
+		$apidiff -allow-internal -incompatible "$1" "$work/$part.api" >"$work/part"
+		grep -E "^- (\(\*)?($names)[).:]" "$work/part" || true # the package lacks all other names
+	done
+}
+
+# Integers always had 64 bits. The released documents do not say so, and oasdiff would take saying it for a change.
+without_width() { grep -v '^ *"format": "int64",$' "$1/openapi/openapi.json"; }
+without_width . >"$work/new.json"
+status=0
+go run ./deploy/internal/released/sources >"$work/releases"
+while read -r release; do
+	(cd "$release" && $apidiff -m -w "$work/old.api" "$module")
+	$apidiff -m -incompatible "$work/old.api" "$work/new.api" >"$work/reported" # exits with 0 whatever it finds
+	(cd "$release" && $apidiff -w "$work/rules.api" "$module/engine/semaphore")
+	moved_type_changes "$work/rules.api" >>"$work/reported"
+	without_moves <"$work/reported" >"$work/changes"
+	if [ -s "$work/changes" ]; then
+		echo "incompatible changes of the Go API since $release:"
+		cat "$work/changes"
+		status=1
+	fi
+	without_width "$release" >"$work/old.json"
+	$oasdiff breaking --fail-on WARN --format singleline --err-ignore "$accepted" --warn-ignore "$accepted" "$work/old.json" "$work/new.json" || status=1
+done <"$work/releases"
+exit $status

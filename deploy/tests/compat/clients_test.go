@@ -1,0 +1,171 @@
+package compat
+
+import (
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/deploy/internal/cache"
+	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/deploy/testenv"
+)
+
+// Each program in testdata uses a released client, and fails unless the server behaves as that release did.
+func TestReleasedGoClientsWork(t *testing.T) {
+	eachRelease(t, releases, func(t *testing.T, r released.Release) {
+		source, program := must(r.Source()), must(filepath.Abs("testdata/"+r.String()+"/main.go"))
+		for _, server := range []string{must(r.Program()), current} { // the first shows that the program expects the right things
+			url, module := start(t, server, "--data=:memory:").url, filepath.Join(source, "policies/guests/c/gold.wasm")
+			runWithin(t, buildTime, 0, "go", "run", "-C", source, "-buildvcs=false", program, url, module) // unlike go build, it caches the program
+		}
+	})
+}
+
+func TestReleasedPythonAndJavaScriptClientsWork(t *testing.T) {
+	const tools = "../../clients/.venv/bin/" // see make tools
+	testenv.Need(t, tools+"python", tools+"node")
+	eachPairing(t, []released.Release{released.Format2, released.Format4}, func(t *testing.T, program, source, url string) {
+		run(t, 0, tools+"python", "-B", program+"/client_test.py", url, filepath.Join(source, "deploy/clients/python"))
+		run(t, 0, tools+"node", program+"/client.test.mjs", url, filepath.Join(source, "web/static/permitd.js"))
+	})
+}
+
+func TestTheReleasedJavaClientWorks(t *testing.T) {
+	testenv.Need(t, "java", "javac", "mvn")
+	eachPairing(t, []released.Release{released.Format3, released.Format4}, func(t *testing.T, program, source, url string) {
+		java := []string{"java", "-ea", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", compileJava(t, program, source)}
+		run(t, 0, "env", append(java, "Program", url)...)
+		if program == "testdata/0.3" && source != must(filepath.Abs("../../..")) { // once for each released client
+			refusesFinally(t, url, append(java, "Waiter", url)...)
+		}
+	})
+}
+
+// compileJava compiles a program of testdata and Waiter with the client of a source tree, and returns their class path.
+func compileJava(t *testing.T, program, source string) string {
+	const pom, waiter = "../../clients/java/pom.xml", "testdata/Waiter.java"
+	libraries := must(cache.Dir("java/libraries-"+must(cache.Hash(pom)), func(dir string) error {
+		runWithin(t, buildTime, 0, "mvn", "-B", "-q", "-f", pom, "dependency:copy-dependencies", "-DoutputDirectory="+dir)
+		return nil
+	})) + "/*"
+	javac, client := must(filepath.EvalSymlinks(must(exec.LookPath("javac")))), source+"/deploy/clients/java/src/main/java"
+	classes := must(cache.Dir("java/compat-"+must(cache.Hash(javac, pom, client, program, waiter)), func(dir string) error {
+		runWithin(t, buildTime, 0, javac, "-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC", "-encoding", "UTF-8",
+			"-cp", libraries, "-d", dir, "-sourcepath", client, program+"/Program.java", waiter)
+		return nil
+	}))
+	return classes + ":" + libraries
+}
+
+// eachPairing runs the programs that were written for these releases, side by side. Each uses the client of its release and of all later
+// ones with today's server, and today's client with the last released server. program is its directory in testdata, and source the
+// client's tree.
+func eachPairing(t *testing.T, written []released.Release, use func(t *testing.T, program, source, url string)) {
+	eachRelease(t, written, func(t *testing.T, first released.Release) {
+		pair := func(name, source, server string) {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				s := start(t, server, "--data=:memory:")
+				s.expect(201, "PUT /v1/templates/metered-*", `{"limit":1,"budgets":{"tokens":{"rate":"100/8760h"}}}`)
+				use(t, "testdata/"+first.String(), source, s.url)
+			})
+		}
+		for _, r := range releases {
+			if r.Since(first) {
+				pair("with the client of "+r.String(), must(r.Source()), current)
+			}
+		}
+		pair("with today's client", must(filepath.Abs("../../..")), must(released.Last.Program()))
+	})
+}
+
+func TestReleasedCommandLinesWork(t *testing.T) {
+	type step struct {
+		line, prints string
+		code         int
+	}
+	scripts := map[released.Release][]step{
+		released.Format1: {
+			{"health", "ready", 0},
+			{"nodes", "memory", 0},
+			{"policy put gold MODULE --dry-run", "sha256", 0},
+			{"policy put gold MODULE", "evaluate", 0},
+			{"policy ls", "ready", 0},
+			{"policy shadow db gold", "db", 0},
+			{"policy bind db", "gold", 0},
+			{"policy bind db --none", "db", 0},
+			{"policy rm gold --yes", "", 0},
+		},
+		released.Format2: {
+			{"health", "", 0},
+			{"nodes", "memory", 0},
+			{"run db -- printenv PERMITD_SLOTS", "0", 0},
+			{"acquire db --ttl 1h --holder nightly", ".", 0},
+			{"run db --wait 0 -- true", "in use", 75},
+			{"ps", "nightly", 0},
+			{"resize db 7", "7", 0},
+			{"ls", "db", 0},
+			{"export", "limit: 7", 0},
+			{"policy put gold MODULE", "sha256", 0},
+			{"policy bind db gold", "db", 0},
+			{"policy ls", "db", 0},
+			{"get none", "none", 64},
+		},
+		released.Format3: {
+			{"template put llm/* --slots a,b --budget tokens=100/24h", "llm/*", 0},
+			{"run llm/x --cost tokens=80 -- printenv PERMITD_SLOT_NAME", "a", 0},
+			{"acquire llm/x --cost tokens=80 --wait 0", "tokens", 75},
+			{"get llm/x", "llm/*", 0},
+			{"history llm/x", "tokens=80", 0},
+			{"edit db 4 --share-by tenant --share-override acme=2", "db", 0},
+			{"export", "rate: 100/24h", 0},
+			{"upgrade status", "up to date", 0},
+			{"template rm llm/* --yes", "", 0},
+		},
+		released.Format4: {
+			{"create api 5 --budget tokens=100/8760h --quota monthly=1k/month,counts=tokens", "api", 0},
+			{"consume api --cost tokens=80", "", 0},
+			{"consume api --cost tokens=80", "tokens", 75},
+			{"refill api", "", 0},
+			{"run api --cost tokens=80 --timeout 1m --release-on-disconnect -- printenv PERMITD_SLOTS", "0", 0},
+			{"edit db 4 --share-by tenant --share-budget *:starts=100/1h", "db", 0},
+			{"export", "per: month", 0},
+		},
+		released.Format5: {
+			{"create sms --rate 2/day", "requests=2/24h", 0},
+			{"consume sms", "", 0},
+			{"refill --all", "refilled sms", 0},
+			{"pause db --reason disk", "paused", 0},
+			{"get db", "disk", 0},
+			{"queue db", "", 0},
+			{"why", "", 0},
+			{"policy put gold MODULE", "sha256", 0},
+			{"policy versions gold", "active", 0},
+			{"policy log gold", "", 0},
+			{"rm sms --yes", "", 0},
+		},
+	}
+	eachRelease(t, releases, func(t *testing.T, r released.Release) {
+		if scripts[r] == nil {
+			t.Fatal("the release has no script")
+		}
+		programs := []string{must(r.Program())}
+		if r != released.Format1 { // its output and exit codes also hold for today's command line
+			programs = append(programs, current)
+		}
+		for _, program := range programs {
+			s := start(t, current, "--data=:memory:")
+			s.expect(201, "PUT "+semaphores+"db", "limit=1")
+			for _, step := range scripts[r] {
+				args := []string{"PERMITD_URL=" + s.url, program}
+				for arg := range strings.FieldsSeq(step.line) {
+					args = append(args, strings.Replace(arg, "MODULE", filepath.Join(must(r.Source()), "policies/guests/c/gold.wasm"), 1))
+				}
+				if out := run(t, step.code, "env", args...); !strings.Contains(out, step.prints) {
+					t.Errorf("%s %s: no %q in\n%s", program, step.line, step.prints, out)
+				}
+			}
+		}
+	})
+}

@@ -1,0 +1,96 @@
+// Does what the tests say with the JavaScript client, in Node or in a page, and tells what comes of it. deploy/clients/README.md has the protocol.
+import {isUnavailable, LostError, Permitd} from "../../../web/static/permitd.js"
+
+const clients = {} // by name: the client, or why there is none
+const asked = {} // by name: what ends the wait, what ends the work, and the lease
+
+function throwLoss(error) { // a release that is slow goes on
+  if (error instanceof LostError) throw error
+}
+
+function drain(byName) { // empties it, and returns what it had
+  const values = Object.values(byName)
+  for (const name in byName) delete byName[name]
+  return values
+}
+
+function actor({tell, append, read, describe}) {
+  const fail = (as, error) => tell({as, is: "failed", kind: error.kind ?? error.name, unavailable: isUnavailable(error), detail: describe(error), budgets: error.budgets})
+  const hold = async (lease, {as, work, linger}) => {
+    const write = () => work && (linger || lease.validity() > 0) && append(work, `${lease.slots[0]} ${lease.fence}\n`)
+    write()
+    const working = work && setInterval(write, 20)
+    tell({as, is: "granted", id: lease.id, slots: lease.slots, fence: lease.fence, slot_names: lease.slotNames, cost: lease.cost, budgets: lease.budgets,
+      over_limit: lease.overLimit})
+    await new Promise(end => {
+      Object.assign(asked[as], {lease, end})
+      lease.signal.onabort = linger ? () => tell({as, is: "stopping"}) : end
+      if (lease.signal.aborted) lease.signal.onabort()
+    })
+    lease.signal.onabort = null
+    clearInterval(working)
+    await lease.release().then(() => tell({as, is: "released"}), error => {
+      tell(error instanceof LostError ? {as, is: "lost", reason: error.reason, detail: error.detail} : {as, is: "unconfirmed"})
+    })
+  }
+  const acquire = async order => {
+    const {client, as, semaphore, request: {supersede_holders: supersedeHolders, release_on_disconnect: releaseOnDisconnect, ...request} = {}} = order
+    const wait = asked[as] = new AbortController()
+    const onWaiting = ({error, ...how}) => tell(error ? {as, is: "unreachable", detail: describe(error)} : {as, is: "waiting", ...how})
+    try {
+      if (clients[client] instanceof Error) throw clients[client]
+      await hold(await clients[client].acquire(semaphore, {...request, supersedeHolders, releaseOnDisconnect, signal: wait.signal, onWaiting}), order)
+    } catch (error) {
+      fail(as, error)
+    }
+  }
+  return {
+    connect: ({client, url, token, ca}) => {
+      try {
+        clients[client] = new Permitd(url, {token, ca: ca && read?.(ca, "utf8")})
+      } catch (error) {
+        clients[client] = error
+      }
+    },
+    acquire,
+    consume: ({client, as, semaphore, request}) => clients[client].consume(semaphore, request)
+      .then(done => tell({as, is: "consumed", ...done, over_limit: done.overLimit}), ({kind, budgets}) => fail(as, {kind, budgets})),
+    nest: ({client, as, count}) => Promise.all(Array.from({length: count}, async () => {
+      const outer = await clients[client].acquire("jobs", {limit: 10})
+      await (await clients[client].acquire("db", {limit: 10})).release().catch(throwLoss)
+      await outer.release().catch(throwLoss)
+    })).then(() => tell({as, is: "released"}), error => fail(as, error)),
+    cancel: ({as}) => asked[as].abort(),
+    settle: ({as, used, backoff}) => {
+      if (used) asked[as].lease.settle(used)
+      if (backoff) asked[as].lease.backoff(backoff)
+    },
+    release: ({as}) => asked[as].end(),
+    close: ({client, as}) => clients[client].close().then(() => tell({as, is: "closed"})),
+    reset: async ({as}) => {
+      for (const job of drain(asked)) job.end?.()
+      await Promise.all(drain(clients).map(client => client.close?.()))
+      tell({as, is: "closed"})
+    },
+  }
+}
+
+if (globalThis.process) {
+  const {createInterface} = await import("node:readline")
+  const {appendFileSync: append, readFileSync: read} = await import("node:fs")
+  const {inspect: describe} = await import("node:util")
+  const node = actor({tell: event => console.log(JSON.stringify(event)), append, read, describe})
+  for await (const line of createInterface({input: process.stdin})) {
+    const command = JSON.parse(line)
+    node[command.do](command)
+  }
+  process.exit()
+} else {
+  const append = (file, line) => { // synchronous, so that the line is written before the lease is released
+    const request = new XMLHttpRequest()
+    request.open("POST", "/work?" + new URLSearchParams({file}), false)
+    request.send(line)
+  }
+  const describe = error => `${error} ${error.cause ?? ""}`
+  globalThis.page = {...actor({tell: event => tell(JSON.stringify(event)), append, describe}), validity: as => asked[as].lease.validity()}
+}

@@ -1,0 +1,190 @@
+"""Does what the tests say with the Python client, and tells what comes of it. With the argument "threads" it does so without asyncio.
+deploy/clients/README.md has the protocol."""
+
+import asyncio
+import contextlib
+import json
+import os
+import ssl
+import sys
+import threading
+import traceback
+
+import permitd
+
+clients = {}  # by name: the client, or why there is none
+asked = {}  # by name: the job
+
+
+def tell(name, what, **fields):
+    os.write(1, json.dumps({"as": name, "is": what, **fields}).encode() + b"\n")
+
+
+def describe(error):
+    return "".join(traceback.format_exception(error, limit=0))
+
+
+def budgets(of):
+    return {name: {"remaining": balance.remaining} for name, balance in getattr(of, "budgets", {}).items()}
+
+
+class Job:
+    """An acquire, and the work under its lease."""
+
+    def __init__(self, order):
+        self.order, self.name, self.linger = order, order["as"], order.get("linger")
+        self.end = threading.Event()
+        asked[self.name] = self
+
+    def call(self):
+        client = clients[self.order["client"]]
+        if isinstance(client, Exception):
+            raise client
+        return getattr(client, self.order["do"])(self.order["semaphore"], on_waiting=self.waiting, **self.order.get("request", {}))
+
+    def waiting(self, w):
+        if w.error:
+            tell(self.name, "unreachable", detail=describe(w.error))
+        else:
+            tell(self.name, "waiting", ahead=w.ahead, cause=w.cause, budget=w.budget)
+
+    def granted(self, lease):
+        self.lease = lease
+        self.write()
+        tell(self.name, "granted", id=lease.id, slots=lease.slots, fence=lease.fence, slot_names=lease.slot_names, cost=lease.cost,
+             budgets=budgets(lease), over_limit=lease.over_limit)
+
+    def consumed(self, result):
+        tell(self.name, "consumed", cost=result.cost, budgets=budgets(result), over_limit=result.over_limit)
+
+    def write(self):
+        if "work" in self.order and (self.linger or self.lease.validity()):
+            with open(self.order["work"], "a") as file:
+                file.write(f"{self.lease.slots[0]} {self.lease.fence}\n")
+
+    def failed(self, error):
+        if isinstance(error, permitd.LostError):
+            tell(self.name, "lost", reason=error.reason, detail=error.detail)
+        elif isinstance(error, TimeoutError):
+            tell(self.name, "unconfirmed")
+        else:
+            kind = getattr(error, "kind", "unavailable" if isinstance(error, ConnectionError) else type(error).__name__)
+            tell(self.name, "failed", kind=kind, unavailable=isinstance(error, ConnectionError), detail=describe(error), budgets=budgets(error))
+
+    def in_thread(self):
+        try:
+            if self.order["do"] == "consume":
+                return self.consumed(self.call())
+            with self.call() as lease:
+                self.granted(lease)
+                try:
+                    while not self.end.wait(0.02):
+                        lease.check()
+                        self.write()
+                finally:
+                    if self.linger and lease.lost:
+                        tell(self.name, "stopping")
+                        while not self.end.wait(0.02):
+                            self.write()
+            tell(self.name, "released")
+        except Exception as error:
+            self.failed(error)
+
+    async def in_task(self):
+        async def work():
+            while not self.end.is_set():
+                self.write()
+                await asyncio.sleep(0.02)
+
+        try:
+            if self.order["do"] == "consume":
+                return self.consumed(await self.call())
+            async with self.call() as lease:
+                self.granted(lease)
+                try:
+                    await work()
+                finally:
+                    if self.linger and lease.lost:
+                        tell(self.name, "stopping")
+                        await work()
+            tell(self.name, "released")
+        except (Exception, asyncio.CancelledError) as error:
+            self.failed(error)
+
+
+async def nest(client):
+    with contextlib.suppress(TimeoutError):  # of a release on a slow machine
+        async with client.acquire("jobs", limit=10), client.acquire("db", limit=10):
+            pass
+
+
+def obey(order, kind):
+    """Follows the orders that are the same with and without asyncio."""
+    match order["do"]:
+        case "connect":
+            tls = ssl.create_default_context(cafile=order["ca"]) if "ca" in order else None
+            try:
+                clients[order["client"]] = kind(order.get("url"), token=order.get("token"), ssl=tls)
+            except ValueError as error:
+                clients[order["client"]] = error
+        case "settle":
+            if "used" in order:
+                asked[order["as"]].lease.settle(**order["used"])
+            if "backoff" in order:
+                asked[order["as"]].lease.backoff(order["backoff"])
+        case "release":
+            asked[order["as"]].end.set()
+
+
+def forget_all():
+    """Ends all work, and returns the clients that must be closed."""
+    for job in asked.values():
+        job.end.set()
+    valid = [client for client in clients.values() if not isinstance(client, Exception)]
+    asked.clear()
+    clients.clear()
+    return valid
+
+
+def with_threads():
+    for order in map(json.loads, sys.stdin):
+        match order["do"]:
+            case "acquire" | "consume":
+                threading.Thread(target=Job(order).in_thread, daemon=True).start()
+            case "close":
+                clients[order["client"]].close()
+                tell(order["as"], "closed")
+            case "reset":
+                for client in forget_all():
+                    client.close()
+                tell(order["as"], "closed")
+            case _:
+                obey(order, permitd.Client)
+
+
+async def with_tasks():
+    tasks = {}
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        order = json.loads(line)
+        match order["do"]:
+            case "acquire" | "consume":
+                tasks[order["as"]] = asyncio.create_task(Job(order).in_task())
+            case "nest":
+                await asyncio.gather(*(nest(clients[order["client"]]) for _ in range(order["count"])))
+                tell(order["as"], "released")
+            case "cancel":
+                tasks[order["as"]].cancel()
+            case "close":
+                await clients[order["client"]].close()
+                tell(order["as"], "closed")
+            case "reset":
+                await asyncio.gather(*(client.close() for client in forget_all()))
+                tell(order["as"], "closed")
+            case _:
+                obey(order, permitd.AsyncClient)
+
+
+if "threads" in sys.argv:
+    with_threads()
+else:
+    asyncio.run(with_tasks())

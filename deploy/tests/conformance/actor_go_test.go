@@ -1,0 +1,192 @@
+package conformance
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"log"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/permitd/permitd/deploy/internal/judge"
+	"github.com/permitd/permitd/server/client"
+)
+
+// goJob is an acquire of the Go actor, and the work under its lease.
+type goJob struct {
+	order
+	cancel  context.CancelFunc
+	lease   chan *client.Lease // has it from the grant on
+	end     <-chan struct{}    // closed by release
+	release func()
+}
+
+// goActor follows orders with Go clients, which have the Log and the HTTP of base. After the last order it closes them.
+func goActor(in io.Reader, events io.Writer, base client.Config) {
+	clients, invalid, jobs := map[string]*client.Client{}, map[string]error{}, map[string]*goJob{}
+	var work sync.WaitGroup
+	defer work.Wait()
+	alive, exit := context.WithCancel(context.Background())
+	defer exit()
+	for orders := json.NewDecoder(in); ; {
+		o := order{events: events}
+		if orders.Decode(&o) != nil {
+			return
+		}
+		switch j, from := jobs[o.As], clients[o.Client]; o.Do {
+		case "connect":
+			cfg := base
+			cfg.URL, cfg.Token = o.URL, o.Token
+			if o.CA != "" {
+				cfg.TLS = trusting(must(os.ReadFile(o.CA)))
+			}
+			clients[o.Client], invalid[o.Client] = client.New(cfg)
+			if c := clients[o.Client]; c != nil {
+				work.Go(func() {
+					<-alive.Done()
+					c.Close()
+				})
+			}
+		case "acquire":
+			if err := invalid[o.Client]; err != nil {
+				o.reportError("failed", err)
+				continue
+			}
+			ctx, cancel := context.WithCancel(context.Background())
+			working, release := context.WithCancel(alive)
+			j = &goJob{o, cancel, make(chan *client.Lease, 1), working.Done(), release}
+			jobs[o.As] = j
+			work.Go(func() { j.hold(ctx, from) })
+		case "consume":
+			work.Go(func() { o.consume(from) })
+		case "nest":
+			work.Go(func() { o.nest(from) })
+		case "cancel":
+			j.cancel()
+		case "settle":
+			lease := <-j.lease
+			if o.Used != nil {
+				lease.Settle(o.Used)
+			}
+			if o.Backoff != "" {
+				lease.Backoff(must(time.ParseDuration(o.Backoff)))
+			}
+			j.lease <- lease
+		case "release":
+			j.release()
+		case "close":
+			from.Close()
+			o.report(event{Is: "closed"})
+		}
+	}
+}
+
+func (o order) consume(from *client.Client) {
+	done, err := from.Consume(context.Background(), o.Semaphore, client.Request{Cost: o.Request.Cost})
+	if err != nil {
+		o.reportError("failed", err)
+		return
+	}
+	o.report(event{Is: "consumed", Cost: done.Cost, Budgets: done.Budgets, OverLimit: done.OverLimit})
+}
+
+func (o order) nest(from *client.Client) {
+	var all sync.WaitGroup
+	for range o.Count {
+		all.Go(func() {
+			var inner *client.Lease
+			outer, err := from.Acquire(context.Background(), "jobs", client.Request{Limit: 10})
+			if err == nil {
+				inner, err = from.Acquire(outer.Context(), "db", client.Request{Limit: 10})
+			}
+			if err != nil {
+				o.reportError("failed", err)
+				return
+			}
+			if err := errors.Join(inner.Release(), outer.Release()); errors.Is(err, client.ErrLost) { // one that is slow goes on
+				o.reportError("failed", err)
+			}
+		})
+	}
+	all.Wait()
+	o.report(event{Is: "released"})
+}
+
+func (j *goJob) hold(ctx context.Context, from *client.Client) {
+	r := client.Request{Limit: j.Request.Limit, Key: j.Request.Key, Attributes: j.Request.Attributes, Cost: j.Request.Cost}
+	r.Supersede, r.SupersedeHolders = j.Request.Supersede, j.Request.SupersedeHolders
+	r.Wait = cmp.Or(must(time.ParseDuration(cmp.Or(j.Request.Wait, "24h"))), client.NoWait)
+	r.TTL = must(time.ParseDuration(cmp.Or(j.Request.TTL, "0")))
+	r.Timeout, r.ReleaseOnDisconnect = must(time.ParseDuration(cmp.Or(j.Request.Timeout, "0"))), j.Request.ReleaseOnDisconnect
+	if j.Request.Permits != "" {
+		r.Permits, r.Wait = client.AllFree, 0
+	}
+	r.Waiting = func(w client.Waiting) {
+		if w.Err != nil {
+			j.reportError("unreachable", w.Err)
+			return
+		}
+		j.report(event{Is: "waiting", Ahead: w.Ahead, Cause: w.Cause, Budget: w.Budget})
+	}
+	lease, err := from.Acquire(ctx, j.Semaphore, r)
+	if err != nil {
+		j.reportError("failed", err)
+		return
+	}
+	j.lease <- lease
+	j.write(lease)
+	held := lease.Permits[0]
+	j.report(event{Is: "granted", ID: lease.ID, Fence: lease.Fence, Slots: held.Slots, SlotNames: held.SlotNames, Cost: held.Cost, Budgets: lease.Budgets, OverLimit: lease.OverLimit})
+	if j.work(lease, lease.Context().Done()) && j.Linger {
+		j.report(event{Is: "stopping"})
+		j.work(lease, nil)
+	}
+	if err := lease.Release(); err != nil {
+		j.reportError("unconfirmed", err)
+		return
+	}
+	j.report(event{Is: "released"})
+}
+
+// work writes until the order to release, or until it is stopped.
+func (j *goJob) work(lease *client.Lease, stop <-chan struct{}) (stopped bool) {
+	for {
+		select {
+		case <-stop:
+			return true
+		case <-j.end:
+			return false
+		case <-time.After(20 * time.Millisecond):
+			j.write(lease)
+		}
+	}
+}
+
+func (j *goJob) write(lease *client.Lease) {
+	if j.Work != "" && (j.Linger || lease.Validity() > 0) {
+		if err := judge.Work(j.Work, lease.Permits[0].Slots[0], lease.Fence); err != nil {
+			log.Print(err)
+		}
+	}
+}
+
+func (o order) report(e event) {
+	e.As = o.As
+	_, _ = o.events.Write(append(must(json.Marshal(e)), '\n')) // a late callback may find the test over
+}
+
+func (o order) reportError(is string, err error) {
+	e := event{Is: is, Detail: err.Error(), Unavailable: client.IsUnavailable(err)}
+	if lost, ok := errors.AsType[*client.LostError](err); ok {
+		e = event{Is: "lost", Reason: lost.Reason, Detail: lost.Detail}
+	}
+	if refused, ok := errors.AsType[*client.Problem](err); ok {
+		e.Kind, e.Budgets = refused.Kind, refused.Budgets()
+	} else if e.Unavailable {
+		e.Kind = "unavailable"
+	}
+	o.report(e)
+}

@@ -1,0 +1,149 @@
+package conformance
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server/client"
+)
+
+// startWithBudget starts a server whose semaphore llm has 100 tokens, which do not refill while a test runs.
+func startWithBudget(t *testing.T) *permitd {
+	const file = `semaphores: {llm: {slots: [east, west], backoff_max: 10m, budgets: {tokens: {rate: 1/1h, burst: 100}}}}`
+	s := start(t, "--data", ":memory:", "--declare", tempFile(t, []byte(file)))
+	s.await("llm", 0, 0)
+	return s
+}
+
+func tokens(n int64) map[string]int64 { return map[string]int64{"tokens": n} }
+
+func payCosts(t *testing.T, a *actor) {
+	a.connect("anna", startWithBudget(t).url, "")
+	if e := a.acquire("anna", "llm", client.Request{Cost: tokens(60)}).expect("granted"); !slices.Equal(e.SlotNames, []string{"east"}) {
+		t.Errorf("%+v", e)
+	}
+	for kind, r := range map[string]client.Request{"no_permit": {Cost: tokens(41), Wait: client.NoWait}, "cost_exceeds_burst": {Cost: tokens(101)}} {
+		if e := a.acquire("anna", "llm", r).expect("failed"); e.Kind != kind {
+			t.Errorf("%+v instead of %s", e, kind)
+		}
+	}
+	a.acquire("anna", "llm", client.Request{Cost: map[string]int64{"tokens": 40, "tokns": 1}}).expect("granted")
+	if !strings.Contains(t.Name(), "a_tab") {
+		testenv.AwaitText(t, "tokns", a.logged)
+	}
+}
+
+func settle(t *testing.T, a *actor) {
+	s := startWithBudget(t)
+	l := s.link(0)
+	a.connect("anna", l.url, "")
+	a.connect("ben", s.url, "")
+	first := a.acquire("anna", "llm", client.Request{Cost: tokens(100)})
+	if e := first.expect("granted"); e.Cost["tokens"] != 100 {
+		t.Errorf("%+v", e)
+	}
+	second := a.acquire("ben", "llm", client.Request{Cost: tokens(70)})
+	if e := second.expect("waiting"); e.Cause != "budget" || e.Budget != "tokens" {
+		t.Errorf("%+v", e)
+	}
+	a.order(order{Do: "settle", As: first.as, Used: tokens(30)})
+	l.dropAnswers.Store(true) // so the release is repeated, and must count once
+	a.order(order{Do: "release", As: first.as})
+	second.expect("granted")
+	l.cut()
+	l.restore()
+	first.expect("released")
+
+	a.order(order{Do: "settle", As: second.as, Used: tokens(0)})
+	a.close("ben")
+	a.acquire("anna", "llm", client.Request{Cost: tokens(71), Wait: client.NoWait}).expect("failed")
+	a.acquire("anna", "llm", client.Request{Cost: tokens(70)}).expect("granted")
+}
+
+func consume(t *testing.T, a *actor) {
+	s := startWithBudget(t)
+	a.connect("anna", s.url, "")
+	thirty := order{Do: "consume", Client: "anna", Semaphore: "llm", Request: request{Cost: map[string]int64{"tokens": 30, "tokns": 1}}}
+	for _, left := range []int64{70, 40, 10} {
+		if e := a.ask(thirty).expect("consumed"); e.Cost["tokens"] != 30 || e.Budgets["tokens"].Remaining != left {
+			t.Errorf("%+v", e)
+		}
+	}
+	if e := a.ask(thirty).failsAs("no_permit"); e.Budgets["tokens"].Remaining != 10 {
+		t.Errorf("%+v", e)
+	}
+	s.await("llm", 0, 0)
+
+	k := a.ask(order{Do: "acquire", Client: "anna", Semaphore: "llm", Linger: true})
+	granted := k.expect("granted")
+	if granted.Budgets["tokens"].Remaining != 9 {
+		t.Errorf("%+v", granted)
+	}
+	s.breaks("llm", granted, "")
+	k.expect("stopping")
+	a.order(order{Do: "settle", As: k.as, Used: tokens(7)})
+	a.order(order{Do: "release", As: k.as})
+	k.isLostAs("broken")
+	testenv.AwaitEqual(t, "the use is charged", 3, func() int64 { return must(s.Semaphore(t.Context(), "llm")).Status.Detail().Balances["tokens"] })
+
+	a.connect("old", fakeServer(t, func(message) message { return message{"type": "error", "kind": "bad_request"} }), "")
+	a.ask(order{Do: "consume", Client: "old", Semaphore: "llm"}).failsAs("upgrade_required")
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if strings.Count(a.said.String(), "tokns") > 1 {
+		t.Error("a warning was repeated")
+	}
+}
+
+func backOff(t *testing.T, a *actor) {
+	l := startWithBudget(t).link(0)
+	a.connect("anna", l.url, "")
+	k := a.acquire("anna", "llm", client.Request{})
+	k.expect("granted")
+	a.order(order{Do: "settle", As: k.as, Backoff: "600000ms"})
+	l.cut() // so the next connection must carry it
+	a.order(order{Do: "release", As: k.as})
+	l.restore()
+	k.expect("released")
+	if e := a.acquire("anna", "llm", client.Request{}).expect("waiting"); e.Cause != "backoff" {
+		t.Errorf("%+v", e)
+	}
+}
+
+// Such a server refuses fields that it does not know.
+func omitCosts(t *testing.T, a *actor) {
+	a.connect("anna", fakeServer(t, func(m message) message {
+		if m["cost"] != nil || m["used"] != nil || m["backoff"] != nil {
+			t.Errorf("the client sent %v", m)
+		}
+		if m["type"] == "release" {
+			return message{"type": "released", "id": "a", "state": "released"}
+		}
+		return message{
+			"type": "granted", "lease": "a.b", "id": "a", "fence": 1, "holder": "anna", "clock_ms": 1000, "ttl_ms": 600_000, "validity_ms": 500_000,
+			"permits": []message{{"semaphore": "llm", "requested": 1, "weight": 1, "slots": []int{0}}},
+		}
+	}), "")
+	k := a.acquire("anna", "llm", client.Request{Cost: tokens(5)})
+	k.expect("granted")
+	a.order(order{Do: "settle", As: k.as, Used: tokens(1), Backoff: "1000ms"})
+	k.release()
+}
+
+func readOverLimit(t *testing.T, a *actor) {
+	const file = `semaphores: {api: {limit: 2, observe_only: true}}`
+	s := start(t, "--data", ":memory:", "--declare", tempFile(t, []byte(file)))
+	s.await("api", 0, 0)
+	a.connect("anna", s.url, "")
+	// Java's Consumed is a record, and one more component would break the patterns that match it.
+	consumeTells := !strings.Contains(t.Name(), "/Java_")
+	for _, want := range []bool{false, false, true} {
+		consumed := a.ask(order{Do: "consume", Client: "anna", Semaphore: "api"}).expect("consumed")
+		granted := a.acquire("anna", "api", client.Request{}).expect("granted")
+		if consumeTells && consumed.OverLimit != want || granted.OverLimit != want {
+			t.Errorf("%+v and %+v, want over_limit %v", consumed, granted, want)
+		}
+	}
+}

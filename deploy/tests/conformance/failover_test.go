@@ -1,0 +1,133 @@
+package conformance
+
+import (
+	"net/http"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server/client"
+)
+
+const anHour = "3600000ms" // as a TTL: a stranded permit outlasts the test
+
+// Without its probes, a permit that is granted to the first waiter through a frozen server would idle until the next routine ping.
+func probeOnlyAtTheFront(t *testing.T, a *actor) {
+	s := start(t, "--data", ":memory:")
+	enter := func(is string) *link {
+		l := s.link(0)
+		a.connect(l.url, l.url+","+deadURL(t), "")
+		a.request(l.url, "gpu", request{Limit: 1}).expect(is)
+		return l
+	}
+	holder, first := enter("granted"), enter("waiting")
+	for range 9 {
+		go func() { _, _ = s.Acquire(t.Context(), "gpu", client.Request{}) }() // until the test ends
+	}
+	s.await("gpu", 1, 10)
+	eleventh := enter("waiting")
+	time.Sleep(6 * time.Second) // any call is probed for its first 5 s
+
+	routine := func() int { return holder.count("pong") + eleventh.count("pong") }
+	began, before := time.Now(), routine()
+	// Time is what is tested, so a client that the machine has held up gets another 5 s.
+	testenv.Await(t, "the first waiter pings three times within 5 s", func() (int, bool) {
+		earlier := first.count("pong")
+		time.Sleep(5 * time.Second)
+		pings := first.count("pong") - earlier
+		return pings, pings >= 3
+	})
+	if pongs := routine() - before; pongs > 2*(1+int(time.Since(began)/(5*time.Second))) {
+		t.Errorf("a holder and the eleventh waiter pinged %d times in %v", pongs, time.Since(began))
+	}
+}
+
+func timeOut(t *testing.T, a *actor) {
+	s := start(t, "--data", ":memory:")
+	silent := s.link(0)
+	silent.silence()
+	a.connect("anna", s.url, "")
+	a.connect("ben", silent.url, "")
+	a.request("anna", "gpu", request{Limit: 1, TTL: anHour}).expect("granted")
+	a.request("ben", "gpu", request{Timeout: "100ms"}).failsAs("unavailable")
+	a.timesOutAs("anna", "no_permit")
+	s.await("gpu", 1, 0)
+}
+
+// timesOutAs checks how a request for gpu fails at its timeout. Time is what is tested: if the machine is so slow that the server's answer
+// comes after the timeout, the client rightly reports an outage, and is asked again.
+func (a *actor) timesOutAs(from, kind string) {
+	a.t.Helper()
+	testenv.Await(a.t, "a request fails as "+kind+" at its timeout", func() (event, bool) {
+		e := a.request(from, "gpu", request{Timeout: "500ms"}).expect("failed")
+		return e, e.Kind == kind
+	})
+}
+
+// Or a program that fails open would bypass a policy or a quota.
+func refusalIsNoOutage(t *testing.T, a *actor) {
+	for kind, status := range map[string]int{"policy_unavailable": 503, "too_many_requests": 429} {
+		a.connect(kind, fakeServer(t, func(m message) message {
+			if m["type"] == "cancel" {
+				return message{"type": "cancelled"}
+			}
+			return message{"type": "refused", "status": status, "kind": kind, "detail": "not now"}
+		}), "")
+		a.request(kind, "gpu", request{Wait: "0ms"}).failsAs(kind)
+		a.timesOutAs(kind, kind)
+	}
+}
+
+func releaseOnDisconnect(t *testing.T, a *actor) {
+	s := start(t, "--data", t.TempDir())
+	first, second := s.link(0), s.link(0)
+	attached := func(after func()) {
+		before := second.count("granted")
+		after()
+		second.awaitSent(t, before+1, "granted")
+	}
+	second.down.Store(true)
+	a.connect("anna", first.url+","+second.url, "")
+	k := a.request("anna", "gpu", request{Limit: 1, TTL: anHour, ReleaseOnDisconnect: true})
+	lease := k.expect("granted")
+	attached(func() { // the server would see it if the client closed its connection first
+		first.dropAnswers.Store(true)
+		first.down.Store(true)
+		a.request("anna", "unknown", request{}) // a call that is outstanding
+		second.restore()
+	})
+	attached(func() {
+		s.end(syscall.SIGTERM)
+		s.start()
+	})
+	s.idOf(lease)
+	second.cut()
+	k.isLostAs("disconnected")
+	s.await("gpu", 0, 0)
+}
+
+// The JDK's WebSocket may not report such an end.
+func hangUpAfterAMessage(t *testing.T, a *actor) {
+	l := start(t, "--data", ":memory:").link(0)
+	a.connect("anna", l.url, "")
+	k := a.request("anna", "gpu", request{Limit: 1, TTL: anHour, ReleaseOnDisconnect: true})
+	k.expect("granted")
+	l.down.Store(true)
+	l.hangUp.Store(true)
+	a.request("anna", "gpu", request{Wait: "0ms"}).expect("failed")
+	k.isLostAs("disconnected")
+}
+
+// So a process finds things after it was frozen for longer than the server waits for a ping.
+func tryAfterDeadConnection(t *testing.T, a *actor) {
+	var calls atomic.Int64
+	a.connect("anna", fakeServer(t, func(message) message {
+		if calls.Add(1) == 1 {
+			panic(http.ErrAbortHandler)
+		}
+		return message{"type": "refused", "status": 423, "kind": "no_permit"}
+	}), "")
+	a.acquire("anna", "gpu", client.Request{Wait: client.NoWait}).failsAs("no_permit")
+}

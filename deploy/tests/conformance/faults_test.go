@@ -1,0 +1,277 @@
+package conformance
+
+import (
+	"fmt"
+	"os"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/internal/judge"
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server/client"
+)
+
+// workFiles are the files to which pages may write.
+var workFiles sync.Map
+
+func workFile(t *testing.T) string {
+	file := tempFile(t, nil)
+	workFiles.Store(file, nil)
+	return file
+}
+
+func judgeWork(t *testing.T, file string, limit, holders int) {
+	t.Helper()
+	if got, err := judge.Check(file, limit); err != nil || got != holders {
+		t.Errorf("the judge saw %d of %d holders work: %v", got, holders, err)
+	}
+}
+
+// awaitWork waits for some more lines, among which one of a holder that should have stopped would show.
+func awaitWork(t *testing.T, file string) {
+	t.Helper()
+	for range 5 {
+		before := must(os.Stat(file)).Size()
+		testenv.Await(t, fmt.Sprint("the record of work has more than ", before, " bytes"), func() (int64, bool) {
+			size := must(os.Stat(file)).Size()
+			return size, size > before
+		})
+	}
+}
+
+// idOf finds a lease by its fence, which a command under permitd run knows too.
+func (p *permitd) idOf(granted event) string {
+	for l, err := range p.Leases(p.t.Context(), client.LeaseFilter{}) {
+		if err == nil && l.Fence == granted.Fence && (granted.ID == "" || granted.ID == l.ID) {
+			return l.ID
+		}
+	}
+	p.t.Fatalf("the server does not list %+v", granted)
+	return ""
+}
+
+// successor waits for gpu on a healthy connection, and works as soon as it may.
+func (p *permitd) successor(file string) *ask {
+	a := inGo(p.t)
+	a.connect("next", p.url, "")
+	k := a.work("next", "gpu", client.Request{}, file)
+	k.expect("waiting")
+	return k
+}
+
+func keepTheLimit(t *testing.T, a *actor) {
+	testenv.Long(t)
+	s, ca := startSecure(t)
+	l, file := s.link(20*time.Millisecond), workFile(t)
+	jobs := 0
+	next := func() *ask {
+		jobs++
+		name := fmt.Sprint(jobs)
+		a.order(order{Do: "connect", Client: name, URL: l.url, Token: token, CA: ca})
+		return a.work(name, "gpu", client.Request{Limit: 2, TTL: patience}, file)
+	}
+	older, newer := next(), next()
+	older.expect("granted")
+	newer.expect("granted")
+	for _, fault := range []func(){l.reset, func() { s.end(syscall.SIGKILL); s.start() }, l.reset} {
+		waiter := next()
+		s.await("gpu", 2, 1)
+		fault()
+		awaitWork(t, file)
+		a.order(order{Do: "release", As: older.as})
+		if e, ok := older.wait("released"); !ok && e.Is != "unconfirmed" { // browsers delay connections after failed ones
+			t.Fatalf("%+v", e)
+		}
+		waiter.expect("granted")
+		older, newer = newer, waiter
+	}
+	awaitWork(t, file)
+	older.release()
+	newer.release()
+	s.await("gpu", 0, 0)
+	judgeWork(t, file, 2, jobs)
+}
+
+func stopWhenCutOff(t *testing.T, a *actor) {
+	s := start(t, "--data", ":memory:")
+	l, file := s.link(20*time.Millisecond), workFile(t)
+	a.connect("anna", l.url, "")
+	k := a.work("anna", "gpu", client.Request{Limit: 1, TTL: 4 * time.Second}, file)
+	k.expect("granted")
+	next := s.successor(file)
+	l.cut()
+	next.expect("granted")
+	awaitWork(t, file)
+	if e := k.expect("lost"); e.Reason != "expired" {
+		t.Errorf("%+v", e)
+	}
+	next.release()
+	judgeWork(t, file, 1, 2)
+}
+
+// The holder hears of it when it is back after a cut, and is still stopping when the server restarts.
+func keepRevokedLease(t *testing.T, a *actor) {
+	s := start(t, "--data", t.TempDir())
+	l, file := s.link(0), workFile(t)
+	a.connect("anna", l.url, "")
+	k := a.ask(order{Do: "acquire", Client: "anna", Semaphore: "gpu", Request: request{Limit: 1, TTL: "600000ms"}, Work: file, Linger: true})
+	id := s.idOf(k.expect("granted"))
+	next := s.successor(file)
+	l.cut()
+	if _, err := s.Revoke(t.Context(), "gpu", id, "new deployment"); err != nil {
+		t.Fatal(err)
+	}
+	l.restore()
+	k.expect("stopping")
+	awaitWork(t, file)
+	s.end(syscall.SIGTERM)
+	s.start()
+	s.await("gpu", 1, 1)
+	awaitWork(t, file)
+	a.order(order{Do: "release", As: k.as})
+	if e := k.expect("lost"); e.Reason != "revoked" || e.Detail != "new deployment" {
+		t.Errorf("%+v", e)
+	}
+	next.expect("granted")
+	awaitWork(t, file)
+	next.release()
+	judgeWork(t, file, 1, 2)
+}
+
+// The new request has no connection when its own wait ends.
+func awaitSuperseded(t *testing.T, a *actor) {
+	s := start(t, "--data", ":memory:")
+	l, file := s.link(0), workFile(t)
+	a.connect("old", s.url, "")
+	a.connect("new", l.url, "")
+	deploy := request{Limit: 1, TTL: "600000ms", Wait: "3000ms", Supersede: "main", SupersedeHolders: true}
+	old := a.ask(order{Do: "acquire", Client: "old", Semaphore: "gpu", Request: deploy, Work: file, Linger: true})
+	old.expect("granted")
+	next := a.ask(order{Do: "acquire", Client: "new", Semaphore: "gpu", Request: deploy, Work: file})
+	old.expect("stopping")
+	next.expect("waiting")
+	l.cut()
+	next.expect("unreachable")
+	a.request("new", "gpu", request{Wait: deploy.Wait}).expect("failed") // a wait that began later is over
+	l.restore()
+	next.expect("waiting")
+	a.order(order{Do: "release", As: old.as})
+	old.expect("lost")
+	next.expect("granted")
+	awaitWork(t, file)
+	next.release()
+	judgeWork(t, file, 1, 2)
+}
+
+func recoverLostGrant(t *testing.T, a *actor) {
+	s := start(t, "--data", ":memory:")
+	l := s.link(0)
+	a.connect("anna", l.url, "")
+	a.acquire("anna", "other", client.Request{Limit: 1}).expect("granted")
+	l.dropAnswers.Store(true)
+	k := a.acquire("anna", "gpu", client.Request{Limit: 1, TTL: time.Hour})
+	s.await("gpu", 1, 0)
+	l.cut()
+	l.restore()
+	k.expect("granted")
+	k.release()
+	s.await("gpu", 0, 0)
+}
+
+// So a process finds things that was suspended while it waited. If it asks again, nobody else will release the second grant.
+func discardStaleGrant(t *testing.T, a *actor) {
+	for _, hangsUp := range []bool{true, false} {
+		var grants atomic.Int64
+		name := fmt.Sprint(hangsUp)
+		a.connect(name, fakeServer(t, func(m message) message {
+			if m["type"] != "acquire" {
+				return message{"type": "released"}
+			}
+			n := grants.Add(1)
+			grant := message{
+				"type": "granted", "id": fmt.Sprint(n), "lease": fmt.Sprint(n, ".secret"), "fence": n, "holder": "anna",
+				"ttl_ms": 600_000, "validity_ms": 500_000, "clock_ms": n * 1_000_000,
+				"permits": []message{{"semaphore": "gpu", "requested": 1, "weight": 1, "slots": []int{0}}},
+			}
+			if n == 1 {
+				grant["validity_ms"], grant["last"] = 50, hangsUp
+				time.Sleep(100 * time.Millisecond)
+			}
+			return grant
+		}), "")
+		e, granted := a.acquire(name, "gpu", client.Request{}).wait("granted")
+		if hangsUp && e.Fence != 2 || !hangsUp && (granted || e.Is == "silent") {
+			t.Errorf("the server hangs up: %v; got %+v", hangsUp, e)
+		}
+	}
+}
+
+func surviveShortOutage(t *testing.T, a *actor) {
+	const ttl = 5 * time.Second
+	l := start(t, "--data", ":memory:").link(0)
+	a.connect("anna", l.url, "")
+	k := a.acquire("anna", "gpu", client.Request{Limit: 1, TTL: ttl})
+	k.expect("granted")
+	before := l.accepted.Load()
+	l.cut()
+	testenv.Await(t, "two attempts have failed", func() (int64, bool) {
+		attempts := l.accepted.Load() - before
+		return attempts, attempts >= 2
+	})
+	l.restore()
+	time.Sleep(ttl)
+	k.release()
+}
+
+func failOver(t *testing.T, a *actor) {
+	const ttl = 12 * time.Second
+	s := start(t, "--data", ":memory:")
+	next := s.link(0)
+	var held []*ask
+	for name, fault := range map[string]func(*link){"down": (*link).cut, "silent": (*link).silence} {
+		l := s.link(0)
+		a.connect(name, l.url+","+next.url, "")
+		k := a.acquire(name, name, client.Request{Limit: 1, TTL: ttl})
+		k.expect("granted")
+		if l.accepted.Load() == 0 {
+			t.Error("the first server was not tried first")
+		}
+		fault(l)
+		held = append(held, k)
+	}
+	next.awaitSent(t, 2, "granted") // both leases are attached
+	time.Sleep(ttl)                 // only renewals through the next server keep them so long
+	for _, k := range held {
+		k.release()
+	}
+}
+
+func tryEveryServer(t *testing.T, a *actor) {
+	urls := deadURL(t)
+	for _, kind := range []string{"no_leader", "draining"} {
+		urls += "," + fakeServer(t, func(message) message { return message{"type": "refused", "status": 503, "kind": kind} })
+	}
+	a.connect("anna", urls+","+start(t, "--data", ":memory:").url, "")
+	a.acquire("anna", "gpu", client.Request{Limit: 1, Wait: client.NoWait}).expect("granted")
+	a.connect("ben", urls, "")
+	a.acquire("ben", "gpu", client.Request{Wait: client.NoWait}).expect("failed")
+}
+
+func boundSilence(t *testing.T, a *actor) {
+	l := start(t, "--data", ":memory:").link(0)
+	for _, name := range []string{"releases", "closes", "acquires"} {
+		a.connect(name, l.url, "")
+	}
+	k := a.acquire("releases", "gpu", client.Request{Limit: 2, TTL: time.Hour})
+	k.expect("granted")
+	a.acquire("closes", "gpu", client.Request{TTL: time.Hour}).expect("granted")
+	l.silence()
+	late := a.acquire("acquires", "gpu", client.Request{Wait: client.NoWait})
+	a.order(order{Do: "release", As: k.as})
+	a.close("closes")
+	k.expect("unconfirmed")
+	late.expect("failed")
+}

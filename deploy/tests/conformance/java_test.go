@@ -1,0 +1,94 @@
+package conformance
+
+import (
+	"context"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/internal/cache"
+	"github.com/permitd/permitd/deploy/testenv"
+)
+
+// oldGson is the version that Spring Boot 2.7 sets.
+const oldGson = "2.9.1"
+
+// buildJava compiles the client and its test programs, unless the cache has them. It returns a directory with all.jar, and with the
+// client's libraries and oldGson in dependency.
+var buildJava = sync.OnceValues(func() (string, error) {
+	hash, err := cache.Hash("../../clients/java/src", "../../clients/java/pom.xml", "java_test.go", must(filepath.EvalSymlinks(must(exec.LookPath("java")))))
+	if err != nil {
+		return "", err
+	}
+	return cache.Dir("java/conformance-"+hash, func(dir string) error {
+		err := build("", "mvn", "-B", "-q", "-f", "../../clients/java", "-Dpermitd.target="+dir,
+			"test-compile", "dependency:copy-dependencies", "dependency:copy", "-Dartifact=com.google.code.gson:gson:"+oldGson)
+		if err != nil {
+			return err
+		}
+		return build("", "jar", "-cf", dir+"/all.jar", "-C", dir+"/classes", ".", "-C", dir+"/test-classes", ".") // only classes from jars can be shared
+	})
+})
+
+// build runs a tool with this input. Its time is enough to download Maven's plugins.
+func build(input, tool string, args ...string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, tool, args...)
+	cmd.Stdin = strings.NewReader(input)
+	if said, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w\n%s", tool, err, said)
+	}
+	return nil
+}
+
+// needJava returns the directory of buildJava.
+func needJava(t *testing.T) string {
+	t.Helper()
+	testenv.Need(t, "java", "javac", "jar", "mvn")
+	dir, err := buildJava()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// jvmOptions are those of a JVM that starts cheaply. It has the client and its libraries, with oldGson if asked.
+func jvmOptions(built string, withOldGson bool) []string {
+	old := built + "/dependency/gson-" + oldGson + ".jar"
+	jars := slices.DeleteFunc(must(filepath.Glob(built+"/dependency/*.jar")), func(jar string) bool { return jar == old })
+	if withOldGson {
+		jars = slices.Insert(jars, 0, old)
+	}
+	return []string{"-ea", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-cp", built + "/all.jar:" + strings.Join(jars, ":")}
+}
+
+// inJava starts the actor from an archive of the classes that a first one has loaded, which saves a third of its CPU time.
+func inJava(t *testing.T, env ...string) *actor {
+	built := needJava(t)
+	args := append(jvmOptions(built, false), "-Xlog:disable", "Actor") // the JVM warns on stdout
+	archive := must(cache.Dir("java/"+filepath.Base(built)+"-archive", func(dir string) error {
+		orders := `{"do":"connect","url":"` + start(t, "--data", ":memory:").url + `"}` + "\n" + `{"do":"nest","as":"0","count":1}`
+		if err := build(orders, "java", append([]string{"-XX:ArchiveClassesAtExit=" + dir + "/actor.jsa"}, args...)...); err != nil {
+			t.Log("no class archive: ", err)
+		}
+		return nil
+	}))
+	return process(t, env, "java", append([]string{"-XX:SharedArchiveFile=" + archive + "/actor.jsa"}, args...)...)
+}
+
+func TestTheJavaClientFitsItsRuntime(t *testing.T) {
+	t.Parallel()
+	options := jvmOptions(needJava(t), true)
+	s, ca := startSecure(t)
+	store := filepath.Join(t.TempDir(), "trust.p12") // trusted as the JVM's own certificates are
+	java := must(filepath.EvalSymlinks(must(exec.LookPath("java"))))
+	succeeds(t, "", nil, filepath.Join(java, "../keytool"), "-importcert", "-noprompt", "-file", ca, "-keystore", store, "-storepass", "changeit")
+	env := []string{"URL=" + s.url, "TOKEN=" + token, "DEAD_URL=" + deadURL(t), fmt.Sprint("SERVER_PID=", s.process.Process.Pid)}
+	succeeds(t, "", env, java, append(options, "-Djavax.net.ssl.trustStore="+store, "-Djavax.net.ssl.trustStorePassword=changeit", "RuntimeCases")...)
+}

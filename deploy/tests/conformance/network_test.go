@@ -1,0 +1,277 @@
+package conformance
+
+import (
+	"bytes"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/base64"
+	"encoding/pem"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server/client"
+)
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func tempFile(t *testing.T, content []byte) string {
+	name := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(name, content, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return name
+}
+
+// token may do everything on a server with the tokensFile.
+const token = "token-of-the-conformance-suite"
+
+func tokensFile(t *testing.T) string {
+	return tempFile(t, fmt.Appendf(nil, "- {name: anna, sha256: %x, scopes: [lease, read, operate]}\n", sha256.Sum256([]byte(token))))
+}
+
+// certificate is for the loopback addresses, and is followed by the one that signed it. Chromium trusts it by its pin.
+var certificate = func() (c struct {
+	cert, key []byte
+	pin       string
+},
+) {
+	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	template := &x509.Certificate{
+		Subject: pkix.Name{CommonName: "permitd"}, DNSNames: []string{"localhost"}, IPAddresses: []net.IP{{127, 0, 0, 1}, {127, 0, 0, 2}},
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
+	}
+	caKey := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	ca := &x509.Certificate{
+		Subject: pkix.Name{CommonName: "test CA"}, SubjectKeyId: []byte{1}, NotBefore: template.NotBefore, NotAfter: template.NotAfter,
+		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+	}
+	sign := func(of *x509.Certificate, key *ecdsa.PrivateKey) []byte {
+		return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: must(x509.CreateCertificate(rand.Reader, of, ca, key.Public(), caKey))})
+	}
+	c.cert = append(sign(template, key), sign(ca, caKey)...)
+	c.key = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(key))})
+	pin := sha256.Sum256(must(x509.MarshalPKIXPublicKey(key.Public())))
+	c.pin = base64.StdEncoding.EncodeToString(pin[:])
+	return c
+}()
+
+func trusting(ca []byte) *tls.Config {
+	cfg := &tls.Config{RootCAs: x509.NewCertPool()}
+	cfg.RootCAs.AppendCertsFromPEM(ca)
+	return cfg
+}
+
+// startSecure starts a server that needs TLS and the token.
+func startSecure(t *testing.T) (s *permitd, ca string) {
+	ca = tempFile(t, certificate.cert)
+	return startFor(t, serverProgram(t), client.Config{URL: "https://", Token: token, TLS: trusting(certificate.cert)},
+		"--data", t.TempDir(), "--tokens", tokensFile(t), "--tls-cert", ca, "--tls-key", tempFile(t, certificate.key)), ca
+}
+
+// deadURL refuses connections.
+func deadURL(t *testing.T) string { return "http://" + address(t) }
+
+// link is a faulty network between clients and a server.
+type link struct {
+	url                       string
+	latency                   time.Duration // each way
+	down                      atomic.Bool   // new connections are reset
+	dropRequests, dropAnswers atomic.Bool
+	accepted                  atomic.Int64
+	conns                     sync.Map
+	stalls                    atomic.Bool // what a client sends after the welcome is kept until deliver, and the server never sees it hang up
+	hangUp                    atomic.Bool // a connection ends right after the next thing that the server says
+
+	mu      sync.Mutex
+	stalled map[net.Conn][]byte // by the connection to the server
+	answers []byte              // everything that the server has said
+}
+
+func (p *permitd) link(latency time.Duration) *link {
+	listener := listen(p.t)
+	scheme, server, _ := strings.Cut(p.url, "://")
+	l := &link{url: scheme + "://" + listener.Addr().String(), latency: latency, stalled: map[net.Conn][]byte{}}
+	var accepting, copying sync.WaitGroup
+	accepting.Go(func() {
+		for near, err := listener.Accept(); err == nil; near, err = listener.Accept() {
+			l.accepted.Add(1)
+			l.conns.Store(near, nil)
+			if !l.down.Load() {
+				if far, err := dial(p.t, server); err == nil {
+					l.conns.Store(far, nil)
+					var welcomed atomic.Bool
+					copying.Go(func() { l.copyRequests(far, near, &welcomed) })
+					copying.Go(func() { l.copyAnswers(near, far, &welcomed) })
+					continue
+				}
+			}
+			_ = near.Close()
+		}
+	})
+	p.t.Cleanup(func() {
+		_ = listener.Close()
+		accepting.Wait()
+		l.reset()
+		copying.Wait()
+	})
+	return l
+}
+
+func (l *link) copyRequests(server, client net.Conn, welcomed *atomic.Bool) {
+	const closeFrame = 0x80 | websocket.CloseMessage // its first byte
+	buffer := make([]byte, 32<<10)
+	for n, err := client.Read(buffer); err == nil; n, err = client.Read(buffer) {
+		time.Sleep(l.latency)
+		if l.stalls.Load() && welcomed.Load() {
+			l.mu.Lock()
+			if buffer[0] != closeFrame {
+				l.stalled[server] = append(l.stalled[server], buffer[:n]...)
+			}
+			l.mu.Unlock()
+		} else if !l.dropRequests.Load() {
+			_, _ = server.Write(buffer[:n]) // its reader notices
+		}
+	}
+	if !l.dropRequests.Load() && !l.stalls.Load() {
+		_ = server.Close()
+	}
+}
+
+func (l *link) copyAnswers(client, server net.Conn, welcomed *atomic.Bool) {
+	buffer := make([]byte, 32<<10)
+	for n, err := server.Read(buffer); err == nil; n, err = server.Read(buffer) {
+		time.Sleep(l.latency)
+		if bytes.Contains(buffer[:n], []byte(`"welcome"`)) {
+			welcomed.Store(true)
+		}
+		l.mu.Lock()
+		l.answers = append(l.answers, buffer[:n]...)
+		l.mu.Unlock()
+		if !l.dropAnswers.Load() {
+			_, _ = client.Write(buffer[:n]) // its reader notices
+		}
+		if l.hangUp.Load() {
+			break
+		}
+	}
+	if !l.dropAnswers.Load() {
+		_ = client.Close()
+	}
+}
+
+// count returns how many messages of a type the server has sent. It sees none through TLS.
+func (l *link) count(messageType string) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return bytes.Count(l.answers, []byte(`"type":"`+messageType+`"`))
+}
+
+// awaitSent waits until the server has sent n messages of these types.
+func (l *link) awaitSent(t *testing.T, n int, messageTypes ...string) {
+	t.Helper()
+	testenv.Await(t, fmt.Sprint("the server has sent ", n, " of ", messageTypes), func() (string, bool) {
+		sent := 0
+		for _, messageType := range messageTypes {
+			sent += l.count(messageType)
+		}
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return strconv.Quote(string(l.answers[max(0, len(l.answers)-1000):])), sent >= n
+	})
+}
+
+// awaitStalledCall waits until more than a ping is kept. A client's frames are masked, so only their size tells.
+func (l *link) awaitStalledCall(t *testing.T) {
+	t.Helper()
+	testenv.Await(t, "a call is stalled", func() (sizes []int, _ bool) {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		for _, data := range l.stalled {
+			sizes = append(sizes, len(data))
+		}
+		return sizes, len(sizes) > 0 && slices.Max(sizes) > 120
+	})
+}
+
+// deliver passes on what was stalled.
+func (l *link) deliver() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for server, data := range l.stalled {
+		_, _ = server.Write(data) // its reader notices
+	}
+	clear(l.stalled)
+}
+
+// reset ends all connections.
+func (l *link) reset() {
+	for conn := range l.conns.Range {
+		_ = conn.(net.Conn).Close()
+	}
+}
+
+// cut ends all connections and refuses new ones.
+func (l *link) cut() {
+	l.down.Store(true)
+	l.reset()
+}
+
+// silence loses everything, and closes nothing.
+func (l *link) silence() {
+	l.dropRequests.Store(true)
+	l.dropAnswers.Store(true)
+}
+
+// restore lets new connections work after a cut.
+func (l *link) restore() {
+	l.dropRequests.Store(false)
+	l.dropAnswers.Store(false)
+	l.down.Store(false)
+}
+
+type message = map[string]any
+
+// fakeServer announces no features, and answers each message but pings by the function. It hangs up after an answer with "last".
+func fakeServer(t *testing.T, answer func(message) message) (url string) {
+	return serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
+		upgrader := websocket.Upgrader{Subprotocols: []string{"permitd.v1"}, CheckOrigin: func(*http.Request) bool { return true }}
+		ws, err := upgrader.Upgrade(w, r, nil)
+		if err != nil {
+			return
+		}
+		defer func() { _ = ws.Close() }()
+		for reply := (message{"type": "welcome"}); ws.WriteJSON(reply) == nil; {
+			var m message
+			if ws.ReadJSON(&m) != nil || reply["last"] == true {
+				return
+			}
+			if reply = (message{"type": "pong"}); m["type"] != "ping" {
+				reply = answer(m)
+			}
+			reply["ref"] = m["ref"]
+		}
+	})
+}

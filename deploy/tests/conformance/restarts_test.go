@@ -1,0 +1,134 @@
+package conformance
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/server/client"
+)
+
+var (
+	length  = flag.Duration("time", 0, "how long replicas are restarted in turn; each is at least twice")
+	clients = flag.Int("clients", 5, "how many there are in each language")
+)
+
+const restartEvery = 2 * time.Second
+
+// crowd is what all clients know together.
+type crowd struct {
+	*testing.T
+	limit    int
+	file     string // for the judge
+	restarts atomic.Int64
+	over     atomic.Bool
+	leases   atomic.Int64
+	triers   atomic.Int64 // that have had their first answer
+
+	mu    sync.Mutex
+	slots map[int]string // who has them
+}
+
+// The replicas begin as the last release, so the first two restarts are a rolling upgrade.
+func TestNobodyLosesALeaseWhenReplicasAreUpgradedAndRestartedInTurn(t *testing.T) {
+	testenv.Need(t, node, python)
+	needJava(t)
+	var nodes []string
+	for range 3 {
+		nodes = append(nodes, redistest.Start(t).Addr)
+	}
+	var replicas [2]*permitd
+	for i := range replicas {
+		replicas[i] = startFor(t, lastRelease(t), client.Config{URL: "http://"}, "--redis", strings.Join(nodes, ","))
+		replicas[i].program = os.Args[0]
+	}
+	c := &crowd{T: t, limit: *clients, file: workFile(t), slots: map[int]string{}}
+	var work sync.WaitGroup
+	for _, language := range []string{"Go", "Java", "JavaScript in Node", "Python with asyncio"} {
+		a := actors[language].start(t)
+		for i := range *clients {
+			name := fmt.Sprint(language, " ", i)
+			url := replicas[i%2].url
+			if i%4 >= 2 {
+				url += "," + replicas[1-i%2].url
+			}
+			a.connect(name, url, "")
+			work.Go(func() { c.work(a, name) })
+		}
+		// A try gives up after 15 s. It gets a process of its own, because hundreds of clients that redial can stall one event loop that long.
+		trier := actors[language].start(t)
+		trier.connect(language, replicas[0].url+","+replicas[1].url, "")
+		work.Go(func() { c.try(trier, language) })
+	}
+	testenv.AwaitEqual(t, "all languages try", 4, c.triers.Load)
+	testenv.Await(t, "a lease is granted", func() (any, bool) { return c.leases.Load(), c.leases.Load() > 0 })
+	for began, i := time.Now(), 0; i < 4 || time.Since(began) < *length; i++ {
+		next := time.After(restartEvery)
+		replicas[i%2].end(syscall.SIGTERM)
+		replicas[i%2].start()
+		c.restarts.Add(1)
+		<-next
+	}
+	c.over.Store(true)
+	work.Wait()
+	judgeWork(t, c.file, c.limit, int(c.leases.Load()))
+	t.Logf("%d clients had %d leases during %d restarts", 4**clients, c.leases.Load(), c.restarts.Load())
+}
+
+// try takes a semaphore that nobody else uses, again and again. A permit that is stranded fails the next try.
+func (c *crowd) try(a *actor, name string) {
+	begun := sync.OnceFunc(func() { c.triers.Add(1) })
+	for ; !c.over.Load(); time.Sleep(20 * time.Millisecond) {
+		k := a.acquire(name, strings.Fields(name)[0], client.Request{Limit: 1, Wait: client.NoWait})
+		e, ok := k.wait("granted")
+		if begun(); ok {
+			a.order(order{Do: "release", As: k.as})
+			e, ok = k.wait("released")
+		}
+		if !ok && e.Is != "unconfirmed" {
+			c.Errorf("a try of %s: %+v", name, e)
+			return
+		}
+	}
+}
+
+// work takes a permit again and again. It holds some for a moment, and others until a replica has restarted.
+func (c *crowd) work(a *actor, name string) {
+	for !c.over.Load() {
+		k := a.work(name, "load", client.Request{Limit: c.limit}, c.file)
+		lease, ok := k.wait("granted")
+		if !ok {
+			c.Errorf("%s was not granted a lease: %+v", name, lease)
+			return
+		}
+		c.leases.Add(1)
+		slot := lease.Slots[0]
+		c.mu.Lock()
+		if other := c.slots[slot]; other != "" || slot >= c.limit {
+			c.Errorf("%s and %s have permit %d of %d", name, other, slot, c.limit)
+		}
+		c.slots[slot] = name
+		c.mu.Unlock()
+		before := c.restarts.Load()
+		time.Sleep(rand.N(100 * time.Millisecond))
+		for long := rand.N(10) == 0; long && c.restarts.Load() == before && !c.over.Load(); {
+			time.Sleep(10 * time.Millisecond)
+		}
+		c.mu.Lock()
+		delete(c.slots, slot)
+		c.mu.Unlock()
+		a.order(order{Do: "release", As: k.as})
+		if e, ok := k.wait("released"); !ok && e.Is != "unconfirmed" { // which takes a restart of more than 5 s
+			c.Errorf("%s lost its lease: %+v", name, e)
+		}
+	}
+}

@@ -1,0 +1,95 @@
+// What only a client in Node can get wrong. runtime_test.go runs each case as a program of its own, which must exit by itself.
+import assert from "node:assert/strict"
+import {execFileSync} from "node:child_process"
+import {readFileSync} from "node:fs"
+import {setTimeout as sleep} from "node:timers/promises"
+import {isUnavailable, LostError, Permitd, Problem} from "../../../web/static/permitd.js"
+
+const {URL: url, TOKEN: token, DEAD_URL, PERMITD, SERVER_PID} = process.env
+const permits = new Permitd(url, {token})
+const patience = 60_000
+const warnings = []
+console.warn = text => warnings.push(text)
+
+async function freezeServer() {
+  process.kill(Number(SERVER_PID), "SIGSTOP")
+  const status = () => readFileSync(`/proc/${SERVER_PID}/stat`, "utf8")
+  for (const deadline = Date.now() + patience; !status().includes(") T "); await sleep(10)) { // until then it still answers
+    assert.ok(Date.now() < deadline, `the server does not stop: ${status()}`)
+  }
+}
+
+const cases = {
+  async testALossWhileTheLoopWasBlockedIsThrown() {
+    const lease = await permits.acquire("gpu", {limit: 1, ttl: "2s"})
+    execFileSync(PERMITD, ["run", "gpu", "-q", "--wait=2m", "--url", url, "--token", token, "--", "true"])
+    await assert.rejects(lease.release(), LostError)
+  },
+
+  async testRenewalsThatWaitedForABlockedLoopCount() {
+    for (const thenAwaits of [true, false]) {
+      const lease = await permits.acquire("gpu", {limit: 1, ttl: "4s"})
+      execFileSync("sleep", ["4"])
+      if (thenAwaits) await sleep(500)
+      lease.signal.throwIfAborted()
+      await lease.release()
+    }
+  },
+
+  async testBadInputFailsItsOwnCallOnly() {
+    const cycle = {}
+    cycle.tenant = cycle
+    const first = permits.acquire("gpu", {limit: 2})
+    for (const request of [{attributes: {tenant: 1n}}, {attributes: cycle}, {wait: NaN}, {timeout: 0}, {ttl: "1.2.3s"}, {cost: {tokens: NaN}}]) {
+      await assert.rejects(permits.acquire("gpu", request), /TypeError|RangeError/)
+    }
+    const lease = await first
+    for (const request of [{attributes: {tenant: 7}}, {limt: 1}]) await assert.rejects(permits.acquire("gpu", request), Problem)
+    assert.throws(() => permits.watch("x".repeat(70_000), () => {}), RangeError)
+    for (const tokens of [-1, 1.5, undefined, 2 ** 60]) assert.throws(() => lease.settle({tokens}), RangeError)
+    assert.throws(() => lease.backoff("soon"), TypeError)
+    lease.backoff(1e30) // which only the server refuses
+    await lease.release()
+    await (await permits.acquire("gpu", {permits: 2, wait: 0})).release()
+  },
+
+  async testTheProgramExitsAlthoughTheServerIsSilent() {
+    await (await permits.acquire("gpu", {limit: 1})).release()
+    await freezeServer()
+    await assert.rejects(new Permitd(url, {token}).acquire("gpu", {wait: 0}), /no answer/)
+  },
+
+  async testACancelThatCannotBeDeliveredLetsTheProgramExit() {
+    await (await permits.acquire("gpu", {limit: 1})).release()
+    await freezeServer()
+    await assert.rejects(permits.acquire("gpu", {timeout: 100, ttl: "1h"}), isUnavailable)
+    process.kill(Number(SERVER_PID), "SIGKILL")
+  },
+
+  async testATokenFunctionThatHangsDoesNotHangTheClient() {
+    const answers = [new Promise(() => {}), token]
+    await (await new Permitd(url, {token: () => answers.shift() ?? token}).acquire("gpu", {limit: 1})).release()
+    assert.match(warnings[0], /token function/)
+  },
+
+  async testAWatchOutlivesASignedTokenIfThereIsATokenFunction() {
+    const sign = async () => {
+      const headers = {authorization: `Bearer ${token}`, accept: "text/plain"}
+      return (await fetch(`${url}/v1/tokens`, {method: "POST", headers, body: new URLSearchParams({scopes: "read", ttl: "2s"})})).text()
+    }
+    let connections = 0
+    const page = new Permitd(url, {token: sign, onConnection: ({connected}) => connections += connected})
+    const late = setTimeout(() => assert.fail(`timed out after ${connections} connections; warnings: ${warnings}`), patience)
+    await new Promise((resolve, reject) => page.watch("semaphores", () => connections > 1 && resolve(), reject))
+    clearTimeout(late)
+    await page.close()
+  },
+
+  async testAnOutageIsLoggedOnce() {
+    await assert.rejects(new Permitd(DEAD_URL).acquire("gpu", {wait: 500}), /no answer/)
+    assert.equal(warnings.length, 1)
+    assert.match(warnings[0], /ECONNREFUSED/)
+  },
+}
+
+await cases[process.argv[2]]()

@@ -1,0 +1,98 @@
+package conformance
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server/client"
+)
+
+// succeeds runs a program, which must end by itself with 0, and returns what it printed.
+func succeeds(t *testing.T, dir string, env []string, name string, args ...string) string {
+	t.Helper()
+	testenv.Need(t, name)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*patience) // tsc needs many seconds of CPU
+	defer cancel()
+	program := exec.CommandContext(ctx, must(filepath.Abs(name)), args...)
+	program.Dir, program.Env, program.WaitDelay = dir, environment(env...), time.Second
+	program.Cancel = func() error { return program.Process.Signal(syscall.SIGQUIT) } // Java and runtime.py print where they wait
+	said, err := program.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v\n%s", err, said)
+	}
+	return string(said)
+}
+
+// Each case of runtime.py and runtime.js is a program of its own, with a server of its own. It prints nothing if all is well.
+func TestClientsFitTheirRuntime(t *testing.T) {
+	t.Parallel()
+	cases := regexp.MustCompile(`(?:def|async) (test\w+)\(`)
+	for script, interpreter := range map[string]string{"runtime.py": python, "runtime.js": node} {
+		for _, name := range cases.FindAllStringSubmatch(string(must(os.ReadFile(script))), -1) {
+			t.Run(script+" "+name[1], func(t *testing.T) {
+				t.Parallel()
+				s, ca := startSecure(t) // trusted as the system's certificates are
+				env := []string{"SSL_CERT_FILE=" + ca, "NODE_EXTRA_CA_CERTS=" + ca, "URL=" + s.link(0).url, "TOKEN=" + token, "DEAD_URL=" + deadURL(t)}
+				env = append(env, fmt.Sprint("SERVER_PID=", s.process.Process.Pid), "PERMITD="+os.Args[0])
+				if said := succeeds(t, "", env, interpreter, script, name[1]); said != "" {
+					t.Error(said)
+				}
+			})
+		}
+	}
+}
+
+func TestTheJavaScriptPackageHasTheClientAloneStrictTypesAndLoadsInJest(t *testing.T) {
+	t.Parallel()
+	testenv.Need(t, node)
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"package.json": `{"type": "module"}`, "use.ts": `
+		import {Permitd} from "permitd"
+		await using permits = new Permitd()
+		await using lease = await permits.acquire("gpu", {limit: 1, cost: {tokens: 1}, onWaiting: ({cause}) => console.log(cause)})
+		lease.settle({tokens: 2})
+		console.log(lease.slots[0], lease.slotNames.length)`,
+		"use.test.cjs": `
+		const {Permitd, Problem} = require("permitd")
+		test("one at a time", async () => {
+			const permits = new Permitd()
+			await permits.acquire("gpu", {limit: 1})
+			await expect(permits.acquire("gpu", {wait: 0})).rejects.toThrow(Problem)
+			await permits.close()
+		}, 60_000)`,
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	npm := filepath.Join(must(filepath.EvalSymlinks(node)), "../../lib/node_modules/npm/bin/npm-cli.js")
+	succeeds(t, dir, nil, node, npm, "install", "--offline", "--no-audit", "--no-update-notifier", "--install-links", "--cache", t.TempDir(), must(filepath.Abs("../../../web/static")))
+	var files []string
+	for _, file := range must(os.ReadDir(filepath.Join(dir, "node_modules/permitd"))) {
+		files = append(files, file.Name())
+	}
+	if !slices.Equal(files, []string{"README.md", "package.json", "permitd.cjs", "permitd.d.ts", "permitd.js"}) {
+		t.Errorf("the package has %v", files)
+	}
+	tsc := must(filepath.Abs("../../clients/.venv/node_modules/typescript/bin/tsc"))
+	succeeds(t, dir, nil, node, tsc, "--strict", "--lib", "es2022,dom", "--target", "es2022", "--module", "nodenext", "--skipDefaultLibCheck", "use.ts")
+	s, ca := startSecure(t)
+	must(s.Put(t.Context(), "gpu", client.Definition{Limit: 1, Limits: &client.Limits{Budgets: map[string]client.Budget{"tokens": {Rate: "100/1s"}}}}, 0))
+	env := []string{"PERMITD_URL=" + s.url, "PERMITD_CA=" + ca, "PERMITD_TOKEN=" + token, "TMPDIR=" + t.TempDir()}
+	if said := succeeds(t, dir, env, node, "use.js"); said != "0 0\n" {
+		t.Error(said)
+	}
+	const jest = "../../clients/.venv/node_modules/.bin/jest"
+	testenv.Need(t, jest)
+	succeeds(t, dir, env, node, must(filepath.Abs(jest)))
+}

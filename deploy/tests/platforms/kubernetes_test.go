@@ -1,0 +1,221 @@
+//go:build kubernetes
+
+package platforms
+
+import (
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/deploy/testenv"
+)
+
+const (
+	newNames = "../../kubernetes"
+	oldNames = "../../kubernetes/old-names"
+	oldNodes = "redis-0.redis:6379,redis-1.redis:6379,redis-2.redis:6379"
+)
+
+// A real API server validates and stores the objects. No controller runs, and so no pod.
+func TestKubernetesTakesTheManifests(t *testing.T) {
+	testenv.Need(t, "etcd", "kube-apiserver", "kubectl")
+	released.Need(t)
+	config := startAPIServer(t)
+
+	t.Run("a new installation leaves the user's Redis alone", func(t *testing.T) {
+		n := newNamespace(t, config)
+		n.must("create", "service", "clusterip", "redis", "--tcp=6379")
+		n.must("create", "poddisruptionbudget", "redis", "--selector=app=redis", "--min-available=1")
+		before := n.objects()
+		n.must("create", "configmap", "permitd-new-installation")
+		n.must("apply", "-k", newNames)
+		n.checkThatAllFitsTogether("permitd-redis")
+		if needed := n.get("deployment/permitd", "{..configMapRef.name}"); needed != "permitd-new-installation" {
+			t.Errorf("the pods need the ConfigMap %q", needed)
+		}
+		n.mustRefuse("apply", "-k", oldNames, "--dry-run=server")
+		n.must("delete", "-k", newNames)
+		if after := n.objects(); after != before {
+			t.Errorf("the user had %s, and now has %s", before, after)
+		}
+	})
+
+	for _, release := range released.All[1:] { // the first had no manifests
+		install := func(t *testing.T) *namespace {
+			source, err := release.Source()
+			if err != nil {
+				t.Fatal(err)
+			}
+			n := newNamespace(t, config)
+			n.must("apply", "-f", filepath.Join(source, "deploy/kubernetes"))
+			return n
+		}
+		t.Run("the overlay upgrades "+release.String()+" in place", func(t *testing.T) {
+			n := install(t)
+			before := n.objects()
+			n.must("apply", "-k", oldNames)
+			n.checkThatAllFitsTogether("redis")
+			after := n.objects()
+			for object := range strings.FieldsSeq(before) {
+				if !strings.Contains(after, object) {
+					t.Errorf("%s was replaced", object)
+				}
+			}
+			if needed := n.get("deployment/permitd", "{..envFrom}"); needed != "" {
+				t.Errorf("the pods need %s", needed)
+			}
+		})
+		if release != released.Last {
+			continue
+		}
+		t.Run("the new names start no server over an old installation", func(t *testing.T) {
+			n := install(t)
+			n.must("create", "configmap", "permitd-new-installation") // as somebody does who follows the wrong steps
+			n.mustRefuse("apply", "-k", newNames)
+			n.mustRefuse("apply", "-k", newNames, "--server-side", "--force-conflicts")
+			n.mustRefuse("apply", "-R", "-f", newNames)
+			n.mustRefuse("replace", "-k", newNames)
+			n.must("delete", "statefulset,service,pdb,networkpolicy,pvc", "-l", "app=permitd-redis") // the manual's way back
+			n.checkThatAllFitsTogether("redis")
+			n.must("apply", "-k", oldNames)
+			n.checkThatAllFitsTogether("redis")
+		})
+		t.Run("nor do they by force", func(t *testing.T) {
+			n := install(t)
+			n.must("apply", "-k", newNames, "--force")
+			needed := n.get("deployment/permitd", "{..configMapRef.name}{..configMapRef.optional}")
+			if there := n.must("get", "configmaps", "-o", "name"); needed != "permitd-new-installation" || there != "" {
+				t.Errorf("the pods need the ConfigMap %q, and there are %q", needed, there)
+			}
+			n.must("delete", "deployment", "permitd")
+			n.must("apply", "-k", oldNames)
+			if nodes := n.nodes(); nodes != oldNodes {
+				t.Errorf("the servers are back on %s", nodes)
+			}
+		})
+	}
+}
+
+// checkThatAllFitsTogether checks that the servers use the pods of the StatefulSet, and that every selector finds its pods.
+func (n *namespace) checkThatAllFitsTogether(redis string) {
+	n.t.Helper()
+	service := n.get("statefulset/"+redis, "{.spec.serviceName}")
+	if got, want := n.nodes(), fmt.Sprintf("%[1]s-0.%[2]s:6379,%[1]s-1.%[2]s:6379,%[1]s-2.%[2]s:6379", redis, service); got != want {
+		n.t.Errorf("the servers use %s, want %s", got, want)
+	}
+	for _, c := range []struct{ object, selector, pods string }{
+		{"service/" + service, "{.spec.selector}", "statefulset/" + redis},
+		{"pdb/" + redis, "{.spec.selector.matchLabels}", "statefulset/" + redis},
+		{"networkpolicy/" + redis, "{.spec.podSelector.matchLabels}", "statefulset/" + redis},
+		{"statefulset/" + redis, "{..labelSelector.matchLabels}", "statefulset/" + redis},
+		{"networkpolicy/" + redis, "{.spec.ingress..matchLabels}", "deployment/permitd"},
+		{"service/permitd", "{.spec.selector}", "deployment/permitd"},
+		{"pdb/permitd", "{.spec.selector.matchLabels}", "deployment/permitd"},
+	} {
+		pairs := func(object string) []string { return strings.Split(strings.Trim(object, "{}"), ",") }
+		selector, labels := pairs(n.get(c.object, c.selector)), pairs(n.get(c.pods, "{.spec.template.metadata.labels}"))
+		if slices.ContainsFunc(selector, func(pair string) bool { return !slices.Contains(labels, pair) }) {
+			n.t.Errorf("%s selects %s, but the pods of %s have %s", c.object, selector, c.pods, labels)
+		}
+	}
+}
+
+// startAPIServer returns the path of a kubeconfig for it.
+func startAPIServer(t *testing.T) string {
+	dir, token := t.TempDir(), rand.Text()
+	write := func(name, text string) string {
+		path := filepath.Join(dir, name)
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	private, err := rsa.GenerateKey(rand.Reader, 2048)
+	if err != nil {
+		t.Fatal(err)
+	}
+	key := write("key.pem", string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(private)})))
+	etcd, peer, address := "http://"+testenv.Address(t), "http://"+testenv.Address(t), testenv.Address(t)
+	start(t, exec.Command("etcd", "--data-dir", filepath.Join(dir, "etcd"), "--listen-client-urls", etcd, "--advertise-client-urls", etcd,
+		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", "default="+peer))
+	host, port, _ := net.SplitHostPort(address)
+	start(t, exec.Command("kube-apiserver", "--etcd-servers", etcd, "--bind-address", host, "--advertise-address", host, "--secure-port", port,
+		"--cert-dir", dir, "--token-auth-file", write("tokens.csv", token+",admin,1,system:masters\n"), "--endpoint-reconciler-type", "none",
+		"--service-account-key-file", key, "--service-account-signing-key-file", key, "--service-account-issuer", "https://"+address,
+		"--service-cluster-ip-range", "10.0.0.0/24"))
+	config := write("kubeconfig", fmt.Sprintf(`
+current-context: test
+contexts: [{name: test, context: {cluster: test, user: test}}]
+clusters: [{name: test, cluster: {server: "https://%s", certificate-authority: apiserver.crt}}]
+users: [{name: test, user: {token: %s}}]`, address, token))
+	testenv.Await(t, "the API server is ready", func() (string, bool) {
+		said, err := (&namespace{t, config, "default"}).kubectl("get", "--raw", "/readyz")
+		return said, err == nil
+	})
+	return config
+}
+
+type namespace struct {
+	t            *testing.T
+	config, name string
+}
+
+// newNamespace makes a namespace in which whatever breaks the strictest standard of pod security is an error.
+func newNamespace(t *testing.T, config string) *namespace {
+	n := &namespace{t, config, strings.ToLower(rand.Text())}
+	n.must("create", "namespace", n.name)
+	n.must("label", "namespace", n.name, "pod-security.kubernetes.io/warn=restricted")
+	return n
+}
+
+func (n *namespace) kubectl(args ...string) (string, error) {
+	flags := []string{
+		"--kubeconfig", n.config, "--cache-dir", filepath.Dir(n.config), "--namespace", n.name, "--warnings-as-errors",
+		"--request-timeout", testenv.Patience.String(),
+	}
+	said, err := testenv.Command("kubectl", append(flags, args...)...).CombinedOutput()
+	return strings.TrimSpace(string(said)), err
+}
+
+func (n *namespace) must(args ...string) string {
+	n.t.Helper()
+	said, err := n.kubectl(args...)
+	if err != nil {
+		n.t.Fatalf("kubectl %s: %v\n%s", strings.Join(args, " "), err, said)
+	}
+	return said
+}
+
+// mustRefuse runs a command that tries to change the selector of the Deployment.
+func (n *namespace) mustRefuse(args ...string) {
+	n.t.Helper()
+	before := n.get("deployment/permitd", "{.spec}")
+	said, err := n.kubectl(args...)
+	if err == nil || !strings.Contains(said, "field is immutable") || n.get("deployment/permitd", "{.spec}") != before {
+		n.t.Fatalf("kubectl %s was not refused: %v\n%s", strings.Join(args, " "), err, said)
+	}
+}
+
+func (n *namespace) get(object, path string) string {
+	n.t.Helper()
+	return n.must("get", object, "-o", "jsonpath="+path)
+}
+
+func (n *namespace) nodes() string {
+	return n.get("deployment/permitd", `{..env[?(@.name=="PERMITD_REDIS")].value}`)
+}
+
+// objects lists what the manifests could touch, as KIND/NAME/UID.
+func (n *namespace) objects() string {
+	return n.get("deployments,statefulsets,services,pdb,networkpolicies", "{range .items[*]}{.kind}/{.metadata.name}/{.metadata.uid} {end}")
+}
