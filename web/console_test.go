@@ -144,9 +144,13 @@ func TestTheProgramsOfTheTryItPageTakeAPermit(t *testing.T) {
 	v := opens(t, s.url+"/#/try")
 	env := append(os.Environ(), "PYTHONPATH="+abs(t, "../deploy/clients/python"),
 		"PATH="+build(t)+":"+abs(t, "../deploy/clients/.venv/bin")+":"+os.Getenv("PATH"))
+	shell := func(program string) func() {
+		expectSafeToCopy(t, "Try it", program)
+		return runs(t, env, "sh", "-c", program)
+	}
 	for language, start := range map[string]func(program string) (stop func()){
-		"permitd run": func(program string) func() { return runs(t, env, "sh", "-c", program) },
-		"curl":        func(program string) func() { return runs(t, env, "sh", "-c", program) },
+		"permitd run": shell,
+		"curl":        shell,
 		"Python":      func(program string) func() { return runs(t, env, "env", "python3", "-c", program) },
 		"Go": func(program string) func() {
 			file := filepath.Join(t.TempDir(), "main.go")

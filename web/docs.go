@@ -25,19 +25,19 @@ var contents = []struct {
 	title string
 	names []string
 }{
-	{"Start", []string{"index", "tutorial", "limits"}},
+	{"Start", []string{"index", "tutorial", "how-it-works", "limits"}},
 	{"Concepts", []string{"leases", "queue", "semaphores", "rates", "tenants", "policies", "guarantees"}},
 	{"Guides", []string{"scripts", "programs", "model-apis", "proxy", "limits-in-git", "policy-writing"}},
-	{"Languages", []string{"clients", "python", "javascript", "go", "java"}},
-	{"Operating", []string{"troubleshooting", "operating", "security", "redis", "redis-failures", "backups", "monitoring", "performance", "upgrading"}},
-	{"Reference", []string{"commands", "definitions", "api", "explorer", "channel", "glossary"}},
+	{"APIs and languages", []string{"api", "channel", "clients", "python", "javascript", "go", "java"}},
+	{"Operating", []string{"operating", "troubleshooting", "security", "redis", "redis-failures", "backups", "monitoring", "performance", "upgrading"}},
+	{"Reference", []string{"commands", "definitions", "explorer", "glossary"}},
 }
 
 // moved has the pages of earlier releases, and the places that took them in.
 var moved = map[string]string{
 	"install": "./#installing", "api-admin": "api#administration", "api-retries": "api#idempotency-keys",
 	"writing-a-client": "channel#writing-a-client", "run": "commands#run", "hard-limits": "definitions#hard-limits",
-	"how-it-works": "guarantees#how-it-works", "recipes": "limits#guides", "changing-limits": "limits-in-git#trying-a-limit-on-real-traffic",
+	"recipes": "limits#guides", "changing-limits": "limits-in-git#trying-a-limit-on-real-traffic",
 	"openai": "model-apis#staying-under-a-providers-rate-limits", "alerts": "monitoring#alerts", "history": "monitoring#history",
 	"configuration": "operating#configuring-the-server", "console": "operating#the-console", "kubernetes": "operating#kubernetes",
 	"benchmarks": "performance#how-the-benchmarks-were-run", "overload": "performance#overload", "sizing": "performance#memory",

@@ -13,7 +13,7 @@ func TestTheDocumentationLooksLikeTheConsole(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	v := opens(t, s.url+"/docs/")
-	v.sees("Documentation", "Start", "Concepts", "Guides", "Languages", "Operating", "Reference")
+	v.sees("Documentation", "Start", "Concepts", "Guides", "APIs and languages", "Operating", "Reference")
 	v.pictures("docs")
 	const commandAndOutput = `[document.querySelector("kbd"), document.querySelector("kbd").parentNode].map(e => getComputedStyle(e))`
 	v.until(`(([command, output]) => command.color !== output.color && command.fontWeight !== output.fontWeight)(` + commandAndOutput + `)`)
@@ -79,7 +79,7 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 		"priorities":             "queue#priority", // another ending
 		"restore":                "backups#restoring",
 		"how do I renew a lease": "leases#renewing-a-lease-yourself", // a question
-		"failover":               "guarantees#failover",              // of several such headings, the one that other pages link to
+		"failover":               "how-it-works#failover",            // of several such headings, the one that other pages link to
 		"rate limit":             "rates#rates-and-quotas",
 		"kuberntes":              "operating#kubernetes",  // a typo
 		"fencin":                 "leases#fencing-tokens", // half typed

@@ -49,19 +49,25 @@ func TestEveryReleasedAddressOfTheManualEndsAtAPageAndItsSection(t *testing.T) {
 	}
 }
 
+// documents returns the pages of the manual, and the other Markdown files that people read in the repository.
+func documents() []string {
+	files, _ := filepath.Glob("docs/*.md") // The patterns are valid.
+	for _, dirs := range []string{"../", "../*/", "../*/*/", "../*/*/*/"} {
+		for _, name := range []string{"README.md", "RATIONALE.md"} {
+			found, _ := filepath.Glob(dirs + name)
+			files = append(files, found...)
+		}
+	}
+	return append(files, "../CHANGELOG.md", "../CONTRIBUTING.md")
+}
+
 func TestEveryPageIsListedAndEveryLinkLeadsSomewhere(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob("docs/*.md")
 	if err != nil || len(files) != len(manual()) {
 		t.Errorf("%d files, %d pages: %v", len(files), len(manual()), err)
 	}
-	for _, dirs := range []string{"../", "../*/", "../*/*/", "../*/*/*/"} {
-		for _, name := range []string{"README.md", "RATIONALE.md"} {
-			found, _ := filepath.Glob(dirs + name) // the pattern is valid
-			files = append(files, found...)
-		}
-	}
-	for _, file := range append(files, "../CHANGELOG.md", "../CONTRIBUTING.md") {
+	for _, file := range documents() {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)

@@ -163,7 +163,7 @@ export const run = (name, limit) => `permitd run ${name} --limit ${limit}${url =
 const programs = {
   "permitd run": run(semaphore, limit),
   curl: `# holds a permit for as long as curl runs
-curl -N -X POST -H 'Accept: text/plain' \\${sessionStorage.token ? `
+curl -N --fail-with-body -X POST -H 'Accept: text/plain' \\${sessionStorage.token ? `
   -H "Authorization: Bearer $PERMITD_TOKEN" \\` : ""}
   '${url}/v1/semaphores/${semaphore}/hold?limit=${limit}&wait=1h'`,
   Go: `c, err := client.New(client.Config{URL: "${url}"})
