@@ -216,6 +216,9 @@ func explainObstacle(o rules.Obstacle) string {
 		if o.Lost {
 			why = ": it was emptied after a loss of data; permitd refill fills it"
 		}
+		if o.For >= rules.ForecastMax {
+			return fmt.Sprintf("the budget %s of %s is short for a year or more%s", o.Budget, owner, why)
+		}
 		return fmt.Sprintf("the budget %s of %s is short for about %s%s", o.Budget, owner, left, why)
 	case rules.CauseBackoff:
 		return fmt.Sprintf("%s grants nothing for another %s: a holder asked for a backoff", o.Semaphore, left)

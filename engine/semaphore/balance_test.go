@@ -3,6 +3,7 @@ package semaphore
 import (
 	"errors"
 	"fmt"
+	"math/big"
 	"strings"
 	"testing"
 	"time"
@@ -343,6 +344,57 @@ func TestAQuotaCountsAsEmptiedUntilItsNextWindow(t *testing.T) {
 				w.Errorf("%v and %v, want %v", sem.Status.Emptied, template.Emptied, want)
 			}
 			w.run(24 * time.Hour)
+		}
+	})
+}
+
+// A full budget pays a cost until it is spent. What the next caller is told is compared with arithmetic that cannot overflow.
+func TestExtremeRatesAndCostsAreRefusedForTheirBudgetWithTheRightWait(t *testing.T) {
+	eachOwner(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
+		amounts, owners := []int64{1, 10_000, AmountMax}, 0
+		for _, amount := range amounts {
+			for _, per := range []time.Duration{time.Millisecond, time.Hour, budget.PeriodMax} {
+				for _, burst := range amounts {
+					define(rate(amount, per, burst))
+					for _, cost := range []int64{1, burst/2 + 1, burst} {
+						owners++
+						w.checkExtreme(owner(owners), Budget{Amount: amount, Per: per, Burst: burst}, cost)
+					}
+				}
+			}
+		}
+	})
+}
+
+func (w *workload) checkExtreme(c client, b Budget, cost int64) {
+	exact := new(big.Int).Mul(big.NewInt(cost), big.NewInt(int64(b.Per)))
+	exact.Add(exact, big.NewInt(b.Amount-1)).Div(exact, big.NewInt(b.Amount))
+	want := budget.PeriodMax
+	if exact.IsInt64() {
+		want = min(want, time.Duration(exact.Int64()))
+	}
+	c.cost = b.Burst
+	w.spend(c)
+	c.cost = cost
+	for _, when := range []string{"before", "after"} {
+		no := w.answer(c.request(0)).Refused
+		if no == nil || no.Obstacle.Cause != CauseBudget || no.Obstacle.Budget != "tokens" || no.RetryAfter != want || no.Estimate.Expected != want {
+			w.Fatalf("%+v at a cost of %d, %s a failover: %+v, want the budget and %v", b, cost, when, no, want)
+		}
+		w.failover()
+	}
+}
+
+// The record of a busy rate is charged 100 ms of its refill in advance, which at this rate is far more than any debt.
+func TestTheFastestRateIsFullAgainAfterAFailover(t *testing.T) {
+	eachOwner(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
+		define(rate(AmountMax, time.Millisecond, 0))
+		w.spend(owner(0))
+		w.spend(owner(0))
+		w.failover()
+		w.run(budget.PrepayMax + time.Millisecond)
+		if left := w.answer(owner(0).request(0)).Granted.Report.Budgets[0].Balance; left != AmountMax-owner(0).cost {
+			w.Errorf("%d are left", left)
 		}
 	})
 }

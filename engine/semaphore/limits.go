@@ -35,6 +35,9 @@ const (
 	UnusedKept = time.Hour        // how long a semaphore that was created on use outlives its last use
 )
 
+// ForecastMax is the longest wait that a caller is told. It stands for any longer one, too.
+const ForecastMax = budget.PeriodMax
+
 // Never is a time that does not come. With it as its TTL, a lease lives until it is released or broken.
 const Never = time.Duration(1<<63 - 1)
 

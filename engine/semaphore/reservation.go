@@ -82,7 +82,8 @@ func (sem *semaphore) reservedFor(of resource, r *request) *request {
 }
 
 // payableAt returns when the balance of a semaphore or a share can pay r beside what is reserved, and which bucket takes the longest, if
-// any. It returns Never if the cost of r and a firm reservation do not fit into one burst.
+// any. It returns Never only if the cost of r and a firm reservation do not fit into one burst. A refill that takes longer than a Duration
+// can express ends just before Never.
 func (sem *semaphore) payableAt(r *request, balance *budget.Balance, of resource) (at time.Duration, short budget.Bucket) {
 	at = balance.BackoffUntil()
 	if sem.observes(r) {
@@ -97,7 +98,7 @@ func (sem *semaphore) payableAt(r *request, balance *budget.Balance, of resource
 				return Never, b
 			}
 		}
-		if ready := b.ReadyAt(min(need, burst)); ready > at {
+		if ready := min(b.ReadyAt(min(need, burst)), Never-1); ready > at {
 			at, short = ready, b
 		}
 	}

@@ -146,12 +146,13 @@ func (b bucket) refilled(now time.Duration) bucket {
 	}
 	hi, lo := bits.Mul64(uint64(b.rule.Amount), uint64(now-b.At))
 	lo, carry := bits.Add64(lo, b.Fraction, 0)
-	tokens := uint64(2 * AmountMax) // fills any bucket, whatever its debt
+	const ample = 1 << 62 // This fills any bucket, whatever its debt and its prepayment.
+	tokens := uint64(ample)
 	if per := uint64(b.rule.Per); hi+carry < per {
 		tokens, b.Fraction = bits.Div64(hi+carry, lo, per)
 	}
 	b.At = now
-	b.add(int64(min(tokens, 2*AmountMax)))
+	b.add(int64(min(tokens, ample)))
 	return b
 }
 

@@ -98,7 +98,11 @@ func (f *finding) sayBudget() {
 		f.say("%s has its own budget %s.", f.shareName(f.Share), b.Name)
 		budget = "that"
 	}
-	f.say("It needs %d of %s, which %s and refills enough in about %s.", cost, budget, balance(b), span(w.Obstacle.For))
+	wait := "about " + span(w.Obstacle.For)
+	if w.Obstacle.For >= semaphore.ForecastMax {
+		wait = "a year or more"
+	}
+	f.say("It needs %d of %s, which %s and refills enough in %s.", cost, budget, balance(b), wait)
 	if w.Obstacle.Lost {
 		f.say("The budget was emptied after a loss of data.")
 	}
