@@ -26,13 +26,14 @@ const (
 	Format3 Release = "e6d9f5177265e0fe2b5c8252c34fb08293165349"
 	Format4 Release = "6c62c424601f1328d6eda60cff24c93fca80cfb1"
 	Format5 Release = "4e01c7ded43fe5b45486173f2ffab32be1b5dc97"
+	Format6 Release = "44d911d7f83bfa8fa39fd9396f6960d41bd2adb9"
 )
 
 // Last is the newest release.
-const Last = Format5
+const Last = Format6
 
 // All lists the releases, oldest first.
-var All = []Release{Format1, Format2, Format3, Format4, Format5}
+var All = []Release{Format1, Format2, Format3, Format4, Format5, Format6}
 
 // Since reports whether r is the release first or a later one.
 func (r Release) Since(first Release) bool { return slices.Index(All, r) >= slices.Index(All, first) }
@@ -53,7 +54,7 @@ func Need(t testing.TB) {
 
 // String returns the release's name, such as "0.3".
 func (r Release) String() string {
-	return map[Release]string{Format1: "0.1", Format2: "0.2", Format3: "0.3", Format4: "0.4", Format5: "0.5"}[r]
+	return map[Release]string{Format1: "0.1", Format2: "0.2", Format3: "0.3", Format4: "0.4", Format5: "0.5", Format6: "0.6"}[r]
 }
 
 // Source returns the directory of the release's source tree, which callers must not change. Its error wraps

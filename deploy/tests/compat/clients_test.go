@@ -145,6 +145,19 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 			{"policy log gold", "", 0},
 			{"rm sms --yes", "", 0},
 		},
+		released.Format6: {
+			{"create sms --rate 1/day --observe-only", "observing", 0},
+			{"consume sms", "", 0},
+			{"consume sms", "", 0},
+			{"why sms", "1 of 2 requests", 0},
+			{"export", "observe_only: true", 0},
+			{"edit sms --observe-only=false", "sms", 0},
+			{"consume sms", "requests", 75},
+			{"refill sms --common", "", 0},
+			{"consume sms", "", 0},
+			{"edit db 2 --disabled-slots +0", "db", 0},
+			{"run db --key nightly -- printenv PERMITD_SLOTS", "1", 0},
+		},
 	}
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		if scripts[r] == nil {

@@ -35,6 +35,7 @@ type value struct {
 	Sorted []redis.Z         `json:",omitempty"`
 }
 
+// This test also runs in a source archive, so it may use neither git nor a released program, except with -record.
 func TestStoredFixturesOpenWhole(t *testing.T) {
 	eachStore(t, releases, func(t *testing.T, r released.Release, kind string) {
 		path := fmt.Sprintf("testdata/%s-%s.json.gz", r, kind)

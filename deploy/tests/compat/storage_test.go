@@ -106,6 +106,9 @@ func populate(s *server, r released.Release) answers {
 	if r.Since(released.Format5) {
 		populatePauses(s, a)
 	}
+	if r.Since(released.Format6) {
+		populateObserving(s, a)
+	}
 	if r.Since(released.Format4) {
 		populateQuotas(s, a)
 		s.expect(204, "POST /v1/secret/rotate", "") // the leases above keep their old secret
@@ -182,6 +185,25 @@ func verifyPauses(s *server, a answers) {
 	}
 }
 
+// exclusiveAcquire is the message with which a call asks for a lease that no other call may take over.
+func exclusiveAcquire(call string) string {
+	return fmt.Sprintf(`{"type":"acquire","ref":%[1]q,"semaphore":"job","limit":1,"ttl":"1h","key":"job","exclusive_key":true,"call":%[1]q,"attempt":1}`, call)
+}
+
+// populateObserving stores what format 6 added: limits that only observe, and a lease beyond such a limit.
+func populateObserving(s *server, a answers) {
+	s.expect(201, "PUT /v1/templates/trial-*", `{"limit":1,"observe_only":true}`)
+	s.expect(201, "PUT "+semaphores+"observed", `{"limit":1,"observe_only":true}`)
+	s.expect(200, "POST "+semaphores+"observed/acquire", "ttl=0")
+	a["over limit"] = s.expect(200, "POST "+semaphores+"observed/acquire", "ttl=0&key=over")
+}
+
+func verifyObserving(s *server, a answers) {
+	s.expect(200, "POST "+semaphores+"trial-a/acquire", "wait=0&permits=2").has(s.t, "over_limit=true")
+	s.expect(200, "GET "+semaphores+"observed", "").has(s.t, "definition.observe_only=true", "status.in_use=2")
+	s.expect(200, "POST "+semaphores+"observed/acquire", "ttl=0&key=over").has(s.t, "id="+a["over limit"].text("id"), "over_limit=true")
+}
+
 // verify checks that a server has all that populate stored, and that the holders can go on.
 func verify(s *server, r released.Release, a answers) {
 	t := s.t
@@ -193,6 +215,9 @@ func verify(s *server, r released.Release, a answers) {
 	}
 	if r.Since(released.Format5) {
 		verifyPauses(s, a)
+	}
+	if r.Since(released.Format6) {
+		verifyObserving(s, a)
 	}
 	got := s.expect(200, "GET "+semaphores+oddName, "")
 	for path, want := range a["definition"] {
@@ -242,6 +267,9 @@ func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 		old.expect(201, "PUT "+semaphores+"rate", "limit=2&min_hold=1h")
 		old.expect(200, "POST "+semaphores+"rate/release", "lease="+old.expect(200, "POST "+semaphores+"rate/acquire", "").text("lease"))
 		timed := old.expect(200, "POST "+semaphores+"rate/acquire", "ttl=1h").text("lease")
+		if r.Since(released.Format6) {
+			old.dial().exchange(exclusiveAcquire("first"), "granted")
+		}
 		old.kill()
 
 		start(t, current, data.flags(confirm)...).kill()
@@ -254,6 +282,9 @@ func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 		verify(s, r, a)
 
 		c := s.dial()
+		if r.Since(released.Format6) {
+			c.exchange(exclusiveAcquire("second"), "refused").has(t, "kind=key_in_use")
+		}
 		c.exchange(`{"type":"attach","ref":"1","semaphore":"rate","lease":"`+timed+`"}`, "granted").has(t, "ttl_ms=3.6e+06")
 		c.exchange(`{"type":"renew","ref":"2","lease":"`+timed+`"}`, "renewed")
 		c.exchange(`{"type":"release","ref":"3","lease":"`+timed+`"}`, "released")

@@ -135,6 +135,14 @@ func tour(s *server, r released.Release) answers {
 		populatePauses(s, a)
 		rest(200, "GET /v1/semaphores?brief=true", "")
 	}
+	if r.Since(released.Format6) {
+		populateObserving(s, a)
+		message(exclusiveAcquire("first"), "granted")
+		message(exclusiveAcquire("second"), "refused")
+		for _, path := range []string{semaphores + "observed", semaphores + "observed/leases", "/v1/templates/trial-*", "/v1/overview?trouble=5"} {
+			rest(200, "GET "+path, "")
+		}
+	}
 
 	_, metrics := s.request("GET /metrics", "")
 	a["metrics"] = document{}

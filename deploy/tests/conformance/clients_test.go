@@ -234,9 +234,7 @@ func TestAllClientsBehaveAlike(t *testing.T) {
 		{"keep waiting when a stalled attempt arrives", timed, waitThroughStall},
 		{"supersede nobody with a stalled call that they gave up", timed, giveUpDuringStall},
 		{"do not count as waiting after their wait", timed, leaveNoPlace},
-	}
-	if !*useRelease { // what 0.5 lacks
-		scenarios = append(scenarios, scenario{"tell that a grant is over a limit that is only observed", library, readOverLimit})
+		{"tell that a grant is over a limit that is only observed", library, readOverLimit},
 	}
 	for _, test := range scenarios {
 		forActors(t, test.needs, " clients "+test.name, func(t *testing.T, begin starter) {

@@ -50,7 +50,22 @@ func TestKubernetesTakesTheManifests(t *testing.T) {
 		}
 	})
 
-	for _, release := range released.All[1:] { // the first had no manifests
+	for redis, path := range map[string]string{"permitd-redis": "deploy/kubernetes", "redis": "deploy/kubernetes/old-names"} {
+		t.Run(path+" of the last release is upgraded in place", func(t *testing.T) {
+			source, err := released.Last.Source()
+			if err != nil {
+				t.Fatal(err)
+			}
+			n := newNamespace(t, config)
+			n.must("apply", "-k", filepath.Join(source, path))
+			before := n.objects()
+			n.must("apply", "-k", filepath.Join("../../..", path))
+			n.checkThatAllFitsTogether(redis)
+			n.checkThatNoneWasReplaced(before)
+		})
+	}
+
+	for _, release := range []released.Release{released.Format2, released.Format3, released.Format4, released.Format5} { // These have the old names.
 		install := func(t *testing.T) *namespace {
 			source, err := release.Source()
 			if err != nil {
@@ -65,17 +80,12 @@ func TestKubernetesTakesTheManifests(t *testing.T) {
 			before := n.objects()
 			n.must("apply", "-k", oldNames)
 			n.checkThatAllFitsTogether("redis")
-			after := n.objects()
-			for object := range strings.FieldsSeq(before) {
-				if !strings.Contains(after, object) {
-					t.Errorf("%s was replaced", object)
-				}
-			}
+			n.checkThatNoneWasReplaced(before)
 			if needed := n.get("deployment/permitd", "{..envFrom}"); needed != "" {
 				t.Errorf("the pods need %s", needed)
 			}
 		})
-		if release != released.Last {
+		if release != released.Format5 {
 			continue
 		}
 		t.Run("the new names start no server over an old installation", func(t *testing.T) {
@@ -103,6 +113,17 @@ func TestKubernetesTakesTheManifests(t *testing.T) {
 				t.Errorf("the servers are back on %s", nodes)
 			}
 		})
+	}
+}
+
+// checkThatNoneWasReplaced checks that the namespace still has what an earlier call of objects has listed.
+func (n *namespace) checkThatNoneWasReplaced(before string) {
+	n.t.Helper()
+	after := n.objects()
+	for object := range strings.FieldsSeq(before) {
+		if !strings.Contains(after, object) {
+			n.t.Errorf("%s was replaced", object)
+		}
 	}
 }
 

@@ -42,8 +42,8 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// fromEachRelease runs a test for each release that can share a cluster with this one, given its program and storage format.
-func fromEachRelease(t *testing.T, test func(t *testing.T, previous string, format int)) {
+// fromEachOlderFormat runs a test for each release with an older storage format that can share a cluster with this one.
+func fromEachOlderFormat(t *testing.T, test func(t *testing.T, previous string, format int)) {
 	t.Parallel()
 	for format, release := range map[int]released.Release{2: released.Format2, 3: released.Format3, 4: released.Format4, 5: released.Format5} {
 		t.Run(release.String(), func(t *testing.T) {

@@ -18,7 +18,9 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-func TestARollingUpgradeAndItsRollbackLoseNoLease(t *testing.T) { fromEachRelease(t, rollAndRollBack) }
+func TestARollingUpgradeAndItsRollbackLoseNoLease(t *testing.T) {
+	fromEachOlderFormat(t, rollAndRollBack)
+}
 
 func rollAndRollBack(t *testing.T, previous string, format int) {
 	store := []string{"--redis", list(startRedis(t, 3)...)}
@@ -90,12 +92,60 @@ func rollAndRollBack(t *testing.T, previous string, format int) {
 	must(t, err)
 }
 
+// Release 0.6 has today's storage format, so there is nothing to finish, and the way back stays open.
+func TestAReleaseWithTheSameFormatRunsBesideThisOneAndCanReturn(t *testing.T) {
+	t.Parallel()
+	previous := build(t, released.Format6)
+	store := []string{"--redis", list(startRedis(t, 3)...)}
+	a, b := newServer(t), newServer(t)
+	a.restart(previous, store...)
+	b.restart(previous, store...)
+	expect(t, 0, "", "create", "metered", "--share-by", "tenant", "--share-budget", "*:calls=100/8760h", "--url", a.url)
+	expect(t, 0, "observing", "create", "tried", "1", "--observe-only", "--url", a.url)
+	progress := startLoad(t, a, b)
+	var leases []client.Grant
+	for i, step := range []struct {
+		*server
+		program string
+	}{{a, current}, {b, current}, {b, previous}, {a, previous}} {
+		step.stop()
+		awaitOK(t, "/leader", a, b)
+		step.restart(step.program, store...)
+		progress()
+		leases = append(leases, grant(t, connect(t, step.url), fmt.Sprint("step", i)))
+		for _, lease := range leases {
+			step.holds(lease)
+		}
+		expect(t, 0, "", consume(step.server, 25)...)
+		expect(t, 0, "", "acquire", "tried=3", "--wait", "0", "--url", step.url) // That is over the limit.
+		expect(t, 0, "storage format 6, up to date", "upgrade", "finish", "--url", step.url)
+	}
+	expect(t, 75, "calls", consume(a, 1)...)
+	if strings.Contains(a.logged()+b.logged(), "cannot be used") {
+		t.Error("the previous release dropped records")
+	}
+}
+
+func TestTheEmbeddedStoreGoesBackToAReleaseWithTheSameFormat(t *testing.T) {
+	t.Parallel()
+	previous := build(t, released.Format6)
+	dir, s := t.TempDir(), newServer(t)
+	var leases []client.Grant
+	for i, program := range []string{previous, current, previous} {
+		s.restart(program, "--data", dir)
+		leases = append(leases, grant(t, connect(t, s.url), fmt.Sprint("step", i)))
+		for _, lease := range leases {
+			s.holds(lease)
+		}
+	}
+}
+
 func consume(s *server, calls int) []string {
 	return []string{"consume", "metered", "--attr", "tenant=acme", "--cost", fmt.Sprint("calls=", calls), "--url", s.url}
 }
 
 func TestTheEmbeddedStoreUpgradesByItselfAndKeepsACopy(t *testing.T) {
-	fromEachRelease(t, upgradeEmbedded)
+	fromEachOlderFormat(t, upgradeEmbedded)
 }
 
 func upgradeEmbedded(t *testing.T, previous string, format int) {
@@ -189,7 +239,8 @@ func TestAKilledServerKeepsItsLeasesAndItsFileAloneIsOnlyABackup(t *testing.T) {
 func TestDamageOnRedisIsRepairedWhileThereIsASoundCopy(t *testing.T) {
 	t.Parallel()
 	for name, release := range map[string]released.Release{
-		"format 2": released.Format2, "format 3": released.Format3, "format 4": released.Format4, "format 5": released.Format5, "format 6": "",
+		"format 2": released.Format2, "format 3": released.Format3, "format 4": released.Format4, "format 5": released.Format5,
+		"format 6": released.Format6, "this release": "",
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
