@@ -5,7 +5,7 @@
 //   - the control is a Go channel as a semaphore: fair, first come first served, in one process
 //
 // It needs Linux, and starts its own redis-servers and permitd processes on free ports of 127.0.0.1. It fails on a wrong result,
-// a missed bar, or a loss against the release that a rerun confirms.
+// a missed bar, or a loss against the release that a rerun confirms. Ratios to other products have no bar, since they move with the machine.
 package main
 
 import (
@@ -68,7 +68,7 @@ var rows = slices.Concat([]row{
 }, outageRows, networkRows, scaleRows, tenantRows)
 
 // soakRow comes after all others, since it takes about as long as they do together.
-var soakRow = row{"soak", "five minutes at full speed, fsync: the last beside the third", (*bench).soak}
+var soakRow = row{"soak", "full speed, fsync: a server's fifth minute beside a younger one's third, in turns", (*bench).soak}
 
 func allRows() []row { return slices.Concat(rows, overloadRows, []row{soakRow}, peerRows) }
 
@@ -110,7 +110,7 @@ func main() {
 
 // run measures the row and prints it. A row that hangs ends the program, and with it all that the row has started.
 func (r row) run(length time.Duration) *bench {
-	limit := 10*time.Minute + 10*length // soak, the longest row, takes five minutes
+	limit := 10*time.Minute + 50*length // The longest row is soak, which takes 48 lengths.
 	b := &bench{row: r.name, length: length}
 	watchdog := time.AfterFunc(limit, func() {
 		time.AfterFunc(10*time.Second, func() { os.Exit(1) }) // the cleanups may hang on what the row hangs on

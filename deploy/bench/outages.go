@@ -38,9 +38,15 @@ var outageRows = []row{
 
 func (b *bench) judge(bar float64, e experience) {
 	b.atMost(bar, e.pause.Seconds(), "s")
+	b.note += e.pauses
+	b.judgeResults(e)
+}
+
+// judgeResults fails the row if a caller got an error, or a permit was left without a holder.
+func (b *bench) judgeResults(e experience) {
 	b.atMost(0, float64(len(e.errors)), "errors")
 	b.atMost(0, float64(e.stranded), "stranded")
-	if b.note += e.pauses; len(e.errors) > 0 {
+	if len(e.errors) > 0 {
 		b.note += fmt.Sprintf("; %v", e.errors[0])
 	}
 }
@@ -59,7 +65,7 @@ func (b *bench) rolling() experience {
 	return b.restartInTurn(b.threeServers(b.redis(fsync...)), os.Args[0])
 }
 
-// rollingUpgrade allows for the 4 s for which the older format holds a line back, after each of up to three elections.
+// rollingUpgrade allows for the 4 s for which a new leader may hold a line back, after each of up to three elections.
 func (b *bench) rollingUpgrade() {
 	nodes := b.redis(fsync...)
 	servers := []*process{b.released(nodes...), b.released(nodes...), b.released(nodes...)}

@@ -178,20 +178,26 @@ func (b *bench) withBudgets() {
 	}, `{"Attributes":{"tenant":"acme"},"Cost":{"tokens":1000}}`)
 }
 
-// soak runs at full speed for five minutes, and compares the last with the third.
+// soak runs a server at full speed for five minutes, and a second one for three. The first one's fifth minute and the second one's
+// third are measured in turns, so a drift of the machine's speed hits both.
 func (b *bench) soak() {
-	const readings = 12 // of the memory in a minute: it rises and falls with each collection
-	d := b.drive(b.permitd(b.redis(fsync...)...))
-	var rates, megabytes [5]float64
-	for minute := range rates {
-		var s sample
-		for range readings {
-			b.turn(d, time.Minute/readings, &s)
-			megabytes[minute] += float64(b.resident(d.server)) / (1 << 20) / readings
+	const rounds = 12      // The memory is read in each round, since it rises and falls with each collection.
+	minute := 6 * b.length // That is a minute with the default -time.
+	older, younger := b.drive(b.permitd(b.redis(fsync...)...)), b.drive(b.permitd(b.redis(fsync...)...))
+	b.turn(older, 2*minute, &sample{})
+	var samples [2]sample
+	var megabytes [2]float64
+	for range 3 { // Only the last minute counts. The two before let both servers settle at the pace of the turns.
+		clear(samples[:])
+		clear(megabytes[:])
+		for range rounds {
+			for i, d := range []*driver{older, younger} {
+				b.turn(d, minute/rounds, &samples[i])
+				megabytes[i] += float64(b.resident(d.server)) / (1 << 20) / rounds
+			}
 		}
-		rates[minute] = s.rate()
 	}
-	b.atLeast(0.9, rates[4]/rates[2], "x the rate")
-	b.atMost(1.1, megabytes[4]/megabytes[2], "x the memory")
-	b.note = fmt.Sprintf("by minute: %.0f pairs/s, %.0f MB", rates, megabytes)
+	b.atLeast(0.9, samples[0].rate()/samples[1].rate(), "x the rate")
+	b.atMost(1.1, megabytes[0]/megabytes[1], "x the memory")
+	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; %.0f beside %.0f MB", samples[0].rate(), samples[1].rate(), megabytes[0], megabytes[1])
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/permitd/permitd/deploy/testenv"
 )
 
-// peerRows run only when they are named: they download and build other products.
+// peerRows run only when they are named: they download and build other products. They report ratios, and fail only on a wrong result.
 var peerRows = []row{
 	{"redisson", "Java, 100 threads on 100 semaphores, fsync: three nodes beside Redisson on one", func(b *bench) { b.javaUncontended(3) }},
 	{"redisson-single", "the same on one node", func(b *bench) { b.javaUncontended(1) }},
@@ -24,22 +24,18 @@ var peerRows = []row{
 	{"redispy", "Python asyncio, 100 tasks, fsync: three nodes beside redis-py's Lock on one", func(b *bench) { b.pythonUncontended(3) }},
 	{"redispy-single", "the same on one node", func(b *bench) { b.pythonUncontended(1) }},
 	{"redisrate", "100 callers, one node with fsync: consume beside go-redis/redis_rate", (*bench).consumeBesideRedisRate},
-	{"etcd", "100 callers, fsync: three nodes beside etcd's mutex on three members", func(b *bench) { b.besidePeer(4, "x etcd", b.etcd()) }},
+	{"etcd", "100 callers, fsync: three nodes beside etcd's mutex on three members", (*bench).besideEtcd},
 	{"etcdrolling", "rolling restart: the longest pause of a caller, beside etcd's uncontended mutex", func(b *bench) { b.besideEtcdPause(b.rolling(), syscall.SIGTERM) }},
 	{"etcdkilled", "the same, leader killed", func(b *bench) { b.besideEtcdPause(b.killed(), syscall.SIGKILL) }},
 	{"etcdfrozen", "the same, leader frozen", func(b *bench) { b.besideEtcdPause(b.frozen(0), syscall.SIGSTOP) }},
 }
 
-func (b *bench) besidePeer(bar float64, unit string, peer *driver) {
-	ours, theirs := b.alternate(b.drive(b.permitd(b.redis(fsync...)...)), peer)
-	b.atLeast(bar, ours.rate()/theirs.rate(), unit)
-	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s", ours.rate(), theirs.rate())
-}
-
-// etcd returns a driver of etcd's mutex.
-func (b *bench) etcd() *driver {
+func (b *bench) besideEtcd() {
 	program, endpoints, _ := b.startEtcd()
-	return b.startDriver(program, endpoints...)
+	peer := b.startDriver(program, endpoints...)
+	ours, theirs := b.alternate(b.drive(b.permitd(b.redis(fsync...)...)), peer)
+	b.report(ours.rate()/theirs.rate(), "x etcd")
+	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s", ours.rate(), theirs.rate())
 }
 
 // startEtcd starts three members with their default settings, which include fsync, and builds their driver.
@@ -96,4 +92,5 @@ func (b *bench) besideEtcdPause(ours experience, signal syscall.Signal) {
 	b.check(driver.Wait())
 	b.report(ours.pause.Seconds()/theirs, "x etcd")
 	b.note = fmt.Sprintf("%.2f s beside %.2f s", ours.pause.Seconds(), theirs)
+	b.judgeResults(ours)
 }

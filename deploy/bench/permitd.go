@@ -11,7 +11,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
 )
@@ -35,12 +34,10 @@ func (p *process) config(token string) client.Config {
 func (b *bench) permitd(redis ...string) *process { return b.run("serve", b.storeFlags(redis)...) }
 
 // released is permitd for the last release.
-func (b *bench) released(redis ...string) *process { return b.serverOf(baseline, redis) }
-
-func (b *bench) serverOf(release released.Release, redis []string) *process {
-	program, err := release.Program()
+func (b *bench) released(redis ...string) *process {
+	program, err := baseline.Program()
 	b.check(err)
-	source, err := release.Source()
+	source, err := baseline.Source()
 	b.check(err)
 	return b.launch(&process{program: program, source: source}, "serve", b.storeFlags(redis))
 }
