@@ -208,6 +208,30 @@ func TestManyIdleNamesAreShelvedAndCanStillBeRead(t *testing.T) {
 	}
 }
 
+// The sweep drops the balances of a deleted template in slices, so a listing can still find some.
+func TestAListingLeavesOutTheIdleNamesOfADeletedTemplate(t *testing.T) {
+	t.Parallel()
+	w := newWorkload(t)
+	w.state = New(100_000)
+	w.define("*", Definition{Limits: &Limits{Budgets: monthly}})
+	const names = idleMany + 4*sliceMax
+	for i := range names {
+		w.spend(client{semaphores: []string{fmt.Sprint(i)}, cost: 60})
+	}
+	w.run(idleKept)
+	if list, _ := w.state.AllSemaphores(w.now, "", "", names); len(list) != names {
+		t.Fatalf("%d of %d names are listed", len(list), names)
+	}
+	if err := w.state.DeleteTemplate(w.now, "*", Condition{}); err != nil {
+		t.Fatal(err)
+	}
+	list, _ := w.state.AllSemaphores(w.now, "", "", names)
+	loaded, _ := w.state.Semaphores(w.now, "", "", names)
+	if len(list) > idleMany || len(list) < len(loaded) || w.balanceRecords() == 0 {
+		t.Errorf("%d names are listed, while %d are loaded and %d have only a balance", len(list), len(loaded), w.balanceRecords())
+	}
+}
+
 func TestAFloodOfNamesIsShelvedAtOnce(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)

@@ -33,6 +33,9 @@ type book struct {
 	accounts     map[accountName]*account
 	backoffUntil bounds[time.Duration]
 
+	// A changed template reaches the name at some instant up to unsweptUntil. It is 0 once that has surely happened.
+	unsweptUntil time.Duration
+
 	mayHavePrepaid bool // under this leader
 }
 
@@ -114,6 +117,7 @@ func (b *book) define(d Definition, date int64) {
 		open(tenant, own)
 	}
 	b.Definition, b.accounts = d, accounts
+	b.unsweptUntil = 0
 }
 
 // mayDrop reports whether the state may drop a balance once it is full.
@@ -150,6 +154,9 @@ func (b *book) refill(from, to time.Duration, date int64) {
 		} else if date >= a.windowEnd {
 			a.fill()
 			a.openWindow(date)
+			if to <= b.unsweptUntil { // The name may get this quota only in the new window, and then carries its old balance over.
+				a.forget()
+			}
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 // TestSimulationOfEveryFeature draws operations at random. After each, the audit and the model check the state. Twice in a run,
 // everybody who waits must be served although newcomers keep the semaphores busy.
 //
-// To add a feature, add a line to operations, or draw it in drawDefinition or drawOrder.
+// To add a feature, add a line to operations, or draw it in drawDefinition or drawOrder. A new field also needs a line in edits.
 func TestSimulationOfEveryFeature(t *testing.T) {
 	eachSeed(t, *simSeeds, func(t *testing.T, random dice) {
 		g := newGenerator(t, random)
@@ -52,6 +52,7 @@ var operations = []struct {
 	{6, (*generator).alterLease},
 	{3, (*generator).reportLate},
 	{8, (*generator).declare},
+	{12, (*generator).edit},
 	{6, (*generator).putTemplate},
 	{1, (*generator).deleteTemplate},
 	{2, (*generator).delete},
@@ -267,9 +268,7 @@ func (g *generator) declare() {
 }
 
 func (g *generator) put(name string, d Definition) {
-	if b := g.books[name]; b.orphaned && b.closed() {
-		g.pass(sweepTime) // the deletion of its template refuses its waiters, but a long sweep may not have reached it yet
-	}
+	g.catchUp(g.books[name])
 	g.noteDefinition(name, d)
 	if _, _, err := g.state.Put(g.now, time.Time{}, name, d, Condition{}, ""); g.succeeded(err, ErrUpgradeRequired) {
 		b := g.books[name]
@@ -315,7 +314,16 @@ func (g *generator) followTemplates() {
 		if g.inherit(b); g.has("long sweeps") {
 			b.forgetAccounts()
 			g.sweepUntil = g.now + sweepTime
+			b.unsweptUntil = g.sweepUntil
 		}
+	}
+}
+
+// catchUp comes before an operation that changes the books of a name. If the sweep has yet to reach the name, the operation first applies
+// the changed template, which may serve or refuse waiters. Inspecting the name does the same, so the model can judge the two steps apart.
+func (g *generator) catchUp(b *book) {
+	if g.now < b.unsweptUntil && slices.ContainsFunc(g.waiting, func(r *order) bool { return r.wants(b.name) }) {
+		g.inspectBook(b)
 	}
 }
 
@@ -347,6 +355,7 @@ func (g *generator) inherit(b *book) {
 
 func (g *generator) pause() {
 	b, paused := g.drawBook(), g.random.oneIn(2)
+	g.catchUp(b)
 	g.note("pause %s: %v", b.name, paused)
 	_, done, err := g.state.SetPaused(g.now, time.Time{}, b.name, paused, Condition{}, "")
 	if g.succeeded(err, ErrUpgradeRequired) && done && (paused || b.Paused) {
@@ -357,6 +366,7 @@ func (g *generator) pause() {
 
 func (g *generator) delete() {
 	b, breaking := g.drawBook(), g.random.oneIn(2)
+	g.catchUp(b)
 	g.note("delete %s, break: %v", b.name, breaking)
 	if !g.succeeded(g.state.Delete(g.now, b.name, Condition{}, breaking), ErrUnknownSemaphore, ErrInUse) {
 		return
@@ -388,17 +398,24 @@ func (g *generator) checkNobodyStarves() {
 	}
 	for left := len(old()); left > 0; {
 		g.keepBusy()
-		if len(g.held) > 0 {
-			first := slices.MinFunc(slices.Collect(maps.Values(g.held)), func(a, b *holding) int { return int(a.Fence - b.Fence) })
-			_, err := g.state.Release(g.now, Ref{ID: first.ID}, 0)
-			g.succeeded(err)
-			g.hear()
-		}
+		g.releaseOldest()
 		if g.pass(time.Second); len(old()) < left {
 			left, progress = len(old()), g.now
 		} else if g.now > progress+patience {
 			g.Fatalf("these starve: %v", old())
 		}
+	}
+}
+
+// releaseOldest releases the oldest lease that has permits of an enforced limit, and all older ones. Semaphores that only observe grant
+// to every newcomer, so their leases would otherwise pile up in front of those that somebody waits for.
+func (g *generator) releaseOldest() {
+	for enforced := false; !enforced && len(g.held) > 0; {
+		first := slices.MinFunc(slices.Collect(maps.Values(g.held)), func(a, b *holding) int { return int(a.Fence - b.Fence) })
+		enforced = g.any(first.order, func(_ Want, b *book) bool { return !b.ObserveOnly })
+		_, err := g.state.Release(g.now, Ref{ID: first.ID}, 0)
+		g.succeeded(err)
+		g.hear()
 	}
 }
 

@@ -431,6 +431,7 @@ func (m *model) heads(b *book) (heads []*order) {
 
 // checkStatus compares what an operator sees of a semaphore with the books.
 func (m *model) checkStatus(b *book, sem Semaphore) {
+	b.unsweptUntil = 0
 	s, taken := sem.Status, map[string]int{}
 	for _, p := range m.taken(b.name) {
 		taken[p.Share] += p.Weight

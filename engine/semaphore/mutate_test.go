@@ -71,6 +71,23 @@ var planted = []struct {
 		[]suite{{dir: ".", run: "BusyRate"}},
 	},
 	{
+		"a consume is told as soon as the last of its balances is stored", "budget.go",
+		"= max(r.waiter.paidInBatch, batch)", "= max(r.waiter.paidInBatch, batch); if MUTANT { r.waiter.paidInBatch = batch }",
+		[]suite{{dir: ".", run: "OnlyAConsumeOfABusyRate"}},
+	},
+	{
+		"a listing makes an idle name from a template that was deleted", "status.go",
+		"&& s.templates.match(name) != nil {", "&& (MUTANT || s.templates.match(name) != nil) {",
+		[]suite{{dir: ".", run: "AListingLeavesOut"}},
+	},
+	{
+		"a resize wakes no waiter", "definition.go",
+		"\ts.markPending(sem)\n\ts.setAlarm(&sem.alarm, s.now)\n",
+		"grown := old; grown.Limit = d.Limit\n" +
+			"if !MUTANT || d.Limit <= old.Limit || !definition.Equal(grown, &d) { s.markPending(sem); s.setAlarm(&sem.alarm, s.now) }\n",
+		[]suite{{dir: ".", run: "EveryFeature"}},
+	},
+	{
 		"why matches the name of a hidden semaphore", "../../server/internal/why/search.go",
 		"\t\t\tw.Wants = r.visible(w.Wants)", "if !MUTANT { w.Wants = r.visible(w.Wants) }",
 		[]suite{{dir: "../../server/internal/why", run: "NarrowToken"}},

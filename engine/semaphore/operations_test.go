@@ -106,7 +106,13 @@ func (g *generator) repeat() {
 		l.heard = l.heard || earlier.Call.ID == ""
 		g.hear()
 	} else if i := slices.IndexFunc(g.waiting, func(r *order) bool { return r.Key != "" }); i >= 0 {
-		r := g.dequeue(g.waiting[i].ID)
+		r := g.waiting[i]
+		for _, w := range r.Wants {
+			g.catchUp(g.books[w.Semaphore])
+		}
+		if g.dequeue(r.ID) == nil {
+			return
+		}
 		earlier = r.Acquire
 		g.nextAttempt(r)
 		g.ask(r)
@@ -282,8 +288,9 @@ func (g *generator) idle() {
 	g.pass(UnusedKept + time.Minute)
 }
 
-func (g *generator) inspect() {
-	b := g.drawBook()
+func (g *generator) inspect() { g.inspectBook(g.drawBook()) }
+
+func (g *generator) inspectBook(b *book) {
 	g.note("inspect %s", b.name)
 	sem, err := g.state.Semaphore(g.now, b.name)
 	if g.hear(); g.succeeded(err, ErrUnknownSemaphore) {
@@ -296,6 +303,7 @@ func (g *generator) inspect() {
 // refill fills budgets of a name or of its template.
 func (g *generator) refill() {
 	b, which := g.drawBook(), Refill{Budget: pick(g.random, "", "", "tokens", "own"), Share: pick(g.random, "", "", "1")}
+	g.catchUp(b)
 	filled, ahead := []*book{b}, g.state.CalendarAhead(g.now) > 0
 	var err error
 	if pattern := g.templateOf(b.name); pattern != "" && g.random.oneIn(2) {

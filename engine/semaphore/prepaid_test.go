@@ -105,6 +105,8 @@ func TestOnlyAConsumeOfABusyRateNeedsNoWrite(t *testing.T) {
 		{[]string{"put api rate=5/1s burst=100"}, "consume api", 10 * time.Millisecond, 0},
 		{[]string{"put api quota=1000/day"}, "consume api", 10 * time.Millisecond, 0},
 		{[]string{"put api quota=1000/day" + fast}, "consume api", 10 * time.Millisecond, 0},
+		{[]string{"put api quota=1000/day share_by=tenant share_rate=1000/1s"}, "consume api tenant=a", 10 * time.Millisecond, 0},
+		{[]string{"put api quota=1000/day", "put db" + fast}, "consume api db", 10 * time.Millisecond, 0},
 		{[]string{"put api limit=100"}, "consume api", 10 * time.Millisecond, 0},
 		{[]string{"put api" + fast, "put db limit=100"}, "consume api db", 10 * time.Millisecond, 0},
 		{[]string{"put api limit=100 min_hold=1s" + fast}, "consume api", 10 * time.Millisecond, 0},
