@@ -1,7 +1,7 @@
 # Every target is a line of `make help`.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build test test-short race ci deploy-check redis-matrix platforms release tools sim mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs openapi openapicheck apicheck openapi/into
+.PHONY: help run cluster build test test-short race ci deploy-check redis-matrix platforms release tools sim mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
 
 GO          ?= go
 export GO
@@ -11,6 +11,7 @@ SEEDS       ?= 200
 FUZZTIME    ?= 10s
 BENCHTIME   ?= 10s
 CHAOSTIME   ?= 2m
+SCENETIME   ?= 2m
 
 help: ## this list
 	@sed -nE 's/^([a-z-]+):[^#]*## (.*)/  make \1|\2/p' $(MAKEFILE_LIST) | awk -F'|' '{ printf "%-22s %s\n", $$1, $$2 }'
@@ -84,6 +85,9 @@ lint: ## install and run the linters and type checkers; LANGUAGES="go python" fo
 
 docs: ## write the manual's tables of commands, flags and metrics anew, from their help texts
 	$(GO) test -count=1 ./server/command -run TablesOfTheManual -rewrite
+
+screenshots: ## take the manual's screenshots of the console anew, after a seeded scene of SCENETIME=2m (needs Chromium)
+	$(GO) test -count=1 -timeout 0 ./web -run SceneOfTheScreenshots -screenshots=$(SCENETIME)
 
 openapi: ## write the documents in openapi/ anew, from the comments and types of package server
 	$(SWAG) fmt -d server -g server.go

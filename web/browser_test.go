@@ -362,9 +362,11 @@ func abs(t testing.TB, file string) string {
 	return path
 }
 
-func size(width int64) chromedp.Action[chromedp.Void] {
+func size(width int64) chromedp.Action[chromedp.Void] { return window(width, 800) }
+
+func window(width, height int64) chromedp.Action[chromedp.Void] {
 	return command(emulation.SetDeviceMetricsOverride, emulation.SetDeviceMetricsOverrideParams{
-		Width: width, Height: 800, DeviceScaleFactor: 1, Mobile: width < 640,
+		Width: width, Height: height, DeviceScaleFactor: 1, Mobile: width < 640,
 	})
 }
 
@@ -414,10 +416,12 @@ func (v *view) pictures(name string) {
 	v.does(size(1280), theme("light"))
 }
 
+func keepsArtifacts() bool { return flag.Lookup("test.artifacts").Value.String() == "true" }
+
 // screenshot writes an artefact, if go test keeps them.
 func (v *view) screenshot(file string) {
 	v.t.Helper()
-	if flag.Lookup("test.artifacts").Value.String() != "true" {
+	if !keepsArtifacts() {
 		return
 	}
 	png, err := chromedp.Run(v.ctx, chromedp.FullScreenshot(100))

@@ -25,7 +25,7 @@ var contents = []struct {
 	title string
 	names []string
 }{
-	{"Start", []string{"index", "tutorial", "how-it-works", "limits"}},
+	{"Start", []string{"index", "tutorial", "how-it-works", "console", "limits"}},
 	{"Concepts", []string{"leases", "queue", "semaphores", "rates", "tenants", "policies", "guarantees"}},
 	{"Guides", []string{"scripts", "programs", "model-apis", "proxy", "limits-in-git", "policy-writing"}},
 	{"APIs and languages", []string{"api", "channel", "clients", "python", "javascript", "go", "java"}},
@@ -39,7 +39,7 @@ var moved = map[string]string{
 	"writing-a-client": "channel#writing-a-client", "run": "commands#run", "hard-limits": "definitions#hard-limits",
 	"recipes": "limits#guides", "changing-limits": "limits-in-git#trying-a-limit-on-real-traffic",
 	"openai": "model-apis#staying-under-a-providers-rate-limits", "alerts": "monitoring#alerts", "history": "monitoring#history",
-	"configuration": "operating#configuring-the-server", "console": "operating#the-console", "kubernetes": "operating#kubernetes",
+	"configuration": "operating#configuring-the-server", "kubernetes": "operating#kubernetes",
 	"benchmarks": "performance#how-the-benchmarks-were-run", "overload": "performance#overload", "sizing": "performance#memory",
 	"policy-abi": "policy-writing#the-policy-abi", "policy-testing": "policy-writing#changing-a-policy-safely",
 	"api-keys": "programs#a-rate-limit-for-each-api-key", "editor-lock": "programs#an-editor-lock-in-a-web-page",

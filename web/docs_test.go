@@ -3,6 +3,7 @@ package web
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -34,6 +35,48 @@ func TestTheDocumentationLooksLikeTheConsole(t *testing.T) {
 	v.clicks("Console")
 	v.sees("There is no semaphore yet")
 	v.pictures("empty")
+}
+
+func TestTheCopyButtonCopiesAFileWholeAndOfATranscriptOnlyTheCommands(t *testing.T) {
+	t.Parallel()
+	v := opens(t, serve(t).url+"/docs/tutorial")
+	v.does(chromedp.Evaluate[chromedp.Void](`void (navigator.clipboard.writeText = async text => window.copied = text)`))
+	blocks := blocksOf(readPage(t, "docs/tutorial.md"))
+	script := blocks[slices.IndexFunc(blocks, func(b block) bool { return b.note == "export.sh" })]
+	for button, want := range map[string]string{
+		"pre:has(.language-console) + button": "permitd serve",
+		"pre:has(.language-sh) + button":      script.text,
+		"#limit-a-rate ~ div ~ div button":    "permitd consume sms\npermitd consume sms\npermitd consume sms; echo \"exit $?\"",
+	} {
+		v.clicksOn(button)
+		if got := v.says("window.copied"); got != want {
+			t.Errorf("%s copies %q, want %q", button, got, want)
+		}
+	}
+}
+
+func TestEveryPictureLoadsAndHasATextAlternative(t *testing.T) {
+	t.Parallel()
+	docs := serve(t).url + "/docs/"
+	v := opens(t, docs)
+	var shown []string
+	for name, p := range manual() {
+		if !strings.Contains(string(p.Body), "<img") {
+			continue
+		}
+		v.does(chromedp.Navigate(docs + p.Path))
+		const pictures = `[...document.querySelectorAll("article img")]`
+		v.until(pictures + `.every(img => img.naturalWidth > 0 && img.alt.endsWith("."))`)
+		shown = append(shown, strings.Fields(v.says(pictures+`.map(img => "docs/" + img.getAttribute("src")).join(" ")`))...)
+		if keepsArtifacts() {
+			v.pictures(name)
+		}
+	}
+	for _, picture := range list("docs/pictures") {
+		if !slices.Contains(shown, picture) {
+			t.Errorf("no page shows %s", picture)
+		}
+	}
 }
 
 func TestAPhoneShowsTheTextFirstAndEveryTableWhole(t *testing.T) {
@@ -81,7 +124,13 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 		"how do I renew a lease": "leases#renewing-a-lease-yourself", // a question
 		"failover":               "how-it-works#failover",            // of several such headings, the one that other pages link to
 		"rate limit":             "rates#rates-and-quotas",
-		"kuberntes":              "operating#kubernetes",  // a typo
+		"kuberntes":              "operating#kubernetes", // a typo
+		"architecture":           "how-it-works#architecture",
+		"plugin":                 "policies#plugins",
+		"lock":                   "limits#a-distributed-lock-or-mutex",
+		"timeout":                "clients#waiting-and-timeouts",
+		"logs":                   "monitoring#logs",
+		"health check":           "operating#health-checks",
 		"fencin":                 "leases#fencing-tokens", // half typed
 	} {
 		const paste = `void Object.assign(document.querySelector("[name=search]"), {value: %q}).dispatchEvent(new Event("input"))`
@@ -118,6 +167,8 @@ func TestALinkToAHeadingThatMovedLeadsToItsNewPage(t *testing.T) {
 		"gpus#what-a-failure-does":         "/docs/scripts#give-each-job-its-own-gpus", // the heading is gone
 		"workers#failing-open":             "/docs/clients#failing-open",               // it went elsewhere than its page
 		"operating#backup":                 "/docs/backups#backup",                     // its page stayed
+		"guarantees#clocks-and-expiry":     "/docs/how-it-works#clocks-and-expiry",
+		"operating#the-console":            "/docs/console#the-console",
 		"install":                          "/docs/#installing",
 	} {
 		v.does(chromedp.Evaluate[chromedp.Void](fmt.Sprintf("void location.assign(%q)", docs+old)))
