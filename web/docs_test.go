@@ -167,7 +167,7 @@ func TestALinkToAHeadingThatMovedLeadsToItsNewPage(t *testing.T) {
 		"gpus#what-a-failure-does":         "/docs/scripts#give-each-job-its-own-gpus", // the heading is gone
 		"workers#failing-open":             "/docs/clients#failing-open",               // it went elsewhere than its page
 		"operating#backup":                 "/docs/backups#backup",                     // its page stayed
-		"guarantees#clocks-and-expiry":     "/docs/how-it-works#clocks-and-expiry",
+		"guarantees#how-it-works":          "/docs/how-it-works#how-it-works",
 		"operating#the-console":            "/docs/console#the-console",
 		"install":                          "/docs/#installing",
 	} {

@@ -72,7 +72,7 @@ func (s *scene) play(duration time.Duration) {
 	const step = 5 * time.Second
 	random := rand.New(rand.NewPCG(7, 7))
 	for range duration / step {
-		lease := s.hold("db", "import", 1+random.IntN(6))
+		lease := s.hold("db", "import", 1+random.IntN(9))
 		time.Sleep(step)
 		if err := lease.Release(); err != nil {
 			s.t.Fatal(err)
@@ -104,10 +104,10 @@ func TestTheSceneOfTheScreenshotsShowsWhatTheManualSays(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
 	v := opens(t, s.url)
-	s.hold("db", "nightly-export", 4)
 	s.hold("gpu", "training", 6)
 	s.hold("staging", "build-1041", 1)
 	s.play(*sceneTime)
+	s.hold("db", "nightly-export", 4)
 	s.hold("db", "search-reindex", 3)
 	s.hold("db", "invoices", 2)
 	s.hold("db", "backup", 1)
