@@ -144,6 +144,7 @@ func (r *recorder) ended(now time.Duration, e *semaphore.Ended) {
 	if tell := r.leader.cfg.Ended; tell != nil {
 		for i := range e.Lease.Permits {
 			entry := span.entry(i)
+			entry.OverLimit, entry.Unpaid = e.Lease.OverLimit, e.Lease.Permits[i].Unpaid
 			r.leader.out.then = append(r.leader.out.then, func() { tell(entry) })
 		}
 	}
@@ -160,6 +161,7 @@ func notify(c chan<- struct{}) {
 func (r *recorder) shrunk(now time.Duration, before semaphore.Lease, keep int) {
 	if p := before.Permits[0]; keep < p.Weight {
 		p.Slots, p.SlotNames, p.Cost = p.Slots.Minus(p.Slots.Lowest(keep)), p.SlotNames[min(keep, len(p.SlotNames)):], nil
+		p.Unpaid = nil
 		before.Permits = []Permits{p}
 		r.ended(now, &semaphore.Ended{Lease: &before, Why: "shrunk"})
 	}

@@ -86,6 +86,19 @@ func TestLeaseHistoryRefusesBadTimesAndOtherPeoplesSemaphores(t *testing.T) {
 	}
 }
 
+func TestTheLeaseLogHasTheMarkAndTheCostOfALeaseOverTheLimit(t *testing.T) {
+	t.Parallel()
+	log := &logLines{}
+	s := serve(t, func(c *Config) { c.LeaseLog = log.logger() })
+	s.answers(201, "PUT", db, `{"budgets":{"tokens":{"rate":"10/24h"}},"observe_only":true}`)
+	s.answers(200, "POST", "/v1/release", "used.tokens=9&lease="+s.take("db", "cost.tokens=5"))
+	over := s.take("db", "permits=2&cost.tokens=5")
+	s.answers(200, "POST", "/v1/release", "keep=1&lease="+over)
+	s.answers(200, "POST", "/v1/release", "used.tokens=70&lease="+over)
+	testenv.AwaitText(t, "outcome=released over_limit=true cost.tokens=70\n", log.String)
+	contains(t, log.String(), "outcome=released cost.tokens=9\n", "outcome=shrunk over_limit=true\n")
+}
+
 func TestABlockedLeaseLogDelaysNoGrantAndCountsWhatItDrops(t *testing.T) {
 	t.Parallel()
 	out, in := io.Pipe()

@@ -62,7 +62,7 @@ func (r *request) footprint() int {
 	n := requestBytes + 2*(len(r.key.name)+len(r.call.ID)+len(r.lease.Holder.Name)+attributesFootprint(r.attributes))
 	for i := range r.lease.Permits {
 		p := &r.lease.Permits[i]
-		n += wantBytes + len(p.Semaphore) + 2*len(p.Note.Reason) + entryBytes*(len(p.Cost)+len(p.SlotNames))
+		n += wantBytes + len(p.Semaphore) + 2*len(p.Note.Reason) + entryBytes*(len(p.realCost())+len(p.SlotNames))
 	}
 	if r.lease.Kept {
 		n += r.lease.Holder.callFootprint()

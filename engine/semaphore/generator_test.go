@@ -302,7 +302,22 @@ func (g *generator) deleteTemplate() {
 	if g.succeeded(g.state.DeleteTemplate(g.now, pattern, Condition{}), ErrUnknownTemplate) {
 		delete(g.templates, pattern)
 		g.followTemplates()
+		g.endTrial(g.drawBook())
 	}
+}
+
+// endTrial asks with a limit for a name whose template only observed and is gone, which defines the name anew.
+func (g *generator) endTrial(b *book) {
+	if !b.orphaned || !b.ObserveOnly || b.ownPause != nil {
+		return
+	}
+	g.hear()
+	g.pass(sweepTime)
+	r := g.newOrder(pick(g.random, tenantNames...), 1)
+	r.Wants = []Want{{Semaphore: b.name, Permits: 1}}
+	r.Limit = limitOnUse
+	g.define(b, Definition{Limit: limitOnUse})
+	g.ask(r)
 }
 
 // followTemplates enters a change of the templates in the books. In a long sweep, it is open when each balance gets its new budget.

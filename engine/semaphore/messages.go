@@ -111,6 +111,9 @@ type Permits struct {
 	Cost      map[string]int64 `json:"cost,omitempty"`       // what was charged, by budget; in Ended, as the release corrected it
 	Share     string           `json:"share,omitempty"`      // with ShareBy: whose permits these are
 	Note      PolicyNote       `json:"note,omitzero"`
+
+	// Unpaid takes the place of Cost if the request was over a limit that is only observed. Only the leader knows it.
+	Unpaid map[string]int64 `json:"-"`
 }
 
 // Lease is a grant.

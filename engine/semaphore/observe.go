@@ -1,6 +1,7 @@
 package semaphore
 
 import (
+	"maps"
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
@@ -9,7 +10,7 @@ import (
 
 // A semaphore with ObserveOnly holds nobody back for its limit, its budgets or the cap of a share: capacity.go skips those checks.
 // They are made at the grant instead. A request that fails one is over the limit, and pays nothing, so the balances stay those of
-// a semaphore that has refused it.
+// a semaphore that has refused it. What it would have paid is kept apart, in Permits.Unpaid, where no refund can reach it.
 
 // observedMax bounds the permits in use of a semaphore that only observes, so that the numbers of its slots can be stored.
 const observedMax = 1 << 30
@@ -31,9 +32,9 @@ func (s *State) observe(sem *semaphore, r *request) bool {
 	}
 	cause := s.excess(sem, r)
 	if sem.template != "" {
-		s.templates.observed[sem.template].Add(cause, sem.name)
+		s.templates.observed[sem.template].Add(cause, sem.name, r.permits(sem).Share)
 	} else {
-		sem.observed.Add(cause, r.permits(sem).Share)
+		sem.observed.Add(cause, r.permits(sem).Share, "")
 	}
 	if s.onObserved != nil {
 		s.onObserved(sem.name, cause)
@@ -63,6 +64,60 @@ func pays(balance *budget.Balance, cost map[string]int64, now time.Duration) boo
 		}
 	}
 	return true
+}
+
+// unpaidCost returns what the budgets of a semaphore and of a share would charge for a cost, by budget. It is nil if there are none.
+func (s *State) unpaidCost(sem *semaphore, share string, cost map[string]int64) (unpaid map[string]int64) {
+	for _, balance := range []*budget.Balance{&sem.budgets, s.shareBalance(sem, share)} {
+		for b := range balance.Buckets {
+			if unpaid == nil {
+				unpaid = map[string]int64{}
+			}
+			unpaid[b.Name()] = b.Cost(cost)
+		}
+	}
+	return unpaid
+}
+
+// correctUnpaid replaces the estimates in p.Unpaid with what the holder has used. With refund, nothing was used.
+func (s *State) correctUnpaid(sem *semaphore, p *Permits, used map[string]int64, refund bool) {
+	if p.Unpaid == nil || refund {
+		p.Unpaid = nil
+		return
+	}
+	p.Unpaid = maps.Clone(p.Unpaid)
+	for _, balance := range []*budget.Balance{&sem.budgets, s.shareBalance(sem, p.Share)} {
+		for b := range balance.Buckets {
+			if n, reported := used[b.Counts()]; reported {
+				p.Unpaid[b.Name()] = n
+			}
+		}
+	}
+}
+
+// realCost returns what the work of these permits has cost by budget, whether or not it was charged.
+func (p *Permits) realCost() map[string]int64 {
+	if p.Unpaid != nil {
+		return p.Unpaid
+	}
+	return p.Cost
+}
+
+// trialIsOver reports whether a semaphore still has the definition of a deleted template that only observed. Nobody has decided to
+// enforce that definition, so a request that names a limit replaces it. A name that an operator has paused waits for the operator.
+func (sem *semaphore) trialIsOver() bool {
+	return sem.orphaned && sem.def.ObserveOnly && sem.ownPause == nil
+}
+
+// endTrial turns such a semaphore into one that was created on use, with this definition. Its holders and waiters stay.
+func (s *State) endTrial(sem *semaphore, d Definition) {
+	sem.template, sem.orphaned = "", false
+	sem.changedAt, sem.changedBy = time.Time{}, ""
+	sem.usedAt = s.now
+	sem.rev++
+	s.referTo(sem, nil)
+	s.dropShareBalances(sem)
+	s.redefine(sem, d)
 }
 
 // counterFor returns the counter that a semaphore or template has from now on: the one that it had, a new one, or nil unless it observes.

@@ -3,49 +3,133 @@ package semaphore
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
+	"strings"
 	"testing"
 	"time"
 )
 
-// The twin is a second state with the same definition, but enforced. It must refuse exactly what the first one marks.
+// The twin is a second state with the same definition, but enforced. It must refuse exactly what the first one marks, and be charged
+// the same. Each lease is released before the next call, since the twin lacks those that are over the limit.
 func TestOverLimitMarksWhatAnEnforcedTwinRefuses(t *testing.T) {
 	eachSeed(t, *simSeeds, func(t *testing.T, random dice) {
 		definition := fmt.Sprint(pick(random, "put t/1", "template t/*"), " limit=3 ",
 			pick(random, "rate=5/1s", "rate=20/1m burst=7 debt_max=3", "quota=60/hour", "rate=9/2s requests=3/1s"), " ",
 			pick(random, "", "share_by=tenant share_max=2", "share_by=tenant share_rate=4/1s acme_rate=6/3s"))
-		observing, twin := newScripted(), newScripted()
+		isTemplate := strings.HasPrefix(definition, "template")
+		budget := "tokens"
+		if strings.Contains(definition, "quota") {
+			budget = "quota"
+		}
+		observing, twin := &meteredState{scripted: newScripted(), budget: budget}, &meteredState{scripted: newScripted(), budget: budget}
 		observing.do(t, definition+" observe")
 		twin.do(t, definition)
+		var demand int64
 		refused := 0
+		byName, byTenant := map[string]int64{}, map[string]int64{} // They count the refusals under the present leader.
 		const calls = 60
 		for i := range calls {
+			name, tenant := "t/1", pick(random, "acme", "beta")
+			if isTemplate {
+				name = pick(random, "t/1", "t/1", "t/2")
+			}
+			a := Acquire{
+				ID: fmt.Sprint("r", i), Consume: random.oneIn(2), Wants: []Want{{Semaphore: name, Permits: pick(random, 1, 1, 1, 1, 3, 4)}}, TTL: time.Hour,
+				Cost: tokens(pick[int64](random, 0, 1, 2, 4, 8, 70)), Attributes: map[string]string{"tenant": tenant},
+			}
 			step := pick(random, "after 1ms", "after 150ms", "after 1s", "after 1s", "after 10s")
 			if random.oneIn(20) {
 				step = pick(random, "new leader", "after 2h")
 			}
-			a := Acquire{
-				ID: fmt.Sprint("r", i), Consume: true, Wants: []Want{{Semaphore: "t/1", Permits: pick(random, 1, 1, 1, 1, 3, 4)}},
-				Cost: tokens(pick[int64](random, 0, 1, 2, 4, 8, 70)), Attributes: map[string]string{"tenant": pick(random, "acme", "beta")},
+			used := pick(random, nil, tokens(0), tokens(3), tokens(12))
+			if a.Consume || step == "after 2h" { // That lease expires, and keeps its estimate.
+				used = nil
 			}
-			var answers []Event
-			for _, w := range []*scripted{observing, twin} {
-				w.do(t, step)
-				w.Acquire(w.now, a)
-				answers = append(answers, takeAudited(t, w.State, w.records)...)
+			got, want := observing.call(t, a, step, used), twin.call(t, a, step, used)
+			if got == nil || got.OverLimit != (want == nil) || (want != nil && !reflect.DeepEqual(got.Report, want.Report)) {
+				t.Fatalf("%s, call %d, %+v: got %+v, and the twin %+v", definition, i, a, got, want)
 			}
-			got, want := answers[0].Granted, answers[1].Granted
-			if got == nil || got.OverLimit != (want == nil) || want != nil && !reflect.DeepEqual(got.Report, want.Report) {
-				t.Fatalf("%s, call %d, %+v: got %+v, and the twin %+v", definition, i, a, got, answers[1])
+			if used == nil {
+				used = a.Cost
 			}
+			demand += used["tokens"]
 			if want == nil {
 				refused++
+				byName[name]++
+				byTenant[tenant]++
+			}
+			if step == "new leader" {
+				clear(byName)
+				clear(byTenant)
 			}
 		}
 		if refused == 0 || refused == calls {
 			t.Fatalf("%s: the twin refused %d of %d calls, so the test shows little", definition, refused, calls)
 		}
+		if observing.paid != twin.paid || observing.paid+observing.unpaid != demand || twin.unpaid != 0 {
+			t.Errorf("%s: of %d tokens, %d count as paid and %d as unpaid; the twin has %d and %d", definition, demand, observing.paid, observing.unpaid, twin.paid, twin.unpaid)
+		}
+		if !strings.Contains(definition, "share_by") {
+			clear(byTenant)
+		}
+		if isTemplate {
+			o := observing.Templates()[0].Observed
+			if !maps.Equal(countsOf(o.Top), byName) || !maps.Equal(countsOf(o.TopShares), byTenant) {
+				t.Errorf("%s: got %+v, and the twin refused %v and %v", definition, o, byName, byTenant)
+			}
+		}
 	})
+}
+
+// meteredState adds up the cost of one budget, as the metrics do.
+type meteredState struct {
+	*scripted
+	budget       string
+	paid, unpaid int64
+}
+
+func (w *meteredState) spent(s Spending) {
+	if s.OverLimit {
+		w.unpaid += s.Cost[w.budget]
+	} else {
+		w.paid += s.Cost[w.budget]
+	}
+}
+
+// call makes a request, takes a step of a script, and then releases the lease if there is one. It returns the grant, or nil.
+func (w *meteredState) call(t *testing.T, a Acquire, step string, used map[string]int64) *Lease {
+	w.OnSpending(w.spent)
+	w.Acquire(w.now, a)
+	granted := takeAudited(t, w.State, w.records)[0].Granted
+	w.do(t, step)
+	w.OnSpending(w.spent) // There may be a new leader.
+	if granted != nil && !a.Consume {
+		_, _ = w.ReleaseWith(w.now, Ref{ID: a.ID}, 0, Usage{Used: used}) // It may have expired.
+		takeAudited(t, w.State, w.records)
+	}
+	return granted
+}
+
+func countsOf(top []NameCount) map[string]int64 {
+	counts := map[string]int64{}
+	for _, c := range top {
+		counts[c.Name] = c.Count
+	}
+	return counts
+}
+
+func TestUnpaidCostCountsALateReportAndIsNeverRefunded(t *testing.T) {
+	w := &meteredState{scripted: newScripted(), budget: "tokens"}
+	w.OnSpending(w.spent)
+	w.do(t, "put api quota=10/day rate=10/8760h observe", "a: consume api cost=8",
+		"b: acquire api cost=5", "release b used=1",
+		"c: acquire api cost=20", "cancel c",
+		"d: acquire api cost=100", "after 31s", "release d used=300")
+	sem, _ := w.Semaphore(w.now, "api")
+	if left := sem.Status.Detail.Budgets; w.paid != 8 || w.unpaid != 301 || left[0].Balance != 2 || left[1].Balance != 2 {
+		t.Errorf("%d tokens count as paid and %d as unpaid, and the budgets are %+v", w.paid, w.unpaid, left)
+	}
 }
 
 func TestATemplateCountsItsNamesTogetherAlsoWhenTheyAreIdle(t *testing.T) {

@@ -137,7 +137,8 @@ func (s *State) PutTemplate(now time.Duration, at time.Time, pattern string, d D
 }
 
 // DeleteTemplate removes a template. Its semaphores follow the next best one. Without one they keep their definition for those who hold
-// and wait, and go when they are idle. Errors are ErrUnknownTemplate and ErrRevMismatch.
+// and wait, and go when they are idle. If the template only observed, the next request with a Limit defines such a name anew.
+// Errors are ErrUnknownTemplate and ErrRevMismatch.
 func (s *State) DeleteTemplate(now time.Duration, pattern string, c Condition) error {
 	s.Expire(now)
 	t, err := s.Template(pattern)

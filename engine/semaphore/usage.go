@@ -27,6 +27,7 @@ type Spending struct {
 	Holder    Holder
 	Cost      map[string]int64 // at the end of a lease, or what a late report adds
 	Uncharged map[string]int64 // used beyond the largest debt, or in a window that is over
+	OverLimit bool             // OverLimit says that Cost was not charged, because the request was over a limit that is only observed.
 }
 
 // OnSpending has f called with all cost, from within the calls of State. f must not change the State.
@@ -34,7 +35,7 @@ func (s *State) OnSpending(f func(Spending)) { s.onSpending = f }
 
 func (s *State) spent(l *Lease, p *Permits, cost, uncharged map[string]int64) {
 	if s.onSpending != nil && len(cost)+len(uncharged) > 0 {
-		s.onSpending(Spending{p.Semaphore, p.Share, l.Holder, cost, uncharged})
+		s.onSpending(Spending{p.Semaphore, p.Share, l.Holder, cost, uncharged, p.Unpaid != nil})
 	}
 }
 
@@ -56,7 +57,7 @@ func (s *State) account(r *request, u Usage, refund bool) {
 // refund gives back the whole cost of a lease that nobody heard of.
 func (s *State) refund(r *request) { s.account(r, Usage{}, true) }
 
-// correct is account for one semaphore of a lease that was granted at a date. It replaces p.Cost.
+// correct is account for one semaphore of a lease that was granted at a date. It replaces p.Cost and p.Unpaid.
 func (s *State) correct(sem *semaphore, l *Lease, date int64, p *Permits, u Usage, refund bool) {
 	c := budget.Correction{
 		User: l.Holder.Principal, Date: date, Charged: p.Cost, Used: u.Used, Refund: refund, Cost: maps.Clone(p.Cost), Uncharged: map[string]int64{},
@@ -64,6 +65,7 @@ func (s *State) correct(sem *semaphore, l *Lease, date int64, p *Permits, u Usag
 	sem.budgets.Correct(&c, min(u.Backoff, sem.def.BackoffMax()))
 	s.shareBalance(sem, p.Share).Correct(&c, 0)
 	p.Cost = c.Cost
+	s.correctUnpaid(sem, p, u.Used, refund)
 	s.spent(l, p, nil, c.Uncharged)
 	s.correctShare(sem, l, p, c.Charged)
 	s.updateReservations(sem) // before any other queue is served
@@ -106,10 +108,10 @@ func (s *State) accountLate(r *request, u Usage) {
 		if err != nil {
 			continue // it was deleted
 		}
-		charged, more := p.Cost, map[string]int64{}
+		counted, more := p.realCost(), map[string]int64{}
 		s.correct(sem, l, r.date, &p, u, false)
-		for name, n := range p.Cost {
-			more[name] = max(0, n-charged[name])
+		for name, n := range p.realCost() {
+			more[name] = max(0, n-counted[name])
 		}
 		s.spent(l, &p, more, nil)
 	}

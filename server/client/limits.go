@@ -115,6 +115,9 @@ type Observation struct {
 	OverLimit int64            `json:"over_limit"` // those of them that would have been held back
 	ByCause   map[string]int64 `json:"by_cause"`   // OverLimit, by permits, budget, share or share_budget
 	Top       []NameCount      `json:"top"`        // up to 10 shares, or names of the template, that were over the limit most often
+
+	// TopShares has up to 10 shares of a template with ShareBy that were over the limit most often, in all its names together.
+	TopShares []NameCount `json:"top_shares,omitempty"`
 }
 
 // NameCount says how often a share or a name was over the limit. Once more than 64 have been, Count may be too low.

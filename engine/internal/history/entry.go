@@ -25,6 +25,10 @@ type Entry struct {
 	Outcome   string    // held, released, expired, broken, deleted, or shrunk for slots that were given back before the others
 	Revoked   bool
 	Reason    string // of a break or a revocation
+
+	// The history does not store these two. Only the entries that the engine reports when a lease ends have them.
+	OverLimit bool             // OverLimit says that a semaphore that only observes would have held the lease's request back.
+	Unpaid    map[string]int64 // Unpaid takes the place of Cost if this semaphore would have, and so has charged nothing.
 }
 
 func (e *Entry) texts() [7]*string {

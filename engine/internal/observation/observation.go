@@ -22,6 +22,7 @@ type Observation struct {
 	OverLimit int64            // those of them that were over a limit
 	ByCause   map[string]int64 // OverLimit, by the cause: permits, budget, share or share_budget
 	Top       []NameCount      // up to 10 shares, or names of the template, that were over most often; the most first
+	TopShares []NameCount      // TopShares is that list for the shares of a template, each counted over all names.
 }
 
 // NameCount says how often a share or a name was over a limit. Once more than 64 have been, Count may be too low.
@@ -35,8 +36,12 @@ type Counter struct {
 	since    time.Duration
 	requests int64
 	byCause  map[string]int64
-	tracked  []tracked
+	names    ranking
+	shares   ranking
 }
+
+// ranking finds the most frequent of many names.
+type ranking []tracked
 
 // tracked is an entry of the Space-Saving algorithm (Metwally, Agrawal and El Abbadi, 2005). A new name replaces the one with the
 // lowest count, and inherits that count. So each name that has more than one in trackedMax of all counts is kept.
@@ -48,8 +53,9 @@ type tracked struct {
 // NewCounter returns a counter that begins now.
 func NewCounter(now time.Duration) *Counter { return &Counter{since: now, byCause: map[string]int64{}} }
 
-// Add counts a request. cause is "" if it was within the limits, and name is "" if nobody in particular made it.
-func (c *Counter) Add(cause, name string) {
+// Add counts a request. cause is "" if it was within the limits, and name is "" if nobody in particular made it. name counts for Top, and
+// share for TopShares.
+func (c *Counter) Add(cause, name, share string) {
 	if c == nil {
 		return
 	}
@@ -58,19 +64,25 @@ func (c *Counter) Add(cause, name string) {
 		return
 	}
 	c.byCause[cause]++
+	c.names.add(name)
+	c.shares.add(share)
+}
+
+// add counts a name unless it is empty.
+func (r *ranking) add(name string) {
 	if len(name) > nameMax {
 		name = fmt.Sprintf("%.*s", nameMax, name)
 	}
 	if name != "" {
-		c.track(name).Count++
+		r.track(name).Count++
 	}
 }
 
 // track returns the entry of a name, and makes room for it if it has none.
-func (c *Counter) track(name string) *tracked {
+func (r *ranking) track(name string) *tracked {
 	var lowest *tracked
-	for i := range c.tracked {
-		t := &c.tracked[i]
+	for i := range *r {
+		t := &(*r)[i]
 		if t.Name == name {
 			return t
 		}
@@ -78,9 +90,9 @@ func (c *Counter) track(name string) *tracked {
 			lowest = t
 		}
 	}
-	if len(c.tracked) < trackedMax {
-		c.tracked = append(c.tracked, tracked{})
-		lowest = &c.tracked[len(c.tracked)-1]
+	if len(*r) < trackedMax {
+		*r = append(*r, tracked{})
+		lowest = &(*r)[len(*r)-1]
 	}
 	*lowest = tracked{NameCount{Name: name}, lowest.Count + lowest.inherited}
 	return lowest
@@ -91,14 +103,18 @@ func (c *Counter) Observation(now time.Duration) *Observation {
 	if c == nil {
 		return nil
 	}
-	o := &Observation{For: now - c.since, Requests: c.requests, ByCause: maps.Clone(c.byCause)}
+	o := &Observation{For: now - c.since, Requests: c.requests, ByCause: maps.Clone(c.byCause), Top: c.names.top(), TopShares: c.shares.top()}
 	for _, n := range c.byCause {
 		o.OverLimit += n
 	}
-	for _, t := range c.tracked {
-		o.Top = append(o.Top, t.NameCount)
-	}
-	slices.SortFunc(o.Top, func(a, b NameCount) int { return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Name, b.Name)) })
-	o.Top = o.Top[:min(len(o.Top), listedMax)]
 	return o
+}
+
+// top returns the most frequent names, the most frequent first.
+func (r *ranking) top() (list []NameCount) {
+	for _, t := range *r {
+		list = append(list, t.NameCount)
+	}
+	slices.SortFunc(list, func(a, b NameCount) int { return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Name, b.Name)) })
+	return list[:min(len(list), listedMax)]
 }

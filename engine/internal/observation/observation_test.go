@@ -9,17 +9,17 @@ import (
 func TestFrequentNamesAreFoundAmongManyInBoundedMemory(t *testing.T) {
 	c := NewCounter(0)
 	for i := range 10_000 {
-		c.Add("budget", fmt.Sprint(i, strings.Repeat("x", 300)))
+		c.Add("budget", fmt.Sprint(i, strings.Repeat("x", 300)), "")
 		if i >= 5000 && i%10 == 0 { // it comes when all entries are taken
-			c.Add("share", "acme")
+			c.Add("share", "acme", "")
 		}
-		c.Add("", "within")
+		c.Add("", "within", "")
 	}
 	o := c.Observation(7)
 	if o.For != 7 || o.Requests != 20_500 || o.OverLimit != 10_500 || o.ByCause["share"] != 500 || o.Top[0] != (NameCount{"acme", 500}) {
 		t.Errorf("got %+v", o)
 	}
-	if len(c.tracked) != trackedMax || len(o.Top) != listedMax || o.Top[1].Count != 1 || len(o.Top[1].Name) != nameMax {
-		t.Errorf("%d names are kept, and the top is %+v", len(c.tracked), o.Top)
+	if len(c.names) != trackedMax || len(o.Top) != listedMax || o.Top[1].Count != 1 || len(o.Top[1].Name) != nameMax {
+		t.Errorf("%d names are kept, and the top is %+v", len(c.names), o.Top)
 	}
 }

@@ -17,6 +17,7 @@ const (
 
 var (
 	costTotal      = desc("cost_total", "What work cost in each budget, counted when its lease ends. That is the real cost if the caller reported it, and otherwise the estimate.", "semaphore", "budget")
+	overCostTotal  = desc("cost_over_limit_total", "The part of permitd_cost_total that was not charged, because an observing semaphore would have held the request back.", "semaphore", "budget")
 	unchargedTotal = desc("cost_uncharged_total", "Reported cost that was not charged, because the budget had reached its largest debt (debt_max), or was a quota that had reset since the grant.", "semaphore", "budget")
 )
 
@@ -85,6 +86,9 @@ func (m meter) Spent(s rules.Spending) {
 	for budget, n := range s.Cost {
 		t[series{costTotal, label(budget)}] += float64(n)
 		t[series{unchargedTotal, label(budget)}] += 0 // from 0, or a rate would miss the first
+		if s.OverLimit {
+			t[series{overCostTotal, label(budget)}] += float64(n)
+		}
 		a.cost = a.cost.plus(budget, float64(n))
 	}
 	m.active[s.Semaphore] = a

@@ -67,7 +67,7 @@ func (l *LeaseLog) collector() prometheus.Collector {
 }
 
 func leaseAttrs(e *engine.HistoryEntry) []slog.Attr {
-	attrs := append(make([]slog.Attr, 0, 17),
+	attrs := append(make([]slog.Attr, 0, 18),
 		slog.String("semaphore", e.Semaphore), slog.String("id", e.ID), slog.Int64("fence", e.Fence), slog.Int("permits", e.Slots.Len()),
 		slog.String("slots", e.Slots.String()), slog.String("holder", e.Holder), slog.String("principal", e.Principal),
 		slog.String("address", e.Address), slog.Time("granted_at", e.Start.UTC()), slog.Int64("waited_ms", e.Waited.Milliseconds()),
@@ -76,14 +76,19 @@ func leaseAttrs(e *engine.HistoryEntry) []slog.Attr {
 	if e.Revoked {
 		attrs = append(attrs, slog.Bool("revoked", true))
 	}
+	if e.OverLimit {
+		attrs = append(attrs, slog.Bool("over_limit", true))
+	}
 	for _, optional := range [][2]string{{"reason", e.Reason}, {"slot_names", strings.Join(e.SlotNames, ",")}, {"share", e.Share}} {
 		if optional[1] != "" {
 			attrs = append(attrs, slog.String(optional[0], optional[1]))
 		}
 	}
 	var cost []slog.Attr
-	for _, budget := range slices.Sorted(maps.Keys(e.Cost)) {
-		cost = append(cost, slog.Int64(budget, e.Cost[budget]))
+	for _, amounts := range []map[string]int64{e.Cost, e.Unpaid} { // At most one of them has entries.
+		for _, budget := range slices.Sorted(maps.Keys(amounts)) {
+			cost = append(cost, slog.Int64(budget, amounts[budget]))
+		}
 	}
 	return append(attrs, slog.GroupAttrs("cost", cost...)) // left out if it is empty
 }

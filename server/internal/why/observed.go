@@ -19,8 +19,8 @@ func (r *reader) observed(text string, sem *engine.Semaphore) string {
 	case sem.Status.Observed == nil: // it is counted at its template
 		return strings.TrimSpace(sem.Name + " only observes. " + r.observedByTemplate(sem.Template))
 	}
-	owner := "the " + sem.Definition.ShareBy + " "
-	return sem.Name + " only observes. " + heldBack(sem.Status.Observed, owner)
+	o := sem.Status.Observed
+	return sem.Name + " only observes. " + heldBack(o, mostOften(o.Top, "the "+sem.Definition.ShareBy+" "))
 }
 
 // observedByTemplate returns "" unless the asker sees all names of the template, since the counts list some.
@@ -35,13 +35,26 @@ func (r *reader) observedByTemplate(pattern string) string {
 	if t.Observed == nil {
 		return ""
 	}
-	return "The template " + pattern + " observes all its names together. " + heldBack(t.Observed, "")
+	top := mostOften(t.Observed.Top, "")
+	if shares := t.Observed.TopShares; shares != nil {
+		top += ", by " + mostOften(shares, "the "+t.Definition.ShareBy+" ")
+	}
+	return "The template " + pattern + " observes all its names together. " + heldBack(t.Observed, top)
 }
 
-// heldBack writes "In the last 3h it would have held back 312 of 9100 requests", why, and whose. owner comes before each name.
-func heldBack(o *semaphore.Observation, owner string) string {
+// mostOften writes "the tenant acme (2) and the tenant beta (1)". owner comes before each name.
+func mostOften(top []semaphore.NameCount, owner string) string {
+	var names []string
+	for _, t := range top[:min(len(top), sharesMax)] {
+		names = append(names, fmt.Sprintf("%s%s (%d)", owner, t.Name, t.Count))
+	}
+	return list(names)
+}
+
+// heldBack writes "In the last 3h it would have held back 312 of 9100 requests", why, and whose: top is from mostOften.
+func heldBack(o *semaphore.Observation, top string) string {
 	text := fmt.Sprintf("In the last %s it would have held back %d of %s", span(o.For), o.OverLimit, count(int(o.Requests), "request", "requests"))
-	var causes, top []string
+	var causes []string
 	for _, c := range [][2]string{
 		{semaphore.CausePermits, "the permits"},
 		{semaphore.CauseBudget, "a budget of the semaphore"},
@@ -52,14 +65,14 @@ func heldBack(o *semaphore.Observation, owner string) string {
 			causes = append(causes, fmt.Sprint(n, " for ", c[1]))
 		}
 	}
-	for _, t := range o.Top[:min(len(o.Top), sharesMax)] {
-		top = append(top, fmt.Sprintf("%s%s (%d)", owner, t.Name, t.Count))
-	}
 	if causes != nil {
 		text += ": " + list(causes)
 	}
-	if top != nil {
-		text += ". Most often over the limit: " + list(top)
+	if top != "" {
+		text += ". Most often over the limit: " + top
+	}
+	if o.ByCause[semaphore.CauseBudget]+o.ByCause[semaphore.CauseShareBudget] > 0 {
+		text += ". That count is for callers that do not wait. If they wait, as behind the proxy, a demand above the rate makes all others queue too"
 	}
 	return text + "."
 }

@@ -16,11 +16,11 @@ func (s *scene) Template(_ context.Context, pattern string) (semaphore.Template,
 func TestWhatALimitWouldHaveHeldBackIsToldToThoseWhoMaySeeIt(t *testing.T) {
 	s := newScene(t)
 	s.put("api", engine.Definition{Limit: 3, ShareBy: "tenant", ShareMax: 2, ObserveOnly: true})
-	_, _, err := s.state.PutTemplate(s.now, time.Time{}, "sms/*", engine.Definition{Limits: &semaphore.Limits{Budgets: tokens()}, ObserveOnly: true}, engine.Condition{}, "")
+	_, _, err := s.state.PutTemplate(s.now, time.Time{}, "sms/*", engine.Definition{Limits: &semaphore.Limits{Budgets: tokens()}, ShareBy: "tenant", ObserveOnly: true}, engine.Condition{}, "")
 	s.check(nil, err)
 	for _, name := range []string{"acme", "acme", "acme", "acme", "beta"} {
 		s.ask("job", "api", tenant(name))
-		s.ask("job", "sms/"+name, cost(50))
+		s.ask("job", "sms/"+name, cost(50), tenant(name))
 	}
 	s.after(time.Second)
 	expect := func(text, want string) {
@@ -33,7 +33,8 @@ func TestWhatALimitWouldHaveHeldBackIsToldToThoseWhoMaySeeIt(t *testing.T) {
 		ofAPI = "api only observes. In the last 1s it would have held back 3 of 5 requests: 1 for the permits and 2 for a cap. " +
 			"Most often over the limit: the tenant acme (2) and the tenant beta (1)."
 		ofTemplate = "The template sms/* observes all its names together. In the last 1s it would have held back 2 of 5 requests: 2 for a budget of the semaphore. " +
-			"Most often over the limit: sms/acme (2)."
+			"Most often over the limit: sms/acme (2), by the tenant acme (2). " +
+			"That count is for callers that do not wait. If they wait, as behind the proxy, a demand above the rate makes all others queue too."
 		ofUnused = "No request waits for sms/new. A new one would be granted now. The budget tokens has 100 left."
 	)
 	expect("api", ofAPI+" No request waits for api. A new one would be granted now. The tenant acme is at its cap of 2.")

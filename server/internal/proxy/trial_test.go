@@ -1,0 +1,86 @@
+package proxy
+
+import (
+	"fmt"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"testing"
+
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/client/permitdtest"
+)
+
+// startTwin returns a rig whose models and tenants have budgets that do not refill during a test, and the URL of its permitd. The path of a
+// call is its tenant.
+func startTwin(t *testing.T, observes bool, burst int64, change func(*Config)) (r *rig, permitd string) {
+	server := permitdtest.Start(t)
+	limits := &client.Limits{
+		Budgets:      map[string]client.Budget{"tokens": {Rate: "1/24h", Burst: 2 * burst}},
+		ShareBudgets: map[string]map[string]client.Budget{"*": {"own": {Rate: "1/24h", Burst: burst, Counts: "tokens"}}},
+	}
+	must(server.Client.PutTemplate(t.Context(), "svc/*", client.Definition{ShareBy: "path", Limits: limits, ObserveOnly: observes}, 0))
+	r = start(t, serve(t, scripted), noWait, change, func(c *Config) { c.Client = server.Client })
+	r.client = server.Client
+	return r, server.URL
+}
+
+func TestATrialBehindTheProxyCountsWhatAnEnforcedTwinRefuses(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		burst  int64
+		change func(*Config)
+	}{
+		"requests":    {3, func(c *Config) { c.NameBy = "model" }},
+		"model calls": {2000, llm},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			trial, permitd := startTwin(t, true, test.burst, test.change)
+			twin, _ := startTwin(t, false, test.burst, test.change)
+			random := rand.New(rand.NewPCG(1, 2))
+			var demand, unpaid int
+			refused := map[string]int64{} // Its keys are semaphores and tenants.
+			const calls = 30
+			for i := range calls {
+				model, tenant := fmt.Sprint("m", random.IntN(2)), fmt.Sprint("/t", random.IntN(3))
+				used := 1
+				if name == "model calls" {
+					used += random.IntN(1500)
+				}
+				call := fmt.Sprintf(`{"model":%q,"max_tokens":%d,"usage":{"completion_tokens":%d}}`, model, 1+random.IntN(1000), used)
+				trial.expect(http.StatusOK, "POST", trial.url+tenant, call)
+				response := must(send(t.Context(), "POST", twin.url+tenant, call))
+				must(io.ReadAll(response.Body))
+				demand += used
+				semaphore := "svc/" + model
+				if response.StatusCode == http.StatusTooManyRequests {
+					refused[semaphore]++
+					refused[tenant]++
+					unpaid += used
+				}
+				trial.awaitFree(semaphore)
+				twin.awaitFree(semaphore)
+				if got, want := trial.status(semaphore).Balances, twin.status(semaphore).Balances; !maps.Equal(got, want) {
+					t.Fatalf("after call %d, %s, the balances are %v, and the twin's %v", i, call, got, want)
+				}
+			}
+			o := must(trial.client.Template(t.Context(), "svc/*")).Observed
+			over := map[string]int64{}
+			for _, c := range append(o.Top, o.TopShares...) {
+				over[c.Name] = c.Count
+			}
+			if !maps.Equal(over, refused) || o.Requests != calls || len(o.ByCause) != 2 {
+				t.Errorf("the trial has seen %+v, and the twin refused %v; both budgets should be causes", o, refused)
+			}
+			for metric, want := range map[string]int{"cost_total": demand, "cost_over_limit_total": unpaid} {
+				testenv.AwaitText(t, fmt.Sprintf("\npermitd_%s{budget=\"tokens\",semaphore=\"svc/*\"} %d\n", metric, want), func() string {
+					_, text := trial.expect(http.StatusOK, "GET", permitd+"/metrics", "")
+					return text
+				})
+			}
+		})
+	}
+}
