@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"errors"
 	"net/http"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/permitd/permitd/engine"
@@ -150,6 +152,10 @@ func (s *Server) storeTemplate(w http.ResponseWriter, r *http.Request, who *prin
 		return err
 	}
 	before, unknown := s.engine.Template(s.ctx, pattern)
+	var lifted []string
+	if unknown != nil && want.ObserveOnly {
+		lifted = s.warnOfCallerLimits(pattern) // Afterwards those names have the template's limit.
+	}
 	put, created, err := s.engine.PutTemplate(s.ctx, pattern, want, c, who.Name)
 	if err != nil {
 		return invalidDefinition(err)
@@ -167,12 +173,29 @@ func (s *Server) storeTemplate(w http.ResponseWriter, r *http.Request, who *prin
 	after := &engine.Semaphore{Name: pattern, Definition: put.Definition, Status: rules.Status{Emptied: put.Emptied}}
 	answer.Warnings = warningsOf(r, true, d, &engine.Semaphore{Definition: before.Definition}, after)
 	if created {
-		answer.Warnings = append(answer.Warnings, s.warnOfTakenNames(pattern, &answer.Definition)...)
+		answer.Warnings = slices.Concat(answer.Warnings, s.warnOfTakenNames(pattern, &answer.Definition), lifted)
 	}
 	return sendJSON(w, status, answer)
 }
 
-// warnOfTakenNames says which pauses and balances end because a new template takes names from others, which the token need not cover.
+// warnOfCallerLimits says that a template which is about to be created, and only observes, lifts the limits that callers pass.
+func (s *Server) warnOfCallerLimits(pattern string) []string {
+	all, _ := s.engine.Templates(s.ctx) // A change must not fail for its warning.
+	if slices.ContainsFunc(all, func(t rules.Template) bool { return rules.Matches(t.Pattern, pattern) }) {
+		return nil
+	}
+	prefix, _, _ := strings.Cut(pattern, "*")
+	found, _, _ := s.engine.Semaphores(s.ctx, prefix, "", lint.CallerLimitsSearched)
+	limits := map[string]int{}
+	for _, sem := range found {
+		if !sem.Declared && sem.Template == "" && rules.Matches(pattern, sem.Name) {
+			limits[sem.Name] = sem.Definition.Limit
+		}
+	}
+	return []string{lint.CallerLimitsLifted(pattern, limits)}
+}
+
+// warnOfTakenNames says which limits, pauses and balances end because a new template takes names from others, which the token need not cover.
 func (s *Server) warnOfTakenNames(pattern string, d *definition) (warnings []string) {
 	all, _ := s.engine.Templates(s.ctx) // the change is made: its answer must not fail for a warning
 	var paused []string
@@ -181,6 +204,7 @@ func (s *Server) warnOfTakenNames(pattern string, d *definition) (warnings []str
 			continue
 		}
 		warnings = append(warnings, lint.Forgotten(pattern, definitionOf(&t.Definition), d, nil)...)
+		warnings = append(warnings, lint.Lifted(pattern, definitionOf(&t.Definition), d)...)
 		if t.Definition.Paused && !d.Paused {
 			paused = append(paused, t.Pattern)
 		}

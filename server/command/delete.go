@@ -25,9 +25,14 @@ func newDelete() *cobra.Command {
 			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
 				before, _ := c.Semaphore(ctx, args[0]) // the token may lack the scope read
 				err := c.Delete(ctx, args[0], breaking, reason)
-				if err == nil && before.Definition.Limits != nil {
+				if err == nil {
 					after, _ := c.Semaphore(ctx, args[0]) // there is one if a template has taken the name over
-					warnAll(cmd, lint.Forgotten(args[0], before.Definition, after.Definition, before.Status.Detail().Balances))
+					var heir any                          // A template takes over the balances only from a declared semaphore whose leases go on.
+					if before.Declared && !breaking && after.Status.Template != "" {
+						heir = after.Definition
+					}
+					warnAll(cmd, lint.Forgotten(args[0], before.Definition, heir, before.Status.Detail().Balances))
+					warnAll(cmd, lint.Lifted(args[0], before.Definition, after.Definition))
 				}
 				if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "semaphore_in_use" {
 					p.Detail = args[0] + " is in use; release its leases first, or end them with --break"

@@ -105,6 +105,63 @@ func TestReplacingADefinitionSaysThatItEndsObservingOrEnforcing(t *testing.T) {
 	s.says("template put sms/* 1", "sms/* only observed, and is enforced")
 }
 
+func TestEveryWayIntoATrialNamesWhatIsNoLongerEnforced(t *testing.T) {
+	s := newShell(t)
+	s.says("create partner 2 --quota daily=9/day --share-by tenant --share-max 1")
+	s.says("edit partner --rate 3/1m --observe-only", "no longer enforced: the limit of 2, the quota daily of 9, the cap of each tenant\n")
+	s.says("edit partner --rate 4/1m", "!warning")
+	s.says("create fresh 1 --observe-only", "!warning")
+
+	s.says("template put api/* --rate 5/1m")
+	s.says("create api/one 1 --observe-only", "api/one was enforced", "no longer enforced: the budget requests of 5/1m\n")
+	s.says("template put api/eu/* 1 --observe-only", "no longer enforced: the budget requests of 5/1m\n", "!callers")
+	s.says("template put api/us/* 3")
+	s.says("create api/two 4")
+	s.says("create api/three 5")
+	s.says("template edit api/* --observe-only", "no longer enforced: the budget requests of 5/1m\n")
+	s.says("template rm api/us/* --yes", "no longer enforced: the limit of 3\n")
+	s.says("delete api/two --yes", "no longer enforced: the limit of 4\n")
+	s.ends(0, "templates: {api/*: {limit: 1, observe_only: true}}", "import - --lower --prune --prefix api/", "no longer enforced: the limit of 5\n")
+
+	s.says("acquire job/a --limit 1 --ttl 1h")
+	s.says("create job/declared 1")
+	const (
+		file   = "templates: {job/*: {limit: 9, observe_only: true}}"
+		lifted = "no longer enforced: any limit that callers pass for its names, as with --limit, the limit of 1 on job/a\n"
+	)
+	s.ends(0, file, "import - --dry-run", lifted)
+	s.ends(0, file, "import -", lifted, "!warning: the new template") // The server's warning is not repeated.
+	s.ends(0, file, "import -", "!warning")
+	s.says("template rm job/* --yes", "!warning")
+	s.ends(75, "", "acquire job/a --limit 1 --wait 0")
+	s.says("template put job/* 9 --observe-only", lifted)
+}
+
+func TestDeletingANameOfATemplateWarnsExactlyIfItsQuotaIsRefilled(t *testing.T) {
+	s := newShell(t)
+	s.says("template put sms/* 1 --quota requests=1/month")
+	s.says("delete sms/unused --yes", "!warning")
+	for _, test := range []struct {
+		name, flags        string
+		declared, refilled bool
+	}{
+		{"sms/a", "", false, true},
+		{"sms/b", "", true, false},
+		{"sms/c", " --break", true, true},
+	} {
+		s.says("consume " + test.name)
+		if test.declared {
+			s.says("resize " + test.name + " 2")
+		}
+		warning, code := "!warning", 75
+		if test.refilled {
+			warning, code = "has used 1 of the quota requests; that is forgotten, because "+test.name+" is deleted", 0
+		}
+		s.says("delete --yes "+test.name+test.flags, warning)
+		s.ends(code, "", "consume --wait 0 "+test.name)
+	}
+}
+
 func TestANameStartsFromItsTemplateWhetherOrNotItWasUsed(t *testing.T) {
 	for _, used := range []bool{false, true} {
 		t.Run(map[bool]string{false: "unused", true: "used"}[used], func(t *testing.T) {

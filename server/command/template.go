@@ -143,10 +143,11 @@ func newTemplateDelete() *cobra.Command {
 			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
 				before, _ := c.Template(ctx, args[0]) // the token may lack the scope read
 				err := c.DeleteTemplate(ctx, args[0])
-				if err == nil && before.Definition.Limits != nil {
+				if err == nil {
 					rest, _ := collect(c.Templates(ctx))
 					next := cmp.Or(declare.TemplateFor(rest, args[0]), &client.Template{})
 					warnAll(cmd, lint.Forgotten(args[0], before.Definition, next.Definition, nil))
+					warnAll(cmd, lint.Lifted(args[0], before.Definition, next.Definition))
 				}
 				return err
 			})

@@ -36,7 +36,10 @@ func Forgotten(name string, before, after any, balances map[string]int64) (warni
 			}
 		}
 	}
-	const removed = "no budget of that name remains"
+	removed := "no budget of that name remains"
+	if after == nil {
+		removed = name + " is deleted"
+	}
 	compare(name, old.Budgets, next.Budgets, balances, removed)
 	for _, share := range slices.AppendSeq(slices.Collect(maps.Keys(old.ShareBudgets)), maps.Keys(next.ShareBudgets)) {
 		if next.ShareBy != "" && next.ShareBy != old.ShareBy {

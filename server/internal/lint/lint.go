@@ -24,11 +24,6 @@ type Warning struct {
 // ShadowIgnored is the warning for a shadow that the server drops.
 const ShadowIgnored = "the shadow is ignored: the same policy with the same configuration decides already"
 
-// Enforced is the warning for a semaphore or a template that only observed, and is replaced by a definition that does not say so.
-func Enforced(name string) string {
-	return name + " only observed, and is enforced from now on: the new definition lacks observe_only"
-}
-
 type budgets map[string]budget
 
 type budget struct {
@@ -38,6 +33,9 @@ type budget struct {
 
 // definition has the fields that are checked.
 type definition struct {
+	Limit          int
+	ObserveOnly    bool               `json:"observe_only"`
+	ShareMax       int                `json:"share_max"`
 	ShareBy        string             `json:"share_by"`
 	ShareOverrides map[string]int     `json:"share_overrides"`
 	ShareBudgets   map[string]budgets `json:"share_budgets"`

@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
@@ -39,6 +40,9 @@ type definitionEntry struct {
 	replaces   []client.Definition // what applies to its names so far: before, or the templates that it takes them from
 	definition client.Definition   // what is written, with what stays of before
 	notLowered int                 // the lower limit of the file, if the higher one stays
+
+	// callerLimits is for lint.CallerLimitsLifted, and nil unless the entry needs that warning.
+	callerLimits map[string]int
 }
 
 func (f *File) entries() (entries []*definitionEntry) {
@@ -96,6 +100,9 @@ func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates 
 				e.resumes = append(e.resumes, old.Pattern)
 			}
 		}
+		if e.written.ObserveOnly && TemplateFor(templates, e.name) == nil {
+			e.callerLimits = callerLimits(ctx, c, e.name)
+		}
 		return err
 	}
 	s, err := c.Semaphore(ctx, e.name)
@@ -108,6 +115,23 @@ func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates 
 		e.rev, e.before = 0, client.Definition{Paused: s.Definition.Paused}
 	}
 	return err
+}
+
+// callerLimits returns the limits of the semaphores that match a pattern, and that callers have created.
+func callerLimits(ctx context.Context, c *client.Client, pattern string) map[string]int {
+	prefix, _, _ := strings.Cut(pattern, "*")
+	limits := map[string]int{}
+	searched := 0
+	for s, err := range c.BriefSemaphores(ctx, prefix) {
+		searched++
+		if err != nil || searched > lint.CallerLimitsSearched { // An import must not fail for the examples of a warning.
+			break
+		}
+		if !s.Declared && s.Status.Template == "" && semaphore.Matches(pattern, s.Name) {
+			limits[s.Name] = s.Definition.Limit
+		}
+	}
+	return limits
 }
 
 // TemplateFor returns the template that defines a name unless it is declared, or nil.

@@ -71,8 +71,13 @@ func (e *definitionEntry) warnings() []lint.Warning {
 	if !d.ObserveOnly && slices.ContainsFunc(e.replaces, func(old client.Definition) bool { return old.ObserveOnly }) {
 		add(lint.Enforced(e.name), "observe_only")
 	}
-	if d.ObserveOnly && slices.ContainsFunc(e.replaces, isEnforced) {
-		add(e.name+" was enforced, and only observes from now on; remove observe_only to enforce it", "observe_only")
+	for _, old := range e.replaces {
+		for _, text := range lint.Lifted(e.name, old, d) {
+			add(text, "observe_only")
+		}
+	}
+	if e.callerLimits != nil {
+		add(lint.CallerLimitsLifted(e.name, e.callerLimits), "observe_only")
 	}
 	switch {
 	case d.Paused:
@@ -103,9 +108,6 @@ func (e *definitionEntry) warnings() []lint.Warning {
 	})
 	return all
 }
-
-// isEnforced is false for the zero definition, which stands for a name that is new.
-func isEnforced(d client.Definition) bool { return d.Limit > 0 && !d.ObserveOnly }
 
 // zeroFields returns the numbers of a definition that are 0, and for which that stands for the default.
 func zeroFields(d client.Definition) (fields [][]string) {

@@ -131,7 +131,9 @@ func (im *Importer) remove(ctx context.Context, c *client.Client, removals []rem
 			im.Warn(fmt.Sprintf("once it is removed, a caller can create %s anew, with a limit of its own", r.name))
 		}
 		if r.skip == "" {
-			im.warnAll(lint.Forgotten(r.name, r.definition, cmp.Or(r.next, &client.Template{}).Definition, r.balances))
+			after := cmp.Or(r.next, &client.Template{}).Definition
+			im.warnAll(lint.Forgotten(r.name, r.definition, after, r.balances))
+			im.warnAll(lint.Lifted(r.name, r.definition, after))
 		}
 	}
 	return nil

@@ -1,0 +1,54 @@
+package lint
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/permitd/permitd/engine/semaphore"
+)
+
+// CallerLimitsSearched is how many semaphores are searched for the examples of CallerLimitsLifted.
+const CallerLimitsSearched = 1000
+
+// Enforced is the warning for a semaphore or a template that only observed, and is replaced by a definition that does not say so.
+func Enforced(name string) string {
+	return name + " only observed, and is enforced from now on: the new definition lacks observe_only"
+}
+
+// Lifted returns a warning that names the limits which are no longer enforced, if a definition that only observes replaces one that
+// does not. before and after are as for Definition, and before is the zero definition for a name that is new.
+func Lifted(name string, before, after any) []string {
+	old := read(before)
+	if old.Limit == 0 || old.ObserveOnly || !read(after).ObserveOnly {
+		return nil
+	}
+	var limits []string
+	if old.Limit < semaphore.LimitMax || len(old.costs()) == 0 { // A pure rate has the largest limit without anybody asking for it.
+		limits = append(limits, fmt.Sprint("the limit of ", old.Limit))
+	}
+	for _, id := range slices.Sorted(maps.Keys(old.Budgets)) {
+		b := old.Budgets[id]
+		limits = append(limits, fmt.Sprintf("the %s %s of %s", b.kind(), id, cmp.Or(b.Rate, fmt.Sprint(b.Quota))))
+	}
+	if old.ShareMax > 0 || len(old.ShareOverrides) > 0 {
+		limits = append(limits, "the cap of each "+old.ShareBy)
+	}
+	if len(old.ShareBudgets) > 0 {
+		limits = append(limits, "the budgets of each "+old.ShareBy)
+	}
+	return []string{name + " was enforced, and only observes from now on; no longer enforced: " + strings.Join(limits, ", ")}
+}
+
+// CallerLimitsLifted is the warning for a new template that only observes, and has names that no other template had. limits has the
+// limits of those names that callers have created and that still exist. A nightly job's lock is long gone, so it may be empty.
+func CallerLimitsLifted(pattern string, limits map[string]int) string {
+	const examplesMax = 5
+	text := "the new template " + pattern + " only observes; no longer enforced: any limit that callers pass for its names, as with --limit"
+	for _, name := range slices.Sorted(maps.Keys(limits))[:min(len(limits), examplesMax)] {
+		text += fmt.Sprintf(", the limit of %d on %s", limits[name], name)
+	}
+	return text
+}
