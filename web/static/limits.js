@@ -148,12 +148,14 @@ const causes = {permits: "the permits", budget: "a budget of the semaphore", sha
  * Observed says what a semaphore or template that only observes would have held back, and whose requests most often.
  * @param {{of: any, told: number, who: string}} props told is when the server said so, and who is the title of the names
  */
-export function Observed({of: {for_ms: ms, requests, over_limit: over, by_cause: byCause, top}, told, who}) {
+export function Observed({of: {for_ms: ms, requests, over_limit: over, by_cause: byCause, top, top_shares: topShares}, told, who}) {
   const columns = [{...shareName, title: who}, {title: "Over the limit", class: "right at-2", width: 140, cell: (/** @type {any} */ t) => count(t.count)}]
   const why = Object.entries(byCause).map(([cause, n]) => `${count(n)} for ${causes[cause]}`).join(", ")
   return html`<section class="compact">
     <${Table} label="Over the limit" items=${top} columns=${columns} head=${html`<h2>Observing</h2><p>since ${clock(told - ms)}</p>`} />
-    <p class="hint">It would have held back ${count(over)} of ${plural(requests, "request")}${why && `: ${why}`}.</p>
+    <p class="hint">It would have held back ${count(over)} of ${plural(requests, "request")}${why && `: ${why}`}.
+      ${(byCause.budget || byCause.share_budget) && " That count is for callers that do not wait. If they wait, a demand above the rate makes all others queue too."}</p>
+    ${topShares && html`<${Table} label="Shares over the limit" items=${topShares} columns=${[{...shareName, title: "Share"}, columns[1]]} />`}
   </section>`
 }
 
