@@ -4,11 +4,14 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/redis/go-redis/v9"
 
 	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
@@ -69,12 +72,27 @@ func awaitTakeover(s *redistest.Server, key string) {
 	s.Await(strings.Fields(rest)[0], "EVAL", "local v = redis.call('HMGET', KEYS[1], '.promised', '.fields') return v[2] ~= '0' and v[1] or ''", 1, key)
 }
 
+// promoteReplica has a Sentinel promote the replica of a dead master. Lowering down-after-milliseconds would not do on a slow machine,
+// since a Sentinel never promotes a replica that has lacked its master for over ten times that long.
+func promoteReplica(t *testing.T, sentinel, replica *redistest.Server) {
+	admin := redis.NewSentinelClient(&redis.Options{Addr: sentinel.Addr})
+	defer func() { _ = admin.Close() }()
+	// The Sentinel refuses while its news of the replica are old, and gives up a failover that takes too long.
+	testenv.Await(t, "the Sentinel has promoted the replica", func() (any, bool) {
+		if master := admin.GetMasterAddrByName(t.Context(), "main").Val(); slices.Contains(master, replica.Port()) {
+			return master, true
+		}
+		time.Sleep(100 * time.Millisecond)
+		return admin.Failover(t.Context(), "main").Err(), false
+	})
+}
+
 func TestRedisBehindSentinelFailsOverUnderLoadAloneAndAsOneOfThree(t *testing.T) {
 	t.Parallel()
 	master := redistest.Start(t, "--repl-diskless-sync-delay", "0")
 	replica := redistest.Start(t, "--replicaof", "127.0.0.1 "+master.Port())
 	replica.Await("master_link_status:up", "INFO")
-	sentinels := redistest.StartSentinels(t, master, "sentinel failover-timeout main 5000")
+	sentinels := redistest.StartSentinels(t, master, "sentinel failover-timeout main 5000", "sentinel down-after-milliseconds main 600000")
 	node, other := "redis+sentinel://"+redistest.Hosts(sentinels)+"/main", redistest.Start(t)
 	if r := permitd(t, "", "serve", "--listen", "127.0.0.1:0", "--redis", node); r.code != exitConfiguration || !strings.Contains(r.stderr, "--accept-failover-risk") {
 		t.Errorf("%+v", r)
@@ -88,9 +106,7 @@ func TestRedisBehindSentinelFailsOverUnderLoadAloneAndAsOneOfThree(t *testing.T)
 	}
 	master.Kill()
 	three(2)
-	for _, s := range sentinels {
-		s.Do("SENTINEL", "SET", "main", "down-after-milliseconds", 2000)
-	}
+	promoteReplica(t, sentinels[0], replica)
 	awaitTakeover(replica, "alone:state")
 	awaitTakeover(replica, "permitd:state")
 	alone(1)

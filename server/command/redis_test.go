@@ -133,7 +133,15 @@ func TestRedisAtMaxmemoryRefusesOnlyNewLeasesAndHealsWhenTheyExpire(t *testing.T
 	ok(t, "release", leases[0], "--url", c.url)
 	leases = leases[1:]
 	forAll(func(i int) error {
+		_, err := api.Renew(t.Context(), leases[i], 30*time.Minute)
+		return err
+	})
+	// Now the leases are to expire. On a slow machine, one may do so before its renewal is answered.
+	forAll(func(i int) error {
 		_, err := api.Renew(t.Context(), leases[i], time.Second)
+		if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "lease_expired" {
+			return nil
+		}
 		return err
 	})
 	testenv.Await(t, "new leases are granted", func() (any, bool) {

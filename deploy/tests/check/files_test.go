@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"context"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -73,9 +72,8 @@ func TestSystemdTakesTheUnit(t *testing.T) {
 func run(t *testing.T, name string, args ...string) {
 	t.Helper()
 	testenv.Need(t, name)
-	ctx, cancel := context.WithTimeout(t.Context(), 5*testenv.Patience) // the tests of the alerts compute for long
-	defer cancel()
-	if said, err := exec.CommandContext(ctx, name, args...).CombinedOutput(); err != nil {
+	// These programs only compute, for as long as the machine needs. So they have no deadline but that of go test.
+	if said, err := exec.CommandContext(t.Context(), name, args...).CombinedOutput(); err != nil {
 		t.Errorf("%s: %v\n%s", name, err, said)
 	}
 }
