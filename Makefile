@@ -1,7 +1,7 @@
 # Every target is a line of `make help`.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build test test-short race ci deploy-check redis-matrix platforms release tools sim mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
+.PHONY: help run cluster build test test-short test-all compat cold-test cold-test-all race ci deploy-check redis-matrix platforms release tools sim mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
 
 GO          ?= go
 export GO
@@ -29,19 +29,31 @@ cluster: tools ## run what deploy/compose.yaml describes without Docker; PROFILE
 build: ## build ./permitd
 	CGO_ENABLED=0 $(GO) build -trimpath -o permitd .
 
-test: tools ## install what the tests need, and run them all; TESTFLAGS go to go test
-	@TEST_SUDO=true .ci/test.sh $(TESTFLAGS)
+test: ## every test of the Go program; installs Redis. TESTFLAGS go to go test
+	@.ci/test.sh core $(TESTFLAGS)
 
-test-short: ## the quick tests that need only Go, which is go test -short; the last line says what it left out
-	@.ci/test.sh -short $(TESTFLAGS)
+test-short: ## the quick tests that need only Go, which is go test -short
+	@.ci/test.sh short $(TESTFLAGS)
 
-race: tools ## make test under the race detector, in random order; it runs fewer tests at once, since each needs far more CPU
-	@TEST_SUDO=true .ci/test.sh -race -shuffle=on -p 2 -parallel 4 $(TESTFLAGS)
+test-all: ## also the browser, other languages, the manual's transcripts, the deployment files and make compat; installs all that they need
+	@.ci/test.sh all $(TESTFLAGS)
+
+compat: ## the tests that need a released program or the git history
+	@.ci/test.sh compat $(TESTFLAGS)
+
+cold-test: ## make test with empty caches, in temporary folders
+	@.ci/cold.sh test
+
+cold-test-all: ## make test-all with empty caches, in temporary folders
+	@.ci/cold.sh test-all
+
+race: ## make test under the race detector, in random order; it runs fewer tests at once, since each needs far more CPU
+	@.ci/test.sh core -race -shuffle=on -parallel 3 $(TESTFLAGS)
 
 ci: ## what CI runs (needs root and micromamba)
 	@.ci/run
 
-deploy-check: ## the part of make test that checks the deployment files and runs the cluster of compose.yaml
+deploy-check: ## the part of make test-all that checks the deployment files and runs the cluster of compose.yaml
 	$(GO) test -C deploy/tests/check -count=1 -timeout 15m -v .
 
 redis-matrix: ## test nodes and failover on the newest Redis and Valkey (needs micromamba or conda)
@@ -53,7 +65,7 @@ platforms: ## test on an emulated arm64, and the Kubernetes files against a real
 release: ## build archives for all systems, the client packages, an SBOM and checksums into dist/; the version is that of the tag
 	deploy/release.sh
 
-tools: ## install what the tests need, from redis-server to Node (uses apt-get and sudo)
+tools: ## install what make test-all needs, from redis-server to Node (uses apt-get and sudo)
 	@.ci/tools.sh
 
 sim: ## run SEEDS=200 seeds of each simulation: the rules, the replication, the whole engine, and clients with their servers

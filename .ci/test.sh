@@ -1,60 +1,144 @@
 #!/bin/sh
-# Runs the tests, and names in its last line what was left out: see engine/testenv. Arguments are flags for the tests of the main
-# module. With TEST_SUDO=true, the few tests that need root run through sudo.
+# Runs the tests of one size in three steps: install, compile, test. Only the last step has deadlines.
+#
+#   test.sh SIZE [flags of go test]
+#
+# The sizes are short, core, all and compat, for make test-short, make test, make test-all and make compat. Each test declares what it
+# needs, and engine/testenv leaves it out of the sizes that lack that.
+# shellcheck disable=SC2086,SC2317,SC2329 # Lists of words are unquoted, and the steps are called through a variable.
 set -u
 cd -P "$(dirname "$0")/.." || exit
 go=${GO:-go}
+gotestsum="$go tool -modfile=$PWD/.ci/gotestsum.mod gotestsum"
+size=$1
+shift
+case " $* " in *" -race "*) race=-race ;; *) race= ;; esac
+
 work=$(mktemp -d) || exit
-export TESTENV_REPORT="$work/report"
-: >"$TESTENV_REPORT"
-trap 'rm -rf "$work"' EXIT
+ticker=
+trap 'kill $ticker 2>/dev/null; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
-case " $* " in *" -short "*) short=true ;; *) short=false ;; esac
+export TESTENV_SIZE="$size" TESTENV_REPORT="$work/left-out"
+: >"$TESTENV_REPORT"
 
-# permitd compiles policies at the priority 10, and gives up after a minute. The whole suite would starve that compiler, so it runs at
-# the same priority. The short tests do not have permitd compile large modules.
-$short || go="nice -n 10 $go"
-
-# Several tests build the program. They would all compile the same packages at once.
-$go build ./server/command || exit
-
-# The deployment files have a module of their own, which is tested at the same time. The cache does not see files outside that module.
-case "$($go env GOOS) $short" in
-"linux true") printf 'time\t%s\n' "$PWD/deploy/tests/check" >>"$TESTENV_REPORT" ;;
-"linux false") { $go test -C deploy/tests/check -vet=off -timeout 15m -count=1 . || echo "go test failed"; } >"$work/deploy" 2>&1 & ;;
-*) printf 'Linux\t%s\n' "$PWD/deploy/tests/check" >>"$TESTENV_REPORT" ;;
-esac
-
-# Most tests wait for other processes, so a small machine runs more of them at once than it has cores.
-[ "$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 1)" -gt 4 ] || set -- -p 4 -parallel 6 "$@"
-status=0
 # Packages start in this order. The longest come first, so that none of them is left to run alone at the end.
-$go test -vet=off -timeout 20m "$@" ./web ./deploy/tests/conformance ./server/command ./policies ./... || status=1
-wait
-if [ -f "$work/deploy" ]; then
-	cat "$work/deploy"
-	if grep -qx "go test failed" "$work/deploy"; then status=1; fi
-fi
+packages="./deploy/tests/conformance ./server/command ./web ./policies ./server ./..."
+[ "$size" != compat ] || packages="./deploy/tests/compat ./deploy/tests/upgrade ./deploy/internal/released"
 
-need_root=$(awk -F '\t' '/^root/ { printf "%s^%s$", bar, $3; bar = "|" }' "$TESTENV_REPORT")
-if [ -n "$need_root" ] && [ "${TEST_SUDO:-}" = true ] && [ "$(id -u)" != 0 ] && command -v sudo >/dev/null; then
+# At most four tests run for each core. With more, a test that depends on a real clock can starve.
+cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
+limits="-p $cores -parallel 4"
+
+# step prints a heading and runs a function. Meanwhile it prints a line every 30 s, so that a long step does not look like a hang.
+step() {
+	echo "== $1"
+	began=$(date +%s)
+	while sleep 30 >/dev/null 2>&1; do echo "   $1: still running after $(($(date +%s) - began)) s"; done &
+	ticker=$!
+	name=$1
+	shift
+	"step_$name" "$@"
+	result=$?
+	kill $ticker
+	echo "== $name took $(($(date +%s) - began)) s"
+	return $result
+}
+
+needs_everything() { [ "$size" = all ] || [ "$size" = compat ]; }
+checks_deployment_files() { [ "$size" = all ] && [ "$($go env GOOS)" = linux ]; }
+
+step_install() {
+	[ "$size" != core ] || .ci/tools.sh core || return
+	! needs_everything || .ci/tools.sh all || return
+	# To list packages, Go downloads the modules that contain them.
+	$go list -deps -test $packages >/dev/null || return
+	$go list -modfile=.ci/gotestsum.mod -deps tool >/dev/null || return
+	! checks_deployment_files || $go list -C deploy/tests/check -deps -test . >/dev/null
+}
+
+# compile leaves packages in Go's build cache, as go build does, but links nothing. GOGC trades the compiler's memory for its time.
+compile() { GOGC=300 $go list "$@" >/dev/null; }
+
+step_compile() {
+	$gotestsum --version >/dev/null || return
+	compile -export -deps -test $race $packages || return
+	# Tests also link the program itself, and the example policies that are written in Go.
+	compile -export -deps . || return
+	(export GOOS=wasip1 GOARCH=wasm CGO_ENABLED=0 && compile -export -deps ./policies/guests/go/... ./policies/testdata/large ./policies/testdata/moody) || return
+	if needs_everything; then
+		GOGC=300 $go run ./deploy/internal/released/build || return
+		GOGC=300 deploy/tests/compat/apicheck.sh --compile || return
+	fi
+	! checks_deployment_files || compile -C deploy/tests/check -export -deps -test $race .
+}
+
+# go_test prints each package's result when it ends, and keeps all results for the last lines.
+go_test() {
+	$gotestsum --format pkgname --format-hide-empty-pkg --hide-summary skipped --jsonfile "$(mktemp "$work/results.XXXXXX")" \
+		--raw-command -- $priority $go test -json -vet=off -timeout 30m $limits "$@"
+}
+
+step_test() {
+	# permitd compiles a policy at the priority 10, and gives up after a minute. The manual's transcripts have it compile large ones, so
+	# the tests beside them must not have a higher priority.
+	priority=
+	[ "$size" != all ] || priority="nice -n 10"
+	[ "$size" != short ] || set -- -short "$@"
+	passed=true
+	go_test "$@" $packages || passed=false
+	if [ "$size" = compat ]; then
+		go_test "$@" -run 'Upgraded|Alike/older_server' ./deploy/tests/conformance || passed=false
+	fi
+	# The deployment files have a module of their own. Go's cache of results would not see that one of those files has changed.
+	if checks_deployment_files; then
+		(cd deploy/tests/check && go_test -count=1 "$@" .) || passed=false
+	elif [ "$size" = all ]; then
+		printf 'Linux\t%s\n' "$PWD/deploy/tests/check" >>"$TESTENV_REPORT"
+	fi
+	if needs_everything && ! deploy/tests/compat/apicheck.sh; then
+		echo "FAILED: make apicheck" >"$work/apicheck"
+		passed=false
+	fi
+	[ "$size" = short ] || test_as_root || passed=false
+	$passed
+}
+
+# test_as_root runs the tests through sudo that were left out for lack of root.
+test_as_root() {
+	tests=$(awk -F '\t' '/^root/ { printf "%s^%s$", bar, $3; bar = "|" }' "$TESTENV_REPORT")
+	[ -n "$tests" ] && [ "$(id -u)" != 0 ] && command -v sudo >/dev/null || return 0
 	others=$(grep -v '^root' "$TESTENV_REPORT")
 	printf '%s' "$others" >"$TESTENV_REPORT"
-	echo "These tests need root, so they run through sudo: $need_root"
-	$go test -vet=off -count=1 -exec 'sudo env CI=true' -run "$need_root" ./server/command || status=1
-fi
+	echo "These tests need root, so they run through sudo: $tests"
+	go_test -count=1 -exec 'sudo env CI=true' -run "$tests" ./server/command
+}
 
-if [ $status = 0 ]; then result="The tests passed."; else result="Tests FAILED."; fi
-if [ -s "$TESTENV_REPORT" ]; then
-	count=$(cut -f 2,3 "$TESTENV_REPORT" | sort -u | grep -c .)
-	needs() { cut -f 1 | sed 's/ in deploy.*//' | sort -fu | paste -sd , - | sed 's/,/, /g'; }
-	if $short; then
-		tools=$(grep -vw ^time "$TESTENV_REPORT" | needs)
-		echo "$result $count were left out, because they take long or need more than Go${tools:+: $tools}. \`make test\` runs those that this system can."
-	else
-		echo "$result $count were left out, which need: $(needs <"$TESTENV_REPORT")."
-	fi
+# print_left_out says what was left out. A line of the report has a need, a package's directory and a test.
+print_left_out() {
+	larger=$(grep -c '^make test' "$TESTENV_REPORT")
+	case $size in
+	short) echo "$larger tests take long or need more than Go, and were left out. \`make test\` and \`make test-all\` run them." ;;
+	core) echo "\`make test-all\` adds $larger tests: the browser, other languages, the manual, the deployment files and earlier releases." ;;
+	esac
+	grep -v '^make test' "$TESTENV_REPORT" >"$work/lacking" || return 0
+	count=$(cut -f 2,3 "$work/lacking" | sort -u | grep -c .)
+	echo "$count tests could not run here, because they need: $(cut -f 1 "$work/lacking" | sort -fu | paste -sd , - | sed 's/,/, /g')."
+}
+
+# print_failed names each test that failed. A package is named alone if it has crashed or timed out.
+print_failed() {
+	cat "$work"/results.* | grep -F '"Action":"fail"' |
+		sed -E 's#.*"Package":"github.com/permitd/permitd/?([^"]*)"(,"Test":"([^"]*)")?.*#./\1 \3#' |
+		awk '$2 || !named[$1]++ { named[$1]++; print "FAILED: " $0 }'
+	[ ! -f "$work/apicheck" ] || cat "$work/apicheck"
+}
+
+step install || exit
+step compile || exit
+if step test "$@"; then
+	print_left_out
+	echo "The tests passed."
 else
-	echo "$result None was left out."
+	print_failed
+	exit 1
 fi
-exit $status

@@ -1,24 +1,27 @@
 #!/bin/sh
-# Installs what the tests need besides Go, or with the argument "lint" what the linters need. It first lists what is missing.
+# Installs what is needed besides Go: with the argument "core" for make test, with "all" for make test-all, and with "lint" for the
+# linters. It first lists what is missing.
 # Programs come from Debian or Ubuntu, and Rust from rustup or conda-forge. On other systems it only names them.
 # The packages of requirements.txt and package-lock.json go into deploy/clients/.venv.
 set -eu
 cd "$(dirname "$0")/.."
-purpose=${1:-test}
+purpose=${1:-all}
 venv=$PWD/deploy/clients/.venv
 PATH=$venv/rust/bin:$PATH:/usr/sbin
 python_linters="ruff==0.17.8 mypy==2.5.0 mypy_extensions==1.2.0 librt==0.17.0 ast_serialize==0.13.1 pathspec==1.1.1"
 
 # Each entry is a program and its Debian package.
-programs="git:git cc:build-essential virtualenv:virtualenv javac:default-jdk-headless mvn:maven"
+core="redis-server:redis-server"
+[ "$(uname)" != Linux ] || core="$core setpriv:util-linux"
+languages="git:git cc:build-essential virtualenv:virtualenv javac:default-jdk-headless mvn:maven"
 case $purpose in
-test) programs="$programs redis-server:redis-server nginx:nginx-light chromium:chromium curl:curl make:make
-	haproxy:haproxy promtool:prometheus systemd-analyze:systemd" ;;
-lint) programs="$programs shellcheck:shellcheck luacheck:lua-check cppcheck:cppcheck" ;;
-*) echo "usage: $0 [test|lint]" >&2; exit 2 ;;
+core) programs=$core ;;
+all) programs="$core $languages nginx:nginx-light chromium:chromium curl:curl haproxy:haproxy promtool:prometheus systemd-analyze:systemd" ;;
+lint) programs="$languages shellcheck:shellcheck luacheck:lua-check cppcheck:cppcheck" ;;
+*) echo "usage: $0 [core|all|lint]" >&2; exit 2 ;;
 esac
 # Debian also has a Chromium without windows, with which the console's tests are faster.
-if [ "$purpose" = test ] && grep -qs '^ID=debian' /etc/os-release; then programs="$programs chromium-headless-shell:chromium-headless-shell"; fi
+if [ "$purpose" = all ] && grep -qs '^ID=debian' /etc/os-release; then programs="$programs chromium-headless-shell:chromium-headless-shell"; fi
 
 has() { command -v "$1" >/dev/null; }
 has_rust() { has cargo && [ -d "$(rustc --edition 2024 --target wasm32-unknown-unknown --print target-libdir 2>/dev/null)" ]; }
@@ -57,7 +60,24 @@ install_packages() {
 	cp .ci/package.json .ci/package-lock.json "$venv"
 	PATH=$venv/bin:$PATH npm install --loglevel=error --no-audit --no-fund --prefix "$venv" $dev
 	rm -rf "$venv/node_modules/flatted/golang" # a dependency of eslint ships Go source, which make fmtcheck would read
-	echo "$versions test $purpose" >"$venv/installed"
+	echo "$versions all $purpose" >"$venv/installed"
+}
+
+# install_libraries downloads what the tests' Maven and Cargo projects need, by building projects like theirs.
+install_libraries() {
+	scratch=$(mktemp -d)
+	generator=$(sed -n 's/.*const version = "\(.*\)"/\1/p' openapi/generated_test.go)
+	mvn -B -q -f deploy/clients/java -Dpermitd.target="$scratch/client" install dependency:copy-dependencies
+	for artifact in com.google.code.gson:gson:2.9.1 "org.openapitools:openapi-generator-cli:$generator"; do
+		mvn -B -q -f deploy/clients/java dependency:copy -Dartifact="$artifact" -DoutputDirectory="$scratch"
+	done
+	mkdir -p "$scratch/manual/src/test/java"
+	sed -n '/^<project>/,/^<\/project>/p' web/docs/java.md >"$scratch/manual/pom.xml"
+	echo 'class EmptyTest { @org.junit.jupiter.api.Test void passes() {} }' >"$scratch/manual/src/test/java/EmptyTest.java"
+	mvn -B -q -f "$scratch/manual" test
+	if has cargo; then (cd "$scratch" && cargo new -q policy && cd policy && cargo add -q serde_json@1 && cargo fetch -q); fi
+	rm -rf "$scratch"
+	echo "$libraries" >"$venv/libraries"
 }
 
 steps='' list=''
@@ -73,19 +93,20 @@ if [ -n "$debs" ] && has apt-get && has $sudo; then
 elif [ -n "$debs" ]; then
 	echo "Without apt-get and root, these are yours to install:$debs" >&2
 fi
-if [ "$purpose" = test ] && ! has_rust; then
+if [ "$purpose" = all ] && ! has_rust; then
 	plan install_rust "Rust's target wasm32-unknown-unknown with rustup, or else Rust with micromamba into deploy/clients/.venv"
 fi
-if [ "$(git rev-parse --is-shallow-repository 2>/dev/null)" = true ]; then
+if [ "$purpose" != core ] && [ "$(git rev-parse --is-shallow-repository 2>/dev/null)" = true ]; then
 	plan install_history "the rest of the git history"
 fi
 versions=$(echo "$python_linters" | cat - .ci/requirements.txt .ci/package-lock.json | cksum)
-if ! grep -qs "^$versions .*$purpose" "$venv/installed"; then
+if [ "$purpose" != core ] && ! grep -qs "^$versions .*$purpose" "$venv/installed"; then
 	plan install_packages "into deploy/clients/.venv: the Python packages of .ci/requirements.txt, Node, and the packages of .ci/package.json"
 fi
-
-[ -z "$steps" ] || printf 'make %s will install:\n%b' "$purpose" "$list"
-if [ "$purpose" = test ]; then
-	echo "The tests install libraries and permitd's Java client into ~/.m2, crates into ~/.cargo, and earlier releases into your cache."
+libraries=$(cksum <deploy/clients/java/pom.xml)
+if [ "$purpose" = all ] && ! grep -qsx "$libraries" "$venv/libraries"; then
+	plan install_libraries "into ~/.m2: permitd's Java client, and the tests' Java libraries. Into ~/.cargo: the crate serde_json"
 fi
+
+[ -z "$steps" ] || printf 'This will be installed:\n%b' "$list"
 for step in $steps; do "$step"; done

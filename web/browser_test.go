@@ -218,9 +218,7 @@ var browsersOwn = regexp.MustCompile(`favicon.ico|/v1/|WebSocket connection to|5
 // opens opens an address in a new tab, with storage and a cache of its own.
 func opens(t testing.TB, address string) *view {
 	t.Helper()
-	if testing.Short() {
-		testenv.Missing(t, "chromium")
-	}
+	testenv.Extended(t)
 	browser, err := chromium()
 	if errors.Is(err, exec.ErrNotFound) {
 		testenv.Missing(t, "chromium")

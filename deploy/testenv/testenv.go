@@ -15,7 +15,7 @@ const Patience = testenv.Patience
 // HTTP is like [http.DefaultClient], but gives up a request after [Patience].
 var HTTP = &http.Client{Timeout: Patience}
 
-// Need skips the test under -short, and unless all tools are installed: see [testenv.Need].
+// Need skips the test unless its size has all tools, and they are installed: see [testenv.Need].
 func Need(t testing.TB, tools ...string) {
 	t.Helper()
 	testenv.Need(t, tools...)
@@ -25,6 +25,12 @@ func Need(t testing.TB, tools ...string) {
 func Long(t testing.TB) {
 	t.Helper()
 	testenv.Long(t)
+}
+
+// Extended leaves the test to `make test-all`: see [testenv.Extended].
+func Extended(t testing.TB) {
+	t.Helper()
+	testenv.Extended(t)
 }
 
 // Missing skips the test for lack of something else: see [testenv.Missing].

@@ -1,8 +1,12 @@
 // Package testenv lets permitd's own tests declare what they need besides Go, reserve ports and wait for conditions. It is not for
 // other modules, and is outside internal only because every top-level directory imports it.
 //
-// A test that lacks something is skipped, and `make test` says at its end what was lacking. If $CI is "true", the test fails instead.
-// Under `go test -short`, every test that needs more than Go is skipped and counted, whatever is installed and whatever $CI is.
+// What a test declares decides which sizes have it, whatever is installed. `make test-short`, which is `go test -short`, has the quick
+// tests that need only Go. `make test` adds the long ones, and those that need Redis or a small system tool. `make test-all` and a plain
+// `go test` have all tests.
+//
+// A test that lacks something although its size has it is skipped, and the last lines of the run say what was lacking. If $CI is "true",
+// the test fails instead.
 package testenv
 
 import (
@@ -22,16 +26,23 @@ import (
 // Patience is how long a test waits for what should happen at once. Even a slow and busy machine needs far less.
 const Patience = time.Minute
 
-// commandMax is how long a [Command] may run. It allows for a first build with downloads, and is below the default timeout of go test.
+// commandMax is how long a [Command] may run. It allows for a plain `go test` with empty caches, and is below its default timeout.
 const commandMax = 8 * time.Minute
 
-// Need skips the test under -short, and unless all tools are installed. A tool is a program on $PATH or in /usr/sbin, or the path of
-// a program. Like t.Skip, it must be called from the test's goroutine.
+// coreTools are the programs that the tests of `make test` may need.
+var coreTools = []string{"go", "sh", "redis-server", "setpriv"}
+
+// Need skips the test unless its size has all tools, and they are installed. A tool is a program on $PATH or in /usr/sbin, or the path
+// of a program. Like t.Skip, it must be called from the test's goroutine.
 func Need(t testing.TB, tools ...string) {
 	t.Helper()
+	Long(t)
 	var missing []string
 	for _, tool := range tools {
-		if !testing.Short() && (executable(tool) || executable("/usr/sbin/"+tool)) {
+		if !slices.Contains(coreTools, tool) {
+			Extended(t)
+		}
+		if executable(tool) || executable("/usr/sbin/"+tool) {
 			continue
 		}
 		if _, inside, found := strings.Cut(tool, ".venv/"); found {
@@ -53,7 +64,16 @@ func executable(name string) bool {
 func Long(t testing.TB) {
 	t.Helper()
 	if testing.Short() {
-		Missing(t, "time")
+		skip(t, "make test")
+	}
+}
+
+// Extended leaves the test to `make test-all`. [Need] calls it for every tool that `make test` does not install, so only a test that
+// looks for its tool by itself must call it.
+func Extended(t testing.TB) {
+	t.Helper()
+	if testing.Short() || os.Getenv("TESTENV_SIZE") == "core" {
+		skip(t, "make test-all")
 	}
 }
 
@@ -74,14 +94,20 @@ func Seeds(usual int) int {
 // Missing skips the test for lack of something that [Need] cannot look for, such as "root" or "Java 17".
 func Missing(t testing.TB, needs ...string) {
 	t.Helper()
-	list := strings.Join(needs, ", ")
-	if os.Getenv("CI") == "true" && !testing.Short() {
-		t.Fatalf("needs %s, and with CI=true no test may be skipped: see `make tools`", list)
+	Long(t)
+	if os.Getenv("CI") == "true" {
+		t.Fatalf("needs %s, and with CI=true no test may be skipped: see `make tools`", strings.Join(needs, ", "))
 	}
+	skip(t, needs...)
+}
+
+// skip skips the test and reports what it needs, which is a tool or a larger size.
+func skip(t testing.TB, needs ...string) {
+	t.Helper()
 	if err := report(t.Name(), needs); err != nil {
 		t.Fatal(err)
 	}
-	t.Skipf("needs %s: `make test` runs it", list)
+	t.Skipf("needs %s", strings.Join(needs, ", "))
 }
 
 // report appends a line for each need to the file that `make test` summarizes. Every run has another file, so Go's test

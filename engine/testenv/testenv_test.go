@@ -35,27 +35,34 @@ func record(t *testing.T, test func(testing.TB)) *recorder {
 	return r
 }
 
-func TestWhatIsLeftOutIsReportedAndFailsInCIUnlessTheRunIsShort(t *testing.T) {
+func TestWhatIsLeftOutIsReportedAndFailsInCIUnlessItBelongsToALargerSize(t *testing.T) {
 	short := flag.Lookup("test.short").Value
 	defer func(was string) { _ = short.Set(was) }(short.String())
 	need := func(tools ...string) func(testing.TB) { return func(t testing.TB) { Need(t, tools...) } }
 	for i, test := range []struct {
-		ci, short         string
+		ci, size          string
 		declare           func(testing.TB)
 		outcome, reported string
 	}{
-		{"", "false", need("go"), "ran", ""},
-		{"true", "false", need("go"), "ran", ""},
-		{"", "false", need("absent", "go", "../.venv/bin/absent"), "skipped", "absent,absent in deploy/clients/.venv"},
-		{"true", "false", need("go", "absent"), "failed", ""},
-		{"true", "true", need("sh", "absent"), "skipped", "sh,absent"},
-		{"true", "false", Long, "ran", ""},
-		{"true", "true", Long, "skipped", "time"},
+		{"", "all", need("go"), "ran", ""},
+		{"true", "core", need("go", "sh"), "ran", ""},
+		{"", "all", need("absent", "go", "../.venv/bin/absent"), "skipped", "absent,absent in deploy/clients/.venv"},
+		{"true", "all", need("go", "absent"), "failed", ""},
+		{"true", "short", need("sh"), "skipped", "make test"},
+		{"true", "core", need("sh", "ls"), "skipped", "make test-all"},
+		{"true", "", need("sh", "ls"), "ran", ""},
+		{"true", "core", Long, "ran", ""},
+		{"true", "short", Long, "skipped", "make test"},
+		{"true", "all", Extended, "ran", ""},
+		{"true", "core", Extended, "skipped", "make test-all"},
+		{"true", "short", Extended, "skipped", "make test-all"},
+		{"true", "core", func(t testing.TB) { Missing(t, "root") }, "failed", ""},
 	} {
 		file := filepath.Join(t.TempDir(), "report")
 		t.Setenv("CI", test.ci)
 		t.Setenv("TESTENV_REPORT", file)
-		if err := short.Set(test.short); err != nil {
+		t.Setenv("TESTENV_SIZE", test.size)
+		if err := short.Set(fmt.Sprint(test.size == "short")); err != nil {
 			t.Fatal(err)
 		}
 		r := record(t, test.declare)

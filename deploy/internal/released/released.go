@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -41,7 +42,7 @@ func (r Release) Since(first Release) bool { return slices.Index(All, r) >= slic
 // ErrNoHistory means that the repository lacks the release's commit, as a shallow clone does.
 var ErrNoHistory = errors.New("not in the git history: use a full clone, or run `git fetch --unshallow`")
 
-// Need skips a test under -short, and if the repository lacks a release, as [testenv.Need] does for a tool.
+// Need leaves a test to `make test-all` and `make compat`, and skips it if the repository lacks a release, as [testenv.Need] does for a tool.
 func Need(t testing.TB) {
 	t.Helper()
 	testenv.Need(t, "git", "tar")
@@ -94,7 +95,7 @@ func (r Release) Program() (string, error) {
 }
 
 func run(dir, program string, args ...string) (string, error) {
-	cmd := testenv.Command(program, args...)
+	cmd := exec.Command(program, args...)
 	cmd.Dir = dir
 	var stderr strings.Builder
 	cmd.Stderr = &stderr

@@ -6,6 +6,13 @@ module=github.com/permitd/permitd
 apidiff="go run golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
 oasdiff="go run github.com/oasdiff/oasdiff@v1.39.0"
 
+# With --compile, it only leaves the two tools in Go's build cache.
+if [ "${1:-}" = --compile ]; then
+	$apidiff -w /dev/null errors
+	$oasdiff --version >/dev/null
+	exit
+fi
+
 cd "$(dirname "$0")/../../.."
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -358,9 +358,7 @@ var startBrowser = sync.OnceValue(func() error { return chromedp.Do(browser) })
 
 func newTab(t *testing.T) *tab {
 	t.Helper()
-	if testing.Short() {
-		testenv.Missing(t, "chromium")
-	}
+	testenv.Extended(t)
 	if err := startBrowser(); errors.Is(err, exec.ErrNotFound) {
 		testenv.Missing(t, "chromium")
 	} else if err != nil {

@@ -42,10 +42,6 @@ func TestMain(m *testing.M) {
 		goActor(os.Stdin, os.Stdout, client.Config{})
 		return
 	}
-	flag.Parse()
-	if parallel := flag.Lookup("test.parallel").Value; parallel.String() != "1" {
-		_ = parallel.Set("16") // scenarios mostly wait
-	}
 	closeBrowser := prepareBrowser()
 	code := m.Run()
 	closeBrowser()

@@ -10,6 +10,7 @@ import (
 
 // testNotices compares the notices with the modules that the linker has recorded in the program.
 func testNotices(t *testing.T) {
+	testenv.Extended(t)
 	testenv.Need(t, "sh", "go")
 	info, err := buildinfo.ReadFile(*program)
 	if err != nil || len(info.Deps) == 0 {

@@ -1,0 +1,18 @@
+// Command build builds the program of each release that the cache lacks, so that no test has to wait for a compiler.
+package main
+
+import (
+	"fmt"
+	"log"
+
+	"github.com/permitd/permitd/deploy/internal/released"
+)
+
+func main() {
+	for _, release := range released.All {
+		fmt.Println("release", release)
+		if _, err := release.Program(); err != nil {
+			log.Fatal(err)
+		}
+	}
+}
