@@ -97,7 +97,7 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	s.defineBudgets(sem)
 	if regroup {
 		s.recountShares(sem, d.ShareBy != old.ShareBy)
-	} else if d.ShareMax != old.ShareMax || d.ShareBy != "" && d.MinHold != old.MinHold || !maps.Equal(d.LimitsOrNone().ShareOverrides, old.LimitsOrNone().ShareOverrides) {
+	} else if d.ShareMax != old.ShareMax || !maps.Equal(d.LimitsOrNone().ShareOverrides, old.LimitsOrNone().ShareOverrides) {
 		for _, r := range sem.holders.Values() { // only a share that has permits can be at its cap
 			s.countShare(sem, r, 0)
 		}

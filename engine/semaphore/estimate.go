@@ -1,18 +1,23 @@
 package semaphore
 
 import (
+	"cmp"
 	"math"
+	"slices"
 	"time"
+
+	"github.com/tidwall/btree"
 )
 
-// Estimate says how long a request may have to wait, if leases are held as long as lately and nobody with a higher priority comes. The
-// zero value: not enough leases have ended to tell, or those who hold permits now take longer than usual.
+// Estimate says how long a request may have to wait, if leases are held as long as lately, nobody with a higher priority comes, and other
+// shares go on wanting as many permits as now. The zero value: not enough leases have ended to tell, or those who hold permits now take
+// longer than usual.
 type Estimate struct {
 	Expected time.Duration `json:"expected"`
 	Most     time.Duration `json:"most"` // of about 9 in 10 waits
 }
 
-// holds is how long permits of a semaphore were held lately, by lease: its weight times its seconds. Later leases count more, by the
+// holds is for how many seconds the leases of a semaphore or a share were held lately. Later leases count more, by the
 // formulas for an exponentially weighted mean and variance in T. Finch, "Incremental calculation of weighted mean and variance" (2009).
 type holds struct {
 	count          int
@@ -24,10 +29,10 @@ const (
 	holdsWeight = 1.0 / 16 // of the latest lease
 )
 
-func (h *holds) add(weight int, held time.Duration) {
+func (h *holds) add(held time.Duration) {
 	h.count++
 	alpha := max(holdsWeight, 1/float64(h.count))
-	off := float64(weight)*held.Seconds() - h.mean
+	off := held.Seconds() - h.mean
 	h.mean += alpha * off
 	h.variance = (1 - alpha) * (h.variance + alpha*off*off)
 }
@@ -35,21 +40,98 @@ func (h *holds) add(weight int, held time.Duration) {
 // usual is what few leases exceed.
 func (h *holds) usual() float64 { return h.mean + 2*math.Sqrt(h.variance) }
 
-// estimate says how long it may take until a request with so many ahead is served. They use permits one after the other, and shares have
-// equal parts of them.
-func (sem *semaphore) estimate(now time.Duration, ahead int) Estimate {
-	if sem.holds.count < holdsFirst || sem.closed() {
+// rotation is some permits that pass from holder to holder: all of a semaphore, or those of one share.
+type rotation struct {
+	permits float64
+	held    holds
+	holders *btree.Map[int64, *request] // They are sorted by their grants.
+}
+
+// estimate says how long it may take until holders have released enough for r, which has so many ahead.
+func (s *State) estimate(sem *semaphore, r *request, ahead int) Estimate {
+	if sem.holdTimes.count < holdsFirst || sem.closed() {
 		return Estimate{}
 	}
-	if held := (now.Seconds()*float64(sem.inUse) - sem.since) / float64(max(1, sem.ends.Len())); held > sem.holds.usual() {
-		return Estimate{} // the present holders take longer than those before
+	p := r.permits(sem)
+	weight := float64(p.Weight)
+	if own := s.subqueueOf(r); own != nil && own.Len() > 0 && len(r.semaphores) == 1 {
+		weight = float64(own.total.weight) / float64(own.Len())
 	}
-	leases, permits := float64(ahead+1), float64(sem.def.EnabledSlots())/float64(max(1, sem.shares.count()))
-	if sem.def.ShareMax > 0 {
-		permits = min(permits, float64(sem.def.ShareMax))
+	need := float64(ahead)*weight + float64(p.Weight)
+	from := rotation{float64(sem.def.EnabledSlots()), sem.holdTimes, &sem.holders}
+	if sem.shares == nil {
+		return from.estimate(s.now, need, weight)
 	}
-	expected := leases * sem.holds.mean / permits
-	return Estimate{seconds(expected), seconds(expected + 2*math.Sqrt(leases*sem.holds.variance)/permits)}
+	sh := sem.shares.of(p.Share)
+	fair := sem.shares.fairPermits(sh)
+	part := min(fair, float64(cmp.Or(sem.def.CapOf(p.Share), LimitMax)))
+	if wanted := float64(sh.permits) + need; wanted < fair && wanted <= part { // It has fewer than the others, so it gets the next free permits.
+		return from.estimate(s.now, need, weight)
+	}
+	from.permits = part
+	if sh.permits > 0 && part >= weight { // Otherwise it takes turns with other shares, and waits for their holders.
+		from.held = cmp.Or(sh.holdTimes, sem.holdTimes)
+		from.holders = &sh.holders
+	}
+	return from.estimate(s.now, need, weight)
+}
+
+// fairPermits returns how many permits a share with a backlog and no cap gets, which may be a fraction. Say the limit is 20, and the
+// other shares want 1, 3 and 50. The first two get what they want, and the other 16 are halved.
+func (ss *shares) fairPermits(own *share) float64 {
+	var demands []int
+	sample(ss.active.Len(), func(i int, _ float64) {
+		if other, _ := ss.active.GetAt(i); other != own {
+			demands = append(demands, other.demand())
+		}
+	})
+	slices.Sort(demands)
+	others := ss.count()
+	if own.permits+own.subqueue.Len() > 0 {
+		others--
+	}
+	scale := float64(others) / float64(max(1, len(demands)))
+	permits, sharing := float64(ss.sem.def.EnabledSlots()), float64(others+1)
+	for _, demand := range demands {
+		if float64(demand) < permits/sharing {
+			permits -= scale * float64(demand)
+			sharing -= scale
+		}
+	}
+	return permits / sharing
+}
+
+// demand returns how many permits a share would hold if there were enough.
+func (sh *share) demand() int {
+	if sh.subqueue.candidate.sem == nil { // Nobody waits, or its cap or its own budgets hold it back.
+		return sh.permits
+	}
+	return sh.permits + min(sh.subqueue.total.weight, sh.shares.sem.shareRoom(sh.name))
+}
+
+// estimate says when so many permits will have been released, by leases of a usual weight.
+//
+// Say 20 jobs of 10 s have just begun. If jobs vary a lot, one ends every 0.5 s. If they do not, all end in 10 s. So the steadier the
+// hold times are, the more the age of the holder counts whose turn it is.
+func (from rotation) estimate(now time.Duration, need, weight float64) Estimate {
+	age := func(quantile float64) float64 {
+		_, r, ok := from.holders.GetAt(int(math.Ceil(quantile*float64(from.holders.Len()))) - 1)
+		if !ok {
+			return 0
+		}
+		return (now - r.lease.Granted).Seconds()
+	}
+	if age(0.5) > from.held.usual() {
+		return Estimate{} // The present holders take longer than those before.
+	}
+	mean, deviation := from.held.mean, math.Sqrt(from.held.variance)
+	rounds := need / from.permits
+	expected := rounds * mean
+	if left := mean - age(rounds+1-math.Ceil(rounds)); left >= 0 && deviation < mean {
+		steady := (math.Ceil(rounds)-1)*mean + left
+		expected = steady + (expected-steady)*deviation/mean
+	}
+	return Estimate{seconds(expected), seconds(expected + 2*deviation*math.Sqrt(need*weight)/from.permits)}
 }
 
 func seconds(s float64) time.Duration {

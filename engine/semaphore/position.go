@@ -89,7 +89,7 @@ func (s *State) outlook(sem *semaphore, r *request, ahead int) (o Obstacle, e Es
 		o.For = timed
 	}
 	if timed == 0 || sem.room(r) < (ahead+1)*r.permits(sem).Weight { // otherwise no holder is in its way
-		e = sem.estimate(s.now, ahead)
+		e = s.estimate(sem, r, ahead)
 	}
 	if e != (Estimate{}) || sem.timeDecides(o) || timed > retryMax {
 		e = Estimate{max(e.Expected, timed), max(e.Most, timed)}

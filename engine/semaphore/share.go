@@ -38,7 +38,7 @@ type share struct {
 	passed      tally                      // see positionUpdate
 	selfBlocked bool                       // its first request cannot be served soon, see State.shareBlocks
 	payable     alarm                      // when its own budgets can pay its first request
-	holders     btree.Map[int64, *request] // as those of the semaphore, if that has MinHold
+	holders     btree.Map[int64, *request] // These are its part of the semaphore's holders.
 
 	indexed struct { // the sort keys with which it is in shares.active, idle and byTag; deleting it there needs them
 		waiting, permits int
@@ -219,7 +219,7 @@ func (s *State) countShare(sem *semaphore, r *request, n int) {
 	i := slices.Index(r.semaphores, sem)
 	sh := sem.shares.open(r.lease.Permits[i].Share)
 	sh.permits += n
-	if sem.def.MinHold > 0 && (n > 0 || r.taken(i) > 0) {
+	if n > 0 || r.taken(i) > 0 {
 		sh.holders.Set(r.lease.Fence, r)
 	} else {
 		sh.holders.Delete(r.lease.Fence)

@@ -1,0 +1,106 @@
+package semaphore
+
+import (
+	"fmt"
+	"testing"
+	"time"
+)
+
+// estimateCase is a semaphore with 20 permits at which the tenant acme meets some others.
+type estimateCase struct {
+	definition  Definition
+	acme, other client
+	others      int
+}
+
+func estimateCases() map[string]estimateCase {
+	const hold = 10 * time.Second
+	busy, light := client{workers: 40, hold: hold}, client{workers: 1, hold: hold}
+	shared := Definition{ShareBy: "tenant"}
+	capped := func(most int, overrides map[string]int) Definition {
+		return Definition{ShareBy: "tenant", ShareMax: most, Limits: &Limits{ShareOverrides: overrides}}
+	}
+	budgeted := func(l Limits) Definition { return Definition{ShareBy: "tenant", Limits: &l} }
+	return map[string]estimateCase{
+		"no tenants":            {Definition{}, busy, busy, 1},
+		"no tenants, few wait":  {Definition{}, client{workers: 22, hold: hold}, busy, 0},
+		"one tenant":            {shared, busy, busy, 0},
+		"equal tenants":         {shared, busy, busy, 3},
+		"more tenants than 20":  {shared, client{workers: 3, hold: hold}, client{workers: 3, hold: hold}, 39},
+		"light neighbours":      {shared, busy, light, 5},
+		"light among the busy":  {shared, light, busy, 5},
+		"slow neighbours":       {shared, client{workers: 15, hold: hold / 5}, busy, 3},
+		"quick neighbours":      {shared, busy, client{workers: 9, hold: hold / 5}, 3},
+		"heavy requests":        {shared, client{workers: 20, hold: hold, weight: 5}, busy, 1},
+		"a cap":                 {capped(2, nil), client{workers: 8, hold: hold}, busy, 2},
+		"a lower override":      {capped(0, map[string]int{"acme": 1}), client{workers: 5, hold: hold}, busy, 0},
+		"a higher override":     {capped(1, map[string]int{"acme": 20}), busy, busy, 0},
+		"capped neighbours":     {capped(1, map[string]int{"acme": 20}), busy, client{workers: 3, hold: hold}, 9},
+		"min_hold":              {Definition{ShareBy: "tenant", MinHold: 3 * hold}, busy, busy, 1},
+		"a common budget":       {budgeted(Limits{Budgets: rate(1, time.Second, 1)}), client{workers: 30, hold: hold, cost: 1}, client{workers: 30, hold: hold, cost: 1}, 1},
+		"a budget of its own":   {budgeted(Limits{ShareBudgets: map[string]map[string]Budget{"acme": rate(1, 5*time.Second, 1)}}), client{workers: 9, hold: hold, cost: 1}, busy, 1},
+		"neighbours out of pay": {budgeted(Limits{ShareBudgets: map[string]map[string]Budget{"*": rate(1, time.Hour, 1), "acme": {}}}), busy, client{workers: 3, hold: hold, cost: 1}, 15},
+	}
+}
+
+// Each worker asks again when its job is done. They begin all at once, or spread over a hold time. Once the semaphore has settled, nine
+// in ten of acme's waits must be within a factor of 2 of what they were told first, give or take a tenth of the longest hold.
+func TestTheExpectedWaitIsTheWaitThatFollows(t *testing.T) {
+	t.Parallel()
+	for name, c := range estimateCases() {
+		for _, spread := range []time.Duration{0, c.acme.hold} {
+			t.Run(fmt.Sprint(name, ", begun within ", spread), func(t *testing.T) {
+				w := newWorkload(t)
+				c.definition.Limit = 20
+				w.define("api", c.definition)
+				slack := max(c.acme.hold, c.other.hold) / 10
+				var waits, misses int
+				var example string
+				c.acme.name = "acme"
+				w.repeatJobs(c.acme, spread, func(told, waited time.Duration) {
+					waits++
+					if told > 2*waited+slack || waited > 2*told+slack {
+						misses++
+						example = fmt.Sprintf("told %v and waited %v", told, waited)
+					}
+				})
+				for i := range c.others {
+					c.other.name = fmt.Sprint("other", i)
+					c.other.begins = spread * time.Duration(i+1) / time.Duration(c.others+1)
+					w.repeatJobs(c.other, spread, func(_, _ time.Duration) {})
+				}
+				w.run(5 * time.Minute)
+				if waits < 5 || misses*10 > waits {
+					t.Errorf("%d of %d waits were off, such as one that was %s", misses, waits, example)
+				}
+			})
+		}
+	}
+}
+
+// repeatJobs starts the workers of a client within a time. It reports each wait that begins after the first minute.
+func (w *workload) repeatJobs(c client, within time.Duration, report func(told, waited time.Duration)) {
+	var work func()
+	work = func() {
+		var told *Estimate
+		settled := w.now > workloadStart+time.Minute
+		w.ask(c.request(WaitMax), func(e Event) {
+			if e.Waiting != nil && told == nil {
+				told = &e.Waiting.Estimate
+			}
+			if e.Granted == nil {
+				return
+			}
+			if settled && told != nil {
+				report(told.Expected, e.Granted.Waited)
+			}
+			w.after(c.hold, func() {
+				w.release(e.Granted, Usage{})
+				work()
+			})
+		})
+	}
+	for i := range c.workers {
+		w.after(c.begins+within*time.Duration(i)/time.Duration(c.workers), work)
+	}
+}
