@@ -14,7 +14,7 @@ import (
 //	@Description	Like `permitd why`, it follows each wait to its cause, as far as your token may read. Each item has the explanation in `steps`, and commands that would help in `actions`.
 //	@ID				why
 //	@Tags			semaphores
-//	@Param			q	query	string	false	"A request's id, a semaphore, a holder, or a part of a holder's name. Without it, the longest waits are explained."
+//	@Param			q	query	string	false	"A request's id, a semaphore, a pattern such as `deploy/*`, a holder, or a part of a holder's name. Without it, the longest waits are explained."
 //	@Produce		json
 //	@Success		200	{object}	why.Answer	"The explanations. The list is empty if nothing matches."
 //	@Security		Bearer

@@ -20,8 +20,8 @@ func newWhy() *cobra.Command {
 		Use:   "why [TEXT]",
 		Short: "Explain why a request waits, and what would help",
 		Long: "Explains why a request waits: who holds the permits, which budget is short, who paused the semaphore. It changes nothing.\n" +
-			"TEXT is a holder or a part of one, an id, or a semaphore. Without TEXT, the longest waits are explained.\n" +
-			"If nobody waits for the semaphore, it says what a request would meet now.",
+			"TEXT is a holder or a part of one, an id, a semaphore, or a pattern such as 'deploy/*'.\n" +
+			"Without TEXT, the longest waits are explained. If nobody waits for the semaphore, it says what a request would meet now.",
 		Example: "  permitd why my-job\n  permitd why gpu\n  permitd why",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -14,7 +14,10 @@ import (
 func (r *reader) describe(text string, foundWaiters bool) []string {
 	sem := r.semaphore(text)
 	notes := []string{r.observed(text, sem)}
+	inUse := r.useOfPattern(text)
 	switch {
+	case inUse != "":
+		notes = append(notes, inUse)
 	case sem != nil && sem.Template == "" && sem.Status.Waiting == 0:
 		notes = append(notes, r.forecast(sem))
 	case foundWaiters:
@@ -26,6 +29,36 @@ func (r *reader) describe(text string, foundWaiters bool) []string {
 		notes = append(notes, cmp.Or(r.holds(text), r.noMatch(text)))
 	}
 	return slices.DeleteFunc(notes, func(note string) bool { return note == "" })
+}
+
+// useOfPattern counts the semaphores that match a pattern such as deploy/* and have holders, and those that have lately refused a request
+// for a budget. It returns "" if there are none, or if the text is no pattern.
+func (r *reader) useOfPattern(text string) string {
+	prefix, _, isPattern := strings.Cut(text, "*")
+	if !isPattern {
+		return ""
+	}
+	var held, throttled, sentences []string
+	permits := 0
+	for sem := range r.semaphores(prefix) {
+		if !semaphore.Matches(text, sem.Name) {
+			continue
+		}
+		permits += sem.Status.InUse
+		if sem.Status.InUse > 0 {
+			held = append(held, sem.Name)
+		}
+		if sem.Status.Throttled != "" {
+			throttled = append(throttled, sem.Name)
+		}
+	}
+	if held != nil {
+		sentences = append(sentences, fmt.Sprintf("%s held in %s.", count(permits, "permit is", "permits are"), namesOf(text, held)))
+	}
+	if throttled != nil {
+		sentences = append(sentences, fmt.Sprintf("Within the last minute, a budget was short in %s.", namesOf(text, throttled)))
+	}
+	return strings.Join(sentences, " ")
 }
 
 // noMatch depends on the token alone, so it does not reveal whether a hidden semaphore exists.

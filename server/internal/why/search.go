@@ -95,21 +95,32 @@ func (r *reader) leases(name string) iter.Seq[*engine.LeaseInfo] {
 	}
 }
 
+// semaphores yields the semaphores with a prefix that the asker sees, by name.
+func (r *reader) semaphores(prefix string) iter.Seq[*engine.Semaphore] {
+	return func(yield func(*engine.Semaphore) bool) {
+		for after := ""; ; {
+			page, more, err := r.source.Semaphores(r.ctx, prefix, after, pageSize)
+			r.note(err)
+			for i := range page {
+				after = page[i].Name
+				if r.asker.Sees(after) && !yield(&page[i]) {
+					return
+				}
+			}
+			if r.err != nil || !more {
+				return
+			}
+		}
+	}
+}
+
 // scan visits each waiter that the asker sees, once, and fills in nesting.
 func (r *reader) scan(visit func(*engine.WaiterInfo)) {
 	r.nesting = newNesting(r.leases(""))
-	left, after := searchMax, ""
-	for {
-		page, more, err := r.source.Semaphores(r.ctx, "", after, pageSize)
-		r.note(err)
-		for i := range page {
-			after = page[i].Name
-			if page[i].Status.Waiting > 0 && r.asker.Sees(after) {
-				left -= r.scanQueue(after, left, visit)
-			}
-		}
-		if r.err != nil || !more {
-			return
+	left := searchMax
+	for sem := range r.semaphores("") {
+		if sem.Status.Waiting > 0 {
+			left -= r.scanQueue(sem.Name, left, visit)
 		}
 	}
 }
@@ -167,13 +178,14 @@ func (r *reader) find(text string) (ids []string, matches int) {
 		return []string{text}, 1
 	}
 	exact, partial, part := selection{longest: map[string]wait{}}, selection{longest: map[string]wait{}}, strings.ToLower(text)
+	named := func(want engine.Want) bool { return semaphore.Matches(text, want.Semaphore) }
 	r.scan(func(w *engine.WaiterInfo) {
 		at := w.BlockedAt
 		if !r.asker.Sees(at) {
 			at = ""
 		}
 		switch {
-		case text == "", w.Holder.Name == text, weightOf(w, text) > 0:
+		case text == "", w.Holder.Name == text, slices.ContainsFunc(w.Wants, named):
 			exact.add(at, w)
 		case strings.Contains(strings.ToLower(w.Holder.Name), part):
 			partial.add(at, w)

@@ -23,6 +23,7 @@ const (
 	holdersMax      = 3       // that a step names
 	stopsMax        = 10      // holders that a step offers to stop; if it takes more, it offers none
 	sharesMax       = 5       // that a forecast names
+	namesMax        = 5       // of a pattern that a note names
 	pageSize        = 250     // items that one step of the leader lists
 	searchMax       = 250_000 // waiters or leases that are searched; beyond it, only the first page of each further queue
 )
@@ -97,7 +98,7 @@ type Action struct {
 	Command   string `json:"command" example:"permitd revoke gpu 2f8h01sdd2ek0pq5"`                           // The command that does it, for a POSIX shell.
 } //	@name	whyAction
 
-// Explain explains the requests that text names: by an id, a semaphore, a holder, or else a part of a holder in any case. An empty
+// Explain explains the requests that text names: by an id, a semaphore, a pattern, a holder, or else a part of a holder in any case. An empty
 // text names all. The answer tells nothing of semaphores that the asker does not see, and offers only what the asker may do. Errors are
 // those of the source.
 func Explain(ctx context.Context, source Source, asker *auth.Principal, text string) (Answer, error) {

@@ -29,6 +29,17 @@ func textOf(answer Answer) string {
 }
 
 var examples = map[string]func(s *scene){
+	"pattern": func(s *scene) {
+		for _, name := range []string{"deploy/a", "deploy/b", "deploy/c", "deploy/d", "deploy/e", "deploy/f", "deploy/g", "deployed"} {
+			s.put(name, engine.Definition{Limit: 1})
+			s.ask("job", name)
+		}
+		s.put("deploy/idle", engine.Definition{Limit: 1})
+		s.ask("hotfix", "deploy/b")
+		s.put("key/a", engine.Definition{Limits: &semaphore.Limits{Budgets: map[string]semaphore.Budget{"tokens": {Amount: 10, Per: semaphore.ForecastMax, Burst: 10_000}}}})
+		s.release(s.ask("first", "key/a", cost(10_000)))
+		s.ask("second", "key/a", cost(10_000))
+	},
 	"reserved": func(s *scene) {
 		s.put("gpu", engine.Definition{Limit: 4})
 		s.put("licence", engine.Definition{Limit: 1})

@@ -187,6 +187,15 @@ func (f *finding) sayCycle(cycle []*finding) {
 	}
 }
 
+// namesOf writes "7 names of deploy/*: a, b, c, d, e and 2 more".
+func namesOf(pattern string, names []string) string {
+	shown := names
+	if len(names) > namesMax {
+		shown = append(names[:namesMax:namesMax], fmt.Sprint(len(names)-namesMax, " more"))
+	}
+	return fmt.Sprintf("%s of %s: %s", count(len(names), "name", "names"), pattern, list(shown))
+}
+
 // list writes "a, b and c".
 func list(parts []string) string {
 	if last := len(parts) - 1; last > 0 {
