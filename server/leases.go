@@ -145,7 +145,7 @@ func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *princip
 // listWaiters lists the requests in line.
 //
 //	@Summary		List waiting requests
-//	@Description	Lists the semaphore's queue in the order of service.
+//	@Description	Lists the semaphore's queue in the order of arrival, in which a priority counts as an earlier arrival. Without `share_by`, that is the order of service. With it, the tenants take turns, so the order holds only within each tenant.
 //	@ID				list-waiters
 //	@Tags			semaphores
 //	@Param			name	path	string	true	"The semaphore's name."

@@ -240,7 +240,8 @@ type Waiter struct {
 	BlockedAt string           `json:"blocked_at,omitempty"` // the semaphore that keeps it waiting, if the token is for it
 }
 
-// Waiters returns the first 1,000 requests that wait for a semaphore, in order.
+// Waiters returns the first 1,000 requests that wait for a semaphore, by arrival and priority. With tenants, that is the order
+// of service only within each tenant.
 func (c *Client) Waiters(ctx context.Context, semaphore string) ([]Waiter, error) {
 	var page struct{ Items []Waiter }
 	err := c.do(ctx, http.MethodGet, path("semaphores", semaphore, "/waiters", url.Values{"count": {"1000"}}), nil, nil, &page)

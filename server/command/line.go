@@ -15,8 +15,9 @@ func newLine() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "line NAME",
 		Aliases: []string{"queue"},
-		Short:   "List the requests that wait, in the order of service",
-		Long: "Lists the queue of a semaphore in the order of service, which includes priority. With tenants, that order holds within each tenant.\n" +
+		Short:   "List the requests that wait, by arrival and priority",
+		Long: "Lists the queue of a semaphore. PLACE counts by arrival, and a priority counts as an earlier arrival. Without tenants, that is the\n" +
+			"order of service. Tenants take turns, so a request can be served before earlier ones of other tenants.\n" +
 			"FROM is the caller's address, and SHARE its tenant. STATE is waits, or away while the caller is gone\n" +
 			"and keeps its place. WAITS_FOR is the semaphore that keeps a request waiting, which differs if it needs several.\n" +
 			"permitd why ID explains its wait, and permitd revoke NAME ID removes it.",
