@@ -27,7 +27,7 @@ func (r *remote) printSemaphore(cmd *cobra.Command) func(client.Semaphore, error
 		case r.json:
 			return printJSON(cmd.OutOrStdout(), s)
 		}
-		return r.printSemaphores(cmd.OutOrStdout(), []client.Semaphore{s})
+		return r.printSemaphores(cmd.OutOrStdout(), []client.Semaphore{s}, true)
 	}
 }
 

@@ -51,13 +51,55 @@ func semaphoreRow(s *client.Semaphore, forPeople bool) []string {
 	}
 	state = strings.TrimPrefix(state, "ok, ")
 	limit, free, left := strconv.Itoa(s.Definition.Limit), strconv.Itoa(s.Status.Available), formatAmounts(s.Status.Detail().Balances)
-	if forPeople && left != "" && s.Definition.Limit == semaphore.LimitMax {
+	rates := formatRates(&s.Definition)
+	if forPeople {
+		rates = ratesForPeople(&s.Definition)
+	}
+	if forPeople && left+rates != "" && s.Definition.Limit == semaphore.LimitMax {
 		limit, free = "-", "-"
 	}
 	return []string{
 		s.Name, limit, strconv.Itoa(s.Status.InUse), free, strconv.Itoa(s.Status.Waiting),
-		parse.FormatAge(millis(s.Status.OldestWaitMS)), state, formatRates(&s.Definition), left,
+		parse.FormatAge(millis(s.Status.OldestWaitMS)), state, rates, left,
 	}
+}
+
+// ratesForPeople is formatRates with the budgets that each tenant has: "requests=10/1s, each tenant daily=100/day".
+func ratesForPeople(d *client.Definition) string {
+	text, own := formatRates(d), d.Lists().ShareBudgets
+	if len(own["*"]) > 0 {
+		text += ", each " + d.ShareBy + " " + formatRates(&client.Definition{Limits: &client.Limits{Budgets: own["*"]}})
+	} else if len(own) > 0 {
+		text += ", by " + d.ShareBy
+	}
+	return strings.TrimPrefix(text, ", ")
+}
+
+// foldIdleNames replaces the rows of the idle names of each template, if there are several, by one row that counts them.
+func foldIdleNames(list []client.Semaphore, rows [][]string) (folded [][]string) {
+	const stateColumn, leftColumn = 6, 8
+	isIdle := func(i int) bool {
+		st := &list[i].Status
+		return st.Template != "" && st.InUse+st.Cooling+st.Waiting == 0 && rows[i][stateColumn] == "ok"
+	}
+	idle := map[string][]int{}
+	for i := range list {
+		if isIdle(i) {
+			idle[list[i].Status.Template] = append(idle[list[i].Status.Template], i)
+		}
+	}
+	for i, row := range rows {
+		pattern := list[i].Status.Template
+		switch names := idle[pattern]; {
+		case !isIdle(i) || len(names) == 1:
+			folded = append(folded, row)
+		case i == names[0]:
+			row[0] = fmt.Sprintf("%s (%d idle)", pattern, len(names))
+			row[leftColumn] = ""
+			folded = append(folded, row)
+		}
+	}
+	return folded
 }
 
 // resting says why nothing is granted for a while.
@@ -73,7 +115,7 @@ func (r *remote) listSemaphores(ctx context.Context, c *client.Client, prefix st
 	list, err := collect(c.BriefSemaphores(ctx, prefix))
 	templates := map[string]client.Template{}
 	for i, s := range list {
-		if pattern := s.Status.Template; pattern != "" && len(s.Status.Detail().Balances) > 0 {
+		if pattern := s.Status.Template; pattern != "" && (len(s.Status.Detail().Balances) > 0 || s.Definition.ShareBy != "") {
 			if _, read := templates[pattern]; !read {
 				templates[pattern], _ = c.Template(ctx, pattern) // if the token may not read it, RATE stays empty
 			}
@@ -83,13 +125,17 @@ func (r *remote) listSemaphores(ctx context.Context, c *client.Client, prefix st
 	return list, err
 }
 
-func (r *remote) printSemaphores(out io.Writer, list []client.Semaphore) error {
+// printSemaphores prints a table or JSON. Unless the user has asked for these names, a terminal gets one row for a template's idle names.
+func (r *remote) printSemaphores(out io.Writer, list []client.Semaphore, asked bool) error {
 	if r.json {
 		return printJSON(out, list)
 	}
 	rows := make([][]string, len(list))
 	for i := range list {
 		rows[i] = semaphoreRow(&list[i], isTerminal(out))
+	}
+	if isTerminal(out) && !asked {
+		rows = foldIdleNames(list, rows)
 	}
 	return printWideTable(out, semaphoreColumns, rows, "RATE", "LEFT")
 }
@@ -100,7 +146,8 @@ func newLs() *cobra.Command {
 		Use:   "ls [PREFIX]",
 		Short: "List semaphores",
 		Long: "Lists semaphores. LIMIT, IN_USE and FREE count permits, and WAITING counts requests, of which the first came OLDEST_WAIT ago.\n" +
-			"STATE is ok, or says what holds up grants. RATE has the budgets and LEFT what remains of them, if a listed semaphore has any.",
+			"STATE is ok, or says what holds up grants. RATE has the budgets and LEFT what remains of them, if a listed semaphore has any.\n" +
+			"On a terminal, the idle names of a template are one row that counts them. Give a PREFIX to list them, which may be ''.",
 		Example: "  permitd ls\n  permitd ls ci/",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -109,7 +156,7 @@ func newLs() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return r.printSemaphores(cmd.OutOrStdout(), list)
+				return r.printSemaphores(cmd.OutOrStdout(), list, len(args) > 0)
 			})
 		},
 	}

@@ -3,11 +3,14 @@ package command
 import (
 	"cmp"
 	"context"
+	"io"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/declare"
 	"github.com/permitd/permitd/server/internal/lint"
@@ -74,8 +77,8 @@ func newTemplateLs() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls",
 		Short: "List templates",
-		Long: "Lists templates. Each semaphore whose name matches PATTERN gets LIMIT permits of its own. STATE marks those that are paused or only observe,\n" +
-			"and those whose quotas a loss of data has emptied.",
+		Long: "Lists templates. Each semaphore whose name matches PATTERN gets LIMIT permits of its own. A terminal also shows its budgets, under RATE.\n" +
+			"STATE marks the templates that are paused or only observe, and those whose quotas a loss of data has emptied.",
 		Example: "  permitd template ls",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -87,28 +90,48 @@ func newTemplateLs() *cobra.Command {
 				if r.json {
 					return printJSON(cmd.OutOrStdout(), templates)
 				}
-				header, rows := "PATTERN LIMIT DESCRIPTION", make([][]string, len(templates))
-				for i, t := range templates {
-					var states []string
-					if t.Definition.Paused {
-						states = append(states, "paused")
-					}
-					if t.Definition.ObserveOnly {
-						states = append(states, "observing")
-					}
-					if t.Emptied {
-						states = append(states, emptiedState)
-					}
-					if rows[i] = []string{t.Pattern, strconv.Itoa(t.Definition.Limit), t.Definition.Description}; states != nil {
-						header, rows[i] = "PATTERN LIMIT DESCRIPTION STATE", append(rows[i], strings.Join(states, ", "))
-					}
-				}
-				return printTable(cmd.OutOrStdout(), header, rows)
+				return printTemplates(cmd.OutOrStdout(), templates)
 			})
 		},
 	}
 	r.prints(cmd)
 	return cmd
+}
+
+// printTemplates prints a table. People also get the column RATE, and a dash for the limit of a template that has only budgets.
+func printTemplates(out io.Writer, templates []client.Template) error {
+	hasRates := func(t client.Template) bool { return ratesForPeople(&t.Definition) != "" }
+	withRates := isTerminal(out) && slices.ContainsFunc(templates, hasRates)
+	header, stateHeader := "PATTERN LIMIT DESCRIPTION", ""
+	if withRates {
+		header = "PATTERN LIMIT RATE DESCRIPTION"
+	}
+	rows := make([][]string, len(templates))
+	for i, t := range templates {
+		row := []string{t.Pattern, strconv.Itoa(t.Definition.Limit), t.Definition.Description}
+		if withRates {
+			row = slices.Insert(row, 2, ratesForPeople(&t.Definition))
+		}
+		if withRates && hasRates(t) && t.Definition.Limit == semaphore.LimitMax {
+			row[1] = "-"
+		}
+		var states []string
+		if t.Definition.Paused {
+			states = append(states, "paused")
+		}
+		if t.Definition.ObserveOnly {
+			states = append(states, "observing")
+		}
+		if t.Emptied {
+			states = append(states, emptiedState)
+		}
+		if states != nil {
+			stateHeader = " STATE"
+			row = append(row, strings.Join(states, ", "))
+		}
+		rows[i] = row
+	}
+	return printTable(out, header+stateHeader, rows)
 }
 
 func newTemplateGet() *cobra.Command {

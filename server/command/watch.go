@@ -33,14 +33,14 @@ func newWatch() *cobra.Command {
 					return failure(err)
 				}
 				var now strings.Builder
-				if err := r.printSemaphores(&now, list); err != nil {
+				if err := r.printSemaphores(&now, list, len(args) > 0); err != nil {
 					return err
 				}
 				if out := cmd.OutOrStdout(); now.String() != before {
 					before = now.String()
 					if isTerminal(out) && !r.json {
 						fmt.Fprint(out, "\x1b[H\x1b[2J")
-						err = r.printSemaphores(out, list)
+						err = r.printSemaphores(out, list, len(args) > 0)
 					} else {
 						_, err = io.WriteString(out, before)
 					}
