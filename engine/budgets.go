@@ -19,6 +19,13 @@ func (e *Engine) RefillTemplate(ctx context.Context, pattern string, which semap
 	})
 }
 
+// ShareBalances lists up to count balances of the shares of a semaphore; see semaphore.State.ShareBalances.
+func (e *Engine) ShareBalances(ctx context.Context, name string, f semaphore.BalanceFilter, count int) ([]semaphore.ShareBalance, error) {
+	return do(ctx, e, false, func(l *leader, now time.Duration) ([]semaphore.ShareBalance, error) {
+		return l.state.ShareBalances(now, name, f, count)
+	})
+}
+
 // CalendarAhead returns how far in the future the windows of quotas lie; see semaphore.State.CalendarAhead.
 func (e *Engine) CalendarAhead(ctx context.Context) (time.Duration, error) {
 	return do(ctx, e, false, func(l *leader, now time.Duration) (time.Duration, error) { return l.state.CalendarAhead(now), nil })

@@ -115,9 +115,13 @@ func reportOf(r *rules.Report) report {
 	}
 	out := report{make(map[string]balance, len(r.Budgets)), r.Warnings}
 	for _, b := range r.Budgets {
-		out.Budgets[b.Name] = balance{b.Balance, b.Budget.Amount, b.Budget.Period().Milliseconds(), (b.Refill + time.Millisecond - 1).Milliseconds()}
+		out.Budgets[b.Name] = balanceOf(b)
 	}
 	return out
+}
+
+func balanceOf(b rules.BudgetStatus) balance {
+	return balance{b.Balance, b.Budget.Amount, b.Budget.Period().Milliseconds(), (b.Refill + time.Millisecond - 1).Milliseconds()}
 }
 
 // refillRequest says which balances to fill. Without fields: all of the semaphore and of its shares.

@@ -12,6 +12,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"math/big"
 	"net"
 	"net/http"
@@ -175,11 +176,15 @@ func (p *proxies) to(announced string, s *Server) (*proxy, error) {
 			if r.StatusCode == http.StatusUnauthorized { // the client's token was accepted here
 				return errSignatureRefused
 			}
-			return nil
+			return checkPathKnown(r)
 		},
 		Transport: transport,
 		ErrorLog:  s.http.ErrorLog,
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
+			if errors.Is(err, errLeaderLacksPath) {
+				s.fail(w, r, newProblem(kindNotFound, "%v", err))
+				return
+			}
 			if !errors.Is(err, errLeaderChanged) && !errors.Is(err, errSignatureRefused) {
 				err = fmt.Errorf("the leader at %s cannot be reached: %w", a.URL, err)
 			}
@@ -187,6 +192,20 @@ func (p *proxies) to(announced string, s *Server) (*proxy, error) {
 		},
 	}, transport}
 	return p.last, nil
+}
+
+// checkPathKnown returns errLeaderLacksPath if the leader answers that it has no such route. This replica has, or it would not have asked.
+func checkPathKnown(r *http.Response) error {
+	if r.StatusCode != http.StatusNotFound {
+		return nil
+	}
+	text, err := io.ReadAll(r.Body)
+	_ = r.Body.Close() // It has been read to its end.
+	r.Body = io.NopCloser(bytes.NewReader(text))
+	if bytes.Contains(text, []byte(`"kind":"`+kindNotFound+`"`)) {
+		return errLeaderLacksPath
+	}
+	return err
 }
 
 func (p *proxies) close() {
@@ -212,6 +231,7 @@ func (s *Server) onLeader(h handler) handler {
 }
 
 var (
+	errLeaderLacksPath  = errors.New("the leader still runs an older release, which lacks this path; upgrade it")
 	errLeaderChanged    = errors.New("the leader did not answer, and another replica is taking over; retry")
 	errSignatureRefused = errors.New("the leader has just replaced the signing secret, or the token is just expiring; retry")
 )

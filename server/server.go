@@ -349,6 +349,7 @@ func (s *Server) routes() {
 	handle("DELETE "+semaphore+"/leases/:id", auth.ScopeOperate, leader(s.breakLease))
 	handle("POST "+semaphore+"/leases/:id/revoke", auth.ScopeOperate, leader(s.revokeLease))
 	handle("GET "+semaphore+"/waiters", auth.ScopeRead, leader(listing(s.listWaiters)))
+	handle("GET "+semaphore+"/balances", auth.ScopeRead, leader(listing(s.listBalances)))
 	handle("GET "+semaphore+"/history", auth.ScopeRead, leader(listing(s.showLeaseHistory)))
 	handle("GET /v1/why", auth.ScopeRead, leader(listing(s.explainWaits)))
 	handle("GET /v1/overview", auth.ScopeRead, leader(listing(s.showOverview)))

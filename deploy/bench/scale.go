@@ -22,6 +22,7 @@ var scaleRows = []row{
 	{"edit", "editing a description with 10,000 waiters, and with 100,000", func(b *bench) { b.tenfold(10_000, editDescription) }},
 	{"supersede", "superseding among 500 holders, and among 5,000", func(b *bench) { b.tenfold(500, supersedeAmongHolders) }},
 	{"why", "longest delay of a caller while permitd why searches 100,000 waiters, beside a listing", (*bench).whyBesideListing},
+	{"lowest", "the same while the lowest of 100,000 balances are found", (*bench).balancesBesideListing},
 	{"stall-waiters", "longest stall of the leader with 100,000 waiters, engine in memory", func(b *bench) { b.stalls(1, 1) }},
 	{"stall-shares", "the same with 100,000 shares", func(b *bench) { b.stalls(1, 100_000) }},
 	{"stall-semaphores", "the same with 100,000 semaphores", func(b *bench) { b.stalls(100_000, 1) }},

@@ -2,19 +2,68 @@ package main
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"time"
 
 	"github.com/permitd/permitd/server/client"
 )
 
+// manyItems is how many waiters or balances the leader has while it is asked about them.
+const manyItems = 100_000
+
 // whyBesideListing compares for how long the leader keeps a caller waiting while it searches 100,000 waiters for a holder, and while it
-// lists 1,000 of them. The two take turns, and the medians of the longest delays count.
+// lists 1,000 of them.
 func (b *bench) whyBesideListing() {
-	const waiters, rounds = 100_000, 61
-	ctx, p := context.Background(), b.permitd()
-	c, probe := b.client(p.url), b.client(p.url)
+	p := b.withLongQueue()
+	c := b.client(p.url)
+	b.report(b.delayBesideLine(p, 61, func() {
+		answer, err := c.Why(context.Background(), "needle")
+		b.check(err)
+		if answer.Matches != 1 || answer.Items[0].Steps[0].Ahead != manyItems-1 {
+			b.Fatalf("bench: a wrong explanation: %+v", answer)
+		}
+	}), "x")
+}
+
+// balancesBesideListing is the same for 100,000 balances of tenants. The command reads all pages, and the console has the server rank them.
+func (b *bench) balancesBesideListing() {
+	ctx, p := context.Background(), b.withLongQueue()
+	c := b.client(p.url)
+	yearly := map[string]map[string]client.Budget{"*": {"tokens": {Rate: "1/366d", Burst: manyItems}}}
+	_, err := c.Put(ctx, "plans", client.Definition{ShareBy: "tenant", Limits: &client.Limits{ShareBudgets: yearly}}, 0)
+	b.check(err)
+	each(manyItems, callers, func(i int) {
+		_, err := c.Consume(ctx, "plans", client.Request{Attributes: map[string]string{"tenant": fmt.Sprint(i)}, Cost: map[string]int64{"tokens": int64(i + 1)}})
+		b.check(err)
+	})
+	b.atMost(1, b.delayBesideLine(p, 11, func() {
+		listed := 0
+		for _, err := range c.Balances(ctx, "plans", "") {
+			b.check(err)
+			listed++
+		}
+		if listed != manyItems {
+			b.Fatalf("bench: %d balances were listed", listed)
+		}
+	}), "x for the command")
+	b.atMost(1, b.delayBesideLine(p, 31, func() {
+		answer, err := http.Get(p.url + "/v1/semaphores/plans/balances?sort=left&count=10")
+		b.check(err)
+		var page struct{ Items []client.ShareBalance }
+		b.check(errors.Join(json.NewDecoder(answer.Body).Decode(&page), answer.Body.Close()))
+		if len(page.Items) != 10 || page.Items[0].Share != fmt.Sprint(manyItems-1) {
+			b.Fatalf("bench: a wrong ranking: %+v", page)
+		}
+	}), "x for the console")
+}
+
+// withLongQueue starts a server on which 100,000 requests wait for the semaphore bench. The last holder is the-needle.
+func (b *bench) withLongQueue() *process {
+	p := b.permitd()
 	clients := make([]*client.Client, 20)
 	for i := range clients {
 		clients[i] = b.client(p.url)
@@ -22,35 +71,35 @@ func (b *bench) whyBesideListing() {
 	request := func(holder string) client.Request {
 		return client.Request{Limit: 1, Wait: time.Hour, TTL: time.Hour, Holder: holder}
 	}
-	b.check(enqueue(c, "bench", request("holder")))
-	each(waiters-1, callers, func(i int) { b.check(enqueue(clients[i%len(clients)], "bench", request(fmt.Sprint("job-", i)))) })
-	b.check(enqueue(c, "bench", request("the-needle")))
+	b.check(enqueue(clients[0], "bench", request("holder")))
+	each(manyItems-1, callers, func(i int) { b.check(enqueue(clients[i%len(clients)], "bench", request(fmt.Sprint("job-", i)))) })
+	b.check(enqueue(clients[0], "bench", request("the-needle")))
+	return p
+}
 
+// delayBesideLine divides the longest delay of a caller during some work by that during permitd line. The two take turns, and the
+// medians count.
+func (b *bench) delayBesideLine(p *process, rounds int, work func()) float64 {
+	c, probe := b.client(p.url), b.client(p.url)
 	var took time.Duration
-	explain := func() {
-		began := time.Now()
-		answer, err := c.Why(ctx, "needle")
-		if b.check(err); answer.Matches != 1 || answer.Items[0].Steps[0].Ahead != waiters-1 {
-			b.Fatalf("bench: a wrong explanation: %+v", answer)
-		}
-		took = time.Since(began)
-	}
-	list := func() { // for as long as the explanation took, since a longer time has a longer worst case
+	list := func() { // It goes on for as long as the work took, since a longer time has a longer worst case.
 		for began := time.Now(); time.Since(began) < took; {
-			_, err := c.Waiters(ctx, "bench")
+			_, err := c.Waiters(context.Background(), "bench")
 			b.check(err)
 		}
 	}
 	var delays [2][]time.Duration
 	for range rounds {
-		delays[0] = append(delays[0], b.longestDelay(probe, explain))
+		began := time.Now()
+		delays[0] = append(delays[0], b.longestDelay(probe, work))
+		took = time.Since(began)
 		delays[1] = append(delays[1], b.longestDelay(probe, list))
 	}
 	slices.Sort(delays[0])
 	slices.Sort(delays[1])
-	why, listing := delays[0][rounds/2], delays[1][rounds/2]
-	b.report(float64(why)/float64(listing), "x")
-	b.note = fmt.Sprintf("%v and %v; the explanation takes %v", why.Round(time.Microsecond), listing.Round(time.Microsecond), took.Round(time.Millisecond))
+	ours, line := delays[0][rounds/2], delays[1][rounds/2]
+	b.note += fmt.Sprintf("%v beside %v, for work of %v. ", ours.Round(time.Microsecond), line.Round(time.Microsecond), took.Round(time.Millisecond))
+	return float64(ours) / float64(line)
 }
 
 // longestDelay returns the longest that it took to read a semaphore during some work.

@@ -104,7 +104,7 @@ func newRoot() *cobra.Command {
 		commands []*cobra.Command
 	}{
 		{"Take permits:", []*cobra.Command{newRun(), newProxy(), newAcquire(), newRenew(), newRelease(), newConsume()}},
-		{"Inspect:", []*cobra.Command{newLs(), newGet(), newWatch(), newPs(), newLine(), newWhy(), newHistory(), newEvents()}},
+		{"Inspect:", []*cobra.Command{newLs(), newGet(), newWatch(), newPs(), newLine(), newBalances(), newWhy(), newHistory(), newEvents()}},
 		{"Manage:", []*cobra.Command{newCreate(), newResize(), newEdit(), newPause(), newResume(), newRefill(), newDelete(), newRevoke(), newBreak(), newTemplate(), newExport(), newImport(), newPolicy()}},
 		{"Server and cluster:", []*cobra.Command{newServe(), newNodes(), newToken(), newHealth(), newUpgrade(), newMove(), newBackup(), newRestore()}},
 	} {

@@ -1,0 +1,70 @@
+package semaphore
+
+import (
+	"strings"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/budget"
+)
+
+// ShareBalance is what a share has left of its own budgets.
+type ShareBalance struct {
+	// Share is the name. A name that is over NameMax bytes or has control characters is not kept: then Share is its SHA-256 in
+	// hexadecimal, and Hashed is set.
+	Share  string
+	Hashed bool
+	// Cursor continues the list behind this share, as BalanceFilter.After. It is never empty.
+	Cursor string
+	// Budgets are sorted by name. There are none if the share has no budgets of its own, or none any more.
+	Budgets []BudgetStatus
+}
+
+// Left returns the smallest fraction of a full budget that the share has left. It is at most 1, and negative in debt.
+func (b ShareBalance) Left() float64 {
+	left := 1.0
+	for _, status := range b.Budgets {
+		left = min(left, float64(status.Balance)/float64(status.Budget.Capacity()))
+	}
+	return left
+}
+
+// BalanceFilter says which balances of shares to list. The zero value matches all.
+type BalanceFilter struct {
+	Share  string // Only this share is listed, even if it has spent nothing. The other fields are then ignored.
+	Prefix string // Only names that begin with it are listed.
+	After  string // The list begins behind this Cursor.
+}
+
+// ShareBalances returns at most count balances of the shares of a semaphore, in byte order of their names. A share has a balance from
+// its first charge until its budgets are full again. The cost does not depend on how many there are. The error is ErrUnknownSemaphore.
+func (s *State) ShareBalances(now time.Duration, name string, f BalanceFilter, count int) (list []ShareBalance, err error) {
+	s.Expire(now)
+	sem, _ := s.resolve(name)
+	if sem == nil {
+		return nil, unknownSemaphore(name)
+	}
+	add := func(entry ShareBalance, balance *budget.Balance) {
+		for b := range balance.Buckets {
+			entry.Budgets = append(entry.Budgets, b.Status(s.now))
+		}
+		list = append(list, entry)
+	}
+	if f.Share != "" {
+		add(ShareBalance{Share: f.Share, Cursor: f.Share}, s.shareBalance(sem, f.Share))
+		return list, nil
+	}
+	prefix, from := shareKey(name, ""), ""
+	if f.After != "" {
+		from = prefix + f.After + "\x00"
+	}
+	for key := range s.ledger.Range(prefix+f.Prefix, from) {
+		if len(list) >= count {
+			break
+		}
+		share := key[len(prefix):]
+		entry := ShareBalance{Cursor: max(share, "\x01")} // The share without a name needs a cursor too, and no name sorts before this one.
+		entry.Share, entry.Hashed = strings.CutPrefix(share, shareSeparator)
+		add(entry, s.ledger.Open(key, s.rules(sem.def.BudgetsOf(share), sem.lost)))
+	}
+	return list, nil
+}

@@ -1,0 +1,114 @@
+package server
+
+import (
+	"cmp"
+	"net/http"
+
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/monitor"
+)
+
+// balancesAtOnce is how many balances the leader reads in one step. It grants between the steps.
+const balancesAtOnce = 250
+
+// shareBalance is what a tenant has left of its own budgets.
+type shareBalance struct {
+	Share   string                `json:"share"`            // The tenant's name. It is empty for the requests that name no tenant.
+	Hashed  bool                  `json:"hashed,omitempty"` // True if the name is over 200 bytes or has control characters. `share` is then its SHA-256.
+	Left    float64               `json:"left"`             // The smallest fraction that is left of any of the budgets. It is 1 if all are full, and negative in debt.
+	Budgets map[string]ownBalance `json:"budgets"`          // What is left of each budget, by its name.
+}
+
+// ownBalance is what remains of one budget of a tenant.
+type ownBalance struct {
+	balance
+	Capacity int64 `json:"capacity"` // How much the budget holds when it is full.
+}
+
+// balanceList is a page of the balances of tenants.
+type balanceList struct {
+	Items []shareBalance `json:"items"`                        // The items on this page.
+	Next  *string        `json:"next" extensions:"x-nullable"` // Pass this value as `after` to get the next page. It is null on the last page, and with `sort=left`.
+	Total int            `json:"total,omitempty"`              // With `sort=left`, how many tenants were compared.
+}
+
+// listBalances lists what the tenants of a semaphore have left.
+//
+//	@Summary		List the balances of tenants
+//	@Description	Lists what each tenant has left of its own budgets, by name. A tenant is listed from its first request until its budgets are full again.
+//	@ID				list-balances
+//	@Tags			semaphores
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Param			share	query	string	false	"Lists only this tenant, even if it has spent nothing."
+//	@Param			prefix	query	string	false	"Lists only names that begin with this text."
+//	@Param			sort	query	string	false	"With `left`, there is only one page, which has the tenants with the smallest fraction left. Default: `name`."
+//	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after	query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	balanceList
+//	@Failure		404	{object}	problem	"unknown_semaphore"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/balances [get]
+func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *principal) error {
+	var q struct {
+		pageQuery
+		Share  string `json:"share"`
+		Prefix string `json:"prefix"`
+		Sort   string `json:"sort"`
+	}
+	name := nameOf(r)
+	if err := cmp.Or(who.MayUse(name), decode(w, r, &q)); err != nil {
+		return err
+	}
+	count, err := q.count()
+	byLeft := q.Sort == "left"
+	switch {
+	case err != nil:
+		return err
+	case !byLeft && q.Sort != "" && q.Sort != "name":
+		return badRequest("sort", "sort must be name or left")
+	case byLeft && q.After != "":
+		return badRequest("after", "sort=left has only one page; raise count, or read all pages by name")
+	case q.Share != "" && q.Prefix+q.After != "":
+		return badRequest("share", "share names one tenant, so leave out prefix and after")
+	}
+
+	filter := rules.BalanceFilter{Share: q.Share, Prefix: q.Prefix, After: q.After}
+	ranking := monitor.Ranking[rules.ShareBalance]{Size: count}
+	for more := true; more && (byLeft || ranking.Offered <= count); {
+		found, err := s.engine.ShareBalances(s.ctx, name, filter, balancesAtOnce)
+		if err != nil {
+			return err
+		}
+		for _, b := range found {
+			score := 0.0 // Equal scores are ranked by name.
+			if byLeft {
+				score = -b.Left()
+			}
+			if len(b.Budgets) > 0 {
+				ranking.Offer(b.Cursor, score, b)
+			}
+			filter.After = b.Cursor
+		}
+		more = len(found) == balancesAtOnce
+	}
+
+	answer, best := balanceList{Items: []shareBalance{}}, ranking.Best()
+	for _, ranked := range best {
+		answer.Items = append(answer.Items, shareBalanceOf(ranked.Item))
+	}
+	if byLeft {
+		answer.Total = ranking.Offered
+	} else if ranking.Offered > count {
+		answer.Next = &best[count-1].Item.Cursor
+	}
+	return sendJSON(w, http.StatusOK, answer)
+}
+
+func shareBalanceOf(b rules.ShareBalance) shareBalance {
+	out := shareBalance{Share: b.Share, Hashed: b.Hashed, Left: b.Left(), Budgets: map[string]ownBalance{}}
+	for _, status := range b.Budgets {
+		out.Budgets[status.Name] = ownBalance{balanceOf(status), status.Budget.Capacity()}
+	}
+	return out
+}

@@ -1,0 +1,110 @@
+package server
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine"
+)
+
+// The budgets refill by less than one token during a test.
+const plans = `{"share_by":"tenant","share_budgets":{
+	"*":{"tokens":{"rate":"1/366d","burst":1000},"calls":{"rate":"1/366d","burst":4}},"big":{"tokens":{"rate":"1/366d","burst":8000}},"ops":{}}}`
+
+// balances reads all pages of a list, and returns each item as "name left".
+func (s *replica) balances(target string) (items []string) {
+	s.t.Helper()
+	for after := ""; ; {
+		var page balanceList
+		read(s.t, s.answers(200, "GET", target+"&after="+url.QueryEscape(after), ""), &page)
+		for _, b := range page.Items {
+			items = append(items, fmt.Sprint(b.Share, " ", b.Left))
+		}
+		if page.Next == nil {
+			return items
+		}
+		after = *page.Next
+	}
+}
+
+func TestEveryBalanceIsListedByNameOrByWhatIsLeft(t *testing.T) {
+	t.Parallel()
+	leader, others := leading(t, replicas(t, 2))
+	s, api := others[0], pathOfName("api/eu")
+	s.answers(201, "PUT", "/v1/templates/api%2F*", plans)
+	s.answers(200, "POST", pathOfName("api/eu2")+"/consume", "attr.tenant=neighbour")
+	long, left := strings.Repeat("x", 300), map[string]float64{}
+	spend := func(tenant string, tokens int) {
+		leader.answers(200, "POST", api+"/consume", fmt.Sprintf("attr.tenant=%s&cost.tokens=%d", tenant, tokens))
+		left[tenant] = min(0.75, float64(1000-tokens)/1000)
+	}
+	for i := range balancesAtOnce + 51 {
+		spend(fmt.Sprint("c", i), i*37%1001)
+	}
+	for _, tenant := range []string{"", long, "big", "ops"} {
+		spend(tenant, 1000)
+	}
+	left["big"] = 0.875
+	left[fmt.Sprintf("\t%x", sha256.Sum256([]byte(long)))] = 0 // Hashed names sort before all others.
+	delete(left, long)
+	delete(left, "ops")
+
+	byName := slices.Sorted(maps.Keys(left))
+	byLeft := slices.SortedStableFunc(slices.Values(byName), func(a, b string) int { return cmp.Compare(left[a], left[b]) })
+	for query, names := range map[string][]string{
+		"count=1000": byName, "count=1": byName, "count=250": byName, "sort=left&count=62": byLeft[:62], "sort=left&count=1000": byLeft,
+		"prefix=c30&count=1": {"c30", "c300"}, "share=c30": {"c30"}, "share=ops": nil, "prefix=nobody": nil,
+	} {
+		var want []string
+		for _, name := range names {
+			want = append(want, fmt.Sprint(strings.TrimSpace(name), " ", left[name]))
+		}
+		if got := s.balances(api + "/balances?" + query); !slices.Equal(got, want) {
+			t.Errorf("%s: %q, want %q", query, got, want)
+		}
+	}
+	contains(t, s.answers(200, "GET", api+"/balances?sort=left&count=2", ""), `"hashed":true`, fmt.Sprintf(`"total":%d`, len(left)))
+	contains(t, s.answers(200, "GET", api+"/balances?share=new", ""), `"left":1,`, `"remaining":1000,`, `"capacity":1000`)
+
+	s.answers(200, "PATCH", "/v1/templates/api%2F*", `{"share_budgets":{"*":null}}`)
+	if got := s.balances(api + "/balances?count=5"); !slices.Equal(got, []string{"big 0.875"}) {
+		t.Errorf("without the budgets of *: %q", got)
+	}
+}
+
+func TestBalancesAreRefusedForBadInputAndForeignTokens(t *testing.T) {
+	t.Parallel()
+	s := serveTeam(t)
+	s.answers(201, "PUT", db, plans, ops)
+	for query, field := range map[string]string{"sort=size": "sort", "count=1001": "count", "sort=left&after=a": "after", "share=a&prefix=a": "share"} {
+		contains(t, s.answers(400, "GET", db+"/balances?"+query, "", ops), `"field":"`+field+`"`)
+	}
+	s.answers(403, "GET", db+"/balances", "", narrow)
+	contains(t, s.answers(404, "GET", pathOfName("a/none")+"/balances", "", narrow), "unknown_semaphore")
+}
+
+func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	for kind, want := range map[string]string{"not_found": "the leader still runs an older release", "unknown_semaphore": "as the leader said"} {
+		old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(http.StatusNotFound)
+			_, _ = io.WriteString(w, `{"status":404,"kind":"`+kind+`","detail":"as the leader said"}`)
+		}))
+		w := httptest.NewRecorder()
+		err := s.forward(w, httptest.NewRequest("GET", db+"/balances", nil), &principal{}, engine.Leader{Announce: old.URL}, nil)
+		old.Close()
+		if p := problemIn(t, w.Body.String()); err != nil || w.Code != 404 || p.Kind != kind || !strings.Contains(p.Detail, want) {
+			t.Errorf("%v, %d %s", err, w.Code, w.Body)
+		}
+	}
+}

@@ -1,0 +1,39 @@
+package client
+
+import (
+	"context"
+	"iter"
+	"net/url"
+	"strings"
+)
+
+// ShareBalance is what a tenant has left of its own budgets.
+type ShareBalance struct {
+	// Share is the tenant's name. It is empty for the requests that name no tenant.
+	Share string `json:"share"`
+	// Hashed means that the name is over 200 bytes or has control characters, and that Share is its SHA-256.
+	Hashed bool `json:"hashed,omitempty"`
+	// Left is the smallest fraction that is left of any of the budgets. It is 1 if all are full, and negative in debt.
+	Left float64 `json:"left"`
+	// Budgets has each budget under its name.
+	Budgets map[string]OwnBalance `json:"budgets"`
+}
+
+// OwnBalance is what remains of one budget of a tenant.
+type OwnBalance struct {
+	Balance
+	// Capacity is how much the budget holds when it is full.
+	Capacity int64 `json:"capacity"`
+}
+
+// Balances yields the balances of the tenants of a semaphore, sorted by name. A tenant has a balance from its first request until its
+// budgets are full again. If share is not empty, it yields only that tenant, even if it has spent nothing, unless it has no budgets of its
+// own. The sequence ends after an error. A server or a leader before 0.7 answers with a *Problem of the kind not_found.
+func (c *Client) Balances(ctx context.Context, semaphore, share string) iter.Seq2[ShareBalance, error] {
+	query := url.Values{}
+	if share != "" {
+		query.Set("share", share)
+	}
+	to, _, _ := strings.Cut(path("semaphores", semaphore, "/balances", query), "?") // The query is added for each page.
+	return pages[ShareBalance](ctx, c, to, query)
+}
