@@ -273,7 +273,7 @@ func TestAnOperatorChangesShares(t *testing.T) {
 		v.until(`!document.querySelector("dialog")`)
 		v.sees(share.shown)
 	}
-	v.until(`!/Shared by|Largest share/.test(document.body.innerText)`)
+	v.until(`!/share_by|share_max/.test(document.body.innerText)`)
 }
 
 func TestAnOperatorPutsAPolicyToWorkStepByStep(t *testing.T) {

@@ -46,7 +46,7 @@ func TestAnOperatorSeesAndChangesBudgetsSlotsAndTemplates(t *testing.T) {
 	v.sees("The first waits for the budget tokens to refill.", "Throttled.", "not the order of service", "1 of 25", "2,000,000/24h")
 	v.pictures("budgets")
 	v.clicks("Edit…")
-	v.types("budgets", "requests=9/1s burst 3")
+	v.types("budgets", "requests=9/1s,burst=3")
 	v.clicks("Save the settings")
 	v.sees("Nobody waits.", "of the budget tokens; that is forgotten")
 	v.clicks("Close")
@@ -77,15 +77,16 @@ func TestAnOperatorSeesWhoIsThrottledAndRefills(t *testing.T) {
 
 	v := opens(t, s.url+"/#/semaphores/llm")
 	v.says(`String(fetch("v1/semaphores/llm/consume?attr.tenant=ops&cost.tokens=2000000", {method: "POST"}))`)
-	v.sees("Throttled.", "refused in the last minute: the budget tokens was short", "500M each day", "900K daily, 900K tokens", "695K tokens", "100K tokens")
-	v.until(`document.querySelectorAll(".chart").length === 7`)
+	v.sees("Throttled.", "refused in the last minute: the budget tokens was short", "500M each day", "900K daily, 900K tokens", "695K of 1M tokens", "100K of 1M tokens")
+	v.until(`document.querySelectorAll(".chart").length === 4`) // They show grants, permits in use, and the two budgets.
 	v.pictures("quotas")
 	v.clicks("Refill…")
 	v.clicks("Refill the budgets")
 	v.sees("2,000,000 of 2M")
 	v.clicks("Edit…")
-	v.types("budgets", v.says(`document.querySelector("[name=budgets]").value`)+", x=5 per hour")
-	v.types("share_budgets", v.says(`document.querySelector("[name=share_budgets]").value`)+"; a:b: x=1k/s")
+	v.pictures("form")
+	v.types("quotas", v.says(`document.querySelector("[name=quotas]").value`)+"\nx=5/hour")
+	v.types("share_budgets", v.says(`document.querySelector("[name=share_budgets]").value`)+"\na:b:x=1k/s")
 	v.clicks("Save the settings")
 	v.sees("5 each hour", "Each share: tokens 1,000,000/2400h. a:b: x 1,000/1s. ops: none.", "Saved, with warnings")
 	v.clicks("Close")
@@ -95,6 +96,26 @@ func TestAnOperatorSeesWhoIsThrottledAndRefills(t *testing.T) {
 	s.asks("PUT", "templates/key%2F*", `{"budgets":{"requests":{"rate":"100/1s"}}}`)
 	v.clicks("Overview")
 	v.sees("requests 100/1s")
+}
+
+func TestThePageOfARateLeadsWithItsGrantsAndFindsTheLowestTenants(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.asks("PUT", "semaphores/api", `{"budgets":{"requests":{"rate":"600/1m"}},"share_by":"tenant","share_budgets":{"*":{"tokens":{"rate":"1/366d","burst":100}}}}`)
+	for i := range 30 {
+		s.asks("POST", "semaphores/api/consume", fmt.Sprintf("attr.tenant=customer-%d&cost.tokens=%d", i, 10+3*i))
+	}
+	v := opens(t, s.url+"/#/semaphores/api")
+	v.sees("Grants, last minute", "10/s", "the 10 lowest of 30")
+	v.until(`/customer-29\s+3 of 100 tokens\s+3%/.test(document.querySelector("[aria-label=Balances] tbody tr").innerText)`)
+	v.until(`[...document.querySelectorAll("main h2")].map(h => h.innerText).slice(0, 3).join() === "Last 15 minutes,Budgets,Balances"`)
+	v.until(`!/Holders|Queue|Shares/.test(document.querySelector("main").innerText)`)
+	v.pictures("rate")
+	v.clicks("Show more")
+	v.sees("customer-0")
+	v.types("tenant", "customer-7")
+	v.until(`document.querySelectorAll("[aria-label=Balances] tbody tr").length === 1`)
+	v.sees("69%")
 }
 
 func TestAnOperatorSeesAQuotaThatALossOfDataHasEmptiedAndRefillsIt(t *testing.T) {

@@ -23,7 +23,7 @@ export function Chart({at, lines, height, notes = [], times, labelSpace = 156}) 
     const options = {
       width: box.current.clientWidth, height, padding: [area ? 20 : 8, () => Math.min(labelSpace, box.current.clientWidth / 2), 2, 0],
       legend: {show: false}, cursor: {y: false, drag: {x: false}, sync: {key: "history"}},
-      scales: {x: {range: (u, min, max) => [min, max]}, y: {range: (u, min, max) => [0, Math.max(1, max)]}},
+      scales: {x: {range: (u, min, max) => [min, max]}, y: {range: (u, min, max) => [0, max || 1]}},
       axes: [
         {
           show: times, stroke: () => colour("--ink-2"), font: "11px system-ui, sans-serif", ticks: {show: false}, grid: {show: false}, size: 24, gap: 6,

@@ -1,5 +1,6 @@
 // The budgets, shares and named slots on the page of a semaphore.
-import {may, permitsOf} from "./live.js"
+import {useState} from "preact/hooks"
+import {api, at, may, permitsOf, useAnswer} from "./live.js"
 import {refill, toggleSlot} from "./operate.js"
 import {Table} from "./table.js"
 import {clock, count, faint, html, Name, plural, span, Tag} from "./ui.js"
@@ -87,7 +88,7 @@ export function Budgets({of}) {
   const own = of.definition.share_budgets
   const shares = Object.entries(own ?? {}).map(([share, list]) =>
     `${share === "*" ? "Each share" : share}: ${Object.entries(list).map(([name, b]) => `${name} ${refills(b)}`).join(", ") || "none"}.`)
-  return html`<section class="compact">
+  return html`<section class="compact ${of.definition.budgets ? "" : "headless"}">
     <${Table} label="Budgets" items=${budgetsOf(of)} columns=${budgetColumns} head=${html`<h2>Budgets</h2>`}>
       ${may("operate") && html`<button class="small" onClick=${() => refill(of)}>Refill…</button>`}
     <//>
@@ -120,6 +121,44 @@ export function Shares({of: {definition, status: {shares = [], share_count: all 
   const columns = definition.share_budgets ? budgetedShareColumns : shareColumns
   return html`<section class="compact"><${Table} label="Shares" items=${shares.slice(0, sharesShown)} columns=${columns} head=${head} /></section>`
 }
+
+/** @type {(balance: {budgets: Record<string, {remaining: number, capacity: number}>}) => string} */
+const remaining = ({budgets}) => Object.entries(budgets).map(([name, b]) => `${compact(b.remaining)} of ${compact(b.capacity)} ${name}`).join(", ")
+
+/** @type {Column[]} */
+const balanceColumns = [
+  {...shareName, cell: b => shareName.cell({name: b.hashed ? "sha256:" + b.share : b.share})},
+  {title: "Balance", class: "right at-4", width: 200, cell: remaining},
+  {title: "Left", class: "right at-2", width: 72, cell: b => html`<b>${Math.floor(100 * b.left + 1e-9)}%</b>`},
+  {title: "Part left", unseen: true, class: "at-5", width: 104, cell: b => html`<${Bar} part=${b.left} />`},
+]
+
+/**
+ * Balances lists the tenants that have the smallest fraction of their own budgets left, of all or of those whose names begin with a text.
+ * @param {{name: string}} props
+ */
+export function Balances({name}) {
+  const [prefix, setPrefix] = useState("")
+  const [shown, setShown] = useState(sharesShown)
+  const [{items = [], total = 0, error}, setAnswer] = useState(/** @type {{items?: any[], total?: number, error?: string}} */ ({}))
+  useAnswer(async (/** @type {() => boolean} */ wanted) => {
+    const path = `${at("semaphores", name, "/balances")}&sort=left&count=${shown}&prefix=${encodeURIComponent(prefix)}`
+    const answer = await api("GET", path).catch(error => ({error: error.message}))
+    if (wanted()) setAnswer(answer)
+  }, 5000, [name, shown, prefix].join("\n"))
+  const head = html`<h2>Balances</h2><p>${total > items.length ? `the ${count(items.length)} lowest of ${count(total)}` : "the lowest first"}</p>`
+  const none = prefix ? `No tenant whose name begins with “${prefix}” has spent of its budgets.` : "No tenant has spent of its budgets."
+  const more = total > items.length && shown < balancesMax && html`<button class="plain" onClick=${() => setShown(shown * 10)}>Show more</button>`
+  return html`<section class="compact ${total ? "" : "headless"}">
+    <${Table} label="Balances" items=${items} id=${(/** @type {any} */ b) => b.share} columns=${balanceColumns} head=${head} foot=${more}>
+      <input type="search" name="tenant" aria-label="Find a tenant" placeholder="Find a tenant" onInput=${(/** @type {any} */ e) => setPrefix(e.target.value)} />
+    <//>
+    ${!total && html`<p class="hint">${error ?? none}</p>`}
+  </section>`
+}
+
+/** balancesMax is the most items that the API has on a page. */
+const balancesMax = 1000
 
 /** @type {Column[]} */
 const costColumns = [

@@ -2,6 +2,7 @@
 import {useState} from "preact/hooks"
 import {api, at, heldSince, now} from "./live.js"
 import {link, toSemaphore} from "./route.js"
+import {integer, readBudgets, writeBudgets} from "./syntax.js"
 import {ask, count, Field, html, Name, plural, span} from "./ui.js"
 
 const path = (name, below) => at("semaphores", name, below)
@@ -98,23 +99,26 @@ export function resize({name, definition, status: {in_use, cooling, waiting, tem
   ask({title: `Resize ${name}`, body: Body, verb: "Resize it", run: ({limit}) => api("PATCH", path(name), {limit: Number(limit)})})
 }
 
+/** Each setting has its name and a hint. Those of budgets also have a label, since two fields of the form make one of the definition. */
 const settings = [
-  ["ttl", "TTL", "How long a lease lives without being renewed"],
-  ["ttl_max", "Longest TTL", "that a request may ask for"],
-  ["hold_max", "Longest hold", "Then a lease is not renewed any more; 0s: no such time"],
-  ["min_hold", "Shortest hold", "A permit is not granted again earlier than this"],
-  ["max_waiters", "Longest line", "Beyond it requests are refused at once"],
-  ["share_by", "Share by", "user, or an attribute: whoever has the fewest permits is next"],
-  ["share_max", "Largest share", "Permits that one of them may have; 0: no limit"],
-  ["share_overrides", "Other caps", "of some shares: acme=25, beta=5"],
-  ["budgets", "Budgets", "requests=500/1m burst 20, daily=5000 per day zone UTC"],
-  ["share_budgets", "Budgets of shares", "*: tokens=200k/1m; acme: tokens=1M/1m"],
-  ["backoff_max", "Longest backoff", "that a release may ask for"],
-  ["slots", "Named slots", "a, b, c; their number is the limit"],
-  ["disabled_slots", "Disabled slots", "Names or numbers that are not granted"],
-  ["expires_in", "Expires", "Unused for so long, it disappears; 0s: never"],
-  ["observe_only", "Only observe", "yes: grant what the limits would hold back, and count it"],
-  ["description", "Description", ""],
+  ["budgets", "One on each line, as for --budget: requests=500/1m,burst=20", "budgets: rates"],
+  ["quotas", "As for --quota: daily=5M/day,zone=Asia/Tokyo", "budgets: quotas"],
+  ["ttl", "How long a lease lives without being renewed"],
+  ["ttl_max", "The longest TTL that a request may ask for"],
+  ["hold_max", "Older leases are not renewed; 0s: no maximum"],
+  ["min_hold", "A permit is not granted again earlier than this"],
+  ["max_waiters", "Further requests are refused at once"],
+  ["backoff_max", "The longest backoff that a release may ask for"],
+  ["share_by", "user, or the attribute that names the tenant"],
+  ["share_max", "The permits that one tenant may hold; 0: no cap"],
+  ["share_budgets", "As for --share-budget, with * for each other tenant: *:tokens=200k/1m", "share_budgets: rates"],
+  ["share_quotas", "As for --share-quota: acme:daily=5M/day", "share_budgets: quotas"],
+  ["share_overrides", "Other caps for some tenants: acme=25, beta=5"],
+  ["expires_in", "Unused for so long, it disappears; 0s: never"],
+  ["slots", "Names such as a,b,c; their number is the limit"],
+  ["disabled_slots", "Names or numbers that are not granted"],
+  ["observe_only", "true: grant what the limits would hold back, and count it"],
+  ["description", ""],
 ]
 
 /** @type {(text: string) => string[]} */
@@ -129,55 +133,33 @@ const pairs = (text, pattern, example) => items(text).map(item => {
 
 /** @type {Record<string, {write?: (value: any) => string, read: (text: string) => unknown}>} the settings that are not plain text */
 const formats = {
-  limit: {read: Number}, max_waiters: {read: Number}, share_max: {read: Number},
-  observe_only: {write: () => "yes", read: text => pairs(text, /^(yes|no)$/, "yes or no")[0]?.[0] === "yes"},
+  limit: {read: integer}, max_waiters: {read: integer}, share_max: {read: integer},
+  observe_only: {read: text => Boolean(pairs(text, /^(?:(true|t|yes|y|on|1)|false|f|no|n|off|0)$/i, "true or false")[0]?.[0])},
   slots: {write: list => list.join(", "), read: items},
   disabled_slots: {write: list => list.join(", "), read: items},
   share_overrides: {
     write: caps => Object.entries(caps).map(pair => pair.join("=")).join(", "),
-    read: text => Object.fromEntries(pairs(text, /^(.+?)\s*=\s*(\d+)$/, "acme=25").map(([share, cap]) => [share, Number(cap)])),
+    read: text => Object.fromEntries(pairs(text, /^(.+?)\s*=\s*(.+)$/, "acme=25").map(([share, cap]) => [share, integer(cap)])),
   },
-  budgets: {write: budgets => Object.entries(budgets).map(writeBudget).join(", "), read: text => Object.fromEntries(items(text).map(readBudget))},
-  share_budgets: {
-    write: shares => Object.entries(shares).map(([share, budgets]) => `${share}: ${Object.entries(budgets).map(writeBudget).join(", ")}`).join("; "),
-    read: text => Object.fromEntries(text.split(";").filter(part => part.trim()).map(part => {
-      const colon = part.lastIndexOf(":")
-      if (colon < 0) throw new Error(`Cannot read “${part}”: write acme: tokens=1M/1m`)
-      return [part.slice(0, colon).trim(), formats.budgets.read(part.slice(colon + 1))]
-    })),
-  },
-}
-
-/** @param {[string, any]} entry a name and its budget */
-function writeBudget([name, {rate, quota, ...options}]) {
-  return [`${name}=${rate || quota}`, ...Object.entries(options).flat()].join(" ")
-}
-
-/**
- * readBudget reads "requests=500/1m burst 20" or "daily=5000 per day zone Europe/Paris".
- * @param {string} text
- * @returns {[string, Record<string, unknown>]}
- */
-function readBudget(text) {
-  const [[name, value]] = pairs(text, /^(.+?)\s*=\s*(.+)$/, "requests=500/1m burst 20")
-  const [amount, ...options] = value.split(/\s+(?=(?:burst|per|zone|counts|debt_max)\s)/)
-  const fields = [[amount.includes("/") ? "rate" : "quota", amount], ...options.map(option => option.split(/\s+(.*)/))]
-  return [name, Object.fromEntries(fields.map(([field, given]) => [field, /^\d+$/.test(given) && field !== "counts" ? Number(given) : given]))]
 }
 
 /** @type {(of: any, name: string) => string} */
 const textOf = (of, name) => of?.[name] === undefined ? "" : (formats[name]?.write ?? String)(of[name])
 
-const Settings = ({of}) => html`<div class="fields">
-  ${settings.map(([name, label, hint]) => html`<${Field} ...${{name, label, hint}} defaultValue=${textOf(of, name)} />`)}</div>`
+function Settings({of}) {
+  const budgets = writeBudgets(of ?? {})
+  return html`<div class="fields">${settings.map(([name, hint, label = name]) => html`
+    <${Field} ...${{name, hint}} label=${html`<code>${label}</code>`} lines=${name in budgets} defaultValue=${budgets[name] ?? textOf(of, name)} />`)}</div>`
+}
 
 // definition is what a form makes of the one before. A field that was emptied gets its default.
 function definition(fields, before) {
   const d = {...before}
+  const budgets = writeBudgets(d)
+  if (Object.keys(budgets).some(name => fields[name] !== budgets[name])) Object.assign(d, readBudgets(fields))
   for (const [name, text] of Object.entries(fields)) {
-    if (text === textOf(before, name)) continue
+    if (name in budgets || text === textOf(before, name)) continue
     d[name] = text === "" ? undefined : (formats[name]?.read ?? String)(text)
-    if (Number.isNaN(d[name])) throw new Error(`${name} must be a number, not “${text}”`)
   }
   if (d.slots) delete d.limit
   return d

@@ -3,15 +3,16 @@ import {useMemo, useState} from "preact/hooks"
 import {Chart} from "./chart.js"
 import {Opens, showLease, showWaiter} from "./details.js"
 import {LeaseHistory, toHistory} from "./history.js"
-import {Budgets, compact, isRateLimit, limitMax, limitOf, lowestBudget, NamedSlots, Observed, ShareCosts, Shares, whyWaiting} from "./limits.js"
+import {Balances, Budgets, compact, isRateLimit, limitMax, limitOf, lowestBudget, NamedSlots, Observed, ShareCosts, Shares, whyWaiting} from "./limits.js"
 import {api, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
 import {breakLease, edit, pause, resize, revokeLease} from "./operate.js"
 import {link, route} from "./route.js"
 import {Table} from "./table.js"
-import {clock, count, Empty, faint, html, Icon, Name, Pairs, plural, Since, span, Tag, Unknown, Until} from "./ui.js"
+import {clock, count, Empty, faint, html, Icon, Name, Pairs, plural, Since, span, sum, Tag, Unknown, Until} from "./ui.js"
 
 const units = {h: 3600_000, m: 60_000, s: 1000, ms: 1}
-const words = duration => span([...duration.matchAll(/([\d.]+)(h|ms|m|s)/g)].reduce((sum, [, n, unit]) => sum + n * units[unit], 0))
+const millis = duration => sum([...duration.matchAll(/([\d.]+)(h|ms|m|s)/g)].map(([, n, unit]) => n * units[unit]))
+const words = duration => span(millis(duration))
 
 export const Marks = ({of: {status, definition}}) => html`
   ${status.stalled && html`<${Tag} icon="warn">stalled<//>`}
@@ -42,6 +43,7 @@ function Current() {
   const waiters = [...state.waiters.values()].sort((a, b) => a.ahead - b.ahead)
   const leases = [...state.leases.values()].filter(lease => !lease.cooling)
   const {definition: d} = s
+  const isRate = isRateLimit(d) // Its callers mostly consume, so it seldom has holders or waiters.
   const policy = of => of && html`<a href=${link("policies", of.name)}>${of.name}</a>`
   return html`
     <header class="title">
@@ -59,11 +61,11 @@ function Current() {
       Limit: limitOf(d),
       Template: s.status.template && html`<a href=${link("", undefined, {template: s.status.template})}>${s.status.template}</a>`,
       "Disabled slots": !d.slots && d.disabled_slots?.join(", "),
-      TTL: words(d.ttl),
-      "Longest hold": d.hold_max !== "0s" && words(d.hold_max),
-      "Shortest hold": d.min_hold !== "0s" && words(d.min_hold),
-      "Shared by": d.share_by,
-      "Largest share": d.share_max > 0 && plural(d.share_max, "permit"),
+      TTL: (!isRate || leases.length > 0) && words(d.ttl),
+      hold_max: d.hold_max !== "0s" && words(d.hold_max),
+      min_hold: d.min_hold !== "0s" && words(d.min_hold),
+      share_by: d.share_by,
+      share_max: d.share_max > 0 && plural(d.share_max, "permit"),
       Policy: policy(d.policy),
       Shadow: policy(d.shadow),
       Paused: s.status.pause && html`<${Since} at=${new Date(s.status.pause.at)} ago=" ago" />${s.status.pause.by && ` by ${s.status.pause.by}`}`,
@@ -71,17 +73,19 @@ function Current() {
       Changed: s.changed_at && html`<${Since} at=${new Date(s.changed_at)} ago=" ago" />${s.changed_by && ` by ${s.changed_by}`}`,
       For: d.description,
     }} />
+    ${isRate && history && html`<${History} of=${history} events=${events} semaphore=${s} />`}
     <div class="limits">
       ${s.status.observed && html`<${Observed} of=${s.status.observed} told=${s.told} who="Share" />`}
       ${(d.budgets || d.share_budgets) && html`<${Budgets} of=${s} />`}
-      ${d.share_by && html`<${Shares} of=${s} />`}
+      ${d.share_budgets && html`<${Balances} name=${name} />`}
+      ${d.share_by && (!isRate || s.status.share_count > 0) && html`<${Shares} of=${s} />`}
       ${history?.share_cost && html`<${ShareCosts} of=${history} />`}
       ${d.slots && html`<${NamedSlots} of=${s} leases=${[...state.leases.values()]} />`}
     </div>
-    <${Holders} of=${s} leases=${leases} usual=${usualHold(history)} />
+    ${(!isRate || leases.length > 0) && html`<${Holders} of=${s} leases=${leases} usual=${usualHold(history)} />`}
     <div class="halves">
-      <${Line} waiters=${waiters} of=${s} />
-      ${history && html`<${History} of=${history} events=${events} />`}
+      ${(!isRate || waiters.length > 0) && html`<${Line} waiters=${waiters} of=${s} />`}
+      ${!isRate && history && html`<${History} of=${history} events=${events} semaphore=${s} />`}
     </div>`
 }
 
@@ -150,7 +154,6 @@ export function Ends({of: l}) {
 // usualHold is how long permits were held on average in the last minutes, but for one that may be the odd one: by Little's law, use
 // divided by the rate of grants.
 function usualHold(history) {
-  const sum = values => values.reduce((a, b) => a + b, 0)
   const grants = history ? sum(history.grants) : 0
   return grants < 5 ? Infinity : (sum(history.in_use) - history.in_use.length) * 5000 / grants
 }
@@ -241,7 +244,31 @@ function Line({waiters, of: {name, definition: {paused, share_by: by, budgets}, 
 
 const ms = n => n < 1000 ? `${Math.round(n)} ms` : span(n)
 
-function History({of: h, events}) {
+const sampleSeconds = 5
+const perSecond = (/** @type {number} */ n) => `${compact(n / sampleSeconds)}/s`
+
+/** @type {(budget?: {rate: string}) => number} what a rate refills between two samples; 0 for a quota */
+const refillOf = budget => budget?.rate ? Number.parseInt(budget.rate) * sampleSeconds * 1000 / millis(budget.rate.split("/")[1]) : 0
+
+/**
+ * Figures leads the page of a rate limit: the grants and refusals of the last minute, beside the rate of requests and the lowest balance.
+ * @param {{of: {grants: number[], refusals: number[]}, semaphore: any}} props
+ */
+function Figures({of: {grants, refusals}, semaphore}) {
+  const lately = (/** @type {number[]} */ values) => perSecond(sum(values.slice(-12)) / (Math.min(12, values.length) || 1))
+  const rate = refillOf(semaphore.definition.budgets?.requests)
+  const lowest = lowestBudget(semaphore)
+  return html`<${Pairs} class="figures" of=${{
+    "Grants, last minute": lately(grants),
+    "Refusals, last minute": lately(refusals),
+    Rate: rate ? perSecond(rate) : limitOf(semaphore.definition),
+    Balance: lowest && `${compact(lowest.balance)} of ${compact(lowest.burst)} ${lowest.name}`,
+  }} />`
+}
+
+// History charts the last minutes. Of a rate limit, grants and refusals come first, and what was zero all the time is left out.
+function History({of: h, events, semaphore}) {
+  const isRate = isRateLimit(semaphore.definition)
   const at = useMemo(() => h.at.map(t => new Date(t).getTime()), [h]) // the same as long as nothing has changed
   const changed = h.limit.findLastIndex((limit, i) => i > 0 && limit !== h.limit[i - 1])
   const by = events.findLast(e => e.type.startsWith("semaphore_") && new Date(e.at) <= at[changed])?.by
@@ -251,19 +278,31 @@ function History({of: h, events}) {
     "Wait p50": h.wait_p50_ms.map(ms), p99: h.wait_p99_ms.map(ms), ...h.cost,
   }
   const limit = h.limit.at(-1) < limitMax ? [{name: "limit", values: h.limit, kind: "limit"}] : []
-  const said = `In the last 15 minutes up to ${Math.max(...h.in_use)} permits were in use and up to ${Math.max(...h.waiting)} requests waited.`
+  const said = isRate ? `In the last 15 minutes ${count(sum(h.grants))} requests were granted and ${count(sum(h.refusals))} refused.`
+    : `In the last 15 minutes up to ${Math.max(...h.in_use)} permits were in use and up to ${Math.max(...h.waiting)} requests waited.`
+  const rateOf = budget => {
+    const refill = refillOf(semaphore.definition.budgets?.[budget])
+    return refill ? [{name: "rate", values: at.map(() => refill), kind: "limit", show: perSecond}] : []
+  }
+  const decisions = [{name: "grants", values: h.grants, show: perSecond}, {name: "refusals", values: h.refusals, kind: "dotted", show: perSecond}]
+  const costs = Object.entries(h.cost ?? {}).filter(([name, values]) => name !== "requests" || sum(values) > 1.1 * sum(h.grants)) // It would repeat the grants.
+  const charts = [
+    isRate && {height: 150, lines: [...decisions, ...rateOf("requests")]},
+    {height: isRate ? 80 : 190, notes: changed > 0 ? [note] : [], lines: [{name: "in use", values: h.in_use, kind: "area"}, ...limit]},
+    {height: 56, lines: [{name: "waiting", values: h.waiting, kind: "dotted"}]},
+    {height: 56, lines: [{name: "longest wait", values: h.oldest_wait_ms, show: ms}]},
+    !isRate && {height: 56, lines: [...decisions, ...rateOf("requests")]},
+    ...costs.map(([name, values]) => ({height: 56, lines: [{name, values, show: perSecond}, ...rateOf(name)]})),
+    {height: 56, lines: [{name: "wait p99", values: h.wait_p99_ms, show: ms}, {name: "p50", values: h.wait_p50_ms, kind: "dotted", show: ms}]},
+  ].filter((chart, i) => chart && (!isRate || i === 0 || chart.lines[0].values.some(n => n >= 1)))
   return html`<section>
     <div class="head"><h2>Last 15 minutes</h2></div>
+    ${isRate && html`<${Figures} of=${h} semaphore=${semaphore} />`}
     <figure aria-label=${said}>
-      <${Chart} key=${limit.length} at=${at} height=${190} notes=${changed > 0 ? [note] : []}
-        lines=${[{name: "in use", values: h.in_use, kind: "area"}, ...limit]} />
-      <${Chart} at=${at} height=${56} lines=${[{name: "waiting", values: h.waiting, kind: "dotted"}]} />
-      <${Chart} at=${at} height=${56} lines=${[{name: "longest wait", values: h.oldest_wait_ms, show: ms}]} />
-      <${Chart} at=${at} height=${56} lines=${[{name: "grants", values: h.grants}, {name: "refusals", values: h.refusals, kind: "dotted"}]} />
-      ${Object.entries(h.cost ?? {}).map(([name, values]) => html`
-        <${Chart} key=${name} at=${at} height=${56} lines=${[{name, values, show: n => `${compact(n / 5)}/s`}]} />`)}
-      <${Chart} at=${at} height=${80} times
-        lines=${[{name: "wait p99", values: h.wait_p99_ms, show: ms}, {name: "p50", values: h.wait_p50_ms, kind: "dotted", show: ms}]} />
+      ${charts.map(({height, lines, notes}, i) => {
+        const times = i === charts.length - 1 // The last chart has the axis. A Chart cannot change its shape, so the key has all of that.
+        return html`<${Chart} key=${[times, height, ...lines.map(line => line.name)].join()} height=${height + (times ? 24 : 0)} ...${{at, lines, notes, times}} />`
+      })}
     </figure>
     <details><summary>Values as a table</summary><div class="values" tabindex="0"><table>
       <thead><tr><th>Time</th>${Object.keys(columns).map(title => html`<th>${title}</th>`)}</tr></thead>

@@ -116,7 +116,7 @@ export function Dialog() {
     if (!asked) return
     ref.current.showModal()
     // Typing goes to the first field. If there is none, or the act is dangerous, Enter cancels.
-    const field = asked.danger ? null : ref.current.querySelector("input")
+    const field = asked.danger ? null : ref.current.querySelector("input, .fields textarea")
     const first = field ?? ref.current.querySelector("footer button")
     first.focus()
     field?.select()
@@ -152,5 +152,5 @@ export function Dialog() {
   </dialog>`
 }
 
-export const Field = ({label, hint, ...input}) => html`<label class="field">
-  <span>${label}</span><input autocomplete="off" ...${input} />${hint && html`<small>${hint}</small>`}</label>`
+export const Field = ({label, hint, lines = false, ...input}) => html`<label class="field">
+  <span>${label}</span><${lines ? "textarea" : "input"} autocomplete="off" ...${input} />${hint && html`<small>${hint}</small>`}</label>`

@@ -1,0 +1,103 @@
+// Numbers and budgets as the command line writes them, so that an example of the manual also works in a form. A test compares the two.
+// The server reads rates and durations, and checks all ranges.
+
+/** @typedef {Record<string, string | number>} Budget as the API has it */
+/** @typedef {Record<string, Budget>} Budgets by name */
+
+/** @type {(text: string, advice: string) => never} */
+const refuse = (text, advice) => { throw new Error(`Cannot read “${text}”: ${advice}`) }
+
+/**
+ * integer reads 10, 2_000_000, 2e6, 5.0 or 0x10. It refuses 1.000, which depends on the country.
+ * @param {string} text
+ * @param {string} [advice]
+ */
+export function integer(text, advice = "write an integer") {
+  const isWritten = /^[+-]?(\d+(_\d+)*(\.00?)?|\d+(\.\d+)?e\+?\d\d?|0x[\da-f]+|0o[0-7]+|0b[01]+)$/i.test(text.trim())
+  const n = Number(text.replaceAll("_", ""))
+  return isWritten && Number.isInteger(n) ? n : refuse(text, advice)
+}
+
+/** @type {Record<string, number>} */
+const exponents = {k: 3, K: 3, M: 6, G: 9, T: 12}
+
+/** @param {string} text an integer that may end in k, M, G or T */
+function amount(text) {
+  const [, digits, unit] = text.trim().match(/^(\d+(?:\.\d+)?) ?([kKMGT])$/) ?? []
+  return integer(unit ? `${digits}e${exponents[unit]}` : text, "write an integer such as 500 or 2M")
+}
+
+/**
+ * readBudget reads "requests=500/1m,burst=20", or as a quota "daily=5M/day,zone=Asia/Tokyo". A rate without a name is for requests.
+ * @param {string} text
+ * @param {boolean} isQuota
+ * @returns {[string, Budget]}
+ */
+function readBudget(text, isQuota) {
+  const [first, ...options] = text.split(",")
+  const [, name = isQuota ? "" : "requests", count, per] = first.match(/^(?:([^=]*)=)?([^/]+)\/(.+)$/) ?? []
+  if (!name || !per) refuse(text, `write ${isQuota ? "daily=5M/day" : "requests=500/1m,burst=20"}`)
+  /** @type {Budget} */
+  const budget = isQuota ? {quota: amount(count), per: per.trim()} : {rate: `${count}/${per}`}
+  const known = [isQuota ? "zone" : "burst", "debt_max", "counts"]
+  for (const option of options) {
+    const [, written = "", value] = option.trim().match(/^([^=]*)=(.*)$/) ?? []
+    const field = written.replace("-", "_")
+    if (!known.includes(field) || field in budget) refuse(option, `after a comma come ${known.join("=, ")}=, each once. Each budget has its own line`)
+    if (value) budget[field] = field === "zone" || field === "counts" ? value : amount(value)
+  }
+  return [name, budget]
+}
+
+/** @type {(budgets: Budgets, text: string, isQuota: boolean) => void} */
+function addBudget(budgets, text, isQuota) {
+  const [name, budget] = readBudget(text, isQuota)
+  if (name in budgets) refuse(text, `there is already a budget ${name}`)
+  budgets[name] = budget
+}
+
+/** @type {(text: string) => string[]} */
+const lines = text => text.split("\n").map(line => line.trim()).filter(Boolean)
+
+/**
+ * readBudgets reads the four fields of a form that stand for --budget, --quota, --share-budget and --share-quota. "ops: none" is a
+ * share without budgets, as permitd get shows it.
+ * @param {Record<string, string>} fields
+ */
+export function readBudgets(fields) {
+  /** @type {Budgets} */
+  const budgets = Object.create(null) // A name may be any word, such as constructor.
+  /** @type {Record<string, Budgets>} */
+  const shares = Object.create(null)
+  for (const kind of ["budgets", "quotas"]) {
+    for (const line of lines(fields[kind])) addBudget(budgets, line, kind === "quotas")
+    for (const line of lines(fields["share_" + kind])) {
+      const [, share, text] = line.match(/^(.*):\s*([^:]*=.*|none)$/) ?? refuse(line, "write SHARE:NAME=VALUE, such as *:tokens=200k/day")
+      shares[share] ??= Object.create(null)
+      if (text !== "none") addBudget(shares[share], text, kind === "quotas")
+    }
+  }
+  return {budgets, share_budgets: shares}
+}
+
+/**
+ * writeBudgets returns the fields that readBudgets reads.
+ * @param {{budgets?: Budgets, share_budgets?: Record<string, Budgets>}} definition
+ * @returns {Record<string, string>}
+ */
+export function writeBudgets({budgets = {}, share_budgets: shares = {}}) {
+  /** @type {Record<string, string[]>} */
+  const fields = {budgets: [], quotas: [], share_budgets: [], share_quotas: []}
+  const add = (/** @type {Budgets} */ of, owner = "", prefix = "") => {
+    for (const [name, {rate, quota, per, ...options}] of Object.entries(of)) {
+      const parts = [`${prefix}${name}=${rate || `${quota}/${per}`}`, ...Object.entries(options).map(option => option.join("="))]
+      fields[owner + (rate ? "budgets" : "quotas")].push(parts.join(","))
+    }
+  }
+  add(budgets)
+  for (const [share, own] of Object.entries(shares)) {
+    add(own, "share_", share + ":")
+    if (!Object.keys(own).length) fields.share_budgets.push(`${share}: none`)
+  }
+  return Object.fromEntries(Object.entries(fields).map(([name, list]) => [name, list.join("\n")]))
+}
