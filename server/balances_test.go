@@ -101,7 +101,7 @@ func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {
 			_, _ = io.WriteString(w, `{"status":404,"kind":"`+kind+`","detail":"as the leader said"}`)
 		}))
 		w := httptest.NewRecorder()
-		err := s.forward(w, httptest.NewRequest("GET", db+"/balances", nil), &principal{}, engine.Leader{Announce: old.URL}, nil)
+		err := s.forward(&answer{ResponseWriter: w, who: &principal{}}, httptest.NewRequest("GET", db+"/balances", nil), &principal{}, engine.Leader{Announce: old.URL}, nil)
 		old.Close()
 		if p := problemIn(t, w.Body.String()); err != nil || w.Code != 404 || p.Kind != kind || !strings.Contains(p.Detail, want) {
 			t.Errorf("%v, %d %s", err, w.Code, w.Body)

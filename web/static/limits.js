@@ -39,7 +39,7 @@ export const limitMax = 1_000_000
 export const {format: compact} = new Intl.NumberFormat("en", {notation: "compact", maximumSignificantDigits: 3})
 
 /** @type {(budget: {rate: string, quota: number, per: string}) => string} */
-const refills = ({rate, quota, per}) => rate ? rate.replace(/^\d+/, n => count(Number(n))) : `${compact(quota)} each ${per}`
+export const refills = ({rate, quota, per}) => rate ? rate.replace(/^\d+/, n => count(Number(n))) : `${compact(quota)} each ${per}`
 
 /** @type {(definition: Semaphore["definition"]) => boolean} whether only budgets limit a semaphore, not its permits */
 export const isRateLimit = ({limit, budgets, share_budgets: own}) => limit >= limitMax && Boolean(budgets ?? own)
@@ -116,10 +116,11 @@ const budgetedShareColumns = [...shareColumns, {title: "Left", class: "right at-
 
 /** @param {{of: Semaphore}} props */
 export function Shares({of: {definition, status: {shares = [], share_count: all = 0}}}) {
-  const which = all > sharesShown ? `, the ${sharesShown} busiest of ${count(all)}` : shares.length > sharesShown && `, ${sharesShown} of them`
+  const which = all > sharesShown && `, the ${sharesShown} busiest of ${count(all)}`
+  const busy = shares.slice(0, Math.min(all, sharesShown)) // Idle shares come last, and Balances lists them.
   const head = html`<h2>Shares</h2><p>by ${definition.share_by}${which}</p>`
   const columns = definition.share_budgets ? budgetedShareColumns : shareColumns
-  return html`<section class="compact"><${Table} label="Shares" items=${shares.slice(0, sharesShown)} columns=${columns} head=${head} /></section>`
+  return html`<section class="compact"><${Table} label="Shares" items=${busy} columns=${columns} head=${head} /></section>`
 }
 
 /** @type {(balance: {budgets: Record<string, {remaining: number, capacity: number}>}) => string} */
@@ -140,20 +141,20 @@ const balanceColumns = [
 export function Balances({name}) {
   const [prefix, setPrefix] = useState("")
   const [shown, setShown] = useState(sharesShown)
-  const [{items = [], total = 0, error}, setAnswer] = useState(/** @type {{items?: any[], total?: number, error?: string}} */ ({}))
+  const [{items, total = 0, error}, setAnswer] = useState(/** @type {{items?: any[], total?: number, error?: string}} */ ({}))
   useAnswer(async (/** @type {() => boolean} */ wanted) => {
     const path = `${at("semaphores", name, "/balances")}&sort=left&count=${shown}&prefix=${encodeURIComponent(prefix)}`
     const answer = await api("GET", path).catch(error => ({error: error.message}))
     if (wanted()) setAnswer(answer)
   }, 5000, [name, shown, prefix].join("\n"))
-  const head = html`<h2>Balances</h2><p>${total > items.length ? `the ${count(items.length)} lowest of ${count(total)}` : "the lowest first"}</p>`
+  const head = html`<h2>Balances</h2><p>${items && total > items.length ? `the ${count(items.length)} lowest of ${count(total)}` : "the lowest first"}</p>`
   const none = prefix ? `No tenant whose name begins with “${prefix}” has spent of its budgets.` : "No tenant has spent of its budgets."
-  const more = total > items.length && shown < balancesMax && html`<button class="plain" onClick=${() => setShown(shown * 10)}>Show more</button>`
+  const more = total > shown && shown < balancesMax && html`<button class="plain" onClick=${() => setShown(shown * 10)}>Show more</button>`
   return html`<section class="compact ${total ? "" : "headless"}">
-    <${Table} label="Balances" items=${items} id=${(/** @type {any} */ b) => b.share} columns=${balanceColumns} head=${head} foot=${more}>
+    <${Table} label="Balances" items=${items ?? []} id=${(/** @type {any} */ b) => b.share} columns=${balanceColumns} head=${head}>
       <input type="search" name="tenant" aria-label="Find a tenant" placeholder="Find a tenant" onInput=${(/** @type {any} */ e) => setPrefix(e.target.value)} />
     <//>
-    ${!total && html`<p class="hint">${error ?? none}</p>`}
+    <p class="hint">${error ?? (items?.length === 0 ? none : more)}</p>
   </section>`
 }
 

@@ -3,7 +3,7 @@ import {useMemo, useState} from "preact/hooks"
 import {Chart} from "./chart.js"
 import {Opens, showLease, showWaiter} from "./details.js"
 import {LeaseHistory, toHistory} from "./history.js"
-import {Balances, Budgets, compact, isRateLimit, limitMax, limitOf, lowestBudget, NamedSlots, Observed, ShareCosts, Shares, whyWaiting} from "./limits.js"
+import {Balances, Budgets, compact, isRateLimit, limitMax, limitOf, lowestBudget, NamedSlots, Observed, refills, ShareCosts, Shares, whyWaiting} from "./limits.js"
 import {api, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
 import {breakLease, edit, pause, resize, revokeLease} from "./operate.js"
 import {link, route} from "./route.js"
@@ -72,6 +72,7 @@ function Current() {
       Because: s.status.pause?.reason,
       Changed: s.changed_at && html`<${Since} at=${new Date(s.changed_at)} ago=" ago" />${s.changed_by && ` by ${s.changed_by}`}`,
       For: d.description,
+      Leases: isRate && !leases.length && html`<a href=${toHistory(name)}>Who held it before?</a>`,
     }} />
     ${isRate && history && html`<${History} of=${history} events=${events} semaphore=${s} />`}
     <div class="limits">
@@ -261,7 +262,7 @@ function Figures({of: {grants, refusals}, semaphore}) {
   return html`<${Pairs} class="figures" of=${{
     "Grants, last minute": lately(grants),
     "Refusals, last minute": lately(refusals),
-    Rate: rate ? perSecond(rate) : limitOf(semaphore.definition),
+    Rate: rate ? perSecond(rate) : lowest ? `${lowest.name} ${refills(lowest)}` : limitOf(semaphore.definition),
     Balance: lowest && `${compact(lowest.balance)} of ${compact(lowest.burst)} ${lowest.name}`,
   }} />`
 }
@@ -273,9 +274,10 @@ function History({of: h, events, semaphore}) {
   const changed = h.limit.findLastIndex((limit, i) => i > 0 && limit !== h.limit[i - 1])
   const by = events.findLast(e => e.type.startsWith("semaphore_") && new Date(e.at) <= at[changed])?.by
   const note = {at: at[changed], text: `${clock(at[changed]).slice(0, 5)} limit ${h.limit[changed - 1]} to ${h.limit[changed]}${by ? ", " + by : ""}`}
+  const onlyConsumed = isRate && sum(h.in_use) + sum(h.waiting) === 0
   const columns = {
-    "In use": h.in_use, Limit: h.limit, Waiting: h.waiting, "Longest wait": h.oldest_wait_ms.map(ms), Grants: h.grants, Refusals: h.refusals,
-    "Wait p50": h.wait_p50_ms.map(ms), p99: h.wait_p99_ms.map(ms), ...h.cost,
+    ...!onlyConsumed && {"In use": h.in_use, Limit: h.limit, Waiting: h.waiting, "Longest wait": h.oldest_wait_ms.map(ms)},
+    Grants: h.grants, Refusals: h.refusals, "Wait p50": h.wait_p50_ms.map(ms), p99: h.wait_p99_ms.map(ms), ...h.cost,
   }
   const limit = h.limit.at(-1) < limitMax ? [{name: "limit", values: h.limit, kind: "limit"}] : []
   const said = isRate ? `In the last 15 minutes ${count(sum(h.grants))} requests were granted and ${count(sum(h.refusals))} refused.`
