@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -30,7 +31,7 @@ func ReadFile(path string) (quorum.Image, error) {
 		return quorum.Image{}, err
 	}
 	defer unlock()
-	file, err := os.ReadFile(path)
+	file, err := readIfStore(path)
 	if err != nil {
 		return quorum.Image{}, err
 	}
@@ -65,6 +66,21 @@ func ReadFile(path string) (quorum.Image, error) {
 		return image, fmt.Errorf("%s: %w (%w)", path, quorum.ErrDamaged, damage)
 	}
 	return image, nil
+}
+
+// readIfStore reads a file whole only if it begins with a valid meta page. Otherwise it returns that beginning, in which scan finds the
+// same damage as in the whole file.
+func readIfStore(path string) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = file.Close() }() // It was only read.
+	head, err := io.ReadAll(io.LimitReader(file, 2*int64(os.Getpagesize())))
+	if err != nil || newScanner(head).meta() == nil {
+		return head, err
+	}
+	return os.ReadFile(path)
 }
 
 // lock keeps servers from opening the file. One that is missing or has no valid header needs no lock.

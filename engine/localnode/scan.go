@@ -37,9 +37,13 @@ type scanner struct {
 	damage   error // the first
 }
 
+func newScanner(file []byte) *scanner {
+	return &scanner{file: file, pageSize: uint64(os.Getpagesize()), seen: map[uint64]bool{}}
+}
+
 // scan returns all that is readable in the file, by bucket and key, and the first damage to its structure.
 func scan(file []byte) (buckets map[string]map[string]string, damage error) {
-	s := &scanner{file: file, pageSize: uint64(os.Getpagesize()), seen: map[uint64]bool{}}
+	s := newScanner(file)
 	meta := s.meta()
 	if meta == nil {
 		return nil, s.damage

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/permitd/permitd/server/internal/textfile"
 )
 
 const defaultURL = "http://127.0.0.1:7707"
@@ -29,7 +31,7 @@ func (cfg Config) withEnvironment() (Config, error) {
 		cfg.Token, cfg.TokenFile = os.Getenv("PERMITD_TOKEN"), os.Getenv("PERMITD_TOKEN_FILE")
 	}
 	if file := os.Getenv("PERMITD_CA"); file != "" && cfg.TLS == nil {
-		text, err := os.ReadFile(file)
+		text, err := textfile.ReadFile(file, textfile.PEMMax)
 		if err != nil {
 			return cfg, fmt.Errorf("PERMITD_CA: %w", err)
 		}

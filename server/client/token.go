@@ -56,7 +56,7 @@ func (b *bearer) outdated(token string, err error) bool {
 }
 
 func readToken(file string) (string, error) {
-	content, err := os.ReadFile(file)
+	content, err := textfile.ReadFile(file, textfile.SmallMax)
 	if err != nil {
 		return "", err
 	}

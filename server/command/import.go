@@ -5,15 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/declare"
 	"github.com/permitd/permitd/server/internal/parse"
+	"github.com/permitd/permitd/server/internal/textfile"
 )
 
 // exitDrift is the exit code of import --dry-run --exit-code when the server differs from the file, as for git diff.
@@ -70,11 +71,13 @@ Doing it again changes nothing. Problems are told with their lines: first all of
 
 // readDefinitions reads the file of an import, and the modules that it names.
 func readDefinitions(cmd *cobra.Command, path string, im *declare.Importer) (*declare.File, error) {
-	text, err := readAll(cmd, path)
+	text, err := readAll(cmd, path, textfile.DocumentMax)
 	if err != nil {
 		return nil, err
 	}
-	file, err := declare.Read(text, func(module string) ([]byte, error) { return os.ReadFile(beside(path, module)) })
+	file, err := declare.Read(text, func(module string) ([]byte, error) {
+		return textfile.ReadFile(beside(path, module), policies.ModuleMax)
+	})
 	if err == nil && im.Prune {
 		err = im.CheckNotEmpty(file)
 	}

@@ -5,14 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"os"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/textfile"
@@ -29,12 +28,12 @@ func newPolicy() *cobra.Command {
 	return cmd
 }
 
-// readAll reads a file; "-" is the standard input.
-func readAll(cmd *cobra.Command, file string) (text []byte, err error) {
+// readAll reads a file of up to limit bytes; "-" is the standard input.
+func readAll(cmd *cobra.Command, file string, limit int64) (text []byte, err error) {
 	if file == "-" {
-		text, err = io.ReadAll(cmd.InOrStdin())
+		text, err = textfile.Read(cmd.InOrStdin(), "standard input", limit)
 	} else {
-		text, err = os.ReadFile(file)
+		text, err = textfile.ReadFile(file, limit)
 	}
 	if err != nil {
 		return nil, &exitError{exitUsage, err}
@@ -42,11 +41,20 @@ func readAll(cmd *cobra.Command, file string) (text []byte, err error) {
 	return text, nil
 }
 
+// readModule reads a module. If that is too large, the command ends with exitIfTooLarge.
+func readModule(cmd *cobra.Command, file string, exitIfTooLarge int) ([]byte, error) {
+	module, err := readAll(cmd, file, policies.ModuleMax)
+	if errors.Is(err, textfile.ErrTooLarge) {
+		return nil, &exitError{exitIfTooLarge, fmt.Errorf("%w; if it is a module, strip its symbols and debug information", err)}
+	}
+	return module, err
+}
+
 // tryModule runs a module or a built-in policy in this process, without a server.
 func tryModule(cmd *cobra.Command, file string, try func(*policies.Host, []byte) error) (err error) {
 	module := policies.BuiltinModule(file)
 	if module == nil {
-		if module, err = readAll(cmd, file); err != nil {
+		if module, err = readModule(cmd, file, exitData); err != nil {
 			return err
 		}
 	}
@@ -75,7 +83,10 @@ func readConfig(text, file string) (string, error) {
 	if text != "" {
 		return "", errors.New("use --config or --config-file, not both")
 	}
-	b, err := os.ReadFile(file)
+	b, err := textfile.ReadFile(file, textfile.SmallMax) // The exact limit applies to the decoded text.
+	if errors.Is(err, textfile.ErrTooLarge) {
+		return "", fmt.Errorf("--config-file: %s is too large: a configuration can have %d KiB", file, semaphore.ConfigMax>>10)
+	}
 	if err == nil {
 		text, err = textfile.Decode(b)
 	}

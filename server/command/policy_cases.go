@@ -147,7 +147,7 @@ func printResults(cmd *cobra.Command, cases []testCase, answers []policies.Answe
 // readCaseFiles returns at least one case, since a test of nothing must not pass.
 func readCaseFiles(cmd *cobra.Command, files []string) (all []testCase, _ error) {
 	for _, file := range files {
-		content, err := readAll(cmd, file)
+		content, err := readAll(cmd, file, textfile.DocumentMax)
 		if err != nil {
 			return nil, err
 		}

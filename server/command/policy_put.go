@@ -34,7 +34,7 @@ func newPolicyPut() *cobra.Command {
 					}
 					return r.printPut(cmd, &p, p.Versions[0].SHA256)
 				}
-				module, err := readAll(cmd, args[1])
+				module, err := readModule(cmd, args[1], exitUsage)
 				if err != nil {
 					return err
 				}

@@ -71,7 +71,7 @@ func (r *remote) client() (*client.Client, error) {
 		fmt.Fprintln(os.Stderr, "permitd:", advice)
 	}
 	if r.ca != "" {
-		text, err := os.ReadFile(r.ca)
+		text, err := textfile.ReadFile(r.ca, textfile.PEMMax)
 		if err != nil {
 			return nil, misconfigured("--ca: %w", err)
 		}

@@ -97,6 +97,9 @@ func (s *serving) readBackup(stdin io.Reader, args []string, mayBeMissing bool) 
 			return &image, nil
 		}
 		if errors.Is(err, quorum.ErrDamaged) {
+			if image.State == nil {
+				err = fmt.Errorf("%s is not a backup, or is damaged", args[0])
+			}
 			err = fmt.Errorf("%w: give a file of `permitd backup` or a sound copy of permitd.db; for an export, use `permitd import`", err)
 		}
 		return &image, err

@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/command/internal/declare"
 	"github.com/permitd/permitd/server/internal/textfile"
@@ -27,6 +28,7 @@ const lookEvery = 2 * time.Second
 type watchedFile struct {
 	flag  string
 	paths []string
+	limit int64 // Each file may have this many bytes.
 	take  func(texts [][]byte) error
 
 	texts     [][]byte          // as they were read last
@@ -40,7 +42,7 @@ type watchedFiles []*watchedFile
 func (s *serving) readFiles(cfg *server.Config) (files watchedFiles, err error) {
 	if s.declare != "" {
 		s.own, s.declared = rand.Text(), make(chan *declare.File, 1)
-		f := &watchedFile{flag: "--declare", paths: []string{s.declare}}
+		f := &watchedFile{flag: "--declare", paths: []string{s.declare}, limit: textfile.DocumentMax}
 		f.take = func(texts [][]byte) error {
 			d, err := declare.Read(texts[0], func(module string) ([]byte, error) { return f.readNamed(beside(s.declare, module)) })
 			if err != nil {
@@ -56,7 +58,7 @@ func (s *serving) readFiles(cfg *server.Config) (files watchedFiles, err error) 
 		files = append(files, f)
 	}
 	if s.tokens != "" {
-		files = append(files, &watchedFile{flag: "--tokens", paths: []string{s.tokens}, take: func(texts [][]byte) (err error) {
+		files = append(files, &watchedFile{flag: "--tokens", paths: []string{s.tokens}, limit: server.TokensFileMax, take: func(texts [][]byte) (err error) {
 			if text := s.withOwn(texts[0]); cfg.Tokens == nil {
 				cfg.Tokens, err = server.ReadTokens(text)
 			} else {
@@ -74,7 +76,7 @@ func (s *serving) readFiles(cfg *server.Config) (files watchedFiles, err error) 
 	if s.tlsCert != "" {
 		var current atomic.Pointer[tls.Certificate]
 		cfg.TLS = &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return current.Load(), nil }}
-		files = append(files, &watchedFile{flag: "--tls-cert", paths: []string{s.tlsCert, s.tlsKey}, take: func(texts [][]byte) error {
+		files = append(files, &watchedFile{flag: "--tls-cert", paths: []string{s.tlsCert, s.tlsKey}, limit: textfile.PEMMax, take: func(texts [][]byte) error {
 			certificate, err := tls.X509KeyPair(texts[0], texts[1])
 			if err == nil {
 				current.Store(&certificate)
@@ -115,13 +117,13 @@ func (f *watchedFile) read() (changed bool, err error) {
 	texts := make([][]byte, len(f.paths))
 	same := f.texts != nil
 	for i, path := range f.paths {
-		if texts[i], err = os.ReadFile(path); err != nil {
+		if texts[i], err = textfile.ReadFile(path, f.limit); err != nil {
 			return false, err
 		}
 		same = same && bytes.Equal(texts[i], f.texts[i])
 	}
 	for path, before := range f.named {
-		text, _ := os.ReadFile(path) // take reports the error
+		text, _ := textfile.ReadFile(path, policies.ModuleMax) // take reports the error
 		same = same && bytes.Equal(text, before)
 	}
 	if same {
@@ -131,9 +133,9 @@ func (f *watchedFile) read() (changed bool, err error) {
 	return true, f.take(texts)
 }
 
-// readNamed reads, for take, a file that the content names. A change of that file then counts as a change of the content.
+// readNamed reads, for take, a module that the content names. A change of that file then counts as a change of the content.
 func (f *watchedFile) readNamed(path string) (text []byte, err error) {
-	text, err = os.ReadFile(path)
+	text, err = textfile.ReadFile(path, policies.ModuleMax)
 	f.named[path] = text
 	return text, err
 }

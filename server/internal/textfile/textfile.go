@@ -1,4 +1,5 @@
-// Package textfile decodes files as editors and shells save them. It is apart from package parse, so that the client needs no YAML.
+// Package textfile reads the files that users name, up to a limit, and decodes them as editors and shells save them. It is apart from
+// package parse, so that the client needs no YAML.
 package textfile
 
 import (

@@ -1,0 +1,44 @@
+package textfile
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+)
+
+// These limits, in bytes, are far above any real file of their kind. They keep a wrong path from filling the memory.
+const (
+	SmallMax    = 1 << 20  // SmallMax is for a token or a policy's configuration.
+	PEMMax      = 16 << 20 // PEMMax is for certificates and keys.
+	DocumentMax = 1 << 30  // DocumentMax is for definitions and test cases.
+)
+
+// ErrTooLarge matches the error for a file that is larger than its limit.
+var ErrTooLarge = errors.New("too large")
+
+// ReadFile is os.ReadFile with a limit in bytes, which should be whole MiB. Its error is an *fs.PathError.
+func ReadFile(path string, limit int64) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = file.Close() }() // It was only read.
+	return Read(file, path, limit)
+}
+
+// Read is ReadFile for an open file, which its error calls name. It refuses a large regular file unread, and a pipe as it passes the limit.
+func Read(r io.Reader, name string, limit int64) ([]byte, error) {
+	tooLarge := &fs.PathError{Op: "read", Path: name, Err: fmt.Errorf("%w: it has more than %d MiB", ErrTooLarge, limit>>20)}
+	if file, ok := r.(*os.File); ok {
+		if info, err := file.Stat(); err == nil && info.Size() > limit {
+			return nil, tooLarge
+		}
+	}
+	content, err := io.ReadAll(io.LimitReader(r, limit+1))
+	if int64(len(content)) > limit {
+		return nil, tooLarge
+	}
+	return content, err
+}
