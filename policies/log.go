@@ -176,17 +176,19 @@ type queue struct {
 	count, bytes int
 }
 
-// tallyKey names the answers of a variant: all of them, or those that it gave as one shadow.
+// tallyKey names the answers of a variant: the enforced ones, all that it gave as a shadow, or those that it gave as one shadow.
 type tallyKey struct {
 	variant
-	shadowOf definer // zero: all
+	shadow   bool
+	shadowOf definer // The zero value stands for all shadows.
 }
 
 // tally counts answers.
 type tally struct {
-	calls, differs map[string]uint64
-	since          time.Time // of its first entry
-	lastID         int64     // of its newest entry
+	calls, differs, failures map[string]uint64
+	took                     time.Duration
+	since                    time.Time // of its first entry
+	lastID                   int64     // of its newest entry
 }
 
 // policyLog is what the log has of one policy.
@@ -219,9 +221,9 @@ func (l *decisionLog) add(b *engine.Binding, sum string, q *request, a, enforced
 	l.lastID++
 	e.id = l.lastID
 	p := l.policy(b.Name)
-	p.count(tallyKey{variant: e.variant}, &e)
+	p.count(tallyKey{variant: e.variant, shadow: enforced != nil}, &e)
 	if enforced != nil && q.definedBy != (definer{}) {
-		p.count(tallyKey{e.variant, q.definedBy}, &e)
+		p.count(tallyKey{variant: e.variant, shadow: true, shadowOf: q.definedBy}, &e)
 	}
 	l.push(&p.decisions, &e, DecisionsKept)
 	if a.Fault != nil && !a.Fault.Temporary() { // or the calls that an open breaker refuses would push out the timeouts that opened it
@@ -257,11 +259,15 @@ func (p *policyLog) count(key tallyKey, e *entry) {
 			byUse := func(a, b tallyKey) int { return cmp.Compare(p.tallies[a].lastID, p.tallies[b].lastID) }
 			delete(p.tallies, slices.MinFunc(slices.Collect(maps.Keys(p.tallies)), byUse))
 		}
-		t = &tally{calls: map[string]uint64{}, differs: map[string]uint64{}, since: e.request.now}
+		t = &tally{calls: map[string]uint64{}, differs: map[string]uint64{}, failures: map[string]uint64{}, since: e.request.now}
 		p.tallies[key] = t
 	}
 	t.lastID = e.id
 	t.calls[e.answer.Decision]++
+	t.took += time.Duration(e.answer.EvaluateNS)
+	if e.answer.Fault != nil {
+		t.failures[e.answer.Fault.Kind]++
+	}
 	if e.difference != "" {
 		t.differs[e.difference]++
 	}
@@ -342,39 +348,44 @@ func (l *decisionLog) describe(p *Policy, r *record, uses []use, ledAt time.Time
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	log := cmp.Or(l.policies[p.Name], &policyLog{})
-	var variants []variant
-	users, enforced := map[variant][]string{}, map[variant]bool{}
+	p.bound = map[variant]bool{}
+	resultAt := map[tallyKey]int{}
 	for _, u := range uses {
 		sum, err := r.find(u.Version)
 		if err != nil {
 			continue
 		}
-		v := variantOf(sum, u.config)
-		if users[v] == nil {
-			variants = append(variants, v)
+		key := tallyKey{variant: variantOf(sum, u.config), shadow: u.Shadow}
+		p.bound[key.variant] = true
+		if _, listed := resultAt[key]; !listed {
+			resultAt[key] = len(p.Results)
+			p.Results = append(p.Results, log.result(key))
 		}
-		users[v], enforced[v] = append(users[v], u.Semaphore), enforced[v] || !u.Shadow
+		result := &p.Results[resultAt[key]]
+		result.Semaphores = append(result.Semaphores, u.Semaphore)
 		if u.Shadow {
+			key.shadowOf = definer{u.Semaphore, u.Template}
 			since := slices.MaxFunc([]time.Time{ledAt, u.changedAt}, time.Time.Compare)
-			p.Comparisons = append(p.Comparisons, log.compare(tallyKey{v, definer{u.Semaphore, u.Template}}, since))
+			p.Comparisons = append(p.Comparisons, log.compare(key, since))
 		}
 	}
 	if last := log.differences.last; len(uses) == 0 && last != nil && last.variant.sum == r.Versions[0].SHA256 {
-		variants = append(variants, last.variant)
+		p.bound[last.variant] = true
 	}
-	p.bound, p.Differs = map[variant]bool{}, map[string]uint64{}
-	for _, v := range variants {
-		p.bound[v] = true
-		result := Result{SHA256: v.sum, Semaphores: users[v], Calls: map[string]uint64{}, Differs: map[string]uint64{}, Shadow: !enforced[v]}
-		t := cmp.Or(log.tallies[tallyKey{variant: v}], &tally{})
-		maps.Copy(result.Calls, t.calls)
-		for kind, n := range t.differs {
-			result.Differs[kind] = n
+	p.Differs = map[string]uint64{}
+	for v := range p.bound {
+		for kind, n := range log.result(tallyKey{variant: v, shadow: true}).Differs {
 			p.Differs[kind] += n
-		}
-		if len(result.Semaphores) > 0 {
-			p.Results = append(p.Results, result)
 		}
 	}
 	p.Differences = log.lastDifferences(func(e *entry) bool { return p.bound[e.variant] })
+}
+
+// result copies a tally. The log's mu is held.
+func (p *policyLog) result(key tallyKey) Result {
+	t := cmp.Or(p.tallies[key], &tally{calls: map[string]uint64{}, differs: map[string]uint64{}})
+	return Result{
+		SHA256: key.sum, Shadow: key.shadow, Seconds: t.took.Seconds(),
+		Calls: maps.Clone(t.calls), Differs: maps.Clone(t.differs), Failures: maps.Clone(t.failures),
+	}
 }

@@ -153,6 +153,28 @@ func TestACorrectedShadowDoesNotInheritDifferences(t *testing.T) {
 	}
 }
 
+func TestAShadowsCallsAndFaultsAreNotCountedAsEnforced(t *testing.T) {
+	t.Parallel()
+	var log decisionLog
+	b := &engine.Binding{Name: "p"}
+	allowed := &Answer{Decision: Allowed, Weight: 1, EvaluateNS: 1e9}
+	trapped := &Answer{Decision: Failed, Fault: &Fault{Kind: FaultTrap}, EvaluateNS: 2e9}
+	log.add(b, "sum", &request{semaphore: "a"}, allowed, nil)
+	log.add(b, "sum", &request{semaphore: "b"}, trapped, allowed)
+	log.add(b, "sum", &request{semaphore: "b"}, trapped, allowed)
+	r := &record{Versions: []Version{{Report: Report{SHA256: "sum"}}}}
+	for bIsShadow, want := range map[bool]string{
+		true:  "[{sum [a] map[allow:1] map[] false 1 map[]} {sum [b] map[fault:2] map[fail:2] true 4 map[trap:2]}]",
+		false: "[{sum [a b] map[allow:1] map[] false 1 map[]}]",
+	} {
+		p := Policy{Name: "p"}
+		log.describe(&p, r, []use{{Use: Use{Semaphore: "a"}}, {Use: Use{Semaphore: "b", Shadow: bIsShadow}}}, time.Time{})
+		if got := fmt.Sprint(p.Results); got != want || p.Differs[WouldFail] != 2 {
+			t.Errorf("got %s and %v, want %s", got, p.Differs, want)
+		}
+	}
+}
+
 func TestCrashesFailOnlyTheirOwnRequests(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{Slots: 4})

@@ -58,24 +58,29 @@ type Policy struct {
 	Calls       map[string]uint64 `json:"calls"`       // The number of calls since the leader started, for each decision: `allow`, `deny`, `none` and `fault`.
 	Seconds     float64           `json:"seconds"`     // How long all these calls took together, in seconds.
 	Failures    map[string]uint64 `json:"failures"`    // The number of calls that failed, for each kind of fault.
-	Differs     map[string]uint64 `json:"differs"`     // How often the policy, as a shadow, would have decided otherwise, for each kind of difference. It is the sum over `results`.
+	Differs     map[string]uint64 `json:"differs"`     // How often the policy, as a shadow, would have decided otherwise, for each kind of difference. Only the versions and configurations that are bound now count.
 	Differences []Difference      `json:"differences"` // The last 20 requests on which the policy differed as a shadow, the newest last.
 
-	Results []Result `json:"results,omitempty"` // Separate counts for each version and configuration that is bound now.
+	Results []Result `json:"results,omitempty"` // Separate counts for each version and configuration that is bound now, once where it is enforced and once where it is a shadow.
 
 	Comparisons []Comparison `json:"comparisons,omitempty"` // One item for each semaphore and template that has the policy as its shadow.
+
+	PreviousSHA256 string `json:"previous_sha256,omitempty"` // The version that was active before, only in the answer to an upload or an activation. It is left out for a new policy and for an inactive upload.
 
 	bound map[variant]bool // those that Differs and Differences are of
 }
 
-// Result counts what one version of a policy has decided with one configuration, on this leader.
+// Result counts what one version of a policy has decided with one configuration, on this leader: either as a shadow or enforced.
 type Result struct {
 	SHA256     string            `json:"sha256"`     // The version that was counted, as the SHA-256 of its module.
 	Semaphores []string          `json:"semaphores"` // The semaphores, and the patterns of templates, that are bound to this version and configuration.
 	Calls      map[string]uint64 `json:"calls"`      // The number of calls under this leader, for each decision.
 	Differs    map[string]uint64 `json:"differs"`    // How often it would have decided otherwise as a shadow, for each kind of difference.
 
-	Shadow bool `json:"shadow,omitempty"` // True if all these bindings are shadows.
+	Shadow bool `json:"shadow,omitempty"` // True if these bindings are shadows.
+
+	Seconds  float64           `json:"seconds,omitempty"`  // How long these calls took together, in seconds.
+	Failures map[string]uint64 `json:"failures,omitempty"` // The number of these calls that failed, for each kind of fault.
 }
 
 // Version is a module that was uploaded as a policy.

@@ -136,14 +136,16 @@ func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_
 	}
 	version := Version{report, time.Now().UTC().Truncate(time.Millisecond), c.By}
 	next := func(old *record) []Version { return old.with(version, uses, room) }
-	r, created, err := writeVersion(ctx, s, name, version, string(module), next, c)
+	r, previous, err := writeVersion(ctx, s, name, version, string(module), next, c)
 	if err != nil {
 		run.release()
 		return Policy{}, false, err
 	}
 	h.install(name, r, run, uses)
 	h.tidy(ctx, s)
-	return h.describe(name, r, uses), created, nil
+	p := h.describe(name, r, uses)
+	p.PreviousSHA256 = previous
+	return p, previous == "", nil
 }
 
 // admit checks that a new version has room and accepts the configurations that are bound. room is that of roomFor.
@@ -282,8 +284,9 @@ func roomFor(ctx context.Context, s Store, name string, size int, uses []use) (i
 	return ModulesMax/2 - size, nil
 }
 
-// writeVersion stores a module, and then the record that names it.
-func writeVersion(ctx context.Context, s Store, name string, v Version, module string, next func(*record) []Version, c Change) (r *record, created bool, err error) {
+// writeVersion stores a module, and then the record that names it. previous is the version that was active before, or "" for a
+// new policy.
+func writeVersion(ctx context.Context, s Store, name string, v Version, module string, next func(*record) []Version, c Change) (r *record, previous string, err error) {
 	var pieces []engine.Entry
 	for at := 0; at < len(module); at += pieceMax {
 		key := fmt.Sprintf("%s%s/%03d", modulePrefix, v.SHA256, len(pieces))
@@ -296,7 +299,7 @@ func writeVersion(ctx context.Context, s Store, name string, v Version, module s
 			}
 			return []engine.Entry{piece}, nil
 		}); err != nil {
-			return nil, false, err
+			return nil, "", err
 		}
 	}
 	err = s.Change(ctx, func(read func(string) string) ([]engine.Entry, error) {
@@ -307,9 +310,12 @@ func writeVersion(ctx context.Context, s Store, name string, v Version, module s
 		if err != nil {
 			return nil, err
 		}
-		created = old == nil
 		r = old
-		if old != nil && old.Versions[0].SHA256 == v.SHA256 && (c.IfRev == 0 || c.IfRev <= old.Rev) { // this is the same upload, repeated
+		previous = ""
+		if old != nil {
+			previous = old.Versions[0].SHA256
+		}
+		if previous == v.SHA256 && (c.IfRev == 0 || c.IfRev <= old.Rev) { // this is the same upload, repeated
 			return nil, nil
 		}
 		if err := c.check(old); err != nil {
@@ -318,7 +324,7 @@ func writeVersion(ctx context.Context, s Store, name string, v Version, module s
 		r = &record{Versions: next(old)}
 		return replace(read, name, r)
 	})
-	return r, created, err
+	return r, previous, err
 }
 
 // replace makes the entries that replace a record, with the next revision. nil deletes it.

@@ -42,6 +42,9 @@ type event struct {
 
 	Definition string `json:"definition,omitempty"` // The settings that were declared or deleted, without those that have their default.
 
+	Action         string `json:"action,omitempty" enums:"uploaded,uploaded_inactive,switched"` // What a `policy_put` did with the version in `sha256`. It `uploaded` and activated it, only stored it (`uploaded_inactive`), or `switched` to it from another stored version, as a rollback does.
+	PreviousSHA256 string `json:"previous_sha256,omitempty"`                                    // The version that was active before a `policy_put`. It is left out for a new policy and for an inactive upload.
+
 	Generation int64 `json:"generation,omitempty"` // Deprecated. Use `rev`.
 
 	act    bool  // of an operator
@@ -124,7 +127,7 @@ func (s *Server) acted(r *http.Request, who *principal, acts ...event) {
 		fields := []any{"act", v.Type, "by", v.By, issuerAttr(who), "address", v.Address}
 		for name, value := range map[string]string{
 			"semaphore": v.Semaphore, "lease": v.Lease, "holder": v.Holder, "node": v.Node, "policy": v.Policy, "sha256": v.SHA256, "reason": v.Reason,
-			"template": v.Template, "definition": v.Definition,
+			"template": v.Template, "definition": v.Definition, "action": v.Action, "previous_sha256": v.PreviousSHA256,
 		} {
 			if value != "" {
 				fields = append(fields, name, value)

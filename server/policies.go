@@ -190,7 +190,8 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principa
 		if err != nil {
 			return err
 		}
-		s.acted(r, who, event{Type: "policy_put", Policy: put.Name, Rev: put.Rev, SHA256: fmt.Sprintf("%x", sha256.Sum256(body)), Reason: "inactive"})
+		sum := fmt.Sprintf("%x", sha256.Sum256(body))
+		s.acted(r, who, event{Type: "policy_put", Action: "uploaded_inactive", Policy: put.Name, Rev: put.Rev, SHA256: sum, Reason: "inactive"})
 		return sendPolicy(w, http.StatusOK, &put, who)
 	}
 	put, created, err := s.cfg.Policies.Put(s.ctx, nameOf(r), body, c)
@@ -201,7 +202,7 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principa
 	if created {
 		status = http.StatusCreated
 	}
-	return s.policyPut(w, r, status, &put, who)
+	return s.policyPut(w, r, status, "uploaded", &put, who)
 }
 
 // checkPolicy answers the dry run of an upload. An inactive version need not accept the configurations that are bound.
@@ -229,11 +230,12 @@ func (s *Server) revertPolicy(w http.ResponseWriter, r *http.Request, who *princ
 	if err != nil {
 		return err
 	}
-	return s.policyPut(w, r, http.StatusOK, &put, who)
+	return s.policyPut(w, r, http.StatusOK, "switched", &put, who)
 }
 
-func (s *Server) policyPut(w http.ResponseWriter, r *http.Request, status int, put *policies.Policy, who *principal) error {
-	v := event{Type: "policy_put", Policy: put.Name, Rev: put.Rev, Generation: put.Rev}
+// policyPut records that a version has become the active one, and answers with the policy.
+func (s *Server) policyPut(w http.ResponseWriter, r *http.Request, status int, action string, put *policies.Policy, who *principal) error {
+	v := event{Type: "policy_put", Action: action, Policy: put.Name, Rev: put.Rev, Generation: put.Rev, PreviousSHA256: put.PreviousSHA256}
 	if len(put.Versions) > 0 {
 		v.SHA256 = put.Versions[0].SHA256
 	}

@@ -269,6 +269,12 @@ type Event struct {
 
 	Issuer     string `json:"issuer,omitempty"`     // who made the signed token of By
 	Definition string `json:"definition,omitempty"` // the values of what was declared or deleted, for people
+
+	// Action says what an event of the type policy_put did with the version SHA256: "uploaded", "uploaded_inactive", or "switched" to it
+	// from another stored version. Servers before release 0.7 leave it empty.
+	Action string `json:"action,omitempty"`
+	// PreviousSHA256 is the version that was active before. It is empty for a new policy and for an inactive upload.
+	PreviousSHA256 string `json:"previous_sha256,omitempty"`
 }
 
 // Events returns the recent events of a semaphore, or of the whole cluster if semaphore is "", the oldest first.
@@ -369,6 +375,9 @@ type Policy struct {
 	Differences []json.RawMessage `json:"differences,omitempty"`
 	Results     []PolicyResult    `json:"results,omitempty"`
 	Comparisons []Comparison      `json:"comparisons,omitempty"`
+
+	// PreviousSHA256 is the version that was active before PutPolicy or RevertPolicy. Other calls, and the first upload, leave it empty.
+	PreviousSHA256 string `json:"previous_sha256,omitempty"`
 }
 
 // Policies yields the uploaded policies, sorted by name. The sequence ends after an error.

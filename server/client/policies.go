@@ -26,6 +26,9 @@ type PolicyResult struct {
 	Differs    map[string]uint64 `json:"differs"`    // as a shadow, by kind of difference
 
 	Shadow bool `json:"shadow,omitempty"` // all of these bindings are shadows
+
+	Seconds  float64           `json:"seconds,omitempty"`  // Seconds is how long the calls took together.
+	Failures map[string]uint64 `json:"failures,omitempty"` // Failures counts the calls that failed, by kind of fault.
 }
 
 // Comparison counts what the shadow of one semaphore or template would have done otherwise, on the present leader.
