@@ -40,19 +40,29 @@ func newEdit() *cobra.Command {
 	return cmd
 }
 
-// patch changes and prints a semaphore, or the template if name is a pattern. It warns if that detaches a name from its template.
+// patch changes and prints a semaphore, or the template if name is a pattern.
 func (r *remote) patch(ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields map[string]any) error {
+	s, t, err := applyPatch(ctx, cmd, c, name, fields)
+	if t != nil {
+		return r.printTemplate(cmd)(*t, err)
+	}
+	return r.printSemaphore(cmd)(s, err)
+}
+
+// applyPatch changes and returns a semaphore, or the template if name is a pattern. It warns if that detaches a name from its template.
+func applyPatch(ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields map[string]any) (client.Semaphore, *client.Template, error) {
 	before, unread := c.Semaphore(ctx, name) // the token may lack the scope read
 	if strings.Contains(name, "*") && (isNotFound(unread) || before.Status.Template == name) {
-		return r.printTemplate(cmd)(c.PatchTemplate(ctx, name, fields))
+		t, err := c.PatchTemplate(ctx, name, fields)
+		return client.Semaphore{}, &t, err
 	}
 	if strings.Contains(name, "*") && exitCode(failure(unread)) == exitForbidden {
 		if t, err := c.PatchTemplate(ctx, name, fields); !isNotFound(err) {
-			return r.printTemplate(cmd)(t, err)
+			return client.Semaphore{}, &t, err
 		}
 	}
 	if exitCode(failure(unread)) == exitUnavailable {
-		return unread
+		return client.Semaphore{}, nil, unread
 	}
 	after, err := c.Patch(ctx, name, fields)
 	if err == nil && fields["shadow"] != nil && after.Definition.Shadow == nil {
@@ -66,7 +76,7 @@ func (r *remote) patch(ctx context.Context, cmd *cobra.Command, c *client.Client
 	} else if after.Declared && unread == nil && !before.Declared {
 		warn(cmd, "%s is declared now, so import --prune removes it unless the file has it", name)
 	}
-	return r.printSemaphore(cmd)(after, err)
+	return after, nil, err
 }
 
 func isNotFound(err error) bool {

@@ -42,6 +42,9 @@ func newEvents() *cobra.Command {
 					if e.Definition != "" {
 						e.Reason = strings.TrimSpace(e.Reason + " (" + e.Definition + ")")
 					}
+					if e.Action != "" && isTerminal(cmd.OutOrStdout()) {
+						e.Reason = describeAction(&e)
+					}
 					rows[i] = []string{e.At.Local().Format(time.DateTime), e.By, e.Address, e.Type, what, e.Holder, e.Reason}
 				}
 				return printTable(cmd.OutOrStdout(), "AT BY FROM EVENT ABOUT HOLDER REASON", rows)
@@ -50,4 +53,15 @@ func newEvents() *cobra.Command {
 	}
 	r.prints(cmd)
 	return cmd
+}
+
+// describeAction says what an event of the type policy_put did, with the old and the new version.
+func describeAction(e *client.Event) string {
+	switch {
+	case e.Action == "uploaded_inactive":
+		return fmt.Sprintf("uploaded %.12s, inactive", e.SHA256)
+	case e.PreviousSHA256 == "":
+		return fmt.Sprintf("%s %.12s", e.Action, e.SHA256)
+	}
+	return fmt.Sprintf("%s %.12s → %.12s", e.Action, e.PreviousSHA256, e.SHA256)
 }

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -140,7 +141,8 @@ func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
 		expect("PUT", c, want)
 	}
 	put()
-	file, shown := ok(t, "export", "--url", url), showDefinition(want)
+	file := ok(t, "export", "--url", url)
+	shown := showDefinitions(t, url)
 	for _, path := range paths {
 		field, second := strings.Join(path, "."), values(path)[1]
 		if field == "limit" || field == "observe_only" { // the first follows from the slots, and the second excludes them: see observe_test.go
@@ -153,9 +155,8 @@ func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
 		if dry := permitd(t, file, "import", "-", "--dry-run", "--url", url); !strings.HasPrefix(dry.out, "would change all: "+field) {
 			t.Errorf("a dry run misses %s: %+v", field, dry)
 		}
-		onlyInJSON := field == "max_waiters" || field == "priority_step" || (path[0] == "policy" || path[0] == "shadow") && path[1] != "name"
-		if !onlyInJSON && showDefinition(changed) == shown {
-			t.Errorf("permitd get does not show %s", field)
+		if now := showDefinitions(t, url); now[0] == shown[0] || now[1] == shown[1] {
+			t.Errorf("permitd get or permitd template get does not show %s:\n%s", field, now)
 		}
 		put()
 	}
@@ -168,8 +169,14 @@ func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
 	imports(t, other, file, "", "--dry-run", "--exit-code")
 }
 
-func showDefinition(d client.Definition) string {
-	var rows details
-	rows.addDefinition(&d)
-	return fmt.Sprint(rows)
+// statusLines matches the lines of permitd get that can change although a field is not shown.
+var statusLines = regexp.MustCompile(`(?m)^(free|paused_at|balance|share|changed) .*\n`)
+
+// showDefinitions returns what permitd get and permitd template get print of the test's two definitions.
+func showDefinitions(t *testing.T, url string) [2]string {
+	t.Helper()
+	return [2]string{
+		statusLines.ReplaceAllString(ok(t, "get", "all", "--url", url), ""),
+		statusLines.ReplaceAllString(ok(t, "template", "get", "all/*", "--url", url), ""),
+	}
 }

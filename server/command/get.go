@@ -44,7 +44,9 @@ func newGet() *cobra.Command {
 				if err != nil || r.json {
 					return r.printSemaphore(cmd)(s, err)
 				}
-				return printDetails(cmd.OutOrStdout(), &s)
+				rows := semaphoreDetails(&s)
+				rows.explainBindings(ctx, c, &s.Definition)
+				return rows.print(cmd.OutOrStdout())
 			})
 		},
 	}
@@ -58,8 +60,8 @@ const sharesShown = 10
 // details are the lines that describe a semaphore or a template: a name and a value each.
 type details [][2]string
 
-// printDetails prints what there is to know about a semaphore, a line each.
-func printDetails(out io.Writer, s *client.Semaphore) error {
+// semaphoreDetails returns what there is to know about a semaphore, a line each.
+func semaphoreDetails(s *client.Semaphore) details {
 	st := &s.Status
 	rows := details{
 		{"name", s.Name},
@@ -95,7 +97,7 @@ func printDetails(out io.Writer, s *client.Semaphore) error {
 		rows.add("held_long", "yes: somebody waits for a holder that takes unusually long; permitd ps "+s.Name+" shows it first")
 	}
 	rows.addChanged(s.ChangedAt, s.ChangedBy)
-	return rows.print(out)
+	return rows
 }
 
 // add adds a line unless its value is empty or zero.
@@ -110,6 +112,12 @@ func (rows *details) addDefinition(d *client.Definition) {
 	rows.add("min_hold", d.MinHold)
 	rows.add("hold_max", d.HoldMax)
 	rows.add("expires_in", d.ExpiresIn)
+	if d.MaxWaiters != (semaphore.Definition{}).WithDefaults().MaxWaiters {
+		rows.add("max_waiters", strconv.Itoa(d.MaxWaiters))
+	}
+	if d.PriorityStep != semaphore.PriorityStep.String() {
+		rows.add("priority_step", d.PriorityStep)
+	}
 	rows.add("share_by", d.ShareBy)
 	rows.add("share_max", strconv.Itoa(d.ShareMax))
 	limits := cmp.Or(d.Limits, &client.Limits{})

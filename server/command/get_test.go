@@ -24,7 +24,8 @@ func TestGetSaysWhenItCannotCountAllShares(t *testing.T) {
 		s.Definition.Limits, s.Status.ShareCount = c.limits, c.active
 		s.Status.StatusDetail = &client.StatusDetail{Shares: make([]client.ShareStatus, c.listed)}
 		var out strings.Builder
-		if err := printDetails(&out, &s); err != nil || !strings.Contains(out.String(), c.want) {
+		rows := semaphoreDetails(&s)
+		if err := rows.print(&out); err != nil || !strings.Contains(out.String(), c.want) {
 			t.Errorf("want %q, got %v\n%s", c.want, err, &out)
 		}
 	}

@@ -40,11 +40,17 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 				}
 			}
 			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
-				before := currentBinding(ctx, c, args[0], field)
-				if err := r.patch(ctx, cmd, c, args[0], patch); err != nil || none || before == nil {
+				before := currentDefinition(ctx, c, args[0])
+				var err error
+				if r.json || !isTerminal(cmd.OutOrStdout()) {
+					err = r.patch(ctx, cmd, c, args[0], patch)
+				} else {
+					err = bindAndExplain(ctx, cmd, c, args[0], field, patch, before)
+				}
+				if err != nil || none || before == nil {
 					return err
 				}
-				if reset := resetFlags(cmd.Flags(), before, args[1]); len(reset) > 0 {
+				if reset := resetFlags(cmd.Flags(), bindingIn(before, field), args[1]); len(reset) > 0 {
 					warn(cmd, "%s replaces the whole binding, so these are back at their defaults: %s", use, strings.Join(reset, ", "))
 				}
 				return nil
@@ -62,22 +68,38 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 	return cmd
 }
 
-// currentBinding returns the policy or the shadow of a semaphore or a template; nil if it has none, or the token may not read it.
-func currentBinding(ctx context.Context, c *client.Client, name, field string) *client.Binding {
-	s, err := c.Semaphore(ctx, name)
-	d := s.Definition
-	if err != nil && strings.Contains(name, "*") {
-		t, _ := c.Template(ctx, name) // the change itself reports what is wrong
-		d = t.Definition
+// bindAndExplain applies the patch of a binding, and tells a person what runs now and what ran before.
+func bindAndExplain(ctx context.Context, cmd *cobra.Command, c *client.Client, name, field string, patch map[string]any, before *client.Definition) error {
+	s, t, err := applyPatch(ctx, cmd, c, name, patch)
+	if err != nil {
+		return err
 	}
-	if field == "shadow" {
-		return d.Shadow
+	after := &s.Definition
+	if t != nil {
+		after = &t.Definition
 	}
-	return d.Policy
+	rows := bindingChanges(ctx, c, field, before, after)
+	return rows.print(cmd.OutOrStdout())
+}
+
+// currentDefinition returns the definition of a semaphore or a template, or nil if it cannot be read. The change reports what is wrong.
+func currentDefinition(ctx context.Context, c *client.Client, name string) *client.Definition {
+	if s, err := c.Semaphore(ctx, name); err == nil {
+		return &s.Definition
+	}
+	if strings.Contains(name, "*") {
+		if t, err := c.Template(ctx, name); err == nil {
+			return &t.Definition
+		}
+	}
+	return nil
 }
 
 // resetFlags names the settings of a binding that a new one drops because their flags were left out.
 func resetFlags(flags *pflag.FlagSet, before *client.Binding, policy string) (reset []string) {
+	if before == nil {
+		return nil
+	}
 	add := func(flag, was, usual string) {
 		if was != "" && was != usual && !flags.Changed(flag) {
 			reset = append(reset, fmt.Sprintf("--%s (was %s)", flag, was))

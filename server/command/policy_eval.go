@@ -17,8 +17,10 @@ import (
 func newPolicyEval() *cobra.Command {
 	r, q, attributes, available, file := &remote{}, policies.Question{}, []string(nil), 0, ""
 	cmd := &cobra.Command{
-		Use:     "eval FILE",
-		Short:   "Evaluate a module or a built-in policy for one request, without a server",
+		Use:   "eval FILE",
+		Short: "Evaluate a module or a built-in policy for one request, without a server",
+		Long: "Evaluates a module or a built-in policy for one request, without a server. The exit code is 0 whatever the answer is, even if\n" +
+			"the policy denies the request, crashes or rejects its configuration. For a check that fails, use permitd policy test.",
 		Example: "  permitd policy eval gold.wasm --attr tier=gold --limit 100 --available 20\n  permitd policy eval builtin:size --config 'bytes 1000' --attr bytes=2500",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {

@@ -2,6 +2,7 @@ package command
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,7 +33,7 @@ func newPolicyPut() *cobra.Command {
 					if err != nil {
 						return err
 					}
-					return r.printPut(cmd, &p, p.Versions[0].SHA256)
+					return r.printPut(cmd, &p, p.Versions[0].SHA256, false)
 				}
 				module, err := readModule(cmd, args[1], exitUsage)
 				if err != nil {
@@ -56,7 +57,7 @@ func newPolicyPut() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return r.printPut(cmd, &p, hash(string(module)))
+				return r.printPut(cmd, &p, hash(string(module)), true)
 			})
 		},
 	}
@@ -69,8 +70,9 @@ func newPolicyPut() *cobra.Command {
 	return cmd
 }
 
-// printPut prints the report of an uploaded version, and says who does not use that version.
-func (r *remote) printPut(cmd *cobra.Command, p *client.Policy, version string) error {
+// printPut prints the report of a version, and says who does not use that version. A terminal is also told what runs now and what ran
+// before, and gets the report only if the version was just uploaded.
+func (r *remote) printPut(cmd *cobra.Command, p *client.Policy, version string, uploaded bool) error {
 	active := version == p.Versions[0].SHA256
 	if !active {
 		fmt.Fprintf(cmd.ErrOrStderr(), "permitd: stored, but not active. Try it with: permitd policy shadow NAME %s --version %.12s\n", p.Name, version)
@@ -86,7 +88,24 @@ func (r *remote) printPut(cmd *cobra.Command, p *client.Policy, version string) 
 	if r.json {
 		return printJSON(cmd.OutOrStdout(), p)
 	}
-	return r.printReport(cmd.OutOrStdout(), report)
+	out := cmd.OutOrStdout()
+	if !isTerminal(out) {
+		return r.printReport(out, report)
+	}
+	if uploaded {
+		if err := r.printReport(out, report); err != nil {
+			return err
+		}
+	}
+	now := p.Versions[0].SHA256
+	rows := details{{"active", now[:12]}}
+	if p.PreviousSHA256 == now {
+		rows.add("active was", "the same")
+	} else {
+		rows.add("active was", fmt.Sprintf("%.12s", p.PreviousSHA256))
+	}
+	rows.add("used_by", cmp.Or(strings.Join(usersOf(p, now), ", "), "nobody"))
+	return rows.print(out)
 }
 
 // usersOf names the semaphores and templates that use a version.

@@ -36,13 +36,18 @@ func (r *remote) printTemplate(cmd *cobra.Command) func(client.Template, error) 
 		case r.json:
 			return printJSON(cmd.OutOrStdout(), t)
 		}
-		rows := details{{"pattern", t.Pattern}, {"limit", strconv.Itoa(t.Definition.Limit)}}
-		rows.addDefinition(&t.Definition)
-		rows.addPause(t.Pause)
-		rows.addObserved(t.Observed)
-		rows.addChanged(t.ChangedAt, t.ChangedBy)
+		rows := templateDetails(&t)
 		return rows.print(cmd.OutOrStdout())
 	}
+}
+
+func templateDetails(t *client.Template) details {
+	rows := details{{"pattern", t.Pattern}, {"limit", strconv.Itoa(t.Definition.Limit)}}
+	rows.addDefinition(&t.Definition)
+	rows.addPause(t.Pause)
+	rows.addObserved(t.Observed)
+	rows.addChanged(t.ChangedAt, t.ChangedBy)
+	return rows
 }
 
 func newTemplatePut() *cobra.Command {
@@ -143,7 +148,13 @@ func newTemplateGet() *cobra.Command {
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
-				return r.printTemplate(cmd)(c.Template(ctx, args[0]))
+				t, err := c.Template(ctx, args[0])
+				if err != nil || r.json {
+					return r.printTemplate(cmd)(t, err)
+				}
+				rows := templateDetails(&t)
+				rows.explainBindings(ctx, c, &t.Definition)
+				return rows.print(cmd.OutOrStdout())
 			})
 		},
 	}
