@@ -308,7 +308,6 @@ func TestAnOperatorPutsAPolicyToWorkStepByStep(t *testing.T) {
 		t.Errorf("the policy does not decide: %s", held)
 	}
 
-	v.does(chromedp.SetValue(chromedp.CSS(`[aria-label="Name of the policy"]`), "gold"))
 	v.drops(abs(t, "../policies/guests/rust/gold.wasm"))
 	v.until(`document.querySelectorAll(".versions li").length === 2`)
 	v.sees("is stored, but not active")
@@ -329,6 +328,10 @@ func TestAnOperatorPutsAPolicyToWorkStepByStep(t *testing.T) {
 	v.clicks("Activate the version")
 	v.until(`document.querySelector(".versions li:last-child").innerText.startsWith("` + first + `")`)
 	v.until(`document.querySelector(".versions li").innerText.includes("enforced on db")`)
+	second := v.says(`document.querySelector(".versions .mono").textContent`)
+	v.clicks("Events")
+	v.sees("uploaded "+first, "uploaded "+second+" as inactive", "switched from "+first+" to "+second)
+	v.pictures("policy-events")
 }
 
 func TestUpdatesDoNotGetInTheWay(t *testing.T) {

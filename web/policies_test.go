@@ -94,6 +94,7 @@ func TestAnOperatorReadsTheLogTriesADecisionAndEditsBindings(t *testing.T) {
 		t.Errorf("only the policy should be gone: %s", got)
 	}
 
+	v.clicks("Policies /")
 	v.clicks("builtin:size")
 	v.sees("Decisions of builtin:size")
 	v.clicks("Differences")

@@ -1,10 +1,13 @@
 package web
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/chromedp/chromedp"
 )
 
 func TestEachShadowHasItsOwnComparisonAndKeepsItsSettings(t *testing.T) {
@@ -33,6 +36,44 @@ func TestEachShadowHasItsOwnComparisonAndKeepsItsSettings(t *testing.T) {
 	}
 	v.clicks("Remove the shadow")
 	v.until(`!document.querySelector(".comparison")`)
+}
+
+func TestAPolicysPageBeginsWithWhatIsInForceAndEachRowHasItsOwnCounts(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	var versions []string
+	for _, file := range []string{"testdata/crash-rust.wasm", "guests/c/size.wasm"} {
+		module, err := os.ReadFile("../policies/" + file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.asks("PUT", "policies/batch", string(module))
+		versions = append(versions, fmt.Sprintf("%x", sha256.Sum256(module)))
+	}
+	s.asks("PUT", "semaphores/db", `{"limit":99,"policy":{"name":"batch","config":"rows 10","timeout":"500ms"},
+		"shadow":{"name":"batch","version":"`+versions[0]+`","timeout":"500ms"}}`)
+	s.asks("PUT", "templates/jobs*", `{"limit":9,"policy":{"name":"batch","config":"# large jobs\nrows 500"}}`)
+	for i := range 7 {
+		s.asks("POST", "semaphores/db/acquire", fmt.Sprint("permits=2&ttl=1h&holder=job-", i))
+	}
+	v := opens(t, s.url+"/#/policies")
+	hasRow := func(cells ...string) {
+		t.Helper()
+		v.until(`[...document.querySelector("table").rows].some(row => /` + strings.Join(cells, `\s+`) + `\s*$/.test(row.innerText))`)
+	}
+	hasRow("enforced", versions[1][:8], "db", "7", ".*s", "0")
+	hasRow("shadow", versions[0][:8], "db", "7", ".*s", "7 trap")
+	v.pictures("policy-list")
+	v.clicks("batch")
+	hasRow("db", "enforced", versions[1][:8], "rows 10", "7", ".*s", "0")
+	hasRow(`jobs\*`, "enforced", versions[1][:8], "# large jobs · rows 500", "0", "–", "0")
+	v.until(`[...document.querySelectorAll("h2")].slice(0, 2).map(h => h.innerText).join() === "In force,Versions of batch"`)
+	v.until(`document.querySelectorAll(".comparison tbody tr").length === 5`)
+	v.pictures("policy-page")
+	v.clicks("Show the last 7")
+	v.until(`document.querySelectorAll(".comparison tbody tr").length === 7`)
+	v.does(chromedp.Navigate(s.url + "/#/policies/gone"))
+	v.sees("There is no policy “gone”")
 }
 
 func TestAFailingPolicyIsReportedOnlyWhileItIsBoundAndAllWarningsOpen(t *testing.T) {

@@ -4,7 +4,7 @@ import {api, at, useAnswer} from "./live.js"
 import {clock, count, exact, Field, html, micros, Name, Pairs, plural, Tag} from "./ui.js"
 
 /** @param {string} sha the SHA-256 of a version */
-export const short = sha => sha.slice(0, 7)
+export const short = sha => sha.slice(0, 8) // A command needs at least 8 digits.
 
 /** @param {{semaphore: string, template?: boolean}} user an item of a policy's used_by */
 export const pathOf = ({semaphore, template}) => at(template ? "templates" : "semaphores", semaphore)

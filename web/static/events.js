@@ -1,8 +1,18 @@
+import {short} from "./decisions.js"
 import {day} from "./history.js"
 import {useTopic} from "./live.js"
 import {link, route, toSemaphore} from "./route.js"
 import {Table} from "./table.js"
 import {clock, count, Empty, exact, faint, html, Name, plural, Tag, Unknown} from "./ui.js"
+
+/** @param {any} event of the type policy_put. Releases before 0.7 stored none with an action. */
+function policyPut({action, sha256, previous_sha256: previous}) {
+  const version = (/** @type {string} */ sha) => html`<span class="mono" title=${sha}>${short(sha)}</span>`
+  if (action === "switched") return html`switched from ${version(previous)} to ${version(sha256)}`
+  if (action === "uploaded_inactive") return html`uploaded ${version(sha256)} as inactive`
+  if (action === "uploaded") return html`uploaded ${version(sha256)}${previous && html` in place of ${version(previous)}`}`
+  return html`uploaded ${version(sha256)} or went back to it`
+}
 
 // said is what happened, in words.
 const said = {
@@ -18,7 +28,7 @@ const said = {
   budgets_emptied: () => html`<${Tag} icon="warn">all budgets were emptied<//>`,
   upgrade_finished: () => "finished the upgrade",
   leases_expired: e => html`<${Tag} icon="warn">${plural(e.count, "lease")} expired<//>`,
-  policy_put: e => `uploaded ${e.policy} or went back to it`,
+  policy_put: policyPut,
   policy_deleted: e => `deleted the policy ${e.policy}`,
   nodes_recovered: e => `went on without ${e.node}`,
   grants_resumed: () => "ended the pause after a loss of data",
@@ -54,7 +64,7 @@ export function Events() {
   const {q = ""} = route.value.query
   const wanted = q.toLowerCase()
   const all = [...state.events.values()].reverse()
-  const texts = e => [e.by, e.issuer, e.semaphore, e.template, e.holder, e.policy, e.node, e.lease, e.reason]
+  const texts = e => [e.by, e.issuer, e.semaphore, e.template, e.holder, e.policy, e.sha256, e.previous_sha256, e.node, e.lease, e.reason]
   const found = q ? all.filter(e => texts(e).some(text => text?.toLowerCase().includes(wanted))) : all
   const head = html`<h1>Events</h1><p>
     What operators did and what happened, ${q ? `${count(found.length)} of ${count(all.length)} with “${q}”` : "the latest first"}</p>`

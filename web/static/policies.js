@@ -2,72 +2,131 @@
 import {signal} from "@preact/signals"
 import {useRef, useState} from "preact/hooks"
 import {Configuration, Decisions, pathOf, short, verdict} from "./decisions.js"
-import {api, at, may, useTopic} from "./live.js"
+import {api, at, may, useAnswer, useTopic} from "./live.js"
 import {Detaches} from "./operate.js"
 import {link, route, toSemaphore} from "./route.js"
 import {Table} from "./table.js"
 import {ask, bytes, clock, count, Empty, exact, faint, Field, html, Icon, micros, Name, Pairs, plural, sentence, Since, sum, Tag, Unknown} from "./ui.js"
 
-// uses are the versions of a policy that do something: {policy, sha256, mode, semaphores, users}. Without any, it is the active one.
-function uses(policy) {
-  const newest = policy.versions[0].sha256
-  const found = new Map()
-  for (const user of policy.used_by) {
-    const {semaphore, version = newest, shadow} = user
-    const mode = shadow ? "shadow" : "enforced"
-    const use = found.get(version + mode) ?? {policy, sha256: version, mode, semaphores: [], users: []}
-    found.set(version + mode, use)
-    use.semaphores.push(semaphore)
-    use.users.push(user)
-  }
-  if (!found.size) found.set("", {policy, sha256: newest, mode: "not bound", semaphores: []})
-  return [...found.values()].sort((a, b) => a.mode.localeCompare(b.mode)).map((use, i, all) => ({...use, first: i === 0, last: i === all.length - 1}))
+const shadowMark = html`<span class="shadow">shadow</span>`
+
+/**
+ * Returns a row for each version and configuration that is bound, with its own counts. The enforced ones come first.
+ * @param {any} policy
+ * @returns {any[]} its results, or one row for the active version if it has none
+ */
+function rowsOf(policy) {
+  const results = /** @type {any[]} */ (policy.results ?? [{sha256: policy.versions[0].sha256, semaphores: [], calls: {}}])
+  return results.toSorted((a, b) => Number(Boolean(a.shadow)) - Number(Boolean(b.shadow)))
+    .map((result, i) => ({...result, policy, key: `${i} ${policy.name}`}))
 }
 
-function Failures({of: {state, failures}}) {
-  if (state === "failed") return html`<${Tag} icon="bad">cannot be loaded<//>`
-  if (!sum(failures)) return faint(0)
+/** @param {{row: any}} props */
+function Failures({row: {policy, sha256, calls, failures = {failed: calls.fault}}}) {
+  if (policy.state === "failed" && sha256 === policy.versions[0].sha256) return html`<${Tag} icon="bad">cannot be loaded<//>`
+  if (!calls.fault) return faint(0)
   return html`<${Tag} icon="bad">${Object.entries(failures).map(([kind, n]) => `${count(n)} ${kind}`).join(", ")}<//>`
 }
 
-const shadowMark = html`<span class="shadow">shadow</span>`
-const ofFirst = cell => use => use.first && cell(use.policy)
-const columns = [
-  {title: "Name", class: "name at-1", cell: ofFirst(p => html`<a class="row" href=${link("policies", p.name)}><${Name} of=${p.name} /></a>`)},
-  {title: "Version", class: "at-3", width: 100, cell: u => html`<span class="mono" title=${u.sha256}>${short(u.sha256)}</span>`},
-  {title: "Mode", class: "at-2", width: 130, cell: ({mode}) => mode === "enforced" ? mode : mode === "shadow" ? shadowMark : faint(mode)},
-  {title: "Semaphores", class: "policy at-4", width: 320, cell: u => u.semaphores.join(", ") || faint("–")},
-  {title: "Calls", class: "right", width: 100, cell: ofFirst(p => count(sum(p.calls)))},
-  {title: "Time a call", class: "right", width: 120, cell: ofFirst(p => sum(p.calls) ? micros(p.seconds / sum(p.calls) * 1e9) : faint("–"))},
-  {title: "Failures", class: "right at-5", width: 170, cell: ofFirst(p => html`<${Failures} of=${p} />`)},
+/**
+ * Shows the configuration that the bindings of a row share.
+ * @param {{row: any}} props
+ */
+function RowConfiguration({row: {policy, semaphores, shadow}}) {
+  const [config, setConfig] = useState("")
+  const user = policy.used_by.find((/** @type {any} */ u) => u.semaphore === semaphores[0] && u.shadow === shadow)
+  useAnswer(async (/** @type {() => boolean} */ wanted) => {
+    const {definition} = await api("GET", pathOf(user))
+    if (wanted()) setConfig(definition[shadow ? "shadow" : "policy"]?.config ?? "")
+  }, 5000, JSON.stringify(user))
+  return config ? html`<span class="mono" title=${config}>${config.trim().split(/\s*\n\s*/).join(" · ")}</span>` : faint("–")
+}
+
+/** @typedef {{title: string, class: string, width?: number, cell: (row: any) => unknown}} Column */
+
+/** @type {Column[]} */
+const bindingColumns = [
+  {title: "Mode", class: "at-2", width: 110, cell: r => r.shadow ? shadowMark : r.semaphores.length ? "enforced" : faint("not bound")},
+  {title: "Version", class: "at-3", width: 100, cell: r => html`<span class="mono" title=${r.sha256}>${short(r.sha256)}</span>`},
+]
+
+/** @type {Column[]} */
+const countColumns = [
+  {title: "Calls", class: "right at-6", width: 100, cell: r => html`<span class="phone">calls: </span>${count(sum(r.calls))}`},
+  {title: "Time a call", class: "right", width: 110, cell: r => r.seconds ? micros(r.seconds / sum(r.calls) * 1e9) : faint("–")},
+  {title: "Failures", class: "right at-5", width: 170, cell: r => html`<${Failures} row=${r} />`},
+]
+
+/** @param {any} row */
+const boundTo = ({semaphores}) => semaphores.length ? html`<span title=${semaphores.join(", ")}>${semaphores.join(", ")}</span>` : faint("–")
+
+/** @type {Column[]} */
+const listColumns = [
+  {title: "Name", class: "name at-1", cell: r => html`<a class="row" href=${link("policies", r.policy.name)}><${Name} of=${r.policy.name} /></a>`},
+  ...bindingColumns,
+  {title: "Semaphores", class: "policy at-4", cell: boundTo},
+  ...countColumns,
+]
+
+/** @type {Column[]} */
+const inForceColumns = [
+  {title: "Semaphores", class: "name at-1", cell: boundTo},
+  ...bindingColumns,
+  {title: "Configuration", class: "policy at-4", cell: r => html`<${RowConfiguration} row=${r} />`},
+  ...countColumns,
 ]
 
 export function Policies() {
   const state = useTopic("policies")
   const listed = useTopic("semaphores")
+  const {policies} = state
   const {semaphores} = listed
-  if (!state.policies) return html`<${Unknown} state=${state} />`
+  if (!policies) return html`<${Unknown} state=${state} />`
   if (!semaphores) return html`<${Unknown} state=${listed} />` // or the dialog that binds would say that there are none
-  const builtins = [...state.policies.values()].filter(p => p.builtin)
-  const all = [...state.policies.values()].filter(p => !p.builtin || p.used_by.length)
-  const policy = state.policies.get(route.value.name) ?? all.find(p => p.used_by.some(u => u.shadow)) ?? all[0]
+  const {name} = route.value
+  if (!name) return html`<${PolicyList} policies=${policies} semaphores=${semaphores} />`
+  if (policies.has(name)) return html`<${PolicyPage} policy=${policies.get(name)} policies=${policies} semaphores=${semaphores} />`
+  return html`<div class="late"><${Empty} title="There is no policy “${name}”" heading="h1"><a href=${link("policies")}>See all policies</a>.<//></div>`
+}
+
+/** @param {{policies: Map<string, any>, semaphores: Map<string, any>}} props */
+function PolicyList({policies, semaphores}) {
+  const all = [...policies.values()]
+  const rows = all.filter(p => !p.builtin || p.used_by.length).flatMap(rowsOf)
   const head = html`<h1>Policies</h1><p>A policy decides how many permits a request weighs.</p>`
   return html`
-    ${all.length ? html`<${Table} label="Policies" items=${all.flatMap(uses)} id=${u => u.policy.name + u.sha256 + u.mode} columns=${columns}
-        mark=${u => u.last ? "" : "goes-on"} head=${head} />`
+    ${rows.length ? html`<${Table} label="Policies" items=${rows} id=${(/** @type {any} */ r) => r.key} columns=${listColumns} head=${head} />`
       : html`<h1 class="alone">Policies</h1><${Empty} title="There is no policy yet">
         A policy decides how many permits a request weighs. Use a built-in one, or
         ${" "}<a href="docs/policy-writing">write one in Go, C, Rust or AssemblyScript</a>.<//>`}
     <div class="policy-page">
-      <div>${policy && html`
-        ${policy.comparisons?.map((/** @type {any} */ c) => html`<${Comparison} key=${title(c)} policy=${policy} of=${c} />`)}
-        ${!policy.builtin && html`<${Versions} policy=${policy} semaphores=${semaphores} />`}
+      <${Builtins} policies=${all.filter(p => p.builtin)} semaphores=${semaphores} />
+      ${may("operate") && html`<${Upload} policies=${policies} semaphores=${semaphores} />`}
+    </div>`
+}
+
+/**
+ * Shows one policy: first what is in force where, and then its versions.
+ * @param {{policy: any, policies: Map<string, any>, semaphores: Map<string, any>}} props
+ */
+function PolicyPage({policy, policies, semaphores}) {
+  const rows = rowsOf(policy)
+  const head = html`<h2>In force</h2><p>The counts start again after a restart or a failover.</p>`
+  return html`
+    <div class="title"><h1><a href=${link("policies")}>Policies /</a> <${Name} of=${policy.name} max=${80} /></h1></div>
+    ${policy.state === "failed" && html`<p class="refused"><${Icon} of="bad" />The active version cannot be loaded: ${policy.reason}.</p>`}
+    ${policy.results ? html`<${Table} label="In force" items=${rows} id=${(/** @type {any} */ r) => r.key} columns=${inForceColumns} head=${head} />`
+      : html`<p class="answer">It is not bound, so it decides nothing.</p>`}
+    <div class="policy-page">
+      <div>
+        ${policy.builtin ? html`<${Builtins} policies=${[policy]} semaphores=${semaphores} />`
+          : html`<${Versions} policy=${policy} semaphores=${semaphores} />`}
         ${policy.used_by.length > 0 && html`<${Bindings} policy=${policy} semaphores=${semaphores} />`}
-        ${may("operate") && html`<${Decisions} key=${policy.name} policy=${policy}
-          versions=${[...uses(policy).map(u => u.sha256), policy.versions[0].sha256, policy.versions.at(-1).sha256]} />`}`}
-        <${Builtins} policies=${builtins} semaphores=${semaphores} />
+        ${policy.comparisons?.map((/** @type {any} */ c) => html`<${Comparison} key=${title(c)} policy=${policy} of=${c} />`)}
       </div>
-      ${may("operate") && html`<${Upload} policies=${state.policies} semaphores=${semaphores} />`}
+      <div>${may("operate") && !policy.builtin && html`<${Upload} into=${policy.name} policies=${policies} semaphores=${semaphores} />`}</div>
+      ${may("operate") && html`<${Decisions} policy=${policy}
+        versions=${[...rows.map(r => r.sha256), policy.versions[0].sha256, policy.versions.at(-1).sha256]} />`}
     </div>`
 }
 
@@ -76,8 +135,8 @@ function Builtins({policies, semaphores}) {
   return html`<section>
     <div class="head"><h2>Built in</h2><p><a href="docs/policies#built-in-policies">How to configure them</a></p></div>
     <ul class="builtins">${policies.map(p => html`<li key=${p.name}>
-      <div><b>${p.name}</b><p>${p.builtin.summary}</p></div>
-      <pre class="mono">${p.builtin.config}</pre>
+      <div><b><a href=${link("policies", p.name)}>${p.name}</a></b><p>${p.builtin.summary}</p></div>
+      <pre class="mono" title="An example of its configuration">${p.builtin.config}</pre>
       ${may("operate") && html`<span class="actions">
         <button class="small" aria-label="Try ${p.name}" onClick=${() => showTrial(p.name)}>Try</button>
         <button class="small" aria-label="Shadow ${p.name}" onClick=${() => askToBind("shadow", p, "", semaphores)}>Shadow…</button>
@@ -88,8 +147,10 @@ function Builtins({policies, semaphores}) {
 
 /** @param {string} name of a policy */
 function showTrial(name) {
+  const scroll = () => requestAnimationFrame(() => document.getElementById("trial")?.scrollIntoView())
+  if (route.value.name === name) return scroll()
+  addEventListener("hashchange", scroll, {once: true})
   location.hash = link("policies", name)
-  requestAnimationFrame(() => document.getElementById("trial")?.scrollIntoView())
 }
 
 const change = (user, definition) => api("PATCH", pathOf(user), definition)
@@ -199,6 +260,8 @@ const differences = {
   cost: "Other cost",
 }
 
+const differencesAtFirst = 5
+
 const latest = [
   {title: "Latest", class: "at-2", width: 90, cell: d => html`<time title=${exact(d.at)}>${clock(d.at)}</time>`},
   {title: "Holder", class: "name at-1", cell: d => html`<${Name} of=${d.holder || "–"} />`},
@@ -235,12 +298,14 @@ async function askToEnforce(comparison) {
  */
 function Comparison({policy, of: comparison}) {
   const {sha256, requests, since, differs} = comparison
+  const [showsAll, setShowsAll] = useState(false)
+  const shown = comparison.differences.slice(showsAll ? 0 : -differencesAtFirst).toReversed()
   const total = sum(differs)
   const most = Math.max(...Object.values(differs))
   const bar = ([kind, text]) => {
-    const n = differs[kind] ?? 0
+    const n = differs[kind]
     const worse = ["deny", "fail"].includes(kind)
-    return html`<div key=${kind}><dt>${text}</dt><dd>${n ? count(n) : faint(0)}</dd>
+    return n > 0 && html`<div key=${kind}><dt>${text}</dt><dd>${count(n)}</dd>
       <dd><span class=${worse ? "worse" : ""} style=${{width: 100 * n / most + "%"}}></span></dd></div>`
   }
   return html`<section class="comparison">
@@ -249,22 +314,28 @@ function Comparison({policy, of: comparison}) {
       ${!requests && " Each new request is compared."}</p>
     ${total > 0 && html`<dl class="bars">${Object.entries(differences).map(bar)}</dl>
       <div class="compact">
-        <${Table} label="Latest differences" items=${comparison.differences.toReversed()} id=${d => d.at + d.holder} columns=${latest} /></div>`}
+        <${Table} label="Latest differences" items=${shown} id=${d => d.at + d.holder} columns=${latest} /></div>
+      ${shown.length < comparison.differences.length && html`<button class="link" onClick=${() => setShowsAll(true)}>
+        Show the last ${comparison.differences.length}</button>`}`}
     ${may("operate") && html`<p class="buttons"><button class="main" onClick=${() => askToEnforce(comparison)}>Enforce ${short(sha256)}…</button>
       <button onClick=${() => askToUnbind(policy, {...comparison, shadow: true})}>Stop comparing…</button></p>`}
   </section>`
 }
 
 function Versions({policy, semaphores}) {
-  const inUse = uses(policy).filter(u => u.semaphores.length)
-  const enforced = policy.versions.find(v => inUse.some(u => u.mode === "enforced" && u.sha256 === v.sha256))
-  const use = ({mode, users}) => html`, ${mode === "shadow" ? shadowMark : mode} on
-    ${users.map(({semaphore: name, template}, i) => [i ? ", " : " ", template ? name : html`<a href=${toSemaphore(name)}>${name}</a>`])}`
+  const usersOf = (/** @type {any} */ version, /** @type {boolean} */ shadow) => /** @type {any[]} */ (policy.used_by)
+    .filter(user => version.sha256.startsWith(user.version ?? policy.versions[0].sha256) && Boolean(user.shadow) === shadow)
+  const enforced = policy.versions.find(v => usersOf(v, false).length > 0)
+  const uses = (/** @type {any} */ version) => [false, true].map(shadow => {
+    const users = usersOf(version, shadow)
+    return users.length > 0 && html`, ${shadow ? shadowMark : "enforced"} on
+      ${users.map(({semaphore: name, template}, i) => [i ? ", " : " ", template ? name : html`<a href=${toSemaphore(name)}>${name}</a>`])}`
+  })
   return html`<section>
-    <div class="head"><h2>Versions of ${policy.name}</h2><p>${policy.versions.length === 1 ? "the only one" : "the active one first"}</p></div>
+    <div class="head"><h2>Versions of ${policy.name}</h2><p>Bindings that name no version use the active one.</p></div>
     <ul class="versions">${policy.versions.map((v, i) => html`<li key=${v.sha256}>
       <span class="mono" title=${v.sha256}>${short(v.sha256)}</span>
-      <span><${Since} at=${new Date(v.at)} ago=" ago" />${v.by && ` by ${v.by}`}${inUse.filter(u => u.sha256 === v.sha256).map(use)}</span>
+      <span>${i === 0 && html`<b>active</b>, `}<${Since} at=${new Date(v.at)} ago=" ago" />${v.by && ` by ${v.by}`}${uses(v)}</span>
       ${may("operate") && html`<span class="actions">
         ${i > 0 && html`<button class="small" onClick=${() => askToActivate(policy, v.sha256)}>Activate…</button>`}
         <button class="small" onClick=${() => askToBind("shadow", policy, v.sha256, semaphores)}>Shadow…</button>
@@ -283,16 +354,18 @@ async function upload(file, name, before) {
   try {
     const policy = await api("PUT", at("policies", name) + (before ? "&inactive=true" : ""), file)
     done({policy, version: policy.versions.find(v => !before?.versions.some(old => old.sha256 === v.sha256))})
+    if (route.value.page === "policies" && !route.value.name) location.hash = link("policies", name)
   } catch (error) {
     done({error})
   }
 }
 
-function Upload({policies, semaphores}) {
+/** @param {{into?: string, policies: Map<string, any>, semaphores: Map<string, any>}} props into is the policy whose page this is */
+function Upload({into, policies, semaphores}) {
   const [over, setOver] = useState(false)
   const name = useRef()
   const take = ([file]) => {
-    const as = name.current.value || file?.name.replace(/\.wasm$/, "")
+    const as = into || name.current.value || file?.name.replace(/\.wasm$/, "")
     if (file) upload(file, as, policies.get(as))
   }
   const drag = event => {
@@ -301,13 +374,14 @@ function Upload({policies, semaphores}) {
     if (event.type === "drop") take(event.dataTransfer.files)
   }
   return html`<section>
-    <div class="head"><h2>Upload</h2><p>Uploading never binds</p></div>
+    <div class="head"><h2>${into ? "Upload a version" : "Upload"}</h2><p>${into ? "It is stored as inactive" : "Uploading never binds"}</p></div>
     <div class="drop ${over ? "over-it" : ""}" onDragOver=${drag} onDragLeave=${drag} onDrop=${drag}>
       <p>Drop a .wasm file here, or</p>
       <label>Choose a file<input type="file" accept=".wasm,application/wasm" onChange=${e => take(e.target.files)} /></label>
-      <input ref=${name} aria-label="Name of the policy" placeholder="Name: that of the file" maxlength="200" />
+      ${!into && html`<input ref=${name} aria-label="Name of the policy" placeholder="Name: that of the file" maxlength="200" />`}
     </div>
-    <div role="status">${uploads.value.map(u => html`<${Uploaded} key=${u.key} ...${u} semaphores=${semaphores} />`)}</div>
+    <div role="status">${uploads.value.filter(u => !into || u.name === into)
+      .map(u => html`<${Uploaded} key=${u.key} ...${u} semaphores=${semaphores} />`)}</div>
   </section>`
 }
 

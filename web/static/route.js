@@ -9,7 +9,8 @@ const read = () => {
 
 export const route = signal(read())
 addEventListener("hashchange", () => {
-  if (route.value.page !== read().page) scrollTo(0, 0)
+  const {page, name} = read()
+  if (page !== route.value.page || name !== route.value.name) scrollTo(0, 0)
   route.value = read()
 })
 

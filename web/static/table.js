@@ -12,8 +12,8 @@ class Row extends Component {
     return next.item !== this.props.item || next.columns !== this.props.columns
   }
 
-  render({item, columns, mark}) {
-    return html`<tr role="row" class=${mark?.(item)}>${columns.map(c => html`<td role="cell" class=${c.class}>${c.cell(item)}</td>`)}</tr>`
+  render({item, columns}) {
+    return html`<tr role="row">${columns.map(c => html`<td role="cell" class=${c.class}>${c.cell(item)}</td>`)}</tr>`
   }
 }
 
@@ -23,7 +23,7 @@ const compare = (a, b) => typeof a === "string" ? alphabetic(a, b) : a - b
 // Table shows items in columns: {title, cell, class, width, sort}. sort is the value to sort by, the largest first where down is set. The
 // columns must be the same array each time. head stands above the table, the children on its right, and foot below.
 // With paged, {sort, from, total, setFrom}, the items are one page that the server has sorted.
-export function Table({label, items, columns, id = item => item.name, order = "", mark, head, foot, paged, children}) {
+export function Table({label, items, columns, id = item => item.name, order = "", head, foot, paged, children}) {
   const sort = paged?.sort ?? route.value.query.sort ?? order
   const held = useRef({pointer: false, focus: false, keys: []}).current
   const [from, setOwnFrom] = useState(0)
@@ -88,7 +88,7 @@ export function Table({label, items, columns, id = item => item.name, order = ""
       onPointerEnter=${e => e.pointerType === "mouse" && hold({pointer: true})} onPointerLeave=${() => hold({pointer: false})}
       onFocusIn=${() => hold({focus: true})} onFocusOut=${e => e.currentTarget.contains(e.relatedTarget) || hold({focus: false})}>
       <thead role="rowgroup"><tr role="row">${columns.map(header)}</tr></thead>
-      <tbody role="rowgroup">${(paged ? rows : rows.slice(first, last)).map(item => html`<${Row} key=${id(item)} ...${{item, columns, mark}} />`)}</tbody>
+      <tbody role="rowgroup">${(paged ? rows : rows.slice(first, last)).map(item => html`<${Row} key=${id(item)} ...${{item, columns}} />`)}</tbody>
     </table>
     ${(foot || total > pageSize) && html`<div class="foot">${foot}
       <span class="actions">
