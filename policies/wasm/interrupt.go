@@ -104,7 +104,7 @@ func (m *Module) appendInterruptible(out []byte, r *reader, tick []byte) []byte 
 			out = append(out, check...)
 		}
 		out = append(out, r.bytes[at:r.at]...)
-		if op == opCallIndirect || op == opCall && int(which) >= m.imported { // imported functions are the host's
+		if op == opCallIndirect || (op == opCall && int(which) >= m.imported) { // Imported functions are the host's.
 			out = append(out, tick...)
 		}
 	}

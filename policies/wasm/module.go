@@ -36,11 +36,11 @@ type Module struct {
 	Exports []Export
 
 	binary    []byte
-	sections  []section // without custom ones
+	sections  []section // Custom sections are left out.
 	types     []FuncType
-	functions []uint32 // the type of each function, the imported ones first
-	imported  int      // functions
-	memories  int      // defined here
+	functions []uint32 // It has the type of each function, the imported ones first.
+	imported  int      // This is the number of imported functions.
+	memories  int      // This is the number of memories that the module defines itself.
 	globals   uint32
 	bodies    []body
 }
@@ -49,7 +49,7 @@ type Module struct {
 type Import struct {
 	Module, Name string
 	Kind         Kind
-	Type         FuncType // of a function
+	Type         FuncType // Type is set only for a function.
 }
 
 // Export is something that a module offers to its host.
@@ -164,7 +164,8 @@ func Parse(binary []byte) (*Module, error) {
 	if refusal := checkHeader(binary); refusal != nil {
 		return nil, refusal
 	}
-	m, r := &Module{binary: binary}, &reader{bytes: binary, at: 8}
+	m := &Module{binary: binary}
+	r := &reader{bytes: binary, at: 8}
 	for last := 0; r.ok() && r.left() > 0; {
 		id := r.byte()
 		content := r.take(r.count("bytes of a section", SizeMax))
@@ -427,7 +428,8 @@ func (m *Module) parseElements(r *reader) {
 		for range n {
 			r.u32()
 		}
-		if all += n; !r.ok() {
+		all += n
+		if !r.ok() {
 			return
 		}
 	}

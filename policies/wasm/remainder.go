@@ -10,7 +10,7 @@ import (
 
 // arithmetic has the opcodes that replace one remainder instruction.
 type arithmetic struct {
-	scratch                     uint32 // which two of scratchLocals it uses
+	scratch                     uint32 // This is the index of the first of the two scratchLocals that it uses.
 	signed                      bool
 	constant, eq, div, mul, sub byte
 }
@@ -28,7 +28,8 @@ var scratchLocals = []byte{2, I32, 2, I64}
 // withoutRemainders returns the body of a function, which must be well-formed, with each remainder replaced.
 func withoutRemainders(body []byte, of FuncType) []byte {
 	r := &reader{bytes: body}
-	groups, locals := r.u32(), uint32(len(of.Params))
+	groups := r.u32()
+	locals := uint32(len(of.Params))
 	declared := r.at
 	for range groups {
 		locals += r.u32()
@@ -36,7 +37,8 @@ func withoutRemainders(body []byte, of FuncType) []byte {
 	}
 	out := binary.AppendUvarint(nil, uint64(groups)+2)
 	out = append(append(out, body[declared:r.at]...), scratchLocals...)
-	copied, replaced := r.at, false
+	copied := r.at
+	replaced := false
 	for r.left() > 0 {
 		op, which := r.instruction()
 		if op >= opLocalGet && op <= opLocalTee && which >= locals {
@@ -44,7 +46,8 @@ func withoutRemainders(body []byte, of FuncType) []byte {
 		}
 		if ops, ok := remainders[op]; ok {
 			out = append(append(out, body[copied:r.at-1]...), ops.remainder(locals+ops.scratch)...)
-			copied, replaced = r.at, true
+			copied = r.at
+			replaced = true
 		}
 	}
 	if !replaced {

@@ -111,7 +111,7 @@ func signed(n int64) (out []byte) {
 	for {
 		b := byte(n & 0x7f)
 		n >>= 7
-		if n == 0 && b&0x40 == 0 || n == -1 && b&0x40 != 0 {
+		if (n == 0 && b&0x40 == 0) || (n == -1 && b&0x40 != 0) {
 			return append(out, b)
 		}
 		out = append(out, b|0x80)
