@@ -54,22 +54,22 @@ const (
 
 // request is what a policy is told about a request for permits.
 type request struct {
-	semaphore, client, holder, id string // permitd.semaphore and so on
+	semaphore, client, holder, id string // The policy reads these as the attributes permitd.semaphore and so on.
 
 	requested, limit, available, waiting int64
 
 	attributes map[string]string
-	cost       map[string]int64 // by budget
-	ttlMax     time.Duration    // for set_ttl_ms; an hour
-	now        time.Time        // for now_ms; the time of the call
+	cost       map[string]int64 // The key is the name of a budget.
+	ttlMax     time.Duration    // This is the longest TTL that set_ttl_ms accepts. Default: one hour.
+	now        time.Time        // This is what now_ms returns. Default: the time of the call.
 
 	// The policy is not told these.
-	wants       []engine.Want // of all semaphores of the request
-	priority    int           // that the request has unless the policy sets one
-	ttl         time.Duration // likewise
+	wants       []engine.Want // These are the permits that the request wants of all its semaphores.
+	priority    int           // The request has this priority unless the policy sets one.
+	ttl         time.Duration // The request has this TTL unless the policy sets one.
 	observeOnly bool
 	definedBy   definer
-	shadowed    *shadowed // until a shadow has answered
+	shadowed    *shadowed // This is set only until a shadow has answered.
 }
 
 // CheckAttributes checks the limits of a client's attributes: 64 of them, keys of 128 bytes, values of 1 KiB, 16 KiB in all. The
@@ -80,7 +80,8 @@ func CheckAttributes(attributes map[string]string) error {
 	}
 	all := 0
 	for key, value := range attributes {
-		switch all += len(key) + len(value); {
+		all += len(key) + len(value)
+		switch {
 		case all > attributesBytesMax:
 			return invalid("attributes", "together they have more than %d bytes", attributesBytesMax)
 		case key == "":
@@ -119,10 +120,10 @@ type call struct {
 	phase   phase
 	request *request
 	config  string
-	now     int64    // ms
-	keys    []string // of all attributes, sorted; made when asked for
+	now     int64    // This is in milliseconds since 1970.
+	keys    []string // The sorted keys of all attributes are listed only when the module asks for them.
 	said    said
-	fault   *Fault // of the host function that ended the call
+	fault   *Fault // This says why a host function ended the call.
 
 	stdout, stderr stream
 }
@@ -135,8 +136,8 @@ type said struct {
 	cost     map[string]int64
 	logs     []LogLine
 
-	crash       string // the text of a panic
-	outOfMemory bool   // the memory could not grow
+	crash       string // This is the text of a panic.
+	outOfMemory bool   // This is true if the memory could not grow.
 }
 
 type callKey struct{}
@@ -156,7 +157,12 @@ func (c *call) begin(r *request, now time.Time) {
 	if !r.now.IsZero() {
 		now = r.now
 	}
-	c.phase, c.request, c.now, c.keys, c.said, c.fault = evaluating, r, now.UnixMilli(), nil, said{}, nil
+	c.phase = evaluating
+	c.request = r
+	c.now = now.UnixMilli()
+	c.keys = nil
+	c.said = said{}
+	c.fault = nil
 }
 
 // answer combines what evaluate returned with what the module set.
@@ -167,9 +173,11 @@ func (c *call) answer(n int64) Answer {
 	}
 	switch n {
 	case answerNone:
-		a.Decision, a.Weight = NoOpinion, c.request.requested
+		a.Decision = NoOpinion
+		a.Weight = c.request.requested
 	case answerDeny:
-		a.Decision, a.Weight = Denied, 0
+		a.Decision = Denied
+		a.Weight = 0
 	}
 	return a
 }
@@ -189,7 +197,7 @@ type hostFunction struct {
 	name string
 	of   wasm.FuncType
 	call func(*call, api.Memory, []uint64)
-	from phase // the earliest phase in which it may be called
+	from phase // This is the earliest phase in which it may be called.
 }
 
 var hostFunctions = []hostFunction{
@@ -231,7 +239,8 @@ func fill(buffer []byte, value string) uint64 {
 }
 
 func attrGet(c *call, memory api.Memory, stack []uint64) {
-	key, buffer := c.memoryAt(memory, stack[0], stack[1]), c.memoryAt(memory, stack[2], stack[3])
+	key := c.memoryAt(memory, stack[0], stack[1])
+	buffer := c.memoryAt(memory, stack[2], stack[3])
 	stack[0] = i32(-1)
 	if len(key) > attributeKeyMax {
 		return

@@ -14,7 +14,7 @@ import (
 type use struct {
 	Use
 	config    string
-	changedAt time.Time // of the definition
+	changedAt time.Time // This is when the definition was last changed.
 }
 
 // definer is the semaphore or the template whose definition has a binding.
@@ -60,7 +60,8 @@ func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 			return nil, err
 		}
 		for _, sem := range list {
-			if after = sem.Name; sem.Template == "" {
+			after = sem.Name
+			if sem.Template == "" {
 				add(sem.Name, &sem.Definition, false, sem.ChangedAt)
 			}
 		}

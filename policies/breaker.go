@@ -27,8 +27,8 @@ type caller struct {
 // suspect is a caller whose requests have made the module fail lately.
 type suspect struct {
 	breaker
-	slots     chan struct{} // has an element for each call under way. Replacing crashed instances is slow, and must not take all of the runner's slots
-	lastFault time.Time     // guarded by suspects.mu
+	slots     chan struct{} // It has an element for each call under way. Replacing crashed instances is slow, and must not take all of the runner's slots.
+	lastFault time.Time     // It is guarded by suspects.mu.
 }
 
 // suspects are those of one runner. The zero value is ready, and safe for concurrent use.
@@ -82,13 +82,13 @@ func (s *suspects) anyOpen() bool {
 // breaker is a circuit breaker for calls that time out. While it is open, calls fail at once. Then one call is let through, the probe:
 // if that times out too, the breaker stays open for twice as long; if not, it closes.
 type breaker struct {
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // It guards the fields that follow.
 	timeouts [breakerTimeouts]time.Time
-	next     int // in timeouts, the oldest
+	next     int // This is the index of the oldest entry in timeouts.
 	open     time.Duration
 	until    time.Time
 	probing  bool
-	crash    time.Time // the last one
+	crash    time.Time // This is when the module last crashed.
 }
 
 // refuses reports whether allow would refuse a call.
@@ -122,7 +122,11 @@ func (b *breaker) crashed(now time.Time) {
 }
 
 // close lets calls through again, and forgets earlier timeouts. mu is held.
-func (b *breaker) close() { b.probing, b.open, b.timeouts = false, 0, [breakerTimeouts]time.Time{} }
+func (b *breaker) close() {
+	b.probing = false
+	b.open = 0
+	b.timeouts = [breakerTimeouts]time.Time{}
+}
 
 // ended notes a call that answered or timed out. Calls that began before the breaker opened change nothing.
 func (b *breaker) ended(now time.Time, timedOut, probe bool) {

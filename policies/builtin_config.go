@@ -75,9 +75,9 @@ func isComment(word string) bool { return word[0] == '#' }
 // configReader rewrites the words of a line in place. Further lines go to the end, so that errors keep their line numbers.
 type configReader struct {
 	lines    []string
-	at       int            // the index of the current line
-	opens    int            // how many plain open lines there are so far
-	seen     map[string]int // line numbers, by first word
+	at       int            // This is the index of the current line.
+	opens    int            // It counts the plain open lines so far.
+	seen     map[string]int // It has the line number for each first word.
 	warnings []string
 }
 
@@ -110,11 +110,13 @@ func (r *configReader) checkName(name string) {
 
 // readRow reads a line of builtin:weights or, with percent, of builtin:shares.
 func (r *configReader) readRow(words []string, percent bool) {
-	if r.checkOnce(words[0]); words[0] == "attribute" {
+	r.checkOnce(words[0])
+	if words[0] == "attribute" {
 		r.checkName(words[1])
 		return
 	}
-	if r.checkName(words[0]); percent && len(words) == 3 && words[2] == "%" {
+	r.checkName(words[0])
+	if percent && len(words) == 3 && words[2] == "%" {
 		words[2] = ""
 	} else if percent {
 		words[1] = strings.TrimSuffix(words[1], "%")
@@ -134,7 +136,8 @@ func (r *configReader) readHours(words []string) {
 		}
 		return
 	}
-	if r.checkOnce(words[0]); words[0] != "utc" {
+	r.checkOnce(words[0])
+	if words[0] != "utc" {
 		return
 	}
 	digits := strings.TrimLeft(words[1], "+-")
@@ -162,13 +165,17 @@ func openSpans(days, hours string) (spans [][2]string) {
 	}
 	add := func(first, last int, hours string) {
 		if first > last {
-			spans, first = append(spans, [2]string{fmt.Sprint(first, "-7"), hours}), 1
+			spans = append(spans, [2]string{fmt.Sprint(first, "-7"), hours})
+			first = 1
 		}
 		spans = append(spans, [2]string{fmt.Sprint(first, "-", last), hours})
 	}
 	if from < to {
 		add(first, last, hours)
-	} else if add(first, last, opens+"-24:00"); to > 0 {
+		return spans
+	}
+	add(first, last, opens+"-24:00")
+	if to > 0 { // The rest falls on the following days.
 		add(first%7+1, last%7+1, "00:00-"+closes)
 	}
 	return spans
@@ -177,7 +184,7 @@ func openSpans(days, hours string) (spans [][2]string) {
 // dayOf reads 1, Mon or Monday; 0 if the word is no day.
 func dayOf(word string) int {
 	for i, day := range []string{"monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"} {
-		if word == strconv.Itoa(i+1) || len(word) >= 2 && strings.HasPrefix(day, strings.ToLower(word)) {
+		if word == strconv.Itoa(i+1) || (len(word) >= 2 && strings.HasPrefix(day, strings.ToLower(word))) {
 			return i + 1
 		}
 	}

@@ -38,8 +38,8 @@ const memoryMax = wasm.PagesMax << 16 // bytes of an instance; linearMemory enfo
 type program struct {
 	runtime  wazero.Runtime
 	compiled wazero.CompiledModule
-	cache    wazero.CompilationCache // nil with the interpreter
-	builtin  string                  // the name of the built-in policy that it is, or ""
+	cache    wazero.CompilationCache // It is nil with the interpreter.
+	builtin  string                  // This is the policy's name if the program is a built-in policy.
 }
 
 // runtimeConfig must be the same in the child and here, or the code is not found in the cache.
@@ -56,7 +56,8 @@ func runtimeConfig(engine Engine, cache wazero.CompilationCache) wazero.RuntimeC
 
 // newProgram makes a program of a module. The compiler finds the compiled code in dir.
 func newProgram(engine Engine, dir string, m *wasm.Module, interruptible []byte) (_ *program, err error) {
-	ctx, p := context.Background(), &program{}
+	ctx := context.Background()
+	p := &program{}
 	defer func() {
 		if err != nil {
 			p.close()
@@ -89,11 +90,11 @@ func (p *program) close() {
 // is removed with the process.
 type compiler struct {
 	dir     *privateDir
-	bench   chan struct{} // holds an element while a child compiles
-	loading sync.Mutex    // wazero panics when the same module is loaded twice at once
+	bench   chan struct{} // It holds an element while a child compiles.
+	loading sync.Mutex    // It is needed because wazero panics when the same module is loaded twice at once.
 
-	mu   sync.Mutex      // guards what follows
-	done map[string]bool // modules that are compiled, by SHA-256
+	mu   sync.Mutex      // It guards the fields that follow.
+	done map[string]bool // It has the SHA-256 of each module that is compiled.
 }
 
 // newCompiler fails where the system forbids machine code that is made at run time, or has no room for temporary files.
@@ -148,7 +149,7 @@ func (c *compiler) compile(ctx context.Context, sum string, m *wasm.Module, inte
 			return nil, err
 		}
 		p, err := c.load(sum, dir, m, interruptible)
-		if p != nil || err != nil && failed {
+		if p != nil || (err != nil && failed) {
 			return p, err
 		}
 		failed = failed || err != nil
@@ -301,7 +302,7 @@ func childFailure(child *os.ProcessState, workMax time.Duration, late bool, err 
 // privateDir is a temporary directory that is removed with the process: by remove, or by the next process if this one was killed.
 type privateDir struct {
 	path string
-	lock *os.File // nil where directories cannot be locked
+	lock *os.File // It is nil where directories cannot be locked.
 }
 
 // privateDirName differs from that of release 0.5, whose servers lock their directory only on Linux. Elsewhere it would look left over.

@@ -20,13 +20,15 @@ type Timings struct {
 func (t Timings) with(d time.Duration) Timings {
 	bucket, _ := slices.BinarySearch(evaluateBounds[:], d.Seconds())
 	t.counts[bucket]++
-	t.Count, t.Sum = t.Count+1, t.Sum+d
+	t.Count++
+	t.Sum += d
 	return t
 }
 
 // Buckets returns cumulative counts by upper bound in seconds.
 func (t Timings) Buckets() map[float64]uint64 {
-	buckets, count := map[float64]uint64{}, uint64(0)
+	buckets := map[float64]uint64{}
+	count := uint64(0)
 	for i, bound := range evaluateBounds {
 		count += t.counts[i]
 		buckets[bound] = count
@@ -36,10 +38,10 @@ func (t Timings) Buckets() map[float64]uint64 {
 
 // RuntimeStats describes how a policy runs on this server.
 type RuntimeStats struct {
-	Generation  int64              // the policy's revision; 0: the version in use is not loaded
-	BreakerOpen bool               // of any version, semaphore and user, for calls that decide
-	Busy, Idle  int                // instances
-	Timings     map[string]Timings // by Answer.Decision
+	Generation  int64              // Generation is the policy's revision, or 0 if the active version is not loaded.
+	BreakerOpen bool               // BreakerOpen is true if a breaker refuses enforced calls of any version, semaphore and user.
+	Busy, Idle  int                // Busy and Idle count instances.
+	Timings     map[string]Timings // Timings has a histogram for each Answer.Decision.
 }
 
 // RuntimeStats returns how a policy runs on this server, or the zero value if the policy is unknown.
@@ -54,7 +56,8 @@ func (h *Host) RuntimeStats(name string) (s RuntimeStats) {
 		if r := l.runner; r != nil {
 			s.Generation = max(s.Generation, p.generation(sum))
 			r.mu.Lock()
-			s.Busy, s.Idle = s.Busy+len(r.slots), s.Idle+len(r.idle)
+			s.Busy += len(r.slots)
+			s.Idle += len(r.idle)
 			r.mu.Unlock()
 			s.BreakerOpen = s.BreakerOpen || r.suspects.anyOpen()
 		}

@@ -52,7 +52,8 @@ func (h *Host) try(ctx context.Context, p *program, q Question) (Answer, error) 
 	}
 	defer i.close()
 	a, _ := i.ask(r, patience)
-	a.Logs, a.Warnings = append(logs, a.Logs...), ReadBuiltinConfig(p.builtin, q.Config, nil).Warnings
+	a.Logs = append(logs, a.Logs...)
+	a.Warnings = ReadBuiltinConfig(p.builtin, q.Config, nil).Warnings
 	a.Refused = refusal(r, &a)
 	return a, nil
 }
@@ -77,7 +78,8 @@ func (h *Host) Replay(ctx context.Context, module []byte, decisions []Decision) 
 		}
 		var a Answer
 		for range replayAttempts {
-			if a = run.evaluate(&b, q); a.Fault == nil || a.Fault.Kind != FaultTimeout {
+			a = run.evaluate(&b, q)
+			if a.Fault == nil || a.Fault.Kind != FaultTimeout {
 				break
 			}
 		}

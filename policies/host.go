@@ -35,41 +35,41 @@ const (
 // Host keeps policies in the leader's store and runs them. It is safe for concurrent use.
 type Host struct {
 	engine   Engine
-	compiler *compiler // nil with the interpreter
+	compiler *compiler // It is nil with the interpreter.
 	slots    int
 	log      *slog.Logger
-	tries    chan struct{}   // has an element for each Evaluate under way
-	shadows  chan struct{}   // has an element for each shadow that is being asked
-	ctx      context.Context // ends with Close
+	tries    chan struct{}   // It has an element for each Evaluate under way.
+	shadows  chan struct{}   // It has an element for each shadow that is being asked.
+	ctx      context.Context // It ends with Close.
 	end      context.CancelFunc
 	work     sync.WaitGroup
 
 	decisions decisionLog
-	warnedAt  atomic.Int64 // when a fault was last written to log, in Unix seconds
+	warnedAt  atomic.Int64 // This is when a fault was last written to log, in Unix seconds.
 
-	changing sync.Mutex // held while the store is changed, so that the version written last is the one that runs
+	changing sync.Mutex // It is held while the store is changed, so that the version written last is the one that runs.
 
-	mu       sync.RWMutex // guards what follows
-	store    Store        // from the latest call of Lead
-	ledAt    time.Time    // the time of that call
+	mu       sync.RWMutex // It guards the fields that follow.
+	store    Store        // The latest call of Lead has set it.
+	ledAt    time.Time    // This is when Lead was last called.
 	policies map[string]*policy
-	known    chan struct{} // closed while policies is what the store has
+	known    chan struct{} // It is closed while policies is what the store has.
 	closed   bool
 }
 
 // policy is what the host knows of a policy.
 type policy struct {
 	*record
-	versions map[string]*loaded // by SHA-256
+	versions map[string]*loaded // The key is the module's SHA-256.
 	meter    *meter
 }
 
 // loaded is a version that is running, is being loaded, or could not be loaded.
 type loaded struct {
-	runner *runner       // nil: none yet
-	done   chan struct{} // closed when loading has ended
+	runner *runner       // It is nil until the version runs.
+	done   chan struct{} // It is closed when loading has ended.
 	err    error
-	at     time.Time // of err
+	at     time.Time // This is when err was set.
 }
 
 // New returns a host. Check, EvaluateModule and Replay work at once, and the other methods after Lead. A server.Server calls Lead and
@@ -201,7 +201,8 @@ func (h *Host) Lead(ctx context.Context, s Store) error {
 func (h *Host) forget(s Store) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.store, h.ledAt = s, time.Now()
+	h.store = s
+	h.ledAt = time.Now()
 	if h.isKnown() {
 		h.known = make(chan struct{})
 	}
@@ -334,7 +335,8 @@ func (h *Host) start(s Store, name, sum string, l *loaded) {
 		err = h.run(first, name, sum, module, l)
 	}
 	h.mu.Lock()
-	l.err, l.at = err, time.Now()
+	l.err = err
+	l.at = time.Now()
 	h.mu.Unlock()
 	close(l.done)
 	if err == nil && first != h.engine {
@@ -365,7 +367,8 @@ func (h *Host) run(by Engine, name, sum string, module []byte, l *loaded) error 
 	ended := run
 	if p := h.policies[name]; p != nil && p.versions[sum] == l {
 		run.meter = p.meter
-		ended, l.runner = l.runner, run
+		ended = l.runner
+		l.runner = run
 	}
 	h.mu.Unlock()
 	if ended != nil {
@@ -445,14 +448,17 @@ func (h *Host) describe(name string, r *record, uses []use) Policy {
 		here = &policy{meter: newMeter()}
 	}
 	metrics := here.meter.read()
-	p.Calls, p.Seconds, p.Failures = metrics.Calls, metrics.Time.Seconds(), metrics.Failures
+	p.Calls = metrics.Calls
+	p.Seconds = metrics.Time.Seconds()
+	p.Failures = metrics.Failures
 	h.decisions.describe(&p, r, uses, h.ledAt)
 	switch l := here.versions[r.Versions[0].SHA256]; {
 	case l == nil:
 	case l.runner != nil:
 		p.State = "ready"
 	case l.err != nil:
-		p.State, p.Reason = "failed", l.err.Error()
+		p.State = "failed"
+		p.Reason = l.err.Error()
 	default:
 		p.State = "loading"
 	}

@@ -35,8 +35,8 @@ type instance struct {
 	stack    [4]uint64
 	uses     int
 	born     time.Time
-	bornSize uint32 // bytes of memory
-	stackTop int32  // see stackExhausted
+	bornSize uint32 // This is the size of its memory at the start, in bytes.
+	stackTop int32  // The method stackExhausted explains it.
 }
 
 // instantiate makes an instance for a configuration. The error is a *Fault. It also returns what the module logged.
@@ -44,7 +44,8 @@ func (p *program) instantiate(config string) (*instance, []LogLine, error) {
 	i := &instance{config: config, born: time.Now()}
 	config = ReadBuiltinConfig(p.builtin, config, nil).Plain
 	i.call = call{deadline: newDeadline(patience), request: &request{}, config: config}
-	i.call.stdout, i.call.stderr = stream{call: &i.call, level: levelInfo}, stream{call: &i.call, level: levelError}
+	i.call.stdout = stream{call: &i.call, level: levelInfo}
+	i.call.stderr = stream{call: &i.call, level: levelError}
 	err := i.start(p)
 	i.call.flush()
 	if !i.call.stop() && err == nil {
@@ -114,7 +115,8 @@ func (i *instance) run(r *request, now time.Time, timeout time.Duration) (answer
 		late = isExit && c.fault == nil && inTime && byDeadline(exit)
 		return 0, i.faultOf(err), late
 	}
-	if answer = int64(i.stack[0]); answer < answerDeny {
+	answer = int64(i.stack[0])
+	if answer < answerDeny {
 		return 0, &Fault{FaultBadResult, fmt.Sprintf("evaluate answered %d", answer)}, false
 	}
 	return answer, nil, false
@@ -140,8 +142,10 @@ func (i *instance) ask(r *request, timeout time.Duration) (a Answer, late bool) 
 // spent reports whether an instance must not be used again.
 func (i *instance) spent(now time.Time) bool {
 	size := i.module.Memory().Size()
-	return i.module.IsClosed() || i.call.over.Load() || i.uses >= instanceUsesMax || now.Sub(i.born) >= instanceAgeMax ||
-		size > i.bornSize && size >= instanceBytesMax
+	stopped := i.module.IsClosed() || i.call.over.Load()
+	tooOld := i.uses >= instanceUsesMax || now.Sub(i.born) >= instanceAgeMax
+	grewTooLarge := size > i.bornSize && size >= instanceBytesMax
+	return stopped || tooOld || grewTooLarge
 }
 
 // close frees the instance. There is nothing that could fail.

@@ -38,17 +38,17 @@ type Decision struct {
 	Enforced   *Answer `json:"enforced,omitempty"`   // For a shadow, the answer that was really applied.
 	Difference string  `json:"difference,omitempty"` // For a shadow, how its answer differs: `fail`, `deny`, `allow`, `weight`, `priority`, `ttl` or `cost`.
 
-	Semaphores []string `json:"-"` // all that the request asked for
+	Semaphores []string `json:"-"` // Semaphores names all that the request asked for.
 }
 
 // LogFilter selects entries of the decision log. The zero value selects the last DecisionsKept.
 type LogFilter struct {
-	Faults      bool                        // the last calls in which the module failed
-	Differences bool                        // the last differences as a shadow; without Version, only of the versions and configurations that are bound
-	Version     string                      // the first digits of a SHA-256
-	Semaphore   func(semaphore string) bool // nil: all
-	Before      int64                       // only entries with a lower ID; 0: all
-	Count       int                         // at most so many; 0: no limit
+	Faults      bool                        // Faults selects the last calls in which the module failed.
+	Differences bool                        // Differences selects the last differences as a shadow. Without Version, only bound versions and configurations count.
+	Version     string                      // Version selects a version by the first digits of its SHA-256.
+	Semaphore   func(semaphore string) bool // Semaphore says which semaphores to select. Default: all.
+	Before      int64                       // Before selects the entries with a lower ID. Default: all.
+	Count       int                         // Count is the most entries to return. Default: no limit.
 }
 
 // Decisions returns entries of a policy's decision log, the newest first. If more is true, ask again with Before. The entries share their
@@ -61,7 +61,8 @@ func (h *Host) Decisions(ctx context.Context, name string, f LogFilter) (found [
 	if err != nil {
 		return nil, false, err
 	}
-	found, size := []Decision{}, 0
+	found = []Decision{}
+	size := 0
 	for _, e := range slices.Backward(h.decisions.read(name, f)) {
 		switch {
 		case f.Before > 0 && e.id >= f.Before, !strings.HasPrefix(e.variant.sum, f.Version):
@@ -70,7 +71,8 @@ func (h *Host) Decisions(ctx context.Context, name string, f LogFilter) (found [
 		case f.Count > 0 && len(found) == f.Count, size > pageBytesMax:
 			return found, true, nil
 		default:
-			found, size = append(found, e.decision()), size+e.size
+			found = append(found, e.decision())
+			size += e.size
 		}
 	}
 	return found, false, nil
@@ -79,7 +81,7 @@ func (h *Host) Decisions(ctx context.Context, name string, f LogFilter) (found [
 // variant is a version with a configuration. Results belong to one, so that a corrected policy starts with a clean sheet.
 type variant struct {
 	sum    string
-	config uint64 // its hash
+	config uint64 // This is the hash of the configuration.
 }
 
 var configSeed = maphash.MakeSeed()
@@ -93,10 +95,10 @@ type entry struct {
 	binding    engine.Binding
 	request    *request
 	answer     Answer
-	enforced   *Answer // nil unless the policy was a shadow
+	enforced   *Answer // It is nil unless the policy was a shadow.
 	difference string
 	size       int
-	next       *entry // in its queue
+	next       *entry // This is the next newer entry in its queue.
 }
 
 func (e *entry) decision() Decision {
@@ -187,8 +189,8 @@ type tallyKey struct {
 type tally struct {
 	calls, differs, failures map[string]uint64
 	took                     time.Duration
-	since                    time.Time // of its first entry
-	lastID                   int64     // of its newest entry
+	since                    time.Time // This is the time of its first entry.
+	lastID                   int64     // This is the ID of its newest entry.
 }
 
 // policyLog is what the log has of one policy.
@@ -199,7 +201,7 @@ type policyLog struct {
 
 // decisionLog keeps the latest decisions of all policies in memory. The zero value is ready, and safe for concurrent use.
 type decisionLog struct {
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // It guards the fields that follow.
 	policies map[string]*policyLog
 	lastID   int64
 	bytes    int
@@ -287,14 +289,18 @@ func (l *decisionLog) push(q *queue, e *entry, limit int) {
 	} else {
 		q.last.next = kept
 	}
-	q.last, q.count, q.bytes = kept, q.count+1, q.bytes+e.size
+	q.last = kept
+	q.count++
+	q.bytes += e.size
 	l.bytes += e.size
 }
 
 // pop removes the oldest entry of a queue. mu is held.
 func (l *decisionLog) pop(q *queue) *entry {
 	e := q.first
-	q.first, q.count, q.bytes = e.next, q.count-1, q.bytes-e.size
+	q.first = e.next
+	q.count--
+	q.bytes -= e.size
 	l.bytes -= e.size
 	if q.count == 0 {
 		q.last = nil

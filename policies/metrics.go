@@ -8,10 +8,10 @@ import (
 
 // Metrics is what a policy has done since this process started. It outlives its versions.
 type Metrics struct {
-	Calls    map[string]uint64 // by Answer.Decision
-	Time     time.Duration     // of all calls
-	Failures map[string]uint64 // by Fault.Kind
-	Differs  map[string]uint64 // how often a shadow would have decided otherwise, by Difference.Kind
+	Calls    map[string]uint64 // Calls counts the calls for each Answer.Decision.
+	Time     time.Duration     // Time is how long all calls took together.
+	Failures map[string]uint64 // Failures counts the calls that failed for each Fault.Kind.
+	Differs  map[string]uint64 // Differs counts how often a shadow would have decided otherwise, for each Difference.Kind.
 }
 
 // Difference is a request that a shadow would have treated otherwise.
@@ -39,7 +39,7 @@ const (
 
 // meter collects the Metrics of a policy.
 type meter struct {
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // It guards the fields that follow.
 	metrics Metrics
 	timings map[string]Timings
 }
@@ -72,6 +72,8 @@ func (m *meter) read() Metrics {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	copied := m.metrics
-	copied.Calls, copied.Failures, copied.Differs = maps.Clone(copied.Calls), maps.Clone(copied.Failures), maps.Clone(copied.Differs)
+	copied.Calls = maps.Clone(copied.Calls)
+	copied.Failures = maps.Clone(copied.Failures)
+	copied.Differs = maps.Clone(copied.Differs)
 	return copied
 }

@@ -54,7 +54,7 @@ func (c *call) log(level int32, text []byte) {
 type stream struct {
 	call  *call
 	level int32
-	line  []byte // up to logLineMax bytes of a line that has not ended yet
+	line  []byte // It holds up to logLineMax bytes of a line that has not ended yet.
 }
 
 // Write logs each complete line. It gives up at the deadline, since one call of fd_write can name gigabytes.
@@ -96,7 +96,10 @@ func console(method string, level int32) hostFunction {
 
 // abort reports a failed assertion or a thrown error.
 func abort(c *call, memory api.Memory, stack []uint64) {
-	text, file, line, column := "abort: "+stringAt(memory, stack[0]), stringAt(memory, stack[1]), uint32(stack[2]), uint32(stack[3])
+	text := "abort: " + stringAt(memory, stack[0])
+	file := stringAt(memory, stack[1])
+	line := uint32(stack[2])
+	column := uint32(stack[3])
 	if strings.HasSuffix(file, ".ts") {
 		text += fmt.Sprintf(" at %s:%d:%d", file, line, column)
 	} else if line == 1 && column == 1 { // the compiler's stack check, whose strings are not readable
@@ -164,7 +167,8 @@ func (i *instance) faultOf(err error) *Fault {
 	detail, _, _ := strings.Cut(err.Error(), "\n") // the rest is a stack trace without names
 	detail = strings.TrimSuffix(strings.TrimPrefix(detail, "wasm error: "), " (recovered by wazero)")
 	if exited && c.fault == nil {
-		kind, detail = FaultExit, fmt.Sprintf("exit code %d", exit.ExitCode())
+		kind = FaultExit
+		detail = fmt.Sprintf("exit code %d", exit.ExitCode())
 	}
 	if detail == "out of bounds memory access" && i.stackExhausted() {
 		detail = stackOverflow

@@ -67,7 +67,7 @@ type Policy struct {
 
 	PreviousSHA256 string `json:"previous_sha256,omitempty"` // The version that was active before, only in the answer to an upload or an activation. It is left out for a new policy and for an inactive upload.
 
-	bound map[variant]bool // those that Differs and Differences are of
+	bound map[variant]bool // Differs and Differences count only these variants.
 }
 
 // Result counts what one version of a policy has decided with one configuration, on this leader: either as a shadow or enforced.

@@ -38,9 +38,9 @@ const (
 // record is a policy as the store has it.
 type record struct {
 	Rev      int64     `json:"rev"`
-	Versions []Version `json:"versions"` // the first is in use
+	Versions []Version `json:"versions"` // The first is the active one.
 
-	builtin *Builtin // nil if it is stored
+	builtin *Builtin // It is nil if the policy is stored.
 }
 
 // find returns the SHA-256 of a version by its first digits; "" is the one in use.
@@ -209,7 +209,8 @@ func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Cha
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.set(name, r)
-	p.Rev, p.Versions = r.Rev, r.Versions
+	p.Rev = r.Rev
+	p.Versions = r.Versions
 	return p, nil
 }
 

@@ -23,20 +23,20 @@ const (
 // runner runs one version of a policy, in up to as many instances as there are slots. Users hold references: the host has one while the
 // version is in use, and each call has one. When the last is released, the runner is closed.
 type runner struct {
-	sum        string // of the module
+	sum        string // This is the SHA-256 of the module.
 	program    *program
-	meter      *meter            // the policy's, once it is installed
-	background func(func()) bool // Host.background
+	meter      *meter            // This is the policy's meter, once the runner is installed.
+	background func(func()) bool // This is Host.background.
 	suspects   suspects
 	refs       atomic.Int64
 
-	slots    chan struct{} // has an element for each call under way
-	slotWait time.Duration // slotWaitMax, except in tests
+	slots    chan struct{} // It has an element for each call under way.
+	slotWait time.Duration // This is slotWaitMax, except in tests.
 
-	mu        sync.Mutex  // guards what follows
-	idle      []*instance // the most recently used is the last
+	mu        sync.Mutex  // It guards the fields that follow.
+	idle      []*instance // The most recently used instance is the last.
 	idleBytes int
-	busy      map[string]int // instances in calls, by configuration
+	busy      map[string]int // It counts the instances that are in a call, for each configuration.
 	closed    bool
 }
 
@@ -81,7 +81,8 @@ func (r *runner) ask(b *engine.Binding, q *request, shadow bool) Answer {
 	}
 	defer leave(r.slots)
 	allowed, probe := true, false
-	if own = r.suspects.find(who); own != nil { // the breaker may have opened while this call waited
+	own = r.suspects.find(who) // The breaker may have opened while this call waited.
+	if own != nil {
 		allowed, probe = own.allow(time.Now())
 	}
 	if !allowed {
@@ -158,7 +159,7 @@ func (r *runner) takeIdle(config string, fresh bool) *instance {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for at, i := range slices.Backward(r.idle) {
-		if i.config != config || fresh && i.uses > 0 {
+		if i.config != config || (fresh && i.uses > 0) {
 			continue
 		}
 		r.remove(at)
@@ -176,7 +177,8 @@ func (r *runner) takeIdle(config string, fresh bool) *instance {
 func (r *runner) giveBack(i *instance, healthy bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.busy[i.config]--; r.busy[i.config] == 0 {
+	r.busy[i.config]--
+	if r.busy[i.config] == 0 {
 		delete(r.busy, i.config)
 	}
 	if !healthy {

@@ -39,7 +39,8 @@ func (h *Host) askShadow(b engine.Binding, q *request, decided Answer) {
 		defer func() { <-h.shadows }()
 		a, sum := h.ask(&b, q, true)
 		if s := q.shadowed; s != nil {
-			decided.Refused, a.Refused = s.refusal(s.semaphore.Definition.Policy, q, &decided), s.refusal(b, q, &a)
+			decided.Refused = s.refusal(s.semaphore.Definition.Policy, q, &decided)
+			a.Refused = s.refusal(b, q, &a)
 			q.shadowed = nil // or the log would keep it alive
 		}
 		kind := h.decisions.add(&b, sum, q, &a, &decided)
@@ -59,7 +60,8 @@ func (s shadowed) refusal(b engine.Binding, q *request, a *Answer) string {
 	if text := refusal(q, a); text != "" || a.refuses() {
 		return text
 	}
-	s.semaphore.Definition.Policy, s.acquire.Cost = b, overrideCosts(q.cost, a.Cost)
+	s.semaphore.Definition.Policy = b
+	s.acquire.Cost = overrideCosts(q.cost, a.Cost)
 	if err := semaphore.Refuses(&s.semaphore, &s.acquire, int(a.Weight)); err != nil {
 		return err.Kind + ": " + err.Detail
 	}

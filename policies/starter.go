@@ -45,13 +45,13 @@ overflow-checks = true # an overflow is a fault, not a wrong weight
 
 // Starter is the source of a small policy with a few test cases and its own copy of the guest package, so that it needs only a compiler.
 type Starter struct {
-	Files map[string][]byte // by relative path, with slashes
-	Needs string            // the tools, for people
-	Build string            // a shell command that writes policy.wasm
+	Files map[string][]byte // Files has the content for each relative path, which is written with slashes.
+	Needs string            // Needs tells people which tools the build needs.
+	Build string            // Build is a shell command that writes policy.wasm.
 }
 
 var starters = map[string]struct {
-	sources      map[string]string // by the path of the copy
+	sources      map[string]string // The key is the path of the copy.
 	needs, build string
 }{
 	"go": {

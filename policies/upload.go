@@ -208,8 +208,8 @@ func quote(s string) string { return strconv.Quote(printable([]byte(s), 128)) }
 type trial struct {
 	program *program
 	report  *Report
-	answers map[int]string // the first answer to each request
-	took    []int64        // ns
+	answers map[int]string // It has the first answer to each request.
+	took    []int64        // This is how long each call took, in nanoseconds.
 	differ  bool
 	faults  int
 	last    *Fault
@@ -283,7 +283,8 @@ func (t *trial) start() (*instance, error) {
 func (t *trial) ask(i *instance, at int, r *request) *Fault {
 	a, _ := i.ask(r, patience)
 	t.took = append(t.took, a.EvaluateNS)
-	a.EvaluateNS, a.Logs = 0, nil
+	a.EvaluateNS = 0
+	a.Logs = nil
 	said := a.String()
 	if first, ok := t.answers[at]; !ok {
 		t.answers[at] = said
@@ -304,7 +305,8 @@ func refused(stage string, f *Fault, want string) *Refusal {
 // trialRequests are ordinary requests and some extreme ones.
 func trialRequests() []request {
 	now := time.Date(2026, 1, 5, 12, 0, 0, 0, time.UTC)
-	gold, silver := map[string]string{"tier": "gold"}, map[string]string{"tier": "silver", "tenant": "a"}
+	gold := map[string]string{"tier": "gold"}
+	silver := map[string]string{"tier": "silver", "tenant": "a"}
 	requests := []request{
 		{requested: 1, limit: 10, available: 10},
 		{requested: 1, limit: 10, available: 10, attributes: gold},
@@ -321,7 +323,12 @@ func trialRequests() []request {
 	}
 	for i := range requests {
 		r := &requests[i]
-		r.semaphore, r.client, r.holder, r.id, r.now, r.ttlMax = "trial", "trial", "trial", "trial", now, time.Hour
+		r.semaphore = "trial"
+		r.client = "trial"
+		r.holder = "trial"
+		r.id = "trial"
+		r.now = now
+		r.ttlMax = time.Hour
 	}
 	return requests
 }

@@ -24,14 +24,16 @@ func (h *Host) Weigh(a engine.Acquire, semaphores []engine.Semaphore) (engine.Ac
 		ttlMax = min(ttlMax, cmp.Or(semaphores[i].Definition.TTLMax, ttlMax))
 	}
 	said := a
-	said.Weighed, said.Wants = true, slices.Clone(a.Wants)
+	said.Weighed = true
+	said.Wants = slices.Clone(a.Wants)
 	var priority *int
 	var ttl time.Duration
 	var cost map[string]int64
 	for i := range semaphores {
 		s := &semaphores[i]
 		q := h.question(&a, s, a.Wants[i].Permits, ttlMax)
-		answer, err := Answer{Decision: NoOpinion, Weight: q.requested}, error(nil)
+		answer := Answer{Decision: NoOpinion, Weight: q.requested}
+		var err error
 		if b := &s.Definition.Policy; b.Name != "" {
 			var sum string
 			answer, sum, err = h.decide(b, q)
