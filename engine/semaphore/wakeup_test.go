@@ -36,3 +36,21 @@ func TestAnIdleNameLosesItsExemptionFromAPauseIfTheLeaderChangesInTheSweep(t *te
 		t.Errorf("the next pause does not hold for the name: %s", got)
 	}
 }
+
+// A rate that becomes a quota keeps its balance, and a new window fills the quota. So it matters which of the two comes first.
+func TestAWindowThatBeginsInTheSweepOfATemplateComesBeforeTheEdit(t *testing.T) {
+	t.Parallel()
+	for lead, want := range map[time.Duration]int64{time.Second: 40, slicePause / 2: 7} {
+		w := newWorkload(t)
+		for i := range sliceMax { // The first slice of each sweep ends before p/1.
+			w.define(fmt.Sprint(fillerPrefix, i), Definition{Limit: 1})
+		}
+		name := client{semaphores: []string{"p/1"}, cost: 3}
+		w.define("p/*", Definition{Limits: &Limits{Budgets: rate(10, 1000*time.Hour, 0)}})
+		w.spend(name)
+		w.run(time.Hour - w.now - lead)
+		w.define("p/*", Definition{Limits: &Limits{Budgets: map[string]Budget{"tokens": {Amount: 40, Window: "hour"}}}})
+		w.run(time.Minute)
+		w.checkBalance(name, want)
+	}
+}
