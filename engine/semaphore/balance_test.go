@@ -120,6 +120,38 @@ func TestIdleBalancesFollowEditsLossesAndRefills(t *testing.T) {
 	})
 }
 
+func TestAnotherShareByResetsTheSharesOfUnloadedNames(t *testing.T) {
+	t.Parallel()
+	sharedBy := func(attribute string) Definition {
+		return Definition{ShareBy: attribute, Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": monthly}}}
+	}
+	for name, c := range map[string]struct {
+		change func(w *workload)
+		want   int64
+	}{
+		"edited":        {func(w *workload) { w.define("api/*", sharedBy("user")) }, 1000},
+		"more specific": {func(w *workload) { w.define("api/x*", sharedBy("user")) }, 1000},
+		"deleted":       {func(w *workload) { _ = w.state.DeleteTemplate(w.now, "api/*", Condition{}) }, 1000},
+		"other names":   {func(w *workload) { w.define("api/*y", sharedBy("user")) }, 940},
+		"same":          {func(w *workload) { w.define("api/x*", sharedBy("tenant")) }, 940},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorkload(t)
+			w.state = New(3)
+			w.define("*", sharedBy("user"))
+			w.define("api/*", sharedBy("tenant"))
+			// The tenant and the user of these clients have the same name, which is "".
+			caller := func(i int) client { return client{semaphores: []string{fmt.Sprint("api/x", i)}, cost: 60} }
+			w.spend(caller(0))
+			w.run(2 * UnusedKept)
+			w.spend(caller(1))
+			c.change(w)
+			w.checkBalance(caller(0), c.want)
+			w.checkBalance(caller(1), c.want)
+		})
+	}
+}
+
 func TestIdleQuotasAreFullInTheNextWindow(t *testing.T) {
 	eachOwner(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		define(map[string]Budget{"daily": {Amount: 100, Window: "day", Counts: "tokens"}})

@@ -112,8 +112,11 @@ func (s *State) dueWithin(r *request, wait time.Duration) bool {
 }
 
 // takeOver is for a first candidate that has spared the holders of its group, because it was not due within its wait. If it is due now after
-// all, takeOver supersedes them and returns true.
+// all, takeOver supersedes them and returns true. It waits for the end of a pause, during which nobody is superseded.
 func (s *State) takeOver(r *request) bool {
+	if slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
+		return false
+	}
 	if due := max(s.rest, s.due(r)); due > s.now && s.findBlocker(r) >= 0 {
 		s.setAlarm(&r.awaitedAsHead().alarm, due)
 		return false

@@ -88,6 +88,16 @@ var planted = []struct {
 		[]suite{{dir: ".", run: "EveryFeature"}},
 	},
 	{
+		"another share_by spares the shares of unloaded names", "template.go",
+		"s.ledger.Drop(key)", "if !MUTANT { s.ledger.Drop(key) }",
+		[]suite{{dir: ".", run: "AnotherShareBy"}},
+	},
+	{
+		"a pause uses up the chance to supersede holders", "group.go",
+		"(*semaphore).closed) {\n\t\treturn false", "(*semaphore).closed) && !MUTANT {\n\t\treturn false",
+		[]suite{{dir: ".", run: "TestScripts/superseded"}},
+	},
+	{
 		"why matches the name of a hidden semaphore", "../../server/internal/why/search.go",
 		"\t\t\tw.Wants = r.visible(w.Wants)", "if !MUTANT { w.Wants = r.visible(w.Wants) }",
 		[]suite{{dir: "../../server/internal/why", run: "NarrowToken"}},

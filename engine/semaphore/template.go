@@ -131,8 +131,9 @@ func (s *State) PutTemplate(now time.Duration, at time.Time, pattern string, d D
 	if old.Rev == 0 {
 		t.Rev, t.Lost = s.firstRev(pattern), s.recentLoss()
 	}
+	before := templates{list: slices.Clone(s.templates.list)}
 	s.setTemplate(t)
-	s.templateChanged(pattern, s.encoder.Encode(t))
+	s.templateChanged(pattern, s.encoder.Encode(t), &before)
 	return s.describeTemplate(*t), old.Rev == 0, nil
 }
 
@@ -145,23 +146,69 @@ func (s *State) DeleteTemplate(now time.Duration, pattern string, c Condition) e
 	if err = cmp.Or(err, Condition{IfRev: c.IfRev}.check("template", pattern, t.Rev)); err != nil {
 		return err
 	}
+	before := templates{list: slices.Clone(s.templates.list)}
 	i, _ := s.templates.find(pattern)
 	s.templates.list = slices.Delete(s.templates.list, i, i+1)
 	s.retireRev(pattern, t.Rev)
 	s.definitions.Hold(nil, s.templates.shared[pattern])
 	delete(s.templates.shared, pattern)
 	delete(s.templates.observed, pattern)
-	s.templateChanged(pattern, "")
+	s.templateChanged(pattern, "", &before)
 	return nil
 }
 
-func (s *State) templateChanged(pattern, record string) {
+func (s *State) templateChanged(pattern, record string, before *templates) {
 	s.changes.set(templatePrefix+pattern, record)
 	s.templates.generation++
 	s.templates.sweepFrom = ""
 	s.setAlarm(&s.templates.sweep, s.now)
+	s.resetShareBalances(pattern, before)
 	s.ledger.Redefine()
 	s.Expire(s.now)
+}
+
+// resetShareBalances drops the balances of the shares of each name to which the change of a template gives another ShareBy. The sweeps
+// cannot do that for a name that is unloaded, since a balance does not say by what it was shared.
+func (s *State) resetShareBalances(pattern string, before *templates) {
+	if !sharedDifferently(pattern, before, &s.templates) {
+		return
+	}
+	prefix, _, _ := strings.Cut(pattern, "*")
+	for key := range s.ledger.Range(prefix, "") {
+		name, _, ofShare := strings.Cut(key, shareSeparator)
+		if !ofShare || before.shareBy(name) == s.templates.shareBy(name) {
+			continue
+		}
+		if sem, loaded := s.semaphores.Get(name); loaded {
+			s.applyTemplates(sem)
+		} else {
+			s.ledger.Drop(key)
+		}
+	}
+}
+
+// sharedDifferently reports whether the change of a template may take a name from one ShareBy to another. Few changes do, and the others
+// need not look at every balance.
+func sharedDifferently(pattern string, before, after *templates) bool {
+	i, existed := before.find(pattern)
+	j, exists := after.find(pattern)
+	if existed && exists {
+		return before.list[i].Definition.ShareBy != after.list[j].Definition.ShareBy
+	}
+	attributes := map[string]bool{}
+	for _, t := range slices.Concat(before.list, after.list) {
+		attributes[t.Definition.ShareBy] = true
+	}
+	delete(attributes, "")
+	return len(attributes) > 1
+}
+
+// shareBy returns the ShareBy that the templates give a name, or "" if none matches.
+func (ts *templates) shareBy(name string) string {
+	if t := ts.match(name); t != nil {
+		return t.Definition.ShareBy
+	}
+	return ""
 }
 
 // sweepTemplates applies the templates to the next slice of the semaphores.
