@@ -120,7 +120,7 @@ func TestTheSceneOfTheScreenshotsShowsWhatTheManualSays(t *testing.T) {
 
 	v.does(chromedp.Navigate(s.url + "/#/semaphores/db"))
 	v.sees("Full.", "nightly-export", "backup", "weekly-report", "cleanup")
-	v.shoot("semaphore", 680)
+	v.shoot("semaphore", 645)
 
 	v.clicks("Try it")
 	v.clicks("Take a permit")
