@@ -15,7 +15,7 @@ import (
 const backupComment = "permitd backup"
 
 type backupHeader struct {
-	Cluster string `cbor:"cluster"` // with the storage format
+	Cluster string `cbor:"cluster"` // Cluster is the label, which includes the storage format.
 	Last    Last   `cbor:"last"`
 }
 
@@ -55,7 +55,8 @@ func ReadBackup(r io.Reader) (Image, error) {
 		return Image{}, ErrNotBackup
 	}
 	var header backupHeader
-	values, state := cbor.NewDecoder(packed), map[string]string{}
+	values := cbor.NewDecoder(packed)
+	state := map[string]string{}
 	for err = values.Decode(&header); err == nil; {
 		var entry [2]cbor.ByteString
 		if err = values.Decode(&entry); err == nil {

@@ -38,10 +38,12 @@ func checksumOf(state map[string]string) (c checksum) {
 func (c *checksum) replace(key, old, value string) {
 	factor := xxhash.Sum64String(key) | 1 // odd, so that the product loses no bits
 	if old != "" {
-		c.count, c.sum = c.count-1, c.sum-factor*xxhash.Sum64String(old)
+		c.count--
+		c.sum -= factor * xxhash.Sum64String(old)
 	}
 	if value != "" {
-		c.count, c.sum = c.count+1, c.sum+factor*xxhash.Sum64String(value)
+		c.count++
+		c.sum += factor * xxhash.Sum64String(value)
 	}
 }
 
@@ -92,7 +94,10 @@ func (l *link) sound(state map[string]string) (checksum, bool) {
 	r.cfg.Log.Warn("a node is damaged", "node", l.node.Name(), "error", err)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	l.damage, l.damagedAt, l.remembers, l.record.Remembers = err, l.last, false, false
+	l.damage = err
+	l.damagedAt = l.last
+	l.remembers = false
+	l.record.Remembers = false
 	l.note()
 	poke(l.wake)
 	return sum, false
@@ -104,7 +109,8 @@ func (l *link) discount(record Record) Record {
 		l.damage = nil
 	}
 	if record.Last == (Last{}) { // it would pass for an empty node
-		l.damage, l.damagedAt = nil, Last{}
+		l.damage = nil
+		l.damagedAt = Last{}
 		if record.Remembers || record.Leader != "" || record.Longest > 0 {
 			l.damage = fmt.Errorf("%w (the number of its last write is unreadable)", ErrDamaged)
 		}
@@ -119,7 +125,8 @@ func noSoundCopy(links []*link) error {
 	var damage error
 	for _, l := range links {
 		if l.damage != nil {
-			names, damage = append(names, l.node.Name()), l.damage
+			names = append(names, l.node.Name())
+			damage = l.damage
 		}
 	}
 	if damage == nil {
@@ -139,7 +146,8 @@ func (l *link) scrub(ctx context.Context, conn Conn) error {
 		return nil
 	}
 	p := r.reign.promise
-	l.scrubbing, l.scrubAt = true, time.Now().Add(scrubAfter)
+	l.scrubbing = true
+	l.scrubAt = time.Now().Add(scrubAfter)
 	r.mu.Unlock()
 
 	state, err := readState(ctx, conn, p, true, func(read func() error) error {

@@ -34,7 +34,8 @@ func (l *link) heartbeat(ctx context.Context, conn Conn) error {
 // put writes the next part of a reload.
 func (l *link) put(ctx context.Context, conn Conn, p Promise, part []Entry) error {
 	err := l.timed(func() error { return conn.Put(ctx, p, l.parts, part) })
-	l.parts, l.putAt = l.parts+1, time.Now()
+	l.parts++
+	l.putAt = time.Now()
 	return err
 }
 

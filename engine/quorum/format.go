@@ -137,7 +137,8 @@ func (t *Reign) Upgrade() {
 
 // upgradeEmbedded upgrades a store that no other server shares, after it has saved a copy of itself.
 func (t *Reign) upgradeEmbedded() {
-	nodes, log := t.r.cfg.Nodes, t.r.cfg.Log
+	nodes := t.r.cfg.Nodes
+	log := t.r.cfg.Log
 	file, ok := nodes[0].(interface {
 		Backup(suffix string) (string, error)
 	})

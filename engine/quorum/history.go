@@ -6,8 +6,8 @@ const historyMax = 16 << 20 // bytes
 // history is the state as a leader has it, and the latest of the batches that made it.
 type history struct {
 	state    map[string]string
-	checksum checksum // of state
-	before   Last     // the batch before the first of batches
+	checksum checksum // checksum covers state.
+	before   Last     // before is the batch that precedes the first of batches.
 	batches  []batch
 	bytes    int
 }
@@ -15,8 +15,8 @@ type history struct {
 type batch struct {
 	last     Last
 	entries  []Entry
-	bytes    int      // with what Go needs to keep it
-	checksum checksum // of the state after it
+	bytes    int      // bytes includes what Go needs to keep the batch.
+	checksum checksum // checksum covers the state after the batch.
 }
 
 func newHistory(state map[string]string, last Last) *history {
@@ -74,8 +74,10 @@ func (h *history) parts() [][]Entry {
 	bytes := len(part[0].Key) + len(part[0].Value)
 	for key, value := range h.state {
 		size := len(key) + len(value)
-		if len(part) == MergeMax || len(part) > 0 && bytes+size > PartMax {
-			parts, part, bytes = append(parts, part), make([]Entry, 0, MergeMax), 0
+		if len(part) == MergeMax || (len(part) > 0 && bytes+size > PartMax) {
+			parts = append(parts, part)
+			part = make([]Entry, 0, MergeMax)
+			bytes = 0
 		}
 		part = append(part, Entry{key, value})
 		bytes += size
@@ -86,7 +88,7 @@ func (h *history) parts() [][]Entry {
 // merger makes one write of several batches. It is used again and again, for little garbage.
 type merger struct {
 	entries []Entry
-	at      map[string]int // where in entries a key is
+	at      map[string]int // at is the index of each key in entries.
 }
 
 // merge takes as many of the batches as fit into one write, of each key the last change. The result holds until the next call.
@@ -99,7 +101,8 @@ func (m *merger) merge(batches []batch) (last Last, entries []Entry) {
 	bytes := 0
 	var sum checksum
 	for i, b := range batches {
-		if bytes += b.bytes; i > 0 && (len(m.entries)+len(b.entries) >= MergeMax || bytes > PartMax) {
+		bytes += b.bytes
+		if i > 0 && (len(m.entries)+len(b.entries) >= MergeMax || bytes > PartMax) {
 			break
 		}
 		for _, e := range b.entries {
@@ -110,7 +113,8 @@ func (m *merger) merge(batches []batch) (last Last, entries []Entry) {
 			m.at[e.Key] = len(m.entries)
 			m.entries = append(m.entries, e)
 		}
-		last, sum = b.last, b.checksum
+		last = b.last
+		sum = b.checksum
 	}
 	m.entries = append(m.entries, sum.entry(last))
 	return last, m.entries

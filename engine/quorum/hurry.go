@@ -35,7 +35,8 @@ func (r *Replica) hurry() {
 // pollSoon adds a poll if a change of leader is likely. The connection stays mostly free for an election. The lock is held.
 func (l *link) pollSoon() {
 	silence := time.Since(l.changed)
-	likely := time.Since(l.r.hurried) < hurryFor || silence > silenceMax-pollEvery && silence < silenceMax+randomMax
+	nearTimeout := silence > silenceMax-pollEvery && silence < silenceMax+randomMax
+	likely := time.Since(l.r.hurried) < hurryFor || nearTimeout
 	pause := max(hurryEvery, 4*l.status.Latency)
 	if likely && pause < pollEvery && l.record.Promised.Replica != l.r.cfg.ID {
 		l.soon.Reset(pause - time.Since(l.polled))
@@ -47,7 +48,8 @@ func (l *link) pollSoon() {
 func (r *Replica) Suspect(leader Leader) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.suspect, r.suspected = leader.ID, time.Now()
+	r.suspect = leader.ID
+	r.suspected = time.Now()
 	r.hurry()
 }
 

@@ -155,7 +155,11 @@ func (l *link) anotherReads() bool {
 func (l *link) lost(err error) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
-	l.up, l.asked, l.promised, l.loading, l.err = false, 0, 0, false, err
+	l.up = false
+	l.asked = 0
+	l.promised = 0
+	l.loading = false
+	l.err = err
 	if errors.Is(err, ErrUnwritable) && l.unwritable == nil {
 		l.r.cfg.Log.Warn("node is down", "node", l.node.Name(), "reason", err)
 		l.unwritable = err
@@ -227,7 +231,9 @@ func (l *link) observe(record Record) {
 		r.unfollowed++
 	}
 	if record.Last.Compare(r.newest) > 0 {
-		r.newest, r.longest, r.unfollowed = record.Last, record.Longest, 0
+		r.newest = record.Last
+		r.longest = record.Longest
+		r.unfollowed = 0
 	}
 	l.note()
 	r.follow()
@@ -250,7 +256,8 @@ func (l *link) warn(record Record) {
 		l.warned = ""
 	} else if record.Warning != l.warned && time.Since(l.warnedAt) >= warnEvery {
 		r.cfg.Log.Warn("node needs attention", "node", l.node.Name(), "reason", record.Warning)
-		l.warned, l.warnedAt = record.Warning, time.Now()
+		l.warned = record.Warning
+		l.warnedAt = time.Now()
 	}
 	if first := l.record.Time.IsZero(); first && len(r.links) == 1 && !record.Durable && !record.Alone && !record.FailsOver && !r.cfg.Durable {
 		r.cfg.Log.Warn("the only node may lose data in a restart, and then nothing is granted for the longest TTL in use: "+
@@ -271,7 +278,8 @@ func (l *link) ask(c call) {
 func (l *link) promise(p Promise) call {
 	return func(ctx context.Context, conn Conn) error {
 		l.r.mu.Lock()
-		late, cluster := p.Term != l.r.asked, l.cluster()
+		late := p.Term != l.r.asked
+		cluster := l.cluster()
 		l.r.mu.Unlock()
 		if late { // the node was away for a whole election
 			return nil
@@ -285,7 +293,9 @@ func (l *link) promise(p Promise) call {
 		})
 		l.r.mu.Lock()
 		defer l.r.mu.Unlock()
-		l.twice = l.twice || errors.Is(err, ErrRefused) && record.Promised == p // each node is asked once
+		if errors.Is(err, ErrRefused) && record.Promised == p { // Each node is asked once, so it has voted under another name.
+			l.twice = true
+		}
 		if err != nil {
 			return err
 		}
@@ -293,8 +303,13 @@ func (l *link) promise(p Promise) call {
 		if !record.Remembers && p.Term <= l.r.sealed { // rule: a node that is out joins before step 2 or not at all
 			return fmt.Errorf("%w: it rejoins in the next term", ErrForgot)
 		}
-		l.promised, l.at, l.remembers, l.last, l.acknowledged = p.Term, at, record.Remembers, record.Last, 0
-		l.parts, l.putAt = 0, time.Now()
+		l.promised = p.Term
+		l.at = at
+		l.remembers = record.Remembers
+		l.last = record.Last
+		l.acknowledged = 0
+		l.parts = 0
+		l.putAt = time.Now()
 		if l.damage != nil {
 			l.last = Last{} // no election takes its state
 		}
@@ -363,7 +378,9 @@ func readState(ctx context.Context, conn Conn, p Promise, remembered bool, each 
 		if remembered && !remembers { // rule: no state from a node that has just forgotten
 			return nil, ErrForgot
 		}
-		if pages, entries = append(pages, page), entries+len(page); cursor == "" {
+		pages = append(pages, page)
+		entries += len(page)
+		if cursor == "" {
 			break
 		}
 	}
@@ -386,7 +403,8 @@ func (l *link) advance(ctx context.Context, conn Conn) error {
 	p := t.promise
 	missing, ok := r.history.after(l.last)
 	if !ok || !l.remembers {
-		parts, last := r.history.parts(), r.history.newest()
+		parts := r.history.parts()
+		last := r.history.newest()
 		l.loading = true
 		l.note()
 		r.mu.Unlock()
@@ -433,7 +451,10 @@ func (l *link) load(ctx context.Context, conn Conn, t *Reign, p Promise, parts [
 		return err
 	}
 	r.mu.Lock()
-	l.loading, l.remembers, l.record.Remembers, l.damage = false, true, true, nil
+	l.loading = false
+	l.remembers = true
+	l.record.Remembers = true
+	l.damage = nil
 	l.note()
 	r.mu.Unlock()
 	l.took(t, p, last)
@@ -444,7 +465,8 @@ func (l *link) load(ctx context.Context, conn Conn, t *Reign, p Promise, parts [
 func (l *link) took(t *Reign, p Promise, last Last) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
-	l.last, l.err = last, nil
+	l.last = last
+	l.err = nil
 	if l.unwritable != nil {
 		l.unwritable = nil
 		l.note()
@@ -462,31 +484,36 @@ func (l *link) took(t *Reign, p Promise, last Last) {
 	}
 }
 
-// note brings the status up to date, and wakes whoever may have waited for it. The lock is held.
-func (l *link) note() {
-	state, reason := "up", l.record.Warning
+// describe returns the State and the Reason of the node's status. The lock is held.
+func (l *link) describe() (state, reason string) {
 	switch {
 	case l.twice:
-		state, reason = "out", "it is listed twice, under two names"
+		return "out", "it is listed twice, under two names"
 	case l.unwritable != nil && (l.up || errors.Is(l.err, ErrUnwritable)):
-		state, reason = "down", l.unwritable.Error()
+		return "down", l.unwritable.Error()
 	case !l.up:
-		state, reason = "down", plain(l.err)
+		return "down", plain(l.err)
 	case l.loading:
-		state, reason = "loading", "it lost its data or was too far behind"
+		return "loading", "it lost its data or was too far behind"
 	case l.damage != nil:
-		state, reason = "out", l.damage.Error()
+		return "out", l.damage.Error()
 	case l.r.mayBeForeign(l):
-		state, reason = "out", "it is empty, so it may be the wrong store: waiting for "+l.record.Unheard+" to answer; take a host that is gone out of the list"
+		return "out", "it is empty, so it may be the wrong store: waiting for " + l.record.Unheard + " to answer; take a host that is gone out of the list"
 	case !l.record.Remembers && l.record.Last == Last{}:
-		state, reason = "out", "it is empty"
+		return "out", "it is empty"
 	case !l.record.Remembers && l.record.FailsOver:
-		state, reason = "out", "it failed over, was moved or restarted, and may lack the last changes"
+		return "out", "it failed over, was moved or restarted, and may lack the last changes"
 	case !l.record.Remembers:
-		state, reason = "out", "it was restarted, or somebody deleted something, and may lack the last changes"
+		return "out", "it was restarted, or somebody deleted something, and may lack the last changes"
 	case l.r.reign != nil && l.promised == 0:
-		state, reason = "out", plain(l.err)
+		return "out", plain(l.err)
 	}
+	return "up", l.record.Warning
+}
+
+// note brings the status up to date, and wakes whoever may have waited for it. The lock is held.
+func (l *link) note() {
+	state, reason := l.describe()
 	if state != l.status.State {
 		l.status.Since = time.Now()
 		if l.wasUp && l.unwritable == nil { // until then Ready tells what is wrong; a failed write has its own warning
@@ -494,7 +521,8 @@ func (l *link) note() {
 		}
 		l.wasUp = l.wasUp || state == "up"
 	}
-	l.status.State, l.status.Reason = state, reason
+	l.status.State = state
+	l.status.Reason = reason
 	poke(l.r.wake)
 }
 

@@ -19,21 +19,21 @@ type Memory struct {
 	name string
 
 	mu    sync.Mutex
-	run   int // counts the starts of the node
-	conns int // of this run
+	run   int // run counts the starts of the node.
+	conns int // conns counts the open connections of this run.
 	kept  Snapshot
 }
 
 // Snapshot is what a Memory kept at some time, to restart it with.
 type Snapshot struct {
 	cluster     string
-	run         int // since whose start nothing was lost; 0: it never had a state
+	run         int // run is the one since whose start nothing was lost. It is 0 if the node never had a state.
 	promised    Promise
 	promisedRun int
 	last        Last
-	fields      int // how many keys the state has, if none was deleted behind our back
+	fields      int // fields is how many keys the state has, if none was deleted behind our back.
 	state       map[string]string
-	parts       int // of a reload
+	parts       int // parts counts the parts of a reload that have arrived.
 	loading     map[string]string
 }
 
@@ -49,7 +49,8 @@ func (m *Memory) Snapshot() Snapshot {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s := m.kept
-	s.state, s.loading = maps.Clone(s.state), maps.Clone(s.loading)
+	s.state = maps.Clone(s.state)
+	s.loading = maps.Clone(s.loading)
 	return s
 }
 
@@ -57,9 +58,11 @@ func (m *Memory) Snapshot() Snapshot {
 func (m *Memory) Restart(with Snapshot) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.run, m.conns = m.run+1, 0
+	m.run++
+	m.conns = 0
 	m.kept = with
-	m.kept.state, m.kept.loading = maps.Clone(with.state), maps.Clone(with.loading)
+	m.kept.state = maps.Clone(with.state)
+	m.kept.loading = maps.Clone(with.loading)
 	if m.kept.state == nil {
 		m.kept.state = map[string]string{}
 	}
@@ -100,9 +103,9 @@ type memoryConn struct {
 	node   *Memory
 	run    int
 	closed bool
-	keys   []string  // of the state that is being read
-	scale  int       // of the last page, see package bulk
-	readAt time.Time // when that was read
+	keys   []string  // keys are those of the state that is being read.
+	scale  int       // scale is the size of the last page; see package bulk.
+	readAt time.Time // readAt is when the last page was read.
 }
 
 var errReset = errors.New("connection reset")
@@ -155,8 +158,10 @@ func (c *memoryConn) Promise(ctx context.Context, p Promise, cluster Cluster) (R
 		return c.record(k), ErrRefused
 	}
 	k.cluster = cluster.Name
-	k.promised, k.promisedRun = p, c.run
-	k.parts, k.loading = 0, nil
+	k.promised = p
+	k.promisedRun = c.run
+	k.parts = 0
+	k.loading = nil
 	if cluster.Durable && k.run != 0 {
 		k.run = c.run
 	}
@@ -181,9 +186,11 @@ func (c *memoryConn) Read(ctx context.Context, p Promise, cursor string, check b
 	if err != nil || check {
 		return nil, "", c.remembers(k), err
 	}
-	c.scale, c.readAt = bulk.Next(c.scale, time.Since(c.readAt)), time.Now()
+	c.scale = bulk.Next(c.scale, time.Since(c.readAt))
+	c.readAt = time.Now()
 	if cursor == "" {
-		c.keys, c.scale = slices.Sorted(maps.Keys(k.state)), 1
+		c.keys = slices.Sorted(maps.Keys(k.state))
+		c.scale = 1
 	}
 	from, _ := strconv.Atoi(cursor)
 	size := 0
@@ -212,7 +219,8 @@ func (c *memoryConn) Write(ctx context.Context, p Promise, prev, last Last, batc
 		return fmt.Errorf("%w: its last batch is another", ErrRefused)
 	}
 	put(k.state, batch)
-	k.last, k.fields = last, len(k.state)
+	k.last = last
+	k.fields = len(k.state)
 	return nil
 }
 
@@ -241,8 +249,12 @@ func (c *memoryConn) End(ctx context.Context, p Promise, parts int, last Last) e
 	case parts != k.parts: // rule: a reload ends with all parts
 		return fmt.Errorf("%w: %d parts came instead of %d", ErrRefused, k.parts, parts)
 	}
-	k.state, k.loading, k.parts = k.loading, nil, 0
-	k.last, k.fields, k.run = last, len(k.state), c.run
+	k.state = k.loading
+	k.loading = nil
+	k.parts = 0
+	k.last = last
+	k.fields = len(k.state)
+	k.run = c.run
 	return nil
 }
 

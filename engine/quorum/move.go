@@ -42,7 +42,9 @@ func Move(ctx context.Context, cfg MoveConfig) error {
 		return fmt.Errorf("all new nodes must answer: %w", err)
 	}
 	where := strings.TrimSpace(strings.Join(sortedNames(cfg.To), " ") + " " + cfg.Note)
-	m.moving, m.moved, m.final = label{from, 0, statusMoving + where}, label{from, 0, statusMoved + where}, label{nodes: to}
+	m.moving = label{from, 0, statusMoving + where}
+	m.moved = label{from, 0, statusMoved + where}
+	m.final = label{nodes: to}
 	if len(m.sources) < m.quorum {
 		if err := m.findRenamed(); err != nil {
 			return err
@@ -52,7 +54,9 @@ func Move(ctx context.Context, cfg MoveConfig) error {
 	if err := (label{nodes: from, format: format}).check(from); err != nil {
 		return err
 	}
-	m.moving.format, m.moved.format, m.final.format = format, format, format
+	m.moving.format = format
+	m.moved.format = format
+	m.final.format = format
 	if !slices.ContainsFunc(m.sources, m.handedOver) {
 		if err := m.checkNodes(); err != nil || cfg.DryRun {
 			return err
@@ -83,14 +87,14 @@ type move struct {
 	cfg                  MoveConfig
 	quorum               int
 	sources, targets     []*member
-	renamed              []*member // targets that are sources too, see findRenamed
-	missed               error     // of the sources that do not answer
+	renamed              []*member // renamed are the targets that are sources too; see findRenamed.
+	missed               error     // missed has the errors of the sources that do not answer.
 	moving, moved, final label
 }
 
 // handedOver says whether an old node shows that the copy is complete.
 func (m *move) handedOver(source *member) bool {
-	return source.label() == m.moved || source.label() == m.final && m.final.nodes != m.moved.nodes
+	return source.label() == m.moved || (source.label() == m.final && m.final.nodes != m.moved.nodes)
 }
 
 // shared says whether a new node is one of the old ones, under whichever address. Promises name a random replica, so they tell.
@@ -140,7 +144,7 @@ func (m *move) enough(complete int) error {
 // copy is steps 1 and 2.
 func (m *move) copy() error {
 	unused := filter(m.targets, func(target *member) bool { // first: if one refuses, the cluster still serves
-		return !m.shared(target) || len(m.renamed) > 0 && !slices.ContainsFunc(m.sources, target.same)
+		return !m.shared(target) || (len(m.renamed) > 0 && !slices.ContainsFunc(m.sources, target.same))
 	})
 	if err := m.relabel(unused, m.moving); err != nil {
 		return err

@@ -48,30 +48,31 @@ type Cluster struct {
 
 // Record is what a node keeps about itself.
 type Record struct {
-	Cluster   string  // the name of the one that the node belongs to; "": none yet
-	Remembers bool    // nothing was lost since Last was written; a node that never had a state does not remember
-	Promised  Promise // who may write here
-	Last      Last
-	Parts     int           // of a half-done reload: others see by it that the leader lives
-	Leader    string        // the value of KeyLeader
-	Longest   time.Duration // the value of KeyLongest
-	Time      time.Time     // the node's clock
-	Durable   bool          // it flushes every write to disk before it answers
-	Alone     bool          // no other replica can reach the node now: a file that this process has locked
-	Full      bool          // it is at its memory limit. It still takes writes, but the state should not grow
-	LowMemory bool          // it is near that limit, and should not be sent what is dispensable
-	Bulk      bool          // pages after the first, and parts of a reload, may be up to 16 times MergeMax and PartMax
-	Server    string        // the same for nodes that one process serves; "": unknown
-	FailsOver bool          // another server may take its place, with an older copy
-	Original  bool          // the process that serves it gave the promise itself, so this is no copy made since; false: unknown
-	HostsDown int           // how many of the hosts that say where it is, such as Sentinels, fail
-	Unheard   string        // the hosts that have yet to confirm that this server is the node, for people; "": none
-	Warning   string        // what is wrong with it although it works, for people; "": nothing
+	Cluster   string        // Cluster names the cluster that the node belongs to. It is empty for an unused node.
+	Remembers bool          // Remembers says that nothing was lost since Last was written. A node that never had a state does not remember.
+	Promised  Promise       // Promised is the node's vote: who may write here.
+	Last      Last          // Last is the newest batch that the node has applied.
+	Parts     int           // Parts counts the parts of an unfinished reload, by which others see that the leader lives.
+	Leader    string        // Leader is the value of KeyLeader.
+	Longest   time.Duration // Longest is the value of KeyLongest.
+	Time      time.Time     // Time is the node's clock.
+	Durable   bool          // Durable says that the node flushes every write to disk before it answers.
+	Alone     bool          // Alone says that no other replica can reach the node now, as with a file that this process has locked.
+	Full      bool          // Full says that the node is at its memory limit. It still takes writes, but the state should not grow.
+	LowMemory bool          // LowMemory says that the node is near that limit, and should not be sent what is dispensable.
+	Bulk      bool          // Bulk allows pages after the first, and parts of a reload, of up to 16 times MergeMax and PartMax.
+	Server    string        // Server is the same for nodes that one process serves. It is empty if unknown.
+	FailsOver bool          // FailsOver says that another server may take the node's place, with an older copy.
+	Original  bool          // Original says that the process which serves the node gave the promise itself, so this is no later copy. It is false if unknown.
+	HostsDown int           // HostsDown counts the failing hosts among those that say where the node is, such as Sentinels.
+	Unheard   string        // Unheard lists, for people, the hosts that have yet to confirm that this server is the node.
+	Warning   string        // Warning says, for people, what is wrong with the node although it works.
 }
 
 // Node is a passive store of the state: a Redis server, or a local file.
 type Node interface {
-	Name() string // for people, unique among the nodes
+	// Name is for people, and unique among the nodes.
+	Name() string
 	// Connect makes an ordered connection, and checks that permitd may do there all that it needs. It does not retry.
 	Connect(ctx context.Context) (Conn, error)
 }

@@ -81,7 +81,8 @@ func (s *session) connect(nodes []Node) (reached []*member, missed error) {
 			}
 			return err
 		})
-		if missed = errors.Join(missed, err); err == nil {
+		missed = errors.Join(missed, err)
+		if err == nil {
 			reached = append(reached, m)
 			s.promise.Term = max(s.promise.Term, m.record.Promised.Term, m.record.Last.Term)
 		}

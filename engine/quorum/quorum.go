@@ -16,14 +16,14 @@ import (
 
 // Config is what a Replica needs. Zero fields take the default that their comment names.
 type Config struct {
-	Nodes    []Node               // required, an odd number
-	ID       string               // of the replica; random
-	Announce string               // KeyLeader while this replica leads: how others reach it
-	Lead     func(*Reign)         // required; called once for each reign of this replica, returns soon after Reign.Done
-	Durable  bool                 // the nodes keep what they acknowledged whatever happens to them, though they do not say so
-	Now      func() time.Duration // a clock that only grows and counts suspends; CLOCK_BOOTTIME
-	Log      *slog.Logger         // discarded
-	Hasty    bool                 // for tests that are not about it: a cold start does not wait a second for a living leader
+	Nodes    []Node               // Nodes is required, and has an odd length.
+	ID       string               // ID names the replica. Default: a random text.
+	Announce string               // Announce says how others reach this replica. It is part of KeyLeader while this replica leads.
+	Lead     func(*Reign)         // Lead is required. It is called once for each reign of this replica, and returns soon after Reign.Done.
+	Durable  bool                 // Durable declares that the nodes keep what they acknowledged whatever happens to them, though they do not say so.
+	Now      func() time.Duration // Now is a clock that only grows and counts suspends. Default: CLOCK_BOOTTIME.
+	Log      *slog.Logger         // Log gets what operators should know. Default: it is discarded.
+	Hasty    bool                 // Hasty skips the second that a cold start waits for other replicas. It is for tests.
 
 	// RecoveryPauseMax bounds the pause after a cold start, which then sets no KeyIncomplete either: a lost lease that lasts longer can
 	// exceed its limit, and lost spending its budget. It does not shorten the pause of a restore, unless the nodes lose their data during
@@ -40,23 +40,23 @@ type Config struct {
 
 // Leader is the replica that a quorum of the nodes names.
 type Leader struct {
-	Term     int64  // in which its reign began
-	ID       string // "": none is known
-	Announce string // its Config.Announce
-	Self     bool   // this replica leads
+	Term     int64  // Term is the one in which its reign began.
+	ID       string // ID is empty if no leader is known.
+	Announce string // Announce is its Config.Announce.
+	Self     bool   // Self says that this replica leads.
 }
 
 // NodeStatus is a node as this replica sees it, for people.
 type NodeStatus struct {
 	Name    string
-	State   string // up, loading, out, down
-	Reason  string // of a state that is not up; or a warning
+	State   string // State is up, loading, out or down.
+	Reason  string // Reason explains a state that is not up, or is a warning.
 	Since   time.Time
-	Behind  int           // batches that it has not acknowledged, seen by the leader
-	Latency time.Duration // of the last answer
+	Behind  int           // Behind counts the batches that the node has not acknowledged. Only the leader knows it.
+	Latency time.Duration // Latency is how long the last answer took.
 
-	ClockOffset time.Duration // of its clock from the median of the nodes that answer
-	HostsDown   int           // its Sentinels or listed cluster members that failed when they were last asked
+	ClockOffset time.Duration // ClockOffset is how far its clock is from the median of the nodes that answer.
+	HostsDown   int           // HostsDown counts its Sentinels or listed cluster members that failed when they were last asked.
 }
 
 const deadAfter = 3 * time.Second // without a new batch, a leader is not named any more
@@ -202,7 +202,8 @@ func (r *Replica) follow() {
 	} else if r.failure != nil || time.Since(r.lively) > deadAfter {
 		next = Leader{}
 	} else if named, secret, ok := r.named(); ok || next.Self {
-		if next = named; r.reign == nil { // a reign that begins may have a newer secret than the nodes show
+		next = named
+		if r.reign == nil { // a reign that begins may have a newer secret than the nodes show
 			r.secret = cmp.Or(secret, r.secret)
 		}
 	}
@@ -217,7 +218,8 @@ func (r *Replica) follow() {
 // named returns the leader that a quorum of the nodes names, and the cluster's secret, which stands beside it. ok is false while they do not
 // agree, as when one has just changed.
 func (r *Replica) named() (leader Leader, secret string, ok bool) {
-	up, names := 0, map[string]int{}
+	up := 0
+	names := map[string]int{}
 	for _, l := range r.links {
 		if !l.up {
 			continue
@@ -230,7 +232,9 @@ func (r *Replica) named() (leader Leader, secret string, ok bool) {
 		words := strings.SplitN(l.record.Leader, " ", 4)
 		if len(words) == 4 {
 			leader.Term, _ = strconv.ParseInt(words[0], 10, 64)
-			leader.ID, secret, leader.Announce = words[1], words[2], words[3]
+			leader.ID = words[1]
+			secret = words[2]
+			leader.Announce = words[3]
 		}
 		if leader.ID == r.cfg.ID { // it does not lead any more
 			leader = Leader{}

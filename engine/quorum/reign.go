@@ -172,7 +172,8 @@ func (t *Reign) commit() {
 	if number <= t.committed {
 		return
 	}
-	t.committed, t.lively = number, time.Now()
+	t.committed = number
+	t.lively = time.Now()
 	poke(t.wake)
 }
 
@@ -208,7 +209,8 @@ func (t *Reign) end(why string) {
 	if t.leads {
 		t.r.cfg.Log.Info("this replica is no longer the leader", "term", t.promise.Term, "reason", why)
 	}
-	t.ended, t.waiting = true, nil
+	t.ended = true
+	t.waiting = nil
 	t.r.reign = nil
 	t.r.follow()
 	poke(t.wake)
@@ -222,7 +224,8 @@ func (r *Replica) rule(p Promise, base Last, at time.Duration, cold bool) {
 	if fresh {
 		t = &Reign{r: r, begin: p.Term, ahead: base.Clock - at, lively: time.Now(), wake: make(chan struct{}, 1), done: make(chan struct{})}
 		r.reign = t
-		if t.announce = r.cfg.Announce; r.cfg.AnnounceFunc != nil {
+		t.announce = r.cfg.Announce
+		if r.cfg.AnnounceFunc != nil {
 			t.announce = r.cfg.AnnounceFunc()
 		}
 		t.format = parseLabel(r.cluster.Name).format
@@ -240,7 +243,8 @@ func (r *Replica) rule(p Promise, base Last, at time.Duration, cold bool) {
 			t.why = "silence"
 		}
 	}
-	t.promise, t.first = p, r.history.newest().Number+1
+	t.promise = p
+	t.first = r.history.newest().Number + 1
 	var first []Entry
 	if fresh {
 		var pause time.Duration
@@ -273,7 +277,8 @@ func (t *Reign) lead() {
 	r.cfg.Log.Info("this replica leads", "term", t.promise.Term, "reason", t.why, "rests", max(0, t.rests-t.Clock()))
 	t.leads = true
 	r.follow()
-	before, led := r.led, make(chan struct{})
+	before := r.led
+	led := make(chan struct{})
 	r.led = led
 	r.work.Go(func() {
 		<-before

@@ -52,7 +52,8 @@ func (m *move) findRenamed() error {
 			continue
 		}
 		missing = slices.Delete(missing, i, i+1)
-		m.sources, m.renamed = append(m.sources, target), append(m.renamed, target)
+		m.sources = append(m.sources, target)
+		m.renamed = append(m.renamed, target)
 	}
 	switch {
 	case len(m.sources) >= m.quorum:

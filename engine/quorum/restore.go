@@ -27,9 +27,9 @@ type RestoreConfig struct {
 
 // Restored is what Restore has done.
 type Restored struct {
-	Wait     time.Duration // without grants, counted while a replica leads
-	Salvaged bool          // there was no sound state: entries may be missing or wrong
-	Empty    bool          // there was no entry at all
+	Wait     time.Duration // Wait is the pause without grants, which is counted while a replica leads.
+	Salvaged bool          // Salvaged says that there was no sound state, so entries may be missing or wrong.
+	Empty    bool          // Empty says that there was no entry at all.
 }
 
 // ErrInUse is the error of a restore on nodes that a leader writes to.
@@ -109,12 +109,14 @@ func (cfg RestoreConfig) choose(images []Image) (image Image, salvaged bool, err
 	if sound := soundImages(images, cfg.Check); len(sound) > 0 {
 		image = sound[0]
 	} else {
-		image, salvaged = Image{images[0].Record, map[string]string{}}, true
+		image = Image{images[0].Record, map[string]string{}}
+		salvaged = true
 		maps.Copy(image.State, images[0].State)
 	}
 	before := len(image.State)
 	maps.DeleteFunc(image.State, func(key, value string) bool { return key == "" || value == "" || cfg.Check(key, value) != nil })
-	if salvaged = salvaged || len(image.State) < before; salvaged && !cfg.Salvage {
+	salvaged = salvaged || len(image.State) < before
+	if salvaged && !cfg.Salvage {
 		return image, true, fmt.Errorf("the backup cannot be used: %w", ErrDamaged)
 	}
 	return image, salvaged, nil
@@ -140,7 +142,8 @@ func (s *session) checkStopped(members []*member, list, former string) error {
 		}
 		l := m.label()
 		if l.status == statusRestoring {
-			if l.status = ""; l.nodes == list {
+			l.status = ""
+			if l.nodes == list {
 				l.nodes = former
 			}
 		}

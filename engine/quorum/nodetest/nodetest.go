@@ -18,10 +18,10 @@ import (
 // Subject is a new, empty node, and what may happen to it behind the replicas' back. A field is nil if it cannot.
 type Subject struct {
 	Node    quorum.Node
-	Restart func()             // with all that it had written
-	Revert  func(after func()) // calls after, and restarts the node as it was before
-	Delete  func(key string)   // a key of the state
-	Empty   func()             // deletes everything
+	Restart func()             // Restart restarts the node with all that it had written.
+	Revert  func(after func()) // Revert calls after, and restarts the node as it was before.
+	Delete  func(key string)   // Delete deletes a key of the state.
+	Empty   func()             // Empty deletes everything.
 }
 
 // Run tests a kind of node. open is called for each test, and cleans up with t.Cleanup.
@@ -171,7 +171,8 @@ func (n *node) fill(state ...string) {
 func (n *node) state() map[string]string {
 	n.Helper()
 	state := map[string]string{}
-	for cursor, pages := "", 0; cursor != "" || pages == 0; pages++ {
+	cursor := ""
+	for pages := 0; cursor != "" || pages == 0; pages++ {
 		n.must(n.call(func(ctx context.Context, c quorum.Conn) error {
 			page, next, _, err := c.Read(ctx, n.promise, cursor, false)
 			for _, e := range page {
@@ -189,7 +190,8 @@ func (n *node) remembers() (yes bool) {
 	n.Helper()
 	n.must(n.call(func(ctx context.Context, c quorum.Conn) error {
 		page, next, remembers, err := c.Read(ctx, n.promise, "", true)
-		if yes = remembers; len(page) > 0 || next != "" {
+		yes = remembers
+		if len(page) > 0 || next != "" {
 			n.Errorf("a check returned %v and the cursor %q", page, next)
 		}
 		return err
@@ -295,7 +297,8 @@ func clusters(n *node) {
 	n.must(n.write("b=2"))
 	n.has("a=1", "b=2")
 
-	n.cluster.Name, n.cluster.Formerly = "renamed", ours.Name
+	n.cluster.Name = "renamed"
+	n.cluster.Formerly = ours.Name
 	if r := n.next(); r.Cluster != "renamed" || !r.Remembers {
 		n.Errorf("after a rename: %+v", r)
 	}
@@ -389,14 +392,16 @@ func pages(n *node) {
 	if n.record().Bulk {
 		scale = bulk.ScaleMax
 	}
-	for cursor, read := "", 0; read == 0 || cursor != ""; read++ {
+	cursor := ""
+	for read := 0; read == 0 || cursor != ""; read++ {
 		n.must(n.call(func(ctx context.Context, c quorum.Conn) error {
 			page, next, _, err := c.Read(ctx, n.promise, cursor, false)
 			size := 0
 			for _, e := range page {
 				size += len(e.Value)
 			}
-			if over := size - 10*len(large); over > scale*quorum.PartMax || read == 0 && over > quorum.PartMax { // it may be scanned by ten entries
+			over := size - 10*len(large) // A page may be scanned by ten entries at a time.
+			if over > scale*quorum.PartMax || (read == 0 && over > quorum.PartMax) {
 				n.Errorf("a page has %d bytes", size)
 			}
 			cursor = next
@@ -422,7 +427,8 @@ func largeBatch(n *node) {
 	const size = bulk.ScaleMax * quorum.MergeMax
 	var set, deleted []string
 	for i := range size {
-		set, deleted = append(set, "k"+strconv.Itoa(i)+"=1"), append(deleted, "k"+strconv.Itoa(i)+"=")
+		set = append(set, "k"+strconv.Itoa(i)+"=1")
+		deleted = append(deleted, "k"+strconv.Itoa(i)+"=")
 	}
 	n.must(n.write(set...))
 	n.has(append(set, "kept=1")...)
