@@ -18,7 +18,7 @@ const keyChecksum = "checksum"
 const (
 	scrubAfter    = 5 * time.Second // into a reign, and after an interrupted scrub
 	scrubEvery    = time.Hour
-	scrubStallMax = beatEvery + 3*tickEvery // without a commit, before a scrub gives way to writes
+	scrubStallMax = heartbeatEvery + 3*tickEvery // without a commit, before a scrub gives way to writes
 )
 
 // checksum covers a whole state. It is the sum of its entries' hashes, so a change costs only the hashes of the old and the new value.
@@ -98,8 +98,8 @@ func (l *link) sound(state map[string]string) (checksum, bool) {
 	l.damagedAt = l.last
 	l.remembers = false
 	l.record.Remembers = false
-	l.note()
-	poke(l.wake)
+	l.updateStatus()
+	signal(l.wake)
 	return sum, false
 }
 
@@ -145,7 +145,7 @@ func (l *link) scrub(ctx context.Context, conn Conn) error {
 		r.mu.Unlock()
 		return nil
 	}
-	p := r.reign.promise
+	p := r.reign.vote
 	l.scrubbing = true
 	l.scrubAt = time.Now().Add(scrubAfter)
 	r.mu.Unlock()
@@ -180,7 +180,7 @@ func (l *link) scrub(ctx context.Context, conn Conn) error {
 func (l *link) spare() bool {
 	t := l.r.reign
 	writes := func(o *link) bool {
-		return o.promised == t.promise.Term && o.acknowledged >= t.first && o.remembers && !o.loading
+		return o.votedTerm == t.vote.Term && o.acknowledged >= t.first && o.remembers && !o.loading
 	}
-	return t != nil && writes(l) && l.r.count(writes) > l.r.quorum && len(l.calls) == 0 && time.Since(t.lively) < scrubStallMax
+	return t != nil && writes(l) && l.r.count(writes) > l.r.quorum && len(l.calls) == 0 && time.Since(t.progressAt) < scrubStallMax
 }

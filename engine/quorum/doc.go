@@ -1,14 +1,37 @@
 // Package quorum keeps a state on several nodes, so that it outlives the loss of fewer than half of them. One replica leads and writes.
 //
 // Whoever knows Raft knows most of this package. What is different: the nodes are passive, Redis servers or one file, and they may forget
-// what they had.
+// what they had. Replicas never talk to each other here, and see each other only by polling the nodes. A node's vote is called a
+// Promise in the exported names. A node "remembers" if it has lost nothing since its last write, and is "out" otherwise.
 //
-//   - A replica asks all nodes to promise it a new term (election.go). Once a quorum has, it reads the newest of their states and
-//     leads: it has a Reign.
+// # Replication
+//
 //   - Reign.Write makes a batch of changed entries (reign.go). Each node has a link with one connection, which sends what the node lacks
-//     (link.go), from the batches that the history keeps (history.go).
+//     (link.go), from the batches that the history keeps (history.go). A node that is out or far behind is reloaded with the whole state.
 //   - A batch is committed when a quorum of all configured nodes has it.
 //   - A link that fails has no part in the term any more. The leader takes a new term to bring the node back.
+//
+// # An election
+//
+// The decisions are pure functions in internal/election, and election.go carries them out.
+//
+//  1. A replica finds a reason to campaign, such as the election timeout (election.ShouldCampaign).
+//  2. It asks all nodes for their vote in a new term. A node that has voted refuses every earlier term. The candidate needs the votes of a
+//     quorum of nodes that remember (election.PlanTakeover).
+//  3. It asks those voters to confirm their votes, because a node can forget a vote too.
+//  4. It takes the newest state of the voters. It reads that from a node, unless it has it in memory from having led.
+//  5. It writes the first batch of the term.
+//  6. Once that is committed, it leads: Config.Lead gets the Reign.
+//
+// # A cold start
+//
+// If no quorum remembers, the election is a cold start. The cluster is new, or committed batches may be lost. It adds these steps:
+//
+//  1. The candidate needs the votes of all nodes, except those that an operator has given up.
+//  2. It waits a second before it has the votes confirmed, unless it led last. A leader that still lives can campaign meanwhile.
+//  3. It takes the newest state that is left, on a voter or in its own memory.
+//  4. If there ever was a state, its first batch pauses grants for the longest TTL that it knows of.
+//  5. It reloads all nodes, which then remember again.
 //
 // Each rule of the protocol is a condition with a comment that begins with "rule:". TestMutants takes one after the other out of the source,
 // and sees a test fail.

@@ -2,65 +2,75 @@ package quorum
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
+
+	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
+
+// This file carries out the steps that doc.go numbers. Package election makes the decisions.
 
 const (
-	tickEvery    = 100 * time.Millisecond
-	silenceMax   = 1500 * time.Millisecond // without a new batch or promise, before others elect
-	randomMax    = 500 * time.Millisecond  // more, which doubles with each promise that no batch followed
-	doublingsMax = 3
-	stepMax      = time.Second            // for the steps of an election, but for reading the state
-	readMax      = time.Minute            // for that
-	coldWait     = time.Second            // in which a leader that lives can stop a cold start
-	yieldMax     = 200 * time.Millisecond // likewise, for another replica that begins one
-	rivalPause   = 400 * time.Millisecond // see rivalAtWork; with a poll before and after it, still shorter than coldWait
-	vainMax      = 4                      // elections without a batch, after which rivalPause has proved too short
-	returnsEvery = time.Second            // at most so often a leader takes a new term to bring nodes back
-	retryEvery   = 100 * time.Millisecond // likewise, while it has no quorum
-	finishMax    = 250 * time.Millisecond // for an election of a replica that stops: one left half-done delays the next
-	laggardsMax  = 20 * time.Millisecond  // see awaitLaggards
+	// tickEvery is how often a replica looks at its timeouts.
+	tickEvery = 100 * time.Millisecond
+	// readStateTimeout is how long a candidate may take to read the state from a node.
+	readStateTimeout = time.Minute
+	// coldWait is how long a cold start waits for other replicas, between the votes and their confirmation.
+	coldWait = time.Second
+	// coldJitter is the longest random delay before a cold start, without which replicas that start together would split the votes.
+	coldJitter = 200 * time.Millisecond
+	// finishTimeout is how long a replica that stops may go on with its election. One that is left half-done delays the next.
+	finishTimeout = 250 * time.Millisecond
 )
 
-// run elects this replica whenever that is due.
+// run campaigns whenever there is a reason to, until ctx ends.
 func (r *Replica) run(ctx context.Context) {
 	r.mu.Lock()
-	r.random = rand.Float64()
+	r.jitter = rand.Float64()
 	r.mu.Unlock()
 	finishing, finish := context.WithCancel(context.Background())
 	defer finish()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(finishMax, finish) })()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(finishTimeout, finish) })()
 	for ctx.Err() == nil {
-		if r.wait(ctx, time.Hour, r.due) && !r.yields(ctx) {
-			r.campaign(finishing)
+		if reason := r.awaitReason(ctx); reason != election.Wait {
+			r.campaign(finishing, reason)
 		}
 	}
 }
 
-// yields lets another replica go first that begins a cold start a little earlier. Those that start at the same time would split the votes.
-func (r *Replica) yields(ctx context.Context) bool {
-	r.mu.Lock()
-	cold := r.count(func(l *link) bool { return l.up && l.record.Remembers }) < r.quorum
-	r.mu.Unlock()
-	return cold && !r.cfg.Hasty && !r.goesFirst() && r.wait(ctx, rand.N(yieldMax), func() bool { return !r.due() })
+// awaitReason is step 1. It returns why this replica campaigns, or election.Wait if the caller should ask again.
+func (r *Replica) awaitReason(ctx context.Context) election.Reason {
+	var s election.Snapshot
+	var reason election.Reason
+	due := func() bool {
+		s = r.snapshot()
+		reason = election.ShouldCampaign(s)
+		return reason != election.Wait
+	}
+	r.wait(ctx, time.Hour, due)
+	if reason != election.Wait && s.Cold() && !r.cfg.Hasty && !s.HoldsNewest() && !s.Alone() {
+		r.wait(ctx, rand.N(coldJitter), func() bool { return !due() })
+	}
+	return reason
 }
 
-// wait returns true as soon as cond holds, which is called with the lock, and false after most or at the end of ctx. Meanwhile
-// the reign of this replica goes on.
-func (r *Replica) wait(ctx context.Context, most time.Duration, cond func() bool) bool {
-	ctx, cancel := context.WithTimeout(ctx, most)
+// wait returns when cond holds, which is called with the lock, or after timeout, or at the end of ctx. Meanwhile the reign of this
+// replica goes on.
+func (r *Replica) wait(ctx context.Context, timeout time.Duration, cond func() bool) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	tick := time.NewTicker(tickEvery)
 	defer tick.Stop()
 	for ctx.Err() == nil {
 		r.mu.Lock()
-		r.tend()
+		r.heartbeatOrStepDown()
 		ok := cond()
 		r.mu.Unlock()
 		if ok {
-			return true
+			return
 		}
 		select {
 		case <-r.wake:
@@ -68,31 +78,9 @@ func (r *Replica) wait(ctx context.Context, most time.Duration, cond func() bool
 		case <-ctx.Done():
 		}
 	}
-	return false
 }
 
-// tend keeps the reign of this replica alive, or ends it. The lock is held.
-func (r *Replica) tend() {
-	t := r.reign
-	if t == nil {
-		return
-	}
-	switch {
-	case r.count(r.obeysOther) >= r.quorum:
-		t.end("a quorum of the nodes voted for another replica")
-	case time.Since(t.lively) > commitsMax:
-		t.end("a quorum of the nodes did not answer for " + commitsMax.String())
-	case time.Since(t.written) >= beatEvery:
-		t.write(nil, nil)
-	}
-}
-
-// obeysOther says whether a node that remembers has promised a later leader than this replica. One that was emptied does not
-// count: this replica may be the only one that knows what it had.
-func (r *Replica) obeysOther(l *link) bool {
-	return l.up && l.record.Remembers && l.record.Promised.Replica != r.cfg.ID && l.record.Promised.Term > r.reign.promise.Term
-}
-
+// count counts the links for which is holds. The lock is held.
 func (r *Replica) count(is func(*link) bool) (n int) {
 	for _, l := range r.links {
 		if is(l) {
@@ -102,306 +90,250 @@ func (r *Replica) count(is func(*link) bool) (n int) {
 	return n
 }
 
-// due decides whether this replica should start an election now. The lock is held.
-func (r *Replica) due() bool {
-	up := r.count(func(l *link) bool { return l.up })
-	remember := r.count(func(l *link) bool { return l.up && l.record.Remembers })
-	cold := remember < r.quorum
-	if up < r.quorum || cold && r.count(r.needed)+r.count(r.mayBeForeign) > 0 {
-		return false
+// snapshot copies what this replica knows, for package election. The lock is held.
+func (r *Replica) snapshot() election.Snapshot {
+	s := election.Snapshot{
+		ID:             r.cfg.ID,
+		Nodes:          make([]election.Node, len(r.links)),
+		Own:            election.Batch(r.history.newest()),
+		OwnLongest:     duration(r.history.state[KeyLongest]),
+		Newest:         election.Batch(r.newest),
+		Longest:        r.longest,
+		CampaignTerm:   r.campaignTerm,
+		SinceCampaign:  time.Since(r.campaignedAt),
+		FailedTerms:    r.failedTerms,
+		Jitter:         r.jitter,
+		Leader:         r.leader.ID,
+		MayChallenge:   r.mayChallenge(),
+		Suspect:        r.suspect,
+		SinceSuspicion: time.Since(r.suspectedAt),
+		PauseMax:       r.cfg.RecoveryPauseMax,
 	}
-	triedInVain := r.newest.Term < r.asked
-	if cold && triedInVain && r.count(r.rivalAtWork) > 0 { // rule: after one try, a replica leaves a busy rival alone
-		return false
+	if r.reign != nil {
+		s.ReignTerm = r.reign.vote.Term
 	}
-	if t := r.reign; t != nil {
-		return r.returning(t)
+	for i, l := range r.links {
+		s.Nodes[i] = l.snapshot()
 	}
-	switch {
-	case r.alone(), r.challengeDue():
-		return true
-	case r.count(r.missesSuspect) >= r.quorum: // rule: a leader whose port is closed is not waited for
-		return true
-	case !cold && r.breaksTie(): // rule: a split vote is repeated by one candidate
-		return time.Since(r.campaigned) >= retryEvery
-	case cold && r.ledLast(): // it alone may have the newest state
-		return time.Since(r.campaigned) >= retryEvery
-	case r.asked > 0 && r.count(r.othersSince) == 0: // it starts over
-		return time.Since(r.campaigned) >= retryEvery
-	case r.unfollowed == 0 && r.count(r.namesNobody) >= r.quorum && r.count(r.namesLeader) == 0: // the first start, or the leader has stopped
-		return true
+	return s
+}
+
+// snapshot copies what this replica knows of the node. The lock is held.
+func (l *link) snapshot() election.Node {
+	_, inHistory := l.r.history.after(l.last)
+	silence := l.polledAt.Sub(l.changedAt)
+	return election.Node{
+		Name:           l.status.Name,
+		Up:             l.up,
+		Refused:        errors.Is(l.err, ErrRefused),
+		GivenUp:        slices.Contains(l.r.givenUp, l.status.Name),
+		Unconfirmed:    l.record.Unheard != "",
+		Exclusive:      l.record.Alone,
+		Remembers:      l.record.Remembers,
+		Last:           election.Batch(l.record.Last),
+		Longest:        l.record.Longest,
+		Vote:           election.Vote(l.record.Promised),
+		NamesLeader:    l.record.Leader != "",
+		LeaderSolo:     strings.HasPrefix(l.record.Leader, soloMark),
+		HasParts:       l.record.Parts > 0,
+		Loading:        l.loading,
+		Silence:        silence,
+		SuspectSilence: min(silence, l.polledAt.Sub(l.r.suspectedAt)),
+		LeaderAge:      l.polledAt.Sub(l.leaderSince),
+		SinceChange:    time.Since(l.changedAt),
+		Latency:        l.status.Latency,
+		Ballot:         election.Ballot{Term: l.votedTerm, Remembers: l.remembers, Last: election.Batch(l.last), InHistory: inHistory},
 	}
-	silence := silenceMax + time.Duration(r.random*float64(randomMax<<min(r.unfollowed, doublingsMax)))
-	silent := func(l *link) bool { return l.up && l.polled.Sub(l.changed) >= silence } // this replica may have slept, and not the leader
-	return r.count(silent) >= r.quorum
 }
 
-// needed says whether a cold start has to wait for the node: it may remember more than the others.
-func (r *Replica) needed(l *link) bool { return !l.up && !slices.Contains(r.without, l.node.Name()) }
-
-// mayBeForeign says whether a cold start has to wait for the node's hosts. If all nodes are empty, the hosts that have answered may have led
-// to another store than the one that has the state.
-func (r *Replica) mayBeForeign(l *link) bool {
-	return l.up && l.record.Unheard != "" && r.count(func(l *link) bool { return l.up && l.record.Last != Last{} }) == 0
-}
-
-// othersSince says whether the node has promised another replica since this one last asked it.
-func (r *Replica) othersSince(l *link) bool {
-	return l.up && l.record.Promised.Replica != r.cfg.ID && l.record.Promised.Term >= r.asked
-}
-
-// rivalAtWork says whether the node has just taken another replica's promise, or a part of its reload. Two former leaders can each
-// take their state for the newest, and would interrupt each other for ever.
-func (r *Replica) rivalAtWork(l *link) bool {
-	pause := rivalPause
-	if l.record.Parts > 0 || r.unfollowed > vainMax { // parts of a large state take long, and the node shows the first only when it has arrived
-		pause = answerMax
-	}
-	return r.othersSince(l) && l.polled.Sub(l.changed) < pause
-}
-
-func (r *Replica) namesNobody(l *link) bool { return l.up && l.record.Leader == "" }
-
-// namesLeader says whether the node names a leader. One that lacks the newest batch may name an earlier one, which does not count.
-func (r *Replica) namesLeader(l *link) bool {
-	return l.up && l.record.Leader != "" && l.record.Last.Compare(r.newest) >= 0
-}
-
-// ledLast says whether this replica has the newest state that it knows of, from having led.
-func (r *Replica) ledLast() bool {
-	newest := r.history.newest()
-	return newest != Last{} && newest.Compare(r.newest) >= 0
-}
-
-// returning decides whether the leader takes a new term because lost nodes can come back.
-func (r *Replica) returning(t *Reign) bool {
-	with := r.count(func(l *link) bool { return l.promised == t.promise.Term })
-	lost := r.count(func(l *link) bool {
-		elects := r.obeysOther(l) && time.Since(l.changed) < stepMax // let the other replica finish
-		return l.up && l.promised != t.promise.Term && !elects
-	})
-	loading := r.count(func(l *link) bool { return l.loading })
-	pause := returnsEvery
-	if with < r.quorum {
-		pause = retryEvery
-	}
-	return lost > 0 && loading == 0 && time.Since(r.campaigned) >= pause
-}
-
-// campaign is an election, from the promises to the first batch. It gives up when it cannot be won.
-func (r *Replica) campaign(ctx context.Context) {
+// campaign is steps 2 to 6 of an election. It gives up when the election cannot be won.
+func (r *Replica) campaign(ctx context.Context, reason election.Reason) {
 	defer r.withdraw()
 	r.mu.Lock()
 	r.chooseFormat()
-	challenge, leader := r.challengeDue(), r.leader
 	p := Promise{Term: r.nextTerm(), Replica: r.cfg.ID}
-	r.asked, r.campaigned, r.random = p.Term, time.Now(), rand.Float64()
-	first, rest := r.links, []*link(nil)
-	if t := r.reign; t != nil { // the lost nodes first: the others are needed for writing
-		first, rest = nil, nil
-		for _, l := range r.links {
-			if l.promised == t.promise.Term {
-				rest = append(rest, l)
-			} else {
-				first = append(first, l)
-			}
-		}
-	}
+	r.campaignTerm = p.Term
+	r.campaignedAt = time.Now()
+	r.jitter = rand.Float64()
+	leader := r.leader
 	r.mu.Unlock()
+	r.logCampaign(p, reason)
 
-	r.askAll(first, p)
-	if len(rest) > 0 {
-		accepted := false
-		r.wait(ctx, stepMax, func() bool {
-			accepted = r.count(p.given) > 0
-			return accepted || r.count(p.open) == 0
-		})
-		if !accepted {
-			return
-		}
-		r.askAll(rest, p)
-	}
-	var voters []*link
-	var cold bool
-	r.wait(ctx, stepMax, func() bool {
-		voters, cold = r.voters(p)
-		return len(voters) > 0 || r.count(p.open) == 0
-	})
-	if len(voters) == 0 {
+	plan, won := r.collectVotes(ctx, p)
+	if !won {
 		return
 	}
-	if cold && !r.cfg.Hasty && !r.goesFirst() { // rule: a living leader can stop a cold start
+	r.mu.Lock()
+	s := r.snapshot()
+	r.mu.Unlock()
+	if plan.Cold && !r.cfg.Hasty && !s.HoldsNewest() && !s.Alone() { // rule: a living leader can stop a cold start
 		r.wait(ctx, coldWait, func() bool { return false })
 	}
-	if !r.confirmed(ctx, voters, p) { // rule: all still hold their promise
+	if !r.confirmVotes(ctx, p, plan) { // rule: all voters still hold their vote
 		return
 	}
-	if challenge {
-		r.cfg.Log.Warn("no replica reaches the leader, so this one takes over", "leader", leader.Announce)
-		r.mu.Lock()
-		r.challenged = p.Term
-		r.mu.Unlock()
-	}
-	r.takeOver(ctx, voters, p, cold)
-}
 
-// withdraw ends an election that was not won. Nodes that were away must not be asked for their promise in it when they return: they
-// refuse an old term, and that breaks the connection which the next election needs.
-func (r *Replica) withdraw() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.reign != nil && r.reign.promise.Term == r.asked {
+	final, won := election.PlanTakeover(r.snapshotOfVoters(p, plan))
+	if !won || final.Cold != plan.Cold {
 		return
 	}
-	for _, l := range r.links {
-		select {
-		case <-l.calls:
-		default:
-		}
+	if reason == election.LeaderUnreachable {
+		r.cfg.Log.Warn("no replica reaches the leader, so this one takes over", "leader", leader.Announce)
+		r.challengedTerm = p.Term
+	}
+	r.takeOver(ctx, p, final)
+}
+
+// logCampaign logs why this replica campaigns. A node that keeps failing causes an election every second, so a reason is repeated
+// only once a minute.
+func (r *Replica) logCampaign(p Promise, reason election.Reason) {
+	if time.Since(r.reasonLoggedAt[reason]) >= warnEvery {
+		r.cfg.Log.Info("this replica starts an election", "term", p.Term, "reason", string(reason))
+		r.reasonLoggedAt[reason] = time.Now()
 	}
 }
 
-// nextTerm is larger than all terms that any node or this replica has seen, also before the nodes lost everything.
+// nextTerm is larger than all terms that any node or this replica has seen. It is at least the nodes' time in seconds, so that terms
+// also grow when everything is forgotten. The lock is held.
 func (r *Replica) nextTerm() int64 {
 	var clocks []int64
 	for _, l := range r.links {
 		clocks = append(clocks, l.record.Time.Unix())
 	}
 	slices.Sort(clocks)
-	return max(r.promised+1, r.asked+1, r.newest.Term+1, clocks[len(clocks)/2])
+	return max(r.highestTerm+1, r.campaignTerm+1, r.newest.Term+1, clocks[len(clocks)/2])
 }
 
-func (r *Replica) askAll(links []*link, p Promise) {
+// collectVotes is step 2. A leader first asks the nodes that have dropped out of its term. It goes on writing to the others, and
+// stays in its term unless one of those votes.
+func (r *Replica) collectVotes(ctx context.Context, p Promise) (plan election.Plan, won bool) {
+	r.mu.Lock()
+	inTerm := func(l *link) bool { return r.reign != nil && l.votedTerm == r.reign.vote.Term }
+	first := filter(r.links, func(l *link) bool { return !inTerm(l) })
+	rest := filter(r.links, inTerm)
+	r.mu.Unlock()
+
+	voted := func(l *link) bool { return l.votedTerm == p.Term }
+	undecided := func(l *link) bool { return l.up && l.requestedTerm == p.Term && !voted(l) }
+	r.requestVotes(first, p)
+	if len(rest) > 0 {
+		returned := false
+		r.wait(ctx, election.StepTimeout, func() bool {
+			returned = r.count(voted) > 0
+			return returned || r.count(undecided) == 0
+		})
+		if !returned {
+			return election.Plan{}, false
+		}
+		r.requestVotes(rest, p)
+	}
+	r.wait(ctx, election.StepTimeout, func() bool {
+		plan, won = election.PlanTakeover(r.snapshot())
+		return won || r.count(undecided) == 0
+	})
+	return plan, won
+}
+
+// requestVotes asks the nodes for their votes, and does not wait for the answers.
+func (r *Replica) requestVotes(links []*link, p Promise) {
 	r.mu.Lock()
 	for _, l := range links {
-		l.asked = p.Term
+		l.requestedTerm = p.Term
 	}
 	r.mu.Unlock()
 	for _, l := range links {
-		l.ask(l.promise(p))
+		l.enqueue(l.requestVote(p))
 	}
 }
 
-func (p Promise) given(l *link) bool { return l.promised == p.Term }
-func (p Promise) open(l *link) bool  { return l.up && l.asked == p.Term && l.promised != p.Term }
-
-// voters returns the nodes that decide the election, once there are enough: a quorum that remembers, or else all nodes that a cold
-// start needs. The lock is held.
-func (r *Replica) voters(p Promise) (voters []*link, cold bool) {
-	var given, remember []*link
-	missing := 0
-	for _, l := range r.links {
-		if !p.given(l) {
-			if !slices.Contains(r.without, l.node.Name()) {
-				missing++
-			}
-			continue
-		}
-		given = append(given, l)
-		if !l.remembers { // rule: a node that is out does not vote
-			continue
-		}
-		remember = append(remember, l)
-	}
-	if len(remember) >= r.quorum {
-		return remember, false
-	}
-	if missing > 0 { // rule: a cold start needs all nodes
-		return nil, false
-	}
-	if len(given) < r.quorum {
-		return nil, false
-	}
-	return given, true
+// linksTo returns the links to the nodes with these names.
+func (r *Replica) linksTo(names ...string) []*link {
+	return filter(r.links, func(l *link) bool { return slices.Contains(names, l.status.Name) })
 }
 
-// goesFirst says whether a cold start need not wait for a living leader, because that is this replica, or there is no other.
-func (r *Replica) goesFirst() bool {
+// confirmVotes is step 3: it asks all voters whether they still hold their vote. From now on no other node that is out may join.
+func (r *Replica) confirmVotes(ctx context.Context, p Promise, plan election.Plan) (confirmed bool) {
 	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.ledLast() || r.alone()
-}
-
-func (r *Replica) alone() bool { return len(r.links) == 1 && r.links[0].record.Alone }
-
-// confirmed is step 2: it asks all voters whether they still hold their promise. From now on no other node that is out may join.
-func (r *Replica) confirmed(ctx context.Context, voters []*link, p Promise) bool {
-	r.mu.Lock()
-	r.sealed = p.Term
+	r.confirmedTerm = p.Term
 	r.mu.Unlock()
+	voters := r.linksTo(plan.Voters...)
 	for _, l := range voters {
-		l.ask(l.confirm(p))
+		l.enqueue(l.confirmVote(p))
 	}
-	confirmed := false
-	r.wait(ctx, stepMax, func() bool {
-		lost := slices.ContainsFunc(voters, func(l *link) bool { return !p.given(l) })
-		confirmed = !lost && !slices.ContainsFunc(voters, func(l *link) bool { return l.confirmed != p.Term })
+	r.wait(ctx, election.StepTimeout, func() bool {
+		lost := slices.ContainsFunc(voters, func(l *link) bool { return l.votedTerm != p.Term })
+		pending := slices.ContainsFunc(voters, func(l *link) bool { return l.confirmedTerm != p.Term })
+		confirmed = !lost && !pending
 		return lost || confirmed
 	})
 	return confirmed
 }
 
-// takeOver makes the newest state of the voters the history of this replica, its own if that contains it, or what it reads from a
-// node, and rules with it.
-func (r *Replica) takeOver(ctx context.Context, voters []*link, p Promise, cold bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+// snapshotOfVoters returns a snapshot in which exactly the voters of the plan have voted. They have confirmed their votes, and a
+// node that voted later has not. The lock is held.
+func (r *Replica) snapshotOfVoters(p Promise, plan election.Plan) election.Snapshot {
+	s := r.snapshot()
+	for i, n := range s.Nodes {
+		s.Nodes[i].Ballot.Term = 0
+		if slices.Contains(plan.Voters, n.Name) {
+			s.Nodes[i].Ballot.Term = p.Term
+		}
+	}
+	return s
+}
+
+// takeOver is steps 4 and 5: it makes the planned state the history of this replica, and begins to write. The lock is held, but not
+// while a state is read or seeded.
+func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 	r.reading = p
 	defer func() { r.reading = Promise{} }()
-	best := slices.MaxFunc(voters, func(a, b *link) int {
-		if c := a.last.Compare(b.last); c != 0 || a.remembers == b.remembers {
-			return c
-		}
-		if a.remembers { // the other may have holes
-			return 1
-		}
-		return -1
-	})
-	base, at := best.last, best.at // the leader's clock showed base.Clock, at least, when Config.Now was at
-	own := r.history.newest()
-	_, known := r.history.after(base)
-	if cold {
-		// If the nodes once lost everything and promised a term twice, the state that looks newest may not be.
-		for _, l := range voters {
-			_, ours := r.history.after(l.last)
-			if !ours { // rule: the pause after a cold start covers the leases of a state that it replaces
-				r.longest = max(r.longest, l.record.Longest)
-			}
-		}
-		known = own.Compare(base) >= 0
-	}
-	if r.reign != nil && (cold || !known) {
+	r.longest = max(r.longest, plan.Longest)
+	if r.reign != nil && (plan.Cold || plan.Source != "") {
 		r.reign.end("its state was not the newest, or the nodes have lost theirs")
 	}
-	if known {
-		base, at = own, r.cfg.Now()
-	} else {
-		r.mu.Unlock()
-		var read *history
-		best.ask(best.read(p, func(h *history) { read = h }))
-		r.wait(ctx, readMax, func() bool { return read != nil || !p.given(best) || best.damage != nil })
-		r.mu.Lock()
+	base := Last(plan.Base)
+	at := r.cfg.Now() // At this time of Config.Now, the last leader's clock showed at least base.Clock.
+	if plan.Source != "" {
+		source := r.linksTo(plan.Source)[0]
+		at = source.votedAt
+		read := r.readFrom(ctx, source, p)
 		if read == nil {
 			return
 		}
-		r.history, read.before = read, base
+		read.before = base
+		r.history = read
 	}
 	if base == (Last{}) {
-		if err := r.seed(ctx, voters); err != nil {
+		if err := r.seed(ctx, plan); err != nil {
 			r.fail(err)
 			return
 		}
 		at = r.cfg.Now()
 	}
-	if cold { // rule: all nodes are reloaded after a cold start, as none has this batch
+	if plan.Cold { // rule: all nodes are reloaded after a cold start, as none has this batch
 		r.history = newHistory(r.history.state, Last{Term: p.Term, Number: base.Number, Clock: base.Clock})
 	}
-	r.rule(p, base, at, cold)
+	r.becomeLeader(p, plan, base.Clock-at)
 }
 
-// seed makes the first state of a cluster, unless there was one that is damaged. The lock is held, but not during Config.Seed.
-func (r *Replica) seed(ctx context.Context, voters []*link) error {
-	if err := noSoundCopy(voters); err != nil || r.cfg.Seed == nil || r.newest != (Last{}) {
+// readFrom returns the state of a voter, or nil if that is damaged or cannot be read. The lock is held, but released meanwhile.
+func (r *Replica) readFrom(ctx context.Context, source *link, p Promise) (read *history) {
+	r.mu.Unlock()
+	defer r.mu.Lock()
+	var arrived *history // The link sets it under the lock, perhaps after the timeout.
+	source.enqueue(source.read(p, func(h *history) { arrived = h }))
+	r.wait(ctx, readStateTimeout, func() bool {
+		read = arrived
+		return read != nil || source.votedTerm != p.Term || source.damage != nil
+	})
+	return read
+}
+
+// seed makes the first state of a cluster, unless there was one before. The lock is held, but not during Config.Seed.
+func (r *Replica) seed(ctx context.Context, plan election.Plan) error {
+	if err := noSoundCopy(r.linksTo(plan.Voters...)); err != nil || r.cfg.Seed == nil || plan.Lost {
 		return err
 	}
 	r.mu.Unlock()
@@ -411,4 +343,20 @@ func (r *Replica) seed(ctx context.Context, voters []*link) error {
 		r.history = newHistory(state, Last{})
 	}
 	return err
+}
+
+// withdraw ends an election that was not won. Nodes that were away must not be asked for their vote in it when they return: they
+// refuse an old term, and that breaks the connection which the next election needs.
+func (r *Replica) withdraw() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.reign != nil && r.reign.vote.Term == r.campaignTerm {
+		return
+	}
+	for _, l := range r.links {
+		select {
+		case <-l.calls:
+		default:
+		}
+	}
 }

@@ -10,7 +10,7 @@ func OpenByHand(cfg Config) (*Replica, error) {
 // Elect holds an election in a term that is not smaller.
 func (r *Replica) Elect(ctx context.Context, term int64) {
 	r.mu.Lock()
-	r.asked = max(r.asked, term-1)
+	r.campaignTerm = max(r.campaignTerm, term-1)
 	r.mu.Unlock()
-	r.campaign(ctx)
+	r.campaign(ctx, "a test says so")
 }

@@ -14,8 +14,8 @@ const (
 	// soloMark begins KeyLeader while no other replica is connected to the leader. Earlier releases read it as the sign of the term.
 	soloMark = "+"
 
-	soloMax     = 4 * time.Second  // that a replica sees the mark before it takes over; it has tried to connect all that time
-	stableAfter = 10 * time.Second // without the mark, before a replica may take over again
+	// stableAfter is how long a leader must be without the mark before a replica may replace an unreachable leader again.
+	stableAfter = 10 * time.Second
 )
 
 // heartbeat shows the other replicas that this one is alive while it reads the state, which they would take for silence. It writes
@@ -23,7 +23,7 @@ const (
 func (l *link) heartbeat(ctx context.Context, conn Conn) error {
 	l.r.mu.Lock()
 	p := l.r.reading
-	due := p.Term != 0 && p.given(l) && time.Since(l.putAt) >= beatEvery
+	due := p.Term != 0 && l.votedTerm == p.Term && time.Since(l.putAt) >= heartbeatEvery
 	l.r.mu.Unlock()
 	if due { // rule: a candidate that reads the state is not silent
 		return l.put(ctx, conn, p, nil)
@@ -62,27 +62,18 @@ func (t *Reign) leaderEntry() Entry {
 // watchLeader notes for how long a node has said the same about the leader. record is about to replace l.record. The lock is held.
 func (l *link) watchLeader(record Record) {
 	if record.Leader != l.record.Leader || l.status.State == "down" {
-		l.leaderSince = l.polled
+		l.leaderSince = l.polledAt
 	}
 	followed := record.Last != l.record.Last && !strings.HasPrefix(record.Leader, soloMark)
-	if followed && l.polled.Sub(l.leaderSince) >= stableAfter {
-		l.r.challenged = 0
+	if followed && l.polledAt.Sub(l.leaderSince) >= stableAfter {
+		l.r.challengedTerm = 0
 	}
 }
 
-// challengeDue decides whether this replica should replace a living leader that no replica reaches. The lock is held.
-func (r *Replica) challengeDue() bool {
-	if r.reign != nil || r.cfg.Announce == "" || time.Since(r.campaigned) < returnsEvery {
+// mayChallenge reports whether this replica may replace a living leader that no replica reaches. The lock is held.
+func (r *Replica) mayChallenge() bool {
+	if r.challengedTerm != 0 { // rule: a replica replaces an unreachable leader once, until a leader is reached
 		return false
 	}
-	if r.challenged != 0 { // rule: a replica replaces an unreachable leader once, until a leader is reached
-		return false
-	}
-	patience := soloMax + time.Duration(r.random*float64(randomMax))
-	return r.count(func(l *link) bool {
-		if !strings.HasPrefix(l.record.Leader, soloMark) { // rule: a leader that some replica reaches stays
-			return false
-		}
-		return l.up && l.record.Promised.Replica == r.leader.ID && l.polled.Sub(l.leaderSince) >= patience
-	}) >= r.quorum
+	return r.cfg.Announce != ""
 }

@@ -131,7 +131,7 @@ func (t *Reign) Upgrade() {
 	if !t.ended && t.format < newestFormat {
 		t.r.format = newestFormat
 		t.end("the storage format is being upgraded")
-		poke(t.r.wake)
+		signal(t.r.wake)
 	}
 }
 
@@ -192,7 +192,7 @@ func (r *Replica) fail(err error) {
 	if r.reign != nil {
 		r.reign.end(err.Error())
 	}
-	r.follow()
+	r.updateLeader()
 	r.stop()
 	close(r.failed)
 }

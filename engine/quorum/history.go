@@ -88,15 +88,15 @@ func (h *history) parts() [][]Entry {
 // merger makes one write of several batches. It is used again and again, for little garbage.
 type merger struct {
 	entries []Entry
-	at      map[string]int // at is the index of each key in entries.
+	index   map[string]int // index says where in entries each key is.
 }
 
 // merge takes as many of the batches as fit into one write, of each key the last change. The result holds until the next call.
 func (m *merger) merge(batches []batch) (last Last, entries []Entry) {
-	if m.at == nil {
-		m.at = map[string]int{}
+	if m.index == nil {
+		m.index = map[string]int{}
 	}
-	clear(m.at)
+	clear(m.index)
 	m.entries = m.entries[:0]
 	bytes := 0
 	var sum checksum
@@ -106,11 +106,11 @@ func (m *merger) merge(batches []batch) (last Last, entries []Entry) {
 			break
 		}
 		for _, e := range b.entries {
-			if at, ok := m.at[e.Key]; ok {
+			if at, ok := m.index[e.Key]; ok {
 				m.entries[at].Value = e.Value
 				continue
 			}
-			m.at[e.Key] = len(m.entries)
+			m.index[e.Key] = len(m.entries)
 			m.entries = append(m.entries, e)
 		}
 		last = b.last

@@ -16,57 +16,63 @@ import (
 )
 
 const (
-	pollEvery = 250 * time.Millisecond // for the nodes' records, and at most so often a node is dialled
-	answerMax = 2 * time.Second        // for each answer of a node
-	warnEvery = time.Minute            // at most, for a node
-
-	busyPollTrips = 10 // round trips to a node between two polls, while writes are waiting
+	// pollEvery is how often a node's record is read, and how often at most a node is dialled.
+	pollEvery = 250 * time.Millisecond
+	// answerTimeout is how long a node may take for each answer.
+	answerTimeout = 2 * time.Second
+	// warnEvery is how often at most the log gets a warning about a node, or the same reason for an election.
+	warnEvery = time.Minute
+	// busyPollTrips is the number of round trips to a node between two polls, while writes are waiting.
+	busyPollTrips = 10
 )
 
 // link is a node and the one connection to it, which a goroutine of its own uses.
 type link struct {
-	r      *Replica
-	node   Node
-	calls  chan call     // of elections; the newest replaces one that has not begun
-	wake   chan struct{} // there may be something to write
-	soon   *time.Timer   // for an extra poll, see pollSoon
-	merger merger        // for the goroutine alone, as the next
-	late   *time.Timer   // ends the connection when an answer does not come
-	parts  int           // of a reload, written since the promise
-	putAt  time.Time     // when the last of them was, or the promise
+	r         *Replica      // r is the replica that the link belongs to.
+	node      Node          // node makes the connections.
+	calls     chan call     // calls has the next call of an election. A newer call replaces one that has not begun.
+	wake      chan struct{} // wake signals that there may be something to write.
+	extraPoll *time.Timer   // extraPoll fires for a poll between the regular ones; see pollSoon.
 
-	// Guarded by Replica.mu.
-	up          bool // connected, and record was read since
-	record      Record
-	polled      time.Time // when the record was last read
-	changed     time.Time // when it last showed a new batch, promise or part of a reload
-	leaderSince time.Time // when its Leader last changed
-	err         error     // why the last connection ended; nil after a success
-	unwritable  error     // an ErrUnwritable, until the node takes a batch
-	status      NodeStatus
-	warned      string // the warning that was logged last, while it lasts
-	warnedAt    time.Time
-	wasUp       bool
-	twice       bool // another node of the list is the same server
+	// Only the link's goroutine uses these fields.
+	merger   merger      // merger makes one write of several batches.
+	deadline *time.Timer // deadline ends the connection when an answer does not come.
+	parts    int         // parts counts the parts of a reload that were written since the vote.
+	putAt    time.Time   // putAt is when the last part was written, or else when the node voted.
 
-	asked        int64         // the term whose promise the node is asked for on this connection
-	promised     int64         // the term in which it is ours; 0: none
-	at           time.Duration // when it promised, by Config.Now
-	remembers    bool          // it did when it promised, or was reloaded since
-	last         Last          // its newest batch
-	confirmed    int64         // the term whose promise it still held in step 2 of the election
-	loading      bool
-	acknowledged int64 // the newest batch that it took in the present term
+	// Replica.mu guards all fields from here on.
+	up          bool       // up says that the node is connected, and that record was read since.
+	record      Record     // record is what the node said last.
+	polledAt    time.Time  // polledAt is when record was read.
+	changedAt   time.Time  // changedAt is when record last showed a new batch, vote or part of a reload.
+	leaderSince time.Time  // leaderSince is when record.Leader last changed.
+	err         error      // err is why the last connection ended. A successful write clears it.
+	unwritable  error      // unwritable is an ErrUnwritable, until the node takes a batch.
+	status      NodeStatus // status is what people are told. Its Name never changes, and needs no lock.
+	warned      string     // warned is the warning that was logged last, while it lasts.
+	warnedAt    time.Time  // warnedAt is when that warning was logged.
+	wasUp       bool       // wasUp says that the status has been "up", after which its changes are logged.
+	listedTwice bool       // listedTwice says that another node of the list is the same store.
 
-	damage    error // found in its state as of damagedAt; nil: none
-	damagedAt Last
-	scrubAt   time.Time // when its state is verified next
-	scrubbing bool
+	requestedTerm int64         // requestedTerm is the term in which the node is asked for its vote on this connection.
+	votedTerm     int64         // votedTerm is the term in which it voted for this replica on this connection, or 0.
+	votedAt       time.Duration // votedAt is when it voted, by Config.Now.
+	remembers     bool          // remembers says that it had lost nothing when it voted, or was reloaded since.
+	last          Last          // last is its newest batch, as of its vote and this replica's writes since.
+	confirmedTerm int64         // confirmedTerm is the last term in which it confirmed its vote.
+	loading       bool          // loading says that it is being reloaded.
+	acknowledged  int64         // acknowledged is the number of the newest batch that it took in the present term.
+
+	damage    error     // damage is what was found wrong with its state, or nil.
+	damagedAt Last      // damagedAt is the batch that the damaged state ended with.
+	scrubAt   time.Time // scrubAt is when its state is verified next.
+	scrubbing bool      // scrubbing says that its state is being verified.
 }
 
 // call uses the connection. Any error ends it.
 type call func(context.Context, Conn) error
 
+// run keeps the node connected until ctx ends.
 func (l *link) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -74,7 +80,7 @@ func (l *link) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		l.lost(err)
+		l.disconnected(err)
 		select {
 		case <-time.After(pollEvery - time.Since(began)):
 		case <-ctx.Done():
@@ -86,10 +92,10 @@ func (l *link) run(ctx context.Context) {
 func (l *link) serve(ctx context.Context) error {
 	ctx, cut := context.WithCancelCause(ctx)
 	defer cut(nil)
-	l.late = time.AfterFunc(answerMax, func() { cut(context.DeadlineExceeded) })
-	defer l.late.Stop()
+	l.deadline = time.AfterFunc(answerTimeout, func() { cut(context.DeadlineExceeded) })
+	defer l.deadline.Stop()
 	conn, err := l.node.Connect(ctx)
-	l.late.Stop()
+	l.deadline.Stop()
 	if err != nil {
 		return cmp.Or(context.Cause(ctx), err)
 	}
@@ -101,10 +107,10 @@ func (l *link) serve(ctx context.Context) error {
 		select {
 		case <-l.wake:
 			runtime.Gosched() // requests that have been read already get into the same write
-			err = l.advance(ctx, conn)
+			err = l.replicate(ctx, conn)
 		case call := <-l.calls:
 			err = call(ctx, conn)
-		case <-l.soon.C:
+		case <-l.extraPoll.C:
 			if len(l.wake) == 0 { // an extra poll must not delay a write
 				err = l.poll(ctx, conn)
 			}
@@ -139,33 +145,33 @@ func (l *link) pollYields() bool {
 	if busyPollTrips*roundTrip < pollEvery { // the node is near
 		return false
 	}
-	if time.Since(l.polled) < busyPollTrips*roundTrip || l.anotherReads() {
+	if time.Since(l.polledAt) < busyPollTrips*roundTrip || l.anotherReads() {
 		return true
 	}
-	r.reign.busyPoll = time.Now()
+	r.reign.busyPollAt = time.Now()
 	return false
 }
 
 // anotherReads reports whether writes to another node are held up by a poll or a scrub. The lock is held, and this replica leads.
 func (l *link) anotherReads() bool {
-	return time.Since(l.r.reign.busyPoll) < l.status.Latency || l.r.count(func(o *link) bool { return o.scrubbing }) > 0
+	return time.Since(l.r.reign.busyPollAt) < l.status.Latency || l.r.count(func(o *link) bool { return o.scrubbing }) > 0
 }
 
-// lost notes that the connection has ended: the node's part in the present term is over.
-func (l *link) lost(err error) {
+// disconnected notes that the connection has ended: the node's part in the present term is over.
+func (l *link) disconnected(err error) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	l.up = false
-	l.asked = 0
-	l.promised = 0
+	l.requestedTerm = 0
+	l.votedTerm = 0
 	l.loading = false
 	l.err = err
 	if errors.Is(err, ErrUnwritable) && l.unwritable == nil {
 		l.r.cfg.Log.Warn("node is down", "node", l.node.Name(), "reason", err)
 		l.unwritable = err
 	}
-	l.note()
-	l.r.follow()
+	l.updateStatus()
+	l.r.updateLeader()
 	if l.lockedOut() && l.r.count((*link).lockedOut) >= l.r.quorum {
 		l.r.fail(fmt.Errorf("%s: %w", l.node.Name(), err))
 	}
@@ -173,16 +179,17 @@ func (l *link) lost(err error) {
 
 // timed gives a call to the node its time, and measures it.
 func (l *link) timed(do func() error) error {
-	l.late.Reset(answerMax)
+	l.deadline.Reset(answerTimeout)
 	began := time.Now()
 	err := do()
-	l.late.Stop()
+	l.deadline.Stop()
 	l.r.mu.Lock()
 	l.status.Latency = time.Since(began)
 	l.r.mu.Unlock()
 	return err
 }
 
+// poll reads the node's record.
 func (l *link) poll(ctx context.Context, conn Conn) error {
 	var record Record
 	err := l.timed(func() (err error) {
@@ -206,15 +213,15 @@ func (l *link) poll(ctx context.Context, conn Conn) error {
 // observe remembers what a record says. The lock is held.
 func (l *link) observe(record Record) {
 	r := l.r
-	l.polled = time.Now()
+	l.polledAt = time.Now()
 	if record.Promised != l.record.Promised || record.Last != l.record.Last || record.Parts != l.record.Parts {
-		l.changed = l.polled
-		if record.Promised.Replica != r.leader.ID && record.Promised.Term >= r.promised { // a candidate is at work
-			r.hurry()
+		l.changedAt = l.polledAt
+		if record.Promised.Replica != r.leader.ID && record.Promised.Term >= r.highestTerm { // a candidate is at work
+			r.startFastPolls()
 		}
 	}
 	if !l.record.Time.IsZero() && record.Last.Compare(l.record.Last) > 0 {
-		r.lively = l.polled
+		r.progressAt = l.polledAt
 	}
 	if record.Last.Compare(l.record.Last) > 0 && record.Last.Compare(l.last) > 0 { // another replica's write has succeeded
 		l.unwritable = nil
@@ -226,17 +233,17 @@ func (l *link) observe(record Record) {
 	if record.Cluster != "" {
 		r.format = max(r.format, parseLabel(record.Cluster).format)
 	}
-	if record.Promised.Term > r.promised {
-		r.promised = record.Promised.Term
-		r.unfollowed++
+	if record.Promised.Term > r.highestTerm {
+		r.highestTerm = record.Promised.Term
+		r.failedTerms++
 	}
 	if record.Last.Compare(r.newest) > 0 {
 		r.newest = record.Last
 		r.longest = record.Longest
-		r.unfollowed = 0
+		r.failedTerms = 0
 	}
-	l.note()
-	r.follow()
+	l.updateStatus()
+	r.updateLeader()
 }
 
 // withSharedServer returns the record's warning, with one more if another node is on the same server. The lock is held.
@@ -265,8 +272,8 @@ func (l *link) warn(record Record) {
 	}
 }
 
-// ask has the node's goroutine make a call of an election.
-func (l *link) ask(c call) {
+// enqueue has the node's goroutine make a call of an election.
+func (l *link) enqueue(c call) {
 	select {
 	case <-l.calls:
 	default:
@@ -274,11 +281,11 @@ func (l *link) ask(c call) {
 	l.calls <- c // only elections send, one at a time
 }
 
-// promise asks the node for its promise.
-func (l *link) promise(p Promise) call {
+// requestVote asks the node for its vote.
+func (l *link) requestVote(p Promise) call {
 	return func(ctx context.Context, conn Conn) error {
 		l.r.mu.Lock()
-		late := p.Term != l.r.asked
+		late := p.Term != l.r.campaignTerm
 		cluster := l.cluster()
 		l.r.mu.Unlock()
 		if late { // the node was away for a whole election
@@ -294,17 +301,17 @@ func (l *link) promise(p Promise) call {
 		l.r.mu.Lock()
 		defer l.r.mu.Unlock()
 		if errors.Is(err, ErrRefused) && record.Promised == p { // Each node is asked once, so it has voted under another name.
-			l.twice = true
+			l.listedTwice = true
 		}
 		if err != nil {
 			return err
 		}
 		record = l.discount(record)
-		if !record.Remembers && p.Term <= l.r.sealed { // rule: a node that is out joins before step 2 or not at all
+		if !record.Remembers && p.Term <= l.r.confirmedTerm { // rule: a node that is out joins before the votes are confirmed or not at all
 			return fmt.Errorf("%w: it rejoins in the next term", ErrForgot)
 		}
-		l.promised = p.Term
-		l.at = at
+		l.votedTerm = p.Term
+		l.votedAt = at
 		l.remembers = record.Remembers
 		l.last = record.Last
 		l.acknowledged = 0
@@ -314,13 +321,13 @@ func (l *link) promise(p Promise) call {
 			l.last = Last{} // no election takes its state
 		}
 		l.observe(record)
-		poke(l.wake)
+		signal(l.wake)
 		return nil
 	}
 }
 
-// confirm asks whether the node still holds its promise.
-func (l *link) confirm(p Promise) call {
+// confirmVote asks whether the node still holds its vote.
+func (l *link) confirmVote(p Promise) call {
 	return func(ctx context.Context, conn Conn) error {
 		err := l.timed(func() error {
 			_, _, _, err := conn.Read(ctx, p, "", true)
@@ -331,8 +338,8 @@ func (l *link) confirm(p Promise) call {
 		}
 		l.r.mu.Lock()
 		defer l.r.mu.Unlock()
-		l.confirmed = p.Term
-		poke(l.r.wake)
+		l.confirmedTerm = p.Term
+		signal(l.r.wake)
 		return nil
 	}
 }
@@ -356,7 +363,7 @@ func (l *link) read(p Promise, done func(*history)) call {
 		l.r.mu.Lock()
 		defer l.r.mu.Unlock()
 		done(&history{state: state, checksum: sum})
-		poke(l.r.wake)
+		signal(l.r.wake)
 		return nil
 	}
 }
@@ -391,22 +398,22 @@ func readState(ctx context.Context, conn Conn, p Promise, remembered bool, each 
 	return state, nil
 }
 
-// advance writes what the node lacks: the batches since its last one, as many as fit into one write, or the whole state.
-func (l *link) advance(ctx context.Context, conn Conn) error {
+// replicate writes what the node lacks: the batches since its last one, as many as fit into one write, or the whole state.
+func (l *link) replicate(ctx context.Context, conn Conn) error {
 	r := l.r
 	r.mu.Lock()
 	t := r.reign
-	if t == nil || l.promised != t.promise.Term {
+	if t == nil || l.votedTerm != t.vote.Term {
 		r.mu.Unlock()
 		return nil
 	}
-	p := t.promise
+	p := t.vote
 	missing, ok := r.history.after(l.last)
 	if !ok || !l.remembers {
 		parts := r.history.parts()
 		last := r.history.newest()
 		l.loading = true
-		l.note()
+		l.updateStatus()
 		r.mu.Unlock()
 		return l.load(ctx, conn, t, p, parts, last)
 	}
@@ -421,7 +428,7 @@ func (l *link) advance(ctx context.Context, conn Conn) error {
 	if err != nil {
 		return err
 	}
-	l.took(t, p, last)
+	l.acknowledge(t, p, last)
 	return nil
 }
 
@@ -438,7 +445,7 @@ func (l *link) load(ctx context.Context, conn Conn, t *Reign, p Promise, parts [
 		if l.record.Bulk {
 			scale = bulk.Next(scale, l.status.Latency)
 		}
-		t.lively = time.Now()
+		t.progressAt = time.Now()
 		over := t.ended
 		r.mu.Unlock()
 		if over {
@@ -455,49 +462,49 @@ func (l *link) load(ctx context.Context, conn Conn, t *Reign, p Promise, parts [
 	l.remembers = true
 	l.record.Remembers = true
 	l.damage = nil
-	l.note()
+	l.updateStatus()
 	r.mu.Unlock()
-	l.took(t, p, last)
+	l.acknowledge(t, p, last)
 	return nil
 }
 
-// took notes that the node has all batches up to last.
-func (l *link) took(t *Reign, p Promise, last Last) {
+// acknowledge notes that the node has all batches up to last.
+func (l *link) acknowledge(t *Reign, p Promise, last Last) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	l.last = last
 	l.err = nil
 	if l.unwritable != nil {
 		l.unwritable = nil
-		l.note()
+		l.updateStatus()
 	}
-	if l.r.reign != t || t.promise != p {
+	if l.r.reign != t || t.vote != p {
 		return
 	}
 	l.acknowledged = last.Number
 	if last.Number < l.r.history.newest().Number {
-		poke(l.wake)
+		signal(l.wake)
 	}
 	t.commit()
 	if t.resigned {
-		poke(l.r.wake)
+		signal(l.r.wake)
 	}
 }
 
 // describe returns the State and the Reason of the node's status. The lock is held.
 func (l *link) describe() (state, reason string) {
 	switch {
-	case l.twice:
+	case l.listedTwice:
 		return "out", "it is listed twice, under two names"
 	case l.unwritable != nil && (l.up || errors.Is(l.err, ErrUnwritable)):
 		return "down", l.unwritable.Error()
 	case !l.up:
-		return "down", plain(l.err)
+		return "down", describeError(l.err)
 	case l.loading:
 		return "loading", "it lost its data or was too far behind"
 	case l.damage != nil:
 		return "out", l.damage.Error()
-	case l.r.mayBeForeign(l):
+	case l.r.snapshot().MayBeForeign(l.snapshot()):
 		return "out", "it is empty, so it may be the wrong store: waiting for " + l.record.Unheard + " to answer; take a host that is gone out of the list"
 	case !l.record.Remembers && l.record.Last == Last{}:
 		return "out", "it is empty"
@@ -505,14 +512,14 @@ func (l *link) describe() (state, reason string) {
 		return "out", "it failed over, was moved or restarted, and may lack the last changes"
 	case !l.record.Remembers:
 		return "out", "it was restarted, or somebody deleted something, and may lack the last changes"
-	case l.r.reign != nil && l.promised == 0:
-		return "out", plain(l.err)
+	case l.r.reign != nil && l.votedTerm == 0:
+		return "out", describeError(l.err)
 	}
 	return "up", l.record.Warning
 }
 
-// note brings the status up to date, and wakes whoever may have waited for it. The lock is held.
-func (l *link) note() {
+// updateStatus brings the status up to date, and wakes whoever may have waited for it. The lock is held.
+func (l *link) updateStatus() {
 	state, reason := l.describe()
 	if state != l.status.State {
 		l.status.Since = time.Now()
@@ -523,16 +530,16 @@ func (l *link) note() {
 	}
 	l.status.State = state
 	l.status.Reason = reason
-	poke(l.r.wake)
+	signal(l.r.wake)
 }
 
-// plain says in few words what went wrong with a connection.
-func plain(err error) string {
+// describeError says in few words what went wrong with a connection.
+func describeError(err error) string {
 	if err == nil {
 		return "not connected yet"
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Sprintf("no answer within %v", answerMax)
+		return fmt.Sprintf("no answer within %v", answerTimeout)
 	}
 	if cause := errno.Of(err); cause != 0 {
 		return cause.Error()
@@ -543,8 +550,8 @@ func plain(err error) string {
 	return err.Error()
 }
 
-// poke wakes the one goroutine that waits for c, now or when it looks.
-func poke(c chan struct{}) {
+// signal wakes the one goroutine that waits for c, now or when it looks.
+func signal(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:

@@ -16,58 +16,85 @@ import (
 // rule is a line with a condition that a comment calls a rule of the protocol.
 var rule = regexp.MustCompile(`(?m)^(\s*)(if|case) (.+?)( \{|:) // rule: (.+)$`)
 
-// TestMutants takes each rule out of the source, and sees a test fail.
+// planted are bugs that are no missing rule: a piece of the source, and what replaces it.
+var planted = []struct{ name, file, right, wrong string }{
+	{"the last voter's TTL replaces a longer one", "internal/election/plan.go", "longest = max(longest, n.Longest)", "longest = n.Longest"},
+	{"a cold start waits only if a quorum may be foreign", "internal/election/campaign.go", "s.count(s.MayBeForeign) == 0", "s.count(s.MayBeForeign) < s.quorum()"},
+}
+
+// TestMutants takes each rule out of the source, or plants a bug, and sees a test fail.
 func TestMutants(t *testing.T) {
-	files, err := filepath.Glob("*.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	shell, _ := filepath.Glob("*.go") // The patterns are valid.
+	decisions, _ := filepath.Glob("internal/election/*.go")
 	rules := 0
-	for _, file := range files {
-		source, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, at := range rule.FindAllSubmatchIndex(source, -1) {
+	for _, file := range append(shell, decisions...) {
+		source := read(t, file)
+		for _, at := range rule.FindAllStringSubmatchIndex(source, -1) {
 			rules++
-			part := func(i int) string { return string(source[at[2*i]:at[2*i+1]]) }
-			mutant := string(source[:at[0]]) + part(1) + part(2) + " false && (" + part(3) + ")" + part(4) + string(source[at[1]:])
-			t.Run(part(5), func(t *testing.T) {
-				output, err := test(t, file, mutant)
-				if err == nil {
-					t.Fatalf("%s: no test needs this rule", file)
-				}
-				failed := regexp.MustCompile(`(?m)^--- FAIL: \w+`).FindAllString(output, -1)
-				if len(failed) == 0 {
-					t.Fatalf("%s: %s", file, output)
-				}
-				t.Log(strings.Join(failed, "\n"))
-			})
+			part := func(i int) string { return source[at[2*i]:at[2*i+1]] }
+			mutant := source[:at[0]] + part(1) + part(2) + " false && (" + part(3) + ")" + part(4) + source[at[1]:]
+			t.Run(part(5), func(t *testing.T) { mustFail(t, file, mutant) })
 		}
 	}
 	if rules < 15 {
 		t.Errorf("only %d rules found in the source", rules)
 	}
+	for _, bug := range planted {
+		t.Run(bug.name, func(t *testing.T) {
+			source := read(t, bug.file)
+			if n := strings.Count(source, bug.right); n != 1 {
+				t.Fatalf("%s has %q %d times", bug.file, bug.right, n)
+			}
+			mustFail(t, bug.file, strings.Replace(source, bug.right, bug.wrong, 1))
+		})
+	}
+}
+
+func read(t *testing.T, file string) string {
+	t.Helper()
+	source, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(source)
+}
+
+// mustFail expects a test to fail with another text of a file. The quick tests of the file's own package go first.
+func mustFail(t *testing.T, file, mutant string) {
+	t.Helper()
+	for _, packages := range []string{"./" + filepath.Dir(file), "./..."} {
+		output, err := test(t, packages, file, mutant)
+		if err == nil {
+			continue
+		}
+		failed := regexp.MustCompile(`(?m)^--- FAIL: \w+`).FindAllString(output, -1)
+		if len(failed) == 0 {
+			t.Fatalf("%s: %s", file, output)
+		}
+		t.Log(strings.Join(failed, "\n"))
+		return
+	}
+	t.Fatalf("%s: no test notices this mutant", file)
 }
 
 // test runs the tests with another text of a file. The simulation is left out: each rule has a schedule of its own.
-func test(t *testing.T, file, text string) (output string, err error) {
+func test(t *testing.T, packages, file, text string) (output string, err error) {
 	t.Helper()
 	path, err := filepath.Abs(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	overlay, err := json.Marshal(map[string]any{"Replace": map[string]string{path: filepath.Join(dir, file)}})
+	overlay, err := json.Marshal(map[string]any{"Replace": map[string]string{path: filepath.Join(dir, "mutant.go")}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, content := range map[string]string{file: text, "overlay.json": string(overlay)} {
+	for name, content := range map[string]string{"mutant.go": text, "overlay.json": string(overlay)} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 	out, err := testenv.Command("go", "test", "-vet=off", "-failfast", "-timeout=1m", "-skip=Simulation",
-		"-overlay="+filepath.Join(dir, "overlay.json"), "./...").CombinedOutput()
+		"-overlay="+filepath.Join(dir, "overlay.json"), packages).CombinedOutput()
 	return string(out), err
 }

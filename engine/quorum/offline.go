@@ -123,7 +123,7 @@ func (s *session) join(members []*member, to label) error {
 // read returns what the members store, the newest first. It also confirms that they all still hold their promise.
 func (s *session) read(members []*member) (images []Image, _ error) {
 	for _, m := range members {
-		ctx, cancel := context.WithTimeout(s.ctx, readMax)
+		ctx, cancel := context.WithTimeout(s.ctx, readStateTimeout)
 		state, err := readState(ctx, m.conn, s.promise, m.record.Remembers, func(read func() error) error { return read() })
 		cancel()
 		if err != nil {

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
 // Config is what a Replica needs. Zero fields take the default that their comment names.
@@ -59,45 +61,54 @@ type NodeStatus struct {
 	HostsDown   int           // HostsDown counts its Sentinels or listed cluster members that failed when they were last asked.
 }
 
-const deadAfter = 3 * time.Second // without a new batch, a leader is not named any more
+const (
+	// deadAfter is how long the nodes may show no new batch before Leader stops naming the leader.
+	deadAfter = 3 * time.Second
+	// laggardsTimeout is how long a leader that stops waits for the slower nodes to take its last batch.
+	laggardsTimeout = 20 * time.Millisecond
+)
 
 // Replica elects a leader among the replicas that use the same nodes, and may become it. Safe for concurrent use.
 type Replica struct {
-	cfg    Config
-	list   string        // see listName
-	failed chan struct{} // closed when failure is set
-	quorum int
-	links  []*link
-	wake   chan struct{} // something has happened that an election may wait for
-	stop   context.CancelFunc
-	work   sync.WaitGroup
-	led    chan struct{} // closed when the last call of Config.Lead has returned; for run's goroutine alone
+	cfg    Config             // cfg has its defaults filled in.
+	list   string             // list names the nodes as their label does; see listName.
+	failed chan struct{}      // failed is closed when failure is set.
+	quorum int                // quorum is the number of nodes that make a majority.
+	links  []*link            // links has one link for each node, in the order of Config.Nodes.
+	wake   chan struct{}      // wake signals that something has happened which an election may wait for.
+	stop   context.CancelFunc // stop ends the goroutine that holds elections.
+	work   sync.WaitGroup     // work has all goroutines of the replica.
 
-	mu      sync.Mutex
-	cluster Cluster // as of the last election
-	format  int     // the newest that a node has shown; 0: none has
-	failure error   // why the replica has stopped
-	leader  Leader
-	secret  string        // of the cluster
-	changed chan struct{} // closed when leader changes
-	reign   *Reign        // nil: this replica does not lead
-	history *history      // as this replica led last
-	without []string      // nodes that an operator has given up
+	// reasonLoggedAt is when each reason to campaign was last logged. Only the goroutine that holds elections uses it.
+	reasonLoggedAt map[election.Reason]time.Time
 
-	promised   int64         // the largest term that any node has shown
-	newest     Last          // the newest batch that any node has shown
-	longest    time.Duration // the longest TTL as of then; a cold start raises it to that of the states that it replaces
-	unfollowed int           // promises seen since that batch; elections back off by them
-	lively     time.Time     // when a node last showed a new batch
-	asked      int64         // the term of this replica's last election
-	campaigned time.Time     // when it began
-	sealed     int64         // likewise, of the last one that reached step 2
-	reading    Promise       // of the election that is reading the state; zero: none is
-	challenged int64         // the term in which this replica replaced an unreachable leader; 0: it may do so
-	random     float64       // drawn for each election
-	hurried    time.Time     // see Hurry
-	suspect    string        // the ID of a leader, see Suspect
-	suspected  time.Time
+	mu      sync.Mutex    // mu guards the fields below, and those of links and reigns that say so.
+	cluster Cluster       // cluster is what the last election labelled the nodes with.
+	format  int           // format is the newest storage format that a node has shown, or 0.
+	failure error         // failure is why the replica has stopped.
+	leader  Leader        // leader is what Leader returns.
+	secret  string        // secret is what Secret returns.
+	changed chan struct{} // changed is closed when leader changes.
+	reign   *Reign        // reign is nil unless this replica leads.
+	led     chan struct{} // led is closed when the last call of Config.Lead has returned.
+	history *history      // history is the state of this replica's last reign. It is kept when the reign ends.
+	givenUp []string      // givenUp names the nodes that an operator has declared lost; see Recover.
+
+	highestTerm int64         // highestTerm is the largest term in which any node was seen to vote.
+	newest      Last          // newest is the newest batch that any node has shown.
+	longest     time.Duration // longest is the longest TTL as of newest. A cold start raises it to that of the states that it replaces.
+	failedTerms int           // failedTerms counts the terms seen since newest. Elections back off by it.
+	progressAt  time.Time     // progressAt is when a node last showed a new batch.
+
+	campaignTerm   int64     // campaignTerm is the term of this replica's last election.
+	campaignedAt   time.Time // campaignedAt is when that election began.
+	confirmedTerm  int64     // confirmedTerm is the last term in which this replica asked its voters to confirm their votes.
+	reading        Promise   // reading is the vote under which an election is reading the state, or zero.
+	challengedTerm int64     // challengedTerm is the term in which this replica replaced an unreachable leader. It is 0 if it may do so.
+	jitter         float64   // jitter randomises the election timeout. It is drawn anew for each election.
+	fastPollsSince time.Time // fastPollsSince is when there was last a sign that the leader changes; see Hurry.
+	suspect        string    // suspect is the ID of a leader whose port was closed; see Suspect.
+	suspectedAt    time.Time // suspectedAt is when that was.
 }
 
 // Open starts a replica. It fails on a configuration that cannot work, but does not wait for the nodes: see Ready.
@@ -125,10 +136,11 @@ func open(cfg Config, run func(*Replica, context.Context)) (*Replica, error) {
 		cfg: cfg, list: list, quorum: len(cfg.Nodes)/2 + 1, stop: stop, failed: make(chan struct{}),
 		wake: make(chan struct{}, 1), led: make(chan struct{}), changed: make(chan struct{}), history: newHistory(map[string]string{}, Last{}),
 	}
+	r.reasonLoggedAt = map[election.Reason]time.Time{}
 	close(r.led)
 	for _, node := range cfg.Nodes {
-		l := &link{r: r, node: node, calls: make(chan call, 1), wake: make(chan struct{}, 1), soon: time.NewTimer(hurryEvery)}
-		l.status = NodeStatus{Name: node.Name(), State: "down", Reason: plain(nil), Since: time.Now()}
+		l := &link{r: r, node: node, calls: make(chan call, 1), wake: make(chan struct{}, 1), extraPoll: time.NewTimer(fastPollEvery)}
+		l.status = NodeStatus{Name: node.Name(), State: "down", Reason: describeError(nil), Since: time.Now()}
 		r.links = append(r.links, l)
 	}
 	connected, cut := context.WithCancel(context.Background())
@@ -165,7 +177,7 @@ func (r *Replica) handOver() {
 	case <-told:
 		r.awaitLaggards(t)
 	case <-t.done:
-	case <-time.After(stepMax):
+	case <-time.After(election.StepTimeout):
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -174,8 +186,8 @@ func (r *Replica) handOver() {
 
 // awaitLaggards gives the slower nodes a moment to take the last batch. The next leader would have to reload them.
 func (r *Replica) awaitLaggards(t *Reign) {
-	lags := func(l *link) bool { return l.promised == t.promise.Term && l.last != r.history.newest() }
-	r.wait(context.Background(), laggardsMax, func() bool { return r.count(lags) == 0 })
+	lags := func(l *link) bool { return l.votedTerm == t.vote.Term && l.last != r.history.newest() }
+	r.wait(context.Background(), laggardsTimeout, func() bool { return r.count(lags) == 0 })
 }
 
 // Leader is the replica that a quorum of the nodes names, as long as it writes, and a channel that is closed when that changes. It may
@@ -194,12 +206,12 @@ func (r *Replica) Secret() string {
 	return r.secret
 }
 
-// follow finds out who leads. The lock is held.
-func (r *Replica) follow() {
+// updateLeader finds out who leads. The lock is held.
+func (r *Replica) updateLeader() {
 	next := r.leader
 	if t := r.reign; t != nil && t.leads {
 		next = Leader{Term: t.begin, ID: r.cfg.ID, Announce: t.announce, Self: true}
-	} else if r.failure != nil || time.Since(r.lively) > deadAfter {
+	} else if r.failure != nil || time.Since(r.progressAt) > deadAfter {
 		next = Leader{}
 	} else if named, secret, ok := r.named(); ok || next.Self {
 		next = named
@@ -252,7 +264,7 @@ func (r *Replica) Nodes() []NodeStatus {
 	var offsets []time.Duration
 	for _, l := range r.links {
 		if l.up {
-			offsets = append(offsets, l.record.Time.Sub(l.polled))
+			offsets = append(offsets, l.record.Time.Sub(l.polledAt))
 		}
 	}
 	slices.Sort(offsets)
@@ -260,7 +272,7 @@ func (r *Replica) Nodes() []NodeStatus {
 		status := l.status
 		status.HostsDown = l.record.HostsDown
 		if l.up {
-			status.ClockOffset = l.record.Time.Sub(l.polled) - offsets[len(offsets)/2]
+			status.ClockOffset = l.record.Time.Sub(l.polledAt) - offsets[len(offsets)/2]
 		}
 		if r.reign != nil {
 			status.Behind = int(max(0, r.history.newest().Number-l.last.Number))
@@ -323,8 +335,8 @@ func (r *Replica) Recover(ctx context.Context, without []string) error {
 	give := func(up []string) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.without = up
-		poke(r.wake)
+		r.givenUp = up
+		signal(r.wake)
 	}
 	give(without)
 	defer give(nil)

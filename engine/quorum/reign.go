@@ -7,51 +7,55 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
 const (
-	beatEvery  = 400 * time.Millisecond // a leader that has nothing to write writes an empty batch; with tickEvery, 500 ms
-	commitsMax = 2 * time.Second        // a leader without a commit for so long gives up
+	// heartbeatEvery is how long a leader may have nothing to write before it writes an empty batch. With tickEvery, that makes 500 ms.
+	heartbeatEvery = 400 * time.Millisecond
+	// commitTimeout is how long a leader goes on without a commit before it steps down.
+	commitTimeout = 2 * time.Second
 )
 
 // Reign is the time for which this replica leads. It goes on in a new term when a lost node comes back. Safe for concurrent use.
 type Reign struct {
-	r        *Replica
-	begin    int64 // the term in which the reign began
-	format   int
-	why      string
-	state    map[string]string
-	announce string
-	ahead    time.Duration // of the leader's clock, compared with Config.Now
-	wake     chan struct{} // a batch was committed, or the reign is over
-	done     chan struct{}
+	r        *Replica          // r is the replica that leads.
+	begin    int64             // begin is the term in which the reign began.
+	format   int               // format is what Format returns.
+	why      string            // why is what Why returns.
+	state    map[string]string // state is what State returns.
+	announce string            // announce says how others reach this leader.
+	ahead    time.Duration     // ahead is how far the leader's clock is ahead of Config.Now.
+	wake     chan struct{}     // wake signals that a batch was committed, or that the reign is over.
+	done     chan struct{}     // done is what Done returns.
 
-	// Guarded by Replica.mu.
-	promise   Promise
-	first     int64     // number of the first batch of the present term
-	written   time.Time // when the newest batch was made
-	lively    time.Time // when a batch was committed or a part of a reload arrived
-	busyPoll  time.Time // when a poll last went ahead of a waiting write
-	committed int64     // the newest batch that a quorum has
-	waiting   []waiter  // in order
-	leads     bool      // the first batch is committed
-	resigned  bool      // the last batch is written
-	ended     bool
-	solo      bool // see SetSolo
-	rests     time.Duration
+	// Replica.mu guards all fields from here on.
+	vote       Promise       // vote is what the nodes have given for the present term.
+	first      int64         // first is the number of the first batch of the present term.
+	writtenAt  time.Time     // writtenAt is when the newest batch was made.
+	progressAt time.Time     // progressAt is when a batch was last committed, or a part of a reload arrived.
+	busyPollAt time.Time     // busyPollAt is when a poll last went ahead of a waiting write.
+	committed  int64         // committed is the number of the newest batch that a quorum has.
+	waiting    []waiter      // waiting is in the order of the batches.
+	leads      bool          // leads says that the first batch is committed.
+	resigned   bool          // resigned says that the last batch is written.
+	ended      bool          // ended says that the reign is over.
+	solo       bool          // solo says that no other replica is connected; see SetSolo.
+	rests      time.Duration // rests is what RestsUntil returns.
 }
 
 // waiter waits for a batch to be committed.
 type waiter struct {
-	number int64
-	tell   func()
+	number    int64  // number is that of the batch.
+	committed func() // committed is called once a quorum has the batch.
 }
 
 // Term is the present term.
 func (t *Reign) Term() int64 {
 	t.r.mu.Lock()
 	defer t.r.mu.Unlock()
-	return t.promise.Term
+	return t.vote.Term
 }
 
 // Time is the wall clock of the nodes: their median, so that one wrong clock does not count.
@@ -60,8 +64,8 @@ func (t *Reign) Time() time.Time {
 	defer t.r.mu.Unlock()
 	clocks := make([]time.Time, len(t.r.links))
 	for i, l := range t.r.links {
-		if !l.polled.IsZero() {
-			clocks[i] = l.record.Time.Add(time.Since(l.polled))
+		if !l.polledAt.IsZero() {
+			clocks[i] = l.record.Time.Add(time.Since(l.polledAt))
 		}
 	}
 	slices.SortFunc(clocks, time.Time.Compare)
@@ -99,7 +103,7 @@ func (t *Reign) ReplaceSecret(secret string) (committed bool) {
 		defer t.r.mu.Unlock()
 		committed = true
 		t.end("the signing secret is being replaced")
-		poke(t.r.wake)
+		signal(t.r.wake)
 	})
 	<-t.done
 	return committed
@@ -136,19 +140,20 @@ func (t *Reign) Write(batch []Entry, committed func()) {
 	t.write(batch, committed)
 }
 
+// write is Write with the lock held.
 func (t *Reign) write(batch []Entry, committed func()) {
 	if t.ended || t.resigned {
 		return
 	}
-	last := Last{Term: t.promise.Term, Number: t.r.history.newest().Number + 1, Clock: t.Clock()}
+	last := Last{Term: t.vote.Term, Number: t.r.history.newest().Number + 1, Clock: t.Clock()}
 	t.r.history.add(last, batch)
-	t.written = time.Now()
+	t.writtenAt = time.Now()
 	if committed != nil {
 		t.waiting = append(t.waiting, waiter{last.Number, committed})
 	}
 	for _, l := range t.r.links {
-		if l.promised == t.promise.Term {
-			poke(l.wake)
+		if l.votedTerm == t.vote.Term {
+			signal(l.wake)
 		}
 	}
 }
@@ -157,7 +162,7 @@ func (t *Reign) write(batch []Entry, committed func()) {
 func (t *Reign) commit() {
 	acknowledged := make([]int64, 0, 16)
 	for _, l := range t.r.links {
-		if l.promised == t.promise.Term {
+		if l.votedTerm == t.vote.Term {
 			acknowledged = append(acknowledged, l.acknowledged)
 		}
 	}
@@ -173,8 +178,8 @@ func (t *Reign) commit() {
 		return
 	}
 	t.committed = number
-	t.lively = time.Now()
-	poke(t.wake)
+	t.progressAt = time.Now()
+	signal(t.wake)
 }
 
 // run tells those who wait for batches once they are committed, until the reign is over.
@@ -195,7 +200,7 @@ func (t *Reign) run() {
 			return
 		}
 		for _, w := range told {
-			w.tell()
+			w.committed()
 		}
 		clear(told) // it may hold on to much
 	}
@@ -207,62 +212,82 @@ func (t *Reign) end(why string) {
 		return
 	}
 	if t.leads {
-		t.r.cfg.Log.Info("this replica is no longer the leader", "term", t.promise.Term, "reason", why)
+		t.r.cfg.Log.Info("this replica is no longer the leader", "term", t.vote.Term, "reason", why)
 	}
 	t.ended = true
 	t.waiting = nil
 	t.r.reign = nil
-	t.r.follow()
-	poke(t.wake)
+	t.r.updateLeader()
+	signal(t.wake)
 }
 
-// rule begins or continues the reign of this replica in a new term, with the state that its history has. The leader's clock showed
-// base.Clock at the time at of Config.Now. The lock is held.
-func (r *Replica) rule(p Promise, base Last, at time.Duration, cold bool) {
+// heartbeatOrStepDown keeps the reign of this replica alive, if it has one, or ends it. The lock is held.
+func (r *Replica) heartbeatOrStepDown() {
 	t := r.reign
-	fresh := t == nil
-	if fresh {
-		t = &Reign{r: r, begin: p.Term, ahead: base.Clock - at, lively: time.Now(), wake: make(chan struct{}, 1), done: make(chan struct{})}
-		r.reign = t
-		t.announce = r.cfg.Announce
-		if r.cfg.AnnounceFunc != nil {
-			t.announce = r.cfg.AnnounceFunc()
-		}
-		t.format = parseLabel(r.cluster.Name).format
-		for _, l := range r.links {
-			l.scrubAt = time.Now().Add(scrubAfter)
-		}
-		switch {
-		case cold:
-			t.why = "cold_start"
-		case r.challenged == p.Term:
-			t.why = "unreachable"
-		case r.count(r.namesNobody) >= r.quorum:
-			t.why = "handover"
-		default:
-			t.why = "silence"
-		}
-	}
-	t.promise = p
-	t.first = r.history.newest().Number + 1
-	var first []Entry
-	if fresh {
-		var pause time.Duration
-		if cold && (base != Last{} || r.newest != Last{}) { // rule: no grants for a while after a cold start
-			pause, first = r.allowForLoss()
-		}
-		t.rests = r.rests(t.Clock(), pause)
-		r.secret = cmp.Or(r.history.state[KeySecret], r.secret, rand.Text())
-		first = append(first, Entry{KeyRests, milliseconds(t.rests)}, Entry{KeySecret, r.secret})
-	}
-	first = append(first, t.leaderEntry())
-	if !fresh {
-		t.write(first, nil)
+	if t == nil {
 		return
 	}
-	t.write(first, t.lead)
+	switch {
+	case r.snapshot().Deposed():
+		t.end("a quorum of the nodes voted for another replica")
+	case time.Since(t.progressAt) > commitTimeout:
+		t.end("a quorum of the nodes did not answer for " + commitTimeout.String())
+	case time.Since(t.writtenAt) >= heartbeatEvery:
+		t.write(nil, nil)
+	}
+}
+
+// becomeLeader writes the first batch of a new term, on the state that the history has. It continues the reign of this replica, or
+// begins one whose clock is so far ahead of Config.Now. The lock is held.
+func (r *Replica) becomeLeader(p Promise, plan election.Plan, ahead time.Duration) {
+	if t := r.reign; t != nil {
+		t.beginTerm(p, nil, nil)
+		return
+	}
+	t := r.newReign(p, plan, ahead)
+	r.reign = t
+	for _, l := range r.links {
+		l.scrubAt = time.Now().Add(scrubAfter)
+	}
+	var first []Entry
+	if plan.Lost {
+		first = r.recordLoss(plan)
+	}
+	t.rests = r.rests(t.Clock(), plan)
+	r.secret = cmp.Or(r.history.state[KeySecret], r.secret, rand.Text())
+	first = append(first, Entry{KeyRests, milliseconds(t.rests)}, Entry{KeySecret, r.secret})
+	t.beginTerm(p, first, t.lead)
 	t.state = maps.Clone(r.history.state)
 	r.work.Go(t.run)
+}
+
+// newReign returns a reign that has written nothing yet. The lock is held.
+func (r *Replica) newReign(p Promise, plan election.Plan, ahead time.Duration) *Reign {
+	t := &Reign{
+		r: r, begin: p.Term, format: parseLabel(r.cluster.Name).format, announce: r.cfg.Announce, ahead: ahead,
+		progressAt: time.Now(), wake: make(chan struct{}, 1), done: make(chan struct{}),
+	}
+	if r.cfg.AnnounceFunc != nil {
+		t.announce = r.cfg.AnnounceFunc()
+	}
+	switch {
+	case plan.Cold:
+		t.why = "cold_start"
+	case r.challengedTerm == p.Term:
+		t.why = "unreachable"
+	case r.snapshot().Vacant():
+		t.why = "handover"
+	default:
+		t.why = "silence"
+	}
+	return t
+}
+
+// beginTerm writes the first batch of a term: the entries, and the leader's name. The lock is held.
+func (t *Reign) beginTerm(p Promise, entries []Entry, committed func()) {
+	t.vote = p
+	t.first = t.r.history.newest().Number + 1
+	t.write(append(entries, t.leaderEntry()), committed)
 }
 
 // lead begins to serve, once the nodes have shown that they take writes.
@@ -274,9 +299,9 @@ func (t *Reign) lead() {
 	if t.ended {
 		return
 	}
-	r.cfg.Log.Info("this replica leads", "term", t.promise.Term, "reason", t.why, "rests", max(0, t.rests-t.Clock()))
+	r.cfg.Log.Info("this replica leads", "term", t.vote.Term, "reason", t.why, "rests", max(0, t.rests-t.Clock()))
 	t.leads = true
-	r.follow()
+	r.updateLeader()
 	before := r.led
 	led := make(chan struct{})
 	r.led = led
@@ -287,27 +312,28 @@ func (t *Reign) lead() {
 	})
 }
 
-// allowForLoss returns the pause after leases may have been forgotten, which is the longest TTL that is known, and the entries that
-// record the loss. That TTL is among them, so that other replicas pause as well if the nodes forget again.
-func (r *Replica) allowForLoss() (pause time.Duration, entries []Entry) {
-	longest := max(r.longest, duration(r.history.state[KeyLongest]))
-	entries = []Entry{{KeyLongest, milliseconds(longest)}}
-	if most := r.cfg.RecoveryPauseMax; most != nil {
+// recordLoss returns the entries that record a loss of data. The longest TTL is among them, so that other replicas pause as well if
+// the nodes forget again.
+func (r *Replica) recordLoss(plan election.Plan) []Entry {
+	entries := []Entry{{KeyLongest, milliseconds(plan.Longest)}}
+	if r.cfg.RecoveryPauseMax != nil {
 		r.cfg.Log.Warn("recent grants may be lost, and with --recovery-pause-max budgets keep their balances: what those grants cost can be spent again")
-		return min(longest, *most), entries
+		return entries
 	}
-	return longest, append(entries, Entry{KeyIncomplete, "1"})
+	return append(entries, Entry{KeyIncomplete, "1"})
 }
 
-// rests returns until when nothing may be granted: for pause from clock on, or longer if the state says so. 0: grants may begin now.
-func (r *Replica) rests(clock, pause time.Duration) time.Duration {
-	until := max(duration(r.history.state[KeyRests]), clock+pause)
+// rests returns until when nothing may be granted: for the planned pause from clock on, or longer if the state says so. It returns 0
+// if grants may begin now.
+func (r *Replica) rests(clock time.Duration, plan election.Plan) time.Duration {
+	until := max(duration(r.history.state[KeyRests]), clock+plan.Pause)
 	if until <= clock {
 		return 0
 	}
 	return until
 }
 
+// duration parses a value of the state. It returns 0 if there is none.
 func duration(milliseconds string) time.Duration {
 	n, _ := strconv.ParseInt(milliseconds, 10, 64)
 	return time.Duration(n) * time.Millisecond

@@ -8,6 +8,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
 // RestoreConfig says what Restore puts where.
@@ -127,7 +129,7 @@ func (cfg RestoreConfig) choose(images []Image) (image Image, salvaged bool, err
 func (s *session) checkStopped(members []*member, list, former string) error {
 	if slices.ContainsFunc(members, func(m *member) bool { return m.record.Leader != "" && !m.record.Alone }) {
 		select {
-		case <-time.After(silenceMax):
+		case <-time.After(election.Timeout):
 		case <-s.ctx.Done():
 		}
 	}

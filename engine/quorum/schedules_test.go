@@ -260,7 +260,7 @@ func (s *stage) expect(x string, nodes ...int) {
 	}
 }
 
-func TestAPromiseForgottenBeforeStep2DoesNotCount(t *testing.T) {
+func TestAPromiseForgottenBeforeItsConfirmationDoesNotCount(t *testing.T) {
 	play(t, func(s *stage) {
 		s.before()
 		first, second := s.enter("first"), s.enter("second")

@@ -1,0 +1,82 @@
+package quorum
+
+import (
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum/internal/election"
+)
+
+// This file shortens the pause between two leaders. It decides when nodes are read and when an election starts, never who may write.
+
+const (
+	// fastPollFor is how long the nodes are polled often after a sign that the leader changes.
+	fastPollFor = election.SuspicionLasts
+	// fastPollEvery is how often near nodes are polled meanwhile.
+	fastPollEvery = 10 * time.Millisecond
+	// fastHeartbeatEvery is how often a leader writes while a follower may suspect it.
+	fastHeartbeatEvery = 25 * time.Millisecond
+	// fastHeartbeatFor is how long it does so, which outlasts the suspicion.
+	fastHeartbeatFor = 3 * election.SuspicionLasts
+	// stalledAfter is how long the nodes show no new batch before Stalled reports it.
+	stalledAfter = time.Second
+)
+
+// Hurry polls the nodes often for a second. Call it when the connection to the leader has ended.
+func (r *Replica) Hurry() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.startFastPolls()
+}
+
+// startFastPolls is Hurry with the lock held.
+func (r *Replica) startFastPolls() {
+	r.fastPollsSince = time.Now()
+	for _, l := range r.links {
+		l.pollSoon()
+	}
+}
+
+// pollSoon adds a poll if a change of leader is likely. The connection stays mostly free for an election. The lock is held.
+func (l *link) pollSoon() {
+	silence := time.Since(l.changedAt)
+	nearTimeout := silence > election.Timeout-pollEvery && silence < election.Timeout+election.TimeoutJitter
+	likely := time.Since(l.r.fastPollsSince) < fastPollFor || nearTimeout
+	pause := max(fastPollEvery, 4*l.status.Latency)
+	if likely && pause < pollEvery && l.record.Promised.Replica != l.r.cfg.ID {
+		l.extraPoll.Reset(pause - time.Since(l.polledAt))
+	}
+}
+
+// Suspect tells that the leader's port refuses connections, within a second after a connection to it has ended. Unless the leader
+// keeps writing (see Reign.Reassure), an election starts after about 200 ms.
+func (r *Replica) Suspect(leader Leader) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.suspect = leader.ID
+	r.suspectedAt = time.Now()
+	r.startFastPolls()
+}
+
+// Reassure writes often for three seconds, or until the reign is over, and then returns. Call it when the connection of another
+// replica has ended, which may Suspect this one.
+func (t *Reign) Reassure() {
+	for range fastHeartbeatFor / fastHeartbeatEvery {
+		select {
+		case <-t.done:
+			return
+		case <-time.After(fastHeartbeatEvery):
+		}
+		t.r.mu.Lock()
+		if time.Since(t.writtenAt) >= fastHeartbeatEvery {
+			t.write(nil, nil)
+		}
+		t.r.mu.Unlock()
+	}
+}
+
+// Stalled reports that a quorum of the nodes answers and has shown no new batch for a second: no replica has a leader.
+func (r *Replica) Stalled() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.count(func(l *link) bool { return l.up && l.polledAt.Sub(r.progressAt) > stalledAfter }) >= r.quorum
+}

@@ -1,0 +1,195 @@
+package election
+
+import (
+	"slices"
+	"time"
+)
+
+const (
+	// Timeout is the election timeout: for so long the nodes must show no new batch or vote before a follower campaigns.
+	Timeout = 1500 * time.Millisecond
+	// TimeoutJitter is the most that is added to Timeout at random. It doubles with each term that yields no batch.
+	TimeoutJitter = 500 * time.Millisecond
+	// StepTimeout is how long a candidate waits for votes, and again for their confirmation.
+	StepTimeout = time.Second
+	// SuspicionLasts is how long a leader's closed port shortens the election timeout.
+	SuspicionLasts = time.Second
+
+	// doublingsMax is how often TimeoutJitter doubles at most.
+	doublingsMax = 3
+	// suspectTimeout replaces Timeout for a leader whose port is closed.
+	suspectTimeout = 150 * time.Millisecond
+	// suspectJitter replaces TimeoutJitter for such a leader.
+	suspectJitter = 100 * time.Millisecond
+	// soloTimeout is how long a leader may be without followers before a replica, which has tried to connect all that time, takes over.
+	soloTimeout = 4 * time.Second
+	// retryInterval is the least time between two campaigns of a replica while nothing can be committed.
+	retryInterval = 100 * time.Millisecond
+	// calmInterval is the least time between two campaigns of a replica while a leader commits.
+	calmInterval = time.Second
+	// rivalPause is how long a replica leaves a rival's cold start alone. With a poll before and after it, it is still shorter than
+	// the second that the rival waits.
+	rivalPause = 400 * time.Millisecond
+	// longRivalPause replaces rivalPause while the rival reloads the nodes. A node may take so long for one part.
+	longRivalPause = 2 * time.Second
+	// failedTermsMax is the number of terms without a batch after which rivalPause has proved too short.
+	failedTermsMax = 4
+)
+
+// Reason says, for the log, why a replica campaigns.
+type Reason string
+
+// ShouldCampaign returns one of these reasons.
+const (
+	Wait              Reason = "" // Wait means that the replica does not campaign now.
+	NodeReturned      Reason = "a node is back, and needs a new term to rejoin"
+	OnlyReplica       Reason = "there is no other replica"
+	LeaderUnreachable Reason = "no replica reaches the leader"
+	LeaderPortClosed  Reason = "the leader is silent, and its port is closed"
+	SplitVote         Reason = "the votes were split"
+	HoldsNewestState  Reason = "the nodes lost data, and this replica has the newest state"
+	Unopposed         Reason = "its last election failed, and no other replica has campaigned since"
+	NoLeader          Reason = "the nodes name no leader"
+	LeaderSilent      Reason = "the election timeout has passed"
+)
+
+// ShouldCampaign says why the replica should start an election now, or returns Wait.
+func ShouldCampaign(s Snapshot) Reason {
+	if !s.canWin() {
+		return Wait
+	}
+	cold := s.Cold()
+	if cold && s.lastCampaignFailed() && s.countUp(s.showsBusyRival) > 0 { // rule: after one try, a replica leaves a busy rival alone
+		return Wait
+	}
+	mayRetry := s.SinceCampaign >= retryInterval
+	switch {
+	case s.ReignTerm != 0:
+		return NodeReturned.when(s.shouldReadmit())
+	case s.Alone():
+		return OnlyReplica
+	case s.shouldChallenge():
+		return LeaderUnreachable
+	case s.suspectIsSilent(): // rule: a leader whose port is closed is not waited for
+		return LeaderPortClosed
+	case !cold && s.breaksTie(): // rule: a split vote is repeated by one candidate
+		return SplitVote.when(mayRetry)
+	case cold && s.HoldsNewest():
+		return HoldsNewestState.when(mayRetry)
+	case s.CampaignTerm > 0 && s.countUp(s.votedForRival) == 0:
+		return Unopposed.when(mayRetry)
+	case s.FailedTerms == 0 && s.Vacant() && s.countUp(s.namesCurrentLeader) == 0:
+		return NoLeader
+	}
+	return LeaderSilent.when(s.timedOut())
+}
+
+// when returns the reason if it is due, and otherwise Wait.
+func (r Reason) when(due bool) Reason {
+	if due {
+		return r
+	}
+	return Wait
+}
+
+// canWin reports that enough nodes are up: a quorum that remembers, or else every node that may have more data than the others.
+func (s Snapshot) canWin() bool {
+	if !s.Cold() {
+		return true
+	}
+	up := s.count(func(n Node) bool { return n.Up })
+	missing := s.count(func(n Node) bool { return !n.Up && !n.GivenUp })
+	return up >= s.quorum() && missing == 0 && s.count(s.MayBeForeign) == 0
+}
+
+// timedOut reports that a quorum of the nodes has been silent for the election timeout.
+func (s Snapshot) timedOut() bool {
+	timeout := Timeout + s.upTo(TimeoutJitter<<min(s.FailedTerms, doublingsMax))
+	return s.countUp(func(n Node) bool { return n.Silence >= timeout }) >= s.quorum()
+}
+
+// upTo returns this replica's random share of d.
+func (s Snapshot) upTo(d time.Duration) time.Duration { return time.Duration(s.Jitter * float64(d)) }
+
+// lastCampaignFailed reports that no batch has followed this replica's last election.
+func (s Snapshot) lastCampaignFailed() bool { return s.Newest.Term < s.CampaignTerm }
+
+// votedForRival reports that the node has voted for another replica since this one last asked it.
+func (s Snapshot) votedForRival(n Node) bool {
+	return n.Vote.Replica != s.ID && n.Vote.Term >= s.CampaignTerm
+}
+
+// showsBusyRival reports that the node has just voted for a rival, or taken a part of its reload. Two former leaders can each take
+// their state for the newest, and would interrupt each other for ever.
+func (s Snapshot) showsBusyRival(n Node) bool {
+	pause := rivalPause
+	if n.HasParts || s.FailedTerms > failedTermsMax { // A node shows the first part only when all of it has arrived.
+		pause = longRivalPause
+	}
+	return s.votedForRival(n) && n.Silence < pause
+}
+
+// namesCurrentLeader reports that the node names a leader. A node that lacks the newest batch may name an earlier one, which does not count.
+func (s Snapshot) namesCurrentLeader(n Node) bool {
+	return n.NamesLeader && n.Last.Compare(s.Newest) >= 0
+}
+
+// shouldReadmit decides whether the leader takes a new term, because a node that dropped out of the present one answers again.
+func (s Snapshot) shouldReadmit() bool {
+	inTerm := func(n Node) bool { return n.Ballot.Term == s.ReignTerm }
+	returned := s.countUp(func(n Node) bool {
+		electing := s.votedForSuccessor(n) && n.SinceChange < StepTimeout // The other replica may finish first.
+		return !inTerm(n) && !electing
+	})
+	loading := s.count(func(n Node) bool { return n.Loading })
+	interval := calmInterval
+	if s.count(inTerm) < s.quorum() {
+		interval = retryInterval
+	}
+	return returned > 0 && loading == 0 && s.SinceCampaign >= interval
+}
+
+// shouldChallenge decides whether this replica replaces a living leader that no replica reaches.
+func (s Snapshot) shouldChallenge() bool {
+	if !s.MayChallenge || s.SinceCampaign < calmInterval {
+		return false
+	}
+	timeout := soloTimeout + s.upTo(TimeoutJitter)
+	return s.countUp(func(n Node) bool {
+		if !n.LeaderSolo { // rule: a leader that some replica reaches stays
+			return false
+		}
+		return n.Vote.Replica == s.Leader && n.LeaderAge >= timeout
+	}) >= s.quorum()
+}
+
+// suspectIsSilent reports that a quorum of the nodes has heard neither from the suspected leader nor from a candidate.
+func (s Snapshot) suspectIsSilent() bool {
+	if s.SinceSuspicion > SuspicionLasts { // rule: a suspicion ends before the leader's fast heartbeats do
+		return false
+	}
+	return s.countUp(func(n Node) bool {
+		timeout := suspectTimeout + 2*n.Latency + s.upTo(suspectJitter)
+		return n.Vote.Replica == s.Suspect && n.SuspectSilence >= timeout
+	}) >= s.quorum()
+}
+
+// breaksTie reports that the votes of this replica's last election were split, and that it has the vote of the first node that is up.
+// So only one of the candidates repeats the election at once.
+func (s Snapshot) breaksTie() bool {
+	votes := map[string]int{}
+	for _, n := range s.Nodes {
+		if !n.Up {
+			if n.Refused { // The node is about to say for whom it voted.
+				return false
+			}
+			continue
+		}
+		votes[n.Vote.Replica]++
+		if n.Vote.Term != s.CampaignTerm || votes[n.Vote.Replica] >= s.quorum() {
+			return false
+		}
+	}
+	first := slices.IndexFunc(s.Nodes, func(n Node) bool { return n.Up })
+	return s.lastCampaignFailed() && first >= 0 && s.Nodes[first].Vote.Replica == s.ID
+}

@@ -1,0 +1,244 @@
+package election
+
+import (
+	"iter"
+	"reflect"
+	"slices"
+	"testing"
+	"time"
+)
+
+const term = 10 // The candidate campaigns in this term.
+
+var (
+	older = Batch{Term: 5, Number: 7}
+	newer = Batch{Term: 6, Number: 3}
+)
+
+// triples yields every cluster of three nodes of these kinds, in one order.
+func triples(kinds []Node) iter.Seq[[]Node] {
+	return func(yield func([]Node) bool) {
+		for a := range kinds {
+			for b := range a + 1 {
+				for c := range b + 1 {
+					nodes := []Node{kinds[a], kinds[b], kinds[c]}
+					for i := range nodes {
+						nodes[i].Name = "abc"[i : i+1]
+					}
+					if !yield(nodes) {
+						return
+					}
+				}
+			}
+		}
+	}
+}
+
+// reordered returns the snapshot with each other order of its three nodes.
+func reordered(s Snapshot) (others []Snapshot) {
+	for _, order := range [][3]int{{0, 2, 1}, {1, 0, 2}, {1, 2, 0}, {2, 0, 1}, {2, 1, 0}} {
+		other := s
+		other.Nodes = []Node{s.Nodes[order[0]], s.Nodes[order[1]], s.Nodes[order[2]]}
+		others = append(others, other)
+	}
+	return others
+}
+
+// vary returns each node as it is, and once more with each of the changes.
+func vary(nodes []Node, changes ...func(*Node)) []Node {
+	varied := slices.Clone(nodes)
+	for _, change := range changes {
+		for _, n := range nodes {
+			change(&n)
+			varied = append(varied, n)
+		}
+	}
+	return varied
+}
+
+// ballots yields what a candidate may know when votes have come in.
+func ballots(yield func(Snapshot) bool) {
+	kinds := []Node{{Up: true, Ballot: Ballot{Term: term}}}
+	kinds = vary(kinds, func(n *Node) { n.Ballot.Last = older }, func(n *Node) { n.Ballot.Last = newer })
+	kinds = vary(kinds, func(n *Node) { n.Ballot.Remembers = true })
+	kinds = vary(kinds, func(n *Node) { n.Longest = 30 * time.Second }, func(n *Node) { n.Longest = time.Hour })
+	kinds = append(kinds, Node{}, Node{GivenUp: true}, Node{Up: true, Ballot: Ballot{Term: term - 1, Remembers: true, Last: newer}})
+	for nodes := range triples(kinds) {
+		for _, s := range []Snapshot{
+			{},
+			{Newest: newer, Longest: time.Minute},
+			{Own: older, OwnLongest: 2 * time.Minute, Newest: older},
+			{Own: newer, OwnLongest: 2 * time.Minute, Newest: newer, Longest: time.Minute},
+			{Newest: newer, Longest: time.Minute, PauseMax: new(45 * time.Second)},
+		} {
+			s.CampaignTerm = term
+			s.Nodes = slices.Clone(nodes)
+			for i, n := range s.Nodes {
+				s.Nodes[i].Ballot.InHistory = n.Ballot.Last != Batch{} && n.Ballot.Last.Compare(s.Own) <= 0
+			}
+			if !yield(s) {
+				return
+			}
+		}
+	}
+}
+
+func TestNoPlanDependsOnTheOrderOfTheNodes(t *testing.T) {
+	for s := range ballots {
+		plan, _ := PlanTakeover(s)
+		for _, other := range reordered(s) {
+			if got, _ := PlanTakeover(other); !reflect.DeepEqual(got, plan) {
+				t.Fatalf("%+v\nhas the plan %+v\nand in another order %+v", s, plan, got)
+			}
+		}
+	}
+}
+
+func TestAPlanNeedsAQuorumThatRemembersOrElseEveryNode(t *testing.T) {
+	for s := range ballots {
+		voted := s.count(func(n Node) bool { return n.Ballot.Term == term })
+		remember := s.count(func(n Node) bool { return n.Ballot.Term == term && n.Ballot.Remembers })
+		givenUp := s.count(func(n Node) bool { return n.GivenUp })
+		warm := remember >= 2
+		cold := !warm && voted >= 2 && voted+givenUp == 3
+		plan, ok := PlanTakeover(s)
+		if ok != (warm || cold) || plan.Cold != cold || (warm && len(plan.Voters) != remember) || (cold && len(plan.Voters) != voted) {
+			t.Fatalf("%+v\nhas the plan %+v, %t", s, plan, ok)
+		}
+	}
+}
+
+func TestNoVoterHasABetterStateThanThePlan(t *testing.T) {
+	for s := range ballots {
+		plan, ok := PlanTakeover(s)
+		if !ok {
+			continue
+		}
+		source := Ballot{Last: s.Own, Remembers: true}
+		if plan.Source != "" {
+			source = s.Nodes[plan.Source[0]-'a'].Ballot
+		}
+		better := s.count(func(n Node) bool {
+			order := n.Ballot.Last.Compare(plan.Base)
+			return slices.Contains(plan.Voters, n.Name) && (order > 0 || (order == 0 && n.Ballot.Remembers && !source.Remembers))
+		})
+		if better > 0 || source.Last != plan.Base || (plan.Cold && s.Own.Compare(plan.Base) > 0) {
+			t.Fatalf("%+v\nhas the plan %+v", s, plan)
+		}
+	}
+}
+
+func TestThePauseIsTheLongestTTLThatMayBeForgotten(t *testing.T) {
+	for s := range ballots {
+		plan, _ := PlanTakeover(s)
+		hadData := s.Newest != Batch{}
+		ttls := []time.Duration{s.Longest}
+		if plan.Source == "" {
+			ttls = append(ttls, s.OwnLongest)
+		}
+		for _, n := range s.Nodes {
+			if slices.Contains(plan.Voters, n.Name) && !n.Ballot.InHistory {
+				hadData = hadData || n.Ballot.Last != Batch{}
+				ttls = append(ttls, n.Longest)
+			}
+		}
+		lost := plan.Cold && hadData
+		var want time.Duration
+		if lost {
+			want = slices.Max(ttls)
+		}
+		if s.PauseMax != nil {
+			want = min(want, *s.PauseMax)
+		}
+		if plan.Lost != lost || plan.Pause != want {
+			t.Fatalf("%+v\nhas the plan %+v, want a pause of %v", s, plan, want)
+		}
+	}
+}
+
+func TestNobodyStartsColdWhileANeededNodeIsUnheard(t *testing.T) {
+	kinds := []Node{{Up: true, Silence: time.Minute}}
+	kinds = vary(kinds, func(n *Node) { n.Last = older }, func(n *Node) { n.Last = older; n.Remembers = true })
+	kinds = vary(kinds, func(n *Node) { n.Unconfirmed = true })
+	kinds = vary(kinds, func(n *Node) { n.Up = false })
+	kinds = vary(kinds, func(n *Node) { n.GivenUp = true })
+	for nodes := range triples(kinds) {
+		for _, s := range []Snapshot{{}, {Own: newer}, {Own: newer, ReignTerm: newer.Term}, {CampaignTerm: term}} {
+			s.Nodes = nodes
+			s.SinceCampaign = time.Minute
+			s.SinceSuspicion = time.Minute
+			warm := s.count(func(n Node) bool { return n.Up && n.Remembers }) >= 2
+			up := s.count(func(n Node) bool { return n.Up })
+			needed := s.count(func(n Node) bool { return !n.Up && !n.GivenUp })
+			if s.count(func(n Node) bool { return n.Up && n.Last == older }) == 0 {
+				needed += s.count(func(n Node) bool { return n.Up && n.Unconfirmed })
+			}
+			want := warm || (up >= 2 && needed == 0)
+			for _, other := range append(reordered(s), s) {
+				if reason := ShouldCampaign(other); (reason != Wait) != want {
+					t.Fatalf("%+v\ncampaigns for the reason %q", other, reason)
+				}
+			}
+		}
+	}
+}
+
+func TestEachReasonToCampaign(t *testing.T) {
+	const ms = time.Millisecond
+	// Each test changes what a follower knows whose leader has just written.
+	for name, test := range map[string]struct {
+		self func(*Snapshot)
+		node func(*Node)
+		want Reason
+	}{
+		"the leader writes":   {},
+		"a short silence":     {node: func(n *Node) { n.Silence = 1749 * ms }},
+		"a long silence":      {node: func(n *Node) { n.Silence = 1750 * ms }, want: LeaderSilent},
+		"after a failed term": {self: func(s *Snapshot) { s.FailedTerms = 1 }, node: func(n *Node) { n.Silence = 1999 * ms }},
+		"the leader stopped":  {node: func(n *Node) { n.NamesLeader = false }, want: NoLeader},
+		"a closed port": {
+			self: func(s *Snapshot) { s.SinceSuspicion = 200 * ms },
+			node: func(n *Node) { n.SuspectSilence = 200 * ms },
+			want: LeaderPortClosed,
+		},
+		"an old suspicion":         {node: func(n *Node) { n.SuspectSilence = 400 * ms }},
+		"a leader with followers":  {node: func(n *Node) { n.LeaderAge = time.Hour }},
+		"a leader without any":     {node: func(n *Node) { n.LeaderAge = 5 * time.Second; n.LeaderSolo = true }, want: LeaderUnreachable},
+		"no rival since a failure": {self: func(s *Snapshot) { s.CampaignTerm = term }, want: Unopposed},
+		"a split vote": {
+			self: func(s *Snapshot) { s.CampaignTerm = term; s.ID = "a" },
+			node: func(n *Node) { n.Vote = Vote{term, n.Name} },
+			want: SplitVote,
+		},
+		"a split vote that another repeats": {
+			self: func(s *Snapshot) { s.CampaignTerm = term; s.ID = "b" },
+			node: func(n *Node) { n.Vote = Vote{term, n.Name} },
+		},
+		"a former leader after a loss": {self: func(s *Snapshot) { s.Own = newer }, node: func(n *Node) { n.Remembers = false }, want: HoldsNewestState},
+		"whose rival is busy": {
+			self: func(s *Snapshot) { s.Own = newer; s.CampaignTerm = term },
+			node: func(n *Node) { n.Remembers = false; n.Vote.Term = term + 1 },
+		},
+		"a leader with all nodes": {self: func(s *Snapshot) { s.ReignTerm = term }, node: func(n *Node) { n.Ballot.Term = term }},
+		"a leader that lost them": {self: func(s *Snapshot) { s.ReignTerm = term }, want: NodeReturned},
+		"a locked file":           {self: func(s *Snapshot) { s.Nodes = s.Nodes[:1] }, node: func(n *Node) { n.Exclusive = true }, want: OnlyReplica},
+	} {
+		s := Snapshot{
+			ID: "self", Newest: newer, Jitter: 0.5, SinceCampaign: time.Hour,
+			Leader: "leader", MayChallenge: true, Suspect: "leader", SinceSuspicion: time.Hour,
+		}
+		for _, name := range []string{"a", "b", "c"} {
+			n := Node{Name: name, Up: true, Remembers: true, Last: newer, Vote: Vote{newer.Term, "leader"}, NamesLeader: true}
+			if test.node != nil {
+				test.node(&n)
+			}
+			s.Nodes = append(s.Nodes, n)
+		}
+		if test.self != nil {
+			test.self(&s)
+		}
+		if got := ShouldCampaign(s); got != test.want {
+			t.Errorf("%s: %q, want %q", name, got, test.want)
+		}
+	}
+}

@@ -1,0 +1,113 @@
+package election
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Plan says how a candidate takes over.
+type Plan struct {
+	Voters []string // Voters names, in sorted order, the nodes whose votes decide. Each must confirm its vote.
+	Cold   bool     // Cold says that no quorum remembers, as at a first start or after a loss of data.
+	Source string   // Source names the node whose state is read. It is empty if the candidate uses the state in its memory.
+	Base   Batch    // Base is the last batch of the state that is used. It is zero if there is no state.
+
+	Lost    bool          // Lost says that this is a cold start, and not the first start: committed batches may be missing.
+	Longest time.Duration // Longest is the longest TTL that a forgotten lease is known to have had.
+	Pause   time.Duration // Pause is how long nothing is granted.
+}
+
+// PlanTakeover plans the takeover with the votes of the term Snapshot.CampaignTerm. ok is false while they do not suffice.
+func PlanTakeover(s Snapshot) (plan Plan, ok bool) {
+	voters, cold := s.voters()
+	if len(voters) == 0 {
+		return Plan{}, false
+	}
+	plan.Cold = cold
+	for _, n := range voters {
+		plan.Voters = append(plan.Voters, n.Name)
+	}
+	slices.Sort(plan.Voters)
+
+	best := slices.MaxFunc(voters, compareStates)
+	useOwn := best.Ballot.InHistory
+	if cold { // The nodes may have lost batches that only this replica still has.
+		useOwn = s.Own.Compare(best.Ballot.Last) >= 0
+	}
+	plan.Base = s.Own
+	if !useOwn {
+		plan.Source = best.Name
+		plan.Base = best.Ballot.Last
+	}
+
+	hadData := plan.Base != Batch{} || s.Newest != Batch{}
+	if cold && hadData { // rule: no grants for a while after a cold start
+		plan.Lost = true
+		plan.Longest = s.longestTTL(voters, useOwn)
+		plan.Pause = plan.Longest
+		if s.PauseMax != nil {
+			plan.Pause = min(plan.Pause, *s.PauseMax)
+		}
+	}
+	return plan, true
+}
+
+// voters returns the nodes that decide the election, once there are enough: a quorum that remembers, or else all nodes that are not
+// given up.
+func (s Snapshot) voters() (voters []Node, cold bool) {
+	var voted, remembering []Node
+	missing := 0
+	for _, n := range s.Nodes {
+		if n.Ballot.Term != s.CampaignTerm {
+			if !n.GivenUp {
+				missing++
+			}
+			continue
+		}
+		voted = append(voted, n)
+		if !n.Ballot.Remembers { // rule: a node that is out does not vote
+			continue
+		}
+		remembering = append(remembering, n)
+	}
+	if len(remembering) >= s.quorum() {
+		return remembering, false
+	}
+	if missing > 0 { // rule: a cold start needs all nodes
+		return nil, false
+	}
+	if len(voted) < s.quorum() {
+		return nil, false
+	}
+	return voted, true
+}
+
+// compareStates orders voters by the worth of their states. Of two with the same batch, one that has lost data may have holes. The
+// name decides among equals, so that the order of the configuration does not.
+func compareStates(a, b Node) int {
+	whole := func(n Node) int {
+		if n.Ballot.Remembers {
+			return 1
+		}
+		return 0
+	}
+	return cmp.Or(a.Ballot.Last.Compare(b.Ballot.Last), whole(a)-whole(b), strings.Compare(b.Name, a.Name))
+}
+
+// longestTTL returns the longest TTL that a lease may have which the cold start forgets.
+func (s Snapshot) longestTTL(voters []Node, useOwn bool) time.Duration {
+	longest := s.Longest
+	if useOwn {
+		longest = max(longest, s.OwnLongest)
+	}
+	for _, n := range voters {
+		// If the nodes once lost everything and voted twice in a term, the state that looks newest may not be. So every state counts,
+		// unless this replica knows what became of its leases.
+		if !n.Ballot.InHistory { // rule: the pause after a cold start covers the leases of a state that it replaces
+			longest = max(longest, n.Longest)
+		}
+	}
+	return longest
+}

@@ -1,0 +1,143 @@
+// Package election has the decisions of a leader election as pure functions, with no lock, clock or I/O. Package quorum takes a
+// Snapshot, asks, and acts. Its documentation numbers the steps.
+//
+//   - ShouldCampaign says whether a replica starts an election now, and why. A wrong answer costs time, but never a committed batch.
+//   - PlanTakeover says whether the votes suffice, whose state is used, and how long grants pause. Safety rests on it.
+package election
+
+import (
+	"cmp"
+	"time"
+)
+
+// Batch identifies a batch of changes, and so the state after it. The zero value stands for no state.
+type Batch struct {
+	Term   int64
+	Number int64
+	Clock  time.Duration
+}
+
+// Compare orders batches by term, then by number.
+func (b Batch) Compare(other Batch) int {
+	return cmp.Or(cmp.Compare(b.Term, other.Term), cmp.Compare(b.Number, other.Number))
+}
+
+// Vote allows one replica to write to a node in one term.
+type Vote struct {
+	Term    int64
+	Replica string
+}
+
+// Snapshot is what a replica knows of itself and of each node at one moment.
+type Snapshot struct {
+	ID    string // ID names this replica.
+	Nodes []Node // Nodes has every configured node, also those that are down.
+
+	Own        Batch         // Own is the state that this replica has in memory from having led. Followers keep no state.
+	OwnLongest time.Duration // OwnLongest is the longest TTL in that state.
+	Newest     Batch         // Newest is the newest batch that any node has shown to this replica, even if it is lost by now.
+	Longest    time.Duration // Longest is the longest TTL that this replica has seen in the newest state.
+
+	ReignTerm     int64         // ReignTerm is the term in which this replica leads, or 0.
+	CampaignTerm  int64         // CampaignTerm is the term of this replica's last election, or 0.
+	SinceCampaign time.Duration // SinceCampaign is how long ago that election began.
+	FailedTerms   int           // FailedTerms counts the terms in which nodes have voted since Newest was written.
+	Jitter        float64       // Jitter is a random number from 0 to 1, which keeps the timeouts of replicas apart.
+
+	Leader         string        // Leader is the ID of the leader that the nodes name, if any.
+	MayChallenge   bool          // MayChallenge allows this replica to replace a leader that no replica reaches.
+	Suspect        string        // Suspect is the ID of a leader whose port has refused a connection.
+	SinceSuspicion time.Duration // SinceSuspicion is how long ago that was.
+
+	PauseMax *time.Duration // PauseMax is the operator's bound on the pause after a cold start, or nil.
+}
+
+// Node is one node as a replica last saw it.
+type Node struct {
+	Name        string // Name is unique among the nodes.
+	Up          bool   // Up says that the node is connected, and has been polled since.
+	Refused     bool   // Refused says that its last connection ended because it had voted for another replica.
+	GivenUp     bool   // GivenUp says that an operator has declared the node lost for good.
+	Unconfirmed bool   // Unconfirmed says that some of the hosts which lead to the node have not answered yet.
+	Exclusive   bool   // Exclusive says that no other replica can reach the node, as with a locked file.
+
+	Remembers   bool          // Remembers says that the node has lost nothing since it took Last.
+	Last        Batch         // Last is its newest batch.
+	Longest     time.Duration // Longest is the longest TTL in its state.
+	Vote        Vote          // Vote is the last one that it gave, to any replica.
+	NamesLeader bool          // NamesLeader says that its state names a leader. A leader that stops deletes its name.
+	LeaderSolo  bool          // LeaderSolo says that this leader has marked that no replica is connected to it.
+	HasParts    bool          // HasParts says that it has taken parts of a reload that is not finished.
+	Loading     bool          // Loading says that this replica is reloading it.
+
+	// Silence, SuspectSilence and LeaderAge end at the last poll. So a replica that was frozen does not take that for the leader's silence.
+	Silence        time.Duration // Silence is for how long the node has shown no new batch, vote or part.
+	SuspectSilence time.Duration // SuspectSilence is the part of Silence since the suspicion began.
+	LeaderAge      time.Duration // LeaderAge is for how long the node has said the same about the leader.
+	SinceChange    time.Duration // SinceChange is Silence counted until now.
+	Latency        time.Duration // Latency is how long its last answer took.
+
+	Ballot Ballot // Ballot is its vote for this replica on the present connection, or the zero value.
+}
+
+// Ballot is a node's vote for this replica, and what the node has to offer with it.
+type Ballot struct {
+	Term      int64 // Term is the one in which the node voted.
+	Remembers bool  // Remembers says that the node had lost nothing when it voted, or was reloaded since.
+	Last      Batch // Last is its newest batch. It is zero if its state is damaged.
+	InHistory bool  // InHistory says that Last is one of the batches that led to Snapshot.Own.
+}
+
+func (s Snapshot) quorum() int { return len(s.Nodes)/2 + 1 }
+
+// count counts the nodes for which is holds.
+func (s Snapshot) count(is func(Node) bool) int {
+	n := 0
+	for _, node := range s.Nodes {
+		if is(node) {
+			n++
+		}
+	}
+	return n
+}
+
+// countUp is count among the nodes that are up.
+func (s Snapshot) countUp(is func(Node) bool) int {
+	return s.count(func(n Node) bool { return n.Up && is(n) })
+}
+
+// Cold reports that no quorum of the nodes is known to have kept its data, so that an election would be a cold start.
+func (s Snapshot) Cold() bool {
+	return s.countUp(func(n Node) bool { return n.Remembers }) < s.quorum()
+}
+
+// HoldsNewest reports that this replica has a state in memory, and that no node has shown it a newer one.
+func (s Snapshot) HoldsNewest() bool {
+	return s.Own != Batch{} && s.Own.Compare(s.Newest) >= 0
+}
+
+// Alone reports that there can be no other replica.
+func (s Snapshot) Alone() bool { return len(s.Nodes) == 1 && s.Nodes[0].Exclusive }
+
+// Deposed reports that this replica leads, but a quorum has voted for a successor.
+func (s Snapshot) Deposed() bool {
+	return s.ReignTerm != 0 && s.countUp(s.votedForSuccessor) >= s.quorum()
+}
+
+// votedForSuccessor reports that the node has voted for another replica after this one's reign began. A node that lost its data does
+// not count, because this replica may be the only one that knows what it had.
+func (s Snapshot) votedForSuccessor(n Node) bool {
+	return n.Remembers && n.Vote.Replica != s.ID && n.Vote.Term > s.ReignTerm
+}
+
+// Vacant reports that a quorum of the nodes names no leader.
+func (s Snapshot) Vacant() bool {
+	return s.countUp(func(n Node) bool { return !n.NamesLeader }) >= s.quorum()
+}
+
+// MayBeForeign reports that the node may be another store than the one that has the state: all nodes are empty, and only some of the
+// hosts that lead to this one have answered.
+func (s Snapshot) MayBeForeign(n Node) bool {
+	hasState := func(other Node) bool { return other.Last != Batch{} }
+	return n.Up && n.Unconfirmed && s.countUp(hasState) == 0
+}
