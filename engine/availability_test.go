@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
@@ -105,4 +106,37 @@ func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The leader and the nodes restart together, and the follower reaches too few nodes to win.
+func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		w := newWorld(t, 1)
+		start := func(name string) *replica {
+			r := w.open(name)
+			t.Cleanup(r.Close)
+			time.Sleep(5 * time.Second)
+			return r
+		}
+		leader := start("leader")
+		long := one("db", 0)
+		long.TTL = time.Minute
+		ask(leader.Engine, long, false).granted(t)
+		follower := start("follower")
+		w.kill(leader)
+		follower.wires[0].Set(quorumtest.Silence)
+		for _, node := range w.nodes {
+			node.Restart(quorum.Snapshot{})
+		}
+		began := time.Now()
+		restarted := start("restarted")
+		waiter := ask(restarted.Engine, one("db", time.Hour), false)
+		time.Sleep(time.Minute - time.Since(began))
+		for len(waiter.events) > 0 {
+			if event := <-waiter.events; event.Waiting == nil {
+				t.Fatalf("within the TTL: %+v", event)
+			}
+		}
+		waiter.granted(t)
+	})
 }

@@ -3,9 +3,9 @@ package engine
 import (
 	"cmp"
 	"context"
-	"strconv"
 	"time"
 
+	"github.com/permitd/permitd/engine/internal/millis"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/semaphore"
 )
@@ -29,6 +29,6 @@ func RestoreWait(records map[string]string) time.Duration {
 	for _, t := range state.Templates() {
 		note(t.Definition)
 	}
-	longest, _ := strconv.ParseInt(records[quorum.KeyLongest], 10, 64) // a lease may be older than its ttl_max
-	return min(max(cmp.Or(largest, time.Hour), time.Duration(longest)*time.Millisecond), semaphore.TTLMaxMax)
+	longest := millis.Parse(records[quorum.KeyLongest]) // a lease may be older than its ttl_max
+	return min(max(cmp.Or(largest, time.Hour), longest), semaphore.TTLMaxMax)
 }

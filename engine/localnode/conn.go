@@ -7,11 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"strconv"
 	"time"
 
 	bolt "go.etcd.io/bbolt"
 
+	"github.com/permitd/permitd/engine/internal/millis"
 	"github.com/permitd/permitd/engine/quorum"
 )
 
@@ -77,10 +77,9 @@ func (r record) tell(tx *bolt.Tx, changes map[string]string) quorum.Record {
 		}
 		return string(r.state(tx).Get([]byte(key)))
 	}
-	longest, _ := strconv.ParseInt(value(quorum.KeyLongest), 10, 64) // none: 0
 	return quorum.Record{
 		Cluster: r.Cluster, Remembers: r.Whole, Promised: r.Promised, Last: r.Last, Parts: r.Parts,
-		Leader: value(quorum.KeyLeader), Longest: time.Duration(longest) * time.Millisecond,
+		Leader: value(quorum.KeyLeader), Longest: millis.Parse(value(quorum.KeyLongest)),
 		Time: time.Now(), Durable: true, Alone: true,
 	}
 }

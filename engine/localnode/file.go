@@ -11,12 +11,12 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"strconv"
 	"time"
 
 	bolt "go.etcd.io/bbolt"
 	bolterrors "go.etcd.io/bbolt/errors"
 
+	"github.com/permitd/permitd/engine/internal/millis"
 	"github.com/permitd/permitd/engine/quorum"
 )
 
@@ -60,8 +60,7 @@ func ReadFile(path string) (quorum.Image, error) {
 		r, damage = j.record, cmp.Or(damage, err)
 	}
 	image := quorum.Image{Record: quorum.Record{Cluster: r.Cluster, Remembers: r.Whole, Promised: r.Promised, Last: r.Last}, State: states[r.State]}
-	longest, _ := strconv.ParseInt(image.State[quorum.KeyLongest], 10, 64) // none: 0
-	image.Record.Longest = time.Duration(longest) * time.Millisecond
+	image.Record.Longest = millis.Parse(image.State[quorum.KeyLongest])
 	if damage != nil {
 		return image, fmt.Errorf("%s: %w (%w)", path, quorum.ErrDamaged, damage)
 	}

@@ -25,13 +25,23 @@
 //
 // # A cold start
 //
-// If no quorum remembers, the election is a cold start. The cluster is new, or committed batches may be lost. It adds these steps:
+// If no quorum remembers, the election is a cold start. The cluster is new, or committed batches may be lost.
 //
-//  1. The candidate needs the votes of all nodes, except those that an operator has given up.
-//  2. It waits a second before it has the votes confirmed, unless it led last. A leader that still lives can campaign meanwhile.
-//  3. It takes the newest state that is left, on a voter or in its own memory.
-//  4. If there ever was a state, its first batch pauses grants for the longest TTL that it knows of.
-//  5. It reloads all nodes, which then remember again.
+//  1. Each replica that has seen a state leaves a Report on every node that does not remember, as soon as it polls one (report.go). It does
+//     so whether or not it campaigns. The report has the longest TTL that the replica saw. A replica that led last, as far as it knows,
+//     also offers the state in its memory, by naming its term. Followers have no state to offer.
+//  2. The replica that offers the newest state campaigns at once, and those that see its offer wait for an election timeout. Without
+//     an offer, any replica may win.
+//  3. The candidate needs the votes of all nodes, except those that an operator has given up.
+//  4. It waits a second, even if it led last. Then it reads the reports, and has the votes confirmed. If a newer state than its own was
+//     offered meanwhile, it gives way. It does not give way to the same offer twice, since that replica may be dead.
+//  5. It takes the newest state that is left, on a voter or in its own memory.
+//  6. Unless nothing shows that there ever was a state, its first batch pauses grants. The pause is the longest TTL in the reports, in the
+//     voters' states and in what the candidate saw itself, and seven days at most.
+//  7. It reloads all nodes. They then remember again, and have the pause in place of the reports.
+//
+// That keeps this promise: if a replica has seen the lost state, and reaches a majority of the nodes during that second, then no replica
+// grants before the longest TTL in the newest state which it saw has passed. Who wins decides only which state survives.
 //
 // Each rule of the protocol is a condition with a comment that begins with "rule:". TestMutants takes one after the other out of the source,
 // and sees a test fail.

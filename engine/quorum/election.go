@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/permitd/permitd/engine/internal/millis"
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
@@ -18,7 +19,7 @@ const (
 	tickEvery = 100 * time.Millisecond
 	// readStateTimeout is how long a candidate may take to read the state from a node.
 	readStateTimeout = time.Minute
-	// coldWait is how long a cold start waits for other replicas, between the votes and their confirmation.
+	// coldWait is how long a cold start waits for the reports of other replicas, between the votes and their confirmation.
 	coldWait = time.Second
 	// coldJitter is the longest random delay before a cold start, without which replicas that start together would split the votes.
 	coldJitter = 200 * time.Millisecond
@@ -96,7 +97,7 @@ func (r *Replica) snapshot() election.Snapshot {
 		ID:             r.cfg.ID,
 		Nodes:          make([]election.Node, len(r.links)),
 		Own:            election.Batch(r.history.newest()),
-		OwnLongest:     duration(r.history.state[KeyLongest]),
+		OwnLongest:     millis.Parse(r.history.state[KeyLongest]),
 		Newest:         election.Batch(r.newest),
 		Longest:        r.longest,
 		CampaignTerm:   r.campaignTerm,
@@ -132,6 +133,7 @@ func (l *link) snapshot() election.Node {
 		Remembers:      l.record.Remembers,
 		Last:           election.Batch(l.record.Last),
 		Longest:        l.record.Longest,
+		Report:         election.Report(l.record.Report),
 		Vote:           election.Vote(l.record.Promised),
 		NamesLeader:    l.record.Leader != "",
 		LeaderSolo:     strings.HasPrefix(l.record.Leader, soloMark),
@@ -142,7 +144,7 @@ func (l *link) snapshot() election.Node {
 		LeaderAge:      l.polledAt.Sub(l.leaderSince),
 		SinceChange:    time.Since(l.changedAt),
 		Latency:        l.status.Latency,
-		Ballot:         election.Ballot{Term: l.votedTerm, Remembers: l.remembers, Last: election.Batch(l.last), InHistory: inHistory},
+		Ballot:         election.Ballot{Term: l.votedTerm, Remembers: l.remembers, Last: election.Batch(l.last), InHistory: inHistory && l.damage == nil},
 	}
 }
 
@@ -156,6 +158,7 @@ func (r *Replica) campaign(ctx context.Context, reason election.Reason) {
 	r.campaignedAt = time.Now()
 	r.jitter = rand.Float64()
 	leader := r.leader
+	before := r.snapshot()
 	r.mu.Unlock()
 	r.logCampaign(p, reason)
 
@@ -163,11 +166,8 @@ func (r *Replica) campaign(ctx context.Context, reason election.Reason) {
 	if !won {
 		return
 	}
-	r.mu.Lock()
-	s := r.snapshot()
-	r.mu.Unlock()
-	if plan.Cold && !r.cfg.Hasty && !s.HoldsNewest() && !s.Alone() { // rule: a living leader can stop a cold start
-		r.wait(ctx, coldWait, func() bool { return false })
+	if plan.Cold && !r.cfg.Hasty && !before.Alone() { // rule: a cold start waits a second for reports
+		r.awaitReports(ctx, plan)
 	}
 	if !r.confirmVotes(ctx, p, plan) { // rule: all voters still hold their vote
 		return
@@ -175,8 +175,12 @@ func (r *Replica) campaign(ctx context.Context, reason election.Reason) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	final, won := election.PlanTakeover(r.snapshotOfVoters(p, plan))
+	after := r.snapshotOfVoters(p, plan)
+	final, won := election.PlanTakeover(after)
 	if !won || final.Cold != plan.Cold {
+		return
+	}
+	if plan.Cold && after.BetterOffer() > before.BetterOffer() { // rule: a cold start gives way once to a newer state that is offered
 		return
 	}
 	if reason == election.LeaderUnreachable {
@@ -253,6 +257,18 @@ func (r *Replica) linksTo(names ...string) []*link {
 	return filter(r.links, func(l *link) bool { return slices.Contains(names, l.status.Name) })
 }
 
+// awaitReports lets the other replicas report for coldWait, counted on the nodes from the vote to the reading of the reports. The
+// vote's way back and the reader's way there make a round trip, which is part of that time.
+func (r *Replica) awaitReports(ctx context.Context, plan election.Plan) {
+	roundTrip := pollEvery
+	r.mu.Lock()
+	for _, l := range r.linksTo(plan.Voters...) {
+		roundTrip = min(roundTrip, l.status.Latency)
+	}
+	r.mu.Unlock()
+	r.wait(ctx, coldWait-roundTrip, func() bool { return false })
+}
+
 // confirmVotes is step 3: it asks all voters whether they still hold their vote. From now on no other node that is out may join.
 func (r *Replica) confirmVotes(ctx context.Context, p Promise, plan election.Plan) (confirmed bool) {
 	r.mu.Lock()
@@ -260,9 +276,13 @@ func (r *Replica) confirmVotes(ctx context.Context, p Promise, plan election.Pla
 	r.mu.Unlock()
 	voters := r.linksTo(plan.Voters...)
 	for _, l := range voters {
-		l.enqueue(l.confirmVote(p))
+		l.enqueue(l.confirmVote(p, plan.Cold))
 	}
-	r.wait(ctx, election.StepTimeout, func() bool {
+	timeout := election.StepTimeout
+	if plan.Cold { // Each voter answers twice.
+		timeout *= 2
+	}
+	r.wait(ctx, timeout, func() bool {
 		lost := slices.ContainsFunc(voters, func(l *link) bool { return l.votedTerm != p.Term })
 		pending := slices.ContainsFunc(voters, func(l *link) bool { return l.confirmedTerm != p.Term })
 		confirmed = !lost && !pending
@@ -290,6 +310,7 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 	r.reading = p
 	defer func() { r.reading = Promise{} }()
 	r.longest = max(r.longest, plan.Longest)
+	r.sawState = r.sawState || plan.Lost
 	if r.reign != nil && (plan.Cold || plan.Source != "") {
 		r.reign.end("its state was not the newest, or the nodes have lost theirs")
 	}

@@ -44,7 +44,7 @@ type link struct {
 	up          bool       // up says that the node is connected, and that record was read since.
 	record      Record     // record is what the node said last.
 	polledAt    time.Time  // polledAt is when record was read.
-	changedAt   time.Time  // changedAt is when record last showed a new batch, vote or part of a reload.
+	changedAt   time.Time  // changedAt is when record last showed a new batch, vote, offer or part of a reload.
 	leaderSince time.Time  // leaderSince is when record.Leader last changed.
 	err         error      // err is why the last connection ended. A successful write clears it.
 	unwritable  error      // unwritable is an ErrUnwritable, until the node takes a batch.
@@ -189,8 +189,16 @@ func (l *link) timed(do func() error) error {
 	return err
 }
 
-// poll reads the node's record.
+// poll reads the node's record, and reports to the node if it has lost data.
 func (l *link) poll(ctx context.Context, conn Conn) error {
+	if err := l.readRecord(ctx, conn); err != nil {
+		return err
+	}
+	return l.report(ctx, conn)
+}
+
+// readRecord reads the node's record, and takes note of it.
+func (l *link) readRecord(ctx context.Context, conn Conn) error {
 	var record Record
 	err := l.timed(func() (err error) {
 		record, err = conn.Record(ctx)
@@ -220,6 +228,9 @@ func (l *link) observe(record Record) {
 			r.startFastPolls()
 		}
 	}
+	if record.Report.Term > l.record.Report.Term { // rule: a replica that offers its state gets an election timeout to campaign
+		l.changedAt = l.polledAt
+	}
 	if !l.record.Time.IsZero() && record.Last.Compare(l.record.Last) > 0 {
 		r.progressAt = l.polledAt
 	}
@@ -237,11 +248,7 @@ func (l *link) observe(record Record) {
 		r.highestTerm = record.Promised.Term
 		r.failedTerms++
 	}
-	if record.Last.Compare(r.newest) > 0 {
-		r.newest = record.Last
-		r.longest = record.Longest
-		r.failedTerms = 0
-	}
+	r.witness(record)
 	l.updateStatus()
 	r.updateLeader()
 }
@@ -326,9 +333,14 @@ func (l *link) requestVote(p Promise) call {
 	}
 }
 
-// confirmVote asks whether the node still holds its vote.
-func (l *link) confirmVote(p Promise) call {
+// confirmVote asks whether the node still holds its vote. In a cold start it first reads the node's reports.
+func (l *link) confirmVote(p Promise, cold bool) call {
 	return func(ctx context.Context, conn Conn) error {
+		if cold { // rule: a cold start reads the reports at the end of its second
+			if err := l.readRecord(ctx, conn); err != nil {
+				return err
+			}
+		}
 		err := l.timed(func() error {
 			_, _, _, err := conn.Read(ctx, p, "", true)
 			return err

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/bulk"
+	"github.com/permitd/permitd/engine/internal/millis"
 )
 
 // Memory is a Node in the memory of this process. It keeps to the same rules as a Redis server and can be restarted like one.
@@ -35,6 +36,7 @@ type Snapshot struct {
 	state       map[string]string
 	parts       int // parts counts the parts of a reload that have arrived.
 	loading     map[string]string
+	report      Report
 }
 
 // NewMemory returns an empty node.
@@ -136,11 +138,10 @@ func (c *memoryConn) Record(ctx context.Context) (Record, error) {
 }
 
 func (c *memoryConn) record(k *Snapshot) Record {
-	longest, _ := strconv.ParseInt(k.state[KeyLongest], 10, 64)
 	return Record{
 		Cluster: k.cluster, Remembers: c.remembers(k), Promised: k.promised, Last: k.last,
-		Leader: k.state[KeyLeader], Longest: time.Duration(longest) * time.Millisecond, Parts: k.parts, Time: time.Now(), Alone: c.node.conns == 1,
-		Bulk: true, Original: k.promisedRun == c.run,
+		Leader: k.state[KeyLeader], Longest: millis.Parse(k.state[KeyLongest]), Parts: k.parts, Time: time.Now(), Alone: c.node.conns == 1,
+		Bulk: true, Original: k.promisedRun == c.run, Report: k.report,
 	}
 }
 
@@ -166,6 +167,17 @@ func (c *memoryConn) Promise(ctx context.Context, p Promise, cluster Cluster) (R
 		k.run = c.run
 	}
 	return c.record(k), nil
+}
+
+func (c *memoryConn) Report(ctx context.Context, report Report, durable bool) error {
+	k, err := c.lock(ctx)
+	defer c.node.mu.Unlock()
+	declaredWhole := durable && k.run != 0 && k.fields == len(k.state)
+	if err != nil || c.remembers(k) || declaredWhole {
+		return err
+	}
+	k.report = k.report.merge(report)
+	return nil
 }
 
 // held locks the node for a call that only the replica with its promise may make.
@@ -252,6 +264,7 @@ func (c *memoryConn) End(ctx context.Context, p Promise, parts int, last Last) e
 	k.state = k.loading
 	k.loading = nil
 	k.parts = 0
+	k.report = Report{}
 	k.last = last
 	k.fields = len(k.state)
 	k.run = c.run

@@ -171,7 +171,9 @@ func (m *move) copy() error {
 		err := fmt.Errorf("%w on all old nodes: run `permitd restore` there first", ErrDamaged)
 		return errors.Join(err, m.relabel(m.sources, label{nodes: m.moving.nodes, format: m.moving.format}))
 	}
-	sound[0].pause(max(images[0].Record.Longest, sound[0].Record.Longest)) // as after a cold start
+	for _, image := range images { // As in a cold start, any node may have had the newest state.
+		sound[0].pause(longestTTL(image.Record))
+	}
 	return m.fill(m.targets, sound[0])
 }
 

@@ -20,6 +20,12 @@ var rule = regexp.MustCompile(`(?m)^(\s*)(if|case) (.+?)( \{|:) // rule: (.+)$`)
 var planted = []struct{ name, file, right, wrong string }{
 	{"the last voter's TTL replaces a longer one", "internal/election/plan.go", "longest = max(longest, n.Longest)", "longest = n.Longest"},
 	{"a cold start waits only if a quorum may be foreign", "internal/election/campaign.go", "s.count(s.MayBeForeign) == 0", "s.count(s.MayBeForeign) < s.quorum()"},
+	{"the pause ignores reports", "internal/election/plan.go", "longest = max(longest, n.Report.Longest)", ""},
+	{"a former leader does not wait for reports", "election.go", "!before.Alone() {", "!before.Alone() && !before.HoldsNewest() {"},
+	{"a damaged node passes for a part of the history", "election.go", "inHistory && l.damage == nil", "inHistory"},
+	{"any newer batch shortens the longest TTL", "report.go", " && !r.snapshot().Cold()", ""},
+	{"a state whose term looks old is not seen", "report.go", "newer || record.Remembers", "newer"},
+	{"a first start that no node took is reported", "report.go", "Seen: r.sawState", "Seen: true"},
 }
 
 // TestMutants takes each rule out of the source, or plants a bug, and sees a test fail.

@@ -55,6 +55,7 @@ type Record struct {
 	Parts     int           // Parts counts the parts of an unfinished reload, by which others see that the leader lives.
 	Leader    string        // Leader is the value of KeyLeader.
 	Longest   time.Duration // Longest is the value of KeyLongest.
+	Report    Report        // Report is what replicas have told the node since it lost data; see Reporter.
 	Time      time.Time     // Time is the node's clock.
 	Durable   bool          // Durable says that the node flushes every write to disk before it answers.
 	Alone     bool          // Alone says that no other replica can reach the node now, as with a file that this process has locked.

@@ -7,6 +7,9 @@ import (
 	"errors"
 	"slices"
 	"time"
+
+	"github.com/permitd/permitd/engine/internal/millis"
+	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
 // offlineCallMax bounds each call to a node during a move or a restore.
@@ -148,6 +151,11 @@ func soundImages(images []Image, check func(key, value string) error) []Image {
 	})
 }
 
+// longestTTL returns the longest TTL that a node knows of, from its state or from reports.
+func longestTTL(record Record) time.Duration {
+	return min(max(record.Longest, record.Report.Longest), election.LongestMax)
+}
+
 // pause marks the image as incomplete, and has nothing granted for at least d after a leader takes it over.
 func (i Image) pause(d time.Duration) {
 	i.State[KeyIncomplete] = "1"
@@ -159,7 +167,7 @@ func (i Image) pause(d time.Duration) {
 
 // raise sets the duration under key to d, unless it is longer already.
 func (i Image) raise(key string, d time.Duration) {
-	if d > duration(i.State[key]) {
+	if d > millis.Parse(i.State[key]) {
 		i.State[key] = milliseconds(d)
 	}
 }

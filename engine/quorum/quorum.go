@@ -96,7 +96,8 @@ type Replica struct {
 
 	highestTerm int64         // highestTerm is the largest term in which any node was seen to vote.
 	newest      Last          // newest is the newest batch that any node has shown.
-	longest     time.Duration // longest is the longest TTL as of newest. A cold start raises it to that of the states that it replaces.
+	longest     time.Duration // longest is the longest TTL in the newest state that this replica has seen; see witness.
+	sawState    bool          // sawState says that the nodes have had a state. A first start that no node has taken does not count.
 	failedTerms int           // failedTerms counts the terms seen since newest. Elections back off by it.
 	progressAt  time.Time     // progressAt is when a node last showed a new batch.
 

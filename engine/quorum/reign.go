@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/permitd/permitd/engine/internal/millis"
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
@@ -301,6 +302,7 @@ func (t *Reign) lead() {
 	}
 	r.cfg.Log.Info("this replica leads", "term", t.vote.Term, "reason", t.why, "rests", max(0, t.rests-t.Clock()))
 	t.leads = true
+	r.sawState = true
 	r.updateLeader()
 	before := r.led
 	led := make(chan struct{})
@@ -326,17 +328,14 @@ func (r *Replica) recordLoss(plan election.Plan) []Entry {
 // rests returns until when nothing may be granted: for the planned pause from clock on, or longer if the state says so. It returns 0
 // if grants may begin now.
 func (r *Replica) rests(clock time.Duration, plan election.Plan) time.Duration {
-	until := max(duration(r.history.state[KeyRests]), clock+plan.Pause)
+	until := max(millis.Parse(r.history.state[KeyRests]), clock+plan.Pause)
+	if plan.Lost { // rule: a damaged end of the pause does not stop grants for years
+		until = min(until, clock+election.LongestMax)
+	}
 	if until <= clock {
 		return 0
 	}
 	return until
-}
-
-// duration parses a value of the state. It returns 0 if there is none.
-func duration(milliseconds string) time.Duration {
-	n, _ := strconv.ParseInt(milliseconds, 10, 64)
-	return time.Duration(n) * time.Millisecond
 }
 
 // milliseconds rounds up; "" for 0.

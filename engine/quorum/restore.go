@@ -94,7 +94,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 	}
 	done.Empty = len(image.State) == 0
 	for _, m := range members {
-		cfg.Longest = max(cfg.Longest, m.record.Longest)
+		cfg.Longest = max(cfg.Longest, longestTTL(m.record))
 	}
 	image.raise(KeyLongest, cfg.Longest) // of a lease that was granted after the backup
 	done.Wait = cfg.Wait(image.State)

@@ -19,12 +19,14 @@ import (
 )
 
 var (
-	seeds     = flag.Int("sim.seeds", testenv.Seeds(50), "how many seeds TestSimulation runs")
+	seeds     = flag.Int("sim.seeds", testenv.Seeds(50), "how many seeds each simulation runs")
 	firstSeed = flag.Uint64("sim.seed", 1, "the first of them")
 )
 
 // TestSimulation plays random faults and checks what every leader does against a log of all that was committed.
-func TestSimulation(t *testing.T) {
+func TestSimulation(t *testing.T) { eachSeed(t, simulate) }
+
+func eachSeed(t *testing.T, simulate func(t *testing.T, seed uint64)) {
 	for n := range uint64(*seeds) {
 		seed := *firstSeed + n
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/permitd/permitd/engine/internal/bulk"
+	"github.com/permitd/permitd/engine/internal/millis"
 	"github.com/permitd/permitd/engine/quorum"
 )
 
@@ -27,6 +28,7 @@ type script struct{ text, hash string }
 
 var (
 	promiseScript = embedded("promise.lua")
+	reportScript  = embedded("report.lua")
 	readScript    = embedded("read.lua")
 	writeScript   = embedded("write.lua")
 	putScript     = embedded("put.lua")
@@ -78,7 +80,7 @@ func (c *conn) prepare(ctx context.Context) error {
 	pipe := c.redis.Pipeline()
 	question := ask(ctx, pipe)
 	var loaded []*redis.StringCmd
-	for _, script := range []*script{rightsScript, roomScript, promiseScript, readScript, writeScript, putScript, endScript} {
+	for _, script := range []*script{rightsScript, roomScript, promiseScript, reportScript, readScript, writeScript, putScript, endScript} {
 		loaded = append(loaded, pipe.ScriptLoad(ctx, script.text))
 	}
 	missing := pipe.EvalSha(ctx, rightsScript.hash, []string{c.node.state, c.node.reload})
@@ -165,7 +167,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 
 func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
 	c.declared = cluster.Durable
-	c.begin(promiseScript, c.run, c.durable || c.declared && !c.replicated, p.Term, p.Replica, cluster.Name, cluster.Formerly)
+	c.begin(promiseScript, c.run, c.keepsData(c.declared), p.Term, p.Replica, cluster.Name, cluster.Formerly)
 	answer, err := c.call(ctx)
 	if err != nil {
 		return quorum.Record{}, err
@@ -181,6 +183,19 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 	return record, c.stillMaster(ctx)
 }
 
+// keepsData says whether the node keeps its data in a restart. What the operator declares does not hold if a replica may take its place.
+func (c *conn) keepsData(declared bool) bool { return c.durable || (declared && !c.replicated) }
+
+// Report implements quorum.Reporter.
+func (c *conn) Report(ctx context.Context, report quorum.Report, durable bool) error {
+	if !report.Seen {
+		return nil
+	}
+	c.begin(reportScript, c.run, c.keepsData(durable), report.Longest.Milliseconds(), report.Term)
+	_, err := c.call(ctx)
+	return err
+}
+
 // record reads the answer of promise.lua.
 func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 	text := func(i int) string {
@@ -193,7 +208,7 @@ func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 	}
 	record = quorum.Record{
 		Remembers: text(1) == "1", Cluster: text(3), Parts: int(integer(text(5))),
-		Leader: text(6), Longest: time.Duration(integer(text(7))) * time.Millisecond,
+		Leader: text(6), Longest: millis.Parse(text(7)),
 		Time: time.Unix(integer(text(8)), integer(text(9))*1000), Durable: c.durable, Full: c.full, Bulk: true,
 		LowMemory: c.lowMemory, Server: c.id, FailsOver: c.node.FailsOver(),
 	}
@@ -204,6 +219,9 @@ func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 	record.Promised, record.Original = quorum.Promise{Term: term, Replica: replica}, run == c.run
 	if last := strings.Fields(text(4)); len(last) == 3 {
 		record.Last = quorum.Last{Term: integer(last[0]), Number: integer(last[1]), Clock: time.Duration(integer(last[2]))}
+	}
+	if longest, term, ok := strings.Cut(text(10), " "); ok {
+		record.Report = quorum.Report{Seen: true, Longest: millis.Parse(longest), Term: integer(term)}
 	}
 	return record, text(0)
 }

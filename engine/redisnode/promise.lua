@@ -4,7 +4,7 @@
 local state, reload = KEYS[1], KEYS[2]
 local run, durable, term, replica, cluster, formerly = unpack(ARGV)
 
-local record = redis.call('HMGET', state, '.promised', '.fields', '.durable', '.cluster', '.last', 'leader', 'longest')
+local record = redis.call('HMGET', state, '.promised', '.fields', '.durable', '.cluster', '.last', 'leader', 'longest', '.report')
 local promised, fields, was_durable, its_cluster = unpack(record, 1, 4)
 local its_term, its_run = string.match(promised or '', '^(%d+) (%S+)')
 local remembers = tonumber(fields) == redis.call('HLEN', state) and (its_run == run or (was_durable == '1' and durable == '1'))
@@ -20,5 +20,6 @@ elseif term then
   redis.call('UNLINK', reload)
   redis.call('HSET', state, '.promised', promised, '.fields', remembers and fields or 0, '.durable', durable, '.cluster', cluster)
 end
+local time = redis.call('TIME')
 return {outcome, remembers and '1' or '0', promised, its_cluster, record[5], parts, record[6], record[7],
-  unpack(redis.call('TIME'))}
+  time[1], time[2], record[8]}

@@ -47,6 +47,7 @@ func Run(t *testing.T, open func(t *testing.T) Subject) {
 		{"a restart with an old memory", revert, can.Revert != nil},
 		{"a deleted key", deletedKey, can.Delete != nil},
 		{"an emptied node", emptied, can.Empty != nil},
+		{"reports are kept while the node is out", reports, can.Delete != nil},
 	} {
 		if test.may {
 			t.Run(test.name, func(t *testing.T) {
@@ -525,7 +526,8 @@ func declaredDurable(n *node) {
 	n.must(n.write("b=1"))
 	n.Restart()
 	n.hangUp()
-	if r := n.next(); !r.Remembers || r.Last != n.last {
+	n.report(quorum.Report{Seen: true})
+	if r := n.next(); !r.Remembers || r.Last != n.last || r.Report.Seen {
 		n.Errorf("its record is %+v", r)
 	}
 	n.must(n.write("c=1"))
@@ -583,4 +585,49 @@ func emptied(n *node) {
 	n.is(false)
 	n.fill("c=1")
 	n.has("c=1")
+}
+
+// report leaves a report, and says whether this kind of node keeps any.
+func (n *node) report(report quorum.Report) (isReporter bool) {
+	n.Helper()
+	n.must(n.call(func(ctx context.Context, c quorum.Conn) error {
+		var reporter quorum.Reporter
+		if reporter, isReporter = c.(quorum.Reporter); isReporter {
+			return reporter.Report(ctx, report, n.cluster.Durable)
+		}
+		return nil
+	}))
+	return isReporter
+}
+
+func reports(n *node) {
+	has := func(want quorum.Report) {
+		n.Helper()
+		if got := n.record().Report; got != want {
+			n.Errorf("its report is %+v, want %+v", got, want)
+		}
+	}
+	if !n.report(quorum.Report{Seen: true}) {
+		return
+	}
+	has(quorum.Report{Seen: true})
+	n.report(quorum.Report{Seen: true, Longest: 10 * time.Second, Term: 9})
+	n.next()
+	n.must(n.put(0, "a=1", "b=1"))
+	n.report(quorum.Report{Seen: true, Longest: 9 * time.Second, Term: 1 << 50})
+	has(quorum.Report{Seen: true, Longest: 10 * time.Second, Term: 1 << 50})
+	n.has()
+	n.must(n.end(1, quorum.Last{Term: 1, Number: 1}))
+	has(quorum.Report{})
+
+	n.report(quorum.Report{Seen: true, Longest: time.Hour}) // It comes too late.
+	has(quorum.Report{})
+	n.is(true)
+	n.must(n.write("c=1"))
+
+	n.Delete("a")
+	n.report(quorum.Report{Seen: true, Longest: time.Hour}) // It must not make up for the deleted key.
+	has(quorum.Report{Seen: true, Longest: time.Hour})
+	n.has("b=1", "c=1")
+	n.is(false)
 }

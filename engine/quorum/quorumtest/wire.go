@@ -15,7 +15,7 @@ type Wire struct {
 	fault atomic.Pointer[Fault]
 }
 
-// Fault makes a call to the node. op is the method of quorum.Conn in lower case, or "connect". deliver has the node do it, now or later,
+// Fault makes a call to the node. op is the method of quorum.Conn or quorum.Reporter in lower case, or "connect". deliver has the node do it, now or later,
 // also when ctx has ended; it is called at most once. What Fault returns is the answer.
 type Fault func(ctx context.Context, op string, deliver func() error) error
 
@@ -83,6 +83,15 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 		return quorum.Record{}, err
 	}
 	return record, err
+}
+
+// Report does nothing if the node keeps no reports.
+func (c *conn) Report(ctx context.Context, report quorum.Report, durable bool) error {
+	reporter, ok := c.Conn.(quorum.Reporter)
+	if !ok {
+		return nil
+	}
+	return c.wire.do(ctx, "report", func() error { return reporter.Report(context.WithoutCancel(ctx), report, durable) })
 }
 
 func (c *conn) Read(ctx context.Context, p quorum.Promise, cursor string, check bool) ([]quorum.Entry, string, bool, error) {

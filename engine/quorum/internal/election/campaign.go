@@ -64,6 +64,8 @@ func ShouldCampaign(s Snapshot) Reason {
 	}
 	mayRetry := s.SinceCampaign >= retryInterval
 	switch {
+	case cold && s.BetterOffer() > 0: // rule: a replica that offers a newer state goes first
+		return LeaderSilent.when(s.timedOut())
 	case s.ReignTerm != 0:
 		return NodeReturned.when(s.shouldReadmit())
 	case s.Alone():
@@ -119,8 +121,8 @@ func (s Snapshot) votedForRival(n Node) bool {
 	return n.Vote.Replica != s.ID && n.Vote.Term >= s.CampaignTerm
 }
 
-// showsBusyRival reports that the node has just voted for a rival, or taken a part of its reload. Two former leaders can each take
-// their state for the newest, and would interrupt each other for ever.
+// showsBusyRival reports that the node has just voted for a rival, or taken a part of its reload. Two former leaders that get no
+// report from each other, as from release 0.6, each take their state for the newest, and would interrupt each other for ever.
 func (s Snapshot) showsBusyRival(n Node) bool {
 	pause := rivalPause
 	if n.HasParts || s.FailedTerms > failedTermsMax { // A node shows the first part only when all of it has arrived.

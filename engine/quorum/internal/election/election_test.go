@@ -62,6 +62,11 @@ func ballots(yield func(Snapshot) bool) {
 	kinds = vary(kinds, func(n *Node) { n.Ballot.Last = older }, func(n *Node) { n.Ballot.Last = newer })
 	kinds = vary(kinds, func(n *Node) { n.Ballot.Remembers = true })
 	kinds = vary(kinds, func(n *Node) { n.Longest = 30 * time.Second }, func(n *Node) { n.Longest = time.Hour })
+	kinds = append(kinds, vary(kinds[:2],
+		func(n *Node) { n.Report = Report{Seen: true} },
+		func(n *Node) { n.Report = Report{Seen: true, Longest: 2 * time.Hour} },
+		func(n *Node) { n.Longest = 10_000 * 24 * time.Hour },
+	)[2:]...)
 	kinds = append(kinds, Node{}, Node{GivenUp: true}, Node{Up: true, Ballot: Ballot{Term: term - 1, Remembers: true, Last: newer}})
 	for nodes := range triples(kinds) {
 		for _, s := range []Snapshot{
@@ -137,15 +142,19 @@ func TestThePauseIsTheLongestTTLThatMayBeForgotten(t *testing.T) {
 			ttls = append(ttls, s.OwnLongest)
 		}
 		for _, n := range s.Nodes {
-			if slices.Contains(plan.Voters, n.Name) && !n.Ballot.InHistory {
-				hadData = hadData || n.Ballot.Last != Batch{}
+			if !slices.Contains(plan.Voters, n.Name) {
+				continue
+			}
+			hadData = hadData || n.Ballot.Last != Batch{} || n.Report.Seen
+			ttls = append(ttls, n.Report.Longest)
+			if !n.Ballot.InHistory {
 				ttls = append(ttls, n.Longest)
 			}
 		}
 		lost := plan.Cold && hadData
 		var want time.Duration
 		if lost {
-			want = slices.Max(ttls)
+			want = min(slices.Max(ttls), 7*24*time.Hour)
 		}
 		if s.PauseMax != nil {
 			want = min(want, *s.PauseMax)
@@ -215,7 +224,24 @@ func TestEachReasonToCampaign(t *testing.T) {
 			node: func(n *Node) { n.Vote = Vote{term, n.Name} },
 		},
 		"a former leader after a loss": {self: func(s *Snapshot) { s.Own = newer }, node: func(n *Node) { n.Remembers = false }, want: HoldsNewestState},
-		"whose rival is busy": {
+		"which has offered its own state": {
+			self: func(s *Snapshot) { s.Own = newer },
+			node: func(n *Node) { n.Remembers = false; n.Report.Term = newer.Term },
+			want: HoldsNewestState,
+		},
+		"whose successor offers a state": {
+			self: func(s *Snapshot) { s.Own = newer },
+			node: func(n *Node) { n.Remembers = false; n.Report.Term = term },
+		},
+		"an offer that nothing follows": {
+			node: func(n *Node) { n.Remembers = false; n.Report.Term = term; n.Silence = 2 * time.Second },
+			want: LeaderSilent,
+		},
+		"an offer of an outdated state": {
+			node: func(n *Node) { n.Remembers = false; n.Report.Term = older.Term; n.NamesLeader = false },
+			want: NoLeader,
+		},
+		"a former leader whose rival is busy": {
 			self: func(s *Snapshot) { s.Own = newer; s.CampaignTerm = term },
 			node: func(n *Node) { n.Remembers = false; n.Vote.Term = term + 1 },
 		},

@@ -7,6 +7,9 @@ import (
 	"time"
 )
 
+// LongestMax is the longest TTL that a lease can have. A larger value on a node is damage.
+const LongestMax = 7 * 24 * time.Hour
+
 // Plan says how a candidate takes over.
 type Plan struct {
 	Voters []string // Voters names, in sorted order, the nodes whose votes decide. Each must confirm its vote.
@@ -42,7 +45,8 @@ func PlanTakeover(s Snapshot) (plan Plan, ok bool) {
 		plan.Base = best.Ballot.Last
 	}
 
-	hadData := plan.Base != Batch{} || s.Newest != Batch{}
+	reported := slices.ContainsFunc(voters, func(n Node) bool { return n.Report.Seen })
+	hadData := plan.Base != Batch{} || s.Newest != Batch{} || reported
 	if cold && hadData { // rule: no grants for a while after a cold start
 		plan.Lost = true
 		plan.Longest = s.longestTTL(voters, useOwn)
@@ -103,11 +107,12 @@ func (s Snapshot) longestTTL(voters []Node, useOwn bool) time.Duration {
 		longest = max(longest, s.OwnLongest)
 	}
 	for _, n := range voters {
+		longest = max(longest, n.Report.Longest)
 		// If the nodes once lost everything and voted twice in a term, the state that looks newest may not be. So every state counts,
 		// unless this replica knows what became of its leases.
 		if !n.Ballot.InHistory { // rule: the pause after a cold start covers the leases of a state that it replaces
 			longest = max(longest, n.Longest)
 		}
 	}
-	return longest
+	return min(longest, LongestMax)
 }

@@ -28,6 +28,13 @@ type Vote struct {
 	Replica string
 }
 
+// Report is what running replicas have told a node that lost data.
+type Report struct {
+	Seen    bool          // Seen says that the cluster has had a state.
+	Longest time.Duration // Longest is the longest TTL in the newest state that any of them has seen.
+	Term    int64         // Term is that of the newest state which one of them offers from its memory, or 0.
+}
+
 // Snapshot is what a replica knows of itself and of each node at one moment.
 type Snapshot struct {
 	ID    string // ID names this replica.
@@ -64,6 +71,7 @@ type Node struct {
 	Remembers   bool          // Remembers says that the node has lost nothing since it took Last.
 	Last        Batch         // Last is its newest batch.
 	Longest     time.Duration // Longest is the longest TTL in its state.
+	Report      Report        // Report is zero unless the node has lost data.
 	Vote        Vote          // Vote is the last one that it gave, to any replica.
 	NamesLeader bool          // NamesLeader says that its state names a leader. A leader that stops deletes its name.
 	LeaderSolo  bool          // LeaderSolo says that this leader has marked that no replica is connected to it.
@@ -71,7 +79,7 @@ type Node struct {
 	Loading     bool          // Loading says that this replica is reloading it.
 
 	// Silence, SuspectSilence and LeaderAge end at the last poll. So a replica that was frozen does not take that for the leader's silence.
-	Silence        time.Duration // Silence is for how long the node has shown no new batch, vote or part.
+	Silence        time.Duration // Silence is for how long the node has shown no new batch, vote, offer or part.
 	SuspectSilence time.Duration // SuspectSilence is the part of Silence since the suspicion began.
 	LeaderAge      time.Duration // LeaderAge is for how long the node has said the same about the leader.
 	SinceChange    time.Duration // SinceChange is Silence counted until now.
@@ -114,6 +122,21 @@ func (s Snapshot) Cold() bool {
 // HoldsNewest reports that this replica has a state in memory, and that no node has shown it a newer one.
 func (s Snapshot) HoldsNewest() bool {
 	return s.Own != Batch{} && s.Own.Compare(s.Newest) >= 0
+}
+
+// BetterOffer returns the term of a state that another replica offers, if that is better than any which this replica could use.
+// Otherwise it returns 0.
+func (s Snapshot) BetterOffer() int64 {
+	var term int64
+	for _, n := range s.Nodes {
+		if n.Up {
+			term = max(term, n.Report.Term)
+		}
+	}
+	if term > s.Own.Term && term >= s.Newest.Term {
+		return term
+	}
+	return 0
 }
 
 // Alone reports that there can be no other replica.

@@ -1,0 +1,266 @@
+package quorum_test
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+)
+
+// TestSimulationOfDataLoss wipes nodes and restarts replicas at any moment, and checks the promise in doc.go. It learns what a replica
+// has seen by listening on its connections.
+func TestSimulationOfDataLoss(t *testing.T) { eachSeed(t, simulateLoss) }
+
+// inquest knows the true order of the states, and what each replica has seen of them.
+type inquest struct {
+	t *testing.T
+
+	mu        sync.Mutex
+	order     map[quorum.Last]int // order numbers the batches as they first reach a node.
+	witnesses []*witness
+	allowed   time.Time // allowed is when grants may begin, unless data is lost again.
+	owed      int       // owed counts the cold starts that had to pause.
+	trace     []string
+}
+
+// witness is one run of a replica.
+type witness struct {
+	*replica
+	cut   []bool    // cut says which nodes it does not reach.
+	since time.Time // since is when it began to reach a majority. It is zero if it does not.
+	seen  []sighting
+}
+
+// sighting is a state that was newer than all that the witness had seen before.
+type sighting struct {
+	at      time.Time
+	last    quorum.Last
+	longest time.Duration
+}
+
+func (q *inquest) note(format string, args ...any) {
+	q.trace = append(q.trace, time.Now().Format("04:05.000 ")+fmt.Sprintf(format, args...))
+}
+
+// tap is a node whose connections tell the inquest what passes.
+type tap struct {
+	quorum.Node
+	q *inquest
+	w *witness
+}
+
+type tappedConn struct {
+	quorum.Conn
+	tap
+}
+
+func (t tap) Connect(ctx context.Context) (quorum.Conn, error) {
+	conn, err := t.Node.Connect(ctx)
+	return tappedConn{conn, t}, err
+}
+
+func (c tappedConn) Record(ctx context.Context) (quorum.Record, error) {
+	record, err := c.Conn.Record(ctx)
+	c.q.mu.Lock()
+	defer c.q.mu.Unlock()
+	seen := c.w.seen
+	if err == nil && record.Remembers && (len(seen) == 0 || c.q.order[record.Last] > c.q.order[seen[len(seen)-1].last]) {
+		c.w.seen = append(seen, sighting{time.Now(), record.Last, record.Longest})
+	}
+	return record, err
+}
+
+func (c tappedConn) Report(ctx context.Context, report quorum.Report, durable bool) error {
+	return c.Conn.(quorum.Reporter).Report(ctx, report, durable)
+}
+
+func (c tappedConn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.Last, batch []quorum.Entry) error {
+	c.q.number(last)
+	return c.Conn.Write(ctx, p, prev, last, batch)
+}
+
+func (c tappedConn) End(ctx context.Context, p quorum.Promise, parts int, last quorum.Last) error {
+	c.q.number(last)
+	return c.Conn.End(ctx, p, parts, last)
+}
+
+func (q *inquest) number(last quorum.Last) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.order[last] == 0 {
+		q.order[last] = len(q.order) + 1
+	}
+}
+
+// owedPause returns the longest TTL in the newest state that the witness saw before the term. If it saw several states while the cold
+// start was waiting, any of them may count.
+func (w *witness) owedPause(term int64, began time.Time) time.Duration {
+	var owed time.Duration
+	for _, s := range w.seen {
+		switch {
+		case s.at.Before(began):
+			owed = s.longest
+		case s.last.Term != term:
+			owed = min(owed, s.longest)
+		}
+	}
+	return owed
+}
+
+// check is called as a reign begins.
+func (q *inquest) check(name string, reign *quorum.Reign) {
+	pause, term := pauseOf(reign), reign.Term()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.note("%s leads in term %d after %s, and pauses for %v", name, term, reign.Why(), pause)
+	if reign.Why() == "cold_start" {
+		began := time.Now().Add(-time.Second - 100*time.Millisecond) // The votes came a few round trips before the second.
+		var owed time.Duration
+		for _, w := range q.witnesses {
+			if !w.since.IsZero() && w.since.Before(began) {
+				owed = max(owed, w.owedPause(term, began))
+			}
+		}
+		if owed > 0 {
+			q.owed++
+		}
+		q.allowed = began.Add(owed)
+	}
+	if owed := time.Until(q.allowed); pause < owed {
+		q.t.Errorf("%s pauses for %v in term %d, but %v are owed", name, pause, term, owed)
+	}
+}
+
+// lead grants leases of changing lengths. As the engine does, it keeps the longest TTL during a pause, which it soon ends.
+func (q *inquest) lead(name string, reign *quorum.Reign, random *rand.Rand) {
+	q.check(name, reign)
+	for {
+		select {
+		case <-time.After(time.Duration(random.IntN(1500)) * time.Millisecond):
+		case <-reign.Done():
+			return
+		}
+		if pauseOf(reign) == 0 {
+			reign.Write([]quorum.Entry{ttl(time.Duration(1+random.IntN(100)) * time.Minute)}, nil)
+		} else if random.IntN(3) == 0 {
+			q.release(name + " resumes")
+			reign.EndRest()
+		}
+	}
+}
+
+// release notes that no pause is owed any more. After a loss, the next cold start decides anew.
+func (q *inquest) release(why string) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.note("%s", why)
+	q.allowed = time.Time{}
+}
+
+// connect cuts a witness off from some nodes, or lets it reach them again.
+func (q *inquest) connect(w *witness, reaches bool, nodes ...int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.note("%s reaches %v: %t", w.name, nodes, reaches)
+	for _, n := range nodes {
+		w.cut[n] = !reaches
+	}
+	if reached := slices.DeleteFunc(slices.Clone(w.cut), func(cut bool) bool { return cut }); len(reached) <= len(w.cut)/2 {
+		w.since = time.Time{}
+	} else if w.since.IsZero() || !reaches {
+		w.since = time.Now()
+	}
+}
+
+// start starts a replica whose calls take up to 5 ms each way.
+func (q *inquest) start(c *cluster, name string, seed uint64) *witness {
+	w := &witness{cut: make([]bool, c.size), since: time.Now()}
+	w.replica = c.start(name, func(cfg *quorum.Config) {
+		for n, node := range cfg.Nodes {
+			wire := node.(*quorumtest.Wire)
+			wire.Set(func(_ context.Context, _ string, deliver func() error) error {
+				time.Sleep(rand.N(5 * time.Millisecond))
+				q.mu.Lock()
+				cut := w.cut[n]
+				q.mu.Unlock()
+				if cut {
+					return errCut
+				}
+				defer time.Sleep(rand.N(5 * time.Millisecond))
+				return deliver()
+			})
+			wire.Node = tap{wire.Node, q, w}
+		}
+		random := rand.New(rand.NewPCG(seed, 1))
+		cfg.Lead = func(reign *quorum.Reign) { q.lead(name, reign, random) }
+	})
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.note("%s starts", name)
+	q.witnesses = append(q.witnesses, w)
+	return w
+}
+
+func simulateLoss(t *testing.T, seed uint64) {
+	r := rand.New(rand.NewPCG(seed, 0))
+	c := newCluster(t, []int{3, 3, 5}[r.IntN(3)])
+	q := &inquest{t: t, order: map[quorum.Last]int{}}
+	every := r.Perm(c.size)
+	running := make([]*witness, 2+r.IntN(2))
+	for i := range running {
+		running[i] = q.start(c, fmt.Sprint("r", i), r.Uint64())
+	}
+	old := make([]quorum.Snapshot, c.size)
+	for step := range 60 {
+		time.Sleep(time.Duration(r.IntN(2)*r.IntN(3000)) * time.Millisecond) // Every other fault comes together with the last one.
+		i, n := r.IntN(len(running)), r.IntN(c.size)
+		switch r.IntN(10) {
+		case 0:
+			q.connect(running[i], false, n)
+		case 1:
+			q.connect(running[i], false, every...)
+		case 2, 3, 4:
+			q.connect(running[i], true, every...)
+		case 5, 6:
+			q.connect(running[i], false, every...)
+			running[i].Close()
+			running[i] = q.start(c, fmt.Sprintf("r%d-%d", i, step), r.Uint64())
+		case 7:
+			old[n] = c.nodes[n].Snapshot()
+		default:
+			lost := r.Perm(c.size)[r.IntN(2):]
+			empty := r.IntN(3) > 0
+			q.release(fmt.Sprintf("%v lose their data, all of it: %t", lost, empty))
+			for _, n := range lost {
+				if empty {
+					c.nodes[n].Forget()
+				} else {
+					c.nodes[n].Restart(old[n])
+				}
+			}
+		}
+	}
+	for _, w := range running {
+		q.connect(w, true, every...)
+	}
+	time.Sleep(10 * time.Second)
+	for _, w := range running {
+		if leader, _ := w.Leader(); leader.ID == "" {
+			t.Errorf("%s knows no leader after the faults: %v", w.name, w.Nodes())
+		}
+	}
+	for _, w := range running {
+		w.Close()
+	}
+	if t.Failed() {
+		t.Log(strings.Join(q.trace, "\n"))
+	}
+	t.Log(q.owed, "cold starts owed a pause")
+}

@@ -1,0 +1,74 @@
+package quorum
+
+import (
+	"context"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/millis"
+)
+
+// Say a leader has granted a lease of an hour, and then restarts together with nodes that keep nothing. To the restarted replica the
+// cluster looks new. Only a follower knows better, and it may lose the election. So each replica leaves what it has seen on every node
+// that has lost data, and whoever wins a cold start reads it there.
+
+// Report is what replicas have told a node that does not remember. The zero value says nothing.
+type Report struct {
+	Seen    bool          // Seen says that the cluster has had a state, so this is no first start.
+	Longest time.Duration // Longest is the longest TTL in the newest state that a replica has seen, in whole milliseconds.
+	Term    int64         // Term is that of a state which a former or present leader offers from its memory, or 0.
+}
+
+// Reporter is a Conn whose node keeps reports. On a node that several replicas share and that is no Reporter, a cold start knows only
+// what the candidate itself has seen.
+type Reporter interface {
+	// Report raises each field of Record.Report to that of report. It needs no promise, and changes neither promise nor state. A node
+	// ignores it if it remembers, or would remember after a promise with this Cluster.Durable.
+	// A report lasts until the end of a reload.
+	Report(ctx context.Context, report Report, durable bool) error
+}
+
+// merge returns the larger value of each field.
+func (r Report) merge(other Report) Report {
+	return Report{Seen: r.Seen || other.Seen, Longest: max(r.Longest, other.Longest), Term: max(r.Term, other.Term)}
+}
+
+// witness notes what a node's record says about the state, which this replica may have to report later. The lock is held.
+//
+// Terms can repeat after all was lost, so a state that looks older may be the current one, and one that looks newer may be an old
+// snapshot. Only a new batch in a healthy cluster proves that the longest TTL has become shorter.
+func (r *Replica) witness(record Record) {
+	held := r.snapshot().HoldsNewest()
+	newer := record.Last.Compare(r.newest) > 0
+	if newer {
+		r.newest = record.Last
+		r.failedTerms = 0
+		r.sawState = true
+	}
+	if newer && record.Remembers && !r.snapshot().Cold() { // rule: a TTL that is no longer in use does not lengthen the pause
+		r.longest = 0
+	}
+	if newer || record.Remembers {
+		r.longest = max(r.longest, record.Longest)
+	}
+	if held { // rule: a leader has seen its own batches, also those that no poll has shown
+		r.longest = max(r.longest, millis.Parse(r.history.state[KeyLongest]))
+	}
+}
+
+// report tells a node that has lost data what this replica has seen, unless the node knows that already.
+func (l *link) report(ctx context.Context, conn Conn) error {
+	r := l.r
+	r.mu.Lock()
+	report := Report{Seen: r.sawState, Longest: r.longest}
+	if r.snapshot().HoldsNewest() { // rule: a former leader offers its state
+		report.Term = r.history.newest().Term
+	}
+	record := l.record
+	r.mu.Unlock()
+	reporter, ok := conn.(Reporter)
+	isNews := report.Seen && record.Report.merge(report) != record.Report
+	if ok && isNews && !record.Remembers { // rule: every replica reports to the nodes that lost data
+		return l.timed(func() error { return reporter.Report(ctx, report, r.cfg.Durable) })
+	}
+	return nil
+}
