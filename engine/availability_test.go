@@ -77,12 +77,6 @@ func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 	for _, between := range []time.Duration{10 * time.Second, 10 * time.Minute} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			w := newWorld(t, 1)
-			start := func(name string) *replica {
-				r := w.open(name)
-				t.Cleanup(r.Close)
-				time.Sleep(5 * time.Second)
-				return r
-			}
 			loseAllAnd := func(leader *replica) {
 				time.Sleep(time.Second) // for the others to poll the nodes
 				w.kill(leader)
@@ -91,13 +85,13 @@ func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 				}
 				time.Sleep(10 * time.Second)
 			}
-			first, second := start("first"), start("second")
+			first, second := w.start("first"), w.start("second")
 			long := one("long", 0)
 			long.TTL = time.Hour
 			ask(first.Engine, long, false).granted(t)
 			loseAllAnd(first)
 
-			third := start("third")
+			third := w.start("third")
 			time.Sleep(between)
 			ask(third.Engine, one("new", time.Hour), false) // a change, with which the leader brings all its records up to date
 			loseAllAnd(second)
@@ -112,24 +106,18 @@ func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		w := newWorld(t, 1)
-		start := func(name string) *replica {
-			r := w.open(name)
-			t.Cleanup(r.Close)
-			time.Sleep(5 * time.Second)
-			return r
-		}
-		leader := start("leader")
+		leader := w.start("leader")
 		long := one("db", 0)
 		long.TTL = time.Minute
 		ask(leader.Engine, long, false).granted(t)
-		follower := start("follower")
+		follower := w.start("follower")
 		w.kill(leader)
 		follower.wires[0].Set(quorumtest.Silence)
 		for _, node := range w.nodes {
 			node.Restart(quorum.Snapshot{})
 		}
 		began := time.Now()
-		restarted := start("restarted")
+		restarted := w.start("restarted")
 		waiter := ask(restarted.Engine, one("db", time.Hour), false)
 		time.Sleep(time.Minute - time.Since(began))
 		for len(waiter.events) > 0 {
@@ -139,4 +127,12 @@ func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *
 		}
 		waiter.granted(t)
 	})
+}
+
+// start opens a replica until the end of the test, and gives it the time to lead or to follow.
+func (w *world) start(name string) *replica {
+	r := w.open(name)
+	w.t.Cleanup(r.Close)
+	time.Sleep(5 * time.Second)
+	return r
 }

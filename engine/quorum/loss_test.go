@@ -236,13 +236,7 @@ func TestAnUnfinishedColdStartDoesNotMakeAFollowerForget(t *testing.T) {
 
 func TestTheOnlyCurrentNodeCountsThoughItsLastBatchIsUnreadable(t *testing.T) {
 	play(t, func(s *stage) {
-		leader := s.live("leader")
-		old := s.nodes[a].Snapshot()
-		leader.write(ttl(time.Hour))
-		leader.dies()
-		s.nodes[a].Restart(old)
-		s.nodes[b].Restart(old)
-		damageLast(s.T, s.nodes[c])
+		s.leaveOneUnreadableNodeCurrent()
 		s.join("next", quorum.Open)
 		s.expectPause(time.Hour)
 	})
@@ -250,13 +244,7 @@ func TestTheOnlyCurrentNodeCountsThoughItsLastBatchIsUnreadable(t *testing.T) {
 
 func TestAMoveCountsANodeWhoseLastBatchIsUnreadable(t *testing.T) {
 	play(t, func(s *stage) {
-		leader := s.live("leader")
-		old := s.nodes[a].Snapshot()
-		leader.write(ttl(time.Hour))
-		leader.dies()
-		s.nodes[a].Restart(old)
-		s.nodes[b].Restart(old)
-		damageLast(s.T, s.nodes[c])
+		s.leaveOneUnreadableNodeCurrent()
 		if err := quorum.Move(s.Context(), quorum.MoveConfig{From: s.wired(nil), To: s.subset("a").wired(nil)}); err != nil {
 			s.Fatal(err)
 		}
@@ -266,12 +254,18 @@ func TestAMoveCountsANodeWhoseLastBatchIsUnreadable(t *testing.T) {
 	})
 }
 
-// damageLast leaves the node as one whose last batch cannot be parsed.
-func damageLast(t *testing.T, node quorum.Node) {
-	r := record(t, node)
-	conn, _ := node.Connect(t.Context())
-	if err := errors.Join(conn.Write(t.Context(), r.Promised, r.Last, quorum.Last{}, nil), conn.Close()); err != nil {
-		t.Fatal(err)
+// leaveOneUnreadableNodeCurrent has only c keep a lease of an hour, and makes the number of its last batch unreadable.
+func (s *stage) leaveOneUnreadableNodeCurrent() {
+	leader := s.live("leader")
+	old := s.nodes[a].Snapshot()
+	leader.write(ttl(time.Hour))
+	leader.dies()
+	s.nodes[a].Restart(old)
+	s.nodes[b].Restart(old)
+	r := record(s.T, s.nodes[c])
+	conn, _ := s.nodes[c].Connect(s.Context())
+	if err := errors.Join(conn.Write(s.Context(), r.Promised, r.Last, quorum.Last{}, nil), conn.Close()); err != nil {
+		s.Fatal(err)
 	}
 }
 
