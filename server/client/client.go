@@ -53,8 +53,9 @@ type Config struct {
 	TLS *tls.Config
 	// Log gets each of the server's warnings once, and a warning every 30 s while connections fail. Default: slog.Default().
 	Log *slog.Logger
-	// HTTP sends the single requests. The WebSocket that carries the leases takes the proxy of its *http.Transport, and also its TLS
-	// settings if TLS is nil. Default: a client that uses TLS as configured above.
+	// HTTP sends the single requests. The WebSocket that carries the leases takes the proxy of its *http.Transport, or none if that
+	// has none, and also its TLS settings if TLS is nil. With any other transport it takes the environment's proxy.
+	// Default: a client that uses TLS as configured above.
 	HTTP *http.Client
 
 	// TokenFile is the path of a file with the token, in UTF-8 or UTF-16. It takes precedence over Token. It is read again for each

@@ -1,66 +1,101 @@
 package client
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"crypto/tls"
+	"encoding/base64"
 	"fmt"
 	"net"
 	"net/http"
 	"net/url"
+	"strings"
 
 	"github.com/gorilla/websocket"
 )
 
+// dialFunc is the type of a websocket.Dialer's NetDialContext.
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
 // useProxy makes a dialer take the same proxy to a server as the client's HTTP requests. It wraps the dialer's NetDialContext.
 //
-// gorilla/websocket knows fewer forms of a proxy's URL than net/http: only http and socks5, with a port, and no user without a password.
+// gorilla/websocket 1.5.3 is used only for SOCKS. It lacks https proxies, and panics if a refusal has no reason phrase.
 func (c *Client) useProxy(dialer *websocket.Dialer, server string) error {
-	find := http.ProxyFromEnvironment
-	if t, ok := c.http.Transport.(*http.Transport); ok && t.Proxy != nil {
-		find = t.Proxy
-	}
-	request, err := http.NewRequest(http.MethodGet, server, nil)
-	if err != nil {
+	proxy, err := c.proxyFor(server)
+	if proxy == nil || err != nil {
 		return err
 	}
-	found, err := find(request)
-	if found == nil || err != nil {
-		return err
+	address := func(defaultPort string) string {
+		return net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), defaultPort))
 	}
-	proxy, port := &url.URL{Scheme: "http"}, "80"
-	switch found.Scheme {
-	case "socks5", "socks5h": // in both libraries, the proxy resolves the server's name
-		proxy.Scheme, port = "socks5", "1080"
+	switch proxy.Scheme {
+	case "socks5", "socks5h": // In both libraries, the proxy resolves the server's name.
+		dialer.Proxy = http.ProxyURL(&url.URL{Scheme: "socks5", Host: address("1080"), User: proxy.User})
 	case "https":
-		port = "443"
-		config, dial := cmp.Or(c.tls, &tls.Config{}).Clone(), dialer.NetDialContext
-		config.ServerName, config.NextProtos = cmp.Or(config.ServerName, found.Hostname()), nil
-		dialer.NetDialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-			conn, err := dial(ctx, network, address)
-			if err != nil {
-				return nil, err
-			}
-			return tls.Client(conn, config), nil
-		}
+		dialer.NetDialContext = throughTunnel(c.overTLS(dialer.NetDialContext, proxy.Hostname()), address("443"), proxy.User)
+	default:
+		dialer.NetDialContext = throughTunnel(dialer.NetDialContext, address("80"), proxy.User)
 	}
-	proxy.Host = net.JoinHostPort(found.Hostname(), cmp.Or(found.Port(), port))
-	if found.User != nil {
-		password, _ := found.User.Password()
-		proxy.User = url.UserPassword(found.User.Username(), password)
-	}
-	dialer.Proxy = http.ProxyURL(proxy)
 	return nil
 }
 
-// dialWebSocket is dialer.DialContext. That panics in gorilla/websocket 1.5.3 if a proxy refuses with a status that has no reason phrase.
-func dialWebSocket(ctx context.Context, dialer *websocket.Dialer, server string, header http.Header) (_ *websocket.Conn, _ *http.Response, err error) {
-	if dialer.Proxy != nil {
-		defer func() {
-			if cause := recover(); cause != nil {
-				err = fmt.Errorf("the proxy refused the connection and gave no reason (%v)", cause)
-			}
-		}()
+// proxyFor returns the proxy of requests to a server, or nil. A transport of an unknown type is taken to follow the environment.
+func (c *Client) proxyFor(server string) (*url.URL, error) {
+	find := http.ProxyFromEnvironment
+	if t, ok := c.http.Transport.(*http.Transport); ok {
+		find = t.Proxy
 	}
-	return dialer.DialContext(ctx, server, header)
+	request, err := http.NewRequest(http.MethodGet, server, nil)
+	if find == nil || err != nil {
+		return nil, err
+	}
+	return find(request)
+}
+
+// overTLS adds TLS to the connections that dial makes to a proxy.
+func (c *Client) overTLS(dial dialFunc, host string) dialFunc {
+	config := cmp.Or(c.tls, &tls.Config{}).Clone()
+	config.ServerName = cmp.Or(config.ServerName, host)
+	config.NextProtos = nil
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return tls.Client(conn, config), nil
+	}
+}
+
+// throughTunnel makes connections through an HTTP proxy. dial must close its connection if the context ends meanwhile.
+func throughTunnel(dial dialFunc, proxy string, user *url.Userinfo) dialFunc {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, proxy)
+		if err != nil {
+			return nil, err
+		}
+		if err := openTunnel(conn, address, user); err != nil {
+			_ = conn.Close() // The first error says more.
+			return nil, err
+		}
+		return conn, nil
+	}
+}
+
+// openTunnel sends CONNECT and reads the answer. Nothing follows that answer before the client has spoken, so it may be buffered.
+func openTunnel(conn net.Conn, address string, user *url.Userinfo) error {
+	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: address}, Host: address, Header: http.Header{}}
+	if user != nil {
+		password, _ := user.Password()
+		request.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(user.Username()+":"+password)))
+	}
+	if err := request.Write(conn); err != nil {
+		return err
+	}
+	response, err := http.ReadResponse(bufio.NewReader(conn), request)
+	if err != nil || response.StatusCode == http.StatusOK {
+		return err
+	}
+	_, reason, _ := strings.Cut(response.Status, " ")
+	return fmt.Errorf("the proxy refused the connection with the status %d %s", response.StatusCode, cmp.Or(reason, http.StatusText(response.StatusCode)))
 }

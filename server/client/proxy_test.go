@@ -10,12 +10,12 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"os"
+	"os/exec"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -133,42 +133,57 @@ func TestTheLeaseChannelTakesEveryProxyThatRequestsTake(t *testing.T) {
 	}
 }
 
-func TestAProxyMayRefuseWithoutAReason(t *testing.T) {
+func TestTheRefusalOfAProxyIsToldByItsStatus(t *testing.T) {
 	t.Parallel()
-	refuser := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		conn, _, err := http.NewResponseController(w).Hijack()
+	for _, status := range []string{"403", "403 ", "403 Forbidden"} {
+		proxy := mock(t, func(w http.ResponseWriter, _ *http.Request) {
+			conn, _, err := http.NewResponseController(w).Hijack()
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			_, _ = io.WriteString(conn, "HTTP/1.1 "+status+"\r\n\r\n")
+			_ = conn.Close()
+		})
+		c, err := client.New(client.Config{
+			URL: proxy, Log: slog.New(slog.DiscardHandler),
+			HTTP: &http.Client{Transport: &http.Transport{Proxy: http.ProxyURL(&url.URL{Scheme: "http", Host: proxy})}},
+		})
 		if err != nil {
-			t.Error(err)
-			return
+			t.Fatal(err)
 		}
-		_, _ = io.WriteString(conn, "HTTP/1.1 403\r\n\r\n")
-		_ = conn.Close()
-	}))
-	defer refuser.Close()
-	proxy := &url.URL{Scheme: "http", Host: refuser.Listener.Addr().String()}
-	log := make(logLines, 10)
-	c, err := client.New(client.Config{
-		URL: refuser.URL, Log: slog.New(slog.NewTextHandler(log, nil)),
-		HTTP: &http.Client{Transport: &http.Transport{Proxy: http.ProxyURL(proxy)}},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	go func() { _, _ = c.Acquire(t.Context(), "db", client.Request{Limit: 1}) }() // it retries until the client is closed
-	select {
-	case line := <-log:
-		if !strings.Contains(line, "the proxy refused") {
-			t.Errorf("%s, want the proxy's refusal", line)
+		_, err = c.Acquire(t.Context(), "db", client.Request{Wait: client.NoWait})
+		if err == nil || !strings.Contains(err.Error(), "the proxy refused the connection with the status 403 Forbidden;") {
+			t.Errorf("%q: %v", status, err)
 		}
-	case <-time.After(testenv.Patience):
-		t.Error("the client has not warned")
+		c.Close()
 	}
 }
 
-type logLines chan string
-
-func (l logLines) Write(line []byte) (int, error) {
-	l <- string(line)
-	return len(line), nil
+// The test runs itself in a new process, because net/http reads the environment only once.
+func TestATransportWithoutAProxyIgnoresThatOfTheEnvironment(t *testing.T) {
+	t.Parallel()
+	if os.Getenv("BE_BEHIND_A_PROXY") == "" {
+		proxy := mock(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) })
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
+		cmd.Env = append(os.Environ(), "BE_BEHIND_A_PROXY=1", "HTTP_PROXY=http://"+proxy, "NO_PROXY=", "no_proxy=")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Errorf("%v\n%s", err, out)
+		}
+		return
+	}
+	// The environment's proxy is never used for 127.0.0.1 or localhost, but it is for this spelling.
+	server := strings.Replace(start(t).addr, "127.0.0.1", "LOCALHOST", 1)
+	for config, proxied := range map[*http.Client]bool{nil: true, {}: true, {Transport: &http.Transport{}}: false} {
+		c, err := client.New(client.Config{URL: server, HTTP: config})
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, overREST := c.Health(t.Context())
+		_, overChannel := c.Acquire(t.Context(), "db", client.Request{Limit: 5, Wait: client.NoWait})
+		if (overREST != nil) != proxied || (overChannel != nil) != proxied {
+			t.Errorf("%+v: a request ended with %v, and the channel with %v", config, overREST, overChannel)
+		}
+		c.Close()
+	}
 }
