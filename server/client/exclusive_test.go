@@ -19,6 +19,17 @@ func TestALiveHolderKeepsItsExclusiveKey(t *testing.T) {
 			w.separate("ben", 4*time.Second, "a")
 			w.separate("anna", 6*time.Second, "a", "b", "c")
 		},
+		"while all other servers are frozen": func(w *world) {
+			w.freeze("b", 20*time.Second)
+			w.freeze("c", 20*time.Second)
+			w.reset("anna")
+		},
+		"while its own server has frozen too": func(w *world) {
+			w.separate("anna", 20*time.Second, "b")
+			w.reset("anna")
+			time.Sleep(latency + time.Millisecond) // The server learns of it.
+			w.separate("anna", 20*time.Second, "a")
+		},
 		"while it looks for a server that answers": func(w *world) {
 			w.cut("a", "anna", 18*time.Second)
 			w.separate("anna", 18*time.Second, "b", "c")
@@ -34,6 +45,27 @@ func TestALiveHolderKeepsItsExclusiveKey(t *testing.T) {
 				_, err = w.client("ben", "a", nil).Acquire(w.t.Context(), "db", request)
 				if p, ok := errors.AsType[*client.Problem](err); !ok || p.Kind != "key_in_use" {
 					w.t.Error("the second call ended with", err)
+				}
+				w.must(nil, context.Cause(first.Context()))
+			})
+		})
+	}
+}
+
+func TestALeaseOutlastsAResetWhileTheOtherServerIsFrozen(t *testing.T) {
+	t.Parallel()
+	for name, request := range map[string]client.Request{
+		"an exclusive key": {Limit: 1, Key: "k", ExclusiveKey: true, Wait: 20 * time.Second},
+		"a short TTL":      {Limit: 1, TTL: 3 * time.Second, Wait: 20 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				first, err := w.client("anna", "a,b", nil).Acquire(w.t.Context(), "db", request)
+				w.must(first, err)
+				w.freeze("b", 20*time.Second)
+				w.reset("anna")
+				if _, err = w.client("ben", "a", nil).Acquire(w.t.Context(), "db", request); err == nil {
+					w.t.Error("the second call got the permit")
 				}
 				w.must(nil, context.Cause(first.Context()))
 			})
