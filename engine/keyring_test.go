@@ -48,6 +48,36 @@ func TestAReplacedSecretVerifiesNoLaterLeaseAndGoesWithItsOwn(t *testing.T) {
 	}
 }
 
+func TestATakeoverGetsALargerFenceAndALeaseStringOfTheNewSecret(t *testing.T) {
+	e, err := Open(Config{Nodes: []Node{quorum.NewMemory("a")}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer e.Close()
+	if err := e.Ready(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	askAndRotate := func(call Call, exclusive bool) *Lease {
+		told := make(chan Event, 1)
+		a := Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 1, TTL: time.Hour, Key: "k", Call: call, ExclusiveKey: exclusive}
+		e.Ask(a, "", false, func(e Event) { told <- e })
+		lease := testenv.Receive(t, "the request is answered", told).Granted
+		if err := errors.Join(e.RotateSecret(t.Context()), e.RotateSecret(t.Context())); err != nil {
+			t.Fatal(err)
+		}
+		return lease
+	}
+	first := askAndRotate(Call{ID: "first", Attempt: 1}, false)
+	second := askAndRotate(Call{ID: "second", Attempt: 1}, true)
+	retry := askAndRotate(Call{ID: "second", Attempt: 2}, true)
+	if second.ID != first.ID || second.Fence <= first.Fence || retry.Fence != second.Fence || retry.Secret != second.Secret {
+		t.Errorf("granted %+v\nthen %+v\nand then %+v", first, second, retry)
+	}
+	if _, err := e.Renew(t.Context(), "", second.Secret, 0); err != nil {
+		t.Error(err)
+	}
+}
+
 // A leader that has ended waits for its policies before it makes way for the next.
 func TestANewSecretAndAnUpgradeReturnOnlyWhenTheNextLeaderServes(t *testing.T) {
 	for name, change := range changesOfLeader {

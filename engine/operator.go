@@ -82,7 +82,8 @@ type LeaseFilter struct {
 	Count int
 }
 
-// Leases lists the leases that match f, the oldest first. If more is true, call it again with the last lease's fence as f.After.
+// Leases lists the leases that match f, by fence: the oldest first, but a takeover moves a lease to the end. If more is
+// true, call it again with the last lease's fence as f.After.
 func (e *Engine) Leases(ctx context.Context, f LeaseFilter) (list []LeaseInfo, more bool, err error) {
 	p, err := do(ctx, e, false, func(l *leader, now time.Duration) (p page[LeaseInfo], err error) {
 		p.list, p.more, err = l.state.Leases(now, f.Semaphore, f.Holder, f.OlderThan, f.After, cmp.Or(f.Count, 100))

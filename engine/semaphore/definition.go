@@ -177,8 +177,8 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 	for _, e := range sem.ends.Items() {
 		s.end(e.r, deleted)
 	}
-	for _, r := range sem.cool.Values() {
-		s.cooled(r, sem)
+	for _, e := range sem.cool.Items() {
+		s.cooled(e.r, sem)
 	}
 	s.dropShareBalances(sem)
 	s.retireRev(name, sem.rev)

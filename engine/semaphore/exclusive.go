@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"time"
+
+	"github.com/tidwall/btree"
 )
 
 // TakeoverDelay is how long a holder with Acquire.ExclusiveKey has to reconnect, from when another call first asks for its key.
@@ -35,8 +37,44 @@ func (s *State) exclude(r *request, a *Acquire) {
 	if r.exclusion.disconnected {
 		r.exclusion.takeoverAt = cmp.Or(r.exclusion.takeoverAt, s.now+TakeoverDelay)
 		err.Reason, err.Detail = "disconnected", err.Detail+", which may still reconnect"
+	} else if r.state == stateHeld {
+		err.Detail += ", which may still be working; " + s.waysToEnd(r.lease)
 	}
 	s.fail(a.ID, err)
+}
+
+// waysToEnd tells how the lease of a holder ends whose machine may have died. The leader cannot tell that from a live holder.
+func (s *State) waysToEnd(l *Lease) string {
+	expiry := "never expires"
+	if l.End != Never {
+		expiry = fmt.Sprintf("expires in %v unless it is renewed", max(time.Second, (l.End-s.now).Round(time.Second)))
+	}
+	return fmt.Sprintf("its lease %s %s, and `permitd break` ends it if its machine is known to be dead", l.ID, expiry)
+}
+
+// raiseFence gives a lease that another job has taken over the next fence, since the former job may still be working. The lease keeps
+// the time of its grant, so the order of fences is not always that of ages.
+func (s *State) raiseFence(r *request) {
+	old := r.lease.Fence
+	oldCooling := r.coolingEntry()
+	s.fence++
+	s.edit(r).Fence = s.fence
+	s.schedule(r)
+	reindex := func(byFence *btree.Map[int64, *request]) {
+		if _, found := byFence.Delete(old); found {
+			byFence.Set(s.fence, r)
+		}
+	}
+	reindex(&s.leases)
+	for i, sem := range r.semaphores {
+		reindex(&sem.holders)
+		if sem.shares != nil {
+			reindex(&sem.shares.open(r.lease.Permits[i].Share).holders)
+		}
+		if _, found := sem.cool.Delete(oldCooling); found {
+			sem.cool.Set(r.coolingEntry())
+		}
+	}
 }
 
 // yieldsTo reports whether r only got its key because it reached a new leader before a, which has waited for longer.

@@ -48,6 +48,7 @@ var operations = []struct {
 	{10, (*generator).cancel},
 	{6, (*generator).goAway},
 	{3, (*generator).repeat},
+	{2, (*generator).takeOver},
 	{3, (*generator).shrink},
 	{6, (*generator).alterLease},
 	{3, (*generator).reportLate},

@@ -48,7 +48,8 @@ type Acquire struct {
 	// Call needs a Key. An attempt that was overtaken or cancelled hears ErrSuperseded, and changes nothing.
 	Call Call `json:"call,omitzero"`
 	// ExclusiveKey needs a Call. While a request with it waits or holds, other calls with it and the same Key hear ErrKeyInUse and
-	// do not take over. Once the holder is Disconnected, that ends after TakeoverDelay. A leader of release 0.5 ignores it.
+	// do not take over. Once the holder is Disconnected, that ends after TakeoverDelay. A call with it that takes over the lease of
+	// another call gets a larger Fence. A leader of release 0.6 keeps the fence, and one of 0.5 ignores ExclusiveKey.
 	ExclusiveKey bool `json:"exclusive_key,omitempty"`
 
 	Wants   []Want        `json:"wants"`              // 1 to SemaphoresOfLease, each semaphore once; all or none are granted

@@ -55,6 +55,8 @@ type holding struct {
 
 	heard  bool // a caller may be using it, so a cancel leaves it alone
 	undone bool // its call was cancelled, so its permits do not cool
+
+	takenOver bool // Another call has asked for it, and is not answered yet.
 }
 
 func (r *order) tenant() string { return r.Holder.Principal }
@@ -170,9 +172,7 @@ func (m *model) free(l *holding, permits ...Permits) {
 func (m *model) handle(e Event) {
 	switch {
 	case e.Granted != nil && e.Granted.Replayed:
-		if l := m.held[e.Granted.ID]; l == nil || l.order.ID != e.ID {
-			m.Fatalf("%s is granted again to %s, but is not held, or by a later attempt", e.Granted.ID, e.ID)
-		}
+		m.grantedAgain(e.ID, e.Granted)
 	case e.Granted != nil:
 		m.note("  %s is granted", e.ID)
 		m.granted(m.dequeue(e.ID), *e.Granted)
@@ -192,6 +192,20 @@ func (m *model) handle(e Event) {
 			m.Fatalf("%v could be served, and got: %v", r, e.Failed)
 		}
 	}
+}
+
+// grantedAgain checks the answer to a repetition. Only a takeover gets a new fence.
+func (m *model) grantedAgain(caller string, told *Lease) {
+	l := m.held[told.ID]
+	switch {
+	case l == nil || l.order.ID != caller:
+		m.Fatalf("%s is granted again to %s, but is not held, or by a later attempt", told.ID, caller)
+	case l.takenOver && told.Fence <= m.fence, !l.takenOver && told.Fence != l.Fence:
+		m.Fatalf("%s had the fence %d and gets %d after %d; a takeover: %v", l.ID, l.Fence, told.Fence, m.fence, l.takenOver)
+	}
+	l.takenOver = false
+	l.Fence = told.Fence
+	m.fence = max(m.fence, told.Fence)
 }
 
 // refused keeps a request with a key, whose client may poll. From its second refusal on, it reserves what it needs.

@@ -120,6 +120,22 @@ func (g *generator) repeat() {
 	g.arriveLate(earlier)
 }
 
+// takeOver has an exclusive call take over a lease that does not keep its key from others.
+func (g *generator) takeOver() {
+	l := g.drawLease()
+	if l == nil || l.order.Key == "" || l.order.ExclusiveKey || l.Revoked {
+		return
+	}
+	l.order.ID = g.newID()
+	l.order.Call = Call{ID: "call of " + l.order.ID, Attempt: 1}
+	l.order.ExclusiveKey = true
+	l.heard = true
+	l.takenOver = true
+	g.note("%s takes %s over", l.order.ID, l.ID)
+	g.state.Acquire(g.now, l.order.Acquire)
+	g.hear()
+}
+
 // arriveLate delivers an attempt that was overtaken or cancelled, if it names a call. The model fails if it is granted.
 func (g *generator) arriveLate(a Acquire) {
 	if a.Call.ID == "" {

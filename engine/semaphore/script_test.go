@@ -23,7 +23,7 @@ import (
 //	release a keep=1 attach=1 of=db           likewise leave, renew, attach, break
 //	cancel a keep · away a · delete db break · rest 5s · new leader · gather on · drain
 //	a: acquire db call=x#2 · attach a call=x#3 · cancel x call key=k   attempts of the call x, and its cancel
-//	status db · leases · line db · why db
+//	status db · leases · leases db older=5s fences · line db · why db
 //	template db/* limit=1 rate=5/1s · untemplate db/* · pause db/1 · resume db/1 · revoke a · format 2 · data lost
 //	a: consume db cost=5 · put db quota=9/day zone=UTC · refill db · refill db/* · clock 2026-03-08T08:00:00Z
 func TestScripts(t *testing.T) {
@@ -226,8 +226,11 @@ func (w *scripted) run(t *testing.T, line string) {
 	case "status":
 		err = w.status(first)
 	case "leases":
-		list, _, _ := w.Leases(w.now, "", "", 0, 0, 100)
+		list, _, _ := w.Leases(w.now, first, "", o.duration("older"), 0, 100)
 		for _, l := range list {
+			if _, fences := o["fences"]; fences {
+				fmt.Fprintf(&w.out, "fence %d: ", l.Fence)
+			}
 			w.print("%s%s", w.lease(&l.Lease), map[bool]string{true: ", cooling"}[l.Cooling])
 		}
 	case "line":

@@ -265,13 +265,28 @@ func (s *State) describeQueue(sem *semaphore, status *Status) {
 	}
 	ttl := cmp.Or(sem.longest, sem.def.TTL)
 	status.Stalled = sem.cooling == 0 && min(status.OldestWait, s.now-sem.activeAt) > max(ttl, sem.def.MinHold)
-	_, newest, _ := sem.holders.Max()
+	firstGrant, lastGrant := sem.grantTimes()
 	if sem.cooling == 0 {
-		status.Starved = s.now - newest.lease.Granted
+		status.Starved = s.now - lastGrant
 	}
-	_, holder, _ := sem.holders.Min()
 	status.HeldLong = !status.Stalled && sem.holdTimes.count >= holdsFirst &&
-		s.now-holder.lease.Granted > max(ttl, sem.def.MinHold, 3*seconds(sem.holdTimes.usual()))
+		s.now-firstGrant > max(ttl, sem.def.MinHold, 3*seconds(sem.holdTimes.usual()))
+}
+
+// grantTimes returns when the oldest and the newest holder were granted. An old lease has a large fence after a takeover, so it also
+// looks at the oldestAmong largest fences. The semaphore must have a holder.
+func (sem *semaphore) grantTimes() (first, last time.Duration) {
+	_, lowest, _ := sem.holders.Min()
+	first = lowest.lease.Granted
+	last = first
+	left := oldestAmong
+	sem.holders.Reverse(func(_ int64, r *request) bool {
+		first = min(first, r.lease.Granted)
+		last = max(last, r.lease.Granted)
+		left--
+		return left > 0
+	})
+	return first, last
 }
 
 // oldestAmong is among how many of the first in the queue the oldest is looked for. Priorities may hide an older one behind.
@@ -291,10 +306,7 @@ func (s *State) Leases(now time.Duration, semaphore, holder string, olderThan ti
 	}
 	leases.Ascend(after+1, func(_ int64, r *request) bool {
 		l := r.lease
-		if s.now-l.Granted < olderThan {
-			return false // as are all behind it
-		}
-		if holder != "" && l.Holder.Name != holder {
+		if s.now-l.Granted < olderThan || (holder != "" && l.Holder.Name != holder) {
 			return true
 		}
 		if len(list) >= count {

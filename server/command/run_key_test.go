@@ -14,8 +14,8 @@ import (
 	"github.com/permitd/permitd/deploy/testenv"
 )
 
-// keyed starts a run with the key v42 that works until its input is closed, and returns the process ID of its job.
-func keyed(t *testing.T, url, script string) (cmd *exec.Cmd, input io.Closer, job string) {
+// keyed starts a run with the key v42 that works until its input is closed, and returns the first line of its job.
+func keyed(t *testing.T, url, script string) (cmd *exec.Cmd, input io.Closer, line string) {
 	t.Helper()
 	cmd = process(t, "run", "migrate", "--limit", "5", "--key", "v42", "--ttl", "1h", "--stop-grace", "1h", "--holder", "first", "--url", url, "-c", script)
 	input, err := cmd.StdinPipe()
@@ -49,7 +49,8 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 		said = append(said, alsoKeyed(t, url, codes, "-E", "3", "--", "false"))
 	}
 	for _, stderr := range said {
-		testenv.AwaitText(t, `the key "v42" is in use by first`, stderr.String)
+		testenv.AwaitText(t, `the key "v42" is in use by first, which may still be working; its lease `, stderr.String)
+		testenv.AwaitText(t, "unless it is renewed, and `permitd break` ends it if its machine is known to be dead", stderr.String)
 	}
 	_ = server.Process.Kill()
 	ended(t, server)
@@ -78,13 +79,17 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 func TestEvenATryTakesOverFromADeadRunWhoseJobIsKilledEarly(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
-	first, _, job := keyed(t, url, "trap '' TERM; echo $$; exec sleep 600")
+	first, _, line := keyed(t, url, "trap '' TERM; echo $$ $PERMITD_FENCE; exec sleep 600")
+	job, fence, _ := strings.Cut(line, " ")
 	_ = first.Process.Signal(syscall.SIGKILL)
 	ended(t, first)
 	testenv.Await(t, "a try takes over", func() (*buffer, bool) { // the server may not have seen the connection end yet
 		try := make(chan int, 1)
-		stderr := alsoKeyed(t, url, try, "--wait=0", "--", "true")
+		stderr := alsoKeyed(t, url, try, "--wait=0", "-c", `[ "$PERMITD_FENCE" -gt `+fence+` ]`)
 		code := <-try
+		if code == 1 {
+			t.Fatal("the second job has no larger fence than", fence)
+		}
 		if strings.Contains(stderr.String(), "may still reconnect") && code != 0 {
 			t.Fatal("a try gave up on a holder that is disconnected:", stderr)
 		}

@@ -70,13 +70,15 @@ func (p *progress) show() {
 	}
 	text = parse.Printable(text)
 	failed := p.now != nil && p.now.Err != nil
+	keyInUse := failed && kindOf(p.now.Err) == "key_in_use" // Its advice does not fit into one row.
 	waited := time.Since(p.began)
 	switch {
-	case isTerminal(p.to):
+	case isTerminal(p.to) && !keyInUse:
 		// Line wrap is off meanwhile: only the last row of a wrapped line would be overwritten.
 		fmt.Fprintf(p.to, "\r\x1b[K\x1b[?7l%s · %d:%02d\x1b[?7h", text, int(waited.Minutes()), int(waited.Seconds())%60)
 		p.visible = true
-	case text != p.told && (failed != p.toldErr || time.Since(p.toldAt) >= 30*time.Second):
+	case p.visible, text != p.told && (failed != p.toldErr || time.Since(p.toldAt) >= 30*time.Second):
+		p.clear()
 		fmt.Fprintln(p.to, "permitd:", text)
 		p.told, p.toldAt, p.toldErr = text, time.Now(), failed
 	}
@@ -86,6 +88,7 @@ func (p *progress) show() {
 func (p *progress) clear() {
 	if p.visible {
 		fmt.Fprint(p.to, "\r\x1b[K")
+		p.visible = false
 	}
 }
 
