@@ -43,6 +43,7 @@ type running struct {
 	shell         string
 	named         int // semaphores before -c: what follows it is of the command, without quotes
 	onLost        string
+	killMode      string
 	stopGrace     time.Duration
 	leftoverGrace time.Duration // for what a successful command leaves in its process group
 	busyCode      int
@@ -58,7 +59,8 @@ func newRun() *cobra.Command {
 		DisableFlagsInUseLine: true,
 		Long: `Waits for permits, runs the command, and gives them back however it ends. If the lease is lost, or the server cannot be
 reached for so long that it may be, the command and all its descendants are stopped before anyone else can have the permits.
-Only permitd break frees the permits at once. Signals are passed on.
+Only permitd break frees the permits at once. Signals are passed on. If the command needs its helper processes in order to
+stop well, as Terraform does, pass --kill-mode mixed.
 
 --key lets a restarted run take over the place or the permits of one that has died. It does not mean "run once": a minute after the
 first run has ended, the key is free again. While the first is connected, a second run with its key waits, and exits as busy
@@ -110,6 +112,7 @@ The exit code is that of the command, or
 		return nil
 	})
 	flags.StringVar(&r.onLost, "on-lost", "term", "what to do when the lease is lost: term sends SIGTERM and later SIGKILL, kill sends only SIGKILL, and ignore lets the job run on")
+	flags.StringVar(&r.killMode, "kill-mode", "all", "who gets the signal that stops a job: all sends it to all processes at once, and mixed sends it to the command, and to the others once the command has exited")
 	flags.DurationVar(&r.stopGrace, "stop-grace", 10*time.Second, "time between SIGTERM and SIGKILL when a job is stopped; less if the lease ends sooner")
 	flags.DurationVar(&r.request.Timeout, "timeout", 0, "strict deadline for getting the permits, including the time to connect. It does not limit how long the command runs (default: if no server answers, run gives up 15s after --wait is over)")
 	flags.BoolVar(&r.request.ReleaseOnDisconnect, "release-on-disconnect", false, "free the permits as soon as the connection breaks, which also kills the job")
@@ -130,6 +133,9 @@ func (r *running) run(cmd *cobra.Command, names, command []string) error {
 	}
 	if r.onLost != "term" && r.onLost != "kill" && r.onLost != "ignore" {
 		return errors.New("--on-lost must be term, kill or ignore")
+	}
+	if r.killMode != "all" && r.killMode != "mixed" {
+		return errors.New("--kill-mode must be all or mixed")
 	}
 	if r.stopGrace < 0 {
 		return errors.New("--stop-grace must not be negative")
@@ -189,6 +195,7 @@ func (r *running) execute(cmd *cobra.Command, c *client.Client, lease *client.Le
 	}
 	defer func() { _ = os.Remove(path) }()
 	spec.TempFile, spec.OwnGroup = path, !job.Foreground()
+	spec.CommandFirst = r.killMode == "mixed"
 	if r.onLost == "term" && !r.request.ReleaseOnDisconnect { // or the permits are free when this process dies
 		spec.Grace = r.stopGrace
 	}

@@ -124,6 +124,89 @@ func TestAllDescendantsOfAStoppedJobGetTheSignalAndTheGrace(t *testing.T) {
 	}
 }
 
+// provisioner stands in for Terraform. When it is stopped, it needs an answer from each of its helpers in order to save its state.
+const provisioner = `trap 'stopping=1' TERM INT
+sh helper grouped &
+setsid -f env --default-signal sh helper orphan
+until [ -e grouped.ready -a -e orphan.ready ]; do sleep 0.05; done
+echo $$ > provisioner.pid
+until [ "$stopping" ] || [ ! -e worker ]; do sleep 0.05; done
+echo > question
+until [ -e grouped.answer -a -e orphan.answer ] || [ ! -e worker ]; do sleep 0.05; done
+echo > state
+`
+
+// helper answers the provisioner unless it was signalled before. It ends upon a signal.
+const helper = `trap 'echo > $1.signalled; exit' TERM INT
+echo $$ > $1.ready
+while [ -e worker ]; do [ ! -e question ] || echo > $1.answer; sleep 0.05; done
+`
+
+func TestInMixedModeHelpersAreSignalledOnceTheCommandHasExited(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for _, how := range []string{"term", "kill9", "break", "revoke"} {
+		for _, onTerminal := range []bool{false, true} {
+			t.Run(fmt.Sprint(how, "-", onTerminal), func(t *testing.T) {
+				j := newTestJob(t, url, "--kill-mode", "mixed", "--ttl", "10m", "--stop-grace", "3m", "-c", "trap '' HUP; exec sh provisioner")
+				j.write("provisioner", provisioner)
+				j.write("helper", helper)
+				j.start(onTerminal)
+				j.await("provisioner.pid")
+				j.check(syscall.Kill(j.await("orphan.ready"), syscall.SIGSTOP))
+				switch how {
+				case "term":
+					j.check(j.Process.Signal(syscall.SIGTERM))
+				case "kill9":
+					j.check(j.Process.Kill())
+				default:
+					ok(t, how, t.Name(), strings.Fields(ok(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+				}
+				j.await("state")
+				j.await("grouped.signalled")
+				j.await("orphan.signalled")
+				if status := ended(t, j.Cmd); (how == "break" || how == "revoke") != (status.ExitStatus() == exitLost) {
+					t.Error(status)
+				}
+			})
+		}
+	}
+}
+
+func TestInMixedModeCtrlCReachesTheWholeGroup(t *testing.T) {
+	t.Parallel()
+	j := newTestJob(t, serve(t, "--data", inMemory), "--kill-mode", "mixed", "--stop-grace", "3m", "-c",
+		"trap : INT; setsid -f sh helper orphan; sh helper grouped; echo > question; until [ -e orphan.answer -o ! -e worker ]; do sleep 0.05; done")
+	j.write("helper", helper)
+	keyboard := j.start(true)
+	j.await("orphan.ready")
+	j.await("grouped.ready")
+	fmt.Fprint(keyboard, "\x03")
+	j.await("grouped.signalled")
+	j.await("orphan.answer")
+	j.await("orphan.signalled")
+	ended(t, j.Cmd)
+}
+
+func TestMixedModeMovesNoDeadline(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for _, how := range []string{"kill9", "revoke"} {
+		t.Run(how, func(t *testing.T) {
+			j := newTestJob(t, url, "--kill-mode", "mixed", "--ttl", "10m", "--stop-grace", "100ms", "-c", "setsid -f sh worker orphan; exec sh worker command")
+			j.start(false)
+			workers := []int{j.await("orphan.pid"), j.await("command.pid")}
+			if how == "kill9" {
+				j.check(j.Process.Kill())
+			} else {
+				ok(t, how, t.Name(), strings.Fields(ok(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+			}
+			awaitGone(t, workers[0])
+			awaitGone(t, workers[1])
+		})
+	}
+}
+
 func TestAWorkerThatDoesNotStopIsKilledBeforeTheNextHolderStarts(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
@@ -300,6 +383,14 @@ func TestAReportAddsUpItsValidLines(t *testing.T) {
 		if !cmp.Equal(got.used, map[string]int64{"tokens": 3005}) || got.backoff != 20*time.Second || strings.HasPrefix(fmt.Sprint(err), "line 2") != (bad != "") {
 			t.Errorf("%q: %v %v", bad, got, err)
 		}
+	}
+}
+
+func TestAnUnknownKillModeIsRefused(t *testing.T) {
+	t.Parallel()
+	cmd := process(t, "run", "db", "--url", serve(t, "--data", inMemory), "--kill-mode", "process", "--", "true")
+	if out, _ := output(t, cmd); cmd.ProcessState.ExitCode() != exitUsage || !strings.Contains(out, "--kill-mode must be all or mixed") {
+		t.Error(cmd.ProcessState, out)
 	}
 }
 

@@ -32,6 +32,9 @@ type Job struct {
 	events     chan Event // closed after the supervisor's last one
 	stderr     io.Writer
 
+	commandFirst bool             // It is Spec.CommandFirst.
+	withheld     []syscall.Signal // The other processes get these signals once the command has ended.
+
 	deadline time.Time           // the last one sent to the supervisor
 	status   *syscall.WaitStatus // nil: the command is running
 	empty    bool                // the supervisor has reaped its last child
@@ -61,6 +64,7 @@ func Start(cmd *exec.Cmd, spec Spec) (*Job, error) {
 		return nil, errors.New(first.Error)
 	}
 	j.tree = processTree{supervisor: cmd.Process.Pid, command: first.PID, ownGroup: spec.OwnGroup}
+	j.commandFirst = spec.CommandFirst
 	return j, nil
 }
 
@@ -152,11 +156,25 @@ func (j *Job) Forward(s syscall.Signal) {
 	}
 }
 
-// Stop sends a signal to all processes. From then on the job lasts until the last of them has ended.
+// Stop sends a signal to all processes. From then on the job lasts until the last of them has ended. With Spec.CommandFirst, Advance
+// sends it to the others once the command has ended, unless it is SIGKILL.
 func (j *Job) Stop(s syscall.Signal) {
 	j.stopping = true
 	fromKeyboard := (s == syscall.SIGINT || s == syscall.SIGQUIT) && !j.tree.ownGroup && Foreground()
-	for _, p := range j.tree.signal(s, fromKeyboard) {
+	withhold := j.commandFirst && j.status == nil && s != syscall.SIGKILL
+	if withhold && !slices.Contains(j.withheld, s) {
+		j.withheld = append(j.withheld, s)
+	}
+	var denied []processInfo
+	switch {
+	case !withhold:
+		denied = j.tree.signal(s, fromKeyboard)
+	case fromKeyboard:
+		j.tree.members() // The command has the signal already, and its end will make orphans of them.
+	default:
+		denied = j.tree.signalCommand(s)
+	}
+	for _, p := range denied {
 		j.reportDenied(p, "waiting for it to end")
 	}
 }
@@ -183,6 +201,10 @@ func (j *Job) Advance(grace, leftoverGrace time.Duration) (over bool) {
 		if !j.stopping {
 			j.Stop(syscall.SIGTERM)
 		}
+		for _, s := range j.withheld {
+			j.Stop(s)
+		}
+		j.withheld = nil
 		j.KillWithin(grace)
 	}
 	if !j.killAt.IsZero() && !time.Now().Before(j.killAt) {

@@ -45,6 +45,9 @@ type Spec struct {
 	Grace    time.Duration // between SIGTERM and SIGKILL when run has died
 	Deadline time.Duration // the first one; 0: none
 	TempFile string        // to remove when run has died
+
+	// CommandFirst gives a signal that stops the job to the command alone, and to the other processes once the command has ended.
+	CommandFirst bool
 }
 
 // Event is one thing that the supervisor reports. The first has PID or Error.
@@ -88,9 +91,10 @@ func superviseJob(conn *os.File) {
 			report(Event{Signal: s.(syscall.Signal)})
 		}
 	}()
+	exited := make(chan struct{})
 	empty := make(chan struct{})
 	go func() {
-		reapChildren(pid, report)
+		reapChildren(pid, exited, report)
 		close(empty)
 	}()
 
@@ -98,6 +102,9 @@ func superviseJob(conn *os.File) {
 	killAt := spec.awaitFailure(decoder)
 	report(Event{Expired: true})
 	_ = os.Remove(spec.TempFile)
+	if spec.CommandFirst && time.Now().Before(killAt) {
+		stopCommand(&tree, exited, killAt)
+	}
 	if time.Now().Before(killAt) {
 		tree.signal(syscall.SIGTERM, false)
 	}
@@ -112,6 +119,20 @@ func superviseJob(conn *os.File) {
 			empty = nil
 		case <-time.After(pause):
 		}
+	}
+}
+
+// stopCommand sends SIGTERM to the command alone, and waits until it has exited, but not beyond killAt.
+func stopCommand(tree *processTree, exited <-chan struct{}, killAt time.Time) {
+	select {
+	case <-exited:
+		return // Its pid may be in use again.
+	default:
+		tree.signalCommand(syscall.SIGTERM)
+	}
+	select {
+	case <-exited:
+	case <-time.After(time.Until(killAt)):
 	}
 }
 
@@ -167,12 +188,13 @@ func isScript(path string) bool {
 	return bytes.IndexByte(line, 0) < 0
 }
 
-// reapChildren waits for the command and for all adopted orphans.
-func reapChildren(command int, report func(Event)) {
+// reapChildren waits for the command and for all adopted orphans. It closes exited when the command has ended.
+func reapChildren(command int, exited chan<- struct{}, report func(Event)) {
 	for {
 		var status syscall.WaitStatus
 		switch pid, err := syscall.Wait4(-1, &status, 0, nil); {
 		case pid == command:
+			close(exited)
 			report(Event{Exited: true, Status: status})
 			command = 0 // the pid may be used again
 		case errors.Is(err, syscall.ECHILD):

@@ -78,3 +78,17 @@ func (t *processTree) signal(s syscall.Signal, fromKeyboard bool) (denied []proc
 	}
 	return denied
 }
+
+// signalCommand sends s to the command alone, and returns the command if it may not be signalled.
+func (t *processTree) signalCommand(s syscall.Signal) (denied []processInfo) {
+	members := t.members() // They must be known before the command's end makes orphans of them.
+	err := syscall.Kill(t.command, s)
+	for _, p := range members {
+		if p.pid == t.command && errors.Is(err, syscall.EPERM) {
+			denied = append(denied, p)
+		} else if s == syscall.SIGTERM {
+			_ = syscall.Kill(p.pid, syscall.SIGCONT) // The command may need a suspended helper to finish.
+		}
+	}
+	return denied
+}
