@@ -24,6 +24,7 @@ const (
 //	@Description	The server renews the lease for as long as the connection is open, and releases it when you close the connection. `/v1/hold` does that for several semaphores.
 //	@Description	The answer is a stream of the lease channel's messages, one on each line. In plain text, a line is a word and a value, such as `granted LEASE`. An empty line comes at least every 15 s.
 //	@Description	Put the fields into the URL, and send no body. Caddy and Traefik sometimes cut the answer to a request with a body, which releases the lease.
+//	@Description	The header `Permitd-Call` is ignored. If you retry through several servers, send no key, and close the streams that you do not use.
 //	@Tags			leases
 //	@Param			name				path	string		true	"The semaphore's name."
 //	@Param			request				body	holdRequest	false	"The fields of `acquire`, and `grace`."

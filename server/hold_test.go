@@ -281,3 +281,17 @@ func TestAClientHearsSomethingEveryFifteenSeconds(t *testing.T) {
 		}
 	})
 }
+
+// The manual tells callers who send several attempts to leave the key out.
+func TestHoldStreamsWithoutAKeyAreRequestsOfTheirOwn(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	first := s.holds("limit=1&wait=1h", "Permitd-Call: x 1")
+	granted := first.expect("granted")
+	second := s.holds("limit=1&wait=1h", "Permitd-Call: x 2")
+	second.expect("waiting")
+	second.leave()
+	s.awaitWaiting(0)
+	s.answers(423, "POST", db+"/acquire", "wait=0s")
+	s.answers(200, "POST", db+"/renew", "lease="+granted["lease"].(string))
+}
