@@ -12,15 +12,21 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-func TestAReplacedSecretVerifiesNoLaterLeaseAndGoesWithItsOwn(t *testing.T) {
+// openAlone returns an engine that leads on a node of its own.
+func openAlone(t *testing.T) *Engine {
 	e, err := Open(Config{Nodes: []Node{quorum.NewMemory("a")}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer e.Close()
+	t.Cleanup(e.Close)
 	if err := e.Ready(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	return e
+}
+
+func TestAReplacedSecretVerifiesNoLaterLeaseAndGoesWithItsOwn(t *testing.T) {
+	e := openAlone(t)
 	var leases []*Lease
 	for i := range 6 {
 		old := e.keyring().current()
@@ -49,14 +55,7 @@ func TestAReplacedSecretVerifiesNoLaterLeaseAndGoesWithItsOwn(t *testing.T) {
 }
 
 func TestATakeoverGetsALargerFenceAndALeaseStringOfTheNewSecret(t *testing.T) {
-	e, err := Open(Config{Nodes: []Node{quorum.NewMemory("a")}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer e.Close()
-	if err := e.Ready(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	e := openAlone(t)
 	askAndRotate := func(call Call, exclusive bool) *Lease {
 		told := make(chan Event, 1)
 		a := Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 1, TTL: time.Hour, Key: "k", Call: call, ExclusiveKey: exclusive}
