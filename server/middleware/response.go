@@ -126,7 +126,11 @@ func (w *responseWriter) finish() map[string]int64 {
 	}
 	t, seen := w.ticket, meter.Seen()
 	t.least = usage.Tokens{Input: max(t.least.Input, seen.Input), Output: seen.Output}
-	t.modelFailed, t.retryDelay = meter.Failed(), retryDelay(w.overloadBody)
+	t.modelFailed = meter.Failed()
+	t.retryDelay = retryDelay(w.overloadBody)
+	if t.retryDelay == 0 && !usage.Free(t.request.Method) { // A GET may show the error of an earlier call.
+		t.retryDelay = min(meter.Delay(), backoffMax)
+	}
 	return meter.Finish(w.Header(), t.cut)
 }
 
@@ -140,7 +144,7 @@ func retryDelay(body []byte) time.Duration {
 	}
 	match := retryDelayField.FindSubmatch(body)
 	if match == nil {
-		return 0
+		return min(usage.DelayInError(body), backoffMax)
 	}
 	return retryAfter(http.Header{"Retry-After": {string(match[1])}})
 }

@@ -107,3 +107,42 @@ func TestGeminisDelayInTheBodyOfARefusalBacksOff(t *testing.T) {
 		}
 	}
 }
+
+func TestADelayInTheTextOfAnErrorBacksOffAndOneInAModelsTextDoesNot(t *testing.T) {
+	t.Parallel()
+	const (
+		events  = "Content-Type=text/event-stream"
+		limited = `"code":"rate_limit_exceeded","message":"Too many tokens a minute. Please try again in 10m0.2s. See the manual."`
+		gemini  = `{"error":{"message":"Over the quota.\nPlease retry in 600.5s.","code":"too_many_requests"}}`
+	)
+	stream := func(documents ...string) string { return "data: " + strings.Join(documents, "\n\ndata: ") + "\n\n" }
+	r := start(t, serve(t, scripted), noWait, func(c *Config) { c.NameBy = "path" })
+	for name, test := range map[string]struct {
+		method, query, body string
+		backsOff            bool
+	}{
+		"error-event":   {"POST", events, stream(`{"type":"error",` + limited + `}`), true},
+		"nested":        {"POST", events, stream(`{"type":"error","error":{`+limited+`}}`, `{"type":"response.failed","response":{"error":null}}`), true},
+		"failed":        {"POST", events, stream(`{"type":"response.created"}`, `{"response":{"error":{`+limited+`}},"type":"response.failed"}`), true},
+		"chat":          {"POST", events, stream(`{"choices":[{}]}`, `{"error":{`+limited+`}}`, "[DONE]"), true},
+		"gemini":        {"POST", "status=429", gemini, true},
+		"gemini-stream": {"POST", "status=429&" + events, "event: error\n" + stream(gemini), true},
+
+		"delta":       {"POST", events, stream(fmt.Sprintf(`{"type":"response.output_text.delta","delta":%q}`, `{"error":{`+limited+`}}`)), false},
+		"tool":        {"POST", events, stream(`{"type":"response.output_item.done","item":{"error":{` + limited + `}}}`), false},
+		"no-error":    {"POST", events, stream(`{` + limited + `}`), false},
+		"quoted":      {"POST", events, stream(`{"type":"error","code":"invalid_prompt","message":"Bad value: try again in 10m"}`), false},
+		"two-events":  {"POST", events, stream(`{"message":"try again in 10m"}`, `{"type":"error","code":"rate_limit_exceeded"}`), false},
+		"text-in-429": {"POST", "status=429", `{"error":{"message":"Slow down.","failed_generation":"try again in 10m"}}`, false},
+		"replayed":    {"GET", events, stream(`{"type":"error",` + limited + `}`), false},
+	} {
+		must(io.ReadAll(must(send(t.Context(), test.method, r.url+"/"+name+"?"+test.query, test.body)).Body))
+		r.awaitFree("svc//" + name)
+		backoff := time.Duration(r.status("svc//"+name).BackoffMS) * time.Millisecond
+		if test.backsOff && backoff.Round(5*time.Minute) == 10*time.Minute {
+			r.expect(429, "POST", r.url+"/"+name, "")
+		} else if test.backsOff || backoff != 0 {
+			t.Errorf("%s: a backoff of %v", name, backoff)
+		}
+	}
+}

@@ -8,6 +8,7 @@ import (
 	"mime"
 	"net/http"
 	"strings"
+	"time"
 )
 
 const (
@@ -46,7 +47,8 @@ type Meter struct {
 // NewMeter returns the meter of a response whose headers are about to be sent. outEncoding is the Content-Encoding that out
 // applies by itself, if any. With hideUsage it drops the event that Call.AskForUsage causes, and passes each other event on when it is whole.
 func NewMeter(out io.Writer, h http.Header, outEncoding string, sources []Source, hideUsage bool) *Meter {
-	m := &Meter{out: out, sources: sources, used: map[string]int64{}, pending: map[string]int64{}, reply: reply{counts: map[string]int64{}}}
+	m := &Meter{out: out, sources: sources, used: map[string]int64{}, pending: map[string]int64{}}
+	m.reply = reply{counts: map[string]int64{}, sums: map[string]int64{}}
 	m.scanner.visit = m.visit
 	encoding := h.Get("Content-Encoding")
 	switch mediaType, _, _ := mime.ParseMediaType(h.Get("Content-Type")); {
@@ -159,6 +161,9 @@ func (m *Meter) Final() bool { return (m.reply.final || m.reply.failed) && m.fra
 
 // Failed reports whether the response is the reply of a model, and has ended in an error.
 func (m *Meter) Failed() bool { return m.reply.failed }
+
+// Delay returns how long an error in the reply of a model asks callers to wait because of a rate limit, or 0.
+func (m *Meter) Delay() time.Duration { return m.reply.delay }
 
 // Seen returns the least that a reply without complete usage has cost: what it has reported, and at least an estimate of its text.
 func (m *Meter) Seen() Tokens {

@@ -3,17 +3,27 @@ package usage
 import (
 	"bytes"
 	"slices"
+	"strings"
+	"time"
 )
 
-// replyFormats has the fields that add up to the tokens of a reply.
+// replyFormats has the fields that add up to the tokens of a reply. A field in the entries of a list counts with its sum.
 var replyFormats = []struct{ input, output []string }{
 	{ // OpenAI: chat, completions and embeddings
 		[]string{".usage.prompt_tokens"},
 		[]string{".usage.completion_tokens"},
 	},
-	{ // OpenAI: responses; Anthropic
-		[]string{".usage.input_tokens", ".usage.cache_creation_input_tokens", ".usage.cache_read_input_tokens", compactionInput},
-		[]string{".usage.output_tokens", compactionOutput},
+	{ // OpenAI's responses and images leave the tokens of the image tool and of SVG authoring out of their usage.
+		[]string{".usage.input_tokens", ".tool_usage.image_gen.input_tokens", ".svg_usage.input_tokens", ".output[].svg_usage.input_tokens"},
+		[]string{".usage.output_tokens", ".tool_usage.image_gen.output_tokens", ".svg_usage.output_tokens", ".output[].svg_usage.output_tokens"},
+	},
+	{ // Anthropic
+		[]string{".usage.input_tokens", ".usage.cache_creation_input_tokens", ".usage.cache_read_input_tokens", sideInput},
+		[]string{".usage.output_tokens", sideOutput},
+	},
+	{ // Only Anthropic's iterations have the attempts that a model declined before a fallback model answered.
+		[]string{".usage.iterations[].input_tokens", ".usage.iterations[].cache_creation_input_tokens", ".usage.iterations[].cache_read_input_tokens"},
+		[]string{".usage.iterations[].output_tokens"},
 	},
 	{ // Gemini
 		[]string{".usageMetadata.promptTokenCount", ".usageMetadata.toolUsePromptTokenCount"},
@@ -27,6 +37,10 @@ var replyFormats = []struct{ input, output []string }{
 		[]string{".metadata.total_usage.total_input_tokens", ".metadata.total_usage.total_tool_use_tokens"},
 		[]string{".metadata.total_usage.total_output_tokens", ".metadata.total_usage.total_thought_tokens"},
 	},
+	{ // Vertex counts the input of each embedding.
+		[]string{".predictions[].embeddings.statistics.token_count"},
+		nil,
+	},
 	{ // Ollama
 		[]string{".prompt_eval_count"},
 		[]string{".eval_count"},
@@ -36,11 +50,11 @@ var replyFormats = []struct{ input, output []string }{
 // totalField is all that some imitations of OpenAI's API report, or the only place where they count reasoning.
 const totalField = ".usage.total_tokens"
 
-// Anthropic's other fields leave out the tokens of compactions, which are entries of a list. Their sums are kept under two names that are
-// no paths.
+// Anthropic's totals leave out side iterations, which are the entries of a list that summarise a conversation or ask an advisor model.
+// Their sums are kept under two names that are no paths.
 const (
-	iterationsField                   = ".usage.iterations"
-	compactionInput, compactionOutput = "compaction input", "compaction output"
+	iterationsField       = ".usage.iterations"
+	sideInput, sideOutput = "side input", "side output"
 )
 
 // textFields have what a model writes. The events with which OpenAI's responses repeat it are not among them.
@@ -62,7 +76,7 @@ var (
 		for _, f := range replyFormats {
 			fields = slices.Concat(fields, f.input, f.output)
 		}
-		return fields
+		return slices.Compact(slices.Sorted(slices.Values(fields)))
 	}()
 )
 
@@ -74,13 +88,18 @@ type reply struct {
 	failed  bool             // the reply has ended in an error, so no more counts will come
 	written int64            // bytes of textFields
 
-	iteration, compactions Tokens // of the current entry of iterationsField, and of the compactions before it
-	compacts               bool   // that entry is a compaction
+	sums      map[string]int64 // They add up the entries of the current event's lists, by field.
+	iteration Tokens           // They are those of the current entry of iterationsField.
+	side      bool             // That entry is a side iteration.
+
+	errorText errorText     // It is that of the current event.
+	delay     time.Duration // An error event has asked for it because of a rate limit.
 
 	hasCounts, hasChoices, hasError bool // of the current event
 }
 
 func (r *reply) visit(v value) {
+	r.errorText.visit(v)
 	switch string(v.path) {
 	case ".type", ".event_type":
 		r.final = slices.Contains(finalEvents, string(v.text))
@@ -95,8 +114,8 @@ func (r *reply) visit(v value) {
 	case ".error", ".error.message", "[].error.message":
 		r.hasChoices = true
 		r.hasError = r.hasError || v.quoted && len(v.text) > 0 // a reply that succeeds may have "error": null
-	case "": // the event is complete. A stream has not failed if any event other than its final one follows the error
-		r.failed, r.hasError = r.hasError || r.failed && r.final, false
+	case "":
+		r.endEvent()
 	}
 	if !v.quoted && v.text != nil && bytes.HasSuffix(v.path, []byte("[]")) { // most of an embedding
 		return
@@ -114,31 +133,47 @@ func (r *reply) visit(v value) {
 		if field != string(v.path) {
 			continue
 		}
-		if n, ok := parseAmount(string(v.text)); ok && (n > 0 || r.counts[field] == 0) {
+		switch n, ok := parseAmount(string(v.text)); {
+		case strings.Contains(field, "[]"):
+			r.add(field, n)
+		case ok && (n > 0 || r.counts[field] == 0):
 			r.counts[field], r.hasCounts = n, true
 		}
 	}
 }
 
-// visitIterations adds up the compactions in iterationsField. A later event of a stream lists them all again.
+// endEvent takes in what a complete event or a whole reply has said.
+func (r *reply) endEvent() {
+	if r.hasError && r.errorText.rateLimited { // Other errors may quote the request, with which a caller could stop all others.
+		r.delay = max(r.delay, r.errorText.delay)
+	}
+	r.errorText = errorText{}
+	r.failed = r.hasError || (r.failed && r.final) // A stream has not failed if any event other than its final one follows the error.
+	r.hasError = false
+	for field, sum := range r.sums { // A later event lists all entries again.
+		r.counts[field] = max(r.counts[field], sum)
+	}
+	clear(r.sums)
+}
+
+func (r *reply) add(field string, n int64) { r.sums[field] = min(r.sums[field]+n, amountMax) }
+
+// visitIterations adds up the side iterations in iterationsField.
 func (r *reply) visitIterations(field, text string) {
 	n, _ := parseAmount(text)
 	switch field {
 	case "[].type":
-		r.compacts = text == "compaction"
+		r.side = text == "compaction" || text == "advisor_message"
 	case "[].input_tokens", "[].cache_creation_input_tokens", "[].cache_read_input_tokens":
 		r.iteration.Input = min(r.iteration.Input+n, amountMax)
 	case "[].output_tokens":
 		r.iteration.Output = n
 	case "[]": // the entry is complete
-		if r.compacts {
-			r.compactions = Tokens{min(r.compactions.Input+r.iteration.Input, amountMax), min(r.compactions.Output+r.iteration.Output, amountMax)}
+		if r.side {
+			r.add(sideInput, r.iteration.Input)
+			r.add(sideOutput, r.iteration.Output)
 		}
-		r.iteration, r.compacts = Tokens{}, false
-	case "": // and so is the list
-		r.counts[compactionInput] = max(r.counts[compactionInput], r.compactions.Input)
-		r.counts[compactionOutput] = max(r.counts[compactionOutput], r.compactions.Output)
-		r.compactions = Tokens{}
+		r.iteration, r.side = Tokens{}, false
 	}
 }
 

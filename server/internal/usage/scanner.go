@@ -6,8 +6,8 @@ import (
 )
 
 const (
-	depthMax = 64  // deeper values are skipped
-	tokenMax = 256 // bytes that are kept of a key or a scalar
+	depthMax = 64   // deeper values are skipped
+	tokenMax = 2048 // So many bytes of a key or a scalar are kept. Gemini's delay is at the end of a long message.
 )
 
 // value is a JSON value that has ended. Its slices are valid during the call that gets it.

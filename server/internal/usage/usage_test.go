@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+	"time"
 )
 
 func TestUsageIsFoundHoweverAResponseIsSplit(t *testing.T) {
@@ -151,6 +152,48 @@ func TestAChatStreamThatEndsInAnErrorPaysTheCountsSeen(t *testing.T) {
 		_, _ = io.WriteString(m, stream)
 		if used, found := m.Finish(nil, false)["tokens"]; !found || used != 0 || !m.Final() {
 			t.Errorf("%q: used %d, found %v, final %v", stream, used, found, m.Final())
+		}
+	}
+}
+
+func TestTokensOutsideTheTotalsAreChargedOnce(t *testing.T) {
+	sources, _ := ParseSources(map[string]string{"in": "llm:input", "out": "llm:output"})
+	const (
+		totals = `"input_tokens":10,"output_tokens":1`
+		extra  = `"input_tokens":200,"output_tokens":20`
+		svg    = `{"type":"image_generation_call","svg_usage":{` + extra + `}}`
+	)
+	for body, want := range map[string]string{
+		`{"usage":{` + totals + `,"iterations":[{"type":"message",` + totals + `}]}}`:                                               "in:10 out:1",
+		`{"usage":{` + totals + `,"iterations":[{"type":"advisor_message",` + extra + `}]}}`:                                        "in:210 out:21",
+		`{"usage":{` + totals + `,"iterations":[{"type":"message",` + totals + `},{"type":"advisor_message",` + extra + `}]}}`:      "in:210 out:21",
+		`{"usage":{` + totals + `,"iterations":[{"type":"message",` + extra + `},{"type":"fallback_message",` + totals + `}]}}`:     "in:210 out:21",
+		`{"usage":{` + totals + `,"total_tokens":11},"tool_usage":{"image_gen":{` + extra + `},"web_search":{"num_requests":3}}}`:   "in:210 out:21",
+		`{"usage":{` + totals + `,"total_tokens":11},"svg_usage":{` + extra + `}}`:                                                  "in:210 out:21",
+		`{"item":` + svg + `} {"response":{"output":[` + svg + `,` + svg + `],"usage":{` + totals + `}}}`:                           "in:410 out:41",
+		`{"predictions":[{"embeddings":{"statistics":{"token_count":7}}},{"embeddings":{"statistics":{"token_count":5.0}}}]}`:       "in:12 out:0",
+		`{"usage":{"total_input_tokens":10,"total_output_tokens":1,"total_tokens":15},"step_usage":{"total_input_tokens":9000000}}`: "in:10 out:5",
+	} {
+		for _, repeats := range []int{1, 2} { // A stream repeats its counts.
+			m := NewMeter(io.Discard, nil, "", sources, false)
+			_, _ = io.WriteString(m, strings.Repeat(body, repeats))
+			if got := fmt.Sprint(m.Finish(nil, false)); got != "map["+want+"]" {
+				t.Errorf("%d times %s: %s", repeats, body, got)
+			}
+		}
+	}
+}
+
+func TestADelayIsReadAsProvidersWriteIt(t *testing.T) {
+	for text, want := range map[string]time.Duration{
+		"Please try again in 2.512s. Visit": 2512 * time.Millisecond, "try again in 20ms.": 20 * time.Millisecond,
+		"Try again in 1h2m3s": time.Hour + 123*time.Second, "Please retry after 6 seconds.": 6 * time.Second, "retry in 1 minute": time.Minute,
+		strings.Repeat("Quota exceeded. ", 100) + `\nPlease retry in 49.5s.`: 49500 * time.Millisecond,
+
+		"try again later": 0, "retry in 5": 0, "retry in -5s": 0, "retry in 1.2.3s": 0, "retry in 2 months": 0, "retry in 99999999999999h": 0,
+	} {
+		if got := DelayInError([]byte(`{"error":{"message":"` + text + `"}}`)); got != want {
+			t.Errorf("%.60s: %v", text, got)
 		}
 	}
 }

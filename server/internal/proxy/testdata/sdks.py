@@ -13,6 +13,7 @@ import anthropic
 import ollama
 import openai
 from anthropic import types as claude
+from anthropic.types import beta
 from google import genai
 from google.genai import interactions
 from google.genai._interactions_errors import RateLimitError
@@ -25,8 +26,32 @@ def build(kind: Any, **fields: Any) -> Any:
     return {kind.model_fields[name].alias or name: value for name, value in fields.items()}
 
 
+def reply_with_side_tokens(model: str) -> Any:
+    """Returns a reply in which 1,100 of the tokens lie outside the totals, or None if the model is not one for that."""
+    totals, side = {"input_tokens": 2000, "output_tokens": 400}, {"input_tokens": 1000, "output_tokens": 100}
+    usage = build(responses.ResponseUsage, **totals, total_tokens=2400)
+    if model == "image-tool":
+        tools = build(responses.response.ToolUsage, image_gen=build(responses.response.ToolUsageImageGen, **side))
+        return build(responses.Response, output=[], usage=usage, tool_usage=tools)
+    if model == "svg-tool":
+        item = build(responses.response_output_item.ImageGenerationCall, type="image_generation_call", svg_usage=side)
+        return build(responses.Response, output=[item], usage=usage)
+    if model == "svg":
+        return build(openai.types.ImagesResponse, usage=usage, svg_usage=build(openai.types.images_response.SvgUsage, **side))
+    attempt, advisor, fallback = beta.BetaMessageIterationUsage, beta.BetaAdvisorMessageIterationUsage, beta.BetaFallbackMessageIterationUsage
+    iterations = {
+        "advisor": [build(attempt, type="message", **totals), build(advisor, type="advisor_message", **side)],
+        "fallback": [build(attempt, type="message", **side), build(fallback, type="fallback_message", **totals)],
+    }
+    if model in iterations:
+        return build(beta.BetaMessage, type="message", content=[], usage=build(beta.BetaUsage, **totals, iterations=iterations[model]))
+    return None
+
+
 def reply(path: str, request: dict[str, Any]) -> tuple[Any, list[Any]]:
     """Returns the plain reply and the events of the streamed one."""
+    if whole := reply_with_side_tokens(request.get("model", "")):
+        return whole, []
     text = {"role": "assistant", "content": "Hi"}
     if path.endswith("/completions"):
         usage = build(openai.types.CompletionUsage, prompt_tokens=3000, completion_tokens=500, total_tokens=3500)
@@ -110,6 +135,11 @@ calls: dict[str, Callable[[str], object]] = {
     "embeddings": lambda m: gpt.embeddings.create(model=m, input=["Hello"] * 128),
     "anthropic": lambda m: messages.create(model=m, messages=hello, max_tokens=900),
     "anthropic-stream": lambda m: list(messages.create(model=m, messages=hello, max_tokens=900, stream=True)),
+    "image-tool": lambda m: gpt.responses.create(model=m, input="Hello"),
+    "svg-tool": lambda m: gpt.responses.create(model=m, input="Hello"),
+    "svg": lambda m: gpt.images.generate(model=m, prompt="Hello"),
+    "advisor": lambda m: messages.create(model=m, messages=hello, max_tokens=900),
+    "fallback": lambda m: messages.create(model=m, messages=hello, max_tokens=900),
     "gemini": lambda m: gemini.models.generate_content(model=m, contents="Hello"),
     "gemini-stream": lambda m: list(gemini.models.generate_content_stream(model=m, contents="Hello")),
     "interactions": lambda m: gemini.interactions.create(model=m, input="Hello"),
