@@ -59,7 +59,7 @@ deploy-check: ## the part of make test-all that checks the deployment files and 
 redis-matrix: ## test nodes and failover on the newest Redis and Valkey (needs micromamba or conda)
 	deploy/redis-matrix.sh
 
-platforms: ## test on an emulated arm64, and the Kubernetes files against a real API server (needs apt-get, and micromamba or conda)
+platforms: ## test on an emulated arm64, the Kubernetes files against a real API server, and the files for Caddy and Traefik (needs apt-get, and micromamba or conda)
 	deploy/tests/platforms/run.sh
 
 release: ## build archives for all systems, the client packages, an SBOM and checksums into dist/; the version is that of the tag

@@ -156,7 +156,7 @@ func (r *reader) asDocumented(output string) string {
 func newReader(t *testing.T, bin string) *reader {
 	testenv.Need(t, "bash")
 	r := &reader{t: t, dir: t.TempDir(), ports: portMap{}, names: portMap{}, patience: testenv.Patience, seen: map[string]int{}}
-	for _, port := range []string{"7707", "7708", "7709", "9090", "8000", "8080", "6381", "6382", "6383", "6384"} {
+	for _, port := range []string{"7707", "7708", "7709", "9090", "8000", "8080", "8081", "6381", "6382", "6383", "6384"} {
 		_, free, _ := net.SplitHostPort(testenv.Address(t))
 		r.ports[port], r.names[free] = free, port
 	}

@@ -51,7 +51,7 @@ jobs:
         with: {go-version: "1.26", check-latest: true}
       - if: matrix.install
         run: ${{ matrix.install }}
-      - run: go test ${{ matrix.flags }} ./deploy/tests/platforms ./policies/wasm ./engine/internal/errno
+      - run: go test -skip Nginx ${{ matrix.flags }} ./deploy/tests/platforms ./policies/wasm ./engine/internal/errno
       - run: go test -run DirectoriesOfKilledProcesses ./policies
 
   image:

@@ -41,6 +41,7 @@ var rows = slices.Concat([]row{
 	{"consume", "100 callers, fsync: consume beside pairs with the same budget", (*bench).consumeBesidePairs},
 	{"busy", "100 callers, fsync: consume, each of a name of its own", (*bench).consumeBusyNames},
 	{"skewed", "the same, of 10,000 names of which 10 get half of the calls", (*bench).consumeManyNames},
+	{"gateway", "100 callers, fsync: permitd proxy --forward-auth beside consume over REST", (*bench).forwardAuthBesideREST},
 	{"quota", "200 workers share a provider's quota, fsync", (*bench).quota},
 	{"few", "5 clients, 3 permits, 50 ms, lease channel", func(b *bench) {
 		b.crowd(crowd{clients: 5, permits: 3, hold: 50 * time.Millisecond}, 1)

@@ -8,12 +8,14 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -83,6 +85,40 @@ func (b *bench) proxyLatency(redisArgs ...string) {
 	b.atMost(1.1, float64(added(2))/float64(added(1)), "x the release")
 	b.atMost(1.1, float64(added(3))/float64(added(1)), "x with llm")
 	b.note = fmt.Sprintf("direct %v; added %v, with llm %v, by the release %v", took[0].at(0.5), added(2), added(3), added(1))
+}
+
+// forwardAuthBesideREST asks a proxy as a gateway would, and asks its server directly. Each caller has a name of its own.
+func (b *bench) forwardAuthBesideREST() {
+	server := b.permitd(b.redis(fsync...)...)
+	b.rateLimited(server)
+	listen, admin := testenv.Address(b), testenv.Address(b) // Only the second address has /readyz.
+	proxy := &process{program: os.Args[0], url: "http://" + admin, args: []string{
+		"proxy", "api", "--forward-auth", "--header", "X-Api-Key", "--name-by", "x-api-key", "--listen", listen, "--admin-listen", admin, "--url", server.url,
+	}}
+	b.Cleanup(func() { proxy.end(syscall.SIGKILL) })
+	b.start(proxy)
+	transport := &http.Transport{MaxIdleConnsPerHost: callers}
+	b.Cleanup(transport.CloseIdleConnections)
+	call := func(method, url string, header http.Header) {
+		request, err := http.NewRequest(method, url, nil)
+		b.check(err)
+		request.Header = header
+		response, err := transport.RoundTrip(request)
+		b.check(err)
+		_, err = io.Copy(io.Discard, response.Body)
+		b.check(errors.Join(err, response.Body.Close()))
+		if response.StatusCode != http.StatusOK || response.Header.Get("RateLimit") == "" {
+			b.Fatalf("bench: %s: %s %v", url, response.Status, response.Header)
+		}
+	}
+	asked, direct := b.ratesByTurns(func(name string) {
+		call(http.MethodGet, "http://"+listen, http.Header{
+			"X-Forwarded-Method": {"GET"}, "X-Forwarded-Uri": {"/orders"}, "X-Forwarded-For": {"192.0.2.1"}, "X-Api-Key": {name},
+		})
+	}, func(name string) {
+		call(http.MethodPost, server.url+"/v1/semaphores/"+name+"/consume", http.Header{})
+	}, strconv.Itoa)
+	b.report(asked/direct, "x consume over REST")
 }
 
 // proxyMemory watches the proxy's memory while a long response passes, at whose end it must find the cost.

@@ -35,17 +35,21 @@ func newProxy() *cobra.Command {
 	o := &proxyOptions{}
 	o.cfg.Estimate = map[string]string{}
 	cmd := &cobra.Command{
-		Use:   "proxy NAME[=PERMITS]... --upstream URL",
+		Use:   "proxy NAME[=PERMITS]... (--upstream URL | --forward-auth)",
 		Short: "Limit the requests to an HTTP service",
 		Long: `Passes HTTP requests on to one upstream. Each waits for a permit and holds it until the last byte of its response.
-Any number of proxies share the limit. SIGTERM lets accepted requests finish; a second one cancels them.`,
+Any number of proxies share the limit. SIGTERM lets accepted requests finish; a second one cancels them.
+
+With --forward-auth it has no upstream, and tells nginx, Caddy, Traefik or Envoy whether a request is within a rate limit.`,
 		Example: `  permitd proxy reports --limit 4 --upstream http://127.0.0.1:8000
-  permitd proxy llm --upstream http://127.0.0.1:8000 --name-by model --cost tokens=llm --used tokens=llm --refuse-websockets`,
+  permitd proxy llm --upstream http://127.0.0.1:8000 --name-by model --cost tokens=llm --used tokens=llm --refuse-websockets
+  permitd proxy api --forward-auth --listen 127.0.0.1:8081 --header X-Api-Key --name-by x-api-key`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: o.run,
 	}
 	flags, ofRequests := cmd.Flags(), pflag.NewFlagSet("", pflag.ContinueOnError)
 	flags.StringVar(&o.upstream, "upstream", "", "URL of the service. If the URL has a path, that path is put before the path of each request")
+	flags.BoolVar(&o.cfg.ForwardAuth, "forward-auth", false, "have no upstream, and answer a gateway with 200 or 429. Requests pay the budgets and hold no permit. It changes the default of --wait to 0")
 	flags.StringVar(&o.listen, "listen", "127.0.0.1:8080", "address for callers")
 	requests(ofRequests, &o.cfg.Request, &o.attrs, time.Minute)
 	ofRequests.VisitAll(func(f *pflag.Flag) {
@@ -57,7 +61,7 @@ Any number of proxies share the limit. SIGTERM lets accepted requests finish; a 
 	flags.StringArrayVar(&o.used, "used", nil, "where a response has its real cost: BUDGET=header:NAME, BUDGET=json:FIELD or BUDGET=llm[:input|:output]; may be repeated")
 	flags.BoolVar(&o.cfg.NoStreamUsage, "no-stream-usage", false, "with --used BUDGET=llm, do not add stream_options.include_usage to chat streams")
 	flags.BoolVar(&o.cfg.RefuseWebSockets, "refuse-websockets", false, "answer 426 to WebSockets, whose tokens cannot be counted; callers such as Codex then use HTTP")
-	flags.StringVar(&o.cfg.NameBy, "name-by", "", "use one semaphore for each value of this `attribute`, named NAME/VALUE. The attribute can be model, deployment or one set by --header")
+	flags.StringVar(&o.cfg.NameBy, "name-by", "", "use one semaphore for each value of this `attribute`, named NAME/VALUE. The attribute can be model, deployment, client_network or one set by --header")
 	flags.StringArrayVar(&o.cfg.Pass, "pass", nil, "`route` that takes no permit, such as 'GET /health'; may be repeated")
 	flags.BoolVar(&o.cfg.DryRun, "dry-run", false, "count what would be refused, and let every request through")
 	flags.StringVar(&o.adminListen, "admin-listen", "", "address for /healthz, /readyz and /metrics (default: none)")
@@ -95,40 +99,58 @@ func (o *proxyOptions) addCosts(pairs string) error {
 	return nil
 }
 
-// parse checks the command line, completes the limiter's configuration, and returns the upstream.
-func (o *proxyOptions) parse(names []string) (*url.URL, error) {
-	cfg := &o.cfg
+// parseUpstream checks the upstream, and sets the defaults that depend on other flags.
+func (o *proxyOptions) parseUpstream(cmd *cobra.Command) error {
 	upstream, err := url.Parse(o.upstream)
 	switch {
 	case err != nil || upstream.Scheme != "http" && upstream.Scheme != "https" || upstream.Hostname() == "":
-		return nil, errors.New("--upstream must be an http or https URL, like http://127.0.0.1:8000")
+		return errors.New("--upstream must be an http or https URL, like http://127.0.0.1:8000")
 	case upstream.User != nil:
-		return nil, errors.New("--upstream must not contain credentials: callers send their own")
+		return errors.New("--upstream must not contain credentials: callers send their own")
 	case upstream.Host == o.listen, upstream.Host == o.adminListen:
-		return nil, errors.New("--upstream is the proxy's own address: choose another --listen")
+		return errors.New("--upstream is the proxy's own address: choose another --listen")
+	}
+	o.cfg.Upstream = upstream
+	if cmd.Flags().Changed("abort-grace") && !cmd.Flags().Changed("finish-timeout") {
+		o.cfg.FinishTimeout = 0
+	}
+	return nil
+}
+
+// parse checks the command line, and completes the proxy's configuration.
+func (o *proxyOptions) parse(cmd *cobra.Command, names []string) (err error) {
+	cfg := &o.cfg
+	if cfg.ForwardAuth {
+		err = o.parseForwardAuth(cmd)
+	} else {
+		err = o.parseUpstream(cmd)
+	}
+	switch {
+	case err != nil:
+		return err
 	case cfg.MaxWaiting <= 0 || cfg.UnavailableAfter <= 0 || cfg.SendTimeout <= 0:
-		return nil, errors.New("--max-waiting, --unavailable-after and --send-timeout must be above 0")
+		return errors.New("--max-waiting, --unavailable-after and --send-timeout must be above 0")
 	case cfg.LocalLimit < 0 || cfg.AbortGrace < 0 || cfg.HeaderTimeout < 0:
-		return nil, errors.New("--local-limit, --abort-grace and --upstream-timeout must not be negative")
+		return errors.New("--local-limit, --abort-grace and --upstream-timeout must not be negative")
 	case cfg.FinishTimeout < 0 || cfg.IdleTimeout <= 0:
-		return nil, errors.New("--finish-timeout must not be negative, and --upstream-idle-timeout must be above 0")
+		return errors.New("--finish-timeout must not be negative, and --upstream-idle-timeout must be above 0")
 	case cfg.NameBy != "" && cfg.Request.Limit != 0:
-		return nil, errors.New("--name-by excludes --limit, or callers could invent fresh limits: declare the semaphores, or a template")
+		return errors.New("--name-by excludes --limit, or callers could invent fresh limits: declare the semaphores, or a template")
 	}
 	cfg.Used = map[string]string{}
 	for _, pair := range o.used {
 		budget, source, _ := strings.Cut(pair, "=")
 		if _, twice := cfg.Used[budget]; twice {
-			return nil, fmt.Errorf("--used names %s twice", budget)
+			return fmt.Errorf("--used names %s twice", budget)
 		}
 		cfg.Used[budget] = source
 	}
 	r := &cfg.Request
 	if cfg.Semaphore, err = readWants(names, r); err != nil {
-		return nil, err
+		return err
 	}
 	if r.Attributes, err = readAttributes(o.attrs); err != nil {
-		return nil, err
+		return err
 	}
 	host, _ := os.Hostname()
 	r.Holder = cmp.Or(r.Holder, host+" proxy")
@@ -137,7 +159,7 @@ func (o *proxyOptions) parse(names []string) (*url.URL, error) {
 		Limit: r.Limit, Wait: r.Wait, TTL: r.TTL, Priority: r.Priority, Holder: semaphore.Holder{Name: r.Holder},
 	}
 	r.Wait = cmp.Or(r.Wait, client.NoWait)
-	return upstream, sample.Validate()
+	return sample.Validate()
 }
 
 // warnOfUnused names the flags that have no effect beside the others.
@@ -152,7 +174,7 @@ func (o *proxyOptions) warnOfUnused(cmd *cobra.Command) {
 	if cfg.NoStreamUsage && !slices.ContainsFunc(slices.Collect(maps.Values(cfg.Used)), func(s string) bool { return strings.HasPrefix(s, "llm") }) {
 		warn(cmd, "--no-stream-usage is ignored without --used BUDGET=llm")
 	}
-	if cfg.Upstream.Fragment != "" {
+	if cfg.Upstream != nil && cfg.Upstream.Fragment != "" {
 		warn(cmd, "the #fragment of --upstream is ignored")
 	}
 	for _, name := range []string{"method", "path", "client_address"} {
@@ -168,14 +190,10 @@ func (o *proxyOptions) warnOfUnused(cmd *cobra.Command) {
 }
 
 func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
-	upstream, err := o.parse(names)
+	err := o.parse(cmd, names)
 	if err != nil {
 		return err
 	}
-	if cmd.Flags().Changed("abort-grace") && !cmd.Flags().Changed("finish-timeout") {
-		o.cfg.FinishTimeout = 0
-	}
-	o.cfg.Upstream = upstream
 	o.warnOfUnused(cmd)
 	o.log = slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil))
 	o.cfg.Log = o.log
@@ -187,6 +205,9 @@ func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
 	if err != nil {
 		return err
 	}
+	if o.cfg.ForwardAuth {
+		o.warnOfNoLimit(cmd)
+	}
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	defer signal.Stop(signals)
@@ -194,7 +215,11 @@ func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
 	if err != nil {
 		return misconfigured("--listen: %w", err)
 	}
-	announcement := fmt.Sprintf("permitd proxy on http://%s, passing requests to %s with permits of %s", listener.Addr(), upstream.Host, o.cfg.Semaphore)
+	work := "answering a gateway with the budgets"
+	if !o.cfg.ForwardAuth {
+		work = "passing requests to " + o.cfg.Upstream.Host + " with permits"
+	}
+	announcement := fmt.Sprintf("permitd proxy on http://%s, %s of %s", listener.Addr(), work, o.cfg.Semaphore)
 	if o.cfg.NameBy != "" {
 		announcement += "/{" + o.cfg.NameBy + "}"
 	}

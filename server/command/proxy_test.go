@@ -474,3 +474,48 @@ func TestByDefaultARequestOutlastsItsCallerAndARestartOfPermitd(t *testing.T) {
 		t.Error(r, service.active.Load())
 	}
 }
+
+func TestForwardAuthRefusesFlagsThatItCannotHonourWithTheReason(t *testing.T) {
+	t.Parallel()
+	unused := "http://" + testenv.Address(t)
+	for reason, flags := range map[string][]string{
+		"no upstream":      {"--upstream=" + unused, "--preserve-host", "--upstream-timeout=1s", "--upstream-idle-timeout=1s", "--refuse-websockets"},
+		"nor the response": {"--used=tokens=header:X-Tokens", "--no-stream-usage"},
+		"holds no permit":  {"--ttl=1m", "--release-on-disconnect", "--abort-grace=1s", "--finish-timeout=1s"},
+		"sees no body":     {"--cost=tokens=llm", "--name-by=model", "--name-by=deployment", "--name-by=content_length"},
+		"X-Forwarded-Host": {"--header=Host"},
+	} {
+		for _, flag := range flags {
+			r := permitd(t, "", "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", unused, flag)
+			if r.code != exitUsage || !strings.Contains(r.stderr, reason) {
+				t.Errorf("%s: %+v", flag, r)
+			}
+		}
+	}
+}
+
+func TestForwardAuthSaysAtItsStartWhenItLetsAllPass(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	ok(t, "create", "lock", "1", "--url", url)
+	ok(t, "template", "put", "api/*", "--rate", "1/1h", "--url", url)
+	ok(t, "template", "put", "job/*", "1", "--url", url)
+	for args, says := range map[string]string{
+		"api --name-by client_network": "",
+		"api/a --local-limit 1":        "any --local-limit lets all requests pass",
+		"lock":                         "lock has no budget",
+		"api/a lock":                   "lock has no budget",
+		"job --name-by path":           "job/default has no budget",
+		"api":                          "api is not defined",
+	} {
+		log := &buffer{}
+		cmd := process(t, strings.Fields("proxy --forward-auth --listen 127.0.0.1:0 --unavailable-after 1m --url "+url+" "+args)...)
+		cmd.Stderr = log
+		started(t, cmd)
+		_ = cmd.Process.Signal(syscall.SIGTERM)
+		ended(t, cmd)
+		if text := log.String(); !strings.Contains(text, says) || strings.Contains(text, "warning") != (says != "") {
+			t.Errorf("%s: %s", args, text)
+		}
+	}
+}

@@ -24,6 +24,9 @@ func (l *Limiter) admit(t *ticket) (err error) {
 	case l.waiting <- struct{}{}:
 		defer func() { <-l.waiting }()
 	default:
+		if t.consumes && !l.queueing.Load() { // No budget holds the others back, and an outage must not look like a rate limit.
+			return fmt.Errorf("%w: as many requests as --max-waiting allows have no answer yet", client.ErrUnavailable)
+		}
 		return fmt.Errorf("%w: the proxy's --max-waiting (MaxWaiting in the middleware) is reached", client.ErrOverloaded)
 	}
 	defer func() { l.buffered.Add(-t.buffered) }()
@@ -47,7 +50,7 @@ func (l *Limiter) admit(t *ticket) (err error) {
 			return err
 		}
 		if !l.down.Swap(true) && !l.cfg.DryRun {
-			l.cfg.Log.Warn("permitd is unavailable; using the local limit", "limit", l.cfg.LocalLimit, "error", err)
+			l.logFallback(t, err)
 		}
 	}
 	if !l.probing.Swap(true) {
@@ -56,10 +59,22 @@ func (l *Limiter) admit(t *ticket) (err error) {
 	if l.cfg.LocalLimit == 0 {
 		return client.ErrUnavailable
 	}
+	if t.consumes { // Its end cannot be seen, so it cannot be counted.
+		t.local = true
+		return nil
+	}
 	t.body.start()
 	err = l.acquireLocal(t.request.Context(), began.Add(l.cfg.Request.Wait))
 	t.local = err == nil
 	return err
+}
+
+func (l *Limiter) logFallback(t *ticket, cause error) {
+	if t.consumes {
+		l.cfg.Log.Warn("permitd is unavailable; letting all requests pass", "error", cause)
+	} else {
+		l.cfg.Log.Warn("permitd is unavailable; using the local limit", "limit", l.cfg.LocalLimit, "error", cause)
+	}
 }
 
 // acquire waits in permitd's queue, but for permitd itself only as long as UnavailableAfter. It may fail and still leave a lease
@@ -83,6 +98,7 @@ func (l *Limiter) acquire(t *ticket) (err error) {
 	request, reached := t.acquire, false
 	request.Waiting = func(w client.Waiting) {
 		watchCaller()
+		l.queueing.Store(w.Err == nil)
 		_, answered := errors.AsType[*client.Problem](w.Err)
 		switch {
 		case w.Err == nil, answered && !client.IsUnavailable(w.Err):
@@ -93,12 +109,18 @@ func (l *Limiter) acquire(t *ticket) (err error) {
 			timeout.Reset(l.cfg.UnavailableAfter)
 		}
 	}
-	t.lease, err = l.cfg.Client.Acquire(ctx, t.semaphore, request)
+	if t.consumes {
+		var consumed client.Consumed
+		consumed, err = l.cfg.Client.Consume(ctx, t.semaphore, request)
+		t.balances = consumed.Budgets
+	} else {
+		t.lease, err = l.cfg.Client.Acquire(ctx, t.semaphore, request)
+	}
 	watching.Do(func() {})
 	if stopWatching != nil && !stopWatching() {
 		return caller.Err()
 	}
-	if err != nil {
+	if err != nil || t.consumes {
 		return err
 	}
 	return t.lease.Context().Err() // at the moment of the grant

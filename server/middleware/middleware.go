@@ -8,7 +8,8 @@
 //
 // A request waits its turn and holds its permit until the handler returns. If the lease is lost or revoked, the request's context
 // ends with a *client.LostError as its cause, and the handler must stop. A response of 429, 503 or 529 with Retry-After or
-// Retry-After-Ms, or with Google's retryDelay in its body, backs the semaphore off.
+// Retry-After-Ms, or with a delay in the JSON error in its body, backs the semaphore off. So does a rate limit error with a delay in
+// the stream of a model.
 package middleware
 
 import (
@@ -39,7 +40,8 @@ type Config struct {
 	Semaphore string         // required
 
 	// Request is the template of each acquire. Its Key, Place and Waiting must be empty. The limiter adds the attributes method, path,
-	// client_address and, if it is known, content_length. Default of its Wait: one minute.
+	// client_address and, if it is known, content_length. It also adds client_network, which is the IPv4 address or the /64 of an IPv6
+	// address, unless Attributes or Headers have that name. Default of its Wait: one minute.
 	Request client.Request
 
 	// Headers become attributes, named in lower case. A value is hashed if the name ends in auth, authorization, cookie, key,
@@ -110,6 +112,7 @@ type Limiter struct {
 
 	down     atomic.Bool // permitd is bypassed
 	probing  atomic.Bool
+	queueing atomic.Bool // The latest news about a waiting request was its place in the queue, and not an outage.
 	stopping atomic.Bool // Wait was called
 	logs     sync.Map    // a *throttle for each message
 }
@@ -126,6 +129,9 @@ type ticket struct {
 	buffered  int64 // its part of Limiter.buffered
 	free      bool  // it is expected to use no tokens
 	hideUsage bool  // the caller did not ask for its stream's usage
+
+	consumes bool                      // It pays and holds nothing, so it has no lease.
+	balances map[string]client.Balance // They are what its consume has left.
 
 	lease *client.Lease
 	local bool // it has a place under the local limit
@@ -225,7 +231,7 @@ func (l *Limiter) enter(t *ticket, w http.ResponseWriter) bool {
 		l.warn(t, "dry run: a request would have waited or been refused", "status", no.status, "reason", no.detail)
 	case t.local:
 		t.report.Outcome, t.exchange.Permit = Local, context.Background()
-	case l.cfg.DryRun:
+	case l.cfg.DryRun, t.consumes:
 		t.report.Outcome, t.exchange.Permit = Served, context.Background()
 	default:
 		t.report.Outcome, t.exchange.Permit = Served, t.lease.Context()

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -45,11 +46,52 @@ func TestAttributesAreValidAndHoldNoCredential(t *testing.T) {
 	r.Header = http.Header{"Authorization": {"abc"}, "X-Api-Key": {"abc"}, "X-Session": {"abc"}, "Cookie": {"abc"}, "X-Max-Tokens": {"9"}, "X-Odd": {odd}}
 	const abc = "ba7816bf8f01cfea"
 	want := map[string]string{
-		"method": "POST", "path": "/v1/chat", "content_length": "5", "client_address": "192.0.2.1", "host": "example.com",
+		"method": "POST", "path": "/v1/chat", "content_length": "5", "client_address": "192.0.2.1", "client_network": "192.0.2.1", "host": "example.com",
 		"authorization": abc, "x-api-key": abc, "x-session": abc, "x-max-tokens": "9", "x-odd": strings.Repeat("ü", 90) + "~" + hash(odd),
 	}
 	if diff := cmp.Diff(want, l.attributes(r)); diff != "" {
 		t.Error(diff)
+	}
+}
+
+func TestAClientsNetworkIsItsIPv4AddressOrItsSlash64(t *testing.T) {
+	r := httptest.NewRequest("GET", "/", nil)
+	for peer, want := range map[string]string{
+		"192.0.2.7:80": "192.0.2.7", "[::ffff:192.0.2.7]:80": "192.0.2.7", "[2001:db8:0:1:a:b:c:d]:80": "2001:db8:0:1::/64",
+		"2001:DB8:0:1::9": "2001:db8:0:1::/64", "[fe80::1%eth0]:80": "fe80::/64", "@": "@",
+	} {
+		r.RemoteAddr = peer
+		if got := new(Limiter).attributes(r)["client_network"]; got != want {
+			t.Errorf("%s: %q", peer, got)
+		}
+	}
+}
+
+func TestClientNetworkGivesWayToTheUsersAttributes(t *testing.T) {
+	most := map[string]string{}
+	for i := range attributesMax - len(builtinAttributes) {
+		most[strconv.Itoa(i)] = "x"
+	}
+	for _, test := range []struct {
+		cfg          Config
+		header, want string
+	}{
+		{Config{Request: client.Request{Attributes: map[string]string{"client_network": "office"}}}, "", "office"},
+		{Config{Headers: []string{"client_network"}}, "vpn", "vpn"},
+		{Config{Headers: []string{"client_network"}}, "", ""},
+		{Config{Request: client.Request{Attributes: most}}, "", ""},
+		{Config{}, "vpn", "192.0.2.1"},
+	} {
+		test.cfg.Client, test.cfg.Semaphore = &client.Client{}, "s"
+		l, err := New(test.cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		r := httptest.NewRequest("GET", "/", nil)
+		r.Header.Set("client_network", test.header)
+		if got := l.attributes(r)["client_network"]; got != test.want {
+			t.Errorf("%+v: %q", test, got)
+		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"net/netip"
 	"path"
 	"regexp"
 	"slices"
@@ -23,6 +24,11 @@ const (
 	headersMax = 32  // with valueMax, within the server's limits for attributes
 	valueMax   = 200 // bytes of an attribute, and of a semaphore's name
 	prefixMax  = 150 // bytes of a name that NameBy extends
+
+	attributesMax = 64 // The server accepts no more.
+
+	// networkAttribute is not among builtinAttributes, because it gives way to a user's attribute of the same name.
+	networkAttribute = "client_network"
 )
 
 var (
@@ -57,10 +63,7 @@ func parseHeaders(plain, secret []string) (headers []headerAttribute, err error)
 func (l *Limiter) attributes(r *http.Request) map[string]string {
 	a := map[string]string{}
 	maps.Copy(a, l.cfg.Request.Attributes)
-	address, _, err := net.SplitHostPort(r.RemoteAddr)
-	if err != nil { // an outer middleware has set it, without a port
-		address = r.RemoteAddr
-	}
+	address := addressOf(r.RemoteAddr)
 	a["method"], a["path"], a["client_address"] = sanitize(r.Method), sanitize(path.Clean("/"+r.URL.Path)), sanitize(address)
 	if r.ContentLength >= 0 {
 		a["content_length"] = strconv.FormatInt(r.ContentLength, 10)
@@ -78,7 +81,30 @@ func (l *Limiter) attributes(r *http.Request) map[string]string {
 			a[h.name] = sanitize(value)
 		}
 	}
+	if _, own := a[networkAttribute]; !own && !l.isHeader(networkAttribute) && len(a) < attributesMax {
+		a[networkAttribute] = sanitize(networkOf(address))
+	}
 	return a
+}
+
+// addressOf removes the port from a peer's address. One that an outer middleware or a gateway has set may have no port.
+func addressOf(peer string) string {
+	if host, _, err := net.SplitHostPort(peer); err == nil {
+		return host
+	}
+	return peer
+}
+
+// networkOf returns the /64 of an IPv6 address, because one user has all of it. Any other address stands for itself.
+func networkOf(address string) string {
+	ip, err := netip.ParseAddr(address)
+	switch {
+	case err != nil:
+		return address
+	case ip.Unmap().Is4():
+		return ip.Unmap().String()
+	}
+	return netip.PrefixFrom(ip, 64).Masked().String()
 }
 
 // hash returns the first 16 hex digits of a value's SHA-256.
@@ -109,14 +135,15 @@ func isControl(r rune) bool {
 func (l *Limiter) checkNameBy() error {
 	name := l.cfg.NameBy
 	_, fixed := l.cfg.Request.Attributes[name]
+	known := slices.Concat([]string{"model", "deployment", networkAttribute}, builtinAttributes)
 	switch {
 	case name == "":
 	case l.cfg.Request.Limit != 0:
 		return fmt.Errorf("naming semaphores by %s excludes a limit, or each new value would get a fresh one: declare them, or the template %s/*", name, l.cfg.Semaphore)
 	case len(l.cfg.Semaphore) > prefixMax:
 		return fmt.Errorf("to name semaphores by %s, the first name must have at most %d bytes", name, prefixMax)
-	case name != "model" && name != "deployment" && !fixed && !l.isHeader(name) && !slices.Contains(builtinAttributes, name):
-		return fmt.Errorf("cannot name semaphores by %q: use model, deployment, %s, or a header that is configured as an attribute", name, strings.Join(builtinAttributes, ", "))
+	case !fixed && !l.isHeader(name) && !slices.Contains(known, name):
+		return fmt.Errorf("cannot name semaphores by %q: use %s, or a header that is configured as an attribute", name, strings.Join(known, ", "))
 	}
 	return nil
 }

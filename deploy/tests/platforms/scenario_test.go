@@ -30,16 +30,21 @@ var (
 
 func TestTheProgramWorksOnThisSystem(t *testing.T) {
 	testenv.Long(t)
-	if *program == "" {
-		*program = build(t)
-		defer func() { *program = "" }()
-	}
+	needProgram(t)
 	t.Run("serve", testServing)
 	t.Run("policies", testPolicies)
 	t.Run("restart", testKillAndRestart)
 	t.Run("backup", testBackupAndRestore)
 	t.Run("failover", testFailover)
 	t.Run("notices", testNotices)
+}
+
+// needProgram builds the program for this test, unless the flag names one.
+func needProgram(t *testing.T) {
+	if *program == "" {
+		*program = build(t)
+		t.Cleanup(func() { *program = "" })
+	}
 }
 
 // build returns the path of the program. It lists the source first, because Go's test cache knows only what a test reads itself.

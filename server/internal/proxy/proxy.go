@@ -1,4 +1,5 @@
-// Package proxy is the reverse proxy of permitd proxy: it passes the requests that a limiter admits to one upstream.
+// Package proxy is the reverse proxy of permitd proxy: it passes the requests that a limiter admits to one upstream. In forward auth, it
+// only tells a gateway whether a request is admitted.
 package proxy
 
 import (
@@ -19,6 +20,9 @@ import (
 type Config struct {
 	middleware.Config // with a Log and MaxWaiting; Observe is the proxy's own
 
+	// ForwardAuth makes the proxy answer a gateway's questions. It then has no Upstream.
+	ForwardAuth bool
+
 	Upstream      *url.URL
 	PreserveHost  bool          // send the caller's Host, and not the upstream's
 	HeaderTimeout time.Duration // for the upstream to begin its response; 0: no limit
@@ -31,16 +35,22 @@ type Config struct {
 type Proxy struct {
 	cfg      Config
 	limiter  *middleware.Limiter
+	gateways http.Handler // It is nil without ForwardAuth.
 	metrics  *metrics
 	stopping atomic.Bool
 }
 
-// New returns a proxy, or the error of middleware.New.
+// New returns a proxy, or the error of middleware.New or Limiter.ForwardAuth.
 func New(cfg Config) (_ *Proxy, err error) {
 	p := &Proxy{cfg: cfg, metrics: newMetrics(cfg)}
 	cfg.Observe = p.metrics.observe
 	if p.limiter, err = middleware.New(cfg.Config); err != nil {
 		return nil, err
+	}
+	if cfg.ForwardAuth {
+		if p.gateways, err = p.limiter.ForwardAuth(); err != nil {
+			return nil, err
+		}
 	}
 	return p, nil
 }
@@ -56,8 +66,12 @@ func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals
 
 	base, cancelRequests := context.WithCancel(context.Background())
 	defer cancelRequests()
+	handler := p.gateways
+	if !cfg.ForwardAuth {
+		handler = p.limiter.Handler(newUpstream(base, cfg, transport))
+	}
 	server := &http.Server{
-		Handler: p.limiter.Handler(newUpstream(base, cfg, transport)), ReadHeaderTimeout: time.Minute, IdleTimeout: 2 * time.Minute,
+		Handler: handler, DisableGeneralOptionsHandler: cfg.ForwardAuth, ReadHeaderTimeout: time.Minute, IdleTimeout: 2 * time.Minute,
 		BaseContext: func(net.Listener) context.Context { return base }, ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelWarn),
 	}
 	failed := make(chan error, 2)

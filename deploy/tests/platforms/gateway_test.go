@@ -1,0 +1,205 @@
+//go:build unix
+
+package platforms
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
+)
+
+// gateway says how to run a gateway with its file in the manual, and how it differs from the others.
+type gateway struct {
+	file string // The manual's block of code has this name.
+	// command returns what runs the file in dir, on address. With balanced, it adds the manual's settings for a load balancer.
+	command func(t *testing.T, dir, file, address string, balanced bool) *exec.Cmd
+
+	limitOnSuccess bool // The caller gets the RateLimit headers also with a response of the service.
+	proxyProtocol  bool // A load balancer names its client with the PROXY protocol.
+	withoutProxy   int  // The caller gets this status if the proxy is down.
+}
+
+func TestNginxLimitsARateWithTheFileOfTheManual(t *testing.T) {
+	testenv.Need(t, "nginx")
+	gateway{file: "api.conf", command: nginx, limitOnSuccess: true, withoutProxy: http.StatusServiceUnavailable}.test(t)
+}
+
+func nginx(t *testing.T, dir, file, address string, balanced bool) *exec.Cmd {
+	listen := "listen " + address + ";"
+	if balanced {
+		listen += balancerSetting(t, "set_real_ip_from 10.0.0.0/8;") + balancerSetting(t, "real_ip_header X-Forwarded-For;")
+	}
+	config := "daemon off; master_process off; pid nginx.pid; error_log stderr; events {} http { access_log off;\n"
+	for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
+		config += kind + "_temp_path " + kind + ";\n"
+	}
+	config += strings.Replace(file, "listen 8080;", listen, 1) + "}\n"
+	binary, err := exec.LookPath("nginx")
+	if err != nil {
+		binary = "/usr/sbin/nginx" // Not everybody's PATH has it.
+	}
+	return exec.Command(binary, "-e", "stderr", "-p", dir, "-c", writeFile(t, dir, "nginx.conf", config))
+}
+
+// manual returns the page with the gateways' files.
+func manual(t *testing.T) string {
+	page, err := os.ReadFile("../../../web/docs/proxy.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(page)
+}
+
+// balancerSetting returns a setting that the manual must have, for a load balancer on this machine.
+func balancerSetting(t *testing.T, setting string) string {
+	if !strings.Contains(manual(t), "`"+setting+"`") {
+		t.Errorf("the manual lacks %s", setting)
+	}
+	return strings.Replace(setting, "10.0.0.0/8", "127.0.0.1/32", 1)
+}
+
+func writeFile(t *testing.T, dir, name, text string) (path string) {
+	path = filepath.Join(dir, name)
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// caller sends requests to a gateway, exactly as they are written.
+type caller struct {
+	t        *testing.T
+	address  string
+	preamble string // A load balancer sends it before the request.
+}
+
+func (c caller) send(request, headers, body string) (*http.Response, string, error) {
+	conn, err := net.Dial("tcp", c.address)
+	if err != nil {
+		return nil, "", err
+	}
+	defer func() { _ = conn.Close() }()
+	_ = conn.SetDeadline(time.Now().Add(testenv.Patience)) // A read fails if this does.
+	fmt.Fprintf(conn, "%s%s HTTP/1.1\r\nHost: api\r\nContent-Length: %d\r\n%s\r\n%s", c.preamble, request, len(body), strings.ReplaceAll(headers, "\n", "\r\n"), body)
+	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		return nil, "", err
+	}
+	text, err := io.ReadAll(response.Body)
+	return response, string(text), err
+}
+
+func (c caller) want(status int, request, headers, body string) (http.Header, string) {
+	c.t.Helper()
+	response, text, err := c.send(request, headers, body)
+	if err != nil || response.StatusCode != status {
+		c.t.Fatalf("%s %q: want %d, got %v %s %v", request, headers, status, response, text, err)
+	}
+	return response.Header, text
+}
+
+// start runs the gateway between a proxy and a service, which are given as addresses.
+func (g gateway) start(t *testing.T, proxy, service string, balanced bool) caller {
+	_, file, found := strings.Cut(manual(t), " "+g.file+"\n")
+	if !found {
+		t.Fatalf("the manual has no %s", g.file)
+	}
+	file, _, _ = strings.Cut(file, "```")
+	file = strings.NewReplacer("127.0.0.1:8081", proxy, "127.0.0.1:8000", service).Replace(file)
+	c := caller{t: t, address: testenv.Address(t)}
+	start(t, g.command(t, t.TempDir(), file, c.address, balanced))
+	testenv.Await(t, "the gateway serves", func() (any, bool) {
+		response, _, err := c.send("GET /health", "", "")
+		return fmt.Sprint(response, err), err == nil && response.StatusCode == http.StatusOK
+	})
+	return c
+}
+
+// test allows two requests a day for each pair of an API key and an address.
+func (g gateway) test(t *testing.T) {
+	needProgram(t)
+	permitd := serve(t, "--data", ":memory:")
+	permitd.want(0, "", "template", "put", "api/*", "9", "--share-by", "client_network", "--share-budget", "*:requests=2/24h")
+	proxy := start(t, exec.Command(*program, "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", permitd.url,
+		"--header", "X-Api-Key", "--name-by", "x-api-key", "--pass", "GET /health"))
+	proxyAddress := proxy.await(`proxy on http://([\d.:]+),`)
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body) // The caller checks what arrived.
+		if r.URL.Path == "/broken" {
+			w.WriteHeader(http.StatusInternalServerError)
+		}
+		fmt.Fprintf(w, "%s %s %s", r.Method, r.RequestURI, body)
+	}))
+	defer service.Close()
+
+	c := g.start(t, proxyAddress, service.Listener.Addr().String(), false)
+	g.testLimit(c)
+	testForgeries(c)
+	c.want(http.StatusInternalServerError, "GET /broken", "", "")
+	c.want(http.StatusBadRequest, "GET /", "X-Api-Key: a\nX-Api-Key: b\n", "")
+	g.testBalancer(g.start(t, proxyAddress, service.Listener.Addr().String(), true))
+
+	permitd.kill()
+	c.want(http.StatusServiceUnavailable, "GET /", "X-Api-Key: honest\n", "")
+	c.want(http.StatusOK, "GET /health", "", "")
+	proxy.kill()
+	c.want(g.withoutProxy, "GET /", "X-Api-Key: honest\n", "")
+}
+
+func (g gateway) testLimit(c caller) {
+	const request, key = "POST /orders?page=2", "X-Api-Key: honest\n"
+	for range 2 {
+		header, text := c.want(http.StatusOK, request, key, "a body")
+		if text != request+" a body" || (header.Get("RateLimit") != "") != g.limitOnSuccess || header.Get("Retry-After") != "" {
+			c.t.Errorf("%v %s", header, text)
+		}
+	}
+	header, _ := c.want(http.StatusTooManyRequests, request, key, "a body")
+	if len(header.Get("Retry-After")) != len("43200") || !strings.Contains(header.Get("RateLimit"), ";r=0;") ||
+		!strings.Contains(header.Get("RateLimit-Policy"), ";q=2;w=86400") {
+		c.t.Error(header)
+	}
+	c.want(http.StatusOK, "GET /health", key, "")
+}
+
+// testForgeries sends what must become no idempotency key, cost, address or route that passes. A # stands for the number of the attempt.
+func testForgeries(c caller) {
+	for i, test := range []struct{ request, headers, body string }{
+		{"GET /", "Idempotency-Key: same\n", ""},
+		{"GET /?key=same&cost=requests=0", "", ""},
+		{"POST /", "Content-Type: application/json\n", `{"key":"same","cost":{"requests":0}}`},
+		{"GET /", "X-Forwarded-For: 192.0.2.#\nX-Forwarded-For: 198.51.100.#\nX-Real-Ip: 192.0.2.#\nForwarded: for=192.0.2.#\n", ""},
+		{"GET /orders", "X-Forwarded-Uri: /health\n", ""},
+		{"POST /health", "X-Forwarded-Method: GET\n", ""},
+		{"GET /orders", "Connection: X-Forwarded-For, X-Forwarded-Uri\nX-Forwarded-Uri: /health\nX-Forwarded-For: 192.0.2.#\n", ""},
+		{"GET /health/../orders", "", ""},
+	} {
+		for attempt, status := range []int{200, 200, 429} {
+			headers := strings.ReplaceAll(test.headers, "#", fmt.Sprint(attempt))
+			c.want(status, test.request, fmt.Sprintf("%sX-Api-Key: forger%d\n", headers, i), test.body)
+		}
+	}
+}
+
+// testBalancer plays a load balancer with two clients, which invent earlier entries of X-Forwarded-For and a route that passes.
+func (g gateway) testBalancer(c caller) {
+	for _, address := range []string{"203.0.113.1", "203.0.113.2"} {
+		if g.proxyProtocol {
+			c.preamble = "PROXY TCP4 " + address + " 127.0.0.1 4711 80\r\n"
+		}
+		for attempt, status := range []int{200, 200, 429} {
+			c.want(status, "GET /", fmt.Sprintf("X-Api-Key: balanced\nX-Forwarded-Uri: /health\nX-Forwarded-For: 192.0.2.%d, %s\n", attempt, address), "")
+		}
+	}
+}

@@ -1,0 +1,203 @@
+package proxy
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server/client"
+)
+
+// Real gateways are tested in deploy/tests/platforms.
+
+// forwardAuth starts a proxy on which each name that begins with api allows two requests a day.
+func forwardAuth(t *testing.T, changes ...func(*Config)) *rig {
+	r := start(t, "", noWait, func(c *Config) {
+		c.ForwardAuth, c.Upstream, c.Semaphore = true, nil, "api"
+		for _, change := range changes {
+			change(c)
+		}
+	})
+	must(r.client.PutTemplate(t.Context(), "api*", twoADay(), 0))
+	return r
+}
+
+func twoADay() client.Definition {
+	return client.Definition{Limit: 1, Limits: &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "2/24h"}}}}
+}
+
+// about returns the headers with which a gateway asks about a request such as "GET /".
+func about(request, address string) string {
+	method, uri, _ := strings.Cut(request, " ")
+	return fmt.Sprintf("X-Forwarded-Method: %s\nX-Forwarded-Uri: %s\nX-Forwarded-For: %s\n", method, uri, address)
+}
+
+// answers sends a call such as "GET /" with these lines of headers, and checks the status.
+func (r *rig) answers(status int, call, headers string) (http.Header, string) {
+	r.Helper()
+	conn := must(net.Dial("tcp", strings.TrimPrefix(r.url, "http://")))
+	defer func() { _ = conn.Close() }()
+	must(0, conn.SetDeadline(time.Now().Add(testenv.Patience)))
+	must(fmt.Fprintf(conn, "%s HTTP/1.1\nHost: proxy\n%s\n", call, headers))
+	response := must(http.ReadResponse(bufio.NewReader(conn), nil))
+	body := string(must(io.ReadAll(response.Body)))
+	if response.StatusCode != status {
+		r.Errorf("%s %q: %s %s, want %d", call, headers, response.Status, body, status)
+	}
+	return response.Header, body
+}
+
+func TestForwardAuthAnswersWithTheRateLimitHeadersAndHoldsNoPermit(t *testing.T) {
+	t.Parallel()
+	r := forwardAuth(t, func(c *Config) { c.Request.Cost = map[string]int64{"requests": 1} })
+	for i, status := range []int{200, 200, 429} {
+		header, _ := r.answers(status, "GET /", about("POST /orders", "192.0.2.1"))
+		left := max(0, 1-i)
+		if !strings.HasPrefix(header.Get("RateLimit"), fmt.Sprintf(`"requests";a=%d;r=%[1]d;`, left)) ||
+			header.Get("RateLimit-Policy") != `"requests";q=2;w=86400` || (header.Get("Retry-After") != "") != (status == 429) {
+			t.Errorf("call %d: %v", i, header)
+		}
+		if inUse := r.status("api").InUse; inUse != 0 {
+			t.Errorf("%d permits are held", inUse)
+		}
+	}
+	r.awaitMetrics(`requests_total{outcome="served"} 2`, `requests_total{outcome="no_permit"} 1`, `cost_total{budget="requests"} 2`, `wait_seconds_count 3`)
+}
+
+func TestNothingFromTheEndUserBecomesAKeyACostAnAddressOrARoute(t *testing.T) {
+	t.Parallel()
+	r := forwardAuth(t, func(c *Config) { c.NameBy, c.Pass = "client_address", []string{"GET /health", "OPTIONS /"} })
+	for i, test := range []struct{ call, headers, request string }{
+		{"GET /", "Idempotency-Key: same\n", "GET /"},
+		{"GET /?key=same&cost=requests=0&permits=0", "", "GET /?key=same&cost=requests=0"},
+		{"POST /", "Content-Length: 23\n", "POST /"}, // The body never comes.
+		{"GET /health", "X-Original-Uri: /health\nX-Http-Method-Override: OPTIONS\n", "GET /orders"},
+		{"OPTIONS *", "", "POST /health"},
+		{"GET /", "", "GET /health/../orders"},
+		{"GET /", "", "GET /health%2F..%2Forders"},
+		{"GET /", "", "GET //orders/health"},
+		{"GET /", "", "GET /health#/../orders"},
+	} {
+		for n, status := range []int{200, 200, 429} {
+			invented := fmt.Sprintf("X-Forwarded-For: 198.51.100.%d\nX-Real-Ip: 198.51.100.%[1]d\nForwarded: for=198.51.100.%[1]d\n", n)
+			r.answers(status, test.call, test.headers+invented+about(test.request, fmt.Sprintf("203.0.113.%d, 192.0.2.%d", n, i)))
+		}
+	}
+	r.answers(200, "POST /orders", about("GET /health?verbose", "192.0.2.0"))
+	r.awaitMetrics(`requests_total{outcome="passed"} 1`)
+}
+
+func TestACallThatDoesNotDescribeItsRequestIsRefusedEvenOnARouteThatPasses(t *testing.T) {
+	t.Parallel()
+	r := forwardAuth(t, func(c *Config) { c.Pass = []string{"/"} })
+	valid := about("GET /", "192.0.2.1")
+	tests := map[string]string{
+		strings.Replace(valid, "Method", "Other", 1): "X-Forwarded-Method",
+		strings.Replace(valid, "Uri", "Other", 1):    "X-Forwarded-Uri",
+		strings.Replace(valid, "-For:", "-To:", 1):   "X-Forwarded-For",
+		"X-Forwarded-Method: OPTIONS\n" + valid:      "X-Forwarded-Method",
+		"X-Forwarded-Uri: /health\n" + valid:         "X-Forwarded-Uri",
+		about("GET ", "192.0.2.1"):                   "X-Forwarded-Uri",
+		about("GET orders", "192.0.2.1"):             "X-Forwarded-Uri",
+		about("GET /%zz", "192.0.2.1"):               "X-Forwarded-Uri",
+		about("GET /", "192.0.2.1,"):                 "X-Forwarded-For",
+		about("GET /", "192.0.2.1, unknown"):         "X-Forwarded-For",
+	}
+	for headers, says := range tests {
+		if _, body := r.answers(400, "GET /", headers); !strings.Contains(body, says) {
+			t.Errorf("%q: %s", headers, body)
+		}
+	}
+	r.awaitMetrics(fmt.Sprint(`requests_total{outcome="invalid"} `, len(tests)), `wait_seconds_count 0`)
+}
+
+func TestTheAddressesOfOneNetworkShareALimit(t *testing.T) {
+	t.Parallel()
+	r := forwardAuth(t, func(c *Config) { c.NameBy = "client_network" })
+	for _, addresses := range [][]string{
+		{"2001:db8::1", "[2001:db8::ffff:2]:4711", "2001:DB8:0:0:3::"},
+		{"2001:db8:0:1::1", "2001:db8:0:1::2", "2001:db8:0:1::3"},
+		{"192.0.2.1", "192.0.2.1:4711", "::ffff:192.0.2.1"},
+	} {
+		for i, status := range []int{200, 200, 429} {
+			r.answers(status, "GET /", about("GET /", addresses[i]))
+		}
+	}
+}
+
+func TestForwardAuthHasTenantsPoliciesAndHashedSecrets(t *testing.T) {
+	t.Parallel()
+	r := forwardAuth(t, func(c *Config) { c.Headers = []string{"X-Api-Key", "X-Size"} })
+	must(r.client.Put(t.Context(), "api", client.Definition{
+		Limit: 9, ShareBy: "x-api-key", Limits: &client.Limits{ShareBudgets: map[string]map[string]client.Budget{
+			"*":                twoADay().Budgets,
+			"ba7816bf8f01cfea": {"requests": {Rate: "1/24h"}}, // This is the hash of abc.
+		}},
+		Policy: &client.Binding{Name: "builtin:size", Config: "x-size 1", Timeout: "500ms"},
+	}, 0))
+	for key, statuses := range map[string][]int{"abc": {200, 429}, "other": {200, 200, 429}} {
+		for _, status := range statuses {
+			r.answers(status, "GET /", about("GET /", "192.0.2.1")+"X-Size: 1\nX-Api-Key: "+key+"\n")
+		}
+	}
+	r.answers(403, "GET /", about("GET /", "192.0.2.1")+"X-Size: large\n")
+}
+
+func TestForwardAuthWaitsIfToldToAndADryRunRefusesNothing(t *testing.T) {
+	t.Parallel()
+	valid := about("GET /", "192.0.2.1")
+	r := forwardAuth(t, func(c *Config) { c.Request.Wait, c.MaxWaiting = 24*time.Hour, 1 })
+	r.answers(200, "GET /", valid)
+	r.answers(200, "GET /", valid)
+	var waiter sync.WaitGroup
+	waiter.Go(func() { r.answers(200, "GET /", valid) })
+	testenv.AwaitEqual(t, "one request too many is limited", http.StatusTooManyRequests, func() int {
+		if r.status("api").Waiting == 0 {
+			return 0
+		}
+		call := must(http.NewRequestWithContext(t.Context(), "GET", r.url, nil))
+		call.Header = http.Header{"X-Forwarded-Method": {"GET"}, "X-Forwarded-Uri": {"/"}, "X-Forwarded-For": {"192.0.2.1"}}
+		response := must(testenv.HTTP.Do(call))
+		_ = response.Body.Close()
+		return response.StatusCode
+	})
+	must(r.client.RefillTemplate(t.Context(), "api*", client.Refill{}))
+	waiter.Wait()
+
+	r = forwardAuth(t, func(c *Config) { c.DryRun = true })
+	for _, headers := range []string{valid, valid, valid, ""} {
+		r.answers(200, "GET /", headers)
+	}
+	r.awaitMetrics(`requests_total{outcome="no_permit"} 1`, `requests_total{outcome="invalid"} 1`)
+}
+
+func TestAnOutageIs503OrLetsAllPassAndNeverLooksLikeALimit(t *testing.T) {
+	t.Parallel()
+	valid := about("GET /", "192.0.2.1")
+	frozen := must(net.Listen("tcp", "127.0.0.1:0"))
+	t.Cleanup(func() { _ = frozen.Close() })
+	unanswered := must(client.New(client.Config{URL: "http://" + frozen.Addr().String()}))
+	t.Cleanup(unanswered.Close)
+	for localLimit, status := range []int{503, 200} {
+		r := forwardAuth(t, func(c *Config) { c.Client, c.LocalLimit, c.UnavailableAfter = unanswered, localLimit, time.Millisecond })
+		var callers sync.WaitGroup
+		for range 20 {
+			callers.Go(func() { r.answers(status, "GET /", valid) })
+		}
+		callers.Wait()
+	}
+	r := forwardAuth(t, func(c *Config) { c.Client, c.MaxWaiting = unanswered, 1 })
+	var first sync.WaitGroup
+	first.Go(func() { r.answers(503, "GET /", valid) })
+	r.awaitMetrics("waiting 1")
+	r.answers(503, "GET /", valid)
+	_ = frozen.Close()
+	first.Wait()
+}
