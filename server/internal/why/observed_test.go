@@ -2,6 +2,7 @@ package why
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -47,4 +48,10 @@ func TestWhatALimitWouldHaveHeldBackIsToldToThoseWhoMaySeeIt(t *testing.T) {
 
 	s.asker = operatorOf("sms/new")
 	expect("sms/new", "sms/new only observes. "+ofUnused)
+
+	s.asker = operatorOf("sms/beta")
+	s.check(nil, s.state.DeleteTemplate(s.now, "sms/*", engine.Condition{}))
+	if got := s.why("sms/beta").Note; !strings.Contains(got, "Its template is deleted, so a new one must pass a limit.") {
+		t.Errorf("why sms/beta: %s", got)
+	}
 }
