@@ -112,32 +112,40 @@ func (w *workload) checkRate(budgets map[string]Budget, clients ...client) {
 	}
 }
 
-func TestSimulationOfFairParts(t *testing.T) {
-	eachSeed(t, fewSeeds(), func(t *testing.T, random dice) {
-		d, clients := drawLimits(random)
-		w := newWorkload(t)
-		w.define(pick(random, "api", "a*"), d)
-		w.start(clients...)
-		w.run(200 * time.Second)
-		w.checkRate(d.Limits.Budgets, clients...)
-		var appetites []appetite
-		var got []float64
-		for _, c := range clients {
-			w.checkRate(ownBudgets(d, c.name), c)
-			grants, _ := w.lately(c.name, 150*time.Second)
-			appetites, got = append(appetites, appetiteOf(d, c)), append(got, grants)
+func TestSimulationOfFairParts(t *testing.T) { eachSeed(t, fewSeeds(), simulateFairParts) }
+
+// In these rare runs, the floor of the tags rises while shares wait, and then a budget is short again at once.
+func TestSimulationOfSharesThatWaitWhileTheirPastUseIsForgotten(t *testing.T) {
+	t.Parallel()
+	for _, seed := range []uint64{77, 102} {
+		simulateFairParts(t, newDice(seed))
+	}
+}
+
+func simulateFairParts(t *testing.T, random dice) {
+	d, clients := drawLimits(random)
+	w := newWorkload(t)
+	w.define(pick(random, "api", "a*"), d)
+	w.start(clients...)
+	w.run(200 * time.Second)
+	w.checkRate(d.Limits.Budgets, clients...)
+	var appetites []appetite
+	var got []float64
+	for _, c := range clients {
+		w.checkRate(ownBudgets(d, c.name), c)
+		grants, _ := w.lately(c.name, 150*time.Second)
+		appetites, got = append(appetites, appetiteOf(d, c)), append(got, grants)
+	}
+	fair := maxMinFair(appetites)
+	t.Logf("%+v\n%+v\n%+v\ngrants a second: %.2f, fair: %.2f", d, d.Limits, clients, got, fair)
+	for i, c := range clients {
+		if got[i] < fair[i]/2 { // permits are whole: a part of 1.9 may be 1
+			t.Errorf("%s got %.0f %% of its part", c.name, 100*got[i]/fair[i])
 		}
-		fair := maxMinFair(appetites)
-		t.Logf("%+v\n%+v\n%+v\ngrants a second: %.2f, fair: %.2f", d, d.Limits, clients, got, fair)
-		for i, c := range clients {
-			if got[i] < fair[i]/2 { // permits are whole: a part of 1.9 may be 1
-				t.Errorf("%s got %.0f %% of its part", c.name, 100*got[i]/fair[i])
-			}
-		}
-		if used, possible := scarcest(appetites, got), scarcest(appetites, fair); used < 0.8*possible {
-			t.Errorf("%.0f %% of the scarcest resource were used, and %.0f %% could be", 100*used, 100*possible)
-		}
-	})
+	}
+	if used, possible := scarcest(appetites, got), scarcest(appetites, fair); used < 0.8*possible {
+		t.Errorf("%.0f %% of the scarcest resource were used, and %.0f %% could be", 100*used, 100*possible)
+	}
 }
 
 // drawSeveral has the clients name a semaphore of their own and two common ones, instead of shares.

@@ -98,6 +98,11 @@ var planted = []struct {
 		[]suite{{dir: ".", run: "TestScripts/superseded"}},
 	},
 	{
+		"a share's place by its tag changes without a wake-up", "share_tags.go",
+		"if head != sh.subqueue.candidate.head {", "if MUTANT || head != sh.subqueue.candidate.head {",
+		[]suite{{dir: ".", run: "PastUseIsForgotten"}},
+	},
+	{
 		"why matches the name of a hidden semaphore", "../../server/internal/why/search.go",
 		"\t\t\tw.Wants = r.visible(w.Wants)", "if !MUTANT { w.Wants = r.visible(w.Wants) }",
 		[]suite{{dir: "../../server/internal/why", run: "NarrowToken"}},

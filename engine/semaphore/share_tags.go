@@ -81,7 +81,10 @@ func (ss *shares) reindexByTag(sh *share, head entry) {
 		ss.asked.add(before.r, -1)
 	}
 	if head.r != nil {
-		sh.tag = ss.startTag(sh)
+		// A candidate that stays as it is keeps its place although the floor has risen, since nothing would serve the new order.
+		if head != sh.subqueue.candidate.head {
+			sh.tag = ss.startTag(sh)
+		}
 		head.rank = sh.tag
 		ss.byTag.Set(head)
 		ss.asked.add(head.r, 1)

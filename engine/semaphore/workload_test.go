@@ -53,11 +53,13 @@ func fewSeeds() uint64 { return 1 + *simSeeds/5 }
 func eachSeed(t *testing.T, seeds uint64, simulate func(t *testing.T, random dice)) {
 	t.Parallel()
 	for seed := range seeds {
-		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { simulate(t, dice{rand.New(rand.NewPCG(seed, 4))}) })
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { simulate(t, newDice(seed)) })
 	}
 }
 
 type dice struct{ *rand.Rand }
+
+func newDice(seed uint64) dice { return dice{rand.New(rand.NewPCG(seed, 4))} }
 
 func (d dice) oneIn(n int) bool { return d.IntN(n) == 0 }
 
