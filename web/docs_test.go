@@ -130,6 +130,7 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 		"lock":                   "limits#a-distributed-lock-or-mutex",
 		"timeout":                "clients#waiting-and-timeouts",
 		"logs":                   "monitoring#logs",
+		"brute force":            "programs#a-limit-on-failed-logins",
 		"health check":           "operating#health-checks",
 		"fencin":                 "leases#fencing-tokens", // half typed
 	} {
@@ -168,6 +169,7 @@ func TestALinkToAHeadingThatMovedLeadsToItsNewPage(t *testing.T) {
 		"workers#failing-open":             "/docs/clients#failing-open",               // it went elsewhere than its page
 		"operating#backup":                 "/docs/backups#backup",                     // its page stayed
 		"guarantees#how-it-works":          "/docs/how-it-works#how-it-works",
+		"guarantees#failover":              "/docs/how-it-works#failover", // Performance has such a heading too.
 		"operating#the-console":            "/docs/console#the-console",
 		"install":                          "/docs/#installing",
 	} {

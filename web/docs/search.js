@@ -60,13 +60,16 @@ async function showResults() {
 }
 
 // A link from an older release may name a heading that has moved to another page, or is gone. If the link's whole page is gone, the server
-// has redirected it, and named the section that took the page in.
+// has redirected it, and named the section that took the page in. Of several headings with one name, the first that this page links to wins.
 async function followMovedHeading() {
 	if (document.getElementById(decodeURIComponent(location.hash.slice(1)))) return
 	const section = new URLSearchParams(location.search).get("section")
 	const moved = location.hash ? (await fetchPassages()).filter(passage => passage.id.endsWith(location.hash)) : []
+	const links = [...article.querySelectorAll("a")].map(link => link.getAttribute("href"))
+	const cited = links.find(link => moved.some(passage => passage.id === link))
 	if (moved.length === 1) location.replace(moved[0].id)
 	else if (section) location.replace(`#${section}`)
+	else if (cited) location.replace(cited)
 }
 
 input.addEventListener("input", showResults)
