@@ -5,9 +5,11 @@ local state = KEYS[1]
 local run, durable, longest, term = unpack(ARGV)
 
 local promised, fields, was_durable, report = unpack(redis.call('HMGET', state, '.promised', '.fields', '.durable', '.report'))
-local its_run = string.match(promised or '', '^%d+ (%S+)')
-if tonumber(fields) == redis.call('HLEN', state) and (its_run == run or (was_durable == '1' and durable == '1')) then
-  return 'OK' -- The node remembers, by the same test as in promise.lua.
+-- This is the test of promise.lua, but it compares only the run_id. Two connections can differ in the rest of the run, and a report
+-- must not put out a node that remembers for the leader. If the node is out after all, a vote clears .fields, and the next report counts.
+local same_process = string.match(promised or '', '^%d+ ([^:]+)') == string.match(run, '^[^:]*')
+if tonumber(fields) == redis.call('HLEN', state) and (same_process or (was_durable == '1' and durable == '1')) then
+  return 'OK'
 end
 
 local function larger(new, old)
