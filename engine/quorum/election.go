@@ -53,7 +53,7 @@ func (r *Replica) awaitReason(ctx context.Context) election.Reason {
 	}
 	r.wait(ctx, time.Hour, due)
 	if reason != election.Wait && s.Cold() && !r.cfg.Hasty && !s.HoldsNewest() && !s.Alone() {
-		r.wait(ctx, rand.N(coldJitter), func() bool { return !due() })
+		r.wait(ctx, rand.N(coldJitter), func() bool { return !due() }) // If a rival begins meanwhile, due sets the reason to Wait.
 	}
 	return reason
 }
@@ -257,8 +257,8 @@ func (r *Replica) linksTo(names ...string) []*link {
 	return filter(r.links, func(l *link) bool { return slices.Contains(names, l.status.Name) })
 }
 
-// awaitReports lets the other replicas report for coldWait, counted on the nodes from the vote to the reading of the reports. The
-// vote's way back and the reader's way there make a round trip, which is part of that time.
+// awaitReports leaves the other replicas coldWait between a node's vote and the reading of its reports. It sleeps one round trip less,
+// because the vote took half of one to get here, and the next call takes the other half to get there.
 func (r *Replica) awaitReports(ctx context.Context, plan election.Plan) {
 	roundTrip := pollEvery
 	r.mu.Lock()
@@ -292,13 +292,16 @@ func (r *Replica) confirmVotes(ctx context.Context, p Promise, plan election.Pla
 }
 
 // snapshotOfVoters returns a snapshot in which exactly the voters of the plan have voted. They have confirmed their votes, and a
-// node that voted later has not. The lock is held.
+// node that voted later has not. What a voter said as it confirmed counts even if it has lost its data since. The lock is held.
 func (r *Replica) snapshotOfVoters(p Promise, plan election.Plan) election.Snapshot {
 	s := r.snapshot()
-	for i, n := range s.Nodes {
-		s.Nodes[i].Ballot.Term = 0
+	for i, l := range r.links {
+		n := &s.Nodes[i]
+		n.Ballot.Term = 0
 		if slices.Contains(plan.Voters, n.Name) {
-			s.Nodes[i].Ballot.Term = p.Term
+			n.Ballot.Term = p.Term
+			n.Longest = max(l.record.Longest, l.confirmed.Longest)
+			n.Report = election.Report(l.record.Report.merge(l.confirmed.Report))
 		}
 	}
 	return s

@@ -60,6 +60,7 @@ type link struct {
 	remembers     bool          // remembers says that it had lost nothing when it voted, or was reloaded since.
 	last          Last          // last is its newest batch, as of its vote and this replica's writes since.
 	confirmedTerm int64         // confirmedTerm is the last term in which it confirmed its vote.
+	confirmed     Record        // confirmed is what record was then.
 	loading       bool          // loading says that it is being reloaded.
 	acknowledged  int64         // acknowledged is the number of the newest batch that it took in the present term.
 
@@ -351,6 +352,7 @@ func (l *link) confirmVote(p Promise, cold bool) call {
 		l.r.mu.Lock()
 		defer l.r.mu.Unlock()
 		l.confirmedTerm = p.Term
+		l.confirmed = l.record
 		signal(l.r.wake)
 		return nil
 	}

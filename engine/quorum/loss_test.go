@@ -99,6 +99,30 @@ func TestAReportCountsUntilTheEndOfTheSecond(t *testing.T) {
 	})
 }
 
+// The candidate polls on while it waits for the last confirmation, and sees the only node with a report lose its data again.
+func TestAReportThatWasReadCountsThoughItsNodeForgetsIt(t *testing.T) {
+	play(t, func(s *stage) {
+		leader := s.live("leader")
+		follower := s.enter("follower")
+		leader.cut(b) // It remembers, but not the lease.
+		leader.write(ttl(time.Hour))
+		s.reconnect()
+		leader.dies()
+		follower.cut(c)
+		s.wipe(a, c)
+		s.reconnect()
+		fresh := s.join("fresh", quorum.OpenByHand)
+		fresh.hold("check", c)
+		fresh.elect()
+		time.Sleep(1100 * time.Millisecond)
+		follower.dies()
+		s.nodes[a].Forget()
+		s.reconnect()
+		fresh.let("check", c)
+		s.expectPause(time.Hour)
+	})
+}
+
 func TestAFollowerDoesNotReportATTLThatIsNoLongerInUse(t *testing.T) {
 	play(t, func(s *stage) {
 		leader := s.live("leader")

@@ -21,6 +21,7 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"the last voter's TTL replaces a longer one", "internal/election/plan.go", "longest = max(longest, n.Longest)", "longest = n.Longest"},
 	{"a cold start waits only if a quorum may be foreign", "internal/election/campaign.go", "s.count(s.MayBeForeign) == 0", "s.count(s.MayBeForeign) < s.quorum()"},
 	{"the pause ignores reports", "internal/election/plan.go", "longest = max(longest, n.Report.Longest)", ""},
+	{"a report is forgotten with its node", "election.go", ".merge(l.confirmed.Report)", ""},
 	{"a former leader does not wait for reports", "election.go", "!before.Alone() {", "!before.Alone() && !before.HoldsNewest() {"},
 	{"a damaged node passes for a part of the history", "election.go", "inHistory && l.damage == nil", "inHistory"},
 	{"any newer batch shortens the longest TTL", "report.go", " && !r.snapshot().Cold()", ""},

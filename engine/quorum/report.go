@@ -37,7 +37,7 @@ func (r Report) merge(other Report) Report {
 // Terms can repeat after all was lost, so a state that looks older may be the current one, and one that looks newer may be an old
 // snapshot. Only a new batch in a healthy cluster proves that the longest TTL has become shorter.
 func (r *Replica) witness(record Record) {
-	held := r.snapshot().HoldsNewest()
+	heldNewest := r.snapshot().HoldsNewest()
 	newer := record.Last.Compare(r.newest) > 0
 	if newer {
 		r.newest = record.Last
@@ -50,7 +50,7 @@ func (r *Replica) witness(record Record) {
 	if newer || record.Remembers {
 		r.longest = max(r.longest, record.Longest)
 	}
-	if held { // rule: a leader has seen its own batches, also those that no poll has shown
+	if heldNewest { // rule: a leader has seen its own batches, also those that no poll has shown
 		r.longest = max(r.longest, millis.Parse(r.history.state[KeyLongest]))
 	}
 }
