@@ -208,6 +208,23 @@ func TestABackupIsNoLossOfMemory(t *testing.T) {
 	}
 }
 
+// The server takes a new master_replid between the two connections, while it has no promise from which they could take one name for its run.
+func TestAReportOnAnOlderConnectionLeavesANodeThatRemembersAlone(t *testing.T) {
+	server := redistest.Start(t)
+	n := node(t, redisnode.Config{Addr: server.Addr})
+	follower, err := n.Connect(t.Context())
+	must(t, err)
+	defer func() { _ = follower.Close() }()
+	host, port, _ := strings.Cut(server.Addr, ":")
+	backup := redistest.Start(t, "--replicaof", host+" "+port, "--repl-diskless-load", "swapdb")
+	awaitInfo(t, admin(t, backup), "master_link_status:up")
+	leader, _, _ := filled(t, n)
+	must(t, follower.(quorum.Reporter).Report(t.Context(), quorum.Report{Seen: true}, false))
+	if record, err := leader.Record(t.Context()); err != nil || !record.Remembers {
+		t.Errorf("%+v, %v", record, err)
+	}
+}
+
 func TestAConnectionThatBrokeStaysBroken(t *testing.T) {
 	server := redistest.Start(t)
 	conn, _, _ := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
