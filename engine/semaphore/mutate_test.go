@@ -82,9 +82,9 @@ var planted = []struct {
 	},
 	{
 		"a resize wakes no waiter", "definition.go",
-		"\ts.markPending(sem)\n\ts.setAlarm(&sem.alarm, s.now)\n",
+		"s.reviseBudgets(sem,",
 		"grown := old; grown.Limit = d.Limit\n" +
-			"if !MUTANT || d.Limit <= old.Limit || !definition.Equal(grown, &d) { s.markPending(sem); s.setAlarm(&sem.alarm, s.now) }\n",
+			"if MUTANT && d.Limit > old.Limit && definition.Equal(grown, &d) { s.changeSemaphore(sem); return }; s.reviseBudgets(sem,",
 		[]suite{{dir: ".", run: "EveryFeature"}},
 	},
 	{
