@@ -39,7 +39,7 @@ func TestWhatALimitWouldHaveHeldBackIsToldToThoseWhoMaySeeIt(t *testing.T) {
 		ofUnused = "No request waits for sms/new. A new one would be granted now. The budget tokens has 100 left."
 	)
 	expect("api", ofAPI+" No request waits for api. A new one would be granted now. The tenant acme is at its cap of 2.")
-	expect("sms/*", ofTemplate)
+	expect("sms/*", ofTemplate+" 5 permits are held in 2 names of sms/*: sms/acme and sms/beta.")
 	expect("sms/new", "sms/new only observes. "+ofTemplate+" "+ofUnused)
 
 	s.edit("api", func(d *engine.Definition) { d.Paused = true })
