@@ -275,7 +275,7 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 		if err != nil {
 			return err
 		}
-		d, err := patched(&before.Definition, patch)
+		d, err := patched(patchBase(&before, patch), patch)
 		if err != nil {
 			return err
 		}
@@ -290,6 +290,20 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 		return sendSemaphore(w, http.StatusOK, &after, warningsOf(r, false, &d, &before, &after)...)
 	}
 	return errRevMismatch
+}
+
+// patchBase returns the definition that a PATCH changes. The settings of a deleted trial are dropped unless the PATCH names observe_only,
+// or the name would be declared with them, and observe for ever.
+func patchBase(sem *engine.Semaphore, patch []byte) *engine.Definition {
+	old := &sem.Definition
+	if !sem.HasDeletedTrial() || params.Names(patch, "observe_only") {
+		return old
+	}
+	base := engine.Definition{Paused: old.Paused, Pause: old.Pause}.WithDefaults()
+	if params.Names(patch, "limit") { // It may be relative, such as "+1".
+		base.Limit = old.Limit
+	}
+	return &base
 }
 
 // patched applies the body of a PATCH to a copy of a definition.

@@ -22,6 +22,11 @@ type Semaphore struct {
 	Status     Status
 }
 
+// HasDeletedTrial reports whether the semaphore still has the definition of a template that only observed and is deleted.
+func (s *Semaphore) HasDeletedTrial() bool {
+	return s.Definition.ObserveOnly && !s.Declared && s.Template == "" && s.Status.Observed == nil
+}
+
 // Status is what a semaphore does now. Limit = InUse + Cooling + Disabled + Available - OverCommitted.
 type Status struct {
 	InUse         int

@@ -137,6 +137,25 @@ func TestEveryWayIntoATrialNamesWhatIsNoLongerEnforced(t *testing.T) {
 	s.says("template put job/* 9 --observe-only", lifted)
 }
 
+func TestAChangeOfABusyNameDoesNotBringItsDeletedTrialBack(t *testing.T) {
+	s := newShell(t)
+	s.says("template put job/* 5 --rate 1/day --observe-only")
+	for _, name := range []string{"job/a", "job/b", "job/c", "job/d"} {
+		s.says("acquire --ttl 1h " + name)
+	}
+	s.says("template rm job/* --yes")
+
+	s.says("resize job/a 2", "!observing", "!1/24h")
+	s.says("acquire job/a --ttl 1h --wait 0")
+	s.ends(75, "", "acquire job/a --wait 0")
+
+	s.says("resize job/b +1", "job/b\t6\t", "!observing")
+	s.says("edit job/c --observe-only=false", "job/c\t5\t", "1/24h", "!observing")
+
+	s.ends(exitUsage, "", "edit job/d --description nightly", "limit")
+	s.ends(75, "", "acquire job/d --limit 1 --wait 0")
+}
+
 func TestDeletingANameOfATemplateWarnsExactlyIfItsQuotaIsRefilled(t *testing.T) {
 	s := newShell(t)
 	s.says("template put sms/* 1 --quota requests=1/month")

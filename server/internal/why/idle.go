@@ -106,7 +106,7 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 	switch {
 	case len(f.sentences) > 0, !d.ObserveOnly && slices.ContainsFunc(st.Detail.Budgets, isSpent):
 		outcome = "A new one would have to wait, or be refused."
-	case d.ObserveOnly && st.Observed == nil && sem.Template == "":
+	case sem.HasDeletedTrial():
 		outcome = "Its template is deleted, so a new one must pass a limit. That defines the name anew, and the present holders count against it."
 	case d.ObserveOnly:
 		outcome = "A new one would be granted now."
