@@ -134,6 +134,7 @@ func TestADelayInTheTextOfAnErrorBacksOffAndOneInAModelsTextDoesNot(t *testing.T
 		"quoted":      {"POST", events, stream(`{"type":"error","code":"invalid_prompt","message":"Bad value: try again in 10m"}`), false},
 		"two-events":  {"POST", events, stream(`{"message":"try again in 10m"}`, `{"type":"error","code":"rate_limit_exceeded"}`), false},
 		"text-in-429": {"POST", "status=429", `{"error":{"message":"Slow down.","failed_generation":"try again in 10m"}}`, false},
+		"data-rows":   {"POST", "Content-Type=application/x-ndjson", `{"error":{` + limited + "}}\n", false},
 		"replayed":    {"GET", events, stream(`{"type":"error",` + limited + `}`), false},
 	} {
 		must(io.ReadAll(must(send(t.Context(), test.method, r.url+"/"+name+"?"+test.query, test.body)).Body))

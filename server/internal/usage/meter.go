@@ -163,7 +163,12 @@ func (m *Meter) Final() bool { return (m.reply.final || m.reply.failed) && m.fra
 func (m *Meter) Failed() bool { return m.reply.failed }
 
 // Delay returns how long an error in the reply of a model asks callers to wait because of a rate limit, or 0.
-func (m *Meter) Delay() time.Duration { return m.reply.delay }
+func (m *Meter) Delay() time.Duration {
+	if m.framing == framingLines { // No provider refuses a call in NDJSON, and the rows of an export may be anybody's errors.
+		return 0
+	}
+	return m.reply.delay
+}
 
 // Seen returns the least that a reply without complete usage has cost: what it has reported, and at least an estimate of its text.
 func (m *Meter) Seen() Tokens {
