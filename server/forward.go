@@ -202,7 +202,7 @@ func checkPathKnown(r *http.Response) error {
 	text, err := io.ReadAll(r.Body)
 	_ = r.Body.Close() // It has been read to its end.
 	r.Body = io.NopCloser(bytes.NewReader(text))
-	if bytes.Contains(text, []byte(`"kind":"`+kindNotFound+`"`)) {
+	if bytes.Contains(text, []byte(`"kind":"`+kindNotFound+`","detail":"path not found`)) {
 		return errLeaderLacksPath
 	}
 	return err
