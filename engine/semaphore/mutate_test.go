@@ -202,7 +202,7 @@ var planted = []struct {
 	},
 	{
 		"a cancel waits behind its stalled request", "../../server/client/clock.go",
-		"|| cancelling && ch.conn.calls {", "|| !MUTANT && cancelling && ch.conn.calls {", suitesOfTheClient,
+		"|| cancelCanOvertake {", "|| !MUTANT && cancelCanOvertake {", suitesOfTheClient,
 	},
 	{
 		"a try counts failures of long ago", "../../server/client/connection.go",

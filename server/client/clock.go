@@ -1,5 +1,8 @@
 package client
 
+// This file has what the client does because time passes, and not because a message arrives: it pings, leaves a silent server, expires
+// leases, ends waits and retries. It checks all of that on a short tick, because timers stand still while the machine is suspended.
+
 import (
 	"cmp"
 	"errors"
@@ -7,57 +10,97 @@ import (
 	"time"
 )
 
+const (
+	// tickEvery is how often watchClock checks the connection and the deadlines.
+	tickEvery = 200 * time.Millisecond
+	// suspendedAfter is the gap between two ticks from which the program is taken to have been suspended.
+	suspendedAfter = time.Second
+
+	// pingEvery is the usual time between two pings. A call also counts as recent for so long.
+	pingEvery = 5 * time.Second
+	// probeAfter is the silence after which the client pings early, while a recent call is unanswered.
+	probeAfter = 400 * time.Millisecond
+	// probeFront is the silence after which it pings early, while a request is at the front of a queue and there is another server.
+	probeFront = time.Second
+	// frontOfQueue is how many requests count as the front of a queue.
+	frontOfQueue = 10
+
+	// silenceMax is how long a server may be silent after a ping. Leases of the usual TTL are still valid when the client then reconnects.
+	silenceMax = 7 * time.Second
+	// silenceMin replaces silenceMax while a cancel is unanswered, or while any call is and there is another server.
+	silenceMin = time.Second
+	// renewalSlackMin is how late a renewal may always be, however short the TTL is.
+	renewalSlackMin = 300 * time.Millisecond
+)
+
 // portableClock returns Go's monotonic clock, which may stop during suspend, plus the forward jumps of the wall clock. It is never 0.
 func portableClock() func() time.Duration {
 	var mu sync.Mutex
-	last, total := time.Now(), time.Nanosecond
+	last := time.Now()
+	total := time.Nanosecond
 	return func() time.Duration {
 		mu.Lock()
 		defer mu.Unlock()
 		now := time.Now()
 		step := now.Sub(last)
-		if wall := now.Round(0).Sub(last); wall > step+lookEvery {
+		if wall := now.Round(0).Sub(last); wall > step+tickEvery {
 			step = wall
 		}
-		last, total = now, total+step
+		last = now
+		total += step
 		return total
 	}
 }
 
-// clock bounds what the leader's clock shows by now: a message may be read late, and the time in it is then over.
-type clock struct {
-	ahead time.Duration // of this machine's clock, at most
-	at    time.Duration // when that was learned; 0: never
+// leaderClock converts times on the leader's clock to this machine's. A validity cannot count from when its message is read, because the
+// message may have spent a long time in the network or in a buffer.
+//
+// Say a ping is sent at 1 s on this machine's clock, and the pong says 500 s. Then the leader's clock is at most 499 s ahead. So a lease
+// that is valid until 528 s on the leader's clock can be trusted until 29 s here, however late its message is read.
+type leaderClock struct {
+	// offset is the most by which the leader's clock was ahead of this machine's at learnedAt.
+	offset time.Duration
+	// learnedAt is when offset was measured, or 0 if it never was.
+	learnedAt time.Duration
 }
 
-// learn takes in what the leader's clock showed some time after sent.
-func (c *clock) learn(sent, now, shown time.Duration) {
-	ahead, known := shown-sent, c.ahead+(now-c.at)/1000   // clocks drift apart by a thousandth at most
-	if c.at == 0 || ahead <= known || shown-now > known { // or it is another cluster's
-		c.ahead, c.at = ahead, now
+// maxOffset returns the largest offset that is possible by now. Clocks drift apart by at most a thousandth.
+func (c *leaderClock) maxOffset(now time.Duration) time.Duration {
+	return c.offset + (now-c.learnedAt)/1000
+}
+
+// learn takes a measurement: at some moment between sent and now, the leader's clock was at shown.
+func (c *leaderClock) learn(sent, now, shown time.Duration) {
+	low, high := shown-now, shown-sent
+	better := high <= c.maxOffset(now)
+	outdated := low > c.maxOffset(now) // The clock is that of another leader or cluster.
+	if c.learnedAt == 0 || better || outdated {
+		c.offset = high
+		c.learnedAt = now
 	}
 }
 
-// when returns the earliest time on this machine's clock at which the leader's may show t.
-func (c *clock) when(t, now time.Duration) time.Duration {
+// local returns the earliest time on this machine's clock at which the leader's may show t.
+func (c *leaderClock) local(t, now time.Duration) time.Duration {
 	if t == never {
 		return never
 	}
-	return t - c.ahead - (now-c.at)/1000
+	return t - c.maxOffset(now)
 }
 
-// watch looks at the clock until close.
-func (ch *channel) watch() {
-	tick := time.NewTicker(lookEvery) // timers stand still while the machine is suspended
+// watchClock does what is due at each tick, until close.
+func (ch *channel) watchClock() {
+	tick := time.NewTicker(tickEvery)
 	defer tick.Stop()
-	for last := ch.now(); ; last = ch.now() {
+	for {
+		last := ch.now()
 		select {
 		case <-ch.ctx.Done():
 			return
 		case <-tick.C:
 		}
-		if ch.now()-last > suspendedAfter { // renewals may be waiting in the socket: let the reader go first
-			time.Sleep(lookEvery / 2)
+		if ch.now()-last > suspendedAfter { // Renewals may be waiting in the socket, so let the reader go first.
+			time.Sleep(tickEvery / 2)
 		}
 		ch.mu.Lock()
 		now := ch.now()
@@ -65,60 +108,115 @@ func (ch *channel) watch() {
 			ch.checkConnection(now)
 		}
 		for _, l := range ch.leases {
-			ch.look(l, now)
+			ch.checkDeadlines(l, now)
 		}
-		ch.closeParked()
+		ch.closeAbandoned()
 		ch.mu.Unlock()
 	}
 }
 
-// checkConnection pings, and gives a silent connection up. Counting looks leaves out the time for which the program was suspended.
-func (ch *channel) checkConnection(now time.Duration) {
-	var outstanding, recent, atFront, cancelling bool
+// What follows needs mu.
+
+// unanswered sums up the calls that wait for the server. They decide how soon the client pings, and how long it waits for the pong.
+type unanswered struct {
+	// exists says that at least one call waits, in the queue or for an answer.
+	exists bool
+	// recent says that one of them began within pingEvery.
+	recent bool
+	// atFront says that one of them is at the front of a queue.
+	atFront bool
+	// cancelling says that one of them is a cancel.
+	cancelling bool
+}
+
+func (ch *channel) unansweredCalls(now time.Duration) unanswered {
+	var calls unanswered
 	for _, l := range ch.leases {
-		if since, ok := l.awaitsAnswer(); ok {
-			outstanding, recent = true, recent || now < since+pingEvery
-			atFront = atFront || l.queued != nil && l.queued.Ahead < front
-			cancelling = cancelling || l.cancelling()
+		since, ok := l.awaitsAnswer()
+		if !ok {
+			continue
+		}
+		calls.exists = true
+		if now < since+pingEvery {
+			calls.recent = true
+		}
+		if l.queued != nil && l.queued.Ahead < frontOfQueue {
+			calls.atFront = true
+		}
+		if l.state == stateCancelling {
+			calls.cancelling = true
 		}
 	}
-	several, patience := ch.client.servers.count > 1, silenceMax
-	if several && outstanding || cancelling && ch.conn.calls { // over a new connection a cancel overtakes its stalled request
-		patience = min(silenceMin+4*ch.roundTrip, silenceMax)
+	return calls
+}
+
+// checkConnection pings, and aborts a connection whose server is silent or does not renew. That is how a frozen server is noticed.
+// It counts the silence in ticks, which leaves out any time for which the program was suspended.
+func (ch *channel) checkConnection(now time.Duration) {
+	calls := ch.unansweredCalls(now)
+	hasOtherServer := ch.client.servers.count > 1
+	networkSlack := 4 * ch.roundTrip
+
+	// Reconnecting soon helps a call if another server can answer it. It helps a cancel even with one server, because over a new
+	// connection the cancel overtakes its stalled request.
+	canFailOver := hasOtherServer && calls.exists
+	cancelCanOvertake := calls.cancelling && ch.conn.calls
+	patience := silenceMax
+	if canFailOver || cancelCanOvertake {
+		patience = min(silenceMin+networkSlack, silenceMax)
 	}
-	ch.conn.quietLooks++
-	switch quiet := ch.conn.quietLooks; {
-	case ch.pinged > 0 && quiet >= int(patience/lookEvery):
-		ch.roundTrip = patience // if the next server is as slow, moving on does not help
+
+	ch.conn.quietTicks++
+	switch {
+	case ch.pingSentAt > 0 && ch.conn.quietFor(patience):
+		ch.roundTrip = patience // The next server gets more time, because moving on does not help if the network is slow.
 		ch.conn.abort(errSilent)
-	case now >= ch.nextPing,
-		recent && quiet >= int((probeAfter+4*ch.roundTrip)/lookEvery),
-		several && atFront && quiet >= int((probeFront+4*ch.roundTrip)/lookEvery):
+	case now >= ch.nextPing:
+		ch.ping()
+	case calls.recent && ch.conn.quietFor(probeAfter+networkSlack):
+		ch.ping()
+	case hasOtherServer && calls.atFront && ch.conn.quietFor(probeFront+networkSlack):
 		ch.ping()
 	}
+
 	for _, l := range ch.leases {
-		if several && l.overdue(now, recent) {
+		if hasOtherServer && l.renewalOverdue(now, calls.recent) {
 			ch.conn.abort(errors.New("a renewal is overdue"))
 		}
 	}
 }
 
-// look does what is due for a lease.
-func (ch *channel) look(l *Lease, now time.Duration) {
-	if l.releasing && now >= l.releasedAt+answerTimeMax {
-		l.finish()
+// checkDeadlines does what is due for a lease or a request: it gives up, expires or retries.
+func (ch *channel) checkDeadlines(l *Lease, now time.Duration) {
+	if l.withdrawn() && now >= l.withdrawnAt+answerTimeMax {
+		l.unblockRelease()
 	}
-	unreachable := ch.conn == nil && l.failures >= ch.client.servers.count
-	restarting := ch.restarted > 0 && now < min(ch.restarted, l.began)+restartTime
+	inBackground := l.state == stateCancelling || l.state == stateReleasingLate
+	cleanupIsOver := now >= l.deadline || (ch.closed && ch.allServersFailed(l))
 	switch {
-	case l.cleanup && (now >= l.deadline || ch.closed && unreachable):
+	case inBackground && cleanupIsOver:
 		ch.forget(l)
-	case l.granted && now >= l.until:
+	case l.granted() && now >= l.until:
 		ch.expire(l)
-	case !l.granted && (unreachable && !restarting && now >= l.deadline || now >= l.deadline+answerLate):
-		ch.answer(l, unavailable("no answer in time: %w; %s", cmp.Or(ch.failed, errSilent), checkServer))
+	case !l.granted() && ch.waitedInVain(l, now):
+		ch.answer(l, unavailable("no answer in time: %w; %s", cmp.Or(ch.connErr, errSilent), checkServer))
 		ch.withdraw(l)
-	case ch.conn != nil && l.again > 0 && now >= l.again:
+	case ch.conn != nil && l.retryAt > 0 && now >= l.retryAt:
 		ch.resume(l, now)
 	}
+}
+
+// waitedInVain reports whether a request should fail for lack of an answer. Normally it is the server that ends a wait, with no_permit.
+// So the client allows answerLate more, unless it knows that no server is there.
+func (ch *channel) waitedInVain(l *Lease, now time.Duration) bool {
+	restarting := ch.drainingAt > 0 && now < min(ch.drainingAt, l.began)+restartTime
+	if ch.allServersFailed(l) && !restarting {
+		return now >= l.deadline
+	}
+	return now >= l.deadline+answerLate
+}
+
+// allServersFailed reports whether there is no connection, and each server has just failed to take the request. See countFailure.
+func (ch *channel) allServersFailed(l *Lease) bool {
+	return ch.conn == nil && l.failures >= ch.client.servers.count
 }

@@ -26,8 +26,8 @@ func newScript(t *testing.T) *script {
 	return s
 }
 
-// ask begins a request.
-func (s *script) ask() *Lease {
+// acquire begins a request.
+func (s *script) acquire() *Lease {
 	l := &Lease{channel: s.ch, name: "db", request: Request{Wait: waitMax}, answer: make(chan error, 1), done: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancelCause(s.t.Context())
 	if err := s.ch.begin(l); err != nil {
@@ -38,7 +38,7 @@ func (s *script) ask() *Lease {
 
 func (s *script) hear(format string, args ...any) {
 	s.t.Helper()
-	if err := s.ch.hear(s.ch.conn, fmt.Appendf(nil, format, args...)); err != nil {
+	if err := s.ch.handleMessage(s.ch.conn, fmt.Appendf(nil, format, args...)); err != nil {
 		s.t.Fatal(err)
 	}
 }
@@ -61,7 +61,7 @@ func near(got, want time.Duration) bool { return (got - want).Abs() <= 50*time.M
 func TestAValidityCountsFromWhenTheMessageWasSent(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 100*time.Second)
-	l := s.ask()
+	l := s.acquire()
 	s.now += 3 * time.Second // the message was on its way for so long
 	s.granted(100*time.Second, 28*time.Second)
 	if got := l.Validity(); !near(got, 25*time.Second) {
@@ -77,7 +77,7 @@ func TestAValidityCountsFromWhenTheMessageWasSent(t *testing.T) {
 func TestARenewalThatIsReadAfterALongSleepIsNotBelieved(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 100*time.Second)
-	l := s.ask()
+	l := s.acquire()
 	s.granted(100*time.Second, 28*time.Second)
 	s.now += time.Hour
 	s.hear(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":110000}`)
@@ -85,7 +85,7 @@ func TestARenewalThatIsReadAfterALongSleepIsNotBelieved(t *testing.T) {
 		t.Error("a lease is trusted that others may have")
 	}
 	s.ch.mu.Lock()
-	s.ch.look(l, s.now)
+	s.ch.checkDeadlines(l, s.now)
 	s.ch.mu.Unlock()
 	if l.lost == nil || l.lost.Reason != "expired" || l.ctx.Err() == nil {
 		t.Error("its holder was not told")
@@ -95,7 +95,7 @@ func TestARenewalThatIsReadAfterALongSleepIsNotBelieved(t *testing.T) {
 func TestTheClockOfANewLeaderMayBeBehind(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 1000*time.Second)
-	l := s.ask()
+	l := s.acquire()
 	s.now += 10 * time.Minute // in line, while there was no leader
 	s.granted(1000*time.Second, 28*time.Second)
 	select {
@@ -114,7 +114,7 @@ func TestTheClockOfAnotherClusterMayBeAhead(t *testing.T) {
 	s.ping(0, 100*time.Second)
 	s.now += time.Minute
 	s.ping(0, 1000*time.Second) // the same address serves an older cluster now
-	l := s.ask()
+	l := s.acquire()
 	s.granted(1000*time.Second, 28*time.Second)
 	if got := l.Validity(); !near(got, 28*time.Second) {
 		t.Error(got)
@@ -124,7 +124,7 @@ func TestTheClockOfAnotherClusterMayBeAhead(t *testing.T) {
 func TestALeaseIsTrustedNoLongerThanItOutlivesItsConnection(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 100*time.Second)
-	l := s.ask()
+	l := s.acquire()
 	s.hear(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":3600000,"validity_ms":3400000,"clock_ms":100000}`)
 	const most = 570 * time.Second // of the ten minutes for which it outlives its connection
 	if got := l.Validity(); got > most {
@@ -140,7 +140,7 @@ func TestALeaseIsTrustedNoLongerThanItOutlivesItsConnection(t *testing.T) {
 func TestRenewalsAloneKeepAShortLease(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 100*time.Second)
-	l := s.ask()
+	l := s.acquire()
 	s.hear(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":2000,"validity_ms":1650,"clock_ms":100000}`)
 	for i := range 15 { // 10 s without a pong
 		s.now += 666 * time.Millisecond
@@ -179,11 +179,11 @@ func TestASilentServerIsLeftQuicklyOnlyWhenThatHelps(t *testing.T) {
 		s.ch.client.servers.count = test.servers
 		s.ping(test.roundTrip, 100*time.Second)
 		if test.asks {
-			s.ask()
+			s.acquire()
 		}
 		began := s.now
 		for s.ch.conn.aborted == nil {
-			s.now += lookEvery
+			s.now += tickEvery
 			s.ch.checkConnection(s.now)
 		}
 		if s.now-began != test.want {
@@ -216,7 +216,7 @@ func (s *script) sent() string {
 // hold gets a lease that is valid for 28 s.
 func (s *script) hold() *Lease {
 	s.ping(0, 100*time.Second)
-	l := s.ask()
+	l := s.acquire()
 	s.granted(100*time.Second, 28*time.Second)
 	s.sent()
 	return l
@@ -227,7 +227,7 @@ func TestAReleaseAfterTheValidityReportsTheLoss(t *testing.T) {
 	l := s.hold()
 	s.now += time.Minute
 	s.ch.giveBack(l)
-	s.ch.look(l, s.now)
+	s.ch.checkDeadlines(l, s.now)
 	if err := l.Release(); !errors.Is(err, ErrLost) {
 		t.Error(err)
 	}
@@ -248,7 +248,7 @@ func TestRenewalsThatWereNotReadYetCountForARelease(t *testing.T) {
 func TestAGrantThatIsReadAfterItsEndIsNotHandedOut(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 100*time.Second)
-	l := s.ask()
+	l := s.acquire()
 	s.now += time.Minute
 	s.granted(100*time.Second, 28*time.Second)
 	s.hear(`{"type":"pong","ref":"ping","clock_ms":160000}`)
@@ -279,7 +279,7 @@ func TestOnlyAServerWithBudgetsHearsOfThem(t *testing.T) {
 	for _, budgets := range []bool{false, true} {
 		s := newScript(t)
 		s.ch.conn.budgets = budgets
-		l, waiter := s.hold(), s.ask()
+		l, waiter := s.hold(), s.acquire()
 		l.Settle(map[string]int64{"tokens": 0})
 		l.Backoff(time.Second)
 		s.ch.giveBack(l)
@@ -301,7 +301,7 @@ func TestAReleaseTimesOutAndGoesOnInTheBackground(t *testing.T) {
 	l := s.hold()
 	s.ch.giveBack(l)
 	s.now += answerTimeMax
-	s.ch.look(l, s.now)
+	s.ch.checkDeadlines(l, s.now)
 	if err := l.Release(); !errors.Is(err, ErrUnavailable) {
 		t.Error(err)
 	}
@@ -320,12 +320,12 @@ func TestATimeoutReportsOnlyARefusalThatStillHolds(t *testing.T) {
 		},
 		"a new connection": func(s *script) {
 			s.ch.conn = nil // it has no socket to close
-			s.ch.broke(errSilent, false)
+			s.ch.handleDisconnect(errSilent, false)
 			s.ch.conn = &connection{more: make(chan struct{}, 1), ended: make(chan struct{})}
 		},
 	} {
 		s := newScript(t)
-		l := s.ask()
+		l := s.acquire()
 		s.hear(`{"type":"refused","ref":"1","status":429,"kind":"too_many_requests"}`)
 		step(s)
 		if err := s.ch.timeOut(l); errors.Is(err, ErrUnavailable) != (since != "nothing") {
@@ -338,7 +338,7 @@ func TestATimeoutReportsOnlyARefusalThatStillHolds(t *testing.T) {
 func TestAPongExtendsOnlyTheLeasesThatAreAttachedToItsConnection(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 100*time.Second)
-	l := s.ask()
+	l := s.acquire()
 	s.hear(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":3600000,"validity_ms":3400000,"clock_ms":100000}`)
 	s.ch.conn = &connection{more: make(chan struct{}, 1), ended: make(chan struct{})}
 	s.ch.resume(l, s.now)

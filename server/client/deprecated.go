@@ -127,8 +127,10 @@ func (ch *Channel) hold(ctx context.Context, semaphore string, r Request, rewrit
 	} else if err != nil {
 		return nil, err
 	}
-	h.lease, h.TTL = l, l.ttl()
-	h.Validity, h.RenewAfter = time.Duration(l.ValidityMS)*time.Millisecond, time.Duration(l.RenewAfterMS)*time.Millisecond
+	h.lease = l
+	h.TTL = l.ttl()
+	h.Validity = time.Duration(l.ValidityMS) * time.Millisecond
+	h.RenewAfter = time.Duration(l.RenewAfterMS) * time.Millisecond
 	context.AfterFunc(l.ctx, func() {
 		if h.Reason() != "" {
 			close(h.lost)
@@ -186,13 +188,15 @@ func (h *Hold) Valid() time.Duration { return h.lease.Validity() }
 
 // Renew extends the lease to ttl from now; 0: by its TTL. The server renews it anyway.
 func (h *Hold) Renew(ctx context.Context, ttl time.Duration) error {
-	l, ch := h.lease, h.lease.channel
+	l := h.lease
+	ch := l.channel
 	g, err := ch.client.Renew(ctx, l.Secret, ttl)
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	if err == nil && !l.final {
-		l.TTLMS, l.end = max(l.TTLMS, g.TTLMS), max(l.end, (&message{Grant: g}).end())
-		l.extend(ch, ch.now())
+	if err == nil && !l.renewalsEnded {
+		l.TTLMS = max(l.TTLMS, g.TTLMS)
+		l.end = max(l.end, (&message{Grant: g}).end())
+		l.advanceUntil(&ch.clock, ch.now())
 	}
 	return err
 }
@@ -269,14 +273,16 @@ func (c *Client) Bind(ctx context.Context, semaphore string, b *Binding) (Semaph
 	d := s.Definition
 	old := cmp.Or(d.Policy, d.Shadow, &Binding{})
 	if b.Name != "" && b.Name != old.Name {
-		old.Config, old.Version = "", ""
+		old.Config = ""
+		old.Version = ""
 	}
 	next := &Binding{
 		Name: cmp.Or(b.Name, old.Name), Version: cmp.Or(b.Version, old.Version), Config: cmp.Or(b.Config, old.Config),
 		OnFault: cmp.Or(b.OnFault, old.OnFault), Timeout: cmp.Or(b.Timeout, old.Timeout), Isolation: cmp.Or(b.Isolation, old.Isolation), Mode: b.Mode,
 	}
 	if old == d.Shadow {
-		next.Mode, d.Shadow = cmp.Or(b.Mode, "shadow"), nil
+		next.Mode = cmp.Or(b.Mode, "shadow")
+		d.Shadow = nil
 	}
 	d.Policy = next
 	return c.Put(ctx, semaphore, d, s.Rev)
