@@ -54,7 +54,8 @@ type Definition struct {
 	// PriorityStep is the head start in line for each step of Request.Priority. Default: "10s".
 	PriorityStep string `json:"priority_step,omitempty" yaml:"priority_step,omitempty"`
 
-	*Limits `yaml:",inline"` // nil without budgets, overrides, and named or disabled slots: read them through Lists
+	// Limits is nil without budgets, overrides, and named or disabled slots. Read it through Lists.
+	*Limits `yaml:",inline"`
 }
 
 // Lists returns the budgets, overrides and slots. Unlike d.Budgets, d.Lists().Budgets is safe when there are none.
@@ -74,14 +75,16 @@ type Binding struct {
 	// Isolation is "pooled" if requests may share an instance of the module, or "fresh" if each gets its own. Default: "pooled".
 	Isolation string `json:"isolation,omitempty" yaml:"isolation,omitempty"`
 
-	Mode string `json:"mode,omitempty" yaml:"-"` // enforce or shadow, in requests only; kept from release 0.1: use Definition.Shadow
+	// Mode is enforce or shadow, and only requests have it. It is kept from release 0.1: use Definition.Shadow.
+	Mode string `json:"mode,omitempty" yaml:"-"`
 }
 
 // Semaphore is the definition and the status of a semaphore. Its Rev can be passed to Put as ifRev.
 type Semaphore struct {
-	Name       string     `json:"name"`
-	Rev        int64      `json:"rev"`
-	Declared   bool       `json:"declared"` // by an operator; or created on use
+	Name string `json:"name"`
+	Rev  int64  `json:"rev"`
+	// Declared says that an operator declared the semaphore. Otherwise it was created on use.
+	Declared   bool       `json:"declared"`
 	ChangedAt  time.Time  `json:"changed_at"`
 	ChangedBy  string     `json:"changed_by,omitempty"`
 	Definition Definition `json:"definition"`
@@ -99,31 +102,49 @@ type Status struct {
 	Leases        int   `json:"leases"`
 	Waiting       int   `json:"waiting"`
 	OldestWaitMS  int64 `json:"oldest_wait_ms"`
-	NextEndMS     int64 `json:"next_end_ms,omitempty"` // until the next lease ends if it is not renewed
-	GrantedTotal  int64 `json:"granted_total"`         // since this leader was elected
-	RestingMS     int64 `json:"resting_ms,omitempty"`  // nothing is granted for so long: the nodes had lost their memory, and earlier leases must end first
-	Stalled       bool  `json:"stalled"`               // somebody waits, and nothing moves: probably a leak
+	// NextEndMS is the time until the next lease ends if it is not renewed.
+	NextEndMS int64 `json:"next_end_ms,omitempty"`
+	// GrantedTotal counts the grants since this leader was elected.
+	GrantedTotal int64 `json:"granted_total"`
+	// RestingMS is how long nothing is granted, because the nodes lost their data and earlier leases must end first.
+	RestingMS int64 `json:"resting_ms,omitempty"`
+	// Stalled says that somebody waits and nothing moves, which is probably a leak.
+	Stalled bool `json:"stalled"`
 
-	Template   string   `json:"template,omitempty"`    // the pattern of the template that defines it
-	HeldLong   bool     `json:"held_long,omitempty"`   // somebody waits, and a holder that is alive has had its lease unusually long
-	Disabled   int      `json:"disabled,omitempty"`    // permits that would be available if their slots were enabled
-	BackoffMS  int64    `json:"backoff_ms,omitempty"`  // nothing is granted for so long, because a holder asked for it
-	Blocked    Obstacle `json:"blocked,omitzero"`      // why the first waiter waits
-	ShareCount int      `json:"share_count,omitempty"` // shares that hold permits or wait
-	Throttled  string   `json:"throttled,omitempty"`   // the budget that the first waiter waits for, or that refused a request in the last minute
-	ShortMS    int64    `json:"short_ms,omitempty"`    // about so long the first waiter has yet to wait for it
+	// Template is the pattern of the template that defines the semaphore.
+	Template string `json:"template,omitempty"`
+	// HeldLong says that somebody waits, and that a holder which is alive has had its lease unusually long.
+	HeldLong bool `json:"held_long,omitempty"`
+	// Disabled counts the permits that would be available if their slots were enabled.
+	Disabled int `json:"disabled,omitempty"`
+	// BackoffMS is how long nothing is granted, because a holder asked for a backoff.
+	BackoffMS int64 `json:"backoff_ms,omitempty"`
+	// Blocked says why the first waiter waits.
+	Blocked Obstacle `json:"blocked,omitzero"`
+	// ShareCount counts the shares that hold permits or wait.
+	ShareCount int `json:"share_count,omitempty"`
+	// Throttled names the budget that the first waiter waits for, or that refused a request in the last minute.
+	Throttled string `json:"throttled,omitempty"`
+	// ShortMS is about how long the first waiter has yet to wait for that budget.
+	ShortMS int64 `json:"short_ms,omitempty"`
 
-	Emptied   bool   `json:"emptied,omitempty"`    // a loss of data has emptied a quota of it or of its shares, until a refill or the next window
-	Pause     Pause  `json:"pause,omitzero"`       // while it is paused, from storage format 5
-	BlockedAt string `json:"blocked_at,omitempty"` // not in lists: the semaphore that keeps the first waiter waiting, if the token is for it
+	// Emptied says that a loss of data has emptied a quota of the semaphore or of its shares, until a refill or the next window.
+	Emptied bool `json:"emptied,omitempty"`
+	// Pause is set while the semaphore is paused. It needs storage format 5.
+	Pause Pause `json:"pause,omitzero"`
+	// BlockedAt names the semaphore that keeps the first waiter waiting, if the token is for that semaphore. Lists leave it out.
+	BlockedAt string `json:"blocked_at,omitempty"`
 
-	DisabledTaken int          `json:"disabled_taken,omitempty"` // slots that are disabled, but still held or cooling
-	Observed      *Observation `json:"observed,omitempty"`       // not in lists: with ObserveOnly. The names of a template are counted in Template.Observed
+	// DisabledTaken counts the slots that are disabled, but still held or cooling.
+	DisabledTaken int `json:"disabled_taken,omitempty"`
+	// Observed is set with ObserveOnly, but not in lists. The names of a template are counted in Template.Observed.
+	Observed *Observation `json:"observed,omitempty"`
 
 	NextExpiryMS int64 `json:"next_expiry_ms,omitempty"` // Deprecated: use NextEndMS.
 	GrantingInMS int64 `json:"granting_in_ms,omitempty"` // Deprecated: use RestingMS.
 
-	*StatusDetail // nil without budgets, shares, and named or disabled slots: read them through Detail
+	// StatusDetail is nil without budgets, shares, and named or disabled slots. Read it through Detail.
+	*StatusDetail
 }
 
 // Detail returns the balances, shares and slots. Unlike s.Shares, s.Detail().Shares is safe when there are none.
@@ -176,13 +197,17 @@ type LeaseInfo struct {
 	Via       string    `json:"via"`
 	GrantedAt time.Time `json:"granted_at"`
 	AgeMS     int64     `json:"age_ms"`
-	EndsInMS  *int64    `json:"ends_in_ms,omitempty"` // if it is not renewed; nil: it lives until it is released
+	// EndsInMS is the time until the lease ends if it is not renewed. It is nil if the lease lives until it is released.
+	EndsInMS *int64 `json:"ends_in_ms,omitempty"`
 	// Cooling means that the lease has ended, but its permits stay taken until Definition.MinHold is over.
-	Cooling   bool   `json:"cooling,omitempty"`
-	Kept      bool   `json:"kept,omitempty"`    // it is renewed as long as its holder is connected
-	Revoked   bool   `json:"revoked,omitempty"` // its holder was told to stop
-	Share     string `json:"share,omitempty"`
-	OverLimit bool   `json:"over_limit,omitempty"` // as in its Grant
+	Cooling bool `json:"cooling,omitempty"`
+	// Kept says that the lease is renewed as long as its holder is connected.
+	Kept bool `json:"kept,omitempty"`
+	// Revoked says that the holder was told to stop.
+	Revoked bool   `json:"revoked,omitempty"`
+	Share   string `json:"share,omitempty"`
+	// OverLimit says that a semaphore which only observes would have held the request back.
+	OverLimit bool `json:"over_limit,omitempty"`
 }
 
 // LeaseFilter says which leases to list. Empty fields match all.
@@ -225,19 +250,22 @@ func escapedID(id string) string {
 
 // Waiter is a request in line.
 type Waiter struct {
-	ID        string           `json:"id"`
-	Ahead     int              `json:"ahead"`
-	Permits   map[string]int   `json:"permits"`
-	Holder    string           `json:"holder"`
-	Principal string           `json:"principal"`
-	Address   string           `json:"address"`
-	Via       string           `json:"via"`
-	Priority  int              `json:"priority"`
-	WaitedMS  int64            `json:"waited_ms"`
-	Away      bool             `json:"away,omitempty"` // its client is gone, and the place is kept for a while
-	Share     string           `json:"share,omitempty"`
-	Cost      map[string]int64 `json:"cost,omitempty"`       // by budget
-	BlockedAt string           `json:"blocked_at,omitempty"` // the semaphore that keeps it waiting, if the token is for it
+	ID        string         `json:"id"`
+	Ahead     int            `json:"ahead"`
+	Permits   map[string]int `json:"permits"`
+	Holder    string         `json:"holder"`
+	Principal string         `json:"principal"`
+	Address   string         `json:"address"`
+	Via       string         `json:"via"`
+	Priority  int            `json:"priority"`
+	WaitedMS  int64          `json:"waited_ms"`
+	// Away says that the waiter's client is gone, and that its place is kept for a while.
+	Away  bool   `json:"away,omitempty"`
+	Share string `json:"share,omitempty"`
+	// Cost is the request's cost, by budget.
+	Cost map[string]int64 `json:"cost,omitempty"`
+	// BlockedAt names the semaphore that keeps the request waiting, if the token is for that semaphore.
+	BlockedAt string `json:"blocked_at,omitempty"`
 }
 
 // Waiters returns the first 1,000 requests that wait for a semaphore, by arrival and priority. With tenants, that is the order
@@ -250,25 +278,32 @@ func (c *Client) Waiters(ctx context.Context, semaphore string) ([]Waiter, error
 
 // Event is something that an operator did, or may want to know. Fields are empty where they do not apply.
 type Event struct {
-	ID        string    `json:"id"`
-	At        time.Time `json:"at"`
-	Type      string    `json:"type"` // semaphore_changed, lease_broken, …
-	By        string    `json:"by,omitempty"`
-	Address   string    `json:"address,omitempty"`
-	Semaphore string    `json:"semaphore,omitempty"`
-	Rev       int64     `json:"rev,omitempty"` // of the semaphore or the policy
-	Lease     string    `json:"lease,omitempty"`
-	Holder    string    `json:"holder,omitempty"`
-	Count     int       `json:"count,omitempty"` // of leases that expired within a second
-	Node      string    `json:"node,omitempty"`
-	State     string    `json:"state,omitempty"` // of the node
-	Policy    string    `json:"policy,omitempty"`
-	SHA256    string    `json:"sha256,omitempty"`
-	Template  string    `json:"template,omitempty"` // its pattern
-	Reason    string    `json:"reason,omitempty"`
+	ID string    `json:"id"`
+	At time.Time `json:"at"`
+	// Type says what happened, such as semaphore_changed or lease_broken.
+	Type      string `json:"type"`
+	By        string `json:"by,omitempty"`
+	Address   string `json:"address,omitempty"`
+	Semaphore string `json:"semaphore,omitempty"`
+	// Rev is the revision of the semaphore or the policy.
+	Rev    int64  `json:"rev,omitempty"`
+	Lease  string `json:"lease,omitempty"`
+	Holder string `json:"holder,omitempty"`
+	// Count is the number of leases that expired within a second.
+	Count int    `json:"count,omitempty"`
+	Node  string `json:"node,omitempty"`
+	// State is the state of the node.
+	State  string `json:"state,omitempty"`
+	Policy string `json:"policy,omitempty"`
+	SHA256 string `json:"sha256,omitempty"`
+	// Template is the pattern of the template.
+	Template string `json:"template,omitempty"`
+	Reason   string `json:"reason,omitempty"`
 
-	Issuer     string `json:"issuer,omitempty"`     // who made the signed token of By
-	Definition string `json:"definition,omitempty"` // the values of what was declared or deleted, for people
+	// Issuer says who made the signed token of By.
+	Issuer string `json:"issuer,omitempty"`
+	// Definition has the values of what was declared or deleted, as a text for people.
+	Definition string `json:"definition,omitempty"`
 
 	// Action says what an event of the type policy_put did with the version SHA256: "uploaded", "uploaded_inactive", or "switched" to it
 	// from another stored version. Servers before release 0.7 leave it empty.
@@ -286,21 +321,24 @@ func (c *Client) Events(ctx context.Context, semaphore string) ([]Event, error) 
 
 // Nodes is who leads, and how the nodes do.
 type Nodes struct {
-	Leader    string `json:"leader,omitempty"`
-	Term      int64  `json:"term"`
-	Quorum    int    `json:"quorum"`
-	RestingMS int64  `json:"resting_ms,omitempty"` // as in a Status
+	Leader string `json:"leader,omitempty"`
+	Term   int64  `json:"term"`
+	Quorum int    `json:"quorum"`
+	// RestingMS is how long nothing is granted, because the nodes lost their data and earlier leases must end first.
+	RestingMS int64  `json:"resting_ms,omitempty"`
 	Items     []Node `json:"items"`
 }
 
 // Node is a Redis server, or the local file.
 type Node struct {
-	Name      string    `json:"name"`
-	State     string    `json:"state"` // up, loading, out or down
-	Reason    string    `json:"reason,omitempty"`
-	Since     time.Time `json:"since"`
-	Behind    int       `json:"behind"` // batches that it has not acknowledged
-	LatencyMS float64   `json:"latency_ms"`
+	Name string `json:"name"`
+	// State is up, loading, out or down.
+	State  string    `json:"state"`
+	Reason string    `json:"reason,omitempty"`
+	Since  time.Time `json:"since"`
+	// Behind counts the batches that the node has not acknowledged.
+	Behind    int     `json:"behind"`
+	LatencyMS float64 `json:"latency_ms"`
 
 	Node    string `json:"node,omitempty"`    // Deprecated: use Name.
 	Warning string `json:"warning,omitempty"` // Deprecated: use Reason.
@@ -341,10 +379,12 @@ func (c *Client) NewToken(ctx context.Context, semaphores, scopes []string, ttl 
 
 // Report is what the server found out about a module.
 type Report struct {
-	SHA256        string   `json:"sha256"`
-	ABI           int      `json:"abi"`
-	Size          int      `json:"size"`   // bytes
-	Memory        int      `json:"memory"` // bytes, of an instance
+	SHA256 string `json:"sha256"`
+	ABI    int    `json:"abi"`
+	// Size is the size of the module, in bytes.
+	Size int `json:"size"`
+	// Memory is the memory of one instance, in bytes.
+	Memory        int      `json:"memory"`
 	CompileMS     int64    `json:"compile_ms"`
 	InstantiateUS int64    `json:"instantiate_us"`
 	EvaluateNS    int64    `json:"evaluate_ns"`

@@ -77,8 +77,9 @@ type Client struct {
 
 // system is a client's clock and network. Client has it by pointer, because a struct with functions is not comparable.
 type system struct {
-	now  func() time.Duration
-	dial func(ctx context.Context, network, address string) (net.Conn, error) // for the lease channel
+	now func() time.Duration
+	// dial opens the connections of the lease channel.
+	dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
 // simulation is a transport of Config.HTTP with which permitd's own tests put a client on virtual time. It is no part of the API.
@@ -134,7 +135,8 @@ func New(cfg Config) (*Client, error) {
 	if s, ok := c.http.Transport.(simulation); ok {
 		c.now, c.dial = s.PermitdSimulation()
 	}
-	c.channel, c.warned = newChannel(c), &warned{}
+	c.channel = newChannel(c)
+	c.warned = &warned{}
 	return c, nil
 }
 

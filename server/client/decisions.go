@@ -11,71 +11,94 @@ import (
 
 // Decision is an entry of a policy's decision log: what the policy was asked, and what it answered.
 type Decision struct {
-	ID      int64         `json:"id"` // grows with each entry; starts again with another leader
+	// ID grows with each entry. It starts again with another leader.
+	ID      int64         `json:"id"`
 	Request PolicyRequest `json:"request"`
 	Answer  PolicyAnswer  `json:"answer"`
 
-	TimeoutMS int64  `json:"timeout_ms,omitempty"` // of the binding, unless it has the default
-	Isolation string `json:"isolation,omitempty"`  // of the binding, unless it has the default
-	OnFault   string `json:"on_fault,omitempty"`   // what became of the request after a fault; not for a shadow
+	// TimeoutMS is the binding's timeout, unless that is the default.
+	TimeoutMS int64 `json:"timeout_ms,omitempty"`
+	// Isolation is the binding's isolation, unless that is the default.
+	Isolation string `json:"isolation,omitempty"`
+	// OnFault says what became of the request after a fault. It is not set for a shadow.
+	OnFault string `json:"on_fault,omitempty"`
 
-	Shadow     bool          `json:"shadow,omitempty"`     // the policy was asked as a shadow, and its answer had no effect
-	Enforced   *PolicyAnswer `json:"enforced,omitempty"`   // for a shadow: the answer that had effect
-	Difference string        `json:"difference,omitempty"` // for a shadow that differs from it: fail, deny, allow, weight, priority, ttl or cost
+	// Shadow says that the policy ran as a shadow, so its answer had no effect.
+	Shadow bool `json:"shadow,omitempty"`
+	// Enforced is the answer that had effect instead of the shadow's.
+	Enforced *PolicyAnswer `json:"enforced,omitempty"`
+	// Difference says how a shadow's answer differs from Enforced: fail, deny, allow, weight, priority, ttl or cost.
+	Difference string `json:"difference,omitempty"`
 }
 
 // PolicyRequest is all that a policy saw of a request.
 type PolicyRequest struct {
-	Version    string            `json:"version"` // the SHA-256 of the module
-	Config     string            `json:"config,omitempty"`
-	Semaphore  string            `json:"semaphore"`
-	Client     string            `json:"client,omitempty"` // the user
+	// Version is the SHA-256 of the module.
+	Version   string `json:"version"`
+	Config    string `json:"config,omitempty"`
+	Semaphore string `json:"semaphore"`
+	// Client is the user who made the request.
+	Client     string            `json:"client,omitempty"`
 	Holder     string            `json:"holder,omitempty"`
 	Requested  int               `json:"requested"`
 	Limit      int               `json:"limit"`
 	Available  int               `json:"available"`
 	Waiting    int               `json:"waiting,omitempty"`
 	Attributes map[string]string `json:"attributes,omitempty"`
-	Cost       map[string]int64  `json:"cost,omitempty"` // by budget
-	RequestID  string            `json:"request_id"`     // the ID of the request's lease, if it got one
-	Time       time.Time         `json:"time"`
-	TTLMaxMS   int64             `json:"ttl_max_ms"` // the longest TTL that the policy could set
+	// Cost is the request's cost, by budget.
+	Cost map[string]int64 `json:"cost,omitempty"`
+	// RequestID is the ID of the request's lease, if it got one.
+	RequestID string    `json:"request_id"`
+	Time      time.Time `json:"time"`
+	// TTLMaxMS is the longest TTL that the policy could set.
+	TTLMaxMS int64 `json:"ttl_max_ms"`
 
-	ObserveOnly bool `json:"observe_only,omitempty"` // the semaphore refused no weight for being above its limit
+	// ObserveOnly says that the semaphore refused no weight for being above its limit.
+	ObserveOnly bool `json:"observe_only,omitempty"`
 }
 
 // PolicyAnswer is what a policy decided about a request.
 type PolicyAnswer struct {
-	Decision   string           `json:"decision"` // allow, deny, none (no opinion) or fault
-	Weight     int64            `json:"weight,omitempty"`
-	Reason     string           `json:"reason,omitempty"`
-	Priority   *int             `json:"priority,omitempty"` // overrides the request's, as TTLMS and Cost do
+	// Decision is allow, deny, fault, or none if the policy had no opinion.
+	Decision string `json:"decision"`
+	Weight   int64  `json:"weight,omitempty"`
+	Reason   string `json:"reason,omitempty"`
+	// Priority overrides the request's value, as TTLMS and Cost do.
+	Priority   *int             `json:"priority,omitempty"`
 	TTLMS      int64            `json:"ttl_ms,omitempty"`
 	Cost       map[string]int64 `json:"cost,omitempty"`
 	Fault      *PolicyFault     `json:"fault,omitempty"`
 	Logs       []PolicyLogLine  `json:"logs,omitempty"`
 	EvaluateNS int64            `json:"evaluate_ns,omitempty"`
-	Refused    string           `json:"refused,omitempty"` // why the server refused the request although the policy allowed it
+	// Refused says why the server refused the request although the policy allowed it.
+	Refused string `json:"refused,omitempty"`
 }
 
 // PolicyFault says why a policy gave no answer.
 type PolicyFault struct {
-	Kind   string `json:"kind"`             // trap, exit, timeout, …
-	Detail string `json:"detail,omitempty"` // such as the text of a panic
+	// Kind says how the policy failed, such as trap, exit or timeout.
+	Kind string `json:"kind"`
+	// Detail says more about the fault, such as the text of a panic.
+	Detail string `json:"detail,omitempty"`
 }
 
 // PolicyLogLine is a line that a policy logged or printed.
 type PolicyLogLine struct {
-	Level int32  `json:"level"` // 1 for standard output, 3 for standard error
+	// Level is 1 for standard output, and 3 for standard error.
+	Level int32  `json:"level"`
 	Text  string `json:"text"`
 }
 
 // DecisionFilter says which decisions to list. The zero value lists the last 1,000.
 type DecisionFilter struct {
-	Semaphore   string
-	Version     string // the first digits of a SHA-256
-	Faults      bool   // the last 100 calls in which the module failed; not together with Differences
-	Differences bool   // the last 100 differences as a shadow; without Version, only of the versions and configurations that are bound
+	Semaphore string
+	// Version selects a module by the first digits of its SHA-256.
+	Version string
+	// Faults selects the last 100 calls in which the module failed. It cannot be combined with Differences.
+	Faults bool
+	// Differences selects the last 100 differences as a shadow. Without Version, it selects only those of the versions and configurations that
+	// are bound.
+	Differences bool
 }
 
 // Decisions yields a policy's decision log, the newest entry first. It needs the scope operate. The sequence ends after an error.

@@ -25,16 +25,22 @@ const (
 //
 // Deprecated: use Request.
 type Ask struct {
-	Permits    int           // 1; or AllFree
-	Wait       time.Duration // 10 s; or NoWait
-	TTL        time.Duration // the semaphore's
-	Holder     string
-	Priority   int
-	Key        string
-	Ticket     string // of a Problem: resumes its place in line
+	// Permits is how many permits to take, or AllFree. Default: 1.
+	Permits int
+	// Wait is how long the request may wait, or NoWait. Default: 10 s.
+	Wait time.Duration
+	// TTL is how long the lease lasts after its last renewal. Default: the semaphore's TTL.
+	TTL      time.Duration
+	Holder   string
+	Priority int
+	Key      string
+	// Ticket resumes a place in line. Pass the Ticket of a Problem.
+	Ticket     string
 	Attributes map[string]string
-	Grace      time.Duration // ignored: a lease outlives a broken connection by its TTL
-	Create     *Definition   // creates the semaphore if there is none
+	// Grace is ignored, because a lease outlives a broken connection by its TTL.
+	Grace time.Duration
+	// Create is the definition with which the semaphore is created if there is none.
+	Create *Definition
 }
 
 // Welcome is a server's first message on a Channel.
@@ -148,19 +154,23 @@ type Hold struct {
 	Semaphore  string
 	Requested  int
 	Weight     int
-	Slots      string // "0-3,7"
+	// Slots has the numbers of the permits, such as "0-3,7".
+	Slots      string
 	Fence      int64
 	Holder     string
 	TTL        time.Duration
 	Validity   time.Duration
 	RenewAfter time.Duration
-	Replayed   bool // it was granted before this request
-	Policy     LeasePolicy
+	// Replayed says that the lease was granted before this request.
+	Replayed bool
+	Policy   LeasePolicy
 
-	lease    *Lease
-	rewrite  func(acquireMessage) any // makes the message that asks for the lease
-	lost     chan struct{}
-	released atomic.Bool // before it was lost
+	lease *Lease
+	// rewrite makes the message that asks for the lease.
+	rewrite func(acquireMessage) any
+	lost    chan struct{}
+	// released says that the program released the lease before it was lost.
+	released atomic.Bool
 }
 
 // LeasePolicy is the policy that weighed a Hold; zero if none did.

@@ -10,10 +10,14 @@ import (
 
 // History is the recent leases of a semaphore.
 type History struct {
-	Items         []HistoryEntry `json:"items"`          // the oldest grant first
-	CompleteSince time.Time      `json:"complete_since"` // leases that ended earlier may be missing
-	Gaps          []HistoryGap   `json:"gaps"`           // so may those that ended in these times
-	Stored        bool           `json:"stored"`         // false: new entries are only in the leader's memory
+	// Items has the entries, the oldest grant first.
+	Items []HistoryEntry `json:"items"`
+	// CompleteSince is the time before which ended leases may be missing.
+	CompleteSince time.Time `json:"complete_since"`
+	// Gaps are further times in which ended leases may be missing.
+	Gaps []HistoryGap `json:"gaps"`
+	// Stored is false if new entries are only in the leader's memory.
+	Stored bool `json:"stored"`
 }
 
 // HistoryGap is a time for which a leader failed to store the leases that ended.
@@ -24,22 +28,26 @@ type HistoryGap struct {
 
 // HistoryEntry is what a lease held of a semaphore, and when.
 type HistoryEntry struct {
-	ID        string           `json:"id"`
-	Fence     int64            `json:"fence"`
-	Slots     []int            `json:"slots"`
-	SlotNames []string         `json:"slot_names,omitempty"`
-	Holder    string           `json:"holder"`
-	Principal string           `json:"principal"`
-	Address   string           `json:"address"`
-	Share     string           `json:"share,omitempty"`
-	Cost      map[string]int64 `json:"cost,omitempty"` // as the release corrected it
+	ID        string   `json:"id"`
+	Fence     int64    `json:"fence"`
+	Slots     []int    `json:"slots"`
+	SlotNames []string `json:"slot_names,omitempty"`
+	Holder    string   `json:"holder"`
+	Principal string   `json:"principal"`
+	Address   string   `json:"address"`
+	Share     string   `json:"share,omitempty"`
+	// Cost is the cost by budget, as the release corrected it.
+	Cost      map[string]int64 `json:"cost,omitempty"`
 	WaitedMS  int64            `json:"waited_ms"`
 	GrantedAt time.Time        `json:"granted_at"`
-	EndedAt   time.Time        `json:"ended_at,omitzero"` // zero while it is held
-	HeldMS    int64            `json:"held_ms"`
-	Outcome   string           `json:"outcome"` // held, released, expired, broken, deleted; shrunk: these slots were given back, others kept
-	Revoked   bool             `json:"revoked,omitempty"`
-	Reason    string           `json:"reason,omitempty"` // of a break or a revocation
+	// EndedAt is zero while the lease is held.
+	EndedAt time.Time `json:"ended_at,omitzero"`
+	HeldMS  int64     `json:"held_ms"`
+	// Outcome is held, released, expired, broken, deleted or shrunk. Shrunk means that these slots were given back and others kept.
+	Outcome string `json:"outcome"`
+	Revoked bool   `json:"revoked,omitempty"`
+	// Reason says why the lease was broken or revoked.
+	Reason string `json:"reason,omitempty"`
 }
 
 // History returns the leases that held a semaphore at any time from since to until, both included. A zero time is no bound. The
@@ -60,7 +68,8 @@ func (c *Client) History(ctx context.Context, semaphore string, since, until tim
 		if err != nil {
 			return History{}, err
 		}
-		if items = append(items, page.Items...); page.Next == "" {
+		items = append(items, page.Items...)
+		if page.Next == "" {
 			slices.Reverse(items)
 			page.Items = items
 			return page.History, nil

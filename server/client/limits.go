@@ -10,10 +10,14 @@ import (
 
 // Limits are the lists and maps of a Definition, which has them behind a pointer so that it can be compared.
 type Limits struct {
-	Budgets        map[string]Budget `json:"budgets,omitempty" yaml:"budgets,omitempty"`                 // by name, at most 8
-	ShareOverrides map[string]int    `json:"share_overrides,omitempty" yaml:"share_overrides,omitempty"` // replaces ShareMax for these shares
-	Slots          []string          `json:"slots,omitempty" yaml:"slots,omitempty"`                     // names of the permits; their number is the limit
-	DisabledSlots  []string          `json:"disabled_slots,omitempty" yaml:"disabled_slots,omitempty"`   // not granted again: names, or numbers if there are no Slots
+	// Budgets has up to 8 budgets, by name.
+	Budgets map[string]Budget `json:"budgets,omitempty" yaml:"budgets,omitempty"`
+	// ShareOverrides replaces ShareMax for the shares that it names.
+	ShareOverrides map[string]int `json:"share_overrides,omitempty" yaml:"share_overrides,omitempty"`
+	// Slots has the names of the permits. Their number is the limit.
+	Slots []string `json:"slots,omitempty" yaml:"slots,omitempty"`
+	// DisabledSlots are not granted again. They are given by name, or by number if there are no Slots.
+	DisabledSlots []string `json:"disabled_slots,omitempty" yaml:"disabled_slots,omitempty"`
 
 	// ShareBudgets are the budgets that each share has for itself: those under its name, or else those under "*".
 	ShareBudgets map[string]map[string]Budget `json:"share_budgets,omitempty" yaml:"share_budgets,omitempty"`
@@ -21,13 +25,15 @@ type Limits struct {
 
 // Budget is a token bucket with Rate, or a calendar quota with Quota and Per.
 type Budget struct {
-	Rate string `json:"rate,omitempty" yaml:"rate,omitempty"` // AMOUNT/DURATION, such as 500/1m
+	// Rate has the form AMOUNT/DURATION, such as 500/1m.
+	Rate string `json:"rate,omitempty" yaml:"rate,omitempty"`
 	// Burst is the most that the bucket holds. Default: the amount of Rate.
 	Burst int64 `json:"burst,omitempty" yaml:"burst,omitempty"`
 
 	// Quota is the amount that is available anew at the start of each Per.
-	Quota int64  `json:"quota,omitempty" yaml:"quota,omitempty"`
-	Per   string `json:"per,omitempty" yaml:"per,omitempty"` // hour, day or month
+	Quota int64 `json:"quota,omitempty" yaml:"quota,omitempty"`
+	// Per is hour, day or month.
+	Per string `json:"per,omitempty" yaml:"per,omitempty"`
 	// Zone is the time zone of Per, such as America/Los_Angeles. Default: UTC.
 	Zone string `json:"zone,omitempty" yaml:"zone,omitempty"`
 	// Counts is the key of Request.Cost that this budget is charged. Default: the budget's own name.
@@ -39,17 +45,24 @@ type Budget struct {
 
 // Balance is what remains of a budget after a grant or a refusal.
 type Balance struct {
-	Remaining int64 `json:"remaining"` // negative: debt
-	Quota     int64 `json:"quota"`     // what the budget gives in each WindowMS
-	WindowMS  int64 `json:"window_ms"` // a month counts as 30 days
-	RefillMS  int64 `json:"refill_ms"` // until there is more to spend; 0: it is full
+	// Remaining is what is left to spend. A negative value is a debt.
+	Remaining int64 `json:"remaining"`
+	// Quota is what the budget gives in each WindowMS.
+	Quota int64 `json:"quota"`
+	// WindowMS is the length of the budget's window. A month counts as 30 days.
+	WindowMS int64 `json:"window_ms"`
+	// RefillMS is the time until there is more to spend, or 0 if the budget is full.
+	RefillMS int64 `json:"refill_ms"`
 }
 
 // Refill says which balances to fill. The zero value: all of a semaphore and of its shares.
 type Refill struct {
-	Budget string `json:"budget,omitempty"` // only those with this name
-	Share  string `json:"share,omitempty"`  // only those of this share
-	Common bool   `json:"common,omitempty"` // only the common ones, and none of any share; not with Share. A server before 0.6 refuses it
+	// Budget selects only the budgets with this name.
+	Budget string `json:"budget,omitempty"`
+	// Share selects only the budgets of this share.
+	Share string `json:"share,omitempty"`
+	// Common selects only the common budgets, and none of any share. It cannot be combined with Share. A server before 0.6 refuses it.
+	Common bool `json:"common,omitempty"`
 }
 
 // Refill fills budgets of a semaphore and cancels their debt. If there is no such budget, the error is a *Problem of the kind bad_request.
@@ -64,57 +77,77 @@ func (c *Client) RefillTemplate(ctx context.Context, pattern string, which Refil
 
 // Obstacle says why a request waits.
 type Obstacle struct {
-	Cause    string `json:"cause"`               // permits, budget, backoff, share, reserved, paused, recovering, revoking or other_semaphore
-	Budget   string `json:"budget,omitempty"`    // that is short
-	Share    string `json:"share,omitempty"`     // that is at its cap
-	ShareMax int    `json:"share_max,omitempty"` // that cap
+	// Cause is permits, budget, backoff, share, reserved, paused, recovering, revoking or other_semaphore.
+	Cause string `json:"cause"`
+	// Budget names the budget that is short.
+	Budget string `json:"budget,omitempty"`
+	// Share names the share that is at its cap.
+	Share string `json:"share,omitempty"`
+	// ShareMax is the cap of that share.
+	ShareMax int `json:"share_max,omitempty"`
 }
 
 // StatusDetail is the state of a semaphore's budgets, shares and slots. Lists of semaphores have only the Balances.
 type StatusDetail struct {
-	Balances map[string]int64 `json:"balances,omitempty"` // what is left of each budget; negative: debt
-	Shares   []ShareStatus    `json:"shares,omitempty"`   // the 100 with the most waiters, then the most permits; then idle ones with a balance
-	Slots    []SlotStatus     `json:"slots,omitempty"`    // those that are named or disabled
+	// Balances says what is left of each budget. A negative value is a debt.
+	Balances map[string]int64 `json:"balances,omitempty"`
+	// Shares has the 100 shares with the most waiters, then the most permits. Idle shares with a balance come last.
+	Shares []ShareStatus `json:"shares,omitempty"`
+	// Slots has the slots that are named or disabled.
+	Slots []SlotStatus `json:"slots,omitempty"`
 }
 
 // ShareStatus is a share that holds permits, waits, or has spent of its own budgets.
 type ShareStatus struct {
-	Name    string `json:"name"`
-	Permits int    `json:"permits"` // in use or cooling
-	Waiting int    `json:"waiting"`
-	Max     int    `json:"max"` // its cap; 0: none
+	Name string `json:"name"`
+	// Permits counts the share's permits that are in use or cooling.
+	Permits int `json:"permits"`
+	Waiting int `json:"waiting"`
+	// Max is the share's cap, or 0 if it has none.
+	Max int `json:"max"`
 
-	Balances *map[string]int64 `json:"balances,omitempty"` // what is left of its own budgets, or nil; a pointer keeps the struct comparable
+	// Balances says what is left of the share's own budgets, or is nil. The pointer keeps the struct comparable.
+	Balances *map[string]int64 `json:"balances,omitempty"`
 }
 
 // SlotStatus is a slot that is named or disabled.
 type SlotStatus struct {
-	Number   int    `json:"number"`
-	Name     string `json:"name,omitempty"`
-	Taken    bool   `json:"taken"` // held or cooling
-	Disabled bool   `json:"disabled"`
+	Number int    `json:"number"`
+	Name   string `json:"name,omitempty"`
+	// Taken says that the slot is held or cooling.
+	Taken    bool `json:"taken"`
+	Disabled bool `json:"disabled"`
 }
 
 // Template defines every semaphore that matches its pattern and is not declared.
 type Template struct {
-	Pattern    string     `json:"pattern"` // * stands for any text
+	// Pattern selects the names that the template defines. A * stands for any text.
+	Pattern    string     `json:"pattern"`
 	Rev        int64      `json:"rev"`
 	ChangedAt  time.Time  `json:"changed_at"`
 	ChangedBy  string     `json:"changed_by,omitempty"`
 	Definition Definition `json:"definition"`
-	Pause      Pause      `json:"pause,omitzero"`    // while it is paused, from storage format 5
-	Emptied    bool       `json:"emptied,omitempty"` // a loss of data has emptied the quotas of its names, until RefillTemplate or the next window
+	// Pause is set while the template is paused. It needs storage format 5.
+	Pause Pause `json:"pause,omitzero"`
+	// Emptied says that a loss of data has emptied the quotas of the template's names, until RefillTemplate or the next window.
+	Emptied bool `json:"emptied,omitempty"`
 
-	Observed *Observation `json:"observed,omitempty"` // with ObserveOnly: of all its names
+	// Observed is set with ObserveOnly, and covers all names of the template.
+	Observed *Observation `json:"observed,omitempty"`
 }
 
 // Observation is what a semaphore or a template with ObserveOnly has seen.
 type Observation struct {
-	ForMS     int64            `json:"for_ms"`     // since the leader was elected, or since observing was switched on
-	Requests  int64            `json:"requests"`   // that were granted
-	OverLimit int64            `json:"over_limit"` // those of them that would have been held back
-	ByCause   map[string]int64 `json:"by_cause"`   // OverLimit, by permits, budget, share or share_budget
-	Top       []NameCount      `json:"top"`        // up to 10 shares, or names of the template, that were over the limit most often
+	// ForMS is the time since the leader was elected, or since observing was switched on.
+	ForMS int64 `json:"for_ms"`
+	// Requests counts the requests that were granted.
+	Requests int64 `json:"requests"`
+	// OverLimit counts the granted requests that would have been held back.
+	OverLimit int64 `json:"over_limit"`
+	// ByCause divides OverLimit by its causes: permits, budget, share or share_budget.
+	ByCause map[string]int64 `json:"by_cause"`
+	// Top has up to 10 shares, or names of the template, that were over the limit most often.
+	Top []NameCount `json:"top"`
 
 	// TopShares has up to 10 shares of a template with ShareBy that were over the limit most often, in all its names together.
 	TopShares []NameCount `json:"top_shares,omitempty"`

@@ -20,26 +20,37 @@ func (c *Client) AllPolicies(ctx context.Context) iter.Seq2[Policy, error] {
 
 // PolicyResult counts what one version of a policy has decided with one configuration, on the present leader.
 type PolicyResult struct {
-	SHA256     string            `json:"sha256"`
-	Semaphores []string          `json:"semaphores"` // that are bound to this version and configuration, or the patterns of templates
-	Calls      map[string]uint64 `json:"calls"`      // by decision
-	Differs    map[string]uint64 `json:"differs"`    // as a shadow, by kind of difference
+	SHA256 string `json:"sha256"`
+	// Semaphores has the semaphores that are bound to this version and configuration, or the patterns of templates.
+	Semaphores []string `json:"semaphores"`
+	// Calls counts the calls, by decision.
+	Calls map[string]uint64 `json:"calls"`
+	// Differs counts the answers that differed as a shadow, by kind of difference.
+	Differs map[string]uint64 `json:"differs"`
 
-	Shadow bool `json:"shadow,omitempty"` // all of these bindings are shadows
+	// Shadow says that all of these bindings are shadows.
+	Shadow bool `json:"shadow,omitempty"`
 
-	Seconds  float64           `json:"seconds,omitempty"`  // Seconds is how long the calls took together.
-	Failures map[string]uint64 `json:"failures,omitempty"` // Failures counts the calls that failed, by kind of fault.
+	// Seconds is how long the calls took together.
+	Seconds float64 `json:"seconds,omitempty"`
+	// Failures counts the calls that failed, by kind of fault.
+	Failures map[string]uint64 `json:"failures,omitempty"`
 }
 
 // Comparison counts what the shadow of one semaphore or template would have done otherwise, on the present leader.
 type Comparison struct {
-	Semaphore   string            `json:"semaphore"`
-	Template    bool              `json:"template,omitempty"` // Semaphore is the pattern of a template
-	SHA256      string            `json:"sha256"`
-	Requests    uint64            `json:"requests"`    // that were compared
-	Since       time.Time         `json:"since"`       // when the count began
-	Differs     map[string]uint64 `json:"differs"`     // by kind of difference
-	Differences []json.RawMessage `json:"differences"` // the last 20 at most, the newest last
+	Semaphore string `json:"semaphore"`
+	// Template says that Semaphore is the pattern of a template.
+	Template bool   `json:"template,omitempty"`
+	SHA256   string `json:"sha256"`
+	// Requests counts the requests that were compared.
+	Requests uint64 `json:"requests"`
+	// Since is when the count began.
+	Since time.Time `json:"since"`
+	// Differs counts the answers that differed, by kind of difference.
+	Differs map[string]uint64 `json:"differs"`
+	// Differences has up to the last 20 differences, the newest last.
+	Differences []json.RawMessage `json:"differences"`
 }
 
 // ModuleVersion reads a stored module of a policy, named by at least 8 digits of its SHA-256.

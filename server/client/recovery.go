@@ -7,8 +7,9 @@ import (
 
 // Health is what a server that is ready says about itself.
 type Health struct {
-	Version   string `json:"version"`
-	RestingMS int64  `json:"resting_ms,omitempty"` // nothing is granted for so long, because the nodes lost data
+	Version string `json:"version"`
+	// RestingMS is how long nothing is granted, because the nodes lost their data.
+	RestingMS int64 `json:"resting_ms,omitempty"`
 }
 
 // Health is Ready with the server's answer. It needs no token.

@@ -28,7 +28,8 @@ func (cfg Config) withEnvironment() (Config, error) {
 	}
 	cfg.URL = cmp.Or(os.Getenv("PERMITD_URL"), defaultURL)
 	if cfg.Token == "" && cfg.TokenFile == "" {
-		cfg.Token, cfg.TokenFile = os.Getenv("PERMITD_TOKEN"), os.Getenv("PERMITD_TOKEN_FILE")
+		cfg.Token = os.Getenv("PERMITD_TOKEN")
+		cfg.TokenFile = os.Getenv("PERMITD_TOKEN_FILE")
 	}
 	if file := os.Getenv("PERMITD_CA"); file != "" && cfg.TLS == nil {
 		text, err := textfile.ReadFile(file, textfile.PEMMax)
@@ -45,11 +46,16 @@ func (cfg Config) withEnvironment() (Config, error) {
 
 // endpoint is one server.
 type endpoint struct {
-	url          string       // http or https, without credentials or a trailing slash: safe to show
-	login        string       // for a proxy, in base64; "": none
-	next         *endpoint    // the servers form a ring
-	healthyUntil atomic.Int64 // on the clock of bootTime; later a REST call checks it first
-	answers      atomic.Int64 // counts its responses over REST, except 503
+	// url begins with http or https, and has no trailing slash. It has no credentials either, so it is safe to show.
+	url string
+	// login is the user and password for a proxy, in base64. It is empty if the URL had none.
+	login string
+	// next is the server to try after this one. The servers form a ring.
+	next *endpoint
+	// healthyUntil is the time on the client's clock after which a REST call checks the server first.
+	healthyUntil atomic.Int64
+	// answers counts the server's responses over REST, except those with the status 503.
+	answers atomic.Int64
 }
 
 // healthy reports whether the server was ready a moment ago.
@@ -82,7 +88,8 @@ func (s *servers) skip(failed *endpoint) {
 func (s *servers) parse(list string) error {
 	var all []*endpoint
 	for i, text := range strings.Split(list, ",") {
-		if text = strings.TrimSpace(text); text == "" {
+		text = strings.TrimSpace(text)
+		if text == "" {
 			continue
 		}
 		u, ok := parseURL(text)

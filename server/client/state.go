@@ -35,8 +35,8 @@ import (
 // Otherwise the end of a connection changes no state, and neither does a temporary refusal. A request that was never sent needs no
 // cancel, so withdraw ends it at once. Only releaseLate makes a Lease in the state releasingLate.
 //
-// Say a request may wait for 60 s and is third in the queue of server A, one of three. Then A freezes. Its connection stays open, so
-// only its silence shows that something is wrong:
+// Say a request may wait for 60 s, and is third in the queue. It was sent to server A, one of three, which freezes 20 s later. The
+// connection stays open, so only its silence shows that something is wrong:
 //
 //  1. After 1 s of silence, checkConnection sends a ping. After another 1 s without any message, it aborts the connection. Further back
 //     in the queue, the ping can take 5 s to be due. With only one server, the client waits 7 s for the pong.

@@ -15,7 +15,8 @@ import (
 
 // bearer is the token of a client. Safe for concurrent use after load.
 type bearer struct {
-	file string // that is read again; "": none
+	// file is the path from which the token is read again. It is empty if there is none.
+	file string
 	last atomic.Pointer[string]
 }
 

@@ -8,7 +8,8 @@ import (
 // UpgradeStatus says which storage format a cluster uses.
 type UpgradeStatus struct {
 	Format int `json:"format"`
-	Newest int `json:"newest"` // that the server's release knows
+	// Newest is the newest storage format that the server's release knows.
+	Newest int `json:"newest"`
 }
 
 // UpgradeStatus returns the cluster's storage format.

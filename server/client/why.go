@@ -9,38 +9,51 @@ import (
 
 // WhyAnswer explains the longest wait that matches at each semaphore, for up to 5 semaphores.
 type WhyAnswer struct {
-	Matches int           `json:"matches"` // waiting requests that match
+	// Matches counts the waiting requests that match.
+	Matches int           `json:"matches"`
 	Items   []Explanation `json:"items"`
-	Note    string        `json:"note,omitempty"` // for people: what was left out, or what a request would meet if none waits
+	// Note tells people what was left out, or what a request would meet if none waits.
+	Note string `json:"note,omitempty"`
 }
 
 // Explanation says why one request waits.
 type Explanation struct {
-	Steps     []WhyStep   `json:"steps"`               // that request, then the one that keeps it waiting, and so on; at most 8
-	Cycle     bool        `json:"cycle,omitempty"`     // holders wait for each other
-	Truncated bool        `json:"truncated,omitempty"` // the chain goes on after the last step
+	// Steps has the request itself, then the one that keeps it waiting, and so on. There are at most 8 steps.
+	Steps []WhyStep `json:"steps"`
+	// Cycle says that holders wait for each other.
+	Cycle bool `json:"cycle,omitempty"`
+	// Truncated says that the chain goes on after the last step.
+	Truncated bool        `json:"truncated,omitempty"`
 	Actions   []WhyAction `json:"actions"`
 }
 
 // WhyStep is a request that waits, and its obstacle.
 type WhyStep struct {
-	Text     string         `json:"text"` // for people; the wording may change
-	ID       string         `json:"id"`
-	FirstID  string         `json:"first_id,omitempty"` // names it as long as it waits, while each poll gives it a new ID; from 0.6
+	// Text explains the step to people. Its wording may change.
+	Text string `json:"text"`
+	ID   string `json:"id"`
+	// FirstID names the request as long as it waits, while each poll gives it a new ID. Servers send it from 0.6 on.
+	FirstID  string         `json:"first_id,omitempty"`
 	Holder   string         `json:"holder"`
 	WaitedMS int64          `json:"waited_ms"`
 	Permits  map[string]int `json:"permits"`
 	Away     bool           `json:"away,omitempty"`
 
 	Obstacle
-	Semaphore string      `json:"semaphore,omitempty"` // that keeps it waiting, if the token may read it
-	Ahead     int         `json:"ahead"`
-	Next      string      `json:"next,omitempty"`   // the id of the waiting request that it depends on
-	ForMS     int64       `json:"for_ms,omitempty"` // how long the budget, backoff, recovery or revoking is expected to take
-	PausedBy  string      `json:"paused_by,omitempty"`
-	Reason    string      `json:"reason,omitempty"`   // of the pause
-	Holders   []WhyHolder `json:"holders,omitempty"`  // the 3 oldest that are in its way
-	UsualMS   int64       `json:"usual_ms,omitempty"` // the mean time for which the semaphore was held lately
+	// Semaphore names the semaphore that keeps the request waiting, if the token may read it.
+	Semaphore string `json:"semaphore,omitempty"`
+	Ahead     int    `json:"ahead"`
+	// Next is the ID of the waiting request that this one depends on.
+	Next string `json:"next,omitempty"`
+	// ForMS is how long the budget, backoff, recovery or revoking is expected to take.
+	ForMS    int64  `json:"for_ms,omitempty"`
+	PausedBy string `json:"paused_by,omitempty"`
+	// Reason says why the semaphore is paused.
+	Reason string `json:"reason,omitempty"`
+	// Holders has the 3 oldest holders that are in the request's way.
+	Holders []WhyHolder `json:"holders,omitempty"`
+	// UsualMS is the mean time for which the semaphore was held lately.
+	UsualMS int64 `json:"usual_ms,omitempty"`
 }
 
 // WhyHolder is a lease that is in the way.
@@ -54,14 +67,17 @@ type WhyHolder struct {
 
 // WhyAction is something that an operator can do about an obstacle.
 type WhyAction struct {
-	Kind      string `json:"kind"` // revoke_lease, revoke_waiter, resume, refill, enable_slots or resume_nodes
+	// Kind is revoke_lease, revoke_waiter, resume, refill, enable_slots or resume_nodes.
+	Kind      string `json:"kind"`
 	Semaphore string `json:"semaphore,omitempty"`
 	ID        string `json:"id,omitempty"`
 	Budget    string `json:"budget,omitempty"`
 	Share     string `json:"share,omitempty"`
-	Common    bool   `json:"common,omitempty"` // as in Refill
-	Text      string `json:"text"`
-	Command   string `json:"command"` // for a POSIX shell
+	// Common selects only the common budgets, as Refill.Common does.
+	Common bool   `json:"common,omitempty"`
+	Text   string `json:"text"`
+	// Command is the action as a command for a POSIX shell.
+	Command string `json:"command"`
 }
 
 // Why explains why requests wait. text is the id of a request, a semaphore, a holder or a part of one; "" asks for the longest waits.

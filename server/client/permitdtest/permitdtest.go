@@ -27,8 +27,10 @@ const timeout = 30 * time.Second // to start, and to stop
 
 // Server is a server on a free port of 127.0.0.1. It needs no token, and runs policies with the interpreter.
 type Server struct {
-	URL    string         // for client.Config or PERMITD_URL
-	Client *client.Client // a client of this server
+	// URL is the value for client.Config.URL or PERMITD_URL.
+	URL string
+	// Client is a client of this server.
+	Client *client.Client
 }
 
 // Start returns an empty server that is ready to grant permits, or fails the test. Server and client stop when the test ends.
