@@ -47,12 +47,12 @@ func BenchmarkAcquireRelease(b *testing.B) {
 func BenchmarkLine(b *testing.B) {
 	s := New(1000)
 	now, next := time.Duration(0), 0
-	ask := func() {
+	requestPermits := func() {
 		s.Acquire(now, Acquire{ID: strconv.Itoa(next), Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Hour, Limit: 1})
 		next++
 	}
 	for range 100_000 {
-		ask()
+		requestPermits()
 	}
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
@@ -60,7 +60,7 @@ func BenchmarkLine(b *testing.B) {
 		if _, err := s.Release(now, Ref{ID: strconv.Itoa(i)}, 0); err != nil {
 			b.Fatal(err)
 		}
-		ask()
+		requestPermits()
 		s.Take()
 	}
 }

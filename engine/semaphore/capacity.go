@@ -20,7 +20,7 @@ func (s *State) shortage(sem *semaphore, r *request) string {
 	switch {
 	case sem.closed():
 		return CausePaused
-	case s.now < s.rest || s.awaitsFormerWaiters(sem, r):
+	case s.now < s.restUntil || s.awaitsFormerWaiters(sem, r):
 		return CauseRecovering
 	case sem.capped(r):
 		return CauseShare

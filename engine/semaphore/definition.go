@@ -20,7 +20,7 @@ func (s *State) Put(now time.Duration, at time.Time, name string, d Definition, 
 		return Semaphore{}, false, err
 	}
 	d = d.WithDefaults()
-	sem, added := s.resolve(name)
+	sem, added := s.findOrPreview(name)
 	if err := s.storable(&d); err != nil {
 		return Semaphore{}, false, err
 	}
@@ -155,7 +155,7 @@ func (s *State) rejectHopeless(sem *semaphore, r *request) bool {
 func (s *State) Delete(now time.Duration, name string, c Condition, breaking bool) error {
 	s.Expire(now)
 	defer s.servePending()
-	sem, added := s.resolve(name)
+	sem, added := s.findOrPreview(name)
 	if sem == nil {
 		return unknownSemaphore(name)
 	}

@@ -17,7 +17,23 @@
 //  7. So that it does not starve, a first candidate reserves what it needs of its other semaphores. Younger requests fit only
 //     beside that (reservation.go).
 //
-// # Where the rest is
+// # Words
+//
+// The manual's glossary has the terms that users meet. These five are about time:
+//
+//   - A permit cools when it is released sooner than MinHold after its grant. With a MinHold of 60 s, a permit that is released after
+//     10 s cools for 50 s. Nobody holds it, and nobody can get it (lease.go).
+//   - The state rests after the nodes have lost data. It grants nothing until the leases that it may have forgotten have expired (State.Rest).
+//   - A new leader gathers while the other replicas send it their waiters again. Semaphores that had a queue grant nothing meanwhile
+//     (failover.go).
+//   - A sweep applies a changed template to the semaphores in memory, 250 at a time, so that grants go on in between (template.go).
+//   - A date is a time of the wall clock, in Unix seconds. Only calendar quotas need one, to tell their window (State.SetTime). Rules
+//     measure every other time on the leader's clock.
+//
+// # Where the other parts are
+//
+// request.go has the states of a request, and repetition.go says what a caller gets that asks again. find.go finds a semaphore by its name,
+// and idle.go takes unused ones out of the memory.
 //
 // queue.go has the waiters of a semaphore, and bundle.go makes step 6 cheap for many subqueues. messages.go has what callers send and hear,
 // and status.go what operators see. A grant makes a lease (lease.go), which is remembered for a while after its end (ended.go).

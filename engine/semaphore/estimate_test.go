@@ -84,7 +84,7 @@ func (w *workload) repeatJobs(c client, within time.Duration, report func(told, 
 	work = func() {
 		var told *Estimate
 		settled := w.now > workloadStart+time.Minute
-		w.ask(c.request(WaitMax), func(e Event) {
+		w.acquireThen(c.request(WaitMax), func(e Event) {
 			if e.Waiting != nil && told == nil {
 				told = &e.Waiting.Estimate
 			}

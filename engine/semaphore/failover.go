@@ -9,31 +9,42 @@ import (
 // and b for 1 s, and b reaches the new leader first. If b got the free permit, it would have overtaken a. So the new leader holds grants
 // back for two reasons:
 //
-//   - While it gathers the waiters that the other replicas still have (see Gather), it grants nothing of a semaphore that had waiters lately.
+//   - The other replicas still have their waiters, and send them again as soon as they reach the new leader. To gather is to wait for
+//     that. The engine says when it begins and ends (Gather). Meanwhile a semaphore that had waiters lately grants nothing.
 //   - Clients of the lost replica must reconnect, which takes longer. So the records count each semaphore's long waiters, who have waited for
 //     ReturnMax (4 s) or more. The leader grants nothing of that semaphore until as many are back, or ReturnMax has passed.
+//
+// Say the record of db counts 2 long waiters, a and c. The new leader loads that as 2 missing. b comes back first, and has to wait although
+// a permit is free. a comes back, which leaves 1 missing. When c is back too, or after 4 s, grants go on in the order of arrival.
 //
 // A share is self-blocked if its own cap or budgets keep it from being served within ReturnMax. From format 5 its long waiters are not counted,
 // since they could not be served if they came back. Formats before 4 count no long waiters. There, a semaphore that had waiters lately
 // serves no new request for ReturnMax.
 
 const (
-	waitedLatelyKept = 10 * time.Second      // so that the record is not written for each waiter that comes and goes
-	gatherPoll       = 10 * time.Millisecond // by which a wait is extended while the leader gathers
+	// waitedLatelyKept is how long handover.waitedLately outlasts the waiters, so that the record is not written for each that comes and goes.
+	waitedLatelyKept = 10 * time.Second
+	// gatherPoll is the step by which a wait is extended while the leader gathers.
+	gatherPoll = 10 * time.Millisecond
 )
 
 // longWaiters is a number of long waiters of a semaphore, as its usage record has it.
 type longWaiters struct {
-	Count   int           `json:"n"`
-	Through time.Duration `json:"t"` // all of them had arrived by this time
+	Count int `json:"n"`
+	// Through is a time by which all of them had arrived.
+	Through time.Duration `json:"t"`
 }
 
 // handover is what a semaphore tells the next leader about its waiters, and what the last leader told it.
 type handover struct {
-	waitedLately bool          // somebody has waited within about waitedLatelyKept; this is stored
-	hadWaiters   bool          // waitedLately, as this leader loaded it
-	missing      longWaiters   // of the last leader that are not back yet, or those that Drain has sent away
-	until        time.Duration // when this leader stops waiting for the missing; 0: it does not wait
+	// waitedLately says that somebody has waited within about waitedLatelyKept. It is stored.
+	waitedLately bool
+	// hadWaiters is waitedLately as this leader loaded it.
+	hadWaiters bool
+	// missing counts the long waiters of the last leader that are not back yet. After Drain, it also counts those that this leader sent away.
+	missing longWaiters
+	// until is when this leader stops waiting for the missing waiters. It is 0 if the leader does not wait.
+	until time.Duration
 }
 
 // misses reports whether r may be one of the missing long waiters. They are only counted, so its arrival decides.
@@ -41,7 +52,10 @@ func (h *handover) misses(r *request) bool {
 	return h.missing.Count > 0 && r.arrival <= h.missing.Through && !r.waiter.countedAsBack
 }
 
-func (h *handover) stopWaiting() { h.missing, h.until = longWaiters{}, 0 }
+func (h *handover) stopWaiting() {
+	h.missing = longWaiters{}
+	h.until = 0
+}
 
 // Gather says whether the waiters of the last leader are still coming in. Meanwhile semaphores that had waiters grant nothing, and no
 // wait for them ends.
@@ -53,12 +67,13 @@ func (s *State) Gather(gathering bool) {
 	}
 }
 
-// Premature reports whether a is a new try that would be refused because of Gather. Make it afterwards.
+// Premature reports whether a is a new request with Wait 0 that would be refused only because the leader gathers. The caller should hold
+// it back until Gather(false).
 func (s *State) Premature(a *Acquire) bool {
 	if !s.gathering || a.Wait != 0 {
 		return false
 	}
-	r, _ := s.known(a)
+	r, _ := s.findRepeated(a)
 	return r == nil && slices.ContainsFunc(a.Wants, func(want Want) bool {
 		sem, ok := s.semaphores.Get(want.Semaphore)
 		return ok && s.gathers(sem)
@@ -73,7 +88,11 @@ func (s *State) gathers(sem *semaphore) bool { return s.gathering && sem.handove
 
 // awaitsFormerWaiters reports whether r is held back for the waiters of the last leader.
 func (s *State) awaitsFormerWaiters(sem *semaphore, r *request) bool {
-	return s.gathers(sem) || s.now < sem.handover.until && (s.format >= 4 || r.arrival >= s.loaded)
+	if s.gathers(sem) {
+		return true
+	}
+	// Formats before 4 do not count who is back. They hold back only the requests that arrived under this leader.
+	return s.now < sem.handover.until && (s.format >= 4 || r.arrival >= s.loaded)
 }
 
 // byArrival returns the entry of r in queue.recent. Unlike waiter.entry, it ignores the priority.
@@ -150,7 +169,11 @@ func (s *State) shareBlocks(sem *semaphore, r *request) bool {
 
 // awaitable reports whether a new leader waits for r, if r is a long waiter.
 func (s *State) awaitable(sem *semaphore, r *request) bool {
-	return sem.shares == nil || !sem.shares.of(r.lease.Permits[0].Share).selfBlocked && !s.shareBlocks(sem, r)
+	if sem.shares == nil {
+		return true
+	}
+	sh := sem.shares.of(r.lease.Permits[0].Share)
+	return !sh.selfBlocked && !s.shareBlocks(sem, r)
 }
 
 // setSelfBlocked takes the long waiters of a share out of queue.long while the share is self-blocked, and puts them back afterwards.
@@ -167,12 +190,18 @@ func (s *State) setSelfBlocked(sh *share, selfBlocked bool) {
 
 // expectBack has the next leader wait for r, which is about to be cancelled, if it is a long waiter that may have been sent away.
 func (s *State) expectBack(r *request) {
-	if s.draining && s.format >= 4 && r.inQueue() && r.state != stateAway && r.arrival+ReturnMax <= s.now {
-		r.waiter.countedAsBack = false
-		for _, sem := range r.semaphores {
-			if s.awaitable(sem, r) {
-				sem.handover.missing = longWaiters{sem.handover.missing.Count + 1, s.now - ReturnMax}
-			}
+	if !s.draining || s.format < 4 {
+		return
+	}
+	present := r.inQueue() && r.state != stateAway
+	if !present || s.now < r.arrival+ReturnMax {
+		return
+	}
+	r.waiter.countedAsBack = false
+	for _, sem := range r.semaphores {
+		if s.awaitable(sem, r) {
+			sem.handover.missing.Count++
+			sem.handover.missing.Through = s.now - ReturnMax
 		}
 	}
 }

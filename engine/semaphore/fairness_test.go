@@ -234,7 +234,7 @@ func (w *workload) judgeAdvice(c client) error {
 		return nil
 	}
 	var expected, waited time.Duration
-	w.ask(c.request(WaitMax), func(e Event) {
+	w.acquireThen(c.request(WaitMax), func(e Event) {
 		if e.Waiting != nil && expected == 0 {
 			expected = max(1, e.Waiting.Estimate.Expected)
 		} else if e.Granted != nil {
@@ -299,7 +299,7 @@ func TestSimulationOfRepeatedRequests(t *testing.T) {
 		var builds []Acquire
 		leases := map[string]*Lease{} // by key
 		call := func(a Acquire) (told string) {
-			w.ask(a, func(e Event) {
+			w.acquireThen(a, func(e Event) {
 				if told = verdict(e); e.Granted != nil {
 					leases[a.Key] = e.Granted
 				}

@@ -318,7 +318,7 @@ func (g *generator) endTrial(b *book) {
 	r.Wants = []Want{{Semaphore: b.name, Permits: 1}}
 	r.Limit = limitOnUse
 	g.define(b, Definition{Limit: limitOnUse})
-	g.ask(r)
+	g.acquireOrder(r)
 }
 
 // followTemplates enters a change of the templates in the books. In a long sweep, it is open when each balance gets its new budget.
@@ -406,7 +406,7 @@ func (g *generator) checkNobodyStarves() {
 	const patience = 2 * time.Minute // between two of them
 	g.openEverything()
 	for range 3 {
-		g.ask(g.drawOrder())
+		g.acquireOrder(g.drawOrder())
 	}
 	last, progress := g.now, g.now
 	old := func() []*order {
@@ -452,7 +452,7 @@ func (g *generator) keepBusy() {
 		if !slices.ContainsFunc(g.waiting, func(r *order) bool { return len(r.Wants) == 1 && r.wants(name) }) {
 			r := g.newOrder(pick(g.random, tenantNames...), 3)
 			r.Wants = []Want{{Semaphore: name, Permits: 1}}
-			g.ask(r)
+			g.acquireOrder(r)
 		}
 	}
 }

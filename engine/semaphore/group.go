@@ -108,7 +108,7 @@ func (r *request) outdated() bool {
 
 // dueWithin reports whether time alone would let r be served before a wait is over.
 func (s *State) dueWithin(r *request, wait time.Duration) bool {
-	return max(s.rest, s.due(r)) < s.now+wait
+	return max(s.restUntil, s.due(r)) < s.now+wait
 }
 
 // takeOver is for a first candidate that has spared the holders of its group, because it was not due within its wait. If it is due now after
@@ -117,7 +117,7 @@ func (s *State) takeOver(r *request) bool {
 	if slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
 		return false
 	}
-	if due := max(s.rest, s.due(r)); due > s.now && s.findBlocker(r) >= 0 {
+	if due := max(s.restUntil, s.due(r)); due > s.now && s.findBlocker(r) >= 0 {
 		s.setAlarm(&r.awaitedAsHead().alarm, due)
 		return false
 	}

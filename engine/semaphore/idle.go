@@ -8,26 +8,44 @@ import (
 	"github.com/permitd/permitd/engine/internal/quota"
 )
 
-// A template such as user/* can have a million names, of which few are in use at a time. So a semaphore that nobody uses leaves the memory.
-// If a name has spent 30 of its 100 tokens, only that balance stays in the ledger, and its next request makes the semaphore again.
+// A template such as user/* can have a million names, of which few are in use at a time. So a semaphore leaves the memory when it has been
+// idle for long enough, which means that nobody holds it or waits for it, and no permit cools.
+//
+// Say user/bob has spent 30 of its 100 tokens, and goes idle. Usually it stays for UnusedKept and until its budget is full again, and is
+// then dropped without a trace. If many names are idle, it is unloaded after a minute instead: the semaphore is dropped, and only its
+// balance of 70 stays in the ledger. Its next request makes the semaphore again from the template and that balance (find.go).
+//
+// To evict is to unload a semaphore before its time, because a new request needs the room. An orphan is a semaphore whose template was
+// deleted. Nothing could make it again, so it stays while it is needed, and is then dropped at once.
 
-// dropIfUnused drops a semaphore whose time is over, or has its alarm fire when it may be.
+const (
+	// idleMany is how many names of templates may be idle before those with budgets are unloaded after idleKept.
+	idleMany = 1000
+	idleKept = time.Minute
+	// idleMax is the number of idle names from which each new name with budgets evicts another. That keeps a failover short: a new leader
+	// loads a balance in a quarter of the time that a semaphore takes.
+	idleMax = 10_000
+)
+
+// dropIfUnused drops a semaphore that has been idle for long enough. Otherwise it sets the alarm for when that may be so.
 func (s *State) dropIfUnused(sem *semaphore) {
-	kept := sem.def.ExpiresIn
-	if s.unloadable(sem) && sem.def.HasBudgets() && s.idle.Used() > idleMany {
+	unloadEarly := s.unloadable(sem) && s.idle.Used() > idleMany
+	kept := sem.def.ExpiresIn // With 0 it is kept for ever.
+	if unloadEarly && sem.def.HasBudgets() {
 		kept = cmp.Or(kept, idleKept)
 	} else if !sem.declared {
 		kept = cmp.Or(kept, UnusedKept)
 	}
-	if sem.needed() || kept > 0 && sem.template == "" && (sem.def.Paused || s.firstShareBalance(sem.name) != nil) { // the next one would differ
+	if sem.needed() || (kept > 0 && s.wouldLoseState(sem)) {
 		sem.usedAt = s.now
 	}
 	until := sem.usedAt + kept
-	if !s.unloadable(sem) || s.idle.Used() <= idleMany {
+	if !unloadEarly {
 		until = max(until, sem.budgets.FullAt())
 	}
+	waitersMayReturn := sem.handover.hadWaiters && s.now < s.loaded+ReturnMax
 	switch {
-	case sem.orphaned && sem.handover.hadWaiters && s.now < s.loaded+ReturnMax: // the waiters of the last leader may come back
+	case sem.orphaned && waitersMayReturn:
 		s.setAlarm(&sem.alarm, s.loaded+ReturnMax)
 	case sem.orphaned && !sem.needed():
 		s.dropShareBalances(sem)
@@ -40,15 +58,12 @@ func (s *State) dropIfUnused(sem *semaphore) {
 	}
 }
 
-// While more than idleMany names of templates are idle, those with budgets are unloaded after idleKept. From idleMax on, each new one
-// takes the place of another: a new leader loads a balance in a quarter of the time.
-const (
-	idleMany = 1000
-	idleMax  = 10_000
-	idleKept = time.Minute
-)
+// wouldLoseState reports whether a semaphore without a template has a pause or balances of shares, which its successor would lack.
+func (s *State) wouldLoseState(sem *semaphore) bool {
+	return sem.template == "" && (sem.def.Paused || s.firstShareBalance(sem.name) != nil)
+}
 
-// unloadable reports whether a template and a balance could make a semaphore again.
+// unloadable reports whether a template and a balance could make a semaphore again. Formats before 4 store no balance by itself.
 func (s *State) unloadable(sem *semaphore) bool { return sem.template != "" && s.format >= 4 }
 
 // unload drops an idle semaphore, and leaves its balance in the ledger unless that is full. If it is not full, the semaphore must be unloadable.
@@ -59,7 +74,8 @@ func (s *State) unload(sem *semaphore) {
 	}
 }
 
-// countCreated counts a semaphore that was created on use against their limit, unless it can be unloaded at any time.
+// countCreated counts a semaphore that was created on use against the limit of such semaphores. One that can be unloaded at any time
+// counts in State.idle instead, so that it keeps nobody from creating another.
 func (s *State) countCreated(sem *semaphore) {
 	q := &s.created
 	if s.unloadable(sem) && !sem.needed() {
@@ -76,7 +92,8 @@ func (s *State) evictableAt(sem *semaphore) time.Duration {
 	return max(s.now, sem.budgets.FullAt())
 }
 
-// offerForEviction notes a semaphore that its template could make again.
+// offerForEviction lists a semaphore in templates.evictable if its template could make it again. Nothing takes it off that list when it
+// is used again, so evict checks each entry.
 func (s *State) offerForEviction(sem *semaphore) {
 	s.countCreated(sem)
 	if sem.template == "" || sem.needed() {
@@ -89,23 +106,24 @@ func (s *State) offerForEviction(sem *semaphore) {
 	}
 }
 
-// evict drops one idle semaphore that was made from a template and is not needed, and reports whether there was one.
-func (s *State) evict(needed []*semaphore) bool {
+// evict unloads one idle semaphore of a template, but none of spared. It reports whether there was one.
+func (s *State) evict(spared []*semaphore) bool {
 	for {
 		var sem *semaphore
 		s.templates.evictable.Scan(func(next *semaphore) bool {
-			if !slices.Contains(needed, next) {
+			if !slices.Contains(spared, next) {
 				sem = next
 			}
 			return sem == nil
 		})
-		if sem == nil || sem.evictAt > s.now && s.format < 4 {
+		if sem == nil || (sem.evictAt > s.now && s.format < 4) {
 			return false
 		}
 		if sem.template != "" && !sem.needed() && s.evictableAt(sem) <= s.now {
 			s.unload(sem)
 			return true
 		}
+		// The entry is out of date, since the semaphore was used or redefined after it was listed.
 		s.templates.evictable.Delete(sem)
 		sem.evictAt = Never
 		s.offerForEviction(sem)

@@ -44,15 +44,15 @@ func TestSharesGetEqualPartsOfABudgetWhateverTheyEstimate(t *testing.T) {
 		cost, used, spent := map[string]int{"small": 1000, "large": c.estimate}, map[string]int{"small": 1000, "large": 100_000}, map[string]int{}
 		var held []string
 		calls := 0
-		ask := func(tenant string) {
+		requestPermits := func(tenant string) {
 			calls++
 			held = append(held, w.grants(t, fmt.Sprintf("%s/%d: acquire llm wait=1h tenant=%s cost=%d", tenant, calls, tenant, cost[tenant]))...)
 		}
 		for range 10 {
-			ask("small")
+			requestPermits("small")
 		}
 		for range c.workers {
-			ask("large")
+			requestPermits("large")
 		}
 		for spent["small"]+spent["large"] < 8_000_000 {
 			done := append(held, w.grants(t, "after 50ms")...)
@@ -61,7 +61,7 @@ func TestSharesGetEqualPartsOfABudgetWhateverTheyEstimate(t *testing.T) {
 				tenant, _, _ := strings.Cut(id, "/")
 				spent[tenant] += used[tenant]
 				held = append(held, w.grants(t, fmt.Sprintf("release %s used=%d", id, used[tenant]))...)
-				ask(tenant)
+				requestPermits(tenant)
 			}
 		}
 		if part := spent["small"] / 80_000; part < 45 || part > 55 {

@@ -61,11 +61,11 @@ func (g *generator) newOrder(tenant string, cost int64) *order {
 
 func (g *generator) acquire() {
 	if len(g.waiting) < 25 {
-		g.ask(g.drawOrder())
+		g.acquireOrder(g.drawOrder())
 	}
 }
 
-func (g *generator) ask(r *order) {
+func (g *generator) acquireOrder(r *order) {
 	g.note("acquire %v", r)
 	if g.enqueue(r); g.now < g.sweepUntil {
 		g.arriving = r
@@ -85,7 +85,7 @@ func (g *generator) comeBack() {
 	if g.away = g.away[1:]; r.Key != "" {
 		g.nextAttempt(r)
 	}
-	g.ask(r)
+	g.acquireOrder(r)
 }
 
 // nextAttempt prepares a request with a key for being made again.
@@ -115,7 +115,7 @@ func (g *generator) repeat() {
 		}
 		earlier = r.Acquire
 		g.nextAttempt(r)
-		g.ask(r)
+		g.acquireOrder(r)
 	}
 	g.arriveLate(earlier)
 }
@@ -421,7 +421,7 @@ func (g *generator) failOver() {
 		if g.draws("late returns", 8) {
 			g.away = append(g.away, r)
 		} else {
-			g.ask(r)
+			g.acquireOrder(r)
 		}
 	}
 	g.pass(time.Duration(g.random.IntN(150)) * time.Millisecond)

@@ -124,7 +124,7 @@ func TestALargeRequestThatPollsIsServed(t *testing.T) {
 		a.Key = "nightly"
 		var poll func()
 		poll = func() {
-			w.ask(a, func(e Event) {
+			w.acquireThen(a, func(e Event) {
 				if granted = e.Granted != nil; e.Refused != nil {
 					w.after(time.Second, poll)
 				}

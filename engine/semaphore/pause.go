@@ -28,7 +28,7 @@ func (s *State) SetPaused(now time.Duration, at time.Time, name string, paused b
 // SetPausedWith is SetPaused with a reason for the pause.
 func (s *State) SetPausedWith(now time.Duration, at time.Time, name string, paused bool, reason string, c Condition, by string) (_ Semaphore, ok bool, _ error) {
 	s.Expire(now)
-	sem, exists := s.lookup(name)
+	sem, exists := s.findOrReload(name)
 	if !exists {
 		sem = s.fromTemplate(name)
 	}

@@ -112,7 +112,7 @@ func (f Refill) endsLoss(d *Definition) bool {
 // on. Errors are ErrUnknownSemaphore, ErrInvalid if there is no such budget, and ErrTooMany for an unused name of a template.
 func (s *State) Refill(now time.Duration, name string, f Refill) (Semaphore, error) {
 	s.Expire(now)
-	sem, err := s.revive(name, "")
+	sem, err := s.findOrCreate(name, "")
 	if err == nil {
 		err = f.check(name, &sem.def)
 	}
@@ -175,21 +175,4 @@ func (s *State) refill(sem *semaphore, f Refill) {
 	sem.throttled = throttling{}
 	s.updateReservations(sem)
 	s.markPending(sem)
-}
-
-// revive finds a semaphore, and makes it from its template if it is not in use.
-func (s *State) revive(name, user string) (*semaphore, error) {
-	if sem, ok := s.lookup(name); ok {
-		return sem, nil
-	}
-	sem := s.fromTemplate(name)
-	if sem == nil || ValidName(name) != nil {
-		return nil, unknownSemaphore(name)
-	}
-	if err := s.makeRoomForSemaphores(user, 1, nil); err != nil {
-		return nil, err
-	}
-	sem.creator = user
-	s.add(sem)
-	return sem, nil
 }

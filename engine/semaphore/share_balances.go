@@ -39,7 +39,7 @@ type BalanceFilter struct {
 // its first charge until its budgets are full again. The cost does not depend on how many there are. The error is ErrUnknownSemaphore.
 func (s *State) ShareBalances(now time.Duration, name string, f BalanceFilter, count int) (list []ShareBalance, err error) {
 	s.Expire(now)
-	sem, _ := s.resolve(name)
+	sem, _ := s.findOrPreview(name)
 	if sem == nil {
 		return nil, unknownSemaphore(name)
 	}

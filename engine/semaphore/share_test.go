@@ -135,13 +135,13 @@ func TestATenantWithManyJobsHoldsUpNobody(t *testing.T) {
 	if _, _, err := s.Put(0, time.Time{}, "db", Definition{Limit: 5, ShareBy: "user"}, Condition{}, ""); err != nil {
 		t.Fatal(err)
 	}
-	ask := func(id, user string) {
+	requestPermits := func(id, user string) {
 		s.Acquire(0, Acquire{ID: id, Wants: []Want{{Semaphore: "db", Permits: 1}}, Holder: Holder{Principal: user}, Wait: time.Hour})
 	}
 	for i := range 10_000 {
-		ask(fmt.Sprint(i), "busy")
+		requestPermits(fmt.Sprint(i), "busy")
 	}
-	ask("single", "calm")
+	requestPermits("single", "calm")
 	s.Take()
 	if _, err := s.Release(0, Ref{ID: "0"}, 0); err != nil {
 		t.Fatal(err)

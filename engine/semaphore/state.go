@@ -18,11 +18,11 @@ import (
 //
 // What a call changes and whom it concerns is collected for Take. Each call first does what has become due, see Expire.
 type State struct {
-	now    time.Duration // the latest that a call has told
-	late   time.Duration // while an alarm fires: since it was due, up to budget.LateMax
-	rest   time.Duration // nothing is granted before
-	loaded time.Duration // when this leader began
-	format int
+	now       time.Duration // the latest that a call has told
+	late      time.Duration // while an alarm fires: since it was due, up to budget.LateMax
+	restUntil time.Duration // nothing is granted before
+	loaded    time.Duration // when this leader began
+	format    int
 
 	onSpending func(Spending)                // or nil
 	onObserved func(semaphore, cause string) // or nil
@@ -113,16 +113,17 @@ func (s *State) needsFormat(format int, feature string) error {
 // Term tells that the same leader goes on in a later term: fences are at least term<<21 from now on.
 func (s *State) Term(term int64) { s.fence = max(s.fence, term<<21-1) }
 
-// Rest has nothing granted before until, whatever is free. Renewals and releases work meanwhile.
+// Rest has nothing granted before until, whatever is free. It is for a state that may lack leases after a loss of data, and so must wait
+// until those have expired. Renewals and releases work meanwhile.
 func (s *State) Rest(until time.Duration) {
-	s.rest = until
+	s.restUntil = until
 	s.stopAlarm(&s.restOver)
 	s.setAlarm(&s.restOver, until)
 }
 
 // EndRest ends the time of Rest early, and tells those who still wait.
 func (s *State) EndRest(now time.Duration) {
-	if s.rest <= now {
+	if s.restUntil <= now {
 		return
 	}
 	s.Rest(now)
@@ -138,7 +139,7 @@ func (s *State) EndRest(now time.Duration) {
 	})
 }
 
-func (s *State) resting() time.Duration { return max(0, s.rest-s.now) }
+func (s *State) resting() time.Duration { return max(0, s.restUntil-s.now) }
 
 // Expire does whatever is due: ends leases and waits, gives up places that were kept, frees permits that have cooled, tells
 // those who wait how far they have come, and forgets ended leases and unused semaphores.

@@ -31,7 +31,7 @@ func work(t *testing.T, limits map[string]int, jobs ...*job) time.Duration {
 		}
 	}
 	now := time.Duration(0)
-	ask := func(i int) {
+	requestPermits := func(i int) {
 		a := Acquire{ID: fmt.Sprintf("%d/%d", i, jobs[i].times), Wait: WaitMax, TTL: time.Hour}
 		for _, name := range slices.Sorted(maps.Keys(jobs[i].wants)) {
 			a.Wants = append(a.Wants, Want{Semaphore: name, Permits: jobs[i].wants[name]})
@@ -40,7 +40,7 @@ func work(t *testing.T, limits map[string]int, jobs ...*job) time.Duration {
 		s.Acquire(now, a)
 	}
 	for i := range jobs {
-		ask(i)
+		requestPermits(i)
 	}
 	ends := map[int]time.Duration{}
 	for {
@@ -63,7 +63,7 @@ func work(t *testing.T, limits map[string]int, jobs ...*job) time.Duration {
 			t.Fatal(err)
 		}
 		if jobs[i].times--; jobs[i].times > 0 {
-			ask(i)
+			requestPermits(i)
 		}
 	}
 	for i, j := range jobs {

@@ -101,7 +101,7 @@ type WaiterInfo struct {
 // Semaphore returns a semaphore as it is now, also a name of a template that is not in use.
 func (s *State) Semaphore(now time.Duration, name string) (Semaphore, error) {
 	s.Expire(now)
-	sem, _ := s.resolve(name)
+	sem, _ := s.findOrPreview(name)
 	if sem == nil {
 		return Semaphore{}, unknownSemaphore(name)
 	}
@@ -112,7 +112,7 @@ func (s *State) Semaphore(now time.Duration, name string) (Semaphore, error) {
 // zero if there is neither.
 func (s *State) Preview(now time.Duration, name string) Semaphore {
 	s.Expire(now)
-	sem, ok := s.current(name)
+	sem, ok := s.findLoaded(name)
 	if !ok {
 		sem = s.fromTemplate(name)
 		if sem == nil {
@@ -303,7 +303,7 @@ func (s *State) Leases(now time.Duration, semaphore, holder string, olderThan ti
 	s.Expire(now)
 	leases := &s.leases
 	if semaphore != "" {
-		sem, _ := s.resolve(semaphore)
+		sem, _ := s.findOrPreview(semaphore)
 		if sem == nil {
 			return nil, false, unknownSemaphore(semaphore)
 		}
@@ -345,7 +345,7 @@ func (s *State) Waiters(now time.Duration, name string, count int) ([]WaiterInfo
 // WaitersAfter is Waiters for those behind one that was listed before, even if that has left since.
 func (s *State) WaitersAfter(now time.Duration, name string, after WaiterInfo, count int) ([]WaiterInfo, error) {
 	s.Expire(now)
-	sem, _ := s.resolve(name)
+	sem, _ := s.findOrPreview(name)
 	if sem == nil {
 		return nil, unknownSemaphore(name)
 	}

@@ -28,8 +28,9 @@ type Template struct {
 	Observed *Observation `json:"-"` // with ObserveOnly: of all its names
 }
 
-// templates has the templates of a state. A change only begins a new generation. Each semaphore follows when it is next used or looked
-// at, and a sweep in slices reaches the rest.
+// templates has the templates of a state. Changing 100,000 semaphores at once would stall the leader, so a change of a template only begins
+// a new generation. A semaphore catches up when it is next used or looked at. The others are reached by the sweep, which is a pass over all
+// semaphores in the order of their names, sliceMax at a time.
 type templates struct {
 	list       []*Template                     // the most specific first
 	shared     map[string]*definition.Shared   // their definitions, by pattern

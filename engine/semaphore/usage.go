@@ -49,7 +49,7 @@ func (s *State) account(r *request, u Usage, refund bool) {
 	}
 	permits := slices.Clone(r.lease.Permits)
 	for i, sem := range r.semaphores {
-		s.correct(sem, r.lease, r.date, &permits[i], u, refund)
+		s.correct(sem, r.lease, r.grantDate, &permits[i], u, refund)
 	}
 	s.edit(r).Permits, r.reported = permits, true
 }
@@ -104,12 +104,12 @@ func (s *State) accountLate(r *request, u Usage) {
 	r.awaitsUsage = false
 	s.trimEnded(r)
 	for _, p := range l.Permits {
-		sem, err := s.revive(p.Semaphore, l.Holder.Principal)
+		sem, err := s.findOrCreate(p.Semaphore, l.Holder.Principal)
 		if err != nil {
 			continue // it was deleted
 		}
 		counted, more := p.realCost(), map[string]int64{}
-		s.correct(sem, l, r.date, &p, u, false)
+		s.correct(sem, l, r.grantDate, &p, u, false)
 		for name, n := range p.realCost() {
 			more[name] = max(0, n-counted[name])
 		}

@@ -140,7 +140,7 @@ func (c client) request(wait time.Duration) Acquire {
 	return a
 }
 
-func (w *workload) ask(a Acquire, hear func(Event)) {
+func (w *workload) acquireThen(a Acquire, hear func(Event)) {
 	a.ID = fmt.Sprint("r", len(w.callers))
 	w.callers[a.ID] = hear
 	w.state.Acquire(w.now, a)
@@ -149,7 +149,7 @@ func (w *workload) ask(a Acquire, hear func(Event)) {
 // answer returns the last that a call is told before any time passes.
 func (w *workload) answer(a Acquire) Event {
 	var last Event
-	w.ask(a, func(e Event) { last = e })
+	w.acquireThen(a, func(e Event) { last = e })
 	w.run(0)
 	return last
 }
@@ -162,7 +162,7 @@ func (w *workload) release(l *Lease, u Usage) {
 
 // job waits for a lease and holds it. done is called after its release.
 func (w *workload) job(c client, done func()) {
-	w.ask(c.request(WaitMax), func(e Event) {
+	w.acquireThen(c.request(WaitMax), func(e Event) {
 		if e.Failed != nil {
 			w.Fatalf("%+v: %v", c, e.Failed)
 		}

@@ -1,0 +1,214 @@
+package semaphore
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/permitd/permitd/engine/internal/tombstone"
+)
+
+// A caller that gets no answer cannot know whether its request was granted, so it asks again. That must neither take a second permit nor
+// cost the place in the queue. A call is a repetition in two cases:
+//
+//   - It has the ID of an earlier call. A replica sends that when it has lost its link to the leader.
+//   - It has a new ID, and the Key and the user of an earlier call. A client sends that when it retries or polls. The new call takes
+//     over: from now on it is the request's caller, and gets the events.
+//
+// Say call A asks for db with the key "job-7" and waits. Call B comes with the same key. A gets ErrSuperseded, and B waits in A's place.
+// B is granted the lease B, but the answer is lost. Call C comes with the key, and gets the lease B, renewed and marked as Replayed.
+// After the release, call D gets ErrReleased. EndedKept after the release, the key begins a new request.
+//
+// The first row that applies says what a repetition gets. Acquire checks the first three, and answerRepetition the others.
+//
+//	If                                                      the repetition gets
+//	------------------------------------------------------  ---------------------------------------------------------------------
+//	it is a cancelled or overtaken attempt (call.go)        ErrSuperseded
+//	it has the key, but other parameters (fingerprint.go)   ErrKeyReused
+//	it has waited longer for an exclusive key (yieldsTo)    a new request; the waiter that had the key gets ErrKeyInUse
+//	the request was a consume, and was granted              a grant that is marked as Replayed, and costs nothing
+//	the request has ended                                   the error for its ending, such as ErrReleased or ErrBroken
+//	the lease is revoked, and no connection would keep it   ErrRevoked
+//	another call has the key exclusively (exclusive.go)     ErrKeyInUse
+//	a later call has taken over from it                     ErrSuperseded
+//	the request is a lease                                  that lease; a new ID also renews it, and moves it to the new caller
+//	the request is in the queue                             its place, and a wait that starts anew; with Wait 0, a refusal
+//
+// A key is free again, so that a call with it is a new request, as soon as the caller has nothing that it could get twice:
+//
+//   - The request has left the queue without a grant, unless it was superseded in its group or removed by an operator.
+//   - The grant was undone, because its call was cancelled (undoGrant).
+//   - The lease has expired, or has ended with its connection and may never have reached its caller (end). But if its group has a newer
+//     request by then, it keeps the key: an old job must not come back and supersede a new one.
+
+// findRepeated returns the request that a call repeats, or nil if the call is new. The error is ErrKeyReused.
+func (s *State) findRepeated(a *Acquire) (*request, *Error) {
+	if r := s.byID(a.ID); r != nil || a.Key == "" {
+		return r, nil
+	}
+	r := s.keys[key{a.Holder.owner(), a.Key}]
+	if r == nil {
+		r = s.findEnded(a.Holder.owner(), a.Key)
+	}
+	if r != nil && !a.repeats(r) {
+		return nil, &Error{Kind: ErrKeyReused.Kind, Detail: fmt.Sprintf("the key %q was used for a request with other parameters; choose a new key for each request", a.Key)}
+	}
+	return r, nil
+}
+
+// byID returns the request whose lease or latest call has this ID, or nil. If only a tombstone is left, it returns what findEnded does.
+func (s *State) byID(id string) *request {
+	r := s.requests[id]
+	if r == nil {
+		r = s.findEnded(id)
+		if r != nil {
+			r.id = id
+		}
+	}
+	return r
+}
+
+// findEnded looks for a tombstone by an ID, or by an owner and a key. It returns nil, or a request that has only an ending and a
+// fingerprint, and is not part of the state.
+func (s *State) findEnded(texts ...string) *request {
+	t, ok := s.tombstones.Find(tombstone.Hash(texts...))
+	if !ok {
+		return nil
+	}
+	return &request{state: stateEnded, how: endings[t.Ending], fingerprint: uint64(t.Fingerprint)}
+}
+
+// answerRepetition answers a call that repeats r. Its cases are the rows of the table above.
+func (s *State) answerRepetition(r *request, a *Acquire) {
+	switch {
+	case r.wasConsumed():
+		s.replayConsume(a, r.how == consumedOver)
+	case r.state >= stateEnded:
+		s.fail(a.ID, r.endedError(a))
+	case r.state == stateHeld && r.lease.Revoked && !a.Keep:
+		// Without a connection, a grant would not tell the caller that it has to stop.
+		s.fail(a.ID, r.lease.revokedError())
+	case s.excludes(r, a):
+		s.exclude(r, a)
+	case r.isFormerCaller(a.ID):
+		// The replica of that call has sent it again, and has yet to learn of the takeover.
+		s.fail(a.ID, r.takeoverError(a))
+	case r.state == stateHeld:
+		s.replayGrant(r, a)
+	default:
+		s.resumeWait(r, a)
+	}
+}
+
+// endedError returns the error for a repetition of r, which has ended.
+func (r *request) endedError(a *Acquire) *Error {
+	// An expired lease gives up its key, unless its group has a newer request. So a call that finds one by its key is superseded.
+	foundByKey := a.ID != r.caller && a.ID != r.id
+	if r.how == expired && foundByKey && a.Supersede != "" {
+		return supersededBy(a.Supersede)
+	}
+	return r.gone()
+}
+
+// isFormerCaller reports whether another call has taken r over from the call with this ID.
+func (r *request) isFormerCaller(id string) bool {
+	return id != r.caller && (id == r.id || slices.Contains(r.formerCallers, id))
+}
+
+// takeoverError returns the error for the loser when a and the caller of r compete for it. Call it before setCaller.
+func (r *request) takeoverError(a *Acquire) *Error {
+	if a.Call.ID != "" && a.Call.ID == r.call.ID {
+		return lateAttempt()
+	}
+	// Clients up to release 0.4 match the first words of this text.
+	return &Error{Kind: ErrSuperseded.Kind, Field: "key", Detail: "the same request was made again, and the newer call took over"}
+}
+
+// replayGrant answers a repetition with the lease that r holds. The lease keeps the ID of the call that it was granted to.
+func (s *State) replayGrant(r *request, a *Acquire) {
+	if a.ID != r.caller {
+		s.takeOverLease(r, a)
+	}
+	l := *r.lease
+	l.Replayed = a.ID != r.id
+	l.Report = s.report(r.semaphores, l.Permits, a.Cost)
+	s.tell(Event{ID: a.ID, Granted: &l})
+}
+
+// takeOverLease moves the lease of r to the call a, and renews it.
+func (s *State) takeOverLease(r *request, a *Acquire) {
+	s.setCaller(r, a)
+	r.heard = r.heard || !a.Call.retries(r.call)
+	s.move(r, a.Keep)
+	if a.exclusive() && a.Call.ID != r.call.ID {
+		s.raiseFence(r)
+	}
+	s.setCall(r, a.Call)
+	s.registerIDs(r)
+}
+
+// resumeWait answers a repetition of a request that is in the queue. The request keeps its place, and waits for a.Wait from now.
+func (s *State) resumeWait(r *request, a *Acquire) {
+	if a.ID != r.caller {
+		s.takeOverWaiter(r, a)
+	}
+	if r.state == stateAway {
+		s.dequeue(r)
+		s.enqueue(r, false)
+		s.servePending()
+	}
+	if !r.inQueue() {
+		return // servePending has answered it.
+	}
+	if a.Wait == 0 {
+		s.timeout(r)
+		return
+	}
+	if r.waiter.sparesHolders && s.dueWithin(r, a.Wait) {
+		s.stopSparing(r)
+	}
+	s.wait(r, a.Wait)
+}
+
+// takeOverWaiter gives the place of r to the call a, and tells the former caller if that still waits. The lease will have the ID of a.
+func (s *State) takeOverWaiter(r *request, a *Acquire) {
+	if r.state != stateAway {
+		s.fail(r.caller, r.takeoverError(a))
+	}
+	s.setCaller(r, a)
+	r.firstID = cmp.Or(r.firstID, r.id)
+	s.firstIDs[r.firstID] = r
+	r.id = a.ID
+	r.lease.ID = a.ID
+	r.lease.Kept = a.Keep
+	r.waiter.nestedIn = a.NestedIn
+	s.setCall(r, a.Call)
+	s.registerIDs(r)
+}
+
+// setCaller has the events of r go to the call a. Call setCall and registerIDs afterwards.
+func (s *State) setCaller(r *request, a *Acquire) {
+	delete(s.requests, r.caller)
+	dropped := max(0, len(r.formerCallers)+1-formerCallersMax)
+	r.formerCallers = append(r.formerCallers[dropped:], r.caller)
+	r.caller = a.ID
+	r.revocable = a.Revocable
+	r.exclusion = exclusion{on: a.exclusive()}
+}
+
+// replayConsume answers the repetition of a consume, and charges nothing. Only the ending is remembered, so it makes the grant from a.
+func (s *State) replayConsume(a *Acquire, overLimit bool) {
+	l := &Lease{ID: a.ID, End: Never, Replayed: true, OverLimit: overLimit}
+	var semaphores []*semaphore
+	for i, want := range a.Wants {
+		sem, ok := s.semaphores.Get(want.Semaphore)
+		if !ok {
+			sem = s.fromTemplate(want.Semaphore)
+		}
+		if sem != nil {
+			semaphores, l.Permits = append(semaphores, sem), append(l.Permits, a.permits(i, sem))
+		}
+	}
+	l.Report = s.report(semaphores, l.Permits, nil)
+	s.tell(Event{ID: a.ID, Granted: l})
+}
