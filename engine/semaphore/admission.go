@@ -8,13 +8,18 @@ import (
 
 // Estimates of live memory in bytes, over all layers of a server. engine/RATIONALE.md says why it is not measured.
 const (
-	requestBytes   = 1000
-	endedBytes     = 500      // a request of which only the end is remembered
-	wantBytes      = 200      // for each semaphore of a request
-	callBytes      = 800      // while a replica waits for the grant, or renews the lease
-	handlerBytes   = 36 << 10 // the same with an HTTP connection of its own
-	mapBytes       = 300
-	entryBytes     = 80 // of a map or a list, without its text
+	requestBytes = 1000
+	// endedBytes is the size of a request of which only the end is remembered.
+	endedBytes = 500
+	// wantBytes is added for each semaphore of a request.
+	wantBytes = 200
+	// callBytes is added while a replica waits for the grant, or renews the lease.
+	callBytes = 800
+	// handlerBytes is the same for a call with an HTTP connection of its own.
+	handlerBytes = 36 << 10
+	mapBytes     = 300
+	// entryBytes is the size of an entry of a map or a list, without its text.
+	entryBytes     = 80
 	semaphoreBytes = 1400
 )
 
@@ -87,7 +92,8 @@ func (s *State) footprint(sem *semaphore) int {
 // LimitMemory sets the limit of the Quota for the estimated bytes of waiters, leases and semaphores; 0: none. New ones that it does
 // not admit fail with ErrOverloaded. The balances of shares and of idle names get three quarters of it, see BalanceQuota.
 func (s *State) LimitMemory(bytes int) {
-	s.memoryMax, s.balances.Limit = bytes, bytes-bytes/4
+	s.memoryMax = bytes
+	s.balances.Limit = bytes - bytes/4
 	s.memory.Limit = s.memoryLimit()
 }
 
@@ -123,13 +129,14 @@ func (s *State) RefuseNew(err *Error) {
 
 // admit returns an error unless there is room for a new request of size bytes.
 func (s *State) admit(a *Acquire, size int) *Error {
-	user, q := a.Holder.Principal, &s.memory
+	user := a.Holder.Principal
+	q := &s.memory
 	if s.refusal != nil && a.Arrival == 0 &&
 		!quota.FitsReserve(quota.WithReserve(s.refusalSize), max(q.Used()-s.tombstoneMemory.Used(), s.refusalSize)+size, q.UsedBy(user)-s.tombstoneMemory.UsedBy(user)) {
 		return s.refusal
 	}
 	q.Limit = min(q.Limit, s.memoryLimit())
-	if a.Told == Never && quota.Readmit(q, size) { // an earlier leader admitted it
+	if a.Told == Never && quota.Readmit(q, size) { // An earlier leader admitted it.
 		return nil
 	}
 	for range sliceMax {
@@ -147,7 +154,8 @@ func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
 		return nil
 	}
 	for _, sem := range semaphores {
-		owner, remedy := "this new name of "+sem.label(), "permitd refill "+sem.name
+		owner := "this new name of " + sem.label()
+		remedy := "permitd refill " + sem.name
 		if sem.template != "" {
 			remedy = "permitd template refill '" + sem.template + "'"
 		}

@@ -11,11 +11,11 @@ type alarm struct {
 	fire     func()
 }
 
-func earlier(a, b *alarm) bool { return a.at < b.at || a.at == b.at && a.sequence < b.sequence }
+func earlier(a, b *alarm) bool { return a.at < b.at || (a.at == b.at && a.sequence < b.sequence) }
 
 // setAlarm sets an alarm, unless it is set to an earlier time.
 func (s *State) setAlarm(a *alarm, at time.Duration) {
-	if at == Never || a.set && a.at <= at {
+	if at == Never || (a.set && a.at <= at) {
 		return
 	}
 	s.stopAlarm(a)
@@ -23,7 +23,8 @@ func (s *State) setAlarm(a *alarm, at time.Duration) {
 		s.sequence++
 		a.sequence = s.sequence
 	}
-	a.at, a.set = at, true
+	a.at = at
+	a.set = true
 	s.alarms.Set(a)
 }
 

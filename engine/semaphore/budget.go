@@ -19,7 +19,7 @@ const shareSeparator = "\t" // in keys; no name has it
 
 // shareKey returns the key of a share's balance. With the share "" it is also the prefix of all of a semaphore.
 func shareKey(semaphore, share string) string {
-	if ValidText("share", share, 0, NameMax) != nil { // an attribute may be any text; such a one has the budgets of *
+	if ValidText("share", share, 0, NameMax) != nil { // An attribute may be any text. One that is no valid name has the budgets of *.
 		share = fmt.Sprintf("%s%x", shareSeparator, sha256.Sum256([]byte(share)))
 	}
 	return semaphore + shareSeparator + share
@@ -28,11 +28,14 @@ func shareKey(semaphore, share string) string {
 // rulesOfKey returns the budgets that apply to a balance of the ledger now; none if its semaphore and its template are gone.
 func (s *State) rulesOfKey(key string) budget.Rules {
 	name, share, isShare := strings.Cut(key, shareSeparator)
-	d, lost := &Definition{}, int64(0)
+	d := &Definition{}
+	lost := int64(0)
 	if sem, ok := s.semaphores.Get(name); ok {
-		d, lost = &sem.def, sem.lost
+		d = &sem.def
+		lost = sem.lost
 	} else if t := s.templates.match(name); t != nil {
-		d, lost = &t.Definition, t.Lost
+		d = &t.Definition
+		lost = t.Lost
 	}
 	if isShare {
 		return s.rules(d.BudgetsOf(share), lost)
@@ -91,7 +94,7 @@ func (s *State) prepaidBatch(r *request) int64 {
 	if batch == 0 || slices.ContainsFunc(r.lease.Permits, uncharged) {
 		return 0
 	}
-	for _, sem := range r.semaphores { // a share's prepayment outlasts an edit, which may have dropped another budget or a pause
+	for _, sem := range r.semaphores { // A share's prepayment outlasts an edit, which may have dropped another budget or a pause.
 		batch = max(batch, sem.editedInBatch)
 	}
 	if batch > s.Batch() {
@@ -110,7 +113,7 @@ func (s *State) firstShareBalance(name string) *budget.Balance {
 
 // nextOwner returns the first name with a prefix that comes after another, and has a balance in the ledger; "" if there is none.
 func (s *State) nextOwner(prefix, after string) string {
-	for key := range s.ledger.Range(prefix, after+"\n") { // sorts behind the keys of its shares, and before each longer name
+	for key := range s.ledger.Range(prefix, after+"\n") { // The newline sorts behind the keys of the name's shares, and before each longer name.
 		name, _, _ := strings.Cut(key, shareSeparator)
 		return name
 	}
@@ -142,7 +145,7 @@ func (s *State) SetTime(now time.Duration, wall time.Time) {
 	moved := s.ledger.SetTime(now, wall)
 	if moved {
 		s.Expire(now)
-		s.markAllPending() // their alarms are wrong
+		s.markAllPending() // Their alarms are wrong.
 		s.servePending()
 	}
 }

@@ -9,9 +9,12 @@ package semaphore
 
 // bundle stands in for subqueues that have the same widely used semaphores, and wait for one of those.
 type bundle struct {
-	name      string     // its key in State.bundles
-	heads     requestSet // of its subqueues, by waiter.entry
-	candidate candidate  // the first of heads
+	// name is the bundle's key in State.bundles.
+	name string
+	// heads has the head of each of its subqueues, by waiter.entry.
+	heads requestSet
+	// candidate is the first of heads.
+	candidate candidate
 }
 
 // bundleMin is how many subqueues must need a semaphore for it to count as widely used.

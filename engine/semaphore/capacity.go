@@ -97,9 +97,9 @@ func (sem *semaphore) unservable(p *Permits, several bool) *Error {
 		return &Error{Kind: ErrWeight.Kind, Semaphore: sem.name, Limit: limit, Requested: p.Requested, Weight: p.Weight, Detail: sem.name + " " + why}
 	}
 	switch most := d.CapOf(p.Share); {
-	case sem.orphaned && sem.closed(): // nobody is going to open it
+	case sem.orphaned && sem.closed(): // Nobody is going to open it.
 		return unknownSemaphore(sem.name)
-	case d.ShareBy != "" && several: // its turn would differ from queue to queue
+	case d.ShareBy != "" && several: // Its turn would differ from queue to queue.
 		return invalid("permits", "%s has share_by: ask for it in a request of its own", sem.name)
 	case d.ObserveOnly:
 	case p.Weight > d.Limit:
@@ -122,18 +122,24 @@ func (sem *semaphore) unaffordable(share string, cost map[string]int64, allFree 
 	var smallest int64
 	for i, budgets := range []map[string]Budget{sem.def.LimitsOrNone().Budgets, sem.def.BudgetsOf(share)} {
 		for name, b := range budgets {
-			n, burst := cost[cmp.Or(b.Counts, name)], b.Capacity()
-			if n <= burst || err != nil && cmp.Or(cmp.Compare(burst, smallest), cmp.Compare(name, err.Budget)) >= 0 {
+			n := cost[cmp.Or(b.Counts, name)]
+			burst := b.Capacity()
+			if n <= burst {
 				continue
 			}
-			owner, setting := sem.name, "burst"
+			if err != nil && cmp.Or(cmp.Compare(burst, smallest), cmp.Compare(name, err.Budget)) >= 0 {
+				continue // The error has a smaller budget already. The name breaks ties, since a map has no order.
+			}
+			owner := sem.name
+			setting := "burst"
 			if i == 1 {
 				owner = fmt.Sprintf("the share %q of %s", share, sem.name)
 			}
 			if b.Window != "" {
 				setting = "quota"
 			}
-			smallest, err = burst, &Error{
+			smallest = burst
+			err = &Error{
 				Kind: ErrCost.Kind, Semaphore: sem.name, Budget: name, Burst: burst,
 				Detail: fmt.Sprintf("the budget %s of %s has the %s %d, and the request costs %d; split the work, or raise the %[3]s", name, owner, setting, burst, n),
 			}
@@ -144,9 +150,10 @@ func (sem *semaphore) unaffordable(share string, cost map[string]int64, allFree 
 
 // demand is the most that any request has asked for since a queue began. While that fits, a new definition need not look at each waiter.
 type demand struct {
-	weight  int
-	cost    map[string]int64
-	unknown bool // callers have named more budgets than cost keeps
+	weight int
+	cost   map[string]int64
+	// unknown says that callers have named more budgets than cost keeps.
+	unknown bool
 }
 
 func (d *demand) add(r *request, i int) {

@@ -33,15 +33,23 @@ func (s *State) Put(now time.Duration, at time.Time, name string, d Definition, 
 		if err := s.memory.CheckMemory(by, s.footprint(sem)); err != nil {
 			return Semaphore{}, false, err
 		}
-		sem.declared, sem.changedAt, sem.changedBy, sem.creator = true, at, by, by
+		sem.declared = true
+		sem.changedAt = at
+		sem.changedBy = by
+		sem.creator = by
 		s.add(sem)
 		return s.inspect(sem), true, nil
 	}
 
-	sem.usedAt, d.Pause = s.now, s.pauseOf(&d, &sem.def, at, by)
+	sem.usedAt = s.now
+	d.Pause = s.pauseOf(&d, &sem.def, at, by)
 	same := sem.declared && definition.Equal(sem.def, &d)
-	if same && sem.changedBy == by && (c.ledTo(sem.rev, s.firstRev(name)) || c.IfAbsent && s.templates.match(name) != nil) {
-		return s.inspect(sem), c.IfAbsent, nil
+	if same && sem.changedBy == by {
+		// This may repeat the call that made the present revision. A name that was declared over a template has no known first revision.
+		declaredOverTemplate := c.IfAbsent && s.templates.match(name) != nil
+		if declaredOverTemplate || c.ledTo(sem.rev, s.firstRev(name)) {
+			return s.inspect(sem), c.IfAbsent, nil
+		}
 	}
 	created = sem.template != ""
 	c.IfAbsent = c.IfAbsent && !created
@@ -58,11 +66,14 @@ func (s *State) Put(now time.Duration, at time.Time, name string, d Definition, 
 		sem.creator = by
 		s.add(sem)
 	}
-	if created && sem.budgets.FullAt() <= s.now { // it has spent nothing, so its new budgets begin full
+	if created && sem.budgets.FullAt() <= s.now { // It has spent nothing, so its new budgets begin full.
 		sem.budgets = budget.Balance{OnChange: sem.budgets.OnChange}
 	}
 	if !sem.declared {
-		sem.declared, sem.template, sem.orphaned, sem.ownPause = true, "", false, nil
+		sem.declared = true
+		sem.template = ""
+		sem.orphaned = false
+		sem.ownPause = nil
 		sem.created.Release()
 		s.referTo(sem, nil)
 	}
@@ -82,7 +93,9 @@ func (s *State) storable(d *Definition) error {
 // would be. It looks at each waiter only if that may be so, or if the shares are ordered anew.
 func (s *State) redefine(sem *semaphore, d Definition) {
 	old := sem.def
-	regroup := d.ShareBy != old.ShareBy || sem.shares != nil && sem.shares.hasCommonBudgets() != (len(d.LimitsOrNone().Budgets) > 0)
+	hasCommonBudgets := len(d.LimitsOrNone().Budgets) > 0
+	reorderShares := sem.shares != nil && sem.shares.hasCommonBudgets() != hasCommonBudgets
+	regroup := d.ShareBy != old.ShareBy || reorderShares
 	var present, away []entry
 	if regroup {
 		present, away = sem.queue.present.Items(), sem.queue.away.Items()
@@ -90,7 +103,9 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 			s.dequeue(e.r)
 		}
 	}
-	sem.def, sem.ownCosts, sem.editedInBatch = d, nil, s.Batch()+1
+	sem.def = d
+	sem.ownCosts = nil
+	sem.editedInBatch = s.Batch() + 1
 	sem.observed = s.counterFor(sem.observed, d.ObserveOnly && sem.template == "")
 	sem.memory.Resize(s.footprint(sem))
 	sem.pool.Define(d.LimitsOrNone().Slots, d.LimitsOrNone().DisabledSlots)
@@ -98,12 +113,13 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	if regroup {
 		s.recountShares(sem, d.ShareBy != old.ShareBy)
 	} else if d.ShareMax != old.ShareMax || !maps.Equal(d.LimitsOrNone().ShareOverrides, old.LimitsOrNone().ShareOverrides) {
-		for _, r := range sem.holders.Values() { // only a share that has permits can be at its cap
+		for _, r := range sem.holders.Values() { // Only a share that has permits can be at its cap.
 			s.countShare(sem, r, 0)
 		}
 	}
 	for i, e := range slices.Concat(present, away) {
-		e.r.permits(sem).Share, e.r.waiter.turn = shareName(&d, &e.r.lease.Holder, e.r.attributes), 0
+		e.r.permits(sem).Share = shareName(&d, &e.r.lease.Holder, e.r.attributes)
+		e.r.waiter.turn = 0
 		if !s.rejectHopeless(sem, e.r) {
 			s.enqueue(e.r, i >= len(present))
 		}
@@ -120,7 +136,7 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	if d.ObserveOnly != old.ObserveOnly {
 		s.updateShareCandidates(sem)
 	}
-	s.changeSemaphore(sem) // defineBudgets has marked the usage record, which also has the idle slots
+	s.changeSemaphore(sem) // defineBudgets has marked the usage record, which also has the idle slots.
 	s.updateReservations(sem)
 	s.markPending(sem)
 	s.setAlarm(&sem.alarm, s.now)
@@ -163,7 +179,8 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 		return err
 	}
 	if sem.declared && !breaking && (sem.busy() || sem.budgets.FullAt() > s.now || s.firstShareBalance(name) != nil) && s.templates.match(name) != nil {
-		sem.declared, sem.generation = false, -1
+		sem.declared = false
+		sem.generation = -1
 		sem.created = s.created.Charge(sem.creator, 1)
 		s.applyTemplates(sem)
 		return nil

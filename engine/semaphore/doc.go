@@ -27,8 +27,8 @@
 //   - A new leader gathers while the other replicas send it their waiters again. Semaphores that had a queue grant nothing meanwhile
 //     (failover.go).
 //   - A sweep applies a changed template to the semaphores in memory, 250 at a time, so that grants go on in between (template.go).
-//   - A date is a time of the wall clock, in Unix seconds. Only calendar quotas need one, to tell their window (State.SetTime). Rules
-//     measure every other time on the leader's clock.
+//   - A date is a time of the wall clock, in Unix seconds. Only calendar quotas need one, to tell their window (State.SetTime). All other
+//     times at which something is due are on the leader's clock.
 //
 // # Where the other parts are
 //

@@ -11,16 +11,22 @@ import (
 
 // How a lease ended, as Ended.Why and the records have it.
 const (
-	released   = "released"
-	expired    = "expired"
-	broken     = "broken"
-	deleted    = "deleted"    // the semaphore was
-	moved      = "moved"      // it goes on, at another connection
-	consumed   = "consumed"   // with its grant; only in records
-	superseded = "superseded" // before its grant; only in records
-	removed    = "removed"    // revoked before its grant; only in records, from format 5
+	released = "released"
+	expired  = "expired"
+	broken   = "broken"
+	// deleted means that the lease's semaphore was deleted.
+	deleted = "deleted"
+	// moved means that the lease goes on at another connection.
+	moved = "moved"
+	// consumed means that the lease ended with its grant. It occurs only in records.
+	consumed = "consumed"
+	// superseded means that a newer request of the group came before the grant. It occurs only in records.
+	superseded = "superseded"
+	// removed means that the request was revoked before its grant. It occurs only in records, from format 5.
+	removed = "removed"
 
-	consumedOver = "consumed over the limit" // only in records, from format 6
+	// consumedOver is consumed for a request over an observed limit. It occurs only in records, from format 6.
+	consumedOver = "consumed over the limit"
 )
 
 // endings numbers the ways to end for tombstones, which are stored: only append to it.
@@ -30,7 +36,7 @@ func (r *request) wasConsumed() bool { return r.how == consumed || r.how == cons
 
 // retire remembers as much of a lease that has just ended as is needed.
 func (s *State) retire(r *request) {
-	if s.format >= 3 && r.how != broken && r.group == nil && !r.awaitsUsage { // a tombstone says all that anybody will ask
+	if s.format >= 3 && r.how != broken && r.group == nil && !r.awaitsUsage { // A tombstone says all that anybody will ask.
 		s.forget(r)
 		return
 	}
@@ -50,7 +56,10 @@ func (s *State) trimEnded(r *request) {
 	if r.state == stateForgotten {
 		s.remove(r)
 	} else if r.how != broken && !r.awaitsUsage { // a repeated Break is answered as the first
-		r.lease, r.semaphores, r.cooling, r.attributes = nil, nil, nil, nil
+		r.lease = nil
+		r.semaphores = nil
+		r.cooling = nil
+		r.attributes = nil
 		r.memory.Resize(r.footprint())
 	}
 }
@@ -60,7 +69,8 @@ func (s *State) forget(r *request) {
 	if s.format >= 3 && s.storesEnd(r) && s.now < r.endedAt+EndedKept && (!r.wasConsumed() || r.key.name != "") {
 		s.addTombstone(r)
 	}
-	r.state, r.awaitsUsage = stateForgotten, false
+	r.state = stateForgotten
+	r.awaitsUsage = false
 	s.freeKey(r)
 	s.trimEnded(r)
 }

@@ -14,7 +14,8 @@ import (
 // longer than usual.
 type Estimate struct {
 	Expected time.Duration `json:"expected"`
-	Most     time.Duration `json:"most"` // of about 9 in 10 waits
+	// Most is the time within which about 9 in 10 waits end.
+	Most time.Duration `json:"most"`
 }
 
 // holds is for how many seconds the leases of a semaphore or a share were held lately. Later leases count more, by the
@@ -25,8 +26,10 @@ type holds struct {
 }
 
 const (
-	holdsFirst  = 3        // leases before there is an estimate
-	holdsWeight = 1.0 / 16 // of the latest lease
+	// holdsFirst is how many leases must have ended before there is an estimate.
+	holdsFirst = 3
+	// holdsWeight is the weight of the latest lease in the mean.
+	holdsWeight = 1.0 / 16
 )
 
 func (h *holds) add(held time.Duration) {
@@ -91,7 +94,8 @@ func (ss *shares) fairPermits(own *share) float64 {
 		others--
 	}
 	scale := float64(others) / float64(max(1, len(demands)))
-	permits, sharing := float64(ss.sem.def.EnabledSlots()), float64(others+1)
+	permits := float64(ss.sem.def.EnabledSlots())
+	sharing := float64(others + 1)
 	for _, demand := range demands {
 		if float64(demand) < permits/sharing {
 			permits -= scale * float64(demand)

@@ -13,16 +13,18 @@ const TakeoverDelay = 3 * time.Second
 
 // exclusion is how a request keeps its key from other calls, see Acquire.ExclusiveKey. The zero value keeps it from nobody.
 type exclusion struct {
-	on           bool
-	disconnected bool          // its holder's connection has ended
-	takeoverAt   time.Duration // 0: no other call has asked this leader since then
+	on bool
+	// disconnected says that the holder's connection has ended.
+	disconnected bool
+	// takeoverAt is when another call may take the key. It is 0 until such a call has asked this leader after the disconnection.
+	takeoverAt time.Duration
 }
 
 func (a *Acquire) exclusive() bool { return a.ExclusiveKey && a.Call.ID != "" }
 
 // excludes reports whether r, which waits or holds, keeps its key from a.
 func (s *State) excludes(r *request, a *Acquire) bool {
-	present := r.state == stateHeld || r.inQueue() && r.state != stateAway
+	present := r.state == stateHeld || (r.inQueue() && r.state != stateAway)
 	dead := r.exclusion.takeoverAt > 0 && s.now >= r.exclusion.takeoverAt
 	return r.exclusion.on && present && !dead && a.exclusive() && a.Call.ID != r.call.ID
 }
@@ -36,7 +38,8 @@ func (s *State) exclude(r *request, a *Acquire) {
 	}
 	if r.exclusion.disconnected {
 		r.exclusion.takeoverAt = cmp.Or(r.exclusion.takeoverAt, s.now+TakeoverDelay)
-		err.Reason, err.Detail = "disconnected", err.Detail+", which may still reconnect"
+		err.Reason = "disconnected"
+		err.Detail = err.Detail + ", which may still reconnect"
 	} else if r.state == stateHeld {
 		err.Detail += ", which may still be working; " + s.waysToEnd(r.lease)
 	}

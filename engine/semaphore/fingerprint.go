@@ -53,7 +53,7 @@ func (a *Acquire) fingerprint(weighed bool) uint64 {
 		}
 	}
 	hash := fnv.New64a()
-	_, _ = hash.Write(append(b, "}\n"...)) // never fails
+	_, _ = hash.Write(append(b, "}\n"...)) // Writing to a hash never fails.
 	return hash.Sum64()&^1 | bit
 }
 
@@ -71,7 +71,7 @@ func appendNonzero(b []byte, field string, n int64) []byte {
 
 func appendQuoted(b []byte, text string) []byte {
 	if strings.ContainsAny(text, `"\<>&`) || !apierror.PrintableASCII(text) {
-		quoted, _ := json.Marshal(text) // a string always can
+		quoted, _ := json.Marshal(text) // A string can always be encoded.
 		return append(b, quoted...)
 	}
 	return append(append(append(b, '"'), text...), '"')

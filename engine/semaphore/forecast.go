@@ -14,7 +14,8 @@ import (
 // on holders.
 
 const (
-	samplesMax     = 12 // of subqueues or leases, so that a forecast costs the same in any queue
+	// samplesMax is how many subqueues or leases a forecast looks at, so that it costs the same in any queue.
+	samplesMax     = 12
 	forecastRounds = 20
 )
 
@@ -29,8 +30,10 @@ func sample(n int, visit func(i int, scale float64)) {
 // total is what some requests ask for together.
 type total struct {
 	requests int
-	weight   int                // of their first semaphores
-	extra    map[string]float64 // by name, the cost beyond the default of 1. The sum may exceed an int64
+	// weight is the sum of their weights at their first semaphores.
+	weight int
+	// extra is their cost beyond the default of 1 each, by name. It is a float because the sum may exceed an int64.
+	extra map[string]float64
 }
 
 // add counts r in, or with the sign -1 out.
@@ -38,7 +41,7 @@ func (t *total) add(r *request, sign int) {
 	t.weight += sign * r.lease.Permits[0].Weight
 	t.requests += sign
 	if t.requests == 0 {
-		clear(t.extra) // of rounding errors
+		clear(t.extra) // Only rounding errors are left.
 		return
 	}
 	for name, n := range r.waiter.cost {
@@ -56,9 +59,11 @@ func (t *total) cost(b budget.Bucket) float64 { return float64(t.requests) + t.e
 
 // supply is something that comes back with time: the tokens of a bucket, or permits after MinHold.
 type supply struct {
-	sem    *semaphore
-	own    bool          // of one share
-	bucket budget.Bucket // zero: permits
+	sem *semaphore
+	// own says that the supply belongs to one share.
+	own bool
+	// bucket is zero if the supply is of permits.
+	bucket budget.Bucket
 
 	limit, free int
 	holders     *btree.Map[int64, *request]
@@ -104,7 +109,8 @@ func (of *supply) needOfFirst(l *subqueue, n float64) float64 {
 		return 0
 	}
 	head, _ := l.Min()
-	first, all := of.need(head.r), float64(l.total.weight)
+	first := of.need(head.r)
+	all := float64(l.total.weight)
 	if of.isTokens() {
 		all = l.total.cost(of.bucket)
 	} else if len(head.r.semaphores) > 1 {
@@ -127,11 +133,15 @@ func (of *supply) yields(now time.Duration, amount float64) time.Duration {
 	if of.isTokens() {
 		return of.bucket.ReadyAt(n)
 	}
-	rounds, missing := (n-1)/int64(of.limit), float64(int((n-1)%int64(of.limit))+1-of.free)
-	at, hold := now, of.sem.def.MinHold
+	rounds := (n - 1) / int64(of.limit)
+	inLastRound := int((n-1)%int64(of.limit)) + 1
+	missing := float64(inLastRound - of.free)
+	at := now
+	hold := of.sem.def.MinHold
 	sample(min(int(missing), of.holders.Len()), func(i int, scale float64) {
 		if _, r, _ := of.holders.GetAt(i); missing > 0 {
-			at, missing = max(now, r.lease.Granted+hold), missing-scale*float64(r.taken(slices.Index(r.semaphores, of.sem)))
+			at = max(now, r.lease.Granted+hold)
+			missing = missing - scale*float64(r.taken(slices.Index(r.semaphores, of.sem)))
 		}
 	})
 	return at + min(time.Duration(rounds), budget.PeriodMax/hold)*hold
@@ -147,7 +157,8 @@ func (s *State) due(r *request) time.Duration {
 	if len(supplies) == 0 {
 		return due
 	}
-	own, ahead := s.subqueueOf(r), 0.0
+	own := s.subqueueOf(r)
+	ahead := 0.0
 	if own != nil {
 		ahead = float64(countBefore(own.requestSet, r.waiter.entry))
 	}
@@ -187,7 +198,8 @@ func (s *State) dueAmong(rivals []rival, of *supply, r *request, ahead float64, 
 
 // turnsBefore returns how often the subqueue of another share is served before r, since shares get equal amounts.
 func (of *supply) turnsBefore(other *subqueue, r *request, ahead float64) float64 {
-	ss, all := of.sem.shares, float64(other.Len())
+	ss := of.sem.shares
+	all := float64(other.Len())
 	mean := of.needOfFirst(other, all) / all
 	if ss == nil || mean <= 0 {
 		return all
@@ -200,11 +212,14 @@ func (of *supply) turnsBefore(other *subqueue, r *request, ahead float64) float6
 
 // rival is another subqueue with requests that may be served before one.
 type rival struct {
-	subqueue    *subqueue
-	requests    float64
-	atOnce      float64       // of them, by what its other limits have in stock
-	scale       float64       // for how many subqueues it stands
-	first, last time.Duration // when its other limits allow the first and the last of them
+	subqueue *subqueue
+	requests float64
+	// atOnce is how many of the requests its other limits have stock for now.
+	atOnce float64
+	// scale is how many subqueues this one stands for in a sample.
+	scale float64
+	// first and last are the times at which its other limits allow the first and the last of the requests.
+	first, last time.Duration
 }
 
 func (o *rival) readyBy(at time.Duration) float64 {
@@ -232,7 +247,7 @@ func (s *State) rivals(sem *semaphore, r *request, own *subqueue) (list []rival)
 		})
 		return list
 	}
-	sample(countBefore(sem.queue.present, r.waiter.entry), func(i int, scale float64) { // a sample of subqueues would miss one long one
+	sample(countBefore(sem.queue.present, r.waiter.entry), func(i int, scale float64) { // A sample of subqueues would miss one long one.
 		e, _ := sem.queue.present.GetAt(i)
 		if l := e.r.waiter.subqueue; l != nil && l != own && l != first {
 			other := s.newRival(sem, l, r, scale)
@@ -252,8 +267,10 @@ func (s *State) newRival(sem *semaphore, l *subqueue, r *request, scale float64)
 	for _, other := range head.r.semaphores {
 		o.first = max(o.first, other.budgets.BackoffUntil())
 		p := head.r.permits(other)
-		full := other.shareRoom(p.Share) < p.Weight || !slices.Contains(r.semaphores, other) && other.available() < p.Weight
-		if other.closed() || full && other.cooling == 0 && !other.observes(head.r) { // it waits for people or holders
+		capped := other.shareRoom(p.Share) < p.Weight
+		fullElsewhere := !slices.Contains(r.semaphores, other) && other.available() < p.Weight
+		waitsForHolders := (capped || fullElsewhere) && other.cooling == 0 && !other.observes(head.r)
+		if other.closed() || waitsForHolders { // Time alone does not end such a wait.
 			o.first = Never
 		}
 	}
@@ -261,7 +278,8 @@ func (s *State) newRival(sem *semaphore, l *subqueue, r *request, scale float64)
 	for _, of := range s.supplies(head.r) {
 		if of.own || !slices.Contains(r.semaphores, of.sem) {
 			all := of.needOfFirst(l, o.requests)
-			o.first, o.last = max(o.first, of.yields(s.now, of.need(head.r))), max(o.last, of.yields(s.now, all))
+			o.first = max(o.first, of.yields(s.now, of.need(head.r)))
+			o.last = max(o.last, of.yields(s.now, all))
 			if all > 0 {
 				o.atOnce = min(o.atOnce, max(1, o.requests*of.stock(s.now)/all))
 			}

@@ -9,10 +9,14 @@ import (
 // group is of requests that supersede each other, see Acquire.Supersede.
 type group struct {
 	groupKey
-	members requestSet // by arrival: those that wait, hold, or have ended within EndedKept
-	holders requestSet // by fence: leases that are not revoked
-	revoked requestSet // by their ends
-	newest  *request   // the last that superseded the others. No other is in the queue
+	// members has the requests that wait, hold, or have ended within EndedKept, by arrival.
+	members requestSet
+	// holders has the leases that are not revoked, by fence.
+	holders requestSet
+	// revoked has the revoked leases, by their ends.
+	revoked requestSet
+	// newest is the last request that superseded the others. No other member is in the queue.
+	newest *request
 }
 
 type groupKey struct{ name, principal, semaphores string }
@@ -88,7 +92,12 @@ func (s *State) endWaiter(r *request, how, reason string, err *Error) {
 		s.dequeue(r)
 	}
 	s.stopAlarm(&r.waiter.timeout)
-	r.state, r.how, r.reason, r.endedAt, r.waiter, r.lease = stateEnded, how, reason, s.now, nil, nil
+	r.state = stateEnded
+	r.how = how
+	r.reason = reason
+	r.endedAt = s.now
+	r.waiter = nil
+	r.lease = nil
 	s.leaveGroup(r)
 	s.ended = append(s.ended, r)
 	s.trimEnded(r)

@@ -92,6 +92,11 @@ func (s *State) evictableAt(sem *semaphore) time.Duration {
 	return max(s.now, sem.budgets.FullAt())
 }
 
+// evictedBefore is the order of templates.evictable.
+func evictedBefore(a, b *semaphore) bool {
+	return a.evictAt < b.evictAt || (a.evictAt == b.evictAt && a.name < b.name)
+}
+
 // offerForEviction lists a semaphore in templates.evictable if its template could make it again. Nothing takes it off that list when it
 // is used again, so evict checks each entry.
 func (s *State) offerForEviction(sem *semaphore) {

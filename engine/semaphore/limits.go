@@ -10,29 +10,47 @@ import (
 
 // Limits of what may be asked for.
 const (
-	LimitMax          = definition.LimitMax       // permits of a semaphore
-	WeightMax         = 10_000                    // permits that one request takes of one semaphore
-	SemaphoresOfLease = 16                        // semaphores that one request may name
-	NameMax           = definition.NameMax        // bytes of a semaphore's name
-	HolderMax         = 128                       // bytes
-	KeyMax            = 128                       // bytes
-	NestedInMax       = 512                       // bytes
-	DescriptionMax    = definition.DescriptionMax // bytes
-	ConfigMax         = definition.ConfigMax      // bytes of a policy's configuration
-	MaxWaitersMax     = definition.MaxWaitersMax
-	PriorityMax       = 100
-	PriorityStep      = definition.PriorityStep // the head start that one step of priority gives
+	// LimitMax is the most permits that a semaphore may have.
+	LimitMax = definition.LimitMax
+	// WeightMax is the most permits that one request may take of one semaphore.
+	WeightMax = 10_000
+	// SemaphoresOfLease is the most semaphores that one request may name.
+	SemaphoresOfLease = 16
+	// NameMax bounds a semaphore's name, in bytes.
+	NameMax = definition.NameMax
+	// HolderMax bounds a holder's name, in bytes.
+	HolderMax = 128
+	// KeyMax bounds a key, in bytes.
+	KeyMax = 128
+	// NestedInMax bounds Acquire.NestedIn, in bytes.
+	NestedInMax = 512
+	// DescriptionMax bounds a description, in bytes.
+	DescriptionMax = definition.DescriptionMax
+	// ConfigMax bounds a policy's configuration, in bytes.
+	ConfigMax     = definition.ConfigMax
+	MaxWaitersMax = definition.MaxWaitersMax
+	PriorityMax   = 100
+	// PriorityStep is the head start that one step of priority gives.
+	PriorityStep = definition.PriorityStep
 
-	WaitMax   = 24 * time.Hour // how long a request may stay in the queue
-	TTLMin    = definition.TTLMin
-	TTLMaxMax = definition.TTLMaxMax // the longest ttl_max of a definition
+	// WaitMax is how long a request may stay in the queue.
+	WaitMax = 24 * time.Hour
+	TTLMin  = definition.TTLMin
+	// TTLMaxMax is the longest ttl_max of a definition.
+	TTLMaxMax = definition.TTLMaxMax
 
-	PlaceKept  = 15 * time.Second // how long a place in the queue waits for a client that is away
-	PlaceValid = 10 * time.Minute // how long an Acquire.Arrival counts
-	ReturnMax  = 4 * time.Second  // a new leader waits at most so long for those who have waited at least so long
-	EndedKept  = tombstone.Kept   // how long it is remembered how a lease ended
-	EndedMax   = 100_000          // how many ended leases are remembered in full; of the others only how they ended, and in format 2 nothing
-	UnusedKept = time.Hour        // how long a semaphore that was created on use outlives its last use
+	// PlaceKept is how long a place in the queue is kept for a client that is away.
+	PlaceKept = 15 * time.Second
+	// PlaceValid is how long an Acquire.Arrival counts.
+	PlaceValid = 10 * time.Minute
+	// ReturnMax is the longest that a new leader waits for the waiters of the last one. It waits for those who have waited at least as long.
+	ReturnMax = 4 * time.Second
+	// EndedKept is how long the state remembers how a lease ended.
+	EndedKept = tombstone.Kept
+	// EndedMax is how many ended leases are remembered in full. Of the others only a tombstone is left, and in format 2 nothing.
+	EndedMax = 100_000
+	// UnusedKept is how long a semaphore that was created on use outlives its last use.
+	UnusedKept = time.Hour
 )
 
 // ForecastMax is the longest wait that a caller is told. It stands for any longer one, too.
@@ -43,12 +61,18 @@ const Never = time.Duration(1<<63 - 1)
 
 // Bounds of Limits, costs and templates.
 const (
-	BudgetsMax        = budget.CountMax         // of a semaphore
-	BudgetNameMax     = budget.NameMax          // bytes
-	CostsMax          = 128                     // budgets that a request or a release may name
-	AmountMax         = budget.AmountMax        // of a rate, a burst or a cost
-	SlotNamesMax      = definition.SlotNamesMax // named or disabled slots of a semaphore
+	// BudgetsMax is the most budgets that a semaphore may have.
+	BudgetsMax = budget.CountMax
+	// BudgetNameMax bounds a budget's name, in bytes.
+	BudgetNameMax = budget.NameMax
+	// CostsMax is the most budgets that a request or a release may name.
+	CostsMax = 128
+	// AmountMax bounds a rate, a burst and a cost.
+	AmountMax = budget.AmountMax
+	// SlotNamesMax is the most slots of a semaphore that may be named or disabled.
+	SlotNamesMax      = definition.SlotNamesMax
 	ShareOverridesMax = definition.ShareOverridesMax
-	SharesListed      = 100 // in Detail.Shares
-	TemplatesMax      = 1000
+	// SharesListed is the most shares in Detail.Shares.
+	SharesListed = 100
+	TemplatesMax = 1000
 )

@@ -4,10 +4,14 @@ import "time"
 
 // Holder says, for people, who holds or waits.
 type Holder struct {
-	Name      string `json:"name,omitempty"`      // free text from the client
-	Principal string `json:"principal,omitempty"` // who is authenticated
-	Address   string `json:"address,omitempty"`   // of the client
-	Via       string `json:"via,omitempty"`       // http, hold, channel
+	// Name is free text from the client.
+	Name string `json:"name,omitempty"`
+	// Principal is the authenticated user.
+	Principal string `json:"principal,omitempty"`
+	// Address is the client's network address.
+	Address string `json:"address,omitempty"`
+	// Via is "http", "hold" or "channel".
+	Via string `json:"via,omitempty"`
 
 	// Realm is who chose the name Principal, if that user must not act for others. Keys and groups of different realms are apart.
 	Realm string `json:"realm,omitempty"`
@@ -24,16 +28,20 @@ func (h *Holder) owner() string {
 // Want is how many permits of one semaphore a request asks for, and how many it takes.
 type Want struct {
 	Semaphore string `json:"semaphore"`
-	Permits   int    `json:"permits"`          // 1 to WeightMax, at most the limit
-	Weight    int    `json:"weight,omitempty"` // what a policy made of Permits; 0: it weighs what it asks for
+	// Permits is 1 to WeightMax, and at most the limit.
+	Permits int `json:"permits"`
+	// Weight is what a policy made of Permits. With 0 the request weighs what it asks for.
+	Weight int `json:"weight,omitempty"`
 
 	Note PolicyNote `json:"note,omitzero"`
 }
 
 // PolicyNote tells how a policy came to a weight. It affects no decision, and a leader of format 4 drops it.
 type PolicyNote struct {
-	Reason string `json:"r,omitempty"` // the policy's own words; for operators only
-	Fault  string `json:"f,omitempty"` // the kind of fault, if the policy gave no answer and the binding's OnFault let the request in
+	// Reason is in the policy's own words, and only for operators.
+	Reason string `json:"r,omitempty"`
+	// Fault is the kind of fault, if the policy gave no answer and the binding's OnFault let the request in.
+	Fault string `json:"f,omitempty"`
 }
 
 // Acquire asks for a lease.
@@ -52,21 +60,33 @@ type Acquire struct {
 	// another call gets a larger Fence. A leader of release 0.6 keeps the fence, and one of 0.5 ignores ExclusiveKey.
 	ExclusiveKey bool `json:"exclusive_key,omitempty"`
 
-	Wants   []Want        `json:"wants"`              // 1 to SemaphoresOfLease, each semaphore once; all or none are granted
-	AllFree bool          `json:"all_free,omitempty"` // take whatever is free now, at least 1 and at most WeightMax; Wants has one semaphore, Permits 0, and Wait is 0
-	Wait    time.Duration `json:"wait,omitempty"`     // how long it may stay in the queue; 0: a try, which never overtakes a waiter
-	TTL     time.Duration `json:"ttl,omitempty"`      // 0: the shortest TTL of the definitions; Never; else TTLMin to the smallest TTLMax
+	// Wants names 1 to SemaphoresOfLease semaphores, each once. All of them are granted, or none.
+	Wants []Want `json:"wants"`
+	// AllFree takes whatever is free now, at least 1 permit and at most WeightMax. Wants must then have one semaphore with Permits 0, and
+	// Wait must be 0.
+	AllFree bool `json:"all_free,omitempty"`
+	// Wait is how long the request may stay in the queue. With 0 it is a try, which never overtakes a waiter.
+	Wait time.Duration `json:"wait,omitempty"`
+	// TTL is Never, or from TTLMin to the smallest TTLMax of the semaphores. Default: the shortest TTL of their definitions.
+	TTL time.Duration `json:"ttl,omitempty"`
 
-	Priority int    `json:"priority,omitempty"` // -PriorityMax to PriorityMax: a head start of that many PriorityStep
-	Limit    int    `json:"limit,omitempty"`    // creates the semaphores that there are not; 0: ErrUnknownSemaphore
-	Holder   Holder `json:"holder,omitzero"`
-	Keep     bool   `json:"keep,omitempty"` // a connection keeps the lease: Lease.Kept
+	// Priority is from -PriorityMax to PriorityMax. It gives a head start of that many times PriorityStep.
+	Priority int `json:"priority,omitempty"`
+	// Limit creates the semaphores that do not exist. With 0 they are ErrUnknownSemaphore.
+	Limit  int    `json:"limit,omitempty"`
+	Holder Holder `json:"holder,omitzero"`
+	// Keep says that a connection keeps the lease. It becomes Lease.Kept.
+	Keep bool `json:"keep,omitempty"`
 
-	Create *Definition `json:"create,omitempty"` // the whole definition of the semaphores that Limit creates, without Limits; the defaults
+	// Create is the whole definition of the semaphores that Limit creates, and must have no Limits. Default: a definition with only Limit.
+	Create *Definition `json:"create,omitempty"`
 
-	Attributes map[string]string `json:"attributes,omitempty"` // for the policy, and for ShareBy
-	Cost       map[string]int64  `json:"cost,omitempty"`       // by budget, 0 to AmountMax; 1 of each that is not named. Names that no semaphore has are ignored
-	Revocable  bool              `json:"revocable,omitempty"`  // the client stops and releases when it hears that its lease is revoked
+	// Attributes are read by the policy and by ShareBy.
+	Attributes map[string]string `json:"attributes,omitempty"`
+	// Cost is 0 to AmountMax for each budget. A budget that is not named costs 1, and a name that no semaphore has is ignored.
+	Cost map[string]int64 `json:"cost,omitempty"`
+	// Revocable says that the client stops and releases when it learns that its lease is revoked.
+	Revocable bool `json:"revocable,omitempty"`
 
 	// NestedIn has the IDs of the leases that the caller keeps while it waits, separated by commas, or "none"; "": it does not say.
 	// It affects no decision, and only helps to find deadlocks.
@@ -98,7 +118,8 @@ type Version struct {
 	Name   string `json:"name"`
 	SHA256 string `json:"sha256"`
 
-	Generation int64 `json:"g,omitempty"` // the policy's revision at that time; 0: unknown, or a pinned version
+	// Generation is the policy's revision at that time. It is 0 if that is unknown, or if the version is pinned.
+	Generation int64 `json:"g,omitempty"`
 }
 
 // Permits is what a lease has of one semaphore.
@@ -108,10 +129,13 @@ type Permits struct {
 	Weight    int    `json:"weight"`
 	Slots     Slots  `json:"slots"`
 
-	SlotNames []string         `json:"slot_names,omitempty"` // of Slots, in their order, if the semaphore names them
-	Cost      map[string]int64 `json:"cost,omitempty"`       // what was charged, by budget; in Ended, as the release corrected it
-	Share     string           `json:"share,omitempty"`      // with ShareBy: whose permits these are
-	Note      PolicyNote       `json:"note,omitzero"`
+	// SlotNames has the names of Slots in their order, if the semaphore names them.
+	SlotNames []string `json:"slot_names,omitempty"`
+	// Cost is what was charged, by budget. In Ended it is the cost as the release corrected it.
+	Cost map[string]int64 `json:"cost,omitempty"`
+	// Share says whose permits these are, if the semaphore has ShareBy.
+	Share string     `json:"share,omitempty"`
+	Note  PolicyNote `json:"note,omitzero"`
 
 	// Unpaid takes the place of Cost if the request was over a limit that is only observed. Only the leader knows it.
 	Unpaid map[string]int64 `json:"-"`
@@ -119,25 +143,37 @@ type Permits struct {
 
 // Lease is a grant.
 type Lease struct {
-	ID      string        `json:"id"`
-	Permits []Permits     `json:"permits"`
-	Fence   int64         `json:"fence"` // larger than that of every earlier grant of the cluster
-	Holder  Holder        `json:"holder,omitzero"`
-	TTL     time.Duration `json:"ttl"` // Never: until it is released
+	ID      string    `json:"id"`
+	Permits []Permits `json:"permits"`
+	// Fence is larger than that of every earlier grant of the cluster.
+	Fence  int64  `json:"fence"`
+	Holder Holder `json:"holder,omitzero"`
+	// TTL is Never for a lease that lasts until it is released.
+	TTL     time.Duration `json:"ttl"`
 	Granted time.Duration `json:"granted"`
-	End     time.Duration `json:"end"`             // on the leader's clock; Never
-	Attach  int           `json:"attach"`          // grows with each Attach; see Ref
-	Final   bool          `json:"final,omitempty"` // HoldMax is reached: it was not renewed, and ends at End
-	Kept    bool          `json:"kept,omitempty"`  // a replica renews it as long as a connection lasts, and wants to hear of its end
-	Policy  Version       `json:"policy,omitzero"`
+	// End is a time on the leader's clock, or Never.
+	End time.Duration `json:"end"`
+	// Attach grows each time that the lease moves to another caller. See Ref.Attach.
+	Attach int `json:"attach"`
+	// Final says that the lease is not renewed any more and ends at End, because it has reached HoldMax or is revoked.
+	Final bool `json:"final,omitempty"`
+	// Kept says that a replica renews the lease as long as a connection lasts, and wants to be told of its end.
+	Kept   bool    `json:"kept,omitempty"`
+	Policy Version `json:"policy,omitzero"`
 
-	Waited       time.Duration `json:"waited,omitempty"`        // from the arrival of the request to the grant
-	Revoked      bool          `json:"revoked,omitempty"`       // the holder is to stop and release; the lease is Final
-	RevokeReason string        `json:"revoke_reason,omitempty"` // for people
-	Replayed     bool          `json:"replayed,omitempty"`      // only in a grant: an earlier call with the same Key was granted this lease
-	Report       *Report       `json:"report,omitempty"`        // only in a grant
+	// Waited is the time from the arrival of the request to the grant.
+	Waited time.Duration `json:"waited,omitempty"`
+	// Revoked says that the holder is to stop and release. The lease is then Final.
+	Revoked bool `json:"revoked,omitempty"`
+	// RevokeReason is a text for people.
+	RevokeReason string `json:"revoke_reason,omitempty"`
+	// Replayed says that an earlier call with the same Key was granted this lease. It is set only in a grant.
+	Replayed bool `json:"replayed,omitempty"`
+	// Report is set only in a grant.
+	Report *Report `json:"report,omitempty"`
 
-	OverLimit bool `json:"over_limit,omitempty"` // a semaphore with ObserveOnly would have held the request back, and has charged it nothing
+	// OverLimit says that a semaphore with ObserveOnly would have held the request back, and has charged it nothing.
+	OverLimit bool `json:"over_limit,omitempty"`
 }
 
 // Ref names a lease in a release or a renewal.
@@ -148,48 +184,66 @@ type Ref struct {
 	Attach int `json:"attach,omitempty"`
 	// Semaphore is what the caller believes the lease is of; ErrUnknownLease if it has no permits of it. "": not said.
 	Semaphore string `json:"semaphore,omitempty"`
-	Revocable bool   `json:"revocable,omitempty"` // for Attach: as in Acquire
+	// Revocable is read only by Attach, and means the same as Acquire.Revocable.
+	Revocable bool `json:"revocable,omitempty"`
 	// MaxFence makes a lease with a larger fence ErrUnknownLease: the caller showed a signature of a replaced secret. 0: any fence.
 	MaxFence int64 `json:"max_fence,omitempty"`
-	Call     Call  `json:"call,omitzero"` // for Attach: as in Acquire
+	// Call is read only by Attach, and means the same as Acquire.Call.
+	Call Call `json:"call,omitzero"`
 }
 
 // Released tells what a release did.
 type Released struct {
-	ID     string `json:"id"`
-	Weight int    `json:"weight"` // what is still held, of all semaphores
-	Again  bool   `json:"again"`  // it had ended by a release before: this one changed nothing
+	ID string `json:"id"`
+	// Weight is what is still held, of all semaphores together.
+	Weight int `json:"weight"`
+	// Again says that the lease had been released before, so this release changed nothing.
+	Again bool `json:"again"`
 
-	Cooling time.Duration `json:"cooling,omitempty"` // what is left of MinHold
-	Report  *Report       `json:"report,omitempty"`  // only warnings
+	// Cooling is what is left of MinHold.
+	Cooling time.Duration `json:"cooling,omitempty"`
+	// Report has only warnings.
+	Report *Report `json:"report,omitempty"`
 }
 
 // Refusal says that a request was not granted in time, and how things stood. It is no error.
 type Refusal struct {
-	Semaphore  string        `json:"semaphore"` // the one that it waited for
-	Limit      int           `json:"limit"`
-	InUse      int           `json:"in_use"`
-	Waiting    int           `json:"waiting"`
-	Ahead      int           `json:"ahead"` // of the request
-	Paused     bool          `json:"paused,omitempty"`
-	Resting    time.Duration `json:"resting,omitempty"`   // nothing is granted for so long, see State.Rest
-	Returning  bool          `json:"returning,omitempty"` // who waited before the leader changed comes first, see ReturnMax
-	RetryAfter time.Duration `json:"retry_after"`         // when trying again may help; > 0
-	Disabled   int           `json:"disabled,omitempty"`  // slots, held or not
-	Cooling    int           `json:"cooling,omitempty"`   // permits that MinHold keeps
-	Estimate   Estimate      `json:"estimate,omitzero"`   // of a request that came now
-	Arrival    time.Duration `json:"arrival"`             // see Acquire.Arrival
-	Obstacle   Obstacle      `json:"obstacle,omitzero"`
-	Report     *Report       `json:"report,omitempty"`
+	// Semaphore is the one that the request waited for.
+	Semaphore string `json:"semaphore"`
+	Limit     int    `json:"limit"`
+	InUse     int    `json:"in_use"`
+	Waiting   int    `json:"waiting"`
+	// Ahead is how many waiters were ahead of the request.
+	Ahead  int  `json:"ahead"`
+	Paused bool `json:"paused,omitempty"`
+	// Resting is how long nothing is granted. See State.Rest.
+	Resting time.Duration `json:"resting,omitempty"`
+	// Returning says that those who waited before the leader changed come first. See ReturnMax.
+	Returning bool `json:"returning,omitempty"`
+	// RetryAfter is how soon trying again may help. It is greater than 0.
+	RetryAfter time.Duration `json:"retry_after"`
+	// Disabled counts the disabled slots, whether they are held or not.
+	Disabled int `json:"disabled,omitempty"`
+	// Cooling counts the permits that MinHold keeps back.
+	Cooling int `json:"cooling,omitempty"`
+	// Estimate is for a request that would come now.
+	Estimate Estimate `json:"estimate,omitzero"`
+	// Arrival can be sent again as Acquire.Arrival.
+	Arrival  time.Duration `json:"arrival"`
+	Obstacle Obstacle      `json:"obstacle,omitzero"`
+	Report   *Report       `json:"report,omitempty"`
 }
 
 // Event tells what became of a request or a lease. One of the pointers is set.
 type Event struct {
-	ID      string   // of the request, as its latest Acquire.ID has it; not with Ended and Revoked
-	Waiting *Waiting // it is in the queue; again when at least a tenth of those ahead are gone, at most once a second
+	// ID is the Acquire.ID of the call that the event is for. It is empty with Ended and Revoked.
+	ID string
+	// Waiting says that the request is in the queue. It comes again when a tenth of those ahead are gone, at most once a second.
+	Waiting *Waiting
 	Granted *Lease
 	Refused *Refusal
-	Failed  *Error // refused for another reason than that no permit was free
+	// Failed is a refusal for any other reason than that no permit was free.
+	Failed  *Error
 	Ended   *Ended
 	Revoked *Lease
 
@@ -200,17 +254,23 @@ type Event struct {
 
 // Ended tells of the end of a lease, or that it was attached elsewhere.
 type Ended struct {
-	Lease  *Lease // as it was. If it moved, attachments up to Lease.Attach have lost it
-	Why    string // released, expired, broken, deleted, moved
-	Reason string // of a break, for people
-	Unused bool   // it was cancelled before its caller heard of the grant
+	// Lease is the lease as it was. If it moved, the attachments up to Lease.Attach have lost it.
+	Lease *Lease
+	// Why is "released", "expired", "broken", "deleted" or "moved".
+	Why string
+	// Reason tells people why the lease was broken.
+	Reason string
+	// Unused says that the call was cancelled before its caller learned of the grant.
+	Unused bool
 }
 
 // Waiting is a place in the queue.
 type Waiting struct {
-	Ahead    int           `json:"ahead"` // with ShareBy: of those whose permits are counted together
-	Paused   bool          `json:"paused,omitempty"`
-	Resting  time.Duration `json:"resting,omitempty"` // nothing is granted for so long, see State.Rest
+	// Ahead is how many waiters are ahead. With ShareBy it counts only those of the same share.
+	Ahead  int  `json:"ahead"`
+	Paused bool `json:"paused,omitempty"`
+	// Resting is how long nothing is granted. See State.Rest.
+	Resting  time.Duration `json:"resting,omitempty"`
 	Arrival  time.Duration `json:"arrival"`
 	Estimate Estimate      `json:"estimate,omitzero"`
 	Obstacle Obstacle      `json:"obstacle,omitzero"`
@@ -218,23 +278,29 @@ type Waiting struct {
 
 // Values of Obstacle.Cause.
 const (
-	CausePermits    = "permits"    // too few are free
-	CauseReserved   = "reserved"   // what is free is reserved for an older request for several semaphores
-	CauseBudget     = "budget"     // a budget is short
-	CauseBackoff    = "backoff"    // a holder asked for a backoff
-	CauseShare      = "share"      // the request's share is at its cap
-	CausePaused     = "paused"     // the semaphore is paused, or all its slots are disabled
-	CauseRecovering = "recovering" // after a loss of data or a failover; see State.Rest and ReturnMax
-	CauseRevoking   = "revoking"   // the holders that the request supersedes have not stopped yet
+	CausePermits    = "permits"    // Too few permits are free.
+	CauseReserved   = "reserved"   // What is free is reserved for an older request for several semaphores.
+	CauseBudget     = "budget"     // A budget is short.
+	CauseBackoff    = "backoff"    // A holder asked for a backoff.
+	CauseShare      = "share"      // The request's share is at its cap.
+	CausePaused     = "paused"     // The semaphore is paused, or all its slots are disabled.
+	CauseRecovering = "recovering" // Grants pause after a loss of data or a failover. See State.Rest and ReturnMax.
+	CauseRevoking   = "revoking"   // The holders that the request supersedes have not stopped yet.
 )
 
 // Obstacle says why a request waits. Behind others in the queue, it is what the first one waits for.
 type Obstacle struct {
-	Cause     string        `json:"cause,omitempty"` // "" from a leader of an earlier release
-	Semaphore string        `json:"semaphore,omitempty"`
-	Budget    string        `json:"budget,omitempty"`    // with CauseBudget
-	Share     string        `json:"share,omitempty"`     // with CauseShare, and with CauseBudget if that is the share's own
-	ShareMax  int           `json:"share_max,omitempty"` // with CauseShare
-	For       time.Duration `json:"for,omitempty"`       // with CauseBudget: about so long; CauseBackoff: so long; CauseRevoking: at most
-	Lost      bool          `json:"lost,omitempty"`      // the budget is a quota that a loss of data has emptied
+	// Cause is one of the constants above, or "" from a leader of an earlier release.
+	Cause     string `json:"cause,omitempty"`
+	Semaphore string `json:"semaphore,omitempty"`
+	// Budget is set with CauseBudget.
+	Budget string `json:"budget,omitempty"`
+	// Share is set with CauseShare, and with CauseBudget if the budget is the share's own.
+	Share string `json:"share,omitempty"`
+	// ShareMax is set with CauseShare.
+	ShareMax int `json:"share_max,omitempty"`
+	// For is how long the obstacle lasts. It is an estimate with CauseBudget, exact with CauseBackoff, and an upper bound with CauseRevoking.
+	For time.Duration `json:"for,omitempty"`
+	// Lost says that the budget is a quota that a loss of data has emptied.
+	Lost bool `json:"lost,omitempty"`
 }

@@ -142,7 +142,7 @@ var planted = []struct {
 	},
 	{
 		"an attached lease is undone", "lease.go",
-		"ref.Revocable, true", "ref.Revocable, !MUTANT", suitesOfCalls,
+		"r.heard = true", "r.heard = !MUTANT", suitesOfCalls,
 	},
 	{
 		"an undone grant cools", "lease.go",
@@ -154,7 +154,7 @@ var planted = []struct {
 	},
 	{
 		"the next leader forgets that a lease was heard of", "load.go",
-		"}, record.Heard", "}, !MUTANT && record.Heard", suitesOfCalls,
+		"r.heard = record.Heard", "r.heard = !MUTANT && record.Heard", suitesOfCalls,
 	},
 	{
 		"the next leader undoes a moved lease without a call", "load.go",

@@ -111,7 +111,8 @@ func (sem *semaphore) trialIsOver() bool {
 
 // endTrial turns such a semaphore into one that was created on use, with this definition. Its holders and waiters stay.
 func (s *State) endTrial(sem *semaphore, d Definition) {
-	sem.template, sem.orphaned = "", false
+	sem.template = ""
+	sem.orphaned = false
 	sem.changedAt, sem.changedBy = time.Time{}, ""
 	sem.usedAt = s.now
 	sem.rev++

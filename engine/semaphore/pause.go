@@ -32,7 +32,7 @@ func (s *State) SetPausedWith(now time.Duration, at time.Time, name string, paus
 	if !exists {
 		sem = s.fromTemplate(name)
 	}
-	if sem == nil || sem.template == "" || exists && s.format < 4 {
+	if sem == nil || sem.template == "" || (exists && s.format < 4) {
 		return Semaphore{}, false, nil
 	}
 	if exists && sem.def.Paused == paused && sem.changedBy == by && c.ledTo(sem.rev, s.firstRev(name)) {
@@ -49,9 +49,13 @@ func (s *State) SetPausedWith(now time.Duration, at time.Time, name string, paus
 		s.add(sem)
 	}
 	pause := s.pauseOf(&Definition{Paused: paused, Pause: Pause{Reason: reason}}, &sem.def, at, by)
-	if sem.def.Paused != paused || paused && sem.ownPause == nil || pause != sem.def.Pause {
+	becomesOwnPause := paused && sem.ownPause == nil // It then outlasts a pause of the template.
+	if sem.def.Paused != paused || becomesOwnPause || pause != sem.def.Pause {
 		sem.rev++
-		sem.ownPause, sem.changedAt, sem.changedBy, sem.usedAt = &paused, at, by, s.now
+		sem.ownPause = &paused
+		sem.changedAt = at
+		sem.changedBy = by
+		sem.usedAt = s.now
 		d := s.inherited(sem, s.templates.match(name))
 		d.Paused, d.Pause = paused, pause
 		s.redefine(sem, d)
@@ -68,7 +72,7 @@ func (s *State) inherited(sem *semaphore, t *Template) Definition {
 	}
 	switch {
 	case sem.ownPause == nil:
-	case *sem.ownPause || t != nil && d.Paused:
+	case *sem.ownPause || (t != nil && d.Paused):
 		d.Paused, d.Pause = *sem.ownPause, sem.def.Pause
 	default:
 		sem.ownPause = nil

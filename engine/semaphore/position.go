@@ -12,8 +12,10 @@ import (
 // waits, and an estimate. It hears again once 20 of them are gone: telling everybody of each grant would cost a walk of the queue each time.
 
 const (
-	tellEvery = time.Second     // how often those in the queue are told how far they have come
-	retryMax  = 5 * time.Second // bounds Refusal.RetryAfter for want of permits, since most leases are released before they end
+	// tellEvery is how often the waiters are told their new positions.
+	tellEvery = time.Second
+	// retryMax bounds Refusal.RetryAfter for want of permits, since most leases are released before they end.
+	retryMax = 5 * time.Second
 )
 
 // ahead counts those who came before r; of r's share if the semaphore has shares.
@@ -53,7 +55,8 @@ func (s *State) obstacle(sem *semaphore, r *request) Obstacle {
 	if r.state == stateDeferred {
 		return Obstacle{Cause: CauseRevoking, Semaphore: sem.name, For: r.group.revokedUntil() - s.now}
 	}
-	first, cause := r, s.shortage(sem, r)
+	first := r
+	cause := s.shortage(sem, r)
 	for cause == "" && sem.predecessor(first) != nil {
 		first = sem.predecessor(first)
 		cause = s.shortage(sem, first)
@@ -68,11 +71,15 @@ func (s *State) obstacle(sem *semaphore, r *request) Obstacle {
 	case CauseBudget:
 		ready, short := sem.readyAt(first)
 		if own, b := s.shareReadyAt(sem, first); own > ready {
-			ready, short, o.Share = own, b, first.permits(sem).Share
+			ready = own
+			short = b
+			o.Share = first.permits(sem).Share
 		} else if ready == Never {
 			return Obstacle{Cause: CauseReserved, Semaphore: sem.name}
 		}
-		o.Budget, o.For, o.Lost = short.Name(), min(ready-s.now, budget.PeriodMax), sem.lost > 0 && short.Lost(s.now)
+		o.Budget = short.Name()
+		o.For = min(ready-s.now, budget.PeriodMax)
+		o.Lost = sem.lost > 0 && short.Lost(s.now)
 	}
 	return o
 }
@@ -88,7 +95,7 @@ func (s *State) outlook(sem *semaphore, r *request, ahead int) (o Obstacle, e Es
 		timed = max(timed, o.For)
 		o.For = timed
 	}
-	if timed == 0 || sem.room(r) < (ahead+1)*r.permits(sem).Weight { // otherwise no holder is in its way
+	if timed == 0 || sem.room(r) < (ahead+1)*r.permits(sem).Weight { // Otherwise no holder is in its way.
 		e = s.estimate(sem, r, ahead)
 	}
 	if e != (Estimate{}) || sem.timeDecides(o) || timed > retryMax {
@@ -133,15 +140,19 @@ func (s *State) refuse(r *request, sem *semaphore) {
 // positionUpdate is a pass over a queue that tells waiters their new position, if a tenth of those ahead of them are gone. It takes
 // sliceMax waiters at a time.
 type positionUpdate struct {
-	needed bool          // somebody has left the queue since the last pass began
-	next   entry         // where the pass goes on; zero: none is under way
-	at     time.Duration // when it goes on
+	// needed says that somebody has left the queue since the last pass began.
+	needed bool
+	// next is where the pass goes on. It is zero if no pass is under way.
+	next entry
+	// at is when the pass goes on.
+	at     time.Duration
 	passed tally
 }
 
 // tally counts the waiters that a pass has gone by.
 type tally struct {
-	began time.Duration // tells the passes apart
+	// began tells the passes apart.
+	began time.Duration
 	n     int
 }
 
@@ -165,20 +176,24 @@ func (sem *semaphore) nextUpdate() time.Duration {
 }
 
 func (s *State) updatePositions(sem *semaphore) {
-	u, left := &sem.queue.update, sliceMax
+	u := &sem.queue.update
+	left := sliceMax
 	from := u.next
 	if from.r == nil {
 		from, _ = sem.queue.present.Min()
-		sem.toldAt, u.needed = s.now, false
+		sem.toldAt = s.now
+		u.needed = false
 	}
 	u.next = entry{}
 	sem.queue.present.Ascend(from, func(e entry) bool {
 		left--
 		if left < 0 {
-			u.next, u.at = e, s.now+slicePause
+			u.next = e
+			u.at = s.now + slicePause
 			return false
 		}
-		passed, w := &u.passed, e.r.waiter
+		passed := &u.passed
+		w := e.r.waiter
 		if w.subqueue != nil && w.subqueue.share != nil {
 			passed = &w.subqueue.share.passed
 		}

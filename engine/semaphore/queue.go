@@ -18,43 +18,69 @@ import (
 type waiter struct {
 	// entry is its position, as newRequest sets it: at is its arrival less the head start of its priority, and sequence breaks ties.
 	entry
-	subqueue *subqueue // nil unless the request is in stateWaiting
-	waitsFor int       // the index in request.semaphores of the one at which it is a candidate, once it is the head of its subqueue
-	told     int       // how many were ahead when its caller was last told
-	timeout  alarm     // ends the wait, or the time for which its place is kept
+	// subqueue is nil unless the request is in stateWaiting.
+	subqueue *subqueue
+	// waitsFor is an index in request.semaphores. The request is a candidate at that semaphore once it is the head of its subqueue.
+	waitsFor int
+	// told is how many were ahead when the caller was last told.
+	told int
+	// timeout ends the wait, or the time for which the place is kept.
+	timeout alarm
 
-	reservations []reservation // what is reserved for it now
+	// reservations has what is reserved for the request now.
+	reservations []reservation
 
-	priority    int              // see Acquire.Priority
-	nestedIn    string           // see Acquire.NestedIn
-	cost        map[string]int64 // see budget.Bucket.Cost
-	paidInBatch int64            // the latest batch that stores its cost, see State.charge
-	allFree     bool             // see Acquire.AllFree
+	// priority is Acquire.Priority.
+	priority int
+	// nestedIn is Acquire.NestedIn of the latest call.
+	nestedIn string
+	// cost is Acquire.Cost, which budget.Bucket.Cost reads.
+	cost map[string]int64
+	// paidInBatch is the latest batch that stores the cost. See State.charge.
+	paidInBatch int64
+	// allFree is Acquire.AllFree.
+	allFree bool
 
-	awaitsRevoked bool // it supersedes holders, so it is deferred while its group has revoked leases
-	sparesHolders bool // it has yet to supersede those holders, see takeOver
+	// awaitsRevoked says that the request supersedes holders, so it is deferred while its group has revoked leases.
+	awaitsRevoked bool
+	// sparesHolders says that the request has yet to supersede those holders. See takeOver.
+	sparesHolders bool
 
-	lackedPermits  bool // it is for several semaphores, and was first when one of them had too few permits; see findBlocker
-	lostCost       bool // after lackedPermits, others drained a budget that it needs; its reservations of cost are firm from then on
-	timedOutBefore bool // a wait of it has ended before, so its caller polls; see pollerReservations
+	// lackedPermits says that the request is for several semaphores, and was first when one of them had too few permits. See findBlocker.
+	lackedPermits bool
+	// lostCost says that, after lackedPermits, others drained a budget that the request needs. Its reservations of cost are firm from then
+	// on.
+	lostCost bool
+	// timedOutBefore says that an earlier wait of the request has ended, so its caller polls. See pollerReservations.
+	timedOutBefore bool
 
-	countedAsBack bool  // it must not be counted again as a waiter of the last leader that is back, see handover
-	turn          int64 // the share.turn that it gets back after a gap between two calls, if it was its share's only waiter; otherwise 0
+	// countedAsBack keeps the request from being counted twice as a waiter of the last leader that is back. See handover.
+	countedAsBack bool
+	// turn is the share.turn that the request gets back after a gap between two calls, if it was its share's only waiter. Otherwise it is 0.
+	turn int64
 }
 
 // queue is everybody who waits for a semaphore. A request for several semaphores is in the queue of each.
 type queue struct {
-	present requestSet // in stateWaiting or stateDeferred, by waiter.entry
-	away    requestSet // in stateAway, by waiter.entry
+	// present has the requests in stateWaiting or stateDeferred, by waiter.entry.
+	present requestSet
+	// away has the requests in stateAway, by waiter.entry.
+	away requestSet
 
-	subqueues  btree.Map[string, *subqueue] // that need this semaphore, whichever one they wait for
-	candidates requestSet                   // the heads that wait for this semaphore; see firstCandidate for their order
+	// subqueues has those that need this semaphore, whichever one they wait for.
+	subqueues btree.Map[string, *subqueue]
+	// candidates has the heads that wait for this semaphore. See firstCandidate for their order.
+	candidates requestSet
 
-	reservations reservationTable // of this semaphore's permits and budgets
-	reserver     *request         // the first candidate, if it is one that reserves at other semaphores
+	// reservations says who has reserved this semaphore's permits and budgets.
+	reservations reservationTable
+	// reserver is the first candidate, if that one reserves at other semaphores.
+	reserver *request
 
-	recent requestSet // those of present that are not long waiters yet, by arrival; see failover.go
-	long   int        // how many long waiters the next leader would wait for
+	// recent has those of present that are not long waiters yet, by arrival. See failover.go.
+	recent requestSet
+	// long is how many long waiters the next leader would wait for.
+	long int
 
 	demand demand
 	update positionUpdate
@@ -158,7 +184,8 @@ type entry struct {
 	at       time.Duration
 	sequence int64
 	r        *request
-	rank     float64 // 0, except for the candidates of shares; see shares.candidateEntry
+	// rank is 0, except for the candidates of shares. See shares.candidateEntry.
+	rank float64
 }
 
 // before orders entries by rank, then by at, and then by sequence. All sets use it, so to reorder one set, change the keys of its entries.
@@ -166,7 +193,7 @@ func (e entry) before(f entry) bool {
 	if e.rank != f.rank {
 		return e.rank < f.rank
 	}
-	return e.at < f.at || e.at == f.at && e.sequence < f.sequence
+	return e.at < f.at || (e.at == f.at && e.sequence < f.sequence)
 }
 
 func newRequestSet() requestSet { return newTree(entry.before) }

@@ -61,9 +61,12 @@ func (s *State) setTemplateLoss(t *Template, date int64) {
 
 // Refill says which balances to fill. The zero value: all of a semaphore and of its shares.
 type Refill struct {
-	Budget string // only those with this name
-	Share  string // only those of this share
-	Common bool   // only the common ones, and none of any share; not with Share
+	// Budget limits the refill to the budgets with this name.
+	Budget string
+	// Share limits the refill to the budgets of this share.
+	Share string
+	// Common limits the refill to the common budgets, so that none of any share is filled. It must not be set with Share.
+	Common bool
 }
 
 // check returns ErrInvalid if f would fill nothing of a semaphore or template.
@@ -98,12 +101,14 @@ func (f Refill) endsLoss(d *Definition) bool {
 	if f.Common && len(d.LimitsOrNone().ShareBudgets) > 0 {
 		return false
 	}
-	quotas, all := false, true
+	quotas := false
+	all := true
 	for name, b := range d.AllBudgets {
 		if b.Window != "" && !f.covers(name) {
 			return false
 		}
-		quotas, all = quotas || b.Window != "", all && f.covers(name)
+		quotas = quotas || b.Window != ""
+		all = all && f.covers(name)
 	}
 	return f.Share == "" && (quotas || all)
 }
@@ -158,7 +163,7 @@ func (s *State) RefillTemplate(now time.Duration, pattern string, f Refill) (Tem
 
 func (s *State) refill(sem *semaphore, f Refill) {
 	if f.endsLoss(&sem.def) {
-		sem.lost = 0 // the Fill below marks the record
+		sem.lost = 0 // The Fill below marks the record.
 	}
 	switch {
 	case f.Common:

@@ -206,7 +206,8 @@ func (s *State) replayConsume(a *Acquire, overLimit bool) {
 			sem = s.fromTemplate(want.Semaphore)
 		}
 		if sem != nil {
-			semaphores, l.Permits = append(semaphores, sem), append(l.Permits, a.permits(i, sem))
+			semaphores = append(semaphores, sem)
+			l.Permits = append(l.Permits, a.permits(i, sem))
 		}
 	}
 	l.Report = s.report(semaphores, l.Permits, nil)

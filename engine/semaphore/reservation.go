@@ -46,7 +46,8 @@ type reservation struct {
 
 // reservationTable says who has reserved the resources of one semaphore. The zero value is empty.
 type reservationTable struct {
-	byResource map[resource]requestSet // by waiter.entry; no set is empty
+	// byResource has the requests by waiter.entry. No set is empty.
+	byResource map[resource]requestSet
 }
 
 func (t *reservationTable) add(of resource, r *request) {
@@ -90,7 +91,8 @@ func (sem *semaphore) payableAt(r *request, balance *budget.Balance, of resource
 		return at, short
 	}
 	for b := range balance.Buckets {
-		need, burst := b.Cost(r.waiter.cost), b.Capacity()
+		need := b.Cost(r.waiter.cost)
+		burst := b.Capacity()
 		of.budget = b.Name()
 		if older := sem.reservedFor(of, r); older != nil && need > 0 {
 			need += b.Cost(older.waiter.cost)
@@ -204,7 +206,7 @@ func (s *State) setReservations(r *request, reservations []reservation) {
 // reviseReservations applies the new definition of a semaphore to the heads that need it, whichever semaphore they wait for. If it is
 // closed now, they become candidates here, so that they hold up nobody elsewhere.
 func (s *State) reviseReservations(sem *semaphore) {
-	if sem.shares != nil { // its waiters need no other semaphore
+	if sem.shares != nil { // Its waiters need no other semaphore.
 		return
 	}
 	for _, sub := range sem.queue.subqueues.Values() {

@@ -10,8 +10,10 @@ import (
 // remembers the last revisions of deleted definitions. To bound that, names share revisionSlots records by their hash. Sharing only makes
 // a new definition begin with a higher revision.
 const (
-	revisionPrefix = "r/" // and the number of the slot; since format 5
-	revisionSlots  = 4096 // part of the storage format
+	// revisionPrefix is followed by the number of the slot. It is stored from format 5.
+	revisionPrefix = "r/"
+	// revisionSlots is part of the storage format.
+	revisionSlots = 4096
 )
 
 func revisionSlot(name string) string {
@@ -40,13 +42,15 @@ func (s *State) restoreRev(slot, value string) (err error) {
 
 // Condition makes a change depend on what is there. The zero value always holds.
 type Condition struct {
-	IfRev    int64 // > 0: only this revision, else ErrRevMismatch
-	IfAbsent bool  // only if there is no such semaphore
+	// IfRev, if greater than 0, allows only this revision. Any other is ErrRevMismatch.
+	IfRev int64
+	// IfAbsent allows the change only if there is no such semaphore.
+	IfAbsent bool
 }
 
 // ledTo reports whether a change under this condition may have made a revision. first is that of a new definition.
 func (c Condition) ledTo(rev, first int64) bool {
-	return c.IfAbsent && rev == first || c.IfRev > 0 && c.IfRev == rev-1
+	return (c.IfAbsent && rev == first) || (c.IfRev > 0 && c.IfRev == rev-1)
 }
 
 // check returns ErrRevMismatch unless the condition holds for a semaphore or template with this revision; 0: there is none.

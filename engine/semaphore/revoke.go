@@ -33,10 +33,13 @@ func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseIn
 }
 
 func (s *State) revokeWaiter(r *request, reason string) LeaseInfo {
-	l, how := *r.lease, removed
-	l.Revoked, l.RevokeReason, l.Waited = true, reason, s.now-r.arrival
+	l := *r.lease
+	how := removed
+	l.Revoked = true
+	l.RevokeReason = reason
+	l.Waited = s.now - r.arrival
 	if s.format < 5 {
-		how = broken // a leader of an earlier format knows no other way to refuse a repetition with a reason
+		how = broken // A leader of an earlier format knows no other way to refuse a repetition with a reason.
 	}
 	s.endWaiter(r, how, reason, removedError(reason))
 	return LeaseInfo{Lease: l, EndsIn: Never}
@@ -48,7 +51,9 @@ func removedError(reason string) *Error {
 
 func (s *State) revoke(r *request, reason string) {
 	l := s.edit(r)
-	l.Revoked, l.Final, l.RevokeReason = true, true, reason
+	l.Revoked = true
+	l.Final = true
+	l.RevokeReason = reason
 	if l.TTL == Never {
 		l.TTL = defaultTTL(r.semaphores)
 		if l.Kept {

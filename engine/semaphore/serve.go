@@ -74,7 +74,7 @@ func (s *State) serve(sem *semaphore) {
 		if !changed && r.waiter.sparesHolders {
 			changed = s.takeOver(r)
 		}
-		if changed { // somebody else may be first now
+		if changed { // Somebody else may be first now.
 			continue
 		}
 		blocker := s.findBlocker(r)
@@ -89,7 +89,7 @@ func (s *State) serve(sem *semaphore) {
 			continue
 		}
 		ready, short := sem.readyAt(r)
-		if ready > s.now { // no call announces a refill or the end of a backoff
+		if ready > s.now { // No call announces a refill or the end of a backoff.
 			s.setAlarm(&sem.alarm, ready)
 		}
 		sem.shares.noteWait(r, ready-s.now, short)

@@ -18,29 +18,41 @@ import (
 type shares struct {
 	sem    *semaphore
 	byName map[string]*share
-	active *btree.BTreeG[*share] // that wait or have permits, the busiest first
-	idle   *btree.BTreeG[*share] // the others, while their tag is ahead of virtual; by tag
-	long   map[string]int        // how many long waiters each share has, see failover.go
+	// active has the shares that wait or have permits, the busiest first.
+	active *btree.BTreeG[*share]
+	// idle has the other shares while their tag is ahead of virtual, by tag.
+	idle *btree.BTreeG[*share]
+	// long says how many long waiters each share has. See failover.go.
+	long map[string]int
 
-	turns int64 // the highest turn so far
+	// turns is the highest turn so far.
+	turns int64
 	tags
 }
 
 // share is the permits and the requests of one user or tenant.
 type share struct {
-	shares      *shares
-	name        string
-	permits     int // in use or cooling
-	subqueue    subqueue
-	turn        int64   // breaks ties between shares: the lowest is first
-	tag         float64 // how many seconds of the semaphore it has used, see share_tags.go
-	holdTimes   holds
-	passed      tally                      // see positionUpdate
-	selfBlocked bool                       // its first request cannot be served soon, see State.shareBlocks
-	payable     alarm                      // when its own budgets can pay its first request
-	holders     btree.Map[int64, *request] // These are its part of the semaphore's holders.
+	shares *shares
+	name   string
+	// permits counts those that are in use or cooling.
+	permits  int
+	subqueue subqueue
+	// turn breaks ties between shares. The lowest is first.
+	turn int64
+	// tag is how many seconds of the semaphore the share has used. See share_tags.go.
+	tag       float64
+	holdTimes holds
+	// passed counts the share's waiters for a positionUpdate.
+	passed tally
+	// selfBlocked says that the share's first request cannot be served soon. See State.shareBlocks.
+	selfBlocked bool
+	// payable fires when the share's own budgets can pay its first request.
+	payable alarm
+	// holders is the share's part of semaphore.holders.
+	holders btree.Map[int64, *request]
 
-	indexed struct { // the sort keys with which it is in shares.active, idle and byTag; deleting it there needs them
+	// indexed has the sort keys with which the share is in shares.active, idle and byTag. Deleting it there needs them.
+	indexed struct {
 		waiting, permits int
 		tag              float64
 		byTag            entry
@@ -132,7 +144,7 @@ func (ss *shares) hasCommonBudgets() bool { return len(ss.sem.def.LimitsOrNone()
 // also needs all requests of a share to get the same position here. sh may be noShare.
 func (ss *shares) candidateEntry(sh *share, r *request) entry {
 	e := entry{rank: float64(sh.permits), sequence: sh.turn, r: r}
-	if sh.indexed.waiting == 0 { // the share had no waiter until now, so it goes to the back, unless r polls and has kept its turn
+	if sh.indexed.waiting == 0 { // The share had no waiter until now, so it goes to the back, unless r polls and has kept its turn.
 		e.sequence = cmp.Or(r.waiter.turn, ss.turns+1)
 	}
 	return e
@@ -146,14 +158,15 @@ func (s *State) refreshShare(sh *share, head *request) (e entry) {
 	s.setSelfBlocked(sh, head != nil && s.shareBlocks(ss.sem, head))
 	if head != nil {
 		e = ss.candidateEntry(sh, head)
-		sh.turn, ss.turns = e.sequence, max(ss.turns, e.sequence)
+		sh.turn = e.sequence
+		ss.turns = max(ss.turns, e.sequence)
 		ready, _ := s.shareReadyAt(ss.sem, head)
 		if ready > s.now {
 			sh.payable.fire = func() { s.updateCandidate(&sh.subqueue) }
 			s.setAlarm(&sh.payable, ready)
 		}
 		if sh.selfBlocked && ready > s.now+ReturnMax {
-			s.setAlarm(&sh.payable, ready-ReturnMax) // then the share is no longer self-blocked
+			s.setAlarm(&sh.payable, ready-ReturnMax) // Then the share is no longer self-blocked.
 		}
 		if ready > s.now || ss.sem.capped(head) {
 			e = entry{}
@@ -179,7 +192,9 @@ func (s *State) updateShareCandidates(sem *semaphore) {
 func (ss *shares) reindex(sh *share) {
 	ss.active.Delete(sh)
 	ss.idle.Delete(sh)
-	sh.indexed.waiting, sh.indexed.permits, sh.indexed.tag = sh.subqueue.Len(), sh.permits, sh.tag
+	sh.indexed.waiting = sh.subqueue.Len()
+	sh.indexed.permits = sh.permits
+	sh.indexed.tag = sh.tag
 	switch {
 	case sh.subqueue.Len() > 0 || sh.permits > 0:
 		ss.active.Set(sh)

@@ -53,7 +53,8 @@ func (s *State) ShareBalances(now time.Duration, name string, f BalanceFilter, c
 		add(ShareBalance{Share: f.Share, Cursor: f.Share}, s.shareBalance(sem, f.Share))
 		return list, nil
 	}
-	prefix, from := shareKey(name, ""), ""
+	prefix := shareKey(name, "")
+	from := ""
 	if f.After != "" {
 		from = prefix + f.After + "\x00"
 	}

@@ -16,16 +16,24 @@ import (
 
 // tags is the order of the shares while a budget is short. Both orders are kept all the time, so switching between them walks nothing.
 type tags struct {
-	byTag requestSet // the same requests as queue.candidates, with the tag as their rank
-	asked total      // what those candidates ask for together
+	// byTag has the same requests as queue.candidates, with the tag as their rank.
+	byTag requestSet
+	// asked is what those candidates ask for together.
+	asked total
 
-	budgetShort   bool            // a budget is short, so the tags decide and advance
-	awaitedBudget string          // the budget that the first candidate waits for, or ""
-	scarce        map[string]bool // the budgets that were short since they were last full
+	// budgetShort says that a budget is short, so the tags decide and advance.
+	budgetShort bool
+	// awaitedBudget is the budget that the first candidate waits for, or "".
+	awaitedBudget string
+	// scarce has the budgets that were short since they were last full.
+	scarce map[string]bool
 
-	virtual float64 // the virtual time: the highest tag that was served. A share that begins to wait starts here
-	highest float64 // of all tags
-	floor   float64 // lower tags count as this one. It rises to highest when no budget is scarce, which forgets past use
+	// virtual is the virtual time: the highest tag that was served. A share that begins to wait starts here.
+	virtual float64
+	// highest is the highest of all tags.
+	highest float64
+	// floor is what lower tags count as. It rises to highest when no budget is scarce, which forgets past use.
+	floor float64
 }
 
 // chooseShareOrder decides which order holds now. A budget is short if a request waits for it, or if it is not full and cannot pay the
@@ -39,14 +47,17 @@ func (s *State) chooseShareOrder(sem *semaphore) {
 	for b := range sem.budgets.Buckets {
 		tokens := b.Tokens(s.now - s.late)
 		full := tokens >= b.Capacity()
-		if b.Name() == ss.awaitedBudget || !full && float64(tokens) < ss.asked.cost(b) {
-			short, ss.scarce[b.Name()] = true, true
+		cannotPayAll := !full && float64(tokens) < ss.asked.cost(b)
+		if b.Name() == ss.awaitedBudget || cannotPayAll {
+			short = true
+			ss.scarce[b.Name()] = true
 		} else if full {
 			delete(ss.scarce, b.Name())
 		}
 	}
 	if len(ss.scarce) == 0 {
-		ss.virtual, ss.floor = ss.highest, ss.highest
+		ss.virtual = ss.highest
+		ss.floor = ss.highest
 	}
 	if short != ss.budgetShort {
 		ss.budgetShort = short
@@ -98,9 +109,10 @@ func (ss *shares) reindexByTag(sh *share, head entry) {
 // service returns how many seconds of the semaphore a grant uses up: those of its scarcest resource. No more of a cost counts than a
 // bucket can owe.
 func (sh *share) service(weight int, charged map[string]int64) float64 {
-	const least = 1e-6 // so that requests which cost nothing take turns, too
-	ss, sem := sh.shares, sh.shares.sem
-	held := min(cmp.Or(sh.holdTimes, sem.holdTimes).mean, sem.holdTimes.mean) // see RATIONALE.md
+	const least = 1e-6 // With this minimum, requests that cost nothing take turns too.
+	ss := sh.shares
+	sem := sh.shares.sem
+	held := min(cmp.Or(sh.holdTimes, sem.holdTimes).mean, sem.holdTimes.mean) // See RATIONALE.md.
 	longest := max(least, float64(weight)*max(held, sem.def.MinHold.Seconds())/float64(sem.def.Limit))
 	for b := range sem.budgets.Buckets {
 		if ss.scarce[b.Name()] {
@@ -114,7 +126,9 @@ func (sh *share) service(weight int, charged map[string]int64) float64 {
 func (ss *shares) advanceTag(sh *share, p *Permits) {
 	start := ss.startTag(sh)
 	sh.tag = start + sh.service(p.Weight, p.Cost)
-	ss.virtual, ss.highest, ss.awaitedBudget = max(ss.virtual, start), max(ss.highest, sh.tag), ""
+	ss.virtual = max(ss.virtual, start)
+	ss.highest = max(ss.highest, sh.tag)
+	ss.awaitedBudget = ""
 }
 
 // correctShare corrects the tag of a share when the real cost of a lease, p.Cost, differs from what was charged at its grant.

@@ -18,49 +18,80 @@ import (
 //
 // What a call changes and whom it concerns is collected for Take. Each call first does what has become due, see Expire.
 type State struct {
-	now       time.Duration // the latest that a call has told
-	late      time.Duration // while an alarm fires: since it was due, up to budget.LateMax
-	restUntil time.Duration // nothing is granted before
-	loaded    time.Duration // when this leader began
-	format    int
+	// now is the latest time that a call has told.
+	now time.Duration
+	// late is how long ago the alarm that is firing was due, up to budget.LateMax. Otherwise it is 0.
+	late time.Duration
+	// restUntil is the time before which nothing is granted. See Rest.
+	restUntil time.Duration
+	// loaded is when this leader began.
+	loaded time.Duration
+	format int
 
-	onSpending func(Spending)                // or nil
-	onObserved func(semaphore, cause string) // or nil
-	gathering  bool                          // see Gather
-	draining   bool                          // see Drain
+	// onSpending may be nil.
+	onSpending func(Spending)
+	// onObserved may be nil.
+	onObserved func(semaphore, cause string)
+	// gathering is set by Gather.
+	gathering bool
+	// draining is set by Drain.
+	draining bool
 
-	memory          Quota  // estimated bytes
-	memoryMax       int    // see LimitMemory
-	tombstoneMemory Quota  // the part of memory that is tombstones
-	balances        Quota  // the part of memory that is in the ledger
-	created         Quota  // semaphores that were created on use
-	idle            Quota  // those of them that count apart, see countCreated
-	refusal         *Error // see RefuseNew
-	refusalSize     int    // of memory, when refusal was set
+	// memory counts estimated bytes.
+	memory Quota
+	// memoryMax is set by LimitMemory.
+	memoryMax int
+	// tombstoneMemory is the part of memory that tombstones take.
+	tombstoneMemory Quota
+	// balances is the part of memory that the ledger takes.
+	balances Quota
+	// created counts the semaphores that were created on use.
+	created Quota
+	// idle counts those that can be unloaded at any time, instead of created. See countCreated.
+	idle Quota
+	// refusal is set by RefuseNew.
+	refusal *Error
+	// refusalSize is how much memory was used when refusal was set.
+	refusalSize int
 
-	semaphores  btree.Map[string, *semaphore]
-	requests    map[string]*request // by the ID of the lease, and by that of the latest call
-	firstIDs    map[string]*request // by request.firstID, so that an operator can name a waiter that polls
-	keys        map[key]*request    // of those that have a key
-	groups      map[groupKey]*group
-	subqueues   map[string]*subqueue       // by subqueueName; a share has its subqueue in itself
-	bundles     map[string]*bundle         // by bundleName
-	revoked     btree.Map[int64, *Lease]   // held, by fence
-	leases      btree.Map[int64, *request] // held or cooling, by fence
-	ended       []*request                 // leases that are remembered in full for EndedKept, in the order of their ends
-	tombstones  *tombstone.Set             // of the others
-	templates   templates
-	definitions *definition.Store // of templates and their names
+	semaphores btree.Map[string, *semaphore]
+	// requests has each request by the ID of its lease, and by that of its latest call.
+	requests map[string]*request
+	// firstIDs has requests by request.firstID, so that an operator can name a waiter that polls.
+	firstIDs map[string]*request
+	// keys has the requests that have a key.
+	keys   map[key]*request
+	groups map[groupKey]*group
+	// subqueues has the subqueues by subqueueName, except those of shares, which are part of their share.
+	subqueues map[string]*subqueue
+	// bundles has the bundles by bundleName.
+	bundles map[string]*bundle
+	// revoked has the revoked leases that are still held, by fence.
+	revoked btree.Map[int64, *Lease]
+	// leases has the requests whose permits are held or cooling, by fence.
+	leases btree.Map[int64, *request]
+	// ended has the requests that are remembered in full for EndedKept, in the order of their ends.
+	ended []*request
+	// tombstones remembers the other requests that have ended.
+	tombstones *tombstone.Set
+	templates  templates
+	// definitions has the definitions that templates share with their names.
+	definitions *definition.Store
 	ledger      *budget.Ledger
 
-	deletedRevs map[string]int64 // by revisionSlot
+	// deletedRevs has the revisions of deleted definitions, by revisionSlot.
+	deletedRevs map[string]int64
 
-	sequence int64 // numbers requests and alarms
+	// sequence numbers requests and alarms.
+	sequence int64
 	alarms   *btree.BTreeG[*alarm]
-	pending  []*semaphore // where a waiter may be served now, see markPending
+	// pending has the semaphores at which a waiter may be served now. See markPending.
+	pending []*semaphore
 
-	fence    int64                         // the last one
-	ttls     btree.Map[time.Duration, int] // how many held leases have this TTL
+	// fence is the last fence that was given out.
+	fence int64
+	// ttls says how many held leases have each TTL.
+	ttls     btree.Map[time.Duration, int]
 	events   []Event
 	changes  changes
 	encoder  codec.Encoder
@@ -81,14 +112,16 @@ func New(maxCreated int) *State {
 		alarms:    newTree(earlier),
 	}
 	s.deletedRevs = map[string]int64{}
-	s.tombstoneMemory, s.balances = quota.PartOf(&s.memory), quota.PartOf(&s.memory)
+	s.tombstoneMemory = quota.PartOf(&s.memory)
+	s.balances = quota.PartOf(&s.memory)
 	s.tombstones = tombstone.NewSet(&s.tombstoneMemory, s.changes.set)
-	s.definitions, s.templates.shared = definition.NewStore(s.changes.set), map[string]*definition.Shared{}
+	s.definitions = definition.NewStore(s.changes.set)
+	s.templates.shared = map[string]*definition.Shared{}
 	s.ledger = budget.NewLedger(budget.Host{Now: func() time.Duration { return s.now }, Memory: &s.balances, Store: s.changes.write, Rules: s.rulesOfKey})
 	s.templates.observed = map[string]*observation.Counter{}
 	s.restOver.fire = s.markAllPending
 	s.templates.sweep.fire = s.sweepTemplates
-	s.templates.evictable = newTree(func(a, b *semaphore) bool { return a.evictAt < b.evictAt || a.evictAt == b.evictAt && a.name < b.name })
+	s.templates.evictable = newTree(evictedBefore)
 	return s
 }
 
@@ -158,7 +191,8 @@ func (s *State) Expire(now time.Duration) {
 	}
 	for len(s.ended) > 0 && (s.ended[0].endedAt+EndedKept <= s.now || len(s.ended) > EndedMax) {
 		r := s.ended[0]
-		s.ended[0], s.ended = nil, s.ended[1:]
+		s.ended[0] = nil
+		s.ended = s.ended[1:]
 		s.forget(r)
 	}
 	s.tombstones.Expire(s.now)
@@ -184,7 +218,8 @@ type Change struct{ Key, Value string }
 
 // Take returns what has changed since the last call, and what to tell, in order. Both hold until the next call of State.
 func (s *State) Take() (changes []Change, events []Event) {
-	events, s.events = s.events, s.events[:0]
+	events = s.events
+	s.events = s.events[:0]
 	return s.records(), events
 }
 

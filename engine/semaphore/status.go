@@ -12,10 +12,13 @@ import (
 
 // Semaphore is a semaphore, for people.
 type Semaphore struct {
-	Name       string
-	Rev        int64  // grows by one with each change of the definition
-	Declared   bool   // or resized by an operator; else created on use
-	Template   string // the pattern of the template that defines it; "": none
+	Name string
+	// Rev grows by one with each change of the definition.
+	Rev int64
+	// Declared says that an operator has declared or resized the semaphore. Otherwise it was created on use.
+	Declared bool
+	// Template is the pattern of the template that defines the semaphore, or "".
+	Template   string
 	ChangedAt  time.Time
 	ChangedBy  string
 	Definition Definition
@@ -29,57 +32,89 @@ func (s *Semaphore) HasDeletedTrial() bool {
 
 // Status is what a semaphore does now. Limit = InUse + Cooling + Disabled + Available - OverCommitted.
 type Status struct {
-	InUse         int
-	Cooling       int // released, but MinHold is not over
-	Available     int
-	OverCommitted int // the limit was lowered below what is in use
+	InUse int
+	// Cooling counts the permits that are released, but whose MinHold is not over.
+	Cooling   int
+	Available int
+	// OverCommitted is by how much the permits in use or cooling exceed the limit, as after the limit was lowered.
+	OverCommitted int
 	Leases        int
 	Waiting       int
-	OldestWait    time.Duration // among the first hundred in the queue; 0: nobody waits
-	NextEnd       time.Duration // until the next lease ends if it is not renewed; 0: none will
-	GrantedTotal  int64         // by this leader
-	Resting       time.Duration // nothing is granted for so long, see State.Rest
-	Stalled       bool          // somebody waits for held permits, and for longer than the longest TTL of its leases nothing was granted, renewed or released
+	// OldestWait is the longest wait among the first hundred in the queue. It is 0 if nobody waits.
+	OldestWait time.Duration
+	// NextEnd is the time until the next lease ends if it is not renewed. It is 0 if none will.
+	NextEnd time.Duration
+	// GrantedTotal counts the grants of this leader.
+	GrantedTotal int64
+	// Resting is how long nothing is granted. See State.Rest.
+	Resting time.Duration
+	// Stalled says that somebody waits for held permits, and that nothing was granted, renewed or released for longer than the longest TTL of
+	// the leases.
+	Stalled bool
 
-	NextEndKept bool          // a connection renews the lease that NextEnd is of
-	HeldLong    bool          // not Stalled, but somebody waits for held permits, and a lease is older than that TTL and three times what is usual, once UsualHold is known
-	Disabled    int           // permits that would be available if their slots were enabled
-	Shares      int           // that hold permits or wait
-	Backoff     time.Duration // nothing is granted for so long, because a holder asked for it
-	IdleFor     time.Duration // since the last request ended, or this leader began; 0 while anybody holds or waits
-	Obstacle    Obstacle      // of the first waiter; zero: there is none
-	Starved     time.Duration // somebody waits for held permits: the age of the newest lease
-	Throttled   string        // the budget that the first waiter waits for, or that refused a request within the last minute
-	UsualHold   time.Duration // the mean time for which leases were held lately; 0: too few have ended to tell
-	Emptied     bool          // a loss of data has emptied a quota of it or of its shares, and neither a refill nor the next window has filled it
-	Detail      *Detail       // nil: no budgets, shares, named or disabled slots
+	// NextEndKept says that a connection renews the lease that NextEnd is about.
+	NextEndKept bool
+	// HeldLong says that somebody waits for held permits, and that a lease is older than the longest TTL and than three times what is usual.
+	// It is false while Stalled is true, and until UsualHold is known.
+	HeldLong bool
+	// Disabled counts the permits that would be available if their slots were enabled.
+	Disabled int
+	// Shares counts the shares that hold permits or wait.
+	Shares int
+	// Backoff is how long nothing is granted because a holder asked for that.
+	Backoff time.Duration
+	// IdleFor is the time since the last request ended, or since this leader began. It is 0 while anybody holds or waits.
+	IdleFor time.Duration
+	// Obstacle is that of the first waiter. It is zero if nobody waits.
+	Obstacle Obstacle
+	// Starved is the age of the newest lease, if somebody waits for held permits.
+	Starved time.Duration
+	// Throttled names the budget that the first waiter waits for, or that refused a request within the last minute.
+	Throttled string
+	// UsualHold is the mean time for which leases were held lately. It is 0 if too few have ended to tell.
+	UsualHold time.Duration
+	// Emptied says that a loss of data has emptied a quota of the semaphore or of its shares, and that neither a refill nor the next window
+	// has filled it.
+	Emptied bool
+	// Detail is nil without budgets, shares, and named or disabled slots.
+	Detail *Detail
 
-	DisabledTaken int          // slots that are disabled, but still held or cooling
-	Observed      *Observation // with ObserveOnly, not in lists. The names of a template are counted together, in Template.Observed
+	// DisabledTaken counts the slots that are disabled, but still held or cooling.
+	DisabledTaken int
+	// Observed is set with ObserveOnly, but not in lists. The names of a template are counted together, in Template.Observed.
+	Observed *Observation
 }
 
 // Detail is the state of a semaphore's budgets, shares and slots. Lists of semaphores have only the Budgets.
 type Detail struct {
-	Budgets []BudgetStatus // by name
-	Shares  []ShareStatus  // the SharesListed with the most waiters, then the most permits; then those with a balance
-	Slots   []SlotStatus   // those that are named or disabled
+	// Budgets is sorted by name.
+	Budgets []BudgetStatus
+	// Shares has at most SharesListed shares: first those with the most waiters, then the most permits, then those with only a balance.
+	Shares []ShareStatus
+	// Slots has the slots that are named or disabled.
+	Slots []SlotStatus
 }
 
 // ShareStatus is a share that holds permits or waits.
 type ShareStatus struct {
-	Name    string
-	Permits int // in use or cooling
+	Name string
+	// Permits counts those that are in use or cooling.
+	Permits int
 	Waiting int
-	Max     int     // 0: no cap
-	Budgets *Report // its own; nil: it has none
+	// Max is the share's cap, or 0 if it has none.
+	Max int
+	// Budgets has the share's own budgets, or is nil.
+	Budgets *Report
 }
 
 // LeaseInfo is a lease, for people.
 type LeaseInfo struct {
 	Lease
-	Age     time.Duration
-	EndsIn  time.Duration // Never; 0 of one that cools
-	Cooling bool          // it was released, and MinHold is not over
+	Age time.Duration
+	// EndsIn is Never for a lease without an end, and 0 for one that cools.
+	EndsIn time.Duration
+	// Cooling says that the lease was released, and that MinHold is not over.
+	Cooling bool
 }
 
 // WaiterInfo is a request in the queue, for people.
@@ -89,13 +124,19 @@ type WaiterInfo struct {
 	Holder   Holder
 	Priority int
 	Waited   time.Duration
-	Away     bool             // its client is gone, and the place is kept for PlaceKept
-	Share    string           // with ShareBy
-	Cost     map[string]int64 // as in Acquire
-	NestedIn string           // as in Acquire
+	// Away says that the client is gone, and that the place is kept for PlaceKept.
+	Away bool
+	// Share is set if the semaphore has ShareBy.
+	Share string
+	// Cost is Acquire.Cost.
+	Cost map[string]int64
+	// NestedIn is Acquire.NestedIn.
+	NestedIn string
 
-	BlockedAt string // the semaphore of Wants that keeps it waiting
-	next      entry  // where WaitersAfter goes on
+	// BlockedAt names the semaphore of Wants that keeps the request waiting.
+	BlockedAt string
+	// next is where WaitersAfter goes on.
+	next entry
 }
 
 // Semaphore returns a semaphore as it is now, also a name of a template that is not in use.
@@ -148,7 +189,7 @@ func (s *State) Semaphores(now time.Duration, prefix, after string, count int) (
 
 // AllSemaphores is Semaphores with those idle names. It leaves them idle, and a page costs the same however many there are.
 func (s *State) AllSemaphores(now time.Duration, prefix, after string, count int) (list []Semaphore, more bool) {
-	list, more = s.Semaphores(now, prefix, after, count+1) // one more, which ends the page for idle names too
+	list, more = s.Semaphores(now, prefix, after, count+1) // The extra one ends the page for idle names too.
 	present := len(list)
 	for name := s.nextOwner(prefix, after); name != "" && len(list)-present <= count; name = s.nextOwner(prefix, name) {
 		if more && name > list[present-1].Name {
@@ -167,7 +208,8 @@ func (s *State) inspect(sem *semaphore) Semaphore {
 	described := s.describe(sem)
 	described.Status.Observed = sem.observed.Observation(s.now)
 	if detail := described.Status.Detail; detail != nil {
-		detail.Shares, detail.Slots = sem.shares.status(), sem.pool.Status()
+		detail.Shares = sem.shares.status()
+		detail.Slots = sem.pool.Status()
 		detail.Shares = s.addIdleShares(sem, detail.Shares)
 		for i, sh := range detail.Shares {
 			var own Report
@@ -189,10 +231,10 @@ func (s *State) addIdleShares(sem *semaphore, list []ShareStatus) []ShareStatus 
 			list = append(list, ShareStatus{Name: name, Max: sem.def.CapOf(name)})
 		}
 	}
-	if s.ledger.Find(prefix) != nil { // the share without a name
+	if s.ledger.Find(prefix) != nil { // This is the share without a name.
 		add("")
 	}
-	for key := range s.ledger.Range(prefix, prefix+" ") { // after the names that are hashed
+	for key := range s.ledger.Range(prefix, prefix+" ") { // The range begins after the names that are hashed.
 		add(key[len(prefix):])
 		if len(list) >= SharesListed {
 			break
@@ -224,7 +266,8 @@ func (s *State) describe(sem *semaphore) Semaphore {
 		status.IdleFor = s.now - sem.usedAt
 	}
 	if first, ok := sem.ends.Min(); ok && first.at != Never {
-		status.NextEnd, status.NextEndKept = first.at-s.now, first.r.lease.Kept && !first.r.lease.Final
+		status.NextEnd = first.at - s.now
+		status.NextEndKept = first.r.lease.Kept && !first.r.lease.Final
 	}
 	if sem.queue != emptyQueue {
 		s.describeQueue(sem, &status)
@@ -235,10 +278,11 @@ func (s *State) describe(sem *semaphore) Semaphore {
 		status.Throttled = sem.throttled.budget
 	}
 	if sem.def.Limits != nil || sem.shares != nil {
-		status.Detail, status.Emptied = &Detail{}, s.sharesBeginEmpty(&sem.def, sem.lost)
+		status.Detail = &Detail{}
+		status.Emptied = s.sharesBeginEmpty(&sem.def, sem.lost)
 		for b := range sem.budgets.Buckets {
 			status.Detail.Budgets = append(status.Detail.Budgets, b.Status(s.now))
-			status.Emptied = status.Emptied || sem.lost > 0 && b.Lost(s.now)
+			status.Emptied = status.Emptied || (sem.lost > 0 && b.Lost(s.now))
 		}
 	}
 	described := Semaphore{
@@ -265,7 +309,9 @@ func (s *State) describeQueue(sem *semaphore, status *Status) {
 	away, _ := sem.queue.away.Min()
 	first := cmp.Or(sem.firstCandidate(), oldest.r, away.r)
 	status.Obstacle = s.obstacle(first.blockedAt(), first)
-	if cause := s.shortage(sem, first); cause != CausePermits && cause != CauseShare || status.Leases == 0 {
+	cause := s.shortage(sem, first)
+	lacksPermits := cause == CausePermits || cause == CauseShare
+	if !lacksPermits || status.Leases == 0 {
 		return
 	}
 	ttl := cmp.Or(sem.longest, sem.def.TTL)
@@ -320,7 +366,8 @@ func (s *State) Leases(now time.Duration, semaphore, holder string, olderThan ti
 		}
 		info := l.info(s.now)
 		if r.state != stateHeld {
-			info.Cooling, info.EndsIn = true, 0
+			info.Cooling = true
+			info.EndsIn = 0
 		}
 		list = append(list, info)
 		return true
@@ -372,15 +419,21 @@ func (s *State) describeWaiter(sem *semaphore, r *request) WaiterInfo {
 // WaiterDetail is a request in the queue with what keeps it waiting at the semaphore BlockedAt.
 type WaiterDetail struct {
 	WaiterInfo
-	Obstacle       Obstacle
-	Ahead          int    // as in Waiting
-	Behind         string // the ID of the request whose turn it is there; "" if it is this one's
-	ReservedFor    string // the ID of a request for which it has to leave permits, or ReservedBudget
+	Obstacle Obstacle
+	// Ahead is the same as Waiting.Ahead.
+	Ahead int
+	// Behind is the ID of the request whose turn it is there, or "" if it is this one's turn.
+	Behind string
+	// ReservedFor is the ID of a request for which this one has to leave permits, or tokens of ReservedBudget.
+	ReservedFor    string
 	ReservedBudget string
 
-	FirstID   string       // Waiter and Revoke take it as long as it waits, while each call with its Key gives it a new ID
-	Short     BudgetStatus // the budget that takes longest to pay for it; zero: none is short
-	OwnBudget bool         // Short belongs to its share, which may be the one without a name
+	// FirstID names the request to Waiter and Revoke for as long as it waits, whereas each call with its Key gives it a new ID.
+	FirstID string
+	// Short is the budget that takes longest to pay for the request. It is zero if none is short.
+	Short BudgetStatus
+	// OwnBudget says that Short belongs to the request's share, which may be the one without a name.
+	OwnBudget bool
 }
 
 // Waiter returns the request in the queue with this ID, and whether there is one.
@@ -390,7 +443,8 @@ func (s *State) Waiter(now time.Duration, id string) (w WaiterDetail, ok bool) {
 	if r == nil {
 		return w, false
 	}
-	sem, of := r.blockedAt(), resource{kind: ofPermits}
+	sem := r.blockedAt()
+	of := resource{kind: ofPermits}
 	w = WaiterDetail{WaiterInfo: s.describeWaiter(sem, r), Obstacle: s.obstacle(sem, r), Ahead: sem.ahead(r), FirstID: cmp.Or(r.firstID, r.id)}
 	if first := sem.predecessor(r); first != nil {
 		w.Behind = first.id
@@ -399,12 +453,16 @@ func (s *State) Waiter(now time.Duration, id string) (w WaiterDetail, ok bool) {
 	ownReady, ownShort := s.shareReadyAt(sem, r)
 	switch {
 	case ownReady > max(ready, s.now):
-		of, w.Short, w.OwnBudget = resource{ofShareBudget, ownShort.Name(), w.Share}, ownShort.Status(s.now), true
+		of = resource{ofShareBudget, ownShort.Name(), w.Share}
+		w.Short = ownShort.Status(s.now)
+		w.OwnBudget = true
 	case ready > s.now && short != (budget.Bucket{}):
-		of, w.Short = resource{kind: ofBudget, budget: short.Name()}, short.Status(s.now)
+		of = resource{kind: ofBudget, budget: short.Name()}
+		w.Short = short.Status(s.now)
 	}
 	if older := sem.reservedFor(of, r); older != nil {
-		w.ReservedFor, w.ReservedBudget = older.id, of.budget
+		w.ReservedFor = older.id
+		w.ReservedBudget = of.budget
 	}
 	return w, true
 }

@@ -13,18 +13,26 @@ import (
 
 // subqueue has waiters that are served strictly in order: all of one share, or all for the same set of semaphores.
 type subqueue struct {
-	requestSet           // by waiter.entry
-	name       string    // of the share, or else its key in State.subqueues
-	total      total     // what its waiters ask for together, for forecasts
-	share      *share    // nil without ShareBy
-	candidate  candidate // zero while the subqueue is empty or in a bundle, or its share is at its cap or cannot pay
-	bundle     *bundle   // that stands in for it, or nil
-	bundled    entry     // its head in that bundle
+	// requestSet has the waiters, by waiter.entry.
+	requestSet
+	// name is that of the share, or else the subqueue's key in State.subqueues.
+	name string
+	// total is what the waiters ask for together, which forecasts need.
+	total total
+	// share is nil without ShareBy.
+	share *share
+	// candidate is zero while the subqueue is empty or in a bundle, or while its share is at its cap or cannot pay.
+	candidate candidate
+	// bundle stands in for the subqueue, or is nil.
+	bundle *bundle
+	// bundled is the subqueue's head in that bundle.
+	bundled entry
 }
 
 // candidate says where the head of a subqueue or a bundle is listed, so that it can be taken out again.
 type candidate struct {
-	sem  *semaphore // in whose queue.candidates it is
+	// sem is the semaphore whose queue.candidates has the head.
+	sem  *semaphore
 	head entry
 }
 
@@ -47,7 +55,7 @@ func (s *State) subqueueOf(r *request) *subqueue {
 
 // openSubqueue returns the subqueue for r, and creates it if there is none.
 func (s *State) openSubqueue(r *request) *subqueue {
-	if shares := r.semaphores[0].shares; shares != nil { // a request for a semaphore with shares names no other
+	if shares := r.semaphores[0].shares; shares != nil { // A request for a semaphore with shares names no other.
 		return &shares.open(r.lease.Permits[0].Share).subqueue
 	}
 	name := subqueueName(r.lease.semaphoreNames())
@@ -97,7 +105,7 @@ func (s *State) updateCandidate(sub *subqueue) {
 	name := bundleName(head.r)
 	if old := sub.bundle; old != nil {
 		old.remove(sub)
-		if old.name != name { // otherwise it is updated below
+		if old.name != name { // Otherwise it is updated below.
 			s.updateBundle(old)
 		}
 	}

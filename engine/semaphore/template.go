@@ -17,28 +17,39 @@ import (
 
 // Template defines the semaphores that match its pattern and are not declared.
 type Template struct {
-	Pattern    string     `json:"pattern"` // * stands for any text
-	Rev        int64      `json:"rev"`     // grows by one with each change
+	// Pattern is a name in which * stands for any text.
+	Pattern string `json:"pattern"`
+	// Rev grows by one with each change.
+	Rev        int64      `json:"rev"`
 	ChangedAt  time.Time  `json:"changed_at,omitzero"`
 	ChangedBy  string     `json:"changed_by,omitempty"`
 	Definition Definition `json:"definition"`
-	Lost       int64      `json:"lost,omitempty"` // Unix time of a loss of data: in that window, the quotas of its names begin empty
-	Emptied    bool       `json:"-"`              // that window is not over, and no refill has ended the loss
+	// Lost is the Unix time of a loss of data. In the window of that time, the quotas of the template's names begin empty.
+	Lost int64 `json:"lost,omitempty"`
+	// Emptied says that the window of Lost is not over, and that no refill has ended the loss.
+	Emptied bool `json:"-"`
 
-	Observed *Observation `json:"-"` // with ObserveOnly: of all its names
+	// Observed is set with ObserveOnly, and counts all names of the template together.
+	Observed *Observation `json:"-"`
 }
 
 // templates has the templates of a state. Changing 100,000 semaphores at once would stall the leader, so a change of a template only begins
 // a new generation. A semaphore catches up when it is next used or looked at. The others are reached by the sweep, which is a pass over all
 // semaphores in the order of their names, sliceMax at a time.
 type templates struct {
-	list       []*Template                     // the most specific first
-	shared     map[string]*definition.Shared   // their definitions, by pattern
-	observed   map[string]*observation.Counter // by pattern; nil unless it only observes
+	// list has the most specific template first.
+	list []*Template
+	// shared has the definition of each template, by pattern.
+	shared map[string]*definition.Shared
+	// observed has the counter of each template, by pattern. It is nil unless the template only observes.
+	observed   map[string]*observation.Counter
 	generation int64
-	sweep      alarm
-	sweepFrom  string
-	evictable  *btree.BTreeG[*semaphore] // by evictAt: made from a template, and idle when they were put here
+	// sweep is set while a sweep is under way, and runs its next slice.
+	sweep alarm
+	// sweepFrom is the name at which the sweep goes on.
+	sweepFrom string
+	// evictable has semaphores that were made from a template, and were idle when they were put here. They are ordered by evictAt.
+	evictable *btree.BTreeG[*semaphore]
 }
 
 // find returns where a pattern is in the list, or belongs.
@@ -130,7 +141,8 @@ func (s *State) PutTemplate(now time.Duration, at time.Time, pattern string, d D
 	}
 	t := &Template{Pattern: pattern, Rev: old.Rev + 1, ChangedAt: at, ChangedBy: by, Definition: d, Lost: old.Lost}
 	if old.Rev == 0 {
-		t.Rev, t.Lost = s.firstRev(pattern), s.recentLoss()
+		t.Rev = s.firstRev(pattern)
+		t.Lost = s.recentLoss()
 	}
 	before := templates{list: slices.Clone(s.templates.list)}
 	s.setTemplate(t)
@@ -234,7 +246,8 @@ func (s *State) applyTemplates(semaphores ...*semaphore) (changed bool) {
 			continue
 		}
 		t := s.templates.match(sem.name)
-		sem.generation, sem.orphaned = s.templates.generation, t == nil && sem.template != ""
+		sem.generation = s.templates.generation
+		sem.orphaned = t == nil && sem.template != ""
 		if t != nil {
 			s.referTo(sem, s.templates.shared[t.Pattern])
 		}
@@ -244,10 +257,12 @@ func (s *State) applyTemplates(semaphores ...*semaphore) (changed bool) {
 			changed = true
 		case t == nil:
 		case t.Pattern == sem.template && definition.Equal(d, &sem.def):
-			sem.def = d // one copy for all
+			sem.def = d // All names of the template share one copy.
 		default:
 			sem.rev++
-			sem.template, sem.changedAt, sem.changedBy = t.Pattern, t.ChangedAt, t.ChangedBy
+			sem.template = t.Pattern
+			sem.changedAt = t.ChangedAt
+			sem.changedBy = t.ChangedBy
 			s.redefine(sem, d)
 			changed = true
 		}
@@ -274,12 +289,16 @@ func (s *State) fromTemplate(name string) *semaphore {
 	}
 	sem := s.newSemaphore(name, t.Definition)
 	if sem.lost != t.Lost {
-		sem.lost, sem.budgets = t.Lost, budget.Balance{}
+		sem.lost = t.Lost
+		sem.budgets = budget.Balance{}
 		s.defineBudgets(sem)
 	}
-	sem.template, sem.changedAt, sem.changedBy = t.Pattern, t.ChangedAt, t.ChangedBy
-	sem.shared, sem.usedAt = s.templates.shared[t.Pattern], s.now
-	sem.rev += t.Rev - 1 // as if it had been in use during each edit of the template
+	sem.template = t.Pattern
+	sem.changedAt = t.ChangedAt
+	sem.changedBy = t.ChangedBy
+	sem.shared = s.templates.shared[t.Pattern]
+	sem.usedAt = s.now
+	sem.rev += t.Rev - 1 // It counts as if it had been in use during each edit of the template.
 	if b := s.ledger.Find(name); b != nil {
 		sem.budgets = b.Copy()
 		s.defineBudgets(sem)

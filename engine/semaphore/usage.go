@@ -16,8 +16,10 @@ import (
 
 // Usage is what a holder reports with its release. The zero value reports nothing.
 type Usage struct {
-	Used    map[string]int64 `json:"used,omitempty"`    // the real cost by budget, 0 to AmountMax; budgets that were not charged are ignored
-	Backoff time.Duration    `json:"backoff,omitempty"` // grant nothing for so long; cut to each semaphore's BackoffMax
+	// Used is the real cost by budget, 0 to AmountMax. Budgets that were not charged are ignored.
+	Used map[string]int64 `json:"used,omitempty"`
+	// Backoff asks that nothing be granted for so long. It is cut to each semaphore's BackoffMax.
+	Backoff time.Duration `json:"backoff,omitempty"`
 }
 
 // Spending is cost that is final, by budget. Its maps must not be changed.
@@ -25,9 +27,12 @@ type Spending struct {
 	Semaphore string
 	Share     string
 	Holder    Holder
-	Cost      map[string]int64 // at the end of a lease, or what a late report adds
-	Uncharged map[string]int64 // used beyond the largest debt, or in a window that is over
-	OverLimit bool             // OverLimit says that Cost was not charged, because the request was over a limit that is only observed.
+	// Cost is the cost at the end of a lease, or what a late report adds to it.
+	Cost map[string]int64
+	// Uncharged is what was used beyond the largest debt, or in a window that is over.
+	Uncharged map[string]int64
+	// OverLimit says that Cost was not charged, because the request was over a limit that is only observed.
+	OverLimit bool
 }
 
 // OnSpending has f called with all cost, from within the calls of State. f must not change the State.
@@ -51,7 +56,8 @@ func (s *State) account(r *request, u Usage, refund bool) {
 	for i, sem := range r.semaphores {
 		s.correct(sem, r.lease, r.grantDate, &permits[i], u, refund)
 	}
-	s.edit(r).Permits, r.reported = permits, true
+	s.edit(r).Permits = permits
+	r.reported = true
 }
 
 // refund gives back the whole cost of a lease that nobody heard of.
@@ -68,20 +74,22 @@ func (s *State) correct(sem *semaphore, l *Lease, date int64, p *Permits, u Usag
 	s.correctUnpaid(sem, p, u.Used, refund)
 	s.spent(l, p, nil, c.Uncharged)
 	s.correctShare(sem, l, p, c.Charged)
-	s.updateReservations(sem) // before any other queue is served
+	s.updateReservations(sem) // This must come before any other queue is served.
 	s.markPending(sem)
 }
 
 // mayReportLate reports whether the holder of a lease that ends now may still be at work, and its usage would matter. Clients release a
 // lease that they take for expired, which they never do in the first half of its TTL.
 func (s *State) mayReportLate(r *request) bool {
-	lost := r.how == expired || r.how == broken || r.cutOff || r.how == released && s.now-r.lease.Granted > r.lease.TTL/2
+	takenForExpired := r.how == released && s.now-r.lease.Granted > r.lease.TTL/2
+	lost := r.how == expired || r.how == broken || r.cutOff || takenForExpired
 	return lost && !r.reported && slices.ContainsFunc(r.semaphores, func(sem *semaphore) bool { return sem.def.HasBudgets() || sem.def.BackoffMax() > 0 })
 }
 
 // releaseEnded answers the release of a lease that has ended. The first report of usage still counts.
 func (s *State) releaseEnded(r *request, u Usage) (Released, error) {
-	result, counts := Released{ID: r.id, Again: true}, r.awaitsUsage && !u.empty()
+	result := Released{ID: r.id, Again: true}
+	counts := r.awaitsUsage && !u.empty()
 	if counts {
 		if err := u.Validate(); err != nil {
 			return Released{}, err
@@ -106,9 +114,10 @@ func (s *State) accountLate(r *request, u Usage) {
 	for _, p := range l.Permits {
 		sem, err := s.findOrCreate(p.Semaphore, l.Holder.Principal)
 		if err != nil {
-			continue // it was deleted
+			continue // The semaphore was deleted.
 		}
-		counted, more := p.realCost(), map[string]int64{}
+		counted := p.realCost()
+		more := map[string]int64{}
 		s.correct(sem, l, r.grantDate, &p, u, false)
 		for name, n := range p.realCost() {
 			more[name] = max(0, n-counted[name])
@@ -119,8 +128,10 @@ func (s *State) accountLate(r *request, u Usage) {
 
 // Report is what an answer tells of budgets. A nil one has nothing to tell.
 type Report struct {
-	Budgets  []BudgetStatus `json:"budgets,omitempty"`  // of several with one name, the one with the lowest balance, then the slowest
-	Warnings []string       `json:"warnings,omitempty"` // for people; the same mistake has the same text
+	// Budgets has one budget for each name. Of several with one name it has the one with the lowest balance, and then the slowest.
+	Budgets []BudgetStatus `json:"budgets,omitempty"`
+	// Warnings are texts for people. The same mistake always has the same text.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // report returns the Report for a request with these permits, which has just been granted or refused.
@@ -141,7 +152,7 @@ func (r *Report) add(now time.Duration, balance *budget.Balance) {
 		status := b.Status(now)
 		if i := slices.IndexFunc(r.Budgets, func(other BudgetStatus) bool { return other.Name == status.Name }); i < 0 {
 			r.Budgets = append(r.Budgets, status)
-		} else if other := r.Budgets[i]; status.Balance < other.Balance || status.Balance == other.Balance && status.Refill > other.Refill {
+		} else if other := r.Budgets[i]; status.Balance < other.Balance || (status.Balance == other.Balance && status.Refill > other.Refill) {
 			r.Budgets[i] = status
 		}
 	}
