@@ -29,17 +29,27 @@ type definitionEntry struct {
 	section, name string
 	lines         parse.Lines
 	written       client.Definition
-	blanks        [][]string // the fields that are named without a value
+	// blanks are the fields that are named without a value.
+	blanks [][]string
 
-	// Set by load.
-	rev        int64               // on the server before the import; 0: it is new
-	before     client.Definition   // there
-	created    bool                // by a request, so the import changes it in any case
-	leaves     string              // the template that has defined it so far
-	resumes    []string            // the paused templates from which a new one takes names
-	replaces   []client.Definition // what applies to its names so far: before, or the templates that it takes them from
-	definition client.Definition   // what is written, with what stays of before
-	notLowered int                 // the lower limit of the file, if the higher one stays
+	// load sets the fields below.
+
+	// rev is the revision on the server before the import, or 0 if the entry is new.
+	rev int64
+	// before is the definition on the server before the import.
+	before client.Definition
+	// created says that a request created the semaphore, so the import changes it in any case.
+	created bool
+	// leaves is the template that has defined the semaphore so far.
+	leaves string
+	// resumes lists the paused templates from which a new template takes names.
+	resumes []string
+	// replaces is what applies to the entry's names so far: before, or the templates that it takes them from.
+	replaces []client.Definition
+	// definition is what the file says, together with what stays of before.
+	definition client.Definition
+	// notLowered is the file's lower limit, if the higher one stays.
+	notLowered int
 
 	// callerLimits is for lint.CallerLimitsLifted, and nil unless the entry needs that warning.
 	callerLimits map[string]int
@@ -90,7 +100,10 @@ func (im *Importer) load(ctx context.Context, c *client.Client, e *definitionEnt
 func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates []client.Template) error {
 	if e.section == sectionTemplates {
 		t, err := c.Template(ctx, e.name)
-		e.rev, e.before, e.resumes, e.replaces = t.Rev, t.Definition, nil, []client.Definition{t.Definition}
+		e.rev = t.Rev
+		e.before = t.Definition
+		e.resumes = nil
+		e.replaces = []client.Definition{t.Definition}
 		for _, old := range templates {
 			if e.rev > 0 || !lint.TakesNames(e.name, old.Pattern) {
 				continue
@@ -107,12 +120,17 @@ func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates 
 	}
 	s, err := c.Semaphore(ctx, e.name)
 	if t := TemplateFor(templates, e.name); err != nil && t != nil { // a server before 0.6 does not find an unused name
-		s.Status.Template, s.Definition = t.Pattern, t.Definition
+		s.Status.Template = t.Pattern
+		s.Definition = t.Definition
 	}
 	e.replaces = []client.Definition{s.Definition}
-	e.rev, e.before, e.created, e.leaves = s.Rev, s.Definition, !s.Declared, s.Status.Template
+	e.rev = s.Rev
+	e.before = s.Definition
+	e.created = !s.Declared
+	e.leaves = s.Status.Template
 	if e.leaves != "" {
-		e.rev, e.before = 0, client.Definition{Paused: s.Definition.Paused}
+		e.rev = 0
+		e.before = client.Definition{Paused: s.Definition.Paused}
 	}
 	return err
 }
@@ -163,14 +181,16 @@ func (e *definitionEntry) keepLimit(lower bool) (wanted int) {
 	}
 	limits := copyLimits(e.definition)
 	limits.Slots = e.before.Lists().Slots
-	e.definition.Limit, e.definition.Limits = e.before.Limit, limits
+	e.definition.Limit = e.before.Limit
+	e.definition.Limits = limits
 	return wanted
 }
 
 // keepUnnamed keeps what operators set by hand and the file does not name: a pause, disabled slots that still exist, and without
 // prune the policies.
 func (e *definitionEntry) keepUnnamed(prune bool) {
-	before, d := e.before, &e.definition
+	before := e.before
+	d := &e.definition
 	d.Paused = d.Paused || before.Paused
 	if !prune && !e.names("policy") {
 		d.Policy = before.Policy
@@ -184,7 +204,9 @@ func (e *definitionEntry) keepUnnamed(prune bool) {
 	}
 	limit := canonical(*d).Limit
 	for _, slot := range before.Lists().DisabledSlots {
-		if number, err := parse.Int(slot); slices.Contains(limits.Slots, slot) || len(limits.Slots) == 0 && err == nil && number < limit {
+		number, err := parse.Int(slot)
+		isNumberedSlot := len(limits.Slots) == 0 && err == nil && number < limit
+		if slices.Contains(limits.Slots, slot) || isNumberedSlot {
 			limits.DisabledSlots = append(limits.DisabledSlots, slot)
 			d.Limits = limits
 		}

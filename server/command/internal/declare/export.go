@@ -17,7 +17,7 @@ func Export(ctx context.Context, c *client.Client, all bool, warn func(string)) 
 		if err != nil {
 			return nil, err
 		}
-		if s.Declared || all && s.Status.Template == "" {
+		if s.Declared || (all && s.Status.Template == "") {
 			f.Semaphores[s.Name] = withoutDefaults(s.Definition)
 		}
 	}

@@ -14,16 +14,22 @@ import (
 
 // Importer makes a server have what a file says. It is not safe for concurrent use.
 type Importer struct {
-	Lower     bool   // limits may be lowered
-	LowerFlag string // how the user sets Lower, for the error that asks for it
-	Prune     bool   // what the file lacks is removed
-	Prefix    string // of the names that are pruned
-	DryRun    bool
+	// Lower allows the import to lower limits.
+	Lower bool
+	// LowerFlag is how the user sets Lower, for the error that asks for it.
+	LowerFlag string
+	// Prune removes what the file lacks.
+	Prune bool
+	// Prefix restricts Prune to the names that begin with it.
+	Prefix string
+	DryRun bool
 
-	Tell func(string) // hears what was done, or would be, a line each
+	// Tell is called with a line for each thing that was done, or would be done.
+	Tell func(string)
 	Warn func(string)
 
-	warned map[string]bool // the texts of this import's warnings, without their lines
+	// warned has the texts of this import's warnings, without their line numbers.
+	warned map[string]bool
 }
 
 // ServerWarns passes on a warning of the server, unless the import has given it already with its line.
@@ -95,7 +101,8 @@ func listTemplates(ctx context.Context, c *client.Client) (all []client.Template
 
 // check loads the entries, and notes their problems. It returns an error if the server cannot tell.
 func (im *Importer) check(ctx context.Context, c *client.Client, entries []*definitionEntry, templates []client.Template, wrong *Problems) error {
-	checker, count := newBindingChecker(c, wrong.file), len(templates)
+	checker := newBindingChecker(c, wrong.file)
+	count := len(templates)
 	for _, e := range entries {
 		err := im.load(ctx, c, e, templates)
 		if isFailure(err) {
@@ -106,7 +113,8 @@ func (im *Importer) check(ctx context.Context, c *client.Client, entries []*defi
 			continue
 		}
 		if !im.checkEntry(ctx, checker, e, e.written, wrong) {
-			if e.notLowered = 0; wrong.Failure != nil { // all other entries would fail in the same way
+			e.notLowered = 0
+			if wrong.Failure != nil { // All other entries would fail in the same way.
 				return wrong
 			}
 			continue
@@ -119,7 +127,8 @@ func (im *Importer) check(ctx context.Context, c *client.Client, entries []*defi
 			im.Warn(fmt.Sprintf("line %d: %s: %s", e.line(w.Field), e.name, w.Text))
 		}
 		if e.section == sectionTemplates && e.rev == 0 {
-			if count++; count == semaphore.TemplatesMax+1 { // the server sees one at a time
+			count++
+			if count == semaphore.TemplatesMax+1 { // The server sees one at a time.
 				wrong.add(invalid("the server keeps at most %d templates", semaphore.TemplatesMax), e.section, e.name)
 			}
 		}

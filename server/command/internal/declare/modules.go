@@ -46,7 +46,7 @@ func (c *bindingChecker) find(ctx context.Context, b client.Binding) ([]byte, er
 		return c.client.ModuleVersion(ctx, b.Name, b.Version)
 	}
 	for _, wasm := range append([][]byte{m.Module}, m.Pinned...) {
-		if b.Version == "" || len(b.Version) >= versionDigitsMin && strings.HasPrefix(versionOf(wasm), b.Version) {
+		if b.Version == "" || (len(b.Version) >= versionDigitsMin && strings.HasPrefix(versionOf(wasm), b.Version)) {
 			return wasm, nil
 		}
 	}
@@ -102,7 +102,8 @@ func (im *Importer) checkModules(ctx context.Context, c *client.Client, f *File,
 	if len(f.Policies) == 0 {
 		return nil, nil
 	}
-	stored, size := map[string]client.Policy{}, 0
+	stored := map[string]client.Policy{}
+	size := 0
 	for p, err := range c.Policies(ctx) {
 		if err != nil {
 			return nil, err
@@ -112,14 +113,16 @@ func (im *Importer) checkModules(ctx context.Context, c *client.Client, f *File,
 			size += v.Size
 		}
 	}
-	count, uploads := len(stored), 0
+	count := len(stored)
+	uploads := 0
 	for _, name := range slices.Sorted(maps.Keys(f.Policies)) {
-		m, p := f.Policies[name], stored[name]
+		m := f.Policies[name]
+		p := stored[name]
 		if p.Name == "" {
 			count++
 		}
 		for i, wasm := range append([][]byte{m.Module}, m.Pinned...) {
-			if isCurrent(p, wasm) || i > 0 && hasVersion(p, wasm) {
+			if isCurrent(p, wasm) || (i > 0 && hasVersion(p, wasm)) {
 				continue
 			}
 			check := c.CheckPolicy
@@ -130,7 +133,8 @@ func (im *Importer) checkModules(ctx context.Context, c *client.Client, f *File,
 			if isForbidden(err) && im.DryRun {
 				err = checkModuleHere(ctx, wasm)
 			}
-			size, uploads = size+len(wasm), uploads+1
+			size += len(wasm)
+			uploads++
 			if err == nil && (i > 0 || uploads > 1) && (count > policies.PoliciesMax || size > policies.ModulesMax) { // the server sees one at a time
 				err = invalid("the server keeps at most %d policies with %d MiB: delete some first", policies.PoliciesMax, policies.ModulesMax>>20)
 			}

@@ -55,14 +55,16 @@ func settings(d client.Definition) string {
 
 // withoutDefaults leaves out what need not be said, so that an exported file stays readable.
 func withoutDefaults(d client.Definition) client.Definition {
-	fields, usual := reflect.ValueOf(&d).Elem(), reflect.ValueOf(defaults())
+	fields := reflect.ValueOf(&d).Elem()
+	usual := reflect.ValueOf(defaults())
 	for i := range fields.NumField() {
 		if fields.Field(i).Equal(usual.Field(i)) {
 			fields.Field(i).SetZero()
 		}
 	}
 	short := d
-	if short.Limit = 0; canonical(short).Limit == d.Limit { // slots and budgets imply a limit
+	short.Limit = 0
+	if canonical(short).Limit == d.Limit { // Slots and budgets imply a limit.
 		return short
 	}
 	return d

@@ -17,7 +17,9 @@ import (
 // preview tells what apply would do.
 func (im *Importer) preview(f *File, stored map[string]client.Policy, entries []*definitionEntry) {
 	for _, name := range slices.Sorted(maps.Keys(f.Policies)) {
-		m, p, was := f.Policies[name], stored[name], "none"
+		m := f.Policies[name]
+		p := stored[name]
+		was := "none"
 		if len(p.Versions) > 0 {
 			was = p.Versions[0].SHA256
 		}
@@ -31,7 +33,9 @@ func (im *Importer) preview(f *File, stored map[string]client.Policy, entries []
 		}
 	}
 	for _, e := range entries {
-		if name, changes := label(e.section, e.name), e.changes(); e.rev == 0 {
+		name := label(e.section, e.name)
+		changes := e.changes()
+		if e.rev == 0 {
 			im.Tell(fmt.Sprintf("would declare %s: %s", name, settings(e.definition)))
 		} else if len(changes) > 0 {
 			im.Tell(fmt.Sprintf("would change %s: %s", name, strings.Join(changes, ", ")))

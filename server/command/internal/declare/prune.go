@@ -16,8 +16,10 @@ type removal struct {
 	section, name string
 	definition    client.Definition
 	balances      map[string]int64
-	skip          string           // why it stays; "": it goes
-	next          *client.Template // that takes over; nil: none
+	// skip says why it stays. It is "" if it is removed.
+	skip string
+	// next is the template that takes over, or nil if there is none.
+	next *client.Template
 }
 
 // CheckNotEmpty refuses to prune by a file that would remove everything: a failed export, or another team's file.
@@ -106,7 +108,8 @@ func (im *Importer) planRemovals(ctx context.Context, c *client.Client, f *File,
 // remove makes the removals, or in a dry run tells them.
 func (im *Importer) remove(ctx context.Context, c *client.Client, removals []removal) error {
 	for _, r := range removals {
-		name, next := label(r.section, r.name), ""
+		name := label(r.section, r.name)
+		next := ""
 		if r.next != nil {
 			next = fmt.Sprintf(" → the template %s (limit %d)", r.next.Pattern, canonical(r.next.Definition).Limit)
 		}
@@ -145,12 +148,14 @@ func (r *removal) delete(ctx context.Context, c *client.Client) error {
 		return c.DeleteTemplate(ctx, r.name)
 	}
 	s, err := c.Semaphore(ctx, r.name)
-	if r.skip = reasonToKeep(&s, "it"); err != nil || r.skip != "" {
+	r.skip = reasonToKeep(&s, "it")
+	if err != nil || r.skip != "" {
 		return err
 	}
 	err = c.Delete(ctx, r.name, false, "import --prune")
 	if problemOf(err).Kind == "semaphore_in_use" {
-		r.skip, err = "it is held", nil
+		r.skip = "it is held"
+		err = nil
 	}
 	return err
 }
