@@ -14,7 +14,9 @@ import (
 )
 
 func newAcquire() *cobra.Command {
-	r, request, attributes := &remote{}, client.Request{}, []string(nil)
+	r := &remote{}
+	var request client.Request
+	var attributes []string
 	cmd := &cobra.Command{
 		Use:   "acquire NAME[=PERMITS]...",
 		Short: "Take permits and print the lease, for scripts that renew and release it",
@@ -29,7 +31,7 @@ func newAcquire() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			limit := request.Wait + askTimeMax
+			limit := request.Wait + answerTimeMax
 			if request.SupersedeHolders {
 				limit += time.Hour // revoked holders may take their TTL, and this is the default of ttl_max
 			}
@@ -37,7 +39,7 @@ func newAcquire() *cobra.Command {
 			if cmd.Flags().Changed("ttl") && request.TTL == 0 {
 				request.TTL = client.Forever
 			}
-			return r.ask(cmd, limit, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, limit, func(ctx context.Context, c *client.Client) error {
 				return r.printGrant(cmd)(grant(ctx, c, semaphore, request))
 			})
 		},

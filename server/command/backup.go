@@ -30,12 +30,13 @@ func newBackup() *cobra.Command {
 		Example: "  permitd backup permitd.backup",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			path, out := args[0], cmd.OutOrStdout()
-			if path == "" || path == "-" && isTerminal(out) {
+			path := args[0]
+			out := cmd.OutOrStdout()
+			if path == "" || (path == "-" && isTerminal(out)) {
 				return errors.New("name a FILE for the backup, or use - and redirect the output")
 			}
 			var backup []byte
-			err := r.ask(cmd, backupTimeMax, func(ctx context.Context, c *client.Client) (err error) {
+			err := r.callServer(cmd, backupTimeMax, func(ctx context.Context, c *client.Client) (err error) {
 				backup, err = c.Backup(ctx)
 				return explainOlderRelease(err, "upgrade both, or take Redis snapshots, or stop the server and copy permitd.db")
 			})
@@ -63,7 +64,8 @@ func newBackup() *cobra.Command {
 // explainOlderRelease rewords the answer of a server that lacks a route.
 func explainOlderRelease(err error, advice string) error {
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Status == http.StatusNotFound {
-		p.Kind, p.Detail = semaphore.ErrUpgradeRequired.Kind, "an older release still runs on this server or on the leader: "+advice
+		p.Kind = semaphore.ErrUpgradeRequired.Kind
+		p.Detail = "an older release still runs on this server or on the leader: " + advice
 	}
 	return err
 }

@@ -19,7 +19,8 @@ import (
 const balancesShown = 20
 
 func newBalances() *cobra.Command {
-	r, all := &remote{}, false
+	r := &remote{}
+	var all bool
 	cmd := &cobra.Command{
 		Use:   "balances NAME [SHARE]",
 		Short: "List what tenants have left of their own budgets, the lowest first",
@@ -32,10 +33,11 @@ func newBalances() *cobra.Command {
 			if len(args) > 1 && share == "" {
 				return errors.New("SHARE is empty; leave it out to list all")
 			}
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				list, err := collect(c.Balances(ctx, args[0], share))
 				if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "not_found" {
-					p.Kind, p.Detail = semaphore.ErrUpgradeRequired.Kind, "a release before 0.7 still runs on this server or on the leader: upgrade both"
+					p.Kind = semaphore.ErrUpgradeRequired.Kind
+					p.Detail = "a release before 0.7 still runs on this server or on the leader: upgrade both"
 				}
 				if err != nil {
 					return err
@@ -65,7 +67,9 @@ func newBalances() *cobra.Command {
 
 func balanceRows(list []client.ShareBalance) (rows [][]string) {
 	for _, b := range list {
-		name, remaining, full := cmp.Or(b.Share, `""`), map[string]int64{}, map[string]int64{}
+		name := cmp.Or(b.Share, `""`)
+		remaining := map[string]int64{}
+		full := map[string]int64{}
 		if b.Hashed {
 			name = "sha256:" + name
 		}

@@ -38,7 +38,8 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	root.InitDefaultCompletionCmd()
 	for _, cmd := range root.Commands() {
 		if !cmd.Runnable() { // or cobra shows the help of a group for an unknown subcommand, too, and ends well
-			cmd.Args, cmd.DisableFlagsInUseLine = cobra.NoArgs, true
+			cmd.Args = cobra.NoArgs
+			cmd.DisableFlagsInUseLine = true
 			cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 		}
 	}

@@ -51,14 +51,14 @@ func (r *remote) complete(cmd *cobra.Command, what string, args []string, begun 
 	if readEnvironment(cmd.Flags()) != nil {
 		return nil, directive
 	}
-	name, listed := "", ""
+	var name, listed string
 	if len(args) > 0 {
 		name, _, _ = strings.Cut(args[0], "=")
 	}
 	if what == "SLOT" || what == "COST=" { // these flags take lists
 		listed = begun[:strings.LastIndexByte(begun, ',')+1]
 	}
-	_ = r.ask(cmd, completeTimeMax, func(ctx context.Context, c *client.Client) error {
+	_ = r.callServer(cmd, completeTimeMax, func(ctx context.Context, c *client.Client) error {
 		for _, word := range candidates(ctx, c, what, name, begun) {
 			if strings.HasPrefix(listed+word, begun) {
 				words = append(words, listed+word)

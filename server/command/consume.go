@@ -11,7 +11,9 @@ import (
 )
 
 func newConsume() *cobra.Command {
-	r, request, attributes := &remote{}, client.Request{}, []string(nil)
+	r := &remote{}
+	var request client.Request
+	var attributes []string
 	cmd := &cobra.Command{
 		Use:   "consume NAME[=PERMITS]...",
 		Short: "Count one call against a rate limit; there is no lease to release",
@@ -31,7 +33,7 @@ func newConsume() *cobra.Command {
 				warn(cmd, "--ttl is ignored: consume leaves no lease")
 			}
 			request.Key = cmp.Or(request.Key, rand.Text()) // or it would be charged twice if its answer is lost
-			return r.ask(cmd, max(0, request.Wait)+askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, max(0, request.Wait)+answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				consumed, err := c.Consume(ctx, semaphore, request)
 				if err == nil && r.json {
 					return printJSON(cmd.OutOrStdout(), consumed)

@@ -29,7 +29,7 @@ func newCreate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+		return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 			s, err := c.Put(ctx, args[0], d, client.IfAbsent)
 			if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "rev_mismatch" {
 				return misconfigured("%s exists already; change it with permitd resize, permitd edit or permitd import", args[0])

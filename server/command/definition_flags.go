@@ -20,12 +20,14 @@ type definitionFields map[string]any
 
 // definitionFlags adds a flag for each field of a definition. The result is filled when they are parsed.
 func definitionFlags(cmd *cobra.Command) definitionFields {
-	fields, flags := definitionFields{}, cmd.Flags()
+	fields := definitionFields{}
+	flags := cmd.Flags()
 	cmd.PostRun = fields.explainExpiry
 	add := func(name, usage string, read func(string) (any, error)) {
 		funcFlag(flags, name, usage, func(text string) (err error) {
 			field := strings.ReplaceAll(name, "-", "_")
-			if fields[field] = nil; text != "" {
+			fields[field] = nil
+			if text != "" {
 				fields[field], err = read(text)
 			}
 			return err
@@ -91,7 +93,8 @@ func (f definitionFields) entry(field string, read func(string) (any, error)) fu
 		if _, twice := entries[key]; twice || !found {
 			return errors.New("write NAME=VALUE, and each name once")
 		}
-		if entries[key] = nil; text != "" {
+		entries[key] = nil
+		if text != "" {
 			entries[key], err = read(text)
 		}
 		return err

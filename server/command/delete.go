@@ -11,7 +11,10 @@ import (
 )
 
 func newDelete() *cobra.Command {
-	r, breaking, yes, reason := &remote{}, false, false, ""
+	r := &remote{}
+	var breaking bool
+	var yes bool
+	var reason string
 	cmd := &cobra.Command{
 		Use:     "delete NAME",
 		Aliases: []string{"rm"},
@@ -22,7 +25,7 @@ func newDelete() *cobra.Command {
 			if err := sure(cmd, yes, "Delete "+args[0]+"?"); err != nil {
 				return err
 			}
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				before, _ := c.Semaphore(ctx, args[0]) // the token may lack the scope read
 				err := c.Delete(ctx, args[0], breaking, reason)
 				if err == nil {

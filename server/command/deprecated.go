@@ -39,7 +39,9 @@ func (d *deprecatedServing) apply(cfg *server.Config, log *slog.Logger) error {
 	if d.nodeTimeout != 0 {
 		log.Warn("--node-timeout is deprecated and has no effect")
 	}
-	cfg.MaxRequests, cfg.MaxConnections, cfg.MetricsSemaphores = d.maxRequests, d.maxConnections, d.metricsSemaphores
+	cfg.MaxRequests = d.maxRequests
+	cfg.MaxConnections = d.maxConnections
+	cfg.MetricsSemaphores = d.metricsSemaphores
 	return nil
 }
 
@@ -50,7 +52,8 @@ func (e *wasmEngine) String() string { return string(e.Engine) }
 func (e *wasmEngine) Type() string   { return "engine" }
 
 func (e *wasmEngine) Set(name string) error {
-	if e.Engine = policies.Engine(name); e.Engine != policies.Compiler && e.Engine != policies.Interpreter {
+	e.Engine = policies.Engine(name)
+	if e.Engine != policies.Compiler && e.Engine != policies.Interpreter {
 		return errors.New("must be compiler or interpreter")
 	}
 	return nil

@@ -24,7 +24,7 @@ func editCommand(use, what string, r *remote, patch func(context.Context, *cobra
 		if len(fields) == 0 {
 			return fmt.Errorf("nothing to change; %s --help lists the settings", cmd.CommandPath())
 		}
-		return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error { return patch(ctx, cmd, c, args[0], fields) })
+		return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error { return patch(ctx, cmd, c, args[0], fields) })
 	}
 	r.prints(cmd)
 	return cmd
@@ -92,7 +92,7 @@ func patchCommand(use, short string, args int, fields func(args []string) map[st
 		Short: short,
 		Args:  cobra.ExactArgs(args),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				return r.patch(ctx, cmd, c, args[0], fields(args))
 			})
 		},

@@ -22,7 +22,7 @@ func newEvents() *cobra.Command {
 		Example: "  permitd events exports",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				events, err := c.Events(ctx, strings.Join(args, ""))
 				if err != nil {
 					return err

@@ -13,14 +13,15 @@ import (
 )
 
 func newExport() *cobra.Command {
-	r, all := &remote{}, false
+	r := &remote{}
+	var all bool
 	cmd := &cobra.Command{
 		Use:     "export",
 		Short:   "Write the declared semaphores, the templates and the policies as YAML, for import",
 		Example: "  permitd export > semaphores.yaml",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return r.ask(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
 				file, err := declare.Export(ctx, c, all, func(text string) { say(cmd.ErrOrStderr(), "%s", text) })
 				if err != nil {
 					return err

@@ -39,7 +39,7 @@ func newGet() *cobra.Command {
 		Example: "  permitd get exports",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				s, err := c.Semaphore(ctx, args[0])
 				if err != nil || r.json {
 					return r.printSemaphore(cmd)(s, err)

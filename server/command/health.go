@@ -32,7 +32,7 @@ func newHealth() *cobra.Command {
 				return err
 			}
 			if cmd.Flags().Changed("url") {
-				return r.ask(cmd, healthTimeMax, check)
+				return r.callServer(cmd, healthTimeMax, check)
 			}
 			_, port, err := net.SplitHostPort(cmp.Or(os.Getenv("PERMITD_LISTEN"), listenDefault))
 			if err != nil {

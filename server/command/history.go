@@ -16,7 +16,8 @@ import (
 )
 
 func newHistory() *cobra.Command {
-	r, now := &remote{}, time.Now()
+	r := &remote{}
+	now := time.Now()
 	var at, since, until time.Time
 	var sinceText string
 	cmd := &cobra.Command{
@@ -31,7 +32,7 @@ func newHistory() *cobra.Command {
 			if t, ok := lastTimeOfDay(sinceText, until.Local()); ok && !until.IsZero() && until.Before(since) {
 				since = t // at 03:00, --since 02:00 --until 04:00 means yesterday
 			}
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				h, err := c.History(ctx, args[0], cmp.Or(at, since), cmp.Or(at, until))
 				if err != nil {
 					return err
@@ -67,7 +68,8 @@ func newHistory() *cobra.Command {
 
 // parsePastTime reads a time in the zone of now, unless it names its own.
 func parsePastTime(text string, now time.Time) (time.Time, error) {
-	if text = strings.TrimSpace(text); text == "now" {
+	text = strings.TrimSpace(text)
+	if text == "now" {
 		return now, nil
 	}
 	if t, ok := lastTimeOfDay(text, now); ok {

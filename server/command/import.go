@@ -21,7 +21,9 @@ import (
 const exitDrift = 1
 
 func newImport() *cobra.Command {
-	r, im, exitOnDrift := &remote{}, &declare.Importer{LowerFlag: "permitd import --lower"}, false
+	r := &remote{}
+	im := &declare.Importer{LowerFlag: "permitd import --lower"}
+	var exitOnDrift bool
 	cmd := &cobra.Command{
 		Use:   "import FILE",
 		Short: "Declare the semaphores, templates and policies of a YAML file",
@@ -48,9 +50,11 @@ Doing it again changes nothing. Problems are told with their lines: first all of
 			}
 			im.Warn = func(text string) { warn(cmd, "%s", text) }
 			r.log = slog.New(warningHandler{slog.DiscardHandler, im.ServerWarns})
-			return r.ask(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
 				err := im.Import(ctx, c, file)
-				if wrong, ok := errors.AsType[*declare.Problems](err); exitOnDrift && (ok && wrong.OnlyLimits || err == nil && differs) {
+				wrong, ok := errors.AsType[*declare.Problems](err)
+				drifted := (ok && wrong.OnlyLimits) || (err == nil && differs)
+				if exitOnDrift && drifted {
 					return &exitError{exitDrift, err}
 				}
 				if err == nil && im.DryRun && !differs {

@@ -24,7 +24,7 @@ func newLine() *cobra.Command {
 		Example: "  permitd line gpu",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				waiters, err := c.Waiters(ctx, args[0])
 				if err != nil {
 					return err

@@ -50,7 +50,9 @@ func semaphoreRow(s *client.Semaphore, forPeople bool) []string {
 		state += ", " + emptiedState
 	}
 	state = strings.TrimPrefix(state, "ok, ")
-	limit, free, left := strconv.Itoa(s.Definition.Limit), strconv.Itoa(s.Status.Available), formatAmounts(s.Status.Detail().Balances)
+	limit := strconv.Itoa(s.Definition.Limit)
+	free := strconv.Itoa(s.Status.Available)
+	left := formatAmounts(s.Status.Detail().Balances)
 	rates := formatRates(&s.Definition)
 	if forPeople {
 		rates = ratesForPeople(&s.Definition)
@@ -66,7 +68,8 @@ func semaphoreRow(s *client.Semaphore, forPeople bool) []string {
 
 // ratesForPeople is formatRates with the budgets that each tenant has: "requests=10/1s, each tenant daily=100/day".
 func ratesForPeople(d *client.Definition) string {
-	text, own := formatRates(d), d.Lists().ShareBudgets
+	text := formatRates(d)
+	own := d.Lists().ShareBudgets
 	if len(own["*"]) > 0 {
 		text += ", each " + d.ShareBy + " " + formatRates(&client.Definition{Limits: &client.Limits{Budgets: own["*"]}})
 	} else if len(own) > 0 {
@@ -151,7 +154,7 @@ func newLs() *cobra.Command {
 		Example: "  permitd ls\n  permitd ls ci/",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				list, err := r.listSemaphores(ctx, c, strings.Join(args, ""))
 				if err != nil {
 					return err

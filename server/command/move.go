@@ -16,7 +16,11 @@ import (
 )
 
 func newMove() *cobra.Command {
-	s, toRedis, toPrefix, toData, dryRun := &serving{}, []string(nil), "", "", false
+	s := &serving{}
+	var toRedis []string
+	var toPrefix string
+	var toData string
+	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "move --to-redis NODES",
 		Short: "Move the data to other nodes while the servers are stopped",
@@ -84,11 +88,14 @@ func (s *serving) move(ctx context.Context, toRedis []string, toPrefix, toData s
 	}
 	switch {
 	case cfg.From == nil:
-		done, err = "the new store is ready; the old one was not checked, because a server has it open. Nothing was changed", quorum.CheckUnused(ctx, cfg.To)
+		done = "the new store is ready; the old one was not checked, because a server has it open. Nothing was changed"
+		err = quorum.CheckUnused(ctx, cfg.To)
 	case dryRun:
-		done, err = "ready to move: stop the servers, then run this without --dry-run. Nothing was changed", quorum.Move(ctx, cfg)
+		done = "ready to move: stop the servers, then run this without --dry-run. Nothing was changed"
+		err = quorum.Move(ctx, cfg)
 	default:
-		done, err = "moved: start the servers on the new store", quorum.Move(ctx, cfg)
+		done = "moved: start the servers on the new store"
+		err = quorum.Move(ctx, cfg)
 	}
 	if err != nil {
 		return "", storeFailure(err)

@@ -26,7 +26,7 @@ func newNodes() *cobra.Command {
 		Example: "  permitd nodes",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				return r.printNodes(cmd)(c.Nodes(ctx))
 			})
 		},
@@ -45,7 +45,8 @@ func (r *remote) printNodes(cmd *cobra.Command) func(client.Nodes, error) error 
 		case r.json:
 			return printJSON(out, n)
 		}
-		up, rows := 0, [][]string{}
+		up := 0
+		rows := [][]string{}
 		for _, node := range n.Items {
 			if node.State == "up" {
 				up++
@@ -68,7 +69,10 @@ func (r *remote) printNodes(cmd *cobra.Command) func(client.Nodes, error) error 
 }
 
 func newRecover() *cobra.Command {
-	r, without, reason, yes := &remote{}, []string(nil), "", false
+	r := &remote{}
+	var without []string
+	var reason string
+	var yes bool
 	cmd := &cobra.Command{
 		Use:   "recover --without NODE",
 		Short: "Go on without Redis nodes that are lost for good",
@@ -84,7 +88,7 @@ func newRecover() *cobra.Command {
 			if err := sure(cmd, yes, "Give up what "+strings.Join(without, " and ")+" alone knew?"); err != nil {
 				return err
 			}
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				return r.printNodes(cmd)(c.Recover(ctx, without, reason))
 			})
 		},
@@ -104,7 +108,9 @@ func warnOfPause(cmd *cobra.Command, restingMS int64) {
 }
 
 func newResumeGrants() *cobra.Command {
-	r, reason, yes := &remote{}, "", false
+	r := &remote{}
+	var reason string
+	var yes bool
 	cmd := &cobra.Command{
 		Use:   "resume",
 		Short: "End the pause that follows a loss of data",
@@ -116,7 +122,7 @@ func newResumeGrants() *cobra.Command {
 			if err := sure(cmd, yes, "Grant again, although holders of lost leases may still be at work?"); err != nil {
 				return err
 			}
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				for { // through a change of leader
 					nodes, err := c.ResumeGrants(ctx, reason)
 					if p, ok := errors.AsType[*client.Problem](err); !ok || p.Status != http.StatusServiceUnavailable {

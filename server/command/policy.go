@@ -97,7 +97,8 @@ func readConfig(text, file string) (string, error) {
 }
 
 func newPolicyLs() *cobra.Command {
-	r, all := &remote{}, false
+	r := &remote{}
+	var all bool
 	cmd := &cobra.Command{
 		Use:   "ls",
 		Short: "List policies",
@@ -106,9 +107,9 @@ func newPolicyLs() *cobra.Command {
 		Example: "  permitd policy ls --all",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				read := c.Policies
-				if all || !r.json && isTerminal(cmd.OutOrStdout()) {
+				if all || (!r.json && isTerminal(cmd.OutOrStdout())) {
 					read = c.AllPolicies
 				}
 				list, err := collect(read(ctx))
@@ -136,7 +137,8 @@ func newPolicyLs() *cobra.Command {
 }
 
 func newPolicyRm() *cobra.Command {
-	r, yes := &remote{}, false
+	r := &remote{}
+	var yes bool
 	cmd := &cobra.Command{
 		Use:     "rm POLICY",
 		Short:   "Delete a policy that no semaphore uses",
@@ -146,7 +148,7 @@ func newPolicyRm() *cobra.Command {
 			if err := sure(cmd, yes, "Delete the policy "+args[0]+"?"); err != nil {
 				return err
 			}
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error { return c.DeletePolicy(ctx, args[0]) })
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error { return c.DeletePolicy(ctx, args[0]) })
 		},
 	}
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
@@ -163,7 +165,7 @@ func newPolicyVersions() *cobra.Command {
 		Example: "  permitd policy versions gold",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				p, err := c.Policy(ctx, args[0])
 				if err != nil {
 					return err
@@ -173,7 +175,8 @@ func newPolicyVersions() *cobra.Command {
 				}
 				rows := make([][]string, len(p.Versions))
 				for i, v := range p.Versions {
-					state, at := "inactive", ""
+					state := "inactive"
+					at := ""
 					if i == 0 {
 						state = "active"
 					}

@@ -16,14 +16,17 @@ import (
 )
 
 func newPolicyBind(use, field, short string) *cobra.Command {
-	r, b, none, file := &remote{}, client.Binding{}, false, ""
+	r := &remote{}
+	var b client.Binding
+	var none bool
+	var file string
 	cmd := &cobra.Command{
 		Use:     use + " NAME|PATTERN POLICY",
 		Short:   short,
 		Example: fmt.Sprintf("  permitd policy %s exports gold\n  permitd policy %[1]s exports --none", use),
 		Args:    cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if (len(args) == 2) == none || !none && args[1] == "" { // as that of an unset variable
+			if (len(args) == 2) == none || (!none && args[1] == "") { // An unset variable gives an empty POLICY.
 				return errors.New("give a POLICY, or --none to unbind")
 			}
 			config, err := readConfig(b.Config, file)
@@ -39,7 +42,7 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 					"name": args[1], "version": b.Version, "config": config, "on_fault": b.OnFault, "timeout": cmp.Or(b.Timeout, "0s"), "isolation": b.Isolation,
 				}
 			}
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				before := currentDefinition(ctx, c, args[0])
 				var err error
 				if r.json || !isTerminal(cmd.OutOrStdout()) {

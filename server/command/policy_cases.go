@@ -259,11 +259,13 @@ type writtenCase struct {
 }
 
 func (w *writtenCase) testCase() (c testCase, err error) {
-	permits, limit := *cmp.Or(w.Permits, new(1)), *cmp.Or(w.Limit, new(100))
+	permits := *cmp.Or(w.Permits, new(1))
+	limit := *cmp.Or(w.Limit, new(100))
 	if permits < 1 || limit < 1 {
 		return c, errors.New("permits and limit must be 1 or more")
 	}
-	c.expect, c.Request = &w.Expect, policies.Question{
+	c.expect = &w.Expect
+	c.Request = policies.Question{
 		Semaphore: w.Semaphore, Client: w.User, Holder: w.Holder, Requested: permits, Limit: limit, Available: w.Available, Waiting: w.Waiting,
 		Attributes: w.Attributes, Cost: w.Cost, Config: w.Config,
 	}

@@ -15,7 +15,11 @@ import (
 )
 
 func newPolicyEval() *cobra.Command {
-	r, q, attributes, available, file := &remote{}, policies.Question{}, []string(nil), 0, ""
+	r := &remote{}
+	var q policies.Question
+	var attributes []string
+	var available int
+	var file string
 	cmd := &cobra.Command{
 		Use:   "eval FILE",
 		Short: "Evaluate a module or a built-in policy for one request, without a server",

@@ -19,7 +19,9 @@ import (
 )
 
 func newPolicyLog() *cobra.Command {
-	r, filter, last := &remote{}, client.DecisionFilter{}, 0
+	r := &remote{}
+	var filter client.DecisionFilter
+	var last int
 	cmd := &cobra.Command{
 		Use:     "log POLICY",
 		Short:   "Show what a policy decided lately and why, the newest last",
@@ -29,7 +31,7 @@ func newPolicyLog() *cobra.Command {
 			if last < 0 {
 				return errors.New("--last must be 1 or more")
 			}
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				decisions, err := collect(c.Decisions(ctx, args[0], filter))
 				if err != nil {
 					return err

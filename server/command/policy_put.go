@@ -17,7 +17,10 @@ import (
 const uploadTimeMax = 10 * time.Minute
 
 func newPolicyPut() *cobra.Command {
-	r, dry, inactive, version := &remote{}, false, false, ""
+	r := &remote{}
+	var dry bool
+	var inactive bool
+	var version string
 	cmd := &cobra.Command{
 		Use:     "put POLICY [FILE]",
 		Short:   "Upload and activate a module, or activate a stored version",
@@ -27,7 +30,7 @@ func newPolicyPut() *cobra.Command {
 			if (len(args) == 2) == (version != "") {
 				return errors.New("give a FILE, or --version for a stored one")
 			}
-			return r.ask(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
 				if version != "" {
 					p, err := c.RevertPolicy(ctx, args[0], version)
 					if err != nil {
@@ -113,7 +116,7 @@ func usersOf(p *client.Policy, version string) []string {
 	users := []string{}
 	for _, u := range p.UsedBy {
 		active := version == p.Versions[0].SHA256
-		if !strings.HasPrefix(version, u.Version) || u.Version == "" && !active {
+		if !strings.HasPrefix(version, u.Version) || (u.Version == "" && !active) {
 			continue
 		}
 		var notes []string

@@ -47,7 +47,8 @@ With --forward-auth it has no upstream, and tells nginx, Caddy, Traefik or Envoy
 		Args: cobra.MinimumNArgs(1),
 		RunE: o.run,
 	}
-	flags, ofRequests := cmd.Flags(), pflag.NewFlagSet("", pflag.ContinueOnError)
+	flags := cmd.Flags()
+	ofRequests := pflag.NewFlagSet("", pflag.ContinueOnError)
 	flags.StringVar(&o.upstream, "upstream", "", "URL of the service. If the URL has a path, that path is put before the path of each request")
 	flags.BoolVar(&o.cfg.ForwardAuth, "forward-auth", false, "have no upstream, and answer a gateway with 200 or 429. Requests pay the budgets and hold no permit. It changes the default of --wait to 0")
 	flags.StringVar(&o.listen, "listen", "127.0.0.1:8080", "address for callers")
@@ -85,7 +86,9 @@ With --forward-auth it has no upstream, and tells nginx, Caddy, Traefik or Envoy
 func (o *proxyOptions) addCosts(pairs string) error {
 	for pair := range strings.SplitSeq(pairs, ",") {
 		budget, amount, _ := strings.Cut(pair, "=")
-		switch budget, amount = strings.TrimSpace(budget), strings.TrimSpace(amount); {
+		budget = strings.TrimSpace(budget)
+		amount = strings.TrimSpace(amount)
+		switch {
 		case o.cfg.Estimate[budget] != "":
 			return fmt.Errorf("%s is given twice", budget)
 		case strings.HasPrefix(strings.ToLower(amount), "ll"): // the limiter checks the spelling
@@ -103,7 +106,7 @@ func (o *proxyOptions) addCosts(pairs string) error {
 func (o *proxyOptions) parseUpstream(cmd *cobra.Command) error {
 	upstream, err := url.Parse(o.upstream)
 	switch {
-	case err != nil || upstream.Scheme != "http" && upstream.Scheme != "https" || upstream.Hostname() == "":
+	case err != nil || (upstream.Scheme != "http" && upstream.Scheme != "https") || upstream.Hostname() == "":
 		return errors.New("--upstream must be an http or https URL, like http://127.0.0.1:8000")
 	case upstream.User != nil:
 		return errors.New("--upstream must not contain credentials: callers send their own")

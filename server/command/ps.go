@@ -16,7 +16,8 @@ import (
 )
 
 func newPs() *cobra.Command {
-	r, filter := &remote{}, client.LeaseFilter{}
+	r := &remote{}
+	var filter client.LeaseFilter
 	cmd := &cobra.Command{
 		Use:   "ps [NAME]",
 		Short: "List leases: who holds what, the oldest first",
@@ -28,7 +29,7 @@ func newPs() *cobra.Command {
 			if len(args) > 0 {
 				filter.Semaphore = args[0]
 			}
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				leases, err := collect(c.Leases(ctx, filter))
 				if err != nil {
 					return err

@@ -83,7 +83,7 @@ func (s *serving) checkFailover(nodes []engine.Node, log *slog.Logger) error {
 func (s *serving) reachableAt(at net.Addr, nodes []engine.Node) string {
 	tcp, ok := at.(*net.TCPAddr)
 	ip, err := netip.ParseAddr(s.advertise)
-	if len(s.redis) == 0 || !ok || s.advertise != "" && err != nil {
+	if len(s.redis) == 0 || !ok || (s.advertise != "" && err != nil) {
 		return s.advertise
 	}
 	if s.advertise == "" && tcp.IP.IsUnspecified() {

@@ -27,13 +27,16 @@ func refillCommand(use, of, example string, r *remote, refill func(context.Conte
 		Args:    cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			which.Budget = strings.Join(args[1:], "")
-			if len(args) > 1 && which.Budget == "" || cmd.Flags().Changed("share") && which.Share == "" { // as from an unset variable
+			emptyBudget := len(args) > 1 && which.Budget == ""
+			emptyShare := cmd.Flags().Changed("share") && which.Share == ""
+			if emptyBudget || emptyShare { // An unset variable gives an empty value.
 				return errors.New("BUDGET or --share is empty; leave it out to fill all")
 			}
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				err := refill(ctx, cmd, c, args[0], which)
 				if p, ok := errors.AsType[*client.Problem](err); ok && (p.Kind == "not_found" || p.Kind == "method_not_allowed") { // release 0.3 lacks the routes
-					p.Kind, p.Detail = semaphore.ErrUpgradeRequired.Kind, "an older release still runs on this server or on the leader: upgrade both"
+					p.Kind = semaphore.ErrUpgradeRequired.Kind
+					p.Detail = "an older release still runs on this server or on the leader: upgrade both"
 				}
 				return err
 			})
@@ -46,7 +49,8 @@ func refillCommand(use, of, example string, r *remote, refill func(context.Conte
 }
 
 func newRefill() *cobra.Command {
-	r, all := &remote{}, false
+	r := &remote{}
+	var all bool
 	cmd := refillCommand("refill NAME [BUDGET]", "a semaphore", "  permitd refill llm tokens\n  permitd refill --all", r,
 		func(ctx context.Context, cmd *cobra.Command, c *client.Client, name string, which client.Refill) error {
 			if _, err := c.Template(ctx, name); err == nil && strings.Contains(name, "*") {
@@ -59,12 +63,13 @@ func newRefill() *cobra.Command {
 		})
 	cmd.Flags().BoolVar(&all, "all", false, "instead of NAME: every budget of every semaphore and template, as after a loss of data")
 	refillOne := cmd.RunE
-	cmd.Args, cmd.RunE = cobra.MaximumNArgs(2), func(cmd *cobra.Command, args []string) error {
+	cmd.Args = cobra.MaximumNArgs(2)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		switch {
 		case all == (len(args) > 0), all && (cmd.Flags().Changed("share") || cmd.Flags().Changed("common")):
 			return errors.New("name a semaphore, or pass --all without NAME, --share and --common")
 		case all:
-			return r.ask(cmd, refillAllTimeMax, func(ctx context.Context, c *client.Client) error { return r.refillAll(ctx, cmd.OutOrStdout(), c) })
+			return r.callServer(cmd, refillAllTimeMax, func(ctx context.Context, c *client.Client) error { return r.refillAll(ctx, cmd.OutOrStdout(), c) })
 		}
 		return refillOne(cmd, args)
 	}

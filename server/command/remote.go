@@ -27,15 +27,17 @@ import (
 	"github.com/permitd/permitd/server/internal/textfile"
 )
 
-// askTimeMax is how long a command waits for an answer that should be there at once.
-const askTimeMax = 30 * time.Second
+// answerTimeMax is how long a command waits for an answer that should be there at once.
+const answerTimeMax = 30 * time.Second
 
 // remote is what all commands have that ask a server.
 type remote struct {
 	url, token, tokenFile, ca string
 
-	log  *slog.Logger // of the client
-	json bool         // of those that print something
+	// log is the client's logger.
+	log *slog.Logger
+	// json is the flag --json of the commands that print something.
+	json bool
 }
 
 // connects adds the flags that say which server to ask, and as whom. Call it after the command's own.
@@ -90,8 +92,8 @@ func (r *remote) client() (*client.Client, error) {
 	return c, nil
 }
 
-// ask has do ask the server, for at most limit.
-func (r *remote) ask(cmd *cobra.Command, limit time.Duration, do func(context.Context, *client.Client) error) error {
+// callServer runs do with a client of the server, for at most limit. The error carries the exit code.
+func (r *remote) callServer(cmd *cobra.Command, limit time.Duration, do func(context.Context, *client.Client) error) error {
 	c, err := r.client()
 	if err != nil {
 		return err

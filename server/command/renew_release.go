@@ -20,14 +20,15 @@ func isLease(_ *cobra.Command, args []string) error {
 }
 
 func newRenew() *cobra.Command {
-	r, ttl := &remote{}, time.Duration(0)
+	r := &remote{}
+	var ttl time.Duration
 	cmd := &cobra.Command{
 		Use:     "renew LEASE",
 		Short:   "Extend a lease",
 		Example: "  permitd renew \"$lease\" --ttl 1h",
 		Args:    cobra.MatchAll(cobra.ExactArgs(1), isLease),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				return r.printGrant(cmd)(c.Renew(ctx, args[0], ttl))
 			})
 		},
@@ -38,14 +39,15 @@ func newRenew() *cobra.Command {
 }
 
 func newRelease() *cobra.Command {
-	r, options := &remote{}, client.ReleaseOptions{}
+	r := &remote{}
+	var options client.ReleaseOptions
 	cmd := &cobra.Command{
 		Use:     "release LEASE",
 		Short:   "Release a lease; safe to retry",
 		Example: "  permitd release \"$lease\"\n  permitd release \"$lease\" --used tokens=9000",
 		Args:    cobra.MatchAll(cobra.ExactArgs(1), isLease),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				released, err := c.ReleaseWith(ctx, args[0], options)
 				if 0 < released.Weight && released.Weight < options.Keep {
 					warn(cmd, "nothing was released: --keep %d is more than the %d permits of the lease", options.Keep, released.Weight)

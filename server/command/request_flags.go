@@ -65,7 +65,8 @@ func readWants(args []string, r *client.Request) (semaphore string, err error) {
 		}
 		switch {
 		case i == 0:
-			semaphore, r.Permits = name, permits
+			semaphore = name
+			r.Permits = permits
 		case r.Also == nil:
 			r.Also = map[string]int{name: permits}
 		default:

@@ -32,7 +32,9 @@ func readBackupFile(path string) (quorum.Image, error) {
 }
 
 func newRestore() *cobra.Command {
-	s, wait, yes := &serving{}, time.Duration(0), false
+	s := &serving{}
+	var wait time.Duration
+	var yes bool
 	cmd := &cobra.Command{
 		Use:   "restore [BACKUP]",
 		Short: "Put a backup or a damaged store into service, without granting held permits again",

@@ -31,14 +31,16 @@ func newBreak() *cobra.Command {
 
 // endCommand ends a lease after asking.
 func endCommand(use string, end func(c *client.Client, ctx context.Context, semaphore, id, reason string) (client.LeaseInfo, error)) *cobra.Command {
-	r, yes, reason := &remote{}, false, ""
+	r := &remote{}
+	var yes bool
+	var reason string
 	cmd := &cobra.Command{
 		Use:  use,
 		Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			question := ""
 			if !yes {
-				err := r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) (err error) {
+				err := r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) (err error) {
 					if cmd.Name() == "revoke" {
 						question = waiterQuestion(ctx, c, args[0], args[1])
 					}
@@ -54,7 +56,7 @@ func endCommand(use string, end func(c *client.Client, ctx context.Context, sema
 			if err := sure(cmd, yes, question); err != nil {
 				return err
 			}
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				l, err := end(c, ctx, args[0], args[1], reason)
 				if err == nil && r.json {
 					return printJSON(cmd.OutOrStdout(), l)

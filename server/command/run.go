@@ -38,14 +38,16 @@ const (
 // running is what the flags of run say.
 type running struct {
 	remote
-	request       client.Request
-	attrs         []string
-	shell         string
-	named         int // semaphores before -c: what follows it is of the command, without quotes
-	onLost        string
-	killMode      string
-	stopGrace     time.Duration
-	leftoverGrace time.Duration // for what a successful command leaves in its process group
+	request client.Request
+	attrs   []string
+	shell   string
+	// named counts the semaphores before -c. The arguments after them are parts of a command that lacks its quotes.
+	named     int
+	onLost    string
+	killMode  string
+	stopGrace time.Duration
+	// leftoverGrace is the time for what a successful command leaves in its process group.
+	leftoverGrace time.Duration
 	busyCode      int
 	quiet         bool
 }
@@ -79,7 +81,8 @@ The exit code is that of the command, or
   permitd run gpu=2 --limit 8 -c 'CUDA_VISIBLE_DEVICES=$PERMITD_SLOTS python train.py'
   permitd run backup --limit 1 --wait 0 -q -- backup /srv || echo "another one runs"`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			names, command := args, []string(nil)
+			names := args
+			var command []string
 			if dash := cmd.ArgsLenAtDash(); dash >= 0 {
 				names, command = args[:dash], args[dash:]
 			}
@@ -108,7 +111,8 @@ The exit code is that of the command, or
 	requests(flags, &r.request, &r.attrs, 24*time.Hour)
 	flags.Lookup("key").Usage = "name of this job, so that a restarted run takes over from one that has died"
 	flags.FuncP("shell", "c", "a `command` for /bin/sh, in place of the command after --", func(command string) error {
-		r.shell, r.named = command, flags.NArg()
+		r.shell = command
+		r.named = flags.NArg()
 		return nil
 	})
 	flags.StringVar(&r.onLost, "on-lost", "term", "what to do when the lease is lost: term sends SIGTERM and later SIGKILL, kill sends only SIGKILL, and ignore lets the job run on")
@@ -194,7 +198,8 @@ func (r *running) execute(cmd *cobra.Command, c *client.Client, lease *client.Le
 		say(stderr, "$PERMITD_REPORT is ignored: %v; set TMPDIR to a writable directory", err)
 	}
 	defer func() { _ = os.Remove(path) }()
-	spec.TempFile, spec.OwnGroup = path, !job.Foreground()
+	spec.TempFile = path
+	spec.OwnGroup = !job.Foreground()
 	spec.CommandFirst = r.killMode == "mixed"
 	if r.onLost == "term" && !r.request.ReleaseOnDisconnect { // or the permits are free when this process dies
 		spec.Grace = r.stopGrace
@@ -321,7 +326,8 @@ func (r *running) stopMargins(ttl time.Duration) (term, kill time.Duration) {
 func (r *running) supervise(c *client.Client, lease *client.Lease, j *job.Job, signals <-chan os.Signal, stderr io.Writer) (lost bool) {
 	ttl := cmp.Or(millis(lease.TTLMS), time.Minute) // --key may have taken over a lease without one
 	termMargin, killMargin := r.stopMargins(ttl)
-	ended, look := lease.Context().Done(), time.NewTicker(min(validityLook, ttl/50))
+	ended := lease.Context().Done()
+	look := time.NewTicker(min(validityLook, ttl/50))
 	defer look.Stop()
 	var saying sync.WaitGroup
 	defer saying.Wait()

@@ -19,20 +19,25 @@ type progress struct {
 	to    io.Writer
 	began time.Time
 
-	mu      sync.Mutex      // guards what follows
-	now     *client.Waiting // nil: there was no answer yet
+	// mu guards the fields below.
+	mu sync.Mutex
+	// now is the latest answer, or nil if there was none yet.
+	now     *client.Waiting
 	heardAt time.Time
 	told    string
 	toldAt  time.Time
-	toldErr bool // there was no connection then
+	// toldErr says that there was no connection at toldAt.
+	toldErr bool
 	visible bool
-	keyUsed bool // by another run, at some time
+	// keyUsed says that another run used the key at some time.
+	keyUsed bool
 }
 
 func (p *progress) heard(w client.Waiting) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.now, p.heardAt = &w, time.Now()
+	p.now = &w
+	p.heardAt = time.Now()
 	p.keyUsed = p.keyUsed || kindOf(w.Err) == "key_in_use"
 }
 
@@ -80,7 +85,9 @@ func (p *progress) show() {
 	case p.visible, text != p.told && (failed != p.toldErr || time.Since(p.toldAt) >= 30*time.Second):
 		p.clear()
 		fmt.Fprintln(p.to, "permitd:", text)
-		p.told, p.toldAt, p.toldErr = text, time.Now(), failed
+		p.told = text
+		p.toldAt = time.Now()
+		p.toldErr = failed
 	}
 }
 

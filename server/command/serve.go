@@ -60,18 +60,21 @@ type serving struct {
 	durable             bool
 	failoverRisk        bool
 	pauseMax            time.Duration
-	boundsPause         bool // pauseMax was given
-	maxSemaphores       int
-	declare             string
-	declareLower        bool
-	logRequests         bool
-	logLeases           bool
-	logFormat           string
-	oldServersStopped   bool
-	deprecated          deprecatedServing
+	// boundsPause says that pauseMax was given.
+	boundsPause       bool
+	maxSemaphores     int
+	declare           string
+	declareLower      bool
+	logRequests       bool
+	logLeases         bool
+	logFormat         string
+	oldServersStopped bool
+	deprecated        deprecatedServing
 
-	declared chan *declare.File // of --declare: the newest that was read, and is not declared yet
-	own      string             // a token that this process gives itself for that
+	// declared holds the newest file of --declare that was read, and is not declared yet.
+	declared chan *declare.File
+	// own is a token that this process gives itself to declare that file.
+	own string
 }
 
 func newServe() *cobra.Command {
@@ -374,7 +377,10 @@ func (s *serving) declareIt(ctx context.Context, srv *server.Server, at net.Addr
 
 // announce says where the server is, what it stands on, and who may use it. It returns how to try it, once it is ready.
 func (s *serving) announce(stdout io.Writer, at net.Addr) (tryIt string) {
-	scheme, store, open, flags := "http", "permits in "+s.data, "open to this machine", ""
+	scheme := "http"
+	store := "permits in " + s.data
+	open := "open to this machine"
+	flags := ""
 	if s.tlsCert != "" {
 		scheme = "https"
 	}
@@ -388,7 +394,8 @@ func (s *serving) announce(stdout io.Writer, at net.Addr) (tryIt string) {
 	}
 	switch {
 	case s.tokens != "":
-		open, flags = "open to those with a token", " --token-file FILE"
+		open = "open to those with a token"
+		flags = " --token-file FILE"
 	case s.insecure:
 		open = "open to everyone who can reach it"
 	}
@@ -449,7 +456,8 @@ func prefixes(texts []string) (list []netip.Prefix, err error) {
 	for _, text := range texts {
 		prefix, wrong := netip.ParsePrefix(text)
 		if address, alone := netip.ParseAddr(text); alone == nil {
-			prefix, wrong = netip.PrefixFrom(address, address.BitLen()), nil
+			prefix = netip.PrefixFrom(address, address.BitLen())
+			wrong = nil
 		}
 		if wrong != nil {
 			return nil, misconfigured("--trusted-proxies: %q is neither an address nor a CIDR", text)

@@ -28,12 +28,16 @@ const lookEvery = 2 * time.Second
 type watchedFile struct {
 	flag  string
 	paths []string
-	limit int64 // Each file may have this many bytes.
+	// limit is the most bytes that each file may have.
+	limit int64
 	take  func(texts [][]byte) error
 
-	texts     [][]byte          // as they were read last
-	named     map[string][]byte // the files that those name, by path; nil if one could not be read
-	complaint string            // of the last reading, so that it is logged once
+	// texts are the contents as they were last read.
+	texts [][]byte
+	// named has the files that texts name, by path. It is nil if one could not be read.
+	named map[string][]byte
+	// complaint is the error of the last reading, kept so that it is logged once.
+	complaint string
 }
 
 type watchedFiles []*watchedFile
@@ -41,7 +45,8 @@ type watchedFiles []*watchedFile
 // readFiles reads the files that flags name into cfg.
 func (s *serving) readFiles(cfg *server.Config) (files watchedFiles, err error) {
 	if s.declare != "" {
-		s.own, s.declared = rand.Text(), make(chan *declare.File, 1)
+		s.own = rand.Text()
+		s.declared = make(chan *declare.File, 1)
 		f := &watchedFile{flag: "--declare", paths: []string{s.declare}, limit: textfile.DocumentMax}
 		f.take = func(texts [][]byte) error {
 			d, err := declare.Read(texts[0], func(module string) ([]byte, error) { return f.readNamed(beside(s.declare, module)) })
@@ -129,7 +134,9 @@ func (f *watchedFile) read() (changed bool, err error) {
 	if same {
 		return false, nil
 	}
-	f.texts, f.named = texts, map[string][]byte{} // also if it is not taken, or the log would complain again and again
+	// The texts are noted even if they are not taken, or the log would complain again and again.
+	f.texts = texts
+	f.named = map[string][]byte{}
 	return true, f.take(texts)
 }
 

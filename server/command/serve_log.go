@@ -63,7 +63,8 @@ func (q *logQueue) copyTo(w io.Writer, direct *slog.Logger) {
 		select {
 		case line := <-q.lines:
 			_, _ = w.Write(line) // there is nowhere else to report it
-			if n := q.dropped.Load(); n > 0 && len(q.lines) == 0 || n >= logQueueMax {
+			dropped := q.dropped.Load()
+			if (dropped > 0 && len(q.lines) == 0) || dropped >= logQueueMax {
 				direct.Warn("the log is too slow: lines were dropped", "count", q.dropped.Swap(0))
 			}
 		case <-q.stop:

@@ -63,7 +63,8 @@ func (s *serving) readFormat1(ctx context.Context, nodes []engine.Node) (*format
 	}
 	var clients []*redis.Client
 	var unreachable error
-	prefix, found := cmp.Or(s.prefix, "permitd"), false
+	prefix := cmp.Or(s.prefix, "permitd")
+	found := false
 	for _, node := range nodes {
 		if node, ok := node.(*redisnode.Node); ok {
 			c := node.NewClient()
@@ -75,7 +76,8 @@ func (s *serving) readFormat1(ctx context.Context, nodes []engine.Node) (*format
 			} else if err != nil {
 				return nil, fmt.Errorf("%w %s: %w", errFirstRead, node.Name(), err)
 			}
-			clients, found = append(clients, c), found || has
+			clients = append(clients, c)
+			found = found || has
 		}
 	}
 	switch {

@@ -64,10 +64,10 @@ func newTemplatePut() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+		return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 			before, _ := c.Template(ctx, args[0]) // it may be new
 			after, err := c.PutTemplate(ctx, args[0], d, 0)
-			if was := before.Definition; err == nil && (was.Paused || was.Shadow != nil || was.Policy != nil && d.Policy == nil) {
+			if was := before.Definition; err == nil && (was.Paused || was.Shadow != nil || (was.Policy != nil && d.Policy == nil)) {
 				warn(cmd, "%s was replaced as a whole, and lost its pause or policies; permitd template edit keeps them", args[0])
 			}
 			return r.printTemplate(cmd)(after, err)
@@ -87,7 +87,7 @@ func newTemplateLs() *cobra.Command {
 		Example: "  permitd template ls",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				templates, err := collect(c.Templates(ctx))
 				if err != nil {
 					return err
@@ -107,7 +107,8 @@ func newTemplateLs() *cobra.Command {
 func printTemplates(out io.Writer, templates []client.Template) error {
 	hasRates := func(t client.Template) bool { return ratesForPeople(&t.Definition) != "" }
 	withRates := isTerminal(out) && slices.ContainsFunc(templates, hasRates)
-	header, stateHeader := "PATTERN LIMIT DESCRIPTION", ""
+	header := "PATTERN LIMIT DESCRIPTION"
+	stateHeader := ""
 	if withRates {
 		header = "PATTERN LIMIT RATE DESCRIPTION"
 	}
@@ -147,7 +148,7 @@ func newTemplateGet() *cobra.Command {
 		Example: "  permitd template get 'deploy/*'",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				t, err := c.Template(ctx, args[0])
 				if err != nil || r.json {
 					return r.printTemplate(cmd)(t, err)
@@ -163,7 +164,8 @@ func newTemplateGet() *cobra.Command {
 }
 
 func newTemplateDelete() *cobra.Command {
-	r, yes := &remote{}, false
+	r := &remote{}
+	var yes bool
 	cmd := &cobra.Command{
 		Use:     "rm PATTERN",
 		Aliases: []string{"delete"},
@@ -174,7 +176,7 @@ func newTemplateDelete() *cobra.Command {
 			if err := sure(cmd, yes, "Delete the template "+args[0]+"?"); err != nil {
 				return err
 			}
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				before, _ := c.Template(ctx, args[0]) // the token may lack the scope read
 				err := c.DeleteTemplate(ctx, args[0])
 				if err == nil {

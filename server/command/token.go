@@ -33,7 +33,10 @@ type tokenEntry struct {
 func hash(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
 
 func newTokenNew() *cobra.Command {
-	r, ttl, scopes, semaphores := &remote{}, time.Duration(0), []string(nil), []string(nil)
+	r := &remote{}
+	var ttl time.Duration
+	var scopes []string
+	var semaphores []string
 	cmd := &cobra.Command{
 		Use:   "new [USER]",
 		Short: "Make a token for the server's tokens file, or with --ttl a short-lived signed token",
@@ -49,7 +52,7 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 				return errors.New("--semaphores is empty: name some, or leave the flag out for a token for all")
 			}
 			if ttl > 0 {
-				return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+				return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 					t, err := c.NewToken(ctx, semaphores, scopes, ttl)
 					if err == nil {
 						fmt.Fprintln(cmd.OutOrStdout(), t.Token)
@@ -81,7 +84,8 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 }
 
 func newRotateSecret() *cobra.Command {
-	r, yes := &remote{}, false
+	r := &remote{}
+	var yes bool
 	cmd := &cobra.Command{
 		Use:     "rotate-secret",
 		Short:   "Replace the signing secret after a leak: all signed tokens end, and lease strings stay valid",
@@ -91,7 +95,7 @@ func newRotateSecret() *cobra.Command {
 			if err := sure(cmd, yes, "End all signed tokens, and the jobs that connect with one?"); err != nil {
 				return err
 			}
-			return r.ask(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
 				err := c.RotateSecret(ctx)
 				if err == nil {
 					fmt.Fprintln(cmd.OutOrStdout(), "replaced: all signed tokens have ended. Take a new backup, since a restore brings its secret back")

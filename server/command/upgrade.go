@@ -40,10 +40,11 @@ func newUpgradeStep(name, short string, request func(*client.Client, context.Con
 	cmd := &cobra.Command{
 		Use: name, Short: short, Example: "  permitd upgrade " + name, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				status, err := request(c, ctx)
 				if p, ok := errors.AsType[*client.Problem](err); ok && p.Status == http.StatusNotFound {
-					p.Kind, p.Detail = semaphore.ErrUpgradeRequired.Kind, "an older release still runs on this server or on the leader: upgrade all servers first"
+					p.Kind = semaphore.ErrUpgradeRequired.Kind
+					p.Detail = "an older release still runs on this server or on the leader: upgrade all servers first"
 				}
 				switch {
 				case err != nil:

@@ -17,9 +17,11 @@ import (
 
 // warn tells of input that is accepted, but probably not what was meant.
 func warn(cmd *cobra.Command, format string, args ...any) {
-	out, label := cmd.ErrOrStderr(), "permitd: warning:"
+	out := cmd.ErrOrStderr()
+	label := "permitd: warning:"
 	if cmd.CommandPath() == "permitd token new" && cmd.Flags().NArg() > 0 && !isTerminal(out) { // that is the token's file; stdout is YAML
-		out, label = cmd.OutOrStdout(), "# warning:"
+		out = cmd.OutOrStdout()
+		label = "# warning:"
 	}
 	if quiet, _ := cmd.Flags().GetBool("quiet"); !quiet {
 		fmt.Fprintln(out, label, parse.Printable(fmt.Sprintf(format, args...)))
@@ -79,7 +81,8 @@ func warnOfFlags(cmd *cobra.Command) {
 		if len(slices.Compact(slices.Clone(v.given))) > 1 {
 			warn(cmd, "--%s is given %d times; only the last counts", f.Name, len(v.given))
 		}
-		last, other := v.given[len(v.given)-1], flags.Lookup(overriddenBy[f.Name])
+		last := v.given[len(v.given)-1]
+		other := flags.Lookup(overriddenBy[f.Name])
 		d, err := parse.Duration(last)
 		switch {
 		case other != nil && other.Value.String() != other.DefValue:

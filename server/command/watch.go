@@ -10,7 +10,8 @@ import (
 )
 
 func newWatch() *cobra.Command {
-	r, every := &remote{}, time.Second
+	r := &remote{}
+	every := time.Second
 	cmd := &cobra.Command{
 		Use:     "watch [PREFIX]",
 		Short:   "Show semaphores as they change, until ^C",

@@ -25,7 +25,7 @@ func newWhy() *cobra.Command {
 		Example: "  permitd why my-job\n  permitd why gpu\n  permitd why",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.ask(cmd, askTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				answer, err := c.Why(ctx, strings.Join(args, ""))
 				if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "not_found" {
 					p.Detail = "this server is older than 0.5 and cannot explain waits; permitd line NAME and permitd ps NAME list who waits and who holds"
