@@ -24,8 +24,10 @@ type storedAct struct {
 
 // actStore keeps the events of a leader and the stored acts the same.
 type actStore struct {
-	turn chan struct{} // capacity 1: held while it waits for the engine
-	term int64         // in which the acts were loaded
+	// turn has capacity 1. It is held while the store waits for the engine.
+	turn chan struct{}
+	// term is the term in which the acts were loaded.
+	term int64
 }
 
 // loadActs adds the stored acts to the events, once in each term.
@@ -110,9 +112,11 @@ func (e *events) merge(stored []storedAct) {
 			continue
 		}
 		for len(rest) > 0 && rest[0].At.Before(a.Event.At) {
-			merged, rest = append(merged, rest[0]), rest[1:]
+			merged = append(merged, rest[0])
+			rest = rest[1:]
 		}
-		known[a.Event.ID], a.Event.act = true, true
+		known[a.Event.ID] = true
+		a.Event.act = true
 		merged = append(merged, a.Event)
 	}
 	e.kept = slices.Concat(merged, rest)

@@ -21,7 +21,10 @@ type attempt struct {
 func (t attempt) call() engine.Call { return engine.Call{ID: t.Call, Attempt: t.Attempt} }
 
 // addTo makes a request an attempt of the call. The engine validates it.
-func (t attempt) addTo(a *engine.Acquire) { a.Call, a.Key = t.call(), cmp.Or(a.Key, t.Call) }
+func (t attempt) addTo(a *engine.Acquire) {
+	a.Call = t.call()
+	a.Key = cmp.Or(a.Key, t.Call)
+}
 
 // addCallHeader makes a request over REST an attempt of the call that its header names, if it has one.
 func addCallHeader(r *http.Request, a *engine.Acquire) error {

@@ -93,7 +93,8 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *princ
 		more = len(found) == balancesAtOnce
 	}
 
-	answer, best := balanceList{Items: []shareBalance{}}, ranking.Best()
+	answer := balanceList{Items: []shareBalance{}}
+	best := ranking.Best()
 	for _, ranked := range best {
 		answer.Items = append(answer.Items, shareBalanceOf(ranked.Item))
 	}

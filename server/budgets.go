@@ -21,7 +21,8 @@ type budget struct {
 	Counts  string `json:"counts,omitempty" example:"tokens"`                              // Which of a request's costs this budget charges. Default: the cost with the budget's own name.
 	DebtMax *int64 `json:"debt_max,omitempty" minimum:"1"`                                 // How far the balance can go below zero. If you set it, a debt this large also stops requests that cost 0. Default: the burst or the quota.
 
-	before rules.Budget // in a PATCH
+	// before is the budget that a PATCH changes.
+	before rules.Budget
 }
 
 type rate struct {
@@ -84,13 +85,17 @@ func (b budget) engine() rules.Budget {
 	switch { // a PATCH may turn one kind into the other
 	case b.Quota == nil || r.per == 0:
 	case r == rate{b.before.Amount, b.before.Per}:
-		r, b.Burst = rate{}, nil
+		r = rate{}
+		b.Burst = nil
 	case b.before.Window != "" && *b.Quota == b.before.Amount:
-		b.Quota, b.Per, b.Zone = nil, "", ""
+		b.Quota = nil
+		b.Per = ""
+		b.Zone = ""
 	}
 	out := rules.Budget{Amount: r.amount, Per: r.per, Burst: given(b.Burst), Window: b.Per, Zone: b.Zone, Counts: b.Counts, DebtMax: given(b.DebtMax)}
 	if b.Quota != nil {
-		out.Amount, out.Window = *b.Quota, cmp.Or(b.Per, "missing")
+		out.Amount = *b.Quota
+		out.Window = cmp.Or(b.Per, "missing")
 	}
 	return out
 }

@@ -38,10 +38,13 @@ func useOf(semaphore string, samples []monitor.Sample) recentUse {
 	u := recentUse{Semaphore: semaphore}
 	for i, v := range samples {
 		if i == 0 || (len(samples)-i)%monitor.SamplesOfUse == 0 {
-			u.Limit, u.InUse, u.Grants = append(u.Limit, v.Limit), append(u.InUse, v.InUse), append(u.Grants, 0)
+			u.Limit = append(u.Limit, v.Limit)
+			u.InUse = append(u.InUse, v.InUse)
+			u.Grants = append(u.Grants, 0)
 		}
 		last := len(u.Limit) - 1
-		u.Limit[last], u.InUse[last] = v.Limit, max(u.InUse[last], v.InUse)
+		u.Limit[last] = v.Limit
+		u.InUse[last] = max(u.InUse[last], v.InUse)
 		u.Grants[last] += v.Grants
 	}
 	return u
@@ -83,7 +86,8 @@ func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *princi
 	totals, since := s.metrics.CostByShare(q.Semaphore)
 	h := historyColumns{Semaphore: q.Semaphore, Cost: map[string][]float64{}}
 	if len(totals) > 0 {
-		h.ShareCost, h.ShareCostMS = totals, time.Since(since).Milliseconds()
+		h.ShareCost = totals
+		h.ShareCostMS = time.Since(since).Milliseconds()
 	}
 	for i, v := range samples {
 		for _, c := range v.Cost {
@@ -93,10 +97,14 @@ func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *princi
 			h.Cost[c.Budget][i] = c.Amount
 		}
 		h.At = append(h.At, v.At.UTC().Truncate(time.Millisecond))
-		h.Limit, h.InUse, h.Waiting = append(h.Limit, v.Limit), append(h.InUse, v.InUse), append(h.Waiting, v.Waiting)
+		h.Limit = append(h.Limit, v.Limit)
+		h.InUse = append(h.InUse, v.InUse)
+		h.Waiting = append(h.Waiting, v.Waiting)
 		h.OldestWaitMS = append(h.OldestWaitMS, v.OldestWait.Milliseconds())
-		h.Grants, h.Refusals = append(h.Grants, v.Grants), append(h.Refusals, v.Refusals)
-		h.WaitP50MS, h.WaitP99MS = append(h.WaitP50MS, milliseconds(v.WaitP50)), append(h.WaitP99MS, milliseconds(v.WaitP99))
+		h.Grants = append(h.Grants, v.Grants)
+		h.Refusals = append(h.Refusals, v.Refusals)
+		h.WaitP50MS = append(h.WaitP50MS, milliseconds(v.WaitP50))
+		h.WaitP99MS = append(h.WaitP99MS, milliseconds(v.WaitP99))
 	}
 	return sendJSON(w, http.StatusOK, h)
 }

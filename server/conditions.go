@@ -65,7 +65,7 @@ func (s *Server) conditionOf(r *http.Request, name string, current func(name str
 		return engine.Condition{}, err
 	}
 	noneMatch, err := tagsOf(r, "If-None-Match")
-	if err != nil || match == nil && noneMatch == nil {
+	if err != nil || (match == nil && noneMatch == nil) {
 		return engine.Condition{}, err
 	}
 	creates := r.Method == http.MethodPut
@@ -126,7 +126,8 @@ func weightOf(r *http.Request, mediaType string) (weight float64, position int) 
 		case media == mediaType:
 			return qOf(parameters), position
 		case isFamily && strings.HasSuffix(family, "/") && strings.HasPrefix(mediaType, family):
-			weight, hasFamily = qOf(parameters), true
+			weight = qOf(parameters)
+			hasFamily = true
 		case media == "*/*" && !hasFamily:
 			weight = qOf(parameters)
 		}
@@ -156,7 +157,7 @@ func prefers(r *http.Request, mediaType string) bool {
 	}
 	return !slices.ContainsFunc([]string{"application/json", "application/problem+json"}, func(json string) bool {
 		other, otherPosition := weightOf(r, json)
-		return other > weight || other == weight && otherPosition <= position
+		return other > weight || (other == weight && otherPosition <= position)
 	})
 }
 

@@ -83,19 +83,22 @@ func (q *acquireRequest) applyDeprecated(a *engine.Acquire) error {
 			return badRequest("create.limit", "create.limit is missing")
 		}
 		d := definition{Limit: c.Limit, TTL: c.TTL, TTLMax: c.TTLMax, MinHold: c.MinHold, HoldMax: c.HoldMax, MaxWaiters: c.MaxWaiters}
-		a.Limit, a.Create = int(c.Limit), new(d.engine())
+		a.Limit = int(c.Limit)
+		a.Create = new(d.engine())
 		if e, ok := errors.AsType[*engine.Error](a.Create.Validate()); ok {
 			return badRequest("create."+e.Field, "create: %s", e.Detail)
 		}
 	}
-	if q.Ticket == "" || len(q.Ticket) >= oldTicketMin && oldTicket.MatchString(q.Ticket) {
+	isOldTicket := len(q.Ticket) >= oldTicketMin && oldTicket.MatchString(q.Ticket)
+	if q.Ticket == "" || isOldTicket {
 		return nil
 	}
 	if q.Place != "" {
 		return badRequest("ticket", "use place or ticket, not both")
 	}
 	place, _ := hex.DecodeString(q.Ticket[len(ticketPrefix):])
-	if q.Place = string(place); ticketOf(q.Place) != q.Ticket {
+	q.Place = string(place)
+	if ticketOf(q.Place) != q.Ticket {
 		return badTicket()
 	}
 	return nil
@@ -106,12 +109,13 @@ func (q *deprecatedAcquire) deprecatedErrors(tell func(engine.Event)) func(engin
 	if *q == (deprecatedAcquire{}) {
 		return tell
 	}
-	create, ticket := q.Create != nil, q.Ticket != ""
+	hasCreate := q.Create != nil
+	hasTicket := q.Ticket != ""
 	return func(event engine.Event) {
 		switch e, ok := errors.AsType[*engine.Error](event.Failed); {
-		case ok && create && e.Kind == "limit_mismatch":
+		case ok && hasCreate && e.Kind == "limit_mismatch":
 			event.Failed = newProblem("definition_conflict", "%s was created with another definition (limit %d); leave create out, or declare it", e.Semaphore, e.Limit)
-		case ok && ticket && e.Field == "place":
+		case ok && hasTicket && e.Field == "place":
 			event.Failed = badTicket()
 		}
 		tell(event)
@@ -147,12 +151,14 @@ func (d *definition) applyDeprecated() error {
 	if d.Policy == nil || d.Policy.Mode == "" {
 		return nil
 	}
-	b, mode := d.Policy, d.Policy.Mode
+	b := d.Policy
+	mode := d.Policy.Mode
 	if old := d.Shadow; old != nil && (b.Name == "" || b.Name == old.Name) {
-		b, d.Shadow = &binding{
+		b = &binding{
 			Name: old.Name, Version: cmp.Or(b.Version, old.Version), Config: cmp.Or(b.Config, old.Config),
 			OnFault: cmp.Or(b.OnFault, old.OnFault), Timeout: cmp.Or(b.Timeout, old.Timeout), Isolation: cmp.Or(b.Isolation, old.Isolation),
-		}, nil
+		}
+		d.Shadow = nil
 	}
 	switch {
 	case b.Name == "":
@@ -160,7 +166,8 @@ func (d *definition) applyDeprecated() error {
 	case mode == "enforce":
 		d.Policy = b
 	case mode == "shadow":
-		d.Policy, d.Shadow = nil, b
+		d.Policy = nil
+		d.Shadow = b
 	default:
 		return badRequest("policy.mode", "policy.mode must be enforce or shadow")
 	}
@@ -188,7 +195,9 @@ func deprecatedPermitsOf(l *rules.Lease) (d deprecatedPermits) {
 		return d
 	}
 	p := &l.Permits[0]
-	d.Semaphore, d.Requested, d.Weight = p.Semaphore, p.Requested, p.Weight
+	d.Semaphore = p.Semaphore
+	d.Requested = p.Requested
+	d.Weight = p.Weight
 	if p.Weight == 1 && len(p.Slots) == 1 {
 		d.Slots = strconv.Itoa(p.Slots[0].First) // most grants; no allocation below 100
 	} else {
@@ -288,7 +297,8 @@ func (s *Server) withDeprecatedUsers(err error, name string, who *principal) err
 
 func deprecatedProblemOf(p *problem) deprecatedProblem {
 	d := p.deprecatedProblem
-	d.Type, d.Ticket = "/problems#"+p.Kind, ticketOf(p.Place)
+	d.Type = "/problems#" + p.Kind
+	d.Ticket = ticketOf(p.Place)
 	if p.Place != "" {
 		d.PlaceKeptMS = rules.PlaceKept.Milliseconds()
 	}
@@ -297,7 +307,8 @@ func deprecatedProblemOf(p *problem) deprecatedProblem {
 
 // withDeprecated returns a copy for an answer over REST, and sets the old header.
 func (p problem) withDeprecated(h http.Header) *problem {
-	if p.deprecatedProblem = deprecatedProblemOf(&p); p.Ticket != "" {
+	p.deprecatedProblem = deprecatedProblemOf(&p)
+	if p.Ticket != "" {
 		h.Set("Permitd-Ticket", p.Ticket)
 	}
 	return &p
@@ -383,7 +394,8 @@ func (m stateMessage) withDeprecated(w *watch) stateMessage {
 		return m
 	}
 	w.seq++
-	m.Seq, m.Items = w.seq, []any{}
+	m.Seq = w.seq
+	m.Items = []any{}
 	add := func(kind string, item any) {
 		if strings.HasPrefix(m.Topic, oneSemaphore) {
 			item = map[string]any{kind: item}
@@ -469,7 +481,9 @@ func withDeprecatedPolicy(p policies.Policy) policyWithDeprecated {
 		d.Here, d.HereRev = "failed", 0
 	}
 	if len(p.Versions) > 0 {
-		d.SHA256, d.ABI, d.Report = p.Versions[0].SHA256, p.Versions[0].ABI, p.Versions[0].Report
+		d.SHA256 = p.Versions[0].SHA256
+		d.ABI = p.Versions[0].ABI
+		d.Report = p.Versions[0].Report
 	}
 	return d
 }
@@ -510,7 +524,9 @@ type deprecatedNode struct {
 func (n nodes) withDeprecated() nodes {
 	for i := range n.Items {
 		item := &n.Items[i]
-		if item.Node, item.Index = item.Name, i; item.State == "up" {
+		item.Node = item.Name
+		item.Index = i
+		if item.State == "up" {
 			item.Warning = item.Reason
 		}
 		if n.RestingMS > 0 {

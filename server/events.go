@@ -47,18 +47,25 @@ type event struct {
 
 	Generation int64 `json:"generation,omitempty"` // Deprecated. Use `rev`.
 
-	act    bool  // of an operator
-	number int64 // in ID; 0 if it was loaded
+	// act says that an operator did it.
+	act bool
+	// number is the number in ID, or 0 if the event was loaded from the store.
+	number int64
 }
 
 // events are the last that happened. Safe for concurrent use.
 type events struct {
-	prefix    string       // of ids: distinguishes them from those of other replicas and of earlier runs
-	savedUpTo atomic.Int64 // the number of the last act that is stored
+	// prefix begins each id. It distinguishes the ids from those of other replicas and of earlier runs.
+	prefix string
+	// savedUpTo is the number of the last act that is stored.
+	savedUpTo atomic.Int64
 
-	mu      sync.Mutex // guards what follows
-	kept    []event    // the oldest first
-	last    int64      // the number of the newest event
+	// mu guards the fields below.
+	mu sync.Mutex
+	// kept has the events, the oldest first.
+	kept []event
+	// last is the number of the newest event.
+	last    int64
 	changed chan struct{}
 }
 
@@ -71,7 +78,7 @@ func (e *events) add(v event) {
 	defer e.mu.Unlock()
 	for _, o := range slices.Backward(e.kept) {
 		same := o.Semaphore == v.Semaphore && o.Template == v.Template && o.Policy == v.Policy
-		if v.Rev == 0 || strings.HasSuffix(o.Type, "_deleted") && same {
+		if v.Rev == 0 || (strings.HasSuffix(o.Type, "_deleted") && same) {
 			break
 		}
 		if same && o.Rev == v.Rev && (v.Reason == "" || v.Reason == o.Reason) {
@@ -83,7 +90,8 @@ func (e *events) add(v event) {
 	}
 	e.last++
 	v.number = e.last
-	v.ID, v.At = e.prefix+strconv.FormatInt(v.number, 10), time.Now().UTC().Truncate(time.Millisecond)
+	v.ID = e.prefix + strconv.FormatInt(v.number, 10)
+	v.At = time.Now().UTC().Truncate(time.Millisecond)
 	e.kept = append(e.kept, v)
 	e.trim(v.act)
 	close(e.changed)
@@ -97,7 +105,8 @@ func (e *events) trim(acts bool) {
 		if e.kept[i].act != acts {
 			continue
 		}
-		if count++; count > eventsMax {
+		count++
+		if count > eventsMax {
 			e.kept = slices.Delete(e.kept, i, i+1)
 		}
 	}
@@ -122,7 +131,10 @@ func (e *events) after(id string) ([]event, <-chan struct{}) {
 func (s *Server) acted(r *http.Request, who *principal, acts ...event) {
 	_ = s.loadActs() // without them, a repeated request may be listed twice
 	for _, v := range acts {
-		v.By, v.Issuer, v.Address, v.act = who.Name, who.Issuer, s.addressOf(r, who), true
+		v.By = who.Name
+		v.Issuer = who.Issuer
+		v.Address = s.addressOf(r, who)
+		v.act = true
 		s.metrics.Acted(v.Type)
 		fields := []any{"act", v.Type, "by", v.By, issuerAttr(who), "address", v.Address}
 		for name, value := range map[string]string{
@@ -134,7 +146,8 @@ func (s *Server) acted(r *http.Request, who *principal, acts ...event) {
 			}
 		}
 		s.log.Info("operator", fields...)
-		v.Reason, v.Definition = fmt.Sprintf("%.*s", actTextMax, v.Reason), fmt.Sprintf("%.*s", actTextMax, v.Definition)
+		v.Reason = fmt.Sprintf("%.*s", actTextMax, v.Reason)
+		v.Definition = fmt.Sprintf("%.*s", actTextMax, v.Definition)
 		s.events.add(v)
 	}
 	s.saveActs()
@@ -173,7 +186,8 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *princip
 		return err
 	}
 	hidden := func(v event) bool {
-		return q.Semaphore != "" && v.Semaphore != q.Semaphore || !v.visibleTo(who)
+		aboutAnother := q.Semaphore != "" && v.Semaphore != q.Semaphore
+		return aboutAnother || !v.visibleTo(who)
 	}
 	if !wantsEventStream(r) {
 		found, _ := s.events.after(q.After)
@@ -205,7 +219,8 @@ func (s *Server) streamEvents(w http.ResponseWriter, r *http.Request, who *princ
 			return errClientLeft
 		}
 		for _, v := range found {
-			if after = v.ID; !hidden(v) {
+			after = v.ID
+			if !hidden(v) {
 				body, _ := json.Marshal(v) // of strings and numbers: it cannot fail
 				text = fmt.Appendf(text, "id: %s\ndata: %s\n\n", v.ID, body)
 			}
@@ -237,8 +252,10 @@ func (s *Server) streamEvents(w http.ResponseWriter, r *http.Request, who *princ
 type observer struct {
 	leads   bool
 	sampled time.Time
-	states  map[string]string  // of nodes
-	loads   map[string]float64 // of semaphores, see Monitor.Track
+	// states has the state in which each node was last seen.
+	states map[string]string
+	// loads has the loads of the semaphores, for Monitor.Track.
+	loads map[string]float64
 }
 
 func (s *Server) observe(o *observer, now time.Time) {
@@ -247,7 +264,8 @@ func (s *Server) observe(o *observer, now time.Time) {
 		s.events.add(event{Type: "leader_elected", Node: addressIn(leader.Announce)})
 		o.states = nil
 	}
-	if o.leads = leader.Self; !o.leads {
+	o.leads = leader.Self
+	if !o.leads {
 		return
 	}
 	s.retryActs()

@@ -90,7 +90,7 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *principa
 	holder := s.holder(r, who, "fleetlock")
 	holder.Name = id
 	wait := newWait([]engine.Want{{Semaphore: semaphore, Permits: 1}})
-	request := s.ask(r.Context(), engine.Acquire{
+	request := s.requestPermits(r.Context(), engine.Acquire{
 		Wants: wait.wants, Limit: 1, TTL: engine.Never, Holder: holder,
 	}, "", false, wait.tell)
 	_, err = s.await(w, r, who, wait)

@@ -286,7 +286,8 @@ func (s *Server) dial(ctx context.Context, announced string) (engine.Conn, error
 	if err != nil {
 		return nil, err
 	}
-	at.Scheme, at.Path = map[string]string{"http": "ws", "https": "wss"}[at.Scheme], replicaPath
+	at.Scheme = map[string]string{"http": "ws", "https": "wss"}[at.Scheme]
+	at.Path = replicaPath
 	ctx, cancel := context.WithTimeout(ctx, replicaDial)
 	defer cancel()
 	keepOpen := func() bool { return true }

@@ -53,7 +53,8 @@ type messageBuffer struct {
 var messageBuffers = sync.Pool{New: func() any { return &messageBuffer{Buffer: *bytes.NewBuffer(make([]byte, 0, 2*bytes.MinRead))} }}
 
 func (b *messageBuffer) free() {
-	if b.Reset(); b.Cap() <= messageMax {
+	b.Reset()
+	if b.Cap() <= messageMax {
 		messageBuffers.Put(b)
 	}
 }
@@ -63,7 +64,8 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Con
 	a := w.(*answer)
 	socket, err := upgrader.Upgrade(batchHijacker{a.ResponseWriter}, r, nil)
 	if err == nil {
-		a.status, a.begun = http.StatusSwitchingProtocols, true
+		a.status = http.StatusSwitchingProtocols
+		a.begun = true
 		return socket, nil
 	}
 	if _, ok := errors.AsType[websocket.HandshakeError](err); ok {
@@ -205,7 +207,9 @@ func (c *channel) write() {
 		if err := c.writeAll(queue, ping, bye); err != nil {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.failed, c.queue, c.writing = err, nil, false
+			c.failed = err
+			c.queue = nil
+			c.writing = false
 			c.written.Broadcast()
 			if !errors.Is(err, websocket.ErrCloseSent) { // the library has closed the connection, because of a message that is too large
 				_ = c.conn.Close() // the reader notices
@@ -219,14 +223,17 @@ func (c *channel) write() {
 func (c *channel) take() (queue []any, ping bool, bye *closing) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	queue, ping = c.queue, c.ping
-	c.queue, c.ping = nil, false
+	queue = c.queue
+	ping = c.ping
+	c.queue = nil
+	c.ping = false
 	switch {
 	case queue != nil:
 		c.told = time.Now()
 	case ping:
 	case c.bye != nil && !c.byeTaken:
-		bye, c.byeTaken = c.bye, true
+		bye = c.bye
+		c.byeTaken = true
 	default:
 		c.writing = false
 	}
@@ -238,7 +245,8 @@ func (c *channel) writeAll(queue []any, ping bool, bye *closing) error {
 	if err := c.conn.SetWriteDeadline(time.Now().Add(streamWrite)); err != nil {
 		return err
 	}
-	socket, buf := c.conn.NetConn().(*batch.Conn), messageBuffers.Get().(*messageBuffer)
+	socket := c.conn.NetConn().(*batch.Conn)
+	buf := messageBuffers.Get().(*messageBuffer)
 	defer buf.free()
 	defer socket.ExpectMore(false)
 	for i, m := range queue {
@@ -291,7 +299,8 @@ func (c *channel) dropIfIdle() bool {
 	c.mu.Lock()
 	idle := len(c.asked)+c.underWay+len(c.watches) == 0 && !c.writing && c.tcp != nil
 	if idle {
-		c.bye, c.byeTaken = &closeOverloaded, true
+		c.bye = &closeOverloaded
+		c.byeTaken = true
 	}
 	c.mu.Unlock()
 	return idle && c.tcp.Close() == nil

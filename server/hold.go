@@ -39,14 +39,14 @@ func (s *Server) hold(w http.ResponseWriter, r *http.Request, who *principal) er
 	if err := decode(w, r, &q); err != nil {
 		return err
 	}
-	ask, err := q.askHeld(nameOf(r), who, s.holder(r, who, "hold"))
+	acquire, err := q.buildHeldAcquire(nameOf(r), who, s.holder(r, who, "hold"))
 	if err != nil {
 		return err
 	}
-	ask.Revocable = understandsRevoke(r)
+	acquire.Revocable = understandsRevoke(r)
 	st := &stream{server: s, w: w, r: r, rc: http.NewResponseController(w), text: wantsText(r), ready: make(chan struct{}, 1)}
-	request := s.ask(r.Context(), ask, q.Place, true, q.deprecatedErrors(st.tell))
-	err = st.run(who, ask.Wants)
+	request := s.requestPermits(r.Context(), acquire, q.Place, true, q.deprecatedErrors(st.tell))
+	err = st.run(who, acquire.Wants)
 	switch {
 	case st.id == "":
 		request.Untold()
@@ -72,8 +72,9 @@ type stream struct {
 	rc     *http.ResponseController
 	text   bool
 	begun  bool
-	id     string // of the lease; "" until the client is told
-	ready  chan struct{}
+	// id is the lease's id, or "" until the client is told.
+	id    string
+	ready chan struct{}
 
 	mu    sync.Mutex
 	queue []engine.Event
@@ -92,10 +93,12 @@ func (st *stream) tell(e engine.Event) {
 // run writes until the stream ends. The error says why, unless the lease has ended.
 func (st *stream) run(who *principal, wants []engine.Want) error {
 	s := st.server
-	alive, look := time.NewTicker(aliveAfter), time.NewTicker(lookEvery)
+	alive := time.NewTicker(aliveAfter)
 	defer alive.Stop()
+	look := time.NewTicker(lookEvery)
 	defer look.Stop()
-	left, tokens := st.r.Context().Done(), s.auth.Changes()
+	left := st.r.Context().Done()
+	tokens := s.auth.Changes()
 	for {
 		select {
 		case <-st.ready:

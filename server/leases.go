@@ -80,7 +80,8 @@ func leaseInfoOf(l *engine.LeaseInfo, who *principal, now time.Time) leaseInfo {
 		Kept: l.Kept && !l.Final && !l.Cooling, Revoked: l.Revoked, OverLimit: l.OverLimit,
 	}
 	for i, p := range l.Permits {
-		told.Share, told.Permits[i].PolicyReason = cmp.Or(told.Share, p.Share), p.Note.Reason
+		told.Share = cmp.Or(told.Share, p.Share)
+		told.Permits[i].PolicyReason = p.Note.Reason
 	}
 	if l.EndsIn != engine.Never {
 		told.EndsInMS = new(l.EndsIn.Milliseconds())
@@ -136,7 +137,8 @@ func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *princip
 	}
 	acts := actsOn(&broken.Lease, "lease_broken", q.Reason)
 	for i := range acts {
-		acts[i].Policy, acts[i].Generation = broken.Policy.Name, broken.Policy.Generation
+		acts[i].Policy = broken.Policy.Name
+		acts[i].Generation = broken.Policy.Generation
 	}
 	s.acted(r, who, acts...)
 	return sendJSON(w, http.StatusOK, leaseInfoOf(&broken, who, time.Now()).asBroken())
@@ -169,7 +171,8 @@ func (s *Server) listWaiters(w http.ResponseWriter, r *http.Request, who *princi
 	if err != nil {
 		return err
 	}
-	items, limits := make([]waiterInfo, len(found)), s.limitsOfSemaphore(name)
+	items := make([]waiterInfo, len(found))
+	limits := s.limitsOfSemaphore(name)
 	for i, waiter := range found {
 		permits := make(map[string]int, len(waiter.Wants))
 		for _, want := range waiter.Wants {

@@ -47,7 +47,8 @@ func (c *costs) UnmarshalJSON(text []byte) error {
 	valid := json.Unmarshal(text, &amounts) == nil
 	*c = make(costs, len(amounts))
 	for name, n := range amounts {
-		if valid = valid && n != nil; valid {
+		valid = valid && n != nil
+		if valid {
 			(*c)[name] = *n
 		}
 	}
@@ -91,7 +92,9 @@ func (l *limits) engine() *rules.Limits {
 	}
 	for share, given := range l.ShareBudgets {
 		// Only {} exempts a share. One whose last budget is removed has those of * again.
-		if budgets := engineBudgets(given); len(budgets) > 0 || given != nil && len(given) == 0 {
+		budgets := engineBudgets(given)
+		exempt := given != nil && len(given) == 0
+		if len(budgets) > 0 || exempt {
 			out.ShareBudgets[share] = budgets
 		}
 	}
@@ -158,8 +161,11 @@ type slotStatus struct {
 func limitsStatusOf(s *engine.Semaphore) limitsStatus {
 	st := &s.Status
 	out := limitsStatus{Template: s.Template, HeldLong: st.HeldLong, Disabled: st.Disabled, BackoffMS: st.Backoff.Milliseconds(), ShareCount: st.Shares}
-	out.Throttled, out.ShortMS, out.Emptied = st.Throttled, monitor.ShortFor(s).Milliseconds(), st.Emptied
-	out.DisabledTaken, out.Observed = st.DisabledTaken, observationOf(st.Observed)
+	out.Throttled = st.Throttled
+	out.ShortMS = monitor.ShortFor(s).Milliseconds()
+	out.Emptied = st.Emptied
+	out.DisabledTaken = st.DisabledTaken
+	out.Observed = observationOf(st.Observed)
 	switch {
 	case st.Obstacle.Cause == "":
 	case st.Obstacle.Semaphore == s.Name:
@@ -209,7 +215,8 @@ func explainObstacle(o rules.Obstacle) string {
 	case rules.CausePermits:
 		return fmt.Sprintf("too few permits of %s are free", o.Semaphore)
 	case rules.CauseBudget:
-		owner, why := o.Semaphore, ""
+		owner := o.Semaphore
+		why := ""
 		if o.Share != "" {
 			owner = fmt.Sprintf("the share %q of %s", o.Share, o.Semaphore)
 		}

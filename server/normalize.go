@@ -41,7 +41,8 @@ func (d *definition) convert() (engine.Definition, error) {
 		return engine.Definition{}, err
 	}
 	want := d.engine()
-	if p, shadow := want.Policy, want.Shadow; p.Name == shadow.Name && p.Version == shadow.Version && p.Config == shadow.Config {
+	policy, shadow := want.Policy, want.Shadow
+	if policy.Name == shadow.Name && policy.Version == shadow.Version && policy.Config == shadow.Config {
 		want.Shadow = engine.Binding{}
 	}
 	return want, nil

@@ -66,7 +66,8 @@ func (s *Server) admitOrigin(w http.ResponseWriter, r *http.Request) error {
 		h.Add("Vary", "Origin")
 	}
 	origin := r.Header.Get("Origin")
-	if origin == "" && r.Header.Get("Sec-Fetch-Site") != "cross-site" || r.Header.Get("Sec-Fetch-Site") == "same-origin" {
+	site := r.Header.Get("Sec-Fetch-Site")
+	if (origin == "" && site != "cross-site") || site == "same-origin" {
 		return nil
 	}
 	if origin == "" {

@@ -46,10 +46,12 @@ func (s *Server) SetLowMemory(low bool) {
 // request, a lease or a watch) of the user who has the most connections.
 func (s *Server) CloseIdleConnections() {
 	user := s.gate.Status().Heaviest
-	closed, address := 0, ""
+	closed := 0
+	address := ""
 	for _, c := range s.channels.all() {
 		if c.holder.Principal == user && c.dropIfIdle() {
-			closed, address = closed+1, c.holder.Address
+			closed++
+			address = c.holder.Address
 		}
 	}
 	s.http.SetKeepAlivesEnabled(false)

@@ -137,9 +137,11 @@ func (s *Server) readOverview(q *overviewQuery, who *principal, score func(*engi
 	o := &overview{Items: []overviewItem{}, Trouble: []semaphore{}, Templates: make([]templateSummary, len(templates))}
 	groups := map[string]*templateSummary{}
 	for i, t := range templates {
-		o.Templates[i].template, groups[t.Pattern] = t, &o.Templates[i]
+		o.Templates[i].template = t
+		groups[t.Pattern] = &o.Templates[i]
 	}
-	found, trouble := monitor.Ranking[*engine.Semaphore]{Size: q.Offset + q.Count}, monitor.Ranking[*engine.Semaphore]{Size: cmp.Or(q.Trouble, troubleUsual)}
+	found := monitor.Ranking[*engine.Semaphore]{Size: q.Offset + q.Count}
+	trouble := monitor.Ranking[*engine.Semaphore]{Size: cmp.Or(q.Trouble, troubleUsual)}
 	search := strings.ToLower(q.Search)
 	err = s.metrics.EachSemaphore(func(v *engine.Semaphore) {
 		if !who.Sees(v.Name) {
@@ -154,13 +156,15 @@ func (s *Server) readOverview(q *overviewQuery, who *principal, score func(*engi
 		if group != nil {
 			group.add(v)
 		}
-		listed := v.Template == q.Template || q.Template == "" && (search != "" || group == nil)
+		listed := v.Template == q.Template || (q.Template == "" && (search != "" || group == nil))
 		if listed && strings.Contains(strings.ToLower(v.Name), search) {
 			found.Offer(v.Name, score(v), v)
 		}
 	})
-	o.Found, o.Troubled = found.Offered, trouble.Offered
-	describe, p := semaphoreOf, pager{count: q.Count}
+	o.Found = found.Offered
+	o.Troubled = trouble.Offered
+	describe := semaphoreOf
+	p := pager{count: q.Count}
 	if q.Brief {
 		describe = briefOf
 	}

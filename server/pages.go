@@ -57,7 +57,9 @@ func (p *pager) add(key string, item any) bool {
 		return false
 	}
 	text := encode(item)
-	p.items, p.bytes, p.last = append(p.items, text), p.bytes+len(text), key
+	p.items = append(p.items, text)
+	p.bytes += len(text)
+	p.last = key
 	return true
 }
 
@@ -75,13 +77,15 @@ func sendSemaphores[T any](s *Server, w http.ResponseWriter, who *principal, q p
 		prefix = own
 	}
 	p := pager{count: count}
-	for after, batch := q.After, count+1; ; batch = pageMax {
+	after := q.After
+	for batch := count + 1; ; batch = pageMax {
 		found, more, err := s.engine.AllSemaphores(s.ctx, prefix, after, batch)
 		if err != nil {
 			return err
 		}
 		for i := range found {
-			if after = found[i].Name; who.Sees(after) && !p.add(after, describe(&found[i])) {
+			after = found[i].Name
+			if who.Sees(after) && !p.add(after, describe(&found[i])) {
 				return p.send(w)
 			}
 		}

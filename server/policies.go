@@ -79,7 +79,9 @@ func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *princ
 		return err
 	}
 	found = slices.DeleteFunc(found, func(p policies.Policy) bool {
-		return p.Name <= q.After && q.After != "" || p.Builtin != nil && !q.Builtin
+		onEarlierPage := q.After != "" && p.Name <= q.After
+		unwantedBuiltin := p.Builtin != nil && !q.Builtin
+		return onEarlierPage || unwantedBuiltin
 	})
 	p := pager{count: count}
 	for i := range found {

@@ -36,10 +36,14 @@ type problem struct {
 	Value     string `json:"value,omitempty"`      // The same as `detail`, for clients of FleetLock.
 	Burst     int64  `json:"burst,omitempty"`      // With `cost_exceeds_burst`, the largest cost that the budget allows.
 
-	report            // of no_permit
-	*busy             // of no_permit
-	obstacle          // of no_permit; budget also of cost_exceeds_burst
-	*policies.Refusal // of invalid_module
+	// These three belong to no_permit. The obstacle's budget is also set for cost_exceeds_burst.
+	report
+	*busy
+	obstacle
+
+	// The refusal belongs to invalid_module.
+	*policies.Refusal
+
 	deprecatedProblem
 
 	cause error
@@ -185,7 +189,8 @@ var waysOutOfInvalid = map[string]string{
 }
 
 func newProblem(kind, format string, args ...any) *problem {
-	status, detail := statuses[kind], fmt.Sprintf(format, args...)
+	status := statuses[kind]
+	detail := fmt.Sprintf(format, args...)
 	if wayOut := waysOut[kind]; wayOut != "" {
 		detail = strings.TrimPrefix(detail+"; "+wayOut, "; ")
 	}
@@ -204,7 +209,7 @@ func (s *Server) problemOf(err error) *problem {
 	if p, ok := errors.AsType[*problem](err); ok {
 		return p
 	}
-	if e, ok := errors.AsType[*engine.Error](err); ok && (e.Kind == "invalid" || e.Kind != kindInternal && statuses[e.Kind] != 0) {
+	if e, ok := errors.AsType[*engine.Error](err); ok && (e.Kind == "invalid" || (e.Kind != kindInternal && statuses[e.Kind] != 0)) {
 		return problemOfEngine(e)
 	}
 	if e, ok := errors.AsType[*params.Error](err); ok {
@@ -239,8 +244,14 @@ func problemOfEngine(e *engine.Error) *problem {
 	} else if e.Field == "attempt" {
 		p.Detail = e.Detail // a late attempt has no way out, and needs none: nobody waits for its answer
 	}
-	p.Field, p.Semaphore, p.Reason, p.Budget, p.Burst = e.Field, e.Semaphore, e.Reason, e.Budget, e.Burst
-	p.Requested, p.Weight, p.exceeded = e.Requested, e.Weight, e.Limit
+	p.Field = e.Field
+	p.Semaphore = e.Semaphore
+	p.Reason = e.Reason
+	p.Budget = e.Budget
+	p.Burst = e.Burst
+	p.Requested = e.Requested
+	p.Weight = e.Weight
+	p.exceeded = e.Limit
 	if kind == "limit_mismatch" {
 		p.Yours, p.Existing = e.Yours, e.Limit
 	}
@@ -250,7 +261,7 @@ func problemOfEngine(e *engine.Error) *problem {
 // invalidDefinition gives errors in a definition their own kind: the request itself was valid.
 func invalidDefinition(err error) error {
 	e, ok := errors.AsType[*engine.Error](err)
-	if !ok || e.Kind != "invalid" && !strings.HasPrefix(e.Kind, "unknown_policy") {
+	if !ok || (e.Kind != "invalid" && !strings.HasPrefix(e.Kind, "unknown_policy")) {
 		return err
 	}
 	p := newProblem(kindInvalidDefinition, "%s", e.Detail)
@@ -260,7 +271,8 @@ func invalidDefinition(err error) error {
 
 // noLeader says why there is no leader. If there is no quorum of nodes, it says why each of them fails.
 func (s *Server) noLeader() *problem {
-	up, nodes := 0, s.engine.Nodes()
+	up := 0
+	nodes := s.engine.Nodes()
 	for _, n := range nodes {
 		if n.State == "up" {
 			up++
@@ -308,7 +320,10 @@ func noPermit(r *engine.Refusal) *problem {
 	} else {
 		p.Detail += "; " + waysOutOfWaiting[cause]
 	}
-	p.Semaphore, p.Place, p.obstacle, p.report = r.Semaphore, r.Place, obstacleOf(r.Obstacle), reportOf(r.Report)
+	p.Semaphore = r.Semaphore
+	p.Place = r.Place
+	p.obstacle = obstacleOf(r.Obstacle)
+	p.report = reportOf(r.Report)
 	p.deprecatedProblem = deprecatedProblemOf(p)
 	p.busy = &busy{r.Limit, r.InUse, r.Waiting, r.Ahead, r.RetryAfter.Milliseconds(), estimateOf(r.Estimate)}
 	return p

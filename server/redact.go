@@ -78,7 +78,8 @@ func (s *Server) limitsOfSemaphore(name string) *limits {
 
 // visibleDecisions filters decisions about semaphores that the token is for and may operate.
 func (s *Server) visibleDecisions(all []policies.Decision, who *principal) []policies.Decision {
-	visible, known := slices.Clone(all), map[string]*limits{}
+	visible := slices.Clone(all)
+	known := map[string]*limits{}
 	for i, d := range visible {
 		if who.MayUseAll(d.Semaphores) == nil {
 			continue
@@ -122,7 +123,8 @@ func visibleDifferences(all []policies.Difference, who *principal) []policies.Di
 	visible := onlyVisible(all, who, func(d policies.Difference) string { return d.Semaphore })
 	if !operates(who) {
 		for i, d := range visible {
-			visible[i].Decided, visible[i].Shadow = withoutTexts(d.Decided), withoutTexts(d.Shadow)
+			visible[i].Decided = withoutTexts(d.Decided)
+			visible[i].Shadow = withoutTexts(d.Shadow)
 		}
 	}
 	return visible
@@ -130,7 +132,8 @@ func visibleDifferences(all []policies.Difference, who *principal) []policies.Di
 
 // withoutTexts keeps only the kinds of a fault and of a refusal.
 func withoutTexts(a policies.Answer) policies.Answer {
-	a.Reason, a.Logs = "", nil
+	a.Reason = ""
+	a.Logs = nil
 	a.Refused, _, _ = strings.Cut(a.Refused, ":")
 	if a.Fault != nil {
 		a.Fault = &policies.Fault{Kind: a.Fault.Kind}

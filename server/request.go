@@ -177,9 +177,10 @@ func (a *amount) UnmarshalJSON(text []byte) error {
 		*a = 0 // the default
 		return nil
 	}
-	written, relative := params.Unquote(text), text[0] == '"'
+	written := params.Unquote(text)
+	relative := text[0] == '"'
 	n, err := parse.Int(written)
-	if err != nil || relative && strings.IndexAny(written, "+- ") != 0 { // in a form, a plus means a space
+	if err != nil || (relative && strings.IndexAny(written, "+- ") != 0) { // In a form, a plus means a space.
 		return params.ValueError(fmt.Sprintf(`an integer of at least 1, or a change such as "+5", not %.64s`, text))
 	}
 	if relative {
@@ -203,13 +204,14 @@ func nameOf(r *http.Request) string {
 	return name
 }
 
-// ask makes the request for the engine, which checks whether the semaphores allow it.
-func (q *acquireRequest) ask(name string, who *principal, holder engine.Holder, most time.Duration) (engine.Acquire, error) {
+// buildAcquire makes the request for the engine, which checks whether the semaphores allow it.
+func (q *acquireRequest) buildAcquire(name string, who *principal, holder engine.Holder, most time.Duration) (engine.Acquire, error) {
 	a := engine.Acquire{
 		Key: q.Key, AllFree: q.Permits.allFree, Wait: waitUsual, Priority: min(q.Priority, who.PriorityMax), Limit: q.Limit,
 		Holder: holder, Cost: q.Cost, Attributes: q.Attributes, Supersede: q.Supersede, SupersedeHolders: q.SupersedeHolders,
 	}
-	if a.Holder.Name = q.Holder; q.Holder == "" {
+	a.Holder.Name = q.Holder
+	if q.Holder == "" {
 		a.Holder.Name = holder.Principal + "@" + holder.Address
 	}
 	switch {
@@ -220,7 +222,8 @@ func (q *acquireRequest) ask(name string, who *principal, holder engine.Holder, 
 	case name != "":
 		a.Wants = []engine.Want{{Semaphore: name, Permits: max(q.Permits.count, 1)}}
 		if a.AllFree {
-			a.Wants[0].Permits, a.Wait = 0, 0
+			a.Wants[0].Permits = 0
+			a.Wait = 0
 		}
 	case q.Permits.of == nil:
 		return a, badRequest("permits", `permits must name the semaphores: {"gpu":2,"licence":1}`)
@@ -250,16 +253,16 @@ func (q *acquireRequest) ask(name string, who *principal, holder engine.Holder, 
 	return a, policies.CheckAttributes(q.Attributes)
 }
 
-// askHeld is ask for a lease that lives as long as a connection.
-func (q *holdRequest) askHeld(name string, who *principal, holder engine.Holder) (engine.Acquire, error) {
-	ask, err := q.ask(name, who, holder, waitMaxHeld)
+// buildHeldAcquire is buildAcquire for a lease that lives as long as a connection.
+func (q *holdRequest) buildHeldAcquire(name string, who *principal, holder engine.Holder) (engine.Acquire, error) {
+	acquire, err := q.buildAcquire(name, who, holder, waitMaxHeld)
 	switch {
 	case err != nil:
-		return ask, err
-	case ask.TTL == engine.Never:
-		return ask, badRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
+		return acquire, err
+	case acquire.TTL == engine.Never:
+		return acquire, badRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
 	}
-	return ask, q.Grace.within("grace", graceMax)
+	return acquire, q.Grace.within("grace", graceMax)
 }
 
 // ttlOf returns a TTL for the engine: 0 if none was given, and Never if it was 0. That is for operators, since a lease without an end

@@ -64,26 +64,33 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 // answer notes what became of a request, for metrics and the log.
 type answer struct {
 	http.ResponseWriter
-	who    *principal // nobody until it is known
+	// who is nobody until the caller is known.
+	who    *principal
 	status int
 	begun  bool
 
-	warnings []string // of the query of a GET; sendJSON adds them to the answer
+	// warnings are about the query of a GET. sendJSON adds them to the answer.
+	warnings []string
 
-	buffers   *admission.Buffers // nil until who is known
-	refusable bool               // the request changes nothing, so it may be refused when its answer is ready
-	onWrite   func()             // called before each write of the body; may be nil
+	// buffers is nil until the caller is known.
+	buffers *admission.Buffers
+	// refusable says that the request changes nothing, so it may be refused when its answer is ready.
+	refusable bool
+	// onWrite is called before each write of the body. It may be nil.
+	onWrite func()
 }
 
 func (a *answer) WriteHeader(status int) {
 	if status >= http.StatusOK {
-		a.status, a.begun = status, true
+		a.status = status
+		a.begun = true
 	}
 	a.ResponseWriter.WriteHeader(status)
 }
 
 func (a *answer) Write(b []byte) (int, error) {
-	if a.begun = true; a.onWrite != nil {
+	a.begun = true
+	if a.onWrite != nil {
 		a.onWrite()
 	}
 	return a.ResponseWriter.Write(b)
@@ -121,7 +128,8 @@ func send(w http.ResponseWriter, status int, contentType []string, body []byte) 
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(largeAnswerTime)) // fails only without a connection
 	}
 	h := w.Header()
-	h["Content-Type"], h["Content-Length"] = contentType, []string{strconv.Itoa(len(body))}
+	h["Content-Type"] = contentType
+	h["Content-Length"] = []string{strconv.Itoa(len(body))}
 	w.WriteHeader(status)
 	if _, err := w.Write(body); err != nil {
 		return errClientLeft

@@ -165,9 +165,12 @@ func (s *Server) putSemaphore(w http.ResponseWriter, r *http.Request, who *princ
 	if err != nil {
 		return err
 	}
-	status, did := http.StatusOK, event{Type: "semaphore_changed", Semaphore: name, Rev: put.Rev}
+	status := http.StatusOK
+	did := event{Type: "semaphore_changed", Semaphore: name, Rev: put.Rev}
 	if created {
-		status, did.Type, did.Definition = http.StatusCreated, "semaphore_declared", settings(&put.Definition)
+		status = http.StatusCreated
+		did.Type = "semaphore_declared"
+		did.Definition = settings(&put.Definition)
 	} else if unknown == nil {
 		did.Reason = changes(&before.Definition, &put.Definition)
 	}
@@ -371,7 +374,8 @@ func brokenBy(deleted event, broken []*rules.Lease) (acts []event) {
 	counts := map[string]int{}
 	for _, l := range broken {
 		for _, act := range actsOn(l, "lease_broken", cmp.Or(deleted.Reason, "another of its semaphores was deleted")) {
-			if counts[act.Semaphore]++; counts[act.Semaphore] == 1 && act.Semaphore != deleted.Semaphore {
+			counts[act.Semaphore]++
+			if counts[act.Semaphore] == 1 && act.Semaphore != deleted.Semaphore {
 				acts = append(acts, act)
 			}
 		}
@@ -391,7 +395,7 @@ func checkReason(reason string) error {
 }
 
 func checkPauseReason(paused bool, reason string) error {
-	if reason != "" && !paused || checkReason(reason) != nil {
+	if (reason != "" && !paused) || checkReason(reason) != nil {
 		return badRequest("pause_reason", "pause_reason must be a line of up to 200 bytes, and needs paused=true")
 	}
 	return nil

@@ -122,20 +122,24 @@ type Config struct {
 
 // Server is one replica of a permitd cluster: an engine with its HTTP server. It is safe for concurrent use.
 type Server struct {
-	cfg     Config
-	log     *slog.Logger
-	engine  *engine.Engine
-	auth    auth.Authority
-	led     chan struct{} // closed once there is a leader, and its policies are read if that is this replica
-	opened  chan struct{} // closed once engine is set
-	id      string        // of this process, for other replicas
+	cfg    Config
+	log    *slog.Logger
+	engine *engine.Engine
+	auth   auth.Authority
+	// led is closed once there is a leader. If this replica leads, its policies are read first.
+	led chan struct{}
+	// opened is closed once engine is set.
+	opened chan struct{}
+	// id identifies this process to other replicas.
+	id      string
 	echo    *echo.Echo
 	http    *http.Server
 	origins map[string]bool
 	metrics *monitor.Monitor
 	events  *events
 	topics  topics
-	linkTLS *linkCertificate // nil: plain HTTP
+	// linkTLS is nil if replicas talk plain HTTP.
+	linkTLS *linkCertificate
 	proxies proxies
 
 	gate     admission.Gate
@@ -146,16 +150,22 @@ type Server struct {
 	acts     actStore
 	leaseLog monitor.LeaseLog
 
-	rebooting sync.Mutex // held while a machine asks for its reboot, so that one that asks twice gets one permit
-	scanning  sync.Mutex // held during an overview, so that any number of consoles use at most one core
+	// rebooting is held while a machine asks for its reboot, so that a machine that asks twice gets one permit.
+	rebooting sync.Mutex
+	// scanning is held during an overview, so that any number of consoles use at most one core.
+	scanning sync.Mutex
 
 	channels channels
-	busy     atomic.Int64  // requests under way, except health checks and those of replicas
-	busyLate atomic.Int64  // instead, those that came during Shutdown
-	draining chan struct{} // closed when Shutdown begins
+	// busy counts the requests under way, except health checks and those of replicas.
+	busy atomic.Int64
+	// busyLate counts the requests that came during Shutdown, which busy leaves out.
+	busyLate atomic.Int64
+	// draining is closed when Shutdown begins.
+	draining chan struct{}
 	ctx      context.Context
-	stop     context.CancelFunc // ends ctx, and with it the background work
-	work     sync.WaitGroup
+	// stop ends ctx, and with it the background work.
+	stop context.CancelFunc
+	work sync.WaitGroup
 }
 
 // New starts the engine and returns a server for it, or an error if the configuration is invalid. Call Serve to accept connections,
@@ -212,7 +222,8 @@ func (s *Server) openEngine() error {
 	}
 	cfg.Meter = s.metrics.Meter()
 	if s.cfg.Advertise != "" {
-		cfg.Announce, cfg.Dial = s.announcement(), s.dial
+		cfg.Announce = s.announcement()
+		cfg.Dial = s.dial
 		cfg.AnnounceFunc = s.announcement
 	}
 	if s.cfg.Policies != nil {
@@ -230,7 +241,8 @@ func (s *Server) openEngine() error {
 		s.leaseLog.Close(context.Background())
 		return err
 	}
-	s.engine, s.auth.Engine = e, e
+	s.engine = e
+	s.auth.Engine = e
 	if s.cfg.Tokens != nil {
 		s.auth.Tokens = &s.cfg.Tokens.entries
 	}
@@ -402,7 +414,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	a := &answer{ResponseWriter: w, status: http.StatusOK, who: auth.Nobody}
 	h := w.Header()
-	h["Cache-Control"], h["X-Content-Type-Options"] = noStore, noSniff
+	h["Cache-Control"] = noStore
+	h["X-Content-Type-Options"] = noSniff
 	h["X-Request-Id"] = []string{requestID(r)}
 	defer func() {
 		if v := recover(); v == http.ErrAbortHandler { // the answer of the leader broke off
@@ -449,7 +462,9 @@ func (s *Server) endpoint(scope string, h handler) echo.HandlerFunc {
 			return err
 		}
 		a := w.(*answer)
-		a.who, a.buffers, a.refusable = who, &s.buffers, r.Method == http.MethodGet && scope != auth.ScopeNone
+		a.who = who
+		a.buffers = &s.buffers
+		a.refusable = r.Method == http.MethodGet && scope != auth.ScopeNone
 		if err := s.admitConnection(w, r, who, scope); err != nil {
 			return err
 		}

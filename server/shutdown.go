@@ -106,7 +106,7 @@ func (s *Server) drainRequests(ctx context.Context) error {
 		lingering, cancel := context.WithTimeout(ctx, drainLinger)
 		err := s.http.Shutdown(lingering) // it would wait 5 s for a connection that has sent nothing
 		cancel()
-		if err == nil || idle && s.busyLate.Load() == 0 {
+		if err == nil || (idle && s.busyLate.Load() == 0) {
 			break
 		}
 	}
@@ -121,7 +121,8 @@ func (s *Server) shedWhileCutOff() {
 		case <-s.ctx.Done():
 			return
 		}
-		if pause = cutOffEvery; s.engine.CutOff() {
+		pause = cutOffEvery
+		if s.engine.CutOff() {
 			pause = shedEvery
 			for _, c := range s.channels.all() {
 				c.close(closeRestart)

@@ -31,7 +31,8 @@ func (d *definition) changeDisabledSlots(before []string) error {
 			disabled = append(disabled, slot)
 		}
 	}
-	d.DisabledSlots, d.slotsChanged = disabled, true
+	d.DisabledSlots = disabled
+	d.slotsChanged = true
 	return nil
 }
 

@@ -160,9 +160,11 @@ func (s *Server) storeTemplate(w http.ResponseWriter, r *http.Request, who *prin
 	if err != nil {
 		return invalidDefinition(err)
 	}
-	status, did := http.StatusOK, event{Type: "template_put", Template: pattern, Rev: put.Rev}
+	status := http.StatusOK
+	did := event{Type: "template_put", Template: pattern, Rev: put.Rev}
 	if created {
-		status, did.Definition = http.StatusCreated, settings(&put.Definition)
+		status = http.StatusCreated
+		did.Definition = settings(&put.Definition)
 	} else if unknown == nil {
 		did.Reason = changes(&before.Definition, &put.Definition)
 	}

@@ -39,9 +39,12 @@ type watch struct {
 	channel *channel
 	ref     string
 	topic   string
-	needs   []string         // patterns that the token must stay for; nil: all semaphores
-	told    map[string]*item // what the client knows, by key; nil: nothing yet. Only the topic's reader uses it
-	seq     int64            // of the last message
+	// needs has the patterns for which the token must stay valid. If it is nil, the token must cover all semaphores.
+	needs []string
+	// told is what the client knows, by key, or nil before the first message. Only the topic's reader uses it.
+	told map[string]*item
+	// seq is the sequence number of the last message.
+	seq int64
 }
 
 // item is a part of a topic, in the form of the REST API.
@@ -204,14 +207,16 @@ func (s *Server) tellWatches(topic string, watches []*watch) error {
 
 // tell sends what has changed since the last message to this watch.
 func (w *watch) tell(items []*item) {
-	c, who := w.channel, w.channel.who.Load()
+	c := w.channel
+	who := c.who.Load()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.queue) > 0 || c.watches[w.topic] != w || who.May(auth.ScopeRead) != nil {
 		return // a client that reads slowly gets all changes later in one message
 	}
 	m := stateMessage{Type: "state", Ref: w.ref, Topic: w.topic, Full: w.told == nil}
-	now, changed := make(map[string]*item, len(items)), m.Full
+	now := make(map[string]*item, len(items))
+	changed := m.Full
 	for _, i := range items {
 		if i.differs(w.told[i.key]) {
 			if !m.add(i.value, who) {
@@ -223,7 +228,8 @@ func (w *watch) tell(items []*item) {
 	}
 	for key := range w.told {
 		if now[key] == nil && w.topic != "events" {
-			m.Gone, changed = append(m.Gone, key), true
+			m.Gone = append(m.Gone, key)
+			changed = true
 		}
 	}
 	w.told = now
@@ -310,7 +316,8 @@ func (s *Server) readOtherTopic(topic string) ([]*item, error) {
 	}
 	waiters, err := readItems(s, fmt.Sprintf("%s/waiters?count=%d", path, topicPeople), func(w waiterInfo, _ time.Time) *item {
 		steady := w
-		steady.WaitedMS, steady.deprecatedWaiter = 0, deprecatedWaiter{}
+		steady.WaitedMS = 0
+		steady.deprecatedWaiter = deprecatedWaiter{}
 		return &item{key: w.ID, value: queuedWaiter{w, &one.Definition.limits}, steady: steady}
 	})
 	return slices.Concat([]*item{semaphoreItem(one, time.Now())}, leases, waiters), err
@@ -318,7 +325,9 @@ func (s *Server) readOtherTopic(topic string) ([]*item, error) {
 
 func semaphoreItem(v semaphore, now time.Time) *item {
 	steady := v
-	steady.Status.OldestWaitMS, steady.Status.NextEndMS, steady.Status.RestingMS = 0, 0, min(1, v.Status.RestingMS)
+	steady.Status.OldestWaitMS = 0
+	steady.Status.NextEndMS = 0
+	steady.Status.RestingMS = min(1, v.Status.RestingMS)
 	steady.Status.BackoffMS = (v.Status.BackoffMS + 999) / 1000
 	if o := v.Status.Observed; o != nil {
 		steady.Status.Observed = &observation{Requests: o.Requests}
@@ -336,7 +345,9 @@ func leaseItem(l leaseInfo, now time.Time) *item {
 	if l.EndsInMS != nil {
 		i.ends = now.Add(time.Duration(*l.EndsInMS) * time.Millisecond)
 	}
-	l.AgeMS, l.EndsInMS, l.GrantedAt = 0, nil, time.Time{}
+	l.AgeMS = 0
+	l.EndsInMS = nil
+	l.GrantedAt = time.Time{}
 	l.deprecatedLeaseInfo = deprecatedLeaseInfo{}
 	i.steady = l
 	return i
@@ -347,7 +358,8 @@ func readItems[T any](s *Server, path string, of func(T, time.Time) *item) ([]*i
 	if err := s.get(path, &found); err != nil {
 		return nil, err
 	}
-	items, now := make([]*item, len(found.Items)), time.Now()
+	items := make([]*item, len(found.Items))
+	now := time.Now()
 	for i, v := range found.Items {
 		items[i] = of(v, now)
 	}
