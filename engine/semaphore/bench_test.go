@@ -65,6 +65,19 @@ func BenchmarkLine(b *testing.B) {
 	}
 }
 
+// BenchmarkOlderThan looks for old leases among 100,000 young ones, while all other callers wait for the leader.
+func BenchmarkOlderThan(b *testing.B) {
+	s := New(1000)
+	for i := range 100_000 {
+		s.Acquire(0, Acquire{ID: strconv.Itoa(i), Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: LimitMax})
+	}
+	for b.Loop() {
+		if list, _, err := s.Leases(time.Second, "db", "", time.Minute, 0, 100); len(list) > 0 || err != nil {
+			b.Fatal(list, err)
+		}
+	}
+}
+
 // BenchmarkConsume charges a semaphore's rate and the quota of one of 100 shares.
 func BenchmarkConsume(b *testing.B) {
 	s, now := New(1), time.Duration(0)

@@ -52,6 +52,7 @@ func (s *State) trimEnded(r *request) {
 	}
 	if r.lease != nil {
 		s.leases.Delete(r.lease.Fence)
+		s.takenOver.Delete(r.lease.Fence)
 	}
 	if r.state == stateForgotten {
 		s.remove(r)

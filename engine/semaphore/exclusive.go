@@ -69,6 +69,8 @@ func (s *State) raiseFence(r *request) {
 		}
 	}
 	reindex(&s.leases)
+	s.takenOver.Delete(old)
+	s.takenOver.Set(s.fence, r)
 	for i, sem := range r.semaphores {
 		reindex(&sem.holders)
 		if sem.shares != nil {

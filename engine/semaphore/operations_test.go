@@ -136,6 +136,17 @@ func (g *generator) takeOver() {
 	g.hear()
 }
 
+// checkOlderThan compares the search for old leases with a filter of all leases.
+func (g *generator) checkOlderThan(all []LeaseInfo) {
+	for _, youngest := range all {
+		want := slices.DeleteFunc(slices.Clone(all), func(l LeaseInfo) bool { return l.Age < youngest.Age })
+		got, _, _ := g.state.Leases(g.now, "", "", youngest.Age, 0, len(want))
+		if !slices.EqualFunc(got, want, func(a, b LeaseInfo) bool { return a.Fence == b.Fence }) {
+			g.Fatalf("the leases older than %v are %v, want %v", youngest.Age, got, want)
+		}
+	}
+}
+
 // arriveLate delivers an attempt that was overtaken or cancelled, if it names a call. The model fails if it is granted.
 func (g *generator) arriveLate(a Acquire) {
 	if a.Call.ID == "" {
@@ -405,11 +416,13 @@ func (g *generator) failOver() {
 		g.hear()
 	}
 	before, _, _ := g.state.Leases(g.now, "", "", 0, 0, 1000)
+	g.checkOlderThan(before)
 	g.state = nextLeader(g, g.state, g.now, g.records)
 	for _, b := range g.books {
 		b.failOver()
 	}
 	after, _, _ := g.state.Leases(g.now, "", "", 0, 0, 1000)
+	g.checkOlderThan(after)
 	if diff := cmp.Diff(before, after, cmpopts.IgnoreFields(Lease{}, "Report")); diff != "" && !g.has("long sweeps") {
 		g.Fatalf("the next leader has other leases: %s", diff)
 	}

@@ -70,6 +70,8 @@ type State struct {
 	revoked btree.Map[int64, *Lease]
 	// leases has the requests whose permits are held or cooling, by fence.
 	leases btree.Map[int64, *request]
+	// takenOver has those leases that may be older than one with a smaller fence. See raiseFence.
+	takenOver btree.Map[int64, *request]
 	// ended has the requests that are remembered in full for EndedKept, in the order of their ends.
 	ended []*request
 	// tombstones remembers the other requests that have ended.

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/tidwall/btree"
+
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
@@ -355,24 +357,43 @@ func (s *State) Leases(now time.Duration, semaphore, holder string, olderThan ti
 		}
 		leases = &sem.holders
 	}
-	leases.Ascend(after+1, func(_ int64, r *request) bool {
-		l := r.lease
-		if s.now-l.Granted < olderThan || (holder != "" && l.Holder.Name != holder) {
-			return true
+	for r := range s.grantedBy(s.now-olderThan, leases, after) {
+		if holder != "" && r.lease.Holder.Name != holder {
+			continue
 		}
 		if len(list) >= count {
-			more = true
-			return false
+			return list, true, nil
 		}
-		info := l.info(s.now)
+		info := r.lease.info(s.now)
 		if r.state != stateHeld {
 			info.Cooling = true
 			info.EndsIn = 0
 		}
 		list = append(list, info)
-		return true
-	})
-	return list, more, nil
+	}
+	return list, false, nil
+}
+
+// grantedBy yields the leases that were granted by a time and have a fence above after, by fence. Behind the first that is too young,
+// only a lease that was taken over can be old enough.
+func (s *State) grantedBy(latest time.Duration, leases *btree.Map[int64, *request], after int64) iter.Seq[*request] {
+	return func(yield func(*request) bool) {
+		var firstYoung int64
+		leases.Ascend(after+1, func(fence int64, r *request) bool {
+			if r.lease.Granted > latest {
+				firstYoung = fence
+				return false
+			}
+			return yield(r)
+		})
+		if firstYoung == 0 {
+			return
+		}
+		s.takenOver.Ascend(firstYoung, func(fence int64, r *request) bool {
+			_, among := leases.Get(fence)
+			return !among || r.lease.Granted > latest || yield(r)
+		})
+	}
 }
 
 // info describes a lease as it was at a time.
