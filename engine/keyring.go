@@ -50,7 +50,7 @@ func cutFence(entry string) (secret string, last int64) {
 	return secret, last
 }
 
-// of returns the secret that signs the lease with a fence, so that its lease string never changes.
+// of returns the secret that signs the lease with a fence, so that its lease string changes only with its fence.
 func (k keyring) of(fence int64) (signer string) {
 	for secret, last := range k.all() {
 		if last == 0 || fence <= last {

@@ -72,7 +72,7 @@ func (e *Engine) AllSemaphores(ctx context.Context, prefix, after string, count 
 	return p.list, p.more, err
 }
 
-// LeaseFilter says which leases to list, the oldest first. Zero fields match all.
+// LeaseFilter says which leases to list. Zero fields match all.
 type LeaseFilter struct {
 	Semaphore string
 	Holder    string
