@@ -26,7 +26,14 @@ func (e *Engine) ReleaseThen(semaphoreName, secret string, keep int, done func(R
 
 // ReleaseWithThen is ReleaseWith without the wait. done is called as by ReleaseThen.
 func (e *Engine) ReleaseWithThen(semaphoreName, secret string, keep int, u Usage, done func(Released, error)) {
+	e.ReleaseCallThen(semaphoreName, secret, "", keep, u, done)
+}
+
+// ReleaseCallThen is ReleaseWithThen for the call with this ID. If another call with Acquire.ExclusiveKey has taken the lease over,
+// nothing changes and the error is semaphore.ErrMoved.
+func (e *Engine) ReleaseCallThen(semaphoreName, secret, callID string, keep int, u Usage, done func(Released, error)) {
 	about(e, semaphoreName, secret, func(ref semaphore.Ref) command {
+		ref.Call.ID = callID
 		return command{Release: &release{ref, keep, u}}
 	}, func(a *answer) Released { return *a.Released }, done)
 }

@@ -67,11 +67,12 @@ func TestAnInvalidCallOnTheChannelNamesItsField(t *testing.T) {
 	w := serve(t).open()
 	w.expect("welcome")
 	for message, field := range map[string]string{
-		`"type":"acquire","semaphore":"db","call":"x"`:                      "attempt",
-		`"type":"acquire","semaphore":"db","key":"k","exclusive_key":true`:  "exclusive_key",
-		`"type":"consume","semaphore":"db","attempt":1`:                     "call",
-		`"type":"attach","lease":"a.b","call":"x","attempt":0`:              "attempt",
-		`"type":"cancel","of":"1","call":"` + strings.Repeat("x", 65) + `"`: "call",
+		`"type":"acquire","semaphore":"db","call":"x"`:                            "attempt",
+		`"type":"acquire","semaphore":"db","key":"k","exclusive_key":true`:        "exclusive_key",
+		`"type":"consume","semaphore":"db","attempt":1`:                           "call",
+		`"type":"attach","lease":"a.b","call":"x","attempt":0`:                    "attempt",
+		`"type":"release","lease":"a.b","call":"` + strings.Repeat("x", 65) + `"`: "call",
+		`"type":"cancel","of":"1","call":"` + strings.Repeat("x", 65) + `"`:       "call",
 	} {
 		w.send(`{"ref":"1",%s}`, message)
 		if m := w.expect("error"); m["field"] != field {

@@ -87,7 +87,10 @@ func (s *State) yieldsTo(r *request, a *Acquire) bool {
 	return r.inQueue() && s.excludes(r, a) && 0 < a.Arrival && a.Arrival < r.arrival
 }
 
-// movedToOther reports whether a lease with an exclusive key belongs to another call than the one that attaches it.
-func (r *request) movedToOther(c Call) bool {
-	return r.exclusion.on && c.ID != "" && r.call.ID != "" && c.ID != r.call.ID
+// checkCall returns ErrMoved if a lease with an exclusive key belongs to another call than the one that attaches or releases it.
+func (r *request) checkCall(c Call) error {
+	if r.exclusion.on && c.ID != "" && r.call.ID != "" && c.ID != r.call.ID {
+		return &Error{Kind: ErrMoved.Kind, Detail: "another call with the same key has taken the lease over"}
+	}
+	return nil
 }

@@ -188,7 +188,8 @@ type Ref struct {
 	Revocable bool `json:"revocable,omitempty"`
 	// MaxFence makes a lease with a larger fence ErrUnknownLease: the caller showed a signature of a replaced secret. 0: any fence.
 	MaxFence int64 `json:"max_fence,omitempty"`
-	// Call is read only by Attach, and means the same as Acquire.Call.
+	// Call means the same as Acquire.Call. Attach and Release get ErrMoved if another exclusive call has taken the lease over. Release
+	// needs only the ID, and a leader of release 0.6 ignores it there.
 	Call Call `json:"call,omitzero"`
 }
 

@@ -72,3 +72,31 @@ func TestALeaseOutlastsAResetWhileTheOtherServerIsFrozen(t *testing.T) {
 		})
 	}
 }
+
+func TestTheLateReleaseOfAFormerHolderLeavesItsSuccessorAlone(t *testing.T) {
+	t.Parallel()
+	for name, outage := range map[string]time.Duration{"while it trusts its lease": 10 * time.Second, "after it gave its lease up": 40 * time.Second} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				request := client.Request{Limit: 1, Key: "k", ExclusiveKey: true, Wait: time.Minute}
+				first, err := w.client("anna", "a", nil).Acquire(w.t.Context(), "db", request)
+				w.must(first, err)
+				w.reset("anna")
+				time.Sleep(latency + time.Millisecond) // The server learns of it.
+				w.separate("anna", outage, "a")
+				second, err := w.client("ben", "a", nil).Acquire(w.t.Context(), "db", request)
+				w.must(second, err)
+				if second.ID != first.ID {
+					w.t.Fatal("the second call did not take the lease over")
+				}
+				first.Backoff(time.Second) // With something to report, even a lease that is lost is released.
+				if first.Release() == nil {
+					w.t.Error("the former holder's release was confirmed")
+				}
+				time.Sleep(time.Minute)
+				w.must(nil, context.Cause(second.Context()))
+				w.must(nil, second.Release())
+			})
+		})
+	}
+}
