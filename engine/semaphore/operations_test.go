@@ -138,6 +138,9 @@ func (g *generator) takeOver() {
 
 // checkOlderThan compares the search for old leases with a filter of all leases.
 func (g *generator) checkOlderThan(all []LeaseInfo) {
+	if g.has("long sweeps") { // Each search goes on with the sweep, which can grant leases.
+		return
+	}
 	for _, youngest := range all {
 		want := slices.DeleteFunc(slices.Clone(all), func(l LeaseInfo) bool { return l.Age < youngest.Age })
 		got, _, _ := g.state.Leases(g.now, "", "", youngest.Age, 0, len(want))
