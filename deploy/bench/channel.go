@@ -73,7 +73,8 @@ func (b *bench) hold(c *client.Client, limit int) (release func()) {
 
 // handover compares the time from a release to the next grant with that of the last released version.
 func (b *bench) handover() {
-	passOurs, passOld := b.passing(b.permitd(b.redis()...)), b.passing(b.released(b.redis()...))
+	passOurs := b.passing(b.permitd(b.redis()...))
+	passOld := b.passing(b.released(b.redis()...))
 	var ours, old times
 	for began := time.Now(); time.Since(began) < b.length/2; {
 		passOurs(&ours)

@@ -59,14 +59,16 @@ func (b *bench) consumeBesidePairs() {
 }
 
 func (b *bench) consumeBusyNames() {
-	ours, old := b.consumer(b.permitd(b.redis(fsync...)...)), b.consumer(b.released(b.redis(fsync...)...))
+	ours := b.consumer(b.permitd(b.redis(fsync...)...))
+	old := b.consumer(b.released(b.redis(fsync...)...))
 	b.keepsRate(b.ratesByTurns(ours, old, strconv.Itoa))
 }
 
 // consumeManyNames sends half of the calls to a few busy names, and spreads the others over all names.
 func (b *bench) consumeManyNames() {
 	const names, busy = 10_000, 10
-	ours, old := b.consumer(b.permitd(b.redis(fsync...)...)), b.consumer(b.released(b.redis(fsync...)...))
+	ours := b.consumer(b.permitd(b.redis(fsync...)...))
+	old := b.consumer(b.released(b.redis(fsync...)...))
 	each(names, callers, func(i int) {
 		ours(strconv.Itoa(i))
 		old(strconv.Itoa(i))

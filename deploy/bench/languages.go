@@ -39,7 +39,8 @@ func (b *bench) javaLone(nodes int) {
 
 // besideRedisson runs the same load through the Java client and through RPermitExpirableSemaphore, each in a JVM of its own.
 func (b *bench) besideRedisson(nodes int, load javaLoad) (ours, theirs sample) {
-	dir, target := b.inCheckout("deploy/bench/peers/redisson"), b.TempDir()
+	dir := b.inCheckout("deploy/bench/peers/redisson")
+	target := b.TempDir()
 	classPath := b.mavenClassPath(dir) + ":" + filepath.Join(target, "classes") + ":" +
 		b.mavenClassPath(b.inCheckout("deploy/clients/java"), "-Dpermitd.target="+target, "compile")
 	return b.besideRedis(nodes, func(url string) *driver {

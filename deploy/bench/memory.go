@@ -43,7 +43,8 @@ func enqueue(c *client.Client, semaphore string, r client.Request) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	var first sync.Once
 	r.Waiting = func(w client.Waiting) {
-		if first.Do(func() { queued <- w.Err }); w.Err != nil {
+		first.Do(func() { queued <- w.Err })
+		if w.Err != nil {
 			cancel()
 		}
 	}

@@ -138,7 +138,8 @@ func (b *bench) relay(addr string, rtt time.Duration, drops func(n int, first []
 			var once sync.Once
 			relay := func(to, from net.Conn) {
 				latency.Copy(func(data []byte) (err error) {
-					if once.Do(func() { first = data }); !drops(n, first) {
+					once.Do(func() { first = data })
+					if !drops(n, first) {
 						_, err = to.Write(data)
 					}
 					return err

@@ -115,7 +115,8 @@ func (b *bench) frozen(victim int) experience {
 // permit that was released at the freeze is used again: by the waiter if it can fail over, or else by the next one.
 func (b *bench) frozenWaiter() {
 	servers := b.threeServers(b.redis(fsync...))
-	leader, follower := b.client(servers[0].url), servers[1]
+	leader := b.client(servers[0].url)
+	follower := servers[1]
 	var held []*client.Lease
 	var waiters sync.WaitGroup
 	var granted [2][10]time.Time
@@ -168,7 +169,8 @@ func (b *bench) cutFromNodes(victim int) experience {
 
 func (b *bench) cutFromLeader() experience {
 	var cut atomic.Bool
-	nodes, addr := b.redis(fsync...), testenv.Address(b)
+	nodes := b.redis(fsync...)
+	addr := testenv.Address(b)
 	advertised := b.relay(addr, 0, func(n int, _ []byte) bool { return cut.Load() && n != 0 }) // the other follower connects first
 	leader := b.launchAt(&process{program: os.Args[0]}, addr, "serve", []string{"--advertise", advertised, "--redis", strings.Join(nodes, ",")})
 	other := b.permitd(nodes...)
@@ -197,7 +199,8 @@ func (b *bench) restart(delay time.Duration) {
 	time.Sleep(time.Second)
 	err := finish()
 	e := t.stop()
-	if e.pause -= down; err != nil {
+	e.pause -= down
+	if err != nil {
 		e.errors = append(e.errors, err)
 	}
 	b.note = fmt.Sprintf("down %.2f s; ", down.Seconds())
@@ -209,7 +212,8 @@ func (b *bench) largeFailovers() {
 	const leases = 100_000
 	nodes := b.redis(fsync...)
 	measure := func(servers [2]*process) (stopped, killed float64) {
-		stopped, killed = b.failovers(servers, syscall.SIGTERM).at(0.5).Seconds(), b.failovers(servers, syscall.SIGKILL).at(0.5).Seconds()
+		stopped = b.failovers(servers, syscall.SIGTERM).at(0.5).Seconds()
+		killed = b.failovers(servers, syscall.SIGKILL).at(0.5).Seconds()
 		for _, p := range servers {
 			p.end(syscall.SIGTERM)
 		}
@@ -244,11 +248,13 @@ func (b *bench) calm(connections, busyLoops int) {
 	var work sync.WaitGroup
 	var reconnects, elections atomic.Int64
 	each(connections, callers, func(i int) {
-		c, queued := b.client(servers[i%3].url+","+servers[(i+1)%3].url), make(chan struct{})
+		c := b.client(servers[i%3].url + "," + servers[(i+1)%3].url)
+		queued := make(chan struct{})
 		first := sync.OnceFunc(func() { close(queued) })
 		work.Go(func() {
 			_, _ = c.Acquire(ctx, "held", client.Request{Waiting: func(w client.Waiting) { // until ctx ends
-				if first(); w.Err != nil {
+				first()
+				if w.Err != nil {
 					reconnects.Add(1)
 				}
 			}})
@@ -262,7 +268,8 @@ func (b *bench) calm(connections, busyLoops int) {
 		b.check(p.Start())
 		spinners = append(spinners, p)
 	}
-	for leader, end := 0, time.Now().Add(b.length); time.Now().Before(end); time.Sleep(time.Second / 10) {
+	leader := 0
+	for end := time.Now().Add(b.length); time.Now().Before(end); time.Sleep(time.Second / 10) {
 		if now := slices.IndexFunc(servers, b.leads); now != leader {
 			leader = now
 			elections.Add(1)

@@ -51,7 +51,8 @@ func (b *bench) overload(mebibytes int, steps ...func(*flood)) {
 		b.hold(c, othersLeases+1)() // connects
 		f.clients = append(f.clients, c)
 	}
-	other, releases := b.clientOf(f.server, "other"), make([]func(), othersLeases)
+	other := b.clientOf(f.server, "other")
+	releases := make([]func(), othersLeases)
 	each(othersLeases, callers, func(i int) { releases[i] = b.hold(other, othersLeases+1) })
 	ctx, stop := context.WithCancel(context.Background())
 	var admitted []int64
@@ -184,7 +185,8 @@ func (f *flood) keepAlives() {
 		r.Header.Set("Authorization", "Bearer bug")
 		if response, err := transport.RoundTrip(r); err == nil {
 			_, err = io.Copy(io.Discard, response.Body)
-			if _ = response.Body.Close(); !response.Close {
+			_ = response.Body.Close()
+			if !response.Close {
 				f.count(err)
 			}
 		}

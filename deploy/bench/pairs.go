@@ -29,9 +29,11 @@ type driver struct {
 
 // sample is what a driver did.
 type sample struct {
-	pairs, seconds       float64
-	medians              times // of a pair, one for each turn
-	tails                times // likewise the p99, from the drivers that print it
+	pairs, seconds float64
+	// medians has the median time of a pair in each turn.
+	medians times
+	// tails has the p99 of each turn, if the driver prints it.
+	tails                times
 	serverCPU, clientCPU time.Duration
 }
 
@@ -44,7 +46,8 @@ func (s sample) cpu() string {
 // command runs a program in dir and returns its output.
 func (b *bench) command(dir, program string, args ...string) string {
 	cmd := exec.Command(program, args...)
-	cmd.Dir, cmd.Stderr = dir, os.Stderr
+	cmd.Dir = dir
+	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
 		b.Fatalf("bench: %v: %v\n%s", cmd, err, out)
@@ -65,7 +68,10 @@ func (b *bench) startDriver(program string, args ...string) *driver {
 	out, err := cmd.StdoutPipe()
 	b.check(err)
 	b.check(cmd.Start())
-	b.Cleanup(func() { _, _ = cmd.Process.Kill(), cmd.Wait() })
+	b.Cleanup(func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	})
 	return &driver{pid: cmd.Process.Pid, in: in, out: bufio.NewReader(out)}
 }
 
@@ -88,7 +94,9 @@ func (b *bench) turn(d *driver, length time.Duration, s *sample) {
 	if n, err := fmt.Sscan(line, &pairs, &seconds, &median, &tail); n < 3 {
 		b.Fatalf("bench: the driver failed: %v", err)
 	}
-	s.pairs, s.seconds, s.medians = s.pairs+pairs, s.seconds+seconds, append(s.medians, median)
+	s.pairs += pairs
+	s.seconds += seconds
+	s.medians = append(s.medians, median)
 	s.tails = append(s.tails, tail)
 }
 
@@ -99,7 +107,8 @@ func (b *bench) alternate(one, other *driver) (sample, sample) {
 	countCPU := func() { // called twice, it leaves the difference
 		for i, d := range drivers {
 			if s := &samples[i]; d.server != nil {
-				s.serverCPU, s.clientCPU = b.cpu(d.server.Process.Pid)-s.serverCPU, b.cpu(d.pid)-s.clientCPU
+				s.serverCPU = b.cpu(d.server.Process.Pid) - s.serverCPU
+				s.clientCPU = b.cpu(d.pid) - s.clientCPU
 			}
 		}
 	}
@@ -183,7 +192,8 @@ func (b *bench) withBudgets() {
 func (b *bench) soak() {
 	const rounds = 12      // The memory is read in each round, since it rises and falls with each collection.
 	minute := 6 * b.length // That is a minute with the default -time.
-	older, younger := b.drive(b.permitd(b.redis(fsync...)...)), b.drive(b.permitd(b.redis(fsync...)...))
+	older := b.drive(b.permitd(b.redis(fsync...)...))
+	younger := b.drive(b.permitd(b.redis(fsync...)...))
 	b.turn(older, 2*minute, &sample{})
 	var samples [2]sample
 	var megabytes [2]float64

@@ -40,13 +40,16 @@ func (b *bench) besideEtcd() {
 
 // startEtcd starts three members with their default settings, which include fsync, and builds their driver.
 func (b *bench) startEtcd() (program string, endpoints []string, processes []*process) {
-	dir, work := b.inCheckout("deploy/bench/peers/etcd"), b.TempDir()
-	server, program := filepath.Join(work, "etcd"), filepath.Join(work, "driver")
+	dir := b.inCheckout("deploy/bench/peers/etcd")
+	work := b.TempDir()
+	server := filepath.Join(work, "etcd")
+	program = filepath.Join(work, "driver")
 	b.command(dir, "go", "build", "-o", server, "go.etcd.io/etcd/server/v3")
 	b.command(dir, "go", "build", "-o", program, ".")
 	var members []string
 	for i := range 3 {
-		members, endpoints = append(members, fmt.Sprintf("m%d=http://%s", i, testenv.Address(b))), append(endpoints, "http://"+testenv.Address(b))
+		members = append(members, fmt.Sprintf("m%d=http://%s", i, testenv.Address(b)))
+		endpoints = append(endpoints, "http://"+testenv.Address(b))
 	}
 	for i, member := range members {
 		name, peer, _ := strings.Cut(member, "=")

@@ -19,11 +19,14 @@ import (
 type process struct {
 	*exec.Cmd
 	program string
-	source  string // the directory of a release; "": the checkout
-	url     string
-	args    []string
-	env     []string    // beside that of this program
-	tls     *tls.Config // of its clients; nil: it serves plain HTTP
+	// source is the directory of a release, or "" for the checkout.
+	source string
+	url    string
+	args   []string
+	// env is added to the environment of this program.
+	env []string
+	// tls configures its clients. It is nil if the process serves plain HTTP.
+	tls *tls.Config
 }
 
 func (p *process) config(token string) client.Config {
@@ -59,7 +62,8 @@ func (b *bench) launch(p *process, what string, args []string) *process {
 }
 
 func (b *bench) launchAt(p *process, addr, what string, args []string) *process {
-	p.url, p.args = "http://"+addr, append([]string{what, "--listen", addr}, args...)
+	p.url = "http://" + addr
+	p.args = append([]string{what, "--listen", addr}, args...)
 	if p.tls != nil {
 		p.url = "https://" + addr
 	}

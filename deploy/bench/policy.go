@@ -29,7 +29,8 @@ func (b *bench) policy() {
 		took.add(func() {
 			for range calls {
 				said, err := host.Weigh(request, bound)
-				if b.check(err); said.Wants[0].Weight != 6 {
+				b.check(err)
+				if said.Wants[0].Weight != 6 {
 					b.Fatalf("bench: the policy made %d of 3", said.Wants[0].Weight)
 				}
 			}

@@ -125,7 +125,9 @@ func (b *bench) forwardAuthBesideREST() {
 func (b *bench) proxyMemory(size int64, flags []string) {
 	_, c, args := b.proxied()
 	proxy := b.run("proxy", slices.Concat(args, flags)...)
-	before, most, began := b.resident(proxy), 0, time.Now()
+	before := b.resident(proxy)
+	most := 0
+	began := time.Now()
 	body := b.chat(fmt.Sprint(proxy.url, "?size=", size))
 	const samples = 64
 	for range samples {

@@ -48,9 +48,11 @@ func (p *provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if p.first.IsZero() {
 		p.first, p.last = now, now
 	}
-	requestFits, tokensFit := p.requests.take(now.Sub(p.last), 1), p.tokens.take(now.Sub(p.last), tokens)
+	requestFits := p.requests.take(now.Sub(p.last), 1)
+	tokensFit := p.tokens.take(now.Sub(p.last), tokens)
 	p.last = now
-	if p.running++; !requestFits || !tokensFit || p.running > quotaAtOnce {
+	p.running++
+	if !requestFits || !tokensFit || p.running > quotaAtOnce {
 		p.refused++
 		w.WriteHeader(http.StatusTooManyRequests)
 	}

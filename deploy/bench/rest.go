@@ -26,7 +26,8 @@ func (b *bench) rest() {
 // follower compares a replica that does not lead with the one that does.
 func (b *bench) follower() {
 	addrs := b.redis()
-	leader, other := b.client(b.permitd(addrs...).url), b.client(b.permitd(addrs...).url)
+	leader := b.client(b.permitd(addrs...).url)
+	other := b.client(b.permitd(addrs...).url)
 	forwarded, direct := b.versus(other, leader)
 	b.report(forwarded/direct, "of the leader's own")
 	b.keepsRate(forwarded/direct, b.releasedResult())

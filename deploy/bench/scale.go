@@ -37,7 +37,9 @@ type rules struct {
 
 func (r *rules) acquire(a semaphore.Acquire, names ...string) {
 	r.calls++
-	a.ID, a.Wait, a.Limit = strconv.Itoa(r.calls), time.Hour, max(a.Limit, 1)
+	a.ID = strconv.Itoa(r.calls)
+	a.Wait = time.Hour
+	a.Limit = max(a.Limit, 1)
 	for _, name := range names {
 		a.Wants = append(a.Wants, semaphore.Want{Semaphore: name, Permits: 1})
 	}
@@ -48,7 +50,8 @@ func (r *rules) acquire(a semaphore.Acquire, names ...string) {
 func (b *bench) tenfold(size int, prepare func(r *rules, size int) (operation func())) {
 	const rounds, repeats = 101, 200
 	var took [2][]time.Duration
-	small, large := prepare(&rules{State: semaphore.New(10), bench: b}, size), prepare(&rules{State: semaphore.New(10), bench: b}, 10*size)
+	small := prepare(&rules{State: semaphore.New(10), bench: b}, size)
+	large := prepare(&rules{State: semaphore.New(10), bench: b}, 10*size)
 	for range rounds {
 		for i, operation := range []func(){small, large} {
 			began := time.Now()
@@ -134,7 +137,8 @@ func (b *bench) stalls(semaphores, shares int) {
 	define := func(limit int) {
 		d := engine.Definition{Limit: limit, TTL: time.Hour}
 		if shares > 1 {
-			d.ShareBy, d.ShareMax = "user", limit
+			d.ShareBy = "user"
+			d.ShareMax = limit
 		}
 		_, _, err := e.PutTemplate(ctx, "*", d, engine.Condition{}, "")
 		b.check(err)

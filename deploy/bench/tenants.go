@@ -40,12 +40,12 @@ func grantAmongTenants(r *rules, size int) func() {
 	r.put("A", semaphore.Definition{Limit: 10})
 	r.put("B", semaphore.Definition{Limit: 10})
 	random := rand.New(rand.NewPCG(1, 1))
-	ask := func(tenant string) {
+	acquireFor := func(tenant string) {
 		r.acquire(semaphore.Acquire{Wants: []semaphore.Want{{Semaphore: "A", Permits: 1 + random.IntN(3)}, {Semaphore: "B", Permits: 1 + random.IntN(3)}}}, tenant)
 	}
 	for i := range size {
 		r.put(strconv.Itoa(i), semaphore.Definition{Limit: 1})
-		ask(strconv.Itoa(i))
+		acquireFor(strconv.Itoa(i))
 	}
 	var held []*semaphore.Lease
 	return func() {
@@ -57,7 +57,7 @@ func grantAmongTenants(r *rules, size int) func() {
 		}
 		_, err := r.Release(0, semaphore.Ref{ID: held[0].ID}, 0)
 		r.check(err)
-		ask(held[0].Permits[2].Semaphore)
+		acquireFor(held[0].Permits[2].Semaphore)
 		held = held[1:]
 	}
 }
@@ -102,10 +102,12 @@ func listIdleNames(r *rules, size int) func() {
 func (b *bench) balanceMemory() {
 	const count = 200_000
 	measure := func(unit string, d semaphore.Definition, name func(i int) string) {
-		r, records := &rules{State: semaphore.New(100_000), bench: b}, map[string]string{}
+		r := &rules{State: semaphore.New(100_000), bench: b}
+		records := map[string]string{}
 		keep := func(changes []semaphore.Change) {
 			for _, c := range changes {
-				if records[c.Key] = c.Value; c.Value == "" {
+				records[c.Key] = c.Value
+				if c.Value == "" {
 					delete(records, c.Key)
 				}
 			}
@@ -150,10 +152,12 @@ func (b *bench) smallBurst() {
 	_, _, err = e.PutTemplate(ctx, "*", engine.Definition{Limits: &semaphore.Limits{Budgets: budgets}}, engine.Condition{}, "")
 	b.check(err)
 	var granted atomic.Int64
-	began, done := time.Now(), make(chan struct{})
+	began := time.Now()
+	done := make(chan struct{})
 	for range count {
 		e.Ask(engine.Acquire{Wants: []engine.Want{{Semaphore: "api", Permits: 1}}, Wait: time.Hour}, "", false, func(event engine.Event) {
-			if b.check(event.Failed); event.Granted != nil && granted.Add(1) == count {
+			b.check(event.Failed)
+			if event.Granted != nil && granted.Add(1) == count {
 				close(done)
 			}
 		})
@@ -169,7 +173,8 @@ func (b *bench) templateSize() {
 	var stored, estimate [2]float64
 	for range rounds {
 		for i, tenants := range []int{1, semaphore.ShareOverridesMax} {
-			r, shares := &rules{State: semaphore.New(names + 1), bench: b}, map[string]map[string]semaphore.Budget{"*": dailyBudget}
+			r := &rules{State: semaphore.New(names + 1), bench: b}
+			shares := map[string]map[string]semaphore.Budget{"*": dailyBudget}
 			for len(shares) < tenants {
 				shares[fmt.Sprint("named-", len(shares))] = dailyBudget
 			}
@@ -177,7 +182,8 @@ func (b *bench) templateSize() {
 			b.check(err)
 			r.acquire(semaphore.Acquire{}, "m/first") // stores the one definition that all names share
 			r.Take()
-			began, bytes := time.Now(), 0
+			began := time.Now()
+			bytes := 0
 			for n := range names {
 				r.acquire(semaphore.Acquire{Cost: map[string]int64{"tokens": 10}}, fmt.Sprint("m/", n))
 				changes, events := r.Take()
@@ -190,7 +196,8 @@ func (b *bench) templateSize() {
 			}
 			took[i] = append(took[i], time.Since(began)/names)
 			memory, _ := r.Quotas()
-			stored[i], estimate[i] = float64(bytes)/names, float64(memory.Used)
+			stored[i] = float64(bytes) / names
+			estimate[i] = float64(memory.Used)
 		}
 	}
 	slices.Sort(took[0])

@@ -24,7 +24,8 @@ const (
 var trafficKinds = []struct {
 	name       string
 	definition client.Definition
-	rest       time.Duration // of a worker between two requests
+	// rest is how long a worker pauses between two requests.
+	rest time.Duration
 }{
 	{"uncontended", client.Definition{Limit: 100}, 20 * time.Millisecond},
 	{"contended", client.Definition{Limit: 2}, 0},
@@ -34,14 +35,18 @@ var trafficKinds = []struct {
 // traffic is callers that note what they see of an outage. On each semaphore there are a Go client, one that uses REST, and a proxy,
 // which begin at the first server, and a Go client that begins at the last.
 type traffic struct {
-	b       *bench
-	client  *client.Client // begins at the first server
-	other   *client.Client // at the last
-	held    *client.Lease  // throughout, by a client that is otherwise idle and so does not probe
+	b *bench
+	// client begins at the first server.
+	client *client.Client
+	// other begins at the last server.
+	other *client.Client
+	// held is held throughout, by a client that is otherwise idle and so does not probe.
+	held    *client.Lease
 	stopped atomic.Bool
 	workers sync.WaitGroup
-	flows   map[string][]*flow // by semaphore
-	tries   *flow
+	// flows has the flows of each semaphore.
+	flows map[string][]*flow
+	tries *flow
 
 	stranded int // see countStranded
 }
@@ -138,7 +143,8 @@ func getOK(url string) error {
 	if err != nil {
 		return err
 	}
-	if _ = response.Body.Close(); response.StatusCode != http.StatusOK {
+	_ = response.Body.Close()
+	if response.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s: %s", url, response.Status)
 	}
 	return nil
@@ -165,13 +171,16 @@ func (t *traffic) holdAndQueue() (finish func() error) {
 	var fences [2]int64
 	var errs [2]error
 	for i, c := range []*client.Client{t.client, t.other} {
-		queued, request := make(chan struct{}), request
+		queued := make(chan struct{})
+		request := request
 		first := sync.OnceFunc(func() { close(queued) })
 		request.Waiting = func(client.Waiting) { first() }
 		waiters.Go(func() {
 			lease, err := c.Acquire(context.Background(), "lock", request)
-			if first(); err == nil {
-				fences[i], err = lease.Fence, lease.Release()
+			first()
+			if err == nil {
+				fences[i] = lease.Fence
+				err = lease.Release()
 			}
 			errs[i] = err
 		})
@@ -179,7 +188,8 @@ func (t *traffic) holdAndQueue() (finish func() error) {
 	}
 	return func() error {
 		err := holder.Release()
-		if waiters.Wait(); fences[0] > fences[1] {
+		waiters.Wait()
+		if fences[0] > fences[1] {
 			err = errors.Join(err, errors.New("a waiter lost its place"))
 		}
 		return errors.Join(err, errs[0], errs[1])
@@ -188,11 +198,15 @@ func (t *traffic) holdAndQueue() (finish func() error) {
 
 // experience is what the callers saw.
 type experience struct {
-	pause    time.Duration // the longest of any caller
-	pauses   string        // by semaphore
-	errors   []error       // of callers that may wait, and of the holder
-	tries    []error
-	stranded int // permits that are in use afterwards, or were for too long
+	// pause is the longest pause of any caller.
+	pause time.Duration
+	// pauses lists the longest pause on each semaphore.
+	pauses string
+	// errors are those of the holder and of the callers that may wait.
+	errors []error
+	tries  []error
+	// stranded counts the permits that are in use afterwards, or were in use for too long.
+	stranded int
 }
 
 func (t *traffic) stop() (e experience) {
@@ -210,13 +224,16 @@ func (t *traffic) stop() (e experience) {
 	for _, kind := range trafficKinds {
 		var longest time.Duration
 		for _, f := range t.flows[kind.name] {
-			longest, e.errors = max(longest, f.longest), append(e.errors, f.errors...)
+			longest = max(longest, f.longest)
+			e.errors = append(e.errors, f.errors...)
 		}
 		s, err := t.client.Semaphore(context.Background(), kind.name)
 		t.b.check(err)
-		e.pause, e.stranded = max(e.pause, longest), e.stranded+s.Status.InUse
+		e.pause = max(e.pause, longest)
+		e.stranded += s.Status.InUse
 		pauses = append(pauses, fmt.Sprintf("%s %.2f s", kind.name, longest.Seconds()))
 	}
-	e.pauses, e.tries = strings.Join(pauses, ", "), t.tries.errors
+	e.pauses = strings.Join(pauses, ", ")
+	e.tries = t.tries.errors
 	return e
 }

@@ -31,7 +31,8 @@ func (b *bench) whyBesideListing() {
 
 // balancesBesideListing is the same for 100,000 balances of tenants. The command reads all pages, and the console has the server rank them.
 func (b *bench) balancesBesideListing() {
-	ctx, p := context.Background(), b.withLongQueue()
+	ctx := context.Background()
+	p := b.withLongQueue()
 	c := b.client(p.url)
 	yearly := map[string]map[string]client.Budget{"*": {"tokens": {Rate: "1/366d", Burst: manyItems}}}
 	_, err := c.Put(ctx, "plans", client.Definition{ShareBy: "tenant", Limits: &client.Limits{ShareBudgets: yearly}}, 0)

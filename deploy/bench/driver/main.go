@@ -46,7 +46,8 @@ func main() {
 			work.Go(func() { took[i] = pairs(clients[i%len(clients)], "bench"+strconv.Itoa(i), request, end) })
 		}
 		work.Wait()
-		seconds, all := time.Since(began).Seconds(), slices.Concat(took...)
+		seconds := time.Since(began).Seconds()
+		all := slices.Concat(took...)
 		slices.Sort(all)
 		fmt.Println(len(all), seconds, all[len(all)/2].Nanoseconds())
 	}
