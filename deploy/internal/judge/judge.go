@@ -29,7 +29,9 @@ func Check(file string, limit int) (holders int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	latest, seen, n := make([]int64, limit), map[int64]bool{}, 0
+	latest := make([]int64, limit)
+	seen := map[int64]bool{}
+	n := 0
 	for line := range strings.Lines(string(text)) {
 		n++
 		var slot int
@@ -40,7 +42,8 @@ func Check(file string, limit int) (holders int, err error) {
 		if fence < latest[slot] {
 			return 0, fmt.Errorf("%s:%d: two at once in slot %d: fence %d still works after %d has begun", file, n, slot, fence, latest[slot])
 		}
-		latest[slot], seen[fence] = fence, true
+		latest[slot] = fence
+		seen[fence] = true
 	}
 	return len(seen), nil
 }
