@@ -97,7 +97,8 @@ func channel(doc *openapi3.T) any {
 	sides := upgrade.Content["application/json"].Schema.Value.Properties
 	upgrade.Content = nil
 	type schema = map[string]any
-	defs, all := schema{}, []any{}
+	defs := schema{}
+	all := []any{}
 	for _, side := range []string{"client", "server"} {
 		messages := []any{}
 		for _, kind := range slices.Sorted(maps.Keys(sides[side].Value.Properties)) {

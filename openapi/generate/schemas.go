@@ -36,7 +36,8 @@ func correctSchemas(doc *openapi3.T) {
 
 func copyOf(s *openapi3.Schema) *openapi3.Schema {
 	c := *s
-	c.Properties, c.Required = maps.Clone(s.Properties), slices.Clone(s.Required)
+	c.Properties = maps.Clone(s.Properties)
+	c.Required = slices.Clone(s.Required)
 	return &c
 }
 
@@ -59,7 +60,8 @@ func splitDefinition(doc *openapi3.T) {
 	schemas := doc.Components.Schemas
 	answer := schemas["definition"].Value
 	request := copyOf(answer)
-	request.Required, answer.Required = nil, append([]string{"limit"}, answer.Required...)
+	request.Required = nil
+	answer.Required = append([]string{"limit"}, answer.Required...)
 	describeDefaults(request)
 	for _, field := range request.Properties {
 		field.Value.Nullable = true
@@ -86,7 +88,8 @@ func describeDefaults(s *openapi3.Schema) {
 	for name, ref := range s.Properties {
 		field := copyOf(ref.Value)
 		if field.Default != nil {
-			field.Description, field.Default = fmt.Sprintf("%s Default: `%v`.", field.Description, field.Default), nil
+			field.Description = fmt.Sprintf("%s Default: `%v`.", field.Description, field.Default)
+			field.Default = nil
 		}
 		s.Properties[name] = field.NewRef()
 	}
