@@ -34,12 +34,15 @@ type Gate struct {
 // Conn is a connection of a client.
 type Conn struct {
 	net.Conn
-	gate   *Gate
-	silent atomic.Bool // it ended because the client did not answer any more
+	gate *Gate
+	// silent is set if the connection ended because the client stopped answering.
+	silent atomic.Bool
 
 	// What follows is guarded by gate.mu.
-	user          string       // of its last request
-	charge        rules.Charge // none while it is spare
+	// user made the last request on the connection.
+	user string
+	// charge is empty while the connection is spare.
+	charge        rules.Charge
 	spare, closed bool
 }
 
@@ -66,7 +69,8 @@ type gatedListener struct {
 func (g *Gate) SetLimit(connections int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.quota.Limit, g.quota.Max = connections, max(connections, fileLimit()-filesAside/2)
+	g.quota.Limit = connections
+	g.quota.Max = max(connections, fileLimit()-filesAside/2)
 }
 
 // Freeze gives a user no more connections, and others only a few; "" ends that.
@@ -97,7 +101,8 @@ func (g *Gate) enter(inner net.Conn) *Conn {
 	if !g.quota.Full() {
 		c.charge = g.quota.Charge(c.user, 1)
 	} else {
-		c.spare, g.spare = true, append(g.spare, c)
+		c.spare = true
+		g.spare = append(g.spare, c)
 	}
 	if len(g.spare) > SpareMax+max(0, g.quota.Ceiling()-g.quota.Used()) {
 		oldest = g.spare[0]
@@ -118,7 +123,7 @@ func (c *Conn) Assign(user string, force bool) bool {
 	g := c.gate
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if c.closed || !c.spare && c.user == user {
+	if c.closed || (!c.spare && c.user == user) {
 		return true
 	}
 	added := 0
@@ -129,7 +134,8 @@ func (c *Conn) Assign(user string, force bool) bool {
 		return false
 	}
 	g.remove(c)
-	c.user, c.charge = user, g.quota.Charge(user, 1)
+	c.user = user
+	c.charge = g.quota.Charge(user, 1)
 	return true
 }
 
@@ -144,7 +150,8 @@ func (g *Gate) Status() rules.QuotaStatus {
 func (g *Gate) remove(c *Conn) {
 	c.charge.Release()
 	if c.spare {
-		c.spare, g.spare = false, slices.DeleteFunc(g.spare, func(other *Conn) bool { return other == c })
+		c.spare = false
+		g.spare = slices.DeleteFunc(g.spare, func(other *Conn) bool { return other == c })
 	}
 }
 

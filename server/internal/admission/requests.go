@@ -29,7 +29,8 @@ func (c *Inflight) Enter(name string, most int) error {
 func (c *Inflight) Leave(name string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.of[name]--; c.of[name] == 0 {
+	c.of[name]--
+	if c.of[name] == 0 {
 		delete(c.of, name)
 	}
 }
@@ -86,7 +87,8 @@ func (l *Listings) count(user string, n int) *listingQueue {
 		q = &listingQueue{running: make(chan struct{}, ListingsMax)}
 		l.byUser[user] = q
 	}
-	if q.requests += n; q.requests == 0 {
+	q.requests += n
+	if q.requests == 0 {
 		delete(l.byUser, user)
 	}
 	return q
