@@ -67,7 +67,8 @@ func (a *Authority) remaining(who *Principal) time.Duration {
 func (a *Authority) Current(who *Principal) (*Principal, error) {
 	switch {
 	case who.hash != [sha256.Size]byte{}:
-		if who = a.Tokens.find(who.hash); who == nil {
+		who = a.Tokens.find(who.hash)
+		if who == nil {
 			return nil, unauthenticated("the token was revoked")
 		}
 	case who.secretID != "" && who.secretID != a.secretID():
@@ -102,7 +103,8 @@ func (a *Authority) secretID() string { return string(a.Engine.Sign("server secr
 // Issue signs a token with the name and the rights of made. It is valid for ttl, but no longer than the issuer's own.
 func (a *Authority) Issue(issuer *Principal, made Principal, ttl time.Duration) (token string, valid time.Duration, err error) {
 	valid = min(ttl, a.remaining(issuer))
-	made.Expires, made.Until = max(1, a.Engine.Clock()+valid), time.Now().Add(valid).UnixMilli()
+	made.Expires = max(1, a.Engine.Clock()+valid)
+	made.Until = time.Now().Add(valid).UnixMilli()
 	made.Issuer, made.Realm = issuer.Issuer, issuer.Realm
 	if issuer.Expires == 0 {
 		made.Issuer = issuer.Name
@@ -122,7 +124,8 @@ func (a *Authority) Issue(issuer *Principal, made Principal, ttl time.Duration) 
 
 // mayIssue refuses a token that allows more than its issuer's, or by which a restricted issuer would become another user of the file.
 func (a *Authority) mayIssue(issuer, made *Principal) error {
-	if restricted := made.Realm != "" || issuer.Semaphores != nil && made.Name != issuer.Name; restricted && a.Tokens.named(made.Name) != nil {
+	restricted := made.Realm != "" || (issuer.Semaphores != nil && made.Name != issuer.Name)
+	if restricted && a.Tokens.named(made.Name) != nil {
 		return forbidden("%s is a user of the tokens file, and the token of %s is limited to some semaphores; choose another name", made.Name, issuer.Name)
 	}
 	return issuer.covers(made)

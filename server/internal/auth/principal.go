@@ -32,21 +32,31 @@ const PriorityMax = 100
 
 // Principal is who asks.
 type Principal struct {
-	Name        string   `json:"name"`
-	Scopes      []string `json:"scopes"`
-	Semaphores  []string `json:"semaphores,omitempty"` // patterns; nil: all
+	Name   string   `json:"name"`
+	Scopes []string `json:"scopes"`
+	// Semaphores has the patterns of the semaphores that the principal may use. Nil allows all.
+	Semaphores  []string `json:"semaphores,omitempty"`
 	PriorityMax int      `json:"priority_max"`
-	Address     string   `json:"address,omitempty"` // of the client, in a forwarded request
-	For         string   `json:"for,omitempty"`     // the request that is forwarded
+	// Address is the address of the client, in a forwarded request.
+	Address string `json:"address,omitempty"`
+	// For names the request that is forwarded.
+	For string `json:"for,omitempty"`
 
-	// Of a signed token. Those of release 0.3 have only Expires.
-	Expires time.Duration `json:"expires,omitempty"` // on the leader's clock, which stands still during downtime and goes back in a restore
-	Until   int64         `json:"until,omitempty"`   // the same on the wall clock, in Unix milliseconds
-	Issuer  string        `json:"issuer,omitempty"`  // the user of the tokens file who made it, or the first token of its chain
-	Realm   string        `json:"realm,omitempty"`   // the user with a token for some semaphores who chose Name: see engine.Holder
+	// The next four fields belong to a signed token. The tokens of release 0.3 have only Expires.
 
-	secretID string            // of the secret that signed it
-	hash     [sha256.Size]byte // of the token in the file; zero: the principal comes from elsewhere
+	// Expires is a time on the leader's clock, which stands still during downtime and goes back in a restore.
+	Expires time.Duration `json:"expires,omitempty"`
+	// Until is the same time on the wall clock, in Unix milliseconds.
+	Until int64 `json:"until,omitempty"`
+	// Issuer is the user of the tokens file who made the token, or the first token of its chain.
+	Issuer string `json:"issuer,omitempty"`
+	// Realm is the user with a token for some semaphores who chose Name. See engine.Holder.
+	Realm string `json:"realm,omitempty"`
+
+	// secretID identifies the secret that signed the token.
+	secretID string
+	// hash is the hash of the token in the file. It is zero if the principal comes from elsewhere.
+	hash [sha256.Size]byte
 }
 
 var (
@@ -130,7 +140,7 @@ func (p *Principal) Check() error {
 		return errors.New("name must be a line of 1 to 128 bytes")
 	case len(p.Scopes) == 0 || slices.ContainsFunc(p.Scopes, func(scope string) bool { return !slices.Contains(everyScope, scope) }):
 		return errors.New("scopes must be one or more of lease, operate, read")
-	case p.Semaphores != nil && len(p.Semaphores) == 0 || len(p.Semaphores) > 100 || slices.Contains(p.Semaphores, ""):
+	case (p.Semaphores != nil && len(p.Semaphores) == 0) || len(p.Semaphores) > 100 || slices.Contains(p.Semaphores, ""):
 		return errors.New(`semaphores must be 1 to 100 names; "*" stands for any text. Leave it out for a token for all`)
 	case p.PriorityMax < -PriorityMax || p.PriorityMax > PriorityMax:
 		return fmt.Errorf("priority_max must be from %d to %d", -PriorityMax, PriorityMax)

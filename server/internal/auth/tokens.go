@@ -34,7 +34,8 @@ func (t *Tokens) Replace(text []byte) error {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.byHash, t.byName = byHash, map[string][]*Principal{}
+	t.byHash = byHash
+	t.byName = map[string][]*Principal{}
 	for _, p := range byHash {
 		t.byName[p.Name] = append(t.byName[p.Name], p)
 	}
