@@ -19,16 +19,21 @@ var buffers = sync.Pool{New: func() any { return new(buffer) }}
 type Conn struct {
 	net.Conn
 
-	busy    bool // the last read filled its buffer, so more is probably waiting
-	in      *buffer
-	unread  []byte // of in
-	readErr error  // that came with unread
+	// busy means that the last read filled its buffer, so more is probably waiting.
+	busy bool
+	in   *buffer
+	// unread is the part of in that Read has not returned yet.
+	unread []byte
+	// readErr is the error that came with unread.
+	readErr error
 
-	mu       sync.Mutex // guards what follows
+	// mu guards what follows.
+	mu       sync.Mutex
 	deadline time.Time
 	more     bool
 	out      *buffer
-	pending  []byte // begins in out
+	// pending has the bytes that are not written yet. It begins in out.
+	pending []byte
 }
 
 func (c *Conn) Read(b []byte) (n int, err error) {
@@ -40,10 +45,12 @@ func (c *Conn) Read(b []byte) (n int, err error) {
 	if c.in == nil {
 		c.in = buffers.Get().(*buffer)
 		n, c.readErr = c.Conn.Read(c.in[:])
-		c.unread, c.busy = c.in[:n], n == bufferSize
+		c.unread = c.in[:n]
+		c.busy = n == bufferSize
 	}
 	n = copy(b, c.unread)
-	if c.unread = c.unread[n:]; len(c.unread) > 0 {
+	c.unread = c.unread[n:]
+	if len(c.unread) > 0 {
 		return n, nil
 	}
 	buffers.Put(c.in)
@@ -85,7 +92,8 @@ func (c *Conn) Write(b []byte) (int, error) {
 	}
 	_, err := c.Conn.Write(c.pending)
 	buffers.Put(c.out)
-	if c.out, c.pending = nil, nil; err != nil {
+	c.out, c.pending = nil, nil
+	if err != nil {
 		return 0, err
 	}
 	return len(b), nil
