@@ -28,7 +28,8 @@ func Settings(defaults, definition any) []string {
 
 // Dropped lists the settings of before that are back at their defaults in after: "policy.name gold". A pause is no setting.
 func Dropped(defaults, before, after any) (list []string) {
-	usual, was, is := fields(defaults), fields(before), fields(after)
+	usual := fields(defaults)
+	was, is := fields(before), fields(after)
 	for _, name := range slices.Sorted(maps.Keys(was)) {
 		if name != "paused" && was[name] != usual[name] && is[name] == usual[name] {
 			list = append(list, name+" "+was[name])
