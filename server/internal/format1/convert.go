@@ -175,7 +175,8 @@ func (c *converter) addLeases() error {
 			Fence:   l.fence, Holder: info, Granted: -max(l.age, 0), TTL: semaphore.Never, End: semaphore.Never, Attach: 1,
 		}
 		if l.left != semaphore.Never {
-			record.TTL, record.End = info.TTL, l.left
+			record.TTL = info.TTL
+			record.End = l.left
 			if info.TTL <= 0 || info.TTL > semaphore.TTLMaxMax { // a request for ttl=0 that was never confirmed
 				record.TTL = d.TTL
 			}
@@ -196,7 +197,8 @@ func (c *converter) addLeases() error {
 func (c *converter) assignSlots(leases []lease) {
 	weights := make([]int, len(leases))
 	for i, l := range leases {
-		weights[i], leases[i].slots = len(l.slots), c.take(l.semaphore, l.slots...)
+		weights[i] = len(l.slots)
+		leases[i].slots = c.take(l.semaphore, l.slots...)
 	}
 	for i := range leases {
 		l := &leases[i]
@@ -211,7 +213,8 @@ func (c *converter) assignSlots(leases []lease) {
 func (c *converter) take(name string, slots ...int) (free []int) {
 	for _, n := range slots {
 		if !c.taken[slot{name, n}] {
-			c.taken[slot{name, n}], free = true, append(free, n)
+			c.taken[slot{name, n}] = true
+			free = append(free, n)
 		}
 	}
 	return free
@@ -249,8 +252,9 @@ func spans(slots []int) (list []span) {
 }
 
 type policyRecord struct {
-	Rev      int64            `json:"rev"`
-	Report   map[string]any   `json:"report,omitempty"` // of the first version; in format 2 each version has these fields
+	Rev int64 `json:"rev"`
+	// Report describes the first version. In format 2, each version has these fields.
+	Report   map[string]any   `json:"report,omitempty"`
 	Versions []map[string]any `json:"versions"`
 }
 
@@ -278,7 +282,8 @@ func (c *converter) addPolicies() error {
 			} else if !found {
 				continue // the old release did not copy earlier versions to a node that had lost them
 			}
-			v["abi"], v["size"] = 1, len(module)
+			v["abi"] = 1
+			v["size"] = len(module)
 			if i == 0 {
 				maps.Copy(v, old.Report)
 			}

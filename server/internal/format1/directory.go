@@ -95,11 +95,13 @@ func (s *snapshot) readRegisters(path string) (err error) {
 					return nil
 				}
 				d := &decoder{rest: value}
-				value, crc := d.bytes(uint64(len(value)-4)), d.uint32()
+				value = d.bytes(uint64(len(value) - 4))
+				crc := d.uint32()
 				if d.failed || crc != checksum(0, bucket, key, value) {
 					return errChecksum
 				}
-				count, sum = count+1, sum+uint64(crc)
+				count++
+				sum += uint64(crc)
 				return s.addValue(string(bucket), key, &decoder{rest: value})
 			})
 		})
@@ -121,9 +123,11 @@ func (s *snapshot) addValue(bucket string, key []byte, d *decoder) error {
 	switch {
 	case bucket == "registers":
 		var r register
-		_, r.ballot = d.version(), d.version() // the first is the promise
-		_, _, _ = d.int(), d.int(), d.byte()   // limit, min_hold and paused, which the data repeats
-		r.deleted, r.data = d.byte() != 0, d.string()
+		_ = d.version() // This is the promise.
+		r.ballot = d.version()
+		_, _, _ = d.int(), d.int(), d.byte() // These are limit, min_hold and paused, which the data repeats.
+		r.deleted = d.byte() != 0
+		r.data = d.string()
 		if name := (&decoder{rest: key}); name.string() == "semaphore" {
 			s.definitions[name.string()] = r
 		} else {
@@ -146,7 +150,10 @@ type decoder struct {
 	failed bool
 }
 
-func (d *decoder) fail() { d.rest, d.failed = nil, true }
+func (d *decoder) fail() {
+	d.rest = nil
+	d.failed = true
+}
 
 func (d *decoder) err() error {
 	if d.failed {
@@ -160,7 +167,8 @@ func (d *decoder) bytes(n uint64) (b []byte) {
 		d.fail()
 		return make([]byte, 4)
 	}
-	b, d.rest = d.rest[:n], d.rest[n:]
+	b = d.rest[:n]
+	d.rest = d.rest[n:]
 	return b
 }
 
@@ -187,7 +195,8 @@ func (d *decoder) version() version    { return version{d.int(), d.string()} }
 
 func (d *decoder) slots() (slots []int) {
 	for range d.uint() {
-		first, more := d.uint(), d.uint()
+		first := d.uint()
+		more := d.uint()
 		if d.failed || first > slotMax || more > slotMax || len(slots) > slotMax {
 			d.fail()
 			return nil
@@ -202,12 +211,18 @@ func (d *decoder) slots() (slots []int) {
 // lease reads a lease, and the time of its last change.
 func (d *decoder) lease(now time.Duration) (l lease, changed time.Duration) {
 	l.attempt = attempt{d.string(), d.string(), d.string()}
-	l.owner, l.slots, l.fence, l.revision, l.left = d.version(), d.slots(), d.int(), d.int(), semaphore.Never
+	l.owner = d.version()
+	l.slots = d.slots()
+	l.fence = d.int()
+	l.revision = d.int()
+	l.left = semaphore.Never
 	if end := d.int(); end != math.MaxInt64 {
 		l.left = microseconds(end) - now
 	}
-	l.age, changed = now-d.time(), d.time()
-	_, _ = d.bytes(2), d.version() // two flags, and the ballot of the definition
+	l.age = now - d.time()
+	changed = d.time()
+	_ = d.bytes(2)  // These are two flags.
+	_ = d.version() // This is the ballot of the definition.
 	l.info = d.string()
 	return l, changed
 }

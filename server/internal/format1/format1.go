@@ -21,24 +21,32 @@ var ErrInUse = errors.New("a server of release 0.1 is still running: stop all of
 
 // State is the converted data.
 type State struct {
-	Records map[string]string // in format 2, with times on a clock that was 0 when the data was read
+	// Records are in format 2. Their times are on a clock that was 0 when the data was read.
+	Records map[string]string
 
 	Semaphores, Leases, Policies int
 
-	Pause       time.Duration // without grants, because leases may be missing; 0 if none can be
+	// Pause is how long nothing may be granted, because leases may be missing. It is 0 if none can be missing.
+	Pause       time.Duration
 	PauseReason string
 }
 
 // snapshot is the content of one node, or of all after a merge. Its times are relative to the moment of reading.
 type snapshot struct {
-	complete    bool // the node has lost no write that it acknowledged
+	// complete means that the node has lost no write that it acknowledged.
+	complete    bool
 	definitions map[string]register
-	values      map[string]register // "secret" and "policies"
-	leases      []lease
-	cooling     []lease             // permits that min_hold keeps after a release
-	released    map[attempt]version // the newest owner whom a release applies to
-	modules     map[string]string   // by SHA-256
-	fence       int64               // no fence was larger
+	// values has the keys "secret" and "policies".
+	values map[string]register
+	leases []lease
+	// cooling has the permits that min_hold keeps after a release.
+	cooling []lease
+	// released has the newest owner to whom each release applies.
+	released map[attempt]version
+	// modules maps the SHA-256 of a module to its content.
+	modules map[string]string
+	// fence is at least as large as every fence so far.
+	fence       int64
 	longestTTL  time.Duration
 	pause       time.Duration
 	pauseReason string
@@ -100,7 +108,8 @@ func merge(nodes []*snapshot) *snapshot {
 		mergeRegisters(merged.values, node.values)
 		maps.Copy(merged.modules, node.modules)
 		merged.cooling = append(merged.cooling, node.cooling...)
-		merged.fence, merged.longestTTL = max(merged.fence, node.fence), max(merged.longestTTL, node.longestTTL)
+		merged.fence = max(merged.fence, node.fence)
+		merged.longestTTL = max(merged.longestTTL, node.longestTTL)
 		merged.pauseFor(node.pause, node.pauseReason)
 	}
 	merged.leases = mergeLeases(nodes)
@@ -118,7 +127,9 @@ func mergeRegisters(into, from map[string]register) {
 // mergeLeases returns every lease that may be held, those with the most copies first. A lease is certainly over only if
 // a node saw its release, or if a majority of the nodes lack it although they lost nothing.
 func mergeLeases(nodes []*snapshot) []lease {
-	copies, votes, incomplete := map[string][]lease{}, map[string]int{}, 0
+	copies := map[string][]lease{}
+	votes := map[string]int{}
+	incomplete := 0
 	for _, node := range nodes {
 		if !node.complete {
 			incomplete++

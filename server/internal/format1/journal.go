@@ -61,7 +61,8 @@ func (s *snapshot) readJournal(dir, bootID string, now time.Duration) error {
 		case 'C':
 			s.cooling = append(s.cooling, lease{attempt: attempt{semaphore: d.string(), id: d.string()}, slots: d.slots(), left: d.time() - now})
 		case 'S':
-			_, _ = d.string(), d.int() // the semaphore and its longest TTL
+			_ = d.string() // This is the semaphore.
+			_ = d.int()    // This is its longest TTL.
 			if !rebooted {
 				s.pauseFor(d.time()-now, alreadyPaused)
 			}
@@ -83,9 +84,13 @@ func replayJournal(dir string) (bootID string, entries map[uint64][]byte, err er
 		return "", nil, err
 	}
 	header := &decoder{rest: last.frames[0]}
-	_, _ = header.byte(), header.int() // 'H' and the format
-	bootID, continues, previousCRC := header.string(), header.byte() != 0, header.uint()
-	frames, missing := last.frames[1:], last.continued
+	_ = header.byte() // This is 'H'.
+	_ = header.int()  // This is the format.
+	bootID = header.string()
+	continues := header.byte() != 0
+	previousCRC := header.uint()
+	frames := last.frames[1:]
+	missing := last.continued
 	if continues {
 		switch previous, err := readFrames(dir, number-1); {
 		case errors.Is(err, fs.ErrNotExist):
@@ -120,9 +125,12 @@ func replayJournal(dir string) (bootID string, entries map[uint64][]byte, err er
 }
 
 type journal struct {
-	frames    [][]byte // at least the header
-	crc       uint32   // of the last of them
-	continued bool     // in the next file
+	// frames has at least the header.
+	frames [][]byte
+	// crc is the checksum of the last frame.
+	crc uint32
+	// continued means that the journal goes on in the next file.
+	continued bool
 }
 
 // readFrames reads one file. A frame is its length, a CRC, its content, a CRC and 0xFF; each CRC continues the one before.
@@ -140,7 +148,9 @@ func readFrames(dir string, number int) (journal, error) {
 		if d.uint32() != checksum(j.crc, length) {
 			break
 		}
-		frame, crc, end := d.bytes(uint64(binary.LittleEndian.Uint32(length))), d.uint32(), d.byte()
+		frame := d.bytes(uint64(binary.LittleEndian.Uint32(length)))
+		crc := d.uint32()
+		end := d.byte()
 		if end == 0 {
 			break
 		}
@@ -150,7 +160,8 @@ func readFrames(dir string, number int) (journal, error) {
 		case string(frame) == "N":
 			j.continued = true
 		default:
-			j.frames, j.crc = append(j.frames, frame), crc
+			j.frames = append(j.frames, frame)
+			j.crc = crc
 		}
 	}
 	if d.failed || len(j.frames) == 0 || len(content)%journalBlock != 0 || len(bytes.Trim(d.rest, "\x00")) > 0 {

@@ -42,16 +42,18 @@ func OnRedis(ctx context.Context, node *redis.Client, prefix string) (bool, erro
 // wraps [ErrInUse] if an old server is seen to be connected.
 func ReadRedis(ctx context.Context, nodes []*redis.Client, prefix string, durable bool) (*State, error) {
 	var snapshots []*snapshot
-	cluster, trusted := "", 0
+	cluster := ""
+	trusted := 0
 	for _, node := range nodes {
 		r := &redisReader{snapshot: newSnapshot(), client: node, prefix: prefix + ":"}
 		if err := r.read(ctx, len(nodes)); err != nil {
 			return nil, fmt.Errorf("%s: %w", node.Options().Addr, err)
 		}
-		if cluster = cmp.Or(cluster, r.cluster); r.cluster != "" && r.cluster != cluster {
+		cluster = cmp.Or(cluster, r.cluster)
+		if r.cluster != "" && r.cluster != cluster {
 			return nil, fmt.Errorf("%s belongs to another cluster than the nodes before it: list the nodes that the old servers used", node.Options().Addr)
 		}
-		if r.complete || durable && r.cluster != "" {
+		if r.complete || (durable && r.cluster != "") {
 			trusted++
 		}
 		snapshots = append(snapshots, r.snapshot)
@@ -76,7 +78,9 @@ func (r *redisReader) read(ctx context.Context, clusterSize int) error {
 	if channel := r.prefix + "wake:*"; r.client.PubSubNumSub(ctx, channel).Val()[channel] > 0 {
 		return ErrInUse
 	}
-	record, clock, info := r.client.HGetAll(ctx, r.prefix+"node"), r.client.Time(ctx), r.client.Info(ctx, "server")
+	record := r.client.HGetAll(ctx, r.prefix+"node")
+	clock := r.client.Time(ctx)
+	info := r.client.Info(ctx, "server")
 	node := record.Val()
 	if err := cmp.Or(record.Err(), clock.Err(), info.Err()); err != nil || node["ever_ok"] != "1" {
 		return err
@@ -84,14 +88,17 @@ func (r *redisReader) read(ctx context.Context, clusterSize int) error {
 	if node["n"] != strconv.Itoa(clusterSize) {
 		return fmt.Errorf("the old cluster had %s nodes, not %d: list the nodes that the old servers used", node["n"], clusterSize)
 	}
-	eras, index := strings.Split(node["known"], ","), r.int(node["index"])
-	r.now, r.fence = microseconds(clock.Val().UnixMicro()), r.int(cmp.Or(node["floor"], "0"))
+	eras := strings.Split(node["known"], ",")
+	index := r.int(node["index"])
+	r.now = microseconds(clock.Val().UnixMicro())
+	r.fence = r.int(cmp.Or(node["floor"], "0"))
 	r.longestTTL = r.time(cmp.Or(node["longest"], "0"))
 	r.pauseFor(r.time(cmp.Or(node["wait"], "0"))-r.now, alreadyPaused)
 	if r.malformed || index >= int64(len(eras)) {
 		return fmt.Errorf("key %q: %w", r.prefix+"node", errRecord)
 	}
-	r.cluster, r.era = node["cluster"], eras[index]
+	r.cluster = node["cluster"]
+	r.era = eras[index]
 	r.complete = node["state"] == "ok" && strings.Contains(info.Val(), "run_id:"+node["run_id"]+"\r")
 
 	seen := map[string]bool{} // SCAN may repeat a key
@@ -156,7 +163,8 @@ func (r *redisReader) addSemaphore(name string, hash map[string]string) {
 	r.definitions[name] = r.register(hash)
 	if state := hash["state"]; state != "" {
 		f := r.fields(state, 7) // fence, used, top, longest TTL, due, end of the pause, odd
-		r.fence, r.longestTTL = max(r.fence, r.int(f[0])), max(r.longestTTL, r.time(f[3]))
+		r.fence = max(r.fence, r.int(f[0]))
+		r.longestTTL = max(r.longestTTL, r.time(f[3]))
 		r.pauseFor(r.time(f[5])-r.now, alreadyPaused)
 	}
 	for field, value := range hash {
