@@ -29,21 +29,30 @@ type Job struct {
 	supervisor *exec.Cmd
 	conn       *os.File
 	encoder    *gob.Encoder
-	events     chan Event // closed after the supervisor's last one
-	stderr     io.Writer
+	// events is closed after the supervisor's last event.
+	events chan Event
+	stderr io.Writer
 
 	commandFirst bool             // It is Spec.CommandFirst.
 	withheld     []syscall.Signal // The other processes get these signals once the command has ended.
 
-	deadline time.Time           // the last one sent to the supervisor
-	status   *syscall.WaitStatus // nil: the command is running
-	empty    bool                // the supervisor has reaped its last child
-	stopping bool                // all processes were asked to end
-	killAt   time.Time           // zero: not scheduled
-	reported map[int]bool        // processes that may not be signalled
+	// deadline is the last deadline that was sent to the supervisor.
+	deadline time.Time
+	// status is nil while the command is running.
+	status *syscall.WaitStatus
+	// empty means that the supervisor has reaped its last child.
+	empty bool
+	// stopping means that all processes were asked to end.
+	stopping bool
+	// killAt is zero while no kill is scheduled.
+	killAt time.Time
+	// reported has the processes that may not be signalled.
+	reported map[int]bool
 
-	exitedAt time.Time // when the command ended
-	killed   []string  // see Killed
+	// exitedAt is when the command ended.
+	exitedAt time.Time
+	// killed is what Killed reports.
+	killed []string
 }
 
 // Start starts a supervisor with the environment and streams of cmd, and waits until that has started the command.
@@ -100,7 +109,8 @@ func readJobEvents(conn io.Reader, events chan<- Event) {
 		if decoder.Decode(&e) != nil {
 			return
 		}
-		if events <- e; e.Empty {
+		events <- e
+		if e.Empty {
 			return
 		}
 	}
@@ -124,13 +134,15 @@ func (j *Job) Events() <-chan Event { return j.events }
 func (j *Job) Handle(e Event, ok bool) {
 	switch {
 	case e.Exited:
-		j.status, j.exitedAt = &e.Status, time.Now()
+		j.status = &e.Status
+		j.exitedAt = time.Now()
 	case e.Empty:
 		j.empty = true
 	case e.Signal != 0 && os.Getpid() != 1: // as PID 1 it may be the echo of a signal to the whole namespace
 		j.Forward(e.Signal)
 	case !ok:
-		j.events, j.tree.supervisor = nil, 0
+		j.events = nil
+		j.tree.supervisor = 0
 		if j.status == nil {
 			fmt.Fprintln(j.stderr, "permitd: the job's supervisor was killed; processes outside the command's process group may still run")
 			j.status = new(syscall.WaitStatus(syscall.SIGKILL))

@@ -51,7 +51,7 @@ func listProcesses() (table []processInfo) {
 		from, to := bytes.IndexByte(stat, '('), bytes.LastIndexByte(stat, ')')
 		const state, parent, group, threads, started = 0, 1, 2, 17, 19 // after the name; see proc_pid_stat(5)
 		fields := strings.Fields(string(stat[to+1:]))
-		if len(fields) <= started || fields[state] == "Z" && fields[threads] == "1" { // threads can outlive the main one
+		if len(fields) <= started || (fields[state] == "Z" && fields[threads] == "1") { // threads can outlive the main one
 			continue
 		}
 		p := processInfo{pid: pid, name: string(stat[from+1 : to]), started: fields[started]}

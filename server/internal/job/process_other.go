@@ -32,7 +32,8 @@ func listProcesses() (table []processInfo) {
 		const state, started, name = 3, 4, 9 // a start time has five words
 		fields := strings.Fields(line)
 		if _, err := fmt.Sscan(line, &p.pid, &p.parent, &p.group); err == nil && len(fields) > name && fields[state][0] != 'Z' && p.pid != ps.Process.Pid {
-			p.started, p.name = strings.Join(fields[started:name], " "), strings.Join(fields[name:], " ")
+			p.started = strings.Join(fields[started:name], " ")
+			p.name = strings.Join(fields[name:], " ")
 			table = append(table, p)
 		}
 	}

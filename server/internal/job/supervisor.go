@@ -39,12 +39,16 @@ func init() {
 
 // Spec says what the supervisor starts.
 type Spec struct {
-	Path     string
-	Args     []string
-	OwnGroup bool          // false in a terminal's foreground, where the command must be able to read and to get ^C
-	Grace    time.Duration // between SIGTERM and SIGKILL when run has died
-	Deadline time.Duration // the first one; 0: none
-	TempFile string        // to remove when run has died
+	Path string
+	Args []string
+	// OwnGroup is false in a terminal's foreground, where the command must be able to read and to get ^C.
+	OwnGroup bool
+	// Grace is the time between SIGTERM and SIGKILL when run has died.
+	Grace time.Duration
+	// Deadline is the first deadline, or 0 for none.
+	Deadline time.Duration
+	// TempFile is removed when run has died.
+	TempFile string
 
 	// CommandFirst gives a signal that stops the job to the command alone, and to the other processes once the command has ended.
 	CommandFirst bool

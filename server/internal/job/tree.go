@@ -40,7 +40,9 @@ func (t *processTree) members() []processInfo { return t.filter(listProcesses())
 func (t *processTree) filter(table []processInfo) (members []processInfo) {
 	children := map[int][]processInfo{}
 	for _, p := range table {
-		if t.supervisor != 0 && p.parent == t.supervisor || t.ownGroup && p.group == t.command || t.known[p.pid] == p.started {
+		childOfSupervisor := t.supervisor != 0 && p.parent == t.supervisor
+		inOwnGroup := t.ownGroup && p.group == t.command
+		if childOfSupervisor || inOwnGroup || t.known[p.pid] == p.started {
 			members = append(members, p)
 		} else {
 			children[p.parent] = append(children[p.parent], p)
@@ -67,7 +69,7 @@ func (t *processTree) signal(s syscall.Signal, fromKeyboard bool) (denied []proc
 	}
 	for _, p := range t.filter(table) {
 		send := s
-		if t.ownGroup && p.group == t.command || fromKeyboard && p.group == unix.Getpgrp() {
+		if (t.ownGroup && p.group == t.command) || (fromKeyboard && p.group == unix.Getpgrp()) {
 			send = 0 // only checks the permission
 		}
 		if errors.Is(syscall.Kill(p.pid, send), syscall.EPERM) {
