@@ -72,7 +72,8 @@ func Definition(name string, template bool, value any) (all []Warning) {
 	add(shareBy(d.ShareBy), "share_by")
 	add(spaces(d.ShareBy), "share_by")
 	for _, share := range slices.Sorted(maps.Keys(d.ShareOverrides)) {
-		if add(spaces(share), "share_overrides", share); strings.Contains(share, "*") {
+		add(spaces(share), "share_overrides", share)
+		if strings.Contains(share, "*") {
 			add(share+" is the literal name of one share; share_max is the cap of all others", "share_overrides", share)
 		}
 	}
@@ -148,7 +149,7 @@ var (
 func (d *definition) costMeantBy(quota string, costs []string) string {
 	rates := map[string]bool{}
 	for name, b := range d.all {
-		if b.Counts == quota || name == quota && (b.Quota == 0 || ofRequests.MatchString(name)) {
+		if b.Counts == quota || (name == quota && (b.Quota == 0 || ofRequests.MatchString(name))) {
 			return ""
 		}
 		rates[name] = rates[name] || b.Quota == 0
