@@ -28,7 +28,8 @@ func (l *Limit) Watch(ctx context.Context, log *slog.Logger, tell func(low bool)
 }
 
 func watch(ctx context.Context, log *slog.Logger, apply, used func() int, tell func(low bool), shed func()) {
-	limit, reread := apply(), time.Tick(applyEvery)
+	limit := apply()
+	reread := time.Tick(applyEvery)
 	var shedAt time.Time
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
@@ -53,7 +54,9 @@ func watch(ctx context.Context, log *slog.Logger, apply, used func() int, tell f
 			return
 		}
 		n := used()
-		if !low && n >= limit/100*lowPercent || low && n < limit/100*relievedPercent {
+		becameLow := !low && n >= limit/100*lowPercent
+		relieved := low && n < limit/100*relievedPercent
+		if becameLow || relieved {
 			low = !low
 			tell(low)
 		}
