@@ -40,8 +40,9 @@ func (cs Costs) plus(budget string, amount float64) Costs {
 
 // shareTotals is the cost of one period.
 type shareTotals struct {
-	since  time.Time
-	costs  map[string]map[string]Costs // by semaphore and share
+	since time.Time
+	// costs is indexed by semaphore and then by share.
+	costs  map[string]map[string]Costs
 	shares int
 }
 
@@ -73,7 +74,8 @@ func (t *shareTotals) add(semaphore, share string, cost map[string]int64) {
 func (m meter) Spent(s rules.Spending) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	t, a := m.of(s.Semaphore), m.active[s.Semaphore]
+	t := m.of(s.Semaphore)
+	a := m.active[s.Semaphore]
 	label := func(budget string) string {
 		if m.template == "" && m.tallies[s.Semaphore] == nil {
 			return otherSemaphores // their budgets have any number of names
@@ -107,7 +109,8 @@ func (m *Monitor) rotateTotals(now time.Time) {
 // CostByShare returns what the shares of a semaphore have cost since 5 to 10 minutes ago, by share and budget: of the
 // semaphore.SharesListed that have the largest part of any budget.
 func (m *Monitor) CostByShare(semaphore string) (totals map[string]map[string]float64, since time.Time) {
-	totals, all := map[string]map[string]float64{}, map[string]float64{}
+	totals = map[string]map[string]float64{}
+	all := map[string]float64{}
 	m.mu.Lock()
 	since = m.totals[0].since
 	for _, period := range m.totals {

@@ -29,7 +29,8 @@ var (
 type deprecatedMetrics struct {
 	from                               *Sources
 	acts, messages, closes, coldStarts *prometheus.CounterVec
-	in, out                            prometheus.Counter // of messages
+	// in and out are the two counters of messages.
+	in, out prometheus.Counter
 }
 
 func newDeprecatedMetrics(m *Monitor) *deprecatedMetrics {
@@ -72,7 +73,8 @@ func (d *deprecatedMetrics) Collect(ch chan<- prometheus.Metric) {
 	for _, c := range []*prometheus.CounterVec{d.acts, d.messages, d.closes, d.coldStarts} {
 		c.Collect(ch)
 	}
-	nodes, voting := d.from.Engine.Nodes(), 0
+	nodes := d.from.Engine.Nodes()
+	voting := 0
 	for _, n := range nodes {
 		voting += int(oneIf(n.State == "up"))
 		gauge(oldQueued, n.Behind, n.Name)

@@ -89,7 +89,8 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, v, labels...)
 	}
 	leader, _ := m.from.Engine.Leader()
-	found, up := m.from.Engine.Nodes(), 0
+	found := m.from.Engine.Nodes()
+	up := 0
 	for _, n := range found {
 		up += int(oneIf(n.State == "up"))
 		for _, state := range []string{"up", "loading", "out", "down"} {
@@ -139,11 +140,13 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 }
 
 func (m *Monitor) collectSemaphores(gauge func(*prometheus.Desc, float64, ...string)) {
-	labels, sums := m.labelled(), map[string]*gaugeSums{}
+	labels := m.labelled()
+	sums := map[string]*gaugeSums{}
 	err := m.EachSemaphore(func(v *engine.Semaphore) {
 		label := cmp.Or(v.Template, otherSemaphores)
 		if v.Template == "" && (labels[v.Name] || len(labels) < m.cfg.Semaphores) {
-			label, labels[v.Name] = v.Name, true
+			label = v.Name
+			labels[v.Name] = true
 		}
 		if sums[label] == nil {
 			sums[label] = &gaugeSums{make([]float64, len(semaphoreGauges)), tally{}}
@@ -168,7 +171,8 @@ func (m *Monitor) collectSemaphores(gauge func(*prometheus.Desc, float64, ...str
 
 // gaugeSums adds up the semaphores that have one label.
 type gaugeSums struct {
-	values  []float64 // of semaphoreGauges
+	// values has a sum for each of semaphoreGauges.
+	values  []float64
 	budgets tally
 }
 

@@ -25,7 +25,8 @@ type LeaseLog struct {
 
 // Start turns the log on. Call Close afterwards.
 func (l *LeaseLog) Start(log *slog.Logger) {
-	l.queue, l.done = make(chan engine.HistoryEntry, LeaseLogMax), make(chan struct{})
+	l.queue = make(chan engine.HistoryEntry, LeaseLogMax)
+	l.done = make(chan struct{})
 	go func() {
 		defer close(l.done)
 		var reported int64

@@ -31,43 +31,61 @@ var buckets = []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1
 
 // Config is what a Monitor needs.
 type Config struct {
-	Version    string    // for permitd_build_info
-	Semaphores int       // how many have their own label and chart; 0: 1,000, negative: none
-	LeaseLog   *LeaseLog // whose dropped lines are counted; required
+	// Version appears in permitd_build_info.
+	Version string
+	// Semaphores is how many semaphores have their own label and chart. If it is negative, none has. Default: 1,000.
+	Semaphores int
+	// LeaseLog is the log whose dropped lines are counted. It is required.
+	LeaseLog *LeaseLog
 }
 
 // Sources are where a Monitor reads states.
 type Sources struct {
-	Engine   *engine.Engine
-	Policies *policies.Host                      // may be nil
-	Quotas   func() map[string]rules.QuotaStatus // by resource
-	Channels func() int                          // open lease channels
+	Engine *engine.Engine
+	// Policies may be nil.
+	Policies *policies.Host
+	// Quotas returns the status of each resource's quota.
+	Quotas func() map[string]rules.QuotaStatus
+	// Channels returns the number of open lease channels.
+	Channels func() int
 }
 
 // Monitor counts what happens. What is a state, and not an event, is read when somebody asks. Safe for concurrent use.
 type Monitor struct {
-	cfg        Config
-	from       Sources
-	ctx        context.Context // for reading the sources
+	cfg  Config
+	from Sources
+	// ctx is used to read the sources.
+	ctx        context.Context
 	handler    http.Handler
 	deprecated *deprecatedMetrics
 
-	releases *prometheus.CounterVec // reason
+	// releases has the label reason.
+	releases *prometheus.CounterVec
 	waits    prometheus.Histogram
 	holds    prometheus.Histogram
-	requests *prometheus.HistogramVec // method, route, code
-	elected  *prometheus.CounterVec   // reason
-	commits  prometheus.Histogram
+	// requests has the labels method, route and code.
+	requests *prometheus.HistogramVec
+	// elected has the label reason.
+	elected *prometheus.CounterVec
+	commits prometheus.Histogram
 
-	sampling sync.Mutex // held by track, which appends to the charts without mu
+	// sampling is held by track, which appends to the charts without mu.
+	sampling sync.Mutex
 
-	mu      sync.Mutex          // guards what follows
-	tallies tallies             // of the semaphores that have a label of their own
-	groups  tallies             // of templates and _other
-	active  map[string]activity // since the last sample
-	charts  map[string][]Sample // the oldest first; the map is replaced, never changed
-	expired map[string]int      // leases, since the last event about them
-	totals  [2]shareTotals      // the last period and the present one
+	// mu guards what follows.
+	mu sync.Mutex
+	// tallies counts for the semaphores that have a label of their own.
+	tallies tallies
+	// groups counts for the templates and for _other.
+	groups tallies
+	// active has what each semaphore did since the last sample.
+	active map[string]activity
+	// charts has the samples of each semaphore, the oldest first. The map is replaced, never changed.
+	charts map[string][]Sample
+	// expired counts the leases that have expired since the last event about them.
+	expired map[string]int
+	// totals has the last period and the present one.
+	totals [2]shareTotals
 }
 
 // tally has the counters of one value of the label semaphore. They are not in a CounterVec, where deleting a label searches all
@@ -131,7 +149,10 @@ func New(cfg Config) *Monitor {
 }
 
 // Attach sets the sources, which are read until ctx ends. Call it once; the engine needs the Meter first.
-func (m *Monitor) Attach(ctx context.Context, from Sources) { m.ctx, m.from = ctx, from }
+func (m *Monitor) Attach(ctx context.Context, from Sources) {
+	m.ctx = ctx
+	m.from = from
+}
 
 // Meter returns what the engine reports to.
 func (m *Monitor) Meter() engine.Meter { return meter{Monitor: m} }
@@ -168,7 +189,8 @@ func (m *Monitor) Request(r *http.Request, status int, took time.Duration) {
 // meter is the engine's Meter.
 type meter struct {
 	*Monitor
-	template string // of the semaphores that it hears of; "": none
+	// template is the template of the semaphores that this meter counts, or "" if they have none.
+	template string
 }
 
 // OfTemplate implements engine.TemplateMeter.

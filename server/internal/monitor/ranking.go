@@ -29,11 +29,13 @@ func compareRanked[T any](a, b Ranked[T]) int {
 func (r *Ranking[T]) Offer(name string, score float64, item T) {
 	r.Offered++
 	entry := Ranked[T]{name, score, item}
-	if r.Size == 0 || r.full && compareRanked(entry, r.entries[r.Size-1]) >= 0 {
+	if r.Size == 0 || (r.full && compareRanked(entry, r.entries[r.Size-1]) >= 0) {
 		return
 	}
-	if r.entries = append(r.entries, entry); len(r.entries) >= 2*r.Size {
-		r.entries, r.full = r.Best(), true
+	r.entries = append(r.entries, entry)
+	if len(r.entries) >= 2*r.Size {
+		r.entries = r.Best()
+		r.full = true
 	}
 }
 

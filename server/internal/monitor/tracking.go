@@ -21,8 +21,9 @@ const (
 // activity is what a semaphore did since the last sample.
 type activity struct {
 	grants, refusals int32
-	waits            []time.Duration // of these grants; up to waitsMax
-	cost             Costs
+	// waits has the waiting times of up to waitsMax of these grants.
+	waits []time.Duration
+	cost  Costs
 }
 
 func trackingScore(s *engine.Semaphore, load float64, tracked bool) float64 {
@@ -38,12 +39,15 @@ func (m *Monitor) Track(loads map[string]float64, now time.Time) map[string]floa
 	m.sampling.Lock()
 	defer m.sampling.Unlock()
 	m.mu.Lock()
-	active, charts := m.active, m.charts
+	active := m.active
+	charts := m.charts
 	m.active = map[string]activity{}
 	m.rotateTotals(now)
 	m.mu.Unlock()
-	labels, next := m.labelled(), map[string]float64{}
-	charted, labelled := Ranking[Sample]{Size: m.cfg.Semaphores}, Ranking[struct{}]{Size: m.cfg.Semaphores}
+	labels := m.labelled()
+	next := map[string]float64{}
+	charted := Ranking[Sample]{Size: m.cfg.Semaphores}
+	labelled := Ranking[struct{}]{Size: m.cfg.Semaphores}
 	templates, err := m.from.Engine.Templates(m.ctx)
 	if err != nil {
 		return loads
@@ -71,8 +75,12 @@ func (m *Monitor) Track(loads map[string]float64, now time.Time) map[string]floa
 func (m *Monitor) extendCharts(charts map[string][]Sample, chosen []Ranked[Sample], active map[string]activity) {
 	next := make(map[string][]Sample, len(chosen))
 	for _, c := range chosen {
-		v, a, before := c.Item, active[c.Name], charts[c.Name]
-		v.Grants, v.Refusals, v.Cost = a.grants, a.refusals, a.cost
+		v := c.Item
+		a := active[c.Name]
+		before := charts[c.Name]
+		v.Grants = a.grants
+		v.Refusals = a.refusals
+		v.Cost = a.cost
 		if n := len(a.waits); n > 0 {
 			slices.Sort(a.waits)
 			v.WaitP50, v.WaitP99 = a.waits[n/2], a.waits[n*99/100]
@@ -99,7 +107,8 @@ func (m *Monitor) labelled() map[string]bool {
 func (m *Monitor) relabel(chosen []Ranked[struct{}], templates []rules.Template) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	own, groups := make(tallies, len(chosen)), tallies{otherSemaphores: m.groups.of(otherSemaphores)}
+	own := make(tallies, len(chosen))
+	groups := tallies{otherSemaphores: m.groups.of(otherSemaphores)}
 	for _, c := range chosen {
 		own[c.Name] = m.tallies.of(c.Name)
 	}
@@ -111,7 +120,8 @@ func (m *Monitor) relabel(chosen []Ranked[struct{}], templates []rules.Template)
 	for _, t := range templates {
 		groups[t.Pattern] = m.groups.of(t.Pattern)
 	}
-	m.tallies, m.groups = own, groups
+	m.tallies = own
+	m.groups = groups
 }
 
 // scanPage is how many semaphores one step of the leader reads; it grants permits between the steps.
