@@ -22,8 +22,10 @@ import (
 
 // Error says what is wrong with the parameters. All errors of this package have this type.
 type Error struct {
-	Field  string // "" if no single field is wrong
-	Detail string // for people
+	// Field is "" if no single field is wrong.
+	Field string
+	// Detail is a text for people.
+	Detail string
 }
 
 func (e *Error) Error() string { return e.Detail }
@@ -147,13 +149,17 @@ var formObjects = map[string]struct {
 func (o *object) addForm(form url.Values) {
 	inner := map[string]*object{}
 	for _, name := range slices.Sorted(maps.Keys(form)) {
-		into, key, kind := o, name, o.fields[name]
+		into := o
+		key := name
+		kind := o.fields[name]
 		prefix, rest, dotted := strings.Cut(name, ".")
 		if f := formObjects[prefix]; dotted && o.fields[f.field] != 0 {
 			if inner[f.field] == nil {
 				inner[f.field] = &object{text: []byte{'{'}}
 			}
-			into, key, kind = inner[f.field], rest, f.values
+			into = inner[f.field]
+			key = rest
+			kind = f.values
 		}
 		for _, text := range form[name] {
 			into.addName(key)
