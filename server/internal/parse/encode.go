@@ -55,13 +55,14 @@ func encode(v reflect.Value) *yaml.Node {
 	case reflect.String:
 		return encodeText(v.String())
 	default:
-		n.Kind, n.Value = yaml.ScalarNode, fmt.Sprint(v)
+		n.Kind = yaml.ScalarNode
+		n.Value = fmt.Sprint(v)
 	}
 	return n
 }
 
 func isEmpty(v reflect.Value) bool {
-	return v.IsZero() || (v.Kind() == reflect.Map || v.Kind() == reflect.Slice) && v.Len() == 0
+	return v.IsZero() || ((v.Kind() == reflect.Map || v.Kind() == reflect.Slice) && v.Len() == 0)
 }
 
 // special matches what is not text to readers of YAML 1.1. The encoder quotes the other such values itself.

@@ -17,8 +17,10 @@ const valueMax = 64
 
 // Error is a value that cannot be read. Its text follows the name of a field: `must be an integer, not "2.5"`.
 type Error struct {
-	Value string // as it was written
-	Want  string // "an integer"
+	// Value is the value as it was written.
+	Value string
+	// Want says what was expected, such as "an integer".
+	Want string
 }
 
 func (e *Error) Error() string { return "must be " + e.Expected() }

@@ -46,7 +46,8 @@ func Cost(text string) (int64, error) {
 // default burst: 0.5/s is 1/2s, and 2.5/s is 2/800ms. Both results are positive. The error is an *Error.
 func Rate(text string) (amount int64, per time.Duration, err error) {
 	count, period, _ := strings.Cut(text, "/")
-	if per = unit(strings.TrimSpace(period)); per == 0 {
+	per = unit(strings.TrimSpace(period))
+	if per == 0 {
 		per, _ = Duration(period) // 0 is refused below
 	}
 	n := quantity(count)

@@ -17,7 +17,7 @@ func Printable(text string) string {
 	for text != "" {
 		r, size := utf8.DecodeRuneInString(text)
 		char := text[:size]
-		if r == utf8.RuneError && size == 1 || semaphore.IsControl(r) {
+		if (r == utf8.RuneError && size == 1) || semaphore.IsControl(r) {
 			char = strings.Trim(strconv.QuoteToASCII(char), `"`)
 		}
 		out.WriteString(char)

@@ -146,7 +146,8 @@ func (d *decoder) expect(n *yaml.Node, kind yaml.Kind, name string) bool {
 	if d.entries > entriesMax {
 		return false
 	}
-	if d.entries += len(n.Content); d.entries > entriesMax {
+	d.entries += len(n.Content)
+	if d.entries > entriesMax {
 		d.fail(n, "the file expands to more than %d values", entriesMax)
 		return false
 	}
@@ -224,7 +225,8 @@ func (d *decoder) decodeList(n *yaml.Node, v reflect.Value, name string, path []
 		return
 	}
 	for _, item := range n.Content {
-		at, value := append(path, strconv.Itoa(v.Len())), reflect.New(v.Type().Elem()).Elem()
+		at := append(path, strconv.Itoa(v.Len()))
+		value := reflect.New(v.Type().Elem()).Elem()
 		d.lines.note(at, item.Line, item)
 		d.decode(item, value, "an item of "+name, at)
 		v.Set(reflect.Append(v, value))
@@ -236,7 +238,8 @@ func (d *decoder) decodeMap(n *yaml.Node, v reflect.Value, name string, path []s
 		v.Set(reflect.MakeMap(v.Type()))
 	}
 	for _, p := range d.pairs(n, name, 0) {
-		at, value := append(path, p.name), reflect.New(v.Type().Elem()).Elem()
+		at := append(path, p.name)
+		value := reflect.New(v.Type().Elem()).Elem()
 		if first, ok := d.lines[pathKey(at)]; ok { // in an earlier document
 			d.fail(p.key, "%s is already defined in line %d", p.name, first.line)
 			continue
@@ -257,7 +260,8 @@ func (d *decoder) decodeStruct(n *yaml.Node, v reflect.Value, name string, path 
 			d.fail(p.key, "unknown field %s (known: %s)", p.name, strings.Join(slices.Sorted(maps.Keys(fields)), ", "))
 			continue
 		}
-		at, field := append(path, p.name), v
+		at := append(path, p.name)
+		field := v
 		for _, i := range fields[p.name] {
 			field = allocate(field).Field(i)
 		}
@@ -298,7 +302,8 @@ func (d *decoder) pairs(n *yaml.Node, name string, depth int) (pairs []pair) {
 		d.fail(n, "<< is nested more than %d deep", mergeDepthMax)
 		return nil
 	}
-	if n = cmp.Or(n.Alias, n); !d.expect(n, yaml.MappingNode, name) {
+	n = cmp.Or(n.Alias, n)
+	if !d.expect(n, yaml.MappingNode, name) {
 		return nil
 	}
 	var merged []*yaml.Node
@@ -314,13 +319,15 @@ func (d *decoder) pairs(n *yaml.Node, name string, depth int) (pairs []pair) {
 		case seen[p.name] > 0:
 			d.fail(p.key, "%s is already defined in line %d", p.name, seen[p.name])
 		default:
-			seen[p.name], pairs = p.key.Line, append(pairs, p)
+			seen[p.name] = p.key.Line
+			pairs = append(pairs, p)
 		}
 	}
 	for _, other := range merged {
 		for _, p := range d.pairs(other, "<<", depth+1) {
 			if seen[p.name] == 0 {
-				seen[p.name], pairs = p.key.Line, append(pairs, p)
+				seen[p.name] = p.key.Line
+				pairs = append(pairs, p)
 			}
 		}
 	}
