@@ -18,17 +18,23 @@ import (
 
 // Config says what requests acquire, and where they go.
 type Config struct {
-	middleware.Config // with a Log and MaxWaiting; Observe is the proxy's own
+	// Config must have a Log and MaxWaiting. The proxy sets Observe itself.
+	middleware.Config
 
 	// ForwardAuth makes the proxy answer a gateway's questions. It then has no Upstream.
 	ForwardAuth bool
 
-	Upstream      *url.URL
-	PreserveHost  bool          // send the caller's Host, and not the upstream's
-	HeaderTimeout time.Duration // for the upstream to begin its response; 0: no limit
-	FinishTimeout time.Duration // the same, from when the caller has left; 0: the request is cancelled at once
-	IdleTimeout   time.Duration // of connections to the upstream; 0: no limit
-	SendTimeout   time.Duration // for each write to a caller; above 0
+	Upstream *url.URL
+	// PreserveHost sends the caller's Host, and not the upstream's.
+	PreserveHost bool
+	// HeaderTimeout is how long the upstream may take to begin its response. Default: no limit.
+	HeaderTimeout time.Duration
+	// FinishTimeout is the same limit, counted from when the caller has left. Default: the request is cancelled at once.
+	FinishTimeout time.Duration
+	// IdleTimeout is how long a connection to the upstream may be idle. Default: no limit.
+	IdleTimeout time.Duration
+	// SendTimeout limits each write to a caller. It must be above 0.
+	SendTimeout time.Duration
 }
 
 // Proxy is a limiter in front of an upstream.
@@ -60,8 +66,11 @@ func New(cfg Config) (_ *Proxy, err error) {
 func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals <-chan os.Signal) (err error) {
 	cfg := p.cfg
 	transport := http.DefaultTransport.(*http.Transport).Clone()
-	transport.DisableCompression, transport.ResponseHeaderTimeout = true, cfg.HeaderTimeout
-	transport.MaxIdleConns, transport.MaxIdleConnsPerHost, transport.IdleConnTimeout = 0, cfg.MaxWaiting, cfg.IdleTimeout
+	transport.DisableCompression = true
+	transport.ResponseHeaderTimeout = cfg.HeaderTimeout
+	transport.MaxIdleConns = 0
+	transport.MaxIdleConnsPerHost = cfg.MaxWaiting
+	transport.IdleConnTimeout = cfg.IdleTimeout
 	defer transport.CloseIdleConnections()
 
 	base, cancelRequests := context.WithCancel(context.Background())

@@ -80,7 +80,8 @@ func (r *keptReader) Read(p []byte) (n int, err error) {
 		err = errors.New("the request body is too long to be sent again")
 	default:
 		n, err = b.source.Read(p)
-		if b.read += int64(n); b.read <= keptMax {
+		b.read += int64(n)
+		if b.read <= keptMax {
 			b.kept = append(b.kept, p[:n]...)
 		} else {
 			b.kept = nil

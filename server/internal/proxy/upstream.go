@@ -43,7 +43,8 @@ func newUpstream(stopped context.Context, cfg Config, transport http.RoundTrippe
 }
 
 func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	e, begun := exchange.From(r.Context()), make(chan struct{})
+	e := exchange.From(r.Context())
+	begun := make(chan struct{})
 	ctx := r.Context()
 	if e.Permit != nil && u.cfg.FinishTimeout > 0 {
 		detached, cancel := context.WithCancel(context.WithoutCancel(ctx))
@@ -62,7 +63,8 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		r.Trailer = http.Header{} // for those that were not announced
 	}
 
-	reverse, result := u.reverse, exchange.Complete
+	reverse := u.reverse
+	result := exchange.Complete
 	reverse.ModifyResponse = func(response *http.Response) error {
 		close(begun)
 		w.Header()["Content-Type"] = nil // or net/http would guess one that the upstream left out
@@ -74,7 +76,8 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return nil
 	}
 	reverse.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, err error) {
-		if result = exchange.Unsent; sent.Load() && !unprocessed.MatchString(err.Error()) {
+		result = exchange.Unsent
+		if sent.Load() && !unprocessed.MatchString(err.Error()) {
 			result = exchange.Failed
 		}
 		u.fail(w, r, err)
@@ -106,7 +109,8 @@ func (u *upstream) runOn(ctx context.Context, begun <-chan struct{}) {
 func (u *upstream) rewrite(r *httputil.ProxyRequest) {
 	r.Out.URL.RawQuery = r.In.URL.RawQuery // with the parameters that Go cannot parse: nothing here reads them
 	r.Out.Trailer = r.In.Trailer           // filled when the body ends
-	if r.SetURL(u.cfg.Upstream); u.cfg.PreserveHost {
+	r.SetURL(u.cfg.Upstream)
+	if u.cfg.PreserveHost {
 		r.Out.Host = r.In.Host
 	}
 	if strings.Contains(strings.ToLower(r.Out.Header.Get("Upgrade")), "h2c") { // the tunnel would carry any number of requests
@@ -138,7 +142,8 @@ func relocate(location string, upstream *url.URL, out *http.Request) string {
 	case !below, path != "" && path[0] != '/', target.Host == "" && (target.Path == "" || strings.HasPrefix(path, "//")):
 		return location
 	case address(target, upstream.Scheme) == address(upstream, ""), target.Scheme == scheme && strings.EqualFold(target.Host, upstream.Host):
-		if target.Scheme, target.Host = scheme, host; host == "" { // HTTP/1.0
+		target.Scheme, target.Host = scheme, host
+		if host == "" { // An HTTP/1.0 request may have no host.
 			target.Scheme = ""
 		}
 	case target.Host != "" && !strings.EqualFold(target.Host, host):
