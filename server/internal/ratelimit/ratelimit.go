@@ -30,7 +30,8 @@ func SetHeaders[B ~Balance](h http.Header, budgets map[string]B) {
 	}
 	var policies, limits []string
 	for _, name := range slices.Sorted(maps.Keys(budgets)) {
-		b, id := Balance(budgets[name]), url.PathEscape(name) // strings of structured fields are ASCII
+		b := Balance(budgets[name])
+		id := url.PathEscape(name) // The strings of structured fields are ASCII.
 		window := max(1, seconds(b.WindowMS))
 		quota := math.Floor(float64(b.Quota) * (float64(1000*window) / float64(max(1, b.WindowMS))))
 		policies = append(policies, fmt.Sprintf("%q;q=%.0f;w=%d", id, min(quota, integerMax), window))
