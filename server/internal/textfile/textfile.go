@@ -30,7 +30,8 @@ func Decode(file []byte) (string, error) {
 	}
 	number := 0
 	for line := range strings.Lines(text) {
-		if number++; !utf8.ValidString(line) || strings.ContainsRune(line, 0) {
+		number++
+		if !utf8.ValidString(line) || strings.ContainsRune(line, 0) {
 			return "", fmt.Errorf("line %d: invalid text: save the file as UTF-8", number)
 		}
 	}
@@ -52,7 +53,8 @@ func utf16Order(file []byte) binary.ByteOrder {
 // Token reads a secret from a file, a flag or a variable, without the white space around it. Errors never show the secret.
 func Token(file []byte) (string, error) {
 	text, err := Decode(file)
-	if text = strings.TrimSpace(text); strings.ContainsFunc(text, unicode.IsControl) {
+	text = strings.TrimSpace(text)
+	if strings.ContainsFunc(text, unicode.IsControl) {
 		return "", errors.New("a token is one line without control characters")
 	}
 	return text, err
