@@ -44,16 +44,21 @@ var ErrTwoModels = errors.New("the request names its model twice")
 
 // Call is a request to a model API.
 type Call struct {
-	Body     []byte // as much as was read
-	Model    string // empty if it names none
+	// Body has as much of the body as was read.
+	Body []byte
+	// Model is empty if the request names none.
+	Model    string
 	Estimate Tokens
-	Streams  bool // some server may take it for a request to stream
+	// Streams means that some server may take the call for a request to stream.
+	Streams bool
 
 	models                int
 	text, output, choices int64
 	stream                bool
-	options               value // stream_options
-	end                   int   // of the JSON document; 0 if there is none
+	// options is the value of stream_options.
+	options value
+	// end is the offset at which the JSON document ends, or 0 if there is none.
+	end int
 }
 
 // tokensIn estimates the tokens in so many bytes of text.
@@ -95,7 +100,8 @@ func ReadCall(path string, body io.Reader) (*Call, error) {
 		c.Body = slices.Grow(c.Body, bytes.MinRead)
 		n, err := body.Read(c.Body[read:cap(c.Body)])
 		c.Body = c.Body[:read+n]
-		if s.write(c.Body[read:]); errors.Is(err, io.EOF) {
+		s.write(c.Body[read:])
+		if errors.Is(err, io.EOF) {
 			break
 		} else if err != nil {
 			return c, err
@@ -125,7 +131,7 @@ func (c *Call) visit(v value) {
 		c.models++
 	case strings.EqualFold(path, ".stream"):
 		raw := string(c.Body[v.start:v.end])
-		c.Streams = c.Streams || raw != "false" && raw != "null"
+		c.Streams = c.Streams || (raw != "false" && raw != "null")
 		if path == ".stream" {
 			c.stream = string(v.text) == "true"
 		}

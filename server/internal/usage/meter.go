@@ -28,20 +28,25 @@ const (
 
 // Meter passes a response body on, and finds the real cost in it, in constant memory.
 type Meter struct {
-	out           io.Writer
-	sources       []Source
-	framing       framing
-	scanner       scanner
-	reply         reply
-	used, pending map[string]int64 // by budget: of whole documents, and of the current one
+	out     io.Writer
+	sources []Source
+	framing framing
+	scanner scanner
+	reply   reply
+	// used has the cost of the whole documents so far, and pending that of the current one. Both are indexed by budget.
+	used, pending map[string]int64
 
-	line    []byte // the first bytes of the current line
+	// line has the first bytes of the current line.
+	line    []byte
 	afterCR bool
 
 	hideUsage bool
-	held      []byte // of the current event
-	tooLong   bool   // the current event is passed on as it comes
-	hidden    bool   // the last event was
+	// held has the bytes of the current event that are not passed on yet.
+	held []byte
+	// tooLong means that the current event is passed on as it comes.
+	tooLong bool
+	// hidden means that the last event was not passed on.
+	hidden bool
 }
 
 // NewMeter returns the meter of a response whose headers are about to be sent. outEncoding is the Content-Encoding that out
@@ -54,7 +59,9 @@ func NewMeter(out io.Writer, h http.Header, outEncoding string, sources []Source
 	switch mediaType, _, _ := mime.ParseMediaType(h.Get("Content-Type")); {
 	case encoding != "" && encoding != outEncoding && !strings.EqualFold(encoding, "identity"):
 	case mediaType == "text/event-stream":
-		if m.framing, m.hideUsage = framingEvents, hideUsage; hideUsage {
+		m.framing = framingEvents
+		m.hideUsage = hideUsage
+		if hideUsage {
 			h.Del("Content-Length")
 		}
 	case mediaType == "application/x-ndjson", mediaType == "application/ndjson", mediaType == "application/jsonl":
@@ -98,7 +105,8 @@ func (m *Meter) Write(p []byte) (int, error) {
 // splitLines scans lines that end in LF, CR or both.
 func (m *Meter) splitLines(p []byte) error {
 	for len(p) > 0 {
-		n, eventEnded := 1, false
+		n := 1
+		eventEnded := false
 		switch end := bytes.IndexAny(p, "\r\n"); {
 		case m.afterCR && p[0] == '\n':
 			eventEnded = len(m.held) == 0 && !m.tooLong // with the CR, whose fate the LF shares
@@ -107,14 +115,16 @@ func (m *Meter) splitLines(p []byte) error {
 			m.scanLine(p)
 		default:
 			m.scanLine(p[:end])
-			n, eventEnded = end+1, m.endLine()
+			n = end + 1
+			eventEnded = m.endLine()
 		}
 		if m.hideUsage {
 			if err := m.hold(p[:n], eventEnded); err != nil {
 				return err
 			}
 		}
-		m.afterCR, p = p[n-1] == '\r', p[n:]
+		m.afterCR = p[n-1] == '\r'
+		p = p[n:]
 	}
 	return nil
 }
@@ -137,7 +147,8 @@ func (m *Meter) endLine() bool {
 		return false
 	}
 	m.hidden = m.reply.hasCounts && !m.reply.hasChoices && !m.tooLong
-	m.reply.hasCounts, m.reply.hasChoices, m.tooLong = false, false, false
+	m.reply.hasCounts, m.reply.hasChoices = false, false
+	m.tooLong = false
 	m.scanner.reset()
 	clear(m.pending)
 	return true
@@ -147,7 +158,7 @@ func (m *Meter) endLine() bool {
 func (m *Meter) hold(p []byte, eventEnded bool) (err error) {
 	m.held = append(m.held, p...)
 	m.tooLong = !eventEnded && (m.tooLong || len(m.held) > heldMax)
-	if m.tooLong || eventEnded && !m.hidden {
+	if m.tooLong || (eventEnded && !m.hidden) {
 		_, err = m.out.Write(m.held)
 	}
 	if m.tooLong || eventEnded {

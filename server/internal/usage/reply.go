@@ -82,11 +82,16 @@ var (
 
 // reply collects the counts in the reply of a model. Those of a stream are cumulative.
 type reply struct {
-	counts  map[string]int64 // by field
-	partial bool             // they are those of a stream's start
-	final   bool             // the last event of a stream has come
-	failed  bool             // the reply has ended in an error, so no more counts will come
-	written int64            // bytes of textFields
+	// counts is indexed by field.
+	counts map[string]int64
+	// partial means that the counts are those of a stream's start.
+	partial bool
+	// final means that the last event of a stream has come.
+	final bool
+	// failed means that the reply has ended in an error, so no more counts will come.
+	failed bool
+	// written counts the bytes of textFields.
+	written int64
 
 	sums      map[string]int64 // They add up the entries of the current event's lists, by field.
 	iteration Tokens           // They are those of the current entry of iterationsField.
@@ -95,7 +100,8 @@ type reply struct {
 	errorText errorText     // It is that of the current event.
 	delay     time.Duration // An error event has asked for it because of a rate limit.
 
-	hasCounts, hasChoices, hasError bool // of the current event
+	// These flags say what the current event contains.
+	hasCounts, hasChoices, hasError bool
 }
 
 func (r *reply) visit(v value) {
@@ -104,16 +110,16 @@ func (r *reply) visit(v value) {
 	case ".type", ".event_type":
 		r.final = slices.Contains(finalEvents, string(v.text))
 		r.hasError = r.hasError || slices.Contains(errorEvents, string(v.text))
-		r.partial = string(v.text) == "message_start" || r.partial && string(v.text) != "message_delta"
+		r.partial = string(v.text) == "message_start" || (r.partial && string(v.text) != "message_delta")
 	case ".eval_count":
 		r.final = true
 	case "[]": // a chat stream ends with [DONE], which the scanner takes for an array
-		r.final = r.final || !v.quoted && string(v.text) == "DONE"
+		r.final = r.final || (!v.quoted && string(v.text) == "DONE")
 	case ".choices[]":
 		r.hasChoices = true
 	case ".error", ".error.message", "[].error.message":
 		r.hasChoices = true
-		r.hasError = r.hasError || v.quoted && len(v.text) > 0 // a reply that succeeds may have "error": null
+		r.hasError = r.hasError || (v.quoted && len(v.text) > 0) // a reply that succeeds may have "error": null
 	case "":
 		r.endEvent()
 	}
@@ -137,7 +143,8 @@ func (r *reply) visit(v value) {
 		case strings.Contains(field, "[]"):
 			r.add(field, n)
 		case ok && (n > 0 || r.counts[field] == 0):
-			r.counts[field], r.hasCounts = n, true
+			r.counts[field] = n
+			r.hasCounts = true
 		}
 	}
 }
@@ -173,7 +180,8 @@ func (r *reply) visitIterations(field, text string) {
 			r.add(sideInput, r.iteration.Input)
 			r.add(sideOutput, r.iteration.Output)
 		}
-		r.iteration, r.side = Tokens{}, false
+		r.iteration = Tokens{}
+		r.side = false
 	}
 }
 

@@ -12,10 +12,14 @@ const (
 
 // value is a JSON value that has ended. Its slices are valid during the call that gets it.
 type value struct {
-	path       []byte // such as .choices[].text; empty for a whole document
-	text       []byte // the first tokenMax bytes of a scalar, without quotes
-	start, end int    // offsets in the input
-	quoted     bool   // it is a string
+	// path is empty for a whole document, and otherwise looks like .choices[].text.
+	path []byte
+	// text has the first tokenMax bytes of a scalar, without quotes.
+	text []byte
+	// start and end are offsets in the input.
+	start, end int
+	// quoted means that the value is a string.
+	quoted bool
 }
 
 // scanner reports the values of JSON objects and arrays that arrive in pieces, in constant memory. It does not validate, and stops
@@ -24,15 +28,18 @@ type scanner struct {
 	visit   func(value)
 	stopped bool
 
-	offset   int
-	path     []byte
-	open     []container
-	tooDeep  int // open containers beyond depthMax
-	token    []byte
-	start    int // of token
+	offset int
+	path   []byte
+	open   []container
+	// tooDeep counts the open containers beyond depthMax.
+	tooDeep int
+	token   []byte
+	// start is the offset at which token begins.
+	start    int
 	inString bool
 	escaped  bool
-	isKey    bool // of the next string
+	// isKey means that the next string is a key.
+	isKey bool
 }
 
 type container struct {
@@ -53,7 +60,8 @@ func (s *scanner) write(p []byte) {
 		} else {
 			n = s.scanOther(p)
 		}
-		s.offset, p = s.offset+n, p[n:]
+		s.offset += n
+		p = p[n:]
 	}
 }
 
@@ -83,14 +91,17 @@ func (s *scanner) scanOther(p []byte) int {
 		const byteOrderMark = "\ufeff"
 		s.stopped = s.offset >= len(byteOrderMark) || c != byteOrderMark[s.offset]
 	case c == '"':
-		s.inString, s.start, s.token = true, s.offset, s.token[:0]
+		s.inString = true
+		s.start = s.offset
+		s.token = s.token[:0]
 	case c == ':':
 		s.isKey = false
 	case c == ',' || c == '}' || c == ']':
 		if len(s.token) > 0 {
 			s.endToken(s.offset)
 		}
-		if s.isKey = c == ',' && s.open[len(s.open)-1].object; c != ',' {
+		s.isKey = c == ',' && s.open[len(s.open)-1].object
+		if c != ',' {
 			s.pop()
 		}
 	default:
@@ -111,7 +122,8 @@ func (s *scanner) push(object bool) {
 		return
 	}
 	s.open = append(s.open, container{object, len(s.path), s.offset})
-	if s.isKey = object; object {
+	s.isKey = object
+	if object {
 		s.path = append(s.path, '.')
 	} else {
 		s.path = append(s.path, "[]"...)
@@ -124,7 +136,8 @@ func (s *scanner) pop() {
 		return
 	}
 	c := s.open[len(s.open)-1]
-	s.open, s.path = s.open[:len(s.open)-1], s.path[:c.pathLength]
+	s.open = s.open[:len(s.open)-1]
+	s.path = s.path[:c.pathLength]
 	s.visit(value{path: s.path, start: c.start, end: s.offset + 1})
 }
 
