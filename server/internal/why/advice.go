@@ -27,7 +27,8 @@ func (r *reader) offerRemoval(f *finding, text, name string) {
 
 // offerRefill offers to fill one budget and no other: a share's own, or a common one. No command can name the share of requests without a tenant.
 func (r *reader) offerRefill(f *finding, budget, share string, own bool) {
-	refill, verb := Action{Kind: "refill", Semaphore: f.Semaphore, Budget: budget, Share: share, Text: "To refill it early"}, "refill"
+	refill := Action{Kind: "refill", Semaphore: f.Semaphore, Budget: budget, Share: share, Text: "To refill it early"}
+	verb := "refill"
 	switch {
 	case own && (share == "" || !auth.Plain(share)):
 		return
@@ -123,7 +124,8 @@ func (r *reader) offerStops(f *finding, leases []*engine.LeaseInfo, lacking int)
 // fewestOf returns the fewest leases that free the lacking permits; nil if all are too few. It takes the lease that frees most of what is
 // still lacking, and of equal ones the oldest. It passes over those whose permits another share could get first, and reports whether it did.
 func (f *finding) fewestOf(leases []*engine.LeaseInfo, lacking int) (stops []*engine.LeaseInfo, passedOver bool) {
-	frees, freed := map[*engine.LeaseInfo]int{}, map[string]int{} // freed is by share
+	frees := map[*engine.LeaseInfo]int{}
+	freed := map[string]int{} // The keys are shares.
 	for _, l := range leases {
 		frees[l] = f.frees(l)
 	}

@@ -12,12 +12,15 @@ import (
 type finding struct {
 	Step
 	waiter *waiter
-	sem    *engine.Semaphore // that keeps it waiting
+	// sem is the semaphore that keeps the waiter waiting.
+	sem *engine.Semaphore
 
 	sentences []string
 	actions   []Action
-	next      *waiter           // the request that it depends on, or nil
-	outer     *engine.LeaseInfo // the lease in its way whose holder made that request, or nil
+	// next is the request that the waiter depends on, or nil.
+	next *waiter
+	// outer is the lease in the waiter's way whose holder made that request, or nil.
+	outer *engine.LeaseInfo
 }
 
 // explain follows the chain that begins at a waiter. It has no steps if the waiter is gone.
@@ -30,7 +33,8 @@ func (r *reader) explain(id string) Explanation {
 		if f.next == nil {
 			break
 		}
-		w, f.Next = f.next, f.next.ID
+		w = f.next
+		f.Next = w.ID
 		if i := slices.IndexFunc(chain, func(f *finding) bool { return f.FirstID == w.FirstID }); i >= 0 {
 			e.Cycle = r.closeCycle(chain[i:])
 			break
@@ -91,10 +95,16 @@ func (r *reader) examine(w *waiter) *finding {
 		return f
 	}
 	o := w.Obstacle
-	f.Semaphore, f.Cause, f.Ahead, f.ForMS = w.BlockedAt, o.Cause, w.Ahead, o.For.Milliseconds()
-	f.Budget, f.Share, f.ShareMax = o.Budget, o.Share, o.ShareMax
+	f.Semaphore = w.BlockedAt
+	f.Cause = o.Cause
+	f.Ahead = w.Ahead
+	f.ForMS = o.For.Milliseconds()
+	f.Budget = o.Budget
+	f.Share = o.Share
+	f.ShareMax = o.ShareMax
 	// A share that has to wait for itself does not compete with the others, so it does not matter whose turn it is among them.
-	shareWaits := w.Ahead == 0 && (o.Cause == semaphore.CauseShare || o.Cause == semaphore.CauseBudget && w.OwnBudget)
+	heldByShare := o.Cause == semaphore.CauseShare || (o.Cause == semaphore.CauseBudget && w.OwnBudget)
+	shareWaits := w.Ahead == 0 && heldByShare
 	switch {
 	case o.Cause == semaphore.CausePaused:
 		r.paused(f)
@@ -155,7 +165,8 @@ func (r *reader) queued(f *finding) {
 	if f.next == nil {
 		return
 	}
-	first, weight := f.next.Holder.Name, f.Permits[f.Semaphore]
+	first := f.next.Holder.Name
+	weight := f.Permits[f.Semaphore]
 	turn := first + " is ahead of it"
 	if f.Ahead > 1 {
 		turn = count(f.Ahead, "request is", "requests are") + " ahead of it, and " + first + " is next"
@@ -178,7 +189,8 @@ func (r *reader) reserved(f *finding) {
 	if f.next == nil {
 		return
 	}
-	weight, available := weightOf(&f.next.WaiterInfo, f.Semaphore), f.sem.Status.Available
+	weight := weightOf(&f.next.WaiterInfo, f.Semaphore)
+	available := f.sem.Status.Available
 	f.Budget = f.waiter.ReservedBudget
 	switch {
 	case f.Cause == semaphore.CauseBudget:
@@ -202,7 +214,8 @@ func (r *reader) shortOfBudget(f *finding) {
 }
 
 func (r *reader) shortOfPermits(f *finding) {
-	d, st, weight := &f.sem.Definition, &f.sem.Status, f.Permits[f.Semaphore]
+	d, st := &f.sem.Definition, &f.sem.Status
+	weight := f.Permits[f.Semaphore]
 	leases := r.inTheWay(f, anyLease)
 	f.sayFull()
 	f.outer = r.waitingHolder(f, leases, d.EnabledSlots())

@@ -90,7 +90,8 @@ func (r *reader) holds(text string) string {
 
 // forecast says what a request would meet at a semaphore for which nobody waits. Callers of a rate limit are refused, and never wait.
 func (r *reader) forecast(sem *engine.Semaphore) string {
-	f, d, st := &finding{sem: sem, Step: Step{Semaphore: sem.Name}}, &sem.Definition, &sem.Status
+	f := &finding{sem: sem, Step: Step{Semaphore: sem.Name}}
+	d, st := &sem.Definition, &sem.Status
 	f.sayPause()
 	if st.Available == 0 && d.EnabledSlots() > 0 && !d.ObserveOnly {
 		r.inTheWay(f, anyLease)
@@ -120,7 +121,8 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 	}
 	for _, b := range st.Detail.Budgets {
 		f.say("The budget %s %s.", b.Name, outlook(b))
-		if isSpent(b) || b.Name == st.Throttled && b.Refill > 0 && !f.hasShareBudgets() { // a share's budget may have the same name
+		throttles := b.Name == st.Throttled && b.Refill > 0 && !f.hasShareBudgets() // A share's budget may have the same name.
+		if isSpent(b) || throttles {
 			r.sayRefill(f, b.Name, "", false)
 		}
 	}
@@ -160,7 +162,7 @@ func (r *reader) sayShares(f *finding) {
 			found = append(found, shortage{text: fmt.Sprintf("%s is at its cap of %d.", f.shareName(sh.Name), sh.Max)})
 		}
 		for _, b := range cmp.Or(sh.Budgets, &semaphore.Report{}).Budgets {
-			if isSpent(b) || b.Name == f.sem.Status.Throttled && b.Refill > 0 {
+			if isSpent(b) || (b.Name == f.sem.Status.Throttled && b.Refill > 0) {
 				text := fmt.Sprintf("%s has its own budget %s, which %s.", f.shareName(sh.Name), b.Name, outlook(b))
 				found = append(found, shortage{b.Balance, text, sh.Name, b.Name})
 			}
@@ -180,7 +182,7 @@ func (r *reader) sayShares(f *finding) {
 
 // outlook writes "has 0 left, and gets more in 3h".
 func outlook(b semaphore.BudgetStatus) string {
-	if b.Refill == 0 || !isSpent(b) && b.Budget.Window == "" { // the next token of a rate is no news
+	if b.Refill == 0 || (!isSpent(b) && b.Budget.Window == "") { // the next token of a rate is no news
 		return balance(b)
 	}
 	return balance(b) + ", and gets more in " + span(b.Refill)

@@ -10,8 +10,9 @@ import (
 // nesting knows which holders are waiting themselves. A request may name the leases that it is nested in, as permitd run does.
 // Of other requests, only the holder name can tell. Both are the caller's word, so they count only for the leases of its own user.
 type nesting struct {
-	held    map[holding]bool
-	longest map[program]wait // for each lease and each holder name, the longest wait inside it; zero: none
+	held map[holding]bool
+	// longest has the longest wait inside each lease and each holder name. The zero value means that there is none.
+	longest map[program]wait
 }
 
 // program is what a lease and a request have in common if the same program made them: the user, and a lease's id or a holder name.

@@ -30,7 +30,8 @@ type reader struct {
 // waiter is a request in line with only those Wants that the asker sees.
 type waiter struct {
 	semaphore.WaiterDetail
-	partlyHidden bool // it has others
+	// partlyHidden means that the request also has Wants that the asker does not see.
+	partlyHidden bool
 }
 
 type wait struct {
@@ -161,8 +162,9 @@ func (r *reader) nestedIn(l *engine.LeaseInfo) string {
 
 // selection is the waiters that match in one way.
 type selection struct {
-	count   int
-	longest map[string]wait // by the semaphore that keeps them waiting; "" for those that the token may not see
+	count int
+	// longest is indexed by the semaphore that keeps the waiters waiting. The key is "" for those that the token may not see.
+	longest map[string]wait
 }
 
 func (s *selection) add(at string, w *engine.WaiterInfo) {
@@ -177,7 +179,9 @@ func (r *reader) find(text string) (ids []string, matches int) {
 	if r.waiter(text) != nil {
 		return []string{text}, 1
 	}
-	exact, partial, part := selection{longest: map[string]wait{}}, selection{longest: map[string]wait{}}, strings.ToLower(text)
+	exact := selection{longest: map[string]wait{}}
+	partial := selection{longest: map[string]wait{}}
+	part := strings.ToLower(text)
 	named := func(want engine.Want) bool { return semaphore.Matches(text, want.Semaphore) }
 	r.scan(func(w *engine.WaiterInfo) {
 		at := w.BlockedAt

@@ -137,7 +137,8 @@ func (e *Explanation) has(id string) bool {
 
 // offer adds an action, unless another step has offered the same.
 func (e *Explanation) offer(a Action) {
-	if !slices.ContainsFunc(e.Actions, func(other Action) bool { return other.Command == a.Command || a.ID != "" && other.ID == a.ID }) {
+	same := func(other Action) bool { return other.Command == a.Command || (a.ID != "" && other.ID == a.ID) }
+	if !slices.ContainsFunc(e.Actions, same) {
 		e.Actions = append(e.Actions, a)
 	}
 }

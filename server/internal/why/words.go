@@ -35,7 +35,8 @@ func wanted(wants []engine.Want) string {
 
 // free writes "All 4 are free" or "1 of 4 is free", and names the semaphore if the request has several.
 func (f *finding) free() string {
-	free, limit, of := f.sem.Status.Available, f.sem.Definition.Limit, ""
+	free, limit := f.sem.Status.Available, f.sem.Definition.Limit
+	of := ""
 	if len(f.Permits) > 1 {
 		of = " permits of " + f.Semaphore
 	}
@@ -88,7 +89,8 @@ func balance(b semaphore.BudgetStatus) string {
 }
 
 func (f *finding) sayBudget() {
-	w, b := f.waiter, f.waiter.Short
+	w := f.waiter
+	b := f.waiter.Short
 	cost, given := w.Cost[cmp.Or(b.Budget.Counts, b.Name)]
 	if !given {
 		cost = 1
@@ -162,7 +164,8 @@ func pauseSentence(name string, p semaphore.Pause) string {
 // the server cannot tell whether its program goes on working while it waits.
 func (f *finding) sayCycle(cycle []*finding) {
 	var names []string
-	leases, guessed := 0, false
+	leases := 0
+	guessed := false
 	for _, step := range cycle {
 		if step.outer != nil {
 			leases++
