@@ -38,7 +38,8 @@ func (l *Limiter) admit(t *ticket) (err error) {
 	}
 	began := time.Now()
 	defer func() {
-		if t.report.Wait = time.Since(began); err == nil && t.report.Wait > halfCloseWait {
+		t.report.Wait = time.Since(began)
+		if err == nil && t.report.Wait > halfCloseWait {
 			err = t.body.catchUp(&l.buffered)
 		}
 	}()
@@ -46,7 +47,7 @@ func (l *Limiter) admit(t *ticket) (err error) {
 		for err = l.acquire(t); l.cutToBurst(t.acquire.Cost, err); {
 			err = l.acquire(t)
 		}
-		if l.cfg.LocalLimit == 0 && !l.cfg.DryRun || !client.IsUnavailable(err) {
+		if (l.cfg.LocalLimit == 0 && !l.cfg.DryRun) || !client.IsUnavailable(err) {
 			return err
 		}
 		if !l.down.Swap(true) && !l.cfg.DryRun {
@@ -95,7 +96,8 @@ func (l *Limiter) acquire(t *ticket) (err error) {
 	}
 	defer time.AfterFunc(halfCloseWait, watchCaller).Stop()
 
-	request, reached := t.acquire, false
+	request := t.acquire
+	reached := false
 	request.Waiting = func(w client.Waiting) {
 		watchCaller()
 		l.queueing.Store(w.Err == nil)
@@ -146,7 +148,8 @@ func (l *Limiter) acquireLocal(ctx context.Context, deadline time.Time) error {
 func (l *Limiter) probe() {
 	defer l.probing.Store(false)
 	for !l.ready() {
-		if time.Sleep(probeEvery); l.stopping.Load() {
+		time.Sleep(probeEvery)
+		if l.stopping.Load() {
 			return
 		}
 	}

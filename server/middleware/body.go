@@ -29,17 +29,23 @@ type requestBody struct {
 	source  *http.Request // net/http writes to its Trailer while the body is read
 	request *http.Request // the handler's copy
 	started sync.Once
-	filled  chan struct{} // closed when the body has ended or the buffer is full
+	// filled is closed when the body has ended or the buffer is full.
+	filled chan struct{}
 
-	mu      sync.Mutex // guards what follows
+	// mu guards what follows.
+	mu      sync.Mutex
 	changed sync.Cond
 	buffer  bytes.Buffer
-	err     error // of the source
-	closed  bool
-	duplex  bool // the response has begun, so the caller may pause
+	// err is the error that ended the source, which is io.EOF for a complete body.
+	err    error
+	closed bool
+	// duplex means that the response has begun, so the caller may pause.
+	duplex  bool
 	stalled bool
-	extra   int    // bytes that the buffer may have beyond bufferMax
-	uncount func() // takes what catchUp has read out of the limiter's total; may be nil
+	// extra is how many bytes the buffer may have beyond bufferMax.
+	extra int
+	// uncount takes what catchUp has read out of the limiter's total. It may be nil.
+	uncount func()
 }
 
 // readAhead returns a copy of r with ctx, whose body is read ahead from start on.
@@ -49,7 +55,9 @@ func readAhead(ctx context.Context, r *http.Request) (*http.Request, *requestBod
 	if r.Body == nil || r.Body == http.NoBody {
 		b.err = io.EOF
 	} else {
-		b.request.Body, b.request.Trailer, b.filled = b, r.Trailer.Clone(), make(chan struct{})
+		b.request.Body = b
+		b.request.Trailer = r.Trailer.Clone()
+		b.filled = make(chan struct{})
 	}
 	return b.request, b
 }
@@ -60,7 +68,8 @@ func (b *requestBody) start() { b.startAfter(func() {}) }
 // startAfter calls first and begins to read, unless it has begun before.
 func (b *requestBody) startAfter(first func()) {
 	b.started.Do(func() {
-		if first(); b.filled != nil {
+		first()
+		if b.filled != nil {
 			go b.fill(sync.OnceFunc(func() { close(b.filled) }))
 		}
 	})
@@ -77,7 +86,8 @@ func (b *requestBody) await() error {
 	if b.filled == nil || b.expectsContinue() {
 		return nil
 	}
-	if b.start(); b.source.ContentLength < 0 || b.source.ContentLength > bufferMax {
+	b.start()
+	if b.source.ContentLength < 0 || b.source.ContentLength > bufferMax {
 		return nil
 	}
 	select {
@@ -210,7 +220,8 @@ func (b *requestBody) Close() error {
 	b.started.Do(func() {})
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.closed = true; b.uncount != nil {
+	b.closed = true
+	if b.uncount != nil {
 		b.uncount()
 	}
 	b.changed.Broadcast()

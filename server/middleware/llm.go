@@ -40,7 +40,8 @@ func (l *Limiter) parseCosts() (err error) {
 	l.used, err = usage.ParseSources(l.cfg.Used)
 	for _, s := range l.used {
 		if s.Part != "" {
-			l.tokenBudgets, l.askForUsage = append(l.tokenBudgets, s.Budget), !l.cfg.NoStreamUsage
+			l.tokenBudgets = append(l.tokenBudgets, s.Budget)
+			l.askForUsage = !l.cfg.NoStreamUsage
 		}
 	}
 	return err
@@ -48,7 +49,8 @@ func (l *Limiter) parseCosts() (err error) {
 
 // describeCall takes model, deployment and cost from a request to a model API, as far as they are needed.
 func (l *Limiter) describeCall(t *ticket) (err error) {
-	r, attributes := t.request, t.acquire.Attributes
+	r := t.request
+	attributes := t.acquire.Attributes
 	if len(l.tokenBudgets) > 0 {
 		t.acquire.Cost = map[string]int64{}
 		maps.Copy(t.acquire.Cost, l.cfg.Request.Cost)
@@ -61,15 +63,19 @@ func (l *Limiter) describeCall(t *ticket) (err error) {
 		l.waiveTokens(t)
 		return nil
 	}
-	ask, counts := l.askForUsage && usage.OmitsUsage(cleaned), len(l.tokenBudgets) > 0 && usage.OnlyCounts(r.URL.Path)
+	askForUsage := l.askForUsage && usage.OmitsUsage(cleaned)
+	counts := len(l.tokenBudgets) > 0 && usage.OnlyCounts(r.URL.Path)
 	modelIsDeployment := l.cfg.NameBy == "deployment" && l.lacksDeployment(attributes) // as on Azure's routes without /deployments/
-	if !ask && !counts && len(l.cfg.Estimate) == 0 && l.cfg.NameBy != "model" && !modelIsDeployment {
+	if !askForUsage && !counts && len(l.cfg.Estimate) == 0 && l.cfg.NameBy != "model" && !modelIsDeployment {
 		return nil
 	}
 	call, err := usage.ReadCall(cleaned, &callReader{ticket: t, total: &l.buffered, began: time.Now()})
 	read := len(call.Body)
 	t.least.Input = call.Estimate.Input
-	if t.hideUsage = err == nil && ask && call.AskForUsage(); t.hideUsage && r.ContentLength > 0 {
+	if err == nil && askForUsage {
+		t.hideUsage = call.AskForUsage()
+	}
+	if t.hideUsage && r.ContentLength > 0 {
 		r.ContentLength += int64(len(call.Body) - read)
 		r.Header.Set("Content-Length", strconv.FormatInt(r.ContentLength, 10))
 	}
@@ -102,16 +108,18 @@ func (l *Limiter) lacksDeployment(attributes map[string]string) bool {
 // waiveTokens notes that a request is expected to use no tokens.
 func (l *Limiter) waiveTokens(t *ticket) {
 	for _, budget := range l.tokenBudgets {
-		t.free, t.acquire.Cost[budget] = true, 0
+		t.free = true
+		t.acquire.Cost[budget] = 0
 	}
 }
 
 // callReader bounds the time and the memory that reading a whole request takes.
 type callReader struct {
 	ticket *ticket
-	total  *atomic.Int64 // of the buffered bytes of all tickets
-	began  time.Time
-	read   int
+	// total counts the buffered bytes of all tickets.
+	total *atomic.Int64
+	began time.Time
+	read  int
 }
 
 func (c *callReader) Read(p []byte) (int, error) {
@@ -124,7 +132,8 @@ func (c *callReader) Read(p []byte) (int, error) {
 		return 0, ErrIncompleteBody
 	}
 	n, err := c.ticket.body.Read(p[:min(len(p), callMax-c.read)])
-	if c.read += n; c.read > bufferMax {
+	c.read += n
+	if c.read > bufferMax {
 		c.ticket.buffered += int64(n)
 		c.total.Add(int64(n))
 	}
@@ -149,7 +158,8 @@ func (l *Limiter) cutToBurst(cost map[string]int64, err error) (cut bool) {
 	_, named := cost[p.Budget] // or it counts the cost of another name
 	for budget := range l.cfg.Estimate {
 		if (budget == p.Budget || !named) && burst > 0 && cost[budget] > burst {
-			cost[budget], cut = burst, true
+			cost[budget] = burst
+			cut = true
 		}
 	}
 	return cut
@@ -158,9 +168,11 @@ func (l *Limiter) cutToBurst(cost map[string]int64, err error) (cut bool) {
 // completeUsage adds to the amounts found in a response what is known without them. It returns the budgets that a successful
 // response, or one that delivered output, should have told of. t.report.Cost must have the estimates.
 func (l *Limiter) completeUsage(t *ticket, used map[string]int64, status int) (missing []string) {
-	failed := t.unsent() || !t.cut && status >= http.StatusMultipleChoices
+	failed := t.unsent() || (!t.cut && status >= http.StatusMultipleChoices)
 	for _, budget := range l.tokenBudgets {
-		if _, found := used[budget]; (failed || t.free) && !found || usage.Free(t.request.Method) { // a GET may show the usage of an earlier call
+		_, found := used[budget]
+		usedNothing := (failed || t.free) && !found
+		if usedNothing || usage.Free(t.request.Method) { // A GET may show the usage of an earlier call.
 			used[budget] = 0
 		}
 	}

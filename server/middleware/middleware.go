@@ -119,27 +119,36 @@ type Limiter struct {
 
 // ticket is the state of one HTTP request.
 type ticket struct {
-	request  *http.Request // as the handler gets it
+	// request is the request as the handler gets it.
+	request  *http.Request
 	body     *requestBody
 	exchange exchange.Exchange
 	report   Report
 
 	semaphore string
 	acquire   client.Request
-	buffered  int64 // its part of Limiter.buffered
-	free      bool  // it is expected to use no tokens
-	hideUsage bool  // the caller did not ask for its stream's usage
+	// buffered is this ticket's part of Limiter.buffered.
+	buffered int64
+	// free means that the request is expected to use no tokens.
+	free bool
+	// hideUsage means that the caller did not ask for its stream's usage.
+	hideUsage bool
 
 	consumes bool                      // It pays and holds nothing, so it has no lease.
 	balances map[string]client.Balance // They are what its consume has left.
 
 	lease *client.Lease
-	local bool // it has a place under the local limit
-	cut   bool // it ended before its work did
+	// local means that the request has a place under the local limit.
+	local bool
+	// cut means that the request ended before its work did.
+	cut bool
 
-	least       usage.Tokens  // what a call to a model has cost at least
-	modelFailed bool          // its reply has ended in an error
-	retryDelay  time.Duration // in the body of the response
+	// least is what a call to a model has cost at least.
+	least usage.Tokens
+	// modelFailed means that the model's reply has ended in an error.
+	modelFailed bool
+	// retryDelay is the delay that the body of the response asks for.
+	retryDelay time.Duration
 }
 
 func (t *ticket) unsent() bool { return t.exchange.Result == exchange.Unsent }
@@ -230,11 +239,14 @@ func (l *Limiter) enter(t *ticket, w http.ResponseWriter) bool {
 		}
 		l.warn(t, "dry run: a request would have waited or been refused", "status", no.status, "reason", no.detail)
 	case t.local:
-		t.report.Outcome, t.exchange.Permit = Local, context.Background()
+		t.report.Outcome = Local
+		t.exchange.Permit = context.Background()
 	case l.cfg.DryRun, t.consumes:
-		t.report.Outcome, t.exchange.Permit = Served, context.Background()
+		t.report.Outcome = Served
+		t.exchange.Permit = context.Background()
 	default:
-		t.report.Outcome, t.exchange.Permit = Served, t.lease.Context()
+		t.report.Outcome = Served
+		t.exchange.Permit = t.lease.Context()
 	}
 	if usage.InBody(l.used) {
 		r.Header.Set("Accept-Encoding", "identity")
@@ -248,13 +260,14 @@ func (l *Limiter) finish(t *ticket, w *responseWriter, panicked bool) {
 	if form := t.request.MultipartForm; form != nil && form != t.body.source.MultipartForm {
 		_ = form.RemoveAll() // net/http knows only the temporary files of its own request
 	}
-	if t.cut = w.cutShort(panicked); t.report.Outcome == Served && (t.cut || t.unsent()) {
+	t.cut = w.cutShort(panicked)
+	if t.report.Outcome == Served && (t.cut || t.unsent()) {
 		t.report.Outcome = Aborted
 	}
 	used := w.finish()
 	mayWorkOn := !t.unsent() && (t.cut || w.hijacked || w.status == http.StatusBadGateway || w.status == http.StatusGatewayTimeout)
 	l.active.Go(func() {
-		if t.lease != nil || !t.unsent() && t.report.Outcome != Passed {
+		if t.lease != nil || (!t.unsent() && t.report.Outcome != Passed) {
 			l.settle(t, w, used)
 		}
 		if l.cfg.Observe != nil {
@@ -286,7 +299,8 @@ func (l *Limiter) settle(t *ticket, w *responseWriter, used map[string]int64) {
 	status := http.StatusOK
 	select {
 	case <-w.begun:
-		if status = w.status; t.lease != nil && !t.unsent() && t.exchange.Result != exchange.Failed { // or the response is our own
+		status = w.status
+		if t.lease != nil && !t.unsent() && t.exchange.Result != exchange.Failed { // or the response is our own
 			t.lease.Backoff(cmp.Or(w.backoff, t.retryDelay))
 		}
 	default:

@@ -38,7 +38,8 @@ var (
 
 // headerAttribute is a request header that becomes an attribute.
 type headerAttribute struct {
-	name   string // in lower case
+	// name is in lower case.
+	name   string
 	secret bool
 }
 
@@ -64,7 +65,9 @@ func (l *Limiter) attributes(r *http.Request) map[string]string {
 	a := map[string]string{}
 	maps.Copy(a, l.cfg.Request.Attributes)
 	address := addressOf(r.RemoteAddr)
-	a["method"], a["path"], a["client_address"] = sanitize(r.Method), sanitize(path.Clean("/"+r.URL.Path)), sanitize(address)
+	a["method"] = sanitize(r.Method)
+	a["path"] = sanitize(path.Clean("/" + r.URL.Path))
+	a["client_address"] = sanitize(address)
 	if r.ContentLength >= 0 {
 		a["content_length"] = strconv.FormatInt(r.ContentLength, 10)
 	}
@@ -128,7 +131,7 @@ func sanitizeTo(value string, length int) string {
 
 // isControl is semaphore.IsControl, repeated so that programs which use the middleware do not depend on the engine.
 func isControl(r rune) bool {
-	return unicode.IsControl(r) || r > unicode.MaxLatin1 && unicode.In(r, unicode.Bidi_Control, unicode.Zl, unicode.Zp)
+	return unicode.IsControl(r) || (r > unicode.MaxLatin1 && unicode.In(r, unicode.Bidi_Control, unicode.Zl, unicode.Zp))
 }
 
 // checkNameBy refuses a NameBy that would give all requests the same semaphore, or let callers create their own.

@@ -32,16 +32,20 @@ func isOverload(status int) bool {
 // responseWriter watches a response pass.
 type responseWriter struct {
 	http.ResponseWriter
-	ticket   *ticket
-	sources  []usage.Source
-	meter    *usage.Meter // from the final status on
+	ticket  *ticket
+	sources []usage.Source
+	// meter is nil until the final status is written.
+	meter    *usage.Meter
 	written  int64
 	hijacked bool
 
-	overloadBody  []byte // the start of the body, if the status says so
-	outerEncoding string // the Content-Encoding of an outer middleware, which compresses what has passed here
+	// overloadBody has the start of the body, if the status reports an overload.
+	overloadBody []byte
+	// outerEncoding is the Content-Encoding of an outer middleware, which compresses what has passed here.
+	outerEncoding string
 
-	begun   chan struct{} // closed when the following are set
+	// begun is closed when the following fields are set.
+	begun   chan struct{}
 	status  int
 	backoff time.Duration
 }
@@ -114,7 +118,8 @@ func (w *responseWriter) cutShort(panicked bool) bool {
 	case w.meter != nil && w.meter.Final():
 		return false
 	default:
-		return panicked || t.body.timedOut() || t.request.Context().Err() != nil && w.Header().Get("Content-Length") != strconv.FormatInt(w.written, 10)
+		return panicked || t.body.timedOut() ||
+			(t.request.Context().Err() != nil && w.Header().Get("Content-Length") != strconv.FormatInt(w.written, 10))
 	}
 }
 
@@ -124,7 +129,8 @@ func (w *responseWriter) finish() map[string]int64 {
 	if meter == nil {
 		meter = usage.NewMeter(w.ResponseWriter, w.Header(), w.outerEncoding, w.sources, false)
 	}
-	t, seen := w.ticket, meter.Seen()
+	t := w.ticket
+	seen := meter.Seen()
 	t.least = usage.Tokens{Input: max(t.least.Input, seen.Input), Output: seen.Output}
 	t.modelFailed = meter.Failed()
 	t.retryDelay = retryDelay(w.overloadBody)
