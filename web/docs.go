@@ -113,7 +113,8 @@ var manual = sync.OnceValue(func() map[string]*page {
 			if previous != nil {
 				p.Previous, previous.Next = previous, p
 			}
-			pages[name], previous = p, p
+			pages[name] = p
+			previous = p
 			group.Pages = append(group.Pages, p)
 		}
 		parts = append(parts, group)

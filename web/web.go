@@ -43,7 +43,7 @@ func Handler() http.Handler {
 	for _, name := range list("static", "vendor", "docs/style.css", "docs/search.js", "docs/copy.js", "docs/explorer.js", "docs/pictures") {
 		at := strings.TrimPrefix(name, "static/")
 		mux.Handle("GET /"+at, file(name, read(name), ""))
-		if strings.HasSuffix(name, ".mjs") || strings.HasPrefix(name, "static/") && strings.HasSuffix(name, ".js") {
+		if strings.HasSuffix(name, ".mjs") || (strings.HasPrefix(name, "static/") && strings.HasSuffix(name, ".js")) {
 			fmt.Fprintf(&modules, "<link rel=\"modulepreload\" href=%q>\n", at)
 		}
 	}
@@ -102,7 +102,8 @@ func file(name string, text []byte, policy string) http.Handler {
 		return b.Bytes()
 	})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		h, body := w.Header(), text
+		h := w.Header()
+		body := text
 		h.Set("Content-Type", cmp.Or(contentTypes[path.Ext(name)], "text/plain; charset=utf-8"))
 		h.Set("ETag", etag)
 		h.Set("Cache-Control", "no-cache")
