@@ -54,7 +54,7 @@ func (e *Engine) Resume(ctx context.Context) (skipped time.Duration, _ error) {
 	})
 }
 
-// reportPeers lets the other replicas know if none of them is connected, so that one that can be reached takes over. mu is held.
+// reportPeers lets the other replicas know if none of them is connected, so that one that can be reached takes over. The caller holds mu.
 func (l *leader) reportPeers() {
 	if l.cfg.Dial != nil {
 		l.reign.SetSolo(len(l.peers) == 1)

@@ -14,7 +14,7 @@ func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			n, nodes, cfg := newNetwork(), memories(3), Config{Now: since()}
 			replicas := []*Engine{n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg), n.start(t, "c", nodes, cfg)}
-			lease := ask(replicas[0], one("db", 0), true).granted(t)
+			lease := requestLease(replicas[0], one("db", 0), true).granted(t)
 			for _, name := range unreachable {
 				n.cut(name)
 			}
@@ -39,16 +39,16 @@ func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 		a := n.start(t, "a", nodes, cfg)
 		long := one("long", 0)
 		long.TTL = time.Hour
-		ask(a, long, false).granted(t)
+		requestLease(a, long, false).granted(t)
 		nodes[0].(*quorum.Memory).Restart(quorum.Snapshot{})
 		time.Sleep(5 * time.Second)
 		b := n.start(t, "b", nodes, cfg)
-		waiter := ask(b, one("db", time.Hour), false)
+		waiter := requestLease(b, one("db", time.Hour), false)
 		heavy := Acquire{Wants: []Want{{Semaphore: "pair", Permits: 2}}, Limit: 2, Wait: time.Hour}
 		for range 12 { // so that the last one's position hardly changes
-			ask(b, heavy, false)
+			requestLease(b, heavy, false)
 		}
-		behind := ask(b, heavy, false)
+		behind := requestLease(b, heavy, false)
 		time.Sleep(5 * time.Second)
 		if a.Resting() < 59*time.Minute || b.Resting() < 59*time.Minute {
 			t.Fatalf("the pause is %v, and %v on the other replica", a.Resting(), b.Resting())
@@ -68,7 +68,7 @@ func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 			t.Errorf("a waiter still counts the pause down: %+v", last.Waiting)
 		}
 		a.Close()
-		ask(b, one("next", time.Hour), false).granted(t)
+		requestLease(b, one("next", time.Hour), false).granted(t)
 	})
 }
 
@@ -88,12 +88,12 @@ func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 			first, second := w.start("first"), w.start("second")
 			long := one("long", 0)
 			long.TTL = time.Hour
-			ask(first.Engine, long, false).granted(t)
+			requestLease(first.Engine, long, false).granted(t)
 			loseAllAnd(first)
 
 			third := w.start("third")
 			time.Sleep(between)
-			ask(third.Engine, one("new", time.Hour), false) // a change, with which the leader brings all its records up to date
+			requestLease(third.Engine, one("new", time.Hour), false) // a change, with which the leader brings all its records up to date
 			loseAllAnd(second)
 			if leader, _ := third.Leader(); !leader.Self || third.Resting() < 59*time.Minute {
 				t.Errorf("with %v between the losses, the pause is %v, and the leader is %+v", between, third.Resting(), leader)
@@ -109,7 +109,7 @@ func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *
 		leader := w.start("leader")
 		long := one("db", 0)
 		long.TTL = time.Minute
-		ask(leader.Engine, long, false).granted(t)
+		requestLease(leader.Engine, long, false).granted(t)
 		follower := w.start("follower")
 		w.kill(leader)
 		follower.wires[0].Set(quorumtest.Silence)
@@ -118,7 +118,7 @@ func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *
 		}
 		began := time.Now()
 		restarted := w.start("restarted")
-		waiter := ask(restarted.Engine, one("db", time.Hour), false)
+		waiter := requestLease(restarted.Engine, one("db", time.Hour), false)
 		time.Sleep(time.Minute - time.Since(began))
 		for len(waiter.events) > 0 {
 			if event := <-waiter.events; event.Waiting == nil {

@@ -42,7 +42,7 @@ func (e *Engine) canConsume() error {
 	return nil
 }
 
-// CostMeter is a Meter that also hears what budgets are charged.
+// CostMeter is a Meter that also records what budgets are charged.
 type CostMeter interface {
 	Meter
 	Spent(semaphore.Spending)
@@ -60,7 +60,7 @@ func (l *leader) spent(s semaphore.Spending) {
 	}
 }
 
-// ObservationMeter is a Meter that also hears of the grants of semaphores that only observe; see semaphore.State.OnObserved.
+// ObservationMeter is a Meter that also records the grants of semaphores that only observe; see semaphore.State.OnObserved.
 type ObservationMeter interface {
 	Meter
 	Observed(semaphore, cause string)
@@ -78,7 +78,7 @@ func (l *leader) syncCalendar() {
 		return
 	}
 	l.calendarSynced = time.Now()
-	if wall := l.reign.Time(); !wall.IsZero() { // read first: a pause before the next reading must not open a window early
+	if wall := l.reign.Time(); !wall.IsZero() { // It is read first, so that a pause before the next reading opens no window early.
 		l.state.SetTime(l.reign.Clock(), wall)
 	}
 }

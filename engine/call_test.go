@@ -18,7 +18,7 @@ func TestCancellingACallSucceedsUnderALeaderThatDoesNotKnowCalls(t *testing.T) {
 			e.clients.connect(&sentTo{}, 1)
 			got := errors.New("no answer")
 			e.CancelCall(Holder{}, "key", "call", func(err error) { got = err })
-			e.clients.hear([]answer{{N: e.clients.n, Failed: failure}})
+			e.clients.handleAnswers([]answer{{N: e.clients.lastN, Failed: failure}})
 			if !errors.Is(got, want) {
 				t.Errorf("after %v: %v", failure, got)
 			}

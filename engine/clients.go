@@ -12,68 +12,86 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
+// This file is a replica's side of the exchange with the leader. A leader can fail at any moment, and a client's request must survive
+// that. So the replica numbers each command, and remembers it until its final answer has come.
+//
+// Say a client may wait 30 s for db, and its acquire goes out as command 7. The leader answers "2 ahead", and dies 10 s later. When the
+// next leader is known, connect resends command 7 with a wait of 20 s and with the request's place in line. The client notices nothing.
+// Only if there is no leader for leaderlessMax do the requests fail, with ErrNoLeader.
+
 const (
-	pingEvery   = time.Second      // how often the leader is asked for its clock
-	checkWithin = 10 * time.Second // after a change of leader, until all leases that are kept were renewed
+	// pingEvery is how often a replica asks for the leader's clock.
+	pingEvery = time.Second
+	// checkWithin is how soon after a change of leader a replica has renewed all its leases, and so knows which have ended.
+	checkWithin = 10 * time.Second
 )
 
 // link takes commands to the leader. It never blocks.
 type link interface{ command(command) }
 
-// clients are the requests of one replica's clients. They outlive leaders: what is not answered when a leader is gone is asked
-// of the next one.
+// clients tracks the requests of one replica's clients, and the commands that the leader has not answered yet.
 type clients struct {
-	now      func() time.Duration
-	secret   func() string
-	answered atomic.Bool // by a leader, since watchContact last looked
+	now    func() time.Duration
+	secret func() string
+	// answered is set when a leader answers. watchContact clears it at each tick.
+	answered atomic.Bool
 
-	mu         sync.Mutex // guards what follows, and is held while requests are told something
-	link       link       // nil: there is no leader now
-	term       int64      // of the leader that link goes to, or went to last
-	connects   chan struct{}
-	leaderless bool        // there has been none for leaderlessMax
-	giveUp     *time.Timer // sets leaderless
-	pinger     *time.Timer
-	closed     bool
-	clock      clock
-	restsUntil time.Duration       // as the last ping was told
-	n          int64               // of the last command
-	calls      map[int64]*call     // that are not answered
-	kept       map[string]*Request // by lease ID: what this replica renews
-	renewals   renewals
-	memory     semaphore.Quota // estimated bytes of the requests, by user
-	pending    semaphore.Quota // unanswered commands about leases, by lease ID: they need no token
+	// mu guards the fields below. It is held while callbacks run.
+	mu          sync.Mutex
+	link        link          // link is nil while there is no leader.
+	term        int64         // term is the term of the leader that link goes to, or went to last.
+	nextConnect chan struct{} // nextConnect is closed and replaced whenever link is set.
+	leaderless  bool          // leaderless says that there has been no leader for leaderlessMax.
+	giveUp      *time.Timer   // giveUp calls giveUpOnLeader.
+	pinger      *time.Timer
+	closed      bool
+	clock       clock
+	restsUntil  time.Duration       // restsUntil is the end of the leader's recovery pause, from the answer to the last ping.
+	lastN       int64               // lastN is the number of the last command.
+	calls       map[int64]*call     // calls has the unanswered commands, by their number.
+	renewing    map[string]*Request // renewing has the requests whose leases this replica renews, by lease ID.
+	renewals    renewals
+	// memory limits the estimated bytes of the requests, by user.
+	memory semaphore.Quota
+	// pending limits the unanswered commands about leases. It counts by lease ID, because these commands need no token.
+	pending semaphore.Quota
 }
 
 // call is a command that is not answered yet.
 type call struct {
-	command command
-	asked   time.Duration // when it was sent first
-	sent    time.Duration // to the present leader
-	// done is called with the answer, or with err if there will be none; for an acquire, with each answer. nil if nobody waits.
-	done   func(a *answer, err error)
-	charge semaphore.Charge // until it leaves clients.calls
+	command   command
+	firstSent time.Duration // firstSent is when the command was made.
+	lastSent  time.Duration // lastSent is when it was sent to the present leader.
+	// done is called with the answer, or with err if there will be none. For an acquire it is called with each answer. It is nil if
+	// nobody waits for the answer.
+	done func(a *answer, err error)
+	// charge is released when the call leaves clients.calls.
+	charge semaphore.Charge
 }
 
-// again is the command as it is repeated: a request has waited for a part of its time.
-func (c *call) again(now time.Duration) command {
+// forResend returns the command to send to a new leader. An acquire's wait is shortened by the time that has passed.
+func (c *call) forResend(now time.Duration) command {
 	repeated := c.command
 	if a := repeated.Acquire; a != nil {
 		repeated.Acquire = new(*a)
-		repeated.Acquire.Wait = max(min(a.Wait, 1), a.Wait-(now-c.asked)) // a request that waits does not become a try
+		// A request that waits keeps at least 1 ns, because a wait of 0 would make it a try.
+		repeated.Acquire.Wait = max(min(a.Wait, 1), a.Wait-(now-c.firstSent))
 	}
 	return repeated
 }
 
 func (c *clients) open(now func() time.Duration, secret func() string) {
-	c.now, c.secret = now, secret
-	c.connects, c.calls, c.kept = make(chan struct{}), map[int64]*call{}, map[string]*Request{}
-	c.giveUp = time.AfterFunc(leaderlessMax, c.isLeaderless)
+	c.now = now
+	c.secret = secret
+	c.nextConnect = make(chan struct{})
+	c.calls = map[int64]*call{}
+	c.renewing = map[string]*Request{}
+	c.giveUp = time.AfterFunc(leaderlessMax, c.giveUpOnLeader)
 	c.renewals.timer = time.AfterFunc(Never, c.renewDue)
 	c.pinger = time.AfterFunc(pingEvery, c.ping)
 }
 
-// connect sends what is not answered to the leader of a term, and from now on all that comes, unless a later leader is known.
+// connect sends the unanswered commands, and all later ones, to the leader of a term. It does nothing if a later leader is known.
 func (c *clients) connect(l link, term int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -81,19 +99,22 @@ func (c *clients) connect(l link, term int64) {
 		return
 	}
 	c.giveUp.Stop()
-	c.link, c.term, c.leaderless = l, term, false
+	c.link = l
+	c.term = term
+	c.leaderless = false
 	now := c.now()
 	for _, n := range slices.Sorted(maps.Keys(c.calls)) {
-		c.calls[n].sent = now
-		l.command(c.calls[n].again(now))
+		c.calls[n].lastSent = now
+		l.command(c.calls[n].forResend(now))
 	}
-	for _, r := range c.kept { // the end of a lease is told once, and may have been missed
+	// The end of a lease is announced only once, and may have been missed. An early renewal finds that out.
+	for _, r := range c.renewing {
 		if r.lease.TTL/3 > checkWithin || r.lease.Revoked {
 			c.renewals.schedule(r, rand.N(checkWithin))
 		}
 	}
-	close(c.connects)
-	c.connects = make(chan struct{})
+	close(c.nextConnect)
+	c.nextConnect = make(chan struct{})
 }
 
 func (c *clients) disconnect(l link) {
@@ -105,25 +126,26 @@ func (c *clients) disconnect(l link) {
 	}
 }
 
-// connected waits for a leader.
-func (c *clients) connected(ctx context.Context) error {
+// awaitLeader waits until this replica is connected to a leader, or ctx ends.
+func (c *clients) awaitLeader(ctx context.Context) error {
 	for {
 		c.mu.Lock()
-		there, connects := c.link != nil, c.connects
+		connected := c.link != nil
+		nextConnect := c.nextConnect
 		c.mu.Unlock()
-		if there {
+		if connected {
 			return nil
 		}
 		select {
-		case <-connects:
+		case <-nextConnect:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// isLeaderless ends everything that waits for an answer. Releases are still repeated to the next leader.
-func (c *clients) isLeaderless() {
+// giveUpOnLeader fails everything that waits for an answer with ErrNoLeader. Releases are still resent to the next leader.
+func (c *clients) giveUpOnLeader() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.link == nil && !c.closed {
@@ -132,12 +154,13 @@ func (c *clients) isLeaderless() {
 	}
 }
 
-// flush waits until the leader has answered the cancels and releases so far, for flushMax at most. Their permits would lie idle.
+// flush waits until the leader has answered the cancels and releases so far, for flushMax at most. If those were lost, their permits
+// would stay taken until their TTL. The ping is answered after all earlier commands.
 func (c *clients) flush() {
 	ctx, cancel := context.WithTimeout(context.Background(), flushMax)
 	defer cancel()
 	c.mu.Lock()
-	if c.term == 0 { // nothing was ever sent
+	if c.term == 0 { // Nothing was ever sent.
 		cancel()
 	}
 	c.call(command{Ping: true}, func(*answer, error) { cancel() })
@@ -156,6 +179,7 @@ func (c *clients) close() {
 	c.endAll(ErrClosed)
 }
 
+// endAll fails all calls that somebody waits for, and all requests whose leases this replica renews. The caller holds mu.
 func (c *clients) endAll(err error) {
 	for _, n := range slices.Sorted(maps.Keys(c.calls)) {
 		call := c.calls[n]
@@ -170,12 +194,13 @@ func (c *clients) endAll(err error) {
 		}
 		done(nil, err)
 	}
-	for _, r := range c.kept {
+	for _, r := range c.renewing {
 		r.end(Event{Failed: err})
 	}
 }
 
-// call asks the leader. mu is held.
+// call sends a command to the leader, now or once there is one, and returns its number. If the engine is closed or has given up on a
+// leader, and done is not nil, it calls done with the error and returns 0. The caller holds mu.
 func (c *clients) call(command command, done func(*answer, error)) int64 {
 	if done != nil && (c.leaderless || c.closed) {
 		err := ErrNoLeader
@@ -185,43 +210,43 @@ func (c *clients) call(command command, done func(*answer, error)) int64 {
 		done(nil, err)
 		return 0
 	}
-	c.n++
-	command.N = c.n
+	c.lastN++
+	command.N = c.lastN
 	now := c.now()
-	c.calls[c.n] = &call{command: command, asked: now, sent: now, done: done}
+	c.calls[c.lastN] = &call{command: command, firstSent: now, lastSent: now, done: done}
 	if c.link != nil {
 		c.link.command(command)
 	}
-	return c.n
+	return c.lastN
 }
 
-// hear takes in answers of the leader.
-func (c *clients) hear(answers []answer) {
+// handleAnswers passes each of the leader's answers to the call or the request that it is for.
+func (c *clients) handleAnswers(answers []answer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.now()
 	for i := range answers {
 		a := &answers[i]
-		if a.Waiting == nil { // places are told even by a leader that has lost its nodes
+		if a.Waiting == nil { // A place in line proves nothing: even a leader that has lost its nodes reports places.
 			c.answered.Store(true)
 		}
 		if a.Lost != nil {
-			if r := c.kept[a.Lost.ID]; r != nil && r.lease.Attach <= a.Lost.Attach {
+			if r := c.renewing[a.Lost.ID]; r != nil && r.lease.Attach <= a.Lost.Attach {
 				r.end(Event{Lost: a.Lost.Why, Reason: a.Lost.Reason})
 			}
 			continue
 		}
 		if a.Revoked != nil {
-			if r := c.kept[a.Revoked.ID]; r != nil && r.lease.Attach == a.Revoked.Attach {
-				r.revoked(a.Revoked)
+			if r := c.renewing[a.Revoked.ID]; r != nil && r.lease.Attach == a.Revoked.Attach {
+				r.handleRevocation(a.Revoked)
 			}
 			continue
 		}
 		call := c.calls[a.N]
 		if call == nil {
-			continue // it was answered before, or nobody waits any more
+			continue // The command was answered before, or nobody waits for it any more.
 		}
-		c.clock.learn(call.sent, now, a.Clock)
+		c.clock.learn(call.lastSent, now, a.Clock)
 		if call.command.Ping {
 			c.restsUntil = a.RestsUntil
 		}
@@ -235,7 +260,7 @@ func (c *clients) hear(answers []answer) {
 	}
 }
 
-// ping asks the leader for its clock, so that validities are told well.
+// ping asks the leader for its clock, which keeps the estimate behind Lease.Validity close.
 func (c *clients) ping() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -248,20 +273,25 @@ func (c *clients) ping() {
 	c.pinger.Reset(pingEvery)
 }
 
-// clock bounds what the leader's clock shows by now: an answer may be read late.
+// clock is an upper bound of the leader's clock. An answer may be read late, so the time in it is not enough. Say a command is sent at
+// 100 s on this machine's clock, and its answer shows 5,000 s. Then the leader is at most 4,900 s ahead.
 type clock struct {
-	ahead time.Duration // of this machine's clock, at most
-	at    time.Duration // when that was learned; 0: never
+	ahead time.Duration // ahead is how far the leader's clock is ahead of this machine's, at most.
+	at    time.Duration // at is when that was learned, or 0 if no leader has answered yet.
 }
 
-// learn takes in that the leader's clock showed a time after a command was sent.
+// learn updates the bound from an answer. The command went out at sent, and the leader's clock showed the time shown after that.
 func (c *clock) learn(sent, now, shown time.Duration) {
-	if ahead := shown - sent; c.at == 0 || ahead < c.latest(now)-now || shown > c.latest(now) { // that is another cluster's
+	ahead := shown - sent
+	tighter := ahead < c.latest(now)-now
+	otherCluster := shown > c.latest(now) // The clock that the bound was learned from cannot be this far.
+	if c.at == 0 || tighter || otherCluster {
 		c.ahead, c.at = ahead, now
 	}
 }
 
-// latest is the latest time that the leader's clock may show now; clocks drift apart by a thousandth at most. 0: no leader has answered yet.
+// latest returns the latest time that the leader's clock may show now, or 0 if no leader has answered yet. It assumes that clocks drift
+// apart by a thousandth at most.
 func (c *clock) latest(now time.Duration) time.Duration {
 	if c.at == 0 {
 		return 0
@@ -269,18 +299,19 @@ func (c *clock) latest(now time.Duration) time.Duration {
 	return now + c.ahead + (now-c.at)/1000
 }
 
-// told is a lease as its holder hears of it. mu is held.
-func (c *clients) told(l *semaphore.Lease) *Lease {
+// leaseForClient adds what a holder needs to a lease: its lease string, how long to trust it and when to renew it. The caller holds mu.
+func (c *clients) leaseForClient(l *semaphore.Lease) *Lease {
 	t := &Lease{Lease: *l, Secret: leaseString(keyring(c.secret()).of(l.Fence), l.ID), Validity: Never, RenewAfter: Never}
 	t.Clock = c.clock.latest(c.now())
 	if l.End != Never {
 		left := l.End - t.Clock
-		t.Validity = max(0, left-left/20-validityMargin) // for the drift of clocks, and the way of the message
+		t.Validity = max(0, left-left/20-validityMargin) // A twentieth is taken off for the drift of clocks.
 		t.RenewAfter = l.TTL / 3
 	}
 	return t
 }
 
+// validityMargin allows for the time that a lease takes from this replica to its holder.
 const validityMargin = 250 * time.Millisecond
 
 // Clock returns an upper bound of what the leader's clock shows now. Clients compare it with Lease.Clock.

@@ -23,9 +23,9 @@ func TestAWaitEndsInTimeHoweverOftenTheLeaderChanges(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := wired()
 		e := open(t, Config{Nodes: nodes})
-		ask(e, one("db", 0), true).granted(t)
+		requestLease(e, one("db", 0), true).granted(t)
 		began := time.Now()
-		waiting := ask(e, one("db", 20*time.Second), false)
+		waiting := requestLease(e, one("db", 20*time.Second), false)
 		for range 2 {
 			time.Sleep(4 * time.Second)
 			wire.Set(quorumtest.Silence)
@@ -51,7 +51,7 @@ func TestNothingPilesUpWhileThereIsNoLeader(t *testing.T) {
 		wire.Set(quorumtest.Silence)
 		time.Sleep(time.Minute)
 		for range 1000 {
-			if event := <-ask(e, one("db", 0), false).events; !errors.Is(event.Failed, ErrNoLeader) {
+			if event := <-requestLease(e, one("db", 0), false).events; !errors.Is(event.Failed, ErrNoLeader) {
 				t.Fatalf("%+v", event)
 			}
 		}
@@ -72,7 +72,7 @@ func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {
 		for _, ttl := range []time.Duration{time.Hour, Never} {
 			request := one("db", 0)
 			request.TTL = ttl
-			holder := ask(b, request, true)
+			holder := requestLease(b, request, true)
 			lease := holder.granted(t)
 			n.cut("a") // b cannot reach it
 			synctest.Wait()
@@ -103,12 +103,12 @@ func TestAPlaceInLineOutlivesARestart(t *testing.T) {
 		first := open(t, Config{Nodes: nodes, Now: now})
 		first.Ask(one("db", 0), "", true, func(Event) {})
 		time.Sleep(time.Second)
-		place := (<-ask(first, one("db", time.Hour), false).events).Waiting.Place
+		place := (<-requestLease(first, one("db", time.Hour), false).events).Waiting.Place
 		time.Sleep(30 * time.Minute)
 		first.Close()
 		second := open(t, Config{Nodes: nodes, Now: now})
 		events := make(chan Event, 10)
-		<-ask(second, one("db", time.Minute), false).events
+		<-requestLease(second, one("db", time.Minute), false).events
 		second.Ask(one("db", time.Minute), place, false, func(event Event) { events <- event })
 		if event := <-events; event.Waiting == nil || event.Waiting.Ahead != 0 {
 			t.Errorf("%+v", event)
@@ -120,14 +120,14 @@ func TestAPlaceInLineOutlivesARestart(t *testing.T) {
 func TestAPlaceInLineGetsOneLease(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		before := ask(e, one("db", 0), false).granted(t)
-		place := (<-ask(e, one("db", 0), false).events).Refused.Place
+		before := requestLease(e, one("db", 0), false).granted(t)
+		place := (<-requestLease(e, one("db", 0), false).events).Refused.Place
 		again := func() client {
 			events := make(chan Event, 10)
 			return client{e.Ask(one("db", time.Minute), place, false, func(event Event) { events <- event }), events}
 		}
 		time.Sleep(time.Second)
-		honest := ask(e, one("db", time.Minute), false)
+		honest := requestLease(e, one("db", time.Minute), false)
 		first := again()
 		synctest.Wait()
 		_, _ = e.Release(t.Context(), "", before.Secret, 0)
@@ -155,11 +155,11 @@ func TestALeaseThatIsOverWhenTheNodesConfirmItIsNotGranted(t *testing.T) {
 		})
 		short := one("db", 0)
 		short.TTL = time.Second
-		if event := <-ask(e, short, true).events; !errors.Is(event.Failed, semaphore.ErrExpired) {
+		if event := <-requestLease(e, short, true).events; !errors.Is(event.Failed, semaphore.ErrExpired) {
 			t.Errorf("%+v", event)
 		}
 		wire.Set(nil)
 		time.Sleep(2 * time.Second)
-		ask(e, one("db", 0), false).granted(t)
+		requestLease(e, one("db", 0), false).granted(t)
 	})
 }

@@ -35,7 +35,7 @@ func (e *Engine) DeleteIf(ctx context.Context, name string, c Condition, breakin
 	return err
 }
 
-// Break ends somebody's lease; the holder is told the reason. Repeated within a minute it answers the same.
+// Break ends somebody's lease; the holder gets the reason. A repetition within a minute gets the same answer.
 func (e *Engine) Break(ctx context.Context, semaphoreName, id, reason string) (LeaseInfo, error) {
 	return e.BreakIf(ctx, semaphoreName, id, reason, unguarded)
 }

@@ -15,26 +15,28 @@ import (
 
 const (
 	maxSemaphoresDefault = 100_000
-	leaderlessMax        = 10 * time.Second       // without a leader, before whoever waits is told so
-	flushMax             = 500 * time.Millisecond // for the leader to confirm the last commands of a replica that stops
+	// leaderlessMax is how long a replica waits for a leader before its requests fail with ErrNoLeader.
+	leaderlessMax = 10 * time.Second
+	// flushMax is how long a replica that stops waits for the leader to confirm its last commands.
+	flushMax = 500 * time.Millisecond
 )
 
 // Engine leases permits of semaphores to the clients of one replica. It leads, or it passes their requests on to the
-// replica that does. Safe for concurrent use.
+// replica that does. It is safe for concurrent use.
 type Engine struct {
 	cfg     Config
-	id      string // of this replica
+	id      string // id identifies this replica.
 	quorum  *quorum.Replica
 	work    sync.WaitGroup
-	stop    context.CancelFunc // ends follow and watchContact
-	clients clients            // the requests of this replica's clients
+	stop    context.CancelFunc // stop ends follow and watchContact.
+	clients clients
 
-	culprit   atomic.Value // a string, see FreezeMemory
-	clustered atomic.Bool  // it was connected to another replica
-	cutOff    atomic.Bool  // see CutOff
+	culprit   atomic.Value // culprit is the string that FreezeMemory was last called with.
+	clustered atomic.Bool  // clustered says that this replica has ever been connected to another.
+	cutOff    atomic.Bool  // cutOff is what CutOff reports.
 
-	mu      sync.Mutex // guards leading
-	leading *leader    // nil: another replica leads, or none
+	mu      sync.Mutex // mu guards leading.
+	leading *leader    // leading is nil unless this replica leads.
 }
 
 // Open starts an engine. It returns at once; Ready tells when it can serve. It fails on a configuration that cannot work.
@@ -49,7 +51,8 @@ func Open(cfg Config) (*Engine, error) {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	e := &Engine{cfg: cfg, id: rand.Text()[:10]}
-	e.clients.memory.Limit, e.clients.pending.Limit = cfg.MaxBytes, pendingMax
+	e.clients.memory.Limit = cfg.MaxBytes
+	e.clients.pending.Limit = pendingMax
 	e.clients.open(cfg.Now, func() string { return e.quorum.Secret() })
 	var err error
 	e.quorum, err = quorum.Open(quorum.Config{
@@ -93,7 +96,7 @@ func (e *Engine) Ready(ctx context.Context) error {
 	if err := e.quorum.Ready(ctx); err != nil {
 		return err
 	}
-	if err := e.clients.connected(ctx); err != nil || e.CutOff() {
+	if err := e.clients.awaitLeader(ctx); err != nil || e.CutOff() {
 		leader, _ := e.quorum.Leader()
 		return fmt.Errorf("%w: this replica cannot connect to the leader at %s", ErrNoLeader, leader.Announce)
 	}
@@ -119,7 +122,7 @@ func (e *Engine) Recover(ctx context.Context, without []string) error {
 	return e.quorum.Recover(ctx, without)
 }
 
-// lead is one reign of this replica: quorum.Config.Lead.
+// lead serves as the leader for one reign, and returns when the reign is over. It is quorum.Config.Lead.
 func (e *Engine) lead(reign *quorum.Reign) {
 	if e.cfg.Meter != nil {
 		e.cfg.Meter.Elected(reign.Why())
@@ -129,8 +132,8 @@ func (e *Engine) lead(reign *quorum.Reign) {
 		reign.Fail(err)
 		return
 	}
-	own := &peer{hear: e.clients.hear}
-	l.join(own)
+	own := &peer{send: e.clients.handleAnswers}
+	l.addPeer(own)
 	e.mu.Lock()
 	e.leading = l
 	e.mu.Unlock()
@@ -153,7 +156,7 @@ type localLink struct {
 
 func (l *localLink) command(c command) { l.leader.enqueue(l.own, c) }
 
-// leader returns the leader in this process; nil if another replica leads.
+// leader returns the leader in this process, or nil if this replica does not lead.
 func (e *Engine) leader() *leader {
 	e.mu.Lock()
 	defer e.mu.Unlock()

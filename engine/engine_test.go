@@ -55,7 +55,7 @@ type client struct {
 	events chan Event
 }
 
-func ask(e *Engine, a Acquire, keep bool) client {
+func requestLease(e *Engine, a Acquire, keep bool) client {
 	events := make(chan Event, 100) // the engine hangs when it is full; tests make thousands of them
 	return client{e.Ask(a, "", keep, func(event Event) { events <- event }), events}
 }
@@ -86,8 +86,8 @@ func (c client) granted(t *testing.T) Lease {
 func TestAReleaseServesTheNextInLine(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		first := ask(e, one("db", 0), false).granted(t)
-		second := ask(e, one("db", time.Minute), false)
+		first := requestLease(e, one("db", 0), false).granted(t)
+		second := requestLease(e, one("db", time.Minute), false)
 		synctest.Wait()
 		if event := <-second.events; event.Waiting == nil || event.Waiting.Ahead != 0 {
 			t.Fatalf("%+v, want it to wait", event)

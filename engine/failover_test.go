@@ -40,13 +40,13 @@ func TestAFailoverIsShortKeepsTheOrderAndRefusesNoTry(t *testing.T) {
 					for _, r := range []*replica{b, c} { // whichever leads next, it hears of a release first
 						a := one("db", 0)
 						a.Limit = 2
-						holders = append(holders, ask(r.Engine, a, true))
+						holders = append(holders, requestLease(r.Engine, a, true))
 					}
 					for _, r := range []*replica{b, c, c, b} {
 						time.Sleep(time.Millisecond)
-						waiters = append(waiters, ask(r.Engine, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Hour}, true))
+						waiters = append(waiters, requestLease(r.Engine, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Hour}, true))
 					}
-					for _, hadLine := range []client{ask(b.Engine, one("free", time.Hour), true), ask(b.Engine, one("free", time.Hour), true)} {
+					for _, hadLine := range []client{requestLease(b.Engine, one("free", time.Hour), true), requestLease(b.Engine, one("free", time.Hour), true)} {
 						hadLine.Cancel()
 					}
 					time.Sleep(time.Second)
@@ -55,7 +55,7 @@ func TestAFailoverIsShortKeepsTheOrderAndRefusesNoTry(t *testing.T) {
 					for _, holder := range holders {
 						holder.Cancel()
 					}
-					ask(c.Engine, one("free", 0), false).granted(t)
+					requestLease(c.Engine, one("free", 0), false).granted(t)
 					var fences []int64
 					for _, waiter := range waiters {
 						fences = append(fences, waiter.granted(t).Fence)
@@ -74,7 +74,7 @@ func TestTheWaitersOfAFrozenFollowerArePassedOverAndKeepTheirPlace(t *testing.T)
 	withThreeReplicas(t, func(t *testing.T, w *world, leader, b, c *replica) {
 		var line []client
 		for _, r := range []*replica{leader, b, c, c} {
-			line = append(line, ask(r.Engine, one("db", time.Hour), true))
+			line = append(line, requestLease(r.Engine, one("db", time.Hour), true))
 			time.Sleep(time.Millisecond)
 		}
 		w.freeze(b)
@@ -139,7 +139,7 @@ func TestAnIdleLeaderIsNotReplacedAtOnceBecauseAFirewallRefusesItsFollowers(t *t
 
 func TestAStoppingFollowerDeliversItsLastReleases(t *testing.T) {
 	withThreeReplicas(t, func(t *testing.T, w *world, leader, b, _ *replica) {
-		holder := ask(b.Engine, one("db", 0), true)
+		holder := requestLease(b.Engine, one("db", 0), true)
 		holder.granted(t)
 		w.network.mute(b.name, true)
 		time.AfterFunc(100*time.Millisecond, func() { w.heal(b) })

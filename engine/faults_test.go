@@ -64,7 +64,7 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 		redisDo(t, s, "ACL", "SETUSER", "permitd", "+hset")
 	}
 	testenv.AwaitEqual(t, "the nodes were tried again", nil, func() error { return e.Ready(t.Context()) })
-	lease := ask(e, Acquire{Wants: []Want{{Semaphore: "long", Permits: 1}}, Limit: 1, TTL: time.Hour}, false).granted(t)
+	lease := requestLease(e, Acquire{Wants: []Want{{Semaphore: "long", Permits: 1}}, Limit: 1, TTL: time.Hour}, false).granted(t)
 	stop := startWorkers(t, e)
 
 	s := servers[0]
@@ -154,7 +154,7 @@ func startWorkers(t *testing.T, e *Engine) (stop func()) {
 	for range 8 {
 		running.Go(func() {
 			for ctx.Err() == nil {
-				lease := ask(e, Acquire{Wants: []Want{{Semaphore: "shared", Permits: 1}}, Limit: limit, Wait: time.Minute}, false).granted(t)
+				lease := requestLease(e, Acquire{Wants: []Want{{Semaphore: "shared", Permits: 1}}, Limit: limit, Wait: time.Minute}, false).granted(t)
 				slot := lease.Permits[0].Slots[0].First
 				if slots[slot].Swap(true) {
 					t.Errorf("slot %d is held twice", slot)
@@ -197,7 +197,7 @@ func TestNodesThatDoNotAnswerAtTheStartSlowNobody(t *testing.T) {
 				began := time.Now()
 				e := open(t, Config{Nodes: nodes})
 				for range 100 {
-					ask(e, one("db", 0), false).granted(t)
+					requestLease(e, one("db", 0), false).granted(t)
 					if err := e.Delete(t.Context(), "db", Condition{}, true); err != nil {
 						t.Fatal(err)
 					}
@@ -215,9 +215,9 @@ func TestGrantsGoOnAtOnceWhenThereIsRoomOnTheDisk(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		node := quorumtest.NewWire(memories(1)[0])
 		e := open(t, Config{Nodes: []Node{node}})
-		ask(e, one("db", 0), false).granted(t)
+		requestLease(e, one("db", 0), false).granted(t)
 		node.Set(func(context.Context, string, func() error) error { return errors.New("the disk is full") })
-		event := <-ask(e, one("other", 0), false).events
+		event := <-requestLease(e, one("other", 0), false).events
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		if err := e.Ready(ended); !errors.Is(event.Failed, ErrNoLeader) || err == nil || !strings.Contains(err.Error(), "the disk is full") {
@@ -229,7 +229,7 @@ func TestGrantsGoOnAtOnceWhenThereIsRoomOnTheDisk(t *testing.T) {
 		if err := e.Ready(t.Context()); err != nil {
 			t.Error(err)
 		}
-		ask(e, one("other", 0), false).granted(t)
+		requestLease(e, one("other", 0), false).granted(t)
 		if took := time.Since(began); took > time.Second {
 			t.Errorf("the next grant came %v after there was room", took)
 		}
@@ -257,7 +257,7 @@ func TestAFullDiskIsOneWarningAndDownUntilAWriteSucceeds(t *testing.T) {
 			}
 			node.Set(nil)
 			time.Sleep(time.Second)
-			if ask(e, one("db", 0), false).granted(t); e.Nodes()[0].State != "up" {
+			if requestLease(e, one("db", 0), false).granted(t); e.Nodes()[0].State != "up" {
 				t.Errorf("%+v", e.Nodes())
 			}
 			time.Sleep(time.Minute) // the lease expires
@@ -277,12 +277,12 @@ func TestATryIsNeverRefusedWhilePermitsAreFree(t *testing.T) {
 		for range 3 {
 			tries := make([]client, *many)
 			for i := range tries {
-				tries[i] = ask(e, a, false)
+				tries[i] = requestLease(e, a, false)
 			}
 			for _, try := range tries {
 				try.granted(t)
 			}
-			if event := <-ask(e, a, false).events; event.Refused == nil || event.Refused.InUse != *many {
+			if event := <-requestLease(e, a, false).events; event.Refused == nil || event.Refused.InUse != *many {
 				t.Errorf("one more: %+v", event)
 			}
 			time.Sleep(time.Second)
@@ -303,7 +303,7 @@ func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
 				for range *many / 10 {
 					a := one("db", time.Hour)
 					a.TTL = Never
-					c := ask(replicas[i%2], a, rand.IntN(2) == 0)
+					c := requestLease(replicas[i%2], a, rand.IntN(2) == 0)
 					for events := rand.IntN(3); events > 0 && (<-c.events).Granted == nil; events-- { // it waits, and is granted
 					}
 					c.Cancel()
@@ -332,7 +332,7 @@ func TestNamesUsedOnceLeaveOnlyACappedHistoryOnTheNodes(t *testing.T) {
 		}
 		_, before := count()
 		for i := range max(*many, historyNames+100) {
-			c := ask(e, one(fmt.Sprint(i), 0), false)
+			c := requestLease(e, one(fmt.Sprint(i), 0), false)
 			c.granted(t)
 			if i%2 == 0 {
 				c.Cancel()
@@ -353,7 +353,7 @@ func TestAllLeasesOutliveTheDeathOfTheirReplica(t *testing.T) {
 		dies := n.start(t, "dies", nodes, Config{Now: now})
 		leases := make([]Lease, *many)
 		for i := range leases {
-			leases[i] = ask(dies, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: *many}, true).granted(t)
+			leases[i] = requestLease(dies, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: *many}, true).granted(t)
 		}
 		other := n.start(t, "other", nodes, Config{Now: now})
 		n.cut("dies")

@@ -9,22 +9,28 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// This file has both ends of the connection between a follower and the leader.
+// This file has both ends of the connection between a follower and the leader. The follower learns from the nodes who leads, dials
+// that replica, and sends its commands (follow). The leader puts them into its inbox and sends the answers back (Serve).
+//
+// Say the leader's process is killed. The follower's connection breaks, and its next dial is refused. It reports that to package quorum
+// as a suspicion, which speeds up the election, and connects to the winner.
 
 const (
-	redialMin          = 5 * time.Millisecond
-	redialMax          = 100 * time.Millisecond
-	suspectWithin      = time.Second   // see quorum.Replica.Suspect
-	followerSilenceMax = 2 * pingEvery // then the leader hangs up, and passes over the follower's waiters
+	redialMin = 5 * time.Millisecond
+	redialMax = 100 * time.Millisecond
+	// suspectWithin is how soon after a broken connection a refused dial means that the leader has died. See quorum.Replica.Suspect.
+	suspectWithin = time.Second
+	// followerSilenceMax is how long the leader waits for a message. Then it disconnects the follower and passes over its waiters.
+	followerSilenceMax = 2 * pingEvery
 	cutOffAfter        = 3 * pingEvery
 	contactEvery       = 100 * time.Millisecond
 )
 
 // follow keeps this replica connected to the leader while that is another one.
 func (e *Engine) follow(ctx context.Context) {
-	told := "" // the last error
+	lastError := ""
 	pause := redialMin
-	var broke time.Time // when the last connection ended
+	var disconnectedAt time.Time // It is when the last working connection ended.
 	for ctx.Err() == nil {
 		leader, changed := e.quorum.Leader()
 		if leader.ID == "" || leader.Self || e.cfg.Dial == nil {
@@ -35,17 +41,19 @@ func (e *Engine) follow(ctx context.Context) {
 			continue
 		}
 		answered, err := e.followOne(ctx, leader)
-		if pause = min(2*pause, redialMax); answered {
-			broke, pause = time.Now(), redialMin
+		pause = min(2*pause, redialMax)
+		if answered {
+			disconnectedAt = time.Now()
+			pause = redialMin
 			e.quorum.Hurry()
-		} else if errno.Of(err) == syscall.ECONNREFUSED && time.Since(broke) < suspectWithin {
-			broke = time.Time{}
+		} else if errno.Of(err) == syscall.ECONNREFUSED && time.Since(disconnectedAt) < suspectWithin {
+			disconnectedAt = time.Time{}
 			e.quorum.Suspect(leader)
 		}
 		if err != nil && ctx.Err() == nil {
-			if text := err.Error(); text != told { // it is tried ten times a second
+			if text := err.Error(); text != lastError { // The dial is retried ten times a second, so only a new error is logged.
 				e.cfg.Log.Warn("no connection to the leader", "leader", leader.Announce, "error", err)
-				told = text
+				lastError = text
 			}
 			select {
 			case <-changed:
@@ -60,7 +68,7 @@ func (e *Engine) follow(ctx context.Context) {
 func (e *Engine) followOne(ctx context.Context, leader Leader) (answered bool, _ error) {
 	dialing, cancel := context.WithCancel(ctx)
 	defer cancel()
-	go func() { // a dial to a replica that is gone must not keep this one from the next leader
+	go func() { // A dial to a replica that is gone must not keep this one from the next leader.
 		e.awaitSuccessor(dialing, leader)
 		cancel()
 	}()
@@ -68,7 +76,7 @@ func (e *Engine) followOne(ctx context.Context, leader Leader) (answered bool, _
 	if err != nil {
 		return false, err
 	}
-	defer context.AfterFunc(dialing, func() { _ = conn.Close() })() // ends Receive
+	defer context.AfterFunc(dialing, func() { _ = conn.Close() })() // Closing it ends Receive.
 	sender := newSender(conn)
 	sender.command(command{Ping: true, Version: &version{e.Format(), quorum.NewestFormat()}})
 	e.clients.connect(sender, leader.Term)
@@ -87,7 +95,7 @@ func (e *Engine) followOne(ctx context.Context, leader Leader) (answered bool, _
 		}
 		answered = true
 		e.clustered.Store(true)
-		e.clients.hear(answers)
+		e.clients.handleAnswers(answers)
 	}
 }
 
@@ -116,13 +124,13 @@ func (e *Engine) ServeTerm(conn Conn, replica string, term int64) error {
 	defer sender.close()
 	l := e.loadedLeader(sender)
 	elected, _ := e.quorum.Leader()
-	if l == nil || term != 0 && term != elected.Term {
+	if l == nil || (term != 0 && term != elected.Term) {
 		return ErrNotLeader
 	}
 	e.clustered.Store(true)
-	p := &peer{replica: replica, hear: sender.answer, cut: func() { _ = conn.Close() }}
-	l.join(p)
-	defer l.part(p)
+	p := &peer{replica: replica, send: sender.answer, cut: func() { _ = conn.Close() }}
+	l.addPeer(p)
+	defer l.removePeer(p)
 	defer context.AfterFunc(l.ctx, p.cut)()
 	silent := time.AfterFunc(followerSilenceMax, p.cut)
 	defer silent.Stop()
@@ -139,14 +147,16 @@ func (e *Engine) ServeTerm(conn Conn, replica string, term int64) error {
 	}
 }
 
-// loadedLeader is leader, but waits while this replica is elected and loads the state. Meanwhile the follower hears that it lives.
+// loadedLeader is like leader, but waits while this replica is elected and still loads the state. Meanwhile it sends empty answers, so
+// that the follower does not take it for dead.
 func (e *Engine) loadedLeader(follower *sender) *leader {
 	for waited := redialMin; ; waited += redialMin {
 		elected, _ := e.quorum.Leader()
 		if l := e.leader(); l != nil || !elected.Self {
 			return l
 		}
-		if time.Sleep(redialMin); waited%pingEvery == 0 {
+		time.Sleep(redialMin)
+		if waited%pingEvery == 0 {
 			follower.answer([]answer{{}})
 		}
 	}

@@ -16,8 +16,8 @@ const peersConnectWithin = 2 * time.Second
 
 // version opens every connection to a leader. Messages are versioned by the storage format. A replica that sends none knows format 2.
 type version struct {
-	Format int `json:"format"` // of the messages that follow: the cluster's, as the replica sees it
-	Newest int `json:"newest"` // that the replica's release knows
+	Format int `json:"format"` // Format is the format of the messages that follow: the cluster's, as the replica sees it.
+	Newest int `json:"newest"` // Newest is the newest format that the replica's release knows.
 }
 
 // Format returns the cluster's storage format, on any replica; 0 until a node has shown it. A cluster stays below
@@ -93,11 +93,12 @@ var errUnknownCommand = &semaphore.Error{Kind: semaphore.ErrUpgradeRequired.Kind
 func (l *leader) load() error {
 	// Fences follow the nodes' clock, 2^21 a second, so they also grow when the store is replaced by an empty or an older one. Terms
 	// run ahead of that clock when elections follow quickly, and count only when the last fence may be lost.
-	now, term := l.reign.Time(), int64(0)
+	now := l.reign.Time()
+	term := int64(0)
 	if l.reign.Why() == "cold_start" {
 		term = l.reign.Term()
 	}
-	stored, _ := strconv.ParseInt(l.values["fence"], 10, 64) // none: 0
+	stored, _ := strconv.ParseInt(l.values["fence"], 10, 64) // A missing fence counts as 0.
 	l.values["fence"] = strconv.FormatInt(max(stored, now.Unix()<<21+int64(now.Nanosecond())<<21/1e9), 10)
 	l.state.SetFormat(l.reign.Format())
 	if err := l.state.Load(l.reign.Clock(), term, l.values); errors.Is(err, semaphore.ErrDamaged) {

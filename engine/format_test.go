@@ -44,7 +44,7 @@ func TestFencesGrowThroughQuickRestartsAndFreshStarts(t *testing.T) {
 			for _, name := range []string{"a", "b", "c"} {
 				time.Sleep(time.Millisecond)
 				e := open(t, Config{Nodes: nodes})
-				next := ask(e, one(name, 0), false).granted(t).Fence
+				next := requestLease(e, one(name, 0), false).granted(t).Fence
 				if next <= fence {
 					t.Errorf("fence %d after %d", next, fence)
 				}
@@ -78,7 +78,7 @@ func TestBudgetsAreEmptiedOnceWhenGrantsMayBeLost(t *testing.T) {
 			lose(t, node)
 			for _, want := range []time.Duration{30 * time.Second, 0} {
 				e, began := open(t, cfg), time.Now()
-				ask(e, one("api", time.Minute), false).granted(t)
+				requestLease(e, one("api", time.Minute), false).granted(t)
 				if waited := time.Since(began).Round(10 * time.Second); waited != want {
 					t.Errorf("%s: waited %v, want %v", name, waited, want)
 				}

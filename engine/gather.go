@@ -9,13 +9,24 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// followersKey lists the replicas that are connected to the leader, so that the next one knows whose waiters to expect. Since format 4.
+// Most waiters are not stored, so a new leader begins without them and the replicas resend them. If it granted at once, the replica that
+// reconnects first would win, whoever had waited longest. So a reign begins with a short gathering, in which semaphores that had
+// waiters grant nothing.
+//
+// Say the last leader had the followers b and c, and b now leads. b reads from followersKey that c is to be expected. c connects,
+// resends its commands, and sends CaughtUp. Then b serves all waiters in their old order. If c does not come within
+// peersConnectWithin, b goes on without it.
+
+// followersKey lists the replicas that are connected to the leader, so that the next one knows whose waiters to expect. It is stored
+// from format 4 on.
 const followersKey = quorum.KeyFollowers
 
-// How long a new leader waits for the clients of the last one to reconnect.
+// A new leader waits at least this long for the clients of the last one to reconnect.
 const (
-	reconnectElsewhere = 50 * time.Millisecond  // they had the election's time, too
-	reconnectHere      = 150 * time.Millisecond // there was no other replica, so they have been retrying
+	// reconnectElsewhere applies if there were followers. Clients could move to those during the election.
+	reconnectElsewhere = 50 * time.Millisecond
+	// reconnectHere applies if there was no other replica, so that clients are pausing between retries.
+	reconnectHere = 150 * time.Millisecond
 )
 
 // gathering is the start of a reign, in which the waiters of the last leader come in. See semaphore.State.Gather.
@@ -23,8 +34,8 @@ type gathering struct {
 	on       bool
 	began    time.Duration
 	atLeast  time.Duration
-	expected []string // followers of the last leader that have not repeated their commands yet
-	tries    []*asked // to be made at the end
+	expected []string          // expected has the last leader's followers that have not resent their commands yet.
+	tries    []*pendingAcquire // tries has the acquires without a wait, which are held back until the end.
 }
 
 // beginGathering is called with the state of the last leader in l.values. self is the ID of this replica.
@@ -41,7 +52,7 @@ func (l *leader) beginGathering(self string) {
 	l.state.Gather(true)
 }
 
-// end returns when the gathering is over unless another follower comes; Never if it is over.
+// end returns when the gathering is over unless another follower comes, or Never if it is already over.
 func (g *gathering) end() time.Duration {
 	switch {
 	case !g.on:
@@ -59,13 +70,13 @@ func (l *leader) endGathering(now time.Duration) {
 	l.writeFollowers()
 	l.state.Gather(false)
 	for _, r := range tries {
-		if l.requests[r.request.ID] == r { // else it was cancelled or repeated
+		if l.requests[r.request.ID] == r { // Otherwise it was cancelled or resent.
 			l.acquire(now, r)
 		}
 	}
 }
 
-// caughtUp notes that a follower has repeated all that the last leader left unanswered.
+// caughtUp notes that a follower has resent all commands that the last leader left unanswered.
 func (l *leader) caughtUp(p *peer, id string) {
 	l.followers[p] = id
 	l.gathering.expected = slices.DeleteFunc(l.gathering.expected, func(other string) bool { return other == id })

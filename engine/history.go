@@ -19,21 +19,22 @@ type (
 
 // HistoryFilter selects the leases of a semaphore that were held at any time from Since to Until, both included.
 type HistoryFilter struct {
-	Semaphore    string    // need not exist any more
-	Since, Until time.Time // zero: no bound
-	Before       int64     // only leases with a smaller fence; 0: all
+	Semaphore    string    // Semaphore need not exist any more.
+	Since, Until time.Time // A zero time sets no bound.
+	Before       int64     // Before selects leases with a smaller fence. Default: all leases.
 	// Count is the most leases to return. Default: 100.
 	Count int
 }
 
 // History is a page of leases, the latest grant first.
 type History struct {
-	Entries       []HistoryEntry // a lease that has shrunk has several
-	More          bool           // there are earlier ones
+	Entries       []HistoryEntry // Entries has several entries for a lease that has shrunk.
+	More          bool           // More says that there are earlier leases.
 	Now           time.Time
-	CompleteSince time.Time    // all leases that were held since then are known, but for Gaps
-	Gaps          []HistoryGap // after CompleteSince and the filter's Since
-	Stored        bool         // false: leases that end now are lost with this leader, because of format 2 or nodes low on memory
+	CompleteSince time.Time    // All leases that were held since CompleteSince are known, except in Gaps.
+	Gaps          []HistoryGap // Gaps has the gaps after CompleteSince and the filter's Since.
+	// Stored is false if leases that end now are lost with this leader, because of format 2 or because the nodes are low on memory.
+	Stored bool
 }
 
 // History returns recent leases, held or ended. It fails with ErrNotLeader on other replicas.
@@ -42,7 +43,8 @@ func (e *Engine) History(ctx context.Context, f HistoryFilter) (History, error) 
 	if l == nil {
 		return History{}, ErrNotLeader
 	}
-	f.Before, f.Count = cmp.Or(f.Before, math.MaxInt64), cmp.Or(f.Count, 100)
+	f.Before = cmp.Or(f.Before, math.MaxInt64)
+	f.Count = cmp.Or(f.Count, 100)
 	if f.Until.IsZero() {
 		f.Until = time.Unix(math.MaxInt32<<8, 0)
 	}
@@ -65,7 +67,8 @@ func (r *recorder) find(f HistoryFilter) (History, error) {
 	slices.SortFunc(h.Entries, func(a, b HistoryEntry) int { return cmp.Compare(b.Fence, a.Fence) })
 	for i := max(1, f.Count); i < len(h.Entries); i++ {
 		if h.Entries[i].Fence != h.Entries[i-1].Fence {
-			h.Entries, h.More = h.Entries[:i], true
+			h.Entries = h.Entries[:i]
+			h.More = true
 		}
 	}
 	return h, nil

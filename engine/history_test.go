@@ -15,7 +15,7 @@ func holdAs(t *testing.T, e *Engine, holder string) client {
 	t.Helper()
 	a := one("db", time.Minute)
 	a.Holder.Name = holder
-	c := ask(e, a, true)
+	c := requestLease(e, a, true)
 	c.granted(t)
 	time.Sleep(time.Second)
 	return c
@@ -134,7 +134,7 @@ func TestANewSecretAndAnUpgradeKeepTheLastLeasesInTheHistory(t *testing.T) {
 			changed := make(chan error, 1)
 			const leases = 200
 			for i := range leases { // they go on ending while the history is stored
-				c := ask(e, one("db", time.Minute), true)
+				c := requestLease(e, one("db", time.Minute), true)
 				c.granted(t)
 				if c.Cancel(); i == leases/2 {
 					go func() { changed <- change(e, t.Context()) }()

@@ -17,11 +17,11 @@ func TestTheEndOfALeaseReachesItsKeeperAtOnce(t *testing.T) {
 				n, nodes, cfg := newNetwork(), memories(3), Config{Now: since()}
 				a, b := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
 				var broadcast atomic.Bool
-				bystander := &peer{replica: "bystander", hear: func(answers []answer) {
+				bystander := &peer{replica: "bystander", send: func(answers []answer) {
 					broadcast.CompareAndSwap(false, slices.ContainsFunc(answers, func(a answer) bool { return a.Lost != nil }))
 				}}
-				a.leader().join(bystander)
-				holder := ask(b, one("db", 0), true)
+				a.leader().addPeer(bystander)
+				holder := requestLease(b, one("db", 0), true)
 				lease, first := holder.granted(t), holder.acquire
 				switch keeper {
 				case "reconnected":
@@ -42,7 +42,7 @@ func TestTheEndOfALeaseReachesItsKeeperAtOnce(t *testing.T) {
 				if e := <-holder.events; e.Lost != "broken" || time.Since(began) > 0 {
 					t.Errorf("%+v after %v", e, time.Since(began))
 				}
-				if synctest.Wait(); keeper == "as granted" && broadcast.Load() || len(a.leader().keepers) > 0 {
+				if synctest.Wait(); keeper == "as granted" && broadcast.Load() || len(a.leader().renewers) > 0 {
 					t.Error("another replica was told, or the keeper is still remembered")
 				}
 			})

@@ -45,7 +45,7 @@ func (k keyring) all() iter.Seq2[string, int64] {
 func cutFence(entry string) (secret string, last int64) {
 	secret, number, replaced := strings.Cut(entry, ":")
 	if replaced {
-		last, _ = strconv.ParseInt(number, 10, 64) // written by rotated
+		last, _ = strconv.ParseInt(number, 10, 64) // rotated wrote it, so it is a number.
 	}
 	return secret, last
 }
@@ -62,10 +62,12 @@ func (k keyring) of(fence int64) (signer string) {
 
 // rotated returns the keyring with a new secret, and without earlier ones whose leases have all ended.
 func (k keyring) rotated(state *semaphore.State, now time.Duration) string {
-	kept, after := "", int64(0)
+	kept := ""
+	var after int64
 	for _, entry := range slices.Backward(strings.Split(string(k), ",")[1:]) {
-		first, _, _ := state.Leases(now, "", "", 0, after, 1) // fails only with a semaphore
-		if _, after = cutFence(entry); len(first) > 0 && first[0].Fence <= after {
+		first, _, _ := state.Leases(now, "", "", 0, after, 1) // It fails only if it is given a semaphore's name.
+		_, after = cutFence(entry)
+		if len(first) > 0 && first[0].Fence <= after {
 			kept = "," + entry + kept
 		}
 	}
@@ -85,7 +87,7 @@ func (e *Engine) RotateSecret(ctx context.Context) error {
 	}
 	l.windDown()
 	replaced := false
-	l.push(item{step: func(now time.Duration) { // it blocks the loop, so nothing more is granted under the old secret
+	l.push(item{step: func(now time.Duration) { // It blocks the loop, so nothing more is granted under the old secret.
 		replaced = l.reign.ReplaceSecret(e.keyring().rotated(l.state, now))
 	}})
 	select {

@@ -122,7 +122,7 @@ func weighingSlowly(t *testing.T) (*Engine, client) {
 		t.Fatal(err)
 	}
 	time.Sleep(peersConnectWithin)
-	request := ask(e, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Minute}, false)
+	request := requestLease(e, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Minute}, false)
 	time.Sleep(time.Millisecond)
 	return e, request
 }

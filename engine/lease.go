@@ -32,7 +32,7 @@ func (e *Engine) ReleaseWithThen(semaphoreName, secret string, keep int, u Usage
 // ReleaseCallThen is ReleaseWithThen for the call with this ID. If another call with Acquire.ExclusiveKey has taken the lease over,
 // nothing changes and the error is semaphore.ErrMoved.
 func (e *Engine) ReleaseCallThen(semaphoreName, secret, callID string, keep int, u Usage, done func(Released, error)) {
-	about(e, semaphoreName, secret, func(ref semaphore.Ref) command {
+	sendLeaseCommand(e, semaphoreName, secret, func(ref semaphore.Ref) command {
 		ref.Call.ID = callID
 		return command{Release: &release{ref, keep, u}}
 	}, func(a *answer) Released { return *a.Released }, done)
@@ -45,13 +45,14 @@ func (e *Engine) Renew(ctx context.Context, semaphoreName, secret string, ttl ti
 
 // RenewThen is Renew without the wait. done is called as by ReleaseThen.
 func (e *Engine) RenewThen(semaphoreName, secret string, ttl time.Duration, done func(Lease, error)) {
-	about(e, semaphoreName, secret, func(ref semaphore.Ref) command {
+	sendLeaseCommand(e, semaphoreName, secret, func(ref semaphore.Ref) command {
 		return command{Renew: &renew{ref, ttl}}
-	}, func(a *answer) Lease { return *e.clients.told(a.Lease) }, done)
+	}, func(a *answer) Lease { return *e.clients.leaseForClient(a.Lease) }, done)
 }
 
-// about sends a command about the lease that has this string. done is called with the result that the answer has, or with an error.
-func about[T any](e *Engine, semaphoreName, secret string, ask func(ref semaphore.Ref) command, result func(*answer) T, done func(T, error)) {
+// sendLeaseCommand sends a command about the lease whose lease string is secret. done is called with what result takes from the answer,
+// or with an error.
+func sendLeaseCommand[T any](e *Engine, semaphoreName, secret string, makeCommand func(ref semaphore.Ref) command, result func(*answer) T, done func(T, error)) {
 	var none T
 	ref, err := e.leaseRef(semaphoreName, secret)
 	if err != nil {
@@ -64,7 +65,7 @@ func about[T any](e *Engine, semaphoreName, secret string, ask func(ref semaphor
 		done(none, errBacklog)
 		return
 	}
-	n := e.clients.call(ask(ref), func(a *answer, err error) {
+	n := e.clients.call(makeCommand(ref), func(a *answer, err error) {
 		switch {
 		case err != nil:
 			done(none, err)

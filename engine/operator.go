@@ -10,7 +10,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// do has the leader's loop run a step and returns its result; with changes, once these are committed.
+// do runs a step in the leader's loop and returns its result. If changes is set, it returns only once the step's round is committed.
 func do[T any](ctx context.Context, e *Engine, changes bool, step func(l *leader, now time.Duration) (T, error)) (none T, _ error) {
 	l := e.leader()
 	if l == nil {
@@ -20,7 +20,7 @@ func do[T any](ctx context.Context, e *Engine, changes bool, step func(l *leader
 		l.push(item{step: func(now time.Duration) {
 			value, err := step(l, now)
 			if changes {
-				l.out.then = append(l.out.then, func() { done(value, err) })
+				l.afterCommit.callbacks = append(l.afterCommit.callbacks, func() { done(value, err) })
 			} else {
 				done(value, err)
 			}
@@ -28,7 +28,7 @@ func do[T any](ctx context.Context, e *Engine, changes bool, step func(l *leader
 	})
 }
 
-// page is a part of a list; more tells that there are others behind it.
+// page is a part of a list. more says that there are others behind it.
 type page[T any] struct {
 	list []T
 	more bool
@@ -77,7 +77,7 @@ type LeaseFilter struct {
 	Semaphore string
 	Holder    string
 	OlderThan time.Duration
-	After     int64 // only leases with a larger fence
+	After     int64 // After selects leases with a larger fence.
 	// Count is the most leases to return. Default: 100.
 	Count int
 }
@@ -112,8 +112,8 @@ func (e *Engine) Waiter(ctx context.Context, id string) (semaphore.WaiterDetail,
 	})
 }
 
-// BatchMax bounds the values of one Change.
-const BatchMax = 512 << 10 // bytes
+// BatchMax bounds the values of one Change, in bytes.
+const BatchMax = 512 << 10
 
 // Read returns the values whose keys have a prefix. Values are part of the state beside semaphores: policies and their modules,
 // under keys that begin with "policy/" or "module/", and what operators did, under ActsPrefix.
@@ -147,7 +147,8 @@ func (e *Engine) Change(ctx context.Context, next func(read func(key string) str
 func (l *leader) change(entries []Entry) error {
 	size := 0
 	for _, entry := range entries {
-		if size += len(entry.Value); !isValue(entry.Key) || size > BatchMax {
+		size += len(entry.Value)
+		if !isValue(entry.Key) || size > BatchMax {
 			return fmt.Errorf("engine: %q is no key for a value, or the change is larger than %d bytes", entry.Key, BatchMax)
 		}
 	}

@@ -10,8 +10,10 @@ import (
 // Every command that a client causes is charged to clients.memory or clients.pending until it is answered. That bounds all queues on
 // its way: the calls of its replica, the connection to the leader, the inbox, the policy workers and the uncommitted batches.
 const (
-	pendingMax = 100_000 // unanswered renewals, releases and attachments of one replica
-	answersMax = 500_000 // unsent, before the leader cuts a replica off; it reconnects and asks again
+	// pendingMax limits the unanswered renewals, releases and attachments of one replica.
+	pendingMax = 100_000
+	// answersMax limits the unsent answers for a replica. Beyond it the leader disconnects the replica, which then resends its commands.
+	answersMax = 500_000
 )
 
 var errBacklog = &Error{Kind: semaphore.ErrOverloaded.Kind, Detail: "too many renewals and releases are under way; try again in a second"}

@@ -15,7 +15,7 @@ import (
 
 func askAs(e *Engine, user string, a Acquire) (client, Event) {
 	a.Holder.Principal, a.TTL = user, 10*time.Minute
-	c := ask(e, a, false)
+	c := requestLease(e, a, false)
 	return c, <-c.events
 }
 
@@ -78,12 +78,12 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{MaxBytes: 100_000})
-		flooded, other := ask(e, one("a", 0), false).granted(t), ask(e, one("b", 0), false).granted(t)
+		flooded, other := requestLease(e, one("a", 0), false).granted(t), requestLease(e, one("b", 0), false).granted(t)
 		e.clients.pending.Limit = 40
 		working, stalled := e.clients.link, &sentTo{}
 		e.clients.connect(stalled, e.clients.term)
 		for range 200 {
-			ask(e, one("a", time.Minute), true).Cancel()
+			requestLease(e, one("a", time.Minute), true).Cancel()
 			e.RenewThen("", flooded.Secret, 0, func(Lease, error) {})
 		}
 		if n := stalled.commands.Load(); n > 2*50+40 {

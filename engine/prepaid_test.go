@@ -36,14 +36,14 @@ func TestABusyRateIsAnsweredWithoutTheNodesButNotForLong(t *testing.T) {
 		wire := quorumtest.NewWire(memories(1)[0])
 		e := open(t, Config{Nodes: []Node{wire}})
 		defineBusyRates(t, e)
-		time.Sleep(budget.PrepayMax - ask(e, consume("rate/a", 1), false).granted(t).Granted%budget.PrepayMax - time.Nanosecond)
-		ask(e, consume("rate/a", 1), false).granted(t)
+		time.Sleep(budget.PrepayMax - requestLease(e, consume("rate/a", 1), false).granted(t).Granted%budget.PrepayMax - time.Nanosecond)
+		requestLease(e, consume("rate/a", 1), false).granted(t)
 		time.Sleep(time.Nanosecond) // to the start of a period
-		ask(e, consume("rate/a", 1), false).granted(t)
+		requestLease(e, consume("rate/a", 1), false).granted(t)
 		wire.Set(quorumtest.Silence)
 		defer wire.Set(nil)
 		for since := time.Duration(0); since < 2*budget.PrepayMax; since += 10 * time.Millisecond {
-			c := ask(e, consume("rate/a", 1), false)
+			c := requestLease(e, consume("rate/a", 1), false)
 			synctest.Wait()
 			if answered := len(c.events) > 0; answered != (since < budget.PrepayMax) {
 				t.Errorf("%v after the node fell silent, a consume is answered: %v", since, answered)

@@ -18,12 +18,16 @@ const ActsPrefix = "h/a/"
 
 const (
 	timelineKey = "h/timeline"
-	unsavedKey  = "h/unsaved" // the end of the first lease that is not stored yet. A leader that finds it has found a gap
+	// unsavedKey has the end of the first lease that is not stored yet. A new leader that finds it knows that the history has a gap.
+	unsavedKey = "h/unsaved"
 
-	saveAfter    = 3 * time.Second
-	lastSaveMax  = time.Second // in Close
-	drainAt      = 1024        // ended leases in the queue
-	recordingMax = 200_000     // likewise; beyond it they become a gap
+	saveAfter = 3 * time.Second
+	// lastSaveMax is how long flush waits for a save.
+	lastSaveMax = time.Second
+	// drainAt is the length of the queue at which the recorder's goroutine empties it.
+	drainAt = 1024
+	// recordingMax limits the queue. Beyond it the queued leases are dropped, and become a gap in the history.
+	recordingMax = 200_000
 )
 
 // recorder keeps the lease history of one reign. The leader's loop only queues the leases that end. A goroutine of the recorder
@@ -31,19 +35,19 @@ const (
 type recorder struct {
 	leader *leader
 	jobs   chan func()
-	first  chan struct{} // capacity 1: the queue has got its first lease
-	full   chan struct{} // capacity 1: it has drainAt
+	first  chan struct{} // first signals that the queue has got its first lease. Its capacity is 1.
+	full   chan struct{} // full signals that the queue has drainAt leases. Its capacity is 1.
 
-	// Of the leader's loop.
+	// Only the leader's loop uses these fields.
 	timeline history.Timeline
 	queue    []leaseSpan
-	unsaved  bool // unsavedKey is set
+	unsaved  bool // unsaved says that unsavedKey is set.
 	steps    []func(now time.Duration)
 
-	// Of the recorder's goroutine.
-	log     func() *history.Log // loads it on first use
+	// Only the recorder's goroutine uses these fields.
+	log     func() *history.Log // log loads the history on first use.
 	spare   []leaseSpan
-	changed bool // since the last save
+	changed bool // changed says that the log has changed since the last save.
 }
 
 // leaseSpan is a lease with its wall times.
@@ -55,7 +59,8 @@ type leaseSpan struct {
 
 // entry describes the permits of the lease's semaphore i.
 func (s *leaseSpan) entry(i int) HistoryEntry {
-	l, p := s.lease, &s.lease.Permits[i]
+	l := s.lease
+	p := &s.lease.Permits[i]
 	return HistoryEntry{
 		Semaphore: p.Semaphore, ID: l.ID, Fence: l.Fence, Slots: p.Slots, SlotNames: p.SlotNames, Share: p.Share, Cost: p.Cost,
 		Holder: l.Holder.Name, Principal: l.Holder.Principal, Address: l.Holder.Address, Waited: l.Waited,
@@ -76,7 +81,7 @@ func newRecorder(l *leader) *recorder {
 		log: sync.OnceValue(func() *history.Log { return history.Load(records) }),
 	}
 	if json.Unmarshal([]byte(l.values[timelineKey]), &r.timeline) != nil {
-		r.timeline = history.Timeline{} // complete from now on
+		r.timeline = history.Timeline{} // The history counts as complete from now on.
 	}
 	clock, wall := l.reign.Clock(), time.Now()
 	if from, err := time.Parse(time.RFC3339, l.values[unsavedKey]); err == nil {
@@ -98,13 +103,14 @@ func (r *recorder) put(key, value string) {
 }
 
 func (r *recorder) putTimeline() {
-	value, _ := json.Marshal(&r.timeline) // numbers and present times
+	value, _ := json.Marshal(&r.timeline) // Numbers and present times always marshal.
 	r.put(timelineKey, string(value))
 }
 
 // markUnsaved records that all ended leases are stored but those in the queue.
 func (r *recorder) markUnsaved() {
-	if r.unsaved = len(r.queue) > 0; r.unsaved {
+	r.unsaved = len(r.queue) > 0
+	if r.unsaved {
 		r.put(unsavedKey, r.queue[0].end.UTC().Format(time.RFC3339Nano))
 	} else {
 		r.put(unsavedKey, "")
@@ -116,7 +122,9 @@ func (r *recorder) syncClock(now time.Duration) {
 	if !r.timeline.Drifted(now, time.Now()) {
 		return
 	}
-	if clock, wall := r.leader.reign.Clock(), time.Now(); r.timeline.Drifted(clock, wall) { // else the loop paused between the readings
+	// The loop may have paused between the two readings above, so both clocks are read again.
+	clock, wall := r.leader.reign.Clock(), time.Now()
+	if r.timeline.Drifted(clock, wall) {
 		r.timeline.Sync(now, wall.Add(now-clock))
 		r.putTimeline()
 	}
@@ -124,7 +132,7 @@ func (r *recorder) syncClock(now time.Duration) {
 
 func (r *recorder) ended(now time.Duration, e *semaphore.Ended) {
 	span := leaseSpan{e.Lease, r.timeline.Wall(e.Lease.Granted), r.timeline.Wall(now), e.Why, e.Reason}
-	if span.start.After(span.end) { // the wall clock was set back
+	if span.start.After(span.end) { // The wall clock was set back.
 		span.start = span.end
 	}
 	if len(r.queue) == recordingMax {
@@ -132,7 +140,8 @@ func (r *recorder) ended(now time.Duration, e *semaphore.Ended) {
 		r.putTimeline()
 		r.queue = nil
 	}
-	switch r.queue = append(r.queue, span); len(r.queue) {
+	r.queue = append(r.queue, span)
+	switch len(r.queue) {
 	case 1:
 		notify(r.first)
 	case drainAt:
@@ -141,11 +150,12 @@ func (r *recorder) ended(now time.Duration, e *semaphore.Ended) {
 	if !r.unsaved {
 		r.markUnsaved()
 	}
-	if tell := r.leader.cfg.Ended; tell != nil {
+	if onEnded := r.leader.cfg.Ended; onEnded != nil {
 		for i := range e.Lease.Permits {
 			entry := span.entry(i)
-			entry.OverLimit, entry.Unpaid = e.Lease.OverLimit, e.Lease.Permits[i].Unpaid
-			r.leader.out.then = append(r.leader.out.then, func() { tell(entry) })
+			entry.OverLimit = e.Lease.OverLimit
+			entry.Unpaid = e.Lease.Permits[i].Unpaid
+			r.leader.afterCommit.callbacks = append(r.leader.afterCommit.callbacks, func() { onEnded(entry) })
 		}
 	}
 }
@@ -160,7 +170,9 @@ func notify(c chan<- struct{}) {
 // shrunk records the slots that a lease gave back when it kept only some. Its cost is recorded at its end.
 func (r *recorder) shrunk(now time.Duration, before semaphore.Lease, keep int) {
 	if p := before.Permits[0]; keep < p.Weight {
-		p.Slots, p.SlotNames, p.Cost = p.Slots.Minus(p.Slots.Lowest(keep)), p.SlotNames[min(keep, len(p.SlotNames)):], nil
+		p.Slots = p.Slots.Minus(p.Slots.Lowest(keep))
+		p.SlotNames = p.SlotNames[min(keep, len(p.SlotNames)):]
+		p.Cost = nil
 		p.Unpaid = nil
 		before.Permits = []Permits{p}
 		r.ended(now, &semaphore.Ended{Lease: &before, Why: "shrunk"})
@@ -187,8 +199,10 @@ func (r *recorder) run() {
 		case <-r.full:
 			_ = r.drain(nil)
 		case <-due:
-			if due = nil; r.save() == nil && r.changed && r.leader.reign.Format() >= 3 {
-				due = time.After(saveAfter) // until the nodes have room
+			due = nil
+			err := r.save()
+			if err == nil && r.changed && r.leader.reign.Format() >= 3 {
+				due = time.After(saveAfter) // The save is retried until the nodes have room.
 			}
 		case job := <-r.jobs:
 			job()
@@ -254,7 +268,8 @@ func (r *recorder) save() error {
 	if err := r.drain(nil); err != nil || !r.changed {
 		return err
 	}
-	if r.log().Trim(time.Now()); !r.canStore() {
+	r.log().Trim(time.Now())
+	if !r.canStore() {
 		return nil
 	}
 	for batch := range r.log().Changes() {
@@ -270,7 +285,7 @@ func (r *recorder) save() error {
 func (r *recorder) commit(change func()) error {
 	return r.inLoop(func(_ time.Duration, done func()) {
 		change()
-		r.leader.out.then = append(r.leader.out.then, done)
+		r.leader.afterCommit.callbacks = append(r.leader.afterCommit.callbacks, done)
 	})
 }
 
@@ -291,7 +306,7 @@ func (r *recorder) flush() {
 // windDown stores the whole history. The caller must end the reign next: from now on this leader leaves commands unanswered, so that
 // no more leases end, and the replicas repeat them to the next leader.
 func (l *leader) windDown() {
-	l.recorder.flush() // the bulk, while grants go on
-	l.ending.Store(true)
+	l.recorder.flush() // This stores most of it while grants go on.
+	l.windingDown.Store(true)
 	l.recorder.flush()
 }

@@ -8,12 +8,12 @@ import (
 // renewalsAtOnce is how many renewals are sent before others get the lock.
 const renewalsAtOnce = 250
 
-// renewals is a heap of the leases that a replica keeps, by when they are due. A timer for each would start a goroutine for each, and
-// after a failover all are due together. Guarded by clients.mu.
+// renewals is a heap of the leases that a replica renews, by when they are due. A timer for each lease would start a goroutine for each,
+// and after a failover all are due together. clients.mu guards it.
 type renewals struct {
 	heap  []*Request
-	timer *time.Timer // calls clients.renewDue
-	at    time.Time   // when it does; zero: it is not set
+	timer *time.Timer // timer calls clients.renewDue.
+	at    time.Time   // at is when the timer fires, or zero if it is not set.
 }
 
 func (q *renewals) Len() int { return len(q.heap) }
@@ -27,13 +27,16 @@ func (q *renewals) Swap(i, j int) {
 
 func (q *renewals) Push(request any) {
 	r := request.(*Request)
-	r.index, q.heap = len(q.heap), append(q.heap, r)
+	r.index = len(q.heap)
+	q.heap = append(q.heap, r)
 }
 
 func (q *renewals) Pop() any {
 	last := len(q.heap) - 1
 	r := q.heap[last]
-	r.renewAt, q.heap[last], q.heap = time.Time{}, nil, q.heap[:last]
+	r.renewAt = time.Time{}
+	q.heap[last] = nil
+	q.heap = q.heap[:last]
 	return r
 }
 
@@ -68,7 +71,8 @@ func (c *clients) renewDue() {
 func (c *clients) renewSome() (more bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	q, now := &c.renewals, time.Now()
+	q := &c.renewals
+	now := time.Now()
 	for range renewalsAtOnce {
 		if q.Len() == 0 || q.heap[0].renewAt.After(now) {
 			q.at = time.Time{}
@@ -76,7 +80,7 @@ func (c *clients) renewSome() (more bool) {
 			return false
 		}
 		r := heap.Pop(q).(*Request)
-		r.n = c.call(command{Renew: &renew{Ref: r.ref()}}, r.renewed)
+		r.n = c.call(command{Renew: &renew{Ref: r.ref()}}, r.handleRenewal)
 	}
 	return true
 }

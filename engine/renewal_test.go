@@ -49,7 +49,7 @@ func TestAShortLeaseIsRenewedInTimeOnDistantNodes(t *testing.T) {
 func holdShortLease(e *Engine, spare time.Duration) error {
 	a := one("db", 0)
 	a.Limit, a.TTL = 10, time.Second
-	holder := ask(e, a, true)
+	holder := requestLease(e, a, true)
 	defer holder.Abandon()
 	lease := (<-holder.events).Granted
 	for i := 0; lease != nil && i < 100; i++ {
@@ -72,7 +72,7 @@ func TestEachOfManyLeasesIsRenewedAtItsOwnPace(t *testing.T) {
 		for i := range holders {
 			a := one("db", 0)
 			a.Limit, a.TTL = len(holders), ttls[i%3]
-			holders[i] = ask(e, a, true)
+			holders[i] = requestLease(e, a, true)
 			holders[i].granted(t)
 		}
 		for i := 0; i < len(holders); i += 7 {

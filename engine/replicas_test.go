@@ -155,10 +155,10 @@ func TestClientsOfOtherReplicasNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) 
 		if leader, _ := b.Leader(); leader.Announce != "a" {
 			t.Fatalf("%+v leads", leader)
 		}
-		holder := ask(b, one("db", 0), true)
+		holder := requestLease(b, one("db", 0), true)
 		lease := holder.granted(t)
-		first := ask(b, one("db", time.Hour), true)
-		second := ask(a, one("db", time.Hour), true)
+		first := requestLease(b, one("db", time.Hour), true)
+		second := requestLease(a, one("db", time.Hour), true)
 		time.Sleep(time.Second)
 		n.mu.Lock()
 		delete(n.replicas, "a")

@@ -19,7 +19,7 @@ func (e *Engine) Snapshot(ctx context.Context) (quorum.Image, error) {
 // template, or its default of one hour if there is none. Leases without a TTL can last longer.
 func RestoreWait(records map[string]string) time.Duration {
 	state := semaphore.New(len(records))
-	_ = state.Load(0, 0, records) // the usable records are in force
+	_ = state.Load(0, 0, records) // Load keeps the usable records, also when it fails.
 	var largest time.Duration
 	note := func(d Definition) { largest = max(largest, cmp.Or(d.TTLMax, max(time.Hour, d.TTL))) }
 	semaphores, _ := state.Semaphores(0, "", "", len(records))
@@ -29,6 +29,6 @@ func RestoreWait(records map[string]string) time.Duration {
 	for _, t := range state.Templates() {
 		note(t.Definition)
 	}
-	longest := millis.Parse(records[quorum.KeyLongest]) // a lease may be older than its ttl_max
+	longest := millis.Parse(records[quorum.KeyLongest]) // A lease may date from before its ttl_max was lowered.
 	return min(max(cmp.Or(largest, time.Hour), longest), semaphore.TTLMaxMax)
 }

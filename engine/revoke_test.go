@@ -12,9 +12,9 @@ func TestARevokedHolderIsToldOnceAndKeepsItsPermitThroughAFailover(t *testing.T)
 		n, nodes, now := newNetwork(), memories(3), since()
 		a := n.start(t, "a", nodes, Config{Now: now})
 		b := n.start(t, "b", nodes, Config{Now: now})
-		holder := ask(b, one("db", 0), true)
+		holder := requestLease(b, one("db", 0), true)
 		lease, began := holder.granted(t), time.Now()
-		waiter := ask(b, one("db", time.Hour), true)
+		waiter := requestLease(b, one("db", time.Hour), true)
 		n.cut("a") // so b misses it
 		if _, err := a.Revoke(t.Context(), "db", lease.ID, "stuck"); err != nil {
 			t.Fatal(err)

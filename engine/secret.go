@@ -20,7 +20,7 @@ var encoding = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPaddin
 // newID makes the ID of a request and of the lease that may come of it.
 func newID() string {
 	var b [10]byte
-	_, _ = rand.Read(b[:]) // never fails
+	_, _ = rand.Read(b[:]) // It never fails.
 	return encoding.EncodeToString(b[:])
 }
 
@@ -67,8 +67,8 @@ func sign[T string | []byte](b []byte, secret, use string, text T) []byte {
 	defer macs.Put(m)
 	m.Reset()
 	m.buffer = append(append(append(append(m.buffer[:0], "permitd "...), use...), 0), text...)
-	_, _ = m.Write(m.buffer)       // never fails
-	m.buffer = m.Sum(m.buffer[:0]) // not into b, which would move to the heap
+	_, _ = m.Write(m.buffer)       // It never fails.
+	m.buffer = m.Sum(m.buffer[:0]) // Summing into b would move b to the heap.
 	return append(b, m.buffer...)
 }
 
@@ -96,11 +96,12 @@ func (e *Engine) leaseRef(semaphoreName, text string) (semaphore.Ref, error) {
 	return semaphore.Ref{}, &semaphore.Error{Kind: semaphore.ErrUnknownLease.Kind, Detail: "invalid lease: pass `lease` from a grant of this cluster, not `id`"}
 }
 
-// placeString signs when a request got in line, and when that was told, for its semaphores. It also has the request's key, or its ID for
-// want of one: whoever comes back with a place is that request, so one place does not get many leases.
-func placeString(secret string, arrival, told time.Duration, key string, wants []semaphore.Want) string {
+// placeString signs when a request got in line and when the place was issued, together with the request's semaphores. It also has the
+// request's key, or its ID if it has no key. Whoever comes back with the place counts as that request, so one place cannot get many
+// leases.
+func placeString(secret string, arrival, issued time.Duration, key string, wants []semaphore.Want) string {
 	place := append(strconv.AppendInt(make([]byte, 0, 256), int64(arrival), 36), '.')
-	place = append(strconv.AppendInt(place, int64(told), 36), '.')
+	place = append(strconv.AppendInt(place, int64(issued), 36), '.')
 	place = encoding.AppendEncode(place, []byte(key))
 	signed := place
 	for _, w := range wants {
@@ -110,18 +111,20 @@ func placeString(secret string, arrival, told time.Duration, key string, wants [
 	return string(encoding.AppendEncode(append(place, '.'), signature[:10]))
 }
 
-// takePlace makes a request the one that was told this place.
+// takePlace verifies a place, and gives a request the arrival and the key that it has.
 func (e *Engine) takePlace(place string, a *semaphore.Acquire) error {
 	keys := e.keyring()
 	if parts := strings.Split(place, "."); len(parts) == 4 {
 		arrival, _ := strconv.ParseInt(parts[0], 36, 64)
-		told, _ := strconv.ParseInt(parts[1], 36, 64)
+		issued, _ := strconv.ParseInt(parts[1], 36, 64)
 		key, _ := encoding.DecodeString(parts[2])
-		a.Arrival, a.Told, a.Key = time.Duration(arrival), time.Duration(told), string(key)
+		a.Arrival = time.Duration(arrival)
+		a.Told = time.Duration(issued)
+		a.Key = string(key)
 	}
 	for secret, last := range keys.all() {
 		if hmac.Equal([]byte(placeString(secret, a.Arrival, a.Told, a.Key, a.Wants)), []byte(place)) {
-			if last > 0 { // a replaced secret proves no position, but its waiters must not fail
+			if last > 0 { // A replaced secret proves no position, but its waiters must not fail.
 				a.Arrival, a.Told = 0, 0
 			}
 			return nil

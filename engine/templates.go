@@ -45,7 +45,7 @@ type TemplateMeter interface {
 	OfTemplate(pattern string) Meter
 }
 
-// meterOf returns the Meter that hears of a semaphore.
+// meterOf returns the Meter for a semaphore.
 func (l *leader) meterOf(name string) Meter {
 	if m, ok := l.cfg.Meter.(TemplateMeter); ok {
 		if pattern := l.state.TemplateOf(name); pattern != "" {
