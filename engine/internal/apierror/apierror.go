@@ -12,18 +12,27 @@ import (
 // Error says why a request was refused, for other reasons than that no permit was free. It travels between replicas as it is.
 // errors.Is compares kinds: errors.Is(err, ErrUnknownLease).
 type Error struct {
-	Kind   string `json:"kind"`             // as the Err variables of package semaphore; stable, for programs
-	Detail string `json:"detail,omitempty"` // for people: what is wrong and what to do
-	Field  string `json:"field,omitempty"`  // of invalid: the parameter
+	// Kind is the kind of one of the Err variables of package semaphore. It is stable, so programs may compare it.
+	Kind string `json:"kind"`
+	// Detail tells people what is wrong and what to do.
+	Detail string `json:"detail,omitempty"`
+	// Field names the parameter, for the kind invalid.
+	Field string `json:"field,omitempty"`
 
 	Semaphore string `json:"semaphore,omitempty"`
-	Limit     int    `json:"limit,omitempty"`     // of limit_mismatch and weight_exceeds_limit: the semaphore's
-	Yours     int    `json:"yours,omitempty"`     // of limit_mismatch: the request's
-	Requested int    `json:"requested,omitempty"` // of weight_exceeds_limit
-	Weight    int    `json:"weight,omitempty"`    // of weight_exceeds_limit
-	Reason    string `json:"reason,omitempty"`    // of lease_broken and lease_revoked: the operator's; of denied_by_policy: the policy's
-	Budget    string `json:"budget,omitempty"`    // of cost_exceeds_burst
-	Burst     int64  `json:"burst,omitempty"`     // likewise: the largest cost that the budget allows
+	// Limit is the semaphore's limit, for limit_mismatch and weight_exceeds_limit.
+	Limit int `json:"limit,omitempty"`
+	// Yours is the request's limit, for limit_mismatch.
+	Yours int `json:"yours,omitempty"`
+	// Requested and Weight are set for weight_exceeds_limit.
+	Requested int `json:"requested,omitempty"`
+	Weight    int `json:"weight,omitempty"`
+	// Reason is the operator's reason for lease_broken and lease_revoked, and the policy's for denied_by_policy.
+	Reason string `json:"reason,omitempty"`
+	// Budget names the budget, for cost_exceeds_burst.
+	Budget string `json:"budget,omitempty"`
+	// Burst is the largest cost that this budget allows.
+	Burst int64 `json:"burst,omitempty"`
 }
 
 func (e *Error) Error() string {
@@ -72,7 +81,7 @@ func ValidText(field, text string, shortest, longest int) error {
 
 // IsControl reports whether r is a control character, a line or paragraph separator, or a mark that changes the direction of writing.
 func IsControl(r rune) bool {
-	return unicode.IsControl(r) || r > unicode.MaxLatin1 && unicode.In(r, unicode.Zl, unicode.Zp, unicode.Bidi_Control)
+	return unicode.IsControl(r) || (r > unicode.MaxLatin1 && unicode.In(r, unicode.Zl, unicode.Zp, unicode.Bidi_Control))
 }
 
 // PrintableASCII reports whether a text has only the characters from space to ~.

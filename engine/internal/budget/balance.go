@@ -14,19 +14,20 @@ import (
 // A balance from Ledger.Open has a record of its own. A caller may also hold a Balance as a value, and store its Record: then it
 // sets OnChange, and calls Ledger.Define first. The zero value has no budgets, and neither Charge nor Correct without a backoff changes it.
 type Balance struct {
-	OnChange func() // marks the caller's record; nil: there is none
+	OnChange func() // OnChange marks the caller's record as changed. It is nil if there is no such record.
 
 	ledger       *Ledger
-	buckets      []bucket // by name
+	buckets      []bucket // buckets is sorted by name.
 	backoffUntil time.Duration
-	prepaid      *prepayment   // nil: the record has the buckets as they are
-	busyUntil    time.Duration // PrepayMax after the last ChargePrepaid
+	prepaid      *prepayment   // prepaid is nil if the record has the buckets as they are.
+	busyUntil    time.Duration // busyUntil is PrepayMax after the last ChargePrepaid.
 
-	// Only for a balance with a record of its own.
-	key              string
-	memory           quota.Charge
-	expires          time.Duration // it is not dropped before; 0: the ledger does not keep it
-	changed, written bool          // it is in Ledger.changed; it has a record
+	// Only a balance with a record of its own uses these fields.
+	key     string
+	memory  quota.Charge
+	expires time.Duration // expires is the earliest time to drop it, or 0 if the ledger does not keep it.
+	changed bool          // changed says that it is in Ledger.changed.
+	written bool          // written says that it has a record.
 }
 
 // Rules are the budgets that apply to a balance, by name.
@@ -35,10 +36,10 @@ type Rules struct {
 	Loss    Loss // new buckets begin empty after it
 }
 
-// Loss says when the stored balances were lost. The zero value: never, or it does not matter any more.
+// Loss says when the stored balances were lost. The zero value means that they never were, or that it no longer matters.
 type Loss struct {
-	At   time.Duration // on the host's clock. For LossKept, new rates refill from zero since then
-	Date int64         // in Unix seconds. In its window, new quotas are empty
+	At   time.Duration // At is a time on the host's clock. For LossKept after it, new rates refill from zero since At.
+	Date int64         // Date is in Unix seconds. New quotas are empty in the window that contains it.
 }
 
 // LossKept is how long after a loss of data a new rate is taken for one that was lost.
@@ -47,18 +48,21 @@ const LossKept = time.Hour
 // Define applies rules to a balance that the caller holds, and cuts its backoff to backoffMax from now. A rate that stays keeps its
 // tokens, and a quota what was spent.
 func (l *Ledger) Define(b *Balance, rules Rules, backoffMax time.Duration) {
-	b.ledger, b.backoffUntil = l, min(b.backoffUntil, l.host.Now()+backoffMax)
+	b.ledger = l
+	b.backoffUntil = min(b.backoffUntil, l.host.Now()+backoffMax)
 	b.define(rules)
 	b.markChanged("")
 }
 
 // define always makes new buckets, so those of a Copy are not shared afterwards.
 func (b *Balance) define(rules Rules) {
-	now, buckets := b.ledger.host.Now(), slices.Grow([]bucket(nil), len(rules.Budgets))
+	now := b.ledger.host.Now()
+	buckets := slices.Grow([]bucket(nil), len(rules.Budgets))
 	for _, name := range slices.Sorted(maps.Keys(rules.Budgets)) {
 		r := &rule{Budget: rules.Budgets[name], name: name, ledger: b.ledger}
 		if r.isQuota() {
-			r.zone, b.ledger.calendar.needed = cmp.Or(zoneOf(r.Zone), time.UTC), true
+			r.zone = cmp.Or(zoneOf(r.Zone), time.UTC)
+			b.ledger.calendar.needed = true
 		}
 		next := r.newBucket(now, rules.Loss)
 		if before := b.find(name); before != nil {
@@ -145,11 +149,14 @@ func (b *Balance) take(cost map[string]int64, late time.Duration, charged map[st
 	}
 	now := b.ledger.host.Now()
 	for view := range b.Buckets {
-		of, n, at := view.of, view.Cost(cost), now
+		of := view.of
+		n := view.Cost(cost)
+		at := now
 		if late > 0 && view.RefillTime() < LateMax {
 			at = max(now-late, of.pays(n))
 		}
-		charged[of.Name], *of = n, of.refilled(at)
+		charged[of.Name] = n
+		*of = of.refilled(at)
 		of.add(-n)
 	}
 	return charged
@@ -158,14 +165,16 @@ func (b *Balance) take(cost map[string]int64, late time.Duration, charged map[st
 // Correction replaces the estimate of a grant with what its holder used.
 type Correction struct {
 	User    string
-	Date    int64            // of the grant, from Ledger.Date
-	Charged map[string]int64 // by budget, from Charge
-	Used    map[string]int64 // by the name of the cost. Without Refund, a cost that is missing stays as it was charged
-	Refund  bool             // nothing was used
+	Date    int64            // Date is the date of the grant, from Ledger.Date.
+	Charged map[string]int64 // Charged is what Charge returned, by budget.
+	// Used is keyed by the name of the cost. Without Refund, a cost that is missing stays as it was charged.
+	Used   map[string]int64
+	Refund bool // Refund says that nothing was used.
 
 	// Correct writes its results into these maps, by budget.
-	Cost      map[string]int64 // pass a copy of Charged
-	Uncharged map[string]int64 // used beyond the largest debt, or in a window that is over; pass an empty map
+	Cost map[string]int64 // Pass a copy of Charged as Cost.
+	// Uncharged gets what was used beyond the largest debt, or in a window that is over. Pass an empty map.
+	Uncharged map[string]int64
 }
 
 // Correct applies a correction, and begins a backoff of that length unless it is 0.
@@ -183,7 +192,7 @@ func (b *Balance) Correct(c *Correction, backoff time.Duration) {
 		of.pause(b.backoffUntil)
 		charged, wasCharged := c.Charged[of.Name]
 		used, reported := c.Used[view.Counts()]
-		if !wasCharged || !reported && !c.Refund {
+		if !wasCharged || (!reported && !c.Refund) {
 			continue
 		}
 		c.Cost[of.Name] = used
@@ -229,7 +238,8 @@ func (b *Balance) Record() Record {
 func (b *Balance) Restore(stored Record) {
 	for _, from := range stored.Buckets {
 		if of := b.find(from.Name); of != nil {
-			from.Name, from.rule = of.Name, of.rule
+			from.Name = of.Name
+			from.rule = of.rule
 			*of = from
 		}
 	}

@@ -77,11 +77,11 @@ type rule struct {
 type bucket struct {
 	Name     string        `json:"n"`
 	Balance  int64         `json:"b"`
-	Fraction uint64        `json:"f,omitempty"` // of the next token, in units of 1/Per
-	At       time.Duration `json:"t"`           // a rate refills from then on, in the future during a backoff
-	Until    int64         `json:"w,omitempty"` // the date at which a quota's window ends
-	Lost     bool          `json:"l,omitempty"` // data was lost in that window
-	Filled   bool          `json:"r,omitempty"` // by an operator, after that loss
+	Fraction uint64        `json:"f,omitempty"` // Fraction is a part of the next token, in units of 1/Per.
+	At       time.Duration `json:"t"`           // A rate refills from At on. During a backoff, At is in the future.
+	Until    int64         `json:"w,omitempty"` // Until is the date at which a quota's window ends.
+	Lost     bool          `json:"l,omitempty"` // Lost says that data was lost in that window.
+	Filled   bool          `json:"r,omitempty"` // Filled says that an operator has refilled it after that loss.
 	rule     *rule
 }
 
@@ -90,11 +90,13 @@ func (r *rule) newBucket(now time.Duration, lost Loss) bucket {
 	b := bucket{Name: r.name, Balance: r.Capacity(), At: now, rule: r}
 	if r.isQuota() {
 		start, end := r.window(r.ledger.calendar.date(now))
-		if b.Until = end; lost.Date > 0 && lost.Date >= start {
+		b.Until = end
+		if lost.Date > 0 && lost.Date >= start {
 			b.empty(now)
 		}
 	} else if lost.At > 0 && now < lost.At+LossKept {
-		b.Balance, b.At = 0, lost.At
+		b.Balance = 0
+		b.At = lost.At
 	}
 	return b.refilled(now)
 }
@@ -102,12 +104,14 @@ func (r *rule) newBucket(now time.Duration, lost Loss) bucket {
 // redefined returns the bucket under another rule. A quota keeps what was spent, and anything else its balance.
 func (b bucket) redefined(now time.Duration, r *rule) bucket {
 	b = b.refilled(now)
-	old, next := b.rule, r.newBucket(now, Loss{})
+	old := b.rule
+	next := r.newBucket(now, Loss{})
 	if old.isQuota() && r.isQuota() {
 		if old.Window != r.Window || old.Zone != r.Zone {
 			b.Until = next.Until
 		}
-		b.rule, b.Balance = r, max(-AmountMax, b.Balance+r.Amount-old.Amount)
+		b.rule = r
+		b.Balance = max(-AmountMax, b.Balance+r.Amount-old.Amount)
 		return b
 	}
 	if !old.isQuota() {
@@ -127,7 +131,8 @@ func (b *bucket) adopt(stored bucket, amount int64) {
 	if stored.Fraction >= uint64(b.rule.Per) {
 		stored.Fraction = 0
 	}
-	stored.Name, stored.rule = b.Name, b.rule
+	stored.Name = b.Name
+	stored.rule = b.rule
 	*b = stored
 	b.add(0)
 }
@@ -137,7 +142,9 @@ func (b bucket) refilled(now time.Duration) bucket {
 	if b.rule.isQuota() {
 		if date := b.rule.ledger.calendar.date(now); date >= b.Until {
 			_, b.Until = b.rule.window(date)
-			b.Balance, b.Lost, b.Filled = b.rule.Amount, false, false
+			b.Balance = b.rule.Amount
+			b.Lost = false
+			b.Filled = false
 		}
 		return b
 	}
@@ -159,9 +166,11 @@ func (b bucket) refilled(now time.Duration) bucket {
 // add changes the balance, up to the capacity and down to the largest debt. It returns the debt that did not fit.
 func (b *bucket) add(tokens int64) (uncharged int64) {
 	floor, ceiling := min(b.Balance, -b.rule.debtMax()), b.rule.Capacity()
-	if b.Balance += tokens; b.Balance >= ceiling || b.Balance < floor {
+	b.Balance += tokens
+	if b.Balance >= ceiling || b.Balance < floor {
 		uncharged = max(0, floor-b.Balance)
-		b.Balance, b.Fraction = max(floor, min(ceiling, b.Balance)), 0
+		b.Balance = max(floor, min(ceiling, b.Balance))
+		b.Fraction = 0
 	}
 	return uncharged
 }
@@ -177,15 +186,19 @@ func (b *bucket) pause(until time.Duration) {
 func (b *bucket) empty(now time.Duration) {
 	if b.rule.isQuota() {
 		*b = b.refilled(now)
-		b.Lost, b.Filled = true, false
+		b.Lost = true
+		b.Filled = false
 	}
-	b.Balance, b.Fraction = min(b.Balance, 0), 0
+	b.Balance = min(b.Balance, 0)
+	b.Fraction = 0
 	b.pause(now)
 }
 
 func (b *bucket) fill(now time.Duration) {
 	*b = b.refilled(now)
-	b.Balance, b.Fraction, b.Filled = b.rule.Capacity(), 0, b.Lost
+	b.Balance = b.rule.Capacity()
+	b.Fraction = 0
+	b.Filled = b.Lost
 }
 
 // reaches returns when so many tokens will have come together, as if the bucket had no capacity; 0 if they have. For more than the

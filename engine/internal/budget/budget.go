@@ -30,15 +30,19 @@ const never = time.Duration(1<<63 - 1)
 
 // Budget is a token bucket that refills steadily by Amount in each Per, or a quota that has Amount anew in each Window.
 type Budget struct {
-	Amount int64         `json:"amount"`          // 1 to AmountMax
-	Per    time.Duration `json:"per"`             // 1 ms to 366 days
-	Burst  int64         `json:"burst,omitempty"` // up to AmountMax; 0: Amount
+	Amount int64         `json:"amount"`          // Amount is 1 to AmountMax.
+	Per    time.Duration `json:"per"`             // Per is 1 ms to 366 days.
+	Burst  int64         `json:"burst,omitempty"` // Burst is at most AmountMax. Default: Amount.
 
 	// These need format 4.
-	Window  string `json:"window,omitempty"`   // hour, day or month of the calendar; then Per and Burst are 0
-	Zone    string `json:"zone,omitempty"`     // of Window, as IANA names it; UTC
-	Counts  string `json:"counts,omitempty"`   // the name of the cost that it is charged; its own
-	DebtMax int64  `json:"debt_max,omitempty"` // up to AmountMax. With it, debt also stops a cost of 0; Capacity
+	// Window is hour, day or month of the calendar. With it, Per and Burst are 0.
+	Window string `json:"window,omitempty"`
+	// Zone is the IANA name of the time zone of Window. Default: UTC.
+	Zone string `json:"zone,omitempty"`
+	// Counts names the cost that the budget is charged. Default: the budget's own name.
+	Counts string `json:"counts,omitempty"`
+	// DebtMax is at most AmountMax. If it is set, debt also stops a cost of 0. Default: Capacity.
+	DebtMax int64 `json:"debt_max,omitempty"`
 }
 
 func (b Budget) isQuota() bool  { return b.Window != "" }
@@ -59,8 +63,8 @@ func (b Budget) Capacity() int64 { return cmp.Or(b.Burst, b.Amount) }
 type BudgetStatus struct {
 	Name    string
 	Budget  Budget
-	Balance int64         // negative: debt
-	Refill  time.Duration // until there is more to spend, at most 366 days; 0: it is full
+	Balance int64         // A negative Balance is debt.
+	Refill  time.Duration // Refill is the time until there is more to spend, at most 366 days. It is 0 if the budget is full.
 }
 
 // Validate returns an *apierror.Error for the first budget that is out of its range. field is the name of the map in that error.

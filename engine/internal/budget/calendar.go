@@ -18,9 +18,9 @@ const (
 
 // calendar turns the host's clock into dates, which are Unix seconds here.
 type calendar struct {
-	offset time.Duration // of the wall clock from the host's
-	latest int64         // a date that was reached. It outlives full balances, which are dropped
-	needed bool          // there is a quota, so latest is stored
+	offset time.Duration // offset is how far the wall clock is ahead of the host's clock.
+	latest int64         // latest is a date that was reached. It outlives full balances, which are dropped.
+	needed bool          // needed says that there is a quota, so latest must be stored.
 }
 
 func (c *calendar) wall(now time.Duration) int64 { return int64((now + c.offset) / time.Second) }

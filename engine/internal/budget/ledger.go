@@ -31,10 +31,10 @@ const (
 
 // Host is what a Ledger needs. Besides, the host sets an alarm for Ledger.Next.
 type Host struct {
-	Now    func() time.Duration    // never goes back
-	Memory *quota.Quota            // is charged the estimated bytes of the balances
-	Store  func(key, value string) // gets the records during Ledger.Flush; "" deletes one
-	Rules  func(key string) Rules  // that apply to a balance now. Without budgets it is dropped
+	Now    func() time.Duration    // Now never goes back.
+	Memory *quota.Quota            // Memory is charged the estimated bytes of the balances.
+	Store  func(key, value string) // Store gets the records during Ledger.Flush. The value "" deletes one.
+	Rules  func(key string) Rules  // Rules returns the present rules of a balance. A balance without budgets is dropped.
 }
 
 // Ledger keeps the balances that outlive their owners. There may be millions, so each has a small record of its own, and a full one
@@ -61,7 +61,7 @@ type Ledger struct {
 
 // NewLedger returns a ledger without balances.
 func NewLedger(host Host) *Ledger {
-	earlier := func(a, b *Balance) bool { return a.expires < b.expires || a.expires == b.expires && a.key < b.key }
+	earlier := func(a, b *Balance) bool { return a.expires < b.expires || (a.expires == b.expires && a.key < b.key) }
 	return &Ledger{
 		host: host, rules: map[rule]*rule{}, expireAt: never, sweepAt: never,
 		byExpiry: btree.NewBTreeGOptions(earlier, btree.Options{NoLocks: true}),
@@ -119,7 +119,8 @@ func (l *Ledger) each(others iter.Seq[*Balance], visit func(*Balance)) {
 // Adopt keeps the tokens and the backoff of a balance that the caller gives up. They count as memory of user.
 func (l *Ledger) Adopt(key, user string, from *Balance) {
 	b := l.open(key)
-	b.buckets, b.backoffUntil = from.buckets, from.backoffUntil
+	b.buckets = from.buckets
+	b.backoffUntil = from.backoffUntil
 	l.keep(b, user)
 }
 
@@ -171,7 +172,8 @@ func (l *Ledger) Drop(key string) {
 	if !ok {
 		return
 	}
-	if l.byExpiry.Delete(b); l.byExpiry.Len() == 0 {
+	l.byExpiry.Delete(b)
+	if l.byExpiry.Len() == 0 {
 		l.expireAt = never
 	}
 	b.expires = 0
@@ -193,7 +195,10 @@ func (l *Ledger) Empty(others iter.Seq[*Balance]) {
 }
 
 // Redefine begins a sweep that applies Host.Rules to all balances. Call it whenever their rules may have changed.
-func (l *Ledger) Redefine() { l.sweepFrom, l.sweepAt = "", l.host.Now() }
+func (l *Ledger) Redefine() {
+	l.sweepFrom = ""
+	l.sweepAt = l.host.Now()
+}
 
 // Next returns when Expire has work to do, or the largest Duration. Any change of a balance may make it earlier.
 func (l *Ledger) Next() time.Duration { return min(l.expireAt, l.sweepAt) }
@@ -241,8 +246,8 @@ func (l *Ledger) dropFull(now time.Duration) (next time.Duration) {
 
 type balanceRecord struct {
 	Record
-	User   string  `json:"c,omitempty"` // whose memory it is
-	Quotas []int64 `json:"q,omitempty"` // the amounts of the buckets that are quotas, which may have changed since
+	User   string  `json:"c,omitempty"` // User is charged the memory of the balance.
+	Quotas []int64 `json:"q,omitempty"` // Quotas has the amounts of the buckets that are quotas, which may have changed since.
 }
 
 func (l *Ledger) queueRecord(b *Balance) {
@@ -260,7 +265,8 @@ func (l *Ledger) Flush() {
 		} else if b.written {
 			l.host.Store(RecordPrefix+b.key, "")
 		}
-		b.changed, b.written = false, b.expires > 0
+		b.changed = false
+		b.written = b.expires > 0
 	}
 	l.changed = nil
 	if c := &l.calendar; c.needed {
@@ -299,7 +305,8 @@ func (l *Ledger) Load(key, value string) (err error) {
 	for _, stored := range record.Buckets {
 		amount := int64(0)
 		if stored.Until > 0 && len(record.Quotas) > 0 {
-			amount, record.Quotas = record.Quotas[0], record.Quotas[1:]
+			amount = record.Quotas[0]
+			record.Quotas = record.Quotas[1:]
 		}
 		if of := b.find(stored.Name); of != nil {
 			of.adopt(stored, amount)

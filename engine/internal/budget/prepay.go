@@ -19,8 +19,8 @@ const PrepayMax = 100 * time.Millisecond
 // prepayment is what the record of a balance has in place of its buckets. Any change but a ChargePrepaid that it covers ends it.
 type prepayment struct {
 	buckets []bucket
-	until   time.Duration // it covers no charge from then on
-	batch   int64         // that stores it
+	until   time.Duration // From until on it covers no charge.
+	batch   int64         // batch is the batch that stores it.
 }
 
 // ChargePrepaid is Charge for a grant that stores nothing else. batch is the number of the caller's next write. It returns the number
@@ -62,7 +62,7 @@ func prepay(buckets []bucket, now time.Duration, batch int64) *prepayment {
 func (p *prepayment) covers(buckets []bucket, now time.Duration) bool {
 	for i := range buckets {
 		stored, actual := p.buckets[i].refilled(now), buckets[i].refilled(now)
-		if stored.Balance > actual.Balance || stored.Balance == actual.Balance && stored.Fraction > actual.Fraction {
+		if stored.Balance > actual.Balance || (stored.Balance == actual.Balance && stored.Fraction > actual.Fraction) {
 			return false
 		}
 	}

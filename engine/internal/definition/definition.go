@@ -29,43 +29,58 @@ const (
 // Definition says what a semaphore is. Zero fields take the default that their comment names; a State keeps definitions
 // with the defaults filled in.
 type Definition struct {
-	Limit      int           `json:"limit"`                // 1 to LimitMax; required, unless Limits names the slots, or has budgets: then LimitMax
-	TTL        time.Duration `json:"ttl"`                  // of requests that name none; 30 s, at most TTLMax
-	TTLMax     time.Duration `json:"ttl_max"`              // the longest that a request may ask for; 1 h, at least TTL
-	MaxWaiters int           `json:"max_waiters"`          // beyond it requests are refused at once; 100,000
-	MinHold    time.Duration `json:"min_hold,omitempty"`   // a permit is not granted again earlier than this after its grant; none
-	HoldMax    time.Duration `json:"hold_max,omitempty"`   // a lease older than this is not renewed any more; no such age
-	ExpiresIn  time.Duration `json:"expires_in,omitempty"` // a declared semaphore that is unused for this long, and not paused, disappears; never
-	Paused     bool          `json:"paused,omitempty"`     // nothing is granted; the line and the leases stay
+	// Limit is 1 to LimitMax. It is required, unless Limits names the slots or has budgets. With budgets the default is LimitMax.
+	Limit int `json:"limit"`
+	// TTL applies to requests that name none. Default: 30 s, but at most TTLMax.
+	TTL time.Duration `json:"ttl"`
+	// TTLMax is the longest TTL that a request may ask for. Default: 1 h, but at least TTL.
+	TTLMax time.Duration `json:"ttl_max"`
+	// MaxWaiters limits the line. Further requests are refused at once. Default: 100,000.
+	MaxWaiters int `json:"max_waiters"`
+	// MinHold is how long after its grant a permit is not granted again. Default: 0.
+	MinHold time.Duration `json:"min_hold,omitempty"`
+	// HoldMax is the age from which a lease is no longer renewed. Default: no limit.
+	HoldMax time.Duration `json:"hold_max,omitempty"`
+	// ExpiresIn is how long a declared semaphore may be unused, and not paused, before it disappears. Default: forever.
+	ExpiresIn time.Duration `json:"expires_in,omitempty"`
+	// Paused stops all grants. The line and the leases stay.
+	Paused bool `json:"paused,omitempty"`
 	// ShareBy says whose permits are counted together: "user" for each who is authenticated, or the name of an attribute of requests.
-	// Whoever has the fewest permits is served next, instead of who came first. None.
-	ShareBy     string  `json:"share_by,omitempty"`
-	ShareMax    int     `json:"share_max,omitempty"`   // permits that one of them may have; no limit
-	Description string  `json:"description,omitempty"` // for people
-	Policy      Binding `json:"policy,omitzero"`       // decides what a request weighs; none
-	Shadow      Binding `json:"shadow,omitzero"`       // is asked too, and only recorded; none
-	Limits      *Limits `json:"limits,omitempty"`      // budgets, share overrides, named and disabled slots; none
+	// Whoever has the fewest permits is served next, instead of who came first. Default: one line for all.
+	ShareBy string `json:"share_by,omitempty"`
+	// ShareMax is how many permits one share may have. Default: no limit.
+	ShareMax int `json:"share_max,omitempty"`
+	// Description is a text for people.
+	Description string `json:"description,omitempty"`
+	// Policy decides what a request weighs. Default: no policy.
+	Policy Binding `json:"policy,omitzero"`
+	// Shadow is a policy that runs too, but whose decisions are only recorded. Default: no shadow.
+	Shadow Binding `json:"shadow,omitzero"`
+	// Limits has the budgets, the share overrides, and the named and disabled slots. It may be nil.
+	Limits *Limits `json:"limits,omitempty"`
 
-	PriorityStep time.Duration `json:"priority_step,omitempty"` // up to 24 h; the constant PriorityStep
+	// PriorityStep is at most 24 h. Default: the constant PriorityStep.
+	PriorityStep time.Duration `json:"priority_step,omitempty"`
 
 	// ObserveOnly grants a request that the limit, a budget or the cap of a share would hold back, and marks its lease. Format 6.
 	ObserveOnly bool `json:"observe_only,omitempty"`
 
-	Pause Pause `json:"pause,omitzero"` // with Paused, from format 5. A change gives only the Reason; the State fills in the rest
+	// Pause goes with Paused, from format 5 on. A change gives only its Reason, and the State fills in the rest.
+	Pause Pause `json:"pause,omitzero"`
 }
 
 // Pause says who paused a semaphore or a template, when and why. It is zero for a pause from before format 5.
 type Pause struct {
 	Reason string `json:"reason,omitempty"`
 	By     string `json:"by,omitempty"`
-	At     int64  `json:"at,omitempty"` // in Unix milliseconds
+	At     int64  `json:"at,omitempty"` // At is in Unix milliseconds.
 }
 
 // Binding ties a semaphore to a policy. What its fields mean is the business of package policies. The zero value is none.
 type Binding struct {
 	Name      string        `json:"name"`
-	Version   string        `json:"version,omitempty"` // SHA-256 of the module; the newest
-	Config    string        `json:"config,omitempty"`  // at most ConfigMax
+	Version   string        `json:"version,omitempty"` // Version is the SHA-256 of the module. Default: the newest version.
+	Config    string        `json:"config,omitempty"`  // Config has at most ConfigMax bytes.
 	OnFault   string        `json:"on_fault,omitempty"`
 	Timeout   time.Duration `json:"timeout,omitempty"`
 	Isolation string        `json:"isolation,omitempty"`
@@ -73,11 +88,16 @@ type Binding struct {
 
 // Limits are the parts of a Definition that need storage format 3, or 4 where they say so. They are shared, so never change them: make a copy.
 type Limits struct {
-	Budgets        map[string]budget.Budget `json:"budgets,omitempty"`         // by name: letters, digits, _ and -
-	BackoffMax     *time.Duration           `json:"backoff_max,omitempty"`     // 0 to 24 h; nil: see Definition.BackoffMax
-	ShareOverrides map[string]int           `json:"share_overrides,omitempty"` // replace ShareMax for these shares; 1 to the limit
-	Slots          []string                 `json:"slots,omitempty"`           // names of the slots; the limit is their number
-	DisabledSlots  []string                 `json:"disabled_slots,omitempty"`  // not granted again: names, or decimal numbers without Slots
+	// Budgets is keyed by name. A name has letters, digits, _ and -.
+	Budgets map[string]budget.Budget `json:"budgets,omitempty"`
+	// BackoffMax is 0 to 24 h. Definition.BackoffMax gives the default for nil.
+	BackoffMax *time.Duration `json:"backoff_max,omitempty"`
+	// ShareOverrides replaces ShareMax for these shares. Each value is from 1 to the limit.
+	ShareOverrides map[string]int `json:"share_overrides,omitempty"`
+	// Slots names the slots. The limit is their number.
+	Slots []string `json:"slots,omitempty"`
+	// DisabledSlots are not granted again. They are names, or decimal numbers if there are no Slots.
+	DisabledSlots []string `json:"disabled_slots,omitempty"`
 
 	// ShareBudgets are the budgets of each share, beside Budgets: those under its name, or else those under "*". It names up to
 	// ShareOverridesMax shares, and budget.CountMax different budgets. Format 4.
@@ -156,9 +176,15 @@ func (d Definition) WithDefaults() Definition {
 func Equal(d Definition, other *Definition) bool {
 	a, b := d.LimitsOrNone(), other.LimitsOrNone()
 	d.Limits = other.Limits
-	return d == *other && (a == b || maps.Equal(a.Budgets, b.Budgets) && maps.Equal(a.ShareOverrides, b.ShareOverrides) &&
+	if d != *other {
+		return false
+	}
+	if a == b {
+		return true
+	}
+	return maps.Equal(a.Budgets, b.Budgets) && maps.Equal(a.ShareOverrides, b.ShareOverrides) &&
 		maps.EqualFunc(a.ShareBudgets, b.ShareBudgets, maps.Equal) &&
-		slices.Equal(a.Slots, b.Slots) && slices.Equal(a.DisabledSlots, b.DisabledSlots) && reflect.DeepEqual(a.BackoffMax, b.BackoffMax))
+		slices.Equal(a.Slots, b.Slots) && slices.Equal(a.DisabledSlots, b.DisabledSlots) && reflect.DeepEqual(a.BackoffMax, b.BackoffMax)
 }
 
 // FormatOf returns the lowest storage format whose leaders keep and run all of a definition, and the feature that needs it; 0 for any.

@@ -63,7 +63,8 @@ func (s *Store) Hold(next, previous *Shared) *Shared {
 	if previous == nil {
 		return next
 	}
-	if previous.users--; previous.users == 0 {
+	previous.users--
+	if previous.users == 0 {
 		delete(s.byKey, previous.key)
 		if previous.stored {
 			s.write(previous.key, "")

@@ -73,7 +73,8 @@ func (d *Definition) validateBudgets() error {
 	case len(l.ShareBudgets) > ShareOverridesMax:
 		return apierror.Invalid("share_budgets", "must name at most %d shares", ShareOverridesMax)
 	}
-	err, names := budget.Validate("budgets", l.Budgets), map[string]budget.Budget{}
+	err := budget.Validate("budgets", l.Budgets)
+	names := map[string]budget.Budget{}
 	for _, share := range slices.Sorted(maps.Keys(l.ShareBudgets)) {
 		if share != "*" && strings.Contains(share, "*") {
 			return apierror.Invalid("share_budgets", "%q must be the name of a share, or * alone for all others", share)

@@ -10,7 +10,7 @@ import (
 // Entry is what one lease held of one semaphore. Times are kept to the millisecond.
 type Entry struct {
 	Semaphore string
-	ID        string // the public one
+	ID        string // ID is the public ID, not the lease string.
 	Fence     int64
 	Slots     semaphore.Slots
 	SlotNames []string
@@ -18,13 +18,14 @@ type Entry struct {
 	Principal string
 	Address   string
 	Share     string
-	Cost      map[string]int64 // by budget, as the release corrected it
+	Cost      map[string]int64 // Cost is keyed by budget, and is as the release corrected it.
 	Waited    time.Duration
 	Start     time.Time
-	End       time.Time // zero while it is held
-	Outcome   string    // held, released, expired, broken, deleted, or shrunk for slots that were given back before the others
-	Revoked   bool
-	Reason    string // of a break or a revocation
+	End       time.Time // End is zero while the lease is held.
+	// Outcome is held, released, expired, broken or deleted. It is shrunk for slots that were given back before the others.
+	Outcome string
+	Revoked bool
+	Reason  string // Reason is the reason for a break or a revocation.
 
 	// The history does not store these two. Only the entries that the engine reports when a lease ends have them.
 	OverLimit bool             // OverLimit says that a semaphore that only observes would have held the lease's request back.
@@ -38,7 +39,8 @@ func (e *Entry) texts() [7]*string {
 // appendEntry encodes how e differs from the entry before it. A text is 0 if it is the same, or else 1 + the length of the common
 // prefix, and the rest. This is a part of the storage format.
 func appendEntry(b []byte, e, prev *Entry) []byte {
-	end, revoked := e.End.UnixMilli(), int64(0)
+	end := e.End.UnixMilli()
+	revoked := int64(0)
 	if e.Revoked {
 		revoked = 1
 	}
@@ -124,14 +126,18 @@ func (d *decoder) text() string {
 func (d *decoder) next(e *Entry) {
 	e.Fence += d.int()
 	end := e.End.UnixMilli() + d.int()
-	e.End, e.Start = time.UnixMilli(end), time.UnixMilli(end-d.int())
-	e.Waited, e.Revoked = time.Duration(d.int())*time.Millisecond, d.int() == 1
+	e.End = time.UnixMilli(end)
+	e.Start = time.UnixMilli(end - d.int())
+	e.Waited = time.Duration(d.int()) * time.Millisecond
+	e.Revoked = d.int() == 1
 	for _, field := range e.texts() {
 		if n := d.upTo(1 + len(*field)); n > 0 {
 			*field = (*field)[:n-1] + d.text()
 		}
 	}
-	e.Slots, e.SlotNames, e.Cost = nil, nil, nil
+	e.Slots = nil
+	e.SlotNames = nil
+	e.Cost = nil
 	for range d.length() {
 		first := int(d.int())
 		e.Slots = append(e.Slots, semaphore.Span{First: first, Last: first + d.upTo(semaphore.WeightMax)})

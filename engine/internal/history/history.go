@@ -37,9 +37,9 @@ const (
 // Log is the ended leases of all semaphores. It is not safe for concurrent use.
 type Log struct {
 	series    map[string]*series
-	number    int64    // of the newest chunk
-	forgotten int64    // the latest end in a series that was dropped as a whole
-	deleted   []string // keys of such series, until Changes
+	number    int64    // number is the number of the newest chunk.
+	forgotten int64    // forgotten is the latest end in a series that was dropped as a whole.
+	deleted   []string // deleted has the keys of such series, until Changes returns them.
 }
 
 type series struct {
@@ -115,7 +115,9 @@ func (l *Log) Add(e *Entry) {
 	}
 	c := s.newest()
 	s.bytes -= len(c.entries)
-	c.entries, c.last, c.dirty = appendEntry(c.entries, e, &s.prev), max(c.last, e.End.UnixMilli()), true
+	c.entries = appendEntry(c.entries, e, &s.prev)
+	c.last = max(c.last, e.End.UnixMilli())
+	c.dirty = true
 	s.bytes += len(c.entries)
 	s.prev = *e
 	l.shrink(s, seriesBytesMax, 0)
@@ -130,11 +132,13 @@ func (l *Log) shrink(s *series, bytes int, before int64) {
 			s.deleted = append(s.deleted, s.key(c))
 		}
 		s.bytes -= s.size(c)
-		*c, s.chunks = chunk{}, s.chunks[1:]
+		*c = chunk{}
+		s.chunks = s.chunks[1:]
 	}
 	if len(s.chunks) == 0 {
 		delete(l.series, s.name)
-		l.forgotten, l.deleted = max(l.forgotten, last), append(l.deleted, s.deleted...)
+		l.forgotten = max(l.forgotten, last)
+		l.deleted = append(l.deleted, s.deleted...)
 	}
 }
 
@@ -160,7 +164,8 @@ func (l *Log) trimNames() {
 	for _, s := range all {
 		sizes[family(s.name)]++
 	}
-	share, room := max(1, fairShare(slices.Collect(maps.Values(sizes)), seriesMax)), seriesMax
+	share := max(1, fairShare(slices.Collect(maps.Values(sizes)), seriesMax))
+	room := seriesMax
 	clear(sizes)
 	for _, s := range all {
 		if f := family(s.name); sizes[f] < share && room > 0 {
@@ -192,7 +197,8 @@ func fairShare(sizes []int, total int) int {
 // are a valid Log after each batch.
 func (l *Log) Changes() iter.Seq[[]quorum.Entry] {
 	return func(yield func([]quorum.Entry) bool) {
-		batch, size := appendDeletions(nil, l.deleted), 0
+		batch := appendDeletions(nil, l.deleted)
+		size := 0
 		batch = append(batch, quorum.Entry{Key: forgottenKey, Value: string(appendInts(nil, l.forgotten))})
 		l.deleted = nil
 		for _, s := range l.series {
@@ -202,12 +208,14 @@ func (l *Log) Changes() iter.Seq[[]quorum.Entry] {
 				}
 				batch, size = nil, 0
 			}
-			batch, s.deleted = appendDeletions(batch, s.deleted), nil
+			batch = appendDeletions(batch, s.deleted)
+			s.deleted = nil
 			for i := range s.chunks {
 				if c := &s.chunks[i]; c.dirty {
 					batch = append(batch, quorum.Entry{Key: s.key(c), Value: string(appendInts(nil, c.since, c.last)) + string(c.entries)})
 					size += s.size(c)
-					c.stored, c.dirty = true, false
+					c.stored = true
+					c.dirty = false
 				}
 			}
 		}
@@ -234,12 +242,14 @@ func (l *Log) Find(name string, since, until time.Time, before int64) (found []E
 		if c.since != last { // the chunk before it is gone
 			dropped = c.since
 		}
-		if last = c.last; last < since.UnixMilli() {
+		last = c.last
+		if last < since.UnixMilli() {
 			continue
 		}
 		e := Entry{Semaphore: name}
 		for d := (decoder{rest: c.entries}); len(d.rest) > 0; {
-			if d.next(&e); d.failed {
+			d.next(&e)
+			if d.failed {
 				dropped = last
 			} else if e.Fence < before && !e.Start.After(until) && e.End.UnixMilli() >= since.UnixMilli() {
 				found = append(found, e)

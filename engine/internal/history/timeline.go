@@ -57,7 +57,9 @@ func (t *Timeline) Sync(clock time.Duration, wall time.Time) {
 
 // AddGap notes a gap. When there are too many, the history counts as complete only after the oldest.
 func (t *Timeline) AddGap(from, to time.Time) {
-	if t.Gaps = append(t.Gaps, Gap{from, to}); len(t.Gaps) > gapsMax {
-		t.Began, t.Gaps = t.Gaps[0].To, t.Gaps[1:]
+	t.Gaps = append(t.Gaps, Gap{from, to})
+	if len(t.Gaps) > gapsMax {
+		t.Began = t.Gaps[0].To
+		t.Gaps = t.Gaps[1:]
 	}
 }

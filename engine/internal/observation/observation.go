@@ -17,11 +17,11 @@ const (
 
 // Observation is what a semaphore or template that only observes has seen.
 type Observation struct {
-	For       time.Duration    // since this leader began, or since observing was switched on
-	Requests  int64            // that were granted
-	OverLimit int64            // those of them that were over a limit
-	ByCause   map[string]int64 // OverLimit, by the cause: permits, budget, share or share_budget
-	Top       []NameCount      // up to 10 shares, or names of the template, that were over most often; the most first
+	For       time.Duration    // For is the time since this leader began, or since observing was switched on.
+	Requests  int64            // Requests counts the granted requests.
+	OverLimit int64            // OverLimit counts those of them that were over a limit.
+	ByCause   map[string]int64 // ByCause splits OverLimit by cause: permits, budget, share or share_budget.
+	Top       []NameCount      // Top has up to 10 shares, or names of the template, that were over most often, the most first.
 	TopShares []NameCount      // TopShares is that list for the shares of a template, each counted over all names.
 }
 

@@ -80,7 +80,10 @@ func WithReserve(limit int) int { return limit + limit/reserveDivisor }
 
 // Admits reports whether user may take n more.
 func (q *Quota) Admits(user string, n int) bool {
-	return q.Limit == 0 || q.used+n <= q.limit(user) || !q.blames(user) && FitsReserve(q.Ceiling(), q.used+n, q.byUser[user])
+	if q.Limit == 0 || q.used+n <= q.limit(user) {
+		return true
+	}
+	return !q.blames(user) && FitsReserve(q.Ceiling(), q.used+n, q.byUser[user])
 }
 
 // Readmit reports whether n more fit that an earlier leader had admitted. They may use the whole reserve, whoever they belong to.
@@ -175,7 +178,7 @@ type QuotaStatus struct {
 func (q *Quota) Status() QuotaStatus {
 	status := QuotaStatus{Used: q.used}
 	for user, n := range q.byUser {
-		if n > status.HeaviestUsed || n == status.HeaviestUsed && user < status.Heaviest {
+		if n > status.HeaviestUsed || (n == status.HeaviestUsed && user < status.Heaviest) {
 			status.Heaviest, status.HeaviestUsed = user, n
 		}
 	}

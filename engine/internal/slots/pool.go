@@ -99,9 +99,11 @@ func (p *Pool) assign(names []string) map[string]int {
 		}
 		n := slices.Index(p.Names, "")
 		if n < 0 {
-			n, p.Names = len(p.Names), append(p.Names, "")
+			n = len(p.Names)
+			p.Names = append(p.Names, "")
 		}
-		p.Names[n], numbers[name] = name, n
+		p.Names[n] = name
+		numbers[name] = n
 	}
 	return numbers
 }
@@ -111,7 +113,8 @@ func (p *Pool) Take(n int) (slots Slots, names []string) {
 	if len(p.listed) == 0 {
 		return p.free.take(n, 0), nil
 	}
-	slots, p.Idle = slotSet(p.Idle[:n]), p.Idle[n:]
+	slots = slotSet(p.Idle[:n])
+	p.Idle = p.Idle[n:]
 	p.free.remove(slots)
 	for n := range slots.All() {
 		names = append(names, p.Names[n])
@@ -126,7 +129,8 @@ func (p *Pool) TakeBeyond(limit, n int) Slots { return p.free.take(n, limit) }
 func (p *Pool) Put(slots Slots) {
 	if slots.Overlaps(p.disabled) {
 		enabled := slots.Minus(p.disabled)
-		p.parked, slots = p.parked.Union(slots.Minus(enabled)), enabled
+		p.parked = p.parked.Union(slots.Minus(enabled))
+		slots = enabled
 	}
 	p.free.put(slots)
 	if len(p.listed) > 0 {
@@ -152,7 +156,7 @@ func (p *Pool) Status() (list []SlotStatus) {
 	}
 	for n, name := range p.Names {
 		taken := !p.free.has(n) && !p.parked.has(n)
-		if p.listed.has(n) || taken && name != "" {
+		if p.listed.has(n) || (taken && name != "") {
 			list = append(list, SlotStatus{Number: n, Name: name, Taken: taken, Disabled: p.disabled.has(n) || !p.listed.has(n)})
 		}
 	}

@@ -137,7 +137,9 @@ func Parse(text string) (Slots, error) {
 		}
 		from, err1 := strconv.Atoi(first)
 		to, err2 := strconv.Atoi(last)
-		if err1 != nil || err2 != nil || from < 0 || to < from || to > slotMax || len(s) > 0 && from <= s[len(s)-1].Last+1 {
+		valid := err1 == nil && err2 == nil && from >= 0 && from <= to && to <= slotMax
+		touchesPrevious := len(s) > 0 && from <= s[len(s)-1].Last+1
+		if !valid || touchesPrevious {
 			return nil, fmt.Errorf("%q is not a set of slots", text)
 		}
 		s = append(s, Span{from, to})

@@ -26,20 +26,20 @@ const (
 
 // Tombstone is what is remembered of a request.
 type Tombstone struct {
-	Fingerprint uint32 // of its parameters
-	Ending      uint8  // the caller's number for the way in which it ended
+	Fingerprint uint32 // Fingerprint is a hash of the request's parameters.
+	Ending      uint8  // Ending is the caller's number for the way in which the request ended.
 }
 
 // Set is the tombstones of a state. It is not safe for concurrent use.
 type Set struct {
 	memory *quota.Quota
 	store  func(key, value string)
-	index  map[uint64]Tombstone // by both hashes
-	blocks []block              // the oldest first
-	next   uint64               // the number of the next block
-	open   []byte               // the record of the last block while it takes more
+	index  map[uint64]Tombstone // index is keyed by both hashes.
+	blocks []block              // blocks has the oldest first.
+	next   uint64               // next is the number of the next block.
+	open   []byte               // open is the record of the last block, while that takes more.
 	opened time.Duration
-	dirty  bool // open has more than the block's record
+	dirty  bool // dirty says that open has more than the block's record.
 }
 
 type block struct {
@@ -84,15 +84,18 @@ func (ts *Set) Add(now time.Duration, user string, id, key uint64, t Tombstone) 
 	if len(ts.open) == 0 || len(ts.open) >= blockMax || now >= ts.opened+blockSpan {
 		ts.Flush()
 		ts.blocks = append(ts.blocks, block{key: fmt.Sprintf("%s%012x", RecordPrefix, ts.next)})
-		ts.open, ts.opened = append(ts.open[:0], make([]byte, headerSize)...), now
+		ts.open = append(ts.open[:0], make([]byte, headerSize)...)
+		ts.opened = now
 		ts.next++
 	}
-	be, from := binary.BigEndian, len(ts.open)
+	be := binary.BigEndian
+	from := len(ts.open)
 	be.PutUint64(ts.open, uint64(now))
 	ts.open = be.AppendUint32(be.AppendUint64(be.AppendUint64(ts.open, id), key), t.Fingerprint)
 	ts.open = append(ts.open, t.Ending)
 	last := &ts.blocks[len(ts.blocks)-1]
-	last.until, ts.dirty = now+Kept, true
+	last.until = now + Kept
+	ts.dirty = true
 	eachTombstone(ts.open[from:], ts.add)
 	last.charge(ts.memory, user)
 }
@@ -127,7 +130,8 @@ func (ts *Set) Flush() {
 		return
 	}
 	last := &ts.blocks[len(ts.blocks)-1]
-	last.record, ts.dirty = string(ts.open), false
+	last.record = string(ts.open)
+	ts.dirty = false
 	ts.store(last.key, last.record)
 	if len(ts.open) > blockRewriteMax {
 		ts.open = ts.open[:0]
@@ -154,7 +158,8 @@ func (ts *Set) Expire(now time.Duration) {
 			return
 		}
 		oldest := ts.blocks[0]
-		ts.blocks[0], ts.blocks = block{}, ts.blocks[1:]
+		ts.blocks[0] = block{}
+		ts.blocks = ts.blocks[1:]
 		eachTombstone([]byte(oldest.record[headerSize:]), func(hash uint64, t Tombstone) {
 			if ts.index[hash] == t { // or else a later block has replaced it
 				delete(ts.index, hash)
