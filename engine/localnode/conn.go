@@ -37,7 +37,9 @@ const crcField = `,"crc":`
 func (r *record) decode(data []byte) error {
 	err := json.Unmarshal(data, r)
 	covered, _, hasCRC := bytes.Cut(data, []byte(crcField))
-	if err != nil || hasCRC && r.CRC != crc32.ChecksumIEEE(covered) || r.State != 0 && r.State != 1 {
+	wrongCRC := hasCRC && r.CRC != crc32.ChecksumIEEE(covered)
+	knownState := r.State == 0 || r.State == 1
+	if err != nil || wrongCRC || !knownState {
 		return quorum.ErrDamaged
 	}
 	return nil
@@ -115,7 +117,10 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 		case r.Parts > 0:
 			err = empty(tx, stateBuckets[1-r.State])
 		}
-		r.Cluster, r.Promised, r.Run, r.Parts = cluster.Name, p, c.node.run, 0
+		r.Cluster = cluster.Name
+		r.Promised = p
+		r.Run = c.node.run
+		r.Parts = 0
 		told = r.tell(tx, nil)
 		return errors.Join(err, r.save(tx))
 	})
@@ -135,9 +140,11 @@ func (c *conn) Read(ctx context.Context, p quorum.Promise, cursor string, check 
 			return err
 		}
 		remembers = r.Whole
-		at, size := r.state(tx).Cursor(), 0
+		at := r.state(tx).Cursor()
+		size := 0
 		for key, value := at.Seek([]byte(cursor)); key != nil; key, value = at.Next() {
-			if size += len(key) + len(value); len(page) == quorum.MergeMax || len(page) > 0 && size > quorum.PartMax {
+			size += len(key) + len(value)
+			if len(page) == quorum.MergeMax || (len(page) > 0 && size > quorum.PartMax) {
 				next = string(key)
 				break
 			}
@@ -169,7 +176,8 @@ func (c *conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.La
 		case r.Last.Compare(prev) != 0:
 			return fmt.Errorf("%w: its last batch is %+v", quorum.ErrRefused, r.Last)
 		}
-		r.Last, r.Journal = last, c.node.nextJournal(r)
+		r.Last = last
+		r.Journal = c.node.nextJournal(r)
 		r.Linked = r.Journal != 0
 		return errors.Join(put(r.state(tx), batch), r.save(tx))
 	})
@@ -205,7 +213,10 @@ func (c *conn) End(ctx context.Context, p quorum.Promise, parts int, last quorum
 			return fmt.Errorf("%w: it has %d parts of the reload", quorum.ErrRefused, r.Parts)
 		}
 		old := stateBuckets[r.State]
-		r.Whole, r.State, r.Parts, r.Last = true, 1-r.State, 0, last
+		r.Whole = true
+		r.State = 1 - r.State
+		r.Parts = 0
+		r.Last = last
 		return errors.Join(empty(tx, old), r.save(tx))
 	})
 }

@@ -41,7 +41,8 @@ func ReadFile(path string) (quorum.Image, error) {
 	var r record
 	if stored != "" || len(states[0])+len(states[1]) > 0 {
 		if r.decode([]byte(stored)) != nil {
-			damage, r = cmp.Or(damage, errors.New("its header record is invalid")), record{Whole: true, Last: r.Last}
+			damage = cmp.Or(damage, errors.New("its header record is invalid"))
+			r = record{Whole: true, Last: r.Last}
 			if len(states[1]) > len(states[0]) {
 				r.State = 1
 			}
@@ -57,7 +58,8 @@ func ReadFile(path string) (quorum.Image, error) {
 		}
 		maps.Copy(state, j.changes)
 		maps.DeleteFunc(state, func(_, value string) bool { return value == "" })
-		r, damage = j.record, cmp.Or(damage, err)
+		r = j.record
+		damage = cmp.Or(damage, err)
 	}
 	image := quorum.Image{Record: quorum.Record{Cluster: r.Cluster, Remembers: r.Whole, Promised: r.Promised, Last: r.Last}, State: states[r.State]}
 	image.Record.Longest = millis.Parse(image.State[quorum.KeyLongest])
@@ -125,7 +127,8 @@ func (n *Node) Backup(suffix string) (string, error) {
 	if err := n.checkpoint(); err != nil {
 		return "", err
 	}
-	path, temp := n.Name()+suffix, n.Name()+suffix+".new"
+	path := n.Name() + suffix
+	temp := n.Name() + suffix + ".new"
 	defer func() { _ = os.Remove(temp) }()
 	if err := n.db.View(func(tx *bolt.Tx) error { return tx.CopyFile(temp, 0o600) }); err != nil {
 		return "", err
@@ -137,7 +140,8 @@ func (n *Node) Backup(suffix string) (string, error) {
 // not in use. kept is the path of its copy; "" if there was none. Called by root, it gives the new store to the owner of the old one
 // or of dir. The copy stays root's, because that owner may have made the old store a link to a file that only root can read.
 func Replace(dir string, fill func(*Node) error) (kept string, _ error) {
-	path, staging := Path(dir), filepath.Join(dir, "permitd.restoring")
+	path := Path(dir)
+	staging := filepath.Join(dir, "permitd.restoring")
 	unlock, err := lock(path)
 	if err != nil {
 		return "", err

@@ -42,11 +42,11 @@ var little = binary.LittleEndian
 
 // journal is the batches since the last transaction.
 type journal struct {
-	record  record            // as of the newest of them; record.Journal is the ID
-	changes map[string]string // "" deletes
-	end     int               // the offset of the next frame
+	record  record            // record is as of the newest batch. record.Journal is the ID of the journal.
+	changes map[string]string // In changes, the value "" deletes a key.
+	end     int               // end is the offset of the next frame.
 	buffer  []byte
-	began   time.Duration // on the leader's clock
+	began   time.Duration // began is a time on the leader's clock.
 }
 
 func newJournal(r record) *journal {
@@ -85,7 +85,7 @@ func writeLink(f *os.File, current, next uint64) error {
 func linked(data []byte, id uint64) bool {
 	written, _ := readFrame(data)
 	newest, before := readFrame(data[linkOffset:])
-	return newest == id || len(before) == 8 && little.Uint64(before) == id && written != newest
+	return newest == id || (len(before) == 8 && little.Uint64(before) == id && written != newest)
 }
 
 // sealFrame fills in the head of a frame.
@@ -122,7 +122,8 @@ func (j *journal) add(f *os.File, last quorum.Last, batch []quorum.Entry) bool {
 		frame = append(little.AppendUint32(frame, uint32(len(e.Value))), e.Value...)
 	}
 	start, end := j.end, j.end+len(frame)
-	j.buffer, j.end = frame, journalSize
+	j.buffer = frame
+	j.end = journalSize
 	if end > journalSize || last.Clock-j.began > journalAgeMax {
 		return false
 	}
@@ -135,7 +136,8 @@ func (j *journal) add(f *os.File, last quorum.Last, batch []quorum.Entry) bool {
 	for _, e := range batch {
 		j.changes[e.Key] = e.Value
 	}
-	j.record.Last, j.end = last, end
+	j.record.Last = last
+	j.end = end
 	return true
 }
 
@@ -155,7 +157,11 @@ func readJournal(path string, r record) (*journal, error) {
 		j.replay(body)
 	}
 	id, header := readFrame(data)
-	if len(data) != journalSize || len(header) != 8 || id == r.Journal && little.Uint64(header) > uint64(j.end) || r.Linked && !linked(data, r.Journal) {
+	if len(data) != journalSize || len(header) != 8 {
+		return j, ErrJournal
+	}
+	lacksFrames := id == r.Journal && little.Uint64(header) > uint64(j.end)
+	if lacksFrames || (r.Linked && !linked(data, r.Journal)) {
 		return j, ErrJournal
 	}
 	return j, nil
@@ -177,10 +183,12 @@ func (j *journal) replay(body []byte) {
 
 // checkpoint moves the batches into a transaction, which also ends the journal.
 func (j *journal) checkpoint(tx *bolt.Tx) error {
-	r, entries := j.record, make([]quorum.Entry, 0, len(j.changes))
+	r := j.record
+	entries := make([]quorum.Entry, 0, len(j.changes))
 	for key, value := range j.changes {
 		entries = append(entries, quorum.Entry{Key: key, Value: value})
 	}
-	r.Journal, r.Linked = 0, false
+	r.Journal = 0
+	r.Linked = false
 	return errors.Join(put(r.state(tx), entries), r.save(tx))
 }

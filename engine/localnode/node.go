@@ -45,30 +45,30 @@ var (
 type Node struct {
 	dir string
 
-	mu          sync.Mutex // held during every call
+	mu          sync.Mutex // mu is held during every call.
 	db          *bolt.DB
-	file        *os.File // db's
-	run         string   // differs each time the file is opened
-	closed      bool     // by Close
-	abandoned   bool     // see abandon
-	journal     *journal // nil: db has everything
-	journalFile *os.File // nil: not created
-	journalErr  error    // why it could not be; every batch is a transaction then
-	unflushed   string   // the meta pages, if the disk may have older ones; see reflush
+	file        *os.File // file is the file of db.
+	run         string   // run differs each time the file is opened.
+	closed      bool     // closed is set by Close.
+	abandoned   bool     // abandoned is set by abandon.
+	journal     *journal // journal is nil if db has everything.
+	journalFile *os.File // journalFile is nil until it is created.
+	journalErr  error    // journalErr says why it could not be created. Then every batch is a transaction.
+	unflushed   string   // unflushed has the meta pages if the disk may have older ones. See reflush.
 }
 
 // record is what the node keeps about itself.
 type record struct {
 	Cluster  string         `json:"cluster"`
 	Promised quorum.Promise `json:"promised"`
-	Run      string         `json:"run"` // in which that was promised
+	Run      string         `json:"run"` // Run is the run in which the promise was made.
 	Last     quorum.Last    `json:"last"`
-	Whole    bool           `json:"whole"`             // there is a state
-	State    int            `json:"state"`             // which of the buckets has it; the other is for reloads
-	Parts    int            `json:"parts"`             // of a reload
-	Journal  uint64         `json:"journal,omitempty"` // the ID of the one that has later batches; 0: none
-	Linked   bool           `json:"linked,omitempty"`  // that journal's link has its ID; release 0.3 writes none
-	CRC      uint32         `json:"crc,omitempty"`     // of the text before this field; release 0.2 drops it
+	Whole    bool           `json:"whole"`             // Whole says that there is a state.
+	State    int            `json:"state"`             // State says which of the two buckets has it. The other is for reloads.
+	Parts    int            `json:"parts"`             // Parts counts the parts of a reload.
+	Journal  uint64         `json:"journal,omitempty"` // Journal is the ID of the journal that has later batches, or 0.
+	Linked   bool           `json:"linked,omitempty"`  // Linked says that this journal's link has its ID. Release 0.3 writes no link.
+	CRC      uint32         `json:"crc,omitempty"`     // CRC covers the text before this field. Release 0.2 drops it.
 }
 
 // Open opens the file, or makes it. It fails at once if another process has it, and with a quorum.ErrDamaged, leaving
@@ -138,7 +138,9 @@ func (n *Node) Close() error {
 			_ = os.Remove(n.journalFile.Name()) // one that is left is ignored
 		}
 	}
-	n.journal, n.journalFile, n.closed = nil, nil, true
+	n.journal = nil
+	n.journalFile = nil
+	n.closed = true
 	return errors.Join(err, n.db.Close())
 }
 
@@ -201,7 +203,10 @@ func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%w: the file cannot be opened again: %w", quorum.ErrUnwritable, err)
 		}
-		n.db, n.file, n.run, n.abandoned = fresh.db, fresh.file, fresh.run, false
+		n.db = fresh.db
+		n.file = fresh.file
+		n.run = fresh.run
+		n.abandoned = false
 	}
 	return &conn{node: n}, ctx.Err()
 }
@@ -213,7 +218,11 @@ func (n *Node) abandon() {
 	if n.journalFile != nil {
 		_ = n.journalFile.Close()
 	}
-	n.journal, n.journalFile, n.journalErr, n.unflushed, n.abandoned = nil, nil, nil, "", true
+	n.journal = nil
+	n.journalFile = nil
+	n.journalErr = nil
+	n.unflushed = ""
+	n.abandoned = true
 }
 
 // update is a transaction that is on disk when it returns nil. After an error all of it or nothing has happened. It begins with the

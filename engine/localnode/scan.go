@@ -72,12 +72,14 @@ func (s *scanner) meta() (newest []byte) {
 			s.note(truncated)
 			continue
 		}
-		page, sum := s.file[id*s.pageSize:], fnv.New64a()
+		page := s.file[id*s.pageSize:]
+		sum := fnv.New64a()
 		_, _ = sum.Write(page[headerSize:metaChecksum]) // never fails
 		if sum.Sum64() != native.Uint64(page[metaChecksum:]) {
 			s.note(fmt.Errorf("page %d is invalid", id))
 		} else if newest == nil || native.Uint64(page[metaTxID:]) > native.Uint64(newest[metaTxID:]) {
-			newest, s.pageSize = page, uint64(native.Uint32(page[metaPageSize:]))
+			newest = page
+			s.pageSize = uint64(native.Uint32(page[metaPageSize:]))
 		}
 	}
 	if newest != nil {
@@ -103,8 +105,9 @@ func (s *scanner) walk(root uint64, inline []byte, flags uint32, visit func(key,
 		if id != 0 {
 			page = s.page(id)
 		}
-		kind, count := native.Uint16(page[8:]), uint64(native.Uint16(page[10:]))
-		require(kind == leafPage || kind == branchPage && count > 0 && id != 0)
+		kind := native.Uint16(page[8:])
+		count := uint64(native.Uint16(page[10:]))
+		require(kind == leafPage || (kind == branchPage && count > 0 && id != 0))
 		for i := range count {
 			element := page[headerSize+i*elementSize:]
 			field := func(n int) uint64 { return uint64(native.Uint32(element[4*n:])) }
@@ -116,7 +119,8 @@ func (s *scanner) walk(root uint64, inline []byte, flags uint32, visit func(key,
 			}
 			key := cut(element, field(1), field(2))
 			visit(key, cut(element, field(1)+field(2), field(3)))
-			if field(0) != uint64(flags) || bytes.Compare(previous, key) >= 0 || i == 0 && first != nil && !bytes.Equal(key, first) {
+			wrongFirstKey := i == 0 && first != nil && !bytes.Equal(key, first)
+			if field(0) != uint64(flags) || bytes.Compare(previous, key) >= 0 || wrongFirstKey {
 				s.note(fmt.Errorf("page %d is invalid", id))
 			}
 			previous = key
