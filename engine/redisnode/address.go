@@ -52,16 +52,20 @@ func parseAddress(text string) (a address, _ error) {
 	var want string
 	switch {
 	case scheme == "unix" && mode == "":
-		want, ok = "unix://[[user]:password@]/path[?db=database]", socketURLs.MatchString(rest) && a.addHost(text)
-	case schemes[scheme] == "" || mode != "" && mode != sentinel && mode != cluster:
+		want = "unix://[[user]:password@]/path[?db=database]"
+		ok = socketURLs.MatchString(rest) && a.addHost(text)
+	case schemes[scheme] == "" || (mode != "" && mode != sentinel && mode != cluster):
 		return a, errors.New("invalid Redis address: want host:port, or a URL that begins with redis://, rediss://, valkey://, valkeys://, " +
 			"unix://, redis+sentinel:// or redis+cluster://")
 	case mode == sentinel:
-		want, ok = "redis+sentinel://[[user]:password@]host[:port]+host+host/master[/database][?sentinel_username=…&sentinel_password=…]", a.parseGroup(schemes[scheme], rest)
+		want = "redis+sentinel://[[user]:password@]host[:port]+host+host/master[/database][?sentinel_username=…&sentinel_password=…]"
+		ok = a.parseGroup(schemes[scheme], rest)
 	case mode == cluster:
-		want, ok = "redis+cluster://[[user]:password@]host[:port]+host+host[/hashtag]", a.parseGroup(schemes[scheme], rest)
+		want = "redis+cluster://[[user]:password@]host[:port]+host+host[/hashtag]"
+		ok = a.parseGroup(schemes[scheme], rest)
 	default:
-		want, ok = "host:port or redis://[[user]:password@]host[:port][/database]", text != "" && !strings.ContainsAny(rest, "?#") && a.addHost(schemes[scheme]+"://"+rest)
+		want = "host:port or redis://[[user]:password@]host[:port][/database]"
+		ok = text != "" && !strings.ContainsAny(rest, "?#") && a.addHost(schemes[scheme]+"://"+rest)
 	}
 	if !ok {
 		return a, fmt.Errorf(`invalid Redis address: want %s; escape special characters of the password, such as / as %%2F, " as %%22 and a comma as %%2C`, want)
@@ -75,7 +79,11 @@ func (a *address) addHost(text string) bool {
 	if err != nil || strings.ContainsAny(o.Addr, `=,;"`) || slices.Contains(a.hosts, o.Addr) {
 		return false
 	}
-	a.network, a.hosts, a.db, a.tls, a.login = o.Network, append(a.hosts, o.Addr), o.DB, o.TLSConfig != nil, login{o.Username, o.Password}
+	a.network = o.Network
+	a.hosts = append(a.hosts, o.Addr)
+	a.db = o.DB
+	a.tls = o.TLSConfig != nil
+	a.login = login{o.Username, o.Password}
 	return true
 }
 
@@ -99,9 +107,11 @@ func (a *address) parseGroup(scheme, text string) bool {
 		return groupNames.MatchString(a.group) && db == "" && query == ""
 	}
 	values, err := url.ParseQuery(strings.ReplaceAll(query, "+", "%2B")) // in a password it is no space
-	a.group, a.sentinelLogin = group, login{values.Get("sentinel_username"), values.Get("sentinel_password")}
+	a.group = group
+	a.sentinelLogin = login{values.Get("sentinel_username"), values.Get("sentinel_password")}
 	for key, list := range values {
-		if key != "sentinel_username" && key != "sentinel_password" || len(list) > 1 || a.sentinelLogin == (login{}) {
+		known := key == "sentinel_username" || key == "sentinel_password"
+		if !known || len(list) > 1 || a.sentinelLogin == (login{}) {
 			return false
 		}
 	}

@@ -15,7 +15,9 @@ import (
 func (n *Node) NewClient() *redis.Client {
 	o := options(n.hosts[0], n.login, n.db)
 	o.PoolSize = 2 // after as many failed dials, go-redis keeps dialling in the background
-	o.ReadTimeout, o.WriteTimeout, o.ContextTimeoutEnabled = 30*time.Second, 30*time.Second, true
+	o.ReadTimeout = 30 * time.Second
+	o.WriteTimeout = 30 * time.Second
+	o.ContextTimeoutEnabled = true
 	o.Dialer = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		addr, err := n.lookup(ctx)
 		if err != nil {

@@ -86,7 +86,8 @@ func (n *Node) sameServer(ctx context.Context, answers []answer, oneCluster bool
 	for _, a := range answers {
 		addrs = append(addrs, a.master)
 	}
-	if addrs = slices.Compact(slices.Sorted(slices.Values(addrs))); len(addrs) == 1 {
+	addrs = slices.Compact(slices.Sorted(slices.Values(addrs)))
+	if len(addrs) == 1 {
 		return addrs[0]
 	}
 	runID := ""
@@ -94,7 +95,8 @@ func (n *Node) sameServer(ctx context.Context, answers []answer, oneCluster bool
 		if a.err != nil && oneCluster {
 			continue
 		}
-		if runID = cmp.Or(runID, a.master); a.err != nil || a.master != runID {
+		runID = cmp.Or(runID, a.master)
+		if a.err != nil || a.master != runID {
 			return ""
 		}
 		master = a.host

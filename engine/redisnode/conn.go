@@ -53,32 +53,32 @@ type conn struct {
 	client *redis.Client
 	redis  *redis.Conn
 
-	stop     func() // ends watchSentinels and watchHosts
+	stop     func() // stop ends watchSentinels and watchHosts.
 	watching sync.WaitGroup
-	obsolete atomic.Pointer[error] // why the server is no longer the node
-	unheard  atomic.Value          // a string, see quorum.Record.Unheard
+	obsolete atomic.Pointer[error] // obsolete says why the server is no longer the node.
+	unheard  atomic.Value          // unheard is the string for quorum.Record.Unheard.
 
-	id         string // the server's run_id
-	run        string // of the server, see server.run
-	durable    bool   // see server
-	replicated bool   // likewise
-	declared   bool   // quorum.Cluster.Durable, as of the last promise
+	id         string // id is the server's run_id.
+	run        string // run is what server.run returned.
+	durable    bool   // durable is server.durable.
+	replicated bool   // replicated is what server.replicated returned.
+	declared   bool   // declared is quorum.Cluster.Durable, as of the last promise.
 	lowMemory  bool
-	full       bool   // as of the last look at the record
-	warning    string // likewise
-	scale      int    // of the next page, see package bulk
-	entrySize  int    // in bytes, on average in the last page
+	full       bool   // full is as of the last reading of the record.
+	warning    string // warning is as of that reading, too.
+	scale      int    // scale sizes the next page. See package bulk.
+	entrySize  int    // entrySize is the average size of an entry of the last page, in bytes.
 
-	promise  quorum.Promise // as written in promised
+	promise  quorum.Promise // promise is the promise that promised has as text.
 	promised string
-	args     []any // of the last command, used again
+	args     []any // args has the arguments of the last command. Its memory is used again.
 }
 
 // prepare checks the server and the user's rights, and loads the scripts.
 func (c *conn) prepare(ctx context.Context) error {
 	defer c.closeAfter(ctx)()
 	pipe := c.redis.Pipeline()
-	question := ask(ctx, pipe)
+	question := queueServerQuery(ctx, pipe)
 	var loaded []*redis.StringCmd
 	for _, script := range []*script{rightsScript, roomScript, promiseScript, reportScript, readScript, writeScript, putScript, endScript} {
 		loaded = append(loaded, pipe.ScriptLoad(ctx, script.text))
@@ -104,7 +104,10 @@ func (c *conn) prepare(ctx context.Context) error {
 		return explain(err)
 	}
 	_, _, before := cutPromised(promised.Val())
-	c.id, c.run, c.durable, c.replicated = s.info["run_id"], s.run(before), s.durable, s.replicated()
+	c.id = s.info["run_id"]
+	c.run = s.run(before)
+	c.durable = s.durable
+	c.replicated = s.replicated()
 	return nil
 }
 
@@ -143,7 +146,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	}
 	defer c.closeAfter(ctx)()
 	pipe := c.redis.Pipeline()
-	question := ask(ctx, pipe)
+	question := queueServerQuery(ctx, pipe)
 	answer := pipe.EvalSha(ctx, promiseScript.hash, []string{c.node.state, c.node.reload}, c.run, c.durable)
 	room := pipe.EvalSha(ctx, roomScript.hash, nil)
 	_, err := pipe.Exec(ctx)
@@ -151,7 +154,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	if err != nil {
 		return quorum.Record{}, err
 	}
-	if s.run(c.run) != c.run || s.durable != c.durable || c.declared && s.replicated() != c.replicated {
+	if s.run(c.run) != c.run || s.durable != c.durable || (c.declared && s.replicated() != c.replicated) {
 		return quorum.Record{}, errors.New("its replication or its appendfsync was changed")
 	}
 	c.replicated = s.replicated()
@@ -160,7 +163,8 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 		return quorum.Record{}, explain(err)
 	}
 	c.full = redis.HasErrorPrefix(room.Err(), "OOM")
-	c.warning, c.lowMemory = s.warning(c.full), s.lowMemory()
+	c.warning = s.warning(c.full)
+	c.lowMemory = s.lowMemory()
 	record, _ := c.record(values)
 	return record, nil
 }
@@ -214,9 +218,11 @@ func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 	}
 	record.Unheard, _ = c.unheard.Load().(string)
 	hosts, _ := c.node.survey.Load().(survey)
-	record.HostsDown, record.Warning = hosts.down, strings.Trim(c.warning+"; "+hosts.warning, "; ")
+	record.HostsDown = hosts.down
+	record.Warning = strings.Trim(c.warning+"; "+hosts.warning, "; ")
 	term, replica, run := cutPromised(text(2))
-	record.Promised, record.Original = quorum.Promise{Term: term, Replica: replica}, run == c.run
+	record.Promised = quorum.Promise{Term: term, Replica: replica}
+	record.Original = run == c.run
 	if last := strings.Fields(text(4)); len(last) == 3 {
 		record.Last = quorum.Last{Term: integer(last[0]), Number: integer(last[1]), Clock: time.Duration(integer(last[2]))}
 	}
@@ -237,7 +243,8 @@ func cutPromised(promised string) (term int64, replica, run string) {
 // proof is the field .promised if p still holds. It is made once for many calls.
 func (c *conn) proof(p quorum.Promise) *string {
 	if c.promise != p {
-		c.promise, c.promised = p, strconv.FormatInt(p.Term, 10)+" "+c.run+" "+p.Replica
+		c.promise = p
+		c.promised = strconv.FormatInt(p.Term, 10) + " " + c.run + " " + p.Replica
 	}
 	return &c.promised
 }
@@ -266,7 +273,8 @@ func (c *conn) Read(ctx context.Context, p quorum.Promise, cursor string, check 
 		read = c.scanBounded
 	}
 	if cursor == "" {
-		cursor, c.scale = "0", 1
+		cursor = "0"
+		c.scale = 1
 	}
 	began := time.Now()
 	fields, next, remembers, err := read(ctx, p, cursor)
@@ -276,11 +284,13 @@ func (c *conn) Read(ctx context.Context, p quorum.Promise, cursor string, check 
 	page = make([]quorum.Entry, 0, len(fields)/2)
 	size := 0
 	for i := 0; i+1 < len(fields); i += 2 {
-		if size += len(fields[i]) + len(fields[i+1]); !strings.HasPrefix(fields[i], ".") {
+		size += len(fields[i]) + len(fields[i+1])
+		if !strings.HasPrefix(fields[i], ".") {
 			page = append(page, quorum.Entry{Key: fields[i], Value: fields[i+1]})
 		}
 	}
-	c.scale, c.entrySize = bulk.Next(c.scale, time.Since(began)), size/max(1, len(page))
+	c.scale = bulk.Next(c.scale, time.Since(began))
+	c.entrySize = size / max(1, len(page))
 	if next == "0" {
 		next = ""
 	}

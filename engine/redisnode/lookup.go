@@ -28,12 +28,13 @@ var errFailedOver = errors.New("its Sentinels have chosen another master")
 // answer is what a listed host says about the master.
 type answer struct {
 	host, master string
-	ids          []string // of all members of the host's cluster, its own first; nil if the user may not ask
-	err          error
+	// ids has the IDs of all members of the host's cluster, its own first. It is nil if the user may not ask for them.
+	ids []string
+	err error
 }
 
 // askAll asks hosts at once, and returns their answers sorted by host. It stops waiting after limit, or when enough, which may be nil, says so.
-func askAll(ctx context.Context, limit time.Duration, hosts []string, ask func(context.Context, string) answer, enough func([]answer) bool) (answers []answer) {
+func askAll(ctx context.Context, limit time.Duration, hosts []string, askHost func(context.Context, string) answer, enough func([]answer) bool) (answers []answer) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no answer within %v", limit))
@@ -41,9 +42,11 @@ func askAll(ctx context.Context, limit time.Duration, hosts []string, ask func(c
 	arrived := make(chan answer, len(hosts))
 	for _, host := range hosts {
 		asking.Go(func() {
-			a := ask(ctx, host)
-			if a.host = host; a.err != nil {
-				a.master, a.err = "", cmp.Or(context.Cause(ctx), a.err)
+			a := askHost(ctx, host)
+			a.host = host
+			if a.err != nil {
+				a.master = ""
+				a.err = cmp.Or(context.Cause(ctx), a.err)
 			}
 			arrived <- a
 		})
@@ -76,7 +79,8 @@ func (n *Node) lookup(ctx context.Context) (string, error) {
 func namedBy(needed int, answers []answer) string {
 	votes := map[string]int{}
 	for _, a := range answers {
-		if votes[a.master]++; a.err == nil && votes[a.master] == needed {
+		votes[a.master]++
+		if a.err == nil && votes[a.master] == needed {
 			return a.master
 		}
 	}
@@ -88,7 +92,8 @@ func lookupError(failure string, needed int, answers []answer) error {
 	usable := len(answers)
 	for _, a := range answers {
 		if errors.Is(a.err, quorum.ErrInvalidNode) {
-			if usable--; usable < needed {
+			usable--
+			if usable < needed {
 				return fmt.Errorf("%s: %w", a.host, a.err)
 			}
 		}
@@ -121,16 +126,16 @@ func hostsOf(answers []answer) string {
 
 // askSentinel gives the master's login to a Sentinel that wants one and has none of its own.
 func (n *Node) askSentinel(ctx context.Context, host string) answer {
-	ask := func(as login) (master []string, _ error) {
+	queryMaster := func(as login) (master []string, _ error) {
 		err := n.query(ctx, host, as, func(c *redis.Client) (err error) {
 			master, err = c.Do(ctx, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", n.group).StringSlice()
 			return err
 		})
 		return master, err
 	}
-	master, err := ask(n.sentinelLogin)
+	master, err := queryMaster(n.sentinelLogin)
 	if redis.HasErrorPrefix(err, "NOAUTH") {
-		master, err = ask(n.login)
+		master, err = queryMaster(n.login)
 	}
 	switch {
 	case redis.IsAuthError(err):
@@ -154,7 +159,10 @@ func (n *Node) query(ctx context.Context, host string, as login, do func(*redis.
 	}
 	defer context.AfterFunc(ctx, func() { _ = wire.Close() })()
 	client := clientOn(wire, options(host, as, 0))
-	defer func() { _, _ = wire.Close(), client.Close() }() // it only reads
+	defer func() { // Nothing was written, so errors do not matter.
+		_ = wire.Close()
+		_ = client.Close()
+	}()
 	return d.explain(do(client))
 }
 
@@ -192,13 +200,15 @@ type survey struct {
 // Members that disagree end the connection, which may have been made while only a foreign member answered. Once all members have
 // agreed, the connection is known to be right, and a disagreement is only a warning.
 func (c *conn) watchHosts(ctx context.Context) {
-	n, ids, agreed := c.node, c.node.clusterIDs(), false
-	ask, kind := n.askSentinel, "Sentinels"
+	n := c.node
+	ids := c.node.clusterIDs()
+	agreed := false
+	askHost, kind := n.askSentinel, "Sentinels"
 	if n.mode == cluster {
-		ask, kind = n.askMember, "listed members"
+		askHost, kind = n.askMember, "listed members"
 	}
 	for more := true; more; more = sleep(ctx, surveyEvery) {
-		answers := askAll(ctx, lookupMax, n.hosts, ask, nil)
+		answers := askAll(ctx, lookupMax, n.hosts, askHost, nil)
 		failed := slices.DeleteFunc(slices.Clone(answers), func(a answer) bool { return a.err == nil })
 		found := survey{down: len(failed)}
 		if found.down > 0 {
@@ -210,7 +220,8 @@ func (c *conn) watchHosts(ctx context.Context) {
 			case err == nil && otherCluster(n.clusterIDs(), ids):
 				c.obsolete.Store(new(errors.New("all its listed members now belong to another Redis cluster")))
 			case err == nil:
-				ids, agreed = n.clusterIDs(), agreed || found.down == 0
+				ids = n.clusterIDs()
+				agreed = agreed || found.down == 0
 				if agreed {
 					failed = nil
 				}

@@ -38,11 +38,17 @@ type Config struct {
 	//	unix://[[user]:password@]/path[?db=database]
 	//	redis+sentinel://[[user]:password@]host[:port]+host+host/master[/database][?sentinel_username=…&sentinel_password=…]
 	//	redis+cluster://[[user]:password@]host[:port]+host+host[/hashtag]
-	Addr      string
-	Prefix    string // of all keys, 1 to 64 of A-Z a-z 0-9 . _ -; "permitd"
-	CA        string // a file of PEM certificates that may sign the server's, for rediss://, read for each connection; those of the system
-	Cert, Key string // PEM files of a client certificate and its key, for rediss://, read for each connection; none
-	Dialer    Dialer // a net.Dialer
+	Addr string
+	// Prefix begins all keys. It has 1 to 64 characters of A-Z a-z 0-9 . _ -. Default: "permitd".
+	Prefix string
+	// CA is a file of PEM certificates that may sign the server's, for rediss://. It is read for each connection. Default: the system's
+	// certificates.
+	CA string
+	// Cert and Key are the PEM files of a client certificate and its key, for rediss://. They are read for each connection. Default: no
+	// client certificate.
+	Cert, Key string
+	// Dialer opens the connections. Default: a net.Dialer.
+	Dialer Dialer
 }
 
 var prefixes = regexp.MustCompile(`^[A-Za-z0-9._-]+$`) // a bound in it would take half a millisecond at each start
@@ -50,13 +56,13 @@ var prefixes = regexp.MustCompile(`^[A-Za-z0-9._-]+$`) // a bound in it would ta
 // Node is a Redis server. It is safe for concurrent use.
 type Node struct {
 	*address
-	state, reload string // keys
-	ca, cert, key string // files
+	state, reload string // These are Redis keys.
+	ca, cert, key string // These are paths of files.
 	dialer        Dialer
-	localIP       atomic.Value                  // a netip.Addr
-	roots         atomic.Pointer[x509.CertPool] // of ca, as it was last readable
-	ids           atomic.Value                  // a []string, see clusterIDs
-	survey        atomic.Value                  // the latest survey
+	localIP       atomic.Value                  // localIP is a netip.Addr.
+	roots         atomic.Pointer[x509.CertPool] // roots has the certificates of ca, from when it was last readable.
+	ids           atomic.Value                  // ids is a []string. See clusterIDs.
+	survey        atomic.Value                  // survey is the latest survey.
 }
 
 // New checks the configuration. It makes no connection yet. Errors never show a password.

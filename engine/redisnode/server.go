@@ -15,33 +15,33 @@ import (
 
 // server is what INFO and CONFIG GET tell.
 type server struct {
-	foundBy string // address.mode
+	foundBy string // foundBy is address.mode.
 	info    map[string]string
-	durable bool // every write is on disk before it is answered
+	durable bool // durable says that every write is on disk before it is answered.
 }
 
-// asked are the questions to the server that go with each look at the record.
-type asked struct {
+// serverQuery is the INFO and CONFIG GET that go with each reading of the record.
+type serverQuery struct {
 	info   *redis.StringCmd
 	config *redis.MapStringStringCmd
 }
 
-func ask(ctx context.Context, pipe redis.Pipeliner) asked {
-	return asked{pipe.Info(ctx), pipe.ConfigGet(ctx, "*appendfsync*")}
+func queueServerQuery(ctx context.Context, pipe redis.Pipeliner) serverQuery {
+	return serverQuery{pipe.Info(ctx), pipe.ConfigGet(ctx, "*appendfsync*")}
 }
 
 // answer reads the answers. failed is what Exec returned: the error of any command, or of the connection.
-func (a asked) answer(foundBy string, failed error) (server, error) {
-	text := a.info.Val()
+func (q serverQuery) answer(foundBy string, failed error) (server, error) {
+	text := q.info.Val()
 	if text == "" {
-		return server{}, explain(cmp.Or(a.info.Err(), failed))
+		return server{}, explain(cmp.Or(q.info.Err(), failed))
 	}
 	s := server{foundBy: foundBy, info: map[string]string{}}
 	for line := range strings.Lines(text) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), ":")
 		s.info[key] = value
 	}
-	config := a.config.Val() // none if the user may not ask
+	config := q.config.Val() // It is empty if the user may not run CONFIG GET.
 	s.durable = s.info["aof_enabled"] == "1" && !s.replicated() &&
 		config["appendfsync"] == "always" && config["no-appendfsync-on-rewrite"] == "no"
 	return s, s.unfit()

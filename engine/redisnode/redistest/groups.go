@@ -93,7 +93,8 @@ func StartCluster(t TB, masters, spare int, args ...string) (members []*Server) 
 // MoveSlot moves the slot of a hash tag to another master, in the steps of redis-cli --cluster reshard, and calls between after each
 // but the last.
 func MoveSlot(tag string, from, to *Server, between func()) {
-	slot, target := from.Do("CLUSTER", "KEYSLOT", tag), to.Do("CLUSTER", "MYID")
+	slot := from.Do("CLUSTER", "KEYSLOT", tag)
+	target := to.Do("CLUSTER", "MYID")
 	to.Do("CLUSTER", "SETSLOT", slot, "IMPORTING", from.Do("CLUSTER", "MYID"))
 	from.Do("CLUSTER", "SETSLOT", slot, "MIGRATING", target)
 	between()

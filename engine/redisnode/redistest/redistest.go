@@ -31,15 +31,15 @@ const startMax = 15 * time.Second // until a server answers
 
 // Server is a redis-server on a port of 127.0.0.1. What it cannot do ends the test.
 type Server struct {
-	Addr   string // host:port; it stays the same
-	Dir    string // where it keeps its files
+	Addr   string // Addr is host:port, and stays the same through restarts.
+	Dir    string // Dir is where the server keeps its files.
 	t      TB
 	args   []string
-	config []string // what must come first: a Sentinel's file
+	config []string // config has the arguments that must come first: a Sentinel's file.
 
 	process *exec.Cmd
-	ended   chan struct{} // closed when the process has ended
-	output  *bytes.Buffer // of the process, read after its end
+	ended   chan struct{} // ended is closed when the process has ended.
+	output  *bytes.Buffer // output is what the process printed. Read it only after the process has ended.
 }
 
 // installed returns an error unless the redis-server on $PATH is new enough.
@@ -80,7 +80,9 @@ func (s *Server) Restart(extra ...string) {
 	s.Kill()
 	_, port, _ := net.SplitHostPort(s.Addr)
 	args := slices.Concat(s.config, []string{"--port", port, "--bind", "127.0.0.1", "--dir", s.Dir, "--save", "", "--daemonize", "no"}, s.args)
-	s.process, s.ended, s.output = exec.Command("redis-server", append(args, extra...)...), make(chan struct{}), new(bytes.Buffer)
+	s.process = exec.Command("redis-server", append(args, extra...)...)
+	s.ended = make(chan struct{})
+	s.output = new(bytes.Buffer)
 	s.process.Stdout, s.process.Stderr = s.output, s.output
 	dieWithParent(s.process)
 	if err := s.process.Start(); err != nil {
