@@ -103,8 +103,8 @@ func (n *node) record() (r quorum.Record) {
 	return r
 }
 
-// ask asks for a promise, and keeps it if the node makes it.
-func (n *node) ask(term int64, replica string) (r quorum.Record, err error) {
+// requestPromise asks for a promise, and keeps it if the node makes it.
+func (n *node) requestPromise(term int64, replica string) (r quorum.Record, err error) {
 	n.Helper()
 	p := quorum.Promise{Term: term, Replica: replica}
 	err = n.call(func(ctx context.Context, c quorum.Conn) (err error) {
@@ -120,7 +120,7 @@ func (n *node) ask(term int64, replica string) (r quorum.Record, err error) {
 // next gets a promise of the next term.
 func (n *node) next() quorum.Record {
 	n.Helper()
-	r, err := n.ask(n.promise.Term+1, "me")
+	r, err := n.requestPromise(n.promise.Term+1, "me")
 	n.must(err)
 	return r
 }
@@ -277,7 +277,7 @@ func promises(n *node) {
 		{9, "a", quorum.ErrRefused}, // by number, not by letter
 		{1 << 40, "a", nil},
 	} {
-		r, err := n.ask(test.term, test.replica)
+		r, err := n.requestPromise(test.term, test.replica)
 		n.want(err, test.want)
 		if err == nil != (test.want == nil) || r.Promised != n.promise || n.record().Promised != n.promise {
 			n.Errorf("term %d of %s: %v, and %+v is promised; want %v and %+v", test.term, test.replica, err, r.Promised, test.want, n.promise)
@@ -289,7 +289,7 @@ func clusters(n *node) {
 	n.fill("a=1")
 	ours := n.cluster
 	n.cluster.Name = "a b d"
-	r, err := n.ask(100, "stranger")
+	r, err := n.requestPromise(100, "stranger")
 	n.want(err, quorum.ErrOtherCluster)
 	if r.Cluster != ours.Name {
 		n.Errorf("it belongs to %q", r.Cluster)
@@ -305,7 +305,7 @@ func clusters(n *node) {
 	}
 	n.has("a=1", "b=2")
 	n.cluster = ours
-	_, err = n.ask(200, "outdated")
+	_, err = n.requestPromise(200, "outdated")
 	n.want(err, quorum.ErrOtherCluster)
 }
 
@@ -339,7 +339,7 @@ func batches(n *node) {
 func oldPromise(n *node) {
 	n.fill("a=1")
 	old := n.promise
-	if r, err := n.ask(old.Term+1, "other"); err != nil || !r.Remembers || r.Last != n.last {
+	if r, err := n.requestPromise(old.Term+1, "other"); err != nil || !r.Remembers || r.Last != n.last {
 		n.Errorf("the next promise: %+v, %v", r, err)
 	}
 	held := n.promise
@@ -579,7 +579,7 @@ func emptied(n *node) {
 	if r := n.record(); r.Remembers || r.Promised != (quorum.Promise{}) || r.Parts != 0 {
 		n.Errorf("its record is %+v", r)
 	}
-	if r, err := n.ask(1, "other"); err != nil || r.Remembers {
+	if r, err := n.requestPromise(1, "other"); err != nil || r.Remembers {
 		n.Errorf("a new promise: %+v, %v", r, err)
 	}
 	n.is(false)
