@@ -34,7 +34,7 @@ type page[T any] struct {
 	more bool
 }
 
-// Put declares a semaphore, or changes it to exactly this definition. created tells that there was none.
+// Put declares a semaphore, or changes it to exactly this definition. created reports whether it is new.
 func (e *Engine) Put(ctx context.Context, name string, d Definition, c Condition, by string) (s Semaphore, created bool, err error) {
 	type put struct {
 		semaphore Semaphore
@@ -52,7 +52,7 @@ func (e *Engine) Semaphore(ctx context.Context, name string) (Semaphore, error) 
 	return do(ctx, e, false, func(l *leader, now time.Duration) (Semaphore, error) { return l.state.Semaphore(now, name) })
 }
 
-// Semaphores lists up to count semaphores with the prefix whose names come after a name, in byte order. more tells that there are
+// Semaphores lists up to count semaphores with the prefix whose names come after a name, in byte order. more says that there are
 // others behind them. It leaves out the idle names of templates of which only balances are kept.
 func (e *Engine) Semaphores(ctx context.Context, prefix, after string, count int) (list []Semaphore, more bool, err error) {
 	p, err := do(ctx, e, false, func(l *leader, now time.Duration) (p page[Semaphore], _ error) {

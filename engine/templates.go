@@ -7,7 +7,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// PutTemplate sets a template to exactly this definition; see semaphore.State.PutTemplate. created tells that there was none.
+// PutTemplate sets a template to exactly this definition; see semaphore.State.PutTemplate. created reports whether it is new.
 func (e *Engine) PutTemplate(ctx context.Context, pattern string, d Definition, c Condition, by string) (t semaphore.Template, created bool, err error) {
 	type put struct {
 		template semaphore.Template

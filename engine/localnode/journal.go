@@ -31,7 +31,8 @@ const (
 	linkOffset    = 512
 	frameHead     = 16
 
-	journalAgeMax = time.Second // on the leader's clock, so that a copy of the database alone lacks little
+	// journalAgeMax limits a journal's age on the leader's clock, so that a copy of the database alone lacks little.
+	journalAgeMax = time.Second
 )
 
 // ErrJournal comes with the quorum.ErrDamaged of a file that is sound but lacks its newest changes, such as a copy of a running

@@ -23,13 +23,13 @@ import (
 
 // Config is what a Node needs.
 type Config struct {
-	Dir string // has the files of the node and is created if it is missing; "permitd-data"
+	Dir string // Dir has the files of the node, and is created if it is missing. Default: "permitd-data".
 }
 
 // What is in the directory.
 const (
 	fileName  = "permitd.db"
-	ownerName = "permitd.owner" // says who has the file open, for people
+	ownerName = "permitd.owner" // This file tells people who has the database open.
 )
 
 const lockWait = 100 * time.Millisecond // for a process that is just ending

@@ -13,8 +13,12 @@ import (
 // bbolt trusts its file. On a damaged one it panics in a goroutine of its own, faults, loops, or silently goes back one transaction.
 // So the file is walked here first. These are the parts of its layout, version 2, that the walk needs.
 const (
-	headerSize  = 16 // of a page: id (8), flags (2), elements (2), overflow pages (4); also of a bucket: root page (8), sequence (8)
-	elementSize = 16 // branch: offset, key size (4 each), child (8); leaf: flags, offset, key size, value size (4 each)
+	// headerSize is the size of a page's header: id (8), flags (2), elements (2) and overflow pages (4). A bucket's header is as large:
+	// root page (8) and sequence (8).
+	headerSize = 16
+	// elementSize is the size of an element. In a branch it has offset (4), key size (4) and child (8). In a leaf it has flags, offset,
+	// key size and value size (4 each).
+	elementSize = 16
 	branchPage  = 1
 	leafPage    = 2
 	bucketFlag  = 1
@@ -34,7 +38,7 @@ type scanner struct {
 	file     []byte
 	pageSize uint64
 	seen     map[uint64]bool
-	damage   error // the first
+	damage   error // damage is the first damage that was found.
 }
 
 func newScanner(file []byte) *scanner {

@@ -16,9 +16,10 @@ const keyChecksum = "checksum"
 
 // An election reads one node only, so the leader verifies all of them in the background, one at a time.
 const (
-	scrubAfter    = 5 * time.Second // into a reign, and after an interrupted scrub
-	scrubEvery    = time.Hour
-	scrubStallMax = heartbeatEvery + 3*tickEvery // without a commit, before a scrub gives way to writes
+	scrubAfter = 5 * time.Second // scrubAfter is the pause at the start of a reign, and after an interrupted scrub.
+	scrubEvery = time.Hour
+	// scrubStallMax is how long there may be no commit before a scrub gives way to writes.
+	scrubStallMax = heartbeatEvery + 3*tickEvery
 )
 
 // checksum covers a whole state. It is the sum of its entries' hashes, so a change costs only the hashes of the old and the new value.

@@ -32,9 +32,9 @@ var (
 // label is a parsed Cluster.Name: "a b c; format 3; moved to d e f". Every release refuses a node whose cluster name it does not
 // expect, so changing the name locks out older releases and, during a move or restore, all servers.
 type label struct {
-	nodes  string // "": the node is unused
+	nodes  string // nodes is "" if the node is unused.
 	format int
-	status string // "": in service
+	status string // status is "" while the node is in service.
 }
 
 // Values and prefixes of label.status.

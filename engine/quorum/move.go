@@ -10,12 +10,14 @@ import (
 
 // MoveConfig says what Move moves where.
 type MoveConfig struct {
-	From    []Node                        // the cluster's list; a quorum must answer, under these names or under new ones in To
-	To      []Node                        // its new list; all must answer, and be unused or part of From
-	Note    string                        // tells To from other stores with the same node names, such as "(prefix b)"
-	Durable bool                          // see Config
-	Check   func(key, value string) error // see Config
-	DryRun  bool                          // only say whether the move would be refused, and change nothing; servers may be running
+	// From is the cluster's list of nodes. A quorum must answer, under these names or under new ones in To.
+	From    []Node
+	To      []Node                        // To is its new list. All of these nodes must answer, and be unused or part of From.
+	Note    string                        // Note distinguishes To from other stores with the same node names, such as "(prefix b)".
+	Durable bool                          // Durable is as in Config.
+	Check   func(key, value string) error // Check is as in Config.
+	// DryRun only finds out whether the move would be refused, and changes nothing. Servers may be running.
+	DryRun bool
 }
 
 // ErrNoState is the error of a move from nodes that have nothing.

@@ -12,10 +12,14 @@ type Entry struct{ Key, Value string }
 
 // Keys of the state that every replica reads with a node's record.
 const (
-	KeyLeader  = "leader"  // what the leader says of itself: the term in which its reign began, its ID, the cluster's secret, Config.Announce
-	KeyLongest = "longest" // the longest TTL in use, in milliseconds; the leader's state machine writes it. During a rest it also covers forgotten leases
-	KeySecret  = "secret"  // see Replica.Secret; not read with the record
-	KeyRests   = "rests"   // no grants before, in milliseconds on the leader's clock; not read with the record
+	// KeyLeader has what the leader says of itself: the term in which its reign began, its ID, the cluster's secret and Config.Announce.
+	KeyLeader = "leader"
+	// KeyLongest has the longest TTL in use, in milliseconds. The leader's state machine writes it. During a rest it also covers
+	// forgotten leases.
+	KeyLongest = "longest"
+	KeySecret  = "secret" // KeySecret has Replica.Secret. It is not read with the record.
+	// KeyRests has the time before which nothing is granted, in milliseconds on the leader's clock. It is not read with the record.
+	KeyRests = "rests"
 )
 
 // KeyFollowers lists the replicas that are connected to the leader, whose state machine writes it. A move or a restore deletes it.
@@ -25,7 +29,7 @@ const KeyFollowers = "followers"
 type Last struct {
 	Term   int64
 	Number int64
-	Clock  time.Duration // the leader's clock when it made the batch
+	Clock  time.Duration // Clock is what the leader's clock showed when it made the batch.
 }
 
 // Compare orders batches; the clock does not count.
@@ -41,9 +45,10 @@ type Promise struct {
 
 // Cluster is the nodes that belong together, as the replicas are configured.
 type Cluster struct {
-	Name     string // made of the list of nodes, readable: "r1:6379 r2:6379 r3:6379"
-	Durable  bool   // the operator says that the nodes keep what they acknowledged when they restart, though they cannot tell
-	Formerly string // a node that has this name instead takes Name with the promise; "": none
+	Name string // Name is made of the list of nodes, and is readable: "r1:6379 r2:6379 r3:6379".
+	// Durable is the operator's word that the nodes keep what they acknowledged when they restart, though they cannot report it.
+	Durable  bool
+	Formerly string // Formerly is an earlier name, or "". A node that has that name takes Name with the promise.
 }
 
 // Record is what a node keeps about itself.
@@ -109,8 +114,8 @@ type Conn interface {
 
 // Bounds of what is sent to a node at once.
 const (
-	MergeMax = 1000      // entries, each of two arguments
-	PartMax  = 512 << 10 // bytes, if more than one entry
+	MergeMax = 1000      // MergeMax is a number of entries, each of two arguments.
+	PartMax  = 512 << 10 // PartMax is in bytes. A single entry may be larger.
 )
 
 // Errors of nodes. They are wrapped with more to tell.
@@ -118,6 +123,8 @@ var (
 	ErrRefused      = errors.New("the node voted for another replica")
 	ErrForgot       = errors.New("the node lost its data")
 	ErrOtherCluster = errors.New("the node belongs to another cluster, or to one with another list of nodes")
-	ErrUnwritable   = errors.New("writes fail")                                 // although the node answers, as with a full disk. It counts as down until a write succeeds
-	ErrInvalidNode  = errors.New("the node cannot be used as it is configured") // a missing right, eviction, an old version: only a person can help
+	// ErrUnwritable means that a node answers but cannot write, as with a full disk. It counts as down until a write succeeds.
+	ErrUnwritable = errors.New("writes fail")
+	// ErrInvalidNode means that only a person can help, as with a missing right, eviction or an old version.
+	ErrInvalidNode = errors.New("the node cannot be used as it is configured")
 )

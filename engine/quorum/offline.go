@@ -46,7 +46,7 @@ type session struct {
 // member is a node that a session has reached.
 type member struct {
 	name     string
-	location string // see locationOf
+	location string // location is what locationOf returns.
 	conn     Conn
 	record   Record
 }

@@ -14,13 +14,15 @@ import (
 
 // RestoreConfig says what Restore puts where.
 type RestoreConfig struct {
-	Nodes   []Node                                      // all must answer
-	Backup  *Image                                      // Restore changes it; nil: the best that Nodes have
-	Salvage bool                                        // without a sound state, take the entries that pass Check
-	Wait    func(state map[string]string) time.Duration // required: for how long nothing is granted
-	Longest time.Duration                               // the longest TTL in a store that Nodes replace; Wait sees it, and that of Nodes, in KeyLongest
-	Durable bool                                        // see Config
-	Check   func(key, value string) error               // required; see Config
+	Nodes []Node // Nodes must all answer.
+	// Backup is the state to restore. Restore changes it. Default: the best state that Nodes have.
+	Backup  *Image
+	Salvage bool                                        // Salvage takes the entries that pass Check if there is no sound state.
+	Wait    func(state map[string]string) time.Duration // Wait returns for how long nothing is granted. It is required.
+	// Longest is the longest TTL in a store that Nodes replace. Wait sees it, and that of Nodes, in KeyLongest.
+	Longest time.Duration
+	Durable bool                          // Durable is as in Config.
+	Check   func(key, value string) error // Check is as in Config, but required.
 
 	// Adopt is asked, before any change, when Nodes have the data of one other list of so many nodes: snapshots at new addresses, or
 	// survivors of a lost cluster. With a Backup, that list must be the backup's. Its error ends the restore. nil: such nodes are refused.

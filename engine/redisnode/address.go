@@ -24,8 +24,8 @@ const (
 type address struct {
 	mode    string
 	network string
-	hosts   []string // the server, or those to ask for it, sorted
-	group   string   // the name of the Sentinels' master, or the hash tag
+	hosts   []string // hosts has the server, or the hosts to ask for it, sorted.
+	group   string   // group is the name of the Sentinels' master, or the hash tag.
 	db      int
 	tls     bool
 

@@ -18,9 +18,10 @@ import (
 )
 
 const (
-	lookupMax   = 1500 * time.Millisecond // less than package quorum allows a call, so that the error can name the silent hosts
-	lookupEvery = time.Second             // for a connection to the Sentinels' master
-	surveyEvery = 5 * time.Second         // at which all listed hosts are checked
+	// lookupMax is less than package quorum allows a call, so that the error can name the silent hosts.
+	lookupMax   = 1500 * time.Millisecond
+	lookupEvery = time.Second     // lookupEvery is how often a connection to the Sentinels' master looks it up again.
+	surveyEvery = 5 * time.Second // surveyEvery is how often all listed hosts are checked.
 )
 
 var errFailedOver = errors.New("its Sentinels have chosen another master")
@@ -191,7 +192,7 @@ func (c *conn) watchSentinels(ctx context.Context) {
 
 // survey is the health of a node's Sentinels or listed members.
 type survey struct {
-	down    int // hosts that do not say where the master is
+	down    int // down counts the hosts that do not say where the master is.
 	warning string
 }
 

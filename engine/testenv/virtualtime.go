@@ -25,7 +25,7 @@ var oneThread threadLimit
 type threadLimit struct {
 	mu      sync.Mutex
 	entered int
-	usual   int // GOMAXPROCS before the first enter
+	usual   int // usual is GOMAXPROCS before the first enter.
 }
 
 func (l *threadLimit) enter() {

@@ -33,7 +33,7 @@ type Balance struct {
 // Rules are the budgets that apply to a balance, by name.
 type Rules struct {
 	Budgets map[string]Budget
-	Loss    Loss // new buckets begin empty after it
+	Loss    Loss // After a Loss, new buckets begin empty.
 }
 
 // Loss says when the stored balances were lost. The zero value means that they never were, or that it no longer matters.

@@ -69,7 +69,7 @@ func (b Bucket) Status(now time.Duration) BudgetStatus {
 type rule struct {
 	Budget
 	name   string
-	zone   *time.Location // only of a quota
+	zone   *time.Location // Only a quota has a zone.
 	ledger *Ledger
 }
 

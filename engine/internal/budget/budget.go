@@ -19,10 +19,10 @@ import (
 
 // Bounds of budgets.
 const (
-	AmountMax = 1 << 53              // of a rate, a burst or a cost
-	PeriodMax = 366 * 24 * time.Hour // of Budget.Per, and of the waits that are reported
-	CountMax  = 8                    // budgets of one balance
-	NameMax   = 64                   // bytes
+	AmountMax = 1 << 53              // AmountMax limits a rate, a burst or a cost.
+	PeriodMax = 366 * 24 * time.Hour // PeriodMax limits Budget.Per, and the waits that are reported.
+	CountMax  = 8                    // CountMax limits the budgets of one balance.
+	NameMax   = 64                   // NameMax limits a budget's name, in bytes.
 )
 
 // never is the time of what does not happen.

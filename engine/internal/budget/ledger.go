@@ -14,14 +14,15 @@ import (
 
 // The keys of the ledger's records.
 const (
-	RecordPrefix = "b/"   // and the key of a balance
-	DateKey      = "date" // calendar.latest
+	RecordPrefix = "b/"   // RecordPrefix and a balance's key make the key of its record.
+	DateKey      = "date" // DateKey is the key of calendar.latest.
 )
 
 const (
-	balanceBytes   = 250 // estimated memory, without the key and the buckets
-	bucketBytes    = 110
-	balanceKept    = time.Second // at least, so that a fast rate does not make and drop a record with each grant
+	balanceBytes = 250 // balanceBytes estimates a balance's memory, without its key and its buckets.
+	bucketBytes  = 110
+	// balanceKept is how long a balance stays at least, so that a fast rate does not make and drop a record with each grant.
+	balanceKept    = time.Second
 	sharedRulesMax = 10_000
 
 	// Work that grows with the number of balances is done in slices, so that grants go on in between.
@@ -48,10 +49,10 @@ type Ledger struct {
 
 	byKey    btree.Map[string, *Balance]
 	byExpiry *btree.BTreeG[*Balance]
-	rules    map[rule]*rule // so that equal ones take memory once
+	rules    map[rule]*rule // rules lets equal rules share their memory.
 
-	expireAt  time.Duration // never: there are no balances
-	sweepAt   time.Duration // never: no sweep is under way
+	expireAt  time.Duration // expireAt is never if there are no balances.
+	sweepAt   time.Duration // sweepAt is never if no sweep is under way.
 	sweepFrom string
 
 	changed    []*Balance

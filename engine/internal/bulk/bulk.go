@@ -8,7 +8,7 @@ const (
 	// ScaleMax is how many times larger than the first a message may get.
 	ScaleMax = 16
 
-	target = 500 * time.Millisecond // for a message, a quarter of what a node has for an answer
+	target = 500 * time.Millisecond // target is how long a message should take: a quarter of the time that a node has for an answer.
 )
 
 // Next returns the scale of the next message, 1 to ScaleMax, from that of the last one and the time that it took.

@@ -17,7 +17,7 @@ const RecordPrefix = "d/"
 // edit or the deletion of the template while a name still follows it. Never change it.
 type Shared struct {
 	Definition Definition
-	Costs      []string // see CostsOf
+	Costs      []string // Costs is what CostsOf returns.
 
 	key    string
 	users  int

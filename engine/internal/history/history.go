@@ -29,8 +29,8 @@ const (
 	seriesBytesMax = 512 << 10
 	seriesMax      = 2000
 	ageMax         = 30 * 24 * time.Hour
-	chunkBytes     = 1000 // a chunk takes no further entry beyond it
-	chunkOverhead  = 100  // bytes of a record besides the name and the entries
+	chunkBytes     = 1000 // A chunk takes no further entry beyond chunkBytes.
+	chunkOverhead  = 100  // chunkOverhead is the bytes of a record besides the name and the entries.
 	batchBytes     = 64 << 10
 )
 
@@ -44,15 +44,15 @@ type Log struct {
 
 type series struct {
 	name    string
-	chunks  []chunk // the oldest first
+	chunks  []chunk // chunks has the oldest first.
 	bytes   int
-	prev    Entry    // the last one of the newest chunk; zero after Load
-	deleted []string // keys, until Changes
+	prev    Entry    // prev is the last entry of the newest chunk. It is zero after Load.
+	deleted []string // deleted has the keys of dropped chunks, until Changes returns them.
 }
 
 type chunk struct {
 	number        int64
-	since, last   int64 // the latest end before this chunk, and up to its end
+	since, last   int64 // since is the latest end before this chunk, and last the latest including it.
 	entries       []byte
 	stored, dirty bool
 }

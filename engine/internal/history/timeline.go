@@ -28,7 +28,7 @@ type Gap struct {
 // epoch is a reading of both clocks. It holds until the next one.
 type epoch struct {
 	Clock time.Duration `json:"clock"`
-	Wall  int64         `json:"wall"` // Unix nanoseconds
+	Wall  int64         `json:"wall"` // Wall is in Unix nanoseconds.
 }
 
 // Wall returns when the leader's clock showed a time, to the millisecond; zero before the first Sync.

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	trackedMax = 64  // names that a Counter keeps
-	listedMax  = 10  // names in an Observation
-	nameMax    = 200 // characters that it keeps of each; a share's name may be any text
+	trackedMax = 64  // trackedMax is how many names a Counter keeps.
+	listedMax  = 10  // listedMax is how many names an Observation lists.
+	nameMax    = 200 // nameMax is how many characters of a name are kept. A share's name may be any text.
 )
 
 // Observation is what a semaphore or template that only observes has seen.

@@ -25,14 +25,14 @@ const (
 // eighth, in which the heaviest users are refused first. The zero value has no limit. It is not safe for concurrent use, and must not
 // be copied once it has a Charge.
 type Quota struct {
-	Limit int // 0: none
-	Max   int // ends the reserve early; at least Limit, or 0 for a whole reserve
+	Limit int // A Limit of 0 means no limit.
+	Max   int // Max ends the reserve early. It is at least Limit, or 0 for a whole reserve.
 
-	culprit string // see Freeze; "": not frozen
-	frozen  int    // the limit for the culprit
+	culprit string // culprit is the user given to Freeze, or "" if the quota is not frozen.
+	frozen  int    // frozen is the limit for the culprit.
 	used    int
 	byUser  map[string]int
-	whole   *Quota // see PartOf
+	whole   *Quota // whole is set by PartOf.
 }
 
 // PartOf returns a quota whose charges also count against whole.
@@ -170,7 +170,7 @@ func (c *Charge) Release() {
 // QuotaStatus is a snapshot of a Quota, in its unit.
 type QuotaStatus struct {
 	Limit, Used  int
-	Heaviest     string // the user who has the most
+	Heaviest     string // Heaviest is the user who has the most.
 	HeaviestUsed int
 }
 

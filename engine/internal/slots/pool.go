@@ -9,14 +9,14 @@ import (
 //
 // Leases hold numbers. A name keeps its number while it is listed or held, so no edit of the list gives it two holders.
 type Pool struct {
-	free     freeSlots // neither held, cooling nor parked; also those beyond the limit
+	free     freeSlots // free has the slots that are not held, cooling or parked, also those beyond the limit.
 	disabled Slots
-	parked   Slots // disabled, and neither held nor cooling
-	listed   Slots // the numbers of the definition's names; none on an ordinary semaphore
+	parked   Slots // parked has the disabled slots that are neither held nor cooling.
+	listed   Slots // listed has the numbers of the definition's names. It is empty on an ordinary semaphore.
 
 	// The caller stores these two. To load a pool, set them, Hold what is taken, and then call Define.
-	Names []string // by number; "": none
-	Idle  []int    // listed and free, the longest idle first
+	Names []string // Names has the name of each number, or "".
+	Idle  []int    // Idle has the slots that are listed and free, the longest idle first.
 }
 
 // NewPool returns a pool in which all slots are free.
@@ -140,10 +140,10 @@ func (p *Pool) Put(slots Slots) {
 
 // SlotStatus is a slot as it is now.
 type SlotStatus struct {
-	Number   int    // a name keeps its number while it is listed or held
-	Name     string // "" on an ordinary semaphore
-	Taken    bool   // held or cooling
-	Disabled bool   // also of a name that is still held and no longer listed
+	Number   int    // A name keeps its Number while it is listed or held.
+	Name     string // Name is "" on an ordinary semaphore.
+	Taken    bool   // Taken says that the slot is held or cooling.
+	Disabled bool   // Disabled is also set for a name that is still held and no longer listed.
 }
 
 // Status lists the slots that are named or disabled.

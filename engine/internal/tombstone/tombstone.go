@@ -19,9 +19,9 @@ import (
 )
 
 const (
-	RecordPrefix = "e/"        // and a number that grows with the time
-	Kept         = time.Minute // at least, unless there are more than hashesMax
-	Bytes        = 100         // estimated memory of a tombstone, with two entries of the index
+	RecordPrefix = "e/"        // RecordPrefix and a number that grows with the time make a record's key.
+	Kept         = time.Minute // Kept is how long a tombstone stays at least, unless there are more than hashesMax.
+	Bytes        = 100         // Bytes estimates a tombstone's memory, with two entries of the index.
 )
 
 // Tombstone is what is remembered of a request.
@@ -45,7 +45,7 @@ type Set struct {
 type block struct {
 	key, record string
 	until       time.Duration
-	charges     []quota.Charge // one for each user
+	charges     []quota.Charge // charges has one charge for each user.
 }
 
 // NewSet returns an empty set that charges memory for its tombstones, and passes changed records to store; "" deletes one.
@@ -56,10 +56,10 @@ func NewSet(memory *quota.Quota, store func(key, value string)) *Set {
 const (
 	headerSize      = 8
 	entrySize       = 21
-	hashesMax       = 6_000_000              // a minute of 50,000 keyed releases a second
-	blockSpan       = 100 * time.Millisecond // a block takes leases for so long
-	blockRewriteMax = 512                    // bytes; a larger one is not written a second time
-	blockMax        = 32 << 10               // bytes
+	hashesMax       = 6_000_000              // hashesMax suffices for a minute of 50,000 keyed releases a second.
+	blockSpan       = 100 * time.Millisecond // blockSpan is how long a block takes further leases.
+	blockRewriteMax = 512                    // A block of more bytes is not written a second time.
+	blockMax        = 32 << 10               // blockMax is in bytes.
 )
 
 // Hash makes the name of a tombstone, which is never 0. A client must not be able to aim at the hash of another's key, hence SHA-256.

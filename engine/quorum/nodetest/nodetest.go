@@ -66,9 +66,9 @@ type node struct {
 	*testing.T
 	Subject
 	cluster quorum.Cluster
-	conn    quorum.Conn    // nil after an error
-	promise quorum.Promise // the latest that the node made
-	last    quorum.Last    // the latest batch written
+	conn    quorum.Conn    // conn is nil after an error.
+	promise quorum.Promise // promise is the latest promise that the node made.
+	last    quorum.Last    // last is the latest batch that was written.
 }
 
 func (n *node) hangUp() {
