@@ -90,7 +90,10 @@ func (f definitionFields) entry(field string, read func(string) (any, error)) fu
 	return func(pair string) (err error) {
 		entries := f.object(field)
 		key, text, found := strings.Cut(pair, "=")
-		if _, twice := entries[key]; twice || !found {
+		if !found {
+			return fmt.Errorf("write NAME=VALUE: put a name and an equals sign before %q", pair)
+		}
+		if _, twice := entries[key]; twice {
 			return errors.New("write NAME=VALUE, and each name once")
 		}
 		entries[key] = nil

@@ -60,6 +60,8 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		{"ls llm", 0, "\tbackoff for "},
 
 		{"create api --quota daily=5", 64, "write NAME=N/hour"},
+		{"create api --quota 1000/month", 64, `put a name and an equals sign before "1000/month"`},
+		{"create api --rate 1000/month", 64, "for a calendar month, use a quota"},
 		{"create api --quota daily=5/day,burst=1", 64, "after a comma come zone="},
 		{"create api --quota a=5/day --budget a=1/s", 64, "each name once"},
 		{"create api --share-budget a=1/s", 64, "write SHARE:NAME=VALUE"},

@@ -58,7 +58,11 @@ func Rate(text string) (amount int64, per time.Duration, err error) {
 			return amount, time.Duration(nanoseconds), nil
 		}
 	}
-	return 0, 0, &Error{text, `a positive amount per duration, such as "500/1m", "2M/1h" or "0.5/s"`}
+	want := `a positive amount per duration, such as "500/1m", "2M/1h" or "0.5/s"`
+	if strings.Contains(period, "month") {
+		want += " (for a calendar month, use a quota)"
+	}
+	return 0, 0, &Error{text, want}
 }
 
 // FormatRate writes a rate as Rate reads it: 500/1m.
