@@ -300,7 +300,11 @@ func (t *Reign) lead() {
 	if t.ended {
 		return
 	}
-	r.cfg.Log.Info("this replica leads", "term", t.vote.Term, "reason", t.why, "rests", max(0, t.rests-t.Clock()))
+	pause := max(0, t.rests-t.Clock())
+	r.cfg.Log.Info("this replica leads", "term", t.vote.Term, "reason", t.why, "rests", pause)
+	if pause > 0 {
+		r.cfg.Log.Warn("grants are paused, because leases may have been forgotten: see permitd nodes", "for", pause.Round(time.Second))
+	}
 	t.leads = true
 	r.sawState = true
 	r.updateLeader()

@@ -178,6 +178,20 @@ func TestRedisThatLostItsDataPausesGrantsVisiblyUntilAnOperatorResumes(t *testin
 	}
 }
 
+func TestTheLogSaysWhyAnElectionBeganAndThatGrantsArePaused(t *testing.T) {
+	t.Parallel()
+	node, log := redistest.Start(t), &buffer{}
+	server := process(t, "--listen", "127.0.0.1:0", "--redis", node.Addr)
+	server.Stderr = log
+	if err := server.Start(); err != nil {
+		t.Fatal(err)
+	}
+	testenv.AwaitText(t, "msg=ready", log.String)
+	node.Restart()
+	testenv.AwaitText(t, `reason="the nodes lost data, and this replica has the newest state"`, log.String)
+	testenv.AwaitText(t, "grants are paused", log.String)
+}
+
 func TestTheAdvertisedAddressIsFoundAfterConnecting(t *testing.T) {
 	t.Parallel()
 	s, everywhere := &serving{redis: []string{redistest.Start(t).Addr}}, &net.TCPAddr{IP: net.IPv6unspecified, Port: 7707}

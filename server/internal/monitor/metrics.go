@@ -122,7 +122,7 @@ func New(cfg Config) *Monitor {
 	m.releases = counters("releases_total", "Leases that ended, by reason: released, expired, broken or deleted.", "reason")
 	m.waits = histogram("acquire_wait_seconds", "A histogram of how long granted requests waited.")
 	m.holds = histogram("hold_seconds", "A histogram of how long leases were held.")
-	m.elected = counters("elections_total", "How often this server became the leader, by reason. The previous leader stepped down (handover), stopped answering (silence), was cut off (unreachable), or did not exist (cold_start).", "reason")
+	m.elected = counters("elections_total", "How often this server became the leader, by reason. The previous leader stepped down (handover), stopped answering (silence), or was cut off (unreachable). Or the nodes were new or had lost their data (cold_start).", "reason")
 	m.commits = histogram("batch_commit_seconds", "A histogram of how long it took to store a decision, such as a grant. It grows when disks or the network are slow.")
 	m.requests = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name: "permitd_http_request_duration_seconds", Help: "A histogram of HTTP requests, by method, route and code. It includes the wait for a permit.", Buckets: buckets,
