@@ -14,14 +14,15 @@ export function Chart({at, lines, height, notes = [], times, labelSpace = 156}) 
   const latest = useRef()
   latest.current = {lines, notes}
   useEffect(() => {
+    const element = box.current // uPlot may draw once more after the chart has gone, when box is empty.
     const colour = name => { // a canvas does not know light-dark()
-      box.current.style.color = `var(${name})`
-      return getComputedStyle(box.current).color
+      element.style.color = `var(${name})`
+      return getComputedStyle(element).color
     }
     const step = uPlot.paths.stepped({align: 1})
     const area = lines[0].kind === "area"
     const options = {
-      width: box.current.clientWidth, height, padding: [area ? 20 : 8, () => Math.min(labelSpace, box.current.clientWidth / 2), 2, 0],
+      width: element.clientWidth, height, padding: [area ? 20 : 8, () => Math.min(labelSpace, element.clientWidth / 2), 2, 0],
       legend: {show: false}, cursor: {y: false, drag: {x: false}, sync: {key: "history"}},
       scales: {x: {range: (u, min, max) => [min, max]}, y: {range: (u, min, max) => [0, max || 1]}},
       axes: [
@@ -39,9 +40,9 @@ export function Chart({at, lines, height, notes = [], times, labelSpace = 156}) 
       }))],
       hooks: {draw: [u => write(u, latest.current, colour)], setCursor: [u => u.redraw(false, false)]}, // the values under the pointer
     }
-    plot.current = new uPlot(options, data(at, lines), box.current)
-    const sizes = new ResizeObserver(() => plot.current.setSize({width: box.current.clientWidth, height}))
-    sizes.observe(box.current)
+    plot.current = new uPlot(options, data(at, lines), element)
+    const sizes = new ResizeObserver(() => plot.current.setSize({width: element.clientWidth, height}))
+    sizes.observe(element)
     const dark = matchMedia("(prefers-color-scheme: dark)")
     const redraw = () => plot.current.redraw()
     dark.addEventListener("change", redraw)
