@@ -183,12 +183,10 @@ func TestTheLogSaysWhyAnElectionBeganAndThatGrantsArePaused(t *testing.T) {
 	node, log := redistest.Start(t), &buffer{}
 	server := process(t, "--listen", "127.0.0.1:0", "--redis", node.Addr)
 	server.Stderr = log
-	if err := server.Start(); err != nil {
-		t.Fatal(err)
-	}
-	testenv.AwaitText(t, "msg=ready", log.String)
+	url := urlIn(t, strings.NewReader(started(t, server)+"\n"))
+	testenv.AwaitText(t, `reason="the nodes name no leader"`, log.String)
+	ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url)
 	node.Restart()
-	testenv.AwaitText(t, `reason="the nodes lost data, and this replica has the newest state"`, log.String)
 	testenv.AwaitText(t, "grants are paused", log.String)
 }
 
