@@ -38,6 +38,11 @@ moved_type_changes() {
 	done
 }
 
+# No program can import a package that has only tests, so such a package may move. This prints what apidiff says of those in a release.
+moved_suites() {
+	go list -C "$1" -f '{{if not .GoFiles}}- package {{.ImportPath}}: removed{{end}}' ./...
+}
+
 # Integers always had 64 bits. The released documents do not say so, and oasdiff would take saying it for a change.
 without_width() { grep -v '^ *"format": "int64",$' "$1/openapi/openapi.json"; }
 without_width . >"$work/new.json"
@@ -48,7 +53,8 @@ while read -r release; do
 	$apidiff -m -incompatible "$work/old.api" "$work/new.api" >"$work/reported" # exits with 0 whatever it finds
 	(cd "$release" && $apidiff -w "$work/rules.api" "$module/engine/semaphore")
 	moved_type_changes "$work/rules.api" >>"$work/reported"
-	without_moves <"$work/reported" >"$work/changes"
+	moved_suites "$release" >"$work/suites"
+	without_moves <"$work/reported" | grep -vxFf "$work/suites" >"$work/changes" || true # grep fails if no line is left.
 	if [ -s "$work/changes" ]; then
 		echo "incompatible changes of the Go API since $release:"
 		cat "$work/changes"
