@@ -34,7 +34,7 @@ type watchedFile struct {
 
 	// texts are the contents as they were last read.
 	texts [][]byte
-	// named has the files that texts name, by path. It is nil if one could not be read.
+	// named has the files that texts name, by path. The value is nil for a file that could not be read.
 	named map[string][]byte
 	// complaint is the error of the last reading, kept so that it is logged once.
 	complaint string

@@ -26,8 +26,10 @@ var ErrIncompleteBody = errors.New("the request body did not arrive completely")
 // requestBody reads a body ahead of the handler, by up to bufferMax: net/http notices that a caller has left only once it has read the
 // whole body. What has arrived is available at once, so a streamed body still streams.
 type requestBody struct {
-	source  *http.Request // net/http writes to its Trailer while the body is read
-	request *http.Request // the handler's copy
+	// source is the original request. net/http writes to its Trailer while the body is read.
+	source *http.Request
+	// request is the handler's copy of source.
+	request *http.Request
 	started sync.Once
 	// filled is closed when the body has ended or the buffer is full.
 	filled chan struct{}

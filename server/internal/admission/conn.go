@@ -39,6 +39,7 @@ type Conn struct {
 	silent atomic.Bool
 
 	// What follows is guarded by gate.mu.
+
 	// user made the last request on the connection.
 	user string
 	// charge is empty while the connection is spare.

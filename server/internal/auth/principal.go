@@ -48,7 +48,7 @@ type Principal struct {
 	Expires time.Duration `json:"expires,omitempty"`
 	// Until is the same time on the wall clock, in Unix milliseconds.
 	Until int64 `json:"until,omitempty"`
-	// Issuer is the user of the tokens file who made the token, or the first token of its chain.
+	// Issuer is the user of the tokens file who made this token. For a token made with a signed one, it is who made the first of the chain.
 	Issuer string `json:"issuer,omitempty"`
 	// Realm is the user with a token for some semaphores who chose Name. See engine.Holder.
 	Realm string `json:"realm,omitempty"`
