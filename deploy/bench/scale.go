@@ -162,7 +162,8 @@ func (b *bench) stalls(semaphores, shares int) {
 		answered.Wait()
 	}
 	b.longestStall(e, "ms scrape", func() { // as the server reads the semaphores
-		for after, more := "", true; more; {
+		after := ""
+		for more := true; more; {
 			var page []engine.Semaphore
 			page, more, err = e.Semaphores(ctx, "", after, 100)
 			b.check(err)

@@ -48,7 +48,8 @@ type traffic struct {
 	flows map[string][]*flow
 	tries *flow
 
-	stranded int // see countStranded
+	// stranded is set by countStranded.
+	stranded int
 }
 
 // flow is the requests of one caller for one semaphore.

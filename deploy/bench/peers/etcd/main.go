@@ -37,7 +37,8 @@ func main() {
 			work.Go(func() { took[i] = pairs(concurrency.NewMutex(session, fmt.Sprint("/bench", i)), end) })
 		}
 		work.Wait()
-		seconds, all := time.Since(began).Seconds(), slices.Concat(took...)
+		seconds := time.Since(began).Seconds()
+		all := slices.Concat(took...)
 		slices.Sort(all)
 		fmt.Println(len(all), seconds, all[len(all)/2].Nanoseconds())
 	}

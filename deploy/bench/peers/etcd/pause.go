@@ -35,7 +35,8 @@ func longestPause(endpoints []string) {
 			for ; !stopped.Load(); time.Sleep(20 * time.Millisecond) {
 				retry(m.Lock)
 				mu.Lock()
-				longest, last = max(longest, time.Since(last)), time.Now()
+				longest = max(longest, time.Since(last))
+				last = time.Now()
 				mu.Unlock()
 				retry(m.Unlock)
 			}
@@ -53,7 +54,8 @@ func retry(call func(context.Context) error) {
 	for ; ; time.Sleep(10 * time.Millisecond) {
 		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 		err := call(ctx)
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			return
 		}
 	}
