@@ -41,10 +41,10 @@ test-all: ## also the browser, other languages, the manual's transcripts, the de
 compat: ## the tests that need a released program or the git history
 	@.ci/test.sh compat $(TESTFLAGS)
 
-cold-test: ## make test with empty caches, in temporary folders
+cold-test: ## make test with empty caches, in temporary folders (needs Linux)
 	@.ci/cold.sh test
 
-cold-test-all: ## make test-all with empty caches, in temporary folders
+cold-test-all: ## make test-all with empty caches, in temporary folders (needs Linux)
 	@.ci/cold.sh test-all
 
 race: ## make test under the race detector, in random order; it runs fewer tests at once, since each needs far more CPU

@@ -13,6 +13,7 @@ cargo_config=${CARGO_HOME:-$HOME/.cargo}/config.toml # It may name a mirror.
 [ ! -f "$cargo_config" ] || cp "$cargo_config" "$cold/cargo"
 export GOCACHE="$cold/go-build" GOMODCACHE="$cold/go-modules" XDG_CACHE_HOME="$cold/cache"
 export MAVEN_OPTS="${MAVEN_OPTS:-} -Dmaven.repo.local=$cold/maven" CARGO_HOME="$cold/cargo" npm_config_cache="$cold/npm"
+unset GOFLAGS
 
 began=$(date +%s)
 cd "$cold/permitd"

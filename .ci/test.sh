@@ -9,10 +9,15 @@
 set -u
 cd -P "$(dirname "$0")/.." || exit
 go=${GO:-go}
-gotestsum="$go tool -modfile=$PWD/.ci/gotestsum.mod gotestsum"
+root=$PWD
+gotestsum() { $go tool -modfile="$root/.ci/gotestsum.mod" gotestsum "$@"; }
 size=$1
 shift
 case " $* " in *" -race "*) race=-race ;; *) race= ;; esac
+
+# Git refuses to read a checkout that another user owns, as in a container's mount. So Go must not ask it for the version.
+GOFLAGS="$($go env GOFLAGS) -buildvcs=false"
+export GOFLAGS
 
 work=$(mktemp -d) || exit
 ticker=
@@ -25,9 +30,8 @@ export TESTENV_SIZE="$size" TESTENV_REPORT="$work/left-out"
 packages="./deploy/tests/conformance ./server/command ./web ./policies ./server ./..."
 [ "$size" != compat ] || packages="./deploy/tests/compat ./deploy/tests/upgrade ./deploy/internal/released"
 
-# At most four tests run for each core. With more, a test that depends on a real clock can starve.
-cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
-limits="-p $cores -parallel 4"
+# Go tests one package for each core, and this allows four tests in each. With more, a test that depends on a real clock can starve.
+limits="-parallel 4"
 
 # step prints a heading and runs a function. Meanwhile it prints a line every 30 s, so that a long step does not look like a hang.
 step() {
@@ -53,6 +57,7 @@ step_install() {
 	# To list packages, Go downloads the modules that contain them.
 	$go list -deps -test $packages >/dev/null || return
 	$go list -modfile=.ci/gotestsum.mod -deps tool >/dev/null || return
+	[ "$size" != all ] || $go mod download gopkg.in/validator.v2@v2.0.1 || return # A generated client imports it.
 	! checks_deployment_files || $go list -C deploy/tests/check -deps -test . >/dev/null
 }
 
@@ -60,7 +65,7 @@ step_install() {
 compile() { GOGC=300 $go list "$@" >/dev/null; }
 
 step_compile() {
-	$gotestsum --version >/dev/null || return
+	gotestsum --version >/dev/null || return
 	compile -export -deps -test $race $packages || return
 	# Tests also link the program itself, and the example policies that are written in Go.
 	compile -export -deps . || return
@@ -74,7 +79,7 @@ step_compile() {
 
 # go_test prints each package's result when it ends, and keeps all results for the last lines.
 go_test() {
-	$gotestsum --format pkgname --format-hide-empty-pkg --hide-summary skipped --jsonfile "$(mktemp "$work/results.XXXXXX")" \
+	gotestsum --format pkgname --format-hide-empty-pkg --hide-summary skipped --jsonfile "$(mktemp "$work/results.XXXXXX")" \
 		--raw-command -- $priority $go test -json -vet=off -timeout 30m $limits "$@"
 }
 
@@ -103,14 +108,15 @@ step_test() {
 	$passed
 }
 
-# test_as_root runs the tests through sudo that were left out for lack of root.
+# test_as_root runs the tests through sudo that were left out for lack of root. They stay left out if sudo would ask for a password,
+# or if even root may not make a process namespace, as in most containers.
 test_as_root() {
 	tests=$(awk -F '\t' '/^root/ { printf "%s^%s$", bar, $3; bar = "|" }' "$TESTENV_REPORT")
-	[ -n "$tests" ] && [ "$(id -u)" != 0 ] && command -v sudo >/dev/null || return 0
+	[ -n "$tests" ] && [ "$(id -u)" != 0 ] && sudo -n unshare --pid --fork true 2>/dev/null || return 0
 	others=$(grep -v '^root' "$TESTENV_REPORT")
 	printf '%s' "$others" >"$TESTENV_REPORT"
 	echo "These tests need root, so they run through sudo: $tests"
-	go_test -count=1 -exec 'sudo env CI=true' -run "$tests" ./server/command
+	go_test -count=1 -exec 'sudo -n env CI=true' -run "$tests" ./server/command
 }
 
 # print_left_out says what was left out. A line of the report has a need, a package's directory and a test.

@@ -17,7 +17,7 @@ func TestReleasedGoClientsWork(t *testing.T) {
 		source, program := must(r.Source()), must(filepath.Abs("testdata/"+r.String()+"/main.go"))
 		for _, server := range []string{must(r.Program()), current} { // the first shows that the program expects the right things
 			url, module := start(t, server, "--data=:memory:").url, filepath.Join(source, "policies/guests/c/gold.wasm")
-			runWithin(t, buildTime, 0, "go", "run", "-C", source, "-buildvcs=false", program, url, module) // unlike go build, it caches the program
+			compile(t, "go", "run", "-C", source, "-buildvcs=false", program, url, module) // unlike go build, it caches the program
 		}
 	})
 }
@@ -46,12 +46,12 @@ func TestTheReleasedJavaClientWorks(t *testing.T) {
 func compileJava(t *testing.T, program, source string) string {
 	const pom, waiter = "../../clients/java/pom.xml", "testdata/Waiter.java"
 	libraries := must(cache.Dir("java/libraries-"+must(cache.Hash(pom)), func(dir string) error {
-		runWithin(t, buildTime, 0, "mvn", "-B", "-q", "-f", pom, "dependency:copy-dependencies", "-DoutputDirectory="+dir)
+		compile(t, "mvn", "-B", "-q", "-f", pom, "dependency:copy-dependencies", "-DoutputDirectory="+dir)
 		return nil
 	})) + "/*"
 	javac, client := must(filepath.EvalSymlinks(must(exec.LookPath("javac")))), source+"/deploy/clients/java/src/main/java"
 	classes := must(cache.Dir("java/compat-"+must(cache.Hash(javac, pom, client, program, waiter)), func(dir string) error {
-		runWithin(t, buildTime, 0, javac, "-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC", "-encoding", "UTF-8",
+		compile(t, javac, "-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC", "-encoding", "UTF-8",
 			"-cp", libraries, "-d", dir, "-sourcepath", client, program+"/Program.java", waiter)
 		return nil
 	}))

@@ -14,7 +14,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/deploy/testenv"
@@ -22,10 +21,7 @@ import (
 	"github.com/permitd/permitd/server/command"
 )
 
-const (
-	patience  = testenv.Patience
-	buildTime = 10 * time.Minute // for a compiler with a cold cache, which may download modules
-)
+const patience = testenv.Patience
 
 var (
 	releases = released.All
@@ -74,13 +70,19 @@ func check(t *testing.T, err error) {
 // run runs a program to its end, checks the exit code and returns the output.
 func run(t *testing.T, code int, program string, args ...string) string {
 	t.Helper()
-	return runWithin(t, patience, code, program, args...)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	return runIn(ctx, t, code, program, args...)
 }
 
-func runWithin(t *testing.T, limit time.Duration, code int, program string, args ...string) string {
+// compile runs a compiler, or go run. It has no deadline, because a slow machine may need long.
+func compile(t *testing.T, program string, args ...string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), limit)
-	defer cancel()
+	runIn(t.Context(), t, 0, program, args...)
+}
+
+func runIn(ctx context.Context, t *testing.T, code int, program string, args ...string) string {
+	t.Helper()
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.WaitDelay = patience // for children that keep its output open
 	out, err := cmd.CombinedOutput()

@@ -1,7 +1,6 @@
 package conformance
 
 import (
-	"context"
 	"fmt"
 	"os/exec"
 	"path/filepath"
@@ -9,7 +8,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/permitd/permitd/deploy/internal/cache"
 	"github.com/permitd/permitd/deploy/testenv"
@@ -35,11 +33,9 @@ var buildJava = sync.OnceValues(func() (string, error) {
 	})
 })
 
-// build runs a tool with this input. Its time is enough to download Maven's plugins.
+// build runs a tool with this input. It has no deadline, because a compiler on a slow machine may need long.
 func build(input, tool string, args ...string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, tool, args...)
+	cmd := exec.Command(tool, args...)
 	cmd.Stdin = strings.NewReader(input)
 	if said, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w\n%s", tool, err, said)
