@@ -80,7 +80,7 @@ func TestAttributesAreCopiedOnlyIfTheyFit(t *testing.T) {
 				Const32(1024), Load8, Extend, Const64(1000), Mul64, Add64,
 			}
 		}))
-		a, _ := h.ask(&engine.Binding{Name: "p", Timeout: patient}, q, false)
+		a, _ := h.askPolicy(&engine.Binding{Name: "p", Timeout: patient}, q, false)
 		if want := 10 + c.length + 1000*c.firstByte; a.Weight != want {
 			t.Errorf("%.20s with room for %d: %v, want %d", c.key, c.room, a, want)
 		}
@@ -123,7 +123,7 @@ func TestPriorityAndTTLAreClamped(t *testing.T) {
 			priority, ttl := imported(m, hostModule, "set_priority"), imported(m, hostModule, "set_ttl_ms")
 			return [][]byte{Const32(c.priority), Call(priority), Const64(c.ttl), Call(ttl), Const64(1)}
 		}))
-		a, _ := h.ask(&engine.Binding{Name: "p", Timeout: patient}, &request{requested: 1, limit: 1, ttlMax: time.Minute}, false)
+		a, _ := h.askPolicy(&engine.Binding{Name: "p", Timeout: patient}, &request{requested: 1, limit: 1, ttlMax: time.Minute}, false)
 		if a.Priority == nil || *a.Priority != c.wantPriority || a.TTLMS != c.wantTTL.Milliseconds() {
 			t.Errorf("%d, %d: %v", c.priority, c.ttl, a)
 		}
@@ -196,7 +196,7 @@ func TestNowIsFixedForACall(t *testing.T) {
 	h, _ := newHost(t, Config{Engine: Interpreter})
 	put(t, h, "p", policyOf(func(m *Builder) [][]byte { return [][]byte{Call(imported(m, hostModule, "now_ms"))} }))
 	at := time.UnixMilli(1_764_517_261_123)
-	if a, _ := h.ask(&engine.Binding{Name: "p", Timeout: patient}, &request{now: at}, false); a.Weight != at.UnixMilli() {
+	if a, _ := h.askPolicy(&engine.Binding{Name: "p", Timeout: patient}, &request{now: at}, false); a.Weight != at.UnixMilli() {
 		t.Errorf("%v", a)
 	}
 	before := time.Now().UnixMilli()
@@ -216,11 +216,11 @@ func TestAFaultDropsWhatTheModuleSet(t *testing.T) {
 		}
 	}))
 	q := &request{requested: askTrap, ttlMax: time.Hour}
-	if a, _ := h.ask(&engine.Binding{Name: "p", Timeout: patient}, q, false); a.Reason != "" || a.Priority != nil || a.TTLMS != 0 || kind(a) != FaultTrap {
+	if a, _ := h.askPolicy(&engine.Binding{Name: "p", Timeout: patient}, q, false); a.Reason != "" || a.Priority != nil || a.TTLMS != 0 || kind(a) != FaultTrap {
 		t.Errorf("%+v", a)
 	}
 	q.requested = 1
-	if a, _ := h.ask(&engine.Binding{Name: "p", Timeout: patient}, q, false); a.String() != "allow 1 priority 9 ttl 1s: because" {
+	if a, _ := h.askPolicy(&engine.Binding{Name: "p", Timeout: patient}, q, false); a.String() != "allow 1 priority 9 ttl 1s: because" {
 		t.Errorf("without a fault: %v", a)
 	}
 }

@@ -17,7 +17,7 @@ func BenchmarkEvaluate(b *testing.B) {
 			b.Run(language+"/"+isolation, func(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {
-					if a, _ := h.ask(binding, q, false); a.Weight != 1 {
+					if a, _ := h.askPolicy(binding, q, false); a.Weight != 1 {
 						b.Fatal(a)
 					}
 				}
@@ -26,7 +26,7 @@ func BenchmarkEvaluate(b *testing.B) {
 		b.Run(language+"/parallel", func(b *testing.B) {
 			b.RunParallel(func(pb *testing.PB) {
 				for pb.Next() {
-					if a, _ := h.ask(&engine.Binding{Name: "gold", Timeout: patient}, q, false); a.Weight != 1 {
+					if a, _ := h.askPolicy(&engine.Binding{Name: "gold", Timeout: patient}, q, false); a.Weight != 1 {
 						b.Error(a)
 					}
 				}

@@ -30,7 +30,7 @@ func TestBuiltinPoliciesReadWhatPeopleWrite(t *testing.T) {
 	} {
 		b := engine.Binding{Name: "builtin:" + c.policy, Config: c.config, Timeout: patient}
 		err := h.CheckBinding(t.Context(), engine.Binding{Name: b.Name, Config: b.Config})
-		a, _ := h.ask(&b, question{6, 100, 100, "a=9", c.now, ""}.request(t), false)
+		a, _ := h.askPolicy(&b, question{6, 100, 100, "a=9", c.now, ""}.request(t), false)
 		if warnings := ReadBuiltinConfig(b.Name, b.Config, isTokens).Warnings; err != nil || a.String() != c.want || warnings != nil {
 			t.Errorf("%+v: %v, %v, %q", c, a, err, warnings)
 		}

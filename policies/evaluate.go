@@ -51,7 +51,7 @@ func (h *Host) try(ctx context.Context, p *program, q Question) (Answer, error) 
 		return Answer{Decision: Failed, Fault: err.(*Fault), Logs: logs}, nil
 	}
 	defer i.close()
-	a, _ := i.ask(r, patience)
+	a, _ := i.answer(r, patience)
 	a.Logs = append(logs, a.Logs...)
 	a.Warnings = ReadBuiltinConfig(p.builtin, q.Config, nil).Warnings
 	a.Refused = refusal(r, &a)

@@ -73,7 +73,7 @@ func TestExamplesAnswerTheSameInAllLanguages(t *testing.T) {
 				put(t, h, "p", module)
 				for config, questions := range example.questions {
 					for _, c := range questions {
-						if a, _ := h.ask(&engine.Binding{Name: "p", Config: config, Timeout: patient}, c.request(t), false); a.String() != c.want {
+						if a, _ := h.askPolicy(&engine.Binding{Name: "p", Config: config, Timeout: patient}, c.request(t), false); a.String() != c.want {
 							t.Errorf("%+v: %v", c, a)
 						}
 					}

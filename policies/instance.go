@@ -122,8 +122,8 @@ func (i *instance) run(r *request, now time.Time, timeout time.Duration) (answer
 	return answer, nil, false
 }
 
-// ask evaluates a request. A fault is an Answer, too. late is as in run.
-func (i *instance) ask(r *request, timeout time.Duration) (a Answer, late bool) {
+// answer has the module weigh a request. A fault is an Answer, too. late is as in run.
+func (i *instance) answer(r *request, timeout time.Duration) (a Answer, late bool) {
 	began := time.Now()
 	answer, fault, late := i.run(r, began, timeout)
 	took := time.Since(began)

@@ -207,7 +207,7 @@ func TestTimeoutsOpenTheBreakerOnlyForTheirSemaphoreAndUser(t *testing.T) {
 	h, _ := newHost(t, Config{})
 	put(t, h, "p", moody())
 	ask := func(semaphore, user string, permits int64, timeout time.Duration) string {
-		a, _ := h.ask(&engine.Binding{Name: "p", Timeout: timeout}, &request{semaphore: semaphore, client: user, requested: permits}, false)
+		a, _ := h.askPolicy(&engine.Binding{Name: "p", Timeout: timeout}, &request{semaphore: semaphore, client: user, requested: permits}, false)
 		return kind(a)
 	}
 	for n := 0; ask("db", "bad", askLoop, time.Millisecond) != FaultBreakerOpen; n++ {

@@ -177,7 +177,7 @@ func ask(h *Host, b engine.Binding, n int64) Answer {
 	if b.Timeout == 0 && n != askLoop {
 		b.Timeout = patient
 	}
-	a, _ := h.ask(&b, &request{semaphore: "db", requested: n, limit: 10, available: 10}, false)
+	a, _ := h.askPolicy(&b, &request{semaphore: "db", requested: n, limit: 10, available: 10}, false)
 	return a
 }
 

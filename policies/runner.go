@@ -63,8 +63,8 @@ func (r *runner) release() {
 	r.program.close()
 }
 
-// ask evaluates a request for a binding. A fault is an Answer, too.
-func (r *runner) ask(b *engine.Binding, q *request, shadow bool) Answer {
+// answer evaluates a request for a binding. A fault is an Answer, too.
+func (r *runner) answer(b *engine.Binding, q *request, shadow bool) Answer {
 	who := caller{q.semaphore, q.client, shadow}
 	own := r.suspects.find(who)
 	if own != nil {
@@ -128,7 +128,7 @@ func (r *runner) evaluate(b *engine.Binding, q *request) Answer {
 			fault, _ := errors.AsType[*Fault](err)
 			return Answer{Decision: Failed, Fault: fault, Logs: logs}
 		}
-		a, late := i.ask(q, cmp.Or(b.Timeout, timeoutUsual))
+		a, late := i.answer(q, cmp.Or(b.Timeout, timeoutUsual))
 		r.giveBack(i, a.Fault == nil && !fresh)
 		if fresh {
 			r.prepareNext(b.Config)

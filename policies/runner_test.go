@@ -107,7 +107,7 @@ func TestAnInstanceThatIsClosedAfterItsLastAnswerCostsNoRequest(t *testing.T) {
 	if err := i.module.CloseWithExitCode(t.Context(), 0xefffffff); err != nil {
 		t.Fatal(err)
 	}
-	if a := r.ask(&engine.Binding{Timeout: patient}, &request{requested: 1}, false); a.Weight != 3 {
+	if a := r.answer(&engine.Binding{Timeout: patient}, &request{requested: 1}, false); a.Weight != 3 {
 		t.Errorf("%v", a)
 	}
 }
@@ -128,12 +128,12 @@ func TestAnInstanceWhoseDeadlineHasPassedIsNotUsedAgain(t *testing.T) {
 		t.Error("the instance is kept")
 	}
 	for n := range 200 {
-		a := r.ask(&engine.Binding{Timeout: time.Nanosecond}, &request{requested: 1}, false)
+		a := r.answer(&engine.Binding{Timeout: time.Nanosecond}, &request{requested: 1}, false)
 		if kind(a) != FaultTimeout && kind(a) != FaultBreakerOpen && a.Weight != 3 {
 			t.Fatalf("%d: %v", n, a)
 		}
 		r.suspects = suspects{}
-		if a := r.ask(&engine.Binding{Timeout: patient}, &request{requested: 1}, false); a.Weight != 3 {
+		if a := r.answer(&engine.Binding{Timeout: patient}, &request{requested: 1}, false); a.Weight != 3 {
 			t.Fatalf("%d, after it: %v", n, a)
 		}
 	}
@@ -161,14 +161,14 @@ func TestAnOverloadedPolicySaysSoInTime(t *testing.T) {
 		r.slots <- struct{}{}
 	}
 	for range 2 * breakerTimeouts {
-		if a := r.ask(&engine.Binding{}, &request{requested: 1}, false); kind(a) != FaultOverloaded {
+		if a := r.answer(&engine.Binding{}, &request{requested: 1}, false); kind(a) != FaultOverloaded {
 			t.Errorf("%v", a)
 		}
 	}
 	for range cap(r.slots) {
 		<-r.slots
 	}
-	if a := r.ask(&engine.Binding{Timeout: patient}, &request{requested: 1}, false); a.Weight != 3 {
+	if a := r.answer(&engine.Binding{Timeout: patient}, &request{requested: 1}, false); a.Weight != 3 {
 		t.Errorf("overload counts for the breaker: %v", a)
 	}
 }
@@ -222,7 +222,7 @@ func TestManyGoroutinesShareFourSlots(t *testing.T) {
 			for i := range 50 {
 				letter := string(rune('a' + (n+i)%26))
 				b := &engine.Binding{Name: "p", Isolation: []string{IsolationPooled, IsolationFresh}[i%2], Timeout: patient}
-				a, _ := h.ask(b, &request{requested: 1, limit: 1, attributes: map[string]string{"n": letter}}, false)
+				a, _ := h.askPolicy(b, &request{requested: 1, limit: 1, attributes: map[string]string{"n": letter}}, false)
 				if kind(a) != FaultOverloaded && a.Weight != int64(letter[0]) {
 					t.Errorf("asked with %s: %v", letter, a)
 				}
@@ -310,9 +310,9 @@ func TestCrashesOfWhichSomeRunOutOfTimeDoNotFailSoundRequests(t *testing.T) {
 	t.Parallel()
 	r := running(t, moody())
 	for range 2 * breakerTimeouts {
-		crash := r.ask(&engine.Binding{Timeout: patient}, &request{requested: askTrap}, false)
-		slow := r.ask(&engine.Binding{Timeout: time.Millisecond}, &request{requested: askLoop}, false)
-		sound := r.ask(&engine.Binding{Timeout: patient}, &request{requested: 1}, false)
+		crash := r.answer(&engine.Binding{Timeout: patient}, &request{requested: askTrap}, false)
+		slow := r.answer(&engine.Binding{Timeout: time.Millisecond}, &request{requested: askLoop}, false)
+		sound := r.answer(&engine.Binding{Timeout: patient}, &request{requested: 1}, false)
 		if kind(crash) != FaultTrap || kind(slow) != FaultTimeout || sound.Weight != 3 {
 			t.Fatalf("%v; %v; %v", crash, slow, sound)
 		}

@@ -37,7 +37,7 @@ func (h *Host) askShadow(b engine.Binding, q *request, decided Answer) {
 	}
 	if !h.background(func() {
 		defer func() { <-h.shadows }()
-		a, sum := h.ask(&b, q, true)
+		a, sum := h.askPolicy(&b, q, true)
 		if s := q.shadowed; s != nil {
 			decided.Refused = s.refusal(s.semaphore.Definition.Policy, q, &decided)
 			a.Refused = s.refusal(b, q, &a)

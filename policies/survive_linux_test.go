@@ -148,7 +148,7 @@ func TestCodeWithoutLoopsStopsAtItsDeadlineAndDoesNotHoldUpTheCollector(t *testi
 			attributes[strings.Repeat("k", i+1)] = strings.Repeat("v", attributeValueMax)
 		}
 		stopsInTime(t, name, func() Answer {
-			a, _ := h.ask(&engine.Binding{Name: name}, &request{requested: askLoop, limit: 1, attributes: attributes}, false)
+			a, _ := h.askPolicy(&engine.Binding{Name: name}, &request{requested: askLoop, limit: 1, attributes: attributes}, false)
 			return a
 		})
 	}

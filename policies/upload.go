@@ -253,7 +253,7 @@ func (t *trial) askInstance() error {
 	requests := trialRequests()
 	for n := 0; n < 2*len(requests) && i != nil; n++ {
 		at := min(n, 2*len(requests)-1-n)
-		fault := t.ask(i, at, &requests[at])
+		fault := t.trySample(i, at, &requests[at])
 		if fault == nil {
 			t.report.Memory = int(i.module.Memory().Size())
 			continue
@@ -280,8 +280,9 @@ func (t *trial) start() (*instance, error) {
 	return nil, refused(StageInstantiate, fault, "an instance in "+patience.String())
 }
 
-func (t *trial) ask(i *instance, at int, r *request) *Fault {
-	a, _ := i.ask(r, patience)
+// trySample evaluates the sample request with the index at, and notes how long it took and whether its answer has changed.
+func (t *trial) trySample(i *instance, at int, r *request) *Fault {
+	a, _ := i.answer(r, patience)
 	t.took = append(t.took, a.EvaluateNS)
 	a.EvaluateNS = 0
 	a.Logs = nil

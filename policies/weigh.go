@@ -90,7 +90,7 @@ func (h *Host) question(a *engine.Acquire, s *engine.Semaphore, permits int, ttl
 
 // decide asks the policy that a semaphore is bound to. After a fault, the binding says whether there is an answer or an error.
 func (h *Host) decide(b *engine.Binding, q *request) (a Answer, sum string, err error) {
-	a, sum = h.ask(b, q, false)
+	a, sum = h.askPolicy(b, q, false)
 	h.decisions.add(b, sum, q, &a, nil)
 	if h.log.Enabled(context.Background(), slog.LevelDebug) {
 		h.log.Debug("a policy answered", "policy", b.Name, "semaphore", q.semaphore, "holder", q.holder, "answer", a.String(), "logged", a.Logs)
@@ -128,8 +128,8 @@ func (h *Host) decide(b *engine.Binding, q *request) (a Answer, sum string, err 
 	return a, sum, &engine.Error{Kind: kind, Semaphore: q.semaphore, Detail: fmt.Sprintf("the policy %q failed: %s", b.Name, why)}
 }
 
-// ask asks the policy of a binding. It waits if the policy is being loaded.
-func (h *Host) ask(b *engine.Binding, q *request, shadow bool) (a Answer, sum string) {
+// askPolicy asks the policy of a binding. It waits if the policy is being loaded.
+func (h *Host) askPolicy(b *engine.Binding, q *request, shadow bool) (a Answer, sum string) {
 	r := h.running(b.Name, b.Version)
 	if r == nil {
 		ctx, cancel := context.WithTimeout(h.ctx, loadWait)
@@ -140,7 +140,7 @@ func (h *Host) ask(b *engine.Binding, q *request, shadow bool) (a Answer, sum st
 		}
 	}
 	defer r.release()
-	a = r.ask(b, q, shadow)
+	a = r.answer(b, q, shadow)
 	r.meter.count(&a)
 	return a, r.sum
 }
