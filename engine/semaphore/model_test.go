@@ -57,6 +57,8 @@ type holding struct {
 	undone bool // its call was cancelled, so its permits do not cool
 
 	takenOver bool // Another call has asked for it, and is not answered yet.
+
+	cancelledCall string // The lease has outlasted the cancel of this call, because another caller may have it.
 }
 
 func (r *order) tenant() string { return r.Holder.Principal }

@@ -168,6 +168,7 @@ func (g *generator) cancel() {
 			l.undone = l.order.Call.ID != ""
 		}
 		g.cancelOrder(l.order)
+		l.cancelledCall = l.order.Call.ID
 		if g.hear(); !l.heard && g.held[l.ID] != nil {
 			g.Fatalf("%s outlasts a cancel, although nobody has heard of it", l.ID)
 		}
@@ -272,6 +273,9 @@ func (g *generator) alterLease() {
 	case "renew":
 		_, err = g.state.Renew(g.now, ref, pick(g.random, 0, 3*time.Second))
 	case "attach":
+		if l.cancelledCall != "" && l.cancelledCall == l.order.Call.ID {
+			return // A call that was cancelled makes no further attempt.
+		}
 		ref.Call = l.order.Call
 		_, err = g.state.Attach(g.now, ref)
 		l.heard = true
