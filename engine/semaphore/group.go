@@ -120,9 +120,9 @@ func (s *State) dueWithin(r *request, wait time.Duration) bool {
 	return max(s.restUntil, s.due(r)) < s.now+wait
 }
 
-// takeOver is for a first candidate that has spared the holders of its group, because it was not due within its wait. If it is due now after
-// all, takeOver supersedes them and returns true. It waits for the end of a pause, during which nobody is superseded.
-func (s *State) takeOver(r *request) bool {
+// supersedeIfDue is for a first candidate that has spared the holders of its group, because it was not due within its wait. If it is due
+// now after all, supersedeIfDue supersedes them and returns true. It waits for the end of a pause, during which nobody is superseded.
+func (s *State) supersedeIfDue(r *request) bool {
 	if slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
 		return false
 	}

@@ -43,7 +43,7 @@ type waiter struct {
 
 	// awaitsRevoked says that the request supersedes holders, so it is deferred while its group has revoked leases.
 	awaitsRevoked bool
-	// sparesHolders says that the request has yet to supersede those holders. See takeOver.
+	// sparesHolders says that the request has yet to supersede those holders. See supersedeIfDue.
 	sparesHolders bool
 
 	// lackedPermits says that the request is for several semaphores, and was first when one of them had too few permits. See findBlocker.

@@ -72,7 +72,7 @@ func (s *State) serve(sem *semaphore) {
 		r := sem.firstCandidate()
 		changed := s.applyTemplates(r.semaphores...)
 		if !changed && r.waiter.sparesHolders {
-			changed = s.takeOver(r)
+			changed = s.supersedeIfDue(r)
 		}
 		if changed { // Somebody else may be first now.
 			continue
