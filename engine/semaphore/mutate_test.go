@@ -218,7 +218,7 @@ var planted = []struct {
 	},
 	{
 		"read-only tokens see a module's logs", "../../server/redact.go",
-		`a.Reason, a.Logs = "", nil`, `a.Reason = ""; if !MUTANT { a.Logs = nil }`, suitesOfRights,
+		"a.Logs = nil", "if !MUTANT { a.Logs = nil }", suitesOfRights,
 	},
 	{
 		"narrow tokens see other semaphores' differences", "../../server/redact.go",
