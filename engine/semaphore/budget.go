@@ -15,7 +15,8 @@ import (
 // A semaphore holds its own balance, which is part of its usage record. The ledger keeps the balances that outlive their owners: that
 // of a share under shareKey, and that of an idle name of a template under the name.
 
-const shareSeparator = "\t" // in keys; no name has it
+// shareSeparator stands between the semaphore and the share in a key. No name contains it.
+const shareSeparator = "\t"
 
 // shareKey returns the key of a share's balance. With the share "" it is also the prefix of all of a semaphore.
 func shareKey(semaphore, share string) string {
