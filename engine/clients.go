@@ -46,10 +46,10 @@ type clients struct {
 	pinger      *time.Timer
 	closed      bool
 	clock       clock
-	restsUntil  time.Duration       // restsUntil is the end of the leader's recovery pause, from the answer to the last ping.
-	lastN       int64               // lastN is the number of the last command.
-	calls       map[int64]*call     // calls has the unanswered commands, by their number.
-	renewing    map[string]*Request // renewing has the requests whose leases this replica renews, by lease ID.
+	restsUntil  time.Duration          // restsUntil is the end of the leader's recovery pause, from the answer to the last ping.
+	lastN       int64                  // lastN is the number of the last command.
+	unanswered  map[int64]*sentCommand // unanswered has the commands that wait for an answer, by their number.
+	renewing    map[string]*Request    // renewing has the requests whose leases this replica renews, by lease ID.
 	renewals    renewals
 	// memory limits the estimated bytes of the requests, by user.
 	memory semaphore.Quota
@@ -57,20 +57,20 @@ type clients struct {
 	pending semaphore.Quota
 }
 
-// call is a command that is not answered yet.
-type call struct {
+// sentCommand is a command that is not answered yet.
+type sentCommand struct {
 	command   command
 	firstSent time.Duration // firstSent is when the command was made.
 	lastSent  time.Duration // lastSent is when it was sent to the present leader.
 	// done is called with the answer, or with err if there will be none. For an acquire it is called with each answer. It is nil if
 	// nobody waits for the answer.
 	done func(a *answer, err error)
-	// charge is released when the call leaves clients.calls.
+	// charge is released when the command leaves clients.unanswered.
 	charge semaphore.Charge
 }
 
 // forResend returns the command to send to a new leader. An acquire's wait is shortened by the time that has passed.
-func (c *call) forResend(now time.Duration) command {
+func (c *sentCommand) forResend(now time.Duration) command {
 	repeated := c.command
 	if a := repeated.Acquire; a != nil {
 		repeated.Acquire = new(*a)
@@ -84,7 +84,7 @@ func (c *clients) open(now func() time.Duration, secret func() string) {
 	c.now = now
 	c.secret = secret
 	c.nextConnect = make(chan struct{})
-	c.calls = map[int64]*call{}
+	c.unanswered = map[int64]*sentCommand{}
 	c.renewing = map[string]*Request{}
 	c.giveUp = time.AfterFunc(leaderlessMax, c.giveUpOnLeader)
 	c.renewals.timer = time.AfterFunc(Never, c.renewDue)
@@ -103,9 +103,9 @@ func (c *clients) connect(l link, term int64) {
 	c.term = term
 	c.leaderless = false
 	now := c.now()
-	for _, n := range slices.Sorted(maps.Keys(c.calls)) {
-		c.calls[n].lastSent = now
-		l.command(c.calls[n].forResend(now))
+	for _, n := range slices.Sorted(maps.Keys(c.unanswered)) {
+		c.unanswered[n].lastSent = now
+		l.command(c.unanswered[n].forResend(now))
 	}
 	// The end of a lease is announced only once, and may have been missed. An early renewal finds that out.
 	for _, r := range c.renewing {
@@ -163,7 +163,7 @@ func (c *clients) flush() {
 	if c.term == 0 { // Nothing was ever sent.
 		cancel()
 	}
-	c.call(command{Ping: true}, func(*answer, error) { cancel() })
+	c.send(command{Ping: true}, func(*answer, error) { cancel() })
 	c.mu.Unlock()
 	<-ctx.Done()
 }
@@ -179,18 +179,18 @@ func (c *clients) close() {
 	c.endAll(ErrClosed)
 }
 
-// endAll fails all calls that somebody waits for, and all requests whose leases this replica renews. The caller holds mu.
+// endAll fails all commands that somebody waits for, and all requests whose leases this replica renews. The caller holds mu.
 func (c *clients) endAll(err error) {
-	for _, n := range slices.Sorted(maps.Keys(c.calls)) {
-		call := c.calls[n]
-		if call == nil || call.done == nil {
+	for _, n := range slices.Sorted(maps.Keys(c.unanswered)) {
+		sent := c.unanswered[n]
+		if sent == nil || sent.done == nil {
 			continue
 		}
-		done := call.done
-		call.done = nil
-		if call.command.Release == nil {
-			call.charge.Release()
-			delete(c.calls, n)
+		done := sent.done
+		sent.done = nil
+		if sent.command.Release == nil {
+			sent.charge.Release()
+			delete(c.unanswered, n)
 		}
 		done(nil, err)
 	}
@@ -199,9 +199,9 @@ func (c *clients) endAll(err error) {
 	}
 }
 
-// call sends a command to the leader, now or once there is one, and returns its number. If the engine is closed or has given up on a
+// send sends a command to the leader, now or once there is one, and returns its number. If the engine is closed or has given up on a
 // leader, and done is not nil, it calls done with the error and returns 0. The caller holds mu.
-func (c *clients) call(command command, done func(*answer, error)) int64 {
+func (c *clients) send(command command, done func(*answer, error)) int64 {
 	if done != nil && (c.leaderless || c.closed) {
 		err := ErrNoLeader
 		if c.closed {
@@ -213,14 +213,14 @@ func (c *clients) call(command command, done func(*answer, error)) int64 {
 	c.lastN++
 	command.N = c.lastN
 	now := c.now()
-	c.calls[c.lastN] = &call{command: command, firstSent: now, lastSent: now, done: done}
+	c.unanswered[c.lastN] = &sentCommand{command: command, firstSent: now, lastSent: now, done: done}
 	if c.link != nil {
 		c.link.command(command)
 	}
 	return c.lastN
 }
 
-// handleAnswers passes each of the leader's answers to the call or the request that it is for.
+// handleAnswers passes each of the leader's answers to the command or the request that it is for.
 func (c *clients) handleAnswers(answers []answer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -242,20 +242,20 @@ func (c *clients) handleAnswers(answers []answer) {
 			}
 			continue
 		}
-		call := c.calls[a.N]
-		if call == nil {
+		sent := c.unanswered[a.N]
+		if sent == nil {
 			continue // The command was answered before, or nobody waits for it any more.
 		}
-		c.clock.learn(call.lastSent, now, a.Clock)
-		if call.command.Ping {
+		c.clock.learn(sent.lastSent, now, a.Clock)
+		if sent.command.Ping {
 			c.restsUntil = a.RestsUntil
 		}
 		if a.Waiting == nil {
-			call.charge.Release()
-			delete(c.calls, a.N)
+			sent.charge.Release()
+			delete(c.unanswered, a.N)
 		}
-		if call.done != nil {
-			call.done(a, nil)
+		if sent.done != nil {
+			sent.done(a, nil)
 		}
 	}
 }
@@ -268,7 +268,7 @@ func (c *clients) ping() {
 		return
 	}
 	if c.link != nil {
-		c.call(command{Ping: true}, nil)
+		c.send(command{Ping: true}, nil)
 	}
 	c.pinger.Reset(pingEvery)
 }

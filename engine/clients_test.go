@@ -57,7 +57,7 @@ func TestNothingPilesUpWhileThereIsNoLeader(t *testing.T) {
 		}
 		e.clients.mu.Lock()
 		defer e.clients.mu.Unlock()
-		if n := len(e.clients.calls); n > 10 {
+		if n := len(e.clients.unanswered); n > 10 {
 			t.Errorf("%d commands wait for the next leader", n)
 		}
 	})

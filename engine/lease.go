@@ -65,7 +65,7 @@ func sendLeaseCommand[T any](e *Engine, semaphoreName, secret string, makeComman
 		done(none, errBacklog)
 		return
 	}
-	n := e.clients.call(makeCommand(ref), func(a *answer, err error) {
+	n := e.clients.send(makeCommand(ref), func(a *answer, err error) {
 		switch {
 		case err != nil:
 			done(none, err)
@@ -76,7 +76,7 @@ func sendLeaseCommand[T any](e *Engine, semaphoreName, secret string, makeComman
 		}
 	})
 	if n != 0 {
-		e.clients.calls[n].charge = e.clients.pending.Charge(ref.ID, 1)
+		e.clients.unanswered[n].charge = e.clients.pending.Charge(ref.ID, 1)
 	}
 }
 

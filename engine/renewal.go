@@ -80,7 +80,7 @@ func (c *clients) renewSome() (more bool) {
 			return false
 		}
 		r := heap.Pop(q).(*Request)
-		r.n = c.call(command{Renew: &renew{Ref: r.ref()}}, r.handleRenewal)
+		r.n = c.send(command{Renew: &renew{Ref: r.ref()}}, r.handleRenewal)
 	}
 	return true
 }

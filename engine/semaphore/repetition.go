@@ -27,7 +27,7 @@ import (
 //	it has the key, but other parameters (fingerprint.go)   ErrKeyReused
 //	it has waited longer for an exclusive key (yieldsTo)    a new request; the waiter that had the key gets ErrKeyInUse
 //	the request was a consume, and was granted              a grant that is marked as Replayed, and costs nothing
-//	the request has ended                                   the error for its ending, such as ErrReleased or ErrBroken
+//	the request has ended, and still has its key (below)    the error for its ending, such as ErrReleased or ErrBroken
 //	the lease is revoked, and no connection would keep it   ErrRevoked
 //	another call has the key exclusively (exclusive.go)     ErrKeyInUse
 //	a later call has taken over from it                     ErrSuperseded
@@ -36,7 +36,8 @@ import (
 //
 // A key is free again, so that a call with it is a new request, as soon as the caller has nothing that it could get twice:
 //
-//   - The request has left the queue without a grant, unless it was superseded in its group or removed by an operator.
+//   - The request has left the queue without a grant, unless it was superseded in its group or removed by an operator. A request that
+//     has timed out is still in the queue while its place is kept (request.go).
 //   - The grant was undone, because its call was cancelled (undoGrant).
 //   - The lease has expired, or has ended with its connection and may never have reached its caller (end). But if its group has a newer
 //     request by then, it keeps the key: an old job must not come back and supersede a new one.

@@ -196,9 +196,9 @@ func (ch *channel) checkDeadlines(l *Lease, now time.Duration) {
 	switch {
 	case inBackground && cleanupIsOver:
 		ch.forget(l)
-	case l.granted() && now >= l.until:
+	case l.isLease() && now >= l.until:
 		ch.expire(l)
-	case !l.granted() && ch.waitedInVain(l, now):
+	case !l.isLease() && ch.waitedInVain(l, now):
 		ch.answer(l, unavailable("no answer in time: %w; %s", cmp.Or(ch.connErr, errSilent), checkServer))
 		ch.withdraw(l)
 	case ch.conn != nil && l.retryAt > 0 && now >= l.retryAt:

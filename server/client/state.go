@@ -32,8 +32,10 @@ import (
 //	lost           the program releases it                                       done           withdraw
 //	releasingLate  the release is answered, or its deadline passes               done           forget
 //
-// Otherwise the end of a connection changes no state, and neither does a temporary refusal. A request that was never sent needs no
-// cancel, so withdraw ends it at once. Only releaseLate makes a Lease in the state releasingLate.
+// Otherwise the end of a connection changes no state, and neither does a temporary refusal. Three things can happen to any Lease that
+// is not held yet. An unreadable message withdraws it (failWaiters), and so does a wait in vain (checkDeadlines). A connection error that
+// no retry can mend ends it (handleDisconnect). A request that was never sent needs no cancel, so withdraw ends it at once. Only
+// releaseLate makes a Lease in the state releasingLate.
 //
 // Say a request may wait for 60 s, and is third in the queue. It was sent to server A, one of three, which freezes 20 s later. The
 // connection stays open, so only its silence shows that something is wrong:
@@ -41,11 +43,12 @@ import (
 //  1. After 1 s of silence, checkConnection sends a ping. After another 1 s without any message, it aborts the connection. Further back
 //     in the queue, the ping can take 5 s to be due. With only one server, the client waits 7 s for the pong.
 //  2. handleDisconnect reports the error to Request.Waiting. Acquire goes on waiting, and the state is still requesting.
-//  3. keepConnected dials B at once. With only one server, it dials A again and again, with pauses of up to about 2 s.
+//  3. keepConnected dials B at once. With only one server, it dials A again and again, with pauses of up to 3 s.
 //  4. resume sends the acquire again, with the same call and key, the next attempt number, the place in the queue, and what is left of
 //     the 60 s. So the request keeps its place. If the permit was granted meanwhile, it gets that lease and not a second one.
-//  5. If no server answers, checkDeadlines fails Acquire with ErrUnavailable. That happens when the 60 s are over if all servers are
-//     known to be down (see countFailure), and otherwise 15 s later. Only Request.Timeout, the context or Close ends the wait earlier.
+//  5. If no server answers, checkDeadlines fails Acquire with ErrUnavailable. If all dials fail quickly (see countFailure), that happens
+//     when the 60 s are over. A dial of a frozen server is slow, so then it is 15 s later. Only Request.Timeout, the context or Close
+//     ends the wait earlier.
 //  6. The state is then cancelling. The cancel goes over the next connection that works, so that a server which wakes up does not keep a
 //     permit for a caller who has left.
 //
@@ -76,8 +79,8 @@ const (
 
 // Everything in this file needs channel.mu.
 
-// granted reports whether l stands for a lease that the channel tracks, and not for a request.
-func (l *Lease) granted() bool {
+// isLease reports whether l stands for a lease that the channel tracks, and not for a request.
+func (l *Lease) isLease() bool {
 	return l.state == stateHeld || l.state == stateReleasing || l.state == stateReleasingLate
 }
 
@@ -98,7 +101,7 @@ func (ch *channel) deliver(l *Lease, now time.Duration) {
 		l.state = stateHeld
 		l.conn = ch.conn
 		ch.answer(l, nil)
-	case l.granted():
+	case l.isLease():
 		ch.expire(l)
 	default: // No work has begun, so the grant can be undone.
 		ch.answer(l, &LostError{Reason: "expired", Detail: notRenewed})

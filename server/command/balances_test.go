@@ -6,12 +6,9 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"io"
 	"net/http"
 	"strings"
 	"testing"
-
-	"github.com/creack/pty"
 
 	"github.com/permitd/permitd/deploy/testenv"
 )
@@ -19,22 +16,8 @@ import (
 // screenOf returns the lines that a command shows on a terminal, with single spaces between the columns.
 func screenOf(t *testing.T, args ...string) string {
 	t.Helper()
-	screen, terminal, err := pty.Open()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = screen.Close() }()
-	shown := make(chan []byte)
-	go func() {
-		text, _ := io.ReadAll(screen) // It ends with an error once the terminal is closed.
-		shown <- text
-	}()
-	if code := Run(t.Context(), args, nil, terminal, terminal); code != 0 {
-		t.Errorf("%q: exit code %d", args, code)
-	}
-	_ = terminal.Close()
 	var lines []string
-	for line := range strings.Lines(string(testenv.Receive(t, "the screen", shown))) {
+	for line := range strings.Lines(onTerminal(t, args...)) {
 		lines = append(lines, strings.Join(strings.Fields(line), " "))
 	}
 	return strings.Join(lines, "\n")
