@@ -19,6 +19,9 @@ case " $* " in *" -race "*) race=-race ;; *) race= ;; esac
 GOFLAGS="$($go env GOFLAGS) -buildvcs=false"
 export GOFLAGS
 
+# Some tests call make, which would print more if it knew that another make has started it.
+unset MAKEFLAGS MFLAGS MAKELEVEL
+
 work=$(mktemp -d) || exit
 ticker=
 trap 'kill $ticker 2>/dev/null; rm -rf "$work"' EXIT

@@ -3,26 +3,30 @@
 set -eu
 accepted=deploy/tests/compat/oasdiff-accepted.txt
 module=github.com/permitd/permitd
-apidiff="go run golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
 oasdiff="go run github.com/oasdiff/oasdiff@v1.39.0"
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+# apidiff names each internal package that it ignores, so its messages are shown only if it fails.
+apidiff() {
+	go run golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f "$@" 2>"$work/said" || { cat "$work/said" >&2 && false; }
+}
 
 # With --compile, it only leaves the two tools in Go's build cache.
 if [ "${1:-}" = --compile ]; then
-	$apidiff -w /dev/null errors
+	apidiff -w /dev/null errors
 	$oasdiff --version >/dev/null
 	exit
 fi
 
 cd "$(dirname "$0")/../../.."
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
-$apidiff -m -w "$work/new.api" "$module"
+apidiff -m -w "$work/new.api" "$module"
 
 # apidiff takes a type that has moved behind an alias for another type, and then does not compare its fields and methods.
 # So without_moves drops the changes that differ only in such a package, and moved_type_changes compares the moved types.
 moved=$(sed -n 's/^\t[A-Za-z]* = \([a-z]*\.[A-Za-z]*\)$/\1/p' engine/semaphore/aliases.go)
 parts=$(echo "$moved" | cut -d. -f1 | sort -u)
-for part in $parts; do $apidiff -w "$work/$part.api" "$module/engine/internal/$part"; done
+for part in $parts; do apidiff -w "$work/$part.api" "$module/engine/internal/$part"; done
 without_moves() {
 	awk -v packages="$module/engine/(semaphore|internal/[a-z]+)[.]" '{
 		types = $0
@@ -33,7 +37,7 @@ without_moves() {
 moved_type_changes() {
 	for part in $parts; do
 		names=$(echo "$moved" | sed -n "s/^$part\.//p" | paste -sd'|')
-		$apidiff -allow-internal -incompatible "$1" "$work/$part.api" >"$work/part"
+		apidiff -allow-internal -incompatible "$1" "$work/$part.api" >"$work/part"
 		grep -E "^- (\(\*)?($names)[).:]" "$work/part" || true # the package lacks all other names
 	done
 }
@@ -49,9 +53,9 @@ without_width . >"$work/new.json"
 status=0
 go run ./deploy/internal/released/sources >"$work/releases"
 while read -r release; do
-	(cd "$release" && $apidiff -m -w "$work/old.api" "$module")
-	$apidiff -m -incompatible "$work/old.api" "$work/new.api" >"$work/reported" # exits with 0 whatever it finds
-	(cd "$release" && $apidiff -w "$work/rules.api" "$module/engine/semaphore")
+	(cd "$release" && apidiff -m -w "$work/old.api" "$module")
+	apidiff -m -incompatible "$work/old.api" "$work/new.api" >"$work/reported" # exits with 0 whatever it finds
+	(cd "$release" && apidiff -w "$work/rules.api" "$module/engine/semaphore")
 	moved_type_changes "$work/rules.api" >>"$work/reported"
 	moved_suites "$release" >"$work/suites"
 	without_moves <"$work/reported" | grep -vxFf "$work/suites" >"$work/changes" || true # grep fails if no line is left.
