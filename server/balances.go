@@ -3,13 +3,18 @@ package server
 import (
 	"cmp"
 	"net/http"
+	"time"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
-// balancesAtOnce is how many balances the leader reads in one step. It grants between the steps.
-const balancesAtOnce = 250
+const (
+	// balancesAtOnce is how many balances the leader reads in one step. It grants between the steps.
+	balancesAtOnce = 250
+	// balancesPause lies between the steps. It leaves most of the leader's time to other callers, also while all balances are ranked.
+	balancesPause = 2 * time.Millisecond
+)
 
 // shareBalance is what a tenant has left of its own budgets.
 type shareBalance struct {
@@ -75,7 +80,7 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *princ
 
 	filter := rules.BalanceFilter{Share: q.Share, Prefix: q.Prefix, After: q.After}
 	ranking := monitor.Ranking[rules.ShareBalance]{Size: count}
-	for more := true; more && (byLeft || ranking.Offered <= count); {
+	for {
 		found, err := s.engine.ShareBalances(s.ctx, name, filter, balancesAtOnce)
 		if err != nil {
 			return err
@@ -90,7 +95,11 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *princ
 			}
 			filter.After = b.Cursor
 		}
-		more = len(found) == balancesAtOnce
+		pageIsFull := !byLeft && ranking.Offered > count
+		if pageIsFull || len(found) < balancesAtOnce {
+			break
+		}
+		time.Sleep(balancesPause)
 	}
 
 	answer := balanceList{Items: []shareBalance{}}
