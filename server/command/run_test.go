@@ -165,7 +165,8 @@ func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
 	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT} {
-		cmd := process(t, "run", "job", "--limit", "1", "--url", url, "-c", "echo on; sleep 1000")
+		// If SIGINT arrives while sh starts a command, sh waits for that command, which has missed the signal. So the commands are short.
+		cmd := process(t, "run", "job", "--limit", "1", "--url", url, "-c", "echo on; while :; do sleep 0.01; done")
 		started(t, cmd)
 		if err := cmd.Process.Signal(s); err != nil {
 			t.Fatal(err)
