@@ -59,6 +59,9 @@ func (h *history) check(limits map[string]int) (wrong []string) {
 		if len(l.slots) == 0 || slices.Max(l.slots) >= limits[l.semaphore] {
 			wrong = append(wrong, fmt.Sprintf("%s has no such slots: %v", l.semaphore, l))
 		}
+		if l.until < l.from {
+			continue // The answer came when the lease was no longer valid, so the client never used it.
+		}
 		for _, n := range l.slots {
 			at := slot{l.semaphore, n}
 			before, held := holders[at]
@@ -95,6 +98,7 @@ func TestTheCheckFindsWhatIsWrong(t *testing.T) {
 		"one after the other":                         {[]lease{at(0, 1, 5, 1, 0), at(2, 6, 7, 2, 0)}, 0},
 		"side by side":                                {[]lease{at(0, 1, 5, 1, 0), at(0, 1, 5, 2, 1)}, 0},
 		"answers out of order":                        {[]lease{at(0, 4, 5, 1, 0), at(0, 1, 3, 2, 0)}, 0},
+		"an answer that came too late":                {[]lease{at(0, 6, 3, 1, 0), at(4, 5, 9, 2, 0)}, 0},
 		"a slot held twice":                           {[]lease{at(0, 1, 5, 1, 0), at(2, 4, 7, 2, 0)}, 1},
 		"a slot held twice, with a short one between": {[]lease{at(0, 1, 9, 1, 0), at(0, 2, 3, 2, 0), at(0, 5, 6, 3, 0)}, 2},
 		"a slot beyond the limit":                     {[]lease{at(0, 1, 5, 1, 2)}, 1},
