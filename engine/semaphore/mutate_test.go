@@ -213,8 +213,12 @@ var planted = []struct {
 		"cutShort := tookLong &&", "cutShort := !MUTANT && tookLong &&", suitesOfTheClient,
 	},
 	{
-		"an expired tombstone takes the later one of its call along", "../internal/tombstone/tombstone.go",
-		"if ts.index[hash] == t {", "if MUTANT || ts.index[hash] == t {", suitesOfCalls,
+		"an expired tombstone takes the later one of its call along", "../internal/tombstone/index.go",
+		"if g.byHash[hash] == t {", "if MUTANT || g.byHash[hash] == t {", suitesOfTombstones,
+	},
+	{
+		"a lookup sees only the newest generation of tombstones", "../internal/tombstone/index.go",
+		"g.byHash[hash]; ok {", "g.byHash[hash]; ok || MUTANT {", suitesOfTombstones,
 	},
 	{
 		"read-only tokens see a module's logs", "../../server/redact.go",
@@ -252,6 +256,8 @@ var suitesOfTheRules = []suite{
 var suitesOfRights = []suite{{dir: "../../server", run: "TestNoRouteOrTopicShows|TestATokenMadeByAToken"}}
 
 var suitesOfCalls = []suite{{dir: ".", run: "TestScripts/calls"}}
+
+var suitesOfTombstones = []suite{{dir: "../internal/tombstone"}}
 
 var suitesOfTheClient = []suite{{dir: "../../server/client", run: "TestATryOutlasts|TestADeployThatGaveUp"}}
 

@@ -34,10 +34,10 @@ type Tombstone struct {
 type Set struct {
 	memory *quota.Quota
 	store  func(key, value string)
-	index  map[uint64]Tombstone // index is keyed by both hashes.
-	blocks []block              // blocks has the oldest first.
-	next   uint64               // next is the number of the next block.
-	open   []byte               // open is the record of the last block, while that takes more.
+	index  index
+	blocks []block // blocks has the oldest first.
+	next   uint64  // next is the number of the next block.
+	open   []byte  // open is the record of the last block, while that takes more.
 	opened time.Duration
 	dirty  bool // dirty says that open has more than the block's record.
 }
@@ -45,12 +45,13 @@ type Set struct {
 type block struct {
 	key, record string
 	until       time.Duration
+	generation  *generation    // generation is the part of the index that has the block's tombstones.
 	charges     []quota.Charge // charges has one charge for each user.
 }
 
 // NewSet returns an empty set that charges memory for its tombstones, and passes changed records to store; "" deletes one.
 func NewSet(memory *quota.Quota, store func(key, value string)) *Set {
-	return &Set{memory: memory, store: store, index: map[uint64]Tombstone{}}
+	return &Set{memory: memory, store: store}
 }
 
 const (
@@ -74,8 +75,7 @@ func Hash(texts ...string) uint64 {
 
 // Find returns the tombstone with this Hash of an ID or a key.
 func (ts *Set) Find(hash uint64) (Tombstone, bool) {
-	t, ok := ts.index[hash]
-	return t, ok
+	return ts.index.find(hash)
 }
 
 // Add leaves a tombstone under the Hash of an ID, and that of a key unless it is 0. It counts as memory of user, and its record is
@@ -83,7 +83,8 @@ func (ts *Set) Find(hash uint64) (Tombstone, bool) {
 func (ts *Set) Add(now time.Duration, user string, id, key uint64, t Tombstone) {
 	if len(ts.open) == 0 || len(ts.open) >= blockMax || now >= ts.opened+blockSpan {
 		ts.Flush()
-		ts.blocks = append(ts.blocks, block{key: fmt.Sprintf("%s%012x", RecordPrefix, ts.next)})
+		recordKey := fmt.Sprintf("%s%012x", RecordPrefix, ts.next)
+		ts.blocks = append(ts.blocks, block{key: recordKey, generation: ts.index.generationAt(now)})
 		ts.open = append(ts.open[:0], make([]byte, headerSize)...)
 		ts.opened = now
 		ts.next++
@@ -96,7 +97,7 @@ func (ts *Set) Add(now time.Duration, user string, id, key uint64, t Tombstone) 
 	last := &ts.blocks[len(ts.blocks)-1]
 	last.until = now + Kept
 	ts.dirty = true
-	eachTombstone(ts.open[from:], ts.add)
+	eachTombstone(ts.open[from:], last.generation.add)
 	last.charge(ts.memory, user)
 }
 
@@ -110,8 +111,6 @@ func (b *block) charge(memory *quota.Quota, user string) {
 	}
 	b.charges = append(b.charges, memory.Charge(user, Bytes))
 }
-
-func (ts *Set) add(hash uint64, t Tombstone) { ts.index[hash] = t }
 
 // eachTombstone visits the hashes in a record without its header.
 func eachTombstone(b []byte, visit func(hash uint64, t Tombstone)) {
@@ -148,23 +147,20 @@ func (ts *Set) Next() time.Duration {
 
 // Expire forgets the tombstones whose time is over, and deletes their records.
 func (ts *Set) Expire(now time.Duration) {
-	for len(ts.blocks) > 0 && (ts.Next() <= now || len(ts.index) > hashesMax) {
+	for len(ts.blocks) > 0 && (ts.Next() <= now || ts.index.hashes() > hashesMax) {
 		for _, c := range ts.blocks[0].charges {
 			c.Release()
 		}
 		if len(ts.blocks) == 1 {
 			ts.store(ts.blocks[0].key, "")
-			*ts = Set{memory: ts.memory, store: ts.store, index: map[uint64]Tombstone{}, next: ts.next} // a map never shrinks
+			*ts = Set{memory: ts.memory, store: ts.store, next: ts.next}
 			return
 		}
 		oldest := ts.blocks[0]
 		ts.blocks[0] = block{}
 		ts.blocks = ts.blocks[1:]
-		eachTombstone([]byte(oldest.record[headerSize:]), func(hash uint64, t Tombstone) {
-			if ts.index[hash] == t { // or else a later block has replaced it
-				delete(ts.index, hash)
-			}
-		})
+		eachTombstone([]byte(oldest.record[headerSize:]), oldest.generation.remove)
+		ts.index.dropBefore(ts.blocks[0].generation)
 		ts.store(oldest.key, "")
 	}
 }
@@ -190,8 +186,10 @@ func (ts *Set) Load(key, record string, endings int) error {
 		return err
 	}
 	b := []byte(record)
-	ts.blocks = append(ts.blocks, block{key: key, record: record, until: time.Duration(binary.BigEndian.Uint64(b)) + Kept})
+	ended := time.Duration(binary.BigEndian.Uint64(b))
+	loaded := block{key: key, record: record, until: ended + Kept, generation: ts.index.generationAt(ended)}
+	ts.blocks = append(ts.blocks, loaded)
 	ts.next = max(ts.next, number+1)
-	eachTombstone(b[headerSize:], ts.add)
+	eachTombstone(b[headerSize:], loaded.generation.add)
 	return nil
 }

@@ -3,6 +3,8 @@ package tombstone
 import (
 	"fmt"
 	"maps"
+	"math/rand/v2"
+	"runtime"
 	"slices"
 	"testing"
 	"time"
@@ -48,8 +50,8 @@ func TestATombstoneIsFoundByIDAndKeyForAMinuteAlsoByTheNextLeader(t *testing.T) 
 				t.Fatalf("tombstone %d is %v by its ID and %v by its key; another principal finds it: %v", i, byID, byKey, foreign)
 			}
 		}
-		if set.Expire(Kept + count*step); len(set.index)+len(stored) != 0 {
-			t.Errorf("%d hashes and %d records are left", len(set.index), len(stored))
+		if set.Expire(Kept + count*step); set.index.hashes()+len(stored) != 0 {
+			t.Errorf("%d hashes and %d records are left", set.index.hashes(), len(stored))
 		}
 	}
 	if memory.Used() != 0 {
@@ -69,11 +71,63 @@ func TestARecordThatIsCutOffOrHasAnUnknownEndingIsRefused(t *testing.T) {
 }
 
 func TestALaterTombstoneOutlastsTheOneThatItReplaces(t *testing.T) {
-	set := NewSet(&quota.Quota{}, records{}.store)
-	set.Add(0, "", Hash("id"), 0, Tombstone{Fingerprint: 1})
-	set.Add(time.Second, "", Hash("id"), 0, Tombstone{Fingerprint: 2})
-	set.Expire(Kept)
-	if got, _ := set.Find(Hash("id")); got.Fingerprint != 2 {
-		t.Errorf("got %+v", got)
+	for _, later := range []time.Duration{time.Second, Kept / 2} {
+		set := NewSet(&quota.Quota{}, records{}.store)
+		set.Add(0, "", Hash("id"), 0, Tombstone{Fingerprint: 1})
+		set.Add(later, "", Hash("id"), 0, Tombstone{Fingerprint: 2})
+		for _, now := range []time.Duration{later, Kept, later + Kept - 1} {
+			set.Expire(now)
+			if got, _ := set.Find(Hash("id")); got.Fingerprint != 2 {
+				t.Errorf("replaced at %v: got %+v at %v", later, got, now)
+			}
+		}
 	}
+}
+
+func TestUnderSteadyTrafficEachTombstoneIsFoundForAMinuteAndThenForgotten(t *testing.T) {
+	const step = time.Second // Each tombstone gets a record of its own.
+	stored := records{}
+	set := NewSet(&quota.Quota{}, stored.store)
+	for now := time.Duration(0); now < 4*Kept; now += step {
+		set.Expire(now)
+		set.Add(now, "", Hash(now.String()), 0, Tombstone{})
+		set.Flush()
+		if now == 2*Kept { // A new leader takes over.
+			set = NewSet(&quota.Quota{}, stored.store)
+			for _, key := range slices.Sorted(maps.Keys(stored)) {
+				if err := set.Load(key, stored[key], endings); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		for ended := time.Duration(0); ended <= now; ended += step {
+			if _, found := set.Find(Hash(ended.String())); found != (now < ended+Kept) {
+				t.Fatalf("at %v, the tombstone of %v is found: %v", now, ended, found)
+			}
+		}
+	}
+}
+
+func TestTheMemoryOfABurstIsFreedWhileLightTrafficGoesOn(t *testing.T) {
+	liveBytes := func() int {
+		runtime.GC()
+		var stats runtime.MemStats
+		runtime.ReadMemStats(&stats)
+		return int(stats.HeapAlloc)
+	}
+	random := rand.New(rand.NewPCG(1, 1))
+	set := NewSet(&quota.Quota{}, func(string, string) {})
+	before := liveBytes()
+	for range 200_000 {
+		set.Add(0, "", random.Uint64(), random.Uint64(), Tombstone{})
+	}
+	burst := liveBytes() - before
+	for now := time.Second; now < 2*Kept; now += time.Second {
+		set.Expire(now)
+		set.Add(now, "", random.Uint64(), random.Uint64(), Tombstone{})
+	}
+	if left := liveBytes() - before; left > burst/10 {
+		t.Errorf("the burst took %d bytes, and %d are still taken", burst, left)
+	}
+	runtime.KeepAlive(set)
 }
