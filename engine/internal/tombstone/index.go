@@ -10,8 +10,8 @@ const generationSpan = Kept / 4
 
 // An index finds tombstones by their hashes. It has a map for each generation of them, oldest first.
 //
-// A Go map never shrinks. With a single map, one burst of releases would keep its memory for as long as any traffic follows. The map of a
-// generation is dropped as a whole, once its tombstones have expired.
+// A Go map never shrinks. With a single map, one burst of releases would keep its memory for as long as any traffic follows. Tombstones still
+// expire block by block. When the last block of a generation has expired, its map is dropped, which frees that memory.
 type index []*generation
 
 type generation struct {
@@ -19,7 +19,8 @@ type generation struct {
 	byHash map[uint64]Tombstone // byHash has a tombstone under the hash of its ID, and under that of its key.
 }
 
-// generationAt returns the generation for a block that begins now. It starts a new one if the newest is too old.
+// generationAt returns the generation for the next block, whose time is now. That is always the newest generation, even if the clock
+// has gone back. It starts a new one if the newest is too old.
 func (ix *index) generationAt(now time.Duration) *generation {
 	if len(*ix) > 0 {
 		newest := (*ix)[len(*ix)-1]
@@ -32,7 +33,7 @@ func (ix *index) generationAt(now time.Duration) *generation {
 	return g
 }
 
-// dropBefore drops the generations that are older than g.
+// dropBefore drops the generations that are older than g, which must be in the index.
 func (ix *index) dropBefore(g *generation) {
 	*ix = slices.Delete(*ix, 0, slices.Index(*ix, g))
 }
@@ -41,7 +42,7 @@ func (ix *index) dropBefore(g *generation) {
 func (ix *index) find(hash uint64) (Tombstone, bool) {
 	for _, g := range slices.Backward(*ix) {
 		if t, ok := g.byHash[hash]; ok {
-			return t, true
+			return t, ok
 		}
 	}
 	return Tombstone{}, false
@@ -58,7 +59,7 @@ func (ix *index) hashes() int {
 
 func (g *generation) add(hash uint64, t Tombstone) { g.byHash[hash] = t }
 
-// remove deletes a tombstone, unless a later one has replaced it.
+// remove deletes a tombstone, unless a later one with another value has replaced it.
 func (g *generation) remove(hash uint64, t Tombstone) {
 	if g.byHash[hash] == t {
 		delete(g.byHash, hash)
