@@ -9,7 +9,7 @@ baseline=4e410f4223076823166ae50eefed56030075486b
 moves='s#^deploy/(chaos|check)/#deploy/tests/\1/#; s#^deploy/clients/([^/]+)$#deploy/tests/conformance/\1#'
 go=${GO:-go}
 staticcheck=("$go" run honnef.co/go/tools/cmd/staticcheck@v0.8.2 -checks 'inherit,SA*')
-golangci=("$go" run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0 run)
+golangci_version=2.12.2
 actionlint=("$go" run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12)
 venv=$PWD/deploy/clients/.venv
 PATH=$venv/bin:$venv/node_modules/.bin:$PATH
@@ -35,11 +35,24 @@ select_new() {
 	[ ${#files[@]} -gt 0 ]
 }
 
+# golangci_lint runs conda-forge's build if micromamba can fetch it, because compiling the same version takes minutes.
+golangci_lint() {
+	local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/permitd/golangci-lint-$golangci_version
+	if [ ! -x "$prefix/bin/golangci-lint" ] && command -v micromamba >/dev/null; then
+		micromamba create -q -y -p "$prefix" --override-channels -c conda-forge "golangci-lint=$golangci_version" >/dev/null
+	fi
+	if [ -x "$prefix/bin/golangci-lint" ]; then
+		"$prefix/bin/golangci-lint" "$@"
+	else
+		"$go" run "github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$golangci_version" "$@"
+	fi
+}
+
 lint_go() {
 	check "$go" vet ./...
 	check "$go" fix -stringsbuilder=false -diff ./...
 	check "${staticcheck[@]}" ./...
-	check "${golangci[@]}" ./...
+	check golangci_lint run ./...
 }
 
 lint_modules() {

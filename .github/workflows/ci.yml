@@ -1,4 +1,4 @@
-# Runs .ci/run, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
+# Runs .ci/run, make race, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
 name: CI
 on:
   push:
@@ -22,6 +22,16 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2 # for the newest Redis and Valkey
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none, generate-run-shell: false}
       - run: .ci/run
+
+  race:
+    runs-on: ubuntu-latest
+    container:
+      image: golang:1.26-bookworm
+      options: --init --cap-add SYS_ADMIN
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v5
+      - run: make race
 
   govulncheck:
     runs-on: ubuntu-latest
@@ -67,7 +77,7 @@ jobs:
 
   release:
     if: startsWith(github.ref, 'refs/tags/v')
-    needs: [ci, govulncheck]
+    needs: [ci, race, govulncheck]
     runs-on: ubuntu-latest
     permissions:
       contents: write
