@@ -22,11 +22,23 @@ func (r records) store(key, value string) {
 	}
 }
 
+// load returns the set that a new leader makes of the records.
+func (r records) load(t *testing.T) *Set {
+	t.Helper()
+	set := NewSet(&quota.Quota{}, r.store)
+	for _, key := range slices.Sorted(maps.Keys(r)) {
+		if err := set.Load(key, r[key], endings); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return set
+}
+
 func TestATombstoneIsFoundByIDAndKeyForAMinuteAlsoByTheNextLeader(t *testing.T) {
 	const count, step = 5000, 50 * time.Microsecond // several records, some of them written twice
 	var memory quota.Quota
 	stored := records{}
-	first, next := NewSet(&memory, stored.store), NewSet(&quota.Quota{}, stored.store)
+	first := NewSet(&memory, stored.store)
 	stone := func(i int) Tombstone { return Tombstone{uint32(i), uint8(i % endings)} }
 	for i := range count {
 		if first.Add(time.Duration(i)*step, "anna", Hash(fmt.Sprint("id", i)), Hash("anna", fmt.Sprint("key", i)), stone(i)); i%10 == 0 {
@@ -36,11 +48,7 @@ func TestATombstoneIsFoundByIDAndKeyForAMinuteAlsoByTheNextLeader(t *testing.T) 
 	if first.Flush(); memory.UsedBy("anna") != count*Bytes {
 		t.Errorf("memory: %+v", memory.Status())
 	}
-	for _, key := range slices.Sorted(maps.Keys(stored)) {
-		if err := next.Load(key, stored[key], endings); err != nil {
-			t.Fatal(err)
-		}
-	}
+	next := stored.load(t)
 	for _, set := range []*Set{next, first} {
 		set.Expire(Kept - 1)
 		for i := range count {
@@ -93,12 +101,7 @@ func TestUnderSteadyTrafficEachTombstoneIsFoundForAMinuteAndThenForgotten(t *tes
 		set.Add(now, "", Hash(now.String()), 0, Tombstone{})
 		set.Flush()
 		if now == 2*Kept { // A new leader takes over.
-			set = NewSet(&quota.Quota{}, stored.store)
-			for _, key := range slices.Sorted(maps.Keys(stored)) {
-				if err := set.Load(key, stored[key], endings); err != nil {
-					t.Fatal(err)
-				}
-			}
+			set = stored.load(t)
 		}
 		for ended := time.Duration(0); ended <= now; ended += step {
 			if _, found := set.Find(Hash(ended.String())); found != (now < ended+Kept) {
