@@ -105,7 +105,7 @@ lint_guests() {
 }
 
 [ $# -gt 0 ] || set -- go modules python javascript java scripts guests
-[ "$*" = go ] || .ci/tools.sh lint || exit # Go fetches its own linters
+[ "$*" = go ] || .ci/tools.sh lint || exit # lint_go fetches its own linters.
 for language; do
 	declare -F "lint_$language" >/dev/null || { echo "unknown language $language: see $0"; exit 2; }
 	"lint_$language"
