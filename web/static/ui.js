@@ -3,6 +3,7 @@ import {signal} from "@preact/signals"
 import {h} from "preact"
 import {useEffect, useRef, useState} from "preact/hooks"
 import htm from "htm"
+import {copy} from "./clipboard.js"
 import {connection, now} from "./live.js"
 
 export const html = htm.bind(h)
@@ -93,13 +94,12 @@ export function Unknown({state: {error}}) {
 }
 
 export function Copy({text}) {
-  const [done, setDone] = useState(false)
-  const copy = async () => {
-    await navigator.clipboard.writeText(text)
-    setDone(true)
-    setTimeout(() => setDone(false), 2000)
+  const [label, setLabel] = useState("Copy")
+  const click = async () => {
+    setLabel(await copy(text) ? "Copied" : "Failed")
+    setTimeout(() => setLabel("Copy"), 2000)
   }
-  return html`<button class="plain" onClick=${copy}><${Icon} of=${done ? "done" : "copy"} />${done ? "Copied" : "Copy"}</button>`
+  return html`<button class="plain" onClick=${click}><${Icon} of=${label === "Copied" ? "done" : "copy"} />${label}</button>`
 }
 
 // dialog is what asks for a confirmation: {title, verb, run, body, ready}. Updates of the page below do not touch it.
