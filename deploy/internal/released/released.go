@@ -20,21 +20,22 @@ import (
 // A Release is the full hash of a released commit.
 type Release string
 
-// The releases, named for the storage format that they write.
+// These are the releases 0.1 to 0.7. Up to 0.6, the last digit is also the storage format. Release 0.7 has format 6.
 const (
-	Format1 Release = "5a33b60d21198c707ce60c6dc006f9c8dc01a60f"
-	Format2 Release = "4e410f4223076823166ae50eefed56030075486b"
-	Format3 Release = "e6d9f5177265e0fe2b5c8252c34fb08293165349"
-	Format4 Release = "6c62c424601f1328d6eda60cff24c93fca80cfb1"
-	Format5 Release = "4e01c7ded43fe5b45486173f2ffab32be1b5dc97"
-	Format6 Release = "44d911d7f83bfa8fa39fd9396f6960d41bd2adb9"
+	V01 Release = "5a33b60d21198c707ce60c6dc006f9c8dc01a60f"
+	V02 Release = "4e410f4223076823166ae50eefed56030075486b"
+	V03 Release = "e6d9f5177265e0fe2b5c8252c34fb08293165349"
+	V04 Release = "6c62c424601f1328d6eda60cff24c93fca80cfb1"
+	V05 Release = "4e01c7ded43fe5b45486173f2ffab32be1b5dc97"
+	V06 Release = "44d911d7f83bfa8fa39fd9396f6960d41bd2adb9"
+	V07 Release = "a87c336f10069caecbcd27064836e4c3f28af10a"
 )
 
 // Last is the newest release.
-const Last = Format6
+const Last = V07
 
 // All lists the releases, oldest first.
-var All = []Release{Format1, Format2, Format3, Format4, Format5, Format6}
+var All = []Release{V01, V02, V03, V04, V05, V06, V07}
 
 // Since reports whether r is the release first or a later one.
 func (r Release) Since(first Release) bool { return slices.Index(All, r) >= slices.Index(All, first) }
@@ -55,7 +56,7 @@ func Need(t testing.TB) {
 
 // String returns the release's name, such as "0.3".
 func (r Release) String() string {
-	return map[Release]string{Format1: "0.1", Format2: "0.2", Format3: "0.3", Format4: "0.4", Format5: "0.5", Format6: "0.6"}[r]
+	return map[Release]string{V01: "0.1", V02: "0.2", V03: "0.3", V04: "0.4", V05: "0.5", V06: "0.6", V07: "0.7"}[r]
 }
 
 // Source returns the directory of the release's source tree, which callers must not change. Its error wraps

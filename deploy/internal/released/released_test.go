@@ -12,7 +12,7 @@ import (
 func TestSourceIsTheWholeTreeOfTheRelease(t *testing.T) {
 	Need(t)
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
-	dir, err := Format1.Source()
+	dir, err := V01.Source()
 	if err != nil {
 		t.Fatal(err)
 	}

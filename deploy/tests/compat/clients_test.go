@@ -25,7 +25,7 @@ func TestReleasedGoClientsWork(t *testing.T) {
 func TestReleasedPythonAndJavaScriptClientsWork(t *testing.T) {
 	const tools = "../../clients/.venv/bin/" // see make tools
 	testenv.Need(t, tools+"python", tools+"node")
-	eachPairing(t, []released.Release{released.Format2, released.Format4}, func(t *testing.T, program, source, url string) {
+	eachPairing(t, []released.Release{released.V02, released.V04}, func(t *testing.T, program, source, url string) {
 		run(t, 0, tools+"python", "-B", program+"/client_test.py", url, filepath.Join(source, "deploy/clients/python"))
 		run(t, 0, tools+"node", program+"/client.test.mjs", url, filepath.Join(source, "web/static/permitd.js"))
 	})
@@ -33,7 +33,7 @@ func TestReleasedPythonAndJavaScriptClientsWork(t *testing.T) {
 
 func TestTheReleasedJavaClientWorks(t *testing.T) {
 	testenv.Need(t, "java", "javac", "mvn")
-	eachPairing(t, []released.Release{released.Format3, released.Format4}, func(t *testing.T, program, source, url string) {
+	eachPairing(t, []released.Release{released.V03, released.V04}, func(t *testing.T, program, source, url string) {
 		java := []string{"java", "-ea", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", compileJava(t, program, source)}
 		run(t, 0, "env", append(java, "Program", url)...)
 		if program == "testdata/0.3" && source != must(filepath.Abs("../../..")) { // once for each released client
@@ -86,7 +86,7 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 		code         int
 	}
 	scripts := map[released.Release][]step{
-		released.Format1: {
+		released.V01: {
 			{"health", "ready", 0},
 			{"nodes", "memory", 0},
 			{"policy put gold MODULE --dry-run", "sha256", 0},
@@ -97,7 +97,7 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 			{"policy bind db --none", "db", 0},
 			{"policy rm gold --yes", "", 0},
 		},
-		released.Format2: {
+		released.V02: {
 			{"health", "", 0},
 			{"nodes", "memory", 0},
 			{"run db -- printenv PERMITD_SLOTS", "0", 0},
@@ -112,7 +112,7 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 			{"policy ls", "db", 0},
 			{"get none", "none", 64},
 		},
-		released.Format3: {
+		released.V03: {
 			{"template put llm/* --slots a,b --budget tokens=100/24h", "llm/*", 0},
 			{"run llm/x --cost tokens=80 -- printenv PERMITD_SLOT_NAME", "a", 0},
 			{"acquire llm/x --cost tokens=80 --wait 0", "tokens", 75},
@@ -123,7 +123,7 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 			{"upgrade status", "up to date", 0},
 			{"template rm llm/* --yes", "", 0},
 		},
-		released.Format4: {
+		released.V04: {
 			{"create api 5 --budget tokens=100/8760h --quota monthly=1k/month,counts=tokens", "api", 0},
 			{"consume api --cost tokens=80", "", 0},
 			{"consume api --cost tokens=80", "tokens", 75},
@@ -132,7 +132,7 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 			{"edit db 4 --share-by tenant --share-budget *:starts=100/1h", "db", 0},
 			{"export", "per: month", 0},
 		},
-		released.Format5: {
+		released.V05: {
 			{"create sms --rate 2/day", "requests=2/24h", 0},
 			{"consume sms", "", 0},
 			{"refill --all", "refilled sms", 0},
@@ -145,7 +145,7 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 			{"policy log gold", "", 0},
 			{"rm sms --yes", "", 0},
 		},
-		released.Format6: {
+		released.V06: {
 			{"create sms --rate 1/day --observe-only", "observing", 0},
 			{"consume sms", "", 0},
 			{"consume sms", "", 0},
@@ -158,13 +158,25 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 			{"edit db 2 --disabled-slots +0", "db", 0},
 			{"run db --key nightly -- printenv PERMITD_SLOTS", "1", 0},
 		},
+		released.V07: {
+			{"create api --share-by tenant --share-budget *:calls=100/8760h", "api", 0},
+			{"consume api --attr tenant=acme --cost calls=75", "", 0},
+			{"balances api", "25%", 0},
+			{"balances api beta", "100%", 0},
+			{"balances none", "none", 64},
+			{"run db --kill-mode mixed -- printenv PERMITD_SLOTS", "0", 0},
+			{"template put deploy/* 1 --max-waiters 7", "max_waiters", 0},
+			{"why deploy/*", "", 0},
+			{"policy put gold MODULE", "sha256", 0},
+			{"events --json", "uploaded", 0},
+		},
 	}
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		if scripts[r] == nil {
 			t.Fatal("the release has no script")
 		}
 		programs := []string{must(r.Program())}
-		if r != released.Format1 { // its output and exit codes also hold for today's command line
+		if r != released.V01 { // its output and exit codes also hold for today's command line
 			programs = append(programs, current)
 		}
 		for _, program := range programs {

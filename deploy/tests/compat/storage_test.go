@@ -81,7 +81,7 @@ func populate(s *server, r released.Release) answers {
 	s.expect(201, "PUT /v1/policies/gold", guest(r, "rust/gold.wasm"))
 	a := answers{"policy": s.expect(200, "PUT /v1/policies/gold", large)}
 	shadow := `"shadow":{"name":"gold"}`
-	if r == released.Format1 {
+	if r == released.V01 {
 		shadow = `"policy":{"name":"gold","mode":"shadow"},"priority_step":"1m"`
 	}
 	for name, definition := range map[string]string{
@@ -100,16 +100,16 @@ func populate(s *server, r released.Release) answers {
 	s.expect(200, "POST "+semaphores+oddName+"/release", "lease="+a["released"].text("lease"))
 	s.expect(200, "POST "+semaphores+oddName+"/release", "keep=3&lease="+a["partial"].text("lease"))
 	a["definition"] = s.expect(200, "PATCH "+semaphores+oddName, `{"limit":2}`)
-	if r.Since(released.Format3) {
+	if r.Since(released.V03) {
 		populateLimits(s, a)
 	}
-	if r.Since(released.Format5) {
+	if r.Since(released.V05) {
 		populatePauses(s, a)
 	}
-	if r.Since(released.Format6) {
+	if r.Since(released.V06) {
 		populateObserving(s, a)
 	}
-	if r.Since(released.Format4) {
+	if r.Since(released.V04) {
 		populateQuotas(s, a)
 		s.expect(204, "POST /v1/secret/rotate", "") // the leases above keep their old secret
 	}
@@ -207,16 +207,16 @@ func verifyObserving(s *server, a answers) {
 // verify checks that a server has all that populate stored, and that the holders can go on.
 func verify(s *server, r released.Release, a answers) {
 	t := s.t
-	if r.Since(released.Format3) {
+	if r.Since(released.V03) {
 		verifyLimits(s, a)
 	}
-	if r.Since(released.Format4) {
+	if r.Since(released.V04) {
 		verifyQuotas(s, a)
 	}
-	if r.Since(released.Format5) {
+	if r.Since(released.V05) {
 		verifyPauses(s, a)
 	}
-	if r.Since(released.Format6) {
+	if r.Since(released.V06) {
 		verifyObserving(s, a)
 	}
 	got := s.expect(200, "GET "+semaphores+oddName, "")
@@ -234,7 +234,7 @@ func verify(s *server, r released.Release, a answers) {
 	s.expect(404, "GET "+semaphores+"deleted", "")
 	tried := s.expect(200, "GET "+semaphores+"tried", "")
 	tried.has(t, "definition.shadow.name=gold", "definition.policy.name=<nil>", "definition.paused=true")
-	if r == released.Format1 {
+	if r == released.V01 {
 		tried.has(t, "definition.priority_step=1m")
 	}
 	s.expect(200, "GET "+semaphores+"weighed", "").has(t,
@@ -267,7 +267,7 @@ func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 		old.expect(201, "PUT "+semaphores+"rate", "limit=2&min_hold=1h")
 		old.expect(200, "POST "+semaphores+"rate/release", "lease="+old.expect(200, "POST "+semaphores+"rate/acquire", "").text("lease"))
 		timed := old.expect(200, "POST "+semaphores+"rate/acquire", "ttl=1h").text("lease")
-		if r.Since(released.Format6) {
+		if r.Since(released.V06) {
 			old.dial().exchange(exclusiveAcquire("first"), "granted")
 		}
 		old.kill()
@@ -282,7 +282,7 @@ func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 		verify(s, r, a)
 
 		c := s.dial()
-		if r.Since(released.Format6) {
+		if r.Since(released.V06) {
 			c.exchange(exclusiveAcquire("second"), "refused").has(t, "kind=key_in_use")
 		}
 		c.exchange(`{"type":"attach","ref":"1","semaphore":"rate","lease":"`+timed+`"}`, "granted").has(t, "ttl_ms=3.6e+06")
@@ -349,7 +349,7 @@ func TestFormat1IsMigratedFromNodesThatDisagree(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
 	data := newStore(t, "redis")
-	old := start(t, must(released.Format1.Program()), data.flags()...)
+	old := start(t, must(released.V01.Program()), data.flags()...)
 	stale := old.expect(200, "POST "+semaphores+"stale/acquire", "create=1&ttl=0")
 	check(t, data.clients[1].FlushAll(t.Context()).Err())
 	testenv.Await(t, "the emptied node is refilled in a new era", func() (document, bool) {
@@ -359,20 +359,20 @@ func TestFormat1IsMigratedFromNodesThatDisagree(t *testing.T) {
 	data.nodes[0].Stop()
 	old.expect(200, "POST "+semaphores+"stale/release", "lease="+stale.text("lease"))
 	old.expect(200, "PATCH "+semaphores+"stale", "limit=4")
-	a := populate(old, released.Format1)
+	a := populate(old, released.V01)
 	old.kill()
 	data.nodes[0].Restart()
 
 	s := start(t, current, data.flags(confirm)...)
 	s.expect(200, "GET "+semaphores+"stale", "").has(t, "definition.limit=4", "status.in_use=0")
-	verify(s, released.Format1, a)
+	verify(s, released.V01, a)
 }
 
 func TestGrantsPauseIfMostNodesOfFormat1MayHaveLostLeases(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
 	data := newStore(t, "redis")
-	old := start(t, must(released.Format1.Program()), data.flags()...)
+	old := start(t, must(released.V01.Program()), data.flags()...)
 	lease := old.expect(200, "POST "+semaphores+"db/acquire", "create=2&ttl=1h")
 	testenv.Await(t, "the last node has the lease", func() ([]string, bool) {
 		keys := data.clients[2].Keys(t.Context(), "permitd:sem:*").Val()

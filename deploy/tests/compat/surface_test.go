@@ -98,7 +98,7 @@ func tour(s *server, r released.Release) answers {
 		message(fmt.Sprintf(`{"type":"watch","ref":%q,"topic":%[1]q}`, topic), "state")
 		message(fmt.Sprintf(`{"type":"unwatch","ref":"unwatch","topic":%q}`, topic), "unwatched")
 	}
-	if r.Since(released.Format5) {
+	if r.Since(released.V05) {
 		rest(200, "GET /v1/why", "")
 		rest(200, "GET /v1/policies/gold/decisions", "")
 		message(acquire+`"ref":"call","wait":"1h","call":"f3k9x2","attempt":2}`, "waiting")
@@ -113,7 +113,7 @@ func tour(s *server, r released.Release) answers {
 	message(`{"type":"release","ref":"release","lease":"`+lease.text("lease")+`"}`, "released")
 	rest(410, "POST "+db+"/renew", "lease="+lease.text("lease"))
 
-	if r.Since(released.Format3) {
+	if r.Since(released.V03) {
 		populateLimits(s, a)
 		const llm = semaphores + "llm-held"
 		rest(423, "POST "+llm+"/acquire", "wait=0&cost.tokens=99")
@@ -123,7 +123,7 @@ func tour(s *server, r released.Release) answers {
 		}
 		a["revoke"] = s.expect(200, "POST "+llm+"/leases/"+a["charged"].text("id")+"/revoke", "")
 	}
-	if r.Since(released.Format4) {
+	if r.Since(released.V04) {
 		populateQuotas(s, a)
 		const metered = semaphores + "metered"
 		rest(429, "POST "+metered+"/consume", "cost.tokens=99&attr.tenant=acme")
@@ -131,17 +131,20 @@ func tour(s *server, r released.Release) answers {
 		rest(200, "GET "+metered, "")
 		rest(200, "POST "+metered+"/refill", "")
 	}
-	if r.Since(released.Format5) {
+	if r.Since(released.V05) {
 		populatePauses(s, a)
 		rest(200, "GET /v1/semaphores?brief=true", "")
 	}
-	if r.Since(released.Format6) {
+	if r.Since(released.V06) {
 		populateObserving(s, a)
 		message(exclusiveAcquire("first"), "granted")
 		message(exclusiveAcquire("second"), "refused")
 		for _, path := range []string{semaphores + "observed", semaphores + "observed/leases", "/v1/templates/trial-*", "/v1/overview?trouble=5"} {
 			rest(200, "GET "+path, "")
 		}
+	}
+	if r.Since(released.V07) {
+		rest(200, "GET "+semaphores+"metered/balances?share=acme", "")
 	}
 
 	_, metrics := s.request("GET /metrics", "")
@@ -186,7 +189,7 @@ func TestAnswersMessagesAndMetricsHaveAllThatAReleaseHad(t *testing.T) {
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		var exceptions []*regexp.Regexp
 		for line := range strings.Lines(string(must(os.ReadFile("testdata/0.1-exceptions.txt")))) {
-			if line = strings.TrimSpace(line); r == released.Format1 && line != "" && line[0] != '#' {
+			if line = strings.TrimSpace(line); r == released.V01 && line != "" && line[0] != '#' {
 				exceptions = append(exceptions, regexp.MustCompile(line))
 			}
 		}
@@ -262,8 +265,8 @@ func TestFlagsAndVariablesOf5a33b60TakeEffect(t *testing.T) {
 	if _, metrics := s.request("GET /metrics", ""); !strings.Contains(metrics, `permitd_semaphore_limit{semaphore="_other"} 7`) {
 		t.Error("PERMITD_METRICS_SEMAPHORES is ignored")
 	}
-	first := s.expect(201, "PUT /v1/policies/gold", guest(released.Format1, "c/gold.wasm")).text("sha256")
-	s.expect(200, "PUT /v1/policies/gold", guest(released.Format1, "rust/gold.wasm"))
+	first := s.expect(201, "PUT /v1/policies/gold", guest(released.V01, "c/gold.wasm")).text("sha256")
+	s.expect(200, "PUT /v1/policies/gold", guest(released.V01, "rust/gold.wasm"))
 	run(t, 0, current, "policy", "put", "gold", "--sha256", first, "--url", s.url)
 	s.expect(200, "GET /v1/policies/gold", "").has(t, "sha256="+first)
 	run(t, 0, current, "health", s.url)

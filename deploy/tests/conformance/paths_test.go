@@ -183,7 +183,7 @@ func giveUpDuringStall(t *testing.T, a *actor) {
 
 // A server before 0.5 lets the late attempt take the lease over.
 func stallAtOlderServer(t *testing.T, a *actor) {
-	s, file := startFor(t, releasedProgram(t, released.Format4), client.Config{URL: "http://"}, "--data", ":memory:"), workFile(t)
+	s, file := startFor(t, releasedProgram(t, released.V04), client.Config{URL: "http://"}, "--data", ":memory:"), workFile(t)
 	c := s.stall(a, request{Limit: 1, ReleaseOnDisconnect: true}, file)
 	c.expect("granted")
 	next := s.successor(file)

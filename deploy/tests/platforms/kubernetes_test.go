@@ -65,7 +65,7 @@ func TestKubernetesTakesTheManifests(t *testing.T) {
 		})
 	}
 
-	for _, release := range []released.Release{released.Format2, released.Format3, released.Format4, released.Format5} { // These have the old names.
+	for _, release := range []released.Release{released.V02, released.V03, released.V04, released.V05} { // These have the old names.
 		install := func(t *testing.T) *namespace {
 			source, err := release.Source()
 			if err != nil {
@@ -85,7 +85,7 @@ func TestKubernetesTakesTheManifests(t *testing.T) {
 				t.Errorf("the pods need %s", needed)
 			}
 		})
-		if release != released.Format5 {
+		if release != released.V05 {
 			continue
 		}
 		t.Run("the new names start no server over an old installation", func(t *testing.T) {

@@ -45,7 +45,7 @@ func TestABackupDuringAnUpgradeCanStillBeRolledBack(t *testing.T) {
 		a.restart(old, "--redis", nodes[0].Addr)
 		b.restart(current, "--redis", nodes[0].Addr)
 		held := grant(t, connect(t, a.url), "db")
-		if release.Since(released.Format4) {
+		if release.Since(released.V04) {
 			expect(t, 0, "saved", "backup", filepath.Join(t.TempDir(), "from-old"), "--url", b.url)
 		} else {
 			expect(t, 64, "an older release", "backup", file, "--url", b.url)

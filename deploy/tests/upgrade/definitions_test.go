@@ -11,7 +11,7 @@ import (
 func TestDefinitionsDuringAnUpgradeStayWhatRelease03CanRun(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
-	old, err := released.Format3.Program()
+	old, err := released.V03.Program()
 	must(t, err)
 	s, node, file := newServer(t), startRedis(t, 1)[0], filepath.Join(t.TempDir(), "limits.yaml")
 	must(t, os.WriteFile(file, []byte("semaphores: {db: {limit: 1, ttl: 60s}}\ntemplates: {jobs/*: {limit: 1}}"), 0o600))

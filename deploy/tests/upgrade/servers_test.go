@@ -45,7 +45,7 @@ func TestMain(m *testing.M) {
 // fromEachOlderFormat runs a test for each release with an older storage format that can share a cluster with this one.
 func fromEachOlderFormat(t *testing.T, test func(t *testing.T, previous string, format int)) {
 	t.Parallel()
-	for format, release := range map[int]released.Release{2: released.Format2, 3: released.Format3, 4: released.Format4, 5: released.Format5} {
+	for format, release := range map[int]released.Release{2: released.V02, 3: released.V03, 4: released.V04, 5: released.V05} {
 		t.Run(release.String(), func(t *testing.T) {
 			t.Parallel()
 			test(t, build(t, release), format)

@@ -92,10 +92,23 @@ func rollAndRollBack(t *testing.T, previous string, format int) {
 	must(t, err)
 }
 
-// Release 0.6 has today's storage format, so there is nothing to finish, and the way back stays open.
-func TestAReleaseWithTheSameFormatRunsBesideThisOneAndCanReturn(t *testing.T) {
+// withEachReleaseOfThisFormat runs a test with the program of each release that has today's storage format.
+func withEachReleaseOfThisFormat(t *testing.T, test func(t *testing.T, previous string)) {
 	t.Parallel()
-	previous := build(t, released.Format6)
+	for _, release := range []released.Release{released.V06, released.V07} {
+		t.Run(release.String(), func(t *testing.T) {
+			t.Parallel()
+			test(t, build(t, release))
+		})
+	}
+}
+
+// With the same storage format there is nothing to finish, and the way back stays open.
+func TestAReleaseWithTheSameFormatRunsBesideThisOneAndCanReturn(t *testing.T) {
+	withEachReleaseOfThisFormat(t, upgradeAndReturnOnRedis)
+}
+
+func upgradeAndReturnOnRedis(t *testing.T, previous string) {
 	store := []string{"--redis", list(startRedis(t, 3)...)}
 	a, b := newServer(t), newServer(t)
 	a.restart(previous, store...)
@@ -127,8 +140,10 @@ func TestAReleaseWithTheSameFormatRunsBesideThisOneAndCanReturn(t *testing.T) {
 }
 
 func TestTheEmbeddedStoreGoesBackToAReleaseWithTheSameFormat(t *testing.T) {
-	t.Parallel()
-	previous := build(t, released.Format6)
+	withEachReleaseOfThisFormat(t, upgradeAndReturnEmbedded)
+}
+
+func upgradeAndReturnEmbedded(t *testing.T, previous string) {
 	dir, s := t.TempDir(), newServer(t)
 	var leases []client.Grant
 	for i, program := range []string{previous, current, previous} {
@@ -239,8 +254,8 @@ func TestAKilledServerKeepsItsLeasesAndItsFileAloneIsOnlyABackup(t *testing.T) {
 func TestDamageOnRedisIsRepairedWhileThereIsASoundCopy(t *testing.T) {
 	t.Parallel()
 	for name, release := range map[string]released.Release{
-		"format 2": released.Format2, "format 3": released.Format3, "format 4": released.Format4, "format 5": released.Format5,
-		"format 6": released.Format6, "this release": "",
+		"format 2": released.V02, "format 3": released.V03, "format 4": released.V04, "format 5": released.V05,
+		"format 6": released.V06, "this release": "",
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

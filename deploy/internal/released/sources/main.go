@@ -11,7 +11,7 @@ import (
 
 func main() {
 	for _, release := range released.All {
-		if !release.Since(released.Format2) {
+		if !release.Since(released.V02) {
 			continue
 		}
 		dir, err := release.Source()
