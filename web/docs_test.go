@@ -171,6 +171,8 @@ func TestALinkToAHeadingThatMovedLeadsToItsNewPage(t *testing.T) {
 		"guarantees#how-it-works":          "/docs/how-it-works#how-it-works",
 		"guarantees#failover":              "/docs/how-it-works#failover", // Performance has such a heading too.
 		"operating#the-console":            "/docs/console#the-console",
+		"upgrading#from-release-04":        "/docs/upgrading#from-release-05-or-older",
+		"tenants#shares":                   "/docs/tenants#a-queue-for-each-tenant",
 		"install":                          "/docs/#installing",
 	} {
 		v.does(chromedp.Evaluate[chromedp.Void](fmt.Sprintf("void location.assign(%q)", docs+old)))

@@ -59,10 +59,25 @@ async function showResults() {
 	}
 }
 
+/**
+ * These headings of earlier releases have another name now, or were merged into another section.
+ * @type {Record<string, string>}
+ */
+const renamedHeadings = {
+	"#cancelling-from-another-connection": "channel#calls-and-attempts",
+	"#charging-a-budget-only-once": "rates#consume",
+	"#from-release-04": "upgrading#from-release-05-or-older",
+	"#from-release-05": "upgrading#from-release-05-or-older",
+	"#if-you-forgot-old-names": "upgrading#from-release-05-or-older",
+	"#one-job-holds-one-waits": "tutorial#tutorial",
+	"#shares": "tenants#a-queue-for-each-tenant",
+}
+
 // A link from an older release may name a heading that has moved to another page, or is gone. If the link's whole page is gone, the server
 // has redirected it, and named the section that took the page in. Of several headings with one name, the first that this page links to wins.
 async function followMovedHeading() {
 	if (document.getElementById(decodeURIComponent(location.hash.slice(1)))) return
+	if (location.hash in renamedHeadings) return location.replace(renamedHeadings[location.hash])
 	const section = new URLSearchParams(location.search).get("section")
 	const moved = location.hash ? (await fetchPassages()).filter(passage => passage.id.endsWith(location.hash)) : []
 	const links = [...article.querySelectorAll("a")].map(link => link.getAttribute("href"))
