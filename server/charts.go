@@ -11,19 +11,21 @@ import (
 // historyColumns are the last 15 minutes of a semaphore, a column for each number.
 type historyColumns struct {
 	Semaphore    string      `json:"semaphore"`      // The semaphore's name.
-	At           []time.Time `json:"at"`             // The times of the samples, 5 s apart. The other lists have one number for each of these times.
+	At           []time.Time `json:"at"`             // The times of the samples, about 5 s apart. The other lists have one number for each of these times.
+	SpanMS       []int64     `json:"span_ms"`        // The milliseconds that each sample covers. Divide a count by this to get a rate. It is 0 until the first sample is taken.
 	Limit        []int32     `json:"limit"`          // The limit at each time.
 	InUse        []int32     `json:"in_use"`         // The permits that were held at each time.
 	Waiting      []int32     `json:"waiting"`        // The requests that waited at each time.
 	OldestWaitMS []int64     `json:"oldest_wait_ms"` // How long the oldest waiting request had waited at each time, in milliseconds.
-	Grants       []int32     `json:"grants"`         // The grants in the 5 s before each time.
-	Refusals     []int32     `json:"refusals"`       // The requests whose wait ended without a permit in the 5 s before each time.
-	WaitP50MS    []float64   `json:"wait_p50_ms"`    // The median wait of the grants in those 5 s, in milliseconds.
+	Grants       []int32     `json:"grants"`         // The grants in the span before each time.
+	Refusals     []int32     `json:"refusals"`       // The requests whose wait ended without a permit in the span before each time.
+	WaitP50MS    []float64   `json:"wait_p50_ms"`    // The median wait of the grants in that span, in milliseconds.
 	WaitP99MS    []float64   `json:"wait_p99_ms"`    // The 99th percentile of those waits, in milliseconds.
 
-	Cost        map[string][]float64          `json:"cost,omitempty"`          // What was spent of each budget in the 5 s before each time. A lease counts when it ends.
+	Cost        map[string][]float64          `json:"cost,omitempty"`          // What was spent of each budget in the span before each time. A lease counts when it ends.
 	ShareCost   map[string]map[string]float64 `json:"share_cost,omitempty"`    // What each of the 100 largest tenants has spent of each budget, during `share_cost_ms`.
 	ShareCostMS int64                         `json:"share_cost_ms,omitempty"` // The milliseconds that `share_cost` covers, which are the last 5 to 10 minutes.
+	UsualHoldMS int64                         `json:"usual_hold_ms,omitempty"` // The mean time for which recent leases were held, in milliseconds. It is left out until three leases have ended.
 }
 
 // recentUse is how a semaphore was used in the last 15 minutes, a number for every 30 s: for a chart as small as a word.
@@ -32,6 +34,7 @@ type recentUse struct {
 	Limit     []int32 `json:"limit"`     // The limit in each step of 30 s.
 	InUse     []int32 `json:"in_use"`    // The most permits that were held in each step.
 	Grants    []int32 `json:"grants"`    // The number of grants in each step.
+	SpanMS    []int64 `json:"span_ms"`   // The milliseconds that each step really covers.
 } //	@Description	How a semaphore was used in the last 15 minutes, in steps of 30 s.
 
 func useOf(semaphore string, samples []monitor.Sample) recentUse {
@@ -41,11 +44,13 @@ func useOf(semaphore string, samples []monitor.Sample) recentUse {
 			u.Limit = append(u.Limit, v.Limit)
 			u.InUse = append(u.InUse, v.InUse)
 			u.Grants = append(u.Grants, 0)
+			u.SpanMS = append(u.SpanMS, 0)
 		}
 		last := len(u.Limit) - 1
 		u.Limit[last] = v.Limit
 		u.InUse[last] = max(u.InUse[last], v.InUse)
 		u.Grants[last] += v.Grants
+		u.SpanMS[last] += v.Span.Milliseconds()
 	}
 	return u
 }
@@ -84,7 +89,7 @@ func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *princi
 	}
 	samples := s.metrics.SamplesOf(&now)
 	totals, since := s.metrics.CostByShare(q.Semaphore)
-	h := historyColumns{Semaphore: q.Semaphore, Cost: map[string][]float64{}}
+	h := historyColumns{Semaphore: q.Semaphore, Cost: map[string][]float64{}, UsualHoldMS: now.Status.UsualHold.Milliseconds()}
 	if len(totals) > 0 {
 		h.ShareCost = totals
 		h.ShareCostMS = time.Since(since).Milliseconds()
@@ -97,6 +102,7 @@ func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *princi
 			h.Cost[c.Budget][i] = c.Amount
 		}
 		h.At = append(h.At, v.At.UTC().Truncate(time.Millisecond))
+		h.SpanMS = append(h.SpanMS, v.Span.Milliseconds())
 		h.Limit = append(h.Limit, v.Limit)
 		h.InUse = append(h.InUse, v.InUse)
 		h.Waiting = append(h.Waiting, v.Waiting)

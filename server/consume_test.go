@@ -79,7 +79,7 @@ func TestWhatIsNotChargedIsToldAndCounted(t *testing.T) {
 	contains(t, s.answers(200, "GET", "/metrics", ""),
 		`permitd_cost_total{budget="tokens",semaphore="db"} 50000`, `permitd_cost_uncharged_total{budget="tokens",semaphore="db"} 48000`)
 	contains(t, log.String(), "cost was not charged", "share=acme", "tokens:48000")
-	s.metrics.Track(nil, time.Now())
+	s.metrics.Track(nil)
 	contains(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), `"cost":{"tokens":[`, `"share_cost":{"acme":{"tokens":50000}}`)
 }
 

@@ -280,11 +280,12 @@ func (s *Server) observe(o *observer, now time.Time) {
 	for semaphore, count := range s.metrics.TakeExpired() {
 		s.events.add(event{Type: "leases_expired", Semaphore: semaphore, Count: count})
 	}
-	if now.Sub(o.sampled) < monitor.SampleEvery {
+	// Ticks jitter, so without the rounding every other sample would wait for a sixth tick.
+	if now.Sub(o.sampled).Round(time.Second) < monitor.SampleEvery {
 		return
 	}
 	o.sampled = now
-	o.loads = s.metrics.Track(o.loads, now)
+	o.loads = s.metrics.Track(o.loads)
 }
 
 // issuerAttr names the issuer of a signed token in a line of the log. For other tokens it is empty, which slog leaves out.

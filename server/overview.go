@@ -48,22 +48,33 @@ type overviewQuery struct {
 	Count    int    `json:"count"`
 	Brief    bool   `json:"brief"`
 	Trouble  int    `json:"trouble"`
+
+	IncludeWaiting bool `json:"include_waiting"`
+}
+
+// lists reports whether the items may have a semaphore. grouped says that the totals of a template count it.
+func (q *overviewQuery) lists(v *engine.Semaphore, grouped bool) bool {
+	if q.Template != "" {
+		return v.Template == q.Template
+	}
+	return !grouped || q.Search != "" || (q.IncludeWaiting && v.Status.Waiting > 0)
 }
 
 // showOverview sorts, filters and searches semaphores.
 //
 //	@Summary		Search and sort semaphores, and find those in trouble
 //	@Description	Returns what a dashboard needs: totals, the semaphores that are in trouble, and one page of semaphores in `items`.
-//	@Description	A template may have thousands of semaphores. So `items` has them only if you pass `search` or `template`, and `templates` has their totals.
+//	@Description	A template may have thousands of semaphores. So `items` has them only if you pass `search`, `template` or `include_waiting`, and `templates` has their totals.
 //	@ID				overview
 //	@Tags			semaphores
-//	@Param			search		query	string	false	"Lists only names that contain this text, in upper or lower case."
-//	@Param			template	query	string	false	"Lists only the semaphores of the template with this pattern."
-//	@Param			sort		query	string	false	"Sorts by `name` (the default), `use` (the fraction of the permits that is held), `waiting`, `oldest_wait` or recent `grants`. Put `-` in front for descending order."
-//	@Param			offset		query	int		false	"How many semaphores to skip. Default: 0."
-//	@Param			count		query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
-//	@Param			brief		query	bool	false	"If true, the semaphores of a template are listed without the budgets, slots, `share_overrides` and `backoff_max` that they have from it."
-//	@Param			trouble		query	int		false	"How many of the semaphores in trouble to return, from 1 to 1,000. Default: 20."
+//	@Param			search			query	string	false	"Lists only names that contain this text, in upper or lower case."
+//	@Param			template		query	string	false	"Lists only the semaphores of the template with this pattern."
+//	@Param			include_waiting	query	bool	false	"If true, the semaphores of templates are listed too while requests wait for them."
+//	@Param			sort			query	string	false	"Sorts by `name` (the default), `use` (the fraction of the permits that is held), `waiting`, `oldest_wait` or recent `grants`. Put `-` in front for descending order."
+//	@Param			offset			query	int		false	"How many semaphores to skip. Default: 0."
+//	@Param			count			query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			brief			query	bool	false	"If true, the semaphores of a template are listed without the budgets, slots, `share_overrides` and `backoff_max` that they have from it."
+//	@Param			trouble			query	int		false	"How many of the semaphores in trouble to return, from 1 to 1,000. Default: 20."
 //	@Produce		json
 //	@Success		200	{object}	overview
 //	@Security		Bearer
@@ -156,8 +167,7 @@ func (s *Server) readOverview(q *overviewQuery, who *principal, score func(*engi
 		if group != nil {
 			group.add(v)
 		}
-		listed := v.Template == q.Template || (q.Template == "" && (search != "" || group == nil))
-		if listed && strings.Contains(strings.ToLower(v.Name), search) {
+		if q.lists(v, group != nil) && strings.Contains(strings.ToLower(v.Name), search) {
 			found.Offer(v.Name, score(v), v)
 		}
 	})

@@ -190,7 +190,7 @@ func TestTheLastMinutesAreRemembered(t *testing.T) {
 	}
 	s.answers(404, "GET", "/v1/history?semaphore=none", "")
 	s.answers(204, "DELETE", db+"?break=true", "")
-	s.metrics.Track(nil, time.Now())
+	s.metrics.Track(nil)
 	if text := s.answers(200, "GET", "/metrics", ""); strings.Contains(text, `permitd_acquires_total{outcome="granted",semaphore="db"}`) {
 		t.Error("a semaphore that is no more has metrics")
 	}

@@ -13,12 +13,15 @@ const (
 	waitsMax    = 100 // measured waits of a semaphore in one sample
 )
 
-// Sample is a semaphore at an instant, and what happened in the five seconds before.
+// Sample is a semaphore at an instant, and what happened in the Span before.
 type Sample struct {
 	At                                      time.Time
 	Limit, InUse, Waiting, Grants, Refusals int32
 	OldestWait, WaitP50, WaitP99            time.Duration
 	Cost                                    Costs
+
+	// Span is the time that the counts cover. It differs from SampleEvery after an election or a late tick.
+	Span time.Duration
 }
 
 // SamplesOfUse is how many samples make 30 s.

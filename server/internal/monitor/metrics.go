@@ -78,8 +78,9 @@ type Monitor struct {
 	tallies tallies
 	// groups counts for the templates and for _other.
 	groups tallies
-	// active has what each semaphore did since the last sample.
-	active map[string]activity
+	// active has what each semaphore did since activeSince, which is the time of the last sample or election.
+	active      map[string]activity
+	activeSince time.Time
 	// charts has the samples of each semaphore, the oldest first. The map is replaced, never changed.
 	charts map[string][]Sample
 	// expired counts the leases that have expired since the last event about them.
@@ -200,6 +201,10 @@ func (m meter) OfTemplate(pattern string) engine.Meter { return meter{m.Monitor,
 func (m meter) Elected(why string) {
 	m.elected.WithLabelValues(why).Inc()
 	m.deprecated.coldStarts.WithLabelValues().Add(oneIf(why == "cold_start"))
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	clear(m.active)
+	m.activeSince = time.Now()
 }
 
 // Committed measures a batch.

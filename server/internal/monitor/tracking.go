@@ -35,13 +35,16 @@ func trackingScore(s *engine.Semaphore, load float64, tracked bool) float64 {
 
 // Track samples the semaphores and hands out charts and labels. It takes the loads that its last call returned. The leader needs
 // mu for each grant, so that is not held during the scan.
-func (m *Monitor) Track(loads map[string]float64, now time.Time) map[string]float64 {
+func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 	m.sampling.Lock()
 	defer m.sampling.Unlock()
 	m.mu.Lock()
+	now := time.Now()
+	span := now.Sub(m.activeSince)
 	active := m.active
 	charts := m.charts
 	m.active = map[string]activity{}
+	m.activeSince = now
 	m.rotateTotals(now)
 	m.mu.Unlock()
 	labels := m.labelled()
@@ -66,18 +69,19 @@ func (m *Monitor) Track(loads map[string]float64, now time.Time) map[string]floa
 	if err != nil { // another replica leads
 		return loads
 	}
-	m.extendCharts(charts, charted.Best(), active)
+	m.extendCharts(charts, charted.Best(), active, span)
 	m.relabel(labelled.Best(), templates)
 	return next
 }
 
 // extendCharts adds a sample to the charts of the chosen semaphores, and drops the other charts.
-func (m *Monitor) extendCharts(charts map[string][]Sample, chosen []Ranked[Sample], active map[string]activity) {
+func (m *Monitor) extendCharts(charts map[string][]Sample, chosen []Ranked[Sample], active map[string]activity, span time.Duration) {
 	next := make(map[string][]Sample, len(chosen))
 	for _, c := range chosen {
 		v := c.Item
 		a := active[c.Name]
 		before := charts[c.Name]
+		v.Span = span
 		v.Grants = a.grants
 		v.Refusals = a.refusals
 		v.Cost = a.cost
