@@ -224,7 +224,7 @@ func explainObstacle(o rules.Obstacle) string {
 			why = ": it was emptied after a loss of data; permitd refill fills it"
 		}
 		if o.For >= rules.ForecastMax {
-			return fmt.Sprintf("the budget %s of %s is short for a year or more%s", o.Budget, owner, why)
+			return fmt.Sprintf("the budget %s of %s is short, and refills too slowly to wait for%s", o.Budget, owner, why)
 		}
 		return fmt.Sprintf("the budget %s of %s is short for about %s%s", o.Budget, owner, left, why)
 	case rules.CauseBackoff:

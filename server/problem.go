@@ -298,6 +298,9 @@ var ended = func() context.Context {
 // noPermit is the problem of a request that was not granted in time.
 func noPermit(r *engine.Refusal) *problem {
 	p := newProblem(kindNoPermit, "%d of %d permits of %s are in use, %d requests wait", r.InUse, r.Limit, r.Semaphore, r.Waiting)
+	if r.Limit == rules.LimitMax { // A pure rate has this limit without anybody asking for it.
+		p.Detail = fmt.Sprintf("%d permits of %s are in use, %d requests wait", r.InUse, r.Semaphore, r.Waiting)
+	}
 	switch {
 	case r.Paused && r.Disabled < r.Limit:
 		p.Detail += "; the semaphore is paused"
@@ -315,9 +318,13 @@ func noPermit(r *engine.Refusal) *problem {
 	case r.Disabled > 0:
 		p.Detail += fmt.Sprintf("; %d of %d slots are disabled", r.Disabled, r.Limit)
 	}
-	if cause := cmp.Or(r.Obstacle.Cause, rules.CausePermits); cause == rules.CausePermits && r.Cooling > 0 {
+	const quotaWaitMax = 32 * 24 * time.Hour // A budget that takes longer than any quota is a fixed allowance.
+	switch cause := cmp.Or(r.Obstacle.Cause, rules.CausePermits); {
+	case cause == rules.CausePermits && r.Cooling > 0:
 		p.Detail += "; wait longer, or shorten it with `permitd edit --min-hold`"
-	} else {
+	case cause == rules.CauseBudget && r.Obstacle.For > quotaWaitMax:
+		p.Detail += "; fill it with `permitd refill`, or raise the budget with `permitd edit`"
+	default:
 		p.Detail += "; " + waysOutOfWaiting[cause]
 	}
 	p.Semaphore = r.Semaphore

@@ -95,6 +95,9 @@ func warningsOf(r *http.Request, template bool, given *definition, before, after
 	}
 	warnings = append(warnings, lint.Forgotten(after.Name, old, next, limitsStatusOf(before).Balances)...)
 	warnings = append(warnings, lint.Lifted(after.Name, old, next)...)
+	if r.Method == http.MethodPatch {
+		warnings = append(warnings, lint.LimitAdded(after.Name, old, next)...)
+	}
 	if r.Method == http.MethodPut && old.ObserveOnly && !next.ObserveOnly {
 		warnings = append(warnings, lint.Enforced(after.Name))
 	}

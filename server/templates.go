@@ -10,6 +10,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
@@ -154,7 +155,7 @@ func (s *Server) storeTemplate(w http.ResponseWriter, r *http.Request, who *prin
 	before, unknown := s.engine.Template(s.ctx, pattern)
 	var lifted []string
 	if unknown != nil && want.ObserveOnly {
-		lifted = s.warnOfCallerLimits(pattern) // Afterwards those names have the template's limit.
+		lifted = s.warnOfCallerLimits(who, pattern) // Afterwards those names have the template's limit.
 	}
 	put, created, err := s.engine.PutTemplate(s.ctx, pattern, want, c, who.Name)
 	if err != nil {
@@ -177,14 +178,38 @@ func (s *Server) storeTemplate(w http.ResponseWriter, r *http.Request, who *prin
 	if created {
 		answer.Warnings = slices.Concat(answer.Warnings, s.warnOfTakenNames(pattern, &answer.Definition), lifted)
 	}
+	if before.Definition.ObserveOnly && !put.Definition.ObserveOnly {
+		answer.Warnings = append(answer.Warnings, lint.LeftObserving(pattern, s.declaredTrials(pattern), who.May(auth.ScopeRead) == nil)...)
+	}
 	return sendJSON(w, status, answer)
 }
 
+// declaredTrials returns the names of the declared semaphores that match a pattern and only observe.
+func (s *Server) declaredTrials(pattern string) (names []string) {
+	const pageSize = 250 // The leader goes on granting between pages.
+	prefix, _, _ := strings.Cut(pattern, "*")
+	for after := ""; ; {
+		page, more, _ := s.engine.Semaphores(s.ctx, prefix, after, pageSize) // A change must not fail for its warning.
+		for _, sem := range page {
+			if sem.Declared && sem.Definition.ObserveOnly && rules.Matches(pattern, sem.Name) {
+				names = append(names, sem.Name)
+			}
+			after = sem.Name
+		}
+		if !more {
+			return names
+		}
+	}
+}
+
 // warnOfCallerLimits says that a template which is about to be created, and only observes, lifts the limits that callers pass.
-func (s *Server) warnOfCallerLimits(pattern string) []string {
+func (s *Server) warnOfCallerLimits(who *principal, pattern string) []string {
 	all, _ := s.engine.Templates(s.ctx) // A change must not fail for its warning.
 	if slices.ContainsFunc(all, func(t rules.Template) bool { return rules.Matches(t.Pattern, pattern) }) {
 		return nil
+	}
+	if who.May(auth.ScopeRead) != nil {
+		return []string{lint.CallerLimitsLifted(pattern, nil)}
 	}
 	prefix, _, _ := strings.Cut(pattern, "*")
 	found, _, _ := s.engine.Semaphores(s.ctx, prefix, "", lint.CallerLimitsSearched)

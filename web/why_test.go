@@ -65,7 +65,7 @@ func TestAnOperatorFindsAWaiterAndPressesTheButtonOfEachCommand(t *testing.T) {
 	v.clicksOn(".why dd button")
 	v.types("reason", "too slow")
 	v.clicksOn("dialog .main")
-	v.sees("render-7 was told to stop", "To stop render-8")
+	v.sees("The lease of render-7 is revoked", "To stop render-8")
 	v.clicks("Close")
 
 	v.clicks("chat-job")

@@ -86,7 +86,7 @@ func TestARefillOfOverAYearIsNotToldAsAboutAYear(t *testing.T) {
 	url := "--url=" + serve(t, "--data", inMemory)
 	ok(t, "create", "api", "--rate", "1/366d,burst=10k", url)
 	ok(t, "consume", "api", "--cost", "requests=10k", url)
-	expectRun(t, 75, "the budget requests of api is short for a year or more", "", "consume", "api", "--cost", "requests=10k", url)
+	expectRun(t, 75, "the budget requests of api is short, and refills too slowly to wait for; fill it with `permitd refill`", "", "consume", "api", "--cost", "requests=10k", url)
 }
 
 // readInConsole has the console read each form of its input, write the result into a form, and read that again. A refusal is null.

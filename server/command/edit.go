@@ -79,6 +79,14 @@ func applyPatch(ctx context.Context, cmd *cobra.Command, c *client.Client, name 
 	return after, nil, err
 }
 
+// kindOf returns the kind of a server's refusal; "" for other errors.
+func kindOf(err error) string {
+	if p, ok := errors.AsType[*client.Problem](err); ok {
+		return p.Kind
+	}
+	return ""
+}
+
 func isNotFound(err error) bool {
 	p, ok := errors.AsType[*client.Problem](err)
 	return ok && p.Status == http.StatusNotFound

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -222,4 +223,50 @@ func TestSlotsAreDisabledAndEnabledOneByOne(t *testing.T) {
 	s.says("template put lab/* --slots a,-a,b --disabled-slots a")
 	s.says("template edit lab/* --disabled-slots +b", "disabled     a,b\n")
 	s.says("template edit lab/* --disabled-slots -a", "disabled     -a\n", "the slot b is enabled again")
+}
+
+func TestEnforcingATemplateNamesTheSemaphoresThatStayUnlimited(t *testing.T) {
+	s := newShell(t)
+	s.says("template put api/*/v1 --rate 9/24h --observe-only")
+	s.says("edit api/acme/v1 --rate 1/24h")
+	s.says("edit api/beta/v1 --rate 1/24h --observe-only=false")
+	s.says("create api/other 1 --observe-only")
+	s.says("consume api/plain/v1")
+	s.says("template edit api/*/v1 --rate 8/24h", "!unlimited")
+	const enforce = "edit --observe-only=false api/acme/v1"
+	s.says("template edit api/*/v1 --observe-only=false", "api/acme/v1 stays unlimited", "`permitd "+enforce+"`", "!beta", "!other", "!plain")
+	s.says(enforce)
+	s.says("consume api/acme/v1")
+	s.ends(exitNoPermit, "", "consume api/acme/v1")
+
+	s.says("template put job/* 1 --observe-only")
+	var file strings.Builder
+	for i := range 300 {
+		fmt.Fprintf(&file, "  job/%03d: {limit: 2, observe_only: true}\n", i)
+	}
+	s.ends(0, "templates: {job/*: {limit: 1}}\nsemaphores:\n"+file.String(), "import -", "job/009 stays", "!job/010 stays", "in all, 300 names of job/*")
+}
+
+func TestTheWarningsOfATrialNameNoSemaphoreToATokenThatMayNotRead(t *testing.T) {
+	t.Parallel()
+	entry := permitd(t, "", "token", "new", "blind", "--scopes", "lease,operate")
+	s := shell{t, serve(t, "--data", inMemory, "--tokens", fileWith(t, entry.out))}
+	token := " --token " + entry.stderr
+	s.says("acquire job/secret --limit 1 --ttl 1h" + token)
+	s.says("template put job/* 5 --observe-only"+token, "no longer enforced", "!secret")
+	s.says("resize job/secret 2" + token)
+	s.says("template edit job/* --observe-only=false"+token, "still only observe", "!secret")
+}
+
+func TestResizingAPureRateWarnsThatTheRateStays(t *testing.T) {
+	s := newShell(t)
+	s.says("create sms --rate 2/h")
+	s.says("pause sms", "!warning")
+	s.ends(exitNoPermit, "", "consume sms", "is paused", "!1000000")
+	s.says("resize sms 10", "sms keeps its rate, and now also has a limit of 10 at a time", "requests=2/1h")
+	s.says("resize sms 11", "!warning")
+	s.says("template put mail/* --share-by tenant --share-budget *:calls=2/h")
+	s.says("resize mail/a 10", "mail/a keeps its rate")
+	s.says("edit mail/b 10 --share-budget *:calls=3/h", "!keeps its rate")
+	s.says("resize mail/* 10", "mail/* keeps its rate")
 }

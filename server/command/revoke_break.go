@@ -3,11 +3,13 @@ package command
 import (
 	"context"
 	"fmt"
+	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -15,6 +17,7 @@ func newRevoke() *cobra.Command {
 	cmd := endCommand("revoke NAME ID", (*client.Client).Revoke)
 	cmd.Short = "Tell a holder to stop, or remove a waiter, by its id in permitd ps or line"
 	cmd.Long = "Tells the holder of a lease to stop. The lease is not renewed any more; its permits are free when it is released or its TTL ends.\n" +
+		"A holder without a connection, such as a script after permitd acquire, learns of it only when it renews.\n" +
 		"Given the id of a waiter, it removes that request from the queue, and its caller is refused with the reason."
 	cmd.Example = "  permitd revoke gpu 8hz381j6ah9eet7a --reason maintenance"
 	return cmd
@@ -61,6 +64,10 @@ func endCommand(use string, end func(c *client.Client, ctx context.Context, sema
 				if err == nil && r.json {
 					return printJSON(cmd.OutOrStdout(), l)
 				}
+				if err == nil && cmd.Name() == "revoke" && isTerminal(cmd.OutOrStdout()) {
+					s, _ := c.Semaphore(ctx, args[0]) // The token may lack the scope read.
+					printRevoked(cmd.OutOrStdout(), &l, args[0], s.Definition.MinHold)
+				}
 				return err
 			})
 		},
@@ -69,6 +76,27 @@ func endCommand(use string, end func(c *client.Client, ctx context.Context, sema
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
 	r.prints(cmd)
 	return cmd
+}
+
+// printRevoked says when the permits of a revoked lease are free at the latest, and how to have them sooner.
+func printRevoked(out io.Writer, l *client.LeaseInfo, semaphore, minHold string) {
+	holder := parse.Printable(l.Holder)
+	if l.EndsInMS == nil { // Every revoked lease has an end, so this was a waiter.
+		fmt.Fprintf(out, "Removed %s from the queue.\n", holder)
+		return
+	}
+	held, _ := parse.Duration(minHold) // It is 0 if there is no min_hold.
+	cooling := held - millis(l.AgeMS)
+	left := max(millis(*l.EndsInMS), cooling)
+	fmt.Fprintf(out, "Revoked the lease of %s.\n", holder)
+	fmt.Fprintf(out, "Its permits are free in %s at the latest.\n", parse.FormatAge(left))
+	if l.Via == "http" {
+		fmt.Fprintln(out, "A holder without a connection learns of the revoke only when it renews.")
+	}
+	if cooling <= 0 {
+		fmt.Fprintln(out, "A break frees them at once, but exceeds the limit if the holder still works:")
+		fmt.Fprintln(out, " ", parse.Printable(cmdline.Format("break", semaphore, l.ID)))
+	}
 }
 
 // breakQuestion says whose lease it is that will end.

@@ -302,14 +302,6 @@ func (r *running) refusal(err error, waitedForKey bool) error {
 	return &exitError{r.busyCode, err}
 }
 
-// kindOf returns the kind of a server's refusal; "" for other errors.
-func kindOf(err error) string {
-	if p, ok := errors.AsType[*client.Problem](err); ok {
-		return p.Kind
-	}
-	return ""
-}
-
 // stopMargins returns how long before the end of its validity the job of a lease that is not renewed gets SIGTERM and SIGKILL. Both
 // shrink with a short TTL: just before a renewal, a healthy lease of 1 s is valid for only 370 ms less the time of a commit.
 func (r *running) stopMargins(ttl time.Duration) (term, kill time.Duration) {

@@ -31,6 +31,8 @@ func newWhy() *cobra.Command {
 					p.Detail = "this server is older than 0.5 and cannot explain waits; permitd line NAME and permitd ps NAME list who waits and who holds"
 				}
 				switch {
+				case kindOf(err) == "quorum_unavailable":
+					return r.explainLostQuorum(err)
 				case err != nil:
 					return err
 				case r.json:
@@ -42,6 +44,15 @@ func newWhy() *cobra.Command {
 	}
 	r.prints(cmd)
 	return cmd
+}
+
+// explainLostQuorum adds to the server's error, which names the failed nodes, what that means for waiters and what to do.
+func (r *remote) explainLostQuorum(err error) error {
+	server, _, _ := strings.Cut(r.url, ",")
+	return fmt.Errorf("%w\n"+
+		"Nothing is granted, renewed or freed until most nodes are back.\n"+
+		"Start the nodes that are down again, even if their data is gone.\n"+
+		"See %s/docs/redis-failures#node-failure", err, strings.TrimRight(server, "/ "))
 }
 
 // printWhy prints a paragraph for the steps of each explanation, one for its actions, and one for the note.

@@ -30,7 +30,7 @@ func TestTheCommandThatWhyPrintsRemovesTheWaiter(t *testing.T) {
 	testenv.AwaitText(t, "my-job", func() string { return run("line gpu") })
 
 	found := regexp.MustCompile(`^my-job has waited \w+ for 2 permits of gpu. All 4 are free, but 3 are reserved for big-job.
-big-job has waited \w+ for gpu=3 and licence. licence \(1 of 1\) is held by render-7, for \w+.
+big-job has waited \w+ for gpu=3 and licence. licence \(1 of 1\) is held by render-7, for \w+. render-7 has no connection, .+ a break exceeds the limit.
 
   To stop that holder:   permitd revoke licence \w+
   To remove big-job:     permitd (revoke gpu (\w+))

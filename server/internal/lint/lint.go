@@ -12,6 +12,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 )
 
@@ -101,6 +102,21 @@ func Definition(name string, template bool, value any) (all []Warning) {
 		}
 	}
 	return all
+}
+
+// isPureRate reports whether a definition has only budgets. It then has the largest limit without anybody asking for it.
+func (d *definition) isPureRate() bool { return d.Limit == semaphore.LimitMax && len(d.costs()) > 0 }
+
+// LimitAdded returns a warning if a pure rate gets a limit and keeps its budgets, since the number was probably meant as the new rate.
+// before and after are as for Definition.
+func LimitAdded(name string, before, after any) []string {
+	old, next := read(before), read(after)
+	sameBudgets := maps.Equal(old.Budgets, next.Budgets) && maps.EqualFunc(old.ShareBudgets, next.ShareBudgets, maps.Equal)
+	if !old.isPureRate() || next.isPureRate() || !sameBudgets {
+		return nil
+	}
+	const text = "%s keeps its rate, and now also has a limit of %d at a time; `permitd edit` changes a rate with --rate or --budget"
+	return []string{fmt.Sprintf(text, name, next.Limit)}
 }
 
 // credential matches attributes that seem to hold a secret.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
 // CallerLimitsSearched is how many semaphores are searched for the examples of CallerLimitsLifted.
@@ -18,6 +18,23 @@ func Enforced(name string) string {
 	return name + " only observed, and is enforced from now on: the new definition lacks observe_only"
 }
 
+// LeftObserving returns the warnings for a template whose trial has ended, while that of some declared names goes on.
+// They name those semaphores only if mayRead is set.
+func LeftObserving(pattern string, names []string, mayRead bool) (warnings []string) {
+	const namesMax = 10
+	if len(names) > 0 && !mayRead {
+		return []string{"names of " + pattern + " with a definition of their own still only observe; permitd ls shows them to a token with the scope read"}
+	}
+	for _, name := range names[:min(len(names), namesMax)] {
+		enforce := cmdline.Format("edit --observe-only=false", name)
+		warnings = append(warnings, fmt.Sprintf("%s stays unlimited, because its own definition only observes; `%s` enforces it", name, enforce))
+	}
+	if len(names) > namesMax {
+		warnings = append(warnings, fmt.Sprintf("in all, %d names of %s still only observe; permitd ls shows them", len(names), pattern))
+	}
+	return warnings
+}
+
 // Lifted returns a warning that names the limits which are no longer enforced, if a definition that only observes replaces one that
 // does not. before and after are as for Definition, and before is the zero definition for a name that is new.
 func Lifted(name string, before, after any) []string {
@@ -26,7 +43,7 @@ func Lifted(name string, before, after any) []string {
 		return nil
 	}
 	var limits []string
-	if old.Limit < semaphore.LimitMax || len(old.costs()) == 0 { // A pure rate has the largest limit without anybody asking for it.
+	if !old.isPureRate() {
 		limits = append(limits, fmt.Sprint("the limit of ", old.Limit))
 	}
 	for _, id := range slices.Sorted(maps.Keys(old.Budgets)) {

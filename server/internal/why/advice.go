@@ -7,6 +7,7 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
 // offer adds an action if the asker may operate, and has the further rights that allowed tells of.
@@ -21,7 +22,7 @@ func (r *reader) offer(f *finding, a Action, allowed bool) {
 // offerRemoval offers to take the next request of the chain out of the queue of a semaphore. The text ends with its holder.
 func (r *reader) offerRemoval(f *finding, text, name string) {
 	w := f.next
-	removal := Action{Kind: "revoke_waiter", Semaphore: name, ID: w.FirstID, Text: text + w.Holder.Name, Command: command("revoke", name, w.FirstID)}
+	removal := Action{Kind: "revoke_waiter", Semaphore: name, ID: w.FirstID, Text: text + w.Holder.Name, Command: cmdline.Format("revoke", name, w.FirstID)}
 	r.offer(f, removal, !w.partlyHidden)
 }
 
@@ -33,12 +34,12 @@ func (r *reader) offerRefill(f *finding, budget, share string, own bool) {
 	case own && (share == "" || !auth.Plain(share)):
 		return
 	case own:
-		verb += " --share " + quote(share)
+		verb += " --share " + cmdline.Quote(share)
 	case f.hasShareBudgets():
 		refill.Common = true
 		verb += " --common"
 	}
-	refill.Command = command(verb, f.Semaphore, budget)
+	refill.Command = cmdline.Format(verb, f.Semaphore, budget)
 	r.offer(f, refill, true)
 }
 
@@ -51,7 +52,7 @@ func (r *reader) offerEnabling(f *finding) {
 	if f.sem.Template != "" {
 		text += ", and detach " + f.Semaphore + " from its template"
 	}
-	r.offer(f, Action{Kind: "enable_slots", Semaphore: f.Semaphore, Text: text, Command: command("edit --disabled-slots ''", f.Semaphore)}, true)
+	r.offer(f, Action{Kind: "enable_slots", Semaphore: f.Semaphore, Text: text, Command: cmdline.Format("edit --disabled-slots ''", f.Semaphore)}, true)
 }
 
 // offerStop offers to revoke a lease, and names what else its holder would lose.
@@ -69,7 +70,7 @@ func (r *reader) offerStop(f *finding, holder string, l *engine.LeaseInfo) {
 	if len(others) > 0 {
 		text += ", which also holds " + list(others)
 	}
-	r.offer(f, Action{Kind: "revoke_lease", Semaphore: f.Semaphore, ID: l.ID, Text: text, Command: command("revoke", f.Semaphore, l.ID)}, r.mayRevoke(l))
+	r.offer(f, Action{Kind: "revoke_lease", Semaphore: f.Semaphore, ID: l.ID, Text: text, Command: cmdline.Format("revoke", f.Semaphore, l.ID)}, r.mayRevoke(l))
 }
 
 // mayRevoke is the rule of the server: only a lease without a TTL needs a token for all its semaphores.
@@ -79,9 +80,7 @@ func (r *reader) mayRevoke(l *engine.LeaseInfo) bool {
 
 // offerStops offers to stop holders that together free the permits which f's request lacks. If there are none, it says why.
 func (r *reader) offerStops(f *finding, leases []*engine.LeaseInfo, lacking int) {
-	if i := slices.IndexFunc(leases, func(l *engine.LeaseInfo) bool { return l.Revoked }); i >= 0 {
-		f.say("%s was told to stop, and its lease ends within %s.", leases[i].Holder.Name, span(leases[i].EndsIn))
-	}
+	r.explainRevoked(f, leases)
 	var candidates []*engine.LeaseInfo
 	var hindrance string
 	for _, l := range leases {
@@ -118,6 +117,52 @@ func (r *reader) offerStops(f *finding, leases []*engine.LeaseInfo, lacking int)
 		for _, l := range stops {
 			r.offerStop(f, l.Holder.Name, l)
 		}
+	}
+	if len(stops) <= stopsMax {
+		r.explainUnconnected(f, stops)
+	}
+}
+
+// explainRevoked says when the oldest revoked lease ends. The leader cannot know whether the holder has heard of the revoke.
+func (r *reader) explainRevoked(f *finding, leases []*engine.LeaseInfo) {
+	i := slices.IndexFunc(leases, func(l *engine.LeaseInfo) bool { return l.Revoked })
+	if i < 0 {
+		return
+	}
+	l := leases[i]
+	f.say("The lease of %s is revoked, and ends within %s.", l.Holder.Name, span(l.EndsIn))
+	if l.Kept {
+		r.sayBreak(f, l)
+	} else {
+		r.explainUnconnected(f, leases[i:i+1])
+	}
+}
+
+// explainUnconnected says which holders a revoke does not reach, such as a CI runner that ran permitd acquire and died.
+func (r *reader) explainUnconnected(f *finding, leases []*engine.LeaseInfo) {
+	leases = slices.DeleteFunc(slices.Clone(leases), func(l *engine.LeaseInfo) bool { return l.Kept })
+	if len(leases) == 0 {
+		return
+	}
+	l := leases[0]
+	f.say("%s has no connection, so it learns of a revoke only when it renews.", l.Holder.Name)
+	if !l.Revoked && l.EndsIn != engine.Never {
+		f.say("Its lease has %s left.", span(l.EndsIn))
+	}
+	r.sayBreak(f, l)
+	if others := len(leases) - 1; others > 0 {
+		f.say("%s no connection either.", count(others, "more of these holders has", "more of these holders have"))
+	}
+}
+
+// sayBreak names the command that ends a lease at once, if it would help and the asker may run it. It is no Action, since those are safe.
+func (r *reader) sayBreak(f *finding, l *engine.LeaseInfo) {
+	switch {
+	case l.Age < f.sem.Definition.MinHold:
+	case r.asker.May(auth.ScopeOperate) != nil, r.asker.MayEnd(&l.Lease) != nil:
+		r.withheld = true
+	default:
+		f.say("If that holder is gone, `%s` frees its permits at once. If it still works, a break exceeds the limit.", cmdline.Format("break", f.Semaphore, l.ID))
 	}
 }
 

@@ -1,6 +1,7 @@
 package why
 
 import (
+	"cmp"
 	"fmt"
 	"math/bits"
 	"math/rand/v2"
@@ -13,6 +14,7 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
 // crowd generates a scene in which a large request waits for holders of many sizes, and returns its id.
@@ -51,7 +53,7 @@ func fewerWouldDo(build func() *scene, id string, e Explanation) error {
 		excused := false
 		for i, l := range leases {
 			if set>>i&1 == 1 {
-				fewer = append(fewer, Action{Text: "s0 s1 s2 s3 may not read", Command: command("revoke", step.Semaphore, l.ID)})
+				fewer = append(fewer, Action{Text: "s0 s1 s2 s3 may not read", Command: cmdline.Format("revoke", step.Semaphore, l.ID)})
 				offered := slices.ContainsFunc(stops, func(a Action) bool { return a.ID == l.ID })
 				excused = excused || !offered && strings.Contains(step.Text, "Others are not offered")
 			}
@@ -176,6 +178,42 @@ func TestADeadlockIsHedgedOnlyIfANestingIsGuessedFromAName(t *testing.T) {
 		got := textOf(s.why(s.ask("right", "a", nestedIn(outer[1]))))
 		if !strings.Contains(got, "is a deadlock") || strings.Contains(got, "If their") != (known < 2) {
 			t.Errorf("%d known: %s", known, got)
+		}
+	}
+}
+
+func TestABreakIsNamedWhereARevokeMayFreeNothing(t *testing.T) {
+	t.Parallel()
+	const unheard, broken = "learns of a revoke only when it renews", "`permitd break deploy id1`"
+	for name, c := range map[string]struct {
+		connected, revoked bool
+		minHold            time.Duration
+		asker              *auth.Principal
+		want               []string
+	}{
+		"no connection":              {want: []string{unheard, broken}},
+		"no connection, revoked":     {revoked: true, want: []string{unheard, broken}},
+		"connected":                  {connected: true},
+		"connected, revoked":         {connected: true, revoked: true, want: []string{broken}},
+		"within min_hold":            {revoked: true, minHold: time.Hour, want: []string{unheard}},
+		"a reader":                   {asker: &auth.Principal{Scopes: []string{auth.ScopeRead}}, want: []string{unheard}},
+		"a token for half the lease": {asker: operatorOf("deploy"), want: []string{unheard}},
+	} {
+		s := newScene(t)
+		s.asker = cmp.Or(c.asker, s.asker)
+		s.put("deploy", engine.Definition{Limit: 1, MinHold: c.minHold})
+		s.put("db", engine.Definition{Limit: 1})
+		lease := s.ask("runner", "deploy db", func(a *engine.Acquire) { a.Keep = c.connected })
+		if c.revoked {
+			s.check(s.state.Revoke(s.now, "deploy", lease, ""))
+		}
+		e := s.why(s.ask("next", "deploy")).Items[0]
+		got := regexp.MustCompile(unheard+"|`.*`|told to stop").FindAllString(e.Steps[0].Text, -1)
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %q, want %q in: %s", name, got, c.want, e.Steps[0].Text)
+		}
+		if slices.ContainsFunc(e.Actions, func(a Action) bool { return strings.Contains(a.Command, "break") }) {
+			t.Errorf("%s: got the actions %v, want no break among them", name, e.Actions)
 		}
 	}
 }

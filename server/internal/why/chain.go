@@ -6,6 +6,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
 // finding is a Step in the making.
@@ -44,7 +45,7 @@ func (r *reader) explain(id string) Explanation {
 		}
 		if len(chain) == stepsMax {
 			e.Truncated = true
-			f.say("The chain goes on: ask %s.", command("why", w.FirstID))
+			f.say("The chain goes on: ask %s.", cmdline.Format("why", w.FirstID))
 			break
 		}
 	}
@@ -141,7 +142,7 @@ func (r *reader) paused(f *finding) {
 	d := &f.sem.Definition
 	if d.Paused {
 		f.PausedBy, f.Reason = d.Pause.By, d.Pause.Reason
-		r.offer(f, Action{Kind: "resume", Semaphore: f.Semaphore, Text: "To resume " + f.Semaphore, Command: command("resume", f.Semaphore)}, true)
+		r.offer(f, Action{Kind: "resume", Semaphore: f.Semaphore, Text: "To resume " + f.Semaphore, Command: cmdline.Format("resume", f.Semaphore)}, true)
 	}
 	if d.EnabledSlots() == 0 {
 		r.offerEnabling(f)
@@ -155,7 +156,7 @@ func (r *reader) recovering(f *finding) {
 		return
 	}
 	f.sayResting()
-	resume := Action{Kind: "resume_nodes", Text: "If permitd ps lists every job that runs", Command: command("nodes resume")}
+	resume := Action{Kind: "resume_nodes", Text: "If permitd ps lists every job that runs", Command: cmdline.Format("nodes resume")}
 	r.offer(f, resume, r.asker.MayUseAll(nil) == nil)
 }
 
@@ -251,7 +252,7 @@ func (r *reader) atCap(f *finding) {
 }
 
 func (r *reader) superseding(f *finding) {
-	f.say("It supersedes earlier leases of its group, whose holders were told to stop. That takes at most another %s.", span(f.waiter.Obstacle.For))
+	f.say("It supersedes earlier leases of its group, which are revoked, and end within %s.", span(f.waiter.Obstacle.For))
 	r.inTheWay(f, func(l *engine.LeaseInfo) bool { return l.Revoked && userOf(&l.Holder) == userOf(&f.waiter.Holder) })
 }
 

@@ -322,7 +322,7 @@ func TestTheCommandsOfAStepRemoveItsObstacleAndChangeNothingElse(t *testing.T) {
 		for _, a := range actions {
 			kinds[a.Kind]++
 		}
-		superseded := strings.Contains(e.Steps[0].Text, "was told to stop") && s.anyWaitsFor(semaphore.CauseRevoking)
+		superseded := strings.Contains(e.Steps[0].Text, "is revoked, and ends") && s.anyWaitsFor(semaphore.CauseRevoking)
 		err := s.follow(actions)
 		if err != nil {
 			return err
@@ -405,7 +405,7 @@ func TestFollowingTheExplanationsEndsTheWait(t *testing.T) {
 		s.asker = auth.Everyone
 		for round := 0; s.obstacle(id) != ""; round++ {
 			answer := s.why(id)
-			if err := s.remedy(answer.Items[0]); err != nil || round > 4*s.asked || strings.Contains(textOf(answer), "break") {
+			if err := s.remedy(answer.Items[0]); err != nil || round > 4*s.asked || strings.Contains(fmt.Sprint(answer.Items[0].Actions), "break") {
 				return errors.Join(err, fmt.Errorf("in round %d:\n%safter the beginning", round, textOf(answer)))
 			}
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
 // describe tells of what a text names besides waiters: a limit that only observes, a holder, or a semaphore with an empty queue.
@@ -176,7 +177,7 @@ func (r *reader) sayShares(f *finding) {
 		}
 	}
 	if len(found) > sharesMax {
-		f.say("For more of them, ask %s.", command("get", f.Semaphore))
+		f.say("For more of them, ask %s.", cmdline.Format("get", f.Semaphore))
 	}
 }
 

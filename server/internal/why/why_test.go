@@ -13,6 +13,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
 func textOf(answer Answer) string {
@@ -297,7 +298,7 @@ func TestAShellReadsEachArgumentOfACommandAsItWas(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "sh")
 	args := []string{"", "-x", "a b", "it's", `"`, `\`, `\'`, "$HOME", "$(echo x)", "`echo x`", "a;b", "a&b", "a|b", "*", "~", "#", "!", "{a,b}", "é", "a\n"}
-	out, err := exec.Command("sh", "-c", `permitd() { printf '<%s>' "$@"; }; `+command("get", args...)).Output()
+	out, err := exec.Command("sh", "-c", `permitd() { printf '<%s>' "$@"; }; `+cmdline.Format("get", args...)).Output()
 	if want := "<get><--><" + strings.Join(args, "><") + ">"; err != nil || string(out) != want {
 		t.Errorf("%s, %v", out, err)
 	}

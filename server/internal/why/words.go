@@ -3,7 +3,6 @@ package why
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -43,6 +42,8 @@ func (f *finding) free() string {
 	switch {
 	case limit == 1:
 		return f.Semaphore + " is free"
+	case limit == semaphore.LimitMax && f.sem.Definition.HasBudgets():
+		return f.Semaphore + " has free permits"
 	case free == limit:
 		return fmt.Sprintf("All %d%s are free", limit, of)
 	case free == 1:
@@ -75,7 +76,7 @@ func (f *finding) holders(total int) string {
 // shareName writes "The tenant acme" for share_by tenant.
 func (f *finding) shareName(share string) string {
 	if share == "" {
-		return "The share of requests without a " + f.sem.Definition.ShareBy
+		return "The group of requests without a " + f.sem.Definition.ShareBy
 	}
 	return "The " + f.sem.Definition.ShareBy + " " + share
 }
@@ -100,11 +101,11 @@ func (f *finding) sayBudget() {
 		f.say("%s has its own budget %s.", f.shareName(f.Share), b.Name)
 		budget = "that"
 	}
-	wait := "about " + span(w.Obstacle.For)
+	refill := "refills enough in about " + span(w.Obstacle.For)
 	if w.Obstacle.For >= semaphore.ForecastMax {
-		wait = "a year or more"
+		refill = "refills too slowly to wait for"
 	}
-	f.say("It needs %d of %s, which %s and refills enough in %s.", cost, budget, balance(b), wait)
+	f.say("It needs %d of %s, which %s and %s.", cost, budget, balance(b), refill)
 	if w.Obstacle.Lost {
 		f.say("The budget was emptied after a loss of data.")
 	}
@@ -225,25 +226,4 @@ func span(d time.Duration) string {
 		return parse.FormatDuration(d.Truncate(time.Second))
 	}
 	return fmt.Sprintf("%dms", max(0, d.Milliseconds()))
-}
-
-// command writes a command line that can be pasted into a shell, whatever the arguments are.
-func command(verb string, args ...string) string {
-	words := []string{"permitd", verb}
-	if slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "-") }) {
-		words = append(words, "--")
-	}
-	for _, arg := range args {
-		words = append(words, quote(arg))
-	}
-	return strings.Join(words, " ")
-}
-
-var plainWord = regexp.MustCompile(`^[\w./:@+,-]+$`)
-
-func quote(word string) string {
-	if plainWord.MatchString(word) {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }
