@@ -14,7 +14,8 @@ import (
 )
 
 // keyring is the cluster's secret and, from format 4, the replaced ones that signed leases which may still be held. These follow the
-// newest first, each with the last fence that it signed: "NEW,OLD:900,OLDER:400".
+// newest first, each with the last fence that it signed: "NEW,OLD:900,OLDER:400". After a loss of data, quorum/loss.go reads and
+// writes this form too.
 type keyring string
 
 func (e *Engine) keyring() keyring { return keyring(e.quorum.Secret()) }

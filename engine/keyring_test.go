@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
@@ -75,6 +76,45 @@ func TestATakeoverGetsALargerFenceAndALeaseStringOfTheNewSecret(t *testing.T) {
 	if _, err := e.Renew(t.Context(), "", second.Secret, 0); err != nil {
 		t.Error(err)
 	}
+}
+
+func TestALeakedSignatureStaysInvalidWhenTheNodeRestartsFromAnOlderSnapshot(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		n := newNetwork()
+		now := since()
+		node := quorum.NewMemory("a")
+		wire := quorumtest.NewWire(node)
+		leader := n.start(t, "leader", []Node{wire}, Config{Now: now})
+		follower := n.start(t, "follower", []Node{node}, Config{Now: now})
+		lease := requestLease(leader, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 1, TTL: time.Hour}, false).granted(t)
+		leaked := leader.Sign("token", nil)
+		snapshot := node.Snapshot()
+
+		// The second rotation drops the secret of the released lease, which the snapshot brings back.
+		_, err := leader.Release(t.Context(), "", lease.Secret, 0)
+		if err := errors.Join(err, leader.RotateSecret(t.Context())); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		if err := leader.RotateSecret(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		current := leader.Sign("token", nil)
+		time.Sleep(time.Second)
+		wire.Set(quorumtest.Silence)
+		n.cut("leader")
+		node.Restart(snapshot)
+		time.Sleep(10 * time.Second)
+
+		for want, signature := range map[bool][]byte{false: leaked, true: current} {
+			if got, err := follower.Verify("token", nil, signature); err != nil || got != want {
+				t.Errorf("got valid=%t and the error %v, want %t", got, err, want)
+			}
+		}
+		if renewed, err := follower.Renew(t.Context(), "", lease.Secret, 0); err != nil || renewed.Secret != lease.Secret {
+			t.Errorf("got the lease string %q and the error %v, want %q", renewed.Secret, err, lease.Secret)
+		}
+	})
 }
 
 // A leader that has ended waits for its policies before it makes way for the next.

@@ -29,13 +29,15 @@
 //
 //  1. Each replica that has seen a state leaves a Report on every node that does not remember, as soon as it polls one (report.go). It does
 //     so whether or not it campaigns. The report has the longest TTL that the replica saw. A replica that led last, as far as it knows,
-//     also offers the state in its memory, by naming its term. Followers have no state to offer.
+//     also offers the state in its memory, by naming its term. A replica that has seen a successor keeps its state, but does not offer it.
 //  2. The replica that offers the newest state campaigns at once, and those that see its offer wait for an election timeout. Without
 //     an offer, any replica may win.
-//  3. The candidate needs the votes of all nodes, except those that an operator has given up.
+//  3. The candidate needs the votes of all nodes, except those that an operator has given up. The replica that got the operator's command
+//     adds those to its reports, so that step 2 holds for all replicas alike.
 //  4. It waits a second, even if it led last. Then it reads the reports, and has the votes confirmed. If a newer state than its own was
 //     offered meanwhile, it gives way. It does not give way to the same offer twice, since that replica may be dead.
-//  5. It takes the newest state that is left, on a voter or in its own memory.
+//  5. It takes the newest state that is left, on a voter or in its own memory. If it knows of a newer one, Reign.Outdated says so.
+//     If it knows a secret that was rotated later than the state's, that one signs (loss.go).
 //  6. Unless nothing shows that there ever was a state, its first batch pauses grants. The pause is the longest TTL in the reports, in the
 //     voters' states and in what the candidate saw itself, and seven days at most.
 //  7. It reloads all nodes. They then remember again, and have the pause in place of the reports.

@@ -104,6 +104,7 @@ func (r *Replica) snapshot() election.Snapshot {
 		SinceCampaign:  time.Since(r.campaignedAt),
 		FailedTerms:    r.failedTerms,
 		Jitter:         r.jitter,
+		JustUnblocked:  time.Since(r.blockedAt) < election.Timeout,
 		Leader:         r.leader.ID,
 		MayChallenge:   r.mayChallenge(),
 		Suspect:        r.suspect,
@@ -127,13 +128,13 @@ func (l *link) snapshot() election.Node {
 		Name:           l.status.Name,
 		Up:             l.up,
 		Refused:        errors.Is(l.err, ErrRefused),
-		GivenUp:        slices.Contains(l.r.givenUp, l.status.Name),
+		GivenUp:        l.givenUp(),
 		Unconfirmed:    l.record.Unheard != "",
 		Exclusive:      l.record.Alone,
 		Remembers:      l.record.Remembers,
 		Last:           election.Batch(l.record.Last),
 		Longest:        l.record.Longest,
-		Report:         election.Report(l.record.Report),
+		Report:         l.record.Report.forElection(),
 		Vote:           election.Vote(l.record.Promised),
 		NamesLeader:    l.record.Leader != "",
 		LeaderSolo:     strings.HasPrefix(l.record.Leader, soloMark),
@@ -301,7 +302,7 @@ func (r *Replica) snapshotOfVoters(p Promise, plan election.Plan) election.Snaps
 		if slices.Contains(plan.Voters, n.Name) {
 			n.Ballot.Term = p.Term
 			n.Longest = max(l.record.Longest, l.confirmed.Longest)
-			n.Report = election.Report(l.record.Report.merge(l.confirmed.Report))
+			n.Report = l.record.Report.merge(l.confirmed.Report).forElection()
 		}
 	}
 	return s
@@ -336,9 +337,14 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 		}
 		at = r.cfg.Now()
 	}
+	outdated := r.history.outdated
+	if plan.Outdated && outdated.IsZero() { // rule: a reign knows that its state is outdated
+		outdated = r.dateOf(plan)
+	}
 	if plan.Cold { // rule: all nodes are reloaded after a cold start, as none has this batch
 		r.history = newHistory(r.history.state, Last{Term: p.Term, Number: base.Number, Clock: base.Clock})
 	}
+	r.history.outdated = outdated
 	r.becomeLeader(p, plan, base.Clock-at)
 }
 

@@ -67,7 +67,7 @@ func (t *Reign) Reassure() {
 		case <-time.After(fastHeartbeatEvery):
 		}
 		t.r.mu.Lock()
-		if time.Since(t.writtenAt) >= fastHeartbeatEvery {
+		if time.Since(t.r.history.writtenAt) >= fastHeartbeatEvery {
 			t.write(nil, nil)
 		}
 		t.r.mu.Unlock()

@@ -1,5 +1,7 @@
 package quorum
 
+import "time"
+
 // historyMax bounds the batches that a leader keeps for nodes that lag or come back. A node that is further behind is reloaded.
 const historyMax = 16 << 20 // bytes
 
@@ -10,6 +12,9 @@ type history struct {
 	before   Last     // before is the batch that precedes the first of batches.
 	batches  []batch
 	bytes    int
+
+	writtenAt time.Time // writtenAt is when the newest batch was added.
+	outdated  time.Time // outdated is Reign.Outdated for the next reign. It is kept until a reign has begun to serve.
 }
 
 type batch struct {
@@ -42,6 +47,7 @@ func (h *history) add(last Last, entries []Entry) {
 	}
 	h.batches = append(h.batches, b)
 	h.bytes += b.bytes
+	h.writtenAt = time.Now()
 	for h.bytes > historyMax && len(h.batches) > 1 {
 		h.before = h.batches[0].last
 		h.bytes -= h.batches[0].bytes

@@ -249,7 +249,11 @@ func (l *link) observe(record Record) {
 		r.highestTerm = record.Promised.Term
 		r.failedTerms++
 	}
+	if !r.snapshot().CanWin() { // rule: an offer gets its election timeout from when an election can be won
+		r.blockedAt = l.polledAt
+	}
 	r.witness(record)
+	r.watchCommits(record)
 	l.updateStatus()
 	r.updateLeader()
 }

@@ -27,6 +27,14 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"any newer batch shortens the longest TTL", "report.go", " && !r.snapshot().Cold()", ""},
 	{"a state whose term looks old is not seen", "report.go", "newer || record.Remembers", "newer"},
 	{"a first start that no node took is reported", "report.go", "Seen: r.sawState", "Seen: true"},
+	{
+		"a longer history beats a later term", "internal/election/snapshot.go",
+		"cmp.Compare(b.Term, other.Term), cmp.Compare(b.Number, other.Number)", "cmp.Compare(b.Number, other.Number), cmp.Compare(b.Term, other.Term)",
+	},
+	{"a reload acknowledges batches that it did not copy", "link.go", "l.damage = nil\n", "l.damage = nil\nlast = r.history.newest()\n"},
+	{"a write or reload acknowledges the newest batch", "link.go", "l.acknowledged = last.Number", "l.acknowledged = l.r.history.newest().Number"},
+	{"a loss undoes a rotation", "reign.go", "secret = recoverSecret(r.secret, r.history.state)", ""},
+	{"a fresh replica keeps to itself what is given up", "report.go", "report.Seen || record.Report.Seen", "report.Seen"},
 }
 
 // TestMutants takes each rule out of the source, or plants a bug, and sees a test fail.

@@ -1,7 +1,6 @@
 package quorum
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -96,6 +95,8 @@ type Replica struct {
 
 	highestTerm int64         // highestTerm is the largest term in which any node was seen to vote.
 	newest      Last          // newest is the newest batch that any node has shown.
+	newestAt    time.Time     // newestAt is when that batch was first seen.
+	lastCommit  commitPoint   // lastCommit is the last that this replica has seen; see watchCommits.
 	longest     time.Duration // longest is the longest TTL in the newest state that this replica has seen; see witness.
 	sawState    bool          // sawState says that the nodes have had a state. A first start that no node has taken does not count.
 	failedTerms int           // failedTerms counts the terms seen since newest. Elections back off by it.
@@ -103,6 +104,7 @@ type Replica struct {
 
 	campaignTerm   int64     // campaignTerm is the term of this replica's last election.
 	campaignedAt   time.Time // campaignedAt is when that election began.
+	blockedAt      time.Time // blockedAt is when a poll last showed too few nodes for an election.
 	confirmedTerm  int64     // confirmedTerm is the last term in which this replica asked its voters to confirm their votes.
 	reading        Promise   // reading is the vote under which an election is reading the state, or zero.
 	challengedTerm int64     // challengedTerm is the term in which this replica replaced an unreachable leader. It is 0 if it may do so.
@@ -217,7 +219,7 @@ func (r *Replica) updateLeader() {
 	} else if named, secret, ok := r.named(); ok || next.Self {
 		next = named
 		if r.reign == nil { // a reign that begins may have a newer secret than the nodes show
-			r.secret = cmp.Or(secret, r.secret)
+			r.learnSecret(secret)
 		}
 	}
 	if next == r.leader {
@@ -242,19 +244,23 @@ func (r *Replica) named() (leader Leader, secret string, ok bool) {
 		if names[l.record.Leader] < r.quorum {
 			continue
 		}
-		words := strings.SplitN(l.record.Leader, " ", 4)
-		if len(words) == 4 {
-			leader.Term, _ = strconv.ParseInt(words[0], 10, 64)
-			leader.ID = words[1]
-			secret = words[2]
-			leader.Announce = words[3]
-		}
+		leader, secret = parseLeader(l.record.Leader)
 		if leader.ID == r.cfg.ID { // it does not lead any more
 			leader = Leader{}
 		}
 		return leader, secret, true
 	}
 	return Leader{}, "", up < r.quorum
+}
+
+// parseLeader reads the value of KeyLeader. It returns zero values if that names no leader.
+func parseLeader(value string) (leader Leader, secret string) {
+	words := strings.SplitN(value, " ", 4)
+	if len(words) < 4 {
+		return Leader{}, ""
+	}
+	term, _ := strconv.ParseInt(words[0], 10, 64) // leaderEntry wrote it, so it is a number.
+	return Leader{Term: term, ID: words[1], Announce: words[3]}, words[2]
 }
 
 // Nodes returns the state of each node, in the order of Config.Nodes.
@@ -331,7 +337,9 @@ func (r *Replica) trouble() (hopeless bool, err error) {
 }
 
 // Recover gives up nodes that are lost for good, by name, so that a cold start may do without them: what only they remember is gone.
-// It returns when there is a leader, or at the end of ctx with the reason why there is none.
+// The other replicas learn of it through the nodes, so it does not matter on which replica it is called.
+// It returns when there is a leader, or at the end of ctx with the reason why there is none. The nodes are needed again four seconds
+// later at most.
 func (r *Replica) Recover(ctx context.Context, without []string) error {
 	give := func(up []string) {
 		r.mu.Lock()

@@ -26,6 +26,7 @@ type Reign struct {
 	format   int               // format is what Format returns.
 	why      string            // why is what Why returns.
 	state    map[string]string // state is what State returns.
+	outdated time.Time         // outdated is what Outdated returns.
 	announce string            // announce says how others reach this leader.
 	ahead    time.Duration     // ahead is how far the leader's clock is ahead of Config.Now.
 	wake     chan struct{}     // wake signals that a batch was committed, or that the reign is over.
@@ -34,7 +35,6 @@ type Reign struct {
 	// Replica.mu guards all fields from here on.
 	vote       Promise       // vote is what the nodes have given for the present term.
 	first      int64         // first is the number of the first batch of the present term.
-	writtenAt  time.Time     // writtenAt is when the newest batch was made.
 	progressAt time.Time     // progressAt is when a batch was last committed, or a part of a reload arrived.
 	busyPollAt time.Time     // busyPollAt is when a poll last went ahead of a waiting write.
 	committed  int64         // committed is the number of the newest batch that a quorum has.
@@ -148,7 +148,6 @@ func (t *Reign) write(batch []Entry, committed func()) {
 	}
 	last := Last{Term: t.vote.Term, Number: t.r.history.newest().Number + 1, Clock: t.Clock()}
 	t.r.history.add(last, batch)
-	t.writtenAt = time.Now()
 	if committed != nil {
 		t.waiting = append(t.waiting, waiter{last.Number, committed})
 	}
@@ -233,7 +232,7 @@ func (r *Replica) heartbeatOrStepDown() {
 		t.end("a quorum of the nodes voted for another replica")
 	case time.Since(t.progressAt) > commitTimeout:
 		t.end("a quorum of the nodes did not answer for " + commitTimeout.String())
-	case time.Since(t.writtenAt) >= heartbeatEvery:
+	case time.Since(r.history.writtenAt) >= heartbeatEvery:
 		t.write(nil, nil)
 	}
 }
@@ -251,11 +250,14 @@ func (r *Replica) becomeLeader(p Promise, plan election.Plan, ahead time.Duratio
 		l.scrubAt = time.Now().Add(scrubAfter)
 	}
 	var first []Entry
+	secret := r.history.state[KeySecret]
 	if plan.Lost {
 		first = r.recordLoss(plan)
+		secret = recoverSecret(r.secret, r.history.state)
+		r.lastCommit = commitPoint{} // This replica has not missed the loss.
 	}
 	t.rests = r.rests(t.Clock(), plan)
-	r.secret = cmp.Or(r.history.state[KeySecret], r.secret, rand.Text())
+	r.secret = cmp.Or(secret, r.secret, rand.Text())
 	first = append(first, Entry{KeyRests, milliseconds(t.rests)}, Entry{KeySecret, r.secret})
 	t.beginTerm(p, first, t.lead)
 	t.state = maps.Clone(r.history.state)
@@ -266,7 +268,7 @@ func (r *Replica) becomeLeader(p Promise, plan election.Plan, ahead time.Duratio
 func (r *Replica) newReign(p Promise, plan election.Plan, ahead time.Duration) *Reign {
 	t := &Reign{
 		r: r, begin: p.Term, format: parseLabel(r.cluster.Name).format, announce: r.cfg.Announce, ahead: ahead,
-		progressAt: time.Now(), wake: make(chan struct{}, 1), done: make(chan struct{}),
+		outdated: r.history.outdated, progressAt: time.Now(), wake: make(chan struct{}, 1), done: make(chan struct{}),
 	}
 	if r.cfg.AnnounceFunc != nil {
 		t.announce = r.cfg.AnnounceFunc()
@@ -307,6 +309,7 @@ func (t *Reign) lead() {
 	}
 	t.leads = true
 	r.sawState = true
+	r.history.outdated = time.Time{}
 	r.updateLeader()
 	before := r.led
 	led := make(chan struct{})
@@ -316,17 +319,6 @@ func (t *Reign) lead() {
 		defer close(led)
 		r.cfg.Lead(t)
 	})
-}
-
-// recordLoss returns the entries that record a loss of data. The longest TTL is among them, so that other replicas pause as well if
-// the nodes forget again.
-func (r *Replica) recordLoss(plan election.Plan) []Entry {
-	entries := []Entry{{KeyLongest, milliseconds(plan.Longest)}}
-	if r.cfg.RecoveryPauseMax != nil {
-		r.cfg.Log.Warn("recent grants may be lost, and with --recovery-pause-max budgets keep their balances: what those grants cost can be spent again")
-		return entries
-	}
-	return append(entries, Entry{KeyIncomplete, "1"})
 }
 
 // rests returns until when nothing may be granted: for the planned pause from clock on, or longer if the state says so. It returns 0

@@ -2,20 +2,30 @@ package quorum
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/millis"
+	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
 // Say a leader has granted a lease of an hour, and then restarts together with nodes that keep nothing. To the restarted replica the
 // cluster looks new. Only a follower knows better, and it may lose the election. So each replica leaves what it has seen on every node
 // that has lost data, and whoever wins a cold start reads it there.
 
+// givenUpLasts is how long Report.GivenUp counts unless it is repeated. A command that failed, or that comes back with a snapshot of
+// the node, must not give up a node in a later loss.
+const givenUpLasts = 4 * time.Second
+
 // Report is what replicas have told a node that does not remember. The zero value says nothing.
 type Report struct {
 	Seen    bool          // Seen says that the cluster has had a state, so this is no first start.
 	Longest time.Duration // Longest is the longest TTL in the newest state that a replica has seen, in whole milliseconds.
 	Term    int64         // Term is that of a state which a former or present leader offers from its memory, or 0.
+
+	GivenUp   string // GivenUp has the names that Replica.Recover was called with, one on each line.
+	GivenUpAt int64  // GivenUpAt is when that call was last known to wait, in Unix seconds on the node's clock.
 }
 
 // Reporter is a Conn whose node keeps reports. On a node that several replicas share and that is no Reporter, a cold start knows only
@@ -23,13 +33,37 @@ type Report struct {
 type Reporter interface {
 	// Report raises each field of Record.Report to that of report. It needs no promise, and changes neither promise nor state. A node
 	// ignores it if it remembers, or would remember after a promise with this Cluster.Durable.
+	// GivenUp and GivenUpAt are replaced instead, unless GivenUp is empty. If a node drops those two, Recover acts on one replica only.
 	// A report lasts until the end of a reload.
 	Report(ctx context.Context, report Report, durable bool) error
 }
 
-// merge returns the larger value of each field.
+// merge returns what a node has that gets other after r; see Reporter.
 func (r Report) merge(other Report) Report {
-	return Report{Seen: r.Seen || other.Seen, Longest: max(r.Longest, other.Longest), Term: max(r.Term, other.Term)}
+	r.Seen = r.Seen || other.Seen
+	r.Longest = max(r.Longest, other.Longest)
+	r.Term = max(r.Term, other.Term)
+	if other.GivenUp != "" {
+		r.GivenUp = other.GivenUp
+		r.GivenUpAt = other.GivenUpAt
+	}
+	return r
+}
+
+func (r Report) forElection() election.Report {
+	return election.Report{Seen: r.Seen, Longest: r.Longest, Term: r.Term}
+}
+
+// givenUp reports whether an operator is giving up the node, at this replica or at another. The lock is held.
+func (l *link) givenUp() bool {
+	saysSo := func(other *link) bool {
+		record := &other.record
+		if record.Time.Sub(time.Unix(record.Report.GivenUpAt, 0)).Abs() >= givenUpLasts { // rule: a node is given up only while the command waits
+			return false
+		}
+		return other.up && !record.Remembers && slices.Contains(strings.Split(record.Report.GivenUp, "\n"), l.status.Name)
+	}
+	return slices.Contains(l.r.givenUp, l.status.Name) || slices.ContainsFunc(l.r.links, saysSo)
 }
 
 // witness notes what a node's record says about the state, which this replica may have to report later. The lock is held.
@@ -41,6 +75,7 @@ func (r *Replica) witness(record Record) {
 	newer := record.Last.Compare(r.newest) > 0
 	if newer {
 		r.newest = record.Last
+		r.newestAt = time.Now()
 		r.failedTerms = 0
 		r.sawState = true
 	}
@@ -64,6 +99,11 @@ func (l *link) report(ctx context.Context, conn Conn) error {
 		report.Term = r.history.newest().Term
 	}
 	record := l.record
+	if len(r.givenUp) > 0 { // rule: the other replicas learn which nodes are given up
+		report.Seen = report.Seen || record.Report.Seen // This replica may have started after the loss.
+		report.GivenUp = strings.Join(r.givenUp, "\n")
+		report.GivenUpAt = record.Time.Unix()
+	}
 	r.mu.Unlock()
 	reporter, ok := conn.(Reporter)
 	isNews := report.Seen && record.Report.merge(report) != record.Report

@@ -699,3 +699,38 @@ func TestALeaderDoesNotPauseForALeaseInASnapshotThatItSawEnd(t *testing.T) {
 		}
 	})
 }
+
+func TestALaterTermBeatsALongerHistory(t *testing.T) {
+	play(t, func(s *stage) {
+		s.before()
+		first, second := s.enter("first"), s.enter("second")
+		first.elect()
+		first.cut(b, c)
+		for range 10 {
+			first.write(quorum.Entry{"x", "uncommitted"}) // on a
+		}
+		first.dies()
+		second.cut(a)
+		second.elect()
+		if !*second.write(quorum.Entry{"x", "new"}) {
+			s.Fatal("not committed")
+		}
+		s.expect("new", a, b)
+	})
+}
+
+func TestAReloadAcknowledgesOnlyWhatItCopied(t *testing.T) {
+	play(t, func(s *stage) {
+		s.before()
+		s.nodes[c].Forget()
+		p := s.enter("first")
+		p.hold("end", c)
+		p.electAfter(c)
+		p.hold("write", b, c)
+		committed := p.write(quorum.Entry{"x", "new"}) // on a
+		p.let("end", c)
+		if *committed {
+			s.Error("a batch is committed that only one node has")
+		}
+	})
+}

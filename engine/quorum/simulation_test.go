@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -99,6 +100,7 @@ func (l *ledger) lead(term *quorum.Reign, name string) {
 		})
 		if rand.IntN(3) > 0 { // else write on without waiting
 			select {
+			case <-time.After(200 * time.Millisecond): // Requests keep coming while nothing commits.
 			case <-committed:
 			case <-term.Done():
 				return
@@ -231,6 +233,36 @@ func (w *weather) fault(ctx context.Context, op string, deliver func() error) er
 	}
 }
 
+// strandLeader has the leader write on to node n alone, which the others do not reach. As soon as a successor has committed, that one
+// is cut off. The next election then chooses between the longer history on n and the later term on the other nodes.
+func strandLeader(replicas []*replica, sky [][]*weather, n int) {
+	reach := func(reaches func(replica, node int) bool) {
+		for i := range sky {
+			for node, w := range sky[i] {
+				w.change(!reaches(i, node), time.Millisecond, 0)
+			}
+		}
+	}
+	first := slices.IndexFunc(replicas, (*replica).isLeader)
+	if first < 0 {
+		return
+	}
+	reach(func(i, node int) bool { return (i == first) == (node == n) })
+	for range 50 {
+		time.Sleep(100 * time.Millisecond)
+		second := slices.IndexFunc(replicas, func(r *replica) bool { return r != replicas[first] && r.isLeader() })
+		if second >= 0 {
+			reach(func(i, _ int) bool { return i != second })
+			return
+		}
+	}
+}
+
+func (r *replica) isLeader() bool {
+	leader, _ := r.Leader()
+	return leader.Self
+}
+
 func simulate(t *testing.T, seed uint64) {
 	r := rand.New(rand.NewPCG(seed, 0))
 	size := []int{3, 3, 5}[r.IntN(3)]
@@ -242,6 +274,7 @@ func simulate(t *testing.T, seed uint64) {
 	}
 	var replicas []*replica
 	var sky [][]*weather
+	var log logbook
 	started := 0
 	start := func(i int) {
 		started++
@@ -250,6 +283,7 @@ func simulate(t *testing.T, seed uint64) {
 				node.(*quorumtest.Wire).Set(sky[i][n].fault)
 			}
 			cfg.Lead = func(term *quorum.Reign) { l.lead(term, cfg.ID) }
+			log.attach(cfg)
 		})
 	}
 	for i := range 3 {
@@ -268,7 +302,7 @@ func simulate(t *testing.T, seed uint64) {
 	for range 150 {
 		time.Sleep(time.Duration(r.IntN(800)) * time.Millisecond)
 		i, n := r.IntN(len(replicas)), r.IntN(size)
-		switch r.IntN(12) {
+		switch r.IntN(13) {
 		case 0, 1: // a link gets bad
 			sky[i][n].change(r.IntN(2) == 0, time.Duration(r.IntN(600))*time.Millisecond, r.Float64()/5)
 		case 2: // a replica is cut off
@@ -303,6 +337,8 @@ func simulate(t *testing.T, seed uint64) {
 					c.nodes[n].Restart(old[n])
 				}
 			}
+		case 10:
+			strandLeader(replicas, sky, n)
 		default: // a node loses its memory, or some of it
 			if !l.careless && c.remembering(n) < size/2+1 {
 				continue
@@ -335,6 +371,9 @@ func simulate(t *testing.T, seed uint64) {
 		r.Close()
 	}
 	time.Sleep(time.Minute) // late messages
+	if got := log.lossWarnings.Load(); got > 0 && !l.careless {
+		t.Errorf("got %d warnings of a loss, want none while a quorum remembers", got)
+	}
 	if t.Failed() {
 		t.Log(strings.Join(l.trace, "\n"))
 	}

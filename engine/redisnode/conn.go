@@ -195,7 +195,11 @@ func (c *conn) Report(ctx context.Context, report quorum.Report, durable bool) e
 	if !report.Seen {
 		return nil
 	}
-	c.begin(reportScript, c.run, c.keepsData(durable), report.Longest.Milliseconds(), report.Term)
+	givenUp := ""
+	if report.GivenUp != "" {
+		givenUp = fmt.Sprintf("%d %s", report.GivenUpAt, report.GivenUp)
+	}
+	c.begin(reportScript, c.run, c.keepsData(durable), report.Longest.Milliseconds(), report.Term, givenUp)
 	_, err := c.call(ctx)
 	return err
 }
@@ -228,6 +232,10 @@ func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 	}
 	if longest, term, ok := strings.Cut(text(10), " "); ok {
 		record.Report = quorum.Report{Seen: true, Longest: millis.Parse(longest), Term: integer(term)}
+	}
+	if at, names, ok := strings.Cut(text(11), " "); ok {
+		record.Report.GivenUp = names
+		record.Report.GivenUpAt = integer(at)
 	}
 	return record, text(0)
 }

@@ -85,3 +85,24 @@ func filled(t testing.TB, n *redisnode.Node) (quorum.Conn, quorum.Promise, quoru
 	}
 	return conn, p, last
 }
+
+func TestANodeKeepsWhatWasGivenUpLastBesideAReportThatEarlierReleasesRead(t *testing.T) {
+	server := redistest.Start(t)
+	conn, _, _ := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
+	admin := admin(t, server)
+	if err := admin.FlushAll(t.Context()).Err(); err != nil {
+		t.Fatal(err)
+	}
+	want := quorum.Report{Seen: true, Term: 7, GivenUp: "r1:6379\n/run/my redis.sock", GivenUpAt: 100}
+	for _, report := range []quorum.Report{{Seen: true, GivenUp: "r2:6379", GivenUpAt: 200}, want, {Seen: true}} {
+		if err := conn.(quorum.Reporter).Report(t.Context(), report, false); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if record, err := conn.Record(t.Context()); err != nil || record.Report != want {
+		t.Errorf("got the report %+v and the error %v, want %+v", record.Report, err, want)
+	}
+	if got := admin.HGet(t.Context(), "permitd:state", ".report").Val(); got != "0 7" {
+		t.Errorf("got %q in .report, want 0 7", got)
+	}
+}

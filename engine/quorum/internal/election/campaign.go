@@ -55,7 +55,7 @@ const (
 
 // ShouldCampaign says why the replica should start an election now, or returns Wait.
 func ShouldCampaign(s Snapshot) Reason {
-	if !s.canWin() {
+	if !s.CanWin() {
 		return Wait
 	}
 	cold := s.Cold()
@@ -65,7 +65,7 @@ func ShouldCampaign(s Snapshot) Reason {
 	mayRetry := s.SinceCampaign >= retryInterval
 	switch {
 	case cold && s.BetterOffer() > 0: // rule: a replica that offers a newer state goes first
-		return LeaderSilent.when(s.timedOut())
+		return LeaderSilent.when(s.timedOut() && !s.JustUnblocked)
 	case s.ReignTerm != 0:
 		return NodeReturned.when(s.shouldReadmit())
 	case s.Alone():
@@ -94,8 +94,8 @@ func (r Reason) when(due bool) Reason {
 	return Wait
 }
 
-// canWin reports that enough nodes are up: a quorum that remembers, or else every node that may have more data than the others.
-func (s Snapshot) canWin() bool {
+// CanWin reports that enough nodes are up: a quorum that remembers, or else every node that may have more data than the others.
+func (s Snapshot) CanWin() bool {
 	if !s.Cold() {
 		return true
 	}

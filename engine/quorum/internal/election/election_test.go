@@ -15,6 +15,9 @@ var (
 	newer = Batch{Term: 6, Number: 3}
 )
 
+// rank orders the states of these tests without Batch.Compare. The older one has more batches, of a leader that wrote on to a minority.
+var rank = map[Batch]int{{}: 0, older: 1, newer: 2}
+
 // triples yields every cluster of three nodes of these kinds, in one order.
 func triples(kinds []Node) iter.Seq[[]Node] {
 	return func(yield func([]Node) bool) {
@@ -79,7 +82,7 @@ func ballots(yield func(Snapshot) bool) {
 			s.CampaignTerm = term
 			s.Nodes = slices.Clone(nodes)
 			for i, n := range s.Nodes {
-				s.Nodes[i].Ballot.InHistory = n.Ballot.Last != Batch{} && n.Ballot.Last.Compare(s.Own) <= 0
+				s.Nodes[i].Ballot.InHistory = n.Ballot.Last != Batch{} && rank[n.Ballot.Last] <= rank[s.Own]
 			}
 			if !yield(s) {
 				return
@@ -124,10 +127,10 @@ func TestNoVoterHasABetterStateThanThePlan(t *testing.T) {
 			source = s.Nodes[plan.Source[0]-'a'].Ballot
 		}
 		better := s.count(func(n Node) bool {
-			order := n.Ballot.Last.Compare(plan.Base)
+			order := rank[n.Ballot.Last] - rank[plan.Base]
 			return slices.Contains(plan.Voters, n.Name) && (order > 0 || (order == 0 && n.Ballot.Remembers && !source.Remembers))
 		})
-		if better > 0 || source.Last != plan.Base || (plan.Cold && s.Own.Compare(plan.Base) > 0) {
+		if better > 0 || source.Last != plan.Base || (plan.Cold && rank[s.Own] > rank[plan.Base]) {
 			t.Fatalf("%+v\nhas the plan %+v", s, plan)
 		}
 	}
@@ -236,6 +239,10 @@ func TestEachReasonToCampaign(t *testing.T) {
 		"an offer that nothing follows": {
 			node: func(n *Node) { n.Remembers = false; n.Report.Term = term; n.Silence = 2 * time.Second },
 			want: LeaderSilent,
+		},
+		"an offer that nothing could follow until now": {
+			self: func(s *Snapshot) { s.JustUnblocked = true },
+			node: func(n *Node) { n.Remembers = false; n.Report.Term = term; n.Silence = time.Hour },
 		},
 		"an offer of an outdated state": {
 			node: func(n *Node) { n.Remembers = false; n.Report.Term = older.Term; n.NamesLeader = false },

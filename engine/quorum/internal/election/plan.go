@@ -17,9 +17,10 @@ type Plan struct {
 	Source string   // Source names the node whose state is read. It is empty if the candidate uses the state in its memory.
 	Base   Batch    // Base is the last batch of the state that is used. It is zero if there is no state.
 
-	Lost    bool          // Lost says that this is a cold start, and not the first start: committed batches may be missing.
-	Longest time.Duration // Longest is the longest TTL that a forgotten lease is known to have had.
-	Pause   time.Duration // Pause is how long nothing is granted.
+	Lost     bool          // Lost says that this is a cold start, and not the first start: committed batches may be missing.
+	Outdated bool          // Outdated says that a state is used although this replica saw a newer one, or its own although a newer was offered.
+	Longest  time.Duration // Longest is the longest TTL that a forgotten lease is known to have had.
+	Pause    time.Duration // Pause is how long nothing is granted.
 }
 
 // PlanTakeover plans the takeover with the votes of the term Snapshot.CampaignTerm. ok is false while they do not suffice.
@@ -49,6 +50,8 @@ func PlanTakeover(s Snapshot) (plan Plan, ok bool) {
 	hadData := plan.Base != Batch{} || s.Newest != Batch{} || reported
 	if cold && hadData { // rule: no grants for a while after a cold start
 		plan.Lost = true
+		newerOffered := slices.ContainsFunc(voters, func(n Node) bool { return n.Report.Term > plan.Base.Term })
+		plan.Outdated = plan.Base != Batch{} && (s.Newest.Compare(plan.Base) > 0 || (useOwn && newerOffered))
 		plan.Longest = s.longestTTL(voters, useOwn)
 		plan.Pause = plan.Longest
 		if s.PauseMax != nil {

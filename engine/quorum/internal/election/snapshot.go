@@ -1,7 +1,8 @@
 // Package election has the decisions of a leader election as pure functions, with no lock, clock or I/O. Package quorum takes a
 // Snapshot, asks, and acts. Its documentation numbers the steps.
 //
-//   - ShouldCampaign says whether a replica starts an election now, and why. A wrong answer costs time, but never a committed batch.
+//   - ShouldCampaign says whether a replica starts an election now, and why. While a quorum remembers, a wrong answer costs only
+//     time. In a cold start it can cost committed batches, because the winner decides which state survives.
 //   - PlanTakeover says whether the votes suffice, whose state is used, and how long grants pause. Safety rests on it.
 package election
 
@@ -40,7 +41,7 @@ type Snapshot struct {
 	ID    string // ID names this replica.
 	Nodes []Node // Nodes has every configured node, also those that are down.
 
-	Own        Batch         // Own is the state that this replica has in memory from having led. Followers keep no state.
+	Own        Batch         // Own is the state of this replica's last reign, if any. It stays in memory while the replica follows.
 	OwnLongest time.Duration // OwnLongest is the longest TTL in that state.
 	Newest     Batch         // Newest is the newest batch that any node has shown to this replica, even if it is lost by now.
 	Longest    time.Duration // Longest is the longest TTL that this replica has seen in the newest state.
@@ -50,6 +51,7 @@ type Snapshot struct {
 	SinceCampaign time.Duration // SinceCampaign is how long ago that election began.
 	FailedTerms   int           // FailedTerms counts the terms in which nodes have voted since Newest was written.
 	Jitter        float64       // Jitter is a random number from 0 to 1, which keeps the timeouts of replicas apart.
+	JustUnblocked bool          // JustUnblocked says that CanWin was false less than Timeout ago, so others may not have had their turn.
 
 	Leader         string        // Leader is the ID of the leader that the nodes name, if any.
 	MayChallenge   bool          // MayChallenge allows this replica to replace a leader that no replica reaches.
