@@ -357,7 +357,8 @@ func (c *Client) Recover(ctx context.Context, without []string, reason string) (
 
 // Ready returns nil if the server can grant permits, or a *Problem that says what is missing.
 func (c *Client) Ready(ctx context.Context) error {
-	return c.do(ctx, http.MethodGet, "/readyz", nil, nil, nil)
+	_, err := c.Health(ctx)
+	return err
 }
 
 // Token is a signed token for a web page or a job.

@@ -40,8 +40,8 @@ import (
 
 // Config says which servers to ask. Zero fields take the default that their comment names.
 //
-// Without a URL, and only then, the environment fills in the zero fields: PERMITD_URL, PERMITD_TOKEN_FILE or else PERMITD_TOKEN, and
-// PERMITD_CA.
+// Without a URL, and only then, the environment fills in the zero fields: PERMITD_URL, PERMITD_TOKEN_FILE or else PERMITD_TOKEN,
+// PERMITD_HEADERS and PERMITD_CA.
 type Config struct {
 	// URL is a server, or a comma-separated list of the servers of one cluster. Each is host:port or an http, https, ws or wss URL, with a
 	// path if a proxy serves permitd below it. The client moves on to the next server when one is down, silent, draining or without a
@@ -61,6 +61,11 @@ type Config struct {
 	// TokenFile is the path of a file with the token, in UTF-8 or UTF-16. It takes precedence over Token. It is read again for each
 	// connection and each single request. While it is unreadable, invalid or empty, the last token stays in use.
 	TokenFile string
+
+	// Headers are sent with each request and WebSocket handshake, for a sign-in proxy in front of permitd. Write "Name: value" in ASCII,
+	// one header on each line. Authorization is allowed only without a token. The values appear in no error or log, and follow no
+	// redirect to another host. Default: none.
+	Headers string
 }
 
 // Client talks to the servers of one cluster. All its leases share one connection, on which a server allows up to 200,000. It is safe
@@ -112,7 +117,7 @@ func (c *Client) warn(warnings []string) {
 	}
 }
 
-// New makes a client. It connects when it is first asked for something. It fails on an invalid URL or token, or if a file
+// New makes a client. It connects when it is first asked for something. It fails on an invalid URL, token or header, or if a file
 // cannot be read.
 func New(cfg Config) (*Client, error) {
 	cfg, err := cfg.withEnvironment()
@@ -125,7 +130,11 @@ func New(cfg Config) (*Client, error) {
 		c.tls = t.TLSClientConfig.Clone()
 		c.tls.NextProtos = nil // a WebSocket needs HTTP/1.1
 	}
-	if err := c.servers.parse(cfg.URL); err != nil {
+	headers, err := parseHeaders(cfg.Headers, cfg.Token != "" || cfg.TokenFile != "")
+	if err != nil {
+		return nil, err
+	}
+	if err := c.servers.parse(cfg.URL, headers); err != nil {
 		return nil, err
 	}
 	if err := c.servers.token.load(cfg.Token, cfg.TokenFile); err != nil {

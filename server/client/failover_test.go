@@ -145,7 +145,7 @@ func TestAWaitOverRESTOutlastsARollingRestart(t *testing.T) {
 						status = http.StatusServiceUnavailable
 					}
 				}
-				return &http.Response{StatusCode: status, Body: io.NopCloser(strings.NewReader(`{"kind":"draining"}`))}, nil
+				return &http.Response{StatusCode: status, Body: io.NopCloser(strings.NewReader(`{"id":"a","kind":"draining"}`))}, nil
 			})}})
 			if err != nil {
 				t.Fatal(err)

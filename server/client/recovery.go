@@ -14,7 +14,15 @@ type Health struct {
 
 // Health is Ready with the server's answer. It needs no token.
 func (c *Client) Health(ctx context.Context) (Health, error) {
-	return answer[Health](ctx, c, http.MethodGet, "/readyz", nil, nil)
+	var readiness struct {
+		Health
+		Status string `json:"status"`
+	}
+	err := c.do(ctx, http.MethodGet, "/readyz", nil, nil, &readiness)
+	if err == nil && readiness.Status != "ready" {
+		return Health{}, errForeignResponse
+	}
+	return readiness.Health, err
 }
 
 // ResumeGrants ends the pause that follows a loss of data, if there is one. Limits may be exceeded if holders of lost leases are

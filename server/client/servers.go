@@ -5,7 +5,9 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
+	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"net/url"
@@ -31,6 +33,7 @@ func (cfg Config) withEnvironment() (Config, error) {
 		cfg.Token = os.Getenv("PERMITD_TOKEN")
 		cfg.TokenFile = os.Getenv("PERMITD_TOKEN_FILE")
 	}
+	cfg.Headers = cmp.Or(cfg.Headers, os.Getenv("PERMITD_HEADERS"))
 	if file := os.Getenv("PERMITD_CA"); file != "" && cfg.TLS == nil {
 		text, err := textfile.ReadFile(file, textfile.PEMMax)
 		if err != nil {
@@ -50,6 +53,8 @@ type endpoint struct {
 	url string
 	// login is the user and password for a proxy, in base64. It is empty if the URL had none.
 	login string
+	// extraHeaders are those of Config.Headers.
+	extraHeaders http.Header
 	// next is the server to try after this one. The servers form a ring.
 	next *endpoint
 	// healthyUntil is the time on the client's clock after which a REST call checks the server first.
@@ -62,13 +67,15 @@ type endpoint struct {
 func (e *endpoint) healthy(now time.Duration) bool { return int64(now) <= e.healthyUntil.Load() }
 
 func (e *endpoint) header(token string) http.Header {
+	header := http.Header{}
 	switch {
 	case token != "":
-		return http.Header{"Authorization": {"Bearer " + token}}
+		header.Set("Authorization", "Bearer "+token)
 	case e.login != "":
-		return http.Header{"Authorization": {"Basic " + e.login}}
+		header.Set("Authorization", "Basic "+e.login)
 	}
-	return http.Header{}
+	maps.Copy(header, e.extraHeaders)
+	return header
 }
 
 // servers are the servers of one cluster. A client stays with one until it fails.
@@ -76,6 +83,8 @@ type servers struct {
 	count   int
 	current atomic.Pointer[endpoint]
 	token   bearer
+	// routed says that a URL has led to permitd, so that a proxy's 404 is no sign of a wrong URL.
+	routed atomic.Bool
 }
 
 // skip moves on from a server that failed, unless another call already has.
@@ -84,8 +93,20 @@ func (s *servers) skip(failed *endpoint) {
 	s.current.CompareAndSwap(failed, failed.next)
 }
 
+// noteRoute takes in the result of a request. A proxy's 502 and a broken connection also count as a route, because they are all that a
+// long poll gets when its server is killed.
+func (s *servers) noteRoute(err error) {
+	p, refused := errors.AsType[*Problem](err)
+	refusedByProxy := refused && p.Kind == "unexpected" && p.Status < http.StatusInternalServerError
+	failure, ofNetwork := errors.AsType[*net.OpError](err)
+	neverConnected := ofNetwork && failure.Op == "dial"
+	if !refusedByProxy && !neverConnected {
+		s.routed.Store(true)
+	}
+}
+
 // parse reads a comma-separated list of URLs. Its errors contain no password.
-func (s *servers) parse(list string) error {
+func (s *servers) parse(list string, extraHeaders http.Header) error {
 	var all []*endpoint
 	for i, text := range strings.Split(list, ",") {
 		text = strings.TrimSpace(text)
@@ -101,6 +122,7 @@ func (s *servers) parse(list string) error {
 			return fmt.Errorf("invalid URL %s: expected host:port or http(s)://host[:port][/path]", shown)
 		}
 		e := &endpoint{url: u.Scheme + "://" + strings.ReplaceAll(u.Host, "%", "%25") + strings.TrimRight(u.EscapedPath(), "/")}
+		e.extraHeaders = extraHeaders
 		if password, _ := u.User.Password(); u.User != nil {
 			e.login = base64.StdEncoding.EncodeToString([]byte(u.User.Username() + ":" + password))
 		}

@@ -15,7 +15,7 @@ func TestSpellingsOfAURL(t *testing.T) {
 		"WSS://me:secret@a/x%2Fy":   "https://a/x%2Fy",
 	} {
 		var s servers
-		if err := s.parse(text); err != nil {
+		if err := s.parse(text, nil); err != nil {
 			t.Fatal(err)
 		}
 		var got []string

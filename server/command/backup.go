@@ -63,7 +63,7 @@ func newBackup() *cobra.Command {
 
 // explainOlderRelease rewords the answer of a server that lacks a route.
 func explainOlderRelease(err error, advice string) error {
-	if p, ok := errors.AsType[*client.Problem](err); ok && p.Status == http.StatusNotFound {
+	if p, ok := errors.AsType[*client.Problem](err); ok && p.Status == http.StatusNotFound && p.Kind != "unexpected" {
 		p.Kind = semaphore.ErrUpgradeRequired.Kind
 		p.Detail = "an older release still runs on this server or on the leader: " + advice
 	}

@@ -37,7 +37,7 @@ func newBalances() *cobra.Command {
 				list, err := collect(c.Balances(ctx, args[0], share))
 				if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "not_found" {
 					p.Kind = semaphore.ErrUpgradeRequired.Kind
-					p.Detail = "a release before 0.7 still runs on this server or on the leader: upgrade both"
+					p.Detail = "a release before 0.7 still runs on this server or on the leader: upgrade both" + orProxy(args[0])
 				}
 				if err != nil {
 					return err

@@ -36,7 +36,7 @@ func refillCommand(use, of, example string, r *remote, refill func(context.Conte
 				err := refill(ctx, cmd, c, args[0], which)
 				if p, ok := errors.AsType[*client.Problem](err); ok && (p.Kind == "not_found" || p.Kind == "method_not_allowed") { // release 0.3 lacks the routes
 					p.Kind = semaphore.ErrUpgradeRequired.Kind
-					p.Detail = "an older release still runs on this server or on the leader: upgrade both"
+					p.Detail = "an older release still runs on this server or on the leader: upgrade both" + orProxy(args[0])
 				}
 				return err
 			})

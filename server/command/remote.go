@@ -32,7 +32,7 @@ const answerTimeMax = 30 * time.Second
 
 // remote is what all commands have that ask a server.
 type remote struct {
-	url, token, tokenFile, ca string
+	url, token, tokenFile, headers, ca string
 
 	// log is the client's logger.
 	log *slog.Logger
@@ -47,6 +47,7 @@ func (r *remote) connects(cmd *cobra.Command) {
 	flags.StringVar(&r.url, "url", "http://"+listenDefault, "URL of the server, or of several servers with commas between them")
 	flags.StringVar(&r.token, "token", "", "the token itself. Other users of the machine can see it in the process list, so prefer --token-file")
 	flags.StringVar(&r.tokenFile, "token-file", "", "file that contains your token; it is read again for each connection")
+	flags.StringVar(&r.headers, "headers", "", "headers for a sign-in proxy, one \"Name: value\" on each line. The process list shows flags, so prefer the variable")
 	flags.StringVar(&r.ca, "ca", "", "PEM file with the CA certificates that verify the server, in place of the system's")
 	twins(flags)
 	cmd.Flags().SortFlags = false
@@ -62,7 +63,7 @@ func (r *remote) prints(cmd *cobra.Command) {
 
 // client makes a client as the flags say.
 func (r *remote) client() (*client.Client, error) {
-	cfg := client.Config{URL: r.url, TokenFile: r.tokenFile, Log: r.log}
+	cfg := client.Config{URL: r.url, TokenFile: r.tokenFile, Headers: r.headers, Log: r.log}
 	if r.tokenFile == "" {
 		token, err := textfile.Token([]byte(r.token))
 		if err != nil {
@@ -85,6 +86,9 @@ func (r *remote) client() (*client.Client, error) {
 	c, err := client.New(cfg)
 	if unread, ok := errors.AsType[*fs.PathError](err); ok {
 		return nil, misconfigured("--token-file: %w", unread)
+	}
+	if err != nil && r.headers != "" {
+		return nil, misconfigured("--url, --token or --headers: %w", err)
 	}
 	if err != nil {
 		return nil, misconfigured("--url or --token: %w", err)
@@ -144,6 +148,14 @@ func failure(err error) error {
 		code = exitUnavailable
 	}
 	return &exitError{code, err}
+}
+
+// orProxy names the other reason for which a server may not know the path of a name, besides being an older release.
+func orProxy(name string) string {
+	if !strings.Contains(name, "/") {
+		return ""
+	}
+	return "; or a proxy rewrites or refuses the %2F that stands for the / in this name"
 }
 
 // printJSON prints what the server said.

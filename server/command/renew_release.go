@@ -2,7 +2,10 @@ package command
 
 import (
 	"context"
+	"crypto/tls"
+	"errors"
 	"fmt"
+	"net/http"
 	"strings"
 	"time"
 
@@ -44,11 +47,12 @@ func newRelease() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "release LEASE",
 		Short:   "Release a lease; safe to retry",
+		Long:    "Releases a lease. While no server is available, it retries for 5s. Running it again is safe.",
 		Example: "  permitd release \"$lease\"\n  permitd release \"$lease\" --used tokens=9000",
 		Args:    cobra.MatchAll(cobra.ExactArgs(1), isLease),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
-				released, err := c.ReleaseWith(ctx, args[0], options)
+				released, err := releaseWithRetries(ctx, c, args[0], options)
 				if 0 < released.Weight && released.Weight < options.Keep {
 					warn(cmd, "nothing was released: --keep %d is more than the %d permits of the lease", options.Keep, released.Weight)
 				}
@@ -64,4 +68,33 @@ func newRelease() *cobra.Command {
 	cmd.Flags().DurationVar(&options.Backoff, "backoff", 0, "the semaphore grants nothing for so long, at most its backoff_max")
 	r.prints(cmd)
 	return cmd
+}
+
+// releaseRetryTime is how long permitd release retries, which is as long as the libraries wait for a release.
+const releaseRetryTime = 5 * time.Second
+
+// releaseWithRetries outlasts a restart of the server. Otherwise the permits would stay taken for the rest of the TTL.
+func releaseWithRetries(ctx context.Context, c *client.Client, lease string, options client.ReleaseOptions) (client.Released, error) {
+	end := time.Now().Add(releaseRetryTime)
+	for {
+		released, err := c.ReleaseWith(ctx, lease, options)
+		if err == nil || !releaseMayWorkLater(err) || time.Until(end) <= 0 {
+			return released, err
+		}
+		select {
+		case <-ctx.Done():
+			return released, err
+		case <-time.After(min(askAgain, time.Until(end))):
+		}
+	}
+}
+
+// releaseMayWorkLater is also true for a proxy's 404, because whoever has a lease has reached permitd before.
+func releaseMayWorkLater(err error) bool {
+	if p, ok := errors.AsType[*client.Problem](err); ok {
+		missingRoute := p.Status == http.StatusNotFound && p.Kind == "unexpected"
+		return missingRoute || p.Status == http.StatusTooManyRequests || p.Status >= http.StatusInternalServerError
+	}
+	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
+	return !untrusted && !errors.Is(err, http.ErrSchemeMismatch)
 }

@@ -42,7 +42,7 @@ func newUpgradeStep(name, short string, request func(*client.Client, context.Con
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				status, err := request(c, ctx)
-				if p, ok := errors.AsType[*client.Problem](err); ok && p.Status == http.StatusNotFound {
+				if p, ok := errors.AsType[*client.Problem](err); ok && p.Status == http.StatusNotFound && p.Kind != "unexpected" {
 					p.Kind = semaphore.ErrUpgradeRequired.Kind
 					p.Detail = "an older release still runs on this server or on the leader: upgrade all servers first"
 				}

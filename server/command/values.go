@@ -63,7 +63,8 @@ func checkText(cmd *cobra.Command, args []string) error {
 		texts = append(texts, args...)
 	}
 	cmd.Flags().Visit(func(f *pflag.Flag) {
-		if f.Name != "token" && f.Name != "url" && f.Name != "ca" && !strings.HasSuffix(f.Name, "-file") { // the first two may be secret
+		maybeSecret := f.Name == "token" || f.Name == "url" || f.Name == "headers"
+		if !maybeSecret && f.Name != "ca" && !strings.HasSuffix(f.Name, "-file") {
 			texts = append(texts, f.Value.String())
 		}
 	})

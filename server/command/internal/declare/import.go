@@ -89,7 +89,7 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 // listTemplates returns the templates that the token covers, by pattern.
 func listTemplates(ctx context.Context, c *client.Client) (all []client.Template, _ error) {
 	for t, err := range c.Templates(ctx) {
-		if isNotFound(err) { // an older server has none
+		if isNotFound(err) && problemOf(err).Kind != "unexpected" { // an older server has none
 			return nil, nil
 		} else if err != nil {
 			return nil, err

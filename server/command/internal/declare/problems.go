@@ -59,9 +59,12 @@ func isFailure(err error) bool {
 		return false
 	}
 	status := problemOf(err).Status
-	return status == 0 || status == http.StatusUnauthorized || status == http.StatusForbidden || status >= http.StatusBadGateway
+	return status < http.StatusBadRequest || status == http.StatusUnauthorized || status == http.StatusForbidden || status >= http.StatusBadGateway
 }
 
 func isForbidden(err error) bool   { return problemOf(err).Status == http.StatusForbidden }
 func isNotFound(err error) bool    { return problemOf(err).Status == http.StatusNotFound }
 func isRevMismatch(err error) bool { return problemOf(err).Kind == "rev_mismatch" }
+
+// isUnknownName reports whether permitd has looked for a name in vain. Other answers with 404 may be the fault of a proxy.
+func isUnknownName(err error) bool { return strings.HasPrefix(problemOf(err).Kind, "unknown_") }

@@ -114,7 +114,7 @@ func (im *Importer) remove(ctx context.Context, c *client.Client, removals []rem
 			next = fmt.Sprintf(" → the template %s (limit %d)", r.next.Pattern, canonical(r.next.Definition).Limit)
 		}
 		if r.skip == "" && !im.DryRun {
-			if err := r.delete(ctx, c); isNotFound(err) { // somebody else was faster
+			if err := r.delete(ctx, c); isUnknownName(err) { // somebody else was faster
 				continue
 			} else if err != nil {
 				return fmt.Errorf("remove %s: %w", name, err)

@@ -1,0 +1,149 @@
+package client
+
+// This file tells permitd's response to a request from whatever else a reverse proxy may send: a redirect, a sign-in page, or an error
+// page of its own. It goes by status and body, because proxies drop headers, and no release has one that names permitd.
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	// redirectsMax is the limit of net/http.
+	redirectsMax = 10
+	// missingRouteMax is how long a waiter retries a proxy's 404 at a URL that has worked. Some proxies drop the route to a server
+	// while it restarts.
+	missingRouteMax = 30 * time.Second
+
+	checkProxy = "check the URL, and pass the headers that a sign-in proxy needs, as with PERMITD_HEADERS"
+)
+
+var errForeignResponse = errors.New("invalid response from the server: it is not permitd's answer to this request; " + checkProxy)
+
+// follow sends a request, and follows the redirects that keep its method. After a 301, 302 or 303, net/http would turn a change into a
+// GET, which succeeds and changes nothing. The secret headers are dropped for good once a redirect leaves the server.
+func (c *Client) follow(request *http.Request, secret http.Header) (*http.Response, error) {
+	following := *c.http
+	leftServer := false
+	following.CheckRedirect = func(next *http.Request, via []*http.Request) error {
+		if c.http.CheckRedirect != nil {
+			if err := c.http.CheckRedirect(next, via); err != nil {
+				return err
+			}
+		} else if len(via) >= redirectsMax {
+			return fmt.Errorf("stopped after %d redirects", redirectsMax)
+		}
+		if next.Method != request.Method {
+			return http.ErrUseLastResponse
+		}
+		leftServer = leftServer || !sameServer(via[len(via)-1].URL, next.URL)
+		if leftServer {
+			for name := range secret {
+				next.Header.Del(name)
+			}
+		}
+		return nil
+	}
+	return following.Do(request)
+}
+
+// sameServer reports whether a redirect keeps the scheme, host and port, or only moves from http to https on the same host.
+func sameServer(from, to *url.URL) bool {
+	if from.Scheme == "http" && to.Scheme == "https" {
+		return strings.EqualFold(from.Hostname(), to.Hostname())
+	}
+	return from.Scheme == to.Scheme && strings.EqualFold(from.Host, to.Host)
+}
+
+// checkResponse returns nil for a response that may be permitd's acceptance of the request for target, which is a path with its query.
+// A refusal or a redirect is a *Problem.
+func checkResponse(target string, response *http.Response, body []byte) error {
+	if response.StatusCode >= http.StatusMultipleChoices {
+		p := refusalOf(response, body)
+		path, _, _ := strings.Cut(target, "?")
+		refused := p.Kind == "unexpected" && (p.Status == http.StatusBadRequest || p.Status == http.StatusNotFound)
+		rewritten := p.Kind == "not_found" || p.Kind == "method_not_allowed"
+		if strings.Contains(path, "%2F") && (refused || rewritten) {
+			p.Detail += "; probably a proxy rewrites or refuses the %2F that stands for the / in this name: make it pass the path on unchanged"
+		}
+		return p
+	}
+	last := response.Request
+	if last != nil && last.Response != nil && !asksFor(last.URL, target) {
+		return fmt.Errorf("redirected to %s: %w", withoutSecrets(last.URL), errForeignResponse)
+	}
+	isProbe := target == "/readyz" // A proxy may answer it for its server. Health checks the body itself.
+	if len(body) == 0 && response.StatusCode != http.StatusNoContent && !isProbe {
+		return errForeignResponse
+	}
+	return nil
+}
+
+// asksFor reports whether a URL still has the path and the query parameters of target, below any prefix.
+func asksFor(u *url.URL, target string) bool {
+	want, err := url.Parse(target)
+	if err != nil || !strings.HasSuffix(u.Path, want.Path) {
+		return false
+	}
+	for name, values := range want.Query() {
+		if !slices.Equal(u.Query()[name], values) {
+			return false
+		}
+	}
+	return true
+}
+
+// refusalOf returns the problem of a request or a WebSocket handshake that was not accepted. That of a redirect names the new address.
+func refusalOf(response *http.Response, body []byte) *Problem {
+	p := problemOf(response.StatusCode, body)
+	if location, err := response.Location(); err == nil {
+		p.Detail += ": redirected to " + withoutSecrets(location)
+	}
+	wantsSignIn := p.Status == http.StatusUnauthorized || p.Status == http.StatusForbidden
+	if p.Kind == "unexpected" && (p.Status < http.StatusBadRequest || wantsSignIn) {
+		p.Detail += "; " + checkProxy
+	}
+	return p
+}
+
+// withoutSecrets leaves out a URL's password, and its query, in which sign-in pages carry tokens.
+func withoutSecrets(u *url.URL) string { return u.Scheme + "://" + u.Host + u.EscapedPath() }
+
+// isMissingRoute reports whether err is a 404 that is not permitd's.
+func isMissingRoute(err error) bool {
+	p, ok := errors.AsType[*Problem](err)
+	return ok && p.Status == http.StatusNotFound && p.Kind == "unexpected"
+}
+
+// decode reads a JSON object into result, which is a pointer. An object without any of a struct's fields answers something else.
+func decode(text []byte, result any) error {
+	if !bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
+		return errForeignResponse
+	}
+	if err := json.Unmarshal(text, result); err != nil {
+		return fmt.Errorf("invalid response from the server: %w", err)
+	}
+	value := reflect.ValueOf(result).Elem()
+	if value.Kind() == reflect.Struct && value.IsZero() && !hasFieldOf(text, value.Type()) {
+		return errForeignResponse
+	}
+	return nil
+}
+
+func hasFieldOf(object []byte, structType reflect.Type) bool {
+	var members map[string]json.RawMessage
+	_ = json.Unmarshal(object, &members) // It was decoded once already.
+	return slices.ContainsFunc(reflect.VisibleFields(structType), func(field reflect.StructField) bool {
+		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		return members[cmp.Or(name, strings.ToLower(field.Name))] != nil
+	})
+}
