@@ -134,6 +134,8 @@ func (ch *channel) withdraw(l *Lease) {
 		ch.sendWithdrawal(l)
 	case l.attempts == 0: // No server has seen the request.
 		ch.forget(l)
+	default:
+		ch.needConnection()
 	}
 }
 

@@ -50,6 +50,7 @@ type world struct {
 	listeners map[string]*listener
 	streams   []*stream
 	cuts      map[route]time.Time // until when nothing passes
+	dials     map[route]int       // how many connections were opened
 	veryLate  []write
 	misled    map[string]time.Time // when a host last read from a connection whose other direction was stalled
 }
@@ -77,6 +78,7 @@ func inWorldWithMemory(t *testing.T, maxBytes int, test func(w *world)) {
 		w := &world{
 			t: t, began: time.Now(), servers: []string{"a", "b", "c"}, node: quorum.NewMemory("node"), maxBytes: maxBytes,
 			processes: map[string]*process{}, listeners: map[string]*listener{}, cuts: map[route]time.Time{}, misled: map[string]time.Time{},
+			dials: map[route]int{},
 		}
 		t.Cleanup(w.dying.Wait)
 		for _, name := range w.servers {
@@ -257,6 +259,7 @@ func (w *world) dialer(from string) func(context.Context, string, string) (net.C
 			return nil, syscall.ECONNREFUSED
 		}
 		w.streams = append(slices.DeleteFunc(w.streams, func(s *stream) bool { return s.err != nil }), out, in)
+		w.dials[out.route]++
 		w.listeners[to].accepted <- &socket{w, out, in}
 		return &socket{w, in, out}, nil
 	}
