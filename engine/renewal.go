@@ -5,8 +5,12 @@ import (
 	"time"
 )
 
-// renewalsAtOnce is how many renewals are sent before others get the lock.
-const renewalsAtOnce = 250
+const (
+	// renewalsAtOnce is how many renewals are sent before others get the lock.
+	renewalsAtOnce = 128
+	// renewalLeadMax is how much earlier a lease is renewed so that it shares a write with another. A TTL under 3 s allows a thirtieth.
+	renewalLeadMax = 100 * time.Millisecond
+)
 
 // renewals is a heap of the leases that a replica renews, by when they are due. A timer for each lease would start a goroutine for each,
 // and after a failover all are due together. clients.mu guards it.
@@ -68,16 +72,21 @@ func (c *clients) renewDue() {
 	}
 }
 
+// renewSome sends a renewal that is due, and takes along those that are nearly due. Otherwise each idle lease would get writes of its own.
 func (c *clients) renewSome() (more bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	q := &c.renewals
 	now := time.Now()
-	for range renewalsAtOnce {
-		if q.Len() == 0 || q.heap[0].renewAt.After(now) {
-			q.at = time.Time{}
-			q.setTimer()
-			return false
+	if q.Len() == 0 || q.heap[0].renewAt.After(now) {
+		q.at = time.Time{}
+		q.setTimer()
+		return false
+	}
+	for range min(q.Len(), renewalsAtOnce) {
+		next := q.heap[0]
+		if next.renewAt.Sub(now) > min(renewalLeadMax, next.lease.TTL/30) {
+			break
 		}
 		r := heap.Pop(q).(*Request)
 		r.n = c.send(command{Renew: &renew{Ref: r.ref()}}, r.handleRenewal)

@@ -86,3 +86,36 @@ func TestEachOfManyLeasesIsRenewedAtItsOwnPace(t *testing.T) {
 		}
 	})
 }
+
+func TestScatteredRenewalsAreSentTogetherAndNeverLate(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		const leases, cycle = 1000, 10 * time.Second
+		e := open(t, Config{})
+		var mu sync.Mutex
+		moments := map[time.Time]bool{}
+		var holders sync.WaitGroup
+		for range leases {
+			time.Sleep(cycle / leases)
+			a := one("db", 0)
+			a.Limit = leases
+			a.TTL = 3 * cycle
+			holder := requestLease(e, a, true)
+			holder.granted(t)
+			holders.Go(func() {
+				defer holder.Abandon()
+				granted := time.Now()
+				renewed := (<-holder.events).Renewed != nil
+				if got := time.Since(granted); !renewed || got > cycle || got < cycle-110*time.Millisecond {
+					t.Errorf("got renewed = %v after %v, want a renewal at most 110ms before %v", renewed, got, cycle)
+				}
+				mu.Lock()
+				defer mu.Unlock()
+				moments[time.Now()] = true
+			})
+		}
+		holders.Wait()
+		if len(moments) > 100 {
+			t.Errorf("got renewals at %d moments, want at most 100", len(moments))
+		}
+	})
+}
