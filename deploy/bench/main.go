@@ -66,7 +66,7 @@ var rows = slices.Concat([]row{
 	{"proxysync", "the same, fsync", func(b *bench) { b.proxyLatency(fsync...) }},
 	{"stream", "memory of permitd proxy while a response of 1 GiB passes", func(b *bench) { b.proxyMemory(streamSize, jsonFlags) }},
 	{"proxyllm", "the same with llm, a reply of 100 MB", func(b *bench) { b.proxyMemory(replySize, llmFlags) }},
-}, outageRows, networkRows, scaleRows, tenantRows)
+}, outageRows, holderRows, networkRows, scaleRows, tenantRows)
 
 // soakRow comes after all others, since it takes about as long as they do together.
 var soakRow = row{"soak", "full speed, fsync: a server's fifth minute beside a younger one's third, in turns", (*bench).soak}
@@ -84,6 +84,10 @@ func main() {
 	}
 	if len(os.Args) == 4 && os.Args[1] == "delay" {
 		serveDelayed(os.Args[2], os.Args[3])
+	}
+	if len(os.Args) > 1 && os.Args[1] == "holders" {
+		runHolders(os.Args[2:])
+		return
 	}
 	length := flag.Duration("time", 10*time.Second, "how long to measure for each row")
 	flag.Usage = usage

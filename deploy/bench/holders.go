@@ -1,0 +1,192 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"flag"
+	"fmt"
+	"log"
+	"log/slog"
+	"net/http"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+// holderRows measure many holders that do nothing.
+var holderRows = []row{
+	{"renewals", "10,000 idle leases on 100 connections, fsync: writes, and the server's CPU", (*bench).idleRenewals},
+	{"renewals100k", "100,000 idle leases: p99 of another caller's pair", (*bench).pairsBesideRenewals},
+	{"crowdkilled", "10,000 clients with a lease of 10 s each, fsync: leader killed", func(b *bench) {
+		b.report(b.reconnects(syscall.SIGKILL, 10*time.Second).Seconds(), "s pause")
+	}},
+	{"crowdstopped", "the same with leases of 30 s: leader stopped", func(b *bench) {
+		b.atMost(1, b.reconnects(syscall.SIGTERM, usualTTL).Seconds(), "s pause")
+	}},
+}
+
+const (
+	usualTTL = 30 * time.Second
+	// renewalCycle is the time in which each lease of the usual TTL is renewed once.
+	renewalCycle = usualTTL / 3
+)
+
+// runHolders is a process that takes leases evenly over one renewalCycle, if the machine keeps up. Then it answers each line of its
+// input with the number of leases that it has lost.
+func runHolders(args []string) {
+	flags := flag.NewFlagSet("holders", flag.ExitOnError)
+	url := flags.String("url", "", "the servers")
+	connections := flags.Int("connections", 1, "how many clients share the leases")
+	leases := flags.Int("leases", 1, "how many leases to hold")
+	ttl := flags.Duration("ttl", usualTTL, "the TTL of each lease")
+	_ = flags.Parse(args) // It exits on an error.
+
+	var clients []*client.Client
+	for range *connections {
+		c, err := client.New(client.Config{URL: *url, Log: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			log.Fatal(err)
+		}
+		clients = append(clients, c)
+	}
+	var lost atomic.Int64
+	began := time.Now()
+	each(*leases, max(1, *leases/200), func(i int) {
+		time.Sleep(renewalCycle*time.Duration(i)/time.Duration(*leases) - time.Since(began))
+		lease, err := clients[i%len(clients)].Acquire(context.Background(), fmt.Sprint("held", i%100), client.Request{Limit: 1000, TTL: *ttl})
+		if err != nil {
+			log.Fatal(err)
+		}
+		context.AfterFunc(lease.Context(), func() { lost.Add(1) })
+	})
+	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+		fmt.Println(lost.Load())
+	}
+}
+
+func (b *bench) startHolders(url string, connections, leases int, ttl time.Duration) *driver {
+	return b.startDriver(os.Args[0], "holders", "-url", url, "-connections", strconv.Itoa(connections), "-leases", strconv.Itoa(leases), "-ttl", ttl.String())
+}
+
+// lostLeases waits until the holders have taken their leases, and returns how many of them are lost.
+func (b *bench) lostLeases(holders ...*driver) (sum int) {
+	for _, d := range holders {
+		_, err := fmt.Fprintln(d.in)
+		b.check(err)
+		var lost int
+		_, err = fmt.Fscanln(d.out, &lost)
+		b.check(err)
+		sum += lost
+	}
+	return sum
+}
+
+// mustHold is lostLeases for times at which nothing has failed. A loss ends the program.
+func (b *bench) mustHold(holders ...*driver) {
+	if lost := b.lostLeases(holders...); lost > 0 {
+		b.Fatalf("bench: %d leases were lost without a failure", lost)
+	}
+}
+
+// metric sums up the series of a server's metric whose labels contain a text.
+func (b *bench) metric(p *process, name, label string) (sum float64) {
+	response, err := http.Get(p.url + "/metrics")
+	b.check(err)
+	defer func() { _ = response.Body.Close() }()
+	lines := bufio.NewScanner(response.Body)
+	for lines.Scan() {
+		line := lines.Text()
+		if strings.HasPrefix(line, name) && strings.Contains(line, label) {
+			value, err := strconv.ParseFloat(line[strings.LastIndex(line, " ")+1:], 64)
+			b.check(err)
+			sum += value
+		}
+	}
+	b.check(lines.Err())
+	return sum
+}
+
+// withIdleLeases calls measure while a server renews so many leases. Then it ends all that the row has started.
+func (b *bench) withIdleLeases(p *process, leases int, measure func()) {
+	holders := b.startHolders(p.url, 100, leases, usualTTL)
+	b.mustHold(holders)
+	measure()
+	b.mustHold(holders)
+	b.End()
+}
+
+func (b *bench) idleRenewals() {
+	const batches = "permitd_batch_commit_seconds_count" // Each batch is one write on each node.
+	cost := func(p *process) (writes, cores float64) {
+		b.withIdleLeases(p, 10_000, func() {
+			batchesBefore := b.metric(p, batches, "")
+			cpuBefore := b.cpu(p.Process.Pid)
+			length := max(b.length, renewalCycle)
+			time.Sleep(length)
+			cores = (b.cpu(p.Process.Pid) - cpuBefore).Seconds() / length.Seconds()
+			writes = (b.metric(p, batches, "") - batchesBefore) / length.Seconds()
+		})
+		return writes, cores
+	}
+	writes, cores := cost(b.permitd(b.redis(fsync...)...))
+	oldWrites, oldCores := cost(b.released(b.redis(fsync...)...))
+	b.atMost(30, writes, "writes a second")
+	b.atMost(0.5, cores/oldCores, "x the release")
+	b.note = fmt.Sprintf("%.1f%% of a core beside %.1f%% and %.0f writes", 100*cores, 100*oldCores, oldWrites)
+}
+
+func (b *bench) pairsBesideRenewals() {
+	pairs := func(p *process) (took times) {
+		b.withIdleLeases(p, 100_000, func() {
+			c := b.client(p.url)
+			rate(1, max(b.length, renewalCycle), func(int) { took.add(func() { b.hold(c, 1)() }) })
+		})
+		return took
+	}
+	ours := pairs(b.permitd(b.redis(fsync...)...))
+	old := pairs(b.released(b.redis(fsync...)...))
+	b.keepsTime(ours.at(0.99).Seconds(), old.at(0.99).Seconds())
+	b.note = fmt.Sprintf("%v beside %v; p50 %v beside %v", ours.at(0.99), old.at(0.99), ours.at(0.5), old.at(0.5))
+}
+
+// reconnects ends the leader, to which all clients are connected. It returns the longest pause of one more client, which makes pairs.
+func (b *bench) reconnects(signal syscall.Signal, ttl time.Duration) time.Duration {
+	const clients, processes = 10_000, 4 // One process may not have enough file descriptors.
+	servers := b.threeServers(b.redis(fsync...))
+	list := servers[0].url + "," + servers[1].url + "," + servers[2].url
+	var holders []*driver
+	for range processes {
+		holders = append(holders, b.startHolders(list, clients/processes, clients/processes, ttl))
+	}
+	b.mustHold(holders...)
+
+	bystander := b.client(list)
+	var pairs flow
+	var work sync.WaitGroup
+	work.Go(func() {
+		rate(1, ttl+2*time.Second, func(int) { // By then, a lease that was not attached again is lost.
+			pairs.note(workWithPermit(bystander, "bench", client.Request{Limit: 100}))
+		})
+	})
+	time.Sleep(time.Second)
+	servers[0].end(signal)
+	work.Wait()
+
+	var handshakes float64
+	for _, p := range servers[1:] {
+		handshakes += b.metric(p, "permitd_http_request_duration_seconds_count", `/v1/ws"`)
+	}
+	b.atMost(0, float64(b.lostLeases(holders...)), "lost")
+	b.atMost(1.3, handshakes/clients, "handshakes each")
+	b.atMost(0, float64(len(pairs.errors)), "errors")
+	if len(pairs.errors) > 0 {
+		b.note = pairs.errors[0].Error()
+	}
+	return pairs.longest
+}
