@@ -169,6 +169,9 @@ func (p *permitd) waits(path string, bodies ...string) {
 	}
 }
 
+// hostName leads to this machine in the browser, which does not take its pages for secure ones.
+const hostName = "permitd.test"
+
 // chromium is one browser for all tests.
 var chromium = sync.OnceValues(func() (context.Context, error) {
 	dir, err := os.MkdirTemp("", "chromium")
@@ -176,7 +179,8 @@ var chromium = sync.OnceValues(func() (context.Context, error) {
 		panic(err)
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.DisableGPU, chromedp.UserDataDir(dir),
-		chromedp.Flag("no-sandbox", os.Getuid() == 0), chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true))
+		chromedp.Flag("no-sandbox", os.Getuid() == 0), chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true),
+		chromedp.Flag("host-resolver-rules", "MAP "+hostName+" 127.0.0.1"))
 	if shell, err := exec.LookPath("chromium-headless-shell"); err == nil { // the same engine without windows, for half of the CPU time
 		options = append(options, chromedp.ExecPath(shell), chromedp.Flag("enable-bfcache", true))
 	}

@@ -443,6 +443,16 @@ func TestWhoMayOnlyLookSeesNoButtons(t *testing.T) {
 	v.clicks("Overview")
 	v.sees("Not allowed")
 	v.pictures("not-allowed")
+	for _, page := range []string{"leases", "nodes", "policies", "policies/gold", "events", "semaphores/db", "semaphores/db?view=history"} {
+		v.clicks("Try it")
+		v.sees("you need the scope “read”")
+		v.does(chromedp.Evaluate[chromedp.Void](`location.hash = "#/` + page + `"`))
+		v.sees("does not have the scope read")
+	}
+	v.clicks("Try it")
+	v.clicks("Take a permit")
+	v.until(`document.querySelector(".answer").innerText.trim() === "You hold slot 0."`) // It cannot know how many are free.
+	v.pictures("try-without-read")
 }
 
 func TestItWorksBelowAPathWithNamesOfAnyCharacters(t *testing.T) {
@@ -462,9 +472,6 @@ func TestItWorksBelowAPathWithNamesOfAnyCharacters(t *testing.T) {
 	for _, name := range []string{`a/b c?d=e&f#%2F"<i>'é🦊`, "..", strings.Repeat("long-", 40)} {
 		v.clicks("Overview")
 		v.does(chromedp.Evaluate[chromedp.Void](`document.querySelector(".bar .logo").click()`))
-		if strings.Contains(v.says("document.body.innerText"), "There is no semaphore yet") {
-			s.asks("PUT", "semaphores/first", `{"limit":1}`)
-		}
 		v.clicks("New semaphore")
 		v.types("name", name)
 		v.clicks("Make the semaphore")

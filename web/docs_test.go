@@ -130,6 +130,8 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 		"lock":                   "limits#a-distributed-lock-or-mutex",
 		"timeout":                "clients#waiting-and-timeouts",
 		"logs":                   "monitoring#logs",
+		"stuck permit":           "troubleshooting#freeing-a-stuck-permit-force-unlock",
+		"force unlock":           "troubleshooting#freeing-a-stuck-permit-force-unlock",
 		"brute force":            "programs#a-limit-on-failed-logins",
 		"health check":           "operating#health-checks",
 		"fencin":                 "leases#fencing-tokens", // half typed

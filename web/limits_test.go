@@ -88,14 +88,14 @@ func TestAnOperatorSeesWhoIsThrottledAndRefills(t *testing.T) {
 	v.types("quotas", v.says(`document.querySelector("[name=quotas]").value`)+"\nx=5/hour")
 	v.types("share_budgets", v.says(`document.querySelector("[name=share_budgets]").value`)+"\na:b:x=1k/s")
 	v.clicks("Save the settings")
-	v.sees("5 each hour", "Each share: tokens 1,000,000/2400h. a:b: x 1,000/1s. ops: none.", "Saved, with warnings")
+	v.sees("5 each hour", "Each tenant: tokens 1,000,000/2400h. a:b: x 1,000/s. ops: none.", "Saved, with warnings")
 	v.clicks("Close")
 	if now := s.asks("GET", "semaphores/llm", ""); !strings.Contains(now, `"zone":"America/Los_Angeles","counts":"tokens"},"tokens":{"rate":"2000000/24h","debt_max":9000000}`) {
 		t.Error(now)
 	}
 	s.asks("PUT", "templates/key%2F*", `{"budgets":{"requests":{"rate":"100/1s"}}}`)
 	v.clicks("Overview")
-	v.sees("requests 100/1s")
+	v.sees("requests 100/s")
 }
 
 func TestThePageOfARateLeadsWithItsGrantsAndFindsTheLowestTenants(t *testing.T) {
@@ -106,10 +106,10 @@ func TestThePageOfARateLeadsWithItsGrantsAndFindsTheLowestTenants(t *testing.T) 
 		s.asks("POST", "semaphores/api/consume", fmt.Sprintf("attr.tenant=customer-%d&cost.tokens=%d", i, 10+3*i))
 	}
 	v := opens(t, s.url+"/#/semaphores/api")
-	v.sees("Grants, last minute", "10/s", "the 10 lowest of 30")
+	v.sees("Grants, last", "600/min", "the 10 lowest of 30")
 	v.until(`/customer-29\s+3 of 100 tokens\s+3%/.test(document.querySelector("[aria-label=Balances] tbody tr").innerText)`)
 	v.until(`[...document.querySelectorAll("main h2")].map(h => h.innerText).slice(0, 3).join() === "Last 15 minutes,Budgets,Balances"`)
-	v.until(`!/Holders|Queue|Shares/.test(document.querySelector("main").innerText)`)
+	v.until(`!/Holders|Queue|Tenants/.test(document.querySelector("main").innerText)`)
 	v.pictures("rate")
 	v.clicks("Show more")
 	v.sees("customer-0")

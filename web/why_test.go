@@ -91,7 +91,7 @@ func TestAClickOnALeaseShowsItsDetails(t *testing.T) {
 	s.asks("POST", "semaphores/llm/acquire", "ttl=10m&holder=chat-1&attr.tenant=acme&cost.tokens=1200")
 	v := opens(t, s.url+"/#/semaphores/llm")
 	v.clicks("chat-1")
-	v.sees("The lease of chat-1", "Share\nacme", "1,200 tokens", "2, for 1 requested", "Policy's reason\nonly gold pays face value")
+	v.sees("The lease of chat-1", "Tenant\nacme", "1,200 tokens", "2, for 1 requested", "Policy's reason\nonly gold pays face value")
 	v.pictures("lease")
 	v.clicks("Close")
 	v.does(chromedp.Navigate(s.url + "/#/leases"))

@@ -4,7 +4,12 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/chromedp/cdproto/input"
 	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server"
 )
 
 func TestAnOperatorSetsUpAYoungServerAndLosesIt(t *testing.T) {
@@ -19,7 +24,7 @@ func TestAnOperatorSetsUpAYoungServerAndLosesIt(t *testing.T) {
 	s.asks("POST", "semaphores/key-1/consume", "")
 
 	v := opens(t, s.url)
-	v.sees("7 left", "requests 10/24h", "tokens 900/1m per share", "3 of 4")
+	v.sees("7 left", "requests 10/24h", "tokens 900/min per tenant", "3 of 4")
 	v.until(`!document.body.innerText.includes("of 1M")`)
 	v.pictures("rates")
 	v.clicks("key-*")
@@ -50,4 +55,85 @@ func TestAnOperatorSetsUpAYoungServerAndLosesIt(t *testing.T) {
 	v.sees("The server did not answer, so the change may not have been saved.")
 	v.until(`document.querySelector("[name=ttl]").value === "45s"`)
 	v.until(`document.querySelector(".refused").getBoundingClientRect().bottom < document.querySelector("dialog").getBoundingClientRect().bottom`)
+}
+
+func TestAnEmptyConsoleCopiesOverPlainHTTPAndLeadsToTheManual(t *testing.T) {
+	t.Parallel()
+	s := serve(t, func(c *server.Config) { c.LocalOnly = false })
+	url := strings.Replace(s.url, "127.0.0.1", hostName, 1)
+	v := opens(t, url)
+	v.sees("There is no semaphore yet", "New semaphore")
+	v.until(`!navigator.clipboard`)
+	v.pictures("empty")
+	v.does(chromedp.Focus(chromedp.CSS(".empty button")), chromedp.KeyEvent(kb.Enter)) // A click from a script may not copy.
+	paste := command(input.DispatchKeyEvent, input.DispatchKeyEventParams{Type: "keyDown", Commands: []string{"paste"}})
+	v.does(chromedp.Focus(chromedp.CSS("#search")), paste)
+	want := "permitd run backup --limit 1 --url " + url + " -- sleep 60"
+	testenv.AwaitEqual(t, "the pasted text", want, func() string { return v.says(`document.querySelector("#search").value`) })
+	v.clicks("Manual")
+	v.sees("Next: Tutorial")
+}
+
+func TestTheFormMakesALockOrARateOrBoth(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	v := opens(t, s.url)
+	for _, c := range []struct {
+		name   string
+		fields map[string]string
+		want   []string
+	}{
+		{"lock", nil, []string{`"limit":1,`}},
+		{"both", map[string]string{"limit": "3", "rate": "100/h,burst=10"}, []string{`"limit":3,`, `"requests":{"rate":"100/1h","burst":10}`}},
+		{"quota", map[string]string{"quotas": "daily=5/day"}, []string{`"limit":1000000,`, `"quota":5`}},
+		{"sms", map[string]string{"rate": "5/s"}, []string{`"limit":1000000,`, `"requests":{"rate":"5/1s"`}},
+	} {
+		v.clicks("Overview")
+		v.clicks("New semaphore")
+		v.clicksOn("dialog summary")
+		v.types("name", c.name)
+		for field, text := range c.fields {
+			v.types(field, text)
+		}
+		v.clicks("Make the semaphore")
+		v.sees("Semaphores / " + c.name)
+		expectParts(t, s.asks("GET", "semaphores/"+c.name, ""), c.want...)
+	}
+	v.clicks("Resize…")
+	v.sees("leaves the rate")
+	v.until(`document.querySelector("[name=limit]").value === ""`)
+	v.types("limit", "10")
+	v.clicks("Resize it")
+	v.sees("Saved, with warnings")
+	v.pictures("resized-rate")
+	v.clicks("Close")
+	v.clicks("Events")
+	v.sees("limit none → 10")
+	v.showsNoLimitMax()
+}
+
+func TestEnforcingATemplateOfARateNamesWhoStaysUnlimited(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	v := opens(t, s.url)
+	v.clicks("New template")
+	v.types("pattern", "api/*")
+	v.types("rate", "fast")
+	v.clicks("Make the template")
+	v.sees("Cannot read “fast”")
+	v.pictures("new-template")
+	v.types("rate", "100/24h")
+	v.clicks("Make the template")
+	v.sees("requests 100/24h")
+	s.asks("PATCH", "templates/api%2F*", `{"observe_only":true}`)
+	s.asks("PATCH", "semaphores/api%2Facme", `{"budgets":{"requests":{"rate":"5/24h"}}}`)
+	v.sees("api/acme")
+	v.clicks("api/*")
+	v.clicks("Edit the template…")
+	v.until(`document.querySelector("[name=limit]").value === ""`)
+	v.types("observe_only", "no")
+	v.clicks("Save the template")
+	v.until(`/Saved, with warnings.*api\/acme/s.test(document.querySelector("dialog").innerText)`)
+	v.pictures("enforced-template")
+	expectParts(t, s.asks("GET", "templates/api%2F*", ""), `"limit":1000000,`)
 }

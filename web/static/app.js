@@ -4,8 +4,8 @@ import {useRef} from "preact/hooks"
 import {effect} from "@preact/signals"
 import {Events} from "./events.js"
 import {Leases} from "./leases.js"
-import {connection, live, now, paused, useTopic} from "./live.js"
-import {Nodes} from "./nodes.js"
+import {cluster, connection, live, nodesUp, now, paused, quorumLost, useCluster} from "./live.js"
+import {Nodes, Outage} from "./nodes.js"
 import {Overview} from "./overview.js"
 import {Policies} from "./policies.js"
 import {link, route, setQuery} from "./route.js"
@@ -28,10 +28,14 @@ function App() {
   const {page: path, name} = route.value
   const page = pageOf(path)
   const {error} = connection.value
+  useCluster()
+  const showsNodes = path === "nodes"
+  const isCurrent = quorumLost.value ? showsNodes : live.value
   document.title = `${name ?? page?.title ?? "?"} · permitd`
   return html`
     <${Header} page=${page} />
-    <main class=${live.value ? "" : "stale"}>
+    <main class=${isCurrent ? "" : "stale"}>
+      ${quorumLost.value && !showsNodes && html`<${Outage} />`}
       ${error?.kind === "unauthenticated" ? html`<${Token} />`
         : page ? html`<${page.show} key=${path + "/" + (name ?? "")} />`
         : html`<${Empty} title="Page not found" heading="h1"><a href=${link("")}>See the semaphores</a>.<//>`}
@@ -47,7 +51,8 @@ function Header({page}) {
       <path class="held" d="M0 0h6v14H0zM8 0h6v14H8z" /><path class="free" d="M16.5 .5h5v13h-5z" /></svg>permitd</a>
     <small>${version}</small>
     <nav aria-label="Pages">${pages.map(({path, title}) => html`
-      <a href=${link(path)} aria-current=${title === page?.title ? "page" : undefined}>${title}</a>`)}</nav>
+      <a href=${link(path)} aria-current=${title === page?.title ? "page" : undefined}>${title}</a>`)}
+      <a href="docs/">Manual</a></nav>
     <${Search} page=${page} />
     <${Pill} />
     <button class="plain pause" title="${pauseOr} (p)" aria-label=${pauseOr} onClick=${togglePause}>
@@ -62,7 +67,6 @@ function Header({page}) {
       <button onClick=${nextZone}>Times: ${zone()}</button>
       <button onClick=${nextTheme}>Theme: ${theme}</button>
       <button onClick=${showKeys}>Keys</button>
-      <a href="docs/">Documentation</a>
       <button onClick=${about}>About</button>
       ${sessionStorage.token && html`<button onClick=${() => keepToken("")}>Forget the token</button>`}
     </div>
@@ -72,6 +76,7 @@ function Header({page}) {
 function Pill() {
   const {connected, error, retryMs, since, version} = connection.value
   const [kind, text] = paused.value ? ["paused", `Paused at ${clock(now.value)}`]
+    : quorumLost.value ? ["lost", "No quorum"]
     : connected ? ["live", "Live"]
     : !error ? ["connecting", "Connecting"]
     : error.kind === "unauthenticated" ? ["lost", "Needs a token"]
@@ -82,10 +87,10 @@ function Pill() {
 }
 
 function Working() {
-  const {nodes} = useTopic("nodes")
+  const {nodes} = cluster.value
   if (!nodes) return null
   const all = nodes.items.length
-  const up = nodes.items.filter(n => n.state === "up").length
+  const up = nodesUp(nodes)
   return html`<a class="working ${up < all ? "bad" : ""}" href=${link("nodes")}>${up} of ${plural(all, "node")}</a>`
 }
 

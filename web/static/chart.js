@@ -1,13 +1,23 @@
 // Charts of the last minutes, drawn by uPlot: steps, never curves; names and values at the end of their lines instead of a legend.
 import {useEffect, useRef} from "preact/hooks"
-import {clock, html, shorten, theme} from "./ui.js"
+import {clock, count, html, shorten, theme} from "./ui.js"
 
 const timeSpace = 64 // px for one label of the time axis
 const lineSpace = 15
 const dashes = {limit: [4, 3], dotted: [1.5, 2.5]}
+const colours = {area: "--held", warning: "--warn"}
+
+/** @type {(max: number) => number} the round number at which a scale ends */
+function roundUp(max) {
+  const power = 10 ** Math.floor(Math.log10(max))
+  return power * [1, 2, 3, 4, 6, 8, 10].find(step => step * power >= max)
+}
+
+/** @type {(plot: any) => number[]} the values that have a grid line */
+const scaleOf = ({height, scales: {y: {max}}}) => height > 120 && max % 2 === 0 ? [0, max / 2, max] : [0, max]
 
 // Chart draws columns over at, times in ms; another array means other values. Each of lines is {name, values, kind, show}: kind is area,
-// limit, dotted or plain, show makes a text of a value. notes are {at, text}. labelSpace is for names and values, in px.
+// warning, limit, dotted or plain, show makes a text of a value. notes are {at, text}. labelSpace is for names and values, in px.
 export function Chart({at, lines, height, notes = [], times, labelSpace = 156}) {
   const box = useRef()
   const plot = useRef()
@@ -20,11 +30,10 @@ export function Chart({at, lines, height, notes = [], times, labelSpace = 156}) 
       return getComputedStyle(element).color
     }
     const step = uPlot.paths.stepped({align: 1})
-    const area = lines[0].kind === "area"
     const options = {
-      width: element.clientWidth, height, padding: [area ? 20 : 8, () => Math.min(labelSpace, element.clientWidth / 2), 2, 0],
+      width: element.clientWidth, height, padding: [16, () => Math.min(labelSpace, element.clientWidth / 2), 2, 0],
       legend: {show: false}, cursor: {y: false, drag: {x: false}, sync: {key: "history"}},
-      scales: {x: {range: (u, min, max) => [min, max]}, y: {range: (u, min, max) => [0, max || 1]}},
+      scales: {x: {range: (u, min, max) => [min, max]}, y: {range: (u, min, max) => [0, roundUp(max || 1)]}},
       axes: [
         {
           show: times, stroke: () => colour("--ink-2"), font: "11px system-ui, sans-serif", ticks: {show: false}, grid: {show: false}, size: 24, gap: 6,
@@ -32,11 +41,11 @@ export function Chart({at, lines, height, notes = [], times, labelSpace = 156}) 
           values: (u, ticks, axis, space, seconds) => ticks.map(t =>
             u.valToPos(t, "x") < timeSpace / 2 ? "" : clock(t * 1000).slice(0, seconds < 60 ? 8 : 5)), // not cut off
         },
-        {show: false},
+        {size: 0, splits: scaleOf, values: () => [], ticks: {show: false}, grid: {stroke: () => colour("--rule"), width: 1}},
       ],
       series: [{}, ...lines.map(({kind}) => ({
         width: 1.5, paths: step, points: {show: false}, dash: dashes[kind],
-        stroke: () => colour(kind === "area" ? "--held" : "--ink"), fill: kind === "area" ? () => colour("--held-soft") : undefined,
+        stroke: () => colour(colours[kind] ?? "--ink"), fill: kind === "area" ? () => colour("--held-soft") : undefined,
       }))],
       hooks: {draw: [u => write(u, latest.current, colour)], setCursor: [u => u.redraw(false, false)]}, // the values under the pointer
     }
@@ -59,7 +68,7 @@ export function Chart({at, lines, height, notes = [], times, labelSpace = 156}) 
 // data ends with the last values again, so that the last step has a width.
 const data = (at, lines) => [[...at, at.at(-1) + 5000].map(t => t / 1000), ...lines.map(({values}) => [...values, values.at(-1)])]
 
-// write puts the names at the ends of the lines, one below the other where they would touch, and the notes above.
+// write puts the names at the ends of the lines, one below the other where they would touch, the scale on the left, and the notes above.
 function write(u, {lines, notes}, colour) {
   const {ctx} = u
   const {left, top, width, height} = u.bbox
@@ -80,24 +89,25 @@ function write(u, {lines, notes}, colour) {
     const text = `${shorten(name, max)} ${value}`
     return max > 4 && right + ctx.measureText(text).width > ctx.canvas.width ? fitting(name, value, max - 1) : text
   }
-  const labels = lines.map(({name, values, show = String}) => ({text: fitting(name, show(values[shown] ?? 0)), y: yOf(values.at(-1) ?? 0)}))
+  const labels = lines.map(({name, kind, values, show = count}) => ({kind, text: fitting(name, show(values[shown] ?? 0)), y: yOf(values.at(-1) ?? 0)}))
   let free = top // for the next label
   labels.sort((a, b) => a.y - b.y).forEach((label, i) => {
     label.y = Math.max(free, Math.min(label.y, top + height - px(lineSpace) * (labels.length - i - 0.5)))
     free = label.y + px(lineSpace)
+    ctx.fillStyle = colour(colours[label.kind] ?? "--ink")
     ctx.fillText(label.text, right, label.y)
   })
 
   style("--ink-2", 400, "left")
-  for (const value of lines[0].kind === "area" ? [0, Math.round(u.scales.y.max / 2)] : []) {
-    const y = Math.min(yOf(value), top + height - px(5))
-    if (labels.every(label => Math.abs(label.y - y) > px(lineSpace))) ctx.fillText(value, right, y)
+  const {show = count} = lines[0]
+  for (const value of scaleOf(u)) {
+    if (show(value) !== show(0)) ctx.fillText(show(value), left, yOf(value) - px(7))
   }
 
   style("--ink-2", 400, "center")
   for (const {at, text} of notes) {
     const half = ctx.measureText(text).width / 2
-    ctx.fillText(text, Math.min(Math.max(u.valToPos(at / 1000, "x", true), left + half), left + width - half), px(8))
+    ctx.fillText(text, Math.min(Math.max(u.valToPos(at / 1000, "x", true), left + px(timeSpace) + half), left + width - half), px(8))
   }
   ctx.restore()
 }

@@ -1,6 +1,7 @@
 // What a policy has decided, and what it would decide: its log, and a form that asks it about any request.
 import {useEffect, useState} from "preact/hooks"
 import {api, at, useAnswer} from "./live.js"
+import {limitMax} from "./rates.js"
 import {clock, count, exact, Field, html, micros, Name, Pairs, plural, Tag} from "./ui.js"
 
 /** @param {string} sha the SHA-256 of a version */
@@ -69,7 +70,7 @@ function Entry({entry: {id, request, answer, shadow, enforced, on_fault}, onTry}
       version ${short(version)}${shadow && " as a shadow"}${answer.evaluate_ns > 0 && `, ${micros(answer.evaluate_ns)}`}</p>
       <span class="actions"><button class="small" aria-label="Try decision ${id}" onClick=${() => onTry(request)}>Try</button></span></div>
     <${Pairs} of=${{
-      Request: `${plural(requested, "permit")} ${formatPairs(attributes)} (${available} of ${limit} free, ${waiting} waiting)`,
+      Request: `${plural(requested, "permit")} ${formatPairs(attributes)} (${limit < limitMax ? `${available} of ${limit} free, ` : ""}${waiting} waiting)`,
       Cost: formatPairs(cost),
       Answer: explained(answer),
       "On fault": on_fault,

@@ -2,7 +2,7 @@
 import {useState} from "preact/hooks"
 import {api, at, heldSince, may, useAnswer} from "./live.js"
 import {toSemaphore} from "./route.js"
-import {ask, count, Field, html, Icon, Name, Pairs, Since, span} from "./ui.js"
+import {ask, count, Field, html, Icon, Name, Pairs, Since, span, withCode} from "./ui.js"
 
 /**
  * Opens is the name in a row, which makes all of the row a button.
@@ -22,12 +22,12 @@ function Explanation({waiter, name}) {
   if (!answer) return html`<p>Asking the server…</p>`
   if (answer.error) return html`<p class="refused" role="alert"><${Icon} of="bad" />${answer.error}</p>`
   const [found] = answer.items
-  if (!found) return html`<p>${answer.note}</p>`
+  if (!found) return html`<p>${withCode(answer.note ?? "")}</p>`
   return html`<div class="why">
-    ${found.steps.map((/** @type {any} */ step) => html`<p key=${step.id}>${step.text}</p>`)}
+    ${found.steps.map((/** @type {any} */ step) => html`<p key=${step.id}>${withCode(step.text)}</p>`)}
     <dl>${found.actions.map((/** @type {any} */ action) => html`<dt>${action.text}:</dt><dd><code>${action.command}</code>
       <button type="button" class="small" onClick=${() => confirmAction(action, () => showWaiter({...waiter, id}, name))}>${actions[action.kind].verb}…</button></dd>`)}</dl>
-    ${answer.note && html`<p>${answer.note}</p>`}
+    ${answer.note && html`<p>${withCode(answer.note)}</p>`}
     ${may("operate") && html`<button type="button" class="link bad" onClick=${() => removeWaiter({...waiter, id}, name)}>Remove this request from the queue…</button>`}
   </div>`
 }
@@ -57,7 +57,11 @@ function confirmAction(action, back) {
     body: html`<div class="why"><p>${action.text}:</p><code>${action.command}</code></div>
       ${needsReason && html`<${Field} name="reason" label="Reason" hint="The events keep it." required maxlength="200" />`}`,
     verb,
-    run: (/** @type {object} */ fields) => run(action, fields).then(back),
+    run: async (/** @type {object} */ fields) => {
+      const answer = await run(action, fields)
+      back()
+      return answer // The dialog shows its warnings.
+    },
   })
 }
 
@@ -118,7 +122,7 @@ export const showLease = lease => ask({
       From: lease.address,
       Granted: html`<${Since} at=${heldSince(lease)} ago=" ago" />`,
       State: lease.cooling ? "released, and kept by min_hold" : lease.revoked && "revoked",
-      Share: lease.share,
+      Tenant: lease.share,
       Id: html`<span class="mono">${lease.id}</span>`,
       Fence: html`<span class="mono">${lease.fence}</span>`,
     }} />

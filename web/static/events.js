@@ -1,6 +1,7 @@
 import {short} from "./decisions.js"
 import {day} from "./history.js"
 import {useTopic} from "./live.js"
+import {limitMax} from "./rates.js"
 import {link, route, toSemaphore} from "./route.js"
 import {Table} from "./table.js"
 import {clock, count, Empty, exact, faint, html, Name, plural, Tag, Unknown} from "./ui.js"
@@ -38,6 +39,9 @@ const said = {
   tokens_changed: () => "the tokens were reloaded",
 }
 
+/** @type {(settings: string) => string} writes "limit none" for a semaphore that only its budgets limit */
+const withoutLimitMax = settings => settings.replace(new RegExp(`\\b(limit (?:\\d+ → )?)${limitMax}\\b`), "$1none")
+
 const columns = [
   {title: "Time", class: "at-2", width: 160, cell: e => html`<time title=${exact(e.at)}>${day(e.at)} ${clock(e.at)}</time>`},
   {
@@ -54,7 +58,10 @@ const columns = [
   },
   {
     title: "Reason", class: "reason", width: 300,
-    cell: ({reason, definition}) => reason || definition ? html`<span title=${reason || definition}>${reason || definition}</span>` : faint("–"),
+    cell: ({reason, definition}) => {
+      const text = withoutLimitMax(reason || definition || "")
+      return text ? html`<span title=${text}>${text}</span>` : faint("–")
+    },
   },
 ]
 

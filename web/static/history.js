@@ -3,7 +3,7 @@ import {useState} from "preact/hooks"
 import {api, at, useAnswer} from "./live.js"
 import {link, route, setQuery, toSemaphore} from "./route.js"
 import {Table} from "./table.js"
-import {clock, count, Empty, exact, faint, html, Name, plural, sentence, span, Tag, utc} from "./ui.js"
+import {clock, count, Empty, exact, faint, html, Name, plural, sentence, span, Tag, utc, withCode} from "./ui.js"
 
 /** @typedef {{items: any[], next: ?string, complete_since: string, gaps: {from: string, to: string}[], stored: boolean, from: number, to: number}} Past */
 
@@ -31,7 +31,7 @@ const columns = [
   {
     title: "Holder", class: "name at-1",
     cell: l => html`<span title="${l.principal} from ${l.address}, lease ${l.id}, fence ${l.fence}"><${Name} of=${l.holder} /></span>
-      ${l.share && html` <span class="shadow" title="Its share"><${Name} of=${l.share} max=${16} /></span>`}`,
+      ${l.share && html` <span class="shadow" title="Its tenant"><${Name} of=${l.share} max=${16} /></span>`}`,
   },
   {title: "Slots", class: "from at-3", width: 200, cell: l => html`<${Name} of=${(l.slot_names ?? l.slots).join(", ")} max=${20} />`},
   {title: "Granted", class: "at-2", width: 160, cell: l => html`<time title=${exact(l.granted_at)}>${day(l.granted_at)} ${clock(l.granted_at)}</time>`},
@@ -73,7 +73,7 @@ export function LeaseHistory() {
       <button disabled=${!until} onClick=${() => endAt(until + width)}>Later</button>
       <button disabled=${!until} onClick=${() => endAt(Infinity)}>Now</button>
     </div>
-    ${error && html`<${Empty} title="The history cannot be read">${sentence(error)}<//>`}
+    ${error && html`<${Empty} title="The history cannot be read">${withCode(sentence(error))}<//>`}
     ${past && html`<${Leases} of=${past} />`}`
 }
 

@@ -4,7 +4,7 @@ import {api, heldSince, may, useAnswer} from "./live.js"
 import {route, toSemaphore} from "./route.js"
 import {badges, breakColumn, Ends} from "./semaphore.js"
 import {Table} from "./table.js"
-import {count, Empty, html, Name, Since} from "./ui.js"
+import {count, Empty, html, Name, Since, Unknown} from "./ui.js"
 
 const all = signal(null)
 const more = signal(false) // than most
@@ -51,8 +51,8 @@ const columns = [
 const withBreak = [...columns, breakColumn(l => names(l)[0])]
 
 export function Leases() {
-  useAnswer(read, 5000)
-  if (!all.value) return html`<${Empty} title="Reading the leases" heading="h1">This takes a moment if there are many.<//>`
+  const error = useAnswer(read, 5000)
+  if (!all.value || error?.status === 403) return html`<${Unknown} state=${{error}} />`
   const {q = ""} = route.value.query
   const wanted = q.toLowerCase()
   const texts = l => [l.holder, l.id, l.address, l.principal, ...names(l)]

@@ -2,8 +2,9 @@
 import {useState} from "preact/hooks"
 import {api, at, may, permitsOf, useAnswer} from "./live.js"
 import {refill, toggleSlot} from "./operate.js"
+import {isRateLimit, refills} from "./rates.js"
 import {Table} from "./table.js"
-import {clock, count, faint, html, Name, plural, span, Tag} from "./ui.js"
+import {clock, compact, count, faint, html, Name, plural, span, Tag} from "./ui.js"
 
 /** @typedef {{name: string, rev: number, definition: Record<string, any>, status: Record<string, any>}} Semaphore as the API has it */
 /** @typedef {{title: string, class?: string, width?: number, unseen?: boolean, cell: (item: any) => unknown}} Column of a Table */
@@ -16,15 +17,15 @@ import {clock, count, faint, html, Name, plural, span, Tag} from "./ui.js"
 export function whyWaiting({status: {blocked, blocked_at: other, short_ms: short}}) {
   switch (blocked?.cause) {
     case "budget": {
-      const whose = blocked.share ? ` of the share ${blocked.share}` : ""
+      const whose = blocked.share ? ` of the tenant ${blocked.share}` : ""
       return `The first waits for the budget ${blocked.budget}${whose} to refill.${short >= 1000 ? ` That takes about ${span(short)}.` : ""}`
     }
-    case "share": return `The share ${blocked.share ?? "without a name"} is at its cap of ${count(blocked.share_max)}.`
+    case "share": return `The tenant ${blocked.share ?? "without a name"} is at its cap of ${count(blocked.share_max)}.`
     case "reserved": return "The free permits are reserved for an older request."
     case "other_semaphore": return `The first also needs ${other ?? "another semaphore"}, and waits for that.`
     case "revoking": return "The first waits for the holders that it supersedes to stop."
     case "recovering": return "Those who waited before the leader changed come first."
-    case "permits": return "The first in line needs more."
+    case "permits": return "The first in the queue needs more."
     default: return ""
   }
 }
@@ -32,17 +33,6 @@ export function whyWaiting({status: {blocked, blocked_at: other, short_ms: short
 /** @param {{part: number}} props 0 to 1 */
 const Bar = ({part}) => html`<svg class="strip" aria-hidden="true" width="80" height="6">
   <path class="free" d="M.5 .5h79v5h-79z" /><path class="held" d="M0 0h${Math.round(80 * Math.min(1, Math.max(0, part)))}v6H0z" /></svg>`
-
-/** limitMax is the limit of a semaphore that only its budgets limit. */
-export const limitMax = 1_000_000
-
-export const {format: compact} = new Intl.NumberFormat("en", {notation: "compact", maximumSignificantDigits: 3})
-
-/** @type {(budget: {rate: string, quota: number, per: string}) => string} */
-export const refills = ({rate, quota, per}) => rate ? rate.replace(/^\d+/, n => count(Number(n))) : `${compact(quota)} each ${per}`
-
-/** @type {(definition: Semaphore["definition"]) => boolean} whether only budgets limit a semaphore, not its permits */
-export const isRateLimit = ({limit, budgets, share_budgets: own}) => limit >= limitMax && Boolean(budgets ?? own)
 
 /**
  * limitOf says what limits a semaphore: its permits, or without a limit of those its first budget.
@@ -52,8 +42,8 @@ export const isRateLimit = ({limit, budgets, share_budgets: own}) => limit >= li
 export function limitOf(definition) {
   if (!isRateLimit(definition)) return count(definition.limit)
   const [first, ...others] = Object.entries(definition.budgets ?? definition.share_budgets["*"] ?? {})
-  if (!first) return "budgets per share"
-  return `${first[0]} ${refills(first[1])}${others.length ? ", …" : ""}${definition.budgets ? "" : " per share"}`
+  if (!first) return "budgets per tenant"
+  return `${first[0]} ${refills(first[1])}${others.length ? ", …" : ""}${definition.budgets ? "" : " per tenant"}`
 }
 
 /** @type {(semaphore: Semaphore) => any[]} the common budgets, each with its balance */
@@ -87,7 +77,7 @@ const budgetColumns = [
 export function Budgets({of}) {
   const own = of.definition.share_budgets
   const shares = Object.entries(own ?? {}).map(([share, list]) =>
-    `${share === "*" ? "Each share" : share}: ${Object.entries(list).map(([name, b]) => `${name} ${refills(b)}`).join(", ") || "none"}.`)
+    `${share === "*" ? "Each tenant" : share}: ${Object.entries(list).map(([name, b]) => `${name} ${refills(b)}`).join(", ") || "none"}.`)
   return html`<section class="compact ${of.definition.budgets ? "" : "headless"}">
     <${Table} label="Budgets" items=${budgetsOf(of)} columns=${budgetColumns} head=${html`<h2>Budgets</h2>`}>
       ${may("operate") && html`<button class="small" onClick=${() => refill(of)}>Refill…</button>`}
@@ -99,7 +89,7 @@ export function Budgets({of}) {
 const sharesShown = 10
 
 /** @type {Column} */
-const shareName = {title: "Share", class: "name at-1", cell: s => s.name ? html`<${Name} of=${s.name} />` : "without a name"}
+const shareName = {title: "Tenant", class: "name at-1", cell: s => s.name ? html`<${Name} of=${s.name} />` : "without a name"}
 
 /** @type {(amounts?: Record<string, number>) => string} */
 const amounts = (of = {}) => Object.entries(of).map(([budget, n]) => `${compact(n)} ${budget}`).join(", ")
@@ -118,9 +108,9 @@ const budgetedShareColumns = [...shareColumns, {title: "Left", class: "right at-
 export function Shares({of: {definition, status: {shares = [], share_count: all = 0}}}) {
   const which = all > sharesShown && `, the ${sharesShown} busiest of ${count(all)}`
   const busy = shares.slice(0, Math.min(all, sharesShown)) // Idle shares come last, and Balances lists them.
-  const head = html`<h2>Shares</h2><p>by ${definition.share_by}${which}</p>`
+  const head = html`<h2>Tenants</h2><p>by ${definition.share_by}${which}</p>`
   const columns = definition.share_budgets ? budgetedShareColumns : shareColumns
-  return html`<section class="compact"><${Table} label="Shares" items=${busy} columns=${columns} head=${head} /></section>`
+  return html`<section class="compact"><${Table} label="Tenants" items=${busy} columns=${columns} head=${head} /></section>`
 }
 
 /** @type {(balance: {budgets: Record<string, {remaining: number, capacity: number}>}) => string} */
@@ -177,8 +167,8 @@ export function ShareCosts({of: {share_cost: costs, share_cost_ms: ms}}) {
   const shares = Object.entries(costs)
     .map(([name, cost]) => ({name, cost, part: Math.max(...Object.entries(cost).map(([budget, n]) => n / total(budget)))}))
     .sort((a, b) => b.part - a.part)
-  const head = html`<h2>Cost by share</h2><p>in the last ${span(ms)}${shares.length > sharesShown && `, the ${sharesShown} largest`}</p>`
-  return html`<section class="compact"><${Table} label="Cost by share" items=${shares.slice(0, sharesShown)} columns=${costColumns} head=${head} /></section>`
+  const head = html`<h2>Cost by tenant</h2><p>in the last ${span(ms)}${shares.length > sharesShown && `, the ${sharesShown} largest`}</p>`
+  return html`<section class="compact"><${Table} label="Cost by tenant" items=${shares.slice(0, sharesShown)} columns=${costColumns} head=${head} /></section>`
 }
 
 /** @type {Record<string, string>} */
@@ -195,7 +185,7 @@ export function Observed({of: {for_ms: ms, requests, over_limit: over, by_cause:
     <${Table} label="Over the limit" items=${top} columns=${columns} head=${html`<h2>Observing</h2><p>since ${clock(told - ms)}</p>`} />
     <p class="hint">It would have held back ${count(over)} of ${plural(requests, "request")}${why && `: ${why}`}.
       ${(byCause.budget || byCause.share_budget) && " That count is for callers that do not wait. If they wait, a demand above the rate makes all others queue too."}</p>
-    ${topShares && html`<${Table} label="Shares over the limit" items=${topShares} columns=${[{...shareName, title: "Share"}, columns[1]]} />`}
+    ${topShares && html`<${Table} label="Tenants over the limit" items=${topShares} columns=${[{...shareName, title: "Tenant"}, columns[1]]} />`}
   </section>`
 }
 

@@ -1,6 +1,6 @@
 // What the console knows of the server: the connection, the topics it watches, and requests to the API.
 import {computed, effect, signal} from "@preact/signals"
-import {useEffect} from "preact/hooks"
+import {useEffect, useState} from "preact/hooks"
 import {Permitd} from "./permitd.js"
 
 export const connection = signal({}) // connected, version, principal, scopes; or error and retryMs; since: when that began
@@ -9,6 +9,15 @@ const away = signal(false) // nobody has seen this tab for a while
 export const live = computed(() => Boolean(connection.value.connected) && !paused.value)
 export const now = signal(Date.now()) // stands still with what is shown
 export const may = scope => connection.value.scopes?.includes(scope)
+
+/** cluster has the last answer of /v1/nodes as nodes, and the error if a later request has failed. */
+export const cluster = signal(/** @type {{nodes?: any, error?: any}} */ ({}))
+/** @type {(nodes: {items: {state: string}[]}) => number} */
+export const nodesUp = ({items}) => items.filter(n => n.state === "up").length
+export const quorumLost = computed(() => {
+  const {nodes, error} = cluster.value
+  return Boolean(nodes) && !error && nodesUp(nodes) < nodes.quorum
+})
 
 export const client = new Permitd(".", {
   token: () => sessionStorage.token,
@@ -20,7 +29,7 @@ export const client = new Permitd(".", {
 })
 
 setInterval(() => {
-  if (live.value) now.value = Date.now()
+  if (live.value || quorumLost.value && !paused.value) now.value = Date.now()
 }, 1000)
 
 let leaving
@@ -88,13 +97,15 @@ export async function api(method, path, body, headers = {}) {
 }
 
 // useAnswer asks for something again and again while it is shown and the console is live. Changes of key begin anew. A slow
-// answer makes the pause longer. ask is given a function that tells whether its answer is still wanted.
+// answer makes the pause longer. ask is given a function that tells whether its answer is still wanted. useAnswer returns what ask
+// threw the last time, if it failed.
 export function useAnswer(ask, every, key) {
+  const [error, setError] = useState()
   useEffect(() => {
     let timer
     const next = async (first = false) => {
       const begun = Date.now()
-      if (first || !paused.peek() && !document.hidden) await ask(() => timer !== null).catch(() => {}) // the pill tells of lost connections
+      if (first || !paused.peek() && !document.hidden) await ask(() => timer !== null).then(() => setError(undefined), setError)
       if (timer !== null) timer = setTimeout(next, Math.max(every, Math.min(5 * (Date.now() - begun), 5000)))
     }
     next(true) // or a paused console could not search
@@ -103,4 +114,14 @@ export function useAnswer(ask, every, key) {
       timer = null
     }
   }, [key])
+  return error
+}
+
+/** useCluster keeps cluster up to date. It polls, because a server that is cut off from its nodes closes its WebSockets. */
+export function useCluster() {
+  useAnswer(async () => {
+    const before = cluster.peek()
+    if (before.error?.status === 401) return // Another token reloads the page.
+    cluster.value = await api("GET", "nodes").then(nodes => ({nodes}), error => ({...before, error}))
+  }, 2000)
 }

@@ -1,11 +1,12 @@
-import {useMemo, useState} from "preact/hooks"
+import {useEffect, useMemo, useState} from "preact/hooks"
 import {Chart} from "./chart.js"
-import {api, useAnswer, useTopic} from "./live.js"
+import {cluster, nodesUp, useTopic} from "./live.js"
 import {Table} from "./table.js"
 import {clock, faint, html, micros, Name, Pairs, Since, Tag, Unknown} from "./ui.js"
 
 const states = {up: "works", loading: "is brought up to date", out: "cannot be used", down: "does not answer"}
 
+const latenciesMax = 450 // They cover 15 minutes.
 const latency = ms => micros(ms * 1e6)
 
 const columns = [
@@ -21,36 +22,50 @@ const columns = [
 ]
 
 export function Nodes() {
-  const state = useTopic("nodes")
+  const {nodes, error} = cluster.value
   const {events = new Map()} = useTopic("events")
-  const [measured, setMeasured] = useState([]) // the topic does not tell changes of latency
-  useAnswer(async () => {
-    const {items} = await api("GET", "nodes")
-    setMeasured(before => [...before, {at: Date.now(), of: items.map(n => n.latency_ms)}].slice(-180))
-  }, 5000)
+  const [measured, setMeasured] = useState([])
+  useEffect(() => {
+    if (nodes) setMeasured(before => [...before, {at: Date.now(), of: nodes.items.map(n => n.latency_ms)}].slice(-latenciesMax))
+  }, [nodes])
   const at = useMemo(() => measured.map(m => m.at), [measured])
-  const {nodes} = state
-  if (!nodes) return html`<${Unknown} state=${state} />`
+  if (!nodes || error?.status === 403) return html`<${Unknown} state=${{error}} />`
   const elected = [...events.values()].findLast(e => e.type === "leader_elected")
-  const rows = nodes.items.map((n, i) => ({...n, latency_ms: measured.at(-1)?.of[i] ?? n.latency_ms}))
   const lines = nodes.items.map((n, i) => ({
     name: n.name, kind: ["plain", "limit", "dotted"][i % 3], values: measured.map(m => m.of[i] ?? null), show: latency,
   }))
   return html`
     <header class="title"><div><h1>Nodes</h1><p class="answer"><${Answer} of=${nodes} /></p></div></header>
     <${Pairs} class="facts" of=${{
-      Leader: nodes.leader ?? "none", "Leads for": elected && html`<${Since} at=${new Date(elected.at)} />`, Term: nodes.term,
+      Leader: nodes.leader ?? "none", "Leads for": nodes.leader && elected && html`<${Since} at=${new Date(elected.at)} />`,
+      Term: nodes.leader && nodes.term,
     }} />
-    <section><${Table} label="Nodes" items=${rows} columns=${columns} head=${html`<h2>Storage nodes</h2>`} /></section>
+    <section><${Table} label="Nodes" items=${nodes.items} columns=${columns} head=${html`<h2>Storage nodes</h2>`} /></section>
     ${measured.length > 1 && html`<section>
       <div class="head"><h2>Latency</h2><p>since ${clock(measured[0].at)}, when you opened this page</p></div>
       <${Chart} at=${at} height=${120} times labelSpace=${240} lines=${lines} />
     </section>`}`
 }
 
+/** Outage stands above the other pages while too few nodes work. */
+export function Outage() {
+  const {nodes} = cluster.value
+  return html`<div role="alert"><ul class="attention outage">
+    <li><p><${Answer} of=${nodes} /></p></li>
+    ${nodes.items.filter(n => n.state !== "up").map(n => html`<li key=${n.name}>
+      <span class="name"><strong><${Name} of=${n.name} /></strong><${Tag} icon="bad">${n.state}<//></span>
+      <span class="text">${n.reason || `It ${states[n.state]}.`}</span>
+      <small>since ${clock(n.since)}</small></li>`)}
+  </ul></div>`
+}
+
 function Answer({of: {items, quorum}}) {
-  const up = items.filter(n => n.state === "up").length
-  if (up < quorum) return html`<b>Nothing is granted.</b> ${up} of ${items.length} nodes work, and ${quorum} must.`
+  const up = nodesUp({items})
+  if (up < quorum) {
+    const [found, advice] = items.length === 1 ? ["The only node does not work.", "troubleshooting#nothing-is-granted"]
+      : [`${up} of ${items.length} nodes ${up === 1 ? "works" : "work"}, and ${quorum} must.`, "redis-failures#node-failure"]
+    return html`<b class="warn">Nothing is granted or renewed.</b> ${found} <a href="docs/${advice}">What to do</a>`
+  }
   if (items.length === 1) return html`<b>It works.</b> There is one node, so nothing is granted while it is away.`
   return html`<b>${up === items.length ? "All nodes work." : `${up} of ${items.length} nodes work.`}</b>
     ${` Quorum ${quorum} of ${items.length}: `}${up === quorum ? "one more loss stops all grants." : `${up - quorum} more may be lost.`}`

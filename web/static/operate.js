@@ -1,9 +1,10 @@
 // What operators do to semaphores and leases. Each dialog says what will happen, in the words of who it happens to.
 import {useState} from "preact/hooks"
 import {api, at, heldSince, now} from "./live.js"
+import {isRateLimit} from "./rates.js"
 import {link, toSemaphore} from "./route.js"
 import {integer, readBudgets, writeBudgets} from "./syntax.js"
-import {ask, count, Field, html, Name, plural, span} from "./ui.js"
+import {ask, count, Field, html, Name, plural, span, Until} from "./ui.js"
 
 const path = (name, below) => at("semaphores", name, below)
 
@@ -18,15 +19,25 @@ function Holds({lease}) {
 }
 
 /**
+ * AfterRevoke says when a holder learns of a revoke, and when its permits are free.
+ * @param {{lease: any}} props
+ */
+function AfterRevoke({lease}) {
+  if (lease.kept) return html`<p>It is told to stop. The permits are free when it has released them, or when its TTL ends.</p>`
+  const end = lease.ends_in_ms === undefined ? "after the semaphore's TTL" : html`in <${Until} at=${lease.told + lease.ends_in_ms} />`
+  return html`<p>No connection keeps this lease, so the holder learns of a revoke only when it renews. The permits are free ${end} at the latest.
+    ${" "}If you know that the holder is gone, break the lease.</p>`
+}
+
+/**
  * revokeLease is the safe way to end a lease, and offers the immediate one.
  * @param {any} lease
  * @param {string} name of the semaphore
  */
 export const revokeLease = (lease, name) => ask({
   title: "Revoke this lease?",
-  body: html`<p><${Holds} lease=${lease} /> It is told to stop, and the next in line gets the permits
-    ${" "}when it has released them, or when its TTL ends.</p>
-    <${Field} name="reason" label="Reason" hint="The holder is told, and the events keep it." required maxlength="200" />
+  body: html`<p><${Holds} lease=${lease} /></p><${AfterRevoke} lease=${lease} />
+    <${Field} name="reason" label="Reason" hint="For the holder and the events." required maxlength="200" />
     <button type="button" class="link bad" onClick=${() => breakLease(lease, name)}>Break it at once instead…</button>`,
   verb: "Revoke the lease",
   run: ({reason}) => api("POST", path(name, `/leases/${lease.id}/revoke`), {reason}),
@@ -57,23 +68,23 @@ export const refill = ({name, definition}) => ask({
   title: `Refill ${name}?`,
   body: html`<p>The budgets are full at once, and their debt is cancelled. A provider's own quota is not: callers may exceed it.</p>
     <${Field} name="budget" label="Only the budget" hint="Empty: all of them" />
-    ${definition.share_budgets && html`<${Field} name="share" label="Only of the share" hint="Empty: the common budgets, and those of all shares" />`}`,
+    ${definition.share_budgets && html`<${Field} name="share" label="Only of the tenant" hint="Empty: the common budgets, and those of all tenants" />`}`,
   verb: "Refill the budgets",
   run: fields => api("POST", path(name, "/refill"), fields),
 })
 
 export const breakLease = (lease, name) => ask({
   title: "Break this lease?",
-  body: html`<p><${Holds} lease=${lease} /> It is told to stop, and the next in line gets the permits
-    ${" "}at once. If it still works, the limit is exceeded.</p>
-    <${Field} name="reason" label="Reason" hint="The holder is told, and the events keep it." required maxlength="200" />`,
+  body: html`<p><${Holds} lease=${lease} /></p>
+    <p>The next in the queue gets the permits at once. If the holder still works, the limit is exceeded.</p>
+    <${Field} name="reason" label="Reason" hint="For the holder and the events." required maxlength="200" />`,
   verb: "Break the lease", danger: true,
   run: ({reason}) => api("DELETE", `${path(name, "/leases/" + lease.id)}&reason=${encodeURIComponent(reason)}`),
 })
 
 export function pause({name, definition: {paused}, status: {waiting}}) {
   const after = paused ? `${plural(waiting, "request waits", "requests wait")}; they are served in their order.`
-    : "Nothing more is granted. Those who hold permits keep them, and the line stays as it is."
+    : "Nothing more is granted. Those who hold permits keep them, and the queue stays as it is."
   const verb = paused ? "Resume grants" : "Pause grants"
   const body = html`<p>${after}</p>
     ${!paused && html`<${Field} name="pause_reason" label="Reason" hint="Shown to whoever asks why a request waits." maxlength="200" />`}`
@@ -82,18 +93,22 @@ export function pause({name, definition: {paused}, status: {waiting}}) {
 
 const Limit = props => html`<${Field} name="limit" label="Limit" type="number" min="1" max="1000000" required ...${props} />`
 
+/** @type {(definition: any) => number | ""} */
+const shownLimit = definition => isRateLimit(definition) ? "" : definition.limit
+
 export function resize({name, definition, status: {in_use, cooling, waiting, template}}) {
   const outcome = limit => {
     const over = in_use + cooling - limit
     const more = limit - definition.limit
+    if (isRateLimit(definition)) return "This adds a limit on the permits held at once, and leaves the rate. To change the rate, use “Edit…”."
     if (!limit) return "A limit is 1 to 1,000,000."
     if (definition.observe_only) return "It only observes, so the new limit holds nobody back."
     if (over > 0) return `${count(over)} over: no grants until ${count(over)} come back; nobody is cut off.`
     return more > 0 && waiting ? `${plural(more, "permit")} more for those who wait, at once.` : `${count(-over)} of ${count(limit)} will be free.`
   }
   const Body = () => {
-    const [limit, setLimit] = useState(definition.limit)
-    return html`<${Limit} value=${limit} onInput=${e => setLimit(e.target.valueAsNumber || 0)} /><p aria-live="polite">${outcome(limit)}</p>
+    const [limit, setLimit] = useState(shownLimit(definition))
+    return html`<${Limit} value=${limit} onInput=${e => setLimit(e.target.valueAsNumber || "")} /><p aria-live="polite">${outcome(limit)}</p>
       <${Detaches} template=${template} />`
   }
   ask({title: `Resize ${name}`, body: Body, verb: "Resize it", run: ({limit}) => api("PATCH", path(name), {limit: Number(limit)})})
@@ -190,15 +205,27 @@ function remove({name, status: {in_use, waiting}}) {
   })
 }
 
-const newLimit = {defaultValue: "1", required: false, hint: "With budgets it may be empty"}
+const NewSettings = () => html`<div class="fields">
+    <${Limit} required=${false} hint="Permits held at once. Empty: 1, or no limit if there is a rate" />
+    <${Field} name="rate" label="Rate" hint="Grants over time, such as 5/s or 100/1h,burst=10. Empty: no rate" /></div>
+  <details><summary>More settings</summary><${Settings} /></details>`
+
+/**
+ * newDefinition reads the fields of NewSettings. What nothing else limits is a lock.
+ * @param {Record<string, string>} fields
+ */
+function newDefinition({rate, ...fields}) {
+  const d = definition({...fields, budgets: `${rate}\n${fields.budgets}`.trim()})
+  const isLimited = d.limit || d.slots || Object.keys({...d.budgets, ...d.share_budgets}).length > 0
+  return isLimited ? d : {...d, limit: 1}
+}
 
 export const create = () => ask({
   title: "New semaphore",
-  body: html`<div class="fields"><${Field} name="name" label="Name" required maxlength="200" /><${Limit} ...${newLimit} /></div>
-    <details><summary>More settings</summary><${Settings} /></details>`,
+  body: html`<${Field} name="name" label="Name" required maxlength="200" /><${NewSettings} />`,
   verb: "Make the semaphore",
   run: async ({name, ...fields}) => {
-    const made = await api("PUT", path(name), definition(fields), {"If-None-Match": "*"})
+    const made = await api("PUT", path(name), newDefinition(fields), {"If-None-Match": "*"})
     location.hash = toSemaphore(name)
     return made
   },
@@ -206,16 +233,16 @@ export const create = () => ask({
 
 export const createTemplate = () => ask({
   title: "New template",
-  body: html`<div class="fields"><${Field} name="pattern" label="Pattern" hint="* stands for any text: deploy/*" required maxlength="200" />
-    <${Limit} ...${newLimit} /></div><details><summary>More settings</summary><${Settings} /></details>`,
+  body: html`<${Field} name="pattern" label="Pattern" hint="* stands for any text: deploy/*" required maxlength="200" /><${NewSettings} />`,
   verb: "Make the template",
-  run: ({pattern, ...fields}) => api("PUT", at("templates", pattern), definition(fields), {"If-None-Match": "*"}),
+  run: ({pattern, ...fields}) => api("PUT", at("templates", pattern), newDefinition(fields), {"If-None-Match": "*"}),
 })
 
 /** @param {any} template an item of the overview's templates */
 export const editTemplate = ({pattern, rev, definition: before, semaphores}) => ask({
   title: `Edit ${pattern}`,
-  body: html`<p>A change applies to ${plural(semaphores, "semaphore")} at once.</p><${Limit} defaultValue=${before.limit} /><${Settings} of=${before} />
+  body: html`<p>A change applies to ${plural(semaphores, "semaphore")} at once.</p>
+    <${Limit} defaultValue=${shownLimit(before)} required=${false} hint="With budgets it may be empty" /><${Settings} of=${before} />
     <button type="button" class="link bad" onClick=${() => removeTemplate(pattern)}>Delete this template…</button>`,
   verb: "Save the template",
   run: fields => api("PUT", at("templates", pattern), definition(fields, before), {"If-Match": `"${rev}"`}),

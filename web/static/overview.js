@@ -1,19 +1,20 @@
 // The first page: what needs somebody, and all semaphores.
 import {useState} from "preact/hooks"
 import {FoundWaiters} from "./details.js"
-import {compact, isRateLimit, limitMax, limitOf, lowestBudget, Observed, RateStrip} from "./limits.js"
-import {api, may, now, useAnswer, useTopic, waitingSince} from "./live.js"
+import {limitOf, lowestBudget, Observed, RateStrip} from "./limits.js"
+import {api, cluster, may, now, quorumLost, useAnswer, useTopic, waitingSince} from "./live.js"
 import {create, createTemplate, editTemplate} from "./operate.js"
+import {grantRates, isRateLimit, limitMax} from "./rates.js"
 import {link, route, setQuery, toSemaphore} from "./route.js"
 import {Marks} from "./semaphore.js"
 import {Legend, Spark, Strip, Tip} from "./strip.js"
 import {pageSize, Table} from "./table.js"
 import {run} from "./tryit.js"
-import {clock, Copy, count, Empty, faint, html, Name, plural, Since, span, sum, Tag, Unknown} from "./ui.js"
+import {clock, compact, Copy, count, Empty, faint, html, Name, plural, Since, span, sum, Tag, Unknown} from "./ui.js"
 
 // Rate is in grants a second, over the last half minute.
 const Rate = ({of}) => {
-  const r = of.recent.grants.at(-1) / 30
+  const r = grantRates(of.recent).at(-1)
   return r === 0 ? faint(0) : r < 0.1 ? "< 0.1" : r < 100 ? Math.round(r * 10) / 10 : count(Math.round(r))
 }
 
@@ -42,7 +43,7 @@ const columns = [
     title: "Permits", class: "at-3", width: 278,
     cell: s => isRateLimit(s.definition) ? html`<${RateStrip} of=${s} />` : html`<${Strip} name=${s.name} limit=${s.definition.limit} status=${s.status} />`,
   },
-  {title: "Last 15 min", class: "recent", width: 120, cell: s => html`<${Spark} use=${s.recent} />`},
+  {title: "Last 15 min", class: "recent", width: 120, cell: s => html`<${Spark} of=${s} />`},
   {
     title: "Waiting", class: "right at-4", width: 76, down: true, sort: "waiting",
     cell: ({status: {waiting}}) => waiting ? html`<b>${count(waiting)}<span class="phone"> waiting</span></b>` : faint(0),
@@ -54,7 +55,8 @@ const columns = [
   {title: "Grants/s", class: "right", width: 80, down: true, sort: "grants", cell: s => html`<${Rate} of=${s} />`},
   {
     title: "Policy", class: "policy", width: 180,
-    cell: ({definition: {policy, shadow}}) => html`${(policy ?? shadow)?.name ?? faint("–")}${shadow && html` <span class="shadow">shadow</span>`}`,
+    cell: ({definition: {policy, shadow}}) => !policy && !shadow ? faint("–") : html`
+      ${policy && html`<div>${policy.name}</div>`}${shadow && html`<div><span class="shadow">shadow</span> ${shadow.name}</div>`}`,
   },
 ]
 
@@ -83,20 +85,20 @@ function useOverview() {
   const offset = Math.max(0, Number.parseInt(from) || 0)
   const query = new URLSearchParams({
     search: q, template, sort: (sort.startsWith("-") ? "-" : "") + order, offset: String(offset), count: String(pageSize), brief: "true",
-    ...attention ? {trouble: "1000"} : {},
+    include_waiting: "true", ...attention ? {trouble: "1000"} : {},
   }).toString()
   const [state, setState] = useState({})
-  useAnswer(async wanted => {
-    const page = await api("GET", "overview?" + query).catch(error => error.status === 403 ? {error} : Promise.reject(error))
+  const error = useAnswer(async wanted => {
+    const page = await api("GET", "overview?" + query)
     if (!wanted()) return
     if (offset && offset >= page.found) return setQuery({from: ""})
-    for (const s of [...page.items ?? [], ...page.trouble ?? []]) s.told = Date.now()
-    for (const s of page.items ?? []) { // a brief item lacks the budgets that it has from its template
+    for (const s of [...page.items, ...page.trouble]) s.told = Date.now()
+    for (const s of page.items) { // a brief item lacks the budgets that it has from its template
       s.definition = {...page.templates.find(t => t.pattern === s.status.template)?.definition, ...s.definition}
     }
     setState({...page, q, template, sort, from: offset, told: Date.now()})
   }, 500, query)
-  return state
+  return error?.status === 403 ? {error} : {...state, error}
 }
 
 export function Overview() {
@@ -104,20 +106,20 @@ export function Overview() {
   if (!state.items) return html`<${Unknown} state=${state} />`
   const {items, total, waiting, found, templates, q, template, sort, from} = state
   const attention = html`<${Attention} of=${state} />`
-  if (!total && !templates.length) return html`${attention}<h1 class="alone">Semaphores</h1><${Nothing} />`
+  if (!total && !templates.length) {
+    return html`${attention}<div class="head"><h1>Semaphores</h1><span class="actions"><${Actions} /></span></div><${Nothing} />`
+  }
   const chosen = templates.find(t => t.pattern === template)
   const grouped = !q && !template && templates.length > 0
   const head = html`<h1>Semaphores${template && html` of <${Name} of=${template} />`}</h1><p>
     ${count(chosen?.semaphores ?? total)} in all${!template && waiting > 0 && `, ${count(waiting)} waiting`}
-    ${grouped && found < total && `. ${count(total - found)} of them are grouped under their templates`}
+    ${grouped && found < total && `. ${plural(total - found, "of them is grouped under its template", "of them are grouped under their templates")}`}
     ${q && html`. ${plural(found, "has", "have")} “${q}” in the name`}</p>`
   return html`
     ${attention}
     <${Table} label="Semaphores" items=${items} columns=${columns} head=${head} foot=${html`<${Legend} />`}
       paged=${{sort, from, total: found, setFrom: n => setQuery({from: n})}}>
-      ${may("operate") && (chosen ? html`<button class="small" onClick=${() => editTemplate(chosen)}>Edit the template…</button>` : html`
-        <button class="small" onClick=${createTemplate}>New template</button>
-        <button class="small" onClick=${create}>New semaphore</button>`)}
+      <${Actions} template=${chosen} />
     <//>
     ${(chosen ? [chosen] : templates).some(t => t.definition.budgets || t.definition.share_budgets) && html`<p class="hint">
       The counts and lists may leave out idle names of templates. <code>permitd ls</code> lists every name that has spent part of a budget.</p>`}
@@ -131,18 +133,25 @@ export function Overview() {
     <${Tip} />`
 }
 
+/** @param {{template?: any}} props template is the one whose semaphores are shown */
+function Actions({template}) {
+  if (!may("operate")) return null
+  if (template) return html`<button class="small" onClick=${() => editTemplate(template)}>Edit the template…</button>`
+  return html`<button class="small" onClick=${createTemplate}>New template</button><button class="small" onClick=${create}>New semaphore</button>`
+}
+
 const Nothing = () => html`<${Empty} title="There is no semaphore yet">
   The first program that asks for a permit makes one. Type this in a terminal, and watch it appear here:
-  <pre class="line"><code tabindex="0">${run("backup", 1)}</code><${Copy} text=${run("backup", 1)} /></pre>
-  Or <a href=${link("try")}>take a permit in this page</a>.<//>`
+  <pre class="line"><code>${run("backup", 1)}</code><${Copy} text=${run("backup", 1)} /></pre>
+  You can also <a href=${link("try")}>take a permit in this page</a>, or follow <a href="docs/tutorial">the tutorial</a>.<//>`
 
 // Each of the following finds what an operator has to look at: {name, tag, text, to, toText, since}.
 
 function lostNodes({nodes}) {
-  if (!nodes) return []
+  if (!nodes || quorumLost.value) return [] // Outage names them then.
   const lost = nodes.items.filter(n => n.state !== "up")
   const spare = nodes.items.length - lost.length - nodes.quorum
-  const then = spare < 0 ? "Nothing is granted until it is back." : spare === 0 ? "One more loss stops all grants." : ""
+  const then = spare === 0 ? "One more loss stops all grants." : ""
   return lost.map(n => ({
     name: n.name, tag: n.state, text: `${n.reason || "It does not answer"}. ${then}`, to: link("nodes"), toText: "See the nodes", since: n.since,
   }))
@@ -226,8 +235,8 @@ function lostLeases({events = new Map()}) {
 const attentionMax = 5
 
 function Attention({of: {items, trouble: semaphores, troubled}}) {
-  const [nodes, policies, events] = [useTopic("nodes"), useTopic("policies"), useTopic("events")]
-  const found = [...lostNodes(nodes), ...resting(items), ...stalled(semaphores), ...pausedWithLine(semaphores), ...overLimit(semaphores),
+  const [policies, events] = [useTopic("policies"), useTopic("events")]
+  const found = [...lostNodes(cluster.value), ...resting(items), ...stalled(semaphores), ...pausedWithLine(semaphores), ...overLimit(semaphores),
     ...emptied(semaphores), ...failingPolicies(policies), ...heldLong(semaphores), ...throttledLong(semaphores), ...lostLeases(events)]
   if (!found.length) return null
   const open = Boolean(route.value.query.attention)

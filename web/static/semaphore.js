@@ -3,15 +3,14 @@ import {useMemo, useState} from "preact/hooks"
 import {Chart} from "./chart.js"
 import {Opens, showLease, showWaiter} from "./details.js"
 import {LeaseHistory, toHistory} from "./history.js"
-import {Balances, Budgets, compact, isRateLimit, limitMax, limitOf, lowestBudget, NamedSlots, Observed, refills, ShareCosts, Shares, whyWaiting} from "./limits.js"
+import {Balances, Budgets, limitOf, lowestBudget, NamedSlots, Observed, ShareCosts, Shares, whyWaiting} from "./limits.js"
 import {api, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
 import {breakLease, edit, pause, resize, revokeLease} from "./operate.js"
+import {isRateLimit, lately, limitMax, rateLines, rateOf, refills} from "./rates.js"
 import {link, route} from "./route.js"
 import {Table} from "./table.js"
-import {clock, count, Empty, faint, html, Icon, Name, Pairs, plural, Since, span, sum, Tag, Unknown, Until} from "./ui.js"
+import {clock, compact, count, Empty, faint, html, Icon, millis, Name, Pairs, plural, Since, span, sum, Tag, Unknown, Until} from "./ui.js"
 
-const units = {h: 3600_000, m: 60_000, s: 1000, ms: 1}
-const millis = duration => sum([...duration.matchAll(/([\d.]+)(h|ms|m|s)/g)].map(([, n, unit]) => n * units[unit]))
 const words = duration => span(millis(duration))
 
 export const Marks = ({of: {status, definition}}) => html`
@@ -62,6 +61,7 @@ function Current() {
       Template: s.status.template && html`<a href=${link("", undefined, {template: s.status.template})}>${s.status.template}</a>`,
       "Disabled slots": !d.slots && d.disabled_slots?.join(", "),
       TTL: (!isRate || leases.length > 0) && words(d.ttl),
+      "Usually held": !isRate && history?.usual_hold_ms && ms(history.usual_hold_ms),
       hold_max: d.hold_max !== "0s" && words(d.hold_max),
       min_hold: d.min_hold !== "0s" && words(d.min_hold),
       share_by: d.share_by,
@@ -76,14 +76,14 @@ function Current() {
     }} />
     ${isRate && history && html`<${History} of=${history} events=${events} semaphore=${s} />`}
     <div class="limits">
-      ${s.status.observed && html`<${Observed} of=${s.status.observed} told=${s.told} who="Share" />`}
+      ${s.status.observed && html`<${Observed} of=${s.status.observed} told=${s.told} who="Tenant" />`}
       ${(d.budgets || d.share_budgets) && html`<${Budgets} of=${s} />`}
       ${d.share_budgets && html`<${Balances} name=${name} />`}
       ${d.share_by && (!isRate || s.status.share_count > 0) && html`<${Shares} of=${s} />`}
       ${history?.share_cost && html`<${ShareCosts} of=${history} />`}
       ${d.slots && html`<${NamedSlots} of=${s} leases=${[...state.leases.values()]} />`}
     </div>
-    ${(!isRate || leases.length > 0) && html`<${Holders} of=${s} leases=${leases} usual=${usualHold(history)} />`}
+    ${(!isRate || leases.length > 0) && html`<${Holders} of=${s} leases=${leases} usual=${history?.usual_hold_ms} />`}
     <div class="halves">
       ${(!isRate || waiters.length > 0) && html`<${Line} waiters=${waiters} of=${s} />`}
       ${!isRate && history && html`<${History} of=${history} events=${events} semaphore=${s} />`}
@@ -126,7 +126,7 @@ function whatIsLeft(semaphore) {
   const {status: {available}, definition: d} = semaphore
   if (!isRateLimit(d)) return available === d.limit ? "Free." : `${count(available)} of ${count(d.limit)} free.`
   const budget = lowestBudget(semaphore)
-  return budget ? `${count(budget.balance)} of ${count(budget.burst)} ${budget.name} left.` : "Each share has its own budgets."
+  return budget ? `${count(budget.balance)} of ${count(budget.burst)} ${budget.name} left.` : "Each tenant has its own budgets."
 }
 
 /**
@@ -152,11 +152,13 @@ export function Ends({of: l}) {
   return html`<${Until} at=${l.told + l.ends_in_ms} />`
 }
 
-// usualHold is how long permits were held on average in the last minutes, but for one that may be the odd one: by Little's law, use
-// divided by the rate of grants.
-function usualHold(history) {
-  const grants = history ? sum(history.grants) : 0
-  return grants < 5 ? Infinity : (sum(history.in_use) - history.in_use.length) * 5000 / grants
+/**
+ * Unusual warns of a lease that is held much longer than others were.
+ * @param {{lease: any, usual?: number, heldLong?: boolean}} props usual is in ms, and heldLong says that the server suspects a holder
+ */
+function Unusual({lease, usual = Infinity, heldLong}) {
+  const longest = heldLong ? 3 * usual : Math.max(60_000, 10 * usual)
+  return now.value - heldSince(lease) > longest && html`<${Tag} icon="warn">usually ${ms(usual)}<//>`
 }
 
 // Slots are columns while they fit: a block where a slot is the lease's, a dot elsewhere. More than that are numbers.
@@ -174,10 +176,10 @@ function Slots({of, n}) {
 const SlotNumbers = ({n}) => html`<span class="numbers" aria-label="Slots">${Array.from({length: n}, (_, i) => html`<span>${i}</span>`)}</span>`
 
 /** @type {(of: {share?: string, revoked?: boolean, over_limit?: boolean}) => unknown} what stands behind the name of a holder or waiter */
-export const badges = ({share, revoked, over_limit: over}) => html`${share && html` <span class="shadow" title="Its share"><${Name} of=${share} max=${16} /></span>`}
+export const badges = ({share, revoked, over_limit: over}) => html`${share && html` <span class="shadow" title="Its tenant"><${Name} of=${share} max=${16} /></span>`}
   ${revoked && html` <span class="shadow">revoked</span>`}${over && html` <span class="shadow">over the limit</span>`}`
 
-const holderColumns = (name, n, named, usual, mayBreak) => [
+const holderColumns = (name, n, named, usual, heldLong, mayBreak) => [
   {title: "Holder", class: "name at-1", sort: l => l.holder, cell: l => html`<${Opens} holder=${l.holder} onClick=${() => showLease(l)} />${badges(l)}`},
   named ? {title: "Slots", class: "from at-3", width: 200, cell: l => permitsOf(l, name).slot_names?.join(", ")} : {
     title: n <= 16 ? html`<${SlotNumbers} n=${n} />` : "Slots", class: "at-3", width: n <= slotsMax ? Math.max(80, n * pitch(n) + 40) : 200,
@@ -185,10 +187,7 @@ const holderColumns = (name, n, named, usual, mayBreak) => [
   },
   {title: "Permits", class: "right", width: 72, down: true, sort: l => permitsOf(l, name).weight, cell: l => count(permitsOf(l, name).weight)},
   {title: "Held for", class: "right at-2", width: 128, down: true, sort: l => -l.fence, cell: l => html`<${Since} at=${heldSince(l)} />`},
-  {
-    title: "Usual", unseen: true, class: "odd", width: 150,
-    cell: l => now.peek() - heldSince(l) > Math.max(60_000, 10 * usual) && html`<${Tag} icon="warn">usually ${span(usual)}<//>`,
-  },
+  {title: "Usual", unseen: true, class: "odd", width: 150, cell: lease => html`<${Unusual} ...${{lease, usual, heldLong}} />`},
   {title: "Ends in", class: "right", width: 112, cell: l => html`<${Ends} of=${l} />`},
   {title: "From", class: "from at-4", width: 170, cell: l => html`<${Name} of=${l.address || "–"} />`},
   {title: "Fence", class: "fence", width: 96, cell: l => html`<span class="mono" title=${l.fence}>…${String(l.fence).slice(-4)}</span>`},
@@ -205,9 +204,9 @@ export const breakColumn = nameOf => ({
 
 function Holders({of: {name, definition, status}, leases, usual}) {
   const slots = Math.max(definition.limit, ...leases.flatMap(l => permitsOf(l, name).slots.map(slot => slot + 1)))
-  const about = Number(usual.toPrecision(1)) // or all rows would be drawn anew each time
   const named = Boolean(definition.slots)
-  const columns = useMemo(() => holderColumns(name, slots, named, about, may("operate")), [name, slots, named, about, may("operate")])
+  const shape = [name, slots, named, usual, status.held_long, may("operate")]
+  const columns = useMemo(() => holderColumns(...shape), shape)
   const head = html`<h2>Holders</h2><p>
     ${leases.length ? `${plural(status.leases, "lease holds", "leases hold")} ${plural(status.in_use, "permit")}` : "Nobody holds a permit"}
     ${status.leases > leases.length && `, the ${leases.length} oldest are shown`}</p>
@@ -227,42 +226,40 @@ const lineColumns = (name, numbered) => [
   {title: "Waited", class: "right at-2", width: 104, cell: w => html`<${Since} at=${w.told - w.waited_ms} />`},
 ]
 
-function Line({waiters, of: {name, definition: {paused, share_by: by, budgets}, status: {available, blocked}}}) {
+function Line({waiters, of: {name, definition, status: {available, blocked}}}) {
+  const {paused, share_by: by, budgets} = definition
   const columns = useMemo(() => lineColumns(name, !by), [name, by])
   const first = waiters[0]
   if (!first) return html`<section><div class="head"><h2>Queue</h2><p>nobody waits</p></div></section>`
-  const free = paused ? "grants are paused" : available ? `${count(available)} ${available === 1 ? "is" : "are"} free` : "none is free"
+  const free = paused ? "grants are paused" : isRateLimit(definition) ? "grants are held back"
+    : available ? `${count(available)} ${available === 1 ? "is" : "are"} free` : "none is free"
   const needs = blocked?.cause === "budget" ? `${count(first.cost?.[budgets?.[blocked.budget]?.counts ?? blocked.budget] ?? 1)} of the budget ${blocked.budget}`
     : first.blocked_at === name ? `${count(first.permits[name])}, ${free}` : `${first.blocked_at ?? "another semaphore"} too`
   const head = html`<h2>Queue</h2><p>${by ? "by arrival, which is not the order of service" : html`<${Name} of=${first.holder} /> needs ${needs}`}</p>`
   const turn = `The ${by} with the fewest permits is next${budgets ? "; while a budget is short, they take turns by cost" : ""}.`
   return html`<section class="compact">
-    <${Table} label="In line" items=${waiters} id=${w => w.id} columns=${columns} head=${head} />
-    <p class="hint">${by ? `${turn} Each has a line of its own.`
-      : "The first in line waits for all its permits, and those behind it wait too. So small requests never starve a large one."} Click a waiter to see why it waits.</p>
+    <${Table} label="Queue" items=${waiters} id=${w => w.id} columns=${columns} head=${head} />
+    <p class="hint">${by ? `${turn} Each has a queue of its own.`
+      : "The first in the queue waits for all its permits, and those behind it wait too. So small requests never starve a large one."} Click a waiter to see why it waits.</p>
   </section>`
 }
 
 const ms = n => n < 1000 ? `${Math.round(n)} ms` : span(n)
 
-const sampleSeconds = 5
-const perSecond = (/** @type {number} */ n) => `${compact(n / sampleSeconds)}/s`
-
-/** @type {(budget?: {rate: string}) => number} what a rate refills between two samples; 0 for a quota */
-const refillOf = budget => budget?.rate ? Number.parseInt(budget.rate) * sampleSeconds * 1000 / millis(budget.rate.split("/")[1]) : 0
-
 /**
- * Figures leads the page of a rate limit: the grants and refusals of the last minute, beside the rate of requests and the lowest balance.
- * @param {{of: {grants: number[], refusals: number[]}, semaphore: any}} props
+ * Figures leads the page of a rate limit: the latest grants and refusals, beside the rate and the lowest balance.
+ * @param {{of: any, semaphore: any}} props of is the history
  */
-function Figures({of: {grants, refusals}, semaphore}) {
-  const lately = (/** @type {number[]} */ values) => perSecond(sum(values.slice(-12)) / (Math.min(12, values.length) || 1))
-  const rate = refillOf(semaphore.definition.budgets?.requests)
+function Figures({of: history, semaphore}) {
+  const {budgets, share_budgets: own} = semaphore.definition
   const lowest = lowestBudget(semaphore)
+  const rate = rateOf(budgets?.requests ?? lowest ?? Object.values(own["*"] ?? {})[0])
+  const grants = lately(history, history.grants, rate)
+  const refusals = lately(history, history.refusals, rate)
   return html`<${Pairs} class="figures" of=${{
-    "Grants, last minute": lately(grants),
-    "Refusals, last minute": lately(refusals),
-    Rate: rate ? perSecond(rate) : lowest ? `${lowest.name} ${refills(lowest)}` : limitOf(semaphore.definition),
+    [`Grants, last ${grants.during}`]: grants.value,
+    [`Refusals, last ${refusals.during}`]: refusals.value,
+    Rate: budgets?.requests ? refills(budgets.requests) : lowest ? `${lowest.name} ${refills(lowest)}` : limitOf(semaphore.definition),
     Balance: lowest && `${compact(lowest.balance)} of ${compact(lowest.burst)} ${lowest.name}`,
   }} />`
 }
@@ -273,37 +270,38 @@ function History({of: h, events, semaphore}) {
   const at = useMemo(() => h.at.map(t => new Date(t).getTime()), [h]) // the same as long as nothing has changed
   const changed = h.limit.findLastIndex((limit, i) => i > 0 && limit !== h.limit[i - 1])
   const by = events.findLast(e => e.type.startsWith("semaphore_") && new Date(e.at) <= at[changed])?.by
-  const note = {at: at[changed], text: `${clock(at[changed]).slice(0, 5)} limit ${h.limit[changed - 1]} to ${h.limit[changed]}${by ? ", " + by : ""}`}
+  const limits = h.limit.map(limit => limit < limitMax ? limit : null)
+  const limitTexts = limits.map(limit => limit ?? "none")
+  const note = {at: at[changed], text: `${clock(at[changed]).slice(0, 5)} limit ${limitTexts[changed - 1]} to ${limitTexts[changed]}${by ? ", " + by : ""}`}
   const onlyConsumed = isRate && sum(h.in_use) + sum(h.waiting) === 0
   const columns = {
-    ...!onlyConsumed && {"In use": h.in_use, Limit: h.limit, Waiting: h.waiting, "Longest wait": h.oldest_wait_ms.map(ms)},
+    ...!onlyConsumed && {"In use": h.in_use, Limit: limitTexts, Waiting: h.waiting, "Longest wait": h.oldest_wait_ms.map(ms)},
     Grants: h.grants, Refusals: h.refusals, "Wait p50": h.wait_p50_ms.map(ms), p99: h.wait_p99_ms.map(ms), ...h.cost,
   }
-  const limit = h.limit.at(-1) < limitMax ? [{name: "limit", values: h.limit, kind: "limit"}] : []
+  const limit = limits.at(-1) ? [{name: "limit", values: limits, kind: "limit"}] : []
   const said = isRate ? `In the last 15 minutes ${count(sum(h.grants))} requests were granted and ${count(sum(h.refusals))} refused.`
     : `In the last 15 minutes up to ${Math.max(...h.in_use)} permits were in use and up to ${Math.max(...h.waiting)} requests waited.`
-  const rateOf = budget => {
-    const refill = refillOf(semaphore.definition.budgets?.[budget])
-    return refill ? [{name: "rate", values: at.map(() => refill), kind: "limit", show: perSecond}] : []
-  }
-  const decisions = [{name: "grants", values: h.grants, show: perSecond}, {name: "refusals", values: h.refusals, kind: "dotted", show: perSecond}]
+  const linesOf = (budget, ...lines) => rateLines(h, lines, rateOf(semaphore.definition.budgets?.[budget]))
+  const refusals = {name: "refusals", values: h.refusals, kind: sum(h.refusals) ? "warning" : "dotted"}
+  const decisions = linesOf("requests", {name: "grants", values: h.grants, kind: "area"}, refusals)
   const costs = Object.entries(h.cost ?? {}).filter(([name, values]) => name !== "requests" || sum(values) > 1.1 * sum(h.grants)) // It would repeat the grants.
   const charts = [
-    isRate && {height: 150, lines: [...decisions, ...rateOf("requests")]},
+    isRate && {height: 150, lines: decisions},
     {height: isRate ? 80 : 190, notes: changed > 0 ? [note] : [], lines: [{name: "in use", values: h.in_use, kind: "area"}, ...limit]},
     {height: 56, lines: [{name: "waiting", values: h.waiting, kind: "dotted"}]},
     {height: 56, lines: [{name: "longest wait", values: h.oldest_wait_ms, show: ms}]},
-    !isRate && {height: 56, lines: [...decisions, ...rateOf("requests")]},
-    ...costs.map(([name, values]) => ({height: 56, lines: [{name, values, show: perSecond}, ...rateOf(name)]})),
-    {height: 56, lines: [{name: "wait p99", values: h.wait_p99_ms, show: ms}, {name: "p50", values: h.wait_p50_ms, kind: "dotted", show: ms}]},
-  ].filter((chart, i) => chart && (!isRate || i === 0 || chart.lines[0].values.some(n => n >= 1)))
+    !isRate && {height: 56, lines: decisions},
+    ...costs.map(([name, values]) => ({height: 56, lines: linesOf(name, {name, values, kind: "area"})})),
+    (!isRate || h.wait_p99_ms.some(n => n >= 1)) &&
+      {height: 56, lines: [{name: "wait p99", values: h.wait_p99_ms, show: ms}, {name: "p50", values: h.wait_p50_ms, kind: "dotted", show: ms}]},
+  ].filter((chart, i) => chart && (!isRate || i === 0 || chart.lines[0].values.some(n => n > 0)))
   return html`<section>
     <div class="head"><h2>Last 15 minutes</h2></div>
     ${isRate && html`<${Figures} of=${h} semaphore=${semaphore} />`}
     <figure aria-label=${said}>
       ${charts.map(({height, lines, notes}, i) => {
         const times = i === charts.length - 1 // The last chart has the axis. A Chart cannot change its shape, so the key has all of that.
-        return html`<${Chart} key=${[times, height, ...lines.map(line => line.name)].join()} height=${height + (times ? 24 : 0)} ...${{at, lines, notes, times}} />`
+        return html`<${Chart} key=${[times, height, ...lines.map(line => line.name + line.kind)].join()} height=${height + (times ? 24 : 0)} ...${{at, lines, notes, times}} />`
       })}
     </figure>
     <details><summary>Values as a table</summary><div class="values" tabindex="0"><table>

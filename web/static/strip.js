@@ -2,6 +2,7 @@
 import {signal} from "@preact/signals"
 import {useEffect} from "preact/hooks"
 import {api, at, permitsOf} from "./live.js"
+import {grantRates, isRateLimit, limitMax} from "./rates.js"
 import {count, html, Name, span} from "./ui.js"
 
 const oneRow = 32 // marks; up to twice as many stand in two rows, and more are a bar
@@ -97,12 +98,21 @@ async function rest(x, y) {
 // steps draws values as steps: each holds until the next.
 const steps = (values, x, y) => values.map((v, i) => `${i ? "V" : "M0 "}${y(v)}H${x(i + 1)}`).join("")
 
-export function Spark({use}) {
-  if (!use?.limit.length) return null
-  const top = Math.max(...use.limit, ...use.in_use)
-  const [x, y] = [i => (96 * i / use.limit.length).toFixed(1), v => (21 - 20 * v / top).toFixed(1)]
-  const line = steps(use.in_use, x, y)
+/** @param {{values: number[], limits?: number[]}} props */
+function Sparkline({values, limits = []}) {
+  const top = Math.max(...limits, ...values) || 1
+  const [x, y] = [i => (96 * i / values.length).toFixed(1), v => (21 - 20 * v / top).toFixed(1)]
+  const line = steps(values, x, y)
   return html`<svg class="spark" width="96" height="22" aria-hidden="true">
-    <path class="soft" d="${line}V22H0z" /><path class="in-use" d=${line} /><path class="limit" d=${steps(use.limit, x, y)} />
+    <path class="soft" d="${line}V22H0z" /><path class="in-use" d=${line} /><path class="limit" d=${steps(limits, x, y)} />
   </svg>`
+}
+
+/**
+ * Spark draws the last minutes of a semaphore: its permits in use, or the grants of a rate limit.
+ * @param {{of: any}} props of is an item of the overview
+ */
+export function Spark({of: {definition, recent}}) {
+  if (isRateLimit(definition)) return html`<${Sparkline} values=${grantRates(recent)} />`
+  return html`<${Sparkline} values=${recent.in_use} limits=${recent.limit.includes(limitMax) ? [] : recent.limit} />`
 }

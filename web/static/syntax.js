@@ -72,7 +72,7 @@ export function readBudgets(fields) {
   for (const kind of ["budgets", "quotas"]) {
     for (const line of lines(fields[kind])) addBudget(budgets, line, kind === "quotas")
     for (const line of lines(fields["share_" + kind])) {
-      const [, share, text] = line.match(/^(.*):\s*([^:]*=.*|none)$/) ?? refuse(line, "write SHARE:NAME=VALUE, such as *:tokens=200k/day")
+      const [, share, text] = line.match(/^(.*):\s*([^:]*=.*|none)$/) ?? refuse(line, "write TENANT:NAME=VALUE, such as *:tokens=200k/day")
       shares[share] ??= Object.create(null)
       if (text !== "none") addBudget(shares[share], text, kind === "quotas")
     }

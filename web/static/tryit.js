@@ -56,7 +56,7 @@ export function TryIt() {
   useEffect(() => {
     if (state.at) remember(leases, state.at)
   }, [state])
-  if (may("read") && !may("lease")) {
+  if (may("lease") === false) {
     return html`<h1 class="alone">Try it</h1><${Empty} title="Not allowed">
       Your token cannot take permits. Ask for one with the scope “lease”.<//>`
   }
@@ -64,18 +64,19 @@ export function TryIt() {
   const {definition, status} = state.semaphores?.get(semaphore) ?? {definition: {limit}, status: {available: limit}}
   const own = mine.value.filter(r => r.lease).map(r => r.lease)
   const last = mine.value.at(-1)
+  const blind = Boolean(state.error) // The token may take permits, but not see who else does.
   const asked = last && !last.error
   return html`<div class="try">
     <section>
       <h1>Try it</h1>
-      <p class="answer" role="status"><${Answer} ...${{own, last, waiting: waiters.length, free: status.available, all: definition.limit}} /></p>
+      <p class="answer" role="status"><${Answer} ...${{own, last, blind, waiting: waiters.length, free: status.available, all: definition.limit}} /></p>
       <div class="buttons">
         <button class="main large" onClick=${() => asked ? give(last) : take()}>
-          ${!asked ? "Take a permit" : last.lease ? "Release my permit" : "Leave the line"}</button>
+          ${!asked ? "Take a permit" : last.lease ? "Release my permit" : "Leave the queue"}</button>
         ${asked && html`<button class="large" onClick=${take}>Take another</button>`}
-        <p>Open this page in <a href=${location.href} target="_blank">another tab</a>, then close one. Its permit goes to the next in line.</p>
+        <p>Open this page in <a href=${location.href} target="_blank">another tab</a>, then close one. Its permit goes to the next in the queue.</p>
       </div>
-      <div class="in-line"><h2>Queue</h2>
+      ${blind ? html`<p class="hint">To see the holders and the queue, you need the scope “read” for ${semaphore}.</p>` : html`<div class="in-line"><h2>Queue</h2>
         ${waiters.length === 0 && html`<p>nobody</p>`}
         <ol>${waiters.slice(0, 6).map(w => html`<li key=${w.id}><b>${w.ahead + 1}</b> <${Who} of=${w.holder} />
           ${" "}<small>waits ${span(time - w.told + w.waited_ms)}</small></li>`)}</ol>
@@ -83,7 +84,7 @@ export function TryIt() {
       <div class="flow">
         ${Array.from({length: Math.min(definition.limit, 6)}, (_, slot) => html`<${Slot} key=${slot} ...${{slot, time, leases, own}} />`)}
         <ol class="times" aria-hidden="true"><li>now</li><li>1 min ago</li><li>2 min ago</li></ol>
-      </div>
+      </div>`}
     </section>
     <aside>
       <h2>Your lease</h2>
@@ -92,7 +93,7 @@ export function TryIt() {
       <${Programs} />
       <h2>Three things to try</h2>
       <ol class="hints">
-        <li>Close the other tab. The next in line has its permit at once.</li>
+        <li>Close the other tab. The next in the queue has its permit at once.</li>
         <li>Switch your network off. The ring runs down, and only then does your slot move on.</li>
         <li>Stop curl with Ctrl+C. Its slot is free the same moment.</li>
       </ol>
@@ -100,16 +101,16 @@ export function TryIt() {
   </div>`
 }
 
-function Answer({own, last, free, all, waiting}) {
+function Answer({own, last, blind, free, all, waiting}) {
   if (last?.error) return html`<b>No permit.</b> ${last.error}`
   if (last && !last.lease) {
     if (last.ahead === undefined) return "Asking…"
     return html`<b>You wait.</b> ${last.ahead ? `${plural(last.ahead, "request is", "requests are")} ahead of yours.` : "You are the next."}
       ${last.turn && ` It should be your turn at about ${clock(last.turn)}.`}`
   }
-  const rest = free > 0 ? `${free} of ${all} permits ${free === 1 ? "is" : "are"} free.`
+  const rest = blind ? "" : free > 0 ? `${free} of ${all} permits ${free === 1 ? "is" : "are"} free.`
     : `All ${all} permits are taken${waiting ? `, and ${plural(waiting, "waits", "wait")}` : ""}.`
-  return own.length ? html`<b>You hold slot ${own.flatMap(lease => lease.slots).join(" and ")}.</b> ${rest}` : html`<b>${rest}</b>`
+  return own.length ? html`<b>You hold slot ${own.flatMap(lease => lease.slots).join(" and ")}.</b> ${rest}` : html`<b>${rest || "You hold no permit."}</b>`
 }
 
 const Who = ({of}) => html`<${Name} of=${of === tabName ? "Another tab" : of} max=${18} />`

@@ -4,7 +4,7 @@ import {h} from "preact"
 import {useEffect, useRef, useState} from "preact/hooks"
 import htm from "htm"
 import {copy} from "./clipboard.js"
-import {connection, now} from "./live.js"
+import {cluster, connection, now, quorumLost} from "./live.js"
 
 export const html = htm.bind(h)
 
@@ -18,6 +18,10 @@ export function span(ms) {
   return `${Math.floor(s / 86400)} d ${Math.floor(s % 86400 / 3600)} h`
 }
 
+const units = {h: 3600_000, m: 60_000, s: 1000, ms: 1, µs: 1e-3, ns: 1e-6}
+/** @type {(duration: string) => number} reads a duration of the API, such as 1h30m */
+export const millis = duration => sum([...duration.matchAll(/([\d.]+)(h|ms|m|s|µs|ns)/g)].map(([, n, unit]) => n * units[unit]))
+
 // micros is a short duration: 1.9 µs, 38 µs, 4.1 ms.
 export function micros(ns) {
   const [n, unit] = ns < 1e6 ? [ns / 1e3, "µs"] : [ns / 1e6, "ms"]
@@ -25,8 +29,11 @@ export function micros(ns) {
 }
 
 export const {format: count} = new Intl.NumberFormat("en") // toLocaleString took as long as all of Preact
+export const {format: compact} = new Intl.NumberFormat("en", {notation: "compact", maximumSignificantDigits: 3})
 export const plural = (n, one, many = one + "s") => `${count(n)} ${n === 1 ? one : many}`
 export const sentence = text => text[0].toUpperCase() + text.slice(1) + "." // of what a server says
+/** @type {(text: string) => unknown[]} sets the `commands` in a text of the server as code */
+export const withCode = text => text.split(/`([^`]+)`/).map((part, i) => i % 2 ? html`<code>${part}</code>` : part)
 export const bytes = n => n < 1e6 ? `${Math.ceil(n / 1e3)} kB` : `${(n / 1e6).toFixed(1)} MB`
 
 export const theme = signal(localStorage.theme ?? "system")
@@ -82,12 +89,20 @@ export const Pairs = ({of, class: name = "pairs"}) => html`<dl class=${name}>
 // Empty says why there is nothing, and what to do. It has the page's heading if it is all of the page.
 export const Empty = ({title, heading = "h2", children}) => html`<div class="empty"><${heading}>${title}<//><p>${children}</p></div>`
 
-// Unknown stands for a topic that has not answered: the server is not reached, or says no.
+// Unknown stands for what has not been answered: the server is not reached, cannot answer, or says no.
 export function Unknown({state: {error}}) {
-  if (error) {
-    return html`<${Empty} title="Not allowed" heading="h1">${sentence(error.detail ?? error.message)} Ask for another token if you need this.<//>`
+  if (error?.status === 403) {
+    return html`<${Empty} title="Not allowed" heading="h1">${withCode(sentence(error.detail ?? error.message))}<//>`
   }
-  if (connection.value.error) {
+  if (quorumLost.value) {
+    return html`<${Empty} title="Waiting for the nodes" heading="h1">This page comes back by itself when enough nodes work.<//>`
+  }
+  const problem = [error, cluster.value.error].find(e => e?.kind)
+  if (problem) {
+    return html`<${Empty} title="Not available" heading="h1">${withCode(sentence(problem.detail ?? problem.message))}
+      ${" "}<a href="docs/troubleshooting#nothing-is-granted">What to do</a><//>`
+  }
+  if (error || connection.value.error) {
     return html`<${Empty} title="Not connected" heading="h1">The server does not answer. This page reconnects automatically.<//>`
   }
   return html`<div class="late"><${Empty} title="One moment" heading="h1">Waiting for the server.<//></div>`
@@ -131,7 +146,7 @@ export function Dialog() {
     try {
       const answer = await asked.run(Object.fromEntries(new FormData(event.target)))
       if (answer?.warnings) {
-        ask({title: "Saved, with warnings", body: answer.warnings.map(text => html`<p class="warned"><${Icon} of="warn" />${text}</p>`)})
+        ask({title: "Saved, with warnings", body: answer.warnings.map(text => html`<p class="warned"><${Icon} of="warn" /><span>${withCode(text)}</span></p>`)})
       }
       if (dialog.peek() === asked) ref.current.close()
     } catch (error) {

@@ -1,0 +1,197 @@
+package web
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/quorum"
+)
+
+// In these tests an operator who does not know what is wrong follows the advice of the console, or of the commands, until the work goes on.
+
+// incident is a cluster with the template of the manual's CI recipe.
+type incident struct {
+	*permitd
+	t   *testing.T
+	env []string
+	// majority has two of the three nodes.
+	majority []*node
+}
+
+// resolve lets an operator deal with an incident in the browser, and with another on the command line.
+func resolve(t *testing.T, inBrowser, onCommandLine func(*incident)) {
+	t.Helper()
+	testenv.Extended(t)
+	for name, operate := range map[string]func(*incident){"browser": inBrowser, "commands": onCommandLine} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			path := build(t) + ":" + os.Getenv("PATH")
+			i := &incident{t: t, majority: []*node{{Memory: quorum.NewMemory("redis-2")}, {Memory: quorum.NewMemory("redis-3")}}}
+			i.permitd = serveOn(t, []engine.Node{quorum.NewMemory("redis-1"), i.majority[0], i.majority[1]})
+			i.env = append(os.Environ(), "PATH="+path, "PERMITD_URL="+i.url)
+			i.asks("PUT", "templates/deploy%2F*", "limit=1&ttl_max=2h")
+			operate(i)
+			i.enter("permitd run deploy/shop --wait 1m -- true") // This comes after all who waited.
+		})
+	}
+}
+
+// enter runs a command line, which must succeed, and returns all that it prints.
+func (i *incident) enter(line string) string {
+	i.t.Helper()
+	cmd := testenv.Command("sh", "-c", line)
+	cmd.Env = i.env
+	output, err := cmd.CombinedOutput()
+	if err != nil {
+		i.t.Fatalf("%s: %v\n%s", line, err, output)
+	}
+	return string(output)
+}
+
+// await repeats a command line until it prints a text.
+func (i *incident) await(line, text string) string {
+	i.t.Helper()
+	return testenv.AwaitText(i.t, text, func() string { return i.enter(line + " || true") })
+}
+
+// advised returns the command with a verb that a text suggests.
+func (i *incident) advised(text, verb string) string {
+	i.t.Helper()
+	line := regexp.MustCompile("permitd " + verb + "[^`\n]*").FindString(text)
+	if line == "" {
+		i.t.Fatalf("got this advice, want one with permitd %s:\n%s", verb, text)
+	}
+	return line
+}
+
+// block starts a command that takes deploy/shop as runner-7, and then three jobs that wait for it.
+func (i *incident) block(holder string) {
+	i.t.Helper()
+	runs(i.t, i.env, "sh", "-c", holder)
+	i.await("permitd ps deploy/shop", "runner-7")
+	for n := range 3 {
+		runs(i.t, i.env, "sh", "-c", fmt.Sprintf("permitd run deploy/shop --holder build-%d -- true", n))
+	}
+	testenv.AwaitText(i.t, `"waiting":3`, func() string { return i.asks("GET", "semaphores/deploy%2Fshop", "") })
+}
+
+// openLongestWait opens the console, and in it the first row. Another semaphore has a shorter wait.
+func (i *incident) openLongestWait() *view {
+	i.t.Helper()
+	i.asks("POST", "semaphores/db/acquire", "limit=1&ttl=1h")
+	i.waits("semaphores/db/acquire", "wait=10m")
+	v := opens(i.t, i.url)
+	v.sees("4 waiting")
+	v.screenshot("overview.png")
+	v.clicksOn("tbody a.row")
+	v.sees("Semaphores / deploy/shop", "3 wait", "runner-7")
+	return v
+}
+
+func (i *incident) setMajorityDown(down bool) {
+	for _, n := range i.majority {
+		n.down.Store(down)
+	}
+}
+
+func expectParts(t *testing.T, got string, parts ...string) {
+	t.Helper()
+	for _, want := range parts {
+		if !strings.Contains(got, want) {
+			t.Errorf("got this, want %q in it:\n%s", want, got)
+		}
+	}
+}
+
+func TestAnOperatorFreesTheStuckPermitOfADeadRunner(t *testing.T) {
+	t.Parallel()
+	const dies = "permitd acquire deploy/shop --ttl 2h --holder runner-7"
+	resolve(t, func(i *incident) {
+		i.block(dies)
+		v := i.openLongestWait()
+		v.clicks("build-0")
+		v.sees("only when it renews", "permitd break deploy/shop")
+		v.pictures("why")
+		v.clicks("Close")
+		v.clicks("Revoke…")
+		v.sees("only when it renews", "free in 1 h 5", "break the lease")
+		v.pictures("revoke")
+		v.clicks("Break it at once instead…")
+		v.sees("the limit is exceeded")
+		v.types("reason", "the runner is gone")
+		v.clicks("Break the lease")
+	}, func(i *incident) {
+		i.block(dies)
+		advice := i.enter("permitd why")
+		expectParts(i.t, advice, "runner-7", "only when it renews", "exceeds the limit")
+		i.enter(i.advised(advice, "revoke"))
+		advice = i.enter("permitd why")
+		if strings.Contains(advice, "was told") {
+			i.t.Errorf("got this, want no claim that a holder without a connection was told:\n%s", advice)
+		}
+		i.enter(i.advised(advice, "break") + " --yes")
+	})
+}
+
+func TestAnOperatorStopsAHolderThatHangs(t *testing.T) {
+	t.Parallel()
+	const hangs = "permitd run deploy/shop --ttl 2h --holder runner-7 -- sleep 3600"
+	resolve(t, func(i *incident) {
+		i.block(hangs)
+		v := i.openLongestWait()
+		v.sees("renew while their holders are connected")
+		v.clicks("build-0")
+		v.sees("To stop runner-7")
+		v.clicksOn(".why dd button")
+		v.types("reason", "it hangs")
+		v.clicksOn("dialog .main")
+	}, func(i *incident) {
+		i.block(hangs)
+		advice := i.enter("permitd why")
+		if strings.Contains(advice, "permitd break") {
+			i.t.Errorf("got this, want no break while a revoke can reach the holder:\n%s", advice)
+		}
+		i.enter(i.advised(advice, "revoke"))
+	})
+}
+
+func TestAnOperatorFindsTheDeadNodesOfALostQuorum(t *testing.T) {
+	t.Parallel()
+	resolve(t, func(i *incident) {
+		earlier := opens(i.t, i.url)
+		earlier.sees("deploy/*", "3 of 3 nodes")
+		i.setMajorityDown(true)
+		i.await("permitd health", "quorum_unavailable")
+		later := opens(i.t, i.url)
+		for _, v := range []*view{earlier, later} {
+			v.sees("No quorum", "1 of 3 nodes works, and 2 must", "redis-2", "redis-3", "connection refused")
+		}
+		earlier.pictures("stale")
+		later.pictures("outage")
+		for _, page := range []string{"Leases", "Policies", "Events"} {
+			later.clicks(page)
+			later.until(fmt.Sprintf("document.title.startsWith(%q)", page))
+			later.sees("Waiting for the nodes", "redis-2")
+		}
+		later.clicks("Nodes")
+		later.sees("down: does not answer")
+		later.pictures("nodes")
+		later.clicks("What to do")
+		later.until(`document.querySelector("#node-failure:target")`)
+		later.sees("Start the node again")
+		i.setMajorityDown(false)
+		earlier.sees("Live", "3 of 3 nodes")
+		earlier.until(`!document.querySelector(".outage, .stale")`)
+	}, func(i *incident) {
+		i.setMajorityDown(true)
+		i.await("permitd health", "quorum_unavailable")
+		advice := i.enter(`permitd why; echo "exit $?"`)
+		expectParts(i.t, advice, "redis-2", "redis-3", "Start the nodes", "redis-failures#node-failure", "exit 69")
+		i.setMajorityDown(false)
+	})
+}

@@ -1,0 +1,81 @@
+// Rates in the unit that their user chose. A sample covers about 5 s, but more after a late tick, so each count has its own span.
+import {compact, count, millis, span, sum} from "./ui.js"
+
+/** @typedef {{at: string[], span_ms?: number[]}} History as /v1/history has it */
+/** @typedef {{amount: number, periodMs: number, unit: string}} Rate */
+
+const sampleMs = 5000
+
+/** limitMax is the limit of a semaphore that only its budgets limit. No text shows it. */
+export const limitMax = 1_000_000
+
+/** @type {(definition: Record<string, any>) => boolean} whether only budgets limit a semaphore, not its permits */
+export const isRateLimit = ({limit, budgets, share_budgets: own}) => limit >= limitMax && Boolean(budgets ?? own)
+
+/** @type {Record<string, string>} */
+const unitNames = {"1s": "s", "1m": "min", "1h": "h"}
+
+/**
+ * rateOf reads the rate of a budget, such as 500/1m. A quota has none.
+ * @param {{rate?: string}} [budget]
+ * @returns {Rate | undefined}
+ */
+export function rateOf(budget) {
+  if (!budget?.rate) return undefined
+  const [amount, period] = budget.rate.split("/")
+  return {amount: Number(amount), periodMs: millis(period), unit: unitNames[period] ?? period}
+}
+
+/**
+ * refills says how a budget fills up: 500/min, or 5M each day.
+ * @param {{rate?: string, quota: number, per: string}} budget
+ */
+export function refills(budget) {
+  const rate = rateOf(budget)
+  return rate ? `${count(rate.amount)}/${rate.unit}` : `${compact(budget.quota)} each ${budget.per}`
+}
+
+/** @type {(history: History) => number[]} A leader of an older release sends no spans. */
+const spansOf = history => history.span_ms ?? history.at.map(() => sampleMs)
+
+/** @type {(recent: {grants: number[], span_ms?: number[]}) => number[]} the grants a second in each step of an item of the overview */
+export const grantRates = ({grants, span_ms: spans}) => grants.map((n, i) => 1000 * n / (spans?.[i] || 30_000))
+
+/**
+ * lately sums up the last minute, or the last period of a slower rate. Less than a period gives a plain count, because two grants in a minute
+ * are not 120/h.
+ * @param {History} history
+ * @param {number[]} counts one for each sample
+ * @param {Rate} [rate]
+ * @returns {{during: string, value: string}}
+ */
+export function lately(history, counts, rate) {
+  const times = history.at.map(Date.parse)
+  const start = Math.max(...times) - Math.max(60_000, rate?.periodMs ?? Infinity)
+  const first = times.findIndex(time => time > start + sampleMs / 2)
+  const coveredMs = sum(spansOf(history).slice(first)) || sampleMs
+  const roundedMs = Math.round(coveredMs / 1000) * 1000
+  const total = sum(counts.slice(first))
+  return {
+    during: span(Math.max(1000, roundedMs)),
+    value: rate && roundedMs >= rate.periodMs ? `${compact(total * rate.periodMs / coveredMs)}/${rate.unit}` : count(total),
+  }
+}
+
+/**
+ * rateLines turns counts into the lines of a chart, in the unit of a rate and with a line for it. Without a rate, the unit is the second.
+ * Below one grant for each sample, every grant would seem to break the rate, so such a chart shows the counts themselves.
+ * @param {History} history
+ * @param {{name: string, kind?: string, values: number[]}[]} lines
+ * @param {Rate} [rate]
+ */
+export function rateLines(history, lines, rate) {
+  if (rate && rate.amount * sampleMs < rate.periodMs) {
+    return lines.map(line => ({...line, show: (/** @type {number} */ n) => `${count(n)} in 5 s`}))
+  }
+  const {periodMs, unit} = rate ?? {periodMs: 1000, unit: "s"}
+  const spans = spansOf(history)
+  const show = (/** @type {number} */ n) => `${compact(n)}/${unit}`
+  const measured = lines.map(line => ({...line, show, values: line.values.map((n, i) => n * periodMs / (spans[i] || sampleMs))}))
+  return rate ? [...measured, {name: "rate", kind: "limit", show, values: spans.map(() => rate.amount)}] : measured
+}
