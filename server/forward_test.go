@@ -186,3 +186,23 @@ func TestEventsAreStreamedFromTheLeader(t *testing.T) {
 		s.answers(200, "PATCH", db, `{"limit":"+1"}`)
 	}
 }
+
+func TestAFollowerTellsAWaiterThatAnotherTenantHasPassedIt(t *testing.T) {
+	t.Parallel()
+	leader, others := leading(t, replicas(t, 2))
+	leader.answers(201, "PUT", db, `{"limit":1,"share_by":"tenant","paused":true}`)
+	w := others[0].open()
+	w.expect("welcome")
+	w.send(`{"type":"acquire","ref":"a","semaphore":"db","attributes":{"tenant":"acme"}}`)
+	hears := func(want string) {
+		t.Helper()
+		m := w.expect("waiting")
+		if got := fmt.Sprintf("%v: %v ahead, %v in total", m["ref"], m["ahead"], m["ahead_total"]); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	hears("a: 0 ahead, 0 in total")
+	w.send(`{"type":"acquire","ref":"b","semaphore":"db","attributes":{"tenant":"beta"},"priority":100}`)
+	hears("b: 0 ahead, 0 in total")
+	hears("a: 0 ahead, 1 in total")
+}

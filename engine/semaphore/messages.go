@@ -239,7 +239,7 @@ type Refusal struct {
 type Event struct {
 	// ID is the Acquire.ID of the call that the event is for. It is empty with Ended and Revoked.
 	ID string
-	// Waiting says that the request is in the queue. It comes again when a tenth of those ahead are gone, at most once a second.
+	// Waiting says that the request is in the queue. It comes again when Ahead or AheadTotal has moved by a tenth, at most once a second.
 	Waiting *Waiting
 	Granted *Lease
 	Refused *Refusal
@@ -268,8 +268,10 @@ type Ended struct {
 // Waiting is a place in the queue.
 type Waiting struct {
 	// Ahead is how many waiters are ahead. With ShareBy it counts only those of the same share.
-	Ahead  int  `json:"ahead"`
-	Paused bool `json:"paused,omitempty"`
+	Ahead int `json:"ahead"`
+	// AheadTotal is how many waiters of all shares came earlier, after the head starts of priorities. A leader before 0.8 leaves it nil.
+	AheadTotal *int `json:"ahead_total,omitempty"`
+	Paused     bool `json:"paused,omitempty"`
 	// Resting is how long nothing is granted. See State.Rest.
 	Resting  time.Duration `json:"resting,omitempty"`
 	Arrival  time.Duration `json:"arrival"`

@@ -9,7 +9,8 @@ import (
 )
 
 // This file tells a caller where it stands, and decides no grant. A request with 200 waiters ahead hears that number, why the first one
-// waits, and an estimate. It hears again once 20 of them are gone: telling everybody of each grant would cost a walk of the queue each time.
+// waits, and an estimate. It hears again once the number has fallen to 180 or risen to 220: telling everybody of each grant would cost a walk
+// of the queue each time.
 
 const (
 	// tellEvery is how often the waiters are told their new positions.
@@ -17,6 +18,24 @@ const (
 	// retryMax bounds Refusal.RetryAfter for want of permits, since most leases are released before they end.
 	retryMax = 5 * time.Second
 )
+
+// position is how many waiters are before a request: those of its own share, and those of all shares. Without shares they are the same.
+type position struct{ ahead, total int }
+
+// isOutdatedBy reports whether one of the numbers has moved by a tenth, in either direction.
+func (p position) isOutdatedBy(now position) bool {
+	moved := func(from, to int) bool { return from != to && 10*max(from-to, to-from) >= from }
+	return moved(p.ahead, now.ahead) || moved(p.total, now.total)
+}
+
+// positionOf finds r by binary search.
+func (sem *semaphore) positionOf(r *request) position {
+	ahead := sem.ahead(r)
+	if sem.shares == nil {
+		return position{ahead, ahead}
+	}
+	return position{ahead, countBefore(sem.queue.present, r.waiter.entry)}
+}
 
 // ahead counts those who came before r; of r's share if the semaphore has shares.
 func (sem *semaphore) ahead(r *request) int {
@@ -109,11 +128,12 @@ func (sem *semaphore) timeDecides(o Obstacle) bool {
 	return o.Cause == CauseBudget || o.Cause == CauseBackoff || sem.cooling > 0 || sem.inUse == 0
 }
 
-func (s *State) tellPosition(r *request, ahead int) {
-	r.waiter.told = ahead
+func (s *State) tellPosition(r *request) {
 	sem := r.blockedAt()
-	w := &Waiting{Ahead: ahead, Paused: sem.closed(), Resting: s.resting(), Arrival: r.arrival}
-	w.Obstacle, w.Estimate, _ = s.outlook(sem, r, ahead)
+	p := sem.positionOf(r)
+	r.waiter.told = p
+	w := &Waiting{Ahead: p.ahead, AheadTotal: new(p.total), Paused: sem.closed(), Resting: s.resting(), Arrival: r.arrival}
+	w.Obstacle, w.Estimate, _ = s.outlook(sem, r, p.ahead)
 	s.tell(Event{ID: r.caller, Waiting: w})
 }
 
@@ -137,10 +157,10 @@ func (s *State) refuse(r *request, sem *semaphore) {
 	s.tell(Event{ID: r.caller, Refused: no})
 }
 
-// positionUpdate is a pass over a queue that tells waiters their new position, if a tenth of those ahead of them are gone. It takes
-// sliceMax waiters at a time.
+// positionUpdate is a pass over a queue that tells waiters their new position, if it has moved by a tenth. It takes sliceMax waiters at a
+// time. The queue may change between two slices, so the counts of a pass only choose who is told, and tellPosition counts anew.
 type positionUpdate struct {
-	// needed says that somebody has left the queue since the last pass began.
+	// needed says that waiters may have moved since the last pass began.
 	needed bool
 	// next is where the pass goes on. It is zero if no pass is under way.
 	next entry
@@ -162,6 +182,12 @@ func (t *tally) next(began time.Duration) int {
 	}
 	t.n++
 	return t.n - 1
+}
+
+// schedulePositionUpdate has a pass begin within tellEvery. The queue must not be empty.
+func (s *State) schedulePositionUpdate(sem *semaphore) {
+	sem.queue.update.needed = true
+	s.setAlarm(&sem.alarm, sem.nextUpdate())
 }
 
 // nextUpdate returns when updatePositions is due.
@@ -192,15 +218,22 @@ func (s *State) updatePositions(sem *semaphore) {
 			u.at = s.now + slicePause
 			return false
 		}
-		passed := &u.passed
-		w := e.r.waiter
-		if w.subqueue != nil && w.subqueue.share != nil {
-			passed = &w.subqueue.share.passed
-		}
-		ahead := passed.next(sem.toldAt)
-		if gone := w.told - ahead; gone > 0 && gone*10 >= w.told && e.r.blockedAt() == sem {
-			s.tellPosition(e.r, ahead)
+		counted := sem.countPassed(e.r)
+		if e.r.waiter.told.isOutdatedBy(counted) && e.r.blockedAt() == sem {
+			s.tellPosition(e.r)
 		}
 		return true
 	})
+}
+
+// countPassed adds r to the tallies of the pass, and returns its position by them.
+func (sem *semaphore) countPassed(r *request) position {
+	total := sem.queue.update.passed.next(sem.toldAt)
+	switch {
+	case sem.shares == nil:
+		return position{total, total}
+	case r.state == stateDeferred: // It is not in the subqueue of its share.
+		return position{sem.ahead(r), total}
+	}
+	return position{r.waiter.subqueue.share.passed.next(sem.toldAt), total}
 }

@@ -22,8 +22,8 @@ type waiter struct {
 	subqueue *subqueue
 	// waitsFor is an index in request.semaphores. The request is a candidate at that semaphore once it is the head of its subqueue.
 	waitsFor int
-	// told is how many were ahead when the caller was last told.
-	told int
+	// told is the position that the caller heard last.
+	told position
 	// timeout ends the wait, or the time for which the place is kept.
 	timeout alarm
 
@@ -148,6 +148,9 @@ func (s *State) enqueue(r *request, away bool) {
 		s.countWaiter(sem, r)
 		sem.queue.setOf(r).Set(r.waiter.entry)
 		sem.queue.demand.add(r, i)
+		if last, _ := sem.queue.present.Max(); !away && last.r != r { // Those behind r have moved back.
+			s.schedulePositionUpdate(sem)
+		}
 	}
 	r.waiter.countedAsBack = r.waiter.countedAsBack || !away
 	if r.state == stateWaiting {
@@ -167,8 +170,7 @@ func (s *State) dequeue(r *request) {
 		if sem.queue.len() == 0 {
 			sem.queue = emptyQueue
 		} else {
-			sem.queue.update.needed = true
-			s.setAlarm(&sem.alarm, sem.nextUpdate())
+			s.schedulePositionUpdate(sem)
 		}
 		s.used(sem)
 	}

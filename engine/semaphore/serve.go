@@ -85,6 +85,7 @@ func (s *State) serve(sem *semaphore) {
 		}
 		s.setAwaited(r, blocker)
 		if r.awaitedAsHead() != sem {
+			s.schedulePositionUpdate(r.awaitedAsHead()) // The position of r is now the one in that queue.
 			s.updateCandidate(r.waiter.subqueue)
 			continue
 		}

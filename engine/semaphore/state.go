@@ -166,7 +166,7 @@ func (s *State) EndRest(now time.Duration) {
 	s.semaphores.Scan(func(_ string, sem *semaphore) bool {
 		sem.queue.present.Scan(func(e entry) bool {
 			if e.r.blockedAt() == sem {
-				s.tellPosition(e.r, sem.ahead(e.r))
+				s.tellPosition(e.r)
 			}
 			return true
 		})

@@ -62,8 +62,10 @@ export interface Request {
 
 /** How a request waits. */
 export interface Waiting {
-  /** Requests before it. */
+  /** Requests before it. With share_by, only those of its tenant count. */
   ahead?: number
+  /** The earlier requests of all tenants. Missing if the server or its leader runs a release before 0.8. */
+  aheadTotal?: number
   /** Milliseconds that it may take, if leases are held as long as lately. Missing if that is not known. */
   expected?: number
   /** Milliseconds; 9 of 10 such waits are over by then. */

@@ -36,7 +36,8 @@ function actor({tell, append, read, describe}) {
   const acquire = async order => {
     const {client, as, semaphore, request: {supersede_holders: supersedeHolders, release_on_disconnect: releaseOnDisconnect, ...request} = {}} = order
     const wait = asked[as] = new AbortController()
-    const onWaiting = ({error, ...how}) => tell(error ? {as, is: "unreachable", detail: describe(error)} : {as, is: "waiting", ...how})
+    const onWaiting = ({error, aheadTotal = -1, ...how}) =>
+      tell(error ? {as, is: "unreachable", detail: describe(error)} : {as, is: "waiting", ahead_total: aheadTotal, ...how})
     try {
       if (clients[client] instanceof Error) throw clients[client]
       await hold(await clients[client].acquire(semaphore, {...request, supersedeHolders, releaseOnDisconnect, signal: wait.signal, onWaiting}), order)

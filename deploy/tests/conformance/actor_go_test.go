@@ -129,7 +129,10 @@ func (j *goJob) hold(ctx context.Context, from *client.Client) {
 			j.reportError("unreachable", w.Err)
 			return
 		}
-		j.report(event{Is: "waiting", Ahead: w.Ahead, Cause: w.Cause, Budget: w.Budget})
+		if !w.HasAheadTotal {
+			w.AheadTotal = -1
+		}
+		j.report(event{Is: "waiting", Ahead: w.Ahead, AheadTotal: w.AheadTotal, Cause: w.Cause, Budget: w.Budget})
 	}
 	lease, err := from.Acquire(ctx, j.Semaphore, r)
 	if err != nil {

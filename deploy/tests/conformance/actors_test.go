@@ -88,6 +88,8 @@ type event struct {
 	Reason string `json:"reason"`
 	Detail string `json:"detail"`
 
+	AheadTotal int `json:"ahead_total"` // It is -1 if the server does not tell it.
+
 	Cause     string           `json:"cause"`
 	Budget    string           `json:"budget"`
 	SlotNames []string         `json:"slot_names"`

@@ -178,6 +178,7 @@ func TestAllClientsBehaveAlike(t *testing.T) {
 	t.Parallel()
 	scenarios := []scenario{
 		{"wait in line", 0, waitInLine},
+		{"hear their place among all tenants", library, hearPlaceAmongTenants},
 		{"are told why a lease was lost", 0, areToldWhy},
 		{"notice nothing when the server restarts", library | timed, noticeNoRestart},
 		{"stop trusting a lease when the server is gone for too long", library | timed, stopTrusting},
@@ -303,6 +304,22 @@ func waitInLine(t *testing.T, a *actor) {
 	}
 	second.release()
 	third.expect("granted")
+}
+
+func hearPlaceAmongTenants(t *testing.T, a *actor) {
+	s := start(t, "--data", ":memory:", "--declare", tempFile(t, []byte(`semaphores: {game: {limit: 1, share_by: tenant}}`)))
+	s.await("game", 0, 0)
+	a.connect("anna", s.url, "")
+	a.acquire("anna", "game", client.Request{}).expect("granted")
+	for total, tenant := range []string{"acme", "beta", "gamma"} {
+		if *useRelease {
+			total = -1
+		}
+		e := a.acquire("anna", "game", client.Request{Attributes: map[string]string{"tenant": tenant}}).expect("waiting")
+		if e.Ahead != 0 || e.AheadTotal != total {
+			t.Errorf("%s: got %d ahead and %d in total, want 0 and %d", tenant, e.Ahead, e.AheadTotal, total)
+		}
+	}
 }
 
 func areToldWhy(t *testing.T, a *actor) {

@@ -2,6 +2,7 @@ package io.github.permitd;
 
 import java.time.Duration;
 import java.util.Optional;
+import java.util.OptionalInt;
 
 /** Why a request is still waiting. Values that do not apply are zero or empty. */
 public final class Waiting {
@@ -18,9 +19,14 @@ public final class Waiting {
     return Optional.ofNullable(error);
   }
 
-  /** Returns the number of requests ahead in the queue. */
+  /** Returns the number of requests ahead in the queue. With share_by, only those of the same tenant count. */
   public int ahead() {
     return (int) message.number("ahead");
+  }
+
+  /** Returns the number of earlier requests of all tenants. It is empty if the server or its leader runs a release before 0.8. */
+  public OptionalInt aheadTotal() {
+    return message.has("ahead_total") ? OptionalInt.of((int) message.number("ahead_total")) : OptionalInt.empty();
   }
 
   /** Returns the estimated wait. */

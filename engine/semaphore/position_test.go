@@ -1,0 +1,217 @@
+package semaphore
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+)
+
+// visitor is a waiter as its caller knows it.
+type visitor struct {
+	Acquire
+	// rank is the arrival, less the head start of the priority.
+	rank  time.Duration
+	away  bool
+	heard Waiting
+}
+
+// waitingRoom is a model of the queues: one sorted list, which it builds from its own calls and from the grants.
+type waitingRoom struct {
+	*scripted
+	t        *testing.T
+	visitors []*visitor
+	holders  []string
+	joined   int
+	messages int
+}
+
+func newWaitingRoom(t *testing.T, definitions ...string) *waitingRoom {
+	room := &waitingRoom{scripted: newScripted(), t: t}
+	room.do(t, definitions...)
+	return room
+}
+
+func (room *waitingRoom) join(tenant string, priority int, semaphores ...string) {
+	room.joined++
+	room.pass(time.Microsecond)
+	v := &visitor{rank: room.now - time.Duration(priority)*PriorityStep}
+	v.Acquire = Acquire{
+		ID: fmt.Sprint(room.joined), Wait: time.Hour, TTL: time.Hour, Priority: priority, Arrival: room.now, Told: Never,
+		Attributes: map[string]string{"tenant": tenant},
+	}
+	for _, name := range semaphores {
+		v.Wants = append(v.Wants, Want{Semaphore: name, Permits: 1})
+	}
+	i, _ := slices.BinarySearchFunc(room.visitors, v, func(a, b *visitor) int { return cmp.Compare(a.rank, b.rank) })
+	room.visitors = slices.Insert(room.visitors, i, v)
+	room.ask(v)
+}
+
+func (room *waitingRoom) ask(v *visitor) {
+	v.away = false
+	room.Acquire(room.now, v.Acquire)
+	room.listen()
+}
+
+func (room *waitingRoom) listen() {
+	changes, events := room.Take()
+	keep(room.records, changes)
+	for _, e := range events {
+		i := slices.IndexFunc(room.visitors, func(v *visitor) bool { return v.ID == e.ID })
+		switch {
+		case e.Waiting != nil:
+			room.visitors[i].heard = *e.Waiting
+			room.messages++
+		case e.Granted != nil:
+			room.visitors = slices.Delete(room.visitors, i, i+1)
+			room.holders = append(room.holders, e.ID)
+		case e.Failed != nil, e.Refused != nil:
+			room.t.Fatalf("request %s %s, want it to wait or be granted", e.ID, verdict(e))
+		}
+	}
+}
+
+func (room *waitingRoom) pass(d time.Duration) {
+	for end := room.now + d; room.now < end; {
+		room.now = min(end, max(room.now, room.Next()))
+		room.Expire(room.now)
+		room.listen()
+	}
+}
+
+func (room *waitingRoom) releaseOldest() {
+	if len(room.holders) == 0 {
+		return
+	}
+	if _, err := room.ReleaseWith(room.now, Ref{ID: room.holders[0]}, 0, Usage{}); err != nil {
+		room.t.Fatal(err)
+	}
+	room.holders = room.holders[1:]
+	room.listen()
+}
+
+// restart has the waiters come back to a new leader, the last one first.
+func (room *waitingRoom) restart() {
+	room.State = nextLeader(room.t, room.State, room.now, room.records)
+	room.pass(time.Millisecond)
+	for _, v := range slices.Backward(slices.Clone(room.visitors)) {
+		room.ask(v)
+	}
+}
+
+// check waits for the next update, and then compares what each waiter heard last with its place in the list.
+func (room *waitingRoom) check() {
+	room.t.Helper()
+	room.pass(1100 * time.Millisecond)
+	isClose := func(heard, actual int) bool { return heard == actual || 9*heard < 10*actual && 10*actual < 11*heard }
+	ofAll := map[string]int{}
+	ofTenant := map[[2]string]int{}
+	for _, v := range room.visitors {
+		if v.away {
+			continue
+		}
+		tenant := v.Attributes["tenant"]
+		at := room.requests[v.ID].blockedAt().name
+		ahead := ofTenant[[2]string{at, tenant}]
+		if !isClose(v.heard.Ahead, ahead) || !isClose(*v.heard.AheadTotal, ofAll[at]) {
+			room.t.Fatalf("request %s at %s: got %d ahead and %d in total, want %d and %d", v.ID, at, v.heard.Ahead, *v.heard.AheadTotal, ahead, ofAll[at])
+		}
+		for _, want := range v.Wants {
+			ofAll[want.Semaphore]++
+			ofTenant[[2]string{want.Semaphore, tenant}]++
+		}
+	}
+}
+
+func TestWaitersThatComeBackInReverseOrderHearTheirPlaces(t *testing.T) {
+	t.Parallel()
+	room := newWaitingRoom(t, "put game limit=1")
+	for range 6 {
+		room.join("", 0, "game")
+	}
+	room.restart()
+	room.pass(time.Second)
+	var got []int
+	for _, v := range room.visitors {
+		got = append(got, v.heard.Ahead)
+	}
+	if want := []int{0, 1, 2, 3, 4}; !slices.Equal(got, want) {
+		t.Errorf("got the places %v, want %v", got, want)
+	}
+}
+
+func TestEveryWaiterKnowsItsPlaceWithinATenth(t *testing.T) {
+	t.Parallel()
+	const byTenant = "put game limit=5 share_by=tenant share_max=1"
+	game := [][]string{{"game"}}
+	for name, scene := range map[string]struct {
+		definitions      []string
+		wants            [][]string
+		tenants, waiters int
+	}{
+		"one queue":          {[]string{"put game limit=2"}, game, 1, 10},
+		"few tenants":        {[]string{byTenant}, game, 3, 20},
+		"a tenant for each":  {[]string{"template * limit=5 share_by=tenant share_max=1"}, game, 1_000_000, 20},
+		"several slices":     {[]string{byTenant}, game, 40, 2*sliceMax + 50},
+		"several semaphores": {[]string{"put a limit=1", "put b limit=2"}, [][]string{{"a"}, {"b"}, {"a", "b"}}, 1, 10},
+	} {
+		for seed := range uint64(5) {
+			t.Run(fmt.Sprintf("%s/seed=%d", name, seed), func(t *testing.T) {
+				random := rand.New(rand.NewPCG(seed, 0))
+				room := newWaitingRoom(t, scene.definitions...)
+				for range 200 {
+					for len(room.visitors) < scene.waiters {
+						room.join(fmt.Sprint(random.IntN(scene.tenants)), random.IntN(3), scene.wants[random.IntN(len(scene.wants))]...)
+					}
+					room.check()
+					room.disturb(random)
+					room.check()
+				}
+			})
+		}
+	}
+}
+
+// disturb does one random thing that may move waiters.
+func (room *waitingRoom) disturb(random *rand.Rand) {
+	i := random.IntN(len(room.visitors))
+	v := room.visitors[i]
+	switch draw := random.IntN(50); {
+	case draw == 0:
+		room.restart()
+	case draw < 10:
+		room.visitors = slices.Delete(room.visitors, i, i+1)
+		room.Cancel(room.now, v.ID, false)
+	case draw < 20:
+		v.away = true
+		room.Away(room.now, v.ID)
+		room.check()
+		room.ask(v)
+	default:
+		room.releaseOldest()
+	}
+}
+
+func TestGrantsAndArrivalsDoNotWalkTheQueue(t *testing.T) {
+	t.Parallel()
+	room := newWaitingRoom(t, "put game limit=1 share_by=tenant")
+	for i := range 1000 {
+		room.join(fmt.Sprint(i), 0, "game")
+	}
+	game, _ := room.semaphores.Get("game")
+	if got := game.nextUpdate(); got != Never || game.toldAt != 0 {
+		t.Errorf("got passes at %v and %v, want none for waiters that join at the end", game.toldAt, got)
+	}
+	room.messages = 0
+	for range 10 {
+		room.releaseOldest()
+	}
+	room.check()
+	// The first grant is a tenth of the way for 10 waiters, and all ten grants are for another 90.
+	if room.messages > 110 {
+		t.Errorf("got %d messages for ten grants, want at most 110", room.messages)
+	}
+}
