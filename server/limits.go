@@ -91,11 +91,8 @@ func (l *limits) engine() *rules.Limits {
 		Slots: convertNames[string](l.Slots), DisabledSlots: convertNames[string](l.DisabledSlots),
 	}
 	for share, given := range l.ShareBudgets {
-		// Only {} exempts a share. One whose last budget is removed has those of * again.
-		budgets := engineBudgets(given)
-		exempt := given != nil && len(given) == 0
-		if len(budgets) > 0 || exempt {
-			out.ShareBudgets[share] = budgets
+		if !removesShare(given) {
+			out.ShareBudgets[share] = engineBudgets(given)
 		}
 	}
 	for share, most := range l.ShareOverrides {
@@ -107,6 +104,13 @@ func (l *limits) engine() *rules.Limits {
 		return nil
 	}
 	return out
+}
+
+// removesShare reports whether an entry of share_budgets is null or has only nulls, so that the share has the budgets of * again.
+// Only {} exempts a share.
+func removesShare(given map[string]*budget) bool {
+	exempt := given != nil && len(given) == 0
+	return !exempt && len(engineBudgets(given)) == 0
 }
 
 func convertNames[To, From ~string](names []From) (out []To) {

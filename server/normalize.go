@@ -31,6 +31,8 @@ func asInvalid(err error) error {
 	invalid := &engine.Error{Kind: "invalid", Detail: err.Error()}
 	if e, ok := errors.AsType[*params.Error](err); ok {
 		invalid.Field = e.Field
+	} else if e, ok := errors.AsType[*engine.Error](err); ok {
+		invalid.Field = e.Field
 	}
 	return invalid
 }

@@ -5,14 +5,17 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	rules "github.com/permitd/permitd/engine/semaphore"
 )
+
+// hasSign reports whether a name looks like a change. A form makes a space of +.
+func (n slotName) hasSign() bool { return len(n) > 1 && strings.Contains("+- ", string(n[0])) }
 
 // changeDisabledSlots reads the disabled_slots of a PATCH that are changes of the list before: +3 disables slot 3 as well, and -2
 // enables slot 2. A slot that has such a name wins.
 func (d *definition) changeDisabledSlots(before []string) error {
-	isChange := func(name slotName) bool {
-		return len(name) > 1 && strings.Contains("+- ", string(name[0])) && !slices.Contains(d.Slots, name) // a form makes a space of +
-	}
+	isChange := func(name slotName) bool { return name.hasSign() && !slices.Contains(d.Slots, name) }
 	if !slices.ContainsFunc(d.DisabledSlots, isChange) {
 		return nil
 	}
@@ -29,6 +32,9 @@ func (d *definition) changeDisabledSlots(before []string) error {
 			disabled = slices.DeleteFunc(disabled, func(other slotName) bool { return other == slot })
 		} else if !slices.Contains(disabled, slot) {
 			disabled = append(disabled, slot)
+		}
+		if len(disabled) > len(before)+rules.SlotNamesMax { // The engine refuses so many, even if all earlier slots are enabled.
+			break
 		}
 	}
 	d.DisabledSlots = disabled

@@ -3,12 +3,14 @@ package params
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
 	"net/http"
 	"net/url"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,10 +19,11 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// Error says what is wrong with the parameters. All errors of this package have this type.
+// Error says what is wrong with the parameters. All errors that this package makes have this type.
 type Error struct {
 	// Field is "" if no single field is wrong.
 	Field string
@@ -33,6 +36,14 @@ func (e *Error) Error() string { return e.Detail }
 func badRequest(field, format string, args ...any) error {
 	return &Error{field, fmt.Sprintf(format, args...)}
 }
+
+var (
+	comment    = regexp.MustCompile(`^(//|/\*|#)`)
+	errComment = badRequest("", "invalid JSON: remove the comments, which JSON does not allow")
+)
+
+// skimming keeps a decoder from remembering every name that it passes. Unmarshal finds the duplicates.
+var skimming = jsontext.AllowDuplicateNames(true)
 
 // Trim removes a byte order mark and the white space around a body.
 func Trim(body []byte) []byte { return bytes.TrimSpace(bytes.TrimPrefix(body, []byte("\ufeff"))) }
@@ -64,12 +75,14 @@ func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 	}
 	o.addForm(query)
 	switch {
-	case isJSON && !jsontext.Value(body).IsValid(): // the decoder says why; joined with the query, it might be complete
+	case isJSON && !jsontext.Value(body).IsValid(skimming): // the decoder says why; joined with the query, it might be complete
 		return body, nil
 	case isJSON:
 		o.addMembers(body)
 	case strings.HasPrefix(r.Header.Get("Content-Type"), "multipart/"):
 		return nil, badRequest("", "multipart forms are not supported; send JSON or a plain form (curl -d)")
+	case comment.Match(body):
+		return nil, errComment
 	default:
 		form, err := url.ParseQuery(string(body))
 		if err != nil {
@@ -102,8 +115,14 @@ func Ignored(r *http.Request, into any) (warnings []string) {
 
 // Names reports whether a JSON object has a member, even one that is null or false.
 func Names(object []byte, name string) bool {
-	var members map[string]jsontext.Value
-	return json.Unmarshal(object, &members) == nil && members[name] != nil
+	in := jsontext.NewDecoder(bytes.NewBuffer(object), skimming)
+	_, err := in.ReadToken()
+	for ; err == nil && in.PeekKind() == '"'; err = in.SkipValue() {
+		if member, err := in.ReadToken(); err == nil && member.String() == name {
+			return true
+		}
+	}
+	return false
 }
 
 // object builds the text of a JSON object.
@@ -124,7 +143,7 @@ func (o *object) addName(name string) {
 func (o *object) quote(text string) {
 	var err error
 	o.text, err = jsontext.AppendQuote(o.text, text)
-	o.err = errors.Join(o.err, err)
+	o.err = cmp.Or(o.err, err)
 }
 
 // addMembers adds the members of another object.
@@ -169,7 +188,7 @@ func (o *object) addForm(form url.Values) {
 	for field, members := range inner {
 		o.addName(field)
 		o.text = append(append(o.text, members.text...), '}')
-		o.err = errors.Join(o.err, members.err)
+		o.err = cmp.Or(o.err, members.err)
 	}
 }
 
@@ -177,12 +196,12 @@ func (o *object) addForm(form url.Values) {
 func (o *object) addText(kind reflect.Kind, text string) {
 	switch {
 	case kind == reflect.Slice:
-		o.text = append(o.text, '[')
-		for i, part := range strings.Split(text, ",") {
-			if i > 0 {
-				o.text = append(o.text, ',')
-			}
+		o.text = slices.Grow(o.text, len(text)+2*strings.Count(text, ",")+len(`[""]}`))
+		separator := byte('[')
+		for part := range strings.SplitSeq(text, ",") {
+			o.text = append(o.text, separator)
 			o.quote(part)
+			separator = ','
 		}
 		o.text = append(o.text, ']')
 	case kind == reflect.Uint && strings.TrimLeft(text, "+- ") != text: // a change, such as +5
@@ -227,8 +246,30 @@ func fieldsOf(into any) map[string]reflect.Kind {
 
 var strict = json.RejectUnknownMembers(true)
 
-// Unmarshal reads a JSON object strictly. The error names the field.
-func Unmarshal(text []byte, into any) error { return Explain(json.Unmarshal(text, into, strict)) }
+// Unmarshal reads a JSON object strictly. The error names the field. A *semaphore.Error of a field's own decoder is returned as it is.
+func Unmarshal(text []byte, into any) error {
+	err := json.Unmarshal(text, into, strict)
+	if e, ok := errors.AsType[*semaphore.Error](err); ok {
+		return e
+	}
+	if e, ok := errors.AsType[*jsontext.SyntacticError](err); ok && comment.Match(text[e.ByteOffset:]) {
+		return errComment
+	}
+	if e, ok := errors.AsType[*json.SemanticError](err); ok && e.GoType != nil && !errors.Is(err, json.ErrUnknownName) {
+		quoted := quotedLiteral.FindSubmatch(text[e.ByteOffset:])
+		if quoted != nil && json.Unmarshal(quoted[1], reflect.New(e.GoType).Interface()) == nil {
+			return badRequest(fieldOf(e), "%s must be written without quotes: %s, not %[2]q", fieldOf(e), quoted[1])
+		}
+	}
+	return Explain(err)
+}
+
+// quotedLiteral matches a number or a boolean in quotes, which is how httpie sends limit=1.
+var quotedLiteral = regexp.MustCompile(`^"(-?\d+|true|false)"`)
+
+func fieldOf(e *json.SemanticError) string {
+	return strings.Join(slices.Collect(e.JSONPointer.Tokens()), ".")
+}
 
 // Explain turns an error of the JSON decoder into an *Error. nil stays nil.
 func Explain(err error) error {
@@ -236,7 +277,7 @@ func Explain(err error) error {
 		return nil
 	}
 	if e, ok := errors.AsType[*json.SemanticError](err); ok {
-		field := strings.Join(slices.Collect(e.JSONPointer.Tokens()), ".")
+		field := fieldOf(e)
 		wrong, own := errors.AsType[ValueError](e.Err)
 		switch {
 		case errors.Is(e.Err, json.ErrUnknownName):
