@@ -1,0 +1,134 @@
+package engine
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// The table at the top of request.go. The outcome is what becomes of the only permit of db, or of the request's place in its queue.
+func TestEachMethodOfARequestInEachState(t *testing.T) {
+	const ttl, grace = 6 * time.Second, 2 * time.Second
+	methods := []struct {
+		name string
+		call func(*Request)
+	}{
+		{"Cancel", (*Request).Cancel},
+		{"Withdraw", (*Request).Withdraw},
+		{"Leave", func(r *Request) { r.Leave(grace) }},
+		{"Untold", (*Request).Untold},
+		{"Abandon", (*Request).Abandon},
+	}
+	for state, want := range map[string][5]string{
+		"waiting":          {"gone", "gone", "gone", "gone", "waits"},
+		"waiting with key": {"away", "gone", "away", "away", "waits"},
+		"refused":          {"gone", "gone", "gone", "gone", "gone"},
+		"committing":       {"free", "free", "free", "free", "ttl"},
+		"granted":          {"free", "free", "grace", "free", "ttl"},
+		"kept":             {"free", "free", "grace", "free", "ttl"},
+		"attaching":        {"ttl", "ttl", "ttl", "ttl", "ttl"},
+		"attached":         {"free", "free", "grace", "ttl", "ttl"},
+		"moved":            {"held", "held", "held", "held", "held"},
+		"invalid":          {"free", "free", "free", "free", "free"},
+		"cancelled":        {"free", "free", "free", "free", "free"},
+	} {
+		for i, method := range methods {
+			t.Run(state+"/"+method.name, func(t *testing.T) {
+				testenv.VirtualTime(t, func(t *testing.T) {
+					wire, nodes := wired()
+					e := open(t, Config{Nodes: nodes})
+					if _, _, err := e.Put(t.Context(), "db", Definition{Limit: 1, TTL: ttl}, Condition{}, "test"); err != nil {
+						t.Fatal(err)
+					}
+					wire.Set(func(_ context.Context, _ string, deliver func() error) error {
+						time.Sleep(time.Millisecond) // No answer overtakes the method.
+						return deliver()
+					})
+					c, queued := requestIn(t, e, state)
+					method.call(c.Request)
+					events := len(c.events)
+					time.Sleep(100 * time.Millisecond)
+					var got string
+					if queued {
+						got = fateOfPlace(t, e)
+					} else {
+						got = fateOfPermit(t, e, grace, ttl)
+					}
+					if got != want[i] {
+						t.Errorf("got %s, want %s", got, want[i])
+					}
+					if late := len(c.events) - events; late > 0 {
+						t.Errorf("got %d events after the method, want none", late)
+					}
+				})
+			})
+		}
+	}
+}
+
+// requestIn returns a request for db in a state. queued says that somebody else had the permit first.
+func requestIn(t *testing.T, e *Engine, state string) (c client, queued bool) {
+	attach := func(l Lease) client {
+		events := make(chan Event, 100)
+		return client{e.Attach("db", l.Secret, func(event Event) { events <- event }), events}
+	}
+	a := one("db", time.Minute)
+	switch state {
+	case "waiting with key":
+		a.Key = "job"
+	case "refused":
+		a.Wait = 0
+	case "invalid":
+		a.Wait = -1
+	}
+	queued = state == "waiting" || state == "waiting with key" || state == "refused"
+	if queued {
+		requestLease(e, one("db", 0), true).granted(t)
+	}
+	c = requestLease(e, a, state != "granted")
+	switch state {
+	case "committing":
+	case "attaching":
+		c = attach(c.granted(t))
+	case "attached":
+		c = attach(c.granted(t))
+		c.granted(t)
+	case "moved":
+		attach(c.granted(t)).granted(t)
+	case "cancelled":
+		c.granted(t)
+		c.Cancel()
+	default:
+		<-c.events
+	}
+	return c, queued
+}
+
+func fateOfPlace(t *testing.T, e *Engine) string {
+	waiters, err := e.Waiters(t.Context(), "db", 10)
+	switch {
+	case err != nil:
+		return err.Error()
+	case len(waiters) == 0:
+		return "gone"
+	case waiters[0].Away:
+		return "away"
+	}
+	return "waits"
+}
+
+func fateOfPermit(t *testing.T, e *Engine, grace, ttl time.Duration) string {
+	for i, wait := range []time.Duration{0, grace, ttl - grace} {
+		time.Sleep(wait)
+		s, err := e.Semaphore(t.Context(), "db")
+		if err != nil {
+			return err.Error()
+		}
+		if s.Status.InUse == 0 {
+			return []string{"free", "grace", "ttl"}[i]
+		}
+	}
+	return "held"
+}
