@@ -29,20 +29,65 @@ type address struct {
 	db      int
 	tls     bool
 
+	skipVerify bool
+
 	login, sentinelLogin login
 }
 
 type login struct{ user, password string }
 
 var (
-	schemes    = map[string]string{"redis": "redis", "rediss": "rediss", "valkey": "redis", "valkeys": "rediss"}
-	groupNames = regexp.MustCompile(`^[\w.:-]+$`)
-	endsInPort = regexp.MustCompile(`:\d+$`)
-	socketURLs = regexp.MustCompile(`^([^/?#]*@)?/[^?#;,"\s]+(\?db=\d+)?$`)
+	schemes     = map[string]string{"redis": "redis", "rediss": "rediss", "valkey": "redis", "valkeys": "rediss"}
+	groupNames  = regexp.MustCompile(`^[\w.:-]+$`)
+	optionNames = regexp.MustCompile(`^[\w.-]{1,64}$`)
+	endsInPort  = regexp.MustCompile(`:\d+$`)
+	socketURLs  = regexp.MustCompile(`^([^/?#]*@)?/[^?#;,"\s]+(\?db=\d+)?$`)
 )
 
-// parseAddress shows no part of the text in its error: in a malformed address any part may be the password.
-func parseAddress(text string) (a address, _ error) {
+// parseAddress reads an address with its options. Its error names an unknown option only where that cannot be part of a password.
+func parseAddress(text string) (address, error) {
+	base, query, hasQuery := strings.Cut(text, "?")
+	a, err := parseLocation(base)
+	if err != nil || !hasQuery {
+		return a, err
+	}
+	mayBePassword := strings.Contains(query, "@")
+	skipVerify := false
+	var others []string
+	for option := range strings.SplitSeq(query, "&") {
+		switch name, value, _ := strings.Cut(option, "="); {
+		case name == "skip_verify":
+			skipVerify, err = strconv.ParseBool(cmp.Or(value, "false"))
+			if err != nil || !a.tls {
+				return a, errors.New("invalid Redis address: skip_verify must be true or false, and needs rediss://")
+			}
+		case slices.Contains(a.knownOptions(), name), mayBePassword, !optionNames.MatchString(name):
+			others = append(others, option)
+			mayBePassword = mayBePassword || (name != "db" && name != "sentinel_username") // A password may go on after an &.
+		default:
+			return a, fmt.Errorf("invalid Redis address: unknown option %s (known: %s)", name, strings.Join(a.knownOptions(), ", "))
+		}
+	}
+	if others != nil {
+		a, err = parseLocation(base + "?" + strings.Join(others, "&"))
+	}
+	a.skipVerify = skipVerify
+	return a, err
+}
+
+func (a *address) knownOptions() []string {
+	switch {
+	case a.network == "unix":
+		return []string{"db"}
+	case a.mode == sentinel:
+		return []string{"sentinel_username", "sentinel_password", "skip_verify"}
+	}
+	return []string{"skip_verify"}
+}
+
+// parseLocation reads an address without skip_verify. It shows no part of the text in its error: in a malformed address any part may be
+// the password.
+func parseLocation(text string) (a address, _ error) {
 	scheme, rest, ok := strings.Cut(text, "://")
 	if !ok {
 		scheme, rest = "redis", text

@@ -49,7 +49,9 @@ func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 	d.rootsErr = d.node.readRoots()
 	host, _, _ := net.SplitHostPort(addr)
 	config := &tls.Config{ServerName: host, MinVersion: tls.VersionTLS12, InsecureSkipVerify: true} // crypto/tls can verify only one name
-	config.VerifyConnection = func(state tls.ConnectionState) error { return d.node.verify(state.PeerCertificates, host) }
+	if !d.node.skipVerify {
+		config.VerifyConnection = func(state tls.ConnectionState) error { return d.node.verify(state.PeerCertificates, host) }
+	}
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		d.certRequested = true
 		return d.node.certificate()
@@ -85,7 +87,7 @@ func (n *Node) readRoots() error {
 	if n.ca == "" || !n.tls {
 		return nil
 	}
-	pem, err := os.ReadFile(n.ca)
+	pem, err := readPEM(n.ca)
 	if err != nil {
 		return fmt.Errorf("certificates of Redis: %w", err)
 	}
@@ -102,11 +104,29 @@ func (n *Node) certificate() (*tls.Certificate, error) {
 	if n.cert == "" && n.key == "" {
 		return &tls.Certificate{}, nil
 	}
-	pair, err := tls.LoadX509KeyPair(n.cert, n.key)
-	if err != nil {
+	cert, certErr := readPEM(n.cert)
+	key, keyErr := readPEM(n.key)
+	pair, err := tls.X509KeyPair(cert, key)
+	if err := cmp.Or(certErr, keyErr, err); err != nil {
 		return nil, fmt.Errorf("client certificate for Redis: %w", err)
 	}
 	return &pair, nil
+}
+
+// pemMax bounds the bytes of a PEM file, so that a wrong path cannot fill the memory.
+const pemMax = 16 << 20
+
+func readPEM(path string) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = file.Close() }() // It was only read.
+	pem, err := io.ReadAll(io.LimitReader(file, pemMax+1))
+	if len(pem) > pemMax {
+		return nil, fmt.Errorf("read %s: too large: it has more than %d MiB", path, pemMax>>20)
+	}
+	return pem, err
 }
 
 // explain adds the likely cause to an error of a new connection. In TLS 1.3 a client learns only after the handshake that it was

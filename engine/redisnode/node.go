@@ -38,6 +38,8 @@ type Config struct {
 	//	unix://[[user]:password@]/path[?db=database]
 	//	redis+sentinel://[[user]:password@]host[:port]+host+host/master[/database][?sentinel_username=…&sentinel_password=…]
 	//	redis+cluster://[[user]:password@]host[:port]+host+host[/hashtag]
+	//
+	// With TLS, the option skip_verify=true accepts any certificate, whatever CA says.
 	Addr string
 	// Prefix begins all keys. It has 1 to 64 characters of A-Z a-z 0-9 . _ -. Default: "permitd".
 	Prefix string
@@ -100,6 +102,9 @@ func (n *Node) Location() string { return fmt.Sprint(n.db, " ", n.state) }
 
 // FailsOver reports whether the node is behind Sentinel or in cluster mode. A partition can leave it with two masters.
 func (n *Node) FailsOver() bool { return n.mode != standalone }
+
+// SkipsVerify reports whether the node's address has skip_verify=true, so that anybody on the network path can pose as the server.
+func (n *Node) SkipsVerify() bool { return n.skipVerify }
 
 // Connect connects to the server, and checks that it is fit for permitd and that the user has all rights. If not, the error
 // is a quorum.ErrInvalidNode.

@@ -49,6 +49,39 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
+func TestSkipVerifyFitsEachAddressWithTLSAndKeepsItsName(t *testing.T) {
+	for addr, want := range map[string]string{
+		"rediss://:secret@r/2?skip_verify=true":                        "r:6379/2",
+		"rediss+cluster://c?skip_verify=1":                             "c:6379/permitd",
+		"rediss+sentinel://s/m?sentinel_password=a@b&skip_verify=true": "s:26379/m",
+	} {
+		n, err := redisnode.New(redisnode.Config{Addr: addr})
+		must(t, err)
+		if n.Name() != want || !n.SkipsVerify() {
+			t.Errorf("%s: got %s and SkipsVerify %t, want %s and true", addr, n.Name(), n.SkipsVerify(), want)
+		}
+	}
+}
+
+func TestAnUnknownOptionIsNamedUnlessItMayBePartOfAPassword(t *testing.T) {
+	for addr, want := range map[string]string{
+		"rediss://:secret@r?ssl_cert_reqs=none":          "unknown option ssl_cert_reqs (known: skip_verify)",
+		"rediss://r?skip_verify=true&password=sec&sec":   "unknown option password",
+		"unix:///r.sock?db=1&protocol=3":                 "unknown option protocol (known: db)",
+		"redis+sentinel://s/m?master_name=m":             "unknown option master_name",
+		"redis://r?skip_verify=true":                     "needs rediss://",
+		"rediss://r?skip_verify=secret":                  "must be true or false",
+		"redis://u:1?sec=sec@r":                          "escape special characters",
+		"redis://u:sec@sec?sec&sec@r":                    "escape special characters",
+		"redis://u:sec?sec=sec":                          "escape special characters",
+		"redis+sentinel://s/m?sentinel_password=a&sec=b": "escape special characters",
+	} {
+		if _, err := redisnode.New(redisnode.Config{Addr: addr}); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "sec") {
+			t.Errorf("%s: got %v, want %q and no part of the password", addr, err, want)
+		}
+	}
+}
+
 func TestAServerThatMayLoseLeasesIsRefused(t *testing.T) {
 	_, bus, _ := net.SplitHostPort(testenv.Address(t)) // Redis would add 10000 to its port, and that one is not reserved
 	for says, args := range map[string][]string{

@@ -156,3 +156,17 @@ func TestRedisWithTLSGetsAClientCertificateOrTheErrorNamesTheFlag(t *testing.T) 
 	must(t, os.Remove(ca)) // its last version stays in use
 	filled(t, renewed)
 }
+
+func TestSkipVerifyAcceptsACertificateThatDoesNotNameTheHost(t *testing.T) {
+	cert, key := selfSigned(t, "other.test")
+	client := admin(t, redistest.Start(t))
+	addr := testenv.Address(t)
+	_, port, _ := net.SplitHostPort(addr)
+	must(t, client.Do(t.Context(), "CONFIG", "SET", "tls-cert-file", cert, "tls-key-file", key, "tls-auth-clients", "no", "tls-port", port).Err())
+	for _, query := range []string{"", "?skip_verify=false", "?skip_verify=0", "?skip_verify="} {
+		if _, err := node(t, redisnode.Config{Addr: "rediss://" + addr + query}).Connect(t.Context()); err == nil || !strings.Contains(err.Error(), "x509") {
+			t.Errorf("%q: got %v, want the certificate to be refused", query, err)
+		}
+	}
+	filled(t, node(t, redisnode.Config{Addr: "rediss://" + addr + "?skip_verify=true"}))
+}

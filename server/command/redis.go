@@ -78,6 +78,15 @@ func (s *serving) checkFailover(nodes []engine.Node, log *slog.Logger) error {
 	return nil
 }
 
+// warnOfUnverified names the nodes whose certificates are not checked.
+func warnOfUnverified(nodes []engine.Node, log *slog.Logger) {
+	for _, node := range nodes {
+		if n, ok := node.(*redisnode.Node); ok && n.SkipsVerify() {
+			log.Warn("with skip_verify, anybody on the network path can pose as this node, and read its password and data", "node", n.Name())
+		}
+	}
+}
+
 // reachableAt is the address that other replicas are told. A server that listens on all addresses takes the one from which it
 // connects to the nodes, which is known by the time it leads.
 func (s *serving) reachableAt(at net.Addr, nodes []engine.Node) string {

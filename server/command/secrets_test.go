@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestNoPartOfAPasswordIsShown(t *testing.T) {
@@ -43,5 +45,19 @@ func TestListsOfAddressesAreSplitAtCommas(t *testing.T) {
 		if got, err := splitAddresses([]string{value}); err != nil || !slices.Equal(got, want) {
 			t.Errorf("%s: %q, %v", value, got, err)
 		}
+	}
+}
+
+func TestAServerWarnsOfSkipVerifyWithoutThePassword(t *testing.T) {
+	t.Parallel()
+	var log buffer
+	server := process(t, "serve", "--listen", "127.0.0.1:0", "--redis", "rediss://:s3c@127.0.0.1:0?skip_verify=true")
+	server.Stderr = &log
+	if err := server.Start(); err != nil {
+		t.Fatal(err)
+	}
+	testenv.AwaitText(t, "with skip_verify, anybody", log.String)
+	if got := log.String(); strings.Contains(got, "s3c") {
+		t.Errorf("got %q, want no password", got)
 	}
 }

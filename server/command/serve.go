@@ -205,6 +205,7 @@ func (s *serving) serve(ctx context.Context, stdout, stderr io.Writer) (err erro
 	if cfg.Engine.Nodes, err = s.nodes(); err != nil {
 		return err
 	}
+	warnOfUnverified(cfg.Engine.Nodes, log)
 	if err := s.checkFailover(cfg.Engine.Nodes, log); err != nil {
 		return err
 	}
