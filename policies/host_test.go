@@ -56,7 +56,7 @@ func TestAPolicyKeepsFiveVersionsAndGoesBack(t *testing.T) {
 		}
 	}
 	p, err = h.Revert(t.Context(), "p", sums[3][:8], Change{By: "anna", IfRev: 7})
-	if err != nil || p.Versions[0].SHA256 != sums[3] || p.Versions[0].By != "anna" || p.Rev != 8 || len(p.Versions) != 5 {
+	if err != nil || p.Versions[0].SHA256 != sums[3] || p.Versions[0].By != "test" || p.Rev != 8 || len(p.Versions) != 5 {
 		t.Errorf("%+v %v", p, err)
 	}
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 4 {

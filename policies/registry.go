@@ -72,7 +72,9 @@ func (r *record) with(v Version, uses []use, room int) []Version {
 	}
 	for _, old := range r.Versions {
 		switch {
-		case old.SHA256 == v.SHA256:
+		case old.SHA256 == v.SHA256: // It is only activated again.
+			versions[0].At = old.At
+			versions[0].By = old.By
 		case named(uses, old.SHA256):
 			versions = append(versions, old)
 		case len(versions) < VersionsKept && old.Size <= room:
@@ -145,6 +147,8 @@ func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_
 	h.tidy(ctx, s)
 	p := h.describe(name, r, uses)
 	p.PreviousSHA256 = previous
+	p.Versions = slices.Clone(p.Versions)
+	p.Versions[0].Warnings = report.Warnings // An earlier release may have stored the same module with fewer checks.
 	return p, previous == "", nil
 }
 

@@ -47,6 +47,7 @@ const (
 	WarningNondeterministic = "nondeterministic"    // the same request was answered differently
 	WarningFaults           = "faults"              // some requests of the trial failed; the last fault follows
 	WarningConfiguration    = "needs_configuration" // configure refuses an empty configuration, so there was no trial
+	WarningConstructors     = "constructors"        // nothing calls the constructors of a module in C or C++; advice follows
 )
 
 // build makes all checks of a module, and compiles it. The error is a *Refusal if the module is at fault.
@@ -63,7 +64,22 @@ func (h *Host) build(ctx context.Context, module []byte) (*program, Report, erro
 		p.close()
 		return nil, report, err
 	}
+	if skipsConstructors(module) {
+		report.Warnings = append(report.Warnings, WarningConstructors+": nothing calls __wasm_call_ctors, so they never run; "+
+			"link with -mexec-model=reactor, or with -nostdlib call it from an exported _initialize")
+	}
 	return p, report, nil
+}
+
+// skipsConstructors reports whether a module expects its host to run its constructors, as one that is linked with --export-all does.
+// The host does not, since stored modules would change their answers.
+func skipsConstructors(module []byte) bool {
+	m, err := wasm.Parse(module)
+	if err != nil {
+		return false
+	}
+	_, initializes := m.ExportedFunc(exportInitialize) // An optimizer may have inlined the constructors there.
+	return !initializes && m.LeavesToHost("__wasm_call_ctors")
 }
 
 // compile checks a module and makes a program of it.

@@ -114,6 +114,31 @@ func (m *Module) ExportedFunc(name string) (FuncType, bool) {
 	return FuncType{}, false
 }
 
+// LeavesToHost reports whether the module exports a function that has code, and that none of its own functions calls directly.
+func (m *Module) LeavesToHost(name string) bool {
+	for _, e := range m.Exports {
+		own := int(e.index) - m.imported
+		if e.Name == name && e.Kind == Function && own >= 0 && own < len(m.bodies) {
+			b := m.bodies[own]
+			code := bytes.TrimLeft(m.binary[b.code:b.end-1], "\x01") // An optimizer leaves a nop in an empty function.
+			return len(code) > 0 && !m.calls(e.index)
+		}
+	}
+	return false
+}
+
+func (m *Module) calls(function uint32) bool {
+	for _, b := range m.bodies {
+		r := &reader{bytes: m.binary[:b.end], at: b.code}
+		for r.ok() && r.left() > 0 {
+			if op, which := r.instruction(); op == opCall && which == function {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // ExportsMemory reports whether the module defines a memory and exports it under a name.
 func (m *Module) ExportsMemory(name string) bool {
 	for _, e := range m.Exports {

@@ -1,0 +1,66 @@
+package policies
+
+import (
+	"strings"
+	"testing"
+
+	. "github.com/permitd/permitd/policies/wasm/wasmtest"
+)
+
+func TestAModuleWhoseConstructorsNeverRunGetsAWarning(t *testing.T) {
+	t.Parallel()
+	h, _ := newHost(t, Config{})
+	setWeight := Cat(Const32(0), Const32(7), []byte{0x3a, 0, 0}) // i32.store8
+	for name, c := range map[string]struct {
+		constructors []byte
+		caller       string
+		weight       int64
+		warns        bool
+	}{
+		"left to the host":     {setWeight, "", 1, true},
+		"without constructors": {nil, "", 1, false},
+		"a reactor":            {setWeight, exportInitialize, 7, false},
+		"called by evaluate":   {setWeight, exportEvaluate, 7, false},
+	} {
+		p := put(t, h, name, policyOf(func(m *Builder) (code [][]byte) {
+			m.Data(0, "\x01")
+			constructors := m.Func("", "", c.constructors)
+			m.Export("__wasm_call_ctors", 0, constructors)
+			switch c.caller {
+			case exportInitialize:
+				m.Export(exportInitialize, 0, m.Func("", "", Call(constructors)))
+			case exportEvaluate:
+				code = append(code, Call(constructors))
+			}
+			return append(code, Const32(0), Load8, Extend)
+		}))
+		if got := strings.Join(p.Versions[0].Warnings, "\n"); strings.Contains(got, "-mexec-model=reactor") != c.warns {
+			t.Errorf("%s: got the warnings %q, want one: %t", name, got, c.warns)
+		}
+		if got, err := h.Evaluate(t.Context(), name, Question{}); err != nil || got.Weight != c.weight {
+			t.Errorf("%s: got %v and %v, want the weight %d", name, got, err, c.weight)
+		}
+	}
+}
+
+func TestAVersionKeepsWhenAndByWhomItWasUploaded(t *testing.T) {
+	t.Parallel()
+	h, _ := newHost(t, Config{})
+	first := put(t, h, "p", answers(1)).Versions[0]
+	second := put(t, h, "p", answers(2)).Versions[0]
+	if _, err := h.Revert(t.Context(), "p", first.SHA256, Change{By: "oncall"}); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := h.Put(t.Context(), "p", answers(2), Change{By: "import"}); err != nil {
+		t.Fatal(err)
+	}
+	p, err := h.Get(t.Context(), "p")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, want := range []Version{second, first} {
+		if got := p.Versions[i]; got.By != "test" || !got.At.Equal(want.At) {
+			t.Errorf("version %d: got %v by %s, want %v by test", i, got.At, got.By, want.At)
+		}
+	}
+}
