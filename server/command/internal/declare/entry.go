@@ -53,6 +53,9 @@ type definitionEntry struct {
 
 	// callerLimits is for lint.CallerLimitsLifted, and nil unless the entry needs that warning.
 	callerLimits map[string]int
+
+	// verdicts has what the server said of each definition that prefetch tried. It is nil unless prefetch has loaded the entry.
+	verdicts map[client.Definition]error
 }
 
 func (f *File) entries() (entries []*definitionEntry) {

@@ -57,3 +57,14 @@ func (f *File) Empty() bool { return len(f.lines) == 0 }
 func (f *File) hasModule(b *client.Binding) bool {
 	return b != nil && f.Policies[b.Name].Module != nil
 }
+
+// withoutOwnModules returns a definition without the bindings whose policies are in the file.
+func (f *File) withoutOwnModules(d client.Definition) client.Definition {
+	if f.hasModule(d.Policy) {
+		d.Policy = nil
+	}
+	if f.hasModule(d.Shadow) {
+		d.Shadow = nil
+	}
+	return d
+}

@@ -103,8 +103,12 @@ func listTemplates(ctx context.Context, c *client.Client) (all []client.Template
 func (im *Importer) check(ctx context.Context, c *client.Client, entries []*definitionEntry, templates []client.Template, wrong *Problems) error {
 	checker := newBindingChecker(c, wrong.file)
 	count := len(templates)
+	im.prefetch(ctx, c, wrong.file, entries, templates)
 	for _, e := range entries {
-		err := im.load(ctx, c, e, templates)
+		var err error
+		if e.verdicts == nil {
+			err = im.load(ctx, c, e, templates)
+		}
 		if isFailure(err) {
 			return err
 		}
@@ -158,13 +162,15 @@ func (im *Importer) checkEntry(ctx context.Context, checker *bindingChecker, e *
 	}
 	if wrong.file.hasModule(d.Policy) { // the server may not have it yet
 		checkHere("policy", d.Policy)
-		d.Policy = nil
 	}
 	if wrong.file.hasModule(d.Shadow) {
 		checkHere("shadow", d.Shadow)
-		d.Shadow = nil
 	}
-	_, err := e.put(ctx, checker.client, d, impossibleRev)
+	d = wrong.file.withoutOwnModules(d)
+	err, prefetched := e.verdicts[d]
+	if !prefetched {
+		_, err = e.put(ctx, checker.client, d, impossibleRev)
+	}
 	if isForbidden(err) && im.DryRun {
 		checkHere("policy", d.Policy)
 		checkHere("shadow", d.Shadow)

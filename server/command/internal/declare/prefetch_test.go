@@ -1,0 +1,85 @@
+package declare
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/client/permitdtest"
+)
+
+// throughGateway returns a client of a new server. The gateway answers the n-th PUT with 429 unless admit(n) lets it pass.
+func throughGateway(t *testing.T, admit func(n int64) bool) (_ *client.Client, puts *atomic.Int64) {
+	puts = new(atomic.Int64)
+	proxy := httputil.NewSingleHostReverseProxy(must(url.Parse(permitdtest.Start(t).URL)))
+	gateway := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPut && !admit(puts.Add(1)) {
+			w.WriteHeader(http.StatusTooManyRequests)
+			return
+		}
+		proxy.ServeHTTP(w, r)
+	}))
+	t.Cleanup(gateway.Close)
+	c := must(client.New(client.Config{URL: gateway.URL}))
+	t.Cleanup(c.Close)
+	return c, puts
+}
+
+// expectReportInOrder imports 40 entries, which are invalid and doubtful by turns.
+func expectReportInOrder(t *testing.T, c *client.Client) {
+	t.Helper()
+	file := []string{"semaphores:"}
+	var warnings, problems, got []string
+	for i := range 20 {
+		file = append(file, fmt.Sprintf("  s%02da: {limit: 2000000}", i))
+		problems = append(problems, fmt.Sprintf("line %d: s%02da: invalid_definition: limit: must be 1 to 1000000", len(file), i))
+		file = append(file, fmt.Sprintf("  s%02db: {limit: 1, max_waiters: 0}", i))
+		warnings = append(warnings, fmt.Sprintf("line %d: s%02db: max_waiters is 0, which does not mean none: it gets its default", len(file), i))
+	}
+	note := func(line string) { got = append(got, line) }
+	im := Importer{Tell: note, Warn: note}
+	err := im.Import(t.Context(), c, must(Read([]byte(strings.Join(file, "\n")), noFiles)))
+	got = append(got, strings.Split(fmt.Sprint(err), "\n")...)
+	if diff := cmp.Diff(append(warnings, problems...), got); diff != "" {
+		t.Errorf("report (-want +got):\n%s", diff)
+	}
+}
+
+func TestEntriesAreCheckedSideBySideAndReportedInOrder(t *testing.T) {
+	t.Parallel()
+	waiting, release := context.WithTimeout(t.Context(), testenv.Patience)
+	defer release()
+	c, puts := throughGateway(t, func(n int64) bool {
+		if n == 40 {
+			release()
+		}
+		if n < prefetchWorkers { // The first entries are answered last.
+			<-waiting.Done()
+		}
+		return true
+	})
+	expectReportInOrder(t, c)
+	if got := puts.Load(); got != 40 {
+		t.Errorf("got %d PUTs, want 40", got)
+	}
+	if err := waiting.Err(); !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want the last entry to overtake the first", err)
+	}
+}
+
+func TestAnImportGoesOnAfterAGatewayRefusesItsBurst(t *testing.T) {
+	t.Parallel()
+	c, _ := throughGateway(t, func(n int64) bool { return n != 3 })
+	expectReportInOrder(t, c)
+}
