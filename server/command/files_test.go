@@ -4,9 +4,13 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"strings"
 	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/permitd/permitd/policies"
 )
@@ -20,9 +24,15 @@ func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	binary := filepath.Join(dir, "disk.img") // It is within the limit of a document.
+	if err := errors.Join(os.WriteFile(binary, []byte("\x7fELF"), 0o600), os.Truncate(binary, 900<<20)); err != nil {
+		t.Fatal(err)
+	}
 	url := serve(t, "--data", inMemory)
-	words := strings.NewReplacer("HUGE", huge, "DEFINITIONS", definitions, "DIR", dir, "URL", url)
+	words := strings.NewReplacer("HUGE", huge, "BINARY", binary, "DEFINITIONS", definitions, "DIR", dir, "URL", url)
 	const server = "serve --listen 127.0.0.1:0 --data DIR "
+	const redis = " --redis rediss://127.0.0.1:0 "
+	tested := map[string]bool{}
 	for _, c := range []struct {
 		line, says string
 		code       int
@@ -41,20 +51,45 @@ func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 		{server + "--declare HUGE", "too large", exitConfiguration},
 		{server + "--declare DEFINITIONS", "more than 8 MiB", exitConfiguration},
 		{server + "--tls-cert HUGE --tls-key HUGE", "too large", exitConfiguration},
+		{"import BINARY --url URL", "disk.img: invalid text", exitData},
+		{"policy test builtin:size BINARY", "disk.img: invalid text", exitData},
+		{"policy test BINARY -", "more than 8 MiB", exitData},
+		{server + "--declare BINARY", "disk.img: invalid text", exitConfiguration},
+		{server + "--tls-cert DEFINITIONS --tls-key BINARY", "more than 16 MiB", exitConfiguration},
+		{"serve --listen 127.0.0.1:0" + redis + "--redis-ca BINARY", "more than 16 MiB", exitConfiguration},
+		{"serve --listen 127.0.0.1:0" + redis + "--redis-cert BINARY --redis-key DEFINITIONS", "more than 16 MiB", exitConfiguration},
+		{"serve --listen 127.0.0.1:0" + redis + "--redis-cert DEFINITIONS --redis-key BINARY", "more than 16 MiB", exitConfiguration},
+		{"restore --yes" + redis + "--redis-ca BINARY", "more than 16 MiB", exitConfiguration},
+		{"restore BINARY --data DIR", "is not a backup", exitConfiguration},
+		{"backup BINARY --url URL", "is not a backup", exitConfiguration},
 		{"restore HUGE --data DIR", "is not a backup", exitConfiguration},
 		{"backup HUGE --url URL", "is not a backup", exitConfiguration},
 	} {
 		args := strings.Fields(c.line)
 		for i := range args {
+			tested[args[i]] = true
 			args[i] = words.Replace(args[i])
 		}
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		r := permitd(t, "", args...)
+		r := permitd(t, "- {expect: {weight: 1}}", args...)
 		runtime.ReadMemStats(&after)
 		if allocated := after.TotalAlloc - before.TotalAlloc; r.code != c.code || !strings.Contains(r.stderr, c.says) || allocated > 100<<20 {
 			t.Errorf("%s allocated %d bytes: %+v", c.line, allocated, r)
 		}
+	}
+	namesFile := regexp.MustCompile(`^(PEM |YAML )?file\b`)
+	for commands := []*cobra.Command{newRoot()}; len(commands) > 0; {
+		cmd := commands[0]
+		commands = append(commands[1:], cmd.Commands()...)
+		if strings.Contains(cmd.Use, "FILE") && !tested[cmd.Name()] {
+			t.Errorf("%s takes a file, and needs a row in this test", cmd.CommandPath())
+		}
+		cmd.Flags().VisitAll(func(f *pflag.Flag) {
+			if namesFile.MatchString(f.Usage) && !tested["--"+f.Name] {
+				t.Errorf("%s --%s names a file, and needs a row in this test", cmd.CommandPath(), f.Name)
+			}
+		})
 	}
 }
 

@@ -35,6 +35,9 @@ func readAll(cmd *cobra.Command, file string, limit int64) (text []byte, err err
 	} else {
 		text, err = textfile.ReadFile(file, limit)
 	}
+	if errors.Is(err, textfile.ErrNotText) {
+		return nil, &exitError{exitData, err}
+	}
 	if err != nil {
 		return nil, &exitError{exitUsage, err}
 	}
@@ -121,10 +124,7 @@ func newPolicyLs() *cobra.Command {
 				}
 				rows := make([][]string, len(list))
 				for i, p := range list {
-					var users []string
-					for _, u := range p.UsedBy {
-						users = append(users, u.Semaphore)
-					}
+					users := boundNames(&p, isTerminal(cmd.OutOrStdout()))
 					rows[i] = []string{p.Name, p.Versions[0].SHA256[:12], cmp.Or(p.State, "unused"), strings.Join(users, ","), p.Reason}
 				}
 				return printTable(cmd.OutOrStdout(), "POLICY VERSION STATE USED_BY REASON", rows)
@@ -134,6 +134,23 @@ func newPolicyLs() *cobra.Command {
 	cmd.Flags().BoolVar(&all, "all", false, "also the built-in policies, as on a terminal")
 	r.prints(cmd)
 	return cmd
+}
+
+// boundNames names each semaphore and template that is bound to a policy once, and can mark those that have it as their shadow.
+func boundNames(p *client.Policy, markShadows bool) (names []string) {
+	for i, u := range p.UsedBy {
+		// The server lists a shadow right after the policy of the same semaphore.
+		alsoEnforced := i > 0 && p.UsedBy[i-1].Semaphore == u.Semaphore && u.Shadow && !p.UsedBy[i-1].Shadow
+		mark := " (enforced and shadow)"
+		if !alsoEnforced {
+			names = append(names, u.Semaphore)
+			mark = " (shadow)"
+		}
+		if u.Shadow && markShadows {
+			names[len(names)-1] += mark
+		}
+	}
+	return names
 }
 
 func newPolicyRm() *cobra.Command {

@@ -225,7 +225,7 @@ func readLoggedCases(text string) (cases []testCase, _ error) {
 			err = json.Unmarshal(raw, &value)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("invalid output of policy log --json: %w", err)
+			return nil, fmt.Errorf("invalid output of policy log --json: %w", cmp.Or(parse.RefuseJSONComments(text), err))
 		}
 		if value.Items == nil {
 			value.Items = []policies.Decision{value.Decision}

@@ -126,3 +126,21 @@ func TestATokenThatCannotReadIsToldOnlyWhatItHasBound(t *testing.T) {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }
+
+func TestPolicyLsNamesASemaphoreOnceAndTellsAShadowFromAnEnforcedPolicy(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	const enforced, shadow = `policy: {name: "builtin:size", config: rows 1}`, `shadow: {name: "builtin:size", config: rows 2}`
+	file := fmt.Sprintf("semaphores: {a: {limit: 1, %s}, b: {limit: 1, %s}, c: {limit: 1, %[1]s, %[2]s}}", enforced, shadow)
+	if r := permitd(t, file, "import", "-", "--url", url); r.code != 0 {
+		t.Fatal(r.stderr)
+	}
+	for want, got := range map[string]string{
+		"\ta,b,c\t":                             ok(t, "policy", "ls", "--all", "--url", url),
+		" a,b (shadow),c (enforced and shadow)": onTerminal(t, "policy", "ls", "--url", url),
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q in it", got, want)
+		}
+	}
+}

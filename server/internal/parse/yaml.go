@@ -81,6 +81,8 @@ func YAML(file []byte, into any) (Lines, error) {
 	}
 	if json.Valid([]byte(text)) {
 		text = jsonEscape.ReplaceAllStringFunc(text, yamlEscape)
+	} else if err := RefuseJSONComments(text); err != nil {
+		return nil, err
 	}
 	d := decoder{lines: Lines{}, entries: -len(text)} // only aliases make more values than there are bytes
 	for documents := yaml.NewDecoder(strings.NewReader(text)); ; {
@@ -94,6 +96,30 @@ func YAML(file []byte, into any) (Lines, error) {
 			d.decode(document.Content[0], reflect.ValueOf(into).Elem(), "the file", nil)
 		}
 	}
+}
+
+var (
+	jsonStart       = regexp.MustCompile(`^\s*[{\[/]`)
+	stringOrComment = regexp.MustCompile(`"(?:\\.|[^"\\])*"|//.*|/\*(?s:.*?)\*/`)
+)
+
+// RefuseJSONComments returns an error if only its comments keep a text from being JSON. YAML would take a comment for part of a name.
+func RefuseJSONComments(text string) error {
+	if !jsonStart.MatchString(text) {
+		return nil
+	}
+	first := ""
+	plain := stringOrComment.ReplaceAllStringFunc(text, func(match string) string {
+		if match[0] == '"' {
+			return match
+		}
+		first = cmp.Or(first, match)
+		return ""
+	})
+	if first == "" || !json.Valid([]byte(plain)) {
+		return nil
+	}
+	return fmt.Errorf("invalid JSON: remove the comments, such as %.*q", valueMax, strings.TrimSpace(first))
 }
 
 // jsonEscape matches a surrogate pair, or the start of any other escape.

@@ -1,11 +1,13 @@
 package textfile
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
+	"unicode/utf8"
 )
 
 // These limits, in bytes, are far above any real file of their kind. They keep a wrong path from filling the memory.
@@ -18,6 +20,12 @@ const (
 // ErrTooLarge matches the error for a file that is larger than its limit.
 var ErrTooLarge = errors.New("too large")
 
+// ErrNotText matches the error for a large document that does not begin with text.
+var ErrNotText = errors.New("invalid text: check the path, or save the file as UTF-8")
+
+// headSize is how many bytes of a document are checked before the rest is read.
+const headSize = 1 << 20
+
 // ReadFile is os.ReadFile with a limit in bytes, which should be whole MiB. Its error is an *fs.PathError.
 func ReadFile(path string, limit int64) ([]byte, error) {
 	file, err := os.Open(path)
@@ -29,6 +37,7 @@ func ReadFile(path string, limit int64) ([]byte, error) {
 }
 
 // Read is ReadFile for an open file, which its error calls name. It refuses a large regular file unread, and a pipe as it passes the limit.
+// DocumentMax is more than many machines can spare, so with that limit it also refuses a large file that does not begin with text.
 func Read(r io.Reader, name string, limit int64) ([]byte, error) {
 	tooLarge := &fs.PathError{Op: "read", Path: name, Err: fmt.Errorf("%w: it has more than %d MiB", ErrTooLarge, limit>>20)}
 	if file, ok := r.(*os.File); ok {
@@ -36,9 +45,29 @@ func Read(r io.Reader, name string, limit int64) ([]byte, error) {
 			return nil, tooLarge
 		}
 	}
+	if limit >= DocumentMax {
+		head, err := io.ReadAll(io.LimitReader(r, headSize))
+		if err != nil || len(head) < headSize {
+			return head, err
+		}
+		if !beginsText(head) {
+			return nil, &fs.PathError{Op: "read", Path: name, Err: ErrNotText}
+		}
+		r = io.MultiReader(bytes.NewReader(head), r)
+	}
 	content, err := io.ReadAll(io.LimitReader(r, limit+1))
 	if int64(len(content)) > limit {
 		return nil, tooLarge
 	}
 	return content, err
+}
+
+// beginsText reports whether Decode accepts the head of a file, which may end within a character.
+func beginsText(head []byte) bool {
+	for cut := range utf8.UTFMax {
+		if _, err := Decode(head[:len(head)-cut]); err == nil {
+			return true
+		}
+	}
+	return false
 }

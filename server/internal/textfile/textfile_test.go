@@ -1,6 +1,7 @@
 package textfile
 
 import (
+	"errors"
 	"strings"
 	"testing"
 )
@@ -14,6 +15,27 @@ func TestATokenSurvivesEditorsAndShells(t *testing.T) {
 	for _, text := range []string{"secret\nsecret", "secret\xe9", "\xff\xfea", "\xff\xfe\x00\xd8"} {
 		if _, err := Token([]byte(text)); err == nil || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%q: %v", text, err)
+		}
+	}
+}
+
+func TestALargeDocumentIsReadWholeWhereverItsHeadEnds(t *testing.T) {
+	for _, encoding := range []struct{ letter, emoji string }{{"a", "😀"}, {"a\x00", "\x3d\xd8\x00\xde"}, {"\x00a", "\xd8\x3d\xde\x00"}} {
+		for shift := range 4 {
+			want := strings.Repeat(encoding.letter, shift+1) + strings.Repeat(encoding.emoji, headSize/4)
+			if got, err := Read(strings.NewReader(want), "file", DocumentMax); err != nil || string(got) != want {
+				t.Errorf("%q: got %d bytes and %v, want %d bytes", want[:12], len(got), err, len(want))
+			}
+		}
+	}
+}
+
+func TestABinaryDocumentIsRefusedByItsHead(t *testing.T) {
+	for _, pattern := range []string{"\x00", "\xff", "\x1f\x8b", "\x00asm\x01\x00\x00\x00"} {
+		pipe := strings.NewReader(strings.Repeat(pattern, 2*headSize))
+		_, err := Read(pipe, "file", DocumentMax)
+		if read := int(pipe.Size()) - pipe.Len(); !errors.Is(err, ErrNotText) || read != headSize {
+			t.Errorf("%q: got %v after %d bytes, want ErrNotText after %d", pattern, err, read, headSize)
 		}
 	}
 }
