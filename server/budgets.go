@@ -104,6 +104,14 @@ func (b budget) engine() rules.Budget {
 type report struct {
 	Budgets  map[string]balance `json:"budgets,omitempty"`  // What is left of each budget, by its name. If several budgets have the same name, this is the lowest.
 	Warnings []string           `json:"warnings,omitempty"` // Sentences about the parts of your request that were ignored.
+	Trial    *trial             `json:"trial,omitempty"`    // It comes with `budgets` if a semaphore of the request only observes.
+}
+
+// trial tells the budgets that only observe from those that are enforced.
+type trial struct {
+	Enforced map[string]balance `json:"enforced,omitempty"` // The same as `budgets`, but without the semaphores that only observe.
+	Bursts   map[string]int64   `json:"bursts,omitempty"`   // The largest cost that the observing budgets would allow, by the name of the cost.
+	ShareBy  string             `json:"share_by,omitempty"` // The attribute on which `bursts` depends, if tenants have budgets of their own.
 }
 
 // balance is what remains of a budget.
@@ -118,9 +126,17 @@ func reportOf(r *rules.Report) report {
 	if r == nil {
 		return report{}
 	}
-	out := report{make(map[string]balance, len(r.Budgets)), r.Warnings}
-	for _, b := range r.Budgets {
-		out.Budgets[b.Name] = balanceOf(b)
+	out := report{Budgets: balancesByName(r.Budgets), Warnings: r.Warnings}
+	if t := r.Trial; t != nil {
+		out.Trial = &trial{balancesByName(t.Enforced), t.Bursts, t.ShareBy}
+	}
+	return out
+}
+
+func balancesByName(budgets []rules.BudgetStatus) map[string]balance {
+	out := make(map[string]balance, len(budgets))
+	for _, b := range budgets {
+		out[b.Name] = balanceOf(b)
 	}
 	return out
 }

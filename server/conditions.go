@@ -19,6 +19,9 @@ func etag(rev int64) string { return `"` + strconv.FormatInt(rev, 10) + `"` }
 // firstTag matches the start of a list of entity tags. Scripts leave out the quotes around a revision.
 var firstTag = regexp.MustCompile(`^(?:\*|(?:W/)?(?:("[^"]*")|([1-9]\d*)))[ \t]*(?:,[, \t]*|$)`)
 
+// codingSuffix matches a revision to which compressing proxies have added their content codings, as Apache does in "3-gzip".
+var codingSuffix = regexp.MustCompile(`\b(\d+)(?:[-;]+(?:gzip|br|zstd|deflate))+\b`)
+
 // looseRevision reads a line of If-Match as release 0.3 did, with any quotes around a revision, and returns it as an entity tag.
 // Other lines stay as they are.
 func looseRevision(line string) string {
@@ -35,8 +38,9 @@ func looseRevision(line string) string {
 func tagsOf(r *http.Request, header string) (tags []string, err error) {
 	lines := slices.Clone(r.Header.Values(header))
 	for i, line := range lines {
+		lines[i] = codingSuffix.ReplaceAllString(line, "$1")
 		if header == "If-Match" {
-			lines[i] = looseRevision(line)
+			lines[i] = looseRevision(lines[i])
 		}
 	}
 	for list := strings.TrimLeft(strings.Join(lines, ","), ", \t"); list != ""; {

@@ -33,7 +33,13 @@ func TestConditionsTakeStarsListsAndForeignTags(t *testing.T) {
 			{200, "PATCH", "limit=5", "If-Match: \"4\"\nIf-None-Match: \"3\""},
 			{200, "GET", "", `If-None-Match: "5"`},
 			{412, "DELETE", "", `If-Match: "3", "4"`},
-			{204, "DELETE", "", `If-Match: "4", "5"`},
+			{412, "PATCH", "limit=6", `If-Match: "4-gzip"`},
+			{412, "PATCH", "limit=6", `If-Match: "5-brand"`},
+			{412, "PATCH", "limit=6", `If-None-Match: "5-gzip"`},
+			{200, "PATCH", "limit=6", `If-Match: "5-gzip"`},
+			{200, "PATCH", "limit=7", `If-Match: "1-br", W/"6-zstd"`},
+			{200, "PATCH", "limit=8", `If-Match: 7--gzip-br`},
+			{204, "DELETE", "", `If-Match: "7", "8"`},
 		} {
 			if w := s.ask(step.method, path, step.body, strings.Split(step.headers, "\n")...); w.Code != step.status {
 				t.Errorf("%s %+v: %d %s", path, step, w.Code, w.Body)

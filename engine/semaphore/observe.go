@@ -1,7 +1,9 @@
 package semaphore
 
 import (
+	"cmp"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
@@ -101,6 +103,43 @@ func (p *Permits) realCost() map[string]int64 {
 		return p.Unpaid
 	}
 	return p.Cost
+}
+
+// Trial tells the budgets of a Report that only observe from those that are enforced.
+type Trial struct {
+	// Enforced is Report.Budgets without the semaphores that only observe.
+	Enforced []BudgetStatus `json:"enforced,omitempty"`
+	// Bursts has the largest cost that the observing budgets would allow, by the name of the cost.
+	Bursts map[string]int64 `json:"bursts,omitempty"`
+	// ShareBy names the attribute on which Bursts depends, if shares have budgets of their own.
+	ShareBy string `json:"share_by,omitempty"`
+}
+
+// trial returns Report.Trial for a request with these permits.
+func (s *State) trial(semaphores []*semaphore, permits []Permits) *Trial {
+	if !slices.ContainsFunc(semaphores, func(sem *semaphore) bool { return sem.def.ObserveOnly }) {
+		return nil
+	}
+	trial := &Trial{Bursts: map[string]int64{}}
+	var enforced Report
+	for i, p := range permits {
+		sem := semaphores[i]
+		if len(sem.def.LimitsOrNone().ShareBudgets) > 0 { // Such a semaphore is the only one of its request.
+			trial.ShareBy = sem.def.ShareBy
+		}
+		for _, balance := range []*budget.Balance{&sem.budgets, s.shareBalance(sem, p.Share)} {
+			if !sem.def.ObserveOnly {
+				enforced.add(s.now, balance)
+				continue
+			}
+			for b := range balance.Buckets {
+				smallest := cmp.Or(trial.Bursts[b.Counts()], b.Capacity())
+				trial.Bursts[b.Counts()] = min(smallest, b.Capacity())
+			}
+		}
+	}
+	trial.Enforced = enforced.Budgets
+	return trial
 }
 
 // trialIsOver reports whether a semaphore still has the definition of a deleted template that only observed. Nobody has decided to

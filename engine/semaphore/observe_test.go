@@ -47,6 +47,9 @@ func TestOverLimitMarksWhatAnEnforcedTwinRefuses(t *testing.T) {
 				used = nil
 			}
 			got, want := observing.call(t, a, step, used), twin.call(t, a, step, used)
+			if got != nil && got.Report != nil {
+				got.Report.Trial = nil // Only this field may tell the two apart.
+			}
 			if got == nil || got.OverLimit != (want == nil) || (want != nil && !reflect.DeepEqual(got.Report, want.Report)) {
 				t.Fatalf("%s, call %d, %+v: got %+v, and the twin %+v", definition, i, a, got, want)
 			}

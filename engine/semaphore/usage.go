@@ -132,11 +132,13 @@ type Report struct {
 	Budgets []BudgetStatus `json:"budgets,omitempty"`
 	// Warnings are texts for people. The same mistake always has the same text.
 	Warnings []string `json:"warnings,omitempty"`
+	// Trial is nil unless one of the semaphores only observes.
+	Trial *Trial `json:"trial,omitempty"`
 }
 
 // report returns the Report for a request with these permits, which has just been granted or refused.
 func (s *State) report(semaphores []*semaphore, permits []Permits, cost map[string]int64) *Report {
-	report := Report{Warnings: unknownCosts("cost", semaphores, cost)}
+	report := Report{Warnings: unknownCosts("cost", semaphores, cost), Trial: s.trial(semaphores, permits)}
 	for i := range permits {
 		if d := &semaphores[i].def; permits[i].Share == "" && len(d.LimitsOrNone().ShareBudgets) > 0 && d.ShareBy != "user" {
 			report.warn("the attribute %q is missing: all such requests have one share of %s", d.ShareBy, semaphores[i].label())

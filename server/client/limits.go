@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"net/http"
@@ -54,6 +55,19 @@ type Balance struct {
 	// RefillMS is the time until there is more to spend, or 0 if the budget is full.
 	RefillMS int64 `json:"refill_ms"`
 }
+
+// Trial tells the budgets of an answer that only observe from those that are enforced.
+type Trial struct {
+	// Enforced is the answer's Budgets without the semaphores that only observe.
+	Enforced map[string]Balance `json:"enforced,omitempty"`
+	// Bursts has the largest cost that the observing budgets would allow, by the key of Request.Cost.
+	Bursts map[string]int64 `json:"bursts,omitempty"`
+	// ShareBy names the attribute on which Bursts depends, if shares have budgets of their own.
+	ShareBy string `json:"share_by,omitempty"`
+}
+
+// Trial is Grant.Trial for the kind no_permit.
+func (p *Problem) Trial() *Trial { return cmp.Or(p.notes, &notes{}).Trial }
 
 // Refill says which balances to fill. The zero value: all of a semaphore and of its shares.
 type Refill struct {

@@ -519,3 +519,29 @@ func TestForwardAuthSaysAtItsStartWhenItLetsAllPass(t *testing.T) {
 		}
 	}
 }
+
+func TestForwardAuthAnswers503WhileGrantsPauseAfterALossOfData(t *testing.T) {
+	t.Parallel()
+	before := serve(t, "--data", inMemory)
+	okAll(t, before, "template put api/* --rate 100/1s")
+	dir := t.TempDir() + "/data"
+	expectRun(t, 0, "", ok(t, "backup", "-", "--url", before), "restore", "-", "--data", dir, "--wait", "1h")
+	url := serve(t, "--data", dir)
+	awaitExit(t, 0, "health", "--url", url)
+	for _, flag := range []string{"--wait=0", "--wait=50ms", "--local-limit=1"} {
+		proxy := process(t, "proxy", "api/a", "--forward-auth", "--unavailable-after", "1m", "--listen", "127.0.0.1:0", "--url", url, flag)
+		call, err := http.NewRequest(http.MethodGet, announced.FindStringSubmatch(started(t, proxy))[1], nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		call.Header = http.Header{"X-Forwarded-Method": {"GET"}, "X-Forwarded-Uri": {"/"}, "X-Forwarded-For": {"192.0.2.1"}}
+		got, err := testenv.HTTP.Do(call)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = got.Body.Close()
+		if got.StatusCode != http.StatusServiceUnavailable || got.Header.Get("RateLimit") != "" {
+			t.Errorf("%s: got %s with %v, want 503 without RateLimit", flag, got.Status, got.Header)
+		}
+	}
+}

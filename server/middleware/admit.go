@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/permitd/permitd/server/client"
@@ -12,6 +14,9 @@ import (
 
 const (
 	probeEvery = time.Second // while permitd is bypassed
+
+	// retryEvery is the pause between the attempts of a request that waits only for permitd to come back.
+	retryEvery = 100 * time.Millisecond
 
 	// halfCloseWait is how long a free permit is still awaited when the request's context has ended. To net/http, a caller that
 	// has closed only its sending side looks like one that has left.
@@ -97,27 +102,21 @@ func (l *Limiter) acquire(t *ticket) (err error) {
 	defer time.AfterFunc(halfCloseWait, watchCaller).Stop()
 
 	request := t.acquire
-	reached := false
+	var reached atomic.Bool
 	request.Waiting = func(w client.Waiting) {
 		watchCaller()
-		l.queueing.Store(w.Err == nil)
+		l.queueing.Store(w.Err == nil && w.Cause != causeRecovering)
 		_, answered := errors.AsType[*client.Problem](w.Err)
 		switch {
 		case w.Err == nil, answered && !client.IsUnavailable(w.Err):
-			reached = true
+			reached.Store(true)
 			timeout.Stop()
-		case reached:
-			reached = false
+		case reached.Load():
+			reached.Store(false)
 			timeout.Reset(l.cfg.UnavailableAfter)
 		}
 	}
-	if t.consumes {
-		var consumed client.Consumed
-		consumed, err = l.cfg.Client.Consume(ctx, t.semaphore, request)
-		t.balances = consumed.Budgets
-	} else {
-		t.lease, err = l.cfg.Client.Acquire(ctx, t.semaphore, request)
-	}
+	err = l.sendUntilAnswered(ctx, t, request)
 	watching.Do(func() {})
 	if stopWatching != nil && !stopWatching() {
 		return caller.Err()
@@ -126,6 +125,40 @@ func (l *Limiter) acquire(t *ticket) (err error) {
 		return err
 	}
 	return t.lease.Context().Err() // at the moment of the grant
+}
+
+// sendUntilAnswered outlasts an outage until ctx ends. The client gives up on the server when the request's Wait is over, which with
+// NoWait is at once. A request that can go on without permitd, or that has a Timeout of its own, is not sent again.
+func (l *Limiter) sendUntilAnswered(ctx context.Context, t *ticket, request client.Request) error {
+	retries := l.cfg.LocalLimit == 0 && !l.cfg.DryRun && request.Timeout == 0
+	waitEnd := time.Now().Add(request.Wait)
+	for {
+		err := l.send(ctx, t, request)
+		if !retries || !client.IsUnavailable(err) || time.Now().Before(waitEnd) {
+			return err
+		}
+		request.Waiting(client.Waiting{Err: err})
+		request.Wait = client.NoWait
+		select {
+		case <-ctx.Done():
+			return err
+		case <-time.After(retryEvery):
+		}
+	}
+}
+
+// send makes one acquire or consume, and puts its result into the ticket.
+func (l *Limiter) send(ctx context.Context, t *ticket, request client.Request) (err error) {
+	if t.consumes {
+		consumed, err := l.cfg.Client.Consume(ctx, t.semaphore, request)
+		t.balances = enforcedBudgets(consumed.Budgets, consumed.Trial)
+		return err
+	}
+	t.lease, err = l.cfg.Client.Acquire(ctx, t.semaphore, request)
+	if err == nil && len(l.cfg.Estimate) > 0 {
+		l.trialBursts.learn(t)
+	}
+	return err
 }
 
 func (l *Limiter) acquireLocal(ctx context.Context, deadline time.Time) error {
@@ -158,8 +191,11 @@ func (l *Limiter) probe() {
 	}
 }
 
+// ready reports whether the outage is over. A refusal such as the 404 of a deleted route is no outage, and must not lift the limit.
 func (l *Limiter) ready() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), l.cfg.UnavailableAfter)
 	defer cancel()
-	return l.cfg.Client.Ready(ctx) == nil
+	err := l.cfg.Client.Ready(ctx)
+	p, refused := errors.AsType[*client.Problem](err)
+	return err == nil || (refused && p.Status < http.StatusInternalServerError)
 }

@@ -15,6 +15,7 @@ import (
 // ForwardAuth returns the handler that a gateway such as nginx, Caddy, Traefik or Envoy asks whether a request may pass. It answers 200
 // with the RateLimit headers, or refuses as Handler does. It cannot see a request end, so it consumes and holds no permit, and any
 // LocalLimit lets all requests pass while permitd is unavailable. Set Request.Wait to client.NoWait to refuse at once.
+// While grants pause after a loss of data, it answers 503 whatever LocalLimit is. The headers leave out budgets that only observe.
 //
 // The handler believes X-Forwarded-Method, X-Forwarded-Uri and the last entry of X-Forwarded-For, so only the gateway may reach it.
 // A call that lacks one of them gets 400. The error names what in Config needs more of a request than a gateway tells.

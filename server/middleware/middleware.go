@@ -45,7 +45,7 @@ type Config struct {
 	Request client.Request
 
 	// Headers become attributes, named in lower case. A value is hashed if the name ends in auth, authorization, cookie, key,
-	// password, secret or token. SecretHeaders are always hashed.
+	// password, secret or token. SecretHeaders are always hashed. If a name ends in api-key, a request with two different values gets 400.
 	Headers, SecretHeaders []string
 
 	// Used maps the name of a budget to the place where a response reports the real cost. "header:X-Tokens" is a header.
@@ -56,7 +56,8 @@ type Config struct {
 
 	// MaxWaiting limits the requests that wait in this process, each of which buffers up to 1 MiB of its body. Default: 1,000.
 	MaxWaiting int
-	// UnavailableAfter is how long a request keeps trying while permitd cannot be reached. Default: 5 s.
+	// UnavailableAfter is how long a request keeps trying while permitd cannot be reached. With LocalLimit, the end of the
+	// request's Wait ends that too. Default: 5 s.
 	UnavailableAfter time.Duration
 	// LocalLimit is how many requests this process serves at once without a permit while permitd is unavailable. Default: none, so they
 	// get 503.
@@ -108,6 +109,7 @@ type Limiter struct {
 	used         []usage.Source
 	tokenBudgets []string // those that count a model's tokens
 	askForUsage  bool
+	trialBursts  trialBursts
 	buffered     atomic.Int64 // bytes that count against callsMax
 
 	down     atomic.Bool // permitd is bypassed

@@ -13,6 +13,16 @@ import (
 	"github.com/permitd/permitd/server/internal/usage"
 )
 
+// causeRecovering is the cause of a wait while grants pause, after a loss of data or for a moment after a failover.
+const causeRecovering = "recovering"
+
+// These match where a refusal states the largest limit. A pure rate has that limit without anybody having asked for it.
+// Only servers before 0.8 send the first.
+var (
+	largestLimitInUse    = regexp.MustCompile(`^\d+ of 1000000 permits of (.*) are in use, \d+ requests wait`)
+	largestLimitExceeded = regexp.MustCompile(`has the limit 1000000, and the request takes (\d+) permits$`)
+)
+
 // ollamaRoute matches the paths whose clients expect an error as a string.
 var ollamaRoute = regexp.MustCompile(`^/api/(chat|generate|embed|embeddings|show|tags|ps)$`)
 
@@ -38,8 +48,12 @@ func (l *Limiter) explain(t *ticket, err error) (refusal, Outcome) {
 	if at := strings.LastIndex(detail, "; "); at >= 0 && strings.Contains(detail[at:], "`permitd ") {
 		detail = detail[:at] // the callers of the protected service cannot run permitd's commands
 	}
+	detail = largestLimitInUse.ReplaceAllString(detail, "$1 grants nothing now")
+	detail = largestLimitExceeded.ReplaceAllString(detail, "cannot grant $1 permits to one request")
 	unavailable := refusal{http.StatusServiceUnavailable, "unavailable", "the concurrency limiter is unavailable"}
 	switch {
+	case p.Cause == causeRecovering && t.consumes: // A 429 would tell the end user that it has called too often.
+		l.warn(t, "permitd grants nothing while it recovers", "error", err)
 	case errors.Is(err, client.ErrNoPermit), errors.Is(err, client.ErrOverloaded):
 		return refusal{http.StatusTooManyRequests, p.Kind, detail}, NoPermit
 	case errors.Is(err, client.ErrDenied), errors.Is(err, client.ErrSuperseded):
@@ -66,7 +80,9 @@ func (r *refusal) send(w http.ResponseWriter, path string, cause error) {
 	var retryAfterMS int64
 	if p, ok := errors.AsType[*client.Problem](cause); ok {
 		retryAfterMS = p.RetryAfterMS
-		ratelimit.SetHeaders(w.Header(), p.Budgets())
+		if r.status == http.StatusTooManyRequests {
+			ratelimit.SetHeaders(w.Header(), enforcedBudgets(p.Budgets(), p.Trial()))
+		}
 	}
 	if r.status == http.StatusTooManyRequests || r.status == http.StatusServiceUnavailable {
 		w.Header().Set("Retry-After", strconv.FormatInt(max(1, (retryAfterMS+999)/1000), 10))

@@ -43,6 +43,21 @@ type headerAttribute struct {
 	secret bool
 }
 
+// apiKeys returns the different values of a header whose name ends in api-key, also those that a gateway has joined with commas. If the
+// service checked one key and the limiter counted another, each invented key would bring a fresh allowance.
+func (h headerAttribute) apiKeys(r *http.Request) (keys []string) {
+	if !strings.HasSuffix(h.name, "api-key") {
+		return nil
+	}
+	for item := range strings.SplitSeq(strings.Join(r.Header.Values(h.name), ","), ",") {
+		if key := strings.TrimSpace(item); key != "" {
+			keys = append(keys, key)
+		}
+	}
+	slices.Sort(keys)
+	return slices.Compact(keys)
+}
+
 // parseHeaders puts secret headers last, so that one which is named twice is hashed.
 func parseHeaders(plain, secret []string) (headers []headerAttribute, err error) {
 	for i, given := range slices.Concat(plain, secret) {
@@ -75,6 +90,8 @@ func (l *Limiter) attributes(r *http.Request) map[string]string {
 		value := r.Header.Get(h.name)
 		if h.name == "host" { // net/http takes it out of the headers
 			value = r.Host
+		} else if keys := h.apiKeys(r); len(keys) > 0 {
+			value = keys[0]
 		}
 		switch {
 		case value == "":
@@ -170,6 +187,14 @@ func (l *Limiter) describe(t *ticket) error {
 			return &refusal{http.StatusBadRequest, "bad_request", "the request has the header " + name + " twice"}
 		}
 		t.semaphore += "/" + sanitizeTo(cmp.Or(t.acquire.Attributes[name], "default"), valueMax-len(t.semaphore)-1)
+	}
+	for _, h := range l.headers {
+		if len(h.apiKeys(t.request)) > 1 {
+			return &refusal{http.StatusBadRequest, "bad_request", "the header " + h.name + " has different values: send one key"}
+		}
+	}
+	if len(l.cfg.Estimate) > 0 {
+		l.trialBursts.cut(t, l.cfg.Estimate)
 	}
 	return nil
 }

@@ -6,13 +6,17 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httputil"
+	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/client/permitdtest"
 )
 
 // Real gateways are tested in deploy/tests/platforms.
@@ -199,5 +203,127 @@ func TestAnOutageIs503OrLetsAllPassAndNeverLooksLikeALimit(t *testing.T) {
 	r.awaitMetrics("waiting 1")
 	r.answers(503, "GET /", valid)
 	_ = frozen.Close()
+	unanswered.Close()
 	first.Wait()
+}
+
+func TestARequestThatWaitsForNoBudgetStillWaitsForTheServer(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		change   func(*Config)
+		failures int64 // So many connections fail before the server is back.
+		want     []int
+	}{
+		"forward auth": {func(*Config) {}, 3, []int{200, 200, 429}},
+		"a short wait": {func(c *Config) { c.Request.Wait = time.Millisecond }, 3, []int{200, 200, 429}},
+		"an upstream": {func(c *Config) {
+			c.ForwardAuth = false
+			c.Upstream = must(url.Parse(serve(t, scripted)))
+		}, 3, []int{200}},
+		"but not for ever":           {func(c *Config) { c.UnavailableAfter = time.Second }, 1e6, []int{503}},
+		"but not in a dry run":       {func(c *Config) { c.DryRun = true }, 1e6, []int{200}},
+		"but not with a local limit": {func(c *Config) { c.LocalLimit = 1 }, 1e6, []int{200}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			server := permitdtest.Start(t)
+			must(server.Client.Put(t.Context(), "api", twoADay(), 0))
+			var connections atomic.Int64
+			restarting := must(client.New(client.Config{URL: serve(t, func(w http.ResponseWriter, r *http.Request) {
+				if connections.Add(1) <= test.failures {
+					panic(http.ErrAbortHandler)
+				}
+				httputil.NewSingleHostReverseProxy(must(url.Parse(server.URL))).ServeHTTP(w, r)
+			})}))
+			t.Cleanup(restarting.Close)
+			r := forwardAuth(t, func(c *Config) {
+				c.Client = restarting
+				c.UnavailableAfter = time.Hour
+			}, test.change)
+			for _, status := range test.want {
+				r.answers(status, "GET /", about("GET /", "192.0.2.1"))
+			}
+		})
+	}
+}
+
+func TestASecondAPIKeyGivesNoFreshAllowance(t *testing.T) {
+	t.Parallel()
+	call := about("GET /", "192.0.2.1")
+	headers := func(c *Config) { c.Headers = []string{"X-Api-Key", "Accept"} }
+	byTenant := forwardAuth(t, headers)
+	limits := &client.Limits{ShareBudgets: map[string]map[string]client.Budget{"*": twoADay().Budgets}}
+	must(byTenant.client.Put(t.Context(), "api", client.Definition{ShareBy: "x-api-key", Limits: limits}, 0))
+	byName := forwardAuth(t, headers, func(c *Config) { c.NameBy = "x-api-key" })
+	dryRun := forwardAuth(t, headers, func(c *Config) { c.DryRun = true })
+	for _, test := range []struct {
+		key    string
+		status int
+	}{
+		{"invented\nX-Api-Key: real", 400},
+		{"real,invented", 400},
+		{"real\nAccept: a, b\nAccept: c", 200},
+		{"real\nOther-Api-Key: a, b", 200},
+		{"real, real", 429},
+		{",real,,", 429},
+	} {
+		withKey := call + "X-Api-Key: " + test.key + "\n"
+		byTenant.answers(test.status, "GET /", withKey)
+		byName.answers(test.status, "GET /", withKey)
+		dryRun.answers(200, "GET /", withKey)
+	}
+	byTenant.answers(429, "GET /", call+"X-Api-Key:\nX-Api-Key: real\nX-Api-Key: real\n")
+}
+
+func TestForwardAuthAnnouncesOnlyEnforcedLimits(t *testing.T) {
+	t.Parallel()
+	alone := forwardAuth(t, func(c *Config) { c.Semaphore = "trial" })
+	both := forwardAuth(t, func(c *Config) { c.Request.Also = map[string]int{"trial": 1} })
+	for _, test := range []struct {
+		*rig
+		policy   string
+		statuses []int
+	}{
+		{alone, "", []int{200, 200, 200}},
+		{both, `"requests";q=2;w=86400`, []int{200, 200, 429}},
+	} {
+		stricter := &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "1/24h"}}}
+		must(test.client.Put(t.Context(), "trial", client.Definition{ObserveOnly: true, Limits: stricter}, 0))
+		for i, status := range test.statuses {
+			header, _ := test.answers(status, "GET /", about("GET /", "192.0.2.1"))
+			if got := header.Get("RateLimit-Policy"); got != test.policy {
+				t.Errorf("call %d: got the policy %q, want %q", i, got, test.policy)
+			}
+		}
+	}
+}
+
+func TestARefusalDoesNotShowTheLimitOfAPureRate(t *testing.T) {
+	t.Parallel()
+	r := forwardAuth(t)
+	must(r.client.Put(t.Context(), "api", client.Definition{Paused: true, Limits: twoADay().Limits}, 0))
+	_, got := r.answers(429, "GET /", about("GET /", "192.0.2.1"))
+	if !strings.Contains(got, "paused") || strings.Contains(got, "1000000") {
+		t.Errorf("got %s, want the pause and no limit", got)
+	}
+}
+
+func TestTheLocalLimitEndsWhenAnOutageTurnsIntoADeletedRoute(t *testing.T) {
+	t.Parallel()
+	var status atomic.Int64
+	status.Store(http.StatusBadGateway)
+	balancer := serve(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(int(status.Load())) })
+	behind := must(client.New(client.Config{URL: balancer}))
+	t.Cleanup(behind.Close)
+	r := start(t, serve(t, scripted), noWait, func(c *Config) {
+		c.Client = behind
+		c.LocalLimit = 1
+	})
+	r.expect(http.StatusOK, "GET", r.url, "")
+	status.Store(http.StatusNotFound)
+	testenv.AwaitEqual(t, "requests are refused", http.StatusServiceUnavailable, func() int {
+		response := must(send(t.Context(), "GET", r.url, ""))
+		_ = response.Body.Close()
+		return response.StatusCode
+	})
 }

@@ -84,3 +84,38 @@ func TestATrialBehindTheProxyCountsWhatAnEnforcedTwinRefuses(t *testing.T) {
 		})
 	}
 }
+
+func TestATrialCutsAnEstimateToTheBurstOnceTheProxyKnowsIt(t *testing.T) {
+	t.Parallel()
+	r := start(t, serve(t, scripted), noWait, llm)
+	define := func(largeBurst int64, observes bool) {
+		limits := &client.Limits{ShareBudgets: map[string]map[string]client.Budget{
+			"*":      {"own": {Rate: "1/24h", Burst: 5000, Counts: "tokens"}},
+			"/large": {"own": {Rate: "1/24h", Burst: largeBurst, Counts: "tokens"}},
+		}}
+		must(r.client.Put(t.Context(), "svc/m", client.Definition{ShareBy: "path", Limits: limits, ObserveOnly: observes}, 0))
+	}
+	total := 0
+	expectEstimates := func(tenant string, estimates ...int) { // A reply without usage pays its estimate.
+		t.Helper()
+		for _, estimate := range estimates {
+			r.expect(http.StatusOK, "POST", r.url+tenant, `{"model":"m","max_tokens":8192}`)
+			total += estimate
+			r.awaitMetrics(fmt.Sprint(`cost_total{budget="tokens"} `, total))
+			r.awaitFree("svc/m")
+			must(r.client.Refill(t.Context(), "svc/m", client.Refill{}))
+		}
+	}
+	const uncut = 8193
+	define(6000, true)
+	expectEstimates("/small", uncut, 5000, 5000)
+	expectEstimates("/large", uncut, 6000, 6000)
+	expectEstimates("/small", 5000)
+	if got := r.status("svc/m").Observed.OverLimit; got != 2 {
+		t.Errorf("got %d calls over the limit, want 2, the first of each tenant", got)
+	}
+	define(7000, true)
+	expectEstimates("/large", 6000, 7000)
+	define(9000, false)
+	expectEstimates("/large", 7000, uncut)
+}
