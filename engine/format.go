@@ -106,6 +106,7 @@ func (l *leader) load() error {
 	} else if err != nil {
 		l.cfg.Log.Warn("the nodes lost part of their data, and these records cannot be used", "error", err)
 	}
+	l.warnIfOutdated()
 	if l.values[quorum.KeyIncomplete] != "" {
 		l.state.EmptyBudgets()
 		l.cfg.Log.Warn("recent grants may be lost, so all budgets are emptied: rates refill by themselves, " +
@@ -116,4 +117,18 @@ func (l *leader) load() error {
 		l.entries = append(l.entries, Entry{Key: quorum.KeyIncomplete})
 	}
 	return nil
+}
+
+// warnIfOutdated tells the operator if a recovery has brought back an old state, in which a limit may be higher than it should be.
+func (l *leader) warnIfOutdated() {
+	from := l.reign.Outdated()
+	if from.IsZero() {
+		return
+	}
+	warning := fmt.Sprintf("a recovery brought back outdated data from about %s, and later changes are lost: import your definitions again",
+		from.UTC().Format(time.RFC3339))
+	l.cfg.Log.Warn(warning)
+	if l.cfg.Outdated != nil {
+		l.cfg.Outdated(warning)
+	}
 }

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,6 +16,7 @@ type nodes struct {
 	Term      int64  `json:"term"`                 // The number of the leader's term, which grows with each election.
 	Quorum    int    `json:"quorum"`               // How many nodes must work.
 	RestingMS int64  `json:"resting_ms,omitempty"` // For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work meanwhile.
+	Warning   string `json:"warning,omitempty"`    // For a day after a recovery has brought back outdated data, it says from when that data is and what to do.
 	Items     []node `json:"items"`                // The nodes that store the data.
 }
 
@@ -39,7 +41,27 @@ func (s *Server) nodes() nodes {
 	for i, n := range found {
 		told.Items[i] = node{n.Name, n.State, n.Reason, n.Since.UTC().Truncate(time.Millisecond), n.Behind, milliseconds(n.Latency), deprecatedNode{ClockOffsetMS: n.ClockOffset.Milliseconds()}}
 	}
+	told.Warning = s.outdatedWarning()
 	return told.withDeprecated()
+}
+
+// outdatedWarningLasts is how long the list of nodes warns of outdated data. The server cannot tell when all of it has been corrected.
+const outdatedWarningLasts = 24 * time.Hour
+
+// noteOutdated is engine.Config.Outdated. The event is stored like an operator's act, so that it outlasts this leader.
+func (s *Server) noteOutdated(warning string) {
+	s.events.add(event{Type: "data_outdated", Reason: warning, act: true})
+}
+
+// outdatedWarning returns the warning of the last recovery that brought back outdated data, or "" if there is no recent one.
+func (s *Server) outdatedWarning() string {
+	all, _ := s.events.after("")
+	for _, v := range slices.Backward(all) {
+		if v.Type == "data_outdated" && time.Since(v.At) < outdatedWarningLasts {
+			return v.Reason
+		}
+	}
+	return ""
 }
 
 // milliseconds returns three decimals: a node may answer within a few microseconds.

@@ -59,6 +59,9 @@ func (r *remote) printNodes(cmd *cobra.Command) func(client.Nodes, error) error 
 		if err := printTable(out, "NODE STATE FOR BEHIND LATENCY REASON", rows); err != nil {
 			return err
 		}
+		if n.Warning != "" {
+			fmt.Fprintln(cmd.ErrOrStderr(), "permitd:", n.Warning)
+		}
 		warnOfPause(cmd, n.RestingMS)
 		if !isTerminal(out) {
 			return nil
