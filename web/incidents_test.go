@@ -59,14 +59,14 @@ func (i *incident) await(line, text string) string {
 	return testenv.AwaitText(i.t, text, func() string { return i.enter(line + " || true") })
 }
 
-// advised returns the command with a verb that a text suggests.
+// advised returns the command with a verb that a text suggests. No terminal confirms it, so it gets --yes.
 func (i *incident) advised(text, verb string) string {
 	i.t.Helper()
 	line := regexp.MustCompile("permitd " + verb + "[^`\n]*").FindString(text)
 	if line == "" {
 		i.t.Fatalf("got this advice, want one with permitd %s:\n%s", verb, text)
 	}
-	return line
+	return line + " --yes"
 }
 
 // block starts a command that takes deploy/shop as runner-7, and then three jobs that wait for it.
@@ -134,7 +134,7 @@ func TestAnOperatorFreesTheStuckPermitOfADeadRunner(t *testing.T) {
 		if strings.Contains(advice, "was told") {
 			i.t.Errorf("got this, want no claim that a holder without a connection was told:\n%s", advice)
 		}
-		i.enter(i.advised(advice, "break") + " --yes")
+		i.enter(i.advised(advice, "break"))
 	})
 }
 
@@ -146,7 +146,7 @@ func TestAnOperatorStopsAHolderThatHangs(t *testing.T) {
 		v := i.openLongestWait()
 		v.sees("renew while their holders are connected")
 		v.clicks("build-0")
-		v.sees("To stop runner-7")
+		v.sees("is held by runner-7", "To stop that holder")
 		v.clicksOn(".why dd button")
 		v.types("reason", "it hangs")
 		v.clicksOn("dialog .main")

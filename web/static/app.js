@@ -4,7 +4,7 @@ import {useRef} from "preact/hooks"
 import {effect} from "@preact/signals"
 import {Events} from "./events.js"
 import {Leases} from "./leases.js"
-import {cluster, connection, live, nodesUp, now, paused, quorumLost, useCluster} from "./live.js"
+import {connection, live, nodesUp, now, paused, quorumLost, useCluster} from "./live.js"
 import {Nodes, Outage} from "./nodes.js"
 import {Overview} from "./overview.js"
 import {Policies} from "./policies.js"
@@ -28,7 +28,6 @@ function App() {
   const {page: path, name} = route.value
   const page = pageOf(path)
   const {error} = connection.value
-  useCluster()
   const showsNodes = path === "nodes"
   const isCurrent = quorumLost.value ? showsNodes : live.value
   document.title = `${name ?? page?.title ?? "?"} · permitd`
@@ -87,7 +86,7 @@ function Pill() {
 }
 
 function Working() {
-  const {nodes} = cluster.value
+  const {nodes} = useCluster()
   if (!nodes) return null
   const all = nodes.items.length
   const up = nodesUp(nodes)

@@ -57,11 +57,7 @@ function confirmAction(action, back) {
     body: html`<div class="why"><p>${action.text}:</p><code>${action.command}</code></div>
       ${needsReason && html`<${Field} name="reason" label="Reason" hint="The events keep it." required maxlength="200" />`}`,
     verb,
-    run: async (/** @type {object} */ fields) => {
-      const answer = await run(action, fields)
-      back()
-      return answer // The dialog shows its warnings.
-    },
+    run: (/** @type {object} */ fields) => run(action, fields).then(back),
   })
 }
 

@@ -117,11 +117,14 @@ export function useAnswer(ask, every, key) {
   return error
 }
 
-/** useCluster keeps cluster up to date. It polls, because a server that is cut off from its nodes closes its WebSockets. */
+/** useCluster returns cluster, and keeps it up to date. It also polls, because a server that is cut off from its nodes closes its WebSockets. */
 export function useCluster() {
-  useAnswer(async () => {
-    const before = cluster.peek()
-    if (before.error?.status === 401) return // Another token reloads the page.
-    cluster.value = await api("GET", "nodes").then(nodes => ({nodes}), error => ({...before, error}))
-  }, 2000)
+  const watched = useTopic("nodes") // This keeps the connection open on pages that watch nothing else.
+  const states = watched.nodes?.items.map(n => n.state).join()
+  useAnswer(async wanted => {
+    if (cluster.peek().error?.status === 401) return // Another token reloads the page.
+    const answer = await api("GET", "nodes").then(nodes => ({nodes}), error => ({...cluster.peek(), error}))
+    if (wanted()) cluster.value = answer
+  }, 5000, states)
+  return cluster.value
 }

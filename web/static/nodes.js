@@ -6,7 +6,7 @@ import {clock, faint, html, micros, Name, Pairs, Since, Tag, Unknown} from "./ui
 
 const states = {up: "works", loading: "is brought up to date", out: "cannot be used", down: "does not answer"}
 
-const latenciesMax = 450 // They cover 15 minutes.
+const latenciesMax = 180 // They cover 15 minutes.
 const latency = ms => micros(ms * 1e6)
 
 const columns = [

@@ -97,7 +97,7 @@ export function Unknown({state: {error}}) {
   if (quorumLost.value) {
     return html`<${Empty} title="Waiting for the nodes" heading="h1">This page comes back by itself when enough nodes work.<//>`
   }
-  const problem = [error, cluster.value.error].find(e => e?.kind)
+  const problem = [error, cluster.value.error].find(e => e?.kind && e.status !== 401) // The page asks for a token then.
   if (problem) {
     return html`<${Empty} title="Not available" heading="h1">${withCode(sentence(problem.detail ?? problem.message))}
       ${" "}<a href="docs/troubleshooting#nothing-is-granted">What to do</a><//>`
