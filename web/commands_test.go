@@ -382,10 +382,12 @@ func (r *reader) try(line int, command string) string {
 			r.t.Errorf("line %d: $ %s ended with %s\n%s", line, command, code, got)
 		}
 	}
-	return strings.TrimSpace(r.asDocumented(got))
+	return strings.TrimSpace(r.asDocumented(overwritten.ReplaceAllString(got, "")))
 }
 
 var (
+	// overwritten matches what a command shows while it waits, and erases afterwards.
+	overwritten = regexp.MustCompile(`\r\x1b\[K(\x1b\[\?7l.*?\x1b\[\?7h)?`)
 	// unique matches what differs in every run: lease strings and tokens, ids and hashes, places, dates, times of day, and fences.
 	unique = regexp.MustCompile(`"(replica|place)":"[^"]+"|\b[0-9a-z]{16}\.[\w.~-]+|\b[0-9a-hjkmnp-tv-z]{16}\b|\b[0-9a-f]{12,}\b|` +
 		`\d{4}-\d\d-\d\d([T ]\d\d:\d\d(:\d\d(\.\d+)?)?Z?)?|\d\d:\d\d:\d\d(\.\d+)?|\d{10,}`)

@@ -40,7 +40,10 @@ func newAcquire() *cobra.Command {
 				request.TTL = client.Forever
 			}
 			return r.callServer(cmd, limit, func(ctx context.Context, c *client.Client) error {
-				return r.printGrant(cmd)(grant(ctx, c, semaphore, request))
+				stop := showWait(cmd, wantedWithin(semaphore, &request))
+				g, err := grant(ctx, c, semaphore, request)
+				stop()
+				return r.printGrant(cmd)(g, err)
 			})
 		},
 	}

@@ -5,7 +5,6 @@ package command
 
 import (
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -35,6 +34,8 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	root.SetOut(stdout)
 	root.SetErr(stderr)
 	useParsers(root)
+	completeFlags(root)
+	root.SetHelpFunc(printHelp)
 	root.InitDefaultCompletionCmd()
 	for _, cmd := range root.Commands() {
 		if !cmd.Runnable() { // or cobra shows the help of a group for an unknown subcommand, too, and ends well
@@ -47,19 +48,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	if err == nil {
 		return 0
 	}
-	if text := redact(err.Error()); text != "" {
-		if strings.Contains(text, " arg(s), ") { // cobra's "accepts 2 arg(s), received 1"
-			text = "usage: " + strings.TrimSuffix(cmd.UseLine(), " [flags]")
-		}
-		if strings.HasPrefix(text, "unknown command") && cmd.Flags().NArg() > 0 { // cobra suggests none where a command takes no arguments
-			cmd.SuggestionsMinimumDistance = 2
-			if similar := cmd.SuggestionsFor(cmd.Flags().Arg(0)); len(similar) > 0 {
-				text += "; did you mean " + strings.Join(similar, " or ") + "?"
-			}
-		}
-		if _, untrusted := errors.AsType[x509.UnknownAuthorityError](err); untrusted && cmd.Flag("ca") != nil {
-			text += "; pass the CA certificate with --ca or PERMITD_CA"
-		}
+	if text := errorText(cmd, args, err); text != "" {
 		for line := range strings.SplitSeq(text, "\n") {
 			fmt.Fprintln(stderr, "permitd:", parse.Printable(line))
 		}

@@ -3,14 +3,17 @@ package command
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"iter"
 	"maps"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/permitd/permitd/server/client"
 )
@@ -21,7 +24,34 @@ const (
 )
 
 // completedFlags says for each flag with completion what its value is, in the words of candidates.
-var completedFlags = map[string]string{"policy": "POLICY", "cost": "COST=", "budget": "BUDGET=", "quota": "BUDGET=", "disabled-slots": "SLOT"}
+var completedFlags = map[string]string{"policy": "POLICY", "cost": "COST=", "budget": "BUDGET=", "quota": "BUDGET=", "disabled-slots": "SLOT", "semaphore": "NAME", "version": "VERSION"}
+
+// flagChoices has the values of the flags that take one of a few words.
+var flagChoices = map[string][]string{
+	"isolation":  {"pooled", "fresh"},
+	"kill-mode":  {"all", "mixed"},
+	"lang":       {"go", "rust", "c", "assemblyscript"},
+	"log-format": {"text", "json"},
+	"on-fault":   {"deny", "allow_requested", "unavailable"},
+	"on-lost":    {"term", "kill", "ignore"},
+	"scopes":     {"lease", "read", "operate"},
+}
+
+// fileFlag matches the names of the flags whose value is a file or a directory.
+var fileFlag = regexp.MustCompile(`^(ca|data|declare|shell|tokens)$|-(ca|cert|data|file|key)$`)
+
+// completeFlags has the shell offer files only for the flags that take one, in a command and its subcommands.
+func completeFlags(cmd *cobra.Command) {
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if !fileFlag.MatchString(f.Name) {
+			choices := cobra.FixedCompletions(flagChoices[f.Name], cobra.ShellCompDirectiveNoFileComp)
+			_ = cmd.RegisterFlagCompletionFunc(f.Name, choices) // It fails for the flags that the server completes.
+		}
+	})
+	for _, sub := range cmd.Commands() {
+		completeFlags(sub)
+	}
+}
 
 // completes has the shell ask the server for the arguments in a command's usage line, and for the values of completedFlags.
 func (r *remote) completes(cmd *cobra.Command) {
@@ -55,6 +85,9 @@ func (r *remote) complete(cmd *cobra.Command, what string, args []string, begun 
 	if len(args) > 0 {
 		name, _, _ = strings.Cut(args[0], "=")
 	}
+	if what == "VERSION" && len(args) > 0 { // The policy is the last argument.
+		name = args[len(args)-1]
+	}
 	if what == "SLOT" || what == "COST=" { // these flags take lists
 		listed = begun[:strings.LastIndexByte(begun, ',')+1]
 	}
@@ -69,7 +102,7 @@ func (r *remote) complete(cmd *cobra.Command, what string, args []string, begun 
 	return words, directive
 }
 
-// candidates asks the server for words of one kind. name is the semaphore or the template that the command is about.
+// candidates asks the server for words of one kind. name is the semaphore, template or policy that the command is about.
 func candidates(ctx context.Context, c *client.Client, what, name, begun string) []string {
 	switch what {
 	case "NAME":
@@ -78,6 +111,13 @@ func candidates(ctx context.Context, c *client.Client, what, name, begun string)
 		return firstWords(c.Templates(ctx), begun, func(t client.Template) string { return t.Pattern })
 	case "POLICY":
 		return firstWords(c.AllPolicies(ctx), begun, func(p client.Policy) string { return p.Name })
+	case "VERSION":
+		p, _ := c.Policy(ctx, name)
+		var versions []string
+		for _, v := range p.Versions {
+			versions = append(versions, fmt.Sprintf("%.12s", v.SHA256))
+		}
+		return versions
 	case "ID": // shells show what follows a tab as a description
 		return firstWords(c.Leases(ctx, client.LeaseFilter{Semaphore: name}), begun, func(l client.LeaseInfo) string { return l.ID + "\t" + l.Holder })
 	}

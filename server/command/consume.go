@@ -34,7 +34,9 @@ func newConsume() *cobra.Command {
 			}
 			request.Key = cmp.Or(request.Key, rand.Text()) // or it would be charged twice if its answer is lost
 			return r.callServer(cmd, max(0, request.Wait)+answerTimeMax, func(ctx context.Context, c *client.Client) error {
+				stop := showWait(cmd, wantedWithin(semaphore, &request))
 				consumed, err := c.Consume(ctx, semaphore, request)
+				stop()
 				if err == nil && r.json {
 					return printJSON(cmd.OutOrStdout(), consumed)
 				}

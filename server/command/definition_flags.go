@@ -49,9 +49,9 @@ func definitionFlags(cmd *cobra.Command) definitionFields {
 	add("hold-max", "leases older than this `duration` are not renewed any more", text)
 	add("expires-in", "delete the semaphore once it has been unused for this `duration`", text)
 	add("max-waiters", "requests beyond this `number` are refused at once (default 100000)", number)
-	add("share-by", "serve next whoever has the fewest permits: each user, or each value of an `attribute`", text)
-	add("share-max", "the `number` of permits that one of them may have (default: no limit)", number)
-	funcFlag(flags, "share-override", "`SHARE=PERMITS` replaces --share-max for one share; may be repeated", fields.entry("share_overrides", number))
+	add("share-by", "the `attribute` that names the tenant, or user; the tenant with the fewest permits is served next", text)
+	add("share-max", "the `number` of permits that one tenant may have (default: no limit)", number)
+	funcFlag(flags, "share-override", "`TENANT=PERMITS` replaces --share-max for one tenant; may be repeated", fields.entry("share_overrides", number))
 	fields.budgetFlags(flags)
 	add("backoff-max", "the longest `duration` of a backoff (default: 1m with budgets, otherwise 0)", text)
 	add("slots", "`names` of the permits, with commas; their number is the limit", list)
@@ -164,16 +164,16 @@ func (f definitionFields) budgetFlags(flags *pflag.FlagSet) {
 	})
 	add("budget", "`NAME=RATE` is a token bucket: tokens=2M/1m[,burst=N][,debt_max=N][,counts=COST]", f.entry("budgets", readBudget))
 	add("quota", "`NAME=N/PERIOD` is full again each hour, day or month: daily=5M/day[,zone=ZONE][,debt_max=N][,counts=COST]", f.entry("budgets", readQuota))
-	add("share-budget", "`SHARE:NAME=RATE` is --budget for one share, or with * for each of the others", f.shareEntry(readBudget))
-	add("share-quota", "`SHARE:NAME=N/PERIOD` is the same for --quota", f.shareEntry(readQuota))
+	add("share-budget", "`TENANT:NAME=RATE` is --budget for one tenant, or with * for each of the others", f.shareEntry(readBudget))
+	add("share-quota", "`TENANT:NAME=N/PERIOD` is the same for --quota", f.shareEntry(readQuota))
 }
 
-// shareEntry is entry for SHARE:NAME=VALUE.
+// shareEntry is entry for TENANT:NAME=VALUE.
 func (f definitionFields) shareEntry(read func(string) (any, error)) func(string) error {
 	return func(text string) error {
 		at := strings.LastIndexByte(text, ':')
 		if at < 0 {
-			return errors.New("write SHARE:NAME=VALUE, such as '*:tokens=200k/1m'")
+			return errors.New("write TENANT:NAME=VALUE, such as '*:tokens=200k/1m'")
 		}
 		return f.object("share_budgets").entry(text[:at], read)(text[at+1:])
 	}

@@ -64,7 +64,7 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		{"create api --rate 1000/month", 64, "for a calendar month, use a quota"},
 		{"create api --quota daily=5/day,burst=1", 64, "after a comma come zone="},
 		{"create api --quota a=5/day --budget a=1/s", 64, "each name once"},
-		{"create api --share-budget a=1/s", 64, "write SHARE:NAME=VALUE"},
+		{"create api --share-budget a=1/s", 64, "write TENANT:NAME=VALUE"},
 		{"create api --budget t=0.5/12h,burst=2k,debt_max=1M --quota m=1G/month,zone=Asia/Tokyo,counts=t --share-by user --share-budget *:t=9k/1m", 0, "api\t1000000\t"},
 		{"get api", 0, "quota        m=1000000000/month,zone=Asia/Tokyo,counts=t\nbudget       t=1/24h,burst=2000,debt_max=1000000\nshare_budget *:t=9000/1m\n"},
 		{"consume api --cost t=1500 --json", 0, "999998500"},

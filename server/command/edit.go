@@ -15,7 +15,9 @@ import (
 
 // editCommand changes the fields that its flags name.
 func editCommand(use, what string, r *remote, patch func(context.Context, *cobra.Command, *client.Client, string, definitionFields) error) *cobra.Command {
-	cmd := &cobra.Command{Use: use, Short: "Change settings of a " + what + "; an empty value removes one", Args: cobra.RangeArgs(1, 2)}
+	cmd := &cobra.Command{Use: use, Short: "Change settings of a " + what, Args: cobra.RangeArgs(1, 2)}
+	cmd.Long = "Changes only the settings that you name. An empty value removes an optional setting, as in --budget tokens= or --hold-max ''.\n" +
+		"--limit and --observe-only cannot be empty."
 	fields := definitionFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if err := fields.setLimit(cmd, args, true); err != nil {

@@ -45,7 +45,7 @@ func newEvents() *cobra.Command {
 					if e.Action != "" && isTerminal(cmd.OutOrStdout()) {
 						e.Reason = describeAction(&e)
 					}
-					rows[i] = []string{e.At.Local().Format(time.DateTime), e.By, e.Address, e.Type, what, e.Holder, e.Reason}
+					rows[i] = []string{e.At.Local().Format(time.DateTime), e.By, e.Address, e.Type, what, e.Holder, hideImpliedLimit(cmd.OutOrStdout(), e.Reason)}
 				}
 				return printTable(cmd.OutOrStdout(), "AT BY FROM EVENT ABOUT HOLDER REASON", rows)
 			})

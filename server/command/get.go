@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -46,7 +47,7 @@ func newGet() *cobra.Command {
 				}
 				rows := semaphoreDetails(&s)
 				rows.explainBindings(ctx, c, &s.Definition)
-				return rows.print(cmd.OutOrStdout())
+				return rows.printDefinition(cmd.OutOrStdout(), &s.Definition)
 			})
 		},
 	}
@@ -185,6 +186,30 @@ func (rows *details) addChanged(at time.Time, by string) {
 	if !at.IsZero() { // as by --limit of a request
 		rows.add("changed", strings.TrimSuffix(at.Local().Format(time.DateTime)+" by "+by, " by "))
 	}
+}
+
+// printDefinition prints the rows of a semaphore or a template. People see neither the limit of a pure rate, nor how much of it is free.
+func (rows *details) printDefinition(out io.Writer, d *client.Definition) error {
+	if isTerminal(out) && isPureRate(d) {
+		*rows = slices.DeleteFunc(*rows, func(row [2]string) bool { return row[0] == "limit" || row[0] == "free" })
+	}
+	return rows.print(out)
+}
+
+// isPureRate reports whether a definition has only budgets. It then has the largest limit without anybody asking for it.
+func isPureRate(d *client.Definition) bool {
+	return d.Limit == semaphore.LimitMax && ratesForPeople(d) != ""
+}
+
+// impliedLimit matches the limit of a pure rate in a list of settings, where budgets stand beside it, or of changes.
+var impliedLimit = regexp.MustCompile(fmt.Sprintf(`\b(limit (\d+ → )?)%d\b`, semaphore.LimitMax))
+
+// hideImpliedLimit writes "limit none" for that limit, if out is a terminal.
+func hideImpliedLimit(out io.Writer, text string) string {
+	if isTerminal(out) && (strings.Contains(text, "budgets.") || strings.Contains(text, "→")) {
+		return impliedLimit.ReplaceAllString(text, "${1}none")
+	}
+	return text
 }
 
 func (rows *details) print(out io.Writer) error {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -103,6 +104,9 @@ func TestShellsCompleteLeasesPoliciesBudgetsAndSlots(t *testing.T) {
 	ok(t, "create", "stage", "--slots", "blue,green", "--url", url)
 	ok(t, "template", "put", "user/*", "--rate", "1/s", "--url", url)
 	id, _, _ := strings.Cut(ok(t, "acquire", "stage", "--holder", "job", "--url", url), ".")
+	module := policies.BuiltinModule("builtin:size")
+	ok(t, "policy", "put", "gold", fileWith(t, string(module)), "--url", url)
+	version := versionOf(module)[:12] + "\n:4\n"
 	for typed, want := range map[string]string{
 		"revoke URL stage ":                      id + "\tjob\n:4\n",
 		"break URL llm ":                         ":4\n",
@@ -115,6 +119,13 @@ func TestShellsCompleteLeasesPoliciesBudgetsAndSlots(t *testing.T) {
 		"template refill URL user/* ":            "requests\n:4\n",
 		"edit URL stage --disabled-slots blue,g": "blue,green\n:4\n",
 		"edit URL llm --disabled-slots ":         "0\n1\n:4\n",
+		"run --kill-mode ":                       "all\nmixed\n:4\n",
+		"run --key ":                             ":4\n",
+		"serve --tls-key ":                       ":0\n",
+		"ls --token-file ":                       ":0\n",
+		"policy put URL gold --version ":         version,
+		"policy shadow URL llm gold --version ":  version,
+		"policy log URL unknown --version ":      ":4\n",
 		"import URL ":                            ":0\n",
 	} {
 		expectCompletion(t, want, strings.Split(strings.Replace(typed, "URL", "--url "+url, 1), " ")...)

@@ -46,7 +46,7 @@ Doing it again changes nothing. Problems are told with their lines: first all of
 			differs := false
 			im.Tell = func(did string) {
 				differs = true
-				fmt.Fprintln(cmd.OutOrStdout(), parse.Printable(did))
+				fmt.Fprintln(cmd.OutOrStdout(), parse.Printable(hideImpliedLimit(cmd.OutOrStdout(), did)))
 			}
 			im.Warn = func(text string) { warn(cmd, "%s", text) }
 			r.log = slog.New(warningHandler{slog.DiscardHandler, im.ServerWarns})

@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/parse"
@@ -89,7 +90,11 @@ func printDecision(out io.Writer, d *client.Decision) {
 			fmt.Fprintf(out, "  %-9s %s\n", label, parse.Printable(text))
 		}
 	}
-	line("request", fmt.Sprintf("%s (%d of %d free, %d waiting)", describeRequest(q.Requested, q.Attributes, q.Cost), q.Available, q.Limit, q.Waiting))
+	free := fmt.Sprintf("%d of %d free, ", q.Available, q.Limit)
+	if q.Limit == semaphore.LimitMax && isTerminal(out) { // A pure rate has this limit.
+		free = ""
+	}
+	line("request", fmt.Sprintf("%s (%s%d waiting)", describeRequest(q.Requested, q.Attributes, q.Cost), free, q.Waiting))
 	label := "answer"
 	if d.Shadow {
 		label = "shadow"

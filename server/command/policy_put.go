@@ -32,7 +32,9 @@ func newPolicyPut() *cobra.Command {
 			}
 			return r.callServer(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
 				if version != "" {
+					stop := showWait(cmd, "the server to activate "+args[0])
 					p, err := c.RevertPolicy(ctx, args[0], version)
+					stop()
 					if err != nil {
 						return err
 					}
@@ -46,14 +48,17 @@ func newPolicyPut() *cobra.Command {
 				if inactive {
 					put, check = c.AddPolicyVersion, c.CheckPolicyVersion
 				}
+				stop := showWait(cmd, "the server to compile and check "+args[0])
 				if dry {
 					report, err := check(ctx, args[0], bytes.NewReader(module))
+					stop()
 					if err != nil {
 						return err
 					}
 					return r.printReport(cmd.OutOrStdout(), report)
 				}
 				p, err := put(ctx, args[0], bytes.NewReader(module))
+				stop()
 				if inactive && isNotFound(err) {
 					return &exitError{exitUsage, fmt.Errorf("there is no policy %s yet: leave out --inactive, since a new policy decides nothing until it is bound", args[0])}
 				}

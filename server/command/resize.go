@@ -15,7 +15,8 @@ func newResize() *cobra.Command {
 		}
 		return map[string]any{"limit": args[1]}
 	})
-	cmd.Long = "Changes the limit. When it is lowered below what is in use, nobody loses a permit: nothing is granted until use fits."
+	cmd.Long = "Changes the limit. When it is lowered below what is in use, nobody loses a permit: nothing is granted until use fits.\n" +
+		"The limit counts permits that are held at the same time. To change a rate, use permitd edit --rate."
 	cmd.Example = "  permitd resize exports 8\n  permitd resize exports +2\n  permitd resize exports -2"
 	return cmd
 }

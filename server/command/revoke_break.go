@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -15,7 +16,7 @@ import (
 
 func newRevoke() *cobra.Command {
 	cmd := endCommand("revoke NAME ID", (*client.Client).Revoke)
-	cmd.Short = "Tell a holder to stop, or remove a waiter, by its id in permitd ps or line"
+	cmd.Short = "Tell a holder to stop, or remove a waiter, by its id in permitd ps or permitd line"
 	cmd.Long = "Tells the holder of a lease to stop. The lease is not renewed any more; its permits are free when it is released or its TTL ends.\n" +
 		"A holder without a connection, such as a script after permitd acquire, learns of it only when it renews.\n" +
 		"Given the id of a waiter, it removes that request from the queue, and its caller is refused with the reason."
@@ -87,14 +88,14 @@ func printRevoked(out io.Writer, l *client.LeaseInfo, semaphore, minHold string)
 	}
 	held, _ := parse.Duration(minHold) // It is 0 if there is no min_hold.
 	cooling := held - millis(l.AgeMS)
-	left := max(millis(*l.EndsInMS), cooling)
+	left := max(millis(*l.EndsInMS), cooling).Truncate(time.Second) + time.Second
 	fmt.Fprintf(out, "Revoked the lease of %s.\n", holder)
-	fmt.Fprintf(out, "Its permits are free in %s at the latest.\n", parse.FormatAge(left))
+	fmt.Fprintf(out, "Its permits are free in %s at the latest.\n", parse.FormatDuration(left))
 	if l.Via == "http" {
 		fmt.Fprintln(out, "A holder without a connection learns of the revoke only when it renews.")
 	}
 	if cooling <= 0 {
-		fmt.Fprintln(out, "A break frees them at once, but exceeds the limit if the holder still works:")
+		fmt.Fprintln(out, "A break frees the permits now, but exceeds the limit if the holder still works:")
 		fmt.Fprintln(out, " ", parse.Printable(cmdline.Format("break", semaphore, l.ID)))
 	}
 }

@@ -12,9 +12,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -23,16 +21,6 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/job"
-	"github.com/permitd/permitd/server/internal/parse"
-)
-
-const (
-	killBefore    = 300 * time.Millisecond                // the end of the validity: the command is gone by then
-	validityLook  = 100 * time.Millisecond                // timers stand still while the machine is suspended
-	watchdogLag   = 100 * time.Millisecond                // after the validity, the supervisor kills; the permits stay taken for 300 ms or more
-	keyedGraceMax = semaphore.TakeoverDelay - time.Second // for the job of a dead run, before another run with its key may start
-	termMarginMax = 9 * time.Minute                       // whatever its TTL, a lease is valid for at most 9.5 minutes at a time
-	sayTimeMax    = time.Second                           // for the server to say what is wrong with it
 )
 
 // running is what the flags of run say.
@@ -73,10 +61,15 @@ and PERMITD_SLOT_NAME in its environment; for the second semaphore they end in _
 PERMITD_HOLDER, PERMITD_LEASE_IDS, and PERMITD_REPORT: a file to which it may append lines like "used tokens=9000" and "backoff 20s".
 
 The exit code is that of the command, or
-   64  wrong usage                             77  a token is missing, or not for this; denied by a policy
-   69  the server cannot be reached            78  the semaphore has another limit
-   70  an error of the server                  79  the lease was lost while the command ran
-   75  no permit in time (or what -E says)     126, 127  the command cannot be run, was not found`,
+   64  wrong usage
+   69  the server cannot be reached
+   70  an error of the server
+   75  no permit in time (or what -E says)
+   77  a token is missing, or not for this; denied by a policy
+   78  the semaphore has another limit
+   79  the lease was lost while the command ran
+  126  the command cannot be run
+  127  the command was not found`,
 		Example: `  permitd run exports --limit 5 -- ./export.sh
   permitd run gpu=2 --limit 8 -c 'CUDA_VISIBLE_DEVICES=$PERMITD_SLOTS python train.py'
   permitd run backup --limit 1 --wait 0 -q -- backup /srv || echo "another one runs"`,
@@ -173,6 +166,7 @@ func (r *running) run(cmd *cobra.Command, names, command []string) error {
 		c.Close() // leaves the line
 		return endAs(err)
 	}
+	r.warnOfShortGrace(cmd, ttlOf(lease))
 	result := r.execute(cmd, c, lease, names, job.Spec{Path: program, Args: command}, signals)
 	err = lease.Release()
 	if _, gone := errors.AsType[*client.LostError](err); err != nil && !gone {
@@ -300,109 +294,4 @@ func (r *running) refusal(err error, waitedForKey bool) error {
 		err = nil // the exit code says it
 	}
 	return &exitError{r.busyCode, err}
-}
-
-// stopMargins returns how long before the end of its validity the job of a lease that is not renewed gets SIGTERM and SIGKILL. Both
-// shrink with a short TTL: just before a renewal, a healthy lease of 1 s is valid for only 370 ms less the time of a commit.
-func (r *running) stopMargins(ttl time.Duration) (term, kill time.Duration) {
-	spare := max(0, ttl-time.Second)
-	kill = min(killBefore, spare/10)
-	if r.onLost == "kill" {
-		return kill, kill
-	}
-	return max(kill, min(r.stopGrace, ttl/3, termMarginMax, max(spare/2, ttl/20))), kill
-}
-
-// supervise passes signals on until the job is over. When the lease is lost, or its validity is about to end, the job is
-// stopped: by then nobody else has the permits.
-func (r *running) supervise(c *client.Client, lease *client.Lease, j *job.Job, signals <-chan os.Signal, stderr io.Writer) (lost bool) {
-	ttl := cmp.Or(millis(lease.TTLMS), time.Minute) // --key may have taken over a lease without one
-	termMargin, killMargin := r.stopMargins(ttl)
-	ended := lease.Context().Done()
-	look := time.NewTicker(min(validityLook, ttl/50))
-	defer look.Stop()
-	var saying sync.WaitGroup
-	defer saying.Wait()
-	for expired := false; ; {
-		left := lease.Validity()
-		why, _ := errors.AsType[*client.LostError](context.Cause(lease.Context()))
-		if why != nil && !slices.Contains([]string{"expired", "moved", "revoked", "disconnected"}, why.Reason) {
-			left = ttl/3 + killMargin // a person has freed the permits, so there is time to end well
-		}
-		if expired && why == nil {
-			why = &client.LostError{Reason: "expired", Detail: "permitd run was suspended"}
-		}
-		if !lost && (why != nil || left <= termMargin) {
-			lost = true
-			what := r.onLoss(j, left > killMargin)
-			saying.Go(func() { r.say(stderr, c, lease, why, what) })
-		}
-		if r.onLost != "ignore" {
-			j.SetDeadline(left - killMargin + watchdogLag)
-			if lost {
-				j.KillWithin(min(r.stopGrace, left-killMargin))
-			}
-		}
-		if len(signals) == 0 && j.Advance(r.stopGrace, r.leftoverGrace) { // a pending ^C may be why the command has ended
-			return lost && r.onLost != "ignore"
-		}
-		select {
-		case e, ok := <-j.Events():
-			j.Handle(e, ok)
-			expired = expired || e.Expired
-		case s := <-signals:
-			j.Forward(s.(syscall.Signal))
-		case <-ended:
-			ended = nil
-		case <-look.C:
-			job.ReapAsInit()
-		}
-	}
-}
-
-// onLoss does what --on-lost says, and describes it.
-func (r *running) onLoss(j *job.Job, timeLeft bool) string {
-	switch {
-	case r.onLost == "ignore":
-		return "the command goes on without it"
-	case r.onLost == "term" && timeLeft:
-		j.Stop(syscall.SIGTERM)
-	default:
-		j.Stop(syscall.SIGKILL)
-		j.KillWithin(0) // also what was forked meanwhile
-	}
-	return "stopping the command"
-}
-
-// say tells the user that the lease is lost, and what that means.
-func (r *running) say(stderr io.Writer, c *client.Client, lease *client.Lease, why *client.LostError, what string) {
-	silence, err := lease.Silence()
-	left := lease.Validity()
-	switch {
-	case r.quiet:
-	case why != nil:
-		say(stderr, "%v; %s", why, what)
-	default:
-		ctx, cancel := context.WithTimeout(context.Background(), sayTimeMax)
-		defer cancel()
-		switch unready := c.Ready(ctx); { // says more than a connection that was closed
-		case ctx.Err() != nil:
-			err = errors.New("the server does not answer")
-		case unready != nil:
-			err = unready
-		}
-		if err == nil { // its hold_max is over
-			say(stderr, "the lease could not be renewed and ends in %s; %s; if it reached hold_max, `permitd edit --hold-max` allows longer", parse.FormatAge(left), what)
-			return
-		}
-		say(stderr, "the lease was not renewed for %s (%v); %s", parse.FormatAge(silence), rootOf(err), what)
-	}
-}
-
-// rootOf is what is at the bottom of an error: "connection refused", without the addresses.
-func rootOf(err error) error {
-	for errors.Unwrap(err) != nil {
-		err = errors.Unwrap(err)
-	}
-	return err
 }

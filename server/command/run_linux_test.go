@@ -227,6 +227,8 @@ func TestAWorkerThatDoesNotStopIsKilledBeforeTheNextHolderStarts(t *testing.T) {
 func TestAJobEndsWithItsLeaseWhileRunIsSuspended(t *testing.T) {
 	t.Parallel()
 	j := newTestJob(t, serve(t, "--data", ":memory:"), "--ttl", "3s", "-c", "sh worker a; echo done")
+	said := &buffer{}
+	j.Stderr = said
 	j.start(false)
 	worker := j.await("a.pid")
 	j.check(j.Process.Signal(syscall.SIGSTOP))
@@ -234,6 +236,9 @@ func TestAJobEndsWithItsLeaseWhileRunIsSuspended(t *testing.T) {
 	j.check(j.Process.Signal(syscall.SIGCONT))
 	if status := ended(t, j.Cmd); status.ExitStatus() != exitLost {
 		t.Error(status)
+	}
+	if got := said.String(); !strings.Contains(got, "stopping the command") || strings.Contains(got, "hold_max") {
+		t.Errorf("got %q, want a reason other than hold_max", got)
 	}
 }
 

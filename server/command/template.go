@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/declare"
 	"github.com/permitd/permitd/server/internal/lint"
@@ -37,7 +36,7 @@ func (r *remote) printTemplate(cmd *cobra.Command) func(client.Template, error) 
 			return printJSON(cmd.OutOrStdout(), t)
 		}
 		rows := templateDetails(&t)
-		return rows.print(cmd.OutOrStdout())
+		return rows.printDefinition(cmd.OutOrStdout(), &t.Definition)
 	}
 }
 
@@ -118,7 +117,7 @@ func printTemplates(out io.Writer, templates []client.Template) error {
 		if withRates {
 			row = slices.Insert(row, 2, ratesForPeople(&t.Definition))
 		}
-		if withRates && hasRates(t) && t.Definition.Limit == semaphore.LimitMax {
+		if withRates && isPureRate(&t.Definition) {
 			row[1] = "-"
 		}
 		var states []string
@@ -155,7 +154,7 @@ func newTemplateGet() *cobra.Command {
 				}
 				rows := templateDetails(&t)
 				rows.explainBindings(ctx, c, &t.Definition)
-				return rows.print(cmd.OutOrStdout())
+				return rows.printDefinition(cmd.OutOrStdout(), &t.Definition)
 			})
 		},
 	}

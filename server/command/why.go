@@ -26,7 +26,9 @@ func newWhy() *cobra.Command {
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+				stop := showWait(cmd, "the server")
 				answer, err := c.Why(ctx, strings.Join(args, ""))
+				stop()
 				if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "not_found" {
 					p.Detail = "this server is older than 0.5 and cannot explain waits; permitd line NAME and permitd ps NAME list who waits and who holds"
 				}
@@ -58,9 +60,13 @@ func (r *remote) explainLostQuorum(err error) error {
 // printWhy prints a paragraph for the steps of each explanation, one for its actions, and one for the note.
 func printWhy(out io.Writer, answer *client.WhyAnswer) error {
 	var text strings.Builder
+	width := textWidth(out)
 	for _, e := range answer.Items {
-		for _, step := range e.Steps {
-			text.WriteString(parse.Printable(step.Text) + "\n")
+		for i, step := range e.Steps {
+			if i > 0 && width > 0 {
+				text.WriteString("\n")
+			}
+			text.WriteString(wrap(parse.Printable(step.Text), width, "\n") + "\n")
 		}
 		if len(e.Actions) > 0 {
 			text.WriteString("\n")
@@ -70,7 +76,7 @@ func printWhy(out io.Writer, answer *client.WhyAnswer) error {
 		}
 		text.WriteString("\n")
 	}
-	text.WriteString(parse.Printable(answer.Note))
+	text.WriteString(wrap(parse.Printable(answer.Note), width, "\n"))
 	aligned := tabwriter.NewWriter(out, 0, 0, 3, ' ', 0)
 	_, err := fmt.Fprintln(aligned, strings.TrimSpace(text.String()))
 	return errors.Join(err, aligned.Flush())

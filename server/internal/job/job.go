@@ -198,6 +198,9 @@ func (j *Job) KillWithin(d time.Duration) {
 	}
 }
 
+// Overdue reports whether the time for SIGKILL has come.
+func (j *Job) Overdue() bool { return !j.killAt.IsZero() && !time.Now().Before(j.killAt) }
+
 // Advance sends the signals that are due, and reports whether the job is over. Processes that outlive a command which failed or was
 // stopped have the grace to end. What a successful one left in its process group has leftoverGrace, and gets no signal before.
 func (j *Job) Advance(grace, leftoverGrace time.Duration) (over bool) {
@@ -219,7 +222,7 @@ func (j *Job) Advance(grace, leftoverGrace time.Duration) (over bool) {
 		j.withheld = nil
 		j.KillWithin(grace)
 	}
-	if !j.killAt.IsZero() && !time.Now().Before(j.killAt) {
+	if j.Overdue() {
 		j.Stop(syscall.SIGKILL)
 	}
 	return false

@@ -1,13 +1,14 @@
-//go:build unix
-
 package command
 
 import (
 	"fmt"
 	"io"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
+
+	"github.com/spf13/cobra"
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/parse"
@@ -31,6 +32,44 @@ type progress struct {
 	visible bool
 	// keyUsed says that another run used the key at some time.
 	keyUsed bool
+}
+
+// showWait shows on a terminal what a command waits for, and for how long it has waited. Call stop before you print anything.
+// Warnings that arrive meanwhile are printed by stop, because they would land in the middle of that line.
+func showWait(cmd *cobra.Command, what string) (stop func()) {
+	p := &progress{what: what, to: cmd.ErrOrStderr(), began: time.Now()}
+	if !isTerminal(p.to) {
+		return func() {}
+	}
+	var warnings strings.Builder
+	cmd.SetErr(&warnings)
+	done := make(chan struct{})
+	var showing sync.WaitGroup
+	showing.Go(func() {
+		for tick := time.Tick(time.Second); ; {
+			select {
+			case <-tick:
+				p.show()
+			case <-done:
+				return
+			}
+		}
+	})
+	return func() {
+		close(done)
+		showing.Wait()
+		p.clear()
+		cmd.SetErr(p.to)
+		fmt.Fprint(p.to, warnings.String())
+	}
+}
+
+// wantedWithin writes "2 of gpu, up to 5m". A request that supersedes holders may outlast its wait.
+func wantedWithin(semaphore string, r *client.Request) string {
+	if r.Wait <= 0 || r.SupersedeHolders {
+		return wanted(semaphore, r)
+	}
+	return wanted(semaphore, r) + ", up to " + parse.FormatDuration(r.Wait)
 }
 
 func (p *progress) heard(w client.Waiting) {

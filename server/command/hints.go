@@ -1,0 +1,70 @@
+package command
+
+import (
+	"cmp"
+	"crypto/x509"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/cmdline"
+)
+
+// errorText returns the text of a command's error, with the next step where the error does not name one. args is the whole command line.
+func errorText(cmd *cobra.Command, args []string, err error) string {
+	text := redact(err.Error())
+	if strings.Contains(text, " arg(s), ") { // This is cobra's "accepts 2 arg(s), received 1".
+		return "usage: " + strings.TrimSuffix(cmd.UseLine(), " [flags]")
+	}
+	if strings.HasPrefix(text, "unknown command") && cmd.Flags().NArg() > 0 { // Cobra suggests none where a command takes no arguments.
+		return text + didYouMean(cmd, cmd.Flags().Arg(0))
+	}
+	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {
+		return text + flagHint(cmd, args, cmp.Or(unknown.GetSpecifiedShortnames(), unknown.GetSpecifiedName()))
+	}
+	if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "unknown_semaphore" && cmd.Flag("cost") != nil {
+		return strings.TrimSuffix(text, "; declare it, or name a limit to create it") + creationHint(cmd, p.Semaphore)
+	}
+	if _, untrusted := errors.AsType[x509.UnknownAuthorityError](err); untrusted && cmd.Flag("ca") != nil {
+		return text + "; pass the CA certificate with --ca or PERMITD_CA"
+	}
+	return text
+}
+
+// didYouMean suggests the subcommands that are near to what was typed. It returns "" if none is near.
+func didYouMean(parent *cobra.Command, typed string) string {
+	parent.SuggestionsMinimumDistance = 2
+	if similar := parent.SuggestionsFor(typed); len(similar) > 0 {
+		return "; did you mean " + strings.Join(similar, " or ") + "?"
+	}
+	return ""
+}
+
+// flagHint says what to do about an unknown flag. name lacks the dashes.
+func flagHint(cmd *cobra.Command, args []string, name string) string {
+	if cmd.Name() == "run" && cmd.Flags().NArg() > 1 && !slices.Contains(args, "--") && !cmd.Flags().Changed("shell") {
+		return "\nput -- before the command: permitd run NAME [flags] -- COMMAND"
+	}
+	flags := &cobra.Command{} // Cobra compares only the names of commands, so each flag stands in as one.
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if f.Deprecated == "" && len(name) > 2 { // A shorter name is near to too many.
+			flags.AddCommand(&cobra.Command{Use: "--" + f.Name, Run: printHelp})
+		}
+	})
+	return cmp.Or(didYouMean(flags, "--"+name), "; "+cmd.CommandPath()+" --help lists the flags")
+}
+
+// creationHint says how to create the semaphore that a request has asked for.
+func creationHint(cmd *cobra.Command, name string) string {
+	switch {
+	case cmd.Name() == "consume":
+		return "\ndeclare it with a rate, such as: " + cmdline.Format("create --rate 10/s", name)
+	case cmd.Flags().Changed("limit"):
+		return "\ndeclare it first: " + cmdline.Format("create", name, "1")
+	}
+	return "\npass --limit 1, or declare it first: " + cmdline.Format("create", name, "1")
+}
