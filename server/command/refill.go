@@ -42,8 +42,8 @@ func refillCommand(use, of, example string, r *remote, refill func(context.Conte
 			})
 		},
 	}
-	cmd.Flags().StringVar(&which.Share, "share", "", "only this share's own budgets (default: the common ones, and those of all shares)")
-	cmd.Flags().BoolVar(&which.Common, "common", false, "only the common budgets, and none of any share")
+	cmd.Flags().StringVar(&which.Share, "share", "", "only this tenant's own budgets (default: the common ones, and those of all tenants)")
+	cmd.Flags().BoolVar(&which.Common, "common", false, "only the common budgets, and none of any tenant")
 	r.prints(cmd)
 	return cmd
 }

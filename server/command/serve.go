@@ -376,10 +376,15 @@ func (s *serving) declareIt(ctx context.Context, srv *server.Server, at net.Addr
 	}
 }
 
+// greets reports whether a person watches a server with the embedded store there, as a newcomer does.
+func (s *serving) greets(out io.Writer) bool {
+	return isTerminal(out) && len(s.redis) == 0 && s.logFormat == "text"
+}
+
 // announce says where the server is, what it stands on, and who may use it. It returns how to try it, once it is ready.
 func (s *serving) announce(stdout io.Writer, at net.Addr) (tryIt string) {
 	scheme := "http"
-	store := "permits in " + s.data
+	store := "in " + s.data
 	open := "open to this machine"
 	flags := ""
 	if s.tlsCert != "" {
@@ -387,11 +392,11 @@ func (s *serving) announce(stdout io.Writer, at net.Addr) (tryIt string) {
 	}
 	switch {
 	case len(s.redis) == 1:
-		store = "permits on one Redis node"
+		store = "on one Redis node"
 	case len(s.redis) > 1:
-		store = fmt.Sprintf("permits on %d Redis nodes", len(s.redis))
+		store = fmt.Sprintf("on %d Redis nodes", len(s.redis))
 	case s.data == inMemory:
-		store = "permits in memory"
+		store = "in memory"
 	}
 	switch {
 	case s.tokens != "":
@@ -404,7 +409,12 @@ func (s *serving) announce(stdout io.Writer, at net.Addr) (tryIt string) {
 	if url != "http://"+listenDefault {
 		flags += " --url " + url
 	}
-	fmt.Fprintf(stdout, "permitd %s on %s://%s, %s, %s\n", Version, scheme, at, store, open)
+	if s.greets(stdout) {
+		fmt.Fprintf(stdout, "permitd %s on %s://%s, %s\n", Version, scheme, at, open)
+		fmt.Fprintf(stdout, "  Console  %s/\n  Manual   %[1]s/docs/\n  Data     %s\n", url, store)
+	} else {
+		fmt.Fprintf(stdout, "permitd %s on %s://%s, permits %s, %s\n", Version, scheme, at, store, open)
+	}
 	if runtime.GOOS == "windows" { // which has no permitd run
 		return "Try it: permitd acquire backup --limit 1" + flags
 	}

@@ -2,8 +2,10 @@ package command
 
 import (
 	"bytes"
+	"context"
 	"io"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 	"time"
 )
@@ -22,6 +24,9 @@ func (s *serving) openLogs(stderr io.Writer) (log, leases *slog.Logger, flush fu
 		if s.logFormat == "json" {
 			return slog.New(slog.NewJSONHandler(jsonPrinter{w}, &slog.HandlerOptions{ReplaceAttr: durationAsText}))
 		}
+		if s.greets(stderr) {
+			return slog.New(withoutRoutine{slog.NewTextHandler(w, nil)})
+		}
 		return slog.New(slog.NewTextHandler(w, nil))
 	}
 	direct := logger(stderr)
@@ -31,6 +36,16 @@ func (s *serving) openLogs(stderr io.Writer) (log, leases *slog.Logger, flush fu
 	q := &logQueue{lines: make(chan []byte, logQueueMax), stop: make(chan struct{}), done: make(chan struct{})}
 	go q.copyTo(stderr, direct)
 	return logger(q), direct, q.flush
+}
+
+// withoutRoutine is a log that leaves out what a lone server says at every start: that it has elected itself, and is ready.
+type withoutRoutine struct{ slog.Handler }
+
+func (h withoutRoutine) Handle(ctx context.Context, r slog.Record) error {
+	if r.Level == slog.LevelInfo && (r.Message == "ready" || strings.HasPrefix(r.Message, "this replica ")) {
+		return nil
+	}
+	return h.Handler.Handle(ctx, r)
 }
 
 // durationAsText writes 1.5s, where JSON would have nanoseconds without a unit.

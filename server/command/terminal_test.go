@@ -208,3 +208,18 @@ func TestRunSaysSoIfAJobNeededSIGKILL(t *testing.T) {
 		}
 	}
 }
+
+func TestALoneServerShowsATerminalWhatTheManualHas(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	w := openWindow(t, "serve", "--data", dir, "--listen", "127.0.0.1:0")
+	got := testenv.AwaitText(t, "sleep 10\n", w.text)
+	url := announced.FindStringSubmatch(got)[1]
+	got = strings.NewReplacer(" --url "+url, "", url, "http://"+listenDefault, dir, "./permitd-data").Replace(got)
+	got = regexp.MustCompile(`.* level=WARN .*\n`).ReplaceAllString(got, "") // A slow machine is told that it is not ready yet.
+	if !strings.Contains(readFile(t, manualDir+"tutorial.md"), "$ permitd serve\n"+got+"```") {
+		t.Errorf("got\n%swant what the tutorial shows", got)
+	}
+	w = openWindow(t, "serve", "--data", inMemory, "--listen", "127.0.0.1:0", "--log-format", "json")
+	testenv.AwaitText(t, `"msg":"this replica leads"`, w.text)
+}
