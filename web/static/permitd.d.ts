@@ -8,6 +8,8 @@ export interface Options {
   token?: string | (() => string | Promise<string>)
   /** Outside browsers: the certificates, as PEM text, that may sign the server's, instead of the system's. */
   ca?: string
+  /** Outside browsers: headers for a sign-in proxy in front of permitd. They are kept as secret as the token. */
+  headers?: Record<string, string>
   /** Called when the connection is made and when it breaks. Without it, failures go to console.warn. */
   onConnection?: (connection: Connection) => void
 }
@@ -178,7 +180,7 @@ export interface State {
 export class Permitd implements AsyncDisposable {
   /**
    * url is a server, or several with commas between: host:port, or a URL that may have a path. In a page it may be relative. Without it,
-   * Node reads PERMITD_URL, PERMITD_TOKEN_FILE, PERMITD_TOKEN and PERMITD_CA. Default: http://127.0.0.1:7707
+   * Node reads PERMITD_URL, PERMITD_TOKEN_FILE, PERMITD_TOKEN, PERMITD_HEADERS and PERMITD_CA. Default: http://127.0.0.1:7707
    */
   constructor(url?: string | URL, options?: Options)
   /**

@@ -46,9 +46,9 @@ function actor({tell, append, read, describe}) {
     }
   }
   return {
-    connect: ({client, url, token, ca}) => {
+    connect: ({client, url, token, ca, headers}) => {
       try {
-        clients[client] = new Permitd(url, {token, ca: ca && read?.(ca, "utf8")})
+        clients[client] = new Permitd(url, {token, headers, ca: ca && read?.(ca, "utf8")})
       } catch (error) {
         clients[client] = error
       }

@@ -124,7 +124,7 @@ def obey(order, kind):
         case "connect":
             tls = ssl.create_default_context(cafile=order["ca"]) if "ca" in order else None
             try:
-                clients[order["client"]] = kind(order.get("url"), token=order.get("token"), ssl=tls)
+                clients[order["client"]] = kind(order.get("url"), token=order.get("token"), ssl=tls, headers=order.get("headers"))
             except ValueError as error:
                 clients[order["client"]] = error
         case "settle":

@@ -40,6 +40,7 @@ func goActor(in io.Reader, events io.Writer, base client.Config) {
 		case "connect":
 			cfg := base
 			cfg.URL, cfg.Token = o.URL, o.Token
+			cfg.Headers = headerLines(o.Headers)
 			if o.CA != "" {
 				cfg.TLS = trusting(must(os.ReadFile(o.CA)))
 			}
@@ -192,4 +193,11 @@ func (o order) reportError(is string, err error) {
 		e.Kind = "unavailable"
 	}
 	o.report(e)
+}
+
+func headerLines(headers map[string]string) (lines string) {
+	for name, value := range headers {
+		lines += name + ": " + value + "\n"
+	}
+	return lines
 }

@@ -77,7 +77,7 @@ func runArguments(connect, acquire order) []string {
 	args := []string{"run", acquire.Semaphore, "--stop-grace", patience.String(), fmt.Sprint("--supersede-holders=", r.SupersedeHolders)}
 	for flag, value := range map[string]string{
 		"--url": connect.URL, "--token": connect.Token, "--ca": connect.CA, "--wait": r.Wait, "--ttl": r.TTL, "--limit": strconv.Itoa(r.Limit),
-		"--supersede": r.Supersede, "--timeout": r.Timeout, "--key": r.Key,
+		"--supersede": r.Supersede, "--timeout": r.Timeout, "--key": r.Key, "--headers": headerLines(connect.Headers),
 	} {
 		if value != "" && value != "0" {
 			args = append(args, flag, value)
@@ -95,6 +95,7 @@ func (a *actor) follow(o order, job *exec.Cmd, output io.Reader) {
 	for lines := bufio.NewScanner(io.TeeReader(output, a)); lines.Scan(); {
 		line := lines.Text()
 		a.t.Log(line)
+		failed.Detail = line
 		if m := saysGranted.FindStringSubmatch(line); m != nil {
 			a.tellOf(o, event{Is: "granted", Slots: []int{must(strconv.Atoi(m[1]))}, Fence: must(strconv.ParseInt(m[2], 10, 64)), SlotNames: m[3:]})
 		} else if m := saysPlace.FindStringSubmatch(line); m != nil {

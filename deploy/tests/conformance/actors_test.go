@@ -57,6 +57,8 @@ type order struct {
 	Backoff   string           `json:"backoff,omitempty"`
 	Count     int              `json:"count,omitempty"`
 
+	Headers map[string]string `json:"headers,omitempty"`
+
 	events io.Writer // to which the Go actor reports
 }
 

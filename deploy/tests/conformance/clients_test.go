@@ -219,6 +219,11 @@ func TestAllClientsBehaveAlike(t *testing.T) {
 		{"keep secrets out of errors and logs", 0, keepSecrets},
 		{"fail a call whose answer they cannot read", 0, failOnUnreadableAnswer},
 
+		{"behind a proxy wait through its 404 during a restart", timed, outlastMissingRoute},
+		{"behind a proxy take a deleted route for no outage", library | timed, giveUpDeletedRoute},
+		{"behind a proxy name a redirect, and send it no secret", native, nameRedirects},
+		{"behind a proxy refuse headers that they cannot send", native, refuseBadHeaders},
+
 		{"pay costs and get slot names", 0, payCosts},
 		{"settle across a cut, and when closed", library, settle},
 		{"ask for a backoff", library, backOff},
@@ -243,6 +248,7 @@ func TestAllClientsBehaveAlike(t *testing.T) {
 		})
 	}
 	forActors(t, native, " clients read the environment only without a URL", readEnvironment)
+	forActors(t, native, " clients behind a proxy send its sign-in headers", sendHeaders)
 	forActors(t, native, " clients use no proxy on loopback", skipProxy)
 }
 

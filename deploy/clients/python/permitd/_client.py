@@ -7,7 +7,7 @@ import os
 import ssl
 import sys
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping
 from queue import SimpleQueue
 from types import TracebackType
 from typing import Any, ParamSpec, TypeVar
@@ -183,10 +183,13 @@ def _consumed(answer: dict[str, Any]) -> Consumed:
 class _BaseClient:
     """What both kinds of clients have."""
 
-    def __init__(self, url: str | None = None, *, token: str | None = None, ssl: ssl.SSLContext | None = None) -> None:
+    def __init__(
+        self, url: str | None = None, *, token: str | None = None, ssl: ssl.SSLContext | None = None, headers: Mapping[str, str] | None = None
+    ) -> None:
         """url is a server, or several with commas between. Without it, PERMITD_URL counts (default: http://127.0.0.1:7707), and so do
-        PERMITD_TOKEN_FILE, PERMITD_TOKEN and PERMITD_CA. Raises ValueError for a malformed URL or token, OSError for a bad file."""
-        self._servers = Servers(url, token, ssl)
+        PERMITD_TOKEN_FILE, PERMITD_TOKEN, PERMITD_HEADERS and PERMITD_CA. headers are for a sign-in proxy, and are kept as secret as
+        the token. Raises ValueError for a malformed URL, token or header, OSError for a bad file."""
+        self._servers = Servers(url, token, ssl, headers)
         self._closed = False
         self._reset_channels()
 

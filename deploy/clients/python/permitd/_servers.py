@@ -6,14 +6,17 @@ import logging
 import os
 import re
 import ssl
+from collections.abc import Mapping
 from typing import ClassVar
 from urllib.parse import SplitResult, urlsplit
 
 from websockets.asyncio.client import ClientConnection, connect
+from websockets.datastructures import Headers
 from websockets.exceptions import ConnectionClosed, InvalidMessage, InvalidProxy, InvalidStatus, InvalidURI
 from websockets.typing import Subprotocol
 from websockets.uri import parse_uri
 
+from ._headers import checked_headers, split_headers
 from ._request import Problem, problem_of
 from ._token import Token
 
@@ -23,6 +26,7 @@ LINES = Subprotocol("permitd.lines")  # several messages in a frame
 SUBPROTOCOLS = [LINES, Subprotocol("permitd.v1"), Subprotocol("permitd.revoke")]
 UNAUTHENTICATED = 4401  # close code
 ANSWER_MAX = 16 << 20  # bytes
+CHECK_PROXY = "check the URL, and pass the headers that a sign-in proxy needs, as with PERMITD_HEADERS"
 
 # At DEBUG, websockets logs headers and frames: the token and the secrets of leases.
 _wire_log = logging.getLogger("permitd.websockets")
@@ -33,20 +37,35 @@ class ProxyError(ConnectionError):
     """The proxy that the environment names cannot be used."""
 
 
+class _Connect(connect):
+    """Drops the secret headers at a redirect to another server. websockets drops at most those that HTTP defines."""
+
+    secret_names: frozenset[str] = frozenset()  # They are in lower case.
+
+    def process_redirect(self, exc: Exception) -> Exception | str:
+        target = super().process_redirect(exc)
+        if isinstance(target, str) and _origin(target) != _origin(self.uri):
+            sent = Headers(self.additional_headers or {})
+            self.additional_headers = {name: value for name, value in sent.items() if name not in self.secret_names}
+        return target
+
+
 class Servers:
     """A list of servers, with the credentials for them. Turn n is that of server n modulo their number."""
 
     of_test: ClassVar["Servers | None"] = None  # while permitd.testing runs a server
 
-    def __init__(self, url: str | None, token: str | None, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, url: str | None, token: str | None, tls: ssl.SSLContext | None, headers: Mapping[str, str] | None = None) -> None:
         self._given_tls = tls
         self._from_environment, self._made_during = not url, Servers.of_test
         self._ca: str | None = None
         file = None
+        header_pairs = list((headers or {}).items())
         if not url:  # only then: the environment's token is not meant for a server that the program names
             url = os.environ.get("PERMITD_URL") or DEFAULT_URL
             if not token:
                 token, file = os.environ.get("PERMITD_TOKEN"), os.environ.get("PERMITD_TOKEN_FILE")
+            header_pairs = header_pairs or split_headers(os.environ.get("PERMITD_HEADERS", ""))
             if not tls and (ca := os.environ.get("PERMITD_CA")):
                 try:
                     tls, self._ca = ssl.create_default_context(cafile=ca), os.path.abspath(ca)
@@ -54,7 +73,9 @@ class Servers:
                     raise OSError(f"PERMITD_CA: cannot read certificates from {ca}: {error}") from error
         self._urls = [_parse(item.strip()) for item in url.split(",") if item.strip()] or [_parse("")]
         self.token = Token(token, file)
+        self._headers = checked_headers(header_pairs, has_token=bool(token or file))
         self._tls = tls
+        self.routed = False  # A URL has led to permitd, so a proxy's 404 is no sign of a wrong URL.
 
     def __getstate__(self) -> dict[str, object]:
         if self._given_tls:
@@ -82,12 +103,13 @@ class Servers:
         url = self._urls[turn % len(self)]
         if url.scheme == "wss" and not self._tls:
             self._tls = ssl.create_default_context(cafile=self._ca)
-        subprotocols, headers = list(SUBPROTOCOLS), {}
+        subprotocols = list(SUBPROTOCOLS)
+        headers = dict(self._headers)
         if not token.isascii():  # which a header cannot carry
             subprotocols.append(Subprotocol("permitd.token." + base64.urlsafe_b64encode(token.encode()).decode().rstrip("=")))
         elif token:
             headers["Authorization"] = f"Bearer {token}"
-        return await connect(
+        connecting = _Connect(
             url.geturl(),
             subprotocols=subprotocols,
             additional_headers=headers,
@@ -99,6 +121,8 @@ class Servers:
             max_size=ANSWER_MAX,
             logger=_wire_log,
         )
+        connecting.secret_names = frozenset(self._headers)
+        return await connecting
 
 
 def _parse(text: str) -> SplitResult:
@@ -111,6 +135,11 @@ def _parse(text: str) -> SplitResult:
     except (ValueError, KeyError, InvalidURI):
         pass  # not chained: its text may quote a password
     raise ValueError(f"invalid server URL {_redact(text)!r}: use host:port, or an http, https, ws or wss URL")
+
+
+def _origin(url: str) -> tuple[bool, str, int]:
+    parsed = parse_uri(url)
+    return parsed.secure, parsed.host, parsed.port
 
 
 def _redact(url: str) -> str:
@@ -137,8 +166,9 @@ def explain(error: Exception) -> Exception:
             return ProxyError(f"invalid proxy in the environment: {error.msg}")
         case ImportError():  # SOCKS needs another package
             return ProxyError(str(error))
-        case InvalidURI():
-            return Problem("unexpected", "the server redirects to another URL; use that one", 302)
+        case InvalidURI(uri=location):
+            address = _redact(re.split("[?#]", location)[0])  # Sign-in pages carry tokens in the query.
+            return Problem("unexpected", f"redirected to {address}; {CHECK_PROXY}", 302)
         case TimeoutError():
             return TimeoutError("timed out while connecting")
         case ssl.SSLError():  # ConnectionError is what callers catch
@@ -146,6 +176,11 @@ def explain(error: Exception) -> Exception:
             failure.__cause__ = error
             return failure
     return error
+
+
+def is_missing_route(error: Exception) -> bool:
+    """Whether an error is a 404 that is not permitd's."""
+    return isinstance(error, Problem) and error.status == 404 and error.kind == "unexpected"
 
 
 def permanent(error: Exception) -> bool:

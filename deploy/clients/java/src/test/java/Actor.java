@@ -36,7 +36,7 @@ final class Actor {
   private static final Map<String, Actor> JOBS = new HashMap<>();
 
   record Order(String client, String as, String url, String token, String ca, String semaphore, Options request, String work,
-      boolean linger, Map<String, Long> used, String backoff, int count, @SerializedName("do") String verb) {}
+      boolean linger, Map<String, Long> used, String backoff, int count, Map<String, String> headers, @SerializedName("do") String verb) {}
 
   record Options(String permits, int limit, String ttl, Map<String, String> attributes, Map<String, Long> cost, String supersede,
       boolean supersedeHolders, @SerializedName("wait") String maxWait, String timeout, boolean releaseOnDisconnect, String key) {}
@@ -63,7 +63,8 @@ final class Actor {
     Actor job = JOBS.get(order.as);
     switch (verb) {
       case "connect" -> CLIENTS.put(order.client, CompletableFuture.supplyAsync(
-          Permitd.builder().url(order.url).token(order.token).ca(order.ca == null ? null : Path.of(order.ca))::build, Runnable::run));
+          Permitd.builder().url(order.url).token(order.token).headers(order.headers)
+              .ca(order.ca == null ? null : Path.of(order.ca))::build, Runnable::run));
       case "acquire", "consume" -> JOBS.computeIfAbsent(order.as, name -> new Actor(order, CLIENTS.get(order.client))).thread.start();
       case "nest" -> {
         Stream.generate(() -> nest(CLIENTS.get(order.client).join())).limit(order.count).toList().forEach(CompletableFuture::join);

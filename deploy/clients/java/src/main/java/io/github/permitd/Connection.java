@@ -3,7 +3,6 @@ package io.github.permitd;
 import java.io.IOException;
 import java.net.URI;
 import java.net.http.WebSocket;
-import java.net.http.WebSocketHandshakeException;
 import java.nio.ByteBuffer;
 import java.security.InvalidAlgorithmParameterException;
 import java.security.cert.CertificateException;
@@ -43,7 +42,9 @@ final class Connection {
   private static volatile boolean warm; // whether this JVM has had a connection
 
   Socket socket; // null between attempts
+  PermitdException lastError;
   double outageAt;
+  double routeMissingSince = Clock.NEVER; // Since then a proxy answers 404 at URLs that have worked.
 
   private final Channel channel;
   private final Servers servers;
@@ -58,7 +59,6 @@ final class Connection {
   private double dialTimeout;
   private double retryAt;
   private double probeAt;
-  private PermitdException lastError;
 
   Connection(Channel channel, Servers servers) {
     this.channel = channel;
@@ -121,7 +121,7 @@ final class Connection {
     token = servers.token.current();
     WebSocket.Builder builder = servers.http.newWebSocketBuilder()
         .subprotocols(LINES, Servers.subprotocols(token)).connectTimeout(Duration.ofMillis((long) dialTimeout));
-    server.headers(token).forEach(builder::header);
+    servers.headers(server, token).forEach(builder::header);
     CompletableFuture.completedFuture(URI.create(server.url().replaceFirst("^http", "ws") + "/v1/ws"))
         .thenComposeAsync(uri -> builder.buildAsync(uri, attempt), Futures.POOL)
         .exceptionally(error -> {
@@ -179,8 +179,14 @@ final class Connection {
       drainedAt = Clock.now();
     }
     failures++;
-    permanentFailures = isPermanent(cause) ? permanentFailures + 1 : 0;
+    permanentFailures = lastError.isRejection() || isPermanent(cause) ? permanentFailures + 1 : 0;
     boolean permanent = permanentFailures >= count || lastError.kind().equals("unauthenticated");
+    if (permanent && lastError.isMissingRoute() && servers.routed) { // The route may come back, so each waiter ends its own wait.
+      routeMissingSince = Math.min(routeMissingSince, Clock.now());
+      permanent = false;
+    } else {
+      routeMissingSince = Clock.NEVER;
+    }
     if (failures <= count && (!permanent || !channel.grants.isEmpty())) {
       Futures.warn("connection failed, retrying: " + lastError.detail());
     }
@@ -196,10 +202,6 @@ final class Connection {
   }
 
   private static boolean isPermanent(Throwable error) {
-    if (error instanceof WebSocketHandshakeException refused) {
-      int status = refused.getResponse().statusCode();
-      return status < 500 && status != 408 && status != 429;
-    }
     // The JDK has no exception type for a peer that does not speak TLS. A handshake that is merely cut off is worth a retry.
     boolean noTls = error instanceof SSLException && String.valueOf(error.getMessage()).toLowerCase(Locale.ROOT).contains("unrecognized ");
     boolean untrusted = error instanceof CertificateException
@@ -210,6 +212,8 @@ final class Connection {
   private void receive(Message message) {
     if (message.is("welcome")) {
       warm = true;
+      servers.routed = true;
+      routeMissingSince = Clock.NEVER;
       reconnectAfter = 0;
       socket.openedAt = Clock.now();
       channel.opened(message);

@@ -1,6 +1,8 @@
 package io.github.permitd;
 
 import java.nio.file.Path;
+import java.util.LinkedHashMap;
+import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import javax.net.ssl.SSLContext;
@@ -23,7 +25,10 @@ public final class Permitd implements AutoCloseable {
     rest = new Rest(servers);
   }
 
-  /** Returns a client configured by PERMITD_URL (default http://127.0.0.1:7707), PERMITD_TOKEN_FILE or PERMITD_TOKEN, and PERMITD_CA. */
+  /**
+   * Returns a client configured by PERMITD_URL (default http://127.0.0.1:7707), PERMITD_TOKEN_FILE or PERMITD_TOKEN, PERMITD_HEADERS and
+   * PERMITD_CA.
+   */
   public static Permitd create() {
     return builder().build();
   }
@@ -54,6 +59,7 @@ public final class Permitd implements AutoCloseable {
   public static final class Builder {
     private String url;
     private String token;
+    private Map<String, String> headers = Map.of();
     private Path ca;
     private SSLContext sslContext;
 
@@ -68,6 +74,12 @@ public final class Permitd implements AutoCloseable {
     /** Sets the bearer token. White space around it is ignored. */
     public Builder token(String token) {
       this.token = token;
+      return this;
+    }
+
+    /** Sets headers for a sign-in proxy in front of permitd. They are kept as secret as the token. No name may begin with Proxy-. */
+    public Builder headers(Map<String, String> headers) {
+      this.headers = headers == null ? Map.of() : new LinkedHashMap<>(headers);
       return this;
     }
 
@@ -86,17 +98,18 @@ public final class Permitd implements AutoCloseable {
     /**
      * Returns the client, which connects on first use.
      *
-     * @throws IllegalArgumentException if a URL, the token or a file is invalid
+     * @throws IllegalArgumentException if a URL, the token, a header or a file is invalid
      */
     public Permitd build() {
       if (url != null && !url.isBlank()) {
-        return new Permitd(new Servers(url, Token.of(token), tls(ca)));
+        return new Permitd(new Servers(url, Token.of(token), headers.entrySet(), tls(ca)));
       }
       Token secret = token != null && !token.isEmpty()
           ? Token.of(token)
           : env("PERMITD_TOKEN_FILE").map(Path::of).map(Token::in).orElseGet(() -> Token.of(System.getenv("PERMITD_TOKEN")));
+      var extraHeaders = headers.isEmpty() ? Headers.split(env("PERMITD_HEADERS").orElse("")) : headers.entrySet();
       Path pemFile = ca != null ? ca : env("PERMITD_CA").map(Path::of).orElse(null);
-      return new Permitd(new Servers(env("PERMITD_URL").orElse("http://127.0.0.1:7707"), secret, tls(pemFile)));
+      return new Permitd(new Servers(env("PERMITD_URL").orElse("http://127.0.0.1:7707"), secret, extraHeaders, tls(pemFile)));
     }
 
     private SSLContext tls(Path pemFile) {

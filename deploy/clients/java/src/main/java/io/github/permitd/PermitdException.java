@@ -1,5 +1,6 @@
 package io.github.permitd;
 
+import java.net.http.HttpResponse;
 import java.net.http.WebSocketHandshakeException;
 import java.time.Duration;
 import java.util.Map;
@@ -12,6 +13,7 @@ public class PermitdException extends RuntimeException {
   private final String kind;
   private final String detail;
   private final String problem; // JSON
+  private int unexpectedStatus; // It is the HTTP status of a failed handshake or of an answer that is not permitd's, or else 0.
 
   PermitdException(String kind, String detail) {
     this(kind, detail, "{}", null);
@@ -41,10 +43,30 @@ public class PermitdException extends RuntimeException {
     if (cause instanceof PermitdException known) {
       return known;
     }
-    String what = cause instanceof WebSocketHandshakeException refused
-        ? "the WebSocket upgrade got HTTP status " + refused.getResponse().statusCode() + "; check the URL's scheme and path, and any proxy"
-        : cause.toString();
-    return new PermitdException("unreachable", url + ": " + what, "{}", cause);
+    if (cause instanceof WebSocketHandshakeException refused) {
+      return unexpected(url + ": the WebSocket upgrade", refused.getResponse(), cause);
+    }
+    return new PermitdException("unreachable", url + ": " + cause, "{}", cause);
+  }
+
+  /** Describes a response such as a proxy's. The address of a redirect is shown without its query and its password. */
+  static PermitdException unexpected(String request, HttpResponse<?> response, Throwable cause) {
+    String redirect = response.headers().firstValue("Location")
+        .map(location -> " and was redirected to " + location.replaceFirst("[?#].*", "").replaceFirst("//[^/]*@", "//"))
+        .orElse("");
+    String detail = request + " got HTTP status " + response.statusCode() + redirect + "; check the URL's scheme and path, and any proxy";
+    PermitdException error = new PermitdException("unreachable", detail, "{}", cause);
+    error.unexpectedStatus = response.statusCode();
+    return error;
+  }
+
+  /** Returns whether something answers at the URL and turns this client away. That is no outage. */
+  boolean isRejection() {
+    return unexpectedStatus > 0 && unexpectedStatus < 500 && unexpectedStatus != 408 && unexpectedStatus != 429;
+  }
+
+  boolean isMissingRoute() {
+    return unexpectedStatus == 404;
   }
 
   /** Returns the server's stable kind, such as no_permit, or the client's: unreachable, timeout, closed, lease_lost, internal. */
@@ -54,7 +76,7 @@ public class PermitdException extends RuntimeException {
 
   /** Returns whether no server could serve the call in time, so that nothing is known about the permits. */
   public boolean isUnavailable() {
-    return kind.equals("unreachable") || kind.equals("timeout") || Channel.FAILOVER_KINDS.contains(kind);
+    return kind.equals("unreachable") && !isRejection() || kind.equals("timeout") || Channel.FAILOVER_KINDS.contains(kind);
   }
 
   /** Returns what remains of each budget after a refusal of the kind no_permit. */
@@ -84,6 +106,8 @@ public class PermitdException extends RuntimeException {
 
   /** Each throw needs its own instance: for the caller's stack trace, and because try-with-resources cannot suppress one in itself. */
   PermitdException copy() {
-    return new PermitdException(kind, detail, problem, getCause());
+    PermitdException copy = new PermitdException(kind, detail, problem, getCause());
+    copy.unexpectedStatus = unexpectedStatus;
+    return copy;
   }
 }

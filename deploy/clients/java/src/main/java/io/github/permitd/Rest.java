@@ -1,6 +1,5 @@
 package io.github.permitd;
 
-import com.google.gson.JsonParseException;
 import java.net.URI;
 import java.net.URLEncoder;
 import java.net.http.HttpRequest;
@@ -47,7 +46,7 @@ final class Rest {
     Servers.Server server = servers.list.get(index);
     URI uri = URI.create(server.url() + "/v1/semaphores/-?name=" + URLEncoder.encode(name, StandardCharsets.UTF_8));
     HttpRequest.Builder request = HttpRequest.newBuilder(uri).timeout(TIMEOUT);
-    server.headers(servers.token.current()).forEach(request::header);
+    servers.headers(server, servers.token.current()).forEach(request::header);
     if (limit != null) {
       request.method(method, HttpRequest.BodyPublishers.ofString(Message.encode(Map.of("limit", limit))));
       request.header("Content-Type", "application/json");
@@ -73,9 +72,10 @@ final class Rest {
       throw new PermitdException(answer);
     }
     if (!answer.has("rev")) {
-      throw new JsonParseException("invalid response with HTTP status " + response.statusCode());
+      throw PermitdException.unexpected(servers.list.get(index).url() + ": the request", response, null);
     }
     preferred = index;
+    servers.routed = true;
     return answer;
   }
 }

@@ -18,9 +18,11 @@ import java.security.cert.CertificateException;
 import java.security.cert.CertificateFactory;
 import java.util.Arrays;
 import java.util.Base64;
+import java.util.Collection;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.TreeMap;
 import java.util.regex.Pattern;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.TrustManagerFactory;
@@ -43,15 +45,26 @@ final class Servers {
   final List<Server> list;
   final HttpClient http;
   final Token token;
+  volatile boolean routed; // A URL has led to permitd, so a proxy's 404 is no sign of a wrong URL.
+  private final Map<String, String> extraHeaders;
 
-  Servers(String urls, Token token, SSLContext tls) {
+  Servers(String urls, Token token, Collection<Map.Entry<String, String>> extraHeaders, SSLContext tls) {
     this.token = token;
+    this.extraHeaders = Headers.checked(extraHeaders, !token.current().isEmpty());
     list = Arrays.stream(urls.split(",")).filter(url -> !url.isBlank()).map(url -> parse(url.strip())).toList();
     if (list.isEmpty()) {
       throw invalidUrl();
     }
     HttpClient.Builder builder = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).executor(Futures.POOL).proxy(new Proxies());
     http = (tls == null ? builder : builder.sslContext(tls)).build();
+  }
+
+  /** Returns the headers of a request or a handshake. They reach no other host, since the HTTP client follows no redirect. */
+  Map<String, String> headers(Server server, String token) {
+    Map<String, String> headers = new TreeMap<>(String.CASE_INSENSITIVE_ORDER);
+    headers.putAll(server.headers(token));
+    headers.putAll(extraHeaders);
+    return headers;
   }
 
   /** Returns the subprotocols to offer besides the first. They carry a token that no header can. */

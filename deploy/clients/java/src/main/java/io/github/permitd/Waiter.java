@@ -8,6 +8,7 @@ import java.util.concurrent.CompletableFuture;
 /** An acquire or a consume, until its result or its confirmed cancel. After its construction it belongs to the event loop. */
 final class Waiter<R> {
   private static final long ANSWER_TIMEOUT_MS = 15_000; // after the wait
+  private static final long MISSING_ROUTE_MS = 30_000; // A proxy's 404 is retried for so long, if the URL has worked.
   private static final long CANCEL_MS = 86_400_000; // for which a cancel is retried,
   private static final int MAX_BACKLOG = 1000; // while there are fewer waiters
   private static final int FRONT = 10; // so many requests are at the front of a queue
@@ -192,11 +193,12 @@ final class Waiter<R> {
 
   void tick(double now) {
     boolean triedAll = !sent && grant == null && failures >= channel.serverCount && !channel.connection.isRestarting(began);
+    double routeDeadline = Math.max(channel.connection.routeMissingSince, began) + MISSING_ROUTE_MS;
     if (now >= dropAt) {
       channel.waiters.remove(this);
     } else if (!isWithdrawn() && now >= deadline && triedAll) {
       fail(lastError);
-    } else if (!isWithdrawn() && now >= deadline + ANSWER_TIMEOUT_MS) {
+    } else if (!isWithdrawn() && now >= Math.min(deadline + ANSWER_TIMEOUT_MS, routeDeadline)) {
       fail(unanswered());
     } else if (now >= retryAt) {
       send();
@@ -212,6 +214,9 @@ final class Waiter<R> {
   }
 
   private PermitdException unanswered() {
+    if (channel.connection.routeMissingSince != Clock.NEVER) { // Nobody should fail open because a route was deleted.
+      return channel.connection.lastError;
+    }
     return new PermitdException("timeout", "the server did not answer the request for " + semaphore + channel.connection.describeFailure()
         + "; check that permitd runs, or raise Request.maxWait or Request.timeout");
   }
