@@ -119,7 +119,7 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	}
 	for i, e := range slices.Concat(present, away) {
 		e.r.permits(sem).Share = shareName(&d, &e.r.lease.Holder, e.r.attributes)
-		e.r.waiter.turn = 0
+		e.r.waiter.turn = turn{}
 		if !s.rejectHopeless(sem, e.r) {
 			s.enqueue(e.r, i >= len(present))
 		}

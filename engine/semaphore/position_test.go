@@ -143,6 +143,42 @@ func TestWaitersThatComeBackInReverseOrderHearTheirPlaces(t *testing.T) {
 	}
 }
 
+func TestTenantsThatComeBackAreServedInTheOrderThatTheyWereTold(t *testing.T) {
+	t.Parallel()
+	for name, interrupt := range map[string]func(*waitingRoom){
+		"a restart": (*waitingRoom).restart,
+		"a reconnect": func(room *waitingRoom) {
+			room.Away(room.now, room.visitors[0].ID)
+			room.ask(room.visitors[0])
+		},
+	} {
+		room := newWaitingRoom(t, "put game limit=1 share_by=tenant share_max=1")
+		for i := range 6 {
+			room.join(fmt.Sprint(i), 0, "game")
+		}
+		interrupt(room)
+		var got []string
+		for range 5 {
+			room.check()
+			room.releaseOldest()
+			got = append(got, room.holders...)
+		}
+		if want := []string{"2", "3", "4", "5", "6"}; !slices.Equal(got, want) {
+			t.Errorf("after %s: got the grants %v, want %v", name, got, want)
+		}
+	}
+}
+
+func TestAnOldPlaceGivesATenantNoSecondTurn(t *testing.T) {
+	t.Parallel()
+	w := newScripted()
+	w.do(t, "put game limit=1 share_by=tenant", "first: acquire game", "a1: acquire game tenant=acme wait=1h", "b: acquire game tenant=beta wait=1h")
+	got := w.grants(t, "after 1s", "release first", "a2: acquire game tenant=acme wait=1h arrival=1s", "release a1")
+	if want := []string{"a1", "b"}; !slices.Equal(got, want) {
+		t.Errorf("got the grants %v, want %v", got, want)
+	}
+}
+
 func TestEveryWaiterKnowsItsPlaceWithinATenth(t *testing.T) {
 	t.Parallel()
 	const byTenant = "put game limit=5 share_by=tenant share_max=1"

@@ -56,8 +56,8 @@ type waiter struct {
 
 	// countedAsBack keeps the request from being counted twice as a waiter of the last leader that is back. See handover.
 	countedAsBack bool
-	// turn is the share.turn that the request gets back after a gap between two calls, if it was its share's only waiter. Otherwise it is 0.
-	turn int64
+	// turn is the share.turn that the request gets back after a gap between two calls, if it was its share's only waiter. Otherwise it is zero.
+	turn turn
 }
 
 // queue is everybody who waits for a semaphore. A request for several semaphores is in the queue of each.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/tidwall/btree"
 )
@@ -11,7 +12,7 @@ import (
 // With one queue, a tenant that submits 1,000 jobs makes everybody else wait. So with ShareBy each tenant has a share with a subqueue of its
 // own, and the share with the fewest permits is next. If acme holds 3 permits, and beta and gamma hold 1 each, beta or gamma is next.
 //
-// Such a tie goes round robin. A share draws a new, highest turn when it begins to wait and with each grant, and the lowest turn is first.
+// Such a tie goes round robin. A share draws a new turn when it begins to wait and with each grant, and the lowest turn is first.
 // candidateEntry has both rules. While a budget is short, share_tags.go replaces the number of permits by a tag, and ties go the same way.
 
 // shares divides a semaphore with ShareBy among its users or tenants.
@@ -25,9 +26,15 @@ type shares struct {
 	// long says how many long waiters each share has. See failover.go.
 	long map[string]int
 
-	// turns is the highest turn so far.
-	turns int64
+	// latest has the highest time and the highest sequence of all turns so far.
+	latest turn
 	tags
+}
+
+// turn orders shares that are otherwise equal, by its time and then by its sequence.
+type turn struct {
+	at       time.Duration
+	sequence int64
 }
 
 // share is the permits and the requests of one user or tenant.
@@ -38,7 +45,7 @@ type share struct {
 	permits  int
 	subqueue subqueue
 	// turn breaks ties between shares. The lowest is first.
-	turn int64
+	turn turn
 	// tag is how many seconds of the semaphore the share has used. See share_tags.go.
 	tag       float64
 	holdTimes holds
@@ -143,11 +150,21 @@ func (ss *shares) hasCommonBudgets() bool { return len(ss.sem.def.LimitsOrNone()
 // and then by their turns. It changes nothing, since predecessor also asks for a request that does not wait yet. predecessor
 // also needs all requests of a share to get the same position here. sh may be noShare.
 func (ss *shares) candidateEntry(sh *share, r *request) entry {
-	e := entry{rank: float64(sh.permits), sequence: sh.turn, r: r}
-	if sh.indexed.waiting == 0 { // The share had no waiter until now, so it goes to the back, unless r polls and has kept its turn.
-		e.sequence = cmp.Or(r.waiter.turn, ss.turns+1)
+	t := ss.turnOf(sh, r)
+	return entry{rank: float64(sh.permits), at: t.at, sequence: t.sequence, r: r}
+}
+
+// turnOf returns the turn of a share whose head is r. A share that had no waiter until now takes its turn from the arrival of r. So a new
+// request goes to the back, and one that returns after a reconnect or a failover has its old place, unless its share was served meanwhile.
+func (ss *shares) turnOf(sh *share, r *request) turn {
+	next := ss.latest.sequence + 1
+	switch {
+	case sh.indexed.waiting > 0:
+		return sh.turn
+	case r.waiter.timedOutBefore: // By arrival, a share with many old pollers would always be first.
+		return cmp.Or(r.waiter.turn, turn{ss.latest.at, next})
 	}
-	return e
+	return turn{max(r.arrival, sh.turn.at), next}
 }
 
 // refreshShare brings a share's turn, alarm and indexes up to date, and returns the entry of its candidate. head is its first waiter, or nil.
@@ -158,8 +175,8 @@ func (s *State) refreshShare(sh *share, head *request) (e entry) {
 	s.setSelfBlocked(sh, head != nil && s.shareBlocks(ss.sem, head))
 	if head != nil {
 		e = ss.candidateEntry(sh, head)
-		sh.turn = e.sequence
-		ss.turns = max(ss.turns, e.sequence)
+		sh.turn = turn{e.at, e.sequence}
+		ss.latest = turn{max(ss.latest.at, e.at), max(ss.latest.sequence, e.sequence)}
 		ready, _ := s.shareReadyAt(ss.sem, head)
 		if ready > s.now {
 			sh.payable.fire = func() { s.updateCandidate(&sh.subqueue) }
@@ -221,8 +238,8 @@ func (s *State) countShareGrant(sem *semaphore, r *request, p *Permits) {
 	if r.tagged {
 		ss.advanceTag(sh, p)
 	}
-	ss.turns++
-	sh.turn = ss.turns
+	ss.latest = turn{s.now, ss.latest.sequence + 1}
+	sh.turn = ss.latest
 	s.countShare(sem, r, p.Weight)
 }
 
