@@ -26,6 +26,13 @@ func (e *Engine) ShareBalances(ctx context.Context, name string, f semaphore.Bal
 	})
 }
 
+// TemplateBalances looks at up to count names for the balances of a template; see semaphore.State.TemplateBalances.
+func (e *Engine) TemplateBalances(ctx context.Context, pattern, after string, count int) ([]semaphore.ShareBalance, error) {
+	return do(ctx, e, false, func(l *leader, now time.Duration) ([]semaphore.ShareBalance, error) {
+		return l.state.TemplateBalances(now, pattern, after, count)
+	})
+}
+
 // CalendarAhead returns how far in the future the windows of quotas lie; see semaphore.State.CalendarAhead.
 func (e *Engine) CalendarAhead(ctx context.Context) (time.Duration, error) {
 	return do(ctx, e, false, func(l *leader, now time.Duration) (time.Duration, error) { return l.state.CalendarAhead(now), nil })

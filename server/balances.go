@@ -16,12 +16,13 @@ const (
 	balancesPause = 2 * time.Millisecond
 )
 
-// shareBalance is what a tenant has left of its own budgets.
+// shareBalance is what a tenant has left of its own budgets, or a semaphore of a template of its budgets.
 type shareBalance struct {
-	Share   string                `json:"share"`            // The tenant's name. It is empty for the requests that name no tenant.
-	Hashed  bool                  `json:"hashed,omitempty"` // True if the name is over 200 bytes or has control characters. `share` is then its SHA-256.
-	Left    float64               `json:"left"`             // The smallest fraction that is left of any of the budgets. It is 1 if all are full, and negative in debt.
-	Budgets map[string]ownBalance `json:"budgets"`          // What is left of each budget, by its name.
+	Semaphore string                `json:"semaphore,omitempty"` // In the list of a template, the semaphore's name. `share` is then empty.
+	Share     string                `json:"share"`               // The tenant's name. It is empty for the requests that name no tenant.
+	Hashed    bool                  `json:"hashed,omitempty"`    // True if the name is over 200 bytes or has control characters. `share` is then its SHA-256.
+	Left      float64               `json:"left"`                // The smallest fraction that is left of any of the budgets. It is 1 if all are full, and negative in debt.
+	Budgets   map[string]ownBalance `json:"budgets"`             // What is left of each budget, by its name.
 }
 
 // ownBalance is what remains of one budget of a tenant.
@@ -30,11 +31,17 @@ type ownBalance struct {
 	Capacity int64 `json:"capacity"` // How much the budget holds when it is full.
 }
 
-// balanceList is a page of the balances of tenants.
+// balanceList is a page of balances.
 type balanceList struct {
 	Items []shareBalance `json:"items"`                        // The items on this page.
 	Next  *string        `json:"next" extensions:"x-nullable"` // Pass this value as `after` to get the next page. It is null on the last page, and with `sort=left`.
-	Total int            `json:"total,omitempty"`              // With `sort=left`, how many tenants were compared.
+	Total int            `json:"total,omitempty"`              // With `sort=left`, how many balances were compared.
+}
+
+// balanceQuery asks for a page of balances.
+type balanceQuery struct {
+	pageQuery
+	Sort string `json:"sort"`
 }
 
 // listBalances lists what the tenants of a semaphore have left.
@@ -56,15 +63,61 @@ type balanceList struct {
 //	@Router			/v1/semaphores/{name}/balances [get]
 func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *principal) error {
 	var q struct {
-		pageQuery
+		balanceQuery
 		Share  string `json:"share"`
 		Prefix string `json:"prefix"`
-		Sort   string `json:"sort"`
 	}
 	name := nameOf(r)
 	if err := cmp.Or(who.MayUse(name), decode(w, r, &q)); err != nil {
 		return err
 	}
+	if q.Share != "" && q.Prefix+q.After != "" {
+		return badRequest("share", "share names one tenant, so leave out prefix and after")
+	}
+	return sendBalances(w, q.balanceQuery, func(after string) ([]rules.ShareBalance, error) {
+		return s.engine.ShareBalances(s.ctx, name, rules.BalanceFilter{Share: q.Share, Prefix: q.Prefix, After: after}, balancesAtOnce)
+	})
+}
+
+// listTemplateBalances lists what the semaphores of a template have left.
+//
+//	@Summary		List the balances of a template's semaphores
+//	@Description	Lists the template's semaphores whose budgets are not full, by name. It leaves out those that your token is not for.
+//	@ID				list-template-balances
+//	@Tags			semaphores
+//	@Param			pattern	path	string	true	"The template's pattern, in which `*` matches any text."
+//	@Param			sort	query	string	false	"With `left`, there is only one page, which has the semaphores with the smallest fraction left. Default: `name`."
+//	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after	query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	balanceList
+//	@Failure		404	{object}	problem	"unknown_template"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern}/balances [get]
+func (s *Server) listTemplateBalances(w http.ResponseWriter, r *http.Request, who *principal) error {
+	r.SetPathValue("name", r.PathValue("pattern")) // Both nameOf and decode read it there.
+	pattern := nameOf(r)
+	if !who.SeesSome(pattern) {
+		return who.MayUse(pattern)
+	}
+	var q balanceQuery
+	if err := decode(w, r, &q); err != nil {
+		return err
+	}
+	return sendBalances(w, q, func(after string) ([]rules.ShareBalance, error) {
+		found, err := s.engine.TemplateBalances(s.ctx, pattern, after, balancesAtOnce)
+		for i, b := range found {
+			if !who.Sees(b.Semaphore) {
+				found[i].Budgets = nil
+			}
+		}
+		return found, err
+	})
+}
+
+// sendBalances answers with the page that q asks for. read returns the next balancesAtOnce entries, or fewer at the end. Entries without
+// budgets are skipped.
+func sendBalances(w http.ResponseWriter, q balanceQuery, read func(after string) ([]rules.ShareBalance, error)) error {
 	count, err := q.count()
 	byLeft := q.Sort == "left"
 	switch {
@@ -74,14 +127,12 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *princ
 		return badRequest("sort", "sort must be name or left")
 	case byLeft && q.After != "":
 		return badRequest("after", "sort=left has only one page; raise count, or read all pages by name")
-	case q.Share != "" && q.Prefix+q.After != "":
-		return badRequest("share", "share names one tenant, so leave out prefix and after")
 	}
 
-	filter := rules.BalanceFilter{Share: q.Share, Prefix: q.Prefix, After: q.After}
+	after := q.After
 	ranking := monitor.Ranking[rules.ShareBalance]{Size: count}
 	for {
-		found, err := s.engine.ShareBalances(s.ctx, name, filter, balancesAtOnce)
+		found, err := read(after)
 		if err != nil {
 			return err
 		}
@@ -93,7 +144,7 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *princ
 			if len(b.Budgets) > 0 {
 				ranking.Offer(b.Cursor, score, b)
 			}
-			filter.After = b.Cursor
+			after = b.Cursor
 		}
 		pageIsFull := !byLeft && ranking.Offered > count
 		if pageIsFull || len(found) < balancesAtOnce {
@@ -116,7 +167,7 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *princ
 }
 
 func shareBalanceOf(b rules.ShareBalance) shareBalance {
-	out := shareBalance{Share: b.Share, Hashed: b.Hashed, Left: b.Left(), Budgets: map[string]ownBalance{}}
+	out := shareBalance{Semaphore: b.Semaphore, Share: b.Share, Hashed: b.Hashed, Left: b.Left(), Budgets: map[string]ownBalance{}}
 	for _, status := range b.Budgets {
 		out.Budgets[status.Name] = ownBalance{balanceOf(status), status.Budget.Capacity()}
 	}

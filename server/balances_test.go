@@ -21,13 +21,13 @@ const plans = `{"share_by":"tenant","share_budgets":{
 	"*":{"tokens":{"rate":"1/366d","burst":1000},"calls":{"rate":"1/366d","burst":4}},"big":{"tokens":{"rate":"1/366d","burst":8000}},"ops":{}}}`
 
 // balances reads all pages of a list, and returns each item as "name left".
-func (s *replica) balances(target string) (items []string) {
+func (s *replica) balances(target string, headers ...string) (items []string) {
 	s.t.Helper()
 	for after := ""; ; {
 		var page balanceList
-		read(s.t, s.answers(200, "GET", target+"&after="+url.QueryEscape(after), ""), &page)
+		read(s.t, s.answers(200, "GET", target+"&after="+url.QueryEscape(after), "", headers...), &page)
 		for _, b := range page.Items {
-			items = append(items, fmt.Sprint(b.Share, " ", b.Left))
+			items = append(items, fmt.Sprint(b.Semaphore+b.Share, " ", b.Left))
 		}
 		if page.Next == nil {
 			return items
@@ -90,6 +90,31 @@ func TestBalancesAreRefusedForBadInputAndForeignTokens(t *testing.T) {
 	}
 	s.answers(403, "GET", db+"/balances", "", narrow)
 	contains(t, s.answers(404, "GET", pathOfName("a/none")+"/balances", "", narrow), "unknown_semaphore")
+}
+
+func TestATemplateListsOnlyTheBalancesThatATokenMayRead(t *testing.T) {
+	t.Parallel()
+	s := serveTeam(t)
+	const template = "/v1/templates/%2A%2Feu"
+	s.answers(201, "PUT", template, `{"budgets":{"tokens":{"rate":"1/366d","burst":4}}}`, ops)
+	for name, tokens := range map[string]int{"a/1/eu": 1, "a/2/eu": 3, "secret/eu": 2} {
+		s.answers(200, "POST", pathOfName(name)+"/consume", fmt.Sprint("cost.tokens=", tokens), ops)
+	}
+	for _, test := range []struct{ token, query, want string }{
+		{ops, "count=1", "a/1/eu 0.75, a/2/eu 0.25, secret/eu 0.5"},
+		{ops, "sort=left&count=2", "a/2/eu 0.25, secret/eu 0.5"},
+		{narrow, "count=1", "a/1/eu 0.75, a/2/eu 0.25"},
+		{narrow, "sort=left", "a/2/eu 0.25, a/1/eu 0.75"},
+	} {
+		if got := strings.Join(s.balances(template+"/balances?"+test.query, test.token), ", "); got != test.want {
+			t.Errorf("%s: got %q, want %q", test.query, got, test.want)
+		}
+	}
+	contains(t, s.answers(200, "GET", template+"/balances?sort=left", "", narrow), `"total":2`)
+	contains(t, s.answers(200, "GET", template+"/balances?count=2", "", narrow), `"next":null`)
+	contains(t, s.answers(400, "GET", template+"/balances?sort=size", "", ops), `"field":"sort"`)
+	contains(t, s.answers(404, "GET", "/v1/templates/secret%2A/balances", "", ops), "unknown_template")
+	s.answers(403, "GET", "/v1/templates/secret%2A/balances", "", narrow)
 }
 
 func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {

@@ -373,6 +373,7 @@ func (s *Server) routes() {
 	const template = "/v1/templates/:pattern"
 	handle("GET /v1/templates", auth.ScopeRead, leader(listing(s.listTemplates)))
 	handle("GET "+template, auth.ScopeRead, leader(s.getTemplate))
+	handle("GET "+template+"/balances", auth.ScopeRead, leader(listing(s.listTemplateBalances)))
 	handle("PUT "+template, auth.ScopeOperate, leader(s.putTemplate))
 	handle("PATCH "+template, auth.ScopeOperate, leader(s.patchTemplate))
 	handle("POST "+template+"/refill", auth.ScopeOperate, leader(s.refillTemplate))

@@ -7,8 +7,10 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// ShareBalance is what a share has left of its own budgets.
+// ShareBalance is what a share has left of its own budgets, or a name of a template of its common budgets.
 type ShareBalance struct {
+	// Semaphore is the name of a template. Only TemplateBalances sets it, in place of Share.
+	Semaphore string
 	// Share is the name. A name that is over NameMax bytes or has control characters is not kept: then Share is its SHA-256 in
 	// hexadecimal, and Hashed is set.
 	Share  string
@@ -44,9 +46,7 @@ func (s *State) ShareBalances(now time.Duration, name string, f BalanceFilter, c
 		return nil, unknownSemaphore(name)
 	}
 	add := func(entry ShareBalance, balance *budget.Balance) {
-		for b := range balance.Buckets {
-			entry.Budgets = append(entry.Budgets, b.Status(s.now))
-		}
+		entry.Budgets = s.statusOf(balance)
 		list = append(list, entry)
 	}
 	if f.Share != "" {
@@ -68,4 +68,53 @@ func (s *State) ShareBalances(now time.Duration, name string, f BalanceFilter, c
 		add(entry, s.ledger.Open(key, s.rules(sem.def.BudgetsOf(share), sem.lost)))
 	}
 	return list, nil
+}
+
+// TemplateBalances returns at most count names that come after after, in byte order, and leaves idle names unloaded. Only the template's
+// names whose budgets are not full have Budgets. The others are listed so that the cost depends on count alone, and the caller skips them.
+// The error is ErrUnknownTemplate.
+func (s *State) TemplateBalances(now time.Duration, pattern, after string, count int) (list []ShareBalance, err error) {
+	s.Expire(now)
+	if _, err := s.Template(pattern); err != nil {
+		return nil, err
+	}
+	prefix, _, _ := strings.Cut(pattern, "*")
+	for name := s.nextName(prefix, after); name != "" && len(list) < count; name = s.nextName(prefix, name) {
+		entry := ShareBalance{Semaphore: name, Cursor: name}
+		if s.TemplateOf(name) == pattern {
+			entry.Budgets = s.statusOf(s.commonBalance(name))
+		}
+		if entry.Left() == 1 {
+			entry.Budgets = nil
+		}
+		list = append(list, entry)
+	}
+	return list, nil
+}
+
+// nextName is nextOwner, and also finds the names that are loaded.
+func (s *State) nextName(prefix, after string) string {
+	next := s.nextOwner(prefix, after)
+	s.semaphores.Ascend(max(prefix, after+"\x00"), func(loaded string, _ *semaphore) bool {
+		if strings.HasPrefix(loaded, prefix) && (next == "" || loaded < next) {
+			next = loaded
+		}
+		return false
+	})
+	return next
+}
+
+// commonBalance returns the balance of a name's common budgets, without loading the name.
+func (s *State) commonBalance(name string) *budget.Balance {
+	if sem, ok := s.findLoaded(name); ok {
+		return &sem.budgets
+	}
+	return s.ledger.Open(name, s.rulesOfKey(name))
+}
+
+func (s *State) statusOf(balance *budget.Balance) (list []BudgetStatus) {
+	for b := range balance.Buckets {
+		list = append(list, b.Status(s.now))
+	}
+	return list
 }

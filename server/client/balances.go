@@ -7,8 +7,10 @@ import (
 	"strings"
 )
 
-// ShareBalance is what a tenant has left of its own budgets.
+// ShareBalance is what a tenant has left of its own budgets, or a semaphore of a template of its budgets.
 type ShareBalance struct {
+	// Semaphore is the semaphore's name. Only TemplateBalances sets it, in place of Share.
+	Semaphore string `json:"semaphore,omitempty"`
 	// Share is the tenant's name. It is empty for the requests that name no tenant.
 	Share string `json:"share"`
 	// Hashed means that the name is over 200 bytes or has control characters, and that Share is its SHA-256.
@@ -35,5 +37,14 @@ func (c *Client) Balances(ctx context.Context, semaphore, share string) iter.Seq
 		query.Set("share", share)
 	}
 	to, _, _ := strings.Cut(path("semaphores", semaphore, "/balances", query), "?") // The query is added for each page.
+	return pages[ShareBalance](ctx, c, to, query)
+}
+
+// TemplateBalances yields the balances of a template's semaphores, sorted by name. It leaves out those whose budgets are full, and those
+// that the token is not for. The sequence ends after an error, such as a *Problem of the kind unknown_template. A server or a leader
+// before 0.8 answers with the kind not_found.
+func (c *Client) TemplateBalances(ctx context.Context, pattern string) iter.Seq2[ShareBalance, error] {
+	query := url.Values{}
+	to, _, _ := strings.Cut(path("templates", pattern, "/balances", query), "?") // The query is added for each page.
 	return pages[ShareBalance](ctx, c, to, query)
 }

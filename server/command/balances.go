@@ -25,8 +25,9 @@ func newBalances() *cobra.Command {
 		Use:   "balances NAME [SHARE]",
 		Short: "List what tenants have left of their own budgets, the lowest first",
 		Long: "Lists the tenants that have spent of their own budgets, or only the tenant SHARE. LEFT is the smallest fraction that is left of any\n" +
-			"of a tenant's budgets, and the lowest comes first. BALANCE is what each budget holds now, and FULL what it can hold.",
-		Example: "  permitd balances api\n  permitd balances api acme",
+			"of a tenant's budgets, and the lowest comes first. BALANCE is what each budget holds now, and FULL what it can hold.\n\n" +
+			"If NAME is the pattern of a template, and no semaphore has that very name, it lists the template's semaphores instead.",
+		Example: "  permitd balances api\n  permitd balances api acme\n  permitd balances 'api/*'",
 		Args:    cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			share := strings.Join(args[1:], "")
@@ -34,18 +35,21 @@ func newBalances() *cobra.Command {
 				return errors.New("SHARE is empty; leave it out to list all")
 			}
 			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
-				list, err := collect(c.Balances(ctx, args[0], share))
-				if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "not_found" {
-					p.Kind = semaphore.ErrUpgradeRequired.Kind
-					p.Detail = "a release before 0.7 still runs on this server or on the leader: upgrade both" + orProxy(args[0])
-				}
+				list, ofTemplate, err := readBalances(ctx, c, args[0], share)
 				if err != nil {
 					return err
 				}
 				slices.SortStableFunc(list, func(a, b client.ShareBalance) int { return cmp.Compare(a.Left, b.Left) })
+				column, items := "SHARE", "tenants"
+				if ofTemplate {
+					column, items = "NAME", "semaphores"
+				}
 				switch {
 				case r.json:
 					return printJSON(cmd.OutOrStdout(), list)
+				case len(list) == 0 && ofTemplate:
+					say(cmd.ErrOrStderr(), "no semaphore of the template %s that you may read has spent of its common budgets", args[0])
+					return nil
 				case len(list) == 0 && share != "":
 					say(cmd.ErrOrStderr(), "the share %q of %s has no budget of its own", share, args[0])
 					return nil
@@ -53,10 +57,10 @@ func newBalances() *cobra.Command {
 					say(cmd.ErrOrStderr(), "no tenant of %s has spent of a budget of its own; permitd get shows the common budgets", args[0])
 					return nil
 				case len(list) > balancesShown && !all && isTerminal(cmd.OutOrStdout()):
-					defer say(cmd.ErrOrStderr(), "these are the %d lowest of %d tenants; --all lists the others too", balancesShown, len(list))
+					defer say(cmd.ErrOrStderr(), "these are the %d lowest of %d %s; --all lists the others too", balancesShown, len(list), items)
 					list = list[:balancesShown]
 				}
-				return printTable(cmd.OutOrStdout(), "SHARE LEFT BALANCE FULL", balanceRows(list))
+				return printTable(cmd.OutOrStdout(), column+" LEFT BALANCE FULL", balanceRows(list))
 			})
 		},
 	}
@@ -65,9 +69,32 @@ func newBalances() *cobra.Command {
 	return cmd
 }
 
+// readBalances returns the balances of a semaphore's tenants, or else those of the semaphores of a template with this pattern.
+func readBalances(ctx context.Context, c *client.Client, name, share string) (list []client.ShareBalance, ofTemplate bool, err error) {
+	list, err = collect(c.Balances(ctx, name, share))
+	p, refused := errors.AsType[*client.Problem](err)
+	switch {
+	case !refused:
+	case p.Kind == "not_found":
+		p.Kind = semaphore.ErrUpgradeRequired.Kind
+		p.Detail = "a release before 0.7 still runs on this server or on the leader: upgrade both"
+	case share != "" || !strings.Contains(name, "*"):
+	case p.Kind == semaphore.ErrUnknownSemaphore.Kind, p.Kind == "forbidden": // A token may be for only some of a template's names.
+		names, templateErr := collect(c.TemplateBalances(ctx, name))
+		switch kindOf(templateErr) {
+		case semaphore.ErrUnknownTemplate.Kind: // The first error stands.
+		case "not_found":
+			p.Detail += "; to list a template's balances, upgrade this server and the leader to 0.8"
+		default:
+			return names, true, templateErr
+		}
+	}
+	return list, false, err
+}
+
 func balanceRows(list []client.ShareBalance) (rows [][]string) {
 	for _, b := range list {
-		name := cmp.Or(b.Share, `""`)
+		name := cmp.Or(b.Semaphore, b.Share, `""`)
 		remaining := map[string]int64{}
 		full := map[string]int64{}
 		if b.Hashed {

@@ -46,6 +46,23 @@ func TestBalancesListsTheLowestFirstAndFindsOne(t *testing.T) {
 	expectRun(t, 64, "there is no semaphore", "", "balances", "ipa", url)
 }
 
+func TestBalancesOfAPatternListsTheTemplateUnlessASemaphoreHasThatName(t *testing.T) {
+	t.Parallel()
+	url := "--url=" + serve(t, "--data", inMemory)
+	expectRun(t, 64, "there is no semaphore", "", "balances", "api/*", url)
+	ok(t, "template", "put", "api/*", "--rate", "4/366d", url)
+	expectRun(t, 0, "no semaphore of the template api/*", "", "balances", "api/*", url)
+	for _, name := range []string{"api/acme", "api/beta", "api/beta"} {
+		ok(t, "consume", name, url)
+	}
+	const want = "NAME LEFT BALANCE FULL\napi/beta 50% requests=2 requests=4\napi/acme 75% requests=3 requests=4"
+	if got := screenOf(t, "balances", "api/*", url); got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+	ok(t, "consume", "api/*", url)
+	expectRun(t, 0, "no tenant of api/* has spent", "", "balances", "api/*", url)
+}
+
 func TestATerminalCountsIdleNamesAndShowsRatesWhilePipesListAll(t *testing.T) {
 	t.Parallel()
 	url := "--url=" + serve(t, "--data", inMemory)
