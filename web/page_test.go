@@ -1,18 +1,21 @@
 package web
 
 import (
+	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 
 	"github.com/chromedp/chromedp"
 
 	"github.com/permitd/permitd/deploy/testenv"
 )
 
-// edit opens a page of the documentation in two tabs: one person may edit, and when that one is gone, the next.
+// visit opens an example page of the documentation in several tabs.
 func (r *reader) edit(page string) {
 	r.t.Helper()
 	site := r.ports.Replace("http://localhost:8000/")
@@ -31,16 +34,62 @@ func (r *reader) edit(page string) {
 		answer, err := testenv.HTTP.Get(site)
 		return err, err == nil && answer.Body.Close() == nil
 	})
-	if page == "editor-lock.html" {
+	switch page {
+	case "editor-lock.html":
 		r.editByName(site)
-		return
+	case "game.html":
+		r.waitThroughRestart(site)
+	default:
+		r.t.Errorf("no test visits %s", page)
 	}
-	first := opens(r.t, site)
-	first.sees("You may edit.")
-	second := opens(r.t, site)
-	second.sees("Somebody else is editing.")
-	first.close()
-	second.sees("You may edit.")
+}
+
+// waitThroughRestart fills the waiting room, restarts permitd, and lets the waiters come back in reverse order.
+func (r *reader) waitThroughRestart(site string) {
+	r.t.Helper()
+	player := opens(r.t, site+"?name=player")
+	player.sees("You may play.")
+	r.checkCaps(player)
+	r.try(0, "for i in 1 2 3 4; do permitd acquire game --ttl never --token-file <(permitd token new guest$i --ttl 1h --scopes lease,operate); done")
+	place := func(i int) string { return fmt.Sprintf("You are number %d.", i+1) }
+	waiters := make([]*view, 3)
+	for i := range waiters {
+		waiters[i] = opens(r.t, fmt.Sprint(site, "?name=waiter", i))
+		waiters[i].sees(place(i))
+		waiters[i].does(chromedp.Evaluate[chromedp.Void](`window.realFetch = fetch; window.failures = 0
+			void (window.fetch = async () => (failures++, new Response("no token", {status: 502})))`))
+	}
+
+	r.try(0, "permitd serve --tokens tokens.yaml --allow-origin http://localhost:8000")
+	for _, waiter := range slices.Backward(waiters) {
+		waiter.until(fmt.Sprint("failures > ", waiter.number("failures"))) // The backend fails while permitd is up.
+		waiter.sees("Reconnecting")
+		waiter.does(chromedp.Evaluate[chromedp.Void](`void (window.fetch = realFetch)`))
+		waiter.sees(place(0))
+	}
+	for i, waiter := range waiters {
+		waiter.sees(place(i))
+	}
+	player.sees("You may play.")
+
+	player.close()
+	waiters[0].sees("You may play.")
+	for i, waiter := range waiters[1:] {
+		waiter.sees(place(i))
+	}
+}
+
+// checkCaps asks for more than the page does, with the token of a visitor who has a seat, while other seats are free.
+func (r *reader) checkCaps(player *view) {
+	r.t.Helper()
+	player.does(chromedp.Evaluate[chromedp.Void](`void fetch("token" + location.search).then(a => a.json()).then(a => window.own = a.token)`))
+	player.until("window.own")
+	for request, want := range map[string]string{"game": "no_permit", "game=4": "at most 1", "game --ttl 1h": "30s"} {
+		got, code := r.run(fmt.Sprintf("permitd acquire %s --wait 0 --token-file <(echo %s)", request, player.says("own")))
+		if code == "0" || !strings.Contains(got, want) {
+			r.t.Errorf("acquire %s: got the exit code %s and %q, want a refusal with %q", request, code, got, want)
+		}
+	}
 }
 
 // editByName does what the guide to the editor lock lists: the page names the holder, and asks for the lock again after Back.
