@@ -17,7 +17,9 @@ import (
 	"github.com/yuin/goldmark/extension"
 	tables "github.com/yuin/goldmark/extension/ast"
 	"github.com/yuin/goldmark/parser"
+	"github.com/yuin/goldmark/renderer"
 	"github.com/yuin/goldmark/text"
+	"github.com/yuin/goldmark/util"
 )
 
 // contents lists the files in docs/ as the navigation shows them. People link to pages, so a released name that goes is added to moved.
@@ -179,19 +181,13 @@ func searchText() []byte {
 // forEverybody lets keys scroll code and tables that are too wide, and has no headers that say nothing.
 var forEverybody = strings.NewReplacer("<pre>", `<pre tabindex="0">`, "<table>", `<table tabindex="0">`, "<th></th>", "<td></td>")
 
-var (
-	inlineMarkup = regexp.MustCompile("`" + `|\[(.*?)\][(\[].*?[)\]]`) // a backtick, or a link with its text
-	transcript   = regexp.MustCompile(`(?s)<code class="language-console">.*?</code>`)
-	prompted     = regexp.MustCompile(`(?m)(^|>)\$ ((?:.*\\\n)*.*)`) // a command, with its continuation lines
-)
-
-// markCommands sets the commands of a transcript apart from their output. The style sheet draws the prompt, so that nobody copies it.
-func markCommands(markup string) string { return prompted.ReplaceAllString(markup, "$1<kbd>$2</kbd>") }
+var inlineMarkup = regexp.MustCompile("`" + `|\[(.*?)\][(\[].*?[)\]]`) // a backtick, or a link with its text
 
 func parse(name string) *page {
 	source := read("docs/" + name + ".md")
 	p := &page{Path: pathOf(name + ".md")}
 	markdown := goldmark.New(goldmark.WithExtensions(extension.Table), goldmark.WithParserOptions(parser.WithAutoHeadingID()))
+	markdown.Renderer().AddOptions(renderer.WithNodeRenderers(util.Prioritized(codeRenderer{}, 0)))
 	document := markdown.Parser().Parse(text.NewReader(source))
 	titleOf := func(n ast.Node) string { return inlineMarkup.ReplaceAllString(string(n.Lines().Value(source)), "$1") }
 	_ = ast.Walk(document, func(n ast.Node, entering bool) (ast.WalkStatus, error) { // fails only if this function does
@@ -221,7 +217,7 @@ func parse(name string) *page {
 	if err := markdown.Renderer().Render(&body, source, document); err != nil {
 		panic(err)
 	}
-	p.Body = template.HTML(forEverybody.Replace(transcript.ReplaceAllStringFunc(body.String(), markCommands)))
+	p.Body = template.HTML(forEverybody.Replace(body.String()))
 	return p
 }
 

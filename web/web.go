@@ -40,7 +40,7 @@ var importMap = regexp.MustCompile(`(?s)<script type="importmap">(.*?)</script>`
 func Handler() http.Handler {
 	mux := http.NewServeMux()
 	var modules strings.Builder // loaded at once, and not only when another one imports them
-	for _, name := range list("static", "vendor", "docs/style.css", "docs/search.js", "docs/copy.js", "docs/explorer.js", "docs/pictures") {
+	for _, name := range list("static", "vendor", "docs/style.css", "docs/search.js", "docs/copy.js", "docs/highlight.js", "docs/explorer.js", "docs/pictures") {
 		at := strings.TrimPrefix(name, "static/")
 		mux.Handle("GET /"+at, file(name, read(name), ""))
 		if strings.HasSuffix(name, ".mjs") || (strings.HasPrefix(name, "static/") && strings.HasSuffix(name, ".js")) {
