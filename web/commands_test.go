@@ -38,7 +38,7 @@ import (
 //	```nginx            locations of a server on port 8000
 //	```messages         what a client sends (→) and is told (←) over the lease channel
 //	```go export.go     a file of this name, for the commands that follow
-//	```html lock.html   a page that one person may edit at a time
+//	```html lock.html   a page, which visit opens in a browser
 //	```sh unchecked     is not run, since it needs what tests do not have
 //	<!-- test: SCRIPT -->  does what the text asks of the reader, such as waiting or pressing Ctrl-C
 //
@@ -65,7 +65,7 @@ func TestEveryCommandInTheDocumentationWorks(t *testing.T) {
 			r := newReader(t, bin)
 			r.followFile(file)
 			if pages, _ := filepath.Glob(r.dir + "/*.html"); len(pages) > 0 {
-				r.edit(filepath.Base(pages[0]))
+				r.visit(filepath.Base(pages[0]))
 			}
 		})
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // visit opens an example page of the documentation in several tabs.
-func (r *reader) edit(page string) {
+func (r *reader) visit(page string) {
 	r.t.Helper()
 	site := r.ports.Replace("http://localhost:8000/")
 	if _, err := os.Stat(filepath.Join(r.dir, "backend.go")); err != nil { // nothing serves it yet
