@@ -177,6 +177,7 @@ func (b *bench) reconnects(signal syscall.Signal, ttl time.Duration) time.Durati
 	time.Sleep(time.Second)
 	servers[0].end(signal)
 	work.Wait()
+	pairs.note(nil) // A pause counts even if no pair has followed it.
 
 	var handshakes float64
 	for _, p := range servers[1:] {
