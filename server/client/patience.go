@@ -4,16 +4,16 @@ package client
 //
 // Say a server with 10,000 clients is killed. The next server needs seconds to welcome them all, and meanwhile looks frozen. If they
 // moved on, each would add a handshake, and the leases would expire in the queue. So for 5 s after its connection was closed, a client
-// leaves no server for being slow, and a welcome in that time starts the 5 s again. Its patience ends sooner when a lease has only
-// 2 s left, in case the server really is frozen.
+// leaves no server for being slow, and the next welcome starts the 5 s again. Its patience ends sooner when a lease has only
+// 1 s left, in case the server really is frozen.
 
 import "time"
 
 const (
 	// patienceMax is how long a client bears with slow servers after its connection was closed or reset.
 	patienceMax = 5 * time.Second
-	// validityReserve is the part of each lease's validity that is kept for trying other servers.
-	validityReserve = 2 * time.Second
+	// validityReserve is the part of each lease's validity that is kept for the other servers, which are then dialled all at once.
+	validityReserve = time.Second
 	// holderDelayFactor stretches the delay that a stopping server asks for. That delay is short enough for waiters to keep their places.
 	holderDelayFactor = 3
 )
