@@ -1,0 +1,67 @@
+package server
+
+import (
+	"net"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+func TestOutdatedDataIsToldInTheLogAnEventAndForADayWithTheNodes(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		began := time.Now()
+		node := quorum.NewMemory("memory")
+		var log logLines
+		start := func() (*replica, *quorumtest.Wire) {
+			wire := quorumtest.NewWire(node)
+			l := &pipes{make(chan net.Conn), make(chan struct{})}
+			return serveAt(t, l, l.dial, []engine.Node{wire}, func(c *Config) {
+				c.Engine.Now = func() time.Duration { return time.Since(began) + time.Second }
+				c.Log = log.logger()
+			}), wire
+		}
+		first, firstWire := start()
+		first.answers(201, "PUT", "/v1/semaphores/db", "limit=50")
+		firstWire.Set(quorumtest.Silence)
+		time.Sleep(5 * time.Second)
+		second, secondWire := start()
+		second.answers(200, "PUT", "/v1/semaphores/db", "limit=2")
+		firstWire.Set(nil)
+		time.Sleep(time.Minute)
+		secondWire.Set(quorumtest.Silence)
+		node.Forget()
+		time.Sleep(10 * time.Second)
+
+		want := regexp.MustCompile(`outdated data from about 2000-01-01T00:00:0\dZ.*import your definitions again`)
+		expectWarning := func(where, got string) {
+			t.Helper()
+			if !want.MatchString(got) {
+				t.Errorf("%s: got %s, want %s", where, got, want)
+			}
+		}
+		expectWarning("the log", log.String())
+		expectWarning("the nodes", first.answers(200, "GET", "/v1/nodes", ""))
+
+		firstWire.Set(quorumtest.Silence)
+		third, _ := start()
+		time.Sleep(3 * time.Second)
+		expectWarning("the nodes after a failover", third.answers(200, "GET", "/v1/nodes", ""))
+		expectWarning("the events after a failover", third.answers(200, "GET", "/v1/events", ""))
+
+		third.events.mu.Lock()
+		for i := range third.events.kept { // A day of heartbeats would take long, even in virtual time.
+			third.events.kept[i].At = time.Now().Add(-24 * time.Hour)
+		}
+		third.events.mu.Unlock()
+		if got := third.answers(200, "GET", "/v1/nodes", ""); strings.Contains(got, "warning") {
+			t.Errorf("a day later: got %s, want no warning", got)
+		}
+	})
+}
