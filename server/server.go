@@ -65,7 +65,7 @@ const (
 
 // Config is what a Server needs. Zero fields take the default that their comment names.
 type Config struct {
-	// Engine configures the engine, and its Nodes are required. New overwrites its Meter and Emptied. New also overwrites Announce,
+	// Engine configures the engine, and its Nodes are required. New overwrites its Meter, Emptied and Outdated. New also overwrites Announce,
 	// AnnounceFunc and Dial if Advertise is set, Weigh if Policies is set, and Ended if LeaseLog is set.
 	Engine engine.Config
 	// Policies runs the policies of semaphores. Shutdown closes it. Default: semaphores cannot have policies.
@@ -233,6 +233,7 @@ func (s *Server) openEngine() error {
 		s.leaseLog.Start(s.cfg.LeaseLog)
 		cfg.Ended = s.leaseLog.Add
 	}
+	cfg.Outdated = s.noteOutdated
 	cfg.Emptied = func() { // stored like an operator's act, so that it outlasts this leader
 		s.events.add(event{Type: "budgets_emptied", Reason: "recent grants may be lost; permitd refill --all fills the quotas", act: true})
 	}

@@ -111,7 +111,7 @@ func newServe() *cobra.Command {
 	flags.StringVar(&s.redisKey, "redis-key", "", "PEM file with the private key of --redis-cert")
 	flags.BoolVar(&s.durable, "durable-nodes", false, "tell the server that the Redis nodes run with appendfsync always; needed only if they block CONFIG GET")
 	flags.BoolVar(&s.failoverRisk, "accept-failover-risk", false, "allow a single node behind Sentinel or in cluster mode, although a partition can then double a limit")
-	flags.DurationVar(&s.pauseMax, "recovery-pause-max", 0, "longest pause of grants after Redis lost data; 0s means no pause. A shorter pause makes it more likely that a permit is granted twice. If you set this flag, budgets also keep their balances after the loss, instead of starting at zero (default: the longest TTL in the data that is left)")
+	flags.DurationVar(&s.pauseMax, "recovery-pause-max", 0, "longest pause of grants after Redis lost data; 0s means no pause. A shorter pause makes it more likely that a permit is granted twice. If you set this flag, budgets also keep their balances after the loss, instead of starting at zero (default: the longest TTL that a running server reports or a node still has)")
 	flags.StringVar(&s.advertise, "advertise", "", "the host:port or IP address at which other servers reach this one (default: the IP from which it connects to Redis, with the port of --listen)")
 	flags.StringVar(&s.declare, "declare", "", "YAML file of semaphores, templates and policies; the server imports it at the start and whenever it changes")
 	flags.BoolVar(&s.declareLower, "declare-lower", false, "let --declare lower limits, too")
