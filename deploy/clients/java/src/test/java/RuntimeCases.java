@@ -1,3 +1,4 @@
+import com.sun.net.httpserver.HttpServer;
 import io.github.permitd.Lease;
 import io.github.permitd.LeaseLostException;
 import io.github.permitd.Permitd;
@@ -15,6 +16,7 @@ import java.nio.file.Path;
 import java.security.KeyStore;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
@@ -46,6 +48,7 @@ final class RuntimeCases {
     LOG.setFilter(record -> !LOGGED.add(record.getMessage()));
     warmUp();
     limitsCanBeReadAndChanged();
+    restCallsSendHeadersAndNameARedirect();
     everyOptionReachesTheServer();
     aTryDoesNotOvertake();
     anyThreadReleasesAndOnlyOnce();
@@ -84,6 +87,27 @@ final class RuntimeCases {
     }
     assert s.availablePermits() == 1;
     refused("unauthenticated", Permitd.create(URL).semaphore("a")::availablePermits);
+  }
+
+  static void restCallsSendHeadersAndNameARedirect() throws Exception {
+    List<String> secrets = new CopyOnWriteArrayList<>();
+    HttpServer proxy = HttpServer.create(new InetSocketAddress("127.0.0.1", 0), 0);
+    proxy.createContext("/", exchange -> {
+      secrets.add(exchange.getRequestHeaders().getFirst("Access-Secret"));
+      exchange.getResponseHeaders().set("Location", URL + "/moved?state=s3c");
+      exchange.sendResponseHeaders(301, -1);
+      exchange.close();
+    });
+    proxy.start();
+    String address = "127.0.0.1:" + proxy.getAddress().getPort();
+    try (Permitd client = Permitd.builder().url(address).headers(Map.of("Access-Secret", "s3c")).build()) {
+      PermitdException error = refused("unreachable", () -> client.semaphore("db").trySetPermits(1));
+      assert error.detail().contains("redirected to " + URL + "/moved;") : "got " + error + ", want the new address";
+      assert !error.isUnavailable() : "got an outage, want none";
+      assert secrets.equals(List.of("s3c")) : "got " + secrets + ", want s3c";
+    } finally {
+      proxy.stop(0);
+    }
   }
 
   static void everyOptionReachesTheServer() throws Exception {
