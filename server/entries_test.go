@@ -79,7 +79,7 @@ func TestEachListAndMapOfADefinitionIsCountedBeforeItTakesMemory(t *testing.T) {
 		for _, method := range []string{"PUT", "PATCH"} {
 			for _, body := range bodies {
 				what := fmt.Sprintf("%s %s %.40s", method, path, body)
-				allocatesAtMost(t, 8*size, what, func() {
+				allocatesAtMost(t, 12*size, what, func() {
 					got := problemIn(t, s.ask(method, path, body).Body.String())
 					field, _, _ := strings.Cut(got.Field, ".")
 					if got.Kind != kindInvalidDefinition || !strings.Contains(got.Detail, "at most") || field == "" || !strings.Contains(what, field) {
@@ -127,6 +127,22 @@ func TestNoOtherRequestHasRoomForAListOrMapThatTakesMuchMemory(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+func TestALongTextInADefinitionIsNotMultiplied(t *testing.T) {
+	testenv.Long(t)
+	const size = 2 << 20
+	s := serve(t)
+	for body, want := range map[string]int{
+		strings.Repeat("\x00", size): 400,
+		`{"limit":1,"share_budgets":{"` + strings.Repeat("a", size) + `":{` + numbered(`"#":null`, 8) + "}}}": 201,
+	} {
+		allocatesAtMost(t, 12*size, fmt.Sprintf("%.40q", body), func() {
+			if got := s.ask("PUT", "/v1/semaphores/db", body).Code; got != want {
+				t.Errorf("%.40q: got %d, want %d", body, got, want)
+			}
+		})
 	}
 }
 

@@ -119,7 +119,7 @@ func warningsOf(r *http.Request, template bool, given *definition, before, after
 func removedInVain[T any](what string, given, had map[string]*T) (warnings []string) {
 	for _, name := range slices.Sorted(maps.Keys(given)) {
 		if given[name] == nil && had[name] == nil {
-			warnings = append(warnings, fmt.Sprintf("there is no %s %q to remove", what, name))
+			warnings = append(warnings, fmt.Sprintf("there is no %.300s %.300q to remove", what, name))
 		}
 	}
 	return warnings

@@ -85,7 +85,7 @@ func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 		return nil, errComment
 	default:
 		form, err := url.ParseQuery(string(body))
-		if err != nil {
+		if err != nil || isBinary(body) {
 			return nil, badRequest("", "the body is neither a JSON object nor a form")
 		}
 		o.addForm(form)
@@ -94,6 +94,19 @@ func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 		return nil, badRequest("", "the parameters are not valid UTF-8")
 	}
 	return append(o.text, '}'), nil
+}
+
+// controlsMax is more control characters than a valid form has. Each takes six bytes in JSON.
+const controlsMax = 64 << 10
+
+func isBinary(body []byte) bool {
+	controls := 0
+	for _, b := range body {
+		if b < ' ' {
+			controls++
+		}
+	}
+	return controls > controlsMax
 }
 
 // ignoredMax bounds the warnings of one request.
@@ -281,7 +294,7 @@ func Explain(err error) error {
 		wrong, own := errors.AsType[ValueError](e.Err)
 		switch {
 		case errors.Is(e.Err, json.ErrUnknownName):
-			return badRequest(field, "unknown field %q", field)
+			return badRequest(field, "unknown field %.500q", field)
 		case own:
 			return badRequest(field, "%s must be %s", field, string(wrong))
 		case e.GoType != nil && field != "" && len(e.JSONValue) > 0:
