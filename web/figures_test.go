@@ -28,6 +28,7 @@ var knownSemaphores = map[string]string{
 }
 
 // playKnownScene plays eight minutes in virtual time, and returns the server's answers about them by path and semaphore.
+// A browser cannot enter virtual time, so it gets them from replay.
 //
 // Each job of backup takes 80 s. mail gets a request each second, and sms one every 100 s. In the last two minutes, api gets eight a second.
 func playKnownScene(t *testing.T) map[string]string {
@@ -74,7 +75,7 @@ func playKnownScene(t *testing.T) map[string]string {
 	return answers
 }
 
-// replay returns the address of a proxy that gives the answers of playKnownScene, since a browser cannot enter virtual time.
+// replay returns the address of a proxy that gives some answers in the place of a server, by path and semaphore.
 func replay(t *testing.T, s *permitd, answers map[string]string) string {
 	target, err := url.Parse(s.url)
 	if err != nil {

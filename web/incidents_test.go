@@ -195,3 +195,10 @@ func TestAnOperatorFindsTheDeadNodesOfALostQuorum(t *testing.T) {
 		i.setMajorityDown(false)
 	})
 }
+
+func TestTheOverviewShowsTheWarningOfARecovery(t *testing.T) {
+	t.Parallel()
+	const nodes = `{"quorum":1,"items":[{"name":"redis-1","state":"up"}],"warning":"the data is from yesterday"}`
+	v := opens(t, replay(t, serve(t), map[string]string{"/v1/nodes": nodes}))
+	v.sees("data was lost", "The data is from yesterday.")
+}

@@ -73,6 +73,9 @@ func (s *scene) play(duration time.Duration) {
 	random := rand.New(rand.NewPCG(7, 7))
 	for range duration / step {
 		lease := s.hold("db", "import", 1+random.IntN(9))
+		for range random.IntN(8) {
+			s.asks("POST", "semaphores/llm/consume", "cost.tokens=2000")
+		}
 		time.Sleep(step)
 		if err := lease.Release(); err != nil {
 			s.t.Fatal(err)

@@ -10,7 +10,7 @@ import {Marks} from "./semaphore.js"
 import {Legend, Spark, Strip, Tip} from "./strip.js"
 import {pageSize, Table} from "./table.js"
 import {run} from "./tryit.js"
-import {clock, compact, Copy, count, Empty, faint, html, Name, plural, Since, span, sum, Tag, Unknown} from "./ui.js"
+import {clock, compact, Copy, count, Empty, faint, html, Name, plural, sentence, Since, span, sum, Tag, Unknown, withCode} from "./ui.js"
 
 // Rate is in grants a second, over the last half minute.
 const Rate = ({of}) => {
@@ -157,6 +157,12 @@ function lostNodes({nodes}) {
   }))
 }
 
+/** @param {{nodes?: {warning?: string}}} cluster */
+function outdatedData({nodes}) {
+  if (!nodes?.warning) return []
+  return [{name: "All semaphores", tag: "data was lost", text: withCode(sentence(nodes.warning)), to: link("events"), toText: "See the events"}]
+}
+
 const resting = semaphores => semaphores.filter(s => s.status.resting_ms).slice(0, 1).map(s => ({
   name: "All semaphores", tag: "no grants", to: link("nodes"), toText: "See the nodes",
   text: `Nothing is granted until ${clock(s.told + s.status.resting_ms)}: the nodes lost their data, and earlier leases must end first.`,
@@ -236,8 +242,9 @@ const attentionMax = 5
 
 function Attention({of: {items, trouble: semaphores, troubled}}) {
   const [policies, events] = [useTopic("policies"), useTopic("events")]
-  const found = [...lostNodes(cluster.value), ...resting(items), ...stalled(semaphores), ...pausedWithLine(semaphores), ...overLimit(semaphores),
-    ...emptied(semaphores), ...failingPolicies(policies), ...heldLong(semaphores), ...throttledLong(semaphores), ...lostLeases(events)]
+  const found = [...lostNodes(cluster.value), ...outdatedData(cluster.value), ...resting(items), ...stalled(semaphores),
+    ...pausedWithLine(semaphores), ...overLimit(semaphores), ...emptied(semaphores), ...failingPolicies(policies),
+    ...heldLong(semaphores), ...throttledLong(semaphores), ...lostLeases(events)]
   if (!found.length) return null
   const open = Boolean(route.value.query.attention)
   const shown = open ? found : found.slice(0, attentionMax)

@@ -35,11 +35,14 @@ export function refills(budget) {
   return rate ? `${count(rate.amount)}/${rate.unit}` : `${compact(budget.quota)} each ${budget.per}`
 }
 
+/** The first sample after an election may cover a few milliseconds, and its rate would dwarf the rest of a chart. */
+const spanMinMs = 1000
+
 /** @type {(history: History) => number[]} A leader of an older release sends no spans. */
-const spansOf = history => history.span_ms ?? history.at.map(() => sampleMs)
+const spansOf = ({at, span_ms: spans}) => at.map((_, i) => Math.max(spanMinMs, spans?.[i] ?? sampleMs))
 
 /** @type {(recent: {grants: number[], span_ms?: number[]}) => number[]} the grants a second in each step of an item of the overview */
-export const grantRates = ({grants, span_ms: spans}) => grants.map((n, i) => 1000 * n / (spans?.[i] || 30_000))
+export const grantRates = ({grants, span_ms: spans}) => grants.map((n, i) => 1000 * n / Math.max(spanMinMs, spans?.[i] ?? 30_000))
 
 /**
  * lately sums up the last minute, or the last period of a slower rate. Less than a period gives a plain count, because two grants in a minute
@@ -53,11 +56,11 @@ export function lately(history, counts, rate) {
   const times = history.at.map(Date.parse)
   const start = Math.max(...times) - Math.max(60_000, rate?.periodMs ?? Infinity)
   const first = times.findIndex(time => time > start + sampleMs / 2)
-  const coveredMs = sum(spansOf(history).slice(first)) || sampleMs
+  const coveredMs = sum(spansOf(history).slice(first))
   const roundedMs = Math.round(coveredMs / 1000) * 1000
   const total = sum(counts.slice(first))
   return {
-    during: span(Math.max(1000, roundedMs)),
+    during: span(roundedMs),
     value: rate && roundedMs >= rate.periodMs ? `${compact(total * rate.periodMs / coveredMs)}/${rate.unit}` : count(total),
   }
 }
@@ -76,6 +79,6 @@ export function rateLines(history, lines, rate) {
   const {periodMs, unit} = rate ?? {periodMs: 1000, unit: "s"}
   const spans = spansOf(history)
   const show = (/** @type {number} */ n) => `${compact(n)}/${unit}`
-  const measured = lines.map(line => ({...line, show, values: line.values.map((n, i) => n * periodMs / (spans[i] || sampleMs))}))
+  const measured = lines.map(line => ({...line, show, values: line.values.map((n, i) => n * periodMs / spans[i])}))
   return rate ? [...measured, {name: "rate", kind: "limit", show, values: spans.map(() => rate.amount)}] : measured
 }

@@ -36,7 +36,7 @@ function amount(text) {
 function readBudget(text, isQuota) {
   const [first, ...options] = text.split(",")
   const [, name = isQuota ? "" : "requests", count, per] = first.match(/^(?:([^=]*)=)?([^/]+)\/(.+)$/) ?? []
-  if (!name || !per) refuse(text, `write ${isQuota ? "daily=5M/day" : "requests=500/1m,burst=20"}`)
+  if (!name || !per) refuse(text, `write ${isQuota ? "daily=5M/day" : "5/s, or requests=500/1m,burst=20"}`)
   /** @type {Budget} */
   const budget = isQuota ? {quota: amount(count), per: per.trim()} : {rate: `${count}/${per}`}
   const known = [isQuota ? "zone" : "burst", "debt_max", "counts"]
