@@ -119,7 +119,6 @@ func TestTheFiguresAreThoseOfAKnownScene(t *testing.T) {
 	v.reads(".rate", "requests 5/s", "requests 120/min", "requests 2/h")
 	v.until(`document.querySelector(".spark .in-use").getBBox().height === 20`)
 	v.showsNoLimitMax()
-	v.pictures("overview")
 
 	const noteDrawnTexts = `{
 		const {fillText} = CanvasRenderingContext2D.prototype

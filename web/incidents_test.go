@@ -87,7 +87,6 @@ func (i *incident) openLongestWait() *view {
 	i.waits("semaphores/db/acquire", "wait=10m")
 	v := opens(i.t, i.url)
 	v.sees("4 waiting")
-	v.screenshot("overview.png")
 	v.clicksOn("tbody a.row")
 	v.sees("Semaphores / deploy/shop", "3 wait", "runner-7")
 	return v

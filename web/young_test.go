@@ -64,7 +64,6 @@ func TestAnEmptyConsoleCopiesOverPlainHTTPAndLeadsToTheManual(t *testing.T) {
 	v := opens(t, url)
 	v.sees("There is no semaphore yet", "New semaphore")
 	v.until(`!navigator.clipboard`)
-	v.pictures("empty")
 	v.does(chromedp.Focus(chromedp.CSS(".empty button")), chromedp.KeyEvent(kb.Enter)) // A click from a script may not copy.
 	paste := command(input.DispatchKeyEvent, input.DispatchKeyEventParams{Type: "keyDown", Commands: []string{"paste"}})
 	v.does(chromedp.Focus(chromedp.CSS("#search")), paste)
@@ -105,7 +104,6 @@ func TestTheFormMakesALockOrARateOrBoth(t *testing.T) {
 	v.types("limit", "10")
 	v.clicks("Resize it")
 	v.sees("Saved, with warnings")
-	v.pictures("resized-rate")
 	v.clicks("Close")
 	v.clicks("Events")
 	v.sees("limit none → 10")
