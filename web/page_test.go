@@ -50,7 +50,9 @@ func (r *reader) waitThroughRestart(site string) {
 	player := opens(r.t, site+"?name=player")
 	player.sees("You may play.")
 	r.checkCaps(player)
-	r.try(0, "for i in 1 2 3 4; do permitd acquire game --ttl never --token-file <(permitd token new guest$i --ttl 1h --scopes lease,operate); done")
+	for i := range 4 {
+		opens(r.t, fmt.Sprint(site, "?name=player", i)).sees("You may play.")
+	}
 	place := func(i int) string { return fmt.Sprintf("You are number %d.", i+1) }
 	waiters := make([]*view, 3)
 	for i := range waiters {
