@@ -49,7 +49,7 @@ func (s *stage) expectNoLeader() {
 
 func TestTheSameStateSurvivesWhicheverReplicaGivesUpANode(t *testing.T) {
 	for i, name := range []string{"leader", "follower", "fresh replica"} {
-		for late := time.Duration(0); late < 2*time.Second; late += 300 * time.Millisecond {
+		for late := time.Duration(0); late <= 1200*time.Millisecond; late += 300 * time.Millisecond { // The others wait for an election timeout, less one poll.
 			t.Run(fmt.Sprintf("the %s does, and the leader is %v late", name, late), func(t *testing.T) {
 				play(t, func(s *stage) {
 					leader := s.live("leader")
@@ -65,7 +65,7 @@ func TestTheSameStateSurvivesWhicheverReplicaGivesUpANode(t *testing.T) {
 						leader.roads[c].close(false)
 					})
 					s.players[i].mustGiveUp()
-					time.Sleep(late)
+					s.reconnect() // Recover can return just before Config.Lead is called.
 					if !leader.leads() {
 						s.Fatal("got another leader, want the one that has the state")
 					}
@@ -75,6 +75,25 @@ func TestTheSameStateSurvivesWhicheverReplicaGivesUpANode(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The nodes stay connected, and the offer comes shortly before the follower's election timeout.
+func TestAnOfferStartsTheElectionTimeoutOver(t *testing.T) {
+	play(t, func(s *stage) {
+		leader := s.live("leader")
+		s.live("follower")
+		leader.hold("report", all...)
+		leader.hold("promise", all...)
+		for _, node := range s.nodes {
+			node.DeleteKey(quorum.KeySecret)
+		}
+		time.Sleep(time.Second)
+		leader.let("report", all...)
+		time.Sleep(1490 * time.Millisecond)
+		if got := record(s.T, s.nodes[a]).Promised.Replica; got != "leader" {
+			s.Errorf("got a vote for the %s, want it to wait for the replica that offers its state", got)
+		}
+	})
 }
 
 func TestARecoveryGoesOnWithoutTheOfferOfADeadReplica(t *testing.T) {
