@@ -94,7 +94,7 @@ func TestAClickOnALeaseShowsItsDetails(t *testing.T) {
 	v.sees("The lease of chat-1", "Tenant\nacme", "1,200 tokens", "2, for 1 requested", "Policy's reason\nonly gold pays face value")
 	v.pictures("lease")
 	v.clicks("Close")
-	v.does(chromedp.Navigate(s.url + "/#/leases"), chromedp.Reload())
+	v.does(chromedp.Navigate(s.url+"/#/leases"), chromedp.Reload())
 	v.sees("1 in all", "Live", "Revoke…") // This page watches no topic of its own.
 	v.clicks("chat-1")
 	v.sees("Policy's reason")
