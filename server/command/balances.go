@@ -22,9 +22,9 @@ func newBalances() *cobra.Command {
 	r := &remote{}
 	var all bool
 	cmd := &cobra.Command{
-		Use:   "balances NAME [SHARE]",
+		Use:   "balances NAME [TENANT]",
 		Short: "List what tenants have left of their own budgets, the lowest first",
-		Long: "Lists the tenants that have spent of their own budgets, or only the tenant SHARE. LEFT is the smallest fraction that is left of any\n" +
+		Long: "Lists the tenants that have spent of their own budgets, or only TENANT. LEFT is the smallest fraction that is left of any\n" +
 			"of a tenant's budgets, and the lowest comes first. BALANCE is what each budget holds now, and FULL what it can hold.\n\n" +
 			"If NAME is the pattern of a template, and no semaphore has that very name, it lists the template's semaphores instead.",
 		Example: "  permitd balances api\n  permitd balances api acme\n  permitd balances 'api/*'",
@@ -32,7 +32,7 @@ func newBalances() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			share := strings.Join(args[1:], "")
 			if len(args) > 1 && share == "" {
-				return errors.New("SHARE is empty; leave it out to list all")
+				return errors.New("TENANT is empty; leave it out to list all")
 			}
 			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
 				list, ofTemplate, err := readBalances(ctx, c, args[0], share)

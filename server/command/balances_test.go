@@ -42,7 +42,7 @@ func TestBalancesListsTheLowestFirstAndFindsOne(t *testing.T) {
 	if one := ok(t, "balances", "api", "c1", url); one != "c1\t49%\ttokens=49\ttokens=100\n" {
 		t.Error(one)
 	}
-	expectRun(t, 64, "SHARE is empty", "", "balances", "api", "", url)
+	expectRun(t, 64, "TENANT is empty", "", "balances", "api", "", url)
 	expectRun(t, 64, "there is no semaphore", "", "balances", "ipa", url)
 }
 

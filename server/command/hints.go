@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
@@ -31,6 +33,9 @@ func errorText(cmd *cobra.Command, args []string, err error) string {
 	}
 	if _, untrusted := errors.AsType[x509.UnknownAuthorityError](err); untrusted && cmd.Flag("ca") != nil {
 		return text + "; pass the CA certificate with --ca or PERMITD_CA"
+	}
+	if isTerminal(cmd.ErrOrStderr()) { // An import says this of a pure rate.
+		return strings.ReplaceAll(text, fmt.Sprint("the limit stays ", semaphore.LimitMax), "the limit stays as it is")
 	}
 	return text
 }

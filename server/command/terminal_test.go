@@ -134,6 +134,10 @@ func TestATerminalNeverShowsTheLimitOfAPureRate(t *testing.T) {
 	} {
 		s.shows(command, "2/1h", "!1000000")
 	}
+	lower := openWindow(t, "import", fileWith(t, "templates: {sms/*: {limit: 1}}"), "--dry-run", "--url", s.url)
+	if got, want := lower.end(), "the limit stays as it is"; !strings.Contains(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
 	s.says("get sms/a", "limit        1000000\n", "free         1000000\n")
 	s.says("template get sms/*", "limit        1000000\n")
 	s.says("events", "limit 1000000 → 5")

@@ -79,9 +79,7 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 	}
 	wrong.OnlyLimits = wrong.all == nil
 	for _, e := range entries {
-		if e.notLowered > 0 && e.before.Limit == semaphore.LimitMax { // A pure rate has this limit.
-			wrong.add(invalid("the limit stays as it is; %s lowers it to %d", im.LowerFlag, e.notLowered), e.section, e.name, "limit")
-		} else if e.notLowered > 0 {
+		if e.notLowered > 0 {
 			wrong.add(invalid("the limit stays %d; %s lowers it to %d", e.before.Limit, im.LowerFlag, e.notLowered), e.section, e.name, "limit")
 		}
 	}
