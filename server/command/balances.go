@@ -84,7 +84,7 @@ func readBalances(ctx context.Context, c *client.Client, name, share string) (li
 		switch kindOf(templateErr) {
 		case semaphore.ErrUnknownTemplate.Kind: // The first error stands.
 		case "not_found":
-			p.Detail += "; to list a template's balances, upgrade this server and the leader to 0.8"
+			err = fmt.Errorf("a template's balances need release 0.8 on this server and on the leader: %w", err)
 		default:
 			return names, true, templateErr
 		}
