@@ -35,6 +35,45 @@ func TestNginxLimitsARateWithTheFileOfTheManual(t *testing.T) {
 	gateway{file: "api.conf", command: nginx, limitOnSuccess: true, withoutProxy: http.StatusServiceUnavailable}.test(t)
 }
 
+func TestNginxChargesEachRequestOnceWhateverElseTheSiteDoes(t *testing.T) {
+	testenv.Need(t, "nginx")
+	needProgram(t)
+	permitd := serve(t, "--data", ":memory:")
+	permitd.want(0, "", "template", "put", "api/*", "--rate", "2/24h")
+	proxy := start(t, exec.Command(*program, "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", permitd.url,
+		"--header", "X-Api-Key", "--name-by", "x-api-key", "--pass", "GET /health")).await(`proxy on http://([\d.:]+),`)
+	const page = "the page"
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, page) }))
+	defer service.Close()
+	pass := "proxy_pass " + service.URL + ";"
+	const cache = "proxy_cache_path cache keys_zone=site:1m; proxy_cache site; proxy_cache_valid 200 1h;"
+
+	for name, site := range map[string]struct{ inherited, content string }{
+		"cache":        {cache, pass},
+		"cache by URI": {cache + "proxy_cache_key $request_uri;", pass},
+		"error pages":  {"proxy_intercept_errors on; error_page 429 = /index.html;", pass},
+		"index":        {"root .;", "index index.html;"},
+		"try_files":    {"root .;", "try_files $uri /index.html;"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inSite := func(t *testing.T, dir, file, address string, balanced bool) *exec.Cmd {
+				writeFile(t, dir, "index.html", page)
+				writeFile(t, dir, "health", "")
+				return nginx(t, dir, site.inherited+strings.Replace(file, pass, site.content, 1), address, balanced)
+			}
+			c := gateway{file: "api.conf", command: inSite}.start(t, proxy, service.Listener.Addr().String(), false)
+			key := "X-Api-Key: " + name + "\n"
+			for _, left := range []string{";r=1;", ";r=0;"} {
+				header, text := c.want(http.StatusOK, "GET /", key, "")
+				if limit := header.Get("RateLimit"); text != page || strings.Count(limit, left) != 1 {
+					t.Errorf("got %q with RateLimit %q, want %q with %s", text, limit, page, left)
+				}
+			}
+			c.want(http.StatusTooManyRequests, "GET /", key, "")
+		})
+	}
+}
+
 func nginx(t *testing.T, dir, file, address string, balanced bool) *exec.Cmd {
 	listen := "listen " + address + ";"
 	if balanced {
