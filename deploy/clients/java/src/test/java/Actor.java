@@ -151,7 +151,8 @@ final class Actor {
     waiting.error().ifPresentOrElse(
         error -> tell(order, "unreachable", Map.of("detail", describe(error))),
         () -> tell(order, "waiting", Map.of(
-            "ahead", waiting.ahead(), "ahead_total", waiting.aheadTotal().orElse(-1), "cause", waiting.cause(), "budget", waiting.budget())));
+            "ahead", waiting.ahead(), "ahead_total", waiting.aheadTotal().orElse(-1),
+            "cause", waiting.cause(), "budget", waiting.budget())));
   }
 
   private static Request request(Options o) {
