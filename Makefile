@@ -102,7 +102,7 @@ screenshots: ## take the manual's screenshots of the console anew, after a seede
 	$(GO) test -count=1 -timeout 0 ./web -run SceneOfTheScreenshots -screenshots=$(SCENETIME)
 
 openapi: ## write the documents in openapi/ anew, from the comments and types of package server
-	$(SWAG) fmt -d server -g server.go
+	$(SWAG) fmt -d server -g doc.go
 	@$(MAKE) -s openapi/into INTO=openapi
 
 openapicheck: ## fail where make openapi would change a document
@@ -113,7 +113,7 @@ apicheck: ## fail where the Go API or the OpenAPI document breaks programs writt
 	deploy/tests/compat/apicheck.sh
 
 openapi/into:
-	@swagger=$$(mktemp -d) && $(SWAG) init -q -d server,policies -g server.go --ot json --requiredByDefault -o $$swagger && \
+	@swagger=$$(mktemp -d) && $(SWAG) init -q -d server,policies -g doc.go --ot json --requiredByDefault -o $$swagger && \
 		$(GO) run ./openapi/generate $$swagger/swagger.json $(INTO) && rm -rf $$swagger
 
 fmt: ## format

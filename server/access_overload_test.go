@@ -1,11 +1,16 @@
 package server
 
 import (
+	"context"
+	"errors"
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/gorilla/websocket"
@@ -13,6 +18,7 @@ import (
 	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/server/internal/admission"
 )
 
 func withUsers(t *testing.T) func(*Config) {
@@ -190,5 +196,64 @@ func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
 	for _, w := range []*wire{holder, waiter, other} {
 		w.send(`{"type":"ping","ref":"2"}`)
 		w.expect("pong")
+	}
+}
+
+func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		var s Server
+		var started atomic.Int32
+		made, read := make(chan struct{}), make(chan struct{})
+		list := s.listing(func(w http.ResponseWriter, _ *http.Request, _ *principal) error {
+			started.Add(1)
+			<-made
+			err := sendText(w, "a list")
+			<-read
+			return err
+		})
+		get := func(ctx context.Context, user string, body io.Reader) error {
+			return list(&answer{ResponseWriter: httptest.NewRecorder()}, httptest.NewRequestWithContext(ctx, "GET", "/", body), &principal{Name: user})
+		}
+		stalled, _ := io.Pipe()
+		defer func() { _ = stalled.Close() }()
+		for range admission.ListingsMax {
+			go func() { _ = get(t.Context(), "ops", stalled) }()
+		}
+		synctest.Wait()
+		for _, user := range []string{"bug", "bug", "bug", "bug", "bug", "ops"} {
+			go func() { _ = get(t.Context(), user, nil) }()
+		}
+		if synctest.Wait(); started.Load() != admission.ListingsMax+1 {
+			t.Errorf("%d are being made", started.Load())
+		}
+		impatient, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if err := get(impatient, "bug", nil); !errors.Is(err, errClientLeft) {
+			t.Error(err)
+		}
+		close(made)
+		if synctest.Wait(); started.Load() != 6 || s.listings.Users() > 0 {
+			t.Errorf("%d were made, and %d users are remembered", started.Load(), s.listings.Users())
+		}
+		close(read)
+	})
+}
+
+func TestAPrincipalHasOnlySoManyRequestsUnderWay(t *testing.T) {
+	t.Parallel()
+	tokens, err := ReadTokens([]byte(opsEntry))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := serve(t, func(c *Config) { c.Tokens, c.MaxRequests = tokens, 1 })
+	signed := "Authorization: Bearer " + s.answers(200, "POST", "/v1/tokens", "scopes=lease,read", ops, "Accept: text/plain")
+	held := s.answers(200, "POST", db+"/acquire", "limit=1", signed, "Accept: text/plain")
+	waited := make(chan int, 1)
+	go func() { waited <- s.ask("POST", db+"/acquire", "wait=1m", signed).Code }()
+	s.awaitText(`"waiting":1`, db, signed)
+	s.answers(429, "POST", db+"/acquire", "", signed)
+	s.answers(200, "POST", db+"/release", "lease="+held) // never held up
+	if code := testenv.Receive(t, "the waiting call is answered", waited); code != 200 {
+		t.Error(code)
 	}
 }

@@ -3,6 +3,9 @@ package server
 import (
 	"cmp"
 	"maps"
+	"net/http"
+	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -144,4 +147,21 @@ func withoutTexts(a policies.Answer) policies.Answer {
 // onlyVisible copies the items whose semaphore the token is for.
 func onlyVisible[T any](items []T, who *principal, semaphoreOf func(T) string) []T {
 	return slices.DeleteFunc(slices.Clone(items), func(item T) bool { return !who.Sees(semaphoreOf(item)) })
+}
+
+// leaseString matches the ID and the secret of a lease as a whole part of a path.
+var leaseString = regexp.MustCompile(`(/[0-9a-z]{16})\.[0-9a-z]{24}(/|$)`)
+
+// withoutLeaseSecret cuts each lease string in a path down to its ID, also one in the place of a name. Logs and traces must use it.
+func withoutLeaseSecret(path string) string { return leaseString.ReplaceAllString(path, "$1$2") }
+
+// dropLeaseSecret turns a lease string that stands for an ID in the path into that ID.
+func dropLeaseSecret(r *http.Request) {
+	path := r.URL.EscapedPath()
+	at := strings.LastIndex(path, "/leases/")
+	if at < 0 || !leaseString.MatchString(path[at:]) {
+		return
+	}
+	r.URL.RawPath = path[:at] + withoutLeaseSecret(path[at:])
+	r.URL.Path, _ = url.PathUnescape(r.URL.RawPath) // EscapedPath is valid
 }

@@ -94,3 +94,37 @@ func TestEndingALeaseNeedsATokenForAllItsSemaphores(t *testing.T) {
 	s.answers(204, "DELETE", own+"?break=true", "", ops)
 	contains(t, s.answers(200, "GET", "/v1/events?semaphore=db", "", ops), "lease_revoked", "lease_broken")
 }
+
+func TestATokenAllowsWhatItsScopesAndSemaphoresSay(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	for _, test := range []struct {
+		status            int
+		method, path, who string
+	}{
+		{401, "GET", "/v1/semaphores", "X: y"},
+		{401, "GET", "/v1/semaphores", "Authorization: Bearer other"},
+		{401, "GET", "/metrics", "X: y"},
+		{403, "GET", "/v1/semaphores", ci},
+		{200, "GET", "/v1/semaphores", ops},
+		{200, "GET", "/healthz", "X: y"},
+		{200, "POST", "/v1/semaphores/ci%2Fbuild/acquire?limit=1", ci},
+		{403, "POST", "/v1/semaphores/backup/acquire?limit=1", ci},
+		{403, "POST", db + "/acquire?ttl=0", ci},
+		{403, "PUT", db, ci},
+		{403, "DELETE", db, ci},
+		{401, "POST", db + "/acquire", "X: y"},
+		{201, "PUT", "/v1/semaphores/team%2Fx?limit=1", team},
+		{403, "PUT", "/v1/semaphores/x?limit=1", team},
+		{403, "POST", "/v1/nodes/recover", team}, // concerns all semaphores
+		{403, "POST", "/v1/upgrade/finish", team},
+		{403, "GET", "/v1/backup", team},
+		{403, "GET", "/v1/backup", ci},
+		{403, "GET", "/metrics", team},
+	} {
+		s.answers(test.status, test.method, test.path, "", test.who)
+	}
+	lease := s.answers(200, "POST", db+"/acquire", "priority=100", ci, "Accept: text/plain")
+	s.answers(200, "POST", db+"/renew", "lease="+lease) // whoever has the lease needs no token
+	s.answers(200, "POST", db+"/release", "lease="+lease)
+}

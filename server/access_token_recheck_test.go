@@ -339,3 +339,34 @@ func TestLeasesOutliveSeveralSecretsAndSignedStreamsDoNot(t *testing.T) {
 	s.answers(200, "POST", "/v1/release", "lease="+s.take("db", ""))
 	contains(t, s.answers(200, "GET", "/v1/events", ""), "secret_rotated")
 }
+
+func TestATokenThatIsRevokedEndsWhatItHasOpen(t *testing.T) {
+	t.Parallel()
+	s, tokens := serveTokens(t)
+	w := s.open(ci)
+	w.send(`{"type":"acquire","ref":"1","semaphore":"db"}`)
+	w.expect("granted")
+	stream := s.holds("wait=1h", ci)
+	stream.expect("waiting")
+	waiting := make(chan int, 1)
+	go func() { waiting <- s.ask("POST", db+"/acquire", "wait=1m", ci).Code }()
+	s.awaitText(`"waiting":2`, db, ops)
+	if err := tokens.Replace([]byte(opsEntry)); err != nil {
+		t.Fatal(err)
+	}
+	if code := testenv.Receive(t, "the waiting call is answered", waiting); code != 401 {
+		t.Error(code)
+	}
+	if m := stream.expect("error"); m["kind"] != "unauthenticated" {
+		t.Errorf("%v", m)
+	}
+	if code := w.closed(); code != 4401 {
+		t.Error(code)
+	}
+	if code := s.open(ci).closed(); code != 4401 {
+		t.Error(code)
+	}
+	if text := s.answers(200, "GET", db, "", ops); !strings.Contains(text, `"in_use":1`) { // its holder may still trust the lease
+		t.Error(text)
+	}
+}

@@ -2,12 +2,127 @@ package server
 
 import (
 	"cmp"
+	"context"
+	"maps"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/auth"
 )
+
+// acquireRequest asks for permits. All fields may be left out.
+type acquireRequest struct {
+	// How many permits to take. The string `"all_free"` takes all that are free and never waits, but a semaphore with a policy refuses it. For
+	// several semaphores, send an object such as `{"gpu":2,"licence":1}`.
+	Permits permits   `json:"permits,omitzero" validate:"optional" swaggertype:"integer" minimum:"1" maximum:"10000" default:"1"`
+	Wait    *duration `json:"wait,omitempty" swaggertype:"string" default:"10s" example:"25s"` // How long to wait in the queue, up to `10m`, or `24h` on a hold stream or the lease channel. With `0`, the request is granted or refused at once.
+	// How long the lease lives without renewal, from `1s` to the semaphore's `ttl_max`. Default: the semaphore's `ttl`. With `0`, which needs the
+	// scope `operate`, the lease never expires.
+	TTL      *duration `json:"ttl,omitempty" swaggertype:"string" example:"1m"`
+	Holder   string    `json:"holder,omitempty" maxLength:"128" example:"db7/nightly"`      // Your name in lists and logs. Default: your user and address.
+	Priority int       `json:"priority,omitempty" minimum:"-100" maximum:"100" default:"0"` // A head start in the queue. Each point is worth 10 s. Your token may limit it.
+	// The limit with which to create the semaphore if it does not exist. A different limit later fails with `limit_mismatch`. If an operator has
+	// defined the semaphore, it is ignored.
+	Limit            int               `json:"limit,omitempty" minimum:"1" maximum:"1000000"`
+	Place            string            `json:"place,omitempty"`                                    // The `place` of an earlier refusal or `waiting` message. Within ten minutes, it gives you your position in the queue back.
+	Key              string            `json:"key,omitempty" maxLength:"128"`                      // An idempotency key, which makes it safe to retry: a request with the same key continues the first one.
+	Attributes       map[string]string `json:"attributes,omitempty"`                               // Up to 64 strings that name the tenant or that a policy reads, such as `{"tier":"gold"}`. In a form, write `attr.tier=gold`.
+	Cost             costs             `json:"cost,omitempty" swaggertype:"object,integer"`        // What the work takes from each budget, such as `{"tokens":12000}`, or in a form `cost.tokens=12000`. Default: 1 of each budget. An unknown name is ignored with a warning.
+	Supersede        string            `json:"supersede,omitempty" maxLength:"128" example:"main"` // A group name of your choice. The request replaces older waiters that have the same group name, user and semaphores.
+	SupersedeHolders bool              `json:"supersede_holders,omitempty" default:"false"`        // Also revokes the leases of that group, or breaks them if their clients cannot be told to stop. Your request waits until they have ended, even if that takes longer than `wait`.
+	deprecatedAcquire
+}
+
+// holdRequest asks for permits that are held as long as the connection is open.
+type holdRequest struct {
+	acquireRequest
+	Grace duration `json:"grace,omitempty" swaggertype:"string" default:"0s" example:"30s"` // How long the lease is kept after the connection has closed, up to `10m`. It does not extend the lease beyond its TTL or `hold_max`.
+}
+
+// buildAcquire makes the request for the engine, which checks whether the semaphores allow it.
+func (q *acquireRequest) buildAcquire(name string, who *principal, holder engine.Holder, most time.Duration) (engine.Acquire, error) {
+	a := engine.Acquire{
+		Key: q.Key, AllFree: q.Permits.allFree, Wait: waitUsual, Priority: min(q.Priority, who.PriorityMax), Limit: q.Limit,
+		Holder: holder, Cost: q.Cost, Attributes: q.Attributes, Supersede: q.Supersede, SupersedeHolders: q.SupersedeHolders,
+	}
+	a.Holder.Name = q.Holder
+	if q.Holder == "" {
+		a.Holder.Name = holder.Principal + "@" + holder.Address
+	}
+	switch {
+	case q.Priority < -auth.PriorityMax || q.Priority > auth.PriorityMax: // the token's limit lowers it, but refuses nothing
+		return a, badRequest("priority", "priority must be from %d to %d", -auth.PriorityMax, auth.PriorityMax)
+	case name != "" && q.Permits.of != nil:
+		return a, badRequest("permits", "permits of several semaphores are for /v1/acquire, without a name")
+	case name != "":
+		a.Wants = []engine.Want{{Semaphore: name, Permits: max(q.Permits.count, 1)}}
+		if a.AllFree {
+			a.Wants[0].Permits = 0
+			a.Wait = 0
+		}
+	case q.Permits.of == nil:
+		return a, badRequest("permits", `permits must name the semaphores: {"gpu":2,"licence":1}`)
+	default:
+		for _, semaphore := range slices.Sorted(maps.Keys(q.Permits.of)) {
+			a.Wants = append(a.Wants, engine.Want{Semaphore: semaphore, Permits: q.Permits.of[semaphore]})
+		}
+	}
+	for _, want := range a.Wants {
+		if err := who.MayUse(want.Semaphore); err != nil {
+			return a, err
+		}
+	}
+	if q.Wait != nil && !a.AllFree {
+		a.Wait = time.Duration(*q.Wait)
+		if err := q.Wait.within("wait", most); err != nil {
+			return a, err
+		}
+	}
+	var err error
+	if a.TTL, err = ttlOf(q.TTL, who); err != nil {
+		return a, err
+	}
+	if err := q.applyDeprecated(&a); err != nil {
+		return a, err
+	}
+	return a, policies.CheckAttributes(q.Attributes)
+}
+
+// buildHeldAcquire is buildAcquire for a lease that lives as long as a connection.
+func (q *holdRequest) buildHeldAcquire(name string, who *principal, holder engine.Holder) (engine.Acquire, error) {
+	acquire, err := q.buildAcquire(name, who, holder, waitMaxHeld)
+	switch {
+	case err != nil:
+		return acquire, err
+	case acquire.TTL == engine.Never:
+		return acquire, badRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
+	}
+	return acquire, q.Grace.within("grace", graceMax)
+}
+
+// ttlOf returns a TTL for the engine: 0 if none was given, and Never if it was 0. That is for operators, since a lease without an end
+// that is forgotten stays for ever.
+func ttlOf(ttl *duration, who *principal) (time.Duration, error) {
+	switch {
+	case ttl == nil:
+		return 0, nil
+	case *ttl > 0:
+		return time.Duration(*ttl), nil
+	case who.May(auth.ScopeOperate) != nil:
+		return 0, newProblem(kindForbidden, "a lease that never expires (ttl=0) needs a token with the scope operate")
+	}
+	return engine.Never, nil
+}
+
+// requestPermits hands a request for permits to the engine, for REST, hold streams and the lease channel.
+func (s *Server) requestPermits(ctx context.Context, a engine.Acquire, place string, keep bool, tell func(engine.Event)) *engine.Request {
+	return s.engine.Ask(a, place, keep, s.withSpan(ctx, a.Wants, tell))
+}
 
 // callHeader carries an attempt over REST. Older servers ignore a header, while they would refuse an unknown field.
 const callHeader = "Permitd-Call"

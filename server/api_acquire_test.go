@@ -80,15 +80,3 @@ func TestAnInvalidCallOnTheChannelNamesItsField(t *testing.T) {
 		}
 	}
 }
-
-func TestARefusedConsumeOnTheChannelHasTheStatus429(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	s.take("db", "limit=1")
-	w := s.open()
-	w.expect("welcome")
-	w.send(`{"type":"consume","ref":"1","semaphore":"db"}`)
-	if m := w.expect("refused"); m["status"] != 429.0 || m["kind"] != "no_permit" {
-		t.Error(m)
-	}
-}

@@ -1,18 +1,80 @@
 package server
 
 import (
-	"fmt"
+	"errors"
 	"time"
-
-	"github.com/go-json-experiment/json"
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/server/internal/monitor"
 	"github.com/permitd/permitd/server/internal/params"
 )
 
-// Budgets, shares and slots, as the API has them.
+// definition is what operators can set. A field that is left out gets its default in a PUT, and is not changed by a PATCH.
+type definition struct {
+	Limit       amount   `json:"limit" swaggertype:"integer" validate:"optional" minimum:"1" maximum:"1000000"` // The number of permits. It is required unless you set `slots` or `budgets`. A PATCH can also change it by an amount, such as `"+5"`.
+	TTL         lifetime `json:"ttl" swaggertype:"string" default:"30s"`                                        // How long a lease lasts without a renewal, if the request names no TTL. It goes from `1s` to `ttl_max`.
+	TTLMax      lifetime `json:"ttl_max" swaggertype:"string" default:"1h"`                                     // The longest TTL that a request may ask for, up to `7d`.
+	MaxWaiters  amount   `json:"max_waiters" swaggertype:"integer" default:"100000"`                            // When this many requests wait, further requests are refused at once.
+	MinHold     duration `json:"min_hold" swaggertype:"string" default:"0s"`                                    // The shortest time between two grants of the same permit, up to `24h`.
+	HoldMax     duration `json:"hold_max" swaggertype:"string" default:"0s"`                                    // A lease older than this is no longer renewed, so it ends when its TTL runs out. With `0s`, renewals never stop.
+	ExpiresIn   duration `json:"expires_in" swaggertype:"string" default:"0s"`                                  // The semaphore is deleted when nobody has used it for this long. With `0s`, a declared semaphore is never deleted.
+	ShareBy     string   `json:"share_by" example:"tenant"`                                                     // The attribute that names a request's tenant, or `user` for the name of the caller's token. A free permit goes to the tenant that holds the fewest.
+	ShareMax    int      `json:"share_max" minimum:"0" default:"0"`                                             // The most permits that one tenant may hold, or 0 for no cap.
+	Paused      bool     `json:"paused" default:"false"`                                                        // While this is true, nothing is granted. Leases and waiting requests stay.
+	ObserveOnly bool     `json:"observe_only,omitempty" default:"false"`                                        // While this is true, a request that the limit, a budget or a cap would hold back is granted, and marked with `over_limit`.
+	Policy      *binding `json:"policy,omitempty"`                                                              // The policy that decides on each request.
+	Shadow      *binding `json:"shadow,omitempty"`                                                              // A second policy whose answers are only compared and recorded, for testing.
+	Description string   `json:"description" maxLength:"1000"`                                                  // A note for people.
+	PauseReason string   `json:"pause_reason,omitempty" maxLength:"200"`                                        // Why you pause the semaphore. Send it together with `paused`. Answers have the reason in `pause`.
+	limits
+	deprecatedDefinition
+} //	@Description	The settings of a semaphore or template. A setting that you leave out gets its default in a PUT, and is not changed by a PATCH.
+
+// binding ties a semaphore to a policy.
+type binding struct {
+	Name      string   `json:"name" validate:"required"`                                    // The policy's name.
+	Version   string   `json:"version,omitempty"`                                           // Pins the binding to a version: the SHA-256 of its module, or the first 8 digits. Default: the active version.
+	Config    string   `json:"config,omitempty" maxLength:"16384"`                          // A text that the policy reads.
+	OnFault   string   `json:"on_fault,omitempty" enums:"deny,allow_requested,unavailable"` // When the policy fails, the request gets 500 (`deny`), goes on without the policy (`allow_requested`), or gets 503 (`unavailable`). Default: `deny`.
+	Timeout   duration `json:"timeout,omitempty" swaggertype:"string" default:"50ms"`       // How long the policy may take for one request, from `20ms` to `500ms`.
+	Isolation string   `json:"isolation,omitempty" enums:"pooled,fresh"`                    // With `pooled`, one instance of the module serves many requests. With `fresh`, each request gets a new instance. Default: `pooled`.
+	deprecatedBinding
+}
+
+func definitionOf(d *engine.Definition) definition {
+	return definition{
+		Limit: amount(d.Limit), TTL: lifetime(d.TTL), TTLMax: lifetime(d.TTLMax), MaxWaiters: amount(d.MaxWaiters),
+		MinHold: duration(d.MinHold), HoldMax: duration(d.HoldMax), ExpiresIn: duration(d.ExpiresIn), Paused: d.Paused,
+		ShareBy: d.ShareBy, ShareMax: d.ShareMax, limits: limitsOf(d.Limits), ObserveOnly: d.ObserveOnly,
+		Policy: bindingOf(&d.Policy), Shadow: bindingOf(&d.Shadow), Description: d.Description,
+		deprecatedDefinition: deprecatedDefinition{lifetime(d.PriorityStep)},
+	}
+}
+
+func (d *definition) engine() engine.Definition {
+	return engine.Definition{
+		Limit: int(d.Limit), TTL: time.Duration(d.TTL), TTLMax: time.Duration(d.TTLMax), MaxWaiters: int(d.MaxWaiters),
+		MinHold: time.Duration(d.MinHold), HoldMax: time.Duration(d.HoldMax), ExpiresIn: time.Duration(d.ExpiresIn), Paused: d.Paused,
+		ShareBy: d.ShareBy, ShareMax: d.ShareMax, Limits: d.limits.engine(), ObserveOnly: d.ObserveOnly,
+		Policy: d.Policy.engine(), Shadow: d.Shadow.engine(), Description: d.Description, PriorityStep: time.Duration(d.PriorityStep),
+	}
+}
+
+func bindingOf(b *engine.Binding) *binding {
+	if *b == (engine.Binding{}) {
+		return nil
+	}
+	return &binding{b.Name, b.Version, b.Config, b.OnFault, duration(b.Timeout), b.Isolation, deprecatedBinding{}}
+}
+
+func (b *binding) engine() engine.Binding {
+	if b == nil {
+		return engine.Binding{}
+	}
+	return engine.Binding{
+		Name: b.Name, Version: b.Version, Config: b.Config, OnFault: b.OnFault, Timeout: time.Duration(b.Timeout), Isolation: b.Isolation,
+	}
+}
 
 // limits are the budgets, share overrides and slots of a definition. A PATCH merges the objects, where null removes an entry, and
 // replaces the lists.
@@ -26,40 +88,6 @@ type limits struct {
 	ShareBudgets map[string]map[string]*budget `json:"share_budgets,omitempty"` // Budgets for up to 1,000 single tenants. The entry `"*"` applies to each tenant that is not listed.
 
 	slotsChanged bool // a PATCH gave DisabledSlots as changes
-}
-
-// slotName is written as a string or a number.
-type slotName string
-
-func (n *slotName) UnmarshalJSON(text []byte) error {
-	if text[0] != '"' && (text[0] < '0' || text[0] > '9') {
-		return params.ValueError(fmt.Sprintf("the name or the number of a slot, not %.64s", text))
-	}
-	*n = slotName(params.Unquote(text))
-	return nil
-}
-
-// costs are amounts by budget. An amount cannot be null, which is how JavaScript writes NaN: it would cost nothing.
-type costs map[string]int64
-
-func (c *costs) UnmarshalJSON(text []byte) error {
-	var amounts map[string]*int64
-	valid := json.Unmarshal(text, &amounts) == nil
-	*c = make(costs, len(amounts))
-	for name, n := range amounts {
-		valid = valid && n != nil
-		if valid {
-			(*c)[name] = *n
-		}
-	}
-	if !valid {
-		return params.ValueError(fmt.Sprintf(`an integer for each budget, such as {"tokens":12000}, not %.64s`, text))
-	}
-	return nil
-}
-
-func (q *releaseRequest) usage() rules.Usage {
-	return rules.Usage{Used: q.Used, Backoff: time.Duration(q.Backoff)}
 }
 
 // limitsOf makes a deep copy, since a PATCH is decoded into it.
@@ -123,126 +151,45 @@ func convertNames[To, From ~string](names []From) (out []To) {
 	return out
 }
 
-// limitsStatus is the state of a semaphore's budgets, shares and slots.
-type limitsStatus struct {
-	Template string `json:"template,omitempty"` // The pattern of the template that defines the semaphore.
-	// True if a holder is alive but seems to hang: somebody waits, and a lease has lasted over three times as long as is usual, and longer than
-	// the TTL. It is false until the leader has seen three leases end.
-	HeldLong   bool             `json:"held_long,omitempty"`
-	Disabled   int              `json:"disabled,omitempty"`    // Permits that are not available because their slots were taken out of service.
-	BackoffMS  int64            `json:"backoff_ms,omitempty"`  // For how many more milliseconds nothing is granted, because a holder asked for a backoff.
-	Blocked    *obstacle        `json:"blocked,omitempty"`     // Why the first waiter waits.
-	Throttled  string           `json:"throttled,omitempty"`   // The budget that the first waiter waits for, or that refused a request in the last minute.
-	ShortMS    int64            `json:"short_ms,omitempty"`    // About how many more milliseconds the first waiter must wait for the budget in `throttled`.
-	Emptied    bool             `json:"emptied,omitempty"`     // True if a loss of data or a restore has emptied a quota. A refill or the next calendar period ends that.
-	Balances   map[string]int64 `json:"balances,omitempty"`    // What is left of each budget. A negative number is debt.
-	ShareCount int              `json:"share_count,omitempty"` // The number of tenants that hold permits or wait.
-	Shares     []shareStatus    `json:"shares,omitempty"`      // Up to 100 tenants, those with the most waiters first, and then those with the most permits. Lists of semaphores leave this out.
-	Slots      []slotStatus     `json:"slots,omitempty"`       // The slots that are named or disabled. Lists of semaphores leave this out.
-
-	DisabledTaken int          `json:"disabled_taken,omitempty"` // The number of disabled slots that are still held or cooling.
-	Observed      *observation `json:"observed,omitempty"`       // What a semaphore with `observe_only` has seen. Lists leave this out, and a template counts for all its semaphores.
+// convert turns the definition of a request into the engine's. It drops a shadow that would answer as the policy does.
+func (d *definition) convert() (engine.Definition, error) {
+	if err := d.applyDeprecated(); err != nil {
+		return engine.Definition{}, err
+	}
+	want := d.engine()
+	policy, shadow := want.Policy, want.Shadow
+	if policy.Name == shadow.Name && policy.Version == shadow.Version && policy.Config == shadow.Config {
+		want.Shadow = engine.Binding{}
+	}
+	return want, nil
 }
 
-// shareStatus is a share that holds permits, waits, or has spent of its own budgets.
-type shareStatus struct {
-	Name    string `json:"name"`    // The tenant's name.
-	Permits int    `json:"permits"` // The tenant's permits that are held or cooling.
-	Waiting int    `json:"waiting"` // The number of the tenant's waiting requests.
-	Max     int    `json:"max"`     // The most permits that the tenant may hold, or 0 if it has no cap.
-
-	Balances map[string]int64 `json:"balances,omitempty"` // What is left of each of the tenant's own budgets.
+// NormalizeDefinition returns the JSON with which a server would answer a PUT of a definition: with all defaults, and with each value
+// in one spelling. Two definitions mean the same if their results are equal. It needs no server, so it does not check the policies that
+// the definition names. If the definition is invalid, the error is an *engine.Error that names the field.
+func NormalizeDefinition(text []byte) ([]byte, error) {
+	var given definition
+	err := params.Unmarshal(text, &given)
+	if err != nil {
+		return nil, asInvalid(err)
+	}
+	d, err := given.convert()
+	if err != nil {
+		return nil, asInvalid(err)
+	}
+	if err := d.Validate(); err != nil {
+		return nil, err
+	}
+	return encode(definitionOf(new(d.WithDefaults()))), nil
 }
 
-// slotStatus is a slot that is named or disabled.
-type slotStatus struct {
-	Number   int    `json:"number"`         // The slot's number, from 0.
-	Name     string `json:"name,omitempty"` // The slot's name, if it has one.
-	Taken    bool   `json:"taken"`          // True if the slot is held or cooling.
-	Disabled bool   `json:"disabled"`       // True if the slot was taken out of service.
-}
-
-func limitsStatusOf(s *engine.Semaphore) limitsStatus {
-	st := &s.Status
-	out := limitsStatus{Template: s.Template, HeldLong: st.HeldLong, Disabled: st.Disabled, BackoffMS: st.Backoff.Milliseconds(), ShareCount: st.Shares}
-	out.Throttled = st.Throttled
-	out.ShortMS = monitor.ShortFor(s).Milliseconds()
-	out.Emptied = st.Emptied
-	out.DisabledTaken = st.DisabledTaken
-	out.Observed = observationOf(st.Observed)
-	switch {
-	case st.Obstacle.Cause == "":
-	case st.Obstacle.Semaphore == s.Name:
-		out.Blocked = new(obstacleOf(st.Obstacle))
-	default: // the reader's token may not be for that one
-		out.Blocked = &obstacle{Cause: "other_semaphore"}
+// asInvalid turns an error in the parameters of a request into a type that other packages know.
+func asInvalid(err error) error {
+	invalid := &engine.Error{Kind: "invalid", Detail: err.Error()}
+	if e, ok := errors.AsType[*params.Error](err); ok {
+		invalid.Field = e.Field
+	} else if e, ok := errors.AsType[*engine.Error](err); ok {
+		invalid.Field = e.Field
 	}
-	if st.Detail == nil {
-		return out
-	}
-	out.Balances = balancesOf(st.Detail.Budgets)
-	for _, share := range st.Detail.Shares {
-		var own map[string]int64
-		if share.Budgets != nil {
-			own = balancesOf(share.Budgets.Budgets)
-		}
-		out.Shares = append(out.Shares, shareStatus{Name: share.Name, Permits: share.Permits, Waiting: share.Waiting, Max: share.Max, Balances: own})
-	}
-	for _, slot := range st.Detail.Slots {
-		out.Slots = append(out.Slots, slotStatus(slot))
-	}
-	return out
-}
-
-func balancesOf(budgets []rules.BudgetStatus) map[string]int64 {
-	balances := map[string]int64{}
-	for _, b := range budgets {
-		balances[b.Name] = b.Balance
-	}
-	return balances
-}
-
-// obstacle says why a request waits. Behind others in line, it is what the first one waits for.
-type obstacle struct {
-	Cause    string `json:"cause,omitempty" enums:"permits,budget,backoff,share,reserved,paused,recovering,revoking,other_semaphore"` // Why the request waits, or why the first request ahead of it waits. The manual's page on the queue explains each cause.
-	Budget   string `json:"budget,omitempty"`                                                                                         // The budget that has too little left, or that is too small for the cost.
-	Share    string `json:"share,omitempty"`                                                                                          // The tenant that has reached its cap, or whose own budget has too little left.
-	ShareMax int    `json:"share_max,omitempty"`                                                                                      // The most permits that this tenant may hold.
-}
-
-func obstacleOf(o rules.Obstacle) obstacle { return obstacle{o.Cause, o.Budget, o.Share, o.ShareMax} }
-
-// explainObstacle says in a sentence why a request waits; "" if the leader did not say.
-func explainObstacle(o rules.Obstacle) string {
-	left := duration(max(time.Second, o.For.Round(time.Second)))
-	switch o.Cause {
-	case rules.CausePermits:
-		return fmt.Sprintf("too few permits of %s are free", o.Semaphore)
-	case rules.CauseBudget:
-		owner := o.Semaphore
-		why := ""
-		if o.Share != "" {
-			owner = fmt.Sprintf("the share %q of %s", o.Share, o.Semaphore)
-		}
-		if o.Lost {
-			why = ": it was emptied after a loss of data; permitd refill fills it"
-		}
-		if o.For >= rules.ForecastMax {
-			return fmt.Sprintf("the budget %s of %s is short, and refills too slowly to wait for%s", o.Budget, owner, why)
-		}
-		return fmt.Sprintf("the budget %s of %s is short for about %s%s", o.Budget, owner, left, why)
-	case rules.CauseBackoff:
-		return fmt.Sprintf("%s grants nothing for another %s: a holder asked for a backoff", o.Semaphore, left)
-	case rules.CauseShare:
-		return fmt.Sprintf("the share %q of %s would exceed its cap of %d", o.Share, o.Semaphore, o.ShareMax)
-	case rules.CauseReserved:
-		return fmt.Sprintf("what is free of %s is reserved for an older request, which polls or needs other semaphores too", o.Semaphore)
-	case rules.CauseRevoking:
-		return fmt.Sprintf("the superseded holders of %s are stopping, for at most %s", o.Semaphore, left)
-	case rules.CauseRecovering:
-		return fmt.Sprintf("%s grants nothing while the cluster recovers", o.Semaphore)
-	case rules.CausePaused:
-		return o.Semaphore + " is paused, or all its slots are disabled"
-	}
-	return ""
+	return invalid
 }

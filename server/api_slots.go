@@ -7,7 +7,19 @@ import (
 	"strings"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/params"
 )
+
+// slotName is written as a string or a number.
+type slotName string
+
+func (n *slotName) UnmarshalJSON(text []byte) error {
+	if text[0] != '"' && (text[0] < '0' || text[0] > '9') {
+		return params.ValueError(fmt.Sprintf("the name or the number of a slot, not %.64s", text))
+	}
+	*n = slotName(params.Unquote(text))
+	return nil
+}
 
 // hasSign reports whether a name looks like a change. A form makes a space of +.
 func (n slotName) hasSign() bool { return len(n) > 1 && strings.Contains("+- ", string(n[0])) }

@@ -1,7 +1,5 @@
 package server
 
-// This file reads and writes the frames of the lease channel. channel.go serves its messages.
-
 import (
 	"bufio"
 	"bytes"
@@ -18,6 +16,8 @@ import (
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/batch"
 )
+
+// This file reads and writes the frames of the lease channel. channel_dispatch.go serves its messages.
 
 // linesProtocol is channelProtocol with several messages in a frame, one a line. The WebSocket libraries of Java and Python make a
 // system call for each frame.

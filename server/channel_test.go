@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"strings"
@@ -212,52 +211,6 @@ func TestAnInvalidMessageIsAnsweredAndCostsNoLease(t *testing.T) {
 	w.expect("released")
 }
 
-func TestWhatHappensToALeaseDependsOnHowItsConnectionEnds(t *testing.T) {
-	t.Parallel()
-	for name, test := range map[string]struct {
-		leave func(*wire) error
-		grace string
-		held  bool // the lease lives on
-	}{
-		"closed": {func(w *wire) error {
-			return w.WriteControl(websocket.CloseMessage, websocket.FormatCloseMessage(1000, ""), time.Now().Add(time.Second))
-		}, "0s", false},
-		"without a close frame": {func(w *wire) error { return w.Close() }, "0s", false},
-		"reset": {func(w *wire) error {
-			return errors.Join(w.NetConn().(*net.TCPConn).SetLinger(0), w.Close())
-		}, "0s", false},
-		"closed, with a grace": {func(w *wire) error { return w.Close() }, "10m", true},
-		"a message that is too large": {func(w *wire) error {
-			err := w.WriteMessage(websocket.TextMessage, make([]byte, 2*messageMax))
-			if code := w.closed(); code != websocket.CloseMessageTooBig {
-				return fmt.Errorf("closed with %d", code)
-			}
-			return err
-		}, "0s", true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := serve(t)
-			w := s.open()
-			w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"grace":"%s"}`, test.grace)
-			lease := w.expect("granted")["lease"]
-			w.send(`{"type":"acquire","ref":"2","semaphore":"db","wait":"24h"}`)
-			w.expect("waiting")
-			if err := test.leave(w); err != nil {
-				t.Fatal(err)
-			}
-			s.awaitWaiting(0)
-			if test.held {
-				other := s.open()
-				other.send(`{"type":"attach","ref":"1","lease":"%s"}`, lease)
-				other.expect("granted")
-				return
-			}
-			s.awaitFree()
-		})
-	}
-}
-
 func TestALeaseThatIsAttachedElsewhereMoves(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -279,80 +232,6 @@ func TestALeaseThatIsAttachedElsewhereMoves(t *testing.T) {
 	if m := second.expect("lost"); m["reason"] != "broken" || m["detail"] != "maintenance" {
 		t.Errorf("%v", m)
 	}
-}
-
-func TestCancelsAndDisconnectsAtTheInstantOfTheGrantLeaveNothingBehind(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	held := s.take("db", "limit=1")
-	for i := range *rounds {
-		w := s.open()
-		w.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1m"}`)
-		w.expect("waiting")
-		var both sync.WaitGroup
-		both.Go(func() { s.answers(200, "POST", db+"/release", "lease="+held) })
-		both.Go(func() {
-			time.Sleep(rand.N(200 * time.Microsecond)) // about as long as a grant takes
-			if i%2 == 0 {
-				w.send(`{"type":"cancel","ref":"2","of":"1"}`)
-			} else if err := w.Close(); err != nil {
-				t.Error(err)
-			}
-		})
-		both.Wait()
-		held = s.answers(200, "POST", db+"/acquire", "wait=1m", "Accept: text/plain")
-	}
-}
-
-func TestAGrantThatComesTooLateToBeToldIsGivenBack(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	held := s.take("db", "limit=1")
-	w := s.open()
-	const ask = `{"type":"acquire","ref":"1","semaphore":"db","wait":"1h","ttl":"10m","key":"once"}`
-	w.send(ask)
-	w.expect("waiting")
-	c := s.channels.all()[0]
-	c.mu.Lock()
-	go s.ask("POST", "/v1/release", "lease="+held)
-	s.awaitWaiting(0)
-	c.closeLocked(closeRestart)
-	c.mu.Unlock()
-	s.awaitFree()
-	again := s.open()
-	again.send(ask)
-	again.expect("granted")
-}
-
-func TestALeaseSurvivesConnectionsThatEndWhileItIsAttached(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	attach := fmt.Sprintf(`{"type":"attach","ref":"1","lease":%q}`, s.take("db", "limit=1"))
-	for range 20 {
-		w := s.open()
-		w.expect("welcome")
-		c := s.channels.all()[0]
-		w.send("%s", attach)
-		end := func() bool {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			if len(c.asked) == 0 {
-				return false
-			}
-			c.closeLocked(closeRestart)
-			return true
-		}
-		for began := time.Now(); !end(); {
-			if time.Since(began) > time.Minute {
-				t.Fatalf("the lease is not attached: %+v", s.status("db"))
-			}
-		}
-		_ = w.Close()
-		testenv.AwaitEqual(t, "no channel is open", 0, func() int { return len(s.channels.all()) })
-	}
-	w := s.open()
-	w.send("%s", attach)
-	w.expect("granted")
 }
 
 func TestARestartTellsItsChannelsAndLeavesTheirLeases(t *testing.T) {
@@ -453,22 +332,6 @@ func TestThousandsOfHoldersComeBackAtOnce(t *testing.T) {
 	if st := s.status("db"); st.InUse != connections*each {
 		t.Errorf("%+v", st)
 	}
-}
-
-// The holder behind a link that drops everything may still trust its lease (bullmq 2857).
-func TestWhatASilentConnectionHoldsIsLeftToItsTTL(t *testing.T) {
-	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
-		s := serveInBubble(t)
-		w := s.open()
-		w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"10m","grace":"1s"}`)
-		granted := time.Now()
-		w.expect("granted")
-		s.answers(200, "POST", db+"/acquire", "wait=10m") // and nobody reads w
-		if held := time.Since(granted); held < 10*time.Minute-time.Second {
-			t.Errorf("the next holder came after %v", held)
-		}
-	})
 }
 
 func TestAClientThatAnswersPingsStays(t *testing.T) {
@@ -587,23 +450,6 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 			t.Error(err)
 		}
 		served.Wait()
-	})
-}
-
-func TestAShutdownWaitsNoLongerThanItIsAllowed(t *testing.T) {
-	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
-		const allowed = 50 * time.Millisecond
-		s := serveInBubble(t)
-		stuck := make(chan struct{})
-		defer close(stuck)
-		s.channels.work.Go(func() { <-stuck })
-		ctx, cancel := context.WithTimeout(t.Context(), allowed)
-		defer cancel()
-		began := time.Now()
-		if err := s.Shutdown(ctx); time.Since(began) < allowed || time.Since(began) > 2*allowed {
-			t.Errorf("it took %v: %v", time.Since(began), err)
-		}
 	})
 }
 

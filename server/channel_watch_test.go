@@ -2,16 +2,11 @@ package server
 
 import (
 	"fmt"
-	"net/http"
-	"os"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/permitd/permitd/deploy/testenv"
-	"github.com/permitd/permitd/engine"
-	"github.com/permitd/permitd/server/internal/monitor"
 )
 
 // awaitState reads states until done accepts one, and returns it.
@@ -138,91 +133,4 @@ func TestATokenHearsNothingOfSemaphoresThatItIsNotFor(t *testing.T) {
 		})
 	}
 	s.answers(204, "DELETE", "/v1/semaphores/secret?break=true", "", ops)
-}
-
-func TestMetricsTellWhatHappens(t *testing.T) {
-	t.Parallel()
-	s := serve(t, func(c *Config) { c.MetricsSemaphores = 2 })
-	for i := range 4 {
-		s.take(fmt.Sprint("s", i), "limit=1")
-	}
-	s.answers(423, "POST", "/v1/semaphores/s0/acquire", "wait=0")
-	text := s.answers(200, "GET", "/metrics", "")
-	for _, line := range []string{
-		`permitd_acquires_total{outcome="granted",semaphore="s0"} 1`,
-		`permitd_acquires_total{outcome="granted",semaphore="_other"} 2`,
-		`permitd_acquires_total{outcome="no_permit",semaphore="s0"} 1`,
-		`permitd_semaphore_in_use{semaphore="s1"} 1`,
-		`permitd_semaphore_in_use{semaphore="_other"} 2`,
-		`permitd_leader 1`,
-		`permitd_elections_total{reason="cold_start"} 1`,
-		`permitd_batch_commit_seconds_count `,
-		`permitd_leases_lost_total{reason="expired",semaphore="s0"} 0`,
-		`permitd_nodes_in_quorum 1`,
-		`permitd_node_state{node="memory",state="up"} 1`,
-		`permitd_http_request_duration_seconds_count{code="423",method="POST",route="/v1/semaphores/:name/acquire"} 1`,
-		`permitd_build_info{`,
-	} {
-		if !strings.Contains(text, line) {
-			t.Errorf("no %s in %s", line, text)
-		}
-	}
-}
-
-func TestTheLastMinutesAreRemembered(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	s.take("db", "limit=1")
-	s.answers(423, "POST", db+"/acquire", "wait=0")
-	var o observer
-	for i := range monitor.SamplesMax + 5 {
-		s.observe(&o, time.Now().Add(time.Duration(i)*monitor.SampleEvery))
-	}
-	var h historyColumns
-	read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h)
-	if len(h.At) != monitor.SamplesMax || len(h.WaitP99MS) != monitor.SamplesMax || h.InUse[0] != 1 {
-		t.Errorf("%+v", h)
-	}
-	var all list[recentUse]
-	read(t, s.answers(200, "GET", "/v1/history", ""), &all)
-	if use := all.Items[0]; len(use.InUse) != monitor.SamplesMax/monitor.SamplesOfUse || use.InUse[0] != 1 || use.Limit[0] != 1 {
-		t.Errorf("%+v", use)
-	}
-	s.answers(404, "GET", "/v1/history?semaphore=none", "")
-	s.answers(204, "DELETE", db+"?break=true", "")
-	s.metrics.Track(nil)
-	if text := s.answers(200, "GET", "/metrics", ""); strings.Contains(text, `permitd_acquires_total{outcome="granted",semaphore="db"}`) {
-		t.Error("a semaphore that is no more has metrics")
-	}
-}
-
-func TestEveryErrorHasItsStatus(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	kinds := regexp.MustCompile(`engine.Error\{Kind: "(\w+)"|Err\w+ += &Error\{Kind: "(\w+)"`)
-	found := 0
-	for _, file := range []string{"../engine/semaphore/error.go", "../policies/policy.go"} {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, kind := range kinds.FindAllStringSubmatch(string(text), -1) {
-			found++
-			if p := s.problemOf(&engine.Error{Kind: kind[1] + kind[2]}); p.Status == 0 || p.Kind == kindInternal {
-				t.Errorf("%s has no status", kind[1]+kind[2])
-			}
-		}
-	}
-	if found < 20 {
-		t.Errorf("only %d kinds were found", found)
-	}
-	for err, want := range map[error]string{
-		&engine.Error{Kind: "invalid", Field: "x"}: kindBadRequest,
-		engine.ErrClosed:     kindDraining,
-		http.ErrNotSupported: kindInternal,
-	} {
-		if p := s.problemOf(err); p.Kind != want || p.Status != statuses[want] {
-			t.Errorf("%v: %+v", err, p)
-		}
-	}
 }

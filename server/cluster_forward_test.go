@@ -9,6 +9,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"io"
 	"math/big"
 	"net"
 	"net/http"
@@ -205,4 +206,25 @@ func TestAFollowerTellsAWaiterThatAnotherTenantHasPassedIt(t *testing.T) {
 	w.send(`{"type":"acquire","ref":"b","semaphore":"db","attributes":{"tenant":"beta"},"priority":100}`)
 	hears("b: 0 ahead, 0 in total")
 	hears("a: 0 ahead, 1 in total")
+}
+
+func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	for _, test := range []struct{ kind, detail, want string }{
+		{"not_found", "path not found; a / within a name is written %2F", "the leader still runs an older release"},
+		{"not_found", "this server runs no policies", "this server runs no policies"},
+		{"unknown_semaphore", "there is no semaphore path not found", "there is no semaphore"},
+	} {
+		old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(http.StatusNotFound)
+			_, _ = io.WriteString(w, `{"status":404,"kind":"`+test.kind+`","detail":"`+test.detail+`"}`)
+		}))
+		w := httptest.NewRecorder()
+		err := s.forward(&answer{ResponseWriter: w, who: &principal{}}, httptest.NewRequest("GET", db+"/balances", nil), &principal{}, engine.Leader{Announce: old.URL}, nil)
+		old.Close()
+		if p := problemIn(t, w.Body.String()); err != nil || w.Code != 404 || p.Kind != test.kind || !strings.Contains(p.Detail, test.want) {
+			t.Errorf("%v, %d %s", err, w.Code, w.Body)
+		}
+	}
 }

@@ -2,7 +2,6 @@ package server
 
 import (
 	"crypto/rand"
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -14,7 +13,6 @@ import (
 	"time"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/server/internal/monitor"
 )
 
 // eventsMax is how many acts of operators the leader keeps, and how many other events.
@@ -159,134 +157,6 @@ func actsOn(l *rules.Lease, act, reason string) (acts []event) {
 		acts = append(acts, event{Type: act, Semaphore: p.Semaphore, Lease: l.ID, Holder: l.Holder.Name, Reason: reason})
 	}
 	return acts
-}
-
-// listEvents answers with the recorded events, the oldest first, and with Accept: text/event-stream also with those to come.
-//
-//	@Summary		List who did what
-//	@Description	Lists the last 1,000 events, such as changed definitions and revoked leases. Grants and releases are no events. With `Accept: text/event-stream`, it streams the events as they happen.
-//	@ID				events
-//	@Tags			cluster
-//	@Param			semaphore		query	string	false	"Lists only the events of this semaphore."
-//	@Param			after			query	string	false	"Lists only the events after the one with this id."
-//	@Param			Last-Event-ID	header	string	false	"In a stream, it does the same as `after`."
-//	@Produce		json,text/event-stream
-//	@Success		200	{object}	list[event]
-//	@Security		Bearer
-//	@Router			/v1/events [get]
-func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *principal) error {
-	var q struct {
-		Semaphore string `json:"semaphore"`
-		After     string `json:"after"`
-	}
-	if err := decode(w, r, &q); err != nil {
-		return err
-	}
-	if err := s.loadActs(); err != nil {
-		return err
-	}
-	hidden := func(v event) bool {
-		aboutAnother := q.Semaphore != "" && v.Semaphore != q.Semaphore
-		return aboutAnother || !v.visibleTo(who)
-	}
-	if !wantsEventStream(r) {
-		found, _ := s.events.after(q.After)
-		return sendJSON(w, http.StatusOK, page(slices.DeleteFunc(found, hidden), ""))
-	}
-	if last := r.Header.Get("Last-Event-ID"); last != "" {
-		q.After = last
-	}
-	return s.streamEvents(w, r, who, q.After, hidden)
-}
-
-func (s *Server) streamEvents(w http.ResponseWriter, r *http.Request, who *principal, after string, hidden func(event) bool) error {
-	rc := http.NewResponseController(w)
-	w.Header().Set("Content-Type", "text/event-stream")
-	w.Header().Set("X-Accel-Buffering", "no")
-	if r.Method == http.MethodHead {
-		return nil
-	}
-	alive := time.NewTicker(aliveAfter)
-	defer alive.Stop()
-	tokens := s.auth.Changes()
-	text := []byte(": events\n\n") // proxies only pass on the header with the first byte of the body
-	for {
-		found, changed := s.events.after(after)
-		if s.auth.StillReads(who, who.Semaphores) != nil {
-			return nil
-		}
-		if r.Context().Err() != nil {
-			return errClientLeft
-		}
-		for _, v := range found {
-			after = v.ID
-			if !hidden(v) {
-				body, _ := json.Marshal(v) // of strings and numbers: it cannot fail
-				text = fmt.Appendf(text, "id: %s\ndata: %s\n\n", v.ID, body)
-			}
-		}
-		if len(text) > 0 {
-			_ = rc.SetWriteDeadline(time.Now().Add(streamWrite)) // fails only without a connection
-			if _, err := w.Write(text); err != nil || rc.Flush() != nil {
-				return errClientLeft
-			}
-		}
-		text = text[:0]
-		select {
-		case <-changed:
-		case <-alive.C:
-			text = append(text, ":\n\n"...)
-		case <-tokens:
-			tokens = s.auth.Changes()
-			if who.For != "" { // a replica of release 0.3 only checks the token when its client asks again
-				return nil
-			}
-		case <-s.draining:
-			return nil
-		case <-r.Context().Done():
-		}
-	}
-}
-
-// observer notes, once a second, what no request tells: samples for history, and events of nodes and leases.
-type observer struct {
-	leads   bool
-	sampled time.Time
-	// states has the state in which each node was last seen.
-	states map[string]string
-	// loads has the loads of the semaphores, for Monitor.Track.
-	loads map[string]float64
-}
-
-func (s *Server) observe(o *observer, now time.Time) {
-	leader, _ := s.engine.Leader()
-	if leader.Self && !o.leads {
-		s.events.add(event{Type: "leader_elected", Node: addressIn(leader.Announce)})
-		o.states = nil
-	}
-	o.leads = leader.Self
-	if !o.leads {
-		return
-	}
-	s.retryActs()
-	s.work.Go(func() { _ = s.loadActs() }) // outdatedWarning needs them. After an error, the next call tries again.
-	known := o.states
-	o.states = map[string]string{}
-	for _, n := range s.engine.Nodes() {
-		o.states[n.Name] = n.State
-		if known != nil && known[n.Name] != n.State {
-			s.events.add(event{Type: "node_changed", Node: n.Name, State: n.State, Reason: n.Reason})
-		}
-	}
-	for semaphore, count := range s.metrics.TakeExpired() {
-		s.events.add(event{Type: "leases_expired", Semaphore: semaphore, Count: count})
-	}
-	// Ticks jitter, so without the rounding every other sample would wait for a sixth tick.
-	if now.Sub(o.sampled).Round(time.Second) < monitor.SampleEvery {
-		return
-	}
-	o.sampled = now
-	o.loads = s.metrics.Track(o.loads)
 }
 
 // issuerAttr names the issuer of a signed token in a line of the log. For other tokens it is empty, which slog leaves out.

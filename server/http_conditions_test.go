@@ -48,36 +48,6 @@ func TestConditionsTakeStarsListsAndForeignTags(t *testing.T) {
 	}
 }
 
-func TestAcceptIsReadWithItsWeights(t *testing.T) {
-	t.Parallel()
-	const json, text, stream = "", "text", "stream"
-	for accept, want := range map[string]string{
-		"":                                    json,
-		"*/*":                                 json,
-		"image/png":                           json,
-		"application/json, text/plain, */*":   json, // axios
-		"text/html, */*;q=0.8":                json,
-		"text/plain;q=0":                      json,
-		"text/plain;q=0.5, application/json":  json,
-		"text/plain;q=0.5, */*":               json,
-		"text/*, text/plain; Q=0":             json,
-		"text/event-stream;q=0":               json,
-		"text/event-stream;q=0.1, */*":        json,
-		"Text/Plain; charset=utf-8":           text,
-		"text/plain, application/json":        text,
-		"*/*, text/plain":                     text,
-		"text/*":                              json, // as in release 0.3
-		"application/*;q=0, */*":              json,
-		"application/json;q=0.1\ntext/plain":  text,
-		"application/json\nTEXT/event-stream": stream,
-	} {
-		r := &http.Request{Header: http.Header{"Accept": strings.Split(accept, "\n")}}
-		if wantsText(r) != (want == text) || wantsEventStream(r) != (want == stream) {
-			t.Errorf("%q: text %v, stream %v", accept, wantsText(r), wantsEventStream(r))
-		}
-	}
-}
-
 func TestIfMatchTakesWhatRelease03Took(t *testing.T) {
 	t.Parallel()
 	for tag, rev := range map[string]int64{`""7""`: 7, `07`: 7, `"07"`: 7, `+7`: 7, `"7`: 7, `7"`: 7, `W/""+07`: 7, `W/`: 0, ``: 0} {
@@ -94,6 +64,33 @@ func TestAStarTiesOnlyAPutToARevision(t *testing.T) {
 		r := &http.Request{Method: method, Header: http.Header{"If-Match": {"*"}}}
 		if c, err := new(Server).conditionOf(r, "db", func(string) (int64, error) { return 7, nil }); err != nil || c != (engine.Condition{IfRev: rev}) {
 			t.Errorf("%s: %+v, %v", method, c, err)
+		}
+	}
+}
+
+func TestChangesDependOnTheRevisionTheyName(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	for _, step := range []struct {
+		status               int
+		method, body, header string
+	}{
+		{412, "PUT", "limit=1", `If-Match: "1"`},
+		{201, "PUT", "limit=1", "If-None-Match: *"},
+		{201, "PUT", "limit=1", "If-None-Match: *"}, // repeated
+		{412, "PUT", "limit=2", "If-None-Match: *"},
+		{200, "PUT", "limit=2", `If-Match: "1"`},
+		{200, "PUT", "limit=2", `If-Match: W/"1"`}, // repeated, and weakened by a proxy
+		{412, "PUT", "limit=3", `If-Match: "1"`},
+		{200, "PATCH", "limit=3", `If-Match: "2"`},
+		{412, "PATCH", "limit=4", `If-Match: "2"`},
+		{400, "PUT", "limit=4", "If-Match: x"},
+		{412, "DELETE", "", `If-Match: "2"`},
+		{204, "DELETE", "", `If-Match: "3"`},
+		{404, "DELETE", "", ""},
+	} {
+		if w := s.ask(step.method, db, step.body, step.header); w.Code != step.status {
+			t.Errorf("%+v: %d %s", step, w.Code, w.Body)
 		}
 	}
 }

@@ -1,6 +1,10 @@
 package server
 
 import (
+	"fmt"
+	"net/http"
+	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -42,6 +46,51 @@ func TestARequestThatGotNoPermitIsToldWhatWouldHelp(t *testing.T) {
 		r.Obstacle.Cause = cause
 		if detail := noPermit(&r).Detail; !strings.Contains(detail, want) {
 			t.Errorf("%q: %s", cause, detail)
+		}
+	}
+}
+
+func TestEveryErrorHasItsStatus(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	kinds := regexp.MustCompile(`engine.Error\{Kind: "(\w+)"|Err\w+ += &Error\{Kind: "(\w+)"`)
+	found := 0
+	for _, file := range []string{"../engine/semaphore/error.go", "../policies/policy.go"} {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, kind := range kinds.FindAllStringSubmatch(string(text), -1) {
+			found++
+			if p := s.problemOf(&engine.Error{Kind: kind[1] + kind[2]}); p.Status == 0 || p.Kind == kindInternal {
+				t.Errorf("%s has no status", kind[1]+kind[2])
+			}
+		}
+	}
+	if found < 20 {
+		t.Errorf("only %d kinds were found", found)
+	}
+	for err, want := range map[error]string{
+		&engine.Error{Kind: "invalid", Field: "x"}: kindBadRequest,
+		engine.ErrClosed:     kindDraining,
+		http.ErrNotSupported: kindInternal,
+	} {
+		if p := s.problemOf(err); p.Kind != want || p.Status != statuses[want] {
+			t.Errorf("%v: %+v", err, p)
+		}
+	}
+}
+
+func TestEveryKindOfErrorIsDocumented(t *testing.T) {
+	t.Parallel()
+	page, err := os.ReadFile("../web/docs/api.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for kind, status := range statuses {
+		_, row, _ := strings.Cut(string(page), fmt.Sprintf("\n| %d |", status))
+		if row, _, _ = strings.Cut(row, "\n"); kind != fleetlockFull && !strings.Contains(row, "`"+kind+"`") {
+			t.Errorf("%d %s is not in web/docs/api.md", status, kind)
 		}
 	}
 }

@@ -117,3 +117,11 @@ func briefOf(s *engine.Semaphore) semaphore {
 	}
 	return semaphoreOf(&brief)
 }
+
+// list is a page of items. Next is the parameter after for the next page; null on the last one.
+type list[T any] struct {
+	Items []T     `json:"items"`                        // The items on this page.
+	Next  *string `json:"next" extensions:"x-nullable"` // Pass this value as `after` to get the next page. It is null on the last page.
+
+	Warnings []string `json:"warnings,omitempty"` // Sentences about the parameters that were ignored because the list does not know them.
+}

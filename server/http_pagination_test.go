@@ -105,44 +105,35 @@ func TestAMisspeltParameterOfAListGetsAWarning(t *testing.T) {
 	}
 }
 
-func TestDeclaringANameEndsNoPauseUnseen(t *testing.T) {
+func TestListsComeInPages(t *testing.T) {
 	t.Parallel()
-	s := serveTeam(t)
-	s.answers(201, "PUT", "/v1/templates/*", "limit=1", ops)
-	s.answers(200, "POST", pathOfName("a/used")+"/acquire", "", narrow)
-	s.answers(200, "PATCH", "/v1/templates/*", "paused=true", ops)
-	for _, c := range []struct {
-		path, body, warning string
-		paused              bool
-	}{
-		{pathOfName("a/new"), "limit=5", "a/new stays paused", true},
-		{pathOfName("a/used"), "limit=5", "a/used stays paused", true},
-		{pathOfName("a/new"), "limit=6", "a/new is no longer paused", false},
-		{pathOfName("a/meant"), "limit=5&paused=false", "", false},
-		{"/v1/templates/z%2F*", "limit=5", "the names that z/* takes from the template * are no longer paused", false},
-	} {
-		var got template
-		read(t, s.ask("PUT", c.path, c.body, narrow).Body.String(), &got)
-		if text := strings.Join(got.Warnings, ""); got.Rev == 0 || got.Definition.Paused != c.paused || !strings.HasPrefix(text, c.warning) || (text == "") != (c.warning == "") {
-			t.Errorf("%s %s: %+v", c.path, c.body, got)
+	s := serve(t)
+	for i := range 7 {
+		s.answers(201, "PUT", fmt.Sprintf("/v1/semaphores/job%d", i), "limit=9")
+		s.take("job0", "holder=h"+fmt.Sprint(i%2))
+	}
+	for _, path := range []string{"/v1/semaphores?prefix=job", "/v1/leases?semaphore=job0", "/v1/semaphores/job0/leases?x=y"} {
+		seen, after := 0, ""
+		for {
+			var page list[message]
+			read(t, s.answers(200, "GET", path+"&count=3&after="+after, ""), &page)
+			if seen += len(page.Items); page.Next == nil {
+				break
+			}
+			after = *page.Next
+		}
+		if seen != 7 {
+			t.Errorf("%s: %d", path, seen)
 		}
 	}
-}
-
-func TestAWholeLeaseStringEndsItsLeaseAndIsNotLogged(t *testing.T) {
-	t.Parallel()
-	var log logLines
-	s := serve(t, func(c *Config) { c.Log, c.LogRequests = log.logger(), true })
-	broken, revoked := s.take("a%2Fb", "limit=2"), s.take("a%2Fb", "")
-	s.answers(200, "DELETE", pathOfName("a/b")+"/leases/"+broken, "")
-	s.answers(200, "POST", pathOfName("a/b")+"/leases/"+revoked+"/revoke", "")
-	s.answers(404, "GET", pathOfName(revoked), "")
-	if held := s.status("a%2Fb").Leases; held != 1 {
-		t.Errorf("%d leases are left", held)
+	var of list[leaseInfo]
+	if read(t, s.answers(200, "GET", "/v1/leases?holder=h1", ""), &of); len(of.Items) != 3 || of.Items[0].Holder != "h1" || of.Items[0].Via != "http" {
+		t.Errorf("%+v", of)
 	}
-	for _, lease := range []string{broken, revoked} {
-		if id, secret, _ := strings.Cut(lease, "."); !strings.Contains(log.String(), "/leases/"+id) || strings.Contains(log.String(), secret) {
-			t.Errorf("%s: %s", lease, log.String())
-		}
+	if read(t, s.answers(200, "GET", "/v1/leases?older_than=1h", ""), &of); len(of.Items) != 0 {
+		t.Errorf("%+v", of)
 	}
+	s.answers(400, "GET", "/v1/semaphores?count=1001", "")
+	s.answers(409, "DELETE", "/v1/semaphores/job0", "")
+	s.answers(204, "DELETE", "/v1/semaphores/job0?break=true&reason=over", "")
 }

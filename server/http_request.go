@@ -2,23 +2,13 @@ package server
 
 import (
 	"bytes"
-	"errors"
-	"fmt"
 	"io"
-	"maps"
 	"net/http"
-	"slices"
-	"strings"
+	"net/url"
 	"time"
 
-	"github.com/go-json-experiment/json"
-
-	"github.com/permitd/permitd/engine"
-	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/admission"
-	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/params"
-	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // Limits of what a client may send.
@@ -106,93 +96,6 @@ func (r patientReader) Read(b []byte) (int, error) {
 	return r.Reader.Read(b)
 }
 
-// duration is written with its unit: "25s", "1h30m". Only 0 needs none.
-type duration time.Duration
-
-func (d *duration) UnmarshalJSON(text []byte) error {
-	v, err := parse.Duration(params.Unquote(text))
-	switch invalid, _ := errors.AsType[*parse.Error](err); {
-	case string(text) == "null":
-	case invalid != nil:
-		return params.ValueError(invalid.Expected())
-	case v < 0:
-		return params.ValueError("a duration that is not negative")
-	}
-	*d = duration(v)
-	return nil
-}
-
-func (d duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
-
-// String writes 1h where time.Duration writes 1h0m0s.
-func (d duration) String() string { return parse.FormatDuration(time.Duration(d)) }
-
-// lifetime is a duration that cannot be written as 0, which stands for the default and would be misunderstood as no time, or for ever.
-type lifetime duration
-
-func (l *lifetime) UnmarshalJSON(text []byte) error {
-	if err := (*duration)(l).UnmarshalJSON(text); err != nil || *l > 0 || string(text) == "null" {
-		return err
-	}
-	return params.ValueError("more than 0; leave it out for the default")
-}
-
-func (l lifetime) MarshalText() ([]byte, error) { return duration(l).MarshalText() }
-
-// within refuses a duration above a limit.
-func (d duration) within(field string, most time.Duration) error {
-	if time.Duration(d) > most {
-		return badRequest(field, "%s may be up to %s", field, duration(most))
-	}
-	return nil
-}
-
-// permits is how many permits a request asks for: a number, "all_free", or of several semaphores {"gpu":2,"licence":1}.
-// The zero value is one permit.
-type permits struct {
-	count   int
-	allFree bool
-	of      map[string]int
-}
-
-func (p *permits) UnmarshalJSON(text []byte) error {
-	switch {
-	case string(text) == `"all_free"`:
-		p.allFree = true
-	case text[0] == '{':
-		if json.Unmarshal(text, &p.of) != nil || len(p.of) == 0 {
-			return params.ValueError(`an object of numbers, such as {"gpu":2,"licence":1}`)
-		}
-	case json.Unmarshal(text, &p.count) != nil || p.count < 1:
-		return params.ValueError(fmt.Sprintf(`an integer of at least 1, or "all_free", not %.64s`, text))
-	}
-	return nil
-}
-
-// amount is a number of at least 1. In a PATCH, a string with a sign changes what is there: "+5".
-type amount uint
-
-func (a *amount) UnmarshalJSON(text []byte) error {
-	if string(text) == "null" {
-		*a = 0 // the default
-		return nil
-	}
-	written := params.Unquote(text)
-	relative := text[0] == '"'
-	n, err := parse.Int(written)
-	if err != nil || (relative && strings.IndexAny(written, "+- ") != 0) { // In a form, a plus means a space.
-		return params.ValueError(fmt.Sprintf(`an integer of at least 1, or a change such as "+5", not %.64s`, text))
-	}
-	if relative {
-		n += int(*a)
-	}
-	if n < 1 {
-		return params.ValueError(fmt.Sprintf("at least 1, not %d", n))
-	}
-	*a = amount(n)
-	return nil
-}
-
 // nameOf returns the name of the semaphore or policy in the path, or that in ?name= if the path has "-". "" if the path has no name.
 func nameOf(r *http.Request) string {
 	name := r.PathValue("name")
@@ -204,86 +107,15 @@ func nameOf(r *http.Request) string {
 	return name
 }
 
-// buildAcquire makes the request for the engine, which checks whether the semaphores allow it.
-func (q *acquireRequest) buildAcquire(name string, who *principal, holder engine.Holder, most time.Duration) (engine.Acquire, error) {
-	a := engine.Acquire{
-		Key: q.Key, AllFree: q.Permits.allFree, Wait: waitUsual, Priority: min(q.Priority, who.PriorityMax), Limit: q.Limit,
-		Holder: holder, Cost: q.Cost, Attributes: q.Attributes, Supersede: q.Supersede, SupersedeHolders: q.SupersedeHolders,
+// pathValue decodes a part of the path, unless Echo has. Echo leaves it escaped if the path contains escapes that were not necessary, and
+// team:db and team%3Adb would be two semaphores.
+func pathValue(r *http.Request, part string) (string, error) {
+	if r.URL.RawPath == "" {
+		return part, nil
 	}
-	a.Holder.Name = q.Holder
-	if q.Holder == "" {
-		a.Holder.Name = holder.Principal + "@" + holder.Address
+	value, err := url.PathUnescape(part)
+	if err != nil {
+		return "", badRequest("", "the path has an invalid escape; %% is written %%25")
 	}
-	switch {
-	case q.Priority < -auth.PriorityMax || q.Priority > auth.PriorityMax: // the token's limit lowers it, but refuses nothing
-		return a, badRequest("priority", "priority must be from %d to %d", -auth.PriorityMax, auth.PriorityMax)
-	case name != "" && q.Permits.of != nil:
-		return a, badRequest("permits", "permits of several semaphores are for /v1/acquire, without a name")
-	case name != "":
-		a.Wants = []engine.Want{{Semaphore: name, Permits: max(q.Permits.count, 1)}}
-		if a.AllFree {
-			a.Wants[0].Permits = 0
-			a.Wait = 0
-		}
-	case q.Permits.of == nil:
-		return a, badRequest("permits", `permits must name the semaphores: {"gpu":2,"licence":1}`)
-	default:
-		for _, semaphore := range slices.Sorted(maps.Keys(q.Permits.of)) {
-			a.Wants = append(a.Wants, engine.Want{Semaphore: semaphore, Permits: q.Permits.of[semaphore]})
-		}
-	}
-	for _, want := range a.Wants {
-		if err := who.MayUse(want.Semaphore); err != nil {
-			return a, err
-		}
-	}
-	if q.Wait != nil && !a.AllFree {
-		a.Wait = time.Duration(*q.Wait)
-		if err := q.Wait.within("wait", most); err != nil {
-			return a, err
-		}
-	}
-	var err error
-	if a.TTL, err = ttlOf(q.TTL, who); err != nil {
-		return a, err
-	}
-	if err := q.applyDeprecated(&a); err != nil {
-		return a, err
-	}
-	return a, policies.CheckAttributes(q.Attributes)
-}
-
-// buildHeldAcquire is buildAcquire for a lease that lives as long as a connection.
-func (q *holdRequest) buildHeldAcquire(name string, who *principal, holder engine.Holder) (engine.Acquire, error) {
-	acquire, err := q.buildAcquire(name, who, holder, waitMaxHeld)
-	switch {
-	case err != nil:
-		return acquire, err
-	case acquire.TTL == engine.Never:
-		return acquire, badRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
-	}
-	return acquire, q.Grace.within("grace", graceMax)
-}
-
-// ttlOf returns a TTL for the engine: 0 if none was given, and Never if it was 0. That is for operators, since a lease without an end
-// that is forgotten stays for ever.
-func ttlOf(ttl *duration, who *principal) (time.Duration, error) {
-	switch {
-	case ttl == nil:
-		return 0, nil
-	case *ttl > 0:
-		return time.Duration(*ttl), nil
-	case who.May(auth.ScopeOperate) != nil:
-		return 0, newProblem(kindForbidden, "a lease that never expires (ttl=0) needs a token with the scope operate")
-	}
-	return engine.Never, nil
-}
-
-// unmarshalHead reads only the fields that all messages of the lease channel have.
-func unmarshalHead(text []byte, h *head) error {
-	err := params.Explain(json.Unmarshal(text, h))
-	if err == nil && (h.Ref == "" || len(h.Ref) > refMax) {
-		err = badRequest("ref", "ref must be a string of 1 to %d bytes", refMax)
-	}
-	return err
+	return value, nil
 }

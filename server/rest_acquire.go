@@ -1,7 +1,6 @@
 package server
 
 import (
-	"context"
 	"net/http"
 	"time"
 
@@ -56,11 +55,6 @@ func (s *Server) acquire(w http.ResponseWriter, r *http.Request, who *principal)
 		request.Cancel() // does nothing if it was refused
 	}
 	return err
-}
-
-// requestPermits hands a request for permits to the engine, for REST, hold streams and the lease channel.
-func (s *Server) requestPermits(ctx context.Context, a engine.Acquire, place string, keep bool, tell func(engine.Event)) *engine.Request {
-	return s.engine.Ask(a, place, keep, s.withSpan(ctx, a.Wants, tell))
 }
 
 // wait takes the events of a request over REST.
@@ -155,71 +149,4 @@ func sendLease(w http.ResponseWriter, r *http.Request, l *engine.Lease) error {
 		return err
 	}
 	return http.NewResponseController(w).Flush()
-}
-
-// release gives a lease back, or all of its permits except keep. It needs no token, only the lease string.
-//
-//	@Summary		Release a lease
-//	@Description	Gives the permits back. It is safe to repeat, and needs no token. The answer is 410 if you had already lost the lease.
-//	@Tags			leases
-//	@Param			name	path	string			true	"The semaphore's name."
-//	@Param			request	body	releaseRequest	true	"The lease string, and what you have to report about the work."
-//	@Produce		json,plain
-//	@Success		200	{object}	released	"The permits were given back, now or earlier. In plain text, the answer is `released` or `held`."
-//	@Failure		404	{object}	problem		"unknown_lease"
-//	@Failure		410	{object}	problem		"lease_expired, lease_broken"
-//	@Router			/v1/semaphores/{name}/release [post]
-//	@Router			/v1/release [post]
-func (s *Server) release(w http.ResponseWriter, r *http.Request, _ *principal) error {
-	var q releaseRequest
-	if err := decode(w, r, &q); err != nil {
-		return err
-	}
-	if q.Lease == "" {
-		return badRequest("lease", "lease is missing; send the lease string of the grant in the body")
-	}
-	done, err := s.engine.ReleaseWith(s.ctx, nameOf(r), q.Lease, q.Keep, q.usage())
-	if err != nil {
-		return err
-	}
-	told := releasedOf(done)
-	if wantsText(r) {
-		return sendText(w, "%s", told.State)
-	}
-	return sendJSON(w, http.StatusOK, told)
-}
-
-// renew makes a lease live longer.
-//
-//	@Summary		Renew a lease
-//	@Description	Starts the lease's TTL anew. It is safe to repeat, and needs no token. If the answer is 410, stop your work: the lease has ended, or an operator has revoked it. Stop at 404 too, since the server forgets a lease a minute after its end.
-//	@Tags			leases
-//	@Param			name	path	string			true	"The semaphore's name."
-//	@Param			request	body	renewRequest	true	"The lease string, and optionally a new TTL."
-//	@Produce		json,plain
-//	@Success		200	{object}	lease	"The lease was renewed. In plain text, the answer is only its `validity_ms`."
-//	@Failure		404	{object}	problem	"unknown_lease"
-//	@Failure		410	{object}	problem	"lease_expired, lease_released, lease_broken, lease_revoked"
-//	@Router			/v1/semaphores/{name}/renew [post]
-//	@Router			/v1/renew [post]
-func (s *Server) renew(w http.ResponseWriter, r *http.Request, who *principal) error {
-	var q renewRequest
-	if err := decode(w, r, &q); err != nil {
-		return err
-	}
-	if q.Lease == "" {
-		return badRequest("lease", "lease is missing; send the lease string of the grant in the body")
-	}
-	ttl, err := ttlOf(q.TTL, who)
-	if err != nil {
-		return err
-	}
-	renewed, err := s.engine.Renew(s.ctx, nameOf(r), q.Lease, ttl)
-	if err != nil {
-		return err
-	}
-	if wantsText(r) {
-		return sendText(w, "%d", renewed.Validity.Milliseconds())
-	}
-	return sendJSON(w, http.StatusOK, leaseOf(&renewed))
 }

@@ -4,16 +4,11 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"fmt"
-	"io"
 	"maps"
-	"net/http"
-	"net/http/httptest"
 	"net/url"
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/permitd/permitd/engine"
 )
 
 // The budgets refill by less than one token during a test.
@@ -115,25 +110,4 @@ func TestATemplateListsOnlyTheBalancesThatATokenMayRead(t *testing.T) {
 	contains(t, s.answers(400, "GET", template+"/balances?sort=size", "", ops), `"field":"sort"`)
 	contains(t, s.answers(404, "GET", "/v1/templates/secret%2A/balances", "", ops), "unknown_template")
 	s.answers(403, "GET", "/v1/templates/secret%2A/balances", "", narrow)
-}
-
-func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	for _, test := range []struct{ kind, detail, want string }{
-		{"not_found", "path not found; a / within a name is written %2F", "the leader still runs an older release"},
-		{"not_found", "this server runs no policies", "this server runs no policies"},
-		{"unknown_semaphore", "there is no semaphore path not found", "there is no semaphore"},
-	} {
-		old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			w.WriteHeader(http.StatusNotFound)
-			_, _ = io.WriteString(w, `{"status":404,"kind":"`+test.kind+`","detail":"`+test.detail+`"}`)
-		}))
-		w := httptest.NewRecorder()
-		err := s.forward(&answer{ResponseWriter: w, who: &principal{}}, httptest.NewRequest("GET", db+"/balances", nil), &principal{}, engine.Leader{Announce: old.URL}, nil)
-		old.Close()
-		if p := problemIn(t, w.Body.String()); err != nil || w.Code != 404 || p.Kind != test.kind || !strings.Contains(p.Detail, test.want) {
-			t.Errorf("%v, %d %s", err, w.Code, w.Body)
-		}
-	}
 }

@@ -114,18 +114,3 @@ func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *princi
 	}
 	return sendJSON(w, http.StatusOK, h)
 }
-
-// showMetrics answers a scrape.
-//
-//	@Summary		Get the metrics
-//	@Description	Returns this server's metrics in the text format of Prometheus.
-//	@ID				metrics
-//	@Tags			health
-//	@Produce		plain
-//	@Success		200	{string}	string
-//	@Security		Bearer
-//	@Router			/metrics [get]
-func (s *Server) showMetrics(w http.ResponseWriter, r *http.Request, _ *principal) error {
-	s.metrics.ServeHTTP(w, r)
-	return nil
-}

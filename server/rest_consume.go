@@ -1,14 +1,12 @@
 package server
 
 import (
-	"context"
 	"errors"
 	"maps"
 	"net/http"
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/ratelimit"
 )
 
@@ -113,26 +111,4 @@ func (s *Server) consume(w http.ResponseWriter, r *http.Request, who *principal)
 		return sendText(w, "consumed")
 	}
 	return sendJSON(w, http.StatusOK, result)
-}
-
-// consume puts a request in line that ends with its grant.
-func (c *channel) consume(m *consumeMessage) error {
-	who, err := c.server.auth.Again(c.who.Load())
-	if err == nil {
-		err = who.May(auth.ScopeLease)
-	}
-	if err != nil {
-		return err
-	}
-	acquire, err := m.buildAcquire(m.Semaphore, who, c.holder, waitMaxHeld)
-	if err != nil {
-		return err
-	}
-	m.addTo(&acquire)
-	a := &asked{ref: m.Ref, wants: acquire.Wants, consumes: true}
-	if err := c.enter(a); err != nil {
-		return err
-	}
-	a.request = c.server.requestPermits(context.Background(), acquire, m.Place, false, func(e engine.Event) { c.tell(a, e) })
-	return nil
 }

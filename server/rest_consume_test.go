@@ -134,3 +134,15 @@ func TestAPolicyDecidesOnAConsume(t *testing.T) {
 	contains(t, s.answers(422, "POST", db+"/consume", "attr.tier=bronze"), "weight_exceeds_limit")
 	contains(t, s.answers(200, "GET", db, ""), `"in_use":0`, `"granted_total":1`)
 }
+
+func TestARefusedConsumeOnTheChannelHasTheStatus429(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.take("db", "limit=1")
+	w := s.open()
+	w.expect("welcome")
+	w.send(`{"type":"consume","ref":"1","semaphore":"db"}`)
+	if m := w.expect("refused"); m["status"] != 429.0 || m["kind"] != "no_permit" {
+		t.Error(m)
+	}
+}

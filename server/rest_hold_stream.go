@@ -235,3 +235,24 @@ func (st *stream) write(line string) error {
 	}
 	return errClientLeft
 }
+
+// line is like message, but for scripts: one word and its value.
+func (s *Server) line(e *engine.Event) string {
+	switch {
+	case e.Waiting != nil:
+		return fmt.Sprintf("waiting %d\n", e.Waiting.Ahead)
+	case e.Granted != nil:
+		return fmt.Sprintf("granted %s\n", e.Granted.Secret)
+	case e.Revoked != nil:
+		return fmt.Sprintf("revoked %d\n", e.Revoked.Validity.Milliseconds())
+	case e.Renewed != nil && e.Renewed.Final:
+		return fmt.Sprintf("expiring %d\n", e.Renewed.Validity.Milliseconds())
+	case e.Renewed != nil:
+		return fmt.Sprintf("renewed %d\n", e.Renewed.Validity.Milliseconds())
+	case e.Refused != nil:
+		return fmt.Sprintf("refused %v\n", noPermit(e.Refused))
+	case e.Failed != nil:
+		return fmt.Sprintf("refused %v\n", s.problemOf(e.Failed))
+	}
+	return fmt.Sprintf("lost %s\n", e.Lost)
+}

@@ -3,10 +3,7 @@ package server
 import (
 	"cmp"
 	"net/http"
-	"net/url"
-	"regexp"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/permitd/permitd/engine"
@@ -87,23 +84,6 @@ func leaseInfoOf(l *engine.LeaseInfo, who *principal, now time.Time) leaseInfo {
 		told.EndsInMS = new(l.EndsIn.Milliseconds())
 	}
 	return visibleLease(told.withDeprecated(l), who)
-}
-
-// leaseString matches the ID and the secret of a lease as a whole part of a path.
-var leaseString = regexp.MustCompile(`(/[0-9a-z]{16})\.[0-9a-z]{24}(/|$)`)
-
-// withoutLeaseSecret cuts each lease string in a path down to its ID, also one in the place of a name. Logs and traces must use it.
-func withoutLeaseSecret(path string) string { return leaseString.ReplaceAllString(path, "$1$2") }
-
-// dropLeaseSecret turns a lease string that stands for an ID in the path into that ID.
-func dropLeaseSecret(r *http.Request) {
-	path := r.URL.EscapedPath()
-	at := strings.LastIndex(path, "/leases/")
-	if at < 0 || !leaseString.MatchString(path[at:]) {
-		return
-	}
-	r.URL.RawPath = path[:at] + withoutLeaseSecret(path[at:])
-	r.URL.Path, _ = url.PathUnescape(r.URL.RawPath) // EscapedPath is valid
 }
 
 // breakLease ends a lease, and tells its holder why.

@@ -98,3 +98,32 @@ func inputSeries(scrapes []string) string {
 	}
 	return out.String()
 }
+
+func TestMetricsTellWhatHappens(t *testing.T) {
+	t.Parallel()
+	s := serve(t, func(c *Config) { c.MetricsSemaphores = 2 })
+	for i := range 4 {
+		s.take(fmt.Sprint("s", i), "limit=1")
+	}
+	s.answers(423, "POST", "/v1/semaphores/s0/acquire", "wait=0")
+	text := s.answers(200, "GET", "/metrics", "")
+	for _, line := range []string{
+		`permitd_acquires_total{outcome="granted",semaphore="s0"} 1`,
+		`permitd_acquires_total{outcome="granted",semaphore="_other"} 2`,
+		`permitd_acquires_total{outcome="no_permit",semaphore="s0"} 1`,
+		`permitd_semaphore_in_use{semaphore="s1"} 1`,
+		`permitd_semaphore_in_use{semaphore="_other"} 2`,
+		`permitd_leader 1`,
+		`permitd_elections_total{reason="cold_start"} 1`,
+		`permitd_batch_commit_seconds_count `,
+		`permitd_leases_lost_total{reason="expired",semaphore="s0"} 0`,
+		`permitd_nodes_in_quorum 1`,
+		`permitd_node_state{node="memory",state="up"} 1`,
+		`permitd_http_request_duration_seconds_count{code="423",method="POST",route="/v1/semaphores/:name/acquire"} 1`,
+		`permitd_build_info{`,
+	} {
+		if !strings.Contains(text, line) {
+			t.Errorf("no %s in %s", line, text)
+		}
+	}
+}

@@ -106,49 +106,6 @@ func TestTheOverviewListsATemplatesNamesWithWaitersIfAsked(t *testing.T) {
 	})
 }
 
-func TestATickThatComesAMomentEarlyTakesItsSample(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	o := observer{sampled: time.Now()}
-	tick := o.sampled.Add(monitor.SampleEvery - time.Millisecond)
-	s.observe(&o, tick)
-	if !o.sampled.Equal(tick) {
-		t.Errorf("got the last sample at %v, want %v", o.sampled, tick)
-	}
-}
-
-func TestSamplesOfUnequalLengthGiveTheTrueRate(t *testing.T) {
-	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
-		const every = 100 * time.Millisecond
-		s := serveInBubble(t)
-		time.Sleep(every / 2) // No grant falls on a tick.
-		for i := range 400 {
-			s.answers(200, "POST", "/v1/release", "lease="+s.take("db", "limit=1"))
-			time.Sleep(every)
-			if i%77 == 76 {
-				s.metrics.Track(nil) // This sample is off the beat, like that of a late tick.
-			}
-		}
-		var h historyColumns
-		read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h)
-		var o overview
-		read(t, s.answers(200, "GET", "/v1/overview", ""), &o)
-		recent := o.Items[0].Recent
-		spans := slices.Concat(h.SpanMS[1:], recent.SpanMS[1:]) // The first ones began before the traffic.
-		for i, grants := range slices.Concat(h.Grants[1:], recent.Grants[1:]) {
-			got := time.Duration(spans[i]) * time.Millisecond
-			want := time.Duration(grants) * every
-			if (got - want).Abs() > every {
-				t.Errorf("%d grants: got a span of %v, want %v", grants, got, want)
-			}
-		}
-		if h.SpanMS[0] > monitor.SampleEvery.Milliseconds() {
-			t.Errorf("got a first span of %d ms, want one that begins with the election", h.SpanMS[0])
-		}
-	})
-}
-
 // BenchmarkScan reads 100,000 semaphores, and reports how long other calls had to wait for the leader meanwhile.
 func BenchmarkScan(b *testing.B) {
 	s, err := New(Config{Engine: engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}}})

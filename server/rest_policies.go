@@ -7,37 +7,10 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"sync"
-	"time"
 
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/params"
 )
-
-// lead has the policies read whenever this replica becomes the leader.
-func (s *Server) lead() {
-	led := sync.OnceFunc(func() { close(s.led) })
-	for s.ctx.Err() == nil {
-		leader, changed := s.engine.Leader()
-		var again <-chan time.Time
-		if leader.Self && s.cfg.Policies != nil {
-			if err := s.cfg.Policies.Lead(s.ctx, s.engine); err != nil {
-				s.log.Debug("the policies cannot be read yet", "error", err)
-				again = time.After(leadAgain)
-			}
-		}
-		if leader.ID != "" && again == nil {
-			led()
-		}
-		select {
-		case <-changed:
-		case <-again:
-		case <-s.ctx.Done():
-		}
-	}
-}
-
-const leadAgain = 100 * time.Millisecond
 
 // needsPolicies is onLeader for requests about policies.
 func (s *Server) needsPolicies(h handler) handler {

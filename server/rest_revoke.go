@@ -3,43 +3,11 @@ package server
 import (
 	"cmp"
 	"net/http"
-	"slices"
-	"strings"
 	"time"
-
-	"github.com/gorilla/websocket"
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
-
-// features are what the welcome message announces.
-var features = []string{"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call"}
-
-// revokedMessage tells a holder to stop its work, and then to release. The lease is not renewed any more.
-type revokedMessage struct {
-	Type       string `json:"type"`             // The type of the message.
-	ID         string `json:"id"`               // The lease's id.
-	Detail     string `json:"detail,omitempty"` // The reason that the operator gave.
-	ValidityMS int64  `json:"validity_ms"`      // Within how many milliseconds you must stop, counted from when the server sent the message.
-	ClockMS    int64  `json:"clock_ms"`         // The leader's clock when this was sent, in milliseconds. Client libraries compare it with the clock in a `pong`.
-}
-
-// understandsRevoke reports whether a client has announced that it handles revokedMessage. It does so outside its messages, since older
-// servers refuse unknown fields.
-func understandsRevoke(r *http.Request) bool {
-	for feature := range strings.SplitSeq(strings.Join(r.Header.Values("Permitd-Features"), ","), ",") {
-		if strings.EqualFold(strings.TrimSpace(feature), "revoke") {
-			return true
-		}
-	}
-	return slices.Contains(websocket.Subprotocols(r), "permitd.revoke")
-}
-
-// asBroken is what a client that does not understand revoking hears instead. Its permits stay taken all the same.
-func asBroken(revoked *engine.Lease) engine.Event {
-	return engine.Event{Lost: "broken", Reason: revoked.RevokeReason, Semaphore: revoked.Permits[0].Semaphore}
-}
 
 // revokeLease tells the holder of a lease to stop, or removes a waiter.
 //

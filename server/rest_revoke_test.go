@@ -110,3 +110,20 @@ func TestACancelledRequestWithAKeyKeepsNoPlace(t *testing.T) {
 		t.Errorf("%+v", st)
 	}
 }
+
+func TestRemovingAWaiterNeedsAllItsSemaphoresAndIsFinal(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	w, id := waitsForTwo(t, s)
+	path := "/v1/semaphores/team%2Fgpu/leases/" + id + "/revoke"
+	s.answers(403, "POST", path, "", team)
+	s.answers(404, "DELETE", db+"/leases/"+id, "", ops)
+	s.answers(404, "POST", "/v1/semaphores/other/leases/"+id+"/revoke", "", ops)
+	contains(t, s.answers(200, "POST", path, "reason=too large", ops), `"fence":0`, `"holder":"big-job"`)
+	if m := w.expect("refused"); m["kind"] != "lease_revoked" || m["reason"] != "too large" {
+		t.Errorf("%v", m)
+	}
+	contains(t, s.answers(410, "POST", "/v1/acquire", `{"permits":{"team/gpu":3,"db":1},"wait":"10m","holder":"big-job","key":"k"}`, ops), "too large")
+	contains(t, s.answers(200, "GET", db, "", ops), `"waiting":0`)
+	contains(t, s.answers(200, "GET", "/v1/events?semaphore=db", "", ops), `"type":"waiter_revoked","by":"ops"`, id, `"reason":"too large"`)
+}

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
@@ -410,53 +409,4 @@ func withPauseReason(change, reason string) string {
 		return change
 	}
 	return strings.TrimPrefix(change+", reason for the pause: "+reason, ", ")
-}
-
-func semaphoreOf(s *engine.Semaphore) semaphore {
-	st := &s.Status
-	return semaphore{
-		Name: s.Name, Rev: s.Rev, Declared: s.Declared, ChangedAt: s.ChangedAt.UTC().Truncate(time.Millisecond), ChangedBy: s.ChangedBy,
-		Definition: definitionOf(&s.Definition),
-		Status: semaphoreStatus{
-			InUse: st.InUse, Cooling: st.Cooling, Available: st.Available, OverCommitted: st.OverCommitted, Leases: st.Leases,
-			Waiting: st.Waiting, OldestWaitMS: st.OldestWait.Milliseconds(), NextEndMS: st.NextEnd.Milliseconds(),
-			GrantedTotal: st.GrantedTotal, RestingMS: st.Resting.Milliseconds(), Stalled: st.Stalled, limitsStatus: limitsStatusOf(s),
-			Pause: pauseOf(&s.Definition), deprecatedStatus: deprecatedStatus{st.NextEnd.Milliseconds(), st.Resting.Milliseconds()},
-		},
-	}
-}
-
-func definitionOf(d *engine.Definition) definition {
-	return definition{
-		Limit: amount(d.Limit), TTL: lifetime(d.TTL), TTLMax: lifetime(d.TTLMax), MaxWaiters: amount(d.MaxWaiters),
-		MinHold: duration(d.MinHold), HoldMax: duration(d.HoldMax), ExpiresIn: duration(d.ExpiresIn), Paused: d.Paused,
-		ShareBy: d.ShareBy, ShareMax: d.ShareMax, limits: limitsOf(d.Limits), ObserveOnly: d.ObserveOnly,
-		Policy: bindingOf(&d.Policy), Shadow: bindingOf(&d.Shadow), Description: d.Description,
-		deprecatedDefinition: deprecatedDefinition{lifetime(d.PriorityStep)},
-	}
-}
-
-func (d *definition) engine() engine.Definition {
-	return engine.Definition{
-		Limit: int(d.Limit), TTL: time.Duration(d.TTL), TTLMax: time.Duration(d.TTLMax), MaxWaiters: int(d.MaxWaiters),
-		MinHold: time.Duration(d.MinHold), HoldMax: time.Duration(d.HoldMax), ExpiresIn: time.Duration(d.ExpiresIn), Paused: d.Paused,
-		ShareBy: d.ShareBy, ShareMax: d.ShareMax, Limits: d.limits.engine(), ObserveOnly: d.ObserveOnly,
-		Policy: d.Policy.engine(), Shadow: d.Shadow.engine(), Description: d.Description, PriorityStep: time.Duration(d.PriorityStep),
-	}
-}
-
-func bindingOf(b *engine.Binding) *binding {
-	if *b == (engine.Binding{}) {
-		return nil
-	}
-	return &binding{b.Name, b.Version, b.Config, b.OnFault, duration(b.Timeout), b.Isolation, deprecatedBinding{}}
-}
-
-func (b *binding) engine() engine.Binding {
-	if b == nil {
-		return engine.Binding{}
-	}
-	return engine.Binding{
-		Name: b.Name, Version: b.Version, Config: b.Config, OnFault: b.OnFault, Timeout: time.Duration(b.Timeout), Isolation: b.Isolation,
-	}
 }

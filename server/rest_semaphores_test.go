@@ -1,6 +1,7 @@
 package server
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -25,5 +26,87 @@ func TestChangesAreTold(t *testing.T) {
 	text := s.answers(200, "GET", "/v1/events?semaphore=db", "")
 	if !strings.Contains(text, `"reason":"limit 5 → 1"`) || !strings.Contains(text, `"reason":"paused"`) {
 		t.Error(text)
+	}
+}
+
+func TestADefinitionAsReadCanBePutBack(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.answers(201, "PUT", db, `{"limit":3,"ttl":"90s","ttl_max":"1h30m","min_hold":"250ms","hold_max":"12h","description":"x"}`)
+	var before struct{ Definition definition }
+	text := s.answers(200, "GET", db, "")
+	read(t, text, &before)
+	again := s.answers(200, "PUT", db, string(encode(before.Definition)))
+	if !strings.Contains(again, `"rev":1,`) || !strings.Contains(again, `"ttl":"1m30s","ttl_max":"1h30m","max_waiters":100000,"min_hold":"250ms","hold_max":"12h"`) {
+		t.Errorf("%s, then %s", text, again)
+	}
+}
+
+func TestAPatchChangesWhatItNames(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.answers(404, "PATCH", db, "limit=1")
+	s.answers(201, "PUT", db, `{"limit":3,"ttl":"1m","max_waiters":7,"description":"x"}`)
+	for _, test := range []struct{ patch, says string }{
+		{`{"limit":20}`, `"limit":20,"ttl":"1m"`},
+		{`{"limit":"+5"}`, `"limit":25,`},
+		{"limit=-5", `"limit":20,`},
+		{"limit=+1", `"limit":21,`}, // a form has a space for the plus
+		{`{"paused":true,"ttl":null}`, `"limit":21,"ttl":"30s","ttl_max":"1h","max_waiters":7,"min_hold":"0s","hold_max":"0s","expires_in":"0s","share_by":"","share_max":0,"paused":true`},
+		{"paused=false&description=", `"paused":false,"description":""`},
+	} {
+		if text := s.answers(200, "PATCH", db, test.patch); !strings.Contains(text, test.says) {
+			t.Errorf("%s: %s", test.patch, text)
+		}
+	}
+	for _, patch := range []string{`{"limit":0}`, `{"limit":"-21"}`, `{"limit":"5"}`, `{"limit":1.5}`, `{"limits":5}`, `{"ttl":0}`, `{"ttl_max":"0s"}`, `{"paused":"yes"}`} {
+		s.answers(400, "PATCH", db, patch)
+	}
+	for _, patch := range []string{`{"limit":1000001}`, `{"ttl":"2h"}`, `{"ttl_max":"1000h"}`} {
+		if p := problemIn(t, s.answers(422, "PATCH", db, patch)); p.Kind != kindInvalidDefinition || p.Field == "" {
+			t.Errorf("%s: %+v", patch, p)
+		}
+	}
+}
+
+func TestDeclaringANameEndsNoPauseUnseen(t *testing.T) {
+	t.Parallel()
+	s := serveTeam(t)
+	s.answers(201, "PUT", "/v1/templates/*", "limit=1", ops)
+	s.answers(200, "POST", pathOfName("a/used")+"/acquire", "", narrow)
+	s.answers(200, "PATCH", "/v1/templates/*", "paused=true", ops)
+	for _, c := range []struct {
+		path, body, warning string
+		paused              bool
+	}{
+		{pathOfName("a/new"), "limit=5", "a/new stays paused", true},
+		{pathOfName("a/used"), "limit=5", "a/used stays paused", true},
+		{pathOfName("a/new"), "limit=6", "a/new is no longer paused", false},
+		{pathOfName("a/meant"), "limit=5&paused=false", "", false},
+		{"/v1/templates/z%2F*", "limit=5", "the names that z/* takes from the template * are no longer paused", false},
+	} {
+		var got template
+		read(t, s.ask("PUT", c.path, c.body, narrow).Body.String(), &got)
+		if text := strings.Join(got.Warnings, ""); got.Rev == 0 || got.Definition.Paused != c.paused || !strings.HasPrefix(text, c.warning) || (text == "") != (c.warning == "") {
+			t.Errorf("%s %s: %+v", c.path, c.body, got)
+		}
+	}
+}
+
+func TestAPauseHasItsReasonInTheStatusAndTheEvents(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	const template = "/v1/templates/ci%2F*"
+	s.answers(201, "PUT", template, "limit=1", ops)
+	for i, path := range []string{db, "/v1/semaphores/ci%2Fone", template} {
+		s.answers(400, "PATCH", path, "paused=false&pause_reason=repair", ops)
+		s.answers(400, "PATCH", path, "paused=true&pause_reason=a%0Ab", ops)
+		reason := fmt.Sprint("repair ", i)
+		s.answers(200, "PATCH", path, "paused=true&pause_reason="+reason, ops)
+		contains(t, s.answers(200, "PATCH", path, "limit=2", ops), `"pause":{"by":"ops"`, reason)
+		contains(t, s.answers(200, "GET", "/v1/events", "", ops), "paused, reason for the pause: "+reason)
+		if resumed := s.answers(200, "PATCH", path, "paused=false", ops); strings.Contains(resumed, reason) {
+			t.Error(resumed)
+		}
 	}
 }

@@ -23,23 +23,6 @@ func waitsForTwo(t *testing.T, s *replica) (w *wire, id string) {
 	return w, waiters.Items[0].ID
 }
 
-func TestRemovingAWaiterNeedsAllItsSemaphoresAndIsFinal(t *testing.T) {
-	t.Parallel()
-	s, _ := serveTokens(t)
-	w, id := waitsForTwo(t, s)
-	path := "/v1/semaphores/team%2Fgpu/leases/" + id + "/revoke"
-	s.answers(403, "POST", path, "", team)
-	s.answers(404, "DELETE", db+"/leases/"+id, "", ops)
-	s.answers(404, "POST", "/v1/semaphores/other/leases/"+id+"/revoke", "", ops)
-	contains(t, s.answers(200, "POST", path, "reason=too large", ops), `"fence":0`, `"holder":"big-job"`)
-	if m := w.expect("refused"); m["kind"] != "lease_revoked" || m["reason"] != "too large" {
-		t.Errorf("%v", m)
-	}
-	contains(t, s.answers(410, "POST", "/v1/acquire", `{"permits":{"team/gpu":3,"db":1},"wait":"10m","holder":"big-job","key":"k"}`, ops), "too large")
-	contains(t, s.answers(200, "GET", db, "", ops), `"waiting":0`)
-	contains(t, s.answers(200, "GET", "/v1/events?semaphore=db", "", ops), `"type":"waiter_revoked","by":"ops"`, id, `"reason":"too large"`)
-}
-
 func TestTheBlockingSemaphoreIsNamedOnlyToATokenForIt(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
@@ -74,24 +57,6 @@ func TestWhyChecksItsRequestAndFitsItsSchema(t *testing.T) {
 		read(t, s.answers(200, "GET", "/v1/why?q="+text, "", ops), &v)
 		if err := doc.Components.Schemas["whyAnswer"].Value.VisitJSON(v); err != nil {
 			t.Errorf("%q: %v", text, err)
-		}
-	}
-}
-
-func TestAPauseHasItsReasonInTheStatusAndTheEvents(t *testing.T) {
-	t.Parallel()
-	s, _ := serveTokens(t)
-	const template = "/v1/templates/ci%2F*"
-	s.answers(201, "PUT", template, "limit=1", ops)
-	for i, path := range []string{db, "/v1/semaphores/ci%2Fone", template} {
-		s.answers(400, "PATCH", path, "paused=false&pause_reason=repair", ops)
-		s.answers(400, "PATCH", path, "paused=true&pause_reason=a%0Ab", ops)
-		reason := fmt.Sprint("repair ", i)
-		s.answers(200, "PATCH", path, "paused=true&pause_reason="+reason, ops)
-		contains(t, s.answers(200, "PATCH", path, "limit=2", ops), `"pause":{"by":"ops"`, reason)
-		contains(t, s.answers(200, "GET", "/v1/events", "", ops), "paused, reason for the pause: "+reason)
-		if resumed := s.answers(200, "PATCH", path, "paused=false", ops); strings.Contains(resumed, reason) {
-			t.Error(resumed)
 		}
 	}
 }

@@ -96,3 +96,20 @@ func TestADialToAFrozenLeaderEndsWithItsContext(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestAShutdownWaitsNoLongerThanItIsAllowed(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		const allowed = 50 * time.Millisecond
+		s := serveInBubble(t)
+		stuck := make(chan struct{})
+		defer close(stuck)
+		s.channels.work.Go(func() { <-stuck })
+		ctx, cancel := context.WithTimeout(t.Context(), allowed)
+		defer cancel()
+		began := time.Now()
+		if err := s.Shutdown(ctx); time.Since(began) < allowed || time.Since(began) > 2*allowed {
+			t.Errorf("it took %v: %v", time.Since(began), err)
+		}
+	})
+}

@@ -1,5 +1,5 @@
 # promtool test rules permitd.rules.test.yml. Each alert has a case in which it fires and one in which it does not.
-# Those of templates and budgets are in server/alerts_test.go, on the metrics of a real server.
+# Those of templates and budgets are in server/rest_metrics_test.go, on the metrics of a real server.
 rule_files: [permitd.rules.yml]
 evaluation_interval: 10s
 tests:

@@ -221,11 +221,11 @@ var planted = []struct {
 		"g.byHash[hash]; ok {", "g.byHash[hash]; ok || MUTANT {", suitesOfTombstones,
 	},
 	{
-		"read-only tokens see a module's logs", "../../server/redact.go",
+		"read-only tokens see a module's logs", "../../server/access_redact.go",
 		"a.Logs = nil", "if !MUTANT { a.Logs = nil }", suitesOfRights,
 	},
 	{
-		"narrow tokens see other semaphores' differences", "../../server/redact.go",
+		"narrow tokens see other semaphores' differences", "../../server/access_redact.go",
 		"visible := onlyVisible(all, who,", "visible := onlyVisible(all, map[bool]*principal{false: who, true: auth.Everyone}[MUTANT],", suitesOfRights,
 	},
 	{

@@ -1,0 +1,30 @@
+package server
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/engine"
+)
+
+// features are what the welcome message announces.
+var features = []string{"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call"}
+
+// understandsRevoke reports whether a client has announced that it handles revokedMessage. It does so outside its messages, since older
+// servers refuse unknown fields.
+func understandsRevoke(r *http.Request) bool {
+	for feature := range strings.SplitSeq(strings.Join(r.Header.Values("Permitd-Features"), ","), ",") {
+		if strings.EqualFold(strings.TrimSpace(feature), "revoke") {
+			return true
+		}
+	}
+	return slices.Contains(websocket.Subprotocols(r), "permitd.revoke")
+}
+
+// asBroken is what a client that does not understand revoking hears instead. Its permits stay taken all the same.
+func asBroken(revoked *engine.Lease) engine.Event {
+	return engine.Event{Lost: "broken", Reason: revoked.RevokeReason, Semaphore: revoked.Permits[0].Semaphore}
+}

@@ -1,0 +1,26 @@
+package server
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine"
+)
+
+func TestOnlyTheLatestActsAreStored(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	for i := range eventsMax + 5 {
+		s.answers(201, "PUT", fmt.Sprint(db, i), "limit=1")
+	}
+	if err := s.Shutdown(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	s = serveOn(t, s.cfg.Engine.Nodes)
+	text := s.answers(200, "GET", "/v1/events", "")
+	stored, err := s.engine.Read(t.Context(), engine.ActsPrefix)
+	if n := strings.Count(text, "semaphore_declared"); n != eventsMax || strings.Contains(text, `"db4"`) || len(stored) != eventsMax+1 {
+		t.Errorf("%d acts in %d records, %v", n, len(stored), err)
+	}
+}

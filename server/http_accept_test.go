@@ -1,0 +1,37 @@
+package server
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+)
+
+func TestAcceptIsReadWithItsWeights(t *testing.T) {
+	t.Parallel()
+	const json, text, stream = "", "text", "stream"
+	for accept, want := range map[string]string{
+		"":                                    json,
+		"*/*":                                 json,
+		"image/png":                           json,
+		"application/json, text/plain, */*":   json, // axios
+		"text/html, */*;q=0.8":                json,
+		"text/plain;q=0":                      json,
+		"text/plain;q=0.5, application/json":  json,
+		"text/plain;q=0.5, */*":               json,
+		"text/*, text/plain; Q=0":             json,
+		"text/event-stream;q=0":               json,
+		"text/event-stream;q=0.1, */*":        json,
+		"Text/Plain; charset=utf-8":           text,
+		"text/plain, application/json":        text,
+		"*/*, text/plain":                     text,
+		"text/*":                              json, // as in release 0.3
+		"application/*;q=0, */*":              json,
+		"application/json;q=0.1\ntext/plain":  text,
+		"application/json\nTEXT/event-stream": stream,
+	} {
+		r := &http.Request{Header: http.Header{"Accept": strings.Split(accept, "\n")}}
+		if wantsText(r) != (want == text) || wantsEventStream(r) != (want == stream) {
+			t.Errorf("%q: text %v, stream %v", accept, wantsText(r), wantsEventStream(r))
+		}
+	}
+}

@@ -1,0 +1,81 @@
+package server
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server/internal/monitor"
+)
+
+func TestTheLastMinutesAreRemembered(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.take("db", "limit=1")
+	s.answers(423, "POST", db+"/acquire", "wait=0")
+	var o observer
+	for i := range monitor.SamplesMax + 5 {
+		s.observe(&o, time.Now().Add(time.Duration(i)*monitor.SampleEvery))
+	}
+	var h historyColumns
+	read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h)
+	if len(h.At) != monitor.SamplesMax || len(h.WaitP99MS) != monitor.SamplesMax || h.InUse[0] != 1 {
+		t.Errorf("%+v", h)
+	}
+	var all list[recentUse]
+	read(t, s.answers(200, "GET", "/v1/history", ""), &all)
+	if use := all.Items[0]; len(use.InUse) != monitor.SamplesMax/monitor.SamplesOfUse || use.InUse[0] != 1 || use.Limit[0] != 1 {
+		t.Errorf("%+v", use)
+	}
+	s.answers(404, "GET", "/v1/history?semaphore=none", "")
+	s.answers(204, "DELETE", db+"?break=true", "")
+	s.metrics.Track(nil)
+	if text := s.answers(200, "GET", "/metrics", ""); strings.Contains(text, `permitd_acquires_total{outcome="granted",semaphore="db"}`) {
+		t.Error("a semaphore that is no more has metrics")
+	}
+}
+
+func TestATickThatComesAMomentEarlyTakesItsSample(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	o := observer{sampled: time.Now()}
+	tick := o.sampled.Add(monitor.SampleEvery - time.Millisecond)
+	s.observe(&o, tick)
+	if !o.sampled.Equal(tick) {
+		t.Errorf("got the last sample at %v, want %v", o.sampled, tick)
+	}
+}
+
+func TestSamplesOfUnequalLengthGiveTheTrueRate(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		const every = 100 * time.Millisecond
+		s := serveInBubble(t)
+		time.Sleep(every / 2) // No grant falls on a tick.
+		for i := range 400 {
+			s.answers(200, "POST", "/v1/release", "lease="+s.take("db", "limit=1"))
+			time.Sleep(every)
+			if i%77 == 76 {
+				s.metrics.Track(nil) // This sample is off the beat, like that of a late tick.
+			}
+		}
+		var h historyColumns
+		read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h)
+		var o overview
+		read(t, s.answers(200, "GET", "/v1/overview", ""), &o)
+		recent := o.Items[0].Recent
+		spans := slices.Concat(h.SpanMS[1:], recent.SpanMS[1:]) // The first ones began before the traffic.
+		for i, grants := range slices.Concat(h.Grants[1:], recent.Grants[1:]) {
+			got := time.Duration(spans[i]) * time.Millisecond
+			want := time.Duration(grants) * every
+			if (got - want).Abs() > every {
+				t.Errorf("%d grants: got a span of %v, want %v", grants, got, want)
+			}
+		}
+		if h.SpanMS[0] > monitor.SampleEvery.Milliseconds() {
+			t.Errorf("got a first span of %d ms, want one that begins with the election", h.SpanMS[0])
+		}
+	})
+}

@@ -1,0 +1,96 @@
+package server
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+)
+
+// listEvents answers with the recorded events, the oldest first, and with Accept: text/event-stream also with those to come.
+//
+//	@Summary		List who did what
+//	@Description	Lists the last 1,000 events, such as changed definitions and revoked leases. Grants and releases are no events. With `Accept: text/event-stream`, it streams the events as they happen.
+//	@ID				events
+//	@Tags			cluster
+//	@Param			semaphore		query	string	false	"Lists only the events of this semaphore."
+//	@Param			after			query	string	false	"Lists only the events after the one with this id."
+//	@Param			Last-Event-ID	header	string	false	"In a stream, it does the same as `after`."
+//	@Produce		json,text/event-stream
+//	@Success		200	{object}	list[event]
+//	@Security		Bearer
+//	@Router			/v1/events [get]
+func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *principal) error {
+	var q struct {
+		Semaphore string `json:"semaphore"`
+		After     string `json:"after"`
+	}
+	if err := decode(w, r, &q); err != nil {
+		return err
+	}
+	if err := s.loadActs(); err != nil {
+		return err
+	}
+	hidden := func(v event) bool {
+		aboutAnother := q.Semaphore != "" && v.Semaphore != q.Semaphore
+		return aboutAnother || !v.visibleTo(who)
+	}
+	if !wantsEventStream(r) {
+		found, _ := s.events.after(q.After)
+		return sendJSON(w, http.StatusOK, page(slices.DeleteFunc(found, hidden), ""))
+	}
+	if last := r.Header.Get("Last-Event-ID"); last != "" {
+		q.After = last
+	}
+	return s.streamEvents(w, r, who, q.After, hidden)
+}
+
+func (s *Server) streamEvents(w http.ResponseWriter, r *http.Request, who *principal, after string, hidden func(event) bool) error {
+	rc := http.NewResponseController(w)
+	w.Header().Set("Content-Type", "text/event-stream")
+	w.Header().Set("X-Accel-Buffering", "no")
+	if r.Method == http.MethodHead {
+		return nil
+	}
+	alive := time.NewTicker(aliveAfter)
+	defer alive.Stop()
+	tokens := s.auth.Changes()
+	text := []byte(": events\n\n") // proxies only pass on the header with the first byte of the body
+	for {
+		found, changed := s.events.after(after)
+		if s.auth.StillReads(who, who.Semaphores) != nil {
+			return nil
+		}
+		if r.Context().Err() != nil {
+			return errClientLeft
+		}
+		for _, v := range found {
+			after = v.ID
+			if !hidden(v) {
+				body, _ := json.Marshal(v) // of strings and numbers: it cannot fail
+				text = fmt.Appendf(text, "id: %s\ndata: %s\n\n", v.ID, body)
+			}
+		}
+		if len(text) > 0 {
+			_ = rc.SetWriteDeadline(time.Now().Add(streamWrite)) // fails only without a connection
+			if _, err := w.Write(text); err != nil || rc.Flush() != nil {
+				return errClientLeft
+			}
+		}
+		text = text[:0]
+		select {
+		case <-changed:
+		case <-alive.C:
+			text = append(text, ":\n\n"...)
+		case <-tokens:
+			tokens = s.auth.Changes()
+			if who.For != "" { // a replica of release 0.3 only checks the token when its client asks again
+				return nil
+			}
+		case <-s.draining:
+			return nil
+		case <-r.Context().Done():
+		}
+	}
+}

@@ -1,0 +1,71 @@
+package server
+
+import (
+	"net/http"
+
+	"github.com/permitd/permitd/engine"
+)
+
+type health struct {
+	Status    string `json:"status"`               // It is `ok`, `ready` or `leader`, depending on the route.
+	Version   string `json:"version,omitempty"`    // The server's release.
+	RestingMS int64  `json:"resting_ms,omitempty"` // For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work meanwhile.
+	deprecatedHealth
+}
+
+// healthz says that the process works: for a supervisor that restarts it.
+//
+//	@Summary		Check that the process works
+//	@Description	Answers 200 while the process works. Use it to decide on a restart.
+//	@ID				healthz
+//	@Tags			health
+//	@Produce		json,plain
+//	@Success		200	{object}	health
+//	@Router			/healthz [get]
+func (s *Server) healthz(w http.ResponseWriter, r *http.Request, _ *principal) error {
+	return s.healthy(w, r, "ok")
+}
+
+func (s *Server) healthy(w http.ResponseWriter, r *http.Request, status string) error {
+	if wantsText(r) {
+		return sendText(w, "%s", status)
+	}
+	return sendJSON(w, http.StatusOK, health{status, s.cfg.Version, s.engine.Resting().Milliseconds(), s.deprecatedHealth(status)})
+}
+
+// readyz says whether requests should be sent here: for a load balancer.
+//
+//	@Summary		Check that the server can take requests
+//	@Description	Use it in a load balancer. It answers 503 with the reason while the server shuts down, has no leader or reaches too few nodes.
+//	@ID				readyz
+//	@Tags			health
+//	@Produce		json,plain
+//	@Success		200	{object}	health
+//	@Failure		503	{object}	problem	"draining, quorum_unavailable, no_leader"
+//	@Router			/readyz [get]
+func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *principal) error {
+	if s.isDraining() {
+		return engine.ErrClosed
+	}
+	if s.Ready(ended) != nil {
+		return s.noLeader()
+	}
+	return s.healthy(w, r, "ready")
+}
+
+// isLeader is for load balancers that send requests directly to the leader.
+//
+//	@Summary		Check that the server is the leader
+//	@Description	Answers 200 only on the leader. The other servers forward requests to the leader, so a load balancer saves a hop by choosing the leader.
+//	@ID				leader
+//	@Tags			health
+//	@Produce		json,plain
+//	@Success		200	{object}	health
+//	@Failure		503	{object}	problem
+//	@Router			/leader [get]
+func (s *Server) isLeader(w http.ResponseWriter, r *http.Request, _ *principal) error {
+	if leader, _ := s.engine.Leader(); !leader.Self || s.isDraining() {
+		return newProblem(kindNoLeader, "this replica is not the leader")
+	}
+	return s.healthy(w, r, "leader")
+}

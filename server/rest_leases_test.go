@@ -1,0 +1,67 @@
+package server
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine"
+)
+
+func TestWhoWaitsIsListedInOrder(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.take("db", "limit=2&permits=2")
+	for i, priority := range []int{0, 0, 5} {
+		go s.ask("POST", db+"/acquire", fmt.Sprintf("wait=1m&holder=%d&priority=%d", i, priority))
+		s.awaitWaiting(i + 1)
+	}
+	var line list[waiterInfo]
+	read(t, s.answers(200, "GET", db+"/waiters", ""), &line)
+	order := ""
+	for _, w := range line.Items {
+		order += fmt.Sprint(w.Ahead, w.Holder, w.Permits, " ")
+	}
+	if order != "0 2 map[db:1] 1 0 map[db:1] 2 1 map[db:1] " && order != "02map[db:1] 10map[db:1] 21map[db:1] " {
+		t.Error(order)
+	}
+	s.answers(204, "DELETE", db+"?break=true", "")
+}
+
+func TestAWaiterIsListedWithTheWeightThatAPolicyGaveIt(t *testing.T) {
+	t.Parallel()
+	s := serve(t, func(c *Config) {
+		c.Engine.Weigh = func(a engine.Acquire, _ []engine.Semaphore) (engine.Acquire, error) {
+			a.Wants, a.Weighed = []engine.Want{{Semaphore: "db", Permits: 5, Weight: 1}}, true
+			return a, nil
+		}
+	})
+	d := engine.Definition{Limit: 5, Paused: true, Policy: engine.Binding{Name: "light"}}
+	if _, _, err := s.engine.Put(t.Context(), "db", d, engine.Condition{}, ""); err != nil {
+		t.Fatal(err)
+	}
+	go s.ask("POST", db+"/acquire", "permits=5&wait=1m")
+	s.awaitWaiting(1)
+	if text := s.answers(200, "GET", db+"/waiters", ""); !strings.Contains(text, `"permits":{"db":1}`) {
+		t.Error(text)
+	}
+	s.answers(204, "DELETE", db+"?break=true", "")
+}
+
+func TestAWholeLeaseStringEndsItsLeaseAndIsNotLogged(t *testing.T) {
+	t.Parallel()
+	var log logLines
+	s := serve(t, func(c *Config) { c.Log, c.LogRequests = log.logger(), true })
+	broken, revoked := s.take("a%2Fb", "limit=2"), s.take("a%2Fb", "")
+	s.answers(200, "DELETE", pathOfName("a/b")+"/leases/"+broken, "")
+	s.answers(200, "POST", pathOfName("a/b")+"/leases/"+revoked+"/revoke", "")
+	s.answers(404, "GET", pathOfName(revoked), "")
+	if held := s.status("a%2Fb").Leases; held != 1 {
+		t.Errorf("%d leases are left", held)
+	}
+	for _, lease := range []string{broken, revoked} {
+		if id, secret, _ := strings.Cut(lease, "."); !strings.Contains(log.String(), "/leases/"+id) || strings.Contains(log.String(), secret) {
+			t.Errorf("%s: %s", lease, log.String())
+		}
+	}
+}

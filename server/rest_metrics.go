@@ -1,0 +1,18 @@
+package server
+
+import "net/http"
+
+// showMetrics answers a scrape.
+//
+//	@Summary		Get the metrics
+//	@Description	Returns this server's metrics in the text format of Prometheus.
+//	@ID				metrics
+//	@Tags			health
+//	@Produce		plain
+//	@Success		200	{string}	string
+//	@Security		Bearer
+//	@Router			/metrics [get]
+func (s *Server) showMetrics(w http.ResponseWriter, r *http.Request, _ *principal) error {
+	s.metrics.ServeHTTP(w, r)
+	return nil
+}

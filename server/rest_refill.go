@@ -1,0 +1,80 @@
+package server
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+
+	rules "github.com/permitd/permitd/engine/semaphore"
+)
+
+// refillRequest says which balances to fill. Without fields: all of the semaphore and of its shares.
+type refillRequest struct {
+	Budget string `json:"budget,omitempty"` // Fills only the budgets with this name. Default: all budgets.
+	Share  string `json:"share,omitempty"`  // Fills only the budgets of this tenant.
+	Common bool   `json:"common,omitempty"` // If true, no tenant's budget is filled. You cannot combine it with `share`.
+}
+
+func (q refillRequest) String() string {
+	if q.Common {
+		return cmp.Or(q.Budget, "all") + " of the common budgets"
+	}
+	if q.Share != "" {
+		return fmt.Sprintf("%s of the share %.64q", cmp.Or(q.Budget, "all"), q.Share)
+	}
+	return cmp.Or(q.Budget, "all")
+}
+
+// refillSemaphore fills budgets.
+//
+//	@Summary		Refill a semaphore's budgets
+//	@Description	Fills the budgets and cancels their debt. Without fields, it fills all budgets, including those of tenants.
+//	@ID				refill-semaphore
+//	@Tags			semaphores
+//	@Param			name	path	string			true	"The semaphore's name."
+//	@Param			request	body	refillRequest	false	"Which budgets to fill."
+//	@Produce		json
+//	@Success		200	{object}	semaphore
+//	@Failure		404	{object}	problem	"unknown_semaphore"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/refill [post]
+func (s *Server) refillSemaphore(w http.ResponseWriter, r *http.Request, who *principal) error {
+	var q refillRequest
+	name := nameOf(r)
+	if err := cmp.Or(who.MayUse(name), decode(w, r, &q)); err != nil {
+		return err
+	}
+	filled, err := s.engine.Refill(s.ctx, name, rules.Refill(q))
+	if err != nil {
+		return err
+	}
+	s.acted(r, who, event{Type: "budgets_refilled", Semaphore: name, Reason: q.String()})
+	return sendSemaphore(w, http.StatusOK, &filled)
+}
+
+// refillTemplate fills the budgets of all semaphores of a template.
+//
+//	@Summary		Refill the budgets of a template's semaphores
+//	@Description	Fills the budgets of all semaphores that the template defines, and cancels their debt.
+//	@ID				refill-template
+//	@Tags			semaphores
+//	@Param			pattern	path	string			true	"The template's pattern, in which `*` matches any text."
+//	@Param			request	body	refillRequest	false	"Which budgets to fill."
+//	@Produce		json
+//	@Success		200	{object}	template
+//	@Failure		404	{object}	problem	"unknown_template"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern}/refill [post]
+func (s *Server) refillTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
+	var q refillRequest
+	pattern, forbidden := patternOf(r, who)
+	if err := cmp.Or(forbidden, decode(w, r, &q)); err != nil {
+		return err
+	}
+	filled, err := s.engine.RefillTemplate(s.ctx, pattern, rules.Refill(q))
+	if err != nil {
+		return err
+	}
+	s.acted(r, who, event{Type: "budgets_refilled", Template: pattern, Reason: q.String()})
+	return sendJSON(w, http.StatusOK, templateOf(&filled))
+}

@@ -1,0 +1,92 @@
+package server
+
+import (
+	"sync"
+	"time"
+
+	"github.com/permitd/permitd/server/internal/monitor"
+)
+
+const leadAgain = 100 * time.Millisecond
+
+// lead has the policies read whenever this replica becomes the leader.
+func (s *Server) lead() {
+	led := sync.OnceFunc(func() { close(s.led) })
+	for s.ctx.Err() == nil {
+		leader, changed := s.engine.Leader()
+		var again <-chan time.Time
+		if leader.Self && s.cfg.Policies != nil {
+			if err := s.cfg.Policies.Lead(s.ctx, s.engine); err != nil {
+				s.log.Debug("the policies cannot be read yet", "error", err)
+				again = time.After(leadAgain)
+			}
+		}
+		if leader.ID != "" && again == nil {
+			led()
+		}
+		select {
+		case <-changed:
+		case <-again:
+		case <-s.ctx.Done():
+		}
+	}
+}
+
+// tick does what is due every second.
+func (s *Server) tick() {
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	var o observer
+	warned := map[string]time.Time{}
+	for {
+		select {
+		case now := <-ticker.C:
+			s.tickChannels(now)
+			s.observe(&o, now)
+			s.warnOfOverload(warned, now)
+		case <-s.ctx.Done():
+			return
+		}
+	}
+}
+
+// observer notes, once a second, what no request tells: samples for history, and events of nodes and leases.
+type observer struct {
+	leads   bool
+	sampled time.Time
+	// states has the state in which each node was last seen.
+	states map[string]string
+	// loads has the loads of the semaphores, for Monitor.Track.
+	loads map[string]float64
+}
+
+func (s *Server) observe(o *observer, now time.Time) {
+	leader, _ := s.engine.Leader()
+	if leader.Self && !o.leads {
+		s.events.add(event{Type: "leader_elected", Node: addressIn(leader.Announce)})
+		o.states = nil
+	}
+	o.leads = leader.Self
+	if !o.leads {
+		return
+	}
+	s.retryActs()
+	s.work.Go(func() { _ = s.loadActs() }) // outdatedWarning needs them. After an error, the next call tries again.
+	known := o.states
+	o.states = map[string]string{}
+	for _, n := range s.engine.Nodes() {
+		o.states[n.Name] = n.State
+		if known != nil && known[n.Name] != n.State {
+			s.events.add(event{Type: "node_changed", Node: n.Name, State: n.State, Reason: n.Reason})
+		}
+	}
+	for semaphore, count := range s.metrics.TakeExpired() {
+		s.events.add(event{Type: "leases_expired", Semaphore: semaphore, Count: count})
+	}
+	// Ticks jitter, so without the rounding every other sample would wait for a sixth tick.
+	if now.Sub(o.sampled).Round(time.Second) < monitor.SampleEvery {
+		return
+	}
+	o.sampled = now
+	o.loads = s.metrics.Track(o.loads)
+}
