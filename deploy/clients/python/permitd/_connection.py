@@ -27,6 +27,10 @@ REDIAL_MAX = 2.0
 REDIAL_RESTART = 0.1  # while a server restarts,
 DOWNTIME_MAX = 60.0  # for so long
 RESTART_TIME = 2.0  # for a server that drains to be replaced
+# After a server has closed its connections, the next one is busy with all who reconnect, and further handshakes would slow it down more.
+BUSY_TIME = 5.0  # A slow server is not left for so long,
+VALIDITY_RESERVE = 2.0  # unless a lease has only so much time left.
+HOLDER_DELAY_FACTOR = 3  # A client that only holds leases stretches reconnect_after_ms by this.
 
 log = logging.getLogger("permitd")
 
@@ -42,6 +46,7 @@ class Listener(Protocol):
     def crashed(self, error: Exception) -> None: ...
     def needs(self, socket: Socket) -> bool: ...
     def time_left(self) -> float: ...
+    def only_holds(self) -> bool: ...
 
 
 class Connection:
@@ -63,6 +68,8 @@ class Connection:
         self._good_from = 0.0  # when the open connection counts as the end of the outage
         self._pause = 0.0  # between rounds, as the server that restarts wishes
         self._restart_ends = 0.0
+        self._busy_until = 0.0  # Until then, a slow server counts as busy rather than frozen.
+        self._holders_dial_at = 0.0  # After a shutdown, a client that only holds leases does not dial earlier.
         self._logged: set[str] = set()  # since a server last served a request
         self._silence = 0.0  # counted in ticks, since a pause of this process is not the server's fault
         self._dialed = 0.0  # when the last attempt began
@@ -111,6 +118,13 @@ class Connection:
         """Whether the last attempt to connect was slow, and did not get the full time."""
         return self.took_long() and self._dial_time < DIAL_TIME_MAX
 
+    def may_fail_over(self) -> bool:
+        """Whether a slow server should be left for another."""
+        return len(self._servers) > 1 and self._busy_time_left() <= 0
+
+    def _busy_time_left(self) -> float:
+        return min(self._busy_until - now(), self._listener.time_left() - VALIDITY_RESERVE)
+
     def ping(self) -> None:
         if not self._pinged:
             self._pinged, self._next_ping, self._silence = now(), now() + PING_EVERY, 0
@@ -121,7 +135,7 @@ class Connection:
         cancelling says that one is a cancel, which can overtake its stalled request over a new connection."""
         self._close_parked()
         self._silence += TICK
-        may_move = len(self._servers) > 1 and waited < math.inf
+        may_move = waited < math.inf and self.may_fail_over()
         patience = min(SILENCE_MIN + 4 * self._round_trip, SILENCE_MAX) if may_move or cancelling and self.has("calls") else SILENCE_MAX
         probe_after = PROBE_AFTER if waited < PROBE_TIME else PROBE_FRONT if may_move and at_front else math.inf
         if not self.open:
@@ -169,9 +183,13 @@ class Connection:
             log.warning("permitd at %s: %s; retrying", name, error)
 
     def _dial(self) -> None:
+        if now() < self._holders_dial_at and self._listener.only_holds():
+            self._redial = asyncio.get_running_loop().call_later(REDIAL_MIN, self._dial)
+            return
         self._dial_time = DIAL_TIME_FIRST if self._failures < len(self._servers) - 1 else DIAL_TIME_MAX
         if len(self._servers) > 1:
             self._dial_time = min(self._dial_time, max(1, self._listener.time_left() / 2))
+            self._dial_time = max(self._dial_time, self._busy_time_left())
         self._silence, self._pinged, self._dialed = 0, 0, now()
         self._token = self._servers.token.current()
         self.socket = Socket(partial(self._servers.connect, self._turn, self._token), self._receive, self._ended)
@@ -185,6 +203,8 @@ class Connection:
         if not socket.planned:
             self._listener.disconnected(socket)
         if socket is self.socket:
+            if self.open:
+                self._busy_until = now() + BUSY_TIME
             self.leave(error)
 
     def _receive(self, socket: Socket, m: dict[str, Any]) -> None:
@@ -201,6 +221,9 @@ class Connection:
             case "welcome":
                 self.open, self.error, self._rejections, self._good_from = True, None, 0, now() + REDIAL_MAX
                 self._pause = 0
+                self._holders_dial_at = 0
+                if now() < self._busy_until:  # The server has yet to attach the leases of all who came with this client.
+                    self._busy_until = now() + BUSY_TIME
                 self.ping()
                 self._listener.opened()
             case "pong":
@@ -209,6 +232,8 @@ class Connection:
                 self._listener.pong(m, sent)
             case "draining":
                 self._pause, self._restart_ends = m.get("reconnect_after_ms", 0) / 1000, now() + RESTART_TIME
+                self._busy_until = now() + BUSY_TIME
+                self._holders_dial_at = now() + min(HOLDER_DELAY_FACTOR * self._pause, self._listener.time_left() / 3)
                 self.leave(ConnectionError("it is restarting"))  # the close may be reported a second later
             case kind:
                 self._listener.hear(m)

@@ -196,6 +196,11 @@ final class Channel {
     request.handler().accept(message);
   }
 
+  /** Returns whether no call or release waits for a server. */
+  boolean onlyHolds() {
+    return waiters.isEmpty() && grants.values().stream().noneMatch(Grant::isReleasing);
+  }
+
   double shortestValidity() {
     return grants.values().stream().mapToDouble(grant -> grant.until).min().orElse(Clock.NEVER) - Clock.now();
   }
@@ -275,12 +280,13 @@ final class Channel {
   /** A cancel can overtake its stalled request over a new connection, even to the same server. */
   private double patience() {
     boolean cancelling = features.contains("calls") && pending.values().stream().anyMatch(request -> request.type().equals("cancel"));
-    return cancelling || serverCount > 1 && hasCallSince(0) ? Math.min(MIN_SILENCE_MS + 4 * roundTrip, MAX_SILENCE_MS) : MAX_SILENCE_MS;
+    boolean mayMove = hasCallSince(0) && connection.mayFailOver();
+    return cancelling || mayMove ? Math.min(MIN_SILENCE_MS + 4 * roundTrip, MAX_SILENCE_MS) : MAX_SILENCE_MS;
   }
 
   private boolean isSilent(double now) {
     return pinging && silence > patience()
-        || serverCount > 1 && grants.values().stream().anyMatch(grant -> grant.isRenewalOverdue(now));
+        || connection.mayFailOver() && grants.values().stream().anyMatch(grant -> grant.isRenewalOverdue(now));
   }
 
   private void stop() {

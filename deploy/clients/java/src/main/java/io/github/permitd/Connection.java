@@ -38,6 +38,10 @@ final class Connection {
   private static final double RESTART_MS = 2000; // for a server that drains to be replaced
   private static final String LINES = "permitd.lines"; // the subprotocol with several messages in a frame
   private static final int MAX_FRAME_CHARS = 4000; // of joined messages; from 4 KB, a frame counts against the user's quota of buffers
+  // After a server has closed its connections, the next one is busy with all who reconnect, and further handshakes would slow it down more.
+  private static final double BUSY_MS = 5000; // A slow server is not left for so long,
+  private static final double VALIDITY_RESERVE_MS = 2000; // unless a lease has only so much time left.
+  private static final double HOLDER_DELAY_FACTOR = 3; // A client that only holds leases stretches reconnect_after_ms by this.
 
   private static volatile boolean warm; // whether this JVM has had a connection
 
@@ -52,6 +56,8 @@ final class Connection {
   private final Set<Socket> parked = new HashSet<>(); // left but open, since closing them would release leases
   private double drainedAt = -Clock.NEVER;
   private long reconnectAfter; // as the server that restarts wishes
+  private double busyUntil = -Clock.NEVER; // Until then, a slow server counts as busy rather than frozen.
+  private double holdersDialAt = -Clock.NEVER; // After a shutdown, a client that only holds leases does not dial earlier.
   private int index;
   private int failures; // in a row
   private int permanentFailures; // in a row
@@ -92,6 +98,15 @@ final class Connection {
     return tookLong() && dialTimeout < MAX_CONNECT_MS;
   }
 
+  /** Returns whether a slow server should be left for another. */
+  boolean mayFailOver() {
+    return servers.list.size() > 1 && busyTimeLeft() <= 0;
+  }
+
+  private double busyTimeLeft() {
+    return Math.min(busyUntil - Clock.now(), channel.shortestValidity() - VALIDITY_RESERVE_MS);
+  }
+
   /** What the tasks already queued on the loop send shares a frame with it. */
   void send(String text) {
     socket.outbox.add(text);
@@ -102,7 +117,8 @@ final class Connection {
   }
 
   void tick(double now) {
-    if (socket == null && now >= retryAt) {
+    boolean awaitsTurn = now < holdersDialAt && channel.onlyHolds();
+    if (socket == null && now >= retryAt && !awaitsTurn) {
       connect();
     } else if (socket != null && !isOpen() && now >= dialedAt + dialTimeout) {
       fail(new TimeoutException("no answer while connecting"));
@@ -114,6 +130,7 @@ final class Connection {
     dialTimeout = failures < servers.list.size() - 1 ? FIRST_CONNECT_MS : warm ? MAX_CONNECT_MS : COLD_CONNECT_MS;
     if (servers.list.size() > 1) {
       dialTimeout = Math.max(MIN_CONNECT_MS, Math.min(dialTimeout, channel.shortestValidity() / 2));
+      dialTimeout = Math.max(dialTimeout, busyTimeLeft());
     }
     Servers.Server server = servers.list.get(index);
     Socket attempt = new Socket();
@@ -215,10 +232,16 @@ final class Connection {
       servers.routed = true;
       routeMissingSince = Clock.NEVER;
       reconnectAfter = 0;
+      holdersDialAt = -Clock.NEVER;
+      if (Clock.now() < busyUntil) { // The server has yet to attach the leases of all who came with this client.
+        busyUntil = Clock.now() + BUSY_MS;
+      }
       socket.openedAt = Clock.now();
       channel.opened(message);
     } else if (message.is("draining")) {
       reconnectAfter = message.number("reconnect_after_ms");
+      busyUntil = Clock.now() + BUSY_MS;
+      holdersDialAt = Clock.now() + Math.min(HOLDER_DELAY_FACTOR * reconnectAfter, channel.shortestValidity() / 3);
       fail(new PermitdException("draining", "the server is restarting")); // the close may be reported a second later
     } else {
       Socket from = socket;
@@ -309,6 +332,9 @@ final class Connection {
           dependents().forEach(grant -> grant.lose("disconnected", "the connection broke, and the lease has releaseOnDisconnect"));
         }
         if (socket == this) {
+          if (isOpen()) {
+            busyUntil = Clock.now() + BUSY_MS;
+          }
           fail(error);
         }
       });

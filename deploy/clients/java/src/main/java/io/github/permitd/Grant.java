@@ -200,7 +200,7 @@ final class Grant {
     }
   }
 
-  private boolean isReleasing() {
+  boolean isReleasing() {
     return releasedAt != Clock.NEVER;
   }
 

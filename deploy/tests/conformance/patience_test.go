@@ -1,0 +1,102 @@
+package conformance
+
+// This file has the scenarios in which a holder's server ends, and many others reconnect at the same time.
+
+import (
+	"net/http"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
+)
+
+func TestAllClientsSpareBusyServersAlike(t *testing.T) {
+	t.Parallel()
+	forActors(t, library|timed, " clients do not overload the servers when they reconnect", func(t *testing.T, begin starter) {
+		a := begin(t, newProcess)
+		// Time is what is tested, so a client that the machine has held up gets another try.
+		name := "anna"
+		testenv.AwaitEqual(t, "the handshakes with servers that are slow to welcome and to answer", 1, func() int64 {
+			name += "+"
+			return moveToBusyServer(t, a, name)
+		})
+		delayAfterShutdown(t, a)
+	})
+}
+
+// grantAll grants each acquire and attach for an hour, and confirms each release.
+func (p *peer) grantAll(granted func()) {
+	p.serve(func(m message) {
+		if m["type"] == "release" {
+			p.send(message{"type": "released", "ref": m["ref"]})
+			return
+		}
+		p.send(message{
+			"type": "granted", "ref": m["ref"], "id": "id", "lease": "id.secret", "fence": 1, "holder": "anna",
+			"permits":  []message{{"semaphore": "gpu", "requested": 1, "weight": 1, "slots": []int{0}}},
+			"clock_ms": time.Now().UnixMilli(), "ttl_ms": 3_600_000, "validity_ms": 3_400_000,
+		})
+		granted()
+	})
+}
+
+// holdAtFirstServer has a client take a lease at a server that accepts only one connection. It returns the server's end of that.
+func holdAtFirstServer(t *testing.T, a *actor, name, otherServers string) (*ask, *peer) {
+	var used atomic.Pointer[peer]
+	first := scriptedServer(t, func(p *peer) {
+		if used.Load() != nil {
+			panic(http.ErrAbortHandler)
+		}
+		p.welcome()
+		p.grantAll(func() { used.Store(p) })
+	})
+	a.connect(name, first+","+otherServers, "")
+	lease := a.request(name, "gpu", request{TTL: anHour})
+	lease.expect("granted")
+	testenv.AwaitEqual(t, "the first server has granted", true, func() bool { return used.Load() != nil })
+	return lease, used.Load()
+}
+
+// moveToBusyServer returns how many handshakes a client needs. At other times, each of the two delays would make it move on.
+func moveToBusyServer(t *testing.T, a *actor, name string) int64 {
+	const delay = 3 * time.Second
+	var closed, attached atomic.Bool
+	var handshakes atomic.Int64
+	busy := scriptedServer(t, func(p *peer) {
+		if !closed.Load() {
+			return
+		}
+		handshakes.Add(1)
+		time.Sleep(delay)
+		p.welcome()
+		time.Sleep(delay)
+		p.grantAll(func() { attached.Store(true) })
+	})
+	lease, first := holdAtFirstServer(t, a, name, busy+","+busy)
+	closed.Store(true)
+	_ = first.ws.Close()
+	testenv.AwaitEqual(t, "the lease is attached", true, attached.Load)
+	lease.release()
+	return handshakes.Load()
+}
+
+// The delay that the server asks for is longer than the test waits for the release.
+func delayAfterShutdown(t *testing.T, a *actor) {
+	var draining, dialled atomic.Bool
+	lease, first := holdAtFirstServer(t, a, "ben", scriptedServer(t, func(p *peer) {
+		if draining.Load() {
+			dialled.Store(true)
+			p.welcome()
+			p.grantAll(func() {})
+		}
+	}))
+	draining.Store(true)
+	first.send(message{"type": "draining", "reconnect_after_ms": 60_000})
+	_ = first.ws.Close()
+	time.Sleep(time.Second)
+	if dialled.Load() {
+		t.Error("got a handshake within a second, want none until the release")
+	}
+	lease.release()
+}
