@@ -109,7 +109,7 @@ func warningsOf(r *http.Request, template bool, given *definition, before, after
 	had := old.limits
 	warnings = slices.Concat(warnings, removedInVain("budget", given.Budgets, had.Budgets), removedInVain("share override", given.ShareOverrides, had.ShareOverrides))
 	for _, share := range slices.Sorted(maps.Keys(given.ShareBudgets)) {
-		warnings = append(warnings, removedInVain("budget of the share "+share+" named", given.ShareBudgets[share], had.ShareBudgets[share])...)
+		warnings = append(warnings, removedInVain("budget of the tenant "+share+" named", given.ShareBudgets[share], had.ShareBudgets[share])...)
 	}
 	return warnings
 }

@@ -176,7 +176,7 @@ func (s *Server) storeTemplate(w http.ResponseWriter, r *http.Request, who *prin
 	after := &engine.Semaphore{Name: pattern, Definition: put.Definition, Status: rules.Status{Emptied: put.Emptied}}
 	answer.Warnings = warningsOf(r, true, d, &engine.Semaphore{Definition: before.Definition}, after)
 	if created {
-		answer.Warnings = slices.Concat(answer.Warnings, s.warnOfTakenNames(pattern, &answer.Definition), lifted)
+		answer.Warnings = slices.Concat(answer.Warnings, s.warnOfTakenNames(who, pattern, &answer.Definition), lifted)
 	}
 	if before.Definition.ObserveOnly && !put.Definition.ObserveOnly {
 		answer.Warnings = append(answer.Warnings, lint.LeftObserving(pattern, s.declaredTrials(pattern), who.May(auth.ScopeRead) == nil)...)
@@ -223,7 +223,8 @@ func (s *Server) warnOfCallerLimits(who *principal, pattern string) []string {
 }
 
 // warnOfTakenNames says which limits, pauses and balances end because a new template takes names from others, which the token need not cover.
-func (s *Server) warnOfTakenNames(pattern string, d *definition) (warnings []string) {
+// A token without the scope read learns only that something ends.
+func (s *Server) warnOfTakenNames(who *principal, pattern string, d *definition) (warnings []string) {
 	all, _ := s.engine.Templates(s.ctx) // the change is made: its answer must not fail for a warning
 	var paused []string
 	for _, t := range all {
@@ -238,6 +239,9 @@ func (s *Server) warnOfTakenNames(pattern string, d *definition) (warnings []str
 	}
 	if paused != nil {
 		warnings = append(warnings, lint.NoLongerPaused(pattern, paused))
+	}
+	if len(warnings) > 0 && who.May(auth.ScopeRead) != nil {
+		return []string{pattern + " takes names from another template, whose pause, limits or balances no longer apply to them"}
 	}
 	return warnings
 }

@@ -174,6 +174,7 @@ func TestALinkToAHeadingThatMovedLeadsToItsNewPage(t *testing.T) {
 		"guarantees#failover":              "/docs/how-it-works#failover", // Performance has such a heading too.
 		"operating#the-console":            "/docs/console#the-console",
 		"upgrading#from-release-04":        "/docs/upgrading#from-release-05-or-older",
+		"upgrading#the-api":                "/docs/upgrading#from-release-05-or-older",
 		"tenants#shares":                   "/docs/tenants#a-queue-for-each-tenant",
 		"install":                          "/docs/#installing",
 	} {

@@ -168,7 +168,7 @@ func TestAnOperatorFindsTheDeadNodesOfALostQuorum(t *testing.T) {
 		i.await("permitd health", "quorum_unavailable")
 		later := opens(i.t, i.url)
 		for _, v := range []*view{earlier, later} {
-			v.sees("No quorum", "1 of 3 nodes works, and 2 must", "redis-2", "redis-3", "connection refused")
+			v.sees("No quorum", "This server cannot grant or renew. It can use 1 of 3 nodes, and needs 2. If it alone is cut off", "redis-2", "redis-3", "connection refused")
 		}
 		earlier.pictures("stale")
 		later.pictures("outage")
@@ -190,7 +190,7 @@ func TestAnOperatorFindsTheDeadNodesOfALostQuorum(t *testing.T) {
 		i.setMajorityDown(true)
 		i.await("permitd health", "quorum_unavailable")
 		advice := i.enter(`permitd why; echo "exit $?"`)
-		expectParts(i.t, advice, "redis-2", "redis-3", "Start the nodes", "redis-failures#node-failure", "exit 69")
+		expectParts(i.t, advice, "redis-2", "redis-3", "Start the nodes", "If it alone is cut off", "redis-failures#node-failure", "exit 69")
 		i.setMajorityDown(false)
 	})
 }

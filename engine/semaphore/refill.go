@@ -83,13 +83,13 @@ func (f Refill) check(name string, d *Definition) error {
 	}
 	switch {
 	case f.Common && f.Share != "":
-		return invalid("common", "must not be given with share: fill either the common budgets or those of a share")
+		return invalid("common", "must not be given with share: fill either the common budgets or those of a tenant")
 	case found:
 		return nil
 	case f.Common:
 		return invalid("budget", "%s has no common budget %s", name, cmp.Or(f.Budget, "to fill"))
 	case f.Share != "":
-		return invalid("share", "the share %q of %s has no budget %s", f.Share, name, cmp.Or(f.Budget, "of its own"))
+		return invalid("share", "the tenant %q of %s has no budget %s", f.Share, name, cmp.Or(f.Budget, "of its own"))
 	}
 	return invalid("budget", "%s has no budget %s", name, cmp.Or(f.Budget, "to fill"))
 }

@@ -313,6 +313,18 @@ func ComparePatterns(a, b string) int {
 	return cmp.Or(literals(b)-literals(a), cmp.Compare(a, b))
 }
 
+// PatternsOverlap reports whether some name matches two patterns. If both have a *, only their beginnings and their ends can conflict.
+func PatternsOverlap(a, b string) bool {
+	x, y := strings.Split(a, "*"), strings.Split(b, "*")
+	if len(x) == 1 || len(y) == 1 {
+		return Matches(a, b) || Matches(b, a)
+	}
+	endX, endY := x[len(x)-1], y[len(y)-1]
+	beginAlike := strings.HasPrefix(x[0], y[0]) || strings.HasPrefix(y[0], x[0])
+	endAlike := strings.HasSuffix(endX, endY) || strings.HasSuffix(endY, endX)
+	return beginAlike && endAlike
+}
+
 // Matches reports whether a name fits a pattern, in which * stands for any text.
 func Matches(pattern, name string) bool {
 	first, rest, star := strings.Cut(pattern, "*")

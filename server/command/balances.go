@@ -40,7 +40,7 @@ func newBalances() *cobra.Command {
 					return err
 				}
 				slices.SortStableFunc(list, func(a, b client.ShareBalance) int { return cmp.Compare(a.Left, b.Left) })
-				column, items := "SHARE", "tenants"
+				column, items := "TENANT", "tenants"
 				if ofTemplate {
 					column, items = "NAME", "semaphores"
 				}
@@ -51,7 +51,7 @@ func newBalances() *cobra.Command {
 					say(cmd.ErrOrStderr(), "no semaphore of the template %s that you may read has spent of its common budgets", args[0])
 					return nil
 				case len(list) == 0 && share != "":
-					say(cmd.ErrOrStderr(), "the share %q of %s has no budget of its own", share, args[0])
+					say(cmd.ErrOrStderr(), "the tenant %q of %s has no budget of its own", share, args[0])
 					return nil
 				case len(list) == 0:
 					say(cmd.ErrOrStderr(), "no tenant of %s has spent of a budget of its own; permitd get shows the common budgets", args[0])

@@ -32,7 +32,7 @@ func TestBalancesListsTheLowestFirstAndFindsOne(t *testing.T) {
 		ok(t, "consume", "api", "--attr", fmt.Sprint("tenant=c", i), "--cost", fmt.Sprint("tokens=", 50+i), url)
 	}
 	shown := screenOf(t, "balances", "api", url)
-	if !strings.HasPrefix(shown, "SHARE LEFT BALANCE FULL\nc21 29% tokens=29 tokens=100\nc20 30% ") ||
+	if !strings.HasPrefix(shown, "TENANT LEFT BALANCE FULL\nc21 29% tokens=29 tokens=100\nc20 30% ") ||
 		!strings.HasSuffix(shown, "c2 48% tokens=48 tokens=100\npermitd: these are the 20 lowest of 22 tenants; --all lists the others too") {
 		t.Error(shown)
 	}

@@ -249,7 +249,7 @@ func formatRates(d *client.Definition) string {
 	return strings.Join(pairs, ",")
 }
 
-// addBudgets adds a line for each budget, as its flag has it: label and prefix are "share_" and "SHARE:" for those of a share.
+// addBudgets adds a line for each budget, as its flag has it: label and prefix are "share_" and "TENANT:" for those of a share.
 func (rows *details) addBudgets(label, prefix string, budgets map[string]client.Budget) {
 	for _, name := range slices.Sorted(maps.Keys(budgets)) {
 		b := budgets[name]

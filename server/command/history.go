@@ -46,7 +46,7 @@ func newHistory() *cobra.Command {
 						parse.Printable(args[0]), timeClause("at", at), timeClause("since", since), timeClause("until", until))
 					return nil
 				}
-				return printWideTable(cmd.OutOrStdout(), "GRANTED HELD WAITED SLOTS HOLDER USER FROM OUTCOME", historyRows(h.Items), "SHARE", "COST")
+				return printWideTable(cmd.OutOrStdout(), "GRANTED HELD WAITED SLOTS HOLDER USER FROM OUTCOME", historyRows(h.Items), "TENANT", "COST")
 			})
 		},
 	}

@@ -120,7 +120,7 @@ func TestABlankValueGetsAWarningAndNullDoesNot(t *testing.T) {
 		"share_max: ":                   "share_max is blank",
 		"budgets: ":                     "budgets is blank",
 		`policy: {name: ""}`:            "policy.name is blank",
-		"share_budgets: {acme: }":       "share_budgets.acme is blank, so this share has no budgets of its own",
+		"share_budgets: {acme: }":       "share_budgets.acme is blank, so this tenant has no budgets of its own",
 		"share_max: null, budgets: {}":  "",
 		"share_budgets: {acme: {}}":     "",
 		"hold_max: ~, max_waiters: ~":   "",

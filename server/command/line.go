@@ -18,7 +18,7 @@ func newLine() *cobra.Command {
 		Short:   "List the requests that wait, by arrival and priority",
 		Long: "Lists the queue of a semaphore. PLACE counts by arrival, and a priority counts as an earlier arrival. Without tenants, that is the\n" +
 			"order of service. Tenants take turns, so a request can be served before earlier ones of other tenants.\n" +
-			"FROM is the caller's address, and SHARE its tenant. STATE is waits, or away while the caller is gone\n" +
+			"FROM is the caller's address. STATE is waits, or away while the caller is gone\n" +
 			"and keeps its place. WAITS_FOR is the semaphore that keeps a request waiting, which differs if it needs several.\n" +
 			"permitd why ID explains its wait, and permitd revoke NAME ID removes it.",
 		Example: "  permitd line gpu",
@@ -43,7 +43,7 @@ func newLine() *cobra.Command {
 						w.Share, formatAmounts(w.Cost), w.BlockedAt, w.ID,
 					}
 				}
-				return printTable(cmd.OutOrStdout(), "PLACE PERMITS HOLDER FROM PRIORITY WAITED STATE SHARE COST WAITS_FOR ID", rows)
+				return printTable(cmd.OutOrStdout(), "PLACE PERMITS HOLDER FROM PRIORITY WAITED STATE TENANT COST WAITS_FOR ID", rows)
 			})
 		},
 	}

@@ -234,6 +234,9 @@ func TestEnforcingATemplateNamesTheSemaphoresThatStayUnlimited(t *testing.T) {
 	s.says("consume api/plain/v1")
 	s.says("template edit api/*/v1 --rate 8/24h", "!unlimited")
 	const enforce = "edit --observe-only=false api/acme/v1"
+	const enforced = "templates: {api/*/v1: {budgets: {requests: {rate: 8/24h}}}}\n"
+	s.ends(0, enforced, "import - --dry-run", "api/acme/v1 stays unlimited", "!beta", "!other", "!plain")
+	s.ends(0, enforced+"semaphores: {api/acme/v1: {limit: 1}}", "import - --dry-run --lower", "!stays unlimited")
 	s.says("template edit api/*/v1 --observe-only=false", "api/acme/v1 stays unlimited", "`permitd "+enforce+"`", "!beta", "!other", "!plain")
 	s.says(enforce)
 	s.says("consume api/acme/v1")
@@ -244,7 +247,9 @@ func TestEnforcingATemplateNamesTheSemaphoresThatStayUnlimited(t *testing.T) {
 	for i := range 300 {
 		fmt.Fprintf(&file, "  job/%03d: {limit: 2, observe_only: true}\n", i)
 	}
-	s.ends(0, "templates: {job/*: {limit: 1}}\nsemaphores:\n"+file.String(), "import -", "job/009 stays", "!job/010 stays", "in all, 300 names of job/*")
+	for _, command := range []string{"import - --dry-run", "import -"} {
+		s.ends(0, "templates: {job/*: {limit: 1}}\nsemaphores:\n"+file.String(), command, "job/009 stays", "!job/010 stays", "in all, 300 names of job/*")
+	}
 }
 
 func TestTheWarningsOfATrialNameNoSemaphoreToATokenThatMayNotRead(t *testing.T) {
@@ -256,6 +261,9 @@ func TestTheWarningsOfATrialNameNoSemaphoreToATokenThatMayNotRead(t *testing.T) 
 	s.says("template put job/* 5 --observe-only"+token, "no longer enforced", "!secret")
 	s.says("resize job/secret 2" + token)
 	s.says("template edit job/* --observe-only=false"+token, "still only observe", "!secret")
+	s.says("template put *secret* 77 --budget hidden=1/h" + token)
+	s.says("pause *secret*" + token)
+	s.says("template put a/longer/prefix/* 5 --observe-only"+token, "takes names from another template", "!secret", "!of 77", "!hidden")
 }
 
 func TestResizingAPureRateWarnsThatTheRateStays(t *testing.T) {
@@ -265,8 +273,12 @@ func TestResizingAPureRateWarnsThatTheRateStays(t *testing.T) {
 	s.ends(exitNoPermit, "", "consume sms", "is paused", "!1000000")
 	s.says("resize sms 10", "sms keeps its rate, and now also has a limit of 10 at a time", "requests=2/1h")
 	s.says("resize sms 11", "!warning")
+	s.says("resize sms none", "sms\t1000000\t", "requests=2/1h", "!warning")
+	s.says("create lock 1")
+	s.ends(exitUsage, "", "resize lock none", "limit")
 	s.says("template put mail/* --share-by tenant --share-budget *:calls=2/h")
 	s.says("resize mail/a 10", "mail/a keeps its rate")
 	s.says("edit mail/b 10 --share-budget *:calls=3/h", "!keeps its rate")
-	s.says("resize mail/* 10", "mail/* keeps its rate")
+	s.says("resize mail/* 10", "mail/* keeps its rate", "`permitd resize 'mail/*' none` removes")
+	s.says("resize mail/* none", "limit        1000000\n")
 }

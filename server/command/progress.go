@@ -99,7 +99,11 @@ func (p *progress) show() {
 	case p.now.Err != nil:
 		text += " · no answer yet: " + p.now.Err.Error()
 	default:
-		text += " · " + ordinal(p.now.Ahead+1) + " in line"
+		where := " in line" // Scripts may look for these words in a log.
+		if isTerminal(p.to) {
+			where = " in the queue"
+		}
+		text += " · " + ordinal(p.now.Ahead+1) + where
 		rest := p.now.Resting - time.Since(p.heardAt)
 		switch {
 		case p.now.Paused:

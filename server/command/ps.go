@@ -22,7 +22,7 @@ func newPs() *cobra.Command {
 		Use:   "ps [NAME]",
 		Short: "List leases: who holds what, the oldest first",
 		Long: "Lists leases, the oldest first. ID is what revoke and break take, SLOTS says which permits are held, and FROM is the holder's address.\n" +
-			"ENDS_IN is the time left unless the lease is renewed. SHARE (the tenant), COST and the policy's REASON follow where they apply.",
+			"ENDS_IN is the time left unless the lease is renewed. TENANT, COST and the policy's REASON follow where they apply.",
 		Example: "  permitd ps gpu\n  permitd ps --older-than 1h",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -43,7 +43,7 @@ func newPs() *cobra.Command {
 						rows = append(rows, leaseRow(&l, &p))
 					}
 				}
-				return printWideTable(cmd.OutOrStdout(), "SEMAPHORE ID PERMITS SLOTS HOLDER FROM AGE ENDS_IN", rows, "SHARE", "COST", "REASON")
+				return printWideTable(cmd.OutOrStdout(), "SEMAPHORE ID PERMITS SLOTS HOLDER FROM AGE ENDS_IN", rows, "TENANT", "COST", "REASON")
 			})
 		},
 	}

@@ -57,7 +57,7 @@ func newRefill() *cobra.Command {
 				return &exitError{exitUsage, fmt.Errorf("%s is a template: permitd template refill fills all its semaphores", name)}
 			}
 			if before, err := c.Semaphore(ctx, name); err == nil && which.Share != "" && lacksShare(&before.Status, which.Share) {
-				warn(cmd, "the share %q has no balance on record; permitd get lists those that do", which.Share)
+				warn(cmd, "the tenant %q has no balance on record; permitd get lists those that do", which.Share)
 			}
 			return r.printSemaphore(cmd)(c.Refill(ctx, name, which))
 		})

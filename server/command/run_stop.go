@@ -64,7 +64,8 @@ func (r *running) supervise(c *client.Client, lease *client.Lease, j *job.Job, s
 	ttl := ttlOf(lease)
 	termMargin, killMargin := r.stopMargins(ttl)
 	ended := lease.Context().Done()
-	look := time.NewTicker(min(validityLook, ttl/50))
+	lookEvery := min(validityLook, ttl/50)
+	look := time.NewTicker(lookEvery)
 	defer look.Stop()
 	var saying sync.WaitGroup
 	defer saying.Wait()
@@ -72,7 +73,7 @@ func (r *running) supervise(c *client.Client, lease *client.Lease, j *job.Job, s
 	lastLeft := lease.Validity()
 	for expired := false; ; {
 		left := lease.Validity()
-		suspended := lastLeft-left > ttl/5 // At least ten looks were missed.
+		suspended := lastLeft-left > 10*lookEvery
 		lastLeft = left
 		why, _ := errors.AsType[*client.LostError](context.Cause(lease.Context()))
 		if why != nil && !slices.Contains([]string{"expired", "moved", "revoked", "disconnected"}, why.Reason) {

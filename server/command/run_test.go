@@ -468,7 +468,7 @@ func TestATerminalShowsWhatIsWaitedFor(t *testing.T) {
 			t.Fatalf("%v after %q", err, seen.String())
 		}
 		seen.Write(buf[:n])
-		if strings.Contains(seen.String(), "waiting for 2 of gpu · 1st in line · 0:0") && secret != "" {
+		if strings.Contains(seen.String(), "waiting for 2 of gpu · 1st in the queue · 0:0") && secret != "" {
 			ok(t, "release", secret, "--url", url)
 			secret = ""
 		}

@@ -76,7 +76,7 @@ func (s shell) shows(command string, texts ...string) {
 
 func TestEveryHelpPageFitsATerminalAndLosesNoWord(t *testing.T) {
 	t.Parallel()
-	unwanted := regexp.MustCompile(`true\|false|\b(one|this|any|each|all) shares?\b|\bin line\b`)
+	unwanted := regexp.MustCompile(`true\|false|\b(one|this|any|each|all) shares?\b|\bin line\b|SHARE`)
 	words := func(text string) []string { return strings.Fields(strings.ReplaceAll(text, "\\\n", "")) }
 	var visit func(*cobra.Command)
 	visit = func(cmd *cobra.Command) {

@@ -52,7 +52,8 @@ func newWhy() *cobra.Command {
 func (r *remote) explainLostQuorum(err error) error {
 	server, _, _ := strings.Cut(r.url, ",")
 	return fmt.Errorf("%w\n"+
-		"Nothing is granted, renewed or freed until most nodes are back.\n"+
+		"This server grants, renews and frees nothing until most nodes are back.\n"+
+		"If it alone is cut off from them, other servers still work.\n"+
 		"Start the nodes that are down again, even if their data is gone.\n"+
 		"See %s/docs/redis-failures#node-failure", err, strings.TrimRight(server, "/ "))
 }

@@ -66,11 +66,14 @@ async function showResults() {
 const renamedHeadings = {
 	"#cancelling-from-another-connection": "channel#calls-and-attempts",
 	"#charging-a-budget-only-once": "rates#consume",
+	"#commands-and-libraries": "upgrading#from-release-05-or-older",
 	"#from-release-04": "upgrading#from-release-05-or-older",
 	"#from-release-05": "upgrading#from-release-05-or-older",
 	"#if-you-forgot-old-names": "upgrading#from-release-05-or-older",
 	"#one-job-holds-one-waits": "tutorial#tutorial",
+	"#servers": "upgrading#from-release-05-or-older",
 	"#shares": "tenants#a-queue-for-each-tenant",
+	"#the-api": "upgrading#from-release-05-or-older",
 }
 
 // A link from an older release may name a heading that has moved to another page, or is gone. If the link's whole page is gone, the server

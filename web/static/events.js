@@ -60,7 +60,7 @@ const columns = [
   {
     title: "Reason", class: "reason", width: 300,
     cell: ({reason, definition}) => {
-      const text = withoutLimitMax(reason || definition || "")
+      const text = withoutLimitMax(reason || definition || "").replace(/^(\S+ of the) share "/, '$1 tenant "') // A refill names its tenant so.
       return text ? html`<span title=${text}>${text}</span>` : faint("–")
     },
   },

@@ -61,10 +61,13 @@ export function Outage() {
 
 function Answer({of: {items, quorum}}) {
   const up = nodesUp({items})
-  if (up < quorum) {
-    const [found, advice] = items.length === 1 ? ["The only node does not work.", "troubleshooting#nothing-is-granted"]
-      : [`${up} of ${items.length} nodes ${up === 1 ? "works" : "work"}, and ${quorum} must.`, "redis-failures#node-failure"]
-    return html`<b class="warn">Nothing is granted or renewed.</b> ${found} <a href="docs/${advice}">What to do</a>`
+  if (up < quorum && items.length === 1) {
+    return html`<b class="warn">This server cannot grant or renew.</b> It cannot use its only node.
+      ${" "}<a href="docs/troubleshooting#nothing-is-granted">What to do</a>`
+  }
+  if (up < quorum) { // The server cannot tell dead nodes from its own broken network.
+    return html`<b class="warn">This server cannot grant or renew.</b> It can use ${up} of ${items.length} nodes, and needs ${quorum}.
+      ${" "}If it alone is cut off, other servers still work. <a href="docs/redis-failures#node-failure">What to do</a>`
   }
   if (items.length === 1) return html`<b>It works.</b> There is one node, so nothing is granted while it is away.`
   return html`<b>${up === items.length ? "All nodes work." : `${up} of ${items.length} nodes work.`}</b>

@@ -253,7 +253,7 @@ const ms = n => n < 1000 ? `${Math.round(n)} ms` : span(n)
 function Figures({of: history, semaphore}) {
   const {budgets, share_budgets: own} = semaphore.definition
   const lowest = lowestBudget(semaphore)
-  const rate = rateOf(budgets?.requests ?? lowest ?? Object.values(own["*"] ?? {})[0])
+  const rate = rateOf(budgets?.requests ?? lowest ?? Object.values(own?.["*"] ?? {})[0])
   const grants = lately(history, history.grants, rate)
   const refusals = lately(history, history.refusals, rate)
   return html`<${Pairs} class="figures" of=${{

@@ -210,7 +210,7 @@ var (
 
 func TestEveryCommandAndFlagOfAReleaseIsAccepted(t *testing.T) {
 	samples := map[string]string{ // by type, or by flag
-		"": "true", " duration": "1s", " int": "1", " time": "1h", " BUDGET": "a=1", " SHARE": "a=1",
+		"": "true", " duration": "1s", " int": "1", " time": "1h", " BUDGET": "a=1", " SHARE": "a=1", " TENANT": "a=1",
 		"--wasm-engine": "interpreter", "--budget": "a=1/1s", "--rate": "1/1s", "--time": "2026-01-01T00:00:00Z",
 		"--quota": "b=1/day", "--share-budget": "*:a=1/1s", "--share-quota": "*:b=1/day",
 	}

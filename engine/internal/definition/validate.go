@@ -77,7 +77,7 @@ func (d *Definition) validateBudgets() error {
 	names := map[string]budget.Budget{}
 	for _, share := range slices.Sorted(maps.Keys(l.ShareBudgets)) {
 		if share != "*" && strings.Contains(share, "*") {
-			return apierror.Invalid("share_budgets", "%q must be the name of a share, or * alone for all others", share)
+			return apierror.Invalid("share_budgets", "%q must be the name of a tenant, or * alone for all others", share)
 		}
 		err = cmp.Or(err, apierror.ValidText("share_budgets", share, 0, NameMax), budget.Validate("share_budgets."+share, l.ShareBudgets[share]))
 		maps.Copy(names, l.ShareBudgets[share])

@@ -89,19 +89,7 @@ func (p *Principal) Sees(semaphore string) bool {
 
 // SeesSome reports whether the token is for at least one of the names that a pattern can match.
 func (p *Principal) SeesSome(pattern string) bool {
-	return p.Semaphores == nil || slices.ContainsFunc(p.Semaphores, func(own string) bool { return overlap(own, pattern) })
-}
-
-// overlap reports whether some name matches two patterns. If both have a *, only their beginnings and their ends can conflict.
-func overlap(a, b string) bool {
-	x, y := strings.Split(a, "*"), strings.Split(b, "*")
-	if len(x) == 1 || len(y) == 1 {
-		return rules.Matches(a, b) || rules.Matches(b, a)
-	}
-	endX, endY := x[len(x)-1], y[len(y)-1]
-	beginAlike := strings.HasPrefix(x[0], y[0]) || strings.HasPrefix(y[0], x[0])
-	endAlike := strings.HasSuffix(endX, endY) || strings.HasSuffix(endY, endX)
-	return beginAlike && endAlike
+	return p.Semaphores == nil || slices.ContainsFunc(p.Semaphores, func(own string) bool { return rules.PatternsOverlap(own, pattern) })
 }
 
 // MayAcquire refuses a request for permits that the token does not allow.

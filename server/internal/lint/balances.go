@@ -43,9 +43,9 @@ func Forgotten(name string, before, after any, balances map[string]int64) (warni
 	compare(name, old.Budgets, next.Budgets, balances, removed)
 	for _, share := range slices.AppendSeq(slices.Collect(maps.Keys(old.ShareBudgets)), maps.Keys(next.ShareBudgets)) {
 		if next.ShareBy != "" && next.ShareBy != old.ShareBy {
-			compare("a share of "+name, old.budgetsOf(share), nil, nil, "share_by changes")
+			compare("a tenant of "+name, old.budgetsOf(share), nil, nil, "share_by changes")
 		} else {
-			compare("a share of "+name, old.budgetsOf(share), next.budgetsOf(share), nil, removed)
+			compare("a tenant of "+name, old.budgetsOf(share), next.budgetsOf(share), nil, removed)
 		}
 	}
 	slices.Sort(warnings)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
 // Warning is about a field of a definition; without one, about its name.
@@ -75,7 +76,7 @@ func Definition(name string, template bool, value any) (all []Warning) {
 	for _, share := range slices.Sorted(maps.Keys(d.ShareOverrides)) {
 		add(spaces(share), "share_overrides", share)
 		if strings.Contains(share, "*") {
-			add(share+" is the literal name of one share; share_max is the cap of all others", "share_overrides", share)
+			add(share+" is the literal name of one tenant; share_max is the cap of all others", "share_overrides", share)
 		}
 	}
 	for _, share := range slices.Sorted(maps.Keys(d.ShareBudgets)) {
@@ -115,8 +116,8 @@ func LimitAdded(name string, before, after any) []string {
 	if !old.isPureRate() || next.isPureRate() || !sameBudgets {
 		return nil
 	}
-	const text = "%s keeps its rate, and now also has a limit of %d at a time; `permitd edit` changes a rate with --rate or --budget"
-	return []string{fmt.Sprintf(text, name, next.Limit)}
+	const text = "%s keeps its rate, and now also has a limit of %d at a time; `%s` removes that limit, and `permitd edit` changes a rate with --rate or --budget"
+	return []string{fmt.Sprintf(text, name, next.Limit, cmdline.Format("resize", name, "none"))}
 }
 
 // credential matches attributes that seem to hold a secret.
@@ -128,9 +129,9 @@ func shareBy(name string) string {
 	case name != "user" && (lower == "user" || lower == "users"):
 		return fmt.Sprintf("share_by %q is the name of an attribute; for the authenticated user write user", name)
 	case name != "" && name[0] != lower[0]:
-		return fmt.Sprintf("share_by %q is case-sensitive, and requests without that attribute all get one share; permitd proxy sends a header as %q", name, lower)
+		return fmt.Sprintf("share_by %q is case-sensitive, and requests without that attribute all count as one tenant; permitd proxy sends a header as %q", name, lower)
 	case credential.MatchString(name) && !strings.HasPrefix(name, "x-"): // such a header is hashed by the proxy
-		return fmt.Sprintf("share_by %s: the names of shares appear in permitd get, the history and errors, so callers should send a hash or an ID, not a secret", name)
+		return fmt.Sprintf("share_by %s: the names of tenants appear in permitd get, the history and errors, so callers should send a hash or an ID, not a secret", name)
 	}
 	return ""
 }

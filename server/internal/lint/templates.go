@@ -35,13 +35,5 @@ func NoLongerPaused(pattern string, paused []string) string {
 
 // TakesNames reports whether some name matches both patterns, and would follow the first.
 func TakesNames(pattern, from string) bool {
-	if semaphore.ComparePatterns(pattern, from) >= 0 {
-		return false
-	}
-	a, b := strings.Split(pattern, "*"), strings.Split(from, "*")
-	if len(a) == 1 || len(b) == 1 {
-		return semaphore.Matches(pattern, from) || semaphore.Matches(from, pattern)
-	}
-	endA, endB := a[len(a)-1], b[len(b)-1] // between the first and the last star there is room for everything
-	return (strings.HasPrefix(a[0], b[0]) || strings.HasPrefix(b[0], a[0])) && (strings.HasSuffix(endA, endB) || strings.HasSuffix(endB, endA))
+	return semaphore.ComparePatterns(pattern, from) < 0 && semaphore.PatternsOverlap(pattern, from)
 }

@@ -64,7 +64,7 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 	switch {
 	case wrong.all != nil:
 	case im.DryRun:
-		im.preview(f, stored, entries)
+		im.preview(ctx, c, f, stored, entries)
 	default:
 		im.apply(ctx, c, stored, entries, templates, wrong)
 	}

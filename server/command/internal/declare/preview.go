@@ -2,11 +2,13 @@ package declare
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/diff"
 	"github.com/permitd/permitd/server/internal/lint"
@@ -15,7 +17,7 @@ import (
 // What import says before it changes anything: the dry run, and its warnings.
 
 // preview tells what apply would do.
-func (im *Importer) preview(f *File, stored map[string]client.Policy, entries []*definitionEntry) {
+func (im *Importer) preview(ctx context.Context, c *client.Client, f *File, stored map[string]client.Policy, entries []*definitionEntry) {
 	for _, name := range slices.Sorted(maps.Keys(f.Policies)) {
 		m := f.Policies[name]
 		p := stored[name]
@@ -43,7 +45,26 @@ func (im *Importer) preview(f *File, stored map[string]client.Policy, entries []
 		for _, old := range e.replaces {
 			im.warnAll(lint.Forgotten(e.name, old, e.definition, nil)) // in a real import the server warns
 		}
+		if e.section == sectionTemplates && e.before.ObserveOnly && !e.definition.ObserveOnly {
+			im.warnAll(lint.LeftObserving(e.name, f.declaredTrials(ctx, c, e.name), true))
+		}
 	}
+}
+
+// declaredTrials returns the sorted names of the declared semaphores that match a pattern, and only observe once the file is applied.
+func (f *File) declaredTrials(ctx context.Context, c *client.Client, pattern string) []string {
+	prefix, _, _ := strings.Cut(pattern, "*")
+	declared := map[string]client.Definition{}
+	for s, err := range c.BriefSemaphores(ctx, prefix) {
+		if err == nil && s.Declared { // An import must not fail for a warning.
+			declared[s.Name] = s.Definition
+		}
+	}
+	maps.Copy(declared, f.Semaphores)
+	maps.DeleteFunc(declared, func(name string, d client.Definition) bool {
+		return !d.ObserveOnly || !semaphore.Matches(pattern, name)
+	})
+	return slices.Sorted(maps.Keys(declared))
 }
 
 func (im *Importer) warnAll(warnings []string) {
@@ -98,7 +119,7 @@ func (e *definitionEntry) warnings() []lint.Warning {
 	for _, field := range e.blanks {
 		text := " is blank, which counts as none or as the default; write null if you mean that"
 		if len(field) == 2 && field[0] == "share_budgets" {
-			text = " is blank, so this share has no budgets of its own; write {} if you mean that"
+			text = " is blank, so this tenant has no budgets of its own; write {} if you mean that"
 		}
 		add(strings.Join(field, ".")+text, field...)
 	}
