@@ -101,3 +101,14 @@ func TestAModuleInAPipeIsReadUpToItsLimit(t *testing.T) {
 		}
 	}
 }
+
+func TestACommentInJSONDoesNotBecomeASlot(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for slots, want := range map[string]int{`"a/*", "*/b"`: 0, "\"a\",\n // \"b\",\n \"c\"": exitData} {
+		r := permitd(t, `{"templates": {"deploy/*": {"slots": [`+slots+`]}}}`, "import", "-", "--url", url)
+		if r.code != want || strings.Contains(r.stderr, "remove the comments") != (want != 0) {
+			t.Errorf("%q: got the exit code %d and %q, want %d", slots, r.code, r.stderr, want)
+		}
+	}
+}

@@ -72,22 +72,22 @@ func TestYAMLReadsEveryDocumentAndKeepsText(t *testing.T) {
 
 func TestYAMLErrorsNameTheValueAndTheLine(t *testing.T) {
 	for text, want := range map[string]string{
-		"a:\n  limit: 2.5":                     `line 2: limit must be an integer without a fraction or separators, not "2.5"`,
-		"// ours\r\n{\"a\": {}}":               `remove the comments, such as "// ours"`,
-		"{\n\t// ours\n\t\"a\": {}\n}":         `remove the comments, such as "// ours"`,
-		`{"http://a": {}, /* ours */ "b": {}}`: `remove the comments, such as "/* ours */"`,
-		"{http://a: 5}":                        "http://a must be a map",
-		"a: 5":                                 `line 1: a must be a map (key: value), not "5"`,
-		"a: {limit: [1]}":                      "limit must be a single value, not a list",
-		"a: {paused: maybe}":                   `paused must be true or false, not "maybe"`,
-		"a: {limt: 1}":                         "unknown field limt (known: limit, names, paused)",
-		"a: {}\na: {}":                         "line 2: a is already defined in line 1",
-		"a: {}\n---\na: {}":                    "line 3: a is already defined in line 1",
-		"a: {names: [!x y]}":                   "put the value in quotes",
-		"a: {}\ncaf\xe9: {}":                   "line 2: invalid text",
-		"a:\u00a0{}\nb: {}":                    "no-break spaces",
-		"a:\n\tlimit: 1":                       "not tabs",
-		"a: &a {<<: [*a, *a]}":                 "nested",
+		"a:\n  limit: 2.5":                    `line 2: limit must be an integer without a fraction or separators, not "2.5"`,
+		"// ours\r\n{\"a\": {}}":              `remove the comments, such as "// ours"`,
+		"{\n\t// ours\n\t\"a\": {}\n}":        `remove the comments, such as "// ours"`,
+		`{"http://a": {}, "b": {/* ours */}}`: `remove the comments, such as "/* ours */"`,
+		"{http://a: 5}":                       "http://a must be a map",
+		"a: 5":                                `line 1: a must be a map (key: value), not "5"`,
+		"a: {limit: [1]}":                     "limit must be a single value, not a list",
+		"a: {paused: maybe}":                  `paused must be true or false, not "maybe"`,
+		"a: {limt: 1}":                        "unknown field limt (known: limit, names, paused)",
+		"a: {}\na: {}":                        "line 2: a is already defined in line 1",
+		"a: {}\n---\na: {}":                   "line 3: a is already defined in line 1",
+		"a: {names: [!x y]}":                  "put the value in quotes",
+		"a: {}\ncaf\xe9: {}":                  "line 2: invalid text",
+		"a:\u00a0{}\nb: {}":                   "no-break spaces",
+		"a:\n\tlimit: 1":                      "not tabs",
+		"a: &a {<<: [*a, *a]}":                "nested",
 	} {
 		if _, err := YAML([]byte(text), new(map[string]item)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v; want %s", text, err, want)
@@ -120,6 +120,21 @@ func TestAgesKeepTheFormThatScriptsRead(t *testing.T) {
 	} {
 		if got := FormatAge(d); got != want {
 			t.Errorf("%v: got %s, want %s", d, got, want)
+		}
+	}
+}
+
+// A tokens file in which a pattern is commented out works, since that pattern matches nothing.
+func TestJSONThatIsValidYAMLIsReadDespiteWhatLooksLikeAComment(t *testing.T) {
+	for text, want := range map[string]string{
+		`["deploy/*", "*/eu", "//nas"]`:     `deploy/*|*/eu|//nas`,
+		`[deploy/*, x*/eu]`:                 `deploy/*|x*/eu`,
+		"[\n \"a\",\n // \"b\",\n \"c\"\n]": `a|// "b"|c`,
+	} {
+		var names []string
+		_, err := YAML([]byte(text), &names)
+		if got := strings.Join(names, "|"); err != nil || got != want {
+			t.Errorf("%q: got %s and the error %v, want %s", text, got, err, want)
 		}
 	}
 }

@@ -81,9 +81,15 @@ func YAML(file []byte, into any) (Lines, error) {
 	}
 	if json.Valid([]byte(text)) {
 		text = jsonEscape.ReplaceAllStringFunc(text, yamlEscape)
-	} else if err := RefuseJSONComments(text); err != nil {
-		return nil, err
 	}
+	lines, err := decodeDocuments(text, into)
+	if err != nil {
+		err = cmp.Or(RefuseJSONComments(text), err)
+	}
+	return lines, err
+}
+
+func decodeDocuments(text string, into any) (Lines, error) {
 	d := decoder{lines: Lines{}, entries: -len(text)} // only aliases make more values than there are bytes
 	for documents := yaml.NewDecoder(strings.NewReader(text)); ; {
 		var document yaml.Node

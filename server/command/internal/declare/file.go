@@ -29,6 +29,9 @@ func Read(text []byte, readFile func(path string) ([]byte, error)) (f *File, err
 	if f.lines, err = parse.YAML(text, f); err != nil {
 		return nil, err
 	}
+	if err := parse.RefuseJSONComments(string(text)); err != nil { // A slot that is commented out would be granted.
+		return nil, err
+	}
 	wrong := &Problems{file: f}
 	for _, name := range slices.Sorted(maps.Keys(f.Policies)) {
 		m := f.Policies[name]
