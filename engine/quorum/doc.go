@@ -33,7 +33,7 @@
 //  2. The replica that offers the newest state campaigns at once, and those that see its offer wait for an election timeout. Without
 //     an offer, any replica may win.
 //  3. The candidate needs the votes of all nodes, except those that an operator has given up. The replica that got the operator's command
-//     adds those to its reports, so that step 2 holds for all replicas alike.
+//     adds those to its reports, so that step 2 holds for all replicas alike. They then wait five seconds for one that offers its state.
 //  4. It waits a second, even if it led last. Then it reads the reports, and has the votes confirmed. If a newer state than its own was
 //     offered meanwhile, it gives way. It does not give way to the same offer twice, since that replica may be dead.
 //  5. It takes the newest state that is left, on a voter or in its own memory. If it knows of a newer one, Reign.Outdated says so.

@@ -23,6 +23,8 @@ const (
 	coldWait = time.Second
 	// coldJitter is the longest random delay before a cold start, without which replicas that start together would split the votes.
 	coldJitter = 200 * time.Millisecond
+	// recoverWait is how long a recovery without some nodes waits for a replica that offers its state. It outlasts a connection that hangs.
+	recoverWait = 5 * time.Second
 	// finishTimeout is how long a replica that stops may go on with its election. One that is left half-done delays the next.
 	finishTimeout = 250 * time.Millisecond
 )
@@ -91,6 +93,15 @@ func (r *Replica) count(is func(*link) bool) (n int) {
 	return n
 }
 
+// offerWait returns how long a replica that offers a newer state goes first, from when an election can be won. After an outage that has
+// waited for an operator, a few more seconds matter less than that state. The lock is held.
+func (r *Replica) offerWait() time.Duration {
+	if r.count((*link).givenUp) > 0 {
+		return recoverWait
+	}
+	return election.Timeout
+}
+
 // snapshot copies what this replica knows, for package election. The lock is held.
 func (r *Replica) snapshot() election.Snapshot {
 	s := election.Snapshot{
@@ -104,7 +115,7 @@ func (r *Replica) snapshot() election.Snapshot {
 		SinceCampaign:  time.Since(r.campaignedAt),
 		FailedTerms:    r.failedTerms,
 		Jitter:         r.jitter,
-		JustUnblocked:  time.Since(r.blockedAt) < election.Timeout,
+		JustUnblocked:  time.Since(r.blockedAt) < r.offerWait(),
 		Leader:         r.leader.ID,
 		MayChallenge:   r.mayChallenge(),
 		Suspect:        r.suspect,

@@ -49,7 +49,7 @@ func (s *stage) expectNoLeader() {
 
 func TestTheSameStateSurvivesWhicheverReplicaGivesUpANode(t *testing.T) {
 	for i, name := range []string{"leader", "follower", "fresh replica"} {
-		for late := time.Duration(0); late <= 1200*time.Millisecond; late += 300 * time.Millisecond { // The others wait for an election timeout, less one poll.
+		for late := time.Duration(0); late <= 4500*time.Millisecond; late += 900 * time.Millisecond { // The others wait for five seconds.
 			t.Run(fmt.Sprintf("the %s does, and the leader is %v late", name, late), func(t *testing.T) {
 				play(t, func(s *stage) {
 					leader := s.live("leader")

@@ -51,7 +51,7 @@ type Snapshot struct {
 	SinceCampaign time.Duration // SinceCampaign is how long ago that election began.
 	FailedTerms   int           // FailedTerms counts the terms in which nodes have voted since Newest was written.
 	Jitter        float64       // Jitter is a random number from 0 to 1, which keeps the timeouts of replicas apart.
-	JustUnblocked bool          // JustUnblocked says that CanWin was false less than Timeout ago, so others may not have had their turn.
+	JustUnblocked bool          // JustUnblocked says that CanWin was false so recently that others may not have had their turn.
 
 	Leader         string        // Leader is the ID of the leader that the nodes name, if any.
 	MayChallenge   bool          // MayChallenge allows this replica to replace a leader that no replica reaches.
