@@ -136,7 +136,7 @@ func TestALongTextInADefinitionIsNotMultiplied(t *testing.T) {
 	s := serve(t)
 	for body, want := range map[string]int{
 		strings.Repeat("\x00", size): 400,
-		`{"limit":1,"share_budgets":{"` + strings.Repeat("a", size) + `":{` + numbered(`"#":null`, 8) + "}}}": 201,
+		`{"limit":1,"share_budgets":{"` + strings.Repeat("a", size/2-2) + `":{` + numbered(`"#":null`, 8) + "}}}": 201,
 	} {
 		allocatesAtMost(t, 12*size, fmt.Sprintf("%.40q", body), func() {
 			if got := s.ask("PUT", "/v1/semaphores/db", body).Code; got != want {

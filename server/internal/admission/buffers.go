@@ -1,7 +1,11 @@
 package admission
 
 import (
+	"context"
 	"sync"
+	"time"
+
+	"golang.org/x/sync/semaphore"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
@@ -12,17 +16,22 @@ const (
 	buffersDivisor  = 16      // of the memory limit for all buffers; and of that, the most that one counts, so that it fits the reserve
 )
 
+// uploadWaitMax is how long an upload waits for those before it.
+const uploadWaitMax = time.Minute
+
 // Buffers counts by user the bytes of large messages that are half received or half sent: the client decides how long that takes.
 type Buffers struct {
-	mu    sync.Mutex // guards quota
-	quota rules.Quota
+	mu      sync.Mutex // guards quota and uploads
+	quota   rules.Quota
+	uploads *semaphore.Weighted // uploads has as many bytes as the quota.
 }
 
-// SetMemoryLimit sizes the buffers for a process that may use so many bytes; 0: no limit.
+// SetMemoryLimit sizes the buffers for a process that may use so many bytes; 0: no limit. Call it before AwaitUpload.
 func (b *Buffers) SetMemoryLimit(bytes int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.quota.Limit = bytes / buffersDivisor
+	b.uploads = semaphore.NewWeighted(int64(b.quota.Limit))
 }
 
 // Reserve counts bytes until release is called. The error is a too_many_requests.
@@ -42,6 +51,21 @@ func (b *Buffers) Reserve(user string, bytes int) (release func(), _ error) {
 		defer b.mu.Unlock()
 		charge.Release()
 	}, nil
+}
+
+// AwaitUpload waits until there is room for a definition or module of so many bytes, of which Reserve counts only a part. One that is
+// larger than all the room goes alone. Call release once it has been handled. The error is a too_many_requests.
+func (b *Buffers) AwaitUpload(ctx context.Context, bytes int64) (release func(), _ error) {
+	b.mu.Lock()
+	uploads := b.uploads
+	bytes = min(bytes, int64(b.quota.Limit))
+	b.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, uploadWaitMax)
+	defer cancel()
+	if uploads.Acquire(ctx, bytes) != nil {
+		return nil, tooManyRequests("other large definitions or modules are being uploaded; try again later")
+	}
+	return func() { uploads.Release(bytes) }, nil
 }
 
 // Status returns the use, in bytes.

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"net/url"
@@ -83,9 +84,11 @@ func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 		return nil, badRequest("", "multipart forms are not supported; send JSON or a plain form (curl -d)")
 	case comment.Match(body):
 		return nil, errComment
+	case countEscapes(body) > escapesMax:
+		return nil, badRequest("", "the body is not a JSON object, and too large for a form")
 	default:
 		form, err := url.ParseQuery(string(body))
-		if err != nil || isBinary(body) {
+		if err != nil {
 			return nil, badRequest("", "the body is neither a JSON object nor a form")
 		}
 		o.addForm(form)
@@ -94,19 +97,6 @@ func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 		return nil, badRequest("", "the parameters are not valid UTF-8")
 	}
 	return append(o.text, '}'), nil
-}
-
-// controlsMax is more control characters than a valid form has. Each takes six bytes in JSON.
-const controlsMax = 64 << 10
-
-func isBinary(body []byte) bool {
-	controls := 0
-	for _, b := range body {
-		if b < ' ' {
-			controls++
-		}
-	}
-	return controls > controlsMax
 }
 
 // ignoredMax bounds the warnings of one request.
@@ -261,7 +251,11 @@ var strict = json.RejectUnknownMembers(true)
 
 // Unmarshal reads a JSON object strictly. The error names the field. A *semaphore.Error of a field's own decoder is returned as it is.
 func Unmarshal(text []byte, into any) error {
+	text, excess := cutAtExcess(text)
 	err := json.Unmarshal(text, into, strict)
+	if excess != nil && errors.Is(err, io.ErrUnexpectedEOF) { // An error before the cut says better what is wrong.
+		return excess
+	}
 	if e, ok := errors.AsType[*semaphore.Error](err); ok {
 		return e
 	}
