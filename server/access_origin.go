@@ -9,10 +9,26 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"github.com/labstack/echo/v4"
 )
 
-// admit checks where a request comes from: its Host and its Origin. Health checks are always answered.
-func (s *Server) admit(w http.ResponseWriter, r *http.Request) error {
+// checkOrigin refuses requests from foreign web pages, and answers the preflights of allowed ones. It runs before routing, so that it also
+// covers the console and unknown paths.
+func (s *Server) checkOrigin(next echo.HandlerFunc) echo.HandlerFunc {
+	return func(c echo.Context) error {
+		if err := s.checkSource(answerOf(c), c.Request()); err != nil {
+			return err
+		}
+		if preflight(c.Request()) {
+			return c.NoContent(http.StatusNoContent)
+		}
+		return next(c)
+	}
+}
+
+// checkSource checks where a request comes from: its Host and its Origin. Health checks are always answered.
+func (s *Server) checkSource(w http.ResponseWriter, r *http.Request) error {
 	if isHealthCheck(r) {
 		return nil
 	}
@@ -26,7 +42,7 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request) error {
 	if p := r.URL.EscapedPath(); (strings.Contains(p, "//") || strings.Contains(p, "/.")) && path.Clean(p) != strings.TrimSuffix(p, "/") {
 		return badRequest("name", "the path has an empty segment, or . or ..; for a semaphore named .. use - in the path and ?name=..")
 	}
-	return s.admitOrigin(w, r)
+	return s.applyCORS(w, r)
 }
 
 func isHealthCheck(r *http.Request) bool {
@@ -59,8 +75,8 @@ const (
 	corsMaxAge  = "600" // seconds for which a browser need not ask again
 )
 
-// admitOrigin refuses requests of pages from other origins, and lets those that are allowed read the answer.
-func (s *Server) admitOrigin(w http.ResponseWriter, r *http.Request) error {
+// applyCORS refuses requests of pages from other origins, and lets those that are allowed read the answer.
+func (s *Server) applyCORS(w http.ResponseWriter, r *http.Request) error {
 	h := w.Header()
 	if len(s.origins) > 0 {
 		h.Add("Vary", "Origin")

@@ -8,10 +8,33 @@ import (
 	"runtime/debug"
 	"time"
 
+	"github.com/labstack/echo/v4"
+
 	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/auth"
 )
+
+// admit holds a request to its user's limits on buffers, connections and requests for permits. It needs the user from checkToken.
+func (s *Server) admit(scope string) echo.MiddlewareFunc {
+	return func(next echo.HandlerFunc) echo.HandlerFunc {
+		return func(c echo.Context) error {
+			a, r := answerOf(c), c.Request()
+			a.buffers = &s.buffers
+			a.refusable = r.Method == http.MethodGet && scope != auth.ScopeNone
+			if err := s.admitConnection(a, r, a.who, scope); err != nil {
+				return err
+			}
+			if scope == auth.ScopeLease {
+				if err := s.asking.Enter(a.who.Name, s.cfg.MaxRequests); err != nil {
+					return err
+				}
+				defer s.asking.Leave(a.who.Name)
+			}
+			return next(c)
+		}
+	}
+}
 
 // admitConnection refuses a request whose user has too many connections. Renewals, releases, health checks and the links between
 // replicas are always served. The lease channel checks for itself, since it authenticates later.

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/gorilla/websocket"
+	"github.com/labstack/echo/v4"
 
 	"github.com/permitd/permitd/server/internal/auth"
 )
@@ -16,6 +17,20 @@ import (
 const forwardedHeader = "Permitd-Forwarded"
 
 type principal = auth.Principal
+
+// checkToken refuses a request whose token lacks the scope, and otherwise notes who sent it.
+func (s *Server) checkToken(scope string) echo.MiddlewareFunc {
+	return func(next echo.HandlerFunc) echo.HandlerFunc {
+		return func(c echo.Context) error {
+			who, err := s.authenticate(c.Request(), scope)
+			if err != nil {
+				return err
+			}
+			answerOf(c).who = who
+			return next(c)
+		}
+	}
+}
 
 // ofAll refuses tokens for some semaphores: what the handler does concerns all.
 func ofAll(h handler) handler {

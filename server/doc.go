@@ -1,11 +1,39 @@
 // Package server is the HTTP server of permitd: REST, hold streams and the lease channel. Every replica serves all of them.
 //
-// A request enters in ServeHTTP, which checks where it comes from, and goes to its handler, which is named in routes. The handler
-// decodes it (http_request.go), asks the engine, and answers with a struct of api_leases.go or returns an error, which http_errors.go turns
-// into a problem for http_response.go. Requests that only the leader can answer are passed on to it (cluster_forward.go).
+// # The files
 //
-// Four files decide on access: access_origin.go checks a request's Host and Origin, access_token_check.go checks its token, access_redact.go removes from
-// answers what the token may not see, and access_token_recheck.go ends the streams and waits that a token no longer allows.
+// Start with routes.go, which has the middleware and the table of endpoints. release_on_disconnect.go says what becomes of a permit when
+// its connection ends, and deprecated.go has what only the clients of release 0.1 need. The prefix of every other file is its role:
+//
+//	server   configuration, start, background work and shutdown
+//	rest     the handlers of one resource or operation
+//	channel  the lease channel, which is the WebSocket that the client libraries use
+//	api      the JSON types that several handlers share, and their conversion to and from the engine's
+//	access   who is served and what they see: origins, tokens and overload
+//	http     what all handlers need: decoding, answers, errors and pagination
+//	cluster  how a replica reaches the leader
+//	events   the log of what operators did and what happened to the cluster
+//
+// # A REST acquire
+//
+//  1. POST /v1/semaphores/db/acquire enters ServeHTTP, and gets a request id (routes.go, http_middleware.go).
+//  2. Its origin, its token and its user's load are checked (access_origin.go, access_token_check.go, access_overload.go).
+//  3. The handler (rest_acquire.go) decodes the parameters (http_request.go), and makes an engine.Acquire of them (api_acquire.go).
+//  4. The engine asks the leader. If another replica leads, it uses the connection of cluster_link.go.
+//  5. The handler waits for the engine's answer. If the client leaves meanwhile, the handler cancels the request.
+//  6. A grant is answered with the lease (api_leases.go), and anything else with a problem (http_errors.go).
+//  7. The lease does not depend on the connection. The client renews and releases it (rest_release_renew.go), or it expires.
+//
+// # A WebSocket lease
+//
+//  1. GET /v1/ws passes the same middleware. Its handler checks the token, and upgrades the connection (channel.go).
+//  2. The connection's reader (channel_frames.go) passes each message to the handler of its type (channel_dispatch.go).
+//  3. The handler of "acquire" asks the engine as above, but does not wait (channel_requests.go).
+//  4. The engine's events become the messages "waiting" and "granted" (channel_messages.go), which a writer sends.
+//  5. The engine renews the lease while the connection is open. Pings show whether the client is still there (channel_keepalive.go).
+//  6. The client sends "release", or the connection ends (release_on_disconnect.go).
+//
+// # The OpenAPI document
 //
 // The lines that begin with @ are the source of the OpenAPI document: make openapi writes it.
 //

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"io"
 	"net/http"
-	"net/url"
 	"time"
 
 	"github.com/permitd/permitd/server/internal/admission"
@@ -105,17 +104,4 @@ func nameOf(r *http.Request) string {
 		}
 	}
 	return name
-}
-
-// pathValue decodes a part of the path, unless Echo has. Echo leaves it escaped if the path contains escapes that were not necessary, and
-// team:db and team%3Adb would be two semaphores.
-func pathValue(r *http.Request, part string) (string, error) {
-	if r.URL.RawPath == "" {
-		return part, nil
-	}
-	value, err := url.PathUnescape(part)
-	if err != nil {
-		return "", badRequest("", "the path has an invalid escape; %% is written %%25")
-	}
-	return value, nil
 }

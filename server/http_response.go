@@ -3,14 +3,12 @@ package server
 import (
 	"bytes"
 	"cmp"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/permitd/permitd/server/internal/admission"
@@ -158,18 +156,4 @@ func sendJSON(w http.ResponseWriter, status int, v any) error {
 // sendText answers with a line of text, for scripts.
 func sendText(w http.ResponseWriter, format string, args ...any) error {
 	return send(w, http.StatusOK, textType, fmt.Appendf(nil, format+"\n", args...))
-}
-
-var (
-	requestPrefix = strings.ToLower(rand.Text()[:8]) + "-" // of this process
-	requestCount  atomic.Uint64
-)
-
-// requestID returns the id that a client or a proxy gave a request, or a new one.
-func requestID(r *http.Request) string {
-	given := r.Header.Get("X-Request-Id")
-	if given != "" && len(given) <= 64 && !strings.ContainsFunc(given, func(c rune) bool { return c <= ' ' || c > '~' }) {
-		return given
-	}
-	return requestPrefix + strconv.FormatUint(requestCount.Add(1), 36)
 }

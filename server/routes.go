@@ -1,113 +1,70 @@
 package server
 
 import (
-	"errors"
-	"fmt"
 	"net/http"
-	"runtime/debug"
 	"strings"
-	"time"
 
 	"github.com/labstack/echo/v4"
 
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
+// A request passes this file from top to bottom: the middleware for all requests, the router, the middleware of its endpoint, and the
+// handler that the table names. A middleware that returns an error ends the request there.
+
 // handler answers a request of a principal. An error that it returns is answered as a problem.
 type handler func(w http.ResponseWriter, r *http.Request, who *principal) error
 
 // ServeHTTP serves one request.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	start := time.Now()
 	dropLeaseSecret(r)
-	if !isHealthCheck(r) && r.URL.Path != replicaPath {
-		busy := &s.busy
-		if s.isDraining() {
-			busy = &s.busyLate
-		}
-		busy.Add(1)
-		defer busy.Add(-1)
-	}
 	a := &answer{ResponseWriter: w, status: http.StatusOK, who: auth.Nobody}
-	h := w.Header()
-	h["Cache-Control"] = noStore
-	h["X-Content-Type-Options"] = noSniff
-	h["X-Request-Id"] = []string{requestID(r)}
-	defer func() {
-		if v := recover(); v == http.ErrAbortHandler { // the answer of the leader broke off
-			a.status = statusClientLeft
-		} else if v != nil {
-			s.fail(a, r, fmt.Errorf("panic: %v\n%s", v, debug.Stack()))
-		}
-		took := time.Since(start)
-		s.metrics.Request(r, a.status, took)
-		if s.cfg.LogRequests && !isHealthCheck(r) {
-			path := withoutLeaseSecret(r.URL.EscapedPath())
-			s.log.Info("request", "method", r.Method, "path", path, "status", a.status, "took", took, "by", a.who.Name, issuerAttr(a.who),
-				"address", s.addressOf(r, a.who), "request_id", w.Header().Get("X-Request-Id"))
-		}
-		if a.status == statusClientLeft {
-			panic(http.ErrAbortHandler) // or net/http would answer with an empty 200
-		}
-	}()
-	if err := s.admit(a, r); err != nil {
-		s.fail(a, r, err)
-		return
-	}
-	if preflight(r) {
-		a.WriteHeader(http.StatusNoContent)
-		return
-	}
-	s.echo.ServeHTTP(a, r)
-}
-
-// endpoint calls a handler if the token of the request has the scope.
-func (s *Server) endpoint(scope string, h handler) echo.HandlerFunc {
-	return func(c echo.Context) error {
-		w, r := c.Response().Writer, c.Request()
-		r.Pattern = c.Path()
-		for i, name := range c.ParamNames() {
-			value, err := pathValue(r, c.ParamValues()[i])
-			if err != nil {
-				return err
-			}
-			r.SetPathValue(name, value)
-		}
-		who, err := s.authenticate(r, scope)
-		if err != nil {
-			return err
-		}
-		a := w.(*answer)
-		a.who = who
-		a.buffers = &s.buffers
-		a.refusable = r.Method == http.MethodGet && scope != auth.ScopeNone
-		if err := s.admitConnection(w, r, who, scope); err != nil {
-			return err
-		}
-		if scope == auth.ScopeLease {
-			if err := s.asking.Enter(who.Name, s.cfg.MaxRequests); err != nil {
-				return err
-			}
-			defer s.asking.Leave(who.Name)
-		}
-		return h(w, r, who)
+	c := s.echo.AcquireContext()
+	defer s.echo.ReleaseContext(c)
+	c.Reset(r, a)
+	_ = s.pipeline(c) // answerErrors leaves no error.
+	if a.status == statusClientLeft {
+		panic(http.ErrAbortHandler) // Otherwise net/http would answer with an empty 200.
 	}
 }
 
-// routes is the table of the API.
-func (s *Server) routes() {
+// setUpEcho builds the router, and the middleware that every request passes before it is routed.
+func (s *Server) setUpEcho() {
 	s.echo = echo.New()
-	s.echo.HTTPErrorHandler = func(err error, c echo.Context) {
-		w, r := c.Response().Writer, c.Request()
-		if errors.Is(err, echo.ErrNotFound) && s.cfg.Web != nil && !strings.HasPrefix(r.URL.Path, "/v1/") {
-			s.cfg.Web.ServeHTTP(w, r)
-			return
-		}
-		if errors.Is(err, echo.ErrMethodNotAllowed) {
-			err = newProblem(kindMethodNotAllowed, "method %s is not allowed here; use %s", r.Method, strings.TrimPrefix(w.Header().Get("Allow"), "OPTIONS, "))
-		}
-		s.fail(w, r, err)
-	}
+	s.echo.HTTPErrorHandler = s.handleError
+	s.pipeline = chain(
+		s.countInFlight,
+		setRequestID,
+		setSecurityHeaders,
+		s.measureAndLog,
+		recoverPanics,
+		answerErrors,
+		s.checkOrigin,
+	)(s.route)
+	s.routes()
+}
+
+// route passes a request to its endpoint.
+func (s *Server) route(c echo.Context) error {
+	s.echo.Router().Find(c.Request().Method, echo.GetPath(c.Request()), c)
+	return c.Handler()(c)
+}
+
+// endpoint puts a handler behind the middleware that depends on the route. scope is what the request's token must allow.
+func (s *Server) endpoint(scope string, h handler) echo.HandlerFunc {
+	return chain(
+		decodePath,
+		s.checkToken(scope),
+		s.admit(scope),
+	)(func(c echo.Context) error {
+		a := answerOf(c)
+		return h(a, c.Request(), a.who)
+	})
+}
+
+// routes is the table of the API. Some handlers are wrapped: leader forwards the request to the leader, listing makes a user's lists
+// take turns, and ofAll needs a token for all semaphores.
+func (s *Server) routes() {
 	handle := func(pattern, scope string, h handler) {
 		method, path, _ := strings.Cut(pattern, " ")
 		s.echo.Add(method, path, s.endpoint(scope, h))

@@ -105,13 +105,15 @@ type Server struct {
 	// opened is closed once engine is set.
 	opened chan struct{}
 	// id identifies this process to other replicas.
-	id      string
-	echo    *echo.Echo
-	http    *http.Server
-	origins map[string]bool
-	metrics *monitor.Monitor
-	events  *events
-	topics  topics
+	id   string
+	echo *echo.Echo
+	// pipeline is the router behind its middleware.
+	pipeline echo.HandlerFunc
+	http     *http.Server
+	origins  map[string]bool
+	metrics  *monitor.Monitor
+	events   *events
+	topics   topics
 	// linkTLS is nil if replicas talk plain HTTP.
 	linkTLS *linkCertificate
 	proxies proxies
@@ -168,7 +170,7 @@ func New(cfg Config) (*Server, error) {
 		}
 	}
 	s.metrics = monitor.New(monitor.Config{Version: cfg.Version, Semaphores: cfg.MetricsSemaphores, LeaseLog: &s.leaseLog})
-	s.routes()
+	s.setUpEcho()
 	s.http = &http.Server{
 		Handler:           s.traced(s),
 		ReadHeaderTimeout: headerTimeMax, // bodies have a limit of their own, see patientReader

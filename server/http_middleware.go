@@ -1,0 +1,166 @@
+package server
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"runtime/debug"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/labstack/echo/v4"
+)
+
+// This file has the middleware that does not decide on access. routes.go puts it in order.
+
+// chain joins middleware, so that a request passes it in the given order.
+func chain(middleware ...echo.MiddlewareFunc) echo.MiddlewareFunc {
+	return func(h echo.HandlerFunc) echo.HandlerFunc {
+		for _, wrap := range slices.Backward(middleware) {
+			h = wrap(h)
+		}
+		return h
+	}
+}
+
+func answerOf(c echo.Context) *answer { return c.Response().Writer.(*answer) }
+
+// countInFlight counts the requests that Shutdown waits for.
+func (s *Server) countInFlight(next echo.HandlerFunc) echo.HandlerFunc {
+	return func(c echo.Context) error {
+		if r := c.Request(); isHealthCheck(r) || r.URL.Path == replicaPath {
+			return next(c)
+		}
+		busy := &s.busy
+		if s.isDraining() {
+			busy = &s.busyLate
+		}
+		busy.Add(1)
+		defer busy.Add(-1)
+		return next(c)
+	}
+}
+
+// setRequestID gives the answer the id under which the request is logged.
+func setRequestID(next echo.HandlerFunc) echo.HandlerFunc {
+	return func(c echo.Context) error {
+		c.Response().Header()["X-Request-Id"] = []string{requestID(c.Request())}
+		return next(c)
+	}
+}
+
+var (
+	requestPrefix = strings.ToLower(rand.Text()[:8]) + "-" // It differs between processes.
+	requestCount  atomic.Uint64
+)
+
+// requestID returns the id that a client or a proxy gave a request, or a new one.
+func requestID(r *http.Request) string {
+	given := r.Header.Get("X-Request-Id")
+	if given != "" && len(given) <= 64 && !strings.ContainsFunc(given, func(c rune) bool { return c <= ' ' || c > '~' }) {
+		return given
+	}
+	return requestPrefix + strconv.FormatUint(requestCount.Add(1), 36)
+}
+
+// setSecurityHeaders keeps caches from storing an answer, and browsers from guessing its type.
+func setSecurityHeaders(next echo.HandlerFunc) echo.HandlerFunc {
+	return func(c echo.Context) error {
+		h := c.Response().Header()
+		h["Cache-Control"] = noStore
+		h["X-Content-Type-Options"] = noSniff
+		return next(c)
+	}
+}
+
+// measureAndLog records a request in the metrics and the log. It needs the final status, so it comes before recoverPanics and answerErrors.
+func (s *Server) measureAndLog(next echo.HandlerFunc) echo.HandlerFunc {
+	return func(c echo.Context) error {
+		start := time.Now()
+		err := next(c)
+		s.recordRequest(answerOf(c), c.Request(), time.Since(start))
+		return err
+	}
+}
+
+func (s *Server) recordRequest(a *answer, r *http.Request, took time.Duration) {
+	s.metrics.Request(r, a.status, took)
+	if s.cfg.LogRequests && !isHealthCheck(r) {
+		path := withoutLeaseSecret(r.URL.EscapedPath())
+		s.log.Info("request", "method", r.Method, "path", path, "status", a.status, "took", took, "by", a.who.Name, issuerAttr(a.who),
+			"address", s.addressOf(r, a.who), "request_id", a.Header().Get("X-Request-Id"))
+	}
+}
+
+// recoverPanics answers a panic as an internal error.
+func recoverPanics(next echo.HandlerFunc) echo.HandlerFunc {
+	return func(c echo.Context) error {
+		defer func() {
+			switch v := recover(); v {
+			case nil:
+			case http.ErrAbortHandler: // The leader's answer to a forwarded request broke off.
+				c.Error(errClientLeft)
+			default:
+				c.Error(fmt.Errorf("panic: %v\n%s", v, debug.Stack()))
+			}
+		}()
+		return next(c)
+	}
+}
+
+// answerErrors passes an error to handleError.
+func answerErrors(next echo.HandlerFunc) echo.HandlerFunc {
+	return func(c echo.Context) error {
+		if err := next(c); err != nil {
+			c.Error(err)
+		}
+		return nil
+	}
+}
+
+// handleError is Echo's error handler. It answers with a problem, except that Config.Web serves the unknown paths outside /v1/.
+func (s *Server) handleError(err error, c echo.Context) {
+	w, r := answerOf(c), c.Request()
+	if errors.Is(err, echo.ErrNotFound) && s.cfg.Web != nil && !strings.HasPrefix(r.URL.Path, "/v1/") {
+		s.cfg.Web.ServeHTTP(w, r)
+		return
+	}
+	if errors.Is(err, echo.ErrMethodNotAllowed) {
+		err = newProblem(kindMethodNotAllowed, "method %s is not allowed here; use %s", r.Method, strings.TrimPrefix(w.Header().Get("Allow"), "OPTIONS, "))
+	}
+	s.fail(w, r, err)
+}
+
+// decodePath copies the route and its parameters into the request, where handlers, metrics and traces read them.
+func decodePath(next echo.HandlerFunc) echo.HandlerFunc {
+	return func(c echo.Context) error {
+		r := c.Request()
+		r.Pattern = c.Path()
+		for i, name := range c.ParamNames() {
+			value, err := pathValue(r, c.ParamValues()[i])
+			if err != nil {
+				return err
+			}
+			r.SetPathValue(name, value)
+		}
+		return next(c)
+	}
+}
+
+// pathValue decodes a part of the path, unless Echo has. Echo leaves it escaped if the path contains escapes that were not necessary, and
+// team:db and team%3Adb would be two semaphores.
+func pathValue(r *http.Request, part string) (string, error) {
+	if r.URL.RawPath == "" {
+		return part, nil
+	}
+	value, err := url.PathUnescape(part)
+	if err != nil {
+		return "", badRequest("", "the path has an invalid escape; %% is written %%25")
+	}
+	return value, nil
+}

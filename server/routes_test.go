@@ -1,0 +1,80 @@
+package server
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+)
+
+func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
+	t.Parallel()
+	tokens, err := ReadTokens([]byte(opsEntry))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var log logLines
+	s := serve(t, func(c *Config) {
+		c.Tokens = tokens
+		c.MaxRequests = 1
+		c.AllowOrigins = []string{"https://app.example"}
+		c.Log = log.logger()
+		c.LogRequests = true
+		c.Web = http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("a bug") })
+	})
+	if err := s.asking.Enter("ops", 1); err != nil {
+		t.Fatal(err)
+	}
+	const foreign = "Origin: https://other.example"
+	preflight := []string{"Origin: https://app.example", "Access-Control-Request-Method: POST"}
+	for i, test := range []struct {
+		name, method, path string
+		headers            []string
+		want               int
+	}{
+		{"the origin comes before routing", "POST", "/v1/nothing", []string{foreign}, 403},
+		{"the origin comes before the token", "POST", db + "/acquire", []string{foreign}, 403},
+		{"a preflight needs no route and no token", "OPTIONS", "/v1/nothing", preflight, 204},
+		{"routing comes before the token", "POST", "/v1/nothing", nil, 404},
+		{"the token comes before the handler", "POST", db + "/acquire?nonsense=1", nil, 401},
+		{"admission comes between the token and the handler", "POST", db + "/acquire?nonsense=1", []string{ops}, 429},
+		{"a panic is answered before it is logged", "GET", "/console", nil, 500},
+	} {
+		id := fmt.Sprint("request-", i)
+		before := log.String()
+		w := s.ask(test.method, test.path, "", append(test.headers, "X-Request-Id: "+id)...)
+		if w.Code != test.want {
+			t.Errorf("%s: got %d %s, want %d", test.name, w.Code, w.Body, test.want)
+		}
+		for name, want := range map[string]string{"X-Request-Id": id, "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"} {
+			if got := w.Header().Get(name); got != want {
+				t.Errorf("%s: got %s %q, want %q", test.name, name, got, want)
+			}
+		}
+		logged := strings.TrimPrefix(log.String(), before)
+		for _, want := range []string{fmt.Sprint("status=", test.want), "request_id=" + id} {
+			if !strings.Contains(logged, want) {
+				t.Errorf("%s: got the log %q, want %s in it", test.name, logged, want)
+			}
+		}
+	}
+}
+
+func TestAnAbortedAnswerIsLoggedAndStillCutsTheConnection(t *testing.T) {
+	t.Parallel()
+	var log logLines
+	s := serve(t, func(c *Config) {
+		c.Log = log.logger()
+		c.LogRequests = true
+		c.Web = http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	})
+	defer func() {
+		if got := recover(); got != http.ErrAbortHandler {
+			t.Errorf("got the panic %v, want http.ErrAbortHandler", got)
+		}
+		if got := log.String(); !strings.Contains(got, "status=499") {
+			t.Errorf("got the log %q, want status=499 in it", got)
+		}
+	}()
+	s.ask("GET", "/console", "")
+}
