@@ -145,7 +145,7 @@ func (s *replica) readEverything(token string) map[string]string {
 	}
 	topics := slices.Clone(listTopics)
 	for _, name := range names {
-		topics = append(topics, oneSemaphore+name)
+		topics = append(topics, semaphoreTopicPrefix+name)
 	}
 	w := s.open(token) // its messages also have the layout of the first release
 	for _, topic := range topics {
@@ -155,7 +155,7 @@ func (s *replica) readEverything(token string) map[string]string {
 		for m["ref"] != topic {
 			m = w.next(topic)
 		}
-		answers["watch "+topic] = strings.ReplaceAll(fmt.Sprint(m), strings.TrimPrefix(topic, oneSemaphore), "")
+		answers["watch "+topic] = strings.ReplaceAll(fmt.Sprint(m), strings.TrimPrefix(topic, semaphoreTopicPrefix), "")
 	}
 	return answers
 }

@@ -22,21 +22,21 @@ func (c *channel) reauthenticate() {
 	}
 	c.serving.Lock()
 	defer c.serving.Unlock()
-	refused := map[*asked]error{}
+	refused := map[*channelRequest]error{}
 	c.mu.Lock()
-	for _, a := range c.asked {
-		if a.id != "" || a.wants == nil {
+	for _, r := range c.requests {
+		if r.granted() || r.isAttach() {
 			continue
 		}
-		if err := who.MayAcquire(a.wants); err != nil {
-			refused[a] = err
-			c.forget(a)
+		if err := who.MayAcquire(r.wants); err != nil {
+			refused[r] = err
+			c.forget(r)
 		}
 	}
 	c.mu.Unlock()
-	for a, err := range refused {
-		a.request.Withdraw()
-		c.send(c.server.refusal(a.ref, err))
+	for r, err := range refused {
+		r.inEngine.Withdraw()
+		c.send(c.server.refusal(r.ref, err))
 	}
 }
 
@@ -73,7 +73,7 @@ func (s *Server) whileReadable(h handler) handler {
 			for tokens := s.auth.Changes(); s.auth.StillReads(who, who.Semaphores) == nil; tokens = s.auth.Changes() {
 				select {
 				case <-tokens:
-				case <-time.After(lookEvery):
+				case <-time.After(clientCheckEvery):
 				case <-ctx.Done():
 					return
 				}

@@ -120,8 +120,8 @@ func ttlOf(ttl *duration, who *principal) (time.Duration, error) {
 }
 
 // requestPermits hands a request for permits to the engine, for REST, hold streams and the lease channel.
-func (s *Server) requestPermits(ctx context.Context, a engine.Acquire, place string, keep bool, tell func(engine.Event)) *engine.Request {
-	return s.engine.Ask(a, place, keep, s.withSpan(ctx, a.Wants, tell))
+func (s *Server) requestPermits(ctx context.Context, a engine.Acquire, place string, keep bool, onEvent func(engine.Event)) *engine.Request {
+	return s.engine.Ask(a, place, keep, s.withSpan(ctx, a.Wants, onEvent))
 }
 
 // callHeader carries an attempt over REST. Older servers ignore a header, while they would refuse an unknown field.

@@ -57,29 +57,29 @@ type leasePermits struct {
 }
 
 func leaseOf(l *engine.Lease) lease {
-	told := lease{
+	result := lease{
 		Lease: l.Secret, ID: l.ID, Permits: permitsOf(l.Permits), Fence: l.Fence, Holder: l.Holder.Name, ClockMS: l.Clock.Milliseconds(),
 		OverLimit: l.OverLimit, report: reportOf(l.Report), deprecatedLease: deprecatedLeaseOf(l),
 	}
 	if l.TTL != engine.Never {
-		told.TTLMS = l.TTL.Milliseconds()
-		told.ValidityMS = l.Validity.Milliseconds()
-		told.RenewAfterMS = l.RenewAfter.Milliseconds()
+		result.TTLMS = l.TTL.Milliseconds()
+		result.ValidityMS = l.Validity.Milliseconds()
+		result.RenewAfterMS = l.RenewAfter.Milliseconds()
 	}
-	return told
+	return result
 }
 
 func permitsOf(list []engine.Permits) []leasePermits {
-	told := make([]leasePermits, len(list))
+	result := make([]leasePermits, len(list))
 	for i, p := range list {
 		slots := make([]int, 0, p.Weight)
 		for slot := range p.Slots.All() {
 			slots = append(slots, slot)
 		}
-		told[i] = leasePermits{Semaphore: p.Semaphore, Requested: p.Requested, Weight: p.Weight, Slots: slots, SlotNames: p.SlotNames, Cost: p.Cost}
-		told[i].PolicyFault = p.Note.Fault
+		result[i] = leasePermits{Semaphore: p.Semaphore, Requested: p.Requested, Weight: p.Weight, Slots: slots, SlotNames: p.SlotNames, Cost: p.Cost}
+		result[i].PolicyFault = p.Note.Fault
 	}
-	return told
+	return result
 }
 
 // released is the result of a release.

@@ -8,43 +8,49 @@ import (
 	"github.com/permitd/permitd/server/internal/params"
 )
 
+// This file decodes a client's message, and calls the handler of its type.
+//
+// Which fields a message may have depends on its type. So {"type":"renew","ref":"7","lease":"…"} is decoded twice: first its head, which
+// is the type and the ref, and then all of it as a renewMessage. The three most frequent types skip the first step where they can.
+
 // handle serves a message. An invalid one is answered by an error and changes nothing else.
 func (c *channel) handle(text []byte) {
 	c.serving.Lock()
 	defer c.serving.Unlock()
-	if serveAs(c, text, "acquire", c.acquire) || serveAs(c, text, "release", c.release) || serveAs(c, text, "consume", c.consume) {
+	if tryDispatchAs(c, text, "acquire", c.acquire) || tryDispatchAs(c, text, "release", c.release) || tryDispatchAs(c, text, "consume", c.consume) {
 		return
 	}
 	var h head
 	err := unmarshalHead(text, &h)
 	if err == nil {
-		err = c.serve(&h, text)
+		err = c.dispatch(&h, text)
 	}
 	if err != nil {
 		c.send(c.server.refusal(h.Ref, err))
 	}
 }
 
-func (c *channel) serve(h *head, text []byte) error {
+// dispatch is the table of the messages that a client may send.
+func (c *channel) dispatch(h *head, text []byte) error {
 	switch h.Type {
 	case "acquire":
-		return with(text, c.acquire)
+		return decodeAndHandle(text, c.acquire)
 	case "consume":
-		return with(text, c.consume)
+		return decodeAndHandle(text, c.consume)
 	case "attach":
-		return with(text, c.attach)
+		return decodeAndHandle(text, c.attach)
 	case "release":
-		return with(text, c.release)
+		return decodeAndHandle(text, c.release)
 	case "renew":
-		return with(text, c.renew)
+		return decodeAndHandle(text, c.renew)
 	case "cancel":
-		return with(text, c.cancel)
+		return decodeAndHandle(text, c.cancel)
 	case "watch":
-		return with(text, c.watch)
+		return decodeAndHandle(text, c.watch)
 	case "unwatch":
-		return with(text, c.unwatch)
+		return decodeAndHandle(text, c.unwatch)
 	case "ping":
-		return with(text, func(m *head) error {
+		return decodeAndHandle(text, func(m *head) error {
 			c.send(pongMessage{"pong", m.Ref, c.server.engine.Clock().Milliseconds()})
 			return nil
 		})
@@ -52,14 +58,14 @@ func (c *channel) serve(h *head, text []byte) error {
 	return badRequest("type", "unknown type %q; /channel.schema.json lists the messages", h.Type)
 }
 
-// serveAs serves a valid message of a frequent type without decoding its head first. It returns false and does nothing if the
+// tryDispatchAs serves a valid message of a frequent type without decoding its head first. It returns false and does nothing if the
 // message is invalid, or does not name that type near its start.
-func serveAs[M any, P interface {
+func tryDispatchAs[M any, P interface {
 	*M
 	header() *head
 }](c *channel, text []byte, messageType string, handle func(P) error) bool {
-	const near = 24 // bytes
-	if !bytes.Contains(text[:min(near, len(text))], []byte(messageType)) {
+	const typeWithinBytes = 24
+	if !bytes.Contains(text[:min(typeWithinBytes, len(text))], []byte(messageType)) {
 		return false
 	}
 	m := P(new(M))
@@ -75,8 +81,8 @@ func serveAs[M any, P interface {
 
 func (h *head) header() *head { return h }
 
-// with decodes a message for its handler.
-func with[M any](text []byte, handle func(*M) error) error {
+// decodeAndHandle decodes a whole message, and passes it to its handler.
+func decodeAndHandle[M any](text []byte, handle func(*M) error) error {
 	m := new(M)
 	if err := params.Unmarshal(text, m); err != nil {
 		return err

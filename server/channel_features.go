@@ -10,6 +10,11 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
+// This file lets clients and servers of different releases agree on what they may send.
+//
+// A server refuses fields that it does not know. So a client sends nested_in, for example, only if the welcome message lists that feature.
+// In the other direction, an older client would ignore "revoked" and work on, so only a client that announces it gets that message.
+
 // features are what the welcome message announces.
 var features = []string{"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call"}
 

@@ -13,26 +13,33 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/batch"
 )
 
-// This file reads and writes the frames of the lease channel. channel_dispatch.go serves its messages.
+// This file reads and writes the frames of the lease channel.
+//
+// An idle connection should take little memory, and a busy one few system calls. So connections borrow their buffers and their writer, and
+// a writer sends all that is queued at once. Say one commit grants 50 requests of a connection. The first grant wakes a writer, the others
+// join the queue meanwhile, and they reach the socket together. If the client reads too slowly, the server stops reading its requests at
+// queueFull, and closes the connection at queueMax.
 
 // linesProtocol is channelProtocol with several messages in a frame, one a line. The WebSocket libraries of Java and Python make a
 // system call for each frame.
 const linesProtocol = "permitd.lines"
 
-const frameFull = 8 << 10 // bytes, from which no further message joins a frame
+// frameFull is the size in bytes from which no further message joins a frame.
+const frameFull = 8 << 10
 
-// Small buffers: most connections are idle holders, and messages are short.
+// upgrader has small buffers, because most connections are idle holders, and messages are short.
 var upgrader = websocket.Upgrader{
-	HandshakeTimeout: upgradeTime,
+	HandshakeTimeout: handshakeTimeout,
 	ReadBufferSize:   512,
 	WriteBufferSize:  1 << 10,
 	WriteBufferPool:  &sync.Pool{},
 	Subprotocols:     []string{linesProtocol, channelProtocol},
-	CheckOrigin:      func(*http.Request) bool { return true }, // admit has checked it
+	CheckOrigin:      func(*http.Request) bool { return true }, // The middleware checkOrigin has done that.
 	Error:            func(http.ResponseWriter, *http.Request, int, error) {},
 }
 
@@ -47,7 +54,8 @@ func (h batchHijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 // messageBuffer holds the text of one frame.
 type messageBuffer struct {
 	bytes.Buffer
-	start io.LimitedReader // here, it costs no allocation
+	// uncounted reads the first bytes, which do not count against the user's buffers. As a field, it needs no allocation.
+	uncounted io.LimitedReader
 }
 
 var messageBuffers = sync.Pool{New: func() any { return &messageBuffer{Buffer: *bytes.NewBuffer(make([]byte, 0, 2*bytes.MinRead))} }}
@@ -59,7 +67,7 @@ func (b *messageBuffer) free() {
 	}
 }
 
-// upgrade makes a WebSocket of a request.
+// upgrade turns a request's connection into a WebSocket.
 func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Conn, error) {
 	a := w.(*answer)
 	socket, err := upgrader.Upgrade(batchHijacker{a.ResponseWriter}, r, nil)
@@ -78,10 +86,10 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Con
 func (c *channel) read() {
 	c.conn.SetReadLimit(messageMax)
 	c.conn.SetPongHandler(func(string) error {
-		c.heard.Store(time.Now().Unix())
+		c.lastReceived.Store(time.Now().Unix())
 		return nil
 	})
-	c.greet()
+	c.sendWelcome()
 	for {
 		_, r, err := c.conn.NextReader()
 		if !c.receive(r, err) {
@@ -90,7 +98,7 @@ func (c *channel) read() {
 	}
 }
 
-func (c *channel) greet() {
+func (c *channel) sendWelcome() {
 	who := c.who.Load()
 	c.send(welcomeMessage{"welcome", c.server.cfg.Version, who.Name, who.Scopes, aliveAfter.Milliseconds(), features, c.server.deprecatedWelcome()})
 }
@@ -103,25 +111,25 @@ func (c *channel) receive(r io.Reader, err error) bool {
 		err = c.readMessage(buf, r)
 	}
 	if err != nil {
-		c.end(err)
+		c.handleDisconnect(err)
 		return false
 	}
-	c.heard.Store(time.Now().Unix())
+	c.lastReceived.Store(time.Now().Unix())
 	if c.conn.Subprotocol() != linesProtocol {
-		c.handleInTurn(buf.Bytes())
+		c.handleWithBackpressure(buf.Bytes())
 		return true
 	}
 	for line := range bytes.Lines(buf.Bytes()) {
-		c.handleInTurn(line)
+		c.handleWithBackpressure(line)
 	}
 	return true
 }
 
-// handleInTurn serves a message once the client has read enough of the answers before it.
-func (c *channel) handleInTurn(text []byte) {
+// handleWithBackpressure serves a message once the client has read enough of the answers before it.
+func (c *channel) handleWithBackpressure(text []byte) {
 	c.mu.Lock()
-	for len(c.queue) >= queueFull && c.bye == nil {
-		c.written.Wait()
+	for len(c.queue) >= queueFull && c.closeReason == nil {
+		c.writerProgress.Wait()
 	}
 	c.mu.Unlock()
 	c.server.metrics.Received()
@@ -130,8 +138,8 @@ func (c *channel) handleInTurn(text []byte) {
 
 // readMessage reads up to messageMax bytes. It closes the connection if the user has too many large messages under way.
 func (c *channel) readMessage(buf *messageBuffer, r io.Reader) error {
-	buf.start = io.LimitedReader{R: r, N: admission.BufferUncounted}
-	if n, err := buf.ReadFrom(&buf.start); err != nil || n < admission.BufferUncounted {
+	buf.uncounted = io.LimitedReader{R: r, N: admission.BufferUncounted}
+	if n, err := buf.ReadFrom(&buf.uncounted); err != nil || n < admission.BufferUncounted {
 		return err
 	}
 	release, err := c.server.buffers.Reserve(c.holder.Principal, messageMax)
@@ -144,6 +152,13 @@ func (c *channel) readMessage(buf *messageBuffer, r io.Reader) error {
 	return err
 }
 
+// queuedEvent is an event on its way to the client. The writer turns it into a message, because that may call the engine, whose locks are
+// held while the event is queued.
+type queuedEvent struct {
+	engine.Event
+	ref, leaseID string
+}
+
 // send queues a message. It never blocks.
 func (c *channel) send(m any) {
 	c.mu.Lock()
@@ -152,28 +167,28 @@ func (c *channel) send(m any) {
 }
 
 func (c *channel) sendLocked(m any) {
-	if c.bye != nil {
+	if c.closeReason != nil {
 		return
 	}
-	if len(c.queue) >= max(queueMax, 4*c.peak) {
+	if len(c.queue) >= max(queueMax, 4*c.peakRequests) {
 		c.closeLocked(closeSlow)
 		return
 	}
 	c.queue = append(c.queue, m)
-	c.writeLocked()
+	c.wakeWriterLocked()
 }
 
-// writeLocked hands the connection to a writer unless it has one.
-func (c *channel) writeLocked() {
+// wakeWriterLocked hands the connection to a writer unless it has one.
+func (c *channel) wakeWriterLocked() {
 	if c.writing {
 		return
 	}
 	c.writing = true
 	cs := &c.server.channels
 	select {
-	case cs.unwritten <- c:
+	case cs.needsWriter <- c:
 	default:
-		cs.work.Go(func() { cs.write(c) })
+		cs.work.Go(func() { cs.runWriter(c) })
 	}
 }
 
@@ -181,15 +196,15 @@ func (c *channel) writeLocked() {
 // more than a message.
 const idleWritersMax = 128
 
-// write is a writer. It serves c, and then other connections until the server drains.
-func (cs *channels) write(c *channel) {
+// runWriter is the goroutine of a writer. It serves c, and then other connections until the server drains.
+func (cs *channels) runWriter(c *channel) {
 	draining := c.server.draining
 	for c != nil {
-		c.write()
+		c.flush()
 		c = nil
 		if cs.idleWriters.Add(1) <= idleWritersMax {
 			select {
-			case c = <-cs.unwritten:
+			case c = <-cs.needsWriter:
 			case <-draining:
 			}
 		}
@@ -197,52 +212,53 @@ func (cs *channels) write(c *channel) {
 	}
 }
 
-// write sends the queue, and ends when it is empty.
-func (c *channel) write() {
+// flush writes until nothing is left to send, or a write fails.
+func (c *channel) flush() {
 	for {
-		queue, ping, bye := c.take()
-		if queue == nil && !ping && bye == nil {
+		queue, ping, reason := c.takePending()
+		if queue == nil && !ping && reason == nil {
 			return
 		}
-		if err := c.writeAll(queue, ping, bye); err != nil {
+		if err := c.writeAll(queue, ping, reason); err != nil {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.failed = err
+			c.writeErr = err
 			c.queue = nil
 			c.writing = false
-			c.written.Broadcast()
-			if !errors.Is(err, websocket.ErrCloseSent) { // the library has closed the connection, because of a message that is too large
-				_ = c.conn.Close() // the reader notices
+			c.writerProgress.Broadcast()
+			if !errors.Is(err, websocket.ErrCloseSent) { // With ErrCloseSent, the library has sent a close frame, and the reader is ending.
+				_ = c.conn.Close() // This makes the reader fail.
 			}
 			return
 		}
 	}
 }
 
-// take returns what must be written next. If there is nothing, the writer must end.
-func (c *channel) take() (queue []any, ping bool, bye *closing) {
+// takePending removes and returns what must be written next. The close frame comes after all else. If there is nothing, the writer must end.
+func (c *channel) takePending() (queue []any, ping bool, reason *closeReason) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	queue = c.queue
-	ping = c.ping
+	ping = c.pingDue
 	c.queue = nil
-	c.ping = false
+	c.pingDue = false
 	switch {
 	case queue != nil:
-		c.told = time.Now()
+		c.lastSent = time.Now()
 	case ping:
-	case c.bye != nil && !c.byeTaken:
-		bye = c.bye
-		c.byeTaken = true
+	case c.closeReason != nil && !c.closeSent:
+		reason = c.closeReason
+		c.closeSent = true
 	default:
 		c.writing = false
 	}
-	c.written.Broadcast()
-	return queue, ping, bye
+	c.writerProgress.Broadcast()
+	return queue, ping, reason
 }
 
-func (c *channel) writeAll(queue []any, ping bool, bye *closing) error {
-	if err := c.conn.SetWriteDeadline(time.Now().Add(streamWrite)); err != nil {
+// writeAll writes the messages, then a ping if one is due, and then a close frame if there is a reason.
+func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) error {
+	if err := c.conn.SetWriteDeadline(time.Now().Add(streamWriteTimeout)); err != nil {
 		return err
 	}
 	socket := c.conn.NetConn().(*batch.Conn)
@@ -250,10 +266,10 @@ func (c *channel) writeAll(queue []any, ping bool, bye *closing) error {
 	defer buf.free()
 	defer socket.ExpectMore(false)
 	for i, m := range queue {
-		if e, ok := m.(outgoing); ok {
-			m = c.server.message(&e.Event, e.ref, e.id)
+		if e, ok := m.(queuedEvent); ok {
+			m = c.server.message(&e.Event, e.ref, e.leaseID)
 		}
-		if err := json.NewEncoder(buf).Encode(m); err != nil { // it ends the line
+		if err := json.NewEncoder(buf).Encode(m); err != nil { // Encode adds the newline.
 			return err
 		}
 		more := i < len(queue)-1
@@ -272,47 +288,8 @@ func (c *channel) writeAll(queue []any, ping bool, bye *closing) error {
 			return err
 		}
 	}
-	if bye == nil {
+	if reason == nil {
 		return nil
 	}
-	return c.conn.WriteMessage(websocket.CloseMessage, websocket.FormatCloseMessage(bye.code, bye.reason))
-}
-
-// close closes the connection and tells the client why. Only the first call counts.
-func (c *channel) close(why closing) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.closeLocked(why)
-}
-
-func (c *channel) closeLocked(why closing) {
-	if c.bye != nil {
-		return
-	}
-	c.bye = &why
-	c.writeLocked()
-	_ = c.conn.SetReadDeadline(time.Now()) // wakes the reader, if there is one
-}
-
-// dropIfIdle cuts a connection that has no request, lease, watch or unsent message. A close frame would take memory, and time to be read.
-func (c *channel) dropIfIdle() bool {
-	c.mu.Lock()
-	idle := len(c.asked)+c.underWay+len(c.watches) == 0 && !c.writing && c.tcp != nil
-	if idle {
-		c.bye = &closeOverloaded
-		c.byeTaken = true
-	}
-	c.mu.Unlock()
-	return idle && c.tcp.Close() == nil
-}
-
-// closeCode returns the code of a lease channel that the server closed with bye, or else whose reader failed with err.
-func closeCode(bye *closing, err error) int {
-	if bye != nil {
-		return bye.code
-	}
-	if e, ok := errors.AsType[*websocket.CloseError](err); ok && e.Code <= websocket.CloseTLSHandshake { // clients choose among thousands of others
-		return e.Code
-	}
-	return websocket.CloseAbnormalClosure
+	return c.conn.WriteMessage(websocket.CloseMessage, websocket.FormatCloseMessage(reason.code, reason.text))
 }

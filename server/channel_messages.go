@@ -6,6 +6,9 @@ import (
 	"github.com/permitd/permitd/policies"
 )
 
+// This file has the messages of the lease channel, which hold streams use too. make openapi writes the channel's schema from the comments
+// and tags of their fields.
+
 // Messages that clients send over the lease channel. Each has a type and a ref of up to 64 characters, which its answers repeat.
 type (
 	head struct {
@@ -42,7 +45,7 @@ type (
 		Call string `json:"call,omitempty" maxLength:"64"` // The id of a call. What that call has asked for over other connections is withdrawn too.
 		Key  string `json:"key,omitempty" maxLength:"128"` // The key of that call, unless it is the same as `call`.
 	}
-	watchMessage struct { // also unwatch
+	watchMessage struct { // The type "unwatch" has the same fields.
 		head
 		Topic string `json:"topic" validate:"required" example:"semaphore:db"` // The topic: `semaphores`, `semaphore:NAME`, `nodes`, `policies` or `events`.
 	}
@@ -50,7 +53,7 @@ type (
 
 // Messages that the server sends. Ref is that of the request that they answer.
 type (
-	plainMessage struct { // alive
+	plainMessage struct { // Its only type is "alive".
 		Type string `json:"type"` // The type of the message.
 	}
 	welcomeMessage struct {
@@ -90,7 +93,7 @@ type (
 		Ref  string `json:"ref"`  // The `ref` of the message that this one answers.
 		released
 	}
-	renewedMessage struct { // also for expiring: this was the last renewal, since hold_max is reached
+	renewedMessage struct { // Its type is "expiring" if this was the last renewal, since hold_max is reached.
 		Type       string `json:"type"`          // The type of the message.
 		Ref        string `json:"ref,omitempty"` // The `ref` of your `renew`. The server's own renewals have none.
 		ID         string `json:"id"`            // The lease's id.

@@ -11,31 +11,71 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// asked is an acquire or an attach, and its lease.
-type asked struct {
+// This file has the requests of a lease channel, and the messages that begin and end them.
+//
+// One connection carries many requests, and the engine's events about them can cross the client's messages. So each request has a state,
+// which says what an event still means to the client. "acquire" and "attach" begin in waiting, and "consume" begins in consuming.
+//
+//	State      Event                                          Next state  The client gets
+//	---------  ---------------------------------------------  ----------  -------------------------
+//	waiting    the request is queued, or moves in the queue   waiting     "waiting"
+//	           it is granted                                  held        "granted"
+//	           it is refused, or the token loses its right    (ended)     "refused"
+//	consuming  it is granted (all else is as in waiting)      (ended)     "consumed"
+//	held       the lease is renewed                           held        "renewed" or "expiring"
+//	           it is revoked                                  held        "revoked"
+//	           it is revoked, and the client lacks "revoked"  (ended)     "lost"
+//	           it ends, or is attached elsewhere              (ended)     "lost"
+//	           no leader answers a renewal                    (ended)     closeRestart
+//	           the client releases all of its permits         releasing
+//	releasing  the lease is released                          (ended)     "released", and no "lost"
+//	           the release fails (all else is as in held)     held        "refused" or "error"
+//	any        the client cancels                             (ended)     "cancelled"
+//	           the connection ends                            (ended)     see releaseOnDisconnect
+//
+// A request has ended once forget has removed it. Say a client sends "cancel" just as its request is granted. If the grant comes first,
+// the client gets "granted" and then "cancelled". Otherwise it gets only "cancelled". Either way, the permit goes back.
+
+// requestState is where a channelRequest is in its life. The table above has the transitions.
+type requestState int
+
+const (
+	// stateWaiting means that an acquire or an attach has not been granted yet.
+	stateWaiting requestState = iota
+	// stateConsuming means that a consume has not been granted yet. It ends with its grant, and never has a lease.
+	stateConsuming
+	// stateHeld means that the grant was queued for the client.
+	stateHeld
+	// stateReleasing means that the client has sent a release over this connection, whose answer will report the lease's end.
+	stateReleasing
+)
+
+// channelRequest is an acquire, a consume or an attach, and then the lease that it was granted.
+type channelRequest struct {
+	// ref is the client's name for the request, which the answers repeat.
 	ref string
-	// request is set under channel.serving.
-	request *engine.Request
+	// inEngine is the engine's side of the request. It is set under channel.serving.
+	inEngine *engine.Request
 	// wants is nil for an attach.
 	wants []engine.Want
+	// grace is how long the lease lives on after the client has closed the connection.
 	grace time.Duration
 	// semaphore is the name as the client gave it.
 	semaphore string
-	// id is the lease's id, or "" until the client is told. It is guarded by channel.mu.
-	id string
-	// releasing says that a message of this channel releases the lease, so the answer to that message reports its end.
-	// It is guarded by channel.mu.
-	releasing bool
-	// consumes says that the request ends with its grant.
-	consumes bool
+
+	// channel.mu guards the fields below.
+	state requestState
+	// leaseID is set with the grant.
+	leaseID string
 }
 
-// acquire puts a request in line. The engine's events answer it.
+func (r *channelRequest) granted() bool { return r.state == stateHeld || r.state == stateReleasing }
+
+func (r *channelRequest) isAttach() bool { return r.wants == nil }
+
+// acquire asks the engine for permits. The answer comes through handleEvent.
 func (c *channel) acquire(m *acquireMessage) error {
-	who, err := c.server.auth.Again(c.who.Load())
-	if err == nil {
-		err = who.May(auth.ScopeLease)
-	}
+	who, err := c.authorize(auth.ScopeLease)
 	if err != nil {
 		return err
 	}
@@ -50,20 +90,17 @@ func (c *channel) acquire(m *acquireMessage) error {
 	acquire.Revocable = c.revocable
 	acquire.ExclusiveKey = m.ExclusiveKey
 	acquire.NestedIn = m.NestedIn
-	a := &asked{ref: m.Ref, wants: acquire.Wants, semaphore: m.Semaphore, grace: time.Duration(m.Grace)}
-	if err := c.enter(a); err != nil {
+	r := &channelRequest{ref: m.Ref, wants: acquire.Wants, semaphore: m.Semaphore, grace: time.Duration(m.Grace)}
+	if err := c.register(r); err != nil {
 		return err
 	}
-	a.request = c.server.requestPermits(context.Background(), acquire, m.Place, true, m.deprecatedErrors(func(e engine.Event) { c.tell(a, e) }))
+	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, true, m.deprecatedErrors(func(e engine.Event) { c.handleEvent(r, e) }))
 	return nil
 }
 
-// consume puts a request in line that ends with its grant.
+// consume is acquire for a request that only pays its cost, and holds nothing afterwards.
 func (c *channel) consume(m *consumeMessage) error {
-	who, err := c.server.auth.Again(c.who.Load())
-	if err == nil {
-		err = who.May(auth.ScopeLease)
-	}
+	who, err := c.authorize(auth.ScopeLease)
 	if err != nil {
 		return err
 	}
@@ -72,11 +109,11 @@ func (c *channel) consume(m *consumeMessage) error {
 		return err
 	}
 	m.addTo(&acquire)
-	a := &asked{ref: m.Ref, wants: acquire.Wants, consumes: true}
-	if err := c.enter(a); err != nil {
+	r := &channelRequest{ref: m.Ref, wants: acquire.Wants, state: stateConsuming}
+	if err := c.register(r); err != nil {
 		return err
 	}
-	a.request = c.server.requestPermits(context.Background(), acquire, m.Place, false, func(e engine.Event) { c.tell(a, e) })
+	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, false, func(e engine.Event) { c.handleEvent(r, e) })
 	return nil
 }
 
@@ -85,76 +122,75 @@ func (c *channel) attach(m *attachMessage) error {
 	if err := m.Grace.within("grace", graceMax); err != nil {
 		return err
 	}
-	a := &asked{ref: m.Ref, semaphore: m.Semaphore, grace: time.Duration(m.Grace)}
-	if err := c.enter(a); err != nil {
+	r := &channelRequest{ref: m.Ref, semaphore: m.Semaphore, grace: time.Duration(m.Grace)}
+	if err := c.register(r); err != nil {
 		return err
 	}
-	a.request = c.server.engine.AttachCall(m.Semaphore, m.Lease, c.revocable, m.call(), func(e engine.Event) { c.tell(a, e) })
+	r.inEngine = c.server.engine.AttachCall(m.Semaphore, m.Lease, c.revocable, m.call(), func(e engine.Event) { c.handleEvent(r, e) })
 	return nil
 }
 
-// enter registers a new request.
-func (c *channel) enter(a *asked) error {
+// register adds a new request to the connection, or says why it is refused.
+func (c *channel) register(r *channelRequest) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case c.bye != nil: // the client asks elsewhere, and this copy would take that request over
+	case c.closeReason != nil: // The client will retry elsewhere, and this late copy would take that request over.
 		return engine.ErrClosed
-	case c.asked[a.ref] != nil:
-		return badRequest("ref", "another request with the ref %q waits or has a lease; give each request its own ref", a.ref)
-	case len(c.asked)+c.underWay >= requestsMax:
+	case c.requests[r.ref] != nil:
+		return badRequest("ref", "another request with the ref %q waits or has a lease; give each request its own ref", r.ref)
+	case len(c.requests)+c.pendingCommits >= requestsMax:
 		return newProblem(kindTooManyRequests, "a connection may have %d requests and leases; release some, or open another connection", requestsMax)
-	case c.asked == nil:
-		c.asked = map[string]*asked{}
-		c.leases = map[string]*asked{}
+	case c.requests == nil:
+		c.requests = map[string]*channelRequest{}
+		c.leases = map[string]*channelRequest{}
 	}
-	c.asked[a.ref] = a
-	c.peak = max(c.peak, len(c.asked))
+	c.requests[r.ref] = r
+	c.peakRequests = max(c.peakRequests, len(c.requests))
 	return nil
 }
 
-// tell takes an event about a request. The engine calls it under its own locks.
-func (c *channel) tell(a *asked, e engine.Event) {
+// handleEvent moves a request to its next state, and queues the event for the client. The engine calls it under its own locks.
+func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch {
-	case c.bye != nil: // nothing is sent any more
+	ended := c.requests[r.ref] != r
+	if ended || c.closeReason != nil {
 		return
-	case c.asked[a.ref] != a: // the client has heard of its end
-		return
-	case e.Revoked != nil && !c.revocable:
-		c.forget(a)
-		e = asBroken(e.Revoked)
-	case e.Granted != nil && a.consumes:
-		c.forget(a)
-		c.sendLocked(consumedMessage{"consumed", a.ref, consumedOf(e.Granted)})
-		return
-	case e.Refused != nil && a.consumes:
-		c.forget(a)
-		c.sendLocked(refusedMessage{"refused", a.ref, rateLimited(noPermit(e.Refused))})
-		return
-	case e.Granted != nil:
-		a.id = e.Granted.ID
-		c.leases[a.id] = a
-	case e.Waiting != nil, e.Renewed != nil, e.Revoked != nil:
-	default:
-		c.forget(a)
-		if a.id != "" && e.Failed != nil { // no leader: another replica may find one
-			c.closeLocked(closeRestart)
-			return
-		}
-		if a.releasing && e.Lost == "released" {
-			return
-		}
 	}
-	c.sendLocked(outgoing{e, a.ref, a.id})
+	if e.Revoked != nil && !c.revocable {
+		e = asBroken(e.Revoked)
+	}
+	switch {
+	case e.Granted != nil && r.state == stateConsuming:
+		c.forget(r)
+		c.sendLocked(consumedMessage{"consumed", r.ref, consumedOf(e.Granted)})
+	case e.Refused != nil && r.state == stateConsuming:
+		c.forget(r)
+		c.sendLocked(refusedMessage{"refused", r.ref, rateLimited(noPermit(e.Refused))})
+	case e.Granted != nil:
+		r.state = stateHeld
+		r.leaseID = e.Granted.ID
+		c.leases[r.leaseID] = r
+		c.sendLocked(queuedEvent{e, r.ref, r.leaseID})
+	case e.Waiting != nil, e.Renewed != nil, e.Revoked != nil:
+		c.sendLocked(queuedEvent{e, r.ref, r.leaseID})
+	case e.Failed != nil && r.granted(): // No leader answered a renewal, but another replica may find one.
+		c.forget(r)
+		c.closeLocked(closeRestart)
+	case e.Lost == "released" && r.state == stateReleasing: // The answer to the release tells the client.
+		c.forget(r)
+	default: // The request was refused or has failed, or its lease is lost.
+		c.forget(r)
+		c.sendLocked(queuedEvent{e, r.ref, r.leaseID})
+	}
 }
 
-// forget removes a request that is over. mu is held.
-func (c *channel) forget(a *asked) {
-	delete(c.asked, a.ref)
-	if c.leases[a.id] == a {
-		delete(c.leases, a.id)
+// forget removes a request that has ended. The caller holds mu.
+func (c *channel) forget(r *channelRequest) {
+	delete(c.requests, r.ref)
+	if c.leases[r.leaseID] == r {
+		delete(c.leases, r.leaseID)
 	}
 }
 
@@ -163,61 +199,66 @@ func (c *channel) release(m *releaseMessage) error {
 	if len(m.Call) > rules.CallIDMax {
 		return badRequest("call", "call must have at most %d bytes", rules.CallIDMax)
 	}
-	c.releasing(m.Lease, m.Keep == 0)
-	return c.later(m.Ref, func(answer func(any, error)) {
+	state := stateReleasing
+	if m.Keep != 0 {
+		state = stateHeld
+	}
+	c.setLeaseState(m.Lease, state)
+	return c.answerAfterCommit(m.Ref, func(answer func(any, error)) {
 		c.server.engine.ReleaseCallThen(c.semaphoreOfOld(m.Lease), m.Lease, m.Call, m.Keep, m.usage(), func(done engine.Released, err error) {
 			if err != nil {
-				c.releasing(m.Lease, false)
+				c.setLeaseState(m.Lease, stateHeld)
 			}
 			answer(releasedMessage{"released", m.Ref, releasedOf(done)}, err)
 		})
 	})
 }
 
-// releasing records whether this connection is releasing one of its leases.
-func (c *channel) releasing(lease string, is bool) {
+// setLeaseState sets the state of the request that holds a lease, given the lease string. It ignores the leases of other connections.
+func (c *channel) setLeaseState(lease string, state requestState) {
 	id, _, _ := strings.Cut(lease, ".")
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if a := c.leases[id]; a != nil {
-		a.releasing = is
+	if r := c.leases[id]; r != nil {
+		r.state = state
 	}
 }
 
-// renew renews a lease.
+// renew renews a lease now, perhaps with a new TTL. The engine renews the connection's own leases without being asked.
 func (c *channel) renew(m *renewMessage) error {
 	ttl, err := ttlOf(m.TTL, auth.Nobody)
 	if err != nil {
 		return badRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
 	}
-	return c.later(m.Ref, func(answer func(any, error)) {
+	return c.answerAfterCommit(m.Ref, func(answer func(any, error)) {
 		c.server.engine.RenewThen(c.semaphoreOfOld(m.Lease), m.Lease, ttl, func(l engine.Lease, err error) {
 			answer(renewedOf("renewed", m.Ref, l.ID, &l), err)
 		})
 	})
 }
 
-// later begins what is answered when the nodes have it.
-func (c *channel) later(ref string, begin func(answer func(any, error))) error {
+// answerAfterCommit starts a change in the engine without making the reader wait for its commit. start must see to it that answer is
+// called exactly once, with the message for the client or with an error.
+func (c *channel) answerAfterCommit(ref string, start func(answer func(any, error))) error {
 	c.mu.Lock()
-	full := len(c.asked)+c.underWay >= 2*requestsMax
+	full := len(c.requests)+c.pendingCommits >= 2*requestsMax
 	if !full {
-		c.underWay++
+		c.pendingCommits++
 	}
 	c.mu.Unlock()
 	if full {
 		return newProblem(kindTooManyRequests, "too many releases and renewals are in flight; wait for their answers, then retry")
 	}
 	c.server.channels.work.Add(1)
-	begin(func(answer any, err error) {
+	start(func(message any, err error) {
 		defer c.server.channels.work.Done()
 		if err != nil {
-			answer = outgoing{engine.Event{Failed: err}, ref, ""} // the writer makes a message of it: that needs the engine, whose locks are held
+			message = queuedEvent{engine.Event{Failed: err}, ref, ""}
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.underWay--
-		c.sendLocked(answer)
+		c.pendingCommits--
+		c.sendLocked(message)
 	})
 	return nil
 }
@@ -226,20 +267,20 @@ func (c *channel) later(ref string, begin func(answer func(any, error))) error {
 // names a call, the leader also ends what that call has asked for over other connections.
 func (c *channel) cancel(m *cancelMessage) error {
 	c.mu.Lock()
-	a := c.asked[m.Of]
+	r := c.requests[m.Of]
 	c.mu.Unlock()
 	switch {
-	case a == nil:
-	case m.Call != "" && a.wants != nil: // the leader decides, since the lease may be one that another caller still works with
-		a.request.Untold()
+	case r == nil: // The request has ended, or was made over another connection.
+	case m.Call != "" && !r.isAttach(): // Another caller may still work with the lease, so the leader decides in CancelCall below.
+		r.inEngine.Untold()
 	default:
-		a.request.Withdraw()
+		r.inEngine.Withdraw()
 	}
 	c.mu.Lock()
-	if a != nil {
-		c.forget(a)
+	if r != nil {
+		c.forget(r)
 	}
-	cancelled := cancelledMessage{"cancelled", m.Ref, m.Of, deprecatedCancelledOf(a)}
+	cancelled := cancelledMessage{"cancelled", m.Ref, m.Of, deprecatedCancelledOf(r)}
 	c.mu.Unlock()
 	if m.Call == "" {
 		c.send(cancelled)
@@ -248,7 +289,7 @@ func (c *channel) cancel(m *cancelMessage) error {
 	if err := c.who.Load().May(auth.ScopeLease); err != nil {
 		return err
 	}
-	return c.later(m.Ref, func(answer func(any, error)) {
+	return c.answerAfterCommit(m.Ref, func(answer func(any, error)) {
 		c.server.engine.CancelCall(c.holder, cmp.Or(m.Key, m.Call), m.Call, func(err error) { answer(cancelled, err) })
 	})
 }

@@ -266,7 +266,7 @@ func TestAConnectionHasOnlySoManyRequests(t *testing.T) {
 	const room = 100
 	c := s.channels.all()[0]
 	c.mu.Lock()
-	c.underWay = requestsMax - room
+	c.pendingCommits = requestsMax - room
 	c.mu.Unlock()
 	go func() {
 		for i := range room + 1 {

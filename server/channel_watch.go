@@ -2,6 +2,7 @@ package server
 
 import (
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -11,17 +12,28 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// Limits of watching.
+// This file lets a lease channel watch a topic, as the console does to stay up to date.
+//
+// A busy semaphore changes thousands of times a second, and watching must not slow it down. So a topic is polled, once for all who watch
+// it. Say ten consoles watch "semaphore:db". One poller reads db four times a second (channel_watch_topics.go). Each console first gets
+// all items that its token may see, and from then on only those that have changed or gone.
+
 const (
-	watchesMax  = 100                    // of a connection
-	topicEvery  = 250 * time.Millisecond // at most four messages a second
-	topicShare  = 9                      // after each reading, the pause is at least this many times as long
-	topicItems  = 1000                   // semaphores or policies of a topic
-	topicPeople = 100                    // leases and waiters of a topic
-	ageDrift    = time.Second            // a smaller difference of a time in the future is no change
+	// watchesMax is how many topics a connection may watch.
+	watchesMax = 100
+	// topicEvery is the shortest time from one poll of a topic to the next.
+	topicEvery = 250 * time.Millisecond
+	// topicPauseFactor makes the pause after a poll at least this many times as long as the poll took.
+	topicPauseFactor = 9
+	// topicItems is the most semaphores or policies that a topic shows.
+	topicItems = 1000
+	// topicRequestsMax is the most leases, and the most waiters, that a topic shows.
+	topicRequestsMax = 100
+	// endTolerance is how far topicItem.ends may move without counting as a change.
+	endTolerance = time.Second
 )
 
-// topics are what lease channels watch. Each topic has one reader, as long as somebody watches it.
+// topics are what lease channels watch. Each topic has one poller, as long as somebody watches it.
 type topics struct {
 	mu   sync.Mutex
 	open map[string]map[*watch]struct{}
@@ -34,29 +46,26 @@ type watch struct {
 	topic   string
 	// needs has the patterns for which the token must stay valid. If it is nil, the token must cover all semaphores.
 	needs []string
-	// told is what the client knows, by key, or nil before the first message. Only the topic's reader uses it.
-	told map[string]*item
+	// sent is what the client knows, by key, or nil before the first message. Only the topic's poller uses it.
+	sent map[string]*topicItem
 	// seq is the sequence number of the last message.
 	seq int64
 }
 
-// A topic is one of listTopics, or oneSemaphore and a name.
-const oneSemaphore = "semaphore:"
+// A topic is one of listTopics, or semaphoreTopicPrefix and a name.
+const semaphoreTopicPrefix = "semaphore:"
 
 var listTopics = []string{"semaphores", "nodes", "policies", "events"}
 
-// watch starts to watch a topic.
+// watch begins to watch a topic. If the connection watches it already, the client gets the whole state again.
 func (c *channel) watch(m *watchMessage) error {
-	who, err := c.server.auth.Again(c.who.Load())
-	if err == nil {
-		err = who.May(auth.ScopeRead)
-	}
+	who, err := c.authorize(auth.ScopeRead)
 	if err != nil {
 		return err
 	}
 	needs := who.Semaphores
-	name, one := strings.CutPrefix(m.Topic, oneSemaphore)
-	if one {
+	name, isSemaphore := strings.CutPrefix(m.Topic, semaphoreTopicPrefix)
+	if isSemaphore {
 		needs = []string{name}
 		if err := who.MayUse(name); err != nil {
 			return err
@@ -67,19 +76,19 @@ func (c *channel) watch(m *watchMessage) error {
 	w := &watch{channel: c, ref: m.Ref, topic: m.Topic, needs: needs}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	before := c.watches[m.Topic]
-	if before == nil && len(c.watches) >= watchesMax {
+	replaced := c.watches[m.Topic]
+	if replaced == nil && len(c.watches) >= watchesMax {
 		return newProblem(kindTooManyRequests, "a connection may watch %d topics; unwatch some, or open another connection", watchesMax)
 	}
 	if c.watches == nil {
 		c.watches = map[string]*watch{}
 	}
 	c.watches[m.Topic] = w
-	c.server.topics.join(c.server, w, before)
+	c.server.topics.join(c.server, w, replaced)
 	return nil
 }
 
-// unwatch stops to watch a topic.
+// unwatch ends the watch of a topic.
 func (c *channel) unwatch(m *watchMessage) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -98,9 +107,9 @@ func (c *channel) unwatchAll() {
 	c.watches = nil
 }
 
-// join adds a watch in the place of another, and starts the reader of a topic that nobody watched.
-func (ts *topics) join(s *Server, w, before *watch) {
-	ts.leave(before)
+// join adds a watch in the place of another, which may be nil. It starts the poller of a topic that nobody watched.
+func (ts *topics) join(s *Server, w, replaced *watch) {
+	ts.leave(replaced)
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	if ts.open == nil {
@@ -108,7 +117,7 @@ func (ts *topics) join(s *Server, w, before *watch) {
 	}
 	if ts.open[w.topic] == nil {
 		ts.open[w.topic] = map[*watch]struct{}{}
-		s.channels.work.Go(func() { s.follow(w.topic) })
+		s.channels.work.Go(func() { s.pollTopic(w.topic) })
 	}
 	ts.open[w.topic][w] = struct{}{}
 }
@@ -122,8 +131,8 @@ func (ts *topics) leave(w *watch) {
 	delete(ts.open[w.topic], w)
 }
 
-// watching returns who watches a topic. When it is nobody, the topic's reader ends.
-func (ts *topics) watching(topic string) []*watch {
+// watchesOf returns the watches of a topic. If there are none, it removes the topic and returns nil, and the poller must end.
+func (ts *topics) watchesOf(topic string) []*watch {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	watches := ts.open[topic]
@@ -131,89 +140,86 @@ func (ts *topics) watching(topic string) []*watch {
 		delete(ts.open, topic)
 		return nil
 	}
-	list := make([]*watch, 0, len(watches))
-	for w := range watches {
-		list = append(list, w)
-	}
-	return list
+	return slices.Collect(maps.Keys(watches))
 }
 
-// follow reads a topic repeatedly and reports changes to those who watch it, until nobody does.
-func (s *Server) follow(topic string) {
+// pollTopic reads a topic repeatedly and reports changes to those who watch it, until nobody does.
+func (s *Server) pollTopic(topic string) {
 	for {
-		watches := s.topics.watching(topic)
+		watches := s.topics.watchesOf(topic)
 		if watches == nil {
 			return
 		}
-		begun := time.Now()
-		err := s.tellWatches(topic, watches)
-		took := time.Since(begun)
+		start := time.Now()
+		err := s.updateWatches(topic, watches)
+		took := time.Since(start)
 		if err != nil {
-			took = 0 // it only waited, for a leader that has vanished
+			took = 0 // The time went into waiting for a leader, and not into work.
 		}
 		select {
-		case <-time.After(max(topicEvery-took, took*topicShare)):
+		case <-time.After(max(topicEvery-took, took*topicPauseFactor)):
 		case <-s.draining:
 			return
 		}
 	}
 }
 
-// tellWatches reads a topic once for all its watches. If there are more semaphores than the topic holds, those of others might crowd out
+// updateWatches reads a topic once for all its watches. If there are more semaphores than the topic holds, those of others might crowd out
 // the ones that a token is for, so it reads these again for each set of patterns.
-func (s *Server) tellWatches(topic string, watches []*watch) error {
-	all, cut, err := s.readTopic(topic, nil)
-	if err != nil && !errors.Is(err, errNotThere) {
+func (s *Server) updateWatches(topic string, watches []*watch) error {
+	all, truncated, err := s.readTopic(topic, nil)
+	if err != nil && !errors.Is(err, errNotFound) {
 		return err
 	}
-	byPatterns := map[string][]*item{"": all}
+	byPatterns := map[string][]*topicItem{"": all}
 	for _, w := range watches {
 		if !w.allowed() {
 			continue
 		}
 		var patterns []string
-		if cut {
+		if truncated {
 			patterns = w.channel.who.Load().Semaphores
 		}
 		key := strings.Join(patterns, "\n")
 		if _, read := byPatterns[key]; !read {
-			if byPatterns[key], _, err = s.readTopic(topic, patterns); err != nil {
+			byPatterns[key], _, err = s.readTopic(topic, patterns)
+			if err != nil {
 				return err
 			}
 		}
-		w.tell(byPatterns[key])
+		w.sendChanges(byPatterns[key])
 	}
 	return nil
 }
 
-// tell sends what has changed since the last message to this watch.
-func (w *watch) tell(items []*item) {
+// sendChanges sends what has changed since the last message to this watch.
+func (w *watch) sendChanges(items []*topicItem) {
 	c := w.channel
 	who := c.who.Load()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.queue) > 0 || c.watches[w.topic] != w || who.May(auth.ScopeRead) != nil {
-		return // a client that reads slowly gets all changes later in one message
+		return // A client that reads slowly gets all changes later, in one message.
 	}
-	m := stateMessage{Type: "state", Ref: w.ref, Topic: w.topic, Full: w.told == nil}
-	now := make(map[string]*item, len(items))
+	m := stateMessage{Type: "state", Ref: w.ref, Topic: w.topic, Full: w.sent == nil}
+	current := make(map[string]*topicItem, len(items))
 	changed := m.Full
 	for _, i := range items {
-		if i.differs(w.told[i.key]) {
+		if i.differs(w.sent[i.key]) {
 			if !m.add(i.value, who) {
 				continue
 			}
 			changed = true
 		}
-		now[i.key] = i
+		current[i.key] = i
 	}
-	for key := range w.told {
-		if now[key] == nil && w.topic != "events" {
+	for key := range w.sent {
+		if current[key] == nil && w.topic != "events" {
 			m.Gone = append(m.Gone, key)
 			changed = true
 		}
 	}
-	w.told = now
+	w.sent = current
 	if changed {
 		c.sendLocked(m.withDeprecated(w))
 	}

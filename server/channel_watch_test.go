@@ -44,7 +44,7 @@ func TestWatchingTellsWhatThereIsAndThenWhatChanges(t *testing.T) {
 // The readings of a large topic are seconds apart.
 func TestTimeAloneChangesNoWatchedSemaphore(t *testing.T) {
 	now := time.Now()
-	read := func(after time.Duration, nextEndMS int64) *item {
+	read := func(after time.Duration, nextEndMS int64) *topicItem {
 		var v semaphore
 		v.Status.NextEndMS = nextEndMS
 		return semaphoreItem(v, now.Add(after))

@@ -17,16 +17,24 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// item is a part of a topic, in the form of the REST API.
-type item struct {
-	key    string
-	value  any
-	steady any       // value without the fields that change as time goes by
-	ends   time.Time // a time among these fields that other events can change, too; zero: none
+// This file reads the items of a topic, and says which differences count as a change.
+//
+// Time alone must cause no message. Say a lease is read twice, 250 ms apart. Its age_ms has grown and its ends_in_ms has shrunk, but nothing
+// has happened. So items are compared without such fields. A renewal does count, because it moves the moment at which the lease ends.
+
+// topicItem is a part of a topic, such as one lease.
+type topicItem struct {
+	key string
+	// value is the item as the REST API has it.
+	value any
+	// stable is value without the fields that change as time goes by.
+	stable any
+	// ends is when the lease ends, or the next lease of the semaphore. It is zero if there is no such time.
+	ends time.Time
 }
 
-func (i *item) differs(other *item) bool {
-	return other == nil || i.ends.Sub(other.ends).Abs() > ageDrift || !reflect.DeepEqual(i.steady, other.steady)
+func (i *topicItem) differs(other *topicItem) bool {
+	return other == nil || i.ends.Sub(other.ends).Abs() > endTolerance || !reflect.DeepEqual(i.stable, other.stable)
 }
 
 // queuedWaiter is a waiter with the limits of the semaphore that lists it.
@@ -36,8 +44,8 @@ type queuedWaiter struct {
 }
 
 // readTopic reads a topic from the REST API, so that both always agree, on every replica. Of all semaphores it reads the first page of
-// those that match the patterns, or of all with nil, and cut tells that there are more.
-func (s *Server) readTopic(topic string, patterns []string) (items []*item, cut bool, err error) {
+// those that match the patterns, or of all with nil, and truncated says that there are more.
+func (s *Server) readTopic(topic string, patterns []string) (items []*topicItem, truncated bool, err error) {
 	if topic != "semaphores" {
 		items, err = s.readOtherTopic(topic)
 		return items, false, err
@@ -52,62 +60,62 @@ func (s *Server) readTopic(topic string, patterns []string) (items []*item, cut 
 	return items, found.Next != nil, err
 }
 
-func (s *Server) readOtherTopic(topic string) ([]*item, error) {
+func (s *Server) readOtherTopic(topic string) ([]*topicItem, error) {
 	switch topic {
 	case "policies":
-		return readItems(s, fmt.Sprintf("/v1/policies?builtin=true&count=%d", topicItems), func(p policies.Policy, _ time.Time) *item {
-			return &item{key: p.Name, value: p, steady: p}
+		return readItems(s, fmt.Sprintf("/v1/policies?builtin=true&count=%d", topicItems), func(p policies.Policy, _ time.Time) *topicItem {
+			return &topicItem{key: p.Name, value: p, stable: p}
 		})
 	case "events":
-		return readItems(s, "/v1/events", func(e event, _ time.Time) *item { return &item{key: e.ID, value: e, steady: e.ID} })
+		return readItems(s, "/v1/events", func(e event, _ time.Time) *topicItem { return &topicItem{key: e.ID, value: e, stable: e.ID} })
 	case "nodes":
 		var n nodes
 		err := s.get("/v1/nodes", &n)
-		steady := n
-		steady.RestingMS = min(1, n.RestingMS)
-		steady.Items = slices.Clone(n.Items)
-		for i := range steady.Items {
-			steady.Items[i].LatencyMS = 0
+		stable := n
+		stable.RestingMS = min(1, n.RestingMS)
+		stable.Items = slices.Clone(n.Items)
+		for i := range stable.Items {
+			stable.Items[i].LatencyMS = 0
 		}
-		return []*item{{key: "nodes", value: n, steady: steady}}, err
+		return []*topicItem{{key: "nodes", value: n, stable: stable}}, err
 	}
-	path := "/v1/semaphores/" + url.PathEscape(strings.TrimPrefix(topic, oneSemaphore))
+	path := "/v1/semaphores/" + url.PathEscape(strings.TrimPrefix(topic, semaphoreTopicPrefix))
 	var one semaphore
 	if err := s.get(path, &one); err != nil {
 		return nil, err
 	}
-	leases, err := readItems(s, fmt.Sprintf("%s/leases?count=%d", path, topicPeople), leaseItem)
+	leases, err := readItems(s, fmt.Sprintf("%s/leases?count=%d", path, topicRequestsMax), leaseItem)
 	if err != nil {
 		return nil, err
 	}
-	waiters, err := readItems(s, fmt.Sprintf("%s/waiters?count=%d", path, topicPeople), func(w waiterInfo, _ time.Time) *item {
-		steady := w
-		steady.WaitedMS = 0
-		steady.deprecatedWaiter = deprecatedWaiter{}
-		return &item{key: w.ID, value: queuedWaiter{w, &one.Definition.limits}, steady: steady}
+	waiters, err := readItems(s, fmt.Sprintf("%s/waiters?count=%d", path, topicRequestsMax), func(w waiterInfo, _ time.Time) *topicItem {
+		stable := w
+		stable.WaitedMS = 0
+		stable.deprecatedWaiter = deprecatedWaiter{}
+		return &topicItem{key: w.ID, value: queuedWaiter{w, &one.Definition.limits}, stable: stable}
 	})
-	return slices.Concat([]*item{semaphoreItem(one, time.Now())}, leases, waiters), err
+	return slices.Concat([]*topicItem{semaphoreItem(one, time.Now())}, leases, waiters), err
 }
 
-func semaphoreItem(v semaphore, now time.Time) *item {
-	steady := v
-	steady.Status.OldestWaitMS = 0
-	steady.Status.NextEndMS = 0
-	steady.Status.RestingMS = min(1, v.Status.RestingMS)
-	steady.Status.BackoffMS = (v.Status.BackoffMS + 999) / 1000
+func semaphoreItem(v semaphore, now time.Time) *topicItem {
+	stable := v
+	stable.Status.OldestWaitMS = 0
+	stable.Status.NextEndMS = 0
+	stable.Status.RestingMS = min(1, v.Status.RestingMS)
+	stable.Status.BackoffMS = (v.Status.BackoffMS + 999) / 1000
 	if o := v.Status.Observed; o != nil {
-		steady.Status.Observed = &observation{Requests: o.Requests}
+		stable.Status.Observed = &observation{Requests: o.Requests}
 	}
-	steady.Status.deprecatedStatus = deprecatedStatus{}
-	i := &item{key: v.Name, value: v, steady: steady}
+	stable.Status.deprecatedStatus = deprecatedStatus{}
+	i := &topicItem{key: v.Name, value: v, stable: stable}
 	if v.Status.NextEndMS > 0 {
 		i.ends = now.Add(time.Duration(v.Status.NextEndMS) * time.Millisecond)
 	}
 	return i
 }
 
-func leaseItem(l leaseInfo, now time.Time) *item {
-	i := &item{key: l.ID, value: l}
+func leaseItem(l leaseInfo, now time.Time) *topicItem {
+	i := &topicItem{key: l.ID, value: l}
 	if l.EndsInMS != nil {
 		i.ends = now.Add(time.Duration(*l.EndsInMS) * time.Millisecond)
 	}
@@ -115,16 +123,16 @@ func leaseItem(l leaseInfo, now time.Time) *item {
 	l.EndsInMS = nil
 	l.GrantedAt = time.Time{}
 	l.deprecatedLeaseInfo = deprecatedLeaseInfo{}
-	i.steady = l
+	i.stable = l
 	return i
 }
 
-func readItems[T any](s *Server, path string, of func(T, time.Time) *item) ([]*item, error) {
+func readItems[T any](s *Server, path string, of func(T, time.Time) *topicItem) ([]*topicItem, error) {
 	var found list[T]
 	if err := s.get(path, &found); err != nil {
 		return nil, err
 	}
-	items := make([]*item, len(found.Items))
+	items := make([]*topicItem, len(found.Items))
 	now := time.Now()
 	for i, v := range found.Items {
 		items[i] = of(v, now)
@@ -132,10 +140,10 @@ func readItems[T any](s *Server, path string, of func(T, time.Time) *item) ([]*i
 	return items, nil
 }
 
-// watcher is the principal that reads topics. tell checks what each client may see.
+// watcher is the principal that reads topics. sendChanges checks what each client may see.
 var watcher = &principal{Name: "watch", Scopes: []string{auth.ScopeRead, auth.ScopeOperate}}
 
-var errNotThere = errors.New("it does not exist any more")
+var errNotFound = errors.New("it does not exist any more")
 
 // get makes a request to this server, which passes it on to the leader if that is another one.
 func (s *Server) get(path string, into any) error { return s.getAs(watcher, path, into) }
@@ -145,10 +153,10 @@ func (s *Server) getAs(who *principal, path string, into any) error {
 	if err != nil {
 		return err
 	}
-	b := &buffered{header: http.Header{}}
+	b := &responseBuffer{header: http.Header{}}
 	s.echo.ServeHTTP(&answer{ResponseWriter: b, status: http.StatusOK}, r)
 	if b.status == http.StatusNotFound {
-		return errNotThere
+		return errNotFound
 	}
 	if b.status != http.StatusOK {
 		return fmt.Errorf("GET %s: %d %s", path, b.status, b.body.Bytes())
@@ -156,15 +164,15 @@ func (s *Server) getAs(who *principal, path string, into any) error {
 	return json.Unmarshal(b.body.Bytes(), into)
 }
 
-// buffered is an answer in memory.
-type buffered struct {
+// responseBuffer is an http.ResponseWriter that keeps the answer in memory.
+type responseBuffer struct {
 	header http.Header
 	status int
 	body   bytes.Buffer
 }
 
-func (b *buffered) Header() http.Header { return b.header }
+func (b *responseBuffer) Header() http.Header { return b.header }
 
-func (b *buffered) WriteHeader(status int) { b.status = status }
+func (b *responseBuffer) WriteHeader(status int) { b.status = status }
 
-func (b *buffered) Write(p []byte) (int, error) { return b.body.Write(p) }
+func (b *responseBuffer) Write(p []byte) (int, error) { return b.body.Write(p) }

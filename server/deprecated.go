@@ -1,9 +1,5 @@
 package server
 
-// This file has the fields and routes that only programs written for release 0.1 use. Each struct is embedded
-// in the message that it extends. The OpenAPI generator marks a field whose comment starts with "Deprecated.", and
-// deploy/upgrade/README.md lists what could not be kept.
-
 import (
 	"cmp"
 	"encoding/hex"
@@ -27,6 +23,10 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/params"
 )
+
+// This file has the fields and routes that only programs written for release 0.1 use. Each struct is embedded
+// in the message that it extends. The OpenAPI generator marks a field whose comment starts with "Deprecated.", and
+// deploy/upgrade/README.md lists what could not be kept.
 
 // Requests
 
@@ -104,10 +104,10 @@ func (q *acquireRequest) applyDeprecated(a *engine.Acquire) error {
 	return nil
 }
 
-// deprecatedErrors wraps tell, so that errors about create and ticket have the kinds that belong to those fields.
-func (q *deprecatedAcquire) deprecatedErrors(tell func(engine.Event)) func(engine.Event) {
+// deprecatedErrors wraps onEvent, so that errors about create and ticket have the kinds that belong to those fields.
+func (q *deprecatedAcquire) deprecatedErrors(onEvent func(engine.Event)) func(engine.Event) {
 	if *q == (deprecatedAcquire{}) {
-		return tell
+		return onEvent
 	}
 	hasCreate := q.Create != nil
 	hasTicket := q.Ticket != ""
@@ -118,7 +118,7 @@ func (q *deprecatedAcquire) deprecatedErrors(tell func(engine.Event)) func(engin
 		case ok && hasTicket && e.Field == "place":
 			event.Failed = badTicket()
 		}
-		tell(event)
+		onEvent(event)
 	}
 }
 
@@ -357,11 +357,11 @@ type deprecatedCancelled struct {
 }
 
 // deprecatedCancelledOf describes a request, which may be nil. channel.mu is held.
-func deprecatedCancelledOf(a *asked) deprecatedCancelled {
+func deprecatedCancelledOf(r *channelRequest) deprecatedCancelled {
 	switch {
-	case a == nil:
+	case r == nil:
 		return deprecatedCancelled{"unknown"}
-	case a.id == "":
+	case !r.granted():
 		return deprecatedCancelled{"waiting"}
 	}
 	return deprecatedCancelled{"granted"}
@@ -377,8 +377,8 @@ func (c *channel) semaphoreOfOld(lease string) string {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if a := c.leases[id]; a != nil {
-		return a.semaphore
+	if r := c.leases[id]; r != nil {
+		return r.semaphore
 	}
 	return ""
 }
@@ -397,7 +397,7 @@ func (m stateMessage) withDeprecated(w *watch) stateMessage {
 	m.Seq = w.seq
 	m.Items = []any{}
 	add := func(kind string, item any) {
-		if strings.HasPrefix(m.Topic, oneSemaphore) {
+		if strings.HasPrefix(m.Topic, semaphoreTopicPrefix) {
 			item = map[string]any{kind: item}
 		}
 		m.Items = append(m.Items, item)

@@ -30,17 +30,17 @@ func (s *Server) traced(h http.Handler) http.Handler {
 		}))
 }
 
-// withSpan wraps tell to record a span, in which are the policy, the wait in line and the commit. A request that is cancelled has none.
-func (s *Server) withSpan(ctx context.Context, wants []engine.Want, tell func(engine.Event)) func(engine.Event) {
+// withSpan wraps onEvent to record a span, in which are the policy, the wait in line and the commit. A request that is cancelled has none.
+func (s *Server) withSpan(ctx context.Context, wants []engine.Want, onEvent func(engine.Event)) func(engine.Event) {
 	if s.cfg.Traces == nil {
-		return tell
+		return onEvent
 	}
 	at := time.Now()
 	return func(e engine.Event) {
 		if e.Granted != nil || e.Refused != nil || e.Failed != nil {
 			s.trace(ctx, at, wants, e)
 		}
-		tell(e)
+		onEvent(e)
 	}
 }
 

@@ -115,7 +115,7 @@ func TestALeaseSurvivesConnectionsThatEndWhileItIsAttached(t *testing.T) {
 		end := func() bool {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			if len(c.asked) == 0 {
+			if len(c.requests) == 0 {
 				return false
 			}
 			c.closeLocked(closeRestart)

@@ -46,7 +46,7 @@ func (s *Server) acquire(w http.ResponseWriter, r *http.Request, who *principal)
 		return err
 	}
 	wait := newWait(acquire.Wants)
-	request := s.requestPermits(r.Context(), acquire, q.Place, false, q.deprecatedErrors(wait.tell))
+	request := s.requestPermits(r.Context(), acquire, q.Place, false, q.deprecatedErrors(wait.handleEvent))
 	granted, err := s.await(w, r, who, wait)
 	if err == nil && sendLease(w, r, granted) != nil {
 		err = errClientLeft
@@ -68,8 +68,8 @@ func newWait(wants []engine.Want) *wait {
 	return &wait{wants, make(chan engine.Event, 1), make(chan string, 1)}
 }
 
-// tell is called by the engine, one call at a time.
-func (t *wait) tell(e engine.Event) {
+// handleEvent is called by the engine, one call at a time.
+func (t *wait) handleEvent(e engine.Event) {
 	switch {
 	case e.Waiting != nil:
 		select {
@@ -82,13 +82,13 @@ func (t *wait) tell(e engine.Event) {
 	}
 }
 
-// lookEvery is how often a waiting request checks whether its client is still there.
-const lookEvery = time.Second
+// clientCheckEvery is how often a waiting request checks whether its client is still there.
+const clientCheckEvery = time.Second
 
 // await waits for the end of a request, of its client or of the server.
 func (s *Server) await(w http.ResponseWriter, r *http.Request, who *principal, t *wait) (*engine.Lease, error) {
-	look := time.NewTimer(lookEvery)
-	defer look.Stop()
+	check := time.NewTimer(clientCheckEvery)
+	defer check.Stop()
 	left := r.Context().Done()
 	tokens := s.auth.Changes()
 	probe := interim(w)
@@ -107,8 +107,8 @@ func (s *Server) await(w http.ResponseWriter, r *http.Request, who *principal, t
 				return nil, errClientLeft
 			}
 			return e.Granted, nil
-		case <-look.C:
-			look.Reset(lookEvery)
+		case <-check.C:
+			check.Reset(clientCheckEvery)
 			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeMax)) // revoked holders may take longer than waitMax
 		case <-left:
 			left = nil
@@ -134,7 +134,7 @@ func (s *Server) await(w http.ResponseWriter, r *http.Request, who *principal, t
 	}
 }
 
-// interim returns a probe for gone: it sends a response that clients ignore, as they wait for the final one.
+// interim returns a probe for admission.Gone: it sends a response that clients ignore, as they wait for the final one.
 func interim(w http.ResponseWriter) func() {
 	return func() { w.WriteHeader(http.StatusProcessing) }
 }

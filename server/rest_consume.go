@@ -95,7 +95,7 @@ func (s *Server) consume(w http.ResponseWriter, r *http.Request, who *principal)
 		return err
 	}
 	wait := newWait(acquire.Wants)
-	request := s.requestPermits(r.Context(), acquire, q.Place, false, wait.tell)
+	request := s.requestPermits(r.Context(), acquire, q.Place, false, wait.handleEvent)
 	granted, err := s.await(w, r, who, wait)
 	if p, ok := errors.AsType[*problem](err); ok && p.Kind == kindNoPermit {
 		err = rateLimited(p)

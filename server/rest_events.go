@@ -73,7 +73,7 @@ func (s *Server) streamEvents(w http.ResponseWriter, r *http.Request, who *princ
 			}
 		}
 		if len(text) > 0 {
-			_ = rc.SetWriteDeadline(time.Now().Add(streamWrite)) // fails only without a connection
+			_ = rc.SetWriteDeadline(time.Now().Add(streamWriteTimeout)) // fails only without a connection
 			if _, err := w.Write(text); err != nil || rc.Flush() != nil {
 				return errClientLeft
 			}

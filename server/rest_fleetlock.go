@@ -92,7 +92,7 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *principa
 	wait := newWait([]engine.Want{{Semaphore: semaphore, Permits: 1}})
 	request := s.requestPermits(r.Context(), engine.Acquire{
 		Wants: wait.wants, Limit: 1, TTL: engine.Never, Holder: holder,
-	}, "", false, wait.tell)
+	}, "", false, wait.handleEvent)
 	_, err = s.await(w, r, who, wait)
 	if err != nil {
 		request.Cancel()

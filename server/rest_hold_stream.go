@@ -11,10 +11,17 @@ import (
 	"github.com/permitd/permitd/server/internal/admission"
 )
 
+// This file has hold streams, which give release on disconnect to a client that has only HTTP, such as a script with curl.
+//
+// The answer to its request does not end. A script reads "waiting 2", then "granted LEASE", and then a line for each renewal. When the
+// script dies, its connection closes, and release_on_disconnect.go frees the permit. The first line fixes the status at 200. So an error
+// before that line is answered as for an acquire, and a later one becomes the stream's last line.
+
 const (
-	aliveAfter  = 15 * time.Second // a client that holds a connection hears something at least this often
-	streamWrite = 10 * time.Second // for a client to read a message
-	graceMax    = 10 * time.Minute
+	// streamWriteTimeout is how long the client of a stream or a lease channel has to read what is written to it.
+	streamWriteTimeout = 10 * time.Second
+	// graceMax is the longest grace that a request may ask for.
+	graceMax = 10 * time.Minute
 )
 
 // hold answers with a stream of lines, and the lease lives as long as the stream. It is a POST: proxies and browsers repeat a GET, and
@@ -44,43 +51,43 @@ func (s *Server) hold(w http.ResponseWriter, r *http.Request, who *principal) er
 		return err
 	}
 	acquire.Revocable = understandsRevoke(r)
-	st := &stream{server: s, w: w, r: r, rc: http.NewResponseController(w), text: wantsText(r), ready: make(chan struct{}, 1)}
-	request := s.requestPermits(r.Context(), acquire, q.Place, true, q.deprecatedErrors(st.tell))
+	st := &holdStream{server: s, w: w, r: r, rc: http.NewResponseController(w), plainText: wantsText(r), ready: make(chan struct{}, 1)}
+	request := s.requestPermits(r.Context(), acquire, q.Place, true, q.deprecatedErrors(st.handleEvent))
 	err = st.run(who, acquire.Wants)
-	switch {
-	case st.id == "":
-		request.Untold()
-	case errors.Is(err, errClientLeft) && !errors.Is(err, errSilent):
-		request.Leave(time.Duration(q.Grace))
-	default:
-		request.Abandon() // the client may still trust its lease
-	}
-	if st.begun && !errors.Is(err, errClientLeft) {
+	releaseOnDisconnect(request, streamDisconnect(err), st.granted(), time.Duration(q.Grace))
+	if st.headerSent && !errors.Is(err, errClientLeft) {
 		return nil
 	}
 	return err
 }
 
-// errSilent is errClientLeft for a client that may still be there, and keeps its lease until the TTL ends.
-var errSilent = fmt.Errorf("%w, or does not answer", errClientLeft)
+// errClientSilent is errClientLeft for a client that may still be there, and keeps its lease until the TTL ends.
+var errClientSilent = fmt.Errorf("%w, or does not answer", errClientLeft)
 
-// stream is a hold stream. The engine only queues events; the handler's goroutine writes.
-type stream struct {
+// holdStream is the answer to one request for a hold. The engine only queues events, and the handler's goroutine writes them.
+type holdStream struct {
 	server *Server
 	w      http.ResponseWriter
 	r      *http.Request
 	rc     *http.ResponseController
-	text   bool
-	begun  bool
-	// id is the lease's id, or "" until the client is told.
-	id    string
+	// plainText says that the client wants lines of text, and not of JSON.
+	plainText bool
+	// headerSent says that the status 200 has gone out with the first line.
+	headerSent bool
+	// leaseID is set when the grant is written.
+	leaseID string
+	// ready signals that queue has events.
 	ready chan struct{}
 
+	// mu guards queue.
 	mu    sync.Mutex
 	queue []engine.Event
 }
 
-func (st *stream) tell(e engine.Event) {
+func (st *holdStream) granted() bool { return st.leaseID != "" }
+
+// handleEvent queues an event. The engine calls it under its own locks.
+func (st *holdStream) handleEvent(e engine.Event) {
 	st.mu.Lock()
 	st.queue = append(st.queue, e)
 	st.mu.Unlock()
@@ -90,70 +97,71 @@ func (st *stream) tell(e engine.Event) {
 	}
 }
 
-// run writes until the stream ends. The error says why, unless the lease has ended.
-func (st *stream) run(who *principal, wants []engine.Want) error {
+// run writes until the stream ends. It returns nil if a last line has told the client why.
+func (st *holdStream) run(who *principal, wants []engine.Want) error {
 	s := st.server
 	alive := time.NewTicker(aliveAfter)
 	defer alive.Stop()
-	look := time.NewTicker(lookEvery)
-	defer look.Stop()
-	left := st.r.Context().Done()
-	tokens := s.auth.Changes()
+	check := time.NewTicker(clientCheckEvery)
+	defer check.Stop()
+	requestDone := st.r.Context().Done()
+	tokensChanged := s.auth.Changes()
 	for {
 		select {
 		case <-st.ready:
-			if over, err := st.writeEvents(); over || err != nil {
+			if ended, err := st.writeEvents(); ended || err != nil {
 				return err
 			}
 			continue
 		case <-alive.C:
-			if st.begun {
+			if st.headerSent {
 				if err := st.write("\n"); err != nil {
 					return err
 				}
 			}
-		case <-look.C:
-		case <-left:
-			left = nil
-		case <-tokens:
-			tokens = s.auth.Changes()
+		case <-check.C:
+		case <-requestDone: // The client may have closed only its sending half, so admission.Gone decides below.
+			requestDone = nil
+		case <-tokensChanged:
+			tokensChanged = s.auth.Changes()
 		case <-s.draining:
-			if over, err := st.writeEvents(); over || err != nil { // perhaps there is a grant
+			if ended, err := st.writeEvents(); ended || err != nil { // A grant may still be queued.
 				return err
 			}
-			return st.drain()
+			return st.endDraining()
 		}
-		now, err := s.auth.Current(who)
-		if err == nil && st.id == "" {
-			err = now.MayAcquire(wants)
+		current, err := s.auth.Current(who)
+		if err == nil && !st.granted() {
+			err = current.MayAcquire(wants)
 		}
 		if err != nil {
-			return st.expel(err)
+			return st.endUnauthorized(err)
 		}
 		if admission.Gone(st.r, st.probe) {
-			return st.left()
+			return st.disconnectError()
 		}
 	}
 }
 
-func (st *stream) probe() {
-	if st.begun {
-		_ = st.write("\n") // gone sees the result
+// probe sends something that the client ignores. If the client has gone, that resets the connection.
+func (st *holdStream) probe() {
+	if st.headerSent {
+		_ = st.write("\n") // admission.Gone sees the result on the socket.
 		return
 	}
 	interim(st.w)()
 }
 
-// left returns errClientLeft if the connection was closed or reset, and errSilent if the client only does not answer any more.
-func (st *stream) left() error {
+// disconnectError returns errClientLeft if the connection was closed or reset, and errClientSilent if the client only does not answer any more.
+func (st *holdStream) disconnectError() error {
 	if admission.ConnOf(st.r).Silent() {
-		return errSilent
+		return errClientSilent
 	}
 	return errClientLeft
 }
 
-// writeEvents writes the events of the engine. over: there will be no more.
-func (st *stream) writeEvents() (over bool, err error) {
+// writeEvents writes the queued events, and reports whether one of them has ended the stream.
+func (st *holdStream) writeEvents() (ended bool, err error) {
 	st.mu.Lock()
 	queue := st.queue
 	st.queue = nil
@@ -163,19 +171,19 @@ func (st *stream) writeEvents() (over bool, err error) {
 			e = asBroken(e.Revoked)
 		}
 		if e.Granted != nil {
-			st.id = e.Granted.ID
+			st.leaseID = e.Granted.ID
 		}
 		switch {
-		case e.Refused != nil && !st.begun:
+		case e.Refused != nil && !st.headerSent:
 			return true, noPermit(e.Refused)
-		case e.Failed != nil && !st.begun:
+		case e.Failed != nil && !st.headerSent:
 			return true, e.Failed
-		case e.Failed != nil && st.id != "": // no leader: the lease lives for its TTL, and another replica may find a leader
-			return true, st.drain()
+		case e.Failed != nil && st.granted(): // No leader answered a renewal, but another replica may find one.
+			return true, st.endDraining()
 		}
-		line := string(encode(st.server.message(&e, "", st.id)))
-		if st.text {
-			line = st.server.line(&e)
+		line := string(encode(st.server.message(&e, "", st.leaseID)))
+		if st.plainText {
+			line = st.server.textLine(&e)
 		}
 		if err := st.write(line); err != nil {
 			return true, err
@@ -187,39 +195,40 @@ func (st *stream) writeEvents() (over bool, err error) {
 	return false, nil
 }
 
-// drain says that the server stops. The lease lives for its TTL, and can be renewed or attached at another replica.
-func (st *stream) drain() error {
-	if !st.begun {
+// endDraining tells the client that this server can no longer serve it. The lease lives for its TTL, and can be renewed or attached at another replica.
+func (st *holdStream) endDraining() error {
+	if !st.headerSent {
 		return newProblem(kindDraining, "the server is restarting; retry")
 	}
 	m := newDraining(int(st.server.busy.Load()))
 	line := string(encode(m))
-	if st.text {
+	if st.plainText {
 		line = fmt.Sprintf("draining %d\n", m.ReconnectAfterMS)
 	}
 	return st.write(line)
 }
 
-// expel ends the stream of a client whose token is not valid any more.
-func (st *stream) expel(err error) error {
-	if !st.begun {
+// endUnauthorized ends the stream of a client whose token is not valid any more.
+func (st *holdStream) endUnauthorized(err error) error {
+	if !st.headerSent {
 		return err
 	}
 	p := st.server.problemOf(err)
-	if st.text {
+	if st.plainText {
 		return st.write(fmt.Sprintf("error %v\n", p))
 	}
 	return st.write(string(encode(errorMessage{Type: "error", Kind: p.Kind, Detail: p.Detail})))
 }
 
-func (st *stream) write(line string) error {
-	_ = st.rc.SetWriteDeadline(time.Now().Add(streamWrite)) // fails only without a connection
-	if !st.begun {
-		st.begun = true
+// write sends a line at once. Its error is errClientSilent or errClientLeft.
+func (st *holdStream) write(line string) error {
+	_ = st.rc.SetWriteDeadline(time.Now().Add(streamWriteTimeout)) // It fails only without a connection.
+	if !st.headerSent {
+		st.headerSent = true
 		h := st.w.Header()
-		h.Set("X-Accel-Buffering", "no") // or nginx would buffer the whole answer
+		h.Set("X-Accel-Buffering", "no") // Otherwise nginx would buffer the whole answer.
 		h.Set("Content-Type", "application/x-ndjson")
-		if st.text {
+		if st.plainText {
 			h["Content-Type"] = textType
 		}
 	}
@@ -231,13 +240,13 @@ func (st *stream) write(line string) error {
 	case err == nil:
 		return nil
 	case isTimeout(err):
-		return errSilent
+		return errClientSilent
 	}
 	return errClientLeft
 }
 
-// line is like message, but for scripts: one word and its value.
-func (s *Server) line(e *engine.Event) string {
+// textLine is like message, but for scripts: one word and its value.
+func (s *Server) textLine(e *engine.Event) string {
 	switch {
 	case e.Waiting != nil:
 		return fmt.Sprintf("waiting %d\n", e.Waiting.Ahead)

@@ -85,17 +85,17 @@ func (s *Server) showLeaseHistory(w http.ResponseWriter, r *http.Request, who *p
 	if err != nil {
 		return err
 	}
-	told := leaseHistory{Items: []historyEntry{}, Now: h.Now.UTC(), CompleteSince: h.CompleteSince.UTC(), Gaps: []historyGap{}, Stored: h.Stored}
+	result := leaseHistory{Items: []historyEntry{}, Now: h.Now.UTC(), CompleteSince: h.CompleteSince.UTC(), Gaps: []historyGap{}, Stored: h.Stored}
 	for i := range h.Entries {
-		told.Items = append(told.Items, historyEntryOf(&h.Entries[i], h.Now))
+		result.Items = append(result.Items, historyEntryOf(&h.Entries[i], h.Now))
 	}
 	for _, g := range h.Gaps {
-		told.Gaps = append(told.Gaps, historyGap{g.From.UTC(), g.To.UTC().Truncate(time.Millisecond)})
+		result.Gaps = append(result.Gaps, historyGap{g.From.UTC(), g.To.UTC().Truncate(time.Millisecond)})
 	}
 	if h.More {
-		told.Next = new(strconv.FormatInt(h.Entries[len(h.Entries)-1].Fence, 10))
+		result.Next = new(strconv.FormatInt(h.Entries[len(h.Entries)-1].Fence, 10))
 	}
-	return sendJSON(w, http.StatusOK, told)
+	return sendJSON(w, http.StatusOK, result)
 }
 
 func (q *historyQuery) filter(name string, now time.Time) (engine.HistoryFilter, error) {
@@ -129,13 +129,13 @@ func pastTime(field, text string, now time.Time) (time.Time, error) {
 }
 
 func historyEntryOf(e *engine.HistoryEntry, now time.Time) historyEntry {
-	told := historyEntry{
+	result := historyEntry{
 		ID: e.ID, Fence: e.Fence, Slots: slices.AppendSeq([]int{}, e.Slots.All()), SlotNames: e.SlotNames, Holder: e.Holder, Principal: e.Principal,
 		Address: e.Address, Share: e.Share, Cost: e.Cost, WaitedMS: e.Waited.Milliseconds(), GrantedAt: e.Start.UTC(),
 		HeldMS: max(0, cmp.Or(e.End, now).Sub(e.Start).Milliseconds()), Outcome: e.Outcome, Revoked: e.Revoked, Reason: e.Reason,
 	}
 	if !e.End.IsZero() {
-		told.EndedAt = new(e.End.UTC())
+		result.EndedAt = new(e.End.UTC())
 	}
-	return told
+	return result
 }

@@ -71,19 +71,19 @@ func (s *Server) listLeases(w http.ResponseWriter, r *http.Request, who *princip
 
 // leaseInfoOf returns what the token may see of a lease.
 func leaseInfoOf(l *engine.LeaseInfo, who *principal, now time.Time) leaseInfo {
-	told := leaseInfo{
+	result := leaseInfo{
 		ID: l.ID, Permits: permitsOf(l.Permits), Fence: l.Fence, Holder: l.Holder.Name, Principal: l.Holder.Principal, Address: l.Holder.Address,
 		Via: l.Holder.Via, GrantedAt: now.Add(-l.Age).UTC().Truncate(time.Millisecond), AgeMS: l.Age.Milliseconds(), Cooling: l.Cooling,
 		Kept: l.Kept && !l.Final && !l.Cooling, Revoked: l.Revoked, OverLimit: l.OverLimit,
 	}
 	for i, p := range l.Permits {
-		told.Share = cmp.Or(told.Share, p.Share)
-		told.Permits[i].PolicyReason = p.Note.Reason
+		result.Share = cmp.Or(result.Share, p.Share)
+		result.Permits[i].PolicyReason = p.Note.Reason
 	}
 	if l.EndsIn != engine.Never {
-		told.EndsInMS = new(l.EndsIn.Milliseconds())
+		result.EndsInMS = new(l.EndsIn.Milliseconds())
 	}
-	return visibleLease(told.withDeprecated(l), who)
+	return visibleLease(result.withDeprecated(l), who)
 }
 
 // breakLease ends a lease, and tells its holder why.

@@ -32,15 +32,15 @@ type node struct {
 func (s *Server) nodes() nodes {
 	leader, _ := s.engine.Leader()
 	found := s.engine.Nodes()
-	told := nodes{Leader: addressIn(leader.Announce), Term: leader.Term, Quorum: len(found)/2 + 1, RestingMS: s.engine.Resting().Milliseconds(), Items: make([]node, len(found))}
-	if leader.Self && told.Leader == "" {
-		told.Leader = "this server"
+	result := nodes{Leader: addressIn(leader.Announce), Term: leader.Term, Quorum: len(found)/2 + 1, RestingMS: s.engine.Resting().Milliseconds(), Items: make([]node, len(found))}
+	if leader.Self && result.Leader == "" {
+		result.Leader = "this server"
 	}
 	for i, n := range found {
-		told.Items[i] = node{n.Name, n.State, n.Reason, n.Since.UTC().Truncate(time.Millisecond), n.Behind, milliseconds(n.Latency), deprecatedNode{ClockOffsetMS: n.ClockOffset.Milliseconds()}}
+		result.Items[i] = node{n.Name, n.State, n.Reason, n.Since.UTC().Truncate(time.Millisecond), n.Behind, milliseconds(n.Latency), deprecatedNode{ClockOffsetMS: n.ClockOffset.Milliseconds()}}
 	}
-	told.Warning = s.outdatedWarning()
-	return told.withDeprecated()
+	result.Warning = s.outdatedWarning()
+	return result.withDeprecated()
 }
 
 // outdatedWarningLasts is how long the list of nodes warns of outdated data. The server cannot tell when all of it has been corrected.

@@ -27,11 +27,11 @@ func (s *Server) release(w http.ResponseWriter, r *http.Request, _ *principal) e
 	if err != nil {
 		return err
 	}
-	told := releasedOf(done)
+	result := releasedOf(done)
 	if wantsText(r) {
-		return sendText(w, "%s", told.State)
+		return sendText(w, "%s", result.State)
 	}
-	return sendJSON(w, http.StatusOK, told)
+	return sendJSON(w, http.StatusOK, result)
 }
 
 // renew makes a lease live longer.

@@ -161,7 +161,7 @@ func New(cfg Config) (*Server, error) {
 		acts:   actStore{turn: make(chan struct{}, 1)},
 		opened: make(chan struct{}), led: make(chan struct{}), draining: make(chan struct{}),
 	}
-	s.channels.unwritten = make(chan *channel)
+	s.channels.needsWriter = make(chan *channel)
 	s.buffers.SetMemoryLimit(cfg.MemoryLimit)
 	s.gate.SetLimit(admission.MaxConnections(cfg.MaxConnections, cfg.MemoryLimit))
 	if cfg.TLS != nil {

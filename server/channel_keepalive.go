@@ -1,0 +1,50 @@
+package server
+
+import "time"
+
+// This file finds connections that broke without a word, as when a laptop loses its network.
+//
+// Say the last pong came at 0 s. The pings at 10 s and 20 s get no answer, so after 25 s the server closes the connection with closeSilent.
+// The client needs the same evidence, but the code of a web page cannot see pings. So it gets the message "alive" when there is no other.
+
+const (
+	pingEvery = 10 * time.Second
+	// silenceMax is how long a client may send neither a message nor a pong.
+	silenceMax = 25 * time.Second
+	// aliveAfter is the longest time for which the server sends nothing over a lease channel or a stream.
+	aliveAfter = 15 * time.Second
+)
+
+// tickChannels runs every second, so that connections need no timers of their own. It also closes those whose token was revoked, and
+// all of them if this replica finds no leader.
+func (s *Server) tickChannels(now time.Time) {
+	cs := &s.channels
+	leaderless := s.engine.Leaderless()
+	for _, c := range cs.all() {
+		c.reauthenticate()
+		if leaderless {
+			c.close(closeRestart)
+		}
+		c.tick(now)
+	}
+}
+
+// tick closes a silent connection, and otherwise sends a ping or "alive" if one is due.
+func (c *channel) tick(now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if now.Unix()-c.lastReceived.Load() > int64(silenceMax/time.Second) {
+		c.closeLocked(closeSilent)
+	}
+	if c.closeReason != nil {
+		return
+	}
+	if now.Sub(c.lastPing) >= pingEvery {
+		c.lastPing = now
+		c.pingDue = true
+		c.wakeWriterLocked()
+	}
+	if now.Sub(c.lastSent) >= aliveAfter-time.Second {
+		c.sendLocked(plainMessage{"alive"})
+	}
+}
