@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // Refill fills budgets of a semaphore; see semaphore.State.Refill.
@@ -43,7 +44,7 @@ func (e *Engine) canConsume() error {
 	switch format := e.Format(); {
 	case format == 0:
 		return ErrNoLeader
-	case format < 4:
+	case format < storage.FormatConsume:
 		return &Error{Kind: semaphore.ErrUpgradeRequired.Kind, Detail: "consume needs storage format 4; upgrade all servers, then run `permitd upgrade finish`"}
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // Most waiters are not stored, so a new leader begins without them and the replicas resend them. If it granted at once, the replica that
@@ -40,7 +41,7 @@ type gathering struct {
 
 // beginGathering is called with the state of the last leader in l.values. self is the ID of this replica.
 func (l *leader) beginGathering(self string) {
-	if l.reign.Format() < 4 {
+	if l.reign.Format() < storage.FormatFollowers {
 		return
 	}
 	followers := strings.Fields(l.values[followersKey])
@@ -84,7 +85,7 @@ func (l *leader) caughtUp(p *peer, id string) {
 }
 
 func (l *leader) writeFollowers() {
-	if l.reign.Format() >= 4 {
+	if l.reign.Format() >= storage.FormatFollowers {
 		ids := append(slices.Collect(maps.Values(l.followers)), l.gathering.expected...)
 		l.entries = append(l.entries, Entry{Key: followersKey, Value: strings.Join(ids, " ")})
 	}

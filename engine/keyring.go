@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // keyring is the cluster's secret and, from format 4, the replaced ones that signed leases which may still be held. These follow the
@@ -79,7 +80,7 @@ func (k keyring) rotated(state *semaphore.State, now time.Duration) string {
 // election, and returns once a leader serves again. Errors are ErrNotLeader, and below format 4 one of the kind upgrade_required.
 // After any other error the secret may have been replaced; calling it again does no harm.
 func (e *Engine) RotateSecret(ctx context.Context) error {
-	if format := e.Format(); format > 0 && format < 4 {
+	if format := e.Format(); format > 0 && format < storage.FormatKeyring {
 		return &Error{Kind: semaphore.ErrUpgradeRequired.Kind, Detail: "replacing the secret needs storage format 4: upgrade all servers, then run `permitd upgrade finish`"}
 	}
 	l := e.leader()

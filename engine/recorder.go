@@ -11,6 +11,7 @@ import (
 	"github.com/permitd/permitd/engine/internal/history"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // ActsPrefix begins the keys of the values that record what operators did. Use them only from format 3 on.
@@ -97,7 +98,7 @@ func newRecorder(l *leader) *recorder {
 
 // put adds a small record to the batch of this round. Like the methods down to endRound, it runs in the leader's loop.
 func (r *recorder) put(key, value string) {
-	if r.leader.reign.Format() >= 3 {
+	if r.leader.reign.Format() >= storage.FormatHistory {
 		r.leader.entries = append(r.leader.entries, Entry{Key: key, Value: value})
 	}
 }
@@ -201,7 +202,7 @@ func (r *recorder) run() {
 		case <-due:
 			due = nil
 			err := r.save()
-			if err == nil && r.changed && r.leader.reign.Format() >= 3 {
+			if err == nil && r.changed && r.leader.reign.Format() >= storage.FormatHistory {
 				due = time.After(saveAfter) // The save is retried until the nodes have room.
 			}
 		case job := <-r.jobs:
@@ -260,7 +261,7 @@ func (r *recorder) drain(also func(now time.Duration)) error {
 }
 
 func (r *recorder) canStore() bool {
-	return r.leader.reign.Format() >= 3 && !r.leader.reign.LowMemory()
+	return r.leader.reign.Format() >= storage.FormatHistory && !r.leader.reign.LowMemory()
 }
 
 // save stores the leases that have ended, one batch at a time, so that grants pass in between.

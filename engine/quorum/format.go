@@ -7,12 +7,14 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // The storage formats that this release reads and writes. They are not exported because they change between releases.
 const (
-	oldestFormat = 2
-	newestFormat = 6
+	oldestFormat = storage.OldestFormat
+	newestFormat = storage.NewestFormat
 )
 
 // NewestFormat returns the storage format of new clusters, the newest that this release knows.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // Package budget counts the tokens. This file tells it which budgets apply to whom.
@@ -47,7 +48,7 @@ func (s *State) rulesOfKey(key string) budget.Rules {
 // rules returns the rules for budgets whose semaphore or template has this date of a loss of data. A refill clears that date, and
 // formats before 4 have none.
 func (s *State) rules(budgets map[string]Budget, lost int64) budget.Rules {
-	if lost == 0 && s.format >= 4 {
+	if lost == 0 && s.format >= storage.FormatLossDates {
 		return budget.Rules{Budgets: budgets}
 	}
 	return budget.Rules{Budgets: budgets, Loss: budget.Loss{At: s.ledger.Emptied, Date: lost}}

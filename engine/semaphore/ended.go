@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/permitd/permitd/engine/internal/tombstone"
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // A repetition can arrive after its lease has ended, and must not take a second permit. So an ended request is remembered for EndedKept:
@@ -36,7 +37,7 @@ func (r *request) wasConsumed() bool { return r.how == consumed || r.how == cons
 
 // retire remembers as much of a lease that has just ended as is needed.
 func (s *State) retire(r *request) {
-	if s.format >= 3 && r.how != broken && r.group == nil && !r.awaitsUsage { // A tombstone says all that anybody will ask.
+	if s.format >= storage.FormatTombstones && r.how != broken && r.group == nil && !r.awaitsUsage { // A tombstone says all that anybody will ask.
 		s.forget(r)
 		return
 	}
@@ -67,7 +68,7 @@ func (s *State) trimEnded(r *request) {
 
 // forget drops an ended lease. Before EndedKept is over it leaves a tombstone, if the format has them.
 func (s *State) forget(r *request) {
-	if s.format >= 3 && s.storesEnd(r) && s.now < r.endedAt+EndedKept && (!r.wasConsumed() || r.key.name != "") {
+	if s.format >= storage.FormatTombstones && s.storesEnd(r) && s.now < r.endedAt+EndedKept && (!r.wasConsumed() || r.key.name != "") {
 		s.addTombstone(r)
 	}
 	r.state = stateForgotten

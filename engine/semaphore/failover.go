@@ -3,6 +3,8 @@ package semaphore
 import (
 	"slices"
 	"time"
+
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // Queues are not stored. After a failover, each waiter asks the new leader again and says when it first arrived. Say a has waited for 60 s
@@ -92,7 +94,7 @@ func (s *State) awaitsFormerWaiters(sem *semaphore, r *request) bool {
 		return true
 	}
 	// Formats before 4 do not count who is back. They hold back only the requests that arrived under this leader.
-	return s.now < sem.handover.until && (s.format >= 4 || r.arrival >= s.loaded)
+	return s.now < sem.handover.until && (s.format >= storage.FormatWaiterCounts || r.arrival >= s.loaded)
 }
 
 // byArrival returns the entry of r in queue.recent. Unlike waiter.entry, it ignores the priority.
@@ -105,7 +107,7 @@ func (s *State) countWaiter(sem *semaphore, r *request) {
 		s.changeSemaphore(sem)
 		s.setAlarm(&sem.alarm, s.now+waitedLatelyKept)
 	}
-	if r.state == stateAway || s.format < 4 {
+	if r.state == stateAway || s.format < storage.FormatWaiterCounts {
 		return
 	}
 	if h := &sem.handover; h.misses(r) && s.awaitable(sem, r) {
@@ -121,7 +123,7 @@ func (s *State) countWaiter(sem *semaphore, r *request) {
 
 // uncountWaiter notes that r is about to leave the queue of sem.
 func (s *State) uncountWaiter(sem *semaphore, r *request) {
-	if r.state == stateAway || s.format < 4 {
+	if r.state == stateAway || s.format < storage.FormatWaiterCounts {
 		return
 	}
 	_, recent := sem.queue.recent.Delete(r.byArrival())
@@ -160,7 +162,7 @@ func (s *State) countLong(sem *semaphore, r *request, n int) {
 
 // shareBlocks reports whether the cap or the budgets of its own share keep r from being served within ReturnMax.
 func (s *State) shareBlocks(sem *semaphore, r *request) bool {
-	if sem.shares == nil || s.format < 5 {
+	if sem.shares == nil || s.format < storage.FormatSelfBlockedShares {
 		return false
 	}
 	ready, _ := s.shareReadyAt(sem, r)
@@ -190,7 +192,7 @@ func (s *State) setSelfBlocked(sh *share, selfBlocked bool) {
 
 // expectBack has the next leader wait for r, which is about to be cancelled, if it is a long waiter that may have been sent away.
 func (s *State) expectBack(r *request) {
-	if !s.draining || s.format < 4 {
+	if !s.draining || s.format < storage.FormatWaiterCounts {
 		return
 	}
 	present := r.inQueue() && r.state != stateAway

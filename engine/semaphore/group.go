@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // group is of requests that supersede each other, see Acquire.Supersede.
@@ -104,7 +106,9 @@ func (s *State) endWaiter(r *request, how, reason string, err *Error) {
 }
 
 // storesEnd reports whether the format has the way in which r ended.
-func (s *State) storesEnd(r *request) bool { return r.how != superseded || s.format >= 4 }
+func (s *State) storesEnd(r *request) bool {
+	return r.how != superseded || s.format >= storage.FormatSuperseded
+}
 
 // outdated reports whether the group of r has a newer request.
 func (r *request) outdated() bool {
@@ -154,7 +158,7 @@ func (s *State) supersedeHolders(r *request) {
 		return
 	}
 	for _, e := range r.group.holders.Items() {
-		if e.r.revocable && s.format >= 3 {
+		if e.r.revocable && s.format >= storage.FormatRevoke {
 			s.revoke(e.r, r.group.tookOver())
 		} else {
 			e.r.reason = r.group.tookOver()

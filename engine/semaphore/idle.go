@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/quota"
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // A template such as user/* can have a million names, of which few are in use at a time. So a semaphore leaves the memory when it has been
@@ -64,7 +65,9 @@ func (s *State) wouldLoseState(sem *semaphore) bool {
 }
 
 // unloadable reports whether a template and a balance could make a semaphore again. Formats before 4 store no balance by itself.
-func (s *State) unloadable(sem *semaphore) bool { return sem.template != "" && s.format >= 4 }
+func (s *State) unloadable(sem *semaphore) bool {
+	return sem.template != "" && s.format >= storage.FormatStoredBalances
+}
 
 // unload drops an idle semaphore, and leaves its balance in the ledger unless that is full. If it is not full, the semaphore must be unloadable.
 func (s *State) unload(sem *semaphore) {
@@ -121,7 +124,7 @@ func (s *State) evict(spared []*semaphore) bool {
 			}
 			return sem == nil
 		})
-		if sem == nil || (sem.evictAt > s.now && s.format < 4) {
+		if sem == nil || (sem.evictAt > s.now && s.format < storage.FormatStoredBalances) {
 			return false
 		}
 		if sem.template != "" && !sem.needed() && s.evictableAt(sem) <= s.now {

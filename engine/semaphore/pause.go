@@ -3,12 +3,14 @@ package semaphore
 import (
 	"cmp"
 	"time"
+
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // pauseOf returns the Pause of d, which replaces old. A pause that goes on stays as it was, unless d gives a new reason.
 func (s *State) pauseOf(d, old *Definition, at time.Time, by string) Pause {
 	switch {
-	case !d.Paused || s.format < 5:
+	case !d.Paused || s.format < storage.FormatPauseDetails:
 		return Pause{}
 	case old.Paused && (d.Pause.Reason == "" || d.Pause.Reason == old.Pause.Reason):
 		return old.Pause
@@ -32,13 +34,13 @@ func (s *State) SetPausedWith(now time.Duration, at time.Time, name string, paus
 	if !exists {
 		sem = s.fromTemplate(name)
 	}
-	if sem == nil || sem.template == "" || (exists && s.format < 4) {
+	if sem == nil || sem.template == "" || (exists && s.format < storage.FormatOwnPause) {
 		return Semaphore{}, false, nil
 	}
 	if exists && sem.def.Paused == paused && sem.changedBy == by && c.ledTo(sem.rev, s.firstRev(name)) {
 		return s.inspect(sem), true, nil
 	}
-	if err := cmp.Or(ValidName(name), c.check("semaphore", name, sem.rev), s.needsFormat(4, "pausing an unused name")); err != nil {
+	if err := cmp.Or(ValidName(name), c.check("semaphore", name, sem.rev), s.needsFormat(storage.FormatOwnPause, "pausing an unused name")); err != nil {
 		return Semaphore{}, false, err
 	}
 	if !exists {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // Balances are set from outside in two ways: a loss of data empties them, and an operator fills them.
@@ -28,7 +29,7 @@ func (s *State) EmptyBudgets() {
 
 // recentLoss returns the date of a loss of data that a new definition has to reckon with, or 0.
 func (s *State) recentLoss() int64 {
-	if s.ledger.Emptied == 0 || s.now >= s.ledger.Emptied+budget.LossKept || s.format < 4 {
+	if s.ledger.Emptied == 0 || s.now >= s.ledger.Emptied+budget.LossKept || s.format < storage.FormatLossDates {
 		return 0
 	}
 	date, _ := s.ledger.Date(s.now)

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"hash/crc32"
 	"strconv"
+
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // A definition that is created again must not reuse a revision of the deleted one, or a stale Condition would hold for it. So the state
@@ -30,7 +32,7 @@ func (s *State) retireRev(name string, rev int64) {
 		return
 	}
 	s.deletedRevs[slot] = rev
-	if s.format >= 5 {
+	if s.format >= storage.FormatDeletedRevisions {
 		s.changes.set(revisionPrefix+slot, strconv.FormatInt(rev, 10))
 	}
 }

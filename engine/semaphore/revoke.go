@@ -3,6 +3,8 @@ package semaphore
 import (
 	"strings"
 	"time"
+
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // graceMax is how long a client trusts a lease without a TTL after it has lost its connection, and with it the news of a revoke.
@@ -16,7 +18,7 @@ const graceMax = 10 * time.Minute
 func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseInfo, error) {
 	s.Expire(now)
 	defer s.servePending()
-	if err := s.needsFormat(3, "revoking"); err != nil {
+	if err := s.needsFormat(storage.FormatRevoke, "revoking"); err != nil {
 		return LeaseInfo{}, err
 	}
 	if r := s.findWaiter(semaphore, id); r != nil {
@@ -38,7 +40,7 @@ func (s *State) revokeWaiter(r *request, reason string) LeaseInfo {
 	l.Revoked = true
 	l.RevokeReason = reason
 	l.Waited = s.now - r.arrival
-	if s.format < 5 {
+	if s.format < storage.FormatRemovedWaiters {
 		how = broken // A leader of an earlier format knows no other way to refuse a repetition with a reason.
 	}
 	s.endWaiter(r, how, reason, removedError(reason))

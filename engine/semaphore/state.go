@@ -12,6 +12,7 @@ import (
 	"github.com/permitd/permitd/engine/internal/observation"
 	"github.com/permitd/permitd/engine/internal/quota"
 	"github.com/permitd/permitd/engine/internal/tombstone"
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // State is all semaphores of a cluster, with their leases and queues. It is not safe for concurrent use.
@@ -107,7 +108,7 @@ func New(maxCreated int) *State {
 		requests:  map[string]*request{},
 		firstIDs:  map[string]*request{},
 		keys:      map[key]*request{},
-		format:    6,
+		format:    storage.NewestFormat,
 		groups:    map[groupKey]*group{},
 		subqueues: map[string]*subqueue{},
 		bundles:   map[string]*bundle{},

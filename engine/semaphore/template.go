@@ -13,6 +13,7 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 	"github.com/permitd/permitd/engine/internal/definition"
 	"github.com/permitd/permitd/engine/internal/observation"
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // Template defines the semaphores that match its pattern and are not declared.
@@ -120,7 +121,7 @@ func (s *State) Templates() []Template {
 // ErrInvalid, also beyond TemplatesMax, ErrRevMismatch and ErrUpgradeRequired.
 func (s *State) PutTemplate(now time.Duration, at time.Time, pattern string, d Definition, c Condition, by string) (result Template, created bool, err error) {
 	s.Expire(now)
-	if err := cmp.Or(ValidText("pattern", pattern, 1, NameMax), d.Validate(), s.needsFormat(3, "templates"), s.storable(&d)); err != nil {
+	if err := cmp.Or(ValidText("pattern", pattern, 1, NameMax), d.Validate(), s.needsFormat(storage.FormatTemplates, "templates"), s.storable(&d)); err != nil {
 		return Template{}, false, err
 	}
 	d = d.WithDefaults()
@@ -279,7 +280,9 @@ func (s *State) referTo(sem *semaphore, shared *definition.Shared) {
 }
 
 // storesReference reports whether the record of a semaphore refers to its template's definition, instead of having a copy.
-func (s *State) storesReference(sem *semaphore) bool { return sem.shared != nil && s.format >= 5 }
+func (s *State) storesReference(sem *semaphore) bool {
+	return sem.shared != nil && s.format >= storage.FormatSharedDefinitions
+}
 
 // fromTemplate returns the semaphore that a request for this name would create; nil if no template matches.
 func (s *State) fromTemplate(name string) *semaphore {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
+	"github.com/permitd/permitd/internal/storage"
 )
 
 // Bounds and defaults of a definition. Package semaphore exports and explains them.
@@ -190,22 +191,22 @@ func Equal(d Definition, other *Definition) bool {
 // FormatOf returns the lowest storage format whose leaders keep and run all of a definition, and the feature that needs it; 0 for any.
 func FormatOf(d *Definition) (format int, feature string) {
 	if d.ObserveOnly {
-		return 6, "observe_only"
+		return storage.FormatObserveOnly, "observe_only"
 	}
 	for _, b := range d.LimitsOrNone().Budgets {
 		if b != (budget.Budget{Amount: b.Amount, Per: b.Per, Burst: b.Burst}) {
-			return 4, "quota, counts or debt_max"
+			return storage.FormatQuotas, "quota, counts or debt_max"
 		}
 	}
 	switch {
 	case len(d.LimitsOrNone().ShareBudgets) > 0:
-		return 4, "share_budgets"
+		return storage.FormatShareBudgets, "share_budgets"
 	case d.Limits != nil:
-		return 3, "budgets, backoff_max, share_overrides, slots or disabled_slots"
+		return storage.FormatLimits, "budgets, backoff_max, share_overrides, slots or disabled_slots"
 	case d.PriorityStep != 0 && d.PriorityStep != PriorityStep:
-		return 3, "priority_step"
+		return storage.FormatPriorityStep, "priority_step"
 	case strings.HasPrefix(d.Policy.Name, "builtin:") || strings.HasPrefix(d.Shadow.Name, "builtin:"):
-		return 3, "built-in policies"
+		return storage.FormatBuiltinPolicies, "built-in policies"
 	}
 	return 0, ""
 }
