@@ -119,7 +119,15 @@ func (e *Engine) Nodes() []NodeStatus { return e.quorum.Nodes() }
 // Recover gives up nodes that are lost for good, by name, so that the others may start without them. Use it only when the
 // lost nodes will never come back with their data: what they alone knew is gone.
 func (e *Engine) Recover(ctx context.Context, without []string) error {
-	return e.quorum.Recover(ctx, without)
+	if err := e.quorum.Recover(ctx, without); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	if e.clients.awaitLeader(ctx) == nil { // The recovery has succeeded even if this replica does not reach the leader.
+		e.clients.flush() // Its ping makes Resting report the pause.
+	}
+	return nil
 }
 
 // lead serves as the leader for one reign, and returns when the reign is over. It is quorum.Config.Lead.

@@ -201,3 +201,11 @@ func TestTheOverviewShowsTheWarningOfARecovery(t *testing.T) {
 	v := opens(t, replay(t, serve(t), map[string]string{"/v1/nodes": nodes}))
 	v.sees("data was lost", "The data is from yesterday.")
 }
+
+func TestThePageOfNodesShowsThePauseOfARecovery(t *testing.T) {
+	t.Parallel()
+	const nodes = `{"quorum":1,"resting_ms":3600000,"items":[{"name":"redis-1","state":"up","since":"2026-01-01T00:00:00Z","latency_ms":1}]}`
+	v := opens(t, replay(t, serve(t), map[string]string{"/v1/nodes": nodes}))
+	v.clicks("Nodes")
+	v.sees("Nothing is granted until", "earlier leases must end first")
+}

@@ -27,6 +27,26 @@ func (r *Replica) recordLoss(plan election.Plan) []Entry {
 	return append(entries, Entry{KeyIncomplete, "1"})
 }
 
+// recoveryAdvice says what an operator can do for a recovery that waits for nodes, or returns "". The lock is held.
+func (r *Replica) recoveryAdvice() string {
+	var missing []string
+	for _, l := range r.links {
+		if !l.up {
+			missing = append(missing, l.status.Name)
+		}
+	}
+	quorumAnswers := len(r.links)-len(missing) >= r.quorum
+	hadData := r.sawState || r.count(func(l *link) bool { return l.record.Report.Seen }) > 0
+	switch {
+	case !quorumAnswers && len(r.givenUp) > 0:
+		return "a recovery needs most nodes to answer, so first start an empty Redis at the address of a lost one"
+	case quorumAnswers && hadData && len(missing) > 0 && r.snapshot().Cold():
+		return "data was lost, so all nodes must answer. Do not restart the servers, which may have the only copy. " +
+			"If a node is gone for good, run `permitd nodes recover --without " + strings.Join(missing, ",") + "`"
+	}
+	return ""
+}
+
 // rotatedAt returns the fence at which a secret was last rotated, or 0 if it never was. A rotated secret is a keyring of package engine,
 // such as "NEW,OLD:900,OLDER:400". Fences follow the nodes' clock, so they order rotations across a loss of data.
 func rotatedAt(secret string) int64 {

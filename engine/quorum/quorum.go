@@ -333,6 +333,9 @@ func (r *Replica) trouble() (hopeless bool, err error) {
 	if len(reasons) == 0 {
 		return false, errors.New("no leader yet: an election is under way")
 	}
+	if advice := r.recoveryAdvice(); advice != "" {
+		reasons = append(reasons, advice)
+	}
 	return unusable > len(r.links)-r.quorum, fmt.Errorf("no leader, %d of %d nodes are needed: %s", r.quorum, len(r.links), strings.Join(reasons, "; "))
 }
 

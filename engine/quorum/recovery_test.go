@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -125,8 +126,8 @@ func TestARecoveryThatFailedGivesUpNothingLater(t *testing.T) {
 		s.loseAll()
 		leader.cut(b)
 		follower.cut(b)
-		if follower.giveUp() == nil {
-			s.Fatal("got a recovery with one node, want an error")
+		if err := follower.giveUp(); err == nil || !strings.Contains(err.Error(), "first start an empty Redis") {
+			s.Fatalf("got %v from a recovery with one node, want the advice to start another", err)
 		}
 		time.Sleep(4 * time.Second)
 		leader.mend(b)

@@ -136,6 +136,9 @@ func (d *dialer) explain(err error) error {
 		if d.rootsErr != nil {
 			return fmt.Errorf("%w; the previous --redis-ca is still in use (%s)", err, d.rootsErr.Error())
 		}
+		if e, ok := errors.AsType[x509.HostnameError](err); ok && len(e.Certificate.DNSNames)+len(e.Certificate.IPAddresses) == 0 {
+			return fmt.Errorf("%w; the certificate names no host: reissue it with a subjectAltName, or add ?skip_verify=true to the URL", err)
+		}
 		return fmt.Errorf("%w; check the host name and --redis-ca", err)
 	}
 	op, _ := errors.AsType[*net.OpError](err)

@@ -116,7 +116,7 @@ func selfSigned(t *testing.T, names ...string) (cert, key string) {
 		Subject: pkix.Name{CommonName: rand.Text()}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
 	}
-	if len(names) > 0 {
+	if names != nil {
 		template.DNSNames, template.IPAddresses = names, nil
 	}
 	signed, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
@@ -158,14 +158,14 @@ func TestRedisWithTLSGetsAClientCertificateOrTheErrorNamesTheFlag(t *testing.T) 
 }
 
 func TestSkipVerifyAcceptsACertificateThatDoesNotNameTheHost(t *testing.T) {
-	cert, key := selfSigned(t, "other.test")
+	cert, key := selfSigned(t, []string{}...)
 	client := admin(t, redistest.Start(t))
 	addr := testenv.Address(t)
 	_, port, _ := net.SplitHostPort(addr)
 	must(t, client.Do(t.Context(), "CONFIG", "SET", "tls-cert-file", cert, "tls-key-file", key, "tls-auth-clients", "no", "tls-port", port).Err())
 	for _, query := range []string{"", "?skip_verify=false", "?skip_verify=0", "?skip_verify="} {
-		if _, err := node(t, redisnode.Config{Addr: "rediss://" + addr + query}).Connect(t.Context()); err == nil || !strings.Contains(err.Error(), "x509") {
-			t.Errorf("%q: got %v, want the certificate to be refused", query, err)
+		if _, err := node(t, redisnode.Config{Addr: "rediss://" + addr + query}).Connect(t.Context()); err == nil || !strings.Contains(err.Error(), "add ?skip_verify=true") {
+			t.Errorf("%q: got %v, want the certificate to be refused with advice", query, err)
 		}
 	}
 	filled(t, node(t, redisnode.Config{Addr: "rediss://" + addr + "?skip_verify=true"}))

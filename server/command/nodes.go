@@ -66,7 +66,7 @@ func (r *remote) printNodes(cmd *cobra.Command) func(client.Nodes, error) error 
 		if !isTerminal(out) {
 			return nil
 		}
-		fmt.Fprintf(out, "%d of %d are up, %d are needed; leader: %s\n", up, len(n.Items), n.Quorum, cmp.Or(n.Leader, "none"))
+		fmt.Fprintf(out, "%d of %d are up, %d are needed; leader: %s\n", up, len(n.Items), n.Quorum, cmp.Or(n.Leader, "none (`permitd health` says why)"))
 		return nil
 	}
 }

@@ -22,9 +22,13 @@ func TestARecoveryThroughAFollowerKeepsTheFormerLeadersLeases(t *testing.T) {
 	b.Restart()
 	c.Restart()
 	for _, url := range []string{leader, follower} {
-		awaitExit(t, 69, "health", "--url", url)
+		advises := func(r result) bool { return r.code == 69 && strings.Contains(r.stderr, "`permitd nodes recover --without "+a.Addr+"`") }
+		awaitResult(t, "health names the command that helps", advises, "health", "--url", url)
 	}
-	ok(t, "nodes", "recover", "--without", a.Addr, "--yes", "--url", follower)
+	r := permitd(t, "", "nodes", "recover", "--without", a.Addr, "--yes", "--url", follower)
+	if r.code != 0 || !strings.Contains(r.stderr, "permitd nodes resume") {
+		t.Errorf("got the exit code %d and %q, want 0 and a warning of the pause", r.code, r.stderr)
+	}
 	awaitExit(t, 0, "renew", lease, "--url", follower)
 }
 

@@ -59,7 +59,7 @@ export function Outage() {
   </ul></div>`
 }
 
-function Answer({of: {items, quorum}}) {
+function Answer({of: {items, quorum, resting_ms: restingMs}}) {
   const up = nodesUp({items})
   if (up < quorum && items.length === 1) {
     return html`<b class="warn">This server cannot grant or renew.</b> It cannot use its only node.
@@ -68,6 +68,10 @@ function Answer({of: {items, quorum}}) {
   if (up < quorum) { // The server cannot tell dead nodes from its own broken network.
     return html`<b class="warn">This server cannot grant or renew.</b> It can use ${up} of ${items.length} nodes, and needs ${quorum}.
       ${" "}If it alone is cut off, other servers still work. <a href="docs/redis-failures#node-failure">What to do</a>`
+  }
+  if (restingMs) {
+    return html`<b class="warn">Nothing is granted until ${clock(Date.now() + restingMs)}.</b> The nodes lost data, and earlier leases must
+      ${" "}end first. <a href="docs/redis-failures#recovering-from-data-loss">What to do</a>`
   }
   if (items.length === 1) return html`<b>It works.</b> There is one node, so nothing is granted while it is away.`
   return html`<b>${up === items.length ? "All nodes work." : `${up} of ${items.length} nodes work.`}</b>
