@@ -33,6 +33,7 @@ var errForeignResponse = errors.New("invalid response from the server: it is not
 // GET, which succeeds and changes nothing. The secret headers are dropped for good once a redirect leaves the server.
 func (c *Client) follow(request *http.Request, secret http.Header) (*http.Response, error) {
 	following := *c.http
+	current := request.URL
 	leftServer := false
 	following.CheckRedirect = func(next *http.Request, via []*http.Request) error {
 		if c.http.CheckRedirect != nil {
@@ -40,12 +41,13 @@ func (c *Client) follow(request *http.Request, secret http.Header) (*http.Respon
 				return err
 			}
 		} else if len(via) >= redirectsMax {
-			return fmt.Errorf("stopped after %d redirects", redirectsMax)
+			return http.ErrUseLastResponse // Any other error would make a loop look like an outage.
 		}
 		if next.Method != request.Method {
 			return http.ErrUseLastResponse
 		}
-		leftServer = leftServer || !sameServer(via[len(via)-1].URL, next.URL)
+		leftServer = leftServer || !sameServer(current, next.URL)
+		current = next.URL
 		if leftServer {
 			for name := range secret {
 				next.Header.Del(name)
@@ -53,7 +55,14 @@ func (c *Client) follow(request *http.Request, secret http.Header) (*http.Respon
 		}
 		return nil
 	}
-	return following.Do(request)
+	response, err := following.Do(request)
+	if failed, ok := errors.AsType[*url.Error](err); ok {
+		err = failed.Err // The caller names the server, which says more than the request's URL.
+	}
+	if err != nil && current != request.URL {
+		return nil, fmt.Errorf("redirected to %s: %w", withoutSecrets(current), err)
+	}
+	return response, err
 }
 
 // sameServer reports whether a redirect keeps the scheme, host and port, or only moves from http to https on the same host.
@@ -77,15 +86,19 @@ func checkResponse(target string, response *http.Response, body []byte) error {
 		}
 		return p
 	}
-	last := response.Request
-	if last != nil && last.Response != nil && !asksFor(last.URL, target) {
-		return fmt.Errorf("redirected to %s: %w", withoutSecrets(last.URL), errForeignResponse)
+	if wasRedirected(response) && !asksFor(response.Request.URL, target) {
+		return fmt.Errorf("redirected to %s: %w", withoutSecrets(response.Request.URL), errForeignResponse)
 	}
 	isProbe := target == "/readyz" // A proxy may answer it for its server. Health checks the body itself.
 	if len(body) == 0 && response.StatusCode != http.StatusNoContent && !isProbe {
 		return errForeignResponse
 	}
 	return nil
+}
+
+// wasRedirected reports whether a redirect was followed on the way to a response. A program's own transport may leave out the request.
+func wasRedirected(response *http.Response) bool {
+	return response.Request != nil && response.Request.Response != nil
 }
 
 // asksFor reports whether a URL still has the path and the query parameters of target, below any prefix.
@@ -107,6 +120,8 @@ func refusalOf(response *http.Response, body []byte) *Problem {
 	p := problemOf(response.StatusCode, body)
 	if location, err := response.Location(); err == nil {
 		p.Detail += ": redirected to " + withoutSecrets(location)
+	} else if wasRedirected(response) && (p.Kind == "unexpected" || p.Kind == "unauthenticated") { // The token follows to no other host.
+		p.Detail += "; the request was redirected to " + withoutSecrets(response.Request.URL)
 	}
 	wantsSignIn := p.Status == http.StatusUnauthorized || p.Status == http.StatusForbidden
 	if p.Kind == "unexpected" && (p.Status < http.StatusBadRequest || wantsSignIn) {

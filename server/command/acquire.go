@@ -70,7 +70,7 @@ func grant(ctx context.Context, c *client.Client, semaphore string, r client.Req
 		case p != nil && p.Field == "place" && r.Place != "": // the server has forgotten everything
 			r.Place = ""
 		case privateKey && errors.Is(err, client.ErrSuperseded) && p.Field == "key": // by an earlier call of this loop, which came late
-		case exitCode(failure(err)) != exitUnavailable:
+		case !errors.Is(err, client.ErrUnavailable):
 			return g, err
 		case p != nil:
 			r.Place = cmp.Or(p.Place, r.Place)

@@ -70,6 +70,43 @@ func TestNoCommandTakesASignInPageForSuccess(t *testing.T) {
 	}
 }
 
+func TestASignInPageIsNotRetried(t *testing.T) {
+	for _, line := range []string{"acquire db", "release a.b"} {
+		var requests atomic.Int64
+		front := inFrontOf(t, "", func(w http.ResponseWriter, _ *http.Request) bool {
+			requests.Add(1)
+			_, _ = io.WriteString(w, "<html>Sign in</html>")
+			return true
+		})
+		expectAt(t, front, line, exitUnavailable, "not permitd's answer")
+		if got := requests.Load(); got != 1 {
+			t.Errorf("%s: got %d requests, want 1", line, got)
+		}
+	}
+}
+
+func TestAFailureAfterARedirectNamesTheNewAddress(t *testing.T) {
+	for code, answer := range map[int]http.HandlerFunc{
+		exitUnavailable: func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+		exitUsage: func(w http.ResponseWriter, r *http.Request) {
+			http.Redirect(w, r, r.RequestURI, http.StatusPermanentRedirect)
+		},
+		exitForbidden: func(w http.ResponseWriter, _ *http.Request) { // A token does not follow a redirect to another host.
+			http.Error(w, `{"kind":"unauthenticated"}`, http.StatusUnauthorized)
+		},
+	} {
+		moved := httptest.NewServer(answer)
+		t.Cleanup(moved.Close)
+		front := inFrontOf(t, "", func(w http.ResponseWriter, r *http.Request) bool {
+			http.Redirect(w, r, moved.URL+r.RequestURI, http.StatusPermanentRedirect)
+			return true
+		})
+		for _, line := range []string{"pause db", "import -", "acquire db --wait 0"} {
+			expectAt(t, front, line, code, "redirected to "+moved.URL+"/v1/")
+		}
+	}
+}
+
 func TestTheAnswerToAnotherRequestIsNoSuccess(t *testing.T) {
 	server := serve(t, "--data", ":memory:")
 	front := inFrontOf(t, server, func(w http.ResponseWriter, r *http.Request) bool {

@@ -96,5 +96,5 @@ func releaseMayWorkLater(err error) bool {
 		return missingRoute || p.Status == http.StatusTooManyRequests || p.Status >= http.StatusInternalServerError
 	}
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
-	return !untrusted && !errors.Is(err, http.ErrSchemeMismatch)
+	return client.IsUnavailable(err) && !untrusted && !errors.Is(err, http.ErrSchemeMismatch)
 }

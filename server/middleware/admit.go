@@ -191,11 +191,13 @@ func (l *Limiter) probe() {
 	}
 }
 
-// ready reports whether the outage is over. A refusal such as the 404 of a deleted route is no outage, and must not lift the limit.
+// ready reports whether the outage is over. The 404 or the default page of a deleted route is no outage, and must not lift the limit.
 func (l *Limiter) ready() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), l.cfg.UnavailableAfter)
 	defer cancel()
 	err := l.cfg.Client.Ready(ctx)
-	p, refused := errors.AsType[*client.Problem](err)
-	return err == nil || (refused && p.Status < http.StatusInternalServerError)
+	if p, ok := errors.AsType[*client.Problem](err); ok {
+		return p.Status < http.StatusInternalServerError
+	}
+	return !client.IsUnavailable(err)
 }

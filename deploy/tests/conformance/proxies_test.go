@@ -152,6 +152,7 @@ func nameRedirects(t *testing.T, a *actor) {
 		redirected(status, other).isRejected("redirected to " + other + "/v1/ws")
 	}
 	redirected(307, strings.Replace(other, "http", "ws", 1)).expect("failed") // Python follows this one.
+	redirected(307, "").isRejected("redirect")                                // This one is a loop.
 	if leaked.Load() {
 		t.Error("got the secret header at another server, want it dropped")
 	}

@@ -310,20 +310,25 @@ func TestARefusalDoesNotShowTheLimitOfAPureRate(t *testing.T) {
 
 func TestTheLocalLimitEndsWhenAnOutageTurnsIntoADeletedRoute(t *testing.T) {
 	t.Parallel()
-	var status atomic.Int64
-	status.Store(http.StatusBadGateway)
-	balancer := serve(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(int(status.Load())) })
-	behind := must(client.New(client.Config{URL: balancer}))
-	t.Cleanup(behind.Close)
-	r := start(t, serve(t, scripted), noWait, func(c *Config) {
-		c.Client = behind
-		c.LocalLimit = 1
-	})
-	r.expect(http.StatusOK, "GET", r.url, "")
-	status.Store(http.StatusNotFound)
-	testenv.AwaitEqual(t, "requests are refused", http.StatusServiceUnavailable, func() int {
-		response := must(send(t.Context(), "GET", r.url, ""))
-		_ = response.Body.Close()
-		return response.StatusCode
-	})
+	for name, deleted := range map[string]int64{"an error page": http.StatusNotFound, "the default site": http.StatusOK} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var status atomic.Int64
+			status.Store(http.StatusBadGateway)
+			balancer := serve(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(int(status.Load())) })
+			behind := must(client.New(client.Config{URL: balancer}))
+			t.Cleanup(behind.Close)
+			r := start(t, serve(t, scripted), noWait, func(c *Config) {
+				c.Client = behind
+				c.LocalLimit = 1
+			})
+			r.expect(http.StatusOK, "GET", r.url, "")
+			status.Store(deleted)
+			testenv.AwaitEqual(t, "requests are refused", http.StatusServiceUnavailable, func() int {
+				response := must(send(t.Context(), "GET", r.url, ""))
+				_ = response.Body.Close()
+				return response.StatusCode
+			})
+		})
+	}
 }

@@ -12,7 +12,7 @@ from urllib.parse import SplitResult, urlsplit
 
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.datastructures import Headers
-from websockets.exceptions import ConnectionClosed, InvalidMessage, InvalidProxy, InvalidStatus, InvalidURI
+from websockets.exceptions import ConnectionClosed, InvalidMessage, InvalidProxy, InvalidStatus, InvalidURI, SecurityError
 from websockets.typing import Subprotocol
 from websockets.uri import parse_uri
 
@@ -169,6 +169,8 @@ def explain(error: Exception) -> Exception:
         case InvalidURI(uri=location):
             address = _redact(re.split("[?#]", location)[0])  # Sign-in pages carry tokens in the query.
             return Problem("unexpected", f"redirected to {address}; {CHECK_PROXY}", 302)
+        case SecurityError() if "redirect" in str(error):  # Its own text may have a query.
+            return Problem("unexpected", f"redirected in a loop, or from wss to ws; {CHECK_PROXY}", 302)
         case TimeoutError():
             return TimeoutError("timed out while connecting")
         case ssl.SSLError():  # ConnectionError is what callers catch
