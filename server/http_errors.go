@@ -184,7 +184,7 @@ var waysOutOfWaiting = map[string]string{
 
 // waysOutOfInvalid is waysOut for a value that the engine refuses, by its field. Other such texts name the values that are allowed.
 var waysOutOfInvalid = map[string]string{
-	"ttl":    "`permitd edit --ttl-max` changes the longest ttl of a semaphore",
+	"ttl":    "`permitd edit --ttl-max` changes the longest ttl of a semaphore, and `permitd template edit` that of a template",
 	"budget": "`permitd get` lists a semaphore's budgets",
 }
 

@@ -72,7 +72,7 @@ func (s *State) ShareBalances(now time.Duration, name string, f BalanceFilter, c
 
 // TemplateBalances returns at most count names that come after after, in byte order, and leaves idle names unloaded. Only the template's
 // names whose budgets are not full have Budgets. The others are listed so that the cost depends on count alone, and the caller skips them.
-// The error is ErrUnknownTemplate.
+// A declared name belongs to the template that it would follow otherwise. The error is ErrUnknownTemplate.
 func (s *State) TemplateBalances(now time.Duration, pattern, after string, count int) (list []ShareBalance, err error) {
 	s.Expire(now)
 	if _, err := s.Template(pattern); err != nil {
@@ -81,7 +81,7 @@ func (s *State) TemplateBalances(now time.Duration, pattern, after string, count
 	prefix, _, _ := strings.Cut(pattern, "*")
 	for name := s.nextName(prefix, after); name != "" && len(list) < count; name = s.nextName(prefix, name) {
 		entry := ShareBalance{Semaphore: name, Cursor: name}
-		if s.TemplateOf(name) == pattern {
+		if t := s.templates.match(name); t != nil && t.Pattern == pattern {
 			entry.Budgets = s.statusOf(s.commonBalance(name))
 		}
 		if entry.Left() == 1 {

@@ -22,6 +22,7 @@ func TestATemplateListsItsLoadedAndIdleNamesAndLoadsNone(t *testing.T) {
 			w.unload(sem)
 		}
 	}
+	want = append(want, "api/own 95")
 	for _, step := range []string{"after 1s", "new leader"} {
 		w.do(t, step)
 		loaded := w.semaphores.Len()

@@ -50,7 +50,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 	if text := errorText(cmd, args, err); text != "" {
 		for line := range strings.SplitSeq(text, "\n") {
-			fmt.Fprintln(stderr, "permitd:", parse.Printable(line))
+			printWrapped(stderr, "permitd: "+parse.Printable(line))
 		}
 	}
 	return exitCode(err)

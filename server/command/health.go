@@ -18,8 +18,9 @@ import (
 func newHealth() *cobra.Command {
 	r := &remote{}
 	cmd := &cobra.Command{
-		Use:   "health",
-		Short: "Exit with 0 if the server is ready, else with 69 and the reason",
+		Use:        "health",
+		SuggestFor: []string{"status"},
+		Short:      "Exit with 0 if the server is ready, else with 69 and the reason",
 		Long: "Exits with 0 if the server is ready, else with 69 and the reason. Without --url it asks the server on this machine,\n" +
 			"at the port of PERMITD_LISTEN, with TLS or without. During the pause after a loss of data it prints a line and exits with 0:\n" +
 			"renewals and releases work, and a restart would not help.",

@@ -63,6 +63,15 @@ func wrapHelpLine(line string, width int) string {
 	return wrap(line, width, "\n")
 }
 
+// printWrapped prints an error or a warning. A terminal would break a long one in the middle of a word.
+func printWrapped(out io.Writer, line string) {
+	const indent = "  "
+	if width := textWidth(out); len(line) > width {
+		line = wrap(line, width-len(indent), "\n"+indent)
+	}
+	fmt.Fprintln(out, line)
+}
+
 // textWidth returns how many columns a text may take, or 0 if out is no terminal or does not tell its size.
 func textWidth(out io.Writer) int {
 	file, ok := out.(*os.File)

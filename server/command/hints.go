@@ -20,10 +20,14 @@ import (
 func errorText(cmd *cobra.Command, args []string, err error) string {
 	text := redact(err.Error())
 	if strings.Contains(text, " arg(s), ") { // This is cobra's "accepts 2 arg(s), received 1".
-		return "usage: " + strings.TrimSuffix(cmd.UseLine(), " [flags]")
+		text = "usage: " + strings.TrimSuffix(cmd.UseLine(), " [flags]")
+		if strings.HasSuffix(cmd.Use, " ID") {
+			text += "\npermitd ps lists the ID of each lease"
+		}
+		return text
 	}
 	if strings.HasPrefix(text, "unknown command") && cmd.Flags().NArg() > 0 { // Cobra suggests none where a command takes no arguments.
-		return text + didYouMean(cmd, cmd.Flags().Arg(0))
+		return text + cmp.Or(didYouMean(cmd, cmd.Flags().Arg(0)), "; see "+cmd.CommandPath()+" --help")
 	}
 	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {
 		return text + flagHint(cmd, args, cmp.Or(unknown.GetSpecifiedShortnames(), unknown.GetSpecifiedName()))

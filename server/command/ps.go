@@ -37,6 +37,9 @@ func newPs() *cobra.Command {
 				if r.json {
 					return printJSON(cmd.OutOrStdout(), leases)
 				}
+				if len(leases) == 0 && strings.HasSuffix(filter.Semaphore, "/") && isTerminal(cmd.OutOrStdout()) {
+					warn(cmd, "%s is one name, not a prefix; `permitd ps` lists all leases", filter.Semaphore)
+				}
 				var rows [][]string
 				for _, l := range leases {
 					for _, p := range l.Permits {

@@ -14,6 +14,7 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
+	"regexp"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -194,13 +195,19 @@ func printTable(w io.Writer, header string, rows [][]string) error {
 		}
 		return nil
 	}
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	var table strings.Builder
+	t := tabwriter.NewWriter(&table, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, strings.ReplaceAll(header, " ", "\t"))
 	for _, row := range rows {
 		fmt.Fprintln(t, strings.Join(row, "\t"))
 	}
-	return t.Flush()
+	_ = t.Flush() // A strings.Builder never fails.
+	_, err := io.WriteString(w, trailingSpaces.ReplaceAllString(table.String(), ""))
+	return err
 }
+
+// trailingSpaces matches the padding of a row's last cells, which a narrow terminal would wrap into an empty line.
+var trailingSpaces = regexp.MustCompile(`(?m) +$`)
 
 // isTerminal reports whether a person reads or types there.
 func isTerminal(file any) bool {

@@ -39,8 +39,9 @@ func endCommand(use string, end func(c *client.Client, ctx context.Context, sema
 	var yes bool
 	var reason string
 	cmd := &cobra.Command{
-		Use:  use,
-		Args: cobra.ExactArgs(2),
+		Use:        use,
+		SuggestFor: []string{"unlock", "force-unlock"},
+		Args:       cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			question := ""
 			if !yes {

@@ -52,10 +52,11 @@ func templateDetails(t *client.Template) details {
 func newTemplatePut() *cobra.Command {
 	r := &remote{}
 	cmd := &cobra.Command{
-		Use:     "put PATTERN [LIMIT]",
-		Short:   "Create or replace a template; it applies to existing semaphores at once",
-		Example: "  permitd template put 'deploy/*' 1 --hold-max 30m",
-		Args:    cobra.RangeArgs(1, 2),
+		Use:        "put PATTERN [LIMIT]",
+		SuggestFor: []string{"create"},
+		Short:      "Create or replace a template; it applies to existing semaphores at once",
+		Example:    "  permitd template put 'deploy/*' 1 --hold-max 30m",
+		Args:       cobra.RangeArgs(1, 2),
 	}
 	fields := definitionFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

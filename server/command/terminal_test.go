@@ -119,9 +119,30 @@ func TestAMistakeIsAnsweredWithTheNextStep(t *testing.T) {
 		"run backup rsync --delete":  "put -- before the command",
 		"run a b --wiat 1s -- true":  "unknown flag: --wiat; did you mean --wait?\n",
 		"acquire backup -wait 1s":    "did you mean --wait?\n",
+		"break db":                   "permitd ps lists the ID",
 		"ls -x":                      "permitd ls --help lists the flags\n",
 	} {
 		s.ends(exitUsage, "", command, want)
+	}
+	expectRun(t, exitUsage, "did you mean revoke or break?", "", "unlock", "db")
+	expectRun(t, exitUsage, "did you mean put?", "", "template", "create", "db/*")
+	expectRun(t, exitUsage, "see permitd --help", "", "frobnicate")
+	s.says("template put deploy/* 1")
+	s.shows("ps deploy/", "not a prefix")
+	s.says("ps deploy/", "!prefix")
+}
+
+func TestErrorsAndWarningsFitATerminalAndRowsEndWithoutPadding(t *testing.T) {
+	s := newShell(t)
+	s.says("create db 1")
+	s.says("create sms --rate 2/h")
+	s.shows("ls", "ok\n", "! \n")
+	for _, command := range []string{"acquire db --ttl 2h", "resize sms 5"} {
+		shown := openWindow(t, append(strings.Fields(command), "--url", s.url)...).end()
+		got, _, _ := strings.Cut(shown, "SEMAPHORE")
+		if !regexp.MustCompile(`^permitd: .{1,71}\n(  .{1,78}\n)+$`).MatchString(got) {
+			t.Errorf("%s: got %q, want a message in several lines of up to 80 columns", command, got)
+		}
 	}
 }
 
@@ -135,7 +156,7 @@ func TestATerminalNeverShowsTheLimitOfAPureRate(t *testing.T) {
 		s.shows(command, "2/1h", "!1000000")
 	}
 	lower := openWindow(t, "import", fileWith(t, "templates: {sms/*: {limit: 1}}"), "--dry-run", "--url", s.url)
-	if got, want := lower.end(), "the limit stays as it is"; !strings.Contains(got, want) {
+	if got, want := strings.ReplaceAll(lower.end(), "\n  ", " "), "the limit stays as it is"; !strings.Contains(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	s.says("get sms/a", "limit        1000000\n", "free         1000000\n")

@@ -24,7 +24,7 @@ func warn(cmd *cobra.Command, format string, args ...any) {
 		label = "# warning:"
 	}
 	if quiet, _ := cmd.Flags().GetBool("quiet"); !quiet {
-		fmt.Fprintln(out, label, parse.Printable(fmt.Sprintf(format, args...)))
+		printWrapped(out, label+" "+parse.Printable(fmt.Sprintf(format, args...)))
 	}
 }
 

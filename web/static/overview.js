@@ -113,7 +113,7 @@ export function Overview() {
   const grouped = !q && !template && templates.length > 0
   const head = html`<h1>Semaphores${template && html` of <${Name} of=${template} />`}</h1><p>
     ${count(chosen?.semaphores ?? total)} in all${!template && waiting > 0 && `, ${count(waiting)} waiting`}
-    ${grouped && found < total && `. ${plural(total - found, "of them is grouped under its template", "of them are grouped under their templates")}`}
+    ${grouped && found < total && `. ${plural(total - found, "semaphore is grouped under its template", "semaphores are grouped under their templates")}`}
     ${q && html`. ${plural(found, "has", "have")} “${q}” in the name`}</p>`
   return html`
     ${attention}
@@ -122,7 +122,7 @@ export function Overview() {
       <${Actions} template=${chosen} />
     <//>
     ${(chosen ? [chosen] : templates).some(t => t.definition.budgets || t.definition.share_budgets) && html`<p class="hint">
-      The counts and lists may leave out idle names of templates. <code>permitd ls</code> lists every name that has spent part of a budget.</p>`}
+      The counts and lists may leave out idle names of templates. <code>permitd balances PATTERN</code> lists every name that has spent part of a budget.</p>`}
     ${q && html`<${FoundWaiters} q=${q} />`}
     ${q && found === 0 && html`<${Empty} title="No name has “${q}” in it">
       <a href=${link("leases", undefined, {q})}>Look for it among holders and ids</a>
