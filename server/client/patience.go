@@ -45,6 +45,9 @@ func (ch *channel) awaitTurn() {
 		case <-ch.wake:
 		case <-time.After(delay):
 		}
+		ch.mu.Lock()
+		ch.patientUntil = ch.now() + patienceMax // The delay uses up no patience.
+		ch.mu.Unlock()
 	}
 }
 

@@ -184,6 +184,7 @@ class Connection:
 
     def _dial(self) -> None:
         if now() < self._holders_dial_at and self._listener.only_holds():
+            self._busy_until = now() + BUSY_TIME
             self._redial = asyncio.get_running_loop().call_later(REDIAL_MIN, self._dial)
             return
         self._dial_time = DIAL_TIME_FIRST if self._failures < len(self._servers) - 1 else DIAL_TIME_MAX

@@ -117,8 +117,9 @@ final class Connection {
   }
 
   void tick(double now) {
-    boolean awaitsTurn = now < holdersDialAt && channel.onlyHolds();
-    if (socket == null && now >= retryAt && !awaitsTurn) {
+    if (socket == null && now < holdersDialAt && channel.onlyHolds()) {
+      busyUntil = now + BUSY_MS; // The delay uses up no patience.
+    } else if (socket == null && now >= retryAt) {
       connect();
     } else if (socket != null && !isOpen() && now >= dialedAt + dialTimeout) {
       fail(new TimeoutException("no answer while connecting"));
