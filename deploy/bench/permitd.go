@@ -80,8 +80,12 @@ func (b *bench) start(p *process) {
 	b.check(err)
 	b.check(p.Start())
 	c := b.clientOf(p, "")
+	ready := func() error { return c.Ready(context.Background()) }
+	if p.args[0] == "proxy" { // Its upstream answers, and that is no permitd.
+		ready = func() error { return getOK(p.url + "/readyz") }
+	}
 	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(10 * time.Millisecond) {
-		err := c.Ready(context.Background())
+		err := ready()
 		if err == nil {
 			return
 		}
