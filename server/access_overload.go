@@ -21,6 +21,7 @@ func (s *Server) admit(scope string) echo.MiddlewareFunc {
 		return func(c echo.Context) error {
 			a, r := answerOf(c), c.Request()
 			a.buffers = &s.buffers
+			defer a.endUpload()
 			a.refusable = r.Method == http.MethodGet && scope != auth.ScopeNone
 			if err := s.admitConnection(a, r, a.who, scope); err != nil {
 				return err

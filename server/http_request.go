@@ -68,6 +68,9 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 				return nil, err
 			}
 			defer release()
+			if err := a.makeRoom(r, &body, most); err != nil {
+				return nil, err
+			}
 		}
 		_, err = body.ReadFrom(rest)
 	}
@@ -82,6 +85,30 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 		_ = rc.SetWriteDeadline(time.Now().Add(writeTimeMax)) // the upload may have used up the first one
 	}
 	return body.Bytes(), nil
+}
+
+// makeRoom has a body of more than bodyMax wait for its turn, and then grows its buffer in one step. The turn lasts until the handler
+// returns, because decoding takes more memory than reading.
+func (a *answer) makeRoom(r *http.Request, body *bytes.Buffer, most int64) (err error) {
+	size := r.ContentLength
+	if size < 0 {
+		size = most
+	}
+	if size <= bodyMax {
+		return nil
+	}
+	a.releaseUpload, err = a.buffers.AwaitUpload(r.Context(), size)
+	if err == nil {
+		body.Grow(int(size))
+	}
+	return err
+}
+
+// endUpload ends the turn that makeRoom has taken, if any.
+func (a *answer) endUpload() {
+	if a.releaseUpload != nil {
+		a.releaseUpload()
+	}
 }
 
 // patientReader waits for a slow client as long as it keeps sending.

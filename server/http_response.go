@@ -72,6 +72,8 @@ type answer struct {
 
 	// buffers is nil until the caller is known.
 	buffers *admission.Buffers
+	// releaseUpload is nil unless the request has a large body; see makeRoom.
+	releaseUpload func()
 	// refusable says that the request changes nothing, so it may be refused when its answer is ready.
 	refusable bool
 	// onWrite is called before each write of the body. It may be nil.
