@@ -29,7 +29,9 @@ import (
 //     holds after a crash, when none of this code runs.
 //
 // A network fault can reset a connection too, which is what the grace is for. It never exceeds the TTL, and the client libraries ask for
-// one by default. A lease from a REST acquire does not depend on any connection.
+// one by default. So permitd.js does not rely on the disconnect, and sends "release" when its page is left.
+//
+// A lease from a REST acquire does not depend on any connection.
 
 // disconnect says how a connection ended.
 type disconnect int
