@@ -208,6 +208,9 @@ func (s *State) updatePositions(sem *semaphore) {
 	if from.r == nil {
 		from, _ = sem.queue.present.Min()
 		sem.toldAt = s.now
+		if sem.queue.present.Len() > sliceMax && s.awaitsFormerWaiters(sem, from.r) {
+			return // While a long queue comes back to a new leader, each pass would tell nearly everybody. So the pass stays needed.
+		}
 		u.needed = false
 	}
 	u.next = entry{}

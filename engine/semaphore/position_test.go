@@ -179,6 +179,38 @@ func TestAnOldPlaceGivesATenantNoSecondTurn(t *testing.T) {
 	}
 }
 
+// A tenant that neither holds nor waits has no share, which could remember its last turn.
+func TestTenantsThatReuseOldPlacesStarveNobody(t *testing.T) {
+	t.Parallel()
+	w := newScripted()
+	w.do(t, "put game limit=1 share_by=tenant", "first: acquire game",
+		"a1: acquire game tenant=acme wait=1h", "b1: acquire game tenant=beta wait=1h", "c: acquire game tenant=gamma wait=1h")
+	got := w.grants(t, "after 1s", "release first", "release a1", "a2: acquire game tenant=acme wait=1h arrival=1s", "release b1")
+	if want := []string{"a1", "b1", "c"}; !slices.Equal(got, want) {
+		t.Errorf("got the grants %v, want %v", got, want)
+	}
+}
+
+func TestALongQueueIsNotToldOfEachStepOfItsReturn(t *testing.T) {
+	t.Parallel()
+	const waiters = 6 * sliceMax
+	room := newWaitingRoom(t, "put game limit=1")
+	for range 1 + waiters {
+		room.join("", 0, "game")
+	}
+	room.pass(2 * ReturnMax)
+	room.State = nextLeader(t, room.State, room.now, room.records)
+	room.messages = 0
+	for _, v := range slices.Backward(room.visitors) {
+		room.pass(2 * time.Millisecond)
+		room.ask(v)
+	}
+	room.check()
+	if want := 2*waiters + sliceMax; room.messages > want {
+		t.Errorf("got %d messages, want at most %d: an answer and about one correction for each waiter", room.messages, want)
+	}
+}
+
 func TestEveryWaiterKnowsItsPlaceWithinATenth(t *testing.T) {
 	t.Parallel()
 	const byTenant = "put game limit=5 share_by=tenant share_max=1"

@@ -82,6 +82,10 @@ type queue struct {
 	// long is how many long waiters the next leader would wait for.
 	long int
 
+	// lastGrants says when each share was last served while others waited. It outlasts the share, which is forgotten when it is idle.
+	// Otherwise a tenant could come back with the same old place after each release, and always be first. See shares.turnOf.
+	lastGrants map[string]time.Duration
+
 	demand demand
 	update positionUpdate
 }

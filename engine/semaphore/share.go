@@ -164,7 +164,7 @@ func (ss *shares) turnOf(sh *share, r *request) turn {
 	case r.waiter.timedOutBefore: // By arrival, a share with many old pollers would always be first.
 		return cmp.Or(r.waiter.turn, turn{ss.latest.at, next})
 	}
-	return turn{max(r.arrival, sh.turn.at), next}
+	return turn{max(r.arrival, ss.sem.queue.lastGrants[r.lease.Permits[0].Share]), next}
 }
 
 // refreshShare brings a share's turn, alarm and indexes up to date, and returns the entry of its candidate. head is its first waiter, or nil.
@@ -240,7 +240,20 @@ func (s *State) countShareGrant(sem *semaphore, r *request, p *Permits) {
 	}
 	ss.latest = turn{s.now, ss.latest.sequence + 1}
 	sh.turn = ss.latest
+	sem.queue.noteGrant(p.Share, s.now)
 	s.countShare(sem, r, p.Weight)
+}
+
+// noteGrant updates lastGrants. To bound the memory, it starts afresh once more shares were served than requests wait. An old place
+// then gains its share one turn.
+func (q *queue) noteGrant(share string, now time.Duration) {
+	if q == emptyQueue {
+		return
+	}
+	if q.lastGrants == nil || len(q.lastGrants) > q.len()+idleSharesMax {
+		q.lastGrants = map[string]time.Duration{}
+	}
+	q.lastGrants[share] = now
 }
 
 // countShare notes that r gives its share n permits more, or fewer.
