@@ -29,10 +29,15 @@ func (ch *channel) patience(now time.Duration) time.Duration {
 			return 0
 		}
 		if l.isLease() {
-			until = min(until, l.until-validityReserve)
+			until = min(until, l.workEnds()-validityReserve)
 		}
 	}
 	return max(0, until-now)
+}
+
+// workEnds returns when the holder stops its work unless the lease is renewed. The caller holds mu.
+func (l *Lease) workEnds() time.Duration {
+	return l.until - min(max(0, l.request.StopGrace), l.ttl()/3)
 }
 
 // awaitTurn delays the dial after a server's shutdown if the client only holds leases, so that clients whose callers wait get
@@ -60,7 +65,7 @@ func (ch *channel) untilTurn() time.Duration {
 		if l.state != stateHeld || l.request.ExclusiveKey {
 			return 0
 		}
-		delay = min(delay, (l.until-ch.drainingAt)/3)
+		delay = min(delay, (l.workEnds()-ch.drainingAt)/3)
 	}
 	return ch.drainingAt + delay - ch.now()
 }

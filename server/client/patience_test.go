@@ -77,6 +77,31 @@ func TestPatienceWithAFrozenServerCostsNoLease(t *testing.T) {
 	}
 }
 
+// `permitd run` stops its job when a third of the TTL is left.
+func TestPatienceWithAFrozenServerLeavesTheStopGraceUntouched(t *testing.T) {
+	t.Parallel()
+	for _, ttl := range []time.Duration{4 * time.Second, 6 * time.Second, 10 * time.Second, 15 * time.Second, 30 * time.Second} {
+		t.Run(ttl.String(), func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				request := client.Request{Limit: 1, TTL: ttl, StopGrace: 10 * time.Second}
+				lease, err := w.client("anna", "b,c,a", nil).Acquire(w.t.Context(), "db", request)
+				w.must(lease, err)
+				time.Sleep(ttl * 3 / 10) // A renewal is nearly due.
+				w.freeze("c", time.Minute)
+				w.kill("b")
+				least := ttl
+				for range 100 {
+					time.Sleep(ttl / 100)
+					least = min(least, lease.Validity())
+				}
+				if least <= ttl/3 {
+					w.t.Errorf("got a validity as low as %v, want more than %v", least, ttl/3)
+				}
+			})
+		})
+	}
+}
+
 // That matters to `permitd run`, which stops its job well before the validity ends.
 func TestAfterAResetBesideFrozenServersAHolderIsBackWithinASecond(t *testing.T) {
 	t.Parallel()

@@ -150,6 +150,7 @@ func (r *running) run(cmd *cobra.Command, names, command []string) error {
 	}
 	r.request.Holder = cmp.Or(r.request.Holder, os.Getenv("PERMITD_HOLDER"), defaultHolder(command[0]))
 	r.request.ExclusiveKey = r.request.Key != ""
+	r.request.StopGrace = r.stopGrace
 	c, err := r.client()
 	if err != nil {
 		return err

@@ -3,7 +3,9 @@ package conformance
 // This file has the scenarios in which a holder's server ends, and many others reconnect at the same time.
 
 import (
+	"io"
 	"net/http"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -21,12 +23,16 @@ func TestAllClientsSpareBusyServersAlike(t *testing.T) {
 			name += "+"
 			return moveToBusyServer(t, a, name)
 		})
+		testenv.AwaitEqual(t, "a short lease is attached beside a frozen server", true, func() bool {
+			name += "+"
+			return passFrozenServer(t, a, name)
+		})
 		delayAfterShutdown(t, a)
 	})
 }
 
-// grantAll grants each acquire and attach for an hour, and confirms each release.
-func (p *peer) grantAll(granted func()) {
+// grantAll grants each acquire and attach with a TTL, and confirms each release.
+func (p *peer) grantAll(ttl time.Duration, granted func()) {
 	p.serve(func(m message) {
 		if m["type"] == "release" {
 			p.send(message{"type": "released", "ref": m["ref"]})
@@ -35,21 +41,21 @@ func (p *peer) grantAll(granted func()) {
 		p.send(message{
 			"type": "granted", "ref": m["ref"], "id": "id", "lease": "id.secret", "fence": 1, "holder": "anna",
 			"permits":  []message{{"semaphore": "gpu", "requested": 1, "weight": 1, "slots": []int{0}}},
-			"clock_ms": time.Now().UnixMilli(), "ttl_ms": 3_600_000, "validity_ms": 3_400_000,
+			"clock_ms": time.Now().UnixMilli(), "ttl_ms": ttl.Milliseconds(), "validity_ms": ttl.Milliseconds() * 9 / 10,
 		})
 		granted()
 	})
 }
 
 // holdAtFirstServer has a client take a lease at a server that accepts only one connection. It returns the server's end of that.
-func holdAtFirstServer(t *testing.T, a *actor, name, otherServers string) (*ask, *peer) {
+func holdAtFirstServer(t *testing.T, a *actor, name string, ttl time.Duration, otherServers string) (*ask, *peer) {
 	var used atomic.Pointer[peer]
 	first := scriptedServer(t, func(p *peer) {
 		if used.Load() != nil {
 			panic(http.ErrAbortHandler)
 		}
 		p.welcome()
-		p.grantAll(func() { used.Store(p) })
+		p.grantAll(ttl, func() { used.Store(p) })
 	})
 	a.connect(name, first+","+otherServers, "")
 	lease := a.request(name, "gpu", request{TTL: anHour})
@@ -71,9 +77,9 @@ func moveToBusyServer(t *testing.T, a *actor, name string) int64 {
 		time.Sleep(delay)
 		p.welcome()
 		time.Sleep(delay)
-		p.grantAll(func() { attached.Store(true) })
+		p.grantAll(time.Hour, func() { attached.Store(true) })
 	})
-	lease, first := holdAtFirstServer(t, a, name, busy+","+busy)
+	lease, first := holdAtFirstServer(t, a, name, time.Hour, busy+","+busy)
 	closed.Store(true)
 	_ = first.ws.Close()
 	testenv.AwaitEqual(t, "the lease is attached", true, attached.Load)
@@ -81,14 +87,34 @@ func moveToBusyServer(t *testing.T, a *actor, name string) int64 {
 	return handshakes.Load()
 }
 
+// passFrozenServer reports whether a lease that is shorter than the client's patience reaches the third server.
+func passFrozenServer(t *testing.T, a *actor, name string) bool {
+	const ttl = 4 * time.Second
+	attached := make(chan struct{})
+	noteAttach := sync.OnceFunc(func() { close(attached) })
+	frozen := scriptedServer(t, func(p *peer) { _, _ = io.Copy(io.Discard, p.ws.NetConn()) })
+	working := scriptedServer(t, func(p *peer) {
+		p.welcome()
+		p.grantAll(time.Hour, noteAttach)
+	})
+	_, first := holdAtFirstServer(t, a, name, ttl, frozen+","+working)
+	_ = first.ws.Close()
+	select {
+	case <-attached:
+		return true
+	case <-time.After(ttl):
+		return false
+	}
+}
+
 // The delay that the server asks for is longer than the test waits for the release.
 func delayAfterShutdown(t *testing.T, a *actor) {
 	var draining, dialled atomic.Bool
-	lease, first := holdAtFirstServer(t, a, "ben", scriptedServer(t, func(p *peer) {
+	lease, first := holdAtFirstServer(t, a, "ben", time.Hour, scriptedServer(t, func(p *peer) {
 		if draining.Load() {
 			dialled.Store(true)
 			p.welcome()
-			p.grantAll(func() {})
+			p.grantAll(time.Hour, func() {})
 		}
 	}))
 	draining.Store(true)
