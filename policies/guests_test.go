@@ -212,8 +212,11 @@ func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 			b = &engine.Binding{}
 		}
 		a := r.evaluate(b, &request{requested: n})
-		if want == "" && a.Weight != 7 || want != "" && (kind(a) == "" || !strings.Contains(want, kind(a))) {
-			t.Errorf("%d: %v", n, a)
+		if want == "" && a.Weight != 7 {
+			t.Errorf("%d: got %v, want the weight 7", n, a)
+		}
+		if want != "" && (kind(a) == "" || !strings.Contains(want, kind(a))) {
+			t.Errorf("%d: got %v, want a fault among %q", n, a, want)
 		}
 		if a := r.evaluate(healthy, &request{requested: 1}); a.Weight != 7 {
 			t.Errorf("after %d: %v", n, a)

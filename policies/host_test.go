@@ -31,8 +31,11 @@ func TestAPolicyKeepsFiveVersionsAndGoesBack(t *testing.T) {
 	for n := range int64(7) {
 		p := put(t, h, "p", answers(n+1))
 		sums = append(sums, p.Versions[0].SHA256)
-		if p.Rev != n+1 || p.State != "ready" || p.Versions[0].By != "test" || p.Versions[0].Memory != 1<<16 || p.Versions[0].ABI != 1 {
-			t.Errorf("%+v", p)
+		if p.Rev != n+1 || p.State != "ready" {
+			t.Errorf("got the rev %d and the state %s, want %d and ready", p.Rev, p.State, n+1)
+		}
+		if p.Versions[0].By != "test" || p.Versions[0].Memory != 1<<16 || p.Versions[0].ABI != 1 {
+			t.Errorf("got %+v, want a version by test with 65536 bytes of memory and ABI 1", p.Versions[0])
 		}
 	}
 	kept := func(p Policy) (sums []string) {
@@ -56,8 +59,14 @@ func TestAPolicyKeepsFiveVersionsAndGoesBack(t *testing.T) {
 		}
 	}
 	p, err = h.Revert(t.Context(), "p", sums[3][:8], Change{By: "anna", IfRev: 7})
-	if err != nil || p.Versions[0].SHA256 != sums[3] || p.Versions[0].By != "test" || p.Rev != 8 || len(p.Versions) != 5 {
-		t.Errorf("%+v %v", p, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if p.Versions[0].SHA256 != sums[3] || p.Versions[0].By != "test" {
+		t.Errorf("got the version %s by %s, want %s by test", p.Versions[0].SHA256, p.Versions[0].By, sums[3])
+	}
+	if p.Rev != 8 || len(p.Versions) != 5 {
+		t.Errorf("got the rev %d and %d versions, want 8 and 5", p.Rev, len(p.Versions))
 	}
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 4 {
 		t.Errorf("%v", a)

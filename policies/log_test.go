@@ -133,9 +133,15 @@ func TestACorrectedShadowDoesNotInheritDifferences(t *testing.T) {
 		t.Helper()
 		p, err := h.Get(t.Context(), "p")
 		logged := decisions(t, h, "p", LogFilter{Differences: true})
-		if err != nil || int(p.Differs[OtherWeight]) != differences || len(p.Differences) != differences || len(logged) != differences ||
-			len(p.Results) != 1 || int(p.Results[0].Calls[Allowed]) != calls {
-			t.Errorf("%s: %+v, %d in the log, %v", when, p, len(logged), err)
+		if err != nil {
+			t.Fatalf("%s: %v", when, err)
+		}
+		if int(p.Differs[OtherWeight]) != differences || len(p.Differences) != differences || len(logged) != differences {
+			t.Errorf("%s: got %v differences counted, %d listed and %d logged, want %d each",
+				when, p.Differs[OtherWeight], len(p.Differences), len(logged), differences)
+		}
+		if len(p.Results) != 1 || int(p.Results[0].Calls[Allowed]) != calls {
+			t.Errorf("%s: got the results %+v, want one with %d allowed calls", when, p.Results, calls)
 		}
 	}
 	for _, config := range []string{"first", "second"} {

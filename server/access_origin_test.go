@@ -64,22 +64,20 @@ func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 		preflight := s.ask("OPTIONS", db+"/acquire", "", "Host: "+test.host, "Origin: "+test.origin, "Access-Control-Request-Method: POST")
 		request := s.ask("POST", db+"/acquire", "limit=100", "Host: "+test.host, "Origin: "+test.origin)
 		if (preflight.Code == 204) != test.allowed || (request.Code == 200) != test.allowed {
-			t.Errorf("%+v: %d %d", test, preflight.Code, request.Code)
+			t.Errorf("%+v: got %d for the preflight and %d for the request, want 204 and 200 if and only if it is allowed", test, preflight.Code, request.Code)
 		}
 		if shared := request.Header().Get("Access-Control-Allow-Origin"); (shared == test.origin) != test.other {
-			t.Errorf("%+v: %v", test, request.Header())
+			t.Errorf("%+v: got Access-Control-Allow-Origin %q; want the page's origin there: %v", test, shared, test.other)
 		}
 		_, response, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(s.url, "http")+channelPath, http.Header{"Origin": {test.origin}, "Host": {test.host}})
 		if (err == nil) != test.allowed {
-			t.Errorf("a channel, %+v: %v %v", test, response, err)
+			t.Errorf("%+v: a channel got %v, %v; want it to open: %v", test, response, err, test.allowed)
 		}
 	}
-	if text := logged.String(); !strings.Contains(text, "--allow-origin") || !strings.Contains(text, "https://evil.example") {
-		t.Error(text)
-	}
+	contains(t, logged.String(), "--allow-origin", "https://evil.example")
 	for _, origin := range []string{"app.example", "https://*.example", "https://app.example/path", "ftp://app.example"} {
 		if _, err := New(Config{AllowOrigins: []string{origin}}); err == nil || !strings.Contains(err.Error(), origin) {
-			t.Errorf("%s: %v", origin, err)
+			t.Errorf("got the error %v, want one that names %q", err, origin)
 		}
 	}
 }

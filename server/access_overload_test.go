@@ -39,7 +39,7 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 		s.open(ci).expect("welcome")
 	}
 	if code := s.open(ci).closed(); code != websocket.CloseTryAgainLater {
-		t.Error(code)
+		t.Errorf("got the close code %d, want %d", code, websocket.CloseTryAgainLater)
 	}
 	s.open(ops).expect("welcome")
 	proxy := &http.Client{Timeout: testenv.Patience, Transport: &http.Transport{}} // one connection for several users
@@ -61,13 +61,11 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 		}
 		var text strings.Builder
 		if _ = response.Write(&text); response.StatusCode != step.want {
-			t.Errorf("%+v: %s", step, &text)
+			t.Errorf("%+v: got %s, want the status %d", step, &text, step.want)
 		}
 	}
 	serveOn(t, nodes, withUsers(t)).answers(200, "POST", db+"/acquire", "", ops) // another replica gets in, too
-	if text := s.answers(200, "GET", "/metrics", "", ops); !strings.Contains(text, `permitd_quota_heaviest_user{resource="connections",user="ci"} 32`) {
-		t.Error(text)
-	}
+	contains(t, s.answers(200, "GET", "/metrics", "", ops), `permitd_quota_heaviest_user{resource="connections",user="ci"} 32`)
 }
 
 func TestNearTheMemoryLimitOnlyTheHeaviestUserIsRefused(t *testing.T) {
@@ -77,7 +75,7 @@ func TestNearTheMemoryLimitOnlyTheHeaviestUserIsRefused(t *testing.T) {
 		s.ask("POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
 	if p := problemIn(t, s.answers(429, "POST", db+"/acquire", "", ci)); p.Kind != kindTooManyRequests || !strings.Contains(p.Detail, `"ci" take 100%`) {
-		t.Errorf("%+v", p)
+		t.Errorf("got %s: %s; want too_many_requests, saying that ci takes 100%%", p.Kind, p.Detail)
 	}
 	s.answers(200, "POST", db+"/acquire", "", ops)
 }
@@ -93,7 +91,7 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 	}
 	s.SetLowMemory(true)
 	if code := s.open(ci).closed(); code != websocket.CloseTryAgainLater {
-		t.Error(code)
+		t.Errorf("got the close code %d, want %d", code, websocket.CloseTryAgainLater)
 	}
 	s.answers(429, "POST", db+"/acquire", "", ci)
 	s.open(ops).expect("welcome")
@@ -101,7 +99,7 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 	warned, now := map[string]time.Time{}, time.Now()
 	s.warnOfOverload(warned, now)
 	if s.warnOfOverload(warned, now.Add(time.Second)); len(warned) != 2 || !warned["memory"].Equal(now) {
-		t.Error(warned)
+		t.Errorf("got the warnings %v, want 2, and that of memory still at %v", warned, now)
 	}
 	s.SetLowMemory(false)
 	s.open(ci).expect("welcome")
@@ -191,7 +189,7 @@ func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
 	}
 	s.CloseIdleConnections()
 	if code := idle.closed(); code != websocket.CloseAbnormalClosure {
-		t.Error(code)
+		t.Errorf("got the close code %d, want %d", code, websocket.CloseAbnormalClosure)
 	}
 	for _, w := range []*wire{holder, waiter, other} {
 		w.send(`{"type":"ping","ref":"2"}`)
@@ -224,16 +222,16 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 			go func() { _ = get(t.Context(), user, nil) }()
 		}
 		if synctest.Wait(); started.Load() != admission.ListingsMax+1 {
-			t.Errorf("%d are being made", started.Load())
+			t.Errorf("got %d lists under way, want %d", started.Load(), admission.ListingsMax+1)
 		}
 		impatient, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if err := get(impatient, "bug", nil); !errors.Is(err, errClientLeft) {
-			t.Error(err)
+			t.Errorf("got %v, want %v", err, errClientLeft)
 		}
 		close(made)
 		if synctest.Wait(); started.Load() != 6 || s.listings.Users() > 0 {
-			t.Errorf("%d were made, and %d users are remembered", started.Load(), s.listings.Users())
+			t.Errorf("got %d lists and %d remembered users, want 6 and 0", started.Load(), s.listings.Users())
 		}
 		close(read)
 	})
@@ -254,6 +252,6 @@ func TestAPrincipalHasOnlySoManyRequestsUnderWay(t *testing.T) {
 	s.answers(429, "POST", db+"/acquire", "", signed)
 	s.answers(200, "POST", db+"/release", "lease="+held) // never held up
 	if code := testenv.Receive(t, "the waiting call is answered", waited); code != 200 {
-		t.Error(code)
+		t.Errorf("the waiting call got %d, want 200", code)
 	}
 }

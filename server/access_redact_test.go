@@ -192,7 +192,7 @@ func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 	var p policies.Policy
 	read(t, s.answers(200, "GET", "/v1/policies/tattler", "", narrow), &p)
 	if got := fmt.Sprint(p.Differs, len(p.Differences), len(p.Comparisons)); got != "map[fail:1 weight:5] 6 2" {
-		t.Errorf("the differences of team/*: %s", got)
+		t.Errorf("team/*: got %s, want the counts map[fail:1 weight:5], 6 differences and 2 comparisons", got)
 	}
 }
 

@@ -22,7 +22,7 @@ func TestAFileOfTokensIsReadStrictly(t *testing.T) {
 	} {
 		_, err := ReadTokens([]byte(text))
 		if (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("%s: got the error %v, want %q in it, or no error if that is empty", text, err, says)
 		}
 	}
 }
@@ -48,7 +48,7 @@ func TestPatternsNameSemaphores(t *testing.T) {
 		{"ci/a*", "ci/*", false}, // one pattern covers another
 	} {
 		if got := rules.Matches(test.pattern, test.text); got != test.want {
-			t.Errorf("%+v", test)
+			t.Errorf("Matches(%q, %q): got %v, want %v", test.pattern, test.text, got, test.want)
 		}
 	}
 }

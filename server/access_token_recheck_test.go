@@ -59,7 +59,7 @@ func (s *replica) eventStream(header string) func() {
 	r.Header = http.Header{"Accept": {"text/event-stream"}, name: {value}}
 	response, err := (&http.Client{Timeout: time.Hour, Transport: &http.Transport{DialContext: s.dialContext, DisableKeepAlives: true}}).Do(r)
 	if err != nil || response.StatusCode != 200 {
-		s.t.Fatal(response, err)
+		s.t.Fatalf("got %v, %v; want the status 200", response, err)
 	}
 	return func() {
 		late := time.AfterFunc(time.Minute, func() { _ = response.Body.Close() })
@@ -99,7 +99,7 @@ func (w *wire) refuses(message, kind string) {
 	w.t.Helper()
 	w.send(`{"ref":"2","type":%s}`, message)
 	if m := w.expect("refused"); m["kind"] != kind {
-		w.t.Error(message, m)
+		w.t.Errorf("%s: got %v, want the kind %s", message, m, kind)
 	}
 }
 
@@ -142,18 +142,16 @@ func (end tokenEnd) check(t *testing.T, count int) {
 	}
 	events()
 	if code, m := testenv.Receive(t, "the waiting call is answered", rest), hold.expect("error"); code != statuses[end.kind] || m["kind"] != end.kind {
-		t.Error(code, m)
+		t.Errorf("got %d over REST and %v on the hold stream, want %d and the kind %s", code, m, statuses[end.kind], end.kind)
 	}
 	if end.kind == kindUnauthenticated {
 		if a, b := waiter.closed(), watcher.closed(); a != 4401 || b != 4401 {
-			t.Error(a, b)
+			t.Errorf("got the close codes %d for the waiter and %d for the watcher, want 4401 for both", a, b)
 		}
 		s.refusesRoutes(401, "", token)
 	} else {
 		watcher.expectEndOfWatch(end.kind)
-		if m := waiter.expect("refused"); m["kind"] != end.kind {
-			t.Error(m)
-		}
+		hasFields(t, waiter.expect("refused"), message{"kind": end.kind})
 		for _, m := range messagesOfDB {
 			waiter.refuses(m, end.kind)
 		}
@@ -183,7 +181,7 @@ func TestAnExpiredTokenEndsStreamsAndWatchesButNoWaitOrLease(t *testing.T) {
 		watcher.expectEndOfWatch(kindUnauthenticated)
 		events()
 		if after := time.Since(start); after < 5*time.Second || after > 8*time.Second {
-			t.Errorf("they ended after %v", after)
+			t.Errorf("they ended after %v, want 5s to 8s", after)
 		}
 		time.Sleep(time.Second) // the estimate of the leader's clock may be corrected backwards
 		for _, m := range messagesOfDB {
@@ -243,7 +241,7 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 	follower.answers(503, "POST", "/v1/renew", "lease="+lease)
 	follower.answers(503, "POST", db+"/acquire", "place="+place, ops)
 	if code := follower.open(token).closed(); code != websocket.CloseServiceRestart {
-		t.Error(code)
+		t.Errorf("got the close code %d, want %d", code, websocket.CloseServiceRestart)
 	}
 	frozen.Store(false)
 	follower.awaitOK(db, token)
@@ -302,7 +300,7 @@ func TestAReplicaIsRefusedIfTheSecretIsReplacedDuringItsUpgrade(t *testing.T) {
 	defer func() { _ = socket.Close() }()
 	const ended = "the connection of a replica ended"
 	if _, why, _ := strings.Cut(testenv.AwaitText(t, ended, log.String), ended); !strings.Contains(why, engine.ErrNotLeader.Error()) {
-		t.Errorf("the replica was served until%s", why)
+		t.Errorf("the replica was served until%s, want the reason %q", why, engine.ErrNotLeader)
 	}
 }
 
@@ -355,18 +353,14 @@ func TestATokenThatIsRevokedEndsWhatItHasOpen(t *testing.T) {
 		t.Fatal(err)
 	}
 	if code := testenv.Receive(t, "the waiting call is answered", waiting); code != 401 {
-		t.Error(code)
+		t.Errorf("the waiting call got %d, want 401", code)
 	}
-	if m := stream.expect("error"); m["kind"] != "unauthenticated" {
-		t.Errorf("%v", m)
-	}
+	hasFields(t, stream.expect("error"), message{"kind": "unauthenticated"})
 	if code := w.closed(); code != 4401 {
-		t.Error(code)
+		t.Errorf("got the close code %d, want 4401", code)
 	}
 	if code := s.open(ci).closed(); code != 4401 {
-		t.Error(code)
+		t.Errorf("got the close code %d, want 4401", code)
 	}
-	if text := s.answers(200, "GET", db, "", ops); !strings.Contains(text, `"in_use":1`) { // its holder may still trust the lease
-		t.Error(text)
-	}
+	contains(t, s.answers(200, "GET", db, "", ops), `"in_use":1`)
 }

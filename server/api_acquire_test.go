@@ -14,7 +14,7 @@ func TestAnAttemptOverRESTIsRefusedOnceALaterOneHasArrived(t *testing.T) {
 		target := "/v1/semaphores/" + verb + "/" + verb
 		s.answers(200, "POST", target, "limit=2", "Permitd-Call: "+verb+" 2")
 		if p := problemIn(t, s.answers(409, "POST", target, "limit=2", "Permitd-Call: "+verb+" 1")); p.Kind != "superseded" || p.Field != "attempt" {
-			t.Errorf("%s: %+v", verb, p)
+			t.Errorf("%s: got %s for the field %q, want superseded for attempt", verb, p.Kind, p.Field)
 		}
 	}
 }
@@ -24,7 +24,7 @@ func TestAMalformedCallHeaderIsRefused(t *testing.T) {
 	s := serve(t)
 	for _, header := range []string{"x", "x 0", "x -1", "x one", "x 1 2", " 1", "x 2147483648", "\xff 1", strings.Repeat("x", 65) + " 1"} {
 		if p := problemIn(t, s.answers(400, "POST", "/v1/semaphores/db/acquire", "limit=1", "Permitd-Call: "+header)); p.Field != callHeader {
-			t.Errorf("%q: %+v", header, p)
+			t.Errorf("%q: got an error for the field %q, want %q", header, p.Field, callHeader)
 		}
 	}
 }
@@ -41,7 +41,7 @@ func TestTheErrorForARepeatedRequestKeepsItsFirstWords(t *testing.T) {
 	s.answers(423, "POST", target, "key=k&wait=1ms")
 	p := problemIn(t, testenv.Receive(t, "the first call is answered", first))
 	if p.Kind != "superseded" || p.Field != "key" || !strings.HasPrefix(p.Detail, "the same request") {
-		t.Errorf("%+v", p)
+		t.Errorf(`got %s for the field %q: %s; want superseded for key, beginning with "the same request"`, p.Kind, p.Field, p.Detail)
 	}
 }
 
@@ -58,7 +58,7 @@ func TestACancelEndsItsCallOverAnotherConnection(t *testing.T) {
 	first.expect("lost")
 	first.send(`{"type":"acquire","ref":"1","semaphore":"db","key":"k","call":"x","attempt":2}`)
 	if m := first.expect("refused"); m["field"] != "attempt" || s.status("db").InUse != 0 {
-		t.Error(m, s.status("db"))
+		t.Errorf("got %v with %d permits in use, want the field attempt and none in use", m, s.status("db").InUse)
 	}
 }
 
@@ -76,7 +76,7 @@ func TestAnInvalidCallOnTheChannelNamesItsField(t *testing.T) {
 	} {
 		w.send(`{"ref":"1",%s}`, message)
 		if m := w.expect("error"); m["field"] != field {
-			t.Error(message, m)
+			t.Errorf("%s: got %v, want the field %s", message, m, field)
 		}
 	}
 }

@@ -69,7 +69,7 @@ func TestRetryAfterSaysWhenAPermitHasCooled(t *testing.T) {
 	s.answers(200, "POST", db+"/acquire", "")
 	retry := s.ask("POST", db+"/acquire", "wait=0").Header().Get("Retry-After")
 	if seconds, _ := strconv.Atoi(retry); seconds < 3000 || seconds > 3600 {
-		t.Errorf("Retry-After: %s", retry)
+		t.Errorf("got Retry-After %q, want 3000 to 3600", retry)
 	}
 }
 
@@ -83,7 +83,7 @@ func TestCostsAndSlotNamesGoOverHoldStreamAndChannel(t *testing.T) {
 	contains(t, fmt.Sprint(granted["permits"]), "cost:map[tokens:60]", "slot_names:[a]")
 	retry := s.ask("POST", db+"/acquire", "cost.tokens=41&wait=0").Header().Get("Retry-After")
 	if seconds, _ := strconv.Atoi(retry); seconds < 85_000 || seconds > 86_401 {
-		t.Errorf("Retry-After: %s, and a token takes a day", retry)
+		t.Errorf("got Retry-After %q, want 85000 to 86401, since a token takes a day", retry)
 	}
 	h := s.holds("cost.tokens=60&wait=1h")
 	contains(t, fmt.Sprint(h.expect("waiting")), "cause:budget", "budget:tokens", "detail:the budget tokens of db is short")
@@ -110,9 +110,7 @@ func TestAPatchMergesObjectsAndReplacesLists(t *testing.T) {
 		contains(t, s.answers(200, "PATCH", db, step[0]), step[1])
 	}
 	text := s.answers(200, "PATCH", db, `{"budgets":null,"slots":null,"share_overrides":{"a.com":null}}`)
-	if strings.Contains(text, "budgets") || strings.Contains(text, "slots") || strings.Contains(text, "overrides") {
-		t.Error(text)
-	}
+	lacks(t, text, "budgets", "slots", "overrides")
 }
 
 func TestInvalidLimitsAreRefusedAndChangeNothing(t *testing.T) {
@@ -147,7 +145,7 @@ func TestInvalidLimitsAreRefusedAndChangeNothing(t *testing.T) {
 		contains(t, s.answers(test.status, test.method, db+test.path, test.body), test.want)
 	}
 	if after, st := definition(), s.status("db"); after != before || st.InUse != 1 || st.Balances["t"] != 4 {
-		t.Errorf("%s\n%s\n%+v", before, after, st)
+		t.Errorf("got %d in use, the balance %v and the definition\n%s\nwant 1, 4 and\n%s", st.InUse, st.Balances["t"], after, before)
 	}
 }
 
@@ -170,7 +168,7 @@ func TestATemplateTakesATokenForAllThatItCanMatch(t *testing.T) {
 	contains(t, s.answers(200, "PATCH", at+"team/a*", `{"limit":"+2"}`, team), `"rev":2`, `"limit":3`)
 	for _, path := range []string{"/v1/templates", "/v1/events", "/v1/overview"} {
 		if text := s.answers(200, "GET", path, "", team); strings.Contains(text, "secret") || !strings.Contains(text, "team/a*") {
-			t.Errorf("%s: %s", path, text)
+			t.Errorf(`%s: got %s, want "team/a*" in it, but not "secret"`, path, text)
 		}
 	}
 	contains(t, s.answers(200, "GET", "/v1/overview", "", team), `"total":0`)

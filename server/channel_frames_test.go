@@ -34,14 +34,14 @@ func TestAFrameHasSeveralMessagesOnlyByAgreement(t *testing.T) {
 	for next := 0; next <= pings; {
 		_, frame, err := w.ReadMessage()
 		if err != nil || len(frame) > 2*frameFull {
-			t.Fatalf("answer %d: %d bytes: %v", next, len(frame), err)
+			t.Fatalf("answer %d: got a frame of %d bytes, %v; want at most %d bytes", next, len(frame), err, 2*frameFull)
 		}
 		for line := range strings.SplitSeq(string(frame), "\n") {
 			if strings.Contains(line, `"welcome"`) {
 				continue
 			}
 			if !strings.Contains(line, fmt.Sprintf(`"ref":"%d"`, next)) || strings.Contains(line, "pong") != (next > 0) {
-				t.Fatalf("answer %d is %s", next, line)
+				t.Fatalf("got %s, want the ref %d, and a pong for every ref but 0", line, next)
 			}
 			next++
 		}

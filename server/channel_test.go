@@ -90,7 +90,7 @@ func (w *wire) expect(want string) message {
 			return m
 		case "welcome", "waiting", "alive", "renewed":
 		default:
-			w.t.Fatalf("%v instead of %s", m, want)
+			w.t.Fatalf("got %v, want the type %s", m, want)
 		}
 	}
 }
@@ -114,21 +114,19 @@ func TestALeaseIsGrantedRenewedAndReleasedOverTheChannel(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	w := s.open()
-	if m := w.expect("welcome"); m["version"] != "test" || m["principal"] != auth.Nobody.Name || m["alive_ms"] != 15000.0 {
-		t.Errorf("%v", m)
-	}
+	hasFields(t, w.expect("welcome"), message{"version": "test", "principal": auth.Nobody.Name, "alive_ms": 15000.0})
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","permits":2,"limit":2,"holder":"anna"}`)
 	granted := w.expect("granted")
 	if granted["ref"] != "1" || granted["holder"] != "anna" || granted["validity_ms"].(float64) < 25_000 {
-		t.Errorf("%v", granted)
+		t.Errorf("got %v, want the ref 1, the holder anna and a validity_ms of at least 25000", granted)
 	}
 	w.send(`{"type":"acquire","ref":"2","semaphore":"db"}`)
 	if m := w.expect("waiting"); m["ref"] != "2" || m["ahead"] != 0.0 || m["place"] == "" {
-		t.Errorf("%v", m)
+		t.Errorf("got %v, want the ref 2, 0 ahead and a place", m)
 	}
 	w.send(`{"type":"renew","ref":"3","lease":"%s","ttl":"1m"}`, granted["lease"])
 	if m := w.expect("renewed"); m["ref"] != "3" || m["id"] != granted["id"] || m["validity_ms"].(float64) < 50_000 {
-		t.Errorf("%v", m)
+		t.Errorf("got %v, want the ref 3, the id %v and a validity_ms of at least 50000", m, granted["id"])
 	}
 	w.send(`{"type":"release","ref":"4","lease":"%s"}`, granted["lease"])
 	answers := map[any]message{}
@@ -140,7 +138,7 @@ func TestALeaseIsGrantedRenewedAndReleasedOverTheChannel(t *testing.T) {
 		answers[m["type"]] = m
 	}
 	if answers["released"]["state"] != "released" || answers["granted"]["ref"] != "2" {
-		t.Errorf("%v", answers)
+		t.Errorf("got %v, want a release with the state released, and a grant with the ref 2", answers)
 	}
 	w.send(`{"type":"release","ref":"5","lease":"%s"}`, granted["lease"]) // repeated
 	w.expect("released")
@@ -148,7 +146,7 @@ func TestALeaseIsGrantedRenewedAndReleasedOverTheChannel(t *testing.T) {
 	w.expect("cancelled")
 	w.send(`{"type":"ping","ref":"7"}`)
 	if m := w.expect("pong"); m["clock_ms"] == nil {
-		t.Errorf("%v", m)
+		t.Errorf("got %v, want a clock_ms in it", m)
 	}
 	s.awaitFree()
 }
@@ -190,7 +188,7 @@ func TestAnInvalidMessageIsAnsweredAndCostsNoLease(t *testing.T) {
 	} {
 		w.send("%s", test.text)
 		if m := w.expect("error"); m["kind"] != "bad_request" || test.field != "" && m["field"] != test.field {
-			t.Errorf("%.80s: %v", test.text, m)
+			t.Errorf("%.80s: got %v, want bad_request for the field %q", test.text, m, test.field)
 		}
 	}
 	for _, test := range []struct{ text, kind string }{
@@ -204,7 +202,7 @@ func TestAnInvalidMessageIsAnsweredAndCostsNoLease(t *testing.T) {
 	} {
 		w.send("%s", test.text)
 		if m := w.expect("refused"); m["kind"] != test.kind || m["ref"] != "x" || m["detail"] == "" {
-			t.Errorf("%.80s: %v", test.text, m)
+			t.Errorf("%.80s: got %v, want the kind %s, the ref x and a detail", test.text, m, test.kind)
 		}
 	}
 	w.send(`{"ref":"x","type":"release","lease":"%s"}`, lease)
@@ -218,20 +216,14 @@ func TestALeaseThatIsAttachedElsewhereMoves(t *testing.T) {
 	lease := s.take("db", "limit=1")
 	for _, w := range []*wire{first, second} {
 		w.send(`{"type":"attach","ref":"1","semaphore":"db","lease":"%s"}`, lease)
-		if m := w.expect("granted"); m["lease"] != lease {
-			t.Errorf("%v", m)
-		}
+		hasFields(t, w.expect("granted"), message{"lease": lease})
 	}
-	if m := first.expect("lost"); m["reason"] != "moved" {
-		t.Errorf("%v", m)
-	}
+	hasFields(t, first.expect("lost"), message{"reason": "moved"})
 	if err := first.Close(); err != nil { // whoever had it once changes nothing
 		t.Fatal(err)
 	}
 	s.answers(200, "DELETE", db+"/leases/"+lease[:strings.Index(lease, ".")]+"?reason=maintenance", "")
-	if m := second.expect("lost"); m["reason"] != "broken" || m["detail"] != "maintenance" {
-		t.Errorf("%v", m)
-	}
+	hasFields(t, second.expect("lost"), message{"reason": "broken", "detail": "maintenance"})
 }
 
 func TestARestartTellsItsChannelsAndLeavesTheirLeases(t *testing.T) {
@@ -247,10 +239,10 @@ func TestARestartTellsItsChannelsAndLeavesTheirLeases(t *testing.T) {
 		stopped <- s.Shutdown(ctx)
 	}()
 	if m := w.expect("draining"); m["reconnect_after_ms"].(float64) < 10 || m["reconnect_after_ms"].(float64) > 25 {
-		t.Errorf("%v", m)
+		t.Errorf("got %v, want a reconnect_after_ms of 10 to 25", m)
 	}
 	if code := w.closed(); code != websocket.CloseServiceRestart {
-		t.Error(code)
+		t.Errorf("got the close code %d, want %d", code, websocket.CloseServiceRestart)
 	}
 	if err := testenv.Receive(t, "Shutdown returns", stopped); err != nil {
 		t.Error(err)
@@ -273,9 +265,7 @@ func TestAConnectionHasOnlySoManyRequests(t *testing.T) {
 			_ = w.WriteMessage(websocket.TextMessage, fmt.Appendf(nil, `{"type":"acquire","ref":"%d","semaphore":"db","wait":"1h"}`, i)) // the reader notices
 		}
 	}()
-	if m := w.expect("refused"); m["kind"] != "too_many_requests" || m["ref"] != fmt.Sprint(room) {
-		t.Errorf("%v", m)
-	}
+	hasFields(t, w.expect("refused"), message{"kind": "too_many_requests", "ref": fmt.Sprint(room)})
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -294,9 +284,7 @@ func TestWaitersLeaveRoomForWhatTheHolderAsksNext(t *testing.T) {
 		}
 		_ = w.WriteMessage(websocket.TextMessage, []byte(`{"type":"acquire","ref":"inner","semaphore":"db","limit":1}`))
 	}()
-	if m := w.expect("granted"); m["ref"] != "inner" {
-		t.Error(m)
-	}
+	hasFields(t, w.expect("granted"), message{"ref": "inner"})
 }
 
 func TestThousandsOfHoldersComeBackAtOnce(t *testing.T) {
@@ -330,7 +318,7 @@ func TestThousandsOfHoldersComeBackAtOnce(t *testing.T) {
 		return fmt.Sprintf(`{"type":"attach","ref":"%d","lease":"%s","grace":"5m"}`, j, lease)
 	})
 	if st := s.status("db"); st.InUse != connections*each {
-		t.Errorf("%+v", st)
+		t.Errorf("got %d permits in use, want %d", st.InUse, connections*each)
 	}
 }
 
@@ -346,7 +334,7 @@ func TestAClientThatAnswersPingsStays(t *testing.T) {
 				t.Fatal(err)
 			}
 			if quiet := time.Since(last); quiet > aliveAfter {
-				t.Errorf("nothing was heard for %v", quiet)
+				t.Errorf("nothing was heard for %v, want at most %v", quiet, aliveAfter)
 			}
 		}
 		_ = w.Close() // the server notices
@@ -399,26 +387,24 @@ func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 		for _, w := range []*wire{holder, idle} {
 			both.Go(func() {
 				if code := w.closed(); code != websocket.CloseServiceRestart {
-					t.Error(code)
+					t.Errorf("got the close code %d, want %d", code, websocket.CloseServiceRestart)
 				}
 			})
 		}
 		both.Wait()
 		if after := time.Since(failed); after < 10*time.Second || after > 30*time.Second {
-			t.Errorf("closed after %v", after)
+			t.Errorf("closed after %v, want 10s to 30s", after)
 		}
 		for path, status := range map[string]int{"/readyz": 503, db: 503, "/v1/nodes": 200, "/healthz": 200} {
 			if text := s.answers(status, "GET", path, ""); path != "/healthz" && !strings.Contains(text, errDown.Error()) {
-				t.Errorf("%s: %s", path, text)
+				t.Errorf("%s: got %s, want %q in it", path, text, errDown)
 			}
 		}
-		if text := s.answers(503, "POST", "/v1/nodes/recover", "without=memory"); !strings.Contains(text, errDown.Error()) { // it gives up
-			t.Error(text)
-		}
+		contains(t, s.answers(503, "POST", "/v1/nodes/recover", "without=memory"), errDown.Error())
 		node.down.Store(false)
 		s.awaitOK("/readyz")
 		if st := s.status("db"); st.InUse != 1 {
-			t.Errorf("%+v", st)
+			t.Errorf("got %d permits in use, want 1", st.InUse)
 		}
 	})
 }
@@ -443,9 +429,7 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 		time.Sleep(time.Second)
 		w := (&replica{s, t, "http://127.0.0.1:7707", l.dial}).open()
 		w.send(`{"type":"release","ref":"1","lease":%q}`, lease)
-		if m := w.expect("refused"); m["kind"] != kindNoLeader {
-			t.Error(m)
-		}
+		hasFields(t, w.expect("refused"), message{"kind": kindNoLeader})
 		if err := s.Shutdown(t.Context()); err != nil {
 			t.Error(err)
 		}
@@ -464,7 +448,7 @@ func TestSharesGroupsAndEstimatesWorkForClients(t *testing.T) {
 	held := s.take("db", "attr.tenant=x")
 	p := problemIn(t, s.answers(423, "POST", db+"/acquire", "wait=0&attr.tenant=x"))
 	if p.Kind != kindNoPermit || p.InUse != 1 || p.Limit != 2 {
-		t.Errorf("%+v", p)
+		t.Errorf("got %+v, want no_permit with 1 of 2 permits in use", p)
 	}
 	s.take("db", "attr.tenant=y")
 
@@ -475,11 +459,7 @@ func TestSharesGroupsAndEstimatesWorkForClients(t *testing.T) {
 	ask("old")
 	w.expect("waiting")
 	ask("new")
-	if m := w.expect("refused"); m["ref"] != "old" || m["kind"] != "superseded" {
-		t.Error(m)
-	}
+	hasFields(t, w.expect("refused"), message{"ref": "old", "kind": "superseded"})
 	s.answers(200, "POST", "/v1/release", "lease="+held)
-	if m := w.expect("granted"); m["ref"] != "new" {
-		t.Error(m)
-	}
+	hasFields(t, w.expect("granted"), message{"ref": "new"})
 }

@@ -26,16 +26,16 @@ func TestWatchingTellsWhatThereIsAndThenWhatChanges(t *testing.T) {
 	w := s.open()
 	w.send(`{"type":"watch","ref":"w","topic":"semaphores"}`)
 	if m := w.expect("state"); m["full"] != true || m["ref"] != "w" || len(m["semaphores"].([]any)) != 2 {
-		t.Errorf("%v", m)
+		t.Errorf("got %v, want a full state with the ref w and 2 semaphores", m)
 	}
 	s.take("db", "")
 	m := w.expect("state")
 	if list := m["semaphores"].([]any); m["full"] != false || len(list) != 1 || list[0].(message)["status"].(message)["in_use"] != 1.0 {
-		t.Errorf("%v", m)
+		t.Errorf("got %v, want only the change: one semaphore with 1 permit in use", m)
 	}
 	s.answers(204, "DELETE", "/v1/semaphores/idle", "")
 	if m := w.awaitState("one is gone", func(m message) bool { return m["gone"] != nil }); fmt.Sprint(m["gone"]) != "[idle]" {
-		t.Errorf("%v", m)
+		t.Errorf("got %v as gone, want [idle]", m["gone"])
 	}
 	w.send(`{"type":"unwatch","ref":"u","topic":"semaphores"}`)
 	w.expect("unwatched")
@@ -68,13 +68,11 @@ func TestWatchingASemaphoreTellsWhoHoldsAndWhoWaits(t *testing.T) {
 		w := s.open()
 		w.send(`{"type":"watch","ref":"w","topic":"semaphore:db"}`)
 		if m := w.expect("state"); m["leases"].([]any)[0].(message)["holder"] != "anna" || len(m["semaphores"].([]any)) != 1 {
-			t.Errorf("%v", m)
+			t.Errorf("got %v, want one semaphore, and anna's lease first", m)
 		}
 		go s.ask("POST", db+"/acquire", "wait=1m&holder=bert&ttl=1s")
 		m := w.awaitState("it has waiters", func(m message) bool { return m["waiters"] != nil })
-		if waiter := m["waiters"].([]any)[0].(message); waiter["holder"] != "bert" || waiter["ahead"] != 0.0 {
-			t.Errorf("%v", m)
-		}
+		hasFields(t, m["waiters"].([]any)[0].(message), message{"holder": "bert", "ahead": 0.0})
 		s.answers(200, "POST", "/v1/release", "lease="+held)
 		s.awaitFree()
 	}
@@ -86,20 +84,18 @@ func TestNodesAndEventsAreWatchedByThoseWhoMay(t *testing.T) {
 	w := s.open(ops)
 	w.send(`{"type":"watch","ref":"n","topic":"nodes"}`)
 	if m := w.expect("state"); m["nodes"].(message)["quorum"] != 1.0 {
-		t.Errorf("%v", m)
+		t.Errorf("got %v, want nodes with the quorum 1", m)
 	}
 	w.send(`{"type":"watch","ref":"e","topic":"events"}`)
 	w.expect("state")
 	s.answers(200, "PATCH", db, "limit=7", ops)
 	m := w.awaitState("an event comes", func(m message) bool { return m["topic"] == "events" })
 	if m["events"].([]any)[0].(message)["type"] != "semaphore_changed" {
-		t.Errorf("%v", m)
+		t.Errorf("got %v, want semaphore_changed as the first event", m)
 	}
 	other := s.open(ci)
 	other.send(`{"type":"watch","ref":"w","topic":"nodes"}`)
-	if m := other.expect("refused"); m["kind"] != "forbidden" {
-		t.Errorf("%v", m)
-	}
+	hasFields(t, other.expect("refused"), message{"kind": "forbidden"})
 }
 
 func TestATokenHearsNothingOfSemaphoresThatItIsNotFor(t *testing.T) {
@@ -117,7 +113,7 @@ func TestATokenHearsNothingOfSemaphoresThatItIsNotFor(t *testing.T) {
 	operator.awaitState("the deletion is published", func(m message) bool { return m["gone"] != nil })
 	s.answers(200, "PATCH", db, "limit=7", ops)
 	if m := w.expect("state"); m["gone"] != nil || len(m["semaphores"].([]any)) != 1 {
-		t.Errorf("%v", m)
+		t.Errorf("got %v, want one semaphore, and none that is gone", m)
 	}
 	s.answers(201, "PUT", "/v1/semaphores/secret", "limit=1", ops)
 	both := `{"permits":{"db":1,"secret":1},"wait":"1m"}`
@@ -127,7 +123,7 @@ func TestATokenHearsNothingOfSemaphoresThatItIsNotFor(t *testing.T) {
 		testenv.AwaitText(t, `"db"`, func() string {
 			text := s.answers(200, "GET", path, "", "Authorization: Bearer "+page)
 			if strings.Contains(text, "secret") {
-				t.Errorf("%s: %s", path, text)
+				t.Errorf(`%s: got %s, want no "secret" in it`, path, text)
 			}
 			return text
 		})

@@ -62,9 +62,7 @@ func TestEveryReplicaAnswersEverything(t *testing.T) {
 	a.answers(201, "PUT", "/v1/semaphores/team%2Fdb", `{"limit":2}`)
 	for _, s := range []*replica{leader, a, b} {
 		text := s.answers(200, "GET", "/v1/semaphores/team%2Fdb?x=a%20b", "")
-		if !strings.Contains(text, `"name":"team/db"`) {
-			t.Error(text)
-		}
+		contains(t, text, `"name":"team/db"`)
 		for _, path := range []string{"/v1/nodes", "/v1/events", "/v1/leases", "/v1/history?semaphore=team%2Fdb"} {
 			s.answers(200, "GET", path, "")
 		}
@@ -72,17 +70,13 @@ func TestEveryReplicaAnswersEverything(t *testing.T) {
 	}
 	lease := a.answers(200, "POST", "/v1/semaphores/team%2Fdb/acquire", "permits=2", "Accept: text/plain", "X-Request-Id: mine")
 	text := b.answers(200, "GET", "/v1/leases", "")
-	if !strings.Contains(text, `"address":"127.0.0.1"`) {
-		t.Error(text)
-	}
+	contains(t, text, `"address":"127.0.0.1"`)
 	b.answers(200, "POST", "/v1/release", "lease="+lease)
 	w := a.ask("PATCH", "/v1/semaphores/team%2Fdb", `{"limit":"+5"}`, "X-Request-Id: mine", `If-Match: W/"1"`)
 	if w.Code != 200 || w.Header().Get("ETag") != `"2"` || len(w.Header()["X-Request-Id"]) != 1 || w.Header().Get("X-Request-Id") != "mine" {
-		t.Errorf("%d %s %v", w.Code, w.Body, w.Header())
+		t.Errorf(`got %d %s %v, want 200, the ETag "2" and the single X-Request-Id "mine"`, w.Code, w.Body, w.Header())
 	}
-	if text := leader.answers(200, "GET", "/v1/events", ""); !strings.Contains(text, `"by":"anonymous","address":"127.0.0.1"`) {
-		t.Error(text)
-	}
+	contains(t, leader.answers(200, "GET", "/v1/events", ""), `"by":"anonymous","address":"127.0.0.1"`)
 	leader.answers(401, "GET", "/v1/semaphores", "", "Permitd-Forwarded: permitd1.e30.e30") // a forged signature
 	a.answers(403, "GET", replicaPath, "")
 }
@@ -103,7 +97,7 @@ func TestAClientNoticesNothingWhenTheLeaderStops(t *testing.T) {
 	}
 	for range 3 { // renewed by the next leader
 		if _, m, err := w.ReadMessage(); err != nil || strings.Contains(string(m), "lost") {
-			t.Fatalf("%s %v", m, err)
+			t.Fatalf("got %s, %v; want any message but lost", m, err)
 		}
 	}
 	w.send(`{"type":"release","ref":"2","lease":"%s"}`, lease)
@@ -126,7 +120,7 @@ func TestARequestToALeaderThatHasVanishedEndsWithItsReign(t *testing.T) {
 		t.Error(err)
 	}
 	if p := problemIn(t, told.Body.String()); p.Kind != kindNoLeader || !strings.Contains(p.Detail, "retry") {
-		t.Errorf("%+v", p)
+		t.Errorf("got %s: %s; want %s with the advice to retry", p.Kind, p.Detail, kindNoLeader)
 	}
 }
 
@@ -182,7 +176,7 @@ func TestEventsAreStreamedFromTheLeader(t *testing.T) {
 		for lines.Scan() && !strings.HasPrefix(lines.Text(), "data: ") {
 		}
 		if !strings.Contains(lines.Text(), fmt.Sprintf(`"rev":%d`, rev)) {
-			t.Errorf("%q %v", lines.Text(), lines.Err())
+			t.Errorf("got %q, %v; want an event with the rev %d", lines.Text(), lines.Err(), rev)
 		}
 		s.answers(200, "PATCH", db, `{"limit":"+1"}`)
 	}
@@ -224,7 +218,7 @@ func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {
 		err := s.forward(&answer{ResponseWriter: w, who: &principal{}}, httptest.NewRequest("GET", db+"/balances", nil), &principal{}, engine.Leader{Announce: old.URL}, nil)
 		old.Close()
 		if p := problemIn(t, w.Body.String()); err != nil || w.Code != 404 || p.Kind != test.kind || !strings.Contains(p.Detail, test.want) {
-			t.Errorf("%v, %d %s", err, w.Code, w.Body)
+			t.Errorf("got %d %s, %v; want 404 %s with %q", w.Code, w.Body, err, test.kind, test.want)
 		}
 	}
 }

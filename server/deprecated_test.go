@@ -57,7 +57,7 @@ func TestDeprecatedRequestsAreServedOrClearlyRefused(t *testing.T) {
 		{200, "GET", "/swagger.json", "", `"swagger": "2.0"`},
 	} {
 		if got := s.answers(c.status, c.method, c.path, c.body); !strings.Contains(got, c.want) {
-			t.Errorf("%s %s %s: no %s in %.500s", c.method, c.path, c.body, c.want, got)
+			t.Errorf("%s %s %s: got %.500s, want %s in it", c.method, c.path, c.body, got, c.want)
 		}
 	}
 }
@@ -67,7 +67,7 @@ func TestMessagesAndEventsHaveTheirDeprecatedFields(t *testing.T) {
 	s := servePolicies(t)
 	refused, _ := json.Marshal(s.refusal("1", &engine.Error{Kind: rules.ErrWeight.Kind, Limit: 9}))
 	if text := string(refused); !strings.HasPrefix(text, `{"type":"refused","ref":"1"`) || !strings.Contains(text, `"limit":9`) {
-		t.Error(text)
+		t.Errorf("got %s, want the type refused and the ref 1 first, and then the limit 9", text)
 	}
 	s.answers(201, "PUT", "/v1/policies/gold", gold(t))
 	s.answers(201, "PUT", db, `{"limit":9,"policy":{"name":"gold","timeout":"500ms"}}`)
@@ -75,7 +75,7 @@ func TestMessagesAndEventsHaveTheirDeprecatedFields(t *testing.T) {
 	read(t, s.answers(200, "POST", db+"/acquire", ""), &held)
 	s.answers(200, "DELETE", db+"/leases/"+held.ID, "")
 	if text := s.answers(200, "GET", "/v1/events", ""); !regexp.MustCompile(`"lease_broken"[^}]*"generation":1`).MatchString(text) {
-		t.Error(text)
+		t.Errorf("got %s, want an event lease_broken with the generation 1", text)
 	}
 }
 

@@ -21,6 +21,6 @@ func TestOnlyTheLatestActsAreStored(t *testing.T) {
 	text := s.answers(200, "GET", "/v1/events", "")
 	stored, err := s.engine.Read(t.Context(), engine.ActsPrefix)
 	if n := strings.Count(text, "semaphore_declared"); n != eventsMax || strings.Contains(text, `"db4"`) || len(stored) != eventsMax+1 {
-		t.Errorf("%d acts in %d records, %v", n, len(stored), err)
+		t.Errorf("got %d acts in %d records, %v; want %d in %d, and none of db4", n, len(stored), err, eventsMax, eventsMax+1)
 	}
 }

@@ -28,7 +28,7 @@ func TestAddressesAreThoseThatTrustedProxiesTell(t *testing.T) {
 			r.Header.Set("X-Forwarded-For", test.forwarded)
 		}
 		if got := s.addressOf(r, auth.Nobody); got != test.want {
-			t.Errorf("%+v: %s", test, got)
+			t.Errorf("%+v: got %s, want %s", test, got, test.want)
 		}
 	}
 }

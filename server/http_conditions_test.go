@@ -42,7 +42,7 @@ func TestConditionsTakeStarsListsAndForeignTags(t *testing.T) {
 			{204, "DELETE", "", `If-Match: "7", "8"`},
 		} {
 			if w := s.ask(step.method, path, step.body, strings.Split(step.headers, "\n")...); w.Code != step.status {
-				t.Errorf("%s %+v: %d %s", path, step, w.Code, w.Body)
+				t.Errorf("%s %+v: got %d %s, want %d", path, step, w.Code, w.Body, step.status)
 			}
 		}
 	}
@@ -53,7 +53,7 @@ func TestIfMatchTakesWhatRelease03Took(t *testing.T) {
 	for tag, rev := range map[string]int64{`""7""`: 7, `07`: 7, `"07"`: 7, `+7`: 7, `"7`: 7, `7"`: 7, `W/""+07`: 7, `W/`: 0, ``: 0} {
 		r := &http.Request{Method: http.MethodPut, Header: http.Header{"If-Match": {tag}}}
 		if c, err := new(Server).conditionOf(r, "db", nil); err != nil || c != (engine.Condition{IfRev: rev}) {
-			t.Errorf("%s: %+v, %v", tag, c, err)
+			t.Errorf("%s: got %+v, %v; want only IfRev %d", tag, c, err, rev)
 		}
 	}
 }
@@ -63,7 +63,7 @@ func TestAStarTiesOnlyAPutToARevision(t *testing.T) {
 	for method, rev := range map[string]int64{"PUT": 7, "PATCH": 0, "DELETE": 0} {
 		r := &http.Request{Method: method, Header: http.Header{"If-Match": {"*"}}}
 		if c, err := new(Server).conditionOf(r, "db", func(string) (int64, error) { return 7, nil }); err != nil || c != (engine.Condition{IfRev: rev}) {
-			t.Errorf("%s: %+v, %v", method, c, err)
+			t.Errorf("%s: got %+v, %v; want only IfRev %d", method, c, err, rev)
 		}
 	}
 }
@@ -90,7 +90,7 @@ func TestChangesDependOnTheRevisionTheyName(t *testing.T) {
 		{404, "DELETE", "", ""},
 	} {
 		if w := s.ask(step.method, db, step.body, step.header); w.Code != step.status {
-			t.Errorf("%+v: %d %s", step, w.Code, w.Body)
+			t.Errorf("%+v: got %d %s, want %d", step, w.Code, w.Body, step.status)
 		}
 	}
 }

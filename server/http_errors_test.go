@@ -45,7 +45,7 @@ func TestARequestThatGotNoPermitIsToldWhatWouldHelp(t *testing.T) {
 		var r engine.Refusal
 		r.Obstacle.Cause = cause
 		if detail := noPermit(&r).Detail; !strings.Contains(detail, want) {
-			t.Errorf("%q: %s", cause, detail)
+			t.Errorf("%q: got %q, want %q in it", cause, detail, want)
 		}
 	}
 }
@@ -68,7 +68,7 @@ func TestEveryErrorHasItsStatus(t *testing.T) {
 		}
 	}
 	if found < 20 {
-		t.Errorf("only %d kinds were found", found)
+		t.Errorf("got %d kinds, want at least 20", found)
 	}
 	for err, want := range map[error]string{
 		&engine.Error{Kind: "invalid", Field: "x"}: kindBadRequest,
@@ -76,7 +76,7 @@ func TestEveryErrorHasItsStatus(t *testing.T) {
 		http.ErrNotSupported: kindInternal,
 	} {
 		if p := s.problemOf(err); p.Kind != want || p.Status != statuses[want] {
-			t.Errorf("%v: %+v", err, p)
+			t.Errorf("%v: got %d %s, want %d %s", err, p.Status, p.Kind, statuses[want], want)
 		}
 	}
 }

@@ -41,12 +41,12 @@ func TestANarrowTokenSeesAllOfItsOwnAndNothingElse(t *testing.T) {
 		var first, second list[message]
 		text := s.answers(200, "GET", path+"?count=1", "", narrow)
 		if read(t, text, &first); first.Next == nil {
-			t.Fatal(path, text)
+			t.Fatalf("%s: got %s, want a next page", path, text)
 		}
 		more := s.answers(200, "GET", path+"?count=1&after="+url.QueryEscape(*first.Next), "", narrow)
 		read(t, more, &second)
 		if !strings.Contains(text, `"a/1`) || !strings.Contains(more, `"z/1`) || second.Next != nil || strings.Contains(text+more, "foreign") {
-			t.Errorf("%s: %s%s", path, text, more)
+			t.Errorf("%s: got the pages %s and %s, want a/1 on the first, z/1 on the second, no third, and nothing foreign", path, text, more)
 		}
 	}
 	w := s.open(narrow)
@@ -56,7 +56,7 @@ func TestANarrowTokenSeesAllOfItsOwnAndNothingElse(t *testing.T) {
 		names = append(names, v.(message)["name"].(string))
 	}
 	if !slices.Equal(names, []string{"a/1", "z/1"}) {
-		t.Errorf("the watch has %q", names)
+		t.Errorf("the watch has %q, want a/1 and z/1", names)
 	}
 }
 
@@ -75,14 +75,14 @@ func TestPagesAreBoundedInBytes(t *testing.T) {
 	var first, second, brief list[struct{}]
 	text := s.answers(200, "GET", "/v1/semaphores", "")
 	if read(t, text, &first); len(text) > pageBytesMax+300_000 || first.Next == nil {
-		t.Fatalf("%d bytes, %d items", len(text), len(first.Items))
+		t.Fatalf("got %d bytes with %d items, want at most %d bytes and a next page", len(text), len(first.Items), pageBytesMax+300_000)
 	}
 	if read(t, s.answers(200, "GET", "/v1/semaphores?after="+*first.Next, ""), &second); len(first.Items)+len(second.Items) != names || second.Next != nil {
-		t.Errorf("%d and %d items", len(first.Items), len(second.Items))
+		t.Errorf("got pages of %d and %d items, want %d in all and no third page", len(first.Items), len(second.Items), names)
 	}
 	text = s.answers(200, "GET", "/v1/semaphores?brief=true", "")
 	if read(t, text, &brief); len(brief.Items) != names || len(text) > names*1000 {
-		t.Errorf("brief: %d bytes, %d items", len(text), len(brief.Items))
+		t.Errorf("brief: got %d items in %d bytes, want %d in at most %d", len(brief.Items), len(text), names, names*1000)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestAMisspeltParameterOfAListGetsAWarning(t *testing.T) {
 		}
 		read(t, s.answers(200, "GET", path, ""), &got)
 		if text := strings.Join(got.Warnings, ""); (text == "") != (want == "") || want != "" && !strings.HasPrefix(text, `the parameter "`+want+`" is ignored`) {
-			t.Errorf("%s: %q", path, got.Warnings)
+			t.Errorf("%s: got the warnings %q, want one that %q is ignored, or none if that is empty", path, got.Warnings, want)
 		}
 	}
 }
@@ -123,15 +123,15 @@ func TestListsComeInPages(t *testing.T) {
 			after = *page.Next
 		}
 		if seen != 7 {
-			t.Errorf("%s: %d", path, seen)
+			t.Errorf("%s: got %d items, want 7", path, seen)
 		}
 	}
 	var of list[leaseInfo]
 	if read(t, s.answers(200, "GET", "/v1/leases?holder=h1", ""), &of); len(of.Items) != 3 || of.Items[0].Holder != "h1" || of.Items[0].Via != "http" {
-		t.Errorf("%+v", of)
+		t.Errorf("got %+v, want 3 leases of h1 via http", of.Items)
 	}
 	if read(t, s.answers(200, "GET", "/v1/leases?older_than=1h", ""), &of); len(of.Items) != 0 {
-		t.Errorf("%+v", of)
+		t.Errorf("got %+v, want no lease that is older than 1h", of.Items)
 	}
 	s.answers(400, "GET", "/v1/semaphores?count=1001", "")
 	s.answers(409, "DELETE", "/v1/semaphores/job0", "")

@@ -35,7 +35,7 @@ func TestParametersComeAsJSONAFormOrInTheQuery(t *testing.T) {
 			priority   int
 			attributes map[string]string
 		}{q.Permits.count, nil, q.Holder, q.Priority, q.Attributes}); strings.Replace(got, "<nil>", q.Wait.String(), 1) != want {
-			t.Errorf("%+v: %s", test, got)
+			t.Errorf("%+v: got %s with the wait %v, want %s", test, got, q.Wait, want)
 		}
 	}
 }
@@ -69,12 +69,12 @@ func TestWhatIsUnknownOrWrongIsRefusedWithItsField(t *testing.T) {
 		r := httptest.NewRequest("POST", "/?"+test.query, strings.NewReader(test.body))
 		err := decode(httptest.NewRecorder(), r, &acquireRequest{})
 		if p := new(Server).problemOf(err); p.Kind != kindBadRequest || p.Field != test.field || !strings.Contains(p.Detail, test.says) {
-			t.Errorf("%+v: %+v", test, err)
+			t.Errorf("%+v: got %s for the field %q: %v; want bad_request for %q with %q", test, p.Kind, p.Field, err, test.field, test.says)
 		}
 	}
 	var q pageQuery
 	if err := decode(httptest.NewRecorder(), httptest.NewRequest("GET", "/?count=5&utm_source=mail", nil), &q); err != nil || q.Count != 5 {
-		t.Errorf("a GET ignores what it does not know: %+v %v", q, err)
+		t.Errorf("got the count %v, %v; want 5, since a GET ignores what it does not know", q.Count, err)
 	}
 }
 

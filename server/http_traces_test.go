@@ -46,7 +46,7 @@ func TestARequestHasASpanWithWhatItsTimeWentInto(t *testing.T) {
 		return parents, parents[route] != ""
 	})
 	if parents[route] != "the client's" || parents["acquire"] != route || parents["wait"] != "acquire" || parents["commit"] != "acquire" {
-		t.Errorf("%v", parents)
+		t.Errorf("got the parents %v, want wait and commit under acquire, that under %q, and that under the client's span", parents, route)
 	}
 }
 
@@ -69,14 +69,12 @@ func TestNoSpanHasTheSecretOfALeaseStringInAPath(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _ = answer.Body.Close(); answer.StatusCode != status {
-			t.Errorf("%s: %s", path, answer.Status)
+			t.Errorf("%s: got %s, want %d", path, answer.Status, status)
 		}
 	}
 	exported := testenv.Await(t, "both requests have a span with the lease's ID", func() (string, bool) {
 		text, _ := json.Marshal(tracetest.SpanStubsFromReadOnlySpans(spans.Ended()))
 		return string(text), strings.Count(string(text), "/"+id) == 2
 	})
-	if strings.Contains(exported, secret) {
-		t.Errorf("%s", exported)
-	}
+	lacks(t, exported, secret)
 }

@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
@@ -136,6 +138,38 @@ func problemIn(t *testing.T, text string) problem {
 	p := problem{busy: &busy{}} // encoding/json makes none
 	read(t, text, &p)
 	return p
+}
+
+// contains checks that a text has all the parts.
+func contains(t *testing.T, text string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(text, part) {
+			t.Errorf("got %.2000s, want %#q in it", text, part)
+		}
+	}
+}
+
+// lacks checks that a text has none of the parts.
+func lacks(t *testing.T, text string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if strings.Contains(text, part) {
+			t.Errorf("got %s, want no %#q in it", text, part)
+		}
+	}
+}
+
+// hasFields compares those fields of a message that want names. Numbers are float64.
+func hasFields(t *testing.T, m, want message) {
+	t.Helper()
+	got := message{}
+	for field := range want {
+		got[field] = m[field]
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("fields of %v (-want +got):\n%s", m, diff)
+	}
 }
 
 // awaitWaiting waits until n requests wait for db.

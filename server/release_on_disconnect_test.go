@@ -145,7 +145,7 @@ func TestWhatASilentConnectionHoldsIsLeftToItsTTL(t *testing.T) {
 		w.expect("granted")
 		s.answers(200, "POST", db+"/acquire", "wait=10m") // and nobody reads w
 		if held := time.Since(granted); held < 10*time.Minute-time.Second {
-			t.Errorf("the next holder came after %v", held)
+			t.Errorf("the next holder came after %v, want the TTL of 10m to pass first", held)
 		}
 	})
 }

@@ -29,15 +29,28 @@ func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 	s := serve(t)
 	var got lease
 	read(t, s.answers(200, "POST", db+"/acquire", `{"permits":2,"limit":3,"ttl":"1m","holder":"anna"}`), &got)
-	if !strings.HasPrefix(got.Lease, got.ID+".") || got.Holder != "anna" || got.TTLMS != 60_000 || got.RenewAfterMS != 20_000 ||
-		got.ValidityMS < 50_000 || got.ValidityMS >= 60_000 || got.Fence < 1 || len(got.Permits) != 1 ||
-		fmt.Sprint(got.Permits[0]) != "{db 2 2 [0 1] [] map[]  }" {
-		t.Errorf("%+v", got)
+	if !strings.HasPrefix(got.Lease, got.ID+".") {
+		t.Errorf("got the lease string %q, want it to begin with %q", got.Lease, got.ID+".")
+	}
+	if got.Holder != "anna" {
+		t.Errorf("got the holder %q, want anna", got.Holder)
+	}
+	if got.TTLMS != 60_000 || got.RenewAfterMS != 20_000 {
+		t.Errorf("got ttl_ms %d and renew_after_ms %d, want 60000 and 20000", got.TTLMS, got.RenewAfterMS)
+	}
+	if got.ValidityMS < 50_000 || got.ValidityMS >= 60_000 {
+		t.Errorf("got validity_ms %d, want 50000 to 59999", got.ValidityMS)
+	}
+	if got.Fence < 1 {
+		t.Errorf("got the fence %d, want at least 1", got.Fence)
+	}
+	if len(got.Permits) != 1 || fmt.Sprint(got.Permits[0]) != "{db 2 2 [0 1] [] map[]  }" {
+		t.Errorf("got %+v, want db with 2 requested, the weight 2, the slots 0 and 1, and nothing else", got.Permits)
 	}
 	var renewed lease
 	read(t, s.answers(200, "POST", db+"/renew", "ttl=2m&lease="+got.Lease), &renewed)
 	if renewed.ID != got.ID || renewed.Fence != got.Fence || renewed.ValidityMS <= 60_000 {
-		t.Errorf("%+v", renewed)
+		t.Errorf("got %+v, want the id %s, the fence %d and a validity of over 60000 ms", renewed, got.ID, got.Fence)
 	}
 	for _, step := range []struct{ body, want string }{
 		{"keep=1&lease=", `"state":"held","weight":1,"cooling_ms":0}`},
@@ -45,11 +58,11 @@ func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 		{"lease=", `"state":"released","weight":0,"cooling_ms":0}`}, // as often as one likes
 	} {
 		if text := s.answers(200, "POST", "/v1/release", step.body+got.Lease); !strings.HasSuffix(text, step.want) {
-			t.Errorf("%s: %s", step.body, text)
+			t.Errorf("%s: got %s, want it to end in %s", step.body, text, step.want)
 		}
 	}
 	if st := s.status("db"); st.InUse != 0 || st.Available != 3 {
-		t.Errorf("%+v", st)
+		t.Errorf("got %d permits in use and %d available, want 0 and 3", st.InUse, st.Available)
 	}
 	s.answers(410, "POST", db+"/renew", "lease="+got.Lease)
 	s.answers(404, "POST", db+"/renew", "lease="+got.Lease+"x")
@@ -64,7 +77,7 @@ func TestALeaseMayHavePermitsOfSeveralSemaphores(t *testing.T) {
 	var got lease
 	read(t, s.answers(200, "POST", "/v1/acquire", `{"permits":{"licence":1,"gpu":2}}`), &got)
 	if len(got.Permits) != 2 || got.Permits[0].Semaphore != "gpu" || len(got.Permits[0].Slots) != 2 {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want permits of 2 semaphores, the first being 2 slots of gpu", got.Permits)
 	}
 	s.answers(423, "POST", "/v1/semaphores/licence/acquire", "wait=0")
 	s.answers(200, "POST", "/v1/release", "lease="+got.Lease)
@@ -83,7 +96,7 @@ func TestAllThatIsFreeIsTakenOrNothing(t *testing.T) {
 		var got lease
 		read(t, s.answers(200, "POST", db+"/acquire", body), &got)
 		if got.Permits[0].Weight != 4 {
-			t.Errorf("%+v", got)
+			t.Errorf("got the weight %d, want 4", got.Permits[0].Weight)
 		}
 		s.answers(423, "POST", db+"/acquire", body)
 		s.answers(200, "POST", db+"/release", "lease="+got.Lease)
@@ -95,7 +108,7 @@ func TestARequestWithAKeyIsTheSameWhenItIsMadeAgain(t *testing.T) {
 	s := serve(t)
 	first := s.take("db", "limit=1&key=nightly")
 	if again := s.answers(200, "POST", db+"/acquire", "limit=1", "Accept: text/plain", `Idempotency-Key: "nightly"`); again != first {
-		t.Errorf("%s, then %s", first, again)
+		t.Errorf("got %s, want the first lease %s", again, first)
 	}
 	s.answers(422, "POST", db+"/acquire", "key=nightly&permits=1&ttl=5s&limit=1&priority=3")
 	s.answers(200, "POST", db+"/release", "lease="+first)
@@ -106,9 +119,7 @@ func TestARequestWithAKeyIsTheSameWhenItIsMadeAgain(t *testing.T) {
 	for range 2 {
 		go func() { answers <- s.ask("POST", db+"/acquire", "key=k&wait=1m").Body.String() }()
 	}
-	if text := testenv.Receive(t, "one call is superseded", answers); !strings.Contains(text, `"superseded"`) {
-		t.Error(text)
-	}
+	contains(t, testenv.Receive(t, "one call is superseded", answers), `"superseded"`)
 	s.answers(204, "DELETE", db+"?break=true", "")
 	testenv.Receive(t, "the other call ends", answers)
 }
@@ -169,15 +180,15 @@ func TestRequestsThatCannotBeServedAreRefusedWithTheirKind(t *testing.T) {
 		text := s.answers(test.status, test.method, test.path, test.body)
 		p := problemIn(t, text)
 		if p.Kind != test.kind || p.Status != test.status || !strings.Contains(p.Detail, test.says) {
-			t.Errorf("%s %s %.80s: %s", test.method, test.path, test.body, text)
+			t.Errorf("%s %s %.80s: got %s, want %d %s with %q", test.method, test.path, test.body, text, test.status, test.kind, test.says)
 		}
 		w := s.ask(test.method, test.path, test.body, "Accept: text/plain")
 		if line := w.Body.String(); !strings.HasPrefix(line, test.kind+": ") || strings.Count(line, "\n") != 1 {
-			t.Errorf("%s %s %.80s: %q", test.method, test.path, test.body, line)
+			t.Errorf("%s %s %.80s: got %q, want one line that begins with %q", test.method, test.path, test.body, line, test.kind+": ")
 		}
 	}
 	if st := s.status("db"); st.InUse != 1 || st.Waiting != 0 {
-		t.Errorf("%+v", st)
+		t.Errorf("got %d permits in use and %d waiters, want 1 and 0", st.InUse, st.Waiting)
 	}
 }
 
@@ -186,12 +197,10 @@ func TestALimitThatDiffersIsNamedBesideTheExistingOne(t *testing.T) {
 	s := serve(t)
 	s.take("exports", "limit=5")
 	text := s.answers(409, "POST", "/v1/semaphores/exports/acquire", "limit=2", "Accept: text/plain")
-	if !strings.Contains(text, "5") || !strings.Contains(text, "2") {
-		t.Error(text)
-	}
+	contains(t, text, "5", "2")
 	p := problemIn(t, s.answers(409, "POST", "/v1/semaphores/exports/acquire", "limit=2"))
 	if p.Yours != 2 || p.Existing != 5 {
-		t.Errorf("%+v", p)
+		t.Errorf("got yours %v and existing %v, want 2 and 5", p.Yours, p.Existing)
 	}
 }
 
@@ -213,7 +222,7 @@ func TestEveryNameIsServedAsGiven(t *testing.T) {
 		var got lease
 		read(t, s.answers(200, "POST", path+"/acquire"+query, "limit=1"), &got)
 		if len(got.Permits) != 1 || got.Permits[0].Semaphore != name {
-			t.Errorf("%q: %+v", name, got)
+			t.Errorf("got %+v, want only permits of %q", got.Permits, name)
 		}
 		s.answers(423, "POST", "/v1/semaphores/-/acquire?wait=0&name="+url.QueryEscape(name), "")
 	}
@@ -270,7 +279,7 @@ func TestAClientThatLeavesWhileItWaitsLeavesTheLine(t *testing.T) {
 	}
 	s.answers(200, "POST", db+"/release", "lease="+held)
 	if st := s.status("db"); st.InUse != 0 {
-		t.Errorf("%+v", st)
+		t.Errorf("got %d permits in use, want 0", st.InUse)
 	}
 }
 
@@ -304,7 +313,7 @@ func TestAClientThatClosesItsSendingHalfGetsItsAnswer(t *testing.T) {
 	}
 	reader := bufio.NewReader(conn)
 	if probe, err := http.ReadResponse(reader, nil); err != nil || probe.StatusCode != http.StatusProcessing {
-		t.Fatal("the server did not check whether its client is there:", probe, err)
+		t.Fatalf("got %v, %v; want the status 102, by which the server checks whether its client is there", probe, err)
 	}
 	s.answers(200, "POST", db+"/release", "lease="+held)
 	final(t, reader)
@@ -323,7 +332,7 @@ func final(t *testing.T, conn io.Reader) string {
 	}
 	text, err := io.ReadAll(response.Body)
 	if err != nil || response.StatusCode != 200 {
-		t.Errorf("%s %s %v", response.Status, text, err)
+		t.Errorf("got %s %s, %v; want 200", response.Status, text, err)
 	}
 	return strings.TrimSpace(string(text))
 }
@@ -364,7 +373,7 @@ func TestAStoppedServerTellsWhoWaitsItsPlace(t *testing.T) {
 	}
 	p := problemIn(t, testenv.Receive(t, "the waiter is answered", answer))
 	if p.Kind != kindDraining || p.Place == "" {
-		t.Errorf("%+v", p)
+		t.Errorf("got %s with the place %q, want %s with a place", p.Kind, p.Place, kindDraining)
 	}
 	for _, path := range []string{"/readyz", db} {
 		s.answers(503, "GET", path, "")
@@ -393,7 +402,7 @@ func TestWhoWaitsKeepsThePlaceThroughARestartOfTheOnlyServer(t *testing.T) {
 	second.awaitWaiting(2)
 	var line list[waiterInfo]
 	if read(t, second.answers(200, "GET", db+"/waiters", ""), &line); line.Items[0].Holder != "earlier" {
-		t.Errorf("%+v", line.Items)
+		t.Errorf(`got the waiters %+v, want the holder "earlier" first`, line.Items)
 	}
 	second.answers(200, "POST", "/v1/release", "lease="+held) // which has lived through the restart
 	second.awaitWaiting(1)

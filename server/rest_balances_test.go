@@ -72,7 +72,7 @@ func TestEveryBalanceIsListedByNameOrByWhatIsLeft(t *testing.T) {
 
 	s.answers(200, "PATCH", "/v1/templates/api%2F*", `{"share_budgets":{"*":null}}`)
 	if got := s.balances(api + "/balances?count=5"); !slices.Equal(got, []string{"big 0.875"}) {
-		t.Errorf("without the budgets of *: %q", got)
+		t.Errorf(`without the budgets of *: got %q, want only "big 0.875"`, got)
 	}
 }
 

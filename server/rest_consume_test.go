@@ -31,9 +31,7 @@ func TestAConsumeWarnsOfWhatLimitsLessThanIntended(t *testing.T) {
 	contains(t, s.answers(200, "POST", db+"/consume", "limit=3"), "db has neither budgets nor min_hold")
 	s.answers(200, "PUT", db, `{"share_by":"tenant","share_budgets":{"*":{"t":{"rate":"9/240h"}}}}`)
 	contains(t, s.answers(200, "POST", db+"/consume", "attr.tennant=a"), `the attribute \"tenant\" is missing`)
-	if got := s.answers(200, "POST", db+"/consume", "attr.tenant=a"); strings.Contains(got, "warnings") {
-		t.Error(got)
-	}
+	lacks(t, s.answers(200, "POST", db+"/consume", "attr.tenant=a"), "warnings")
 	contains(t, s.answers(200, "GET", db, ""), `"shares":[{"name":"","permits":0,"waiting":0,"max":0,"balances":{"t":8}},{"name":"a",`)
 }
 
@@ -107,7 +105,7 @@ func TestQuotasAndShareBudgetsAreDefinedAndPatched(t *testing.T) {
 		{422, `{"share_by":""}`, "whom share_budgets names"},
 	} {
 		if got := s.answers(c.status, "PATCH", db, c.patch); !strings.Contains(got, c.want) {
-			t.Errorf("%s: %s", c.patch, got)
+			t.Errorf("%s: got %s, want %s in it", c.patch, got, c.want)
 		}
 	}
 }
@@ -120,7 +118,7 @@ func TestAQuotaFollowsTheWallClock(t *testing.T) {
 	read(t, s.answers(200, "POST", db+"/consume", ""), &c)
 	full := time.Now().Add(time.Duration(c.Budgets["daily"].RefillMS) * time.Millisecond)
 	if full.Sub(full.Round(24*time.Hour)).Abs() > time.Minute {
-		t.Errorf("it is full again at %v", full.UTC())
+		t.Errorf("it is full again at %v, want midnight in UTC", full.UTC())
 	}
 }
 
@@ -142,7 +140,5 @@ func TestARefusedConsumeOnTheChannelHasTheStatus429(t *testing.T) {
 	w := s.open()
 	w.expect("welcome")
 	w.send(`{"type":"consume","ref":"1","semaphore":"db"}`)
-	if m := w.expect("refused"); m["status"] != 429.0 || m["kind"] != "no_permit" {
-		t.Error(m)
-	}
+	hasFields(t, w.expect("refused"), message{"status": 429.0, "kind": "no_permit"})
 }

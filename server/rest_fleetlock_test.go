@@ -33,7 +33,7 @@ func TestOneMachineOfAGroupRebootsAtATime(t *testing.T) {
 	var refused struct{ Kind, Value string }
 	read(t, ask(409, "pre-reboot", "c"), &refused)
 	if refused.Kind != fleetlockFull || !strings.Contains(refused.Value, "2 of 2") {
-		t.Errorf("%+v", refused)
+		t.Errorf(`got %+v, want %s with "2 of 2"`, refused, fleetlockFull)
 	}
 	for range 3 { // also twice within a minute
 		ask(200, "steady-state", "a")
@@ -41,9 +41,9 @@ func TestOneMachineOfAGroupRebootsAtATime(t *testing.T) {
 		ask(200, "pre-reboot", "a")
 	}
 	ask(409, "pre-reboot", "c")
-	if leases := s.answers(200, "GET", "/v1/leases", ""); strings.Contains(leases, "ends_in_ms") || !strings.Contains(leases, `"via":"fleetlock"`) {
-		t.Error(leases)
-	}
+	leases := s.answers(200, "GET", "/v1/leases", "")
+	contains(t, leases, `"via":"fleetlock"`)
+	lacks(t, leases, "ends_in_ms")
 }
 
 func TestWhatIsNoFleetLockIsRefusedAsItsClientsReadIt(t *testing.T) {
@@ -65,7 +65,7 @@ func TestWhatIsNoFleetLockIsRefusedAsItsClientsReadIt(t *testing.T) {
 		text := s.answers(test.status, "POST", "/fleetlock/v1/pre-reboot", test.body, test.header, "Authorization: Basic "+inURL)
 		var told struct{ Kind, Value string }
 		if test.status != 200 && (json.Unmarshal([]byte(text), &told) != nil || told.Kind != test.kind || told.Value == "") {
-			t.Errorf("%+v: %s", test, text)
+			t.Errorf("%+v: got %s, want JSON with the kind %s and a value", test, text, test.kind)
 		}
 	}
 }

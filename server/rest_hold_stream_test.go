@@ -83,7 +83,7 @@ func (h *held) expect(want string) message {
 			return m
 		case "waiting", "renewed":
 		default:
-			h.t.Fatalf("%s instead of %s", line, want)
+			h.t.Fatalf("got %s, want the type %s", line, want)
 		}
 	}
 }
@@ -93,15 +93,11 @@ func TestAHoldStreamHoldsAsLongAsItsClientIsThere(t *testing.T) {
 	s := serve(t)
 	first := s.holds("limit=1&ttl=3s&holder=anna")
 	if h := first.Header; h.Get("Content-Type") != "application/x-ndjson" || h.Get("X-Accel-Buffering") != "no" {
-		t.Errorf("%v", h)
+		t.Errorf("got %v, want Content-Type: application/x-ndjson and X-Accel-Buffering: no", h)
 	}
-	if m := first.expect("granted"); m["holder"] != "anna" {
-		t.Errorf("%v", m)
-	}
+	hasFields(t, first.expect("granted"), message{"holder": "anna"})
 	second := s.holds(`{"wait":"1h"}`)
-	if m := second.expect("waiting"); m["ahead"] != 0.0 {
-		t.Errorf("%v", m)
-	}
+	hasFields(t, second.expect("waiting"), message{"ahead": 0.0})
 	first.expect("renewed")
 	first.leave()
 	second.expect("granted")
@@ -115,28 +111,28 @@ func TestAHoldStreamInTextIsForScripts(t *testing.T) {
 	first := s.holds("limit=1&ttl=3s", "Accept: text/plain")
 	word, lease, _ := strings.Cut(first.line(), " ")
 	if word != "granted" || !strings.Contains(lease, ".") {
-		t.Errorf("%s %s", word, lease)
+		t.Errorf(`got %s %s, want "granted" and a lease string`, word, lease)
 	}
 	second := s.holds("wait=300ms", "Accept: text/plain")
 	if line := second.line(); line != "waiting 0" {
-		t.Error(line)
+		t.Errorf(`got %q, want "waiting 0"`, line)
 	}
 	if line := second.line(); !strings.HasPrefix(line, "refused no_permit: ") {
-		t.Error(line)
+		t.Errorf(`got %q, want it to begin with "refused no_permit: "`, line)
 	}
 	if line := first.line(); !strings.HasPrefix(line, "renewed ") {
-		t.Error(line)
+		t.Errorf(`got %q, want it to begin with "renewed "`, line)
 	}
 	id, _, _ := strings.Cut(lease, ".")
 	s.answers(200, "DELETE", db+"/leases/"+id, "")
 	defer time.AfterFunc(testenv.Patience, first.leave).Stop()
 	for line := first.line(); line != "lost broken"; line = first.line() {
 		if !strings.HasPrefix(line, "renewed ") {
-			t.Fatalf("%q instead of the loss; last saw: %s", line, first.last)
+			t.Fatalf("got %q, want a renewal or the loss; last saw: %s", line, first.last)
 		}
 	}
 	if line := first.line(); line != "" || first.lines.Err() != nil {
-		t.Errorf("after the end: %q %v", line, first.lines.Err())
+		t.Errorf("got %q, %v; want a clean end of the stream", line, first.lines.Err())
 	}
 }
 
@@ -167,10 +163,10 @@ func TestARestartEndsHoldStreamsAndLeavesTheirLeases(t *testing.T) {
 	}
 	for _, h := range []*held{first, second} {
 		if m := h.expect("draining"); m["reconnect_after_ms"].(float64) < 10 || m["reconnect_after_ms"].(float64) > 25 {
-			t.Errorf("%v", m)
+			t.Errorf("got %v, want a reconnect_after_ms of 10 to 25", m)
 		}
 		if line := h.line(); line != "" || h.lines.Err() != nil {
-			t.Errorf("after the end: %q %v", line, h.lines.Err())
+			t.Errorf("got %q, %v; want a clean end of the stream", line, h.lines.Err())
 		}
 	}
 }
@@ -269,15 +265,15 @@ func TestAClientHearsSomethingEveryFifteenSeconds(t *testing.T) {
 		last := time.Now()
 		for range 100 {
 			if !h.lines.Scan() {
-				t.Fatal(h.lines.Err())
+				t.Fatalf("the stream ended with %v, want another line", h.lines.Err())
 			}
 			if quiet := time.Since(last); quiet > aliveAfter {
-				t.Errorf("nothing was heard for %v", quiet)
+				t.Errorf("nothing was heard for %v, want at most %v", quiet, aliveAfter)
 			}
 			last = time.Now()
 		}
 		if st := s.status("db"); st.InUse != 1 {
-			t.Errorf("%+v", st)
+			t.Errorf("got %d permits in use, want 1", st.InUse)
 		}
 	})
 }

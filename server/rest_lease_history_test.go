@@ -38,7 +38,7 @@ func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 	var first leaseHistory
 	read(t, s.answers(200, "GET", db+"/history?since=1h&count=1", ""), &first)
 	if len(first.Items) != 1 || first.Items[0].Outcome != "held" || first.Items[0].Reason != "repair" || first.Next == nil {
-		t.Fatalf("%+v", first)
+		t.Fatalf("got %+v, want one lease with the outcome held and the reason repair, and a next page", first)
 	}
 	contains(t, s.answers(200, "GET", db+"/history?count=1&after="+*first.Next, ""),
 		`"slots":[1,2],"slot_names":["b","c"],"holder":"ann"`, `"cost":{"tokens":9}`, `"next":null`, `"gaps":[],"stored":true`)
@@ -125,7 +125,7 @@ func TestANarrowTokenLearnsNothingForeignFromPagesOfTheLeaseHistory(t *testing.T
 		var page leaseHistory
 		text := s.answers(200, "GET", pathOfName("a/1")+"/history?count=1&after="+*after, "", narrow)
 		if read(t, text, &page); len(page.Items) != 1 || strings.Contains(text, "foreign") || page.Next != nil && *page.Next != fmt.Sprint(page.Items[0].Fence) {
-			t.Fatal(text)
+			t.Fatalf("got %s, want one lease, nothing foreign, and as next either nothing or that lease's fence", text)
 		}
 		holders, after = append(holders, page.Items[0].Holder), page.Next
 	}

@@ -23,7 +23,7 @@ func TestWhoWaitsIsListedInOrder(t *testing.T) {
 		order += fmt.Sprint(w.Ahead, w.Holder, w.Permits, " ")
 	}
 	if order != "0 2 map[db:1] 1 0 map[db:1] 2 1 map[db:1] " && order != "02map[db:1] 10map[db:1] 21map[db:1] " {
-		t.Error(order)
+		t.Errorf("got %q, want the holders 2, 0 and 1, with 0, 1 and 2 ahead and 1 permit of db each", order)
 	}
 	s.answers(204, "DELETE", db+"?break=true", "")
 }
@@ -42,9 +42,7 @@ func TestAWaiterIsListedWithTheWeightThatAPolicyGaveIt(t *testing.T) {
 	}
 	go s.ask("POST", db+"/acquire", "permits=5&wait=1m")
 	s.awaitWaiting(1)
-	if text := s.answers(200, "GET", db+"/waiters", ""); !strings.Contains(text, `"permits":{"db":1}`) {
-		t.Error(text)
-	}
+	contains(t, s.answers(200, "GET", db+"/waiters", ""), `"permits":{"db":1}`)
 	s.answers(204, "DELETE", db+"?break=true", "")
 }
 
@@ -57,11 +55,11 @@ func TestAWholeLeaseStringEndsItsLeaseAndIsNotLogged(t *testing.T) {
 	s.answers(200, "POST", pathOfName("a/b")+"/leases/"+revoked+"/revoke", "")
 	s.answers(404, "GET", pathOfName(revoked), "")
 	if held := s.status("a%2Fb").Leases; held != 1 {
-		t.Errorf("%d leases are left", held)
+		t.Errorf("got %d leases, want 1", held)
 	}
 	for _, lease := range []string{broken, revoked} {
 		if id, secret, _ := strings.Cut(lease, "."); !strings.Contains(log.String(), "/leases/"+id) || strings.Contains(log.String(), secret) {
-			t.Errorf("%s: %s", lease, log.String())
+			t.Errorf("got the log %s, want /leases/%s in it, but not the secret %s", log.String(), id, secret)
 		}
 	}
 }

@@ -123,7 +123,7 @@ func TestMetricsTellWhatHappens(t *testing.T) {
 		`permitd_build_info{`,
 	} {
 		if !strings.Contains(text, line) {
-			t.Errorf("no %s in %s", line, text)
+			t.Errorf("got %s, want %s in it", text, line)
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/getkin/kin-openapi/openapi3"
+	"github.com/google/go-cmp/cmp"
 	"github.com/santhosh-tekuri/jsonschema/v6"
 
 	"github.com/permitd/permitd/deploy/testenv"
@@ -39,7 +40,7 @@ func TestEveryRouteIsDocumentedAndNoOther(t *testing.T) {
 	slices.Sort(documented)
 	slices.Sort(served)
 	if !slices.Equal(documented, served) {
-		t.Errorf("documented\n%s\nserved\n%s", strings.Join(documented, "\n"), strings.Join(served, "\n"))
+		t.Errorf("routes (-documented +served):\n%s", cmp.Diff(documented, served))
 	}
 }
 
@@ -135,7 +136,7 @@ func TestTheExampleOfEveryRequestBodyIsAccepted(t *testing.T) {
 		defer func() { _ = answer.Body.Close() }()
 		firstLine, _ := bufio.NewReader(answer.Body).ReadString('\n') // a hold stream has no end
 		if example == nil || answer.StatusCode >= 300 || strings.Contains(firstLine, `"refused"`) || strings.Contains(firstLine, `"fault"`) {
-			t.Errorf("%s %s %s: %s %s", method, path, body, answer.Status, firstLine)
+			t.Errorf("%s %s with the example %s: got %s %s, want an example that succeeds without a refusal or fault", method, path, body, answer.Status, firstLine)
 		}
 	}
 	send("POST", "/v1/semaphores/{name}/acquire") // the explorer's first route needs nothing before it

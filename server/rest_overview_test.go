@@ -55,8 +55,14 @@ func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 			for _, item := range o.Items {
 				got = append(got, item.Name)
 			}
-			if strings.Join(got, " ") != want || o.Total != 3005 || o.Waiting != 3 || len(o.Trouble) != 3 || o.Templates[0].Troubled != 2 {
-				t.Errorf("%s: %s of %d, %d in trouble; want %s", query, got, o.Total, o.Troubled, want)
+			if strings.Join(got, " ") != want {
+				t.Errorf("%s: got %s, want [%s]", query, got, want)
+			}
+			if o.Total != 3005 || o.Waiting != 3 {
+				t.Errorf("%s: got %d in total and %d waiting, want 3005 and 3", query, o.Total, o.Waiting)
+			}
+			if len(o.Trouble) != 3 || o.Templates[0].Troubled != 2 {
+				t.Errorf("%s: got %d in trouble and the templates %+v, want 3, and 2 in the first template", query, len(o.Trouble), o.Templates)
 			}
 		}
 		for _, query := range []string{"sort=size", "offset=-1", "count=1001"} {
@@ -64,7 +70,7 @@ func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 		}
 		var h historyColumns
 		if read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h); len(h.At) < 9 || slices.Max(h.Grants) < 5 {
-			t.Errorf("the chart of db: %v", h.Grants)
+			t.Errorf("the chart of db has %d samples with the grants %v, want at least 9, and a peak of at least 5", len(h.At), h.Grants)
 		}
 		text := s.answers(200, "GET", "/metrics", "")
 		contains(t, text, `stalled{semaphore="zzz"} 1`, `stalled{semaphore="deploy-*"} 2`, `stalled{semaphore="_other"} 0`,
@@ -138,7 +144,7 @@ func BenchmarkScan(b *testing.B) {
 					waits = append(waits, time.Since(begun))
 				}
 				if code := <-status; code != http.StatusOK {
-					b.Fatal(code)
+					b.Fatalf("got the status %d, want 200", code)
 				}
 			}
 			slices.Sort(waits)

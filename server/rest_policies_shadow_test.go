@@ -105,7 +105,7 @@ func (s *replica) treats(name string, d engine.Definition, a engine.Acquire, per
 		e = testenv.Receive(s.t, fmt.Sprintf("the request ends after %+v", *e.Waiting), events)
 	}
 	if err != nil || e.Granted == nil {
-		s.t.Fatalf("%+v, %v", e, err)
+		s.t.Fatalf("got %+v, %v; want a grant", e, err)
 	}
 	p := e.Granted.Permits[0]
 	cost := p.Cost["tokens"]
@@ -181,7 +181,7 @@ func TestWhatAShadowPredictsIsWhatEnforcingDoes(t *testing.T) {
 		kinds[want] = true
 	}
 	if len(kinds) != 8 {
-		t.Errorf("the cases have only these differences: %v", kinds)
+		t.Errorf("got the differences %v, want the cases to cover 8 kinds", kinds)
 	}
 }
 
@@ -192,7 +192,7 @@ func TestAShadowPredictsThatAllFreeWouldBeRefused(t *testing.T) {
 	s.answers(201, "PUT", db, `{"limit":5,"shadow":{"name":"p","timeout":"500ms"}}`)
 	s.take("db", "permits=all_free")
 	if entry := s.shadowed("p", "db"); entry.Difference != policies.WouldDeny {
-		t.Errorf("%+v", entry)
+		t.Errorf("got %+v, want the difference %v", entry, policies.WouldDeny)
 	}
 	s.answers(200, "PATCH", db, `{"policy":{"name":"p","timeout":"500ms"}}`)
 	s.answers(400, "POST", db+"/acquire", "permits=all_free")

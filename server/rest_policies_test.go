@@ -32,12 +32,10 @@ func servePolicies(t *testing.T) *replica {
 func TestAPolicyWeighsRequests(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
-	if text := s.answers(200, "PUT", "/v1/policies/gold?dry_run=true", gold(t)); !strings.Contains(text, `"sha256"`) {
-		t.Error(text)
-	}
+	contains(t, s.answers(200, "PUT", "/v1/policies/gold?dry_run=true", gold(t)), `"sha256"`)
 	s.answers(404, "GET", "/v1/policies/gold", "")
 	if p := problemIn(t, s.answers(422, "PUT", db, `{"limit":100,"policy":{"name":"gold"}}`)); p.Kind != kindInvalidDefinition {
-		t.Errorf("%+v", p)
+		t.Errorf("got %s: %s; want %s", p.Kind, p.Detail, kindInvalidDefinition)
 	}
 	s.answers(201, "PUT", "/v1/policies/gold", gold(t))
 	if s.answers(200, "GET", "/v1/policies/gold", "", "Accept: application/wasm") != gold(t) {
@@ -46,21 +44,15 @@ func TestAPolicyWeighsRequests(t *testing.T) {
 	s.answers(201, "PUT", db, `{"limit":100,"policy":{"name":"gold","timeout":"500ms"}}`)
 	for body, weight := range map[string]string{"permits=3&attr.tier=gold": `"weight":3`, "permits=3": `"weight":6`} {
 		if text := s.answers(200, "POST", db+"/acquire", body); !strings.Contains(text, weight) {
-			t.Errorf("%s: %s", body, text)
+			t.Errorf("%s: got %s, want %s in it", body, text, weight)
 		}
 	}
 	s.answers(400, "POST", db+"/acquire", "attr.permitd.client=root")
 	s.answers(201, "PUT", "/v1/semaphores/huge", `{"limit":1000000,"policy":{"name":"gold","timeout":"500ms"}}`)
-	if text := s.answers(500, "POST", "/v1/semaphores/huge/acquire", "permits=6000"); !strings.Contains(text, "policy_failed") || !strings.Contains(text, "12000") {
-		t.Error(text)
-	}
+	contains(t, s.answers(500, "POST", "/v1/semaphores/huge/acquire", "permits=6000"), "policy_failed", "12000")
 	s.answers(204, "DELETE", "/v1/semaphores/huge", "")
-	if text := s.answers(200, "POST", "/v1/policies/gold/evaluate", `{"requested":2,"limit":10,"available":1}`); !strings.Contains(text, `"deny"`) {
-		t.Error(text)
-	}
-	if text := s.answers(200, "GET", "/v1/policies", ""); !strings.Contains(text, `"semaphore":"db"`) {
-		t.Error(text)
-	}
+	contains(t, s.answers(200, "POST", "/v1/policies/gold/evaluate", `{"requested":2,"limit":10,"available":1}`), `"deny"`)
+	contains(t, s.answers(200, "GET", "/v1/policies", ""), `"semaphore":"db"`)
 	s.answers(409, "DELETE", "/v1/policies/gold", "")
 	s.answers(200, "PATCH", db, `{"policy":null}`)
 	s.answers(204, "DELETE", "/v1/policies/gold", "")
@@ -71,7 +63,7 @@ func TestWhatIsNoPolicyIsRefusedWithItsReason(t *testing.T) {
 	s := servePolicies(t)
 	p := problemIn(t, s.answers(422, "PUT", "/v1/policies/x", "\x00asm\x01\x00\x00\x00"))
 	if p.Kind != kindInvalidModule || p.Refusal == nil || p.Stage == "" {
-		t.Errorf("%+v", p)
+		t.Errorf("got %+v, want %s with the stage that refused it", p, kindInvalidModule)
 	}
 	s.answers(413, "PUT", "/v1/policies/x", strings.Repeat("x", policies.ModuleMax+1))
 	s.answers(404, "PUT", "/v1/policies/x", `{"sha256":"abc"}`)

@@ -58,7 +58,7 @@ func TestOnlyOperatorsOfASemaphoreSeeWhatItsPolicySaid(t *testing.T) {
 			w := s.open(token)
 			w.send(`{"type":"watch","ref":"w","topic":%q}`, topic)
 			if state := fmt.Sprint(w.expect("state")); strings.Contains(state, text) != sees {
-				t.Errorf("%s watches %s: %s", token, topic, state)
+				t.Errorf("%s watches %s: got %s; want %q in it: %v", token, topic, state, text, sees)
 			}
 		}
 	}

@@ -2,7 +2,6 @@ package server
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -14,15 +13,6 @@ const revocable = "Sec-WebSocket-Protocol: permitd.v1, permitd.revoke"
 func (s *replica) revoke(id any) {
 	s.t.Helper()
 	contains(s.t, s.answers(200, "POST", fmt.Sprintf("%s/leases/%s/revoke", db, id), "reason=repair"), `"revoked":true`)
-}
-
-func contains(t *testing.T, text string, parts ...string) {
-	t.Helper()
-	for _, part := range parts {
-		if !strings.Contains(text, part) {
-			t.Errorf("no %s in %.2000s", part, text)
-		}
-	}
 }
 
 func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
@@ -37,7 +27,7 @@ func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
 	s.revoke(granted["id"])
 	s.revoke(granted["id"])
 	if m := w.expect("revoked"); m["id"] != granted["id"] || m["detail"] != "repair" || m["validity_ms"].(float64) <= 0 {
-		t.Errorf("%v", m)
+		t.Errorf("got %v, want the id %v, the detail repair and a validity_ms above 0", m, granted["id"])
 	}
 	contains(t, s.answers(200, "GET", "/v1/events", ""), `"type":"lease_revoked"`, `"reason":"repair"`)
 
@@ -61,9 +51,7 @@ func TestAClientThatDoesNotUnderstandRevokingHearsBrokenAndItsPermitLastsForTheT
 		w.send(`{"type":"acquire","ref":"1","semaphore":"db","ttl":"5s"}`)
 		for _, expect := range []func(string) message{w.expect, h.expect} {
 			s.revoke(expect("granted")["id"])
-			if m := expect("lost"); m["reason"] != "broken" || m["detail"] != "repair" {
-				t.Errorf("%v", m)
-			}
+			hasFields(t, expect("lost"), message{"reason": "broken", "detail": "repair"})
 		}
 		time.Sleep(4 * time.Second)
 		s.answers(423, "POST", db+"/acquire", "wait=0")
@@ -80,7 +68,7 @@ func TestSupersedingWaitsForARevokedHoldStream(t *testing.T) {
 	contains(t, old.line(), "granted ")
 	next := s.holds("supersede=main&supersede_holders=true&wait=1ms")
 	if m := next.expect("waiting"); m["cause"] != "revoking" || m["revoking_ms"].(float64) < 3e6 {
-		t.Errorf("%v", m)
+		t.Errorf("got %v, want the cause revoking and a revoking_ms of at least 3000000", m)
 	}
 	contains(t, old.line(), "revoked ")
 	old.leave()
@@ -107,7 +95,7 @@ func TestACancelledRequestWithAKeyKeepsNoPlace(t *testing.T) {
 	w.send(`{"type":"cancel","ref":"2","of":"1"}`)
 	w.expect("cancelled")
 	if st := s.status("db"); st.Waiting != 0 {
-		t.Errorf("%+v", st)
+		t.Errorf("got %d waiters, want 0", st.Waiting)
 	}
 }
 
@@ -120,9 +108,7 @@ func TestRemovingAWaiterNeedsAllItsSemaphoresAndIsFinal(t *testing.T) {
 	s.answers(404, "DELETE", db+"/leases/"+id, "", ops)
 	s.answers(404, "POST", "/v1/semaphores/other/leases/"+id+"/revoke", "", ops)
 	contains(t, s.answers(200, "POST", path, "reason=too large", ops), `"fence":0`, `"holder":"big-job"`)
-	if m := w.expect("refused"); m["kind"] != "lease_revoked" || m["reason"] != "too large" {
-		t.Errorf("%v", m)
-	}
+	hasFields(t, w.expect("refused"), message{"kind": "lease_revoked", "reason": "too large"})
 	contains(t, s.answers(410, "POST", "/v1/acquire", `{"permits":{"team/gpu":3,"db":1},"wait":"10m","holder":"big-job","key":"k"}`, ops), "too large")
 	contains(t, s.answers(200, "GET", db, "", ops), `"waiting":0`)
 	contains(t, s.answers(200, "GET", "/v1/events?semaphore=db", "", ops), `"type":"waiter_revoked","by":"ops"`, id, `"reason":"too large"`)

@@ -14,19 +14,17 @@ func TestChangesAreTold(t *testing.T) {
 	before := engine.Definition{Limit: 5, TTL: 30 * time.Second, Shadow: engine.Binding{Name: "gold"}}
 	after := engine.Definition{Limit: 1, TTL: time.Minute, Policy: engine.Binding{Name: "gold"}, Description: "long", Paused: true}
 	if got, want := changes(&before, &after), "description none → long, limit 5 → 1, paused, policy.name none → gold, shadow.name gold → none, ttl 30s → 1m"; got != want {
-		t.Errorf("%s, not %s", got, want)
+		t.Errorf("got %q, want %q", got, want)
 	}
 	if got := changes(&after, &after); got != "" {
-		t.Error(got)
+		t.Errorf("got %q, want no changes between equal definitions", got)
 	}
 	s := serve(t)
 	s.answers(201, "PUT", "/v1/semaphores/db", "limit=5")
 	s.answers(200, "PUT", "/v1/semaphores/db", "limit=1")
 	s.answers(200, "PATCH", "/v1/semaphores/db", "paused=true")
 	text := s.answers(200, "GET", "/v1/events?semaphore=db", "")
-	if !strings.Contains(text, `"reason":"limit 5 → 1"`) || !strings.Contains(text, `"reason":"paused"`) {
-		t.Error(text)
-	}
+	contains(t, text, `"reason":"limit 5 → 1"`, `"reason":"paused"`)
 }
 
 func TestADefinitionAsReadCanBePutBack(t *testing.T) {
@@ -37,9 +35,7 @@ func TestADefinitionAsReadCanBePutBack(t *testing.T) {
 	text := s.answers(200, "GET", db, "")
 	read(t, text, &before)
 	again := s.answers(200, "PUT", db, string(encode(before.Definition)))
-	if !strings.Contains(again, `"rev":1,`) || !strings.Contains(again, `"ttl":"1m30s","ttl_max":"1h30m","max_waiters":100000,"min_hold":"250ms","hold_max":"12h"`) {
-		t.Errorf("%s, then %s", text, again)
-	}
+	contains(t, again, `"rev":1,`, `"ttl":"1m30s","ttl_max":"1h30m","max_waiters":100000,"min_hold":"250ms","hold_max":"12h"`)
 }
 
 func TestAPatchChangesWhatItNames(t *testing.T) {
@@ -56,7 +52,7 @@ func TestAPatchChangesWhatItNames(t *testing.T) {
 		{"paused=false&description=", `"paused":false,"description":""`},
 	} {
 		if text := s.answers(200, "PATCH", db, test.patch); !strings.Contains(text, test.says) {
-			t.Errorf("%s: %s", test.patch, text)
+			t.Errorf("%s: got %s, want %s in it", test.patch, text, test.says)
 		}
 	}
 	for _, patch := range []string{`{"limit":0}`, `{"limit":"-21"}`, `{"limit":"5"}`, `{"limit":1.5}`, `{"limits":5}`, `{"ttl":0}`, `{"ttl_max":"0s"}`, `{"paused":"yes"}`} {
@@ -64,7 +60,7 @@ func TestAPatchChangesWhatItNames(t *testing.T) {
 	}
 	for _, patch := range []string{`{"limit":1000001}`, `{"ttl":"2h"}`, `{"ttl_max":"1000h"}`} {
 		if p := problemIn(t, s.answers(422, "PATCH", db, patch)); p.Kind != kindInvalidDefinition || p.Field == "" {
-			t.Errorf("%s: %+v", patch, p)
+			t.Errorf("%s: got %s for the field %q, want %s with a field", patch, p.Kind, p.Field, kindInvalidDefinition)
 		}
 	}
 }
@@ -88,7 +84,8 @@ func TestDeclaringANameEndsNoPauseUnseen(t *testing.T) {
 		var got template
 		read(t, s.ask("PUT", c.path, c.body, narrow).Body.String(), &got)
 		if text := strings.Join(got.Warnings, ""); got.Rev == 0 || got.Definition.Paused != c.paused || !strings.HasPrefix(text, c.warning) || (text == "") != (c.warning == "") {
-			t.Errorf("%s %s: %+v", c.path, c.body, got)
+			t.Errorf("%s %s: got the rev %d, paused %v and the warning %q; want a rev, %v and %q",
+				c.path, c.body, got.Rev, got.Definition.Paused, text, c.paused, c.warning)
 		}
 	}
 }
@@ -105,8 +102,6 @@ func TestAPauseHasItsReasonInTheStatusAndTheEvents(t *testing.T) {
 		s.answers(200, "PATCH", path, "paused=true&pause_reason="+reason, ops)
 		contains(t, s.answers(200, "PATCH", path, "limit=2", ops), `"pause":{"by":"ops"`, reason)
 		contains(t, s.answers(200, "GET", "/v1/events", "", ops), "paused, reason for the pause: "+reason)
-		if resumed := s.answers(200, "PATCH", path, "paused=false", ops); strings.Contains(resumed, reason) {
-			t.Error(resumed)
-		}
+		lacks(t, s.answers(200, "PATCH", path, "paused=false", ops), reason)
 	}
 }

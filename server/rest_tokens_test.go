@@ -36,12 +36,10 @@ func TestASignedTokenWorksForWhatItNames(t *testing.T) {
 	s.answers(200, "POST", "/v1/semaphores/pages%2F1/acquire", "limit=1", page)
 	s.answers(403, "POST", db+"/acquire", "", page)
 	s.answers(403, "POST", "/v1/tokens", "", page)
-	if text := s.answers(200, "GET", "/v1/semaphores", "", page); strings.Contains(text, `"db"`) || !strings.Contains(text, "pages/1") {
-		t.Error(text)
-	}
-	if text := s.answers(200, "GET", "/v1/leases", "", page); !strings.Contains(text, `"principal":"shop"`) {
-		t.Error(text)
-	}
+	text := s.answers(200, "GET", "/v1/semaphores", "", page)
+	contains(t, text, "pages/1")
+	lacks(t, text, `"db"`)
+	contains(t, s.answers(200, "GET", "/v1/leases", "", page), `"principal":"shop"`)
 	s.answers(401, "GET", "/v1/semaphores", "", page+"x")
 	s.answers(403, "POST", "/v1/tokens", "", ci)
 	for _, body := range []string{"ttl=25h", "ttl=0", "scopes=root", "priority_max=101", `{"semaphores":[]}`} {
@@ -49,7 +47,5 @@ func TestASignedTokenWorksForWhatItNames(t *testing.T) {
 	}
 	lease, _ := strings.CutPrefix(page, "Authorization: Bearer ")
 	w := s.open("Sec-Websocket-Protocol: permitd.v1, permitd.token." + base64.RawURLEncoding.EncodeToString([]byte(lease)))
-	if m := w.expect("welcome"); m["principal"] != "shop" {
-		t.Errorf("%v", m)
-	}
+	hasFields(t, w.expect("welcome"), message{"principal": "shop"})
 }

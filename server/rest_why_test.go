@@ -31,14 +31,14 @@ func TestTheBlockingSemaphoreIsNamedOnlyToATokenForIt(t *testing.T) {
 	for path, want := range map[string]string{gpu: `"blocked_at":"db"`, gpu + "/waiters": `"blocked_at":"db"`, "/v1/why?q=" + id: "db (1 of 1) is held by backup"} {
 		contains(t, s.answers(200, "GET", path, "", ops), want)
 		if narrow := s.answers(200, "GET", path, "", team); strings.Contains(narrow, `"db"`) || strings.Contains(narrow, "backup") {
-			t.Errorf("%s: %s", path, narrow)
+			t.Errorf("%s: got %s, want neither db nor backup in it", path, narrow)
 		}
 	}
 	w := s.open(team)
 	w.send(`{"type":"watch","ref":"1","topic":"semaphore:team/gpu"}`)
-	if state := fmt.Sprint(w.expect("state")); !strings.Contains(state, "big-job") || strings.Contains(state, "blocked_at") {
-		t.Error(state)
-	}
+	state := fmt.Sprint(w.expect("state"))
+	contains(t, state, "big-job")
+	lacks(t, state, "blocked_at")
 }
 
 func TestWhyChecksItsRequestAndFitsItsSchema(t *testing.T) {

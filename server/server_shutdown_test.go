@@ -35,10 +35,10 @@ func TestAStoppingServerAnswersTriesAndWaitsForNoIdleConnection(t *testing.T) {
 		_, _ = conns[0].Write([]byte("it=1"))
 		response, err := http.ReadResponse(bufio.NewReader(conns[0]), nil)
 		if err != nil || response.StatusCode != http.StatusOK {
-			t.Errorf("the try: %v, %v", response, err)
+			t.Errorf("the try got %v, %v; want the status 200", response, err)
 		}
 		if err := <-stopped; err != nil || time.Since(began) > 250*time.Millisecond {
-			t.Errorf("stopped after %v: %v", time.Since(began), err)
+			t.Errorf("stopped after %v with %v, want at most 250ms and no error", time.Since(began), err)
 		}
 	})
 }
@@ -69,11 +69,12 @@ func TestALeaderThatLostTheNodesSendsItsClientsAwayAtIntervals(t *testing.T) {
 	}
 	lost := time.Now()
 	if code := w.closed(); code != websocket.CloseServiceRestart || s.engine.Leaderless() {
-		t.Errorf("closed with %d; only after the long wait for a leader: %v", code, s.engine.Leaderless())
+		t.Errorf("got the close code %d with Leaderless %v, want %d before the long wait for a leader is over",
+			code, s.engine.Leaderless(), websocket.CloseServiceRestart)
 	}
 	s.open().closed()
 	if took := time.Since(lost); took < 4*time.Second { // 3 s until it is cut off
-		t.Errorf("a client was sent away twice in %v", took)
+		t.Errorf("a client was sent away twice in %v, want at least 4s in between", took)
 	}
 }
 
@@ -93,7 +94,7 @@ func TestADialToAFrozenLeaderEndsWithItsContext(t *testing.T) {
 		cancel()
 	}()
 	if _, err := serve(t).Server.dial(ctx, "http://"+l.Addr().String()); err == nil || isTimeout(err) {
-		t.Error(err)
+		t.Errorf("got %v, want an error that is no timeout", err)
 	}
 }
 
@@ -109,7 +110,7 @@ func TestAShutdownWaitsNoLongerThanItIsAllowed(t *testing.T) {
 		defer cancel()
 		began := time.Now()
 		if err := s.Shutdown(ctx); time.Since(began) < allowed || time.Since(began) > 2*allowed {
-			t.Errorf("it took %v: %v", time.Since(began), err)
+			t.Errorf("it took %v and returned %v, want %v to %v", time.Since(began), err, allowed, 2*allowed)
 		}
 	})
 }

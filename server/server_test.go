@@ -27,11 +27,11 @@ func TestHealthChecksAreAnsweredWithAllConnectionsInUse(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _ = response.Body.Close(); response.StatusCode != want {
-			t.Errorf("%s: %s", path, response.Status)
+			t.Errorf("%s: got %s, want %d", path, response.Status, want)
 		}
 	}
 	if code := s.open().closed(); code != websocket.CloseTryAgainLater {
-		t.Error(code)
+		t.Errorf("got the close code %d, want %d", code, websocket.CloseTryAgainLater)
 	}
 }
 
@@ -41,10 +41,10 @@ func TestHEADAndRequestIDs(t *testing.T) {
 	w := s.ask("HEAD", "/healthz", "", "X-Request-Id: mine")
 	h := w.Header()
 	if w.Code != 200 || h.Get("X-Request-Id") != "mine" || h.Get("Cache-Control") != "no-store" || h.Get("X-Content-Type-Options") != "nosniff" {
-		t.Errorf("%d %v", w.Code, h)
+		t.Errorf("got %d %v, want 200 with X-Request-Id: mine, Cache-Control: no-store and X-Content-Type-Options: nosniff", w.Code, h)
 	}
 	if id := s.ask("GET", "/healthz", "", "X-Request-Id: a b").Header().Get("X-Request-Id"); id == "a b" || id == "" {
-		t.Error(id)
+		t.Errorf("got the request id %q, want a new one in place of the invalid one", id)
 	}
 	for _, path := range []string{"/openapi.json", "/channel.schema.json", "/import.schema.json"} {
 		s.answers(200, "GET", path, "")
@@ -66,7 +66,7 @@ func TestAServerThatStopsIsHealthyButNotReadyUntilItsLastRequestIsDone(t *testin
 			t.Fatal(err)
 		}
 		if _ = response.Body.Close(); response.StatusCode != want {
-			t.Errorf("%s: %s", path, response.Status)
+			t.Errorf("%s: got %s, want %d", path, response.Status, want)
 		}
 	}
 	if _, err := upload.Write([]byte("it=")); err != nil { // and does not wait for the rest

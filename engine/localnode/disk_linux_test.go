@@ -199,9 +199,12 @@ func survives(t *testing.T, writes, first int, fails func(call, flush int) bool)
 			d.copy(t, n.Name()+"-journal", crashed+"-journal", lost)
 			image, err := localnode.ReadFile(crashed)
 			number := image.Record.Last.Number
-			if err != nil || number < newest || len(image.State) > 0 && (image.State["count"] != fmt.Sprint(number) || len(image.State) != int(number)+1) {
-				t.Fatalf("%d writes, failures from call %d on, a crash at call %d that loses %d pages: batch %d of %d, %v, %v",
-					writes, first, calls, lost, number, newest, image.State, err)
+			when := fmt.Sprintf("%d writes, failures from call %d on, a crash at call %d that loses %d pages", writes, first, calls, lost)
+			if err != nil || number < newest {
+				t.Fatalf("%s: got batch %d, %v; want at least the acknowledged batch %d", when, number, err, newest)
+			}
+			if len(image.State) > 0 && (image.State["count"] != fmt.Sprint(number) || len(image.State) != int(number)+1) {
+				t.Fatalf("%s: got %v, want the count %d and %d keys", when, image.State, number, number+1)
 			}
 			if len(d.stored) == 0 {
 				break

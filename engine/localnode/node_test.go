@@ -93,8 +93,11 @@ func has(t *testing.T, n *localnode.Node, p quorum.Promise, batches int) {
 		}
 	}
 	record, err := conn.Record(t.Context())
-	if err != nil || !record.Remembers || record.Last != last(batches) || state["count"] != strconv.Itoa(batches) || len(state) != batches+1 {
-		t.Errorf("after %d batches it has %d keys, the count %s, and the record %+v (%v)", batches, len(state), state["count"], record, err)
+	if err != nil || !record.Remembers || record.Last != last(batches) {
+		t.Errorf("got the record %+v, %v; want one that remembers, with the last batch %+v", record, err, last(batches))
+	}
+	if state["count"] != strconv.Itoa(batches) || len(state) != batches+1 {
+		t.Errorf("got the count %s and %d keys, want %d and %d", state["count"], len(state), batches, batches+1)
 	}
 }
 

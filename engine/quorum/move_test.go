@@ -112,9 +112,20 @@ func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.
 					}
 					next := to.mustServe()
 					state := next.State()
-					if state["lease"] != "held" || state["between"] != between || state[quorum.KeySecret] != first.State()[quorum.KeySecret] ||
-						next.RestsUntil() != 0 || next.Term() <= first.Term() || next.Clock() > first.Clock() {
-						t.Errorf("after %d steps, with %q serving in between: %v", steps, between, state)
+					if state["lease"] != "held" || state["between"] != between {
+						t.Errorf("after %d steps: got %v, want the lease held, and %q as the one that served in between", steps, state, between)
+					}
+					if state[quorum.KeySecret] != first.State()[quorum.KeySecret] {
+						t.Errorf("after %d steps: got the secret %q, want %q", steps, state[quorum.KeySecret], first.State()[quorum.KeySecret])
+					}
+					if next.RestsUntil() != 0 {
+						t.Errorf("after %d steps: got a rest until %v, want none", steps, next.RestsUntil())
+					}
+					if next.Term() <= first.Term() {
+						t.Errorf("after %d steps: got the term %d, want more than %d", steps, next.Term(), first.Term())
+					}
+					if next.Clock() > first.Clock() {
+						t.Errorf("after %d steps: got the clock %v, want at most %v", steps, next.Clock(), first.Clock())
 					}
 					if _, err := from.serve(); err == nil {
 						t.Errorf("after %d steps the old list serves", steps)

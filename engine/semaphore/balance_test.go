@@ -434,8 +434,12 @@ func (w *workload) checkExtreme(c client, b Budget, cost int64) {
 	c.cost = cost
 	for _, when := range []string{"before", "after"} {
 		no := w.answer(c.request(0)).Refused
-		if no == nil || no.Obstacle.Cause != CauseBudget || no.Obstacle.Budget != "tokens" || no.RetryAfter != want || no.Estimate.Expected != want {
-			w.Fatalf("%+v at a cost of %d, %s a failover: %+v, want the budget and %v", b, cost, when, no, want)
+		if no == nil || no.Obstacle.Cause != CauseBudget || no.Obstacle.Budget != "tokens" {
+			w.Fatalf("%+v at a cost of %d, %s a failover: got %+v, want a refusal by the budget tokens", b, cost, when, no)
+		}
+		if no.RetryAfter != want || no.Estimate.Expected != want {
+			w.Fatalf("%+v at a cost of %d, %s a failover: got a retry after %v and the estimate %v, want %v for both",
+				b, cost, when, no.RetryAfter, no.Estimate.Expected, want)
 		}
 		w.failover()
 	}

@@ -322,8 +322,17 @@ func (m *model) orderly() bool {
 // granted checks a grant, and enters it in the books.
 func (m *model) granted(r *order, l Lease) {
 	prepaid := r != nil && r.mayBePrepaid() && l.Fence == 0
-	if r == nil || l.Fence <= m.fence && !prepaid || m.now < m.restUntil || m.lacksTokens(r) {
-		m.Fatalf("%v got %+v: unasked, with an old fence, during a rest or beyond a budget", r, l)
+	if r == nil {
+		m.Fatalf("got %+v, want no grant that nobody asked for", l)
+	}
+	if l.Fence <= m.fence && !prepaid {
+		m.Fatalf("%v got the fence %d, want more than %d", r, l.Fence, m.fence)
+	}
+	if m.now < m.restUntil {
+		m.Fatalf("%v got %+v at %v, want no grant before the rest ends at %v", r, l, m.now, m.restUntil)
+	}
+	if m.lacksTokens(r) {
+		m.Fatalf("%v got %+v, want no grant beyond a budget", r, l)
 	}
 	oldest := m.oldest()
 	protected := m.orderly() && oldest != nil && oldest.rank() < r.rank() && !m.mayLackTokens(oldest) && m.now > m.refillUntil
@@ -371,8 +380,17 @@ func (m *model) checkOverLimit(b *book, r *order, p Permits) {
 	all, share := m.room(b, r.tenant())
 	_, unpaid := b.short(r, false)
 	overlaps := slices.ContainsFunc(m.taken(b.name), func(other Permits) bool { return other.Slots.Overlaps(p.Slots) })
-	if p.Weight <= min(all, share) && !unpaid || b.closed() || len(p.Cost) > 0 || p.Slots.Len() != p.Weight || overlaps {
-		m.Fatalf("%v got %+v over the limit of %+v, which has %d free, and %d for the tenant", r, p, b.Definition, all, share)
+	if p.Weight <= min(all, share) && !unpaid {
+		m.Fatalf("%v got %+v over the limit of %+v, want it within: %d are free, and %d for the tenant", r, p, b.Definition, all, share)
+	}
+	if b.closed() {
+		m.Fatalf("%v got %+v, want no grant of the closed %+v", r, p, b.Definition)
+	}
+	if len(p.Cost) > 0 {
+		m.Fatalf("%v was charged %v over the limit, want no charge", r, p.Cost)
+	}
+	if p.Slots.Len() != p.Weight || overlaps {
+		m.Fatalf("%v got the slots %v over the limit, want %d that nobody else has", r, p.Slots, p.Weight)
 	}
 }
 

@@ -223,8 +223,12 @@ func TestParametersOutOfRangeAreRefused(t *testing.T) {
 		},
 	} {
 		for i, err := range errs {
-			if e, ok := errors.AsType[*Error](err); field == "" && err != nil || field != "" && (!ok || e.Kind != ErrInvalid.Kind || e.Field != field) {
-				t.Errorf("%q, %d: %v", field, i, err)
+			if field == "" && err != nil {
+				t.Errorf("valid case %d: got %v, want no error", i, err)
+			}
+			e, ok := errors.AsType[*Error](err)
+			if field != "" && (!ok || e.Kind != ErrInvalid.Kind || e.Field != field) {
+				t.Errorf("case %d: got %#v, want %s for the field %s", i, err, ErrInvalid.Kind, field)
 			}
 		}
 	}

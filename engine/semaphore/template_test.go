@@ -42,8 +42,18 @@ func (w *workload) sharedRecords() (keys []string) {
 func (w *workload) checkHeld(name string, limit, tenants int, paused bool) {
 	w.Helper()
 	sem, _ := w.state.semaphores.Get(name) // as it was loaded: a call would apply the templates first
-	if sem == nil || sem.inUse != 1 || sem.def.Limit != limit || len(sem.def.Limits.ShareBudgets) != tenants || sem.def.Paused != paused {
-		w.Errorf("%s is %.300s", name, fmt.Sprintf("%+v", sem))
+	if sem == nil {
+		w.Errorf("%s is missing, want it loaded", name)
+		return
+	}
+	if sem.inUse != 1 || sem.def.Limit != limit {
+		w.Errorf("%s: got %d of %d permits in use, want 1 of %d", name, sem.inUse, sem.def.Limit, limit)
+	}
+	if len(sem.def.Limits.ShareBudgets) != tenants {
+		w.Errorf("%s: got budgets of %d tenants, want %d", name, len(sem.def.Limits.ShareBudgets), tenants)
+	}
+	if sem.def.Paused != paused {
+		w.Errorf("%s: got paused %t, want %t", name, sem.def.Paused, paused)
 	}
 }
 

@@ -25,8 +25,14 @@ func TestChannelsAndHoldsOfRelease5a33b60Work(t *testing.T) {
 	waiting, cancel := context.WithCancel(ctx)
 	h, err := ch.Acquire(waiting, "db", client.Ask{Permits: 3, Create: &client.Definition{Limit: 3, TTL: "2m"}})
 	cancel() // the lease outlives it
-	if err != nil || h.Semaphore != "db" || h.Weight != 3 || h.Slots != "0-2" || h.TTL != 2*time.Minute || h.Fence == 0 || h.Replayed {
-		t.Fatalf("%+v, %v", h, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if h.Semaphore != "db" || h.Weight != 3 || h.Slots != "0-2" {
+		t.Fatalf("got %d permits of %s with the slots %s, want 3 of db with 0-2", h.Weight, h.Semaphore, h.Slots)
+	}
+	if h.TTL != 2*time.Minute || h.Fence == 0 || h.Replayed {
+		t.Fatalf("got the TTL %v, the fence %d and replayed %t, want 2m, a fence and false", h.TTL, h.Fence, h.Replayed)
 	}
 	if err := h.Renew(ctx, time.Hour); err != nil || h.Valid() < 3*time.Minute {
 		t.Error(h.Valid(), err)

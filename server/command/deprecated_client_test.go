@@ -35,8 +35,15 @@ func TestPoliciesAreBoundAndTriedAsInRelease5a33b60(t *testing.T) {
 		{nil, false, false},
 	} {
 		s, err := c.Bind(ctx, "db", step.binding) //nolint:staticcheck // as above
-		if d := s.Definition; err != nil || (d.Policy != nil) != step.policy || (d.Shadow != nil) != step.shadow || step.policy && d.Policy.Config != "x" {
-			t.Errorf("%+v: %+v, %v", step.binding, d, err)
+		if err != nil {
+			t.Fatalf("%+v: %v", step.binding, err)
+		}
+		d := s.Definition
+		if (d.Policy != nil) != step.policy || (d.Shadow != nil) != step.shadow {
+			t.Fatalf("%+v: got a policy %t and a shadow %t, want %t and %t", step.binding, d.Policy != nil, d.Shadow != nil, step.policy, step.shadow)
+		}
+		if step.policy && d.Policy.Config != "x" {
+			t.Errorf("%+v: got the config %q, want x", step.binding, d.Policy.Config)
 		}
 	}
 }

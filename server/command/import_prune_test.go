@@ -150,9 +150,15 @@ would skip the template ci/one/*: ci/one/1 is paused
 
 	r := permitd(t, file, "import", "-", "--prune", "--prefix", "ci/", "--url", url)
 	const anew = "permitd: warning: once it is removed, a caller can create NAME anew, with a limit of its own\n"
-	if want := strings.Replace(anew, "NAME", "ci/old", 1) + strings.Replace(anew, "NAME", "ci/old/*", 1); r.code != 0 || r.stderr != want || dry != want ||
-		strings.Count(r.out, "skipped ") != 6 || strings.Count(r.out, "removed ") != 3 {
-		t.Errorf("%+v", r)
+	want := strings.Replace(anew, "NAME", "ci/old", 1) + strings.Replace(anew, "NAME", "ci/old/*", 1)
+	if r.code != 0 || r.stderr != want {
+		t.Errorf("got the exit code %d and %q, want 0 and %q", r.code, r.stderr, want)
+	}
+	if dry != want {
+		t.Errorf("the dry run warned %q, want %q", dry, want)
+	}
+	if strings.Count(r.out, "skipped ") != 6 || strings.Count(r.out, "removed ") != 3 {
+		t.Errorf("got %s, want 6 skipped and 3 removed", r.out)
 	}
 	after := ok(t, "export", "--all", "--url", url)
 	for text, count := range map[string]int{"ci/old": 0, "ci/busy/own": 0, "builtin:size": 2, "outside": 1, "ci/created": 1, "c*x": 1, "ci/held": 1} {

@@ -203,8 +203,11 @@ func discardStaleGrant(t *testing.T, a *actor) {
 			return grant
 		}), "")
 		e, granted := a.acquire(name, "gpu", client.Request{}).wait("granted")
-		if hangsUp && e.Fence != 2 || !hangsUp && (granted || e.Is == "silent") {
-			t.Errorf("the server hangs up: %v; got %+v", hangsUp, e)
+		if hangsUp && e.Fence != 2 {
+			t.Errorf("the server hangs up: got %+v, want the second grant, with the fence 2", e)
+		}
+		if !hangsUp && (granted || e.Is == "silent") {
+			t.Errorf("the server stays: got %+v, want the call to end without a grant", e)
 		}
 	}
 }

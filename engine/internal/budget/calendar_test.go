@@ -14,9 +14,15 @@ func TestAYearHasEachWindowOnce(t *testing.T) {
 			for date := time.Date(2024, 1, 1, 0, 0, 0, 0, r.zone).Unix(); time.Unix(date, 0).In(r.zone).Year() == 2024; count++ {
 				_, end := r.window(date)
 				_, same := r.window(end - 1)
-				if before, after := time.Unix(end-1, 0).In(r.zone), time.Unix(end, 0).In(r.zone); end <= date || same != end || end%windowGrid != 0 ||
-					window != "hour" && before.Day() == after.Day() {
-					t.Fatalf("a %s in %q ends at %v", window, name, after)
+				before, after := time.Unix(end-1, 0).In(r.zone), time.Unix(end, 0).In(r.zone)
+				if end <= date || end%windowGrid != 0 {
+					t.Fatalf("a %s in %q ends at %d, want a multiple of %v after %d", window, name, end, windowGrid, date)
+				}
+				if same != end {
+					t.Fatalf("the last second of a %s in %q is in a window that ends at %d, want %d", window, name, same, end)
+				}
+				if window != "hour" && before.Day() == after.Day() {
+					t.Fatalf("a %s in %q ends at %v, want the beginning of a day", window, name, after)
 				}
 				date = end
 			}

@@ -90,8 +90,14 @@ func TestBusySemaphoresAndFloodsOfNamesStayWithinTheLimitsAndSpareAQuietOne(t *t
 	for name, ends := range added {
 		found, complete := all(l, name)
 		lost := len(ends) - len(found)
-		if lost > 0 && (name == "backup" || !at(ends[lost-1]).Before(complete)) || family(name) == "busy" && len(found) < 5000 {
-			t.Fatalf("%s has %d of %d leases, complete since %v", name, len(found), len(ends), complete)
+		if lost > 0 && name == "backup" {
+			t.Fatalf("the quiet %s has %d leases, want all %d", name, len(found), len(ends))
+		}
+		if lost > 0 && !at(ends[lost-1]).Before(complete) {
+			t.Fatalf("%s is complete since %v, want a time after %v, when a lost lease ended", name, complete, at(ends[lost-1]))
+		}
+		if family(name) == "busy" && len(found) < 5000 {
+			t.Fatalf("%s has %d of %d leases, want at least 5000", name, len(found), len(ends))
 		}
 		for i := 0; i < len(found); i += 7 {
 			if want := lease(name, ends[lost+i]); !reflect.DeepEqual(&found[i], want) {

@@ -40,8 +40,11 @@ func newAuthority(t *testing.T) *auth.Authority {
 // expect ends the test unless err has this kind; "" stands for no error.
 func expect(t *testing.T, kind string, err error) {
 	t.Helper()
-	if e, ok := errors.AsType[*engine.Error](err); kind == "" && err != nil || kind != "" && (!ok || e.Kind != kind) {
-		t.Fatalf("got %v, want %q", err, kind)
+	if kind == "" && err != nil {
+		t.Fatalf("got %v, want no error", err)
+	}
+	if e, ok := errors.AsType[*engine.Error](err); kind != "" && (!ok || e.Kind != kind) {
+		t.Fatalf("got %v, want the kind %s", err, kind)
 	}
 }
 

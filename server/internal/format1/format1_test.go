@@ -62,8 +62,9 @@ func TestDamageIsAnErrorOrAPauseAndNeverASilentLoss(t *testing.T) {
 		try := func(what string, content []byte) {
 			write(t, path, content)
 			got, err := readDirectory(dir, bootID, 0)
-			if err == nil && !maps.Equal(got.Records, want.Records) && (got.Pause != time.Hour || got.Leases != 1 || got.Semaphores != 1) {
-				t.Errorf("%s %s: %d leases, %d semaphores, pause %v", filepath.Base(path), what, got.Leases, got.Semaphores, got.Pause)
+			lostRecords := err == nil && !maps.Equal(got.Records, want.Records)
+			if lostRecords && (got.Pause != time.Hour || got.Leases != 1 || got.Semaphores != 1) {
+				t.Errorf("%s %s: got %d leases, %d semaphores and the pause %v, want 1, 1 and 1h", filepath.Base(path), what, got.Leases, got.Semaphores, got.Pause)
 			}
 		}
 		for _, size := range []int{0, 100, min(8192, len(sound)/2)} {

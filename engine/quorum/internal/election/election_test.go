@@ -110,8 +110,14 @@ func TestAPlanNeedsAQuorumThatRemembersOrElseEveryNode(t *testing.T) {
 		warm := remember >= 2
 		cold := !warm && voted >= 2 && voted+givenUp == 3
 		plan, ok := PlanTakeover(s)
-		if ok != (warm || cold) || plan.Cold != cold || (warm && len(plan.Voters) != remember) || (cold && len(plan.Voters) != voted) {
-			t.Fatalf("%+v\nhas the plan %+v, %t", s, plan, ok)
+		if ok != (warm || cold) || plan.Cold != cold {
+			t.Fatalf("%+v\ngot ok %t and cold %t, want %t and %t", s, ok, plan.Cold, warm || cold, cold)
+		}
+		if warm && len(plan.Voters) != remember {
+			t.Fatalf("%+v\ngot the voters %v, want the %d that remember", s, plan.Voters, remember)
+		}
+		if cold && len(plan.Voters) != voted {
+			t.Fatalf("%+v\ngot the voters %v, want all %d that voted", s, plan.Voters, voted)
 		}
 	}
 }
