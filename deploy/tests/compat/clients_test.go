@@ -194,3 +194,14 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 		}
 	})
 }
+
+// An older server refuses fields that it does not know, and run sets some fields unasked.
+func TestRunWorksAgainstReleasedServers(t *testing.T) {
+	eachRelease(t, releases[1:], func(t *testing.T, r released.Release) { // Release 0.1 had no run.
+		s := start(t, must(r.Program()), "--data=:memory:")
+		for _, flags := range []string{"", "--key nightly --holder anna --ttl 1m --priority 1 --attr tier=gold --cost tokens=1 --supersede main"} {
+			run(t, 0, current, strings.Fields("run db --limit 1 --url "+s.url+" "+flags+" -- true")...)
+			s.expect(200, "GET "+semaphores+"db", "").has(t, "status.in_use=0")
+		}
+	})
+}

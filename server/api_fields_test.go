@@ -1,0 +1,293 @@
+package server
+
+// These tests fail while a field of a request for permits is half added. Each field has a sample, which takes every way to the leader.
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/client"
+)
+
+// fieldSample is one field of a request, together with the fields that it needs.
+type fieldSample struct {
+	json message
+	// inGo is the same for the Go client. It is nil if the client's caller cannot set the field.
+	inGo *client.Request
+	// effect turns the request without the field into what the leader must get.
+	effect func(*engine.Acquire)
+}
+
+// fieldSamples returns the samples by the field's name in JSON. place is that of a request with the key "placed".
+func fieldSamples(place string) map[string]fieldSample {
+	type acquire = engine.Acquire
+	tier := map[string]string{"tier": "gold"}
+	cost := map[string]int64{"tokens": 5}
+	call := func(a *acquire) {
+		a.Key = "k"
+		a.Call = engine.Call{ID: "c", Attempt: 3}
+	}
+	return map[string]fieldSample{
+		"permits":    {message{"permits": 2}, &client.Request{Permits: 2}, func(a *acquire) { a.Wants[0].Permits = 2 }},
+		"wait":       {message{"wait": "10m"}, &client.Request{Wait: 10 * time.Minute}, func(a *acquire) { a.Wait = 10 * time.Minute }},
+		"ttl":        {message{"ttl": "7s"}, &client.Request{TTL: 7 * time.Second}, func(a *acquire) { a.TTL = 7 * time.Second }},
+		"holder":     {message{"holder": "anna"}, &client.Request{Holder: "anna"}, func(a *acquire) { a.Holder.Name = "anna" }},
+		"priority":   {message{"priority": -4}, &client.Request{Priority: -4}, func(a *acquire) { a.Priority = -4 }},
+		"limit":      {message{"limit": 9}, &client.Request{Limit: 9}, func(a *acquire) { a.Limit = 9 }},
+		"place":      {message{"place": place}, &client.Request{Place: place}, func(a *acquire) { a.Key = "placed" }},
+		"ticket":     {message{"ticket": ticketOf(place)}, nil, func(a *acquire) { a.Key = "placed" }},
+		"key":        {message{"key": "k"}, &client.Request{Key: "k"}, func(a *acquire) { a.Key = "k" }},
+		"attributes": {message{"attributes": tier}, &client.Request{Attributes: tier}, func(a *acquire) { a.Attributes = tier }},
+		"cost":       {message{"cost": cost}, &client.Request{Cost: cost}, func(a *acquire) { a.Cost = cost }},
+		"nested_in":  {message{"nested_in": "none"}, &client.Request{NestedIn: "none"}, func(a *acquire) { a.NestedIn = "none" }},
+		"supersede":  {message{"supersede": "main"}, &client.Request{Supersede: "main"}, func(a *acquire) { a.Supersede = "main" }},
+		"call":       {message{"key": "k", "call": "c", "attempt": 3}, nil, call},
+		"attempt":    {message{"key": "k", "call": "c", "attempt": 3}, nil, call},
+		"semaphore": {
+			message{"semaphore": "", "permits": message{"db": 1, "gpu": 2}},
+			&client.Request{Also: map[string]int{"gpu": 2}},
+			func(a *acquire) { a.Wants = append(a.Wants, engine.Want{Semaphore: "gpu", Permits: 2}) },
+		},
+		"supersede_holders": {
+			message{"supersede": "main", "supersede_holders": true},
+			&client.Request{Supersede: "main", SupersedeHolders: true},
+			func(a *acquire) {
+				a.Supersede = "main"
+				a.SupersedeHolders = true
+			},
+		},
+		"exclusive_key": {
+			message{"key": "k", "call": "c", "attempt": 3, "exclusive_key": true},
+			&client.Request{Key: "k", ExclusiveKey: true},
+			func(a *acquire) {
+				call(a)
+				a.ExclusiveKey = true
+			},
+		},
+		"create": {message{"create": message{"limit": 9}}, nil, func(a *acquire) {
+			a.Limit = 9
+			a.Create = &engine.Definition{Limit: 9}
+		}},
+	}
+}
+
+// fieldsForTheLeader returns the JSON names of a request's fields, except those that stay with the connection.
+func fieldsForTheLeader(request any) (names []string) {
+	for _, field := range reflect.VisibleFields(reflect.TypeOf(request)) {
+		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		if field.IsExported() && !slices.Contains([]string{"type", "ref", "grace"}, name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// mergedJSON returns one JSON object with the fields of all parts. Later parts win.
+func mergedJSON(parts ...message) string {
+	all := message{}
+	for _, part := range parts {
+		maps.Copy(all, part)
+	}
+	text, _ := json.Marshal(all) // Samples have only what JSON can hold.
+	return string(text)
+}
+
+// fieldProbe is a cluster whose policy records each request for db, and then denies it, so that no request affects the next.
+type fieldProbe struct {
+	replicas map[string]*replica
+	samples  map[string]fieldSample
+	arrived  chan engine.Acquire
+}
+
+func newFieldProbe(t *testing.T) *fieldProbe {
+	arrived := make(chan engine.Acquire, 100)
+	leader, others := leading(t, replicas(t, 2, func(c *Config) {
+		c.Engine.Weigh = func(a engine.Acquire, _ []engine.Semaphore) (engine.Acquire, error) {
+			arrived <- a
+			return a, &engine.Error{Kind: "denied_by_policy", Detail: "recorded"}
+		}
+	}))
+	leader.answers(201, "PUT", "/v1/semaphores/gpu", "limit=9")
+	leader.answers(201, "PUT", db, "limit=9&paused=true")
+	w := leader.open()
+	w.send(`{"type":"acquire","ref":"1","semaphore":"db","key":"placed","wait":"1h"}`)
+	place := w.expect("waiting")["place"].(string)
+	w.send(`{"type":"cancel","ref":"2","of":"1"}`)
+	leader.awaitWaiting(0)
+	recording := engine.Definition{Limit: 9, Policy: engine.Binding{Name: "recorder"}}
+	if _, _, err := leader.engine.Put(t.Context(), "db", recording, engine.Condition{}, "test"); err != nil {
+		t.Fatal(err)
+	}
+	return &fieldProbe{map[string]*replica{"the leader": leader, "a follower": others[0]}, fieldSamples(place), arrived}
+}
+
+// received returns what the leader got of the request that has this answer, without what differs each time.
+func (p *fieldProbe) received(t *testing.T, what string, answer any) (a engine.Acquire) {
+	t.Helper()
+	if len(p.arrived) == 0 {
+		t.Fatalf("%s: got %v, want the request to reach the policy", what, answer)
+	}
+	for len(p.arrived) > 0 { // A request that was resent arrives twice.
+		a = <-p.arrived
+	}
+	a.ID = ""
+	a.Arrival, a.Told = 0, 0
+	a.Wait = a.Wait.Round(5 * time.Minute)
+	if a.Key == a.Call.ID {
+		a.Key = ""
+	}
+	return a
+}
+
+// check sends a request without a field and with it. The two must differ by the effect of the field's sample.
+func (p *fieldProbe) check(t *testing.T, way, field string, send func(fieldSample) (answer any), ignored ...cmp.Option) {
+	t.Helper()
+	what := field + " in " + way
+	sample, ok := p.samples[field]
+	if !ok {
+		t.Errorf("%s has no sample; add one to fieldSamples", what)
+		return
+	}
+	want := p.received(t, way, send(fieldSample{inGo: &client.Request{}}))
+	got := p.received(t, what, send(sample))
+	if cmp.Equal(want, got, ignored...) {
+		t.Errorf("%s: the leader got the same as without the field, want the field to arrive", what)
+		return
+	}
+	sample.effect(&want)
+	if diff := cmp.Diff(want, got, ignored...); diff != "" {
+		t.Errorf("%s (-want +got):\n%s", what, diff)
+	}
+}
+
+func TestEveryFieldOfARequestArrivesOverREST(t *testing.T) {
+	t.Parallel()
+	p := newFieldProbe(t)
+	for role, s := range p.replicas {
+		for verb, request := range map[string]any{"acquire": acquireRequest{}, "hold": holdRequest{}, "consume": consumeRequest{}} {
+			for _, field := range fieldsForTheLeader(request) {
+				p.check(t, verb+" at "+role, field, func(sample fieldSample) any {
+					_, line := s.firstLine("POST", db+"/"+verb, mergedJSON(message{"wait": "5m"}, sample.json))
+					return line
+				})
+			}
+		}
+	}
+}
+
+func TestEveryFieldOfARequestArrivesOverTheChannel(t *testing.T) {
+	t.Parallel()
+	p := newFieldProbe(t)
+	for role, s := range p.replicas {
+		w := s.open()
+		for verb, request := range map[string]any{"acquire": acquireMessage{}, "consume": consumeMessage{}} {
+			for _, field := range fieldsForTheLeader(request) {
+				p.check(t, verb+" at "+role, field, func(sample fieldSample) any {
+					w.send("%s", mergedJSON(message{"type": verb, "ref": "1", "semaphore": "db", "wait": "5m"}, sample.json))
+					return w.expect("refused")
+				})
+			}
+		}
+	}
+}
+
+func newGoClient(t *testing.T, url string) *client.Client {
+	t.Helper()
+	c, err := client.New(client.Config{URL: url})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	return c
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+func TestEveryFieldOfARequestArrivesFromTheGoClient(t *testing.T) {
+	t.Parallel()
+	p := newFieldProbe(t)
+	c := newGoClient(t, p.replicas["a follower"].url)
+	for _, method := range []struct {
+		name    string
+		request any
+		call    func(client.Request) error
+	}{
+		{"Acquire", acquireMessage{}, func(r client.Request) error { return errorOf(c.Acquire(t.Context(), "db", r)) }},
+		{"Consume", consumeMessage{}, func(r client.Request) error { return errorOf(c.Consume(t.Context(), "db", r)) }},
+		{"Grant", acquireRequest{}, func(r client.Request) error { return errorOf(c.Grant(t.Context(), "db", r)) }},
+	} {
+		send := func(sample fieldSample) any {
+			r := *sample.inGo
+			r.Wait = max(r.Wait, 5*time.Minute)
+			return method.call(r)
+		}
+		for _, field := range fieldsForTheLeader(method.request) {
+			if p.samples[field].inGo != nil {
+				p.check(t, method.name, field, send, cmpopts.IgnoreFields(engine.Acquire{}, "Call")) // The client names its calls at random.
+			}
+		}
+	}
+}
+
+func TestEveryFieldOfTheGoClientsRequestHasASample(t *testing.T) {
+	t.Parallel()
+	notForTheLeader := []string{"Timeout", "ReleaseOnDisconnect", "Waiting"}
+	samples := slices.Collect(maps.Values(fieldSamples("place")))
+	for field := range reflect.TypeFor[client.Request]().Fields() {
+		setsField := func(s fieldSample) bool {
+			return s.inGo != nil && !reflect.ValueOf(*s.inGo).FieldByIndex(field.Index).IsZero()
+		}
+		if !slices.ContainsFunc(samples, setsField) && !slices.Contains(notForTheLeader, field.Name) {
+			t.Errorf("client.Request.%s has no sample; add one to fieldSamples", field.Name)
+		}
+	}
+}
+
+// A server refuses a field that it does not know. Since permitd run sets some fields unasked, it would fail against every older server.
+func TestEveryFieldIsLeftOutForAServerThatDoesNotAnnounceIt(t *testing.T) {
+	t.Parallel()
+	// These are the fields of release 0.2, which announces no features. The list never grows.
+	known := strings.Fields("type ref semaphore permits wait ttl holder priority limit place key attributes supersede supersede_holders grace")
+	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		conn, err := new(websocket.Upgrader).Upgrade(w, r, nil)
+		if err != nil {
+			return
+		}
+		defer func() { _ = conn.Close() }()
+		answer := message{"type": "welcome", "alive_ms": 15_000}
+		for conn.WriteJSON(answer) == nil {
+			var m message
+			if conn.ReadJSON(&m) != nil {
+				return
+			}
+			answer = message{"type": "pong", "ref": m["ref"], "clock_ms": 1}
+			if m["type"] == "acquire" {
+				unknown := slices.DeleteFunc(slices.Sorted(maps.Keys(m)), func(field string) bool { return slices.Contains(known, field) })
+				answer = message{"type": "refused", "ref": m["ref"], "status": 403, "kind": "denied_by_policy", "detail": fmt.Sprint("unknown fields ", unknown)}
+			}
+		}
+	}))
+	t.Cleanup(old.Close)
+	c := newGoClient(t, old.URL)
+	for field, sample := range fieldSamples("place") {
+		if sample.inGo == nil {
+			continue
+		}
+		if _, err := c.Acquire(t.Context(), "db", *sample.inGo); !strings.Contains(fmt.Sprint(err), "unknown fields []") {
+			t.Errorf("%s: got %v, want no unknown fields; send a new field only if the server announces its feature", field, err)
+		}
+	}
+}
