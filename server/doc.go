@@ -39,7 +39,7 @@
 //
 //	@title						permitd
 //	@version					1
-//	@description				Parameters go in a JSON object, a form or the query string, but secrets do not belong in the query string. Unknown fields are refused. Durations have a unit, as in `25s`.
+//	@description				Parameters go in a JSON object, a form or the query string, but secrets do not belong in the query string. Unknown fields are refused. Durations have a unit, as in `25s`. A `maxLength` counts bytes of UTF-8.
 //	@description				Answers are JSON. Ignore fields that you do not know, because later releases add fields. An error has a `kind` that never changes (RFC 9457).
 //	@description				Names are 1 to 200 bytes of UTF-8, escaped in the path. If a name is `.` or `..`, or a proxy rewrites `%2F`, put `-` in the path and the name in the query parameter `name`.
 //	@description				If the server requires tokens, taking permits needs the scope `lease`, reading needs `read`, and managing needs `operate`. Renewing and releasing need no token. Lists show only what your token may read.
