@@ -79,6 +79,9 @@ func (r *reader) waitThroughRestart(site string) {
 	for i, waiter := range waiters[1:] {
 		waiter.sees(place(i))
 	}
+
+	r.try(0, "permitd edit game --max-waiters 1")
+	opens(r.t, site+"?name=latecomer").sees("The room is full.")
 }
 
 // checkCaps asks for more than the page does, with the token of a visitor who has a seat, while other seats are free.
