@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/internal/storage"
 )
 
 // Refill fills budgets of a semaphore; see semaphore.State.Refill.

@@ -7,8 +7,17 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/semaphore"
+)
+
+// These are the first storage formats with a feature that the engine's caller provides. Compare them with [Engine.Format].
+const (
+	FormatHistory       = storage.FormatHistory       // The acts of operators are stored.
+	FormatKeyring       = storage.FormatKeyring       // The signing secret can be replaced.
+	FormatRealms        = storage.FormatRealms        // Signed tokens have realms.
+	FormatLenientConfig = storage.FormatLenientConfig // The configuration of a built-in policy need not be in its plain spelling.
 )
 
 // peersConnectWithin is how long after an election every running replica has connected to the new leader.

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/quorum"
-	"github.com/permitd/permitd/internal/storage"
 )
 
 // Most waiters are not stored, so a new leader begins without them and the replicas resend them. If it granted at once, the replica that

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/internal/storage"
 )
 
 // keyring is the cluster's secret and, from format 4, the replaced ones that signed leases which may still be held. These follow the

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/history"
+	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/internal/storage"
 )
 
 // ActsPrefix begins the keys of the values that record what operators did. Use them only from format 3 on.

@@ -7,7 +7,6 @@ import (
 	"strconv"
 
 	"github.com/permitd/permitd/engine"
-	"github.com/permitd/permitd/internal/storage"
 )
 
 // What operators did is stored in a ring of eventsMax records, so that the next leader can tell it, too.
@@ -57,7 +56,7 @@ func (s *Server) loadActs() error {
 
 // saveActs returns when the acts so far are stored, or cannot be now. A later call tries again.
 func (s *Server) saveActs() {
-	if s.engine.Format() < storage.FormatHistory || s.engine.Full() {
+	if s.engine.Format() < engine.FormatHistory || s.engine.Full() {
 		return
 	}
 	s.acts.turn <- struct{}{}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/internal/storage"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/diff"
@@ -209,7 +208,7 @@ func (s *Server) checkDefinition(d *definition) (engine.Definition, error) {
 		if err := s.cfg.Policies.CheckBinding(s.ctx, b); err != nil {
 			return engine.Definition{}, invalidDefinition(err)
 		}
-		if plain := policies.ReadBuiltinConfig(b.Name, b.Config, nil).Plain; plain != b.Config && s.engine.Format() < storage.FormatLenientConfig {
+		if plain := policies.ReadBuiltinConfig(b.Name, b.Config, nil).Plain; plain != b.Config && s.engine.Format() < engine.FormatLenientConfig {
 			return engine.Definition{}, &engine.Error{Kind: rules.ErrUpgradeRequired.Kind, Detail: fmt.Sprintf(
 				"an older server could not read this configuration of %s; write it as %.300q, or upgrade all servers and run `permitd upgrade finish`", b.Name, plain)}
 		}

@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/permitd/permitd/internal/storage"
+	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
@@ -88,7 +88,7 @@ func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *principa
 func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *principal) error {
 	ctx, cancel := context.WithTimeout(s.ctx, recoverTimeMax)
 	defer cancel()
-	if leader, _ := s.engine.Leader(); !leader.Self && leader.ID != "" && !forwarded(r) && s.engine.Format() >= storage.FormatKeyring {
+	if leader, _ := s.engine.Leader(); !leader.Self && leader.ID != "" && !forwarded(r) && s.engine.Format() >= engine.FormatKeyring {
 		return s.forward(w, r, who, leader, ctx.Done()) // it includes an election, which must not cancel the request
 	}
 	if err := decode(w, r, &struct{}{}); err != nil {

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/permitd/permitd/internal/storage"
+	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // The storage formats that this release reads and writes. They are not exported because they change between releases.

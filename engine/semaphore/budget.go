@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
-	"github.com/permitd/permitd/internal/storage"
+	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // Package budget counts the tokens. This file tells it which budgets apply to whom.

@@ -3,8 +3,8 @@ package semaphore
 import (
 	"slices"
 
+	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/internal/tombstone"
-	"github.com/permitd/permitd/internal/storage"
 )
 
 // A repetition can arrive after its lease has ended, and must not take a second permit. So an ended request is remembered for EndedKept:

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/permitd/permitd/internal/storage"
+	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // Queues are not stored. After a failover, each waiter asks the new leader again and says when it first arrived. Say a has waited for 60 s

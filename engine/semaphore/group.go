@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/permitd/permitd/internal/storage"
+	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // group is of requests that supersede each other, see Acquire.Supersede.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/quota"
-	"github.com/permitd/permitd/internal/storage"
+	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // A template such as user/* can have a million names, of which few are in use at a time. So a semaphore leaves the memory when it has been

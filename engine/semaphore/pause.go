@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"time"
 
-	"github.com/permitd/permitd/internal/storage"
+	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // pauseOf returns the Pause of d, which replaces old. A pause that goes on stays as it was, unless d gives a new reason.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
-	"github.com/permitd/permitd/internal/storage"
+	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // Balances are set from outside in two ways: a loss of data empties them, and an operator fills them.

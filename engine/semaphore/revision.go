@@ -5,7 +5,7 @@ import (
 	"hash/crc32"
 	"strconv"
 
-	"github.com/permitd/permitd/internal/storage"
+	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // A definition that is created again must not reuse a revision of the deleted one, or a stale Condition would hold for it. So the state

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/permitd/permitd/internal/storage"
+	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // graceMax is how long a client trusts a lease without a TTL after it has lost its connection, and with it the news of a revoke.

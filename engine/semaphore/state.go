@@ -11,8 +11,8 @@ import (
 	"github.com/permitd/permitd/engine/internal/definition"
 	"github.com/permitd/permitd/engine/internal/observation"
 	"github.com/permitd/permitd/engine/internal/quota"
+	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/internal/tombstone"
-	"github.com/permitd/permitd/internal/storage"
 )
 
 // State is all semaphores of a cluster, with their leases and queues. It is not safe for concurrent use.

@@ -13,7 +13,7 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 	"github.com/permitd/permitd/engine/internal/definition"
 	"github.com/permitd/permitd/engine/internal/observation"
-	"github.com/permitd/permitd/internal/storage"
+	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // Template defines the semaphores that match its pattern and are not declared.

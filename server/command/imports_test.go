@@ -29,11 +29,10 @@ func TestImportsGoOneWay(t *testing.T) {
 		}
 	}
 	// The rules import nothing of permitd but their parts, and these parts never see the state or a request.
-	parts := []string{"apierror", "budget", "codec", "definition", "observation", "quota", "slots", "tombstone"}
+	parts := []string{"apierror", "budget", "codec", "definition", "observation", "quota", "slots", "storage", "tombstone"}
 	for i, name := range parts {
 		parts[i] = own + "engine/internal/" + name
 	}
-	parts = append(parts, own+"internal/storage")
 	for _, name := range append(parts, own+"engine/semaphore") {
 		for _, dep := range packages[name] {
 			if strings.HasPrefix(dep, own) && !slices.Contains(parts, dep) {
@@ -49,7 +48,6 @@ func TestImportsGoOneWay(t *testing.T) {
 		"engine":            {own + "engine/redisnode", own + "engine/localnode", own + "policies", own + "server", websocket, wasm, redis, bolt, metrics},
 		batch:               {own},
 		textfile:            {own},
-		"internal/storage":  {own},
 		"policies/wasm":     {own},
 		"policies":          {own + "engine/redisnode", own + "engine/localnode", own + "server", websocket, redis, bolt, metrics},
 		"server":            {own + "engine/redisnode", own + "engine/localnode", own + "server/client", own + "server/command", redis, bolt},

@@ -49,7 +49,7 @@ func needProgram(t *testing.T) {
 
 // build returns the path of the program. It lists the source first, because Go's test cache knows only what a test reads itself.
 func build(t *testing.T) string {
-	for _, source := range []string{"main.go", "go.sum", "engine", "internal", "openapi", "policies", "server", "web"} {
+	for _, source := range []string{"main.go", "go.sum", "engine", "openapi", "policies", "server", "web"} {
 		_ = filepath.WalkDir("../../../"+source, func(string, fs.DirEntry, error) error { return nil }) // the build reports what is missing
 	}
 	path := filepath.Join(t.TempDir(), "permitd.exe") // Windows needs the suffix, and the others do not mind

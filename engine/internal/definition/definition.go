@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
-	"github.com/permitd/permitd/internal/storage"
+	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // Bounds and defaults of a definition. Package semaphore exports and explains them.

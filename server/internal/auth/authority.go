@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	"github.com/permitd/permitd/internal/storage"
 )
 
 const (
@@ -111,7 +110,7 @@ func (a *Authority) Issue(issuer *Principal, made Principal, ttl time.Duration) 
 		made.Issuer = issuer.Name
 	}
 	// Release 0.3 ignores realms: a key that is repeated at one of its servers would get a second lease.
-	if issuer.Semaphores != nil && made.Name != issuer.Name && a.Engine.Format() >= storage.FormatRealms {
+	if issuer.Semaphores != nil && made.Name != issuer.Name && a.Engine.Format() >= engine.FormatRealms {
 		made.Realm = cmp.Or(issuer.Realm, issuer.Name)
 	}
 	if err := a.mayIssue(issuer, &made); err != nil {

@@ -1,4 +1,4 @@
-// Package storage has the table of storage formats, which the engine and the server share.
+// Package storage has the table of storage formats.
 //
 // During an upgrade, a server of the older release may become the leader at any time. So a cluster keeps its format until an operator
 // finishes the upgrade, and uses only what every server of that format understands. Each constant names the first format with a feature:
