@@ -77,7 +77,7 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Con
 		return socket, nil
 	}
 	if _, ok := errors.AsType[websocket.HandshakeError](err); ok {
-		return nil, badRequest("", "%v", err)
+		return nil, badRequest("", "%v; if a proxy is in between, make it pass WebSockets on", err)
 	}
 	return nil, errClientLeft
 }

@@ -77,7 +77,7 @@ func readBalances(ctx context.Context, c *client.Client, name, share string) (li
 	case !refused:
 	case p.Kind == "not_found":
 		p.Kind = semaphore.ErrUpgradeRequired.Kind
-		p.Detail = "a release before 0.7 still runs on this server or on the leader: upgrade both"
+		p.Detail = "a release before 0.7 still runs on this server or on the leader: upgrade both" + orProxy(name)
 	case share != "" || !strings.Contains(name, "*"):
 	case p.Kind == semaphore.ErrUnknownSemaphore.Kind, p.Kind == "forbidden": // A token may be for only some of a template's names.
 		names, templateErr := collect(c.TemplateBalances(ctx, name))

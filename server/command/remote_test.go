@@ -145,6 +145,14 @@ func TestErrorsNameAProxyThatRewritesOrRefusesAnEscapedSlash(t *testing.T) {
 	}
 }
 
+func TestErrorsNameAProxyThatDoesNotPassWebSocketsOn(t *testing.T) {
+	front := inFrontOf(t, serve(t, "--data", ":memory:"), func(_ http.ResponseWriter, r *http.Request) bool {
+		r.Header.Del("Upgrade")
+		return false
+	})
+	expectAt(t, front, "consume api", exitUsage, "make it pass WebSockets on")
+}
+
 func TestReleaseAndAcquireOutlastARestartButRenewDoesNot(t *testing.T) {
 	server := serve(t, "--data", ":memory:")
 	restarting := func(statuses ...int) string {

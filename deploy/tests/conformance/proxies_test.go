@@ -116,7 +116,7 @@ func sendHeaders(t *testing.T, begin starter) {
 	a.order(order{Do: "connect", Client: "option", URL: front, Token: token, Headers: accessHeaders})
 	a.request("option", "gpu", request{Limit: 2}).expect("granted")
 	a.order(order{Do: "connect", Client: "both", Token: token, Headers: map[string]string{"Access-Id": "ci"}})
-	a.request("both", "gpu", request{}).isRejected("200")
+	a.request("both", "gpu", request{}).isRejected("PERMITD_HEADERS")
 	if !strings.Contains(t.Name(), "permitd_run") { // On the command line, each flag has its own variable.
 		a.connect("neither", front, token)
 		a.request("neither", "gpu", request{}).isRejected("200")

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 VALUE = re.compile(r"[ -~]+")
 OWN_NAME = re.compile(r"accept|connection|expect|host|transfer-encoding|upgrade|(content|sec-websocket)-.*")
+CHECK_PROXY = "check the URL, and pass the headers that a sign-in proxy needs, as with PERMITD_HEADERS"
 
 
 def split_headers(text: str) -> list[tuple[str, str]]:

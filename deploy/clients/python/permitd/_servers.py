@@ -16,7 +16,7 @@ from websockets.exceptions import ConnectionClosed, InvalidMessage, InvalidProxy
 from websockets.typing import Subprotocol
 from websockets.uri import parse_uri
 
-from ._headers import checked_headers, split_headers
+from ._headers import CHECK_PROXY, checked_headers, split_headers
 from ._request import Problem, problem_of
 from ._token import Token
 
@@ -26,7 +26,6 @@ LINES = Subprotocol("permitd.lines")  # several messages in a frame
 SUBPROTOCOLS = [LINES, Subprotocol("permitd.v1"), Subprotocol("permitd.revoke")]
 UNAUTHENTICATED = 4401  # close code
 ANSWER_MAX = 16 << 20  # bytes
-CHECK_PROXY = "check the URL, and pass the headers that a sign-in proxy needs, as with PERMITD_HEADERS"
 
 # At DEBUG, websockets logs headers and frames: the token and the secrets of leases.
 _wire_log = logging.getLogger("permitd.websockets")

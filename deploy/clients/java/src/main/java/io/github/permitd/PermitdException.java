@@ -54,9 +54,13 @@ public class PermitdException extends RuntimeException {
     String redirect = response.headers().firstValue("Location")
         .map(location -> " and was redirected to " + location.replaceFirst("[?#].*", "").replaceFirst("//[^/]*@", "//"))
         .orElse("");
-    String detail = request + " got HTTP status " + response.statusCode() + redirect + "; check the URL's scheme and path, and any proxy";
+    int status = response.statusCode();
+    String detail = request + " got HTTP status " + status + redirect + "; check the URL's scheme and path, and any proxy";
+    if (status < 400 || status == 401 || status == 403) {
+      detail += "; pass the headers that a sign-in proxy needs, as with PERMITD_HEADERS";
+    }
     PermitdException error = new PermitdException("unreachable", detail, "{}", cause);
-    error.unexpectedStatus = response.statusCode();
+    error.unexpectedStatus = status;
     return error;
   }
 
