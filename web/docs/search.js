@@ -97,4 +97,5 @@ list.addEventListener("click", event => {
 	input.value = "" // the result may be on this page, which is not loaded again
 	showResults()
 })
+addEventListener("hashchange", followMovedHeading)
 followMovedHeading()
