@@ -244,14 +244,14 @@ func TestEveryFieldOfARequestArrivesFromTheGoClient(t *testing.T) {
 
 func TestEveryFieldOfTheGoClientsRequestHasASample(t *testing.T) {
 	t.Parallel()
-	notForTheLeader := []string{"Timeout", "ReleaseOnDisconnect", "Waiting"}
+	notForTheLeader := []string{"Timeout", "ReleaseOnDisconnect", "StopGrace", "Waiting"}
 	samples := slices.Collect(maps.Values(fieldSamples("place")))
 	for field := range reflect.TypeFor[client.Request]().Fields() {
 		setsField := func(s fieldSample) bool {
 			return s.inGo != nil && !reflect.ValueOf(*s.inGo).FieldByIndex(field.Index).IsZero()
 		}
 		if !slices.ContainsFunc(samples, setsField) && !slices.Contains(notForTheLeader, field.Name) {
-			t.Errorf("client.Request.%s has no sample; add one to fieldSamples", field.Name)
+			t.Errorf("client.Request.%s has no sample; add one to fieldSamples, or list it in notForTheLeader", field.Name)
 		}
 	}
 }
