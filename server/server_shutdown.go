@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"runtime"
 	"time"
 )
 
@@ -65,6 +66,9 @@ func (s *Server) drainChannels(ctx context.Context) {
 		c.sendLocked(newDraining(len(all)))
 		c.closeLocked(closeRestart)
 		c.mu.Unlock()
+		if ctx.Err() == nil {
+			runtime.Gosched() // Otherwise thousands of goroutines become runnable at once, and every grant waits behind them.
+		}
 	}
 	done := make(chan struct{})
 	go func() {

@@ -57,6 +57,11 @@ func TestPatienceWithAFrozenServerCostsNoLease(t *testing.T) {
 			w.freeze("c", time.Minute)
 			w.stop("b")
 		},
+		"its connection is reset beside two frozen servers": func(w *world) {
+			w.cut("c", "anna", time.Minute)
+			w.cut("a", "anna", time.Minute)
+			w.reset("anna")
+		},
 		"the next server freezes after its welcome": func(w *world) {
 			w.kill("b")
 			time.Sleep(100 * time.Millisecond)
@@ -80,7 +85,7 @@ func TestPatienceWithAFrozenServerCostsNoLease(t *testing.T) {
 // `permitd run` stops its job when a third of the TTL is left.
 func TestPatienceWithAFrozenServerLeavesTheStopGraceUntouched(t *testing.T) {
 	t.Parallel()
-	for _, ttl := range []time.Duration{4 * time.Second, 6 * time.Second, 10 * time.Second, 15 * time.Second, 30 * time.Second} {
+	for _, ttl := range []time.Duration{4 * time.Second, 6 * time.Second, 10 * time.Second, 15 * time.Second, 20 * time.Second, 30 * time.Second} {
 		t.Run(ttl.String(), func(t *testing.T) {
 			inWorld(t, func(w *world) {
 				request := client.Request{Limit: 1, TTL: ttl, StopGrace: 10 * time.Second}
@@ -106,7 +111,9 @@ func TestPatienceWithAFrozenServerLeavesTheStopGraceUntouched(t *testing.T) {
 func TestAfterAResetBesideFrozenServersAHolderIsBackWithinASecond(t *testing.T) {
 	t.Parallel()
 	inWorld(t, func(w *world) {
-		lease := w.hold("anna", "a,b,c", 10*time.Second)
+		request := client.Request{Limit: 1, TTL: 10 * time.Second, StopGrace: 10 * time.Second}
+		lease, err := w.client("anna", "a,b,c", nil).Acquire(w.t.Context(), "db", request)
+		w.must(lease, err)
 		time.Sleep(3 * time.Second)
 		w.freeze("b", time.Minute)
 		w.freeze("c", time.Minute)
