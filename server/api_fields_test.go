@@ -284,6 +284,9 @@ func TestEveryFieldIsLeftOutForAServerThatDoesNotAnnounceIt(t *testing.T) {
 	c := newGoClient(t, old.URL)
 	for field, sample := range fieldSamples("place") {
 		if sample.inGo == nil {
+			if !slices.Contains([]string{"ticket", "create", "call", "attempt"}, field) {
+				t.Errorf("%s: got no sample for the Go client, want one in inGo", field)
+			}
 			continue
 		}
 		if _, err := c.Acquire(t.Context(), "db", *sample.inGo); !strings.Contains(fmt.Sprint(err), "unknown fields []") {

@@ -24,7 +24,7 @@ import (
 //	consuming  it is granted (all else is as in waiting)      (ended)     "consumed"
 //	held       the lease is renewed                           held        "renewed" or "expiring"
 //	           it is revoked                                  held        "revoked"
-//	           it is revoked, and the client lacks "revoked"  (ended)     "lost"
+//	           it is revoked, and the client knows no revoke  (ended)     "lost"
 //	           it ends, or is attached elsewhere              (ended)     "lost"
 //	           no leader answers a renewal                    (ended)     closeRestart
 //	           the client releases all of its permits         releasing
@@ -94,7 +94,8 @@ func (c *channel) acquire(m *acquireMessage) error {
 	if err := c.register(r); err != nil {
 		return err
 	}
-	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, true, m.deprecatedErrors(func(e engine.Event) { c.handleEvent(r, e) }))
+	const autoRenew = true
+	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, autoRenew, m.deprecatedErrors(func(e engine.Event) { c.handleEvent(r, e) }))
 	return nil
 }
 
@@ -113,7 +114,8 @@ func (c *channel) consume(m *consumeMessage) error {
 	if err := c.register(r); err != nil {
 		return err
 	}
-	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, false, func(e engine.Event) { c.handleEvent(r, e) })
+	const autoRenew = false
+	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, autoRenew, func(e engine.Event) { c.handleEvent(r, e) })
 	return nil
 }
 

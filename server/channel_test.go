@@ -82,7 +82,7 @@ func (w *wire) expect(want string) message {
 		m := w.next(want)
 		if !w.quick {
 			if err := serverMessages.Validate(m); err != nil { // whatever the test is about
-				w.t.Errorf("%v: %v", m, err)
+				w.t.Errorf("%v: got %v, want it to fit the schema", m, err)
 			}
 		}
 		switch m["type"] {

@@ -25,7 +25,7 @@ func TestParametersComeAsJSONAFormOrInTheQuery(t *testing.T) {
 		r.Header.Set("Content-Type", test.contentType)
 		var q acquireRequest
 		if err := decode(httptest.NewRecorder(), r, &q); err != nil {
-			t.Errorf("%+v: %v", test, err)
+			t.Errorf("%+v: got %v, want it to be decoded", test, err)
 			continue
 		}
 		if got := fmt.Sprint(struct {

@@ -19,17 +19,20 @@ import (
 //	a lease          clientSilent             It is no longer renewed, and is free when the TTL ends, whatever the grace.
 //	a lease          serverClosed             The same as with clientSilent.
 //	no grant yet     anything                 The request leaves the queue, and a grant on its way is taken back. With
-//	                                          a key, its place is kept for a while. An attach leaves the lease as it is.
+//	                                          a key, its place is kept for a while.
+//	an open attach   anything                 The lease is not released, and is free when its TTL ends.
 //
-// While a lease lives, its client can attach it over a new connection to any replica. Say a tab holds a lease with a TTL of 60 s and no grace:
+// A network fault can reset a connection too, which is what the grace is for. It never exceeds the TTL, and the client libraries ask for
+// one by default. So permitd.js does not rely on the disconnect, and sends "release" when its page is left. If such a tab crashes,
+// its permit stays taken for the grace.
+//
+// While a lease lives, its client can attach it over a new connection to any replica. Say a tab uses the WebSocket directly, and holds
+// a lease with a TTL of 60 s and no grace:
 //
 //   - The tab is closed. The browser closes the connection, and the next waiter gets the permit at once.
 //   - The network falls silent. The server goes on renewing until it notices, after 25 s. The permit is free 60 s after the last renewal.
 //   - The server restarts. The lease is stored, so the tab reconnects, attaches it and works on. Otherwise it expires as above. That also
 //     holds after a crash, when none of this code runs.
-//
-// A network fault can reset a connection too, which is what the grace is for. It never exceeds the TTL, and the client libraries ask for
-// one by default. So permitd.js does not rely on the disconnect, and sends "release" when its page is left.
 //
 // A lease from a REST acquire does not depend on any connection.
 

@@ -192,7 +192,7 @@ func TestAnswersFitTheirSchemas(t *testing.T) {
 		var v any
 		read(t, text, &v)
 		if err := doc.Components.Schemas[name].Value.VisitJSON(v); err != nil {
-			t.Errorf("%s: %s: %v", name, text, err)
+			t.Errorf("%s: %s: got %v, want it to fit the schema", name, text, err)
 		}
 	}
 }
@@ -213,7 +213,7 @@ func TestMessagesOfClientsFitTheSchema(t *testing.T) {
 		var m any
 		read(t, text, &m)
 		if err := clientMessages.Validate(m); err != nil {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("%s: got %v, want it to fit the schema", text, err)
 		}
 	}
 }
@@ -228,7 +228,7 @@ func TestHistoryFitsItsSchemaWithANameAndWithout(t *testing.T) {
 		var v any
 		read(t, s.answers(200, "GET", "/v1/history"+query, ""), &v)
 		if err := schema.VisitJSON(v); err != nil {
-			t.Errorf("%q: %v", query, err)
+			t.Errorf("%q: got %v, want it to fit the schema", query, err)
 		}
 	}
 }

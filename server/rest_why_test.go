@@ -56,7 +56,7 @@ func TestWhyChecksItsRequestAndFitsItsSchema(t *testing.T) {
 		var v any
 		read(t, s.answers(200, "GET", "/v1/why?q="+text, "", ops), &v)
 		if err := doc.Components.Schemas["whyAnswer"].Value.VisitJSON(v); err != nil {
-			t.Errorf("%q: %v", text, err)
+			t.Errorf("%q: got %v, want it to fit the schema", text, err)
 		}
 	}
 }

@@ -90,8 +90,8 @@ func newDraining(clients int) drainingMessage {
 	return drainingMessage{"draining", (reconnectMin + rand.N(spread)).Milliseconds()}
 }
 
-// lingerTime is how long a client has to read why its channel was closed. Some wait for the server to hang up, and so would its
-// successor.
+// lingerTime is how long a client has to read why its channel was closed. It is shorter during a shutdown, because a client
+// that waits for the server to hang up would delay the handover.
 func (s *Server) lingerTime() time.Duration {
 	if s.isDraining() {
 		return drainLinger

@@ -74,6 +74,35 @@ func TestEveryFieldOfALeaseSurvivesStoring(t *testing.T) {
 	}
 }
 
+// All flags of a filled value are true, so two that are swapped would not show.
+func TestEveryFieldThatIsAFlagOfALeaseIsStoredByItself(t *testing.T) {
+	t.Parallel()
+	for field := range reflect.TypeFor[Lease]().Fields() {
+		if field.Type.Kind() != reflect.Bool {
+			continue
+		}
+		lease := filled[Lease](t)
+		reflect.ValueOf(lease).Elem().FieldByIndex(field.Index).SetBool(false)
+		got := storedRecord(t, &request{id: lease.ID, lease: lease}).decoded(lease.ID).r.lease
+		if reflect.ValueOf(got).Elem().FieldByIndex(field.Index).Bool() {
+			t.Errorf("Lease.%s: got true after storing, want false", field.Name)
+		}
+	}
+}
+
+func TestEveryFieldThatALeaseSharesWithItsAcquireIsCopied(t *testing.T) {
+	t.Parallel()
+	a := filled[Acquire](t)
+	a.Wants = a.Wants[:1]
+	lease := reflect.ValueOf(a.newLease([]*semaphore{{}})).Elem()
+	for field, want := range reflect.ValueOf(a).Elem().Fields() {
+		got := lease.FieldByName(field.Name)
+		if got.IsValid() && !cmp.Equal(got.Interface(), want.Interface()) {
+			t.Errorf("Lease.%s: got %v, want %v; copy it in newLease", field.Name, got, want)
+		}
+	}
+}
+
 func TestEveryFieldOfALeaseRecordIsLoadedAndWrittenAgain(t *testing.T) {
 	t.Parallel()
 	loaded := filled[leaseRecord](t).decoded("id")

@@ -22,7 +22,9 @@ func TestARecoveryThroughAFollowerKeepsTheFormerLeadersLeases(t *testing.T) {
 	b.Restart()
 	c.Restart()
 	for _, url := range []string{leader, follower} {
-		advises := func(r result) bool { return r.code == 69 && strings.Contains(r.stderr, "`permitd nodes recover --without "+a.Addr+"`") }
+		advises := func(r result) bool {
+			return r.code == 69 && strings.Contains(r.stderr, "`permitd nodes recover --without "+a.Addr+"`")
+		}
 		awaitResult(t, "health names the command that helps", advises, "health", "--url", url)
 	}
 	r := permitd(t, "", "nodes", "recover", "--without", a.Addr, "--yes", "--url", follower)
