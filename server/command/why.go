@@ -54,7 +54,8 @@ func (r *remote) explainLostQuorum(err error) error {
 	return fmt.Errorf("%w\n"+
 		"This server grants, renews and frees nothing until most nodes are back.\n"+
 		"If it alone is cut off from them, other servers still work.\n"+
-		"Start the nodes that are down again, even if their data is gone.\n"+
+		"Start the nodes that have stopped, even if their data is gone.\n"+
+		"If a node runs, fix what its error says.\n"+
 		"See %s/docs/redis-failures#node-failure", err, strings.TrimRight(server, "/ "))
 }
 
