@@ -90,7 +90,7 @@ func (c *channel) acquire(m *acquireMessage) error {
 	acquire.Revocable = c.revocable
 	acquire.ExclusiveKey = m.ExclusiveKey
 	acquire.NestedIn = m.NestedIn
-	r := &channelRequest{ref: m.Ref, wants: acquire.Wants, semaphore: m.Semaphore, grace: time.Duration(m.Grace)}
+	r := &channelRequest{state: stateWaiting, ref: m.Ref, wants: acquire.Wants, semaphore: m.Semaphore, grace: time.Duration(m.Grace)}
 	if err := c.register(r); err != nil {
 		return err
 	}
@@ -124,7 +124,7 @@ func (c *channel) attach(m *attachMessage) error {
 	if err := m.Grace.within("grace", graceMax); err != nil {
 		return err
 	}
-	r := &channelRequest{ref: m.Ref, semaphore: m.Semaphore, grace: time.Duration(m.Grace)}
+	r := &channelRequest{state: stateWaiting, ref: m.Ref, semaphore: m.Semaphore, grace: time.Duration(m.Grace)}
 	if err := c.register(r); err != nil {
 		return err
 	}
