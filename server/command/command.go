@@ -22,7 +22,7 @@ import (
 )
 
 // Version is the release that this tree is, or is becoming. The build of a release sets it.
-var Version = "0.8.0"
+var Version = "0.9.0"
 
 func init() { cobra.EnableCommandSorting = false } // the help has the most useful first
 
