@@ -66,6 +66,10 @@ type Config struct {
 	// one header on each line. Authorization is allowed only without a token. The values appear in no error or log, and follow no
 	// redirect to another host. Default: none.
 	Headers string
+
+	// CAFile is the path of a PEM file with the certificate authorities to trust. It takes the place of TLS if that is
+	// nil. A new connection uses the file as it is then, or its last valid content. A pipe is read only once.
+	CAFile string
 }
 
 // Client talks to the servers of one cluster. All its leases share one connection, on which a server allows up to 200,000. It is safe
@@ -78,6 +82,9 @@ type Client struct {
 	channel *channel
 	warned  *warned
 	*system
+
+	// ca takes the place of tls. It is nil without Config.CAFile.
+	ca *caFile
 }
 
 // system is a client's clock and network. Client has it by pointer, because a struct with functions is not comparable.
@@ -120,12 +127,18 @@ func (c *Client) warn(warnings []string) {
 // New makes a client. It connects when it is first asked for something. It fails on an invalid URL, token or header, or if a file
 // cannot be read.
 func New(cfg Config) (*Client, error) {
-	cfg, err := cfg.withEnvironment()
-	if err != nil {
-		return nil, err
+	cfg = cfg.withEnvironment()
+	c := &Client{tls: cfg.TLS, log: cmp.Or(cfg.Log, slog.Default())}
+	var transport http.RoundTripper = newTransport(cfg.TLS)
+	if cfg.CAFile != "" && cfg.TLS == nil {
+		ca, err := openCAFile(cfg.CAFile)
+		if err != nil {
+			return nil, fmt.Errorf("CAFile or PERMITD_CA: %w", err)
+		}
+		c.ca = ca
+		transport = ca
 	}
-	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: cfg.TLS, MaxIdleConnsPerHost: 100, IdleConnTimeout: time.Minute}
-	c := &Client{http: cmp.Or(cfg.HTTP, &http.Client{Transport: transport}), tls: cfg.TLS, log: cmp.Or(cfg.Log, slog.Default())}
+	c.http = cmp.Or(cfg.HTTP, &http.Client{Transport: transport})
 	if t, ok := c.http.Transport.(*http.Transport); ok && c.tls == nil && t.TLSClientConfig != nil {
 		c.tls = t.TLSClientConfig.Clone()
 		c.tls.NextProtos = nil // a WebSocket needs HTTP/1.1

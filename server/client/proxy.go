@@ -55,7 +55,7 @@ func (c *Client) proxyFor(server string) (*url.URL, error) {
 
 // overTLS adds TLS to the connections that dial makes to a proxy.
 func (c *Client) overTLS(dial dialFunc, host string) dialFunc {
-	config := cmp.Or(c.tls, &tls.Config{}).Clone()
+	config := cmp.Or(c.currentTLS(), &tls.Config{}).Clone()
 	config.ServerName = cmp.Or(config.ServerName, host)
 	config.NextProtos = nil
 	return func(ctx context.Context, network, address string) (net.Conn, error) {

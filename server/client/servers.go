@@ -2,8 +2,6 @@ package client
 
 import (
 	"cmp"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -16,17 +14,15 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
-
-	"github.com/permitd/permitd/server/internal/textfile"
 )
 
 const defaultURL = "http://127.0.0.1:7707"
 
 // withEnvironment fills in a Config that has no URL. One with a URL stays as it is: the environment's token is meant for the
 // environment's server.
-func (cfg Config) withEnvironment() (Config, error) {
+func (cfg Config) withEnvironment() Config {
 	if cfg.URL != "" {
-		return cfg, nil
+		return cfg
 	}
 	cfg.URL = cmp.Or(os.Getenv("PERMITD_URL"), defaultURL)
 	if cfg.Token == "" && cfg.TokenFile == "" {
@@ -34,17 +30,8 @@ func (cfg Config) withEnvironment() (Config, error) {
 		cfg.TokenFile = os.Getenv("PERMITD_TOKEN_FILE")
 	}
 	cfg.Headers = cmp.Or(cfg.Headers, os.Getenv("PERMITD_HEADERS"))
-	if file := os.Getenv("PERMITD_CA"); file != "" && cfg.TLS == nil {
-		text, err := textfile.ReadFile(file, textfile.PEMMax)
-		if err != nil {
-			return cfg, fmt.Errorf("PERMITD_CA: %w", err)
-		}
-		cfg.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
-		if !cfg.TLS.RootCAs.AppendCertsFromPEM(text) {
-			return cfg, fmt.Errorf("PERMITD_CA: %s has no PEM certificates", file)
-		}
-	}
-	return cfg, nil
+	cfg.CAFile = cmp.Or(cfg.CAFile, os.Getenv("PERMITD_CA"))
+	return cfg
 }
 
 // endpoint is one server.

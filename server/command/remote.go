@@ -3,8 +3,6 @@ package command
 import (
 	"bufio"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -64,7 +62,7 @@ func (r *remote) prints(cmd *cobra.Command) {
 
 // client makes a client as the flags say.
 func (r *remote) client() (*client.Client, error) {
-	cfg := client.Config{URL: r.url, TokenFile: r.tokenFile, Headers: r.headers, Log: r.log}
+	cfg := client.Config{URL: r.url, TokenFile: r.tokenFile, Headers: r.headers, CAFile: r.ca, Log: r.log}
 	if r.tokenFile == "" {
 		token, err := textfile.Token([]byte(r.token))
 		if err != nil {
@@ -74,18 +72,11 @@ func (r *remote) client() (*client.Client, error) {
 	} else if advice := exposed(r.tokenFile); advice != "" {
 		fmt.Fprintln(os.Stderr, "permitd:", advice)
 	}
-	if r.ca != "" {
-		text, err := textfile.ReadFile(r.ca, textfile.PEMMax)
-		if err != nil {
-			return nil, misconfigured("--ca: %w", err)
-		}
-		cfg.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
-		if !cfg.TLS.RootCAs.AppendCertsFromPEM(text) {
-			return nil, misconfigured("--ca: %s has no PEM certificates", r.ca)
-		}
-	}
 	c, err := client.New(cfg)
 	if unread, ok := errors.AsType[*fs.PathError](err); ok {
+		if unread.Path == r.ca {
+			return nil, misconfigured("--ca: %w", unread)
+		}
 		return nil, misconfigured("--token-file: %w", unread)
 	}
 	if err != nil && r.headers != "" {
