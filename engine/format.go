@@ -115,7 +115,7 @@ func (l *leader) load() error {
 	} else if err != nil {
 		l.cfg.Log.Warn("the nodes lost part of their data, and these records cannot be used", "error", err)
 	}
-	l.warnIfOutdated()
+	l.warnOfLoss()
 	if l.values[quorum.KeyIncomplete] != "" {
 		l.state.EmptyBudgets()
 		l.cfg.Log.Warn("recent grants may be lost, so all budgets are emptied: rates refill by themselves, " +
@@ -128,14 +128,19 @@ func (l *leader) load() error {
 	return nil
 }
 
-// warnIfOutdated tells the operator if a recovery has brought back an old state, in which a limit may be higher than it should be.
-func (l *leader) warnIfOutdated() {
-	from := l.reign.Outdated()
-	if from.IsZero() {
+// warnOfLoss tells the operator if a recovery has found no state, or an old one in which a limit may be too high.
+func (l *leader) warnOfLoss() {
+	var warning string
+	switch from := l.reign.Outdated(); {
+	case l.reign.LostAll():
+		warning = "a recovery found no data and left the cluster empty, without semaphores, policies or leases: " +
+			"stop the servers and run `permitd restore` with a backup, or import your definitions again"
+	case !from.IsZero():
+		warning = "a recovery brought back outdated data from about " + from.UTC().Format(time.RFC3339) +
+			", and later changes are lost: import your definitions again"
+	default:
 		return
 	}
-	warning := fmt.Sprintf("a recovery brought back outdated data from about %s, and later changes are lost: import your definitions again",
-		from.UTC().Format(time.RFC3339))
 	l.cfg.Log.Warn(warning)
 	if l.cfg.Outdated != nil {
 		l.cfg.Outdated(warning)

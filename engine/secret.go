@@ -49,6 +49,13 @@ func (e *Engine) Verify(use string, text, signature []byte) (bool, error) {
 	return false, nil
 }
 
+// SecretMayBeOld reports that a loss of data before the present reign may have brought back a secret that had been
+// replaced. Only the leader can rule that out, so it is true on all other replicas.
+func (e *Engine) SecretMayBeOld() bool {
+	l := e.leader()
+	return l == nil || l.reign.SecretMayBeOld()
+}
+
 // macs are HMACs that have taken in their key, which costs more than a signature.
 var macs sync.Pool
 

@@ -569,11 +569,11 @@ func (s *Server) resolveIndexes(names []string) {
 	}
 }
 
-func (s *Server) withDeprecatedRecovery(without []string) any {
+func (n nodes) withDeprecatedRecovery(without []string) any {
 	return struct {
 		nodes
 		GivesUp []string `json:"gives_up"`
-	}{s.nodes(), []string{"what only " + strings.Join(without, " and ") + " knew; nothing is granted until the longest TTL has passed"}}
+	}{n, []string{"what only " + strings.Join(without, " and ") + " knew; nothing is granted until the longest TTL has passed"}}
 }
 
 // Routes

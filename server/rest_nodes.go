@@ -1,7 +1,9 @@
 package server
 
 import (
+	"bytes"
 	"context"
+	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -51,7 +53,7 @@ func (s *Server) noteOutdated(warning string) {
 	s.events.add(event{Type: "data_outdated", Reason: warning, act: true})
 }
 
-// outdatedWarning returns the warning of the last recovery that brought back outdated data, or "" if there is no recent one.
+// outdatedWarning returns the warning of the last recovery that found outdated data or none, or "" if there is no recent one.
 func (s *Server) outdatedWarning() string {
 	all, _ := s.events.after("")
 	for _, v := range slices.Backward(all) {
@@ -122,15 +124,41 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *princ
 		return err
 	}
 	if q.DryRun {
-		return sendJSON(w, http.StatusOK, s.withDeprecatedRecovery(q.Without))
+		return sendJSON(w, http.StatusOK, s.nodes().withDeprecatedRecovery(q.Without))
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeMax)
 	defer cancel()
 	if err := s.engine.Recover(ctx, q.Without); err != nil {
 		return newProblem(kindQuorumUnavailable, "%v", err)
 	}
+	// Only the leader stores events and knows what was lost. For it, the repeated recovery changes nothing.
+	if leader, changed := s.engine.Leader(); !leader.Self && !forwarded(r) && s.engine.Ready(ended) == nil {
+		body := encode(q)
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		r.ContentLength = int64(len(body))
+		r.URL.RawQuery = ""
+		return s.forward(w, r, who, leader, changed)
+	}
 	s.acted(r, who, event{Type: "nodes_recovered", Node: strings.Join(q.Without, ", "), Reason: q.Reason})
-	return sendJSON(w, http.StatusOK, s.withDeprecatedRecovery(q.Without))
+	result := s.nodes()
+	result.Warning = s.recoveryWarning()
+	return sendJSON(w, http.StatusOK, result.withDeprecatedRecovery(q.Without))
+}
+
+// recoveryWarning says what the recovery that has just ended may have lost, or returns "".
+func (s *Server) recoveryWarning() string {
+	var warnings []string
+	if leader, _ := s.engine.Leader(); !leader.Self {
+		warnings = append(warnings,
+			"this server does not reach the new leader, so it cannot tell what was lost: run `permitd nodes` there")
+	} else if warning := s.outdatedWarning(); warning != "" {
+		warnings = append(warnings, warning)
+	}
+	if s.engine.SecretMayBeOld() {
+		warnings = append(warnings, "signed tokens that you had ended may work again: "+
+			"if you have ever run `permitd token rotate-secret`, run it again")
+	}
+	return strings.Join(warnings, ". Also, ")
 }
 
 // resumeRequest ends the pause after a loss of data.

@@ -348,14 +348,11 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 		}
 		at = r.cfg.Now()
 	}
-	outdated := r.history.outdated
-	if plan.Outdated && outdated.IsZero() { // rule: a reign knows that its state is outdated
-		outdated = r.dateOf(plan)
-	}
+	lost := r.assessLoss(plan)
 	if plan.Cold { // rule: all nodes are reloaded after a cold start, as none has this batch
 		r.history = newHistory(r.history.state, Last{Term: p.Term, Number: base.Number, Clock: base.Clock})
 	}
-	r.history.outdated = outdated
+	r.history.loss = lost
 	r.becomeLeader(p, plan, base.Clock-at)
 }
 

@@ -14,7 +14,7 @@ type history struct {
 	bytes    int
 
 	writtenAt time.Time // writtenAt is when the newest batch was added.
-	outdated  time.Time // outdated is Reign.Outdated for the next reign. It is kept until a reign has begun to serve.
+	loss      loss      // loss is for the next reign. It is kept until a reign has begun to serve.
 }
 
 type batch struct {

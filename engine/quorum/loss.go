@@ -93,9 +93,44 @@ func (r *Replica) learnSecret(secret string) {
 	r.secret = cmp.Or(secret, r.secret)
 }
 
+// loss says what a state may lack after a cold start. The methods of Reign explain the fields.
+type loss struct {
+	outdated       time.Time
+	lostAll        bool
+	secretMayBeOld bool
+}
+
+// assessLoss returns what the planned state may lack, once that is the history. It adds to what an interrupted
+// takeover found, after which the state looks like this replica's own. The lock is held.
+func (r *Replica) assessLoss(plan election.Plan) loss {
+	found := r.history.loss
+	if plan.Outdated && found.outdated.IsZero() { // rule: a reign knows that its state is outdated
+		found.outdated = r.dateOf(plan)
+	}
+	empty := len(r.history.state) == 0
+	// To restarted replicas, empty nodes look like a first start. But a node that was given up may have had data.
+	gaveUpNodes := plan.Cold && len(plan.Voters) < len(r.links)
+	if empty && (plan.Lost || gaveUpNodes) {
+		found.lostAll = true
+	}
+	ledLast := !empty && plan.Source == "" && !plan.Outdated
+	makesNewSecret := empty && r.secret == ""
+	if plan.Lost && !ledLast && !makesNewSecret {
+		found.secretMayBeOld = true
+	}
+	return found
+}
+
+// LostAll reports that the reign began without any state, after a loss of data or after nodes were given up.
+func (t *Reign) LostAll() bool { return t.loss.lostAll }
+
+// SecretMayBeOld reports that the reign began after a loss of data, with a secret that may have been replaced before.
+// Only the replica that led last can rule that out, since any other may have missed the rotation.
+func (t *Reign) SecretMayBeOld() bool { return t.loss.secretMayBeOld }
+
 // Outdated returns from when the state is, if the reign began with one that is known to lack later batches. Otherwise it returns the
 // zero time. For a state from a node the time is an estimate, which is too late by the time that the cluster has since had no leader.
-func (t *Reign) Outdated() time.Time { return t.outdated }
+func (t *Reign) Outdated() time.Time { return t.loss.outdated }
 
 // dateOf returns when the last batch of the planned state was written. The lock is held.
 func (r *Replica) dateOf(plan election.Plan) time.Time {

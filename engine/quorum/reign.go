@@ -26,7 +26,7 @@ type Reign struct {
 	format   int               // format is what Format returns.
 	why      string            // why is what Why returns.
 	state    map[string]string // state is what State returns.
-	outdated time.Time         // outdated is what Outdated returns.
+	loss     loss              // loss says what state may lack.
 	announce string            // announce says how others reach this leader.
 	ahead    time.Duration     // ahead is how far the leader's clock is ahead of Config.Now.
 	wake     chan struct{}     // wake signals that a batch was committed, or that the reign is over.
@@ -268,7 +268,7 @@ func (r *Replica) becomeLeader(p Promise, plan election.Plan, ahead time.Duratio
 func (r *Replica) newReign(p Promise, plan election.Plan, ahead time.Duration) *Reign {
 	t := &Reign{
 		r: r, begin: p.Term, format: parseLabel(r.cluster.Name).format, announce: r.cfg.Announce, ahead: ahead,
-		outdated: r.history.outdated, progressAt: time.Now(), wake: make(chan struct{}, 1), done: make(chan struct{}),
+		loss: r.history.loss, progressAt: time.Now(), wake: make(chan struct{}, 1), done: make(chan struct{}),
 	}
 	if r.cfg.AnnounceFunc != nil {
 		t.announce = r.cfg.AnnounceFunc()
@@ -309,7 +309,7 @@ func (t *Reign) lead() {
 	}
 	t.leads = true
 	r.sawState = true
-	r.history.outdated = time.Time{}
+	r.history.loss = loss{}
 	r.updateLeader()
 	before := r.led
 	led := make(chan struct{})

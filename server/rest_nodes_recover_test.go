@@ -1,0 +1,170 @@
+package server
+
+import (
+	"context"
+	"net"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// recoveryScene has servers on the nodes a, b and c, in virtual time.
+type recoveryScene struct {
+	t         *testing.T
+	began     time.Time
+	nodes     []*quorum.Memory
+	wires     map[*replica][]*quorumtest.Wire
+	listeners sync.Map // listeners has the *pipes of each server that others can reach, by address.
+	lostA     bool
+
+	leader, follower *replica
+}
+
+func playRecovery(t *testing.T, play func(*testing.T, *recoveryScene)) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		s := &recoveryScene{t: t, began: time.Now(), wires: map[*replica][]*quorumtest.Wire{}}
+		s.nodes = []*quorum.Memory{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
+		s.leader = s.start("leader:1")
+		s.follower = s.start("follower:1")
+		s.leader.answers(201, "PUT", "/v1/semaphores/db", "limit=1")
+		time.Sleep(time.Second)
+		play(t, s)
+	})
+}
+
+func (s *recoveryScene) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	l, ok := s.listeners.Load(address)
+	if !ok {
+		return nil, os.ErrDeadlineExceeded
+	}
+	return l.(*pipes).dial(ctx, network, address)
+}
+
+// start starts a server, which need not become ready.
+func (s *recoveryScene) start(address string) *replica {
+	cfg := Config{Advertise: address, DialReplica: s.dial}
+	cfg.Engine.Now = func() time.Duration { return time.Since(s.began) + time.Second }
+	r := &replica{t: s.t}
+	for _, node := range s.nodes {
+		wire := quorumtest.NewWire(node)
+		s.wires[r] = append(s.wires[r], wire)
+		cfg.Engine.Nodes = append(cfg.Engine.Nodes, wire)
+	}
+	if s.lostA {
+		s.wires[r][0].Set(quorumtest.Silence)
+	}
+	var err error
+	if r.Server, err = New(cfg); err != nil {
+		s.t.Fatal(err)
+	}
+	l := &pipes{make(chan net.Conn), make(chan struct{})}
+	s.listeners.Store(address, l)
+	go func() { _ = r.Serve(l) }()
+	s.t.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		defer cancel()
+		_ = r.Shutdown(ctx)
+	})
+	time.Sleep(5 * time.Second)
+	return r
+}
+
+// lose has node a die, and restarts the others with a snapshot. The frozen servers reach no node from now on.
+func (s *recoveryScene) lose(left quorum.Snapshot, frozen ...*replica) {
+	s.lostA = true
+	for _, wires := range s.wires {
+		wires[0].Set(quorumtest.Silence)
+	}
+	for _, r := range frozen {
+		s.wires[r][1].Set(quorumtest.Silence)
+		s.wires[r][2].Set(quorumtest.Silence)
+	}
+	s.nodes[1].Restart(left)
+	s.nodes[2].Restart(left)
+	time.Sleep(15 * time.Second)
+}
+
+// rotateAfterSnapshot returns a snapshot with a secret that has since been replaced.
+func (s *recoveryScene) rotateAfterSnapshot() quorum.Snapshot {
+	old := s.nodes[1].Snapshot()
+	s.leader.answers(204, "POST", "/v1/secret/rotate", "")
+	time.Sleep(5 * time.Second)
+	if leader, _ := s.follower.engine.Leader(); leader.Self {
+		s.leader, s.follower = s.follower, s.leader
+	}
+	return old
+}
+
+// recoverAt returns the warning of a recovery, and checks its event.
+func (s *recoveryScene) recoverAt(r *replica) string {
+	s.t.Helper()
+	var got nodes
+	read(s.t, r.answers(200, "POST", "/v1/nodes/recover?reason=fire", "without=a"), &got)
+	events := r.answers(200, "GET", "/v1/events", "")
+	want := `"type":"nodes_recovered","by":"anonymous","address":"127.0.0.1","node":"a","reason":"fire"`
+	if strings.Count(events, want) != 1 {
+		s.t.Errorf("got the events %s, want one with %s", events, want)
+	}
+	return got.Warning
+}
+
+func TestARecoveryWithoutDataSaysThatTheClusterIsEmpty(t *testing.T) {
+	playRecovery(t, func(t *testing.T, s *recoveryScene) {
+		s.lose(quorum.Snapshot{}, s.leader)
+		contains(t, s.recoverAt(s.follower), "empty", "`permitd restore`")
+		s.follower.answers(404, "GET", "/v1/semaphores/db", "")
+		contains(t, s.start("later:1").answers(200, "GET", "/v1/nodes", ""), "empty", "`permitd restore`")
+	})
+}
+
+func TestARecoveryThatLooksLikeAFirstStartSaysThatTheClusterIsEmpty(t *testing.T) {
+	playRecovery(t, func(t *testing.T, s *recoveryScene) {
+		lacks(t, s.leader.answers(200, "GET", "/v1/nodes", ""), "warning")
+		s.lose(quorum.Snapshot{}, s.leader, s.follower)
+		warning := s.recoverAt(s.start("restarted:1"))
+		contains(t, warning, "empty", "`permitd restore`")
+		lacks(t, warning, "rotate-secret") // The secret is new.
+	})
+}
+
+func TestARecoveryFromASnapshotWarnsOfEndedTokens(t *testing.T) {
+	playRecovery(t, func(t *testing.T, s *recoveryScene) {
+		s.lose(s.rotateAfterSnapshot(), s.leader, s.follower)
+		restarted := s.start("restarted:1")
+		s.start("rival:1")
+		warning := s.recoverAt(restarted)
+		contains(t, warning, "`permitd token rotate-secret`")
+		lacks(t, warning, "empty")
+		restarted.answers(200, "GET", "/v1/semaphores/db", "")
+		lacks(t, restarted.answers(200, "GET", "/v1/events", ""), "data_outdated")
+	})
+}
+
+func TestARecoveryWithTheFormerLeadersDataWarnsOfNothing(t *testing.T) {
+	for _, at := range []string{"leader", "follower"} {
+		t.Run("at the "+at, func(t *testing.T) {
+			playRecovery(t, func(t *testing.T, s *recoveryScene) {
+				s.lose(s.rotateAfterSnapshot())
+				servers := map[string]*replica{"leader": s.leader, "follower": s.follower}
+				if got := s.recoverAt(servers[at]); got != "" {
+					t.Errorf("got the warning %q, want none", got)
+				}
+			})
+		})
+	}
+}
+
+func TestARecoveryThatCannotAskTheLeaderSucceedsAndSaysSo(t *testing.T) {
+	playRecovery(t, func(t *testing.T, s *recoveryScene) {
+		s.lose(quorum.Snapshot{})
+		s.listeners.Delete("leader:1")
+		contains(t, s.follower.answers(200, "POST", "/v1/nodes/recover", "without=a"), "cannot tell", "rotate-secret")
+	})
+}
