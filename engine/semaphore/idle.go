@@ -23,8 +23,8 @@ const (
 	// idleMany is how many names of templates may be idle before those with budgets are unloaded after idleKept.
 	idleMany = 1000
 	idleKept = time.Minute
-	// idleMax is the number of idle names from which each new name with budgets evicts another. That keeps a failover short: a new leader
-	// loads a balance in a quarter of the time that a semaphore takes.
+	// idleMax is the number of idle names from which each new name evicts another. That bounds their memory, and keeps
+	// a failover short: a new leader loads a balance in a quarter of the time that a semaphore takes.
 	idleMax = 10_000
 )
 

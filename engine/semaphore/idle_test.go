@@ -1,0 +1,54 @@
+package semaphore
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func TestIdleNamesWithoutBudgetsMakeRoomAndNothingIsForgotten(t *testing.T) {
+	t.Parallel()
+	w := newScripted()
+	w.State = New(100_000)
+	w.do(t, "template order/* limit=1", "template mail/* limit=1 min_hold=10m", "template api/* limit=1 quota=9/month",
+		"template team/* limit=1 share_by=tenant share_quota=9/month", "put order/declared limit=2",
+		"held: acquire order/held", "pause order/paused", "mail: acquire mail/1", "release mail",
+		"api: consume api/1 cost=7", "team: consume team/1 tenant=acme cost=7", "first: acquire order/first")
+	fence := func() int64 {
+		sem, _ := w.semaphores.Get("order/first")
+		fence, _, _ := sem.holders.Min()
+		return fence
+	}
+	before := fence()
+	w.do(t, "release first", "after 1s")
+
+	for i := range 10_100 { // The audit of w.do would take minutes here.
+		id := fmt.Sprint(i)
+		w.Acquire(w.now, Acquire{ID: id, Consume: true, Wants: []Want{{Semaphore: "order/" + id, Permits: 1}}})
+	}
+	if got, want := w.semaphores.Len(), 10_004; got != want {
+		t.Fatalf("%d names are in memory, want %d: the idle ones, and four that must stay", got, want)
+	}
+	for _, name := range []string{"order/first", "api/1", "team/1"} {
+		if _, loaded := w.semaphores.Get(name); loaded {
+			t.Errorf("%s is still in memory, although it is among the oldest", name)
+		}
+	}
+	w.do(t, "after 1s", "new leader")
+	for _, step := range []struct{ call, want string }{
+		{"a: acquire order/held", "a < refused"},
+		{"b: acquire order/paused", "paused"},
+		{"c: acquire mail/1", "retry after 9m58s"},
+		{"d: consume api/1 cost=1", "1 quota left"},
+		{"e: consume team/1 tenant=acme cost=3", "e < refused"},
+		{"f: acquire order/declared all_free", "order/declared[0-1]"},
+		{"g: acquire order/first", "g < granted"},
+	} {
+		if got := w.do(t, step.call); !strings.Contains(got, step.want) {
+			t.Errorf("%s: got %q, want %q in it", step.call, got, step.want)
+		}
+	}
+	if after := fence(); after <= before {
+		t.Errorf("the fence went from %d to %d, want it to grow", before, after)
+	}
+}
