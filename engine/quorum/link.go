@@ -22,6 +22,8 @@ const (
 	answerTimeout = 2 * time.Second
 	// warnEvery is how often at most the log gets a warning about a node, or the same reason for an election.
 	warnEvery = time.Minute
+	// reasonsMax is how many reasons why a node stays down are logged in each warnEvery.
+	reasonsMax = 3
 	// busyPollTrips is the number of round trips to a node between two polls, while writes are waiting.
 	busyPollTrips = 10
 )
@@ -53,6 +55,12 @@ type link struct {
 	warnedAt    time.Time  // warnedAt is when that warning was logged.
 	wasUp       bool       // wasUp says that the status has been "up", after which its changes are logged.
 	listedTwice bool       // listedTwice says that another node of the list is the same store.
+
+	// loggedReason is the last reason that was logged for the present outage.
+	loggedReason string
+	// reasons counts those that were logged since reasonsSince.
+	reasons      int
+	reasonsSince time.Time
 
 	requestedTerm int64         // requestedTerm is the term in which the node is asked for its vote on this connection.
 	votedTerm     int64         // votedTerm is the term in which it voted for this replica on this connection, or 0.
@@ -545,10 +553,27 @@ func (l *link) updateStatus() {
 			l.r.cfg.Log.Info("node is "+state, "node", l.node.Name(), "reason", reason)
 		}
 		l.wasUp = l.wasUp || state == "up"
+		l.loggedReason = ""
+	} else if state == "down" && l.wasUp && l.unwritable == nil {
+		l.logNewReason(reason)
 	}
 	l.status.State = state
 	l.status.Reason = reason
 	signal(l.r.wake)
+}
+
+// logNewReason logs why a node stays down. An outage often begins with no more than a closed connection, and only a
+// later attempt shows what to correct, such as a password. The lock is held.
+func (l *link) logNewReason(reason string) {
+	if time.Since(l.reasonsSince) >= warnEvery {
+		l.reasons = 0
+		l.reasonsSince = time.Now()
+	}
+	if reason != l.loggedReason && l.reasons < reasonsMax {
+		l.r.cfg.Log.Warn("node is still down", "node", l.node.Name(), "reason", reason)
+		l.loggedReason = reason
+		l.reasons++
+	}
 }
 
 // describeError says in few words what went wrong with a connection.

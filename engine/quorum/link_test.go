@@ -1,0 +1,34 @@
+package quorum_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+func TestNewReasonsForAnOutageAreLoggedButCannotFloodTheLog(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		var log strings.Builder
+		r := newCluster(t, 3).start("r1", func(cfg *quorum.Config) {
+			cfg.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+		})
+		r.leads(t)
+		r.wires[0].Set(func(context.Context, string, func() error) error { return fmt.Errorf("odd at %v", time.Now()) })
+		time.Sleep(150 * time.Second)
+		r.wires[0].Set(func(context.Context, string, func() error) error { return errors.New("wrong password") })
+		time.Sleep(5 * time.Minute)
+		r.Close()
+		for reason, want := range map[string]int{"odd at": 9, "wrong password": 1} {
+			if got := strings.Count(log.String(), reason); got != want {
+				t.Errorf("%d warnings say %q, want %d:\n%s", got, reason, want, &log)
+			}
+		}
+	})
+}
