@@ -72,6 +72,7 @@ final class Actor {
       }
       case "cancel" -> job.thread.interrupt();
       case "release" -> job.release.countDown();
+      case "shrink" -> new Thread(() -> job.shrink(order.count)).start();
       case "settle" -> {
         orEmpty(order.used).forEach(job.lease::settle);
         Optional.ofNullable(order.backoff).map(Actor::duration).ifPresent(job.lease::backoff);
@@ -138,6 +139,15 @@ final class Actor {
     lease.onLost().thenRun(order.linger ? () -> tell(order, "stopping", Map.of()) : release::countDown);
     while (!release.await(20, TimeUnit.MILLISECONDS)) {
       write();
+    }
+  }
+
+  private void shrink(int count) {
+    try {
+      lease.release(count);
+      tell(order, "shrunk", Map.of("slots", lease.slots(), "slot_names", lease.permits().get(0).slotNames()));
+    } catch (RuntimeException e) {
+      tell(order, "failed", Map.of("detail", describe(e)));
     }
   }
 

@@ -6,7 +6,10 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 
-/** The protocol state of a lease. It belongs to the event loop, except for isOver, release, and the volatile and final fields. */
+/**
+ * The protocol state of a lease. It belongs to the event loop, except for isOver, shrink, release, and the volatile and
+ * final fields.
+ */
 final class Grant {
   static final long GRACE_MS = 600_000;
   static final String GRACE = GRACE_MS + "ms";
@@ -17,6 +20,7 @@ final class Grant {
   volatile double until;
   volatile Map<String, Long> used = Map.of();
   volatile String backoff;
+  volatile boolean closing;
   boolean watched; // for expiry: not while its waiter compares the clocks
   boolean late; // it is over, and only its release is still to be delivered
 
@@ -27,7 +31,6 @@ final class Grant {
   private final Call call;
   private final Set<Connection.Socket> sockets = new HashSet<>(); // whose end may release the lease
   private final CompletableFuture<Void> outcome = new CompletableFuture<>(); // of the release
-  private volatile boolean closing;
   private double releasedAt = Clock.NEVER;
   private double retryAt = Clock.NEVER;
   private double end; // on the leader's clock
@@ -36,6 +39,10 @@ final class Grant {
   private boolean renewable = true;
   private boolean settlementRefused;
   private boolean ended;
+  /** The smallest number of permits that the program has asked to keep. */
+  private int keep = Integer.MAX_VALUE;
+  /** Is incomplete while the server has yet to confirm keep. */
+  private CompletableFuture<Void> shrunk = CompletableFuture.completedFuture(null);
 
   Grant(Channel channel, Message granted, String grace, Call call) {
     this.channel = channel;
@@ -49,6 +56,22 @@ final class Grant {
 
   boolean isOver() {
     return closing || lost.isDone();
+  }
+
+  /** Gives back all but this many permits. The future completes when that is confirmed, or the lease has ended. */
+  CompletableFuture<Void> shrink(int permits) {
+    CompletableFuture<Void> done = new CompletableFuture<>();
+    channel.execute(() -> {
+      keep = Math.min(keep, permits);
+      if (!ended && !isReleasing()) {
+        if (shrunk.isDone()) {
+          shrunk = new CompletableFuture<>();
+        }
+        sendKeep();
+      }
+      shrunk.thenAccept(done::complete);
+    });
+    return done;
   }
 
   CompletableFuture<Void> release() {
@@ -186,6 +209,7 @@ final class Grant {
   void finish(boolean confirmed) {
     ended = true;
     channel.grants.remove(id, this);
+    shrunk.complete(null);
     report(confirmed);
   }
 
@@ -211,6 +235,8 @@ final class Grant {
     }
     if (isReleasing()) {
       sendRelease();
+    } else if (attached) {
+      sendKeep();
     } else {
       noteSocket();
       Map<String, Object> fields = new HashMap<>(Map.of("lease", secret, "grace", grace));
@@ -220,6 +246,32 @@ final class Grant {
           answered(answer);
         }
       });
+    }
+  }
+
+  /** Sends an unconfirmed keep. On a new connection the attach comes first, since the lease may have moved. */
+  private void sendKeep() {
+    if (shrunk.isDone() || !attached || !channel.connection.isOpen()) {
+      return;
+    }
+    int sent = keep;
+    channel.send("release", Map.of("lease", secret, "keep", sent), answer -> {
+      if (sent == keep && !ended && !isReleasing()) { // Otherwise the answer to a later message decides.
+        keepAnswered(answer);
+      }
+    });
+  }
+
+  private void keepAnswered(Message answer) {
+    String kind = answer.text("kind");
+    if (answer.text("state").equals("held")) {
+      shrunk.complete(null);
+    } else if (answer.is("released")) {
+      lose("released", "somebody else has released the lease");
+    } else if (kind.startsWith("lease_") || kind.equals("unknown_lease")) {
+      answered(answer);
+    } else {
+      retryAt = Clock.now() + Channel.RETRY_MS;
     }
   }
 
@@ -248,6 +300,7 @@ final class Grant {
     String kind = answer.text("kind");
     if (answer.is("granted")) {
       extend(answer);
+      sendKeep();
     } else if (answer.is("released")) {
       finish(true);
     } else if (answer.number("status") >= 500 || kind.equals("too_many_requests")) {

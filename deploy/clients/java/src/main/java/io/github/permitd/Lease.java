@@ -20,7 +20,8 @@ public final class Lease implements AutoCloseable {
   private final Grant grant;
   private final Message granted;
   private final List<Permits> permits;
-  private final Permits own;
+  /** What the lease still has of the semaphore that acquire was called on. */
+  private volatile Permits own;
 
   Lease(Grant grant, Message granted, String semaphore) {
     this.grant = grant;
@@ -50,7 +51,7 @@ public final class Lease implements AutoCloseable {
 
   /** Returns the permits of all semaphores in the lease. */
   public List<Permits> permits() {
-    return permits;
+    return permits.size() == 1 ? List.of(own) : permits;
   }
 
   /** Returns the numbers, from 0, of the permits of the semaphore that acquire was called on. */
@@ -110,6 +111,42 @@ public final class Lease implements AutoCloseable {
   /** Notes that the semaphore should grant nothing for this long after the release, up to its backoff_max. */
   public void backoff(Duration pause) {
     grant.backoff = Message.duration(pause);
+  }
+
+  /**
+   * Gives back some permits, and keeps the lowest slots. Giving back all that are left is {@link #close}, and only that
+   * sends what {@link #settle} and {@link #backoff} have noted.
+   *
+   * <p>The lease shrinks at once, and the call waits up to 5 s for the server. If permits are left, it then returns
+   * without an error, since a repeated call would give back more. The client keeps trying while it has the lease.
+   *
+   * @throws IllegalArgumentException if count is negative, or more than the lease holds
+   * @throws IllegalStateException if the lease has several semaphores
+   * @throws LeaseLostException if the lease was lost
+   */
+  public void release(int count) {
+    Futures.join(giveBack(count));
+    if (grant.lost.isDone()) {
+      throw grant.lost.join().copy();
+    }
+  }
+
+  private synchronized CompletableFuture<Void> giveBack(int count) {
+    if (permits.size() > 1) {
+      throw new IllegalStateException("a lease of several semaphores is released only as a whole: call close()");
+    }
+    int held = grant.closing ? 0 : own.weight();
+    if (count < 0 || count > held) {
+      throw new IllegalArgumentException("cannot release " + count + " permits: the lease holds " + held);
+    }
+    int keep = held - count;
+    List<Integer> slots = own.slots().stream().limit(keep).toList();
+    List<String> slotNames = own.slotNames().stream().limit(keep).toList();
+    own = new Permits(own.semaphore(), own.requested(), keep, slots, slotNames, own.cost());
+    if (keep == 0) {
+      return grant.release();
+    }
+    return grant.shrink(keep).completeOnTimeout(null, Channel.RELEASE_TIMEOUT_MS, TimeUnit.MILLISECONDS);
   }
 
   /** {@link #close} without blocking. Cancelling the future does not stop the release. */
