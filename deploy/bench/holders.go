@@ -137,7 +137,7 @@ func (b *bench) idleRenewals() {
 	writes, cores := cost(b.permitd(b.redis(fsync...)...))
 	oldWrites, oldCores := cost(b.released(b.redis(fsync...)...))
 	b.atMost(30, writes, "writes a second")
-	b.atMost(0.5, cores/oldCores, "x the release")
+	b.keepsTime(cores, oldCores)
 	b.note = fmt.Sprintf("%.1f%% of a core beside %.1f%% and %.0f writes", 100*cores, 100*oldCores, oldWrites)
 }
 

@@ -39,16 +39,21 @@ func (b *bench) javaLone(nodes int) {
 
 // besideRedisson runs the same load through the Java client and through RPermitExpirableSemaphore, each in a JVM of its own.
 func (b *bench) besideRedisson(nodes int, load javaLoad) (ours, theirs sample) {
+	return b.besideRedis(nodes, b.javaDriver(load))
+}
+
+// javaDriver compiles the Java client, and returns a function that starts Driver.java and warms it up.
+func (b *bench) javaDriver(load javaLoad) func(url string) *driver {
 	dir := b.inCheckout("deploy/bench/peers/redisson")
 	target := b.TempDir()
 	classPath := b.mavenClassPath(dir) + ":" + filepath.Join(target, "classes") + ":" +
 		b.mavenClassPath(b.inCheckout("deploy/clients/java"), "-Dpermitd.target="+target, "compile")
-	return b.besideRedis(nodes, func(url string) *driver {
+	return func(url string) *driver {
 		d := b.startDriver("java", "-cp", classPath, filepath.Join(dir, "Driver.java"), url,
 			strconv.Itoa(load.callers), strconv.Itoa(load.semaphores), strconv.Itoa(load.permits), strconv.Itoa(load.holdMillis))
 		b.turn(d, jvmWarmUp, &sample{})
 		return d
-	})
+	}
 }
 
 // mavenClassPath runs Maven in dir, and returns the dependencies of its project.

@@ -17,6 +17,8 @@ var peerRows = []row{
 	{"redisson", "Java, 100 threads on 100 semaphores, fsync: three nodes beside Redisson on one", func(b *bench) { b.javaUncontended(3) }},
 	{"redisson-single", "the same on one node", func(b *bench) { b.javaUncontended(1) }},
 	{"redisson-embedded", "the same on the embedded store", func(b *bench) { b.javaUncontended(0) }},
+	{"sentinel", "the same on three nodes, beside Redisson with Sentinel and two replicas", (*bench).besideSentinel},
+	{"sentinelkilled", "a lone thread's longest pause when the leader or master is killed", (*bench).besideSentinelPause},
 	{"redisson10", "three nodes, 100 threads share 10 permits for 5 ms each", func(b *bench) { b.javaContended(3) }},
 	{"redisson10-single", "the same on one node", func(b *bench) { b.javaContended(1) }},
 	{"redisson1", "three nodes, a lone thread's pair, p50", func(b *bench) { b.javaLone(3) }},

@@ -16,9 +16,10 @@ import org.redisson.config.Config;
 
 /**
  * Acquires and releases with Redisson or with permitd's Java client, both with their default
- * settings. The arguments are a redis:// or http:// URL, the numbers of callers, of semaphores and
- * of permits in each, and the milliseconds for which a permit is held. Input and output are those
- * of deploy/bench/driver, followed by the p99 of a pair.
+ * settings. The arguments are an http:// URL, a redis:// URL or a list of Sentinels, then the
+ * numbers of callers, of semaphores and of permits in each, and the milliseconds for which a permit
+ * is held. Input and output are those of deploy/bench/driver, followed by the p99 of a pair. The
+ * input "pause" and a number of milliseconds measures a failover instead.
  */
 public final class Driver {
   private interface Semaphore {
@@ -42,7 +43,11 @@ public final class Driver {
 
   private static Function<String, Semaphore> redisson(String url, int permits) {
     Config config = new Config();
-    config.useSingleServer().setAddress(url);
+    if (url.contains(",")) {
+      config.useSentinelServers().setMasterName("main").addSentinelAddress(url.split(","));
+    } else {
+      config.useSingleServer().setAddress(url);
+    }
     RedissonClient client = Redisson.create(config);
     return name -> {
       RPermitExpirableSemaphore semaphore = client.getPermitExpirableSemaphore(name);
@@ -65,7 +70,12 @@ public final class Driver {
 
   private static void run(List<Semaphore> callers, long hold) throws Exception {
     ExecutorService threads = Executors.newFixedThreadPool(callers.size());
-    for (Scanner in = new Scanner(System.in); in.hasNextLong(); ) {
+    for (Scanner in = new Scanner(System.in); in.hasNext(); ) {
+      if (in.hasNext("pause")) {
+        in.next();
+        printPause(callers.get(0), in.nextLong());
+        continue;
+      }
       long began = System.nanoTime();
       long end = began + TimeUnit.MILLISECONDS.toNanos(in.nextLong());
       List<Future<List<Long>>> results =
@@ -79,6 +89,25 @@ public final class Driver {
       int n = all.size();
       System.out.println(n + " " + seconds + " " + all.get(n / 2) + " " + all.get(n * 99 / 100));
     }
+  }
+
+  /** Makes pairs for a time. Prints the most seconds between two grants, and the number of errors. */
+  private static void printPause(Semaphore semaphore, long millis) {
+    long granted = System.nanoTime();
+    long end = granted + TimeUnit.MILLISECONDS.toNanos(millis);
+    long longest = 0;
+    int errors = 0;
+    while (System.nanoTime() - end < 0) {
+      try {
+        AutoCloseable permit = semaphore.acquire();
+        longest = Math.max(longest, System.nanoTime() - granted);
+        granted = System.nanoTime();
+        permit.close();
+      } catch (Exception e) {
+        errors++;
+      }
+    }
+    System.out.println(Math.max(longest, System.nanoTime() - granted) / 1e9 + " " + errors);
   }
 
   private static List<Long> pairs(Semaphore semaphore, long hold, long end) throws Exception {

@@ -1,0 +1,59 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+)
+
+// startSentinels starts a master and two replicas with fsync, and three Sentinels that give a master up after 1 s.
+// It returns the master and the Sentinels' URLs.
+func (b *bench) startSentinels() (master *redistest.Server, urls string) {
+	master = redistest.Start(b, fsync...)
+	for range 2 {
+		replica := redistest.Start(b, append([]string{"--replicaof", "127.0.0.1 " + master.Port()}, fsync...)...)
+		replica.Await("master_link_status:up", "INFO")
+	}
+	var list []string
+	for _, sentinel := range redistest.StartSentinels(b, master, "sentinel down-after-milliseconds main 1000") {
+		sentinel.Await("slaves=2,sentinels=3", "INFO")
+		list = append(list, "redis://"+sentinel.Addr)
+	}
+	return master, strings.Join(list, ",")
+}
+
+func (b *bench) besideSentinel() {
+	start := b.javaDriver(javaLoad{callers: callers, semaphores: callers, permits: 1})
+	_, sentinels := b.startSentinels()
+	ours, theirs := b.alternate(start(b.permitd(b.redis(fsync...)...).url), start(sentinels))
+	b.report(ours.rate()/theirs.rate(), "x Redisson")
+	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s", ours.rate(), theirs.rate())
+}
+
+func (b *bench) besideSentinelPause() {
+	// With permits to spare, one that a failed call leaves taken does not lengthen the pause.
+	start := b.javaDriver(javaLoad{callers: 1, semaphores: 1, permits: 100})
+	servers := b.threeServers(b.redis(fsync...))
+	urls := servers[0].url + "," + servers[1].url + "," + servers[2].url
+	ours, ourErrors := b.javaPause(start(urls), func() { servers[0].end(syscall.SIGKILL) })
+	master, sentinels := b.startSentinels()
+	theirs, theirErrors := b.javaPause(start(sentinels), master.Kill)
+	b.report(ours/theirs, "x Redisson")
+	b.atMost(0, float64(ourErrors), "errors")
+	b.note = fmt.Sprintf("%.2f s beside %.2f s and %d errors", ours, theirs, theirErrors)
+}
+
+// javaPause calls kill while a driver makes pairs, and returns the longest time between two grants.
+func (b *bench) javaPause(d *driver, kill func()) (seconds float64, errors int) {
+	const length = 20 * time.Second
+	_, err := fmt.Fprintln(d.in, "pause", length.Milliseconds())
+	b.check(err)
+	time.Sleep(time.Second)
+	kill()
+	_, err = fmt.Fscanln(d.out, &seconds, &errors)
+	b.check(err)
+	return seconds, errors
+}
