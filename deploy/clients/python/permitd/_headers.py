@@ -6,7 +6,9 @@ from collections.abc import Iterable
 NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 VALUE = re.compile(r"[ -~]+")
 OWN_NAME = re.compile(r"accept|connection|expect|host|transfer-encoding|upgrade|(content|sec-websocket)-.*")
-CHECK_PROXY = "check the URL, and pass the headers that a sign-in proxy needs, as with PERMITD_HEADERS"
+CHECK_PROXY = (
+    "check the URL, and pass the headers that a sign-in proxy needs, as with PERMITD_HEADERS, one header on each line"
+)
 
 
 def split_headers(text: str) -> list[tuple[str, str]]:

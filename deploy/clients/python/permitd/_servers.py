@@ -16,6 +16,7 @@ from websockets.exceptions import ConnectionClosed, InvalidMessage, InvalidProxy
 from websockets.typing import Subprotocol
 from websockets.uri import parse_uri
 
+from ._ca import CAFile
 from ._headers import CHECK_PROXY, checked_headers, split_headers
 from ._request import Problem, problem_of
 from ._token import Token
@@ -57,7 +58,7 @@ class Servers:
     def __init__(self, url: str | None, token: str | None, tls: ssl.SSLContext | None, headers: Mapping[str, str] | None = None) -> None:
         self._given_tls = tls
         self._from_environment, self._made_during = not url, Servers.of_test
-        self._ca: str | None = None
+        self._ca: CAFile | None = None
         file = None
         header_pairs = list((headers or {}).items())
         if not url:  # only then: the environment's token is not meant for a server that the program names
@@ -67,7 +68,7 @@ class Servers:
             header_pairs = header_pairs or split_headers(os.environ.get("PERMITD_HEADERS", ""))
             if not tls and (ca := os.environ.get("PERMITD_CA")):
                 try:
-                    tls, self._ca = ssl.create_default_context(cafile=ca), os.path.abspath(ca)
+                    self._ca = CAFile(ca)
                 except OSError as error:
                     raise OSError(f"PERMITD_CA: cannot read certificates from {ca}: {error}") from error
         self._urls = [_parse(item.strip()) for item in url.split(",") if item.strip()] or [_parse("")]
@@ -100,8 +101,10 @@ class Servers:
     async def connect(self, turn: int, token: str) -> ClientConnection:
         """Opens a connection. The caller bounds the time."""
         url = self._urls[turn % len(self)]
-        if url.scheme == "wss" and not self._tls:
-            self._tls = ssl.create_default_context(cafile=self._ca)
+        if url.scheme == "wss" and self._ca:
+            self._tls = self._ca.current()
+        elif url.scheme == "wss" and not self._tls:
+            self._tls = ssl.create_default_context()
         subprotocols = list(SUBPROTOCOLS)
         headers = dict(self._headers)
         if not token.isascii():  # which a header cannot carry

@@ -137,7 +137,7 @@ final class Connection {
     Socket attempt = new Socket();
     socket = attempt;
     token = servers.token.current();
-    WebSocket.Builder builder = servers.http.newWebSocketBuilder()
+    WebSocket.Builder builder = servers.http().newWebSocketBuilder()
         .subprotocols(LINES, Servers.subprotocols(token)).connectTimeout(Duration.ofMillis((long) dialTimeout));
     servers.headers(server, token).forEach(builder::header);
     CompletableFuture.completedFuture(URI.create(server.url().replaceFirst("^http", "ws") + "/v1/ws"))

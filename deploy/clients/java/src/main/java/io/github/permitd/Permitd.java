@@ -83,7 +83,7 @@ public final class Permitd implements AutoCloseable {
       return this;
     }
 
-    /** Trusts the certificates in this PEM file instead of the JVM's trust store. */
+    /** Trusts the certificates in this PEM file instead of the JVM's trust store. The file may be replaced. */
     public Builder ca(Path pemFile) {
       this.ca = pemFile;
       return this;
@@ -102,18 +102,15 @@ public final class Permitd implements AutoCloseable {
      */
     public Permitd build() {
       if (url != null && !url.isBlank()) {
-        return new Permitd(new Servers(url, Token.of(token), headers.entrySet(), tls(ca)));
+        return new Permitd(new Servers(url, Token.of(token), headers.entrySet(), sslContext, ca));
       }
       Token secret = token != null && !token.isEmpty()
           ? Token.of(token)
           : env("PERMITD_TOKEN_FILE").map(Path::of).map(Token::in).orElseGet(() -> Token.of(System.getenv("PERMITD_TOKEN")));
       var extraHeaders = headers.isEmpty() ? Headers.split(env("PERMITD_HEADERS").orElse("")) : headers.entrySet();
       Path pemFile = ca != null ? ca : env("PERMITD_CA").map(Path::of).orElse(null);
-      return new Permitd(new Servers(env("PERMITD_URL").orElse("http://127.0.0.1:7707"), secret, extraHeaders, tls(pemFile)));
-    }
-
-    private SSLContext tls(Path pemFile) {
-      return sslContext != null || pemFile == null ? sslContext : Servers.trusting(pemFile);
+      String urls = env("PERMITD_URL").orElse("http://127.0.0.1:7707");
+      return new Permitd(new Servers(urls, secret, extraHeaders, sslContext, pemFile));
     }
 
     private static Optional<String> env(String name) {

@@ -56,8 +56,11 @@ public class PermitdException extends RuntimeException {
         .orElse("");
     int status = response.statusCode();
     String detail = request + " got HTTP status " + status + redirect + "; check the URL's scheme and path, and any proxy";
+    if (cause instanceof WebSocketHandshakeException && redirect.isEmpty() && status < 502) {
+      detail += "; a proxy may block WebSockets: make it pass WebSockets on";
+    }
     if (status < 400 || status == 401 || status == 403) {
-      detail += "; pass the headers that a sign-in proxy needs, as with PERMITD_HEADERS";
+      detail += "; pass the headers that a sign-in proxy needs, as with PERMITD_HEADERS, one header on each line";
     }
     PermitdException error = new PermitdException("unreachable", detail, "{}", cause);
     error.unexpectedStatus = status;

@@ -11,6 +11,7 @@ import java.net.http.HttpClient;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.BasicFileAttributes;
 import java.security.GeneralSecurityException;
 import java.security.KeyStore;
 import java.security.cert.Certificate;
@@ -43,20 +44,54 @@ final class Servers {
   }
 
   final List<Server> list;
-  final HttpClient http;
   final Token token;
   volatile boolean routed; // A URL has led to permitd, so a proxy's 404 is no sign of a wrong URL.
   private final Map<String, String> extraHeaders;
+  private final Path caFile;
+  // caVersion is the version of caFile that http trusts. It is null if there is no file to read again.
+  private String caVersion;
+  private HttpClient http;
 
-  Servers(String urls, Token token, Collection<Map.Entry<String, String>> extraHeaders, SSLContext tls) {
+  Servers(String urls, Token token, Collection<Map.Entry<String, String>> extraHeaders, SSLContext tls, Path caFile) {
     this.token = token;
     this.extraHeaders = Headers.checked(extraHeaders, !token.current().isEmpty());
     list = Arrays.stream(urls.split(",")).filter(url -> !url.isBlank()).map(url -> parse(url.strip())).toList();
     if (list.isEmpty()) {
       throw invalidUrl();
     }
+    this.caFile = caFile;
+    boolean usesFile = tls == null && caFile != null;
+    caVersion = usesFile ? versionOf(caFile) : null;
+    http = newHttpClient(usesFile ? trusting(caFile) : tls);
+  }
+
+  /** Returns a client that trusts what the CA file has now, or its last valid content. */
+  synchronized HttpClient http() {
+    String version = caVersion == null ? null : versionOf(caFile);
+    if (version != null && !version.equals(caVersion)) {
+      try {
+        http = newHttpClient(trusting(caFile));
+        caVersion = version;
+      } catch (IllegalArgumentException invalid) {
+        // The file may be in the middle of being replaced.
+      }
+    }
+    return http;
+  }
+
+  /** Returns what changes with a file's content. It is null for a missing file, and for a pipe, which could block. */
+  private static String versionOf(Path file) {
+    try {
+      BasicFileAttributes info = Files.readAttributes(file, BasicFileAttributes.class);
+      return info.isRegularFile() ? info.fileKey() + " " + info.size() + " " + info.lastModifiedTime() : null;
+    } catch (IOException missing) {
+      return null;
+    }
+  }
+
+  private static HttpClient newHttpClient(SSLContext tls) {
     HttpClient.Builder builder = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).executor(Futures.POOL).proxy(new Proxies());
-    http = (tls == null ? builder : builder.sslContext(tls)).build();
+    return (tls == null ? builder : builder.sslContext(tls)).build();
   }
 
   /** Returns the headers of a request or a handshake. They reach no other host, since the HTTP client follows no redirect. */
@@ -105,7 +140,7 @@ final class Servers {
         "invalid server URL: use host:port or http(s)://host:port/prefix, with commas between servers and no underscore in a host");
   }
 
-  static SSLContext trusting(Path pemFile) {
+  private static SSLContext trusting(Path pemFile) {
     try (InputStream in = Files.newInputStream(pemFile)) {
       KeyStore store = KeyStore.getInstance(KeyStore.getDefaultType());
       store.load(null, null);
