@@ -22,6 +22,10 @@ type historyColumns struct {
 	WaitP50MS    []float64   `json:"wait_p50_ms"`    // The median wait of the grants in that span, in milliseconds.
 	WaitP99MS    []float64   `json:"wait_p99_ms"`    // The 99th percentile of those waits, in milliseconds.
 
+	// Denials are the requests in the span before each time that a policy denied or failed on,
+	// or whose weight or cost could never be granted. They are not among the `refusals`.
+	Denials []int32 `json:"denials" validate:"optional"`
+
 	Cost        map[string][]float64          `json:"cost,omitempty"`          // What was spent of each budget in the span before each time. A lease counts when it ends.
 	ShareCost   map[string]map[string]float64 `json:"share_cost,omitempty"`    // What each of the 100 largest tenants has spent of each budget, during `share_cost_ms`.
 	ShareCostMS int64                         `json:"share_cost_ms,omitempty"` // The milliseconds that `share_cost` covers, which are the last 5 to 10 minutes.
@@ -109,6 +113,7 @@ func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *princi
 		h.OldestWaitMS = append(h.OldestWaitMS, v.OldestWait.Milliseconds())
 		h.Grants = append(h.Grants, v.Grants)
 		h.Refusals = append(h.Refusals, v.Refusals)
+		h.Denials = append(h.Denials, v.Denials)
 		h.WaitP50MS = append(h.WaitP50MS, milliseconds(v.WaitP50))
 		h.WaitP99MS = append(h.WaitP99MS, milliseconds(v.WaitP99))
 	}

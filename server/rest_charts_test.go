@@ -79,3 +79,30 @@ func TestSamplesOfUnequalLengthGiveTheTrueRate(t *testing.T) {
 		}
 	})
 }
+
+func TestDenialsAreCountedApartFromRefusals(t *testing.T) {
+	t.Parallel()
+	s := servePolicies(t)
+	s.answers(201, "PUT", "/v1/policies/gold", gold(t))
+	s.answers(201, "PUT", db,
+		`{"limit":8000,"budgets":{"tokens":{"rate":"9/1h"}},"policy":{"name":"gold","timeout":"500ms"}}`)
+	contains(t, s.answers(422, "POST", db+"/acquire", "permits=4001"), "weight_exceeds_limit")
+	contains(t, s.answers(422, "POST", db+"/acquire", "cost.tokens=10"), "cost_exceeds_burst")
+	contains(t, s.answers(500, "POST", db+"/acquire", "permits=6000"), "policy_failed")
+	s.take("db", "permits=4000")
+	s.answers(423, "POST", db+"/acquire", "wait=0&attr.tier=gold")
+	contains(t, s.answers(403, "POST", db+"/acquire", ""), "denied_by_policy")
+	s.metrics.Track(nil)
+
+	var h struct{ Grants, Refusals, Denials []int }
+	read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h)
+	var got [3]int
+	for i, series := range [][]int{h.Grants, h.Refusals, h.Denials} {
+		for _, n := range series {
+			got[i] += n
+		}
+	}
+	if want := [3]int{1, 1, 4}; got != want {
+		t.Errorf("grants, refusals and denials: got %v, want %v", got, want)
+	}
+}

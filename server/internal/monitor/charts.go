@@ -20,6 +20,9 @@ type Sample struct {
 	OldestWait, WaitP50, WaitP99            time.Duration
 	Cost                                    Costs
 
+	// Denials counts the requests that a policy turned down, or that were too large ever to be granted.
+	Denials int32
+
 	// Span is the time that the counts cover. It differs from SampleEvery after an election or a late tick.
 	Span time.Duration
 }

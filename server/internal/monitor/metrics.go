@@ -245,11 +245,17 @@ func (m meter) Refused(semaphore, kind string) {
 		t = m.of(semaphore)
 	}
 	t[series{acquiresTotal, kind}]++
-	if kind == "no_permit" || kind == "too_many_waiters" {
-		a := m.active[semaphore]
+	a := m.active[semaphore]
+	switch kind {
+	case "no_permit", "too_many_waiters":
 		a.refusals++
-		m.active[semaphore] = a
+	// The alert PermitdDeniesEverybody has the same kinds.
+	case policies.ErrDenied.Kind, policies.ErrFailed.Kind, rules.ErrWeight.Kind, rules.ErrCost.Kind:
+		a.denials++
+	default:
+		return
 	}
+	m.active[semaphore] = a
 }
 
 // Ended counts the end of a lease.

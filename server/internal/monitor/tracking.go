@@ -9,7 +9,7 @@ import (
 )
 
 // Only Config.Semaphores semaphores have a chart, and as many a metric label of their own. They are chosen anew with each sample:
-// first those in trouble, then by load, which is a decaying sum of grants, refusals, leases and waiters. Every new label is a new time
+// first those in trouble, then by load, which is a decaying sum of requests, leases and waiters. Every new label is a new time
 // series in Prometheus, so a semaphore only takes the place of another if it has more than twice the load.
 const (
 	loadDecay    = 0.98 // with each sample: half after three minutes
@@ -20,7 +20,7 @@ const (
 
 // activity is what a semaphore did since the last sample.
 type activity struct {
-	grants, refusals int32
+	grants, refusals, denials int32
 	// waits has the waiting times of up to waitsMax of these grants.
 	waits []time.Duration
 	cost  Costs
@@ -57,7 +57,7 @@ func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 	}
 	err = m.EachSemaphore(func(v *engine.Semaphore) {
 		a := active[v.Name]
-		load := loads[v.Name]*loadDecay + float64(int(a.grants+a.refusals)+v.Status.Leases+v.Status.Waiting)
+		load := loads[v.Name]*loadDecay + float64(int(a.grants+a.refusals+a.denials)+v.Status.Leases+v.Status.Waiting)
 		if load >= loadMin {
 			next[v.Name] = load
 		}
@@ -84,6 +84,7 @@ func (m *Monitor) extendCharts(charts map[string][]Sample, chosen []Ranked[Sampl
 		v.Span = span
 		v.Grants = a.grants
 		v.Refusals = a.refusals
+		v.Denials = a.denials
 		v.Cost = a.cost
 		if n := len(a.waits); n > 0 {
 			slices.Sort(a.waits)

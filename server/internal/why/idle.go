@@ -8,6 +8,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
@@ -110,6 +111,8 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 		outcome = "A new one would have to wait, or be refused."
 	case sem.HasDeletedTrial():
 		outcome = "Its template is deleted, so a new one must pass a limit. That defines the name anew, and the present holders count against it."
+	case d.Policy.Name != "":
+		outcome = "What a new one gets depends on the policy."
 	case d.ObserveOnly:
 		outcome = "A new one would be granted now."
 	case d.HasBudgets() || d.ShareBy != "":
@@ -119,6 +122,9 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 	}
 	if d.Policy.Name != "" {
 		f.say("The policy %s is asked first, and may deny it.", d.Policy.Name)
+		if r.asker.May(auth.ScopeOperate) == nil {
+			f.say("For its decisions, run `%s`.", cmdline.Format("policy log", d.Policy.Name))
+		}
 	}
 	for _, b := range st.Detail.Budgets {
 		f.say("The budget %s %s.", b.Name, outlook(b))

@@ -288,9 +288,19 @@ func TestOnlyTheUserOfALeaseCanSayThatItsHolderWaits(t *testing.T) {
 func TestAForecastPromisesNothingThatAPolicyMayDeny(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
-	s.put("db", engine.Definition{Limit: 1, Policy: engine.Binding{Name: "office-hours"}})
-	if got := s.why("db").Note; !strings.HasSuffix(got, "would be granted now. The policy office-hours is asked first, and may deny it.") {
-		t.Error(got)
+	for name, d := range map[string]engine.Definition{
+		"plain":   {Limit: 1},
+		"tenants": {Limit: 1, ShareBy: "tenant"},
+		"trial":   {Limit: 1, ObserveOnly: true},
+	} {
+		d.Policy.Name = "office-hours"
+		s.put(name, d)
+		want := "No request waits for " + name + ". What a new one gets depends on the policy. " +
+			"The policy office-hours is asked first, and may deny it. " +
+			"For its decisions, run `permitd policy log office-hours`."
+		if got := s.why(name).Note; !strings.HasSuffix(got, want) {
+			t.Errorf("got %q, want it to end with %q", got, want)
+		}
 	}
 }
 
