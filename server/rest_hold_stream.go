@@ -242,7 +242,8 @@ func (st *holdStream) write(line string) error {
 	case isTimeout(err):
 		return errClientSilent
 	}
-	return errClientLeft
+	// The kernel reports a timeout only once, and a read may have got it.
+	return st.disconnectError()
 }
 
 // textLine is like message, but for scripts: one word and its value.
