@@ -71,6 +71,11 @@ func (s *State) estimate(sem *semaphore, r *request, ahead int) Estimate {
 	if wanted := float64(sh.permits) + need; wanted < fair && wanted <= part { // It has fewer than the others, so it gets the next free permits.
 		return from.estimate(s.now, need, weight)
 	}
+	if sh.permits == 0 && ahead == 0 && part < weight && !sem.shares.budgetShort {
+		// There are more shares than permits, so r waits for one grant to each share whose turn comes earlier.
+		earlier := countBefore(sem.queue.candidates, sem.shares.candidateEntry(sh, r))
+		return from.estimate(s.now, need+float64(earlier)*weight, weight)
+	}
 	from.permits = part
 	if sh.permits > 0 && part >= weight { // Otherwise it takes turns with other shares, and waits for their holders.
 		from.held = cmp.Or(sh.holdTimes, sem.holdTimes)

@@ -104,3 +104,47 @@ func (w *workload) repeatJobs(c client, within time.Duration, report func(told, 
 		w.after(c.begins+within*time.Duration(i)/time.Duration(c.workers), work)
 	}
 }
+
+// A waiting room has 2 seats and 100 visitors, each a tenant of its own, who stay for 1.3 s and then queue again.
+func TestAVisitorsEstimateFallsWithItsPlaceInTheQueue(t *testing.T) {
+	t.Parallel()
+	if told := checkedEstimates(t, 1); told[0] < time.Minute || told[len(told)-1] > 2*time.Second {
+		t.Errorf("got the estimates %v, want them to fall from about 65s to about 1s", told)
+	}
+	checkedEstimates(t, 3)
+}
+
+// checkedEstimates returns what the last visitor is told while each other visitor has so many requests. It compares
+// each estimate with the wait that followed.
+func checkedEstimates(t *testing.T, requests int) []time.Duration {
+	const hold = 1300 * time.Millisecond
+	w := newWorkload(t)
+	w.define("api", Definition{Limit: 2, ShareBy: "tenant"})
+	for i := range 99 {
+		other := client{name: fmt.Sprint("visitor", i), workers: requests, hold: hold}
+		w.repeatJobs(other, 0, func(_, _ time.Duration) {})
+	}
+	var told, toldAt []time.Duration
+	var grantedAt time.Duration
+	w.after(10*time.Second, func() {
+		visitor := client{name: "last"}
+		w.acquireThen(visitor.request(WaitMax), func(e Event) {
+			if e.Waiting != nil {
+				told = append(told, e.Waiting.Estimate.Expected)
+				toldAt = append(toldAt, w.now)
+			} else if e.Granted != nil {
+				grantedAt = w.now
+			}
+		})
+	})
+	w.run(80 * time.Second)
+	if len(told) < 2 {
+		t.Fatalf("%d requests each: got the estimates %v, want several", requests, told)
+	}
+	for i, got := range told {
+		if want := grantedAt - toldAt[i]; (got - want).Abs() > hold {
+			t.Errorf("%d requests each: got the estimate %v, want about %v", requests, got, want)
+		}
+	}
+	return told
+}
