@@ -52,7 +52,7 @@ func TestBudgetsSharesTemplatesAndSlotsSurviveAChangeOfLeader(t *testing.T) {
 		{"throttled", "", 423, `"cause":"backoff"`},
 		{"jobs", "attr.customer=small", 423, `"cause":"share","share":"small","share_max":3`},
 		{"jobs", "attr.customer=acme", 200, ""},
-		{"jobs", "attr.customer=acme", 423, `the share \"acme\" of jobs would exceed its cap of 10`},
+		{"jobs", "attr.customer=acme", 423, `the tenant \"acme\" of jobs would exceed its cap of 10`},
 		{"deploy%2Fshop", "limit=5", 423, "1 of 1 permits"},
 		{"deploy%2Fmail", "", 200, ""},
 		{"staging", "", 200, `"slot_names":["c"]`},
@@ -86,7 +86,7 @@ func TestCostsAndSlotNamesGoOverHoldStreamAndChannel(t *testing.T) {
 		t.Errorf("got Retry-After %q, want 85000 to 86401, since a token takes a day", retry)
 	}
 	h := s.holds("cost.tokens=60&wait=1h")
-	contains(t, fmt.Sprint(h.expect("waiting")), "cause:budget", "budget:tokens", "detail:the budget tokens of db is short")
+	contains(t, fmt.Sprint(h.expect("waiting")), "cause:budget", "budget:tokens", "detail:db has too little left")
 	contains(t, s.answers(200, "GET", db, ""), `"blocked":{"cause":"budget","budget":"tokens"}`, `"balances":{"tokens":40}`)
 	contains(t, s.answers(200, "GET", "/metrics", ""), `permitd_budget_balance{budget="tokens",semaphore="db"} 40`)
 	w.send(`{"type":"release","ref":"2","lease":"%s","used":{"tokens":40}}`, granted["lease"])

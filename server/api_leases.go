@@ -158,27 +158,20 @@ func obstacleOf(o rules.Obstacle) obstacle { return obstacle{o.Cause, o.Budget, 
 
 // explainObstacle says in a sentence why a request waits; "" if the leader did not say.
 func explainObstacle(o rules.Obstacle) string {
-	left := duration(max(time.Second, o.For.Round(time.Second)))
+	left := timeLeft(o)
 	switch o.Cause {
 	case rules.CausePermits:
 		return fmt.Sprintf("too few permits of %s are free", o.Semaphore)
 	case rules.CauseBudget:
-		owner := o.Semaphore
-		why := ""
-		if o.Share != "" {
-			owner = fmt.Sprintf("the share %q of %s", o.Share, o.Semaphore)
-		}
+		text := explainBudget(o, "the wait is")
 		if o.Lost {
-			why = ": it was emptied after a loss of data; permitd refill fills it"
+			text += "; fill it with `permitd refill`"
 		}
-		if o.For >= rules.ForecastMax {
-			return fmt.Sprintf("the budget %s of %s is short, and refills too slowly to wait for%s", o.Budget, owner, why)
-		}
-		return fmt.Sprintf("the budget %s of %s is short for about %s%s", o.Budget, owner, left, why)
+		return text
 	case rules.CauseBackoff:
 		return fmt.Sprintf("%s grants nothing for another %s: a holder asked for a backoff", o.Semaphore, left)
 	case rules.CauseShare:
-		return fmt.Sprintf("the share %q of %s would exceed its cap of %d", o.Share, o.Semaphore, o.ShareMax)
+		return fmt.Sprintf("the tenant %q of %s would exceed its cap of %d", o.Share, o.Semaphore, o.ShareMax)
 	case rules.CauseReserved:
 		return fmt.Sprintf("what is free of %s is reserved for an older request, which polls or needs other semaphores too", o.Semaphore)
 	case rules.CauseRevoking:
@@ -190,3 +183,20 @@ func explainObstacle(o rules.Obstacle) string {
 	}
 	return ""
 }
+
+// explainBudget says which budget cannot pay, and for how long. waitWords introduce that time.
+func explainBudget(o rules.Obstacle, waitWords string) string {
+	text := fmt.Sprintf("%s has too little left in its budget %q", o.Semaphore, o.Budget)
+	if o.Share != "" {
+		text = fmt.Sprintf("the tenant %q of %s", o.Share, text)
+	}
+	if o.Lost {
+		text += ", which was emptied after a loss of data"
+	}
+	if o.For >= rules.ForecastMax {
+		return text + "; it refills too slowly to wait for"
+	}
+	return fmt.Sprintf("%s; %s about %s", text, waitWords, timeLeft(o))
+}
+
+func timeLeft(o rules.Obstacle) duration { return duration(max(time.Second, o.For.Round(time.Second))) }

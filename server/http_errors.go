@@ -174,7 +174,7 @@ var waysOut = map[string]string{
 var waysOutOfWaiting = map[string]string{
 	rules.CausePermits:    "wait longer, or raise the limit with `permitd resize`",
 	rules.CauseReserved:   "wait longer, or find that request with `permitd why`",
-	rules.CauseBudget:     "wait that long, or raise the budget with `permitd edit`",
+	rules.CauseBudget:     "to allow more, raise the budget with `permitd edit`",
 	rules.CauseBackoff:    "wait that long, or shorten future backoffs with `permitd edit --backoff-max`",
 	rules.CauseShare:      "wait longer, or raise the cap with `permitd edit --share-max` or --share-override",
 	rules.CausePaused:     "`permitd resume` ends a pause, and `permitd edit --disabled-slots=` enables all slots",
@@ -297,9 +297,13 @@ var ended = func() context.Context {
 
 // noPermit is the problem of a request that was not granted in time.
 func noPermit(r *engine.Refusal) *problem {
-	p := newProblem(kindNoPermit, "%d of %d permits of %s are in use, %d requests wait", r.InUse, r.Limit, r.Semaphore, r.Waiting)
+	waiting := fmt.Sprintf("%d requests wait", r.Waiting)
+	if r.Waiting == 1 {
+		waiting = "1 request waits"
+	}
+	p := newProblem(kindNoPermit, "%d of %d permits of %s are in use, %s", r.InUse, r.Limit, r.Semaphore, waiting)
 	if r.Limit == rules.LimitMax { // A pure rate has this limit without anybody asking for it.
-		p.Detail = fmt.Sprintf("%d permits of %s are in use, %d requests wait", r.InUse, r.Semaphore, r.Waiting)
+		p.Detail = fmt.Sprintf("%d permits of %s are in use, %s", r.InUse, r.Semaphore, waiting)
 	}
 	switch {
 	case r.Paused && r.Disabled < r.Limit:
@@ -311,6 +315,8 @@ func noPermit(r *engine.Refusal) *problem {
 			max(time.Second, r.Resting.Round(time.Second)))
 	case r.InUse > r.Limit:
 		p.Detail += "; the limit was lowered, and nothing is granted until use fits"
+	case r.Obstacle.Cause == rules.CauseBudget && !r.Paused:
+		p.Detail = explainBudget(r.Obstacle, "try again in")
 	case r.Obstacle.Cause != "" && r.Obstacle.Cause != rules.CausePermits && !r.Paused:
 		p.Detail = explainObstacle(r.Obstacle)
 	case r.Cooling > 0:
@@ -322,7 +328,7 @@ func noPermit(r *engine.Refusal) *problem {
 	switch cause := cmp.Or(r.Obstacle.Cause, rules.CausePermits); {
 	case cause == rules.CausePermits && r.Cooling > 0:
 		p.Detail += "; wait longer, or shorten it with `permitd edit --min-hold`"
-	case cause == rules.CauseBudget && r.Obstacle.For > quotaWaitMax:
+	case cause == rules.CauseBudget && (r.Obstacle.Lost || r.Obstacle.For > quotaWaitMax):
 		p.Detail += "; fill it with `permitd refill`, or raise the budget with `permitd edit`"
 	default:
 		p.Detail += "; " + waysOutOfWaiting[cause]

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
@@ -48,6 +49,32 @@ func TestARequestThatGotNoPermitIsToldWhatWouldHelp(t *testing.T) {
 			t.Errorf("%q: got %q, want %q in it", cause, detail, want)
 		}
 	}
+}
+
+// Released middleware cuts off the last clause, and shows the rest to callers who cannot run commands.
+func TestARefusalIsPlainAndNamesCommandsOnlyInItsLastClause(t *testing.T) {
+	t.Parallel()
+	const spent = `sms has too little left in its budget "daily"`
+	for want, o := range map[string]rules.Obstacle{
+		spent + "; try again in about 1h":             {For: time.Hour},
+		spent + "; it refills too slowly to wait for": {For: rules.ForecastMax},
+
+		`the tenant "acme" of ` + spent + "; try again in about 1s":               {Share: "acme"},
+		spent + ", which was emptied after a loss of data; try again in about 1s": {Lost: true},
+	} {
+		o.Cause = rules.CauseBudget
+		o.Semaphore = "sms"
+		o.Budget = "daily"
+		got := noPermit(&engine.Refusal{Obstacle: o}).Detail
+		advice, found := strings.CutPrefix(got, want+"; ")
+		if !found || strings.Contains(advice, "; ") || !strings.Contains(advice, "`permitd ") {
+			t.Errorf("got %q, want %q and one clause with a command", got, want)
+		}
+		if got := explainObstacle(o); strings.Contains(got, "try again") {
+			t.Errorf("a waiter got %q, want no advice to try again", got)
+		}
+	}
+	contains(t, noPermit(&engine.Refusal{Waiting: 1}).Detail, ", 1 request waits; ")
 }
 
 func TestEveryErrorHasItsStatus(t *testing.T) {

@@ -72,7 +72,7 @@ func TestATerminalCountsIdleNamesAndShowsRatesWhilePipesListAll(t *testing.T) {
 	for _, name := range []string{"key/a", "key/b", "key/c", "key/spent", "key/spent"} {
 		ok(t, "consume", name, url)
 	}
-	expectRun(t, 75, "short", "", "consume", "key/spent", url)
+	expectRun(t, 75, "too little left", "", "consume", "key/spent", url)
 	ok(t, "acquire", "key/held", "--ttl", "1h", url)
 	for command, want := range map[string]string{
 		"ls": "SEMAPHORE LIMIT IN_USE FREE WAITING OLDEST_WAIT STATE RATE LEFT\n" +
@@ -103,7 +103,7 @@ func TestARefillOfOverAYearIsNotToldAsAboutAYear(t *testing.T) {
 	url := "--url=" + serve(t, "--data", inMemory)
 	ok(t, "create", "api", "--rate", "1/366d,burst=10k", url)
 	ok(t, "consume", "api", "--cost", "requests=10k", url)
-	expectRun(t, 75, "the budget requests of api is short, and refills too slowly to wait for; fill it with `permitd refill`", "", "consume", "api", "--cost", "requests=10k", url)
+	expectRun(t, 75, "its budget \"requests\"; it refills too slowly to wait for; fill it with `permitd refill`", "", "consume", "api", "--cost", "requests=10k", url)
 }
 
 // readInConsole has the console read each form of its input, write the result into a form, and read that again. A refusal is null.

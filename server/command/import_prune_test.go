@@ -232,7 +232,7 @@ func TestATemplateThatIsRenamedKeepsWhatItsNamesHaveSpent(t *testing.T) {
 	imports(t, url, "templates: {key*"+slow, "declared the template key*\nremoved key/own → the template key* (limit 1000000)\n"+
 		"removed the template key/* → the template key* (limit 1000000)\n", "--prune")
 	for _, name := range []string{"key/a", "key/own"} {
-		expectRun(t, exitNoPermit, "is short", "", "consume", name, "--url", url)
+		expectRun(t, exitNoPermit, "has too little left", "", "consume", name, "--url", url)
 	}
 }
 
