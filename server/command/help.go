@@ -73,13 +73,16 @@ func printWrapped(out io.Writer, line string) {
 }
 
 // textWidth returns how many columns a text may take, or 0 if out is no terminal or does not tell its size.
-func textWidth(out io.Writer) int {
+func textWidth(out io.Writer) int { return min(terminalWidth(out), textWidthMax) }
+
+// terminalWidth returns how many columns out has, or 0 if that is unknown.
+func terminalWidth(out io.Writer) int {
 	file, ok := out.(*os.File)
 	if !ok {
 		return 0
 	}
 	width, _, _ := term.GetSize(int(file.Fd())) // It is 0 after an error.
-	return min(width, textWidthMax)
+	return width
 }
 
 // wrap breaks a text into lines of up to width columns, and joins them with lineBreak. Without a width it changes nothing.

@@ -5,8 +5,10 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -38,10 +40,39 @@ func errorText(cmd *cobra.Command, args []string, err error) string {
 	if _, untrusted := errors.AsType[x509.UnknownAuthorityError](err); untrusted && cmd.Flag("ca") != nil {
 		return text + "; pass the CA certificate with --ca or PERMITD_CA"
 	}
+	if refusedBy(err) == listenDefault {
+		return text + "\n" + serveHint
+	}
 	if isTerminal(cmd.ErrOrStderr()) { // An import says this of a pure rate.
 		return strings.ReplaceAll(text, fmt.Sprint("the limit stays ", semaphore.LimitMax), "the limit stays as it is")
 	}
 	return text
+}
+
+const serveHint = "start `permitd serve`"
+
+// refusedBy returns the address that refused a connection, or "" for any other error.
+func refusedBy(err error) string {
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Addr != nil && errors.Is(op, syscall.ECONNREFUSED) {
+		return op.Addr.String()
+	}
+	return ""
+}
+
+// connectionFailure says briefly why no server has answered, and begins with the cause.
+func connectionFailure(err error) string {
+	if address := refusedBy(err); address == listenDefault {
+		return "connection refused; " + serveHint
+	} else if address != "" {
+		return "connection refused by " + address
+	}
+	if lookup, ok := errors.AsType[*net.DNSError](err); ok {
+		return lookup.Err + ": " + lookup.Name
+	}
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Addr != nil {
+		return fmt.Sprintf("%v at %v", op.Err, op.Addr)
+	}
+	return err.Error()
 }
 
 // didYouMean suggests the subcommands that are near to what was typed. It returns "" if none is near.

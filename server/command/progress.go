@@ -96,6 +96,9 @@ func (p *progress) show() {
 	case p.now == nil:
 	case kindOf(p.now.Err) == "key_in_use":
 		text += " · " + p.now.Err.Error()
+	case p.now.Err != nil && isTerminal(p.to):
+		// The terminal cuts off the end of the line.
+		text = connectionFailure(p.now.Err) + " · " + text
 	case p.now.Err != nil:
 		text += " · no answer yet: " + p.now.Err.Error()
 	default:

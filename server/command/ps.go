@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -74,19 +72,6 @@ func leaseRow(l *client.LeaseInfo, p *client.Permits) []string {
 		p.Semaphore, l.ID, strconv.Itoa(p.Weight), cmp.Or(strings.Join(p.SlotNames, ","), slots(p.Slots)), l.Holder, l.Address, parse.FormatAge(millis(l.AgeMS)), ends,
 		l.Share, formatAmounts(p.Cost), reason,
 	}
-}
-
-// printWideTable prints rows with more columns behind those of header, and leaves out the last of these if they are empty in all rows.
-func printWideTable(out io.Writer, header string, rows [][]string, more ...string) error {
-	columns := append(strings.Fields(header), more...)
-	width := len(columns)
-	for width > len(strings.Fields(header)) && !slices.ContainsFunc(rows, func(row []string) bool { return row[width-1] != "" }) {
-		width--
-	}
-	for i := range rows {
-		rows[i] = rows[i][:width]
-	}
-	return printTable(out, strings.Join(columns[:width], " "), rows)
 }
 
 // slots writes numbers of permits with runs shortened: 0-3,7.

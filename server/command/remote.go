@@ -12,9 +12,7 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
-	"regexp"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/mattn/go-isatty"
@@ -170,35 +168,6 @@ func (p jsonPrinter) Write(text []byte) (int, error) {
 func say(w io.Writer, format string, args ...any) {
 	fmt.Fprintln(w, "permitd:", parse.Printable(fmt.Sprintf(format, args...)))
 }
-
-// printTable prints rows for people on a terminal, or else with tabs between and no header, for scripts.
-func printTable(w io.Writer, header string, rows [][]string) error {
-	for _, row := range rows {
-		for i, cell := range row {
-			row[i] = parse.Printable(cell)
-		}
-	}
-	if !isTerminal(w) {
-		for _, row := range rows {
-			if _, err := fmt.Fprintln(w, strings.Join(row, "\t")); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-	var table strings.Builder
-	t := tabwriter.NewWriter(&table, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, strings.ReplaceAll(header, " ", "\t"))
-	for _, row := range rows {
-		fmt.Fprintln(t, strings.Join(row, "\t"))
-	}
-	_ = t.Flush() // A strings.Builder never fails.
-	_, err := io.WriteString(w, trailingSpaces.ReplaceAllString(table.String(), ""))
-	return err
-}
-
-// trailingSpaces matches the padding of a row's last cells, which a narrow terminal would wrap into an empty line.
-var trailingSpaces = regexp.MustCompile(`(?m) +$`)
 
 // isTerminal reports whether a person reads or types there.
 func isTerminal(file any) bool {

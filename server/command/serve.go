@@ -11,7 +11,9 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"os/exec"
 	"os/signal"
+	"path/filepath"
 	"runtime"
 	"runtime/debug"
 	"strings"
@@ -29,6 +31,7 @@ import (
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/declare"
+	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/memlimit"
 	"github.com/permitd/permitd/web"
 )
@@ -418,7 +421,17 @@ func (s *serving) announce(stdout io.Writer, at net.Addr) (tryIt string) {
 	if runtime.GOOS == "windows" { // which has no permitd run
 		return "Try it: permitd acquire backup --limit 1" + flags
 	}
-	return "Try it: permitd run backup --limit 1" + flags + " -- sleep 10"
+	return "Try it: " + programName() + " run backup --limit 1" + flags + " -- sleep 10"
+}
+
+// programName returns what to type in any directory to run permitd: its name if it is installed, or else its path.
+// A program of another name may have embedded this package, and need not have the other commands.
+func programName() string {
+	path, _ := os.Executable() // It is "" after an error.
+	if _, err := exec.LookPath("permitd"); err == nil || filepath.Base(path) != "permitd" {
+		return "permitd"
+	}
+	return cmdline.Quote(path)
 }
 
 // local is an address at which programs on this machine reach a listener.

@@ -67,7 +67,7 @@ func testServing(t *testing.T) {
 			t.Errorf("%s: %d %s, want %s", path, status, contentType, want)
 		}
 	}
-	suggestion := s.await(`Try it: permitd (.*)\n`)
+	suggestion := s.await(`Try it: \S+ (.*)\n`)
 	s.want(0, "", strings.Fields(strings.Replace(suggestion, "sleep 10", "true", 1))...)
 }
 
