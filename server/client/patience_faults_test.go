@@ -1,0 +1,172 @@
+package client_test
+
+// This file combines faults of the client's own server, of the next server in its list, and of the node. Virtual time
+// has no CPU, so only `make bench` shows what patience gains in a crowd.
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+// outage has faults that happen together. The server a leads at first.
+type outage struct {
+	// servers is the client's list.
+	servers string
+	// own and next say what happens to the first two servers of that list.
+	own, next string
+	// stall is how long the node has stalled by then.
+	stall time.Duration
+}
+
+// inject returns when the stall is over and the servers have failed.
+func (o outage) inject(w *world) {
+	w.separate("node", o.stall, w.servers...)
+	time.Sleep(o.stall)
+	fail := func(server, how string) {
+		switch how {
+		case "killed":
+			w.kill(server)
+		case "stopped":
+			w.dying.Go(func() { w.stop(server) })
+		case "frozen":
+			w.freeze(server, 30*time.Second)
+		case "isolated":
+			w.isolate(server, 30*time.Second)
+		}
+	}
+	fail(o.servers[2:3], o.next)
+	fail(o.servers[:1], o.own)
+}
+
+const holdersPerWorld = 10
+
+// stoppedHolders counts the holders whose validity falls to their stop grace. Their renewals are spread evenly.
+func (o outage) stoppedHolders(w *world, request client.Request) int {
+	request.Limit = holdersPerWorld
+	end := time.Now().Add(o.stall + 2*request.TTL)
+	var stopped atomic.Int64
+	var holders sync.WaitGroup
+	for range holdersPerWorld {
+		lease, err := w.client("anna", o.servers, nil).Acquire(w.t.Context(), "db", request)
+		w.must(lease, err)
+		holders.Go(func() {
+			for time.Now().Before(end) {
+				spare := lease.Validity() - request.StopGrace
+				if spare <= 0 {
+					stopped.Add(1)
+					return
+				}
+				time.Sleep(spare)
+			}
+		})
+		time.Sleep(request.TTL / 3 / holdersPerWorld)
+	}
+	o.inject(w)
+	holders.Wait()
+	return int(stopped.Load())
+}
+
+// In a crowd, the handshakes of those who left would overload the servers.
+func TestHoldersStayWithAHealthyFollowerWhileRenewalsAreLate(t *testing.T) {
+	t.Parallel()
+	for _, o := range []outage{
+		{servers: "b,a,c", next: "killed"},
+		{servers: "b,a,c", next: "frozen"},
+		{servers: "b,a,c", stall: 2 * time.Second},
+	} {
+		t.Run(fmt.Sprintf("%+v", o), func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				stopped := o.stoppedHolders(w, client.Request{TTL: 10 * time.Second})
+				reconnects := w.dialsOf("anna", w.servers...) - holdersPerWorld
+				if stopped != 0 || reconnects != 0 {
+					w.t.Errorf("got %d lost leases and %d reconnects, want none", stopped, reconnects)
+				}
+			})
+		})
+	}
+}
+
+func TestHoldersWorkOnThroughSeveralFaults(t *testing.T) {
+	t.Parallel()
+	const s = time.Second
+	library := func(ttl time.Duration) client.Request { return client.Request{TTL: ttl} }
+	run := func(ttl time.Duration) client.Request { return client.Request{TTL: ttl, StopGrace: ttl / 3} }
+	for _, test := range []struct {
+		request client.Request
+		outage  outage
+	}{
+		{run(20 * s), outage{"b,c,a", "killed", "frozen", 4 * s}},
+		{run(20 * s), outage{"b,c,a", "stopped", "frozen", 2 * s}},
+		{run(20 * s), outage{"b,c,a", "frozen", "frozen", 0}},
+		{run(30 * s), outage{"a,b,c", "frozen", "frozen", 4 * s}},
+		{run(30 * s), outage{"b,a,c", "killed", "isolated", 4 * s}},
+		{run(10 * s), outage{"b,c,a", "frozen", "frozen", 0}},
+		{library(10 * s), outage{"b,c,a", "killed", "frozen", 4 * s}},
+		{library(10 * s), outage{"a,b,c", "frozen", "frozen", 0}},
+		{library(10 * s), outage{"b,c,a", "isolated", "isolated", 0}},
+		{library(3 * s), outage{"b,c,a", "frozen", "frozen", 0}},
+	} {
+		name := fmt.Sprintf("TTL %v, stop grace %v, %+v", test.request.TTL, test.request.StopGrace, test.outage)
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				if got := test.outage.stoppedHolders(w, test.request); got != 0 {
+					w.t.Errorf("got %d of %d holders that had to stop, want none", got, holdersPerWorld)
+				}
+			})
+		})
+	}
+}
+
+// Anna has waited for 6 s, and Ben for 3 s at a server that stays healthy.
+func TestAWaiterKeepsItsPlaceWhenTheLeaderFailsAndTheNextServerIsFrozen(t *testing.T) {
+	t.Parallel()
+	for _, how := range []string{"stopped", "killed"} {
+		t.Run(how, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				ctx, cancel := context.WithCancel(w.t.Context())
+				defer cancel()
+				held, err := w.client("operator", "c", nil).Acquire(ctx, "db", client.Request{Limit: 1})
+				w.must(held, err)
+				served := make(chan string, 2)
+				wait := func(name, servers string) {
+					if _, err := w.client(name, servers, nil).Acquire(ctx, "db", client.Request{}); err == nil {
+						served <- name
+					}
+				}
+				go wait("anna", "a,b,c")
+				time.Sleep(3 * time.Second)
+				go wait("ben", "c")
+				time.Sleep(3 * time.Second)
+				outage{servers: "a,b,c", own: how, next: "frozen"}.inject(w)
+				// A waiter whose leader is cut off notices that late, and has no more time than this.
+				time.Sleep(2700 * time.Millisecond)
+				if got := w.dialsOf("anna", "c"); got != 1 {
+					w.t.Errorf("got %d handshakes with the third server, want 1", got)
+				}
+				w.must(nil, held.Release())
+				if got := <-served; got != "anna" {
+					w.t.Errorf("got %s served first, want anna", got)
+				}
+			})
+		})
+	}
+}
+
+// Half of its spare time would leave too little for the frozen server that may come next.
+func TestAShortLeaseLeavesASilentServerWithASecondToSpare(t *testing.T) {
+	t.Parallel()
+	inWorld(t, func(w *world) {
+		lease := w.hold("anna", "b,c,a", 3*time.Second)
+		w.freeze("b", time.Minute)
+		time.Sleep(lease.Validity() - time.Second)
+		if got := w.dialsOf("anna", "c"); got != 1 {
+			w.t.Errorf("got %d handshakes with the next server, want 1", got)
+		}
+	})
+}
