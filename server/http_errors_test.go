@@ -65,7 +65,7 @@ func TestARefusalIsPlainAndNamesCommandsOnlyInItsLastClause(t *testing.T) {
 		o.Cause = rules.CauseBudget
 		o.Semaphore = "sms"
 		o.Budget = "daily"
-		got := noPermit(&engine.Refusal{Obstacle: o}).Detail
+		got := noPermit(&engine.Refusal{Refusal: rules.Refusal{Obstacle: o}}).Detail
 		advice, found := strings.CutPrefix(got, want+"; ")
 		if !found || strings.Contains(advice, "; ") || !strings.Contains(advice, "`permitd ") {
 			t.Errorf("got %q, want %q and one clause with a command", got, want)
@@ -74,7 +74,7 @@ func TestARefusalIsPlainAndNamesCommandsOnlyInItsLastClause(t *testing.T) {
 			t.Errorf("a waiter got %q, want no advice to try again", got)
 		}
 	}
-	contains(t, noPermit(&engine.Refusal{Waiting: 1}).Detail, ", 1 request waits; ")
+	contains(t, noPermit(&engine.Refusal{Refusal: rules.Refusal{Waiting: 1}}).Detail, ", 1 request waits; ")
 }
 
 func TestEveryErrorHasItsStatus(t *testing.T) {
