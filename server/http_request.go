@@ -68,7 +68,7 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 				return nil, err
 			}
 			defer release()
-			if err := a.makeRoom(r, &body, most); err != nil {
+			if err := a.makeRoom(r, &body, rest, most); err != nil {
 				return nil, err
 			}
 		}
@@ -76,7 +76,7 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 	}
 	switch {
 	case err != nil:
-		return nil, badRequest("", "incomplete request body; send the request again")
+		return nil, incompleteBody()
 	case int64(body.Len()) > most:
 		return nil, tooLarge
 	}
@@ -87,12 +87,20 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 	return body.Bytes(), nil
 }
 
+func incompleteBody() error { return badRequest("", "incomplete request body; send the request again") }
+
 // makeRoom has a body of more than bodyMax wait for its turn, and then grows its buffer in one step. The turn lasts until the handler
 // returns, because decoding takes more memory than reading.
-func (a *answer) makeRoom(r *http.Request, body *bytes.Buffer, most int64) (err error) {
+func (a *answer) makeRoom(r *http.Request, body *bytes.Buffer, rest io.Reader, most int64) (err error) {
 	size := r.ContentLength
 	if size < 0 {
-		size = most
+		// Only reading tells whether a chunked body is large.
+		if _, err := body.ReadFrom(io.LimitReader(rest, int64(bodyMax+1-body.Len()))); err != nil {
+			return incompleteBody()
+		}
+		if body.Len() > bodyMax {
+			size = most
+		}
 	}
 	if size <= bodyMax {
 		return nil

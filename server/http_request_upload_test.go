@@ -1,0 +1,53 @@
+package server
+
+import (
+	"io"
+	"net"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+func TestOnlyALargeBodyWaitsForASlowUpload(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		l := &pipes{make(chan net.Conn), make(chan struct{})}
+		s := serveAt(t, l, l.dial, []engine.Node{quorum.NewMemory("memory")}, func(c *Config) { c.MemoryLimit = 128 << 20 })
+		s.answers(201, "PUT", "/v1/semaphores/db", "limit=1")
+		putChunked := func(body io.Reader) int {
+			r := httptest.NewRequest("PUT", "http://localhost/v1/semaphores/db", io.MultiReader(body))
+			r.RemoteAddr = "127.0.0.1:50000"
+			w := httptest.NewRecorder()
+			s.ServeHTTP(w, r)
+			return w.Code
+		}
+		definitionOf := func(size int) io.Reader {
+			const text = `{"limit":2}`
+			return strings.NewReader(strings.Repeat(" ", size-len(text)) + text)
+		}
+		stall, end := io.Pipe()
+		slow := make(chan int)
+		go func() { slow <- putChunked(io.MultiReader(definitionOf(1<<20), stall)) }()
+		synctest.Wait()
+
+		for _, size := range []int{4<<10 - 1, 4 << 10, 64 << 10} {
+			began := time.Now()
+			if got := putChunked(definitionOf(size)); got != 200 || time.Since(began) > time.Second {
+				t.Errorf("%d bytes: got %d after %v, want 200 at once", size, got, time.Since(began))
+			}
+		}
+		if got := putChunked(definitionOf(64<<10 + 1)); got != 429 {
+			t.Errorf("a second large body: got %d, want 429", got)
+		}
+		_ = end.Close()
+		if got := <-slow; got != 200 {
+			t.Errorf("the slow upload: got %d, want 200", got)
+		}
+	})
+}
