@@ -124,6 +124,17 @@ func TestAgesKeepTheFormThatScriptsRead(t *testing.T) {
 	}
 }
 
+// In a tokens file, the comment would give a right to c.
+func TestACommentThatWouldTakeEffectIsRefusedInEveryFile(t *testing.T) {
+	for _, text := range []string{"[\"a\",\n// \"b\", \"c\"\n]", "[\"a\",\n/* \"b\",\n\"c\",\n*/]"} {
+		var names []string
+		_, err := YAML([]byte(text), &names)
+		if want := "line 2: invalid JSON: remove the comments"; err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("%q: got %q and the error %v, want %s", text, names, err, want)
+		}
+	}
+}
+
 // A tokens file in which a pattern is commented out works, since that pattern matches nothing.
 func TestJSONThatIsValidYAMLIsReadDespiteWhatLooksLikeAComment(t *testing.T) {
 	for text, want := range map[string]string{

@@ -74,7 +74,16 @@ func pathKey(path []string) string { return strings.Join(path, "\x00") }
 //
 // The type of a field decides how a value is read, where yaml.Unmarshal goes by its looks: it takes 010 for 8, cuts 2.5 to 2 and drops
 // the key null. A list that is named but left blank is empty, not nil. An int64 may also be an Amount, such as 5M.
-func YAML(file []byte, into any) (Lines, error) {
+func YAML(file []byte, into any) (Lines, error) { return YAMLWith(file, into, Options{}) }
+
+// Options make YAMLWith stricter than YAML.
+type Options struct {
+	// RefuseComments refuses every comment in JSON. Default: one that only adds a name such as `// "b"` is accepted.
+	RefuseComments bool
+}
+
+// YAMLWith is YAML with options.
+func YAMLWith(file []byte, into any, options Options) (Lines, error) {
 	text, err := textfile.Decode(file)
 	if err != nil {
 		return nil, err
@@ -84,9 +93,12 @@ func YAML(file []byte, into any) (Lines, error) {
 	}
 	lines, err := decodeDocuments(text, into)
 	if err != nil {
-		err = cmp.Or(RefuseJSONComments(text), err)
+		return lines, cmp.Or(RefuseJSONComments(text), err)
 	}
-	return lines, err
+	if options.RefuseComments {
+		return lines, RefuseJSONComments(text)
+	}
+	return lines, refuseComments(text, liveValue.MatchString)
 }
 
 func decodeDocuments(text string, into any) (Lines, error) {
@@ -102,30 +114,6 @@ func decodeDocuments(text string, into any) (Lines, error) {
 			d.decode(document.Content[0], reflect.ValueOf(into).Elem(), "the file", nil)
 		}
 	}
-}
-
-var (
-	jsonStart       = regexp.MustCompile(`^\s*[{\[/]`)
-	stringOrComment = regexp.MustCompile(`"(?:\\.|[^"\\])*"|//.*|/\*(?s:.*?)\*/`)
-)
-
-// RefuseJSONComments returns an error if only its comments keep a text from being JSON. YAML would take a comment for part of a name.
-func RefuseJSONComments(text string) error {
-	if !jsonStart.MatchString(text) {
-		return nil
-	}
-	first := ""
-	plain := stringOrComment.ReplaceAllStringFunc(text, func(match string) string {
-		if match[0] == '"' {
-			return match
-		}
-		first = cmp.Or(first, match)
-		return ""
-	})
-	if first == "" || !json.Valid([]byte(plain)) {
-		return nil
-	}
-	return fmt.Errorf("invalid JSON: remove the comments, such as %.*q", valueMax, strings.TrimSpace(first))
 }
 
 // jsonEscape matches a surrogate pair, or the start of any other escape.

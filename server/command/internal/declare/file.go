@@ -26,10 +26,8 @@ type File struct {
 // has all problems, with their lines.
 func Read(text []byte, readFile func(path string) ([]byte, error)) (f *File, err error) {
 	f = &File{}
-	if f.lines, err = parse.YAML(text, f); err != nil {
-		return nil, err
-	}
-	if err := parse.RefuseJSONComments(string(text)); err != nil { // A slot that is commented out would be granted.
+	// A slot that is commented out would be granted.
+	if f.lines, err = parse.YAMLWith(text, f, parse.Options{RefuseComments: true}); err != nil {
 		return nil, err
 	}
 	wrong := &Problems{file: f}
