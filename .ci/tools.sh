@@ -26,7 +26,31 @@ if [ "$purpose" = all ] && grep -qs '^ID=debian' /etc/os-release; then programs=
 has() { command -v "$1" >/dev/null; }
 has_rust() { has cargo && [ -d "$(rustc --edition 2024 --target wasm32-unknown-unknown --print target-libdir 2>/dev/null)" ]; }
 
+# name_programs says what the user has to install. The tests that need these programs are left out until then.
+name_programs() {
+	echo "Without apt-get and root, these are yours to install:$debs" >&2
+	has brew || return 0
+	formulae=
+	for deb in $debs; do
+		case $deb in
+		redis-server) formulae="$formulae redis" ;;
+		nginx-light) formulae="$formulae nginx" ;;
+		default-jdk-headless) formulae="$formulae openjdk" ;;
+		lua-check) formulae="$formulae luacheck" ;;
+		# These are part of the system, or have no formula.
+		build-essential | chromium* | systemd) ;;
+		*) formulae="$formulae $deb" ;;
+		esac
+	done
+	[ -z "$formulae" ] || echo "With Homebrew: brew install$formulae" >&2
+}
+
 install_programs() {
+	# sudo may refuse the user, the command or its variables.
+	if ! $sudo RUNLEVEL=1 apt-get --version >/dev/null; then
+		name_programs
+		return
+	fi
 	# shellcheck disable=SC2086 # a list of words
 	set -- $debs
 	$sudo apt-get -qq update
@@ -91,7 +115,7 @@ done
 if [ -n "$debs" ] && has apt-get && has $sudo; then
 	plan install_programs "with apt-get, as root:$debs"
 elif [ -n "$debs" ]; then
-	echo "Without apt-get and root, these are yours to install:$debs" >&2
+	name_programs
 fi
 if [ "$purpose" = all ] && ! has_rust; then
 	plan install_rust "Rust's target wasm32-unknown-unknown with rustup, or else Rust with micromamba into deploy/clients/.venv"

@@ -24,6 +24,7 @@ services:
   permitd1:
     <<: *permitd
     build: ..
+    pull_policy: build # or Compose would first look for the image on Docker Hub
     ports: ["127.0.0.1:7707:7707"]
   permitd2:
     <<: *permitd

@@ -7,8 +7,12 @@ show() { # TITLE FILE
 	cat "$2"
 }
 
+# Distributions move Go's licence out of GOROOT, each to another place. The Go project's modules have the same text.
+go_licence=$(go env GOROOT)/LICENSE
+[ -f "$go_licence" ] || go_licence=$(go list -f '{{.Module.Dir}}' golang.org/x/sys/cpu)/LICENSE
+
 echo "permitd contains the following software of others."
-show "Go $(go env GOVERSION)" "$(go env GOROOT)/LICENSE"
+show "Go $(go env GOVERSION)" "$go_licence"
 for file in web/vendor/*.LICENSE; do show "$(basename "$file" .LICENSE), in the console" "$file"; done
 modules=$(go list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}} {{.Dir}}{{end}}{{end}}' .)
 echo "$modules" | LC_ALL=C sort -u | while read -r module version dir; do

@@ -24,6 +24,8 @@ spec:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
+          # A tainted machine, such as the control plane, would count as empty, and allow each worker only one pod.
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {app: permitd-redis}
       containers:

@@ -1,0 +1,73 @@
+//go:build unix
+
+package platforms
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/deploy/testenv"
+)
+
+// runWithMocks runs a shell script whose PATH has only the mocks, which are lines of shell, and some real programs.
+// A mock finds the real PATH in REAL_PATH.
+func runWithMocks(t *testing.T, mocks map[string]string, programs string, script ...string) string {
+	t.Helper()
+	testenv.Need(t, "sh")
+	dir := t.TempDir()
+	for name, line := range mocks {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+line+"\n"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for name := range strings.FieldsSeq(programs) {
+		path, err := exec.LookPath(name)
+		if err == nil {
+			err = os.Symlink(path, filepath.Join(dir, name))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	cmd := testenv.Command("sh", script...)
+	cmd.Env = append(os.Environ(), "PATH="+dir, "REAL_PATH="+os.Getenv("PATH"))
+	said, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("got %v, want the exit code 0:\n%s", err, said)
+	}
+	return string(said)
+}
+
+func TestMissingToolsAreInstalledOrNamedAndTheTestsGoOn(t *testing.T) {
+	// The script always looks there, and some systems make it a link to /usr/bin.
+	if _, err := os.Stat("/usr/sbin/redis-server"); err == nil {
+		testenv.Missing(t, "a /usr/sbin without redis-server")
+	}
+	for want, mocks := range map[string]map[string]string{
+		"--no-install-recommends redis-server": {"apt-get": "exit 1", "sudo": `echo "$@" >&2`},
+		"yours to install: redis-server":       {"apt-get": "exit 1", "sudo": "exit 1"},
+		"brew install redis\n":                 {"brew": "exit 1"},
+	} {
+		t.Run(want, func(t *testing.T) {
+			mocks["id"] = "echo 501"
+			mocks["uname"] = "echo Darwin"
+			got := runWithMocks(t, mocks, "dirname cat cksum", "../../../.ci/tools.sh", "core")
+			if !strings.Contains(got, want) {
+				t.Errorf("got %q, want %q in it", got, want)
+			}
+		})
+	}
+}
+
+func TestTheNoticesHaveTheLicenceOfGoEvenIfGOROOTLacksIt(t *testing.T) {
+	testenv.Extended(t)
+	mocks := map[string]string{"go": `PATH=$REAL_PATH; [ "$*" = "env GOROOT" ] || exec go "$@"; dirname "$0"`}
+	notices := runWithMocks(t, mocks, "dirname basename cat sort find", "../../notices.sh")
+	got, _, _ := strings.Cut(notices, "in the console")
+	if want := "The Go Authors"; !strings.Contains(got, want) {
+		t.Errorf("the notices begin with %q, want %q in that", got, want)
+	}
+}
