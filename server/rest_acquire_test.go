@@ -7,13 +7,11 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -263,11 +261,6 @@ func TestAClientThatLeavesWhileItWaitsLeavesTheLine(t *testing.T) {
 		{"closed", waitingRequest, (*net.TCPConn).Close},
 		{"closed, HTTP/1.0", strings.Replace(waitingRequest, "1.1", "1.0", 1), (*net.TCPConn).Close}, // as nginx does
 		{"reset", waitingRequest, func(c *net.TCPConn) error { return errors.Join(c.SetLinger(0), c.Close()) }},
-		{"closed after a second request", waitingRequest, func(c *net.TCPConn) error { // golang/go 20617
-			_, err := io.WriteString(c, waitingRequest)
-			time.Sleep(10 * time.Millisecond) // so that the server has begun to read it
-			return errors.Join(err, c.Close())
-		}},
 	} {
 		t.Log(test.how)
 		conn := s.dial(test.request)
@@ -281,42 +274,6 @@ func TestAClientThatLeavesWhileItWaitsLeavesTheLine(t *testing.T) {
 	if st := s.status("db"); st.InUse != 0 {
 		t.Errorf("got %d permits in use, want 0", st.InUse)
 	}
-}
-
-// After a pipelined request the context of the first one does not end with the connection.
-func TestAClientThatPipelinesARequestAndLeavesJustBeforeItsGrantHoldsNothing(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	for _, way := range []string{"acquire", "hold"} {
-		t.Log(way)
-		held := s.take("db", "limit=1")
-		conn := s.dial(strings.Replace(waitingRequest, "acquire?", way+"?ttl=1h&", 1))
-		s.awaitWaiting(1)
-		_, err := io.WriteString(conn, "GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
-		if err := errors.Join(err, conn.Close()); err != nil {
-			t.Fatal(err)
-		}
-		s.answers(200, "POST", db+"/release", "lease="+held)
-		s.awaitFree()
-	}
-}
-
-// golang/go 18527: the context of such a request ends, although its client is there.
-func TestAClientThatClosesItsSendingHalfGetsItsAnswer(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	held := s.take("db", "limit=1")
-	conn := s.dial(waitingRequest)
-	s.awaitWaiting(1)
-	if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
-		t.Fatal(err)
-	}
-	reader := bufio.NewReader(conn)
-	if probe, err := http.ReadResponse(reader, nil); err != nil || probe.StatusCode != http.StatusProcessing {
-		t.Fatalf("got %v, %v; want the status 102, by which the server checks whether its client is there", probe, err)
-	}
-	s.answers(200, "POST", db+"/release", "lease="+held)
-	final(t, reader)
 }
 
 // final reads the lease in the final answer on a connection; interim responses may come before it.
@@ -335,28 +292,6 @@ func final(t *testing.T, conn io.Reader) string {
 		t.Errorf("got %s %s, %v; want 200", response.Status, text, err)
 	}
 	return strings.TrimSpace(string(text))
-}
-
-func TestAClientThatClosesItsSendingHalfAtTheInstantOfTheGrantIsTold(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	held := s.take("db", "limit=1")
-	for range *rounds {
-		conn := s.dial(waitingRequest)
-		s.awaitWaiting(1)
-		var both sync.WaitGroup
-		both.Go(func() { s.answers(200, "POST", db+"/release", "lease="+held) })
-		both.Go(func() {
-			time.Sleep(rand.N(300 * time.Microsecond)) // about as long as a grant takes
-			if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
-				t.Error(err)
-			}
-		})
-		both.Wait()
-		held = final(t, conn)
-		_ = conn.Close() // it was read to its end
-	}
-	s.answers(200, "POST", db+"/release", "lease="+held)
 }
 
 func TestAStoppedServerTellsWhoWaitsItsPlace(t *testing.T) {

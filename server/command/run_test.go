@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
@@ -171,8 +172,14 @@ func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
 		if err := cmd.Process.Signal(s); err != nil {
 			t.Fatal(err)
 		}
-		if status := ended(t, cmd); !status.Signaled() || status.Signal() != s {
-			t.Errorf("%v: %v", s, status)
+		status := ended(t, cmd)
+		if s == syscall.SIGQUIT && runtime.GOOS != "linux" {
+			// Only on Linux can job.Raise end a Go program by this signal.
+			if want := 128 + int(s); status.ExitStatus() != want {
+				t.Errorf("%v: got the exit code %d, want %d", s, status.ExitStatus(), want)
+			}
+		} else if !status.Signaled() || status.Signal() != s {
+			t.Errorf("got the wait status %#x, want an end by %v", status, s)
 		}
 		if !free(t, url, "job") {
 			t.Errorf("the permit is not free after %v", s)
@@ -292,9 +299,9 @@ func TestALostLeaseStopsTheCommand(t *testing.T) {
 func TestTheCommandIsStoppedBeforeThePermitCanBeGrantedAgain(t *testing.T) {
 	t.Parallel()
 	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", t.TempDir())
-	dir := t.TempDir()
-	write := `date +%s%N > ` + dir + `/`
-	first := process(t, "run", "job", "--limit", "1", "--ttl", "4s", "--url", url, "-c", "trap '' TERM; echo on; while :; do "+write+"last; done")
+	work := filepath.Join(t.TempDir(), "work")
+	first := process(t, "run", "job", "--limit", "1", "--ttl", "4s", "--url", url,
+		"-c", "trap '' TERM; echo on; while :; do echo first >>"+work+"; sleep 0.01; done")
 	started(t, first)
 	if err := server.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
@@ -305,12 +312,12 @@ func TestTheCommandIsStoppedBeforeThePermitCanBeGrantedAgain(t *testing.T) {
 	if err := server.Process.Signal(syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
-	if r := permitd(t, "", "run", "job", "--url", url, "-c", write+"next"); r.code != 0 {
+	// The pause gives a first command that still runs the time to write again.
+	if r := permitd(t, "", "run", "job", "--url", url, "-c", "echo second >>"+work+"; sleep 0.2"); r.code != 0 {
 		t.Fatal(r)
 	}
-	last, next := nanoseconds(t, dir+"/last"), nanoseconds(t, dir+"/next")
-	if last >= next {
-		t.Errorf("the first command worked until %v after the second began", time.Duration(last-next))
+	if got := readFile(t, work); !strings.HasSuffix(got, "first\nsecond\n") {
+		t.Errorf("the commands worked in the order %q, want the second one last", got)
 	}
 }
 
@@ -342,18 +349,6 @@ func TestWhoWaitsIsToldWhenTheConnectionIsLostAndBack(t *testing.T) {
 	if out.String() != want {
 		t.Errorf("%s", &out)
 	}
-}
-
-func nanoseconds(t *testing.T, file string) int {
-	text, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	n, err := strconv.Atoi(strings.TrimSpace(string(text)))
-	if err != nil && len(text) > 0 {
-		t.Fatal(err)
-	}
-	return n
 }
 
 func TestRunSurvivesARestartOfTheServer(t *testing.T) {

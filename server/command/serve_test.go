@@ -291,7 +291,13 @@ func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
 }
 
 func TestSystemdIsToldWhenTheServerIsReady(t *testing.T) {
-	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: filepath.Join(t.TempDir(), "notify"), Net: "unixgram"})
+	// On macOS, a path in t.TempDir is too long for a socket.
+	dir, err := os.MkdirTemp("", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = os.RemoveAll(dir) }()
+	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: filepath.Join(dir, "notify"), Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)
 	}

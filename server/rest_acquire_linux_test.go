@@ -1,0 +1,92 @@
+package server
+
+// Only on Linux does the server ask the kernel whether a client is still there.
+
+import (
+	"bufio"
+	"errors"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// The context of a request does not end with its connection once a second request has begun: golang/go 20617.
+func TestAClientThatPipelinesARequestAndLeavesWhileItWaitsLeavesTheLine(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	held := s.take("db", "limit=1")
+	conn := s.dial(waitingRequest)
+	s.awaitWaiting(1)
+	_, err := io.WriteString(conn, waitingRequest)
+	// The server should have begun to read it.
+	time.Sleep(10 * time.Millisecond)
+	if err := errors.Join(err, conn.Close()); err != nil {
+		t.Fatal(err)
+	}
+	s.awaitWaiting(0)
+	s.answers(200, "POST", db+"/release", "lease="+held)
+	s.awaitFree()
+}
+
+// After a pipelined request the context of the first one does not end with the connection.
+func TestAClientThatPipelinesARequestAndLeavesJustBeforeItsGrantHoldsNothing(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	for _, way := range []string{"acquire", "hold"} {
+		t.Log(way)
+		held := s.take("db", "limit=1")
+		conn := s.dial(strings.Replace(waitingRequest, "acquire?", way+"?ttl=1h&", 1))
+		s.awaitWaiting(1)
+		_, err := io.WriteString(conn, "GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+		if err := errors.Join(err, conn.Close()); err != nil {
+			t.Fatal(err)
+		}
+		s.answers(200, "POST", db+"/release", "lease="+held)
+		s.awaitFree()
+	}
+}
+
+// golang/go 18527: the context of such a request ends, although its client is there.
+func TestAClientThatClosesItsSendingHalfGetsItsAnswer(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	held := s.take("db", "limit=1")
+	conn := s.dial(waitingRequest)
+	s.awaitWaiting(1)
+	if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
+		t.Fatal(err)
+	}
+	reader := bufio.NewReader(conn)
+	if probe, err := http.ReadResponse(reader, nil); err != nil || probe.StatusCode != http.StatusProcessing {
+		t.Fatalf("got %v, %v; want the status 102, by which the server checks whether its client is there", probe, err)
+	}
+	s.answers(200, "POST", db+"/release", "lease="+held)
+	final(t, reader)
+}
+
+func TestAClientThatClosesItsSendingHalfAtTheInstantOfTheGrantIsTold(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	held := s.take("db", "limit=1")
+	for range *rounds {
+		conn := s.dial(waitingRequest)
+		s.awaitWaiting(1)
+		var both sync.WaitGroup
+		both.Go(func() { s.answers(200, "POST", db+"/release", "lease="+held) })
+		both.Go(func() {
+			time.Sleep(rand.N(300 * time.Microsecond)) // about as long as a grant takes
+			if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
+				t.Error(err)
+			}
+		})
+		both.Wait()
+		held = final(t, conn)
+		_ = conn.Close() // it was read to its end
+	}
+	s.answers(200, "POST", db+"/release", "lease="+held)
+}
