@@ -38,7 +38,8 @@ func eachSeed(t *testing.T, simulate func(t *testing.T, seed uint64)) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) { simulate(t, seed) })
 			if t.Failed() {
-				t.Logf("run it again: go test -run TestSimulation ./engine -sim.seed=%d", seed)
+				t.Log("The seed does not fix the order of goroutines, so this may fail only in some runs:")
+				t.Logf("go test -count=100 -run TestSimulation ./engine -sim.seed=%d", seed)
 			}
 		})
 	}

@@ -33,7 +33,8 @@ func eachSeed(t *testing.T, simulate func(t *testing.T, seed uint64)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) { simulate(t, seed) })
 			if t.Failed() {
-				t.Logf("again: go test ./engine/quorum -run TestSimulation -sim.seeds=1 -sim.seed=%d", seed)
+				t.Log("The seed does not fix the order of goroutines, so this may fail only in some runs:")
+				t.Logf("go test -count=100 ./engine/quorum -run TestSimulation -sim.seeds=1 -sim.seed=%d", seed)
 			}
 		})
 	}

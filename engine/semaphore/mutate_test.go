@@ -52,6 +52,16 @@ var planted = []struct {
 		[]suite{{dir: "..", run: "SimulationOfBusyRates"}},
 	},
 	{
+		"a renewal is answered before its commit", "../leader.go",
+		"l.afterCommit.add(from, a)", "if MUTANT { l.immediate.add(from, a) } else { l.afterCommit.add(from, a) }",
+		[]suite{{dir: "..", run: "ARenewalIsAnsweredOnlyAfter"}},
+	},
+	{
+		"a silent hold stream is released at once", "../../server/rest_hold_stream.go",
+		"if admission.ConnOf(st.r).Silent() {", "if !MUTANT && admission.ConnOf(st.r).Silent() {",
+		[]suite{{dir: "../../server", run: "ASilentHoldStream"}},
+	},
+	{
 		"a prepayment covers any cost", "../internal/budget/prepay.go",
 		"if stored.Balance > actual.Balance ||", "if !MUTANT && stored.Balance > actual.Balance ||",
 		[]suite{{dir: "..", run: "SimulationOfBusyRates"}},

@@ -48,7 +48,8 @@ func TestSimulation(t *testing.T) {
 			t.Parallel()
 			inWorldWithMemory(t, memoryBytes, func(w *world) { simulate(w, seed) })
 			if t.Failed() {
-				t.Logf("again: go test ./server/client -run TestSimulation -sim.seeds=1 -sim.seed=%d", seed)
+				t.Log("The seed does not fix the order of goroutines, so this may fail only in some runs:")
+				t.Logf("go test -count=100 ./server/client -run TestSimulation -sim.seeds=1 -sim.seed=%d", seed)
 			}
 		})
 	}
