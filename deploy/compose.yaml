@@ -1,7 +1,7 @@
 # Three Redis servers and two permitd, on this machine at 7707 and 7708:
 #
-#	docker compose up --build
-#	docker compose --profile observe up --build	with Prometheus at 9090 and Grafana at 3000
+#	docker compose up
+#	docker compose --profile observe up	with Prometheus at 9090 and Grafana at 3000
 #
 # To lose nothing with a machine, run each Redis server and each permitd on one of its own.
 name: permitd

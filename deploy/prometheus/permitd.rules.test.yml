@@ -187,3 +187,107 @@ tests:
         exp_samples:
           - {labels: '{alertname="PermitdProxyLocalFallback",instance="cut-off"}', value: 1}
           - {labels: '{alertname="PermitdProxyMissingUsage",instance="cut-off"}', value: 1}
+
+  - name: a dead cluster is missed, whichever label tells it from a live one, but a replaced pod is not
+    interval: 1m
+    input_series:
+      - {series: 'permitd_build_info{job="permitd",instance="old-pod"}', values: 1x9 stale}
+      - {series: 'permitd_build_info{job="permitd",instance="a"}', values: _x10 1x99}
+      - {series: 'permitd_build_info{job="production",instance="a"}', values: 1x9 stale}
+      - {series: 'permitd_build_info{job="permitd",cluster="production",instance="a"}', values: 1x9 stale}
+      - {series: 'permitd_build_info{job="permitd",namespace="production",instance="a"}', values: 1x9 stale}
+    promql_expr_test:
+      - {expr: &clusters 'count by (alertname, job, cluster, namespace) (ALERTS{alertstate="firing"})', eval_time: 9m}
+      - expr: *clusters
+        eval_time: 11m
+        exp_samples: &missed
+          - {labels: '{alertname="PermitdAbsent",job="production"}', value: 1}
+          - {labels: '{alertname="PermitdAbsent",job="permitd",cluster="production"}', value: 1}
+          - {labels: '{alertname="PermitdAbsent",job="permitd",namespace="production"}', value: 1}
+      - {expr: *clusters, eval_time: 90m, exp_samples: *missed}
+
+  - name: the death of the only cluster pages once
+    interval: 1m
+    input_series:
+      - {series: 'permitd_build_info{job="permitd",instance="a"}', values: 1x9 stale}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 11m, exp_samples: [{labels: '{alertname="PermitdAbsent"}', value: 1}]}
+
+  - name: the leader, nodes, servers and grants of staging hide nothing of the others
+    interval: 1m
+    input_series:
+      - {series: 'permitd_build_info{cluster="staging",instance="a"}', values: 1x70}
+      - {series: 'permitd_leader{cluster="staging"}', values: 1x70}
+      - {series: 'permitd_leader_connected{cluster="staging"}', values: 1x70}
+      - {series: 'permitd_nodes_configured{cluster="staging"}', values: 5x70}
+      - {series: 'permitd_nodes_in_quorum{cluster="staging"}', values: 5x70}
+      - {series: 'permitd_acquires_total{cluster="staging",outcome="granted",semaphore="db"}', values: 0+9x70}
+      - {series: 'permitd_leader{cluster="eu"}', values: 0x70}
+      - {series: 'permitd_leader_connected{cluster="eu"}', values: 0x70}
+      - {series: 'permitd_build_info{cluster="us",instance="a"}', values: 1x70}
+      - {series: 'permitd_build_info{cluster="us",instance="b"}', values: 1x50 stale}
+      - {series: 'permitd_nodes_configured{cluster="us"}', values: 3x70}
+      - {series: 'permitd_nodes_in_quorum{cluster="us"}', values: 2x70}
+      - {series: 'permitd_semaphore_available{cluster="us",semaphore="db"}', values: 0x70}
+      - {series: 'permitd_semaphore_waiters{cluster="us",semaphore="db"}', values: 3x70}
+      - {series: 'permitd_acquires_total{cluster="us",outcome="denied_by_policy",semaphore="db"}', values: 0+9x70}
+    promql_expr_test:
+      - expr: *clusters
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="PermitdNoLeader",cluster="eu"}', value: 1}
+          - {labels: '{alertname="PermitdNoSpareNode",cluster="us"}', value: 1}
+          - {labels: '{alertname="PermitdNoSpareServer",cluster="us"}', value: 1}
+          - {labels: '{alertname="PermitdStarving",cluster="us"}', value: 1}
+          - {labels: '{alertname="PermitdDeniesEverybody",cluster="us"}', value: 1}
+
+  - name: a cluster with one job for each server is silent while its leader is scraped
+    interval: 1m
+    input_series:
+      - {series: 'permitd_build_info{job="b"}', values: 1x20}
+      - {series: 'permitd_leader{job="a"}', values: 1x9 stale}
+      - {series: 'permitd_leader{job="b"}', values: 0x20}
+      - {series: 'permitd_leader_connected{job="b"}', values: 1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - {expr: *firing, eval_time: 11m, exp_samples: [{labels: '{alertname="PermitdNoLeader"}', value: 1}]}
+
+  - name: denials fire only if they go on, and nobody else passes the policy
+    interval: 1m
+    input_series:
+      - {series: 'permitd_acquires_total{semaphore="all",outcome="granted"}', values: 0+9x5 45x20}
+      - {series: 'permitd_acquires_total{semaphore="all",outcome="denied_by_policy"}', values: _x5 1+1x20}
+      - {series: 'permitd_acquires_total{semaphore="heavy/*",outcome="weight_exceeds_limit"}', values: 0+9x25}
+      - {series: 'permitd_acquires_total{semaphore="absurd",outcome="policy_failed"}', values: 0+9x25}
+      - {series: 'permitd_acquires_total{semaphore="costly",outcome="cost_exceeds_burst"}', values: 0+9x25}
+      - {series: 'permitd_acquires_total{semaphore="some",outcome="denied_by_policy"}', values: 0+99x25}
+      - {series: 'permitd_acquires_total{semaphore="some",outcome="granted"}', values: 0+1x25}
+      - {series: 'permitd_acquires_total{semaphore="full",outcome="denied_by_policy"}', values: 0+9x25}
+      - {series: 'permitd_acquires_total{semaphore="full",outcome="no_permit"}', values: 0+1x25}
+      - {series: 'permitd_acquires_total{semaphore="once",outcome="denied_by_policy"}', values: 1x14 2x10}
+    promql_expr_test:
+      - expr: 'count by (semaphore) (ALERTS{alertname="PermitdDeniesEverybody",alertstate="firing",severity="ticket"})'
+        eval_time: 21m
+        exp_samples:
+          - {labels: '{semaphore="all"}', value: 1}
+          - {labels: '{semaphore="heavy/*"}', value: 1}
+          - {labels: '{semaphore="absurd"}', value: 1}
+          - {labels: '{semaphore="costly"}', value: 1}
+
+  - name: a certificate fires from the server's warning until it is replaced, also after it has expired
+    interval: 1m
+    input_series:
+      - {series: 'permitd_certificate_expiry_timestamp_seconds{instance="a",certificate="tls-cert"}', values: 9000x30}
+      - {series: 'permitd_certificate_expiring{instance="a",certificate="tls-cert"}', values: 0x30}
+      - {series: 'permitd_certificate_expiry_timestamp_seconds{instance="a",certificate="redis-cert"}', values: 900x30}
+      - {series: 'permitd_certificate_expiring{instance="a",certificate="redis-cert"}', values: 1x20 0x9}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: PermitdCertificateExpires
+        exp_alerts: &expires
+          - exp_labels: {instance: a, certificate: redis-cert, severity: ticket}
+            exp_annotations:
+              summary: The --redis-cert of a is valid until 1970-01-01 00:15:00 +0000 UTC
+              description: New connections fail after that. Replace the files of the certificate and its key.
+      - {eval_time: 20m, alertname: PermitdCertificateExpires, exp_alerts: *expires}
+      - {eval_time: 22m, alertname: PermitdCertificateExpires}

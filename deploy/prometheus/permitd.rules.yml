@@ -1,37 +1,47 @@
 # What should wake somebody (severity page), and what can wait until the morning (ticket). The tests are in permitd.rules.test.yml.
 # Semaphores are reported by the leader alone, so nothing is counted twice; max and sum drop the name of whoever that is.
+# Each rule holds for each cluster. The labels job, cluster and namespace tell clusters apart, and may be missing.
 groups:
   - name: permitd
     rules:
+      # A cluster is missed for a day. The last line fires for as long as there is no cluster at all.
       - alert: PermitdAbsent
-        expr: absent(permitd_build_info)
+        expr: >-
+          max by (job, cluster, namespace) (last_over_time(permitd_build_info[1d]))
+          unless on (job, cluster, namespace) permitd_build_info
+          or on () absent(permitd_build_info)
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: No permitd can be scraped
+          summary: No server of this permitd cluster can be scraped
           description: Nobody gets permits, or Prometheus cannot reach permitd. Look at its log.
+      # The second line excuses a follower whose leader is scraped with other labels, for example by another job.
       - alert: PermitdNoLeader
-        expr: max(permitd_leader) == 0 or max(permitd_nodes_in_quorum) < (max(permitd_nodes_configured) + 1) / 2
+        expr: >-
+          max by (job, cluster, namespace) (permitd_leader) == 0
+          unless on (job, cluster, namespace) (permitd_leader_connected == 1 and on () permitd_leader == 1)
+          or max by (job, cluster, namespace) (permitd_nodes_in_quorum)
+          < (max by (job, cluster, namespace) (permitd_nodes_configured) + 1) / 2
         for: 10s
         labels: {severity: page}
         annotations:
           summary: Nobody gets permits
           description: permitd has no leader, or no majority of the nodes works. `permitd nodes` says why.
       - alert: PermitdLeaderUnreachable
-        expr: permitd_leader_connected == 0 and on () max(permitd_leader) == 1
+        expr: permitd_leader_connected == 0 and on (job, cluster, namespace) permitd_leader == 1
         for: 30s
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} cannot reach the leader and answers 503"
           description: Its log says why. Check `--advertise` of the leader, and the network between the servers.
       - alert: PermitdLeaderReplaced
-        expr: sum(increase(permitd_elections_total{reason="unreachable"}[15m])) > 0
+        expr: sum by (job, cluster, namespace) (increase(permitd_elections_total{reason="unreachable"}[15m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: A leader was replaced because no other server could reach it
           description: The log of the new leader has its address. Check its `--advertise` and its firewall before it leads again.
       - alert: PermitdRecovering
-        expr: max(permitd_recovery_remaining_seconds) > 0
+        expr: max by (job, cluster, namespace) (permitd_recovery_remaining_seconds) > 0
         for: 30s
         labels: {severity: page}
         annotations:
@@ -40,26 +50,29 @@ groups:
             The nodes lost data, and permitd waits for the longest TTL that it knows, so that lost leases can expire.
             If their holders have stopped, `permitd nodes resume` ends the pause.
       - alert: PermitdNodesFull
-        expr: max(avg_over_time(permitd_nodes_full[5m])) > 0.1
+        expr: max by (job, cluster, namespace) (avg_over_time(permitd_nodes_full[5m])) > 0.1
         labels: {severity: page}
         annotations:
           summary: Redis is at its maxmemory, and new leases are refused
           description: Raise `maxmemory` on all nodes, or see with `permitd ps` who holds so many leases.
       - alert: PermitdOverloaded
-        expr: max by (resource) (permitd_quota_used / permitd_quota_limit) > 0.9
+        expr: max by (job, cluster, namespace, resource) (permitd_quota_used / permitd_quota_limit) > 0.9
         labels: {severity: ticket}
         annotations:
           summary: permitd is near its limit of {{ $labels.resource }}
           description: The heaviest user is refused first; `permitd_quota_heaviest_user` names it.
       - alert: PermitdNoSpareNode
-        expr: max(permitd_nodes_in_quorum) == (max(permitd_nodes_configured) + 1) / 2 and max(permitd_nodes_configured) > 1
+        expr: >-
+          max by (job, cluster, namespace) (permitd_nodes_in_quorum)
+          == (max by (job, cluster, namespace) (permitd_nodes_configured) + 1) / 2
+          and max by (job, cluster, namespace) (permitd_nodes_configured) > 1
         for: 2m
         labels: {severity: page}
         annotations:
           summary: If one more Redis node fails, nobody gets permits
           description: "{{ $value }} nodes work. `permitd nodes` says what is wrong with the others. Start them again, empty if need be."
       - alert: PermitdNodeHostsDown
-        expr: max by (node) (permitd_node_hosts_down) > 0
+        expr: max by (job, cluster, namespace, node) (permitd_node_hosts_down) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -68,14 +81,16 @@ groups:
             The node is lost at the next election once half of its Sentinels, or all of its listed members, are gone. `permitd nodes` names them.
             Start them again, or change the list with `permitd move`.
       - alert: PermitdNoSpareServer
-        expr: count(permitd_build_info) == 1 and count(permitd_build_info offset 1h) > 1
+        expr: >-
+          count by (job, cluster, namespace) (permitd_build_info) == 1
+          and count by (job, cluster, namespace) (permitd_build_info offset 1h) > 1
         for: 2m
         labels: {severity: ticket}
         annotations:
           summary: Only one permitd is left
           description: If it fails too, nobody gets permits.
       - alert: PermitdStalled
-        expr: max by (semaphore) (permitd_semaphore_stalled) > 0
+        expr: max by (job, cluster, namespace, semaphore) (permitd_semaphore_stalled) > 0
         for: 1m
         labels: {severity: page}
         annotations:
@@ -86,25 +101,27 @@ groups:
             For a template or _other, `permitd ls | grep stalled` finds the names.
       - alert: PermitdStarving # the first line finds one name among those of a template; the rest also a semaphore without holders
         expr: >-
-          max by (semaphore) (permitd_semaphore_starved_seconds) > 3600
-          or max by (semaphore) (max_over_time(permitd_semaphore_available[1h])) == 0
-          and max by (semaphore) (permitd_semaphore_waiters offset 1h) > 0
-          and max by (semaphore) (permitd_semaphore_waiters) > 0
-          unless sum by (semaphore) (increase(permitd_acquires_total{outcome="granted"}[1h])) > 0
+          max by (job, cluster, namespace, semaphore) (permitd_semaphore_starved_seconds) > 3600
+          or max by (job, cluster, namespace, semaphore) (max_over_time(permitd_semaphore_available[1h])) == 0
+          and max by (job, cluster, namespace, semaphore) (permitd_semaphore_waiters offset 1h) > 0
+          and max by (job, cluster, namespace, semaphore) (permitd_semaphore_waiters) > 0
+          unless on (job, cluster, namespace, semaphore) increase(permitd_acquires_total{outcome="granted"}[1h]) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.semaphore }} has granted nothing for an hour, and somebody waits"
           description: "Its holders live, but may hang: `permitd ps '{{ $labels.semaphore }}'`. `hold_max` ends such leases by itself."
       - alert: PermitdThrottled
-        expr: max by (semaphore) (permitd_semaphore_throttled_wait_seconds) > 900
+        expr: max by (job, cluster, namespace, semaphore) (permitd_semaphore_throttled_wait_seconds) > 900
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "A wait for a budget of {{ $labels.semaphore }} takes {{ $value | humanizeDuration }}"
           description: "`permitd ls | grep throttled` names the budget. Raise it, or fill it with `permitd refill`."
       - alert: PermitdQuotaEmptied
-        expr: max by (semaphore) (permitd_semaphore_emptied) > 0 or max by (semaphore) (permitd_template_emptied) > 0
+        expr: >-
+          max by (job, cluster, namespace, semaphore) (permitd_semaphore_emptied) > 0
+          or max by (job, cluster, namespace, semaphore) (permitd_template_emptied) > 0
         for: 1m
         labels: {severity: page}
         annotations:
@@ -113,33 +130,57 @@ groups:
             permitd no longer knows how much was spent, so the quota stays empty until its next window.
             `permitd refill --all` fills all budgets, and `permitd refill NAME` those of one semaphore.
       - alert: PermitdQuotaAhead
-        expr: max(permitd_calendar_ahead_seconds) > 60
+        expr: max by (job, cluster, namespace) (permitd_calendar_ahead_seconds) > 60
         for: 2m
         labels: {severity: page}
         annotations:
           summary: The windows of quotas lie {{ $value | humanizeDuration }} in the future
           description: The clocks of the nodes were wrong, or are. No quota renews until then. Correct the clocks, then run `permitd refill` for any quota.
       - alert: PermitdAboveLimit
-        expr: max by (semaphore) (permitd_semaphore_over_committed) > 0
+        expr: max by (job, cluster, namespace, semaphore) (permitd_semaphore_over_committed) > 0
         for: 10m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.semaphore }} has {{ $value }} permits in use above its limit"
           description: The limit was lowered. Nothing is granted until use fits.
       - alert: PermitdLeasesLost
-        expr: sum by (semaphore) (increase(permitd_leases_lost_total{reason="expired"}[5m])) > 0
+        expr: sum by (job, cluster, namespace, semaphore) (increase(permitd_leases_lost_total{reason="expired"}[5m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: "Holders of {{ $labels.semaphore }} went away without giving back their permits"
           description: They died, hung, or were cut off. If they still work, there may be more of them than the limit.
       - alert: PermitdPolicyFails
-        expr: sum by (policy, kind) (increase(permitd_policy_failures_total[5m])) > 0
+        expr: sum by (job, cluster, namespace, policy, kind) (increase(permitd_policy_failures_total[5m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: "The policy {{ $labels.policy }} fails: {{ $labels.kind }}"
           description: "`on_fault` of the semaphores decides what becomes of the requests. `permitd policy ls` has more."
+      # A request that found no free permit has passed the policy, just as one that was granted.
+      - alert: PermitdDeniesEverybody
+        expr: >-
+          sum by (job, cluster, namespace, semaphore) (increase(permitd_acquires_total{
+          outcome=~"denied_by_policy|policy_failed|weight_exceeds_limit|cost_exceeds_burst"}[10m])) >= 3
+          unless on (job, cluster, namespace, semaphore)
+          increase(permitd_acquires_total{outcome=~"granted|no_permit|too_many_waiters"}[10m]) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "All requests for {{ $labels.semaphore }} are denied"
+          description: >-
+            A policy denies them, or they weigh or cost more than the semaphore can ever grant.
+            `permitd policy ls` names the policy, and `permitd policy log POLICY` has its decisions.
+      - alert: PermitdCertificateExpires
+        expr: permitd_certificate_expiry_timestamp_seconds and permitd_certificate_expiring == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: >-
+            The --{{ $labels.certificate }} of {{ $labels.instance }} is valid until {{ $value | humanizeTimestamp }}
+          description: New connections fail after that. Replace the files of the certificate and its key.
       - alert: PermitdSlow
-        expr: histogram_quantile(0.99, sum by (le) (rate(permitd_acquire_wait_seconds_bucket[5m]))) > 5
+        expr: >-
+          histogram_quantile(0.99,
+          sum by (job, cluster, namespace, le) (rate(permitd_acquire_wait_seconds_bucket[5m]))) > 5
         for: 10m
         labels: {severity: ticket}
         annotations:

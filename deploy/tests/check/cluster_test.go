@@ -153,18 +153,7 @@ func (c *cluster) testMetrics(t *testing.T) {
 		time.Sleep(lookEvery)
 		return up, strings.Contains(up, `"2"`)
 	})
-	var asked []string
-	for _, file := range []string{"../../prometheus/permitd.rules.yml", "../../grafana/permitd.json"} {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		var content any
-		if err := yaml.Unmarshal(text, &content); err != nil {
-			t.Fatal(err)
-		}
-		asked = append(asked, expressions(content)...)
-	}
+	asked := slices.Concat(expressionsOf(t, rulesFile), expressionsOf(t, dashboardFile))
 	var known struct{ Data []string }
 	names := regexp.MustCompile(`permitd_\w+`)
 	// The last scrape may have been before what happened above.
@@ -174,16 +163,57 @@ func (c *cluster) testMetrics(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, name := range names.FindAllString(strings.Join(asked, " "), -1) {
-			if !slices.Contains(known.Data, name) && !strings.HasPrefix(name, "permitd_proxy_") { // the proxy's own tests check those
+			// This cluster has neither a proxy nor a certificate. Their own tests check those metrics.
+			elsewhere := strings.HasPrefix(name, "permitd_proxy_") || strings.HasPrefix(name, "permitd_certificate_")
+			if !slices.Contains(known.Data, name) && !elsewhere {
 				missing = append(missing, name)
 			}
 		}
 		return missing, missing == nil
 	})
-	variables := strings.NewReplacer("$semaphore", ".*", "$__rate_interval", "1m")
+	variables := strings.NewReplacer(
+		"$job", "permitd", "$cluster", ".*", "$namespace", ".*", "$semaphore", ".*", "$__rate_interval", "1m")
 	for _, expression := range asked {
 		await(t, prometheus+"query?query="+neturl.QueryEscape(variables.Replace(expression)))
 	}
+}
+
+const (
+	rulesFile     = "../../prometheus/permitd.rules.yml"
+	dashboardFile = "../../grafana/permitd.json"
+)
+
+func TestNoRuleOrPanelMixesClusters(t *testing.T) {
+	aggregation := regexp.MustCompile(`\b(sum|max|min|avg|count)\b[^)]*`)
+	for _, expression := range expressionsOf(t, rulesFile) {
+		for _, got := range aggregation.FindAllString(expression, -1) {
+			if want := " by (job, cluster, namespace"; !strings.Contains(got, want) {
+				t.Errorf("a rule has %q, want %q in it", got, want)
+			}
+		}
+	}
+	selector := regexp.MustCompile(`permitd_\w+(\{[^}]*)?`)
+	for _, expression := range expressionsOf(t, dashboardFile) {
+		for _, got := range selector.FindAllString(expression, -1) {
+			if want := `job=~"$job",cluster=~"$cluster",namespace=~"$namespace"`; !strings.Contains(got, want) {
+				t.Errorf("a panel has %s, want %s in it", got, want)
+			}
+		}
+	}
+}
+
+// expressionsOf returns the queries of a file in YAML or JSON.
+func expressionsOf(t *testing.T, file string) []string {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var content any
+	if err := yaml.Unmarshal(text, &content); err != nil {
+		t.Fatal(err)
+	}
+	return expressions(content)
 }
 
 // expressions returns all values of "expr".
