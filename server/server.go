@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/labstack/echo/v4"
+	"github.com/prometheus/client_golang/prometheus"
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/permitd/permitd/engine"
@@ -83,7 +84,8 @@ type Config struct {
 	MetricsSemaphores int
 	// Web serves the paths outside /v1/ that the API does not know, such as the console and the manual. Default: they answer 404.
 	Web http.Handler
-	// Log gets the server's log, and the engine's unless Engine.Log is set. Default: the log is discarded.
+	// Log gets the server's log, and the engine's unless Engine.Log is set. Its handler must not block, or grants
+	// stop meanwhile. Default: the log is discarded.
 	Log *slog.Logger
 	// LogRequests writes a line to Log for each HTTP request, except for health checks.
 	LogRequests bool
@@ -92,6 +94,8 @@ type Config struct {
 	LeaseLog *slog.Logger
 	// Traces records OpenTelemetry spans of HTTP requests. Default: no tracing.
 	Traces trace.TracerProvider
+	// Collectors add to the metrics. New panics if one repeats the name of another metric. Default: none.
+	Collectors []prometheus.Collector
 }
 
 // Server is one replica of a permitd cluster: an engine with its HTTP server. It is safe for concurrent use.
@@ -169,7 +173,9 @@ func New(cfg Config) (*Server, error) {
 			return nil, err
 		}
 	}
-	s.metrics = monitor.New(monitor.Config{Version: cfg.Version, Semaphores: cfg.MetricsSemaphores, LeaseLog: &s.leaseLog})
+	s.metrics = monitor.New(monitor.Config{
+		Version: cfg.Version, Semaphores: cfg.MetricsSemaphores, LeaseLog: &s.leaseLog, Collectors: cfg.Collectors,
+	})
 	s.setUpEcho()
 	s.http = &http.Server{
 		Handler:           s.traced(s),

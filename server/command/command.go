@@ -45,6 +45,10 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		}
 	}
 	cmd, err := root.ExecuteContextC(ctx)
+	if queue, ok := cmd.ErrOrStderr().(*logQueue); ok {
+		stderr = queue
+		defer queue.flush()
+	}
 	if err == nil {
 		return 0
 	}

@@ -77,7 +77,7 @@ func textWidth(out io.Writer) int { return min(terminalWidth(out), textWidthMax)
 
 // terminalWidth returns how many columns out has, or 0 if that is unknown.
 func terminalWidth(out io.Writer) int {
-	file, ok := out.(*os.File)
+	file, ok := unqueued(out).(*os.File)
 	if !ok {
 		return 0
 	}

@@ -58,19 +58,25 @@ func TestAnEmptyHistoryNamesTheTimesThatWereSearched(t *testing.T) {
 	}
 }
 
-func TestWithLogLeasesNoLineWaitsForABlockedLog(t *testing.T) {
+func TestNoLineWaitsForABlockedLog(t *testing.T) {
 	t.Parallel()
 	out, in := io.Pipe()
 	defer func() { _ = in.Close() }()
-	log, _, flush := (&serving{logLeases: true, logFormat: "json"}).openLogs(in)
-	defer flush()
-	for range logQueueMax + 2 {
+	s := &serving{logFormat: "json"}
+	queue := &logQueue{to: in, direct: s.logger(in)}
+	log := s.logger(queue)
+	const logged = 3 * logQueueMax
+	for range logged {
 		log.Info("x", "took", time.Second)
 	}
 	lines := &buffer{}
 	go func() { _, _ = io.Copy(lines, out) }()
 	testenv.AwaitText(t, `were dropped","count":`, lines.String)
-	if n := strings.Count(lines.String(), `"msg":"x","took":"1s"}`); n < logQueueMax {
-		t.Errorf("%d lines", n)
+	kept := logged - int(queue.dropped.Load())
+	if kept < logQueueMax {
+		t.Errorf("%d lines were kept, want at least %d", kept, logQueueMax)
 	}
+	testenv.AwaitEqual(t, "each line is written or counted", kept, func() int {
+		return strings.Count(lines.String(), `"msg":"x","took":"1s"}`)
+	})
 }

@@ -197,8 +197,10 @@ func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
 	if err != nil {
 		return err
 	}
+	stderr := queueLog(cmd, slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil)))
+	o.cfg.DroppedLines = stderr.dropped.Load
 	o.warnOfUnused(cmd)
-	o.log = slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil))
+	o.log = slog.New(slog.NewTextHandler(stderr, nil))
 	o.cfg.Log = o.log
 	if o.cfg.Client, err = o.client(); err != nil {
 		return err
@@ -237,7 +239,11 @@ func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
 		}
 		announcement += fmt.Sprintf("; metrics at http://%s/metrics", admin.Addr())
 	}
-	fmt.Fprintln(cmd.OutOrStdout(), announcement)
+	// On a terminal, the warnings of the start come before the announcement.
+	stderr.flush()
+	stdout := &logQueue{to: cmd.OutOrStdout()}
+	defer stdout.flush()
+	fmt.Fprintln(stdout, announcement)
 	if err := p.Serve(cmd.Context(), listener, admin, signals); err != nil {
 		return &exitError{exitInternal, err}
 	}

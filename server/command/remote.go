@@ -9,6 +9,7 @@ import (
 	"io"
 	"io/fs"
 	"iter"
+	"log"
 	"log/slog"
 	"net/http"
 	"os"
@@ -68,7 +69,7 @@ func (r *remote) client() (*client.Client, error) {
 		}
 		cfg.Token = token
 	} else if advice := exposed(r.tokenFile); advice != "" {
-		fmt.Fprintln(os.Stderr, "permitd:", advice)
+		fmt.Fprintln(log.Writer(), "permitd:", advice)
 	}
 	c, err := client.New(cfg)
 	if unread, ok := errors.AsType[*fs.PathError](err); ok {
@@ -171,7 +172,7 @@ func say(w io.Writer, format string, args ...any) {
 
 // isTerminal reports whether a person reads or types there.
 func isTerminal(file any) bool {
-	f, ok := file.(*os.File)
+	f, ok := unqueued(file).(*os.File)
 	return ok && isatty.IsTerminal(f.Fd())
 }
 

@@ -38,6 +38,8 @@ type running struct {
 	leftoverGrace time.Duration
 	busyCode      int
 	quiet         bool
+	// messages takes what run itself says, so that a stalled stderr holds up no renewal and no release.
+	messages *logQueue
 }
 
 func newRun() *cobra.Command {
@@ -97,7 +99,10 @@ The exit code is that of the command, or
 			if cmd.Flags().Changed("stop-grace") {
 				r.leftoverGrace = r.stopGrace
 			}
-			return r.run(cmd, names, command)
+			r.messages = &logQueue{to: cmd.ErrOrStderr()}
+			cmd.SetErr(r.messages)
+			defer cmd.SetErr(r.messages.to)
+			return r.endAs(r.run(cmd, names, command))
 		},
 	}
 	flags := cmd.Flags()
@@ -165,7 +170,7 @@ func (r *running) run(cmd *cobra.Command, names, command []string) error {
 	if err != nil {
 		cancel()
 		c.Close() // leaves the line
-		return endAs(err)
+		return err
 	}
 	r.warnOfShortGrace(cmd, ttlOf(lease))
 	result := r.execute(cmd, c, lease, names, job.Spec{Path: program, Args: command}, signals)
@@ -175,7 +180,7 @@ func (r *running) run(cmd *cobra.Command, names, command []string) error {
 	} else {
 		c.Close()
 	}
-	return endAs(result)
+	return result
 }
 
 // defaultHolder names this machine and a program in a way that the server accepts, whatever the file is called.
@@ -193,6 +198,8 @@ func (r *running) execute(cmd *cobra.Command, c *client.Client, lease *client.Le
 		say(stderr, "$PERMITD_REPORT is ignored: %v; set TMPDIR to a writable directory", err)
 	}
 	defer func() { _ = os.Remove(path) }()
+	// Warnings come before the output of the job.
+	r.messages.flush()
 	spec.TempFile = path
 	spec.OwnGroup = !job.Foreground()
 	spec.CommandFirst = r.killMode == "mixed"
@@ -209,7 +216,8 @@ func (r *running) execute(cmd *cobra.Command, c *client.Client, lease *client.Le
 		signal.Notify(signals, syscall.SIGTSTP, syscall.SIGCONT)
 	}
 	env := environment(lease, wants, cmp.Or(path, os.DevNull))
-	j, err := job.Start(&exec.Cmd{Env: env, Stdin: cmd.InOrStdin(), Stdout: cmd.OutOrStdout(), Stderr: stderr}, spec)
+	process := &exec.Cmd{Env: env, Stdin: cmd.InOrStdin(), Stdout: cmd.OutOrStdout(), Stderr: r.messages.to}
+	j, err := job.Start(process, spec, stderr)
 	if err != nil {
 		return &exitError{exitCannotRun, err}
 	}
@@ -241,13 +249,16 @@ type signalled syscall.Signal
 func (s signalled) Error() string { return syscall.Signal(s).String() }
 
 // endAs ends this process as a signal has ended another one, so that a shell's loop stops at ^C. Other errors are returned.
-func endAs(err error) error {
+func (r *running) endAs(err error) error {
 	if s, ok := errors.AsType[signalled](err); ok {
+		r.messages.flush()
 		if os.Getpid() != 1 { // the kernel drops the signals that PID 1 sends itself
 			job.Raise(syscall.Signal(s))
 		}
 		return &exitError{128 + int(s), nil} // it did not end us
 	}
+	// No permit is held any more, so a slow reader may take its time.
+	r.messages.wait(nil)
 	return err
 }
 

@@ -33,6 +33,7 @@ import (
 	"github.com/permitd/permitd/server/command/internal/declare"
 	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/memlimit"
+	"github.com/permitd/permitd/server/internal/monitor"
 	"github.com/permitd/permitd/web"
 )
 
@@ -78,6 +79,10 @@ type serving struct {
 	declared chan *declare.File
 	// own is a token that this process gives itself to declare that file.
 	own string
+	// stderr takes the log.
+	stderr *logQueue
+	// certificates has those that flags name.
+	certificates monitor.Certificates
 }
 
 func newServe() *cobra.Command {
@@ -93,7 +98,10 @@ func newServe() *cobra.Command {
 			if err := cmp.Or(unknownVariable(cmd.Root()), s.validate(cmd.Flags().Changed)); err != nil {
 				return err
 			}
-			return s.serve(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr())
+			s.stderr = queueLog(cmd, s.logger(cmd.ErrOrStderr()))
+			stdout := &logQueue{to: cmd.OutOrStdout()}
+			defer stdout.flush()
+			return s.serve(cmd.Context(), stdout)
 		},
 	}
 	flags := cmd.Flags()
@@ -167,16 +175,19 @@ func (s *serving) validate(given func(flag string) bool) error {
 }
 
 // serve serves until ctx ends or a signal comes.
-func (s *serving) serve(ctx context.Context, stdout, stderr io.Writer) (err error) {
-	log, leaseLog, flushLog := s.openLogs(stderr)
-	defer flushLog()
+func (s *serving) serve(ctx context.Context, stdout *logQueue) (err error) {
+	log := s.logger(s.stderr)
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(60) // for less memory than with the usual 100: see the row idle of make bench
 	}
 	memory := memlimit.New()
 	cfg := server.Config{
 		Version: Version, Log: log, LocalOnly: !s.insecure && s.tokens == "", AllowHosts: s.hosts, AllowOrigins: s.origins, Web: web.Handler(),
-		LogRequests: s.logRequests, LeaseLog: leaseLog, MemoryLimit: memory.Apply(),
+		LogRequests: s.logRequests, MemoryLimit: memory.Apply(),
+	}
+	if s.logLeases {
+		// Lease lines have a queue of their own, so they cannot crowd the others out.
+		cfg.LeaseLog = s.stderr.direct
 	}
 	if cfg.TrustedProxies, err = prefixes(s.proxies); err != nil {
 		return err
@@ -188,6 +199,7 @@ func (s *serving) serve(ctx context.Context, stdout, stderr io.Writer) (err erro
 	if err != nil {
 		return err
 	}
+	cfg.Collectors = append(cfg.Collectors, s.certificates, monitor.DroppedLines(s.stderr.dropped.Load))
 	traces, err := startTraces(ctx)
 	if err != nil {
 		return err
@@ -234,6 +246,7 @@ func (s *serving) serve(ctx context.Context, stdout, stderr io.Writer) (err erro
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	var work sync.WaitGroup
 	work.Go(func() { files.follow(ctx, log) })
+	work.Go(func() { s.certificates.Watch(ctx, log) })
 	work.Go(func() { memory.Watch(ctx, log, srv.SetLowMemory, srv.CloseIdleConnections) })
 	if s.declare != "" {
 		work.Go(func() { s.declareIt(ctx, srv, l.Addr(), log) })
@@ -253,7 +266,7 @@ func (s *serving) serve(ctx context.Context, stdout, stderr io.Writer) (err erro
 
 // attend has the server serve and tells people and systemd how it does, until ctx ends. The error is that of a server that ended by
 // itself.
-func (s *serving) attend(ctx context.Context, srv *server.Server, l net.Listener, stdout io.Writer, log *slog.Logger) error {
+func (s *serving) attend(ctx context.Context, srv *server.Server, l net.Listener, stdout *logQueue, log *slog.Logger) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var work sync.WaitGroup
 	defer work.Wait()
@@ -282,7 +295,10 @@ func (s *serving) attend(ctx context.Context, srv *server.Server, l net.Listener
 	case <-time.After(startTimeMax):
 	case <-ctx.Done():
 	}
+	// On a terminal, the warnings of the start come before the announcement.
+	s.stderr.flush()
 	tryIt := s.announce(stdout, l.Addr())
+	stdout.flush()
 	tellSystemd(daemon.SdNotifyReady)
 	var alive <-chan time.Time
 	if limit, err := daemon.SdWatchdogEnabled(false); err == nil && limit > 0 {
@@ -295,6 +311,7 @@ func (s *serving) attend(ctx context.Context, srv *server.Server, l net.Listener
 		case <-ready:
 			ready = nil
 			log.Info("ready")
+			s.stderr.flush()
 			fmt.Fprintln(stdout, tryIt)
 		case <-ctx.Done():
 			return nil

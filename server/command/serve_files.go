@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"log/slog"
 	"os"
@@ -17,6 +18,7 @@ import (
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/command/internal/declare"
+	"github.com/permitd/permitd/server/internal/monitor"
 	"github.com/permitd/permitd/server/internal/textfile"
 )
 
@@ -78,8 +80,13 @@ func (s *serving) readFiles(cfg *server.Config) (files watchedFiles, err error) 
 			return nil
 		}})
 	}
+	s.certificates = monitor.Certificates{}
+	if s.redisCert != "" {
+		s.certificates["redis-cert"] = s.redisCertificate
+	}
 	if s.tlsCert != "" {
 		var current atomic.Pointer[tls.Certificate]
+		s.certificates["tls-cert"] = func() *x509.Certificate { return current.Load().Leaf }
 		cfg.TLS = &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return current.Load(), nil }}
 		files = append(files, &watchedFile{flag: "--tls-cert", paths: []string{s.tlsCert, s.tlsKey}, limit: textfile.PEMMax, take: func(texts [][]byte) error {
 			certificate, err := tls.X509KeyPair(texts[0], texts[1])
@@ -98,6 +105,23 @@ func (s *serving) readFiles(cfg *server.Config) (files watchedFiles, err error) 
 		cfg.Log.Warn(advice)
 	}
 	return files, nil
+}
+
+// redisCertificate returns what the next connection to Redis would present. If that is nil, the connection says why.
+func (s *serving) redisCertificate() *x509.Certificate {
+	// Reading a pipe could block.
+	if !isRegular(s.redisCert) || !isRegular(s.redisKey) {
+		return nil
+	}
+	cert, _ := textfile.ReadFile(s.redisCert, textfile.PEMMax)
+	key, _ := textfile.ReadFile(s.redisKey, textfile.PEMMax)
+	pair, _ := tls.X509KeyPair(cert, key)
+	return pair.Leaf
+}
+
+func isRegular(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode().IsRegular()
 }
 
 // exposed says what to do about a secret file that everyone on this machine can read; "" if that is not so.

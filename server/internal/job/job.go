@@ -56,12 +56,16 @@ type Job struct {
 }
 
 // Start starts a supervisor with the environment and streams of cmd, and waits until that has started the command.
-func Start(cmd *exec.Cmd, spec Spec) (*Job, error) {
+// Messages about the job go to stderr, which must not block.
+func Start(cmd *exec.Cmd, spec Spec, stderr io.Writer) (*Job, error) {
 	conn, err := startSupervisor(cmd)
 	if err != nil {
 		return nil, fmt.Errorf("starting the job's supervisor: %w", err)
 	}
-	j := &Job{supervisor: cmd, conn: conn, encoder: gob.NewEncoder(conn), events: make(chan Event), stderr: cmd.Stderr, reported: map[int]bool{}}
+	j := &Job{
+		supervisor: cmd, conn: conn, encoder: gob.NewEncoder(conn), events: make(chan Event),
+		stderr: stderr, reported: map[int]bool{},
+	}
 	_ = j.encoder.Encode(spec) // a failure closes events
 	go readJobEvents(conn, j.events)
 	first, ok := <-j.events

@@ -37,6 +37,8 @@ type Config struct {
 	Semaphores int
 	// LeaseLog is the log whose dropped lines are counted. It is required.
 	LeaseLog *LeaseLog
+	// Collectors add to the metrics.
+	Collectors []prometheus.Collector
 }
 
 // Sources are where a Monitor reads states.
@@ -145,6 +147,7 @@ func New(cfg Config) *Monitor {
 		m.releases, m.waits, m.holds, m.elected, m.commits, m.requests, build, (*stateCollector)(m), m.deprecated,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), cfg.LeaseLog.collector(),
 	)
+	registry.MustRegister(cfg.Collectors...)
 	m.handler = promhttp.HandlerFor(registry, promhttp.HandlerOpts{Registry: registry, MaxRequestsInFlight: scrapesMax, ErrorHandling: promhttp.ContinueOnError})
 	return m
 }

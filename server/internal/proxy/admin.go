@@ -75,6 +75,12 @@ func (p *Proxy) adminHandler() http.Handler {
 		flag("permitd_proxy_dry_run", "1 with --dry-run.", func() bool { return p.cfg.DryRun }),
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 	)
+	if p.cfg.DroppedLines != nil {
+		registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "permitd_proxy_log_dropped_total",
+			Help: "Lines that were dropped because the log was too slow or closed.",
+		}, func() float64 { return float64(p.cfg.DroppedLines()) }))
+	}
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })

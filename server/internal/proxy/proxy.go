@@ -35,6 +35,8 @@ type Config struct {
 	IdleTimeout time.Duration
 	// SendTimeout limits each write to a caller. It must be above 0.
 	SendTimeout time.Duration
+	// DroppedLines returns how many lines Log has lost. Default: there is no metric of that.
+	DroppedLines func() int64
 }
 
 // Proxy is a limiter in front of an upstream.
@@ -65,12 +67,7 @@ func New(cfg Config) (_ *Proxy, err error) {
 // finish until another signal. An error is a listener's. Call it once.
 func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals <-chan os.Signal) (err error) {
 	cfg := p.cfg
-	transport := http.DefaultTransport.(*http.Transport).Clone()
-	transport.DisableCompression = true
-	transport.ResponseHeaderTimeout = cfg.HeaderTimeout
-	transport.MaxIdleConns = 0
-	transport.MaxIdleConnsPerHost = cfg.MaxWaiting
-	transport.IdleConnTimeout = cfg.IdleTimeout
+	transport := newTransport(cfg)
 	defer transport.CloseIdleConnections()
 
 	base, cancelRequests := context.WithCancel(context.Background())
@@ -108,6 +105,16 @@ func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals
 	_ = server.Shutdown(base)
 	p.limiter.Wait()
 	return err
+}
+
+func newTransport(cfg Config) *http.Transport {
+	transport := http.DefaultTransport.(*http.Transport).Clone()
+	transport.DisableCompression = true
+	transport.ResponseHeaderTimeout = cfg.HeaderTimeout
+	transport.MaxIdleConns = 0
+	transport.MaxIdleConnsPerHost = cfg.MaxWaiting
+	transport.IdleConnTimeout = cfg.IdleTimeout
+	return transport
 }
 
 // sendTimeoutListener gives each write a deadline. A caller that stopped reading would keep its permit for ever, and

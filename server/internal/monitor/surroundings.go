@@ -1,0 +1,90 @@
+package monitor
+
+import (
+	"context"
+	"crypto/x509"
+	"log/slog"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// This file measures what the program around a server provides: its certificates and its log.
+
+const (
+	expiryNoticeMax  = 14 * 24 * time.Hour
+	expiryCheckEvery = time.Minute
+	expiryWarnEvery  = 24 * time.Hour
+)
+
+var (
+	certificateExpiry = desc("certificate_expiry_timestamp_seconds",
+		"When the certificate of --tls-cert or --redis-cert expires, in Unix time.", "certificate")
+	certificateExpiring = desc("certificate_expiring",
+		"1 once a certificate has less than a fifth of its life and less than 14 days left.", "certificate")
+)
+
+// Certificates is a prometheus.Collector of when certificates expire. Its keys are flags without their dashes. Each
+// function returns the present certificate, or nil if that cannot be read, and must be safe for concurrent use.
+type Certificates map[string]func() *x509.Certificate
+
+// expiring reports whether a certificate should have been renewed by now. Tools usually renew one when a third of its
+// life is left, so short-lived certificates stay quiet.
+func expiring(c *x509.Certificate) bool {
+	return time.Until(c.NotAfter) < min(c.NotAfter.Sub(c.NotBefore)/5, expiryNoticeMax)
+}
+
+// Describe implements prometheus.Collector.
+func (Certificates) Describe(to chan<- *prometheus.Desc) {
+	to <- certificateExpiry
+	to <- certificateExpiring
+}
+
+// Collect implements prometheus.Collector.
+func (cs Certificates) Collect(to chan<- prometheus.Metric) {
+	for flag, current := range cs {
+		c := current()
+		if c == nil {
+			continue
+		}
+		soon := 0.0
+		if expiring(c) {
+			soon = 1
+		}
+		to <- prometheus.MustNewConstMetric(certificateExpiry, prometheus.GaugeValue, float64(c.NotAfter.Unix()), flag)
+		to <- prometheus.MustNewConstMetric(certificateExpiring, prometheus.GaugeValue, soon, flag)
+	}
+}
+
+// Watch warns once a day of each certificate that expires soon, and again when it has expired, until ctx ends.
+func (cs Certificates) Watch(ctx context.Context, log *slog.Logger) {
+	warnedAt := map[string]time.Time{}
+	for ctx.Err() == nil {
+		for flag, current := range cs {
+			c := current()
+			if c == nil || !expiring(c) {
+				continue
+			}
+			state := "expires soon"
+			if time.Now().After(c.NotAfter) {
+				state = "has expired"
+			}
+			warning := "the certificate of --" + flag + " " + state + ": replace its file"
+			if time.Since(warnedAt[warning]) >= expiryWarnEvery {
+				log.Warn(warning, "expiry", c.NotAfter)
+				warnedAt[warning] = time.Now()
+			}
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(expiryCheckEvery):
+		}
+	}
+}
+
+// DroppedLines returns the metric of the lines that a server's log has lost.
+func DroppedLines(count func() int64) prometheus.Collector {
+	return prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "permitd_log_dropped_total", Help: "Lines that were dropped because the log was too slow or closed.",
+	}, func() float64 { return float64(count()) })
+}
