@@ -20,7 +20,7 @@ import (
 // A Release is the full hash of a released commit.
 type Release string
 
-// These are the releases 0.1 to 0.7. Up to 0.6, the last digit is also the storage format. Release 0.7 has format 6.
+// These are the releases 0.1 to 0.8. Up to 0.6, the last digit is also the storage format. Later ones have format 6.
 const (
 	V01 Release = "5a33b60d21198c707ce60c6dc006f9c8dc01a60f"
 	V02 Release = "4e410f4223076823166ae50eefed56030075486b"
@@ -29,13 +29,14 @@ const (
 	V05 Release = "4e01c7ded43fe5b45486173f2ffab32be1b5dc97"
 	V06 Release = "44d911d7f83bfa8fa39fd9396f6960d41bd2adb9"
 	V07 Release = "a87c336f10069caecbcd27064836e4c3f28af10a"
+	V08 Release = "2c98bf5433f4c286cb5fab74c47b1810f77ef1c5"
 )
 
 // Last is the newest release.
-const Last = V07
+const Last = V08
 
 // All lists the releases, oldest first.
-var All = []Release{V01, V02, V03, V04, V05, V06, V07}
+var All = []Release{V01, V02, V03, V04, V05, V06, V07, V08}
 
 // Since reports whether r is the release first or a later one.
 func (r Release) Since(first Release) bool { return slices.Index(All, r) >= slices.Index(All, first) }
@@ -56,7 +57,7 @@ func Need(t testing.TB) {
 
 // String returns the release's name, such as "0.3".
 func (r Release) String() string {
-	return map[Release]string{V01: "0.1", V02: "0.2", V03: "0.3", V04: "0.4", V05: "0.5", V06: "0.6", V07: "0.7"}[r]
+	return fmt.Sprintf("0.%d", slices.Index(All, r)+1)
 }
 
 // Source returns the directory of the release's source tree, which callers must not change. Its error wraps

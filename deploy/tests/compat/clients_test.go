@@ -170,6 +170,14 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 			{"policy put gold MODULE", "sha256", 0},
 			{"events --json", "uploaded", 0},
 		},
+		released.V08: {
+			{"template put api/* --budget calls=100/8760h", "api/*", 0},
+			{"consume api/acme --cost calls=75", "", 0},
+			{"balances api/*", "25%", 0},
+			{"create sms 3 --rate 2/day", "sms", 0},
+			{"resize sms none", "sms", 0},
+			{"ls --headers Access-Secret:s3c", "sms", 0},
+		},
 	}
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		if scripts[r] == nil {

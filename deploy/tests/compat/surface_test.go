@@ -146,6 +146,12 @@ func tour(s *server, r released.Release) answers {
 	if r.Since(released.V07) {
 		rest(200, "GET "+semaphores+"metered/balances?share=acme", "")
 	}
+	if r.Since(released.V08) {
+		s.expect(201, "PUT /v1/templates/paid%2F*", `{"budgets":{"calls":{"rate":"100/8760h"}}}`)
+		s.expect(200, "POST "+semaphores+"paid%2Facme/consume", "cost.calls=75")
+		rest(200, "GET /v1/templates/paid%2F*/balances", "")
+		rest(200, "GET /v1/overview?include_waiting=true", "")
+	}
 
 	_, metrics := s.request("GET /metrics", "")
 	a["metrics"] = document{}
