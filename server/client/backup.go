@@ -15,7 +15,7 @@ const (
 // a token of the tokens file with the scope operate on all semaphores. Servers before release 0.4 answer 404.
 func (c *Client) Backup(ctx context.Context) ([]byte, error) {
 	backup, err := c.read(ctx, http.MethodGet, backupPath, nil, nil)
-	if err == nil && strings.HasPrefix(http.DetectContentType(backup), "text/") {
+	if backup != nil && strings.HasPrefix(http.DetectContentType(backup), "text/") {
 		return nil, errForeignResponse
 	}
 	return backup, err

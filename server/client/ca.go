@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
@@ -52,6 +53,9 @@ func (f *caFile) load(path string) error {
 		return &fs.PathError{Op: "read", Path: path, Err: errors.New("the file has no PEM certificates")}
 	}
 	if f.transport != nil {
+		if bytes.Count(text, []byte("-----BEGIN")) > bytes.Count(text, []byte("-----END")) {
+			return errors.New("the file is half written")
+		}
 		f.transport.CloseIdleConnections()
 	}
 	f.loaded = info

@@ -18,7 +18,11 @@ func (c *Client) Health(ctx context.Context) (Health, error) {
 		Health
 		Status string `json:"status"`
 	}
-	err := c.do(ctx, http.MethodGet, "/readyz", nil, nil, &readiness)
+	text, err := c.read(ctx, http.MethodGet, "/readyz", nil, nil)
+	if err != nil || text == nil {
+		return Health{}, err
+	}
+	err = decode(text, &readiness)
 	if err == nil && readiness.Status != "ready" {
 		return Health{}, errForeignResponse
 	}

@@ -6,6 +6,7 @@ package client
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,6 +16,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/permitd/permitd/server/internal/callopt"
 )
 
 const (
@@ -24,17 +27,21 @@ const (
 	// while it restarts.
 	missingRouteMax = 30 * time.Second
 
-	checkProxy = "check the URL, and pass the headers that a sign-in proxy needs, as with PERMITD_HEADERS"
+	checkProxy = "check the URL, and pass the headers that a sign-in proxy needs, " +
+		"as with PERMITD_HEADERS, one header on each line"
+	checkWebSockets = "a proxy may block WebSockets: make it pass WebSockets on"
 )
 
 var errForeignResponse = errors.New("invalid response from the server: it is not permitd's answer to this request; " + checkProxy)
 
 // follow sends a request, and follows the redirects that keep its method. After a 301, 302 or 303, net/http would turn a change into a
 // GET, which succeeds and changes nothing. The secret headers are dropped for good once a redirect leaves the server.
+// So is the token once a redirect goes from https to http, where net/http would compare only the hosts.
 func (c *Client) follow(request *http.Request, secret http.Header) (*http.Response, error) {
 	following := *c.http
 	current := request.URL
 	leftServer := false
+	leftTLS := false
 	following.CheckRedirect = func(next *http.Request, via []*http.Request) error {
 		if c.http.CheckRedirect != nil {
 			if err := c.http.CheckRedirect(next, via); err != nil {
@@ -47,7 +54,11 @@ func (c *Client) follow(request *http.Request, secret http.Header) (*http.Respon
 			return http.ErrUseLastResponse
 		}
 		leftServer = leftServer || !sameServer(current, next.URL)
+		leftTLS = leftTLS || (current.Scheme == "https" && next.URL.Scheme != "https")
 		current = next.URL
+		if leftTLS {
+			next.Header.Del("Authorization")
+		}
 		if leftServer {
 			for name := range secret {
 				next.Header.Del(name)
@@ -96,6 +107,13 @@ func checkResponse(target string, response *http.Response, body []byte) error {
 	return nil
 }
 
+// isStubResponse reports whether a response is a 204 that may stand for any result, as from a stub in a user's tests.
+// A renewal is never taken on trust.
+func isStubResponse(ctx context.Context, target string, response *http.Response) bool {
+	needsResult := target == "/v1/renew" || callopt.IsStrict(ctx)
+	return response.StatusCode == http.StatusNoContent && !wasRedirected(response) && !needsResult
+}
+
 // wasRedirected reports whether a redirect was followed on the way to a response. A program's own transport may leave out the request.
 func wasRedirected(response *http.Response) bool {
 	return response.Request != nil && response.Request.Response != nil
@@ -118,10 +136,13 @@ func asksFor(u *url.URL, target string) bool {
 // refusalOf returns the problem of a request or a WebSocket handshake that was not accepted. That of a redirect names the new address.
 func refusalOf(response *http.Response, body []byte) *Problem {
 	p := problemOf(response.StatusCode, body)
+	isHandshake := response.Request != nil && response.Request.Header.Get("Upgrade") != ""
 	if location, err := response.Location(); err == nil {
 		p.Detail += ": redirected to " + withoutSecrets(location)
 	} else if wasRedirected(response) && (p.Kind == "unexpected" || p.Kind == "unauthenticated") { // The token follows to no other host.
 		p.Detail += "; the request was redirected to " + withoutSecrets(response.Request.URL)
+	} else if isHandshake && p.Kind == "unexpected" && p.Status < http.StatusBadGateway {
+		p.Detail += "; " + checkWebSockets
 	}
 	wantsSignIn := p.Status == http.StatusUnauthorized || p.Status == http.StatusForbidden
 	if p.Kind == "unexpected" && (p.Status < http.StatusBadRequest || wantsSignIn) {

@@ -3,6 +3,7 @@ package client
 import (
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"time"
 
@@ -85,5 +86,33 @@ func TestGrantRetriesAMissingRouteWithinItsWaitOnceTheURLHasWorked(t *testing.T)
 				t.Errorf("got %v after %v, want the 404 after %v", err, took, test.want)
 			}
 		})
+	}
+}
+
+func TestTheTokenNeverFollowsFromHTTPSToHTTP(t *testing.T) {
+	for route, want := range map[string]string{
+		"http://a.test http://a.test:81":               "Bearer t",
+		"http://a.test https://a.test":                 "Bearer t",
+		"https://a.test https://sub.a.test:8443":       "Bearer t",
+		"https://a.test http://a.test":                 "",
+		"https://a.test HTTP://a.test http://a.test/b": "",
+		"https://a.test http://a.test https://a.test":  "",
+		"http://a.test https://a.test http://a.test":   "",
+	} {
+		var got string
+		hops := strings.Fields(route)
+		c := clientOfHandler(t, hops[0], func(w http.ResponseWriter, r *http.Request) {
+			got = r.Header.Get("Authorization")
+			hops = hops[1:]
+			if len(hops) > 0 {
+				http.Redirect(w, r, hops[0]+"/v1/policies/p", http.StatusTemporaryRedirect)
+			} else {
+				w.WriteHeader(http.StatusNoContent)
+			}
+		})
+		c.servers.token.last.Store(new("t"))
+		if err := c.DeletePolicy(t.Context(), "p"); err != nil || got != want {
+			t.Errorf("%s: got the header %q and the error %v, want %q and none", route, got, err, want)
+		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/permitd/permitd/server/internal/callopt"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -44,7 +45,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 			cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 		}
 	}
-	cmd, err := root.ExecuteContextC(ctx)
+	cmd, err := root.ExecuteContextC(callopt.WithStrict(ctx))
 	if queue, ok := cmd.ErrOrStderr().(*logQueue); ok {
 		stderr = queue
 		defer queue.flush()

@@ -20,6 +20,7 @@ func TestImportsGoOneWay(t *testing.T) {
 		websocket, wasm = "github.com/gorilla/websocket", "github.com/tetratelabs/wazero"
 		redis, bolt     = "github.com/redis/go-redis", "go.etcd.io/bbolt"
 		metrics         = "github.com/prometheus/client_golang"
+		callopt         = "server/internal/callopt"
 		batch, textfile = "server/internal/batch", "server/internal/textfile"
 	)
 	packages := list(t)
@@ -47,6 +48,7 @@ func TestImportsGoOneWay(t *testing.T) {
 		"engine/localnode":  {own + "engine/semaphore", own + "engine/redisnode", own + "policies", own + "server", redis},
 		"engine":            {own + "engine/redisnode", own + "engine/localnode", own + "policies", own + "server", websocket, wasm, redis, bolt, metrics},
 		batch:               {own},
+		callopt:             {own},
 		textfile:            {own},
 		"policies/wasm":     {own},
 		"policies":          {own + "engine/redisnode", own + "engine/localnode", own + "server", websocket, redis, bolt, metrics},
@@ -59,7 +61,8 @@ func TestImportsGoOneWay(t *testing.T) {
 			t.Errorf("there is no package %s", name)
 		}
 		for _, dep := range deps {
-			if name == "server/client" && (dep == own+batch || dep == own+textfile) { // shared with the server and the commands
+			shared := dep == own+batch || dep == own+textfile || dep == own+callopt
+			if name == "server/client" && shared {
 				continue
 			}
 			if dep != own+name && slices.ContainsFunc(forbidden, func(f string) bool { return strings.HasPrefix(dep+"/", strings.TrimSuffix(f, "/")+"/") }) {

@@ -199,3 +199,16 @@ func TestCommandsSendTheHeadersOfTheEnvironment(t *testing.T) {
 		}
 	}
 }
+
+func TestNoCommandTakesA204ForAResult(t *testing.T) {
+	front := inFrontOf(t, "", func(w http.ResponseWriter, _ *http.Request) bool {
+		w.WriteHeader(http.StatusNoContent)
+		return true
+	})
+	for _, line := range []string{
+		"ls", "get db", "export", "health", "nodes", "renew a.b", "release a.b", "backup -", "acquire db", "pause db",
+		"import -", "create db 1",
+	} {
+		expectAt(t, front, line, exitUnavailable, "not permitd's answer")
+	}
+}

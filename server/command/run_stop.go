@@ -17,6 +17,7 @@ import (
 
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/callopt"
 	"github.com/permitd/permitd/server/internal/job"
 	"github.com/permitd/permitd/server/internal/parse"
 )
@@ -143,7 +144,7 @@ func (r *running) say(stderr io.Writer, c *client.Client, lease *client.Lease, w
 	case suspended:
 		say(stderr, "the lease could not be renewed while permitd run was suspended; %s", what)
 	default:
-		ctx, cancel := context.WithTimeout(context.Background(), sayTimeMax)
+		ctx, cancel := context.WithTimeout(callopt.WithStrict(context.Background()), sayTimeMax)
 		defer cancel()
 		switch unready := c.Ready(ctx); { // says more than a connection that was closed
 		case ctx.Err() != nil:

@@ -10,6 +10,7 @@ import (
 
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/callopt"
 )
 
 // Importer makes a server have what a file says. It is not safe for concurrent use.
@@ -45,6 +46,7 @@ func (im *Importer) prunes(name string) bool { return im.Prune && strings.HasPre
 // Import leaves alone what a file does not name, unless it prunes. A limit that may not be lowered is told once all else is done.
 // With any other problem that can be found beforehand, nothing is changed. The error is a *Problems, or one of the client.
 func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error {
+	ctx = callopt.WithRetry(ctx, (&backoff{warn: im.Warn}).retry)
 	im.warned = map[string]bool{}
 	wrong := &Problems{file: f}
 	stored, err := im.checkModules(ctx, c, f, wrong)
@@ -206,6 +208,9 @@ func (im *Importer) apply(ctx context.Context, c *client.Client, stored map[stri
 			}
 		}
 		switch {
+		case isProxyRateLimit(err):
+			wrong.add(err, e.section, e.name)
+			return
 		case err != nil:
 			wrong.add(err, e.section, e.name)
 		case e.rev == 0:

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/callopt"
 )
 
 const (
@@ -20,6 +21,7 @@ const (
 // prefetch makes the round trips of check for several entries at once. It reports nothing, and gives up when the server fails or is busy.
 // check then asks for what is missing, one entry at a time, so its results and their order do not depend on prefetch.
 func (im *Importer) prefetch(ctx context.Context, c *client.Client, f *File, entries []*definitionEntry, templates []client.Template) {
+	ctx = callopt.WithRetry(ctx, nil)
 	workers, failed := errgroup.WithContext(ctx)
 	workers.SetLimit(prefetchWorkers)
 	for _, e := range entries {

@@ -58,6 +58,9 @@ func isFailure(err error) bool {
 	if _, ok := errors.AsType[invalidError](err); ok || err == nil {
 		return false
 	}
+	if isProxyRateLimit(err) || problemOf(err).Kind == "too_many_requests" {
+		return true
+	}
 	status := problemOf(err).Status
 	return status < http.StatusBadRequest || status == http.StatusUnauthorized || status == http.StatusForbidden || status >= http.StatusBadGateway
 }

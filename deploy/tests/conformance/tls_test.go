@@ -1,0 +1,136 @@
+package conformance
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"log"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+func TestTLSInAllClients(t *testing.T) {
+	t.Parallel()
+	forActors(t, native, " clients follow their CA file", followCAFile)
+	forActors(t, native|library, " clients trust the last valid content of their CA file", keepLastCA)
+	forActors(t, native, " clients send no secret from https to http", refuseDowngrade)
+}
+
+// newAuthority returns a new CA, and a certificate of it for 127.0.0.1 with its key, in PEM.
+func newAuthority() (ca, cert, key []byte) {
+	caKey := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	leafKey := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	root := &x509.Certificate{
+		Subject: pkix.Name{CommonName: "next CA"}, SubjectKeyId: []byte{2},
+		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+	}
+	leaf := &x509.Certificate{Subject: pkix.Name{CommonName: "permitd"}, IPAddresses: []net.IP{{127, 0, 0, 1}}}
+	sign := func(of *x509.Certificate, key *ecdsa.PrivateKey) []byte {
+		of.NotBefore = time.Now().Add(-time.Hour)
+		of.NotAfter = time.Now().Add(24 * time.Hour)
+		der := must(x509.CreateCertificate(rand.Reader, of, root, key.Public(), caKey))
+		return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+	}
+	key = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(leafKey))})
+	return sign(root, caKey), sign(leaf, leafKey), key
+}
+
+// The operator's client follows the same file, which tests REST.
+func followCAFile(t *testing.T, begin starter) {
+	caFile := tempFile(t, certificate.cert)
+	certFile := tempFile(t, certificate.cert)
+	keyFile := tempFile(t, certificate.key)
+	s := startFor(t, serverProgram(t), client.Config{URL: "https://", CAFile: caFile},
+		"--data", t.TempDir(), "--tls-cert", certFile, "--tls-key", keyFile)
+	a := begin(t, "PERMITD_URL="+s.url, "PERMITD_CA="+caFile)
+	a.connect("anna", "", "")
+	holder := a.request("anna", "gpu", request{Limit: 1, TTL: anHour})
+	lease := holder.expect("granted")
+	waiter := a.request("anna", "gpu", request{Limit: 1})
+	s.await("gpu", 1, 1)
+
+	ca, cert, key := newAuthority()
+	replaceFile(t, caFile, slices.Concat(certificate.cert, ca))
+	s.end(syscall.SIGTERM)
+	replaceFile(t, certFile, cert)
+	replaceFile(t, keyFile, key)
+	s.start()
+	s.breaks("gpu", lease, "")
+	waiter.expect("granted")
+	holder.expect("lost")
+}
+
+func keepLastCA(t *testing.T, begin starter) {
+	s, _ := startSecure(t)
+	other, _, _ := newAuthority()
+	file := filepath.Join(t.TempDir(), "ca.pem")
+	a := begin(t, "PERMITD_URL="+s.url, "PERMITD_CA="+file)
+	create := func(name string) {
+		a.connect(name, "", token)
+		// Orders are followed in turn, so the file has been read once the witness is closed.
+		a.connect("witness", s.url, token)
+		a.close("witness")
+	}
+	if err := syscall.Mkfifo(file, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	go func() { _ = os.WriteFile(file, certificate.cert, 0o600) }()
+	create("pipe")
+	a.request("pipe", "gpu", request{Limit: 9}).expect("granted")
+
+	for _, test := range []struct {
+		name    string
+		content []byte
+		want    string
+	}{
+		{"missing", nil, "granted"},
+		{"empty", []byte{}, "granted"},
+		{"damaged", []byte("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"), "granted"},
+		{"half written", slices.Concat(other, certificate.cert[:200]), "granted"},
+		{"only another CA", other, "failed"},
+	} {
+		t.Log(test.name)
+		replaceFile(t, file, certificate.cert)
+		create(test.name)
+		_ = os.Remove(file)
+		if test.content != nil {
+			replaceFile(t, file, test.content)
+		}
+		a.request(test.name, "gpu", request{Limit: 9}).expect(test.want)
+	}
+}
+
+func refuseDowngrade(t *testing.T, begin starter) {
+	var reached atomic.Bool
+	plain := serveHTTP(t, func(http.ResponseWriter, *http.Request) { reached.Store(true) })
+	a := begin(t)
+	for _, to := range []string{plain, strings.Replace(plain, "http", "ws", 1)} {
+		front := httptest.NewUnstartedServer(http.RedirectHandler(to+"/v1/ws", http.StatusTemporaryRedirect))
+		pair := must(tls.X509KeyPair(certificate.cert, certificate.key))
+		front.TLS = &tls.Config{Certificates: []tls.Certificate{pair}}
+		front.Config.ErrorLog = log.New(t.Output(), "", 0)
+		front.StartTLS()
+		t.Cleanup(front.Close)
+		ca := tempFile(t, certificate.cert)
+		a.order(order{Do: "connect", Client: to, URL: front.URL, CA: ca, Token: token, Headers: accessHeaders})
+		a.request(to, "gpu", request{}).isRejected("redirected")
+	}
+	if reached.Load() {
+		t.Error("got a request over http, want none")
+	}
+}

@@ -1,0 +1,80 @@
+package declare
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/client/permitdtest"
+)
+
+type transportFunc func(*http.Request) (*http.Response, error)
+
+func (f transportFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
+func respond(status int, body string) (*http.Response, error) {
+	recorder := httptest.NewRecorder()
+	recorder.WriteHeader(status)
+	_, err := io.WriteString(recorder, body)
+	return recorder.Result(), err
+}
+
+func importThrough(t *testing.T, url string, proxy transportFunc) error {
+	c := must(client.New(client.Config{URL: url, HTTP: &http.Client{Transport: proxy}}))
+	defer c.Close()
+	im := Importer{Prune: true, Tell: func(string) {}, Warn: func(string) {}}
+	file := "semaphores: {a: {limit: 1}, b: {limit: 2}}\ntemplates: {c/*: {limit: 3}}"
+	return im.Import(t.Context(), c, must(Read([]byte(file), noFiles)))
+}
+
+func TestEveryStepOfAnImportBacksOffAfterA429(t *testing.T) {
+	t.Parallel()
+	s := permitdtest.Start(t)
+	must(s.Client.Put(t.Context(), "old", client.Definition{Limit: 1}, 0))
+	var requests atomic.Int64
+	err := importThrough(t, s.URL, func(r *http.Request) (*http.Response, error) {
+		if requests.Add(1)%2 == 1 {
+			return respond(http.StatusTooManyRequests, "slow down")
+		}
+		return http.DefaultTransport.RoundTrip(r)
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := must(s.Client.Template(t.Context(), "c/*")).Definition.Limit; got != 3 {
+		t.Errorf("got the limit %d, want 3", got)
+	}
+	if _, err := s.Client.Semaphore(t.Context(), "old"); !isNotFound(err) {
+		t.Errorf("got %v, want old to be pruned", err)
+	}
+}
+
+func TestALasting429IsWaitedForOnceAndIsNotTheFilesFault(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		began := time.Now()
+		err := importThrough(t, "http://a.test", func(r *http.Request) (*http.Response, error) {
+			switch {
+			case r.URL.Query().Has("count"):
+				return respond(http.StatusOK, `{"items":[]}`)
+			case r.Method == http.MethodGet:
+				return respond(http.StatusNotFound, `{"kind":"unknown_semaphore"}`)
+			case r.Header.Get("If-Match") != "":
+				return respond(http.StatusPreconditionFailed, `{"kind":"rev_mismatch"}`)
+			}
+			return respond(http.StatusTooManyRequests, "slow down")
+		})
+		wrong, ok := errors.AsType[*Problems](err)
+		if !ok || problemOf(wrong.Failure).Status != http.StatusTooManyRequests {
+			t.Errorf("got %v, want the 429 as the Failure", err)
+		}
+		if took := time.Since(began); took < time.Minute || took > 70*time.Second {
+			t.Errorf("gave up after %v, want just over a minute", took)
+		}
+	})
+}
