@@ -13,6 +13,7 @@ import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.function.Consumer;
+import java.util.stream.DoubleStream;
 
 /**
  * The lease channel, as deploy/clients/README.md describes it. One thread, the event loop, owns the state of this class,
@@ -35,7 +36,7 @@ final class Channel {
   private static final long IDLE_MS = 60_000;
   private static final Set<String> ANSWERS = Set.of("waiting", "granted", "consumed", "refused", "error", "released", "cancelled", "pong");
 
-  private record Pending(String type, double sent, Consumer<Message> handler) {}
+  private record Pending(String type, double sent, double patience, Consumer<Message> handler) {}
 
   final Clock clock = new Clock();
   final Set<Waiter<?>> waiters = new LinkedHashSet<>();
@@ -126,11 +127,16 @@ final class Channel {
 
   /** Sends a request on the open connection and returns its ref. The handler is dropped if the connection fails. */
   String send(String type, Map<String, Object> fields, Consumer<Message> handler) {
+    return send(type, fields, 0, handler);
+  }
+
+  /** For patience milliseconds, the lack of an answer is no reason to probe the server or to leave it. */
+  String send(String type, Map<String, Object> fields, double patience, Consumer<Message> handler) {
     String ref = Long.toString(++lastRef);
     Map<String, Object> message = new HashMap<>(fields);
     message.put("type", type);
     message.put("ref", ref);
-    pending.put(ref, new Pending(type, Clock.now(), handler));
+    pending.put(ref, new Pending(type, Clock.now(), patience, handler));
     connection.send(Message.encode(message));
     return ref;
   }
@@ -184,7 +190,9 @@ final class Channel {
       connection.fail(new PermitdException(message));
       return;
     }
-    if (!message.is("waiting")) {
+    if (message.is("waiting")) {
+      pending.put(message.text("ref"), new Pending(request.type(), request.sent(), 0, request.handler()));
+    } else {
       pending.remove(message.text("ref"));
     }
     if (message.is("granted") || message.is("pong") && message.has("clock_ms")) {
@@ -199,6 +207,12 @@ final class Channel {
   /** Returns whether no call or release waits for a server. */
   boolean onlyHolds() {
     return waiters.isEmpty() && grants.values().stream().noneMatch(Grant::isReleasing);
+  }
+
+  /** Returns how long a new server may take to welcome the client. */
+  double patience(double now) {
+    DoubleStream ofGrants = grants.values().stream().mapToDouble(grant -> grant.patience(now));
+    return DoubleStream.concat(ofGrants, waiters.stream().mapToDouble(Waiter::patience)).min().orElse(0);
   }
 
   double shortestValidity() {
@@ -247,7 +261,7 @@ final class Channel {
     List.copyOf(grants.values()).forEach(grant -> grant.tick(now));
     List.copyOf(waiters).forEach(waiter -> waiter.tick(now));
     if (connection.isOpen() && isSilent(now)) {
-      roundTrip = patience(); // if all servers are slow, moving on and on would make it worse
+      roundTrip = allowedSilence(); // if all servers are slow, moving on and on would make it worse
       connection.fail(new TimeoutException("the server stopped answering"));
     }
     connection.closeParked();
@@ -274,19 +288,21 @@ final class Channel {
   }
 
   private boolean hasCallSince(double time) {
-    return pending.values().stream().anyMatch(request -> request.sent() >= time && !request.type().equals("ping"));
+    double now = Clock.now();
+    return pending.values().stream().filter(request -> now >= request.sent() + request.patience())
+        .anyMatch(request -> request.sent() >= time && !request.type().equals("ping"));
   }
 
   /** A cancel can overtake its stalled request over a new connection, even to the same server. */
-  private double patience() {
+  private double allowedSilence() {
     boolean cancelling = features.contains("calls") && pending.values().stream().anyMatch(request -> request.type().equals("cancel"));
-    boolean mayMove = hasCallSince(0) && connection.mayFailOver();
+    boolean mayMove = hasCallSince(0) && serverCount > 1;
     return cancelling || mayMove ? Math.min(MIN_SILENCE_MS + 4 * roundTrip, MAX_SILENCE_MS) : MAX_SILENCE_MS;
   }
 
   private boolean isSilent(double now) {
-    return pinging && silence > patience()
-        || connection.mayFailOver() && grants.values().stream().anyMatch(grant -> grant.isRenewalOverdue(now));
+    return pinging && silence > allowedSilence()
+        || serverCount > 1 && grants.values().stream().anyMatch(grant -> grant.isRenewalOverdue(now));
   }
 
   private void stop() {

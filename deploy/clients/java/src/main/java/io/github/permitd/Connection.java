@@ -8,9 +8,11 @@ import java.security.InvalidAlgorithmParameterException;
 import java.security.cert.CertificateException;
 import java.time.Duration;
 import java.util.ArrayDeque;
+import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Locale;
+import java.util.Map;
 import java.util.Queue;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -22,9 +24,8 @@ import javax.net.ssl.SSLException;
 
 /** The WebSocket to one server at a time, with failover and backoff. It belongs to the event loop. */
 final class Connection {
-  private static final double MIN_CONNECT_MS = 1000;
-  private static final double FIRST_CONNECT_MS = 2000; // while there are servers that were not tried
-  private static final double MAX_CONNECT_MS = 5000;
+  static final double FIRST_CONNECT_MS = 2000; // while there are servers that were not tried
+  static final double MAX_CONNECT_MS = 5000;
   private static final double COLD_CONNECT_MS = 12_000; // loading the HTTP and TLS classes takes seconds in a throttled container
   private static final double STALE_FAILURE_MS = 1000; // after an attempt that took so long, the servers that failed before may be back
   private static final double MIN_BACKOFF_MS = 50;
@@ -38,9 +39,8 @@ final class Connection {
   private static final double RESTART_MS = 2000; // for a server that drains to be replaced
   private static final String LINES = "permitd.lines"; // the subprotocol with several messages in a frame
   private static final int MAX_FRAME_CHARS = 4000; // of joined messages; from 4 KB, a frame counts against the user's quota of buffers
-  // After a server has closed its connections, the next one is busy with all who reconnect, and further handshakes would slow it down more.
-  private static final double BUSY_MS = 5000; // A slow server is not left for so long,
-  private static final double VALIDITY_RESERVE_MS = 2000; // unless a lease has only so much time left.
+  // For a lease that cannot wait, the other servers are dialled this often during an attempt.
+  private static final double HEDGE_MS = 500;
   private static final double HOLDER_DELAY_FACTOR = 3; // A client that only holds leases stretches reconnect_after_ms by this.
 
   private static volatile boolean warm; // whether this JVM has had a connection
@@ -56,7 +56,9 @@ final class Connection {
   private final Set<Socket> parked = new HashSet<>(); // left but open, since closing them would release leases
   private double drainedAt = -Clock.NEVER;
   private long reconnectAfter; // as the server that restarts wishes
-  private double busyUntil = -Clock.NEVER; // Until then, a slow server counts as busy rather than frozen.
+  // hedges has the dials beside the current attempt, each with the index of its server.
+  private final Map<Socket, Integer> hedges = new HashMap<>();
+  private double hedgeAt = Clock.NEVER;
   private double holdersDialAt = -Clock.NEVER; // After a shutdown, a client that only holds leases does not dial earlier.
   private int index;
   private int failures; // in a row
@@ -98,15 +100,6 @@ final class Connection {
     return tookLong() && dialTimeout < MAX_CONNECT_MS;
   }
 
-  /** Returns whether a slow server should be left for another. */
-  boolean mayFailOver() {
-    return servers.list.size() > 1 && busyTimeLeft() <= 0;
-  }
-
-  private double busyTimeLeft() {
-    return Math.min(busyUntil - Clock.now(), channel.shortestValidity() - VALIDITY_RESERVE_MS);
-  }
-
   /** What the tasks already queued on the loop send shares a frame with it. */
   void send(String text) {
     socket.outbox.add(text);
@@ -117,26 +110,50 @@ final class Connection {
   }
 
   void tick(double now) {
-    if (socket == null && now < holdersDialAt && channel.onlyHolds()) {
-      busyUntil = now + BUSY_MS; // The delay uses up no patience.
-    } else if (socket == null && now >= retryAt) {
+    boolean othersGoFirst = now < holdersDialAt && channel.onlyHolds();
+    if (socket == null && now >= retryAt && !othersGoFirst) {
       connect();
     } else if (socket != null && !isOpen() && now >= dialedAt + dialTimeout) {
       fail(new TimeoutException("no answer while connecting"));
+    } else if (now >= hedgeAt) {
+      hedge();
     }
   }
 
   private void connect() {
     dialedAt = Clock.now();
-    dialTimeout = failures < servers.list.size() - 1 ? FIRST_CONNECT_MS : warm ? MAX_CONNECT_MS : COLD_CONNECT_MS;
-    if (servers.list.size() > 1) {
-      dialTimeout = Math.max(MIN_CONNECT_MS, Math.min(dialTimeout, channel.shortestValidity() / 2));
-      dialTimeout = Math.max(dialTimeout, busyTimeLeft());
+    dialTimeout = warm ? MAX_CONNECT_MS : COLD_CONNECT_MS;
+    if (failures < servers.list.size() - 1) {
+      dialTimeout = Math.max(FIRST_CONNECT_MS, channel.patience(dialedAt));
     }
-    Servers.Server server = servers.list.get(index);
-    Socket attempt = new Socket();
-    socket = attempt;
+    double needed = Math.max(dialTimeout, Grant.FAILOVER_MS);
+    if (channel.grants.values().stream().anyMatch(grant -> !grant.isReleasing() && grant.patience(dialedAt) < needed)) {
+      hedgeAt = dialedAt + HEDGE_MS;
+    }
+    socket = new Socket();
     token = servers.token.current();
+    dial(servers.list.get(index), socket);
+  }
+
+  /** Dials the other servers too. The first welcome wins. */
+  private void hedge() {
+    hedgeAt = Clock.now() + HEDGE_MS;
+    for (int other = 0; other < servers.list.size(); other++) {
+      if (other != index && !hedges.containsValue(other)) {
+        Socket attempt = new Socket();
+        hedges.put(attempt, other);
+        dial(servers.list.get(other), attempt);
+      }
+    }
+  }
+
+  private void stopHedging() {
+    hedgeAt = Clock.NEVER;
+    parked.addAll(hedges.keySet());
+    hedges.clear();
+  }
+
+  private void dial(Servers.Server server, Socket attempt) {
     WebSocket.Builder builder = servers.http().newWebSocketBuilder()
         .subprotocols(LINES, Servers.subprotocols(token)).connectTimeout(Duration.ofMillis((long) dialTimeout));
     servers.headers(server, token).forEach(builder::header);
@@ -149,6 +166,7 @@ final class Connection {
   }
 
   void drop() {
+    stopHedging();
     if (socket != null) {
       parked.add(socket);
       socket = null;
@@ -234,14 +252,11 @@ final class Connection {
       routeMissingSince = Clock.NEVER;
       reconnectAfter = 0;
       holdersDialAt = -Clock.NEVER;
-      if (Clock.now() < busyUntil) { // The server has yet to attach the leases of all who came with this client.
-        busyUntil = Clock.now() + BUSY_MS;
-      }
+      stopHedging();
       socket.openedAt = Clock.now();
       channel.opened(message);
     } else if (message.is("draining")) {
       reconnectAfter = message.number("reconnect_after_ms");
-      busyUntil = Clock.now() + BUSY_MS;
       holdersDialAt = Clock.now() + Math.min(HOLDER_DELAY_FACTOR * reconnectAfter, channel.shortestValidity() / 3);
       fail(new PermitdException("draining", "the server is restarting")); // the close may be reported a second later
     } else {
@@ -291,6 +306,11 @@ final class Connection {
       if (message.is("draining")) {
         planned = true;
       }
+      if (hedges.containsKey(this)) {
+        parked.add(socket);
+        socket = this;
+        index = hedges.remove(this);
+      }
       if (socket == this) {
         receive(message);
       }
@@ -329,13 +349,13 @@ final class Connection {
     @Override
     public void onError(WebSocket webSocket, Throwable error) {
       channel.execute(() -> {
+        if (hedges.remove(this) != null) {
+          parked.add(this);
+        }
         if (!planned) {
           dependents().forEach(grant -> grant.lose("disconnected", "the connection broke, and the lease has releaseOnDisconnect"));
         }
         if (socket == this) {
-          if (isOpen()) {
-            busyUntil = Clock.now() + BUSY_MS;
-          }
           fail(error);
         }
       });

@@ -14,6 +14,11 @@ final class Grant {
   static final long GRACE_MS = 600_000;
   static final String GRACE = GRACE_MS + "ms";
   static final String NO_GRACE = "0s";
+  // A change of leader can make a healthy server this slow.
+  static final double FAILOVER_MS = 3000;
+  // A holder needs this long to get past a frozen server.
+  private static final double RECONNECT_MS = 1500;
+  private static final double MIN_RENEWAL_SLACK_MS = 500;
 
   final String id;
   final CompletableFuture<LeaseLostException> lost = new CompletableFuture<>();
@@ -35,6 +40,7 @@ final class Grant {
   private double retryAt = Clock.NEVER;
   private double end; // on the leader's clock
   private double heardAt;
+  private double sentAt;
   private boolean attached;
   private boolean renewable = true;
   private boolean settlementRefused;
@@ -162,12 +168,23 @@ final class Grant {
 
   void reconnected() {
     attached = false;
-    heardAt = Clock.now();
     send();
   }
 
+  /** Returns how long from this time on a new server may take to welcome the client, or to attach the lease. */
+  double patience(double time) {
+    return isReleasing() ? 0 : Math.min((until - time) * 3 / 4, Connection.MAX_CONNECT_MS);
+  }
+
+  /** Returns whether another server should be tried. A renewal is due at each third of the TTL. */
   boolean isRenewalOverdue(double now) {
-    return renewable && now - heardAt > Math.max(ttl / 2, ttl / 3 + 500);
+    double slack = Math.max(ttl / 10, MIN_RENEWAL_SLACK_MS);
+    double due = heardAt + ttl / 3;
+    double spare = until - due;
+    double allowed = Math.max(slack, Math.min(Math.min(spare / 2, spare - RECONNECT_MS), FAILOVER_MS));
+    double attachTime = Math.max(patience(sentAt), Math.min(2 * slack, Connection.FIRST_CONNECT_MS));
+    boolean attaching = !attached && now <= sentAt + attachTime;
+    return renewable && now > due + allowed && !attaching;
   }
 
   void tick(double now) {
@@ -233,6 +250,7 @@ final class Grant {
     if (!channel.connection.isOpen()) {
       return;
     }
+    sentAt = Clock.now();
     if (isReleasing()) {
       sendRelease();
     } else if (attached) {
@@ -241,7 +259,7 @@ final class Grant {
       noteSocket();
       Map<String, Object> fields = new HashMap<>(Map.of("lease", secret, "grace", grace));
       fields.putAll(call.nextAttempt(channel.features));
-      channel.send("attach", fields, answer -> {
+      channel.send("attach", fields, patience(sentAt), answer -> {
         if (!isReleasing()) { // otherwise the answer to the release decides
           answered(answer);
         }

@@ -12,6 +12,8 @@ final class Waiter<R> {
   private static final long CANCEL_MS = 86_400_000; // for which a cancel is retried,
   private static final int MAX_BACKLOG = 1000; // while there are fewer waiters
   private static final int FRONT = 10; // so many requests are at the front of a queue
+  // A new leader keeps a place for 4 s.
+  private static final double PATIENCE_MS = 2500;
 
   final CompletableFuture<R> result = new CompletableFuture<>();
 
@@ -60,6 +62,11 @@ final class Waiter<R> {
     return queued && ahead < FRONT;
   }
 
+  /** Returns how long a new server may take to welcome the client, or to answer this request. */
+  double patience() {
+    return !isWithdrawn() && fields.containsKey("place") ? PATIENCE_MS : 0;
+  }
+
   void send() {
     retryAt = Clock.NEVER;
     if (!channel.connection.isOpen()) {
@@ -93,7 +100,7 @@ final class Waiter<R> {
     }
     message.putAll(call.nextAttempt(channel.features));
     sent = true;
-    ref = channel.send(consumes ? "consume" : "acquire", message, this::answered);
+    ref = channel.send(consumes ? "consume" : "acquire", message, patience(), this::answered);
   }
 
   private void answered(Message answer) {
