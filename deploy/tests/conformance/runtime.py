@@ -57,6 +57,22 @@ async def test_renewals_that_waited_for_a_blocked_loop_count():
                 lease.check()
 
 
+def test_a_blocked_log_does_not_hold_up_the_client():
+    entered, done, gave_up = threading.Event(), threading.Event(), threading.Event()
+
+    class Blocked(logging.Handler):
+        def emit(self, _record):
+            entered.set()
+            if not done.wait(30):
+                gave_up.set()
+
+    logging.getLogger("permitd").addHandler(Blocked())
+    with permitd.Client(f"{os.environ['DEAD_URL']},{URL}", token=TOKEN).acquire("gpu", limit=1):
+        check.assertTrue(entered.wait(60), "no warning of the dead server")
+        check.assertFalse(gave_up.is_set(), "the client waited for its log")
+    done.set()
+
+
 def test_bad_input_fails_its_own_call_only():
     with permits.acquire("gpu", limit=2) as lease:
         for request in ({"attributes": {"tenant": uuid.uuid4()}}, {"priority": float("nan")}, {"wait": float("inf")}, {"wait": None}, {"ref": "1"}):

@@ -1,13 +1,13 @@
 """The connection to one server at a time: when to leave it, and when to try the next."""
 
 import asyncio
-import logging
 import math
 import random
 from functools import partial
 from typing import Any, Protocol
 
 from ._clock import now
+from ._log import warn
 from ._request import Problem
 from ._servers import Servers, permanent
 from ._socket import Socket
@@ -31,8 +31,6 @@ RESTART_TIME = 2.0  # for a server that drains to be replaced
 BUSY_TIME = 5.0  # A slow server is not left for so long,
 VALIDITY_RESERVE = 2.0  # unless a lease has only so much time left.
 HOLDER_DELAY_FACTOR = 3  # A client that only holds leases stretches reconnect_after_ms by this.
-
-log = logging.getLogger("permitd")
 
 
 class Listener(Protocol):
@@ -180,7 +178,7 @@ class Connection:
         name = self._servers.name(self._turn)
         if (key := f"{name} {getattr(error, 'kind', type(error))}") not in self._logged:
             self._logged.add(key)
-            log.warning("permitd at %s: %s; retrying", name, error)
+            warn("permitd at %s: %s; retrying", name, error)
 
     def _dial(self) -> None:
         if now() < self._holders_dial_at and self._listener.only_holds():
