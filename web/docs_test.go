@@ -43,10 +43,11 @@ func TestTheCopyButtonCopiesAFileWholeAndOfATranscriptOnlyTheCommands(t *testing
 	v.does(chromedp.Evaluate[chromedp.Void](`void (navigator.clipboard.writeText = async text => window.copied = text)`))
 	blocks := blocksOf(readPage(t, "docs/tutorial.md"))
 	script := blocks[slices.IndexFunc(blocks, func(b block) bool { return b.note == "export.sh" })]
+	const consume = "permitd consume emails"
 	for button, want := range map[string]string{
 		"pre:has(.language-console) + button": "permitd serve",
 		"pre:has(.language-sh) + button":      script.text,
-		"#limit-a-rate ~ div ~ div button":    "permitd consume sms\npermitd consume sms\npermitd consume sms; echo \"exit $?\"",
+		"#limit-a-rate ~ div ~ div button":    consume + "\n" + consume + "\n" + consume + `; echo "exit $?"`,
 	} {
 		v.clicksOn(button)
 		if got := v.says("window.copied"); got != want {

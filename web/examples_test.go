@@ -177,16 +177,12 @@ func TestTheScriptsForNewcomersStopAndSayWhyWhenTheyAreRefused(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "curl")
 	bin := build(t)
-	for _, file := range []string{"../README.md", "docs/tutorial.md"} {
+	for file, name := range map[string]string{"../README.md": "exports", "docs/tutorial.md": "database"} {
 		r := newReader(t, bin)
-		for _, b := range blocksOf(readPage(t, file)) {
-			if b.note == "export.sh" {
-				b.text = strings.Replace(b.text, "/acquire", "/acquire -d wait=0", 1)
-				r.follow(b)
-			}
-		}
-		said := r.try(0, `permitd acquire exports=5 --limit 5 --ttl 1h >/dev/null; sh export.sh; echo "exit $?"`)
-		if !strings.Contains(said, "5 of 5 permits of exports are in use") || !strings.HasSuffix(said, "exit 1") || strings.Contains(said, "exporting") {
+		r.save(file, "export.sh", "/acquire", "/acquire -d wait=0")
+		said := r.try(0, "permitd acquire "+name+`=5 --limit 5 --ttl 1h >/dev/null; sh export.sh; echo "exit $?"`)
+		saysWhy := strings.Contains(said, "5 of 5 permits of "+name+" are in use")
+		if !saysWhy || !strings.HasSuffix(said, "exit 1") || strings.Contains(said, "exporting") {
 			t.Errorf("%s: on a full semaphore, the script says\n%s", file, said)
 		}
 	}
