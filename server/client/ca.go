@@ -13,13 +13,14 @@ import (
 	"sync"
 	"time"
 
+	"github.com/permitd/permitd/server/internal/stall"
 	"github.com/permitd/permitd/server/internal/textfile"
 )
 
 func newTransport(config *tls.Config) *http.Transport {
 	return &http.Transport{
 		Proxy: http.ProxyFromEnvironment, TLSClientConfig: config,
-		MaxIdleConnsPerHost: 100, IdleConnTimeout: time.Minute,
+		MaxIdleConnsPerHost: 100, IdleConnTimeout: time.Minute, HTTP2: stall.HTTP2(),
 	}
 }
 

@@ -22,6 +22,7 @@ func TestImportsGoOneWay(t *testing.T) {
 		metrics         = "github.com/prometheus/client_golang"
 		callopt         = "server/internal/callopt"
 		batch, textfile = "server/internal/batch", "server/internal/textfile"
+		stall           = "server/internal/stall"
 	)
 	packages := list(t)
 	for name, deps := range packages {
@@ -49,6 +50,7 @@ func TestImportsGoOneWay(t *testing.T) {
 		"engine":            {own + "engine/redisnode", own + "engine/localnode", own + "policies", own + "server", websocket, wasm, redis, bolt, metrics},
 		batch:               {own},
 		callopt:             {own},
+		stall:               {own},
 		textfile:            {own},
 		"policies/wasm":     {own},
 		"policies":          {own + "engine/redisnode", own + "engine/localnode", own + "server", websocket, redis, bolt, metrics},
@@ -61,7 +63,7 @@ func TestImportsGoOneWay(t *testing.T) {
 			t.Errorf("there is no package %s", name)
 		}
 		for _, dep := range deps {
-			shared := dep == own+batch || dep == own+textfile || dep == own+callopt
+			shared := dep == own+batch || dep == own+stall || dep == own+textfile || dep == own+callopt
 			if name == "server/client" && shared {
 				continue
 			}

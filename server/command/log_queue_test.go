@@ -4,6 +4,7 @@ package command
 
 import (
 	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -13,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server/client"
 )
 
 func newPipe(t *testing.T) (reader, writer *os.File) {
@@ -138,5 +140,28 @@ func TestRunFreesItsPermitWhileItsStderrIsStalledAndLosesNoMessage(t *testing.T)
 	}
 	if ended(t, cmd) != 0 {
 		t.Errorf("run ended with %v, want 0", cmd.ProcessState)
+	}
+}
+
+func TestTheGoClientConnectsAndAcquiresWhileItsLogBlocks(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	ok(t, "create", "job", "1", "--url", url)
+	unread, log := io.Pipe()
+	// The client warns of the first server, which is down, and then of the unknown budget.
+	urls := testenv.Address(t) + "," + url
+	c, err := client.New(client.Config{URL: urls, Log: slog.New(slog.NewTextHandler(log, nil))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	defer func() { _ = unread.Close() }()
+	request := client.Request{Cost: map[string]int64{"x": 2}, Timeout: testenv.Patience}
+	lease, err := c.Acquire(t.Context(), "job", request)
+	if err == nil {
+		err = lease.Release()
+	}
+	if err != nil {
+		t.Error(err)
 	}
 }

@@ -77,9 +77,11 @@ func (l *Limiter) admit(t *ticket) (err error) {
 
 func (l *Limiter) logFallback(t *ticket, cause error) {
 	if t.consumes {
-		l.cfg.Log.Warn("permitd is unavailable; letting all requests pass", "error", cause)
+		l.logging.Do(func() { l.cfg.Log.Warn("permitd is unavailable; letting all requests pass", "error", cause) })
 	} else {
-		l.cfg.Log.Warn("permitd is unavailable; using the local limit", "limit", l.cfg.LocalLimit, "error", cause)
+		l.logging.Do(func() {
+			l.cfg.Log.Warn("permitd is unavailable; using the local limit", "limit", l.cfg.LocalLimit, "error", cause)
+		})
 	}
 }
 
@@ -187,7 +189,7 @@ func (l *Limiter) probe() {
 		}
 	}
 	if l.down.Swap(false) {
-		l.cfg.Log.Info("permitd is available again")
+		l.logging.Do(func() { l.cfg.Log.Info("permitd is available again") })
 	}
 }
 

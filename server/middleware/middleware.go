@@ -27,6 +27,7 @@ import (
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/exchange"
+	"github.com/permitd/permitd/server/internal/stall"
 	"github.com/permitd/permitd/server/internal/usage"
 )
 
@@ -117,6 +118,8 @@ type Limiter struct {
 	queueing atomic.Bool // The latest news about a waiting request was its place in the queue, and not an outage.
 	stopping atomic.Bool // Wait was called
 	logs     sync.Map    // a *throttle for each message
+	// logging keeps a blocked log from holding up requests and releases.
+	logging stall.Log
 }
 
 // ticket is the state of one HTTP request.

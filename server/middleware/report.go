@@ -46,7 +46,8 @@ func (l *Limiter) Bypassing() bool { return l.down.Load() }
 // warn logs each message, which must be a constant, at most once in logEvery.
 func (l *Limiter) warn(t *ticket, message string, args ...any) {
 	if limit, _ := l.logs.LoadOrStore(message, &throttle{}); limit.(*throttle).allow(logEvery) {
-		l.cfg.Log.With("semaphore", t.semaphore).Warn(message, args...)
+		log := l.cfg.Log.With("semaphore", t.semaphore)
+		l.logging.Do(func() { log.Warn(message, args...) })
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/permitd/permitd/server/internal/stall"
 	"github.com/permitd/permitd/server/middleware"
 )
 
@@ -114,6 +115,7 @@ func newTransport(cfg Config) *http.Transport {
 	transport.MaxIdleConns = 0
 	transport.MaxIdleConnsPerHost = cfg.MaxWaiting
 	transport.IdleConnTimeout = cfg.IdleTimeout
+	transport.HTTP2 = stall.HTTP2()
 	return transport
 }
 

@@ -1,0 +1,76 @@
+package proxy
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
+)
+
+// lossyConn loses all that is written to it once it is silent.
+type lossyConn struct {
+	net.Conn
+	silent atomic.Bool
+}
+
+func (c *lossyConn) Write(p []byte) (int, error) {
+	if c.silent.Load() {
+		return len(p), nil
+	}
+	return c.Conn.Write(p)
+}
+
+func TestASilentHTTP2ConnectionIsReplacedAndASlowAnswerIsNotCut(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		var http2 http.Protocols
+		http2.SetUnencryptedHTTP2(true)
+		listener, url := listenOnPipe(t)
+		slow := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { time.Sleep(10 * time.Minute) })
+		upstream := &http.Server{Protocols: &http2, Handler: slow}
+		go func() { _ = upstream.Serve(listener) }()
+		defer func() { _ = upstream.Close() }()
+		var conn *lossyConn
+		transport := newTransport(Config{})
+		transport.Protocols = &http2
+		transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+			conn = &lossyConn{Conn: must(dial(ctx, network, address))}
+			return conn, nil
+		}
+		post := func() error {
+			response, err := (&http.Client{Transport: transport, Timeout: time.Hour}).Post(url, "", nil)
+			if err != nil {
+				return err
+			}
+			return response.Body.Close()
+		}
+		if err := post(); err != nil {
+			t.Fatalf("a slow answer was cut: %v", err)
+		}
+		conn.silent.Store(true)
+		began := time.Now()
+		if err := post(); err == nil || time.Since(began) > 45*time.Second {
+			t.Errorf("on the silent connection: got %v after %v, want an error within 45s", err, time.Since(began))
+		}
+		if err := post(); err != nil {
+			t.Errorf("the connection was not replaced: %v", err)
+		}
+	})
+}
+
+func TestTheMiddlewareFreesPermitsWhileItsLogBlocks(t *testing.T) {
+	t.Parallel()
+	unread, log := io.Pipe()
+	defer func() { _ = unread.Close() }()
+	r := start(t, serve(t, func(http.ResponseWriter, *http.Request) {}), func(cfg *Config) {
+		cfg.Log = slog.New(slog.NewTextHandler(log, nil))
+		cfg.Used = map[string]string{"tokens": "header:X-Missing"}
+	})
+	r.expect(http.StatusOK, "GET", r.url, "")
+	r.awaitFree("svc")
+}

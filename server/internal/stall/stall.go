@@ -1,0 +1,42 @@
+// Package stall protects permits from a log or a connection that stops working without an error.
+package stall
+
+import (
+	"net/http"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	logWaitMax  = 100 * time.Millisecond
+	logCallsMax = 16
+)
+
+// Log calls the logger of a library's user, which may block, as on a full pipe. Its zero value is ready, and it is
+// safe for concurrent use.
+type Log struct{ calls atomic.Int32 }
+
+// Do calls log, and waits for it for at most 100 ms. While 16 calls have not returned, it drops further ones.
+func (l *Log) Do(log func()) {
+	if l.calls.Add(1) > logCallsMax {
+		l.calls.Add(-1)
+		return
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer l.calls.Add(-1)
+		log()
+	}()
+	select {
+	case <-done:
+	case <-time.After(logWaitMax):
+	}
+}
+
+// HTTP2 returns settings that close a connection after 40 s of silence. All requests share that connection, so it is
+// never idle while they come, and only a ping tells a dead peer from a slow answer. Most of the time is for the
+// answer to the ping, because a busy peer may be late with it.
+func HTTP2() *http.HTTP2Config {
+	return &http.HTTP2Config{SendPingTimeout: 10 * time.Second, PingTimeout: 30 * time.Second}
+}
