@@ -26,3 +26,17 @@ func TestTheExplorerBeginsWithAcquireAndItsExamplesWorkAsTheyAre(t *testing.T) {
 	v.clicksOn("#operations-leases-hold .opblock-summary-control")
 	v.until(`document.querySelector("#operations-leases-hold .responses-wrapper") && !document.querySelector("#operations-leases-hold .try-out__btn")`)
 }
+
+func TestTheExplorerFollowsTheTheme(t *testing.T) {
+	t.Parallel()
+	v := opens(t, serve(t).url+"/docs/explorer")
+	v.clicksOn(".opblock-summary-control")
+	v.clicksOn(".try-out__btn")
+	const textIsBright = `getComputedStyle(document.querySelector(".opblock-tag")).color.match(/\d+/)[0] > 128`
+	for _, colours := range []string{"dark", "light"} {
+		v.does(theme(colours))
+		v.until(fmt.Sprintf(`getComputedStyle(document.getElementById("swagger")).colorScheme.startsWith(%q)`, colours))
+		v.until(fmt.Sprintf("%s === %t", textIsBright, colours == "dark"))
+		v.screenshot("explorer-" + colours + ".png")
+	}
+}

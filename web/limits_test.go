@@ -77,7 +77,7 @@ func TestAnOperatorSeesWhoIsThrottledAndRefills(t *testing.T) {
 
 	v := opens(t, s.url+"/#/semaphores/llm")
 	v.says(`String(fetch("v1/semaphores/llm/consume?attr.tenant=ops&cost.tokens=2000000", {method: "POST"}))`)
-	v.sees("Throttled.", "refused in the last minute: the budget tokens was short", "500M each day", "900K daily, 900K tokens", "695K of 1M tokens", "100K of 1M tokens")
+	v.sees("Throttled.", "refused in the last minute: the budget tokens was short", "500M each day", "900K daily\n900K tokens", "695K of 1M tokens", "100K of 1M tokens")
 	v.until(`document.querySelectorAll(".chart").length === 4`) // They show grants, permits in use, and the two budgets.
 	v.pictures("quotas")
 	v.clicks("Refill…")
@@ -106,16 +106,16 @@ func TestThePageOfARateLeadsWithItsGrantsAndFindsTheLowestTenants(t *testing.T) 
 		s.asks("POST", "semaphores/api/consume", fmt.Sprintf("attr.tenant=customer-%d&cost.tokens=%d", i, 10+3*i))
 	}
 	v := opens(t, s.url+"/#/semaphores/api")
-	v.sees("Grants, last", "600/min", "the 10 lowest of 30")
-	v.until(`/customer-29\s+3 of 100 tokens\s+3%/.test(document.querySelector("[aria-label=Balances] tbody tr").innerText)`)
-	v.until(`[...document.querySelectorAll("main h2")].map(h => h.innerText).slice(0, 3).join() === "Last 15 minutes,Budgets,Balances"`)
-	v.until(`!/Holders|Queue|Tenants/.test(document.querySelector("main").innerText)`)
+	v.sees("Grants, last", "600/min", "the 10 that use the most of at least 30")
+	v.until(`/customer-29\s+0\s+0\s+3 of 100 tokens/.test(document.querySelector("[aria-label=Tenants] tbody tr").innerText)`)
+	v.until(`[...document.querySelectorAll("main h2")].map(h => h.innerText).slice(0, 3).join() === "Last 15 minutes,Budgets,Tenants"`)
+	v.until(`!/Holders|Queue/.test(document.querySelector("main").innerText)`)
 	v.pictures("rate")
 	v.clicks("Show more")
 	v.sees("customer-0")
 	v.types("tenant", "customer-7")
-	v.until(`document.querySelectorAll("[aria-label=Balances] tbody tr").length === 1`)
-	v.sees("69%")
+	v.until(`document.querySelectorAll("[aria-label=Tenants] tbody tr").length === 1`)
+	v.sees("69 of 100 tokens")
 }
 
 func TestAnOperatorSeesAQuotaThatALossOfDataHasEmptiedAndRefillsIt(t *testing.T) {
@@ -161,13 +161,31 @@ func TestAnOperatorSeesWhatALimitWouldHoldBackAndEnforcesIt(t *testing.T) {
 	v.sees("Only observing.", "It would have held back 2 of 3 requests: 2 for the permits.", "over the limit")
 	v.pictures("observing")
 	v.clicks("Edit…")
-	v.types("observe_only", "no")
+	v.clicksOn("[name=observe_only]")
 	v.clicks("Save the settings")
 	v.sees("2 over the limit.", "is enforced from now on")
+	v.says(`String(fetch("v1/semaphores/exports/acquire", {method: "POST"}).then(r => r.json()).then(a => answer = a))`)
+	v.until(`answer.kind === "no_permit"`)
 	v.clicks("Close")
 	v.clicks("Edit…")
-	v.types("observe_only", "yes")
+	v.clicksOn("[name=observe_only]")
 	v.clicks("Save the settings")
 	v.sees("no longer enforced: the limit of 1")
 	v.pictures("observing-warning")
+}
+
+func TestTheBarOfARateFillsAsTheRateIsSpent(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	for name, cost := range map[string]int{"fresh": 0, "quarter": 25, "spent": 100} {
+		s.asks("PUT", "semaphores/"+name, `{"budgets":{"tokens":{"rate":"1/366d","burst":100}}}`)
+		s.asks("POST", "semaphores/"+name+"/consume", fmt.Sprint("cost.tokens=", cost))
+	}
+	v := opens(t, s.url+"/#/?sort=Name")
+	v.reads("td.use", "100 left", "75 left", "0 left")
+	got := v.says(`[...document.querySelectorAll(".rate .held")].map(bar => bar.getBBox().width).join()`)
+	if want := "0,20,80"; got != want {
+		t.Errorf("the bars are filled for %s of 80 px, want %s", got, want)
+	}
+	v.screenshot("spent.png")
 }

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"fmt"
 	"os"
 	"strings"
 	"testing"
@@ -103,4 +104,36 @@ func TestAnOperatorReadsTheLogTriesADecisionAndEditsBindings(t *testing.T) {
 	v.types("cost", "tokens=-1")
 	v.clicks("Ask the policy")
 	v.sees("must be between 0 and 2^53")
+}
+
+func TestDenialsAreShownAndLeadToThePolicysDecisions(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	const policy = `"policy":{"name":"builtin:weights","timeout":"500ms","config":"attribute tier\n%s"}`
+	s.asks("PUT", "semaphores/denied", `{"budgets":{"requests":{"rate":"5/h"}},`+fmt.Sprintf(policy, "* 0")+`}`)
+	s.asks("PUT", "semaphores/heavy", `{"limit":3,`+fmt.Sprintf(policy, "* 2")+`}`)
+	s.asks("PUT", "semaphores/plain", `{"limit":1}`)
+	v := opens(t, s.url)
+	for _, name := range []string{"denied", "heavy", "plain"} {
+		for range 10 {
+			v.says(`String(fetch("v1/semaphores/` + name + `/acquire?permits=2", {method: "POST"}))`)
+		}
+	}
+	v.sees("It has denied all 10 requests for denied.")
+	v.screenshot("denials-overview.png")
+	for _, name := range []string{"denied", "heavy"} {
+		v.clicks(name)
+		v.sees("10 requests were denied by the policy, or as too large")
+		v.until(`document.querySelector(".values thead").textContent.includes("Denials")`)
+		if keepsArtifacts() {
+			v.pictures(name)
+		}
+		v.clicks("See the policy's decisions")
+		v.sees("Decisions of builtin:weights")
+		v.until(`scrollY > 0 && document.getElementById("decisions").getBoundingClientRect().top < innerHeight / 2`)
+		v.clicks("Overview")
+	}
+	v.clicks("plain")
+	v.sees("10 requests were denied as too large")
+	v.reads(".denials a")
 }

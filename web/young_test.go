@@ -89,7 +89,8 @@ func TestTheFormMakesALockOrARateOrBoth(t *testing.T) {
 	} {
 		v.clicks("Overview")
 		v.clicks("New semaphore")
-		v.clicksOn("dialog summary")
+		v.unfolds("More settings")
+		v.unfolds("Rates")
 		v.types("name", c.name)
 		for field, text := range c.fields {
 			v.types(field, text)
@@ -129,7 +130,7 @@ func TestEnforcingATemplateOfARateNamesWhoStaysUnlimited(t *testing.T) {
 	v.clicks("api/*")
 	v.clicks("Edit the template…")
 	v.until(`document.querySelector("[name=limit]").value === ""`)
-	v.types("observe_only", "no")
+	v.clicksOn("[name=observe_only]")
 	v.clicks("Save the template")
 	v.until(`/Saved, with warnings.*api\/acme/s.test(document.querySelector("dialog").innerText)`)
 	v.pictures("enforced-template")

@@ -7,6 +7,11 @@ const tags = ["leases", "semaphores", "policies", "tokens", "cluster", "health",
 const first = ["post /v1/semaphores/{name}/acquire", "post /v1/renew", "post /v1/release", "post /v1/semaphores/{name}/consume", "put /v1/semaphores/{name}"]
 const endless = /\/(hold|ws)$/ // Swagger UI shows an answer only when it has ended
 
+const dark = matchMedia("(prefers-color-scheme: dark)")
+const followTheme = () => document.documentElement.classList.toggle("dark-mode", dark.matches)
+dark.addEventListener("change", followTheme)
+followTheme()
+
 const spec = await (await fetch("../openapi.json")).json()
 spec.servers = [{url: new URL("..", location.href).href.replace(/\/$/, "")}]
 spec.tags = tags.map((name) => ({name}))

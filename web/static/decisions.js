@@ -2,6 +2,7 @@
 import {useEffect, useState} from "preact/hooks"
 import {api, at, useAnswer} from "./live.js"
 import {limitMax} from "./rates.js"
+import {link, route} from "./route.js"
 import {clock, count, exact, Field, html, micros, Name, Pairs, plural, Tag} from "./ui.js"
 
 /** @param {string} sha the SHA-256 of a version */
@@ -37,6 +38,9 @@ const formatPairs = (pairs = {}) => Object.entries(pairs).map(pair => pair.join(
 /** @param {string} text such as "tier=gold rows=5" */
 const parsePairs = text => text.split(/[,\s]+/).filter(Boolean).map(pair => pair.split(/=(.*)/s, 2))
 
+/** @param {string} name of a policy */
+export const toDecisions = name => link("policies", name, {view: "decisions"})
+
 const filters = {All: "", Faults: "&faults=true", Differences: "&differences=true"}
 const entriesAtFirst = 5
 const entriesMax = 100
@@ -51,7 +55,10 @@ function Log({name, onTry}) {
     const answer = await api("GET", path).catch(error => ({error: error.message}))
     if (wanted()) setPage(answer)
   }, 2000, path)
-  return html`<section>
+  useEffect(() => {
+    if (page.items && route.value.query.view === "decisions") document.getElementById("decisions")?.scrollIntoView()
+  }, [Boolean(page.items)])
+  return html`<section id="decisions">
     <div class="head"><h2>Decisions of ${name}</h2><p>the newest first</p></div>
     <div class="tabs"><div role="tablist" aria-label="Kinds of decisions">${Object.entries(filters).map(([title, query]) => html`
       <button role="tab" class="plain" aria-selected=${query === filter} onClick=${() => setFilter(query)}>${title}</button>`)}</div></div>

@@ -6,10 +6,10 @@ import {ask, count, Field, html, Icon, Name, Pairs, Since, span, withCode} from 
 
 /**
  * Opens is the name in a row, which makes all of the row a button.
- * @param {{holder: string, max?: number, onClick: () => void}} props
+ * @param {{holder: string, onClick: () => void}} props
  */
-export const Opens = ({holder, max, onClick}) => html`<button class="row plain" aria-haspopup="dialog" onClick=${onClick}>
-  <${Name} of=${holder} max=${max} /></button>`
+export const Opens = ({holder, onClick}) => html`<button class="row plain" aria-haspopup="dialog" onClick=${onClick}>
+  <${Name} of=${holder} /></button>`
 
 /**
  * Explanation keeps the server's explanation of a wait up to date.
@@ -78,7 +78,7 @@ export function FoundWaiters({q}) {
   return waiters.length > 0 && html`<section class="found" aria-label="Waiters"><h2>Waiters</h2>
     ${waiters.map(w => html`<p key=${w.id}>
       <button class="link" aria-haspopup="dialog" onClick=${() => showWaiter({...w, id: w.first_id ?? w.id}, Object.keys(w.permits)[0])}>
-        <${Name} of=${w.holder} max=${50} /></button> has waited ${span(w.waited_ms)} for ${Object.keys(w.permits).join(" and ")}.</p>`)}
+        <${Name} of=${w.holder} /></button> has waited ${span(w.waited_ms)} for ${Object.keys(w.permits).join(" and ")}.</p>`)}
     ${answer.matches > waiters.length && html`<p>${count(answer.matches)} match. The page of a semaphore lists all its waiters.</p>`}</section>`
 }
 
@@ -88,7 +88,7 @@ export const showWaiter = (waiter, name) => ask({title: `Why does ${waiter.holde
 /** @type {(waiter: any, name: string) => void} */
 const removeWaiter = (waiter, name) => ask({
   title: "Remove this request?",
-  body: html`<p><b><${Name} of=${waiter.holder} max=${50} /></b> leaves the queue of ${Object.keys(waiter.permits).join(" and ")}, and its acquire fails.
+  body: html`<p><b><${Name} of=${waiter.holder} /></b> leaves the queue of ${Object.keys(waiter.permits).join(" and ")}, and its acquire fails.
     If it has just been granted, its lease is revoked.</p>
     <${Field} name="reason" label="Reason" hint="The caller is told, and the events keep it." required maxlength="200" />`,
   verb: "Remove the request",
@@ -100,7 +100,7 @@ const removeWaiter = (waiter, name) => ask({
  * @param {{of: any}} props
  */
 const Permits = ({of}) => html`<${Pairs} of=${{
-  Semaphore: html`<a href=${toSemaphore(of.semaphore)} onClick=${() => ask(null)}><${Name} of=${of.semaphore} max=${50} /></a>`,
+  Semaphore: html`<a href=${toSemaphore(of.semaphore)} onClick=${() => ask(null)}><${Name} of=${of.semaphore} /></a>`,
   Weight: `${count(of.weight)}${of.weight === of.requested ? "" : `, for ${count(of.requested)} requested`}`,
   "Policy's reason": of.policy_reason,
   "Policy's fault": of.policy_fault && `${of.policy_fault}; on_fault let the request in`,

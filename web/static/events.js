@@ -47,21 +47,21 @@ const columns = [
   {title: "Time", class: "at-2", width: 160, cell: e => html`<time title=${exact(e.at)}>${day(e.at)} ${clock(e.at)}</time>`},
   {
     title: "Who", class: "from at-4", width: 170,
-    cell: e => e.by ? html`<span title=${e.issuer ? `${e.address}, token by ${e.issuer}` : e.address}><${Name} of=${e.by} max=${20} /></span>` : faint("–"),
+    cell: e => e.by ? html`<span title=${e.issuer ? `${e.address}, token by ${e.issuer}` : e.address}><${Name} of=${e.by} /></span>` : faint("–"),
   },
   {title: "What", class: "name at-1", cell: e => said[e.type]?.(e) ?? e.type},
   {
-    title: "Semaphore or policy", class: "policy at-3", width: 260,
+    title: "Semaphore or policy", class: "policy at-3",
     cell: ({semaphore, policy}) => {
       if (semaphore) return html`<a href=${toSemaphore(semaphore)}><${Name} of=${semaphore} /></a>`
       return policy ? html`<a href=${link("policies", policy)}><${Name} of=${policy} /></a>` : faint("–")
     },
   },
   {
-    title: "Reason", class: "reason", width: 300,
+    title: "Reason", class: "at-7",
     cell: ({reason, definition}) => {
       const text = withoutLimitMax(reason || definition || "").replace(/^(\S+ of the) share "/, '$1 tenant "') // A refill names its tenant so.
-      return text ? html`<span title=${text}>${text}</span>` : faint("–")
+      return text ? html`<${Name} of=${text} />` : faint("–")
     },
   },
 ]

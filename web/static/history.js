@@ -31,13 +31,13 @@ const columns = [
   {
     title: "Holder", class: "name at-1",
     cell: l => html`<span title="${l.principal} from ${l.address}, lease ${l.id}, fence ${l.fence}"><${Name} of=${l.holder} /></span>
-      ${l.share && html` <span class="shadow" title="Its tenant"><${Name} of=${l.share} max=${16} /></span>`}`,
+      ${l.share && html` <span class="shadow" title="Its tenant"><${Name} of=${l.share} /></span>`}`,
   },
-  {title: "Slots", class: "from at-3", width: 200, cell: l => html`<${Name} of=${(l.slot_names ?? l.slots).join(", ")} max=${20} />`},
+  {title: "Slots", class: "from at-3", width: 200, cell: l => html`<${Name} of=${(l.slot_names ?? l.slots).join(", ")} />`},
   {title: "Granted", class: "at-2", width: 160, cell: l => html`<time title=${exact(l.granted_at)}>${day(l.granted_at)} ${clock(l.granted_at)}</time>`},
   {title: "Waited", class: "right", width: 104, cell: l => l.waited_ms ? length(l.waited_ms) : faint(0)},
   {title: "Held for", class: "right at-5", width: 112, cell: l => length(l.held_ms)},
-  {title: "Outcome", class: "at-4", width: 240, cell: l => lost(l) ? html`<${Tag} icon="warn"><${Name} of=${outcome(l)} max=${28} /><//>` : outcome(l)},
+  {title: "Outcome", class: "at-4", width: 240, cell: l => lost(l) ? html`<${Tag} icon="warn"><${Name} of=${outcome(l)} /><//>` : outcome(l)},
   {title: "Cost", class: "from", width: 150, cell: l => Object.entries(l.cost ?? {}).map(([of, n]) => `${count(n)} ${of}`).join(", ") || faint("–")},
 ]
 
@@ -62,7 +62,7 @@ export function LeaseHistory() {
   const typed = event => endAt(Date.parse(event.target.value + (utc.value ? "Z" : "")))
   return html`
     <header class="title">
-      <h1><a href=${link("")}>Semaphores /</a> <a href=${toSemaphore(name)}><${Name} of=${name} max=${60} /> /</a> History</h1>
+      <h1><a href=${link("")}>Semaphores /</a> <a href=${toSemaphore(name)}><${Name} of=${name} /> /</a> History</h1>
     </header>
     <div class="period">
       <label>Show <select name="range" value=${range} onChange=${(/** @type {any} */ event) => setQuery({range: event.target.value})}>
@@ -118,7 +118,7 @@ function Timeline({of: {items, next, gaps, complete_since: complete, from, to}})
       title="${l.holder}: ${exact(start)}, ${length(l.held_ms)}, ${outcome(l)}">${percent(end) - percent(start) > 3 && l.holder}</span>`
   }
   return html`<div class="timeline" role="img" aria-label="The leases of the table below, by slot and time">
-    ${rows.map(([, row]) => html`<${Name} of=${row.name} max=${16} /><div class="track">
+    ${rows.map(([, row]) => html`<${Name} of=${row.name} /><div class="track">
       ${unknown.map(([start, end]) => html`<i style=${place(start, end)} />`)}${row.leases.map(bar)}</div>`)}
     <div class="ticks">${[0, 1, 2, 3, 4].map(i => from + i * (to - from) / 4).map(t => html`<time>${clock(t)}<br />${day(t)}</time>`)}</div>
   </div>

@@ -30,11 +30,11 @@ const permits = l => l.permits.reduce((sum, p) => sum + p.weight, 0)
 const columns = [
   {
     title: "Holder", class: "name at-1", sort: l => l.holder,
-    cell: l => html`<${Opens} holder=${l.holder} max=${32} onClick=${() => showLease(l)} />${badges(l)}`,
+    cell: l => html`<${Opens} holder=${l.holder} onClick=${() => showLease(l)} />${badges(l)}`,
   },
   {
     title: "Semaphore", class: "policy at-3", width: 250, sort: l => names(l)[0],
-    cell: l => html`<a href=${toSemaphore(names(l)[0])}><${Name} of=${names(l).join(", ")} max=${30} /></a>`,
+    cell: l => html`<a href=${toSemaphore(names(l)[0])}><${Name} of=${names(l).join(", ")} /></a>`,
   },
   {title: "Permits", class: "right", width: 84, down: true, sort: permits, cell: l => count(permits(l))},
   {

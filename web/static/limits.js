@@ -1,6 +1,5 @@
-// The budgets, shares and named slots on the page of a semaphore.
-import {useState} from "preact/hooks"
-import {api, at, may, permitsOf, useAnswer} from "./live.js"
+// The budgets and named slots on the page of a semaphore.
+import {may, permitsOf} from "./live.js"
 import {refill, toggleSlot} from "./operate.js"
 import {isRateLimit, refills} from "./rates.js"
 import {Table} from "./table.js"
@@ -30,9 +29,16 @@ export function whyWaiting({status: {blocked, blocked_at: other, short_ms: short
   }
 }
 
-/** @param {{part: number}} props 0 to 1 */
-const Bar = ({part}) => html`<svg class="strip" aria-hidden="true" width="80" height="6">
-  <path class="free" d="M.5 .5h79v5h-79z" /><path class="held" d="M0 0h${Math.round(80 * Math.min(1, Math.max(0, part)))}v6H0z" /></svg>`
+/**
+ * Bar is filled as far as a budget is used up, as the marks of permits are.
+ * @param {{left: number}} props left is 1 for a full budget, and negative in debt
+ */
+export const Bar = ({left}) => html`<svg class="strip" aria-hidden="true" width="80" height="6">
+  <path class="free" d="M.5 .5h79v5h-79z" />
+  <path class="held" d="M0 0h${Math.round(80 * Math.min(1, Math.max(0, 1 - left)))}v6H0z" /></svg>`
+
+/** @type {(budget: any) => number} what a budget of a definition holds when it is full */
+export const capacityOf = ({burst, quota, rate}) => burst ?? quota ?? Number.parseInt(rate)
 
 /**
  * limitOf says what limits a semaphore: its permits, or without a limit of those its first budget.
@@ -48,7 +54,7 @@ export function limitOf(definition) {
 
 /** @type {(semaphore: Semaphore) => any[]} the common budgets, each with its balance */
 const budgetsOf = ({definition: {budgets = {}}, status}) => Object.entries(budgets).map(([name, b]) => ({
-  ...b, name, burst: b.burst ?? b.quota ?? Number.parseInt(b.rate), balance: status.balances?.[name] ?? 0,
+  ...b, name, burst: capacityOf(b), balance: status.balances?.[name] ?? 0,
   short: status.blocked?.budget === name && !status.blocked.share,
 }))
 
@@ -56,20 +62,20 @@ const budgetsOf = ({definition: {budgets = {}}, status}) => Object.entries(budge
 export const lowestBudget = semaphore => budgetsOf(semaphore).sort((a, b) => a.balance / a.burst - b.balance / b.burst)[0]
 
 /**
- * RateStrip stands in the overview for the permits of a rate limit: what is left of its lowest budget, and that budget's rate.
+ * RateStrip stands in the overview for the permits of a rate limit: what is used of its lowest budget, and that budget's rate.
  * @param {{of: Semaphore}} props
  */
 export function RateStrip({of}) {
   const b = lowestBudget(of)
   const text = b ? `${b.name} ${refills(b)}` : limitOf(of.definition)
-  return html`<div class="rate">${b && html`<${Bar} part=${b.balance / b.burst} />`}<span title=${text}>${text}</span></div>`
+  return html`<div class="rate">${b && html`<${Bar} left=${b.balance / b.burst} />`}<span title=${text}>${text}</span></div>`
 }
 
 /** @type {Column[]} */
 const budgetColumns = [
   {title: "Budget", class: "name at-1", cell: b => html`<${Name} of=${b.name} />${b.short && html`<${Tag} icon="paused">short<//>`}`},
   {title: "Left", class: "right at-2", width: 190, cell: b => html`<b>${count(b.balance)}</b> of ${(b.burst < 1e6 ? count : compact)(b.burst)}`},
-  {title: "Part left", unseen: true, width: 104, cell: b => html`<${Bar} part=${b.balance / b.burst} />`},
+  {title: "Used", width: 104, cell: b => html`<${Bar} left=${b.balance / b.burst} />`},
   {title: "Refills", class: "right at-4", width: 140, cell: b => html`<span title=${b.per && (b.zone ?? "UTC")}>${refills(b)}</span>`},
 ]
 
@@ -86,89 +92,11 @@ export function Budgets({of}) {
   </section>`
 }
 
-const sharesShown = 10
+export const sharesShown = 10
 
 /** @type {Column} */
-const shareName = {title: "Tenant", class: "name at-1", cell: s => s.name ? html`<${Name} of=${s.name} />` : "without a name"}
-
-/** @type {(amounts?: Record<string, number>) => string} */
-const amounts = (of = {}) => Object.entries(of).map(([budget, n]) => `${compact(n)} ${budget}`).join(", ")
-
-/** @type {Column[]} */
-const shareColumns = [
-  shareName,
-  {title: "Permits", class: "right at-2", width: 110, cell: s => html`<b>${count(s.permits)}</b>${s.max > 0 && ` of ${count(s.max)}`}`},
-  {title: "Waiting", class: "right at-4", width: 90, cell: s => s.waiting ? html`${count(s.waiting)}<span class="phone"> waiting</span>` : faint(0)},
-]
-
-/** @type {Column[]} */
-const budgetedShareColumns = [...shareColumns, {title: "Left", class: "right at-5", width: 200, cell: s => amounts(s.balances) || faint("–")}]
-
-/** @param {{of: Semaphore}} props */
-export function Shares({of: {definition, status: {shares = [], share_count: all = 0}}}) {
-  const which = all > sharesShown && `, the ${sharesShown} busiest of ${count(all)}`
-  const busy = shares.slice(0, Math.min(all, sharesShown)) // Idle shares come last, and Balances lists them.
-  const head = html`<h2>Tenants</h2><p>by ${definition.share_by}${which}</p>`
-  const columns = definition.share_budgets ? budgetedShareColumns : shareColumns
-  return html`<section class="compact"><${Table} label="Tenants" items=${busy} columns=${columns} head=${head} /></section>`
-}
-
-/** @type {(balance: {budgets: Record<string, {remaining: number, capacity: number}>}) => string} */
-const remaining = ({budgets}) => Object.entries(budgets).map(([name, b]) => `${compact(b.remaining)} of ${compact(b.capacity)} ${name}`).join(", ")
-
-/** @type {Column[]} */
-const balanceColumns = [
-  {...shareName, cell: b => shareName.cell({name: b.hashed ? "sha256:" + b.share : b.share})},
-  {title: "Balance", class: "right at-4", width: 200, cell: remaining},
-  {title: "Left", class: "right at-2", width: 72, cell: b => html`<b>${Math.floor(100 * b.left + 1e-9)}%</b>`},
-  {title: "Part left", unseen: true, class: "at-5", width: 104, cell: b => html`<${Bar} part=${b.left} />`},
-]
-
-/**
- * Balances lists the tenants that have the smallest fraction of their own budgets left, of all or of those whose names begin with a text.
- * @param {{name: string}} props
- */
-export function Balances({name}) {
-  const [prefix, setPrefix] = useState("")
-  const [shown, setShown] = useState(sharesShown)
-  const [{items, total = 0, error}, setAnswer] = useState(/** @type {{items?: any[], total?: number, error?: string}} */ ({}))
-  useAnswer(async (/** @type {() => boolean} */ wanted) => {
-    const path = `${at("semaphores", name, "/balances")}&sort=left&count=${shown}&prefix=${encodeURIComponent(prefix)}`
-    const answer = await api("GET", path).catch(error => ({error: error.message}))
-    if (wanted()) setAnswer(answer)
-  }, 5000, [name, shown, prefix].join("\n"))
-  const head = html`<h2>Balances</h2><p>${items && total > items.length ? `the ${count(items.length)} lowest of ${count(total)}` : "the lowest first"}</p>`
-  const none = prefix ? `No tenant whose name begins with “${prefix}” has spent of its budgets.` : "No tenant has spent of its budgets."
-  const more = total > shown && shown < balancesMax && html`<button class="plain" onClick=${() => setShown(shown * 10)}>Show more</button>`
-  return html`<section class="compact ${total ? "" : "headless"}">
-    <${Table} label="Balances" items=${items ?? []} id=${(/** @type {any} */ b) => b.share} columns=${balanceColumns} head=${head}>
-      <input type="search" name="tenant" aria-label="Find a tenant" placeholder="Find a tenant" onInput=${(/** @type {any} */ e) => setPrefix(e.target.value)} />
-    <//>
-    <p class="hint">${error ?? (items?.length === 0 ? none : more)}</p>
-  </section>`
-}
-
-/** balancesMax is the most items that the API has on a page. */
-const balancesMax = 1000
-
-/** @type {Column[]} */
-const costColumns = [
-  shareName,
-  {title: "Cost", class: "right at-4", width: 310, cell: s => amounts(s.cost)},
-  {title: "Part of the cost", class: "at-2", unseen: true, width: 104, cell: s => html`<${Bar} part=${s.part} />`},
-]
-
-/**
- * ShareCosts lists the shares that had the largest part of any budget lately.
- * @param {{of: {share_cost: Record<string, Record<string, number>>, share_cost_ms: number}}} props
- */
-export function ShareCosts({of: {share_cost: costs, share_cost_ms: ms}}) {
-  const total = (/** @type {string} */ budget) => Object.values(costs).reduce((sum, cost) => sum + (cost[budget] ?? 0), 0) || 1
-  const shares = Object.entries(costs)
-    .map(([name, cost]) => ({name, cost, part: Math.max(...Object.entries(cost).map(([budget, n]) => n / total(budget)))}))
-    .sort((a, b) => b.part - a.part)
-  const head = html`<h2>Cost by tenant</h2><p>in the last ${span(ms)}${shares.length > sharesShown && `, the ${sharesShown} largest`}</p>`
-  return html`<section class="compact"><${Table} label="Cost by tenant" items=${shares.slice(0, sharesShown)} columns=${costColumns} head=${head} /></section>`
+export const shareName = {
+  title: "Tenant", class: "name at-1", cell: s => s.name ? html`<${Name} of=${s.name} />` : "without a name",
 }
 
 /** @type {Record<string, string>} */

@@ -10,7 +10,7 @@ const latenciesMax = 180 // They cover 15 minutes.
 const latency = ms => micros(ms * 1e6)
 
 const columns = [
-  {title: "Node", class: "name at-1", cell: n => html`<${Name} of=${n.name} max=${40} />`},
+  {title: "Node", class: "name at-1", cell: n => html`<${Name} of=${n.name} />`},
   {
     title: "State", class: "at-2", width: 220,
     cell: ({state}) => state === "up" ? states.up : html`<${Tag} icon=${state === "loading" ? "warn" : "bad"}>${state}: ${states[state]}<//>`,

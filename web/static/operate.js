@@ -9,12 +9,26 @@ import {ask, count, Field, html, Name, plural, span, Until} from "./ui.js"
 const path = (name, below) => at("semaphores", name, below)
 
 /**
+ * save changes a semaphore or template only if it still has the revision rev. Without rev, it only creates.
+ * @param {{list?: string, name: string, rev?: number}} target
+ * @param {string} method
+ * @param {object} body
+ */
+function save({list = "semaphores", name, rev}, method, body) {
+  return api(method, at(list, name), body, rev ? {"If-Match": `"${rev}"`} : {"If-None-Match": "*"}).catch(error => {
+    if (error.kind !== "rev_mismatch") throw error
+    throw new Error(rev ? `Somebody has changed or deleted ${name} meanwhile. Cancel, and start again.`
+      : `${name} exists already. Choose another name, or cancel and edit it.`)
+  })
+}
+
+/**
  * Holds says who has a lease, with all its semaphores: ending it takes the permits of each.
  * @param {{lease: any}} props
  */
 function Holds({lease}) {
   const permits = lease.permits.map((/** @type {any} */ p) => `${plural(p.weight, "permit")} of ${p.semaphore}`)
-  return html`<b><${Name} of=${lease.holder} max=${50} /></b>
+  return html`<b><${Name} of=${lease.holder} /></b>
     ${` has held ${new Intl.ListFormat("en").format(permits)} for ${span(now.value - heldSince(lease))}, from ${lease.address}.`}`
 }
 
@@ -38,7 +52,8 @@ export const revokeLease = (lease, name) => ask({
   title: "Revoke this lease?",
   body: html`<p><${Holds} lease=${lease} /></p><${AfterRevoke} lease=${lease} />
     <${Field} name="reason" label="Reason" hint="For the holder and the events." required maxlength="200" />
-    <button type="button" class="link bad" onClick=${() => breakLease(lease, name)}>Break it at once instead…</button>`,
+    <button type="button" class="link bad" onClick=${e => breakLease(lease, name, e.target.form.reason.value)}>
+      Break it at once instead…</button>`,
   verb: "Revoke the lease",
   run: ({reason}) => api("POST", path(name, `/leases/${lease.id}/revoke`), {reason}),
 })
@@ -47,7 +62,7 @@ export const revokeLease = (lease, name) => ask({
  * Detaches warns that a change takes a semaphore out of its template.
  * @param {{template?: string}} props
  */
-export const Detaches = ({template}) => template && html`<p>This declares the semaphore: changes of the template ${template} will not apply to it until it is deleted.</p>`
+export const Detaches = ({template}) => template && html`<p>A change declares the semaphore: changes of the template ${template} will not apply to it until it is deleted.</p>`
 
 /**
  * toggleSlot disables a named slot, or enables it again.
@@ -59,7 +74,7 @@ export function toggleSlot({name, rev, definition: {disabled_slots: disabled = [
     : ["Disable", "It is not granted again. A holder keeps it until the lease ends.", [...disabled, slot]]
   ask({
     title: `${verb} ${slot}?`, body: html`<p>${outcome}</p><${Detaches} template=${status.template} />`, verb: `${verb} the slot`,
-    run: () => api("PATCH", path(name), {disabled_slots: next}, {"If-Match": `"${rev}"`}),
+    run: () => save({name, rev}, "PATCH", {disabled_slots: next}),
   })
 }
 
@@ -73,11 +88,12 @@ export const refill = ({name, definition}) => ask({
   run: fields => api("POST", path(name, "/refill"), fields),
 })
 
-export const breakLease = (lease, name) => ask({
+export const breakLease = (lease, name, typedReason = "") => ask({
   title: "Break this lease?",
   body: html`<p><${Holds} lease=${lease} /></p>
     <p>The next in the queue gets the permits at once. If the holder still works, the limit is exceeded.</p>
-    <${Field} name="reason" label="Reason" hint="For the holder and the events." required maxlength="200" />`,
+    <${Field} name="reason" label="Reason" hint="For the holder and the events." required maxlength="200"
+      defaultValue=${typedReason} />`,
   verb: "Break the lease", danger: true,
   run: ({reason}) => api("DELETE", `${path(name, "/leases/" + lease.id)}&reason=${encodeURIComponent(reason)}`),
 })
@@ -114,27 +130,39 @@ export function resize({name, definition, status: {in_use, cooling, waiting, tem
   ask({title: `Resize ${name}`, body: Body, verb: "Resize it", run: ({limit}) => api("PATCH", path(name), {limit: Number(limit)})})
 }
 
-/** Each setting has its name and a hint. Those of budgets also have a label, since two fields of the form make one of the definition. */
-const settings = [
-  ["budgets", "One on each line, as for --budget: requests=500/1m,burst=20", "budgets: rates"],
-  ["quotas", "As for --quota: daily=5M/day,zone=Asia/Tokyo", "budgets: quotas"],
-  ["ttl", "How long a lease lives without being renewed"],
-  ["ttl_max", "The longest TTL that a request may ask for"],
-  ["hold_max", "Older leases are not renewed; 0s: no maximum"],
-  ["min_hold", "A permit is not granted again earlier than this"],
-  ["max_waiters", "Further requests are refused at once"],
-  ["backoff_max", "The longest backoff that a release may ask for"],
-  ["share_by", "user, or the attribute that names the tenant"],
-  ["share_max", "The permits that one tenant may hold; 0: no cap"],
-  ["share_budgets", "As for --share-budget, with * for each other tenant: *:tokens=200k/1m", "share_budgets: rates"],
-  ["share_quotas", "As for --share-quota: acme:daily=5M/day", "share_budgets: quotas"],
-  ["share_overrides", "Other caps for some tenants: acme=25, beta=5"],
-  ["expires_in", "Unused for so long, it disappears; 0s: never"],
-  ["slots", "Names such as a,b,c; their number is the limit"],
-  ["disabled_slots", "Names or numbers that are not granted"],
-  ["observe_only", "true: grant what the limits would hold back, and count it"],
-  ["description", ""],
+/** Each setting has its name, a label and a hint. Quotas also name the field of the definition that they belong to. */
+const generalSettings = [
+  ["description", "Description"],
+  ["expires_in", "Delete when unused for", "0s: never"],
 ]
+const settingGroups = {
+  Leases: [
+    ["ttl", "Time to live", "How long a lease lives without being renewed"],
+    ["ttl_max", "Longest time to live", "The most that a request may ask for"],
+    ["hold_max", "Longest hold", "Older leases are not renewed; 0s: no maximum"],
+    ["min_hold", "Time between grants", "A permit is not granted again earlier than this"],
+  ],
+  Queue: [["max_waiters", "Longest queue", "Further requests are refused at once"]],
+  Rates: [
+    ["budgets", "Rates", "One on each line, as for --budget: requests=500/1m,burst=20"],
+    ["quotas", "Quotas", "As for --quota: daily=5M/day,zone=Asia/Tokyo", "budgets"],
+    ["backoff_max", "Longest backoff", "The most that a release may ask for"],
+  ],
+  Tenants: [
+    ["share_by", "Tell tenants apart by", "user, or the attribute that names the tenant"],
+    ["share_max", "Permits per tenant", "The most that one tenant may hold; 0: no cap"],
+    ["share_overrides", "Other caps", "For some tenants: acme=25, beta=5"],
+    ["share_budgets", "Rates per tenant", "As for --share-budget, with * for each other tenant: *:tokens=200k/1m"],
+    ["share_quotas", "Quotas per tenant", "As for --share-quota: acme:daily=5M/day", "share_budgets"],
+  ],
+  Slots: [
+    ["slots", "Slot names", "Such as a,b,c; their number is the limit"],
+    ["disabled_slots", "Disabled slots", "Names or numbers that are not granted"],
+  ],
+}
+
+/** @type {Record<string, string>} the server's defaults, which decide only whether a group starts closed */
+const defaults = {ttl: "30s", ttl_max: "1h", hold_max: "0s", min_hold: "0s", max_waiters: "100000", share_max: "0"}
 
 /** @type {(text: string) => string[]} */
 const items = text => text.split(",").map(item => item.trim()).filter(Boolean)
@@ -149,7 +177,7 @@ const pairs = (text, pattern, example) => items(text).map(item => {
 /** @type {Record<string, {write?: (value: any) => string, read: (text: string) => unknown}>} the settings that are not plain text */
 const formats = {
   limit: {read: integer}, max_waiters: {read: integer}, share_max: {read: integer},
-  observe_only: {read: text => Boolean(pairs(text, /^(?:(true|t|yes|y|on|1)|false|f|no|n|off|0)$/i, "true or false")[0]?.[0])},
+  observe_only: {write: on => on ? "on" : "", read: Boolean},
   slots: {write: list => list.join(", "), read: items},
   disabled_slots: {write: list => list.join(", "), read: items},
   share_overrides: {
@@ -163,29 +191,49 @@ const textOf = (of, name) => of?.[name] === undefined ? "" : (formats[name]?.wri
 
 function Settings({of}) {
   const budgets = writeBudgets(of ?? {})
-  return html`<div class="fields">${settings.map(([name, hint, label = name]) => html`
-    <${Field} ...${{name, hint}} label=${html`<code>${label}</code>`} lines=${name in budgets} defaultValue=${budgets[name] ?? textOf(of, name)} />`)}</div>`
+  const text = name => budgets[name] ?? textOf(of, name)
+  const isSet = ([name]) => text(name) !== "" && text(name) !== defaults[name]
+  const isInUse = group => settingGroups[group].some(isSet) || group === "Leases" && of && !isRateLimit(of)
+  const fields = settings => html`<div class="fields">${settings.map(([name, label, hint, code = name]) => html`
+    <${Field} ...${{name, hint}} label=${html`${label} <code>${code}</code>`} lines=${name in budgets}
+      defaultValue=${text(name)} />`)}</div>`
+  return html`<div class="settings">${fields(generalSettings)}
+    <${Field} name="observe_only" type="checkbox" label=${html`Only observe <code>observe_only</code>`}
+      hint="Grant what the limits would hold back, and count it" defaultChecked=${of?.observe_only} />
+    ${Object.entries(settingGroups).map(([group, settings]) => html`
+      <details open=${isInUse(group)}><summary>${group}</summary>${fields(settings)}</details>`)}</div>`
+}
+
+/** @type {(fields: Record<string, string>, before?: any) => [string, string][]} the fields that somebody has edited */
+function editedFields(fields, before) {
+  const shown = {...writeBudgets(before ?? {}), limit: before && String(shownLimit(before))}
+  // A form leaves out a checkbox that is not checked.
+  const all = {observe_only: "", ...fields}
+  return Object.entries(all).filter(([name, text]) => text !== (shown[name] ?? textOf(before, name)))
 }
 
 // definition is what a form makes of the one before. A field that was emptied gets its default.
 function definition(fields, before) {
   const d = {...before}
   const budgets = writeBudgets(d)
-  if (Object.keys(budgets).some(name => fields[name] !== budgets[name])) Object.assign(d, readBudgets(fields))
-  for (const [name, text] of Object.entries(fields)) {
-    if (name in budgets || text === textOf(before, name)) continue
-    d[name] = text === "" ? undefined : (formats[name]?.read ?? String)(text)
+  for (const [name, text] of editedFields(fields, before)) {
+    if (name in budgets) Object.assign(d, readBudgets(fields))
+    else d[name] = text === "" ? undefined : (formats[name]?.read ?? String)(text)
   }
-  if (d.slots) delete d.limit
+  if (d.slots || fields.limit === "") delete d.limit
   return d
 }
+
+// saveEdit sends nothing for an untouched form, since even an equal definition takes a semaphore out of its template.
+const saveEdit = (target, fields, before) =>
+  editedFields(fields, before).length > 0 && save(target, "PUT", definition(fields, before))
 
 export const edit = s => ask({
   title: `Edit ${s.name}`,
   body: html`<${Settings} of=${s.definition} /><${Detaches} template=${s.status.template} />
     <button type="button" class="link bad" onClick=${() => remove(s)}>Delete this semaphore…</button>`,
   verb: "Save the settings",
-  run: fields => api("PUT", path(s.name), definition(fields, s.definition), {"If-Match": `"${s.rev}"`}),
+  run: fields => saveEdit(s, fields, s.definition),
 })
 
 function remove({name, status: {in_use, waiting}}) {
@@ -225,7 +273,7 @@ export const create = () => ask({
   body: html`<${Field} name="name" label="Name" required maxlength="200" /><${NewSettings} />`,
   verb: "Make the semaphore",
   run: async ({name, ...fields}) => {
-    const made = await api("PUT", path(name), newDefinition(fields), {"If-None-Match": "*"})
+    const made = await save({name}, "PUT", newDefinition(fields))
     location.hash = toSemaphore(name)
     return made
   },
@@ -235,7 +283,7 @@ export const createTemplate = () => ask({
   title: "New template",
   body: html`<${Field} name="pattern" label="Pattern" hint="* stands for any text: deploy/*" required maxlength="200" /><${NewSettings} />`,
   verb: "Make the template",
-  run: ({pattern, ...fields}) => api("PUT", at("templates", pattern), newDefinition(fields), {"If-None-Match": "*"}),
+  run: ({pattern, ...fields}) => save({list: "templates", name: pattern}, "PUT", newDefinition(fields)),
 })
 
 /** @param {any} template an item of the overview's templates */
@@ -245,7 +293,7 @@ export const editTemplate = ({pattern, rev, definition: before, semaphores}) => 
     <${Limit} defaultValue=${shownLimit(before)} required=${false} hint="With budgets it may be empty" /><${Settings} of=${before} />
     <button type="button" class="link bad" onClick=${() => removeTemplate(pattern)}>Delete this template…</button>`,
   verb: "Save the template",
-  run: fields => api("PUT", at("templates", pattern), definition(fields, before), {"If-Match": `"${rev}"`}),
+  run: fields => saveEdit({list: "templates", name: pattern, rev}, fields, before),
 })
 
 /** @param {string} pattern */

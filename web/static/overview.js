@@ -1,5 +1,6 @@
 // The first page: what needs somebody, and all semaphores.
 import {useState} from "preact/hooks"
+import {toDecisions} from "./decisions.js"
 import {FoundWaiters} from "./details.js"
 import {limitOf, lowestBudget, Observed, RateStrip} from "./limits.js"
 import {api, cluster, may, now, quorumLost, useAnswer, useTopic, waitingSince} from "./live.js"
@@ -226,6 +227,18 @@ function failingPolicies({policies = new Map()}) {
   })
 }
 
+/** denialsMin keeps a new policy from being reported for its first few requests. */
+const denialsMin = 10
+
+/** @param {{policies?: Map<string, any>}} topic */
+const denyingPolicies = ({policies = new Map()}) => [...policies.values()].flatMap(({name, results = []}) => results
+  .filter(({shadow, calls}) => !shadow && calls.deny >= denialsMin && calls.deny === sum(calls))
+  .slice(0, 1)
+  .map(({calls, semaphores}) => ({
+    name, tag: "denies all", text: `It has denied all ${count(calls.deny)} requests for ${semaphores.join(", ")}.`,
+    to: toDecisions(name), toText: "See the policy",
+  })))
+
 function lostLeases({events = new Map()}) {
   const lost = new Map()
   for (const {type, semaphore, count: n, at} of events.values()) {
@@ -244,7 +257,7 @@ function Attention({of: {items, trouble: semaphores, troubled}}) {
   const [policies, events] = [useTopic("policies"), useTopic("events")]
   const found = [...lostNodes(cluster.value), ...outdatedData(cluster.value), ...resting(items), ...stalled(semaphores),
     ...pausedWithLine(semaphores), ...overLimit(semaphores), ...emptied(semaphores), ...failingPolicies(policies),
-    ...heldLong(semaphores), ...throttledLong(semaphores), ...lostLeases(events)]
+    ...denyingPolicies(policies), ...heldLong(semaphores), ...throttledLong(semaphores), ...lostLeases(events)]
   if (!found.length) return null
   const open = Boolean(route.value.query.attention)
   const shown = open ? found : found.slice(0, attentionMax)

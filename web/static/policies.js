@@ -1,4 +1,4 @@
-// Policies: upload, try, shadow, enforce, go back. Versions are named by the first letters of their SHA-256.
+// Policies: upload, try, shadow, enforce, roll back. Versions are named by the first letters of their SHA-256.
 import {signal} from "@preact/signals"
 import {useRef, useState} from "preact/hooks"
 import {Configuration, Decisions, pathOf, short, verdict} from "./decisions.js"
@@ -39,7 +39,8 @@ function RowConfiguration({row: {policy, semaphores, shadow}}) {
     const {definition} = await api("GET", pathOf(user))
     if (wanted()) setConfig(definition[shadow ? "shadow" : "policy"]?.config ?? "")
   }, 5000, JSON.stringify(user))
-  return config ? html`<span class="mono" title=${config}>${config.trim().split(/\s*\n\s*/).join(" · ")}</span>` : faint("–")
+  const line = config.trim().split(/\s*\n\s*/).join(" · ")
+  return config ? html`<span class="mono" title=${config}><${Name} of=${line} /></span>` : faint("–")
 }
 
 /** @typedef {{title: string, class: string, width?: number, cell: (row: any) => unknown}} Column */
@@ -58,7 +59,7 @@ const countColumns = [
 ]
 
 /** @param {any} row */
-const boundTo = ({semaphores}) => semaphores.length ? html`<span title=${semaphores.join(", ")}>${semaphores.join(", ")}</span>` : faint("–")
+const boundTo = ({semaphores}) => semaphores.length ? html`<${Name} of=${semaphores.join(", ")} />` : faint("–")
 
 /** @type {Column[]} */
 const listColumns = [
@@ -113,7 +114,7 @@ function PolicyPage({policy, policies, semaphores}) {
   const rows = rowsOf(policy)
   const head = html`<h2>In force</h2><p>The counts start again after a restart or a failover.</p>`
   return html`
-    <div class="title"><h1><a href=${link("policies")}>Policies /</a> <${Name} of=${policy.name} max=${80} /></h1></div>
+    <div class="title"><h1><a href=${link("policies")}>Policies /</a> <${Name} of=${policy.name} /></h1></div>
     ${policy.state === "failed" && html`<p class="refused"><${Icon} of="bad" />The active version cannot be loaded: ${policy.reason}.</p>`}
     ${policy.results ? html`<${Table} label="In force" items=${rows} id=${(/** @type {any} */ r) => r.key} columns=${inForceColumns} head=${head} />`
       : html`<p class="answer">It is not bound, so it decides nothing.</p>`}
@@ -204,10 +205,12 @@ async function askToBind(as, policy, sha256, semaphores, only) {
       ${present && !only && html`<p>This replaces the ${as} ${present.name} of ${chosen}.</p>`}
       <${Detaches} template=${follows} />`
   }
-  const verb = only ? "Save the binding" : shadow ? "Run the shadow" : policy.builtin ? "Enforce the policy" : "Enforce the version"
+  const enforce = pinned ? "Pin" : "Enforce"
+  const verb = only ? "Save the binding"
+    : shadow ? "Run the shadow" : `${enforce} the ${policy.builtin ? "policy" : "version"}`
   ask({
     title: only ? `${policy.name} on ${title(only)}`
-      : shadow ? `Run ${policy.name} ${short(sha256)} as a shadow` : `Enforce ${policy.name} ${short(sha256)}`,
+      : shadow ? `Run ${policy.name} ${short(sha256)} as a shadow` : `${enforce} ${policy.name} ${short(sha256)}`,
     verb: targets.length > 0 && verb,
     body: targets.length === 0 ? html`<p>There is no semaphore yet that could have a policy.</p>` : Body,
     run: ({target, version = "", timeout, ...fields}) => change(find(target), {[as]: {name: policy.name, version, timeout: timeout || null, ...fields}}),
@@ -229,7 +232,7 @@ const askToUnbind = (policy, user) => ask({
 function Bindings({policy, semaphores}) {
   const row = user => {
     const as = user.shadow ? "shadow" : "policy"
-    return html`<li key=${title(user) + as}><${Name} of=${title(user)} max=${40} />
+    return html`<li key=${title(user) + as}><${Name} of=${title(user)} />
       <span>${user.shadow ? shadowMark : "enforced"}, ${user.version ? `stays on ${short(user.version)}` : "follows the active version"}</span>
       ${may("operate") && html`<span class="actions">
         <button class="small" onClick=${() => askToBind(as, policy, "", semaphores, user)}>Settings…</button>
@@ -238,15 +241,20 @@ function Bindings({policy, semaphores}) {
   return html`<section><div class="head"><h2>Bindings of ${policy.name}</h2></div><ul class="bindings">${policy.used_by.map(row)}</ul></section>`
 }
 
+/** @type {(policy: any, version: {at: string}) => boolean} whether a version was uploaded before the active one */
+const isRollback = (policy, version) => new Date(version.at) < new Date(policy.versions[0].at)
+
 /**
  * Asks before it makes a stored version the active one.
  * @param {any} policy
- * @param {string} sha256
+ * @param {{sha256: string, at: string}} version
  */
-function askToActivate(policy, sha256) {
+function askToActivate(policy, version) {
+  const {sha256} = version
+  const verb = isRollback(policy, version) ? "Roll back to" : "Activate"
   const list = users => users.map(user => title(user) + (user.shadow ? " (shadow)" : "")).join(", ")
   ask({
-    title: `Activate ${policy.name} ${short(sha256)}?`, verb: "Activate the version",
+    title: `${verb} ${policy.name} ${short(sha256)}?`, verb: `${verb} the version`,
     body: html`<p>Bindings that name no version use it for new requests at once.</p><${Pairs} of=${{
       "Switch to it": list(policy.used_by.filter(user => !user.version)) || "none",
       "Keep their version": list(policy.used_by.filter(user => user.version)),
@@ -325,7 +333,6 @@ function Comparison({policy, of: comparison}) {
 function Versions({policy, semaphores}) {
   const usersOf = (/** @type {any} */ version, /** @type {boolean} */ shadow) => /** @type {any[]} */ (policy.used_by)
     .filter(user => version.sha256.startsWith(user.version ?? policy.versions[0].sha256) && Boolean(user.shadow) === shadow)
-  const enforced = policy.versions.find(v => usersOf(v, false).length > 0)
   const uses = (/** @type {any} */ version) => [false, true].map(shadow => {
     const users = usersOf(version, shadow)
     return users.length > 0 && html`, ${shadow ? shadowMark : "enforced"} on
@@ -337,10 +344,11 @@ function Versions({policy, semaphores}) {
       <span class="mono" title=${v.sha256}>${short(v.sha256)}</span>
       <span>${i === 0 && html`<b>active</b>, `}<${Since} at=${new Date(v.at)} ago=" ago" />${v.by && ` by ${v.by}`}${uses(v)}</span>
       ${may("operate") && html`<span class="actions">
-        ${i > 0 && html`<button class="small" onClick=${() => askToActivate(policy, v.sha256)}>Activate…</button>`}
+        ${i > 0 && html`<button class="small" onClick=${() => askToActivate(policy, v)}>
+          ${isRollback(policy, v) ? "Roll back…" : "Activate…"}</button>`}
         <button class="small" onClick=${() => askToBind("shadow", policy, v.sha256, semaphores)}>Shadow…</button>
         <button class="small" onClick=${() => askToBind("policy", policy, v.sha256, semaphores)}>
-          ${enforced && new Date(v.at) < new Date(enforced.at) ? "Go back…" : "Enforce…"}</button>
+          ${i > 0 ? "Pin…" : "Enforce…"}</button>
       </span>`}</li>`)}</ul>
   </section>`
 }

@@ -1,14 +1,16 @@
 // The page of a semaphore: how it is, who holds its permits, who waits, and how the last minutes were.
 import {useMemo, useState} from "preact/hooks"
 import {Chart} from "./chart.js"
+import {toDecisions} from "./decisions.js"
 import {Opens, showLease, showWaiter} from "./details.js"
 import {LeaseHistory, toHistory} from "./history.js"
-import {Balances, Budgets, limitOf, lowestBudget, NamedSlots, Observed, ShareCosts, Shares, whyWaiting} from "./limits.js"
+import {Budgets, limitOf, lowestBudget, NamedSlots, Observed, whyWaiting} from "./limits.js"
 import {api, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
 import {breakLease, edit, pause, resize, revokeLease} from "./operate.js"
 import {isRateLimit, lately, limitMax, rateLines, rateOf, refills} from "./rates.js"
 import {link, route} from "./route.js"
 import {Table} from "./table.js"
+import {Tenants} from "./tenants.js"
 import {clock, compact, count, Empty, faint, html, Icon, millis, Name, Pairs, plural, Since, span, sum, Tag, Unknown, Until} from "./ui.js"
 
 const words = duration => span(millis(duration))
@@ -47,7 +49,7 @@ function Current() {
   return html`
     <header class="title">
       <div>
-        <h1><a href=${link("")}>Semaphores /</a> <${Name} of=${name} max=${60} /></h1>
+        <h1><a href=${link("")}>Semaphores /</a> <${Name} of=${name} /></h1>
         <p class="answer"><${Answer} of=${s} leases=${leases} /></p>
       </div>
       ${may("operate") && html`<span class="actions">
@@ -56,6 +58,7 @@ function Current() {
         <button onClick=${() => edit(s)}>Edit…</button>
       </span>`}
     </header>
+    ${history && html`<${Denials} of=${history} policy=${d.policy} />`}
     <${Pairs} class="facts" of=${{
       Limit: limitOf(d),
       Template: s.status.template && html`<a href=${link("", undefined, {template: s.status.template})}>${s.status.template}</a>`,
@@ -78,16 +81,26 @@ function Current() {
     <div class="limits">
       ${s.status.observed && html`<${Observed} of=${s.status.observed} told=${s.told} who="Tenant" />`}
       ${(d.budgets || d.share_budgets) && html`<${Budgets} of=${s} />`}
-      ${d.share_budgets && html`<${Balances} name=${name} />`}
-      ${d.share_by && (!isRate || s.status.share_count > 0) && html`<${Shares} of=${s} />`}
-      ${history?.share_cost && html`<${ShareCosts} of=${history} />`}
       ${d.slots && html`<${NamedSlots} of=${s} leases=${[...state.leases.values()]} />`}
+      ${d.share_by && html`<${Tenants} of=${s} history=${history} />`}
     </div>
     ${(!isRate || leases.length > 0) && html`<${Holders} of=${s} leases=${leases} usual=${history?.usual_hold_ms} />`}
     <div class="halves">
       ${(!isRate || waiters.length > 0) && html`<${Line} waiters=${waiters} of=${s} />`}
       ${!isRate && history && html`<${History} of=${history} events=${events} semaphore=${s} />`}
     </div>`
+}
+
+/**
+ * Denials warns of refusals that free permits do not prevent. A leader of an older release does not count them.
+ * @param {{of: {at: string[], denials?: number[]}, policy?: {name: string}}} props of is the history
+ */
+function Denials({of: {at, denials = []}, policy}) {
+  const last = at[denials.findLastIndex(n => n > 0)]
+  return last && html`<p class="denials"><${Icon} of="warn" />
+    ${` ${plural(sum(denials), "request was", "requests were")} denied ${policy ? "by the policy, or " : ""}`}
+    as too large for the limit or a budget, the latest at about ${clock(last)}.${" "}
+    ${policy && may("operate") && html`<a href=${toDecisions(policy.name)}>See the policy's decisions</a>`}</p>`
 }
 
 // Answer says in a sentence how a semaphore is.
@@ -176,7 +189,7 @@ function Slots({of, n}) {
 const SlotNumbers = ({n}) => html`<span class="numbers" aria-label="Slots">${Array.from({length: n}, (_, i) => html`<span>${i}</span>`)}</span>`
 
 /** @type {(of: {share?: string, revoked?: boolean, over_limit?: boolean}) => unknown} what stands behind the name of a holder or waiter */
-export const badges = ({share, revoked, over_limit: over}) => html`${share && html` <span class="shadow" title="Its tenant"><${Name} of=${share} max=${16} /></span>`}
+export const badges = ({share, revoked, over_limit: over}) => html`${share && html` <span class="shadow" title="Its tenant"><${Name} of=${share} /></span>`}
   ${revoked && html` <span class="shadow">revoked</span>`}${over && html` <span class="shadow">over the limit</span>`}`
 
 const holderColumns = (name, n, named, usual, heldLong, mayBreak) => [
@@ -256,9 +269,11 @@ function Figures({of: history, semaphore}) {
   const rate = rateOf(budgets?.requests ?? lowest ?? Object.values(own?.["*"] ?? {})[0])
   const grants = lately(history, history.grants, rate)
   const refusals = lately(history, history.refusals, rate)
+  const denials = sum(history.denials ?? []) > 0 && lately(history, history.denials, rate).value
   return html`<${Pairs} class="figures" of=${{
     [`Grants, last ${grants.during}`]: grants.value,
     [`Refusals, last ${refusals.during}`]: refusals.value,
+    [`Denials, last ${refusals.during}`]: denials,
     Rate: budgets?.requests ? refills(budgets.requests) : lowest ? `${lowest.name} ${refills(lowest)}` : limitOf(semaphore.definition),
     Balance: lowest && `${compact(lowest.balance)} of ${compact(lowest.burst)} ${lowest.name}`,
   }} />`
@@ -273,13 +288,15 @@ function History({of: h, events, semaphore}) {
   const limits = h.limit.map(limit => limit < limitMax ? limit : null)
   const limitTexts = limits.map(limit => limit ?? "none")
   const note = {at: at[changed], text: `${clock(at[changed]).slice(0, 5)} limit ${limitTexts[changed - 1]} to ${limitTexts[changed]}${by ? ", " + by : ""}`}
+  const denied = sum(h.denials ?? [])
   const onlyConsumed = isRate && sum(h.in_use) + sum(h.waiting) === 0
   const columns = {
     ...!onlyConsumed && {"In use": h.in_use, Limit: limitTexts, Waiting: h.waiting, "Longest wait": h.oldest_wait_ms.map(ms)},
-    Grants: h.grants, Refusals: h.refusals, "Wait p50": h.wait_p50_ms.map(ms), p99: h.wait_p99_ms.map(ms), ...h.cost,
+    Grants: h.grants, Refusals: h.refusals, ...denied > 0 && {Denials: h.denials},
+    "Wait p50": h.wait_p50_ms.map(ms), p99: h.wait_p99_ms.map(ms), ...h.cost,
   }
   const limit = limits.at(-1) ? [{name: "limit", values: limits, kind: "limit"}] : []
-  const said = isRate ? `In the last 15 minutes ${count(sum(h.grants))} requests were granted and ${count(sum(h.refusals))} refused.`
+  const said = isRate ? `In the last 15 minutes ${count(sum(h.grants))} requests were granted and ${count(sum(h.refusals) + denied)} refused.`
     : `In the last 15 minutes up to ${Math.max(...h.in_use)} permits were in use and up to ${Math.max(...h.waiting)} requests waited.`
   const linesOf = (budget, ...lines) => rateLines(h, lines, rateOf(semaphore.definition.budgets?.[budget]))
   const refusals = {name: "refusals", values: h.refusals, kind: sum(h.refusals) ? "warning" : "dotted"}
@@ -291,6 +308,7 @@ function History({of: h, events, semaphore}) {
     {height: 56, lines: [{name: "waiting", values: h.waiting, kind: "dotted"}]},
     {height: 56, lines: [{name: "longest wait", values: h.oldest_wait_ms, show: ms}]},
     !isRate && {height: 56, lines: decisions},
+    denied > 0 && {height: 56, lines: linesOf("requests", {name: "denials", values: h.denials, kind: "warning"})},
     ...costs.map(([name, values]) => ({height: 56, lines: linesOf(name, {name, values, kind: "area"})})),
     (!isRate || h.wait_p99_ms.some(n => n >= 1)) &&
       {height: 56, lines: [{name: "wait p99", values: h.wait_p99_ms, show: ms}, {name: "p50", values: h.wait_p50_ms, kind: "dotted", show: ms}]},

@@ -52,7 +52,7 @@ export const Legend = () => html`<span class="legend">
   <span><svg width="6" height="14"><path class="free" d=${outline(0, 0, 14)} /></svg>free</span>
   <span><svg width="6" height="14"><path class="free" d=${slash(0, 0, 14)} /></svg>disabled</span>
   <span><svg width="6" height="14"><path class="over" d=${triangle(0, 0, 14)} /></svg>over the limit</span>
-  <span class="wide">One mark is one permit; above 64, a bar. The thin bar of a rate shows what is left.</span>
+  <span class="wide">One mark is one permit; above 64, a bar. The thin bar of a rate fills as it is used up.</span>
 </span>`
 
 // Tip names the holder of the mark under the pointer. It asks only when the pointer rests there.

@@ -113,7 +113,7 @@ function Answer({own, last, blind, free, all, waiting}) {
   return own.length ? html`<b>You hold slot ${own.flatMap(lease => lease.slots).join(" and ")}.</b> ${rest}` : html`<b>${rest || "You hold no permit."}</b>`
 }
 
-const Who = ({of}) => html`<${Name} of=${of === tabName ? "Another tab" : of} max=${18} />`
+const Who = ({of}) => html`<${Name} of=${of === tabName ? "Another tab" : of} />`
 
 const headSpace = 128 // px of a block before time begins to flow
 const perSecond = 128 / 60

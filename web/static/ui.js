@@ -57,11 +57,14 @@ export function shorten(name, max) {
   return letters.slice(0, head).join("") + "…" + letters.slice(head + 1 - max).join("")
 }
 
-// Name shows a name that somebody chose.
-export function Name({of, max = 26}) {
-  const short = shorten(of, max)
-  return html`<bdi title=${short === of ? undefined : of}>${short}</bdi>`
+/** @param {{currentTarget: HTMLElement}} event */
+function titleIfClipped({currentTarget: e}) {
+  if (e.scrollHeight > e.clientHeight || e.scrollWidth > e.clientWidth) e.title = e.textContent
+  else e.removeAttribute("title")
 }
+
+// Name shows a name or a text that somebody chose. The style sheet wraps it, and shortens what still does not fit.
+export const Name = ({of}) => html`<bdi onPointerEnter=${titleIfClipped}>${of}</bdi>`
 
 const icons = {
   warn: "M8 1.5 15.5 14.5H.5zM7.2 6v4.2h1.6V6zm0 5.2v1.6h1.6v-1.6z",

@@ -1,0 +1,40 @@
+package web
+
+import (
+	"fmt"
+	"testing"
+)
+
+func TestEachTenantHasOneRowWithItsPermitsWaitersAndBalance(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.asks("PUT", "semaphores/llm", `{"limit":9,"share_by":"tenant","share_max":2,
+		"share_budgets":{"*":{"tokens":{"rate":"1/366d","burst":500}},"ops":{}}}`)
+	s.asks("POST", "semaphores/llm/consume", "attr.tenant=acme&cost.tokens=1")
+	s.asks("POST", "semaphores/llm/acquire", "ttl=1h&attr.tenant=acme&permits=2&cost.tokens=4")
+	s.waits("semaphores/llm/acquire", "wait=10m&attr.tenant=acme&cost.tokens=1")
+	s.asks("POST", "semaphores/llm/acquire", "ttl=1h&attr.tenant=ops")
+	s.asks("POST", "semaphores/llm/consume", "attr.tenant=constructor&cost.tokens=500")
+	v := opens(t, s.url+"/#/semaphores/llm")
+	const names, figures = ".limits td.name", "[aria-label=Tenants] td:nth-child(-n+4)"
+	v.reads(names, "acme", "constructor", "ops")
+	v.reads(figures,
+		"acme", "2 of 2", "1", "495 of 500 tokens",
+		"constructor", "0 of 2", "0", "0 of 500 tokens",
+		"ops", "1 of 2", "0", "–")
+	v.sees("Cost, last")
+	v.pictures("tenants")
+
+	// The status lists only 100 tenants. The lowest balances are beyond those, and the busy tenants have the highest.
+	for i := range 120 {
+		s.asks("POST", "semaphores/llm/consume", fmt.Sprintf("attr.tenant=t%03d&cost.tokens=%d", i, 100+i))
+	}
+	v.reads(names, "acme", "constructor", "t119", "t118", "t117", "t116", "t115", "t114", "t113", "t112", "t111", "ops")
+	v.sees("495 of 500 tokens")
+	v.types("tenant", "t105")
+	v.reads(figures, "t105", "0 of 2", "0", "295 of 500 tokens")
+	v.types("tenant", "op")
+	v.reads(names, "ops")
+	v.types("tenant", "nobody")
+	v.sees("No active tenant was found whose name begins with “nobody”.")
+}
