@@ -8,12 +8,12 @@ from typing import Any, Protocol
 
 from ._clock import now
 from ._log import warn
+from ._patience import FAILOVER_TIME, PATIENCE_MIN
 from ._request import Problem
 from ._servers import Servers, permanent
 from ._socket import Socket
 
 TICK = 0.2  # seconds, as all times here
-DIAL_TIME_FIRST = 2.0  # while there are servers that were not tried
 DIAL_TIME_MAX = 5.0
 FAILURE_STALE = 1.0  # after a connection or a dial that took so long, the servers that failed before may be back
 PING_EVERY = 5.0
@@ -27,9 +27,8 @@ REDIAL_MAX = 2.0
 REDIAL_RESTART = 0.1  # while a server restarts,
 DOWNTIME_MAX = 60.0  # for so long
 RESTART_TIME = 2.0  # for a server that drains to be replaced
-# After a server has closed its connections, the next one is busy with all who reconnect, and further handshakes would slow it down more.
-BUSY_TIME = 5.0  # A slow server is not left for so long,
-VALIDITY_RESERVE = 2.0  # unless a lease has only so much time left.
+# For a lease that cannot wait, the other servers are dialled this often during an attempt.
+HEDGE_AFTER = 0.5
 HOLDER_DELAY_FACTOR = 3  # A client that only holds leases stretches reconnect_after_ms by this.
 
 
@@ -44,6 +43,7 @@ class Listener(Protocol):
     def crashed(self, error: Exception) -> None: ...
     def needs(self, socket: Socket) -> bool: ...
     def time_left(self) -> float: ...
+    def least_patience(self, *, holders_only: bool) -> float: ...
     def only_holds(self) -> bool: ...
 
 
@@ -66,7 +66,9 @@ class Connection:
         self._good_from = 0.0  # when the open connection counts as the end of the outage
         self._pause = 0.0  # between rounds, as the server that restarts wishes
         self._restart_ends = 0.0
-        self._busy_until = 0.0  # Until then, a slow server counts as busy rather than frozen.
+        # _hedges has the dials beside the current attempt, each with its turn.
+        self._hedges: dict[Socket, int] = {}
+        self._hedge_at = math.inf
         self._holders_dial_at = 0.0  # After a shutdown, a client that only holds leases does not dial earlier.
         self._logged: set[str] = set()  # since a server last served a request
         self._silence = 0.0  # counted in ticks, since a pause of this process is not the server's fault
@@ -84,7 +86,7 @@ class Connection:
         """Closes all sockets, and returns their cancelled tasks."""
         if self._redial:
             self._redial.cancel()
-        sockets = self._parked | ({self.socket} if self.socket else set())
+        sockets = self._parked | self._stop_hedging() | ({self.socket} if self.socket else set())
         self.socket, self.open, self._parked = None, False, set()
         for socket in sockets:
             socket.close()
@@ -116,13 +118,6 @@ class Connection:
         """Whether the last attempt to connect was slow, and did not get the full time."""
         return self.took_long() and self._dial_time < DIAL_TIME_MAX
 
-    def may_fail_over(self) -> bool:
-        """Whether a slow server should be left for another."""
-        return len(self._servers) > 1 and self._busy_time_left() <= 0
-
-    def _busy_time_left(self) -> float:
-        return min(self._busy_until - now(), self._listener.time_left() - VALIDITY_RESERVE)
-
     def ping(self) -> None:
         if not self._pinged:
             self._pinged, self._next_ping, self._silence = now(), now() + PING_EVERY, 0
@@ -133,12 +128,14 @@ class Connection:
         cancelling says that one is a cancel, which can overtake its stalled request over a new connection."""
         self._close_parked()
         self._silence += TICK
-        may_move = waited < math.inf and self.may_fail_over()
+        may_move = waited < math.inf and len(self._servers) > 1
         patience = min(SILENCE_MIN + 4 * self._round_trip, SILENCE_MAX) if may_move or cancelling and self.has("calls") else SILENCE_MAX
         probe_after = PROBE_AFTER if waited < PROBE_TIME else PROBE_FRONT if may_move and at_front else math.inf
         if not self.open:
             if self._silence > self._dial_time:
                 self.leave(TimeoutError("timed out while connecting"))
+            elif now() >= self._hedge_at:
+                self._hedge()
         elif self._pinged and self._silence > patience:
             self._round_trip = patience  # if all servers are slow, moving on and on would make it worse
             self.leave(ConnectionError("it is connected but does not answer"))
@@ -152,6 +149,7 @@ class Connection:
         if self.has_old_token(error):
             error = ConnectionError("the token was replaced in its file")
         was_open, time = self.open, now()
+        self._stop_hedging()
         self._parked.add(self.socket)
         self.socket, self.open, self.error = None, False, error
         self._close_parked()
@@ -182,16 +180,35 @@ class Connection:
 
     def _dial(self) -> None:
         if now() < self._holders_dial_at and self._listener.only_holds():
-            self._busy_until = now() + BUSY_TIME
             self._redial = asyncio.get_running_loop().call_later(REDIAL_MIN, self._dial)
             return
-        self._dial_time = DIAL_TIME_FIRST if self._failures < len(self._servers) - 1 else DIAL_TIME_MAX
-        if len(self._servers) > 1:
-            self._dial_time = min(self._dial_time, max(1, self._listener.time_left() / 2))
-            self._dial_time = max(self._dial_time, self._busy_time_left())
+        self._dial_time = DIAL_TIME_MAX
+        if self._failures < len(self._servers) - 1:
+            self._dial_time = max(PATIENCE_MIN, self._listener.least_patience(holders_only=False))
+        if self._listener.least_patience(holders_only=True) < max(self._dial_time, FAILOVER_TIME):
+            self._hedge_at = now() + HEDGE_AFTER
         self._silence, self._pinged, self._dialed = 0, 0, now()
         self._token = self._servers.token.current()
-        self.socket = Socket(partial(self._servers.connect, self._turn, self._token), self._receive, self._ended)
+        self.socket = self._connect(self._turn)
+
+    def _connect(self, turn: int) -> Socket:
+        return Socket(partial(self._servers.connect, turn, self._token), self._receive, self._ended)
+
+    def _hedge(self) -> None:
+        """Dials the other servers too. The first welcome wins."""
+        self._hedge_at = now() + HEDGE_AFTER
+        for turn in range(self._turn + 1, self._turn + len(self._servers)):
+            if turn not in self._hedges.values():
+                self._hedges[self._connect(turn)] = turn
+
+    def _stop_hedging(self) -> set[Socket]:
+        """Closes those dials, and returns them."""
+        sockets = set(self._hedges)
+        self._hedges.clear()
+        self._hedge_at = math.inf
+        for socket in sockets:
+            socket.close()
+        return sockets
 
     def _close_parked(self) -> None:
         for socket in [socket for socket in self._parked if not self._listener.needs(socket)]:
@@ -199,14 +216,17 @@ class Connection:
             socket.close()
 
     def _ended(self, socket: Socket, error: Exception) -> None:
+        self._hedges.pop(socket, None)
         if not socket.planned:
             self._listener.disconnected(socket)
         if socket is self.socket:
-            if self.open:
-                self._busy_until = now() + BUSY_TIME
             self.leave(error)
 
     def _receive(self, socket: Socket, m: dict[str, Any]) -> None:
+        if self.socket and socket in self._hedges:
+            self.socket.close()
+            self.socket = socket
+            self._turn = self._hedges.pop(socket)
         if socket is not self.socket:
             return
         self._silence = 0
@@ -221,8 +241,7 @@ class Connection:
                 self.open, self.error, self._rejections, self._good_from = True, None, 0, now() + REDIAL_MAX
                 self._pause = 0
                 self._holders_dial_at = 0
-                if now() < self._busy_until:  # The server has yet to attach the leases of all who came with this client.
-                    self._busy_until = now() + BUSY_TIME
+                self._stop_hedging()
                 self.ping()
                 self._listener.opened()
             case "pong":
@@ -231,7 +250,6 @@ class Connection:
                 self._listener.pong(m, sent)
             case "draining":
                 self._pause, self._restart_ends = m.get("reconnect_after_ms", 0) / 1000, now() + RESTART_TIME
-                self._busy_until = now() + BUSY_TIME
                 self._holders_dial_at = now() + min(HOLDER_DELAY_FACTOR * self._pause, self._listener.time_left() / 3)
                 self.leave(ConnectionError("it is restarting"))  # the close may be reported a second later
             case kind:
