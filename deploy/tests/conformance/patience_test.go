@@ -3,7 +3,6 @@ package conformance
 // This file has the scenarios in which a holder's server ends, and many others reconnect at the same time.
 
 import (
-	"io"
 	"net/http"
 	"sync"
 	"sync/atomic"
@@ -33,6 +32,7 @@ func TestAllClientsSpareBusyServersAlike(t *testing.T) {
 
 // grantAll grants each acquire and attach with a TTL, and confirms each release.
 func (p *peer) grantAll(ttl time.Duration, granted func()) {
+	p.hasLeader = true
 	p.serve(func(m message) {
 		if m["type"] == "release" {
 			p.send(message{"type": "released", "ref": m["ref"]})
@@ -92,12 +92,11 @@ func passFrozenServer(t *testing.T, a *actor, name string) bool {
 	const ttl = 4 * time.Second
 	attached := make(chan struct{})
 	noteAttach := sync.OnceFunc(func() { close(attached) })
-	frozen := scriptedServer(t, func(p *peer) { _, _ = io.Copy(io.Discard, p.ws.NetConn()) })
 	working := scriptedServer(t, func(p *peer) {
 		p.welcome()
 		p.grantAll(time.Hour, noteAttach)
 	})
-	_, first := holdAtFirstServer(t, a, name, ttl, frozen+","+working)
+	_, first := holdAtFirstServer(t, a, name, ttl, frozenServer(t)+","+working)
 	_ = first.ws.Close()
 	select {
 	case <-attached:

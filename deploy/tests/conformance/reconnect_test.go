@@ -35,6 +35,8 @@ func TestAllClientsReconnectAlike(t *testing.T) {
 type peer struct {
 	mu sync.Mutex
 	ws *websocket.Conn
+	// hasLeader puts a clock into the pongs. Without one, the Go client soon moves on.
+	hasLeader bool
 }
 
 func (p *peer) send(m message) {
@@ -54,7 +56,11 @@ func (p *peer) serve(acquire func(message)) {
 	for m := (message{}); p.ws.ReadJSON(&m) == nil; m = (message{}) {
 		switch m["type"] {
 		case "ping":
-			p.send(message{"type": "pong", "ref": m["ref"]})
+			pong := message{"type": "pong", "ref": m["ref"]}
+			if p.hasLeader {
+				pong["clock_ms"] = time.Now().UnixMilli()
+			}
+			p.send(pong)
 		case "cancel":
 			p.send(message{"type": "cancelled", "ref": m["ref"]})
 		default:
