@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log"
 	"log/slog"
+	"math/rand/v2"
 	"net/http"
 	"os"
 	"strconv"
@@ -29,6 +30,12 @@ var holderRows = []row{
 	{"crowdstopped", "the same with leases of 30 s: leader stopped", func(b *bench) {
 		b.atMost(1, b.reconnects(syscall.SIGTERM, usualTTL).Seconds(), "s pause")
 	}},
+	{"shuffledkilled", "10,000 clients with a lease of 10 s each and shuffled URLs: leader killed", func(b *bench) {
+		b.report(b.reconnects(syscall.SIGKILL, 10*time.Second, "-shuffle").Seconds(), "s pause")
+	}},
+	{"shuffledfrozen", "the same, leader frozen", func(b *bench) {
+		b.report(b.reconnects(syscall.SIGSTOP, 10*time.Second, "-shuffle").Seconds(), "s pause")
+	}},
 }
 
 const (
@@ -45,11 +52,16 @@ func runHolders(args []string) {
 	connections := flags.Int("connections", 1, "how many clients share the leases")
 	leases := flags.Int("leases", 1, "how many leases to hold")
 	ttl := flags.Duration("ttl", usualTTL, "the TTL of each lease")
+	shuffle := flags.Bool("shuffle", false, "give each client the servers in a random order")
 	_ = flags.Parse(args) // It exits on an error.
 
 	var clients []*client.Client
+	urls := strings.Split(*url, ",")
 	for range *connections {
-		c, err := client.New(client.Config{URL: *url, Log: slog.New(slog.DiscardHandler)})
+		if *shuffle {
+			rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
+		}
+		c, err := client.New(client.Config{URL: strings.Join(urls, ","), Log: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			log.Fatal(err)
 		}
@@ -70,8 +82,10 @@ func runHolders(args []string) {
 	}
 }
 
-func (b *bench) startHolders(url string, connections, leases int, ttl time.Duration) *driver {
-	return b.startDriver(os.Args[0], "holders", "-url", url, "-connections", strconv.Itoa(connections), "-leases", strconv.Itoa(leases), "-ttl", ttl.String())
+func (b *bench) startHolders(url string, connections, leases int, ttl time.Duration, flags ...string) *driver {
+	args := []string{"holders", "-url", url, "-ttl", ttl.String()}
+	args = append(args, "-connections", strconv.Itoa(connections), "-leases", strconv.Itoa(leases))
+	return b.startDriver(os.Args[0], append(args, flags...)...)
 }
 
 // lostLeases waits until the holders have taken their leases, and returns how many of them are lost.
@@ -155,14 +169,15 @@ func (b *bench) pairsBesideRenewals() {
 	b.note = fmt.Sprintf("%v beside %v; p50 %v beside %v", ours.at(0.99), old.at(0.99), ours.at(0.5), old.at(0.5))
 }
 
-// reconnects ends the leader, to which all clients are connected. It returns the longest pause of one more client, which makes pairs.
-func (b *bench) reconnects(signal syscall.Signal, ttl time.Duration) time.Duration {
+// reconnects ends or freezes the leader, to which all clients are connected unless holderFlags has -shuffle.
+// It returns the longest pause of one more client, which makes pairs.
+func (b *bench) reconnects(signal syscall.Signal, ttl time.Duration, holderFlags ...string) time.Duration {
 	const clients, processes = 10_000, 4 // One process may not have enough file descriptors.
 	servers := b.threeServers(b.redis(fsync...))
 	list := servers[0].url + "," + servers[1].url + "," + servers[2].url
 	var holders []*driver
 	for range processes {
-		holders = append(holders, b.startHolders(list, clients/processes, clients/processes, ttl))
+		holders = append(holders, b.startHolders(list, clients/processes, clients/processes, ttl, holderFlags...))
 	}
 	b.mustHold(holders...)
 
@@ -175,7 +190,8 @@ func (b *bench) reconnects(signal syscall.Signal, ttl time.Duration) time.Durati
 		})
 	})
 	time.Sleep(time.Second)
-	servers[0].end(signal)
+	b.check(servers[0].Process.Signal(signal))
+	defer servers[0].end(syscall.SIGKILL)
 	work.Wait()
 	pairs.note(nil) // A pause counts even if no pair has followed it.
 
