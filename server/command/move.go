@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 
 	"github.com/spf13/cobra"
 
@@ -38,6 +39,13 @@ func newMove() *cobra.Command {
 				return errors.New("say where to move: either --to-redis NODES or --to-data DIRECTORY")
 			case toData != "" && toPrefix != "":
 				return errors.New("--to-redis-prefix needs --to-redis")
+			}
+			below := filepath.Join(toData, dataDefault)
+			movesUp := len(s.redis) == 0 && sameStore(s.data, below) // The store below will never grant again.
+			if toData != "" && !movesUp {
+				if err := checkLevel("--to-data ", toData, below, warnerOf(cmd)); err != nil {
+					return err
+				}
 			}
 			done, err := s.move(cmd.Context(), addrs, cmp.Or(toPrefix, s.prefix), toData, dryRun)
 			if err == nil {

@@ -43,8 +43,9 @@ func newRestore() *cobra.Command {
 			"or the readable part of damaged data. Stop all servers first.\n\n" +
 			"Leases may be missing from such data, so nothing is granted until the largest ttl_max has passed. Leases with ttl=0\n" +
 			"never expire: stop their holders yourself.",
-		Example: "  permitd restore permitd.backup --data /var/lib/permitd",
-		Args:    cobra.MaximumNArgs(1),
+		Example: "  permitd restore permitd.backup --data /var/lib/permitd/permitd-data   # for the systemd unit\n" +
+			"  permitd restore permitd.backup --data /data/permitd-data              # in the image",
+		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			cfg := quorum.RestoreConfig{Salvage: len(args) == 0, Wait: engine.RestoreWait, Durable: s.durable, Check: semaphore.CheckRecord}
 			if wait < 0 || wait > semaphore.TTLMaxMax {

@@ -64,6 +64,8 @@ type serving struct {
 	durable             bool
 	failoverRisk        bool
 	pauseMax            time.Duration
+	// dataGiven says that data is not the default.
+	dataGiven bool
 	// boundsPause says that pauseMax was given.
 	boundsPause       bool
 	maxSemaphores     int
@@ -92,8 +94,9 @@ func newServe() *cobra.Command {
 		Short: "Start the server: REST, WebSocket and the console",
 		Long: "Serves REST and the lease channel. It reloads its tokens and certificates on SIGHUP and when they\n" +
 			"change. SIGTERM starts a graceful shutdown: waiters retry, leases stay valid. A second one exits at once.",
-		Example: "  permitd serve --data /var/lib/permitd\n  permitd serve --redis r1:6379,r2:6379,r3:6379 --listen :7707 --tokens tokens.yaml",
-		Args:    cobra.NoArgs,
+		Example: "  permitd serve --data /var/lib/permitd/permitd-data\n" +
+			"  permitd serve --redis r1:6379,r2:6379,r3:6379 --listen :7707 --tokens tokens.yaml",
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := cmp.Or(unknownVariable(cmd.Root()), s.validate(cmd.Flags().Changed)); err != nil {
 				return err
@@ -114,7 +117,7 @@ func newServe() *cobra.Command {
 	flags.StringSliceVar(&s.origins, "allow-origin", nil, "websites whose pages may call the server (CORS), such as https://app.example; the server's own pages always may")
 	flags.StringSliceVar(&s.hosts, "allow-host", nil, "host names under which the server may be called, besides localhost and loopback addresses (default: none, but a server with --tokens or --insecure accepts every name)")
 	flags.StringSliceVar(&s.proxies, "trusted-proxies", nil, "addresses or CIDR ranges of your reverse proxies; the server believes their X-Forwarded-For header")
-	flags.StringVar(&s.data, "data", "./permitd-data", "directory for the data; with "+inMemory+" the data is lost when the server stops")
+	flags.StringVar(&s.data, "data", dataDefault, "directory for the data; with "+inMemory+" the data is lost when the server stops")
 	flags.StringArrayVar(&s.redis, "redis", nil, "an odd number of Redis `nodes` to use instead of --data, with commas between them. Each is host:port or a URL with redis://, rediss://, unix://, redis+sentinel:// or redis+cluster://")
 	flags.StringVar(&s.prefix, "redis-prefix", "permitd", "prefix of the Redis keys")
 	flags.StringVar(&s.redisCA, "redis-ca", "", "PEM file with the CA certificates that verify rediss:// nodes, in place of the system's")
@@ -149,7 +152,8 @@ func (s *serving) validate(given func(flag string) bool) error {
 		return misconfigured("--redis: %w", err)
 	}
 	redis := len(s.redis) > 0
-	check(!redis || !given("data"), "use --data or --redis, not both")
+	s.dataGiven = given("data")
+	check(!redis || !s.dataGiven, "use --data or --redis, not both")
 	check(redis || !given("redis-prefix"), "--redis-prefix needs --redis")
 	check(redis || s.redisCA == "", "--redis-ca needs --redis")
 	check(redis || s.redisCert == "", "--redis-cert needs --redis")
@@ -195,7 +199,10 @@ func (s *serving) serve(ctx context.Context, stdout *logQueue) (err error) {
 	if err := s.deprecated.apply(&cfg, log); err != nil {
 		return err
 	}
-	files, err := s.readFiles(&cfg)
+	if err := s.checkDataDirectory(func(text string) { log.Warn(text) }); err != nil {
+		return err
+	}
+	files, err := s.readFiles(&cfg, memory)
 	if err != nil {
 		return err
 	}

@@ -7,10 +7,12 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"hash/maphash"
 	"log/slog"
 	"os"
 	"os/signal"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -18,6 +20,7 @@ import (
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/command/internal/declare"
+	"github.com/permitd/permitd/server/internal/memlimit"
 	"github.com/permitd/permitd/server/internal/monitor"
 	"github.com/permitd/permitd/server/internal/textfile"
 )
@@ -33,25 +36,31 @@ type watchedFile struct {
 	// limit is the most bytes that each file may have.
 	limit int64
 	take  func(texts [][]byte) error
+	// mayRead, if set, is asked before each reading.
+	mayRead func() error
 
-	// texts are the contents as they were last read.
-	texts [][]byte
-	// named has the files that texts name, by path. The value is nil for a file that could not be read.
+	// hashes are those of the contents as they were last read.
+	hashes []uint64
+	// named has the files that the contents name, by path. The value is nil for a file that could not be read.
 	named map[string][]byte
 	// complaint is the error of the last reading, kept so that it is logged once.
 	complaint string
 }
 
+var contentSeed = maphash.MakeSeed()
+
 type watchedFiles []*watchedFile
 
 // readFiles reads the files that flags name into cfg.
-func (s *serving) readFiles(cfg *server.Config) (files watchedFiles, err error) {
+func (s *serving) readFiles(cfg *server.Config, memory *memlimit.Limit) (files watchedFiles, err error) {
 	if s.declare != "" {
 		s.own = rand.Text()
 		s.declared = make(chan *declare.File, 1)
 		f := &watchedFile{flag: "--declare", paths: []string{s.declare}, limit: textfile.DocumentMax}
+		f.mayRead = func() error { return checkTextFits(s.declare, memory) }
 		f.take = func(texts [][]byte) error {
-			d, err := declare.Read(texts[0], func(module string) ([]byte, error) { return f.readNamed(beside(s.declare, module)) })
+			readModule := func(module string) ([]byte, error) { return f.readNamed(beside(s.declare, module)) }
+			d, err := readDeclared(texts[0], readModule, memory)
 			if err != nil {
 				return err
 			}
@@ -143,14 +152,20 @@ func (s *serving) withOwn(text []byte) []byte {
 
 // read takes the files' content if it is another one than before.
 func (f *watchedFile) read() (changed bool, err error) {
+	if f.mayRead != nil {
+		if err := f.mayRead(); err != nil {
+			return false, err
+		}
+	}
 	texts := make([][]byte, len(f.paths))
-	same := f.texts != nil
+	hashes := make([]uint64, len(f.paths))
 	for i, path := range f.paths {
 		if texts[i], err = textfile.ReadFile(path, f.limit); err != nil {
 			return false, err
 		}
-		same = same && bytes.Equal(texts[i], f.texts[i])
+		hashes[i] = maphash.Bytes(contentSeed, texts[i])
 	}
+	same := slices.Equal(hashes, f.hashes)
 	for path, before := range f.named {
 		text, _ := textfile.ReadFile(path, policies.ModuleMax) // take reports the error
 		same = same && bytes.Equal(text, before)
@@ -159,7 +174,7 @@ func (f *watchedFile) read() (changed bool, err error) {
 		return false, nil
 	}
 	// The texts are noted even if they are not taken, or the log would complain again and again.
-	f.texts = texts
+	f.hashes = hashes
 	f.named = map[string][]byte{}
 	return true, f.take(texts)
 }
@@ -189,7 +204,7 @@ func (files watchedFiles) follow(ctx context.Context, log *slog.Logger) {
 		}
 		for _, f := range files {
 			if asked {
-				f.texts = nil
+				f.hashes = nil
 			}
 			changed, err := f.read()
 			complaint := ""

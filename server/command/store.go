@@ -17,7 +17,7 @@ import (
 func (s *serving) worksOnStore(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	flags.StringVar(&s.data, "data", "./permitd-data", "directory of the embedded store")
+	flags.StringVar(&s.data, "data", dataDefault, "directory of the embedded store")
 	flags.StringArrayVar(&s.redis, "redis", nil, "Redis `nodes` instead, the same list as for permitd serve")
 	flags.StringVar(&s.prefix, "redis-prefix", "permitd", "as for permitd serve")
 	flags.StringVar(&s.redisCA, "redis-ca", "", "as for permitd serve")
@@ -35,8 +35,13 @@ func (s *serving) worksOnStore(cmd *cobra.Command) {
 		if s.data == inMemory {
 			return misconfigured("--data %s stores nothing", inMemory)
 		}
-		return nil
+		s.dataGiven = flags.Changed("data")
+		return s.checkDataDirectory(warnerOf(cmd))
 	}
+}
+
+func warnerOf(cmd *cobra.Command) func(string) {
+	return func(text string) { warn(cmd, "%s", text) }
 }
 
 // openStore returns the Redis nodes at addrs or, without any, the embedded store in dir. Pass the result to closeStore.

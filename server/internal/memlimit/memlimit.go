@@ -22,7 +22,7 @@ var rlimits = []struct {
 	{"Max address space", "VmSize:", 3}, // also for the file of the embedded store
 }
 
-// Limit is the memory limit of this process. It is not safe for concurrent use.
+// Limit is the memory limit of this process. Calls of Apply and Watch must not overlap.
 type Limit struct {
 	root   fs.FS
 	own    int64            // GOMEMLIMIT
@@ -54,12 +54,24 @@ func (l *Limit) Apply() int {
 	return int(min(limit, math.MaxInt))
 }
 
+// Allowed returns the bytes that Apply would set without a GOMEMLIMIT. Without a limit it is huge.
+func (l *Limit) Allowed() int64 { return l.system() / 10 * 9 }
+
 // system returns the least of the machine's memory, the cgroup limits and the rlimits.
-func (l *Limit) system() int64 {
+func (l *Limit) system() int64 { return min(l.physical(), l.mappable()) }
+
+// physical returns the least of the machine's memory and the cgroup limits.
+func (l *Limit) physical() int64 {
 	limit := cgroupLimit(l.root)
 	if kb, ok := numberAfter(l.root, "proc/meminfo", "MemTotal:"); ok {
 		limit = min(limit, kb<<10)
 	}
+	return limit
+}
+
+// mappable returns what the rlimits leave for the heap.
+func (l *Limit) mappable() int64 {
+	limit := int64(unlimited)
 	for _, r := range rlimits {
 		if bytes, ok := numberAfter(l.root, "proc/self/limits", r.name); ok {
 			limit = min(limit, max(bytes-l.mapped[r.name]<<10, 32<<20)/r.parts*(r.parts-1))

@@ -80,18 +80,28 @@ func YAML(file []byte, into any) (Lines, error) { return YAMLWith(file, into, Op
 type Options struct {
 	// RefuseComments refuses every comment in JSON. Default: one that only adds a name such as `// "b"` is accepted.
 	RefuseComments bool
+	// CheckMemory is called often, with the bytes that the next step is known to need. Its error ends the reading.
+	// Default: no limit.
+	CheckMemory func(bytes int) error
 }
 
 // YAMLWith is YAML with options.
 func YAMLWith(file []byte, into any, options Options) (Lines, error) {
+	memory := &memoryCheck{check: options.CheckMemory}
+	if !memory.fits(len(file)) {
+		return nil, memory.err
+	}
 	text, err := textfile.Decode(file)
 	if err != nil {
 		return nil, err
 	}
-	if json.Valid([]byte(text)) {
+	if strings.Contains(text, `\`) && json.Valid([]byte(text)) {
 		text = jsonEscape.ReplaceAllStringFunc(text, yamlEscape)
 	}
-	lines, err := decodeDocuments(text, into)
+	lines, err := decodeDocuments(text, into, memory)
+	if memory.err != nil {
+		return nil, memory.err
+	}
 	if err != nil {
 		return lines, cmp.Or(RefuseJSONComments(text), err)
 	}
@@ -101,9 +111,10 @@ func YAMLWith(file []byte, into any, options Options) (Lines, error) {
 	return lines, refuseComments(text, liveValue.MatchString)
 }
 
-func decodeDocuments(text string, into any) (Lines, error) {
-	d := decoder{lines: Lines{}, entries: -len(text)} // only aliases make more values than there are bytes
-	for documents := yaml.NewDecoder(strings.NewReader(text)); ; {
+func decodeDocuments(text string, into any, memory *memoryCheck) (Lines, error) {
+	// Only aliases make more values than there are bytes.
+	d := decoder{lines: Lines{}, entries: -len(text), memory: memory, anchored: map[*yaml.Node]bool{}}
+	for documents := yaml.NewDecoder(checkedReader{strings.NewReader(text), memory}); ; {
 		var document yaml.Node
 		switch err := documents.Decode(&document); {
 		case errors.Is(err, io.EOF):
@@ -111,6 +122,7 @@ func decodeDocuments(text string, into any) (Lines, error) {
 		case err != nil:
 			return nil, syntaxError(text, err)
 		case !isNull(document.Content[0]):
+			d.noteAnchored(&document, false)
 			d.decode(document.Content[0], reflect.ValueOf(into).Elem(), "the file", nil)
 		}
 	}
@@ -153,6 +165,9 @@ type decoder struct {
 	lines   Lines
 	errs    []error
 	entries int
+	memory  *memoryCheck
+	// anchored has the maps and lists to which an alias may lead again.
+	anchored map[*yaml.Node]bool
 }
 
 func (d *decoder) fail(n *yaml.Node, format string, args ...any) {
@@ -163,7 +178,7 @@ func (d *decoder) fail(n *yaml.Node, format string, args ...any) {
 
 // expect reports whether a node has the right kind, and counts its entries.
 func (d *decoder) expect(n *yaml.Node, kind yaml.Kind, name string) bool {
-	if d.entries > entriesMax {
+	if d.entries > entriesMax || !d.memory.fits(len(n.Value)) {
 		return false
 	}
 	d.entries += len(n.Content)
@@ -267,6 +282,7 @@ func (d *decoder) decodeMap(n *yaml.Node, v reflect.Value, name string, path []s
 		d.lines.note(at, p.key.Line, p.value)
 		d.decode(p.value, value, p.name, at)
 		v.SetMapIndex(reflect.ValueOf(p.name), value)
+		d.release(p.value)
 	}
 }
 

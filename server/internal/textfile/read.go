@@ -40,10 +40,14 @@ func ReadFile(path string, limit int64) ([]byte, error) {
 // DocumentMax is more than many machines can spare, so with that limit it also refuses a large file that does not begin with text.
 func Read(r io.Reader, name string, limit int64) ([]byte, error) {
 	tooLarge := &fs.PathError{Op: "read", Path: name, Err: fmt.Errorf("%w: it has more than %d MiB", ErrTooLarge, limit>>20)}
+	var size int64
 	if file, ok := r.(*os.File); ok {
-		if info, err := file.Stat(); err == nil && info.Size() > limit {
-			return nil, tooLarge
+		if info, err := file.Stat(); err == nil {
+			size = info.Size()
 		}
+	}
+	if size > limit {
+		return nil, tooLarge
 	}
 	if limit >= DocumentMax {
 		head, err := io.ReadAll(io.LimitReader(r, headSize))
@@ -55,11 +59,21 @@ func Read(r io.Reader, name string, limit int64) ([]byte, error) {
 		}
 		r = io.MultiReader(bytes.NewReader(head), r)
 	}
-	content, err := io.ReadAll(io.LimitReader(r, limit+1))
+	content, err := readAll(io.LimitReader(r, limit+1), size)
 	if int64(len(content)) > limit {
 		return nil, tooLarge
 	}
 	return content, err
+}
+
+// readAll is io.ReadAll, with half the memory if the size is known, which is 0 otherwise.
+func readAll(r io.Reader, size int64) ([]byte, error) {
+	if size == 0 {
+		return io.ReadAll(r)
+	}
+	content := bytes.NewBuffer(make([]byte, 0, size+bytes.MinRead))
+	_, err := content.ReadFrom(r)
+	return content.Bytes(), err
 }
 
 // beginsText reports whether Decode accepts the head of a file, which may end within a character.

@@ -30,7 +30,8 @@ type definitionEntry struct {
 	lines         parse.Lines
 	written       client.Definition
 	// blanks are the fields that are named without a value.
-	blanks [][]string
+	blanks      [][]string
+	checkMemory func() error
 
 	// load sets the fields below.
 
@@ -73,6 +74,7 @@ func (f *File) entries() (entries []*definitionEntry) {
 	}
 	for _, e := range entries {
 		e.blanks = blanks[[2]string{e.section, e.name}]
+		e.checkMemory = f.checkMemory
 	}
 	return entries
 }
@@ -89,6 +91,9 @@ func (e *definitionEntry) names(field ...string) bool {
 
 // load reads an entry from the server, and merges the two.
 func (im *Importer) load(ctx context.Context, c *client.Client, e *definitionEntry, templates []client.Template) error {
+	if err := e.checkMemory(); err != nil { // Each entry keeps the server's definition beside its own.
+		return err
+	}
 	if err := e.read(ctx, c, templates); err != nil && !isNotFound(err) {
 		return err
 	}

@@ -20,18 +20,28 @@ type File struct {
 	Templates  map[string]client.Definition `yaml:"templates,omitempty"`
 
 	lines parse.Lines
+	// memory is the check that ReadWithin got, or nil.
+	memory func(bytes int) error
 }
 
 // Read reads the text of a file strictly. readFile returns a module that the file names, by its path as it is written there. The error
 // has all problems, with their lines.
-func Read(text []byte, readFile func(path string) ([]byte, error)) (f *File, err error) {
-	f = &File{}
+func Read(text []byte, readFile func(path string) ([]byte, error)) (*File, error) {
+	return ReadWithin(text, readFile, nil)
+}
+
+// ReadWithin is Read with a parse.Options.CheckMemory. An import of the file calls that too, from several goroutines.
+func ReadWithin(text []byte, readFile func(string) ([]byte, error), checkMemory func(int) error) (f *File, err error) {
+	f = &File{memory: checkMemory}
 	// A slot that is commented out would be granted.
-	if f.lines, err = parse.YAMLWith(text, f, parse.Options{RefuseComments: true}); err != nil {
+	if f.lines, err = parse.YAMLWith(text, f, parse.Options{RefuseComments: true, CheckMemory: checkMemory}); err != nil {
 		return nil, err
 	}
 	wrong := &Problems{file: f}
 	for _, name := range slices.Sorted(maps.Keys(f.Policies)) {
+		if err := f.checkMemory(); err != nil {
+			return nil, err
+		}
 		m := f.Policies[name]
 		switch {
 		case (m.File == "") == (m.Module == nil):
@@ -51,8 +61,25 @@ func Read(text []byte, readFile func(path string) ([]byte, error)) (f *File, err
 	return f, wrong.orNil()
 }
 
+func (f *File) checkMemory() error {
+	if f.memory == nil {
+		return nil
+	}
+	return f.memory(0)
+}
+
 // Empty reports whether the file has nothing but comments, as a failed export leaves it.
 func (f *File) Empty() bool { return len(f.lines) == 0 }
+
+// TenantsWithBudgets counts the entries of the semaphores' share_budgets that are not empty.
+func (f *File) TenantsWithBudgets() (count int) {
+	for _, d := range f.Semaphores {
+		for _, budgets := range d.Lists().ShareBudgets {
+			count += min(1, len(budgets))
+		}
+	}
+	return count
+}
 
 // hasModule reports whether there is a binding, and its policy is in the file.
 func (f *File) hasModule(b *client.Binding) bool {

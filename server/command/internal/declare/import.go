@@ -201,6 +201,10 @@ func (im *Importer) apply(ctx context.Context, c *client.Client, stored map[stri
 		if e.rev > 0 && len(e.changes()) == 0 { // the server would log an act
 			continue
 		}
+		if err := e.checkMemory(); err != nil {
+			wrong.add(err, e.section, e.name)
+			return
+		}
 		rev, err := e.put(ctx, c, e.definition, e.rev)
 		for try := 1; isRevMismatch(err) && try < putTries; try++ { // or a pause since the check would be lost
 			if err = im.load(ctx, c, e, templates); err == nil {

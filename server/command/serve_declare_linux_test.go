@@ -1,0 +1,97 @@
+package command
+
+import (
+	"encoding/base64"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/policies/wasm/wasmtest"
+)
+
+// startDeclaring starts a server that dies if it maps more than 256 MiB. replace changes its file of --declare.
+func startDeclaring(t *testing.T, text string) (server *exec.Cmd, log *buffer, replace func(text string)) {
+	t.Helper()
+	testenv.Long(t)
+	if testenv.Racing() {
+		t.Skip("the race detector needs more memory than the cap allows")
+	}
+	path := filepath.Join(t.TempDir(), "limits.yaml")
+	replace = func(text string) {
+		if err := os.WriteFile(path+".new", []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Rename(path+".new", path); err != nil {
+			t.Fatal(err)
+		}
+	}
+	replace(text)
+	server = process(t, "serve", "--listen", "127.0.0.1:0", "--data", t.TempDir(), "--declare", path)
+	server.Path = "/bin/sh"
+	server.Args = append([]string{"sh", "-c", `ulimit -d 262144 && ulimit -s 512 && exec "$@"`, "sh"}, server.Args...)
+	server.Env = append(server.Env, "GOMAXPROCS=2")
+	log = &buffer{}
+	server.Stdout = log
+	server.Stderr = log
+	if err := server.Start(); err != nil {
+		t.Fatal(err)
+	}
+	return server, log, replace
+}
+
+// withTenants returns a file with so many semaphores of 1,000 tenants.
+func withTenants(semaphores int) string {
+	var file strings.Builder
+	file.WriteString("semaphores:\n")
+	for i := range semaphores {
+		fmt.Fprintf(&file, "  s%d:\n    limit: 5\n    share_by: tenant\n    share_budgets:\n", i)
+		for tenant := range 1000 {
+			fmt.Fprintf(&file, "      t%d: {requests: {rate: 10/s}}\n", tenant)
+		}
+	}
+	return file.String()
+}
+
+func TestASmallServerKeepsWhatItHasIfItsFileGrowsTooLarge(t *testing.T) {
+	t.Parallel()
+	for name, text := range map[string]string{
+		"to declare": withTenants(45),
+		"to parse":   withTenants(200),
+		"to read":    strings.Repeat("#\n", 40<<20),
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, log, replace := startDeclaring(t, "semaphores: {db: {limit: 1}}")
+			testenv.AwaitText(t, "declared db", log.String)
+			replace(text)
+			testenv.AwaitText(t, `the previous version stays in use" error="the file is too large`, log.String)
+			replace("semaphores: {db: {limit: 2}}")
+			if got := testenv.AwaitText(t, "changed db", log.String); strings.Contains(got, "declared s") {
+				t.Errorf("got the log %s, want nothing of the large file declared", got)
+			}
+		})
+	}
+}
+
+func TestASmallServerDoesNotStartWithAFileThatIsTooLarge(t *testing.T) {
+	t.Parallel()
+	server, log, _ := startDeclaring(t, withTenants(45))
+	defer killIfLate(t, server, "end")()
+	_ = server.Wait()
+	const want = "--declare: the file is too large"
+	if code := server.ProcessState.ExitCode(); code != exitConfiguration || !strings.Contains(log.String(), want) {
+		t.Errorf("got the exit code %d and %.500s, want 78 and %s", code, log, want)
+	}
+}
+
+func TestASmallServerDeclaresALargeInlineModule(t *testing.T) {
+	t.Parallel()
+	padding := wasmtest.Section(0, wasmtest.Text("padding"), make([]byte, 8_000_000))
+	module := base64.StdEncoding.EncodeToString(wasmtest.Cat(policies.BuiltinModule("builtin:size"), padding))
+	_, log, _ := startDeclaring(t, withTenants(3)+"policies:\n  p:\n    module: !!binary "+module)
+	testenv.AwaitText(t, "declared s2", log.String)
+}
