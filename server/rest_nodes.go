@@ -16,7 +16,7 @@ type nodes struct {
 	Term      int64  `json:"term"`                 // The number of the leader's term, which grows with each election.
 	Quorum    int    `json:"quorum"`               // How many nodes must work.
 	RestingMS int64  `json:"resting_ms,omitempty"` // For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work meanwhile.
-	Warning   string `json:"warning,omitempty"`    // For a day after a recovery has brought back outdated data, it says from when that data is and what to do.
+	Warning   string `json:"warning,omitempty"`    // For a day after a recovery has found outdated data or none, it says what to do. The answer to a recovery also warns if ended tokens may work again.
 	Items     []node `json:"items"`                // The nodes that store the data.
 }
 

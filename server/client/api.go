@@ -327,7 +327,8 @@ type Nodes struct {
 	// RestingMS is how long nothing is granted, because the nodes lost their data and earlier leases must end first.
 	RestingMS int64  `json:"resting_ms,omitempty"`
 	Items     []Node `json:"items"`
-	// Warning is set for a day after a recovery has brought back outdated data. It says from when that data is, and what to do.
+	// Warning says what to do, for a day after a recovery has found outdated data or none. In the result of Recover,
+	// it also says if ended tokens may work again.
 	Warning string `json:"warning,omitempty"`
 }
 
