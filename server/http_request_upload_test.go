@@ -18,7 +18,8 @@ func TestOnlyALargeBodyWaitsForASlowUpload(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		l := &pipes{make(chan net.Conn), make(chan struct{})}
-		s := serveAt(t, l, l.dial, []engine.Node{quorum.NewMemory("memory")}, func(c *Config) { c.MemoryLimit = 128 << 20 })
+		small := func(c *Config) { c.MemoryLimit = 128 << 20 }
+		s := serveAt(t, l, l.dial, []engine.Node{quorum.NewMemory("memory")}, small)
 		s.answers(201, "PUT", "/v1/semaphores/db", "limit=1")
 		putChunked := func(body io.Reader) int {
 			r := httptest.NewRequest("PUT", "http://localhost/v1/semaphores/db", io.MultiReader(body))

@@ -53,7 +53,7 @@ func (s *Server) noteOutdated(warning string) {
 	s.events.add(event{Type: "data_outdated", Reason: warning, act: true})
 }
 
-// outdatedWarning returns the warning of the last recovery that found outdated data or none, or "" if there is no recent one.
+// outdatedWarning returns the warning of the last recent recovery that found outdated data or none, or else "".
 func (s *Server) outdatedWarning() string {
 	all, _ := s.events.after("")
 	for _, v := range slices.Backward(all) {

@@ -34,7 +34,8 @@ func Read(text []byte, readFile func(path string) ([]byte, error)) (*File, error
 func ReadWithin(text []byte, readFile func(string) ([]byte, error), checkMemory func(int) error) (f *File, err error) {
 	f = &File{memory: checkMemory}
 	// A slot that is commented out would be granted.
-	if f.lines, err = parse.YAMLWith(text, f, parse.Options{RefuseComments: true, CheckMemory: checkMemory}); err != nil {
+	options := parse.Options{RefuseComments: true, CheckMemory: checkMemory}
+	if f.lines, err = parse.YAMLWith(text, f, options); err != nil {
 		return nil, err
 	}
 	wrong := &Problems{file: f}

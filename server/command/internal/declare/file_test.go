@@ -47,7 +47,8 @@ func TestACommentInJSONIsRefusedWithItsLine(t *testing.T) {
 	} {
 		for form, file := range savedForms(`{"semaphores": {"db": {` + fields + `}}}`) {
 			_, err := Read([]byte(file), noFiles)
-			if want := "line 2: invalid JSON: remove the comments"; err == nil || !strings.HasPrefix(err.Error(), want) {
+			const want = "line 2: invalid JSON: remove the comments"
+			if err == nil || !strings.HasPrefix(err.Error(), want) {
 				t.Errorf("%q, %s: got the error %v, want %s", fields, form, err, want)
 			}
 		}
