@@ -330,6 +330,7 @@ func TestAnOperatorPutsAPolicyToWorkStepByStep(t *testing.T) {
 	v.until(`document.querySelector(".versions li:last-child").innerText.startsWith("` + first + `")`)
 	v.until(`document.querySelector(".versions li").innerText.includes("enforced on db")`)
 	second := v.says(`document.querySelector(".versions .mono").textContent`)
+	v.until(`document.querySelector("[role=status] h3").innerText.endsWith("` + second + ` is stored")`)
 	v.screenshot("versions.png")
 	v.clicks("Roll back…")
 	v.submits("Roll back to the version")

@@ -31,7 +31,8 @@ func TestAnOperatorSeesAndChangesBudgetsSlotsAndTemplates(t *testing.T) {
 	s.waits("semaphores/zzz/acquire", "wait=10m")
 
 	v := opens(t, s.url)
-	v.sees("1,103 in all", "1,100 semaphores are grouped", "stalled", "See who holds it", "the budget tokens is short for about 4 h")
+	v.sees("1,103 in all", "1,100 semaphores are grouped", "stalled", "See who holds it")
+	v.sees("for the budget tokens to refill. The next grant is in about 4 h")
 	v.pictures("templates")
 	v.clicks("cust-*")
 	v.sees("1–60 of 1,100")

@@ -2,6 +2,7 @@ package web
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 )
 
@@ -37,4 +38,18 @@ func TestEachTenantHasOneRowWithItsPermitsWaitersAndBalance(t *testing.T) {
 	v.reads(names, "ops")
 	v.types("tenant", "nobody")
 	v.sees("No active tenant was found whose name begins with “nobody”.")
+}
+
+// The list of balances has only the SHA-256 of such a name, while the status and the costs have the name itself.
+func TestATenantWithAHashedNameHasOneRow(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.asks("PUT", "semaphores/llm", `{"limit":9,"share_by":"tenant",
+		"share_budgets":{"*":{"tokens":{"rate":"1/366d","burst":500}}}}`)
+	busy, idle := strings.Repeat("é", 101), strings.Repeat("i", 201)
+	s.asks("POST", "semaphores/llm/acquire", "ttl=1h&cost.tokens=4&attr.tenant="+busy)
+	s.asks("POST", "semaphores/llm/consume", "cost.tokens=3&attr.tenant="+idle)
+	opens(t, s.url+"/#/semaphores/llm").reads("[aria-label=Tenants] td:nth-child(-n+4)",
+		busy, "1", "0", "496 of 500 tokens",
+		idle, "0", "0", "497 of 500 tokens")
 }

@@ -181,7 +181,8 @@ const heldLong = semaphores => semaphores.filter(s => s.status.held_long && !s.s
 
 const throttledLong = semaphores => semaphores.filter(s => s.status.short_ms).map(s => ({
   name: s.name, tag: "throttled", icon: "paused",
-  text: `${plural(s.status.waiting, "waits", "wait")}, and the budget ${s.status.throttled} is short for about ${span(Math.max(1000, s.status.short_ms))}.`,
+  text: `${plural(s.status.waiting, "waits", "wait")} for the budget ${s.status.throttled} to refill. ` +
+    `The next grant is in about ${span(Math.max(1000, s.status.short_ms))}.`,
   to: toSemaphore(s.name), toText: "See the budgets", since: waitingSince(s),
 }))
 

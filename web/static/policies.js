@@ -389,7 +389,8 @@ function Upload({into, policies, semaphores}) {
       ${!into && html`<input ref=${name} aria-label="Name of the policy" placeholder="Name: that of the file" maxlength="200" />`}
     </div>
     <div role="status">${uploads.value.filter(u => !into || u.name === into)
-      .map(u => html`<${Uploaded} key=${u.key} ...${u} semaphores=${semaphores} />`)}</div>
+      .map(u => html`<${Uploaded} key=${u.key} ...${u} policy=${policies.get(u.name) ?? u.policy}
+        semaphores=${semaphores} />`)}</div>
   </section>`
 }
 
@@ -407,7 +408,8 @@ function Uploaded({file, name, busy, policy, version: v, error, semaphores}) {
       <p>${sentence(error.hint ?? error.message)}</p></article>`
   }
   if (!v) return html`<article><h3><${Icon} of="done" />${file} is already a version of ${name}</h3></article>`
-  return html`<article><h3><${Icon} of="done" />${name} ${short(v.sha256)} is stored${v !== policy.versions[0] && ", but not active"}</h3>
+  const isActive = v.sha256 === policy.versions[0].sha256
+  return html`<article><h3><${Icon} of="done" />${name} ${short(v.sha256)} is stored${!isActive && ", but not active"}</h3>
     <${Pairs} of=${{
       "SHA-256": html`<code title=${v.sha256}>${v.sha256.slice(0, 8)}…${v.sha256.slice(-4)}</code>`,
       Size: `${bytes(v.size)}, ABI v${v.abi}`,

@@ -1,6 +1,6 @@
 // The tenants on the page of a semaphore. The server lists the busiest, the lowest balances and the largest costs
 // separately. This file joins the three lists, so that each tenant has one row.
-import {useState} from "preact/hooks"
+import {useEffect, useState} from "preact/hooks"
 import {Bar, capacityOf, shareName, sharesShown} from "./limits.js"
 import {api, at, useAnswer} from "./live.js"
 import {Table} from "./table.js"
@@ -13,14 +13,36 @@ import {compact, count, faint, html, span, sum} from "./ui.js"
 /** balancesMax is the most items that the API has on a page. */
 const balancesMax = 1000
 
+/** @type {(text: string) => Promise<string>} */
+async function sha256(text) {
+  const digest = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(text))
+  return Array.from(new Uint8Array(digest), byte => byte.toString(16).padStart(2, "0")).join("")
+}
+
+/**
+ * useNamesByHash finds names again by their SHA-256, which is all that a balance keeps of a very long name.
+ * It finds none over plain HTTP from another machine, where browsers offer no hashing.
+ * @param {string[]} names
+ * @returns {Map<string, string>}
+ */
+function useNamesByHash(names) {
+  const [byHash, setByHash] = useState(new Map())
+  useEffect(() => {
+    if (!crypto.subtle) return
+    Promise.all(names.map(sha256)).then(hashes => setByHash(new Map(hashes.map((hash, i) => [hash, names[i]]))))
+  }, [names.join("\n")])
+  return byHash
+}
+
 /**
  * useLowestBalances polls for the tenants that have the smallest fraction of their own budgets left.
  * @param {Semaphore} semaphore
  * @param {string} prefix of their names
  * @param {number} size of the page
+ * @param {Tenant[]} named the tenants of the other lists, which have whole names
  * @returns {{lowest: Tenant[], total: number, error?: Error}} total also counts the balances beyond the page
  */
-function useLowestBalances({name, definition}, prefix, size) {
+function useLowestBalances({name, definition}, prefix, size, named) {
   const none = {items: [], total: 0}
   const [page, setPage] = useState(none)
   const query = `&sort=left&count=${size}&prefix=${encodeURIComponent(prefix)}`
@@ -29,8 +51,9 @@ function useLowestBalances({name, definition}, prefix, size) {
     const answer = path ? await api("GET", path) : none
     if (wanted()) setPage(answer)
   }, 5000, path)
+  const byHash = useNamesByHash(page.items.some(({hashed}) => hashed) ? named.map(tenant => tenant.name) : [])
   const lowest = page.items.map((/** @type {any} */ {share, hashed, budgets}) => ({
-    name: hashed ? "sha256:" + share : share,
+    name: hashed ? byHash.get(share) ?? "sha256:" + share : share,
     balances: Object.fromEntries(Object.entries(budgets).map(([budget, b]) => [budget, b.remaining])),
   }))
   return {lowest, total: page.total ?? 0, error}
@@ -95,8 +118,8 @@ export function Tenants({of, history}) {
   const {definition, status: {shares = [], share_count: busy = 0}} = of
   const [prefix, setPrefix] = useState("")
   const [size, setSize] = useState(sharesShown)
-  const {lowest, total, error} = useLowestBalances(of, prefix, size)
   const costly = rankByCost(history?.share_cost)
+  const {lowest, total, error} = useLowestBalances(of, prefix, size, [...costly, ...shares])
 
   // The status comes last, because its balances are the newest.
   const known = new Map()
