@@ -1,8 +1,12 @@
 package web
 
 import (
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"github.com/gorilla/websocket"
 )
 
 func TestAServerThatIsNotInstalledSuggestsACommandThatWorks(t *testing.T) {
@@ -38,9 +42,11 @@ func (r *reader) save(page, name string, replacements ...string) {
 	}
 }
 
+var webSocketExamples = map[string]string{"../README.md": "node hold.mjs", "docs/channel.md": "python hold.py"}
+
 func TestTheWebSocketExamplesWaitOrSayWhyNot(t *testing.T) {
 	t.Parallel()
-	for page, command := range map[string]string{"../README.md": "node hold.mjs", "docs/channel.md": "python hold.py"} {
+	for page, command := range webSocketExamples {
 		t.Run(command, func(t *testing.T) {
 			t.Parallel()
 			r := newReader(t, build(t))
@@ -58,6 +64,30 @@ func TestTheWebSocketExamplesWaitOrSayWhyNot(t *testing.T) {
 				t.Errorf("after a refusal, got %q, want the reason and exit 1", got)
 			}
 		})
+	}
+}
+
+// A reverse proxy may close its WebSockets cleanly when it reloads.
+func TestTheWebSocketExamplesFailIfTheOtherSideCloses(t *testing.T) {
+	t.Parallel()
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ws, err := (&websocket.Upgrader{Subprotocols: []string{"permitd.v1"}}).Upgrade(w, r, nil)
+		if err != nil {
+			return
+		}
+		defer ws.Close()
+		_, _, _ = ws.ReadMessage()
+		_ = ws.WriteMessage(websocket.CloseMessage, websocket.FormatCloseMessage(websocket.CloseGoingAway, ""))
+		_, _, _ = ws.ReadMessage()
+	}))
+	defer proxy.Close()
+	r := newReader(t, build(t))
+	for page, command := range webSocketExamples {
+		r.save(page, strings.Fields(command)[1], "127.0.0.1:7707", proxy.Listener.Addr().String())
+		got := r.try(0, command+`; echo "exit $?"`)
+		if !strings.Contains(got, "Error: no connection to permitd") || !strings.HasSuffix(got, "exit 1") {
+			t.Errorf("%s: got %q, want the reason and exit 1", command, got)
+		}
 	}
 }
 
