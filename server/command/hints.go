@@ -40,6 +40,9 @@ func errorText(cmd *cobra.Command, args []string, err error) string {
 	if _, untrusted := errors.AsType[x509.UnknownAuthorityError](err); untrusted && cmd.Flag("ca") != nil {
 		return text + "; pass the CA certificate with --ca or PERMITD_CA"
 	}
+	if refusedBy(err) != "" {
+		text = strings.TrimPrefix(text, "no answer in time: ")
+	}
 	if refusedBy(err) == listenDefault {
 		return text + "\n" + serveHint
 	}

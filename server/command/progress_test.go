@@ -24,6 +24,14 @@ func TestRunWithoutAServerShowsTheCauseFirst(t *testing.T) {
 	}
 }
 
+func TestARefusedConnectionIsNotCalledATimeout(t *testing.T) {
+	t.Parallel()
+	w := openWindow(t, "run", "exports", "--wait", "0", "--url", "http://"+testenv.Address(t), "--", "true")
+	if got := testenv.AwaitText(t, "dial tcp", w.text); strings.Contains(got, "in time") {
+		t.Errorf("got %q, want only the refused connection", got)
+	}
+}
+
 func TestOnlyTheDefaultAddressGetsTheHintToServe(t *testing.T) {
 	t.Parallel()
 	for address, want := range map[string]bool{listenDefault: true, "127.0.0.1:7708": false} {
