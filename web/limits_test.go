@@ -183,7 +183,7 @@ func TestTheBarOfARateFillsAsTheRateIsSpent(t *testing.T) {
 		s.asks("POST", "semaphores/"+name+"/consume", fmt.Sprint("cost.tokens=", cost))
 	}
 	v := opens(t, s.url+"/#/?sort=Name")
-	v.reads("td.use", "100 left", "75 left", "0 left")
+	v.reads("td.use", "0 of 100", "25 of 100", "100 of 100")
 	got := v.says(`[...document.querySelectorAll(".rate .held")].map(bar => bar.getBBox().width).join()`)
 	if want := "0,20,80"; got != want {
 		t.Errorf("the bars are filled for %s of 80 px, want %s", got, want)

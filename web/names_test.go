@@ -2,6 +2,7 @@ package web
 
 import (
 	"fmt"
+	"net/url"
 	"strings"
 	"testing"
 
@@ -26,6 +27,7 @@ func TestNamesAndReasonsAreShortenedOnlyIfTheyDoNotFit(t *testing.T) {
 	const (
 		north  = "deploy-payments-north-production-api"
 		south  = "deploy-payments-south-production-api"
+		long   = "production/payments-service/eu-west-1/postgres-primary-connections-2"
 		holder = "payments-worker-production-7c9f8d6b5-x2kqz"
 		reason = "the database is being moved"
 	)
@@ -37,6 +39,7 @@ func TestNamesAndReasonsAreShortenedOnlyIfTheyDoNotFit(t *testing.T) {
 	}
 	s.asks("PATCH", "semaphores/"+north, `{"paused":true,"pause_reason":"`+reason+`"}`)
 	s.waits("semaphores/"+north+"/acquire", "wait=10m&holder="+endless[:128])
+	s.asks("PUT", "semaphores/"+url.PathEscape(long), "limit=1")
 	v := opens(t, s.url)
 	for _, page := range []struct {
 		name, path string
@@ -46,7 +49,7 @@ func TestNamesAndReasonsAreShortenedOnlyIfTheyDoNotFit(t *testing.T) {
 		{"leases", "leases", []string{north, south, holder}},
 		{"semaphore", "semaphores/" + north, []string{holder}},
 		{"history", "semaphores/" + north + "?view=history", []string{holder}},
-		{"overview", "", []string{north, south}},
+		{"overview", "", []string{north, south, long}},
 	} {
 		v.does(chromedp.Navigate(s.url + "/#/" + page.path))
 		for _, width := range []int64{390, 800, 1120, 1280} {

@@ -24,11 +24,11 @@ func TestAnOperatorSetsUpAYoungServerAndLosesIt(t *testing.T) {
 	s.asks("POST", "semaphores/key-1/consume", "")
 
 	v := opens(t, s.url)
-	v.sees("7 left", "requests 10/24h", "tokens 900/min per tenant", "3 of 4")
+	v.sees("3 of 10", "requests 10/24h", "tokens 900/min per tenant", "3 of 4")
 	v.until(`!document.body.innerText.includes("of 1M")`)
 	v.pictures("rates")
 	v.clicks("key-*")
-	v.sees("19 left", "requests 20/24h")
+	v.sees("1 of 20", "requests 20/24h")
 	v.does(chromedp.Navigate(s.url + "/#/semaphores/api"))
 	v.sees("7 of 10 requests left.")
 	v.until(`!document.body.innerText.includes("1,000,000")`)

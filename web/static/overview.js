@@ -20,14 +20,15 @@ const Rate = ({of}) => {
 }
 
 /**
- * Use says how many permits are in use, or of a rate limit what is left.
+ * Use says how many permits are in use, or how much of a rate limit is used up.
  * @param {{of: any}} props
  */
 function Use({of}) {
   const {definition, status} = of
   if (!isRateLimit(definition)) return html`<b>${count(status.in_use)}</b> of ${(definition.limit < limitMax ? count : compact)(definition.limit)}`
   const budget = lowestBudget(of)
-  return budget ? html`<b>${compact(budget.balance)}</b> left` : html`<b>${count(status.in_use)}</b>`
+  if (!budget) return html`<b>${count(status.in_use)}</b>`
+  return html`<b>${compact(budget.burst - budget.balance)}</b> of ${compact(budget.burst)}`
 }
 
 // The server sorts: sort is its name for the order.
@@ -70,7 +71,10 @@ const templateColumns = [
       ${t.emptied && html`<${Tag} icon="warn">quota emptied<//>`}
       ${t.throttled > 0 && html`<${Tag} icon="paused">${count(t.throttled)} throttled<//>`}`,
   },
-  {title: "Semaphores", class: "right at-2", width: 132, cell: t => html`${count(t.semaphores)}<span class="phone"> semaphores</span>`},
+  {
+    title: "Semaphores", class: "right at-2", width: 132,
+    cell: t => html`${count(t.semaphores)}<span class="phone"> semaphore${t.semaphores !== 1 && "s"}</span>`,
+  },
   {title: "Limit of each", class: "right", width: 240, cell: t => limitOf(t.definition)},
   {title: "In use", class: "right at-4", width: 132, cell: t => t.in_use ? html`<b>${count(t.in_use)}<span class="phone"> in use</span></b>` : faint(0)},
   {title: "Waiting", class: "right at-5", width: 132, cell: t => t.waiting ? html`<b>${count(t.waiting)}<span class="phone"> waiting</span></b>` : faint(0)},

@@ -51,7 +51,8 @@ function useLowestBalances({name, definition}, prefix, size, named) {
     const answer = path ? await api("GET", path) : none
     if (wanted()) setPage(answer)
   }, 5000, path)
-  const byHash = useNamesByHash(page.items.some(({hashed}) => hashed) ? named.map(tenant => tenant.name) : [])
+  const hasHashes = page.items.some((/** @type {any} */ item) => item.hashed)
+  const byHash = useNamesByHash(hasHashes ? named.map(tenant => tenant.name) : [])
   const lowest = page.items.map((/** @type {any} */ {share, hashed, budgets}) => ({
     name: hashed ? byHash.get(share) ?? "sha256:" + share : share,
     balances: Object.fromEntries(Object.entries(budgets).map(([budget, b]) => [budget, b.remaining])),
@@ -138,7 +139,7 @@ export function Tenants({of, history}) {
   const available = Math.max(total, new Set(rankings.flat()).size)
   const all = Math.max(available, prefix ? 0 : busy)
   const which = all > rows.length && `, the ${count(rows.length)} that use the most of at least ${count(all)}`
-  const head = html`<h2>Tenants</h2><p>by ${definition.share_by}${which}</p>`
+  const head = html`<h2>Tenants</h2><p>told apart by <code>${definition.share_by}</code>${which}</p>`
   const none = prefix ? `No active tenant was found whose name begins with “${prefix}”.` : "No tenant is active."
   const hasMore = available > rows.length && size < balancesMax
   const more = hasMore && html`<button class="plain" onClick=${() => setSize(size * 10)}>Show more</button>`
