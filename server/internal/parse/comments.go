@@ -16,13 +16,17 @@ var (
 	flowStart = regexp.MustCompile(yamlPreamble + `[{\[/]`)
 	// jsonStart matches a text whose first name has double quotes, or follows a comment.
 	jsonStart = regexp.MustCompile(yamlPreamble + `[\s{\[]*["/]`)
-	// flowToken matches a comment, or something in which slashes begin no comment.
+	// flowToken matches a comment, which it captures, or something in which slashes begin no comment.
 	flowToken = regexp.MustCompile(strings.Join([]string{
-		`//[^\r\n]*|/\*(?s:.*?)(?:\*/|$)`,
+		// These are paths that make up a whole item, as in [//nas/a, //nas].
+		`//[\w.-]+(?:/[^\s",\]}]*\s*[,\]}]|\])`,
+		`(//[^\r\n]*|/\*(?s:.*?)(?:\*/|$)|\d+/\*[^*/\]}]*\*/)`,
 		`"(?s:\\.|[^"\\])*"|'[^']*'`,
 		`#[^\r\n]*`,
+		// These are values without quotes, such as 2024/*, 10s and http://a.
+		`\d[\w.:-]*/\*`,
 		`(?:true|false|null|\d\w*)\b`,
-		`\pL(?:[^,:\[\]{}\r\n]|:/)*`, // This is a name without quotes, such as http://a.
+		`[\pL_](?:[^,:#\[\]{}\r\n]|:/|\b#)*`,
 	}, "|"))
 	// unlikeName matches a comment that cannot be meant as a path.
 	unlikeName = regexp.MustCompile(`^..(?:[\s"']|$)`)
@@ -41,14 +45,15 @@ func refuseComments(text string, harmful func(comment string) bool) error {
 	}
 	isJSON := jsonStart.MatchString(text)
 	for end := 0; ; {
-		span := flowToken.FindStringIndex(text[end:])
+		span := flowToken.FindStringSubmatchIndex(text[end:])
 		if span == nil {
 			return nil
 		}
 		before := text[:end+span[0]]
 		end += span[1]
 		token := text[len(before):end]
-		if token[0] == '/' && (isJSON || unlikeName.MatchString(token)) && harmful(token) {
+		isComment := span[2] >= 0
+		if isComment && (isJSON || unlikeName.MatchString(token)) && harmful(token) {
 			line := 1 + strings.Count(before, "\n") + strings.Count(before, "\r") - strings.Count(before, "\r\n")
 			return fmt.Errorf("line %d: invalid JSON: remove the comments, such as %.*q", line, valueMax, token)
 		}
