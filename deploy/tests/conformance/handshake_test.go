@@ -70,6 +70,28 @@ func reportGatewayErrors(t *testing.T, begin starter) {
 	}
 }
 
+func TestJavaScriptTakesA501ForBlockedWebSocketsOnlyWhileHTTPWorks(t *testing.T) {
+	t.Parallel()
+	a := actors["JavaScript in Node"].start(t)
+	pass := start(t, "--data", ":memory:").reverseProxy()
+	var frozen atomic.Bool
+	a.connect("anna", serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case frozen.Load():
+			<-t.Context().Done()
+		case r.Header.Get("Upgrade") != "":
+			w.WriteHeader(http.StatusNotImplemented)
+		default:
+			pass(w, r)
+		}
+	}), "")
+	a.request("anna", "gpu", request{Wait: "0ms"}).isRejected("pass WebSockets on")
+	frozen.Store(true)
+	if e := a.request("anna", "gpu", request{Wait: "0ms"}).expect("failed"); !e.Unavailable {
+		t.Errorf("got %q from a frozen server, want an outage", e.Detail)
+	}
+}
+
 func explainJoinedHeaders(t *testing.T, begin starter) {
 	front := serveHTTP(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
 	a := begin(t, "PERMITD_URL="+front, "PERMITD_HEADERS=Access-Id: ci, Access-Secret: hunter2")
