@@ -251,6 +251,12 @@ func (s *Server) Ready(ctx context.Context) error {
 	}
 }
 
+// Leads reports whether this server is the leader at the moment.
+func (s *Server) Leads() bool {
+	leader, _ := s.engine.Leader()
+	return leader.Self
+}
+
 // firstAcceptMax is how long connections wait in the backlog for the engine, which cannot check leases or places without a leader.
 const firstAcceptMax = 500 * time.Millisecond
 

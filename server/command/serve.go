@@ -256,7 +256,7 @@ func (s *serving) serve(ctx context.Context, stdout *logQueue) (err error) {
 	work.Go(func() { s.certificates.Watch(ctx, log) })
 	work.Go(func() { memory.Watch(ctx, log, srv.SetLowMemory, srv.CloseIdleConnections) })
 	if s.declare != "" {
-		work.Go(func() { s.declareIt(ctx, srv, l.Addr(), log) })
+		work.Go(func() { s.declareIt(ctx, srv, l.Addr(), memory, log) })
 	}
 	err = s.attend(ctx, srv, l, stdout, log)
 	stop() // a second signal ends the process at once
@@ -359,7 +359,9 @@ func tellSystemd(state string) { _, _ = daemon.SdNotify(false, state) }
 
 // declareIt declares what the file of --declare says, whenever it was read and the server is ready. A server with other definitions is
 // better than none, so problems are only logged.
-func (s *serving) declareIt(ctx context.Context, srv *server.Server, at net.Addr, log *slog.Logger) {
+func (s *serving) declareIt(
+	ctx context.Context, srv *server.Server, at net.Addr, memory *memlimit.Limit, log *slog.Logger,
+) {
 	scheme := "http://"
 	if s.tlsCert != "" {
 		scheme = "https://"
@@ -385,6 +387,10 @@ func (s *serving) declareIt(ctx context.Context, srv *server.Server, at net.Addr
 		case d = <-s.declared:
 		case <-ctx.Done():
 			return
+		}
+		if err := checkStateFits(d, memory); err != nil && srv.Leads() {
+			log.Error("--declare: " + err.Error())
+			continue
 		}
 		err := importFailure(im.Import(ctx, c, d))
 		if e, ok := errors.AsType[*exitError](err); ok && e.code == exitUnavailable { // the leader has changed

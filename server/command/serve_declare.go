@@ -10,7 +10,7 @@ import (
 	"github.com/permitd/permitd/server/internal/textfile"
 )
 
-// tenantBytes is how much of the memory limit a tenant with budgets needs while it is declared. The server then has it
+// tenantBytes is how much of the memory limit a tenant with budgets needs while it is declared. The leader then has it
 // twice, in the parsed file and in its state, and takes no new semaphores once memory is low.
 const tenantBytes = 3 << 10
 
@@ -42,13 +42,14 @@ func checkTextFits(path string, memory *memlimit.Limit) error {
 func readDeclared(text []byte, readFile func(string) ([]byte, error), memory *memlimit.Limit) (*declare.File, error) {
 	// Until the next collection, the parser's garbage would count as low memory, and callers would be refused.
 	defer runtime.GC()
-	file, err := declare.ReadWithin(text, readFile, guardMemory(memory))
-	if err != nil {
-		return nil, err
-	}
+	return declare.ReadWithin(text, readFile, guardMemory(memory))
+}
+
+// checkStateFits refuses a file of which this server, as the leader, could declare only a part.
+func checkStateFits(file *declare.File, memory *memlimit.Limit) error {
 	tenants := file.TenantsWithBudgets()
-	if most := memory.Allowed() / tenantBytes; int64(tenants) > most { // Only a part of it would be declared.
-		return nil, tooLargeToDeclare(fmt.Errorf("it has budgets for %d tenants, and at most %d fit", tenants, most))
+	if most := memory.Allowed() / tenantBytes; int64(tenants) > most {
+		return tooLargeToDeclare(fmt.Errorf("it has budgets for %d tenants, and at most %d fit", tenants, most))
 	}
-	return file, nil
+	return nil
 }

@@ -9,13 +9,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
 // startDeclaring starts a server that dies if it maps more than 256 MiB. replace changes its file of --declare.
-func startDeclaring(t *testing.T, text string) (server *exec.Cmd, log *buffer, replace func(text string)) {
+func startDeclaring(t *testing.T, text string, flags ...string) (server *exec.Cmd, log *buffer, replace func(string)) {
 	t.Helper()
 	testenv.Long(t)
 	if testenv.Racing() {
@@ -31,7 +32,8 @@ func startDeclaring(t *testing.T, text string) (server *exec.Cmd, log *buffer, r
 		}
 	}
 	replace(text)
-	server = process(t, "serve", "--listen", "127.0.0.1:0", "--data", t.TempDir(), "--declare", path)
+	server = process(t, append([]string{"serve", "--listen", "127.0.0.1:0", "--declare", path}, flags...)...)
+	server.Dir = t.TempDir()
 	server.Path = "/bin/sh"
 	server.Args = append([]string{"sh", "-c", `ulimit -d 262144 && ulimit -s 512 && exec "$@"`, "sh"}, server.Args...)
 	server.Env = append(server.Env, "GOMAXPROCS=2")
@@ -86,6 +88,20 @@ func TestASmallServerDoesNotStartWithAFileThatIsTooLarge(t *testing.T) {
 	if code := server.ProcessState.ExitCode(); code != exitConfiguration || !strings.Contains(log.String(), want) {
 		t.Errorf("got the exit code %d and %.500s, want 78 and %s", code, log, want)
 	}
+}
+
+func TestOnlyTheLeaderNeedsRoomForTheTenantsOfAFile(t *testing.T) {
+	t.Parallel()
+	t.Run("leader", func(t *testing.T) {
+		_, log, _ := startDeclaring(t, withTenants(45), "--redis", redistest.Start(t).Addr)
+		testenv.AwaitText(t, "the file is too large: it has budgets for 45000 tenants", log.String)
+	})
+	t.Run("follower", func(t *testing.T) {
+		redis := redistest.Start(t).Addr
+		awaitExit(t, 0, "health", "--url", serve(t, "--redis", redis))
+		_, log, _ := startDeclaring(t, withTenants(45), "--redis", redis)
+		testenv.AwaitText(t, "declared s0", log.String)
+	})
 }
 
 func TestASmallServerDeclaresALargeInlineModule(t *testing.T) {

@@ -61,6 +61,9 @@ func (s *serving) readFiles(cfg *server.Config, memory *memlimit.Limit) (files w
 		f.take = func(texts [][]byte) error {
 			readModule := func(module string) ([]byte, error) { return f.readNamed(beside(s.declare, module)) }
 			d, err := readDeclared(texts[0], readModule, memory)
+			if err == nil && len(s.redis) == 0 { // With Redis, it is not yet known who will lead.
+				err = checkStateFits(d, memory)
+			}
 			if err != nil {
 				return err
 			}
