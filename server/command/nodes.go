@@ -88,7 +88,8 @@ func newRecover() *cobra.Command {
 			if len(without) == 0 {
 				return errors.New("say which nodes are lost: --without NODE, as permitd nodes names them")
 			}
-			if err := sure(cmd, yes, "Give up what "+strings.Join(without, " and ")+" alone knew?"); err != nil {
+			question := "Give up what " + strings.Join(without, " and ") + " alone knew, which may be all data?"
+			if err := sure(cmd, yes, question); err != nil {
 				return err
 			}
 			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {

@@ -141,7 +141,7 @@ func (s *serving) restore(ctx context.Context, cfg quorum.RestoreConfig, out io.
 	}
 	fmt.Fprintf(out, "restored: nothing is granted for %s after the next start\n", parse.FormatDuration(done.Wait))
 	if len(s.redis) == 0 {
-		fmt.Fprintf(out, "the store is the directory %s: if your servers use Redis, repeat this with their --redis\n", s.data)
+		fmt.Fprintf(out, "the store is the directory %s: servers with --redis do not use it\n", s.data)
 	}
 	if done.Empty {
 		fmt.Fprintln(out, "there was no data, so the store is empty: name a backup, or import an export")
