@@ -4,12 +4,17 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestIdleNamesWithoutBudgetsMakeRoomAndNothingIsForgotten(t *testing.T) {
 	t.Parallel()
 	w := newScripted()
 	w.State = New(100_000)
+	backsOff := Definition{Limit: 1, Limits: &Limits{BackoffMax: new(time.Minute)}}
+	if _, _, err := w.PutTemplate(w.now, time.Time{}, "calm/*", backsOff, Condition{}, ""); err != nil {
+		t.Fatal(err)
+	}
 	w.do(t, "template order/* limit=1", "template mail/* limit=1 min_hold=10m", "template api/* limit=1 quota=9/month",
 		"template team/* limit=1 share_by=tenant share_quota=9/month", "put order/declared limit=2",
 		"held: acquire order/held", "pause order/paused", "mail: acquire mail/1", "release mail",
@@ -20,7 +25,7 @@ func TestIdleNamesWithoutBudgetsMakeRoomAndNothingIsForgotten(t *testing.T) {
 		return fence
 	}
 	before := fence()
-	w.do(t, "release first", "after 1s")
+	w.do(t, "release first", "late: acquire calm/1", "release late backoff=50s", "after 1s")
 
 	for i := range 10_100 { // The audit of w.do would take minutes here.
 		id := fmt.Sprint(i)
@@ -29,7 +34,7 @@ func TestIdleNamesWithoutBudgetsMakeRoomAndNothingIsForgotten(t *testing.T) {
 	if got, want := w.semaphores.Len(), 10_004; got != want {
 		t.Fatalf("%d names are in memory, want %d: the idle ones, and four that must stay", got, want)
 	}
-	for _, name := range []string{"order/first", "api/1", "team/1"} {
+	for _, name := range []string{"order/first", "calm/1", "api/1", "team/1"} {
 		if _, loaded := w.semaphores.Get(name); loaded {
 			t.Errorf("%s is still in memory, although it is among the oldest", name)
 		}
@@ -43,6 +48,7 @@ func TestIdleNamesWithoutBudgetsMakeRoomAndNothingIsForgotten(t *testing.T) {
 		{"e: consume team/1 tenant=acme cost=3", "e < refused"},
 		{"f: acquire order/declared all_free", "order/declared[0-1]"},
 		{"g: acquire order/first", "g < granted"},
+		{"h: acquire calm/1", "retry after 48s"},
 	} {
 		if got := w.do(t, step.call); !strings.Contains(got, step.want) {
 			t.Errorf("%s: got %q, want %q in it", step.call, got, step.want)
