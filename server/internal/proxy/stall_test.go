@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"log/slog"
@@ -17,9 +18,14 @@ import (
 type lossyConn struct {
 	net.Conn
 	silent atomic.Bool
+	pings  atomic.Int32
 }
 
 func (c *lossyConn) Write(p []byte) (int, error) {
+	// A ping is a frame of eight bytes with the type 6.
+	if bytes.HasPrefix(p, []byte{0, 0, 8, 6}) {
+		c.pings.Add(1)
+	}
 	if c.silent.Load() {
 		return len(p), nil
 	}
@@ -51,6 +57,9 @@ func TestASilentHTTP2ConnectionIsReplacedAndASlowAnswerIsNotCut(t *testing.T) {
 		}
 		if err := post(); err != nil {
 			t.Fatalf("a slow answer was cut: %v", err)
+		}
+		if got := conn.pings.Load(); got == 0 || got >= 20 {
+			t.Errorf("%d pings in ten minutes, want some, but more than 30s apart", got)
 		}
 		conn.silent.Store(true)
 		began := time.Now()

@@ -34,9 +34,9 @@ func (l *Log) Do(log func()) {
 	}
 }
 
-// HTTP2 returns settings that close a connection after 40 s of silence. All requests share that connection, so it is
-// never idle while they come, and only a ping tells a dead peer from a slow answer. Most of the time is for the
-// answer to the ping, because a busy peer may be late with it.
+// HTTP2 returns settings that close a connection after 44 s of silence. All requests share that connection, so it is
+// never idle while they come, and only a ping tells a dead peer from a slow answer. Some peers limit the rate of
+// pings. Google's APIs do, and their own Go client therefore waits 31 s.
 func HTTP2() *http.HTTP2Config {
-	return &http.HTTP2Config{SendPingTimeout: 10 * time.Second, PingTimeout: 30 * time.Second}
+	return &http.HTTP2Config{SendPingTimeout: 31 * time.Second, PingTimeout: 13 * time.Second}
 }
