@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/server/client"
@@ -140,6 +141,38 @@ func TestRunFreesItsPermitWhileItsStderrIsStalledAndLosesNoMessage(t *testing.T)
 	}
 	if ended(t, cmd) != 0 {
 		t.Errorf("run ended with %v, want 0", cmd.ProcessState)
+	}
+}
+
+func TestRunFinishesItsJobAndFreesItsPermitAfterItsStderrWasClosed(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	ok(t, "create", "job", "1", "--url", url)
+	reader, output := newPipe(t)
+	_ = reader.Close()
+	const job = "echo what >$PERMITD_REPORT; exit 3"
+	cmd := startWithOutput(t, output, "run", "job", "--cost", "x=2", "--url", url, "-c", job)
+	if ended(t, cmd).ExitStatus() != 3 {
+		t.Fatalf("run ended with %v, want the job's 3", cmd.ProcessState)
+	}
+	awaitOutput(t, "released", "history", "job", "--url", url)
+}
+
+func TestSIGTERMEndsARunThatOnlyWaitsForItsStderr(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	_, output := stalledPipe(t)
+	ok(t, "create", "job", "1", "--url", url)
+	cmd := startWithOutput(t, output, "run", "job", "--url", url, "-c", "echo what >$PERMITD_REPORT")
+	awaitOutput(t, "released", "history", "job", "--url", url)
+	// The signal is repeated, because run ignores it until it has heard that its permit is free.
+	go func() {
+		for cmd.Process.Signal(syscall.SIGTERM) == nil {
+			time.Sleep(10 * time.Millisecond)
+		}
+	}()
+	if ended(t, cmd).Signal() != syscall.SIGTERM {
+		t.Errorf("run ended with %v, want SIGTERM", cmd.ProcessState)
 	}
 }
 

@@ -102,6 +102,10 @@ The exit code is that of the command, or
 			r.messages = &logQueue{to: cmd.ErrOrStderr()}
 			cmd.SetErr(r.messages)
 			defer cmd.SetErr(r.messages.to)
+			// A closed stderr must not end run while it holds permits. The job would inherit signal.Ignore.
+			brokenPipe := make(chan os.Signal, 1)
+			signal.Notify(brokenPipe, syscall.SIGPIPE)
+			defer signal.Stop(brokenPipe)
 			return r.endAs(r.run(cmd, names, command))
 		},
 	}
