@@ -168,6 +168,10 @@ func (f *watchedFile) read() (changed bool, err error) {
 		}
 		hashes[i] = maphash.Bytes(contentSeed, texts[i])
 	}
+	// A pipe that has been read to its end has no new content.
+	if f.named != nil && len(texts[0]) == 0 && !isRegular(f.paths[0]) {
+		return false, nil
+	}
 	same := slices.Equal(hashes, f.hashes)
 	for path, before := range f.named {
 		text, _ := textfile.ReadFile(path, policies.ModuleMax) // take reports the error
@@ -189,8 +193,20 @@ func (f *watchedFile) readNamed(path string) (text []byte, err error) {
 	return text, err
 }
 
-// follow reads the files again on SIGHUP and when they change, until ctx ends. What cannot be used changes nothing.
+// follow follows the files until ctx ends. Meanwhile SIGHUP does not end the process, even if there are none.
 func (files watchedFiles) follow(ctx context.Context, log *slog.Logger) {
+	ignored := make(chan os.Signal, 1)
+	signal.Notify(ignored, syscall.SIGHUP)
+	defer signal.Stop(ignored)
+	for _, f := range files {
+		// Nobody waits for this, because reading a pipe or a hung mount can block for ever.
+		go f.follow(ctx, log)
+	}
+	<-ctx.Done()
+}
+
+// follow reads the file again on SIGHUP and when it changes, until ctx ends. What cannot be used changes nothing.
+func (f *watchedFile) follow(ctx context.Context, log *slog.Logger) {
 	hangup := make(chan os.Signal, 1)
 	signal.Notify(hangup, syscall.SIGHUP)
 	defer signal.Stop(hangup)
@@ -203,24 +219,20 @@ func (files watchedFiles) follow(ctx context.Context, log *slog.Logger) {
 			return
 		case <-hangup:
 			asked = true
+			f.hashes = nil
 		case <-tick.C:
 		}
-		for _, f := range files {
-			if asked {
-				f.hashes = nil
-			}
-			changed, err := f.read()
-			complaint := ""
-			if err != nil {
-				complaint = err.Error()
-			}
-			switch {
-			case err != nil && (asked || complaint != f.complaint):
-				log.Error("cannot use "+f.flag+"; the previous version stays in use", "error", err)
-			case err == nil && changed:
-				log.Info("read " + f.flag + " again")
-			}
-			f.complaint = complaint
+		changed, err := f.read()
+		complaint := ""
+		if err != nil {
+			complaint = err.Error()
 		}
+		switch {
+		case err != nil && (asked || complaint != f.complaint):
+			log.Error("cannot use "+f.flag+"; the previous version stays in use", "error", err)
+		case err == nil && changed:
+			log.Info("read " + f.flag + " again")
+		}
+		f.complaint = complaint
 	}
 }
