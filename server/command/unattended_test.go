@@ -34,7 +34,9 @@ func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 	c.start(1)
 	c.operate("create", "held", "2")
 	c.operate("create", "uploads", fmt.Sprint(uploadsLimit))
-	c.operate("policy", "bind", "uploads", "builtin:size", "--config", "bytes 100")
+	// On a busy machine the policy may time out, and then the callers must try again.
+	c.operate("policy", "bind", "uploads", "builtin:size", "--config", "bytes 100",
+		"--timeout", "500ms", "--on-fault", "unavailable")
 	c.operate("template", "put", "order/*", "1")
 
 	const ttl = 20 * time.Second
