@@ -265,6 +265,10 @@ tests:
       - {series: 'permitd_acquires_total{semaphore="full",outcome="denied_by_policy"}', values: 0+9x25}
       - {series: 'permitd_acquires_total{semaphore="full",outcome="no_permit"}', values: 0+1x25}
       - {series: 'permitd_acquires_total{semaphore="once",outcome="denied_by_policy"}', values: 1x14 2x10}
+      - {series: 'permitd_acquires_total{semaphore="burst",outcome="granted"}', values: 7x25}
+      - {series: 'permitd_acquires_total{semaphore="burst",outcome="denied_by_policy"}', values: _x14 4x10}
+      - {series: 'permitd_acquires_total{semaphore="newly-scraped",outcome="granted"}', values: _x14 7x10}
+      - {series: 'permitd_acquires_total{semaphore="newly-scraped",outcome="denied_by_policy"}', values: _x14 4x10}
     promql_expr_test:
       - expr: 'count by (semaphore) (ALERTS{alertname="PermitdDeniesEverybody",alertstate="firing",severity="ticket"})'
         eval_time: 21m
@@ -273,6 +277,7 @@ tests:
           - {labels: '{semaphore="heavy/*"}', value: 1}
           - {labels: '{semaphore="absurd"}', value: 1}
           - {labels: '{semaphore="costly"}', value: 1}
+          - {labels: '{semaphore="burst"}', value: 1}
 
   - name: a certificate fires from the server's warning until it is replaced, also after it has expired
     interval: 1m

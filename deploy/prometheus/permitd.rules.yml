@@ -156,9 +156,14 @@ groups:
           summary: "The policy {{ $labels.policy }} fails: {{ $labels.kind }}"
           description: "`on_fault` of the semaphores decides what becomes of the requests. `permitd policy ls` has more."
       # A request that found no free permit has passed the policy, just as one that was granted.
+      # increase misses the first value of a series, so one that is new at a known semaphore counts whole.
       - alert: PermitdDeniesEverybody
         expr: >-
-          sum by (job, cluster, namespace, semaphore) (increase(permitd_acquires_total{
+          sum by (job, cluster, namespace, semaphore) (permitd_acquires_total{
+          outcome=~"denied_by_policy|policy_failed|weight_exceeds_limit|cost_exceeds_burst"}
+          unless permitd_acquires_total offset 10m
+          and ignoring (outcome) permitd_acquires_total offset 10m
+          or increase(permitd_acquires_total{
           outcome=~"denied_by_policy|policy_failed|weight_exceeds_limit|cost_exceeds_burst"}[10m])) >= 3
           unless on (job, cluster, namespace, semaphore)
           increase(permitd_acquires_total{outcome=~"granted|no_permit|too_many_waiters"}[10m]) > 0
