@@ -65,6 +65,10 @@ func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 	c.replace("ca", oldCA.pem+newCA.pem)
 	newCA.issue(t, c.dir, time.Now().Add(24*time.Hour))
 	c.awaitServers(0, "--ca", write(t, c.dir+"/new-ca", newCA.pem))
+	refused := permitd(t, "", append(c.withServer("ls"), "--ca", write(t, c.dir+"/old-ca", oldCA.pem))...)
+	if want := "check the server's certificate"; !strings.Contains(refused.stderr, want) {
+		t.Errorf("with only the old CA, ls said %q, want %q in it", refused.stderr, want)
+	}
 	c.replace("ca", newCA.pem)
 	c.awaitGrants("a new CA and certificate")
 
