@@ -40,6 +40,7 @@ func generate(swagger, dir string) error {
 		return err
 	}
 	old.Paths["/v1/history"].Get.Responses.Value("200").Schema.Value.Properties = nil // one of two, which Swagger 2.0 cannot say
+	joinCommentLines(&old)
 	addDefaultErrors(&old)
 	if err := writeSwagger(dir, &old); err != nil {
 		return err
@@ -77,6 +78,24 @@ func rename(text string) string {
 		}
 		return strings.ToLower(parts[3][:1]) + parts[3][1:]
 	})
+}
+
+// joinCommentLines makes one line of each field's description, wherever its comment is wrapped.
+func joinCommentLines(doc *openapi2.T) {
+	for _, definition := range doc.Definitions {
+		for _, field := range definition.Value.Properties {
+			if field.Value != nil {
+				field.Value.Description = strings.ReplaceAll(field.Value.Description, "\n", " ")
+			}
+		}
+	}
+	for _, item := range doc.Paths {
+		for _, op := range item.Operations() {
+			for _, parameter := range op.Parameters {
+				parameter.Description = strings.ReplaceAll(parameter.Description, "\n", " ")
+			}
+		}
+	}
 }
 
 // addDefaultErrors says of every route that it can fail in the ways that its comment does not list.
