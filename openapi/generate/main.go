@@ -1,5 +1,5 @@
-// Command generate writes the documents of package openapi into a directory, from the Swagger 2.0 document that swag made of the
-// comments in package server:
+// Command generate writes the documents of package openapi into a directory, from the Swagger 2.0 document that swag
+// made of the comments in package server:
 //
 //	go run ./openapi/generate swagger.json openapi
 package main
@@ -39,7 +39,8 @@ func generate(swagger, dir string) error {
 	if err := json.Unmarshal([]byte(rename(string(text))), &old); err != nil {
 		return err
 	}
-	old.Paths["/v1/history"].Get.Responses.Value("200").Schema.Value.Properties = nil // one of two, which Swagger 2.0 cannot say
+	// The answer has one of two shapes, which Swagger 2.0 cannot say.
+	old.Paths["/v1/history"].Get.Responses.Value("200").Schema.Value.Properties = nil
 	joinCommentLines(&old)
 	addDefaultErrors(&old)
 	if err := writeSwagger(dir, &old); err != nil {
@@ -52,7 +53,9 @@ func generate(swagger, dir string) error {
 	markDeprecated(doc)
 	for _, name := range []string{"problem", "refusedMessage"} { // the rest depends on the kind
 		schema := doc.Components.Schemas[name].Value
-		schema.Required = slices.DeleteFunc(schema.Required, func(field string) bool { return !slices.Contains([]string{"type", "title", "status", "kind"}, field) })
+		schema.Required = slices.DeleteFunc(schema.Required, func(field string) bool {
+			return !slices.Contains([]string{"type", "title", "status", "kind"}, field)
+		})
 	}
 	if err := write(dir, "channel.schema.json", channel(doc)); err != nil {
 		return err
@@ -103,14 +106,15 @@ func addDefaultErrors(doc *openapi2.T) {
 	for _, item := range doc.Paths {
 		for _, op := range item.Operations() {
 			op.Responses.Set("default", &openapi2.Response{
-				Description: "Any other error. Its `kind` says which.", Schema: &openapi2.SchemaRef{Ref: "#/definitions/problem"},
+				Description: "Any other error. Its `kind` says which.",
+				Schema:      &openapi2.SchemaRef{Ref: "#/definitions/problem"},
 			})
 		}
 	}
 }
 
-// channel takes the messages of the lease channel out of the document and makes a JSON Schema of them. The upgrade's response has
-// them: an object of the client's messages by their type, and one of the server's.
+// channel takes the messages of the lease channel out of the document and makes a JSON Schema of them. The upgrade's
+// response has them: an object of the client's messages by their type, and one of the server's.
 func channel(doc *openapi3.T) any {
 	upgrade := doc.Paths.Find("/v1/ws").Get.Responses.Value("101").Value
 	sides := upgrade.Content["application/json"].Schema.Value.Properties
@@ -139,7 +143,10 @@ func channel(doc *openapi3.T) any {
 		}
 	}
 	text, _ := json.Marshal(schema{ // of maps and schemas that came from JSON: it cannot fail
-		"$schema": "https://json-schema.org/draft/2020-12/schema", "title": "The messages of permitd's lease channel", "oneOf": all, "$defs": defs,
+		"$schema": "https://json-schema.org/draft/2020-12/schema",
+		"title":   "The messages of permitd's lease channel",
+		"oneOf":   all,
+		"$defs":   defs,
 	})
 	return json.RawMessage(strings.ReplaceAll(string(text), "#/components/schemas/", "#/$defs/"))
 }
@@ -148,13 +155,15 @@ func channel(doc *openapi3.T) any {
 func complete(doc *openapi3.T) {
 	doc.Servers = openapi3.Servers{{URL: ".", Description: "where this document is from"}}
 	doc.Components.SecuritySchemes["Bearer"].Value = openapi3.NewSecurityScheme().WithType("http").WithScheme("bearer")
-	doc.Paths.Find("/v1/history").Get.Responses.Value("200").Value.Content["application/json"].Schema.Value.OneOf = openapi3.SchemaRefs{
+	history := doc.Paths.Find("/v1/history").Get.Responses.Value("200").Value
+	history.Content["application/json"].Schema.Value.OneOf = openapi3.SchemaRefs{
 		{Ref: "#/components/schemas/historyColumns"}, {Ref: "#/components/schemas/listOfRecentUse"},
 	}
 	for path, item := range doc.Paths.Map() {
 		for _, op := range item.Operations() {
 			if op.OperationID == "" { // several paths share a comment
-				op.OperationID = strings.Join(regexp.MustCompile(`[a-z]+`).FindAllString(regexp.MustCompile(`v1|\{\w+\}`).ReplaceAllString(path, ""), -1), "-")
+				fixedParts := regexp.MustCompile(`v1|\{\w+\}`).ReplaceAllString(path, "")
+				op.OperationID = strings.Join(regexp.MustCompile(`[a-z]+`).FindAllString(fixedParts, -1), "-")
 			}
 			op.Parameters = slices.DeleteFunc(op.Parameters, func(p *openapi3.ParameterRef) bool {
 				return p.Value.In == "path" && !strings.Contains(path, "{"+p.Value.Name+"}")
