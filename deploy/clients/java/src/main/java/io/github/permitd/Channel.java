@@ -284,7 +284,8 @@ final class Channel {
 
   /** Whether close has nothing to wait for. Cancels and late releases do not hold it up in an outage. */
   private boolean isDrained(boolean busy) {
-    return !busy && pending.isEmpty() || connection.hasTriedAll() && grants.values().stream().allMatch(grant -> grant.late);
+    return !busy && pending.isEmpty()
+        || connection.hasTriedAll() && grants.values().stream().allMatch(Grant::isReleasingLate);
   }
 
   private boolean hasCallSince(double time) {

@@ -20,14 +20,30 @@ final class Grant {
   private static final double RECONNECT_MS = 1500;
   private static final double MIN_RENEWAL_SLACK_MS = 500;
 
+  /**
+   * Where a lease is in its life. The state says what to send over each new connection.
+   *
+   * <pre>
+   * State           Event                                               Next state      Method
+   * VERIFYING       its waiter has compared the clocks                  HELD            deliver
+   *                 it is lost, or its waiter gives up or asks again    ENDED           finish
+   * HELD            it is renewed, revoked or partly released           HELD            receive, shrink
+   *                 the program releases it                             RELEASING       release
+   *                 it expires or is lost                               ENDED           expire, lose
+   * RELEASING       the release is answered, or the lease expires       ENDED           answered, expire
+   * ENDED           the servers still need to hear of its release       RELEASING_LATE  releaseLate
+   * RELEASING_LATE  the release is answered, or its deadline passes     ENDED           answered, expire
+   * </pre>
+   */
+  private enum State { VERIFYING, HELD, RELEASING, RELEASING_LATE, ENDED }
+
   final String id;
   final CompletableFuture<LeaseLostException> lost = new CompletableFuture<>();
   volatile double until;
   volatile Map<String, Long> used = Map.of();
   volatile String backoff;
+  // closing tells other threads of a release before the event loop has changed the state.
   volatile boolean closing;
-  boolean watched; // for expiry: not while its waiter compares the clocks
-  boolean late; // it is over, and only its release is still to be delivered
 
   private final Channel channel;
   private final String secret;
@@ -41,13 +57,14 @@ final class Grant {
   private double end; // on the leader's clock
   private double heardAt;
   private double sentAt;
+  private State state = State.VERIFYING;
+  // attached says that the present connection keeps the lease.
   private boolean attached;
+  // renewable is false once the server has said that it renews the lease no more.
   private boolean renewable = true;
-  private boolean settlementRefused;
-  private boolean ended;
-  /** The smallest number of permits that the program has asked to keep. */
+  // keep is the smallest number of permits that the program has asked to keep.
   private int keep = Integer.MAX_VALUE;
-  /** Is incomplete while the server has yet to confirm keep. */
+  // shrunk is incomplete while the server has yet to confirm keep.
   private CompletableFuture<Void> shrunk = CompletableFuture.completedFuture(null);
 
   Grant(Channel channel, Message granted, String grace, Call call) {
@@ -60,6 +77,10 @@ final class Grant {
     receive(granted);
   }
 
+  void deliver() {
+    state = State.HELD;
+  }
+
   boolean isOver() {
     return closing || lost.isDone();
   }
@@ -69,7 +90,7 @@ final class Grant {
     CompletableFuture<Void> done = new CompletableFuture<>();
     channel.execute(() -> {
       keep = Math.min(keep, permits);
-      if (!ended && !isReleasing()) {
+      if (state == State.HELD) {
         if (shrunk.isDone()) {
           shrunk = new CompletableFuture<>();
         }
@@ -84,13 +105,14 @@ final class Grant {
     closing = true;
     double now = Clock.now();
     channel.execute(() -> {
-      if (isReleasing()) {
+      if (releasedAt != Clock.NEVER) {
         return;
       }
       releasedAt = now;
-      if (ended) {
+      if (state == State.ENDED) {
         releaseLate();
       } else {
+        state = State.RELEASING;
         send();
       }
     });
@@ -102,9 +124,8 @@ final class Grant {
     String reason = lost.isDone() ? lost.join().reason() : "expired";
     boolean outlivesTrust = ttl > GRACE_MS && call.hasPrivateKey(); // with the caller's key, another may have it by now
     boolean matters = reason.equals("disconnected") || (outlivesTrust || hasSettlement()) && !reason.equals("moved");
-    if (matters && !late && channel.grants.putIfAbsent(id, this) == null) {
-      late = true;
-      ended = false;
+    if (matters && channel.grants.putIfAbsent(id, this) == null) {
+      state = State.RELEASING_LATE;
       renewable = false;
       attached = false;
       until = Clock.now() + Math.max(Channel.CLEANUP_MS, ttl == Clock.NEVER ? 0 : ttl);
@@ -118,7 +139,7 @@ final class Grant {
   }
 
   boolean dependsOn(Connection.Socket socket) {
-    return watched && !isReleasing() && sockets.contains(socket);
+    return state == State.HELD && sockets.contains(socket);
   }
 
   private void noteSocket() {
@@ -188,7 +209,7 @@ final class Grant {
   }
 
   void tick(double now) {
-    if (watched && now >= until) {
+    if (state != State.VERIFYING && now >= until) {
       expire();
       return;
     }
@@ -210,8 +231,9 @@ final class Grant {
     if (renewable && channel.connection.isOpen()) {
       sendRelease();
     }
+    boolean wasReleasing = state == State.RELEASING;
     finish(false);
-    if (isReleasing()) {
+    if (wasReleasing) {
       releaseLate();
     }
   }
@@ -224,7 +246,7 @@ final class Grant {
   }
 
   void finish(boolean confirmed) {
-    ended = true;
+    state = State.ENDED;
     channel.grants.remove(id, this);
     shrunk.complete(null);
     report(confirmed);
@@ -242,7 +264,11 @@ final class Grant {
   }
 
   boolean isReleasing() {
-    return releasedAt != Clock.NEVER;
+    return state == State.RELEASING || isReleasingLate();
+  }
+
+  boolean isReleasingLate() {
+    return state == State.RELEASING_LATE;
   }
 
   private void send() {
@@ -274,7 +300,7 @@ final class Grant {
     }
     int sent = keep;
     channel.send("release", Map.of("lease", secret, "keep", sent), answer -> {
-      if (sent == keep && !ended && !isReleasing()) { // Otherwise the answer to a later message decides.
+      if (sent == keep && state == State.HELD) { // Otherwise the answer to a later message decides.
         keepAnswered(answer);
       }
     });
@@ -295,7 +321,7 @@ final class Grant {
 
   private void sendRelease() {
     Map<String, Object> fields = new HashMap<>(Map.of("lease", secret));
-    boolean settles = channel.features.contains("budgets") && !settlementRefused && hasSettlement();
+    boolean settles = channel.features.contains("budgets") && hasSettlement();
     if (settles) {
       fields.put("used", used.isEmpty() ? null : used); // nulls are left out
       fields.put("backoff", backoff);
@@ -303,7 +329,8 @@ final class Grant {
     channel.send("release", fields, answer -> {
       if (settles && Set.of("bad_request", "upgrade_required").contains(answer.text("kind"))) {
         Futures.warn("releasing lease " + id + " without settle and backoff: " + answer.text("detail"));
-        settlementRefused = true;
+        used = Map.of();
+        backoff = null;
         sendRelease();
       } else {
         answered(answer);
@@ -312,7 +339,7 @@ final class Grant {
   }
 
   private void answered(Message answer) {
-    if (ended) {
+    if (state == State.ENDED) {
       return;
     }
     String kind = answer.text("kind");

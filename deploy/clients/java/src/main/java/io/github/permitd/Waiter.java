@@ -168,7 +168,7 @@ final class Waiter<R> {
     if (grant.lost.isDone()) {
       result.completeExceptionally(grant.lost.join());
     } else if (result.complete(type.cast(lease))) {
-      grant.watched = true;
+      grant.deliver();
       grant = null;
       ref = null;
     }
