@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// ErrNodesFull refuses a new request while the nodes are at their memory limit. Those in line, renewals and releases go on.
+// ErrNodesFull refuses a new request while the nodes are at their memory limit. Those in line, renewals and releases go
+// on.
 var ErrNodesFull = &Error{
 	Kind:   "nodes_full",
 	Detail: "the Redis nodes are at their maxmemory; try again when leases have ended, or raise it",
@@ -28,8 +29,8 @@ func (l *leader) checkRoom() {
 	}
 }
 
-// Resting returns how much longer the leader grants nothing because the nodes lost data: leases that may be missing must expire first.
-// Other replicas learn of a change within a second. It is 0 without a leader.
+// Resting returns how much longer the leader grants nothing because the nodes lost data: leases that may be missing
+// must expire first. Other replicas learn of a change within a second. It is 0 without a leader.
 func (e *Engine) Resting() time.Duration {
 	if l := e.leader(); l != nil {
 		return max(0, l.reign.RestsUntil()-l.reign.Clock())
@@ -43,8 +44,8 @@ func (e *Engine) Resting() time.Duration {
 	return max(0, c.restsUntil-c.clock.latest(c.now()))
 }
 
-// Resume ends the pause that Resting reports, also for later leaders, and returns how much of it was left. If holders of lost leases
-// are still at work, limits may be exceeded. It fails with ErrNotLeader on other replicas.
+// Resume ends the pause that Resting reports, also for later leaders, and returns how much of it was left. If holders
+// of lost leases are still at work, limits may be exceeded. It fails with ErrNotLeader on other replicas.
 func (e *Engine) Resume(ctx context.Context) (skipped time.Duration, _ error) {
 	return do(ctx, e, true, func(l *leader, now time.Duration) (time.Duration, error) {
 		left := max(0, l.reign.RestsUntil()-now)
@@ -54,7 +55,8 @@ func (e *Engine) Resume(ctx context.Context) (skipped time.Duration, _ error) {
 	})
 }
 
-// reportPeers lets the other replicas know if none of them is connected, so that one that can be reached takes over. The caller holds mu.
+// reportPeers lets the other replicas know if none of them is connected, so that one that can be reached takes over.
+// The caller holds mu.
 func (l *leader) reportPeers() {
 	if l.cfg.Dial != nil {
 		l.reign.SetSolo(len(l.peers) == 1)

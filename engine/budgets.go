@@ -39,7 +39,8 @@ func (e *Engine) CalendarAhead(ctx context.Context) (time.Duration, error) {
 	return do(ctx, e, false, func(l *leader, now time.Duration) (time.Duration, error) { return l.state.CalendarAhead(now), nil })
 }
 
-// canConsume returns an error while the leader may be of a release that would take a consume for an acquire, and leak its lease.
+// canConsume returns an error while the leader may be of a release that would take a consume for an acquire, and leak
+// its lease.
 func (e *Engine) canConsume() error {
 	switch format := e.Format(); {
 	case format == 0:
@@ -68,7 +69,8 @@ func (l *leader) spent(s semaphore.Spending) {
 	}
 }
 
-// ObservationMeter is a Meter that also records the grants of semaphores that only observe; see semaphore.State.OnObserved.
+// ObservationMeter is a Meter that also records the grants of semaphores that only observe; see
+// semaphore.State.OnObserved.
 type ObservationMeter interface {
 	Meter
 	Observed(semaphore, cause string)
@@ -86,7 +88,8 @@ func (l *leader) syncCalendar() {
 		return
 	}
 	l.calendarSynced = time.Now()
-	if wall := l.reign.Time(); !wall.IsZero() { // It is read first, so that a pause before the next reading opens no window early.
+	// It is read first, so that a pause before the next reading opens no window early.
+	if wall := l.reign.Time(); !wall.IsZero() {
 		l.state.SetTime(l.reign.Clock(), wall)
 	}
 }

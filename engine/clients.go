@@ -12,17 +12,19 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// This file is a replica's side of the exchange with the leader. A leader can fail at any moment, and a client's request must survive
-// that. So the replica numbers each command, and remembers it until its final answer has come.
+// This file is a replica's side of the exchange with the leader. A leader can fail at any moment, and a client's
+// request must survive that. So the replica numbers each command, and remembers it until its final answer has come.
 //
-// Say a client may wait 30 s for db, and its acquire goes out as command 7. The leader answers "2 ahead", and dies 10 s later. When the
-// next leader is known, connect resends command 7 with a wait of 20 s and with the request's place in line. The client notices nothing.
-// Only if there is no leader for leaderlessMax do the requests fail, with ErrNoLeader.
+// Say a client may wait 30 s for db, and its acquire goes out as command 7. The leader answers "2 ahead", and dies 10 s
+// later. When the next leader is known, connect resends command 7 with a wait of 20 s and with the request's place in
+// line. The client notices nothing. Only if there is no leader for leaderlessMax do the requests fail, with
+// ErrNoLeader.
 
 const (
 	// pingEvery is how often a replica asks for the leader's clock.
 	pingEvery = time.Second
-	// checkWithin is how soon after a change of leader a replica has renewed all its leases, and so knows which have ended.
+	// checkWithin is how soon after a change of leader a replica has renewed all its leases, and so knows which have
+	// ended.
 	checkWithin = 10 * time.Second
 )
 
@@ -37,20 +39,29 @@ type clients struct {
 	answered atomic.Bool
 
 	// mu guards the fields below. It is held while callbacks run.
-	mu          sync.Mutex
-	link        link          // link is nil while there is no leader.
-	term        int64         // term is the term of the leader that link goes to, or went to last.
-	nextConnect chan struct{} // nextConnect is closed and replaced whenever link is set.
-	leaderless  bool          // leaderless says that there has been no leader for leaderlessMax.
-	giveUp      *time.Timer   // giveUp calls giveUpOnLeader.
-	pinger      *time.Timer
-	closed      bool
-	clock       clock
-	restsUntil  time.Duration          // restsUntil is the end of the leader's recovery pause, from the answer to the last ping.
-	lastN       int64                  // lastN is the number of the last command.
-	unanswered  map[int64]*sentCommand // unanswered has the commands that wait for an answer, by their number.
-	renewing    map[string]*Request    // renewing has the requests whose leases this replica renews, by lease ID.
-	renewals    renewals
+	mu sync.Mutex
+	// link is nil while there is no leader.
+	link link
+	// term is the term of the leader that link goes to, or went to last.
+	term int64
+	// nextConnect is closed and replaced whenever link is set.
+	nextConnect chan struct{}
+	// leaderless says that there has been no leader for leaderlessMax.
+	leaderless bool
+	// giveUp calls giveUpOnLeader.
+	giveUp *time.Timer
+	pinger *time.Timer
+	closed bool
+	clock  clock
+	// restsUntil is the end of the leader's recovery pause, from the answer to the last ping.
+	restsUntil time.Duration
+	// lastN is the number of the last command.
+	lastN int64
+	// unanswered has the commands that wait for an answer, by their number.
+	unanswered map[int64]*sentCommand
+	// renewing has the requests whose leases this replica renews, by lease ID.
+	renewing map[string]*Request
+	renewals renewals
 	// memory limits the estimated bytes of the requests, by user.
 	memory semaphore.Quota
 	// pending limits the unanswered commands about leases. It counts by lease ID, because these commands need no token.
@@ -62,8 +73,8 @@ type sentCommand struct {
 	command   command
 	firstSent time.Duration // firstSent is when the command was made.
 	lastSent  time.Duration // lastSent is when it was sent to the present leader.
-	// done is called with the answer, or with err if there will be none. For an acquire it is called with each answer. It is nil if
-	// nobody waits for the answer.
+	// done is called with the answer, or with err if there will be none. For an acquire it is called with each answer.
+	// It is nil if nobody waits for the answer.
 	done func(a *answer, err error)
 	// charge is released when the command leaves clients.unanswered.
 	charge semaphore.Charge
@@ -91,7 +102,8 @@ func (c *clients) open(now func() time.Duration, secret func() string) {
 	c.pinger = time.AfterFunc(pingEvery, c.ping)
 }
 
-// connect sends the unanswered commands, and all later ones, to the leader of a term. It does nothing if a later leader is known.
+// connect sends the unanswered commands, and all later ones, to the leader of a term. It does nothing if a later leader
+// is known.
 func (c *clients) connect(l link, term int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -144,7 +156,8 @@ func (c *clients) awaitLeader(ctx context.Context) error {
 	}
 }
 
-// giveUpOnLeader fails everything that waits for an answer with ErrNoLeader. Releases are still resent to the next leader.
+// giveUpOnLeader fails everything that waits for an answer with ErrNoLeader. Releases are still resent to the next
+// leader.
 func (c *clients) giveUpOnLeader() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -154,8 +167,8 @@ func (c *clients) giveUpOnLeader() {
 	}
 }
 
-// flush waits until the leader has answered the cancels and releases so far, for flushMax at most. If those were lost, their permits
-// would stay taken until their TTL. The ping is answered after all earlier commands.
+// flush waits until the leader has answered the cancels and releases so far, for flushMax at most. If those were lost,
+// their permits would stay taken until their TTL. The ping is answered after all earlier commands.
 func (c *clients) flush() {
 	ctx, cancel := context.WithTimeout(context.Background(), flushMax)
 	defer cancel()
@@ -179,7 +192,8 @@ func (c *clients) close() {
 	c.endAll(ErrClosed)
 }
 
-// endAll fails all commands that somebody waits for, and all requests whose leases this replica renews. The caller holds mu.
+// endAll fails all commands that somebody waits for, and all requests whose leases this replica renews. The caller
+// holds mu.
 func (c *clients) endAll(err error) {
 	for _, n := range slices.Sorted(maps.Keys(c.unanswered)) {
 		sent := c.unanswered[n]
@@ -199,8 +213,8 @@ func (c *clients) endAll(err error) {
 	}
 }
 
-// send sends a command to the leader, now or once there is one, and returns its number. If the engine is closed or has given up on a
-// leader, and done is not nil, it calls done with the error and returns 0. The caller holds mu.
+// send sends a command to the leader, now or once there is one, and returns its number. If the engine is closed or has
+// given up on a leader, and done is not nil, it calls done with the error and returns 0. The caller holds mu.
 func (c *clients) send(command command, done func(*answer, error)) int64 {
 	if done != nil && (c.leaderless || c.closed) {
 		err := ErrNoLeader
@@ -273,14 +287,16 @@ func (c *clients) ping() {
 	c.pinger.Reset(pingEvery)
 }
 
-// clock is an upper bound of the leader's clock. An answer may be read late, so the time in it is not enough. Say a command is sent at
-// 100 s on this machine's clock, and its answer shows 5,000 s. Then the leader is at most 4,900 s ahead.
+// clock is an upper bound of the leader's clock. An answer may be read late, so the time in it is not enough. Say a
+// command is sent at 100 s on this machine's clock, and its answer shows 5,000 s. Then the leader is at most 4,900 s
+// ahead.
 type clock struct {
 	ahead time.Duration // ahead is how far the leader's clock is ahead of this machine's, at most.
 	at    time.Duration // at is when that was learned, or 0 if no leader has answered yet.
 }
 
-// learn updates the bound from an answer. The command went out at sent, and the leader's clock showed the time shown after that.
+// learn updates the bound from an answer. The command went out at sent, and the leader's clock showed the time shown
+// after that.
 func (c *clock) learn(sent, now, shown time.Duration) {
 	ahead := shown - sent
 	tighter := ahead < c.latest(now)-now
@@ -290,8 +306,8 @@ func (c *clock) learn(sent, now, shown time.Duration) {
 	}
 }
 
-// latest returns the latest time that the leader's clock may show now, or 0 if no leader has answered yet. It assumes that clocks drift
-// apart by a thousandth at most.
+// latest returns the latest time that the leader's clock may show now, or 0 if no leader has answered yet. It assumes
+// that clocks drift apart by a thousandth at most.
 func (c *clock) latest(now time.Duration) time.Duration {
 	if c.at == 0 {
 		return 0
@@ -299,7 +315,8 @@ func (c *clock) latest(now time.Duration) time.Duration {
 	return now + c.ahead + (now-c.at)/1000
 }
 
-// leaseForClient adds what a holder needs to a lease: its lease string, how long to trust it and when to renew it. The caller holds mu.
+// leaseForClient adds what a holder needs to a lease: its lease string, how long to trust it and when to renew it. The
+// caller holds mu.
 func (c *clients) leaseForClient(l *semaphore.Lease) *Lease {
 	t := &Lease{Lease: *l, Secret: leaseString(keyring(c.secret()).of(l.Fence), l.ID), Validity: Never, RenewAfter: Never}
 	t.Clock = c.clock.latest(c.now())

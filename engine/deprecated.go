@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// isFormat1Lease reports whether text is a lease string that release 0.1 issued. A migrated cluster keeps that release's
-// secret. The signature covers the semaphore, which programs of that release always name.
+// isFormat1Lease reports whether text is a lease string that release 0.1 issued. A migrated cluster keeps that
+// release's secret. The signature covers the semaphore, which programs of that release always name.
 func isFormat1Lease(secret, semaphoreName, text string) bool {
 	id, signature, _ := strings.Cut(text, ".")
 	h := hmac.New(sha256.New, []byte(secret))

@@ -8,13 +8,15 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Guard is asked about each lease that an operator is about to end, in the same step of the leader's loop. It must be quick, and must
-// not change the lease. That of a request in line has no Fence. If it returns an error, nothing changes and the operator gets that error.
+// Guard is asked about each lease that an operator is about to end, in the same step of the leader's loop. It must be
+// quick, and must not change the lease. That of a request in line has no Fence. If it returns an error, nothing changes
+// and the operator gets that error.
 type Guard func(*semaphore.Lease) error
 
 func unguarded(*semaphore.Lease) error { return nil }
 
-// Delete removes a semaphore. If it has holders, Delete fails with semaphore.ErrInUse unless breaking is set, which ends their leases.
+// Delete removes a semaphore. If it has holders, Delete fails with semaphore.ErrInUse unless breaking is set, which
+// ends their leases.
 func (e *Engine) Delete(ctx context.Context, name string, c Condition, breaking bool) error {
 	return e.DeleteIf(ctx, name, c, breaking, unguarded)
 }
@@ -52,7 +54,8 @@ func (e *Engine) BreakIf(ctx context.Context, semaphoreName, id, reason string, 
 	})
 }
 
-// Revoke tells the holder of a lease to stop and renews it no more, or removes a request from the line; see semaphore.State.Revoke.
+// Revoke tells the holder of a lease to stop and renews it no more, or removes a request from the line; see
+// semaphore.State.Revoke.
 func (e *Engine) Revoke(ctx context.Context, semaphoreName, id, reason string) (LeaseInfo, error) {
 	return e.RevokeIf(ctx, semaphoreName, id, reason, unguarded)
 }

@@ -39,7 +39,8 @@ type Engine struct {
 	leading *leader    // leading is nil unless this replica leads.
 }
 
-// Open starts an engine. It returns at once; Ready tells when it can serve. It fails on a configuration that cannot work.
+// Open starts an engine. It returns at once; Ready tells when it can serve. It fails on a configuration that cannot
+// work.
 func Open(cfg Config) (*Engine, error) {
 	if cfg.MaxSemaphores == 0 {
 		cfg.MaxSemaphores = maxSemaphoresDefault
@@ -70,8 +71,8 @@ func Open(cfg Config) (*Engine, error) {
 	return e, nil
 }
 
-// Drain announces that this replica is about to disconnect its clients and Close. If it leads, the next leader expects their waiting
-// requests to come back.
+// Drain announces that this replica is about to disconnect its clients and Close. If it leads, the next leader expects
+// their waiting requests to come back.
 func (e *Engine) Drain() {
 	if l := e.leader(); l != nil {
 		l.push(item{step: func(time.Duration) { l.state.Drain() }})
@@ -116,8 +117,8 @@ func (e *Engine) Leaderless() bool {
 // Nodes returns the state of each node.
 func (e *Engine) Nodes() []NodeStatus { return e.quorum.Nodes() }
 
-// Recover gives up nodes that are lost for good, by name, so that the others may start without them. Use it only when the
-// lost nodes will never come back with their data: what they alone knew is gone.
+// Recover gives up nodes that are lost for good, by name, so that the others may start without them. Use it only when
+// the lost nodes will never come back with their data: what they alone knew is gone.
 func (e *Engine) Recover(ctx context.Context, without []string) error {
 	if err := e.quorum.Recover(ctx, without); err != nil {
 		return err

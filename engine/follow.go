@@ -9,18 +9,21 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// This file has both ends of the connection between a follower and the leader. The follower learns from the nodes who leads, dials
-// that replica, and sends its commands (follow). The leader puts them into its inbox and sends the answers back (Serve).
+// This file has both ends of the connection between a follower and the leader. The follower learns from the nodes who
+// leads, dials that replica, and sends its commands (follow). The leader puts them into its inbox and sends the answers
+// back (Serve).
 //
-// Say the leader's process is killed. The follower's connection breaks, and its next dial is refused. It reports that to package quorum
-// as a suspicion, which speeds up the election, and connects to the winner.
+// Say the leader's process is killed. The follower's connection breaks, and its next dial is refused. It reports that
+// to package quorum as a suspicion, which speeds up the election, and connects to the winner.
 
 const (
 	redialMin = 5 * time.Millisecond
 	redialMax = 100 * time.Millisecond
-	// suspectWithin is how soon after a broken connection a refused dial means that the leader has died. See quorum.Replica.Suspect.
+	// suspectWithin is how soon after a broken connection a refused dial means that the leader has died. See
+	// quorum.Replica.Suspect.
 	suspectWithin = time.Second
-	// followerSilenceMax is how long the leader waits for a message. Then it disconnects the follower and passes over its waiters.
+	// followerSilenceMax is how long the leader waits for a message. Then it disconnects the follower and passes over
+	// its waiters.
 	followerSilenceMax = 2 * pingEvery
 	cutOffAfter        = 3 * pingEvery
 	contactEvery       = 100 * time.Millisecond
@@ -51,7 +54,8 @@ func (e *Engine) follow(ctx context.Context) {
 			e.quorum.Suspect(leader)
 		}
 		if err != nil && ctx.Err() == nil {
-			if text := err.Error(); text != lastError { // The dial is retried ten times a second, so only a new error is logged.
+			// The dial is retried ten times a second, so only a new error is logged.
+			if text := err.Error(); text != lastError {
 				e.cfg.Log.Warn("no connection to the leader", "leader", leader.Announce, "error", err)
 				lastError = text
 			}
@@ -99,8 +103,8 @@ func (e *Engine) followOne(ctx context.Context, leader Leader) (answered bool, _
 	}
 }
 
-// awaitSuccessor returns when the nodes name another leader, or ctx ends. That they name none is not enough: a replica that has lost
-// the nodes can still serve through the leader.
+// awaitSuccessor returns when the nodes name another leader, or ctx ends. That they name none is not enough: a replica
+// that has lost the nodes can still serve through the leader.
 func (e *Engine) awaitSuccessor(ctx context.Context, leader Leader) {
 	for ctx.Err() == nil {
 		named, changed := e.quorum.Leader()
@@ -117,8 +121,8 @@ func (e *Engine) awaitSuccessor(ctx context.Context, leader Leader) {
 // Serve answers another replica over its connection as long as this one leads. It returns when the connection ends.
 func (e *Engine) Serve(conn Conn, replica string) error { return e.ServeTerm(conn, replica, 0) }
 
-// ServeTerm is Serve for a replica that was authenticated in the given term, as [Engine.Leader] reports it. It returns ErrNotLeader if a
-// later term has begun, because the secret may have been replaced since. A term of 0 stands for any.
+// ServeTerm is Serve for a replica that was authenticated in the given term, as [Engine.Leader] reports it. It returns
+// ErrNotLeader if a later term has begun, because the secret may have been replaced since. A term of 0 stands for any.
 func (e *Engine) ServeTerm(conn Conn, replica string, term int64) error {
 	sender := newSender(conn)
 	defer sender.close()
@@ -147,8 +151,8 @@ func (e *Engine) ServeTerm(conn Conn, replica string, term int64) error {
 	}
 }
 
-// loadedLeader is like leader, but waits while this replica is elected and still loads the state. Meanwhile it sends empty answers, so
-// that the follower does not take it for dead.
+// loadedLeader is like leader, but waits while this replica is elected and still loads the state. Meanwhile it sends
+// empty answers, so that the follower does not take it for dead.
 func (e *Engine) loadedLeader(follower *sender) *leader {
 	for waited := redialMin; ; waited += redialMin {
 		elected, _ := e.quorum.Leader()
@@ -162,11 +166,13 @@ func (e *Engine) loadedLeader(follower *sender) *leader {
 	}
 }
 
-// CutOff reports that no leader has answered this replica for 3 s, while other replicas may have one: its clients should try them.
-// It is false during an election, however long, and for a replica that has never been connected to another.
+// CutOff reports that no leader has answered this replica for 3 s, while other replicas may have one: its clients
+// should try them. It is false during an election, however long, and for a replica that has never been connected to
+// another.
 func (e *Engine) CutOff() bool { return e.cutOff.Load() }
 
-// watchContact keeps CutOff up to date. It counts ticks, so a pause of this process is not taken for the leader's silence.
+// watchContact keeps CutOff up to date. It counts ticks, so a pause of this process is not taken for the leader's
+// silence.
 func (e *Engine) watchContact(ctx context.Context) {
 	tick := time.NewTicker(contactEvery)
 	defer tick.Stop()

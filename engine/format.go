@@ -12,33 +12,42 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// These are the first storage formats with a feature that the engine's caller provides. Compare them with [Engine.Format].
+// These are the first storage formats with a feature that the engine's caller provides. Compare them with
+// [Engine.Format].
 const (
-	FormatHistory       = storage.FormatHistory       // The acts of operators are stored.
-	FormatKeyring       = storage.FormatKeyring       // The signing secret can be replaced.
-	FormatRealms        = storage.FormatRealms        // Signed tokens have realms.
-	FormatLenientConfig = storage.FormatLenientConfig // The configuration of a built-in policy need not be in its plain spelling.
+	// The acts of operators are stored.
+	FormatHistory = storage.FormatHistory
+	// The signing secret can be replaced.
+	FormatKeyring = storage.FormatKeyring
+	// Signed tokens have realms.
+	FormatRealms = storage.FormatRealms
+	// The configuration of a built-in policy need not be in its plain spelling.
+	FormatLenientConfig = storage.FormatLenientConfig
 )
 
 // peersConnectWithin is how long after an election every running replica has connected to the new leader.
 const peersConnectWithin = 2 * time.Second
 
-// version opens every connection to a leader. Messages are versioned by the storage format. A replica that sends none knows format 2.
+// version opens every connection to a leader. Messages are versioned by the storage format. A replica that sends none
+// knows format 2.
 type version struct {
-	Format int `json:"format"` // Format is the format of the messages that follow: the cluster's, as the replica sees it.
-	Newest int `json:"newest"` // Newest is the newest format that the replica's release knows.
+	// Format is the format of the messages that follow: the cluster's, as the replica sees it.
+	Format int `json:"format"`
+	// Newest is the newest format that the replica's release knows.
+	Newest int `json:"newest"`
 }
 
 // Format returns the cluster's storage format, on any replica; 0 until a node has shown it. A cluster stays below
 // quorum.NewestFormat until FinishUpgrade.
 func (e *Engine) Format() int { return e.quorum.Format() }
 
-// Failed is closed when the engine has stopped for a reason that only an operator can remove, such as damaged data. Ready returns it.
+// Failed is closed when the engine has stopped for a reason that only an operator can remove, such as damaged data.
+// Ready returns it.
 func (e *Engine) Failed() <-chan struct{} { return e.quorum.Failed() }
 
-// FinishUpgrade switches the cluster to the newest storage format, after which older releases cannot use it. It returns once a leader
-// serves in that format. It fails with ErrNotLeader on other replicas, and with an *Error of the kind upgrade_required while a
-// replica of an older release is connected.
+// FinishUpgrade switches the cluster to the newest storage format, after which older releases cannot use it. It returns
+// once a leader serves in that format. It fails with ErrNotLeader on other replicas, and with an *Error of the kind
+// upgrade_required while a replica of an older release is connected.
 func (e *Engine) FinishUpgrade(ctx context.Context) error {
 	l := e.leader()
 	if l == nil {
@@ -79,7 +88,8 @@ func (l *leader) outdatedPeers() (n int) {
 	return n
 }
 
-// checkVersion notes the version at the start of a peer's message, and refuses a format that this release does not know.
+// checkVersion notes the version at the start of a peer's message, and refuses a format that this release does not
+// know.
 func (l *leader) checkVersion(p *peer, commands []command) error {
 	if len(commands) == 0 || commands[0].Version == nil {
 		return nil
@@ -100,8 +110,9 @@ var errUnknownCommand = &semaphore.Error{Kind: semaphore.ErrUpgradeRequired.Kind
 
 // load takes over the state with which the reign began.
 func (l *leader) load() error {
-	// Fences follow the nodes' clock, 2^21 a second, so they also grow when the store is replaced by an empty or an older one. Terms
-	// run ahead of that clock when elections follow quickly, and count only when the last fence may be lost.
+	// Fences follow the nodes' clock, 2^21 a second, so they also grow when the store is replaced by an empty or an
+	// older one. Terms run ahead of that clock when elections follow quickly, and count only when the last fence may be
+	// lost.
 	now := l.reign.Time()
 	term := int64(0)
 	if l.reign.Why() == "cold_start" {

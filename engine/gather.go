@@ -10,16 +10,16 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// Most waiters are not stored, so a new leader begins without them and the replicas resend them. If it granted at once, the replica that
-// reconnects first would win, whoever had waited longest. So a reign begins with a short gathering, in which semaphores that had
-// waiters grant nothing.
+// Most waiters are not stored, so a new leader begins without them and the replicas resend them. If it granted at once,
+// the replica that reconnects first would win, whoever had waited longest. So a reign begins with a short gathering, in
+// which semaphores that had waiters grant nothing.
 //
-// Say the last leader had the followers b and c, and b now leads. b reads from followersKey that c is to be expected. c connects,
-// resends its commands, and sends CaughtUp. Then b serves all waiters in their old order. If c does not come within
-// peersConnectWithin, b goes on without it.
+// Say the last leader had the followers b and c, and b now leads. b reads from followersKey that c is to be expected. c
+// connects, resends its commands, and sends CaughtUp. Then b serves all waiters in their old order. If c does not come
+// within peersConnectWithin, b goes on without it.
 
-// followersKey lists the replicas that are connected to the leader, so that the next one knows whose waiters to expect. It is stored
-// from format 4 on.
+// followersKey lists the replicas that are connected to the leader, so that the next one knows whose waiters to expect.
+// It is stored from format 4 on.
 const followersKey = quorum.KeyFollowers
 
 // A new leader waits at least this long for the clients of the last one to reconnect.

@@ -13,7 +13,8 @@ import (
 type (
 	// HistoryEntry is what one lease held of one semaphore, and when. Its slices and maps must not be changed.
 	HistoryEntry = history.Entry
-	// HistoryGap is a time, From and To, in which leases ended that may be missing: their leader failed before it stored them.
+	// HistoryGap is a time, From and To, in which leases ended that may be missing: their leader failed before it
+	// stored them.
 	HistoryGap = history.Gap
 )
 
@@ -33,7 +34,8 @@ type History struct {
 	Now           time.Time
 	CompleteSince time.Time    // All leases that were held since CompleteSince are known, except in Gaps.
 	Gaps          []HistoryGap // Gaps has the gaps after CompleteSince and the filter's Since.
-	// Stored is false if leases that end now are lost with this leader, because of format 2 or because the nodes are low on memory.
+	// Stored is false if leases that end now are lost with this leader, because of format 2 or because the nodes are
+	// low on memory.
 	Stored bool
 }
 

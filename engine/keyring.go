@@ -14,14 +14,15 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// keyring is the cluster's secret and, from format 4, the replaced ones that signed leases which may still be held. These follow the
-// newest first, each with the last fence that it signed: "NEW,OLD:900,OLDER:400". After a loss of data, quorum/loss.go reads and
-// writes this form too.
+// keyring is the cluster's secret and, from format 4, the replaced ones that signed leases which may still be held.
+// These follow the newest first, each with the last fence that it signed: "NEW,OLD:900,OLDER:400". After a loss of
+// data, quorum/loss.go reads and writes this form too.
 type keyring string
 
 func (e *Engine) keyring() keyring { return keyring(e.quorum.Secret()) }
 
-// mayBeOutdated reports whether the leader may have a newer secret than k. Only a replica that has it can connect to the leader.
+// mayBeOutdated reports whether the leader may have a newer secret than k. Only a replica that has it can connect to
+// the leader.
 func (e *Engine) mayBeOutdated(k keyring) bool {
 	e.clients.mu.Lock()
 	defer e.clients.mu.Unlock()
@@ -76,9 +77,9 @@ func (k keyring) rotated(state *semaphore.State, now time.Duration) string {
 	return fmt.Sprintf("%s,%s:%d%s", rand.Text(), k.current(), state.Fence(), kept)
 }
 
-// RotateSecret replaces the secret behind Sign. The old one then verifies only the lease strings of earlier grants. It includes an
-// election, and returns once a leader serves again. Errors are ErrNotLeader, and below format 4 one of the kind upgrade_required.
-// After any other error the secret may have been replaced; calling it again does no harm.
+// RotateSecret replaces the secret behind Sign. The old one then verifies only the lease strings of earlier grants. It
+// includes an election, and returns once a leader serves again. Errors are ErrNotLeader, and below format 4 one of the
+// kind upgrade_required. After any other error the secret may have been replaced; calling it again does no harm.
 func (e *Engine) RotateSecret(ctx context.Context) error {
 	if format := e.Format(); format > 0 && format < storage.FormatKeyring {
 		return &Error{Kind: semaphore.ErrUpgradeRequired.Kind, Detail: "replacing the secret needs storage format 4: upgrade all servers, then run `permitd upgrade finish`"}

@@ -7,9 +7,9 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Release releases a lease except for keep of its permits, so 0 releases all. secret is its Lease.Secret. semaphoreName must be one of
-// the lease's semaphores, or "" to skip that check. Repeating the call returns the same answer. If ctx ends, Release returns but the
-// release goes on.
+// Release releases a lease except for keep of its permits, so 0 releases all. secret is its Lease.Secret. semaphoreName
+// must be one of the lease's semaphores, or "" to skip that check. Repeating the call returns the same answer. If ctx
+// ends, Release returns but the release goes on.
 func (e *Engine) Release(ctx context.Context, semaphoreName, secret string, keep int) (Released, error) {
 	return e.ReleaseWith(ctx, semaphoreName, secret, keep, Usage{})
 }
@@ -19,7 +19,8 @@ func (e *Engine) ReleaseWith(ctx context.Context, semaphoreName, secret string, 
 	return wait(ctx, nil, func(done func(Released, error)) { e.ReleaseWithThen(semaphoreName, secret, keep, u, done) })
 }
 
-// ReleaseThen is Release without the wait. done is called under locks of the engine: it must not block, nor call the engine.
+// ReleaseThen is Release without the wait. done is called under locks of the engine: it must not block, nor call the
+// engine.
 func (e *Engine) ReleaseThen(semaphoreName, secret string, keep int, done func(Released, error)) {
 	e.ReleaseWithThen(semaphoreName, secret, keep, Usage{}, done)
 }
@@ -29,8 +30,8 @@ func (e *Engine) ReleaseWithThen(semaphoreName, secret string, keep int, u Usage
 	e.ReleaseCallThen(semaphoreName, secret, "", keep, u, done)
 }
 
-// ReleaseCallThen is ReleaseWithThen for the call with this ID. If another call with Acquire.ExclusiveKey has taken the lease over,
-// nothing changes and the error is semaphore.ErrMoved.
+// ReleaseCallThen is ReleaseWithThen for the call with this ID. If another call with Acquire.ExclusiveKey has taken the
+// lease over, nothing changes and the error is semaphore.ErrMoved.
 func (e *Engine) ReleaseCallThen(semaphoreName, secret, callID string, keep int, u Usage, done func(Released, error)) {
 	sendLeaseCommand(e, semaphoreName, secret, func(ref semaphore.Ref) command {
 		ref.Call.ID = callID
@@ -50,8 +51,8 @@ func (e *Engine) RenewThen(semaphoreName, secret string, ttl time.Duration, done
 	}, func(a *answer) Lease { return *e.clients.leaseForClient(a.Lease) }, done)
 }
 
-// sendLeaseCommand sends a command about the lease whose lease string is secret. done is called with what result takes from the answer,
-// or with an error.
+// sendLeaseCommand sends a command about the lease whose lease string is secret. done is called with what result takes
+// from the answer, or with an error.
 func sendLeaseCommand[T any](e *Engine, semaphoreName, secret string, makeCommand func(ref semaphore.Ref) command, result func(*answer) T, done func(T, error)) {
 	var none T
 	ref, err := e.leaseRef(semaphoreName, secret)

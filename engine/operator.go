@@ -10,7 +10,8 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// do runs a step in the leader's loop and returns its result. If changes is set, it returns only once the step's round is committed.
+// do runs a step in the leader's loop and returns its result. If changes is set, it returns only once the step's round
+// is committed.
 func do[T any](ctx context.Context, e *Engine, changes bool, step func(l *leader, now time.Duration) (T, error)) (none T, _ error) {
 	l := e.leader()
 	if l == nil {
@@ -52,8 +53,8 @@ func (e *Engine) Semaphore(ctx context.Context, name string) (Semaphore, error) 
 	return do(ctx, e, false, func(l *leader, now time.Duration) (Semaphore, error) { return l.state.Semaphore(now, name) })
 }
 
-// Semaphores lists up to count semaphores with the prefix whose names come after a name, in byte order. more says that there are
-// others behind them. It leaves out the idle names of templates of which only balances are kept.
+// Semaphores lists up to count semaphores with the prefix whose names come after a name, in byte order. more says that
+// there are others behind them. It leaves out the idle names of templates of which only balances are kept.
 func (e *Engine) Semaphores(ctx context.Context, prefix, after string, count int) (list []Semaphore, more bool, err error) {
 	p, err := do(ctx, e, false, func(l *leader, now time.Duration) (p page[Semaphore], _ error) {
 		p.list, p.more = l.state.Semaphores(now, prefix, after, count)
@@ -62,8 +63,8 @@ func (e *Engine) Semaphores(ctx context.Context, prefix, after string, count int
 	return p.list, p.more, err
 }
 
-// AllSemaphores is like Semaphores, but also lists the idle names of templates of which only balances are kept. There may be millions
-// of them.
+// AllSemaphores is like Semaphores, but also lists the idle names of templates of which only balances are kept. There
+// may be millions of them.
 func (e *Engine) AllSemaphores(ctx context.Context, prefix, after string, count int) (list []Semaphore, more bool, err error) {
 	p, err := do(ctx, e, false, func(l *leader, now time.Duration) (p page[Semaphore], _ error) {
 		p.list, p.more = l.state.AllSemaphores(now, prefix, after, count)
@@ -115,8 +116,8 @@ func (e *Engine) Waiter(ctx context.Context, id string) (semaphore.WaiterDetail,
 // BatchMax bounds the values of one Change, in bytes.
 const BatchMax = 512 << 10
 
-// Read returns the values whose keys have a prefix. Values are part of the state beside semaphores: policies and their modules,
-// under keys that begin with "policy/" or "module/", and what operators did, under ActsPrefix.
+// Read returns the values whose keys have a prefix. Values are part of the state beside semaphores: policies and their
+// modules, under keys that begin with "policy/" or "module/", and what operators did, under ActsPrefix.
 func (e *Engine) Read(ctx context.Context, prefix string) (map[string]string, error) {
 	return do(ctx, e, false, func(l *leader, _ time.Duration) (map[string]string, error) {
 		found := map[string]string{}
@@ -129,9 +130,10 @@ func (e *Engine) Read(ctx context.Context, prefix string) (map[string]string, er
 	})
 }
 
-// Change atomically changes the values that Read returns. next reads the present values and returns the entries to write, where an
-// empty value deletes its key. The values may have BatchMax bytes in all. next runs in the leader's loop and must be quick. Change
-// returns when the entries are committed. If next fails, nothing is changed and Change returns that error.
+// Change atomically changes the values that Read returns. next reads the present values and returns the entries to
+// write, where an empty value deletes its key. The values may have BatchMax bytes in all. next runs in the leader's
+// loop and must be quick. Change returns when the entries are committed. If next fails, nothing is changed and Change
+// returns that error.
 func (e *Engine) Change(ctx context.Context, next func(read func(key string) string) ([]Entry, error)) error {
 	_, err := do(ctx, e, true, func(l *leader, _ time.Duration) (struct{}, error) {
 		entries, err := next(func(key string) string { return l.values[key] })

@@ -19,7 +19,8 @@ const ActsPrefix = "h/a/"
 
 const (
 	timelineKey = "h/timeline"
-	// unsavedKey has the end of the first lease that is not stored yet. A new leader that finds it knows that the history has a gap.
+	// unsavedKey has the end of the first lease that is not stored yet. A new leader that finds it knows that the
+	// history has a gap.
 	unsavedKey = "h/unsaved"
 
 	saveAfter = 3 * time.Second
@@ -31,8 +32,8 @@ const (
 	recordingMax = 200_000
 )
 
-// recorder keeps the lease history of one reign. The leader's loop only queues the leases that end. A goroutine of the recorder
-// encodes them, stores them and answers queries.
+// recorder keeps the lease history of one reign. The leader's loop only queues the leases that end. A goroutine of the
+// recorder encodes them, stores them and answers queries.
 type recorder struct {
 	leader *leader
 	jobs   chan func()
@@ -232,7 +233,8 @@ func (r *recorder) inLoop(step func(now time.Duration, done func())) error {
 	return err
 }
 
-// drain moves the queue into the log. also, if not nil, runs in the leader's loop at the instant when the queue is taken.
+// drain moves the queue into the log. also, if not nil, runs in the leader's loop at the instant when the queue is
+// taken.
 func (r *recorder) drain(also func(now time.Duration)) error {
 	spans := r.spare
 	r.spare = nil
@@ -304,8 +306,8 @@ func (r *recorder) flush() {
 	}
 }
 
-// windDown stores the whole history. The caller must end the reign next: from now on this leader leaves commands unanswered, so that
-// no more leases end, and the replicas repeat them to the next leader.
+// windDown stores the whole history. The caller must end the reign next: from now on this leader leaves commands
+// unanswered, so that no more leases end, and the replicas repeat them to the next leader.
 func (l *leader) windDown() {
 	l.recorder.flush() // This stores most of it while grants go on.
 	l.windingDown.Store(true)

@@ -8,12 +8,13 @@ import (
 const (
 	// renewalsAtOnce is how many renewals are sent before others get the lock.
 	renewalsAtOnce = 128
-	// renewalLeadMax is how much earlier a lease is renewed so that it shares a write with another. A TTL under 3 s allows a thirtieth.
+	// renewalLeadMax is how much earlier a lease is renewed so that it shares a write with another. A TTL under 3 s
+	// allows a thirtieth.
 	renewalLeadMax = 100 * time.Millisecond
 )
 
-// renewals is a heap of the leases that a replica renews, by when they are due. A timer for each lease would start a goroutine for each,
-// and after a failover all are due together. clients.mu guards it.
+// renewals is a heap of the leases that a replica renews, by when they are due. A timer for each lease would start a
+// goroutine for each, and after a failover all are due together. clients.mu guards it.
 type renewals struct {
 	heap  []*Request
 	timer *time.Timer // timer calls clients.renewDue.
@@ -72,7 +73,8 @@ func (c *clients) renewDue() {
 	}
 }
 
-// renewSome sends a renewal that is due, and takes along those that are nearly due. Otherwise each idle lease would get writes of its own.
+// renewSome sends a renewal that is due, and takes along those that are nearly due. Otherwise each idle lease would get
+// writes of its own.
 func (c *clients) renewSome() (more bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -15,8 +15,8 @@ func (e *Engine) Snapshot(ctx context.Context) (quorum.Image, error) {
 	return do(ctx, e, true, func(l *leader, _ time.Duration) (quorum.Image, error) { return l.reign.Snapshot(), nil })
 }
 
-// RestoreWait returns how long leases that are missing from these records can last: the largest ttl_max of a semaphore or a
-// template, or its default of one hour if there is none. Leases without a TTL can last longer.
+// RestoreWait returns how long leases that are missing from these records can last: the largest ttl_max of a semaphore
+// or a template, or its default of one hour if there is none. Leases without a TTL can last longer.
 func RestoreWait(records map[string]string) time.Duration {
 	state := semaphore.New(len(records))
 	_ = state.Load(0, 0, records) // Load keeps the usable records, also when it fails.

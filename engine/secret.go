@@ -24,8 +24,8 @@ func newID() string {
 	return encoding.EncodeToString(b[:])
 }
 
-// Sign signs a text with the cluster's secret, so that every replica can Verify it. use names the purpose: a signature for one use is
-// not valid for another. Sign returns nil until the secret has been read from the nodes.
+// Sign signs a text with the cluster's secret, so that every replica can Verify it. use names the purpose: a signature
+// for one use is not valid for another. Sign returns nil until the secret has been read from the nodes.
 func (e *Engine) Sign(use string, text []byte) []byte {
 	secret := e.keyring().current()
 	if secret == "" {
@@ -34,8 +34,8 @@ func (e *Engine) Sign(use string, text []byte) []byte {
 	return sign(nil, secret, use, text)
 }
 
-// Verify reports whether Sign has made a signature with the present secret. The error is ErrNoLeader if this replica cannot tell: it
-// may not know that secret yet.
+// Verify reports whether Sign has made a signature with the present secret. The error is ErrNoLeader if this replica
+// cannot tell: it may not know that secret yet.
 func (e *Engine) Verify(use string, text, signature []byte) (bool, error) {
 	keys := e.keyring()
 	for secret, last := range keys.all() {
@@ -103,9 +103,9 @@ func (e *Engine) leaseRef(semaphoreName, text string) (semaphore.Ref, error) {
 	return semaphore.Ref{}, &semaphore.Error{Kind: semaphore.ErrUnknownLease.Kind, Detail: "invalid lease: pass `lease` from a grant of this cluster, not `id`"}
 }
 
-// placeString signs when a request got in line and when the place was issued, together with the request's semaphores. It also has the
-// request's key, or its ID if it has no key. Whoever comes back with the place counts as that request, so one place cannot get many
-// leases.
+// placeString signs when a request got in line and when the place was issued, together with the request's semaphores.
+// It also has the request's key, or its ID if it has no key. Whoever comes back with the place counts as that request,
+// so one place cannot get many leases.
 func placeString(secret string, arrival, issued time.Duration, key string, wants []semaphore.Want) string {
 	place := append(strconv.AppendInt(make([]byte, 0, 256), int64(arrival), 36), '.')
 	place = append(strconv.AppendInt(place, int64(issued), 36), '.')

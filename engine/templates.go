@@ -7,7 +7,8 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// PutTemplate sets a template to exactly this definition; see semaphore.State.PutTemplate. created reports whether it is new.
+// PutTemplate sets a template to exactly this definition; see semaphore.State.PutTemplate. created reports whether it
+// is new.
 func (e *Engine) PutTemplate(ctx context.Context, pattern string, d Definition, c Condition, by string) (t semaphore.Template, created bool, err error) {
 	type put struct {
 		template semaphore.Template
@@ -41,7 +42,8 @@ func (e *Engine) Templates(ctx context.Context) ([]semaphore.Template, error) {
 // TemplateMeter is a Meter that tells the semaphores of templates apart.
 type TemplateMeter interface {
 	Meter
-	// OfTemplate returns the Meter for the semaphores of the template with this pattern. It is called for each of their events.
+	// OfTemplate returns the Meter for the semaphores of the template with this pattern. It is called for each of their
+	// events.
 	OfTemplate(pattern string) Meter
 }
 
@@ -55,8 +57,8 @@ func (l *leader) meterOf(name string) Meter {
 	return l.cfg.Meter
 }
 
-// SetPaused pauses or resumes a semaphore that a template defines, without declaring it. If ok is false, nothing has changed and the
-// caller must use Put. semaphore.State.SetPaused says when that happens, and lists the errors.
+// SetPaused pauses or resumes a semaphore that a template defines, without declaring it. If ok is false, nothing has
+// changed and the caller must use Put. semaphore.State.SetPaused says when that happens, and lists the errors.
 func (e *Engine) SetPaused(ctx context.Context, name string, paused bool, c Condition, by string) (s Semaphore, ok bool, err error) {
 	return e.SetPausedWith(ctx, name, paused, "", c, by)
 }

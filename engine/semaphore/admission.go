@@ -23,7 +23,8 @@ const (
 	semaphoreBytes = 1400
 )
 
-// Footprint estimates the bytes of a server's memory that the request takes while it waits, or a connection keeps its lease.
+// Footprint estimates the bytes of a server's memory that the request takes while it waits, or a connection keeps its
+// lease.
 func (a *Acquire) Footprint() int {
 	n := requestBytes + a.Holder.callFootprint() + 2*(len(a.Key)+len(a.Call.ID)+len(a.Holder.Name)+len(a.Supersede)+len(a.NestedIn)) + attributesFootprint(a.Attributes)
 	for _, want := range a.Wants {
@@ -89,16 +90,18 @@ func (s *State) footprint(sem *semaphore) int {
 	return 2*len(sem.name) + definitionFootprint(&sem.def)
 }
 
-// LimitMemory sets the limit of the Quota for the estimated bytes of waiters, leases and semaphores; 0: none. New ones that it does
-// not admit fail with ErrOverloaded. The balances of shares and of idle names get three quarters of it, see BalanceQuota.
+// LimitMemory sets the limit of the Quota for the estimated bytes of waiters, leases and semaphores; 0: none. New ones
+// that it does not admit fail with ErrOverloaded. The balances of shares and of idle names get three quarters of it,
+// see BalanceQuota.
 func (s *State) LimitMemory(bytes int) {
 	s.memoryMax = bytes
 	s.balances.Limit = bytes - bytes/4
 	s.memory.Limit = s.memoryLimit()
 }
 
-// memoryLimit returns that of LimitMemory plus the balances that exceed their quota, so that they keep nobody else out. A leader of an
-// earlier release, or with more memory, may have admitted them. Only a new leader raises the limit in this way.
+// memoryLimit returns that of LimitMemory plus the balances that exceed their quota, so that they keep nobody else out.
+// A leader of an earlier release, or with more memory, may have admitted them. Only a new leader raises the limit in
+// this way.
 func (s *State) memoryLimit() int {
 	if s.memoryMax == 0 {
 		return 0
@@ -106,8 +109,8 @@ func (s *State) memoryLimit() int {
 	return s.memoryMax + max(0, s.balances.Used()-s.balances.Ceiling())
 }
 
-// BalanceQuota returns the estimated bytes of the balances of shares and of idle names. At its limit, only requests that would add a
-// balance fail with ErrOverloaded.
+// BalanceQuota returns the estimated bytes of the balances of shares and of idle names. At its limit, only requests
+// that would add a balance fail with ErrOverloaded.
 func (s *State) BalanceQuota() QuotaStatus { return s.balances.Status() }
 
 // FreezeMemory is Quota.Freeze for that quota.
@@ -118,8 +121,9 @@ func (s *State) Quotas() (memory, semaphores QuotaStatus) {
 	return s.memory.Status(), s.created.Status()
 }
 
-// RefuseNew has requests fail with err that have not waited before; nil ends that. Light users still get the reserve of a Quota
-// whose limit is the size of the state when the refusals began. Tombstones do not count here: they are small on the nodes.
+// RefuseNew has requests fail with err that have not waited before; nil ends that. Light users still get the reserve of
+// a Quota whose limit is the size of the state when the refusals began. Tombstones do not count here: they are small on
+// the nodes.
 func (s *State) RefuseNew(err *Error) {
 	if s.refusal == nil {
 		s.refusalSize = s.memory.Used() - s.tombstoneMemory.Used()
@@ -147,8 +151,9 @@ func (s *State) admit(a *Acquire, size int) *Error {
 	return q.CheckMemory(user, size)
 }
 
-// admitBalances returns an error if a request would add a balance for which there is no room. Nobody can release a balance, and a
-// monthly quota keeps it for weeks. So callers who invent shares or names must not use up the memory of all others.
+// admitBalances returns an error if a request would add a balance for which there is no room. Nobody can release a
+// balance, and a monthly quota keeps it for weeks. So callers who invent shares or names must not use up the memory of
+// all others.
 func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
 	if a.Told == Never || s.balances.Admits(a.Holder.Principal, 1) {
 		return nil
@@ -171,7 +176,8 @@ func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
 	return nil
 }
 
-// isNewShare reports whether a share has budgets, but no balance, permits or waiters, and the definition does not name it.
+// isNewShare reports whether a share has budgets, but no balance, permits or waiters, and the definition does not name
+// it.
 func (s *State) isNewShare(sem *semaphore, share string) bool {
 	l := sem.def.LimitsOrNone()
 	_, named := l.ShareBudgets[share]
@@ -185,7 +191,8 @@ func (s *State) isNewName(sem *semaphore) bool {
 	return !exists && sem.def.HasBudgets() && s.ledger.Find(sem.name) == nil && s.firstShareBalance(sem.name) == nil
 }
 
-// makeRoomForSemaphores returns an error unless user may create n semaphores on use. It evicts idle ones of templates first.
+// makeRoomForSemaphores returns an error unless user may create n semaphores on use. It evicts idle ones of templates
+// first.
 func (s *State) makeRoomForSemaphores(user string, n int, needed []*semaphore) *Error {
 	q := &s.created
 	for n > 0 && q.Used()+s.idle.Used()+n > q.Limit {

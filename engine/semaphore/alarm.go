@@ -2,8 +2,9 @@ package semaphore
 
 import "time"
 
-// alarm is something to do at a time. One alarm can stand for many deadlines: if a semaphore's leases end at 10 s and 30 s, its alarm is
-// set to 10 s, and stays there when that lease is released. So it may fire early. fire must check what is due, and set the alarm again.
+// alarm is something to do at a time. One alarm can stand for many deadlines: if a semaphore's leases end at 10 s and
+// 30 s, its alarm is set to 10 s, and stays there when that lease is released. So it may fire early. fire must check
+// what is due, and set the alarm again.
 type alarm struct {
 	at       time.Duration
 	set      bool

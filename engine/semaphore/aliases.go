@@ -11,7 +11,8 @@ import (
 
 // These types are defined by the packages below this one, and are part of its API.
 type (
-	// Error says why a request was refused, for other reasons than that no permit was free. errors.Is compares its Kind.
+	// Error says why a request was refused, for other reasons than that no permit was free. errors.Is compares its
+	// Kind.
 	Error = apierror.Error
 
 	// Definition says what a semaphore is. Zero fields take their defaults.
@@ -20,10 +21,12 @@ type (
 	Pause = definition.Pause
 	// Binding ties a semaphore to a policy. The zero value is none.
 	Binding = definition.Binding
-	// Limits are the budgets, share overrides and slots of a Definition. They are shared, so never change them: make a copy.
+	// Limits are the budgets, share overrides and slots of a Definition. They are shared, so never change them: make a
+	// copy.
 	Limits = definition.Limits
 
-	// Budget is a token bucket that refills steadily by Amount in each Per, or a quota that has Amount anew in each Window.
+	// Budget is a token bucket that refills steadily by Amount in each Per, or a quota that has Amount anew in each
+	// Window.
 	Budget = budget.Budget
 	// BudgetStatus is a budget as it is now.
 	BudgetStatus = budget.BudgetStatus
@@ -40,7 +43,8 @@ type (
 	// NameCount says how often a share or a name was over a limit.
 	NameCount = observation.NameCount
 
-	// Quota counts what each user has of a resource of the server. Near its limit, the heaviest users are refused first.
+	// Quota counts what each user has of a resource of the server. Near its limit, the heaviest users are refused
+	// first.
 	Quota = quota.Quota
 	// Charge is an amount that counts against a Quota until it is released.
 	Charge = quota.Charge

@@ -13,21 +13,23 @@ import (
 
 // Package budget counts the tokens. This file tells it which budgets apply to whom.
 //
-// A semaphore holds its own balance, which is part of its usage record. The ledger keeps the balances that outlive their owners: that
-// of a share under shareKey, and that of an idle name of a template under the name.
+// A semaphore holds its own balance, which is part of its usage record. The ledger keeps the balances that outlive
+// their owners: that of a share under shareKey, and that of an idle name of a template under the name.
 
 // shareSeparator stands between the semaphore and the share in a key. No name contains it.
 const shareSeparator = "\t"
 
 // shareKey returns the key of a share's balance. With the share "" it is also the prefix of all of a semaphore.
 func shareKey(semaphore, share string) string {
-	if ValidText("share", share, 0, NameMax) != nil { // An attribute may be any text. One that is no valid name has the budgets of *.
+	// An attribute may be any text. One that is no valid name has the budgets of *.
+	if ValidText("share", share, 0, NameMax) != nil {
 		share = fmt.Sprintf("%s%x", shareSeparator, sha256.Sum256([]byte(share)))
 	}
 	return semaphore + shareSeparator + share
 }
 
-// rulesOfKey returns the budgets that apply to a balance of the ledger now; none if its semaphore and its template are gone.
+// rulesOfKey returns the budgets that apply to a balance of the ledger now; none if its semaphore and its template are
+// gone.
 func (s *State) rulesOfKey(key string) budget.Rules {
 	name, share, isShare := strings.Cut(key, shareSeparator)
 	d := &Definition{}
@@ -45,8 +47,8 @@ func (s *State) rulesOfKey(key string) budget.Rules {
 	return s.rules(d.LimitsOrNone().Budgets, lost)
 }
 
-// rules returns the rules for budgets whose semaphore or template has this date of a loss of data. A refill clears that date, and
-// formats before 4 have none.
+// rules returns the rules for budgets whose semaphore or template has this date of a loss of data. A refill clears that
+// date, and formats before 4 have none.
 func (s *State) rules(budgets map[string]Budget, lost int64) budget.Rules {
 	if lost == 0 && s.format >= storage.FormatLossDates {
 		return budget.Rules{Budgets: budgets}
@@ -96,7 +98,8 @@ func (s *State) prepaidBatch(r *request) int64 {
 	if batch == 0 || slices.ContainsFunc(r.lease.Permits, uncharged) {
 		return 0
 	}
-	for _, sem := range r.semaphores { // A share's prepayment outlasts an edit, which may have dropped another budget or a pause.
+	// A share's prepayment outlasts an edit, which may have dropped another budget or a pause.
+	for _, sem := range r.semaphores {
 		batch = max(batch, sem.editedInBatch)
 	}
 	if batch > s.Batch() {
@@ -105,7 +108,8 @@ func (s *State) prepaidBatch(r *request) int64 {
 	return batch
 }
 
-// firstShareBalance returns one of the balances that the ledger keeps for the shares of a semaphore; nil if there is none.
+// firstShareBalance returns one of the balances that the ledger keeps for the shares of a semaphore; nil if there is
+// none.
 func (s *State) firstShareBalance(name string) *budget.Balance {
 	for _, b := range s.ledger.Range(shareKey(name, ""), "") {
 		return b
@@ -113,9 +117,11 @@ func (s *State) firstShareBalance(name string) *budget.Balance {
 	return nil
 }
 
-// nextOwner returns the first name with a prefix that comes after another, and has a balance in the ledger; "" if there is none.
+// nextOwner returns the first name with a prefix that comes after another, and has a balance in the ledger; "" if there
+// is none.
 func (s *State) nextOwner(prefix, after string) string {
-	for key := range s.ledger.Range(prefix, after+"\n") { // The newline sorts behind the keys of the name's shares, and before each longer name.
+	// The newline sorts behind the keys of the name's shares, and before each longer name.
+	for key := range s.ledger.Range(prefix, after+"\n") {
 		name, _, _ := strings.Cut(key, shareSeparator)
 		return name
 	}
@@ -133,7 +139,8 @@ func (s *State) ownBalances(yield func(*budget.Balance) bool) {
 	s.semaphores.Scan(func(_ string, sem *semaphore) bool { return yield(&sem.budgets) })
 }
 
-// nextLedgerWork returns when the ledger is due. It waits for a sweep of the templates, which would restart its own sweep again and again.
+// nextLedgerWork returns when the ledger is due. It waits for a sweep of the templates, which would restart its own
+// sweep again and again.
 func (s *State) nextLedgerWork() time.Duration {
 	if s.templates.sweep.set {
 		return Never
@@ -141,8 +148,8 @@ func (s *State) nextLedgerWork() time.Duration {
 	return s.ledger.Next()
 }
 
-// SetTime tells what the wall clock shows at now, for calendar quotas. Call it before Load, and then about once a second.
-// Until then, the leader's clock counts from 1970.
+// SetTime tells what the wall clock shows at now, for calendar quotas. Call it before Load, and then about once a
+// second. Until then, the leader's clock counts from 1970.
 func (s *State) SetTime(now time.Duration, wall time.Time) {
 	moved := s.ledger.SetTime(now, wall)
 	if moved {
@@ -152,7 +159,8 @@ func (s *State) SetTime(now time.Duration, wall time.Time) {
 	}
 }
 
-// CalendarAhead returns how far in the future the windows of quotas lie, because a clock was wrong. They stay there until Refill.
+// CalendarAhead returns how far in the future the windows of quotas lie, because a clock was wrong. They stay there
+// until Refill.
 func (s *State) CalendarAhead(now time.Duration) time.Duration { return s.ledger.Ahead(now) }
 
 // rewindCalendar brings windows that lie in the future back to the present.

@@ -1,11 +1,12 @@
 package semaphore
 
-// Bundles only save time. Say 10,000 tenants each ask for a semaphore of their own, and for db and api, which all of them use. That makes
-// 10,000 subqueues, whose heads are candidates at db while db is full. When db has room and api is full, serve would move each head to
-// api, and a moment later move each one back.
+// Bundles only save time. Say 10,000 tenants each ask for a semaphore of their own, and for db and api, which all of
+// them use. That makes 10,000 subqueues, whose heads are candidates at db while db is full. When db has room and api is
+// full, serve would move each head to api, and a moment later move each one back.
 //
-// So subqueues that wait for the same widely used semaphores are bundled, and only the first of their heads is a candidate. One move
-// then does for all 10,000. A subqueue whose head waits for the tenant's own semaphore leaves the bundle, and holds nobody up.
+// So subqueues that wait for the same widely used semaphores are bundled, and only the first of their heads is a
+// candidate. One move then does for all 10,000. A subqueue whose head waits for the tenant's own semaphore leaves the
+// bundle, and holds nobody up.
 
 // bundle stands in for subqueues that have the same widely used semaphores, and wait for one of those.
 type bundle struct {
@@ -20,8 +21,9 @@ type bundle struct {
 // bundleMin is how many subqueues must need a semaphore for it to count as widely used.
 const bundleMin = 8
 
-// bundleName returns the name of the bundle for the subqueue with this head, or "" if the head is a candidate by itself. With fewer
-// than three semaphores a bundle would save nothing: all requests for the same two are in one subqueue already.
+// bundleName returns the name of the bundle for the subqueue with this head, or "" if the head is a candidate by
+// itself. With fewer than three semaphores a bundle would save nothing: all requests for the same two are in one
+// subqueue already.
 func bundleName(head *request) string {
 	if head == nil || len(head.semaphores) < 3 || head.awaitedAsHead().queue.subqueues.Len() < bundleMin {
 		return ""
@@ -53,7 +55,8 @@ func (s *State) openBundle(name string) *bundle {
 	return s.bundles[name]
 }
 
-// updateBundle makes the first head of a bundle its candidate, or drops a bundle that is empty. Call it after add and remove.
+// updateBundle makes the first head of a bundle its candidate, or drops a bundle that is empty. Call it after add and
+// remove.
 func (s *State) updateBundle(b *bundle) {
 	head, ok := b.heads.Min()
 	if !ok {

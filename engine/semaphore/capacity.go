@@ -8,11 +8,13 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// This file says whether a request fits into a semaphore, now (shortage) or ever (unservable, unaffordable). Say the limit is 10, 5 permits
-// are in use, 1 is cooling and 2 are reserved for an older request. Then 4 are available, and a younger request has room for 2. One that
-// wants 3 waits with CauseReserved, one that wants 5 with CausePermits, and one that wants 11 is refused.
+// This file says whether a request fits into a semaphore, now (shortage) or ever (unservable, unaffordable). Say the
+// limit is 10, 5 permits are in use, 1 is cooling and 2 are reserved for an older request. Then 4 are available, and a
+// younger request has room for 2. One that wants 3 waits with CauseReserved, one that wants 5 with CausePermits, and
+// one that wants 11 is refused.
 
-// shortage returns why r does not fit into a semaphore now, as an Obstacle.Cause; "" if it does. Whose turn it is does not matter here.
+// shortage returns why r does not fit into a semaphore now, as an Obstacle.Cause; "" if it does. Whose turn it is does
+// not matter here.
 func (s *State) shortage(sem *semaphore, r *request) string {
 	p := r.permits(sem)
 	ready, _ := sem.readyAt(r)
@@ -71,8 +73,8 @@ func (s *State) shareReadyAt(sem *semaphore, r *request) (time.Duration, budget.
 	return sem.payableAt(r, s.shareBalance(sem, share), resource{kind: ofShareBudget, share: share})
 }
 
-// Refuses returns the error with which a semaphore refuses a request of this weight however much is free, or nil. It looks at no other
-// semaphore of the request.
+// Refuses returns the error with which a semaphore refuses a request of this weight however much is free, or nil. It
+// looks at no other semaphore of the request.
 func Refuses(s *Semaphore, a *Acquire, weight int) *Error {
 	sem := &semaphore{name: s.Name, def: s.Definition}
 	p := Permits{Weight: weight, Share: shareName(&sem.def, &a.Holder, a.Attributes)}
@@ -148,7 +150,8 @@ func (sem *semaphore) unaffordable(share string, cost map[string]int64, allFree 
 	return err
 }
 
-// demand is the most that any request has asked for since a queue began. While that fits, a new definition need not look at each waiter.
+// demand is the most that any request has asked for since a queue began. While that fits, a new definition need not
+// look at each waiter.
 type demand struct {
 	weight int
 	cost   map[string]int64

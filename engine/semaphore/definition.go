@@ -12,8 +12,8 @@ import (
 )
 
 // Put declares a semaphore, or changes its definition to d as a whole. The same definition again changes nothing, and a
-// conditional change that is repeated is answered as it was first. A name that follows a template counts as absent and as created,
-// whether or not it is in use.
+// conditional change that is repeated is answered as it was first. A name that follows a template counts as absent and
+// as created, whether or not it is in use.
 func (s *State) Put(now time.Duration, at time.Time, name string, d Definition, c Condition, by string) (result Semaphore, created bool, err error) {
 	s.Expire(now)
 	if err := cmp.Or(ValidName(name), d.Validate()); err != nil {
@@ -45,7 +45,8 @@ func (s *State) Put(now time.Duration, at time.Time, name string, d Definition, 
 	d.Pause = s.pauseOf(&d, &sem.def, at, by)
 	same := sem.declared && definition.Equal(sem.def, &d)
 	if same && sem.changedBy == by {
-		// This may repeat the call that made the present revision. A name that was declared over a template has no known first revision.
+		// This may repeat the call that made the present revision. A name that was declared over a template has no
+		// known first revision.
 		declaredOverTemplate := c.IfAbsent && s.templates.match(name) != nil
 		if declaredOverTemplate || c.ledTo(sem.rev, s.firstRev(name)) {
 			return s.inspect(sem), c.IfAbsent, nil
@@ -84,13 +85,14 @@ func (s *State) Put(now time.Duration, at time.Time, name string, d Definition, 
 	return s.inspect(sem), created, nil
 }
 
-// storable returns ErrUpgradeRequired if a leader of the present format would drop a part of a definition, or fail to run it.
+// storable returns ErrUpgradeRequired if a leader of the present format would drop a part of a definition, or fail to
+// run it.
 func (s *State) storable(d *Definition) error {
 	return s.needsFormat(definition.FormatOf(d))
 }
 
-// redefine changes the definition under those who hold and wait. Who can never be served any more is refused, since nobody behind it
-// would be. It looks at each waiter only if that may be so, or if the shares are ordered anew.
+// redefine changes the definition under those who hold and wait. Who can never be served any more is refused, since
+// nobody behind it would be. It looks at each waiter only if that may be so, or if the shares are ordered anew.
 func (s *State) redefine(sem *semaphore, d Definition) {
 	old := sem.def
 	hasCommonBudgets := len(d.LimitsOrNone().Budgets) > 0
@@ -166,8 +168,9 @@ func (s *State) rejectHopeless(sem *semaphore, r *request) bool {
 	return err != nil
 }
 
-// Delete removes a semaphore. With breaking, leases of it end as well; else they are a reason for ErrInUse. Without breaking, a
-// declared one that a template matches goes back to that template instead, with its leases, waiters and balances.
+// Delete removes a semaphore. With breaking, leases of it end as well; else they are a reason for ErrInUse. Without
+// breaking, a declared one that a template matches goes back to that template instead, with its leases, waiters and
+// balances.
 func (s *State) Delete(now time.Duration, name string, c Condition, breaking bool) error {
 	s.Expire(now)
 	defer s.servePending()

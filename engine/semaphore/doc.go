@@ -5,39 +5,47 @@
 //
 // # How the next grant is chosen
 //
-//  1. A new request is granted at once if nobody is ahead of it and it fits. Otherwise it becomes a waiter (request.go).
-//  2. Waiters for the same semaphores, or of the same share, form a subqueue, ordered by arrival less the head start of their
-//     priority. Of equal times, the request that the leader saw first comes first (subqueue.go, entry.before).
-//  3. The head of each subqueue is a candidate at one semaphore: the one that it waits for. A share that its own cap or budgets
-//     hold back has no candidate.
-//  4. Without shares, candidates are ordered as in step 2. With shares, the share with the fewest permits is first, and ties go round
-//     robin (share.go). While a budget is short, the share that has used the least is first instead (share_tags.go).
-//  5. After each change, the first candidate is granted if it is next at all its semaphores and fits them (serve.go, capacity.go).
-//  6. If this semaphore holds it back, all behind it wait too. If another one does, it becomes a candidate there, and the next is tried.
-//  7. So that it does not starve, a first candidate reserves what it needs of its other semaphores. Younger requests fit only
-//     beside that (reservation.go).
+//  1. A new request is granted at once if nobody is ahead of it and it fits. Otherwise it becomes a waiter
+//     (request.go).
+//  2. Waiters for the same semaphores, or of the same share, form a subqueue, ordered by arrival less the head start of
+//     their priority. Of equal times, the request that the leader saw first comes first (subqueue.go, entry.before).
+//  3. The head of each subqueue is a candidate at one semaphore: the one that it waits for. A share that its own cap or
+//     budgets hold back has no candidate.
+//  4. Without shares, candidates are ordered as in step 2. With shares, the share with the fewest permits is first, and
+//     ties go round robin (share.go). While a budget is short, the share that has used the least is first instead
+//     (share_tags.go).
+//  5. After each change, the first candidate is granted if it is next at all its semaphores and fits them (serve.go,
+//     capacity.go).
+//  6. If this semaphore holds it back, all behind it wait too. If another one does, it becomes a candidate there, and
+//     the next is tried.
+//  7. So that it does not starve, a first candidate reserves what it needs of its other semaphores. Younger requests
+//     fit only beside that (reservation.go).
 //
 // # Words
 //
 // The manual's glossary has the terms that users meet. These five are about time:
 //
-//   - A permit cools when it is released sooner than MinHold after its grant. With a MinHold of 60 s, a permit that is released after
-//     10 s cools for 50 s. Nobody holds it, and nobody can get it (lease.go).
-//   - The state rests after the nodes have lost data. It grants nothing until the leases that it may have forgotten have expired (State.Rest).
-//   - A new leader gathers while the other replicas send it their waiters again. Semaphores that had a queue grant nothing meanwhile
-//     (failover.go).
-//   - A sweep applies a changed template to the semaphores in memory, 250 at a time, so that grants go on in between (template.go).
-//   - A date is a time of the wall clock, in Unix seconds. Only calendar quotas need one, to tell their window (State.SetTime). All other
-//     times at which something is due are on the leader's clock.
+//   - A permit cools when it is released sooner than MinHold after its grant. With a MinHold of 60 s, a permit that is
+//     released after 10 s cools for 50 s. Nobody holds it, and nobody can get it (lease.go).
+//   - The state rests after the nodes have lost data. It grants nothing until the leases that it may have forgotten
+//     have expired (State.Rest).
+//   - A new leader gathers while the other replicas send it their waiters again. Semaphores that had a queue grant
+//     nothing meanwhile (failover.go).
+//   - A sweep applies a changed template to the semaphores in memory, 250 at a time, so that grants go on in between
+//     (template.go).
+//   - A date is a time of the wall clock, in Unix seconds. Only calendar quotas need one, to tell their window
+//     (State.SetTime). All other times at which something is due are on the leader's clock.
 //
 // # Where the other parts are
 //
-// request.go has the states of a request, and repetition.go says what a caller gets that asks again. find.go finds a semaphore by its name,
-// and idle.go takes unused ones out of the memory.
+// request.go has the states of a request, and repetition.go says what a caller gets that asks again. find.go finds a
+// semaphore by its name, and idle.go takes unused ones out of the memory.
 //
-// queue.go has the waiters of a semaphore, and bundle.go makes step 6 cheap for many subqueues. messages.go has what callers send and hear,
-// and status.go what operators see. A grant makes a lease (lease.go), which is remembered for a while after its end (ended.go).
+// queue.go has the waiters of a semaphore, and bundle.go makes step 6 cheap for many subqueues. messages.go has what
+// callers send and hear, and status.go what operators see. A grant makes a lease (lease.go), which is remembered for a
+// while after its end (ended.go).
 //
-// What the next leader needs is written by record.go and read by load.go; failover.go keeps the order of the waiters. The parts that know
-// no request are packages under engine/internal: definition, budget, slots, tombstone, observation and quota.
+// What the next leader needs is written by record.go and read by load.go; failover.go keeps the order of the waiters.
+// The parts that know no request are packages under engine/internal: definition, budget, slots, tombstone, observation
+// and quota.
 package semaphore

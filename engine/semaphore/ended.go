@@ -7,8 +7,8 @@ import (
 	"github.com/permitd/permitd/engine/internal/tombstone"
 )
 
-// A repetition can arrive after its lease has ended, and must not take a second permit. So an ended request is remembered for EndedKept:
-// in full if more than its ending may be asked for, and otherwise as a tombstone of 21 bytes.
+// A repetition can arrive after its lease has ended, and must not take a second permit. So an ended request is
+// remembered for EndedKept: in full if more than its ending may be asked for, and otherwise as a tombstone of 21 bytes.
 
 // How a lease ended, as Ended.Why and the records have it.
 const (
@@ -37,7 +37,8 @@ func (r *request) wasConsumed() bool { return r.how == consumed || r.how == cons
 
 // retire remembers as much of a lease that has just ended as is needed.
 func (s *State) retire(r *request) {
-	if s.format >= storage.FormatTombstones && r.how != broken && r.group == nil && !r.awaitsUsage { // A tombstone says all that anybody will ask.
+	// A tombstone says all that anybody will ask.
+	if s.format >= storage.FormatTombstones && r.how != broken && r.group == nil && !r.awaitsUsage {
 		s.forget(r)
 		return
 	}
@@ -45,7 +46,8 @@ func (s *State) retire(r *request) {
 	s.trimEnded(r)
 }
 
-// trimEnded drops what an ended lease is no longer needed for: its permits once they have cooled, everything once it is forgotten.
+// trimEnded drops what an ended lease is no longer needed for: its permits once they have cooled, everything once it is
+// forgotten.
 func (s *State) trimEnded(r *request) {
 	s.change(r)
 	if slices.ContainsFunc(r.cooling, func(slots Slots) bool { return len(slots) > 0 }) {

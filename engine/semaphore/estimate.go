@@ -9,9 +9,9 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// Estimate says how long a request may have to wait, if leases are held as long as lately, nobody with a higher priority comes, and other
-// shares go on wanting as many permits as now. The zero value: not enough leases have ended to tell, or those who hold permits now take
-// longer than usual.
+// Estimate says how long a request may have to wait, if leases are held as long as lately, nobody with a higher
+// priority comes, and other shares go on wanting as many permits as now. The zero value: not enough leases have ended
+// to tell, or those who hold permits now take longer than usual.
 type Estimate struct {
 	Expected time.Duration `json:"expected"`
 	// Most is the time within which about 9 in 10 waits end.
@@ -19,7 +19,8 @@ type Estimate struct {
 }
 
 // holds is for how many seconds the leases of a semaphore or a share were held lately. Later leases count more, by the
-// formulas for an exponentially weighted mean and variance in T. Finch, "Incremental calculation of weighted mean and variance" (2009).
+// formulas for an exponentially weighted mean and variance in T. Finch, "Incremental calculation of weighted mean and
+// variance" (2009).
 type holds struct {
 	count          int
 	mean, variance float64
@@ -68,7 +69,8 @@ func (s *State) estimate(sem *semaphore, r *request, ahead int) Estimate {
 	sh := sem.shares.of(p.Share)
 	fair := sem.shares.fairPermits(sh)
 	part := min(fair, float64(cmp.Or(sem.def.CapOf(p.Share), LimitMax)))
-	if wanted := float64(sh.permits) + need; wanted < fair && wanted <= part { // It has fewer than the others, so it gets the next free permits.
+	// It has fewer than the others, so it gets the next free permits.
+	if wanted := float64(sh.permits) + need; wanted < fair && wanted <= part {
 		return from.estimate(s.now, need, weight)
 	}
 	if sh.permits == 0 && ahead == 0 && part < weight && !sem.shares.budgetShort {
@@ -84,8 +86,8 @@ func (s *State) estimate(sem *semaphore, r *request, ahead int) Estimate {
 	return from.estimate(s.now, need, weight)
 }
 
-// fairPermits returns how many permits a share with a backlog and no cap gets, which may be a fraction. Say the limit is 20, and the
-// other shares want 1, 3 and 50. The first two get what they want, and the other 16 are halved.
+// fairPermits returns how many permits a share with a backlog and no cap gets, which may be a fraction. Say the limit
+// is 20, and the other shares want 1, 3 and 50. The first two get what they want, and the other 16 are halved.
 func (ss *shares) fairPermits(own *share) float64 {
 	var demands []int
 	sample(ss.active.Len(), func(i int, _ float64) {
@@ -120,8 +122,8 @@ func (sh *share) demand() int {
 
 // estimate says when so many permits will have been released, by leases of a usual weight.
 //
-// Say 20 jobs of 10 s have just begun. If jobs vary a lot, one ends every 0.5 s. If they do not, all end in 10 s. So the steadier the
-// hold times are, the more the age of the holder counts whose turn it is.
+// Say 20 jobs of 10 s have just begun. If jobs vary a lot, one ends every 0.5 s. If they do not, all end in 10 s. So
+// the steadier the hold times are, the more the age of the holder counts whose turn it is.
 func (from rotation) estimate(now time.Duration, need, weight float64) Estimate {
 	age := func(quantile float64) float64 {
 		_, r, ok := from.holders.GetAt(int(math.Ceil(quantile*float64(from.holders.Len()))) - 1)

@@ -8,15 +8,18 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// TakeoverDelay is how long a holder with Acquire.ExclusiveKey has to reconnect, from when another call first asks for its key.
+// TakeoverDelay is how long a holder with Acquire.ExclusiveKey has to reconnect, from when another call first asks for
+// its key.
 const TakeoverDelay = 3 * time.Second
 
-// exclusion is how a request keeps its key from other calls, see Acquire.ExclusiveKey. The zero value keeps it from nobody.
+// exclusion is how a request keeps its key from other calls, see Acquire.ExclusiveKey. The zero value keeps it from
+// nobody.
 type exclusion struct {
 	on bool
 	// disconnected says that the holder's connection has ended.
 	disconnected bool
-	// takeoverAt is when another call may take the key. It is 0 until such a call has asked this leader after the disconnection.
+	// takeoverAt is when another call may take the key. It is 0 until such a call has asked this leader after the
+	// disconnection.
 	takeoverAt time.Duration
 }
 
@@ -29,8 +32,8 @@ func (s *State) excludes(r *request, a *Acquire) bool {
 	return r.exclusion.on && present && !dead && a.exclusive() && a.Call.ID != r.call.ID
 }
 
-// exclude refuses a call that r excludes. If the holder is disconnected, its time to reconnect begins now: until a call got through,
-// it may have had no way to.
+// exclude refuses a call that r excludes. If the holder is disconnected, its time to reconnect begins now: until a call
+// got through, it may have had no way to.
 func (s *State) exclude(r *request, a *Acquire) {
 	err := &Error{Kind: ErrKeyInUse.Kind, Detail: fmt.Sprintf("the key %q is in use", r.key.name)}
 	if r.lease.Holder.Name != "" {
@@ -46,7 +49,8 @@ func (s *State) exclude(r *request, a *Acquire) {
 	s.fail(a.ID, err)
 }
 
-// waysToEnd tells how the lease of a holder ends whose machine may have died. The leader cannot tell that from a live holder.
+// waysToEnd tells how the lease of a holder ends whose machine may have died. The leader cannot tell that from a live
+// holder.
 func (s *State) waysToEnd(l *Lease) string {
 	expiry := "never expires"
 	if l.End != Never {
@@ -55,8 +59,8 @@ func (s *State) waysToEnd(l *Lease) string {
 	return fmt.Sprintf("its lease %s %s, and `permitd break` ends it if its machine is known to be dead", l.ID, expiry)
 }
 
-// raiseFence gives a lease that another job has taken over the next fence, since the former job may still be working. The lease keeps
-// the time of its grant, so the order of fences is not always that of ages.
+// raiseFence gives a lease that another job has taken over the next fence, since the former job may still be working.
+// The lease keeps the time of its grant, so the order of fences is not always that of ages.
 func (s *State) raiseFence(r *request) {
 	old := r.lease.Fence
 	oldCooling := r.coolingEntry()
@@ -87,7 +91,8 @@ func (s *State) yieldsTo(r *request, a *Acquire) bool {
 	return r.inQueue() && s.excludes(r, a) && 0 < a.Arrival && a.Arrival < r.arrival
 }
 
-// checkCall returns ErrMoved if a lease with an exclusive key belongs to another call than the one that attaches or releases it.
+// checkCall returns ErrMoved if a lease with an exclusive key belongs to another call than the one that attaches or
+// releases it.
 func (r *request) checkCall(c Call) error {
 	if r.exclusion.on && c.ID != "" && r.call.ID != "" && c.ID != r.call.ID {
 		return &Error{Kind: ErrMoved.Kind, Detail: "another call with the same key has taken the lease over"}

@@ -7,24 +7,28 @@ import (
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
-// Queues are not stored. After a failover, each waiter asks the new leader again and says when it first arrived. Say a has waited for 60 s
-// and b for 1 s, and b reaches the new leader first. If b got the free permit, it would have overtaken a. So the new leader holds grants
-// back for two reasons:
+// Queues are not stored. After a failover, each waiter asks the new leader again and says when it first arrived. Say a
+// has waited for 60 s and b for 1 s, and b reaches the new leader first. If b got the free permit, it would have
+// overtaken a. So the new leader holds grants back for two reasons:
 //
-//   - The other replicas still have their waiters, and send them again as soon as they reach the new leader. To gather is to wait for
-//     that. The engine says when it begins and ends (Gather). Meanwhile a semaphore that had waiters lately grants nothing.
-//   - Clients of the lost replica must reconnect, which takes longer. So the records count each semaphore's long waiters, who have waited for
-//     ReturnMax (4 s) or more. The leader grants nothing of that semaphore until as many are back, or ReturnMax has passed.
+//   - The other replicas still have their waiters, and send them again as soon as they reach the new leader. To gather
+//     is to wait for that. The engine says when it begins and ends (Gather). Meanwhile a semaphore that had waiters
+//     lately grants nothing.
+//   - Clients of the lost replica must reconnect, which takes longer. So the records count each semaphore's long
+//     waiters, who have waited for ReturnMax (4 s) or more. The leader grants nothing of that semaphore until as many
+//     are back, or ReturnMax has passed.
 //
-// Say the record of db counts 2 long waiters, a and c. The new leader loads that as 2 missing. b comes back first, and has to wait although
-// a permit is free. a comes back, which leaves 1 missing. When c is back too, or after 4 s, grants go on in the order of arrival.
+// Say the record of db counts 2 long waiters, a and c. The new leader loads that as 2 missing. b comes back first, and
+// has to wait although a permit is free. a comes back, which leaves 1 missing. When c is back too, or after 4 s, grants
+// go on in the order of arrival.
 //
-// A share is self-blocked if its own cap or budgets keep it from being served within ReturnMax. From format 5 its long waiters are not counted,
-// since they could not be served if they came back. Formats before 4 count no long waiters. There, a semaphore that had waiters lately
-// serves no new request for ReturnMax.
+// A share is self-blocked if its own cap or budgets keep it from being served within ReturnMax. From format 5 its long
+// waiters are not counted, since they could not be served if they came back. Formats before 4 count no long waiters.
+// There, a semaphore that had waiters lately serves no new request for ReturnMax.
 
 const (
-	// waitedLatelyKept is how long handover.waitedLately outlasts the waiters, so that the record is not written for each that comes and goes.
+	// waitedLatelyKept is how long handover.waitedLately outlasts the waiters, so that the record is not written for
+	// each that comes and goes.
 	waitedLatelyKept = 10 * time.Second
 	// gatherPoll is the step by which a wait is extended while the leader gathers.
 	gatherPoll = 10 * time.Millisecond
@@ -43,7 +47,8 @@ type handover struct {
 	waitedLately bool
 	// hadWaiters is waitedLately as this leader loaded it.
 	hadWaiters bool
-	// missing counts the long waiters of the last leader that are not back yet. After Drain, it also counts those that this leader sent away.
+	// missing counts the long waiters of the last leader that are not back yet. After Drain, it also counts those that
+	// this leader sent away.
 	missing longWaiters
 	// until is when this leader stops waiting for the missing waiters. It is 0 if the leader does not wait.
 	until time.Duration
@@ -59,8 +64,8 @@ func (h *handover) stopWaiting() {
 	h.until = 0
 }
 
-// Gather says whether the waiters of the last leader are still coming in. Meanwhile semaphores that had waiters grant nothing, and no
-// wait for them ends.
+// Gather says whether the waiters of the last leader are still coming in. Meanwhile semaphores that had waiters grant
+// nothing, and no wait for them ends.
 func (s *State) Gather(gathering bool) {
 	s.gathering = gathering
 	if !gathering {
@@ -69,8 +74,8 @@ func (s *State) Gather(gathering bool) {
 	}
 }
 
-// Premature reports whether a is a new request with Wait 0 that would be refused only because the leader gathers. The caller should hold
-// it back until Gather(false).
+// Premature reports whether a is a new request with Wait 0 that would be refused only because the leader gathers. The
+// caller should hold it back until Gather(false).
 func (s *State) Premature(a *Acquire) bool {
 	if !s.gathering || a.Wait != 0 {
 		return false
@@ -82,7 +87,8 @@ func (s *State) Premature(a *Acquire) bool {
 	})
 }
 
-// Drain tells that the leader's replica is sending its clients away. Long waiters that are cancelled from now on are expected back.
+// Drain tells that the leader's replica is sending its clients away. Long waiters that are cancelled from now on are
+// expected back.
 func (s *State) Drain() { s.draining = true }
 
 // gathers reports whether Gather holds back the grants of a semaphore.
@@ -178,7 +184,8 @@ func (s *State) awaitable(sem *semaphore, r *request) bool {
 	return !sh.selfBlocked && !s.shareBlocks(sem, r)
 }
 
-// setSelfBlocked takes the long waiters of a share out of queue.long while the share is self-blocked, and puts them back afterwards.
+// setSelfBlocked takes the long waiters of a share out of queue.long while the share is self-blocked, and puts them
+// back afterwards.
 func (s *State) setSelfBlocked(sh *share, selfBlocked bool) {
 	if n := sh.shares.long[sh.name]; n > 0 && selfBlocked != sh.selfBlocked {
 		if selfBlocked {
@@ -190,7 +197,8 @@ func (s *State) setSelfBlocked(sh *share, selfBlocked bool) {
 	sh.selfBlocked = selfBlocked
 }
 
-// expectBack has the next leader wait for r, which is about to be cancelled, if it is a long waiter that may have been sent away.
+// expectBack has the next leader wait for r, which is about to be cancelled, if it is a long waiter that may have been
+// sent away.
 func (s *State) expectBack(r *request) {
 	if !s.draining || s.format < storage.FormatWaiterCounts {
 		return
@@ -216,7 +224,8 @@ func (s *State) longWaiters(sem *semaphore) longWaiters {
 	return longWaiters{sem.queue.long + sem.handover.missing.Count, s.now - ReturnMax}
 }
 
-// expireHandover does what is due for a handover: it counts new long waiters, gives up on missing ones, and clears waitedLately.
+// expireHandover does what is due for a handover: it counts new long waiters, gives up on missing ones, and clears
+// waitedLately.
 func (s *State) expireHandover(sem *semaphore) {
 	s.ageWaiters(sem)
 	if s.now < sem.handover.until {

@@ -5,9 +5,10 @@ import (
 	"strings"
 )
 
-// A name that matches a template counts as a semaphore whether or not it is in memory. Say the template user/* has a budget. user/ann
-// holds a lease, so it is loaded: it is in State.semaphores. user/bob has spent tokens and then went idle, so it was unloaded, and only its
-// balance is left (idle.go). user/eve is unused. The ways to find a semaphore differ in what they do about the last two:
+// A name that matches a template counts as a semaphore whether or not it is in memory. Say the template user/* has a
+// budget. user/ann holds a lease, so it is loaded: it is in State.semaphores. user/bob has spent tokens and then went
+// idle, so it was unloaded, and only its balance is left (idle.go). user/eve is unused. The ways to find a semaphore
+// differ in what they do about the last two:
 //
 //	                unloaded     unused       It is for
 //	--------------  -----------  -----------  -------------------------------------------------------
@@ -17,9 +18,9 @@ import (
 //	findOrCreate    is added     is added     changing a balance
 //	State.Preview   a preview    a preview    looking at what a request would find, without adding it
 //
-// A preview is a semaphore that fromTemplate has made, and that is not part of the state. Changes to it are lost unless it is added.
-// All five first bring a loaded semaphore up to date with the templates, which may end requests and drop the semaphore. Reading
-// State.semaphores directly does not.
+// A preview is a semaphore that fromTemplate has made, and that is not part of the state. Changes to it are lost unless
+// it is added. All five first bring a loaded semaphore up to date with the templates, which may end requests and drop
+// the semaphore. Reading State.semaphores directly does not.
 
 // findLoaded returns a semaphore that is in memory, as the templates define it now.
 func (s *State) findLoaded(name string) (*semaphore, bool) {
@@ -50,8 +51,8 @@ func (s *State) findOrReload(name string) (*semaphore, bool) {
 	return sem, true
 }
 
-// findOrPreview is findOrReload, and also returns a preview of an unused name, for which added is false. It returns nil if no template
-// matches. An unused name with a * is more likely a mistyped pattern, so it is not found either.
+// findOrPreview is findOrReload, and also returns a preview of an unused name, for which added is false. It returns nil
+// if no template matches. An unused name with a * is more likely a mistyped pattern, so it is not found either.
 func (s *State) findOrPreview(name string) (sem *semaphore, added bool) {
 	sem, added = s.findOrReload(name)
 	if !added && ValidName(name) == nil && !strings.Contains(name, "*") {
@@ -60,8 +61,8 @@ func (s *State) findOrPreview(name string) (sem *semaphore, added bool) {
 	return sem, added
 }
 
-// findOrCreate is findOrReload, and also adds an unused name to the state, which is charged to the user. It fails if no template
-// matches, or if there is no room for another semaphore.
+// findOrCreate is findOrReload, and also adds an unused name to the state, which is charged to the user. It fails if no
+// template matches, or if there is no room for another semaphore.
 func (s *State) findOrCreate(name, user string) (*semaphore, error) {
 	if sem, ok := s.findOrReload(name); ok {
 		return sem, nil

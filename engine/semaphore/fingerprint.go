@@ -12,8 +12,8 @@ import (
 	"github.com/permitd/permitd/engine/internal/apierror"
 )
 
-// fingerprint hashes what a request with a key must have in common with its repetitions. A policy changes TTL, priority and cost, so
-// they do not count for a request that was weighed, which the lowest bit tells.
+// fingerprint hashes what a request with a key must have in common with its repetitions. A policy changes TTL, priority
+// and cost, so they do not count for a request that was weighed, which the lowest bit tells.
 //
 // Fingerprints are stored, so the text must stay byte for byte what encoding/json made of these fields in format 2.
 func (a *Acquire) fingerprint(weighed bool) uint64 {

@@ -10,8 +10,8 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// This file forecasts the part of a wait that time alone decides: refills, backoffs and MinHold. estimate.go has the part that depends
-// on holders.
+// This file forecasts the part of a wait that time alone decides: refills, backoffs and MinHold. estimate.go has the
+// part that depends on holders.
 
 const (
 	// samplesMax is how many subqueues or leases a forecast looks at, so that it costs the same in any queue.
@@ -179,8 +179,8 @@ func (s *State) due(r *request) time.Duration {
 	return min(due, s.now+budget.PeriodMax)
 }
 
-// dueAmong returns how far rivals put off r, which is due then without them, and has so much ahead in its own subqueue. The longer it
-// waits, the more of them get ready.
+// dueAmong returns how far rivals put off r, which is due then without them, and has so much ahead in its own subqueue.
+// The longer it waits, the more of them get ready.
 func (s *State) dueAmong(rivals []rival, of *supply, r *request, ahead float64, due time.Duration) time.Duration {
 	for range forecastRounds {
 		amount := ahead + of.need(r)
@@ -247,7 +247,8 @@ func (s *State) rivals(sem *semaphore, r *request, own *subqueue) (list []rival)
 		})
 		return list
 	}
-	sample(countBefore(sem.queue.present, r.waiter.entry), func(i int, scale float64) { // A sample of subqueues would miss one long one.
+	// A sample of subqueues would miss one long one.
+	sample(countBefore(sem.queue.present, r.waiter.entry), func(i int, scale float64) {
 		e, _ := sem.queue.present.GetAt(i)
 		if l := e.r.waiter.subqueue; l != nil && l != own && l != first {
 			other := s.newRival(sem, l, r, scale)

@@ -63,8 +63,9 @@ func (s *State) leaveGroup(r *request) {
 	}
 }
 
-// supersede ends the older request of r's group that waits; who is away hears it on coming back. It rejects r and returns false if r is
-// an older one itself, which comes back. The newer one may have ended since: what it did would be undone.
+// supersede ends the older request of r's group that waits; who is away hears it on coming back. It rejects r and
+// returns false if r is an older one itself, which comes back. The newer one may have ended since: what it did would be
+// undone.
 func (s *State) supersede(r *request) bool {
 	g := r.group
 	if g == nil {
@@ -124,8 +125,9 @@ func (s *State) dueWithin(r *request, wait time.Duration) bool {
 	return max(s.restUntil, s.due(r)) < s.now+wait
 }
 
-// supersedeIfDue is for a first candidate that has spared the holders of its group, because it was not due within its wait. If it is due
-// now after all, supersedeIfDue supersedes them and returns true. It waits for the end of a pause, during which nobody is superseded.
+// supersedeIfDue is for a first candidate that has spared the holders of its group, because it was not due within its
+// wait. If it is due now after all, supersedeIfDue supersedes them and returns true. It waits for the end of a pause,
+// during which nobody is superseded.
 func (s *State) supersedeIfDue(r *request) bool {
 	if slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
 		return false
@@ -151,8 +153,8 @@ func (s *State) stopSparing(r *request) {
 	}
 }
 
-// supersedeHolders revokes the leases of r's group, and breaks those whose holders would not understand that. It does nothing
-// while r has to wait for the end of a pause.
+// supersedeHolders revokes the leases of r's group, and breaks those whose holders would not understand that. It does
+// nothing while r has to wait for the end of a pause.
 func (s *State) supersedeHolders(r *request) {
 	if slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
 		return

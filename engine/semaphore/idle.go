@@ -9,15 +9,16 @@ import (
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
-// A template such as user/* can have a million names, of which few are in use at a time. So a semaphore leaves the memory when it has been
-// idle for long enough, which means that nobody holds it or waits for it, and no permit cools.
+// A template such as user/* can have a million names, of which few are in use at a time. So a semaphore leaves the
+// memory when it has been idle for long enough, which means that nobody holds it or waits for it, and no permit cools.
 //
-// Say user/bob has spent 30 of its 100 tokens, and goes idle. Usually it stays for UnusedKept and until its budget is full again, and is
-// then dropped without a trace. If many names are idle, it is unloaded after a minute instead: the semaphore is dropped, and only its
-// balance of 70 stays in the ledger. Its next request makes the semaphore again from the template and that balance (find.go).
+// Say user/bob has spent 30 of its 100 tokens, and goes idle. Usually it stays for UnusedKept and until its budget is
+// full again, and is then dropped without a trace. If many names are idle, it is unloaded after a minute instead: the
+// semaphore is dropped, and only its balance of 70 stays in the ledger. Its next request makes the semaphore again from
+// the template and that balance (find.go).
 //
-// To evict is to unload a semaphore before its time, because a new request needs the room. An orphan is a semaphore whose template was
-// deleted. Nothing could make it again, so it stays while it is needed, and is then dropped at once.
+// To evict is to unload a semaphore before its time, because a new request needs the room. An orphan is a semaphore
+// whose template was deleted. Nothing could make it again, so it stays while it is needed, and is then dropped at once.
 
 const (
 	// idleMany is how many names of templates may be idle before those with budgets are unloaded after idleKept.
@@ -28,7 +29,8 @@ const (
 	idleMax = 10_000
 )
 
-// dropIfUnused drops a semaphore that has been idle for long enough. Otherwise it sets the alarm for when that may be so.
+// dropIfUnused drops a semaphore that has been idle for long enough. Otherwise it sets the alarm for when that may be
+// so.
 func (s *State) dropIfUnused(sem *semaphore) {
 	unloadEarly := s.unloadable(sem) && s.idle.Used() > idleMany
 	kept := sem.def.ExpiresIn // With 0 it is kept for ever.
@@ -59,17 +61,20 @@ func (s *State) dropIfUnused(sem *semaphore) {
 	}
 }
 
-// wouldLoseState reports whether a semaphore without a template has a pause or balances of shares, which its successor would lack.
+// wouldLoseState reports whether a semaphore without a template has a pause or balances of shares, which its successor
+// would lack.
 func (s *State) wouldLoseState(sem *semaphore) bool {
 	return sem.template == "" && (sem.def.Paused || s.firstShareBalance(sem.name) != nil)
 }
 
-// unloadable reports whether a template and a balance could make a semaphore again. Formats before 4 store no balance by itself.
+// unloadable reports whether a template and a balance could make a semaphore again. Formats before 4 store no balance
+// by itself.
 func (s *State) unloadable(sem *semaphore) bool {
 	return sem.template != "" && s.format >= storage.FormatStoredBalances
 }
 
-// unload drops an idle semaphore, and leaves its balance in the ledger unless that is full. If it is not full, the semaphore must be unloadable.
+// unload drops an idle semaphore, and leaves its balance in the ledger unless that is full. If it is not full, the
+// semaphore must be unloadable.
 func (s *State) unload(sem *semaphore) {
 	s.drop(sem)
 	if sem.budgets.FullAt() > s.now {
@@ -77,8 +82,8 @@ func (s *State) unload(sem *semaphore) {
 	}
 }
 
-// countCreated counts a semaphore that was created on use against the limit of such semaphores. One that can be unloaded at any time
-// counts in State.idle instead, so that it keeps nobody from creating another.
+// countCreated counts a semaphore that was created on use against the limit of such semaphores. One that can be
+// unloaded at any time counts in State.idle instead, so that it keeps nobody from creating another.
 func (s *State) countCreated(sem *semaphore) {
 	q := &s.created
 	if s.unloadable(sem) && !sem.needed() {
@@ -100,8 +105,8 @@ func evictedBefore(a, b *semaphore) bool {
 	return a.evictAt < b.evictAt || (a.evictAt == b.evictAt && a.name < b.name)
 }
 
-// offerForEviction lists a semaphore in templates.evictable if its template could make it again. Nothing takes it off that list when it
-// is used again, so evict checks each entry.
+// offerForEviction lists a semaphore in templates.evictable if its template could make it again. Nothing takes it off
+// that list when it is used again, so evict checks each entry.
 func (s *State) offerForEviction(sem *semaphore) {
 	s.countCreated(sem)
 	if sem.template == "" || sem.needed() {

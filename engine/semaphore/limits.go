@@ -43,11 +43,13 @@ const (
 	PlaceKept = 15 * time.Second
 	// PlaceValid is how long an Acquire.Arrival counts.
 	PlaceValid = 10 * time.Minute
-	// ReturnMax is the longest that a new leader waits for the waiters of the last one. It waits for those who have waited at least as long.
+	// ReturnMax is the longest that a new leader waits for the waiters of the last one. It waits for those who have
+	// waited at least as long.
 	ReturnMax = 4 * time.Second
 	// EndedKept is how long the state remembers how a lease ended.
 	EndedKept = tombstone.Kept
-	// EndedMax is how many ended leases are remembered in full. Of the others only a tombstone is left, and in format 2 nothing.
+	// EndedMax is how many ended leases are remembered in full. Of the others only a tombstone is left, and in format 2
+	// nothing.
 	EndedMax = 100_000
 	// UnusedKept is how long a semaphore that was created on use outlives its last use.
 	UnusedKept = time.Hour

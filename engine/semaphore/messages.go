@@ -13,7 +13,8 @@ type Holder struct {
 	// Via is "http", "hold" or "channel".
 	Via string `json:"via,omitempty"`
 
-	// Realm is who chose the name Principal, if that user must not act for others. Keys and groups of different realms are apart.
+	// Realm is who chose the name Principal, if that user must not act for others. Keys and groups of different realms
+	// are apart.
 	Realm string `json:"realm,omitempty"`
 }
 
@@ -46,28 +47,30 @@ type PolicyNote struct {
 
 // Acquire asks for a lease.
 type Acquire struct {
-	// ID is of the lease that the request gets. The caller chooses it at random. Asking again with the same ID is the same
-	// request: it finds its place in the queue, its lease, or how that ended.
+	// ID is of the lease that the request gets. The caller chooses it at random. Asking again with the same ID is the
+	// same request: it finds its place in the queue, its lease, or how that ended.
 	ID string `json:"id"`
-	// Key is the client's own name for the request; "" if it gave none. Asking again with the same Key and Holder.Principal is
-	// the same request, too, under a new ID: the newer call takes over from the older, which hears ErrSuperseded. So it is
-	// until EndedKept after the lease was released or broken, or until the lease has expired.
+	// Key is the client's own name for the request; "" if it gave none. Asking again with the same Key and
+	// Holder.Principal is the same request, too, under a new ID: the newer call takes over from the older, which hears
+	// ErrSuperseded. So it is until EndedKept after the lease was released or broken, or until the lease has expired.
 	Key string `json:"key,omitempty"`
 	// Call needs a Key. An attempt that was overtaken or cancelled hears ErrSuperseded, and changes nothing.
 	Call Call `json:"call,omitzero"`
-	// ExclusiveKey needs a Call. While a request with it waits or holds, other calls with it and the same Key hear ErrKeyInUse and
-	// do not take over. Once the holder is Disconnected, that ends after TakeoverDelay. A call with it that takes over the lease of
-	// another call gets a larger Fence. A leader of release 0.6 keeps the fence, and one of 0.5 ignores ExclusiveKey.
+	// ExclusiveKey needs a Call. While a request with it waits or holds, other calls with it and the same Key hear
+	// ErrKeyInUse and do not take over. Once the holder is Disconnected, that ends after TakeoverDelay. A call with it
+	// that takes over the lease of another call gets a larger Fence. A leader of release 0.6 keeps the fence, and one
+	// of 0.5 ignores ExclusiveKey.
 	ExclusiveKey bool `json:"exclusive_key,omitempty"`
 
 	// Wants names 1 to SemaphoresOfLease semaphores, each once. All of them are granted, or none.
 	Wants []Want `json:"wants"`
-	// AllFree takes whatever is free now, at least 1 permit and at most WeightMax. Wants must then have one semaphore with Permits 0, and
-	// Wait must be 0.
+	// AllFree takes whatever is free now, at least 1 permit and at most WeightMax. Wants must then have one semaphore
+	// with Permits 0, and Wait must be 0.
 	AllFree bool `json:"all_free,omitempty"`
 	// Wait is how long the request may stay in the queue. With 0 it is a try, which never overtakes a waiter.
 	Wait time.Duration `json:"wait,omitempty"`
-	// TTL is Never, or from TTLMin to the smallest TTLMax of the semaphores. Default: the shortest TTL of their definitions.
+	// TTL is Never, or from TTLMin to the smallest TTLMax of the semaphores. Default: the shortest TTL of their
+	// definitions.
 	TTL time.Duration `json:"ttl,omitempty"`
 
 	// Priority is from -PriorityMax to PriorityMax. It gives a head start of that many times PriorityStep.
@@ -78,37 +81,40 @@ type Acquire struct {
 	// Keep says that a connection keeps the lease. It becomes Lease.Kept.
 	Keep bool `json:"keep,omitempty"`
 
-	// Create is the whole definition of the semaphores that Limit creates, and must have no Limits. Default: a definition with only Limit.
+	// Create is the whole definition of the semaphores that Limit creates, and must have no Limits. Default: a
+	// definition with only Limit.
 	Create *Definition `json:"create,omitempty"`
 
 	// Attributes are read by the policy and by ShareBy.
 	Attributes map[string]string `json:"attributes,omitempty"`
-	// Cost is 0 to AmountMax for each budget. A budget that is not named costs 1, and a name that no semaphore has is ignored.
+	// Cost is 0 to AmountMax for each budget. A budget that is not named costs 1, and a name that no semaphore has is
+	// ignored.
 	Cost map[string]int64 `json:"cost,omitempty"`
 	// Revocable says that the client stops and releases when it learns that its lease is revoked.
 	Revocable bool `json:"revocable,omitempty"`
 
-	// NestedIn has the IDs of the leases that the caller keeps while it waits, separated by commas, or "none"; "": it does not say.
-	// It affects no decision, and only helps to find deadlocks.
+	// NestedIn has the IDs of the leases that the caller keeps while it waits, separated by commas, or "none"; "": it
+	// does not say. It affects no decision, and only helps to find deadlocks.
 	NestedIn string `json:"nested_in,omitempty"`
 
-	// Consume releases the lease with its grant. Granted then has no end, and nothing is told of one. Repeated with its Key within
-	// EndedKept it is Replayed, and not charged. Format 4.
+	// Consume releases the lease with its grant. Granted then has no end, and nothing is told of one. Repeated with its
+	// Key within EndedKept it is Replayed, and not charged. Format 4.
 	Consume bool `json:"consume,omitempty"`
 
-	// Supersede names a group, of which only the latest request counts: those of the same group, by the same principal and for the same
-	// semaphores, which came before and still wait, hear ErrSuperseded. With SupersedeHolders their leases are revoked, or broken unless
-	// Revocable, if this one joins the queue, nothing is paused, and budgets and MinHold allow it within its Wait.
-	// It then waits until the revoked ones have ended, even beyond its Wait.
+	// Supersede names a group, of which only the latest request counts: those of the same group, by the same principal
+	// and for the same semaphores, which came before and still wait, hear ErrSuperseded. With SupersedeHolders their
+	// leases are revoked, or broken unless Revocable, if this one joins the queue, nothing is paused, and budgets and
+	// MinHold allow it within its Wait. It then waits until the revoked ones have ended, even beyond its Wait.
 	Supersede        string `json:"supersede,omitempty"`
 	SupersedeHolders bool   `json:"supersede_holders,omitempty"`
 
-	// Arrival is when the request joined the queue, on the leader's clock, as a Waiting event or a refusal told it; 0: now. It gives a
-	// request its place back that the leader does not know of, until PlaceValid after Told, when the client heard of it last, or
-	// after the beginning of the leader.
+	// Arrival is when the request joined the queue, on the leader's clock, as a Waiting event or a refusal told it; 0:
+	// now. It gives a request its place back that the leader does not know of, until PlaceValid after Told, when the
+	// client heard of it last, or after the beginning of the leader.
 	Arrival time.Duration `json:"arrival,omitempty"`
 	Told    time.Duration `json:"told,omitempty"`
-	// Weighed tells that the policy was asked: Weight, Cost, TTL and Priority are its word, and Policy is the version that said so.
+	// Weighed tells that the policy was asked: Weight, Cost, TTL and Priority are its word, and Policy is the version
+	// that said so.
 	Weighed bool    `json:"weighed,omitempty"`
 	Policy  Version `json:"policy,omitzero"`
 }
@@ -179,17 +185,18 @@ type Lease struct {
 // Ref names a lease in a release or a renewal.
 type Ref struct {
 	ID string `json:"id"`
-	// Attach is the number of the attachment that the caller acts for; if the lease was attached elsewhere since, nothing
-	// changes and the answer is ErrMoved. 0: for whoever knows the lease string, whoever has attached it.
+	// Attach is the number of the attachment that the caller acts for; if the lease was attached elsewhere since,
+	// nothing changes and the answer is ErrMoved. 0: for whoever knows the lease string, whoever has attached it.
 	Attach int `json:"attach,omitempty"`
 	// Semaphore is what the caller believes the lease is of; ErrUnknownLease if it has no permits of it. "": not said.
 	Semaphore string `json:"semaphore,omitempty"`
 	// Revocable is read only by Attach, and means the same as Acquire.Revocable.
 	Revocable bool `json:"revocable,omitempty"`
-	// MaxFence makes a lease with a larger fence ErrUnknownLease: the caller showed a signature of a replaced secret. 0: any fence.
+	// MaxFence makes a lease with a larger fence ErrUnknownLease: the caller showed a signature of a replaced secret.
+	// 0: any fence.
 	MaxFence int64 `json:"max_fence,omitempty"`
-	// Call means the same as Acquire.Call. Attach and Release get ErrMoved if another exclusive call has taken the lease over. Release
-	// needs only the ID, and a leader of release 0.6 ignores it there.
+	// Call means the same as Acquire.Call. Attach and Release get ErrMoved if another exclusive call has taken the
+	// lease over. Release needs only the ID, and a leader of release 0.6 ignores it there.
 	Call Call `json:"call,omitzero"`
 }
 
@@ -239,7 +246,8 @@ type Refusal struct {
 type Event struct {
 	// ID is the Acquire.ID of the call that the event is for. It is empty with Ended and Revoked.
 	ID string
-	// Waiting says that the request is in the queue. It comes again when Ahead or AheadTotal has moved by a tenth, at most once a second.
+	// Waiting says that the request is in the queue. It comes again when Ahead or AheadTotal has moved by a tenth, at
+	// most once a second.
 	Waiting *Waiting
 	Granted *Lease
 	Refused *Refusal
@@ -248,8 +256,9 @@ type Event struct {
 	Ended   *Ended
 	Revoked *Lease
 
-	// Prepaid is the number of an earlier State.Batch by which the cost of a granted consume was stored in advance. The event may be told
-	// as soon as that batch is committed, and its lease has no Fence. With 0 the event waits for its own batch.
+	// Prepaid is the number of an earlier State.Batch by which the cost of a granted consume was stored in advance. The
+	// event may be told as soon as that batch is committed, and its lease has no Fence. With 0 the event waits for its
+	// own batch.
 	Prepaid int64
 }
 
@@ -269,7 +278,8 @@ type Ended struct {
 type Waiting struct {
 	// Ahead is how many waiters are ahead. With ShareBy it counts only those of the same share.
 	Ahead int `json:"ahead"`
-	// AheadTotal is how many waiters of all shares came earlier, after the head starts of priorities. A leader before 0.8 leaves it nil.
+	// AheadTotal is how many waiters of all shares came earlier, after the head starts of priorities. A leader before
+	// 0.8 leaves it nil.
 	AheadTotal *int `json:"ahead_total,omitempty"`
 	Paused     bool `json:"paused,omitempty"`
 	// Resting is how long nothing is granted. See State.Rest.
@@ -302,7 +312,8 @@ type Obstacle struct {
 	Share string `json:"share,omitempty"`
 	// ShareMax is set with CauseShare.
 	ShareMax int `json:"share_max,omitempty"`
-	// For is how long the obstacle lasts. It is an estimate with CauseBudget, exact with CauseBackoff, and an upper bound with CauseRevoking.
+	// For is how long the obstacle lasts. It is an estimate with CauseBudget, exact with CauseBackoff, and an upper
+	// bound with CauseRevoking.
 	For time.Duration `json:"for,omitempty"`
 	// Lost says that the budget is a quota that a loss of data has emptied.
 	Lost bool `json:"lost,omitempty"`

@@ -10,21 +10,26 @@ import (
 	"github.com/permitd/permitd/engine/internal/observation"
 )
 
-// A semaphore with ObserveOnly holds nobody back for its limit, its budgets or the cap of a share: capacity.go skips those checks.
-// They are made at the grant instead. A request that fails one is over the limit, and pays nothing, so the balances stay those of
-// a semaphore that has refused it. What it would have paid is kept apart, in Permits.Unpaid, where no refund can reach it.
+// A semaphore with ObserveOnly holds nobody back for its limit, its budgets or the cap of a share: capacity.go skips
+// those checks. They are made at the grant instead. A request that fails one is over the limit, and pays nothing, so
+// the balances stay those of a semaphore that has refused it. What it would have paid is kept apart, in Permits.Unpaid,
+// where no refund can reach it.
 
-// observedMax bounds the permits in use of a semaphore that only observes, so that the numbers of its slots can be stored.
+// observedMax bounds the permits in use of a semaphore that only observes, so that the numbers of its slots can be
+// stored.
 const observedMax = 1 << 30
 
-// CauseShareBudget is a cause in an Observation: a budget of the request's share is short. There, CauseBudget is a common budget.
+// CauseShareBudget is a cause in an Observation: a budget of the request's share is short. There, CauseBudget is a
+// common budget.
 const CauseShareBudget = "share_budget"
 
-// observes reports whether the limits of a semaphore only mark r. A request for all free permits is defined by the limit.
+// observes reports whether the limits of a semaphore only mark r. A request for all free permits is defined by the
+// limit.
 func (sem *semaphore) observes(r *request) bool { return sem.def.ObserveOnly && !r.waiter.allFree }
 
-// OnObserved has f called for each grant of a semaphore that only observes, from within the calls of State. cause is CausePermits,
-// CauseBudget, CauseShare or CauseShareBudget, or "" if the request was within the limits. f must not change the State.
+// OnObserved has f called for each grant of a semaphore that only observes, from within the calls of State. cause is
+// CausePermits, CauseBudget, CauseShare or CauseShareBudget, or "" if the request was within the limits. f must not
+// change the State.
 func (s *State) OnObserved(f func(semaphore, cause string)) { s.onObserved = f }
 
 // observe counts a request that is being granted, and reports whether it is over a limit of the semaphore.
@@ -68,7 +73,8 @@ func pays(balance *budget.Balance, cost map[string]int64, now time.Duration) boo
 	return true
 }
 
-// unpaidCost returns what the budgets of a semaphore and of a share would charge for a cost, by budget. It is nil if there are none.
+// unpaidCost returns what the budgets of a semaphore and of a share would charge for a cost, by budget. It is nil if
+// there are none.
 func (s *State) unpaidCost(sem *semaphore, share string, cost map[string]int64) (unpaid map[string]int64) {
 	for _, balance := range []*budget.Balance{&sem.budgets, s.shareBalance(sem, share)} {
 		for b := range balance.Buckets {
@@ -142,8 +148,9 @@ func (s *State) trial(semaphores []*semaphore, permits []Permits) *Trial {
 	return trial
 }
 
-// trialIsOver reports whether a semaphore still has the definition of a deleted template that only observed. Nobody has decided to
-// enforce that definition, so a request that names a limit replaces it. A name that an operator has paused waits for the operator.
+// trialIsOver reports whether a semaphore still has the definition of a deleted template that only observed. Nobody has
+// decided to enforce that definition, so a request that names a limit replaces it. A name that an operator has paused
+// waits for the operator.
 func (sem *semaphore) trialIsOver() bool {
 	return sem.orphaned && sem.def.ObserveOnly && sem.ownPause == nil
 }
@@ -160,7 +167,8 @@ func (s *State) endTrial(sem *semaphore, d Definition) {
 	s.redefine(sem, d)
 }
 
-// counterFor returns the counter that a semaphore or template has from now on: the one that it had, a new one, or nil unless it observes.
+// counterFor returns the counter that a semaphore or template has from now on: the one that it had, a new one, or nil
+// unless it observes.
 func (s *State) counterFor(had *observation.Counter, observes bool) *observation.Counter {
 	switch {
 	case !observes:

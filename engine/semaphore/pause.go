@@ -7,7 +7,8 @@ import (
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
-// pauseOf returns the Pause of d, which replaces old. A pause that goes on stays as it was, unless d gives a new reason.
+// pauseOf returns the Pause of d, which replaces old. A pause that goes on stays as it was, unless d gives a new
+// reason.
 func (s *State) pauseOf(d, old *Definition, at time.Time, by string) Pause {
 	switch {
 	case !d.Paused || s.format < storage.FormatPauseDetails:
@@ -18,11 +19,12 @@ func (s *State) pauseOf(d, old *Definition, at time.Time, by string) Pause {
 	return Pause{Reason: d.Pause.Reason, By: by, At: at.UnixMilli()}
 }
 
-// SetPaused pauses or resumes one name of a template, used or not, which goes on following the template in all else. A pause lasts
-// until the name is resumed. A name that is resumed under a paused template is exempt from that pause, but not from the next.
+// SetPaused pauses or resumes one name of a template, used or not, which goes on following the template in all else. A
+// pause lasts until the name is resumed. A name that is resumed under a paused template is exempt from that pause, but
+// not from the next.
 //
-// ok is false, and nothing changes, if no template defines the name, or if it exists and the format is below 4: Put does it then.
-// Errors are ErrInvalid, ErrRevMismatch, ErrUpgradeRequired and that of the memory quota.
+// ok is false, and nothing changes, if no template defines the name, or if it exists and the format is below 4: Put
+// does it then. Errors are ErrInvalid, ErrRevMismatch, ErrUpgradeRequired and that of the memory quota.
 func (s *State) SetPaused(now time.Duration, at time.Time, name string, paused bool, c Condition, by string) (_ Semaphore, ok bool, _ error) {
 	return s.SetPausedWith(now, at, name, paused, "", c, by)
 }
@@ -66,7 +68,8 @@ func (s *State) SetPausedWith(now time.Duration, at time.Time, name string, paus
 	return s.inspect(sem), true, nil
 }
 
-// inherited returns the definition that a template gives a semaphore, and ends an exemption from a pause that is over. t may be nil.
+// inherited returns the definition that a template gives a semaphore, and ends an exemption from a pause that is over.
+// t may be nil.
 func (s *State) inherited(sem *semaphore, t *Template) Definition {
 	d := sem.def
 	if t != nil {

@@ -8,9 +8,9 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// This file tells a caller where it stands, and decides no grant. A request with 200 waiters ahead hears that number, why the first one
-// waits, and an estimate. It hears again once the number has fallen to 180 or risen to 220: telling everybody of each grant would cost a walk
-// of the queue each time.
+// This file tells a caller where it stands, and decides no grant. A request with 200 waiters ahead hears that number,
+// why the first one waits, and an estimate. It hears again once the number has fallen to 180 or risen to 220: telling
+// everybody of each grant would cost a walk of the queue each time.
 
 const (
 	// tellEvery is how often the waiters are told their new positions.
@@ -19,7 +19,8 @@ const (
 	retryMax = 5 * time.Second
 )
 
-// position is how many waiters are before a request: those of its own share, and those of all shares. Without shares they are the same.
+// position is how many waiters are before a request: those of its own share, and those of all shares. Without shares
+// they are the same.
 type position struct{ ahead, total int }
 
 // isOutdatedBy reports whether one of the numbers has moved by a tenth, in either direction.
@@ -157,8 +158,9 @@ func (s *State) refuse(r *request, sem *semaphore) {
 	s.tell(Event{ID: r.caller, Refused: no})
 }
 
-// positionUpdate is a pass over a queue that tells waiters their new position, if it has moved by a tenth. It takes sliceMax waiters at a
-// time. The queue may change between two slices, so the counts of a pass only choose who is told, and tellPosition counts anew.
+// positionUpdate is a pass over a queue that tells waiters their new position, if it has moved by a tenth. It takes
+// sliceMax waiters at a time. The queue may change between two slices, so the counts of a pass only choose who is told,
+// and tellPosition counts anew.
 type positionUpdate struct {
 	// needed says that waiters may have moved since the last pass began.
 	needed bool
@@ -209,7 +211,9 @@ func (s *State) updatePositions(sem *semaphore) {
 		from, _ = sem.queue.present.Min()
 		sem.toldAt = s.now
 		if sem.queue.present.Len() > sliceMax && s.awaitsFormerWaiters(sem, from.r) {
-			return // While a long queue comes back to a new leader, each pass would tell nearly everybody. So the pass stays needed.
+			// While a long queue comes back to a new leader, each pass would tell nearly everybody. So the pass stays
+			// needed.
+			return
 		}
 		u.needed = false
 	}

@@ -7,20 +7,22 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// A semaphore's queue answers two questions. Callers and operators ask who waits, and how many are ahead. serve asks who is next, and must
-// not walk the waiters to find out. So the queue keeps its waiters in two ways.
+// A semaphore's queue answers two questions. Callers and operators ask who waits, and how many are ahead. serve asks
+// who is next, and must not walk the waiters to find out. So the queue keeps its waiters in two ways.
 //
-// Say a and b wait for db, c waits for db and licence while the licence is taken, and d polls for db and is between two calls. In the queue
-// of db, present has a, b and c, and away has d. subqueues has two: one with a and b, and one with c. candidates has only a, since b is
-// behind a, and c is a candidate at licence.
+// Say a and b wait for db, c waits for db and licence while the licence is taken, and d polls for db and is between two
+// calls. In the queue of db, present has a, b and c, and away has d. subqueues has two: one with a and b, and one with
+// c. candidates has only a, since b is behind a, and c is a candidate at licence.
 
 // waiter is the part of a request that is needed only until its grant.
 type waiter struct {
-	// entry is its position, as newRequest sets it: at is its arrival less the head start of its priority, and sequence breaks ties.
+	// entry is its position, as newRequest sets it: at is its arrival less the head start of its priority, and sequence
+	// breaks ties.
 	entry
 	// subqueue is nil unless the request is in stateWaiting.
 	subqueue *subqueue
-	// waitsFor is an index in request.semaphores. The request is a candidate at that semaphore once it is the head of its subqueue.
+	// waitsFor is an index in request.semaphores. The request is a candidate at that semaphore once it is the head of
+	// its subqueue.
 	waitsFor int
 	// told is the position that the caller heard last.
 	told position
@@ -46,17 +48,20 @@ type waiter struct {
 	// sparesHolders says that the request has yet to supersede those holders. See supersedeIfDue.
 	sparesHolders bool
 
-	// lackedPermits says that the request is for several semaphores, and was first when one of them had too few permits. See findBlocker.
+	// lackedPermits says that the request is for several semaphores, and was first when one of them had too few
+	// permits. See findBlocker.
 	lackedPermits bool
-	// lostCost says that, after lackedPermits, others drained a budget that the request needs. Its reservations of cost are firm from then
-	// on.
+	// lostCost says that, after lackedPermits, others drained a budget that the request needs. Its reservations of cost
+	// are firm from then on.
 	lostCost bool
 	// timedOutBefore says that an earlier wait of the request has ended, so its caller polls. See pollerReservations.
 	timedOutBefore bool
 
-	// countedAsBack keeps the request from being counted twice as a waiter of the last leader that is back. See handover.
+	// countedAsBack keeps the request from being counted twice as a waiter of the last leader that is back. See
+	// handover.
 	countedAsBack bool
-	// turn is the share.turn that the request gets back after a gap between two calls, if it was its share's only waiter. Otherwise it is zero.
+	// turn is the share.turn that the request gets back after a gap between two calls, if it was its share's only
+	// waiter. Otherwise it is zero.
 	turn turn
 }
 
@@ -82,15 +87,17 @@ type queue struct {
 	// long is how many long waiters the next leader would wait for.
 	long int
 
-	// lastGrants says when each share was last served while others waited. It outlasts the share, which is forgotten when it is idle.
-	// Otherwise a tenant could come back with the same old place after each release, and always be first. See shares.turnOf.
+	// lastGrants says when each share was last served while others waited. It outlasts the share, which is forgotten
+	// when it is idle. Otherwise a tenant could come back with the same old place after each release, and always be
+	// first. See shares.turnOf.
 	lastGrants map[string]time.Duration
 
 	demand demand
 	update positionUpdate
 }
 
-// emptyQueue is the queue of every semaphore without waiters, so that those need no memory for one. It is never changed.
+// emptyQueue is the queue of every semaphore without waiters, so that those need no memory for one. It is never
+// changed.
 var emptyQueue = newQueue()
 
 func newQueue() *queue {
@@ -135,7 +142,8 @@ func firstBefore(set requestSet, e entry) *request {
 	return nil
 }
 
-// enqueue puts r into the queues of its semaphores. With away, no call waits for the answer, so r keeps its place but is not served.
+// enqueue puts r into the queues of its semaphores. With away, no call waits for the answer, so r keeps its place but
+// is not served.
 func (s *State) enqueue(r *request, away bool) {
 	switch {
 	case away:
@@ -184,8 +192,8 @@ func (s *State) dequeue(r *request) {
 // requestSet has requests in the order of entry.before. To delete one, pass the same entry with which it was set.
 type requestSet = *btree.BTreeG[entry]
 
-// entry is a request with its sort key in one requestSet. Each set says what the key means: for example, waiter.entry is a position in
-// a queue, and request.ends the end of a lease. No two entries of a set may have the same key.
+// entry is a request with its sort key in one requestSet. Each set says what the key means: for example, waiter.entry
+// is a position in a queue, and request.ends the end of a lease. No two entries of a set may have the same key.
 type entry struct {
 	at       time.Duration
 	sequence int64
@@ -194,7 +202,8 @@ type entry struct {
 	rank float64
 }
 
-// before orders entries by rank, then by at, and then by sequence. All sets use it, so to reorder one set, change the keys of its entries.
+// before orders entries by rank, then by at, and then by sequence. All sets use it, so to reorder one set, change the
+// keys of its entries.
 func (e entry) before(f entry) bool {
 	if e.rank != f.rank {
 		return e.rank < f.rank

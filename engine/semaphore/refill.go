@@ -12,8 +12,8 @@ import (
 
 // Balances are set from outside in two ways: a loss of data empties them, and an operator fills them.
 
-// EmptyBudgets is for a state that may lack recent grants: rates refill from zero, and quotas are empty until Refill or their next
-// window. So are those that are defined within an hour.
+// EmptyBudgets is for a state that may lack recent grants: rates refill from zero, and quotas are empty until Refill or
+// their next window. So are those that are defined within an hour.
 func (s *State) EmptyBudgets() {
 	s.ledger.Empty(s.ownBalances)
 	for _, t := range s.templates.list {
@@ -36,7 +36,8 @@ func (s *State) recentLoss() int64 {
 	return date - int64((s.now-s.ledger.Emptied)/time.Second)
 }
 
-// sharesBeginEmpty reports whether a new share of a definition would find a quota empty, after a loss of data at a date; 0: none.
+// sharesBeginEmpty reports whether a new share of a definition would find a quota empty, after a loss of data at a
+// date; 0: none.
 func (s *State) sharesBeginEmpty(d *Definition, lost int64) bool {
 	for _, budgets := range d.LimitsOrNone().ShareBudgets {
 		if empty := s.ledger.BeginsEmpty(budgets, lost); empty || lost == 0 {
@@ -66,7 +67,8 @@ type Refill struct {
 	Budget string
 	// Share limits the refill to the budgets of this share.
 	Share string
-	// Common limits the refill to the common budgets, so that none of any share is filled. It must not be set with Share.
+	// Common limits the refill to the common budgets, so that none of any share is filled. It must not be set with
+	// Share.
 	Common bool
 }
 
@@ -97,7 +99,8 @@ func (f Refill) check(name string, d *Definition) error {
 
 func (f Refill) covers(budget string) bool { return f.Budget == "" || f.Budget == budget }
 
-// endsLoss reports whether f fills each quota of a definition, or without quotas each rate: then also those not in use now.
+// endsLoss reports whether f fills each quota of a definition, or without quotas each rate: then also those not in use
+// now.
 func (f Refill) endsLoss(d *Definition) bool {
 	if f.Common && len(d.LimitsOrNone().ShareBudgets) > 0 {
 		return false
@@ -114,8 +117,9 @@ func (f Refill) endsLoss(d *Definition) bool {
 	return f.Share == "" && (quotas || all)
 }
 
-// Refill fills budgets of a semaphore, cancels their debt, and brings the windows of all quotas back from the future. A backoff goes
-// on. Errors are ErrUnknownSemaphore, ErrInvalid if there is no such budget, and ErrTooMany for an unused name of a template.
+// Refill fills budgets of a semaphore, cancels their debt, and brings the windows of all quotas back from the future. A
+// backoff goes on. Errors are ErrUnknownSemaphore, ErrInvalid if there is no such budget, and ErrTooMany for an unused
+// name of a template.
 func (s *State) Refill(now time.Duration, name string, f Refill) (Semaphore, error) {
 	s.Expire(now)
 	sem, err := s.findOrCreate(name, "")

@@ -8,18 +8,20 @@ import (
 	"github.com/permitd/permitd/engine/internal/tombstone"
 )
 
-// A caller that gets no answer cannot know whether its request was granted, so it asks again. That must neither take a second permit nor
-// cost the place in the queue. A call is a repetition in two cases:
+// A caller that gets no answer cannot know whether its request was granted, so it asks again. That must neither take a
+// second permit nor cost the place in the queue. A call is a repetition in two cases:
 //
 //   - It has the ID of an earlier call. A replica sends that when it has lost its link to the leader.
-//   - It has a new ID, and the Key and the user of an earlier call. A client sends that when it retries or polls. The new call takes
-//     over: from now on it is the request's caller, and gets the events.
+//   - It has a new ID, and the Key and the user of an earlier call. A client sends that when it retries or polls. The
+//     new call takes over: from now on it is the request's caller, and gets the events.
 //
-// Say call A asks for db with the key "job-7" and waits. Call B comes with the same key. A gets ErrSuperseded, and B waits in A's place.
-// B is granted the lease B, but the answer is lost. Call C comes with the key, and gets the lease B, renewed and marked as Replayed.
-// After the release, call D gets ErrReleased. EndedKept after the release, the key begins a new request.
+// Say call A asks for db with the key "job-7" and waits. Call B comes with the same key. A gets ErrSuperseded, and B
+// waits in A's place. B is granted the lease B, but the answer is lost. Call C comes with the key, and gets the lease
+// B, renewed and marked as Replayed. After the release, call D gets ErrReleased. EndedKept after the release, the key
+// begins a new request.
 //
-// The first row that applies says what a repetition gets. Acquire checks the first three, and answerRepetition the others.
+// The first row that applies says what a repetition gets. Acquire checks the first three, and answerRepetition the
+// others.
 //
 //	If                                                      the repetition gets
 //	------------------------------------------------------  ---------------------------------------------------------------------
@@ -34,13 +36,14 @@ import (
 //	the request is a lease                                  that lease; a new ID also renews it, and moves it to the new caller
 //	the request is in the queue                             its place, and a wait that starts anew; with Wait 0, a refusal
 //
-// A key is free again, so that a call with it is a new request, as soon as the caller has nothing that it could get twice:
+// A key is free again, so that a call with it is a new request, as soon as the caller has nothing that it could get
+// twice:
 //
-//   - The request has left the queue without a grant, unless it was superseded in its group or removed by an operator. A request that
-//     has timed out is still in the queue while its place is kept (request.go).
+//   - The request has left the queue without a grant, unless it was superseded in its group or removed by an operator.
+//     A request that has timed out is still in the queue while its place is kept (request.go).
 //   - The grant was undone, because its call was cancelled (undoGrant).
-//   - The lease has expired, or has ended with its connection and may never have reached its caller (end). But if its group has a newer
-//     request by then, it keeps the key: an old job must not come back and supersede a new one.
+//   - The lease has expired, or has ended with its connection and may never have reached its caller (end). But if its
+//     group has a newer request by then, it keeps the key: an old job must not come back and supersede a new one.
 
 // findRepeated returns the request that a call repeats, or nil if the call is new. The error is ErrKeyReused.
 func (s *State) findRepeated(a *Acquire) (*request, *Error) {
@@ -57,7 +60,8 @@ func (s *State) findRepeated(a *Acquire) (*request, *Error) {
 	return r, nil
 }
 
-// byID returns the request whose lease or latest call has this ID, or nil. If only a tombstone is left, it returns what findEnded does.
+// byID returns the request whose lease or latest call has this ID, or nil. If only a tombstone is left, it returns what
+// findEnded does.
 func (s *State) byID(id string) *request {
 	r := s.requests[id]
 	if r == nil {
@@ -69,8 +73,8 @@ func (s *State) byID(id string) *request {
 	return r
 }
 
-// findEnded looks for a tombstone by an ID, or by an owner and a key. It returns nil, or a request that has only an ending and a
-// fingerprint, and is not part of the state.
+// findEnded looks for a tombstone by an ID, or by an owner and a key. It returns nil, or a request that has only an
+// ending and a fingerprint, and is not part of the state.
 func (s *State) findEnded(texts ...string) *request {
 	t, ok := s.tombstones.Find(tombstone.Hash(texts...))
 	if !ok {
@@ -103,7 +107,8 @@ func (s *State) answerRepetition(r *request, a *Acquire) {
 
 // endedError returns the error for a repetition of r, which has ended.
 func (r *request) endedError(a *Acquire) *Error {
-	// An expired lease gives up its key, unless its group has a newer request. So a call that finds one by its key is superseded.
+	// An expired lease gives up its key, unless its group has a newer request. So a call that finds one by its key is
+	// superseded.
 	foundByKey := a.ID != r.caller && a.ID != r.id
 	if r.how == expired && foundByKey && a.Supersede != "" {
 		return supersededBy(a.Supersede)
@@ -125,7 +130,8 @@ func (r *request) takeoverError(a *Acquire) *Error {
 	return &Error{Kind: ErrSuperseded.Kind, Field: "key", Detail: "the same request was made again, and the newer call took over"}
 }
 
-// replayGrant answers a repetition with the lease that r holds. The lease keeps the ID of the call that it was granted to.
+// replayGrant answers a repetition with the lease that r holds. The lease keeps the ID of the call that it was granted
+// to.
 func (s *State) replayGrant(r *request, a *Acquire) {
 	if a.ID != r.caller {
 		s.takeOverLease(r, a)
@@ -148,7 +154,8 @@ func (s *State) takeOverLease(r *request, a *Acquire) {
 	s.registerIDs(r)
 }
 
-// resumeWait answers a repetition of a request that is in the queue. The request keeps its place, and waits for a.Wait from now.
+// resumeWait answers a repetition of a request that is in the queue. The request keeps its place, and waits for a.Wait
+// from now.
 func (s *State) resumeWait(r *request, a *Acquire) {
 	if a.ID != r.caller {
 		s.takeOverWaiter(r, a)
@@ -171,7 +178,8 @@ func (s *State) resumeWait(r *request, a *Acquire) {
 	s.wait(r, a.Wait)
 }
 
-// takeOverWaiter gives the place of r to the call a, and tells the former caller if that still waits. The lease will have the ID of a.
+// takeOverWaiter gives the place of r to the call a, and tells the former caller if that still waits. The lease will
+// have the ID of a.
 func (s *State) takeOverWaiter(r *request, a *Acquire) {
 	if r.state != stateAway {
 		s.fail(r.caller, r.takeoverError(a))
@@ -197,7 +205,8 @@ func (s *State) setCaller(r *request, a *Acquire) {
 	r.exclusion = exclusion{on: a.exclusive()}
 }
 
-// replayConsume answers the repetition of a consume, and charges nothing. Only the ending is remembered, so it makes the grant from a.
+// replayConsume answers the repetition of a consume, and charges nothing. Only the ending is remembered, so it makes
+// the grant from a.
 func (s *State) replayConsume(a *Acquire, overLimit bool) {
 	l := &Lease{ID: a.ID, End: Never, Replayed: true, OverLimit: overLimit}
 	var semaphores []*semaphore

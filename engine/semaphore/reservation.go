@@ -9,16 +9,17 @@ import (
 
 // Two kinds of waiters are passed over although it is their turn, and could starve.
 //
-// One is a request for several semaphores. Say a job wants 2 of 4 GPUs and the licence, and waits for the licence. Later jobs that want only
-// GPUs could keep all 4 busy whenever the licence is free. So once the job is the first candidate at licence, it reserves 2 GPUs. A later
-// request for 2 is still granted, and one for 3 waits.
+// One is a request for several semaphores. Say a job wants 2 of 4 GPUs and the licence, and waits for the licence.
+// Later jobs that want only GPUs could keep all 4 busy whenever the licence is free. So once the job is the first
+// candidate at licence, it reserves 2 GPUs. A later request for 2 is still granted, and one for 3 waits.
 //
-// The other is a caller that polls, which cannot be granted anything between its calls. If it wants 3 permits, those behind it could take
-// each permit as it gets free. So it reserves 3 until its next call.
+// The other is a caller that polls, which cannot be granted anything between its calls. If it wants 3 permits, those
+// behind it could take each permit as it gets free. So it reserves 3 until its next call.
 //
-// A reservation takes no permits or tokens. semaphore.room and semaphore.payableAt subtract it when they check another request. Of the
-// reservations of a resource only the oldest is in force, and only against younger requests, where a priority counts as age. So the oldest
-// request waits for no reservation, and there is no deadlock. Shares have an exception, see reservedFor.
+// A reservation takes no permits or tokens. semaphore.room and semaphore.payableAt subtract it when they check another
+// request. Of the reservations of a resource only the oldest is in force, and only against younger requests, where a
+// priority counts as age. So the oldest request waits for no reservation, and there is no deadlock. Shares have an
+// exception, see reservedFor.
 
 // resource is a part of a semaphore that can be reserved: its permits, one of its budgets, or one budget of a share.
 type resource struct {
@@ -39,8 +40,9 @@ type reservation struct {
 	sem *semaphore
 	resource
 
-	// firm decides a conflict over a budget. Say the burst is 100, 80 are reserved, and a younger request costs 30, so the bucket can
-	// never hold both. Usually the younger one is served whenever the bucket is full. If the reservation is firm, it has to wait.
+	// firm decides a conflict over a budget. Say the burst is 100, 80 are reserved, and a younger request costs 30, so
+	// the bucket can never hold both. Usually the younger one is served whenever the bucket is full. If the reservation
+	// is firm, it has to wait.
 	firm bool
 }
 
@@ -73,7 +75,8 @@ func (sem *semaphore) reservedFor(of resource, r *request) *request {
 	if reservers == nil || sem.observes(r) {
 		return nil
 	}
-	// Between shares, age does not decide. Whoever reserved a common resource was next in turn, so even older requests respect that.
+	// Between shares, age does not decide. Whoever reserved a common resource was next in turn, so even older requests
+	// respect that.
 	if sem.shares != nil && of.kind != ofShareBudget {
 		if first, _ := reservers.Min(); first.r != r {
 			return first.r
@@ -82,9 +85,9 @@ func (sem *semaphore) reservedFor(of resource, r *request) *request {
 	return firstBefore(reservers, r.waiter.entry)
 }
 
-// payableAt returns when the balance of a semaphore or a share can pay r beside what is reserved, and which bucket takes the longest, if
-// any. It returns Never only if the cost of r and a firm reservation do not fit into one burst. A refill that takes longer than a Duration
-// can express ends just before Never.
+// payableAt returns when the balance of a semaphore or a share can pay r beside what is reserved, and which bucket
+// takes the longest, if any. It returns Never only if the cost of r and a firm reservation do not fit into one burst. A
+// refill that takes longer than a Duration can express ends just before Never.
 func (sem *semaphore) payableAt(r *request, balance *budget.Balance, of resource) (at time.Duration, short budget.Bucket) {
 	at = balance.BackoffUntil()
 	if sem.observes(r) {
@@ -107,9 +110,10 @@ func (sem *semaphore) payableAt(r *request, balance *budget.Balance, of resource
 	return at, short
 }
 
-// updateReservations has the first candidate of a semaphore reserve what it needs of its other semaphores, and ends the reservations of
-// the one that was first before. While the candidate waits for a refill or a backoff here, it reserves only its cost, so that the permits
-// of the others do not idle. That reservation is firm, since it is known when the wait ends. At a closed semaphore it reserves nothing.
+// updateReservations has the first candidate of a semaphore reserve what it needs of its other semaphores, and ends the
+// reservations of the one that was first before. While the candidate waits for a refill or a backoff here, it reserves
+// only its cost, so that the permits of the others do not idle. That reservation is firm, since it is known when the
+// wait ends. At a closed semaphore it reserves nothing.
 func (s *State) updateReservations(sem *semaphore) {
 	r := sem.firstCandidate()
 	if r != nil && (len(r.semaphores) == 1 || sem.closed()) {
@@ -140,8 +144,9 @@ func (s *State) updateReservations(sem *semaphore) {
 	s.setReservations(r, reservations)
 }
 
-// appendCostReservations reserves each budget of a semaphore that could not refill before a request is due. If the request is due in 60 s,
-// and a bucket refills in 10 s, others may use that bucket for 50 s more. next is when the next budget has to be reserved, or Never.
+// appendCostReservations reserves each budget of a semaphore that could not refill before a request is due. If the
+// request is due in 60 s, and a bucket refills in 10 s, others may use that bucket for 50 s more. next is when the next
+// budget has to be reserved, or Never.
 func (sem *semaphore) appendCostReservations(list []reservation, now, due time.Duration, firm bool) (_ []reservation, next time.Duration) {
 	next = Never
 	if due == Never {
@@ -157,9 +162,10 @@ func (sem *semaphore) appendCostReservations(list []reservation, now, due time.D
 	return list, next
 }
 
-// pollerReservations returns what stays reserved for r, whose wait is over, until its next call. Most callers never call again, so r must
-// have come back after an earlier refusal. It reserves the budgets of its share, and the common resources only if it is the first
-// candidate. A request for one permit of one semaphore reserves no permit, since the next one that gets free is enough for it.
+// pollerReservations returns what stays reserved for r, whose wait is over, until its next call. Most callers never
+// call again, so r must have come back after an earlier refusal. It reserves the budgets of its share, and the common
+// resources only if it is the first candidate. A request for one permit of one semaphore reserves no permit, since the
+// next one that gets free is enough for it.
 func (s *State) pollerReservations(r *request) (reservations []reservation) {
 	sem := r.blockedAt()
 	if !r.waiter.timedOutBefore || r.state != stateWaiting || sem.closed() {
@@ -182,7 +188,8 @@ func (s *State) pollerReservations(r *request) (reservations []reservation) {
 	return reservations
 }
 
-// setReservations replaces the reservations of a waiter. That changes what fits for others, so its semaphores become pending.
+// setReservations replaces the reservations of a waiter. That changes what fits for others, so its semaphores become
+// pending.
 func (s *State) setReservations(r *request, reservations []reservation) {
 	old := r.waiter.reservations
 	if slices.Equal(old, reservations) {
@@ -203,8 +210,8 @@ func (s *State) setReservations(r *request, reservations []reservation) {
 	}
 }
 
-// reviseReservations applies the new definition of a semaphore to the heads that need it, whichever semaphore they wait for. If it is
-// closed now, they become candidates here, so that they hold up nobody elsewhere.
+// reviseReservations applies the new definition of a semaphore to the heads that need it, whichever semaphore they wait
+// for. If it is closed now, they become candidates here, so that they hold up nobody elsewhere.
 func (s *State) reviseReservations(sem *semaphore) {
 	if sem.shares != nil { // Its waiters need no other semaphore.
 		return

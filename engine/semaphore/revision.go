@@ -8,9 +8,9 @@ import (
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
-// A definition that is created again must not reuse a revision of the deleted one, or a stale Condition would hold for it. So the state
-// remembers the last revisions of deleted definitions. To bound that, names share revisionSlots records by their hash. Sharing only makes
-// a new definition begin with a higher revision.
+// A definition that is created again must not reuse a revision of the deleted one, or a stale Condition would hold for
+// it. So the state remembers the last revisions of deleted definitions. To bound that, names share revisionSlots
+// records by their hash. Sharing only makes a new definition begin with a higher revision.
 const (
 	// revisionPrefix is followed by the number of the slot. It is stored from format 5.
 	revisionPrefix = "r/"
@@ -55,7 +55,8 @@ func (c Condition) ledTo(rev, first int64) bool {
 	return (c.IfAbsent && rev == first) || (c.IfRev > 0 && c.IfRev == rev-1)
 }
 
-// check returns ErrRevMismatch unless the condition holds for a semaphore or template with this revision; 0: there is none.
+// check returns ErrRevMismatch unless the condition holds for a semaphore or template with this revision; 0: there is
+// none.
 func (c Condition) check(kind, name string, rev int64) error {
 	var detail string
 	switch {

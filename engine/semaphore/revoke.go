@@ -7,14 +7,16 @@ import (
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
-// graceMax is how long a client trusts a lease without a TTL after it has lost its connection, and with it the news of a revoke.
+// graceMax is how long a client trusts a lease without a TTL after it has lost its connection, and with it the news of
+// a revoke.
 const graceMax = 10 * time.Minute
 
-// Revoke asks the holder of a lease to stop. The lease is not renewed any more, and keeps its permits until it is released or expires;
-// one without a TTL gets that of its semaphore, and at least 10 minutes if it is Kept. Revoking it again changes nothing.
+// Revoke asks the holder of a lease to stop. The lease is not renewed any more, and keeps its permits until it is
+// released or expires; one without a TTL gets that of its semaphore, and at least 10 minutes if it is Kept. Revoking it
+// again changes nothing.
 //
-// A request that still waits leaves the queue instead, and hears ErrRevoked, as its repetitions do for EndedKept. The result then has no Fence.
-// Errors are those of Release, and ErrUpgradeRequired.
+// A request that still waits leaves the queue instead, and hears ErrRevoked, as its repetitions do for EndedKept. The
+// result then has no Fence. Errors are those of Release, and ErrUpgradeRequired.
 func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseInfo, error) {
 	s.Expire(now)
 	defer s.servePending()

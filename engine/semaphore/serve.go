@@ -7,12 +7,13 @@ import (
 
 // This file chooses the next grant. The package comment has the steps, and capacity.go says whether a request fits.
 //
-// Say db has 4 permits, all in use, and its candidates want 3 and 1, in this order. A release of 2 marks db as pending, and serve looks at
-// the first candidate. That one does not fit, so serve stops: if the second could overtake, small requests would starve large ones.
-// The release of the other 2 marks db again, and serve grants both.
+// Say db has 4 permits, all in use, and its candidates want 3 and 1, in this order. A release of 2 marks db as pending,
+// and serve looks at the first candidate. That one does not fit, so serve stops: if the second could overtake, small
+// requests would starve large ones. The release of the other 2 marks db again, and serve grants both.
 //
-// Nothing is recomputed by itself. Whoever makes a change must make the calls of each row that applies, and call servePending before an
-// exported method returns. Otherwise a waiter sleeps although it could be served, or a failover loses the change.
+// Nothing is recomputed by itself. Whoever makes a change must make the calls of each row that applies, and call
+// servePending before an exported method returns. Otherwise a waiter sleeps although it could be served, or a failover
+// loses the change.
 //
 //	After a change of                                            call
 //	-----------------------------------------------------------  -----------------------------------------------
@@ -34,7 +35,8 @@ import (
 //
 // The audit in audit_test.go finds a call that is missing, and make mutate one that no test needs.
 
-// markPending notes that a waiter of a semaphore may be served now. It grants nothing yet: servePending does, once the change is complete.
+// markPending notes that a waiter of a semaphore may be served now. It grants nothing yet: servePending does, once the
+// change is complete.
 func (s *State) markPending(sem *semaphore) {
 	if !sem.pending && sem.queue != emptyQueue {
 		sem.pending = true
@@ -42,7 +44,8 @@ func (s *State) markPending(sem *semaphore) {
 	}
 }
 
-// markAllPending is markPending for every semaphore. It also updates the candidates of shares that have budgets of their own.
+// markAllPending is markPending for every semaphore. It also updates the candidates of shares that have budgets of
+// their own.
 func (s *State) markAllPending() {
 	s.semaphores.Scan(func(_ string, sem *semaphore) bool {
 		s.markPending(sem)
@@ -64,8 +67,8 @@ func (s *State) servePending() {
 	}
 }
 
-// serve grants the candidates of a semaphore in order, until this semaphore holds the first one back. A candidate that another semaphore
-// holds back moves there.
+// serve grants the candidates of a semaphore in order, until this semaphore holds the first one back. A candidate that
+// another semaphore holds back moves there.
 func (s *State) serve(sem *semaphore) {
 	for sem.queue.candidates.Len() > 0 {
 		s.chooseShareOrder(sem)
@@ -109,8 +112,8 @@ func (sem *semaphore) firstCandidate() *request {
 	return first.r
 }
 
-// predecessor returns a request that a semaphore must serve before r, or nil if r is next. It also answers for a new request, which is in
-// no queue yet, so it must agree with the order of firstCandidate.
+// predecessor returns a request that a semaphore must serve before r, or nil if r is next. It also answers for a new
+// request, which is in no queue yet, so it must agree with the order of firstCandidate.
 func (sem *semaphore) predecessor(r *request) *request {
 	if sem.shares == nil {
 		return firstBefore(sem.queue.candidates, r.waiter.entry)
@@ -130,12 +133,12 @@ func (sem *semaphore) predecessor(r *request) *request {
 	return firstBefore(sem.shares.byTag, e)
 }
 
-// findBlocker returns the index of a semaphore that cannot serve r now, or -1 if all can. r then waits there, and holds up the candidates
-// behind it. So of several blockers it returns the one where that costs the least:
+// findBlocker returns the index of a semaphore that cannot serve r now, or -1 if all can. r then waits there, and holds
+// up the candidates behind it. So of several blockers it returns the one where that costs the least:
 //
 //  1. A closed semaphore, which serves nobody anyway.
-//  2. The one whose budgets or backoff take the longest. This is skipped once r has lacked permits. Otherwise r would go
-//     back to a budget each time that it is short, and take a turn there that it cannot use.
+//  2. The one whose budgets or backoff take the longest. This is skipped once r has lacked permits. Otherwise r would
+//     go back to a budget each time that it is short, and take a turn there that it cannot use.
 //  3. The one that r waits for already, or else the next one that blocks it.
 func (s *State) findBlocker(r *request) int {
 	if i := slices.IndexFunc(r.semaphores, (*semaphore).closed); i >= 0 {
@@ -155,8 +158,8 @@ func (s *State) findBlocker(r *request) int {
 	return -1
 }
 
-// slowestRefill returns the index of the semaphore whose budgets and backoff delay r the longest, or -1 if none delays it. It ignores
-// reservations.
+// slowestRefill returns the index of the semaphore whose budgets and backoff delay r the longest, or -1 if none delays
+// it. It ignores reservations.
 func (r *request) slowestRefill(now time.Duration) int {
 	slowest, latest := -1, now
 	for i, sem := range r.semaphores {
@@ -173,7 +176,8 @@ func (r *request) slowestRefill(now time.Duration) int {
 	return slowest
 }
 
-// setAwaited has a first candidate wait for its semaphore i. A request for several semaphores also remembers what it lacked there.
+// setAwaited has a first candidate wait for its semaphore i. A request for several semaphores also remembers what it
+// lacked there.
 func (s *State) setAwaited(r *request, i int) {
 	w := r.waiter
 	w.waitsFor = i

@@ -9,11 +9,13 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// With one queue, a tenant that submits 1,000 jobs makes everybody else wait. So with ShareBy each tenant has a share with a subqueue of its
-// own, and the share with the fewest permits is next. If acme holds 3 permits, and beta and gamma hold 1 each, beta or gamma is next.
+// With one queue, a tenant that submits 1,000 jobs makes everybody else wait. So with ShareBy each tenant has a share
+// with a subqueue of its own, and the share with the fewest permits is next. If acme holds 3 permits, and beta and
+// gamma hold 1 each, beta or gamma is next.
 //
-// Such a tie goes round robin. A share draws a new turn when it begins to wait and with each grant, and the lowest turn is first.
-// candidateEntry has both rules. While a budget is short, share_tags.go replaces the number of permits by a tag, and ties go the same way.
+// Such a tie goes round robin. A share draws a new turn when it begins to wait and with each grant, and the lowest turn
+// is first. candidateEntry has both rules. While a budget is short, share_tags.go replaces the number of permits by a
+// tag, and ties go the same way.
 
 // shares divides a semaphore with ShareBy among its users or tenants.
 type shares struct {
@@ -124,7 +126,8 @@ var noShare = &share{subqueue: subqueue{requestSet: newRequestSet()}}
 // of returns a share for reading, or noShare.
 func (ss *shares) of(name string) *share { return cmp.Or(ss.byName[name], noShare) }
 
-// open returns a share for changing, and creates it if there is none. Call updateCandidate with its subqueue afterwards.
+// open returns a share for changing, and creates it if there is none. Call updateCandidate with its subqueue
+// afterwards.
 func (ss *shares) open(name string) *share {
 	sh := ss.byName[name]
 	if sh == nil {
@@ -146,16 +149,17 @@ func (ss *shares) count() int {
 // hasCommonBudgets reports whether the semaphore has common budgets, so that the order by tags is kept too.
 func (ss *shares) hasCommonBudgets() bool { return len(ss.sem.def.LimitsOrNone().Budgets) > 0 }
 
-// candidateEntry returns the entry that r has in queue.candidates as the head of a share. This is the order of shares: by their permits,
-// and then by their turns. It changes nothing, since predecessor also asks for a request that does not wait yet. predecessor
-// also needs all requests of a share to get the same position here. sh may be noShare.
+// candidateEntry returns the entry that r has in queue.candidates as the head of a share. This is the order of shares:
+// by their permits, and then by their turns. It changes nothing, since predecessor also asks for a request that does
+// not wait yet. predecessor also needs all requests of a share to get the same position here. sh may be noShare.
 func (ss *shares) candidateEntry(sh *share, r *request) entry {
 	t := ss.turnOf(sh, r)
 	return entry{rank: float64(sh.permits), at: t.at, sequence: t.sequence, r: r}
 }
 
-// turnOf returns the turn of a share whose head is r. A share that had no waiter until now takes its turn from the arrival of r. So a new
-// request goes to the back, and one that returns after a reconnect or a failover has its old place, unless its share was served meanwhile.
+// turnOf returns the turn of a share whose head is r. A share that had no waiter until now takes its turn from the
+// arrival of r. So a new request goes to the back, and one that returns after a reconnect or a failover has its old
+// place, unless its share was served meanwhile.
 func (ss *shares) turnOf(sh *share, r *request) turn {
 	next := ss.latest.sequence + 1
 	switch {
@@ -167,8 +171,9 @@ func (ss *shares) turnOf(sh *share, r *request) turn {
 	return turn{max(r.arrival, ss.sem.queue.lastGrants[r.lease.Permits[0].Share]), next}
 }
 
-// refreshShare brings a share's turn, alarm and indexes up to date, and returns the entry of its candidate. head is its first waiter, or nil.
-// A share that is at its cap, or whose own budgets cannot pay, gets the zero entry: it has no candidate, and so holds up no other share.
+// refreshShare brings a share's turn, alarm and indexes up to date, and returns the entry of its candidate. head is its
+// first waiter, or nil. A share that is at its cap, or whose own budgets cannot pay, gets the zero entry: it has no
+// candidate, and so holds up no other share.
 func (s *State) refreshShare(sh *share, head *request) (e entry) {
 	ss := sh.shares
 	s.stopAlarm(&sh.payable)
@@ -205,7 +210,8 @@ func (s *State) updateShareCandidates(sem *semaphore) {
 	}
 }
 
-// reindex sorts a share into the active or the idle ones, or forgets it. It also forgets the idle shares whose tags no longer matter.
+// reindex sorts a share into the active or the idle ones, or forgets it. It also forgets the idle shares whose tags no
+// longer matter.
 func (ss *shares) reindex(sh *share) {
 	ss.active.Delete(sh)
 	ss.idle.Delete(sh)
@@ -244,8 +250,8 @@ func (s *State) countShareGrant(sem *semaphore, r *request, p *Permits) {
 	s.countShare(sem, r, p.Weight)
 }
 
-// noteGrant updates lastGrants. To bound the memory, it starts afresh once more shares were served than requests wait. An old place
-// then gains its share one turn.
+// noteGrant updates lastGrants. To bound the memory, it starts afresh once more shares were served than requests wait.
+// An old place then gains its share one turn.
 func (q *queue) noteGrant(share string, now time.Duration) {
 	if q == emptyQueue {
 		return
@@ -290,8 +296,8 @@ func (s *State) recountShares(sem *semaphore, rename bool) {
 	}
 }
 
-// displaced returns the waiter that has to make room for r in a full queue: the last one of the share with the most waiters. It returns nil
-// without shares, or if the share of r would then have more waiters than that one.
+// displaced returns the waiter that has to make room for r in a full queue: the last one of the share with the most
+// waiters. It returns nil without shares, or if the share of r would then have more waiters than that one.
 func (sem *semaphore) displaced(r *request) *request {
 	if sem.shares.count() == 0 {
 		return nil

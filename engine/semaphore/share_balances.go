@@ -11,8 +11,8 @@ import (
 type ShareBalance struct {
 	// Semaphore is the name of a template. Only TemplateBalances sets it, in place of Share.
 	Semaphore string
-	// Share is the name. A name that is over NameMax bytes or has control characters is not kept: then Share is its SHA-256 in
-	// hexadecimal, and Hashed is set.
+	// Share is the name. A name that is over NameMax bytes or has control characters is not kept: then Share is its
+	// SHA-256 in hexadecimal, and Hashed is set.
 	Share  string
 	Hashed bool
 	// Cursor continues the list behind this share, as BalanceFilter.After. It is never empty.
@@ -37,8 +37,9 @@ type BalanceFilter struct {
 	After  string // The list begins behind this Cursor.
 }
 
-// ShareBalances returns at most count balances of the shares of a semaphore, in byte order of their names. A share has a balance from
-// its first charge until its budgets are full again. The cost does not depend on how many there are. The error is ErrUnknownSemaphore.
+// ShareBalances returns at most count balances of the shares of a semaphore, in byte order of their names. A share has
+// a balance from its first charge until its budgets are full again. The cost does not depend on how many there are. The
+// error is ErrUnknownSemaphore.
 func (s *State) ShareBalances(now time.Duration, name string, f BalanceFilter, count int) (list []ShareBalance, err error) {
 	s.Expire(now)
 	sem, _ := s.findOrPreview(name)
@@ -63,16 +64,18 @@ func (s *State) ShareBalances(now time.Duration, name string, f BalanceFilter, c
 			break
 		}
 		share := key[len(prefix):]
-		entry := ShareBalance{Cursor: max(share, "\x01")} // The share without a name needs a cursor too, and no name sorts before this one.
+		// The share without a name needs a cursor too, and no name sorts before this one.
+		entry := ShareBalance{Cursor: max(share, "\x01")}
 		entry.Share, entry.Hashed = strings.CutPrefix(share, shareSeparator)
 		add(entry, s.ledger.Open(key, s.rules(sem.def.BudgetsOf(share), sem.lost)))
 	}
 	return list, nil
 }
 
-// TemplateBalances returns at most count names that come after after, in byte order, and leaves idle names unloaded. Only the template's
-// names whose budgets are not full have Budgets. The others are listed so that the cost depends on count alone, and the caller skips them.
-// A declared name belongs to the template that it would follow otherwise. The error is ErrUnknownTemplate.
+// TemplateBalances returns at most count names that come after after, in byte order, and leaves idle names unloaded.
+// Only the template's names whose budgets are not full have Budgets. The others are listed so that the cost depends on
+// count alone, and the caller skips them. A declared name belongs to the template that it would follow otherwise. The
+// error is ErrUnknownTemplate.
 func (s *State) TemplateBalances(now time.Duration, pattern, after string, count int) (list []ShareBalance, err error) {
 	s.Expire(now)
 	if _, err := s.Template(pattern); err != nil {

@@ -7,14 +7,15 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// When tokens are scarce rather than permits, equal numbers of permits are not fair: the tenant with the costlier calls would drain the
-// budget. So while a budget is short, shares are ordered by start-time fair queueing. Each share has a tag, each grant advances that tag by
-// the seconds of the semaphore that it uses up, and the lowest tag is next.
+// When tokens are scarce rather than permits, equal numbers of permits are not fair: the tenant with the costlier calls
+// would drain the budget. So while a budget is short, shares are ordered by start-time fair queueing. Each share has a
+// tag, each grant advances that tag by the seconds of the semaphore that it uses up, and the lowest tag is next.
 //
-// Say the budget refills 100 tokens a second, acme's calls cost 100 and beta's cost 10. A grant advances acme's tag by 1 and beta's by 0.1,
-// so beta makes ten calls for each of acme's.
+// Say the budget refills 100 tokens a second, acme's calls cost 100 and beta's cost 10. A grant advances acme's tag by
+// 1 and beta's by 0.1, so beta makes ten calls for each of acme's.
 
-// tags is the order of the shares while a budget is short. Both orders are kept all the time, so switching between them walks nothing.
+// tags is the order of the shares while a budget is short. Both orders are kept all the time, so switching between them
+// walks nothing.
 type tags struct {
 	// byTag has the same requests as queue.candidates, with the tag as their rank.
 	byTag requestSet
@@ -36,8 +37,8 @@ type tags struct {
 	floor float64
 }
 
-// chooseShareOrder decides which order holds now. A budget is short if a request waits for it, or if it is not full and cannot pay the
-// first request of every share.
+// chooseShareOrder decides which order holds now. A budget is short if a request waits for it, or if it is not full and
+// cannot pay the first request of every share.
 func (s *State) chooseShareOrder(sem *semaphore) {
 	ss := sem.shares
 	if ss == nil {
@@ -65,8 +66,8 @@ func (s *State) chooseShareOrder(sem *semaphore) {
 	}
 }
 
-// noteWait notes that the first candidate has to wait so long for a bucket. That counts as a shortage only if it lacks no permits.
-// ss may be nil.
+// noteWait notes that the first candidate has to wait so long for a bucket. That counts as a shortage only if it lacks
+// no permits. ss may be nil.
 func (ss *shares) noteWait(r *request, wait time.Duration, b budget.Bucket) {
 	if ss == nil {
 		return
@@ -92,7 +93,8 @@ func (ss *shares) reindexByTag(sh *share, head entry) {
 		ss.asked.add(before.r, -1)
 	}
 	if head.r != nil {
-		// A candidate that stays as it is keeps its place although the floor has risen, since nothing would serve the new order.
+		// A candidate that stays as it is keeps its place although the floor has risen, since nothing would serve the
+		// new order.
 		if head != sh.subqueue.candidate.head {
 			sh.tag = ss.startTag(sh)
 		}
@@ -106,8 +108,8 @@ func (ss *shares) reindexByTag(sh *share, head entry) {
 	}
 }
 
-// service returns how many seconds of the semaphore a grant uses up: those of its scarcest resource. No more of a cost counts than a
-// bucket can owe.
+// service returns how many seconds of the semaphore a grant uses up: those of its scarcest resource. No more of a cost
+// counts than a bucket can owe.
 func (sh *share) service(weight int, charged map[string]int64) float64 {
 	const least = 1e-6 // With this minimum, requests that cost nothing take turns too.
 	ss := sh.shares
@@ -131,7 +133,8 @@ func (ss *shares) advanceTag(sh *share, p *Permits) {
 	ss.awaitedBudget = ""
 }
 
-// correctShare corrects the tag of a share when the real cost of a lease, p.Cost, differs from what was charged at its grant.
+// correctShare corrects the tag of a share when the real cost of a lease, p.Cost, differs from what was charged at its
+// grant.
 func (s *State) correctShare(sem *semaphore, l *Lease, p *Permits, charged map[string]int64) {
 	ss := sem.shares
 	if ss == nil {

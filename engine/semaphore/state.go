@@ -149,8 +149,8 @@ func (s *State) needsFormat(format int, feature string) error {
 // Term tells that the same leader goes on in a later term: fences are at least term<<21 from now on.
 func (s *State) Term(term int64) { s.fence = max(s.fence, term<<21-1) }
 
-// Rest has nothing granted before until, whatever is free. It is for a state that may lack leases after a loss of data, and so must wait
-// until those have expired. Renewals and releases work meanwhile.
+// Rest has nothing granted before until, whatever is free. It is for a state that may lack leases after a loss of data,
+// and so must wait until those have expired. Renewals and releases work meanwhile.
 func (s *State) Rest(until time.Duration) {
 	s.restUntil = until
 	s.stopAlarm(&s.restOver)
@@ -177,8 +177,8 @@ func (s *State) EndRest(now time.Duration) {
 
 func (s *State) resting() time.Duration { return max(0, s.restUntil-s.now) }
 
-// Expire does whatever is due: ends leases and waits, gives up places that were kept, frees permits that have cooled, tells
-// those who wait how far they have come, and forgets ended leases and unused semaphores.
+// Expire does whatever is due: ends leases and waits, gives up places that were kept, frees permits that have cooled,
+// tells those who wait how far they have come, and forgets ended leases and unused semaphores.
 func (s *State) Expire(now time.Duration) {
 	s.now = max(s.now, now)
 	for {
@@ -219,7 +219,8 @@ func (s *State) Next() time.Duration {
 // Change is a record that has changed; "" as its value deletes it.
 type Change struct{ Key, Value string }
 
-// Take returns what has changed since the last call, and what to tell, in order. Both hold until the next call of State.
+// Take returns what has changed since the last call, and what to tell, in order. Both hold until the next call of
+// State.
 func (s *State) Take() (changes []Change, events []Event) {
 	events = s.events
 	s.events = s.events[:0]

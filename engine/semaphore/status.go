@@ -27,7 +27,8 @@ type Semaphore struct {
 	Status     Status
 }
 
-// HasDeletedTrial reports whether the semaphore still has the definition of a template that only observed and is deleted.
+// HasDeletedTrial reports whether the semaphore still has the definition of a template that only observed and is
+// deleted.
 func (s *Semaphore) HasDeletedTrial() bool {
 	return s.Definition.ObserveOnly && !s.Declared && s.Template == "" && s.Status.Observed == nil
 }
@@ -50,14 +51,14 @@ type Status struct {
 	GrantedTotal int64
 	// Resting is how long nothing is granted. See State.Rest.
 	Resting time.Duration
-	// Stalled says that somebody waits for held permits, and that nothing was granted, renewed or released for longer than the longest TTL of
-	// the leases.
+	// Stalled says that somebody waits for held permits, and that nothing was granted, renewed or released for longer
+	// than the longest TTL of the leases.
 	Stalled bool
 
 	// NextEndKept says that a connection renews the lease that NextEnd is about.
 	NextEndKept bool
-	// HeldLong says that somebody waits for held permits, and that a lease is older than the longest TTL and than three times what is usual.
-	// It is false while Stalled is true, and until UsualHold is known.
+	// HeldLong says that somebody waits for held permits, and that a lease is older than the longest TTL and than three
+	// times what is usual. It is false while Stalled is true, and until UsualHold is known.
 	HeldLong bool
 	// Disabled counts the permits that would be available if their slots were enabled.
 	Disabled int
@@ -65,7 +66,8 @@ type Status struct {
 	Shares int
 	// Backoff is how long nothing is granted because a holder asked for that.
 	Backoff time.Duration
-	// IdleFor is the time since the last request ended, or since this leader began. It is 0 while anybody holds or waits.
+	// IdleFor is the time since the last request ended, or since this leader began. It is 0 while anybody holds or
+	// waits.
 	IdleFor time.Duration
 	// Obstacle is that of the first waiter. It is zero if nobody waits.
 	Obstacle Obstacle
@@ -75,15 +77,16 @@ type Status struct {
 	Throttled string
 	// UsualHold is the mean time for which leases were held lately. It is 0 if too few have ended to tell.
 	UsualHold time.Duration
-	// Emptied says that a loss of data has emptied a quota of the semaphore or of its shares, and that neither a refill nor the next window
-	// has filled it.
+	// Emptied says that a loss of data has emptied a quota of the semaphore or of its shares, and that neither a refill
+	// nor the next window has filled it.
 	Emptied bool
 	// Detail is nil without budgets, shares, and named or disabled slots.
 	Detail *Detail
 
 	// DisabledTaken counts the slots that are disabled, but still held or cooling.
 	DisabledTaken int
-	// Observed is set with ObserveOnly, but not in lists. The names of a template are counted together, in Template.Observed.
+	// Observed is set with ObserveOnly, but not in lists. The names of a template are counted together, in
+	// Template.Observed.
 	Observed *Observation
 }
 
@@ -91,7 +94,8 @@ type Status struct {
 type Detail struct {
 	// Budgets is sorted by name.
 	Budgets []BudgetStatus
-	// Shares has at most SharesListed shares: first those with the most waiters, then the most permits, then those with only a balance.
+	// Shares has at most SharesListed shares: first those with the most waiters, then the most permits, then those with
+	// only a balance.
 	Shares []ShareStatus
 	// Slots has the slots that are named or disabled.
 	Slots []SlotStatus
@@ -151,8 +155,8 @@ func (s *State) Semaphore(now time.Duration, name string) (Semaphore, error) {
 	return s.inspect(sem), nil
 }
 
-// Preview returns a semaphore as a request would find it, also one that a template has yet to make, with the Detail of a list. It is
-// zero if there is neither.
+// Preview returns a semaphore as a request would find it, also one that a template has yet to make, with the Detail of
+// a list. It is zero if there is neither.
 func (s *State) Preview(now time.Duration, name string) Semaphore {
 	s.Expire(now)
 	sem, ok := s.findLoaded(name)
@@ -165,8 +169,8 @@ func (s *State) Preview(now time.Duration, name string) Semaphore {
 	return s.describe(sem)
 }
 
-// Semaphores returns at most count of the semaphores whose names have the prefix and come after after, in byte order, and
-// whether there are more. It leaves out the idle names of templates of which only balances are kept.
+// Semaphores returns at most count of the semaphores whose names have the prefix and come after after, in byte order,
+// and whether there are more. It leaves out the idle names of templates of which only balances are kept.
 func (s *State) Semaphores(now time.Duration, prefix, after string, count int) (list []Semaphore, more bool) {
 	s.Expire(now)
 	s.semaphores.Ascend(max(prefix, after), func(name string, sem *semaphore) bool {
@@ -189,7 +193,8 @@ func (s *State) Semaphores(now time.Duration, prefix, after string, count int) (
 	return list, more
 }
 
-// AllSemaphores is Semaphores with those idle names. It leaves them idle, and a page costs the same however many there are.
+// AllSemaphores is Semaphores with those idle names. It leaves them idle, and a page costs the same however many there
+// are.
 func (s *State) AllSemaphores(now time.Duration, prefix, after string, count int) (list []Semaphore, more bool) {
 	list, more = s.Semaphores(now, prefix, after, count+1) // The extra one ends the page for idle names too.
 	present := len(list)
@@ -222,7 +227,8 @@ func (s *State) inspect(sem *semaphore) Semaphore {
 	return described
 }
 
-// addIdleShares fills a list up with the shares that only have a balance, by name. Those that consume never hold or wait.
+// addIdleShares fills a list up with the shares that only have a balance, by name. Those that consume never hold or
+// wait.
 func (s *State) addIdleShares(sem *semaphore, list []ShareStatus) []ShareStatus {
 	if len(sem.def.LimitsOrNone().ShareBudgets) == 0 {
 		return list
@@ -326,8 +332,8 @@ func (s *State) describeQueue(sem *semaphore, status *Status) {
 		s.now-firstGrant > max(ttl, sem.def.MinHold, 3*seconds(sem.holdTimes.usual()))
 }
 
-// grantTimes returns when the oldest and the newest holder were granted. An old lease has a large fence after a takeover, so it also
-// looks at the oldestAmong largest fences. The semaphore must have a holder.
+// grantTimes returns when the oldest and the newest holder were granted. An old lease has a large fence after a
+// takeover, so it also looks at the oldestAmong largest fences. The semaphore must have a holder.
 func (sem *semaphore) grantTimes() (first, last time.Duration) {
 	_, lowest, _ := sem.holders.Min()
 	first = lowest.lease.Granted
@@ -342,7 +348,8 @@ func (sem *semaphore) grantTimes() (first, last time.Duration) {
 	return first, last
 }
 
-// oldestAmong is among how many of the first in the queue the oldest is looked for. Priorities may hide an older one behind.
+// oldestAmong is among how many of the first in the queue the oldest is looked for. Priorities may hide an older one
+// behind.
 const oldestAmong = 100
 
 // Leases returns at most count leases with a fence after after, by fence, and whether there are more. semaphore and
@@ -374,8 +381,8 @@ func (s *State) Leases(now time.Duration, semaphore, holder string, olderThan ti
 	return list, false, nil
 }
 
-// grantedBy yields the leases that were granted by a time and have a fence above after, by fence. Behind the first that is too young,
-// only a lease that was taken over can be old enough.
+// grantedBy yields the leases that were granted by a time and have a fence above after, by fence. Behind the first that
+// is too young, only a lease that was taken over can be old enough.
 func (s *State) grantedBy(latest time.Duration, leases *btree.Map[int64, *request], after int64) iter.Seq[*request] {
 	return func(yield func(*request) bool) {
 		var firstYoung int64
@@ -449,7 +456,8 @@ type WaiterDetail struct {
 	ReservedFor    string
 	ReservedBudget string
 
-	// FirstID names the request to Waiter and Revoke for as long as it waits, whereas each call with its Key gives it a new ID.
+	// FirstID names the request to Waiter and Revoke for as long as it waits, whereas each call with its Key gives it a
+	// new ID.
 	FirstID string
 	// Short is the budget that takes longest to pay for the request. It is zero if none is short.
 	Short BudgetStatus
@@ -488,8 +496,8 @@ func (s *State) Waiter(now time.Duration, id string) (w WaiterDetail, ok bool) {
 	return w, true
 }
 
-// Held yields the held leases of a semaphore with a fence below before, the newest first. It does not do what is due. The caller
-// must not change the leases, nor the State meanwhile.
+// Held yields the held leases of a semaphore with a fence below before, the newest first. It does not do what is due.
+// The caller must not change the leases, nor the State meanwhile.
 func (s *State) Held(semaphore string, before int64) iter.Seq[*Lease] {
 	return func(yield func(*Lease) bool) {
 		if sem, ok := s.semaphores.Get(semaphore); ok {
@@ -506,8 +514,8 @@ func (s *State) HeldLease(id string) (Lease, bool) {
 	return Lease{}, false
 }
 
-// Find returns a lease of a semaphore, or of any with "", that is held or still remembered in full; otherwise nil. Of a request that
-// waits it returns the lease to be, which has no Fence. Do not change it.
+// Find returns a lease of a semaphore, or of any with "", that is held or still remembered in full; otherwise nil. Of a
+// request that waits it returns the lease to be, which has no Fence. Do not change it.
 func (s *State) Find(now time.Duration, semaphore, id string) *Lease {
 	s.Expire(now)
 	if r := s.findWaiter(semaphore, id); r != nil {
@@ -520,7 +528,8 @@ func (s *State) Find(now time.Duration, semaphore, id string) *Lease {
 	return r.lease
 }
 
-// findWaiter returns the request with this ID or first ID if it is in the queue of a semaphore, or of any with ""; otherwise nil.
+// findWaiter returns the request with this ID or first ID if it is in the queue of a semaphore, or of any with "";
+// otherwise nil.
 func (s *State) findWaiter(semaphore, id string) *request {
 	if r := cmp.Or(s.requests[id], s.firstIDs[id]); r != nil && r.inQueue() && (semaphore == "" || r.lease.isOf(semaphore)) {
 		return r

@@ -5,11 +5,12 @@ import (
 	"strings"
 )
 
-// Some waiters must be passed over. Say 100,000 requests for db and licence wait for the licence, and behind them one request wants only
-// db. With a single list, each release of db would walk past all 100,000 to find it.
+// Some waiters must be passed over. Say 100,000 requests for db and licence wait for the licence, and behind them one
+// request wants only db. With a single list, each release of db would walk past all 100,000 to find it.
 //
-// So waiters that are held back for the same reason share a subqueue, and only its head is looked at. Here there are two subqueues. The
-// head of "db and licence" is a candidate at licence, and the head of "db" is the only candidate at db.
+// So waiters that are held back for the same reason share a subqueue, and only its head is looked at. Here there are
+// two subqueues. The head of "db and licence" is a candidate at licence, and the head of "db" is the only candidate at
+// db.
 
 // subqueue has waiters that are served strictly in order: all of one share, or all for the same set of semaphores.
 type subqueue struct {
@@ -94,8 +95,8 @@ func (s *State) leaveSubqueue(r *request) {
 	s.updateCandidate(sub)
 }
 
-// updateCandidate makes the head of a subqueue a candidate at the semaphore that it waits for, by itself or through a bundle. Call it
-// after any change of the subqueue or its share.
+// updateCandidate makes the head of a subqueue a candidate at the semaphore that it waits for, by itself or through a
+// bundle. Call it after any change of the subqueue or its share.
 func (s *State) updateCandidate(sub *subqueue) {
 	head, _ := sub.Min()
 	if sub.share != nil {
@@ -118,8 +119,8 @@ func (s *State) updateCandidate(sub *subqueue) {
 	s.updateBundle(sub.bundle)
 }
 
-// setCandidate replaces c by a new head, at the semaphore which that head waits for. The zero entry only takes c out. Either may change
-// who is first at the old and the new semaphore.
+// setCandidate replaces c by a new head, at the semaphore which that head waits for. The zero entry only takes c out.
+// Either may change who is first at the old and the new semaphore.
 func (s *State) setCandidate(c *candidate, head entry) {
 	old := *c
 	*c = candidate{head: head}

@@ -25,7 +25,8 @@ type Template struct {
 	ChangedAt  time.Time  `json:"changed_at,omitzero"`
 	ChangedBy  string     `json:"changed_by,omitempty"`
 	Definition Definition `json:"definition"`
-	// Lost is the Unix time of a loss of data. In the window of that time, the quotas of the template's names begin empty.
+	// Lost is the Unix time of a loss of data. In the window of that time, the quotas of the template's names begin
+	// empty.
 	Lost int64 `json:"lost,omitempty"`
 	// Emptied says that the window of Lost is not over, and that no refill has ended the loss.
 	Emptied bool `json:"-"`
@@ -34,9 +35,9 @@ type Template struct {
 	Observed *Observation `json:"-"`
 }
 
-// templates has the templates of a state. Changing 100,000 semaphores at once would stall the leader, so a change of a template only begins
-// a new generation. A semaphore catches up when it is next used or looked at. The others are reached by the sweep, which is a pass over all
-// semaphores in the order of their names, sliceMax at a time.
+// templates has the templates of a state. Changing 100,000 semaphores at once would stall the leader, so a change of a
+// template only begins a new generation. A semaphore catches up when it is next used or looked at. The others are
+// reached by the sweep, which is a pass over all semaphores in the order of their names, sliceMax at a time.
 type templates struct {
 	// list has the most specific template first.
 	list []*Template
@@ -49,7 +50,8 @@ type templates struct {
 	sweep alarm
 	// sweepFrom is the name at which the sweep goes on.
 	sweepFrom string
-	// evictable has semaphores that were made from a template, and were idle when they were put here. They are ordered by evictAt.
+	// evictable has semaphores that were made from a template, and were idle when they were put here. They are ordered
+	// by evictAt.
 	evictable *btree.BTreeG[*semaphore]
 }
 
@@ -90,7 +92,8 @@ func (s *State) Template(pattern string) (Template, error) {
 	return s.describeTemplate(*s.templates.list[i]), nil
 }
 
-// TemplateOf returns the pattern of the template that defines a semaphore, or would create it; "" if there is none. It changes nothing.
+// TemplateOf returns the pattern of the template that defines a semaphore, or would create it; "" if there is none. It
+// changes nothing.
 func (s *State) TemplateOf(name string) string {
 	if len(s.templates.list) == 0 {
 		return ""
@@ -117,8 +120,8 @@ func (s *State) Templates() []Template {
 	return list
 }
 
-// PutTemplate sets a template as Put declares a semaphore, and applies it to the semaphores that it is the best match for. Errors are
-// ErrInvalid, also beyond TemplatesMax, ErrRevMismatch and ErrUpgradeRequired.
+// PutTemplate sets a template as Put declares a semaphore, and applies it to the semaphores that it is the best match
+// for. Errors are ErrInvalid, also beyond TemplatesMax, ErrRevMismatch and ErrUpgradeRequired.
 func (s *State) PutTemplate(now time.Duration, at time.Time, pattern string, d Definition, c Condition, by string) (result Template, created bool, err error) {
 	s.Expire(now)
 	if err := cmp.Or(ValidText("pattern", pattern, 1, NameMax), d.Validate(), s.needsFormat(storage.FormatTemplates, "templates"), s.storable(&d)); err != nil {
@@ -151,9 +154,9 @@ func (s *State) PutTemplate(now time.Duration, at time.Time, pattern string, d D
 	return s.describeTemplate(*t), old.Rev == 0, nil
 }
 
-// DeleteTemplate removes a template. Its semaphores follow the next best one. Without one they keep their definition for those who hold
-// and wait, and go when they are idle. If the template only observed, the next request with a Limit defines such a name anew.
-// Errors are ErrUnknownTemplate and ErrRevMismatch.
+// DeleteTemplate removes a template. Its semaphores follow the next best one. Without one they keep their definition
+// for those who hold and wait, and go when they are idle. If the template only observed, the next request with a Limit
+// defines such a name anew. Errors are ErrUnknownTemplate and ErrRevMismatch.
 func (s *State) DeleteTemplate(now time.Duration, pattern string, c Condition) error {
 	s.Expire(now)
 	t, err := s.Template(pattern)
@@ -181,8 +184,8 @@ func (s *State) templateChanged(pattern, record string, before *templates) {
 	s.Expire(s.now)
 }
 
-// resetShareBalances drops the balances of the shares of each name to which the change of a template gives another ShareBy. The sweeps
-// cannot do that for a name that is unloaded, since a balance does not say by what it was shared.
+// resetShareBalances drops the balances of the shares of each name to which the change of a template gives another
+// ShareBy. The sweeps cannot do that for a name that is unloaded, since a balance does not say by what it was shared.
 func (s *State) resetShareBalances(pattern string, before *templates) {
 	if !sharedDifferently(pattern, before, &s.templates) {
 		return
@@ -201,8 +204,8 @@ func (s *State) resetShareBalances(pattern string, before *templates) {
 	}
 }
 
-// sharedDifferently reports whether the change of a template may take a name from one ShareBy to another. Few changes do, and the others
-// need not look at every balance.
+// sharedDifferently reports whether the change of a template may take a name from one ShareBy to another. Few changes
+// do, and the others need not look at every balance.
 func sharedDifferently(pattern string, before, after *templates) bool {
 	i, existed := before.find(pattern)
 	j, exists := after.find(pattern)
@@ -240,7 +243,8 @@ func (s *State) sweepTemplates() {
 	})
 }
 
-// applyTemplates brings semaphores up to date with the templates, and reports whether that changed any. It removes none.
+// applyTemplates brings semaphores up to date with the templates, and reports whether that changed any. It removes
+// none.
 func (s *State) applyTemplates(semaphores ...*semaphore) (changed bool) {
 	for _, sem := range semaphores {
 		if sem.declared || sem.generation == s.templates.generation {
@@ -271,7 +275,8 @@ func (s *State) applyTemplates(semaphores ...*semaphore) (changed bool) {
 	return changed
 }
 
-// referTo notes which shared definition a semaphore of the state follows; nil: its own. The caller sets sem.def to match.
+// referTo notes which shared definition a semaphore of the state follows; nil: its own. The caller sets sem.def to
+// match.
 func (s *State) referTo(sem *semaphore, shared *definition.Shared) {
 	if shared != sem.shared {
 		sem.shared = s.definitions.Hold(shared, sem.shared)
@@ -279,7 +284,8 @@ func (s *State) referTo(sem *semaphore, shared *definition.Shared) {
 	}
 }
 
-// storesReference reports whether the record of a semaphore refers to its template's definition, instead of having a copy.
+// storesReference reports whether the record of a semaphore refers to its template's definition, instead of having a
+// copy.
 func (s *State) storesReference(sem *semaphore) bool {
 	return sem.shared != nil && s.format >= storage.FormatSharedDefinitions
 }
@@ -309,14 +315,15 @@ func (s *State) fromTemplate(name string) *semaphore {
 	return sem
 }
 
-// ComparePatterns orders the patterns of templates by precedence: of those that match a name, the first one defines it. That is the
-// one with the most characters other than *, and then the first in byte order.
+// ComparePatterns orders the patterns of templates by precedence: of those that match a name, the first one defines it.
+// That is the one with the most characters other than *, and then the first in byte order.
 func ComparePatterns(a, b string) int {
 	literals := func(pattern string) int { return utf8.RuneCountInString(pattern) - strings.Count(pattern, "*") }
 	return cmp.Or(literals(b)-literals(a), cmp.Compare(a, b))
 }
 
-// PatternsOverlap reports whether some name matches two patterns. If both have a *, only their beginnings and their ends can conflict.
+// PatternsOverlap reports whether some name matches two patterns. If both have a *, only their beginnings and their
+// ends can conflict.
 func PatternsOverlap(a, b string) bool {
 	x, y := strings.Split(a, "*"), strings.Split(b, "*")
 	if len(x) == 1 || len(y) == 1 {

@@ -46,8 +46,8 @@ func (s *State) spent(l *Lease, p *Permits, cost, uncharged map[string]int64) {
 
 func (u Usage) empty() bool { return len(u.Used) == 0 && u.Backoff == 0 }
 
-// account corrects the cost of a lease that is about to end, and begins the backoff that its holder asks for. With refund it gives back
-// the whole cost.
+// account corrects the cost of a lease that is about to end, and begins the backoff that its holder asks for. With
+// refund it gives back the whole cost.
 func (s *State) account(r *request, u Usage, refund bool) {
 	if u.empty() && !refund {
 		return
@@ -78,8 +78,8 @@ func (s *State) correct(sem *semaphore, l *Lease, date int64, p *Permits, u Usag
 	s.markPending(sem)
 }
 
-// mayReportLate reports whether the holder of a lease that ends now may still be at work, and its usage would matter. Clients release a
-// lease that they take for expired, which they never do in the first half of its TTL.
+// mayReportLate reports whether the holder of a lease that ends now may still be at work, and its usage would matter.
+// Clients release a lease that they take for expired, which they never do in the first half of its TTL.
 func (s *State) mayReportLate(r *request) bool {
 	takenForExpired := r.how == released && s.now-r.lease.Granted > r.lease.TTL/2
 	lost := r.how == expired || r.how == broken || r.cutOff || takenForExpired
@@ -128,7 +128,8 @@ func (s *State) accountLate(r *request, u Usage) {
 
 // Report is what an answer tells of budgets. A nil one has nothing to tell.
 type Report struct {
-	// Budgets has one budget for each name. Of several with one name it has the one with the lowest balance, and then the slowest.
+	// Budgets has one budget for each name. Of several with one name it has the one with the lowest balance, and then
+	// the slowest.
 	Budgets []BudgetStatus `json:"budgets,omitempty"`
 	// Warnings are texts for people. The same mistake always has the same text.
 	Warnings []string `json:"warnings,omitempty"`

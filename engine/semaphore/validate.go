@@ -29,8 +29,8 @@ func (u Usage) Validate() error {
 	return validCosts("used", u.Used)
 }
 
-// ValidName returns an *Error unless name can be that of a semaphore: UTF-8 of 1 to NameMax bytes without characters that
-// are invisible or change how the text around them is shown.
+// ValidName returns an *Error unless name can be that of a semaphore: UTF-8 of 1 to NameMax bytes without characters
+// that are invisible or change how the text around them is shown.
 func ValidName(name string) error { return ValidText("semaphore", name, 1, NameMax) }
 
 // ValidText returns an *Error that names the field unless the text has so many bytes of UTF-8, without such characters.
@@ -38,7 +38,8 @@ func ValidText(field, text string, shortest, longest int) error {
 	return apierror.ValidText(field, text, shortest, longest)
 }
 
-// IsControl reports whether ValidText refuses r: a control character, a line or paragraph separator, or a bidirectional mark.
+// IsControl reports whether ValidText refuses r: a control character, a line or paragraph separator, or a bidirectional
+// mark.
 func IsControl(r rune) bool { return apierror.IsControl(r) }
 
 // Validate returns an *Error that names the first parameter which is out of its range, whatever the semaphores are.

@@ -19,12 +19,12 @@ type Owner interface {
 	Fatalf(format string, args ...any)
 }
 
-// Address reserves a TCP port until the test ends, and returns it as "127.0.0.1:PORT". Nothing listens there yet. Use it for a server
-// that must be told its port, for one that restarts, and for an address that refuses connections. A listener that stays open needs
-// no reservation, and can listen on port 0.
+// Address reserves a TCP port until the test ends, and returns it as "127.0.0.1:PORT". Nothing listens there yet. Use
+// it for a server that must be told its port, for one that restarts, and for an address that refuses connections. A
+// listener that stays open needs no reservation, and can listen on port 0.
 //
-// The system gives the port to no other listener or connection, because it is below the ephemeral range. Other tests, also those in
-// other processes, skip it because this one holds the UDP port of the same number as a lock.
+// The system gives the port to no other listener or connection, because it is below the ephemeral range. Other tests,
+// also those in other processes, skip it because this one holds the UDP port of the same number as a lock.
 func Address(t Owner) string {
 	t.Helper()
 	for _, i := range rand.Perm(portCount) {
@@ -50,8 +50,8 @@ func reserve(port int) *net.UDPConn {
 	return lock
 }
 
-// canBind reports whether a server could listen on the TCP port. It does not try net.Listen: a process that another test starts at
-// that moment would inherit the listener, and block the port until its exec.
+// canBind reports whether a server could listen on the TCP port. It does not try net.Listen: a process that another
+// test starts at that moment would inherit the listener, and block the port until its exec.
 func canBind(port int) bool {
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)
 	if err != nil {

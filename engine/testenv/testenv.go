@@ -1,12 +1,12 @@
-// Package testenv lets permitd's own tests declare what they need besides Go, reserve ports and wait for conditions. It is not for
-// other modules, and is outside internal only because every top-level directory imports it.
+// Package testenv lets permitd's own tests declare what they need besides Go, reserve ports and wait for conditions. It
+// is not for other modules, and is outside internal only because every top-level directory imports it.
 //
-// What a test declares decides which sizes have it, whatever is installed. `make test-short`, which is `go test -short`, has the quick
-// tests that need only Go. `make test` adds the long ones, and those that need Redis or a small system tool. `make test-all` and a plain
-// `go test` have all tests.
+// What a test declares decides which sizes have it, whatever is installed. `make test-short`, which is `go test
+// -short`, has the quick tests that need only Go. `make test` adds the long ones, and those that need Redis or a small
+// system tool. `make test-all` and a plain `go test` have all tests.
 //
-// A test that lacks something although its size has it is skipped, and the last lines of the run say what was lacking. If $CI is "true",
-// the test fails instead.
+// A test that lacks something although its size has it is skipped, and the last lines of the run say what was lacking.
+// If $CI is "true", the test fails instead.
 package testenv
 
 import (
@@ -26,14 +26,15 @@ import (
 // Patience is how long a test waits for what should happen at once. Even a slow and busy machine needs far less.
 const Patience = time.Minute
 
-// commandMax is how long a [Command] may run. It allows for a plain `go test` with empty caches, and is below its default timeout.
+// commandMax is how long a [Command] may run. It allows for a plain `go test` with empty caches, and is below its
+// default timeout.
 const commandMax = 8 * time.Minute
 
 // coreTools are the programs that the tests of `make test` may need.
 var coreTools = []string{"go", "sh", "redis-server", "setpriv"}
 
-// Need skips the test unless its size has all tools, and they are installed. A tool is a program on $PATH or in /usr/sbin, or the path
-// of a program. Like t.Skip, it must be called from the test's goroutine.
+// Need skips the test unless its size has all tools, and they are installed. A tool is a program on $PATH or in
+// /usr/sbin, or the path of a program. Like t.Skip, it must be called from the test's goroutine.
 func Need(t testing.TB, tools ...string) {
 	t.Helper()
 	Long(t)
@@ -68,8 +69,8 @@ func Long(t testing.TB) {
 	}
 }
 
-// Extended leaves the test to `make test-all`. [Need] calls it for every tool that `make test` does not install, so only a test that
-// looks for its tool by itself must call it.
+// Extended leaves the test to `make test-all`. [Need] calls it for every tool that `make test` does not install, so
+// only a test that looks for its tool by itself must call it.
 func Extended(t testing.TB) {
 	t.Helper()
 	if testing.Short() || os.Getenv("TESTENV_SIZE") == "core" {
@@ -83,7 +84,8 @@ func Racing() bool {
 	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }
 
-// Seeds is the default number of seeds of a simulation: usual, or a fifth of it under the race detector. `make sim` has all seeds.
+// Seeds is the default number of seeds of a simulation: usual, or a fifth of it under the race detector. `make sim` has
+// all seeds.
 func Seeds(usual int) int {
 	if Racing() {
 		return usual / 5
@@ -133,8 +135,9 @@ func report(test string, needs []string) error {
 	return errors.Join(err, file.Close())
 }
 
-// Await calls look every few milliseconds until it reports done, and returns what it saw then. After [Patience], it fails the test
-// with what, such as "the lease is attached", and with what look saw last. It must be called from the test's goroutine.
+// Await calls look every few milliseconds until it reports done, and returns what it saw then. After [Patience], it
+// fails the test with what, such as "the lease is attached", and with what look saw last. It must be called from the
+// test's goroutine.
 func Await[T any](t testing.TB, what string, look func() (seen T, done bool)) T {
 	t.Helper()
 	for deadline := time.Now().Add(Patience); ; time.Sleep(5 * time.Millisecond) {
@@ -178,8 +181,8 @@ func Receive[T any](t testing.TB, what string, from <-chan T) (value T) {
 	return value
 }
 
-// Command is [exec.Command] for a program that should end by itself, such as a compiler. Eight minutes after the call, it kills the
-// program, so that the test fails with the output so far instead of hanging.
+// Command is [exec.Command] for a program that should end by itself, such as a compiler. Eight minutes after the call,
+// it kills the program, so that the test fails with the output so far instead of hanging.
 func Command(name string, args ...string) *exec.Cmd { return commandWithin(commandMax, name, args...) }
 
 func commandWithin(limit time.Duration, name string, args ...string) *exec.Cmd {

@@ -7,9 +7,10 @@ import (
 	"testing/synctest"
 )
 
-// VirtualTime is [synctest.Test], made safe for the race detector of Go 1.26. There, all timers of a bubble share one context of the
-// detector, which crashes if two threads fire timers at once (golang/go#78156, fixed in Go 1.27). So under the detector, the process
-// runs on one thread while a bubble exists. Races are still found: the detector looks for missing synchronization, not for overlap.
+// VirtualTime is [synctest.Test], made safe for the race detector of Go 1.26. There, all timers of a bubble share one
+// context of the detector, which crashes if two threads fire timers at once (golang/go#78156, fixed in Go 1.27). So
+// under the detector, the process runs on one thread while a bubble exists. Races are still found: the detector looks
+// for missing synchronization, not for overlap.
 func VirtualTime(t *testing.T, test func(*testing.T)) {
 	t.Helper()
 	if Racing() {

@@ -9,8 +9,8 @@ import (
 	"unicode/utf8"
 )
 
-// Error says why a request was refused, for other reasons than that no permit was free. It travels between replicas as it is.
-// errors.Is compares kinds: errors.Is(err, ErrUnknownLease).
+// Error says why a request was refused, for other reasons than that no permit was free. It travels between replicas as
+// it is. errors.Is compares kinds: errors.Is(err, ErrUnknownLease).
 type Error struct {
 	// Kind is the kind of one of the Err variables of package semaphore. It is stable, so programs may compare it.
 	Kind string `json:"kind"`
@@ -59,8 +59,8 @@ func Invalid(field, format string, args ...any) *Error {
 	return &Error{Kind: ErrInvalid.Kind, Field: field, Detail: field + ": " + fmt.Sprintf(format, args...)}
 }
 
-// ValidText returns an *Error that names the field unless the text has so many bytes of UTF-8, without characters that are invisible
-// or change how the text around them is shown.
+// ValidText returns an *Error that names the field unless the text has so many bytes of UTF-8, without characters that
+// are invisible or change how the text around them is shown.
 func ValidText(field, text string, shortest, longest int) error {
 	switch {
 	case len(text) < shortest:
@@ -79,7 +79,8 @@ func ValidText(field, text string, shortest, longest int) error {
 	return nil
 }
 
-// IsControl reports whether r is a control character, a line or paragraph separator, or a mark that changes the direction of writing.
+// IsControl reports whether r is a control character, a line or paragraph separator, or a mark that changes the
+// direction of writing.
 func IsControl(r rune) bool {
 	return unicode.IsControl(r) || (r > unicode.MaxLatin1 && unicode.In(r, unicode.Zl, unicode.Zp, unicode.Bidi_Control))
 }

@@ -9,10 +9,12 @@ import (
 	"github.com/permitd/permitd/engine/internal/quota"
 )
 
-// Balance is the buckets of one owner, which are charged together, and their backoff. Each change marks the balance's record.
+// Balance is the buckets of one owner, which are charged together, and their backoff. Each change marks the balance's
+// record.
 //
-// A balance from Ledger.Open has a record of its own. A caller may also hold a Balance as a value, and store its Record: then it
-// sets OnChange, and calls Ledger.Define first. The zero value has no budgets, and neither Charge nor Correct without a backoff changes it.
+// A balance from Ledger.Open has a record of its own. A caller may also hold a Balance as a value, and store its
+// Record: then it sets OnChange, and calls Ledger.Define first. The zero value has no budgets, and neither Charge nor
+// Correct without a backoff changes it.
 type Balance struct {
 	OnChange func() // OnChange marks the caller's record as changed. It is nil if there is no such record.
 
@@ -36,7 +38,8 @@ type Rules struct {
 	Loss    Loss // After a Loss, new buckets begin empty.
 }
 
-// Loss says when the stored balances were lost. The zero value means that they never were, or that it no longer matters.
+// Loss says when the stored balances were lost. The zero value means that they never were, or that it no longer
+// matters.
 type Loss struct {
 	At   time.Duration // At is a time on the host's clock. For LossKept after it, new rates refill from zero since At.
 	Date int64         // Date is in Unix seconds. New quotas are empty in the window that contains it.
@@ -45,8 +48,8 @@ type Loss struct {
 // LossKept is how long after a loss of data a new rate is taken for one that was lost.
 const LossKept = time.Hour
 
-// Define applies rules to a balance that the caller holds, and cuts its backoff to backoffMax from now. A rate that stays keeps its
-// tokens, and a quota what was spent.
+// Define applies rules to a balance that the caller holds, and cuts its backoff to backoffMax from now. A rate that
+// stays keeps its tokens, and a quota what was spent.
 func (l *Ledger) Define(b *Balance, rules Rules, backoffMax time.Duration) {
 	b.ledger = l
 	b.backoffUntil = min(b.backoffUntil, l.host.Now()+backoffMax)
@@ -128,11 +131,12 @@ func (b *Balance) FullAt() time.Duration {
 // User returns whose memory a balance of the ledger is.
 func (b *Balance) User() string { return b.memory.User() }
 
-// LateMax is how far back a cost may be charged. Only a bucket that fills faster than this overflows while a timer is late.
+// LateMax is how far back a cost may be charged. Only a bucket that fills faster than this overflows while a timer is
+// late.
 const LateMax = 10 * time.Millisecond
 
-// Charge takes the cost of a user's request from all buckets. The request may have been due for as long as late. Charge adds the
-// amounts to charged, by budget, and returns that map, which it makes if necessary.
+// Charge takes the cost of a user's request from all buckets. The request may have been due for as long as late. Charge
+// adds the amounts to charged, by budget, and returns that map, which it makes if necessary.
 func (b *Balance) Charge(user string, cost map[string]int64, late time.Duration, charged map[string]int64) map[string]int64 {
 	if len(b.buckets) == 0 {
 		return charged

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// Bucket is a read-only view of the tokens of one budget. It is valid until its Balance is defined again. The zero value is none.
+// Bucket is a read-only view of the tokens of one budget. It is valid until its Balance is defined again. The zero
+// value is none.
 type Bucket struct{ of *bucket }
 
 // Name returns the name of the budget.
@@ -29,8 +30,8 @@ func (b Bucket) Capacity() int64 { return b.of.rule.Capacity() }
 // Tokens returns what the bucket holds at a time. A debt is negative.
 func (b Bucket) Tokens(at time.Duration) int64 { return b.of.refilled(at).Balance }
 
-// ReadyAt returns when the bucket can pay a cost, which may be in the past. A cost above the capacity counts as taken piece by piece
-// from now on. The result is the largest Duration if the wait is too long to express.
+// ReadyAt returns when the bucket can pay a cost, which may be in the past. A cost above the capacity counts as taken
+// piece by piece from now on. The result is the largest Duration if the wait is too long to express.
 func (b Bucket) ReadyAt(cost int64) time.Duration {
 	if cost <= b.Capacity() {
 		return b.of.pays(cost)
@@ -49,7 +50,8 @@ func (b Bucket) Seconds(tokens int64) float64 {
 	return float64(min(tokens, r.Capacity()+r.debtMax())) / float64(r.Amount) * r.Period().Seconds()
 }
 
-// Lost reports whether the bucket is a quota that a loss of data has emptied in the window of now, and nobody has filled since.
+// Lost reports whether the bucket is a quota that a loss of data has emptied in the window of now, and nobody has
+// filled since.
 func (b Bucket) Lost(now time.Duration) bool {
 	present := b.of.refilled(now)
 	return present.Lost && !present.Filled
@@ -123,7 +125,8 @@ func (b bucket) redefined(now time.Duration, r *rule) bucket {
 	return next
 }
 
-// adopt takes over a stored balance, whose rule a sweep may have been about to change. amount is that of the rule if it was a quota, else 0.
+// adopt takes over a stored balance, whose rule a sweep may have been about to change. amount is that of the rule if it
+// was a quota, else 0.
 func (b *bucket) adopt(stored bucket, amount int64) {
 	if b.rule.isQuota() && amount > 0 {
 		stored.Balance = max(-AmountMax, stored.Balance+b.rule.Amount-amount)
@@ -201,8 +204,8 @@ func (b *bucket) fill(now time.Duration) {
 	b.Filled = b.Lost
 }
 
-// reaches returns when so many tokens will have come together, as if the bucket had no capacity; 0 if they have. For more than the
-// capacity, ask a bucket that is refilled.
+// reaches returns when so many tokens will have come together, as if the bucket had no capacity; 0 if they have. For
+// more than the capacity, ask a bucket that is refilled.
 func (b *bucket) reaches(tokens int64) time.Duration {
 	if tokens <= b.Balance {
 		return 0
@@ -232,7 +235,8 @@ func (b *bucket) pays(cost int64) time.Duration {
 	return b.reaches(cost)
 }
 
-// covers reports whether a grant at a date counts against the bucket: for a quota, whether it was in the present window.
+// covers reports whether a grant at a date counts against the bucket: for a quota, whether it was in the present
+// window.
 func (b *bucket) covers(date int64) bool {
 	if !b.rule.isQuota() {
 		return true

@@ -1,9 +1,11 @@
-// Package budget counts tokens: rates that refill steadily, and quotas that begin anew with each window of the calendar.
+// Package budget counts tokens: rates that refill steadily, and quotas that begin anew with each window of the
+// calendar.
 //
-// A Budget is a definition, and a Bucket counts its tokens. A Balance is the buckets of one owner, which are charged together.
-// The Ledger keeps balances under their keys until they are full again, and writes their records.
+// A Budget is a definition, and a Bucket counts its tokens. A Balance is the buckets of one owner, which are charged
+// together. The Ledger keeps balances under their keys until they are full again, and writes their records.
 //
-// The package knows neither semaphores nor requests: Host lists all that it needs. Nothing here is safe for concurrent use.
+// The package knows neither semaphores nor requests: Host lists all that it needs. Nothing here is safe for concurrent
+// use.
 package budget
 
 import (
@@ -61,13 +63,16 @@ func (b Budget) Capacity() int64 { return cmp.Or(b.Burst, b.Amount) }
 
 // BudgetStatus is a budget as it is now.
 type BudgetStatus struct {
-	Name    string
-	Budget  Budget
-	Balance int64         // A negative Balance is debt.
-	Refill  time.Duration // Refill is the time until there is more to spend, at most 366 days. It is 0 if the budget is full.
+	Name   string
+	Budget Budget
+	// A negative Balance is debt.
+	Balance int64
+	// Refill is the time until there is more to spend, at most 366 days. It is 0 if the budget is full.
+	Refill time.Duration
 }
 
-// Validate returns an *apierror.Error for the first budget that is out of its range. field is the name of the map in that error.
+// Validate returns an *apierror.Error for the first budget that is out of its range. field is the name of the map in
+// that error.
 func Validate(field string, budgets map[string]Budget) (err error) {
 	if len(budgets) > CountMax {
 		return apierror.Invalid(field, "must be at most %d", CountMax)

@@ -31,8 +31,9 @@ func (c *calendar) date(now time.Duration) int64 { return max(c.latest, c.wall(n
 // clock returns what the host's clock shows at a date.
 func (c *calendar) clock(date int64) time.Duration { return time.Duration(date)*time.Second - c.offset }
 
-// SetTime tells what the wall clock shows at now. Until the first call, the host's clock counts from 1970. It reports whether the
-// windows of quotas have moved on the host's clock: then the caller must ask again for each time that it got from ReadyAt.
+// SetTime tells what the wall clock shows at now. Until the first call, the host's clock counts from 1970. It reports
+// whether the windows of quotas have moved on the host's clock: then the caller must ask again for each time that it
+// got from ReadyAt.
 func (l *Ledger) SetTime(now time.Duration, wall time.Time) (moved bool) {
 	c := &l.calendar
 	offset := time.Duration(wall.UnixNano()) - now
@@ -43,18 +44,21 @@ func (l *Ledger) SetTime(now time.Duration, wall time.Time) (moved bool) {
 	return c.needed
 }
 
-// Date returns the date of now in Unix seconds, which never goes back into an earlier window, and whether any quota depends on it.
+// Date returns the date of now in Unix seconds, which never goes back into an earlier window, and whether any quota
+// depends on it.
 func (l *Ledger) Date(now time.Duration) (date int64, needed bool) {
 	return l.calendar.date(now), l.calendar.needed
 }
 
-// Ahead returns how far in the future the windows of quotas lie, because a clock was wrong. They stay there until Rewind.
+// Ahead returns how far in the future the windows of quotas lie, because a clock was wrong. They stay there until
+// Rewind.
 func (l *Ledger) Ahead(now time.Duration) time.Duration {
 	return max(0, l.calendar.clock(l.calendar.latest)-now)
 }
 
-// Rewind brings windows that lie in the future back to the present, in the ledger's balances and in others, which are the caller's.
-// What was spent in them stays spent. Afterwards the caller must ask again for each time that it got from ReadyAt.
+// Rewind brings windows that lie in the future back to the present, in the ledger's balances and in others, which are
+// the caller's. What was spent in them stays spent. Afterwards the caller must ask again for each time that it got from
+// ReadyAt.
 func (l *Ledger) Rewind(others iter.Seq[*Balance]) {
 	l.calendar.latest = 0
 	l.each(others, func(b *Balance) {
@@ -67,7 +71,8 @@ func (l *Ledger) Rewind(others iter.Seq[*Balance]) {
 	})
 }
 
-// BeginsEmpty reports whether a new bucket of one of the budgets would be an empty quota, after a loss of data at a date; 0: none.
+// BeginsEmpty reports whether a new bucket of one of the budgets would be an empty quota, after a loss of data at a
+// date; 0: none.
 func (l *Ledger) BeginsEmpty(budgets map[string]Budget, lost int64) bool {
 	for _, b := range budgets {
 		if lost > 0 && b.isQuota() {

@@ -21,7 +21,8 @@ const (
 const (
 	balanceBytes = 250 // balanceBytes estimates a balance's memory, without its key and its buckets.
 	bucketBytes  = 110
-	// balanceKept is how long a balance stays at least, so that a fast rate does not make and drop a record with each grant.
+	// balanceKept is how long a balance stays at least, so that a fast rate does not make and drop a record with each
+	// grant.
 	balanceKept    = time.Second
 	sharedRulesMax = 10_000
 
@@ -32,14 +33,19 @@ const (
 
 // Host is what a Ledger needs. Besides, the host sets an alarm for Ledger.Next.
 type Host struct {
-	Now    func() time.Duration    // Now never goes back.
-	Memory *quota.Quota            // Memory is charged the estimated bytes of the balances.
-	Store  func(key, value string) // Store gets the records during Ledger.Flush. The value "" deletes one.
-	Rules  func(key string) Rules  // Rules returns the present rules of a balance. A balance without budgets is dropped.
+	// Now never goes back.
+	Now func() time.Duration
+	// Memory is charged the estimated bytes of the balances.
+	Memory *quota.Quota
+	// Store gets the records during Ledger.Flush. The value "" deletes one.
+	Store func(key, value string)
+	// Rules returns the present rules of a balance. A balance without budgets is dropped.
+	Rules func(key string) Rules
 }
 
-// Ledger keeps the balances that outlive their owners. There may be millions, so each has a small record of its own, and a full one
-// is dropped. A balance follows new rules when it is opened or filled, or when the sweep of Redefine reaches it.
+// Ledger keeps the balances that outlive their owners. There may be millions, so each has a small record of its own,
+// and a full one is dropped. A balance follows new rules when it is opened or filled, or when the sweep of Redefine
+// reaches it.
 type Ledger struct {
 	// Emptied is the time of the last Empty; 0: never. The host stores it, and sets it before Load.
 	Emptied time.Duration
@@ -69,7 +75,8 @@ func NewLedger(host Host) *Ledger {
 	}
 }
 
-// Open returns the balance with a key, under the rules that Host.Rules has for it. The ledger keeps a new one from its first change on.
+// Open returns the balance with a key, under the rules that Host.Rules has for it. The ledger keeps a new one from its
+// first change on.
 func (l *Ledger) Open(key string, rules Rules) *Balance {
 	b := l.open(key)
 	b.follow(rules)
@@ -89,7 +96,8 @@ func (l *Ledger) Find(key string) *Balance {
 	return b
 }
 
-// Range yields the balances whose keys have a prefix and are not below from, in the order of the keys. The loop may drop them.
+// Range yields the balances whose keys have a prefix and are not below from, in the order of the keys. The loop may
+// drop them.
 func (l *Ledger) Range(prefix, from string) iter.Seq2[string, *Balance] {
 	return func(yield func(string, *Balance) bool) {
 		for b := l.first(max(prefix, from)); b != nil && strings.HasPrefix(b.key, prefix) && yield(b.key, b); {
@@ -182,8 +190,9 @@ func (l *Ledger) Drop(key string) {
 	l.queueRecord(b)
 }
 
-// Empty takes what is left from the ledger's balances and from others, which are the caller's, since recent charges may be lost. Rates
-// refill from zero, quotas stay empty until Fill or their next window, and debts stay. Host.Rules must report the Loss from now on.
+// Empty takes what is left from the ledger's balances and from others, which are the caller's, since recent charges may
+// be lost. Rates refill from zero, quotas stay empty until Fill or their next window, and debts stay. Host.Rules must
+// report the Loss from now on.
 func (l *Ledger) Empty(others iter.Seq[*Balance]) {
 	now := l.host.Now()
 	l.Emptied = max(now, 1)
@@ -247,8 +256,10 @@ func (l *Ledger) dropFull(now time.Duration) (next time.Duration) {
 
 type balanceRecord struct {
 	Record
-	User   string  `json:"c,omitempty"` // User is charged the memory of the balance.
-	Quotas []int64 `json:"q,omitempty"` // Quotas has the amounts of the buckets that are quotas, which may have changed since.
+	// User is charged the memory of the balance.
+	User string `json:"c,omitempty"`
+	// Quotas has the amounts of the buckets that are quotas, which may have changed since.
+	Quotas []int64 `json:"q,omitempty"`
 }
 
 func (l *Ledger) queueRecord(b *Balance) {
@@ -289,8 +300,8 @@ func (b *Balance) ownRecord() balanceRecord {
 	return record
 }
 
-// Load takes over a record that Flush wrote, or returns why it does not decode. Load the record DateKey before any balance is
-// defined, and the others once Host.Rules knows the definitions.
+// Load takes over a record that Flush wrote, or returns why it does not decode. Load the record DateKey before any
+// balance is defined, and the others once Host.Rules knows the definitions.
 func (l *Ledger) Load(key, value string) (err error) {
 	if key == DateKey {
 		l.storedDate, err = strconv.ParseInt(value, 10, 64)

@@ -5,26 +5,28 @@ import (
 	"time"
 )
 
-// A charge may be answered only when a majority of the nodes has stored it. For a rate limit that is called 10,000 times a second,
-// that would be a write for each call. So a busy rate stores its charges in advance.
+// A charge may be answered only when a majority of the nodes has stored it. For a rate limit that is called 10,000
+// times a second, that would be a write for each call. So a busy rate stores its charges in advance.
 //
-// Say a rate of 10,000/s holds 5,000 tokens. Its record then says 4,000, as if the refill of the next 100 ms were spent already. Further
-// charges need no write while the balance is at least what the record would leave the next leader. So that leader never has more tokens
-// than this one had. It may have up to 1,000 fewer.
+// Say a rate of 10,000/s holds 5,000 tokens. Its record then says 4,000, as if the refill of the next 100 ms were spent
+// already. Further charges need no write while the balance is at least what the record would leave the next leader. So
+// that leader never has more tokens than this one had. It may have up to 1,000 fewer.
 
-// PrepayMax is the most refill that is stored as spent in advance. It is also the longest time for which charges need no write, and so
-// for which a leader that was replaced can go on answering them.
+// PrepayMax is the most refill that is stored as spent in advance. It is also the longest time for which charges need
+// no write, and so for which a leader that was replaced can go on answering them.
 const PrepayMax = 100 * time.Millisecond
 
-// prepayment is what the record of a balance has in place of its buckets. Any change but a ChargePrepaid that it covers ends it.
+// prepayment is what the record of a balance has in place of its buckets. Any change but a ChargePrepaid that it covers
+// ends it.
 type prepayment struct {
 	buckets []bucket
 	until   time.Duration // From until on it covers no charge.
 	batch   int64         // batch is the batch that stores it.
 }
 
-// ChargePrepaid is Charge for a grant that stores nothing else. batch is the number of the caller's next write. It returns the number
-// of the write that must be committed before the grant is told: an earlier one if that has paid in advance, and 0 without budgets.
+// ChargePrepaid is Charge for a grant that stores nothing else. batch is the number of the caller's next write. It
+// returns the number of the write that must be committed before the grant is told: an earlier one if that has paid in
+// advance, and 0 without budgets.
 func (b *Balance) ChargePrepaid(user string, cost map[string]int64, late time.Duration, charged map[string]int64, batch int64) (map[string]int64, int64) {
 	if len(b.buckets) == 0 {
 		return charged, 0

@@ -1,5 +1,5 @@
-// Package bulk sizes the messages in which a whole state is copied. Each costs a round trip, so they should be large, and each must
-// be answered in time, so on a slow link they must stay small.
+// Package bulk sizes the messages in which a whole state is copied. Each costs a round trip, so they should be large,
+// and each must be answered in time, so on a slow link they must stay small.
 package bulk
 
 import "time"
@@ -8,7 +8,8 @@ const (
 	// ScaleMax is how many times larger than the first a message may get.
 	ScaleMax = 16
 
-	target = 500 * time.Millisecond // target is how long a message should take: a quarter of the time that a node has for an answer.
+	// target is how long a message should take: a quarter of the time that a node has for an answer.
+	target = 500 * time.Millisecond
 )
 
 // Next returns the scale of the next message, 1 to ScaleMax, from that of the last one and the time that it took.

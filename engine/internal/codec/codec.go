@@ -1,5 +1,5 @@
-// Package codec encodes the records of the state. CBOR takes half the space and a third of the time that JSON takes, which is what
-// a new leader mostly needs. Equal values have equal records.
+// Package codec encodes the records of the state. CBOR takes half the space and a third of the time that JSON takes,
+// which is what a new leader mostly needs. Equal values have equal records.
 package codec
 
 import (

@@ -1,4 +1,5 @@
-// Package definition says what a semaphore is: its fields, their defaults and bounds, and the storage format that they need.
+// Package definition says what a semaphore is: its fields, their defaults and bounds, and the storage format that they
+// need.
 package definition
 
 import (
@@ -30,7 +31,8 @@ const (
 // Definition says what a semaphore is. Zero fields take the default that their comment names; a State keeps definitions
 // with the defaults filled in.
 type Definition struct {
-	// Limit is 1 to LimitMax. It is required, unless Limits names the slots or has budgets. With budgets the default is LimitMax.
+	// Limit is 1 to LimitMax. It is required, unless Limits names the slots or has budgets. With budgets the default is
+	// LimitMax.
 	Limit int `json:"limit"`
 	// TTL applies to requests that name none. Default: 30 s, but at most TTLMax.
 	TTL time.Duration `json:"ttl"`
@@ -46,8 +48,9 @@ type Definition struct {
 	ExpiresIn time.Duration `json:"expires_in,omitempty"`
 	// Paused stops all grants. The line and the leases stay.
 	Paused bool `json:"paused,omitempty"`
-	// ShareBy says whose permits are counted together: "user" for each who is authenticated, or the name of an attribute of requests.
-	// Whoever has the fewest permits is served next, instead of who came first. Default: one line for all.
+	// ShareBy says whose permits are counted together: "user" for each who is authenticated, or the name of an
+	// attribute of requests. Whoever has the fewest permits is served next, instead of who came first. Default: one
+	// line for all.
 	ShareBy string `json:"share_by,omitempty"`
 	// ShareMax is how many permits one share may have. Default: no limit.
 	ShareMax int `json:"share_max,omitempty"`
@@ -63,7 +66,8 @@ type Definition struct {
 	// PriorityStep is at most 24 h. Default: the constant PriorityStep.
 	PriorityStep time.Duration `json:"priority_step,omitempty"`
 
-	// ObserveOnly grants a request that the limit, a budget or the cap of a share would hold back, and marks its lease. Format 6.
+	// ObserveOnly grants a request that the limit, a budget or the cap of a share would hold back, and marks its lease.
+	// Format 6.
 	ObserveOnly bool `json:"observe_only,omitempty"`
 
 	// Pause goes with Paused, from format 5 on. A change gives only its Reason, and the State fills in the rest.
@@ -77,17 +81,21 @@ type Pause struct {
 	At     int64  `json:"at,omitempty"` // At is in Unix milliseconds.
 }
 
-// Binding ties a semaphore to a policy. What its fields mean is the business of package policies. The zero value is none.
+// Binding ties a semaphore to a policy. What its fields mean is the business of package policies. The zero value is
+// none.
 type Binding struct {
-	Name      string        `json:"name"`
-	Version   string        `json:"version,omitempty"` // Version is the SHA-256 of the module. Default: the newest version.
-	Config    string        `json:"config,omitempty"`  // Config has at most ConfigMax bytes.
+	Name string `json:"name"`
+	// Version is the SHA-256 of the module. Default: the newest version.
+	Version string `json:"version,omitempty"`
+	// Config has at most ConfigMax bytes.
+	Config    string        `json:"config,omitempty"`
 	OnFault   string        `json:"on_fault,omitempty"`
 	Timeout   time.Duration `json:"timeout,omitempty"`
 	Isolation string        `json:"isolation,omitempty"`
 }
 
-// Limits are the parts of a Definition that need storage format 3, or 4 where they say so. They are shared, so never change them: make a copy.
+// Limits are the parts of a Definition that need storage format 3, or 4 where they say so. They are shared, so never
+// change them: make a copy.
 type Limits struct {
 	// Budgets is keyed by name. A name has letters, digits, _ and -.
 	Budgets map[string]budget.Budget `json:"budgets,omitempty"`
@@ -100,8 +108,8 @@ type Limits struct {
 	// DisabledSlots are not granted again. They are names, or decimal numbers if there are no Slots.
 	DisabledSlots []string `json:"disabled_slots,omitempty"`
 
-	// ShareBudgets are the budgets of each share, beside Budgets: those under its name, or else those under "*". It names up to
-	// ShareOverridesMax shares, and budget.CountMax different budgets. Format 4.
+	// ShareBudgets are the budgets of each share, beside Budgets: those under its name, or else those under "*". It
+	// names up to ShareOverridesMax shares, and budget.CountMax different budgets. Format 4.
 	ShareBudgets map[string]map[string]budget.Budget `json:"share_budgets,omitempty"`
 }
 
@@ -188,7 +196,8 @@ func Equal(d Definition, other *Definition) bool {
 		slices.Equal(a.Slots, b.Slots) && slices.Equal(a.DisabledSlots, b.DisabledSlots) && reflect.DeepEqual(a.BackoffMax, b.BackoffMax)
 }
 
-// FormatOf returns the lowest storage format whose leaders keep and run all of a definition, and the feature that needs it; 0 for any.
+// FormatOf returns the lowest storage format whose leaders keep and run all of a definition, and the feature that needs
+// it; 0 for any.
 func FormatOf(d *Definition) (format int, feature string) {
 	if d.ObserveOnly {
 		return storage.FormatObserveOnly, "observe_only"

@@ -13,8 +13,8 @@ import (
 // RecordPrefix and a hash of its content are the key of a Shared's record, since storage format 5.
 const RecordPrefix = "d/"
 
-// Shared is one version of a template's definition, which the template and its names refer to instead of having a copy. It outlives an
-// edit or the deletion of the template while a name still follows it. Never change it.
+// Shared is one version of a template's definition, which the template and its names refer to instead of having a copy.
+// It outlives an edit or the deletion of the template while a name still follows it. Never change it.
 type Shared struct {
 	Definition Definition
 	Costs      []string // Costs is what CostsOf returns.
@@ -55,7 +55,8 @@ func (s *Store) Intern(d Definition) *Shared {
 	return s.byKey[key]
 }
 
-// Hold counts a user of next instead of previous, and returns next. Either may be nil. A Shared goes with its last user, as does its record.
+// Hold counts a user of next instead of previous, and returns next. Either may be nil. A Shared goes with its last
+// user, as does its record.
 func (s *Store) Hold(next, previous *Shared) *Shared {
 	if next != nil {
 		next.users++
@@ -73,8 +74,8 @@ func (s *Store) Hold(next, previous *Shared) *Shared {
 	return next
 }
 
-// Key returns what another record keeps to refer to a Shared. The first call writes its record, which must be committed no later
-// than that other record.
+// Key returns what another record keeps to refer to a Shared. The first call writes its record, which must be committed
+// no later than that other record.
 func (s *Store) Key(shared *Shared) string {
 	if !shared.stored {
 		shared.stored = true
@@ -86,7 +87,8 @@ func (s *Store) Key(shared *Shared) string {
 // Find returns the Shared with a Key, or nil.
 func (s *Store) Find(key string) *Shared { return s.byKey[key] }
 
-// Load takes over a record, or returns why it does not decode. Load all before Intern, and call DropUnused once all users Hold theirs.
+// Load takes over a record, or returns why it does not decode. Load all before Intern, and call DropUnused once all
+// users Hold theirs.
 func (s *Store) Load(key, value string) error {
 	var d Definition
 	if err := codec.Decode([]byte(value), &d); err != nil {

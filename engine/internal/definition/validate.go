@@ -13,8 +13,8 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// Validate returns an *apierror.Error that names the first field which is out of its range. It takes a definition as it was given,
-// without defaults.
+// Validate returns an *apierror.Error that names the first field which is out of its range. It takes a definition as it
+// was given, without defaults.
 func (d Definition) Validate() error {
 	const day = 24 * time.Hour
 	full := d.WithDefaults()

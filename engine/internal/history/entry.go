@@ -22,22 +22,25 @@ type Entry struct {
 	Waited    time.Duration
 	Start     time.Time
 	End       time.Time // End is zero while the lease is held.
-	// Outcome is held, released, expired, broken or deleted. It is shrunk for slots that were given back before the others.
+	// Outcome is held, released, expired, broken or deleted. It is shrunk for slots that were given back before the
+	// others.
 	Outcome string
 	Revoked bool
 	Reason  string // Reason is the reason for a break or a revocation.
 
 	// The history does not store these two. Only the entries that the engine reports when a lease ends have them.
-	OverLimit bool             // OverLimit says that a semaphore that only observes would have held the lease's request back.
-	Unpaid    map[string]int64 // Unpaid takes the place of Cost if this semaphore would have, and so has charged nothing.
+	// OverLimit says that a semaphore that only observes would have held the lease's request back.
+	OverLimit bool
+	// Unpaid takes the place of Cost if this semaphore would have, and so has charged nothing.
+	Unpaid map[string]int64
 }
 
 func (e *Entry) texts() [7]*string {
 	return [...]*string{&e.ID, &e.Holder, &e.Principal, &e.Address, &e.Share, &e.Outcome, &e.Reason}
 }
 
-// appendEntry encodes how e differs from the entry before it. A text is 0 if it is the same, or else 1 + the length of the common
-// prefix, and the rest. This is a part of the storage format.
+// appendEntry encodes how e differs from the entry before it. A text is 0 if it is the same, or else 1 + the length of
+// the common prefix, and the rest. This is a part of the storage format.
 func appendEntry(b []byte, e, prev *Entry) []byte {
 	end := e.End.UnixMilli()
 	revoked := int64(0)

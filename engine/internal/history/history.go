@@ -1,7 +1,8 @@
-// Package history keeps leases that have ended, within a fixed size. It is plain data: the engine feeds it and stores its records.
+// Package history keeps leases that have ended, within a fixed size. It is plain data: the engine feeds it and stores
+// its records.
 //
-// Each semaphore has a series of chunks, one record each. Only the newest chunk grows, and only the oldest is dropped. Chunks are
-// decoded when somebody asks. Times in integers are Unix milliseconds.
+// Each semaphore has a series of chunks, one record each. Only the newest chunk grows, and only the oldest is dropped.
+// Chunks are decoded when somebody asks. Times in integers are Unix milliseconds.
 package history
 
 import (
@@ -157,7 +158,8 @@ func (l *Log) Trim(now time.Time) {
 	}
 }
 
-// trimNames drops the least recently used series of the largest families, so that a flood of job-1, job-2, … leaves backup alone.
+// trimNames drops the least recently used series of the largest families, so that a flood of job-1, job-2, … leaves
+// backup alone.
 func (l *Log) trimNames() {
 	all := slices.SortedFunc(maps.Values(l.series), func(a, b *series) int { return cmp.Compare(b.newest().last, a.newest().last) })
 	sizes := map[string]int{}
@@ -193,8 +195,8 @@ func fairShare(sizes []int, total int) int {
 	})
 }
 
-// Changes yields the records that have changed since the last call, in batches; "" deletes. A series is never split, so the records
-// are a valid Log after each batch.
+// Changes yields the records that have changed since the last call, in batches; "" deletes. A series is never split, so
+// the records are a valid Log after each batch.
 func (l *Log) Changes() iter.Seq[[]quorum.Entry] {
 	return func(yield func([]quorum.Entry) bool) {
 		batch := appendDeletions(nil, l.deleted)
@@ -230,8 +232,8 @@ func appendDeletions(batch []quorum.Entry, keys []string) []quorum.Entry {
 	return batch
 }
 
-// Find returns the leases of a semaphore that were held at any time from since to until and have a fence below before, in the order
-// of their ends. No lease that ended at or after complete was dropped.
+// Find returns the leases of a semaphore that were held at any time from since to until and have a fence below before,
+// in the order of their ends. No lease that ended at or after complete was dropped.
 func (l *Log) Find(name string, since, until time.Time, before int64) (found []Entry, complete time.Time) {
 	s := l.series[name]
 	if s == nil {

@@ -11,8 +11,8 @@ const (
 	driftMax  = 50 * time.Millisecond
 )
 
-// Timeline says when leases were recorded, and turns the leader's clock, which stands still while nobody leads, into wall time.
-// Its JSON is a part of the storage format.
+// Timeline says when leases were recorded, and turns the leader's clock, which stands still while nobody leads, into
+// wall time. Its JSON is a part of the storage format.
 type Timeline struct {
 	Began  time.Time `json:"began"`
 	Gaps   []Gap     `json:"gaps"`

@@ -1,4 +1,5 @@
-// Package observation counts the requests that a limit would have held back, and finds who made most of them, in bounded memory.
+// Package observation counts the requests that a limit would have held back, and finds who made most of them, in
+// bounded memory.
 package observation
 
 import (
@@ -17,12 +18,18 @@ const (
 
 // Observation is what a semaphore or template that only observes has seen.
 type Observation struct {
-	For       time.Duration    // For is the time since this leader began, or since observing was switched on.
-	Requests  int64            // Requests counts the granted requests.
-	OverLimit int64            // OverLimit counts those of them that were over a limit.
-	ByCause   map[string]int64 // ByCause splits OverLimit by cause: permits, budget, share or share_budget.
-	Top       []NameCount      // Top has up to 10 shares, or names of the template, that were over most often, the most first.
-	TopShares []NameCount      // TopShares is that list for the shares of a template, each counted over all names.
+	// For is the time since this leader began, or since observing was switched on.
+	For time.Duration
+	// Requests counts the granted requests.
+	Requests int64
+	// OverLimit counts those of them that were over a limit.
+	OverLimit int64
+	// ByCause splits OverLimit by cause: permits, budget, share or share_budget.
+	ByCause map[string]int64
+	// Top has up to 10 shares, or names of the template, that were over most often, the most first.
+	Top []NameCount
+	// TopShares is that list for the shares of a template, each counted over all names.
+	TopShares []NameCount
 }
 
 // NameCount says how often a share or a name was over a limit. Once more than 64 have been, Count may be too low.
@@ -43,8 +50,9 @@ type Counter struct {
 // ranking finds the most frequent of many names.
 type ranking []tracked
 
-// tracked is an entry of the Space-Saving algorithm (Metwally, Agrawal and El Abbadi, 2005). A new name replaces the one with the
-// lowest count, and inherits that count. So each name that has more than one in trackedMax of all counts is kept.
+// tracked is an entry of the Space-Saving algorithm (Metwally, Agrawal and El Abbadi, 2005). A new name replaces the
+// one with the lowest count, and inherits that count. So each name that has more than one in trackedMax of all counts
+// is kept.
 type tracked struct {
 	NameCount
 	inherited int64
@@ -53,8 +61,8 @@ type tracked struct {
 // NewCounter returns a counter that begins now.
 func NewCounter(now time.Duration) *Counter { return &Counter{since: now, byCause: map[string]int64{}} }
 
-// Add counts a request. cause is "" if it was within the limits, and name is "" if nobody in particular made it. name counts for Top, and
-// share for TopShares.
+// Add counts a request. cause is "" if it was within the limits, and name is "" if nobody in particular made it. name
+// counts for Top, and share for TopShares.
 func (c *Counter) Add(cause, name, share string) {
 	if c == nil {
 		return

@@ -1,4 +1,5 @@
-// Package quota divides a limited resource of the server, such as its memory, among users. The quotas that users define are budgets.
+// Package quota divides a limited resource of the server, such as its memory, among users. The quotas that users define
+// are budgets.
 package quota
 
 import (
@@ -8,22 +9,23 @@ import (
 	"github.com/permitd/permitd/engine/internal/apierror"
 )
 
-// The reserve of a Quota is its limit divided by reserveDivisor. Within it, a user may have reserveFactor times what is left of it:
-// half of the limit at first, and nothing at its end.
+// The reserve of a Quota is its limit divided by reserveDivisor. Within it, a user may have reserveFactor times what is
+// left of it: half of the limit at first, and nothing at its end.
 const (
 	reserveDivisor = 8
 	reserveFactor  = 4
 )
 
-// In a frozen Quota the culprit may always fill Limit/floorDivisor, and others get Limit/headroomDivisor more than the culprit.
+// In a frozen Quota the culprit may always fill Limit/floorDivisor, and others get Limit/headroomDivisor more than the
+// culprit.
 const (
 	floorDivisor    = 32
 	headroomDivisor = 16
 )
 
-// Quota counts what each user has of a shared resource. Up to Limit everybody is admitted. Beyond it there is a reserve of an
-// eighth, in which the heaviest users are refused first. The zero value has no limit. It is not safe for concurrent use, and must not
-// be copied once it has a Charge.
+// Quota counts what each user has of a shared resource. Up to Limit everybody is admitted. Beyond it there is a reserve
+// of an eighth, in which the heaviest users are refused first. The zero value has no limit. It is not safe for
+// concurrent use, and must not be copied once it has a Charge.
 type Quota struct {
 	Limit int // A Limit of 0 means no limit.
 	Max   int // Max ends the reserve early. It is at least Limit, or 0 for a whole reserve.
@@ -38,8 +40,9 @@ type Quota struct {
 // PartOf returns a quota whose charges also count against whole.
 func PartOf(whole *Quota) Quota { return Quota{whole: whole} }
 
-// Freeze stops culprit from raising the total above what it is now, and leaves others a sixteenth of Limit more before their reserve
-// begins. The culprit need not have any of this resource. "" ends the freeze; until then, freezing again changes only the culprit.
+// Freeze stops culprit from raising the total above what it is now, and leaves others a sixteenth of Limit more before
+// their reserve begins. The culprit need not have any of this resource. "" ends the freeze; until then, freezing again
+// changes only the culprit.
 func (q *Quota) Freeze(culprit string) {
 	if q.culprit == "" {
 		q.frozen = max(q.used, q.Limit/floorDivisor)
@@ -86,7 +89,8 @@ func (q *Quota) Admits(user string, n int) bool {
 	return !q.blames(user) && FitsReserve(q.Ceiling(), q.used+n, q.byUser[user])
 }
 
-// Readmit reports whether n more fit that an earlier leader had admitted. They may use the whole reserve, whoever they belong to.
+// Readmit reports whether n more fit that an earlier leader had admitted. They may use the whole reserve, whoever they
+// belong to.
 func Readmit(q *Quota, n int) bool {
 	if q.used+n > WithReserve(q.Limit) {
 		return false

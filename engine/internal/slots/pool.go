@@ -5,7 +5,8 @@ import (
 	"strconv"
 )
 
-// Pool decides which slots a lease gets: the lowest numbers, or the names that were idle longest, and never disabled ones.
+// Pool decides which slots a lease gets: the lowest numbers, or the names that were idle longest, and never disabled
+// ones.
 //
 // Leases hold numbers. A name keeps its number while it is listed or held, so no edit of the list gives it two holders.
 type Pool struct {
@@ -53,7 +54,8 @@ func (f *freeSlots) has(n int) (found bool) {
 	return found
 }
 
-// Define applies the named and disabled slots of a valid definition. Without names, slots are disabled by their decimal numbers.
+// Define applies the named and disabled slots of a valid definition. Without names, slots are disabled by their decimal
+// numbers.
 func (p *Pool) Define(names, disabledNames []string) {
 	p.free.put(p.parked)
 	numbers := p.assign(names)

@@ -170,8 +170,8 @@ func (s *Slots) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// freeSlots is the set of slots that can be granted. Unlike Slots it is changed in place: each of its spans is kept under its
-// last slot, so that taking the lowest slots only changes the start of the first span.
+// freeSlots is the set of slots that can be granted. Unlike Slots it is changed in place: each of its spans is kept
+// under its last slot, so that taking the lowest slots only changes the start of the first span.
 type freeSlots struct{ spans btree.Map[int, int] }
 
 // everySlot has slots without end: those beyond the limit of a semaphore are the last to be taken.

@@ -1,7 +1,8 @@
 // Package storage has the table of storage formats.
 //
-// During an upgrade, a server of the older release may become the leader at any time. So a cluster keeps its format until an operator
-// finishes the upgrade, and uses only what every server of that format understands. Each constant names the first format with a feature:
+// During an upgrade, a server of the older release may become the leader at any time. So a cluster keeps its format
+// until an operator finishes the upgrade, and uses only what every server of that format understands. Each constant
+// names the first format with a feature:
 //
 //	if s.format < storage.FormatConsume {
 //		// Refuse, since the next leader might take the consume for an acquire.
@@ -16,13 +17,20 @@ const (
 
 // Format 3 came with release 0.3.
 const (
-	FormatLimits          = 3 // Definitions have budgets, caps for single tenants and named slots, and requests have costs.
-	FormatPriorityStep    = 3 // Definitions have priority_step.
-	FormatBuiltinPolicies = 3 // Definitions can name a built-in policy.
-	FormatTemplates       = 3 // Templates define semaphores.
-	FormatRevoke          = 3 // Leases can be revoked.
-	FormatTombstones      = 3 // Ended leases and outdated attempts leave tombstones.
-	FormatHistory         = 3 // The history of leases and the acts of operators are stored.
+	// Definitions have budgets, caps for single tenants and named slots, and requests have costs.
+	FormatLimits = 3
+	// Definitions have priority_step.
+	FormatPriorityStep = 3
+	// Definitions can name a built-in policy.
+	FormatBuiltinPolicies = 3
+	// Templates define semaphores.
+	FormatTemplates = 3
+	// Leases can be revoked.
+	FormatRevoke = 3
+	// Ended leases and outdated attempts leave tombstones.
+	FormatTombstones = 3
+	// The history of leases and the acts of operators are stored.
+	FormatHistory = 3
 )
 
 // Format 4 came with release 0.4.

@@ -5,13 +5,15 @@ import (
 	"time"
 )
 
-// generationSpan is how long a generation takes further blocks. A shorter span would free memory sooner, but a lookup would visit more maps.
+// generationSpan is how long a generation takes further blocks. A shorter span would free memory sooner, but a lookup
+// would visit more maps.
 const generationSpan = Kept / 4
 
 // An index finds tombstones by their hashes. It has a map for each generation of them, oldest first.
 //
-// A Go map never shrinks. With a single map, one burst of releases would keep its memory for as long as any traffic follows. Tombstones still
-// expire block by block. When the last block of a generation has expired, its map is dropped, which frees that memory.
+// A Go map never shrinks. With a single map, one burst of releases would keep its memory for as long as any traffic
+// follows. Tombstones still expire block by block. When the last block of a generation has expired, its map is dropped,
+// which frees that memory.
 type index []*generation
 
 type generation struct {
@@ -19,8 +21,8 @@ type generation struct {
 	byHash map[uint64]Tombstone // byHash has a tombstone under the hash of its ID, and under that of its key.
 }
 
-// generationAt returns the generation for the next block, whose time is now. That is always the newest generation, even if the clock
-// has gone back. It starts a new one if the newest is too old.
+// generationAt returns the generation for the next block, whose time is now. That is always the newest generation, even
+// if the clock has gone back. It starts a new one if the newest is too old.
 func (ix *index) generationAt(now time.Duration) *generation {
 	if len(*ix) > 0 {
 		newest := (*ix)[len(*ix)-1]

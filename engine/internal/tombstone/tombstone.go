@@ -1,8 +1,9 @@
-// Package tombstone remembers for a minute how leases ended, so that a repeated release is answered as the first and a repeated
-// acquire takes no second permit. There may be a million, so they have hashes instead of texts, and many share a record.
+// Package tombstone remembers for a minute how leases ended, so that a repeated release is answered as the first and a
+// repeated acquire takes no second permit. There may be a million, so they have hashes instead of texts, and many share
+// a record.
 //
-// A record is the time at which its last lease ended (8 bytes), and for each lease the hash of its ID (8), the hash of its key or
-// 0 (8), its Fingerprint (4) and its Ending (1). Numbers are big-endian.
+// A record is the time at which its last lease ended (8 bytes), and for each lease the hash of its ID (8), the hash of
+// its key or 0 (8), its Fingerprint (4) and its Ending (1). Numbers are big-endian.
 package tombstone
 
 import (
@@ -49,7 +50,8 @@ type block struct {
 	charges     []quota.Charge // charges has one charge for each user.
 }
 
-// NewSet returns an empty set that charges memory for its tombstones, and passes changed records to store; "" deletes one.
+// NewSet returns an empty set that charges memory for its tombstones, and passes changed records to store; "" deletes
+// one.
 func NewSet(memory *quota.Quota, store func(key, value string)) *Set {
 	return &Set{memory: memory, store: store}
 }
@@ -63,7 +65,8 @@ const (
 	blockMax        = 32 << 10               // blockMax is in bytes.
 )
 
-// Hash makes the name of a tombstone, which is never 0. A client must not be able to aim at the hash of another's key, hence SHA-256.
+// Hash makes the name of a tombstone, which is never 0. A client must not be able to aim at the hash of another's key,
+// hence SHA-256.
 func Hash(texts ...string) uint64 {
 	b := make([]byte, 0, 256)
 	for _, text := range texts {
@@ -78,8 +81,8 @@ func (ts *Set) Find(hash uint64) (Tombstone, bool) {
 	return ts.index.find(hash)
 }
 
-// Add leaves a tombstone under the Hash of an ID, and that of a key unless it is 0. It counts as memory of user, and its record is
-// stored by the next Flush at the latest. It replaces an earlier tombstone under the same ID or key.
+// Add leaves a tombstone under the Hash of an ID, and that of a key unless it is 0. It counts as memory of user, and
+// its record is stored by the next Flush at the latest. It replaces an earlier tombstone under the same ID or key.
 func (ts *Set) Add(now time.Duration, user string, id, key uint64, t Tombstone) {
 	if len(ts.open) == 0 || len(ts.open) >= blockMax || now >= ts.opened+blockSpan {
 		ts.Flush()
@@ -178,8 +181,8 @@ func CheckRecord(record string, endings int) error {
 	return nil
 }
 
-// Load takes over a record, or returns the error of CheckRecord. Call it in the order of the keys. The record is charged to nobody,
-// since it does not name users: a charge that is no user's would make the heaviest look light.
+// Load takes over a record, or returns the error of CheckRecord. Call it in the order of the keys. The record is
+// charged to nobody, since it does not name users: a charge that is no user's would make the heaviest look light.
 func (ts *Set) Load(key, record string, endings int) error {
 	number, err := strconv.ParseUint(strings.TrimPrefix(key, RecordPrefix), 16, 64)
 	if err = errors.Join(err, CheckRecord(record, endings)); err != nil {
