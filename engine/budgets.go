@@ -10,25 +10,33 @@ import (
 
 // Refill fills budgets of a semaphore; see semaphore.State.Refill.
 func (e *Engine) Refill(ctx context.Context, name string, which semaphore.Refill) (Semaphore, error) {
-	return do(ctx, e, true, func(l *leader, now time.Duration) (Semaphore, error) { return l.state.Refill(now, name, which) })
+	return do(ctx, e, true, func(l *leader, now time.Duration) (Semaphore, error) {
+		return l.state.Refill(now, name, which)
+	})
 }
 
 // RefillTemplate fills budgets of all semaphores of a template; see semaphore.State.RefillTemplate.
-func (e *Engine) RefillTemplate(ctx context.Context, pattern string, which semaphore.Refill) (semaphore.Template, error) {
+func (e *Engine) RefillTemplate(
+	ctx context.Context, pattern string, which semaphore.Refill,
+) (semaphore.Template, error) {
 	return do(ctx, e, true, func(l *leader, now time.Duration) (semaphore.Template, error) {
 		return l.state.RefillTemplate(now, pattern, which)
 	})
 }
 
 // ShareBalances lists up to count balances of the shares of a semaphore; see semaphore.State.ShareBalances.
-func (e *Engine) ShareBalances(ctx context.Context, name string, f semaphore.BalanceFilter, count int) ([]semaphore.ShareBalance, error) {
+func (e *Engine) ShareBalances(
+	ctx context.Context, name string, f semaphore.BalanceFilter, count int,
+) ([]semaphore.ShareBalance, error) {
 	return do(ctx, e, false, func(l *leader, now time.Duration) ([]semaphore.ShareBalance, error) {
 		return l.state.ShareBalances(now, name, f, count)
 	})
 }
 
 // TemplateBalances looks at up to count names for the balances of a template; see semaphore.State.TemplateBalances.
-func (e *Engine) TemplateBalances(ctx context.Context, pattern, after string, count int) ([]semaphore.ShareBalance, error) {
+func (e *Engine) TemplateBalances(
+	ctx context.Context, pattern, after string, count int,
+) ([]semaphore.ShareBalance, error) {
 	return do(ctx, e, false, func(l *leader, now time.Duration) ([]semaphore.ShareBalance, error) {
 		return l.state.TemplateBalances(now, pattern, after, count)
 	})
@@ -36,7 +44,9 @@ func (e *Engine) TemplateBalances(ctx context.Context, pattern, after string, co
 
 // CalendarAhead returns how far in the future the windows of quotas lie; see semaphore.State.CalendarAhead.
 func (e *Engine) CalendarAhead(ctx context.Context) (time.Duration, error) {
-	return do(ctx, e, false, func(l *leader, now time.Duration) (time.Duration, error) { return l.state.CalendarAhead(now), nil })
+	return do(ctx, e, false, func(l *leader, now time.Duration) (time.Duration, error) {
+		return l.state.CalendarAhead(now), nil
+	})
 }
 
 // canConsume returns an error while the leader may be of a release that would take a consume for an acquire, and leak
@@ -46,7 +56,10 @@ func (e *Engine) canConsume() error {
 	case format == 0:
 		return ErrNoLeader
 	case format < storage.FormatConsume:
-		return &Error{Kind: semaphore.ErrUpgradeRequired.Kind, Detail: "consume needs storage format 4; upgrade all servers, then run `permitd upgrade finish`"}
+		return &Error{
+			Kind:   semaphore.ErrUpgradeRequired.Kind,
+			Detail: "consume needs storage format 4; upgrade all servers, then run `permitd upgrade finish`",
+		}
 	}
 	return nil
 }
@@ -65,7 +78,8 @@ func (l *leader) spent(s semaphore.Spending) {
 	if len(s.Uncharged) > 0 && time.Since(l.unchargedLogged) >= time.Second {
 		l.unchargedLogged = time.Now()
 		l.cfg.Log.Warn("cost was not charged: it exceeds debt_max, or its quota window is over",
-			"semaphore", s.Semaphore, "share", s.Share, "user", s.Holder.Principal, "holder", s.Holder.Name, "uncharged", s.Uncharged)
+			"semaphore", s.Semaphore, "share", s.Share,
+			"user", s.Holder.Principal, "holder", s.Holder.Name, "uncharged", s.Uncharged)
 	}
 }
 

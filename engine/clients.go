@@ -318,7 +318,8 @@ func (c *clock) latest(now time.Duration) time.Duration {
 // leaseForClient adds what a holder needs to a lease: its lease string, how long to trust it and when to renew it. The
 // caller holds mu.
 func (c *clients) leaseForClient(l *semaphore.Lease) *Lease {
-	t := &Lease{Lease: *l, Secret: leaseString(keyring(c.secret()).of(l.Fence), l.ID), Validity: Never, RenewAfter: Never}
+	secret := leaseString(keyring(c.secret()).of(l.Fence), l.ID)
+	t := &Lease{Lease: *l, Secret: secret, Validity: Never, RenewAfter: Never}
 	t.Clock = c.clock.latest(c.now())
 	if l.End != Never {
 		left := l.End - t.Clock

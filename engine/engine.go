@@ -57,8 +57,17 @@ func Open(cfg Config) (*Engine, error) {
 	e.clients.open(cfg.Now, func() string { return e.quorum.Secret() })
 	var err error
 	e.quorum, err = quorum.Open(quorum.Config{
-		Nodes: cfg.Nodes, Announce: cfg.Announce, Lead: e.lead, Durable: cfg.Durable, Now: cfg.Now, Log: cfg.Log,
-		ID: e.id, Seed: cfg.Seed, AnnounceFunc: cfg.AnnounceFunc, Check: semaphore.CheckRecord, RecoveryPauseMax: cfg.RecoveryPauseMax,
+		Nodes:            cfg.Nodes,
+		Announce:         cfg.Announce,
+		Lead:             e.lead,
+		Durable:          cfg.Durable,
+		Now:              cfg.Now,
+		Log:              cfg.Log,
+		ID:               e.id,
+		Seed:             cfg.Seed,
+		AnnounceFunc:     cfg.AnnounceFunc,
+		Check:            semaphore.CheckRecord,
+		RecoveryPauseMax: cfg.RecoveryPauseMax,
 	})
 	if err != nil {
 		e.clients.close()

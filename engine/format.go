@@ -15,13 +15,14 @@ import (
 // These are the first storage formats with a feature that the engine's caller provides. Compare them with
 // [Engine.Format].
 const (
-	// The acts of operators are stored.
+	// FormatHistory is the first format in which the acts of operators are stored.
 	FormatHistory = storage.FormatHistory
-	// The signing secret can be replaced.
+	// FormatKeyring is the first format in which the signing secret can be replaced.
 	FormatKeyring = storage.FormatKeyring
-	// Signed tokens have realms.
+	// FormatRealms is the first format in which signed tokens have realms.
 	FormatRealms = storage.FormatRealms
-	// The configuration of a built-in policy need not be in its plain spelling.
+	// FormatLenientConfig is the first format in which the configuration of a built-in policy need not be in its plain
+	// spelling.
 	FormatLenientConfig = storage.FormatLenientConfig
 )
 
@@ -62,7 +63,10 @@ func (e *Engine) FinishUpgrade(ctx context.Context) error {
 		return ctx.Err()
 	}
 	if n := l.outdatedPeers(); n > 0 {
-		return &Error{Kind: semaphore.ErrUpgradeRequired.Kind, Detail: fmt.Sprintf("an older release still runs on %d of the servers: upgrade or stop them first", n)}
+		return &Error{
+			Kind:   semaphore.ErrUpgradeRequired.Kind,
+			Detail: fmt.Sprintf("an older release still runs on %d of the servers: upgrade or stop them first", n),
+		}
 	}
 	l.windDown()
 	l.reign.Upgrade()
@@ -96,7 +100,8 @@ func (l *leader) checkVersion(p *peer, commands []command) error {
 	}
 	v := commands[0].Version
 	if v.Format > quorum.NewestFormat() {
-		err := fmt.Errorf("another server uses format %d, this release knows up to %d: upgrade this server", v.Format, quorum.NewestFormat())
+		err := fmt.Errorf("another server uses format %d, this release knows up to %d: upgrade this server",
+			v.Format, quorum.NewestFormat())
 		l.cfg.Log.Error("connection refused", "error", err)
 		return err
 	}
@@ -106,7 +111,10 @@ func (l *leader) checkVersion(p *peer, commands []command) error {
 	return nil
 }
 
-var errUnknownCommand = &semaphore.Error{Kind: semaphore.ErrUpgradeRequired.Kind, Detail: "the leader does not know this command: upgrade all servers to the same release"}
+var errUnknownCommand = &semaphore.Error{
+	Kind:   semaphore.ErrUpgradeRequired.Kind,
+	Detail: "the leader does not know this command: upgrade all servers to the same release",
+}
 
 // load takes over the state with which the reign began.
 func (l *leader) load() error {

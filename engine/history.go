@@ -21,7 +21,7 @@ type (
 // HistoryFilter selects the leases of a semaphore that were held at any time from Since to Until, both included.
 type HistoryFilter struct {
 	Semaphore    string    // Semaphore need not exist any more.
-	Since, Until time.Time // A zero time sets no bound.
+	Since, Until time.Time // Since and Until set no bound if they are zero.
 	Before       int64     // Before selects leases with a smaller fence. Default: all leases.
 	// Count is the most leases to return. Default: 100.
 	Count int
@@ -29,10 +29,11 @@ type HistoryFilter struct {
 
 // History is a page of leases, the latest grant first.
 type History struct {
-	Entries       []HistoryEntry // Entries has several entries for a lease that has shrunk.
-	More          bool           // More says that there are earlier leases.
-	Now           time.Time
-	CompleteSince time.Time    // All leases that were held since CompleteSince are known, except in Gaps.
+	Entries []HistoryEntry // Entries has several entries for a lease that has shrunk.
+	More    bool           // More says that there are earlier leases.
+	Now     time.Time
+	// CompleteSince is the time since which all leases that were held are known, except in Gaps.
+	CompleteSince time.Time
 	Gaps          []HistoryGap // Gaps has the gaps after CompleteSince and the filter's Since.
 	// Stored is false if leases that end now are lost with this leader, because of format 2 or because the nodes are
 	// low on memory.
@@ -64,7 +65,9 @@ func (r *recorder) find(f HistoryFilter) (History, error) {
 	if complete.After(h.CompleteSince) {
 		h.CompleteSince = complete
 	}
-	h.Gaps = slices.DeleteFunc(h.Gaps, func(g HistoryGap) bool { return g.To.Before(f.Since) || g.To.Before(h.CompleteSince) })
+	h.Gaps = slices.DeleteFunc(h.Gaps, func(g HistoryGap) bool {
+		return g.To.Before(f.Since) || g.To.Before(h.CompleteSince)
+	})
 	h.Entries = append(ended, h.Entries...)
 	slices.SortFunc(h.Entries, func(a, b HistoryEntry) int { return cmp.Compare(b.Fence, a.Fence) })
 	for i := max(1, f.Count); i < len(h.Entries); i++ {

@@ -82,7 +82,10 @@ func (k keyring) rotated(state *semaphore.State, now time.Duration) string {
 // kind upgrade_required. After any other error the secret may have been replaced; calling it again does no harm.
 func (e *Engine) RotateSecret(ctx context.Context) error {
 	if format := e.Format(); format > 0 && format < storage.FormatKeyring {
-		return &Error{Kind: semaphore.ErrUpgradeRequired.Kind, Detail: "replacing the secret needs storage format 4: upgrade all servers, then run `permitd upgrade finish`"}
+		return &Error{
+			Kind:   semaphore.ErrUpgradeRequired.Kind,
+			Detail: "replacing the secret needs storage format 4: upgrade all servers, then run `permitd upgrade finish`",
+		}
 	}
 	l := e.leader()
 	if l == nil {

@@ -53,7 +53,10 @@ func (e *Engine) RenewThen(semaphoreName, secret string, ttl time.Duration, done
 
 // sendLeaseCommand sends a command about the lease whose lease string is secret. done is called with what result takes
 // from the answer, or with an error.
-func sendLeaseCommand[T any](e *Engine, semaphoreName, secret string, makeCommand func(ref semaphore.Ref) command, result func(*answer) T, done func(T, error)) {
+func sendLeaseCommand[T any](
+	e *Engine, semaphoreName, secret string,
+	makeCommand func(ref semaphore.Ref) command, result func(*answer) T, done func(T, error),
+) {
 	var none T
 	ref, err := e.leaseRef(semaphoreName, secret)
 	if err != nil {

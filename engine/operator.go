@@ -12,7 +12,9 @@ import (
 
 // do runs a step in the leader's loop and returns its result. If changes is set, it returns only once the step's round
 // is committed.
-func do[T any](ctx context.Context, e *Engine, changes bool, step func(l *leader, now time.Duration) (T, error)) (none T, _ error) {
+func do[T any](
+	ctx context.Context, e *Engine, changes bool, step func(l *leader, now time.Duration) (T, error),
+) (none T, _ error) {
 	l := e.leader()
 	if l == nil {
 		return none, ErrNotLeader
@@ -36,7 +38,9 @@ type page[T any] struct {
 }
 
 // Put declares a semaphore, or changes it to exactly this definition. created reports whether it is new.
-func (e *Engine) Put(ctx context.Context, name string, d Definition, c Condition, by string) (s Semaphore, created bool, err error) {
+func (e *Engine) Put(
+	ctx context.Context, name string, d Definition, c Condition, by string,
+) (s Semaphore, created bool, err error) {
 	type put struct {
 		semaphore Semaphore
 		created   bool
@@ -50,12 +54,16 @@ func (e *Engine) Put(ctx context.Context, name string, d Definition, c Condition
 
 // Semaphore reads a semaphore with its status.
 func (e *Engine) Semaphore(ctx context.Context, name string) (Semaphore, error) {
-	return do(ctx, e, false, func(l *leader, now time.Duration) (Semaphore, error) { return l.state.Semaphore(now, name) })
+	return do(ctx, e, false, func(l *leader, now time.Duration) (Semaphore, error) {
+		return l.state.Semaphore(now, name)
+	})
 }
 
 // Semaphores lists up to count semaphores with the prefix whose names come after a name, in byte order. more says that
 // there are others behind them. It leaves out the idle names of templates of which only balances are kept.
-func (e *Engine) Semaphores(ctx context.Context, prefix, after string, count int) (list []Semaphore, more bool, err error) {
+func (e *Engine) Semaphores(
+	ctx context.Context, prefix, after string, count int,
+) (list []Semaphore, more bool, err error) {
 	p, err := do(ctx, e, false, func(l *leader, now time.Duration) (p page[Semaphore], _ error) {
 		p.list, p.more = l.state.Semaphores(now, prefix, after, count)
 		return p, nil
@@ -65,7 +73,9 @@ func (e *Engine) Semaphores(ctx context.Context, prefix, after string, count int
 
 // AllSemaphores is like Semaphores, but also lists the idle names of templates of which only balances are kept. There
 // may be millions of them.
-func (e *Engine) AllSemaphores(ctx context.Context, prefix, after string, count int) (list []Semaphore, more bool, err error) {
+func (e *Engine) AllSemaphores(
+	ctx context.Context, prefix, after string, count int,
+) (list []Semaphore, more bool, err error) {
 	p, err := do(ctx, e, false, func(l *leader, now time.Duration) (p page[Semaphore], _ error) {
 		p.list, p.more = l.state.AllSemaphores(now, prefix, after, count)
 		return p, nil
@@ -95,7 +105,9 @@ func (e *Engine) Leases(ctx context.Context, f LeaseFilter) (list []LeaseInfo, m
 
 // Waiters lists the first count requests in line for a semaphore, in order.
 func (e *Engine) Waiters(ctx context.Context, name string, count int) ([]WaiterInfo, error) {
-	return do(ctx, e, false, func(l *leader, now time.Duration) ([]WaiterInfo, error) { return l.state.Waiters(now, name, count) })
+	return do(ctx, e, false, func(l *leader, now time.Duration) ([]WaiterInfo, error) {
+		return l.state.Waiters(now, name, count)
+	})
 }
 
 // WaitersAfter is Waiters for those behind one that was listed before.
@@ -151,7 +163,8 @@ func (l *leader) change(entries []Entry) error {
 	for _, entry := range entries {
 		size += len(entry.Value)
 		if !isValue(entry.Key) || size > BatchMax {
-			return fmt.Errorf("engine: %q is no key for a value, or the change is larger than %d bytes", entry.Key, BatchMax)
+			return fmt.Errorf("engine: %q is no key for a value, or the change is larger than %d bytes",
+				entry.Key, BatchMax)
 		}
 	}
 	for _, entry := range entries {

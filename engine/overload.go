@@ -18,14 +18,21 @@ const (
 	answersMax = 500_000
 )
 
-var errBacklog = &Error{Kind: semaphore.ErrOverloaded.Kind, Detail: "too many renewals and releases are under way; try again in a second"}
+var errBacklog = &Error{
+	Kind:   semaphore.ErrOverloaded.Kind,
+	Detail: "too many renewals and releases are under way; try again in a second",
+}
 
 // Quotas returns the use of "memory", in estimated bytes, of its part for "balances", and of "semaphores" that are
 // created on use. A replica that does not lead returns only the memory of its own clients' requests.
 func (e *Engine) Quotas(ctx context.Context) map[string]semaphore.QuotaStatus {
 	quotas, err := do(ctx, e, false, func(l *leader, _ time.Duration) (map[string]semaphore.QuotaStatus, error) {
 		memory, semaphores := l.state.Quotas()
-		return map[string]semaphore.QuotaStatus{"memory": memory, "balances": l.state.BalanceQuota(), "semaphores": semaphores}, nil
+		return map[string]semaphore.QuotaStatus{
+			"memory":     memory,
+			"balances":   l.state.BalanceQuota(),
+			"semaphores": semaphores,
+		}, nil
 	})
 	if err == nil {
 		return quotas

@@ -64,9 +64,22 @@ func (s *leaseSpan) entry(i int) HistoryEntry {
 	l := s.lease
 	p := &s.lease.Permits[i]
 	return HistoryEntry{
-		Semaphore: p.Semaphore, ID: l.ID, Fence: l.Fence, Slots: p.Slots, SlotNames: p.SlotNames, Share: p.Share, Cost: p.Cost,
-		Holder: l.Holder.Name, Principal: l.Holder.Principal, Address: l.Holder.Address, Waited: l.Waited,
-		Start: s.start, End: s.end, Outcome: s.outcome, Revoked: l.Revoked, Reason: cmp.Or(s.reason, l.RevokeReason),
+		Semaphore: p.Semaphore,
+		ID:        l.ID,
+		Fence:     l.Fence,
+		Slots:     p.Slots,
+		SlotNames: p.SlotNames,
+		Share:     p.Share,
+		Cost:      p.Cost,
+		Holder:    l.Holder.Name,
+		Principal: l.Holder.Principal,
+		Address:   l.Holder.Address,
+		Waited:    l.Waited,
+		Start:     s.start,
+		End:       s.end,
+		Outcome:   s.outcome,
+		Revoked:   l.Revoked,
+		Reason:    cmp.Or(s.reason, l.RevokeReason),
 	}
 }
 

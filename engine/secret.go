@@ -85,7 +85,8 @@ func (e *Engine) LeaseString(id string) string { return leaseString(e.keyring().
 // leaseString is what the holder of a lease has and nobody else: the ID with a signature.
 func leaseString(secret, id string) string {
 	var text, signature [64]byte
-	return string(encoding.AppendEncode(append(append(text[:0], id...), '.'), sign(signature[:0], secret, "lease", id)[:15]))
+	prefix := append(append(text[:0], id...), '.')
+	return string(encoding.AppendEncode(prefix, sign(signature[:0], secret, "lease", id)[:15]))
 }
 
 // leaseRef returns what a lease string refers to; ErrUnknownLease if the string is not ours.
@@ -100,7 +101,10 @@ func (e *Engine) leaseRef(semaphoreName, text string) (semaphore.Ref, error) {
 	if e.mayBeOutdated(keys) {
 		return semaphore.Ref{}, ErrNoLeader
 	}
-	return semaphore.Ref{}, &semaphore.Error{Kind: semaphore.ErrUnknownLease.Kind, Detail: "invalid lease: pass `lease` from a grant of this cluster, not `id`"}
+	return semaphore.Ref{}, &semaphore.Error{
+		Kind:   semaphore.ErrUnknownLease.Kind,
+		Detail: "invalid lease: pass `lease` from a grant of this cluster, not `id`",
+	}
 }
 
 // placeString signs when a request got in line and when the place was issued, together with the request's semaphores.

@@ -9,7 +9,9 @@ import (
 
 // PutTemplate sets a template to exactly this definition; see semaphore.State.PutTemplate. created reports whether it
 // is new.
-func (e *Engine) PutTemplate(ctx context.Context, pattern string, d Definition, c Condition, by string) (t semaphore.Template, created bool, err error) {
+func (e *Engine) PutTemplate(
+	ctx context.Context, pattern string, d Definition, c Condition, by string,
+) (t semaphore.Template, created bool, err error) {
 	type put struct {
 		template semaphore.Template
 		created  bool
@@ -31,12 +33,16 @@ func (e *Engine) DeleteTemplate(ctx context.Context, pattern string, c Condition
 
 // Template reads the template with exactly this pattern; semaphore.ErrUnknownTemplate if there is none.
 func (e *Engine) Template(ctx context.Context, pattern string) (semaphore.Template, error) {
-	return do(ctx, e, false, func(l *leader, _ time.Duration) (semaphore.Template, error) { return l.state.Template(pattern) })
+	return do(ctx, e, false, func(l *leader, _ time.Duration) (semaphore.Template, error) {
+		return l.state.Template(pattern)
+	})
 }
 
 // Templates lists all templates, at most semaphore.TemplatesMax, in the byte order of their patterns.
 func (e *Engine) Templates(ctx context.Context) ([]semaphore.Template, error) {
-	return do(ctx, e, false, func(l *leader, _ time.Duration) ([]semaphore.Template, error) { return l.state.Templates(), nil })
+	return do(ctx, e, false, func(l *leader, _ time.Duration) ([]semaphore.Template, error) {
+		return l.state.Templates(), nil
+	})
 }
 
 // TemplateMeter is a Meter that tells the semaphores of templates apart.
@@ -59,12 +65,16 @@ func (l *leader) meterOf(name string) Meter {
 
 // SetPaused pauses or resumes a semaphore that a template defines, without declaring it. If ok is false, nothing has
 // changed and the caller must use Put. semaphore.State.SetPaused says when that happens, and lists the errors.
-func (e *Engine) SetPaused(ctx context.Context, name string, paused bool, c Condition, by string) (s Semaphore, ok bool, err error) {
+func (e *Engine) SetPaused(
+	ctx context.Context, name string, paused bool, c Condition, by string,
+) (s Semaphore, ok bool, err error) {
 	return e.SetPausedWith(ctx, name, paused, "", c, by)
 }
 
 // SetPausedWith is SetPaused with a reason for the pause.
-func (e *Engine) SetPausedWith(ctx context.Context, name string, paused bool, reason string, c Condition, by string) (s Semaphore, ok bool, err error) {
+func (e *Engine) SetPausedWith(
+	ctx context.Context, name string, paused bool, reason string, c Condition, by string,
+) (s Semaphore, ok bool, err error) {
 	s, err = do(ctx, e, true, func(l *leader, now time.Duration) (Semaphore, error) {
 		s, _, err := l.state.SetPausedWith(now, time.Now(), name, paused, reason, c, by)
 		return s, err

@@ -26,7 +26,8 @@ const (
 // Footprint estimates the bytes of a server's memory that the request takes while it waits, or a connection keeps its
 // lease.
 func (a *Acquire) Footprint() int {
-	n := requestBytes + a.Holder.callFootprint() + 2*(len(a.Key)+len(a.Call.ID)+len(a.Holder.Name)+len(a.Supersede)+len(a.NestedIn)) + attributesFootprint(a.Attributes)
+	textBytes := len(a.Key) + len(a.Call.ID) + len(a.Holder.Name) + len(a.Supersede) + len(a.NestedIn)
+	n := requestBytes + a.Holder.callFootprint() + 2*textBytes + attributesFootprint(a.Attributes)
 	for _, want := range a.Wants {
 		n += wantBytes + len(want.Semaphore) + 2*len(want.Note.Reason)
 	}
@@ -135,9 +136,12 @@ func (s *State) RefuseNew(err *Error) {
 func (s *State) admit(a *Acquire, size int) *Error {
 	user := a.Holder.Principal
 	q := &s.memory
-	if s.refusal != nil && a.Arrival == 0 &&
-		!quota.FitsReserve(quota.WithReserve(s.refusalSize), max(q.Used()-s.tombstoneMemory.Used(), s.refusalSize)+size, q.UsedBy(user)-s.tombstoneMemory.UsedBy(user)) {
-		return s.refusal
+	if s.refusal != nil && a.Arrival == 0 {
+		used := max(q.Used()-s.tombstoneMemory.Used(), s.refusalSize)
+		usedByUser := q.UsedBy(user) - s.tombstoneMemory.UsedBy(user)
+		if !quota.FitsReserve(quota.WithReserve(s.refusalSize), used+size, usedByUser) {
+			return s.refusal
+		}
 	}
 	q.Limit = min(q.Limit, s.memoryLimit())
 	if a.Told == Never && quota.Readmit(q, size) { // An earlier leader admitted it.
@@ -202,7 +206,11 @@ func (s *State) makeRoomForSemaphores(user string, n int, needed []*semaphore) *
 		if quota.FitsReserve(q.Ceiling(), q.Used()+s.idle.Used()+n, q.UsedBy(user)) {
 			break
 		}
-		return &Error{Kind: ErrTooMany.Kind, Detail: fmt.Sprintf("at most %d semaphores may be created on use; unused ones disappear after %v", q.Limit, UnusedKept)}
+		return &Error{
+			Kind: ErrTooMany.Kind,
+			Detail: fmt.Sprintf("at most %d semaphores may be created on use; unused ones disappear after %v",
+				q.Limit, UnusedKept),
+		}
 	}
 	return nil
 }

@@ -87,7 +87,8 @@ func Refuses(s *Semaphore, a *Acquire, weight int) *Error {
 // unweighable refuses a request for all free permits if a policy would have to weigh it.
 func (sem *semaphore) unweighable(a *Acquire) *Error {
 	if a.AllFree && sem.def.Policy.Name != "" {
-		return invalid("permits", "%s has a policy, which decides how much a number of permits weighs: say how many, not all_free", sem.name)
+		return invalid("permits",
+			"%s has a policy, which decides how much a number of permits weighs: say how many, not all_free", sem.name)
 	}
 	return nil
 }
@@ -96,7 +97,14 @@ func (sem *semaphore) unweighable(a *Acquire) *Error {
 func (sem *semaphore) unservable(p *Permits, several bool) *Error {
 	d := &sem.def
 	tooHeavy := func(limit int, why string) *Error {
-		return &Error{Kind: ErrWeight.Kind, Semaphore: sem.name, Limit: limit, Requested: p.Requested, Weight: p.Weight, Detail: sem.name + " " + why}
+		return &Error{
+			Kind:      ErrWeight.Kind,
+			Semaphore: sem.name,
+			Limit:     limit,
+			Requested: p.Requested,
+			Weight:    p.Weight,
+			Detail:    sem.name + " " + why,
+		}
 	}
 	switch most := d.CapOf(p.Share); {
 	case sem.orphaned && sem.closed(): // Nobody is going to open it.
@@ -105,13 +113,21 @@ func (sem *semaphore) unservable(p *Permits, several bool) *Error {
 		return invalid("permits", "%s has share_by: ask for it in a request of its own", sem.name)
 	case d.ObserveOnly:
 	case p.Weight > d.Limit:
-		return tooHeavy(d.Limit, fmt.Sprintf("has the limit %d, and the request takes %d permits; ask for fewer, or raise the limit with `permitd resize`", d.Limit, p.Weight))
+		return tooHeavy(d.Limit, fmt.Sprintf(
+			"has the limit %d, and the request takes %d permits; ask for fewer, or raise the limit with `permitd resize`",
+			d.Limit, p.Weight))
 	case p.Weight > d.EnabledSlots() && d.EnabledSlots() > 0:
-		return tooHeavy(d.EnabledSlots(), fmt.Sprintf("has %d of its %d slots enabled, and the request takes %d; ask for fewer, or enable more with `permitd edit --disabled-slots`", d.EnabledSlots(), d.Limit, p.Weight))
+		return tooHeavy(d.EnabledSlots(), fmt.Sprintf(
+			"has %d of its %d slots enabled, and the request takes %d; ask for fewer, or enable more with `permitd edit --disabled-slots`",
+			d.EnabledSlots(), d.Limit, p.Weight))
 	case most > 0 && p.Weight > most && most == d.ShareMax:
-		return tooHeavy(most, fmt.Sprintf("gives at most %d permits to each %s, and the request takes %d; ask for fewer, or raise the cap with `permitd edit --share-max`", most, d.ShareBy, p.Weight))
+		return tooHeavy(most, fmt.Sprintf(
+			"gives at most %d permits to each %s, and the request takes %d; ask for fewer, or raise the cap with `permitd edit --share-max`",
+			most, d.ShareBy, p.Weight))
 	case most > 0 && p.Weight > most:
-		return tooHeavy(most, fmt.Sprintf("gives at most %d permits to the %s %q, and the request takes %d; ask for fewer, or raise the cap with `permitd edit --share-override`", most, d.ShareBy, p.Share, p.Weight))
+		return tooHeavy(most, fmt.Sprintf(
+			"gives at most %d permits to the %s %q, and the request takes %d; ask for fewer, or raise the cap with `permitd edit --share-override`",
+			most, d.ShareBy, p.Share, p.Weight))
 	}
 	return nil
 }
@@ -142,8 +158,12 @@ func (sem *semaphore) unaffordable(share string, cost map[string]int64, allFree 
 			}
 			smallest = burst
 			err = &Error{
-				Kind: ErrCost.Kind, Semaphore: sem.name, Budget: name, Burst: burst,
-				Detail: fmt.Sprintf("the budget %s of %s has the %s %d, and the request costs %d; split the work, or raise the %[3]s", name, owner, setting, burst, n),
+				Kind:      ErrCost.Kind,
+				Semaphore: sem.name,
+				Budget:    name,
+				Burst:     burst,
+				Detail: fmt.Sprintf("the budget %s of %s has the %s %d, and the request costs %d; split the work, or raise the %[3]s",
+					name, owner, setting, burst, n),
 			}
 		}
 	}

@@ -14,7 +14,9 @@ import (
 // Put declares a semaphore, or changes its definition to d as a whole. The same definition again changes nothing, and a
 // conditional change that is repeated is answered as it was first. A name that follows a template counts as absent and
 // as created, whether or not it is in use.
-func (s *State) Put(now time.Duration, at time.Time, name string, d Definition, c Condition, by string) (result Semaphore, created bool, err error) {
+func (s *State) Put(
+	now time.Duration, at time.Time, name string, d Definition, c Condition, by string,
+) (result Semaphore, created bool, err error) {
 	s.Expire(now)
 	if err := cmp.Or(ValidName(name), d.Validate()); err != nil {
 		return Semaphore{}, false, err
@@ -114,7 +116,8 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	s.defineBudgets(sem)
 	if regroup {
 		s.recountShares(sem, d.ShareBy != old.ShareBy)
-	} else if d.ShareMax != old.ShareMax || !maps.Equal(d.LimitsOrNone().ShareOverrides, old.LimitsOrNone().ShareOverrides) {
+	} else if d.ShareMax != old.ShareMax ||
+		!maps.Equal(d.LimitsOrNone().ShareOverrides, old.LimitsOrNone().ShareOverrides) {
 		for _, r := range sem.holders.Values() { // Only a share that has permits can be at its cap.
 			s.countShare(sem, r, 0)
 		}
@@ -161,7 +164,10 @@ func (s *State) reviseBudgets(sem *semaphore, old *Limits) {
 
 // rejectHopeless rejects r if a semaphore can never serve it, and reports that.
 func (s *State) rejectHopeless(sem *semaphore, r *request) bool {
-	err := cmp.Or(sem.unservable(r.permits(sem), len(r.semaphores) > 1), sem.unaffordable(r.permits(sem).Share, r.waiter.cost, false))
+	err := cmp.Or(
+		sem.unservable(r.permits(sem), len(r.semaphores) > 1),
+		sem.unaffordable(r.permits(sem).Share, r.waiter.cost, false),
+	)
 	if err != nil {
 		s.reject(r, err)
 	}
@@ -181,7 +187,8 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 	if err := (Condition{IfRev: c.IfRev}).check("semaphore", name, sem.rev); err != nil || !added {
 		return err
 	}
-	if sem.declared && !breaking && (sem.busy() || sem.budgets.FullAt() > s.now || s.firstShareBalance(name) != nil) && s.templates.match(name) != nil {
+	hasState := func() bool { return sem.busy() || sem.budgets.FullAt() > s.now || s.firstShareBalance(name) != nil }
+	if sem.declared && !breaking && hasState() && s.templates.match(name) != nil {
 		sem.declared = false
 		sem.generation = -1
 		sem.created = s.created.Charge(sem.creator, 1)
@@ -189,7 +196,11 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 		return nil
 	}
 	if sem.ends.Len() > 0 && !breaking {
-		return &Error{Kind: ErrInUse.Kind, Semaphore: name, Detail: fmt.Sprintf("%s is in use; release its leases first, or delete it with break=true", name)}
+		return &Error{
+			Kind:      ErrInUse.Kind,
+			Semaphore: name,
+			Detail:    fmt.Sprintf("%s is in use; release its leases first, or delete it with break=true", name),
+		}
 	}
 	for _, e := range sem.queue.list(sem.queue.len()) {
 		s.reject(e.r, unknownSemaphore(name))
@@ -207,5 +218,9 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 }
 
 func unknownSemaphore(name string) *Error {
-	return &Error{Kind: ErrUnknownSemaphore.Kind, Semaphore: name, Detail: fmt.Sprintf("there is no semaphore %s; declare it, or name a limit to create it", name)}
+	return &Error{
+		Kind:      ErrUnknownSemaphore.Kind,
+		Semaphore: name,
+		Detail:    fmt.Sprintf("there is no semaphore %s; declare it, or name a limit to create it", name),
+	}
 }

@@ -70,7 +70,8 @@ func (s *State) trimEnded(r *request) {
 
 // forget drops an ended lease. Before EndedKept is over it leaves a tombstone, if the format has them.
 func (s *State) forget(r *request) {
-	if s.format >= storage.FormatTombstones && s.storesEnd(r) && s.now < r.endedAt+EndedKept && (!r.wasConsumed() || r.key.name != "") {
+	keylessConsume := r.wasConsumed() && r.key.name == ""
+	if s.format >= storage.FormatTombstones && s.storesEnd(r) && s.now < r.endedAt+EndedKept && !keylessConsume {
 		s.addTombstone(r)
 	}
 	r.state = stateForgotten
@@ -99,9 +100,16 @@ func (r *request) gone() *Error {
 	case removed:
 		return removedError(r.reason)
 	case expired:
-		return &Error{Kind: ErrExpired.Kind, Detail: "the lease was not renewed in time and has expired; its permits may be held by others"}
+		return &Error{
+			Kind:   ErrExpired.Kind,
+			Detail: "the lease was not renewed in time and has expired; its permits may be held by others",
+		}
 	case deleted:
-		return &Error{Kind: ErrBroken.Kind, Reason: "the semaphore was deleted", Detail: "the semaphore was deleted, and the lease with it"}
+		return &Error{
+			Kind:   ErrBroken.Kind,
+			Reason: "the semaphore was deleted",
+			Detail: "the semaphore was deleted, and the lease with it",
+		}
 	}
 	detail := "the lease was broken by an operator"
 	if r.reason != "" {

@@ -48,7 +48,7 @@ func (h *holds) usual() float64 { return h.mean + 2*math.Sqrt(h.variance) }
 type rotation struct {
 	permits float64
 	held    holds
-	holders *btree.Map[int64, *request] // They are sorted by their grants.
+	holders *btree.Map[int64, *request] // holders are sorted by their grants.
 }
 
 // estimate says how long it may take until holders have released enough for r, which has so many ahead.

@@ -19,7 +19,9 @@ import (
 func (a *Acquire) fingerprint(weighed bool) uint64 {
 	wants := a.Wants
 	if len(wants) > 1 {
-		wants = slices.SortedFunc(slices.Values(wants), func(a, b Want) int { return cmp.Compare(a.Semaphore, b.Semaphore) })
+		wants = slices.SortedFunc(slices.Values(wants), func(a, b Want) int {
+			return cmp.Compare(a.Semaphore, b.Semaphore)
+		})
 	}
 	b := append(make([]byte, 0, 256), `{"id":"","wants":[`...)
 	for _, w := range wants {

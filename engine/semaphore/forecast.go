@@ -87,9 +87,20 @@ func (s *State) supplies(r *request) (list []supply) {
 		if sem.def.MinHold == 0 || sem.closed() {
 			continue
 		}
-		list = append(list, supply{sem: sem, limit: sem.def.EnabledSlots(), free: sem.available(), holders: &sem.holders})
+		list = append(list, supply{
+			sem:     sem,
+			limit:   sem.def.EnabledSlots(),
+			free:    sem.available(),
+			holders: &sem.holders,
+		})
 		if most := sem.def.CapOf(share); most > 0 {
-			list = append(list, supply{sem: sem, own: true, limit: most, free: max(0, sem.shareRoom(share)), holders: &sem.shares.of(share).holders})
+			list = append(list, supply{
+				sem:     sem,
+				own:     true,
+				limit:   most,
+				free:    max(0, sem.shareRoom(share)),
+				holders: &sem.shares.of(share).holders,
+			})
 		}
 	}
 	return list
@@ -185,7 +196,8 @@ func (s *State) dueAmong(rivals []rival, of *supply, r *request, ahead float64, 
 	for range forecastRounds {
 		amount := ahead + of.need(r)
 		for _, other := range rivals {
-			amount += other.scale * of.needOfFirst(other.subqueue, min(other.readyBy(due), of.turnsBefore(other.subqueue, r, ahead)))
+			servedBefore := min(other.readyBy(due), of.turnsBefore(other.subqueue, r, ahead))
+			amount += other.scale * of.needOfFirst(other.subqueue, servedBefore)
 		}
 		later := of.yields(s.now, amount)
 		if later <= due {

@@ -27,7 +27,10 @@ func (g *group) tookOver() string { return supersededBy(g.name).Detail }
 
 // supersededBy is the error for an older request of a group. A tombstone does not know its name.
 func supersededBy(group string) *Error {
-	return &Error{Kind: ErrSuperseded.Kind, Detail: strings.TrimSpace("a newer request of the group "+group) + " took over"}
+	return &Error{
+		Kind:   ErrSuperseded.Kind,
+		Detail: strings.TrimSpace("a newer request of the group "+group) + " took over",
+	}
 }
 
 // revokedUntil returns when the last revoked lease ends at the latest.

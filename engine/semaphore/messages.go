@@ -291,14 +291,22 @@ type Waiting struct {
 
 // Values of Obstacle.Cause.
 const (
-	CausePermits    = "permits"    // Too few permits are free.
-	CauseReserved   = "reserved"   // What is free is reserved for an older request for several semaphores.
-	CauseBudget     = "budget"     // A budget is short.
-	CauseBackoff    = "backoff"    // A holder asked for a backoff.
-	CauseShare      = "share"      // The request's share is at its cap.
-	CausePaused     = "paused"     // The semaphore is paused, or all its slots are disabled.
-	CauseRecovering = "recovering" // Grants pause after a loss of data or a failover. See State.Rest and ReturnMax.
-	CauseRevoking   = "revoking"   // The holders that the request supersedes have not stopped yet.
+	// CausePermits means that too few permits are free.
+	CausePermits = "permits"
+	// CauseReserved means that what is free is reserved for an older request for several semaphores.
+	CauseReserved = "reserved"
+	// CauseBudget means that a budget is short.
+	CauseBudget = "budget"
+	// CauseBackoff means that a holder asked for a backoff.
+	CauseBackoff = "backoff"
+	// CauseShare means that the request's share is at its cap.
+	CauseShare = "share"
+	// CausePaused means that the semaphore is paused, or all its slots are disabled.
+	CausePaused = "paused"
+	// CauseRecovering means that grants pause after a loss of data or a failover. See State.Rest and ReturnMax.
+	CauseRecovering = "recovering"
+	// CauseRevoking means that the holders that the request supersedes have not stopped yet.
+	CauseRevoking = "revoking"
 )
 
 // Obstacle says why a request waits. Behind others in the queue, it is what the first one waits for.

@@ -25,12 +25,16 @@ func (s *State) pauseOf(d, old *Definition, at time.Time, by string) Pause {
 //
 // ok is false, and nothing changes, if no template defines the name, or if it exists and the format is below 4: Put
 // does it then. Errors are ErrInvalid, ErrRevMismatch, ErrUpgradeRequired and that of the memory quota.
-func (s *State) SetPaused(now time.Duration, at time.Time, name string, paused bool, c Condition, by string) (_ Semaphore, ok bool, _ error) {
+func (s *State) SetPaused(
+	now time.Duration, at time.Time, name string, paused bool, c Condition, by string,
+) (_ Semaphore, ok bool, _ error) {
 	return s.SetPausedWith(now, at, name, paused, "", c, by)
 }
 
 // SetPausedWith is SetPaused with a reason for the pause.
-func (s *State) SetPausedWith(now time.Duration, at time.Time, name string, paused bool, reason string, c Condition, by string) (_ Semaphore, ok bool, _ error) {
+func (s *State) SetPausedWith(
+	now time.Duration, at time.Time, name string, paused bool, reason string, c Condition, by string,
+) (_ Semaphore, ok bool, _ error) {
 	s.Expire(now)
 	sem, exists := s.findOrReload(name)
 	if !exists {
@@ -42,7 +46,12 @@ func (s *State) SetPausedWith(now time.Duration, at time.Time, name string, paus
 	if exists && sem.def.Paused == paused && sem.changedBy == by && c.ledTo(sem.rev, s.firstRev(name)) {
 		return s.inspect(sem), true, nil
 	}
-	if err := cmp.Or(ValidName(name), c.check("semaphore", name, sem.rev), s.needsFormat(storage.FormatOwnPause, "pausing an unused name")); err != nil {
+	err := cmp.Or(
+		ValidName(name),
+		c.check("semaphore", name, sem.rev),
+		s.needsFormat(storage.FormatOwnPause, "pausing an unused name"),
+	)
+	if err != nil {
 		return Semaphore{}, false, err
 	}
 	if !exists {

@@ -133,7 +133,13 @@ func (s *State) tellPosition(r *request) {
 	sem := r.blockedAt()
 	p := sem.positionOf(r)
 	r.waiter.told = p
-	w := &Waiting{Ahead: p.ahead, AheadTotal: new(p.total), Paused: sem.closed(), Resting: s.resting(), Arrival: r.arrival}
+	w := &Waiting{
+		Ahead:      p.ahead,
+		AheadTotal: new(p.total),
+		Paused:     sem.closed(),
+		Resting:    s.resting(),
+		Arrival:    r.arrival,
+	}
 	w.Obstacle, w.Estimate, _ = s.outlook(sem, r, p.ahead)
 	s.tell(Event{ID: r.caller, Waiting: w})
 }
@@ -141,8 +147,17 @@ func (s *State) tellPosition(r *request) {
 // refuse tells r, which is not in the queue, that a semaphore had no permit for it in time.
 func (s *State) refuse(r *request, sem *semaphore) {
 	no := &Refusal{
-		Semaphore: sem.name, Limit: sem.def.Limit, InUse: sem.inUse, Waiting: sem.queue.len(), Ahead: sem.ahead(r), Cooling: sem.cooling,
-		Disabled: len(sem.def.LimitsOrNone().DisabledSlots), Paused: sem.closed(), Resting: s.resting(), Returning: s.awaitsFormerWaiters(sem, r), Arrival: r.arrival,
+		Semaphore: sem.name,
+		Limit:     sem.def.Limit,
+		InUse:     sem.inUse,
+		Waiting:   sem.queue.len(),
+		Ahead:     sem.ahead(r),
+		Cooling:   sem.cooling,
+		Disabled:  len(sem.def.LimitsOrNone().DisabledSlots),
+		Paused:    sem.closed(),
+		Resting:   s.resting(),
+		Returning: s.awaitsFormerWaiters(sem, r),
+		Arrival:   r.arrival,
 	}
 	if no.Returning {
 		no.Resting = max(no.Resting, sem.handover.until-s.now)

@@ -50,7 +50,8 @@ func (s *State) sharesBeginEmpty(d *Definition, lost int64) bool {
 // describeTemplate returns a copy of a template that says whether its quotas are emptied, and what it has observed.
 func (s *State) describeTemplate(t Template) Template {
 	t.Observed = s.templates.observed[t.Pattern].Observation(s.now)
-	t.Emptied = s.ledger.BeginsEmpty(t.Definition.LimitsOrNone().Budgets, t.Lost) || s.sharesBeginEmpty(&t.Definition, t.Lost)
+	t.Emptied = s.ledger.BeginsEmpty(t.Definition.LimitsOrNone().Budgets, t.Lost) ||
+		s.sharesBeginEmpty(&t.Definition, t.Lost)
 	return t
 }
 

@@ -24,7 +24,7 @@ import (
 // others.
 //
 //	If                                                      the repetition gets
-//	------------------------------------------------------  ---------------------------------------------------------------------
+//	------------------------------------------------------  -----------------------------------------------------------
 //	it is a cancelled or overtaken attempt (call.go)        ErrSuperseded
 //	it has the key, but other parameters (fingerprint.go)   ErrKeyReused
 //	it has waited longer for an exclusive key (yieldsTo)    a new request; the waiter that had the key gets ErrKeyInUse
@@ -33,8 +33,10 @@ import (
 //	the lease is revoked, and no connection would keep it   ErrRevoked
 //	another call has the key exclusively (exclusive.go)     ErrKeyInUse
 //	a later call has taken over from it                     ErrSuperseded
-//	the request is a lease                                  that lease; a new ID also renews it, and moves it to the new caller
-//	the request is in the queue                             its place, and a wait that starts anew; with Wait 0, a refusal
+//	the request is a lease                                  that lease; a new ID also renews it,
+//	                                                        and moves it to the new caller
+//	the request is in the queue                             its place, and a wait that starts anew;
+//	                                                        with Wait 0, a refusal
 //
 // A key is free again, so that a call with it is a new request, as soon as the caller has nothing that it could get
 // twice:
@@ -55,7 +57,11 @@ func (s *State) findRepeated(a *Acquire) (*request, *Error) {
 		r = s.findEnded(a.Holder.owner(), a.Key)
 	}
 	if r != nil && !a.repeats(r) {
-		return nil, &Error{Kind: ErrKeyReused.Kind, Detail: fmt.Sprintf("the key %q was used for a request with other parameters; choose a new key for each request", a.Key)}
+		return nil, &Error{
+			Kind: ErrKeyReused.Kind,
+			Detail: fmt.Sprintf("the key %q was used for a request with other parameters; choose a new key for each request",
+				a.Key),
+		}
 	}
 	return r, nil
 }
@@ -127,7 +133,11 @@ func (r *request) takeoverError(a *Acquire) *Error {
 		return lateAttempt()
 	}
 	// Clients up to release 0.4 match the first words of this text.
-	return &Error{Kind: ErrSuperseded.Kind, Field: "key", Detail: "the same request was made again, and the newer call took over"}
+	return &Error{
+		Kind:   ErrSuperseded.Kind,
+		Field:  "key",
+		Detail: "the same request was made again, and the newer call took over",
+	}
 }
 
 // replayGrant answers a repetition with the lease that r holds. The lease keeps the ID of the call that it was granted

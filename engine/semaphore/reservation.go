@@ -88,7 +88,9 @@ func (sem *semaphore) reservedFor(of resource, r *request) *request {
 // payableAt returns when the balance of a semaphore or a share can pay r beside what is reserved, and which bucket
 // takes the longest, if any. It returns Never only if the cost of r and a firm reservation do not fit into one burst. A
 // refill that takes longer than a Duration can express ends just before Never.
-func (sem *semaphore) payableAt(r *request, balance *budget.Balance, of resource) (at time.Duration, short budget.Bucket) {
+func (sem *semaphore) payableAt(
+	r *request, balance *budget.Balance, of resource,
+) (at time.Duration, short budget.Bucket) {
 	at = balance.BackoffUntil()
 	if sem.observes(r) {
 		return at, short
@@ -147,7 +149,9 @@ func (s *State) updateReservations(sem *semaphore) {
 // appendCostReservations reserves each budget of a semaphore that could not refill before a request is due. If the
 // request is due in 60 s, and a bucket refills in 10 s, others may use that bucket for 50 s more. next is when the next
 // budget has to be reserved, or Never.
-func (sem *semaphore) appendCostReservations(list []reservation, now, due time.Duration, firm bool) (_ []reservation, next time.Duration) {
+func (sem *semaphore) appendCostReservations(
+	list []reservation, now, due time.Duration, firm bool,
+) (_ []reservation, next time.Duration) {
 	next = Never
 	if due == Never {
 		return list, next

@@ -50,7 +50,8 @@ func (s *State) revokeWaiter(r *request, reason string) LeaseInfo {
 }
 
 func removedError(reason string) *Error {
-	return &Error{Kind: ErrRevoked.Kind, Reason: reason, Detail: strings.TrimSuffix("an operator removed the request from the queue: "+reason, ": ") + "; a request with a new key may queue again"}
+	removed := strings.TrimSuffix("an operator removed the request from the queue: "+reason, ": ")
+	return &Error{Kind: ErrRevoked.Kind, Reason: reason, Detail: removed + "; a request with a new key may queue again"}
 }
 
 func (s *State) revoke(r *request, reason string) {

@@ -79,9 +79,16 @@ func newShares(sem *semaphore) *shares {
 		return nil
 	}
 	return &shares{
-		sem: sem, byName: map[string]*share{}, long: map[string]int{}, tags: tags{byTag: newRequestSet(), scarce: map[string]bool{}},
+		sem:    sem,
+		byName: map[string]*share{},
+		long:   map[string]int{},
+		tags:   tags{byTag: newRequestSet(), scarce: map[string]bool{}},
 		active: newTree(func(a, b *share) bool {
-			return cmp.Or(b.indexed.waiting-a.indexed.waiting, b.indexed.permits-a.indexed.permits, cmp.Compare(a.name, b.name)) < 0
+			return cmp.Or(
+				b.indexed.waiting-a.indexed.waiting,
+				b.indexed.permits-a.indexed.permits,
+				cmp.Compare(a.name, b.name),
+			) < 0
 		}),
 		idle: newTree(func(a, b *share) bool {
 			return cmp.Or(cmp.Compare(a.indexed.tag, b.indexed.tag), cmp.Compare(a.name, b.name)) < 0
@@ -226,7 +233,12 @@ func (ss *shares) reindex(sh *share) {
 	default:
 		delete(ss.byName, sh.name)
 	}
-	for first, ok := ss.idle.Min(); ok && (first.tag <= ss.virtual || ss.idle.Len() > idleSharesMax); first, ok = ss.idle.Min() {
+	for {
+		first, ok := ss.idle.Min()
+		droppable := ok && (first.tag <= ss.virtual || ss.idle.Len() > idleSharesMax)
+		if !droppable {
+			break
+		}
 		ss.virtual = max(ss.virtual, first.tag)
 		ss.idle.Delete(first)
 		delete(ss.byName, first.name)
@@ -313,7 +325,12 @@ func (sem *semaphore) displaced(r *request) *request {
 func (ss *shares) status() (list []ShareStatus) {
 	if ss != nil {
 		ss.active.Scan(func(sh *share) bool {
-			list = append(list, ShareStatus{Name: sh.name, Permits: sh.permits, Waiting: sh.subqueue.Len(), Max: ss.sem.def.CapOf(sh.name)})
+			list = append(list, ShareStatus{
+				Name:    sh.name,
+				Permits: sh.permits,
+				Waiting: sh.subqueue.Len(),
+				Max:     ss.sem.def.CapOf(sh.name),
+			})
 			return len(list) < SharesListed
 		})
 	}

@@ -32,15 +32,17 @@ func (b ShareBalance) Left() float64 {
 
 // BalanceFilter says which balances of shares to list. The zero value matches all.
 type BalanceFilter struct {
-	Share  string // Only this share is listed, even if it has spent nothing. The other fields are then ignored.
-	Prefix string // Only names that begin with it are listed.
-	After  string // The list begins behind this Cursor.
+	Share  string // Share selects one share, even if it has spent nothing. The other fields are then ignored.
+	Prefix string // Prefix selects the names that begin with it.
+	After  string // After is the Cursor behind which the list begins.
 }
 
 // ShareBalances returns at most count balances of the shares of a semaphore, in byte order of their names. A share has
 // a balance from its first charge until its budgets are full again. The cost does not depend on how many there are. The
 // error is ErrUnknownSemaphore.
-func (s *State) ShareBalances(now time.Duration, name string, f BalanceFilter, count int) (list []ShareBalance, err error) {
+func (s *State) ShareBalances(
+	now time.Duration, name string, f BalanceFilter, count int,
+) (list []ShareBalance, err error) {
 	s.Expire(now)
 	sem, _ := s.findOrPreview(name)
 	if sem == nil {

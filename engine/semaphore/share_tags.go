@@ -111,7 +111,7 @@ func (ss *shares) reindexByTag(sh *share, head entry) {
 // service returns how many seconds of the semaphore a grant uses up: those of its scarcest resource. No more of a cost
 // counts than a bucket can owe.
 func (sh *share) service(weight int, charged map[string]int64) float64 {
-	const least = 1e-6 // With this minimum, requests that cost nothing take turns too.
+	const least = 1e-6 // least makes requests that cost nothing take turns too.
 	ss := sh.shares
 	sem := sh.shares.sem
 	held := min(cmp.Or(sh.holdTimes, sem.holdTimes).mean, sem.holdTimes.mean) // See RATIONALE.md.

@@ -120,7 +120,12 @@ func New(maxCreated int) *State {
 	s.tombstones = tombstone.NewSet(&s.tombstoneMemory, s.changes.set)
 	s.definitions = definition.NewStore(s.changes.set)
 	s.templates.shared = map[string]*definition.Shared{}
-	s.ledger = budget.NewLedger(budget.Host{Now: func() time.Duration { return s.now }, Memory: &s.balances, Store: s.changes.write, Rules: s.rulesOfKey})
+	s.ledger = budget.NewLedger(budget.Host{
+		Now:    func() time.Duration { return s.now },
+		Memory: &s.balances,
+		Store:  s.changes.write,
+		Rules:  s.rulesOfKey,
+	})
 	s.templates.observed = map[string]*observation.Counter{}
 	s.restOver.fire = s.markAllPending
 	s.templates.sweep.fire = s.sweepTemplates
@@ -143,7 +148,8 @@ func (s *State) needsFormat(format int, feature string) error {
 		return nil
 	}
 	return &Error{Kind: ErrUpgradeRequired.Kind, Detail: fmt.Sprintf(
-		"this cluster's storage format %d does not support %s; upgrade all servers, then run `permitd upgrade finish`", s.format, feature)}
+		"this cluster's storage format %d does not support %s; upgrade all servers, then run `permitd upgrade finish`",
+		s.format, feature)}
 }
 
 // Term tells that the same leader goes on in a later term: fences are at least term<<21 from now on.

@@ -354,7 +354,9 @@ const oldestAmong = 100
 
 // Leases returns at most count leases with a fence after after, by fence, and whether there are more. semaphore and
 // holder choose those of one; "" means all.
-func (s *State) Leases(now time.Duration, semaphore, holder string, olderThan time.Duration, after int64, count int) (list []LeaseInfo, more bool, err error) {
+func (s *State) Leases(
+	now time.Duration, semaphore, holder string, olderThan time.Duration, after int64, count int,
+) (list []LeaseInfo, more bool, err error) {
 	s.Expire(now)
 	leases := &s.leases
 	if semaphore != "" {
@@ -434,9 +436,16 @@ func (s *State) WaitersAfter(now time.Duration, name string, after WaiterInfo, c
 
 func (s *State) describeWaiter(sem *semaphore, r *request) WaiterInfo {
 	info := WaiterInfo{
-		ID: r.id, Holder: r.lease.Holder, Priority: r.waiter.priority, Waited: s.now - r.arrival, Away: r.state == stateAway,
-		Share: r.permits(sem).Share, Cost: r.waiter.cost, NestedIn: r.waiter.nestedIn,
-		BlockedAt: r.blockedAt().name, next: entry{at: r.waiter.at, sequence: r.waiter.sequence + 1},
+		ID:        r.id,
+		Holder:    r.lease.Holder,
+		Priority:  r.waiter.priority,
+		Waited:    s.now - r.arrival,
+		Away:      r.state == stateAway,
+		Share:     r.permits(sem).Share,
+		Cost:      r.waiter.cost,
+		NestedIn:  r.waiter.nestedIn,
+		BlockedAt: r.blockedAt().name,
+		next:      entry{at: r.waiter.at, sequence: r.waiter.sequence + 1},
 	}
 	for _, p := range r.lease.Permits {
 		info.Wants = append(info.Wants, Want{Semaphore: p.Semaphore, Permits: p.Requested, Weight: p.Weight})
@@ -474,7 +483,12 @@ func (s *State) Waiter(now time.Duration, id string) (w WaiterDetail, ok bool) {
 	}
 	sem := r.blockedAt()
 	of := resource{kind: ofPermits}
-	w = WaiterDetail{WaiterInfo: s.describeWaiter(sem, r), Obstacle: s.obstacle(sem, r), Ahead: sem.ahead(r), FirstID: cmp.Or(r.firstID, r.id)}
+	w = WaiterDetail{
+		WaiterInfo: s.describeWaiter(sem, r),
+		Obstacle:   s.obstacle(sem, r),
+		Ahead:      sem.ahead(r),
+		FirstID:    cmp.Or(r.firstID, r.id),
+	}
 	if first := sem.predecessor(r); first != nil {
 		w.Behind = first.id
 	}
@@ -501,7 +515,9 @@ func (s *State) Waiter(now time.Duration, id string) (w WaiterDetail, ok bool) {
 func (s *State) Held(semaphore string, before int64) iter.Seq[*Lease] {
 	return func(yield func(*Lease) bool) {
 		if sem, ok := s.semaphores.Get(semaphore); ok {
-			sem.holders.Descend(before-1, func(_ int64, r *request) bool { return r.state != stateHeld || yield(r.lease) })
+			sem.holders.Descend(before-1, func(_ int64, r *request) bool {
+				return r.state != stateHeld || yield(r.lease)
+			})
 		}
 	}
 }
@@ -531,7 +547,8 @@ func (s *State) Find(now time.Duration, semaphore, id string) *Lease {
 // findWaiter returns the request with this ID or first ID if it is in the queue of a semaphore, or of any with "";
 // otherwise nil.
 func (s *State) findWaiter(semaphore, id string) *request {
-	if r := cmp.Or(s.requests[id], s.firstIDs[id]); r != nil && r.inQueue() && (semaphore == "" || r.lease.isOf(semaphore)) {
+	r := cmp.Or(s.requests[id], s.firstIDs[id])
+	if r != nil && r.inQueue() && (semaphore == "" || r.lease.isOf(semaphore)) {
 		return r
 	}
 	return nil

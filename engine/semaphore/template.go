@@ -57,7 +57,9 @@ type templates struct {
 
 // find returns where a pattern is in the list, or belongs.
 func (ts *templates) find(pattern string) (int, bool) {
-	return slices.BinarySearchFunc(ts.list, pattern, func(t *Template, pattern string) int { return ComparePatterns(t.Pattern, pattern) })
+	return slices.BinarySearchFunc(ts.list, pattern, func(t *Template, pattern string) int {
+		return ComparePatterns(t.Pattern, pattern)
+	})
 }
 
 // setTemplate adds or replaces a template.
@@ -87,7 +89,10 @@ func (ts *templates) match(name string) *Template {
 func (s *State) Template(pattern string) (Template, error) {
 	i, ok := s.templates.find(pattern)
 	if !ok {
-		return Template{}, &Error{Kind: ErrUnknownTemplate.Kind, Detail: fmt.Sprintf("there is no template %s", pattern)}
+		return Template{}, &Error{
+			Kind:   ErrUnknownTemplate.Kind,
+			Detail: fmt.Sprintf("there is no template %s", pattern),
+		}
 	}
 	return s.describeTemplate(*s.templates.list[i]), nil
 }
@@ -122,9 +127,17 @@ func (s *State) Templates() []Template {
 
 // PutTemplate sets a template as Put declares a semaphore, and applies it to the semaphores that it is the best match
 // for. Errors are ErrInvalid, also beyond TemplatesMax, ErrRevMismatch and ErrUpgradeRequired.
-func (s *State) PutTemplate(now time.Duration, at time.Time, pattern string, d Definition, c Condition, by string) (result Template, created bool, err error) {
+func (s *State) PutTemplate(
+	now time.Duration, at time.Time, pattern string, d Definition, c Condition, by string,
+) (result Template, created bool, err error) {
 	s.Expire(now)
-	if err := cmp.Or(ValidText("pattern", pattern, 1, NameMax), d.Validate(), s.needsFormat(storage.FormatTemplates, "templates"), s.storable(&d)); err != nil {
+	err = cmp.Or(
+		ValidText("pattern", pattern, 1, NameMax),
+		d.Validate(),
+		s.needsFormat(storage.FormatTemplates, "templates"),
+		s.storable(&d),
+	)
+	if err != nil {
 		return Template{}, false, err
 	}
 	d = d.WithDefaults()
@@ -141,7 +154,8 @@ func (s *State) PutTemplate(now time.Duration, at time.Time, pattern string, d D
 		return old, false, nil
 	}
 	if old.Rev == 0 && len(s.templates.list) >= TemplatesMax {
-		return Template{}, false, invalid("pattern", "there are %d templates already; delete one, or use a wider pattern", TemplatesMax)
+		return Template{}, false, invalid("pattern",
+			"there are %d templates already; delete one, or use a wider pattern", TemplatesMax)
 	}
 	t := &Template{Pattern: pattern, Rev: old.Rev + 1, ChangedAt: at, ChangedBy: by, Definition: d, Lost: old.Lost}
 	if old.Rev == 0 {

@@ -66,7 +66,13 @@ func (s *State) refund(r *request) { s.account(r, Usage{}, true) }
 // correct is account for one semaphore of a lease that was granted at a date. It replaces p.Cost and p.Unpaid.
 func (s *State) correct(sem *semaphore, l *Lease, date int64, p *Permits, u Usage, refund bool) {
 	c := budget.Correction{
-		User: l.Holder.Principal, Date: date, Charged: p.Cost, Used: u.Used, Refund: refund, Cost: maps.Clone(p.Cost), Uncharged: map[string]int64{},
+		User:      l.Holder.Principal,
+		Date:      date,
+		Charged:   p.Cost,
+		Used:      u.Used,
+		Refund:    refund,
+		Cost:      maps.Clone(p.Cost),
+		Uncharged: map[string]int64{},
 	}
 	sem.budgets.Correct(&c, min(u.Backoff, sem.def.BackoffMax()))
 	s.shareBalance(sem, p.Share).Correct(&c, 0)
@@ -83,7 +89,8 @@ func (s *State) correct(sem *semaphore, l *Lease, date int64, p *Permits, u Usag
 func (s *State) mayReportLate(r *request) bool {
 	takenForExpired := r.how == released && s.now-r.lease.Granted > r.lease.TTL/2
 	lost := r.how == expired || r.how == broken || r.cutOff || takenForExpired
-	return lost && !r.reported && slices.ContainsFunc(r.semaphores, func(sem *semaphore) bool { return sem.def.HasBudgets() || sem.def.BackoffMax() > 0 })
+	takesUsage := func(sem *semaphore) bool { return sem.def.HasBudgets() || sem.def.BackoffMax() > 0 }
+	return lost && !r.reported && slices.ContainsFunc(r.semaphores, takesUsage)
 }
 
 // releaseEnded answers the release of a lease that has ended. The first report of usage still counts.
@@ -141,8 +148,10 @@ type Report struct {
 func (s *State) report(semaphores []*semaphore, permits []Permits, cost map[string]int64) *Report {
 	report := Report{Warnings: unknownCosts("cost", semaphores, cost), Trial: s.trial(semaphores, permits)}
 	for i := range permits {
-		if d := &semaphores[i].def; permits[i].Share == "" && len(d.LimitsOrNone().ShareBudgets) > 0 && d.ShareBy != "user" {
-			report.warn("the attribute %q is missing: all such requests have one share of %s", d.ShareBy, semaphores[i].label())
+		d := &semaphores[i].def
+		if permits[i].Share == "" && len(d.LimitsOrNone().ShareBudgets) > 0 && d.ShareBy != "user" {
+			report.warn("the attribute %q is missing: all such requests have one share of %s",
+				d.ShareBy, semaphores[i].label())
 		}
 		report.add(s.now, &semaphores[i].budgets)
 		report.add(s.now, s.shareBalance(semaphores[i], permits[i].Share))
@@ -153,9 +162,13 @@ func (s *State) report(semaphores []*semaphore, permits []Permits, cost map[stri
 func (r *Report) add(now time.Duration, balance *budget.Balance) {
 	for b := range balance.Buckets {
 		status := b.Status(now)
-		if i := slices.IndexFunc(r.Budgets, func(other BudgetStatus) bool { return other.Name == status.Name }); i < 0 {
+		i := slices.IndexFunc(r.Budgets, func(other BudgetStatus) bool { return other.Name == status.Name })
+		if i < 0 {
 			r.Budgets = append(r.Budgets, status)
-		} else if other := r.Budgets[i]; status.Balance < other.Balance || (status.Balance == other.Balance && status.Refill > other.Refill) {
+			continue
+		}
+		other := r.Budgets[i]
+		if status.Balance < other.Balance || (status.Balance == other.Balance && status.Refill > other.Refill) {
 			r.Budgets[i] = status
 		}
 	}
@@ -175,7 +188,9 @@ func (r Report) orNil() *Report {
 // usageReport warns of what does not count of a holder's report.
 func usageReport(semaphores []*semaphore, u Usage) *Report {
 	report := Report{Warnings: unknownCosts("used", semaphores, u.Used)}
-	sem := slices.MaxFunc(semaphores, func(a, b *semaphore) int { return cmp.Compare(a.def.BackoffMax(), b.def.BackoffMax()) })
+	sem := slices.MaxFunc(semaphores, func(a, b *semaphore) int {
+		return cmp.Compare(a.def.BackoffMax(), b.def.BackoffMax())
+	})
 	if most := sem.def.BackoffMax(); u.Backoff > 0 && most == 0 {
 		report.warn("backoff is ignored: the backoff_max of %s is 0s", sem.label())
 	} else if u.Backoff > most {
@@ -221,7 +236,8 @@ func knownCosts(semaphores []*semaphore) string {
 	if len(known) == 0 {
 		return "there are no budgets in " + strings.Join(labels, ", ")
 	}
-	return fmt.Sprintf("the budgets of %s count %s", strings.Join(labels, ", "), strings.Join(slices.Sorted(maps.Keys(known)), ", "))
+	costs := slices.Sorted(maps.Keys(known))
+	return fmt.Sprintf("the budgets of %s count %s", strings.Join(labels, ", "), strings.Join(costs, ", "))
 }
 
 // throttling is the last refusal for want of a budget.

@@ -60,7 +60,8 @@ func (a *Acquire) Validate() error {
 	case a.Limit < 0 || a.Limit > LimitMax:
 		return invalid("limit", "must be 1 to %d", LimitMax)
 	}
-	if err := cmp.Or(ValidText("holder", a.Holder.Name, 0, HolderMax), ValidText("nested_in", a.NestedIn, 0, NestedInMax)); err != nil {
+	err := cmp.Or(ValidText("holder", a.Holder.Name, 0, HolderMax), ValidText("nested_in", a.NestedIn, 0, NestedInMax))
+	if err != nil {
 		return err
 	}
 	if err := cmp.Or(a.Call.Validate(), ValidText("key", a.Key, 0, KeyMax)); err != nil {

@@ -82,7 +82,8 @@ func ValidText(field, text string, shortest, longest int) error {
 // IsControl reports whether r is a control character, a line or paragraph separator, or a mark that changes the
 // direction of writing.
 func IsControl(r rune) bool {
-	return unicode.IsControl(r) || (r > unicode.MaxLatin1 && unicode.In(r, unicode.Zl, unicode.Zp, unicode.Bidi_Control))
+	return unicode.IsControl(r) ||
+		(r > unicode.MaxLatin1 && unicode.In(r, unicode.Zl, unicode.Zp, unicode.Bidi_Control))
 }
 
 // PrintableASCII reports whether a text has only the characters from space to ~.

@@ -35,7 +35,7 @@ type Balance struct {
 // Rules are the budgets that apply to a balance, by name.
 type Rules struct {
 	Budgets map[string]Budget
-	Loss    Loss // After a Loss, new buckets begin empty.
+	Loss    Loss // Loss makes new buckets begin empty after a loss of data.
 }
 
 // Loss says when the stored balances were lost. The zero value means that they never were, or that it no longer
@@ -137,7 +137,9 @@ const LateMax = 10 * time.Millisecond
 
 // Charge takes the cost of a user's request from all buckets. The request may have been due for as long as late. Charge
 // adds the amounts to charged, by budget, and returns that map, which it makes if necessary.
-func (b *Balance) Charge(user string, cost map[string]int64, late time.Duration, charged map[string]int64) map[string]int64 {
+func (b *Balance) Charge(
+	user string, cost map[string]int64, late time.Duration, charged map[string]int64,
+) map[string]int64 {
 	if len(b.buckets) == 0 {
 		return charged
 	}
@@ -175,9 +177,9 @@ type Correction struct {
 	Used   map[string]int64
 	Refund bool // Refund says that nothing was used.
 
-	// Correct writes its results into these maps, by budget.
-	Cost map[string]int64 // Pass a copy of Charged as Cost.
-	// Uncharged gets what was used beyond the largest debt, or in a window that is over. Pass an empty map.
+	// Cost gets the corrected cost, by budget. Pass a copy of Charged.
+	Cost map[string]int64
+	// Uncharged gets, by budget, what was used beyond the largest debt, or in a window that is over. Pass an empty map.
 	Uncharged map[string]int64
 }
 

@@ -71,7 +71,7 @@ func (b Bucket) Status(now time.Duration) BudgetStatus {
 type rule struct {
 	Budget
 	name   string
-	zone   *time.Location // Only a quota has a zone.
+	zone   *time.Location // zone is nil unless the budget is a quota.
 	ledger *Ledger
 }
 
@@ -80,7 +80,7 @@ type bucket struct {
 	Name     string        `json:"n"`
 	Balance  int64         `json:"b"`
 	Fraction uint64        `json:"f,omitempty"` // Fraction is a part of the next token, in units of 1/Per.
-	At       time.Duration `json:"t"`           // A rate refills from At on. During a backoff, At is in the future.
+	At       time.Duration `json:"t"`           // At is when a rate begins to refill. A backoff puts it in the future.
 	Until    int64         `json:"w,omitempty"` // Until is the date at which a quota's window ends.
 	Lost     bool          `json:"l,omitempty"` // Lost says that data was lost in that window.
 	Filled   bool          `json:"r,omitempty"` // Filled says that an operator has refilled it after that loss.
@@ -156,7 +156,7 @@ func (b bucket) refilled(now time.Duration) bucket {
 	}
 	hi, lo := bits.Mul64(uint64(b.rule.Amount), uint64(now-b.At))
 	lo, carry := bits.Add64(lo, b.Fraction, 0)
-	const ample = 1 << 62 // This fills any bucket, whatever its debt and its prepayment.
+	const ample = 1 << 62 // ample fills any bucket, whatever its debt and its prepayment.
 	tokens := uint64(ample)
 	if per := uint64(b.rule.Per); hi+carry < per {
 		tokens, b.Fraction = bits.Div64(hi+carry, lo, per)

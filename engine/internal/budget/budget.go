@@ -36,7 +36,8 @@ type Budget struct {
 	Per    time.Duration `json:"per"`             // Per is 1 ms to 366 days.
 	Burst  int64         `json:"burst,omitempty"` // Burst is at most AmountMax. Default: Amount.
 
-	// These need format 4.
+	// The fields below need format 4.
+
 	// Window is hour, day or month of the calendar. With it, Per and Burst are 0.
 	Window string `json:"window,omitempty"`
 	// Zone is the IANA name of the time zone of Window. Default: UTC.
@@ -65,7 +66,7 @@ func (b Budget) Capacity() int64 { return cmp.Or(b.Burst, b.Amount) }
 type BudgetStatus struct {
 	Name   string
 	Budget Budget
-	// A negative Balance is debt.
+	// Balance is negative while the budget is in debt.
 	Balance int64
 	// Refill is the time until there is more to spend, at most 366 days. It is 0 if the budget is full.
 	Refill time.Duration
@@ -102,7 +103,8 @@ func (b Budget) validate(field string) error {
 	case b.isQuota() && !amountValid:
 		return apierror.Invalid(field+".quota", "must be 1 to 2^53")
 	case zoneOf(b.Zone) == nil:
-		return apierror.Invalid(field+".zone", "must be a time zone such as America/Los_Angeles or UTC, not %.64q", b.Zone)
+		return apierror.Invalid(field+".zone", "must be a time zone such as America/Los_Angeles or UTC, not %.64q",
+			b.Zone)
 	case !amountValid || b.Period() < time.Millisecond || b.Period() > PeriodMax:
 		return apierror.Invalid(field+".rate", "must be an amount of 1 to 2^53 per 1ms to 366d, such as 500/1m")
 	case b.Burst < 0 || b.Burst > AmountMax:

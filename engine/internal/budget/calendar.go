@@ -12,8 +12,10 @@ import (
 var windowLengths = map[string]time.Duration{"hour": time.Hour, "day": 24 * time.Hour, "month": 30 * 24 * time.Hour}
 
 const (
-	wallDriftMax = 250 * time.Millisecond // A smaller drift is taken for noise in the readings.
-	windowGrid   = 15 * 60                // In each zone, windows begin at a multiple of this many seconds.
+	// wallDriftMax is the drift of the wall clock below which it is taken for noise in the readings.
+	wallDriftMax = 250 * time.Millisecond
+	// windowGrid is in seconds. In each zone, windows begin at a multiple of it.
+	windowGrid = 15 * 60
 )
 
 // calendar turns the host's clock into dates, which are Unix seconds here.

@@ -20,14 +20,16 @@ const PrepayMax = 100 * time.Millisecond
 // ends it.
 type prepayment struct {
 	buckets []bucket
-	until   time.Duration // From until on it covers no charge.
+	until   time.Duration // until is the time from which the prepayment covers no charge.
 	batch   int64         // batch is the batch that stores it.
 }
 
 // ChargePrepaid is Charge for a grant that stores nothing else. batch is the number of the caller's next write. It
 // returns the number of the write that must be committed before the grant is told: an earlier one if that has paid in
 // advance, and 0 without budgets.
-func (b *Balance) ChargePrepaid(user string, cost map[string]int64, late time.Duration, charged map[string]int64, batch int64) (map[string]int64, int64) {
+func (b *Balance) ChargePrepaid(
+	user string, cost map[string]int64, late time.Duration, charged map[string]int64, batch int64,
+) (map[string]int64, int64) {
 	if len(b.buckets) == 0 {
 		return charged, 0
 	}

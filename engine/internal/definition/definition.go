@@ -191,9 +191,12 @@ func Equal(d Definition, other *Definition) bool {
 	if a == b {
 		return true
 	}
-	return maps.Equal(a.Budgets, b.Budgets) && maps.Equal(a.ShareOverrides, b.ShareOverrides) &&
+	return maps.Equal(a.Budgets, b.Budgets) &&
+		maps.Equal(a.ShareOverrides, b.ShareOverrides) &&
 		maps.EqualFunc(a.ShareBudgets, b.ShareBudgets, maps.Equal) &&
-		slices.Equal(a.Slots, b.Slots) && slices.Equal(a.DisabledSlots, b.DisabledSlots) && reflect.DeepEqual(a.BackoffMax, b.BackoffMax)
+		slices.Equal(a.Slots, b.Slots) &&
+		slices.Equal(a.DisabledSlots, b.DisabledSlots) &&
+		reflect.DeepEqual(a.BackoffMax, b.BackoffMax)
 }
 
 // FormatOf returns the lowest storage format whose leaders keep and run all of a definition, and the feature that needs

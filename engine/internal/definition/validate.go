@@ -38,7 +38,8 @@ func (d Definition) Validate() error {
 	case d.ShareMax < 0 || d.ShareMax > full.Limit:
 		return apierror.Invalid("share_max", "must be 0 to the limit")
 	case d.ShareMax > 0 && d.ShareBy == "":
-		return apierror.Invalid("share_by", "must say whose permits share_max counts: user, or the name of an attribute")
+		return apierror.Invalid("share_by",
+			"must say whose permits share_max counts: user, or the name of an attribute")
 	case len(d.Description) > DescriptionMax || !utf8.ValidString(d.Description):
 		return apierror.Invalid("description", "must be UTF-8 of at most %d bytes", DescriptionMax)
 	case len(d.Policy.Config) > ConfigMax:
@@ -46,7 +47,13 @@ func (d Definition) Validate() error {
 	case len(d.Shadow.Config) > ConfigMax:
 		return apierror.Invalid("shadow.config", "must be at most %d bytes", ConfigMax)
 	}
-	return cmp.Or(apierror.ValidText("share_by", d.ShareBy, 0, NameMax), full.validateBudgets(), full.validateOverrides(), full.validateSlots(), full.validateObserving())
+	return cmp.Or(
+		apierror.ValidText("share_by", d.ShareBy, 0, NameMax),
+		full.validateBudgets(),
+		full.validateOverrides(),
+		full.validateSlots(),
+		full.validateObserving(),
+	)
 }
 
 // validateObserving refuses the settings that a grant beyond the limit would break.
@@ -54,11 +61,14 @@ func (d *Definition) validateObserving() error {
 	switch l := d.LimitsOrNone(); {
 	case !d.ObserveOnly:
 	case len(l.Slots) > 0:
-		return apierror.Invalid("observe_only", "cannot be combined with slots: there would be no name for a lease over the limit")
+		return apierror.Invalid("observe_only",
+			"cannot be combined with slots: there would be no name for a lease over the limit")
 	case len(l.DisabledSlots) > 0:
-		return apierror.Invalid("observe_only", "cannot be combined with disabled_slots: they stand for real things, and a lease over the limit gets slots that do not exist")
+		return apierror.Invalid("observe_only",
+			"cannot be combined with disabled_slots: they stand for real things, and a lease over the limit gets slots that do not exist")
 	case d.MinHold > 0:
-		return apierror.Invalid("observe_only", "cannot be combined with min_hold: requests over the limit would cool too, and distort the counts; try a rate instead")
+		return apierror.Invalid("observe_only",
+			"cannot be combined with min_hold: requests over the limit would cool too, and distort the counts; try a rate instead")
 	}
 	return nil
 }
@@ -77,9 +87,14 @@ func (d *Definition) validateBudgets() error {
 	names := map[string]budget.Budget{}
 	for _, share := range slices.Sorted(maps.Keys(l.ShareBudgets)) {
 		if share != "*" && strings.Contains(share, "*") {
-			return apierror.Invalid("share_budgets", "%q must be the name of a tenant, or * alone for all others", share)
+			return apierror.Invalid("share_budgets", "%q must be the name of a tenant, or * alone for all others",
+				share)
 		}
-		err = cmp.Or(err, apierror.ValidText("share_budgets", share, 0, NameMax), budget.Validate("share_budgets."+share, l.ShareBudgets[share]))
+		err = cmp.Or(
+			err,
+			apierror.ValidText("share_budgets", share, 0, NameMax),
+			budget.Validate("share_budgets."+share, l.ShareBudgets[share]),
+		)
 		maps.Copy(names, l.ShareBudgets[share])
 	}
 	if len(names) > budget.CountMax {
@@ -94,13 +109,15 @@ func (d *Definition) validateCounts() error {
 	for name, b := range d.AllBudgets {
 		cost := cmp.Or(b.Counts, name)
 		if other, ok := counted[name]; ok && other != cost {
-			return apierror.Invalid("share_budgets", "all budgets named %s must count the same cost, not %s and %s", name, min(cost, other), max(cost, other))
+			return apierror.Invalid("share_budgets", "all budgets named %s must count the same cost, not %s and %s",
+				name, min(cost, other), max(cost, other))
 		}
 		counted[name] = cost
 	}
 	for name, cost := range counted {
 		if next, ok := counted[cost]; ok && next != cost {
-			return apierror.Invalid("budgets", "%s counts %s, which counts %s; name the cost that callers send", name, cost, next)
+			return apierror.Invalid("budgets", "%s counts %s, which counts %s; name the cost that callers send",
+				name, cost, next)
 		}
 	}
 	return nil
@@ -119,7 +136,8 @@ func (d *Definition) validateOverrides() error {
 			return err
 		}
 		if most := overrides[name]; most < 1 || most > d.Limit {
-			return apierror.Invalid("share_overrides", "%q has %d, and must have 1 to the limit, which is %d", name, most, d.Limit)
+			return apierror.Invalid("share_overrides", "%q has %d, and must have 1 to the limit, which is %d",
+				name, most, d.Limit)
 		}
 	}
 	return nil
@@ -131,14 +149,16 @@ func (d *Definition) validateSlots() error {
 		return err
 	}
 	if len(l.Slots) > 0 && d.Limit != len(l.Slots) {
-		return apierror.Invalid("limit", "is the number of named slots, %d: leave it out, or change slots", len(l.Slots))
+		return apierror.Invalid("limit", "is the number of named slots, %d: leave it out, or change slots",
+			len(l.Slots))
 	}
 	for _, name := range l.DisabledSlots {
 		if len(l.Slots) > 0 && !slices.Contains(l.Slots, name) {
 			return apierror.Invalid("disabled_slots", "%q is not among the slots", name)
 		}
 		if n, _ := strconv.Atoi(name); len(l.Slots) == 0 && (strconv.Itoa(n) != name || n < 0 || n >= d.Limit) {
-			return apierror.Invalid("disabled_slots", "%q is not a slot: they have the numbers 0 to %d", name, d.Limit-1)
+			return apierror.Invalid("disabled_slots", "%q is not a slot: they have the numbers 0 to %d",
+				name, d.Limit-1)
 		}
 	}
 	return nil

@@ -23,5 +23,7 @@ func Mentioned(err error, names ...syscall.Errno) bool {
 			return true
 		}
 	}
-	return slices.ContainsFunc(names, func(name syscall.Errno) bool { return strings.Contains(err.Error(), name.Error()) })
+	return slices.ContainsFunc(names, func(name syscall.Errno) bool {
+		return strings.Contains(err.Error(), name.Error())
+	})
 }

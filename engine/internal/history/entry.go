@@ -29,6 +29,7 @@ type Entry struct {
 	Reason  string // Reason is the reason for a break or a revocation.
 
 	// The history does not store these two. Only the entries that the engine reports when a lease ends have them.
+
 	// OverLimit says that a semaphore that only observes would have held the lease's request back.
 	OverLimit bool
 	// Unpaid takes the place of Cost if this semaphore would have, and so has charged nothing.
@@ -47,7 +48,8 @@ func appendEntry(b []byte, e, prev *Entry) []byte {
 	if e.Revoked {
 		revoked = 1
 	}
-	b = appendInts(b, e.Fence-prev.Fence, end-prev.End.UnixMilli(), end-e.Start.UnixMilli(), e.Waited.Milliseconds(), revoked)
+	heldFor := end - e.Start.UnixMilli()
+	b = appendInts(b, e.Fence-prev.Fence, end-prev.End.UnixMilli(), heldFor, e.Waited.Milliseconds(), revoked)
 	before := prev.texts()
 	for i, field := range e.texts() {
 		text, old := *field, *before[i]

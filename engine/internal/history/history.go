@@ -30,7 +30,7 @@ const (
 	seriesBytesMax = 512 << 10
 	seriesMax      = 2000
 	ageMax         = 30 * 24 * time.Hour
-	chunkBytes     = 1000 // A chunk takes no further entry beyond chunkBytes.
+	chunkBytes     = 1000 // chunkBytes is the size beyond which a chunk takes no further entry.
 	chunkOverhead  = 100  // chunkOverhead is the bytes of a record besides the name and the entries.
 	batchBytes     = 64 << 10
 )
@@ -161,7 +161,9 @@ func (l *Log) Trim(now time.Time) {
 // trimNames drops the least recently used series of the largest families, so that a flood of job-1, job-2, … leaves
 // backup alone.
 func (l *Log) trimNames() {
-	all := slices.SortedFunc(maps.Values(l.series), func(a, b *series) int { return cmp.Compare(b.newest().last, a.newest().last) })
+	all := slices.SortedFunc(maps.Values(l.series), func(a, b *series) int {
+		return cmp.Compare(b.newest().last, a.newest().last)
+	})
 	sizes := map[string]int{}
 	for _, s := range all {
 		sizes[family(s.name)]++
@@ -214,7 +216,8 @@ func (l *Log) Changes() iter.Seq[[]quorum.Entry] {
 			s.deleted = nil
 			for i := range s.chunks {
 				if c := &s.chunks[i]; c.dirty {
-					batch = append(batch, quorum.Entry{Key: s.key(c), Value: string(appendInts(nil, c.since, c.last)) + string(c.entries)})
+					value := string(appendInts(nil, c.since, c.last)) + string(c.entries)
+					batch = append(batch, quorum.Entry{Key: s.key(c), Value: value})
 					size += s.size(c)
 					c.stored = true
 					c.dirty = false

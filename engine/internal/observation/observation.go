@@ -111,7 +111,13 @@ func (c *Counter) Observation(now time.Duration) *Observation {
 	if c == nil {
 		return nil
 	}
-	o := &Observation{For: now - c.since, Requests: c.requests, ByCause: maps.Clone(c.byCause), Top: c.names.top(), TopShares: c.shares.top()}
+	o := &Observation{
+		For:       now - c.since,
+		Requests:  c.requests,
+		ByCause:   maps.Clone(c.byCause),
+		Top:       c.names.top(),
+		TopShares: c.shares.top(),
+	}
 	for _, n := range c.byCause {
 		o.OverLimit += n
 	}
@@ -123,6 +129,8 @@ func (r *ranking) top() (list []NameCount) {
 	for _, t := range *r {
 		list = append(list, t.NameCount)
 	}
-	slices.SortFunc(list, func(a, b NameCount) int { return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Name, b.Name)) })
+	slices.SortFunc(list, func(a, b NameCount) int {
+		return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Name, b.Name))
+	})
 	return list[:min(len(list), listedMax)]
 }

@@ -27,7 +27,7 @@ const (
 // of an eighth, in which the heaviest users are refused first. The zero value has no limit. It is not safe for
 // concurrent use, and must not be copied once it has a Charge.
 type Quota struct {
-	Limit int // A Limit of 0 means no limit.
+	Limit int // Limit is 0 if there is no limit.
 	Max   int // Max ends the reserve early. It is at least Limit, or 0 for a whole reserve.
 
 	culprit string // culprit is the user given to Freeze, or "" if the quota is not frozen.
@@ -106,7 +106,8 @@ func (q *Quota) CheckMemory(user string, bytes int) *apierror.Error {
 	}
 	if q.blames(user) {
 		return &apierror.Error{Kind: apierror.ErrOverloaded.Kind, Detail: fmt.Sprintf(
-			"the server is low on memory, and %q had the most of it; close connections, end waits and leases, or try again later", user)}
+			"the server is low on memory, and %q had the most of it; close connections, end waits and leases, or try again later",
+			user)}
 	}
 	return &apierror.Error{Kind: apierror.ErrOverloaded.Kind, Detail: fmt.Sprintf(
 		"the server is near its memory limit, and the waiters, semaphores, balances and held or just released leases of %q take %d%% of what is in use; release some, or try again in a minute",

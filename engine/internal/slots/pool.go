@@ -142,7 +142,7 @@ func (p *Pool) Put(slots Slots) {
 
 // SlotStatus is a slot as it is now.
 type SlotStatus struct {
-	Number   int    // A name keeps its Number while it is listed or held.
+	Number   int    // Number stays the same for a name while that name is listed or held.
 	Name     string // Name is "" on an ordinary semaphore.
 	Taken    bool   // Taken says that the slot is held or cooling.
 	Disabled bool   // Disabled is also set for a name that is still held and no longer listed.
@@ -159,7 +159,8 @@ func (p *Pool) Status() (list []SlotStatus) {
 	for n, name := range p.Names {
 		taken := !p.free.has(n) && !p.parked.has(n)
 		if p.listed.has(n) || (taken && name != "") {
-			list = append(list, SlotStatus{Number: n, Name: name, Taken: taken, Disabled: p.disabled.has(n) || !p.listed.has(n)})
+			disabled := p.disabled.has(n) || !p.listed.has(n)
+			list = append(list, SlotStatus{Number: n, Name: name, Taken: taken, Disabled: disabled})
 		}
 	}
 	return list

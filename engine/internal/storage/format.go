@@ -17,48 +17,67 @@ const (
 
 // Format 3 came with release 0.3.
 const (
-	// Definitions have budgets, caps for single tenants and named slots, and requests have costs.
+	// FormatLimits means that definitions have budgets, caps for single tenants and named slots, and requests have
+	// costs.
 	FormatLimits = 3
-	// Definitions have priority_step.
+	// FormatPriorityStep means that definitions have priority_step.
 	FormatPriorityStep = 3
-	// Definitions can name a built-in policy.
+	// FormatBuiltinPolicies means that definitions can name a built-in policy.
 	FormatBuiltinPolicies = 3
-	// Templates define semaphores.
+	// FormatTemplates means that templates define semaphores.
 	FormatTemplates = 3
-	// Leases can be revoked.
+	// FormatRevoke means that leases can be revoked.
 	FormatRevoke = 3
-	// Ended leases and outdated attempts leave tombstones.
+	// FormatTombstones means that ended leases and outdated attempts leave tombstones.
 	FormatTombstones = 3
-	// The history of leases and the acts of operators are stored.
+	// FormatHistory means that the history of leases and the acts of operators are stored.
 	FormatHistory = 3
 )
 
 // Format 4 came with release 0.4.
 const (
-	FormatConsume        = 4 // A request can pay its cost without taking a lease.
-	FormatQuotas         = 4 // Budgets have quota, counts and debt_max.
-	FormatShareBudgets   = 4 // Tenants have budgets of their own.
-	FormatStoredBalances = 4 // A balance is stored by itself, so its idle semaphore can be unloaded.
-	FormatLossDates      = 4 // Semaphores and templates store the date of a loss of data.
-	FormatWaiterCounts   = 4 // Long waiters are counted, so a new leader knows when all are back.
-	FormatFollowers      = 4 // The followers are stored, so a new leader can gather their requests.
-	FormatSuperseded     = 4 // A request that was superseded is stored as such.
-	FormatOwnPause       = 4 // One name of a template can be paused, and still follow the template.
-	FormatKeyring        = 4 // The signing secret can be replaced.
-	FormatRealms         = 4 // Signed tokens have realms.
-	FormatLenientConfig  = 4 // The configuration of a built-in policy need not be in its plain spelling.
+	// FormatConsume means that a request can pay its cost without taking a lease.
+	FormatConsume = 4
+	// FormatQuotas means that budgets have quota, counts and debt_max.
+	FormatQuotas = 4
+	// FormatShareBudgets means that tenants have budgets of their own.
+	FormatShareBudgets = 4
+	// FormatStoredBalances means that a balance is stored by itself, so its idle semaphore can be unloaded.
+	FormatStoredBalances = 4
+	// FormatLossDates means that semaphores and templates store the date of a loss of data.
+	FormatLossDates = 4
+	// FormatWaiterCounts means that long waiters are counted, so a new leader knows when all are back.
+	FormatWaiterCounts = 4
+	// FormatFollowers means that the followers are stored, so a new leader can gather their requests.
+	FormatFollowers = 4
+	// FormatSuperseded means that a request that was superseded is stored as such.
+	FormatSuperseded = 4
+	// FormatOwnPause means that one name of a template can be paused, and still follow the template.
+	FormatOwnPause = 4
+	// FormatKeyring means that the signing secret can be replaced.
+	FormatKeyring = 4
+	// FormatRealms means that signed tokens have realms.
+	FormatRealms = 4
+	// FormatLenientConfig means that the configuration of a built-in policy need not be in its plain spelling.
+	FormatLenientConfig = 4
 )
 
 // Format 5 came with release 0.5.
 const (
-	FormatSharedDefinitions = 5 // The names of a template refer to its definition, and store no copy.
-	FormatPauseDetails      = 5 // A pause says who began it, when and why.
-	FormatRemovedWaiters    = 5 // A waiter that an operator removed is stored as such.
-	FormatDeletedRevisions  = 5 // The revisions of deleted definitions are stored.
-	FormatSelfBlockedShares = 5 // The counts of waiters leave out the tenants that their own limits hold back.
+	// FormatSharedDefinitions means that the names of a template refer to its definition, and store no copy.
+	FormatSharedDefinitions = 5
+	// FormatPauseDetails means that a pause says who began it, when and why.
+	FormatPauseDetails = 5
+	// FormatRemovedWaiters means that a waiter that an operator removed is stored as such.
+	FormatRemovedWaiters = 5
+	// FormatDeletedRevisions means that the revisions of deleted definitions are stored.
+	FormatDeletedRevisions = 5
+	// FormatSelfBlockedShares means that the counts of waiters leave out the tenants that their own limits hold back.
+	FormatSelfBlockedShares = 5
 )
 
 // Format 6 came with release 0.6.
 const (
-	FormatObserveOnly = 6 // Definitions have observe_only.
+	// FormatObserveOnly means that definitions have observe_only.
+	FormatObserveOnly = 6
 )

@@ -61,7 +61,7 @@ const (
 	entrySize       = 21
 	hashesMax       = 6_000_000              // hashesMax suffices for a minute of 50,000 keyed releases a second.
 	blockSpan       = 100 * time.Millisecond // blockSpan is how long a block takes further leases.
-	blockRewriteMax = 512                    // A block of more bytes is not written a second time.
+	blockRewriteMax = 512                    // blockRewriteMax is the most bytes of a block that is written again.
 	blockMax        = 32 << 10               // blockMax is in bytes.
 )
 
