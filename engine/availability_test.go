@@ -24,7 +24,8 @@ func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 				for i, e := range replicas {
 					leader, _ := e.Leader()
 					if _, err := e.Renew(t.Context(), "db", lease.Secret, 0); err != nil || leader.Term != first.Term {
-						t.Errorf("without %v, replica %d: %v; %+v leads after %+v", unreachable, i, err, leader, first)
+						t.Errorf("without %v, replica %d: the renewal got %v and %+v leads, want no error and still %+v",
+							unreachable, i, err, leader, first)
 					}
 				}
 				time.Sleep(time.Minute)
@@ -51,14 +52,15 @@ func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 		behind := requestLease(b, heavy, false)
 		time.Sleep(5 * time.Second)
 		if a.Resting() < 59*time.Minute || b.Resting() < 59*time.Minute {
-			t.Fatalf("the pause is %v, and %v on the other replica", a.Resting(), b.Resting())
+			t.Fatalf("the pause is %v, and %v on the other replica, want at least 59m on both",
+				a.Resting(), b.Resting())
 		}
 		if skipped, err := a.Resume(t.Context()); err != nil || skipped < 59*time.Minute {
-			t.Fatal(skipped, err)
+			t.Fatalf("Resume skipped %v with the error %v, want at least 59m and no error", skipped, err)
 		}
 		waiter.granted(t)
 		if time.Sleep(2 * time.Second); b.Resting() != 0 {
-			t.Error("the other replica still reports", b.Resting())
+			t.Errorf("the other replica still reports a pause of %v, want none", b.Resting())
 		}
 		var last Event
 		for len(behind.events) > 0 {
@@ -122,7 +124,7 @@ func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *
 		time.Sleep(time.Minute - time.Since(began))
 		for len(waiter.events) > 0 {
 			if event := <-waiter.events; event.Waiting == nil {
-				t.Fatalf("within the TTL: %+v", event)
+				t.Fatalf("within the TTL the waiter got %+v, want it to wait", event)
 			}
 		}
 		waiter.granted(t)

@@ -20,7 +20,7 @@ func TestCancellingACallSucceedsUnderALeaderThatDoesNotKnowCalls(t *testing.T) {
 			e.CancelCall(Holder{}, "key", "call", func(err error) { got = err })
 			e.clients.handleAnswers([]answer{{N: e.clients.lastN, Failed: failure}})
 			if !errors.Is(got, want) {
-				t.Errorf("after %v: %v", failure, got)
+				t.Errorf("after %v: got %v, want %v", failure, got, want)
 			}
 		})
 	}

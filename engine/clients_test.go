@@ -37,7 +37,7 @@ func TestAWaitEndsInTimeHoweverOftenTheLeaderChanges(t *testing.T) {
 				continue
 			}
 			if took := time.Since(began); event.Refused == nil || took > 25*time.Second {
-				t.Errorf("after %v: %+v", took, event)
+				t.Errorf("after %v: got %+v, want a refusal within 25s", took, event)
 			}
 			return
 		}
@@ -52,7 +52,7 @@ func TestNothingPilesUpWhileThereIsNoLeader(t *testing.T) {
 		time.Sleep(time.Minute)
 		for range 1000 {
 			if event := <-requestLease(e, one("db", 0), false).events; !errors.Is(event.Failed, ErrNoLeader) {
-				t.Fatalf("%+v", event)
+				t.Fatalf("with a silent node: got %+v, want ErrNoLeader", event)
 			}
 		}
 		e.clients.mu.Lock()
@@ -86,10 +86,10 @@ func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {
 			select {
 			case event := <-holder.events:
 				if event.Lost != "broken" || event.Reason != "it hangs" {
-					t.Errorf("with a TTL of %v: %+v", ttl, event)
+					t.Errorf("with a TTL of %v: got %+v, want the lease broken with the reason `it hangs`", ttl, event)
 				}
 			default:
-				t.Errorf("with a TTL of %v: nothing", ttl)
+				t.Errorf("with a TTL of %v: got no event, want the lease broken", ttl)
 			}
 		}
 	})
@@ -111,7 +111,7 @@ func TestAPlaceInLineOutlivesARestart(t *testing.T) {
 		<-requestLease(second, one("db", time.Minute), false).events
 		second.Ask(one("db", time.Minute), place, false, func(event Event) { events <- event })
 		if event := <-events; event.Waiting == nil || event.Waiting.Ahead != 0 {
-			t.Errorf("%+v", event)
+			t.Errorf("the waiter that came back with its place got %+v, want it to wait with 0 ahead", event)
 		}
 	})
 }
@@ -133,11 +133,11 @@ func TestAPlaceInLineGetsOneLease(t *testing.T) {
 		_, _ = e.Release(t.Context(), "", before.Secret, 0)
 		lease := first.granted(t)
 		if same := again().granted(t); same.ID != lease.ID {
-			t.Errorf("%v was granted beside %v", same, lease)
+			t.Errorf("the repetition got %v, want the same lease: %v", same, lease)
 		}
 		_, _ = e.Release(t.Context(), "", lease.Secret, 0)
 		if event := <-again().events; !errors.Is(event.Failed, semaphore.ErrReleased) {
-			t.Errorf("%+v", event)
+			t.Errorf("the repetition after the release got %+v, want ErrReleased", event)
 		}
 		honest.granted(t)
 	})
@@ -156,7 +156,7 @@ func TestALeaseThatIsOverWhenTheNodesConfirmItIsNotGranted(t *testing.T) {
 		short := one("db", 0)
 		short.TTL = time.Second
 		if event := <-requestLease(e, short, true).events; !errors.Is(event.Failed, semaphore.ErrExpired) {
-			t.Errorf("%+v", event)
+			t.Errorf("the request with a TTL of 1s got %+v, want ErrExpired", event)
 		}
 		wire.Set(nil)
 		time.Sleep(2 * time.Second)

@@ -94,20 +94,20 @@ func TestAReleaseServesTheNextInLine(t *testing.T) {
 		}
 		released, err := e.Release(t.Context(), "db", first.Secret, 0)
 		if err != nil || released.Weight != 0 {
-			t.Fatal(released, err)
+			t.Fatalf("Release = %+v, %v, want the weight 0 and no error", released, err)
 		}
 		if next := second.granted(t); next.Fence <= first.Fence {
-			t.Errorf("fence %d after %d", next.Fence, first.Fence)
+			t.Errorf("the next lease has the fence %d, want more than %d", next.Fence, first.Fence)
 		}
 		again, err := e.Release(t.Context(), "", first.Secret, 0)
 		if err != nil || !again.Again {
 			t.Errorf("%+v, %v: a repeated release answers as the first", again, err)
 		}
 		if s, err := e.Semaphore(context.Background(), "db"); err != nil || s.Status.InUse != 1 {
-			t.Errorf("%+v, %v", s, err)
+			t.Errorf("db is %+v, %v, want 1 permit in use", s, err)
 		}
 		if _, err := e.Release(t.Context(), "", "nobody.knows", 0); !errors.Is(err, &Error{Kind: "unknown_lease"}) {
-			t.Error(err)
+			t.Errorf("releasing an invented lease: got %v, want unknown_lease", err)
 		}
 	})
 }

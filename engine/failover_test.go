@@ -62,7 +62,8 @@ func TestAFailoverIsShortKeepsTheOrderAndRefusesNoTry(t *testing.T) {
 						waiter.Cancel()
 					}
 					if took := time.Since(began); took > event.within || !slices.IsSorted(fences) {
-						t.Errorf("after %v, with the fences %v", took, fences)
+						t.Errorf("it took %v with the fences %v, want at most %v and rising fences",
+							took, fences, event.within)
 					}
 				})
 			}
@@ -109,7 +110,7 @@ func TestOnlyAReplicaThatIsWorseOffThanTheOthersIsCutOff(t *testing.T) {
 				test.fault(w, leader, b, c)
 				time.Sleep(3500 * time.Millisecond)
 				if got := [3]bool{leader.CutOff(), b.CutOff(), c.CutOff()}; got != test.want {
-					t.Errorf("cut off: %v", got)
+					t.Errorf("CutOff of the leader and its two followers = %v, want %v", got, test.want)
 				}
 				for _, r := range w.replicas {
 					w.heal(r)

@@ -35,7 +35,7 @@ var many = flag.Int("many", 2000, "how many requests the tests of faults make")
 func isFree(t *testing.T, e *Engine, name string) {
 	t.Helper()
 	if s, err := e.Semaphore(t.Context(), name); err != nil || s.Status.InUse != 0 || s.Status.Waiting != 0 {
-		t.Errorf("%s: %+v, %v", name, s.Status, err)
+		t.Errorf("%s has the status %+v, %v, want no holders and no waiters", name, s.Status, err)
 	}
 }
 
@@ -58,7 +58,7 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 	}
 	defer e.Close()
 	if err := e.Ready(t.Context()); err == nil || !strings.Contains(err.Error(), "may not run HSET") {
-		t.Errorf("without a right: %v", err)
+		t.Errorf("Ready without a right = %v, want an error with `may not run HSET`", err)
 	}
 	for _, s := range servers {
 		redisDo(t, s, "ACL", "SETUSER", "permitd", "+hset")
@@ -119,7 +119,7 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 	stop()
 	isFree(t, e, "shared")
 	if _, err := e.Renew(t.Context(), "long", lease.Secret, 0); err != nil {
-		t.Errorf("the lease from before: %v", err)
+		t.Errorf("renewing the lease from before: got %v, want no error", err)
 	}
 }
 
@@ -203,7 +203,7 @@ func TestNodesThatDoNotAnswerAtTheStartSlowNobody(t *testing.T) {
 					}
 				}
 				if took := time.Since(began); took > 300*time.Millisecond {
-					t.Errorf("it took %v", took)
+					t.Errorf("it took %v, want at most 300ms", took)
 				}
 			})
 		})
@@ -221,7 +221,7 @@ func TestGrantsGoOnAtOnceWhenThereIsRoomOnTheDisk(t *testing.T) {
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		if err := e.Ready(ended); !errors.Is(event.Failed, ErrNoLeader) || err == nil || !strings.Contains(err.Error(), "the disk is full") {
-			t.Errorf("%+v, and it is ready: %v", event, err)
+			t.Errorf("the request got %+v and Ready = %v, want ErrNoLeader and `the disk is full`", event, err)
 		}
 		time.Sleep(10 * time.Minute)
 		node.Set(nil)
@@ -251,20 +251,20 @@ func TestAFullDiskIsOneWarningAndDownUntilAWriteSucceeds(t *testing.T) {
 			time.Sleep(time.Second)
 			for range 1000 {
 				if n := e.Nodes()[0]; n.State != "down" || !strings.Contains(n.Reason, "the disk is full") {
-					t.Fatalf("%+v", n)
+					t.Fatalf("the node is %+v, want it down because the disk is full", n)
 				}
 				time.Sleep(17 * time.Millisecond)
 			}
 			node.Set(nil)
 			time.Sleep(time.Second)
 			if requestLease(e, one("db", 0), false).granted(t); e.Nodes()[0].State != "up" {
-				t.Errorf("%+v", e.Nodes())
+				t.Errorf("with room on the disk the node is %+v, want it up", e.Nodes())
 			}
 			time.Sleep(time.Minute) // the lease expires
 		}
 		e.Close()
 		if text := log.String(); strings.Count(text, `WARN msg="node is down"`) != 2 || strings.Count(text, `"node is `) != 4 {
-			t.Error(text)
+			t.Errorf("want 4 changes of the node's state, 2 of them warnings that it is down, got the log:\n%s", text)
 		}
 	})
 }
@@ -283,7 +283,7 @@ func TestATryIsNeverRefusedWhilePermitsAreFree(t *testing.T) {
 				try.granted(t)
 			}
 			if event := <-requestLease(e, a, false).events; event.Refused == nil || event.Refused.InUse != *many {
-				t.Errorf("one more: %+v", event)
+				t.Errorf("one more request got %+v, want a refusal with %d in use", event, *many)
 			}
 			time.Sleep(time.Second)
 		}
@@ -370,7 +370,7 @@ func TestAllLeasesOutliveTheDeathOfTheirReplica(t *testing.T) {
 		}
 		time.Sleep(70 * time.Second) // more than twice their TTL
 		if s, err := other.Semaphore(t.Context(), "db"); err != nil || s.Status.InUse != *many {
-			t.Errorf("%+v, %v", s.Status, err)
+			t.Errorf("db has the status %+v, %v, want %d permits in use", s.Status, err, *many)
 		}
 		for _, holder := range holders {
 			holder.Cancel()

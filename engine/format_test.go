@@ -28,10 +28,10 @@ func TestALeaderRefusesUnknownCommandsAndNewerMessages(t *testing.T) {
 			t.Errorf("a newer release in our format: %+v, %v", got, err)
 		}
 		if got, err := exchange(`[{"n":1,"transfer":{}}]`); err != nil || got[0].Failed == nil || got[0].Failed.Kind != "upgrade_required" {
-			t.Errorf("an unknown command: %+v, %v", got, err)
+			t.Errorf("an unknown command got %+v, %v, want upgrade_required", got, err)
 		}
 		if got, err := exchange(`[{"ping":true,"version":{"format":7,"newest":7}}]`); err == nil {
-			t.Errorf("a newer format: %+v", got)
+			t.Errorf("a newer format got %+v, want an error", got)
 		}
 	})
 }
@@ -46,7 +46,7 @@ func TestFencesGrowThroughQuickRestartsAndFreshStarts(t *testing.T) {
 				e := open(t, Config{Nodes: nodes})
 				next := requestLease(e, one(name, 0), false).granted(t).Fence
 				if next <= fence {
-					t.Errorf("fence %d after %d", next, fence)
+					t.Errorf("the next lease has the fence %d, want more than %d", next, fence)
 				}
 				fence = next
 				e.Close()
@@ -61,7 +61,7 @@ func TestBudgetsAreEmptiedOnceWhenGrantsMayBeLost(t *testing.T) {
 		"restore": func(t *testing.T, node *quorum.Memory) {
 			done, err := quorum.Restore(t.Context(), quorum.RestoreConfig{Nodes: []Node{node}, Wait: RestoreWait, Check: semaphore.CheckRecord})
 			if err != nil || done.Wait != 2*time.Second {
-				t.Fatal(done, err)
+				t.Fatalf("Restore = %+v, %v, want a wait of 2s", done, err)
 			}
 		},
 	} {
@@ -86,7 +86,7 @@ func TestBudgetsAreEmptiedOnceWhenGrantsMayBeLost(t *testing.T) {
 				e.Close()
 			}
 			if strings.Count(log.String(), "all budgets are emptied") != 1 {
-				t.Errorf("%s: %s", name, &log)
+				t.Errorf("%s: want `all budgets are emptied` once, got the log:\n%s", name, &log)
 			}
 		})
 	}
@@ -101,7 +101,7 @@ func TestALossOfDataThatEmptiesNoBudgetWarnsThatSpendingIsForgotten(t *testing.T
 		node.Restart(node.Snapshot())
 		open(t, cfg).Close()
 		if text := log.String(); strings.Count(text, "can be spent again") != 1 || strings.Contains(text, "emptied") {
-			t.Error(text)
+			t.Errorf("want `can be spent again` once and no `emptied`, got the log:\n%s", text)
 		}
 	})
 }

@@ -49,7 +49,7 @@ func TestHistoryKeepsItsTimesThroughAnHourWithoutAServer(t *testing.T) {
 		wantHistory(t, e, began.Add(1500*time.Millisecond), "bob:held", 0)
 		time.Sleep(time.Minute)
 		if h := wantHistory(t, e, began.Add(time.Minute), "bob:expired", 0); h.CompleteSince.After(began) || !h.Stored {
-			t.Errorf("%+v", h)
+			t.Errorf("the history is %+v, want it stored, and complete since %v or earlier", h, began)
 		}
 	})
 }
@@ -69,7 +69,7 @@ func TestALeaderThatFailsLeavesAGapOnlyForLeasesThatItHadNotStored(t *testing.T)
 		e.quorum.Close()
 		e = open(t, cfg)
 		if gap := wantHistory(t, e, time.Time{}, "ann:released", 1).Gaps[0]; gap.From.After(lost) || gap.To.Before(lost) {
-			t.Errorf("%v is not in %v", lost, gap)
+			t.Errorf("want a gap around the loss at %v, got %v", lost, gap)
 		}
 		wantHistory(t, e, time.Now().Add(time.Second), "", 0)
 	})
@@ -117,7 +117,8 @@ func TestHistoryWaitsInMemoryUntilTheNodesHaveRoom(t *testing.T) {
 			node.low.Store(!room)
 			time.Sleep(time.Minute)
 			if h := wantHistory(t, e, time.Time{}, "ann:released", 0); h.Stored != room || node.written.Load() > 0 != room {
-				t.Errorf("room %v: stored %v, %d records", room, h.Stored, node.written.Load())
+				t.Errorf("room %v: got Stored %v and %d records, want Stored and records exactly if there is room",
+					room, h.Stored, node.written.Load())
 			}
 		}
 	})
@@ -143,7 +144,8 @@ func TestANewSecretAndAnUpgradeKeepTheLastLeasesInTheHistory(t *testing.T) {
 			err := <-changed
 			h, _ := e.History(t.Context(), HistoryFilter{Semaphore: "db", Count: 2 * leases})
 			if err != nil || len(h.Entries) != leases || len(h.Gaps) > 0 {
-				t.Errorf("%s: %v, %d leases, gaps %v", name, err, len(h.Entries), h.Gaps)
+				t.Errorf("%s: got %d leases, the gaps %v and the error %v, want %d leases and neither",
+					name, len(h.Entries), h.Gaps, err, leases)
 			}
 		})
 	}

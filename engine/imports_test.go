@@ -15,7 +15,7 @@ func TestNothingHereImportsDeployNotEvenATest(t *testing.T) {
 	}
 	for line := range strings.Lines(string(out)) {
 		if strings.Contains(line, "permitd/deploy/") {
-			t.Error(line)
+			t.Errorf("want no import from deploy, but %s", line)
 		}
 	}
 }

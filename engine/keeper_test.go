@@ -40,7 +40,7 @@ func TestTheEndOfALeaseReachesItsKeeperAtOnce(t *testing.T) {
 					t.Fatal(err)
 				}
 				if e := <-holder.events; e.Lost != "broken" || time.Since(began) > 0 {
-					t.Errorf("%+v after %v", e, time.Since(began))
+					t.Errorf("the holder got %+v after %v, want its lease broken at once", e, time.Since(began))
 				}
 				if synctest.Wait(); keeper == "as granted" && broadcast.Load() || len(a.leader().renewers) > 0 {
 					t.Error("another replica was told, or the keeper is still remembered")

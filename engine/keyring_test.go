@@ -41,13 +41,13 @@ func TestAReplacedSecretVerifiesNoLaterLeaseAndGoesWithItsOwn(t *testing.T) {
 		e.Ask(Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 2, TTL: time.Hour}, "", false, func(e Event) { told <- e })
 		lease := testenv.Receive(t, "the request is answered", told).Granted
 		if _, err := e.Release(t.Context(), "", leaseString(old, lease.ID), 0); !errors.Is(err, semaphore.ErrUnknownLease) {
-			t.Error(err)
+			t.Errorf("releasing a new lease that is signed with the old secret: got %v, want ErrUnknownLease", err)
 		}
 		leases = append(leases, lease)
 	}
 	for _, lease := range leases {
 		if renewed, err := e.Renew(t.Context(), "", lease.Secret, 0); err != nil || renewed.Secret != lease.Secret {
-			t.Error(renewed, err)
+			t.Errorf("Renew = %+v, %v, want the lease string %q as before", renewed, err, lease.Secret)
 		}
 	}
 	if replaced := strings.Count(string(e.keyring()), ","); replaced != 3 {
@@ -71,7 +71,8 @@ func TestATakeoverGetsALargerFenceAndALeaseStringOfTheNewSecret(t *testing.T) {
 	second := askAndRotate(Call{ID: "second", Attempt: 1}, true)
 	retry := askAndRotate(Call{ID: "second", Attempt: 2}, true)
 	if second.ID != first.ID || second.Fence <= first.Fence || retry.Fence != second.Fence || retry.Secret != second.Secret {
-		t.Errorf("granted %+v\nthen %+v\nand then %+v", first, second, retry)
+		t.Errorf("granted %+v\nthen %+v\nand then %+v\nwant the same ID with a higher fence, and then that lease again",
+			first, second, retry)
 	}
 	if _, err := e.Renew(t.Context(), "", second.Secret, 0); err != nil {
 		t.Error(err)
@@ -141,7 +142,7 @@ func TestANewSecretAndAnUpgradeStopWaitingWhenTheirContextEnds(t *testing.T) {
 			defer cancel()
 			began := time.Now()
 			if err := change(e, ctx); !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > time.Second {
-				t.Errorf("%s: %v after %v", name, err, time.Since(began))
+				t.Errorf("%s: got %v after %v, want DeadlineExceeded within 1s", name, err, time.Since(began))
 			}
 			request.granted(t)
 		})

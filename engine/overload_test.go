@@ -46,10 +46,11 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 				}
 				check := func(when string) {
 					if _, e := askAs(follower, "bug", test.request(200)); !errors.Is(e.Failed, test.want) || len(admitted) < 39 {
-						t.Errorf("%s, after %d requests: %+v", when, len(admitted), e)
+						t.Errorf("%s, after %d requests: got %+v, want %v after at least 39",
+							when, len(admitted), e, test.want)
 					}
 					if _, e := askAs(follower, "other", one(when, 0)); e.Granted == nil {
-						t.Errorf("%s, another user: %+v", when, e)
+						t.Errorf("%s, another user got %+v, want a grant", when, e)
 					}
 					if _, err := follower.Renew(t.Context(), "", first.Granted.Secret, 0); err != nil {
 						t.Error(when, err)
@@ -87,13 +88,13 @@ func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 			e.RenewThen("", flooded.Secret, 0, func(Lease, error) {})
 		}
 		if n := stalled.commands.Load(); n > 2*50+40 {
-			t.Errorf("%d commands are queued", n)
+			t.Errorf("%d commands are queued, want at most 140", n)
 		}
 		renewed := make(chan error, 1)
 		e.RenewThen("", other.Secret, 0, func(_ Lease, err error) { renewed <- err })
 		e.clients.connect(working, e.clients.term)
 		if err := <-renewed; err != nil {
-			t.Error("another lease:", err)
+			t.Errorf("renewing another lease: got %v, want no error", err)
 		}
 		if synctest.Wait(); e.clients.memory.Used()+e.clients.pending.Used() != 0 {
 			t.Error("answered commands are still charged")
@@ -125,10 +126,10 @@ func TestWaitersThatReturnToALeaderWithLowMemoryLeaveRoomForOthers(t *testing.T)
 		leader.Close()
 		time.Sleep(10 * time.Second)
 		if _, e := askAs(follower, "other", one("db", 0)); e.Granted == nil {
-			t.Error(e.Failed)
+			t.Errorf("after the failover another user got %v, want a grant", e.Failed)
 		}
 		if _, e := askAs(follower, "bug", one("bug", time.Hour)); !errors.Is(e.Failed, semaphore.ErrOverloaded) {
-			t.Errorf("%+v", e)
+			t.Errorf("after the failover the frozen user got %+v, want ErrOverloaded", e)
 		}
 	})
 }

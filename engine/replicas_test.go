@@ -153,7 +153,7 @@ func TestClientsOfOtherReplicasNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) 
 		a := n.start(t, "a", nodes, Config{Now: now})
 		b := n.start(t, "b", nodes, Config{Now: now})
 		if leader, _ := b.Leader(); leader.Announce != "a" {
-			t.Fatalf("%+v leads", leader)
+			t.Fatalf("%+v leads, want replica a", leader)
 		}
 		holder := requestLease(b, one("db", 0), true)
 		lease := holder.granted(t)
@@ -170,7 +170,7 @@ func TestClientsOfOtherReplicasNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) 
 		next := first.granted(t)
 		t.Log("the next grant came after", time.Since(began))
 		if next.Fence <= lease.Fence {
-			t.Errorf("fence %d after %d", next.Fence, lease.Fence)
+			t.Errorf("the next lease has the fence %d, want more than %d", next.Fence, lease.Fence)
 		}
 	})
 }
@@ -205,7 +205,7 @@ func TestWhatIsQueuedForAReplicaIsCutIntoMessages(t *testing.T) {
 	for sent := 0; sent < 10*messageMax+1; {
 		var list []command
 		if err := json.Unmarshal(testenv.Receive(t, fmt.Sprint("more than ", sent, " are sent"), p.out), &list); err != nil || len(list) > messageMax {
-			t.Fatalf("%d in a message, %v", len(list), err)
+			t.Fatalf("a message has %d entries and the error %v, want at most %d and none", len(list), err, messageMax)
 		}
 		sent += len(list)
 	}

@@ -21,10 +21,11 @@ func TestARevokedHolderIsToldOnceAndKeepsItsPermitThroughAFailover(t *testing.T)
 		}
 		a.Close()
 		if e := <-holder.events; e.Revoked == nil || e.Revoked.RevokeReason != "stuck" || time.Since(began) > time.Second {
-			t.Fatalf("%+v after %v", e, time.Since(began))
+			t.Fatalf("the holder got %+v after %v, want a revocation with the reason `stuck` within 1s",
+				e, time.Since(began))
 		}
 		if waiter.granted(t); time.Since(began) < lease.TTL {
-			t.Errorf("the permit was free after %v", time.Since(began))
+			t.Errorf("the permit was free after %v, want at least the TTL of %v", time.Since(began), lease.TTL)
 		}
 		if e := <-holder.events; e.Lost != "expired" {
 			t.Errorf("%+v, want the lease to expire", e)

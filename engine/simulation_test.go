@@ -349,7 +349,8 @@ func (w *world) isEmpty() {
 		if err == nil {
 			for _, s := range list {
 				if s.Status.InUse != 0 || s.Status.Waiting != 0 || s.Status.Available != s.Definition.Limit {
-					w.t.Errorf("%s: %+v", s.Name, s.Status)
+					w.t.Errorf("at the end %s has the status %+v, want no holders, no waiters and %d available",
+						s.Name, s.Status, s.Definition.Limit)
 				}
 			}
 			return

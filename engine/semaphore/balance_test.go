@@ -190,7 +190,7 @@ func TestARefusalBlamesALossOfDataUntilTheRefill(t *testing.T) {
 	}
 	w.spend(c)
 	if after := w.answer(c.request(0)).Refused.Obstacle; !before.Lost || after.Lost {
-		t.Errorf("%+v, then %+v", before, after)
+		t.Errorf("the obstacle is %+v and then %+v, want Lost only in the first", before, after)
 	}
 }
 
@@ -201,7 +201,7 @@ func TestOfTwoEmptyBudgetsWithOneNameTheSlowerIsReported(t *testing.T) {
 	w.define("tenant", Definition{Limits: &Limits{Budgets: rate(1, time.Hour, 0)}})
 	told := w.answer(client{semaphores: []string{"api", "tenant"}, cost: 1}.request(0)).Granted.Report.Budgets
 	if len(told) != 1 || told[0].Refill != time.Hour {
-		t.Errorf("%+v", told)
+		t.Errorf("the grant reports the budgets %+v, want only the one that refills in 1h", told)
 	}
 }
 
@@ -233,10 +233,10 @@ func TestManyIdleNamesAreShelvedAndCanStillBeRead(t *testing.T) {
 		w.spend(client{semaphores: []string{fmt.Sprint(i)}, cost: 60})
 	}
 	if w.run(idleKept); w.balanceRecords() != 100 {
-		t.Errorf("%d names were unloaded", w.balanceRecords())
+		t.Errorf("%d names were unloaded, want 100", w.balanceRecords())
 	}
 	if sem, err := w.state.Semaphore(w.now, fmt.Sprint(idleMany+50)); err != nil || sem.Status.Detail.Budgets[0].Balance != 40 {
-		t.Errorf("%+v, %v", sem.Status.Detail, err)
+		t.Errorf("the name has the details %+v, %v, want a balance of 40", sem.Status.Detail, err)
 	}
 }
 
@@ -252,7 +252,7 @@ func TestAListingLeavesOutTheIdleNamesOfADeletedTemplate(t *testing.T) {
 	}
 	w.run(idleKept)
 	if list, _ := w.state.AllSemaphores(w.now, "", "", names); len(list) != names {
-		t.Fatalf("%d of %d names are listed", len(list), names)
+		t.Fatalf("%d names are listed, want %d", len(list), names)
 	}
 	if err := w.state.DeleteTemplate(w.now, "*", Condition{}); err != nil {
 		t.Fatal(err)
@@ -273,7 +273,7 @@ func TestAFloodOfNamesIsShelvedAtOnce(t *testing.T) {
 		w.spend(client{semaphores: []string{fmt.Sprint(i)}, cost: 60})
 	}
 	if w.balanceRecords() != 100 {
-		t.Errorf("%d names were unloaded", w.balanceRecords())
+		t.Errorf("%d names were unloaded, want 100", w.balanceRecords())
 	}
 	w.checkBalance(client{semaphores: []string{"0"}}, 40)
 }
@@ -283,8 +283,11 @@ func TestFormat3StoresNoBalancesAndNoSupersededRequests(t *testing.T) {
 	w := newScripted()
 	w.do(t, "format 3", "template * limit=1 rate=1/24h", "a: acquire a", "b: acquire b", "c: acquire c", "after 2h")
 	told := w.do(t, "d: acquire d", "old: acquire a wait=1h supersede=g key=old", "new: acquire a wait=1h supersede=g")
-	if !strings.HasPrefix(told, "d < too_many_semaphores") || w.records[leasePrefix+"old"]+w.records[budget.RecordPrefix+"a"] != "" {
-		t.Errorf("%s%q", told, w.records)
+	if !strings.HasPrefix(told, "d < too_many_semaphores") {
+		t.Errorf("the callers were told %q, want too_many_semaphores for d first", told)
+	}
+	if w.records[leasePrefix+"old"]+w.records[budget.RecordPrefix+"a"] != "" {
+		t.Errorf("the records are %q, want none for the request old or the balance of a", w.records)
 	}
 }
 
@@ -300,8 +303,9 @@ func TestAGrantWritesOnlyTheBalanceOfItsShare(t *testing.T) {
 	for _, c := range changes {
 		keys = append(keys, c.Key)
 	}
-	if got := strings.Join(keys, " "); got != "l/c b/api\tb fence" {
-		t.Errorf("%q were written", got)
+	want := "l/c b/api\tb fence"
+	if got := strings.Join(keys, " "); got != want {
+		t.Errorf("the keys %q were written, want %q", got, want)
 	}
 }
 
@@ -313,8 +317,13 @@ func TestAConsumeWithoutAKeyLeavesOnlyTheBalance(t *testing.T) {
 	for i := range 100 {
 		w.do(t, fmt.Sprint(i, ": consume api"))
 	}
-	if len(w.records) != records || w.memory.Used() != memory || len(w.requests)+w.tombstoneMemory.Used()+w.leases.Len() > 0 {
-		t.Errorf("%d records and %d bytes, after %d and %d", len(w.records), w.memory.Used(), records, memory)
+	if len(w.records) != records || w.memory.Used() != memory {
+		t.Errorf("got %d records and %d bytes, want %d and %d as before",
+			len(w.records), w.memory.Used(), records, memory)
+	}
+	if len(w.requests)+w.tombstoneMemory.Used()+w.leases.Len() > 0 {
+		t.Errorf("%d requests, %d bytes of tombstones and %d leases are left, want none",
+			len(w.requests), w.tombstoneMemory.Used(), w.leases.Len())
 	}
 }
 
@@ -382,7 +391,7 @@ func TestAShareThatTheDefinitionNamesIsNeverNew(t *testing.T) {
 		ShareBudgets: map[string]map[string]Budget{"*": monthly, "acme": monthly}, ShareOverrides: map[string]int{"beta": 5},
 	}})
 	if err := w.invent(func(i int) client { return client{name: fmt.Sprint(i), cost: 1} }); !strings.Contains(err.Detail, "permitd refill api") {
-		t.Errorf("the refusal is %q", err)
+		t.Errorf("the refusal is %q, want it to suggest `permitd refill api`", err)
 	}
 	w.checkBalance(client{name: "acme"}, 1000)
 	w.checkBalance(client{name: "beta"}, 1000)

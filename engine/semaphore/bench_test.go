@@ -73,7 +73,7 @@ func BenchmarkOlderThan(b *testing.B) {
 	}
 	for b.Loop() {
 		if list, _, err := s.Leases(time.Second, "db", "", time.Minute, 0, 100); len(list) > 0 || err != nil {
-			b.Fatal(list, err)
+			b.Fatalf("the leases older than 1m are %v, %v, want none", list, err)
 		}
 	}
 }
@@ -96,7 +96,7 @@ func BenchmarkConsume(b *testing.B) {
 			Attributes: map[string]string{"tenant": strconv.Itoa(i % 100)}, Cost: map[string]int64{"tokens": 800},
 		})
 		if _, events := s.Take(); events[0].Granted == nil {
-			b.Fatalf("%+v", events[0])
+			b.Fatalf("the consume got %+v, want a grant", events[0])
 		}
 	}
 }

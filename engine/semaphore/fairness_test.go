@@ -140,7 +140,7 @@ func simulateFairParts(t *testing.T, random dice) {
 	t.Logf("%+v\n%+v\n%+v\ngrants a second: %.2f, fair: %.2f", d, d.Limits, clients, got, fair)
 	for i, c := range clients {
 		if got[i] < fair[i]/2 { // permits are whole: a part of 1.9 may be 1
-			t.Errorf("%s got %.0f %% of its part", c.name, 100*got[i]/fair[i])
+			t.Errorf("%s got %.0f %% of its part, want at least half", c.name, 100*got[i]/fair[i])
 		}
 	}
 	if used, possible := scarcest(appetites, got), scarcest(appetites, fair); used < 0.8*possible {

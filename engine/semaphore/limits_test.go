@@ -28,7 +28,7 @@ func TestANewcomerWaitsForOneGrantToEachOtherShare(t *testing.T) {
 		w.do(t, "new: acquire db wait=1h tenant=new")
 		for before := 0; held[len(held)-1] != "new"; before++ {
 			if before > c.tenants {
-				t.Fatalf("%+v: %d were served before the newcomer", c, before)
+				t.Fatalf("%+v: %d were served before the newcomer, want at most %d", c, before, c.tenants)
 			}
 			held = append(held[1:], w.grants(t, "release "+held[0])...)
 		}
@@ -76,7 +76,7 @@ func TestARequestForTwoSemaphoresIsServedThoughOlderOnesWaitElsewhere(t *testing
 	w.do(t, "a: acquire A limit=1", "b: acquire B limit=1", "c: acquire C limit=1",
 		"1: acquire C wait=1h", "2: acquire A C wait=1h", "3: acquire B C wait=1h", "both: acquire A B wait=1h", "a2: acquire A wait=1h", "b2: acquire B wait=1h", "a3: acquire A wait=1h")
 	if got := w.grants(t, "release a", "release b", "release a2"); fmt.Sprint(got) != "[a2 both]" {
-		t.Errorf("%v were served", got)
+		t.Errorf("%v were served, want [a2 both]", got)
 	}
 }
 
@@ -93,7 +93,7 @@ func TestATemplateChangeHoldsAtOnceAndIsWrittenInSlices(t *testing.T) {
 		t.Errorf("%v were granted by the old limit, or all was done in one step", got)
 	}
 	if got := w.grants(t, "template * limit=3", "after 10ms"); fmt.Sprint(got) != "[y3]" {
-		t.Errorf("the sweep served %v", got)
+		t.Errorf("the sweep served %v, want [y3]", got)
 	}
 }
 
@@ -107,7 +107,10 @@ func TestALongLineHearsItsPositionsInSlices(t *testing.T) {
 		w.do(t, fmt.Sprint("cancel ", i+1))
 	}
 	first, rest := w.do(t, "after 1s"), w.do(t, "after 10ms")
-	if strings.Count(first, "ahead") != sliceMax || !strings.HasSuffix(rest, fmt.Sprintf("%d < %d ahead\n", 4*sliceMax, 3*sliceMax-1)) {
-		t.Errorf("%.100s…\n%.100s…", first, rest)
+	if told := strings.Count(first, "ahead"); told != sliceMax {
+		t.Errorf("the first slice told %d waiters their position, want %d", told, sliceMax)
+	}
+	if want := fmt.Sprintf("%d < %d ahead\n", 4*sliceMax, 3*sliceMax-1); !strings.HasSuffix(rest, want) {
+		t.Errorf("the other slices end with %q, want %q", rest[max(0, len(rest)-100):], want)
 	}
 }

@@ -75,7 +75,7 @@ func TestOtherClientsDoNotEvictAReleasedKey(t *testing.T) {
 	}
 	w.do(t, "new leader", "after 59s")
 	if got := w.do(t, "b: acquire db limit=1 key=mine"); !strings.Contains(got, "lease_released") || len(w.records) > 200 {
-		t.Errorf("%s, with %d records", got, len(w.records))
+		t.Errorf("the repetition got %q with %d records, want lease_released with at most 200", got, len(w.records))
 	}
 }
 
@@ -91,7 +91,8 @@ func TestADamagedRecordIsReportedAndKept(t *testing.T) {
 		s := New(1)
 		err := s.Load(w.now, 0, w.records)
 		if changes, _ := s.Take(); !errors.Is(err, ErrDamaged) || CheckRecord(key, value+"x") == nil || slices.ContainsFunc(changes, func(c Change) bool { return c.Value == "" }) {
-			t.Errorf("%s: %v, and then %v", key, err, changes)
+			t.Errorf("damaged %s: got %v, from CheckRecord %v, and the changes %v, want ErrDamaged, an error and no deletion",
+				key, err, CheckRecord(key, value+"x"), changes)
 		}
 		w.records[key] = value
 	}
@@ -103,10 +104,10 @@ func TestFormat2HasOnlyTheRecordsOfItsRelease(t *testing.T) {
 	w.do(t, "format 2", "a: acquire db limit=1 key=k", "release a", "data lost")
 	for _, call := range []string{"put db limit=1 rate=1/1s", "put db slots=a", "put db limit=1 policy=builtin:size", "template x* limit=1", "revoke a"} {
 		if got := w.do(t, call); !strings.Contains(got, "permitd upgrade finish") {
-			t.Errorf("%s: %s", call, got)
+			t.Errorf("%s: got %q, want it to suggest `permitd upgrade finish`", call, got)
 		}
 	}
 	if w.do(t, "after 1s"); len(w.records) != 4 || w.records["l/a"] == "" {
-		t.Errorf("%q", w.records)
+		t.Errorf("the records are %q, want 4 with l/a among them", w.records)
 	}
 }

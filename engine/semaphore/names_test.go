@@ -101,6 +101,6 @@ func TestTheRevisionOfAnUnusedNameGuardsAChange(t *testing.T) {
 	}
 	const want = "revision 3, created\nrev_mismatch: t/1 was changed meanwhile: it has revision 3, you named 2; read it again\na < consumed, 0 tokens left\n"
 	if got := w.do(t, "put t/1 rate=50/1h if_rev=2", "put t/1 rate=7/1h if_rev=2", "a: consume t/1 cost=50"); got != want {
-		t.Errorf("got %q", got)
+		t.Errorf("the callers were told %q, want %q", got, want)
 	}
 }

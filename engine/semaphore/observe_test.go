@@ -145,7 +145,7 @@ func TestATemplateCountsItsNamesTogetherAlsoWhenTheyAreIdle(t *testing.T) {
 	}
 	w.do(t, "template t/* rate=2/1m")
 	if got := w.Templates()[0].Observed; got != nil {
-		t.Errorf("an enforced template has observed %+v", got)
+		t.Errorf("an enforced template has observed %+v, want nothing", got)
 	}
 }
 
@@ -155,7 +155,7 @@ func TestObservingNeedsFormat6(t *testing.T) {
 	_, _, err := s.Put(0, time.Time{}, "db", d, Condition{}, "")
 	_, _, ofTemplate := s.PutTemplate(0, time.Time{}, "db/*", d, Condition{}, "")
 	if !errors.Is(err, ErrUpgradeRequired) || !errors.Is(ofTemplate, ErrUpgradeRequired) {
-		t.Errorf("%v, and for a template %v", err, ofTemplate)
+		t.Errorf("got %v for a semaphore and %v for a template, want ErrUpgradeRequired for both", err, ofTemplate)
 	}
 }
 
@@ -166,6 +166,6 @@ func TestObservingStopsBeforeTheNumbersOfSlotsOverflow(t *testing.T) {
 	sem.inUse = observedMax
 	w.Acquire(w.now, Acquire{ID: "a", Wants: []Want{{Semaphore: "db", Permits: 1}}})
 	if _, events := w.Take(); events[0].Refused == nil {
-		t.Errorf("got %+v", events[0])
+		t.Errorf("the request got %+v, want a refusal", events[0])
 	}
 }

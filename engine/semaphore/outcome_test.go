@@ -61,7 +61,7 @@ func TestASpentBurstIsForgottenOnceTheBucketIsFull(t *testing.T) {
 	w.submit(client{name: "a", cost: 1000}, 1)
 	w.run(3 * time.Hour)
 	if before := slices.IndexFunc(w.grants, func(g served) bool { return g.client == "a" }); before < 0 || before > 2 {
-		t.Errorf("%d were served before", before)
+		t.Errorf("%d were served before a (-1: a was not served), want 0 to 2", before)
 	}
 }
 
@@ -79,7 +79,7 @@ func TestATenantAtItsOwnLimitLeavesTheCommonRateToOthers(t *testing.T) {
 			w.submit(client{semaphores: []string{"api", fmt.Sprint("tenant/", i)}, cost: 1, hold: time.Hour}, 2)
 		}
 		if w.run(200 * time.Millisecond); len(w.grants) != 20 {
-			t.Errorf("%s: %d of 20 tenants were served", name, len(w.grants))
+			t.Errorf("%s: %d tenants were served, want all 20", name, len(w.grants))
 		}
 	}
 }
@@ -95,7 +95,7 @@ func TestARequestForTwoBusyLimitsIsServed(t *testing.T) {
 		w.submit(client{name: "both", semaphores: []string{"api", "db"}, cost: 10}, 1)
 		w.run(20 * time.Second)
 		if grants, _ := w.lately("both", time.Minute); grants == 0 {
-			t.Errorf("%s: it still waits", name)
+			t.Errorf("%s: the request still waits, want it granted", name)
 		}
 	}
 }
@@ -132,7 +132,7 @@ func TestALargeRequestThatPollsIsServed(t *testing.T) {
 		}
 		poll()
 		if w.run(5 * time.Minute); !granted {
-			t.Errorf("%s: it still waits", name)
+			t.Errorf("%s: the request still waits, want it granted", name)
 		}
 	}
 }

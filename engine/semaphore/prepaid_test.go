@@ -121,13 +121,13 @@ func TestOnlyAConsumeOfABusyRateNeedsNoWrite(t *testing.T) {
 		for i := range 20 {
 			w.do(t, strings.ReplaceAll("rNUMBER: "+test.call, "NUMBER", fmt.Sprint(i)))
 			if !strings.Contains(w.out.String(), "< consumed") && !strings.Contains(w.out.String(), "< granted") {
-				t.Fatalf("%v: %s", test, w.out.String())
+				t.Fatalf("%v: got %q, want it consumed or granted", test, w.out.String())
 			}
 			prepaid += strings.Count(w.out.String(), "paid in advance")
 			w.do(t, fmt.Sprint("after ", test.every))
 		}
 		if prepaid != test.want {
-			t.Errorf("%v: %d calls were paid in advance", test, prepaid)
+			t.Errorf("%v: %d calls were paid in advance, want %d", test, prepaid, test.want)
 		}
 	}
 }

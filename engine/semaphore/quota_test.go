@@ -26,7 +26,8 @@ func TestReleasedLeasesCountAsMemoryWhileTheyAreRemembered(t *testing.T) {
 	}
 	heavy, light, later := pairs(1, "heavy"), pairs(1, "light"), pairs(1+EndedKept, "heavy")
 	if heavy < 900 || heavy > 1000 || light < 50 || later != heavy {
-		t.Error(heavy, light, later)
+		t.Errorf("heavy got %d leases, light %d, and heavy later %d, want 900 to 1000, at least 50, and as at first",
+			heavy, light, later)
 	}
 	s.LimitMemory(0)
 	for i := range 100 {
@@ -52,11 +53,11 @@ func TestACancelIsHonouredWhileMemoryIsFullButAFloodOfThemIsNot(t *testing.T) {
 		t.Errorf("%d cancels were honoured, want a 32nd of the memory", cancels)
 	}
 	if got := w.do(t, "cancel other call by=light", "a: consume db by=light"); !strings.HasPrefix(got, "a < consumed") {
-		t.Errorf("another user is told: %s", got)
+		t.Errorf("another user is told %q, want `a < consumed`", got)
 	}
 	ballast.Release()
 	if got := w.do(t, "late: acquire db call=c0#1 by=heavy"); !strings.Contains(got, "this call was cancelled") {
-		t.Errorf("the late attempt is told: %s", got)
+		t.Errorf("the late attempt is told %q, want `this call was cancelled`", got)
 	}
 }
 
@@ -92,7 +93,7 @@ func TestDeclaredSemaphoresCountAsMemory(t *testing.T) {
 		err = put(fmt.Sprint(i), 1, "heavy")
 	}
 	if !errors.Is(err, ErrOverloaded) {
-		t.Error(err)
+		t.Errorf("the 50th definition of one user got %v, want ErrOverloaded", err)
 	}
 	if err := errors.Join(put("0", 2, "heavy"), put("db", 1, "light")); err != nil {
 		t.Error(err)

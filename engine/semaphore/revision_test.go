@@ -26,17 +26,18 @@ func TestARevisionOfADeletedDefinitionNeverMatchesTheNextOne(t *testing.T) {
 		s, records := New(10), map[string]string{}
 		stale, err := kind.put(s, Definition{Limit: 1, ExpiresIn: time.Hour}, Condition{})
 		if err := errors.Join(err, kind.remove(s)); err != nil || stale != 1 {
-			t.Fatal(name, stale, err)
+			t.Fatalf("%s: created with revision %d and removed with the error %v, want revision 1 and no error",
+				name, stale, err)
 		}
 		takeAudited(t, s, records)
 		for _, s := range []*State{s, nextLeader(t, s, s.now, records)} {
 			for range 2 { // the repetition is answered as the first was
 				if rev, err := kind.put(s, Definition{Limit: 2}, Condition{IfAbsent: true}); rev != 2 || err != nil {
-					t.Errorf("%s: created again with revision %d, %v", name, rev, err)
+					t.Errorf("%s: created again with revision %d, %v, want revision 2", name, rev, err)
 				}
 			}
 			if _, err := kind.put(s, Definition{Limit: 3}, Condition{IfRev: stale}); !errors.Is(err, ErrRevMismatch) {
-				t.Errorf("%s: the stale change got %v", name, err)
+				t.Errorf("%s: the stale change got %v, want ErrRevMismatch", name, err)
 			}
 		}
 	}

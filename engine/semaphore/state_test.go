@@ -96,7 +96,7 @@ func TestLightAndHeavyRequestsWaitForABoundedTime(t *testing.T) { // golang/go 5
 	work(t, map[string]int{"db": 10}, jobs...)
 	for i, j := range jobs {
 		if j.longest > 500*time.Millisecond {
-			t.Errorf("job %d waited %v", i, j.longest)
+			t.Errorf("job %d waited %v, want at most 500ms", i, j.longest)
 		}
 	}
 }
@@ -143,7 +143,7 @@ func TestCancellingAtTheInstantOfTheGrantLeavesNothing(t *testing.T) { // golang
 		s.Cancel(now, second, false)
 	}
 	if sem, err := s.Semaphore(10*time.Second, "db"); err != nil || sem.Status.InUse != 0 || sem.Status.Waiting != 0 {
-		t.Errorf("%+v, %v", sem.Status, err)
+		t.Errorf("db has the status %+v, %v, want no holders and no waiters", sem.Status, err)
 	}
 }
 
@@ -154,7 +154,7 @@ func TestTriesAreNotRefusedWhilePermitsAreFree(t *testing.T) {
 		s.Acquire(time.Duration(i)*100*time.Microsecond, Acquire{ID: fmt.Sprint(i), Wants: []Want{{Semaphore: "db", Permits: 1}}, TTL: time.Second, Limit: 10_001})
 		_, events := s.Take()
 		if last := events[len(events)-1]; last.Granted == nil {
-			t.Fatalf("try %d: %+v", i, last)
+			t.Fatalf("try %d got %+v, want a grant", i, last)
 		}
 	}
 }
@@ -180,7 +180,7 @@ func TestNamesUsedOnceLeaveNothing(t *testing.T) { // redisson 4100, 6302
 	changes, _ := s.Take()
 	keep(records, changes)
 	if len(records) != 2 || records[longestKey] != "0" {
-		t.Errorf("left: %.500v", records)
+		t.Errorf("the records %.500v are left, want 2, with 0 at %q", records, longestKey)
 	}
 }
 

@@ -82,7 +82,7 @@ func TestAnOldDefinitionIsStoredUntilItsLastNameHasLeftIt(t *testing.T) {
 	w.failover() // in the middle of the sweep
 	w.checkHeld(last, 5, 3, false)
 	if w.run(time.Second); len(w.sharedRecords()) != 1 {
-		t.Errorf("after the sweep: %v", w.sharedRecords())
+		t.Errorf("after the sweep the shared definitions are %v, want one", w.sharedRecords())
 	}
 	if err := w.state.DeleteTemplate(w.now, "m/*", Condition{}); err != nil {
 		t.Fatal(err)
@@ -91,7 +91,7 @@ func TestAnOldDefinitionIsStoredUntilItsLastNameHasLeftIt(t *testing.T) {
 	w.failover()
 	w.checkHeld(last, 7, 4, false)
 	if w.run(25 * time.Hour); len(w.sharedRecords()) != 0 {
-		t.Errorf("after the last lease: %v", w.sharedRecords())
+		t.Errorf("after the last lease the shared definitions are %v, want none", w.sharedRecords())
 	}
 }
 
@@ -107,7 +107,8 @@ func TestTheFirstLeaderOfFormat5ReplacesTheCopiesOfATemplate(t *testing.T) {
 	w.run(time.Second)
 	w.failover()
 	if record, _ := decode[semaphoreRecord](w.records[semaphorePrefix+"m/0"]); record.Definition.Limit != 5 || len(w.sharedRecords()) != 0 {
-		t.Errorf("format 4 has %+v and %v", record, w.sharedRecords())
+		t.Errorf("format 4 has the record %+v and the shared definitions %v, want the limit 5 and none",
+			record, w.sharedRecords())
 	}
 	w.state.SetFormat(5)
 	for range 2 {
@@ -115,7 +116,8 @@ func TestTheFirstLeaderOfFormat5ReplacesTheCopiesOfATemplate(t *testing.T) {
 		w.checkHeld("m/0", 5, 100, false)
 		w.checkHeld("m/1", 5, 100, true)
 		if w.run(time.Second); len(w.records[semaphorePrefix+"m/0"]) > 100 || len(w.sharedRecords()) != 1 {
-			t.Errorf("format 5 has %q and %v", w.records[semaphorePrefix+"m/0"], w.sharedRecords())
+			t.Errorf("format 5 has the record %q and the shared definitions %v, want at most 100 bytes and one",
+				w.records[semaphorePrefix+"m/0"], w.sharedRecords())
 		}
 	}
 }

@@ -73,7 +73,8 @@ func TestWhatIsLeftOutIsReportedAndFailsInCIUnlessItBelongsToALargerSize(t *test
 			reported = append(reported, need)
 		}
 		if r.outcome != test.outcome || strings.Join(reported, ",") != test.reported {
-			t.Errorf("row %d: %s, reported %q", i, r.outcome, reported)
+			t.Errorf("row %d: got %s with the reports %q, want %s with %q",
+				i, r.outcome, reported, test.outcome, test.reported)
 		}
 	}
 }
@@ -132,6 +133,6 @@ func TestACommandThatHangsIsKilled(t *testing.T) {
 	}
 	t.Setenv("TESTENV_HANGS", "1")
 	if out, err := commandWithin(100*time.Millisecond, os.Args[0], "-test.run", "^"+t.Name()+"$").CombinedOutput(); err == nil {
-		t.Errorf("it ran to its end: %s", out)
+		t.Errorf("the command ran to its end, want it stopped after 100ms: %s", out)
 	}
 }

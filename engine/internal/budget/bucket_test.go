@@ -9,7 +9,7 @@ func TestBucketsAreExact(t *testing.T) {
 		slow = slow.refilled(slow.At + 1)
 	}
 	if at := slow.reaches(4); slow.Balance != 3 || at != 1334 || slow.refilled(at).Balance != 4 || slow.refilled(at-1).Balance != 3 {
-		t.Errorf("%+v has 4 at %d", slow, at)
+		t.Errorf("%+v reaches 4 at %d, want a balance of 3 that becomes 4 exactly at 1334", slow, at)
 	}
 	large := bucket{Balance: -AmountMax, rule: &rule{Budget: Budget{Amount: AmountMax, Per: 1e6}}}
 	if got := large.refilled(PeriodMax).Balance; got != AmountMax {

@@ -44,7 +44,7 @@ func TestAClockThatGoesBackOpensNoWindowTwiceUntilRewind(t *testing.T) {
 	h.charge("acme", 60)
 	h.Flush()
 	if moved := h.SetTime(h.now, today); !moved || h.Ahead(h.now) != 10*day {
-		t.Errorf("moved: %v, ahead by %v", moved, h.Ahead(h.now))
+		t.Errorf("SetTime = %v and the calendar is ahead by %v, want true and 10 days", moved, h.Ahead(h.now))
 	}
 	h.run(day)
 	h.want("acme", 40)

@@ -103,7 +103,7 @@ func TestARateIsReadyAtTheFirstNanosecondAtWhichItHasTheTokens(t *testing.T) {
 			h.failover()
 		}
 		if most := float64(b.Burst) + float64(b.Amount)*float64(h.now)/float64(b.Per); float64(spent) > most+1e-6 {
-			t.Errorf("seed %d: %d tokens were spent of %v", seed, spent, most)
+			t.Errorf("seed %d: %d tokens were spent, want at most %v", seed, spent, most)
 		}
 	}
 }
@@ -114,7 +114,7 @@ func TestACostAboveTheCapacityIsForecastFromNow(t *testing.T) {
 	h.charge("acme", 10)
 	h.now = time.Hour
 	if wait := h.bucket("acme").ReadyAt(25) - h.now; wait != 15*time.Second {
-		t.Errorf("the wait is %v", wait)
+		t.Errorf("the wait for 25 tokens is %v, want 15s", wait)
 	}
 }
 
@@ -180,7 +180,7 @@ func TestUsageBeyondTheLargestDebtOrFromAnEarlierWindowIsNotCharged(t *testing.T
 	h.run(day)
 	late := h.correct("acme", 0, 10, 40, 0)
 	if h.want("acme", 100); beyond != 50 || late != 30 {
-		t.Errorf("%d and %d were not charged", beyond, late)
+		t.Errorf("not charged: %d beyond the debt and %d that came late, want 50 and 30", beyond, late)
 	}
 }
 
@@ -194,7 +194,8 @@ func TestABalanceTakesMemoryAndARecordUntilItIsFull(t *testing.T) {
 	}
 	h.failover()
 	if h.run(59 * time.Second); len(h.records) != owners || h.memory.UsedBy("anna") < owners*balanceBytes {
-		t.Errorf("%d records and %+v", len(h.records), h.memory.Status())
+		t.Errorf("got %d records and the memory %+v, want %d and at least %d bytes for anna",
+			len(h.records), h.memory.Status(), owners, owners*balanceBytes)
 	}
 	if h.run(2 * time.Second); len(h.records)+h.memory.Used() != 0 || h.Next() != never {
 		t.Errorf("%d records and %d bytes are left, and work is due at %v", len(h.records), h.memory.Used(), h.Next())
@@ -214,7 +215,7 @@ func TestAChangedQuotaKeepsWhatWasSpentWhereverItsSweepStops(t *testing.T) {
 	h.Expire()
 	h.failover()
 	if maps.DeleteFunc(before, func(key, value string) bool { return key == DateKey || h.records[key] == value }); len(before) != sliceMax {
-		t.Errorf("one slice changed %d records", len(before))
+		t.Errorf("one slice changed %d records, want %d", len(before), sliceMax)
 	}
 	for i := range 2 * sliceMax {
 		h.want(fmt.Sprint(i), 940)
@@ -259,7 +260,8 @@ func TestRangeYieldsAPrefixInOrderWhileItsBalancesAreDropped(t *testing.T) {
 		got = append(got, key)
 	}
 	if strings.Join(got, " ") != "b2 b3" || h.Find("b1") == nil || h.Find("b2") != nil {
-		t.Errorf("got %v", got)
+		t.Errorf("got the keys %v, and Find gives %v for b1 and %v for b2, want [b2 b3] and only b1 found",
+			got, h.Find("b1"), h.Find("b2"))
 	}
 }
 
@@ -272,7 +274,7 @@ func TestARecordHasTheBytesOfFormat4(t *testing.T) {
 	const want = "a3616281a461621828616e66746f6b656e7361740061771a00015180616364616e6e616171811864"
 	record := h.records["b/acme"]
 	if got := hex.EncodeToString([]byte(record)); got != want {
-		t.Errorf("got %s", got)
+		t.Errorf("the record is %s, want %s", got, want)
 	}
 	if cut := record[:len(record)-1]; CheckRecord(record) != nil || CheckRecord(cut) == nil || h.Load("b/acme", cut) == nil {
 		t.Error("a record that is cut off is not told from a whole one")

@@ -29,7 +29,7 @@ func TestRefusedAndResetConnectionsHaveTheirUnixNames(t *testing.T) {
 	}
 	_, err = net.Dial("tcp", client.LocalAddr().String()) // the port is taken, but nothing listens there
 	if got := Of(err); got != syscall.ECONNREFUSED || got.Error() != "connection refused" {
-		t.Errorf("%v is %q", err, got)
+		t.Errorf("Of(%v) = %q, want ECONNREFUSED with the text `connection refused`", err, got)
 	}
 	if err := errors.Join(server.SetLinger(0), server.Close(), client.SetDeadline(time.Now().Add(testenv.Patience))); err != nil {
 		t.Fatal(err)
@@ -48,7 +48,10 @@ func TestAFullDiskIsRecognizedByItsText(t *testing.T) {
 		full = 112 // ERROR_DISK_FULL
 	}
 	err := errors.New("file resize error: " + full.Error())
-	if !Mentioned(err, syscall.EDQUOT, syscall.ENOSPC) || Mentioned(err, syscall.EIO, syscall.EROFS) {
-		t.Error(err)
+	if !Mentioned(err, syscall.EDQUOT, syscall.ENOSPC) {
+		t.Errorf("Mentioned(%q, EDQUOT, ENOSPC) = false, want true", err)
+	}
+	if Mentioned(err, syscall.EIO, syscall.EROFS) {
+		t.Errorf("Mentioned(%q, EIO, EROFS) = true, want false", err)
 	}
 }

@@ -55,12 +55,16 @@ func TestAStoredChunkStaysReadableAndACutOneIsNotCalledComplete(t *testing.T) {
 	s, l := store{}, Load(nil)
 	l.Add(&want)
 	l, _ = s.reload(l)
-	if found, _ := all(l, "a/b"); s[key] != value || !reflect.DeepEqual(found, []Entry{want}) {
-		t.Fatalf("%q: %+v", s, found)
+	if s[key] != value {
+		t.Fatalf("the records are %q, want %q at %q", s, value, key)
+	}
+	if found, _ := all(l, "a/b"); !reflect.DeepEqual(found, []Entry{want}) {
+		t.Fatalf("loaded %+v, want only %+v", found, want)
 	}
 	for n := 8; n < len(value); n++ {
 		if found, complete := all(Load([]quorum.Entry{{Key: key, Value: value[:n]}}), "a/b"); len(found) > 0 || !complete.After(want.End) {
-			t.Errorf("cut at %d: %+v, complete since %v", n, found, complete)
+			t.Errorf("cut at %d: got %+v, complete since %v, want no entries and a time after %v",
+				n, found, complete, want.End)
 		}
 	}
 }
@@ -79,8 +83,12 @@ func TestBusySemaphoresAndFloodsOfNamesStayWithinTheLimitsAndSpareAQuietOne(t *t
 		added[name] = append(added[name], n)
 		if n%20_000 == 0 {
 			next, bytes := s.reload(l)
-			if bytes > totalBytesMax || len(next.series) > seriesMax || next.series["busy-0"].bytes > seriesBytesMax {
-				t.Fatalf("%d bytes of %d semaphores", bytes, len(next.series))
+			if bytes > totalBytesMax || len(next.series) > seriesMax {
+				t.Fatalf("got %d bytes of %d semaphores, want at most %d of %d",
+					bytes, len(next.series), totalBytesMax, seriesMax)
+			}
+			if got := next.series["busy-0"].bytes; got > seriesBytesMax {
+				t.Fatalf("busy-0 has %d bytes, want at most %d", got, seriesBytesMax)
 			}
 			if n%40_000 == 0 {
 				l = next
@@ -107,7 +115,7 @@ func TestBusySemaphoresAndFloodsOfNamesStayWithinTheLimitsAndSpareAQuietOne(t *t
 	}
 	l.Trim(at(1e6).Add(ageMax))
 	if _, bytes := s.reload(l); bytes > 50 {
-		t.Errorf("%d bytes are left after %v", bytes, ageMax)
+		t.Errorf("%d bytes are left after %v, want at most 50", bytes, ageMax)
 	}
 }
 

@@ -12,8 +12,9 @@ func TestEachGreedyUserLeavesRoomForLighterOnes(t *testing.T) {
 			t.Errorf("user %d got %d, want %d", i, got, want)
 		}
 	}
-	if got := q.Status(); got != (QuotaStatus{8000, 9000, "0", 8000}) {
-		t.Errorf("%+v", got)
+	want := QuotaStatus{8000, 9000, "0", 8000}
+	if got := q.Status(); got != want {
+		t.Errorf("Status = %+v, want %+v", got, want)
 	}
 }
 
@@ -27,7 +28,7 @@ func fill(q *Quota, user string) (got int) {
 func TestAShortReserveTakesNothingFromALoneUser(t *testing.T) {
 	q := Quota{Limit: 924, Max: 974}
 	if heavy, light := fill(&q, "heavy"), fill(&q, "light"); heavy != 924 || light != 40 {
-		t.Error(heavy, light)
+		t.Errorf("the first user got %d and the second %d, want 924 and 40", heavy, light)
 	}
 }
 
@@ -56,14 +57,17 @@ func TestAChargeOfAPartCountsInTheWholeUntilItIsReleased(t *testing.T) {
 	whole.Charge("anna", 1)
 	c := part.Charge("anna", 10)
 	if c.Resize(20); part.Used() != 20 || whole.UsedBy("anna") != 21 {
-		t.Errorf("the part has %+v, the whole %+v", part.Status(), whole.Status())
+		t.Errorf("the part has %+v and the whole %+v, want 20 used in the part and 21 by anna in the whole",
+			part.Status(), whole.Status())
 	}
 	if Move(&c, &other); part.Used() != 0 || whole.Used() != 1 || other.UsedBy("anna") != 20 {
-		t.Errorf("after a move: %+v, %+v, %+v", part.Status(), whole.Status(), other.Status())
+		t.Errorf("after a move the part has %+v, the whole %+v and the other %+v, want 0, 1 and anna's 20 used",
+			part.Status(), whole.Status(), other.Status())
 	}
 	c.Release()
 	c.Resize(5)
 	if Move(&c, &whole); whole.Used() != 1 || other.Used()+len(other.byUser)+len(part.byUser) != 0 {
-		t.Errorf("after the release: %+v, %+v", whole.Status(), other.Status())
+		t.Errorf("after the release the whole has %+v, the other %+v with the users %v, and the part the users %v, "+
+			"want 1 used in the whole and nothing else", whole.Status(), other.Status(), other.byUser, part.byUser)
 	}
 }

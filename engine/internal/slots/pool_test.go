@@ -11,7 +11,7 @@ func TestAPoolGivesTheLowestNumbersThatAreNotDisabled(t *testing.T) {
 	p.Define(nil, []string{"1", "3"})
 	p.Put(held)
 	if got, _ := p.Take(3); got.String() != "0,2,4" || p.Parked() != 2 {
-		t.Errorf("got %v, and %d are parked", got, p.Parked())
+		t.Errorf("Take(3) = %v with %d parked, want 0,2,4 with 2 parked", got, p.Parked())
 	}
 }
 

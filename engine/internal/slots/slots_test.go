@@ -85,13 +85,13 @@ func TestSlotsDoAsASetOfNumbersDoes(t *testing.T) {
 		}
 		common := a.where(func(n int) bool { return b[n] })
 		if got := s.Overlaps(u); got != (len(common) > 0) {
-			t.Errorf("%v and %v: overlap is %v", p, q, got)
+			t.Errorf("%v and %v: Overlaps = %v, want %v", p, q, got, len(common) > 0)
 		}
 		if s.Len() != len(a) {
 			t.Errorf("%v: length %d; want %d", p, s.Len(), len(a))
 		}
 		if back, err := Parse(s.String()); err != nil || !slices.Equal(back, s) {
-			t.Errorf("%v is written %q and read as %v, %v", p, s, back, err)
+			t.Errorf("%v is written %q and read as %v, %v, want the same slots", p, s, back, err)
 		}
 		if s.String() != sWas || u.String() != uWas {
 			t.Fatalf("%s and %s were changed to %s and %s", sWas, uWas, s, u)
@@ -125,7 +125,7 @@ func TestTheWalkOverSlotsCanStop(t *testing.T) {
 		}
 	}
 	if !slices.Equal(seen, []int{1, 2}) {
-		t.Errorf("walked over %v", seen)
+		t.Errorf("walked over %v, want [1 2]", seen)
 	}
 }
 
@@ -136,7 +136,7 @@ func TestWhatIsNotASetOfSlotsIsRefused(t *testing.T) {
 		"2147483647", "0-2147483647", "0-9223372036854775807,5", "9223372036854775808",
 	} {
 		if s, err := Parse(text); err == nil {
-			t.Errorf("%q is read as %v", text, s)
+			t.Errorf("%q is read as %v, want an error", text, s)
 		}
 	}
 }
@@ -152,7 +152,7 @@ func FuzzParseSlots(f *testing.F) {
 		}
 		for i, span := range s {
 			if span.First < 0 || span.Last < span.First || i > 0 && span.First <= s[i-1].Last+1 {
-				t.Fatalf("%q is read as %v", text, s)
+				t.Fatalf("%q is read as %v, want ascending spans that do not touch and are not negative", text, s)
 			}
 		}
 		again, err := Parse(s.String())

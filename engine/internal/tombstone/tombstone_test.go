@@ -46,7 +46,7 @@ func TestATombstoneIsFoundByIDAndKeyForAMinuteAlsoByTheNextLeader(t *testing.T) 
 		}
 	}
 	if first.Flush(); memory.UsedBy("anna") != count*Bytes {
-		t.Errorf("memory: %+v", memory.Status())
+		t.Errorf("the memory is %+v, want %d bytes used by anna", memory.Status(), count*Bytes)
 	}
 	next := stored.load(t)
 	for _, set := range []*Set{next, first} {
@@ -59,11 +59,11 @@ func TestATombstoneIsFoundByIDAndKeyForAMinuteAlsoByTheNextLeader(t *testing.T) 
 			}
 		}
 		if set.Expire(Kept + count*step); set.index.hashes()+len(stored) != 0 {
-			t.Errorf("%d hashes and %d records are left", set.index.hashes(), len(stored))
+			t.Errorf("%d hashes and %d records are left, want none", set.index.hashes(), len(stored))
 		}
 	}
 	if memory.Used() != 0 {
-		t.Errorf("%d bytes are left", memory.Used())
+		t.Errorf("%d bytes are left, want none", memory.Used())
 	}
 }
 
@@ -86,7 +86,7 @@ func TestALaterTombstoneOutlastsTheOneThatItReplaces(t *testing.T) {
 		for _, now := range []time.Duration{later, Kept, later + Kept - 1} {
 			set.Expire(now)
 			if got, _ := set.Find(Hash("id")); got.Fingerprint != 2 {
-				t.Errorf("replaced at %v: got %+v at %v", later, got, now)
+				t.Errorf("replaced at %v: got %+v at %v, want the fingerprint 2", later, got, now)
 			}
 		}
 	}
