@@ -15,7 +15,8 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// conn is a Conn without anything to connect: the file keeps all that is known. Each call is one transaction, or one frame of the journal.
+// conn is a Conn without anything to connect: the file keeps all that is known. Each call is one transaction, or one
+// frame of the journal.
 type conn struct{ node *Node }
 
 func (c *conn) Close() error { return nil }

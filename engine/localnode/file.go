@@ -23,8 +23,9 @@ import (
 // Path returns the store's file in a data directory.
 func Path(dir string) string { return filepath.Join(dir, fileName) }
 
-// ReadFile reads a store's file, or a copy of one, and its journal without changing them. It fails if a server has the file open. With a
-// quorum.ErrDamaged it still returns all that is readable. The state's checksum is left to package quorum.
+// ReadFile reads a store's file, or a copy of one, and its journal without changing them. It fails if a server has the
+// file open. With a quorum.ErrDamaged it still returns all that is readable. The state's checksum is left to package
+// quorum.
 func ReadFile(path string) (quorum.Image, error) {
 	unlock, err := lock(path)
 	if err != nil {
@@ -69,8 +70,8 @@ func ReadFile(path string) (quorum.Image, error) {
 	return image, nil
 }
 
-// readIfStore reads a file whole only if it begins with a valid meta page. Otherwise it returns that beginning, in which scan finds the
-// same damage as in the whole file.
+// readIfStore reads a file whole only if it begins with a valid meta page. Otherwise it returns that beginning, in
+// which scan finds the same damage as in the whole file.
 func readIfStore(path string) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -104,7 +105,8 @@ func inUse(path string) error {
 	return fmt.Errorf("%s is %w by %s: stop that, or choose another directory", path, ErrInUse, cmp.Or(string(owner), "another process"))
 }
 
-// create makes the file under another name first, so that an empty or short file is always damage and never an interrupted start.
+// create makes the file under another name first, so that an empty or short file is always damage and never an
+// interrupted start.
 func create(path string) error {
 	temp := path + ".new-" + rand.Text()[:8]
 	defer func() { _ = os.Remove(temp) }()
@@ -115,12 +117,14 @@ func create(path string) error {
 	if err := db.Close(); err != nil {
 		return err
 	}
-	// A link never replaces the file of a server that was faster. Where there are no links, open creates the file in place.
+	// A link never replaces the file of a server that was faster. Where there are no links, open creates the file in
+	// place.
 	_ = os.Link(temp, path)
 	return syncPath(filepath.Dir(path))
 }
 
-// Backup saves a consistent copy beside the file, with the suffix added to its name, and returns its path. It replaces an earlier one.
+// Backup saves a consistent copy beside the file, with the suffix added to its name, and returns its path. It replaces
+// an earlier one.
 func (n *Node) Backup(suffix string) (string, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -136,9 +140,10 @@ func (n *Node) Backup(suffix string) (string, error) {
 	return path, install(temp, path)
 }
 
-// Replace has fill write a new store, and then puts that in the place of the one in dir, in one step. The old file may be damaged, but
-// not in use. kept is the path of its copy; "" if there was none. Called by root, it gives the new store to the owner of the old one
-// or of dir. The copy stays root's, because that owner may have made the old store a link to a file that only root can read.
+// Replace has fill write a new store, and then puts that in the place of the one in dir, in one step. The old file may
+// be damaged, but not in use. kept is the path of its copy; "" if there was none. Called by root, it gives the new
+// store to the owner of the old one or of dir. The copy stays root's, because that owner may have made the old store a
+// link to a file that only root can read.
 func Replace(dir string, fill func(*Node) error) (kept string, _ error) {
 	path := Path(dir)
 	staging := filepath.Join(dir, "permitd.restoring")
@@ -178,7 +183,8 @@ func Replace(dir string, fill func(*Node) error) (kept string, _ error) {
 	return kept, nil
 }
 
-// GiveToOwner hands a store that root has made, as under sudo, to the owner of its directory. For other users it does nothing.
+// GiveToOwner hands a store that root has made, as under sudo, to the owner of its directory. For other users it does
+// nothing.
 func GiveToOwner(dir string) error { return giveToOwner(Path(dir), Path(dir)) }
 
 // install renames a file so that after a power cut path is the old file or the whole new one.

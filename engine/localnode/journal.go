@@ -14,16 +14,18 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// A bbolt transaction costs two flushes and a page for almost every key. So batches go to a write-ahead journal, with one flush each,
-// and the next transaction takes them all. The journal's file has a fixed size and is overwritten from the start after that:
+// A bbolt transaction costs two flushes and a page for almost every key. So batches go to a write-ahead journal, with
+// one flush each, and the next transaction takes them all. The journal's file has a fixed size and is overwritten from
+// the start after that:
 //
 //	frame   CRC-32 of the rest (4), journal ID (8), size of the body (4), body
 //	header  a frame at offset 0; its body is the offset up to which batches were acknowledged (8)
 //	link    a frame at linkOffset, with the ID of the newest journal; its body is the ID of the one before (8)
 //	batch   frames from journalStart on: term, number, clock (8 each), then keys and values, each after its size (4)
 //
-// The header tells damage from a write that a crash cut short. It is written after each flush and reaches the disk with the next.
-// The link tells a file of another time. It is on disk before the transaction that begins a journal, which may fail.
+// The header tells damage from a write that a crash cut short. It is written after each flush and reaches the disk with
+// the next. The link tells a file of another time. It is on disk before the transaction that begins a journal, which
+// may fail.
 const (
 	journalSuffix = "-journal"
 	journalSize   = 1 << 20
@@ -35,8 +37,8 @@ const (
 	journalAgeMax = time.Second
 )
 
-// ErrJournal comes with the quorum.ErrDamaged of a file that is sound but lacks its newest changes, such as a copy of a running
-// server's file alone.
+// ErrJournal comes with the quorum.ErrDamaged of a file that is sound but lacks its newest changes, such as a copy of a
+// running server's file alone.
 var ErrJournal = errors.New("its journal is missing or invalid")
 
 var little = binary.LittleEndian
@@ -82,7 +84,8 @@ func writeLink(f *os.File, current, next uint64) error {
 	return syncData(f)
 }
 
-// linked reports whether a journal's file has the journal id: as the newest, or as the one before while the newest is unused.
+// linked reports whether a journal's file has the journal id: as the newest, or as the one before while the newest is
+// unused.
 func linked(data []byte, id uint64) bool {
 	written, _ := readFrame(data)
 	newest, before := readFrame(data[linkOffset:])
@@ -109,7 +112,8 @@ func readFrame(data []byte) (id uint64, body []byte) {
 	return little.Uint64(data[4:]), data[frameHead:end]
 }
 
-// add puts a batch on disk. It returns false if the batch needs a transaction instead: the journal is full, old or has failed.
+// add puts a batch on disk. It returns false if the batch needs a transaction instead: the journal is full, old or has
+// failed.
 func (j *journal) add(f *os.File, last quorum.Last, batch []quorum.Entry) bool {
 	frame := append(j.buffer[:0], make([]byte, frameHead)...)
 	for _, n := range []int64{last.Term, last.Number, int64(last.Clock)} {

@@ -61,14 +61,21 @@ type Node struct {
 type record struct {
 	Cluster  string         `json:"cluster"`
 	Promised quorum.Promise `json:"promised"`
-	Run      string         `json:"run"` // Run is the run in which the promise was made.
-	Last     quorum.Last    `json:"last"`
-	Whole    bool           `json:"whole"`             // Whole says that there is a state.
-	State    int            `json:"state"`             // State says which of the two buckets has it. The other is for reloads.
-	Parts    int            `json:"parts"`             // Parts counts the parts of a reload.
-	Journal  uint64         `json:"journal,omitempty"` // Journal is the ID of the journal that has later batches, or 0.
-	Linked   bool           `json:"linked,omitempty"`  // Linked says that this journal's link has its ID. Release 0.3 writes no link.
-	CRC      uint32         `json:"crc,omitempty"`     // CRC covers the text before this field. Release 0.2 drops it.
+	// Run is the run in which the promise was made.
+	Run  string      `json:"run"`
+	Last quorum.Last `json:"last"`
+	// Whole says that there is a state.
+	Whole bool `json:"whole"`
+	// State says which of the two buckets has it. The other is for reloads.
+	State int `json:"state"`
+	// Parts counts the parts of a reload.
+	Parts int `json:"parts"`
+	// Journal is the ID of the journal that has later batches, or 0.
+	Journal uint64 `json:"journal,omitempty"`
+	// Linked says that this journal's link has its ID. Release 0.3 writes no link.
+	Linked bool `json:"linked,omitempty"`
+	// CRC covers the text before this field. Release 0.2 drops it.
+	CRC uint32 `json:"crc,omitempty"`
 }
 
 // Open opens the file, or makes it. It fails at once if another process has it, and with a quorum.ErrDamaged, leaving
@@ -155,8 +162,8 @@ func (n *Node) recoverJournal() error {
 	})
 }
 
-// nextJournal returns the ID of a journal to follow the record, or 0 if there can be none. Format 2, whose cluster names have no
-// format, must stay readable for a release without journals.
+// nextJournal returns the ID of a journal to follow the record, or 0 if there can be none. Format 2, whose cluster
+// names have no format, must stay readable for a release without journals.
 func (n *Node) nextJournal(r record) uint64 {
 	if !strings.Contains(r.Cluster, "; format ") {
 		return 0
@@ -194,7 +201,8 @@ func (n *Node) checkpoint() error {
 // Name is the path of the file.
 func (n *Node) Name() string { return filepath.Join(n.dir, fileName) }
 
-// Connect fails only if a failed write has closed the file, and it cannot be opened again. The errors are then those of Open.
+// Connect fails only if a failed write has closed the file, and it cannot be opened again. The errors are then those of
+// Open.
 func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -211,8 +219,8 @@ func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) {
 	return &conn{node: n}, ctx.Err()
 }
 
-// abandon leaves the files as a crash would, for the next Connect to recover. That is the only way on once bbolt has lost its
-// memory map, as when it could not map a larger file.
+// abandon leaves the files as a crash would, for the next Connect to recover. That is the only way on once bbolt has
+// lost its memory map, as when it could not map a larger file.
 func (n *Node) abandon() {
 	_ = n.db.Close() // nothing more may be written, whatever becomes of these
 	if n.journalFile != nil {
@@ -225,8 +233,8 @@ func (n *Node) abandon() {
 	n.abandoned = true
 }
 
-// update is a transaction that is on disk when it returns nil. After an error all of it or nothing has happened. It begins with the
-// journal's batches. The lock is held.
+// update is a transaction that is on disk when it returns nil. After an error all of it or nothing has happened. It
+// begins with the journal's batches. The lock is held.
 func (n *Node) update(change func(tx *bolt.Tx) error) error {
 	if err := n.reflush(); err != nil {
 		return n.explain(err)
@@ -254,8 +262,8 @@ func (n *Node) update(change func(tx *bolt.Tx) error) error {
 	return err
 }
 
-// afterFailure finds out what a failed transaction has left: if only its last flush failed, it is visible. Then it has ended the
-// journal, and may have begun another.
+// afterFailure finds out what a failed transaction has left: if only its last flush failed, it is visible. Then it has
+// ended the journal, and may have begun another.
 func (n *Node) afterFailure(tx *bolt.Tx) error {
 	r, err := load(tx)
 	switch {
@@ -279,8 +287,8 @@ func (n *Node) rememberMeta() error {
 	return err
 }
 
-// reflush puts the visible commit on disk before bbolt reuses the pages of the one before it. A flush alone would not do: Linux
-// marks pages as clean when their flush fails.
+// reflush puts the visible commit on disk before bbolt reuses the pages of the one before it. A flush alone would not
+// do: Linux marks pages as clean when their flush fails.
 func (n *Node) reflush() error {
 	if n.unflushed == "" {
 		return nil

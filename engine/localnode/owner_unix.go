@@ -8,8 +8,8 @@ import (
 	"syscall"
 )
 
-// giveToOwner hands a file that root has made, as under sudo, to the user whose server opens the store at path. That is the owner
-// of the store or, if it is missing or root's, the owner of its directory. For other users it does nothing.
+// giveToOwner hands a file that root has made, as under sudo, to the user whose server opens the store at path. That is
+// the owner of the store or, if it is missing or root's, the owner of its directory. For other users it does nothing.
 func giveToOwner(file, path string) error {
 	if os.Geteuid() != 0 {
 		return nil

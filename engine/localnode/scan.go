@@ -10,14 +10,14 @@ import (
 	"os"
 )
 
-// bbolt trusts its file. On a damaged one it panics in a goroutine of its own, faults, loops, or silently goes back one transaction.
-// So the file is walked here first. These are the parts of its layout, version 2, that the walk needs.
+// bbolt trusts its file. On a damaged one it panics in a goroutine of its own, faults, loops, or silently goes back one
+// transaction. So the file is walked here first. These are the parts of its layout, version 2, that the walk needs.
 const (
-	// headerSize is the size of a page's header: id (8), flags (2), elements (2) and overflow pages (4). A bucket's header is as large:
-	// root page (8) and sequence (8).
+	// headerSize is the size of a page's header: id (8), flags (2), elements (2) and overflow pages (4). A bucket's
+	// header is as large: root page (8) and sequence (8).
 	headerSize = 16
-	// elementSize is the size of an element. In a branch it has offset (4), key size (4) and child (8). In a leaf it has flags, offset,
-	// key size and value size (4 each).
+	// elementSize is the size of an element. In a branch it has offset (4), key size (4) and child (8). In a leaf it
+	// has flags, offset, key size and value size (4 each).
 	elementSize = 16
 	branchPage  = 1
 	leafPage    = 2
@@ -66,8 +66,8 @@ func scan(file []byte) (buckets map[string]map[string]string, damage error) {
 
 func (s *scanner) note(damage error) { s.damage = cmp.Or(s.damage, damage) }
 
-// meta returns the newest valid meta page, and cuts the file to the pages in use. A crash cannot tear a meta page, which lies within
-// one sector, so an invalid one is damage: it may have been the newer.
+// meta returns the newest valid meta page, and cuts the file to the pages in use. A crash cannot tear a meta page,
+// which lies within one sector, so an invalid one is damage: it may have been the newer.
 func (s *scanner) meta() (newest []byte) {
 	size := uint64(len(s.file))
 	truncated := fmt.Errorf("it is truncated to %d bytes", size)

@@ -10,8 +10,8 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// A backup is a gzip stream with this comment. It has a sequence of CBOR values: a backupHeader, and then each entry of the state as
-// an array of two byte strings. The state has its checksum, as on a node.
+// A backup is a gzip stream with this comment. It has a sequence of CBOR values: a backupHeader, and then each entry of
+// the state as an array of two byte strings. The state has its checksum, as on a node.
 const backupComment = "permitd backup"
 
 type backupHeader struct {
@@ -48,7 +48,8 @@ func WriteBackup(w io.Writer, image Image) error {
 	return packed.Close()
 }
 
-// ReadBackup returns the image for RestoreConfig.Backup. It fails with ErrNotBackup, or with ErrDamaged if the backup is cut or changed.
+// ReadBackup returns the image for RestoreConfig.Backup. It fails with ErrNotBackup, or with ErrDamaged if the backup
+// is cut or changed.
 func ReadBackup(r io.Reader) (Image, error) {
 	packed, err := gzip.NewReader(r)
 	if err != nil || packed.Comment != backupComment {

@@ -22,7 +22,8 @@ const (
 	scrubStallMax = heartbeatEvery + 3*tickEvery
 )
 
-// checksum covers a whole state. It is the sum of its entries' hashes, so a change costs only the hashes of the old and the new value.
+// checksum covers a whole state. It is the sum of its entries' hashes, so a change costs only the hashes of the old and
+// the new value.
 type checksum struct {
 	count int
 	sum   uint64
@@ -55,8 +56,8 @@ func (c checksum) entry(last Last) Entry {
 	return Entry{keyChecksum, string(strconv.AppendUint(b, c.sum+uint64(last.Number)+uint64(last.Clock), 16))}
 }
 
-// verify removes the checksum from a state that was read from a node with this record, and returns an ErrDamaged unless the state
-// is sound. Where the checksum says nothing, check, if not nil, judges each entry.
+// verify removes the checksum from a state that was read from a node with this record, and returns an ErrDamaged unless
+// the state is sound. Where the checksum says nothing, check, if not nil, judges each entry.
 func verify(state map[string]string, record Record, check func(key, value string) error) (checksum, error) {
 	stored := state[keyChecksum]
 	delete(state, keyChecksum)
@@ -82,7 +83,8 @@ func verify(state map[string]string, record Record, check func(key, value string
 	return sum, nil
 }
 
-// sound verifies a state that was just read from the node. If it is damaged, the node counts as one that lost its data from now on.
+// sound verifies a state that was just read from the node. If it is damaged, the node counts as one that lost its data
+// from now on.
 func (l *link) sound(state map[string]string) (checksum, bool) {
 	r := l.r
 	r.mu.Lock()
@@ -104,7 +106,8 @@ func (l *link) sound(state map[string]string) (checksum, bool) {
 	return sum, false
 }
 
-// discount marks the record of a damaged node as having lost data, until somebody has written to the node. The lock is held.
+// discount marks the record of a damaged node as having lost data, until somebody has written to the node. The lock is
+// held.
 func (l *link) discount(record Record) Record {
 	if record.Last != l.damagedAt {
 		l.damage = nil
@@ -120,7 +123,8 @@ func (l *link) discount(record Record) Record {
 	return record
 }
 
-// noSoundCopy returns the error for a cold start that has found no state, or nil if none of the nodes is damaged. The lock is held.
+// noSoundCopy returns the error for a cold start that has found no state, or nil if none of the nodes is damaged. The
+// lock is held.
 func noSoundCopy(links []*link) error {
 	var names []string
 	var damage error

@@ -9,8 +9,8 @@ import (
 
 // Now is CLOCK_BOOTTIME: it only grows, and counts the time that the machine is suspended.
 //
-// Asking the kernel for it takes ten times as long as time.Now, whose monotonic part does not count suspends. So it is asked only when
-// the wall clock has moved against that part, as it does by every suspend.
+// Asking the kernel for it takes ten times as long as time.Now, whose monotonic part does not count suspends. So it is
+// asked only when the wall clock has moved against that part, as it does by every suspend.
 func Now() time.Duration {
 	now := time.Now()
 	running := now.Sub(started)
@@ -31,8 +31,8 @@ func Now() time.Duration {
 	}
 }
 
-// bootAhead returns how far a clock of the system is ahead of running. Some sandboxes lack the clock: suspends then go uncounted, as
-// on other systems.
+// bootAhead returns how far a clock of the system is ahead of running. Some sandboxes lack the clock: suspends then go
+// uncounted, as on other systems.
 func bootAhead(clock int32, running time.Duration) time.Duration {
 	var t unix.Timespec
 	if unix.ClockGettime(clock, &t) != nil {

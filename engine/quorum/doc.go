@@ -1,13 +1,16 @@
-// Package quorum keeps a state on several nodes, so that it outlives the loss of fewer than half of them. One replica leads and writes.
+// Package quorum keeps a state on several nodes, so that it outlives the loss of fewer than half of them. One replica
+// leads and writes.
 //
-// Whoever knows Raft knows most of this package. What is different: the nodes are passive, Redis servers or one file, and they may forget
-// what they had. Replicas never talk to each other here, and see each other only by polling the nodes. A node's vote is called a
-// Promise in the exported names. A node "remembers" if it has lost nothing since its last write, and is "out" otherwise.
+// Whoever knows Raft knows most of this package. What is different: the nodes are passive, Redis servers or one file,
+// and they may forget what they had. Replicas never talk to each other here, and see each other only by polling the
+// nodes. A node's vote is called a Promise in the exported names. A node "remembers" if it has lost nothing since its
+// last write, and is "out" otherwise.
 //
 // # Replication
 //
-//   - Reign.Write makes a batch of changed entries (reign.go). Each node has a link with one connection, which sends what the node lacks
-//     (link.go), from the batches that the history keeps (history.go). A node that is out or far behind is reloaded with the whole state.
+//   - Reign.Write makes a batch of changed entries (reign.go). Each node has a link with one connection, which sends
+//     what the node lacks (link.go), from the batches that the history keeps (history.go). A node that is out or far
+//     behind is reloaded with the whole state.
 //   - A batch is committed when a quorum of all configured nodes has it.
 //   - A link that fails has no part in the term any more. The leader takes a new term to bring the node back.
 //
@@ -16,8 +19,8 @@
 // The decisions are pure functions in internal/election, and election.go carries them out.
 //
 //  1. A replica finds a reason to campaign, such as the election timeout (election.ShouldCampaign).
-//  2. It asks all nodes for their vote in a new term. A node that has voted refuses every earlier term. The candidate needs the votes of a
-//     quorum of nodes that remember (election.PlanTakeover).
+//  2. It asks all nodes for their vote in a new term. A node that has voted refuses every earlier term. The candidate
+//     needs the votes of a quorum of nodes that remember (election.PlanTakeover).
 //  3. It asks those voters to confirm their votes, because a node can forget a vote too.
 //  4. It takes the newest state of the voters. It reads that from a node, unless it has it in memory from having led.
 //  5. It writes the first batch of the term.
@@ -27,24 +30,28 @@
 //
 // If no quorum remembers, the election is a cold start. The cluster is new, or committed batches may be lost.
 //
-//  1. Each replica that has seen a state leaves a Report on every node that does not remember, as soon as it polls one (report.go). It does
-//     so whether or not it campaigns. The report has the longest TTL that the replica saw. A replica that led last, as far as it knows,
-//     also offers the state in its memory, by naming its term. A replica that has seen a successor keeps its state, but does not offer it.
-//  2. The replica that offers the newest state campaigns at once, and those that see its offer wait for an election timeout. Without
-//     an offer, any replica may win.
-//  3. The candidate needs the votes of all nodes, except those that an operator has given up. The replica that got the operator's command
-//     adds those to its reports, so that step 2 holds for all replicas alike. They then wait five seconds for one that offers its state.
-//  4. It waits a second, even if it led last. Then it reads the reports, and has the votes confirmed. If a newer state than its own was
-//     offered meanwhile, it gives way. It does not give way to the same offer twice, since that replica may be dead.
-//  5. It takes the newest state that is left, on a voter or in its own memory. If it knows of a newer one, Reign.Outdated says so.
-//     If it knows a secret that was rotated later than the state's, that one signs (loss.go).
-//  6. Unless nothing shows that there ever was a state, its first batch pauses grants. The pause is the longest TTL in the reports, in the
-//     voters' states and in what the candidate saw itself, and seven days at most.
+//  1. Each replica that has seen a state leaves a Report on every node that does not remember, as soon as it polls one
+//     (report.go). It does so whether or not it campaigns. The report has the longest TTL that the replica saw. A
+//     replica that led last, as far as it knows, also offers the state in its memory, by naming its term. A replica
+//     that has seen a successor keeps its state, but does not offer it.
+//  2. The replica that offers the newest state campaigns at once, and those that see its offer wait for an election
+//     timeout. Without an offer, any replica may win.
+//  3. The candidate needs the votes of all nodes, except those that an operator has given up. The replica that got the
+//     operator's command adds those to its reports, so that step 2 holds for all replicas alike. They then wait five
+//     seconds for one that offers its state.
+//  4. It waits a second, even if it led last. Then it reads the reports, and has the votes confirmed. If a newer state
+//     than its own was offered meanwhile, it gives way. It does not give way to the same offer twice, since that
+//     replica may be dead.
+//  5. It takes the newest state that is left, on a voter or in its own memory. If it knows of a newer one,
+//     Reign.Outdated says so. If it knows a secret that was rotated later than the state's, that one signs (loss.go).
+//  6. Unless nothing shows that there ever was a state, its first batch pauses grants. The pause is the longest TTL in
+//     the reports, in the voters' states and in what the candidate saw itself, and seven days at most.
 //  7. It reloads all nodes. They then remember again, and have the pause in place of the reports.
 //
-// That keeps this promise: if a replica has seen the lost state, and reaches a majority of the nodes during that second, then no replica
-// grants before the longest TTL in the newest state which it saw has passed. Who wins decides only which state survives.
+// That keeps this promise: if a replica has seen the lost state, and reaches a majority of the nodes during that
+// second, then no replica grants before the longest TTL in the newest state which it saw has passed. Who wins decides
+// only which state survives.
 //
-// Each rule of the protocol is a condition with a comment that begins with "rule:". TestMutants takes one after the other out of the source,
-// and sees a test fail.
+// Each rule of the protocol is a condition with a comment that begins with "rule:". TestMutants takes one after the
+// other out of the source, and sees a test fail.
 package quorum

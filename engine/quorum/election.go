@@ -19,13 +19,17 @@ const (
 	tickEvery = 100 * time.Millisecond
 	// readStateTimeout is how long a candidate may take to read the state from a node.
 	readStateTimeout = time.Minute
-	// coldWait is how long a cold start waits for the reports of other replicas, between the votes and their confirmation.
+	// coldWait is how long a cold start waits for the reports of other replicas, between the votes and their
+	// confirmation.
 	coldWait = time.Second
-	// coldJitter is the longest random delay before a cold start, without which replicas that start together would split the votes.
+	// coldJitter is the longest random delay before a cold start, without which replicas that start together would
+	// split the votes.
 	coldJitter = 200 * time.Millisecond
-	// recoverWait is how long a recovery without some nodes waits for a replica that offers its state. It outlasts a connection that hangs.
+	// recoverWait is how long a recovery without some nodes waits for a replica that offers its state. It outlasts a
+	// connection that hangs.
 	recoverWait = 5 * time.Second
-	// finishTimeout is how long a replica that stops may go on with its election. One that is left half-done delays the next.
+	// finishTimeout is how long a replica that stops may go on with its election. One that is left half-done delays the
+	// next.
 	finishTimeout = 250 * time.Millisecond
 )
 
@@ -55,13 +59,14 @@ func (r *Replica) awaitReason(ctx context.Context) election.Reason {
 	}
 	r.wait(ctx, time.Hour, due)
 	if reason != election.Wait && s.Cold() && !r.cfg.Hasty && !s.HoldsNewest() && !s.Alone() {
-		r.wait(ctx, rand.N(coldJitter), func() bool { return !due() }) // If a rival begins meanwhile, due sets the reason to Wait.
+		// If a rival begins meanwhile, due sets the reason to Wait.
+		r.wait(ctx, rand.N(coldJitter), func() bool { return !due() })
 	}
 	return reason
 }
 
-// wait returns when cond holds, which is called with the lock, or after timeout, or at the end of ctx. Meanwhile the reign of this
-// replica goes on.
+// wait returns when cond holds, which is called with the lock, or after timeout, or at the end of ctx. Meanwhile the
+// reign of this replica goes on.
 func (r *Replica) wait(ctx context.Context, timeout time.Duration, cond func() bool) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -93,8 +98,8 @@ func (r *Replica) count(is func(*link) bool) (n int) {
 	return n
 }
 
-// offerWait returns how long a replica that offers a newer state goes first, from when an election can be won. After an outage that has
-// waited for an operator, a few more seconds matter less than that state. The lock is held.
+// offerWait returns how long a replica that offers a newer state goes first, from when an election can be won. After an
+// outage that has waited for an operator, a few more seconds matter less than that state. The lock is held.
 func (r *Replica) offerWait() time.Duration {
 	if r.count((*link).givenUp) > 0 {
 		return recoverWait
@@ -202,8 +207,8 @@ func (r *Replica) campaign(ctx context.Context, reason election.Reason) {
 	r.takeOver(ctx, p, final)
 }
 
-// logCampaign logs why this replica campaigns. A node that keeps failing causes an election every second, so a reason is repeated
-// only once a minute.
+// logCampaign logs why this replica campaigns. A node that keeps failing causes an election every second, so a reason
+// is repeated only once a minute.
 func (r *Replica) logCampaign(p Promise, reason election.Reason) {
 	if time.Since(r.reasonLoggedAt[reason]) >= warnEvery {
 		r.cfg.Log.Info("this replica starts an election", "term", p.Term, "reason", string(reason))
@@ -211,8 +216,8 @@ func (r *Replica) logCampaign(p Promise, reason election.Reason) {
 	}
 }
 
-// nextTerm is larger than all terms that any node or this replica has seen. It is at least the nodes' time in seconds, so that terms
-// also grow when everything is forgotten. The lock is held.
+// nextTerm is larger than all terms that any node or this replica has seen. It is at least the nodes' time in seconds,
+// so that terms also grow when everything is forgotten. The lock is held.
 func (r *Replica) nextTerm() int64 {
 	var clocks []int64
 	for _, l := range r.links {
@@ -222,8 +227,8 @@ func (r *Replica) nextTerm() int64 {
 	return max(r.highestTerm+1, r.campaignTerm+1, r.newest.Term+1, clocks[len(clocks)/2])
 }
 
-// collectVotes is step 2. A leader first asks the nodes that have dropped out of its term. It goes on writing to the others, and
-// stays in its term unless one of those votes.
+// collectVotes is step 2. A leader first asks the nodes that have dropped out of its term. It goes on writing to the
+// others, and stays in its term unless one of those votes.
 func (r *Replica) collectVotes(ctx context.Context, p Promise) (plan election.Plan, won bool) {
 	r.mu.Lock()
 	inTerm := func(l *link) bool { return r.reign != nil && l.votedTerm == r.reign.vote.Term }
@@ -269,8 +274,8 @@ func (r *Replica) linksTo(names ...string) []*link {
 	return filter(r.links, func(l *link) bool { return slices.Contains(names, l.status.Name) })
 }
 
-// awaitReports leaves the other replicas coldWait between a node's vote and the reading of its reports. It sleeps one round trip less,
-// because the vote took half of one to get here, and the next call takes the other half to get there.
+// awaitReports leaves the other replicas coldWait between a node's vote and the reading of its reports. It sleeps one
+// round trip less, because the vote took half of one to get here, and the next call takes the other half to get there.
 func (r *Replica) awaitReports(ctx context.Context, plan election.Plan) {
 	roundTrip := pollEvery
 	r.mu.Lock()
@@ -281,7 +286,8 @@ func (r *Replica) awaitReports(ctx context.Context, plan election.Plan) {
 	r.wait(ctx, coldWait-roundTrip, func() bool { return false })
 }
 
-// confirmVotes is step 3: it asks all voters whether they still hold their vote. From now on no other node that is out may join.
+// confirmVotes is step 3: it asks all voters whether they still hold their vote. From now on no other node that is out
+// may join.
 func (r *Replica) confirmVotes(ctx context.Context, p Promise, plan election.Plan) (confirmed bool) {
 	r.mu.Lock()
 	r.confirmedTerm = p.Term
@@ -303,8 +309,9 @@ func (r *Replica) confirmVotes(ctx context.Context, p Promise, plan election.Pla
 	return confirmed
 }
 
-// snapshotOfVoters returns a snapshot in which exactly the voters of the plan have voted. They have confirmed their votes, and a
-// node that voted later has not. What a voter said as it confirmed counts even if it has lost its data since. The lock is held.
+// snapshotOfVoters returns a snapshot in which exactly the voters of the plan have voted. They have confirmed their
+// votes, and a node that voted later has not. What a voter said as it confirmed counts even if it has lost its data
+// since. The lock is held.
 func (r *Replica) snapshotOfVoters(p Promise, plan election.Plan) election.Snapshot {
 	s := r.snapshot()
 	for i, l := range r.links {
@@ -319,8 +326,8 @@ func (r *Replica) snapshotOfVoters(p Promise, plan election.Plan) election.Snaps
 	return s
 }
 
-// takeOver is steps 4 and 5: it makes the planned state the history of this replica, and begins to write. The lock is held, but not
-// while a state is read or seeded.
+// takeOver is steps 4 and 5: it makes the planned state the history of this replica, and begins to write. The lock is
+// held, but not while a state is read or seeded.
 func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 	r.reading = p
 	defer func() { r.reading = Promise{} }()
@@ -356,7 +363,8 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 	r.becomeLeader(p, plan, base.Clock-at)
 }
 
-// readFrom returns the state of a voter, or nil if that is damaged or cannot be read. The lock is held, but released meanwhile.
+// readFrom returns the state of a voter, or nil if that is damaged or cannot be read. The lock is held, but released
+// meanwhile.
 func (r *Replica) readFrom(ctx context.Context, source *link, p Promise) (read *history) {
 	r.mu.Unlock()
 	defer r.mu.Lock()
@@ -383,8 +391,8 @@ func (r *Replica) seed(ctx context.Context, plan election.Plan) error {
 	return err
 }
 
-// withdraw ends an election that was not won. Nodes that were away must not be asked for their vote in it when they return: they
-// refuse an old term, and that breaks the connection which the next election needs.
+// withdraw ends an election that was not won. Nodes that were away must not be asked for their vote in it when they
+// return: they refuse an old term, and that breaks the connection which the next election needs.
 func (r *Replica) withdraw() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -7,19 +7,22 @@ import (
 	"time"
 )
 
-// Replicas see each other only through the nodes. This file has the two signals that they leave there for that: a candidate's
-// heartbeat, and a leader's mark that nobody is connected to it. Both only decide when an election starts, never who may write.
+// Replicas see each other only through the nodes. This file has the two signals that they leave there for that: a
+// candidate's heartbeat, and a leader's mark that nobody is connected to it. Both only decide when an election starts,
+// never who may write.
 
 const (
-	// soloMark begins KeyLeader while no other replica is connected to the leader. Earlier releases read it as the sign of the term.
+	// soloMark begins KeyLeader while no other replica is connected to the leader. Earlier releases read it as the sign
+	// of the term.
 	soloMark = "+"
 
-	// stableAfter is how long a leader must be without the mark before a replica may replace an unreachable leader again.
+	// stableAfter is how long a leader must be without the mark before a replica may replace an unreachable leader
+	// again.
 	stableAfter = 10 * time.Second
 )
 
-// heartbeat shows the other replicas that this one is alive while it reads the state, which they would take for silence. It writes
-// an empty part of a reload: that changes the node's record and not its state.
+// heartbeat shows the other replicas that this one is alive while it reads the state, which they would take for
+// silence. It writes an empty part of a reload: that changes the node's record and not its state.
 func (l *link) heartbeat(ctx context.Context, conn Conn) error {
 	l.r.mu.Lock()
 	p := l.r.reading
@@ -39,8 +42,8 @@ func (l *link) put(ctx context.Context, conn Conn, p Promise, part []Entry) erro
 	return err
 }
 
-// SetSolo tells the other replicas whether none of them is connected to this one. After some seconds of that, one of them takes
-// over. A reign that never calls it is never replaced for this reason.
+// SetSolo tells the other replicas whether none of them is connected to this one. After some seconds of that, one of
+// them takes over. A reign that never calls it is never replaced for this reason.
 func (t *Reign) SetSolo(solo bool) {
 	t.r.mu.Lock()
 	defer t.r.mu.Unlock()
@@ -59,7 +62,8 @@ func (t *Reign) leaderEntry() Entry {
 	return Entry{KeyLeader, value}
 }
 
-// watchLeader notes for how long a node has said the same about the leader. record is about to replace l.record. The lock is held.
+// watchLeader notes for how long a node has said the same about the leader. record is about to replace l.record. The
+// lock is held.
 func (l *link) watchLeader(record Record) {
 	if record.Leader != l.record.Leader || l.status.State == "down" {
 		l.leaderSince = l.polledAt

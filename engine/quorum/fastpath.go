@@ -6,7 +6,8 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
-// This file shortens the pause between two leaders. It decides when nodes are read and when an election starts, never who may write.
+// This file shortens the pause between two leaders. It decides when nodes are read and when an election starts, never
+// who may write.
 
 const (
 	// fastPollFor is how long the nodes are polled often after a sign that the leader changes.
@@ -36,7 +37,8 @@ func (r *Replica) startFastPolls() {
 	}
 }
 
-// pollSoon adds a poll if a change of leader is likely. The connection stays mostly free for an election. The lock is held.
+// pollSoon adds a poll if a change of leader is likely. The connection stays mostly free for an election. The lock is
+// held.
 func (l *link) pollSoon() {
 	silence := time.Since(l.changedAt)
 	nearTimeout := silence > election.Timeout-pollEvery && silence < election.Timeout+election.TimeoutJitter
@@ -47,8 +49,8 @@ func (l *link) pollSoon() {
 	}
 }
 
-// Suspect tells that the leader's port refuses connections, within a second after a connection to it has ended. Unless the leader
-// keeps writing (see Reign.Reassure), an election starts after about 200 ms.
+// Suspect tells that the leader's port refuses connections, within a second after a connection to it has ended. Unless
+// the leader keeps writing (see Reign.Reassure), an election starts after about 200 ms.
 func (r *Replica) Suspect(leader Leader) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -57,8 +59,8 @@ func (r *Replica) Suspect(leader Leader) {
 	r.startFastPolls()
 }
 
-// Reassure writes often for three seconds, or until the reign is over, and then returns. Call it when the connection of another
-// replica has ended, which may Suspect this one.
+// Reassure writes often for three seconds, or until the reign is over, and then returns. Call it when the connection of
+// another replica has ended, which may Suspect this one.
 func (t *Reign) Reassure() {
 	for range fastHeartbeatFor / fastHeartbeatEvery {
 		select {

@@ -20,8 +20,8 @@ const (
 // NewestFormat returns the storage format of new clusters, the newest that this release knows.
 func NewestFormat() int { return newestFormat }
 
-// KeyIncomplete is set in a state that may lack committed changes, after a cold start or a restore. The leader's state machine deletes
-// it once it has allowed for that.
+// KeyIncomplete is set in a state that may lack committed changes, after a cold start or a restore. The leader's state
+// machine deletes it once it has allowed for that.
 const KeyIncomplete = "incomplete"
 
 // Errors that stop a replica; see Replica.Failed.
@@ -31,8 +31,8 @@ var (
 	ErrDamaged     = errors.New("the stored data is damaged")
 )
 
-// label is a parsed Cluster.Name: "a b c; format 3; moved to d e f". Every release refuses a node whose cluster name it does not
-// expect, so changing the name locks out older releases and, during a move or restore, all servers.
+// label is a parsed Cluster.Name: "a b c; format 3; moved to d e f". Every release refuses a node whose cluster name it
+// does not expect, so changing the name locks out older releases and, during a move or restore, all servers.
 type label struct {
 	nodes  string // nodes is "" if the node is unused.
 	format int
@@ -125,8 +125,8 @@ func (r *Replica) Format() int {
 // Format returns the storage format, which is the same throughout a reign.
 func (t *Reign) Format() int { return t.format }
 
-// Upgrade ends the reign and has this replica run for the next one in the newest format. That election relabels the nodes, which
-// cannot be undone. Upgrade does nothing if the reign is over or already has the newest format.
+// Upgrade ends the reign and has this replica run for the next one in the newest format. That election relabels the
+// nodes, which cannot be undone. Upgrade does nothing if the reign is over or already has the newest format.
 func (t *Reign) Upgrade() {
 	t.r.mu.Lock()
 	defer t.r.mu.Unlock()
@@ -165,7 +165,8 @@ func (r *Replica) chooseFormat() {
 	}
 }
 
-// cluster returns what the node is labelled with in this election. A node that was away may have any older format. The lock is held.
+// cluster returns what the node is labelled with in this election. A node that was away may have any older format. The
+// lock is held.
 func (l *link) cluster() Cluster {
 	c := l.r.cluster
 	if format := parseLabel(l.record.Cluster).format; format < parseLabel(c.Name).format {
@@ -174,8 +175,8 @@ func (l *link) cluster() Cluster {
 	return c
 }
 
-// Failed is closed when the replica has stopped for a reason that only an operator can remove. Ready then returns that reason:
-// ErrNewerFormat, ErrMoved, ErrDamaged, the error of Config.Seed, or that given to Reign.Fail.
+// Failed is closed when the replica has stopped for a reason that only an operator can remove. Ready then returns that
+// reason: ErrNewerFormat, ErrMoved, ErrDamaged, the error of Config.Seed, or that given to Reign.Fail.
 func (r *Replica) Failed() <-chan struct{} { return r.failed }
 
 // Fail ends the reign and stops the replica for good; see Replica.Failed.

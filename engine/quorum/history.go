@@ -2,7 +2,8 @@ package quorum
 
 import "time"
 
-// historyMax bounds the batches that a leader keeps for nodes that lag or come back. A node that is further behind is reloaded.
+// historyMax bounds the batches that a leader keeps for nodes that lag or come back. A node that is further behind is
+// reloaded.
 const historyMax = 16 << 20 // bytes
 
 // history is the state as a leader has it, and the latest of the batches that made it.
@@ -56,8 +57,9 @@ func (h *history) add(last Last, entries []Entry) {
 	}
 }
 
-// after returns the batches that a node lacks whose last one is this. ok is false if last is not among those kept. The clock must match
-// too: nodes that have lost everything may promise a term twice, and another leader's batch can then have the same term and number.
+// after returns the batches that a node lacks whose last one is this. ok is false if last is not among those kept. The
+// clock must match too: nodes that have lost everything may promise a term twice, and another leader's batch can then
+// have the same term and number.
 func (h *history) after(last Last) (missing []batch, ok bool) {
 	i := last.Number - h.before.Number
 	if i < 0 || i > int64(len(h.batches)) {
@@ -97,7 +99,8 @@ type merger struct {
 	index   map[string]int // index says where in entries each key is.
 }
 
-// merge takes as many of the batches as fit into one write, of each key the last change. The result holds until the next call.
+// merge takes as many of the batches as fit into one write, of each key the last change. The result holds until the
+// next call.
 func (m *merger) merge(batches []batch) (last Last, entries []Entry) {
 	if m.index == nil {
 		m.index = map[string]int{}

@@ -140,9 +140,9 @@ func (l *link) serve(ctx context.Context) error {
 	return cmp.Or(context.Cause(ctx), err)
 }
 
-// pollYields reports whether a routine poll is left out because a write is waiting. It would delay that write by a round trip, which
-// on a distant node costs short leases their renewal. If writes never pause, the nodes are polled seldom and one at a time, so that
-// the others commit meanwhile.
+// pollYields reports whether a routine poll is left out because a write is waiting. It would delay that write by a
+// round trip, which on a distant node costs short leases their renewal. If writes never pause, the nodes are polled
+// seldom and one at a time, so that the others commit meanwhile.
 func (l *link) pollYields() bool {
 	r := l.r
 	r.mu.Lock()
@@ -161,7 +161,8 @@ func (l *link) pollYields() bool {
 	return false
 }
 
-// anotherReads reports whether writes to another node are held up by a poll or a scrub. The lock is held, and this replica leads.
+// anotherReads reports whether writes to another node are held up by a poll or a scrub. The lock is held, and this
+// replica leads.
 func (l *link) anotherReads() bool {
 	return time.Since(l.r.reign.busyPollAt) < l.status.Latency || l.r.count(func(o *link) bool { return o.scrubbing }) > 0
 }
@@ -320,7 +321,8 @@ func (l *link) requestVote(p Promise) call {
 		})
 		l.r.mu.Lock()
 		defer l.r.mu.Unlock()
-		if errors.Is(err, ErrRefused) && record.Promised == p { // Each node is asked once, so it has voted under another name.
+		// Each node is asked once, so it has voted under another name.
+		if errors.Is(err, ErrRefused) && record.Promised == p {
 			l.listedTwice = true
 		}
 		if err != nil {
@@ -394,7 +396,8 @@ func (l *link) read(p Promise, done func(*history)) call {
 	}
 }
 
-// readState reads a node's whole state, each page through a call of each. remembered is what the node said when it promised.
+// readState reads a node's whole state, each page through a call of each. remembered is what the node said when it
+// promised.
 func readState(ctx context.Context, conn Conn, p Promise, remembered bool, each func(read func() error) error) (map[string]string, error) {
 	var pages [][]Entry
 	entries := 0
@@ -424,7 +427,8 @@ func readState(ctx context.Context, conn Conn, p Promise, remembered bool, each 
 	return state, nil
 }
 
-// replicate writes what the node lacks: the batches since its last one, as many as fit into one write, or the whole state.
+// replicate writes what the node lacks: the batches since its last one, as many as fit into one write, or the whole
+// state.
 func (l *link) replicate(ctx context.Context, conn Conn) error {
 	r := l.r
 	r.mu.Lock()

@@ -10,14 +10,14 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
-// After a loss of data, the state that survives may be older than what a running replica has seen. This file saves the one thing that
-// even a follower has, which is the secret, and tells the operator about the rest.
+// After a loss of data, the state that survives may be older than what a running replica has seen. This file saves the
+// one thing that even a follower has, which is the secret, and tells the operator about the rest.
 
 // keyFence has the last fence that the leader's state machine gave out.
 const keyFence = "fence"
 
-// recordLoss returns the entries that record a loss of data. The longest TTL is among them, so that other replicas pause as well if
-// the nodes forget again.
+// recordLoss returns the entries that record a loss of data. The longest TTL is among them, so that other replicas
+// pause as well if the nodes forget again.
 func (r *Replica) recordLoss(plan election.Plan) []Entry {
 	entries := []Entry{{KeyLongest, milliseconds(plan.Longest)}}
 	if r.cfg.RecoveryPauseMax != nil {
@@ -47,8 +47,9 @@ func (r *Replica) recoveryAdvice() string {
 	return ""
 }
 
-// rotatedAt returns the fence at which a secret was last rotated, or 0 if it never was. A rotated secret is a keyring of package engine,
-// such as "NEW,OLD:900,OLDER:400". Fences follow the nodes' clock, so they order rotations across a loss of data.
+// rotatedAt returns the fence at which a secret was last rotated, or 0 if it never was. A rotated secret is a keyring
+// of package engine, such as "NEW,OLD:900,OLDER:400". Fences follow the nodes' clock, so they order rotations across a
+// loss of data.
 func rotatedAt(secret string) int64 {
 	_, rest, _ := strings.Cut(secret, ":")
 	number, _, _ := strings.Cut(rest, ",")
@@ -62,8 +63,8 @@ func signer(keyring string) string {
 	return secret
 }
 
-// rotatedLater reports whether a was rotated later than b. Fences decide only if neither lists the other as replaced, because they
-// can stand still between two rotations.
+// rotatedLater reports whether a was rotated later than b. Fences decide only if neither lists the other as replaced,
+// because they can stand still between two rotations.
 func rotatedLater(a, b string) bool {
 	replaces := func(a, b string) bool { return strings.Contains(a, ","+signer(b)+":") }
 	if signer(a) == signer(b) || replaces(b, a) {
@@ -72,8 +73,9 @@ func rotatedLater(a, b string) bool {
 	return replaces(a, b) || rotatedAt(a) > rotatedAt(b)
 }
 
-// recoverSecret returns the secret for a state that has survived a loss. If the known secret was rotated later than the state's, it
-// repeats that rotation: "D,C:900" and the state's "B,A:400" make "D,B:900,A:400". So D signs, and the state's leases stay valid.
+// recoverSecret returns the secret for a state that has survived a loss. If the known secret was rotated later than the
+// state's, it repeats that rotation: "D,C:900" and the state's "B,A:400" make "D,B:900,A:400". So D signs, and the
+// state's leases stay valid.
 func recoverSecret(known string, state map[string]string) string {
 	stored := cmp.Or(state[KeySecret], known)
 	if !rotatedLater(known, stored) {
@@ -84,8 +86,8 @@ func recoverSecret(known string, state map[string]string) string {
 	return fmt.Sprintf("%s,%s:%d%s", signer(known), signer(stored), max(rotatedAt(known), lastFence), earlier)
 }
 
-// learnSecret takes the secret that a quorum of the nodes shows. It undoes a rotation only for a leader that has committed with the
-// earlier secret, since this replica could not connect to that leader otherwise. The lock is held.
+// learnSecret takes the secret that a quorum of the nodes shows. It undoes a rotation only for a leader that has
+// committed with the earlier secret, since this replica could not connect to that leader otherwise. The lock is held.
 func (r *Replica) learnSecret(secret string) {
 	if rotatedLater(r.secret, secret) && secret != r.lastCommit.secret { // rule: an old snapshot does not make a follower forget a rotation
 		return
@@ -128,8 +130,9 @@ func (t *Reign) LostAll() bool { return t.loss.lostAll }
 // Only the replica that led last can rule that out, since any other may have missed the rotation.
 func (t *Reign) SecretMayBeOld() bool { return t.loss.secretMayBeOld }
 
-// Outdated returns from when the state is, if the reign began with one that is known to lack later batches. Otherwise it returns the
-// zero time. For a state from a node the time is an estimate, which is too late by the time that the cluster has since had no leader.
+// Outdated returns from when the state is, if the reign began with one that is known to lack later batches. Otherwise
+// it returns the zero time. For a state from a node the time is an estimate, which is too late by the time that the
+// cluster has since had no leader.
 func (t *Reign) Outdated() time.Time { return t.loss.outdated }
 
 // dateOf returns when the last batch of the planned state was written. The lock is held.
@@ -147,8 +150,8 @@ type commitPoint struct {
 	secret string
 }
 
-// follows reports whether c can have come from an earlier point without a loss. Batch numbers go on from term to term, and a secret
-// changes only by a rotation.
+// follows reports whether c can have come from an earlier point without a loss. Batch numbers go on from term to term,
+// and a secret changes only by a rotation.
 func (c commitPoint) follows(earlier commitPoint) bool {
 	if c.term != earlier.term && c.number <= earlier.number { // rule: a batch number that goes back shows a loss
 		return false
@@ -156,8 +159,9 @@ func (c commitPoint) follows(earlier commitPoint) bool {
 	return c.secret == earlier.secret || rotatedLater(c.secret, earlier.secret)
 }
 
-// watchCommits notes what is committed in the term of a record, and warns if the cluster has gone on without batches that this replica
-// saw committed. Its leader may have taken the nodes for new, and then nobody else knows. The lock is held.
+// watchCommits notes what is committed in the term of a record, and warns if the cluster has gone on without batches
+// that this replica saw committed. Its leader may have taken the nodes for new, and then nobody else knows. The lock is
+// held.
 func (r *Replica) watchCommits(record Record) {
 	term := record.Last.Term
 	current := filter(r.links, func(l *link) bool {

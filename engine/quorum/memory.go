@@ -14,8 +14,8 @@ import (
 	"github.com/permitd/permitd/engine/internal/millis"
 )
 
-// Memory is a Node in the memory of this process. It keeps to the same rules as a Redis server and can be restarted like one.
-// Safe for concurrent use.
+// Memory is a Node in the memory of this process. It keeps to the same rules as a Redis server and can be restarted
+// like one. Safe for concurrent use.
 type Memory struct {
 	name string
 

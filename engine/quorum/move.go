@@ -11,11 +11,15 @@ import (
 // MoveConfig says what Move moves where.
 type MoveConfig struct {
 	// From is the cluster's list of nodes. A quorum must answer, under these names or under new ones in To.
-	From    []Node
-	To      []Node                        // To is its new list. All of these nodes must answer, and be unused or part of From.
-	Note    string                        // Note distinguishes To from other stores with the same node names, such as "(prefix b)".
-	Durable bool                          // Durable is as in Config.
-	Check   func(key, value string) error // Check is as in Config.
+	From []Node
+	// To is its new list. All of these nodes must answer, and be unused or part of From.
+	To []Node
+	// Note distinguishes To from other stores with the same node names, such as "(prefix b)".
+	Note string
+	// Durable is as in Config.
+	Durable bool
+	// Check is as in Config.
+	Check func(key, value string) error
 	// DryRun only finds out whether the move would be refused, and changes nothing. Servers may be running.
 	DryRun bool
 }
@@ -23,8 +27,8 @@ type MoveConfig struct {
 // ErrNoState is the error of a move from nodes that have nothing.
 var ErrNoState = errors.New("there is no data to move")
 
-// Move moves a cluster to another list of nodes, with its whole state and in its storage format. Replicas that use the old list
-// can never commit again. After an error or a kill, call it again: at no time can both lists serve.
+// Move moves a cluster to another list of nodes, with its whole state and in its storage format. Replicas that use the
+// old list can never commit again. After an error or a kill, call it again: at no time can both lists serve.
 //
 //  1. All nodes are labelled "moving", which locks every replica out.
 //  2. The newest state of the old nodes is copied to the new ones.
@@ -70,8 +74,8 @@ func Move(ctx context.Context, cfg MoveConfig) error {
 	return m.finish()
 }
 
-// CheckUnused returns why a move must not write to these nodes, none of which is an old one. It changes nothing. It is the dry run
-// for a store that cannot be read while its server runs.
+// CheckUnused returns why a move must not write to these nodes, none of which is an old one. It changes nothing. It is
+// the dry run for a store that cannot be read while its server runs.
 func CheckUnused(ctx context.Context, nodes []Node) (err error) {
 	if _, err := listName(nodes); err != nil {
 		return err
@@ -99,7 +103,8 @@ func (m *move) handedOver(source *member) bool {
 	return source.label() == m.moved || (source.label() == m.final && m.final.nodes != m.moved.nodes)
 }
 
-// shared says whether a new node is one of the old ones, under whichever address. Promises name a random replica, so they tell.
+// shared says whether a new node is one of the old ones, under whichever address. Promises name a random replica, so
+// they tell.
 func (m *move) shared(target *member) bool {
 	return target.record.Cluster != "" && slices.ContainsFunc(m.sources, func(source *member) bool {
 		return source.record.Cluster == target.record.Cluster && source.record.Promised == target.record.Promised

@@ -12,17 +12,20 @@ type Entry struct{ Key, Value string }
 
 // Keys of the state that every replica reads with a node's record.
 const (
-	// KeyLeader has what the leader says of itself: the term in which its reign began, its ID, the cluster's secret and Config.Announce.
+	// KeyLeader has what the leader says of itself: the term in which its reign began, its ID, the cluster's secret and
+	// Config.Announce.
 	KeyLeader = "leader"
-	// KeyLongest has the longest TTL in use, in milliseconds. The leader's state machine writes it. During a rest it also covers
-	// forgotten leases.
+	// KeyLongest has the longest TTL in use, in milliseconds. The leader's state machine writes it. During a rest it
+	// also covers forgotten leases.
 	KeyLongest = "longest"
 	KeySecret  = "secret" // KeySecret has Replica.Secret. It is not read with the record.
-	// KeyRests has the time before which nothing is granted, in milliseconds on the leader's clock. It is not read with the record.
+	// KeyRests has the time before which nothing is granted, in milliseconds on the leader's clock. It is not read with
+	// the record.
 	KeyRests = "rests"
 )
 
-// KeyFollowers lists the replicas that are connected to the leader, whose state machine writes it. A move or a restore deletes it.
+// KeyFollowers lists the replicas that are connected to the leader, whose state machine writes it. A move or a restore
+// deletes it.
 const KeyFollowers = "followers"
 
 // Last is the newest batch that a node has applied. Batches are ordered by term, then by number.
@@ -46,33 +49,55 @@ type Promise struct {
 // Cluster is the nodes that belong together, as the replicas are configured.
 type Cluster struct {
 	Name string // Name is made of the list of nodes, and is readable: "r1:6379 r2:6379 r3:6379".
-	// Durable is the operator's word that the nodes keep what they acknowledged when they restart, though they cannot report it.
+	// Durable is the operator's word that the nodes keep what they acknowledged when they restart, though they cannot
+	// report it.
 	Durable  bool
 	Formerly string // Formerly is an earlier name, or "". A node that has that name takes Name with the promise.
 }
 
 // Record is what a node keeps about itself.
 type Record struct {
-	Cluster   string        // Cluster names the cluster that the node belongs to. It is empty for an unused node.
-	Remembers bool          // Remembers says that nothing was lost since Last was written. A node that never had a state does not remember.
-	Promised  Promise       // Promised is the node's vote: who may write here.
-	Last      Last          // Last is the newest batch that the node has applied.
-	Parts     int           // Parts counts the parts of an unfinished reload, by which others see that the leader lives.
-	Leader    string        // Leader is the value of KeyLeader.
-	Longest   time.Duration // Longest is the value of KeyLongest.
-	Report    Report        // Report is what replicas have told the node since it lost data; see Reporter.
-	Time      time.Time     // Time is the node's clock.
-	Durable   bool          // Durable says that the node flushes every write to disk before it answers.
-	Alone     bool          // Alone says that no other replica can reach the node now, as with a file that this process has locked.
-	Full      bool          // Full says that the node is at its memory limit. It still takes writes, but the state should not grow.
-	LowMemory bool          // LowMemory says that the node is near that limit, and should not be sent what is dispensable.
-	Bulk      bool          // Bulk allows pages after the first, and parts of a reload, of up to 16 times MergeMax and PartMax.
-	Server    string        // Server is the same for nodes that one process serves. It is empty if unknown.
-	FailsOver bool          // FailsOver says that another server may take the node's place, with an older copy.
-	Original  bool          // Original says that the process which serves the node gave the promise itself, so this is no later copy. It is false if unknown.
-	HostsDown int           // HostsDown counts the failing hosts among those that say where the node is, such as Sentinels.
-	Unheard   string        // Unheard lists, for people, the hosts that have yet to confirm that this server is the node.
-	Warning   string        // Warning says, for people, what is wrong with the node although it works.
+	// Cluster names the cluster that the node belongs to. It is empty for an unused node.
+	Cluster string
+	// Remembers says that nothing was lost since Last was written. A node that never had a state does not remember.
+	Remembers bool
+	// Promised is the node's vote: who may write here.
+	Promised Promise
+	// Last is the newest batch that the node has applied.
+	Last Last
+	// Parts counts the parts of an unfinished reload, by which others see that the leader lives.
+	Parts int
+	// Leader is the value of KeyLeader.
+	Leader string
+	// Longest is the value of KeyLongest.
+	Longest time.Duration
+	// Report is what replicas have told the node since it lost data; see Reporter.
+	Report Report
+	// Time is the node's clock.
+	Time time.Time
+	// Durable says that the node flushes every write to disk before it answers.
+	Durable bool
+	// Alone says that no other replica can reach the node now, as with a file that this process has locked.
+	Alone bool
+	// Full says that the node is at its memory limit. It still takes writes, but the state should not grow.
+	Full bool
+	// LowMemory says that the node is near that limit, and should not be sent what is dispensable.
+	LowMemory bool
+	// Bulk allows pages after the first, and parts of a reload, of up to 16 times MergeMax and PartMax.
+	Bulk bool
+	// Server is the same for nodes that one process serves. It is empty if unknown.
+	Server string
+	// FailsOver says that another server may take the node's place, with an older copy.
+	FailsOver bool
+	// Original says that the process which serves the node gave the promise itself, so this is no later copy. It is
+	// false if unknown.
+	Original bool
+	// HostsDown counts the failing hosts among those that say where the node is, such as Sentinels.
+	HostsDown int
+	// Unheard lists, for people, the hosts that have yet to confirm that this server is the node.
+	Unheard string
+	// Warning says, for people, what is wrong with the node although it works.
+	Warning string
 }
 
 // Node is a passive store of the state: a Redis server, or a local file.
@@ -88,23 +113,25 @@ type Node interface {
 type Conn interface {
 	// Record reads the node's record.
 	Record(ctx context.Context) (Record, error)
-	// Promise has the node accept p alone from now on, and drops a half-done reload. ErrRefused if a promise of the same term or a
-	// later one was made before; the record tells which. The name of the cluster is written to a node that belongs to none or to c.Formerly,
-	// and ErrOtherCluster is the answer of one that belongs to another. A durable node that was restarted and
-	// remembered before goes on remembering.
+	// Promise has the node accept p alone from now on, and drops a half-done reload. ErrRefused if a promise of the
+	// same term or a later one was made before; the record tells which. The name of the cluster is written to a node
+	// that belongs to none or to c.Formerly, and ErrOtherCluster is the answer of one that belongs to another. A
+	// durable node that was restarted and remembered before goes on remembering.
 	Promise(ctx context.Context, p Promise, c Cluster) (Record, error)
 
-	// The calls below are refused with ErrRefused unless p is what the node promised last, in the same run of its process.
+	// The calls below are refused with ErrRefused unless p is what the node promised last, in the same run of its
+	// process.
 
-	// Read returns a page of the state; the first with cursor "", until next is "". remembers is as in Record. With check it
-	// returns no entries and only says whether the node remembers.
+	// Read returns a page of the state; the first with cursor "", until next is "". remembers is as in Record. With
+	// check it returns no entries and only says whether the node remembers.
 	Read(ctx context.Context, p Promise, cursor string, check bool) (page []Entry, next string, remembers bool, err error)
-	// Write applies a batch to the state, in which no key comes twice. ErrForgot unless the node remembers, ErrRefused unless its
-	// last batch is prev. On an error nothing or all of the batch is applied. A batch may be empty, and is rarely larger than
-	// MergeMax entries and PartMax bytes: only where the state machine made one such change. The slice is the caller's again when
-	// Write returns.
+	// Write applies a batch to the state, in which no key comes twice. ErrForgot unless the node remembers, ErrRefused
+	// unless its last batch is prev. On an error nothing or all of the batch is applied. A batch may be empty, and is
+	// rarely larger than MergeMax entries and PartMax bytes: only where the state machine made one such change. The
+	// slice is the caller's again when Write returns.
 	Write(ctx context.Context, p Promise, prev, last Last, batch []Entry) error
-	// Put adds part i (0, 1, …) of a reload, which is kept beside the state. It has at most MergeMax entries, but see Record.Bulk.
+	// Put adds part i (0, 1, …) of a reload, which is kept beside the state. It has at most MergeMax entries, but see
+	// Record.Bulk.
 	Put(ctx context.Context, p Promise, i int, entries []Entry) error
 	// End makes the reload of this many parts, one at least, the state, as of last. The node remembers from now on.
 	End(ctx context.Context, p Promise, parts int, last Last) error
@@ -123,7 +150,8 @@ var (
 	ErrRefused      = errors.New("the node voted for another replica")
 	ErrForgot       = errors.New("the node lost its data")
 	ErrOtherCluster = errors.New("the node belongs to another cluster, or to one with another list of nodes")
-	// ErrUnwritable means that a node answers but cannot write, as with a full disk. It counts as down until a write succeeds.
+	// ErrUnwritable means that a node answers but cannot write, as with a full disk. It counts as down until a write
+	// succeeds.
 	ErrUnwritable = errors.New("writes fail")
 	// ErrInvalidNode means that only a person can help, as with a missing right, eviction or an old version.
 	ErrInvalidNode = errors.New("the node cannot be used as it is configured")

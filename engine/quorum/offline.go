@@ -35,7 +35,8 @@ type Image struct {
 	State  map[string]string
 }
 
-// session is one run of Move or Restore. It takes nodes out of service by relabelling them, and uses the calls of an election.
+// session is one run of Move or Restore. It takes nodes out of service by relabelling them, and uses the calls of an
+// election.
 type session struct {
 	ctx     context.Context
 	durable bool
@@ -93,8 +94,8 @@ func (s *session) connect(nodes []Node) (reached []*member, missed error) {
 	return reached, missed
 }
 
-// relabel takes the members' promises in a new term and changes their labels, in order. It fails on a label that somebody else has
-// changed. Members may be the same node under two names.
+// relabel takes the members' promises in a new term and changes their labels, in order. It fails on a label that
+// somebody else has changed. Members may be the same node under two names.
 func (s *session) relabel(members []*member, to label) error {
 	s.promise.Term++
 	return s.join(members, to)
@@ -172,8 +173,8 @@ func (i Image) raise(key string, d time.Duration) {
 	}
 }
 
-// fill replaces the state of each member with that of the image, as a batch of the session's term. The leader's clock stands still
-// in between, so no lease ends early.
+// fill replaces the state of each member with that of the image, as a batch of the session's term. The leader's clock
+// stands still in between, so no lease ends early.
 func (s *session) fill(members []*member, image Image) error {
 	delete(image.State, KeyLeader) // the first server need not wait for it, or for its followers
 	delete(image.State, KeyFollowers)

@@ -17,25 +17,35 @@ import (
 
 // Config is what a Replica needs. Zero fields take the default that their comment names.
 type Config struct {
-	Nodes    []Node               // Nodes is required, and has an odd length.
-	ID       string               // ID names the replica. Default: a random text.
-	Announce string               // Announce says how others reach this replica. It is part of KeyLeader while this replica leads.
-	Lead     func(*Reign)         // Lead is required. It is called once for each reign of this replica, and returns soon after Reign.Done.
-	Durable  bool                 // Durable declares that the nodes keep what they acknowledged whatever happens to them, though they do not say so.
-	Now      func() time.Duration // Now is a clock that only grows and counts suspends. Default: CLOCK_BOOTTIME.
-	Log      *slog.Logger         // Log gets what operators should know. Default: it is discarded.
-	Hasty    bool                 // Hasty skips the second that a cold start waits for other replicas. It is for tests.
+	// Nodes is required, and has an odd length.
+	Nodes []Node
+	// ID names the replica. Default: a random text.
+	ID string
+	// Announce says how others reach this replica. It is part of KeyLeader while this replica leads.
+	Announce string
+	// Lead is required. It is called once for each reign of this replica, and returns soon after Reign.Done.
+	Lead func(*Reign)
+	// Durable declares that the nodes keep what they acknowledged whatever happens to them, though they do not say so.
+	Durable bool
+	// Now is a clock that only grows and counts suspends. Default: CLOCK_BOOTTIME.
+	Now func() time.Duration
+	// Log gets what operators should know. Default: it is discarded.
+	Log *slog.Logger
+	// Hasty skips the second that a cold start waits for other replicas. It is for tests.
+	Hasty bool
 
-	// RecoveryPauseMax bounds the pause after a cold start, which then sets no KeyIncomplete either: a lost lease that lasts longer can
-	// exceed its limit, and lost spending its budget. It does not shorten the pause of a restore, unless the nodes lose their data during
-	// that pause. nil: no bound.
+	// RecoveryPauseMax bounds the pause after a cold start, which then sets no KeyIncomplete either: a lost lease that
+	// lasts longer can exceed its limit, and lost spending its budget. It does not shorten the pause of a restore,
+	// unless the nodes lose their data during that pause. nil: no bound.
 	RecoveryPauseMax *time.Duration
-	// AnnounceFunc, if set, replaces Announce as a reign begins, when the nodes are connected. It must not block or call the Replica.
+	// AnnounceFunc, if set, replaces Announce as a reign begins, when the nodes are connected. It must not block or
+	// call the Replica.
 	AnnounceFunc func() string
 	// Check says whether an entry is readable. It is asked about states that have no valid checksum. nil: all are.
 	Check func(key, value string) error
-	// Seed returns the first state of a new cluster, with times on a clock that is 0 when it returns. The elected replica calls
-	// it when no node has a state; each node takes all of it or nothing. An error stops the replica. nil: an empty state.
+	// Seed returns the first state of a new cluster, with times on a clock that is 0 when it returns. The elected
+	// replica calls it when no node has a state; each node takes all of it or nothing. An error stops the replica. nil:
+	// an empty state.
 	Seed func(context.Context) (map[string]string, error)
 }
 
@@ -56,8 +66,10 @@ type NodeStatus struct {
 	Behind  int           // Behind counts the batches that the node has not acknowledged. Only the leader knows it.
 	Latency time.Duration // Latency is how long the last answer took.
 
-	ClockOffset time.Duration // ClockOffset is how far its clock is from the median of the nodes that answer.
-	HostsDown   int           // HostsDown counts its Sentinels or listed cluster members that failed when they were last asked.
+	// ClockOffset is how far its clock is from the median of the nodes that answer.
+	ClockOffset time.Duration
+	// HostsDown counts its Sentinels or listed cluster members that failed when they were last asked.
+	HostsDown int
 }
 
 const (
@@ -93,25 +105,43 @@ type Replica struct {
 	history *history      // history is the state of this replica's last reign. It is kept when the reign ends.
 	givenUp []string      // givenUp names the nodes that an operator has declared lost; see Recover.
 
-	highestTerm int64         // highestTerm is the largest term in which any node was seen to vote.
-	newest      Last          // newest is the newest batch that any node has shown.
-	newestAt    time.Time     // newestAt is when that batch was first seen.
-	lastCommit  commitPoint   // lastCommit is the last that this replica has seen; see watchCommits.
-	longest     time.Duration // longest is the longest TTL in the newest state that this replica has seen; see witness.
-	sawState    bool          // sawState says that the nodes have had a state. A first start that no node has taken does not count.
-	failedTerms int           // failedTerms counts the terms seen since newest. Elections back off by it.
-	progressAt  time.Time     // progressAt is when a node last showed a new batch.
+	// highestTerm is the largest term in which any node was seen to vote.
+	highestTerm int64
+	// newest is the newest batch that any node has shown.
+	newest Last
+	// newestAt is when that batch was first seen.
+	newestAt time.Time
+	// lastCommit is the last that this replica has seen; see watchCommits.
+	lastCommit commitPoint
+	// longest is the longest TTL in the newest state that this replica has seen; see witness.
+	longest time.Duration
+	// sawState says that the nodes have had a state. A first start that no node has taken does not count.
+	sawState bool
+	// failedTerms counts the terms seen since newest. Elections back off by it.
+	failedTerms int
+	// progressAt is when a node last showed a new batch.
+	progressAt time.Time
 
-	campaignTerm   int64     // campaignTerm is the term of this replica's last election.
-	campaignedAt   time.Time // campaignedAt is when that election began.
-	blockedAt      time.Time // blockedAt is when a poll last showed too few nodes for an election.
-	confirmedTerm  int64     // confirmedTerm is the last term in which this replica asked its voters to confirm their votes.
-	reading        Promise   // reading is the vote under which an election is reading the state, or zero.
-	challengedTerm int64     // challengedTerm is the term in which this replica replaced an unreachable leader. It is 0 if it may do so.
-	jitter         float64   // jitter randomises the election timeout. It is drawn anew for each election.
-	fastPollsSince time.Time // fastPollsSince is when there was last a sign that the leader changes; see Hurry.
-	suspect        string    // suspect is the ID of a leader whose port was closed; see Suspect.
-	suspectedAt    time.Time // suspectedAt is when that was.
+	// campaignTerm is the term of this replica's last election.
+	campaignTerm int64
+	// campaignedAt is when that election began.
+	campaignedAt time.Time
+	// blockedAt is when a poll last showed too few nodes for an election.
+	blockedAt time.Time
+	// confirmedTerm is the last term in which this replica asked its voters to confirm their votes.
+	confirmedTerm int64
+	// reading is the vote under which an election is reading the state, or zero.
+	reading Promise
+	// challengedTerm is the term in which this replica replaced an unreachable leader. It is 0 if it may do so.
+	challengedTerm int64
+	// jitter randomises the election timeout. It is drawn anew for each election.
+	jitter float64
+	// fastPollsSince is when there was last a sign that the leader changes; see Hurry.
+	fastPollsSince time.Time
+	// suspect is the ID of a leader whose port was closed; see Suspect.
+	suspect string
+	// suspectedAt is when that was.
+	suspectedAt time.Time
 }
 
 // Open starts a replica. It fails on a configuration that cannot work, but does not wait for the nodes: see Ready.
@@ -193,16 +223,16 @@ func (r *Replica) awaitLaggards(t *Reign) {
 	r.wait(context.Background(), laggardsTimeout, func() bool { return r.count(lags) == 0 })
 }
 
-// Leader is the replica that a quorum of the nodes names, as long as it writes, and a channel that is closed when that changes. It may
-// be up to 250 ms old; this replica knows at once when it leads itself.
+// Leader is the replica that a quorum of the nodes names, as long as it writes, and a channel that is closed when that
+// changes. It may be up to 250 ms old; this replica knows at once when it leads itself.
 func (r *Replica) Leader() (Leader, <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.leader, r.changed
 }
 
-// Secret is a random text that all replicas of a cluster know and nobody else, for signatures. It stands on the nodes. "" until a
-// leader was seen.
+// Secret is a random text that all replicas of a cluster know and nobody else, for signatures. It stands on the nodes.
+// "" until a leader was seen.
 func (r *Replica) Secret() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -230,8 +260,8 @@ func (r *Replica) updateLeader() {
 	r.changed = make(chan struct{})
 }
 
-// named returns the leader that a quorum of the nodes names, and the cluster's secret, which stands beside it. ok is false while they do not
-// agree, as when one has just changed.
+// named returns the leader that a quorum of the nodes names, and the cluster's secret, which stands beside it. ok is
+// false while they do not agree, as when one has just changed.
 func (r *Replica) named() (leader Leader, secret string, ok bool) {
 	up := 0
 	names := map[string]int{}
@@ -289,8 +319,8 @@ func (r *Replica) Nodes() []NodeStatus {
 	return nodes
 }
 
-// Ready returns nil once a leader is known. Otherwise the error tells why none is, with what each node suffers from: at the end of
-// ctx, or at once if so many nodes need a person that there is no hope.
+// Ready returns nil once a leader is known. Otherwise the error tells why none is, with what each node suffers from: at
+// the end of ctx, or at once if so many nodes need a person that there is no hope.
 func (r *Replica) Ready(ctx context.Context) error {
 	poll := time.NewTicker(pollEvery)
 	defer poll.Stop()
@@ -339,10 +369,10 @@ func (r *Replica) trouble() (hopeless bool, err error) {
 	return unusable > len(r.links)-r.quorum, fmt.Errorf("no leader, %d of %d nodes are needed: %s", r.quorum, len(r.links), strings.Join(reasons, "; "))
 }
 
-// Recover gives up nodes that are lost for good, by name, so that a cold start may do without them: what only they remember is gone.
-// The other replicas learn of it through the nodes, so it does not matter on which replica it is called.
-// It returns when there is a leader, or at the end of ctx with the reason why there is none. The nodes are needed again four seconds
-// later at most.
+// Recover gives up nodes that are lost for good, by name, so that a cold start may do without them: what only they
+// remember is gone. The other replicas learn of it through the nodes, so it does not matter on which replica it is
+// called. It returns when there is a leader, or at the end of ctx with the reason why there is none. The nodes are
+// needed again four seconds later at most.
 func (r *Replica) Recover(ctx context.Context, without []string) error {
 	give := func(up []string) {
 		r.mu.Lock()

@@ -13,13 +13,15 @@ import (
 )
 
 const (
-	// heartbeatEvery is how long a leader may have nothing to write before it writes an empty batch. With tickEvery, that makes 500 ms.
+	// heartbeatEvery is how long a leader may have nothing to write before it writes an empty batch. With tickEvery,
+	// that makes 500 ms.
 	heartbeatEvery = 400 * time.Millisecond
 	// commitTimeout is how long a leader goes on without a commit before it steps down.
 	commitTimeout = 2 * time.Second
 )
 
-// Reign is the time for which this replica leads. It goes on in a new term when a lost node comes back. Safe for concurrent use.
+// Reign is the time for which this replica leads. It goes on in a new term when a lost node comes back. Safe for
+// concurrent use.
 type Reign struct {
 	r        *Replica          // r is the replica that leads.
 	begin    int64             // begin is the term in which the reign began.
@@ -73,15 +75,15 @@ func (t *Reign) Time() time.Time {
 	return clocks[len(clocks)/2]
 }
 
-// Why says what the election was for: the leader before had stopped (handover), it was silent or unreachable, or the nodes had lost
-// their state or never had one (cold_start).
+// Why says what the election was for: the leader before had stopped (handover), it was silent or unreachable, or the
+// nodes had lost their state or never had one (cold_start).
 func (t *Reign) Why() string { return t.why }
 
 // State is the state as the reign began. It belongs to the caller.
 func (t *Reign) State() map[string]string { return t.state }
 
-// RestsUntil is the time on the leader's clock before which nothing may be granted, because leases may have been forgotten;
-// 0 if there is no such time.
+// RestsUntil is the time on the leader's clock before which nothing may be granted, because leases may have been
+// forgotten; 0 if there is no such time.
 func (t *Reign) RestsUntil() time.Duration {
 	t.r.mu.Lock()
 	defer t.r.mu.Unlock()
@@ -96,8 +98,8 @@ func (t *Reign) EndRest() {
 	t.write([]Entry{{KeyRests, ""}}, nil)
 }
 
-// ReplaceSecret stores another Replica.Secret, a word without spaces, and ends the reign: replicas learn a secret with their leader.
-// It returns when the reign is over, and reports whether the secret is known to be committed.
+// ReplaceSecret stores another Replica.Secret, a word without spaces, and ends the reign: replicas learn a secret with
+// their leader. It returns when the reign is over, and reports whether the secret is known to be committed.
 func (t *Reign) ReplaceSecret(secret string) (committed bool) {
 	t.Write([]Entry{{KeySecret, secret}}, func() {
 		t.r.mu.Lock()
@@ -110,7 +112,8 @@ func (t *Reign) ReplaceSecret(secret string) (committed bool) {
 	return committed
 }
 
-// Full reports that there is no quorum without nodes that are at their memory limit. Writes work, but the state should not grow.
+// Full reports that there is no quorum without nodes that are at their memory limit. Writes work, but the state should
+// not grow.
 func (t *Reign) Full() bool {
 	r := t.r
 	r.mu.Lock()
@@ -132,9 +135,10 @@ func (t *Reign) Clock() time.Duration { return t.r.cfg.Now() + t.ahead }
 // Done is closed when the reign is over. No committed function is called after that.
 func (t *Reign) Done() <-chan struct{} { return t.done }
 
-// Write sends a batch to the nodes; an empty one counts too. It never blocks. committed, if not nil, is called once a quorum has
-// the batch, in the order of the writes and one at a time; it must not block, and may call Write. The batch must not be changed
-// any more. All of it becomes part of the state, or nothing. After the end of the reign Write does nothing.
+// Write sends a batch to the nodes; an empty one counts too. It never blocks. committed, if not nil, is called once a
+// quorum has the batch, in the order of the writes and one at a time; it must not block, and may call Write. The batch
+// must not be changed any more. All of it becomes part of the state, or nothing. After the end of the reign Write does
+// nothing.
 func (t *Reign) Write(batch []Entry, committed func()) {
 	t.r.mu.Lock()
 	defer t.r.mu.Unlock()
@@ -237,8 +241,8 @@ func (r *Replica) heartbeatOrStepDown() {
 	}
 }
 
-// becomeLeader writes the first batch of a new term, on the state that the history has. It continues the reign of this replica, or
-// begins one whose clock is so far ahead of Config.Now. The lock is held.
+// becomeLeader writes the first batch of a new term, on the state that the history has. It continues the reign of this
+// replica, or begins one whose clock is so far ahead of Config.Now. The lock is held.
 func (r *Replica) becomeLeader(p Promise, plan election.Plan, ahead time.Duration) {
 	if t := r.reign; t != nil {
 		t.beginTerm(p, nil, nil)
@@ -321,8 +325,8 @@ func (t *Reign) lead() {
 	})
 }
 
-// rests returns until when nothing may be granted: for the planned pause from clock on, or longer if the state says so. It returns 0
-// if grants may begin now.
+// rests returns until when nothing may be granted: for the planned pause from clock on, or longer if the state says so.
+// It returns 0 if grants may begin now.
 func (r *Replica) rests(clock time.Duration, plan election.Plan) time.Duration {
 	until := max(millis.Parse(r.history.state[KeyRests]), clock+plan.Pause)
 	if plan.Lost { // rule: a damaged end of the pause does not stop grants for years

@@ -6,11 +6,12 @@ import (
 	"strings"
 )
 
-// When Sentinels or the members of a Redis cluster are replaced, the old names of the nodes stop answering. A move can then reach the
-// same nodes under their new names. It must never take a copy for them: the old list would not be locked out, and both would grant.
+// When Sentinels or the members of a Redis cluster are replaced, the old names of the nodes stop answering. A move can
+// then reach the same nodes under their new names. It must never take a copy for them: the old list would not be locked
+// out, and both would grant.
 
-// renamedMark ends the status of an old node that a move reached under a new name. The other new nodes have the same label without
-// it, and the copy that they get goes stale if the move is taken back.
+// renamedMark ends the status of an old node that a move reached under a new name. The other new nodes have the same
+// label without it, and the copy that they get goes stale if the move is taken back.
 const renamedMark = ", under a new name"
 
 func (m *move) renaming() label {
@@ -76,7 +77,8 @@ func (m *move) claimsOld(target *member) bool {
 	return m.finishing(target)
 }
 
-// finishing reports whether a target has its new label while another still waits for that. The old list is locked out by then.
+// finishing reports whether a target has its new label while another still waits for that. The old list is locked out
+// by then.
 func (m *move) finishing(target *member) bool {
 	return target.label().nodes == m.final.nodes && slices.ContainsFunc(m.targets, func(other *member) bool {
 		l := other.label()
@@ -84,8 +86,8 @@ func (m *move) finishing(target *member) bool {
 	})
 }
 
-// doubt says why a target that claims to be an old node may be something else, or "". located says that an old node which does not
-// answer has the target's location.
+// doubt says why a target that claims to be an old node may be something else, or "". located says that an old node
+// which does not answer has the target's location.
 func (m *move) doubt(target *member, located bool) string {
 	l := target.label()
 	switch {

@@ -10,31 +10,34 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
-// Say a leader has granted a lease of an hour, and then restarts together with nodes that keep nothing. To the restarted replica the
-// cluster looks new. Only a follower knows better, and it may lose the election. So each replica leaves what it has seen on every node
-// that has lost data, and whoever wins a cold start reads it there.
+// Say a leader has granted a lease of an hour, and then restarts together with nodes that keep nothing. To the
+// restarted replica the cluster looks new. Only a follower knows better, and it may lose the election. So each replica
+// leaves what it has seen on every node that has lost data, and whoever wins a cold start reads it there.
 
-// givenUpLasts is how long Report.GivenUp counts unless it is repeated. A command that failed, or that comes back with a snapshot of
-// the node, must not give up a node in a later loss.
+// givenUpLasts is how long Report.GivenUp counts unless it is repeated. A command that failed, or that comes back with
+// a snapshot of the node, must not give up a node in a later loss.
 const givenUpLasts = 4 * time.Second
 
 // Report is what replicas have told a node that does not remember. The zero value says nothing.
 type Report struct {
-	Seen    bool          // Seen says that the cluster has had a state, so this is no first start.
-	Longest time.Duration // Longest is the longest TTL in the newest state that a replica has seen, in whole milliseconds.
-	Term    int64         // Term is that of a state which a former or present leader offers from its memory, or 0.
+	// Seen says that the cluster has had a state, so this is no first start.
+	Seen bool
+	// Longest is the longest TTL in the newest state that a replica has seen, in whole milliseconds.
+	Longest time.Duration
+	// Term is that of a state which a former or present leader offers from its memory, or 0.
+	Term int64
 
 	GivenUp   string // GivenUp has the names that Replica.Recover was called with, one on each line.
 	GivenUpAt int64  // GivenUpAt is when that call was last known to wait, in Unix seconds on the node's clock.
 }
 
-// Reporter is a Conn whose node keeps reports. On a node that several replicas share and that is no Reporter, a cold start knows only
-// what the candidate itself has seen.
+// Reporter is a Conn whose node keeps reports. On a node that several replicas share and that is no Reporter, a cold
+// start knows only what the candidate itself has seen.
 type Reporter interface {
-	// Report raises each field of Record.Report to that of report. It needs no promise, and changes neither promise nor state. A node
-	// ignores it if it remembers, or would remember after a promise with this Cluster.Durable.
-	// GivenUp and GivenUpAt are replaced instead, unless GivenUp is empty. If a node drops those two, Recover acts on one replica only.
-	// A report lasts until the end of a reload.
+	// Report raises each field of Record.Report to that of report. It needs no promise, and changes neither promise nor
+	// state. A node ignores it if it remembers, or would remember after a promise with this Cluster.Durable. GivenUp
+	// and GivenUpAt are replaced instead, unless GivenUp is empty. If a node drops those two, Recover acts on one
+	// replica only. A report lasts until the end of a reload.
 	Report(ctx context.Context, report Report, durable bool) error
 }
 
@@ -66,10 +69,11 @@ func (l *link) givenUp() bool {
 	return slices.Contains(l.r.givenUp, l.status.Name) || slices.ContainsFunc(l.r.links, saysSo)
 }
 
-// witness notes what a node's record says about the state, which this replica may have to report later. The lock is held.
+// witness notes what a node's record says about the state, which this replica may have to report later. The lock is
+// held.
 //
-// Terms can repeat after all was lost, so a state that looks older may be the current one, and one that looks newer may be an old
-// snapshot. Only a new batch in a healthy cluster proves that the longest TTL has become shorter.
+// Terms can repeat after all was lost, so a state that looks older may be the current one, and one that looks newer may
+// be an old snapshot. Only a new batch in a healthy cluster proves that the longest TTL has become shorter.
 func (r *Replica) witness(record Record) {
 	heldNewest := r.snapshot().HoldsNewest()
 	newer := record.Last.Compare(r.newest) > 0

@@ -14,18 +14,24 @@ import (
 
 // RestoreConfig says what Restore puts where.
 type RestoreConfig struct {
-	Nodes []Node // Nodes must all answer.
+	// Nodes must all answer.
+	Nodes []Node
 	// Backup is the state to restore. Restore changes it. Default: the best state that Nodes have.
-	Backup  *Image
-	Salvage bool                                        // Salvage takes the entries that pass Check if there is no sound state.
-	Wait    func(state map[string]string) time.Duration // Wait returns for how long nothing is granted. It is required.
+	Backup *Image
+	// Salvage takes the entries that pass Check if there is no sound state.
+	Salvage bool
+	// Wait returns for how long nothing is granted. It is required.
+	Wait func(state map[string]string) time.Duration
 	// Longest is the longest TTL in a store that Nodes replace. Wait sees it, and that of Nodes, in KeyLongest.
 	Longest time.Duration
-	Durable bool                          // Durable is as in Config.
-	Check   func(key, value string) error // Check is as in Config, but required.
+	// Durable is as in Config.
+	Durable bool
+	// Check is as in Config, but required.
+	Check func(key, value string) error
 
-	// Adopt is asked, before any change, when Nodes have the data of one other list of so many nodes: snapshots at new addresses, or
-	// survivors of a lost cluster. With a Backup, that list must be the backup's. Its error ends the restore. nil: such nodes are refused.
+	// Adopt is asked, before any change, when Nodes have the data of one other list of so many nodes: snapshots at new
+	// addresses, or survivors of a lost cluster. With a Backup, that list must be the backup's. Its error ends the
+	// restore. nil: such nodes are refused.
 	Adopt func(former string, nodes int) error
 }
 
@@ -39,8 +45,8 @@ type Restored struct {
 // ErrInUse is the error of a restore on nodes that a leader writes to.
 var ErrInUse = errors.New("a server is using these nodes: stop all servers first")
 
-// Restore puts a state into service that may lack leases, with a pause in which these end. It replaces what the nodes have.
-// Replicas are locked out meanwhile; after an error or a kill, call it again.
+// Restore puts a state into service that may lack leases, with a pause in which these end. It replaces what the nodes
+// have. Replicas are locked out meanwhile; after an error or a kill, call it again.
 func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 	list, err := listName(cfg.Nodes)
 	if err != nil {
@@ -126,8 +132,8 @@ func (cfg RestoreConfig) choose(images []Image) (image Image, salvaged bool, err
 	return image, salvaged, nil
 }
 
-// checkStopped refuses nodes on which a leader's heartbeat shows, and those that belong neither to the list former nor to an
-// interrupted restore on list.
+// checkStopped refuses nodes on which a leader's heartbeat shows, and those that belong neither to the list former nor
+// to an interrupted restore on list.
 func (s *session) checkStopped(members []*member, list, former string) error {
 	if slices.ContainsFunc(members, func(m *member) bool { return m.record.Leader != "" && !m.record.Alone }) {
 		select {

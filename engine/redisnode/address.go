@@ -44,7 +44,8 @@ var (
 	socketURLs  = regexp.MustCompile(`^([^/?#]*@)?/[^?#;,"\s]+(\?db=\d+)?$`)
 )
 
-// parseAddress reads an address with its options. Its error names an unknown option only where that cannot be part of a password.
+// parseAddress reads an address with its options. Its error names an unknown option only where that cannot be part of a
+// password.
 func parseAddress(text string) (address, error) {
 	base, query, hasQuery := strings.Cut(text, "?")
 	a, err := parseLocation(base)
@@ -63,7 +64,8 @@ func parseAddress(text string) (address, error) {
 			}
 		case slices.Contains(a.knownOptions(), name), mayBePassword, !optionNames.MatchString(name):
 			others = append(others, option)
-			mayBePassword = mayBePassword || (name != "db" && name != "sentinel_username") // A password may go on after an &.
+			// A password may go on after an &.
+			mayBePassword = mayBePassword || (name != "db" && name != "sentinel_username")
 		default:
 			return a, fmt.Errorf("invalid Redis address: unknown option %s (known: %s)", name, strings.Join(a.knownOptions(), ", "))
 		}
@@ -85,8 +87,8 @@ func (a *address) knownOptions() []string {
 	return []string{"skip_verify"}
 }
 
-// parseLocation reads an address without skip_verify. It shows no part of the text in its error: in a malformed address any part may be
-// the password.
+// parseLocation reads an address without skip_verify. It shows no part of the text in its error: in a malformed address
+// any part may be the password.
 func parseLocation(text string) (a address, _ error) {
 	scheme, rest, ok := strings.Cut(text, "://")
 	if !ok {
@@ -132,7 +134,8 @@ func (a *address) addHost(text string) bool {
 	return true
 }
 
-// parseGroup reads what follows the scheme of Sentinels or a cluster. Commas separate nodes, so + separates these hosts.
+// parseGroup reads what follows the scheme of Sentinels or a cluster. Commas separate nodes, so + separates these
+// hosts.
 func (a *address) parseGroup(scheme, text string) bool {
 	rest, query, _ := strings.Cut(text, "?")
 	authority, path, _ := strings.Cut(rest, "/")

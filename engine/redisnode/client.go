@@ -10,8 +10,9 @@ import (
 	"github.com/redis/go-redis/v9/maintnotifications"
 )
 
-// NewClient returns a plain client with the node's address, credentials and certificates, for keys that are not part of the
-// state, such as those of an earlier storage format. Commands time out after 30 s and are not retried. The caller closes it.
+// NewClient returns a plain client with the node's address, credentials and certificates, for keys that are not part of
+// the state, such as those of an earlier storage format. Commands time out after 30 s and are not retried. The caller
+// closes it.
 func (n *Node) NewClient() *redis.Client {
 	o := options(n.hosts[0], n.login, n.db)
 	o.PoolSize = 2 // after as many failed dials, go-redis keeps dialling in the background

@@ -14,10 +14,12 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// memberMax is how long a lookup waits for the members of a cluster. It waits for all, because the fastest may be a foreign one.
+// memberMax is how long a lookup waits for the members of a cluster. It waits for all, because the fastest may be a
+// foreign one.
 const memberMax = time.Second
 
-// askMember reads a key, which needs no further permission: the member has it, or says who does. CLUSTER NODES is optional.
+// askMember reads a key, which needs no further permission: the member has it, or says who does. CLUSTER NODES is
+// optional.
 func (n *Node) askMember(ctx context.Context, host string) (a answer) {
 	var nodes string
 	err := n.query(ctx, host, n.login, func(c *redis.Client) error {
@@ -52,8 +54,8 @@ func (n *Node) askMember(ctx context.Context, host string) (a answer) {
 	return a
 }
 
-// slotOwner returns the master on which the answers of the listed members agree, and remembers its cluster. A listed address may have
-// been given to another Redis cluster, which would be a second store.
+// slotOwner returns the master on which the answers of the listed members agree, and remembers its cluster. A listed
+// address may have been given to another Redis cluster, which would be a second store.
 func (n *Node) slotOwner(ctx context.Context, all []answer) (string, error) {
 	answers := slices.DeleteFunc(slices.Clone(all), func(a answer) bool { return a.err != nil })
 	if len(answers) == 0 {
@@ -79,8 +81,9 @@ func (n *Node) slotOwner(ctx context.Context, all []answer) (string, error) {
 	return master, nil
 }
 
-// sameServer returns an address of the one server that the answers name in different ways, such as by name and by IP, or "" if they
-// name several. An address that does not answer is left out only if all answers are known to come from one cluster.
+// sameServer returns an address of the one server that the answers name in different ways, such as by name and by IP,
+// or "" if they name several. An address that does not answer is left out only if all answers are known to come from
+// one cluster.
 func (n *Node) sameServer(ctx context.Context, answers []answer, oneCluster bool) (master string) {
 	var addrs []string
 	for _, a := range answers {
@@ -120,8 +123,9 @@ func (n *Node) clusterIDs() []string {
 	return ids
 }
 
-// otherCluster reports whether the ids in a member's answer have nothing in common with the known ones. It is false if either list is nil.
-// A member that was moved to another cluster keeps its own id, so that id is ignored, except in clusters too small to judge without it.
+// otherCluster reports whether the ids in a member's answer have nothing in common with the known ones. It is false if
+// either list is nil. A member that was moved to another cluster keeps its own id, so that id is ignored, except in
+// clusters too small to judge without it.
 func otherCluster(ids, known []string) bool {
 	if len(ids) > 1 && len(known) > 2 {
 		ids = ids[1:]

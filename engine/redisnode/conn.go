@@ -187,7 +187,8 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 	return record, c.stillMaster(ctx)
 }
 
-// keepsData says whether the node keeps its data in a restart. What the operator declares does not hold if a replica may take its place.
+// keepsData says whether the node keeps its data in a restart. What the operator declares does not hold if a replica
+// may take its place.
 func (c *conn) keepsData(declared bool) bool { return c.durable || (declared && !c.replicated) }
 
 // Report implements quorum.Reporter.
@@ -305,11 +306,12 @@ func (c *conn) Read(ctx context.Context, p quorum.Promise, cursor string, check 
 	return page, next, remembers, nil
 }
 
-// smallEntryMax is the average size in bytes up to which a full page is not too large. A page is a random sample of the hash, so the
-// next one is much like it.
+// smallEntryMax is the average size in bytes up to which a full page is not too large. A page is a random sample of the
+// hash, so the next one is much like it.
 const smallEntryMax = quorum.PartMax / quorum.MergeMax
 
-// scan reads a page of small entries, several times faster than a script can. A promise that holds afterwards held meanwhile.
+// scan reads a page of small entries, several times faster than a script can. A promise that holds afterwards held
+// meanwhile.
 func (c *conn) scan(ctx context.Context, p quorum.Promise, cursor string) (fields []string, next string, remembers bool, err error) {
 	defer c.closeAfter(ctx)()
 	at, err := strconv.ParseUint(cursor, 10, 64)

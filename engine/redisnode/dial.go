@@ -64,8 +64,9 @@ func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return secure, nil
 }
 
-// verify accepts a certificate for the host that was dialled, or for any host in the node's address. Sentinels and members of a cluster
-// often announce an IP address that no certificate covers. crypto/tls ensures that chain is not empty.
+// verify accepts a certificate for the host that was dialled, or for any host in the node's address. Sentinels and
+// members of a cluster often announce an IP address that no certificate covers. crypto/tls ensures that chain is not
+// empty.
 func (n *Node) verify(chain []*x509.Certificate, host string) error {
 	options := x509.VerifyOptions{DNSName: cmp.Or(host, "localhost"), Roots: n.roots.Load(), Intermediates: x509.NewCertPool()}
 	for _, cert := range chain[1:] {
@@ -99,7 +100,8 @@ func (n *Node) readRoots() error {
 	return nil
 }
 
-// certificate reads the client certificate for each connection, so that it can be renewed. It is empty if none is configured.
+// certificate reads the client certificate for each connection, so that it can be renewed. It is empty if none is
+// configured.
 func (n *Node) certificate() (*tls.Certificate, error) {
 	if n.cert == "" && n.key == "" {
 		return &tls.Certificate{}, nil
@@ -129,8 +131,8 @@ func readPEM(path string) ([]byte, error) {
 	return pem, err
 }
 
-// explain adds the likely cause to an error of a new connection. In TLS 1.3 a client learns only after the handshake that it was
-// rejected, and often by no more than a reset.
+// explain adds the likely cause to an error of a new connection. In TLS 1.3 a client learns only after the handshake
+// that it was rejected, and often by no more than a reset.
 func (d *dialer) explain(err error) error {
 	if _, unknown := errors.AsType[*tls.CertificateVerificationError](err); unknown {
 		if d.rootsErr != nil {

@@ -34,7 +34,8 @@ type answer struct {
 	err error
 }
 
-// askAll asks hosts at once, and returns their answers sorted by host. It stops waiting after limit, or when enough, which may be nil, says so.
+// askAll asks hosts at once, and returns their answers sorted by host. It stops waiting after limit, or when enough,
+// which may be nil, says so.
 func askAll(ctx context.Context, limit time.Duration, hosts []string, askHost func(context.Context, string) answer, enough func([]answer) bool) (answers []answer) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
@@ -59,8 +60,8 @@ func askAll(ctx context.Context, limit time.Duration, hosts []string, askHost fu
 	return answers
 }
 
-// lookup returns the server's present address. A member of a cluster refuses to answer when it is cut off, so one answer is enough.
-// A Sentinel does not, so more than half must agree.
+// lookup returns the server's present address. A member of a cluster refuses to answer when it is cut off, so one
+// answer is enough. A Sentinel does not, so more than half must agree.
 func (n *Node) lookup(ctx context.Context) (string, error) {
 	switch n.mode {
 	case standalone:
@@ -88,7 +89,8 @@ func namedBy(needed int, answers []answer) string {
 	return ""
 }
 
-// lookupError explains a lookup that needed more answers. It is a quorum.ErrInvalidNode if too few hosts can ever answer.
+// lookupError explains a lookup that needed more answers. It is a quorum.ErrInvalidNode if too few hosts can ever
+// answer.
 func lookupError(failure string, needed int, answers []answer) error {
 	usable := len(answers)
 	for _, a := range answers {
@@ -167,8 +169,8 @@ func (n *Node) query(ctx context.Context, host string, as login, do func(*redis.
 	return d.explain(do(client))
 }
 
-// stillMaster asks the Sentinels again. A master that they have replaced takes writes until one of them reaches it, and must not vote
-// beside its successor.
+// stillMaster asks the Sentinels again. A master that they have replaced takes writes until one of them reaches it, and
+// must not vote beside its successor.
 func (c *conn) stillMaster(ctx context.Context) error {
 	if c.node.mode != sentinel {
 		return nil
@@ -196,10 +198,11 @@ type survey struct {
 	warning string
 }
 
-// watchHosts warns of Sentinels and members that fail. An open connection does not need them, so nobody would notice before the next one.
+// watchHosts warns of Sentinels and members that fail. An open connection does not need them, so nobody would notice
+// before the next one.
 //
-// Members that disagree end the connection, which may have been made while only a foreign member answered. Once all members have
-// agreed, the connection is known to be right, and a disagreement is only a warning.
+// Members that disagree end the connection, which may have been made while only a foreign member answered. Once all
+// members have agreed, the connection is known to be right, and a disagreement is only a warning.
 func (c *conn) watchHosts(ctx context.Context) {
 	n := c.node
 	ids := c.node.clusterIDs()

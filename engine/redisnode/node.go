@@ -1,7 +1,7 @@
 // Package redisnode keeps the state on a Redis server: a quorum.Node.
 //
-// The hash PREFIX:state has the state and the node's record, PREFIX:reload a reload that is not complete yet. Fields of the
-// record begin with a dot; keys of the state must not. All changes are made by the scripts beside this file:
+// The hash PREFIX:state has the state and the node's record, PREFIX:reload a reload that is not complete yet. Fields of
+// the record begin with a dot; keys of the state must not. All changes are made by the scripts beside this file:
 //
 //	.promised  term, run of the server and replica: who may write here, and when that was promised
 //	.last      term, number and clock of the last batch applied
@@ -9,10 +9,11 @@
 //	.durable   1 if every write was on disk before it was answered
 //	.cluster   the cluster that the node belongs to
 //
-// In cluster mode the keys are PREFIX:{TAG}:state and PREFIX:{TAG}:reload. After a failover or a moved slot another process has them,
-// so the run in .promised differs and the node counts as one that lost data.
+// In cluster mode the keys are PREFIX:{TAG}:state and PREFIX:{TAG}:reload. After a failover or a moved slot another
+// process has them, so the run in .promised differs and the node counts as one that lost data.
 //
-// The scripts also write at maxmemory, since elections and releases must go on. It is the leader that stops the state from growing.
+// The scripts also write at maxmemory, since elections and releases must go on. It is the leader that stops the state
+// from growing.
 package redisnode
 
 import (
@@ -30,8 +31,8 @@ import (
 
 // Config is what a Node needs. Zero fields take the default that their comment names.
 type Config struct {
-	// Addr is required, in one of these forms. rediss is for TLS; valkey and valkeys mean the same. The default port is 6379, and
-	// 26379 for a Sentinel. The default hash tag is "permitd".
+	// Addr is required, in one of these forms. rediss is for TLS; valkey and valkeys mean the same. The default port is
+	// 6379, and 26379 for a Sentinel. The default hash tag is "permitd".
 	//
 	//	host:port
 	//	redis://[[user]:password@]host[:port][/database]
@@ -43,11 +44,11 @@ type Config struct {
 	Addr string
 	// Prefix begins all keys. It has 1 to 64 characters of A-Z a-z 0-9 . _ -. Default: "permitd".
 	Prefix string
-	// CA is a file of PEM certificates that may sign the server's, for rediss://. It is read for each connection. Default: the system's
-	// certificates.
+	// CA is a file of PEM certificates that may sign the server's, for rediss://. It is read for each connection.
+	// Default: the system's certificates.
 	CA string
-	// Cert and Key are the PEM files of a client certificate and its key, for rediss://. They are read for each connection. Default: no
-	// client certificate.
+	// Cert and Key are the PEM files of a client certificate and its key, for rediss://. They are read for each
+	// connection. Default: no client certificate.
 	Cert, Key string
 	// Dialer opens the connections. Default: a net.Dialer.
 	Dialer Dialer
@@ -93,21 +94,23 @@ func New(c Config) (*Node, error) {
 	return n, nil
 }
 
-// Name is host:port or the socket's path, and /database unless that is 0. For Sentinels and a cluster it has their sorted hosts with +
-// between, and /master or /hashtag.
+// Name is host:port or the socket's path, and /database unless that is 0. For Sentinels and a cluster it has their
+// sorted hosts with + between, and /master or /hashtag.
 func (n *Node) Name() string { return n.name() }
 
-// Location says where on its server the node is: the database and the key. A move uses it to tell the node from a copy beside it.
+// Location says where on its server the node is: the database and the key. A move uses it to tell the node from a copy
+// beside it.
 func (n *Node) Location() string { return fmt.Sprint(n.db, " ", n.state) }
 
 // FailsOver reports whether the node is behind Sentinel or in cluster mode. A partition can leave it with two masters.
 func (n *Node) FailsOver() bool { return n.mode != standalone }
 
-// SkipsVerify reports whether the node's address has skip_verify=true, so that anybody on the network path can pose as the server.
+// SkipsVerify reports whether the node's address has skip_verify=true, so that anybody on the network path can pose as
+// the server.
 func (n *Node) SkipsVerify() bool { return n.skipVerify }
 
-// Connect connects to the server, and checks that it is fit for permitd and that the user has all rights. If not, the error
-// is a quorum.ErrInvalidNode.
+// Connect connects to the server, and checks that it is fit for permitd and that the user has all rights. If not, the
+// error is a quorum.ErrInvalidNode.
 func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) {
 	addr, err := n.lookup(ctx)
 	if err != nil {

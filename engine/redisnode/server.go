@@ -107,16 +107,16 @@ func (s server) warning(full bool) string {
 
 func (s server) hasReplicas() bool { return cmp.Or(s.info["connected_slaves"], "0") != "0" }
 
-// replicated reports a sign of replication. The next process at this address may then have an older copy of the data, whatever
-// appendfsync or the operator says.
+// replicated reports a sign of replication. The next process at this address may then have an older copy of the data,
+// whatever appendfsync or the operator says.
 func (s server) replicated() bool { return s.foundBy != standalone || s.followed() || s.hasReplicas() }
 
 // followed reports whether the server was a replica of another since it was started.
 func (s server) followed() bool { return strings.Trim(s.info["master_replid2"], "0") != "" }
 
-// run names the time since the server was started or has last been a replica, when it took over what another had. before is
-// such a name from the record, and goes on if it can: a server also takes a new master_replid when the first replica connects,
-// redis-cli --rdb for instance, or an hour after the last has gone.
+// run names the time since the server was started or has last been a replica, when it took over what another had.
+// before is such a name from the record, and goes on if it can: a server also takes a new master_replid when the first
+// replica connects, redis-cli --rdb for instance, or an hour after the last has gone.
 func (s server) run(before string) string {
 	id, replid := s.info["run_id"], s.info["master_replid"]
 	if strings.HasPrefix(before, id+":") && !s.followed() {

@@ -15,8 +15,9 @@ type Wire struct {
 	fault atomic.Pointer[Fault]
 }
 
-// Fault makes a call to the node. op is the method of quorum.Conn or quorum.Reporter in lower case, or "connect". deliver has the node do it, now or later,
-// also when ctx has ended; it is called at most once. What Fault returns is the answer.
+// Fault makes a call to the node. op is the method of quorum.Conn or quorum.Reporter in lower case, or "connect".
+// deliver has the node do it, now or later, also when ctx has ended; it is called at most once. What Fault returns is
+// the answer.
 type Fault func(ctx context.Context, op string, deliver func() error) error
 
 // NewWire returns a node that is reached through a wire, which is good at first.

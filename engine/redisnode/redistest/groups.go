@@ -49,8 +49,8 @@ func Hosts(servers []*Server) string {
 	return strings.Join(addrs, "+")
 }
 
-// StartSentinels starts three Sentinels that watch a master under the name "main", with further lines of configuration. They find
-// each other and the replicas within seconds.
+// StartSentinels starts three Sentinels that watch a master under the name "main", with further lines of configuration.
+// They find each other and the replicas within seconds.
 func StartSentinels(t TB, master *Server, lines ...string) (sentinels []*Server) {
 	t.Helper()
 	config := "sentinel monitor main 127.0.0.1 " + master.Port() + " 2\n" + strings.Join(lines, "\n")
@@ -64,8 +64,8 @@ func StartSentinels(t TB, master *Server, lines ...string) (sentinels []*Server)
 	return sentinels
 }
 
-// StartCluster starts a cluster whose masters have equal ranges of slots, in order, and further members without any. It returns when
-// all know each other. args are those of Start.
+// StartCluster starts a cluster whose masters have equal ranges of slots, in order, and further members without any. It
+// returns when all know each other. args are those of Start.
 func StartCluster(t TB, masters, spare int, args ...string) (members []*Server) {
 	t.Helper()
 	const slots = 16384
@@ -90,8 +90,8 @@ func StartCluster(t TB, masters, spare int, args ...string) (members []*Server) 
 	return members
 }
 
-// MoveSlot moves the slot of a hash tag to another master, in the steps of redis-cli --cluster reshard, and calls between after each
-// but the last.
+// MoveSlot moves the slot of a hash tag to another master, in the steps of redis-cli --cluster reshard, and calls
+// between after each but the last.
 func MoveSlot(tag string, from, to *Server, between func()) {
 	slot := from.Do("CLUSTER", "KEYSLOT", tag)
 	target := to.Do("CLUSTER", "MYID")

@@ -51,9 +51,9 @@ var installed = sync.OnceValue(func() error {
 	return err
 })
 
-// Start starts a server that writes nothing to disk, waits until it answers, and kills it when the test ends. args change that:
-// "--appendonly", "yes". Without redis-server 7.0 or newer, the test is skipped, or fails if $CI is "true". Under -short it
-// is always skipped.
+// Start starts a server that writes nothing to disk, waits until it answers, and kills it when the test ends. args
+// change that: "--appendonly", "yes". Without redis-server 7.0 or newer, the test is skipped, or fails if $CI is
+// "true". Under -short it is always skipped.
 func Start(t TB, args ...string) *Server {
 	t.Helper()
 	return start(t, nil, args)

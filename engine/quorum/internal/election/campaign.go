@@ -6,7 +6,8 @@ import (
 )
 
 const (
-	// Timeout is the election timeout: for so long the nodes must show no new batch or vote before a follower campaigns.
+	// Timeout is the election timeout: for so long the nodes must show no new batch or vote before a follower
+	// campaigns.
 	Timeout = 1500 * time.Millisecond
 	// TimeoutJitter is the most that is added to Timeout at random. It doubles with each term that yields no batch.
 	TimeoutJitter = 500 * time.Millisecond
@@ -21,14 +22,15 @@ const (
 	suspectTimeout = 150 * time.Millisecond
 	// suspectJitter replaces TimeoutJitter for such a leader.
 	suspectJitter = 100 * time.Millisecond
-	// soloTimeout is how long a leader may be without followers before a replica, which has tried to connect all that time, takes over.
+	// soloTimeout is how long a leader may be without followers before a replica, which has tried to connect all that
+	// time, takes over.
 	soloTimeout = 4 * time.Second
 	// retryInterval is the least time between two campaigns of a replica while nothing can be committed.
 	retryInterval = 100 * time.Millisecond
 	// calmInterval is the least time between two campaigns of a replica while a leader commits.
 	calmInterval = time.Second
-	// rivalPause is how long a replica leaves a rival's cold start alone. With a poll before and after it, it is still shorter than
-	// the second that the rival waits.
+	// rivalPause is how long a replica leaves a rival's cold start alone. With a poll before and after it, it is still
+	// shorter than the second that the rival waits.
 	rivalPause = 400 * time.Millisecond
 	// longRivalPause replaces rivalPause while the rival reloads the nodes. A node may take so long for one part.
 	longRivalPause = 2 * time.Second
@@ -94,7 +96,8 @@ func (r Reason) when(due bool) Reason {
 	return Wait
 }
 
-// CanWin reports that enough nodes are up: a quorum that remembers, or else every node that may have more data than the others.
+// CanWin reports that enough nodes are up: a quorum that remembers, or else every node that may have more data than the
+// others.
 func (s Snapshot) CanWin() bool {
 	if !s.Cold() {
 		return true
@@ -121,8 +124,9 @@ func (s Snapshot) votedForRival(n Node) bool {
 	return n.Vote.Replica != s.ID && n.Vote.Term >= s.CampaignTerm
 }
 
-// showsBusyRival reports that the node has just voted for a rival, or taken a part of its reload. Two former leaders that get no
-// report from each other, as from release 0.6, each take their state for the newest, and would interrupt each other for ever.
+// showsBusyRival reports that the node has just voted for a rival, or taken a part of its reload. Two former leaders
+// that get no report from each other, as from release 0.6, each take their state for the newest, and would interrupt
+// each other for ever.
 func (s Snapshot) showsBusyRival(n Node) bool {
 	pause := rivalPause
 	if n.HasParts || s.FailedTerms > failedTermsMax { // A node shows the first part only when all of it has arrived.
@@ -131,12 +135,14 @@ func (s Snapshot) showsBusyRival(n Node) bool {
 	return s.votedForRival(n) && n.Silence < pause
 }
 
-// namesCurrentLeader reports that the node names a leader. A node that lacks the newest batch may name an earlier one, which does not count.
+// namesCurrentLeader reports that the node names a leader. A node that lacks the newest batch may name an earlier one,
+// which does not count.
 func (s Snapshot) namesCurrentLeader(n Node) bool {
 	return n.NamesLeader && n.Last.Compare(s.Newest) >= 0
 }
 
-// shouldReadmit decides whether the leader takes a new term, because a node that dropped out of the present one answers again.
+// shouldReadmit decides whether the leader takes a new term, because a node that dropped out of the present one answers
+// again.
 func (s Snapshot) shouldReadmit() bool {
 	inTerm := func(n Node) bool { return n.Ballot.Term == s.ReignTerm }
 	returned := s.countUp(func(n Node) bool {
@@ -176,8 +182,8 @@ func (s Snapshot) suspectIsSilent() bool {
 	}) >= s.quorum()
 }
 
-// breaksTie reports that the votes of this replica's last election were split, and that it has the vote of the first node that is up.
-// So only one of the candidates repeats the election at once.
+// breaksTie reports that the votes of this replica's last election were split, and that it has the vote of the first
+// node that is up. So only one of the candidates repeats the election at once.
 func (s Snapshot) breaksTie() bool {
 	votes := map[string]int{}
 	for _, n := range s.Nodes {

@@ -12,18 +12,28 @@ const LongestMax = 7 * 24 * time.Hour
 
 // Plan says how a candidate takes over.
 type Plan struct {
-	Voters []string // Voters names, in sorted order, the nodes whose votes decide. Each must confirm its vote.
-	Cold   bool     // Cold says that no quorum remembers, as at a first start or after a loss of data.
-	Source string   // Source names the node whose state is read. It is empty if the candidate uses the state in its memory.
-	Base   Batch    // Base is the last batch of the state that is used. It is zero if there is no state.
+	// Voters names, in sorted order, the nodes whose votes decide. Each must confirm its vote.
+	Voters []string
+	// Cold says that no quorum remembers, as at a first start or after a loss of data.
+	Cold bool
+	// Source names the node whose state is read. It is empty if the candidate uses the state in its memory.
+	Source string
+	// Base is the last batch of the state that is used. It is zero if there is no state.
+	Base Batch
 
-	Lost     bool          // Lost says that this is a cold start, and not the first start: committed batches may be missing.
-	Outdated bool          // Outdated says that a state is used although this replica saw a newer one, or its own although a newer was offered.
-	Longest  time.Duration // Longest is the longest TTL that a forgotten lease is known to have had.
-	Pause    time.Duration // Pause is how long nothing is granted.
+	// Lost says that this is a cold start, and not the first start: committed batches may be missing.
+	Lost bool
+	// Outdated says that a state is used although this replica saw a newer one, or its own although a newer was
+	// offered.
+	Outdated bool
+	// Longest is the longest TTL that a forgotten lease is known to have had.
+	Longest time.Duration
+	// Pause is how long nothing is granted.
+	Pause time.Duration
 }
 
-// PlanTakeover plans the takeover with the votes of the term Snapshot.CampaignTerm. ok is false while they do not suffice.
+// PlanTakeover plans the takeover with the votes of the term Snapshot.CampaignTerm. ok is false while they do not
+// suffice.
 func PlanTakeover(s Snapshot) (plan Plan, ok bool) {
 	voters, cold := s.voters()
 	if len(voters) == 0 {
@@ -61,8 +71,8 @@ func PlanTakeover(s Snapshot) (plan Plan, ok bool) {
 	return plan, true
 }
 
-// voters returns the nodes that decide the election, once there are enough: a quorum that remembers, or else all nodes that are not
-// given up.
+// voters returns the nodes that decide the election, once there are enough: a quorum that remembers, or else all nodes
+// that are not given up.
 func (s Snapshot) voters() (voters []Node, cold bool) {
 	var voted, remembering []Node
 	missing := 0
@@ -91,8 +101,8 @@ func (s Snapshot) voters() (voters []Node, cold bool) {
 	return voted, true
 }
 
-// compareStates orders voters by the worth of their states. Of two with the same batch, one that has lost data may have holes. The
-// name decides among equals, so that the order of the configuration does not.
+// compareStates orders voters by the worth of their states. Of two with the same batch, one that has lost data may have
+// holes. The name decides among equals, so that the order of the configuration does not.
 func compareStates(a, b Node) int {
 	whole := func(n Node) int {
 		if n.Ballot.Remembers {
@@ -111,8 +121,8 @@ func (s Snapshot) longestTTL(voters []Node, useOwn bool) time.Duration {
 	}
 	for _, n := range voters {
 		longest = max(longest, n.Report.Longest)
-		// If the nodes once lost everything and voted twice in a term, the state that looks newest may not be. So every state counts,
-		// unless this replica knows what became of its leases.
+		// If the nodes once lost everything and voted twice in a term, the state that looks newest may not be. So every
+		// state counts, unless this replica knows what became of its leases.
 		if !n.Ballot.InHistory { // rule: the pause after a cold start covers the leases of a state that it replaces
 			longest = max(longest, n.Longest)
 		}

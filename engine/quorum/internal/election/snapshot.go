@@ -1,8 +1,8 @@
-// Package election has the decisions of a leader election as pure functions, with no lock, clock or I/O. Package quorum takes a
-// Snapshot, asks, and acts. Its documentation numbers the steps.
+// Package election has the decisions of a leader election as pure functions, with no lock, clock or I/O. Package quorum
+// takes a Snapshot, asks, and acts. Its documentation numbers the steps.
 //
-//   - ShouldCampaign says whether a replica starts an election now, and why. While a quorum remembers, a wrong answer costs only
-//     time. In a cold start it can cost committed batches, because the winner decides which state survives.
+//   - ShouldCampaign says whether a replica starts an election now, and why. While a quorum remembers, a wrong answer
+//     costs only time. In a cold start it can cost committed batches, because the winner decides which state survives.
 //   - PlanTakeover says whether the votes suffice, whose state is used, and how long grants pause. Safety rests on it.
 package election
 
@@ -41,17 +41,27 @@ type Snapshot struct {
 	ID    string // ID names this replica.
 	Nodes []Node // Nodes has every configured node, also those that are down.
 
-	Own        Batch         // Own is the state of this replica's last reign, if any. It stays in memory while the replica follows.
-	OwnLongest time.Duration // OwnLongest is the longest TTL in that state.
-	Newest     Batch         // Newest is the newest batch that any node has shown to this replica, even if it is lost by now.
-	Longest    time.Duration // Longest is the longest TTL that this replica has seen in the newest state.
+	// Own is the state of this replica's last reign, if any. It stays in memory while the replica follows.
+	Own Batch
+	// OwnLongest is the longest TTL in that state.
+	OwnLongest time.Duration
+	// Newest is the newest batch that any node has shown to this replica, even if it is lost by now.
+	Newest Batch
+	// Longest is the longest TTL that this replica has seen in the newest state.
+	Longest time.Duration
 
-	ReignTerm     int64         // ReignTerm is the term in which this replica leads, or 0.
-	CampaignTerm  int64         // CampaignTerm is the term of this replica's last election, or 0.
-	SinceCampaign time.Duration // SinceCampaign is how long ago that election began.
-	FailedTerms   int           // FailedTerms counts the terms in which nodes have voted since Newest was written.
-	Jitter        float64       // Jitter is a random number from 0 to 1, which keeps the timeouts of replicas apart.
-	JustUnblocked bool          // JustUnblocked says that CanWin was false so recently that others may not have had their turn.
+	// ReignTerm is the term in which this replica leads, or 0.
+	ReignTerm int64
+	// CampaignTerm is the term of this replica's last election, or 0.
+	CampaignTerm int64
+	// SinceCampaign is how long ago that election began.
+	SinceCampaign time.Duration
+	// FailedTerms counts the terms in which nodes have voted since Newest was written.
+	FailedTerms int
+	// Jitter is a random number from 0 to 1, which keeps the timeouts of replicas apart.
+	Jitter float64
+	// JustUnblocked says that CanWin was false so recently that others may not have had their turn.
+	JustUnblocked bool
 
 	Leader         string        // Leader is the ID of the leader that the nodes name, if any.
 	MayChallenge   bool          // MayChallenge allows this replica to replace a leader that no replica reaches.
@@ -80,7 +90,8 @@ type Node struct {
 	HasParts    bool          // HasParts says that it has taken parts of a reload that is not finished.
 	Loading     bool          // Loading says that this replica is reloading it.
 
-	// Silence, SuspectSilence and LeaderAge end at the last poll. So a replica that was frozen does not take that for the leader's silence.
+	// Silence, SuspectSilence and LeaderAge end at the last poll. So a replica that was frozen does not take that for
+	// the leader's silence.
 	Silence        time.Duration // Silence is for how long the node has shown no new batch, vote, offer or part.
 	SuspectSilence time.Duration // SuspectSilence is the part of Silence since the suspicion began.
 	LeaderAge      time.Duration // LeaderAge is for how long the node has said the same about the leader.
@@ -126,8 +137,8 @@ func (s Snapshot) HoldsNewest() bool {
 	return s.Own != Batch{} && s.Own.Compare(s.Newest) >= 0
 }
 
-// BetterOffer returns the term of a state that another replica offers, if that is better than any which this replica could use.
-// Otherwise it returns 0.
+// BetterOffer returns the term of a state that another replica offers, if that is better than any which this replica
+// could use. Otherwise it returns 0.
 func (s Snapshot) BetterOffer() int64 {
 	var term int64
 	for _, n := range s.Nodes {
@@ -149,8 +160,8 @@ func (s Snapshot) Deposed() bool {
 	return s.ReignTerm != 0 && s.countUp(s.votedForSuccessor) >= s.quorum()
 }
 
-// votedForSuccessor reports that the node has voted for another replica after this one's reign began. A node that lost its data does
-// not count, because this replica may be the only one that knows what it had.
+// votedForSuccessor reports that the node has voted for another replica after this one's reign began. A node that lost
+// its data does not count, because this replica may be the only one that knows what it had.
 func (s Snapshot) votedForSuccessor(n Node) bool {
 	return n.Remembers && n.Vote.Replica != s.ID && n.Vote.Term > s.ReignTerm
 }
@@ -160,8 +171,8 @@ func (s Snapshot) Vacant() bool {
 	return s.countUp(func(n Node) bool { return !n.NamesLeader }) >= s.quorum()
 }
 
-// MayBeForeign reports that the node may be another store than the one that has the state: all nodes are empty, and only some of the
-// hosts that lead to this one have answered.
+// MayBeForeign reports that the node may be another store than the one that has the state: all nodes are empty, and
+// only some of the hosts that lead to this one have answered.
 func (s Snapshot) MayBeForeign(n Node) bool {
 	hasState := func(other Node) bool { return other.Last != Batch{} }
 	return n.Up && n.Unconfirmed && s.countUp(hasState) == 0
