@@ -128,7 +128,9 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 	return told, err
 }
 
-func (c *conn) Read(ctx context.Context, p quorum.Promise, cursor string, check bool) (page []quorum.Entry, next string, remembers bool, err error) {
+func (c *conn) Read(
+	ctx context.Context, p quorum.Promise, cursor string, check bool,
+) (page []quorum.Entry, next string, remembers bool, err error) {
 	c.node.mu.Lock()
 	defer c.node.mu.Unlock()
 	if err := c.node.checkpoint(); err != nil {
@@ -163,7 +165,8 @@ func (c *conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.La
 		return err
 	}
 	j := c.node.journal
-	if j != nil && j.record.Promised == p && j.record.Last.Compare(prev) == 0 && j.add(c.node.journalFile, last, batch) {
+	followsJournal := j != nil && j.record.Promised == p && j.record.Last.Compare(prev) == 0
+	if followsJournal && j.add(c.node.journalFile, last, batch) {
 		return nil
 	}
 	var r record

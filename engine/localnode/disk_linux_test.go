@@ -242,7 +242,7 @@ func TestAFailureAndACrashAtAnyWriteOrFlushLoseNothing(t *testing.T) {
 				first++
 			}
 			if first < 20 {
-				t.Errorf("only %d calls were seen", first)
+				t.Errorf("only %d calls were seen, want at least 20", first)
 			}
 		})
 	}

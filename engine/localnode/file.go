@@ -62,7 +62,10 @@ func ReadFile(path string) (quorum.Image, error) {
 		r = j.record
 		damage = cmp.Or(damage, err)
 	}
-	image := quorum.Image{Record: quorum.Record{Cluster: r.Cluster, Remembers: r.Whole, Promised: r.Promised, Last: r.Last}, State: states[r.State]}
+	image := quorum.Image{
+		Record: quorum.Record{Cluster: r.Cluster, Remembers: r.Whole, Promised: r.Promised, Last: r.Last},
+		State:  states[r.State],
+	}
 	image.Record.Longest = millis.Parse(image.State[quorum.KeyLongest])
 	if damage != nil {
 		return image, fmt.Errorf("%s: %w (%w)", path, quorum.ErrDamaged, damage)
@@ -87,22 +90,26 @@ func readIfStore(path string) ([]byte, error) {
 
 // lock keeps servers from opening the file. One that is missing or has no valid header needs no lock.
 func lock(path string) (unlock func(), _ error) {
-	db, err := bolt.Open(path, 0, &bolt.Options{Timeout: lockWait, ReadOnly: true}) // reads only the meta pages
+	// Opening reads only the meta pages.
+	db, err := bolt.Open(path, 0, &bolt.Options{Timeout: lockWait, ReadOnly: true})
 	switch {
 	case errors.Is(err, bolterrors.ErrTimeout):
 		return nil, inUse(path)
 	case err != nil:
 		return func() {}, nil
 	}
-	return func() { _ = db.Close() }, nil // nothing was written, and it may be called twice
+	// Nothing was written, and the function may be called twice.
+	return func() { _ = db.Close() }, nil
 }
 
 // ErrInUse matches the error for a store that another process has open.
 var ErrInUse = errors.New("in use")
 
 func inUse(path string) error {
-	owner, _ := os.ReadFile(filepath.Join(filepath.Dir(path), ownerName)) // for people only
-	return fmt.Errorf("%s is %w by %s: stop that, or choose another directory", path, ErrInUse, cmp.Or(string(owner), "another process"))
+	// The owner only adds to the message, so it may be missing.
+	owner, _ := os.ReadFile(filepath.Join(filepath.Dir(path), ownerName))
+	return fmt.Errorf("%s is %w by %s: stop that, or choose another directory",
+		path, ErrInUse, cmp.Or(string(owner), "another process"))
 }
 
 // create makes the file under another name first, so that an empty or short file is always damage and never an
@@ -152,7 +159,8 @@ func Replace(dir string, fill func(*Node) error) (kept string, _ error) {
 		return "", err
 	}
 	defer unlock()
-	if err := os.RemoveAll(staging); err != nil { // of an interrupted run
+	// An interrupted run may have left its files.
+	if err := os.RemoveAll(staging); err != nil {
 		return "", err
 	}
 	defer func() { _ = os.RemoveAll(staging) }()
@@ -171,14 +179,16 @@ func Replace(dir string, fill func(*Node) error) (kept string, _ error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", err
 	}
-	if runtime.GOOS == "windows" { // which replaces no open file, and so none that a server opens meanwhile
+	// Windows replaces no open file, and so none that a server opens meanwhile.
+	if runtime.GOOS == "windows" {
 		unlock()
 	}
 	if err := install(n.Name(), path); err != nil {
 		return "", err
 	}
 	if kept != "" {
-		_ = os.Rename(path+journalSuffix, kept+journalSuffix) // there is one only after a crash
+		// There is a journal only after a crash.
+		_ = os.Rename(path+journalSuffix, kept+journalSuffix)
 	}
 	return kept, nil
 }
@@ -201,7 +211,8 @@ func install(temp, path string) error {
 // syncPath flushes a file or a directory to disk.
 func syncPath(path string) error {
 	flag := os.O_RDONLY
-	if runtime.GOOS == "windows" { // which cannot flush a directory, or a file that is open for reading
+	// Windows cannot flush a directory, or a file that is open for reading.
+	if runtime.GOOS == "windows" {
 		if info, err := os.Stat(path); err != nil || info.IsDir() {
 			return err
 		}

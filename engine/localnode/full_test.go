@@ -20,7 +20,7 @@ func TestAFullDiskIsNamedAndDoesNoHarm(t *testing.T) {
 	if os.Getenv("LOCALNODE_FULL") == "" {
 		t.Setenv("LOCALNODE_FULL", "1")
 		if out, err := testenv.Command(os.Args[0], "-test.run", "^"+t.Name()+"$").CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
+			t.Fatalf("the test failed in its own process: %v\n%s", err, out)
 		}
 		return
 	}
@@ -50,7 +50,8 @@ func TestAFullDiskIsNamedAndDoesNoHarm(t *testing.T) {
 		for range 3 { // it does not get worse
 			err := fill(t.Context(), conn, p, written, func(i int) { written = i })
 			if !errors.Is(err, quorum.ErrUnwritable) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "full") {
-				t.Fatalf("with room for %d bytes: %v", size, err)
+				t.Fatalf("with room for %d bytes: %v, want an ErrUnwritable that says 'full' and names %s",
+					size, err, dir)
 			}
 			has(t, n, p, written)
 		}

@@ -46,7 +46,7 @@ var little = binary.LittleEndian
 // journal is the batches since the last transaction.
 type journal struct {
 	record  record            // record is as of the newest batch. record.Journal is the ID of the journal.
-	changes map[string]string // In changes, the value "" deletes a key.
+	changes map[string]string // changes has the value "" for a deleted key.
 	end     int               // end is the offset of the next frame.
 	buffer  []byte
 	began   time.Duration // began is a time on the leader's clock.
@@ -64,7 +64,8 @@ func createJournal(path string) (*os.File, error) {
 	}
 	content := make([]byte, journalSize)
 	copy(content, journalHeader(0, 0))
-	for at := 0; at < journalSize && err == nil; at += journalStart { // page by page: the kernel flushes in the units that it cached
+	// It is written page by page, because the kernel flushes in the units that it cached.
+	for at := 0; at < journalSize && err == nil; at += journalStart {
 		_, err = f.Write(content[at : at+journalStart])
 	}
 	if err := cmp.Or(err, f.Sync(), syncPath(filepath.Dir(path))); err != nil {
@@ -78,7 +79,8 @@ func journalHeader(id uint64, acknowledged int) []byte {
 }
 
 func writeLink(f *os.File, current, next uint64) error {
-	if _, err := f.WriteAt(sealFrame(little.AppendUint64(make([]byte, frameHead), current), next), linkOffset); err != nil {
+	frame := sealFrame(little.AppendUint64(make([]byte, frameHead), current), next)
+	if _, err := f.WriteAt(frame, linkOffset); err != nil {
 		return err
 	}
 	return syncData(f)
@@ -120,7 +122,8 @@ func (j *journal) add(f *os.File, last quorum.Last, batch []quorum.Entry) bool {
 		frame = little.AppendUint64(frame, uint64(n))
 	}
 	for _, e := range batch {
-		if e.Key == "" || len(e.Key) > bolt.MaxKeySize { // no transaction could take it later
+		// No transaction could store such a key later.
+		if e.Key == "" || len(e.Key) > bolt.MaxKeySize {
 			return false
 		}
 		frame = append(little.AppendUint32(frame, uint32(len(e.Key))), e.Key...)

@@ -62,7 +62,7 @@ func fillTo(t *testing.T, conn quorum.Conn, p quorum.Promise, from, to int) {
 		}
 	})
 	if !errors.Is(err, context.Canceled) {
-		t.Fatal(err)
+		t.Fatalf("writing up to batch %d ended with %v, want context.Canceled", to, err)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestATornJournalIsToldFromADamagedOne(t *testing.T) {
 	recovers(t, with(slices.Concat(before[:4096], changed("key250")[4096:])), 250) // and during it
 	for i, journal := range [][]byte{nil, {}, after[:8192], make([]byte, len(after)), changed("key240"), changed("key250")} {
 		if _, err := localnode.Open(localnode.Config{Dir: with(journal)}); !errors.Is(err, quorum.ErrDamaged) || !errors.Is(err, localnode.ErrJournal) {
-			t.Errorf("damage %d: %v", i, err)
+			t.Errorf("damage %d: %v, want both ErrDamaged and ErrJournal", i, err)
 		}
 	}
 
@@ -135,7 +135,7 @@ func TestAJournalOfAnotherTimeIsNoticed(t *testing.T) {
 			mixed := localnode.Path(t.TempDir())
 			must(t, errors.Join(os.Link(file, mixed), os.Link(journal+"-journal", mixed+"-journal")))
 			if _, err := localnode.ReadFile(mixed); errors.Is(err, localnode.ErrJournal) != (i != j) {
-				t.Errorf("file %d with journal %d: %v", i, j, err)
+				t.Errorf("file %d with journal %d: %v, want ErrJournal exactly if the numbers differ", i, j, err)
 			}
 		}
 	}

@@ -29,10 +29,11 @@ type Config struct {
 // What is in the directory.
 const (
 	fileName  = "permitd.db"
-	ownerName = "permitd.owner" // This file tells people who has the database open.
+	ownerName = "permitd.owner" // ownerName is the file that tells people who has the database open.
 )
 
-const lockWait = 100 * time.Millisecond // for a process that is just ending
+// lockWait is how long to wait for the file lock of a process that is just ending.
+const lockWait = 100 * time.Millisecond
 
 // The file has three buckets: the record, and two that take turns in having the state and a reload.
 var (
@@ -102,7 +103,8 @@ func Open(c Config) (*Node, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	n := &Node{dir: dir, db: db, file: file, run: rand.Text()}
-	if err := errors.Join(n.rememberMeta(), n.recoverJournal()); err != nil { // the last process may have ended before a flush
+	// The last process may have ended before a flush.
+	if err := errors.Join(n.rememberMeta(), n.recoverJournal()); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
 	err = n.update(func(tx *bolt.Tx) error {
@@ -128,7 +130,8 @@ func open(path string) (db *bolt.DB, file *os.File, err error) {
 		Timeout: lockWait, NoFreelistSync: true, FreelistType: bolt.FreelistMapType,
 		OpenFile: func(name string, flag int, mode os.FileMode) (*os.File, error) {
 			f, err := os.OpenFile(name, flag, mode)
-			file = cmp.Or(file, f) // a copy is opened with this, too
+			// bbolt also opens copies through this function, so only the first file is kept.
+			file = cmp.Or(file, f)
 			return f, err
 		},
 	})
@@ -142,7 +145,8 @@ func (n *Node) Close() error {
 	err := n.checkpoint()
 	if n.journalFile != nil {
 		if err = errors.Join(err, n.journalFile.Close()); err == nil {
-			_ = os.Remove(n.journalFile.Name()) // one that is left is ignored
+			// A journal that is left behind is ignored.
+			_ = os.Remove(n.journalFile.Name())
 		}
 	}
 	n.journal = nil
@@ -241,7 +245,8 @@ func (n *Node) update(change func(tx *bolt.Tx) error) error {
 	}
 	err := n.db.Update(func(tx *bolt.Tx) error {
 		if n.journal != nil {
-			n.journal.end = journalSize // it takes no more batches, whatever becomes of the commit
+			// The journal takes no more batches, whatever becomes of the commit.
+			n.journal.end = journalSize
 			if err := n.journal.checkpoint(tx); err != nil {
 				return err
 			}
@@ -302,8 +307,10 @@ func (n *Node) reflush() error {
 
 // explain marks the errors of a disk that takes no writes, and says what to do about a full one.
 func (n *Node) explain(err error) error {
-	if errno.Mentioned(err, syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG) { // bbolt does not wrap all of them
-		return fmt.Errorf("%w: the disk with %s is full: free some space, and permitd resumes automatically (%w)", quorum.ErrUnwritable, n.dir, err)
+	// bbolt does not wrap all of these errors.
+	if errno.Mentioned(err, syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG) {
+		return fmt.Errorf("%w: the disk with %s is full: free some space, and permitd resumes automatically (%w)",
+			quorum.ErrUnwritable, n.dir, err)
 	}
 	if errno.Mentioned(err, syscall.EIO, syscall.EROFS) {
 		return fmt.Errorf("%w: check the disk with %s (%w)", quorum.ErrUnwritable, n.dir, err)

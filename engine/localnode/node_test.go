@@ -106,7 +106,7 @@ func TestASecondProcessIsToldWhoHasTheFile(t *testing.T) {
 	open(t, dir)
 	_, err := localnode.Open(localnode.Config{Dir: dir})
 	if err == nil || !strings.Contains(err.Error(), fmt.Sprintf("process %d on ", os.Getpid())) {
-		t.Error(err)
+		t.Errorf("the second Open: %v, want an error that names process %d", err, os.Getpid())
 	}
 }
 
@@ -117,7 +117,7 @@ func TestWhatWasAcknowledgedSurvivesAKill(t *testing.T) {
 		if err == nil {
 			err = fill(t.Context(), conn, p, 0, func(i int) { fmt.Println("acknowledged", i) })
 		}
-		t.Fatal(err)
+		t.Fatalf("writing ended with %v, want it to go on until the kill", err)
 	}
 	dir := t.TempDir()
 	victim := exec.Command(os.Args[0], "-test.run", "^"+t.Name()+"$")
@@ -149,7 +149,8 @@ func TestWhatWasAcknowledgedSurvivesAKill(t *testing.T) {
 	p := quorum.Promise{Term: 2, Replica: "next"}
 	record, err := conn.Promise(t.Context(), p, clusterOfOne)
 	if err != nil || acknowledged < 100 || record.Last.Number < int64(acknowledged) {
-		t.Errorf("%d batches were acknowledged; after the kill: %+v, %v", acknowledged, record, err)
+		t.Errorf("%d batches were acknowledged; after the kill: %+v, %v; want at least 100, and none lost",
+			acknowledged, record, err)
 	}
 	has(t, n, p, int(record.Last.Number))
 }

@@ -36,7 +36,7 @@ func failRemap(t *testing.T, n *localnode.Node) (p quorum.Promise, written int) 
 	breakMmap(t, n)
 	err = fill(t.Context(), conn, p, 0, func(i int) { written = i })
 	if !errors.Is(err, quorum.ErrUnwritable) || !strings.Contains(err.Error(), "mmap") {
-		t.Errorf("the failed write says: %v", err)
+		t.Errorf("the failed write says: %v, want an ErrUnwritable that names mmap", err)
 	}
 	return p, written
 }
@@ -66,7 +66,7 @@ func TestAfterAFailedRemapTheFileIsNotTakenFromAnotherProcessNorAfterClose(t *te
 	p, written := failRemap(t, n)
 	other := open(t, dir)
 	if _, err := n.Connect(t.Context()); !errors.Is(err, localnode.ErrInUse) {
-		t.Errorf("while another has the file: %v", err)
+		t.Errorf("while another has the file: %v, want ErrInUse", err)
 	}
 	if err := errors.Join(n.Close(), other.Close()); err != nil {
 		t.Fatal(err)

@@ -56,7 +56,9 @@ func scan(file []byte) (buckets map[string]map[string]string, damage error) {
 	s.walk(native.Uint64(meta[metaRoot:]), nil, bucketFlag, func(name, bucket []byte) {
 		entries := map[string]string{}
 		buckets[string(name)] = entries
-		s.walk(native.Uint64(bucket), bucket[headerSize:], 0, func(key, value []byte) { entries[string(key)] = string(value) })
+		s.walk(native.Uint64(bucket), bucket[headerSize:], 0, func(key, value []byte) {
+			entries[string(key)] = string(value)
+		})
 	})
 	if len(buckets) == 0 && native.Uint64(meta[metaTxID:]) > 1 {
 		s.note(errors.New("its buckets are missing"))
@@ -102,7 +104,8 @@ func (s *scanner) walk(root uint64, inline []byte, flags uint32, visit func(key,
 	var descend func(id uint64, page, first []byte)
 	descend = func(id uint64, page, first []byte) {
 		defer func() {
-			if recover() != nil { // from require, or a slice out of range
+			// The panic comes from require, or from a slice out of range.
+			if recover() != nil {
 				s.note(fmt.Errorf("page %d is invalid", id))
 			}
 		}()

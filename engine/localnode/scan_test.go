@@ -53,7 +53,8 @@ func TestASoundFileIsNeverTakenForDamaged(t *testing.T) {
 	writeRandomly(t, 60, 1500, func(file []byte, state map[string]string) {
 		must(t, os.WriteFile(path, file, 0o600))
 		if image, err := localnode.ReadFile(path); err != nil || !maps.Equal(image.State, state) {
-			t.Fatalf("%d of %d entries: %v", len(image.State), len(state), err)
+			t.Fatalf("ReadFile returns %d entries and %v, want exactly the %d that were written",
+				len(image.State), err, len(state))
 		}
 	})
 }
@@ -70,14 +71,15 @@ func TestDamageIsRefusedWithoutAPanicOrAWrite(t *testing.T) {
 		if err != nil {
 			after, _ := os.ReadFile(localnode.Path(dir))
 			if !errors.Is(err, quorum.ErrDamaged) || !strings.Contains(err.Error(), dir) || !bytes.Equal(after, damaged) {
-				t.Fatal(err)
+				t.Fatalf("Open: %v, file unchanged: %t; want an ErrDamaged that names %s, and no change",
+					err, bytes.Equal(after, damaged), dir)
 			}
 			return true
 		}
 		defer func() { must(t, n.Close()) }()
 		conn, _ := n.Connect(t.Context())
 		if record, err := conn.Record(t.Context()); err != nil || !record.Remembers || record.Last != last(batches) {
-			t.Fatalf("%+v, %v", record, err)
+			t.Fatalf("Record = %+v, %v; want a node that remembers batch %v", record, err, last(batches))
 		}
 		return false
 	}

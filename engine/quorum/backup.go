@@ -29,12 +29,13 @@ func (t *Reign) Snapshot() Image {
 	h := t.r.history
 	state := maps.Clone(h.state)
 	state[keyChecksum] = h.checksum.entry(h.newest()).Value
-	return Image{Record{Cluster: label{nodes: t.r.list, format: t.format}.String(), Remembers: true, Last: h.newest()}, state}
+	cluster := label{nodes: t.r.list, format: t.format}.String()
+	return Image{Record{Cluster: cluster, Remembers: true, Last: h.newest()}, state}
 }
 
 // WriteBackup writes a Snapshot for ReadBackup. It includes the cluster's secret.
 func WriteBackup(w io.Writer, image Image) error {
-	packed, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // the level is valid
+	packed, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // The level is valid.
 	packed.Comment = backupComment
 	values := cbor.NewEncoder(packed)
 	if err := values.Encode(backupHeader{image.Record.Cluster, image.Record.Last}); err != nil {
@@ -64,7 +65,8 @@ func ReadBackup(r io.Reader) (Image, error) {
 			state[string(entry[0])] = string(entry[1])
 		}
 	}
-	if !errors.Is(err, io.EOF) { // which comes only after gzip's own checksum
+	// gzip returns io.EOF only after it has verified its own checksum.
+	if !errors.Is(err, io.EOF) {
 		return Image{}, fmt.Errorf("%w (%w)", ErrDamaged, err)
 	}
 	return Image{Record{Cluster: header.Cluster, Remembers: true, Last: header.Last}, state}, nil

@@ -24,14 +24,14 @@ func TestABackupIsReadWholeOrNotAtAll(t *testing.T) {
 			changed := bytes.Clone(file.Bytes())
 			changed[i] ^= 1
 			if read, err := quorum.ReadBackup(bytes.NewReader(changed)); err == nil && !reflect.DeepEqual(read, image) {
-				t.Errorf("byte %d is changed: %v", i, read)
+				t.Errorf("with byte %d changed, the backup reads as %v, want an error or the original", i, read)
 			}
 			if _, err := quorum.ReadBackup(bytes.NewReader(changed[:i])); err == nil {
-				t.Errorf("it is cut to %d bytes", i)
+				t.Errorf("a backup that is cut to %d bytes was read, want an error", i)
 			}
 		}
 		if read, err := quorum.ReadBackup(&file); err != nil || !reflect.DeepEqual(read, image) {
-			t.Error(read, err)
+			t.Errorf("ReadBackup = %v, %v; want %v", read, err, image)
 		}
 	})
 }
@@ -45,7 +45,8 @@ func BenchmarkBackupOf100000Leases(b *testing.B) {
 		var file bytes.Buffer
 		written := quorum.WriteBackup(&file, image)
 		if read, err := quorum.ReadBackup(&file); written != nil || len(read.State) != len(image.State) {
-			b.Fatal(written, err)
+			b.Fatalf("read %d entries, want %d (writing: %v, reading: %v)",
+				len(read.State), len(image.State), written, err)
 		}
 	}
 }
@@ -64,14 +65,15 @@ func TestARestoreUnderAnotherListCanBeRepeatedButMixesNoClusters(t *testing.T) {
 				return err
 			}
 			if err := restore("abe", 0); !errors.Is(err, quorum.ErrOtherCluster) {
-				t.Error(err)
+				t.Errorf("restore on a, b and e: %v, want ErrOtherCluster", err)
 			}
 			done = restore("dab", steps) == nil
 			if err := restore("dab", 100); err != nil {
 				t.Fatal(steps, err)
 			}
 			if reign := nodes.subset("dab").mustServe(); reign.State()["lease"] != "held" || reign.RestsUntil() == 0 {
-				t.Error(steps, reign.State())
+				t.Errorf("after %d steps: state %v, pause until %v; want lease=held and a pause",
+					steps, reign.State(), reign.RestsUntil())
 			}
 		})
 	}
@@ -87,14 +89,15 @@ func TestABackupIsRestoredOnASurvivorOfItsClusterAndNewNodes(t *testing.T) {
 				return restoreBackupOf(t, nodes.subset("b").wired(killedAfter(100))[0], nodes.subset(names).wired(killedAfter(steps)))
 			}
 			if err := restore("def", 100); !errors.Is(err, quorum.ErrOtherCluster) {
-				t.Error("on a node of another cluster:", err)
+				t.Errorf("restore on a node of another cluster: %v, want ErrOtherCluster", err)
 			}
 			done = restore("dae", steps) == nil
 			if err := restore("dae", 100); err != nil {
 				t.Fatal(steps, err)
 			}
 			if reign := nodes.subset("dae").mustServe(); reign.State()["lease"] != "saved" || reign.RestsUntil() == 0 {
-				t.Error(steps, reign.State())
+				t.Errorf("after %d steps: state %v, pause until %v; want lease=saved and a pause",
+					steps, reign.State(), reign.RestsUntil())
 			}
 		})
 	}
@@ -108,7 +111,7 @@ func TestTheOnlyNodeOfAnotherClusterIsNoSurvivor(t *testing.T) {
 		nodes.subset("b").mustServe(heldLease...)
 		err := restoreBackupOf(t, nodes.subset("a").wired(killedAfter(100))[0], nodes.subset("bcd").wired(killedAfter(100)))
 		if !errors.Is(err, quorum.ErrOtherCluster) {
-			t.Error(err)
+			t.Errorf("restore over another single node: %v, want ErrOtherCluster", err)
 		}
 	})
 }

@@ -17,7 +17,7 @@ const keyChecksum = "checksum"
 // An election reads one node only, so the leader verifies all of them in the background, one at a time.
 const (
 	scrubAfter = 5 * time.Second // scrubAfter is the pause at the start of a reign, and after an interrupted scrub.
-	scrubEvery = time.Hour
+	scrubEvery = time.Hour       // scrubEvery is the pause after a scrub that found no damage.
 	// scrubStallMax is how long there may be no commit before a scrub gives way to writes.
 	scrubStallMax = heartbeatEvery + 3*tickEvery
 )
@@ -36,9 +36,10 @@ func checksumOf(state map[string]string) (c checksum) {
 	return c
 }
 
-// replace accounts for a changed value; "" is none.
+// replace accounts for a changed value. An empty value means that the key is absent.
 func (c *checksum) replace(key, old, value string) {
-	factor := xxhash.Sum64String(key) | 1 // odd, so that the product loses no bits
+	// The factor is odd, so that the product loses no bits.
+	factor := xxhash.Sum64String(key) | 1
 	if old != "" {
 		c.count--
 		c.sum -= factor * xxhash.Sum64String(old)
@@ -57,7 +58,7 @@ func (c checksum) entry(last Last) Entry {
 }
 
 // verify removes the checksum from a state that was read from a node with this record, and returns an ErrDamaged unless
-// the state is sound. Where the checksum says nothing, check, if not nil, judges each entry.
+// the state is intact. Where the checksum says nothing, check, if not nil, judges each entry.
 func verify(state map[string]string, record Record, check func(key, value string) error) (checksum, error) {
 	stored := state[keyChecksum]
 	delete(state, keyChecksum)
@@ -67,11 +68,14 @@ func verify(state map[string]string, record Record, check func(key, value string
 	}
 	var term int64
 	var count int
-	_, _ = fmt.Sscan(stored, &term, &count) // both stay 0 if it is missing
+	// Both stay 0 if the checksum is missing.
+	_, _ = fmt.Sscan(stored, &term, &count)
 	current := stored != "" && term == record.Last.Term
 	switch {
-	case !record.Remembers && (!current || count != len(state)): // it is known to lack entries, which a cold start allows for
-	case !current && parseLabel(record.Cluster).format == oldestFormat && len(state) > 0: // the last leader's release has no checksums
+	case !record.Remembers && (!current || count != len(state)):
+		// The node is known to lack entries, which a cold start allows for.
+	case !current && parseLabel(record.Cluster).format == oldestFormat && len(state) > 0:
+		// The last leader's release wrote no checksums.
 	default:
 		return sum, fmt.Errorf("%w (checksum mismatch)", ErrDamaged)
 	}
@@ -83,9 +87,9 @@ func verify(state map[string]string, record Record, check func(key, value string
 	return sum, nil
 }
 
-// sound verifies a state that was just read from the node. If it is damaged, the node counts as one that lost its data
-// from now on.
-func (l *link) sound(state map[string]string) (checksum, bool) {
+// verifyChecksum verifies a state that was just read from the node. If it is damaged, the node counts as one that lost
+// its data from now on.
+func (l *link) verifyChecksum(state map[string]string) (checksum, bool) {
 	r := l.r
 	r.mu.Lock()
 	record := Record{Cluster: l.record.Cluster, Last: l.last, Remembers: l.remembers}
@@ -106,13 +110,14 @@ func (l *link) sound(state map[string]string) (checksum, bool) {
 	return sum, false
 }
 
-// discount marks the record of a damaged node as having lost data, until somebody has written to the node. The lock is
-// held.
-func (l *link) discount(record Record) Record {
+// markIfDamaged marks the record of a damaged node as having lost data, until somebody has written to the node. The
+// lock is held.
+func (l *link) markIfDamaged(record Record) Record {
 	if record.Last != l.damagedAt {
 		l.damage = nil
 	}
-	if record.Last == (Last{}) { // it would pass for an empty node
+	// A node whose last batch is unreadable must not pass for an empty one.
+	if record.Last == (Last{}) {
 		l.damage = nil
 		l.damagedAt = Last{}
 		if record.Remembers || record.Leader != "" || record.Longest > 0 {
@@ -123,9 +128,9 @@ func (l *link) discount(record Record) Record {
 	return record
 }
 
-// noSoundCopy returns the error for a cold start that has found no state, or nil if none of the nodes is damaged. The
-// lock is held.
-func noSoundCopy(links []*link) error {
+// noIntactCopyError returns the error for a cold start that has found no state, or nil if none of the nodes is damaged.
+// The lock is held.
+func noIntactCopyError(links []*link) error {
 	var names []string
 	var damage error
 	for _, l := range links {
@@ -137,7 +142,8 @@ func noSoundCopy(links []*link) error {
 	if damage == nil {
 		return nil
 	}
-	return fmt.Errorf("%s: %w and there is no sound copy: run `permitd restore`, with a backup if you have one", strings.Join(names, ", "), damage)
+	return fmt.Errorf("%s: %w and there is no sound copy: run `permitd restore`, with a backup if you have one",
+		strings.Join(names, ", "), damage)
 }
 
 var errScrubInterrupted = errors.New("the node is needed for writes")
@@ -146,7 +152,7 @@ var errScrubInterrupted = errors.New("the node is needed for writes")
 func (l *link) scrub(ctx context.Context, conn Conn) error {
 	r := l.r
 	r.mu.Lock()
-	if !l.spare() || time.Now().Before(l.scrubAt) || l.anotherReads() {
+	if !l.canScrub() || time.Now().Before(l.scrubAt) || l.otherLinkIsReading() {
 		r.mu.Unlock()
 		return nil
 	}
@@ -157,22 +163,22 @@ func (l *link) scrub(ctx context.Context, conn Conn) error {
 
 	state, err := readState(ctx, conn, p, true, func(read func() error) error {
 		r.mu.Lock()
-		spare := l.spare()
+		spare := l.canScrub()
 		r.mu.Unlock()
 		if !spare {
 			return errScrubInterrupted
 		}
 		return l.timed(read)
 	})
-	sound := false
+	intact := false
 	if err == nil {
-		_, sound = l.sound(state)
+		_, intact = l.verifyChecksum(state)
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	l.scrubbing = false
-	if sound {
+	if intact {
 		l.scrubAt = time.Now().Add(scrubEvery)
 	}
 	if errors.Is(err, errScrubInterrupted) {
@@ -181,11 +187,12 @@ func (l *link) scrub(ctx context.Context, conn Conn) error {
 	return err
 }
 
-// spare says whether the node takes this replica's writes, and a quorum does so without it. The lock is held.
-func (l *link) spare() bool {
+// canScrub says whether the node takes this replica's writes, and a quorum does so without it. The lock is held.
+func (l *link) canScrub() bool {
 	t := l.r.reign
-	writes := func(o *link) bool {
+	takesWrites := func(o *link) bool {
 		return o.votedTerm == t.vote.Term && o.acknowledged >= t.first && o.remembers && !o.loading
 	}
-	return t != nil && writes(l) && l.r.count(writes) > l.r.quorum && len(l.calls) == 0 && time.Since(t.progressAt) < scrubStallMax
+	redundant := t != nil && takesWrites(l) && l.r.count(takesWrites) > l.r.quorum
+	return redundant && len(l.calls) == 0 && time.Since(t.progressAt) < scrubStallMax
 }

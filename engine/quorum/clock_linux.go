@@ -15,17 +15,17 @@ func Now() time.Duration {
 	now := time.Now()
 	running := now.Sub(started)
 	wall := now.UnixNano() - int64(running)
-	if s := suspended.Load(); s != nil && time.Duration(wall-s.wall).Abs() < time.Millisecond {
+	if s := cachedOffsets.Load(); s != nil && time.Duration(wall-s.wall).Abs() < time.Millisecond {
 		return running + s.ahead
 	}
 	ahead := bootAhead(unix.CLOCK_BOOTTIME, running)
 	for {
-		before := suspended.Load()
-		next := &suspension{wall: wall, ahead: ahead}
+		before := cachedOffsets.Load()
+		next := &clockOffsets{wall: wall, ahead: ahead}
 		if before != nil {
 			next.ahead = max(next.ahead, before.ahead)
 		}
-		if suspended.CompareAndSwap(before, next) {
+		if cachedOffsets.CompareAndSwap(before, next) {
 			return running + next.ahead
 		}
 	}
@@ -42,12 +42,12 @@ func bootAhead(clock int32, running time.Duration) time.Duration {
 }
 
 var (
-	started   = time.Now()
-	suspended atomic.Pointer[suspension]
+	started       = time.Now()
+	cachedOffsets atomic.Pointer[clockOffsets]
 )
 
-// suspension is how far the clock is ahead of the time since started, as long as the wall clock stands so to that.
-type suspension struct {
-	wall  int64
-	ahead time.Duration
+// clockOffsets caches how far two clocks are ahead of the monotonic time since started. It is valid until wall changes.
+type clockOffsets struct {
+	wall  int64         // wall is the offset of the wall clock, in nanoseconds.
+	ahead time.Duration // ahead is the offset of CLOCK_BOOTTIME.
 }

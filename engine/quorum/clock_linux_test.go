@@ -7,6 +7,6 @@ import (
 
 func TestAMissingBootClockAddsNothingToTheRunningTime(t *testing.T) {
 	if ahead := bootAhead(1000, time.Minute); ahead != 0 { // there is no clock of this number
-		t.Error(ahead)
+		t.Errorf("a missing clock is %v ahead, want 0", ahead)
 	}
 }

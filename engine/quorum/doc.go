@@ -6,6 +6,10 @@
 // nodes. A node's vote is called a Promise in the exported names. A node "remembers" if it has lost nothing since its
 // last write, and is "out" otherwise.
 //
+// A Reign is one replica's time as the leader, and can span several terms. To "reload" a node is to replace its whole
+// state, like Raft's InstallSnapshot. A "rest", in the exported names, is the pause of grants after a loss of data.
+// Where a comment says "The lock is held", the caller must hold Replica.mu.
+//
 // # Replication
 //
 //   - Reign.Write makes a batch of changed entries (reign.go). Each node has a link with one connection, which sends
@@ -51,6 +55,15 @@
 // That keeps this promise: if a replica has seen the lost state, and reaches a majority of the nodes during that
 // second, then no replica grants before the longest TTL in the newest state which it saw has passed. Who wins decides
 // only which state survives.
+// # The other files
+//
+//   - quorum.go has Replica. node.go says what a node must do, and memory.go is the simplest such node.
+//   - failover.go and fastpath.go have the signals that delay an election or start it early.
+//   - checksum.go finds damaged states. format.go labels each node with its cluster and storage format.
+//   - move.go, rename.go and restore.go change a cluster that is out of service, with the calls in offline.go.
+//   - backup.go writes and reads backup files.
+//
+// # Tests
 //
 // Each rule of the protocol is a condition with a comment that begins with "rule:". TestMutants takes one after the
 // other out of the source, and sees a test fail.

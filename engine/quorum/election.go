@@ -19,12 +19,12 @@ const (
 	tickEvery = 100 * time.Millisecond
 	// readStateTimeout is how long a candidate may take to read the state from a node.
 	readStateTimeout = time.Minute
-	// coldWait is how long a cold start waits for the reports of other replicas, between the votes and their
+	// coldStartWait is how long a cold start waits for the reports of other replicas, between the votes and their
 	// confirmation.
-	coldWait = time.Second
-	// coldJitter is the longest random delay before a cold start, without which replicas that start together would
+	coldStartWait = time.Second
+	// coldStartJitter is the longest random delay before a cold start, without which replicas that start together would
 	// split the votes.
-	coldJitter = 200 * time.Millisecond
+	coldStartJitter = 200 * time.Millisecond
 	// recoverWait is how long a recovery without some nodes waits for a replica that offers its state. It outlasts a
 	// connection that hangs.
 	recoverWait = 5 * time.Second
@@ -38,12 +38,12 @@ func (r *Replica) run(ctx context.Context) {
 	r.mu.Lock()
 	r.jitter = rand.Float64()
 	r.mu.Unlock()
-	finishing, finish := context.WithCancel(context.Background())
-	defer finish()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(finishTimeout, finish) })()
+	campaignCtx, cancelCampaign := context.WithCancel(context.Background())
+	defer cancelCampaign()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(finishTimeout, cancelCampaign) })()
 	for ctx.Err() == nil {
 		if reason := r.awaitReason(ctx); reason != election.Wait {
-			r.campaign(finishing, reason)
+			r.campaign(campaignCtx, reason)
 		}
 	}
 }
@@ -60,13 +60,13 @@ func (r *Replica) awaitReason(ctx context.Context) election.Reason {
 	r.wait(ctx, time.Hour, due)
 	if reason != election.Wait && s.Cold() && !r.cfg.Hasty && !s.HoldsNewest() && !s.Alone() {
 		// If a rival begins meanwhile, due sets the reason to Wait.
-		r.wait(ctx, rand.N(coldJitter), func() bool { return !due() })
+		r.wait(ctx, rand.N(coldStartJitter), func() bool { return !due() })
 	}
 	return reason
 }
 
-// wait returns when cond holds, which is called with the lock, or after timeout, or at the end of ctx. Meanwhile the
-// reign of this replica goes on.
+// wait returns when cond holds, the timeout has passed or ctx has ended. It calls cond with the lock held. If this
+// replica leads, wait also writes its heartbeats.
 func (r *Replica) wait(ctx context.Context, timeout time.Duration, cond func() bool) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -88,10 +88,10 @@ func (r *Replica) wait(ctx context.Context, timeout time.Duration, cond func() b
 	}
 }
 
-// count counts the links for which is holds. The lock is held.
-func (r *Replica) count(is func(*link) bool) (n int) {
+// count counts the links that match. The lock is held.
+func (r *Replica) count(match func(*link) bool) (n int) {
 	for _, l := range r.links {
-		if is(l) {
+		if match(l) {
 			n++
 		}
 	}
@@ -161,13 +161,18 @@ func (l *link) snapshot() election.Node {
 		LeaderAge:      l.polledAt.Sub(l.leaderSince),
 		SinceChange:    time.Since(l.changedAt),
 		Latency:        l.status.Latency,
-		Ballot:         election.Ballot{Term: l.votedTerm, Remembers: l.remembers, Last: election.Batch(l.last), InHistory: inHistory && l.damage == nil},
+		Ballot: election.Ballot{
+			Term:      l.votedTerm,
+			Remembers: l.remembers,
+			Last:      election.Batch(l.last),
+			InHistory: inHistory && l.damage == nil,
+		},
 	}
 }
 
 // campaign is steps 2 to 6 of an election. It gives up when the election cannot be won.
 func (r *Replica) campaign(ctx context.Context, reason election.Reason) {
-	defer r.withdraw()
+	defer r.abandonCampaign()
 	r.mu.Lock()
 	r.chooseFormat()
 	p := Promise{Term: r.nextTerm(), Replica: r.cfg.ID}
@@ -232,14 +237,14 @@ func (r *Replica) nextTerm() int64 {
 func (r *Replica) collectVotes(ctx context.Context, p Promise) (plan election.Plan, won bool) {
 	r.mu.Lock()
 	inTerm := func(l *link) bool { return r.reign != nil && l.votedTerm == r.reign.vote.Term }
-	first := filter(r.links, func(l *link) bool { return !inTerm(l) })
-	rest := filter(r.links, inTerm)
+	outsideTerm := filter(r.links, func(l *link) bool { return !inTerm(l) })
+	insideTerm := filter(r.links, inTerm)
 	r.mu.Unlock()
 
 	voted := func(l *link) bool { return l.votedTerm == p.Term }
 	undecided := func(l *link) bool { return l.up && l.requestedTerm == p.Term && !voted(l) }
-	r.requestVotes(first, p)
-	if len(rest) > 0 {
+	r.requestVotes(outsideTerm, p)
+	if len(insideTerm) > 0 {
 		returned := false
 		r.wait(ctx, election.StepTimeout, func() bool {
 			returned = r.count(voted) > 0
@@ -248,7 +253,7 @@ func (r *Replica) collectVotes(ctx context.Context, p Promise) (plan election.Pl
 		if !returned {
 			return election.Plan{}, false
 		}
-		r.requestVotes(rest, p)
+		r.requestVotes(insideTerm, p)
 	}
 	r.wait(ctx, election.StepTimeout, func() bool {
 		plan, won = election.PlanTakeover(r.snapshot())
@@ -274,8 +279,9 @@ func (r *Replica) linksTo(names ...string) []*link {
 	return filter(r.links, func(l *link) bool { return slices.Contains(names, l.status.Name) })
 }
 
-// awaitReports leaves the other replicas coldWait between a node's vote and the reading of its reports. It sleeps one
-// round trip less, because the vote took half of one to get here, and the next call takes the other half to get there.
+// awaitReports leaves the other replicas coldStartWait between a node's vote and the reading of its reports. It sleeps
+// one round trip less, because the vote took half of one to get here, and the next call takes the other half to get
+// there.
 func (r *Replica) awaitReports(ctx context.Context, plan election.Plan) {
 	roundTrip := pollEvery
 	r.mu.Lock()
@@ -283,7 +289,7 @@ func (r *Replica) awaitReports(ctx context.Context, plan election.Plan) {
 		roundTrip = min(roundTrip, l.status.Latency)
 	}
 	r.mu.Unlock()
-	r.wait(ctx, coldWait-roundTrip, func() bool { return false })
+	r.wait(ctx, coldStartWait-roundTrip, func() bool { return false })
 }
 
 // confirmVotes is step 3: it asks all voters whether they still hold their vote. From now on no other node that is out
@@ -329,18 +335,19 @@ func (r *Replica) snapshotOfVoters(p Promise, plan election.Plan) election.Snaps
 // takeOver is steps 4 and 5: it makes the planned state the history of this replica, and begins to write. The lock is
 // held, but not while a state is read or seeded.
 func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
-	r.reading = p
-	defer func() { r.reading = Promise{} }()
+	r.readingVote = p
+	defer func() { r.readingVote = Promise{} }()
 	r.longest = max(r.longest, plan.Longest)
 	r.sawState = r.sawState || plan.Lost
 	if r.reign != nil && (plan.Cold || plan.Source != "") {
 		r.reign.end("its state was not the newest, or the nodes have lost theirs")
 	}
 	base := Last(plan.Base)
-	at := r.cfg.Now() // At this time of Config.Now, the last leader's clock showed at least base.Clock.
+	// When Config.Now was baseAt, the last leader's clock showed at least base.Clock.
+	baseAt := r.cfg.Now()
 	if plan.Source != "" {
 		source := r.linksTo(plan.Source)[0]
-		at = source.votedAt
+		baseAt = source.votedAt
 		read := r.readFrom(ctx, source, p)
 		if read == nil {
 			return
@@ -353,14 +360,14 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 			r.fail(err)
 			return
 		}
-		at = r.cfg.Now()
+		baseAt = r.cfg.Now()
 	}
 	lost := r.assessLoss(plan)
 	if plan.Cold { // rule: all nodes are reloaded after a cold start, as none has this batch
 		r.history = newHistory(r.history.state, Last{Term: p.Term, Number: base.Number, Clock: base.Clock})
 	}
 	r.history.loss = lost
-	r.becomeLeader(p, plan, base.Clock-at)
+	r.becomeLeader(p, plan, base.Clock-baseAt)
 }
 
 // readFrom returns the state of a voter, or nil if that is damaged or cannot be read. The lock is held, but released
@@ -369,7 +376,7 @@ func (r *Replica) readFrom(ctx context.Context, source *link, p Promise) (read *
 	r.mu.Unlock()
 	defer r.mu.Lock()
 	var arrived *history // The link sets it under the lock, perhaps after the timeout.
-	source.enqueue(source.read(p, func(h *history) { arrived = h }))
+	source.enqueue(source.fetchState(p, func(h *history) { arrived = h }))
 	r.wait(ctx, readStateTimeout, func() bool {
 		read = arrived
 		return read != nil || source.votedTerm != p.Term || source.damage != nil
@@ -379,7 +386,7 @@ func (r *Replica) readFrom(ctx context.Context, source *link, p Promise) (read *
 
 // seed makes the first state of a cluster, unless there was one before. The lock is held, but not during Config.Seed.
 func (r *Replica) seed(ctx context.Context, plan election.Plan) error {
-	if err := noSoundCopy(r.linksTo(plan.Voters...)); err != nil || r.cfg.Seed == nil || plan.Lost {
+	if err := noIntactCopyError(r.linksTo(plan.Voters...)); err != nil || r.cfg.Seed == nil || plan.Lost {
 		return err
 	}
 	r.mu.Unlock()
@@ -391,9 +398,9 @@ func (r *Replica) seed(ctx context.Context, plan election.Plan) error {
 	return err
 }
 
-// withdraw ends an election that was not won. Nodes that were away must not be asked for their vote in it when they
-// return: they refuse an old term, and that breaks the connection which the next election needs.
-func (r *Replica) withdraw() {
+// abandonCampaign ends an election that was not won. Nodes that were away must not be asked for their vote in it when
+// they return: they refuse an old term, and that breaks the connection which the next election needs.
+func (r *Replica) abandonCampaign() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.reign != nil && r.reign.vote.Term == r.campaignTerm {

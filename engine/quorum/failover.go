@@ -21,21 +21,21 @@ const (
 	stableAfter = 10 * time.Second
 )
 
-// heartbeat shows the other replicas that this one is alive while it reads the state, which they would take for
-// silence. It writes an empty part of a reload: that changes the node's record and not its state.
-func (l *link) heartbeat(ctx context.Context, conn Conn) error {
+// candidateHeartbeat shows the other replicas that this one is alive while it reads the state, which they would take
+// for silence. It writes an empty part of a reload: that changes the node's record and not its state.
+func (l *link) candidateHeartbeat(ctx context.Context, conn Conn) error {
 	l.r.mu.Lock()
-	p := l.r.reading
+	p := l.r.readingVote
 	due := p.Term != 0 && l.votedTerm == p.Term && time.Since(l.putAt) >= heartbeatEvery
 	l.r.mu.Unlock()
 	if due { // rule: a candidate that reads the state is not silent
-		return l.put(ctx, conn, p, nil)
+		return l.putPart(ctx, conn, p, nil)
 	}
 	return nil
 }
 
-// put writes the next part of a reload.
-func (l *link) put(ctx context.Context, conn Conn, p Promise, part []Entry) error {
+// putPart writes the next part of a reload.
+func (l *link) putPart(ctx context.Context, conn Conn, p Promise, part []Entry) error {
 	err := l.timed(func() error { return conn.Put(ctx, p, l.parts, part) })
 	l.parts++
 	l.putAt = time.Now()
@@ -55,7 +55,7 @@ func (t *Reign) SetSolo(solo bool) {
 
 // leaderEntry is KeyLeader in this reign. The lock is held.
 func (t *Reign) leaderEntry() Entry {
-	value := fmt.Sprint(t.begin, " ", t.r.cfg.ID, " ", t.r.secret, " ", t.announce)
+	value := fmt.Sprint(t.firstTerm, " ", t.r.cfg.ID, " ", t.r.secret, " ", t.announce)
 	if t.solo {
 		value = soloMark + value
 	}

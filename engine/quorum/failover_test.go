@@ -84,7 +84,7 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 				case next := <-reigns:
 					t.Log(time.Since(killed))
 					if got := len(next.State()); got < test.entries {
-						t.Errorf("%d entries are left", got)
+						t.Errorf("%d entries are left, want at least %d", got, test.entries)
 					}
 				case <-time.After(test.within):
 					t.Fatal("no leader within", test.within)
@@ -113,10 +113,10 @@ func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
 			for range 2 { // each replica tries
 				reign.SetSolo(true)
 				if time.Sleep(5 * time.Second); len(reigns) != 1 {
-					t.Fatalf("%d replicas took over", len(reigns))
+					t.Fatalf("%d replicas took over, want 1", len(reigns))
 				}
 				if reign = <-reigns; reign.Why() != "unreachable" {
-					t.Error(reign.Why())
+					t.Errorf("the cause of the election is %q, want unreachable", reign.Why())
 				}
 			}
 			reign.SetSolo(true)
@@ -171,7 +171,7 @@ func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		old.Close()
 		if time.Sleep(500 * time.Millisecond); len(reigns) != 1 {
-			t.Errorf("%d leaders", len(reigns))
+			t.Errorf("%d leaders, want 1", len(reigns))
 		}
 	})
 }

@@ -72,11 +72,14 @@ func (l label) check(nodes string) error {
 	case l.nodes == "":
 		return nil
 	case l.nodes != nodes:
-		return fmt.Errorf("%w: it belongs to %s (to change the list, use `permitd move`; for snapshots, `permitd restore`)", ErrOtherCluster, l)
+		return fmt.Errorf("%w: it belongs to %s (to change the list, use `permitd move`; for snapshots, `permitd restore`)",
+			ErrOtherCluster, l)
 	case l.format > newestFormat:
-		return fmt.Errorf("%w (storage format %d, this release reads up to %d): run the newer release", ErrNewerFormat, l.format, newestFormat)
+		return fmt.Errorf("%w (storage format %d, this release reads up to %d): run the newer release",
+			ErrNewerFormat, l.format, newestFormat)
 	case strings.HasPrefix(l.status, statusMoved):
-		return fmt.Errorf("%w to %s: start permitd there, after `permitd move` has succeeded", ErrMoved, strings.TrimPrefix(l.status, statusMoved))
+		return fmt.Errorf("%w to %s: start permitd there, after `permitd move` has succeeded",
+			ErrMoved, strings.TrimPrefix(l.status, statusMoved))
 	case l.status != "":
 		return fmt.Errorf("%w: it is %s; if that command was interrupted, run it again", ErrInvalidNode, l.status)
 	}
@@ -91,6 +94,7 @@ func sortedNames(nodes []Node) (names []string) {
 	return names
 }
 
+// singleNode is label.nodes for every cluster of one node.
 const singleNode = "a single node"
 
 // listLength counts the nodes in a label.nodes.
@@ -106,11 +110,13 @@ func listName(nodes []Node) (string, error) {
 	names := sortedNames(nodes)
 	switch {
 	case len(names)%2 == 0:
-		return "", fmt.Errorf("%d nodes: an odd number is needed. Use 3 or 5: an even number survives no more failures than one node less", len(names))
+		return "", fmt.Errorf("%d nodes: an odd number is needed. Use 3 or 5: an even number survives no more failures than one node less",
+			len(names))
 	case len(slices.Compact(slices.Clone(names))) < len(names):
 		return "", fmt.Errorf("a node is listed twice: %s", strings.Join(names, " "))
 	case len(names) == 1:
-		return singleNode, nil // its address may change
+		// The label omits the address of a single node, so that the address may change.
+		return singleNode, nil
 	}
 	return strings.Join(names, " "), nil
 }

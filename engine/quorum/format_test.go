@@ -27,7 +27,7 @@ func (c *cluster) store(name string, entries ...quorum.Entry) {
 func TestAClusterKeepsItsFormatUntilItIsUpgraded(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		if format := newCluster(t, 3).mustServe().Format(); format != 6 {
-			t.Errorf("a new cluster has format %d", format)
+			t.Errorf("a new cluster has format %d, want 6", format)
 		}
 		nodes := newCluster(t, 3)
 		nodes.store("a b c", heldLease...)
@@ -42,7 +42,8 @@ func TestAClusterKeepsItsFormatUntilItIsUpgraded(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			for _, node := range nodes.nodes {
 				if got := record(t, node).Cluster; got != name || r.Format() != format || follower.Format() != format {
-					t.Errorf("%s belongs to %q; formats %d and %d", node.Name(), got, r.Format(), follower.Format())
+					t.Errorf("%s belongs to %q; formats %d and %d; want %q and format %d",
+						node.Name(), got, r.Format(), follower.Format(), name, format)
 				}
 			}
 		}
@@ -50,7 +51,8 @@ func TestAClusterKeepsItsFormatUntilItIsUpgraded(t *testing.T) {
 		r.wires[c].Set(quorumtest.Silence)
 		old.Upgrade()
 		if next := r.leads(t); old.Format() != 2 || next.Format() != 6 || next.State()["lease"] != "held" || next.RestsUntil() != 0 {
-			t.Errorf("format %d with %v", next.Format(), next.State())
+			t.Errorf("format %d, then %d with state %v and pause until %v; want 2, then 6 with lease=held and no pause",
+				old.Format(), next.Format(), next.State(), next.RestsUntil())
 		}
 		r.wires[c].Set(nil)
 		expect(6, "a b c; format 6")
@@ -75,13 +77,13 @@ func TestAnUpgradeTakesAlongNodesOfEachOlderFormat(t *testing.T) {
 		old := r.leads(t)
 		old.Upgrade()
 		if next := r.leads(t); old.Format() != 3 || next.Format() != 6 {
-			t.Errorf("format %d, then %d", old.Format(), next.Format())
+			t.Errorf("format %d, then %d; want 3, then 6", old.Format(), next.Format())
 		}
 		r.wires[c].Set(nil)
 		time.Sleep(20 * time.Second)
 		for _, node := range nodes.nodes {
 			if got := record(t, node).Cluster; got != "a b c; format 6" {
-				t.Errorf("%s belongs to %q", node.Name(), got)
+				t.Errorf("%s belongs to %q, want a b c; format 6", node.Name(), got)
 			}
 		}
 	})
@@ -95,11 +97,12 @@ func TestUnusableDataStopsAReplicaAndStaysAsItIs(t *testing.T) {
 			nodes := newCluster(t, 3)
 			nodes.store(name, quorum.Entry{"lease", "garbage"})
 			if _, err := nodes.serve(); !errors.Is(err, want) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("serving nodes labelled %q: %v, want %v", name, err, want)
 			}
 			for _, node := range nodes.nodes {
 				if !maps.Equal(node.State(), map[string]string{"lease": "garbage"}) || record(t, node).Cluster != name {
-					t.Errorf("%s: %v", name, node.State())
+					t.Errorf("a node has the label %q and the state %v, want still %q and lease=garbage",
+						record(t, node).Cluster, node.State(), name)
 				}
 			}
 		})
@@ -125,18 +128,19 @@ func TestDamagedNodesAreRefilledFromASoundOne(t *testing.T) {
 					defer r.Close()
 					if len(damaged) == 3 {
 						if err := r.Ready(t.Context()); !errors.Is(err, quorum.ErrDamaged) {
-							t.Fatal(err)
+							t.Fatalf("Ready with all nodes damaged: %v, want ErrDamaged", err)
 						}
 						<-r.Failed()
 						return
 					}
 					if reign := r.leads(t); reign.State()["lease"] != "held" || len(damaged) == 1 && reign.RestsUntil() != 0 {
-						t.Error(reign.State())
+						t.Errorf("state %v, pause until %v; want lease=held, and no pause if only one node is damaged",
+							reign.State(), reign.RestsUntil())
 					}
 					time.Sleep(20 * time.Second)
 					for i, node := range nodes.nodes {
 						if node.State()["lease"] != "held" || r.Nodes()[i].State != "up" {
-							t.Errorf("%+v has %v", r.Nodes()[i], node.State())
+							t.Errorf("%+v has %v, want it up with lease=held", r.Nodes()[i], node.State())
 						}
 					}
 				})
@@ -160,7 +164,7 @@ func TestADamagedNodeDoesNotVoteForOneThatLags(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		next.wires[b].Set(nil)
 		if state := next.leads(t).State(); state["lease"] != "held" {
-			t.Error(state)
+			t.Errorf("the next leader has the state %v, want lease=held", state)
 		}
 	})
 }
@@ -185,7 +189,8 @@ func TestASeedSurvivesAKillAtAnyStep(t *testing.T) {
 			next := nodes.start("next", seeded)
 			defer next.Close()
 			if state := next.leads(t).State(); state["lease"] != "held" || (calls == 1) != (filled > 0) {
-				t.Errorf("%d nodes were filled: %v after %d calls", filled, state, calls)
+				t.Errorf("%d nodes were filled: %v after %d calls; want lease=held, and a single call exactly if a node was filled",
+					filled, state, calls)
 			}
 		})
 	}
@@ -201,7 +206,7 @@ func TestAStateWhoseLastBatchIsUnreadableIsNoFreshStart(t *testing.T) {
 		}
 		for range 2 {
 			if _, err := nodes.serve(); !errors.Is(err, quorum.ErrDamaged) {
-				t.Fatal(err)
+				t.Fatalf("serving: %v, want ErrDamaged", err)
 			}
 			nodes.nodes[0].Restart(nodes.nodes[0].Snapshot())
 		}

@@ -2,9 +2,9 @@ package quorum
 
 import "time"
 
-// historyMax bounds the batches that a leader keeps for nodes that lag or come back. A node that is further behind is
-// reloaded.
-const historyMax = 16 << 20 // bytes
+// historyBytesMax bounds the batches that a leader keeps for nodes that lag or come back. A node that is further behind
+// is reloaded.
+const historyBytesMax = 16 << 20
 
 // history is the state as a leader has it, and the latest of the batches that made it.
 type history struct {
@@ -37,10 +37,12 @@ func (h *history) newest() Last {
 	return h.batches[len(h.batches)-1].last
 }
 
+// add applies a batch to the state, and drops the oldest batches beyond historyBytesMax.
 func (h *history) add(last Last, entries []Entry) {
-	for i, e := range entries { // one by one: a key may come twice
+	// Entries are applied one by one, because a key may come twice.
+	for i, e := range entries {
 		h.checksum.replace(e.Key, h.state[e.Key], e.Value)
-		put(h.state, entries[i:i+1])
+		applyEntries(h.state, entries[i:i+1])
 	}
 	b := batch{last, entries, 80, h.checksum}
 	for _, e := range entries {
@@ -49,7 +51,7 @@ func (h *history) add(last Last, entries []Entry) {
 	h.batches = append(h.batches, b)
 	h.bytes += b.bytes
 	h.writtenAt = time.Now()
-	for h.bytes > historyMax && len(h.batches) > 1 {
+	for h.bytes > historyBytesMax && len(h.batches) > 1 {
 		h.before = h.batches[0].last
 		h.bytes -= h.batches[0].bytes
 		h.batches[0] = batch{}
@@ -57,7 +59,7 @@ func (h *history) add(last Last, entries []Entry) {
 	}
 }
 
-// after returns the batches that a node lacks whose last one is this. ok is false if last is not among those kept. The
+// after returns the batches that follow last. ok is false if last is not among those kept. The
 // clock must match too: nodes that have lost everything may promise a term twice, and another leader's batch can then
 // have the same term and number.
 func (h *history) after(last Last) (missing []batch, ok bool) {
@@ -93,14 +95,14 @@ func (h *history) parts() [][]Entry {
 	return append(parts, part)
 }
 
-// merger makes one write of several batches. It is used again and again, for little garbage.
+// merger makes one write of several batches. It reuses its buffers, to save allocations.
 type merger struct {
 	entries []Entry
 	index   map[string]int // index says where in entries each key is.
 }
 
-// merge takes as many of the batches as fit into one write, of each key the last change. The result holds until the
-// next call.
+// merge takes as many of the batches as fit into one write, and keeps the last change of each key. The result is valid
+// until the next call.
 func (m *merger) merge(batches []batch) (last Last, entries []Entry) {
 	if m.index == nil {
 		m.index = map[string]int{}

@@ -78,7 +78,7 @@ type link struct {
 	scrubbing bool      // scrubbing says that its state is being verified.
 }
 
-// call uses the connection. Any error ends it.
+// call is a step of an election that the link's goroutine runs. An error ends the connection.
 type call func(context.Context, Conn) error
 
 // run keeps the node connected until ctx ends.
@@ -89,7 +89,7 @@ func (l *link) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		l.disconnected(err)
+		l.markDisconnected(err)
 		select {
 		case <-time.After(pollEvery - time.Since(began)):
 		case <-ctx.Done():
@@ -99,9 +99,9 @@ func (l *link) run(ctx context.Context) {
 
 // serve connects to the node and uses the connection until it breaks.
 func (l *link) serve(ctx context.Context) error {
-	ctx, cut := context.WithCancelCause(ctx)
-	defer cut(nil)
-	l.deadline = time.AfterFunc(answerTimeout, func() { cut(context.DeadlineExceeded) })
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	l.deadline = time.AfterFunc(answerTimeout, func() { cancel(context.DeadlineExceeded) })
 	defer l.deadline.Stop()
 	conn, err := l.node.Connect(ctx)
 	l.deadline.Stop()
@@ -115,20 +115,22 @@ func (l *link) serve(ctx context.Context) error {
 	for err == nil {
 		select {
 		case <-l.wake:
-			runtime.Gosched() // requests that have been read already get into the same write
+			// Yielding lets requests that have already been read join this write.
+			runtime.Gosched()
 			err = l.replicate(ctx, conn)
 		case call := <-l.calls:
 			err = call(ctx, conn)
 		case <-l.extraPoll.C:
-			if len(l.wake) == 0 { // an extra poll must not delay a write
+			// An extra poll must not delay a write.
+			if len(l.wake) == 0 {
 				err = l.poll(ctx, conn)
 			}
 		case <-poll.C:
-			if l.pollYields() {
+			if l.skipPollForWrite() {
 				continue
 			}
 			if err = l.poll(ctx, conn); err == nil {
-				err = l.heartbeat(ctx, conn)
+				err = l.candidateHeartbeat(ctx, conn)
 			}
 			if err == nil {
 				err = l.scrub(ctx, conn)
@@ -140,10 +142,10 @@ func (l *link) serve(ctx context.Context) error {
 	return cmp.Or(context.Cause(ctx), err)
 }
 
-// pollYields reports whether a routine poll is left out because a write is waiting. It would delay that write by a
-// round trip, which on a distant node costs short leases their renewal. If writes never pause, the nodes are polled
+// skipPollForWrite reports whether a routine poll is left out because a write is waiting. It would delay that write by
+// a round trip, which on a distant node costs short leases their renewal. If writes never pause, the nodes are polled
 // seldom and one at a time, so that the others commit meanwhile.
-func (l *link) pollYields() bool {
+func (l *link) skipPollForWrite() bool {
 	r := l.r
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -151,24 +153,26 @@ func (l *link) pollYields() bool {
 		return false
 	}
 	roundTrip := l.status.Latency
-	if busyPollTrips*roundTrip < pollEvery { // the node is near
+	// On a nearby node the delay does not matter.
+	if busyPollTrips*roundTrip < pollEvery {
 		return false
 	}
-	if time.Since(l.polledAt) < busyPollTrips*roundTrip || l.anotherReads() {
+	if time.Since(l.polledAt) < busyPollTrips*roundTrip || l.otherLinkIsReading() {
 		return true
 	}
 	r.reign.busyPollAt = time.Now()
 	return false
 }
 
-// anotherReads reports whether writes to another node are held up by a poll or a scrub. The lock is held, and this
-// replica leads.
-func (l *link) anotherReads() bool {
-	return time.Since(l.r.reign.busyPollAt) < l.status.Latency || l.r.count(func(o *link) bool { return o.scrubbing }) > 0
+// otherLinkIsReading reports whether writes to another node are held up by a poll or a scrub. The lock is held, and
+// this replica leads.
+func (l *link) otherLinkIsReading() bool {
+	scrubbing := func(o *link) bool { return o.scrubbing }
+	return time.Since(l.r.reign.busyPollAt) < l.status.Latency || l.r.count(scrubbing) > 0
 }
 
-// disconnected notes that the connection has ended: the node's part in the present term is over.
-func (l *link) disconnected(err error) {
+// markDisconnected notes that the connection has ended: the node's part in the present term is over.
+func (l *link) markDisconnected(err error) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	l.up = false
@@ -187,7 +191,7 @@ func (l *link) disconnected(err error) {
 	}
 }
 
-// timed gives a call to the node its time, and measures it.
+// timed makes a call to the node, ends the connection if that exceeds answerTimeout, and records the latency.
 func (l *link) timed(do func() error) error {
 	l.deadline.Reset(answerTimeout)
 	began := time.Now()
@@ -204,7 +208,7 @@ func (l *link) poll(ctx context.Context, conn Conn) error {
 	if err := l.readRecord(ctx, conn); err != nil {
 		return err
 	}
-	return l.report(ctx, conn)
+	return l.sendReport(ctx, conn)
 }
 
 // readRecord reads the node's record, and takes note of it.
@@ -223,7 +227,7 @@ func (l *link) readRecord(ctx context.Context, conn Conn) error {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	l.up = true
-	l.observe(l.discount(record))
+	l.observe(l.markIfDamaged(record))
 	l.pollSoon()
 	return nil
 }
@@ -234,7 +238,8 @@ func (l *link) observe(record Record) {
 	l.polledAt = time.Now()
 	if record.Promised != l.record.Promised || record.Last != l.record.Last || record.Parts != l.record.Parts {
 		l.changedAt = l.polledAt
-		if record.Promised.Replica != r.leader.ID && record.Promised.Term >= r.highestTerm { // a candidate is at work
+		// A vote for another replica than the leader shows that an election is under way.
+		if record.Promised.Replica != r.leader.ID && record.Promised.Term >= r.highestTerm {
 			r.startFastPolls()
 		}
 	}
@@ -244,12 +249,13 @@ func (l *link) observe(record Record) {
 	if !l.record.Time.IsZero() && record.Last.Compare(l.record.Last) > 0 {
 		r.progressAt = l.polledAt
 	}
-	if record.Last.Compare(l.record.Last) > 0 && record.Last.Compare(l.last) > 0 { // another replica's write has succeeded
+	// If another replica has written a batch, the node is writable again.
+	if record.Last.Compare(l.record.Last) > 0 && record.Last.Compare(l.last) > 0 {
 		l.unwritable = nil
 	}
 	l.watchLeader(record)
 	record.Warning = l.withSharedServer(record)
-	l.warn(record)
+	l.logWarnings(record)
 	l.record = record
 	if record.Cluster != "" {
 		r.format = max(r.format, parseLabel(record.Cluster).format)
@@ -261,7 +267,7 @@ func (l *link) observe(record Record) {
 	if !r.snapshot().CanWin() { // rule: an offer gets its election timeout from when an election can be won
 		r.blockedAt = l.polledAt
 	}
-	r.witness(record)
+	r.observeState(record)
 	r.watchCommits(record)
 	l.updateStatus()
 	r.updateLeader()
@@ -271,14 +277,15 @@ func (l *link) observe(record Record) {
 func (l *link) withSharedServer(record Record) string {
 	for _, other := range l.r.links {
 		if other != l && other.up && record.Server != "" && other.record.Server == record.Server {
-			return strings.TrimPrefix(record.Warning+"; it is on the same server as "+other.node.Name()+", so they fail together", "; ")
+			warning := record.Warning + "; it is on the same server as " + other.node.Name() + ", so they fail together"
+			return strings.TrimPrefix(warning, "; ")
 		}
 	}
 	return record.Warning
 }
 
-// warn logs what is wrong with a node that works. record is about to replace l.record. The lock is held.
-func (l *link) warn(record Record) {
+// logWarnings logs what is wrong with a node that works. record is about to replace l.record. The lock is held.
+func (l *link) logWarnings(record Record) {
 	r := l.r
 	if record.Warning == "" {
 		l.warned = ""
@@ -287,7 +294,9 @@ func (l *link) warn(record Record) {
 		l.warned = record.Warning
 		l.warnedAt = time.Now()
 	}
-	if first := l.record.Time.IsZero(); first && len(r.links) == 1 && !record.Durable && !record.Alone && !record.FailsOver && !r.cfg.Durable {
+	firstPoll := l.record.Time.IsZero()
+	volatile := !record.Durable && !record.Alone && !record.FailsOver && !r.cfg.Durable
+	if firstPoll && len(r.links) == 1 && volatile {
 		r.cfg.Log.Warn("the only node may lose data in a restart, and then nothing is granted for the longest TTL in use: "+
 			"set appendonly yes and appendfsync always, or use three nodes", "node", l.node.Name())
 	}
@@ -299,7 +308,8 @@ func (l *link) enqueue(c call) {
 	case <-l.calls:
 	default:
 	}
-	l.calls <- c // only elections send, one at a time
+	// This cannot block, because only the goroutine that holds elections sends.
+	l.calls <- c
 }
 
 // requestVote asks the node for its vote.
@@ -309,7 +319,8 @@ func (l *link) requestVote(p Promise) call {
 		late := p.Term != l.r.campaignTerm
 		cluster := l.cluster()
 		l.r.mu.Unlock()
-		if late { // the node was away for a whole election
+		// The request waited for the node until a later election began.
+		if late {
 			return nil
 		}
 		var record Record
@@ -328,7 +339,7 @@ func (l *link) requestVote(p Promise) call {
 		if err != nil {
 			return err
 		}
-		record = l.discount(record)
+		record = l.markIfDamaged(record)
 		if !record.Remembers && p.Term <= l.r.confirmedTerm { // rule: a node that is out joins before the votes are confirmed or not at all
 			return fmt.Errorf("%w: it rejoins in the next term", ErrForgot)
 		}
@@ -340,7 +351,8 @@ func (l *link) requestVote(p Promise) call {
 		l.parts = 0
 		l.putAt = time.Now()
 		if l.damage != nil {
-			l.last = Last{} // no election takes its state
+			// Without a last batch, no election chooses the damaged state.
+			l.last = Last{}
 		}
 		l.observe(record)
 		signal(l.wake)
@@ -372,11 +384,11 @@ func (l *link) confirmVote(p Promise, cold bool) call {
 	}
 }
 
-// read fetches the state and hands it over, unless it is damaged.
-func (l *link) read(p Promise, done func(*history)) call {
+// fetchState returns a call that reads the node's state. Unless that is damaged, done gets it, with the lock held.
+func (l *link) fetchState(p Promise, done func(*history)) call {
 	return func(ctx context.Context, conn Conn) error {
 		state, err := readState(ctx, conn, p, l.remembers, func(read func() error) error {
-			if err := l.heartbeat(ctx, conn); err != nil {
+			if err := l.candidateHeartbeat(ctx, conn); err != nil {
 				return err
 			}
 			return l.timed(read)
@@ -384,8 +396,8 @@ func (l *link) read(p Promise, done func(*history)) call {
 		if err != nil {
 			return err
 		}
-		sum, sound := l.sound(state)
-		if !sound {
+		sum, intact := l.verifyChecksum(state)
+		if !intact {
 			return nil
 		}
 		l.r.mu.Lock()
@@ -396,15 +408,17 @@ func (l *link) read(p Promise, done func(*history)) call {
 	}
 }
 
-// readState reads a node's whole state, each page through a call of each. remembered is what the node said when it
-// promised.
-func readState(ctx context.Context, conn Conn, p Promise, remembered bool, each func(read func() error) error) (map[string]string, error) {
+// readState reads a node's whole state. aroundPage is called for each page, and must call read or fail. remembered is
+// what the node said when it voted.
+func readState(
+	ctx context.Context, conn Conn, p Promise, remembered bool, aroundPage func(read func() error) error,
+) (map[string]string, error) {
 	var pages [][]Entry
 	entries := 0
 	for cursor := ""; ; {
 		var page []Entry
 		var remembers bool
-		err := each(func() (err error) {
+		err := aroundPage(func() (err error) {
 			page, cursor, remembers, err = conn.Read(ctx, p, cursor, false)
 			return err
 		})
@@ -422,7 +436,7 @@ func readState(ctx context.Context, conn Conn, p Promise, remembered bool, each 
 	}
 	state := make(map[string]string, entries)
 	for _, page := range pages {
-		put(state, page)
+		applyEntries(state, page)
 	}
 	return state, nil
 }
@@ -445,7 +459,7 @@ func (l *link) replicate(ctx context.Context, conn Conn) error {
 		l.loading = true
 		l.updateStatus()
 		r.mu.Unlock()
-		return l.load(ctx, conn, t, p, parts, last)
+		return l.reload(ctx, conn, t, p, parts, last)
 	}
 	if len(missing) == 0 {
 		r.mu.Unlock()
@@ -462,18 +476,18 @@ func (l *link) replicate(ctx context.Context, conn Conn) error {
 	return nil
 }
 
-// load writes the whole state, as of the batch last.
-func (l *link) load(ctx context.Context, conn Conn, t *Reign, p Promise, parts [][]Entry, last Last) error {
+// reload writes the whole state, as of the batch last.
+func (l *link) reload(ctx context.Context, conn Conn, t *Reign, p Promise, parts [][]Entry, last Last) error {
 	r := l.r
-	for scale := 1; len(parts) > 0; {
-		n := min(scale, len(parts))
-		if err := l.put(ctx, conn, p, slices.Concat(parts[:n]...)); err != nil {
+	for partsPerCall := 1; len(parts) > 0; {
+		n := min(partsPerCall, len(parts))
+		if err := l.putPart(ctx, conn, p, slices.Concat(parts[:n]...)); err != nil {
 			return err
 		}
 		parts = parts[n:]
 		r.mu.Lock()
 		if l.record.Bulk {
-			scale = bulk.Next(scale, l.status.Latency)
+			partsPerCall = bulk.Next(partsPerCall, l.status.Latency)
 		}
 		t.progressAt = time.Now()
 		over := t.ended
@@ -515,7 +529,7 @@ func (l *link) acknowledge(t *Reign, p Promise, last Last) {
 	if last.Number < l.r.history.newest().Number {
 		signal(l.wake)
 	}
-	t.commit()
+	t.advanceCommit()
 	if t.resigned {
 		signal(l.r.wake)
 	}
@@ -535,7 +549,8 @@ func (l *link) describe() (state, reason string) {
 	case l.damage != nil:
 		return "out", l.damage.Error()
 	case l.r.snapshot().MayBeForeign(l.snapshot()):
-		return "out", "it is empty, so it may be the wrong store: waiting for " + l.record.Unheard + " to answer; take a host that is gone out of the list"
+		return "out", "it is empty, so it may be the wrong store: waiting for " + l.record.Unheard +
+			" to answer; take a host that is gone out of the list"
 	case !l.record.Remembers && l.record.Last == Last{}:
 		return "out", "it is empty"
 	case !l.record.Remembers && l.record.FailsOver:
@@ -553,7 +568,8 @@ func (l *link) updateStatus() {
 	state, reason := l.describe()
 	if state != l.status.State {
 		l.status.Since = time.Now()
-		if l.wasUp && l.unwritable == nil { // until then Ready tells what is wrong; a failed write has its own warning
+		// Until the node has been up, Ready tells what is wrong. A failed write has its own warning.
+		if l.wasUp && l.unwritable == nil {
 			l.r.cfg.Log.Info("node is "+state, "node", l.node.Name(), "reason", reason)
 		}
 		l.wasUp = l.wasUp || state == "up"
@@ -597,7 +613,7 @@ func describeError(err error) string {
 	return err.Error()
 }
 
-// signal wakes the one goroutine that waits for c, now or when it looks.
+// signal wakes the one goroutine that waits for c, now or when it next receives. It never blocks.
 func signal(c chan struct{}) {
 	select {
 	case c <- struct{}{}:

@@ -19,7 +19,7 @@ const keyFence = "fence"
 // recordLoss returns the entries that record a loss of data. The longest TTL is among them, so that other replicas
 // pause as well if the nodes forget again.
 func (r *Replica) recordLoss(plan election.Plan) []Entry {
-	entries := []Entry{{KeyLongest, milliseconds(plan.Longest)}}
+	entries := []Entry{{KeyLongest, formatMillis(plan.Longest)}}
 	if r.cfg.RecoveryPauseMax != nil {
 		r.cfg.Log.Warn("recent grants may be lost, and with --recovery-pause-max budgets keep their balances: what those grants cost can be spent again")
 		return entries
@@ -177,7 +177,8 @@ func (r *Replica) watchCommits(record Record) {
 	}
 	if r.lastCommit != (commitPoint{}) && !point.follows(r.lastCommit) { // rule: a replica warns of a loss that it has missed
 		r.cfg.Log.Warn("data was lost, and the cluster went on without it. Unless grants were paused, permits may be held twice: "+
-			"stop the jobs that `permitd ps` does not list, and import your definitions again", "leader", leader.Announce)
+			"stop the jobs that `permitd ps` does not list, and import your definitions again",
+			"leader", leader.Announce)
 	}
 	r.lastCommit = point
 }

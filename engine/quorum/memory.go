@@ -56,7 +56,7 @@ func (m *Memory) Snapshot() Snapshot {
 	return s
 }
 
-// Restart breaks all connections and starts the node with what it kept once; Snapshot{} is nothing.
+// Restart breaks all connections and starts the node from a snapshot. With Snapshot{} it starts empty.
 func (m *Memory) Restart(with Snapshot) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -112,7 +112,7 @@ type memoryConn struct {
 
 var errReset = errors.New("connection reset")
 
-// lock locks the node for a call, if the connection still holds.
+// lock locks the node for a call, and fails if the connection is broken. The caller must unlock, even after an error.
 func (c *memoryConn) lock(ctx context.Context) (*Snapshot, error) {
 	c.node.mu.Lock()
 	if c.closed || c.run != c.node.run {
@@ -139,9 +139,18 @@ func (c *memoryConn) Record(ctx context.Context) (Record, error) {
 
 func (c *memoryConn) record(k *Snapshot) Record {
 	return Record{
-		Cluster: k.cluster, Remembers: c.remembers(k), Promised: k.promised, Last: k.last,
-		Leader: k.state[KeyLeader], Longest: millis.Parse(k.state[KeyLongest]), Parts: k.parts, Time: time.Now(), Alone: c.node.conns == 1,
-		Bulk: true, Original: k.promisedRun == c.run, Report: k.report,
+		Cluster:   k.cluster,
+		Remembers: c.remembers(k),
+		Promised:  k.promised,
+		Last:      k.last,
+		Leader:    k.state[KeyLeader],
+		Longest:   millis.Parse(k.state[KeyLongest]),
+		Parts:     k.parts,
+		Time:      time.Now(),
+		Alone:     c.node.conns == 1,
+		Bulk:      true,
+		Original:  k.promisedRun == c.run,
+		Report:    k.report,
 	}
 }
 
@@ -180,8 +189,8 @@ func (c *memoryConn) Report(ctx context.Context, report Report, durable bool) er
 	return nil
 }
 
-// held locks the node for a call that only the replica with its promise may make.
-func (c *memoryConn) held(ctx context.Context, p Promise) (*Snapshot, error) {
+// lockAsPromised is lock for a call that needs the node's promise.
+func (c *memoryConn) lockAsPromised(ctx context.Context, p Promise) (*Snapshot, error) {
 	k, err := c.lock(ctx)
 	if err != nil {
 		return k, err
@@ -192,8 +201,10 @@ func (c *memoryConn) held(ctx context.Context, p Promise) (*Snapshot, error) {
 	return k, nil
 }
 
-func (c *memoryConn) Read(ctx context.Context, p Promise, cursor string, check bool) (page []Entry, next string, remembers bool, err error) {
-	k, err := c.held(ctx, p)
+func (c *memoryConn) Read(
+	ctx context.Context, p Promise, cursor string, check bool,
+) (page []Entry, next string, remembers bool, err error) {
+	k, err := c.lockAsPromised(ctx, p)
 	defer c.node.mu.Unlock()
 	if err != nil || check {
 		return nil, "", c.remembers(k), err
@@ -220,7 +231,7 @@ func (c *memoryConn) Read(ctx context.Context, p Promise, cursor string, check b
 }
 
 func (c *memoryConn) Write(ctx context.Context, p Promise, prev, last Last, batch []Entry) error {
-	k, err := c.held(ctx, p)
+	k, err := c.lockAsPromised(ctx, p)
 	defer c.node.mu.Unlock()
 	switch {
 	case err != nil:
@@ -230,14 +241,14 @@ func (c *memoryConn) Write(ctx context.Context, p Promise, prev, last Last, batc
 	case k.last.Compare(prev) != 0: // rule: a batch follows the one before it
 		return fmt.Errorf("%w: its last batch is another", ErrRefused)
 	}
-	put(k.state, batch)
+	applyEntries(k.state, batch)
 	k.last = last
 	k.fields = len(k.state)
 	return nil
 }
 
 func (c *memoryConn) Put(ctx context.Context, p Promise, i int, entries []Entry) error {
-	k, err := c.held(ctx, p)
+	k, err := c.lockAsPromised(ctx, p)
 	defer c.node.mu.Unlock()
 	switch {
 	case err != nil:
@@ -247,13 +258,13 @@ func (c *memoryConn) Put(ctx context.Context, p Promise, i int, entries []Entry)
 	case i == 0:
 		k.loading = map[string]string{}
 	}
-	put(k.loading, entries)
+	applyEntries(k.loading, entries)
 	k.parts++
 	return nil
 }
 
 func (c *memoryConn) End(ctx context.Context, p Promise, parts int, last Last) error {
-	k, err := c.held(ctx, p)
+	k, err := c.lockAsPromised(ctx, p)
 	defer c.node.mu.Unlock()
 	switch {
 	case err != nil:
@@ -271,8 +282,8 @@ func (c *memoryConn) End(ctx context.Context, p Promise, parts int, last Last) e
 	return nil
 }
 
-// put applies entries to a state.
-func put(state map[string]string, entries []Entry) {
+// applyEntries applies entries to a state.
+func applyEntries(state map[string]string, entries []Entry) {
 	for _, e := range entries {
 		if e.Value == "" {
 			delete(state, e.Key)

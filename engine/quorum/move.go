@@ -42,7 +42,7 @@ func Move(ctx context.Context, cfg MoveConfig) error {
 	}
 	m := &move{session: newSession(ctx, cfg.Durable), cfg: cfg, quorum: len(cfg.From)/2 + 1}
 	defer m.close()
-	m.sources, m.missed = m.connect(cfg.From)
+	m.sources, m.connectErr = m.connect(cfg.From)
 	var err error
 	if m.targets, err = m.connect(cfg.To); err != nil {
 		return fmt.Errorf("all new nodes must answer: %w", err)
@@ -67,7 +67,7 @@ func Move(ctx context.Context, cfg MoveConfig) error {
 		if err := m.checkNodes(); err != nil || cfg.DryRun {
 			return err
 		}
-		if err := m.copy(); err != nil {
+		if err := m.copyState(); err != nil {
 			return err
 		}
 	}
@@ -88,14 +88,15 @@ func CheckUnused(ctx context.Context, nodes []Node) (err error) {
 	return m.checkTargets()
 }
 
+// move is one run of Move. Its sources are the old nodes that answer, and its targets are the new nodes.
 type move struct {
 	*session
 	cfg                  MoveConfig
 	quorum               int
 	sources, targets     []*member
 	renamed              []*member // renamed are the targets that are sources too; see findRenamed.
-	missed               error     // missed has the errors of the sources that do not answer.
-	moving, moved, final label
+	connectErr           error     // connectErr has the errors of the sources that do not answer.
+	moving, moved, final label     // moving, moved and final are the labels of steps 1, 3 and 4.
 }
 
 // handedOver says whether an old node shows that the copy is complete.
@@ -103,9 +104,9 @@ func (m *move) handedOver(source *member) bool {
 	return source.label() == m.moved || (source.label() == m.final && m.final.nodes != m.moved.nodes)
 }
 
-// shared says whether a new node is one of the old ones, under whichever address. Promises name a random replica, so
-// they tell.
-func (m *move) shared(target *member) bool {
+// isAlsoSource says whether a new node is one of the old ones, under whichever address. Replica IDs are random, so an
+// equal promise identifies the cluster.
+func (m *move) isAlsoSource(target *member) bool {
 	return target.record.Cluster != "" && slices.ContainsFunc(m.sources, func(source *member) bool {
 		return source.record.Cluster == target.record.Cluster && source.record.Promised == target.record.Promised
 	})
@@ -128,73 +129,80 @@ func (m *move) checkNodes() error {
 	if err := m.checkTargets(); err != nil {
 		return err
 	}
-	return m.enough(len(filter(m.sources, func(source *member) bool { return source.record.Remembers || m.durable })))
+	complete := filter(m.sources, func(source *member) bool { return source.record.Remembers || m.durable })
+	return m.checkQuorum(len(complete))
 }
 
 func (m *move) checkTargets() error {
 	for _, target := range m.targets {
-		if l := target.label(); l.nodes != "" && l != m.moving && !strings.HasPrefix(l.status, statusMoved) && !m.shared(target) {
+		l := target.label()
+		inUse := l.nodes != "" && l != m.moving && !strings.HasPrefix(l.status, statusMoved)
+		if inUse && !m.isAlsoSource(target) {
 			return fmt.Errorf("%s: %w (%s): choose an unused node or prefix", target.name, ErrOtherCluster, l)
 		}
 	}
 	return nil
 }
 
-// enough applies the rule of elections: a quorum of nodes that have kept their data, or else all nodes.
-func (m *move) enough(complete int) error {
-	if complete < m.quorum && m.missed != nil {
-		return fmt.Errorf("too many of the old nodes have lost data, so all must answer: %w", m.missed)
+// checkQuorum applies the rule of elections: a quorum of nodes that have kept their data, or else all nodes.
+func (m *move) checkQuorum(complete int) error {
+	if complete < m.quorum && m.connectErr != nil {
+		return fmt.Errorf("too many of the old nodes have lost data, so all must answer: %w", m.connectErr)
 	}
 	return nil
 }
 
-// copy is steps 1 and 2.
-func (m *move) copy() error {
-	unused := filter(m.targets, func(target *member) bool { // first: if one refuses, the cluster still serves
-		return !m.shared(target) || (len(m.renamed) > 0 && !slices.ContainsFunc(m.sources, target.same))
+// copyState is steps 1 and 2.
+func (m *move) copyState() error {
+	// The unused nodes are labelled first. If one of them refuses, the cluster still serves.
+	unused := filter(m.targets, func(target *member) bool {
+		return !m.isAlsoSource(target) || (len(m.renamed) > 0 && !slices.ContainsFunc(m.sources, target.isSameNode))
 	})
 	if err := m.relabel(unused, m.moving); err != nil {
 		return err
 	}
-	if err := m.join(m.renamed, m.renaming()); err != nil {
+	if err := m.relabelInTerm(m.renamed, m.renamedLabel()); err != nil {
 		return err
 	}
-	if err := m.join(slices.Concat(m.sources, m.targets), m.moving); err != nil {
+	if err := m.relabelInTerm(slices.Concat(m.sources, m.targets), m.moving); err != nil {
 		return err
 	}
-	images, err := m.read(m.sources)
+	images, err := m.readImages(m.sources)
 	if err != nil {
 		return err
 	}
-	sound := soundImages(images, m.cfg.Check)
-	complete := filter(sound, func(i Image) bool { return i.Record.Remembers })
-	if err := m.enough(len(complete)); err != nil {
+	intact := intactImages(images, m.cfg.Check)
+	complete := filter(intact, func(i Image) bool { return i.Record.Remembers })
+	if err := m.checkQuorum(len(complete)); err != nil {
 		return err
 	}
 	switch {
 	case len(complete) >= m.quorum:
-		return m.fill(m.targets, complete[0])
-	case len(sound) == 0:
+		return m.writeImage(m.targets, complete[0])
+	case len(intact) == 0:
 		err := fmt.Errorf("%w on all old nodes: run `permitd restore` there first", ErrDamaged)
 		return errors.Join(err, m.relabel(m.sources, label{nodes: m.moving.nodes, format: m.moving.format}))
 	}
 	for _, image := range images { // As in a cold start, any node may have had the newest state.
-		sound[0].pause(longestTTL(image.Record))
+		intact[0].pause(longestTTL(image.Record))
 	}
-	return m.fill(m.targets, sound[0])
+	return m.writeImage(m.targets, intact[0])
 }
 
 // finish is steps 3 and 4.
 func (m *move) finish() error {
-	moving := filter(m.sources, func(source *member) bool { return source.label() == m.moving || source.label() == m.renaming() })
+	moving := filter(m.sources, func(source *member) bool {
+		return source.label() == m.moving || source.label() == m.renamedLabel()
+	})
 	if len(moving)+len(filter(m.sources, m.handedOver)) < m.quorum {
 		return fmt.Errorf("%w: too few of the old nodes are part of this move", ErrOtherCluster)
 	}
 	waiting := filter(m.targets, func(target *member) bool {
 		l := target.label()
-		return l == m.moving || l == m.renaming() || l == m.moved
+		return l == m.moving || l == m.renamedLabel() || l == m.moved
 	})
-	if len(waiting) == 0 && !slices.ContainsFunc(m.targets, func(target *member) bool { return target.label() == m.final }) {
+	inService := func(target *member) bool { return target.label() == m.final }
+	if len(waiting) == 0 && !slices.ContainsFunc(m.targets, inService) {
 		return fmt.Errorf("%w already, and the new nodes do not have its data: check their prefix, or run `permitd restore` there", ErrMoved)
 	}
 	if m.cfg.DryRun {

@@ -96,7 +96,7 @@ func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.
 					first := from.mustServe(heldLease...)
 					err := move(from, to, killedAfter(steps))
 					if done = err == nil; !done && !errors.Is(err, errKilled) {
-						t.Fatal(err)
+						t.Fatalf("move killed after %d steps: %v, want success or errKilled", steps, err)
 					}
 					between := "" // what was committed between the two runs
 					if _, err := from.serve(quorum.Entry{"between", "old"}); err == nil {
@@ -108,7 +108,7 @@ func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.
 						}
 					}
 					if err := move(from, to, nil); err != nil {
-						t.Fatalf("after %d steps: %v", steps, err)
+						t.Fatalf("repeating a move that was killed after %d steps: %v, want success", steps, err)
 					}
 					next := to.mustServe()
 					state := next.State()
@@ -152,7 +152,8 @@ func TestAMoveStopsTheLeaderAndDoesWithoutADeadNode(t *testing.T) {
 		}
 		reign.Write(nil, func() { t.Error("the old leader commits") })
 		if next := to.mustServe(); next.State()["lease"] != "held" || next.RestsUntil() != 0 {
-			t.Error(next.State())
+			t.Errorf("after the move: state %v, pause until %v; want lease=held and no pause",
+				next.State(), next.RestsUntil())
 		}
 		<-reign.Done()
 	})
@@ -177,7 +178,7 @@ func TestARefusedMoveChangesNothing(t *testing.T) {
 		nodes.subset("f").nodes[0].Forget()
 		for _, to := range []string{"d", "f", "g"} {
 			if err := move(nodes.subset("d"), nodes.subset(to), killedAfter(0)); !errors.Is(err, quorum.ErrMoved) {
-				t.Errorf("the old store moves again, to %s: %v", to, err)
+				t.Errorf("the old store moves again, to %s: %v, want ErrMoved", to, err)
 			}
 		}
 	})
@@ -189,7 +190,7 @@ func TestAnInterruptedMoveCanBeTakenBack(t *testing.T) {
 		from, to := nodes.subset("abc"), nodes.subset("def")
 		from.mustServe(heldLease...)
 		if err := move(from, to, killedAfter(10)); !errors.Is(err, errKilled) {
-			t.Fatal(err)
+			t.Fatalf("move killed after 10 steps: %v, want errKilled", err)
 		}
 		if err := move(from, from, nil); err != nil {
 			t.Fatal(err)
@@ -210,11 +211,12 @@ func TestAMoveSkipsDamageAndWaitsIfLeasesMayBeLost(t *testing.T) {
 				node.SetKey("lease", "hold")
 			}
 			if err := move(from, to, nil); errors.Is(err, quorum.ErrDamaged) != (damaged == 3) {
-				t.Fatalf("%d damaged: %v", damaged, err)
+				t.Fatalf("move with %d damaged nodes: %v, want ErrDamaged exactly with 3", damaged, err)
 			}
 			if damaged < 3 {
 				if next := to.mustServe(); next.State()["lease"] != "held" || (next.RestsUntil() > 0) != (damaged == 2) {
-					t.Errorf("%d damaged: %v", damaged, next.State())
+					t.Errorf("%d damaged nodes: state %v, pause until %v; want lease=held, and a pause exactly with 2",
+						damaged, next.State(), next.RestsUntil())
 				}
 			}
 		})
@@ -236,17 +238,18 @@ func TestARestoreKilledAtAnyStepCanBeRepeated(t *testing.T) {
 			}
 			restored, err := nodes.restore(killedAfter(steps))
 			if done = err == nil; done && !restored.Salvaged || !done && !errors.Is(err, errKilled) {
-				t.Fatal(restored, err)
+				t.Fatalf("restore killed after %d steps = %+v, %v; want Salvaged or errKilled", steps, restored, err)
 			}
 			if reign, err := nodes.serve(); err == nil && reign.RestsUntil() == 0 {
-				t.Errorf("after %d steps it grants", steps)
+				t.Errorf("after %d steps it grants, want a pause", steps)
 			}
 			if _, err := nodes.restore(nil); err != nil {
 				t.Fatal(err)
 			}
 			reign := nodes.mustServe()
 			if state := reign.State(); state["lease"] != "held" || state["other"] != "" || (reign.RestsUntil()-reign.Clock()).Round(time.Minute) != 5*time.Hour {
-				t.Errorf("after %d steps: %v", steps, state)
+				t.Errorf("after %d steps: state %v, pause %v; want lease=held, no key other, and 5h",
+					steps, state, reign.RestsUntil()-reign.Clock())
 			}
 		})
 	}
@@ -283,7 +286,7 @@ func TestARestoreIsRefusedWhileAServerRuns(t *testing.T) {
 		defer r.Close()
 		r.leads(t)
 		if _, err := nodes.restore(killedAfter(0)); !errors.Is(err, quorum.ErrInUse) {
-			t.Error(err)
+			t.Errorf("restore while a replica leads: %v, want ErrInUse", err)
 		}
 	})
 }

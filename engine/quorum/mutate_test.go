@@ -52,13 +52,13 @@ func TestMutants(t *testing.T) {
 		}
 	}
 	if rules < 15 {
-		t.Errorf("only %d rules found in the source", rules)
+		t.Errorf("only %d rules found in the source, want at least 15", rules)
 	}
 	for _, bug := range planted {
 		t.Run(bug.name, func(t *testing.T) {
 			source := read(t, bug.file)
 			if n := strings.Count(source, bug.right); n != 1 {
-				t.Fatalf("%s has %q %d times", bug.file, bug.right, n)
+				t.Fatalf("%s has %q %d times, want once", bug.file, bug.right, n)
 			}
 			mustFail(t, bug.file, strings.Replace(source, bug.right, bug.wrong, 1))
 		})
@@ -84,7 +84,7 @@ func mustFail(t *testing.T, file, mutant string) {
 		}
 		failed := regexp.MustCompile(`(?m)^--- FAIL: \w+`).FindAllString(output, -1)
 		if len(failed) == 0 {
-			t.Fatalf("%s: %s", file, output)
+			t.Fatalf("%s: want a failing test, but go test failed without one:\n%s", file, output)
 		}
 		t.Log(strings.Join(failed, "\n"))
 		return

@@ -113,27 +113,30 @@ type Node interface {
 type Conn interface {
 	// Record reads the node's record.
 	Record(ctx context.Context) (Record, error)
-	// Promise has the node accept p alone from now on, and drops a half-done reload. ErrRefused if a promise of the
-	// same term or a later one was made before; the record tells which. The name of the cluster is written to a node
-	// that belongs to none or to c.Formerly, and ErrOtherCluster is the answer of one that belongs to another. A
-	// durable node that was restarted and remembered before goes on remembering.
+	// Promise has the node accept p alone from now on, and drops a half-done reload. It fails with ErrRefused if a
+	// promise of the same term or a later one was made before; the record tells which. The name of the cluster is
+	// written to a node that belongs to none or to c.Formerly, and ErrOtherCluster is the answer of one that belongs to
+	// another. A durable node that was restarted and remembered before goes on remembering.
 	Promise(ctx context.Context, p Promise, c Cluster) (Record, error)
 
 	// The calls below are refused with ErrRefused unless p is what the node promised last, in the same run of its
 	// process.
 
-	// Read returns a page of the state; the first with cursor "", until next is "". remembers is as in Record. With
-	// check it returns no entries and only says whether the node remembers.
-	Read(ctx context.Context, p Promise, cursor string, check bool) (page []Entry, next string, remembers bool, err error)
-	// Write applies a batch to the state, in which no key comes twice. ErrForgot unless the node remembers, ErrRefused
-	// unless its last batch is prev. On an error nothing or all of the batch is applied. A batch may be empty, and is
-	// rarely larger than MergeMax entries and PartMax bytes: only where the state machine made one such change. The
-	// slice is the caller's again when Write returns.
+	// Read returns a page of the state. Begin with the cursor "", and pass next until that is "". remembers is as in
+	// Record. With check it returns no entries and only says whether the node remembers.
+	Read(
+		ctx context.Context, p Promise, cursor string, check bool,
+	) (page []Entry, next string, remembers bool, err error)
+	// Write applies a batch to the state, in which no key comes twice. It fails with ErrForgot unless the node
+	// remembers, and with ErrRefused unless its last batch is prev. On an error nothing or all of the batch is applied.
+	// A batch may be empty, and is rarely larger than MergeMax entries and PartMax bytes: only where the state machine
+	// made one such change. The slice is the caller's again when Write returns.
 	Write(ctx context.Context, p Promise, prev, last Last, batch []Entry) error
 	// Put adds part i (0, 1, …) of a reload, which is kept beside the state. It has at most MergeMax entries, but see
 	// Record.Bulk.
 	Put(ctx context.Context, p Promise, i int, entries []Entry) error
-	// End makes the reload of this many parts, one at least, the state, as of last. The node remembers from now on.
+	// End finishes a reload, which must have this many parts, one at least. They replace the state, and last becomes
+	// the node's newest batch. The node remembers from now on.
 	End(ctx context.Context, p Promise, parts int, last Last) error
 
 	Close() error
@@ -145,7 +148,7 @@ const (
 	PartMax  = 512 << 10 // PartMax is in bytes. A single entry may be larger.
 )
 
-// Errors of nodes. They are wrapped with more to tell.
+// Errors of nodes. Nodes wrap them with details.
 var (
 	ErrRefused      = errors.New("the node voted for another replica")
 	ErrForgot       = errors.New("the node lost its data")

@@ -12,8 +12,8 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
-// offlineCallMax bounds each call to a node during a move or a restore.
-const offlineCallMax = 5 * time.Second
+// offlineCallTimeout bounds each call to a node during a move or a restore.
+const offlineCallTimeout = 5 * time.Second
 
 // ErrInterrupted matches the errors of Move and Restore that are failed calls to a node: trying again may help.
 var ErrInterrupted = errors.New("a call to a node failed")
@@ -60,13 +60,14 @@ func newSession(ctx context.Context, durable bool) *session {
 
 func (s *session) close() {
 	for _, m := range s.members {
-		_ = m.conn.Close() // all that it wrote was acknowledged
+		// Every write was acknowledged, so an error loses nothing.
+		_ = m.conn.Close()
 	}
 }
 
 // call bounds the time of do, and names the node in its error.
 func (s *session) call(m *member, do func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(s.ctx, offlineCallMax)
+	ctx, cancel := context.WithTimeout(s.ctx, offlineCallTimeout)
 	defer cancel()
 	if err := do(ctx); err != nil {
 		return nodeError{m.name, cmp.Or(ctx.Err(), err)}
@@ -75,7 +76,7 @@ func (s *session) call(m *member, do func(context.Context) error) error {
 }
 
 // connect returns the nodes that answer, and the errors of the others.
-func (s *session) connect(nodes []Node) (reached []*member, missed error) {
+func (s *session) connect(nodes []Node) (reached []*member, connectErr error) {
 	for _, node := range nodes {
 		m := &member{name: node.Name(), location: locationOf(node)}
 		err := s.call(m, func(ctx context.Context) (err error) {
@@ -85,24 +86,24 @@ func (s *session) connect(nodes []Node) (reached []*member, missed error) {
 			}
 			return err
 		})
-		missed = errors.Join(missed, err)
+		connectErr = errors.Join(connectErr, err)
 		if err == nil {
 			reached = append(reached, m)
 			s.promise.Term = max(s.promise.Term, m.record.Promised.Term, m.record.Last.Term)
 		}
 	}
-	return reached, missed
+	return reached, connectErr
 }
 
 // relabel takes the members' promises in a new term and changes their labels, in order. It fails on a label that
 // somebody else has changed. Members may be the same node under two names.
 func (s *session) relabel(members []*member, to label) error {
 	s.promise.Term++
-	return s.join(members, to)
+	return s.relabelInTerm(members, to)
 }
 
-// join is relabel in the session's present term. Members that have promised in this term keep their label.
-func (s *session) join(members []*member, to label) error {
+// relabelInTerm is relabel in the session's present term. Members that have promised in this term keep their label.
+func (s *session) relabelInTerm(members []*member, to label) error {
 	for _, m := range members {
 		err := s.call(m, func(ctx context.Context) error {
 			record, err := m.conn.Record(ctx)
@@ -113,7 +114,8 @@ func (s *session) join(members []*member, to label) error {
 				m.record = record
 			}
 			if record.Promised != s.promise {
-				m.record, err = m.conn.Promise(ctx, s.promise, Cluster{Name: to.String(), Formerly: m.record.Cluster, Durable: s.durable})
+				cluster := Cluster{Name: to.String(), Formerly: m.record.Cluster, Durable: s.durable}
+				m.record, err = m.conn.Promise(ctx, s.promise, cluster)
 			}
 			return err
 		})
@@ -124,11 +126,12 @@ func (s *session) join(members []*member, to label) error {
 	return nil
 }
 
-// read returns what the members store, the newest first. It also confirms that they all still hold their promise.
-func (s *session) read(members []*member) (images []Image, _ error) {
+// readImages returns what the members store, the newest first. It also confirms that they all still hold their promise.
+func (s *session) readImages(members []*member) (images []Image, _ error) {
 	for _, m := range members {
 		ctx, cancel := context.WithTimeout(s.ctx, readStateTimeout)
-		state, err := readState(ctx, m.conn, s.promise, m.record.Remembers, func(read func() error) error { return read() })
+		justRead := func(read func() error) error { return read() }
+		state, err := readState(ctx, m.conn, s.promise, m.record.Remembers, justRead)
 		cancel()
 		if err != nil {
 			return nil, nodeError{m.name, err}
@@ -139,13 +142,14 @@ func (s *session) read(members []*member) (images []Image, _ error) {
 		if order := b.Record.Last.Compare(a.Record.Last); order != 0 {
 			return order
 		}
-		return len(b.State) - len(a.State) // the other has holes
+		// Of two states with the same last batch, the smaller one has lost entries.
+		return len(b.State) - len(a.State)
 	})
 	return images, nil
 }
 
-// soundImages returns those that have a state which is not damaged.
-func soundImages(images []Image, check func(key, value string) error) []Image {
+// intactImages returns those that have a state which is not damaged.
+func intactImages(images []Image, check func(key, value string) error) []Image {
 	return filter(images, func(i Image) bool {
 		_, err := verify(i.State, i.Record, check)
 		return err == nil && i.Record.Last != Last{}
@@ -162,32 +166,36 @@ func (i Image) pause(d time.Duration) {
 	i.State[KeyIncomplete] = "1"
 	if d > 0 {
 		i.raise(KeyRests, i.Record.Last.Clock+d)
-		i.raise(KeyLongest, d) // so that the pause starts over if the nodes lose their data during it
+		// This makes the pause start over if the nodes lose their data during it.
+		i.raise(KeyLongest, d)
 	}
 }
 
 // raise sets the duration under key to d, unless it is longer already.
 func (i Image) raise(key string, d time.Duration) {
 	if d > millis.Parse(i.State[key]) {
-		i.State[key] = milliseconds(d)
+		i.State[key] = formatMillis(d)
 	}
 }
 
-// fill replaces the state of each member with that of the image, as a batch of the session's term. The leader's clock
-// stands still in between, so no lease ends early.
-func (s *session) fill(members []*member, image Image) error {
-	delete(image.State, KeyLeader) // the first server need not wait for it, or for its followers
+// writeImage replaces the state of each member with that of the image, as a batch of the session's term. The leader's
+// clock stands still in between, so no lease ends early.
+func (s *session) writeImage(members []*member, image Image) error {
+	// The first server to start need not wait for the old leader or its followers.
+	delete(image.State, KeyLeader)
 	delete(image.State, KeyFollowers)
 	last := image.Record.Last
 	last.Term = s.promise.Term
 	parts := newHistory(image.State, last).parts()
 	for _, m := range members {
 		for i, part := range parts {
-			if err := s.call(m, func(ctx context.Context) error { return m.conn.Put(ctx, s.promise, i, part) }); err != nil {
+			putPart := func(ctx context.Context) error { return m.conn.Put(ctx, s.promise, i, part) }
+			if err := s.call(m, putPart); err != nil {
 				return err
 			}
 		}
-		if err := s.call(m, func(ctx context.Context) error { return m.conn.End(ctx, s.promise, len(parts), last) }); err != nil {
+		endReload := func(ctx context.Context) error { return m.conn.End(ctx, s.promise, len(parts), last) }
+		if err := s.call(m, endReload); err != nil {
 			return err
 		}
 	}

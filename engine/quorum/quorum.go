@@ -36,16 +36,17 @@ type Config struct {
 
 	// RecoveryPauseMax bounds the pause after a cold start, which then sets no KeyIncomplete either: a lost lease that
 	// lasts longer can exceed its limit, and lost spending its budget. It does not shorten the pause of a restore,
-	// unless the nodes lose their data during that pause. nil: no bound.
+	// unless the nodes lose their data during that pause. Default: no bound.
 	RecoveryPauseMax *time.Duration
 	// AnnounceFunc, if set, replaces Announce as a reign begins, when the nodes are connected. It must not block or
 	// call the Replica.
 	AnnounceFunc func() string
-	// Check says whether an entry is readable. It is asked about states that have no valid checksum. nil: all are.
+	// Check says whether an entry is readable. It is asked about states that have no valid checksum. Default: all are
+	// readable.
 	Check func(key, value string) error
 	// Seed returns the first state of a new cluster, with times on a clock that is 0 when it returns. The elected
-	// replica calls it when no node has a state; each node takes all of it or nothing. An error stops the replica. nil:
-	// an empty state.
+	// replica calls it when no node has a state; each node takes all of it or nothing. An error stops the replica.
+	// Default: an empty state.
 	Seed func(context.Context) (map[string]string, error)
 }
 
@@ -73,37 +74,37 @@ type NodeStatus struct {
 }
 
 const (
-	// deadAfter is how long the nodes may show no new batch before Leader stops naming the leader.
-	deadAfter = 3 * time.Second
+	// leaderSilenceMax is how long the nodes may show no new batch before Leader stops naming the leader.
+	leaderSilenceMax = 3 * time.Second
 	// laggardsTimeout is how long a leader that stops waits for the slower nodes to take its last batch.
 	laggardsTimeout = 20 * time.Millisecond
 )
 
 // Replica elects a leader among the replicas that use the same nodes, and may become it. Safe for concurrent use.
 type Replica struct {
-	cfg    Config             // cfg has its defaults filled in.
-	list   string             // list names the nodes as their label does; see listName.
-	failed chan struct{}      // failed is closed when failure is set.
-	quorum int                // quorum is the number of nodes that make a majority.
-	links  []*link            // links has one link for each node, in the order of Config.Nodes.
-	wake   chan struct{}      // wake signals that something has happened which an election may wait for.
-	stop   context.CancelFunc // stop ends the goroutine that holds elections.
-	work   sync.WaitGroup     // work has all goroutines of the replica.
+	cfg        Config             // cfg has its defaults filled in.
+	list       string             // list names the nodes as their label does; see listName.
+	failed     chan struct{}      // failed is closed when failure is set.
+	quorum     int                // quorum is the number of nodes that make a majority.
+	links      []*link            // links has one link for each node, in the order of Config.Nodes.
+	wake       chan struct{}      // wake signals that something has happened which an election may wait for.
+	stop       context.CancelFunc // stop ends the goroutine that holds elections.
+	goroutines sync.WaitGroup
 
 	// reasonLoggedAt is when each reason to campaign was last logged. Only the goroutine that holds elections uses it.
 	reasonLoggedAt map[election.Reason]time.Time
 
-	mu      sync.Mutex    // mu guards the fields below, and those of links and reigns that say so.
-	cluster Cluster       // cluster is what the last election labelled the nodes with.
-	format  int           // format is the newest storage format that a node has shown, or 0.
-	failure error         // failure is why the replica has stopped.
-	leader  Leader        // leader is what Leader returns.
-	secret  string        // secret is what Secret returns.
-	changed chan struct{} // changed is closed when leader changes.
-	reign   *Reign        // reign is nil unless this replica leads.
-	led     chan struct{} // led is closed when the last call of Config.Lead has returned.
-	history *history      // history is the state of this replica's last reign. It is kept when the reign ends.
-	givenUp []string      // givenUp names the nodes that an operator has declared lost; see Recover.
+	mu            sync.Mutex    // mu guards the fields below, and those of links and reigns that say so.
+	cluster       Cluster       // cluster is what the last election labelled the nodes with.
+	format        int           // format is the newest storage format that a node has shown, or 0.
+	failure       error         // failure is why the replica has stopped.
+	leader        Leader        // leader is what Leader returns.
+	secret        string        // secret is what Secret returns.
+	leaderChanged chan struct{} // leaderChanged is closed when leader changes.
+	reign         *Reign        // reign is nil unless this replica leads.
+	leadReturned  chan struct{} // leadReturned is closed when the last call of Config.Lead has returned.
+	history       *history      // history is the state of this replica's last reign. It is kept when the reign ends.
+	givenUp       []string      // givenUp names the nodes that an operator has declared lost; see Recover.
 
 	// highestTerm is the largest term in which any node was seen to vote.
 	highestTerm int64
@@ -111,9 +112,9 @@ type Replica struct {
 	newest Last
 	// newestAt is when that batch was first seen.
 	newestAt time.Time
-	// lastCommit is the last that this replica has seen; see watchCommits.
+	// lastCommit is the last commit that this replica has seen; see watchCommits.
 	lastCommit commitPoint
-	// longest is the longest TTL in the newest state that this replica has seen; see witness.
+	// longest is the longest TTL in the newest state that this replica has seen; see observeState.
 	longest time.Duration
 	// sawState says that the nodes have had a state. A first start that no node has taken does not count.
 	sawState bool
@@ -130,8 +131,8 @@ type Replica struct {
 	blockedAt time.Time
 	// confirmedTerm is the last term in which this replica asked its voters to confirm their votes.
 	confirmedTerm int64
-	// reading is the vote under which an election is reading the state, or zero.
-	reading Promise
+	// readingVote is the vote under which an election is reading the state, or zero.
+	readingVote Promise
 	// challengedTerm is the term in which this replica replaced an unreachable leader. It is 0 if it may do so.
 	challengedTerm int64
 	// jitter randomises the election timeout. It is drawn anew for each election.
@@ -147,6 +148,7 @@ type Replica struct {
 // Open starts a replica. It fails on a configuration that cannot work, but does not wait for the nodes: see Ready.
 func Open(cfg Config) (*Replica, error) { return open(cfg, (*Replica).run) }
 
+// open is Open with the election loop as an argument, which tests replace.
 func open(cfg Config, run func(*Replica, context.Context)) (*Replica, error) {
 	if cfg.ID == "" {
 		cfg.ID = rand.Text()[:10]
@@ -166,22 +168,35 @@ func open(cfg Config, run func(*Replica, context.Context)) (*Replica, error) {
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	r := &Replica{
-		cfg: cfg, list: list, quorum: len(cfg.Nodes)/2 + 1, stop: stop, failed: make(chan struct{}),
-		wake: make(chan struct{}, 1), led: make(chan struct{}), changed: make(chan struct{}), history: newHistory(map[string]string{}, Last{}),
+		cfg:           cfg,
+		list:          list,
+		quorum:        len(cfg.Nodes)/2 + 1,
+		stop:          stop,
+		failed:        make(chan struct{}),
+		wake:          make(chan struct{}, 1),
+		leadReturned:  make(chan struct{}),
+		leaderChanged: make(chan struct{}),
+		history:       newHistory(map[string]string{}, Last{}),
 	}
 	r.reasonLoggedAt = map[election.Reason]time.Time{}
-	close(r.led)
+	close(r.leadReturned)
 	for _, node := range cfg.Nodes {
-		l := &link{r: r, node: node, calls: make(chan call, 1), wake: make(chan struct{}, 1), extraPoll: time.NewTimer(fastPollEvery)}
+		l := &link{
+			r:         r,
+			node:      node,
+			calls:     make(chan call, 1),
+			wake:      make(chan struct{}, 1),
+			extraPoll: time.NewTimer(fastPollEvery),
+		}
 		l.status = NodeStatus{Name: node.Name(), State: "down", Reason: describeError(nil), Since: time.Now()}
 		r.links = append(r.links, l)
 	}
-	connected, cut := context.WithCancel(context.Background())
+	linkCtx, disconnect := context.WithCancel(context.Background())
 	for _, l := range r.links {
-		r.work.Go(func() { l.run(connected) })
+		r.goroutines.Go(func() { l.run(linkCtx) })
 	}
-	r.work.Go(func() {
-		defer cut()
+	r.goroutines.Go(func() {
+		defer disconnect()
 		run(r, ctx)
 		r.handOver()
 	})
@@ -191,7 +206,7 @@ func open(cfg Config, run func(*Replica, context.Context)) (*Replica, error) {
 // Close ends the reign of this replica, if it leads, and its connections. The other replicas elect a leader at once.
 func (r *Replica) Close() {
 	r.stop()
-	r.work.Wait()
+	r.goroutines.Wait()
 }
 
 // handOver tells the others that this replica does not lead any more.
@@ -202,12 +217,12 @@ func (r *Replica) handOver() {
 		r.mu.Unlock()
 		return
 	}
-	told := make(chan struct{})
-	t.write([]Entry{{KeyLeader, ""}}, func() { close(told) })
+	committed := make(chan struct{})
+	t.write([]Entry{{KeyLeader, ""}}, func() { close(committed) })
 	t.resigned = true
 	r.mu.Unlock()
 	select {
-	case <-told:
+	case <-committed:
 		r.awaitLaggards(t)
 	case <-t.done:
 	case <-time.After(election.StepTimeout):
@@ -228,11 +243,11 @@ func (r *Replica) awaitLaggards(t *Reign) {
 func (r *Replica) Leader() (Leader, <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.leader, r.changed
+	return r.leader, r.leaderChanged
 }
 
-// Secret is a random text that all replicas of a cluster know and nobody else, for signatures. It stands on the nodes.
-// "" until a leader was seen.
+// Secret is a random text that all replicas of a cluster know and nobody else, for signatures. It is stored on the
+// nodes. It is "" until a leader was seen.
 func (r *Replica) Secret() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -243,12 +258,13 @@ func (r *Replica) Secret() string {
 func (r *Replica) updateLeader() {
 	next := r.leader
 	if t := r.reign; t != nil && t.leads {
-		next = Leader{Term: t.begin, ID: r.cfg.ID, Announce: t.announce, Self: true}
-	} else if r.failure != nil || time.Since(r.progressAt) > deadAfter {
+		next = Leader{Term: t.firstTerm, ID: r.cfg.ID, Announce: t.announce, Self: true}
+	} else if r.failure != nil || time.Since(r.progressAt) > leaderSilenceMax {
 		next = Leader{}
-	} else if named, secret, ok := r.named(); ok || next.Self {
+	} else if named, secret, ok := r.leaderOnNodes(); ok || next.Self {
 		next = named
-		if r.reign == nil { // a reign that begins may have a newer secret than the nodes show
+		// A reign that is beginning may have a newer secret than the nodes show.
+		if r.reign == nil {
 			r.learnSecret(secret)
 		}
 	}
@@ -256,13 +272,13 @@ func (r *Replica) updateLeader() {
 		return
 	}
 	r.leader = next
-	close(r.changed)
-	r.changed = make(chan struct{})
+	close(r.leaderChanged)
+	r.leaderChanged = make(chan struct{})
 }
 
-// named returns the leader that a quorum of the nodes names, and the cluster's secret, which stands beside it. ok is
-// false while they do not agree, as when one has just changed.
-func (r *Replica) named() (leader Leader, secret string, ok bool) {
+// leaderOnNodes returns the leader that a quorum of the nodes names, and the cluster's secret, which is stored with it.
+// ok is false while they do not agree, as when one has just changed.
+func (r *Replica) leaderOnNodes() (leader Leader, secret string, ok bool) {
 	up := 0
 	names := map[string]int{}
 	for _, l := range r.links {
@@ -275,7 +291,8 @@ func (r *Replica) named() (leader Leader, secret string, ok bool) {
 			continue
 		}
 		leader, secret = parseLeader(l.record.Leader)
-		if leader.ID == r.cfg.ID { // it does not lead any more
+		// The nodes can still name this replica after its reign has ended.
+		if leader.ID == r.cfg.ID {
 			leader = Leader{}
 		}
 		return leader, secret, true
@@ -319,8 +336,8 @@ func (r *Replica) Nodes() []NodeStatus {
 	return nodes
 }
 
-// Ready returns nil once a leader is known. Otherwise the error tells why none is, with what each node suffers from: at
-// the end of ctx, or at once if so many nodes need a person that there is no hope.
+// Ready returns nil once a leader is known. If ctx ends first, the error says why there is none, and what is wrong with
+// each node. Ready fails at once if no quorum is possible without an operator.
 func (r *Replica) Ready(ctx context.Context) error {
 	poll := time.NewTicker(pollEvery)
 	defer poll.Stop()
@@ -329,8 +346,8 @@ func (r *Replica) Ready(ctx context.Context) error {
 		if leader.ID != "" {
 			return nil
 		}
-		hopeless, err := r.trouble()
-		if hopeless {
+		needsOperator, err := r.explainNoLeader()
+		if needsOperator {
 			return err
 		}
 		select {
@@ -343,8 +360,8 @@ func (r *Replica) Ready(ctx context.Context) error {
 	}
 }
 
-// trouble tells why there is no leader, and whether only a person can help.
-func (r *Replica) trouble() (hopeless bool, err error) {
+// explainNoLeader tells why there is no leader, and whether only a person can help.
+func (r *Replica) explainNoLeader() (needsOperator bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.failure != nil {
@@ -366,7 +383,9 @@ func (r *Replica) trouble() (hopeless bool, err error) {
 	if advice := r.recoveryAdvice(); advice != "" {
 		reasons = append(reasons, advice)
 	}
-	return unusable > len(r.links)-r.quorum, fmt.Errorf("no leader, %d of %d nodes are needed: %s", r.quorum, len(r.links), strings.Join(reasons, "; "))
+	needsOperator = unusable > len(r.links)-r.quorum
+	return needsOperator, fmt.Errorf("no leader, %d of %d nodes are needed: %s",
+		r.quorum, len(r.links), strings.Join(reasons, "; "))
 }
 
 // Recover gives up nodes that are lost for good, by name, so that a cold start may do without them: what only they
@@ -374,13 +393,13 @@ func (r *Replica) trouble() (hopeless bool, err error) {
 // called. It returns when there is a leader, or at the end of ctx with the reason why there is none. The nodes are
 // needed again four seconds later at most.
 func (r *Replica) Recover(ctx context.Context, without []string) error {
-	give := func(up []string) {
+	setGivenUp := func(names []string) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.givenUp = up
+		r.givenUp = names
 		signal(r.wake)
 	}
-	give(without)
-	defer give(nil)
+	setGivenUp(without)
+	defer setGivenUp(nil)
 	return r.Ready(ctx)
 }

@@ -100,13 +100,13 @@ func TestTheFirstStart(t *testing.T) {
 				term := r.leads(t)
 				write(t, term, quorum.Entry{"x", "1"})
 				if took := time.Since(began); took > most {
-					t.Errorf("it took %v", took)
+					t.Errorf("it took %v, want at most %v", took, most)
 				}
 				if term.RestsUntil() != 0 {
-					t.Error("it rests")
+					t.Errorf("grants pause until %v, want no pause", term.RestsUntil())
 				}
 				if leader, _ := r.Leader(); !leader.Self || leader.ID != "r1" || leader.Announce != "http://r1" {
-					t.Errorf("%+v", leader)
+					t.Errorf("Leader = %+v, want this replica, r1 at http://r1", leader)
 				}
 			})
 		})
@@ -140,7 +140,7 @@ func TestReplicasThatStartTogetherAgreeSoon(t *testing.T) {
 		})
 	}
 	if took /= starts; took > 1300*time.Millisecond { // one alone takes 1.1 s
-		t.Errorf("it took %v on average", took)
+		t.Errorf("it took %v on average, want at most 1.3s", took)
 	}
 }
 
@@ -191,23 +191,24 @@ func TestTheNextLeader(t *testing.T) {
 				defer second.Close()
 				time.Sleep(10 * time.Second)
 				if leader, _ := second.Leader(); leader.ID != "first" || leader.Announce != "http://first" || leader.Self {
-					t.Errorf("%+v", leader)
+					t.Errorf("Leader = %+v, want the other replica, first at http://first", leader)
 				}
 				clock := term.Clock()
 				began := time.Now()
 				test.end(first)
 				next := second.leads(t)
 				if took := time.Since(began); took > test.most {
-					t.Errorf("it took %v", took)
+					t.Errorf("the takeover took %v, want at most %v", took, test.most)
 				}
 				if term.Why() != "cold_start" || next.Why() != test.why {
-					t.Errorf("elected for %s, then for %s", term.Why(), next.Why())
+					t.Errorf("elected for %s, then for %s; want cold_start, then %s", term.Why(), next.Why(), test.why)
 				}
 				if next.State()["x"] != "1" || next.Term() <= term.Term() {
-					t.Errorf("term %d after %d with %v", next.Term(), term.Term(), next.State())
+					t.Errorf("term %d after %d with %v, want a later term with x=1",
+						next.Term(), term.Term(), next.State())
 				}
 				if late := clock + time.Since(began) - next.Clock(); late < 0 || late > 2500*time.Millisecond {
-					t.Errorf("the clock is %v late", late)
+					t.Errorf("the clock is %v late, want 0 to 2.5s", late)
 				}
 				time.Sleep(2 * time.Second)
 				select {
@@ -233,7 +234,7 @@ func TestANodeThatFailsSlowsNobody(t *testing.T) {
 				began := time.Now()
 				write(t, term, quorum.Entry{"x", "1"})
 				if took := time.Since(began); took > 0 {
-					t.Errorf("a write took %v", took)
+					t.Errorf("a write took %v, want no delay", took)
 				}
 				time.Sleep(50 * time.Millisecond)
 			}
@@ -338,7 +339,7 @@ func TestDurableNodesRememberAfterARestart(t *testing.T) {
 		second := c.start("second", durable)
 		defer second.Close()
 		if term := second.leads(t); term.RestsUntil() != 0 || term.State()["x"] != "1" {
-			t.Errorf("rests until %v, state %v", term.RestsUntil(), term.State())
+			t.Errorf("rests until %v, state %v; want no pause and x=1", term.RestsUntil(), term.State())
 		}
 	})
 }

@@ -19,6 +19,6 @@ func TestAStateWithoutAChecksumIsNotReadFromANodeThatHasJustLostAKey(t *testing.
 	}
 	node.DeleteKey("l/a")
 	if state, err := readState(ctx, conn, p, true, func(read func() error) error { return read() }); !errors.Is(err, ErrForgot) {
-		t.Errorf("read %v, %v", state, err)
+		t.Errorf("readState = %v, %v; want ErrForgot", state, err)
 	}
 }

@@ -23,29 +23,29 @@ const (
 // Reign is the time for which this replica leads. It goes on in a new term when a lost node comes back. Safe for
 // concurrent use.
 type Reign struct {
-	r        *Replica          // r is the replica that leads.
-	begin    int64             // begin is the term in which the reign began.
-	format   int               // format is what Format returns.
-	why      string            // why is what Why returns.
-	state    map[string]string // state is what State returns.
-	loss     loss              // loss says what state may lack.
-	announce string            // announce says how others reach this leader.
-	ahead    time.Duration     // ahead is how far the leader's clock is ahead of Config.Now.
-	wake     chan struct{}     // wake signals that a batch was committed, or that the reign is over.
-	done     chan struct{}     // done is what Done returns.
+	r           *Replica          // r is the replica that leads.
+	firstTerm   int64             // firstTerm is the term in which the reign began.
+	format      int               // format is the storage format.
+	why         string            // why is the cause of the election; see Why.
+	state       map[string]string // state is a copy of the state as the reign began.
+	loss        loss              // loss says what state may lack.
+	announce    string            // announce says how others reach this leader.
+	clockOffset time.Duration     // clockOffset is how far the leader's clock is ahead of Config.Now.
+	wake        chan struct{}     // wake signals that a batch was committed, or that the reign is over.
+	done        chan struct{}     // done is closed when the reign is over.
 
 	// Replica.mu guards all fields from here on.
-	vote       Promise       // vote is what the nodes have given for the present term.
-	first      int64         // first is the number of the first batch of the present term.
-	progressAt time.Time     // progressAt is when a batch was last committed, or a part of a reload arrived.
-	busyPollAt time.Time     // busyPollAt is when a poll last went ahead of a waiting write.
-	committed  int64         // committed is the number of the newest batch that a quorum has.
-	waiting    []waiter      // waiting is in the order of the batches.
-	leads      bool          // leads says that the first batch is committed.
-	resigned   bool          // resigned says that the last batch is written.
-	ended      bool          // ended says that the reign is over.
-	solo       bool          // solo says that no other replica is connected; see SetSolo.
-	rests      time.Duration // rests is what RestsUntil returns.
+	vote        Promise       // vote is what the nodes have given for the present term.
+	first       int64         // first is the number of the first batch of the present term.
+	progressAt  time.Time     // progressAt is when a batch was last committed, or a part of a reload arrived.
+	busyPollAt  time.Time     // busyPollAt is when a poll last went ahead of a waiting write.
+	committed   int64         // committed is the number of the newest batch that a quorum has.
+	waiting     []waiter      // waiting is in the order of the batches.
+	leads       bool          // leads says that the first batch is committed.
+	resigned    bool          // resigned says that the last batch is written.
+	ended       bool          // ended says that the reign is over.
+	solo        bool          // solo says that no other replica is connected; see SetSolo.
+	pausedUntil time.Duration // pausedUntil is when grants may resume, on the leader's clock, or 0.
 }
 
 // waiter waits for a batch to be committed.
@@ -87,14 +87,14 @@ func (t *Reign) State() map[string]string { return t.state }
 func (t *Reign) RestsUntil() time.Duration {
 	t.r.mu.Lock()
 	defer t.r.mu.Unlock()
-	return t.rests
+	return t.pausedUntil
 }
 
 // EndRest makes RestsUntil 0. That holds for later leaders, too, once a batch written after it is committed.
 func (t *Reign) EndRest() {
 	t.r.mu.Lock()
 	defer t.r.mu.Unlock()
-	t.rests = 0
+	t.pausedUntil = 0
 	t.write([]Entry{{KeyRests, ""}}, nil)
 }
 
@@ -130,7 +130,7 @@ func (t *Reign) LowMemory() bool {
 }
 
 // Clock is the leader's clock. It is never ahead of that of an earlier leader.
-func (t *Reign) Clock() time.Duration { return t.r.cfg.Now() + t.ahead }
+func (t *Reign) Clock() time.Duration { return t.r.cfg.Now() + t.clockOffset }
 
 // Done is closed when the reign is over. No committed function is called after that.
 func (t *Reign) Done() <-chan struct{} { return t.done }
@@ -162,8 +162,8 @@ func (t *Reign) write(batch []Entry, committed func()) {
 	}
 }
 
-// commit finds out which batches a quorum has by now. The lock is held.
-func (t *Reign) commit() {
+// advanceCommit finds out which batches a quorum has by now. The lock is held.
+func (t *Reign) advanceCommit() {
 	acknowledged := make([]int64, 0, 16)
 	for _, l := range t.r.links {
 		if l.votedTerm == t.vote.Term {
@@ -186,27 +186,28 @@ func (t *Reign) commit() {
 	signal(t.wake)
 }
 
-// run tells those who wait for batches once they are committed, until the reign is over.
-func (t *Reign) run() {
+// notifyWaiters calls the callbacks of committed batches, without the lock, until the reign is over.
+func (t *Reign) notifyWaiters() {
 	defer close(t.done)
-	var told []waiter
+	var ready []waiter
 	for range t.wake {
 		t.r.mu.Lock()
 		n := 0
 		for n < len(t.waiting) && t.waiting[n].number <= t.committed {
 			n++
 		}
-		told = append(told[:0], t.waiting[:n]...)
+		ready = append(ready[:0], t.waiting[:n]...)
 		t.waiting = slices.Delete(t.waiting, 0, n)
 		ended := t.ended
 		t.r.mu.Unlock()
 		if ended {
 			return
 		}
-		for _, w := range told {
+		for _, w := range ready {
 			w.committed()
 		}
-		clear(told) // it may hold on to much
+		// The callbacks may keep much memory alive.
+		clear(ready)
 	}
 }
 
@@ -242,13 +243,13 @@ func (r *Replica) heartbeatOrStepDown() {
 }
 
 // becomeLeader writes the first batch of a new term, on the state that the history has. It continues the reign of this
-// replica, or begins one whose clock is so far ahead of Config.Now. The lock is held.
-func (r *Replica) becomeLeader(p Promise, plan election.Plan, ahead time.Duration) {
+// replica, or begins one whose clock is clockOffset ahead of Config.Now. The lock is held.
+func (r *Replica) becomeLeader(p Promise, plan election.Plan, clockOffset time.Duration) {
 	if t := r.reign; t != nil {
 		t.beginTerm(p, nil, nil)
 		return
 	}
-	t := r.newReign(p, plan, ahead)
+	t := r.newReign(p, plan, clockOffset)
 	r.reign = t
 	for _, l := range r.links {
 		l.scrubAt = time.Now().Add(scrubAfter)
@@ -260,19 +261,26 @@ func (r *Replica) becomeLeader(p Promise, plan election.Plan, ahead time.Duratio
 		secret = recoverSecret(r.secret, r.history.state)
 		r.lastCommit = commitPoint{} // This replica has not missed the loss.
 	}
-	t.rests = r.rests(t.Clock(), plan)
+	t.pausedUntil = r.pauseEnd(t.Clock(), plan)
 	r.secret = cmp.Or(secret, r.secret, rand.Text())
-	first = append(first, Entry{KeyRests, milliseconds(t.rests)}, Entry{KeySecret, r.secret})
-	t.beginTerm(p, first, t.lead)
+	first = append(first, Entry{KeyRests, formatMillis(t.pausedUntil)}, Entry{KeySecret, r.secret})
+	t.beginTerm(p, first, t.startServing)
 	t.state = maps.Clone(r.history.state)
-	r.work.Go(t.run)
+	r.goroutines.Go(t.notifyWaiters)
 }
 
 // newReign returns a reign that has written nothing yet. The lock is held.
-func (r *Replica) newReign(p Promise, plan election.Plan, ahead time.Duration) *Reign {
+func (r *Replica) newReign(p Promise, plan election.Plan, clockOffset time.Duration) *Reign {
 	t := &Reign{
-		r: r, begin: p.Term, format: parseLabel(r.cluster.Name).format, announce: r.cfg.Announce, ahead: ahead,
-		loss: r.history.loss, progressAt: time.Now(), wake: make(chan struct{}, 1), done: make(chan struct{}),
+		r:           r,
+		firstTerm:   p.Term,
+		format:      parseLabel(r.cluster.Name).format,
+		announce:    r.cfg.Announce,
+		clockOffset: clockOffset,
+		loss:        r.history.loss,
+		progressAt:  time.Now(),
+		wake:        make(chan struct{}, 1),
+		done:        make(chan struct{}),
 	}
 	if r.cfg.AnnounceFunc != nil {
 		t.announce = r.cfg.AnnounceFunc()
@@ -297,8 +305,8 @@ func (t *Reign) beginTerm(p Promise, entries []Entry, committed func()) {
 	t.write(append(entries, t.leaderEntry()), committed)
 }
 
-// lead begins to serve, once the nodes have shown that they take writes.
-func (t *Reign) lead() {
+// startServing begins to serve, once the nodes have shown that they take writes.
+func (t *Reign) startServing() {
 	t.upgradeEmbedded()
 	r := t.r
 	r.mu.Lock()
@@ -306,28 +314,29 @@ func (t *Reign) lead() {
 	if t.ended {
 		return
 	}
-	pause := max(0, t.rests-t.Clock())
+	pause := max(0, t.pausedUntil-t.Clock())
 	r.cfg.Log.Info("this replica leads", "term", t.vote.Term, "reason", t.why, "rests", pause)
 	if pause > 0 {
-		r.cfg.Log.Warn("grants are paused, because leases may have been forgotten: see permitd nodes", "for", pause.Round(time.Second))
+		r.cfg.Log.Warn("grants are paused, because leases may have been forgotten: see permitd nodes",
+			"for", pause.Round(time.Second))
 	}
 	t.leads = true
 	r.sawState = true
 	r.history.loss = loss{}
 	r.updateLeader()
-	before := r.led
-	led := make(chan struct{})
-	r.led = led
-	r.work.Go(func() {
-		<-before
-		defer close(led)
+	previousReturned := r.leadReturned
+	returned := make(chan struct{})
+	r.leadReturned = returned
+	r.goroutines.Go(func() {
+		<-previousReturned
+		defer close(returned)
 		r.cfg.Lead(t)
 	})
 }
 
-// rests returns until when nothing may be granted: for the planned pause from clock on, or longer if the state says so.
-// It returns 0 if grants may begin now.
-func (r *Replica) rests(clock time.Duration, plan election.Plan) time.Duration {
+// pauseEnd returns until when nothing may be granted: for the planned pause from clock on, or longer if the state says
+// so. It returns 0 if grants may begin now.
+func (r *Replica) pauseEnd(clock time.Duration, plan election.Plan) time.Duration {
 	until := max(millis.Parse(r.history.state[KeyRests]), clock+plan.Pause)
 	if plan.Lost { // rule: a damaged end of the pause does not stop grants for years
 		until = min(until, clock+election.LongestMax)
@@ -338,8 +347,8 @@ func (r *Replica) rests(clock time.Duration, plan election.Plan) time.Duration {
 	return until
 }
 
-// milliseconds rounds up; "" for 0.
-func milliseconds(d time.Duration) string {
+// formatMillis formats d for the state, rounded up. For 0 it returns "", which deletes the key.
+func formatMillis(d time.Duration) string {
 	if d == 0 {
 		return ""
 	}

@@ -14,7 +14,8 @@ import (
 // label without it, and the copy that they get goes stale if the move is taken back.
 const renamedMark = ", under a new name"
 
-func (m *move) renaming() label {
+// renamedLabel returns the label of step 1 for an old node that was reached under a new name.
+func (m *move) renamedLabel() label {
 	return label{m.moving.nodes, m.moving.format, m.moving.status + renamedMark}
 }
 
@@ -26,17 +27,20 @@ func locationOf(node Node) string {
 	return ""
 }
 
-// same reports whether two members are one node.
-func (m *member) same(other *member) bool {
+// isSameNode reports whether two members are one node.
+func (m *member) isSameNode(other *member) bool {
 	return m.record.Server == other.record.Server && m.location == other.location
 }
 
 // findRenamed adds to the sources those targets that provably are old nodes. It fails unless that makes a quorum.
 func (m *move) findRenamed() error {
-	if m.moving.nodes == singleNode { // every store of one node has that label, so it proves nothing
-		return fmt.Errorf("1 of the old nodes must answer (a single node that only has a new address needs no move): %w", m.missed)
+	// Every store of one node has this label, so the label proves nothing.
+	if m.moving.nodes == singleNode {
+		return fmt.Errorf("1 of the old nodes must answer (a single node that only has a new address needs no move): %w",
+			m.connectErr)
 	}
-	var missing []string // the locations of the old nodes that do not answer
+	// missing has the locations of the old nodes that do not answer.
+	var missing []string
 	for _, node := range m.cfg.From {
 		if !slices.ContainsFunc(m.sources, func(source *member) bool { return source.name == node.Name() }) {
 			missing = append(missing, locationOf(node))
@@ -44,11 +48,11 @@ func (m *move) findRenamed() error {
 	}
 	var doubts []string
 	for _, target := range m.targets {
-		if !m.claimsOld(target) || slices.ContainsFunc(m.sources, target.same) {
+		if !m.claimsOld(target) || slices.ContainsFunc(m.sources, target.isSameNode) {
 			continue
 		}
 		i := slices.Index(missing, target.location)
-		if doubt := m.doubt(target, i >= 0); doubt != "" {
+		if doubt := m.whyUnproven(target, i >= 0); doubt != "" {
 			doubts = append(doubts, target.name+" "+doubt)
 			continue
 		}
@@ -61,11 +65,13 @@ func (m *move) findRenamed() error {
 		return nil
 	case len(doubts) > 0:
 		return fmt.Errorf("%d of the old nodes must answer, and the new ones cannot be told from copies of them: %s. Make the old names "+
-			"answer, or stop all servers and run `permitd restore` with the new list, which pauses grants\n%s", m.quorum, strings.Join(doubts, "; "), m.missed.Error())
+			"answer, or stop all servers and run `permitd restore` with the new list, which pauses grants\n%s",
+			m.quorum, strings.Join(doubts, "; "), m.connectErr.Error())
 	case !slices.ContainsFunc(m.targets, func(target *member) bool { return target.label().nodes != m.final.nodes }):
-		return fmt.Errorf("%d of the old nodes must answer, unless this move has succeeded before: the new nodes are in service (%w)", m.quorum, m.missed)
+		return fmt.Errorf("%d of the old nodes must answer, unless this move has succeeded before: the new nodes are in service (%w)",
+			m.quorum, m.connectErr)
 	}
-	return fmt.Errorf("%d of the old nodes must answer: %w", m.quorum, m.missed)
+	return fmt.Errorf("%d of the old nodes must answer: %w", m.quorum, m.connectErr)
 }
 
 // claimsOld reports whether a target's label is one that an old node can have, before this move or in the middle of it.
@@ -86,19 +92,21 @@ func (m *move) finishing(target *member) bool {
 	})
 }
 
-// doubt says why a target that claims to be an old node may be something else, or "". located says that an old node
-// which does not answer has the target's location.
-func (m *move) doubt(target *member, located bool) string {
+// whyUnproven says why a target that claims to be an old node may be something else, or "". located says that an old
+// node which does not answer has the target's location.
+func (m *move) whyUnproven(target *member, located bool) string {
 	l := target.label()
 	switch {
 	case !located:
 		return "has another database, prefix or hash tag than the old nodes"
-	case l.status == m.moved.status || l.nodes != m.moving.nodes: // the data was copied already, and only labels are left to change
+	case l.status == m.moved.status || l.nodes != m.moving.nodes:
+		// The data was copied already, and only labels are left to change.
 		return ""
 	case !target.record.Original || !target.record.Remembers || target.record.Server == "":
 		return "was restarted, failed over or copied since it was last used"
 	case l.status == "" && slices.ContainsFunc(m.members, func(other *member) bool {
-		return other.label().nodes == l.nodes && other.label().status == "" && other.record.Last.Term > target.record.Last.Term
+		inService := other.label().nodes == l.nodes && other.label().status == ""
+		return inService && other.record.Last.Term > target.record.Last.Term
 	}):
 		return "missed the last leader's writes, so it may have been replaced"
 	}

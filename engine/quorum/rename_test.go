@@ -62,14 +62,15 @@ func TestARenameKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testin
 				}
 				err := rename(from, to, killedAfter(steps))
 				if done = err == nil; !done && !errors.Is(err, errKilled) {
-					t.Fatal(err)
+					t.Fatalf("%s, move killed after %d steps: %v, want success or errKilled", list, steps, err)
 				}
 				_, errOld := from.serve()
 				if _, errNew := to.serveRenamed(); errOld == nil && errNew == nil {
 					t.Errorf("%s, after %d steps: both lists serve", list, steps)
 				}
 				if err := rename(from, to, nil); (err != nil) != done || done && !strings.Contains(err.Error(), "has succeeded before") {
-					t.Fatalf("%s, after %d steps: %v", list, steps, err)
+					t.Fatalf("%s, move repeated after %d steps: %v; want success, or 'has succeeded before' if it had (%t)",
+						list, steps, err, done)
 				}
 				if next, err := to.serveRenamed(); err != nil || next.State()["lease"] != "held" || next.RestsUntil() != 0 {
 					t.Errorf("%s, after %d steps: the lease is lost, or grants pause: %v", list, steps, err)
@@ -117,7 +118,7 @@ func TestARenameRefusesWhatMayNotBeTheOldNodes(t *testing.T) {
 			nodes.subset("abc").mustServe(heldLease...)
 			from, to := prepare(nodes)
 			if err := rename(nodes.subset(from), nodes.subset(to), killedAfter(0)); !strings.Contains(fmt.Sprint(err), "of the old nodes must answer") {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: %v, want an error with 'of the old nodes must answer'", name, err)
 			}
 		})
 	}

@@ -41,7 +41,7 @@ type Reporter interface {
 	Report(ctx context.Context, report Report, durable bool) error
 }
 
-// merge returns what a node has that gets other after r; see Reporter.
+// merge returns the report of a node that had r and then gets other; see Reporter.
 func (r Report) merge(other Report) Report {
 	r.Seen = r.Seen || other.Seen
 	r.Longest = max(r.Longest, other.Longest)
@@ -59,22 +59,26 @@ func (r Report) forElection() election.Report {
 
 // givenUp reports whether an operator is giving up the node, at this replica or at another. The lock is held.
 func (l *link) givenUp() bool {
-	saysSo := func(other *link) bool {
+	reportsGivenUp := func(other *link) bool {
 		record := &other.record
 		if record.Time.Sub(time.Unix(record.Report.GivenUpAt, 0)).Abs() >= givenUpLasts { // rule: a node is given up only while the command waits
 			return false
 		}
-		return other.up && !record.Remembers && slices.Contains(strings.Split(record.Report.GivenUp, "\n"), l.status.Name)
+		if !other.up || record.Remembers {
+			return false
+		}
+		names := strings.Split(record.Report.GivenUp, "\n")
+		return slices.Contains(names, l.status.Name)
 	}
-	return slices.Contains(l.r.givenUp, l.status.Name) || slices.ContainsFunc(l.r.links, saysSo)
+	return slices.Contains(l.r.givenUp, l.status.Name) || slices.ContainsFunc(l.r.links, reportsGivenUp)
 }
 
-// witness notes what a node's record says about the state, which this replica may have to report later. The lock is
-// held.
+// observeState notes what a node's record says about the state, which this replica may have to report later. The lock
+// is held.
 //
 // Terms can repeat after all was lost, so a state that looks older may be the current one, and one that looks newer may
 // be an old snapshot. Only a new batch in a healthy cluster proves that the longest TTL has become shorter.
-func (r *Replica) witness(record Record) {
+func (r *Replica) observeState(record Record) {
 	heldNewest := r.snapshot().HoldsNewest()
 	newer := record.Last.Compare(r.newest) > 0
 	if newer {
@@ -94,8 +98,8 @@ func (r *Replica) witness(record Record) {
 	}
 }
 
-// report tells a node that has lost data what this replica has seen, unless the node knows that already.
-func (l *link) report(ctx context.Context, conn Conn) error {
+// sendReport tells a node that has lost data what this replica has seen, unless the node knows that already.
+func (l *link) sendReport(ctx context.Context, conn Conn) error {
 	r := l.r
 	r.mu.Lock()
 	report := Report{Seen: r.sawState, Longest: r.longest}

@@ -31,7 +31,7 @@ type RestoreConfig struct {
 
 	// Adopt is asked, before any change, when Nodes have the data of one other list of so many nodes: snapshots at new
 	// addresses, or survivors of a lost cluster. With a Backup, that list must be the backup's. Its error ends the
-	// restore. nil: such nodes are refused.
+	// restore. Default: such nodes are refused.
 	Adopt func(former string, nodes int) error
 }
 
@@ -61,7 +61,8 @@ func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 	former := list
 	for _, m := range members {
 		other := m.label().nodes
-		survivor := cfg.Backup != nil && other == parseLabel(cfg.Backup.Record.Cluster).nodes && other != singleNode // all single nodes have that name
+		// All single nodes have the same label, so it does not show that one belonged to the backup's cluster.
+		survivor := cfg.Backup != nil && other == parseLabel(cfg.Backup.Record.Cluster).nodes && other != singleNode
 		if other != "" && other != list && cfg.Adopt != nil && (cfg.Backup == nil || survivor) {
 			former = other
 		}
@@ -92,7 +93,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 		return done, err
 	}
 	if cfg.Backup == nil {
-		images, err := s.read(members)
+		images, err := s.readImages(members)
 		if err == nil {
 			image, done.Salvaged, err = cfg.choose(images)
 		}
@@ -104,27 +105,30 @@ func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 	for _, m := range members {
 		cfg.Longest = max(cfg.Longest, longestTTL(m.record))
 	}
-	image.raise(KeyLongest, cfg.Longest) // of a lease that was granted after the backup
+	// The nodes may know the TTL of a lease that was granted after the backup.
+	image.raise(KeyLongest, cfg.Longest)
 	done.Wait = cfg.Wait(image.State)
 	delete(image.State, KeyRests)
 	image.pause(done.Wait)
-	if err := s.fill(members, image); err != nil {
+	if err := s.writeImage(members, image); err != nil {
 		return done, err
 	}
 	return done, s.relabel(members, label{nodes: list, format: format})
 }
 
-// choose returns the first sound image, or what is readable of the first one.
+// choose returns the first intact image, or what is readable of the first one.
 func (cfg RestoreConfig) choose(images []Image) (image Image, salvaged bool, err error) {
-	if sound := soundImages(images, cfg.Check); len(sound) > 0 {
-		image = sound[0]
+	if intact := intactImages(images, cfg.Check); len(intact) > 0 {
+		image = intact[0]
 	} else {
 		image = Image{images[0].Record, map[string]string{}}
 		salvaged = true
 		maps.Copy(image.State, images[0].State)
 	}
 	before := len(image.State)
-	maps.DeleteFunc(image.State, func(key, value string) bool { return key == "" || value == "" || cfg.Check(key, value) != nil })
+	maps.DeleteFunc(image.State, func(key, value string) bool {
+		return key == "" || value == "" || cfg.Check(key, value) != nil
+	})
 	salvaged = salvaged || len(image.State) < before
 	if salvaged && !cfg.Salvage {
 		return image, true, fmt.Errorf("the backup cannot be used: %w", ErrDamaged)

@@ -88,7 +88,7 @@ func (l *ledger) lead(term *quorum.Reign, name string) {
 	if r.length == 0 {
 		term.Write(l.ballast, nil)
 	} else if len(r.state) < len(l.ballast) {
-		l.t.Errorf("term %d has only %d entries", term.Term(), len(r.state))
+		l.t.Errorf("term %d has only %d entries, want at least %d", term.Term(), len(r.state), len(l.ballast))
 	}
 	term.SetSolo(term.Term()%4 == 0) // others then replace a leader that is writing
 	for i := r.length; ; i++ {

@@ -67,7 +67,8 @@ func parseAddress(text string) (address, error) {
 			// A password may go on after an &.
 			mayBePassword = mayBePassword || (name != "db" && name != "sentinel_username")
 		default:
-			return a, fmt.Errorf("invalid Redis address: unknown option %s (known: %s)", name, strings.Join(a.knownOptions(), ", "))
+			return a, fmt.Errorf("invalid Redis address: unknown option %s (known: %s)",
+				name, strings.Join(a.knownOptions(), ", "))
 		}
 	}
 	if others != nil {
@@ -154,7 +155,8 @@ func (a *address) parseGroup(scheme, text string) bool {
 		a.group = cmp.Or(group, "permitd")
 		return groupNames.MatchString(a.group) && db == "" && query == ""
 	}
-	values, err := url.ParseQuery(strings.ReplaceAll(query, "+", "%2B")) // in a password it is no space
+	// A + in a password does not stand for a space.
+	values, err := url.ParseQuery(strings.ReplaceAll(query, "+", "%2B"))
 	a.group = group
 	a.sentinelLogin = login{values.Get("sentinel_username"), values.Get("sentinel_password")}
 	for key, list := range values {

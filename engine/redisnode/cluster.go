@@ -62,18 +62,24 @@ func (n *Node) slotOwner(ctx context.Context, all []answer) (string, error) {
 		return "", lookupError("no member of its cluster says where it is", 1, all)
 	}
 	first := answers[max(0, slices.IndexFunc(answers, func(a answer) bool { return a.ids != nil }))]
-	stranger := slices.IndexFunc(answers, func(a answer) bool { // also a member of our cluster, while it joins or after it was forgotten
-		return a.ids != nil && first.ids != nil && (!slices.Contains(a.ids, first.ids[0]) || !slices.Contains(first.ids, a.ids[0]))
+	// A member of our own cluster looks like a stranger too, while it joins or after it was forgotten.
+	stranger := slices.IndexFunc(answers, func(a answer) bool {
+		bothKnown := a.ids != nil && first.ids != nil
+		return bothKnown && (!slices.Contains(a.ids, first.ids[0]) || !slices.Contains(first.ids, a.ids[0]))
 	})
 	oneCluster := stranger < 0 && !slices.ContainsFunc(answers, func(a answer) bool { return a.ids == nil })
 	master := n.sameServer(ctx, answers, oneCluster)
 	switch {
 	case master == "" && stranger >= 0:
-		return "", fmt.Errorf("%w: %s and %s belong to different Redis clusters: list members of only one", quorum.ErrInvalidNode, first.host, answers[stranger].host)
+		return "", fmt.Errorf("%w: %s and %s belong to different Redis clusters: list members of only one",
+			quorum.ErrInvalidNode, first.host, answers[stranger].host)
 	case master == "":
-		return "", fmt.Errorf("its members disagree (%s): a failover is under way, or they belong to different Redis clusters", describe(answers))
-	case len(answers) < len(all) && otherCluster(first.ids, n.clusterIDs()): // a cluster that was built anew is accepted once all its members answer
-		return "", fmt.Errorf("%s now belongs to another Redis cluster, and not all listed members answer (%s)", first.host, describe(all))
+		return "", fmt.Errorf("its members disagree (%s): a failover is under way, or they belong to different Redis clusters",
+			describe(answers))
+	case len(answers) < len(all) && otherCluster(first.ids, n.clusterIDs()):
+		// A cluster that was built anew is accepted once all its members answer.
+		return "", fmt.Errorf("%s now belongs to another Redis cluster, and not all listed members answer (%s)",
+			first.host, describe(all))
 	}
 	if first.ids != nil {
 		n.ids.Store(first.ids)
@@ -130,5 +136,6 @@ func otherCluster(ids, known []string) bool {
 	if len(ids) > 1 && len(known) > 2 {
 		ids = ids[1:]
 	}
-	return ids != nil && known != nil && !slices.ContainsFunc(ids, func(id string) bool { return slices.Contains(known, id) })
+	isKnown := func(id string) bool { return slices.Contains(known, id) }
+	return ids != nil && known != nil && !slices.ContainsFunc(ids, isKnown)
 }

@@ -81,18 +81,18 @@ func TestAListedMemberOfAnotherClusterIsNotBelieved(t *testing.T) {
 
 	n, _ := listed("", ours[0].Addr, foreign.Addr)
 	if err := refuses(t, n, different); !errors.Is(err, quorum.ErrInvalidNode) {
-		t.Errorf("only a person can mend the list: %v", err)
+		t.Errorf("only a person can mend the list: %v, want ErrInvalidNode", err)
 	}
 	n, _ = listed("narrow:pw@", ours[0].Addr, foreign.Addr)
 	if err := refuses(t, n, "its members disagree"); errors.Is(err, quorum.ErrInvalidNode) {
-		t.Errorf("without CLUSTER NODES this may be a failover: %v", err)
+		t.Errorf("without CLUSTER NODES this may be a failover: %v, want another error than ErrInvalidNode", err)
 	}
 	n, _ = listed("narrow:pw@", ours[0].Addr, ours[1].Addr) // one calls the master by its name, the other by its IP
 	connects(t, n)
 
 	n, hosts := listed("", ours[0].Addr, "")
 	if record, _ := reports(t, connects(t, n), "cannot ask 1 of its 2 listed members (y:6379: connection refused)"); record.HostsDown != 1 {
-		t.Errorf("%+v", record)
+		t.Errorf("HostsDown = %d, want 1", record.HostsDown)
 	}
 	hosts.give("x", "")
 	hosts.give("y", foreign.Addr)
@@ -122,7 +122,7 @@ func TestAConnectionOnWhichAllMembersAgreedOutlastsAForeignOne(t *testing.T) {
 	})
 	hosts.give("y", foreign.Addr)
 	if record, err := reports(t, conn, "different Redis clusters"); err != nil || record.HostsDown != 1 {
-		t.Errorf("%+v, %v", record, err)
+		t.Errorf("Record = %+v, %v; want HostsDown 1", record, err)
 	}
 }
 

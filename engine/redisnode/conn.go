@@ -40,7 +40,7 @@ var (
 func embedded(name string) *script {
 	text, err := files.ReadFile(name)
 	if err != nil {
-		panic(err) // it is part of the program
+		panic(err) // The script is part of the program.
 	}
 	return &script{string(text), fmt.Sprintf("%x", sha1.Sum(text))}
 }
@@ -80,7 +80,10 @@ func (c *conn) prepare(ctx context.Context) error {
 	pipe := c.redis.Pipeline()
 	question := queueServerQuery(ctx, pipe)
 	var loaded []*redis.StringCmd
-	for _, script := range []*script{rightsScript, roomScript, promiseScript, reportScript, readScript, writeScript, putScript, endScript} {
+	scripts := []*script{
+		rightsScript, roomScript, promiseScript, reportScript, readScript, writeScript, putScript, endScript,
+	}
+	for _, script := range scripts {
 		loaded = append(loaded, pipe.ScriptLoad(ctx, script.text))
 	}
 	missing := pipe.EvalSha(ctx, rightsScript.hash, []string{c.node.state, c.node.reload})
@@ -98,7 +101,8 @@ func (c *conn) prepare(ctx context.Context) error {
 	if list, err := missing.StringSlice(); err != nil {
 		return explain(err)
 	} else if len(list) > 0 {
-		return fmt.Errorf("%w: the Redis user may not run %s", quorum.ErrInvalidNode, strings.ToUpper(strings.Join(list, ", ")))
+		return fmt.Errorf("%w: the Redis user may not run %s",
+			quorum.ErrInvalidNode, strings.ToUpper(strings.Join(list, ", ")))
 	}
 	if err := promised.Err(); err != nil && !errors.Is(err, redis.Nil) {
 		return explain(err)
@@ -117,7 +121,8 @@ func (c *conn) closeAfter(ctx context.Context) (stop func() bool) {
 }
 
 func (c *conn) Close() error {
-	_ = c.wire.Close() // first, so that it ends a call under way
+	// The socket is closed first, which ends a call that is under way.
+	_ = c.wire.Close()
 	c.stop()
 	c.watching.Wait()
 	return errors.Join(c.redis.Close(), c.client.Close())
@@ -126,7 +131,8 @@ func (c *conn) Close() error {
 // call runs a script with c.args, which begin begins.
 func (c *conn) call(ctx context.Context) (any, error) {
 	defer c.closeAfter(ctx)()
-	defer clear(c.args) // they may point into a large part of a reload
+	// The arguments may keep a large part of a reload alive.
+	defer clear(c.args)
 	cmd := redis.NewCmd(ctx, c.args...)
 	if err := c.redis.Process(ctx, cmd); err != nil {
 		return nil, explain(err)
@@ -180,7 +186,8 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 	record, outcome := c.record(values)
 	switch outcome {
 	case "refused":
-		return record, fmt.Errorf("%w: term %d, replica %s", quorum.ErrRefused, record.Promised.Term, record.Promised.Replica)
+		return record, fmt.Errorf("%w: term %d, replica %s",
+			quorum.ErrRefused, record.Promised.Term, record.Promised.Replica)
 	case "other cluster":
 		return record, fmt.Errorf("%w: %s", quorum.ErrOtherCluster, record.Cluster)
 	}
@@ -208,11 +215,11 @@ func (c *conn) Report(ctx context.Context, report quorum.Report, durable bool) e
 // record reads the answer of promise.lua.
 func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 	text := func(i int) string {
-		s, _ := values[i].(string) // nil: no such field
+		s, _ := values[i].(string) // A missing field is nil.
 		return s
 	}
 	integer := func(s string) int64 {
-		n, _ := strconv.ParseInt(s, 10, 64) // "": 0
+		n, _ := strconv.ParseInt(s, 10, 64) // An empty text counts as 0.
 		return n
 	}
 	record = quorum.Record{
@@ -229,7 +236,11 @@ func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 	record.Promised = quorum.Promise{Term: term, Replica: replica}
 	record.Original = run == c.run
 	if last := strings.Fields(text(4)); len(last) == 3 {
-		record.Last = quorum.Last{Term: integer(last[0]), Number: integer(last[1]), Clock: time.Duration(integer(last[2]))}
+		record.Last = quorum.Last{
+			Term:   integer(last[0]),
+			Number: integer(last[1]),
+			Clock:  time.Duration(integer(last[2])),
+		}
 	}
 	if longest, term, ok := strings.Cut(text(10), " "); ok {
 		record.Report = quorum.Report{Seen: true, Longest: millis.Parse(longest), Term: integer(term)}
@@ -245,7 +256,7 @@ func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 func cutPromised(promised string) (term int64, replica, run string) {
 	number, rest, _ := strings.Cut(promised, " ")
 	run, replica, _ = strings.Cut(rest, " ")
-	term, _ = strconv.ParseInt(number, 10, 64) // "": 0
+	term, _ = strconv.ParseInt(number, 10, 64) // An empty text counts as 0.
 	return term, replica, run
 }
 
@@ -267,7 +278,9 @@ func number(l quorum.Last) string {
 // lastOf is the field .last.
 func lastOf(l quorum.Last) string { return number(l) + strconv.FormatInt(int64(l.Clock), 10) }
 
-func (c *conn) Read(ctx context.Context, p quorum.Promise, cursor string, check bool) (page []quorum.Entry, next string, remembers bool, err error) {
+func (c *conn) Read(
+	ctx context.Context, p quorum.Promise, cursor string, check bool,
+) (page []quorum.Entry, next string, remembers bool, err error) {
 	if check {
 		c.begin(readScript, c.proof(p), "")
 		answer, err := c.call(ctx)
@@ -312,7 +325,9 @@ const smallEntryMax = quorum.PartMax / quorum.MergeMax
 
 // scan reads a page of small entries, several times faster than a script can. A promise that holds afterwards held
 // meanwhile.
-func (c *conn) scan(ctx context.Context, p quorum.Promise, cursor string) (fields []string, next string, remembers bool, err error) {
+func (c *conn) scan(
+	ctx context.Context, p quorum.Promise, cursor string,
+) (fields []string, next string, remembers bool, err error) {
 	defer c.closeAfter(ctx)()
 	at, err := strconv.ParseUint(cursor, 10, 64)
 	if err != nil {
@@ -330,7 +345,9 @@ func (c *conn) scan(ctx context.Context, p quorum.Promise, cursor string) (field
 }
 
 // scanBounded reads a page with a script, which also counts its bytes.
-func (c *conn) scanBounded(ctx context.Context, p quorum.Promise, cursor string) (fields []string, next string, remembers bool, err error) {
+func (c *conn) scanBounded(
+	ctx context.Context, p quorum.Promise, cursor string,
+) (fields []string, next string, remembers bool, err error) {
 	c.begin(readScript, c.proof(p), cursor, c.scale*quorum.MergeMax, c.scale*quorum.PartMax)
 	answer, err := c.call(ctx)
 	if err != nil {

@@ -48,9 +48,12 @@ func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	d.rootsErr = d.node.readRoots()
 	host, _, _ := net.SplitHostPort(addr)
-	config := &tls.Config{ServerName: host, MinVersion: tls.VersionTLS12, InsecureSkipVerify: true} // crypto/tls can verify only one name
+	// crypto/tls can verify only one name, so VerifyConnection does the verification.
+	config := &tls.Config{ServerName: host, MinVersion: tls.VersionTLS12, InsecureSkipVerify: true}
 	if !d.node.skipVerify {
-		config.VerifyConnection = func(state tls.ConnectionState) error { return d.node.verify(state.PeerCertificates, host) }
+		config.VerifyConnection = func(state tls.ConnectionState) error {
+			return d.node.verify(state.PeerCertificates, host)
+		}
 	}
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		d.certRequested = true
@@ -68,7 +71,11 @@ func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 // members of a cluster often announce an IP address that no certificate covers. crypto/tls ensures that chain is not
 // empty.
 func (n *Node) verify(chain []*x509.Certificate, host string) error {
-	options := x509.VerifyOptions{DNSName: cmp.Or(host, "localhost"), Roots: n.roots.Load(), Intermediates: x509.NewCertPool()}
+	options := x509.VerifyOptions{
+		DNSName:       cmp.Or(host, "localhost"),
+		Roots:         n.roots.Load(),
+		Intermediates: x509.NewCertPool(),
+	}
 	for _, cert := range chain[1:] {
 		options.Intermediates.AddCert(cert)
 	}
@@ -138,7 +145,8 @@ func (d *dialer) explain(err error) error {
 		if d.rootsErr != nil {
 			return fmt.Errorf("%w; the previous --redis-ca is still in use (%s)", err, d.rootsErr.Error())
 		}
-		if e, ok := errors.AsType[x509.HostnameError](err); ok && len(e.Certificate.DNSNames)+len(e.Certificate.IPAddresses) == 0 {
+		e, wrongHost := errors.AsType[x509.HostnameError](err)
+		if wrongHost && len(e.Certificate.DNSNames)+len(e.Certificate.IPAddresses) == 0 {
 			return fmt.Errorf("%w; the certificate names no host: reissue it with a subjectAltName, or add ?skip_verify=true to the URL", err)
 		}
 		return fmt.Errorf("%w; check the host name and --redis-ca", err)
@@ -153,7 +161,9 @@ func (d *dialer) explain(err error) error {
 	case !d.certRequested:
 		return err
 	case d.node.cert == "":
-		return fmt.Errorf("%w: Redis wants a client certificate: pass --redis-cert and --redis-key", quorum.ErrInvalidNode)
+		return fmt.Errorf("%w: Redis wants a client certificate: pass --redis-cert and --redis-key",
+			quorum.ErrInvalidNode)
 	}
-	return fmt.Errorf("%w: Redis rejected the certificate of --redis-cert: it must be valid, and signed by its tls-ca-cert-file", quorum.ErrInvalidNode)
+	return fmt.Errorf("%w: Redis rejected the certificate of --redis-cert: it must be valid, and signed by its tls-ca-cert-file",
+		quorum.ErrInvalidNode)
 }

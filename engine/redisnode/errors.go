@@ -28,14 +28,18 @@ var advice = map[string]string{
 // explain adds to an error of go-redis what is wrong with the node, and what to do.
 func explain(err error) error {
 	answer, ok := errors.AsType[redis.Error](err)
-	if !ok { // of the connection
+	// An error that is no answer of Redis comes from the connection.
+	if !ok {
 		return err
 	}
-	if command, _, echoed := strings.Cut(answer.Error(), ", with args beginning with"); echoed { // those of AUTH are secret
+	// Echoed arguments are cut off, because those of AUTH are secret.
+	if command, _, echoed := strings.Cut(answer.Error(), ", with args beginning with"); echoed {
 		return errors.New(command)
 	}
 	word, text, _ := strings.Cut(answer.Error(), " ")
-	if strings.HasPrefix(text, "The user executing the script can't") || strings.HasPrefix(text, "ACL failure in script") { // 7.0, and later
+	// The first text is that of Redis 7.0, and the second that of later versions.
+	if strings.HasPrefix(text, "The user executing the script can't") ||
+		strings.HasPrefix(text, "ACL failure in script") {
 		word = "NOPERM"
 	}
 	switch word {

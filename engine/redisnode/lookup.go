@@ -36,7 +36,13 @@ type answer struct {
 
 // askAll asks hosts at once, and returns their answers sorted by host. It stops waiting after limit, or when enough,
 // which may be nil, says so.
-func askAll(ctx context.Context, limit time.Duration, hosts []string, askHost func(context.Context, string) answer, enough func([]answer) bool) (answers []answer) {
+func askAll(
+	ctx context.Context,
+	limit time.Duration,
+	hosts []string,
+	askHost func(context.Context, string) answer,
+	enough func([]answer) bool,
+) (answers []answer) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no answer within %v", limit))
@@ -56,7 +62,8 @@ func askAll(ctx context.Context, limit time.Duration, hosts []string, askHost fu
 	for len(answers) < len(hosts) && (enough == nil || !enough(answers)) {
 		answers = append(answers, <-arrived)
 	}
-	slices.SortFunc(answers, func(a, b answer) int { return strings.Compare(a.host, b.host) }) // a reason is logged when it changes
+	// The order must be stable, because a reason is logged whenever its text changes.
+	slices.SortFunc(answers, func(a, b answer) int { return strings.Compare(a.host, b.host) })
 	return answers
 }
 
@@ -70,7 +77,8 @@ func (n *Node) lookup(ctx context.Context) (string, error) {
 		return n.slotOwner(ctx, askAll(ctx, memberMax, n.hosts, n.askMember, nil))
 	}
 	needed := len(n.hosts)/2 + 1
-	answers := askAll(ctx, lookupMax, n.hosts, n.askSentinel, func(answers []answer) bool { return namedBy(needed, answers) != "" })
+	agreed := func(answers []answer) bool { return namedBy(needed, answers) != "" }
+	answers := askAll(ctx, lookupMax, n.hosts, n.askSentinel, agreed)
 	if master := namedBy(needed, answers); master != "" {
 		return master, nil
 	}
@@ -108,7 +116,8 @@ func describe(answers []answer) string {
 	var texts []string
 	for _, a := range answers {
 		if cause := errno.Of(a.err); cause != 0 {
-			a.err = cause // without the addresses
+			// The bare cause leaves out the addresses.
+			a.err = cause
 		}
 		if a.err != nil {
 			texts = append(texts, a.host+": "+a.err.Error())
@@ -142,13 +151,16 @@ func (n *Node) askSentinel(ctx context.Context, host string) answer {
 	}
 	switch {
 	case redis.IsAuthError(err):
-		return answer{err: fmt.Errorf("%w: this Sentinel wants another login: add ?sentinel_password=… to the URL, and &sentinel_username=… for an ACL user", quorum.ErrInvalidNode)}
+		return answer{err: fmt.Errorf("%w: this Sentinel wants another login: add ?sentinel_password=… to the URL, and &sentinel_username=… for an ACL user",
+			quorum.ErrInvalidNode)}
 	case redis.HasErrorPrefix(err, "unknown command"):
-		return answer{err: fmt.Errorf("%w: this is no Sentinel; they usually listen on port 26379", quorum.ErrInvalidNode)}
+		return answer{err: fmt.Errorf("%w: this is no Sentinel; they usually listen on port 26379",
+			quorum.ErrInvalidNode)}
 	case err != nil && !errors.Is(err, redis.Nil):
 		return answer{err: explain(err)}
 	case len(master) != 2:
-		return answer{err: fmt.Errorf("%w: this Sentinel has no master named %s; see redis-cli SENTINEL MASTERS", quorum.ErrInvalidNode, n.group)}
+		return answer{err: fmt.Errorf("%w: this Sentinel has no master named %s; see redis-cli SENTINEL MASTERS",
+			quorum.ErrInvalidNode, n.group)}
 	}
 	return answer{master: net.JoinHostPort(master[0], master[1])}
 }
@@ -216,7 +228,8 @@ func (c *conn) watchHosts(ctx context.Context) {
 		failed := slices.DeleteFunc(slices.Clone(answers), func(a answer) bool { return a.err == nil })
 		found := survey{down: len(failed)}
 		if found.down > 0 {
-			found.warning = fmt.Sprintf("cannot ask %d of its %d %s (%s)", found.down, len(answers), kind, describe(failed))
+			found.warning = fmt.Sprintf("cannot ask %d of its %d %s (%s)",
+				found.down, len(answers), kind, describe(failed))
 		}
 		if n.mode == cluster && found.down < len(answers) {
 			_, err := n.slotOwner(ctx, answers)

@@ -45,15 +45,15 @@ func TestANodeInClusterModeIsANodeThatForgetsWhenItsSlotMoves(t *testing.T) {
 	must(t, err)
 	redistest.MoveSlot("a", members[1], members[0], func() {
 		if _, err := n.Connect(t.Context()); err == nil || !strings.Contains(err.Error(), "being moved") || errors.Is(err, quorum.ErrInvalidNode) {
-			t.Errorf("during the move: %v", err)
+			t.Errorf("during the move: %v, want an error with 'being moved' that is no ErrInvalidNode", err)
 		}
 	})
 	if err := conn.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: 2}, nil); err == nil || !strings.Contains(err.Error(), "has moved") {
-		t.Errorf("a write to the old master: %v", err)
+		t.Errorf("a write to the old master: %v, want an error with 'has moved'", err)
 	}
 	p.Term++
 	if record, err := connect(t, n).Promise(t.Context(), p, declared); err != nil || record.Remembers || record.Last != last {
-		t.Errorf("after the move: %+v, %v", record, err)
+		t.Errorf("after the move: %+v, %v; want a node that is out, with batch %v", record, err, last)
 	}
 }
 
@@ -82,7 +82,7 @@ func TestAMasterThatMostSentinelsHaveReplacedDoesNotVote(t *testing.T) {
 	})
 	for i, err := range []error{confirmed, promised, polled} {
 		if err == nil || !strings.Contains(err.Error(), "another master") {
-			t.Errorf("call %d: %v", i, err)
+			t.Errorf("call %d: %v, want an error with 'another master'", i, err)
 		}
 	}
 
@@ -90,7 +90,8 @@ func TestAMasterThatMostSentinelsHaveReplacedDoesNotVote(t *testing.T) {
 	conn, _, _ := filled(t, n)
 	sentinels[1].Kill()
 	if _, err := n.Connect(t.Context()); err == nil || !strings.Contains(err.Error(), sentinels[2].Addr+": no answer") {
-		t.Errorf("with one Sentinel of three: %v", err)
+		t.Errorf("with one Sentinel of three: %v, want an error that says that %s gave no answer",
+			err, sentinels[2].Addr)
 	}
 	if record, err := conn.Record(t.Context()); err != nil || !record.Remembers {
 		t.Errorf("an open connection needs no Sentinels: %+v, %v", record, err)
@@ -125,7 +126,7 @@ func TestEachKindOfAddressWorksOrSaysWhatToWrite(t *testing.T) {
 		if test.says == "" {
 			filled(t, n)
 		} else if _, err := n.Connect(t.Context()); !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(err.Error(), test.says) || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%s: %v", test.addr, err)
+			t.Errorf("%s: %v, want an ErrInvalidNode with %q and without the password", test.addr, err, test.says)
 		}
 	}
 	if keys := node(t, redisnode.Config{Addr: names.Replace("redis+sentinel://:secret@OPEN/main")}).NewClient(); strings.Count(keys.Info(t.Context(), "keyspace").Val(), "keys=1") != 3 || keys.Close() != nil {

@@ -54,13 +54,14 @@ type Config struct {
 	Dialer Dialer
 }
 
-var prefixes = regexp.MustCompile(`^[A-Za-z0-9._-]+$`) // a bound in it would take half a millisecond at each start
+// prefixes does not bound the length, since compiling that would take half a millisecond at each start.
+var prefixes = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
 
 // Node is a Redis server. It is safe for concurrent use.
 type Node struct {
 	*address
-	state, reload string // These are Redis keys.
-	ca, cert, key string // These are paths of files.
+	state, reload string // state and reload are Redis keys.
+	ca, cert, key string // ca, cert and key are paths of files.
 	dialer        Dialer
 	localIP       atomic.Value                  // localIP is a netip.Addr.
 	roots         atomic.Pointer[x509.CertPool] // roots has the certificates of ca, from when it was last readable.
@@ -81,7 +82,15 @@ func New(c Config) (*Node, error) {
 	if address.mode == cluster {
 		prefix += ":{" + address.group + "}"
 	}
-	n := &Node{address: &address, state: prefix + ":state", reload: prefix + ":reload", ca: c.CA, cert: c.Cert, key: c.Key, dialer: c.Dialer}
+	n := &Node{
+		address: &address,
+		state:   prefix + ":state",
+		reload:  prefix + ":reload",
+		ca:      c.CA,
+		cert:    c.Cert,
+		key:     c.Key,
+		dialer:  c.Dialer,
+	}
 	if n.dialer == nil {
 		n.dialer = new(net.Dialer)
 	}
@@ -121,7 +130,8 @@ func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) {
 		if errors.Is(err, quorum.ErrInvalidNode) {
 			return nil, fmt.Errorf("its master %s: %w", addr, err)
 		}
-		return nil, fmt.Errorf("its master %s: %s", addr, err.Error()) // of a wrapped system error, people are shown only that
+		// The error is not wrapped, because people would then be shown only the system error in it.
+		return nil, fmt.Errorf("its master %s: %s", addr, err.Error())
 	}
 	return c, err
 }
@@ -143,7 +153,8 @@ func (n *Node) connect(ctx context.Context, addr string) (quorum.Conn, error) {
 		c.watching.Go(func() { c.watchSentinels(open) })
 	}
 	if n.mode == cluster {
-		c.unheard.Store("its listed members") // until watchHosts has asked them
+		// The members count as unheard until watchHosts has asked them.
+		c.unheard.Store("its listed members")
 	}
 	if n.FailsOver() {
 		c.watching.Go(func() { c.watchHosts(open) })

@@ -47,7 +47,8 @@ func (q serverQuery) answer(foundBy string, failed error) (server, error) {
 	return s, s.unfit()
 }
 
-var errNoCluster = fmt.Errorf("%w: it does not run in cluster mode: write redis:// instead of redis+cluster://", quorum.ErrInvalidNode)
+var errNoCluster = fmt.Errorf("%w: it does not run in cluster mode: write redis:// instead of redis+cluster://",
+	quorum.ErrInvalidNode)
 
 // unfit says why permitd cannot use the server.
 func (s server) unfit() error {
@@ -56,19 +57,25 @@ func (s server) unfit() error {
 	mode := cmp.Or(s.info["redis_mode"], s.info["server_mode"]) // the second is Valkey's
 	switch {
 	case major < 7:
-		return fmt.Errorf("%w: it is Redis %s, permitd needs 7.0 or newer, or Valkey", quorum.ErrInvalidNode, s.info["redis_version"])
+		return fmt.Errorf("%w: it is Redis %s, permitd needs 7.0 or newer, or Valkey",
+			quorum.ErrInvalidNode, s.info["redis_version"])
 	case mode == sentinel:
-		return fmt.Errorf("%w: it runs in sentinel mode: write all Sentinels as one node, redis+sentinel://host+host+host/master", quorum.ErrInvalidNode)
+		return fmt.Errorf("%w: it runs in sentinel mode: write all Sentinels as one node, redis+sentinel://host+host+host/master",
+			quorum.ErrInvalidNode)
 	case mode == cluster && s.foundBy != cluster:
-		return fmt.Errorf("%w: it runs in cluster mode: write the cluster as one node, redis+cluster://host+host+host", quorum.ErrInvalidNode)
+		return fmt.Errorf("%w: it runs in cluster mode: write the cluster as one node, redis+cluster://host+host+host",
+			quorum.ErrInvalidNode)
 	case mode != cluster && s.foundBy == cluster:
 		return errNoCluster
 	case s.info["role"] != "master" && s.foundBy != standalone:
 		return errors.New("a failover is under way")
 	case s.info["role"] != "master":
-		return fmt.Errorf("%w: it is a replica of %s, permitd needs masters", quorum.ErrInvalidNode, s.info["master_host"])
-	case strings.HasPrefix(s.info["maxmemory_policy"], "allkeys-"): // volatile-* evicts only keys with a TTL, and ours have none
-		return fmt.Errorf("%w: its maxmemory-policy is %s, so it may drop leases; set it to noeviction or volatile-lru", quorum.ErrInvalidNode, s.info["maxmemory_policy"])
+		return fmt.Errorf("%w: it is a replica of %s, permitd needs masters",
+			quorum.ErrInvalidNode, s.info["master_host"])
+	case strings.HasPrefix(s.info["maxmemory_policy"], "allkeys-"):
+		// The volatile-* policies are safe: they evict only keys with a TTL, and ours have none.
+		return fmt.Errorf("%w: its maxmemory-policy is %s, so it may drop leases; set it to noeviction or volatile-lru",
+			quorum.ErrInvalidNode, s.info["maxmemory_policy"])
 	case s.info["loading"] != "0":
 		return errors.New("it is still loading its data")
 	}
@@ -97,7 +104,8 @@ func (s server) warning(full bool) string {
 	if full {
 		warnings = append(warnings, "its maxmemory is used up: raise it")
 	} else if limit > 0 && used > limit/10*9 {
-		warnings = append(warnings, fmt.Sprintf("over 90%% of its maxmemory of %d MB is used: raise it before new leases are refused", limit>>20))
+		warnings = append(warnings, fmt.Sprintf("over 90%% of its maxmemory of %d MB is used: raise it before new leases are refused",
+			limit>>20))
 	}
 	if s.hasReplicas() && s.foundBy == standalone {
 		warnings = append(warnings, "it has replicas: one that is promoted may lack the latest leases, so it does not count as durable")

@@ -41,11 +41,11 @@ func TestAddresses(t *testing.T) {
 			t.Errorf("%q: %v, want the name %s", addr, err, name)
 		}
 		if name == "" && (err == nil || strings.Contains(err.Error(), "sec")) {
-			t.Errorf("%q: %v", addr, err)
+			t.Errorf("%q: %v, want an error without the password", addr, err)
 		}
 	}
 	if _, err := redisnode.New(redisnode.Config{Addr: "r1", Prefix: "a b"}); err == nil {
-		t.Error("the prefix has a space")
+		t.Error("a prefix with a space was accepted, want an error")
 	}
 }
 
@@ -93,7 +93,7 @@ func TestAServerThatMayLoseLeasesIsRefused(t *testing.T) {
 		server := redistest.Start(t, args...)
 		_, err := node(t, redisnode.Config{Addr: server.Addr}).Connect(t.Context())
 		if !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(err.Error(), says) {
-			t.Errorf("%v: %v", args, err)
+			t.Errorf("Connect to a Redis with %v: %v, want an ErrInvalidNode with %q", args, err, says)
 		}
 	}
 }
@@ -102,7 +102,7 @@ func TestAWrongPasswordIsNamedAndNotShown(t *testing.T) {
 	server := redistest.Start(t, "--requirepass", "secret")
 	_, err := node(t, redisnode.Config{Addr: "redis://:secrets@" + server.Addr}).Connect(t.Context())
 	if !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(err.Error(), "password") || strings.Contains(err.Error(), "secret") {
-		t.Error(err)
+		t.Errorf("Connect: %v, want an ErrInvalidNode that says 'password' and does not show it", err)
 	}
 	conn, err := node(t, redisnode.Config{Addr: "redis://:secret@" + server.Addr + "/3"}).Connect(t.Context())
 	if err != nil {
@@ -132,12 +132,12 @@ func TestAMissingRightIsNamed(t *testing.T) {
 		conn, err := n.Connect(t.Context())
 		if right == "+config|get" { // it only tells whether the node is durable
 			if err != nil {
-				t.Errorf("without %s: %v", right, err)
+				t.Errorf("without %s: %v, want no error", right, err)
 			} else {
 				_ = conn.Close()
 			}
 		} else if !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(strings.ToLower(err.Error()), right[1:]) {
-			t.Errorf("without %s: %v", right, err)
+			t.Errorf("without %s: %v, want an ErrInvalidNode that names the command", right, err)
 		}
 	}
 
@@ -156,7 +156,7 @@ func TestAMissingRightIsNamed(t *testing.T) {
 	allow(slices.DeleteFunc(slices.Clone(rights), func(right string) bool { return right == "+hset" }))
 	last, next = next, quorum.Last{Term: 1, Number: 3}
 	if err := write(); !errors.Is(err, quorum.ErrInvalidNode) {
-		t.Errorf("without +hset: %v", err)
+		t.Errorf("without +hset: %v, want ErrInvalidNode", err)
 	}
 	if record, err := conn.Record(t.Context()); err != nil || record.Last != last || !record.Remembers {
 		t.Errorf("something was half-done: %+v, %v", record, err)
@@ -185,7 +185,7 @@ func TestErrorsOfRedisSayWhatToDoAndNothingIsHalfDone(t *testing.T) {
 		batch := []quorum.Entry{{Key: "a", Value: "1"}, {Key: "b", Value: "1"}}
 		do(test.break_)
 		if err := conn.Write(t.Context(), p, last, next, batch); err == nil || !strings.Contains(err.Error(), test.says) {
-			t.Errorf("after %v: %v", test.break_, err)
+			t.Errorf("after %v: %v, want an error with %q", test.break_, err, test.says)
 		}
 		do(test.fix)
 		again, err := n.Connect(t.Context())
@@ -193,15 +193,15 @@ func TestErrorsOfRedisSayWhatToDoAndNothingIsHalfDone(t *testing.T) {
 			t.Fatal(err)
 		}
 		if record, err := again.Record(t.Context()); err != nil || record.Last != last {
-			t.Errorf("after %v: %+v, %v", test.fix, record, err)
+			t.Errorf("after %v: %+v, %v; want the last batch %v", test.fix, record, err, last)
 		}
 		err = again.Write(t.Context(), p, last, next, batch)
 		if test.break_[0] == "REPLICAOF" { // what it has may be another server's now
 			if !errors.Is(err, quorum.ErrRefused) {
-				t.Errorf("after %v: %v", test.fix, err)
+				t.Errorf("after %v: %v, want ErrRefused", test.fix, err)
 			}
 		} else if err != nil {
-			t.Errorf("after %v: %v", test.fix, err)
+			t.Errorf("after %v: %v, want no error", test.fix, err)
 		}
 		_ = again.Close()
 	}
@@ -218,7 +218,7 @@ func TestAFullDiskIsNamed(t *testing.T) {
 	awaitInfo(t, client, "rdb_last_bgsave_status:err")
 	err := conn.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: 2}, []quorum.Entry{{Key: "a", Value: "1"}})
 	if err == nil || !strings.Contains(err.Error(), "the disk may be full") {
-		t.Error(err)
+		t.Errorf("Write after a failed save: %v, want an error with 'the disk may be full'", err)
 	}
 }
 
@@ -236,7 +236,7 @@ func TestABackupIsNoLossOfMemory(t *testing.T) {
 	defer func() { _ = again.Close() }()
 	for _, c := range []quorum.Conn{conn, again} {
 		if record, err := c.Record(t.Context()); err != nil || !record.Remembers {
-			t.Errorf("%+v, %v", record, err)
+			t.Errorf("Record = %+v, %v; want a node that remembers", record, err)
 		}
 	}
 }
@@ -254,7 +254,7 @@ func TestAReportOnAnOlderConnectionLeavesANodeThatRemembersAlone(t *testing.T) {
 	leader, _, _ := filled(t, n)
 	must(t, follower.(quorum.Reporter).Report(t.Context(), quorum.Report{Seen: true}, false))
 	if record, err := leader.Record(t.Context()); err != nil || !record.Remembers {
-		t.Errorf("%+v, %v", record, err)
+		t.Errorf("Record = %+v, %v; want a node that remembers", record, err)
 	}
 }
 
@@ -291,7 +291,7 @@ func TestAppendfsyncThatChangesEndsTheConnection(t *testing.T) {
 	server := redistest.Start(t, "--appendonly", "yes", "--appendfsync", "always")
 	conn, _, _ := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
 	if record, err := conn.Record(t.Context()); err != nil || !record.Durable {
-		t.Fatalf("%+v, %v", record, err)
+		t.Fatalf("Record = %+v, %v; want a durable node", record, err)
 	}
 	if err := admin(t, server).ConfigSet(t.Context(), "appendfsync", "everysec").Err(); err != nil {
 		t.Fatal(err)
@@ -305,7 +305,7 @@ func TestTheStateIsATable(t *testing.T) {
 	server := redistest.Start(t)
 	filled(t, node(t, redisnode.Config{Addr: server.Addr}))
 	if encoding := admin(t, server).ObjectEncoding(t.Context(), "permitd:state").Val(); encoding != "hashtable" {
-		t.Errorf("it is a %s, which is slow to change", encoding)
+		t.Errorf("it is a %s, which is slow to change; want a hashtable", encoding)
 	}
 }
 
@@ -360,7 +360,7 @@ func TestABusyServerIsNamed(t *testing.T) {
 		return last, err != nil
 	})
 	if !strings.Contains(err.Error(), "SCRIPT KILL") {
-		t.Error(err)
+		t.Errorf("got the error %v, want one that names SCRIPT KILL", err)
 	}
 }
 

@@ -34,14 +34,14 @@ func TestAServerAtMaxmemorySaysSoAndTakesAllWrites(t *testing.T) {
 	conn, p, last := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
 	must(t, conn.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: 2}, []quorum.Entry{{Key: "a", Value: "1"}}))
 	if page, _, _, err := conn.Read(t.Context(), p, "", false); err != nil || len(page) != 1 {
-		t.Errorf("%v, %v", page, err)
+		t.Errorf("Read = %v, %v; want one entry", page, err)
 	}
 	if record, err := conn.Record(t.Context()); err != nil || !record.Full || !strings.Contains(record.Warning, "raise it") {
-		t.Errorf("%+v, %v", record, err)
+		t.Errorf("Record = %+v, %v; want Full, and a warning with 'raise it'", record, err)
 	}
 	must(t, admin(t, server).ConfigSet(t.Context(), "maxmemory", "0").Err())
 	if record, err := conn.Record(t.Context()); err != nil || record.Full || record.LowMemory || record.Warning != "" {
-		t.Errorf("with room: %+v, %v", record, err)
+		t.Errorf("with room: %+v, %v; want neither Full nor LowMemory nor a warning", record, err)
 	}
 }
 
@@ -54,7 +54,7 @@ func TestACacheThatEvictsVolatileKeysKeepsTheStateAndIsNotFull(t *testing.T) {
 		must(t, cache.Set(t.Context(), fmt.Sprint(i), strings.Repeat("x", 50_000), time.Hour).Err())
 	}
 	if record, err := conn.Record(t.Context()); err != nil || record.Full || !record.LowMemory || !record.Remembers {
-		t.Errorf("%+v, %v", record, err)
+		t.Errorf("Record = %+v, %v; want LowMemory and Remembers, but not Full", record, err)
 	}
 }
 
@@ -95,14 +95,14 @@ func TestAPromotedReplicaIsNotTrustedThoughDeclaredDurable(t *testing.T) {
 					t.Error("the node has a replica now, and its record goes on saying that it is durable")
 				}
 				if _, record := promise(primary); !record.Remembers || !strings.Contains(record.Warning, "has replicas") {
-					t.Errorf("the primary: %+v", record)
+					t.Errorf("the primary: %+v, want Remembers and a warning with 'has replicas'", record)
 				}
 				synced()
 				replica.Stop()
 				replica.Restart()
 			}
 			if _, record := promise(replica); record.Remembers || record.Last.Number != 1 {
-				t.Errorf("the promoted replica: %+v", record)
+				t.Errorf("the promoted replica: %+v, want a node that is out, with batch 1", record)
 			}
 		})
 	}

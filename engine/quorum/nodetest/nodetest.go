@@ -193,7 +193,7 @@ func (n *node) remembers() (yes bool) {
 		page, next, remembers, err := c.Read(ctx, n.promise, "", true)
 		yes = remembers
 		if len(page) > 0 || next != "" {
-			n.Errorf("a check returned %v and the cursor %q", page, next)
+			n.Errorf("a check returned %v and the cursor %q; want neither", page, next)
 		}
 		return err
 	}))
@@ -244,11 +244,14 @@ func (n *node) is(remembering bool) {
 }
 
 func newNode(n *node) {
-	if r := n.record(); r.Remembers || r.Cluster != "" || r.Promised != (quorum.Promise{}) || r.Last != (quorum.Last{}) || r.Time.IsZero() {
-		n.Errorf("its record is %+v", r)
+	r := n.record()
+	used := r.Remembers || r.Cluster != "" || r.Promised != (quorum.Promise{}) || r.Last != (quorum.Last{})
+	if used || r.Time.IsZero() {
+		n.Errorf("its record is %+v, want that of an unused node, with a time", r)
 	}
 	if r := n.next(); r.Remembers || r.Promised != n.promise || r.Cluster != n.cluster.Name {
-		n.Errorf("after a promise its record is %+v", r)
+		n.Errorf("after a promise its record is %+v; want a node that is out, with %+v in %q",
+			r, n.promise, n.cluster.Name)
 	}
 	n.has()
 	n.is(false)
@@ -258,7 +261,7 @@ func newNode(n *node) {
 	n.has()
 	n.must(n.write(quorum.KeyLeader+"=me at home", quorum.KeyLongest+"=1500"))
 	if r := n.record(); r.Leader != "me at home" || r.Longest != 1500*time.Millisecond || r.Parts != 0 {
-		n.Errorf("its record is %+v", r)
+		n.Errorf("its record is %+v; want the leader 'me at home', Longest 1.5s and no parts", r)
 	}
 }
 
@@ -280,7 +283,8 @@ func promises(n *node) {
 		r, err := n.requestPromise(test.term, test.replica)
 		n.want(err, test.want)
 		if err == nil != (test.want == nil) || r.Promised != n.promise || n.record().Promised != n.promise {
-			n.Errorf("term %d of %s: %v, and %+v is promised; want %v and %+v", test.term, test.replica, err, r.Promised, test.want, n.promise)
+			n.Errorf("term %d of %s: %v, and %+v is promised; want %v and %+v",
+				test.term, test.replica, err, r.Promised, test.want, n.promise)
 		}
 	}
 }
@@ -292,7 +296,7 @@ func clusters(n *node) {
 	r, err := n.requestPromise(100, "stranger")
 	n.want(err, quorum.ErrOtherCluster)
 	if r.Cluster != ours.Name {
-		n.Errorf("it belongs to %q", r.Cluster)
+		n.Errorf("it belongs to %q; want %q", r.Cluster, ours.Name)
 	}
 	n.cluster = ours
 	n.must(n.write("b=2"))
@@ -301,7 +305,7 @@ func clusters(n *node) {
 	n.cluster.Name = "renamed"
 	n.cluster.Formerly = ours.Name
 	if r := n.next(); r.Cluster != "renamed" || !r.Remembers {
-		n.Errorf("after a rename: %+v", r)
+		n.Errorf("after a rename: %+v; want a node that remembers, in the cluster 'renamed'", r)
 	}
 	n.has("a=1", "b=2")
 	n.cluster = ours
@@ -340,10 +344,16 @@ func oldPromise(n *node) {
 	n.fill("a=1")
 	old := n.promise
 	if r, err := n.requestPromise(old.Term+1, "other"); err != nil || !r.Remembers || r.Last != n.last {
-		n.Errorf("the next promise: %+v, %v", r, err)
+		n.Errorf("the next promise: %+v, %v; want a node that remembers batch %+v", r, err, n.last)
 	}
 	held := n.promise
-	for _, p := range []quorum.Promise{old, {Term: held.Term, Replica: old.Replica}, {Term: held.Term + 1, Replica: held.Replica}, {}} {
+	notHeld := []quorum.Promise{
+		old,
+		{Term: held.Term, Replica: old.Replica},
+		{Term: held.Term + 1, Replica: held.Replica},
+		{},
+	}
+	for _, p := range notHeld {
 		n.promise = p
 		n.want(n.write("a=2"), quorum.ErrRefused)
 		n.want(n.put(0, "a=2"), quorum.ErrRefused)
@@ -380,7 +390,8 @@ func pages(n *node) {
 	n.must(n.call(func(ctx context.Context, c quorum.Conn) error {
 		page, next, remembers, err := c.Read(ctx, n.promise, "", false)
 		if len(page) > 2*quorum.MergeMax || next == "" || !remembers {
-			n.Errorf("the first page has %d entries, the next is %q, remembers: %t", len(page), next, remembers)
+			n.Errorf("the first page has %d entries, the next is %q, remembers: %t; want at most %d, a cursor and true",
+				len(page), next, remembers, 2*quorum.MergeMax)
 		}
 		return err
 	}))
@@ -403,7 +414,8 @@ func pages(n *node) {
 			}
 			over := size - 10*len(large) // A page may be scanned by ten entries at a time.
 			if over > scale*quorum.PartMax || (read == 0 && over > quorum.PartMax) {
-				n.Errorf("a page has %d bytes", size)
+				n.Errorf("a page has %d bytes; want at most about %d, or %d on the first page",
+					size, scale*quorum.PartMax, quorum.PartMax)
 			}
 			cursor = next
 			return err
@@ -415,7 +427,8 @@ func values(n *node) {
 	n.fill()
 	var want []string
 	for i, piece := range []string{"x", " ", "\x00", "\r\n$5\r\n", "é🎫", "\xff\xfe", "-1", "1e5"} {
-		want = append(want, fmt.Sprintf("k%s%d=%s", piece, i, piece), fmt.Sprintf("long%d=%s", i, strings.Repeat(piece, 256<<10/len(piece))))
+		long := strings.Repeat(piece, 256<<10/len(piece))
+		want = append(want, fmt.Sprintf("k%s%d=%s", piece, i, piece), fmt.Sprintf("long%d=%s", i, long))
 	}
 	for _, entry := range want {
 		n.must(n.write(entry))
@@ -456,7 +469,7 @@ func reload(n *node) {
 		n.has("a=1", "b=1")
 		n.must(n.write("b=1")) // it goes on with what it has
 		if r := n.next(); r.Parts != 0 || !r.Remembers {
-			n.Errorf("a new promise after %d parts: %+v", step, r)
+			n.Errorf("a new promise after %d parts: %+v; want a node that remembers, without parts", step, r)
 		}
 	}
 	n.want(n.put(1, "junk=1"), quorum.ErrRefused)
@@ -472,7 +485,8 @@ func reload(n *node) {
 
 func cutOff(n *node) {
 	n.fill("a=1", "b=1")
-	for _, patience := range []time.Duration{0, time.Microsecond, 50 * time.Microsecond, 200 * time.Microsecond, time.Millisecond} {
+	timeouts := []time.Duration{0, time.Microsecond, 50 * time.Microsecond, 200 * time.Microsecond, time.Millisecond}
+	for _, patience := range timeouts {
 		before := n.last
 		next := quorum.Last{Term: n.promise.Term, Number: before.Number + 1, Clock: before.Clock}
 		value := strconv.FormatInt(next.Number, 10)
@@ -485,10 +499,11 @@ func cutOff(n *node) {
 		n.next()   // nothing of the old connection arrives after that
 		n.last = n.record().Last
 		if n.last != before && n.last != next {
-			n.Fatalf("the last batch is %+v", n.last)
+			n.Fatalf("the last batch is %+v; want %+v or %+v", n.last, before, next)
 		}
 		if state := n.state(); state["a"] != state["b"] || n.last == next != (state["a"] == value) {
-			n.Errorf("after batch %+v the state is %v", n.last, state)
+			n.Errorf("after batch %+v the state is %v; want all of the cancelled batch %+v or none of it",
+				n.last, state, next)
 		}
 		n.is(true)
 	}
@@ -505,7 +520,8 @@ func restart(n *node) {
 	n.want(n.write("a=2"), quorum.ErrRefused) // the promise did not, either
 	durable := n.record().Durable
 	if r := n.next(); r.Remembers != durable || r.Last != n.last {
-		n.Errorf("it is durable: %t, and its record %+v", durable, r)
+		n.Errorf("it is durable: %t, and its record %+v; want batch %+v, and Remembers exactly if durable",
+			durable, r, n.last)
 	}
 	n.has("a=1", "b=1") // useful even from a node that is out
 	n.is(durable)
@@ -528,7 +544,7 @@ func declaredDurable(n *node) {
 	n.hangUp()
 	n.report(quorum.Report{Seen: true})
 	if r := n.next(); !r.Remembers || r.Last != n.last || r.Report.Seen {
-		n.Errorf("its record is %+v", r)
+		n.Errorf("its record is %+v; want a node that remembers batch %+v, without a report", r, n.last)
 	}
 	n.must(n.write("c=1"))
 	n.has("a=1", "b=1", "c=1")
@@ -577,10 +593,10 @@ func emptied(n *node) {
 		n.want(err, quorum.ErrRefused)
 	}
 	if r := n.record(); r.Remembers || r.Promised != (quorum.Promise{}) || r.Parts != 0 {
-		n.Errorf("its record is %+v", r)
+		n.Errorf("its record is %+v; want a node that is out, without a promise or parts", r)
 	}
 	if r, err := n.requestPromise(1, "other"); err != nil || r.Remembers {
-		n.Errorf("a new promise: %+v, %v", r, err)
+		n.Errorf("a new promise: %+v, %v; want a node that is out, and no error", r, err)
 	}
 	n.is(false)
 	n.fill("c=1")

@@ -80,7 +80,8 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 		record, err = c.Conn.Promise(context.WithoutCancel(ctx), p, cluster)
 		return err
 	})
-	if err != nil && ctx.Err() != nil { // it may still be under way
+	// The call may still be under way.
+	if err != nil && ctx.Err() != nil {
 		return quorum.Record{}, err
 	}
 	return record, err
@@ -92,10 +93,14 @@ func (c *conn) Report(ctx context.Context, report quorum.Report, durable bool) e
 	if !ok {
 		return nil
 	}
-	return c.wire.do(ctx, "report", func() error { return reporter.Report(context.WithoutCancel(ctx), report, durable) })
+	return c.wire.do(ctx, "report", func() error {
+		return reporter.Report(context.WithoutCancel(ctx), report, durable)
+	})
 }
 
-func (c *conn) Read(ctx context.Context, p quorum.Promise, cursor string, check bool) ([]quorum.Entry, string, bool, error) {
+func (c *conn) Read(
+	ctx context.Context, p quorum.Promise, cursor string, check bool,
+) ([]quorum.Entry, string, bool, error) {
 	op := "read"
 	if check {
 		op = "check"
@@ -115,7 +120,9 @@ func (c *conn) Read(ctx context.Context, p quorum.Promise, cursor string, check 
 
 func (c *conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.Last, batch []quorum.Entry) error {
 	batch = slices.Clone(batch)
-	return c.wire.do(ctx, "write", func() error { return c.Conn.Write(context.WithoutCancel(ctx), p, prev, last, batch) })
+	return c.wire.do(ctx, "write", func() error {
+		return c.Conn.Write(context.WithoutCancel(ctx), p, prev, last, batch)
+	})
 }
 
 func (c *conn) Put(ctx context.Context, p quorum.Promise, i int, entries []quorum.Entry) error {

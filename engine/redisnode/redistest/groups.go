@@ -30,7 +30,8 @@ func (s *Server) Do(command ...any) any {
 // Await repeats a command until its printed answer contains want, for two minutes at most.
 func (s *Server) Await(want string, command ...any) {
 	s.t.Helper()
-	for deadline := time.Now().Add(2 * time.Minute); !strings.Contains(fmt.Sprint(s.Do(command...)), want); time.Sleep(50 * time.Millisecond) {
+	deadline := time.Now().Add(2 * time.Minute)
+	for ; !strings.Contains(fmt.Sprint(s.Do(command...)), want); time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			s.t.Fatalf("redistest: %v never answered %q, but %v", command, want, s.Do(command...))
 		}
@@ -71,7 +72,8 @@ func StartCluster(t TB, masters, spare int, args ...string) (members []*Server) 
 	const slots = 16384
 	for i := range masters + spare {
 		_, bus, _ := net.SplitHostPort(testenv.Address(t))
-		s := Start(t, slices.Concat([]string{"--cluster-enabled", "yes", "--cluster-port", bus, "--repl-diskless-sync-delay", "0"}, args)...)
+		clusterArgs := []string{"--cluster-enabled", "yes", "--cluster-port", bus, "--repl-diskless-sync-delay", "0"}
+		s := Start(t, slices.Concat(clusterArgs, args)...)
 		s.Do("CLUSTER", "SET-CONFIG-EPOCH", i+1)
 		if i < masters {
 			s.Do("CLUSTER", "ADDSLOTSRANGE", i*slots/masters, (i+1)*slots/masters-1)

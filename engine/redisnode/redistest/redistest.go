@@ -27,7 +27,8 @@ type TB interface {
 	Fatalf(format string, args ...any)
 }
 
-const startMax = 15 * time.Second // until a server answers
+// startMax is how long a server may take until it answers.
+const startMax = 15 * time.Second
 
 // Server is a redis-server on a port of 127.0.0.1. What it cannot do ends the test.
 type Server struct {
@@ -79,7 +80,8 @@ func (s *Server) Restart(extra ...string) {
 	s.t.Helper()
 	s.Kill()
 	_, port, _ := net.SplitHostPort(s.Addr)
-	args := slices.Concat(s.config, []string{"--port", port, "--bind", "127.0.0.1", "--dir", s.Dir, "--save", "", "--daemonize", "no"}, s.args)
+	defaults := []string{"--port", port, "--bind", "127.0.0.1", "--dir", s.Dir, "--save", "", "--daemonize", "no"}
+	args := slices.Concat(s.config, defaults, s.args)
 	s.process = exec.Command("redis-server", append(args, extra...)...)
 	s.ended = make(chan struct{})
 	s.output = new(bytes.Buffer)

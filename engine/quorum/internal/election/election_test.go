@@ -96,7 +96,7 @@ func TestNoPlanDependsOnTheOrderOfTheNodes(t *testing.T) {
 		plan, _ := PlanTakeover(s)
 		for _, other := range reordered(s) {
 			if got, _ := PlanTakeover(other); !reflect.DeepEqual(got, plan) {
-				t.Fatalf("%+v\nhas the plan %+v\nand in another order %+v", s, plan, got)
+				t.Fatalf("%+v\nhas the plan %+v\nand in another order %+v\nwant the same plan", s, plan, got)
 			}
 		}
 	}
@@ -137,7 +137,7 @@ func TestNoVoterHasABetterStateThanThePlan(t *testing.T) {
 			return slices.Contains(plan.Voters, n.Name) && (order > 0 || (order == 0 && n.Ballot.Remembers && !source.Remembers))
 		})
 		if better > 0 || source.Last != plan.Base || (plan.Cold && rank[s.Own] > rank[plan.Base]) {
-			t.Fatalf("%+v\nhas the plan %+v", s, plan)
+			t.Fatalf("%+v\nhas the plan %+v\nwant one that is based on the newest state", s, plan)
 		}
 	}
 }
@@ -194,7 +194,7 @@ func TestNobodyStartsColdWhileANeededNodeIsUnheard(t *testing.T) {
 			want := warm || (up >= 2 && needed == 0)
 			for _, other := range append(reordered(s), s) {
 				if reason := ShouldCampaign(other); (reason != Wait) != want {
-					t.Fatalf("%+v\ncampaigns for the reason %q", other, reason)
+					t.Fatalf("%+v\ncampaigns for the reason %q, want a campaign: %t", other, reason, want)
 				}
 			}
 		}

@@ -111,11 +111,11 @@ type Ballot struct {
 
 func (s Snapshot) quorum() int { return len(s.Nodes)/2 + 1 }
 
-// count counts the nodes for which is holds.
-func (s Snapshot) count(is func(Node) bool) int {
+// count counts the nodes that match.
+func (s Snapshot) count(match func(Node) bool) int {
 	n := 0
 	for _, node := range s.Nodes {
-		if is(node) {
+		if match(node) {
 			n++
 		}
 	}
@@ -123,8 +123,8 @@ func (s Snapshot) count(is func(Node) bool) int {
 }
 
 // countUp is count among the nodes that are up.
-func (s Snapshot) countUp(is func(Node) bool) int {
-	return s.count(func(n Node) bool { return n.Up && is(n) })
+func (s Snapshot) countUp(match func(Node) bool) int {
+	return s.count(func(n Node) bool { return n.Up && match(n) })
 }
 
 // Cold reports that no quorum of the nodes is known to have kept its data, so that an election would be a cold start.
