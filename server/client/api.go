@@ -24,16 +24,16 @@ type Definition struct {
 	TTLMax string `json:"ttl_max,omitempty" yaml:"ttl_max,omitempty"`
 	// MaxWaiters is how many requests may wait in line. Default: 100,000.
 	MaxWaiters int `json:"max_waiters,omitempty" yaml:"max_waiters,omitempty"`
-	// MinHold is the least time between two grants of the same permit. A permit that is released sooner is "cooling" for the rest of that
-	// time. Default: no minimum.
+	// MinHold is the least time between two grants of the same permit. A permit that is released sooner is "cooling"
+	// for the rest of that time. Default: no minimum.
 	MinHold string `json:"min_hold,omitempty" yaml:"min_hold,omitempty"`
 	// HoldMax is the age from which a lease is no longer renewed. Default: no maximum.
 	HoldMax string `json:"hold_max,omitempty" yaml:"hold_max,omitempty"`
-	// ExpiresIn deletes the semaphore after it has not been used for this long. Default: a declared semaphore is never deleted, and one
-	// that a request created is deleted after an hour.
+	// ExpiresIn deletes the semaphore after it has not been used for this long. Default: a declared semaphore is never
+	// deleted, and one that a request created is deleted after an hour.
 	ExpiresIn string `json:"expires_in,omitempty" yaml:"expires_in,omitempty"`
-	// ShareBy gives each user ("user"), or each value of the attribute with this name, its own queue, called a share. A free permit goes
-	// to the share that holds the fewest. Default: one queue for all.
+	// ShareBy gives each user ("user"), or each value of the attribute with this name, its own queue, called a share. A
+	// free permit goes to the share that holds the fewest. Default: one queue for all.
 	ShareBy string `json:"share_by,omitempty" yaml:"share_by,omitempty"`
 	// ShareMax is how many permits one share may hold. Default: no limit.
 	ShareMax int `json:"share_max,omitempty" yaml:"share_max,omitempty"`
@@ -44,8 +44,8 @@ type Definition struct {
 	// Shadow is a policy on trial: it is asked too and its answers are logged, but they have no effect.
 	Shadow      *Binding `json:"shadow,omitempty" yaml:"shadow,omitempty"`
 	Description string   `json:"description,omitempty" yaml:"description,omitempty"`
-	// BackoffMax is the longest backoff that a release may ask for, see Lease.Backoff. Default: "1m" if there are budgets, and otherwise
-	// no backoff.
+	// BackoffMax is the longest backoff that a release may ask for, see Lease.Backoff. Default: "1m" if there are
+	// budgets, and otherwise no backoff.
 	BackoffMax string `json:"backoff_max,omitempty" yaml:"backoff_max,omitempty"`
 
 	// ObserveOnly grants the requests that the limits would hold back, and marks them with Grant.OverLimit.
@@ -68,11 +68,13 @@ type Binding struct {
 	Version string `json:"version,omitempty" yaml:"version,omitempty"`
 	// Config is the text that the policy reads as its configuration.
 	Config string `json:"config,omitempty" yaml:"config,omitempty"`
-	// OnFault says what happens to a request if the policy fails: "deny", "allow_requested" or "unavailable". Default: "deny".
+	// OnFault says what happens to a request if the policy fails: "deny", "allow_requested" or "unavailable". Default:
+	// "deny".
 	OnFault string `json:"on_fault,omitempty" yaml:"on_fault,omitempty"`
 	// Timeout is how long the policy may take for a request, from "20ms" to "500ms". Default: "50ms".
 	Timeout string `json:"timeout,omitempty" yaml:"timeout,omitempty"`
-	// Isolation is "pooled" if requests may share an instance of the module, or "fresh" if each gets its own. Default: "pooled".
+	// Isolation is "pooled" if requests may share an instance of the module, or "fresh" if each gets its own. Default:
+	// "pooled".
 	Isolation string `json:"isolation,omitempty" yaml:"isolation,omitempty"`
 
 	// Mode is enforce or shadow, and only requests have it. It is kept from release 0.1: use Definition.Shadow.
@@ -128,11 +130,13 @@ type Status struct {
 	// ShortMS is about how long the first waiter has yet to wait for that budget.
 	ShortMS int64 `json:"short_ms,omitempty"`
 
-	// Emptied says that a loss of data has emptied a quota of the semaphore or of its shares, until a refill or the next window.
+	// Emptied says that a loss of data has emptied a quota of the semaphore or of its shares, until a refill or the
+	// next window.
 	Emptied bool `json:"emptied,omitempty"`
 	// Pause is set while the semaphore is paused. It needs storage format 5.
 	Pause Pause `json:"pause,omitzero"`
-	// BlockedAt names the semaphore that keeps the first waiter waiting, if the token is for that semaphore. Lists leave it out.
+	// BlockedAt names the semaphore that keeps the first waiter waiting, if the token is for that semaphore. Lists
+	// leave it out.
 	BlockedAt string `json:"blocked_at,omitempty"`
 
 	// DisabledTaken counts the slots that are disabled, but still held or cooling.
@@ -160,14 +164,15 @@ func (c *Client) Semaphores(ctx context.Context, prefix string) iter.Seq2[Semaph
 	return pages[Semaphore](ctx, c, "/v1/semaphores", url.Values{"prefix": {prefix}})
 }
 
-// BriefSemaphores is Semaphores without the Limits that a semaphore has from its template. Use it if templates may be large.
+// BriefSemaphores is Semaphores without the Limits that a semaphore has from its template. Use it if templates may be
+// large.
 func (c *Client) BriefSemaphores(ctx context.Context, prefix string) iter.Seq2[Semaphore, error] {
 	return pages[Semaphore](ctx, c, "/v1/semaphores", url.Values{"prefix": {prefix}, "brief": {"true"}})
 }
 
-// Put declares a semaphore, or replaces its whole definition. If ifRev is positive, Put succeeds only if that is the semaphore's Rev.
-// If it is IfAbsent, Put succeeds only if there is no such semaphore. Otherwise the error is a *Problem of the kind rev_mismatch. An
-// ifRev of 0 sets no condition.
+// Put declares a semaphore, or replaces its whole definition. If ifRev is positive, Put succeeds only if that is the
+// semaphore's Rev. If it is IfAbsent, Put succeeds only if there is no such semaphore. Otherwise the error is a
+// *Problem of the kind rev_mismatch. An ifRev of 0 sets no condition.
 func (c *Client) Put(ctx context.Context, name string, d Definition, ifRev int64) (Semaphore, error) {
 	return answer[Semaphore](ctx, c, http.MethodPut, path("semaphores", name, "", nil), condition(ifRev), d)
 }
@@ -177,8 +182,8 @@ func (c *Client) Patch(ctx context.Context, name string, fields map[string]any) 
 	return answer[Semaphore](ctx, c, http.MethodPatch, path("semaphores", name, "", nil), nil, fields)
 }
 
-// Delete removes a semaphore. If it has holders, Delete fails unless breaking is set. Then their leases end, and they are told the
-// reason.
+// Delete removes a semaphore. If it has holders, Delete fails unless breaking is set. Then their leases end, and they
+// are told the reason.
 func (c *Client) Delete(ctx context.Context, name string, breaking bool, reason string) error {
 	body := map[string]any{"break": breaking, "reason": reason}
 	return c.do(ctx, http.MethodDelete, path("semaphores", name, "", nil), nil, body, nil)
@@ -197,7 +202,8 @@ type LeaseInfo struct {
 	Via       string    `json:"via"`
 	GrantedAt time.Time `json:"granted_at"`
 	AgeMS     int64     `json:"age_ms"`
-	// EndsInMS is the time until the lease ends if it is not renewed. It is nil if the lease lives until it is released.
+	// EndsInMS is the time until the lease ends if it is not renewed. It is nil if the lease lives until it is
+	// released.
 	EndsInMS *int64 `json:"ends_in_ms,omitempty"`
 	// Cooling means that the lease has ended, but its permits stay taken until Definition.MinHold is over.
 	Cooling bool `json:"cooling,omitempty"`
@@ -228,15 +234,16 @@ func (c *Client) Leases(ctx context.Context, f LeaseFilter) iter.Seq2[LeaseInfo,
 	return pages[LeaseInfo](ctx, c, "/v1/leases", query)
 }
 
-// Break ends somebody's lease at once, and tells the holder the reason. The permits are free even if the holder is still at work, so
-// prefer Revoke. id is the lease's ID, not its Secret.
+// Break ends somebody's lease at once, and tells the holder the reason. The permits are free even if the holder is
+// still at work, so prefer Revoke. id is the lease's ID, not its Secret.
 func (c *Client) Break(ctx context.Context, semaphore, id, reason string) (LeaseInfo, error) {
 	to := path("semaphores", semaphore, "/leases/"+escapedID(id), nil)
 	return answer[LeaseInfo](ctx, c, http.MethodDelete, to, nil, map[string]string{"reason": reason})
 }
 
-// Revoke tells the holder of a lease to stop, and why. The lease is not renewed any more; its permits are free when it is released or
-// its TTL ends. id is the public one. Given the id of a waiter, it has that request refused, and returns a LeaseInfo without a Fence.
+// Revoke tells the holder of a lease to stop, and why. The lease is not renewed any more; its permits are free when it
+// is released or its TTL ends. id is the public one. Given the id of a waiter, it has that request refused, and returns
+// a LeaseInfo without a Fence.
 func (c *Client) Revoke(ctx context.Context, semaphore, id, reason string) (LeaseInfo, error) {
 	to := path("semaphores", semaphore, "/leases/"+escapedID(id)+"/revoke", nil)
 	return answer[LeaseInfo](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
@@ -268,8 +275,8 @@ type Waiter struct {
 	BlockedAt string `json:"blocked_at,omitempty"`
 }
 
-// Waiters returns the first 1,000 requests that wait for a semaphore, by arrival and priority. With tenants, that is the order
-// of service only within each tenant.
+// Waiters returns the first 1,000 requests that wait for a semaphore, by arrival and priority. With tenants, that is
+// the order of service only within each tenant.
 func (c *Client) Waiters(ctx context.Context, semaphore string) ([]Waiter, error) {
 	var page struct{ Items []Waiter }
 	err := c.do(ctx, http.MethodGet, path("semaphores", semaphore, "/waiters", url.Values{"count": {"1000"}}), nil, nil, &page)
@@ -305,8 +312,8 @@ type Event struct {
 	// Definition has the values of what was declared or deleted, as a text for people.
 	Definition string `json:"definition,omitempty"`
 
-	// Action says what an event of the type policy_put did with the version SHA256: "uploaded", "uploaded_inactive", or "switched" to it
-	// from another stored version. Servers before release 0.7 leave it empty.
+	// Action says what an event of the type policy_put did with the version SHA256: "uploaded", "uploaded_inactive", or
+	// "switched" to it from another stored version. Servers before release 0.7 leave it empty.
 	Action string `json:"action,omitempty"`
 	// PreviousSHA256 is the version that was active before. It is empty for a new policy and for an inactive upload.
 	PreviousSHA256 string `json:"previous_sha256,omitempty"`
@@ -352,8 +359,8 @@ func (c *Client) Nodes(ctx context.Context) (Nodes, error) {
 	return answer[Nodes](ctx, c, http.MethodGet, "/v1/nodes", nil, nil)
 }
 
-// Recover gives up the nodes named in without, so that the cluster can start without them. Use it only if they will never come back
-// with their data: what they alone had stored is lost.
+// Recover gives up the nodes named in without, so that the cluster can start without them. Use it only if they will
+// never come back with their data: what they alone had stored is lost.
 func (c *Client) Recover(ctx context.Context, without []string, reason string) (Nodes, error) {
 	return answer[Nodes](ctx, c, http.MethodPost, "/v1/nodes/recover", nil, map[string]any{"without": without, "reason": reason})
 }
@@ -370,8 +377,8 @@ type Token struct {
 	ExpiresInMS int64  `json:"expires_in_ms"`
 }
 
-// NewToken returns a signed token that is limited to these semaphores and scopes, and expires after ttl. Default: nil semaphores are
-// all that the client's own token is for, nil scopes are "lease", and a ttl of 0 is 10 minutes.
+// NewToken returns a signed token that is limited to these semaphores and scopes, and expires after ttl. Default: nil
+// semaphores are all that the client's own token is for, nil scopes are "lease", and a ttl of 0 is 10 minutes.
 func (c *Client) NewToken(ctx context.Context, semaphores, scopes []string, ttl time.Duration) (Token, error) {
 	body := struct {
 		Semaphores []string `json:"semaphores,omitzero"` // an empty list is refused, not taken for all
@@ -395,9 +402,10 @@ type Report struct {
 	Warnings      []string `json:"warnings,omitempty"`
 }
 
-// Policy describes a policy: its stored modules, the newest first, and the semaphores that are bound to it. Calls counts its answers by
-// PolicyAnswer.Decision, Failures by PolicyFault.Kind, and Differs by Decision.Difference, since the leader's process started.
-// State is "ready", "loading", "failed" with a Reason, or "idle" if no request has needed the policy yet.
+// Policy describes a policy: its stored modules, the newest first, and the semaphores that are bound to it. Calls
+// counts its answers by PolicyAnswer.Decision, Failures by PolicyFault.Kind, and Differs by Decision.Difference, since
+// the leader's process started. State is "ready", "loading", "failed" with a Reason, or "idle" if no request has needed
+// the policy yet.
 type Policy struct {
 	Name     string `json:"name"`
 	Rev      int64  `json:"rev"`
@@ -420,7 +428,8 @@ type Policy struct {
 	Results     []PolicyResult    `json:"results,omitempty"`
 	Comparisons []Comparison      `json:"comparisons,omitempty"`
 
-	// PreviousSHA256 is the version that was active before PutPolicy or RevertPolicy. Other calls, and the first upload, leave it empty.
+	// PreviousSHA256 is the version that was active before PutPolicy or RevertPolicy. Other calls, and the first
+	// upload, leave it empty.
 	PreviousSHA256 string `json:"previous_sha256,omitempty"`
 }
 

@@ -11,8 +11,9 @@ const (
 	backupMax  = 1 << 30 // bytes
 )
 
-// Backup returns a consistent copy of the cluster's store, of up to 1 GiB, for `permitd restore`. It has the signing secret, so it needs
-// a token of the tokens file with the scope operate on all semaphores. Servers before release 0.4 answer 404.
+// Backup returns a consistent copy of the cluster's store, of up to 1 GiB, for `permitd restore`. It has the signing
+// secret, so it needs a token of the tokens file with the scope operate on all semaphores. Servers before release 0.4
+// answer 404.
 func (c *Client) Backup(ctx context.Context) ([]byte, error) {
 	backup, err := c.read(ctx, http.MethodGet, backupPath, nil, nil)
 	if backup != nil && strings.HasPrefix(http.DetectContentType(backup), "text/") {

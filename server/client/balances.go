@@ -28,9 +28,10 @@ type OwnBalance struct {
 	Capacity int64 `json:"capacity"`
 }
 
-// Balances yields the balances of the tenants of a semaphore, sorted by name. A tenant has a balance from its first request until its
-// budgets are full again. If share is not empty, it yields only that tenant, even if it has spent nothing, unless it has no budgets of its
-// own. The sequence ends after an error. A server or a leader before 0.7 answers with a *Problem of the kind not_found.
+// Balances yields the balances of the tenants of a semaphore, sorted by name. A tenant has a balance from its first
+// request until its budgets are full again. If share is not empty, it yields only that tenant, even if it has spent
+// nothing, unless it has no budgets of its own. The sequence ends after an error. A server or a leader before 0.7
+// answers with a *Problem of the kind not_found.
 func (c *Client) Balances(ctx context.Context, semaphore, share string) iter.Seq2[ShareBalance, error] {
 	query := url.Values{}
 	if share != "" {
@@ -40,9 +41,9 @@ func (c *Client) Balances(ctx context.Context, semaphore, share string) iter.Seq
 	return pages[ShareBalance](ctx, c, to, query)
 }
 
-// TemplateBalances yields the balances of a template's semaphores, sorted by name. It leaves out those whose budgets are full, and those
-// that the token is not for. The sequence ends after an error, such as a *Problem of the kind unknown_template. A server or a leader
-// before 0.8 answers with the kind not_found.
+// TemplateBalances yields the balances of a template's semaphores, sorted by name. It leaves out those whose budgets
+// are full, and those that the token is not for. The sequence ends after an error, such as a *Problem of the kind
+// unknown_template. A server or a leader before 0.8 answers with the kind not_found.
 func (c *Client) TemplateBalances(ctx context.Context, pattern string) iter.Seq2[ShareBalance, error] {
 	query := url.Values{}
 	to, _, _ := strings.Cut(path("templates", pattern, "/balances", query), "?") // The query is added for each page.

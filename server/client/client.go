@@ -10,15 +10,15 @@
 //	defer lease.Release()
 //	return export(lease.Context())
 //
-// Acquire waits in line. The lease is kept alive until it is released, through restarts of servers and proxies. Its context ends
-// when it is lost or revoked, and before anyone else can have the permit, except when an operator breaks the lease: then the
-// permits are free at once. Stop working when it ends, and then release.
+// Acquire waits in line. The lease is kept alive until it is released, through restarts of servers and proxies. Its
+// context ends when it is lost or revoked, and before anyone else can have the permit, except when an operator breaks
+// the lease: then the permits are free at once. Stop working when it ends, and then release.
 //
-// A program that ends without Release or Close, by SIGTERM for instance, leaves its leases taken for their TTL, 30 s as a rule. So give
-// Acquire a context of signal.NotifyContext, and return when the lease's context ends.
+// A program that ends without Release or Close, by SIGTERM for instance, leaves its leases taken for their TTL, 30 s as
+// a rule. So give Acquire a context of signal.NotifyContext, and return when the lease's context ends.
 //
-// The other methods are single requests, for operators and for programs that end before their lease does. Unless their context
-// has a deadline they time out after 30 s, plus the Wait of a Grant; the upload of a policy after 10 minutes.
+// The other methods are single requests, for operators and for programs that end before their lease does. Unless their
+// context has a deadline they time out after 30 s, plus the Wait of a Grant; the upload of a policy after 10 minutes.
 //
 // Package permitdtest starts a server for your tests.
 package client
@@ -40,31 +40,33 @@ import (
 
 // Config says which servers to ask. Zero fields take the default that their comment names.
 //
-// Without a URL, and only then, the environment fills in the zero fields: PERMITD_URL, PERMITD_TOKEN_FILE or else PERMITD_TOKEN,
-// PERMITD_HEADERS and PERMITD_CA.
+// Without a URL, and only then, the environment fills in the zero fields: PERMITD_URL, PERMITD_TOKEN_FILE or else
+// PERMITD_TOKEN, PERMITD_HEADERS and PERMITD_CA.
 type Config struct {
-	// URL is a server, or a comma-separated list of the servers of one cluster. Each is host:port or an http, https, ws or wss URL, with a
-	// path if a proxy serves permitd below it. The client moves on to the next server when one is down, silent, draining or without a
-	// leader. Default: http://127.0.0.1:7707.
+	// URL is a server, or a comma-separated list of the servers of one cluster. Each is host:port or an http, https, ws
+	// or wss URL, with a path if a proxy serves permitd below it. The client moves on to the next server when one is
+	// down, silent, draining or without a leader. Default: http://127.0.0.1:7707.
 	URL string
 	// Token authenticates the client. White space around it is ignored. Default: no token.
 	Token string
 	// TLS configures https and wss connections. Default: the system's certificate authorities are trusted.
 	TLS *tls.Config
-	// Log gets each of the server's warnings once, and a warning every 30 s while connections fail. Default: slog.Default().
+	// Log gets each of the server's warnings once, and a warning every 30 s while connections fail. Default:
+	// slog.Default().
 	Log *slog.Logger
-	// HTTP sends the single requests. The WebSocket that carries the leases takes the proxy of its *http.Transport, or none if that
-	// has none, and also its TLS settings if TLS is nil. With any other transport it takes the environment's proxy.
-	// Default: a client that uses TLS as configured above.
+	// HTTP sends the single requests. The WebSocket that carries the leases takes the proxy of its *http.Transport, or
+	// none if that has none, and also its TLS settings if TLS is nil. With any other transport it takes the
+	// environment's proxy. Default: a client that uses TLS as configured above.
 	HTTP *http.Client
 
-	// TokenFile is the path of a file with the token, in UTF-8 or UTF-16. It takes precedence over Token. It is read again for each
-	// connection and each single request. While it is unreadable, invalid or empty, the last token stays in use.
+	// TokenFile is the path of a file with the token, in UTF-8 or UTF-16. It takes precedence over Token. It is read
+	// again for each connection and each single request. While it is unreadable, invalid or empty, the last token stays
+	// in use.
 	TokenFile string
 
-	// Headers are sent with each request and WebSocket handshake, for a sign-in proxy in front of permitd. Write "Name: value" in ASCII,
-	// one header on each line. Authorization is allowed only without a token. The values appear in no error or log, and follow no
-	// redirect to another host. Default: none.
+	// Headers are sent with each request and WebSocket handshake, for a sign-in proxy in front of permitd. Write "Name:
+	// value" in ASCII, one header on each line. Authorization is allowed only without a token. The values appear in no
+	// error or log, and follow no redirect to another host. Default: none.
 	Headers string
 
 	// CAFile is the path of a PEM file with the certificate authorities to trust. It takes the place of TLS if that is
@@ -72,8 +74,8 @@ type Config struct {
 	CAFile string
 }
 
-// Client talks to the servers of one cluster. All its leases share one connection, on which a server allows up to 200,000. It is safe
-// for concurrent use.
+// Client talks to the servers of one cluster. All its leases share one connection, on which a server allows up to
+// 200,000. It is safe for concurrent use.
 type Client struct {
 	servers servers
 	http    *http.Client
@@ -94,7 +96,8 @@ type system struct {
 	dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// simulation is a transport of Config.HTTP with which permitd's own tests put a client on virtual time. It is no part of the API.
+// simulation is a transport of Config.HTTP with which permitd's own tests put a client on virtual time. It is no part
+// of the API.
 type simulation interface {
 	PermitdSimulation() (now func() time.Duration, dial func(ctx context.Context, network, address string) (net.Conn, error))
 }
@@ -124,8 +127,8 @@ func (c *Client) warn(warnings []string) {
 	}
 }
 
-// New makes a client. It connects when it is first asked for something. It fails on an invalid URL, token or header, or if a file
-// cannot be read.
+// New makes a client. It connects when it is first asked for something. It fails on an invalid URL, token or header, or
+// if a file cannot be read.
 func New(cfg Config) (*Client, error) {
 	cfg = cfg.withEnvironment()
 	c := &Client{tls: cfg.TLS, log: cmp.Or(cfg.Log, slog.Default())}
@@ -162,8 +165,8 @@ func New(cfg Config) (*Client, error) {
 	return c, nil
 }
 
-// Close ends the contexts of all leases and releases them, ends all waits and closes the connection. It takes up to five seconds
-// when the server does not answer; leases then end with their TTL.
+// Close ends the contexts of all leases and releases them, ends all waits and closes the connection. It takes up to
+// five seconds when the server does not answer; leases then end with their TTL.
 func (c *Client) Close() {
 	c.channel.close()
 	c.http.CloseIdleConnections()
@@ -186,7 +189,8 @@ func path(kind, name, rest string, query url.Values) string {
 	return path
 }
 
-// IfAbsent, as the ifRev of Put or PutTemplate, lets the call succeed only if the semaphore or template does not exist yet.
+// IfAbsent, as the ifRev of Put or PutTemplate, lets the call succeed only if the semaphore or template does not exist
+// yet.
 const IfAbsent = -1
 
 // condition makes a change depend on the revision, unless that is 0.

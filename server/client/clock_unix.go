@@ -11,7 +11,8 @@ import (
 // bootTime only grows, and counts the time that the machine is suspended. Go's own monotonic clock stops then.
 var bootTime = systemClock(bootClock)
 
-// systemClock returns a function that reads a clock of the system, or portableClock if there is no such clock, as in some sandboxes.
+// systemClock returns a function that reads a clock of the system, or portableClock if there is no such clock, as in
+// some sandboxes.
 func systemClock(id int32) func() time.Duration {
 	var first unix.Timespec
 	fallback := portableClock()

@@ -96,12 +96,13 @@ type DecisionFilter struct {
 	Version string
 	// Faults selects the last 100 calls in which the module failed. It cannot be combined with Differences.
 	Faults bool
-	// Differences selects the last 100 differences as a shadow. Without Version, it selects only those of the versions and configurations that
-	// are bound.
+	// Differences selects the last 100 differences as a shadow. Without Version, it selects only those of the versions
+	// and configurations that are bound.
 	Differences bool
 }
 
-// Decisions yields a policy's decision log, the newest entry first. It needs the scope operate. The sequence ends after an error.
+// Decisions yields a policy's decision log, the newest entry first. It needs the scope operate. The sequence ends after
+// an error.
 func (c *Client) Decisions(ctx context.Context, policy string, f DecisionFilter) iter.Seq2[Decision, error] {
 	query := url.Values{
 		"semaphore": {f.Semaphore}, "version": {f.Version}, "faults": {strconv.FormatBool(f.Faults)}, "differences": {strconv.FormatBool(f.Differences)},

@@ -14,7 +14,8 @@ var (
 	ownHeader = regexp.MustCompile(`(?i)^(accept|connection|expect|host|transfer-encoding|upgrade|(content|sec-websocket)-.*)$`)
 )
 
-// parseHeaders reads Config.Headers. Its errors quote nothing of the text, since any part of a malformed line may be a secret.
+// parseHeaders reads Config.Headers. Its errors quote nothing of the text, since any part of a malformed line may be a
+// secret.
 func parseHeaders(text string, hasToken bool) (http.Header, error) {
 	headers := http.Header{}
 	for line := range strings.Lines(strings.TrimPrefix(text, "\ufeff")) {

@@ -43,15 +43,16 @@ type HistoryEntry struct {
 	// EndedAt is zero while the lease is held.
 	EndedAt time.Time `json:"ended_at,omitzero"`
 	HeldMS  int64     `json:"held_ms"`
-	// Outcome is held, released, expired, broken, deleted or shrunk. Shrunk means that these slots were given back and others kept.
+	// Outcome is held, released, expired, broken, deleted or shrunk. Shrunk means that these slots were given back and
+	// others kept.
 	Outcome string `json:"outcome"`
 	Revoked bool   `json:"revoked,omitempty"`
 	// Reason says why the lease was broken or revoked.
 	Reason string `json:"reason,omitempty"`
 }
 
-// History returns the leases that held a semaphore at any time from since to until, both included. A zero time is no bound. The
-// semaphore need not exist any more.
+// History returns the leases that held a semaphore at any time from since to until, both included. A zero time is no
+// bound. The semaphore need not exist any more.
 func (c *Client) History(ctx context.Context, semaphore string, since, until time.Time) (History, error) {
 	query := url.Values{"count": {"1000"}}
 	for name, t := range map[string]time.Time{"since": since, "until": until} {

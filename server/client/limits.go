@@ -39,8 +39,8 @@ type Budget struct {
 	Zone string `json:"zone,omitempty" yaml:"zone,omitempty"`
 	// Counts is the key of Request.Cost that this budget is charged. Default: the budget's own name.
 	Counts string `json:"counts,omitempty" yaml:"counts,omitempty"`
-	// DebtMax is the largest debt, which arises when work uses more than it paid for. If it is set, a debt this large also stops requests
-	// that cost 0. Default: one Burst or Quota.
+	// DebtMax is the largest debt, which arises when work uses more than it paid for. If it is set, a debt this large
+	// also stops requests that cost 0. Default: one Burst or Quota.
 	DebtMax int64 `json:"debt_max,omitempty" yaml:"debt_max,omitempty"`
 }
 
@@ -75,11 +75,13 @@ type Refill struct {
 	Budget string `json:"budget,omitempty"`
 	// Share selects only the budgets of this share.
 	Share string `json:"share,omitempty"`
-	// Common selects only the common budgets, and none of any share. It cannot be combined with Share. A server before 0.6 refuses it.
+	// Common selects only the common budgets, and none of any share. It cannot be combined with Share. A server before
+	// 0.6 refuses it.
 	Common bool `json:"common,omitempty"`
 }
 
-// Refill fills budgets of a semaphore and cancels their debt. If there is no such budget, the error is a *Problem of the kind bad_request.
+// Refill fills budgets of a semaphore and cancels their debt. If there is no such budget, the error is a *Problem of
+// the kind bad_request.
 func (c *Client) Refill(ctx context.Context, name string, which Refill) (Semaphore, error) {
 	return answer[Semaphore](ctx, c, http.MethodPost, path("semaphores", name, "/refill", nil), nil, which)
 }
@@ -143,7 +145,8 @@ type Template struct {
 	Definition Definition `json:"definition"`
 	// Pause is set while the template is paused. It needs storage format 5.
 	Pause Pause `json:"pause,omitzero"`
-	// Emptied says that a loss of data has emptied the quotas of the template's names, until RefillTemplate or the next window.
+	// Emptied says that a loss of data has emptied the quotas of the template's names, until RefillTemplate or the next
+	// window.
 	Emptied bool `json:"emptied,omitempty"`
 
 	// Observed is set with ObserveOnly, and covers all names of the template.
@@ -163,7 +166,8 @@ type Observation struct {
 	// Top has up to 10 shares, or names of the template, that were over the limit most often.
 	Top []NameCount `json:"top"`
 
-	// TopShares has up to 10 shares of a template with ShareBy that were over the limit most often, in all its names together.
+	// TopShares has up to 10 shares of a template with ShareBy that were over the limit most often, in all its names
+	// together.
 	TopShares []NameCount `json:"top_shares,omitempty"`
 }
 

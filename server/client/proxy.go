@@ -18,7 +18,8 @@ import (
 // dialFunc is the type of a websocket.Dialer's NetDialContext.
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
-// useProxy makes a dialer take the same proxy to a server as the client's HTTP requests. It wraps the dialer's NetDialContext.
+// useProxy makes a dialer take the same proxy to a server as the client's HTTP requests. It wraps the dialer's
+// NetDialContext.
 //
 // gorilla/websocket 1.5.3 is used only for SOCKS. It lacks https proxies, and panics if a refusal has no reason phrase.
 func (c *Client) useProxy(dialer *websocket.Dialer, server string) error {
@@ -40,7 +41,8 @@ func (c *Client) useProxy(dialer *websocket.Dialer, server string) error {
 	return nil
 }
 
-// proxyFor returns the proxy of requests to a server, or nil. A transport of an unknown type is taken to follow the environment.
+// proxyFor returns the proxy of requests to a server, or nil. A transport of an unknown type is taken to follow the
+// environment.
 func (c *Client) proxyFor(server string) (*url.URL, error) {
 	find := http.ProxyFromEnvironment
 	if t, ok := c.http.Transport.(*http.Transport); ok {
@@ -82,7 +84,8 @@ func throughTunnel(dial dialFunc, proxy string, user *url.Userinfo) dialFunc {
 	}
 }
 
-// openTunnel sends CONNECT and reads the answer. Nothing follows that answer before the client has spoken, so it may be buffered.
+// openTunnel sends CONNECT and reads the answer. Nothing follows that answer before the client has spoken, so it may be
+// buffered.
 func openTunnel(conn net.Conn, address string, user *url.Userinfo) error {
 	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: address}, Host: address, Header: http.Header{}}
 	if user != nil {

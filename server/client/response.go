@@ -1,7 +1,8 @@
 package client
 
-// This file tells permitd's response to a request from whatever else a reverse proxy may send: a redirect, a sign-in page, or an error
-// page of its own. It goes by status and body, because proxies drop headers, and no release has one that names permitd.
+// This file tells permitd's response to a request from whatever else a reverse proxy may send: a redirect, a sign-in
+// page, or an error page of its own. It goes by status and body, because proxies drop headers, and no release has one
+// that names permitd.
 
 import (
 	"bytes"
@@ -23,8 +24,8 @@ import (
 const (
 	// redirectsMax is the limit of net/http.
 	redirectsMax = 10
-	// missingRouteMax is how long a waiter retries a proxy's 404 at a URL that has worked. Some proxies drop the route to a server
-	// while it restarts.
+	// missingRouteMax is how long a waiter retries a proxy's 404 at a URL that has worked. Some proxies drop the route
+	// to a server while it restarts.
 	missingRouteMax = 30 * time.Second
 
 	checkProxy = "check the URL, and pass the headers that a sign-in proxy needs, " +
@@ -34,9 +35,10 @@ const (
 
 var errForeignResponse = errors.New("invalid response from the server: it is not permitd's answer to this request; " + checkProxy)
 
-// follow sends a request, and follows the redirects that keep its method. After a 301, 302 or 303, net/http would turn a change into a
-// GET, which succeeds and changes nothing. The secret headers are dropped for good once a redirect leaves the server.
-// So is the token once a redirect goes from https to http, where net/http would compare only the hosts.
+// follow sends a request, and follows the redirects that keep its method. After a 301, 302 or 303, net/http would turn
+// a change into a GET, which succeeds and changes nothing. The secret headers are dropped for good once a redirect
+// leaves the server. So is the token once a redirect goes from https to http, where net/http would compare only the
+// hosts.
 func (c *Client) follow(request *http.Request, secret http.Header) (*http.Response, error) {
 	following := *c.http
 	current := request.URL
@@ -76,7 +78,8 @@ func (c *Client) follow(request *http.Request, secret http.Header) (*http.Respon
 	return response, err
 }
 
-// sameServer reports whether a redirect keeps the scheme, host and port, or only moves from http to https on the same host.
+// sameServer reports whether a redirect keeps the scheme, host and port, or only moves from http to https on the same
+// host.
 func sameServer(from, to *url.URL) bool {
 	if from.Scheme == "http" && to.Scheme == "https" {
 		return strings.EqualFold(from.Hostname(), to.Hostname())
@@ -84,8 +87,8 @@ func sameServer(from, to *url.URL) bool {
 	return from.Scheme == to.Scheme && strings.EqualFold(from.Host, to.Host)
 }
 
-// checkResponse returns nil for a response that may be permitd's acceptance of the request for target, which is a path with its query.
-// A refusal or a redirect is a *Problem.
+// checkResponse returns nil for a response that may be permitd's acceptance of the request for target, which is a path
+// with its query. A refusal or a redirect is a *Problem.
 func checkResponse(target string, response *http.Response, body []byte) error {
 	if response.StatusCode >= http.StatusMultipleChoices {
 		p := refusalOf(response, body)
@@ -114,7 +117,8 @@ func isStubResponse(ctx context.Context, target string, response *http.Response)
 	return response.StatusCode == http.StatusNoContent && !wasRedirected(response) && !needsResult
 }
 
-// wasRedirected reports whether a redirect was followed on the way to a response. A program's own transport may leave out the request.
+// wasRedirected reports whether a redirect was followed on the way to a response. A program's own transport may leave
+// out the request.
 func wasRedirected(response *http.Response) bool {
 	return response.Request != nil && response.Request.Response != nil
 }
@@ -133,7 +137,8 @@ func asksFor(u *url.URL, target string) bool {
 	return true
 }
 
-// refusalOf returns the problem of a request or a WebSocket handshake that was not accepted. That of a redirect names the new address.
+// refusalOf returns the problem of a request or a WebSocket handshake that was not accepted. That of a redirect names
+// the new address.
 func refusalOf(response *http.Response, body []byte) *Problem {
 	p := problemOf(response.StatusCode, body)
 	isHandshake := response.Request != nil && response.Request.Header.Get("Upgrade") != ""
@@ -160,7 +165,8 @@ func isMissingRoute(err error) bool {
 	return ok && p.Status == http.StatusNotFound && p.Kind == "unexpected"
 }
 
-// decode reads a JSON object into result, which is a pointer. An object without any of a struct's fields answers something else.
+// decode reads a JSON object into result, which is a pointer. An object without any of a struct's fields answers
+// something else.
 func decode(text []byte, result any) error {
 	if !bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
 		return errForeignResponse

@@ -18,8 +18,8 @@ import (
 
 const defaultURL = "http://127.0.0.1:7707"
 
-// withEnvironment fills in a Config that has no URL. One with a URL stays as it is: the environment's token is meant for the
-// environment's server.
+// withEnvironment fills in a Config that has no URL. One with a URL stays as it is: the environment's token is meant
+// for the environment's server.
 func (cfg Config) withEnvironment() Config {
 	if cfg.URL != "" {
 		return cfg
@@ -80,8 +80,8 @@ func (s *servers) skip(failed *endpoint) {
 	s.current.CompareAndSwap(failed, failed.next)
 }
 
-// noteRoute takes in the result of a request. A proxy's 502 and a broken connection also count as a route, because they are all that a
-// long poll gets when its server is killed.
+// noteRoute takes in the result of a request. A proxy's 502 and a broken connection also count as a route, because they
+// are all that a long poll gets when its server is killed.
 func (s *servers) noteRoute(err error) {
 	p, refused := errors.AsType[*Problem](err)
 	refusedByProxy := refused && p.Kind == "unexpected" && p.Status < http.StatusInternalServerError

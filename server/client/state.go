@@ -7,9 +7,9 @@ import (
 
 // This file has the states of a Lease. Start here to read the client.
 //
-// A program must stop working before the server gives its permit to somebody else, even if no message gets through to say so. And
-// neither a lease nor a place in the queue should be lost because one connection was. So a Lease outlives its connections. It begins as
-// a request, and its state says what to send over each new connection (see resume).
+// A program must stop working before the server gives its permit to somebody else, even if no message gets through to
+// say so. And neither a lease nor a place in the queue should be lost because one connection was. So a Lease outlives
+// its connections. It begins as a request, and its state says what to send over each new connection (see resume).
 //
 //	State          Event                                                         Next state     Function
 //	-------------  ------------------------------------------------------------  -------------  ----------------
@@ -32,28 +32,31 @@ import (
 //	lost           the program releases it                                       done           withdraw
 //	releasingLate  the release is answered, or its deadline passes               done           forget
 //
-// Otherwise the end of a connection changes no state, and neither does a temporary refusal. Three things can happen to any Lease that
-// is not held yet. An unreadable message withdraws it (failWaiters), and so does a wait in vain (checkDeadlines). A connection error that
-// no retry can mend ends it (handleDisconnect). A request that was never sent needs no cancel, so withdraw ends it at once. Only
-// releaseLate makes a Lease in the state releasingLate.
+// Otherwise the end of a connection changes no state, and neither does a temporary refusal. Three things can happen to
+// any Lease that is not held yet. An unreadable message withdraws it (failWaiters), and so does a wait in vain
+// (checkDeadlines). A connection error that no retry can mend ends it (handleDisconnect). A request that was never sent
+// needs no cancel, so withdraw ends it at once. Only releaseLate makes a Lease in the state releasingLate.
 //
-// Say a request may wait for 60 s, and is third in the queue. It was sent to server A, one of three, which freezes 20 s later. The
-// connection stays open, so only its silence shows that something is wrong:
+// Say a request may wait for 60 s, and is third in the queue. It was sent to server A, one of three, which freezes 20 s
+// later. The connection stays open, so only its silence shows that something is wrong:
 //
-//  1. After 1 s of silence, checkConnection sends a ping. After another 1 s without any message, it aborts the connection. Further back
-//     in the queue, the ping can take 5 s to be due. With only one server, the client waits 7 s for the pong.
-//  2. handleDisconnect reports the error to Request.Waiting. Acquire goes on waiting, and the state is still requesting.
+//  1. After 1 s of silence, checkConnection sends a ping. After another 1 s without any message, it aborts the
+//     connection. Further back in the queue, the ping can take 5 s to be due. With only one server, the client waits
+//     7 s for the pong.
+//  2. handleDisconnect reports the error to Request.Waiting. Acquire goes on waiting, and the state is still
+//     requesting.
 //  3. keepConnected dials B at once. With only one server, it dials A again and again, with pauses of up to 3 s.
-//  4. resume sends the acquire again, with the same call and key, the next attempt number, the place in the queue, and what is left of
-//     the 60 s. So the request keeps its place. If the permit was granted meanwhile, it gets that lease and not a second one.
-//  5. If no server answers, checkDeadlines fails Acquire with ErrUnavailable. If all dials fail quickly (see countFailure), that happens
-//     when the 60 s are over. A dial of a frozen server is slow, so then it is 15 s later. Only Request.Timeout, the context or Close
-//     ends the wait earlier.
-//  6. The state is then cancelling. The cancel goes over the next connection that works, so that a server which wakes up does not keep a
-//     permit for a caller who has left.
+//  4. resume sends the acquire again, with the same call and key, the next attempt number, the place in the queue, and
+//     what is left of the 60 s. So the request keeps its place. If the permit was granted meanwhile, it gets that lease
+//     and not a second one.
+//  5. If no server answers, checkDeadlines fails Acquire with ErrUnavailable. If all dials fail quickly (see
+//     countFailure), that happens when the 60 s are over. A dial of a frozen server is slow, so then it is 15 s later.
+//     Only Request.Timeout, the context or Close ends the wait earlier.
+//  6. The state is then cancelling. The cancel goes over the next connection that works, so that a server which wakes
+//     up does not keep a permit for a caller who has left.
 //
-// channel.go sends the messages, answers.go handles the server's, connection.go reconnects, and clock.go acts when time passes.
-// deploy/clients/README.md has the rules that the clients in all languages follow.
+// channel.go sends the messages, answers.go handles the server's, connection.go reconnects, and clock.go acts when time
+// passes. deploy/clients/README.md has the rules that the clients in all languages follow.
 
 // leaseState is where a Lease is in its life. The table above has the transitions.
 type leaseState int
@@ -61,15 +64,18 @@ type leaseState int
 const (
 	// stateRequesting means that the caller waits for the answer to an acquire or a consume.
 	stateRequesting leaseState = iota
-	// stateVerifying means that a grant has arrived, but seems to be old. The caller waits until a pong shows whether it is still valid.
+	// stateVerifying means that a grant has arrived, but seems to be old. The caller waits until a pong shows whether
+	// it is still valid.
 	stateVerifying
 	// stateCancelling means that the caller has left without a lease, and the server has yet to confirm the cancel.
 	stateCancelling
-	// stateHeld means that the program has the lease. A revoked lease stays held, because it keeps its permits until the work has stopped.
+	// stateHeld means that the program has the lease. A revoked lease stays held, because it keeps its permits until
+	// the work has stopped.
 	stateHeld
 	// stateReleasing means that the program has released the lease, and the server has yet to confirm that.
 	stateReleasing
-	// stateLost means that the lease has ended, but the program has not released it yet. The channel no longer tracks it.
+	// stateLost means that the lease has ended, but the program has not released it yet. The channel no longer tracks
+	// it.
 	stateLost
 	// stateReleasingLate means that this Lease only carries the release of one that was lost. No caller waits for it.
 	stateReleasingLate
@@ -94,7 +100,8 @@ func (l *Lease) detached() bool {
 	return l.state == stateHeld && (l.conn == nil || l.conn.aborted != nil)
 }
 
-// deliver hands a lease to Acquire, or notes that an attach has succeeded. It does neither if the validity is over already.
+// deliver hands a lease to Acquire, or notes that an attach has succeeded. It does neither if the validity is over
+// already.
 func (ch *channel) deliver(l *Lease, now time.Duration) {
 	switch {
 	case now < l.until:
@@ -139,14 +146,14 @@ func (ch *channel) withdraw(l *Lease) {
 	}
 }
 
-// releaseLate releases a lease that was lost, if the servers may still hold it or have yet to learn what it used. A copy of the lease
-// carries that release, so that the program's Release need not wait for it.
+// releaseLate releases a lease that was lost, if the servers may still hold it or have yet to learn what it used. A
+// copy of the lease carries that release, so that the program's Release need not wait for it.
 func (ch *channel) releaseLate(l *Lease) {
 	if l.lost != nil && l.lost.Reason == "moved" { // The lease belongs to another holder.
 		return
 	}
-	// The client trusts a lease for at most graceMax without a connection, but the server may keep it for its whole TTL. If the caller
-	// chose the key, though, another process may have the lease by now.
+	// The client trusts a lease for at most graceMax without a connection, but the server may keep it for its whole
+	// TTL. If the caller chose the key, though, another process may have the lease by now.
 	hasRandomKey := l.call != "" && l.request.Key == l.call
 	mayStillBeHeld := l.lostOnDisconnect || (l.ttl() > graceMax && hasRandomKey)
 	hasUsage := len(l.usage.Used) > 0 || l.usage.Backoff != ""
@@ -173,7 +180,8 @@ func (ch *channel) expire(l *Lease) {
 	}
 }
 
-// lose tells the program that a lease has ended, and forgets the lease. The first reason for a loss is the one that is reported.
+// lose tells the program that a lease has ended, and forgets the lease. The first reason for a loss is the one that is
+// reported.
 func (ch *channel) lose(l *Lease, reason, detail string) {
 	l.lost = cmp.Or(l.lost, &LostError{Reason: reason, Detail: detail})
 	l.cancel(l.lost)

@@ -20,7 +20,8 @@ type bearer struct {
 	last atomic.Pointer[string]
 }
 
-// load takes the token of the file, or else the given one. Errors never show a token, and those of the file are an *fs.PathError.
+// load takes the token of the file, or else the given one. Errors never show a token, and those of the file are an
+// *fs.PathError.
 func (b *bearer) load(token, file string) error {
 	token = strings.TrimSpace(strings.TrimPrefix(token, "\ufeff")) // editors add a byte order mark
 	if file != "" {
@@ -51,7 +52,8 @@ func (b *bearer) current() string {
 	return *b.last.Load()
 }
 
-// outdated reports whether err refuses a token that has been replaced in its file, so that the next connection may work.
+// outdated reports whether err refuses a token that has been replaced in its file, so that the next connection may
+// work.
 func (b *bearer) outdated(token string, err error) bool {
 	return errors.Is(err, ErrUnauthenticated) && b.current() != token
 }

@@ -17,13 +17,14 @@ func (c *Client) UpgradeStatus(ctx context.Context) (UpgradeStatus, error) {
 	return answer[UpgradeStatus](ctx, c, http.MethodGet, "/v1/upgrade", nil, nil)
 }
 
-// FinishUpgrade switches the cluster to the newest storage format, for good. It is refused while a server runs an older release.
+// FinishUpgrade switches the cluster to the newest storage format, for good. It is refused while a server runs an older
+// release.
 func (c *Client) FinishUpgrade(ctx context.Context) (UpgradeStatus, error) {
 	return answer[UpgradeStatus](ctx, c, http.MethodPost, "/v1/upgrade/finish", nil, nil)
 }
 
-// RotateSecret replaces the cluster's signing secret: all signed tokens end, and leases stay. It needs an operate token for all
-// semaphores, and a finished upgrade.
+// RotateSecret replaces the cluster's signing secret: all signed tokens end, and leases stay. It needs an operate token
+// for all semaphores, and a finished upgrade.
 func (c *Client) RotateSecret(ctx context.Context) error {
 	return c.do(ctx, http.MethodPost, "/v1/secret/rotate", nil, nil, nil)
 }

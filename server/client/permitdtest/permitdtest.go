@@ -33,8 +33,8 @@ type Server struct {
 	Client *client.Client
 }
 
-// Start returns an empty server that is ready to grant permits, or fails the test. Server and client stop when the test ends.
-// Parallel tests may each have their own.
+// Start returns an empty server that is ready to grant permits, or fails the test. Server and client stop when the test
+// ends. Parallel tests may each have their own.
 func Start(t testing.TB) *Server {
 	t.Helper()
 	s, stop, err := New()

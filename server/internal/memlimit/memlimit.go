@@ -13,7 +13,8 @@ import (
 
 const unlimited = math.MaxInt64
 
-// rlimits count mappings, used or not. Of what the process has not mapped at its start, one of so many parts is set aside.
+// rlimits count mappings, used or not. Of what the process has not mapped at its start, one of so many parts is set
+// aside.
 var rlimits = []struct {
 	name, usage string
 	parts       int64
@@ -40,8 +41,8 @@ func newLimit(root fs.FS) *Limit {
 	return l
 }
 
-// Apply sets the garbage collector's limit to nine tenths of what the system allows now, or to a lower GOMEMLIMIT, and returns it in
-// bytes; 0 if none is known. The system's limits are only known on Linux.
+// Apply sets the garbage collector's limit to nine tenths of what the system allows now, or to a lower GOMEMLIMIT, and
+// returns it in bytes; 0 if none is known. The system's limits are only known on Linux.
 func (l *Limit) Apply() int {
 	limit := debug.SetMemoryLimit(-1) // it stays while nothing can be read, as without file descriptors
 	if system := l.system(); system != unlimited {
@@ -80,15 +81,15 @@ func (l *Limit) mappable() int64 {
 	return limit
 }
 
-// cgroupFiles has the files with limits and the label in each, for version 2 and for version 1, where memory.stat also tells of
-// ancestors that a container cannot see.
+// cgroupFiles has the files with limits and the label in each, for version 2 and for version 1, where memory.stat also
+// tells of ancestors that a container cannot see.
 var cgroupFiles = map[string]map[string]string{
 	"":       {"memory.max": "", "memory.high": ""},
 	"memory": {"memory.limit_in_bytes": "", "memory.stat": "hierarchical_memory_limit"},
 }
 
-// cgroupLimit returns the lowest limit of the process's cgroup and its ancestors, in version 1 or 2. A container may see its own
-// cgroup as the root, whatever its path is.
+// cgroupLimit returns the lowest limit of the process's cgroup and its ancestors, in version 1 or 2. A container may
+// see its own cgroup as the root, whatever its path is.
 func cgroupLimit(root fs.FS) int64 {
 	limit := int64(unlimited)
 	text, _ := fs.ReadFile(root, "proc/self/cgroup") // without it there is no limit
@@ -109,7 +110,8 @@ func cgroupLimit(root fs.FS) int64 {
 	return limit
 }
 
-// numberAfter reads the positive number that follows label in a file. There is none if the file is missing, or says "max" or "unlimited".
+// numberAfter reads the positive number that follows label in a file. There is none if the file is missing, or says
+// "max" or "unlimited".
 func numberAfter(root fs.FS, file, label string) (int64, bool) {
 	text, err := fs.ReadFile(root, file)
 	_, rest, _ := strings.Cut(string(text), label)

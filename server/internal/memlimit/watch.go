@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Memory is low from lowPercent of the limit on, until it is below relievedPercent. The rest is for garbage, gaps in the heap and
-// what comes in before the next collection.
+// Memory is low from lowPercent of the limit on, until it is below relievedPercent. The rest is for garbage, gaps in
+// the heap and what comes in before the next collection.
 const (
 	lowPercent      = 70
 	relievedPercent = 60
@@ -21,8 +21,9 @@ const (
 	lookEvery     = 50 * time.Millisecond
 )
 
-// Watch calls tell whenever memory becomes low or stops being so, and every 10 s in between. It calls shed every 3 s while 80 % are
-// in use. It applies the limit anew every 2 s. It returns when ctx ends, or at once if no limit is known.
+// Watch calls tell whenever memory becomes low or stops being so, and every 10 s in between. It calls shed every 3 s
+// while 80 % are in use. It applies the limit anew every 2 s. It returns when ctx ends, or at once if no limit is
+// known.
 func (l *Limit) Watch(ctx context.Context, log *slog.Logger, tell func(low bool), shed func()) {
 	watch(ctx, log, l.Apply, inUse, tell, shed)
 }

@@ -15,8 +15,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// WriteYAML writes a struct with yaml tags so that YAML reads the same back. yaml.Marshal does not: it leaves the key << without quotes,
-// and mangles multi-line text that begins with white space.
+// WriteYAML writes a struct with yaml tags so that YAML reads the same back. yaml.Marshal does not: it leaves the key
+// << without quotes, and mangles multi-line text that begins with white space.
 func WriteYAML(w io.Writer, value any) error {
 	var text bytes.Buffer
 	e := yaml.NewEncoder(&text)

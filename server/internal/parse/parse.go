@@ -1,5 +1,5 @@
-// Package parse reads values and files as people write them. Flags, files and the API share it, so a value means the same everywhere.
-// What is ambiguous is refused, and errors name the value, never a Go type.
+// Package parse reads values and files as people write them. Flags, files and the API share it, so a value means the
+// same everywhere. What is ambiguous is refused, and errors name the value, never a Go type.
 package parse
 
 import (
@@ -78,8 +78,8 @@ var (
 	isoDuration  = regexp.MustCompile(strings.ReplaceAll(`(?i)^P((?:#W)?(?:#D)?)(?:T((?:#H)?(?:#M)?(?:#S)?))?$`, "#", decimal))
 )
 
-// Duration reads 90s, 1h30m, 1.5h, 1d, 2w, "5 min", "1 hour 30 minutes" or ISO 8601 such as PT2S. A day has 24 hours; there are no months
-// or years. Only 0 needs no unit. The result may be negative. The error is an *Error.
+// Duration reads 90s, 1h30m, 1.5h, 1d, 2w, "5 min", "1 hour 30 minutes" or ISO 8601 such as PT2S. A day has 24 hours;
+// there are no months or years. Only 0 needs no unit. The result may be negative. The error is an *Error.
 func Duration(text string) (time.Duration, error) {
 	rest := strings.TrimSpace(text)
 	if d, err := time.ParseDuration(rest); err == nil {
@@ -150,7 +150,8 @@ func FormatDuration(d time.Duration) string {
 	return text
 }
 
-// FormatAge writes a rounded duration with two units at most: 3d4h, 1h0m, 2m5s, 1.2s. Scripts read it in the tables of the commands.
+// FormatAge writes a rounded duration with two units at most: 3d4h, 1h0m, 2m5s, 1.2s. Scripts read it in the tables of
+// the commands.
 func FormatAge(d time.Duration) string {
 	switch {
 	case d >= 24*time.Hour:

@@ -42,8 +42,8 @@ func Cost(text string) (int64, error) {
 	return Amount(text)
 }
 
-// Rate reads AMOUNT/DURATION: 500/1m, 500/m, 2M/1m, "2e6 / 30 s". A fraction moves into the duration, since the amount is also the
-// default burst: 0.5/s is 1/2s, and 2.5/s is 2/800ms. Both results are positive. The error is an *Error.
+// Rate reads AMOUNT/DURATION: 500/1m, 500/m, 2M/1m, "2e6 / 30 s". A fraction moves into the duration, since the amount
+// is also the default burst: 0.5/s is 1/2s, and 2.5/s is 2/800ms. Both results are positive. The error is an *Error.
 func Rate(text string) (amount int64, per time.Duration, err error) {
 	count, period, _ := strings.Cut(text, "/")
 	per = unit(strings.TrimSpace(period))

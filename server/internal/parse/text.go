@@ -10,8 +10,8 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Printable makes text safe for one line of a terminal. Control characters, bidirectional overrides and invalid UTF-8 are shown as
-// escapes such as \n and \x1b.
+// Printable makes text safe for one line of a terminal. Control characters, bidirectional overrides and invalid UTF-8
+// are shown as escapes such as \n and \x1b.
 func Printable(text string) string {
 	var out strings.Builder
 	for text != "" {
@@ -26,8 +26,8 @@ func Printable(text string) string {
 	return out.String()
 }
 
-// PrintableJSON escapes the control characters that encoding/json leaves in strings, such as U+009B, which begins a command for a
-// terminal. The JSON means the same.
+// PrintableJSON escapes the control characters that encoding/json leaves in strings, such as U+009B, which begins a
+// command for a terminal. The JSON means the same.
 func PrintableJSON(text []byte) []byte {
 	if !slices.ContainsFunc(text, func(b byte) bool { return b > '~' }) {
 		return text

@@ -51,7 +51,8 @@ func (l Lines) Has(path ...string) bool { return l[pathKey(path)].line > 0 }
 // HasValue reports whether the file has a value that is not null.
 func (l Lines) HasValue(path ...string) bool { return l.Has(path...) && !l[pathKey(path)].null }
 
-// Blanks returns the paths of the values that are left out or "", in no order. A null that is spelled out is not among them.
+// Blanks returns the paths of the values that are left out or "", in no order. A null that is spelled out is not among
+// them.
 func (l Lines) Blanks() (paths [][]string) {
 	for key, at := range l {
 		if at.blank {
@@ -68,12 +69,13 @@ func (l Lines) note(path []string, line int, value *yaml.Node) {
 
 func pathKey(path []string) string { return strings.Join(path, "\x00") }
 
-// YAML reads all documents of a file into a pointer to a struct with yaml tags, or to a slice. Later documents add to its maps and lists.
-// Unknown fields and repeated keys are refused, except that the top level may have $schema, for editors, and keys that begin with x-,
-// for anchors. The error lists the problems with their lines.
+// YAML reads all documents of a file into a pointer to a struct with yaml tags, or to a slice. Later documents add to
+// its maps and lists. Unknown fields and repeated keys are refused, except that the top level may have $schema, for
+// editors, and keys that begin with x-, for anchors. The error lists the problems with their lines.
 //
-// The type of a field decides how a value is read, where yaml.Unmarshal goes by its looks: it takes 010 for 8, cuts 2.5 to 2 and drops
-// the key null. A list that is named but left blank is empty, not nil. An int64 may also be an Amount, such as 5M.
+// The type of a field decides how a value is read, where yaml.Unmarshal goes by its looks: it takes 010 for 8, cuts 2.5
+// to 2 and drops the key null. A list that is named but left blank is empty, not nil. An int64 may also be an Amount,
+// such as 5M.
 func YAML(file []byte, into any) (Lines, error) { return YAMLWith(file, into, Options{}) }
 
 // Options make YAMLWith stricter than YAML.

@@ -36,8 +36,9 @@ func ReadFile(path string, limit int64) ([]byte, error) {
 	return Read(file, path, limit)
 }
 
-// Read is ReadFile for an open file, which its error calls name. It refuses a large regular file unread, and a pipe as it passes the limit.
-// DocumentMax is more than many machines can spare, so with that limit it also refuses a large file that does not begin with text.
+// Read is ReadFile for an open file, which its error calls name. It refuses a large regular file unread, and a pipe as
+// it passes the limit. DocumentMax is more than many machines can spare, so with that limit it also refuses a large
+// file that does not begin with text.
 func Read(r io.Reader, name string, limit int64) ([]byte, error) {
 	tooLarge := &fs.PathError{Op: "read", Path: name, Err: fmt.Errorf("%w: it has more than %d MiB", ErrTooLarge, limit>>20)}
 	var size int64

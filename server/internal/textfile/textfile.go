@@ -1,5 +1,5 @@
-// Package textfile reads the files that users name, up to a limit, and decodes them as editors and shells save them. It is apart from
-// package parse, so that the client needs no YAML.
+// Package textfile reads the files that users name, up to a limit, and decodes them as editors and shells save them. It
+// is apart from package parse, so that the client needs no YAML.
 package textfile
 
 import (
@@ -14,7 +14,8 @@ import (
 	"unicode/utf8"
 )
 
-// Decode decodes a file in UTF-8 or UTF-16, with or without a byte order mark. Other encodings are refused with the line, not guessed.
+// Decode decodes a file in UTF-8 or UTF-16, with or without a byte order mark. Other encodings are refused with the
+// line, not guessed.
 func Decode(file []byte) (string, error) {
 	text := string(file)
 	if order := utf16Order(file); order != nil {
@@ -38,7 +39,8 @@ func Decode(file []byte) (string, error) {
 	return strings.TrimLeft(text, "\ufeff"), nil
 }
 
-// utf16Order recognizes UTF-16 by its byte order mark or by a first character in ASCII. It returns nil for other encodings.
+// utf16Order recognizes UTF-16 by its byte order mark or by a first character in ASCII. It returns nil for other
+// encodings.
 func utf16Order(file []byte) binary.ByteOrder {
 	switch {
 	case len(file) < 2:
@@ -50,7 +52,8 @@ func utf16Order(file []byte) binary.ByteOrder {
 	return nil
 }
 
-// Token reads a secret from a file, a flag or a variable, without the white space around it. Errors never show the secret.
+// Token reads a secret from a file, a flag or a variable, without the white space around it. Errors never show the
+// secret.
 func Token(file []byte) (string, error) {
 	text, err := Decode(file)
 	text = strings.TrimSpace(text)
