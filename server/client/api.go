@@ -226,7 +226,8 @@ type LeaseFilter struct {
 // Leases yields the leases that match f, the oldest first. The sequence ends after an error.
 func (c *Client) Leases(ctx context.Context, f LeaseFilter) iter.Seq2[LeaseInfo, error] {
 	query := url.Values{}
-	for name, value := range map[string]string{"semaphore": f.Semaphore, "holder": f.Holder, "older_than": duration(f.OlderThan)} {
+	filters := map[string]string{"semaphore": f.Semaphore, "holder": f.Holder, "older_than": duration(f.OlderThan)}
+	for name, value := range filters {
 		if value != "" {
 			query.Set(name, value)
 		}
@@ -279,7 +280,8 @@ type Waiter struct {
 // the order of service only within each tenant.
 func (c *Client) Waiters(ctx context.Context, semaphore string) ([]Waiter, error) {
 	var page struct{ Items []Waiter }
-	err := c.do(ctx, http.MethodGet, path("semaphores", semaphore, "/waiters", url.Values{"count": {"1000"}}), nil, nil, &page)
+	from := path("semaphores", semaphore, "/waiters", url.Values{"count": {"1000"}})
+	err := c.do(ctx, http.MethodGet, from, nil, nil, &page)
 	return page.Items, err
 }
 
@@ -362,7 +364,8 @@ func (c *Client) Nodes(ctx context.Context) (Nodes, error) {
 // Recover gives up the nodes named in without, so that the cluster can start without them. Use it only if they will
 // never come back with their data: what they alone had stored is lost.
 func (c *Client) Recover(ctx context.Context, without []string, reason string) (Nodes, error) {
-	return answer[Nodes](ctx, c, http.MethodPost, "/v1/nodes/recover", nil, map[string]any{"without": without, "reason": reason})
+	body := map[string]any{"without": without, "reason": reason}
+	return answer[Nodes](ctx, c, http.MethodPost, "/v1/nodes/recover", nil, body)
 }
 
 // Ready returns nil if the server can grant permits, or a *Problem that says what is missing.
@@ -381,7 +384,8 @@ type Token struct {
 // semaphores are all that the client's own token is for, nil scopes are "lease", and a ttl of 0 is 10 minutes.
 func (c *Client) NewToken(ctx context.Context, semaphores, scopes []string, ttl time.Duration) (Token, error) {
 	body := struct {
-		Semaphores []string `json:"semaphores,omitzero"` // an empty list is refused, not taken for all
+		// Semaphores is left out only if it is nil, so that an empty list is refused and not taken for all.
+		Semaphores []string `json:"semaphores,omitzero"`
 		Scopes     []string `json:"scopes,omitempty"`
 		TTL        string   `json:"ttl,omitempty"`
 	}{semaphores, scopes, duration(ttl)}
@@ -440,7 +444,8 @@ func (c *Client) Policies(ctx context.Context) iter.Seq2[Policy, error] {
 
 // Module reads the newest module of a policy, as it was uploaded.
 func (c *Client) Module(ctx context.Context, name string) ([]byte, error) {
-	module, err := c.read(ctx, http.MethodGet, path("policies", name, "", nil), http.Header{"Accept": {"application/wasm"}}, nil)
+	header := http.Header{"Accept": {"application/wasm"}}
+	module, err := c.read(ctx, http.MethodGet, path("policies", name, "", nil), header, nil)
 	if err == nil && !bytes.HasPrefix(module, []byte("\x00asm")) {
 		return nil, fmt.Errorf("the server has not answered with the module of %s", name)
 	}
@@ -463,7 +468,8 @@ func (c *Client) CheckPolicy(ctx context.Context, name string, module io.Reader)
 
 // RevertPolicy puts a stored version to work again.
 func (c *Client) RevertPolicy(ctx context.Context, name, sha256 string) (Policy, error) {
-	return answer[Policy](ctx, c, http.MethodPut, path("policies", name, "", nil), nil, map[string]string{"sha256": sha256})
+	body := map[string]string{"sha256": sha256}
+	return answer[Policy](ctx, c, http.MethodPut, path("policies", name, "", nil), nil, body)
 }
 
 // DeletePolicy removes a policy that no semaphore uses.

@@ -8,7 +8,8 @@ import (
 
 const (
 	backupPath = "/v1/backup"
-	backupMax  = 1 << 30 // bytes
+	// backupMax is the size of the largest backup that is read, in bytes.
+	backupMax = 1 << 30
 )
 
 // Backup returns a consistent copy of the cluster's store, of up to 1 GiB, for `permitd restore`. It has the signing

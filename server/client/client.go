@@ -99,7 +99,7 @@ type system struct {
 // simulation is a transport of Config.HTTP with which permitd's own tests put a client on virtual time. It is no part
 // of the API.
 type simulation interface {
-	PermitdSimulation() (now func() time.Duration, dial func(ctx context.Context, network, address string) (net.Conn, error))
+	PermitdSimulation() (now func() time.Duration, dial dialFunc)
 }
 
 // warned are the server's warnings that were logged.
@@ -144,7 +144,8 @@ func New(cfg Config) (*Client, error) {
 	c.http = cmp.Or(cfg.HTTP, &http.Client{Transport: transport})
 	if t, ok := c.http.Transport.(*http.Transport); ok && c.tls == nil && t.TLSClientConfig != nil {
 		c.tls = t.TLSClientConfig.Clone()
-		c.tls.NextProtos = nil // a WebSocket needs HTTP/1.1
+		// A WebSocket needs HTTP/1.1.
+		c.tls.NextProtos = nil
 	}
 	headers, err := parseHeaders(cfg.Headers, cfg.Token != "" || cfg.TokenFile != "")
 	if err != nil {

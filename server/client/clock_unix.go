@@ -21,7 +21,8 @@ func systemClock(id int32) func() time.Duration {
 	}
 	return func() time.Duration {
 		var t unix.Timespec
-		if unix.ClockGettime(id, &t) != nil { // the program has entered its sandbox since
+		if unix.ClockGettime(id, &t) != nil {
+			// The program has entered its sandbox since the first call.
 			return time.Duration(first.Nano()) + fallback()
 		}
 		return time.Duration(t.Nano())

@@ -105,8 +105,12 @@ type DecisionFilter struct {
 // an error.
 func (c *Client) Decisions(ctx context.Context, policy string, f DecisionFilter) iter.Seq2[Decision, error] {
 	query := url.Values{
-		"semaphore": {f.Semaphore}, "version": {f.Version}, "faults": {strconv.FormatBool(f.Faults)}, "differences": {strconv.FormatBool(f.Differences)},
+		"semaphore":   {f.Semaphore},
+		"version":     {f.Version},
+		"faults":      {strconv.FormatBool(f.Faults)},
+		"differences": {strconv.FormatBool(f.Differences)},
 	}
-	from, _, _ := strings.Cut(path("policies", policy, "/decisions", query), "?") // path moves a name such as .. into the query
+	// The function path moves a name such as .. into the query, which is added for each page.
+	from, _, _ := strings.Cut(path("policies", policy, "/decisions", query), "?")
 	return pages[Decision](ctx, c, from, query)
 }

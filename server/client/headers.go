@@ -11,7 +11,9 @@ var (
 	// headerLine matches "Name: value". The value is printable ASCII, which the libraries of all languages can send.
 	headerLine = regexp.MustCompile("^([\\w!#$%&'*+.^`|~-]+):[ \t]*([ -~]+)$")
 	// ownHeader matches the names of the headers that HTTP, WebSocket and the API need for themselves.
-	ownHeader = regexp.MustCompile(`(?i)^(accept|connection|expect|host|transfer-encoding|upgrade|(content|sec-websocket)-.*)$`)
+	ownHeader = regexp.MustCompile(
+		`(?i)^(accept|connection|expect|host|transfer-encoding|upgrade|(content|sec-websocket)-.*)$`,
+	)
 )
 
 // parseHeaders reads Config.Headers. Its errors quote nothing of the text, since any part of a malformed line may be a

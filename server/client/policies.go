@@ -58,7 +58,8 @@ func (c *Client) ModuleVersion(ctx context.Context, name, version string) ([]byt
 	from := path("policies", name, "", url.Values{"version": {version}})
 	module, err := c.read(ctx, http.MethodGet, from, http.Header{"Accept": {"application/wasm"}}, nil)
 	if err == nil && !strings.HasPrefix(fmt.Sprintf("%x", sha256.Sum256(module)), version) {
-		return nil, fmt.Errorf("the server did not send version %.12s of the policy %s: upgrade the server", version, name)
+		return nil, fmt.Errorf("the server did not send version %.12s of the policy %s: upgrade the server",
+			version, name)
 	}
 	return module, err
 }
@@ -73,6 +74,7 @@ func (c *Client) AddPolicyVersion(ctx context.Context, name string, module io.Re
 // CheckPolicyVersion checks a module for AddPolicyVersion, and changes nothing. The policy need not exist yet.
 func (c *Client) CheckPolicyVersion(ctx context.Context, name string, module io.Reader) (Report, error) {
 	var r Report
-	err := c.send(ctx, http.MethodPut, path("policies", name, "", url.Values{"inactive": {"true"}, "dry_run": {"true"}}), nil, module, &r)
+	query := url.Values{"inactive": {"true"}, "dry_run": {"true"}}
+	err := c.send(ctx, http.MethodPut, path("policies", name, "", query), nil, module, &r)
 	return r, err
 }

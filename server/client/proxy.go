@@ -34,7 +34,8 @@ func (c *Client) useProxy(dialer *websocket.Dialer, server string) error {
 	case "socks5", "socks5h": // In both libraries, the proxy resolves the server's name.
 		dialer.Proxy = http.ProxyURL(&url.URL{Scheme: "socks5", Host: address("1080"), User: proxy.User})
 	case "https":
-		dialer.NetDialContext = throughTunnel(c.overTLS(dialer.NetDialContext, proxy.Hostname()), address("443"), proxy.User)
+		dialTLS := c.overTLS(dialer.NetDialContext, proxy.Hostname())
+		dialer.NetDialContext = throughTunnel(dialTLS, address("443"), proxy.User)
 	default:
 		dialer.NetDialContext = throughTunnel(dialer.NetDialContext, address("80"), proxy.User)
 	}
@@ -87,10 +88,16 @@ func throughTunnel(dial dialFunc, proxy string, user *url.Userinfo) dialFunc {
 // openTunnel sends CONNECT and reads the answer. Nothing follows that answer before the client has spoken, so it may be
 // buffered.
 func openTunnel(conn net.Conn, address string, user *url.Userinfo) error {
-	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: address}, Host: address, Header: http.Header{}}
+	request := &http.Request{
+		Method: http.MethodConnect,
+		URL:    &url.URL{Opaque: address},
+		Host:   address,
+		Header: http.Header{},
+	}
 	if user != nil {
 		password, _ := user.Password()
-		request.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(user.Username()+":"+password)))
+		credentials := base64.StdEncoding.EncodeToString([]byte(user.Username() + ":" + password))
+		request.Header.Set("Proxy-Authorization", "Basic "+credentials)
 	}
 	if err := request.Write(conn); err != nil {
 		return err
@@ -100,5 +107,6 @@ func openTunnel(conn net.Conn, address string, user *url.Userinfo) error {
 		return err
 	}
 	_, reason, _ := strings.Cut(response.Status, " ")
-	return fmt.Errorf("the proxy refused the connection with the status %d %s", response.StatusCode, cmp.Or(reason, http.StatusText(response.StatusCode)))
+	reason = cmp.Or(reason, http.StatusText(response.StatusCode))
+	return fmt.Errorf("the proxy refused the connection with the status %d %s", response.StatusCode, reason)
 }

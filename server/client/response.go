@@ -33,7 +33,9 @@ const (
 	checkWebSockets = "a proxy may block WebSockets: make it pass WebSockets on"
 )
 
-var errForeignResponse = errors.New("invalid response from the server: it is not permitd's answer to this request; " + checkProxy)
+var errForeignResponse = errors.New(
+	"invalid response from the server: it is not permitd's answer to this request; " + checkProxy,
+)
 
 // follow sends a request, and follows the redirects that keep its method. After a 301, 302 or 303, net/http would turn
 // a change into a GET, which succeeds and changes nothing. The secret headers are dropped for good once a redirect
@@ -144,7 +146,8 @@ func refusalOf(response *http.Response, body []byte) *Problem {
 	isHandshake := response.Request != nil && response.Request.Header.Get("Upgrade") != ""
 	if location, err := response.Location(); err == nil {
 		p.Detail += ": redirected to " + withoutSecrets(location)
-	} else if wasRedirected(response) && (p.Kind == "unexpected" || p.Kind == "unauthenticated") { // The token follows to no other host.
+	} else if wasRedirected(response) && (p.Kind == "unexpected" || p.Kind == "unauthenticated") {
+		// A redirect to another host drops the token.
 		p.Detail += "; the request was redirected to " + withoutSecrets(response.Request.URL)
 	} else if isHandshake && p.Kind == "unexpected" && p.Status < http.StatusBadGateway {
 		p.Detail += "; " + checkWebSockets

@@ -108,7 +108,8 @@ func (s *servers) parse(list string, extraHeaders http.Header) error {
 			}
 			return fmt.Errorf("invalid URL %s: expected host:port or http(s)://host[:port][/path]", shown)
 		}
-		e := &endpoint{url: u.Scheme + "://" + strings.ReplaceAll(u.Host, "%", "%25") + strings.TrimRight(u.EscapedPath(), "/")}
+		escapedHost := strings.ReplaceAll(u.Host, "%", "%25")
+		e := &endpoint{url: u.Scheme + "://" + escapedHost + strings.TrimRight(u.EscapedPath(), "/")}
 		e.extraHeaders = extraHeaders
 		if password, _ := u.User.Password(); u.User != nil {
 			e.login = base64.StdEncoding.EncodeToString([]byte(u.User.Username() + ":" + password))

@@ -92,7 +92,8 @@ func (l *Lease) isLease() bool {
 
 // withdrawn reports whether the caller has no more use for the lease or the request.
 func (l *Lease) withdrawn() bool {
-	return l.state == stateCancelling || l.state == stateReleasing || l.state == stateReleasingLate || l.state == stateDone
+	releasing := l.state == stateReleasing || l.state == stateReleasingLate
+	return l.state == stateCancelling || releasing || l.state == stateDone
 }
 
 // detached reports whether the lease is held, but the server may keep it for a connection that is not used any more.

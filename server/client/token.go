@@ -23,15 +23,18 @@ type bearer struct {
 // load takes the token of the file, or else the given one. Errors never show a token, and those of the file are an
 // *fs.PathError.
 func (b *bearer) load(token, file string) error {
-	token = strings.TrimSpace(strings.TrimPrefix(token, "\ufeff")) // editors add a byte order mark
+	// Some editors add a byte order mark.
+	token = strings.TrimSpace(strings.TrimPrefix(token, "\ufeff"))
 	if file != "" {
 		read, err := readToken(file)
 		if err != nil {
 			return err
 		}
 		token = cmp.Or(read, token)
-		if info, err := os.Stat(file); err == nil && info.Mode().IsRegular() { // reading a pipe again could block
-			absolute, _ := filepath.Abs(file) // the program may change its directory
+		// Reading a pipe again could block.
+		if info, err := os.Stat(file); err == nil && info.Mode().IsRegular() {
+			// The program may change its directory.
+			absolute, _ := filepath.Abs(file)
 			b.file = cmp.Or(absolute, file)
 		}
 	}

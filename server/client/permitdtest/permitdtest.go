@@ -23,7 +23,8 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-const timeout = 30 * time.Second // to start, and to stop
+// timeout is how long the server may take to start, and to stop.
+const timeout = 30 * time.Second
 
 // Server is a server on a free port of 127.0.0.1. It needs no token, and runs policies with the interpreter.
 type Server struct {
@@ -63,7 +64,11 @@ func New() (_ *Server, stop func() error, err error) {
 	if err != nil {
 		return nil, nil, errors.Join(err, listener.Close())
 	}
-	replica, err := server.New(server.Config{Engine: engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}}, Policies: host, LocalOnly: true})
+	replica, err := server.New(server.Config{
+		Engine:    engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}},
+		Policies:  host,
+		LocalOnly: true,
+	})
 	if err != nil {
 		return nil, nil, errors.Join(err, listener.Close(), host.Close())
 	}

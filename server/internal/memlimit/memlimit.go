@@ -19,15 +19,19 @@ var rlimits = []struct {
 	name, usage string
 	parts       int64
 }{
-	{"Max data size", "VmData:", 5},     // for gaps in the heap and thread stacks
-	{"Max address space", "VmSize:", 3}, // also for the file of the embedded store
+	// This part is for gaps in the heap and for thread stacks.
+	{"Max data size", "VmData:", 5},
+	// This part is also for the file of the embedded store.
+	{"Max address space", "VmSize:", 3},
 }
 
 // Limit is the memory limit of this process. Calls of Apply and Watch must not overlap.
 type Limit struct {
-	root   fs.FS
-	own    int64            // GOMEMLIMIT
-	mapped map[string]int64 // KiB at the start, by rlimit
+	root fs.FS
+	// own is the limit that GOMEMLIMIT has set, in bytes.
+	own int64
+	// mapped holds, for each rlimit, the KiB that the process had mapped at its start.
+	mapped map[string]int64
 }
 
 // New notes what the process begins with. Call it once, early.
@@ -44,7 +48,8 @@ func newLimit(root fs.FS) *Limit {
 // Apply sets the garbage collector's limit to nine tenths of what the system allows now, or to a lower GOMEMLIMIT, and
 // returns it in bytes; 0 if none is known. The system's limits are only known on Linux.
 func (l *Limit) Apply() int {
-	limit := debug.SetMemoryLimit(-1) // it stays while nothing can be read, as without file descriptors
+	// The limit stays while the system's cannot be read, as when no file descriptor is free.
+	limit := debug.SetMemoryLimit(-1)
 	if system := l.system(); system != unlimited {
 		limit = min(l.own, system/10*9)
 		debug.SetMemoryLimit(limit)
@@ -92,7 +97,8 @@ var cgroupFiles = map[string]map[string]string{
 // see its own cgroup as the root, whatever its path is.
 func cgroupLimit(root fs.FS) int64 {
 	limit := int64(unlimited)
-	text, _ := fs.ReadFile(root, "proc/self/cgroup") // without it there is no limit
+	// Without this file there is no limit.
+	text, _ := fs.ReadFile(root, "proc/self/cgroup")
 	for line := range strings.Lines(string(text)) {
 		_, line, _ = strings.Cut(strings.TrimSpace(line), ":")
 		controller, group, _ := strings.Cut(line, ":")

@@ -28,7 +28,7 @@ func TestTheLowestLimitOfTheSystemCounts(t *testing.T) {
 			root[file] = &fstest.MapFile{Data: []byte(text)}
 		}
 		if got := newLimit(root).system(); got != test.want {
-			t.Errorf("%s: %d, want %d", name, got, test.want)
+			t.Errorf("%s: got a limit of %d bytes, want %d", name, got, test.want)
 		}
 	}
 }

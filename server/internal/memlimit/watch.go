@@ -15,7 +15,9 @@ const (
 	relievedPercent = 60
 	criticalPercent = 80
 
-	collectEvery  = 10 * time.Second // while memory is low: a quiet process would take two minutes to notice the end
+	// collectEvery is the time between forced collections while memory is low. Without them, a quiet process would
+	// take two minutes to notice that memory is free again.
+	collectEvery  = 10 * time.Second
 	criticalEvery = 3 * time.Second
 	applyEvery    = 2 * time.Second
 	lookEvery     = 50 * time.Millisecond

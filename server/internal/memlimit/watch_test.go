@@ -24,8 +24,8 @@ func TestLowMemoryDoesNotFlap(t *testing.T) {
 			}
 			return readings[i]
 		}, func(low bool) { told += fmt.Sprint(readings[i], low, "; ") }, func() { told += "shed" })
-		if told != "70 true; 59 false; 90 true; shed" {
-			t.Error(told)
+		if want := "70 true; 59 false; 90 true; shed"; told != want {
+			t.Errorf("reports (percent in use, low): got %q, want %q", told, want)
 		}
 	})
 }
@@ -41,8 +41,8 @@ func TestALimitThatChangesIsFollowed(t *testing.T) {
 			file.Data, limits = []byte(limits[0]), limits[1:]
 			return l.Apply()
 		}, func() int { return 700e6 }, func(low bool) { told += fmt.Sprint(low, debug.SetMemoryLimit(-1), "; ") }, nil)
-		if told != "true 900000000; false 1800000000; " {
-			t.Error(told)
+		if want := "true 900000000; false 1800000000; "; told != want {
+			t.Errorf("reports (low, limit): got %q, want %q", told, want)
 		}
 	})
 }
@@ -55,6 +55,7 @@ func TestLiveMemoryCountsAndGarbageDoesNot(t *testing.T) {
 	runtime.KeepAlive(held)
 	runtime.GC()
 	if without := inUse(); with < size || without > size/2 {
-		t.Error(with, without)
+		t.Errorf("got %d bytes in use with a live buffer and %d without, want at least %d and at most %d",
+			with, without, size, size/2)
 	}
 }

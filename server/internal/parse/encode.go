@@ -24,7 +24,8 @@ func WriteYAML(w io.Writer, value any) error {
 	if err := errors.Join(e.Encode(encode(reflect.ValueOf(value))), e.Close()); err != nil {
 		return err
 	}
-	_, err := w.Write(PrintableJSON(text.Bytes())) // encodeText puts control characters in double quotes, which have JSON's escapes
+	// encodeText puts control characters in double quotes, which have JSON's escapes.
+	_, err := w.Write(PrintableJSON(text.Bytes()))
 	return err
 }
 
@@ -34,18 +35,21 @@ func encode(v reflect.Value) *yaml.Node {
 	case reflect.Struct:
 		for _, index := range slices.SortedFunc(maps.Values(fieldIndexes(v.Type())), slices.Compare) {
 			name, options, _ := strings.Cut(v.Type().FieldByIndex(index).Tag.Get("yaml"), ",")
-			field, err := v.FieldByIndexErr(index) // fails inside an inline struct that is nil
+			// This fails inside an inline struct that is nil.
+			field, err := v.FieldByIndexErr(index)
 			if err == nil && (!strings.Contains(options, "omitempty") || !isEmpty(field)) {
 				n.Content = append(n.Content, encodeText(name), encode(field))
 			}
 		}
 	case reflect.Map:
-		for _, key := range slices.SortedFunc(v.Seq(), func(a, b reflect.Value) int { return strings.Compare(a.String(), b.String()) }) {
+		byName := func(a, b reflect.Value) int { return strings.Compare(a.String(), b.String()) }
+		for _, key := range slices.SortedFunc(v.Seq(), byName) {
 			n.Content = append(n.Content, encodeText(key.String()), encode(v.MapIndex(key)))
 		}
 	case reflect.Slice:
 		if v.Type().Elem().Kind() == reflect.Uint8 {
-			n.SetString(string(v.Bytes())) // as base64, unless it is UTF-8
+			// The bytes are written as base64, unless they are UTF-8.
+			n.SetString(string(v.Bytes()))
 			return n
 		}
 		n.Kind = yaml.SequenceNode
@@ -71,7 +75,8 @@ var special = regexp.MustCompile(`(?i)^(<<|=|y|n|yes|no|on|off|[-+]?[\d_]+(:[\d.
 func encodeText(text string) *yaml.Node {
 	n := &yaml.Node{}
 	n.SetString(text)
-	if line := strings.ReplaceAll(text, "\n", ""); Printable(line) != line || strings.IndexFunc(text, unicode.IsSpace) == 0 || special.MatchString(text) {
+	line := strings.ReplaceAll(text, "\n", "")
+	if Printable(line) != line || strings.IndexFunc(text, unicode.IsSpace) == 0 || special.MatchString(text) {
 		n.Style = yaml.DoubleQuotedStyle
 	}
 	return n

@@ -29,7 +29,9 @@ func (e *Error) Error() string { return "must be " + e.Expected() }
 func (e *Error) Expected() string { return fmt.Sprintf("%s, not %.*q", e.Want, valueMax, e.Value) }
 
 // integer leaves out 1.000 and 1,000, which are one or a thousand depending on the country.
-var integer = regexp.MustCompile(`^[+-]?(\d+(_\d+)*(\.00?)?|\d+(\.\d+)?[eE]\+?\d\d?|0[xX][[:xdigit:]]+|0o[0-7]+|0b[01]+)$`)
+var integer = regexp.MustCompile(
+	`^[+-]?(\d+(_\d+)*(\.00?)?|\d+(\.\d+)?[eE]\+?\d\d?|0[xX][[:xdigit:]]+|0o[0-7]+|0b[01]+)$`,
+)
 
 // Int64 reads an integer: 10, 010 (also ten), 2_000_000, 2e6, 5.0 or 0x10. The error is an *Error.
 func Int64(text string) (int64, error) {
@@ -75,7 +77,9 @@ const decimal = `\d+(?:\.\d+)?`
 
 var (
 	durationPart = regexp.MustCompile(`^(` + decimal + `)\pZ*(\pL+)\pZ*`)
-	isoDuration  = regexp.MustCompile(strings.ReplaceAll(`(?i)^P((?:#W)?(?:#D)?)(?:T((?:#H)?(?:#M)?(?:#S)?))?$`, "#", decimal))
+	isoDuration  = regexp.MustCompile(
+		strings.ReplaceAll(`(?i)^P((?:#W)?(?:#D)?)(?:T((?:#H)?(?:#M)?(?:#S)?))?$`, "#", decimal),
+	)
 )
 
 // Duration reads 90s, 1h30m, 1.5h, 1d, 2w, "5 min", "1 hour 30 minutes" or ISO 8601 such as PT2S. A day has 24 hours;
@@ -93,13 +97,15 @@ func Duration(text string) (time.Duration, error) {
 	if iso := isoDuration.FindStringSubmatch(rest); iso != nil {
 		rest = strings.ToLower(iso[1] + iso[2])
 	}
-	var sum float64 // exact to the nanosecond for 104 days
+	// The sum is exact to the nanosecond for 104 days.
+	var sum float64
 	for more := true; more; more = rest != "" {
 		part := durationPart.FindStringSubmatch(rest)
 		if part == nil || unit(part[2]) == 0 {
 			return 0, invalid
 		}
-		n, _ := strconv.ParseFloat(part[1], 64) // the pattern has checked it
+		// The pattern has checked the number.
+		n, _ := strconv.ParseFloat(part[1], 64)
 		sum += math.Round(n * float64(unit(part[2])))
 		rest = rest[len(part[0]):]
 	}
@@ -114,7 +120,8 @@ func Duration(text string) (time.Duration, error) {
 
 // unit returns the length of a unit of time, or 0.
 func unit(name string) time.Duration {
-	if name == "M" { // a month to systemd and Grafana
+	// M is a month to systemd and Grafana.
+	if name == "M" {
 		return 0
 	}
 	switch strings.ToLower(name) {

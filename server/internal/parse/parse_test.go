@@ -13,12 +13,12 @@ func check[T comparable](t *testing.T, read func(string) (T, error), good map[st
 	t.Helper()
 	for text, want := range good {
 		if got, err := read(text); got != want || err != nil {
-			t.Errorf("%q: %v, %v; want %v", text, got, err, want)
+			t.Errorf("%q: got %v and the error %v, want %v", text, got, err, want)
 		}
 	}
 	for _, text := range bad {
 		if got, err := read(text); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("%q", text)) {
-			t.Errorf("%q: %v, %v; want an error that names it", text, got, err)
+			t.Errorf("%q: got %v and the error %v, want an error that names it", text, got, err)
 		}
 	}
 }
@@ -33,8 +33,9 @@ func TestDurationsNeedAUnit(t *testing.T) {
 		"0": 0, "1d": 24 * time.Hour, "5 min": 5 * time.Minute, "5\u00a0Min": 5 * time.Minute, "PT2S": 2 * time.Second, "P1DT1M": 1441 * time.Minute,
 		"PT0.1S": 100 * time.Millisecond, "1 hour 30 minutes": 90 * time.Minute, "1.5d": 36 * time.Hour, "-1w": -168 * time.Hour,
 	}, "", "30", "1h30", "1M", "P1M", "P1Y", "P", "PT", "1,5h", "1:30", "s", "999999d", "1 000 s")
-	if _, err := Duration("30"); !strings.Contains(err.Error(), `unit, such as "25s" or "1h", not "30"`) {
-		t.Error(err)
+	want := `unit, such as "25s" or "1h", not "30"`
+	if _, err := Duration("30"); !strings.Contains(err.Error(), want) {
+		t.Errorf("got the error %q, want it to contain %q", err, want)
 	}
 }
 
@@ -50,8 +51,9 @@ func TestRatesAreAnAmountPerDuration(t *testing.T) {
 }
 
 func TestPrintableShowsWhatATerminalWouldObey(t *testing.T) {
-	if got := Printable("é \"\x1b[2J\t\n\u009b\u202e\xff"); got != `é "\x1b[2J\t\n\u009b\u202e\xff` {
-		t.Error(got)
+	want := `é "\x1b[2J\t\n\u009b\u202e\xff`
+	if got := Printable("é \"\x1b[2J\t\n\u009b\u202e\xff"); got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
@@ -65,8 +67,11 @@ func TestYAMLReadsEveryDocumentAndKeepsText(t *testing.T) {
 	var got map[string]item
 	lines, err := YAML([]byte("010: &a {limit: 010, paused: yes}\nnull: {<<: *a, limit: 2}\n---\n---\nno:\n  names: [no, 1e3, 1.10, ~, 2026-01-02]\n1e3:\n  names:\n"), &got)
 	want := map[string]item{"010": {10, true, nil}, "null": {2, true, nil}, "no": {Names: []string{"no", "1e3", "1.10", "~", "2026-01-02"}}, "1e3": {Names: []string{}}}
-	if err != nil || !reflect.DeepEqual(got, want) || lines.Of("no", "names", "other") != 6 {
-		t.Error(got, lines, err)
+	if err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %#v and the error %v, want %#v", got, err, want)
+	}
+	if line := lines.Of("no", "names", "other"); line != 6 {
+		t.Errorf("got line %d for a missing value, want its parent's line 6", line)
 	}
 }
 
@@ -90,7 +95,7 @@ func TestYAMLErrorsNameTheValueAndTheLine(t *testing.T) {
 		"a: &a {<<: [*a, *a]}":                "nested",
 	} {
 		if _, err := YAML([]byte(text), new(map[string]item)); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: %v; want %s", text, err, want)
+			t.Errorf("%q: got the error %v, want it to contain %q", text, err, want)
 		}
 	}
 }
@@ -108,7 +113,7 @@ func TestWrittenYAMLReadsBackTheSame(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := YAML([]byte(file.String()), &got); err != nil || !reflect.DeepEqual(got, want) {
-			t.Fatalf("%q as %q: %v, %v", text.String(), file.String(), got, err)
+			t.Fatalf("reading %q back: got %#v and the error %v, want %#v", file.String(), got, err, want)
 		}
 	}
 }

@@ -9,8 +9,9 @@ import (
 )
 
 var (
-	scaled    = regexp.MustCompile(`^(` + decimal + `) ?([kKMGT]?)$`)
-	thousands = regexp.MustCompile(`^[1-9]\d{0,2}\.\d{3}$`) // 1.500 depends on the country
+	scaled = regexp.MustCompile(`^(` + decimal + `) ?([kKMGT]?)$`)
+	// thousands matches a number such as 1.500, whose meaning depends on the country.
+	thousands = regexp.MustCompile(`^[1-9]\d{0,2}\.\d{3}$`)
 	exponents = map[string]string{"k": "e3", "K": "e3", "M": "e6", "G": "e9", "T": "e12"}
 )
 
@@ -18,7 +19,8 @@ var (
 func quantity(text string) *big.Rat {
 	text = strings.TrimSpace(text)
 	if part := scaled.FindStringSubmatch(text); part != nil && len(text) <= valueMax && !thousands.MatchString(text) {
-		n, _ := new(big.Rat).SetString(part[1] + exponents[part[2]]) // the pattern has checked it
+		// The pattern has checked the number.
+		n, _ := new(big.Rat).SetString(part[1] + exponents[part[2]])
 		return n
 	}
 	n, _ := Int64(text)
@@ -48,7 +50,8 @@ func Rate(text string) (amount int64, per time.Duration, err error) {
 	count, period, _ := strings.Cut(text, "/")
 	per = unit(strings.TrimSpace(period))
 	if per == 0 {
-		per, _ = Duration(period) // 0 is refused below
+		// An invalid period gives 0, which is refused below.
+		per, _ = Duration(period)
 	}
 	n := quantity(count)
 	if whole := new(big.Int).Quo(n.Num(), n.Denom()); n.Sign() > 0 && per > 0 && whole.IsInt64() {

@@ -30,9 +30,11 @@ const (
 type Lines map[string]position
 
 type position struct {
-	line  int
-	null  bool // also if it is left out, as in "key:"
-	blank bool // left out or "", which is how a template renders a missing value
+	line int
+	// null is also true if the value is left out, as in "key:".
+	null bool
+	// blank says that the value is left out or "", which is how a template renders a missing value.
+	blank bool
 }
 
 // Of returns the line of a value by its keys and list indexes, or that of the nearest value around it.
@@ -149,7 +151,8 @@ func syntaxError(text string, err error) error {
 	switch {
 	case strings.HasPrefix(text, "```"):
 		hint = "; remove the ``` lines"
-	case strings.Contains(err.Error(), "alphabetic or numeric character"), strings.Contains(err.Error(), "unknown anchor"):
+	case strings.Contains(err.Error(), "alphabetic or numeric character"),
+		strings.Contains(err.Error(), "unknown anchor"):
 		hint = "; put a name that begins with * in quotes"
 	case strings.HasPrefix(text, "{") && (strings.Contains(text, " //") || strings.Contains(text, "\n//")):
 		hint = "; remove the // comments"
@@ -189,9 +192,14 @@ func (d *decoder) expect(n *yaml.Node, kind yaml.Kind, name string) bool {
 		return false
 	}
 	if n.Kind != kind && !isNull(n) {
-		kinds := map[yaml.Kind]string{yaml.ScalarNode: "a single value", yaml.SequenceNode: "a list", yaml.MappingNode: "a map (key: value)"}
+		kinds := map[yaml.Kind]string{
+			yaml.ScalarNode:   "a single value",
+			yaml.SequenceNode: "a list",
+			yaml.MappingNode:  "a map (key: value)",
+		}
 		got := kinds[n.Kind]
-		if n.Kind == yaml.ScalarNode && !strings.HasSuffix(name, "the file") { // which may be a token's file, given by mistake
+		// A whole file is not quoted, since it may be a token's file that was given by mistake.
+		if n.Kind == yaml.ScalarNode && !strings.HasSuffix(name, "the file") {
 			got = fmt.Sprintf("%.*q", valueMax, n.Value)
 		}
 		d.fail(n, "%s must be %s, not %s", name, kinds[kind], got)
@@ -277,7 +285,8 @@ func (d *decoder) decodeMap(n *yaml.Node, v reflect.Value, name string, path []s
 	for _, p := range d.pairs(n, name, 0) {
 		at := append(path, p.name)
 		value := reflect.New(v.Type().Elem()).Elem()
-		if first, ok := d.lines[pathKey(at)]; ok { // in an earlier document
+		// An earlier document may have defined the key.
+		if first, ok := d.lines[pathKey(at)]; ok {
 			d.fail(p.key, "%s is already defined in line %d", p.name, first.line)
 			continue
 		}

@@ -40,7 +40,11 @@ func ReadFile(path string, limit int64) ([]byte, error) {
 // it passes the limit. DocumentMax is more than many machines can spare, so with that limit it also refuses a large
 // file that does not begin with text.
 func Read(r io.Reader, name string, limit int64) ([]byte, error) {
-	tooLarge := &fs.PathError{Op: "read", Path: name, Err: fmt.Errorf("%w: it has more than %d MiB", ErrTooLarge, limit>>20)}
+	tooLarge := &fs.PathError{
+		Op:   "read",
+		Path: name,
+		Err:  fmt.Errorf("%w: it has more than %d MiB", ErrTooLarge, limit>>20),
+	}
 	var size int64
 	if file, ok := r.(*os.File); ok {
 		if info, err := file.Stat(); err == nil {
