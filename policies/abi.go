@@ -72,8 +72,8 @@ type request struct {
 	shadowed    *shadowed // This is set only until a shadow has answered.
 }
 
-// CheckAttributes checks the limits of a client's attributes: 64 of them, keys of 128 bytes, values of 1 KiB, 16 KiB in all. The
-// error is an *engine.Error of kind invalid.
+// CheckAttributes checks the limits of a client's attributes: 64 of them, keys of 128 bytes, values of 1 KiB, 16 KiB in
+// all. The error is an *engine.Error of kind invalid.
 func CheckAttributes(attributes map[string]string) error {
 	if len(attributes) > attributesMax {
 		return invalid("attributes", "there are %d; at most %d", len(attributes), attributesMax)
@@ -114,7 +114,8 @@ const (
 
 var phaseNames = [...]string{"the start", "configure", "evaluate"}
 
-// call is what an instance does now. begin runs before the module does, the host functions while it does, and answer after it.
+// call is what an instance does now. begin runs before the module does, the host functions while it does, and answer
+// after it.
 type call struct {
 	*deadline
 	phase   phase
@@ -324,8 +325,8 @@ func (c *call) appendAttributes(out []byte) {
 	}
 }
 
-// printable makes text of a module fit for terminals and JSON: valid UTF-8 of at most limit bytes, cut between characters, with spaces
-// for control characters, line separators and marks that change the direction of writing.
+// printable makes text of a module fit for terminals and JSON: valid UTF-8 of at most limit bytes, cut between
+// characters, with spaces for control characters, line separators and marks that change the direction of writing.
 func printable(text []byte, limit int) string {
 	if len(text) <= limit && !slices.ContainsFunc(text, func(c byte) bool { return c < ' ' || c > '~' }) {
 		return string(text) // nearly always
@@ -374,7 +375,8 @@ func serveFunctions(ctx context.Context, r wazero.Runtime, module string, functi
 	return err
 }
 
-// checked checks the deadline before each call of a host function: a function without loops can make 20,000 calls in a row.
+// checked checks the deadline before each call of a host function: a function without loops can make 20,000 calls in a
+// row.
 func (f hostFunction) checked() api.GoModuleFunction {
 	return api.GoModuleFunc(func(ctx context.Context, module api.Module, stack []uint64) {
 		c := callOf(ctx)
@@ -400,8 +402,8 @@ var wasiLengths = map[string]int{
 	"random_get": 1, "fd_write": 2, "fd_read": 2, "fd_pwrite": 2, "fd_pread": 2, "fd_readdir": 2, "poll_oneoff": 2,
 }
 
-// serveWASI provides wazero's WASI, without files, environment, arguments, a real clock or real randomness. Each call checks the deadline
-// first.
+// serveWASI provides wazero's WASI, without files, environment, arguments, a real clock or real randomness. Each call
+// checks the deadline first.
 func serveWASI(ctx context.Context, r wazero.Runtime) error {
 	listen := func(d api.FunctionDefinition) experimental.FunctionListener {
 		name := d.ExportNames()[0]

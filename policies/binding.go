@@ -35,7 +35,8 @@ type templateStore interface {
 
 var _ templateStore = (*engine.Engine)(nil)
 
-// readUses returns the bindings of all semaphores and templates, by policy. A template stands for the semaphores that it defines.
+// readUses returns the bindings of all semaphores and templates, by policy. A template stands for the semaphores that
+// it defines.
 func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 	uses := map[string][]use{}
 	add := func(name string, d *engine.Definition, template bool, changedAt time.Time) {
@@ -71,8 +72,9 @@ func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 	}
 }
 
-// CheckBinding checks whether a binding can work: its fields, whether the policy and the version exist, and whether the module accepts the
-// configuration. Errors: invalid, with the field of the binding; ErrUnknown, ErrUnknownVersion, ErrUnavailable.
+// CheckBinding checks whether a binding can work: its fields, whether the policy and the version exist, and whether the
+// module accepts the configuration. Errors: invalid, with the field of the binding; ErrUnknown, ErrUnknownVersion,
+// ErrUnavailable.
 func (h *Host) CheckBinding(ctx context.Context, b engine.Binding) error {
 	if err := checkBindingFields(b); err != nil {
 		return err
@@ -91,8 +93,8 @@ func (h *Host) CheckBinding(ctx context.Context, b engine.Binding) error {
 	return r.program.checkConfig(b.Config)
 }
 
-// CheckModuleBinding is CheckBinding for a module that is not stored. It ignores the binding's name and version. Errors: invalid, and
-// those of an unusable module.
+// CheckModuleBinding is CheckBinding for a module that is not stored. It ignores the binding's name and version.
+// Errors: invalid, and those of an unusable module.
 func CheckModuleBinding(module []byte, b engine.Binding) error {
 	if err := checkBindingFields(b); err != nil {
 		return err

@@ -17,8 +17,8 @@ const (
 	suspectKept = 2 * breakerOpenMax // after its last fault
 )
 
-// caller is the unit that faults are blamed on: one user of one semaphore. Calls as a shadow count apart, so that they cannot affect
-// the requests that the policy decides.
+// caller is the unit that faults are blamed on: one user of one semaphore. Calls as a shadow count apart, so that they
+// cannot affect the requests that the policy decides.
 type caller struct {
 	semaphore, user string
 	shadow          bool
@@ -27,8 +27,11 @@ type caller struct {
 // suspect is a caller whose requests have made the module fail lately.
 type suspect struct {
 	breaker
-	slots     chan struct{} // It has an element for each call under way. Replacing crashed instances is slow, and must not take all of the runner's slots.
-	lastFault time.Time     // It is guarded by suspects.mu.
+	// It has an element for each call under way. Replacing crashed instances is slow, and must not take all of the
+	// runner's slots.
+	slots chan struct{}
+	// It is guarded by suspects.mu.
+	lastFault time.Time
 }
 
 // suspects are those of one runner. The zero value is ready, and safe for concurrent use.
@@ -79,8 +82,8 @@ func (s *suspects) anyOpen() bool {
 	return false
 }
 
-// breaker is a circuit breaker for calls that time out. While it is open, calls fail at once. Then one call is let through, the probe:
-// if that times out too, the breaker stays open for twice as long; if not, it closes.
+// breaker is a circuit breaker for calls that time out. While it is open, calls fail at once. Then one call is let
+// through, the probe: if that times out too, the breaker stays open for twice as long; if not, it closes.
 type breaker struct {
 	mu       sync.Mutex // It guards the fields that follow.
 	timeouts [breakerTimeouts]time.Time
@@ -112,8 +115,8 @@ func (b *breaker) allow(now time.Time) (allowed, probe bool) {
 	return true, true
 }
 
-// crashed closes the breaker, and keeps it closed for breakerWindow. On a busy machine, a call that is about to crash may run out of time
-// before it says so. A timeout soon after a crash is therefore probably another crash.
+// crashed closes the breaker, and keeps it closed for breakerWindow. On a busy machine, a call that is about to crash
+// may run out of time before it says so. A timeout soon after a crash is therefore probably another crash.
 func (b *breaker) crashed(now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

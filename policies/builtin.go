@@ -13,9 +13,12 @@ var builtinFiles embed.FS
 
 // Builtin describes a policy that comes with permitd.
 type Builtin struct {
-	Summary    string            `json:"summary"`              // What the policy does, in one line.
-	Config     string            `json:"config"`               // An example of the policy's configuration.
-	Attributes map[string]string `json:"attributes,omitempty"` // The attributes of a request with which you can try the example.
+	// What the policy does, in one line.
+	Summary string `json:"summary"`
+	// An example of the policy's configuration.
+	Config string `json:"config"`
+	// The attributes of a request with which you can try the example.
+	Attributes map[string]string `json:"attributes,omitempty"`
 }
 
 // builtin is a policy whose module is in the program instead of the store. It runs like any other.

@@ -12,8 +12,8 @@ import (
 
 // BuiltinConfig is the configuration of a built-in policy, as ReadBuiltinConfig understands it.
 type BuiltinConfig struct {
-	// Plain is what the module reads: numbers for days and offsets, no range past midnight, no % and no comment after a line.
-	// A configuration that the module accepts is its own plain form.
+	// Plain is what the module reads: numbers for days and offsets, no range past midnight, no % and no comment after a
+	// line. A configuration that the module accepts is its own plain form.
 	Plain string
 	// Warnings name up to 20 lines that probably do not mean what their author wanted.
 	Warnings []string
@@ -26,8 +26,9 @@ const (
 
 var sizeUnit = regexp.MustCompile(`(?i)^([kmgt]i?b?|b)$`)
 
-// ReadBuiltinConfig reads the configuration of a policy such as builtin:hours. isBudget says which costs the semaphore charges; nil: all
-// but units such as KB. Invalid lines are left for the module to refuse, and the configuration of any other policy stays as it is.
+// ReadBuiltinConfig reads the configuration of a policy such as builtin:hours. isBudget says which costs the semaphore
+// charges; nil: all but units such as KB. Invalid lines are left for the module to refuse, and the configuration of any
+// other policy stays as it is.
 func ReadBuiltinConfig(policy, config string, isBudget func(name string) bool) BuiltinConfig {
 	if builtins[policy] == nil {
 		return BuiltinConfig{Plain: config}
@@ -72,7 +73,8 @@ func ReadBuiltinConfig(policy, config string, isBudget func(name string) bool) B
 
 func isComment(word string) bool { return word[0] == '#' }
 
-// configReader rewrites the words of a line in place. Further lines go to the end, so that errors keep their line numbers.
+// configReader rewrites the words of a line in place. Further lines go to the end, so that errors keep their line
+// numbers.
 type configReader struct {
 	lines    []string
 	at       int            // This is the index of the current line.
@@ -149,7 +151,8 @@ func (r *configReader) readHours(words []string) {
 	}
 }
 
-// openSpans returns the days and hours of the plain lines for "open Fri-Mon 22:00-06:00"; nil for a plain or an invalid line.
+// openSpans returns the days and hours of the plain lines for "open Fri-Mon 22:00-06:00"; nil for a plain or an invalid
+// line.
 func openSpans(days, hours string) (spans [][2]string) {
 	firstName, lastName, isRange := strings.Cut(days, "-")
 	if !isRange {

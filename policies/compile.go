@@ -33,8 +33,8 @@ const (
 
 const memoryMax = wasm.PagesMax << 16 // bytes of an instance; linearMemory enforces it
 
-// program is a compiled module in its own runtime: wazero can only instantiate modules in the runtime that compiled them, and can only
-// close a runtime as a whole.
+// program is a compiled module in its own runtime: wazero can only instantiate modules in the runtime that compiled
+// them, and can only close a runtime as a whole.
 type program struct {
 	runtime  wazero.Runtime
 	compiled wazero.CompiledModule
@@ -86,8 +86,8 @@ func (p *program) close() {
 	}
 }
 
-// compiler keeps compiled modules in a directory, where wazero finds them. wazero runs them without a check, so the directory is private and
-// is removed with the process.
+// compiler keeps compiled modules in a directory, where wazero finds them. wazero runs them without a check, so the
+// directory is private and is removed with the process.
 type compiler struct {
 	dir     *privateDir
 	bench   chan struct{} // It holds an element while a child compiles.
@@ -109,7 +109,8 @@ func newCompiler(parent string) (*compiler, error) {
 	return &compiler{dir: dir, bench: make(chan struct{}, 1), done: map[string]bool{}}, nil
 }
 
-// probe tries to make machine code, as policies do. wazero panics where the kernel forbids it, as with systemd's MemoryDenyWriteExecute.
+// probe tries to make machine code, as policies do. wazero panics where the kernel forbids it, as with systemd's
+// MemoryDenyWriteExecute.
 func probe() (err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -141,7 +142,8 @@ func (c *compiler) set(sum string, done bool) {
 	}
 }
 
-// compile makes a program of a module. The error is a *Refusal if the module is at fault. Damaged code is compiled once more.
+// compile makes a program of a module. The error is a *Refusal if the module is at fault. Damaged code is compiled once
+// more.
 func (c *compiler) compile(ctx context.Context, sum string, m *wasm.Module, interruptible []byte) (*program, error) {
 	dir := filepath.Join(c.dir.path, sum)
 	for failed := false; ; {
@@ -192,7 +194,8 @@ func (c *compiler) load(sum, dir string, m *wasm.Module, interruptible []byte) (
 	return p, nil
 }
 
-// keep removes the code of all modules except these. While a module is being compiled it does nothing: the next change calls it again.
+// keep removes the code of all modules except these. While a module is being compiled it does nothing: the next change
+// calls it again.
 func (c *compiler) keep(sums map[string]bool) error {
 	select {
 	case c.bench <- struct{}{}:
@@ -219,7 +222,8 @@ const (
 	compileWorkers  = 2
 )
 
-// compileWorkMax is how much processor time it may take to compile a module. Ordinary modules take about a second for each megabyte.
+// compileWorkMax is how much processor time it may take to compile a module. Ordinary modules take about a second for
+// each megabyte.
 func compileWorkMax(size int) time.Duration { return time.Duration(3+2*size>>20) * time.Second }
 
 // childCommand is the first argument of a process that compiles a module. The second is the directory for the code.
@@ -231,9 +235,10 @@ const (
 	childBroken  = 4
 )
 
-// CompileChild compiles a module and ends the process, if the process was started for that; otherwise it does nothing. Programs that have a
-// Host must call it first in main. Modules are compiled in a child process, which runs the same program, because a small module can take the
-// compiler minutes or all memory, and because nobody can recover from a panic in wazero's workers.
+// CompileChild compiles a module and ends the process, if the process was started for that; otherwise it does nothing.
+// Programs that have a Host must call it first in main. Modules are compiled in a child process, which runs the same
+// program, because a small module can take the compiler minutes or all memory, and because nobody can recover from a
+// panic in wazero's workers.
 func CompileChild() {
 	if len(os.Args) != 3 || os.Args[1] != childCommand {
 		return
@@ -299,13 +304,15 @@ func childFailure(child *os.ProcessState, workMax time.Duration, late bool, err 
 	return fmt.Errorf("the compiler process: %s", said)
 }
 
-// privateDir is a temporary directory that is removed with the process: by remove, or by the next process if this one was killed.
+// privateDir is a temporary directory that is removed with the process: by remove, or by the next process if this one
+// was killed.
 type privateDir struct {
 	path string
 	lock *os.File // It is nil where directories cannot be locked.
 }
 
-// privateDirName differs from that of release 0.5, whose servers lock their directory only on Linux. Elsewhere it would look left over.
+// privateDirName differs from that of release 0.5, whose servers lock their directory only on Linux. Elsewhere it would
+// look left over.
 const privateDirName = "permitd-compiled-"
 
 // newPrivateDir makes a private directory in parent; "" is the system's directory for temporary files.

@@ -11,9 +11,9 @@ import (
 	"time"
 )
 
-// runTied runs this program as a child and returns its output. The child is killed however this process ends. The kernel ties it
-// to the thread that started it, so the goroutine keeps that thread. The child has its own process group, so that it can lower the priority
-// of all its threads.
+// runTied runs this program as a child and returns its output. The child is killed however this process ends. The
+// kernel ties it to the thread that started it, so the goroutine keeps that thread. The child has its own process
+// group, so that it can lower the priority of all its threads.
 func runTied(cmd *exec.Cmd) ([]byte, error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -22,7 +22,8 @@ func runTied(cmd *exec.Cmd) ([]byte, error) {
 	return cmd.CombinedOutput()
 }
 
-// childNice is the low priority of the child: evaluations have deadlines, uploads have none. Tests set it to 0, since they would starve it.
+// childNice is the low priority of the child: evaluations have deadlines, uploads have none. Tests set it to 0, since
+// they would starve it.
 var childNice = 10
 
 // limitChild limits what this process may use, and lowers its priority.

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-var evaluateBounds = [...]float64{1e-6, 2e-6, 5e-6, 1e-5, 2e-5, 5e-5, 1e-4, 5e-4, 1e-3, 5e-3, 2e-2, 5e-2, 0.1} // seconds
+// seconds
+var evaluateBounds = [...]float64{1e-6, 2e-6, 5e-6, 1e-5, 2e-5, 5e-5, 1e-4, 5e-4, 1e-3, 5e-3, 2e-2, 5e-2, 0.1}
 
 // Timings is a histogram of the time that calls spent in a module.
 type Timings struct {
@@ -38,10 +39,14 @@ func (t Timings) Buckets() map[float64]uint64 {
 
 // RuntimeStats describes how a policy runs on this server.
 type RuntimeStats struct {
-	Generation  int64              // Generation is the policy's revision, or 0 if the active version is not loaded.
-	BreakerOpen bool               // BreakerOpen is true if a breaker refuses enforced calls of any version, semaphore and user.
-	Busy, Idle  int                // Busy and Idle count instances.
-	Timings     map[string]Timings // Timings has a histogram for each Answer.Decision.
+	// Generation is the policy's revision, or 0 if the active version is not loaded.
+	Generation int64
+	// BreakerOpen is true if a breaker refuses enforced calls of any version, semaphore and user.
+	BreakerOpen bool
+	// Busy and Idle count instances.
+	Busy, Idle int
+	// Timings has a histogram for each Answer.Decision.
+	Timings map[string]Timings
 }
 
 // RuntimeStats returns how a policy runs on this server, or the zero value if the policy is unknown.

@@ -1,18 +1,19 @@
-// Package policies runs WebAssembly modules that say what requests for permits weigh. Everybody who may operate permitd may upload
-// one, so every module is treated as hostile. RATIONALE.md explains the decisions.
+// Package policies runs WebAssembly modules that say what requests for permits weigh. Everybody who may operate permitd
+// may upload one, so every module is treated as hostile. RATIONALE.md explains the decisions.
 //
 // # Writing a policy
 //
-// guests/ has examples in Go, C, Rust and AssemblyScript, and what each language needs. A module exports its memory as "memory", and
+// guests/ has examples in Go, C, Rust and AssemblyScript, and what each language needs. A module exports its memory as
+// "memory", and
 //
 //	permitd_abi_v1 : () -> ()     never called; it says for which version the module was written
 //	evaluate       : (requested, limit, available, waiting i64) -> i64
 //	configure      : () -> i32    optional; called once in each instance; 0: the configuration is fine
 //	_initialize    : () -> ()     optional; called once in each instance, before anything else
 //
-// evaluate returns the weight, 1 or more; 0 for no opinion: the request weighs what it asks for; -1 to deny it. Anything else is a fault.
-// A weight above the limit is refused like that of any request; one above 10,000 is the policy's failure. A module that exports _start is a
-// command, and is refused.
+// evaluate returns the weight, 1 or more; 0 for no opinion: the request weighs what it asks for; -1 to deny it.
+// Anything else is a fault. A weight above the limit is refused like that of any request; one above 10,000 is the
+// policy's failure. A module that exports _start is a command, and is refused.
 //
 // It may import from "permitd_v1":
 //
@@ -27,29 +28,30 @@
 //	log          : (level, ptr, len i32) -> ()           8 lines in each call, of 512 bytes; also in configure
 //	now_ms       : () -> i64                             the time when the call began
 //
-// It may also import env.abort and env.console.log (and debug, info, warn, error), for AssemblyScript, and wasi_snapshot_preview1, where
-// there are no files, environment, arguments, real clock or real randomness. Standard output and standard error become log lines. If a module
-// traps after a line of level 3 that begins with "panicked at " or "panic: ", that line is the text of the fault.
-// Pointers and lengths are unsigned, texts are UTF-8.
+// It may also import env.abort and env.console.log (and debug, info, warn, error), for AssemblyScript, and
+// wasi_snapshot_preview1, where there are no files, environment, arguments, real clock or real randomness. Standard
+// output and standard error become log lines. If a module traps after a line of level 3 that begins with "panicked at "
+// or "panic: ", that line is the text of the fault. Pointers and lengths are unsigned, texts are UTF-8.
 //
-// The server sets the attributes permitd.semaphore, permitd.client, permitd.holder and permitd.request_id. Additions to the ABI will be
-// optional imports. A version that breaks it will be permitd_v2, served beside this one.
+// The server sets the attributes permitd.semaphore, permitd.client, permitd.holder and permitd.request_id. Additions to
+// the ABI will be optional imports. A version that breaks it will be permitd_v2, served beside this one.
 //
 // # Limits
 //
-// A module has 8 MiB, 16 MiB of memory and 50 ms to answer. When it fails, the semaphore's binding says what becomes of the request. A crash
-// affects no other request. After five timeouts in ten seconds for one user of one semaphore, it is not asked about that user's requests there
-// for a second, then two, and so on up to a minute.
+// A module has 8 MiB, 16 MiB of memory and 50 ms to answer. When it fails, the semaphore's binding says what becomes of
+// the request. A crash affects no other request. After five timeouts in ten seconds for one user of one semaphore, it
+// is not asked about that user's requests there for a second, then two, and so on up to a minute.
 //
 // # How it works
 //
-// An upload goes through parsing (package wasm), the checks of imports and exports, a compiler in a child process, and a trial with a dozen
-// requests. Then the module is stored in the state of the engine, and new requests are weighed by it. Only the leader runs policies. A new
-// leader loads those that are bound: interpreted at once, and compiled as soon as that is done.
+// An upload goes through parsing (package wasm), the checks of imports and exports, a compiler in a child process, and
+// a trial with a dozen requests. Then the module is stored in the state of the engine, and new requests are weighed by
+// it. Only the leader runs policies. A new leader loads those that are bound: interpreted at once, and compiled as soon
+// as that is done.
 //
 // The built-in policies are modules of guests/c that are embedded in the program instead of stored.
 //
-// A Host has policies, and a policy has versions. A runner runs one version, in several instances: each serves one call at a time. A runner
-// is closed after its version was replaced and its last call has ended. Each answer goes into the decision log (log.go), which Host.Replay can
-// run against another module.
+// A Host has policies, and a policy has versions. A runner runs one version, in several instances: each serves one call
+// at a time. A runner is closed after its version was replaced and its last call has ended. Each answer goes into the
+// decision log (log.go), which Host.Replay can run against another module.
 package policies

@@ -10,8 +10,8 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Evaluate tries a policy with an invented request, which counts neither for its metrics nor for its breaker. Errors: invalid, ErrUnknown,
-// ErrUnknownVersion, ErrUnavailable.
+// Evaluate tries a policy with an invented request, which counts neither for its metrics nor for its breaker. Errors:
+// invalid, ErrUnknown, ErrUnknownVersion, ErrUnavailable.
 func (h *Host) Evaluate(ctx context.Context, name string, q Question) (Answer, error) {
 	if _, err := h.leading(); err != nil {
 		return Answer{}, err
@@ -61,8 +61,9 @@ func (h *Host) try(ctx context.Context, p *program, q Question) (Answer, error) 
 // replayAttempts is how often Replay asks a question that times out, since the machine may only be busy.
 const replayAttempts = 3
 
-// Replay compiles a module once and asks it the requests of some decisions in order, with their timeout and isolation, as a server
-// would. It stores nothing and works without a leader. Errors: *Refusal; invalid, together with the answers before that request.
+// Replay compiles a module once and asks it the requests of some decisions in order, with their timeout and isolation,
+// as a server would. It stores nothing and works without a leader. Errors: *Refusal; invalid, together with the answers
+// before that request.
 func (h *Host) Replay(ctx context.Context, module []byte, decisions []Decision) (answers []Answer, _ error) {
 	p, report, err := h.build(ctx, module)
 	if err != nil {

@@ -15,10 +15,11 @@ import (
 
 // Config configures a Host. The zero value is ready to use.
 type Config struct {
-	// Engine says how modules run. Default: Compiler. If the compiler does not work on this system, New logs a warning and uses
-	// Interpreter.
+	// Engine says how modules run. Default: Compiler. If the compiler does not work on this system, New logs a warning
+	// and uses Interpreter.
 	Engine Engine
-	// Dir is where the host creates its directory for compiled code. Default: the system's directory for temporary files.
+	// Dir is where the host creates its directory for compiled code. Default: the system's directory for temporary
+	// files.
 	Dir string
 	// Slots is how many calls one version of a policy serves at once. Default: twice GOMAXPROCS, and at least 4.
 	Slots int
@@ -72,8 +73,8 @@ type loaded struct {
 	at     time.Time // This is when err was set.
 }
 
-// New returns a host. Check, EvaluateModule and Replay work at once, and the other methods after Lead. A server.Server calls Lead and
-// Close for its host. The program must call CompileChild first in main.
+// New returns a host. Check, EvaluateModule and Replay work at once, and the other methods after Lead. A server.Server
+// calls Lead and Close for its host. The program must call CompileChild first in main.
 func New(cfg Config) (*Host, error) {
 	h := &Host{
 		engine: cfg.Engine, slots: cfg.Slots, log: cfg.Log, tries: make(chan struct{}, 2), shadows: make(chan struct{}, 64),
@@ -164,9 +165,9 @@ func (h *Host) leading() (Store, error) {
 	return h.store, nil
 }
 
-// Lead must be called each time this replica becomes the leader, and again if it fails: requests wait until it has read the policies. It
-// loads those that semaphores are bound to; the others are loaded when they are needed. Versions that ran here before go on running. The
-// errors are those of the store. A policy that cannot be loaded is only logged.
+// Lead must be called each time this replica becomes the leader, and again if it fails: requests wait until it has read
+// the policies. It loads those that semaphores are bound to; the others are loaded when they are needed. Versions that
+// ran here before go on running. The errors are those of the store. A policy that cannot be loaded is only logged.
 func (h *Host) Lead(ctx context.Context, s Store) error {
 	h.forget(s)
 	if err := h.learn(ctx, s); err != nil {
@@ -218,8 +219,8 @@ func (h *Host) isKnown() bool {
 	}
 }
 
-// learn reads the policies. Versions that still exist go on running. Those that could not be loaded are tried again: the reason may have been
-// that there was no leader.
+// learn reads the policies. Versions that still exist go on running. Those that could not be loaded are tried again:
+// the reason may have been that there was no leader.
 func (h *Host) learn(ctx context.Context, s Store) error {
 	h.changing.Lock()
 	defer h.changing.Unlock()
@@ -259,7 +260,8 @@ func (h *Host) set(name string, r *record) *policy {
 	return p
 }
 
-// running returns the runner of a version, or nil if it does not run. The caller must release it. "" is the version in use.
+// running returns the runner of a version, or nil if it does not run. The caller must release it. "" is the version in
+// use.
 func (h *Host) running(name, version string) *runner {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
@@ -324,7 +326,8 @@ func (h *Host) load(name, version string) (wait <-chan struct{}, err error) {
 	return l.done, nil
 }
 
-// start loads a version. If it is not compiled yet, it is interpreted at first, since it takes seconds to compile a module of Go.
+// start loads a version. If it is not compiled yet, it is interpreted at first, since it takes seconds to compile a
+// module of Go.
 func (h *Host) start(s Store, name, sum string, l *loaded) {
 	first := h.engine
 	if first == Compiler && !h.compiler.has(sum) {
@@ -349,7 +352,8 @@ func (h *Host) start(s Store, name, sum string, l *loaded) {
 	}
 }
 
-// run runs a version from now on. If it ran already, the new runner replaces the old one. A version that was dropped meanwhile is not run.
+// run runs a version from now on. If it ran already, the new runner replaces the old one. A version that was dropped
+// meanwhile is not run.
 func (h *Host) run(by Engine, name, sum string, module []byte, l *loaded) error {
 	program, err := h.compile(h.ctx, by, sum, module)
 	if err != nil {
@@ -377,7 +381,8 @@ func (h *Host) run(by Engine, name, sum string, module []byte, l *loaded) error 
 	return nil
 }
 
-// warm prepares a new version: it makes an instance for each bound configuration, and as many as the previous version has.
+// warm prepares a new version: it makes an instance for each bound configuration, and as many as the previous version
+// has.
 func (h *Host) warm(run *runner, name string, uses []use) error {
 	seen := map[string]bool{}
 	for _, u := range uses {

@@ -21,12 +21,13 @@ const (
 	stackKept        = time.Millisecond // after a longer evaluation an instance gets a new stack
 )
 
-// patience bounds the start of an instance (the start function, _initialize and configure together), and evaluations that no request waits
-// for. Go starts in 5 ms, or 50 when it is interpreted, but a busy machine may need much longer. Tests raise it.
+// patience bounds the start of an instance (the start function, _initialize and configure together), and evaluations
+// that no request waits for. Go starts in 5 ms, or 50 when it is interpreted, but a busy machine may need much longer.
+// Tests raise it.
 var patience = 2 * time.Second
 
-// instance is a module with its own memory, for one goroutine at a time. After any error it must be closed: wazero would let us go on, but
-// the module was stopped half-way, and its memory may be inconsistent.
+// instance is a module with its own memory, for one goroutine at a time. After any error it must be closed: wazero
+// would let us go on, but the module was stopped half-way, and its memory may be inconsistent.
 type instance struct {
 	module   api.Module
 	evaluate api.Function
@@ -99,8 +100,8 @@ func (i *instance) start(p *program) (err error) {
 	return nil
 }
 
-// run evaluates a request. Afterwards call.said has what the module set. After a fault the instance must be closed. late: the
-// instance had been closed before, by the deadline of an earlier call which had just answered.
+// run evaluates a request. Afterwards call.said has what the module set. After a fault the instance must be closed.
+// late: the instance had been closed before, by the deadline of an earlier call which had just answered.
 func (i *instance) run(r *request, now time.Time, timeout time.Duration) (answer int64, fault *Fault, late bool) {
 	c := &i.call
 	c.begin(r, now)
@@ -155,8 +156,9 @@ func byDeadline(exit *sys.ExitError) bool {
 	return exit.ExitCode() == sys.ExitCodeDeadlineExceeded || exit.ExitCode() == sys.ExitCodeContextCanceled
 }
 
-// deadline limits each call of an instance. When it passes once, the instance is closed, so all calls can share one channel; a context for
-// each call would cost ten allocations. The context of the request is not used: a client that leaves would close the instance.
+// deadline limits each call of an instance. When it passes once, the instance is closed, so all calls can share one
+// channel; a context for each call would cost ten allocations. The context of the request is not used: a client that
+// leaves would close the instance.
 type deadline struct {
 	done  chan struct{}
 	over  atomic.Bool

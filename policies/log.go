@@ -26,33 +26,49 @@ const (
 
 // Decision is an entry of the decision log: what a policy was asked, and what it answered.
 type Decision struct {
-	ID      int64    `json:"id"`      // The number of the entry. It grows with each entry, and starts again under a new leader.
-	Request Question `json:"request"` // Everything that the policy saw. You can send it to the route `evaluate` as it is.
+	// The number of the entry. It grows with each entry, and starts again under a new leader.
+	ID int64 `json:"id"`
+	// Everything that the policy saw. You can send it to the route `evaluate` as it is.
+	Request Question `json:"request"`
 	Answer  Answer   `json:"answer"`
 
-	TimeoutMS int64  `json:"timeout_ms,omitempty"` // How long the policy was allowed to run, in milliseconds. It is left out if it is the default.
-	Isolation string `json:"isolation,omitempty"`  // The binding's setting `isolation`. It is left out if it is the default.
-	OnFault   string `json:"on_fault,omitempty"`   // What became of the request, if the policy failed. It is left out for a shadow.
+	// How long the policy was allowed to run, in milliseconds. It is left out if it is the default.
+	TimeoutMS int64 `json:"timeout_ms,omitempty"`
+	// The binding's setting `isolation`. It is left out if it is the default.
+	Isolation string `json:"isolation,omitempty"`
+	// What became of the request, if the policy failed. It is left out for a shadow.
+	OnFault string `json:"on_fault,omitempty"`
 
-	Shadow     bool    `json:"shadow,omitempty"`     // True if the policy ran as a shadow: on trial, so that its answer had no effect.
-	Enforced   *Answer `json:"enforced,omitempty"`   // For a shadow, the answer that was really applied.
-	Difference string  `json:"difference,omitempty"` // For a shadow, how its answer differs: `fail`, `deny`, `allow`, `weight`, `priority`, `ttl` or `cost`.
+	// True if the policy ran as a shadow: on trial, so that its answer had no effect.
+	Shadow bool `json:"shadow,omitempty"`
+	// For a shadow, the answer that was really applied.
+	Enforced *Answer `json:"enforced,omitempty"`
+	// For a shadow, how its answer differs: `fail`, `deny`, `allow`, `weight`, `priority`, `ttl` or `cost`.
+	Difference string `json:"difference,omitempty"`
 
 	Semaphores []string `json:"-"` // Semaphores names all that the request asked for.
 }
 
 // LogFilter selects entries of the decision log. The zero value selects the last DecisionsKept.
 type LogFilter struct {
-	Faults      bool                        // Faults selects the last calls in which the module failed.
-	Differences bool                        // Differences selects the last differences as a shadow. Without Version, only bound versions and configurations count.
-	Version     string                      // Version selects a version by the first digits of its SHA-256.
-	Semaphore   func(semaphore string) bool // Semaphore says which semaphores to select. Default: all.
-	Before      int64                       // Before selects the entries with a lower ID. Default: all.
-	Count       int                         // Count is the most entries to return. Default: no limit.
+	// Faults selects the last calls in which the module failed.
+	Faults bool
+	// Differences selects the last differences as a shadow. Without Version, only bound versions and configurations
+	// count.
+	Differences bool
+	// Version selects a version by the first digits of its SHA-256.
+	Version string
+	// Semaphore says which semaphores to select. Default: all.
+	Semaphore func(semaphore string) bool
+	// Before selects the entries with a lower ID. Default: all.
+	Before int64
+	// Count is the most entries to return. Default: no limit.
+	Count int
 }
 
-// Decisions returns entries of a policy's decision log, the newest first. If more is true, ask again with Before. The entries share their
-// maps and slices with the log, and must not be changed. Errors: invalid, ErrUnknown, and those of the engine.
+// Decisions returns entries of a policy's decision log, the newest first. If more is true, ask again with Before. The
+// entries share their maps and slices with the log, and must not be changed. Errors: invalid, ErrUnknown, and those of
+// the engine.
 func (h *Host) Decisions(ctx context.Context, name string, f LogFilter) (found []Decision, more bool, _ error) {
 	if f.Faults && f.Differences {
 		return nil, false, invalid("faults", "ask for faults or for differences, not both")
@@ -78,7 +94,8 @@ func (h *Host) Decisions(ctx context.Context, name string, f LogFilter) (found [
 	return found, false, nil
 }
 
-// variant is a version with a configuration. Results belong to one, so that a corrected policy starts with a clean sheet.
+// variant is a version with a configuration. Results belong to one, so that a corrected policy starts with a clean
+// sheet.
 type variant struct {
 	sum    string
 	config uint64 // This is the hash of the configuration.
@@ -88,7 +105,8 @@ var configSeed = maphash.MakeSeed()
 
 func variantOf(sum, config string) variant { return variant{sum, maphash.String(configSeed, config)} }
 
-// entry is a Decision as the log keeps it. It shares the request with the call, so recording allocates nothing once the log is full.
+// entry is a Decision as the log keeps it. It shares the request with the call, so recording allocates nothing once the
+// log is full.
 type entry struct {
 	id         int64
 	variant    variant
@@ -131,7 +149,8 @@ const (
 	itemBytes   = 100 // of a map or a list
 )
 
-// footprint estimates the memory that an entry keeps alive. The configuration counts each time, although entries usually share it.
+// footprint estimates the memory that an entry keeps alive. The configuration counts each time, although entries
+// usually share it.
 func (e *entry) footprint() int {
 	q := e.request
 	n := entryBytes + len(e.binding.Config) + len(q.semaphore) + len(q.client) + len(q.holder) + costFootprint(q.cost) + e.answer.footprint()
@@ -178,7 +197,8 @@ type queue struct {
 	count, bytes int
 }
 
-// tallyKey names the answers of a variant: the enforced ones, all that it gave as a shadow, or those that it gave as one shadow.
+// tallyKey names the answers of a variant: the enforced ones, all that it gave as a shadow, or those that it gave as
+// one shadow.
 type tallyKey struct {
 	variant
 	shadow   bool
@@ -199,7 +219,8 @@ type policyLog struct {
 	tallies                        map[tallyKey]*tally
 }
 
-// decisionLog keeps the latest decisions of all policies in memory. The zero value is ready, and safe for concurrent use.
+// decisionLog keeps the latest decisions of all policies in memory. The zero value is ready, and safe for concurrent
+// use.
 type decisionLog struct {
 	mu       sync.Mutex // It guards the fields that follow.
 	policies map[string]*policyLog
@@ -207,8 +228,8 @@ type decisionLog struct {
 	bytes    int
 }
 
-// add records an answer. For a shadow, enforced is the answer that had effect, and add returns how the two differ. Without a sum no
-// module was found, and nothing is recorded.
+// add records an answer. For a shadow, enforced is the answer that had effect, and add returns how the two differ.
+// Without a sum no module was found, and nothing is recorded.
 func (l *decisionLog) add(b *engine.Binding, sum string, q *request, a, enforced *Answer) (kind string) {
 	if enforced != nil {
 		kind = difference(q, enforced, a)
@@ -308,7 +329,8 @@ func (l *decisionLog) pop(q *queue) *entry {
 	return e
 }
 
-// largest returns the queue that takes the most memory, so that large requests to one policy do not empty the log of another. mu is held.
+// largest returns the queue that takes the most memory, so that large requests to one policy do not empty the log of
+// another. mu is held.
 func (l *decisionLog) largest() *queue {
 	largest := &queue{}
 	for _, p := range l.policies {
@@ -348,8 +370,8 @@ func (l *decisionLog) read(name string, f LogFilter) (entries []entry) {
 	return entries
 }
 
-// describe fills in the results, comparisons and differences of the variants that are bound. For a policy that is not bound any more,
-// those of the variant that differed last stay visible. ledAt is when this replica began to lead.
+// describe fills in the results, comparisons and differences of the variants that are bound. For a policy that is not
+// bound any more, those of the variant that differed last stay visible. ledAt is when this replica began to lead.
 func (l *decisionLog) describe(p *Policy, r *record, uses []use, ledAt time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -8,10 +8,14 @@ import (
 
 // Metrics is what a policy has done since this process started. It outlives its versions.
 type Metrics struct {
-	Calls    map[string]uint64 // Calls counts the calls for each Answer.Decision.
-	Time     time.Duration     // Time is how long all calls took together.
-	Failures map[string]uint64 // Failures counts the calls that failed for each Fault.Kind.
-	Differs  map[string]uint64 // Differs counts how often a shadow would have decided otherwise, for each Difference.Kind.
+	// Calls counts the calls for each Answer.Decision.
+	Calls map[string]uint64
+	// Time is how long all calls took together.
+	Time time.Duration
+	// Failures counts the calls that failed for each Fault.Kind.
+	Failures map[string]uint64
+	// Differs counts how often a shadow would have decided otherwise, for each Difference.Kind.
+	Differs map[string]uint64
 }
 
 // Difference is a request that a shadow would have treated otherwise.
@@ -19,8 +23,9 @@ type Difference struct {
 	At        time.Time `json:"at"`               // When the request was decided.
 	Semaphore string    `json:"semaphore"`        // The semaphore that the request asked for.
 	Holder    string    `json:"holder,omitempty"` // The name of the request's holder.
-	// How the answer in `shadow` differs from the one in `decided`, which was applied. The shadow would `fail`, `deny` or `allow`, or give another
-	// `weight`, `priority`, `ttl` or `cost`. An answer that the server would refuse counts as `deny`.
+	// How the answer in `shadow` differs from the one in `decided`, which was applied. The shadow would `fail`, `deny`
+	// or `allow`, or give another `weight`, `priority`, `ttl` or `cost`. An answer that the server would refuse counts
+	// as `deny`.
 	Kind    string `json:"kind"`
 	Decided Answer `json:"decided"`
 	Shadow  Answer `json:"shadow"`

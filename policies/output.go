@@ -26,7 +26,8 @@ const (
 
 const stackOverflow = "stack overflow"
 
-// crashLine matches the line with which the runtime of Go or Rust reports a crash. Go writes the first word apart from the rest.
+// crashLine matches the line with which the runtime of Go or Rust reports a crash. Go writes the first word apart from
+// the rest.
 var crashLine = regexp.MustCompile(`^(?:thread .*? )?((?:panic:|fatal error:|panicked at |memory allocation of ).*)`)
 
 // log keeps a line if the call has room for one more. The text of a crash is kept in any case, because it comes last.
@@ -77,7 +78,8 @@ func (s *stream) flush() {
 	s.line = s.line[:0]
 }
 
-// flush logs the lines that have not ended. It must follow each call of the module, so that no output reaches the next request's log.
+// flush logs the lines that have not ended. It must follow each call of the module, so that no output reaches the next
+// request's log.
 func (c *call) flush() {
 	c.stdout.flush()
 	c.stderr.flush()
@@ -123,7 +125,8 @@ func stringAt(memory api.Memory, address uint64) string {
 	return string(utf16.Decode(units))
 }
 
-// linearMemory is the memory of an instance. It enforces memoryMax in place of wazero, which would not tell us that it refused to grow.
+// linearMemory is the memory of an instance. It enforces memoryMax in place of wazero, which would not tell us that it
+// refused to grow.
 type linearMemory struct {
 	call  *call
 	bytes []byte
@@ -181,10 +184,11 @@ func (i *instance) faultOf(err error) *Fault {
 	return &Fault{kind, printable([]byte(detail), detailMax)}
 }
 
-// stackExhausted reports whether a module made by LLVM has used up the stack that it keeps in its memory. That stack grows down to
-// address 0, and its pointer is the first global.
+// stackExhausted reports whether a module made by LLVM has used up the stack that it keeps in its memory. That stack
+// grows down to address 0, and its pointer is the first global.
 func (i *instance) stackExhausted() bool {
-	const leafFrame = 1 << 10 // a function that calls no other does not store the pointer, so it may still be a little above 0
+	// a function that calls no other does not store the pointer, so it may still be a little above 0
+	const leafFrame = 1 << 10
 	return i.stackTop >= leafFrame && i.stackPointer() < leafFrame
 }
 

@@ -20,16 +20,25 @@ const (
 	TimeoutMax   = 500 * time.Millisecond // of an evaluation
 )
 
-// Kinds of errors besides those of package semaphore, of which invalid and rev_mismatch are used here. Returned errors have a Detail.
+// Kinds of errors besides those of package semaphore, of which invalid and rev_mismatch are used here. Returned errors
+// have a Detail.
 var (
-	ErrUnknown        = &engine.Error{Kind: "unknown_policy"}         // 404
-	ErrUnknownVersion = &engine.Error{Kind: "unknown_policy_version"} // 404
-	ErrInUse          = &engine.Error{Kind: "policy_in_use"}          // 409: semaphores are bound to it
-	ErrTooMany        = &engine.Error{Kind: "too_many_policies"}      // 409: there are PoliciesMax, or their modules have ModulesMax
-	ErrDenied         = &engine.Error{Kind: "denied_by_policy"}       // 403; Reason is the policy's
-	ErrFailed         = &engine.Error{Kind: "policy_failed"}          // 500: the module gave no answer
-	ErrUnavailable    = &engine.Error{Kind: "policy_unavailable"}     // 503: trying again may help
-	ErrBusy           = &engine.Error{Kind: "machine_busy"}           // 503: too busy to compile a module in time
+	// 404
+	ErrUnknown = &engine.Error{Kind: "unknown_policy"}
+	// 404
+	ErrUnknownVersion = &engine.Error{Kind: "unknown_policy_version"}
+	// 409: semaphores are bound to it
+	ErrInUse = &engine.Error{Kind: "policy_in_use"}
+	// 409: there are PoliciesMax, or their modules have ModulesMax
+	ErrTooMany = &engine.Error{Kind: "too_many_policies"}
+	// 403; Reason is the policy's
+	ErrDenied = &engine.Error{Kind: "denied_by_policy"}
+	// 500: the module gave no answer
+	ErrFailed = &engine.Error{Kind: "policy_failed"}
+	// 503: trying again may help
+	ErrUnavailable = &engine.Error{Kind: "policy_unavailable"}
+	// 503: too busy to compile a module in time
+	ErrBusy = &engine.Error{Kind: "machine_busy"}
 )
 
 // Values of engine.Binding.OnFault: what happens to a request whose policy gives no answer.
@@ -47,40 +56,65 @@ const (
 
 // Policy is a policy, for people.
 type Policy struct {
-	Name     string    `json:"name"`              // The policy's name.
-	Rev      int64     `json:"rev"`               // The revision, which is also the `ETag`. It grows with each change of any policy.
-	Versions []Version `json:"versions"`          // The stored versions. The first is the active one, which applies unless a binding names another.
-	UsedBy   []Use     `json:"used_by"`           // The semaphores and templates that are bound to the policy.
-	State    string    `json:"state"`             // The state of the active version: `ready`, `loading`, `failed`, or `idle` if nobody has needed it yet.
-	Reason   string    `json:"reason,omitempty"`  // Why the module could not be loaded, if the state is `failed`.
-	Builtin  *Builtin  `json:"builtin,omitempty"` // A summary and an example, if the policy comes with permitd.
+	// The policy's name.
+	Name string `json:"name"`
+	// The revision, which is also the `ETag`. It grows with each change of any policy.
+	Rev int64 `json:"rev"`
+	// The stored versions. The first is the active one, which applies unless a binding names another.
+	Versions []Version `json:"versions"`
+	// The semaphores and templates that are bound to the policy.
+	UsedBy []Use `json:"used_by"`
+	// The state of the active version: `ready`, `loading`, `failed`, or `idle` if nobody has needed it yet.
+	State string `json:"state"`
+	// Why the module could not be loaded, if the state is `failed`.
+	Reason string `json:"reason,omitempty"`
+	// A summary and an example, if the policy comes with permitd.
+	Builtin *Builtin `json:"builtin,omitempty"`
 
-	Calls       map[string]uint64 `json:"calls"`       // The number of calls since the leader started, for each decision: `allow`, `deny`, `none` and `fault`.
-	Seconds     float64           `json:"seconds"`     // How long all these calls took together, in seconds.
-	Failures    map[string]uint64 `json:"failures"`    // The number of calls that failed, for each kind of fault.
-	Differs     map[string]uint64 `json:"differs"`     // How often the policy, as a shadow, would have decided otherwise, for each kind of difference. Only the versions and configurations that are bound now count.
-	Differences []Difference      `json:"differences"` // The last 20 requests on which the policy differed as a shadow, the newest last.
+	// The number of calls since the leader started, for each decision: `allow`, `deny`, `none` and `fault`.
+	Calls map[string]uint64 `json:"calls"`
+	// How long all these calls took together, in seconds.
+	Seconds float64 `json:"seconds"`
+	// The number of calls that failed, for each kind of fault.
+	Failures map[string]uint64 `json:"failures"`
+	// How often the policy, as a shadow, would have decided otherwise, for each kind of difference. Only the versions
+	// and configurations that are bound now count.
+	Differs map[string]uint64 `json:"differs"`
+	// The last 20 requests on which the policy differed as a shadow, the newest last.
+	Differences []Difference `json:"differences"`
 
-	Results []Result `json:"results,omitempty"` // Separate counts for each version and configuration that is bound now, once where it is enforced and once where it is a shadow.
+	// Separate counts for each version and configuration that is bound now, once where it is enforced and once where it
+	// is a shadow.
+	Results []Result `json:"results,omitempty"`
 
-	Comparisons []Comparison `json:"comparisons,omitempty"` // One item for each semaphore and template that has the policy as its shadow.
+	// One item for each semaphore and template that has the policy as its shadow.
+	Comparisons []Comparison `json:"comparisons,omitempty"`
 
-	PreviousSHA256 string `json:"previous_sha256,omitempty"` // The version that was active before, only in the answer to an upload or an activation. It is left out for a new policy and for an inactive upload.
+	// The version that was active before, only in the answer to an upload or an activation. It is left out for a new
+	// policy and for an inactive upload.
+	PreviousSHA256 string `json:"previous_sha256,omitempty"`
 
 	bound map[variant]bool // Differs and Differences count only these variants.
 }
 
-// Result counts what one version of a policy has decided with one configuration, on this leader: either as a shadow or enforced.
+// Result counts what one version of a policy has decided with one configuration, on this leader: either as a shadow or
+// enforced.
 type Result struct {
-	SHA256     string            `json:"sha256"`     // The version that was counted, as the SHA-256 of its module.
-	Semaphores []string          `json:"semaphores"` // The semaphores, and the patterns of templates, that are bound to this version and configuration.
-	Calls      map[string]uint64 `json:"calls"`      // The number of calls under this leader, for each decision.
-	Differs    map[string]uint64 `json:"differs"`    // How often it would have decided otherwise as a shadow, for each kind of difference.
+	// The version that was counted, as the SHA-256 of its module.
+	SHA256 string `json:"sha256"`
+	// The semaphores, and the patterns of templates, that are bound to this version and configuration.
+	Semaphores []string `json:"semaphores"`
+	// The number of calls under this leader, for each decision.
+	Calls map[string]uint64 `json:"calls"`
+	// How often it would have decided otherwise as a shadow, for each kind of difference.
+	Differs map[string]uint64 `json:"differs"`
 
 	Shadow bool `json:"shadow,omitempty"` // True if these bindings are shadows.
 
-	Seconds  float64           `json:"seconds,omitempty"`  // How long these calls took together, in seconds.
-	Failures map[string]uint64 `json:"failures,omitempty"` // The number of these calls that failed, for each kind of fault.
+	// How long these calls took together, in seconds.
+	Seconds float64 `json:"seconds,omitempty"`
+	// The number of these calls that failed, for each kind of fault.
+	Failures map[string]uint64 `json:"failures,omitempty"`
 }
 
 // Version is a module that was uploaded as a policy.
@@ -92,47 +126,78 @@ type Version struct {
 
 // Use is a semaphore or a template that is bound to a policy.
 type Use struct {
-	Semaphore string `json:"semaphore"`          // The semaphore's name, or the template's pattern.
-	Version   string `json:"version,omitempty"`  // The version to which the binding is pinned. It is left out if the binding follows the active version.
-	Shadow    bool   `json:"shadow,omitempty"`   // True if the policy is bound as a shadow, so that its answers have no effect.
-	Template  bool   `json:"template,omitempty"` // True if `semaphore` is the pattern of a template.
+	// The semaphore's name, or the template's pattern.
+	Semaphore string `json:"semaphore"`
+	// The version to which the binding is pinned. It is left out if the binding follows the active version.
+	Version string `json:"version,omitempty"`
+	// True if the policy is bound as a shadow, so that its answers have no effect.
+	Shadow bool `json:"shadow,omitempty"`
+	// True if `semaphore` is the pattern of a template.
+	Template bool `json:"template,omitempty"`
 }
 
 // Question is all that a policy sees of a request: one from the decision log, or one invented to try the policy.
 // Zero fields take the default that their comment names.
 type Question struct {
-	Version    string            `json:"version,omitempty"`    // The version of the policy to ask, as the SHA-256 of its module. Default: the active version.
-	Config     string            `json:"config,omitempty"`     // The configuration that the policy reads, up to 16 KiB. Default: empty.
-	Semaphore  string            `json:"semaphore,omitempty"`  // The semaphore's name, which the policy reads as `permitd.semaphore`.
-	Client     string            `json:"client,omitempty"`     // The user who asks, which the policy reads as `permitd.client`. Over REST, the default is your own name.
-	Holder     string            `json:"holder,omitempty"`     // The holder's name, which the policy reads as `permitd.holder`.
-	Requested  int               `json:"requested,omitempty"`  // How many permits the request asks for. Default: 1.
-	Limit      int               `json:"limit,omitempty"`      // The semaphore's limit. Default: 100.
-	Available  *int              `json:"available,omitempty"`  // How many permits are free. Default: the limit.
-	Waiting    int               `json:"waiting,omitempty"`    // How many requests wait. Default: 0.
-	Attributes map[string]string `json:"attributes,omitempty"` // The request's attributes, such as `{"tier":"gold"}`.
-	Cost       map[string]int64  `json:"cost,omitempty"`       // The request's cost for each budget. Default: 1 of each.
+	// The version of the policy to ask, as the SHA-256 of its module. Default: the active version.
+	Version string `json:"version,omitempty"`
+	// The configuration that the policy reads, up to 16 KiB. Default: empty.
+	Config string `json:"config,omitempty"`
+	// The semaphore's name, which the policy reads as `permitd.semaphore`.
+	Semaphore string `json:"semaphore,omitempty"`
+	// The user who asks, which the policy reads as `permitd.client`. Over REST, the default is your own name.
+	Client string `json:"client,omitempty"`
+	// The holder's name, which the policy reads as `permitd.holder`.
+	Holder string `json:"holder,omitempty"`
+	// How many permits the request asks for. Default: 1.
+	Requested int `json:"requested,omitempty"`
+	// The semaphore's limit. Default: 100.
+	Limit int `json:"limit,omitempty"`
+	// How many permits are free. Default: the limit.
+	Available *int `json:"available,omitempty"`
+	// How many requests wait. Default: 0.
+	Waiting int `json:"waiting,omitempty"`
+	// The request's attributes, such as `{"tier":"gold"}`.
+	Attributes map[string]string `json:"attributes,omitempty"`
+	// The request's cost for each budget. Default: 1 of each.
+	Cost map[string]int64 `json:"cost,omitempty"`
 
-	RequestID string    `json:"request_id,omitempty"`              // The id of the request and its lease, which the policy reads as `permitd.request_id`.
-	Time      time.Time `json:"time,omitzero" validate:"optional"` // The time that the policy gets from `now_ms`. Default: now.
-	TTLMaxMS  int64     `json:"ttl_max_ms,omitempty"`              // The longest TTL that the policy may set, in milliseconds. Default: one hour.
+	// The id of the request and its lease, which the policy reads as `permitd.request_id`.
+	RequestID string `json:"request_id,omitempty"`
+	// The time that the policy gets from `now_ms`. Default: now.
+	Time time.Time `json:"time,omitzero" validate:"optional"`
+	// The longest TTL that the policy may set, in milliseconds. Default: one hour.
+	TTLMaxMS int64 `json:"ttl_max_ms,omitempty"`
 
-	ObserveOnly bool `json:"observe_only,omitempty"` // True if the semaphore only observes, and so accepts a weight above its limit. The policy is not told.
+	// True if the semaphore only observes, and so accepts a weight above its limit. The policy is not told.
+	ObserveOnly bool `json:"observe_only,omitempty"`
 }
 
 // Answer is what a policy decides about a request.
 type Answer struct {
-	Decision   string           `json:"decision"`           // The policy said `allow` or `deny`, had no opinion (`none`), or failed (`fault`). With `none`, the request takes the permits that it asked for.
-	Weight     int64            `json:"weight,omitempty"`   // How many permits the request takes, which may be more than the limit. It is left out if the request is denied.
-	Reason     string           `json:"reason,omitempty"`   // The policy's explanation, for people.
-	Priority   *int             `json:"priority,omitempty"` // The priority that replaces the request's own, if the policy set one.
-	TTLMS      int64            `json:"ttl_ms,omitempty"`   // The TTL that replaces the request's own, in milliseconds, if the policy set one.
-	Cost       map[string]int64 `json:"cost,omitempty"`     // The costs that replace the request's own, for each budget that the policy set.
-	Fault      *Fault           `json:"fault,omitempty"`
-	Logs       []LogLine        `json:"logs,omitempty"`        // The lines that the policy logged during the call.
-	Warnings   []string         `json:"warnings,omitempty"`    // What is probably a mistake in the configuration of a built-in policy.
-	EvaluateNS int64            `json:"evaluate_ns,omitempty"` // How long the policy ran, in nanoseconds.
-	Refused    string           `json:"refused,omitempty"`     // Why the server refuses a request that the policy allowed, as `KIND: DETAIL`. For example, the weight is above the limit.
+	// The policy said `allow` or `deny`, had no opinion (`none`), or failed (`fault`). With `none`, the request takes
+	// the permits that it asked for.
+	Decision string `json:"decision"`
+	// How many permits the request takes, which may be more than the limit. It is left out if the request is denied.
+	Weight int64 `json:"weight,omitempty"`
+	// The policy's explanation, for people.
+	Reason string `json:"reason,omitempty"`
+	// The priority that replaces the request's own, if the policy set one.
+	Priority *int `json:"priority,omitempty"`
+	// The TTL that replaces the request's own, in milliseconds, if the policy set one.
+	TTLMS int64 `json:"ttl_ms,omitempty"`
+	// The costs that replace the request's own, for each budget that the policy set.
+	Cost  map[string]int64 `json:"cost,omitempty"`
+	Fault *Fault           `json:"fault,omitempty"`
+	// The lines that the policy logged during the call.
+	Logs []LogLine `json:"logs,omitempty"`
+	// What is probably a mistake in the configuration of a built-in policy.
+	Warnings []string `json:"warnings,omitempty"`
+	// How long the policy ran, in nanoseconds.
+	EvaluateNS int64 `json:"evaluate_ns,omitempty"`
+	// Why the server refuses a request that the policy allowed, as `KIND: DETAIL`. For example, the weight is above the
+	// limit.
+	Refused string `json:"refused,omitempty"`
 } //	@Description	What a policy answered for one request.
 
 // Decisions of a policy.
@@ -166,17 +231,23 @@ func (a Answer) String() string {
 
 // LogLine is a line that a module logged, with the level that it chose. Standard output has level 1, standard error 3.
 type LogLine struct {
-	Level int32  `json:"level"` // The level that the policy chose. Its standard output has level 1, and its standard error level 3.
-	Text  string `json:"text"`  // The text of the line.
+	// The level that the policy chose. Its standard output has level 1, and its standard error level 3.
+	Level int32 `json:"level"`
+	// The text of the line.
+	Text string `json:"text"`
 }
 
 // Fault says why a policy gave no answer. Detail is for the author of the module.
 type Fault struct {
-	Kind   string `json:"kind"`             // How the policy failed: `bad_pointer`, `bad_call`, `trap`, `exit`, `timeout`, `bad_result`, `overloaded`, `breaker_open` or `not_loaded`.
-	Detail string `json:"detail,omitempty"` // What happened, for the policy's author.
+	// How the policy failed: `bad_pointer`, `bad_call`, `trap`, `exit`, `timeout`, `bad_result`, `overloaded`,
+	// `breaker_open` or `not_loaded`.
+	Kind string `json:"kind"`
+	// What happened, for the policy's author.
+	Detail string `json:"detail,omitempty"`
 } //	@Description	Why a policy gave no answer.
 
-// Kinds of faults. The first six are the module's. Five timeouts in ten seconds open the breaker of the semaphore and user that caused them.
+// Kinds of faults. The first six are the module's. Five timeouts in ten seconds open the breaker of the semaphore and
+// user that caused them.
 const (
 	FaultBadPointer  = "bad_pointer"  // a pointer or length outside of its memory
 	FaultBadCall     = "bad_call"     // an import that may not be called at that time

@@ -20,7 +20,8 @@ import (
 
 // Store is what a Host needs of the leader's engine: an *engine.Engine.
 //
-// The key policy/NAME has a record as JSON, module/SHA256/NNN has a piece of a module, and policy/ has the last revision.
+// The key policy/NAME has a record as JSON, module/SHA256/NNN has a piece of a module, and policy/ has the last
+// revision.
 type Store interface {
 	Read(ctx context.Context, prefix string) (map[string]string, error)
 	Change(ctx context.Context, next func(read func(key string) string) ([]engine.Entry, error)) error
@@ -64,7 +65,8 @@ func (r *record) find(version string) (string, error) {
 	return found, nil
 }
 
-// with returns the versions after an upload: the new one, those that bindings name, and of the others the newest for which there is room.
+// with returns the versions after an upload: the new one, those that bindings name, and of the others the newest for
+// which there is room.
 func (r *record) with(v Version, uses []use, room int) []Version {
 	versions := []Version{v}
 	if r == nil {
@@ -111,11 +113,12 @@ func (c Change) check(r *record) error {
 	return nil
 }
 
-// Put stores a module as the newest version of a policy. When Put returns, that version weighs all new requests, except where a
-// binding names another. created reports whether the policy is new. Uploading the same module again changes nothing.
+// Put stores a module as the newest version of a policy. When Put returns, that version weighs all new requests, except
+// where a binding names another. created reports whether the policy is new. Uploading the same module again changes
+// nothing.
 //
-// The error is a *Refusal for an unusable module, semaphore.ErrInvalid for a bad name, semaphore.ErrRevMismatch, ErrTooMany, ErrBusy,
-// or an error of the engine.
+// The error is a *Refusal for an unusable module, semaphore.ErrInvalid for a bad name, semaphore.ErrRevMismatch,
+// ErrTooMany, ErrBusy, or an error of the engine.
 func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_ Policy, created bool, err error) {
 	if err := semaphore.ValidText("name", name, 1, semaphore.NameMax); err != nil {
 		return Policy{}, false, err
@@ -180,8 +183,8 @@ func (h *Host) CheckPut(ctx context.Context, name string, module []byte) (Report
 	return report, err
 }
 
-// AddVersion stores a module of an existing policy for bindings that name its version; the version in use stays. The next Put may drop it
-// if nothing is bound to it by then. Errors: those of Put, ErrUnknown.
+// AddVersion stores a module of an existing policy for bindings that name its version; the version in use stays. The
+// next Put may drop it if nothing is bound to it by then. Errors: those of Put, ErrUnknown.
 func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Change) (Policy, error) {
 	s, err := h.leading()
 	if err != nil {
@@ -218,8 +221,8 @@ func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Cha
 	return p, nil
 }
 
-// Check runs the checks of an upload on a module, and stores nothing. It works without a leader. If the module is unusable, the error
-// is a *Refusal.
+// Check runs the checks of an upload on a module, and stores nothing. It works without a leader. If the module is
+// unusable, the error is a *Refusal.
 func (h *Host) Check(ctx context.Context, module []byte) (Report, error) {
 	p, report, err := h.build(ctx, module)
 	if err == nil {
@@ -228,8 +231,8 @@ func (h *Host) Check(ctx context.Context, module []byte) (Report, error) {
 	return report, err
 }
 
-// Revert goes back to an earlier version, named by at least the first 8 digits of its SHA-256. Errors: those of Put, ErrUnknown,
-// ErrUnknownVersion.
+// Revert goes back to an earlier version, named by at least the first 8 digits of its SHA-256. Errors: those of Put,
+// ErrUnknown, ErrUnknownVersion.
 func (h *Host) Revert(ctx context.Context, name, version string, c Change) (Policy, error) {
 	module, err := h.Module(ctx, name, version)
 	if err != nil {
@@ -239,8 +242,8 @@ func (h *Host) Revert(ctx context.Context, name, version string, c Change) (Poli
 	return p, err
 }
 
-// Module returns a version of a policy as it was uploaded. version is at least the first 8 digits of its SHA-256, or "" for the
-// version in use.
+// Module returns a version of a policy as it was uploaded. version is at least the first 8 digits of its SHA-256, or ""
+// for the version in use.
 func (h *Host) Module(ctx context.Context, name, version string) ([]byte, error) {
 	s, err := h.leading()
 	if err != nil {
@@ -261,8 +264,8 @@ func (h *Host) Module(ctx context.Context, name, version string) ([]byte, error)
 	return readModule(ctx, s, name, sum)
 }
 
-// roomFor refuses a module for which there is no room, and returns how many bytes of earlier versions may be kept beside it. They fill at
-// most half of ModulesMax, so that there is room for other policies.
+// roomFor refuses a module for which there is no room, and returns how many bytes of earlier versions may be kept
+// beside it. They fill at most half of ModulesMax, so that there is room for other policies.
 func roomFor(ctx context.Context, s Store, name string, size int, uses []use) (int, error) {
 	records, err := readRecords(ctx, s)
 	if err != nil {
@@ -289,8 +292,8 @@ func roomFor(ctx context.Context, s Store, name string, size int, uses []use) (i
 	return ModulesMax/2 - size, nil
 }
 
-// writeVersion stores a module, and then the record that names it. previous is the version that was active before, or "" for a
-// new policy.
+// writeVersion stores a module, and then the record that names it. previous is the version that was active before, or
+// "" for a new policy.
 func writeVersion(ctx context.Context, s Store, name string, v Version, module string, next func(*record) []Version, c Change) (r *record, previous string, err error) {
 	var pieces []engine.Entry
 	for at := 0; at < len(module); at += pieceMax {
@@ -357,7 +360,8 @@ func decode(name, value string) (*record, error) {
 	return r, nil
 }
 
-// Delete removes a policy that no semaphore is bound to. Errors: ErrUnknown, ErrInUse, rev_mismatch, and those of the engine.
+// Delete removes a policy that no semaphore is bound to. Errors: ErrUnknown, ErrInUse, rev_mismatch, and those of the
+// engine.
 func (h *Host) Delete(ctx context.Context, name string, c Change) error {
 	s, err := h.leading()
 	if err != nil {

@@ -20,8 +20,8 @@ const (
 	idleBytesMax = 64 << 20        // of their memory
 )
 
-// runner runs one version of a policy, in up to as many instances as there are slots. Users hold references: the host has one while the
-// version is in use, and each call has one. When the last is released, the runner is closed.
+// runner runs one version of a policy, in up to as many instances as there are slots. Users hold references: the host
+// has one while the version is in use, and each call has one. When the last is released, the runner is closed.
 type runner struct {
 	sum        string // This is the SHA-256 of the module.
 	program    *program
@@ -139,8 +139,8 @@ func (r *runner) evaluate(b *engine.Binding, q *request) Answer {
 	}
 }
 
-// take returns an idle instance for a configuration, or a new one; with fresh, one that was never used. Call giveBack afterwards.
-// With an error it returns what the module logged.
+// take returns an idle instance for a configuration, or a new one; with fresh, one that was never used. Call giveBack
+// afterwards. With an error it returns what the module logged.
 func (r *runner) take(config string, fresh bool) (*instance, []LogLine, error) {
 	if i := r.takeIdle(config, fresh); i != nil {
 		return i, nil, nil
@@ -200,7 +200,8 @@ func (r *runner) prepare(config string) error {
 	return nil
 }
 
-// prepareNext makes an instance for the next call that needs a fresh one. If that fails, the call tries again and reports why.
+// prepareNext makes an instance for the next call that needs a fresh one. If that fails, the call tries again and
+// reports why.
 func (r *runner) prepareNext(config string) {
 	r.refs.Add(1)
 	if !r.background(func() {
@@ -233,7 +234,8 @@ func (r *runner) remove(at int) {
 	r.idle = slices.Delete(r.idle, at, at+1)
 }
 
-// warm makes as many idle instances as another runner has, so that requests are not slower after the runner is replaced.
+// warm makes as many idle instances as another runner has, so that requests are not slower after the runner is
+// replaced.
 func (r *runner) warm(like *runner) {
 	like.mu.Lock()
 	counts := map[string]int{}

@@ -9,16 +9,23 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Comparison is what the shadow of one semaphore or template would have done otherwise, with its present version and configuration.
-// Only the leader's memory has it.
+// Comparison is what the shadow of one semaphore or template would have done otherwise, with its present version and
+// configuration. Only the leader's memory has it.
 type Comparison struct {
-	Semaphore   string            `json:"semaphore"`          // The semaphore's name, or the template's pattern.
-	Template    bool              `json:"template,omitempty"` // True if `semaphore` is the pattern of a template.
-	SHA256      string            `json:"sha256"`             // The shadow's version, as the SHA-256 of its module.
-	Requests    uint64            `json:"requests"`           // How many requests were compared.
-	Since       time.Time         `json:"since"`              // When the first request was compared. Until then, it is when the leader was elected or the definition was changed.
-	Differs     map[string]uint64 `json:"differs"`            // How often the shadow would have decided otherwise, for each kind of difference.
-	Differences []Difference      `json:"differences"`        // The last 20 requests on which the shadow differed, the newest last.
+	// The semaphore's name, or the template's pattern.
+	Semaphore string `json:"semaphore"`
+	// True if `semaphore` is the pattern of a template.
+	Template bool `json:"template,omitempty"`
+	// The shadow's version, as the SHA-256 of its module.
+	SHA256 string `json:"sha256"`
+	// How many requests were compared.
+	Requests uint64 `json:"requests"`
+	// When the first request was compared. Until then, it is when the leader was elected or the definition was changed.
+	Since time.Time `json:"since"`
+	// How often the shadow would have decided otherwise, for each kind of difference.
+	Differs map[string]uint64 `json:"differs"`
+	// The last 20 requests on which the shadow differed, the newest last.
+	Differences []Difference `json:"differences"`
 }
 
 // shadowed is a request that a shadow is asked about, at one of its semaphores.
@@ -27,8 +34,8 @@ type shadowed struct {
 	semaphore engine.Semaphore
 }
 
-// askShadow asks a shadow in the background, and records how its answer differs. When too many calls are under way, it does nothing.
-// It takes q over.
+// askShadow asks a shadow in the background, and records how its answer differs. When too many calls are under way, it
+// does nothing. It takes q over.
 func (h *Host) askShadow(b engine.Binding, q *request, decided Answer) {
 	select {
 	case h.shadows <- struct{}{}:
@@ -55,7 +62,8 @@ func (h *Host) askShadow(b engine.Binding, q *request, decided Answer) {
 	}
 }
 
-// refusal returns Answer.Refused for the answer of a binding. Unlike the function of that name it knows slots, caps and budgets.
+// refusal returns Answer.Refused for the answer of a binding. Unlike the function of that name it knows slots, caps and
+// budgets.
 func (s shadowed) refusal(b engine.Binding, q *request, a *Answer) string {
 	if text := refusal(q, a); text != "" || a.refuses() {
 		return text

@@ -43,7 +43,8 @@ overflow-checks = true # an overflow is a fault, not a wrong weight
 [workspace] # so that it also builds below the directory of another workspace
 `
 
-// Starter is the source of a small policy with a few test cases and its own copy of the guest package, so that it needs only a compiler.
+// Starter is the source of a small policy with a few test cases and its own copy of the guest package, so that it needs
+// only a compiler.
 type Starter struct {
 	Files map[string][]byte // Files has the content for each relative path, which is written with slashes.
 	Needs string            // Needs tells people which tools the build needs.

@@ -32,22 +32,34 @@ const (
 
 // Report is what the checks found out about a module.
 type Report struct {
-	SHA256        string   `json:"sha256"`             // The SHA-256 of the module, which names this version.
-	ABI           int      `json:"abi"`                // The version of the policy ABI that the module uses.
-	Size          int      `json:"size"`               // The size of the module, in bytes.
-	Memory        int      `json:"memory"`             // The memory of one instance after it has answered, in bytes.
-	CompileMS     int64    `json:"compile_ms"`         // How long the module took to compile, in milliseconds.
-	InstantiateUS int64    `json:"instantiate_us"`     // How long an instance took to start, in microseconds.
-	EvaluateNS    int64    `json:"evaluate_ns"`        // The median time of the trial calls at the upload, in nanoseconds. It is 0 if there was no trial.
-	Warnings      []string `json:"warnings,omitempty"` // What is allowed in the module, but probably a mistake.
+	// The SHA-256 of the module, which names this version.
+	SHA256 string `json:"sha256"`
+	// The version of the policy ABI that the module uses.
+	ABI int `json:"abi"`
+	// The size of the module, in bytes.
+	Size int `json:"size"`
+	// The memory of one instance after it has answered, in bytes.
+	Memory int `json:"memory"`
+	// How long the module took to compile, in milliseconds.
+	CompileMS int64 `json:"compile_ms"`
+	// How long an instance took to start, in microseconds.
+	InstantiateUS int64 `json:"instantiate_us"`
+	// The median time of the trial calls at the upload, in nanoseconds. It is 0 if there was no trial.
+	EvaluateNS int64 `json:"evaluate_ns"`
+	// What is allowed in the module, but probably a mistake.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // Warnings of a Report.
 const (
-	WarningNondeterministic = "nondeterministic"    // the same request was answered differently
-	WarningFaults           = "faults"              // some requests of the trial failed; the last fault follows
-	WarningConfiguration    = "needs_configuration" // configure refuses an empty configuration, so there was no trial
-	WarningConstructors     = "constructors"        // nothing calls the constructors of a module in C or C++; advice follows
+	// the same request was answered differently
+	WarningNondeterministic = "nondeterministic"
+	// some requests of the trial failed; the last fault follows
+	WarningFaults = "faults"
+	// configure refuses an empty configuration, so there was no trial
+	WarningConfiguration = "needs_configuration"
+	// nothing calls the constructors of a module in C or C++; advice follows
+	WarningConstructors = "constructors"
 )
 
 // build makes all checks of a module, and compiles it. The error is a *Refusal if the module is at fault.
@@ -71,8 +83,8 @@ func (h *Host) build(ctx context.Context, module []byte) (*program, Report, erro
 	return p, report, nil
 }
 
-// skipsConstructors reports whether a module expects its host to run its constructors, as one that is linked with --export-all does.
-// The host does not, since stored modules would change their answers.
+// skipsConstructors reports whether a module expects its host to run its constructors, as one that is linked with
+// --export-all does. The host does not, since stored modules would change their answers.
 func skipsConstructors(module []byte) bool {
 	m, err := wasm.Parse(module)
 	if err != nil {
@@ -257,8 +269,8 @@ func (p *program) try(report *Report) error {
 	return nil
 }
 
-// askInstance makes all requests twice in a new instance, the second time in reverse order, which shows whether the answers depend on the
-// number of calls.
+// askInstance makes all requests twice in a new instance, the second time in reverse order, which shows whether the
+// answers depend on the number of calls.
 func (t *trial) askInstance() error {
 	i, err := t.start()
 	defer func() {
@@ -284,7 +296,8 @@ func (t *trial) askInstance() error {
 	return err
 }
 
-// start makes an instance without a configuration. If the module needs one, start returns neither an instance nor an error.
+// start makes an instance without a configuration. If the module needs one, start returns neither an instance nor an
+// error.
 func (t *trial) start() (*instance, error) {
 	began := time.Now()
 	i, _, err := t.program.instantiatePatiently("")
@@ -296,7 +309,8 @@ func (t *trial) start() (*instance, error) {
 	return nil, refused(StageInstantiate, fault, "an instance in "+patience.String())
 }
 
-// trySample evaluates the sample request with the index at, and notes how long it took and whether its answer has changed.
+// trySample evaluates the sample request with the index at, and notes how long it took and whether its answer has
+// changed.
 func (t *trial) trySample(i *instance, at int, r *request) *Fault {
 	a, _ := i.answer(r, patience)
 	t.took = append(t.took, a.EvaluateNS)

@@ -12,9 +12,10 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Weigh asks the policies of a request's semaphores, and returns the request with what they decided: it is the engine.Config.Weigh. If there
-// are several policies, the highest priority and cost and the shortest TTL count. Shadows are asked in the background and change nothing. The error is
-// an *engine.Error: invalid (attributes), ErrDenied, ErrFailed or ErrUnavailable.
+// Weigh asks the policies of a request's semaphores, and returns the request with what they decided: it is the
+// engine.Config.Weigh. If there are several policies, the highest priority and cost and the shortest TTL count. Shadows
+// are asked in the background and change nothing. The error is an *engine.Error: invalid (attributes), ErrDenied,
+// ErrFailed or ErrUnavailable.
 func (h *Host) Weigh(a engine.Acquire, semaphores []engine.Semaphore) (engine.Acquire, error) {
 	if err := CheckAttributes(a.Attributes); err != nil {
 		return a, err
@@ -88,7 +89,8 @@ func (h *Host) question(a *engine.Acquire, s *engine.Semaphore, permits int, ttl
 	}
 }
 
-// decide asks the policy that a semaphore is bound to. After a fault, the binding says whether there is an answer or an error.
+// decide asks the policy that a semaphore is bound to. After a fault, the binding says whether there is an answer or an
+// error.
 func (h *Host) decide(b *engine.Binding, q *request) (a Answer, sum string, err error) {
 	a, sum = h.askPolicy(b, q, false)
 	h.decisions.add(b, sum, q, &a, nil)

@@ -6,14 +6,15 @@ import (
 	"fmt"
 )
 
-// Code compiled by wazero only checks at the head of each loop whether it was interrupted. Recursion and long sequences of instructions
-// therefore run on after their deadline, and hold up the garbage collector, and with it the whole process.
+// Code compiled by wazero only checks at the head of each loop whether it was interrupted. Recursion and long sequences
+// of instructions therefore run on after their deadline, and hold up the garbage collector, and with it the whole
+// process.
 //
 // check is an empty loop: it puts such a check anywhere. It takes 22 ns.
 var check = []byte{0x03, 0x40, opEnd}
 
-// tick counts calls in a global that Interruptible adds, and makes a check at every 64th. It takes 2 ns. Code between two ticks has no
-// calls, and runs for 50 µs at most.
+// tick counts calls in a global that Interruptible adds, and makes a check at every 64th. It takes 2 ns. Code between
+// two ticks has no calls, and runs for 50 µs at most.
 func tick(global uint32) []byte {
 	g := binary.AppendUvarint(nil, uint64(global))
 	return bytes.Join([][]byte{
@@ -23,9 +24,9 @@ func tick(global uint32) []byte {
 }
 
 // Interruptible returns the module as it should be compiled. It adds a tick at the head of each function that calls
-// others, and after each call, since recursion can take as long on its way back. It adds a check before each instruction that copies or
-// fills memory, which can take a millisecond. Custom sections are left out, and remainders are computed by division, which gives the same
-// results on every processor. The error is a *Refusal.
+// others, and after each call, since recursion can take as long on its way back. It adds a check before each
+// instruction that copies or fills memory, which can take a millisecond. Custom sections are left out, and remainders
+// are computed by division, which gives the same results on every processor. The error is a *Refusal.
 func (m *Module) Interruptible() ([]byte, error) {
 	out := make([]byte, 0, len(m.binary)+len(m.binary)/4+1024)
 	out = append(out, m.binary[:8]...)
@@ -55,7 +56,8 @@ func appendSection(out []byte, id byte, content []byte) []byte {
 	return append(out, content...)
 }
 
-// withCounter returns the section of globals with one more, the counter of ticks. s is that section or, if there is none, the next one.
+// withCounter returns the section of globals with one more, the counter of ticks. s is that section or, if there is
+// none, the next one.
 func (m *Module) withCounter(s section) []byte {
 	content := binary.AppendUvarint(nil, uint64(m.globals)+1)
 	if s.id == sectionGlobal {
@@ -126,7 +128,8 @@ const (
 	prefixVector   = 0xfd
 )
 
-// instruction reads one instruction. which is the function of a call, the local or global, or the instruction after prefixBulk.
+// instruction reads one instruction. which is the function of a call, the local or global, or the instruction after
+// prefixBulk.
 func (r *reader) instruction() (op byte, which uint32) {
 	op = r.byte()
 	switch op {
@@ -183,8 +186,8 @@ var (
 		{0x07, none}, {0x08, numberZero}, {0x09, number}, {0x0a, zeros}, {0x0b, zero}, // conversions; memory.init, data.drop, memory.copy, .fill
 		{0x0c, numbers}, {0x0d, number}, {0x0e, numbers}, {0xff, unknown}, // table.init, elem.drop, table.copy
 	}
-	// wazero takes the byte after the prefix as the whole number of the instruction, and the next one as a nop. We must do the same, or a
-	// module could hide a call in what we take for a number.
+	// wazero takes the byte after the prefix as the whole number of the instruction, and the next one as a nop. We must
+	// do the same, or a module could hide a call in what we take for a number.
 	vectorInstructions = []group{
 		{0x0b, numbers}, {0x0d, bytes16}, {0x14, none}, {0x22, byte1}, {0x53, none}, {0x5b, lane}, {0x5d, numbers}, {0xff, none},
 	}

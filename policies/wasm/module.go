@@ -1,8 +1,9 @@
-// Package wasm checks untrusted WebAssembly modules before a compiler sees them, and rewrites them so that running code can be interrupted
-// at any time.
+// Package wasm checks untrusted WebAssembly modules before a compiler sees them, and rewrites them so that running code
+// can be interrupted at any time.
 //
-// The compiler of wazero allocates whatever a module declares: 25 bytes can take all memory. Parse compares every count with what is
-// really there, and refuses what exceeds the limits below. It reads WebAssembly 2.0 without reference types.
+// The compiler of wazero allocates whatever a module declares: 25 bytes can take all memory. Parse compares every count
+// with what is really there, and refuses what exceeds the limits below. It reads WebAssembly 2.0 without reference
+// types.
 package wasm
 
 import (
@@ -114,7 +115,8 @@ func (m *Module) ExportedFunc(name string) (FuncType, bool) {
 	return FuncType{}, false
 }
 
-// LeavesToHost reports whether the module exports a function that has code, and that none of its own functions calls directly.
+// LeavesToHost reports whether the module exports a function that has code, and that none of its own functions calls
+// directly.
 func (m *Module) LeavesToHost(name string) bool {
 	for _, e := range m.Exports {
 		own := int(e.index) - m.imported
@@ -184,7 +186,8 @@ func place(id byte) int {
 	return bytes.IndexByte(order[:], id) + 1
 }
 
-// Parse reads a module, except its instructions. It never allocates as much as the module declares. The error is a *Refusal.
+// Parse reads a module, except its instructions. It never allocates as much as the module declares. The error is a
+// *Refusal.
 func Parse(binary []byte) (*Module, error) {
 	if refusal := checkHeader(binary); refusal != nil {
 		return nil, refusal
@@ -429,7 +432,8 @@ func (m *Module) parseConstant(r *reader) {
 	}
 }
 
-// parseElements reads what a table is filled with. Flags of a segment: 1 passive or declared, 2 with a table or declared, 4 expressions.
+// parseElements reads what a table is filled with. Flags of a segment: 1 passive or declared, 2 with a table or
+// declared, 4 expressions.
 func (m *Module) parseElements(r *reader) {
 	all := 0
 	for range r.count("element segments", elementsMax) {

@@ -5,12 +5,17 @@ import (
 	"strconv"
 )
 
-// Refusal says why a module was refused: at which stage, what the module has, what was wanted, and what its author can do about it.
+// Refusal says why a module was refused: at which stage, what the module has, what was wanted, and what its author can
+// do about it.
 type Refusal struct {
-	Stage string `json:"stage"`          // With `invalid_module`, the check that the module failed, such as `imports` or `compile`.
-	Got   string `json:"got"`            // With `invalid_module`, what the check found.
-	Want  string `json:"want"`           // With `invalid_module`, what the check expected.
-	Hint  string `json:"hint,omitempty"` // With `invalid_module`, what the module's author can do about it.
+	// With `invalid_module`, the check that the module failed, such as `imports` or `compile`.
+	Stage string `json:"stage"`
+	// With `invalid_module`, what the check found.
+	Got string `json:"got"`
+	// With `invalid_module`, what the check expected.
+	Want string `json:"want"`
+	// With `invalid_module`, what the module's author can do about it.
+	Hint string `json:"hint,omitempty"`
 }
 
 // Stages at which this package refuses modules.
@@ -29,7 +34,8 @@ func (r *Refusal) Error() string {
 	return text
 }
 
-// reader reads the binary format. After the first refusal it behaves as at the end of the module, and returns only zeros.
+// reader reads the binary format. After the first refusal it behaves as at the end of the module, and returns only
+// zeros.
 type reader struct {
 	bytes   []byte
 	at      int

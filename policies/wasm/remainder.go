@@ -5,8 +5,8 @@ import (
 	"encoding/binary"
 )
 
-// On arm64, wazero 1.12.0 compiles a remainder wrongly if many other values are live. Its division is right, so we compute a % b as
-// a - a / b * b. This file can go once go.mod has a release with wazero's pull request 2508.
+// On arm64, wazero 1.12.0 compiles a remainder wrongly if many other values are live. Its division is right, so we
+// compute a % b as a - a / b * b. This file can go once go.mod has a release with wazero's pull request 2508.
 
 // arithmetic has the opcodes that replace one remainder instruction.
 type arithmetic struct {
@@ -62,7 +62,8 @@ func (ops arithmetic) remainder(local uint32) []byte {
 	a, b := access(opLocalGet, local), access(opLocalGet, local+1)
 	setA, setB := access(opLocalSet, local), access(opLocalSet, local+1)
 	code := [][]byte{setB, setA}
-	if ops.signed { // Dividing the smallest integer by -1 traps, but its remainder does not. Dividing by 1 leaves the same remainder.
+	// Dividing the smallest integer by -1 traps, but its remainder does not. Dividing by 1 leaves the same remainder.
+	if ops.signed {
 		code = append(code, []byte{ops.constant, 1}, b, b, []byte{ops.constant, 0x7f, ops.eq, opSelect}, setB) // b = b == -1 ? 1 : b
 	}
 	return bytes.Join(append(code, a, a, b, []byte{ops.div}, b, []byte{ops.mul, ops.sub}), nil)

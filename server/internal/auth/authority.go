@@ -63,7 +63,8 @@ func (a *Authority) remaining(who *Principal) time.Duration {
 	return left
 }
 
-// Current is Again for requests that wait or hold permits, which outlive the expiry of their token: a line may be longer than that.
+// Current is Again for requests that wait or hold permits, which outlive the expiry of their token: a line may be
+// longer than that.
 func (a *Authority) Current(who *Principal) (*Principal, error) {
 	switch {
 	case who.hash != [sha256.Size]byte{}:
@@ -80,7 +81,8 @@ func (a *Authority) Current(who *Principal) (*Principal, error) {
 	return who, nil
 }
 
-// StillAcquires refuses a request for permits whose token was revoked, or narrowed so that it does not allow what it waits for.
+// StillAcquires refuses a request for permits whose token was revoked, or narrowed so that it does not allow what it
+// waits for.
 func (a *Authority) StillAcquires(who *Principal, wants []engine.Want) error {
 	now, err := a.Current(who)
 	if err != nil {
@@ -89,7 +91,8 @@ func (a *Authority) StillAcquires(who *Principal, wants []engine.Want) error {
 	return now.MayAcquire(wants)
 }
 
-// StillReads refuses a stream whose token has ended, or may no longer read all that the patterns match; nil: all semaphores.
+// StillReads refuses a stream whose token has ended, or may no longer read all that the patterns match; nil: all
+// semaphores.
 func (a *Authority) StillReads(who *Principal, patterns []string) error {
 	now, err := a.Again(who)
 	if err != nil {
@@ -122,7 +125,8 @@ func (a *Authority) Issue(issuer *Principal, made Principal, ttl time.Duration) 
 	return token, valid, err
 }
 
-// mayIssue refuses a token that allows more than its issuer's, or by which a restricted issuer would become another user of the file.
+// mayIssue refuses a token that allows more than its issuer's, or by which a restricted issuer would become another
+// user of the file.
 func (a *Authority) mayIssue(issuer, made *Principal) error {
 	restricted := made.Realm != "" || (issuer.Semaphores != nil && made.Name != issuer.Name)
 	if restricted && a.Tokens.named(made.Name) != nil {
@@ -131,8 +135,8 @@ func (a *Authority) mayIssue(issuer, made *Principal) error {
 	return issuer.covers(made)
 }
 
-// Sign returns a string that proves to every replica who asks, without being stored. A string that was signed for one use is not
-// accepted for another.
+// Sign returns a string that proves to every replica who asks, without being stored. A string that was signed for one
+// use is not accepted for another.
 func (a *Authority) Sign(who *Principal, use string) (string, error) {
 	text, err := json.Marshal(who)
 	if err != nil {
@@ -146,7 +150,8 @@ func (a *Authority) Sign(who *Principal, use string) (string, error) {
 	return signedPrefix + encode(text) + "." + encode(signature), nil
 }
 
-// Verify returns the principal in a string that Sign has made. The error is engine.ErrNoLeader while this replica cannot tell.
+// Verify returns the principal in a string that Sign has made. The error is engine.ErrNoLeader while this replica
+// cannot tell.
 func (a *Authority) Verify(signed, use string) (*Principal, error) {
 	who := &Principal{secretID: a.secretID()} // first, as the secret may be replaced meanwhile
 	encodedText, encodedSignature, _ := strings.Cut(strings.TrimPrefix(signed, signedPrefix), ".")

@@ -1,5 +1,5 @@
-// Package auth says who a token belongs to and what it allows. A token is an entry of the tokens file, or is signed with the
-// cluster's secret. Refusals are *engine.Error of the kinds unauthenticated and forbidden.
+// Package auth says who a token belongs to and what it allows. A token is an entry of the tokens file, or is signed
+// with the cluster's secret. Refusals are *engine.Error of the kinds unauthenticated and forbidden.
 package auth
 
 import (
@@ -48,7 +48,8 @@ type Principal struct {
 	Expires time.Duration `json:"expires,omitempty"`
 	// Until is the same time on the wall clock, in Unix milliseconds.
 	Until int64 `json:"until,omitempty"`
-	// Issuer is the user of the tokens file who made this token. For a token made with a signed one, it is who made the first of the chain.
+	// Issuer is the user of the tokens file who made this token. For a token made with a signed one, it is who made the
+	// first of the chain.
 	Issuer string `json:"issuer,omitempty"`
 	// Realm is the user with a token for some semaphores who chose Name. See engine.Holder.
 	Realm string `json:"realm,omitempty"`
@@ -62,7 +63,8 @@ type Principal struct {
 var (
 	// Everyone is the principal of all requests where there are no tokens.
 	Everyone = &Principal{Name: "anonymous", Scopes: everyScope, PriorityMax: PriorityMax}
-	// Nobody is the principal of requests without a token where tokens are needed. With a lease string it can renew and release.
+	// Nobody is the principal of requests without a token where tokens are needed. With a lease string it can renew and
+	// release.
 	Nobody = &Principal{Name: "anonymous"}
 )
 
@@ -135,7 +137,8 @@ func (p *Principal) covers(other *Principal) error {
 	return p.MayUseAll(other.Semaphores)
 }
 
-// lineSeparators are allowed in a principal's name, because a tokens file that an earlier release accepted must still load.
+// lineSeparators are allowed in a principal's name, because a tokens file that an earlier release accepted must still
+// load.
 var lineSeparators = strings.NewReplacer("\u2028", " ", "\u2029", " ")
 
 // Check says what is wrong with a principal in a file or a request.

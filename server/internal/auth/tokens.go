@@ -25,8 +25,8 @@ const (
 	TokensFileMax = 4 << 20 // bytes
 )
 
-// Replace replaces the tokens. Connections and waiting requests of tokens that have disappeared end. If it returns an error, nothing
-// has changed.
+// Replace replaces the tokens. Connections and waiting requests of tokens that have disappeared end. If it returns an
+// error, nothing has changed.
 func (t *Tokens) Replace(text []byte) error {
 	byHash, err := readPrincipals(text)
 	if err != nil {

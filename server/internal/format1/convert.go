@@ -16,8 +16,8 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Both formats are frozen, so this file spells them out and shares no record type with the engine. A struct is read from
-// format 1 by its json names, and written to format 2 by its cbor names.
+// Both formats are frozen, so this file spells them out and shares no record type with the engine. A struct is read
+// from format 1 by its json names, and written to format 2 by its cbor names.
 
 type semaphoreRecord struct {
 	Definition definition `json:"definition" cbor:"d"`
@@ -159,8 +159,8 @@ func (c *converter) addLeases() error {
 		if !defined {
 			continue // deleting a semaphore has ended its leases
 		}
-		// Format 1 counted fences per semaphore, and now a fence identifies a lease. Raising that of a live lease keeps the
-		// order on its slots.
+		// Format 1 counted fences per semaphore, and now a fence identifies a lease. Raising that of a live lease keeps
+		// the order on its slots.
 		if fences[l.fence] {
 			c.from.fence++
 			l.fence = c.from.fence
@@ -192,8 +192,8 @@ func (c *converter) addLeases() error {
 	return nil
 }
 
-// assignSlots gives each slot to the first lease that has it. Two have the same only if nodes lost data, and then either
-// may be the real one, so the second keeps its weight on other slots.
+// assignSlots gives each slot to the first lease that has it. Two have the same only if nodes lost data, and then
+// either may be the real one, so the second keeps its weight on other slots.
 func (c *converter) assignSlots(leases []lease) {
 	weights := make([]int, len(leases))
 	for i, l := range leases {

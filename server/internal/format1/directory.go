@@ -38,8 +38,8 @@ func InDirectory(dir string) bool {
 	return err == nil || lastJournal(dir) > 0
 }
 
-// ReadDirectory converts an embedded store. It fails with [ErrInUse], or if definitions or policies are damaged. If only
-// the journal cannot be trusted, the state pauses grants for the longest TTL, as the old release would have.
+// ReadDirectory converts an embedded store. It fails with [ErrInUse], or if definitions or policies are damaged. If
+// only the journal cannot be trusted, the state pauses grants for the longest TTL, as the old release would have.
 func ReadDirectory(dir string) (*State, error) {
 	id, now := bootClock()
 	return readDirectory(dir, id, now)

@@ -1,9 +1,9 @@
 // Package format1 reads what release 0.1 stored, in a directory or on Redis, and converts it to format 2, which
 // every later release opens. It never writes.
 //
-// That release had no leader. Each node kept registers (definitions, the cluster secret, the policy index), in which the
-// highest ballot wins, and leases, which are held if a majority of the nodes has them. [ReadDirectory] and [ReadRedis]
-// take a snapshot of each node, merge combines the snapshots, and convert encodes the result.
+// That release had no leader. Each node kept registers (definitions, the cluster secret, the policy index), in which
+// the highest ballot wins, and leases, which are held if a majority of the nodes has them. [ReadDirectory] and
+// [ReadRedis] take a snapshot of each node, merge combines the snapshots, and convert encodes the result.
 package format1
 
 import (

@@ -75,8 +75,8 @@ func (s *snapshot) readJournal(dir, bootID string, now time.Duration) error {
 	return nil
 }
 
-// replayJournal returns the boot under which the journal was written, and its live entries. The last file may continue the
-// one before it, until it says that it has taken over all entries.
+// replayJournal returns the boot under which the journal was written, and its live entries. The last file may continue
+// the one before it, until it says that it has taken over all entries.
 func replayJournal(dir string) (bootID string, entries map[uint64][]byte, err error) {
 	number := lastJournal(dir)
 	last, err := readFrames(dir, number)
@@ -133,8 +133,8 @@ type journal struct {
 	continued bool
 }
 
-// readFrames reads one file. A frame is its length, a CRC, its content, a CRC and 0xFF; each CRC continues the one before.
-// An unfinished frame that only zeros follow was never acknowledged, and ends the file.
+// readFrames reads one file. A frame is its length, a CRC, its content, a CRC and 0xFF; each CRC continues the one
+// before. An unfinished frame that only zeros follow was never acknowledged, and ends the file.
 func readFrames(dir string, number int) (journal, error) {
 	name := fmt.Sprintf(journalFile, number)
 	content, err := os.ReadFile(filepath.Join(dir, name))

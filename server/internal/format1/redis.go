@@ -37,9 +37,9 @@ func OnRedis(ctx context.Context, node *redis.Client, prefix string) (bool, erro
 	return used == "1", err
 }
 
-// ReadRedis converts a cluster, all of whose nodes must answer. durable says that a restart of Redis loses no write. If a
-// majority may have lost writes, the state pauses grants for the longest TTL, as the old release would have. The error
-// wraps [ErrInUse] if an old server is seen to be connected.
+// ReadRedis converts a cluster, all of whose nodes must answer. durable says that a restart of Redis loses no write. If
+// a majority may have lost writes, the state pauses grants for the longest TTL, as the old release would have. The
+// error wraps [ErrInUse] if an old server is seen to be connected.
 func ReadRedis(ctx context.Context, nodes []*redis.Client, prefix string, durable bool) (*State, error) {
 	var snapshots []*snapshot
 	cluster := ""

@@ -19,8 +19,9 @@ func Emptied(name string, template bool) string {
 	return "a loss of data has emptied the quotas of " + name + " until their next window; permitd " + refill + " fills them"
 }
 
-// Forgotten returns the warnings for a change of a semaphore or template that drops what was spent of its budgets. before and after
-// are as for Definition, and after is nil for a removal. balances are those of the common budgets before; nil if they are unknown.
+// Forgotten returns the warnings for a change of a semaphore or template that drops what was spent of its budgets.
+// before and after are as for Definition, and after is nil for a removal. balances are those of the common budgets
+// before; nil if they are unknown.
 func Forgotten(name string, before, after any, balances map[string]int64) (warnings []string) {
 	old, next := read(before), read(after)
 	compare := func(owner string, had, has budgets, balances map[string]int64, why string) {

@@ -1,4 +1,5 @@
-// Package lint warns of settings that are valid, but probably not what their author meant. The API and the command line share it.
+// Package lint warns of settings that are valid, but probably not what their author meant. The API and the command line
+// share it.
 package lint
 
 import (
@@ -105,11 +106,12 @@ func Definition(name string, template bool, value any) (all []Warning) {
 	return all
 }
 
-// isPureRate reports whether a definition has only budgets. It then has the largest limit without anybody asking for it.
+// isPureRate reports whether a definition has only budgets. It then has the largest limit without anybody asking for
+// it.
 func (d *definition) isPureRate() bool { return d.Limit == semaphore.LimitMax && len(d.costs()) > 0 }
 
-// LimitAdded returns a warning if a pure rate gets a limit and keeps its budgets, since the number was probably meant as the new rate.
-// before and after are as for Definition.
+// LimitAdded returns a warning if a pure rate gets a limit and keeps its budgets, since the number was probably meant
+// as the new rate. before and after are as for Definition.
 func LimitAdded(name string, before, after any) []string {
 	old, next := read(before), read(after)
 	sameBudgets := maps.Equal(old.Budgets, next.Budgets) && maps.EqualFunc(old.ShareBudgets, next.ShareBudgets, maps.Equal)

@@ -13,8 +13,8 @@ func Detached(name, pattern string) string {
 	return fmt.Sprintf("once declared, %s no longer follows the template %s; permitd delete returns it", name, pattern)
 }
 
-// Dropped returns the warning for a name that is declared without settings that its template has, if there are any. The definitions
-// are as for Definition.
+// Dropped returns the warning for a name that is declared without settings that its template has, if there are any. The
+// definitions are as for Definition.
 func Dropped(name string, defaults, template, declared any) []string {
 	dropped := diff.Dropped(defaults, template, declared)
 	if dropped == nil {

@@ -13,7 +13,8 @@ import (
 // CallerLimitsSearched is how many semaphores are searched for the examples of CallerLimitsLifted.
 const CallerLimitsSearched = 1000
 
-// Enforced is the warning for a semaphore or a template that only observed, and is replaced by a definition that does not say so.
+// Enforced is the warning for a semaphore or a template that only observed, and is replaced by a definition that does
+// not say so.
 func Enforced(name string) string {
 	return name + " only observed, and is enforced from now on: the new definition lacks observe_only"
 }
@@ -35,8 +36,9 @@ func LeftObserving(pattern string, names []string, mayRead bool) (warnings []str
 	return warnings
 }
 
-// Lifted returns a warning that names the limits which are no longer enforced, if a definition that only observes replaces one that
-// does not. before and after are as for Definition, and before is the zero definition for a name that is new.
+// Lifted returns a warning that names the limits which are no longer enforced, if a definition that only observes
+// replaces one that does not. before and after are as for Definition, and before is the zero definition for a name that
+// is new.
 func Lifted(name string, before, after any) []string {
 	old := read(before)
 	if old.Limit == 0 || old.ObserveOnly || !read(after).ObserveOnly {
@@ -59,8 +61,9 @@ func Lifted(name string, before, after any) []string {
 	return []string{name + " was enforced, and only observes from now on; no longer enforced: " + strings.Join(limits, ", ")}
 }
 
-// CallerLimitsLifted is the warning for a new template that only observes, and has names that no other template had. limits has the
-// limits of those names that callers have created and that still exist. A nightly job's lock is long gone, so it may be empty.
+// CallerLimitsLifted is the warning for a new template that only observes, and has names that no other template had.
+// limits has the limits of those names that callers have created and that still exist. A nightly job's lock is long
+// gone, so it may be empty.
 func CallerLimitsLifted(pattern string, limits map[string]int) string {
 	const examplesMax = 5
 	text := "the new template " + pattern + " only observes; no longer enforced: any limit that callers pass for its names, as with --limit"

@@ -27,7 +27,8 @@ var (
 	choicesFields = []string{".n", ".generationConfig.candidateCount", ".generation_config.candidate_count"}
 	tokenArrays   = []string{".input[]", ".input[][]", ".prompt[]", ".prompt[][]"}
 
-	// notText are the keys of images, files and markup. A value with a space is text all the same, as in Anthropic's documents.
+	// notText are the keys of images, files and markup. A value with a space is text all the same, as in Anthropic's
+	// documents.
 	notText = []string{
 		"data", "images[]", "image_url", "url", "file_data", "result", "encrypted_content", "signature", "thoughtSignature",
 		"role", "type", "model", "media_type", "mimeType", "mime_type", "encoding_format",
@@ -36,7 +37,8 @@ var (
 	modelInPath  = regexp.MustCompile(`/models/([^/]+):[A-Za-z]+$`) // Gemini, and Claude on Vertex
 	countingPath = regexp.MustCompile(`(/messages/count_tokens|/responses/input_tokens|/models/[^/]+:countTokens|` + vertexCounting + `)$`)
 
-	deploymentInPath = regexp.MustCompile(`(?i)(?:^|/openai)/deployments/([^/]+)/`) // Azure; the upstream's URL may end in /openai
+	// Azure; the upstream's URL may end in /openai
+	deploymentInPath = regexp.MustCompile(`(?i)(?:^|/openai)/deployments/([^/]+)/`)
 )
 
 // ErrTwoModels means that the upstream might use another model than the one whose limit applies.
@@ -69,8 +71,8 @@ func Free(method string) bool {
 	return method == http.MethodGet || method == http.MethodHead || method == http.MethodOptions || method == http.MethodDelete
 }
 
-// OnlyCounts reports whether requests for a path, as it was sent, count the tokens of a prompt, and do not run it. Some servers
-// ignore what follows a semicolon.
+// OnlyCounts reports whether requests for a path, as it was sent, count the tokens of a prompt, and do not run it. Some
+// servers ignore what follows a semicolon.
 func OnlyCounts(sent string) bool {
 	return !strings.Contains(sent, ";") && countingPath.MatchString(path.Clean(sent))
 }
@@ -86,8 +88,8 @@ func Deployment(path string) string {
 	return ""
 }
 
-// ReadCall reads the body of a request for a cleaned path until its JSON document ends, or it proves to be none. An error is that
-// of body, or ErrTwoModels; the call then still has its Body.
+// ReadCall reads the body of a request for a cleaned path until its JSON document ends, or it proves to be none. An
+// error is that of body, or ErrTwoModels; the call then still has its Body.
 func ReadCall(path string, body io.Reader) (*Call, error) {
 	c := &Call{}
 	var s scanner
@@ -149,8 +151,8 @@ func (c *Call) visit(v value) {
 	}
 }
 
-// AskForUsage sets stream_options.include_usage in the Body of a stream that lacks it, and reports whether it did. The other
-// fields keep their bytes. Call it at most once.
+// AskForUsage sets stream_options.include_usage in the Body of a stream that lacks it, and reports whether it did. The
+// other fields keep their bytes. Call it at most once.
 func (c *Call) AskForUsage() bool {
 	if !c.stream || c.end == 0 {
 		return false

@@ -9,13 +9,15 @@ import (
 )
 
 var (
-	// delayInText matches "try again in 1m2.5s" of OpenAI, "retry in 20s" of Gemini, and "retry after 6 seconds" of Azure.
+	// delayInText matches "try again in 1m2.5s" of OpenAI, "retry in 20s" of Gemini, and "retry after 6 seconds" of
+	// Azure.
 	delayInText = regexp.MustCompile(`(?:[Rr]etry|[Tt]ry again) (?:in|after) ((?:[0-9.]+ ?(?:ms|[hms]))+)(?:econds?|inutes?|ours?)?\b`)
 
 	rateLimitCodes = []string{"rate_limit_exceeded", "rate_limit_error", "too_many_requests", "RESOURCE_EXHAUSTED", "429"}
 )
 
-// errorText is what one JSON document says in the fields in which providers describe an error. No model writes into these fields.
+// errorText is what one JSON document says in the fields in which providers describe an error. No model writes into
+// these fields.
 type errorText struct {
 	delay       time.Duration // The message asks for it.
 	rateLimited bool          // The code is one of rateLimitCodes.
@@ -32,7 +34,8 @@ func (e *errorText) visit(v value) {
 	}
 }
 
-// DelayInError returns the delay that the message in the body of an error response asks for, or 0. The body may be an event of a stream.
+// DelayInError returns the delay that the message in the body of an error response asks for, or 0. The body may be an
+// event of a stream.
 func DelayInError(body []byte) time.Duration {
 	var found errorText
 	s := scanner{visit: found.visit}

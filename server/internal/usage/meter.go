@@ -49,8 +49,9 @@ type Meter struct {
 	hidden bool
 }
 
-// NewMeter returns the meter of a response whose headers are about to be sent. outEncoding is the Content-Encoding that out
-// applies by itself, if any. With hideUsage it drops the event that Call.AskForUsage causes, and passes each other event on when it is whole.
+// NewMeter returns the meter of a response whose headers are about to be sent. outEncoding is the Content-Encoding that
+// out applies by itself, if any. With hideUsage it drops the event that Call.AskForUsage causes, and passes each other
+// event on when it is whole.
 func NewMeter(out io.Writer, h http.Header, outEncoding string, sources []Source, hideUsage bool) *Meter {
 	m := &Meter{out: out, sources: sources, used: map[string]int64{}, pending: map[string]int64{}}
 	m.reply = reply{counts: map[string]int64{}, sums: map[string]int64{}}
@@ -175,21 +176,23 @@ func (m *Meter) Failed() bool { return m.reply.failed }
 
 // Delay returns how long an error in the reply of a model asks callers to wait because of a rate limit, or 0.
 func (m *Meter) Delay() time.Duration {
-	if m.framing == framingLines { // No provider refuses a call in NDJSON, and the rows of an export may be anybody's errors.
+	// No provider refuses a call in NDJSON, and the rows of an export may be anybody's errors.
+	if m.framing == framingLines {
 		return 0
 	}
 	return m.reply.delay
 }
 
-// Seen returns the least that a reply without complete usage has cost: what it has reported, and at least an estimate of its text.
+// Seen returns the least that a reply without complete usage has cost: what it has reported, and at least an estimate
+// of its text.
 func (m *Meter) Seen() Tokens {
 	seen, _ := m.reply.tokens()
 	seen.Output = max(seen.Output, tokensIn(m.reply.written))
 	return seen
 }
 
-// Finish passes on what is held back, and returns the amounts found, by budget. h has the response's headers and trailers. The tokens
-// of a reply that was cut short are unknown.
+// Finish passes on what is held back, and returns the amounts found, by budget. h has the response's headers and
+// trailers. The tokens of a reply that was cut short are unknown.
 func (m *Meter) Finish(h http.Header, cut bool) map[string]int64 {
 	if len(m.held) > 0 {
 		_, _ = m.out.Write(m.held) // an event without its end; a caller that has left misses nothing

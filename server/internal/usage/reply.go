@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// replyFormats has the fields that add up to the tokens of a reply. A field in the entries of a list counts with its sum.
+// replyFormats has the fields that add up to the tokens of a reply. A field in the entries of a list counts with its
+// sum.
 var replyFormats = []struct{ input, output []string }{
 	{ // OpenAI: chat, completions and embeddings
 		[]string{".usage.prompt_tokens"},
@@ -50,8 +51,8 @@ var replyFormats = []struct{ input, output []string }{
 // totalField is all that some imitations of OpenAI's API report, or the only place where they count reasoning.
 const totalField = ".usage.total_tokens"
 
-// Anthropic's totals leave out side iterations, which are the entries of a list that summarise a conversation or ask an advisor model.
-// Their sums are kept under two names that are no paths.
+// Anthropic's totals leave out side iterations, which are the entries of a list that summarise a conversation or ask an
+// advisor model. Their sums are kept under two names that are no paths.
 const (
 	iterationsField       = ".usage.iterations"
 	sideInput, sideOutput = "side input", "side output"
@@ -68,7 +69,8 @@ var textFields = map[string]bool{
 }
 
 var (
-	envelopes   = []string{".response", ".message", ".interaction", "[]"} // around the fields, in streams of OpenAI, Anthropic and Gemini
+	// around the fields, in streams of OpenAI, Anthropic and Gemini
+	envelopes   = []string{".response", ".message", ".interaction", "[]"}
 	finalEvents = []string{"response.completed", "response.incomplete", "message_stop", "interaction.completed", "interaction.cancelled"}
 	errorEvents = []string{"error", "response.failed"}
 	countFields = func() []string {
@@ -151,11 +153,13 @@ func (r *reply) visit(v value) {
 
 // endEvent takes in what a complete event or a whole reply has said.
 func (r *reply) endEvent() {
-	if r.hasError && r.errorText.rateLimited { // Other errors may quote the request, with which a caller could stop all others.
+	// Other errors may quote the request, with which a caller could stop all others.
+	if r.hasError && r.errorText.rateLimited {
 		r.delay = max(r.delay, r.errorText.delay)
 	}
 	r.errorText = errorText{}
-	r.failed = r.hasError || (r.failed && r.final) // A stream has not failed if any event other than its final one follows the error.
+	// A stream has not failed if any event other than its final one follows the error.
+	r.failed = r.hasError || (r.failed && r.final)
 	r.hasError = false
 	for field, sum := range r.sums { // A later event lists all entries again.
 		r.counts[field] = max(r.counts[field], sum)
@@ -185,8 +189,8 @@ func (r *reply) visitIterations(field, text string) {
 	}
 }
 
-// tokens takes the format with the highest sum: gateways report the same tokens in several. They are not complete if they are all zero,
-// or if the reply has failed after some output.
+// tokens takes the format with the highest sum: gateways report the same tokens in several. They are not complete if
+// they are all zero, or if the reply has failed after some output.
 func (r *reply) tokens() (most Tokens, complete bool) {
 	sum := func(fields []string) (n int64) {
 		for _, field := range fields {

@@ -22,8 +22,8 @@ type value struct {
 	quoted bool
 }
 
-// scanner reports the values of JSON objects and arrays that arrive in pieces, in constant memory. It does not validate, and stops
-// at a document that is neither.
+// scanner reports the values of JSON objects and arrays that arrive in pieces, in constant memory. It does not
+// validate, and stops at a document that is neither.
 type scanner struct {
 	visit   func(value)
 	stopped bool

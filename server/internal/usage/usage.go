@@ -1,4 +1,5 @@
-// Package usage finds what HTTP requests cost: an estimate in the request to a model API, and the real amount in a response.
+// Package usage finds what HTTP requests cost: an estimate in the request to a model API, and the real amount in a
+// response.
 package usage
 
 import (
