@@ -25,9 +25,10 @@ import (
 const (
 	abiVersion = 1
 
-	hostModule  = "permitd_v1"
-	wasiModule  = "wasi_snapshot_preview1"
-	abortModule = "env" // AssemblyScript
+	hostModule = "permitd_v1"
+	wasiModule = "wasi_snapshot_preview1"
+	// abortModule is where AssemblyScript looks for abort and its console.
+	abortModule = "env"
 
 	exportMemory     = "memory"
 	exportMark       = "permitd_abi_v1"
@@ -39,37 +40,48 @@ const (
 	answerDeny = -1
 )
 
-// Limits of what goes in and out of a module.
+// Limits of what goes in and out of a module. Lengths are in bytes.
 const (
-	attributesMax      = 64
-	attributeKeyMax    = 128      // bytes
-	attributeValueMax  = 1 << 10  // bytes
-	attributesBytesMax = 16 << 10 // of all keys and values
-	reasonMax          = 256      // bytes
-	logLineMax         = 512      // bytes
-	logLinesMax        = 8        // of a call
-	detailMax          = 256      // bytes of a fault's text
-	reserved           = "permitd."
+	attributesMax     = 64
+	attributeKeyMax   = 128
+	attributeValueMax = 1 << 10
+	// attributesBytesMax limits all keys and values together.
+	attributesBytesMax = 16 << 10
+	reasonMax          = 256
+	logLineMax         = 512
+	// logLinesMax is how many lines one call may log.
+	logLinesMax = 8
+	// detailMax limits the text of a fault.
+	detailMax = 256
+	reserved  = "permitd."
 )
 
 // request is what a policy is told about a request for permits.
 type request struct {
-	semaphore, client, holder, id string // The policy reads these as the attributes permitd.semaphore and so on.
+	// semaphore, client, holder and id reach the policy as the attributes permitd.semaphore and so on.
+	semaphore, client, holder, id string
 
 	requested, limit, available, waiting int64
 
 	attributes map[string]string
-	cost       map[string]int64 // The key is the name of a budget.
-	ttlMax     time.Duration    // This is the longest TTL that set_ttl_ms accepts. Default: one hour.
-	now        time.Time        // This is what now_ms returns. Default: the time of the call.
+	// cost is keyed by the name of a budget.
+	cost map[string]int64
+	// ttlMax is the longest TTL that set_ttl_ms accepts. Default: one hour.
+	ttlMax time.Duration
+	// now is what now_ms returns. Default: the time of the call.
+	now time.Time
 
-	// The policy is not told these.
-	wants       []engine.Want // These are the permits that the request wants of all its semaphores.
-	priority    int           // The request has this priority unless the policy sets one.
-	ttl         time.Duration // The request has this TTL unless the policy sets one.
+	// The policy is not told the following fields.
+
+	// wants are the permits that the request wants of all its semaphores.
+	wants []engine.Want
+	// priority and ttl apply to the request unless the policy sets its own.
+	priority    int
+	ttl         time.Duration
 	observeOnly bool
 	definedBy   definer
-	shadowed    *shadowed // This is set only until a shadow has answered.
+	// shadowed is set only until a shadow has answered.
+	shadowed *shadowed
 }
 
 // CheckAttributes checks the limits of a client's attributes: 64 of them, keys of 128 bytes, values of 1 KiB, 16 KiB in
@@ -100,16 +112,18 @@ func CheckAttributes(attributes map[string]string) error {
 }
 
 func invalid(field, format string, args ...any) error {
-	return &engine.Error{Kind: semaphore.ErrInvalid.Kind, Field: field, Detail: field + ": " + fmt.Sprintf(format, args...)}
+	detail := field + ": " + fmt.Sprintf(format, args...)
+	return &engine.Error{Kind: semaphore.ErrInvalid.Kind, Field: field, Detail: detail}
 }
 
 // phase is what a module is doing when it calls an import.
 type phase uint8
 
 const (
-	starting    phase = iota // the start function or _initialize
-	configuring              // configure
-	evaluating               // evaluate
+	// starting covers the start function and _initialize.
+	starting phase = iota
+	configuring
+	evaluating
 )
 
 var phaseNames = [...]string{"the start", "configure", "evaluate"}
@@ -121,10 +135,13 @@ type call struct {
 	phase   phase
 	request *request
 	config  string
-	now     int64    // This is in milliseconds since 1970.
-	keys    []string // The sorted keys of all attributes are listed only when the module asks for them.
-	said    said
-	fault   *Fault // This says why a host function ended the call.
+	// now is in Unix milliseconds.
+	now int64
+	// keys are the sorted keys of all attributes. They are listed only when the module asks for them.
+	keys []string
+	said said
+	// fault says why a host function ended the call.
+	fault *Fault
 
 	stdout, stderr stream
 }
@@ -137,8 +154,10 @@ type said struct {
 	cost     map[string]int64
 	logs     []LogLine
 
-	crash       string // This is the text of a panic.
-	outOfMemory bool   // This is true if the memory could not grow.
+	// crash is the text of a panic.
+	crash string
+	// outOfMemory is true if the memory could not grow.
+	outOfMemory bool
 }
 
 type callKey struct{}
@@ -169,8 +188,13 @@ func (c *call) begin(r *request, now time.Time) {
 // answer combines what evaluate returned with what the module set.
 func (c *call) answer(n int64) Answer {
 	a := Answer{
-		Decision: Allowed, Weight: n, Reason: c.said.reason, Priority: c.said.priority, TTLMS: c.said.ttl.Milliseconds(), Logs: c.said.logs,
-		Cost: c.said.cost,
+		Decision: Allowed,
+		Weight:   n,
+		Reason:   c.said.reason,
+		Priority: c.said.priority,
+		TTLMS:    c.said.ttl.Milliseconds(),
+		Logs:     c.said.logs,
+		Cost:     c.said.cost,
 	}
 	switch n {
 	case answerNone:
@@ -198,7 +222,8 @@ type hostFunction struct {
 	name string
 	of   wasm.FuncType
 	call func(*call, api.Memory, []uint64)
-	from phase // This is the earliest phase in which it may be called.
+	// from is the earliest phase in which the function may be called.
+	from phase
 }
 
 var hostFunctions = []hostFunction{
@@ -369,7 +394,8 @@ func serve(ctx context.Context, r wazero.Runtime, m *wasm.Module) error {
 func serveFunctions(ctx context.Context, r wazero.Runtime, module string, functions []hostFunction) error {
 	builder := r.NewHostModuleBuilder(module)
 	for _, f := range functions {
-		builder.NewFunctionBuilder().WithGoModuleFunction(f.checked(), []api.ValueType(f.of.Params), []api.ValueType(f.of.Results)).Export(f.name)
+		params, results := []api.ValueType(f.of.Params), []api.ValueType(f.of.Results)
+		builder.NewFunctionBuilder().WithGoModuleFunction(f.checked(), params, results).Export(f.name)
 	}
 	_, err := builder.Instantiate(ctx)
 	return err
@@ -408,11 +434,14 @@ func serveWASI(ctx context.Context, r wazero.Runtime) error {
 	listen := func(d api.FunctionDefinition) experimental.FunctionListener {
 		name := d.ExportNames()[0]
 		length, hasLength := wasiLengths[name]
-		return experimental.FunctionListenerFunc(func(ctx context.Context, _ api.Module, _ api.FunctionDefinition, params []uint64, _ experimental.StackIterator) {
+		return experimental.FunctionListenerFunc(func(
+			ctx context.Context, _ api.Module, _ api.FunctionDefinition, params []uint64, _ experimental.StackIterator,
+		) {
 			c := callOf(ctx)
 			c.checkTime()
 			if hasLength && uint32(params[length]) > wasiLengthMax {
-				c.end(FaultBadCall, fmt.Sprintf("%s with a length of %d; at most %d", name, uint32(params[length]), wasiLengthMax))
+				detail := fmt.Sprintf("%s with a length of %d; at most %d", name, uint32(params[length]), wasiLengthMax)
+				c.end(FaultBadCall, detail)
 			}
 		})
 	}

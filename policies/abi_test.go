@@ -33,7 +33,7 @@ func TestPointersAndLengthsOutsideOfMemoryAreFaults(t *testing.T) {
 				return Cat(args, callAndDrop(m, function))
 			}))
 			if a := ask(h, engine.Binding{Name: "p"}, askTrap); kind(a) != FaultBadPointer {
-				t.Errorf("%s (%d, %d): %v", name, c[0], c[1], a)
+				t.Errorf("%s (%d, %d): got %v, want the fault bad_pointer", name, c[0], c[1], a)
 			}
 		}
 	}
@@ -125,7 +125,8 @@ func TestPriorityAndTTLAreClamped(t *testing.T) {
 		}))
 		a, _ := h.askPolicy(&engine.Binding{Name: "p", Timeout: patient}, &request{requested: 1, limit: 1, ttlMax: time.Minute}, false)
 		if a.Priority == nil || *a.Priority != c.wantPriority || a.TTLMS != c.wantTTL.Milliseconds() {
-			t.Errorf("%d, %d: %v", c.priority, c.ttl, a)
+			t.Errorf("set the priority %d and a TTL of %d ms: got %v, want %d and %v",
+				c.priority, c.ttl, a, c.wantPriority, c.wantTTL)
 		}
 	}
 }
@@ -144,14 +145,14 @@ func TestReasonAndLogAreBounded(t *testing.T) {
 	}))
 	a := ask(h, engine.Binding{Name: "p"}, 1)
 	if a.Decision != Denied || len(a.Reason) > reasonMax || len(a.Reason) < reasonMax-4 || !clean(a.Reason) {
-		t.Errorf("reason %q", a.Reason)
+		t.Errorf("got %q, want a denial with a printable reason of %d to %d bytes", a, reasonMax-4, reasonMax)
 	}
 	if len(a.Logs) != logLinesMax {
-		t.Errorf("%d lines", len(a.Logs))
+		t.Errorf("got %d log lines, want %d", len(a.Logs), logLinesMax)
 	}
 	for level, line := range a.Logs {
 		if line.Level != int32(level) || len(line.Text) > logLineMax || !clean(line.Text) {
-			t.Errorf("%+v", line)
+			t.Errorf("got the log line %+v, want the level %d and at most %d printable bytes", line, level, logLineMax)
 		}
 	}
 }
@@ -186,7 +187,7 @@ func FuzzPrintable(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte, limit int) {
 		limit &= 0xfff
 		if got := printable(text, limit); len(got) > limit || !clean(got) {
-			t.Errorf("%q", got)
+			t.Errorf("got %q, want at most %d printable bytes", got, limit)
 		}
 	})
 }
@@ -197,11 +198,11 @@ func TestNowIsFixedForACall(t *testing.T) {
 	put(t, h, "p", policyOf(func(m *Builder) [][]byte { return [][]byte{Call(imported(m, hostModule, "now_ms"))} }))
 	at := time.UnixMilli(1_764_517_261_123)
 	if a, _ := h.askPolicy(&engine.Binding{Name: "p", Timeout: patient}, &request{now: at}, false); a.Weight != at.UnixMilli() {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the request's time %d as the weight", a, at.UnixMilli())
 	}
 	before := time.Now().UnixMilli()
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight < before || a.Weight > time.Now().UnixMilli() {
-		t.Errorf("%v is not now", a)
+		t.Errorf("got %v, want a time between %d and now as the weight", a, before)
 	}
 }
 
@@ -217,11 +218,11 @@ func TestAFaultDropsWhatTheModuleSet(t *testing.T) {
 	}))
 	q := &request{requested: askTrap, ttlMax: time.Hour}
 	if a, _ := h.askPolicy(&engine.Binding{Name: "p", Timeout: patient}, q, false); a.Reason != "" || a.Priority != nil || a.TTLMS != 0 || kind(a) != FaultTrap {
-		t.Errorf("%+v", a)
+		t.Errorf("got %#v, want a trap without a reason, priority or TTL", a)
 	}
 	q.requested = 1
 	if a, _ := h.askPolicy(&engine.Binding{Name: "p", Timeout: patient}, q, false); a.String() != "allow 1 priority 9 ttl 1s: because" {
-		t.Errorf("without a fault: %v", a)
+		t.Errorf(`without a fault: got %q, want "allow 1 priority 9 ttl 1s: because"`, a)
 	}
 }
 
@@ -241,7 +242,8 @@ func TestImportsOutOfTurnAreFaults(t *testing.T) {
 			refusal, refused := errors.AsType[*Refusal](err)
 			legal := when == exportConfigure && f.from == configuring
 			if refused == legal || refused && (refusal.Stage != StageInstantiate || !strings.Contains(refusal.Got, "bad_call: "+f.name)) {
-				t.Errorf("%s in %s: %v", f.name, when, err)
+				t.Errorf("%s in %s: got %v, want a refusal for bad_call at the stage instantiate: %v",
+					f.name, when, err, !legal)
 			}
 		}
 	}
@@ -254,19 +256,19 @@ func TestConfigureSeesTheConfigurationAndMayRefuseIt(t *testing.T) {
 		return Cat(Const32(0), Const32(64), Call(imported(m, hostModule, "config_get")), Const32(4), []byte{0x47}) // i32.ne
 	}))
 	if fmt.Sprint(p.Versions[0].Warnings) != "["+WarningConfiguration+"]" {
-		t.Errorf("warnings %v", p.Versions[0].Warnings)
+		t.Errorf("got the warnings %v, want only %s", p.Versions[0].Warnings, WarningConfiguration)
 	}
 	if a := ask(h, engine.Binding{Name: "p", Config: "1234"}, 1); a.Weight != 1 {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the weight 1", a)
 	}
 	if a := ask(h, engine.Binding{Name: "p", Config: "x"}, 1); kind(a) != FaultBadResult {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the fault %s", a, FaultBadResult)
 	}
 	if err := h.CheckBinding(t.Context(), engine.Binding{Name: "p", Config: "1234"}); err != nil {
 		t.Error(err)
 	}
 	if err, _ := errors.AsType[*engine.Error](h.CheckBinding(t.Context(), engine.Binding{Name: "p", Config: "x"})); err == nil || err.Field != "config" {
-		t.Errorf("a configuration that the module refuses: %v", err)
+		t.Errorf("a configuration that the module refuses: got %v, want an error in the field config", err)
 	}
 }
 
@@ -278,7 +280,7 @@ func TestAbortTellsItsMessage(t *testing.T) {
 		return Cat(Const32(4), Const32(0), Const32(0), Const32(0), Call(imported(m, abortModule, "abort")))
 	}))
 	if a := ask(h, engine.Binding{Name: "p"}, askTrap); a.String() != "trap: abort: oh  " {
-		t.Errorf("%q", a)
+		t.Errorf(`got %q, want "trap: abort: oh  "`, a)
 	}
 }
 
@@ -296,7 +298,7 @@ func TestAttributesAreHeldToLimits(t *testing.T) {
 		"a long key": {strings.Repeat("k", attributeKeyMax+1): ""}, "a long value": {"k": strings.Repeat("x", attributeValueMax+1)},
 	} {
 		if err, _ := errors.AsType[*engine.Error](CheckAttributes(wrong)); err == nil || err.Field != "attributes" || err.Kind != "invalid" {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want the kind invalid in the field attributes", name, err)
 		}
 	}
 	right := maps.Clone(many)

@@ -18,7 +18,7 @@ func BenchmarkEvaluate(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {
 					if a, _ := h.askPolicy(binding, q, false); a.Weight != 1 {
-						b.Fatal(a)
+						b.Fatalf("got %v, want the weight 1", a)
 					}
 				}
 			})
@@ -27,7 +27,7 @@ func BenchmarkEvaluate(b *testing.B) {
 			b.RunParallel(func(pb *testing.PB) {
 				for pb.Next() {
 					if a, _ := h.askPolicy(&engine.Binding{Name: "gold", Timeout: patient}, q, false); a.Weight != 1 {
-						b.Error(a)
+						b.Errorf("got %v, want the weight 1", a)
 					}
 				}
 			})
@@ -44,7 +44,7 @@ func BenchmarkEvaluateNumeric(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		if said, err := h.Weigh(a, semaphores); err != nil || said.Wants[0].Weight != 2 {
-			b.Fatal(said, err)
+			b.Fatalf("got %+v, %v; want the weight 2", said, err)
 		}
 	}
 }
@@ -96,7 +96,7 @@ func BenchmarkLead(b *testing.B) {
 			b.Fatal(err)
 		}
 		if a := ask(h, engine.Binding{Name: "gold"}, 1); a.Weight != 2 {
-			b.Fatal(a)
+			b.Fatalf("got %v, want the weight 2", a)
 		}
 		b.StopTimer()
 		if err := h.Close(); err != nil {
@@ -124,7 +124,7 @@ func BenchmarkWeighByTable(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		if said, err := h.Weigh(a, semaphores); err != nil || said.Wants[0].Weight != 2 {
-			b.Fatal(said, err)
+			b.Fatalf("got %+v, %v; want the weight 2", said, err)
 		}
 	}
 }

@@ -13,8 +13,9 @@ import (
 // use is a binding of a semaphore or a template.
 type use struct {
 	Use
-	config    string
-	changedAt time.Time // This is when the definition was last changed.
+	config string
+	// changedAt is when the definition was last changed.
+	changedAt time.Time
 }
 
 // definer is the semaphore or the template whose definition has a binding.
@@ -42,7 +43,8 @@ func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 	add := func(name string, d *engine.Definition, template bool, changedAt time.Time) {
 		for i, b := range []engine.Binding{d.Policy, d.Shadow} {
 			if b.Name != "" {
-				uses[b.Name] = append(uses[b.Name], use{Use{Semaphore: name, Version: b.Version, Shadow: i == 1, Template: template}, b.Config, changedAt})
+				bound := Use{Semaphore: name, Version: b.Version, Shadow: i == 1, Template: template}
+				uses[b.Name] = append(uses[b.Name], use{bound, b.Config, changedAt})
 			}
 		}
 	}
@@ -118,7 +120,8 @@ func checkBindingFields(b engine.Binding) error {
 	case len(b.Config) > semaphore.ConfigMax:
 		return invalid("config", "it has %d bytes; at most %d", len(b.Config), semaphore.ConfigMax)
 	case !slices.Contains([]string{"", OnFaultDeny, OnFaultAllow, OnFaultUnavailable}, b.OnFault):
-		return invalid("on_fault", "%.40q is not one of %s, %s, %s", b.OnFault, OnFaultDeny, OnFaultAllow, OnFaultUnavailable)
+		return invalid("on_fault", "%.40q is not one of %s, %s, %s",
+			b.OnFault, OnFaultDeny, OnFaultAllow, OnFaultUnavailable)
 	case !slices.Contains([]string{"", IsolationPooled, IsolationFresh}, b.Isolation):
 		return invalid("isolation", "%.40q is not %s or %s", b.Isolation, IsolationPooled, IsolationFresh)
 	}

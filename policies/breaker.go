@@ -8,13 +8,17 @@ import (
 
 // When a breaker opens, and for how long.
 const (
-	breakerTimeouts = 5 // in breakerWindow
+	// breakerTimeouts is how many timeouts within breakerWindow open a breaker.
+	breakerTimeouts = 5
 	breakerWindow   = 10 * time.Second
-	breakerOpenMin  = time.Second // doubles with each opening in a row
-	breakerOpenMax  = time.Minute
+	// breakerOpenMin is how long a breaker stays open at first. The time doubles with each opening in a row.
+	breakerOpenMin = time.Second
+	breakerOpenMax = time.Minute
 
-	suspectsMax = 10_000             // of a runner
-	suspectKept = 2 * breakerOpenMax // after its last fault
+	// suspectsMax is how many suspects a runner remembers.
+	suspectsMax = 10_000
+	// suspectKept is how long a suspect is remembered after its last fault.
+	suspectKept = 2 * breakerOpenMax
 )
 
 // caller is the unit that faults are blamed on: one user of one semaphore. Calls as a shadow count apart, so that they
@@ -27,10 +31,10 @@ type caller struct {
 // suspect is a caller whose requests have made the module fail lately.
 type suspect struct {
 	breaker
-	// It has an element for each call under way. Replacing crashed instances is slow, and must not take all of the
+	// slots has an element for each call under way. Replacing crashed instances is slow, and must not take all of the
 	// runner's slots.
 	slots chan struct{}
-	// It is guarded by suspects.mu.
+	// lastFault is guarded by suspects.mu.
 	lastFault time.Time
 }
 
@@ -85,13 +89,15 @@ func (s *suspects) anyOpen() bool {
 // breaker is a circuit breaker for calls that time out. While it is open, calls fail at once. Then one call is let
 // through, the probe: if that times out too, the breaker stays open for twice as long; if not, it closes.
 type breaker struct {
-	mu       sync.Mutex // It guards the fields that follow.
+	// mu guards the fields that follow.
+	mu       sync.Mutex
 	timeouts [breakerTimeouts]time.Time
-	next     int // This is the index of the oldest entry in timeouts.
-	open     time.Duration
-	until    time.Time
-	probing  bool
-	crash    time.Time // This is when the module last crashed.
+	// next is the index of the oldest entry in timeouts.
+	next      int
+	open      time.Duration
+	until     time.Time
+	probing   bool
+	lastCrash time.Time
 }
 
 // refuses reports whether allow would refuse a call.
@@ -120,7 +126,7 @@ func (b *breaker) allow(now time.Time) (allowed, probe bool) {
 func (b *breaker) crashed(now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.crash = now
+	b.lastCrash = now
 	b.close()
 }
 
@@ -139,7 +145,7 @@ func (b *breaker) ended(now time.Time, timedOut, probe bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
-	case now.Sub(b.crash) <= breakerWindow:
+	case now.Sub(b.lastCrash) <= breakerWindow:
 	case probe && timedOut:
 		b.probing = false
 		b.open = min(2*b.open, breakerOpenMax)

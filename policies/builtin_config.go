@@ -21,7 +21,8 @@ type BuiltinConfig struct {
 
 const (
 	configWarningsMax = 20
-	opensMax          = 32 // plain open lines; OPEN_MAX in guests/c/hours.c
+	// opensMax limits the plain open lines. It equals OPEN_MAX in guests/c/hours.c.
+	opensMax = 32
 )
 
 var sizeUnit = regexp.MustCompile(`(?i)^([kmgt]i?b?|b)$`)
@@ -58,7 +59,8 @@ func ReadBuiltinConfig(policy, config string, isBudget func(name string) bool) B
 			r.readRow(words, policy == "builtin:shares")
 		}
 		if r.opens > opensMax { // the module refuses this line and quotes it, before it gets to those added at the end
-			r.lines[r.at] = fmt.Sprintf("more than %d open lines (one that crosses midnight or the end of the week counts as up to four)", opensMax)
+			r.lines[r.at] = fmt.Sprintf(
+				"more than %d open lines (one that crosses midnight or the end of the week counts as up to four)", opensMax)
 			break
 		}
 		if !slices.Equal(words, written) {
@@ -76,16 +78,20 @@ func isComment(word string) bool { return word[0] == '#' }
 // configReader rewrites the words of a line in place. Further lines go to the end, so that errors keep their line
 // numbers.
 type configReader struct {
-	lines    []string
-	at       int            // This is the index of the current line.
-	opens    int            // It counts the plain open lines so far.
-	seen     map[string]int // It has the line number for each first word.
+	lines []string
+	// at is the index of the current line.
+	at int
+	// opens counts the plain open lines so far.
+	opens int
+	// seen has the line number for each first word.
+	seen     map[string]int
 	warnings []string
 }
 
 func (r *configReader) warn(format string, args ...any) {
 	if len(r.warnings) < configWarningsMax {
-		r.warnings = append(r.warnings, fmt.Sprintf("line %d (%.80s): ", r.at+1, strings.TrimSpace(r.lines[r.at]))+fmt.Sprintf(format, args...))
+		where := fmt.Sprintf("line %d (%.80s): ", r.at+1, strings.TrimSpace(r.lines[r.at]))
+		r.warnings = append(r.warnings, where+fmt.Sprintf(format, args...))
 	}
 }
 
@@ -146,7 +152,8 @@ func (r *configReader) readHours(words []string) {
 	sign := strings.TrimSuffix(words[1], digits)
 	if minutes, ok := minuteOf(digits); ok {
 		words[1] = sign + strconv.Itoa(minutes)
-	} else if n, _ := strconv.Atoi(digits); n > 0 && (n%15 != 0 || len(digits) == 4) { // no zone has that offset, or it is +0300
+	} else if n, _ := strconv.Atoi(digits); n > 0 && (n%15 != 0 || len(digits) == 4) {
+		// No time zone has that offset, or it is written like +0300.
 		r.warn("that is %d minutes; write hours as in: utc +02:00", n)
 	}
 }

@@ -32,13 +32,14 @@ func TestBuiltinPoliciesReadWhatPeopleWrite(t *testing.T) {
 		err := h.CheckBinding(t.Context(), engine.Binding{Name: b.Name, Config: b.Config})
 		a, _ := h.askPolicy(&b, question{6, 100, 100, "a=9", c.now, ""}.request(t), false)
 		if warnings := ReadBuiltinConfig(b.Name, b.Config, isTokens).Warnings; err != nil || a.String() != c.want || warnings != nil {
-			t.Errorf("%+v: %v, %v, %q", c, a, err, warnings)
+			t.Errorf("%s with %q at %q: got %q, %v and the warnings %q; want %q and no warnings",
+				c.policy, c.config, c.now, a, err, warnings, c.want)
 		}
 	}
 	for _, line := range []string{"open Mon-Fry 8:00-9:00", "open T 8:00-9:00", "open Mon 8:00-8:00", "open Mon 25:00-8:00", "utc +02:60"} {
 		err := h.CheckBinding(t.Context(), engine.Binding{Name: "builtin:hours", Config: nights + "\n" + line})
 		if err == nil || !strings.Contains(err.Error(), "line 3: "+line) {
-			t.Error(line, err)
+			t.Errorf("%q: got %v, want an error that quotes it as line 3", line, err)
 		}
 	}
 }
@@ -75,14 +76,14 @@ func TestADoubtfulLineKeepsItsMeaningAndGetsAWarning(t *testing.T) {
 			config := c.first + "\n" + line
 			got := ReadBuiltinConfig("builtin:"+c.policy, config, nil)
 			if got.Plain != config || len(got.Warnings) != 1 || !strings.HasPrefix(got.Warnings[0], "line 2 ("+line+"): ") {
-				t.Errorf("%q: %q", line, got)
+				t.Errorf("%q: got %q, want the configuration unchanged, and one warning that quotes line 2", line, got)
 			}
 		}
 	}
 	for _, example := range examples {
 		for config := range example.questions {
 			if got := ReadBuiltinConfig("builtin:"+example.name, config, isTokens).Plain; got != config {
-				t.Errorf("%q became %q", config, got)
+				t.Errorf("%q became %q, want it unchanged", config, got)
 			}
 		}
 	}

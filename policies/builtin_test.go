@@ -15,17 +15,18 @@ func TestBuiltinPoliciesRunTheirExamplesAndCannotBeChanged(t *testing.T) {
 	h, s := newHost(t, Config{})
 	for name, b := range builtins {
 		if a, err := h.Evaluate(t.Context(), name, Question{Config: b.Config, Attributes: b.Attributes}); err != nil || a.Weight < 1 {
-			t.Error(name, a, err)
+			t.Errorf("the example of %s: got %v, %v; want a weight of 1 or more", name, a, err)
 		}
 		err := h.CheckBinding(t.Context(), engine.Binding{Name: name, Config: strings.Repeat("# comment\r\n", 11) + "what is this\r\n"})
 		if err == nil || !strings.Contains(err.Error(), "line 12: what is this; expected") {
-			t.Error(name, err)
+			t.Errorf(`%s: got %v, want an error with "line 12: what is this; expected"`, name, err)
 		}
 		_, _, replaced := h.Put(t.Context(), name, answers(1), Change{})
 		pinned := h.CheckBinding(t.Context(), engine.Binding{Name: name, Config: b.Config, Version: b.record.Versions[0].SHA256})
 		for i, err := range []error{replaced, pinned, h.Delete(t.Context(), name, Change{})} {
 			if !errors.Is(err, semaphore.ErrInvalid) {
-				t.Error(name, i, err)
+				t.Errorf("%s %s: got %v, want the kind invalid",
+					[]string{"replacing", "pinning", "deleting"}[i], name, err)
 			}
 		}
 	}
@@ -71,7 +72,7 @@ func TestSizeDividesAndRoundsUp(t *testing.T) {
 	} {
 		a, err := h.Evaluate(t.Context(), "builtin:size", Question{Config: c.config, Attributes: map[string]string{"bytes": c.bytes}})
 		if got, _, _ := strings.Cut(a.String(), ":"); err != nil || got != c.want {
-			t.Errorf("%+v: %v %v", c, a, err)
+			t.Errorf("%q with bytes=%s: got %v, %v; want %s", c.config, c.bytes, a, err, c.want)
 		}
 	}
 }
@@ -97,8 +98,12 @@ func TestPoliciesReadAndSetCostsInAllLanguages(t *testing.T) {
 		} {
 			a := engine.Acquire{Wants: []engine.Want{{Permits: 1}, {Permits: 1}}, Cost: maps.Clone(c.cost), Attributes: map[string]string{"bytes": c.bytes}}
 			got, err := h.Weigh(a, semaphores)
-			if errors.Is(err, ErrFailed) != (c.want == nil) || c.want != nil && !maps.Equal(got.Cost, c.want) || !maps.Equal(a.Cost, c.cost) {
-				t.Errorf("%s: %+v: %v %v", language, c, got.Cost, err)
+			if errors.Is(err, ErrFailed) != (c.want == nil) || c.want != nil && !maps.Equal(got.Cost, c.want) {
+				t.Errorf("%s, bytes=%s, cost %v: got %v, %v; want the cost %v (policy_failed if empty)",
+					language, c.bytes, c.cost, got.Cost, err, c.want)
+			}
+			if !maps.Equal(a.Cost, c.cost) {
+				t.Errorf("%s: the caller's cost became %v, want it to stay %v", language, a.Cost, c.cost)
 			}
 		}
 	}

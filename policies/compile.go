@@ -18,7 +18,6 @@ import (
 	"github.com/tetratelabs/wazero/experimental"
 	"github.com/tetratelabs/wazero/imports/wasi_snapshot_preview1"
 
-	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/policies/wasm"
 )
 
@@ -31,15 +30,18 @@ const (
 	Interpreter Engine = "interpreter"
 )
 
-const memoryMax = wasm.PagesMax << 16 // bytes of an instance; linearMemory enforces it
+// memoryMax limits the memory of an instance, in bytes. linearMemory enforces it.
+const memoryMax = wasm.PagesMax << 16
 
 // program is a compiled module in its own runtime: wazero can only instantiate modules in the runtime that compiled
 // them, and can only close a runtime as a whole.
 type program struct {
 	runtime  wazero.Runtime
 	compiled wazero.CompiledModule
-	cache    wazero.CompilationCache // It is nil with the interpreter.
-	builtin  string                  // This is the policy's name if the program is a built-in policy.
+	// cache is nil with the interpreter.
+	cache wazero.CompilationCache
+	// builtin is the policy's name if the program is a built-in policy.
+	builtin string
 }
 
 // runtimeConfig must be the same in the child and here, or the code is not found in the cache.
@@ -89,12 +91,16 @@ func (p *program) close() {
 // compiler keeps compiled modules in a directory, where wazero finds them. wazero runs them without a check, so the
 // directory is private and is removed with the process.
 type compiler struct {
-	dir     *privateDir
-	bench   chan struct{} // It holds an element while a child compiles.
-	loading sync.Mutex    // It is needed because wazero panics when the same module is loaded twice at once.
+	dir *privateDir
+	// childSlot holds an element while a child compiles.
+	childSlot chan struct{}
+	// loading is needed because wazero panics when the same module is loaded twice at once.
+	loading sync.Mutex
 
-	mu   sync.Mutex      // It guards the fields that follow.
-	done map[string]bool // It has the SHA-256 of each module that is compiled.
+	// mu guards the fields that follow.
+	mu sync.Mutex
+	// done has the SHA-256 of each module that is compiled.
+	done map[string]bool
 }
 
 // newCompiler fails where the system forbids machine code that is made at run time, or has no room for temporary files.
@@ -106,7 +112,7 @@ func newCompiler(parent string) (*compiler, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &compiler{dir: dir, bench: make(chan struct{}, 1), done: map[string]bool{}}, nil
+	return &compiler{dir: dir, childSlot: make(chan struct{}, 1), done: map[string]bool{}}, nil
 }
 
 // probe tries to make machine code, as policies do. wazero panics where the kernel forbids it, as with systemd's
@@ -164,11 +170,11 @@ func (c *compiler) fill(ctx context.Context, sum, dir string, interruptible []by
 		return nil
 	}
 	select {
-	case c.bench <- struct{}{}:
+	case c.childSlot <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	defer func() { <-c.bench }()
+	defer func() { <-c.childSlot }()
 	if c.has(sum) {
 		return nil
 	}
@@ -198,11 +204,11 @@ func (c *compiler) load(sum, dir string, m *wasm.Module, interruptible []byte) (
 // calls it again.
 func (c *compiler) keep(sums map[string]bool) error {
 	select {
-	case c.bench <- struct{}{}:
+	case c.childSlot <- struct{}{}:
 	default:
 		return nil
 	}
-	defer func() { <-c.bench }()
+	defer func() { <-c.childSlot }()
 	c.loading.Lock()
 	defer c.loading.Unlock()
 	entries, err := os.ReadDir(c.dir.path)
@@ -217,8 +223,10 @@ func (c *compiler) keep(sums map[string]bool) error {
 
 // Limits of the child that compiles.
 const (
-	compileTimeMax  = time.Minute // wall-clock time; long, because the child has a low priority
-	compileBytesMax = 3 << 30     // of address space, of which Go reserves 1.2 GiB at its start
+	// compileTimeMax is wall-clock time. It is long, because the child has a low priority.
+	compileTimeMax = time.Minute
+	// compileBytesMax limits the address space, of which Go reserves 1.2 GiB at its start.
+	compileBytesMax = 3 << 30
 	compileWorkers  = 2
 )
 
@@ -231,7 +239,8 @@ const childCommand = "compile-policy"
 
 // Exit codes of the child.
 const (
-	childRefused = 3 // the module is invalid
+	// childRefused means that the module is invalid.
+	childRefused = 3
 	childBroken  = 4
 )
 
@@ -250,7 +259,8 @@ func CompileChild() {
 		os.Exit(childBroken)
 	}
 	ctx := experimental.WithCompilationWorkers(context.Background(), compileWorkers)
-	if _, err := wazero.NewRuntimeWithConfig(ctx, runtimeConfig(Compiler, cache)).CompileModule(ctx, module); err != nil {
+	r := wazero.NewRuntimeWithConfig(ctx, runtimeConfig(Compiler, cache))
+	if _, err := r.CompileModule(ctx, module); err != nil {
 		fmt.Println(err)
 		os.Exit(childRefused)
 	}
@@ -266,7 +276,8 @@ func compileInChild(ctx context.Context, dir string, interruptible []byte) error
 	limited, cancel := context.WithTimeout(ctx, compileTimeMax)
 	defer cancel()
 	cmd := exec.CommandContext(limited, self, childCommand, dir)
-	cmd.Env = []string{"GOTRACEBACK=none", "GORACE=atexit_sleep_ms=0"} // a build with -race would sleep a second before it exits
+	// Without GORACE, a build with -race would sleep a second before it exits.
+	cmd.Env = []string{"GOTRACEBACK=none", "GORACE=atexit_sleep_ms=0"}
 	cmd.Stdin = bytes.NewReader(interruptible)
 	cmd.WaitDelay = time.Second
 	said, err := runTied(cmd)
@@ -277,7 +288,8 @@ func compileInChild(ctx context.Context, dir string, interruptible []byte) error
 		return ctx.Err()
 	}
 	line, _, _ := bytes.Cut(said, []byte("\n")) // the rest is a stack trace
-	return childFailure(cmd.ProcessState, compileWorkMax(len(interruptible)), limited.Err() != nil, err, printable(line, detailMax))
+	late := limited.Err() != nil
+	return childFailure(cmd.ProcessState, compileWorkMax(len(interruptible)), late, err, printable(line, detailMax))
 }
 
 // childFailure says why a module was not compiled: because of the module, or because the machine is too busy.
@@ -293,13 +305,14 @@ func childFailure(child *os.ProcessState, workMax time.Duration, late bool, err 
 			"less nesting and smaller functions compile faster",
 		)
 	case late:
-		return &engine.Error{Kind: ErrBusy.Kind, Detail: fmt.Sprintf(
+		return errorf(ErrBusy,
 			"this machine is too busy: compiling the module got %v of processor time in %v. Retry when the load is lower",
-			worked.Round(time.Millisecond), compileTimeMax)}
+			worked.Round(time.Millisecond), compileTimeMax)
 	case code == childRefused:
 		return refuse(StageCompile, said, "a valid module", "check it with wasm-validate")
 	case code != childBroken:
-		return refuse(StageCompile, "the compiler crashed: "+said, "a module that compiles in little memory", "smaller functions, less nesting")
+		return refuse(StageCompile, "the compiler crashed: "+said,
+			"a module that compiles in little memory", "smaller functions, less nesting")
 	}
 	return fmt.Errorf("the compiler process: %s", said)
 }
@@ -308,7 +321,8 @@ func childFailure(child *os.ProcessState, workMax time.Duration, late bool, err 
 // was killed.
 type privateDir struct {
 	path string
-	lock *os.File // It is nil where directories cannot be locked.
+	// lock is nil where directories cannot be locked.
+	lock *os.File
 }
 
 // privateDirName differs from that of release 0.5, whose servers lock their directory only on Linux. Elsewhere it would

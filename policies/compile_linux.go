@@ -28,7 +28,8 @@ var childNice = 10
 
 // limitChild limits what this process may use, and lowers its priority.
 func limitChild(work time.Duration) error {
-	if priority, _ := syscall.Getpriority(syscall.PRIO_PROCESS, 0); 20-priority < childNice { // the kernel answers 20 minus the nice value
+	// The kernel answers 20 minus the nice value.
+	if priority, _ := syscall.Getpriority(syscall.PRIO_PROCESS, 0); 20-priority < childNice {
 		_ = syscall.Setpriority(syscall.PRIO_PGRP, 0, childNice) // where that is forbidden, it compiles all the same
 	}
 	err := limit(syscall.RLIMIT_CPU, uint64(work.Seconds()))

@@ -51,18 +51,18 @@ func TestACompileBombIsRefusedAndHarmsNobody(t *testing.T) {
 		select {
 		case err := <-refused:
 			if refusal, _ := errors.AsType[*Refusal](err); refusal == nil || refusal.Stage != StageCompile {
-				t.Errorf("%v", err)
+				t.Errorf("got %v, want a refusal at the stage compile", err)
 			}
 			runtime.ReadMemStats(&after)
 			if grown := int64(after.HeapInuse) - int64(before.HeapInuse); grown > 64<<20 {
-				t.Errorf("%d bytes more are in use", grown)
+				t.Errorf("%d bytes more are in use, want at most 64 MiB", grown)
 			}
 			put(t, h, "other", answers(5))
 			return
 		default:
 		}
 		if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 3 {
-			t.Fatalf("%v", a)
+			t.Fatalf("got %v, want the weight 3", a)
 		}
 		time.Sleep(time.Millisecond) // the child has to get on too
 	}
@@ -76,7 +76,7 @@ func TestABusyMachineIsNotTheModulesFault(t *testing.T) {
 	}
 	err := childFailure(child.ProcessState, compileWorkMax(0), true, errors.New("killed"), "")
 	if !errors.Is(err, ErrBusy) || !strings.Contains(err.Error(), "too busy") {
-		t.Errorf("%v", err)
+		t.Errorf(`got %v, want ErrBusy with "too busy"`, err)
 	}
 }
 
@@ -86,18 +86,18 @@ func TestDamagedCodeIsMadeAnewAndThatOfDeletedPoliciesRemoved(t *testing.T) {
 	h, _ := newHost(t, Config{Dir: dir, Engine: Compiler})
 	put(t, h, "p", moody())
 	if files := truncate(t, dir); files != 1 {
-		t.Errorf("%d files of compiled code", files)
+		t.Errorf("got %d files of compiled code, want 1", files)
 	}
 	put(t, h, "p", answers(1))
 	put(t, h, "p", moody())
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 3 {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the weight 3", a)
 	}
 	if err := h.Delete(t.Context(), "p", Change{}); err != nil {
 		t.Error(err)
 	}
 	if files := truncate(t, dir); files != 0 {
-		t.Errorf("%d files are left of deleted policies", files)
+		t.Errorf("%d files are left of deleted policies, want none", files)
 	}
 }
 
@@ -124,7 +124,7 @@ func TestWithoutAPlaceForTemporaryFilesPoliciesRunInterpreted(t *testing.T) {
 	h, _ := newHost(t, Config{Engine: Compiler})
 	put(t, h, "p", moody())
 	if a := ask(h, engine.Binding{Name: "p"}, 1); h.engine != Interpreter || a.Weight != 3 {
-		t.Errorf("%s: %v", h.engine, a)
+		t.Errorf("got the %s and %v, want the interpreter and the weight 3", h.engine, a)
 	}
 }
 
@@ -176,10 +176,10 @@ func TestWhereMachineCodeIsForbiddenPoliciesRunInterpreted(t *testing.T) {
 	}
 	out, err := testenv.Command(self, probeCommand).Output()
 	if got := strings.TrimSpace(string(out)); err != nil || got != string(Interpreter) {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("where machine code is forbidden: got %q, %v; want the interpreter", got, err)
 	}
 	if h := idleHost(t, Config{Engine: Compiler}); h.engine != Compiler {
-		t.Errorf("here it is the %s", h.engine)
+		t.Errorf("where machine code is allowed: got the %s, want the compiler", h.engine)
 	}
 }
 
@@ -202,6 +202,6 @@ func TestAModuleCompilesUnderLowerLimitsAndWithoutTheProgramsFile(t *testing.T) 
 	runtime.LockOSThread() // for good: its children lack root's rights to raise limits, which other users lack anyway
 	_, _ = unix.Prctl(unix.PR_CAPBSET_DROP, unix.CAP_SYS_NICE, 0, 0, 0), unix.Prctl(unix.PR_CAPBSET_DROP, unix.CAP_SYS_RESOURCE, 0, 0, 0)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Errorf("%v: %s", err, out)
+		t.Errorf("the test failed under lower limits: %v\n%s", err, out)
 	}
 }

@@ -17,14 +17,19 @@
 //
 // It may import from "permitd_v1":
 //
-//	attr_get     : (key, key_len, buf, cap i32) -> i32   length of the attribute, -1: there is none; it is copied only if it fits
-//	attrs_all    : (buf, cap i32) -> i32                 all, sorted by key: u16 key length, u16 value length, key, value, and so on
+//	attr_get     : (key, key_len, buf, cap i32) -> i32   length of the attribute, -1: there is none;
+//	                                                     it is copied only if it fits
+//	attrs_all    : (buf, cap i32) -> i32                 all, sorted by key:
+//	                                                     u16 key length, u16 value length, key, value, and so on
 //	config_get   : (buf, cap i32) -> i32                 the configuration of the binding; also in configure
 //	set_reason   : (ptr, len i32) -> ()                  why it decides so, up to 256 bytes
 //	set_priority : (i32) -> ()                           instead of the request's; clamped to -100 … 100
-//	set_ttl_ms   : (i64) -> ()                           instead of the request's; clamped to what the semaphore allows, 0: as if not called
-//	cost_get     : (budget, len i32) -> i64              what the request says it costs in a budget; 1 if it says nothing
-//	set_cost     : (budget, len i32, cost i64) -> ()     instead of the request's estimate, 0 … 2^53; up to 8 budgets in each call
+//	set_ttl_ms   : (i64) -> ()                           instead of the request's;
+//	                                                     clamped to what the semaphore allows, 0: as if not called
+//	cost_get     : (budget, len i32) -> i64              what the request says it costs in a budget;
+//	                                                     1 if it says nothing
+//	set_cost     : (budget, len i32, cost i64) -> ()     instead of the request's estimate, 0 … 2^53;
+//	                                                     up to 8 budgets in each call
 //	log          : (level, ptr, len i32) -> ()           8 lines in each call, of 512 bytes; also in configure
 //	now_ms       : () -> i64                             the time when the call began
 //

@@ -72,7 +72,11 @@ func (h *Host) Replay(ctx context.Context, module []byte, decisions []Decision) 
 	run := newRunner(report.SHA256, p, 1, func(func()) bool { return false })
 	defer run.release()
 	for _, d := range decisions {
-		b := engine.Binding{Config: d.Request.Config, Timeout: time.Duration(d.TimeoutMS) * time.Millisecond, Isolation: d.Isolation}
+		b := engine.Binding{
+			Config:    d.Request.Config,
+			Timeout:   time.Duration(d.TimeoutMS) * time.Millisecond,
+			Isolation: d.Isolation,
+		}
 		q, err := d.Request.request()
 		if err := cmp.Or(err, checkBindingFields(b), ctx.Err()); err != nil {
 			return answers, err
@@ -118,7 +122,8 @@ func (q *Question) request() (*request, error) {
 		return nil, invalid("config", "it has %d bytes; at most %d", len(q.Config), semaphore.ConfigMax)
 	case !validCosts(q.Cost):
 		return nil, invalid("cost", "must be between 0 and 2^53")
-	case q.TTLMaxMS != 0 && (q.TTLMaxMS < semaphore.TTLMin.Milliseconds() || q.TTLMaxMS > semaphore.TTLMaxMax.Milliseconds()):
+	case q.TTLMaxMS != 0 &&
+		(q.TTLMaxMS < semaphore.TTLMin.Milliseconds() || q.TTLMaxMS > semaphore.TTLMaxMax.Milliseconds()):
 		return nil, invalid("ttl_max_ms", "must be between %v and %v", semaphore.TTLMin, semaphore.TTLMaxMax)
 	case q.Requested < 0 || limit < 1 || available < 0 || q.Waiting < 0:
 		return nil, invalid("requested", "requested and limit must be 1 or more, available and waiting 0 or more")
@@ -127,8 +132,18 @@ func (q *Question) request() (*request, error) {
 		return nil, err
 	}
 	return &request{
-		semaphore: q.Semaphore, client: q.Client, holder: q.Holder, requested: int64(cmp.Or(q.Requested, 1)), limit: int64(limit),
-		available: int64(available), waiting: int64(q.Waiting), attributes: q.Attributes, cost: q.Cost,
-		id: q.RequestID, now: q.Time, ttlMax: cmp.Or(time.Duration(q.TTLMaxMS)*time.Millisecond, time.Hour), observeOnly: q.ObserveOnly,
+		semaphore:   q.Semaphore,
+		client:      q.Client,
+		holder:      q.Holder,
+		requested:   int64(cmp.Or(q.Requested, 1)),
+		limit:       int64(limit),
+		available:   int64(available),
+		waiting:     int64(q.Waiting),
+		attributes:  q.Attributes,
+		cost:        q.Cost,
+		id:          q.RequestID,
+		now:         q.Time,
+		ttlMax:      cmp.Or(time.Duration(q.TTLMaxMS)*time.Millisecond, time.Hour),
+		observeOnly: q.ObserveOnly,
 	}, nil
 }

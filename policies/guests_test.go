@@ -74,14 +74,15 @@ func TestExamplesAnswerTheSameInAllLanguages(t *testing.T) {
 				for config, questions := range example.questions {
 					for _, c := range questions {
 						if a, _ := h.askPolicy(&engine.Binding{Name: "p", Config: config, Timeout: patient}, c.request(t), false); a.String() != c.want {
-							t.Errorf("%+v: %v", c, a)
+							t.Errorf("%+v: got %q, want %q", c, a, c.want)
 						}
 					}
 				}
 				for _, config := range example.wrong {
 					a, err := h.Evaluate(t.Context(), "p", Question{Config: config})
 					if err != nil || kind(a) != FaultBadResult || len(a.Logs) == 0 {
-						t.Errorf("%q: %v %v", config, a, err)
+						t.Errorf("the invalid configuration %q: got %v, %v and the log %v; want bad_result and a log line",
+							config, a, err, a.Logs)
 					}
 				}
 			})
@@ -219,7 +220,7 @@ func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 			t.Errorf("%d: got %v, want a fault among %q", n, a, want)
 		}
 		if a := r.evaluate(healthy, &request{requested: 1}); a.Weight != 7 {
-			t.Errorf("after %d: %v", n, a)
+			t.Errorf("after %d: got %v, want the weight 7", n, a)
 		}
 	}
 	t.Run("output and the cause of a crash are kept", func(t *testing.T) {
@@ -230,17 +231,18 @@ func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 				t.Errorf("want %q: %v, %v", want, a, a.Logs)
 			}
 		}
-		if a := r.evaluate(healthy, &request{requested: goPrint}); fmt.Sprint(a.Logs) != "[{1 to stdout} {3 to stderr} {1 without an end}]" {
-			t.Errorf("%v", a.Logs)
+		const printed = "[{1 to stdout} {3 to stderr} {1 without an end}]"
+		if a := r.evaluate(healthy, &request{requested: goPrint}); fmt.Sprint(a.Logs) != printed {
+			t.Errorf("got the log %v, want %s", a.Logs, printed)
 		}
 		if a := r.evaluate(healthy, &request{requested: 1}); len(a.Logs) > 0 {
-			t.Errorf("the next request has %v", a.Logs)
+			t.Errorf("the next request has the log %v, want none", a.Logs)
 		}
 	})
 	t.Run("the package reads all attributes", func(t *testing.T) { // here, since loading the module takes seconds
 		q := &request{requested: goAttributes, attributes: map[string]string{"tier": strings.Repeat("x", attributeValueMax), "b": ""}}
 		if a := r.evaluate(healthy, q); a.Weight != 6+100*attributeValueMax {
-			t.Errorf("%v", a)
+			t.Errorf("got %v, want the weight %d", a, 6+100*attributeValueMax)
 		}
 	})
 }
@@ -254,7 +256,7 @@ func TestALargeGoPolicyIsTaken(t *testing.T) {
 	p := put(t, h, "p", module)
 	t.Logf("%d bytes, compiled in %d ms", len(module), p.Versions[0].CompileMS)
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 1 {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the weight 1", a)
 	}
 }
 
@@ -279,7 +281,7 @@ func swapUnderLoad(t testing.TB, swaps int) {
 		all.Go(func() {
 			for ctx.Err() == nil {
 				if a := ask(h, engine.Binding{Name: "p"}, 1); a.Fault == nil && a.Weight != 2 && a.Weight != 7 {
-					t.Errorf("%v", a)
+					t.Errorf("got %v, want the weight 2 or 7", a)
 				}
 				time.Sleep(time.Millisecond) // the work that the permit is for
 			}
@@ -294,9 +296,10 @@ func swapUnderLoad(t testing.TB, swaps int) {
 	runtime.ReadMemStats(&after)
 	failures := h.Metrics()["p"].Failures
 	if delete(failures, FaultOverloaded); len(failures) > 0 && !racing { // interpreted and raced, an answer may take too long
-		t.Errorf("%v", failures)
+		t.Errorf("got the faults %v, want none but overloaded", failures)
 	}
 	if grown := int64(after.HeapInuse) - int64(before.HeapInuse); grown > min(64, 6*int64(swaps))<<20 || len(h.policies["p"].versions) != 1 {
-		t.Errorf("%d KiB more in use, %d versions run", grown>>10, len(h.policies["p"].versions))
+		t.Errorf("%d KiB more are in use and %d versions run, want at most %d MiB and 1 version",
+			grown>>10, len(h.policies["p"].versions), min(64, 6*swaps))
 	}
 }

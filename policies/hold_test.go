@@ -23,7 +23,7 @@ func TestDirectoriesOfKilledProcessesAreRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(killed.path); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("that of the killed process is there: %v", err)
+		t.Errorf("the directory of the killed process: got %v, want it not to exist", err)
 	}
 	for _, path := range []string{alive.path, young, next.path} {
 		if _, err := os.Stat(path); err != nil {

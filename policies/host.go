@@ -29,56 +29,77 @@ type Config struct {
 
 // Times of loading.
 const (
-	loadWait  = 3 * time.Second  // how long a request waits for a policy that is being loaded
-	loadAgain = 30 * time.Second // until a version that could not be loaded is tried again
+	// loadWait is how long a request waits for a policy that is being loaded.
+	loadWait = 3 * time.Second
+	// loadRetryDelay is the time until a version that could not be loaded is tried again.
+	loadRetryDelay = 30 * time.Second
 )
 
 // Host keeps policies in the leader's store and runs them. It is safe for concurrent use.
 type Host struct {
-	engine   Engine
-	compiler *compiler // It is nil with the interpreter.
+	engine Engine
+	// compiler is nil with the interpreter.
+	compiler *compiler
 	slots    int
 	log      *slog.Logger
-	tries    chan struct{}   // It has an element for each Evaluate under way.
-	shadows  chan struct{}   // It has an element for each shadow that is being asked.
-	ctx      context.Context // It ends with Close.
-	end      context.CancelFunc
-	work     sync.WaitGroup
+	// tries has an element for each Evaluate under way.
+	tries chan struct{}
+	// shadows has an element for each shadow that is being asked.
+	shadows chan struct{}
+	// ctx ends with Close.
+	ctx  context.Context
+	end  context.CancelFunc
+	work sync.WaitGroup
 
 	decisions decisionLog
-	warnedAt  atomic.Int64 // This is when a fault was last written to log, in Unix seconds.
+	// warnedAt is when a fault was last written to log, in Unix seconds.
+	warnedAt atomic.Int64
 
-	changing sync.Mutex // It is held while the store is changed, so that the version written last is the one that runs.
+	// changing is held while the store is changed, so that the version written last is the one that runs.
+	changing sync.Mutex
 
-	mu       sync.RWMutex // It guards the fields that follow.
-	store    Store        // The latest call of Lead has set it.
-	ledAt    time.Time    // This is when Lead was last called.
+	// mu guards the fields that follow.
+	mu sync.RWMutex
+	// store is set by each call of Lead.
+	store Store
+	// ledAt is when Lead was last called.
+	ledAt    time.Time
 	policies map[string]*policy
-	known    chan struct{} // It is closed while policies is what the store has.
-	closed   bool
+	// known is closed while policies is what the store has.
+	known  chan struct{}
+	closed bool
 }
 
 // policy is what the host knows of a policy.
 type policy struct {
 	*record
-	versions map[string]*loaded // The key is the module's SHA-256.
+	// versions is keyed by the module's SHA-256.
+	versions map[string]*loaded
 	meter    *meter
 }
 
 // loaded is a version that is running, is being loaded, or could not be loaded.
 type loaded struct {
-	runner *runner       // It is nil until the version runs.
-	done   chan struct{} // It is closed when loading has ended.
-	err    error
-	at     time.Time // This is when err was set.
+	// runner is nil until the version runs.
+	runner *runner
+	// done is closed when loading has ended.
+	done chan struct{}
+	err  error
+	// at is when err was set.
+	at time.Time
 }
 
 // New returns a host. Check, EvaluateModule and Replay work at once, and the other methods after Lead. A server.Server
 // calls Lead and Close for its host. The program must call CompileChild first in main.
 func New(cfg Config) (*Host, error) {
 	h := &Host{
-		engine: cfg.Engine, slots: cfg.Slots, log: cfg.Log, tries: make(chan struct{}, 2), shadows: make(chan struct{}, 64),
-		policies: map[string]*policy{}, known: make(chan struct{}),
+		engine:   cfg.Engine,
+		slots:    cfg.Slots,
+		log:      cfg.Log,
+		tries:    make(chan struct{}, 2),
+		shadows:  make(chan struct{}, 64),
+		policies: map[string]*policy{},
+		known:    make(chan struct{}),
 	}
 	if h.slots == 0 {
 		h.slots = max(4, 2*runtime.GOMAXPROCS(0))
@@ -190,7 +211,8 @@ func (h *Host) Lead(ctx context.Context, s Store) error {
 				} else if ctx.Err() != nil {
 					return ctx.Err()
 				} else {
-					h.log.Error("a semaphore has a policy that cannot run", "semaphore", u.Semaphore, "policy", name, "error", err)
+					h.log.Error("a semaphore has a policy that cannot run",
+						"semaphore", u.Semaphore, "policy", name, "error", err)
 				}
 			}
 		}
@@ -291,7 +313,7 @@ func (h *Host) runner(ctx context.Context, name, version string) (*runner, error
 		select {
 		case <-wait:
 		case <-ctx.Done():
-			return nil, &engine.Error{Kind: ErrUnavailable.Kind, Detail: fmt.Sprintf("the policy %q is still being loaded", name)}
+			return nil, errorf(ErrUnavailable, "the policy %q is still being loaded", name)
 		}
 	}
 }
@@ -314,7 +336,7 @@ func (h *Host) load(name, version string) (wait <-chan struct{}, err error) {
 		return nil, err
 	}
 	l := p.versions[sum]
-	if l != nil && l.err != nil && time.Since(l.at) < loadAgain {
+	if l != nil && l.err != nil && time.Since(l.at) < loadRetryDelay {
 		return nil, l.err
 	}
 	if l == nil || l.err != nil {
@@ -392,7 +414,9 @@ func (h *Host) warm(run *runner, name string, uses []use) error {
 		seen[u.config] = true
 		if err := run.prepare(u.config); err != nil {
 			return refuse(
-				StageInstantiate, err.Error(), fmt.Sprintf("a module that takes the configuration of the semaphore %q", u.Semaphore),
+				StageInstantiate,
+				err.Error(),
+				fmt.Sprintf("a module that takes the configuration of the semaphore %q", u.Semaphore),
 				"upload it under another name and bind it with another configuration",
 			)
 		}

@@ -55,7 +55,7 @@ func TestAPolicyKeepsFiveVersionsAndGoesBack(t *testing.T) {
 	}
 	for _, version := range []string{sums[0], sums[3][:7], sums[3][1:], sums[3] + "0"} {
 		if _, err := h.Revert(t.Context(), "p", version, Change{}); !errors.Is(err, ErrUnknownVersion) {
-			t.Errorf("back to %q: %v", version, err)
+			t.Errorf("back to %q: got %v, want %v", version, err, ErrUnknownVersion)
 		}
 	}
 	p, err = h.Revert(t.Context(), "p", sums[3][:8], Change{By: "anna", IfRev: 7})
@@ -69,13 +69,13 @@ func TestAPolicyKeepsFiveVersionsAndGoesBack(t *testing.T) {
 		t.Errorf("got the rev %d and %d versions, want 8 and 5", p.Rev, len(p.Versions))
 	}
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 4 {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the weight 4", a)
 	}
 	if module, err := h.Module(t.Context(), "p", ""); err != nil || !bytes.Equal(module, answers(4)) {
-		t.Errorf("another module: %v", err)
+		t.Errorf("got the module %x, %v; want %x", module, err, answers(4))
 	}
 	if _, err := h.Revert(t.Context(), "q", sums[3], Change{}); !errors.Is(err, ErrUnknown) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want %v", err, ErrUnknown)
 	}
 }
 
@@ -91,15 +91,15 @@ func TestABindingMayNameAVersion(t *testing.T) {
 	for n := range int64(VersionsKept + 1) {
 		put(t, h, "p", answers(n+2))
 		if a := ask(h, b, 1); a.Weight != 1 {
-			t.Errorf("%v", a)
+			t.Errorf("got %v, want the weight 1", a)
 		}
 		if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != n+2 {
-			t.Errorf("the newest: %v", a)
+			t.Errorf("the newest: got %v, want the weight %d", a, n+2)
 		}
 	}
 	b.Version = first[1:]
 	if err := h.CheckBinding(t.Context(), b); !errors.Is(err, ErrUnknownVersion) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want %v", err, ErrUnknownVersion)
 	}
 }
 
@@ -109,17 +109,18 @@ func TestConditionsOfAChangeAreKept(t *testing.T) {
 	mismatch := func(what string, err error) {
 		t.Helper()
 		if !errors.Is(err, semaphore.ErrRevMismatch) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: got %v, want %v", what, err, semaphore.ErrRevMismatch)
 		}
 	}
 	_, _, err := tryPut(t, h, "p", answers(1), Change{IfRev: 3})
 	mismatch("a revision of what is not there", err)
 	p, created, err := tryPut(t, h, "p", answers(1), Change{IfAbsent: true})
 	if err != nil || !created {
-		t.Errorf("%+v %v", p, err)
+		t.Errorf("the first upload: got %+v, %v, created %v; want it created", p, err, created)
 	}
 	if again, created, err := tryPut(t, h, "p", answers(1), Change{IfAbsent: true}); err != nil || created || again.Rev != p.Rev {
-		t.Errorf("repeated: %+v %v", again, err)
+		t.Errorf("the repeated upload: got %+v, %v, created %v; want the existing revision %d",
+			again, err, created, p.Rev)
 	}
 	_, _, err = tryPut(t, h, "p", answers(2), Change{IfAbsent: true})
 	mismatch("there is one", err)
@@ -128,17 +129,17 @@ func TestConditionsOfAChangeAreKept(t *testing.T) {
 	_, _, err = tryPut(t, h, "p", answers(2), Change{IfRev: p.Rev + 1})
 	mismatch("the same for another module", err)
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 1 {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the weight 1", a)
 	}
 	mismatch("a deletion", h.Delete(t.Context(), "p", Change{IfRev: p.Rev + 1}))
 	if err := h.Delete(t.Context(), "p", Change{IfRev: p.Rev}); err != nil {
 		t.Error(err)
 	}
 	if err := h.Delete(t.Context(), "p", Change{}); !errors.Is(err, ErrUnknown) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want %v", err, ErrUnknown)
 	}
 	if p := put(t, h, "p", answers(1)); p.Rev != 3 {
-		t.Errorf("revision %d after a deletion", p.Rev)
+		t.Errorf("got the revision %d after a deletion, want 3", p.Rev)
 	}
 }
 
@@ -147,19 +148,20 @@ func TestNamesAndSizesAreBounded(t *testing.T) {
 	h, s := newHost(t, Config{Engine: Interpreter})
 	for _, name := range []string{"", strings.Repeat("x", 201), "a\nb", "\xff", "a\u202eb"} {
 		if _, _, err := tryPut(t, h, name, answers(1), Change{}); !errors.Is(err, semaphore.ErrInvalid) {
-			t.Errorf("%q: %v", name, err)
+			t.Errorf("%q: got %v, want %v", name, err, semaphore.ErrInvalid)
 		}
 	}
 	_, _, err := h.Put(t.Context(), "p", make([]byte, 9<<20), Change{})
 	if refusal, _ := errors.AsType[*Refusal](err); refusal == nil || refusal.Stage != "limits" {
-		t.Errorf("9 MiB: %v", err)
+		t.Errorf("9 MiB: got %v, want a refusal at the stage limits", err)
 	}
 	put(t, h, "p", answers(1))
 	for size, kept := range map[int]int{0: 2, ModulesMax / 2: 1, ModulesMax: 0} {
 		put(t, h, "q", answers(1))
 		s.values[policyPrefix+"large"] = fmt.Sprintf(`{"versions":[{"sha256":"x","size":%d}]}`, size)
 		if p, _, err := tryPut(t, h, "q", answers(2), Change{}); len(p.Versions) != kept || kept == 0 && !errors.Is(err, ErrTooMany) {
-			t.Errorf("beside %d bytes: %+v %v", size, p, err)
+			t.Errorf("beside %d bytes: got %d versions, %v; want %d (ErrTooMany if 0)",
+				size, len(p.Versions), err, kept)
 		}
 		delete(s.values, policyPrefix+"large")
 	}
@@ -167,7 +169,7 @@ func TestNamesAndSizesAreBounded(t *testing.T) {
 		s.values[fmt.Sprint(policyPrefix, n)] = s.values[policyPrefix+"p"]
 	}
 	if _, _, err := tryPut(t, h, "one more", answers(1), Change{}); !errors.Is(err, ErrTooMany) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want %v", err, ErrTooMany)
 	}
 }
 
@@ -178,18 +180,19 @@ func TestABoundPolicyIsNotDeleted(t *testing.T) {
 	s.bind("db", engine.Binding{Name: "p"}, engine.Binding{})
 	s.bind("gpu", engine.Binding{}, engine.Binding{Name: "p"})
 	if p, err := h.Get(t.Context(), "p"); err != nil || fmt.Sprint(p.UsedBy) != "[{db  false false} {gpu  true false}]" {
-		t.Errorf("%v %v", p.UsedBy, err)
+		t.Errorf("got the uses %+v, %v; want db, and gpu as a shadow", p.UsedBy, err)
 	}
 	if err := h.Delete(t.Context(), "p", Change{}); !errors.Is(err, ErrInUse) || !strings.Contains(err.Error(), `"db"`) {
-		t.Errorf("%v", err)
+		t.Errorf("deleting a bound policy: got %v, want ErrInUse that names db", err)
 	}
 	s.bind("db", engine.Binding{}, engine.Binding{})
 	s.bind("gpu", engine.Binding{}, engine.Binding{})
 	if err := h.Delete(t.Context(), "p", Change{}); err != nil || len(s.modules()) != 0 {
-		t.Errorf("%v; the store has %v", err, s.modules())
+		t.Errorf("deleting an unbound policy: got %v and the stored modules %v, want no error and no modules",
+			err, s.modules())
 	}
 	if a := ask(h, engine.Binding{Name: "p"}, 1); kind(a) != FaultNotLoaded {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the fault %s", a, FaultNotLoaded)
 	}
 }
 
@@ -200,11 +203,11 @@ func TestADamagedModuleIsReplacedByTheNextUpload(t *testing.T) {
 	put(t, h, "p", answers(2))
 	s.values[modulePrefix+sum+"/000"] = "damaged"
 	if _, err := h.Revert(t.Context(), "p", sum, Change{}); err == nil || !strings.Contains(err.Error(), "upload it again") {
-		t.Errorf("%v", err)
+		t.Errorf(`back to a damaged module: got %v, want an error with "upload it again"`, err)
 	}
 	put(t, h, "p", answers(1))
 	if module, err := h.Module(t.Context(), "p", sum); err != nil || !bytes.Equal(module, answers(1)) {
-		t.Errorf("%v", err)
+		t.Errorf("after the next upload: got the module %x, %v; want %x", module, err, answers(1))
 	}
 }
 
@@ -214,15 +217,15 @@ func TestALargeModuleIsStoredInPieces(t *testing.T) {
 	module := Cat(answers(1), Section(0, Text("notes"), bytes.Repeat([]byte("x"), 3*pieceMax)))
 	put(t, h, "p", module)
 	if s.changes < 5 {
-		t.Errorf("stored in %d changes", s.changes)
+		t.Errorf("the module was stored in %d changes, want at least 5", s.changes)
 	}
 	if stored, err := h.Module(t.Context(), "p", ""); err != nil || !bytes.Equal(stored, module) {
-		t.Errorf("another module: %v", err)
+		t.Errorf("got a module of %d bytes, %v; want the same %d bytes as uploaded", len(stored), err, len(module))
 	}
 	s.values[modulePrefix+strings.Repeat("0", 64)+"/000"] = "of an upload that did not come to its end"
 	put(t, h, "q", answers(1))
 	if len(s.modules()) != 2 {
-		t.Errorf("the store has %v", s.modules())
+		t.Errorf("the store has the modules %v, want 2", s.modules())
 	}
 }
 
@@ -237,20 +240,20 @@ func TestANewLeaderRunsWhatIsBoundAndWhatWasUploadedMeanwhile(t *testing.T) {
 	asked := make(chan Answer)
 	go func() { asked <- ask(second, engine.Binding{Name: "p"}, 1) }() // the engine may be quicker than whoever calls Lead
 	if _, err := second.List(t.Context()); !errors.Is(err, engine.ErrNotLeader) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want %v", err, engine.ErrNotLeader)
 	}
 	if err := second.Lead(t.Context(), s); err != nil {
 		t.Fatal(err)
 	}
 	if a := testenv.Receive(t, "the policy answers", asked); a.Weight != 1 {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the weight 1", a)
 	}
 	list, err := second.List(t.Context())
 	if err != nil || len(list) != 2 || list[0].State != "ready" || list[1].State != "idle" {
-		t.Errorf("%+v %v", list, err)
+		t.Errorf("got %+v, %v; want two policies, ready and idle", list, err)
 	}
 	if a := ask(second, engine.Binding{Name: "q"}, 1); a.Weight != 2 {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the weight 2", a)
 	}
 	put(t, second, "p", answers(3))
 	if err := second.Delete(t.Context(), "q", Change{}); err != nil {
@@ -260,10 +263,10 @@ func TestANewLeaderRunsWhatIsBoundAndWhatWasUploadedMeanwhile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if a := ask(first, engine.Binding{Name: "p"}, 1); a.Weight != 3 {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the weight 3", a)
 	}
 	if a := ask(first, engine.Binding{Name: "q"}, 1); kind(a) != FaultNotLoaded {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the fault %s", a, FaultNotLoaded)
 	}
 }
 
@@ -289,7 +292,7 @@ func TestAPolicyThatWasLoadedWhenTheLeaderChangedIsLoadedAgain(t *testing.T) {
 		}
 	}
 	if a := ask(second, engine.Binding{Name: "p"}, 1); a.Weight != 1 {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the weight 1", a)
 	}
 }
 
@@ -299,19 +302,19 @@ func TestAPolicyIsInterpretedUntilItIsCompiled(t *testing.T) {
 	put(t, first, "p", moody())
 	s.bind("db", engine.Binding{Name: "p"}, engine.Binding{})
 	second := idleHost(t, Config{Engine: Compiler})
-	second.compiler.bench <- struct{}{} // somebody else's upload
+	second.compiler.childSlot <- struct{}{} // somebody else's upload
 	if err := second.Lead(t.Context(), s); err != nil {
 		t.Fatal(err)
 	}
 	if a := ask(second, engine.Binding{Name: "p"}, 1); a.Weight != 3 {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the weight 3", a)
 	}
 	interpreted := second.running("p", "")
 	interpreted.release()
-	<-second.compiler.bench
+	<-second.compiler.childSlot
 	testenv.Await(t, "the compiled module runs", func() ([]any, bool) {
 		if a := ask(second, engine.Binding{Name: "p"}, 1); a.Weight != 3 {
-			t.Errorf("%v", a)
+			t.Errorf("got %v, want the weight 3", a)
 		}
 		now := second.running("p", "")
 		now.release()
@@ -331,10 +334,10 @@ func TestAModuleThatRefusesABoundConfigurationIsNotPutToWork(t *testing.T) {
 	})
 	_, _, err := tryPut(t, h, "p", wantsNone, Change{})
 	if refusal, _ := errors.AsType[*Refusal](err); refusal == nil || refusal.Stage != StageInstantiate || !strings.Contains(refusal.Want, `"db"`) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want a refusal at the stage instantiate that names db", err)
 	}
 	if a := ask(h, engine.Binding{Name: "p", Config: "x"}, 1); a.Weight != 1 {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the weight 1", a)
 	}
 }
 
@@ -342,22 +345,23 @@ func TestADryRunLeavesNothingBehind(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{})
 	if report, err := h.Check(t.Context(), moody()); err != nil || report.Size != len(moody()) || len(s.values) != 0 {
-		t.Errorf("%+v %v; the store has %v", report, err, s.values)
+		t.Errorf("got %+v, %v and the store %v; want the size %d and an empty store",
+			report, err, s.values, len(moody()))
 	}
 	put(t, h, "p", moody())
 	for range breakerTimeouts + 1 {
 		if a, err := h.Evaluate(t.Context(), "p", Question{Requested: askTrap}); err != nil || kind(a) != FaultTrap || a.EvaluateNS == 0 {
-			t.Errorf("%v %v", a, err)
+			t.Errorf("got %v, %v after %d ns; want a trap and its duration", a, err, a.EvaluateNS)
 		}
 	}
 	if a, err := h.Evaluate(t.Context(), "p", Question{}); err != nil || a.Weight != 3 || len(h.Metrics()["p"].Calls) != 0 {
-		t.Errorf("%v %v; %+v", a, err, h.Metrics())
+		t.Errorf("got %v, %v and the metrics %+v; want the weight 3 and no calls counted", a, err, h.Metrics())
 	}
 	if _, err := h.Evaluate(t.Context(), "q", Question{}); !errors.Is(err, ErrUnknown) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want %v", err, ErrUnknown)
 	}
 	if _, err := h.Evaluate(t.Context(), "p", Question{Limit: -1}); !errors.Is(err, semaphore.ErrInvalid) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want %v", err, semaphore.ErrInvalid)
 	}
 }
 
@@ -366,11 +370,11 @@ func TestAModuleCanBeTriedWithoutAServer(t *testing.T) {
 	for _, e := range []Engine{Compiler, Interpreter} {
 		h := idleHost(t, Config{Engine: e})
 		if a, err := h.EvaluateModule(t.Context(), moody(), Question{}); err != nil || a.Weight != 3 {
-			t.Errorf("%v %v", a, err)
+			t.Errorf("%s: got %v, %v; want the weight 3", e, a, err)
 		}
 		_, err := h.Check(t.Context(), policyOf(func(*Builder) [][]byte { return [][]byte{Add64} }))
 		if refusal, _ := errors.AsType[*Refusal](err); refusal == nil || refusal.Stage != StageCompile || strings.Contains(refusal.Got, "\n") {
-			t.Errorf("%s: %v", e, err)
+			t.Errorf("%s: got %v, want a refusal in one line at the stage compile", e, err)
 		}
 	}
 }
@@ -384,11 +388,11 @@ func TestABindingIsChecked(t *testing.T) {
 		"on_fault": {Name: "p", OnFault: "shrug"}, "isolation": {Name: "p", Isolation: "solitary"},
 	} {
 		if err, _ := errors.AsType[*engine.Error](h.CheckBinding(t.Context(), b)); err == nil || err.Field != field {
-			t.Errorf("%s: %v", field, err)
+			t.Errorf("got %v, want an error in the field %s", err, field)
 		}
 	}
 	if err := h.CheckBinding(t.Context(), engine.Binding{Name: "q"}); !errors.Is(err, ErrUnknown) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want %v", err, ErrUnknown)
 	}
 	right := engine.Binding{Name: "p", Config: "{}", OnFault: OnFaultUnavailable, Timeout: TimeoutMin, Isolation: IsolationFresh}
 	if err := h.CheckBinding(t.Context(), right); err != nil {
@@ -410,7 +414,7 @@ func TestAfterAnUploadEveryNewRequestSeesTheNewModule(t *testing.T) {
 			for ctx.Err() == nil {
 				least := newest.Load()
 				if a := ask(h, engine.Binding{Name: "p"}, 1); kind(a) != FaultOverloaded && a.Weight < least {
-					t.Errorf("%v after %d", a, least)
+					t.Errorf("got %v, want a weight of at least %d, as the last upload gives", a, least)
 				}
 				runtime.Gosched() // or each step of an upload waits for a time slice
 			}
@@ -423,7 +427,8 @@ func TestAfterAnUploadEveryNewRequestSeesTheNewModule(t *testing.T) {
 	stop()
 	all.Wait()
 	if first.refs.Load() != 0 || len(h.policies["p"].versions) != 1 {
-		t.Errorf("%d references to the first version, %d versions run", first.refs.Load(), len(h.policies["p"].versions))
+		t.Errorf("the first version has %d references and %d versions run, want 0 and 1",
+			first.refs.Load(), len(h.policies["p"].versions))
 	}
 }
 
@@ -439,7 +444,7 @@ func TestUploadsDeletionsAndCallsOfTheSameModuleAtOnce(t *testing.T) {
 					t.Errorf("put: %v", err)
 				}
 				if a := ask(h, engine.Binding{Name: name}, 1); kind(a) != FaultNotLoaded && a.Weight != 3 {
-					t.Errorf("%v", a)
+					t.Errorf("got %v, want the weight 3 or the fault not_loaded", a)
 				}
 				if err := h.Delete(t.Context(), name, Change{}); err != nil && !errors.Is(err, ErrUnknown) {
 					t.Errorf("delete: %v", err)
@@ -449,7 +454,8 @@ func TestUploadsDeletionsAndCallsOfTheSameModuleAtOnce(t *testing.T) {
 	}
 	all.Wait()
 	if list, err := h.List(t.Context()); err != nil || len(list) != 0 || len(s.modules()) != 0 || len(h.policies) != len(builtins) {
-		t.Errorf("left over: %v %v %v %v", list, s.modules(), h.policies, err)
+		t.Errorf("got the list %v, the stored modules %v, the policies in memory %v, %v; want only built-in policies",
+			list, s.modules(), h.policies, err)
 	}
 }
 
@@ -460,15 +466,15 @@ func TestAClosedHostRefuses(t *testing.T) {
 	r := h.running("p", "")
 	r.release()
 	if err := h.Close(); err != nil || r.refs.Load() != 0 {
-		t.Errorf("%v; %d references", err, r.refs.Load())
+		t.Errorf("Close: got %v and %d references to the runner, want no error and 0", err, r.refs.Load())
 	}
 	if a := ask(h, engine.Binding{Name: "p"}, 1); kind(a) != FaultNotLoaded {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the fault %s", a, FaultNotLoaded)
 	}
 	if _, _, err := tryPut(t, h, "q", answers(1), Change{}); !errors.Is(err, engine.ErrClosed) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want %v", err, engine.ErrClosed)
 	}
 	if len(s.modules()) != 1 {
-		t.Errorf("the store has %v", s.modules())
+		t.Errorf("the store has the modules %v, want 1", s.modules())
 	}
 }

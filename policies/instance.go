@@ -15,10 +15,12 @@ import (
 
 // Limits of instances.
 const (
-	instanceUsesMax  = 100_000
-	instanceAgeMax   = 10 * time.Minute
-	instanceBytesMax = memoryMax / 2    // an instance that has grown beyond this is not used again
-	stackKept        = time.Millisecond // after a longer evaluation an instance gets a new stack
+	instanceUsesMax = 100_000
+	instanceAgeMax  = 10 * time.Minute
+	// instanceBytesMax is the size beyond which an instance is not used again.
+	instanceBytesMax = memoryMax / 2
+	// stackKept is the longest evaluation after which an instance keeps its stack.
+	stackKept = time.Millisecond
 )
 
 // patience bounds the start of an instance (the start function, _initialize and configure together), and evaluations
@@ -36,8 +38,10 @@ type instance struct {
 	stack    [4]uint64
 	uses     int
 	born     time.Time
-	bornSize uint32 // This is the size of its memory at the start, in bytes.
-	stackTop int32  // The method stackExhausted explains it.
+	// bornSize is the size of the memory at the start, in bytes.
+	bornSize uint32
+	// stackTop is the stack pointer at the start. See stackExhausted.
+	stackTop int32
 }
 
 // instantiate makes an instance for a configuration. The error is a *Fault. It also returns what the module logged.
@@ -74,7 +78,8 @@ func (p *program) instantiatePatiently(config string) (*instance, []LogLine, err
 func (i *instance) start(p *program) (err error) {
 	c := &i.call
 	config := wazero.NewModuleConfig().WithName("").WithStartFunctions().WithStdout(&c.stdout).WithStderr(&c.stderr)
-	i.module, err = p.runtime.InstantiateModule(experimental.WithMemoryAllocator(c, &linearMemory{call: c}), p.compiled, config)
+	ctx := experimental.WithMemoryAllocator(c, &linearMemory{call: c})
+	i.module, err = p.runtime.InstantiateModule(ctx, p.compiled, config)
 	if err != nil {
 		i.module = nil
 		return i.faultOf(err)
@@ -134,7 +139,8 @@ func (i *instance) answer(r *request, timeout time.Duration) (a Answer, late boo
 		a = i.call.answer(answer)
 	}
 	a.EvaluateNS = took.Nanoseconds()
-	if took > stackKept && fault == nil { // deep recursion can grow the stack to 50 MB; a new function starts with a small one
+	// Deep recursion can grow the stack to 50 MB. A new function starts with a small one.
+	if took > stackKept && fault == nil {
 		i.evaluate = i.module.ExportedFunction(exportEvaluate)
 	}
 	return a, late

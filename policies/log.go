@@ -15,13 +15,19 @@ import (
 
 // Limits of the decision log.
 const (
-	DecisionsKept = 1000     // of each policy
-	NotableKept   = 100      // faults of each policy, and as many differences, however many decisions follow
-	LogBytesMax   = 32 << 20 // of all policies, as estimated
+	// DecisionsKept is how many decisions of each policy are kept.
+	DecisionsKept = 1000
+	// NotableKept is how many faults of each policy are kept, and how many differences, however many decisions follow.
+	NotableKept = 100
+	// LogBytesMax limits the estimated memory of the log, for all policies together.
+	LogBytesMax = 32 << 20
 
-	talliesMax     = 1000    // versions, configurations and shadows of a policy that are counted apart
-	differencesMax = 20      // in a Policy
-	pageBytesMax   = 2 << 20 // that one call of Decisions returns, as estimated
+	// talliesMax is how many versions, configurations and shadows of a policy are counted apart.
+	talliesMax = 1000
+	// differencesMax is how many differences a Policy lists.
+	differencesMax = 20
+	// pageBytesMax limits the estimated size of what one call of Decisions returns.
+	pageBytesMax = 2 << 20
 )
 
 // Decision is an entry of the decision log: what a policy was asked, and what it answered.
@@ -97,8 +103,8 @@ func (h *Host) Decisions(ctx context.Context, name string, f LogFilter) (found [
 // variant is a version with a configuration. Results belong to one, so that a corrected policy starts with a clean
 // sheet.
 type variant struct {
-	sum    string
-	config uint64 // This is the hash of the configuration.
+	sum        string
+	configHash uint64
 }
 
 var configSeed = maphash.MakeSeed()
@@ -108,15 +114,17 @@ func variantOf(sum, config string) variant { return variant{sum, maphash.String(
 // entry is a Decision as the log keeps it. It shares the request with the call, so recording allocates nothing once the
 // log is full.
 type entry struct {
-	id         int64
-	variant    variant
-	binding    engine.Binding
-	request    *request
-	answer     Answer
-	enforced   *Answer // It is nil unless the policy was a shadow.
+	id      int64
+	variant variant
+	binding engine.Binding
+	request *request
+	answer  Answer
+	// enforced is nil unless the policy was a shadow.
+	enforced   *Answer
 	difference string
 	size       int
-	next       *entry // This is the next newer entry in its queue.
+	// next is the next newer entry in the queue.
+	next *entry
 }
 
 func (e *entry) decision() Decision {
@@ -125,9 +133,20 @@ func (e *entry) decision() Decision {
 		ID: e.id, Answer: e.answer, TimeoutMS: e.binding.Timeout.Milliseconds(), Isolation: e.binding.Isolation,
 		Shadow: e.enforced != nil, Enforced: e.enforced, Difference: e.difference,
 		Request: Question{
-			Version: e.variant.sum, Config: e.binding.Config, Semaphore: q.semaphore, Client: q.client, Holder: q.holder, RequestID: q.id,
-			Requested: int(q.requested), Limit: int(q.limit), Available: new(int(q.available)), Waiting: int(q.waiting),
-			Attributes: q.attributes, Cost: q.cost, Time: q.now.UTC().Truncate(time.Millisecond), TTLMaxMS: q.ttlMax.Milliseconds(),
+			Version:     e.variant.sum,
+			Config:      e.binding.Config,
+			Semaphore:   q.semaphore,
+			Client:      q.client,
+			Holder:      q.holder,
+			RequestID:   q.id,
+			Requested:   int(q.requested),
+			Limit:       int(q.limit),
+			Available:   new(int(q.available)),
+			Waiting:     int(q.waiting),
+			Attributes:  q.attributes,
+			Cost:        q.cost,
+			Time:        q.now.UTC().Truncate(time.Millisecond),
+			TTLMaxMS:    q.ttlMax.Milliseconds(),
 			ObserveOnly: q.observeOnly,
 		},
 	}
@@ -143,17 +162,20 @@ func (e *entry) decision() Decision {
 
 // Estimates of memory in bytes, without texts.
 const (
-	entryBytes  = 800 // with its request
+	// entryBytes includes the entry's request.
+	entryBytes  = 800
 	answerBytes = 250
 	mapBytes    = 350
-	itemBytes   = 100 // of a map or a list
+	// itemBytes is for each item of a map or a list.
+	itemBytes = 100
 )
 
 // footprint estimates the memory that an entry keeps alive. The configuration counts each time, although entries
 // usually share it.
 func (e *entry) footprint() int {
 	q := e.request
-	n := entryBytes + len(e.binding.Config) + len(q.semaphore) + len(q.client) + len(q.holder) + costFootprint(q.cost) + e.answer.footprint()
+	texts := len(e.binding.Config) + len(q.semaphore) + len(q.client) + len(q.holder)
+	n := entryBytes + texts + costFootprint(q.cost) + e.answer.footprint()
 	for _, want := range q.wants {
 		n += itemBytes + len(want.Semaphore)
 	}
@@ -201,16 +223,19 @@ type queue struct {
 // one shadow.
 type tallyKey struct {
 	variant
-	shadow   bool
-	shadowOf definer // The zero value stands for all shadows.
+	shadow bool
+	// shadowOf selects one shadow. The zero value stands for all shadows.
+	shadowOf definer
 }
 
 // tally counts answers.
 type tally struct {
 	calls, differs, failures map[string]uint64
 	took                     time.Duration
-	since                    time.Time // This is the time of its first entry.
-	lastID                   int64     // This is the ID of its newest entry.
+	// since is the time of the first entry.
+	since time.Time
+	// lastID is the ID of the newest entry.
+	lastID int64
 }
 
 // policyLog is what the log has of one policy.
@@ -222,7 +247,8 @@ type policyLog struct {
 // decisionLog keeps the latest decisions of all policies in memory. The zero value is ready, and safe for concurrent
 // use.
 type decisionLog struct {
-	mu       sync.Mutex // It guards the fields that follow.
+	// mu guards the fields that follow.
+	mu       sync.Mutex
 	policies map[string]*policyLog
 	lastID   int64
 	bytes    int
@@ -237,7 +263,14 @@ func (l *decisionLog) add(b *engine.Binding, sum string, q *request, a, enforced
 	if sum == "" {
 		return kind
 	}
-	e := entry{variant: variantOf(sum, b.Config), binding: *b, request: q, answer: *a, enforced: enforced, difference: kind}
+	e := entry{
+		variant:    variantOf(sum, b.Config),
+		binding:    *b,
+		request:    q,
+		answer:     *a,
+		enforced:   enforced,
+		difference: kind,
+	}
 	e.size = e.footprint()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -249,7 +282,9 @@ func (l *decisionLog) add(b *engine.Binding, sum string, q *request, a, enforced
 		p.count(tallyKey{variant: e.variant, shadow: true, shadowOf: q.definedBy}, &e)
 	}
 	l.push(&p.decisions, &e, DecisionsKept)
-	if a.Fault != nil && !a.Fault.Temporary() { // or the calls that an open breaker refuses would push out the timeouts that opened it
+	// Temporary faults are left out, or the calls that an open breaker refuses would push out the timeouts that opened
+	// it.
+	if a.Fault != nil && !a.Fault.Temporary() {
 		l.push(&p.faults, &e, NotableKept)
 	}
 	if kind != "" {
@@ -282,7 +317,12 @@ func (p *policyLog) count(key tallyKey, e *entry) {
 			byUse := func(a, b tallyKey) int { return cmp.Compare(p.tallies[a].lastID, p.tallies[b].lastID) }
 			delete(p.tallies, slices.MinFunc(slices.Collect(maps.Keys(p.tallies)), byUse))
 		}
-		t = &tally{calls: map[string]uint64{}, differs: map[string]uint64{}, failures: map[string]uint64{}, since: e.request.now}
+		t = &tally{
+			calls:    map[string]uint64{},
+			differs:  map[string]uint64{},
+			failures: map[string]uint64{},
+			since:    e.request.now,
+		}
 		p.tallies[key] = t
 	}
 	t.lastID = e.id

@@ -56,18 +56,22 @@ func TestALoggedDecisionHasTheWholeInputAndCanBeAskedAgain(t *testing.T) {
 		ID: "lease1", Holder: engine.Holder{Name: "job", Principal: "ci"}, Attributes: map[string]string{"a": "b"}, Cost: map[string]int64{"tokens": 5},
 	}
 	if _, err := weigh(t, h, s, a, 3); !errors.Is(err, ErrFailed) {
-		t.Errorf("a weight of billions: %v", err)
+		t.Errorf("a weight of billions: got %v, want %v", err, ErrFailed)
 	}
 	logged := decisions(t, h, "p", LogFilter{})
 	q, answer := logged[0].Request, logged[0].Answer
 	got := fmt.Sprintln(q.Version, q.Config, q.Semaphore, q.Client, q.Holder, q.RequestID, q.Requested, q.Limit, *q.Available, q.Waiting, q.Attributes, q.Cost)
-	if want := sum + " c db ci job lease1 3 10 8 2 map[a:b] map[tokens:5]\n"; got != want || answer.Reason != "because" || answer.EvaluateNS == 0 {
-		t.Errorf("%s%+v", got, answer)
+	if want := sum + " c db ci job lease1 3 10 8 2 map[a:b] map[tokens:5]\n"; got != want {
+		t.Errorf("got the logged request %q, want %q", got, want)
+	}
+	if answer.Reason != "because" || answer.EvaluateNS == 0 {
+		t.Errorf(`got the reason %q after %d ns, want "because" and a duration`, answer.Reason, answer.EvaluateNS)
 	}
 	time.Sleep(2 * time.Millisecond)
 	again, err := h.Replay(t.Context(), module, logged)
 	if err != nil || again[0].Weight != answer.Weight || !strings.HasPrefix(again[0].Refused, "policy_failed") || again[0].Refused != answer.Refused {
-		t.Errorf("%+v, then %+v, %v", answer, again, err)
+		t.Errorf("logged %#v, replayed %#v, %v; want the same weight and the same refusal policy_failed",
+			answer, again, err)
 	}
 }
 
@@ -76,7 +80,7 @@ func TestFaultsOutliveTheLastThousandDecisions(t *testing.T) {
 	h, _ := newHost(t, Config{})
 	put(t, h, "p", moody())
 	if _, err := weigh(t, h, sem("p", ""), engine.Acquire{ID: "crash"}, askTrap); !errors.Is(err, ErrFailed) {
-		t.Fatal(err)
+		t.Fatalf("got %v, want %v", err, ErrFailed)
 	}
 	for n := range DecisionsKept + 5 {
 		if _, err := weigh(t, h, sem("p", ""), engine.Acquire{ID: fmt.Sprint(n)}, 1); err != nil {
@@ -85,13 +89,14 @@ func TestFaultsOutliveTheLastThousandDecisions(t *testing.T) {
 	}
 	all := decisions(t, h, "p", LogFilter{Count: 300})
 	if len(all) != DecisionsKept || all[0].Request.RequestID != "1004" || all[len(all)-1].Request.RequestID != "5" {
-		t.Errorf("%d decisions, the newest %+v", len(all), all[0])
+		t.Errorf("got %d decisions from %s back to %s, want %d from 1004 back to 5",
+			len(all), all[0].Request.RequestID, all[len(all)-1].Request.RequestID, DecisionsKept)
 	}
 	if faults := decisions(t, h, "p", LogFilter{Faults: true}); len(faults) != 1 || faults[0].Request.RequestID != "crash" || faults[0].OnFault != OnFaultDeny {
-		t.Errorf("%+v", faults)
+		t.Errorf("got the faults %+v, want only the request crash, with on_fault deny", faults)
 	}
 	if err := h.Delete(t.Context(), "p", Change{}); err != nil || h.decisions.bytes != 0 {
-		t.Errorf("%d bytes are left, %v", h.decisions.bytes, err)
+		t.Errorf("after the deletion: got a log of %d bytes, %v; want 0", h.decisions.bytes, err)
 	}
 }
 
@@ -117,10 +122,11 @@ func TestTheLogStaysWithinItsMemoryAndSparesSmallPolicies(t *testing.T) {
 			log.add(&engine.Binding{Name: fmt.Sprint(n / DecisionsKept)}, "sum", q, &Answer{}, nil)
 		}
 		if used := heap() - before; used > LogBytesMax || log.bytes > LogBytesMax {
-			t.Errorf("%v: %d bytes in use, %d estimated", attributes, used, log.bytes)
+			t.Errorf("%v: %d bytes are in use and %d estimated, want at most %d",
+				attributes, used, log.bytes, LogBytesMax)
 		}
 		if n := log.policies["small"].decisions.count; attributes.count > 0 && n != DecisionsKept {
-			t.Errorf("%v: the small policy has %d entries", attributes, n)
+			t.Errorf("%v: the small policy has %d entries, want %d", attributes, n, DecisionsKept)
 		}
 	}
 }
@@ -134,7 +140,7 @@ func TestACorrectedShadowDoesNotInheritDifferences(t *testing.T) {
 		p, err := h.Get(t.Context(), "p")
 		logged := decisions(t, h, "p", LogFilter{Differences: true})
 		if err != nil {
-			t.Fatalf("%s: %v", when, err)
+			t.Fatalf("%s: Get failed: %v", when, err)
 		}
 		if int(p.Differs[OtherWeight]) != differences || len(p.Differences) != differences || len(logged) != differences {
 			t.Errorf("%s: got %v differences counted, %d listed and %d logged, want %d each",
@@ -155,7 +161,7 @@ func TestACorrectedShadowDoesNotInheritDifferences(t *testing.T) {
 	put(t, h, "p", answers(1))
 	expect("with a new version", 0, 0)
 	if logged := decisions(t, h, "p", LogFilter{Differences: true, Version: old[:8]}); len(logged) != 2 || logged[0].Enforced.Weight != 1 {
-		t.Errorf("of the old version: %+v", logged)
+		t.Errorf("differences of the old version: got %+v, want 2, the newest with the enforced weight 1", logged)
 	}
 }
 
@@ -193,7 +199,7 @@ func TestCrashesFailOnlyTheirOwnRequests(t *testing.T) {
 		jobs.Go(func() {
 			for range 10 {
 				if _, err := weigh(t, h, sem("p", ""), engine.Acquire{}, askTrap); !errors.Is(err, ErrFailed) {
-					t.Errorf("a crash: %v", err)
+					t.Errorf("a crash: got %v, want %v", err, ErrFailed)
 				}
 				if _, err := weigh(t, h, sem("p", ""), engine.Acquire{}, 1); err != nil {
 					t.Errorf("a sound request of the same user: %v", err)
@@ -204,7 +210,8 @@ func TestCrashesFailOnlyTheirOwnRequests(t *testing.T) {
 	jobs.Wait()
 	own := r.suspects.find(caller{semaphore: "db"})
 	if cap(own.slots) != 2 || len(own.slots)+len(r.slots) != 0 {
-		t.Errorf("the crashing caller may take %d of 4 slots; %d and %d are not given back", cap(own.slots), len(own.slots), len(r.slots))
+		t.Errorf("the crashing caller may take %d of 4 slots, want 2; %d and %d are not given back, want none",
+			cap(own.slots), len(own.slots), len(r.slots))
 	}
 }
 
@@ -222,6 +229,6 @@ func TestTimeoutsOpenTheBreakerOnlyForTheirSemaphoreAndUser(t *testing.T) {
 		}
 	}
 	if otherUser, otherSemaphore := ask("db", "good", 1, patient), ask("api", "bad", 1, patient); otherUser != "" || otherSemaphore != "" {
-		t.Errorf("another user: %q; another semaphore: %q", otherUser, otherSemaphore)
+		t.Errorf("got the fault %q for another user and %q for another semaphore, want none", otherUser, otherSemaphore)
 	}
 }

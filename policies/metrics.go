@@ -44,13 +44,17 @@ const (
 
 // meter collects the Metrics of a policy.
 type meter struct {
-	mu      sync.Mutex // It guards the fields that follow.
+	// mu guards the fields that follow.
+	mu      sync.Mutex
 	metrics Metrics
 	timings map[string]Timings
 }
 
 func newMeter() *meter {
-	return &meter{timings: map[string]Timings{}, metrics: Metrics{Calls: map[string]uint64{}, Failures: map[string]uint64{}, Differs: map[string]uint64{}}}
+	return &meter{
+		timings: map[string]Timings{},
+		metrics: Metrics{Calls: map[string]uint64{}, Failures: map[string]uint64{}, Differs: map[string]uint64{}},
+	}
 }
 
 // count counts an answer.

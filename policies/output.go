@@ -55,7 +55,8 @@ func (c *call) log(level int32, text []byte) {
 type stream struct {
 	call  *call
 	level int32
-	line  []byte // It holds up to logLineMax bytes of a line that has not ended yet.
+	// line holds up to logLineMax bytes of a line that has not ended yet.
+	line []byte
 }
 
 // Write logs each complete line. It gives up at the deadline, since one call of fd_write can name gigabytes.
@@ -88,7 +89,11 @@ func (c *call) flush() {
 // envFunctions are what AssemblyScript imports for failed assertions and for its console.
 var envFunctions = []hostFunction{
 	{"abort", signature("iiii", ""), abort, starting},
-	console("debug", levelDebug), console("log", levelInfo), console("info", levelInfo), console("warn", levelWarn), console("error", levelError),
+	console("debug", levelDebug),
+	console("log", levelInfo),
+	console("info", levelInfo),
+	console("warn", levelWarn),
+	console("error", levelError),
 }
 
 func console(method string, level int32) hostFunction {
@@ -195,7 +200,8 @@ func (i *instance) stackExhausted() bool {
 // stackPointer returns the first global, or 0 if that cannot be a stack pointer.
 func (i *instance) stackPointer() int32 {
 	module, ok := i.module.(experimental.InternalModule)
-	if !ok || module.NumGlobal() < 2 || module.Global(0).Type() != api.ValueTypeI32 { // the last global is that of wasm.Interruptible
+	// The last global does not count, because wasm.Interruptible has added it.
+	if !ok || module.NumGlobal() < 2 || module.Global(0).Type() != api.ValueTypeI32 {
 		return 0
 	}
 	return int32(module.Global(0).Get())

@@ -55,11 +55,14 @@ func TestOutputIsBoundedAndNeverReachesTheCaller(t *testing.T) {
 	put(t, h, "p", printing(noise+"\nthread '<unnamed>' (1) panicked at src/lib.rs:3:5:\nthe secret\nnote: run with `RUST_BACKTRACE=1`\n", Unreachable))
 	_, err := weigh(t, h, sem("p", ""), engine.Acquire{}, askTrap)
 	if e, ok := errors.AsType[*engine.Error](err); !ok || e.Detail != `the policy "p" failed: trap` || e.Reason != "" {
-		t.Errorf("the caller hears %#v", err)
+		t.Errorf(`the caller got %#v, want only: the policy "p" failed: trap`, err)
 	}
 	a := decisions(t, h, "p", LogFilter{Faults: true})[0].Answer
-	if a.Fault.Detail != "panicked at src/lib.rs:3:5: the secret" || len(a.Logs) != logLinesMax || a.Logs[0].Text != " [2J"+strings.Repeat("x", logLineMax-4) {
-		t.Errorf("%v, %v", a, a.Logs)
+	if want := "panicked at src/lib.rs:3:5: the secret"; a.Fault.Detail != want {
+		t.Errorf("got the logged fault %q, want %q", a.Fault.Detail, want)
+	}
+	if want := " [2J" + strings.Repeat("x", logLineMax-4); len(a.Logs) != logLinesMax || a.Logs[0].Text != want {
+		t.Errorf("got the log %v, want %d lines, of which the first is %q", a.Logs, logLinesMax, want)
 	}
 }
 
@@ -73,7 +76,7 @@ func TestAPanicThatOutlastsTheTimeoutIsStillACrash(t *testing.T) {
 			got = ask(h, engine.Binding{Name: "p", Timeout: 100 * time.Millisecond}, askTrap).String()
 		}
 		if got != want {
-			t.Errorf("after %q: %s", text, got)
+			t.Errorf("after %q: got %q, want %q", text, got, want)
 		}
 	}
 }
@@ -90,7 +93,7 @@ func TestARefusalNamesWasmBindgen(t *testing.T) {
 			return [][]byte{Const64(1)}
 		}))
 		if r, ok := errors.AsType[*Refusal](err); !ok || !strings.Contains(r.Hint, "pulls in wasm-bindgen") {
-			t.Errorf("%d exports: %v", exports, err)
+			t.Errorf(`%d exports: got %v, want a refusal with the hint "pulls in wasm-bindgen"`, exports, err)
 		}
 	}
 }

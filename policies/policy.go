@@ -12,12 +12,17 @@ import (
 
 // Limits of policies.
 const (
-	ModuleMax    = wasm.SizeMax // bytes
-	PoliciesMax  = 256
-	VersionsKept = 5                      // of a policy, to go back to; besides, those that bindings name
-	ModulesMax   = 64 << 20               // bytes of all modules that are stored: a new leader reads them first of all
-	TimeoutMin   = 20 * time.Millisecond  // of an evaluation; with less, a busy machine would stop healthy modules
-	TimeoutMax   = 500 * time.Millisecond // of an evaluation
+	// ModuleMax limits the size of a module, in bytes.
+	ModuleMax   = wasm.SizeMax
+	PoliciesMax = 256
+	// VersionsKept is how many versions of a policy are kept to go back to, besides those that bindings name.
+	VersionsKept = 5
+	// ModulesMax limits the bytes of all stored modules, because a new leader reads them before anything else.
+	ModulesMax = 64 << 20
+	// TimeoutMin is the shortest timeout of an evaluation. With less, a busy machine would stop healthy modules.
+	TimeoutMin = 20 * time.Millisecond
+	// TimeoutMax is the longest timeout of an evaluation.
+	TimeoutMax = 500 * time.Millisecond
 )
 
 // Kinds of errors besides those of package semaphore, of which invalid and rev_mismatch are used here. Returned errors
@@ -41,17 +46,27 @@ var (
 	ErrBusy = &engine.Error{Kind: "machine_busy"}
 )
 
+// errorf returns an error of the same kind as sentinel, with a Detail.
+func errorf(sentinel *engine.Error, format string, args ...any) error {
+	return &engine.Error{Kind: sentinel.Kind, Detail: fmt.Sprintf(format, args...)}
+}
+
 // Values of engine.Binding.OnFault: what happens to a request whose policy gives no answer.
 const (
-	OnFaultDeny        = "deny"            // policy_failed, or policy_unavailable if waiting may help; the default
-	OnFaultAllow       = "allow_requested" // it weighs as many permits as it asks for
-	OnFaultUnavailable = "unavailable"     // policy_unavailable
+	// OnFaultDeny answers policy_failed, or policy_unavailable if waiting may help. It is the default.
+	OnFaultDeny = "deny"
+	// OnFaultAllow lets the request weigh as many permits as it asks for.
+	OnFaultAllow = "allow_requested"
+	// OnFaultUnavailable answers policy_unavailable.
+	OnFaultUnavailable = "unavailable"
 )
 
 // Values of engine.Binding.Isolation: whether requests share an instance, and with it the memory of the module.
 const (
-	IsolationPooled = "pooled" // an instance serves many requests; the default
-	IsolationFresh  = "fresh"  // each request has its own instance
+	// IsolationPooled lets an instance serve many requests. It is the default.
+	IsolationPooled = "pooled"
+	// IsolationFresh gives each request its own instance.
+	IsolationFresh = "fresh"
 )
 
 // Policy is a policy, for people.
@@ -94,7 +109,8 @@ type Policy struct {
 	// policy and for an inactive upload.
 	PreviousSHA256 string `json:"previous_sha256,omitempty"`
 
-	bound map[variant]bool // Differs and Differences count only these variants.
+	// bound has the only variants that Differs and Differences count.
+	bound map[variant]bool
 }
 
 // Result counts what one version of a policy has decided with one configuration, on this leader: either as a shadow or
@@ -202,10 +218,12 @@ type Answer struct {
 
 // Decisions of a policy.
 const (
-	Allowed   = "allow"
-	Denied    = "deny"
-	NoOpinion = "none"  // the request weighs as many permits as it asks for
-	Failed    = "fault" // the policy gave no answer
+	Allowed = "allow"
+	Denied  = "deny"
+	// NoOpinion lets the request weigh as many permits as it asks for.
+	NoOpinion = "none"
+	// Failed means that the policy gave no answer.
+	Failed = "fault"
 )
 
 // String is the answer in a line.
@@ -249,20 +267,31 @@ type Fault struct {
 // Kinds of faults. The first six are the module's. Five timeouts in ten seconds open the breaker of the semaphore and
 // user that caused them.
 const (
-	FaultBadPointer  = "bad_pointer"  // a pointer or length outside of its memory
-	FaultBadCall     = "bad_call"     // an import that may not be called at that time
-	FaultTrap        = "trap"         // an instruction that failed, or env.abort
-	FaultExit        = "exit"         // the module ended itself
-	FaultTimeout     = "timeout"      // no answer in time
-	FaultBadResult   = "bad_result"   // an invalid answer
-	FaultOverloaded  = "overloaded"   // no instance was free in time
-	FaultBreakerOpen = "breaker_open" // it timed out too often lately for this semaphore and user, and was not asked
-	FaultNotLoaded   = "not_loaded"   // there is no such policy or version, or it could not be loaded in time
+	// FaultBadPointer means that the module passed a pointer or length outside of its memory.
+	FaultBadPointer = "bad_pointer"
+	// FaultBadCall means that the module called an import that may not be called at that time.
+	FaultBadCall = "bad_call"
+	// FaultTrap means that an instruction failed, or that the module called env.abort.
+	FaultTrap = "trap"
+	// FaultExit means that the module ended itself.
+	FaultExit = "exit"
+	// FaultTimeout means that the module did not answer in time.
+	FaultTimeout = "timeout"
+	// FaultBadResult means that the answer was invalid.
+	FaultBadResult = "bad_result"
+	// FaultOverloaded means that no instance was free in time.
+	FaultOverloaded = "overloaded"
+	// FaultBreakerOpen means that the module was not asked, because it timed out too often lately for this semaphore
+	// and user.
+	FaultBreakerOpen = "breaker_open"
+	// FaultNotLoaded means that there is no such policy or version, or that it could not be loaded in time.
+	FaultNotLoaded = "not_loaded"
 )
 
 // FaultKinds lists every value of Fault.Kind.
 var FaultKinds = []string{
-	FaultBadPointer, FaultBadCall, FaultTrap, FaultExit, FaultTimeout, FaultBadResult, FaultOverloaded, FaultBreakerOpen, FaultNotLoaded,
+	FaultBadPointer, FaultBadCall, FaultTrap, FaultExit, FaultTimeout, FaultBadResult,
+	FaultOverloaded, FaultBreakerOpen, FaultNotLoaded,
 }
 
 func (f *Fault) Error() string {

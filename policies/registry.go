@@ -31,17 +31,22 @@ type Store interface {
 const (
 	policyPrefix = "policy/"
 	modulePrefix = "module/"
-	revKey       = policyPrefix // no policy has an empty name
-	pieceMax     = 256 << 10    // bytes
-	sumMin       = 8            // digits of a SHA-256 that name a version
+	// revKey cannot be the key of a policy, because no policy has an empty name.
+	revKey = policyPrefix
+	// pieceMax limits a stored piece of a module, in bytes.
+	pieceMax = 256 << 10
+	// sumMin is the fewest digits of a SHA-256 that name a version.
+	sumMin = 8
 )
 
 // record is a policy as the store has it.
 type record struct {
-	Rev      int64     `json:"rev"`
-	Versions []Version `json:"versions"` // The first is the active one.
+	Rev int64 `json:"rev"`
+	// Versions has the active version first.
+	Versions []Version `json:"versions"`
 
-	builtin *Builtin // It is nil if the policy is stored.
+	// builtin is nil if the policy is stored.
+	builtin *Builtin
 }
 
 // find returns the SHA-256 of a version by its first digits; "" is the one in use.
@@ -53,14 +58,15 @@ func (r *record) find(version string) (string, error) {
 	for _, v := range r.Versions {
 		if len(version) >= sumMin && strings.HasPrefix(v.SHA256, version) {
 			if found != "" {
-				return "", &engine.Error{Kind: ErrUnknownVersion.Kind, Detail: fmt.Sprintf("several versions begin with %s: give more digits", version)}
+				return "", errorf(ErrUnknownVersion, "several versions begin with %s: give more digits", version)
 			}
 			found = v.SHA256
 		}
 	}
 	if found == "" {
-		return "", &engine.Error{Kind: ErrUnknownVersion.Kind, Detail: fmt.Sprintf(
-			"the policy has no version %.64q. It keeps the last %d at most; name one by at least %d digits of its SHA-256", version, VersionsKept, sumMin)}
+		return "", errorf(ErrUnknownVersion,
+			"the policy has no version %.64q. It keeps the last %d at most; name one by at least %d digits of its SHA-256",
+			version, VersionsKept, sumMin)
 	}
 	return found, nil
 }
@@ -108,7 +114,8 @@ func (c Change) check(r *record) error {
 	case c.IfRev > 0 && r == nil:
 		return &engine.Error{Kind: semaphore.ErrRevMismatch.Kind, Detail: "the policy was deleted meanwhile"}
 	case c.IfRev > 0 && r.Rev != c.IfRev:
-		return &engine.Error{Kind: semaphore.ErrRevMismatch.Kind, Detail: fmt.Sprintf("the policy was changed meanwhile: it has revision %d, not %d", r.Rev, c.IfRev)}
+		return errorf(semaphore.ErrRevMismatch,
+			"the policy was changed meanwhile: it has revision %d, not %d", r.Rev, c.IfRev)
 	}
 	return nil
 }
@@ -209,7 +216,8 @@ func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Cha
 	}
 	version := Version{report, time.Now().UTC().Truncate(time.Millisecond), c.By}
 	c.IfRev = cmp.Or(c.IfRev, p.Rev) // another leader may delete the policy meanwhile
-	r, _, err := writeVersion(ctx, s, name, version, string(module), func(old *record) []Version { return append(old.Versions, version) }, c)
+	appendVersion := func(old *record) []Version { return append(old.Versions, version) }
+	r, _, err := writeVersion(ctx, s, name, version, string(module), appendVersion, c)
 	if err != nil {
 		return Policy{}, err
 	}
@@ -275,7 +283,7 @@ func roomFor(ctx context.Context, s Store, name string, size int, uses []use) (i
 		return 0, errBuiltin(name)
 	}
 	if records[name] == nil && len(records) >= PoliciesMax {
-		return 0, &engine.Error{Kind: ErrTooMany.Kind, Detail: fmt.Sprintf("there are %d policies, which is the maximum; delete one first", PoliciesMax)}
+		return 0, errorf(ErrTooMany, "there are %d policies, which is the maximum; delete one first", PoliciesMax)
 	}
 	for other, r := range records {
 		for _, v := range r.Versions {
@@ -285,16 +293,18 @@ func roomFor(ctx context.Context, s Store, name string, size int, uses []use) (i
 		}
 	}
 	if size > ModulesMax {
-		return 0, &engine.Error{Kind: ErrTooMany.Kind, Detail: fmt.Sprintf(
+		return 0, errorf(ErrTooMany,
 			"the modules of all policies would have %d MiB, and %d are possible: delete a policy, or strip modules of debug information and upload them again",
-			(size-1)>>20+1, ModulesMax>>20)}
+			(size-1)>>20+1, ModulesMax>>20)
 	}
 	return ModulesMax/2 - size, nil
 }
 
 // writeVersion stores a module, and then the record that names it. previous is the version that was active before, or
 // "" for a new policy.
-func writeVersion(ctx context.Context, s Store, name string, v Version, module string, next func(*record) []Version, c Change) (r *record, previous string, err error) {
+func writeVersion(
+	ctx context.Context, s Store, name string, v Version, module string, next func(*record) []Version, c Change,
+) (r *record, previous string, err error) {
 	var pieces []engine.Entry
 	for at := 0; at < len(module); at += pieceMax {
 		key := fmt.Sprintf("%s%s/%03d", modulePrefix, v.SHA256, len(pieces))
@@ -312,7 +322,8 @@ func writeVersion(ctx context.Context, s Store, name string, v Version, module s
 	}
 	err = s.Change(ctx, func(read func(string) string) ([]engine.Entry, error) {
 		if slices.ContainsFunc(pieces, func(p engine.Entry) bool { return read(p.Key) == "" }) {
-			return nil, errors.New("the leader changed during the upload; retry") // and may have removed the pieces, which no policy had yet
+			// Another leader may have removed the pieces, which no policy had yet.
+			return nil, errors.New("the leader changed during the upload; retry")
 		}
 		old, err := decode(name, read(policyPrefix+name))
 		if err != nil {
@@ -355,7 +366,8 @@ func decode(name, value string) (*record, error) {
 	}
 	r := &record{}
 	if err := json.Unmarshal([]byte(value), r); err != nil || len(r.Versions) == 0 {
-		return nil, fmt.Errorf("the record of policy %q is damaged; delete the policy and upload it again: %w", name, cmp.Or(err, errors.New("no versions")))
+		return nil, fmt.Errorf("the record of policy %q is damaged; delete the policy and upload it again: %w",
+			name, cmp.Or(err, errors.New("no versions")))
 	}
 	return r, nil
 }
@@ -374,7 +386,8 @@ func (h *Host) Delete(ctx context.Context, name string, c Change) error {
 		return err
 	}
 	if users := uses[name]; len(users) > 0 {
-		return &engine.Error{Kind: ErrInUse.Kind, Detail: fmt.Sprintf("%d semaphores or templates use the policy, %q for one: end these bindings first", len(users), users[0].Semaphore)}
+		return errorf(ErrInUse, "%d semaphores or templates use the policy, %q for one: end these bindings first",
+			len(users), users[0].Semaphore)
 	}
 	if err := s.Change(ctx, func(read func(string) string) ([]engine.Entry, error) {
 		value := read(policyPrefix + name)
@@ -408,7 +421,8 @@ func (h *Host) tidy(ctx context.Context, s Store) {
 		err = h.compiler.keep(sums)
 	}
 	if err != nil {
-		h.log.Warn("modules that no policy has were not all removed; the next change of a policy tries again", "error", err)
+		h.log.Warn("modules that no policy has were not all removed; the next change of a policy tries again",
+			"error", err)
 	}
 }
 
@@ -517,12 +531,13 @@ func (h *Host) Get(ctx context.Context, name string) (Policy, error) {
 	if err != nil {
 		return Policy{}, err
 	}
-	if at, found := slices.BinarySearchFunc(list, name, func(p Policy, name string) int { return cmp.Compare(p.Name, name) }); found {
+	byName := func(p Policy, name string) int { return cmp.Compare(p.Name, name) }
+	if at, found := slices.BinarySearchFunc(list, name, byName); found {
 		return list[at], nil
 	}
 	return Policy{}, unknown(name)
 }
 
 func unknown(name string) error {
-	return &engine.Error{Kind: ErrUnknown.Kind, Detail: fmt.Sprintf("there is no policy %q; `permitd policy ls --all` lists them", name)}
+	return errorf(ErrUnknown, "there is no policy %q; `permitd policy ls --all` lists them", name)
 }

@@ -15,35 +15,51 @@ import (
 // Limits of a runner.
 const (
 	timeoutUsual = 50 * time.Millisecond
-	slotWaitMax  = 2 * time.Second // long enough to sit out a burst of crashes or timeouts
-	idleMax      = 64              // instances
-	idleBytesMax = 64 << 20        // of their memory
+	// slotWaitMax is long enough to sit out a burst of crashes or timeouts.
+	slotWaitMax = 2 * time.Second
+	// idleMax limits the number of idle instances, and idleBytesMax their memory.
+	idleMax      = 64
+	idleBytesMax = 64 << 20
 )
 
 // runner runs one version of a policy, in up to as many instances as there are slots. Users hold references: the host
 // has one while the version is in use, and each call has one. When the last is released, the runner is closed.
 type runner struct {
-	sum        string // This is the SHA-256 of the module.
-	program    *program
-	meter      *meter            // This is the policy's meter, once the runner is installed.
-	background func(func()) bool // This is Host.background.
+	// sum is the SHA-256 of the module.
+	sum     string
+	program *program
+	// meter is the policy's meter, once the runner is installed.
+	meter *meter
+	// background is Host.background.
+	background func(func()) bool
 	suspects   suspects
 	refs       atomic.Int64
 
-	slots    chan struct{} // It has an element for each call under way.
-	slotWait time.Duration // This is slotWaitMax, except in tests.
+	// slots has an element for each call under way.
+	slots chan struct{}
+	// slotWait is slotWaitMax, except in tests.
+	slotWait time.Duration
 
-	mu        sync.Mutex  // It guards the fields that follow.
-	idle      []*instance // The most recently used instance is the last.
+	// mu guards the fields that follow.
+	mu sync.Mutex
+	// idle has the most recently used instance last.
+	idle      []*instance
 	idleBytes int
-	busy      map[string]int // It counts the instances that are in a call, for each configuration.
-	closed    bool
+	// busy counts the instances that are in a call, for each configuration.
+	busy   map[string]int
+	closed bool
 }
 
 // newRunner returns a runner with one reference.
 func newRunner(sum string, p *program, slots int, background func(func()) bool) *runner {
 	r := &runner{
-		sum: sum, program: p, meter: newMeter(), background: background, slots: make(chan struct{}, slots), slotWait: slotWaitMax, busy: map[string]int{},
+		sum:        sum,
+		program:    p,
+		meter:      newMeter(),
+		background: background,
+		slots:      make(chan struct{}, slots),
+		slotWait:   slotWaitMax,
+		busy:       map[string]int{},
 	}
 	r.refs.Store(1)
 	return r

@@ -39,7 +39,8 @@ func TestAnInstanceIsUsedAgainForItsConfigurationOnly(t *testing.T) {
 	r.giveBack(first, true)
 	other, again := take(t, r, "b"), take(t, r, "a")
 	if other == first || again != first {
-		t.Errorf("%p for a, %p for b, %p for a again", first, other, again)
+		t.Errorf("got the instance %p for a, %p for b, %p for a again; want the same for a, and another for b",
+			first, other, again)
 	}
 }
 
@@ -83,13 +84,14 @@ func TestIdleInstancesAreBoundedByNumberAndMemory(t *testing.T) {
 		}
 	}
 	if len(large.idle) != idleBytesMax/instanceBytesMax || len(small.idle) != idleMax {
-		t.Errorf("%d idle instances of 8 MiB, %d small ones", len(large.idle), len(small.idle))
+		t.Errorf("got %d idle instances of 8 MiB and %d small ones, want %d and %d",
+			len(large.idle), len(small.idle), idleBytesMax/instanceBytesMax, idleMax)
 	}
 	for _, i := range small.idle[:idleMax-1] {
 		i.born = i.born.Add(-instanceAgeMax)
 	}
 	if small.giveBack(take(t, small, fmt.Sprint(idleMax+4)), true); len(small.idle) != 1 {
-		t.Errorf("%d idle instances after ten minutes", len(small.idle))
+		t.Errorf("got %d idle instances after ten minutes, want 1", len(small.idle))
 	}
 }
 
@@ -108,7 +110,7 @@ func TestAnInstanceThatIsClosedAfterItsLastAnswerCostsNoRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 	if a := r.answer(&engine.Binding{Timeout: patient}, &request{requested: 1}, false); a.Weight != 3 {
-		t.Errorf("%v", a)
+		t.Errorf("got %v, want the weight 3", a)
 	}
 }
 
@@ -121,7 +123,8 @@ func TestAnInstanceWhoseDeadlineHasPassedIsNotUsedAgain(t *testing.T) {
 	i.call.deadline = &deadline{done: make(chan struct{}), timer: time.AfterFunc(0, func() { close(fired); <-finish })}
 	testenv.Receive(t, "the timer fires", fired) // the timer is not done yet
 	if i.call.stop() || i.call.Err() == nil || !i.spent(time.Now()) {
-		t.Errorf("the deadline has passed, and still: %v", i.call.Err())
+		t.Errorf("after the deadline: got the error %v; want an error, a failed stop and a spent instance",
+			i.call.Err())
 	}
 	close(finish)
 	if r.giveBack(i, true); len(r.idle) > 0 && r.idle[len(r.idle)-1] == i {
@@ -130,11 +133,11 @@ func TestAnInstanceWhoseDeadlineHasPassedIsNotUsedAgain(t *testing.T) {
 	for n := range 200 {
 		a := r.answer(&engine.Binding{Timeout: time.Nanosecond}, &request{requested: 1}, false)
 		if kind(a) != FaultTimeout && kind(a) != FaultBreakerOpen && a.Weight != 3 {
-			t.Fatalf("%d: %v", n, a)
+			t.Fatalf("round %d: got %v, want a timeout, an open breaker or the weight 3", n, a)
 		}
 		r.suspects = suspects{}
 		if a := r.answer(&engine.Binding{Timeout: patient}, &request{requested: 1}, false); a.Weight != 3 {
-			t.Fatalf("%d, after it: %v", n, a)
+			t.Fatalf("round %d, after the short timeout: got %v, want the weight 3", n, a)
 		}
 	}
 }
@@ -145,10 +148,10 @@ func TestGoodCallsSucceedBetweenTraps(t *testing.T) {
 	b := &engine.Binding{Timeout: patient}
 	for n := range 1000 {
 		if a := r.evaluate(b, &request{requested: askTrap}); kind(a) != FaultTrap {
-			t.Fatalf("%d: %v", n, a)
+			t.Fatalf("round %d: got %v, want a trap", n, a)
 		}
 		if a := r.evaluate(b, &request{requested: 1}); a.Weight != 3 {
-			t.Fatalf("%d: %v", n, a)
+			t.Fatalf("round %d, after the trap: got %v, want the weight 3", n, a)
 		}
 	}
 }
@@ -162,14 +165,14 @@ func TestAnOverloadedPolicySaysSoInTime(t *testing.T) {
 	}
 	for range 2 * breakerTimeouts {
 		if a := r.answer(&engine.Binding{}, &request{requested: 1}, false); kind(a) != FaultOverloaded {
-			t.Errorf("%v", a)
+			t.Errorf("got %v, want the fault %s", a, FaultOverloaded)
 		}
 	}
 	for range cap(r.slots) {
 		<-r.slots
 	}
 	if a := r.answer(&engine.Binding{Timeout: patient}, &request{requested: 1}, false); a.Weight != 3 {
-		t.Errorf("overload counts for the breaker: %v", a)
+		t.Errorf("overload counts for the breaker: got %v, want the weight 3", a)
 	}
 }
 
@@ -177,7 +180,7 @@ func TestAPolicyThatCountsIsStableInFreshInstances(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
 	if p := put(t, h, "p", counting()); fmt.Sprint(p.Versions[0].Warnings) != "["+WarningNondeterministic+"]" {
-		t.Errorf("warnings %v", p.Versions[0].Warnings)
+		t.Errorf("got the warnings %v, want only %s", p.Versions[0].Warnings, WarningNondeterministic)
 	}
 	for isolation, want := range map[string]int{IsolationPooled: 10, IsolationFresh: 0} {
 		denied := 0
@@ -224,7 +227,7 @@ func TestManyGoroutinesShareFourSlots(t *testing.T) {
 				b := &engine.Binding{Name: "p", Isolation: []string{IsolationPooled, IsolationFresh}[i%2], Timeout: patient}
 				a, _ := h.askPolicy(b, &request{requested: 1, limit: 1, attributes: map[string]string{"n": letter}}, false)
 				if kind(a) != FaultOverloaded && a.Weight != int64(letter[0]) {
-					t.Errorf("asked with %s: %v", letter, a)
+					t.Errorf("asked with %s: got %v, want the weight %d", letter, a, letter[0])
 				}
 			}
 		})
@@ -233,7 +236,7 @@ func TestManyGoroutinesShareFourSlots(t *testing.T) {
 	r := h.running("p", "")
 	defer r.release()
 	if len(r.busy) > 0 || len(r.slots) > 0 {
-		t.Errorf("%v instances are busy, %d slots taken", r.busy, len(r.slots))
+		t.Errorf("%v instances are busy and %d slots taken, want none", r.busy, len(r.slots))
 	}
 }
 
@@ -281,7 +284,7 @@ func TestTimeoutsFarApartDoNotOpenTheBreaker(t *testing.T) {
 		at = at.Add(2600 * time.Millisecond) // four in 10 s
 	}
 	if allowed, _ := b.allow(at); !allowed {
-		t.Error("it is open")
+		t.Error("the breaker is open after four timeouts in 10 s, want it closed")
 	}
 }
 
@@ -314,7 +317,7 @@ func TestCrashesOfWhichSomeRunOutOfTimeDoNotFailSoundRequests(t *testing.T) {
 		slow := r.answer(&engine.Binding{Timeout: time.Millisecond}, &request{requested: askLoop}, false)
 		sound := r.answer(&engine.Binding{Timeout: patient}, &request{requested: 1}, false)
 		if kind(crash) != FaultTrap || kind(slow) != FaultTimeout || sound.Weight != 3 {
-			t.Fatalf("%v; %v; %v", crash, slow, sound)
+			t.Fatalf("got %q, %q and %q; want a trap, a timeout and the weight 3", crash, slow, sound)
 		}
 	}
 }

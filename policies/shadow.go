@@ -114,8 +114,11 @@ func (q *request) changedCosts(a *Answer) map[string]int64 {
 func (p *policyLog) compare(key tallyKey, since time.Time) Comparison {
 	t := cmp.Or(p.tallies[key], &tally{since: since})
 	c := Comparison{
-		Semaphore: key.shadowOf.name, Template: key.shadowOf.template, SHA256: key.sum, Since: t.since.UTC().Truncate(time.Millisecond),
-		Differs: map[string]uint64{},
+		Semaphore: key.shadowOf.name,
+		Template:  key.shadowOf.template,
+		SHA256:    key.sum,
+		Since:     t.since.UTC().Truncate(time.Millisecond),
+		Differs:   map[string]uint64{},
 		Differences: p.lastDifferences(func(e *entry) bool {
 			return e.variant == key.variant && e.request.definedBy == key.shadowOf
 		}),
@@ -132,7 +135,8 @@ func (p *policyLog) lastDifferences(matches func(*entry) bool) []Difference {
 	found := []Difference{}
 	for e := p.differences.first; e != nil; e = e.next {
 		if q := e.request; matches(e) {
-			found = append(found, Difference{q.now.UTC().Truncate(time.Millisecond), q.semaphore, q.holder, e.difference, *e.enforced, e.answer})
+			at := q.now.UTC().Truncate(time.Millisecond)
+			found = append(found, Difference{at, q.semaphore, q.holder, e.difference, *e.enforced, e.answer})
 		}
 	}
 	return found[max(0, len(found)-differencesMax):]

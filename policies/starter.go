@@ -52,7 +52,8 @@ type Starter struct {
 }
 
 var starters = map[string]struct {
-	sources      map[string]string // The key is the path of the copy.
+	// sources is keyed by the path of the copy.
+	sources      map[string]string
 	needs, build string
 }{
 	"go": {
@@ -66,7 +67,12 @@ var starters = map[string]struct {
 		"clang --target=wasm32 -O2 -nostdlib -Wl,--no-entry -Wl,-z,stack-size=16384 -o policy.wasm policy.c",
 	},
 	"rust": {
-		map[string]string{"src/lib.rs": "starter.rs", "permitd/Cargo.toml": "Cargo.toml", "permitd/lib.rs": "lib.rs", "permitd/permitd.rs": "permitd.rs"},
+		map[string]string{
+			"src/lib.rs":         "starter.rs",
+			"permitd/Cargo.toml": "Cargo.toml",
+			"permitd/lib.rs":     "lib.rs",
+			"permitd/permitd.rs": "permitd.rs",
+		},
 		"Rust 1.85 or later (rustup target add wasm32-unknown-unknown)",
 		"cargo build --release --target wasm32-unknown-unknown --target-dir target && cp target/wasm32-unknown-unknown/release/policy.wasm .",
 	},
@@ -83,7 +89,10 @@ func NewStarter(language string) (Starter, error) {
 	if !ok {
 		return Starter{}, fmt.Errorf("the language must be go, rust, c or assemblyscript, not %q", language)
 	}
-	files := map[string][]byte{"Makefile": fmt.Appendf(nil, starterMakefile, s.needs, s.build), "cases.yaml": bytes.Clone(starterCases)}
+	files := map[string][]byte{
+		"Makefile":   fmt.Appendf(nil, starterMakefile, s.needs, s.build),
+		"cases.yaml": bytes.Clone(starterCases),
+	}
 	for path, source := range s.sources {
 		text, err := starterFiles.ReadFile("guests/" + language + "/" + source)
 		if err != nil {
@@ -93,7 +102,8 @@ func NewStarter(language string) (Starter, error) {
 	}
 	if language == "go" {
 		files["go.mod"] = []byte("module policy\n\ngo 1.24\n")
-		files["main.go"] = bytes.ReplaceAll(files["main.go"], []byte("github.com/permitd/permitd/policies/guests/go"), []byte("policy"))
+		const guestModule = "github.com/permitd/permitd/policies/guests/go"
+		files["main.go"] = bytes.ReplaceAll(files["main.go"], []byte(guestModule), []byte("policy"))
 	}
 	if language == "rust" {
 		files["Cargo.toml"] = []byte(starterCargo)

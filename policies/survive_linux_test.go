@@ -46,7 +46,7 @@ func stopsInTime(t *testing.T, name string, endless func() Answer) {
 		took, pause := threadTime(thread)-began, paused()
 		t.Logf("%s: stopped after %v of processor time, %v by the clock; held up the collector for %v", name, took, time.Duration(a.EvaluateNS), pause)
 		if kind(a) != FaultTimeout {
-			t.Fatalf("%s: %v", name, a)
+			t.Fatalf("%s: got %v, want the fault %s", name, a, FaultTimeout)
 		}
 		if took <= 2*timeoutUsual && pause <= 100*time.Millisecond {
 			return
@@ -167,10 +167,10 @@ func TestAnInstanceDoesNotKeepTheStackOfADeepRecursion(t *testing.T) {
 	before := inUse()
 	for range 3 {
 		if a := ask(h, engine.Binding{Name: "p", Timeout: time.Minute}, askLoop); a.Weight != 1 {
-			t.Fatalf("%v", a)
+			t.Fatalf("got %v, want the weight 1", a)
 		}
 		if grown := inUse() - before; grown > 8<<20 {
-			t.Errorf("%d bytes more are in use after a recursion that takes 20 MB", grown)
+			t.Errorf("%d bytes more are in use after a recursion that takes 20 MB, want at most 8 MiB", grown)
 		}
 	}
 }
@@ -187,7 +187,7 @@ func TestWASIDoesNoLongWorkInOneGo(t *testing.T) {
 			return Cat(args, Call(imported(m, wasiModule, name)), Drop)
 		}))
 		if a := ask(h, engine.Binding{Name: name}, askTrap); kind(a) != FaultBadCall {
-			t.Errorf("%s: %v", name, a)
+			t.Errorf("%s: got %v, want the fault %s", name, a, FaultBadCall)
 		}
 	}
 }
@@ -207,11 +207,12 @@ func TestAModuleThatMisbehavesFails(t *testing.T) {
 		} {
 			a := ask(h, engine.Binding{Name: c.name}, c.n)
 			if kind(a) != c.want || strings.Contains(a.String(), "stack") || strings.Contains(a.String(), ".go:") || !clean(a.String()) {
-				t.Errorf("%s, asked for %d: %q", e, c.n, a)
+				t.Errorf("%s, asked for %d: got %q, want the fault %s, printable and without a stack trace",
+					e, c.n, a, c.want)
 			}
 		}
 		if a := ask(h, engine.Binding{Name: "moody"}, 1); a.Weight != 3 {
-			t.Errorf("%s, afterwards: %v", e, a)
+			t.Errorf("%s, afterwards: got %v, want the weight 3", e, a)
 		}
 	}
 }
@@ -222,10 +223,10 @@ func TestAModuleThatEndsItselfFails(t *testing.T) {
 	for code, want := range map[int64]string{0: "exit: exit code 0", 3: "exit: exit code 3", 0xefffffff: "exit: exit code 4026531839"} {
 		put(t, h, "p", onAsk(func(m *Builder) []byte { return Cat(Const32(code), Call(imported(m, wasiModule, "proc_exit"))) }))
 		if a := ask(h, engine.Binding{Name: "p"}, askTrap); a.String() != want {
-			t.Errorf("%d: %v", code, a)
+			t.Errorf("exit code %d: got %q, want %q", code, a, want)
 		}
 		if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 1 {
-			t.Errorf("after %d: %v", code, a)
+			t.Errorf("after %d: got %v, want the weight 1", code, a)
 		}
 	}
 }
@@ -240,7 +241,8 @@ func TestAnEndlessLoopOpensTheBreakerAndLeavesNoGoroutine(t *testing.T) {
 	}
 	failures := h.Metrics()["p"].Failures
 	if n := failures[FaultTimeout]; n < breakerTimeouts || n > breakerTimeouts+2 || n+failures[FaultBreakerOpen] != 100 {
-		t.Errorf("%v", failures)
+		t.Errorf("got the faults %v, want %d to %d timeouts, and breaker_open for the rest of 100",
+			failures, breakerTimeouts, breakerTimeouts+2)
 	}
 	testenv.Await(t, fmt.Sprint("at most ", before, " goroutines are left"), func() (int, bool) { // wazero's end by themselves
 		now := runtime.NumGoroutine()
@@ -275,7 +277,7 @@ func TestEndlessLoopsAtTheStartAreRefused(t *testing.T) {
 		}
 		_, err := h.Check(t.Context(), c.module)
 		if refusal, _ := errors.AsType[*Refusal](err); refusal == nil || refusal.Stage != c.stage {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want a refusal at the stage %s", name, err, c.stage)
 		}
 	}
 }
@@ -288,14 +290,14 @@ func TestMemoryGrowsToItsCapAndNoFurther(t *testing.T) {
 	for range 40 {
 		a := ask(h, engine.Binding{Name: "p"}, askTrap)
 		if most = max(most, a.Weight); a.Fault != nil || a.Weight > memoryMax>>16 {
-			t.Fatalf("%v", a)
+			t.Fatalf("got %v, want a weight (the pages of memory plus 2) of at most %d", a, memoryMax>>16)
 		}
 	}
 	if most < 100 {
-		t.Errorf("it grew to %d pages", most)
+		t.Errorf("the memory grew to %d pages, want at least 100", most)
 	}
 	put(t, h, "p", policyOf(func(*Builder) [][]byte { return [][]byte{Const32(math.MaxUint32), Grow, Extend, Const64(2), Add64} }))
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 1 {
-		t.Errorf("a memory of 4 GiB: %v", a)
+		t.Errorf("a memory of 4 GiB: got %v, want the weight 1", a)
 	}
 }

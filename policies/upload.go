@@ -52,13 +52,13 @@ type Report struct {
 
 // Warnings of a Report.
 const (
-	// the same request was answered differently
+	// WarningNondeterministic means that the same request was answered differently.
 	WarningNondeterministic = "nondeterministic"
-	// some requests of the trial failed; the last fault follows
+	// WarningFaults means that some requests of the trial failed. The last fault follows.
 	WarningFaults = "faults"
-	// configure refuses an empty configuration, so there was no trial
+	// WarningConfiguration means that configure refuses an empty configuration, so there was no trial.
 	WarningConfiguration = "needs_configuration"
-	// nothing calls the constructors of a module in C or C++; advice follows
+	// WarningConstructors means that nothing calls the constructors of a module in C or C++. Advice follows.
 	WarningConstructors = "constructors"
 )
 
@@ -77,7 +77,8 @@ func (h *Host) build(ctx context.Context, module []byte) (*program, Report, erro
 		return nil, report, err
 	}
 	if skipsConstructors(module) {
-		report.Warnings = append(report.Warnings, WarningConstructors+": nothing calls __wasm_call_ctors, so they never run; "+
+		report.Warnings = append(report.Warnings, WarningConstructors+
+			": nothing calls __wasm_call_ctors, so they never run; "+
 			"link with -mexec-model=reactor, or with -nostdlib call it from an exported _initialize")
 	}
 	return p, report, nil
@@ -106,7 +107,8 @@ func (h *Host) compile(ctx context.Context, by Engine, sum string, module []byte
 	p, err := newProgram(Interpreter, "", m, interruptible)
 	if err != nil {
 		line, _, _ := strings.Cut(err.Error(), "\n")
-		return nil, refuse(StageCompile, printable([]byte(line), detailMax), "a valid module", "check it with wasm-validate")
+		got := printable([]byte(line), detailMax)
+		return nil, refuse(StageCompile, got, "a valid module", "check it with wasm-validate")
 	}
 	return p, nil
 }
@@ -201,7 +203,10 @@ var exportsWanted = []struct {
 	required bool
 	hint     string
 }{
-	{exportMark, signature("", ""), true, "export an empty function with this name: it says for which ABI the module was written"},
+	{
+		exportMark, signature("", ""), true,
+		"export an empty function with this name: it says for which ABI the module was written",
+	},
 	{exportEvaluate, signature("IIII", "I"), true, "requested, limit, available and waiting in, the weight out"},
 	{exportConfigure, signature("", "i"), false, "0 says that the configuration is fine"},
 	{exportInitialize, signature("", ""), false, ""},
@@ -209,7 +214,8 @@ var exportsWanted = []struct {
 
 func checkExports(m *wasm.Module) *Refusal {
 	if !m.ExportsMemory(exportMemory) {
-		return refuse(StageExports, "no memory", "one memory, exported as "+quote(exportMemory), "linkers export it unless told otherwise")
+		return refuse(StageExports, "no memory", "one memory, exported as "+quote(exportMemory),
+			"linkers export it unless told otherwise")
 	}
 	if _, command := m.ExportedFunc("_start"); command {
 		return refuse(
@@ -236,11 +242,13 @@ func quote(s string) string { return strconv.Quote(printable([]byte(s), 128)) }
 type trial struct {
 	program *program
 	report  *Report
-	answers map[int]string // It has the first answer to each request.
-	took    []int64        // This is how long each call took, in nanoseconds.
-	differ  bool
-	faults  int
-	last    *Fault
+	// answers has the first answer to each request.
+	answers map[int]string
+	// took is how long each call took, in nanoseconds.
+	took   []int64
+	differ bool
+	faults int
+	last   *Fault
 }
 
 // try tries the module in two instances, and completes the report.

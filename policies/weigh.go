@@ -81,10 +81,22 @@ func (h *Host) question(a *engine.Acquire, s *engine.Semaphore, permits int, ttl
 		permits = max(1, min(s.Status.Available, semaphore.WeightMax))
 	}
 	return &request{
-		semaphore: s.Name, client: a.Holder.Principal, holder: a.Holder.Name, id: a.ID,
-		requested: int64(permits), limit: int64(s.Definition.Limit), available: int64(s.Status.Available), waiting: int64(s.Status.Waiting),
-		attributes: a.Attributes, cost: a.Cost, ttlMax: ttlMax, now: time.Now(),
-		wants: a.Wants, priority: a.Priority, ttl: cmp.Or(a.TTL, s.Definition.TTL), definedBy: definer{cmp.Or(s.Template, s.Name), s.Template != ""},
+		semaphore:   s.Name,
+		client:      a.Holder.Principal,
+		holder:      a.Holder.Name,
+		id:          a.ID,
+		requested:   int64(permits),
+		limit:       int64(s.Definition.Limit),
+		available:   int64(s.Status.Available),
+		waiting:     int64(s.Status.Waiting),
+		attributes:  a.Attributes,
+		cost:        a.Cost,
+		ttlMax:      ttlMax,
+		now:         time.Now(),
+		wants:       a.Wants,
+		priority:    a.Priority,
+		ttl:         cmp.Or(a.TTL, s.Definition.TTL),
+		definedBy:   definer{cmp.Or(s.Template, s.Name), s.Template != ""},
 		observeOnly: s.Definition.ObserveOnly,
 	}
 }
@@ -95,7 +107,8 @@ func (h *Host) decide(b *engine.Binding, q *request) (a Answer, sum string, err 
 	a, sum = h.askPolicy(b, q, false)
 	h.decisions.add(b, sum, q, &a, nil)
 	if h.log.Enabled(context.Background(), slog.LevelDebug) {
-		h.log.Debug("a policy answered", "policy", b.Name, "semaphore", q.semaphore, "holder", q.holder, "answer", a.String(), "logged", a.Logs)
+		h.log.Debug("a policy answered",
+			"policy", b.Name, "semaphore", q.semaphore, "holder", q.holder, "answer", a.String(), "logged", a.Logs)
 	}
 	switch {
 	case a.Decision == Denied:
@@ -106,15 +119,18 @@ func (h *Host) decide(b *engine.Binding, q *request) (a Answer, sum string, err 
 		return a, sum, &engine.Error{Kind: ErrDenied.Kind, Semaphore: q.semaphore, Reason: a.Reason, Detail: detail}
 	case a.Weight > semaphore.WeightMax: // no Fault, or on_fault could let the heaviest requests in at face value
 		return a, sum, &engine.Error{Kind: ErrFailed.Kind, Semaphore: q.semaphore, Detail: fmt.Sprintf(
-			"the policy %q gives the request the weight %d, but a request may weigh %d at most", b.Name, a.Weight, semaphore.WeightMax)}
+			"the policy %q gives the request the weight %d, but a request may weigh %d at most",
+			b.Name, a.Weight, semaphore.WeightMax)}
 	case !validCosts(a.Cost): // no Fault either
 		return a, sum, &engine.Error{Kind: ErrFailed.Kind, Semaphore: q.semaphore, Detail: fmt.Sprintf(
 			"the policy %q gives the request a cost that is not between 0 and 2^53", b.Name)}
 	case a.Fault == nil:
 		return a, sum, nil
 	}
-	if second := q.now.Unix(); !a.Fault.Temporary() && h.warnedAt.Swap(second) != second { // the decision log has all of them
-		h.log.Warn("a policy failed", "policy", b.Name, "sha256", sum, "semaphore", q.semaphore, "fault", a.Fault.Error())
+	// One warning a second is enough, because the decision log has all faults.
+	if second := q.now.Unix(); !a.Fault.Temporary() && h.warnedAt.Swap(second) != second {
+		h.log.Warn("a policy failed",
+			"policy", b.Name, "sha256", sum, "semaphore", q.semaphore, "fault", a.Fault.Error())
 	}
 	if b.OnFault == OnFaultAllow {
 		return Answer{Decision: NoOpinion, Weight: q.requested, Fault: &Fault{Kind: a.Fault.Kind}}, sum, nil
@@ -127,7 +143,8 @@ func (h *Host) decide(b *engine.Binding, q *request) (a Answer, sum string, err 
 	if why == FaultNotLoaded {
 		why = a.Fault.Detail
 	}
-	return a, sum, &engine.Error{Kind: kind, Semaphore: q.semaphore, Detail: fmt.Sprintf("the policy %q failed: %s", b.Name, why)}
+	detail := fmt.Sprintf("the policy %q failed: %s", b.Name, why)
+	return a, sum, &engine.Error{Kind: kind, Semaphore: q.semaphore, Detail: detail}
 }
 
 // askPolicy asks the policy of a binding. It waits if the policy is being loaded.

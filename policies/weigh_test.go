@@ -76,7 +76,8 @@ func TestARequestIsWeighedByThePoliciesOfItsSemaphores(t *testing.T) {
 		if e, ok := errors.AsType[*engine.Error](err); ok {
 			got = e.Kind + " " + e.Reason
 		} else if !said.Weighed || len(said.Policy.SHA256) != 64 || a.Wants[0].Weight != 0 {
-			t.Errorf("%v: %+v, from %+v", c.policies, said, a)
+			t.Errorf("%v: got %+v from %+v; want it weighed, with a SHA-256, and the original without a weight",
+				c.policies, said, a)
 		}
 		if got != c.want {
 			t.Errorf("%v: %s, want %s; %v", c.policies, got, c.want, err)
@@ -84,7 +85,7 @@ func TestARequestIsWeighedByThePoliciesOfItsSemaphores(t *testing.T) {
 	}
 	wrong := engine.Acquire{Wants: []engine.Want{{Permits: 1}}, Attributes: map[string]string{"permitd.client": "root"}}
 	if _, err := h.Weigh(wrong, []engine.Semaphore{sem("four", "")}); !errors.Is(err, semaphore.ErrInvalid) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want %v", err, semaphore.ErrInvalid)
 	}
 }
 
@@ -98,7 +99,7 @@ func TestTheBindingSaysWhatAFaultMeans(t *testing.T) {
 		s.Definition.Policy.OnFault = onFault
 		said, err := h.Weigh(a, []engine.Semaphore{s})
 		if err == nil && (said.Wants[0].Weight != 0 || said.Wants[0].Note.Fault == "") {
-			t.Errorf("%s: %+v", onFault, said)
+			t.Errorf("on_fault %q: got %+v, want no weight and a note of the fault", onFault, said)
 		}
 		return err
 	}
@@ -113,10 +114,10 @@ func TestTheBindingSaysWhatAFaultMeans(t *testing.T) {
 		r.suspects.blame(caller{semaphore: "db"}, 1).ended(time.Now().Add(time.Hour), true, false)
 	}
 	if err := weigh(""); !errors.Is(err, ErrUnavailable) {
-		t.Errorf("with an open breaker, which closes by itself: %v", err)
+		t.Errorf("with an open breaker, which closes by itself: got %v, want %v", err, ErrUnavailable)
 	}
 	if err := weigh(OnFaultAllow); err != nil {
-		t.Errorf("%v", err)
+		t.Errorf("allow_requested with an open breaker: got %v, want no error", err)
 	}
 }
 
@@ -150,31 +151,31 @@ func TestAShadowIsComparedAndChangesNothing(t *testing.T) {
 	} {
 		said, err := h.Weigh(engine.Acquire{Wants: []engine.Want{{Permits: c.permits}}}, []engine.Semaphore{sem(c.policy, "shadow")})
 		if (err != nil) != (c.policy == "no") || err == nil && said.Policy.Name != c.policy {
-			t.Errorf("%+v: %+v %v", c, said, err)
+			t.Errorf(`%+v: got %+v, %v; want the answer of the enforced policy, an error only from "no"`, c, said, err)
 		}
 		testenv.Await(t, fmt.Sprint("the shadow is counted for case ", i), func() (any, bool) {
 			m := h.Metrics()["shadow"]
 			return m, m.calls() == uint64(i+1) && (c.kind == "" || differs() == uint64(i+1))
 		})
 		if p, err := h.Get(t.Context(), "shadow"); err != nil || c.kind != "" && p.Differences[i].Kind != c.kind {
-			t.Errorf("%+v: %+v, %v", c, p.Differences, err)
+			t.Errorf("%+v: got the differences %+v, %v; want the kind %q at index %d", c, p.Differences, err, c.kind, i)
 		}
 	}
 	if n := differs(); n != 5 {
-		t.Errorf("%d differences", n)
+		t.Errorf("got %d differences, want 5", n)
 	}
 	for range 2 * breakerTimeouts {
 		h.askShadow(engine.Binding{Name: "shadow", Timeout: patient}, &request{requested: 2}, Answer{})
 	}
 	awaitShadows(t, h)
 	if a := ask(h, engine.Binding{Name: "shadow"}, 3); a.Weight != 4 {
-		t.Errorf("faults as a shadow keep others from being asked: %v", a)
+		t.Errorf("faults as a shadow keep others from being asked: got %v, want the weight 4", a)
 	}
 	for range 30 {
 		h.decisions.add(&engine.Binding{Name: "shadow"}, h.policies["shadow"].Versions[0].SHA256, &request{}, &Answer{Decision: Allowed}, &Answer{Decision: Denied})
 	}
 	if p, err := h.Get(t.Context(), "shadow"); err != nil || len(p.Differences) != differencesMax {
-		t.Errorf("%d differences are kept, %v", len(p.Differences), err)
+		t.Errorf("got %d differences, %v; want %d", len(p.Differences), err, differencesMax)
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 // reauthenticate closes a channel whose token was revoked, and refuses the waiting requests that a narrowed one does not allow.
 // Leases stay: their lease string would be enough to attach them.
 func (c *channel) reauthenticate() {
-	who, err := c.server.auth.Current(c.who.Load())
+	who, err := c.server.auth.CheckRevocation(c.who.Load())
 	if err != nil {
 		c.close(closeUnauthenticated)
 		return

@@ -130,7 +130,7 @@ func (st *holdStream) run(who *principal, wants []engine.Want) error {
 			}
 			return st.endDraining()
 		}
-		current, err := s.auth.Current(who)
+		current, err := s.auth.CheckRevocation(who)
 		if err == nil && !st.granted() {
 			err = current.MayAcquire(wants)
 		}

@@ -79,8 +79,8 @@ func (m *Module) interruptibleCode() ([]byte, *Refusal) {
 			code = withoutRemainders(code, m.types[m.functions[m.imported+i]])
 		}
 		if len(out)+len(code) > interruptibleMax {
-			r.refuse(StageLimits, fmt.Sprintf("more than %d bytes of code after the checks for its deadline were added", interruptibleMax), "less",
-				"inline functions of a few bytes")
+			const tooLong = "more than %d bytes of code after the checks for its deadline were added"
+			r.refuse(StageLimits, fmt.Sprintf(tooLong, interruptibleMax), "less", "inline functions of a few bytes")
 		}
 		if !r.ok() {
 			return nil, r.refusal
@@ -93,7 +93,8 @@ func (m *Module) interruptibleCode() ([]byte, *Refusal) {
 // appendInterruptible appends the code that r reads, with ticks and checks.
 func (m *Module) appendInterruptible(out []byte, r *reader, tick []byte) []byte {
 	code := r.bytes[r.at:]
-	if bytes.IndexByte(code, opCall) >= 0 || bytes.IndexByte(code, opCallIndirect) >= 0 { // perhaps only a constant: no harm done
+	// The byte may only be part of a constant, but a needless tick does no harm.
+	if bytes.IndexByte(code, opCall) >= 0 || bytes.IndexByte(code, opCallIndirect) >= 0 {
 		out = append(out, tick...)
 	}
 	for r.ok() && r.left() > 0 {
@@ -150,21 +151,28 @@ func (r *reader) instruction() (op byte, which uint32) {
 type operands uint8
 
 const (
-	unknown    operands = iota // refused: the compiler might read them in another way than we do
-	none                       //
-	number                     //
-	numbers                    // two
-	labels                     // a count, so many numbers, and one more
-	signed32                   //
-	signed64                   //
-	zero                       // a byte, the index of the memory
-	numberZero                 // a number, and such a byte
-	zeros                      // two such bytes
-	byte1                      //
-	bytes4                     //
-	bytes8                     //
-	bytes16                    //
-	lane                       // two numbers and a byte
+	// unknown operands are refused, because the compiler might read them in another way than we do.
+	unknown operands = iota
+	none
+	number
+	// numbers are two numbers.
+	numbers
+	// labels are a count, that many numbers, and one more.
+	labels
+	signed32
+	signed64
+	// zero is a byte with the index of the memory.
+	zero
+	// numberZero is a number and a zero.
+	numberZero
+	// zeros are two zeros.
+	zeros
+	byte1
+	bytes4
+	bytes8
+	bytes16
+	// lane is two numbers and a byte.
+	lane
 )
 
 // group is a range of instructions with the same operands, up to last.
@@ -176,20 +184,52 @@ type group struct {
 // WebAssembly 2.0 without references.
 var (
 	instructions = []group{
-		{0x01, none}, {0x04, signed32}, {0x05, none}, {0x0a, unknown}, {0x0b, none}, // unreachable, nop; block, loop, if; else; end
-		{0x0d, number}, {0x0e, labels}, {0x0f, none}, {0x10, number}, {0x11, numbers}, // br, br_if; br_table; return; call; call_indirect
-		{0x19, unknown}, {0x1b, none}, {0x1f, unknown}, {0x24, number}, {0x27, unknown}, // drop, select; locals and globals
-		{0x3e, numbers}, {0x40, zero}, {0x41, signed32}, {0x42, signed64}, {0x43, bytes4}, {0x44, bytes8}, // memory; constants
-		{0xc4, none}, {0xff, unknown}, // arithmetic
+		{0x01, none},     // unreachable, nop
+		{0x04, signed32}, // block, loop, if
+		{0x05, none},     // else
+		{0x0a, unknown},
+		{0x0b, none},    // end
+		{0x0d, number},  // br, br_if
+		{0x0e, labels},  // br_table
+		{0x0f, none},    // return
+		{0x10, number},  // call
+		{0x11, numbers}, // call_indirect
+		{0x19, unknown},
+		{0x1b, none}, // drop, select
+		{0x1f, unknown},
+		{0x24, number}, // locals and globals
+		{0x27, unknown},
+		{0x3e, numbers},  // loads and stores
+		{0x40, zero},     // memory.size, memory.grow
+		{0x41, signed32}, // i32.const
+		{0x42, signed64}, // i64.const
+		{0x43, bytes4},   // f32.const
+		{0x44, bytes8},   // f64.const
+		{0xc4, none},     // arithmetic
+		{0xff, unknown},
 	}
 	bulkInstructions = []group{
-		{0x07, none}, {0x08, numberZero}, {0x09, number}, {0x0a, zeros}, {0x0b, zero}, // conversions; memory.init, data.drop, memory.copy, .fill
-		{0x0c, numbers}, {0x0d, number}, {0x0e, numbers}, {0xff, unknown}, // table.init, elem.drop, table.copy
+		{0x07, none},       // conversions
+		{0x08, numberZero}, // memory.init
+		{0x09, number},     // data.drop
+		{0x0a, zeros},      // memory.copy
+		{0x0b, zero},       // memory.fill
+		{0x0c, numbers},    // table.init
+		{0x0d, number},     // elem.drop
+		{0x0e, numbers},    // table.copy
+		{0xff, unknown},
 	}
 	// wazero takes the byte after the prefix as the whole number of the instruction, and the next one as a nop. We must
 	// do the same, or a module could hide a call in what we take for a number.
 	vectorInstructions = []group{
-		{0x0b, numbers}, {0x0d, bytes16}, {0x14, none}, {0x22, byte1}, {0x53, none}, {0x5b, lane}, {0x5d, numbers}, {0xff, none},
+		{0x0b, numbers},
+		{0x0d, bytes16},
+		{0x14, none},
+		{0x22, byte1},
+		{0x53, none},
+		{0x5b, lane},
+		{0x5d, numbers},
+		{0xff, none},
 	}
 )
 

@@ -14,21 +14,30 @@ import (
 
 // Limits of a module.
 const (
-	SizeMax  = 8 << 20 // bytes
-	PagesMax = 256     // of memory, of 64 KiB each
+	// SizeMax is in bytes.
+	SizeMax = 8 << 20
+	// PagesMax limits the memory, in pages of 64 KiB.
+	PagesMax = 256
 
-	functionsMax     = 20_000
-	bodyMax          = 64 << 10 // bytes of a function's body
-	localsMax        = 2_000    // of a function
-	typesMax         = 20_000
-	arityMax         = 1_000 // parameters or results of a type
-	globalsMax       = 10_000
-	tableMax         = 65_536 // elements at the start
-	elementsMax      = 65_536 // in all element segments
-	importsMax       = 64
-	exportsMax       = 256
-	segmentsMax      = 100_000     // of data; an ordinary Go program has 72,000
-	interruptibleMax = 2 * SizeMax // bytes of code after Interruptible
+	functionsMax = 20_000
+	// bodyMax limits the bytes of a function's body.
+	bodyMax = 64 << 10
+	// localsMax limits the locals of one function.
+	localsMax = 2_000
+	typesMax  = 20_000
+	// arityMax limits the parameters or results of a type.
+	arityMax   = 1_000
+	globalsMax = 10_000
+	// tableMax limits the elements that a table has at the start.
+	tableMax = 65_536
+	// elementsMax limits the elements in all element segments together.
+	elementsMax = 65_536
+	importsMax  = 64
+	exportsMax  = 256
+	// segmentsMax limits the data segments. An ordinary Go program has 72,000.
+	segmentsMax = 100_000
+	// interruptibleMax limits the bytes of code after Interruptible.
+	interruptibleMax = 2 * SizeMax
 )
 
 // Module is a module that Parse has read.
@@ -36,14 +45,18 @@ type Module struct {
 	Imports []Import
 	Exports []Export
 
-	binary    []byte
-	sections  []section // Custom sections are left out.
-	types     []FuncType
-	functions []uint32 // It has the type of each function, the imported ones first.
-	imported  int      // This is the number of imported functions.
-	memories  int      // This is the number of memories that the module defines itself.
-	globals   uint32
-	bodies    []body
+	binary []byte
+	// sections leaves out the custom sections.
+	sections []section
+	types    []FuncType
+	// functions has the type of each function, the imported ones first.
+	functions []uint32
+	// imported is the number of imported functions.
+	imported int
+	// memories is the number of memories that the module defines itself.
+	memories int
+	globals  uint32
+	bodies   []body
 }
 
 // Import is something that a module needs from its host.
@@ -180,8 +193,8 @@ const (
 // place returns the place of a section in the order of sections; 0 if there is no such section.
 func place(id byte) int {
 	order := [...]byte{
-		sectionType, sectionImport, sectionFunction, sectionTable, sectionMemory, sectionGlobal, sectionExport, sectionStart,
-		sectionElement, sectionDataCount, sectionCode, sectionData,
+		sectionType, sectionImport, sectionFunction, sectionTable, sectionMemory, sectionGlobal,
+		sectionExport, sectionStart, sectionElement, sectionDataCount, sectionCode, sectionData,
 	}
 	return bytes.IndexByte(order[:], id) + 1
 }
@@ -213,7 +226,8 @@ func Parse(binary []byte) (*Module, error) {
 		r.malformed(fmt.Sprintf("%d bodies", len(m.bodies)), fmt.Sprintf("one for each of %d functions", defined))
 	}
 	if !r.ok() {
-		if r.refusal.Stage == StageLimits && bytes.Contains(binary, []byte("__wbindgen_")) { // it adds hundreds of imports and exports
+		// wasm-bindgen adds hundreds of imports and exports.
+		if r.refusal.Stage == StageLimits && bytes.Contains(binary, []byte("__wbindgen_")) {
 			r.refusal.Hint = HintBindgen
 		}
 		return nil, r.refusal
@@ -222,23 +236,27 @@ func Parse(binary []byte) (*Module, error) {
 }
 
 // HintBindgen is the hint of a Refusal for a module that contains wasm-bindgen.
-const HintBindgen = "a dependency pulls in wasm-bindgen, which needs JavaScript. `cargo tree --target wasm32-unknown-unknown -i wasm-bindgen` " +
+const HintBindgen = "a dependency pulls in wasm-bindgen, which needs JavaScript. " +
+	"`cargo tree --target wasm32-unknown-unknown -i wasm-bindgen` " +
 	"shows which: turn off its default features, or build for wasm32-wasip1"
 
 func checkHeader(binary []byte) *Refusal {
 	const core, component = "\x00asm\x01\x00\x00\x00", "\x00asm\x0d\x00\x01\x00"
 	switch {
 	case len(binary) > SizeMax:
-		return &Refusal{StageLimits, fmt.Sprintf("%d bytes", len(binary)), fmt.Sprintf("at most %d", SizeMax), "strip symbols and debug information"}
+		got := fmt.Sprintf("%d bytes", len(binary))
+		return &Refusal{StageLimits, got, fmt.Sprintf("at most %d", SizeMax), "strip symbols and debug information"}
 	case bytes.HasPrefix(binary, []byte(core)):
 		return nil
 	case bytes.HasPrefix(binary, []byte(component)):
-		return &Refusal{StageHeader, "a component", "a core module", "build for wasm32-unknown-unknown or wasip1, not for wasip2"}
+		hint := "build for wasm32-unknown-unknown or wasip1, not for wasip2"
+		return &Refusal{StageHeader, "a component", "a core module", hint}
 	case len(binary) == 0:
 		return &Refusal{StageHeader, "nothing", "a WebAssembly module", "is the file empty?"}
 	}
 	got := fmt.Sprintf("%x", binary[:min(len(binary), 8)])
-	return &Refusal{StageHeader, got, fmt.Sprintf("%x", core), "upload the .wasm file itself, not its text form and not an archive"}
+	hint := "upload the .wasm file itself, not its text form and not an archive"
+	return &Refusal{StageHeader, got, fmt.Sprintf("%x", core), hint}
 }
 
 func (m *Module) parse(s section) *Refusal {
@@ -369,7 +387,8 @@ func (m *Module) parseMemory(r *reader) {
 		return
 	}
 	if pages := readSize(r); pages > PagesMax {
-		r.refuse(StageMemory, fmt.Sprintf("%d pages at the start", pages), fmt.Sprintf("at most %d, which are %d MiB", PagesMax, PagesMax>>4),
+		r.refuse(StageMemory, fmt.Sprintf("%d pages at the start", pages),
+			fmt.Sprintf("at most %d, which are %d MiB", PagesMax, PagesMax>>4),
 			"a smaller stack or initial memory: -z stack-size=16384, --initial-memory")
 	}
 }
@@ -439,7 +458,8 @@ func (m *Module) parseElements(r *reader) {
 	for range r.count("element segments", elementsMax) {
 		flags := r.u32()
 		if flags > 3 {
-			r.malformed(fmt.Sprintf("an element segment with flags %d", flags), "indexes of functions; references are not supported")
+			got := fmt.Sprintf("an element segment with flags %d", flags)
+			r.malformed(got, "indexes of functions; references are not supported")
 			return
 		}
 		if flags == 2 {
@@ -468,7 +488,8 @@ func (m *Module) parseCode(r *reader) {
 	for i := range r.count("function bodies", functionsMax) {
 		size := r.count("bytes of a function's body", SizeMax)
 		if size > bodyMax {
-			r.refuse(StageLimits, fmt.Sprintf("%d bytes in function %d", size, i), fmt.Sprintf("at most %d", bodyMax), "inline less, or split the function")
+			got := fmt.Sprintf("%d bytes in function %d", size, i)
+			r.refuse(StageLimits, got, fmt.Sprintf("at most %d", bodyMax), "inline less, or split the function")
 		}
 		if !r.ok() {
 			return
@@ -491,7 +512,8 @@ func parseLocals(r *reader, i int) int {
 		locals += uint64(r.u32())
 		checkValueType(r, r.byte())
 		if locals > localsMax {
-			r.refuse(StageLimits, fmt.Sprintf("%d locals in function %d", locals, i), fmt.Sprintf("at most %d", localsMax), "")
+			got := fmt.Sprintf("%d locals in function %d", locals, i)
+			r.refuse(StageLimits, got, fmt.Sprintf("at most %d", localsMax), "")
 			return 0
 		}
 	}

@@ -20,8 +20,9 @@ type Refusal struct {
 
 // Stages at which this package refuses modules.
 const (
-	StageHeader   = "header"
-	StageSections = "sections" // malformed
+	StageHeader = "header"
+	// StageSections means that the module is malformed.
+	StageSections = "sections"
 	StageLimits   = "limits"
 	StageMemory   = "memory"
 )
@@ -53,7 +54,8 @@ func (r *reader) refuse(stage, got, want, hint string) {
 }
 
 func (r *reader) malformed(got, want string) {
-	r.refuse(StageSections, fmt.Sprintf("%s at byte %d", got, r.at), want, "the file is damaged, or not the output of a WebAssembly linker")
+	hint := "the file is damaged, or not the output of a WebAssembly linker"
+	r.refuse(StageSections, fmt.Sprintf("%s at byte %d", got, r.at), want, hint)
 }
 
 func (r *reader) byte() byte {

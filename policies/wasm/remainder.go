@@ -10,7 +10,8 @@ import (
 
 // arithmetic has the opcodes that replace one remainder instruction.
 type arithmetic struct {
-	scratch                     uint32 // This is the index of the first of the two scratchLocals that it uses.
+	// scratch is the index of the first of the two scratchLocals that the replacement uses.
+	scratch                     uint32
 	signed                      bool
 	constant, eq, div, mul, sub byte
 }
@@ -64,7 +65,8 @@ func (ops arithmetic) remainder(local uint32) []byte {
 	code := [][]byte{setB, setA}
 	// Dividing the smallest integer by -1 traps, but its remainder does not. Dividing by 1 leaves the same remainder.
 	if ops.signed {
-		code = append(code, []byte{ops.constant, 1}, b, b, []byte{ops.constant, 0x7f, ops.eq, opSelect}, setB) // b = b == -1 ? 1 : b
+		// This computes b = b == -1 ? 1 : b.
+		code = append(code, []byte{ops.constant, 1}, b, b, []byte{ops.constant, 0x7f, ops.eq, opSelect}, setB)
 	}
 	return bytes.Join(append(code, a, a, b, []byte{ops.div}, b, []byte{ops.mul, ops.sub}), nil)
 }

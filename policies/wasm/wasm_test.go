@@ -113,7 +113,7 @@ func TestWhatIsRefusedIsRefusedAtItsStage(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			if r := refusalOf(c.binary); r == nil || r.Stage != c.stage || !strings.Contains(r.Got, c.got) || r.Want == "" {
-				t.Errorf("%v", r)
+				t.Errorf("got %v, want a refusal at the stage %s that names %q and what it expected", r, c.stage, c.got)
 			}
 		})
 	}
@@ -130,7 +130,7 @@ func TestHugeCountsCostNoMemory(t *testing.T) {
 	}
 	runtime.ReadMemStats(&after)
 	if got := after.TotalAlloc - before.TotalAlloc; got > 1<<20 {
-		t.Errorf("%d bytes were allocated", got)
+		t.Errorf("%d bytes were allocated, want at most 1 MiB", got)
 	}
 }
 
@@ -138,7 +138,7 @@ func TestAHundredThousandDataSegmentsAreFine(t *testing.T) {
 	t.Parallel()
 	segments := bytes.Repeat([]byte{0, 0x41, 0, opEnd, 1, 'x'}, 100_000)
 	if r := refusalOf(file(Section(sectionMemory, []byte{1, 0, 1}), Section(sectionData, Uint(100_000), segments))); r != nil {
-		t.Error(r)
+		t.Errorf("got %v, want no refusal", r)
 	}
 }
 
@@ -153,11 +153,12 @@ func TestAModuleTellsItsImportsAndExports(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := fmt.Sprint(m.Imports); got != "[{env log function (i32, i64) -> ()} {env g global () -> ()}]" {
-		t.Error(got)
+	const want = "[{env log function (i32, i64) -> ()} {env g global () -> ()}]"
+	if got := fmt.Sprint(m.Imports); got != want {
+		t.Errorf("got the imports %s, want %s", got, want)
 	}
 	if of, ok := m.ExportedFunc("f"); !ok || of.String() != "(i64) -> i32" || !m.ExportsMemory("memory") {
-		t.Errorf("%v %v", of, ok)
+		t.Errorf("got f as %v (found: %v) among the exports %v, want (i64) -> i32 and a memory", of, ok, m.Exports)
 	}
 	if _, ok := m.ExportedFunc("memory"); ok || m.ExportsMemory("f") {
 		t.Error("a memory is no function")
@@ -171,7 +172,7 @@ func TestCustomSectionsAreLeftOut(t *testing.T) {
 		t.Fatal(err)
 	}
 	if out, err := m.Interruptible(); err != nil || bytes.Contains(out, []byte("name")) {
-		t.Errorf("%v", err)
+		t.Errorf("got %q, %v; want a module without its name section", out, err)
 	}
 }
 
@@ -222,14 +223,15 @@ func TestTicksCountInAGlobalBehindThoseOfTheModule(t *testing.T) {
 		}
 		again, err := Parse(out)
 		if ticks := bytes.Count(out, tick(uint32(len(globals)))); err != nil || int(again.globals) != len(globals)+1 || ticks != 2 {
-			t.Errorf("%d globals became %d, with %d ticks; %v", len(globals), again.globals, ticks, err)
+			t.Errorf("%d globals became %d, with %d ticks, %v; want one more global and 2 ticks",
+				len(globals), again.globals, ticks, err)
 		}
 		i, err := r.InstantiateWithConfig(ctx, out, wazero.NewModuleConfig().WithName(""))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if got, err := i.ExportedFunction("f").Call(ctx); err != nil || got[0] != 7 {
-			t.Errorf("%v %v", got, err)
+			t.Errorf("f returned %v, %v; want 7", got, err)
 		}
 	}
 }
@@ -244,7 +246,7 @@ func FuzzParse(f *testing.F) {
 		m, err := Parse(binary)
 		if err != nil {
 			if r, ok := errors.AsType[*Refusal](err); !ok || r.Stage == "" || r.Want == "" {
-				t.Errorf("%v", err)
+				t.Errorf("got %v, want a refusal with a stage and what it expected", err)
 			}
 			return
 		}
@@ -257,7 +259,7 @@ func FuzzParse(f *testing.F) {
 			most += bytes.Count(binary, []byte{op}) * len(ops.remainder(arityMax+localsMax))
 		}
 		if len(out) > most {
-			t.Errorf("%d bytes became %d", len(binary), len(out))
+			t.Errorf("%d bytes became %d, want at most %d", len(binary), len(out), most)
 		}
 		again, err := Parse(out)
 		if refusal, _ := errors.AsType[*Refusal](err); err != nil && refusal.Stage != StageLimits { // a body at its limit grows
@@ -307,7 +309,8 @@ func FuzzInterruptible(f *testing.F) {
 			t.Errorf("the compiler takes %x, we do not: %v", code, refusal)
 		case refusal == nil:
 			if after := takes(out); (before == nil) != (after == nil) {
-				t.Errorf("%x: %v, made interruptible: %v", code, before, after)
+				t.Errorf("compiling %x: got %v, and %v once it is interruptible; want both to fail or neither",
+					code, before, after)
 			}
 		}
 	})

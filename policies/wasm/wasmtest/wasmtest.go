@@ -19,11 +19,13 @@ const (
 // Builder is a module in the making. The parts that are exported are encoded entries of their sections.
 type Builder struct {
 	Tables, Memories, Globals [][]byte
-	Start                     []byte // the index of a function
+	// Start is the index of the start function.
+	Start []byte
 
 	types, imports, functions, exports, bodies, data [][]byte
 
-	imported int // functions
+	// imported is the number of imported functions.
+	imported int
 }
 
 // Import adds an imported function and returns its index. Imports come before functions.

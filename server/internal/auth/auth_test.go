@@ -86,8 +86,9 @@ func TestATokenHasTheRightsOfItsEntry(t *testing.T) {
 func TestAnIssuedTokenAllowsNoMoreThanItsIssuers(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
-		if who := login(t, a, issue(t, a, "team", time.Hour), ""); who.Name != "guest" || who.Issuer != "team" || who.Realm != "team" || who.Sees("team/b") {
-			t.Errorf("%+v", who)
+		who := login(t, a, issue(t, a, "team", time.Hour), "")
+		if who.Name != "guest" || who.Issuer != "team" || who.Realm != "team" || who.Sees("team/b") {
+			t.Errorf("got %+v, want the name guest, the issuer and realm team, and no access to team/b", who)
 		}
 		for _, widen := range []func(*auth.Principal){
 			func(p *auth.Principal) { p.Scopes = []string{auth.ScopeOperate} },
@@ -165,11 +166,11 @@ func TestALineSeparatorIsNotPlainButATokensFileMayHaveItInAName(t *testing.T) {
 	for _, separator := range []string{`\u2028`, `\u2029`} {
 		name := `"a` + separator + `b"`
 		if text, _ := strconv.Unquote(name); auth.Plain(text) {
-			t.Errorf("%s is plain", name)
+			t.Errorf("Plain(%s) is true, want false", name)
 		}
 		expect(t, "", new(auth.Tokens).Replace([]byte(entry(name, "scopes: [read]"))))
 	}
 	if new(auth.Tokens).Replace([]byte(entry(`"a\u202eb"`, "scopes: [read]"))) == nil {
-		t.Error("a name has a bidirectional override")
+		t.Error("a name with a bidirectional override was accepted, want an error")
 	}
 }

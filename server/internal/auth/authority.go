@@ -13,26 +13,29 @@ import (
 )
 
 const (
-	signedPrefix = "permitd1."
-	signedMax    = 8 << 10 // bytes of a signed token
+	signedPrefix   = "permitd1."
+	signedBytesMax = 8 << 10
 )
 
-// Authority checks and signs tokens. Safe for concurrent use.
+// Authority checks and signs tokens. It is safe for concurrent use.
 type Authority struct {
-	Tokens *Tokens        // nil: everybody may do everything
-	Engine *engine.Engine // has the secret and the clock
+	// Tokens says who may do what. Default: everybody may do everything.
+	Tokens *Tokens
+	// Engine has the signing secret and the leader's clock.
+	Engine *engine.Engine
 }
 
-// Changes returns a channel that is closed when the tokens file is replaced; nil where there is none.
+// Changes returns a channel that is closed when the tokens file is replaced. It returns nil if there is no file.
 func (a *Authority) Changes() <-chan struct{} { return a.Tokens.changes() }
 
-// PrincipalOf returns whose token this is.
+// PrincipalOf authenticates a token, and returns the principal that it belongs to.
 func (a *Authority) PrincipalOf(token string) (*Principal, error) {
 	if a.Tokens == nil {
 		return Everyone, nil
 	}
 	if token == "" {
-		return nil, unauthenticated("a token is needed: Authorization: Bearer TOKEN; for the command line PERMITD_TOKEN or --token-file")
+		return nil, unauthenticated(
+			"a token is needed: Authorization: Bearer TOKEN; for the command line PERMITD_TOKEN or --token-file")
 	}
 	if strings.HasPrefix(token, signedPrefix) {
 		return a.Verify(token, "token")
@@ -43,16 +46,17 @@ func (a *Authority) PrincipalOf(token string) (*Principal, error) {
 	return nil, unauthenticated("unknown token")
 }
 
-// Again returns what a principal may do now. Its token may have been changed or revoked meanwhile, or has expired.
-func (a *Authority) Again(who *Principal) (*Principal, error) {
-	if a.remaining(who) < 0 {
+// CheckExpiryAndRevocation is CheckRevocation, but also refuses a token that has expired since it was authenticated. It
+// is for new requests on an open connection, and for streams that read.
+func (a *Authority) CheckExpiryAndRevocation(who *Principal) (*Principal, error) {
+	if a.timeToExpiry(who) < 0 {
 		return nil, unauthenticated("the token has expired")
 	}
-	return a.Current(who)
+	return a.CheckRevocation(who)
 }
 
-// remaining returns the time until a token expires, by the clock that says so first.
-func (a *Authority) remaining(who *Principal) time.Duration {
+// timeToExpiry returns the time until a token expires, by the leader's clock or the wall clock, whichever is earlier.
+func (a *Authority) timeToExpiry(who *Principal) time.Duration {
 	left := engine.Never
 	if who.Expires > 0 {
 		left = who.Expires - a.Engine.Clock()
@@ -63,9 +67,11 @@ func (a *Authority) remaining(who *Principal) time.Duration {
 	return left
 }
 
-// Current is Again for requests that wait or hold permits, which outlive the expiry of their token: a line may be
-// longer than that.
-func (a *Authority) Current(who *Principal) (*Principal, error) {
+// CheckRevocation refuses a token that was revoked since it was authenticated. Otherwise it returns the principal with
+// its current rights, which a new tokens file may have changed.
+//
+// It ignores expiry. It is for requests that wait or hold permits, which may take longer than their token is valid.
+func (a *Authority) CheckRevocation(who *Principal) (*Principal, error) {
 	switch {
 	case who.hash != [sha256.Size]byte{}:
 		who = a.Tokens.find(who.hash)
@@ -74,41 +80,53 @@ func (a *Authority) Current(who *Principal) (*Principal, error) {
 		}
 	case who.secretID != "" && who.secretID != a.secretID():
 		return nil, unauthenticated("the token was revoked: the signing secret was replaced")
-	case who.For != "": // the replica that has the token checks it
-	case who.Issuer != "" && !slices.ContainsFunc(a.Tokens.named(who.Issuer), func(entry *Principal) bool { return a.mayIssue(entry, who) == nil }):
-		return nil, unauthenticated("the token was revoked: no entry of its issuer in the tokens file allows it any more")
+	case who.For != "":
+		// The replica that forwarded the request has the token, and checks it.
+	case who.Issuer != "" && !a.issuerStillAllows(who):
+		return nil, unauthenticated(
+			"the token was revoked: no entry of its issuer in the tokens file allows it any more")
 	}
 	return who, nil
+}
+
+// issuerStillAllows reports whether some entry of a signed token's issuer could issue that token now.
+func (a *Authority) issuerStillAllows(who *Principal) bool {
+	allows := func(entry *Principal) bool { return a.mayIssue(entry, who) == nil }
+	return slices.ContainsFunc(a.Tokens.entriesOf(who.Issuer), allows)
 }
 
 // StillAcquires refuses a request for permits whose token was revoked, or narrowed so that it does not allow what it
 // waits for.
 func (a *Authority) StillAcquires(who *Principal, wants []engine.Want) error {
-	now, err := a.Current(who)
+	current, err := a.CheckRevocation(who)
 	if err != nil {
 		return err
 	}
-	return now.MayAcquire(wants)
+	return current.MayAcquire(wants)
 }
 
-// StillReads refuses a stream whose token has ended, or may no longer read all that the patterns match; nil: all
-// semaphores.
+// StillReads refuses a stream whose token has expired, was revoked, or may no longer read all that the patterns match.
+// Nil patterns stand for all semaphores.
 func (a *Authority) StillReads(who *Principal, patterns []string) error {
-	now, err := a.Again(who)
+	current, err := a.CheckExpiryAndRevocation(who)
 	if err != nil {
 		return err
 	}
-	return cmp.Or(now.May(ScopeRead), now.MayUseAll(patterns))
+	return cmp.Or(current.May(ScopeRead), current.MayUseAll(patterns))
 }
 
+// secretID identifies the current signing secret without revealing it.
 func (a *Authority) secretID() string { return string(a.Engine.Sign("server secret id", nil)) }
 
 // Issue signs a token with the name and the rights of made. It is valid for ttl, but no longer than the issuer's own.
-func (a *Authority) Issue(issuer *Principal, made Principal, ttl time.Duration) (token string, valid time.Duration, err error) {
-	valid = min(ttl, a.remaining(issuer))
+func (a *Authority) Issue(
+	issuer *Principal, made Principal, ttl time.Duration,
+) (token string, valid time.Duration, err error) {
+	valid = min(ttl, a.timeToExpiry(issuer))
 	made.Expires = max(1, a.Engine.Clock()+valid)
 	made.Until = time.Now().Add(valid).UnixMilli()
 	made.Issuer, made.Realm = issuer.Issuer, issuer.Realm
+	// Only a token of the file has no expiry.
 	if issuer.Expires == 0 {
 		made.Issuer = issuer.Name
 	}
@@ -119,8 +137,13 @@ func (a *Authority) Issue(issuer *Principal, made Principal, ttl time.Duration) 
 	if err := a.mayIssue(issuer, &made); err != nil {
 		return "", 0, err
 	}
-	if token, err = a.Sign(&made, "token"); len(token) > signedMax {
-		return "", 0, &engine.Error{Kind: "invalid", Field: "semaphores", Detail: "the token would be too long; name fewer semaphores, or use patterns"}
+	token, err = a.Sign(&made, "token")
+	if len(token) > signedBytesMax {
+		return "", 0, &engine.Error{
+			Kind:   "invalid",
+			Field:  "semaphores",
+			Detail: "the token would be too long; name fewer semaphores, or use patterns",
+		}
 	}
 	return token, valid, err
 }
@@ -129,20 +152,22 @@ func (a *Authority) Issue(issuer *Principal, made Principal, ttl time.Duration) 
 // user of the file.
 func (a *Authority) mayIssue(issuer, made *Principal) error {
 	restricted := made.Realm != "" || (issuer.Semaphores != nil && made.Name != issuer.Name)
-	if restricted && a.Tokens.named(made.Name) != nil {
-		return forbidden("%s is a user of the tokens file, and the token of %s is limited to some semaphores; choose another name", made.Name, issuer.Name)
+	if restricted && a.Tokens.entriesOf(made.Name) != nil {
+		return forbidden(
+			"%s is a user of the tokens file, and the token of %s is limited to some semaphores; choose another name",
+			made.Name, issuer.Name)
 	}
-	return issuer.covers(made)
+	return issuer.mayDelegate(made)
 }
 
-// Sign returns a string that proves to every replica who asks, without being stored. A string that was signed for one
-// use is not accepted for another.
-func (a *Authority) Sign(who *Principal, use string) (string, error) {
+// Sign returns a string that proves the principal to every replica, without being stored. A string that was signed for
+// one purpose is not accepted for another.
+func (a *Authority) Sign(who *Principal, purpose string) (string, error) {
 	text, err := json.Marshal(who)
 	if err != nil {
 		return "", err
 	}
-	signature := a.Engine.Sign("server "+use, text)
+	signature := a.Engine.Sign("server "+purpose, text)
 	if signature == nil {
 		return "", engine.ErrNoLeader
 	}
@@ -152,20 +177,21 @@ func (a *Authority) Sign(who *Principal, use string) (string, error) {
 
 // Verify returns the principal in a string that Sign has made. The error is engine.ErrNoLeader while this replica
 // cannot tell.
-func (a *Authority) Verify(signed, use string) (*Principal, error) {
-	who := &Principal{secretID: a.secretID()} // first, as the secret may be replaced meanwhile
+func (a *Authority) Verify(signed, purpose string) (*Principal, error) {
+	// The ID is read before the signature is checked, because the secret may be replaced meanwhile.
+	who := &Principal{secretID: a.secretID()}
 	encodedText, encodedSignature, _ := strings.Cut(strings.TrimPrefix(signed, signedPrefix), ".")
-	text, err1 := base64.RawURLEncoding.DecodeString(encodedText)
-	signature, err2 := base64.RawURLEncoding.DecodeString(encodedSignature)
-	if len(signed) > signedMax || err1 != nil || err2 != nil {
+	text, textErr := base64.RawURLEncoding.DecodeString(encodedText)
+	signature, signatureErr := base64.RawURLEncoding.DecodeString(encodedSignature)
+	if len(signed) > signedBytesMax || textErr != nil || signatureErr != nil {
 		return nil, unauthenticated("unknown token")
 	}
-	valid, err := a.Engine.Verify("server "+use, text, signature)
+	valid, err := a.Engine.Verify("server "+purpose, text, signature)
 	if err != nil {
 		return nil, err
 	}
 	if !valid || json.Unmarshal(text, who) != nil {
 		return nil, unauthenticated("unknown token: it is from another cluster, or the signing secret was replaced")
 	}
-	return a.Again(who)
+	return a.CheckExpiryAndRevocation(who)
 }

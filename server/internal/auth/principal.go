@@ -16,21 +16,26 @@ import (
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
-// What a token may allow.
+// Scopes say what a token allows, and what a request needs.
 const (
-	ScopeLease   = "lease"   // take permits
-	ScopeOperate = "operate" // declare, change, delete, break
-	ScopeRead    = "read"    // look
-	ScopeHolder  = ""        // needs no token, but the lease string
-	ScopeNone    = "none"    // needs no token
+	// ScopeLease allows taking permits.
+	ScopeLease = "lease"
+	// ScopeOperate allows declaring, changing and deleting, and breaking leases.
+	ScopeOperate = "operate"
+	// ScopeRead allows reading.
+	ScopeRead = "read"
+	// ScopeHolder marks requests that need the lease string, but no token.
+	ScopeHolder = ""
+	// ScopeNone marks requests that need no token.
+	ScopeNone = "none"
 )
 
-var everyScope = []string{ScopeLease, ScopeOperate, ScopeRead}
+var allScopes = []string{ScopeLease, ScopeOperate, ScopeRead}
 
 // PriorityMax is the highest priority of a request, and its negative the lowest.
 const PriorityMax = 100
 
-// Principal is who asks.
+// Principal is the user behind a request, with the rights of its token.
 type Principal struct {
 	Name   string   `json:"name"`
 	Scopes []string `json:"scopes"`
@@ -39,7 +44,7 @@ type Principal struct {
 	PriorityMax int      `json:"priority_max"`
 	// Address is the address of the client, in a forwarded request.
 	Address string `json:"address,omitempty"`
-	// For names the request that is forwarded.
+	// For has the method and URI of a forwarded request. The signature is valid only for that request.
 	For string `json:"for,omitempty"`
 
 	// The next four fields belong to a signed token. The tokens of release 0.3 have only Expires.
@@ -51,7 +56,7 @@ type Principal struct {
 	// Issuer is the user of the tokens file who made this token. For a token made with a signed one, it is who made the
 	// first of the chain.
 	Issuer string `json:"issuer,omitempty"`
-	// Realm is the user with a token for some semaphores who chose Name. See engine.Holder.
+	// Realm is the user who chose Name, if that user's token is limited to some semaphores. See engine.Holder.
 	Realm string `json:"realm,omitempty"`
 
 	// secretID identifies the secret that signed the token.
@@ -62,7 +67,7 @@ type Principal struct {
 
 var (
 	// Everyone is the principal of all requests where there are no tokens.
-	Everyone = &Principal{Name: "anonymous", Scopes: everyScope, PriorityMax: PriorityMax}
+	Everyone = &Principal{Name: "anonymous", Scopes: allScopes, PriorityMax: PriorityMax}
 	// Nobody is the principal of requests without a token where tokens are needed. With a lease string it can renew and
 	// release.
 	Nobody = &Principal{Name: "anonymous"}
@@ -73,7 +78,9 @@ func (p *Principal) May(scope string) error {
 	if scope == ScopeHolder || slices.Contains(p.Scopes, scope) {
 		return nil
 	}
-	return forbidden("the token of %s does not have the scope %s; `permitd token new --scopes %[2]s` makes a token that has it", p.Name, scope)
+	return forbidden(
+		"the token of %s does not have the scope %s; `permitd token new --scopes %[2]s` makes a token that has it",
+		p.Name, scope)
 }
 
 // MayUse refuses semaphores that the token is not for.
@@ -81,17 +88,21 @@ func (p *Principal) MayUse(semaphore string) error {
 	if p.Sees(semaphore) {
 		return nil
 	}
-	return forbidden("the token of %s is not for the semaphore %s; `permitd token new --semaphores` makes a token that is", p.Name, semaphore)
+	return forbidden(
+		"the token of %s is not for the semaphore %s; `permitd token new --semaphores` makes a token that is",
+		p.Name, semaphore)
 }
 
 // Sees reports whether the token is for a semaphore. Lists leave out the others.
 func (p *Principal) Sees(semaphore string) bool {
-	return p.Semaphores == nil || slices.ContainsFunc(p.Semaphores, func(pattern string) bool { return rules.Matches(pattern, semaphore) })
+	matches := func(pattern string) bool { return rules.Matches(pattern, semaphore) }
+	return p.Semaphores == nil || slices.ContainsFunc(p.Semaphores, matches)
 }
 
 // SeesSome reports whether the token is for at least one of the names that a pattern can match.
 func (p *Principal) SeesSome(pattern string) bool {
-	return p.Semaphores == nil || slices.ContainsFunc(p.Semaphores, func(own string) bool { return rules.PatternsOverlap(own, pattern) })
+	overlaps := func(own string) bool { return rules.PatternsOverlap(own, pattern) }
+	return p.Semaphores == nil || slices.ContainsFunc(p.Semaphores, overlaps)
 }
 
 // MayAcquire refuses a request for permits that the token does not allow.
@@ -107,32 +118,38 @@ func (p *Principal) MayAcquire(wants []engine.Want) error {
 func (p *Principal) MayEnd(l *rules.Lease) error {
 	for _, permits := range l.Permits {
 		if !p.Sees(permits.Semaphore) {
-			return forbidden("the lease %s also has permits of a semaphore that the token of %s is not for; use a token for all of them", l.ID, p.Name)
+			return forbidden(
+				"the lease %s also has permits of a semaphore that the token of %s is not for; use a token for all of them",
+				l.ID, p.Name)
 		}
 	}
 	return nil
 }
 
-// MayUseAll refuses patterns that can match a semaphore which the token is not for. nil stands for all semaphores.
+// MayUseAll refuses patterns that can match a semaphore which the token is not for. Nil stands for all semaphores.
 func (p *Principal) MayUseAll(patterns []string) (err error) {
 	if patterns == nil && p.Semaphores != nil {
-		return forbidden("the token of %s is limited to some semaphores, and this needs access to all; use a token that was made without --semaphores", p.Name)
+		return forbidden(
+			"the token of %s is limited to some semaphores, and this needs access to all; use a token that was made without --semaphores",
+			p.Name)
 	}
 	for _, pattern := range patterns {
-		err = cmp.Or(err, p.MayUse(pattern)) // a * only matches a *
+		// The pattern is treated as a name, so only a * in the token's own patterns matches its *.
+		err = cmp.Or(err, p.MayUse(pattern))
 	}
 	return err
 }
 
-// covers refuses a token that allows more than the principal's own.
-func (p *Principal) covers(other *Principal) error {
+// mayDelegate refuses a token that allows more than the principal's own.
+func (p *Principal) mayDelegate(other *Principal) error {
 	for _, scope := range other.Scopes {
 		if err := p.May(scope); err != nil {
 			return err
 		}
 	}
 	if other.PriorityMax > p.PriorityMax {
-		return forbidden("the token of %s allows priorities up to %d; raise its priority_max in the tokens file", p.Name, p.PriorityMax)
+		return forbidden("the token of %s allows priorities up to %d; raise its priority_max in the tokens file",
+			p.Name, p.PriorityMax)
 	}
 	return p.MayUseAll(other.Semaphores)
 }
@@ -141,15 +158,18 @@ func (p *Principal) covers(other *Principal) error {
 // load.
 var lineSeparators = strings.NewReplacer("\u2028", " ", "\u2029", " ")
 
-// Check says what is wrong with a principal in a file or a request.
+// Check validates a principal from the tokens file or from a request for a token.
 func (p *Principal) Check() error {
+	unknownScope := func(scope string) bool { return !slices.Contains(allScopes, scope) }
+	emptyList := p.Semaphores != nil && len(p.Semaphores) == 0
 	switch {
 	case p.Name == "" || len(p.Name) > 128 || !Plain(lineSeparators.Replace(p.Name)):
 		return errors.New("name must be a line of 1 to 128 bytes")
-	case len(p.Scopes) == 0 || slices.ContainsFunc(p.Scopes, func(scope string) bool { return !slices.Contains(everyScope, scope) }):
+	case len(p.Scopes) == 0 || slices.ContainsFunc(p.Scopes, unknownScope):
 		return errors.New("scopes must be one or more of lease, operate, read")
-	case (p.Semaphores != nil && len(p.Semaphores) == 0) || len(p.Semaphores) > 100 || slices.Contains(p.Semaphores, ""):
-		return errors.New(`semaphores must be 1 to 100 names; "*" stands for any text. Leave it out for a token for all`)
+	case emptyList || len(p.Semaphores) > 100 || slices.Contains(p.Semaphores, ""):
+		return errors.New(
+			`semaphores must be 1 to 100 names; "*" stands for any text. Leave it out for a token for all`)
 	case p.PriorityMax < -PriorityMax || p.PriorityMax > PriorityMax:
 		return fmt.Errorf("priority_max must be from %d to %d", -PriorityMax, PriorityMax)
 	}

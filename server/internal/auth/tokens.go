@@ -11,9 +11,10 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// Tokens are the entries of the tokens file, whose format server.Tokens describes. Safe for concurrent use.
+// Tokens are the entries of the tokens file, whose format server.Tokens describes. They are safe for concurrent use.
 type Tokens struct {
-	mu      sync.RWMutex // guards what follows
+	// mu guards the fields that follow.
+	mu      sync.RWMutex
 	byHash  map[[sha256.Size]byte]*Principal
 	byName  map[string][]*Principal
 	changed chan struct{}
@@ -21,14 +22,15 @@ type Tokens struct {
 
 // Limits of a file of tokens.
 const (
-	TokensMax     = 10_000
-	TokensFileMax = 4 << 20 // bytes
+	TokensMax = 10_000
+	// TokensFileMax is in bytes.
+	TokensFileMax = 4 << 20
 )
 
 // Replace replaces the tokens. Connections and waiting requests of tokens that have disappeared end. If it returns an
 // error, nothing has changed.
 func (t *Tokens) Replace(text []byte) error {
-	byHash, err := readPrincipals(text)
+	byHash, err := parseTokensFile(text)
 	if err != nil {
 		return err
 	}
@@ -53,7 +55,7 @@ func (t *Tokens) Count() int {
 	return len(t.byHash)
 }
 
-// changes returns a channel that is closed when the tokens are replaced; nil where there are none.
+// changes returns a channel that is closed when the tokens are replaced. It returns nil if t is nil.
 func (t *Tokens) changes() <-chan struct{} {
 	if t == nil {
 		return nil
@@ -70,8 +72,8 @@ func (t *Tokens) find(hash [sha256.Size]byte) *Principal {
 	return t.byHash[hash]
 }
 
-// named returns the entries of a user. t may be nil.
-func (t *Tokens) named(name string) []*Principal {
+// entriesOf returns the entries of a user. t may be nil.
+func (t *Tokens) entriesOf(name string) []*Principal {
 	if t == nil {
 		return nil
 	}
@@ -80,7 +82,8 @@ func (t *Tokens) named(name string) []*Principal {
 	return t.byName[name]
 }
 
-func readPrincipals(text []byte) (map[[sha256.Size]byte]*Principal, error) {
+// parseTokensFile returns the file's principals by the hashes of their tokens. The error names every invalid entry.
+func parseTokensFile(text []byte) (map[[sha256.Size]byte]*Principal, error) {
 	var entries []struct {
 		Name        string   `yaml:"name"`
 		SHA256      string   `yaml:"sha256"`
@@ -97,7 +100,7 @@ func readPrincipals(text []byte) (map[[sha256.Size]byte]*Principal, error) {
 	case entries == nil:
 		return nil, errors.New("the file is empty; write [] to admit nobody")
 	}
-	var wrong error
+	var errs error
 	byHash := make(map[[sha256.Size]byte]*Principal, len(entries))
 	for i, e := range entries {
 		p := &Principal{Name: e.Name, Scopes: e.Scopes, Semaphores: e.Semaphores, PriorityMax: PriorityMax}
@@ -112,9 +115,9 @@ func readPrincipals(text []byte) (map[[sha256.Size]byte]*Principal, error) {
 			err = errors.New("this sha256 is given twice")
 		}
 		if err != nil {
-			wrong = errors.Join(wrong, fmt.Errorf("line %d: token %d: %w", lines.Of(strconv.Itoa(i)), i+1, err))
+			errs = errors.Join(errs, fmt.Errorf("line %d: token %d: %w", lines.Of(strconv.Itoa(i)), i+1, err))
 		}
 		byHash[p.hash] = p
 	}
-	return byHash, wrong
+	return byHash, errs
 }

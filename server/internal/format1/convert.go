@@ -85,7 +85,8 @@ type span struct {
 	Last  int `cbor:"l"`
 }
 
-const modulePiece = 256 << 10 // bytes
+// modulePiece limits a stored piece of a module, in bytes.
+const modulePiece = 256 << 10
 
 type slot struct {
 	semaphore string
@@ -171,8 +172,18 @@ func (c *converter) addLeases() error {
 			info = leaseInfo{Holder: l.info} // as the old release showed it
 		}
 		record := leaseRecord{
-			Permits: []permitsRecord{{Semaphore: l.semaphore, Requested: cmp.Or(info.Requested, len(l.slots)), Weight: len(l.slots), Slots: spans(l.slots)}},
-			Fence:   l.fence, Holder: info, Granted: -max(l.age, 0), TTL: semaphore.Never, End: semaphore.Never, Attach: 1,
+			Permits: []permitsRecord{{
+				Semaphore: l.semaphore,
+				Requested: cmp.Or(info.Requested, len(l.slots)),
+				Weight:    len(l.slots),
+				Slots:     spans(l.slots),
+			}},
+			Fence:   l.fence,
+			Holder:  info,
+			Granted: -max(l.age, 0),
+			TTL:     semaphore.Never,
+			End:     semaphore.Never,
+			Attach:  1,
 		}
 		if l.left != semaphore.Never {
 			record.TTL = info.TTL
@@ -278,7 +289,9 @@ func (c *converter) addPolicies() error {
 			sum, _ := v["sha256"].(string)
 			module, found := c.from.modules[sum]
 			if !found && i == 0 {
-				return fmt.Errorf("the module %s of the policy %q is missing or damaged: upload it again with the old release", sum, name)
+				return fmt.Errorf(
+					"the module %s of the policy %q is missing or damaged: upload it again with the old release",
+					sum, name)
 			} else if !found {
 				continue // the old release did not copy earlier versions to a node that had lost them
 			}
@@ -289,7 +302,8 @@ func (c *converter) addPolicies() error {
 			}
 			policy.Versions = append(policy.Versions, v)
 			for at := 0; at < len(module); at += modulePiece {
-				c.Records[fmt.Sprintf("module/%s/%03d", sum, at/modulePiece)] = module[at:min(at+modulePiece, len(module))]
+				key := fmt.Sprintf("module/%s/%03d", sum, at/modulePiece)
+				c.Records[key] = module[at:min(at+modulePiece, len(module))]
 			}
 		}
 		encoded, err := json.Marshal(policy)

@@ -53,7 +53,8 @@ func readDirectory(dir, bootID string, now time.Duration) (*State, error) {
 	} else if errors.Is(err, fs.ErrPermission) {
 		return nil, err
 	} else if err != nil {
-		return nil, fmt.Errorf("%s is damaged (%w): restore the directory from a backup, or move it away to start empty", path, err)
+		return nil, fmt.Errorf("%s is damaged (%w): restore the directory from a backup, or move it away to start empty",
+			path, err)
 	}
 	if err := s.readJournal(dir, bootID, now); err != nil {
 		s.pauseFor(s.longestTTL, "the lease journal is damaged: "+err.Error())
@@ -105,7 +106,8 @@ func (s *snapshot) readRegisters(path string) (err error) {
 				return s.addValue(string(bucket), key, &decoder{rest: value})
 			})
 		})
-		if err == nil && !slices.Equal(seal, binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, count), sum)) {
+		wantSeal := binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, count), sum)
+		if err == nil && !slices.Equal(seal, wantSeal) {
 			return errChecksum
 		}
 		return err

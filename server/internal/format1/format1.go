@@ -54,7 +54,10 @@ type snapshot struct {
 
 func newSnapshot() *snapshot {
 	return &snapshot{
-		definitions: map[string]register{}, values: map[string]register{}, released: map[attempt]version{}, modules: map[string]string{},
+		definitions: map[string]register{},
+		values:      map[string]register{},
+		released:    map[attempt]version{},
+		modules:     map[string]string{},
 	}
 }
 
@@ -87,12 +90,16 @@ type attempt struct{ semaphore, id, nonce string }
 
 type lease struct {
 	attempt
-	owner     version
-	slots     []int // ascending
-	fence     int64
-	revision  int64         // grows with each partial release
-	left, age time.Duration // left may be semaphore.Never
-	info      string        // JSON
+	owner version
+	// slots are in ascending order.
+	slots []int
+	fence int64
+	// revision grows with each partial release.
+	revision int64
+	// left may be semaphore.Never.
+	left, age time.Duration
+	// info is JSON.
+	info string
 }
 
 // slotMax bounds what a damaged record can make us allocate.
@@ -151,7 +158,11 @@ func mergeLeases(nodes []*snapshot) []lease {
 		}
 	}
 	slices.SortFunc(held, func(a, b lease) int {
-		return cmp.Or(cmp.Compare(len(copies[b.id]), len(copies[a.id])), cmp.Compare(b.fence, a.fence), cmp.Compare(a.id, b.id))
+		return cmp.Or(
+			cmp.Compare(len(copies[b.id]), len(copies[a.id])),
+			cmp.Compare(b.fence, a.fence),
+			cmp.Compare(a.id, b.id),
+		)
 	})
 	return held
 }

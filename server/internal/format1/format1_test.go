@@ -45,7 +45,8 @@ func TestTheJournalsClockCountsOnlyWithinOneBoot(t *testing.T) {
 		leases     int
 	}{{bootID, 0, 0, 2}, {bootID, later, 0, 1}, {"another", later, time.Hour, 2}} {
 		if s, err := readDirectory(dir, c.bootID, c.now); err != nil || s.Leases != c.leases || s.Pause != c.pause {
-			t.Errorf("%+v: got %+v, %v", c, s, err)
+			t.Errorf("boot %q at %v: got %+v, %v; want %d leases and a pause of %v",
+				c.bootID, c.now, s, err, c.leases, c.pause)
 		}
 	}
 }
@@ -123,7 +124,7 @@ func TestAJournalContinuesInASecondFile(t *testing.T) {
 		}
 		_, entries, err := replayJournal(dir)
 		if got := slices.Sorted(maps.Keys(entries)); !slices.Equal(got, c.want) || (err != nil) != (c.want == nil) {
-			t.Errorf("%s: %v, %v", name, got, err)
+			t.Errorf("%s: got the entries %v, %v; want %v (an error if empty)", name, got, err, c.want)
 		}
 	}
 }
@@ -161,7 +162,7 @@ func TestEveryLeaseThatMayBeHeldSurvivesAMerge(t *testing.T) {
 		}
 		state := semaphore.New(10)
 		if err := state.Load(0, 0, converted.Records); err != nil {
-			t.Fatal(name, err)
+			t.Fatalf("%s: the converted records do not load: %v", name, err)
 		}
 		leases, _, _ := state.Leases(0, "", "", 0, 0, 10)
 		var got strings.Builder
@@ -184,7 +185,7 @@ func TestMalformedRedisRecordsAreNoticed(t *testing.T) {
 	} {
 		r := &redisReader{snapshot: newSnapshot()}
 		if r.addSemaphore("db", map[string]string{"lease:a": record}); r.malformed != malformed {
-			t.Errorf("%q: malformed is %v", record, r.malformed)
+			t.Errorf("%q: malformed is %v, want %v", record, r.malformed, malformed)
 		}
 	}
 }

@@ -14,8 +14,9 @@ import (
 )
 
 const (
-	journalFile  = "leases-%d.log"
-	journalBlock = 64 << 10 // a file's size is a multiple of it; the unused part is zeros
+	journalFile = "leases-%d.log"
+	// journalBlock is the unit in which a journal file grows, in bytes. The unused part is zeros.
+	journalBlock = 64 << 10
 )
 
 // lastJournal returns the highest number of a journal file, or 0.
@@ -59,7 +60,11 @@ func (s *snapshot) readJournal(dir, bootID string, now time.Duration) error {
 				leases = append(leases, l)
 			}
 		case 'C':
-			s.cooling = append(s.cooling, lease{attempt: attempt{semaphore: d.string(), id: d.string()}, slots: d.slots(), left: d.time() - now})
+			s.cooling = append(s.cooling, lease{
+				attempt: attempt{semaphore: d.string(), id: d.string()},
+				slots:   d.slots(),
+				left:    d.time() - now,
+			})
 		case 'S':
 			_ = d.string() // This is the semaphore.
 			_ = d.int()    // This is its longest TTL.

@@ -31,7 +31,8 @@ import (
 func OnRedis(ctx context.Context, node *redis.Client, prefix string) (bool, error) {
 	used, err := node.HGet(ctx, prefix+":node", "ever_ok").Result()
 	refused := func(word string) bool { return redis.HasErrorPrefix(err, word) }
-	if errors.Is(err, redis.Nil) || slices.ContainsFunc([]string{"NOPERM", "WRONGTYPE", "MOVED", "ASK", "CLUSTERDOWN"}, refused) {
+	refusals := []string{"NOPERM", "WRONGTYPE", "MOVED", "ASK", "CLUSTERDOWN"}
+	if errors.Is(err, redis.Nil) || slices.ContainsFunc(refusals, refused) {
 		return false, nil
 	}
 	return used == "1", err
@@ -51,7 +52,9 @@ func ReadRedis(ctx context.Context, nodes []*redis.Client, prefix string, durabl
 		}
 		cluster = cmp.Or(cluster, r.cluster)
 		if r.cluster != "" && r.cluster != cluster {
-			return nil, fmt.Errorf("%s belongs to another cluster than the nodes before it: list the nodes that the old servers used", node.Options().Addr)
+			return nil, fmt.Errorf(
+				"%s belongs to another cluster than the nodes before it: list the nodes that the old servers used",
+				node.Options().Addr)
 		}
 		if r.complete || (durable && r.cluster != "") {
 			trusted++
@@ -60,7 +63,8 @@ func ReadRedis(ctx context.Context, nodes []*redis.Client, prefix string, durabl
 	}
 	merged := merge(snapshots)
 	if trusted <= len(nodes)/2 {
-		merged.pauseFor(max(merged.longestTTL, time.Minute), "most Redis nodes were restarted or emptied, and may have lost leases")
+		pause := max(merged.longestTTL, time.Minute)
+		merged.pauseFor(pause, "most Redis nodes were restarted or emptied, and may have lost leases")
 	}
 	return convert(merged)
 }
@@ -86,7 +90,8 @@ func (r *redisReader) read(ctx context.Context, clusterSize int) error {
 		return err
 	}
 	if node["n"] != strconv.Itoa(clusterSize) {
-		return fmt.Errorf("the old cluster had %s nodes, not %d: list the nodes that the old servers used", node["n"], clusterSize)
+		return fmt.Errorf("the old cluster had %s nodes, not %d: list the nodes that the old servers used",
+			node["n"], clusterSize)
 	}
 	eras := strings.Split(node["known"], ",")
 	index := r.int(node["index"])
@@ -132,7 +137,11 @@ func (r *redisReader) readKey(ctx context.Context, key string) error {
 		members, err := r.client.ZRangeWithScores(ctx, key, 0, -1).Result()
 		for _, m := range members {
 			f := r.fields(fmt.Sprint(m.Member), 2)
-			r.cooling = append(r.cooling, lease{attempt: attempt{semaphore: name, id: f[1]}, slots: r.slots(f[0]), left: microseconds(int64(m.Score)) - r.now})
+			r.cooling = append(r.cooling, lease{
+				attempt: attempt{semaphore: name, id: f[1]},
+				slots:   r.slots(f[0]),
+				left:    microseconds(int64(m.Score)) - r.now,
+			})
 		}
 		return err
 	default:
@@ -173,10 +182,18 @@ func (r *redisReader) addSemaphore(name string, hash map[string]string) {
 			continue
 		}
 		id, _, _ = strings.Cut(id, " ") // a second attempt has its nonce here
-		f := r.fields(value, 14)        // end, fence, revision, slots, nonce, owner (2), ballot (2), flags (2), granted, changed, info
+		// The fields are end, fence, revision, slots, nonce, owner (2), ballot (2), flags (2), granted, changed and
+		// info.
+		f := r.fields(value, 14)
 		l := lease{
-			attempt: attempt{name, id, f[4]}, owner: version{r.int(f[5]), f[6]}, slots: r.slots(f[3]), fence: r.int(f[1]),
-			revision: r.int(f[2]), left: semaphore.Never, age: r.now - r.time(f[11]), info: f[13],
+			attempt:  attempt{name, id, f[4]},
+			owner:    version{r.int(f[5]), f[6]},
+			slots:    r.slots(f[3]),
+			fence:    r.int(f[1]),
+			revision: r.int(f[2]),
+			left:     semaphore.Never,
+			age:      r.now - r.time(f[11]),
+			info:     f[13],
 		}
 		if f[0] != "never" {
 			l.left = r.time(f[0]) - r.now

@@ -16,7 +16,8 @@ func Emptied(name string, template bool) string {
 	if template {
 		refill = "template refill '" + name + "'"
 	}
-	return "a loss of data has emptied the quotas of " + name + " until their next window; permitd " + refill + " fills them"
+	return fmt.Sprintf("a loss of data has emptied the quotas of %s until their next window; permitd %s fills them",
+		name, refill)
 }
 
 // Forgotten returns the warnings for a change of a semaphore or template that drops what was spent of its budgets.
@@ -31,9 +32,12 @@ func Forgotten(name string, before, after any, balances map[string]int64) (warni
 				used = fmt.Sprint("has used ", b.capacity()-left)
 			}
 			if now, stays := has[id]; stays && now.kind() != b.kind() {
-				warnings = append(warnings, fmt.Sprintf("the budget %s of %s changes between a rate and a quota, and starts with its old balance; permitd refill fills it", id, owner))
+				warnings = append(warnings, fmt.Sprintf(
+					"the budget %s of %s changes between a rate and a quota, and starts with its old balance; permitd refill fills it",
+					id, owner))
 			} else if !stays && balances[id] < b.capacity() {
-				warnings = append(warnings, fmt.Sprintf("%s %s of the %s %s; that is forgotten, because %s", owner, used, b.kind(), id, why))
+				warnings = append(warnings,
+					fmt.Sprintf("%s %s of the %s %s; that is forgotten, because %s", owner, used, b.kind(), id, why))
 			}
 		}
 	}

@@ -64,7 +64,8 @@ func Definition(name string, template bool, value any) (all []Warning) {
 	}
 	switch star := strings.Contains(name, "*"); {
 	case star && !template:
-		add(name + " is the literal name of one semaphore; a template defines all names that match: permitd template put")
+		add(name +
+			" is the literal name of one semaphore; a template defines all names that match: permitd template put")
 	case !star && template:
 		add("the template " + name + " matches only this name; * stands for any text")
 	case template:
@@ -77,7 +78,8 @@ func Definition(name string, template bool, value any) (all []Warning) {
 	for _, share := range slices.Sorted(maps.Keys(d.ShareOverrides)) {
 		add(spaces(share), "share_overrides", share)
 		if strings.Contains(share, "*") {
-			add(share+" is the literal name of one tenant; share_max is the cap of all others", "share_overrides", share)
+			add(share+" is the literal name of one tenant; share_max is the cap of all others",
+				"share_overrides", share)
 		}
 	}
 	for _, share := range slices.Sorted(maps.Keys(d.ShareBudgets)) {
@@ -94,7 +96,8 @@ func Definition(name string, template bool, value any) (all []Warning) {
 	}
 	for _, name := range costs {
 		if cost := d.costMeantBy(name, costs); cost != "" {
-			add(fmt.Sprintf("the quota %s is charged 1 for each request, whatever it costs in %s; set counts to %[2]s, or to %[1]s if you mean that", name, cost), "budgets", name)
+			const text = "the quota %s is charged 1 for each request, whatever it costs in %s; set counts to %[2]s, or to %[1]s if you mean that"
+			add(fmt.Sprintf(text, name, cost), "budgets", name)
 		}
 	}
 	charged := func(cost string) bool { return slices.Contains(costs, cost) }
@@ -114,7 +117,8 @@ func (d *definition) isPureRate() bool { return d.Limit == semaphore.LimitMax &&
 // as the new rate. before and after are as for Definition.
 func LimitAdded(name string, before, after any) []string {
 	old, next := read(before), read(after)
-	sameBudgets := maps.Equal(old.Budgets, next.Budgets) && maps.EqualFunc(old.ShareBudgets, next.ShareBudgets, maps.Equal)
+	sameBudgets := maps.Equal(old.Budgets, next.Budgets) &&
+		maps.EqualFunc(old.ShareBudgets, next.ShareBudgets, maps.Equal)
 	if !old.isPureRate() || next.isPureRate() || !sameBudgets {
 		return nil
 	}
@@ -131,9 +135,13 @@ func shareBy(name string) string {
 	case name != "user" && (lower == "user" || lower == "users"):
 		return fmt.Sprintf("share_by %q is the name of an attribute; for the authenticated user write user", name)
 	case name != "" && name[0] != lower[0]:
-		return fmt.Sprintf("share_by %q is case-sensitive, and requests without that attribute all count as one tenant; permitd proxy sends a header as %q", name, lower)
+		return fmt.Sprintf(
+			"share_by %q is case-sensitive, and requests without that attribute all count as one tenant; permitd proxy sends a header as %q",
+			name, lower)
 	case credential.MatchString(name) && !strings.HasPrefix(name, "x-"): // such a header is hashed by the proxy
-		return fmt.Sprintf("share_by %s: the names of tenants appear in permitd get, the history and errors, so callers should send a hash or an ID, not a secret", name)
+		return fmt.Sprintf(
+			"share_by %s: the names of tenants appear in permitd get, the history and errors, so callers should send a hash or an ID, not a secret",
+			name)
 	}
 	return ""
 }
@@ -174,7 +182,8 @@ func (d *definition) costMeantBy(quota string, costs []string) string {
 		rates[name] = rates[name] || b.Quota == 0
 	}
 	for _, cost := range costs {
-		if (rates[cost] || ofPeriod.MatchString(quota)) && !ofRequests.MatchString(cost) && !ofPeriod.MatchString(cost) {
+		plausible := rates[cost] || ofPeriod.MatchString(quota)
+		if plausible && !ofRequests.MatchString(cost) && !ofPeriod.MatchString(cost) {
 			return cost
 		}
 	}
@@ -205,7 +214,8 @@ func lacksLetter(short, long string) bool {
 // Pattern returns a warning about the pattern of a template or a token, or "".
 func Pattern(pattern string) string {
 	if i := strings.IndexAny(pattern, `?[{^\|, `); i >= 0 {
-		return fmt.Sprintf("the %q in %q stands for itself: this is one pattern, in which only * is special", pattern[i:i+1], pattern)
+		return fmt.Sprintf("the %q in %q stands for itself: this is one pattern, in which only * is special",
+			pattern[i:i+1], pattern)
 	}
 	return ""
 }

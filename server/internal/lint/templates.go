@@ -20,7 +20,8 @@ func Dropped(name string, defaults, template, declared any) []string {
 	if dropped == nil {
 		return nil
 	}
-	return []string{fmt.Sprintf("%s drops these settings of its template: %.1000s; permitd resize and permitd edit keep them", name, strings.Join(dropped, ", "))}
+	const text = "%s drops these settings of its template: %.1000s; permitd resize and permitd edit keep them"
+	return []string{fmt.Sprintf(text, name, strings.Join(dropped, ", "))}
 }
 
 // StaysPaused is the warning for a name that is declared while it is paused through its template.
@@ -30,7 +31,9 @@ func StaysPaused(name string) string {
 
 // NoLongerPaused is the warning for a new template that takes names from paused ones.
 func NoLongerPaused(pattern string, paused []string) string {
-	return fmt.Sprintf("the names that %s takes from the template %s are no longer paused; permitd pause '%[1]s' keeps them so", pattern, strings.Join(paused, " or "))
+	return fmt.Sprintf(
+		"the names that %s takes from the template %s are no longer paused; permitd pause '%[1]s' keeps them so",
+		pattern, strings.Join(paused, " or "))
 }
 
 // TakesNames reports whether some name matches both patterns, and would follow the first.

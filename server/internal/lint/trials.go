@@ -24,14 +24,17 @@ func Enforced(name string) string {
 func LeftObserving(pattern string, names []string, mayRead bool) (warnings []string) {
 	const namesMax = 10
 	if len(names) > 0 && !mayRead {
-		return []string{"names of " + pattern + " with a definition of their own still only observe; permitd ls shows them to a token with the scope read"}
+		return []string{"names of " + pattern +
+			" with a definition of their own still only observe; permitd ls shows them to a token with the scope read"}
 	}
 	for _, name := range names[:min(len(names), namesMax)] {
 		enforce := cmdline.Format("edit --observe-only=false", name)
-		warnings = append(warnings, fmt.Sprintf("%s stays unlimited, because its own definition only observes; `%s` enforces it", name, enforce))
+		warnings = append(warnings,
+			fmt.Sprintf("%s stays unlimited, because its own definition only observes; `%s` enforces it", name, enforce))
 	}
 	if len(names) > namesMax {
-		warnings = append(warnings, fmt.Sprintf("in all, %d names of %s still only observe; permitd ls shows them", len(names), pattern))
+		warnings = append(warnings,
+			fmt.Sprintf("in all, %d names of %s still only observe; permitd ls shows them", len(names), pattern))
 	}
 	return warnings
 }
@@ -58,7 +61,8 @@ func Lifted(name string, before, after any) []string {
 	if len(old.ShareBudgets) > 0 {
 		limits = append(limits, "the budgets of each "+old.ShareBy)
 	}
-	return []string{name + " was enforced, and only observes from now on; no longer enforced: " + strings.Join(limits, ", ")}
+	lifted := strings.Join(limits, ", ")
+	return []string{name + " was enforced, and only observes from now on; no longer enforced: " + lifted}
 }
 
 // CallerLimitsLifted is the warning for a new template that only observes, and has names that no other template had.
@@ -66,7 +70,8 @@ func Lifted(name string, before, after any) []string {
 // gone, so it may be empty.
 func CallerLimitsLifted(pattern string, limits map[string]int) string {
 	const examplesMax = 5
-	text := "the new template " + pattern + " only observes; no longer enforced: any limit that callers pass for its names, as with --limit"
+	text := "the new template " + pattern +
+		" only observes; no longer enforced: any limit that callers pass for its names, as with --limit"
 	for _, name := range slices.Sorted(maps.Keys(limits))[:min(len(limits), examplesMax)] {
 		text += fmt.Sprintf(", the limit of %d on %s", limits[name], name)
 	}

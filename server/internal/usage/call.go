@@ -14,9 +14,11 @@ import (
 
 const (
 	bytesPerToken = 4
-	choicesMax    = 128 // OpenAI's; it keeps the estimate from overflowing
+	// choicesMax is OpenAI's limit. It keeps the estimate from overflowing.
+	choicesMax = 128
 
-	vertexCounting = "/models/count-tokens:rawPredict" // Claude on Vertex; the model is in the body
+	// vertexCounting ends the path that counts tokens for Claude on Vertex. The model is in the body.
+	vertexCounting = "/models/count-tokens:rawPredict"
 )
 
 var (
@@ -30,14 +32,17 @@ var (
 	// notText are the keys of images, files and markup. A value with a space is text all the same, as in Anthropic's
 	// documents.
 	notText = []string{
-		"data", "images[]", "image_url", "url", "file_data", "result", "encrypted_content", "signature", "thoughtSignature",
+		"data", "images[]", "image_url", "url", "file_data", "result",
+		"encrypted_content", "signature", "thoughtSignature",
 		"role", "type", "model", "media_type", "mimeType", "mime_type", "encoding_format",
 	}
 
-	modelInPath  = regexp.MustCompile(`/models/([^/]+):[A-Za-z]+$`) // Gemini, and Claude on Vertex
-	countingPath = regexp.MustCompile(`(/messages/count_tokens|/responses/input_tokens|/models/[^/]+:countTokens|` + vertexCounting + `)$`)
+	// modelInPath matches the paths of Gemini, and of Claude on Vertex.
+	modelInPath  = regexp.MustCompile(`/models/([^/]+):[A-Za-z]+$`)
+	countingPath = regexp.MustCompile(
+		`(/messages/count_tokens|/responses/input_tokens|/models/[^/]+:countTokens|` + vertexCounting + `)$`)
 
-	// Azure; the upstream's URL may end in /openai
+	// deploymentInPath matches the paths of Azure. The upstream's URL may end in /openai.
 	deploymentInPath = regexp.MustCompile(`(?i)(?:^|/openai)/deployments/([^/]+)/`)
 )
 
@@ -68,7 +73,11 @@ func tokensIn(size int64) int64 { return (size + bytesPerToken - 1) / bytesPerTo
 
 // Free reports whether requests with this method use no tokens.
 func Free(method string) bool {
-	return method == http.MethodGet || method == http.MethodHead || method == http.MethodOptions || method == http.MethodDelete
+	switch method {
+	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodDelete:
+		return true
+	}
+	return false
 }
 
 // OnlyCounts reports whether requests for a path, as it was sent, count the tokens of a prompt, and do not run it. Some

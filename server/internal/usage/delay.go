@@ -11,16 +11,25 @@ import (
 var (
 	// delayInText matches "try again in 1m2.5s" of OpenAI, "retry in 20s" of Gemini, and "retry after 6 seconds" of
 	// Azure.
-	delayInText = regexp.MustCompile(`(?:[Rr]etry|[Tt]ry again) (?:in|after) ((?:[0-9.]+ ?(?:ms|[hms]))+)(?:econds?|inutes?|ours?)?\b`)
+	delayInText = regexp.MustCompile(
+		`(?:[Rr]etry|[Tt]ry again) (?:in|after) ((?:[0-9.]+ ?(?:ms|[hms]))+)(?:econds?|inutes?|ours?)?\b`)
 
-	rateLimitCodes = []string{"rate_limit_exceeded", "rate_limit_error", "too_many_requests", "RESOURCE_EXHAUSTED", "429"}
+	rateLimitCodes = []string{
+		"rate_limit_exceeded",
+		"rate_limit_error",
+		"too_many_requests",
+		"RESOURCE_EXHAUSTED",
+		"429",
+	}
 )
 
 // errorText is what one JSON document says in the fields in which providers describe an error. No model writes into
 // these fields.
 type errorText struct {
-	delay       time.Duration // The message asks for it.
-	rateLimited bool          // The code is one of rateLimitCodes.
+	// delay is how long the message asks the caller to wait.
+	delay time.Duration
+	// rateLimited is true if the code is one of rateLimitCodes.
+	rateLimited bool
 }
 
 func (e *errorText) visit(v value) {

@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	heldMax   = 64 << 10 // bytes of an event that may turn out to be hidden
+	// heldMax is how many bytes of an event are held back while it may turn out to be hidden.
+	heldMax   = 64 << 10
 	dataField = "data:"
 )
 
@@ -20,7 +21,8 @@ const (
 type framing int
 
 const (
-	framingNone framing = iota // it is not searched
+	// framingNone means that the body is not searched.
+	framingNone framing = iota
 	framingWhole
 	framingLines
 	framingEvents

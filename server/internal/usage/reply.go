@@ -15,15 +15,34 @@ var replyFormats = []struct{ input, output []string }{
 		[]string{".usage.completion_tokens"},
 	},
 	{ // OpenAI's responses and images leave the tokens of the image tool and of SVG authoring out of their usage.
-		[]string{".usage.input_tokens", ".tool_usage.image_gen.input_tokens", ".svg_usage.input_tokens", ".output[].svg_usage.input_tokens"},
-		[]string{".usage.output_tokens", ".tool_usage.image_gen.output_tokens", ".svg_usage.output_tokens", ".output[].svg_usage.output_tokens"},
+		[]string{
+			".usage.input_tokens",
+			".tool_usage.image_gen.input_tokens",
+			".svg_usage.input_tokens",
+			".output[].svg_usage.input_tokens",
+		},
+		[]string{
+			".usage.output_tokens",
+			".tool_usage.image_gen.output_tokens",
+			".svg_usage.output_tokens",
+			".output[].svg_usage.output_tokens",
+		},
 	},
 	{ // Anthropic
-		[]string{".usage.input_tokens", ".usage.cache_creation_input_tokens", ".usage.cache_read_input_tokens", sideInput},
+		[]string{
+			".usage.input_tokens",
+			".usage.cache_creation_input_tokens",
+			".usage.cache_read_input_tokens",
+			sideInput,
+		},
 		[]string{".usage.output_tokens", sideOutput},
 	},
 	{ // Only Anthropic's iterations have the attempts that a model declined before a fallback model answered.
-		[]string{".usage.iterations[].input_tokens", ".usage.iterations[].cache_creation_input_tokens", ".usage.iterations[].cache_read_input_tokens"},
+		[]string{
+			".usage.iterations[].input_tokens",
+			".usage.iterations[].cache_creation_input_tokens",
+			".usage.iterations[].cache_read_input_tokens",
+		},
 		[]string{".usage.iterations[].output_tokens"},
 	},
 	{ // Gemini
@@ -60,18 +79,43 @@ const (
 
 // textFields have what a model writes. The events with which OpenAI's responses repeat it are not among them.
 var textFields = map[string]bool{
-	".choices[].delta.content": true, ".choices[].delta.reasoning_content": true, ".choices[].delta.reasoning": true, // OpenAI and its imitations
-	".choices[].delta.tool_calls[].function.arguments": true, ".choices[].message.content": true, ".choices[].text": true,
-	".delta": true, ".output[].content[].text": true,
-	".delta.text": true, ".delta.thinking": true, ".delta.partial_json": true, ".content[].text": true, // Anthropic; Gemini's interactions
-	".candidates[].content.parts[].text": true, "[].candidates[].content.parts[].text": true, // Gemini
-	".message.content": true, ".message.thinking": true, ".response": true, ".thinking": true, // Ollama
+	// OpenAI and its imitations
+	".choices[].delta.content":                         true,
+	".choices[].delta.reasoning_content":               true,
+	".choices[].delta.reasoning":                       true,
+	".choices[].delta.tool_calls[].function.arguments": true,
+	".choices[].message.content":                       true,
+	".choices[].text":                                  true,
+	".delta":                                           true,
+	".output[].content[].text":                         true,
+
+	// Anthropic, and Gemini's interactions
+	".delta.text":         true,
+	".delta.thinking":     true,
+	".delta.partial_json": true,
+	".content[].text":     true,
+
+	// Gemini
+	".candidates[].content.parts[].text":   true,
+	"[].candidates[].content.parts[].text": true,
+
+	// Ollama
+	".message.content":  true,
+	".message.thinking": true,
+	".response":         true,
+	".thinking":         true,
 }
 
 var (
-	// around the fields, in streams of OpenAI, Anthropic and Gemini
+	// envelopes are what the streams of OpenAI, Anthropic and Gemini wrap around the fields.
 	envelopes   = []string{".response", ".message", ".interaction", "[]"}
-	finalEvents = []string{"response.completed", "response.incomplete", "message_stop", "interaction.completed", "interaction.cancelled"}
+	finalEvents = []string{
+		"response.completed",
+		"response.incomplete",
+		"message_stop",
+		"interaction.completed",
+		"interaction.cancelled",
+	}
 	errorEvents = []string{"error", "response.failed"}
 	countFields = func() []string {
 		fields := []string{totalField}
@@ -95,14 +139,19 @@ type reply struct {
 	// written counts the bytes of textFields.
 	written int64
 
-	sums      map[string]int64 // They add up the entries of the current event's lists, by field.
-	iteration Tokens           // They are those of the current entry of iterationsField.
-	side      bool             // That entry is a side iteration.
+	// sums add up the entries of the current event's lists, by field.
+	sums map[string]int64
+	// iteration has the tokens of the current entry of iterationsField.
+	iteration Tokens
+	// side is true if that entry is a side iteration.
+	side bool
 
-	errorText errorText     // It is that of the current event.
-	delay     time.Duration // An error event has asked for it because of a rate limit.
+	// errorText belongs to the current event.
+	errorText errorText
+	// delay is what an error event has asked for because of a rate limit.
+	delay time.Duration
 
-	// These flags say what the current event contains.
+	// hasCounts, hasChoices and hasError say what the current event contains.
 	hasCounts, hasChoices, hasError bool
 }
 

@@ -6,8 +6,10 @@ import (
 )
 
 const (
-	depthMax = 64   // deeper values are skipped
-	tokenMax = 2048 // So many bytes of a key or a scalar are kept. Gemini's delay is at the end of a long message.
+	// depthMax is the nesting depth beyond which values are skipped.
+	depthMax = 64
+	// tokenMax is how many bytes of a key or a scalar are kept. Gemini's delay is at the end of a long message.
+	tokenMax = 2048
 )
 
 // value is a JSON value that has ended. Its slices are valid during the call that gets it.

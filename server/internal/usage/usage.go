@@ -12,7 +12,8 @@ import (
 	"strings"
 )
 
-const amountMax = 1 << 53 // the largest amount of a budget
+// amountMax is the largest amount of a budget.
+const amountMax = 1 << 53
 
 // HeaderName matches the names of headers that a configuration may have.
 var HeaderName = regexp.MustCompile(`^[A-Za-z0-9_-]{1,128}$`)
@@ -39,8 +40,9 @@ func (p Part) Of(t Tokens) int64 {
 
 // Source says where a response has the real cost in a budget.
 type Source struct {
-	Budget       string
-	Part         Part // empty for a header or a JSON field
+	Budget string
+	// Part is empty for a header or a JSON field.
+	Part         Part
 	header, path string
 }
 
@@ -55,8 +57,9 @@ func ParseSources(used map[string]string) (sources []Source, err error) {
 		case budget != "" && kind == "json" && !slices.Contains(strings.Split(name, "."), ""):
 			sources = append(sources, Source{Budget: budget, path: "." + name})
 		default:
-			return nil, fmt.Errorf("invalid source of usage %q: write it like tokens=header:X-Tokens, tokens=json:usage.total_tokens, "+
-				"tokens=llm, tokens=llm:input or tokens=llm:output", budget+"="+text)
+			return nil, fmt.Errorf(
+				"invalid source of usage %q: write it like tokens=header:X-Tokens, tokens=json:usage.total_tokens, "+
+					"tokens=llm, tokens=llm:input or tokens=llm:output", budget+"="+text)
 		}
 	}
 	return sources, nil

@@ -41,7 +41,7 @@ func TestUsageIsFoundHoweverAResponseIsSplit(t *testing.T) {
 				}
 			}
 			if got := fmt.Sprint(m.Finish(nil, false)); got != "map["+test.want+"]" {
-				t.Errorf("%.60q in parts of %d: %s", test.body, size, got)
+				t.Errorf("%.60q in parts of %d: got %s, want map[%s]", test.body, size, got, test.want)
 			}
 		}
 	}
@@ -51,7 +51,7 @@ func TestUsageIsFoundInHeadersAndTrailers(t *testing.T) {
 	sources, _ := ParseSources(map[string]string{"a": "header:x-a", "b": "header:x-b", "c": "header:x-c"})
 	m := NewMeter(io.Discard, nil, "", sources, false)
 	if got := fmt.Sprint(m.Finish(http.Header{"X-A": {"1"}, "Trailer:X-B": {"2"}, "X-C": {"NaN"}}, false)); got != "map[a:1 b:2]" {
-		t.Error(got)
+		t.Errorf("got the usage %s, want map[a:1 b:2]", got)
 	}
 }
 
@@ -78,7 +78,7 @@ func TestTheTokensOfUnusualRepliesCountOnce(t *testing.T) {
 		m := NewMeter(io.Discard, nil, "", sources, false)
 		_, _ = io.WriteString(m, body)
 		if got := fmt.Sprint(m.Finish(nil, false)); got != "map["+want+"]" {
-			t.Errorf("%s: %s", body, got)
+			t.Errorf("%s: got %s, want map[%s]", body, got, want)
 		}
 	}
 }
@@ -94,7 +94,8 @@ func TestOnlyTheEventWithNothingButUsageIsHidden(t *testing.T) {
 				_, _ = m.Write(part)
 			}
 			if m.Finish(nil, false); out.String() != strings.ReplaceAll(before+after, "\n", newline) || !m.Final() {
-				t.Errorf("%q in parts of %d: %q", newline, size, strings.ReplaceAll(out.String(), "x", ""))
+				t.Errorf("%q in parts of %d: got %q, final %v; want all but the event %q, and final",
+					newline, size, strings.ReplaceAll(out.String(), "x", ""), m.Final(), hidden)
 			}
 		}
 	}
@@ -115,7 +116,7 @@ func TestARequestGivesItsModelAndAnEstimate(t *testing.T) {
 	} {
 		c, err := ReadCall(test.path, iotest.OneByteReader(strings.NewReader(test.body)))
 		if got := fmt.Sprint(c.Model, " ", c.Estimate); (err != nil) != (test.want == twice) || err == nil && got != test.want {
-			t.Errorf("%s: %s, %v", test.body, got, err)
+			t.Errorf("%s: got %q, %v; want %q", test.body, got, err, test.want)
 		}
 	}
 }
@@ -136,7 +137,7 @@ func FuzzAskingForUsageChangesNothingElse(f *testing.F) {
 		}
 		want["stream_options"], options["include_usage"] = options, true
 		if err := json.Unmarshal(c.Body, &got); err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
-			t.Errorf("%s became %s", body, c.Body)
+			t.Errorf("%s became %s, want %v", body, c.Body, want)
 		}
 	})
 }
@@ -151,7 +152,7 @@ func TestAChatStreamThatEndsInAnErrorPaysTheCountsSeen(t *testing.T) {
 		m := NewMeter(io.Discard, http.Header{"Content-Type": {"text/event-stream"}}, "", sources, false)
 		_, _ = io.WriteString(m, stream)
 		if used, found := m.Finish(nil, false)["tokens"]; !found || used != 0 || !m.Final() {
-			t.Errorf("%q: used %d, found %v, final %v", stream, used, found, m.Final())
+			t.Errorf("%q: got used %d, found %v, final %v; want 0, true, true", stream, used, found, m.Final())
 		}
 	}
 }
@@ -178,7 +179,7 @@ func TestTokensOutsideTheTotalsAreChargedOnce(t *testing.T) {
 			m := NewMeter(io.Discard, nil, "", sources, false)
 			_, _ = io.WriteString(m, strings.Repeat(body, repeats))
 			if got := fmt.Sprint(m.Finish(nil, false)); got != "map["+want+"]" {
-				t.Errorf("%d times %s: %s", repeats, body, got)
+				t.Errorf("%d times %s: got %s, want map[%s]", repeats, body, got, want)
 			}
 		}
 	}
@@ -193,7 +194,7 @@ func TestADelayIsReadAsProvidersWriteIt(t *testing.T) {
 		"try again later": 0, "retry in 5": 0, "retry in -5s": 0, "retry in 1.2.3s": 0, "retry in 2 months": 0, "retry in 99999999999999h": 0,
 	} {
 		if got := DelayInError([]byte(`{"error":{"message":"` + text + `"}}`)); got != want {
-			t.Errorf("%.60s: %v", text, got)
+			t.Errorf("%.60s: got the delay %v, want %v", text, got, want)
 		}
 	}
 }
