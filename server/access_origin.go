@@ -13,8 +13,8 @@ import (
 	"github.com/labstack/echo/v4"
 )
 
-// checkOrigin refuses requests from foreign web pages, and answers the preflights of allowed ones. It runs before routing, so that it also
-// covers the console and unknown paths.
+// checkOrigin refuses requests from foreign web pages, and answers the preflights of allowed ones. It runs before
+// routing, so that it also covers the console and unknown paths.
 func (s *Server) checkOrigin(next echo.HandlerFunc) echo.HandlerFunc {
 	return func(c echo.Context) error {
 		if err := s.checkSource(answerOf(c), c.Request()); err != nil {
@@ -49,7 +49,8 @@ func isHealthCheck(r *http.Request) bool {
 	return r.URL.Path == "/healthz" || r.URL.Path == "/readyz" || r.URL.Path == "/leader"
 }
 
-// servesHost reports whether requests to a Host are served. A page whose name was rebound to 127.0.0.1 still sends its own name.
+// servesHost reports whether requests to a Host are served. A page whose name was rebound to 127.0.0.1 still sends its
+// own name.
 func (s *Server) servesHost(host string) bool {
 	if !s.cfg.LocalOnly && len(s.cfg.AllowHosts) == 0 {
 		return true

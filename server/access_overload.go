@@ -15,7 +15,8 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// admit holds a request to its user's limits on buffers, connections and requests for permits. It needs the user from checkToken.
+// admit holds a request to its user's limits on buffers, connections and requests for permits. It needs the user from
+// checkToken.
 func (s *Server) admit(scope string) echo.MiddlewareFunc {
 	return func(next echo.HandlerFunc) echo.HandlerFunc {
 		return func(c echo.Context) error {
@@ -37,8 +38,8 @@ func (s *Server) admit(scope string) echo.MiddlewareFunc {
 	}
 }
 
-// admitConnection refuses a request whose user has too many connections. Renewals, releases, health checks and the links between
-// replicas are always served. The lease channel checks for itself, since it authenticates later.
+// admitConnection refuses a request whose user has too many connections. Renewals, releases, health checks and the
+// links between replicas are always served. The lease channel checks for itself, since it authenticates later.
 func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *principal, scope string) error {
 	switch isReplica := who.For == "GET "+replicaPath; {
 	case scope == auth.ScopeNone && !isReplica, admission.ConnOf(r).Assign(who.Name, isReplica):
@@ -50,9 +51,9 @@ func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *pr
 	return newProblem(kindTooManyConnections, "the server is at its limit of connections and takes no more of %q; close some, or try again later", who.Name)
 }
 
-// SetLowMemory tells the server whether the process is near Config.MemoryLimit. While it is, the user who takes the most memory gets
-// no more connections, waiters or leases, and other users get only a few more. Each call with true picks that user anew. Calls must
-// not overlap.
+// SetLowMemory tells the server whether the process is near Config.MemoryLimit. While it is, the user who takes the
+// most memory gets no more connections, waiters or leases, and other users get only a few more. Each call with true
+// picks that user anew. Calls must not overlap.
 func (s *Server) SetLowMemory(low bool) {
 	culprit := ""
 	if low {
@@ -66,8 +67,8 @@ func (s *Server) SetLowMemory(low bool) {
 	s.gate.Freeze(culprit)
 }
 
-// CloseIdleConnections frees memory by closing all idle HTTP connections. It also closes the idle lease channels (WebSockets without a
-// request, a lease or a watch) of the user who has the most connections.
+// CloseIdleConnections frees memory by closing all idle HTTP connections. It also closes the idle lease channels
+// (WebSockets without a request, a lease or a watch) of the user who has the most connections.
 func (s *Server) CloseIdleConnections() {
 	user := s.gate.Status().Heaviest
 	closed := 0
@@ -83,7 +84,8 @@ func (s *Server) CloseIdleConnections() {
 	s.log.Warn("memory is nearly used up: closed idle connections", "user", user, "channels", closed, "one_from", address)
 }
 
-// warnOfOverload logs each quota that is nine tenths used, and full nodes, once a minute. warned has the last times by resource.
+// warnOfOverload logs each quota that is nine tenths used, and full nodes, once a minute. warned has the last times by
+// resource.
 func (s *Server) warnOfOverload(warned map[string]time.Time, now time.Time) {
 	quotas := s.quotas()
 	if s.engine.Full() && now.Sub(warned["nodes"]) >= time.Minute {

@@ -13,8 +13,9 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// This file says what a token may see of an item, for REST and watches alike. A token sees nothing of the semaphores that it is not
-// for. What a policy says may quote attributes, so it needs the scope operate. Watches share their items, so each filter returns a copy.
+// This file says what a token may see of an item, for REST and watches alike. A token sees nothing of the semaphores
+// that it is not for. What a policy says may quote attributes, so it needs the scope operate. Watches share their
+// items, so each filter returns a copy.
 
 func operates(who *principal) bool { return who.May(auth.ScopeOperate) == nil }
 
@@ -152,7 +153,8 @@ func onlyVisible[T any](items []T, who *principal, semaphoreOf func(T) string) [
 // leaseString matches the ID and the secret of a lease as a whole part of a path.
 var leaseString = regexp.MustCompile(`(/[0-9a-z]{16})\.[0-9a-z]{24}(/|$)`)
 
-// withoutLeaseSecret cuts each lease string in a path down to its ID, also one in the place of a name. Logs and traces must use it.
+// withoutLeaseSecret cuts each lease string in a path down to its ID, also one in the place of a name. Logs and traces
+// must use it.
 func withoutLeaseSecret(path string) string { return leaseString.ReplaceAllString(path, "$1$2") }
 
 // dropLeaseSecret turns a lease string that stands for an ID in the path into that ID.

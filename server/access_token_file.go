@@ -20,15 +20,16 @@ const (
 	TokensFileMax = auth.TokensFileMax
 )
 
-// ReadTokens parses a tokens file, whose format is shown at Tokens. The error lists everything that is wrong, and never quotes a
-// token.
+// ReadTokens parses a tokens file, whose format is shown at Tokens. The error lists everything that is wrong, and never
+// quotes a token.
 func ReadTokens(text []byte) (*Tokens, error) {
 	t := &Tokens{}
 	return t, t.Replace(text)
 }
 
-// Replace replaces all tokens with those of a tokens file, also while a Server uses them. It ends the connections and waiting requests
-// of tokens that are no longer listed. Its errors are those of ReadTokens, and after an error nothing has changed.
+// Replace replaces all tokens with those of a tokens file, also while a Server uses them. It ends the connections and
+// waiting requests of tokens that are no longer listed. Its errors are those of ReadTokens, and after an error nothing
+// has changed.
 func (t *Tokens) Replace(text []byte) error { return t.entries.Replace(text) }
 
 // Count returns how many tokens there are.

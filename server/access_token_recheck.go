@@ -9,8 +9,8 @@ import (
 
 // A token is checked when a request begins. This file ends what lasts longer than the token's rights.
 
-// reauthenticate closes a channel whose token was revoked, and refuses the waiting requests that a narrowed one does not allow.
-// Leases stay: their lease string would be enough to attach them.
+// reauthenticate closes a channel whose token was revoked, and refuses the waiting requests that a narrowed one does
+// not allow. Leases stay: their lease string would be enough to attach them.
 func (c *channel) reauthenticate() {
 	who, err := c.server.auth.CheckRevocation(c.who.Load())
 	if err != nil {
@@ -58,7 +58,8 @@ func (w *watch) allowed() bool {
 	return false
 }
 
-// whileReadable cancels an event stream when its token ends or is narrowed. It runs on the replica that has the token, whoever leads.
+// whileReadable cancels an event stream when its token ends or is narrowed. It runs on the replica that has the token,
+// whoever leads.
 func (s *Server) whileReadable(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request, who *principal) error {
 		if !wantsEventStream(r) {

@@ -17,31 +17,48 @@ import (
 
 // acquireRequest asks for permits. All fields may be left out.
 type acquireRequest struct {
-	// How many permits to take. The string `"all_free"` takes all that are free and never waits, but a semaphore with a policy refuses it. For
-	// several semaphores, send an object such as `{"gpu":2,"licence":1}`.
-	Permits permits   `json:"permits,omitzero" validate:"optional" swaggertype:"integer" minimum:"1" maximum:"10000" default:"1"`
-	Wait    *duration `json:"wait,omitempty" swaggertype:"string" default:"10s" example:"25s"` // How long to wait in the queue, up to `10m`, or `24h` on a hold stream or the lease channel. With `0`, the request is granted or refused at once.
-	// How long the lease lives without renewal, from `1s` to the semaphore's `ttl_max`. Default: the semaphore's `ttl`. With `0`, which needs the
-	// scope `operate`, the lease never expires.
-	TTL      *duration `json:"ttl,omitempty" swaggertype:"string" example:"1m"`
-	Holder   string    `json:"holder,omitempty" maxLength:"128" example:"db7/nightly"`      // Your name in lists and logs. Default: your user and address.
-	Priority int       `json:"priority,omitempty" minimum:"-100" maximum:"100" default:"0"` // A head start in the queue. Each point is worth 10 s. Your token may limit it.
-	// The limit with which to create the semaphore if it does not exist. A different limit later fails with `limit_mismatch`. If an operator has
-	// defined the semaphore, it is ignored.
-	Limit            int               `json:"limit,omitempty" minimum:"1" maximum:"1000000"`
-	Place            string            `json:"place,omitempty"`                                    // The `place` of an earlier refusal or `waiting` message. Within ten minutes, it gives you your position in the queue back.
-	Key              string            `json:"key,omitempty" maxLength:"128"`                      // An idempotency key, which makes it safe to retry: a request with the same key continues the first one.
-	Attributes       map[string]string `json:"attributes,omitempty"`                               // Up to 64 strings that name the tenant or that a policy reads, such as `{"tier":"gold"}`. In a form, write `attr.tier=gold`.
-	Cost             costs             `json:"cost,omitempty" swaggertype:"object,integer"`        // What the work takes from each budget, such as `{"tokens":12000}`, or in a form `cost.tokens=12000`. Default: 1 of each budget. An unknown name is ignored with a warning.
-	Supersede        string            `json:"supersede,omitempty" maxLength:"128" example:"main"` // A group name of your choice. The request replaces older waiters that have the same group name, user and semaphores.
-	SupersedeHolders bool              `json:"supersede_holders,omitempty" default:"false"`        // Also revokes the leases of that group, or breaks them if their clients cannot be told to stop. Your request waits until they have ended, even if that takes longer than `wait`.
+	// How many permits to take. The string `"all_free"` takes all that are free and never waits, but a semaphore with a
+	// policy refuses it. For several semaphores, send an object such as `{"gpu":2,"licence":1}`.
+	Permits permits `json:"permits,omitzero" validate:"optional" swaggertype:"integer" minimum:"1" maximum:"10000" default:"1"`
+	// How long to wait in the queue, up to `10m`, or `24h` on a hold stream or the lease channel. With `0`, the request
+	// is granted or refused at once.
+	Wait *duration `json:"wait,omitempty" swaggertype:"string" default:"10s" example:"25s"`
+	// How long the lease lives without renewal, from `1s` to the semaphore's `ttl_max`. Default: the semaphore's `ttl`.
+	// With `0`, which needs the scope `operate`, the lease never expires.
+	TTL *duration `json:"ttl,omitempty" swaggertype:"string" example:"1m"`
+	// Your name in lists and logs. Default: your user and address.
+	Holder string `json:"holder,omitempty" maxLength:"128" example:"db7/nightly"`
+	// A head start in the queue. Each point is worth 10 s. Your token may limit it.
+	Priority int `json:"priority,omitempty" minimum:"-100" maximum:"100" default:"0"`
+	// The limit with which to create the semaphore if it does not exist. A different limit later fails with
+	// `limit_mismatch`. If an operator has defined the semaphore, it is ignored.
+	Limit int `json:"limit,omitempty" minimum:"1" maximum:"1000000"`
+	// The `place` of an earlier refusal or `waiting` message. Within ten minutes, it gives you your position in the
+	// queue back.
+	Place string `json:"place,omitempty"`
+	// An idempotency key, which makes it safe to retry: a request with the same key continues the first one.
+	Key string `json:"key,omitempty" maxLength:"128"`
+	// Up to 64 strings that name the tenant or that a policy reads, such as `{"tier":"gold"}`. In a form, write
+	// `attr.tier=gold`.
+	Attributes map[string]string `json:"attributes,omitempty"`
+	// What the work takes from each budget, such as `{"tokens":12000}`, or in a form `cost.tokens=12000`. Default: 1 of
+	// each budget. An unknown name is ignored with a warning.
+	Cost costs `json:"cost,omitempty" swaggertype:"object,integer"`
+	// A group name of your choice. The request replaces older waiters that have the same group name, user and
+	// semaphores.
+	Supersede string `json:"supersede,omitempty" maxLength:"128" example:"main"`
+	// Also revokes the leases of that group, or breaks them if their clients cannot be told to stop. Your request waits
+	// until they have ended, even if that takes longer than `wait`.
+	SupersedeHolders bool `json:"supersede_holders,omitempty" default:"false"`
 	deprecatedAcquire
 }
 
 // holdRequest asks for permits that are held as long as the connection is open.
 type holdRequest struct {
 	acquireRequest
-	Grace duration `json:"grace,omitempty" swaggertype:"string" default:"0s" example:"30s"` // How long the lease is kept after the connection has closed, up to `10m`. It does not extend the lease beyond its TTL or `hold_max`.
+	// How long the lease is kept after the connection has closed, up to `10m`. It does not extend the lease beyond its
+	// TTL or `hold_max`.
+	Grace duration `json:"grace,omitempty" swaggertype:"string" default:"0s" example:"30s"`
 }
 
 // buildAcquire makes the request for the engine, which checks whether the semaphores allow it.
@@ -105,8 +122,8 @@ func (q *holdRequest) buildHeldAcquire(name string, who *principal, holder engin
 	return acquire, q.Grace.within("grace", graceMax)
 }
 
-// ttlOf returns a TTL for the engine: 0 if none was given, and Never if it was 0. That is for operators, since a lease without an end
-// that is forgotten stays for ever.
+// ttlOf returns a TTL for the engine: 0 if none was given, and Never if it was 0. That is for operators, since a lease
+// without an end that is forgotten stays for ever.
 func ttlOf(ttl *duration, who *principal) (time.Duration, error) {
 	switch {
 	case ttl == nil:
@@ -129,8 +146,10 @@ const callHeader = "Permitd-Call"
 
 // attempt tells the copies of a request apart, so that one which arrives late changes nothing.
 type attempt struct {
-	Call    string `json:"call,omitempty" maxLength:"64"`                      // A random id that is the same in all attempts of one call. It is also the default of `key`.
-	Attempt uint32 `json:"attempt,omitempty" minimum:"1" maximum:"2147483647"` // The number of this attempt, which `call` requires. It must grow with each `acquire`, `consume` and `attach`.
+	// A random id that is the same in all attempts of one call. It is also the default of `key`.
+	Call string `json:"call,omitempty" maxLength:"64"`
+	// The number of this attempt, which `call` requires. It must grow with each `acquire`, `consume` and `attach`.
+	Attempt uint32 `json:"attempt,omitempty" minimum:"1" maximum:"2147483647"`
 }
 
 func (t attempt) call() engine.Call { return engine.Call{ID: t.Call, Attempt: t.Attempt} }

@@ -12,13 +12,21 @@ import (
 
 // budget is a token bucket with rate, or a calendar quota with quota and per.
 type budget struct {
-	Rate    rate   `json:"rate" swaggertype:"string" validate:"optional" example:"500/1m"` // How fast the budget refills, as an amount for a duration from `1ms` to `366d`. It is empty for a quota.
-	Burst   *int64 `json:"burst,omitempty" minimum:"1"`                                    // The most that a budget with a rate can hold. Default: the amount in `rate`.
-	Quota   *int64 `json:"quota,omitempty" minimum:"1"`                                    // The amount that is available in each calendar period. Set either `rate`, or `quota` and `per`.
-	Per     string `json:"per,omitempty" enums:"hour,day,month"`                           // The calendar period of the quota.
-	Zone    string `json:"zone,omitempty" example:"America/Los_Angeles"`                   // The time zone of the quota's calendar. Default: UTC.
-	Counts  string `json:"counts,omitempty" example:"tokens"`                              // Which of a request's costs this budget charges. Default: the cost with the budget's own name.
-	DebtMax *int64 `json:"debt_max,omitempty" minimum:"1"`                                 // How far the balance can go below zero. If you set it, a debt this large also stops requests that cost 0. Default: the burst or the quota.
+	// How fast the budget refills, as an amount for a duration from `1ms` to `366d`. It is empty for a quota.
+	Rate rate `json:"rate" swaggertype:"string" validate:"optional" example:"500/1m"`
+	// The most that a budget with a rate can hold. Default: the amount in `rate`.
+	Burst *int64 `json:"burst,omitempty" minimum:"1"`
+	// The amount that is available in each calendar period. Set either `rate`, or `quota` and `per`.
+	Quota *int64 `json:"quota,omitempty" minimum:"1"`
+	// The calendar period of the quota.
+	Per string `json:"per,omitempty" enums:"hour,day,month"`
+	// The time zone of the quota's calendar. Default: UTC.
+	Zone string `json:"zone,omitempty" example:"America/Los_Angeles"`
+	// Which of a request's costs this budget charges. Default: the cost with the budget's own name.
+	Counts string `json:"counts,omitempty" example:"tokens"`
+	// How far the balance can go below zero. If you set it, a debt this large also stops requests that cost 0. Default:
+	// the burst or the quota.
+	DebtMax *int64 `json:"debt_max,omitempty" minimum:"1"`
 
 	// before is the budget that a PATCH changes.
 	before rules.Budget
@@ -101,16 +109,22 @@ func (b budget) engine() rules.Budget {
 
 // report is what a grant or a refusal tells of budgets.
 type report struct {
-	Budgets  map[string]balance `json:"budgets,omitempty"`  // What is left of each budget, by its name. If several budgets have the same name, this is the lowest.
-	Warnings []string           `json:"warnings,omitempty"` // Sentences about the parts of your request that were ignored.
-	Trial    *trial             `json:"trial,omitempty"`    // It comes with `budgets` if a semaphore of the request only observes.
+	// What is left of each budget, by its name. If several budgets have the same name, this is the lowest.
+	Budgets map[string]balance `json:"budgets,omitempty"`
+	// Sentences about the parts of your request that were ignored.
+	Warnings []string `json:"warnings,omitempty"`
+	// It comes with `budgets` if a semaphore of the request only observes.
+	Trial *trial `json:"trial,omitempty"`
 }
 
 // trial tells the budgets that only observe from those that are enforced.
 type trial struct {
-	Enforced map[string]balance `json:"enforced,omitempty"` // The same as `budgets`, but without the semaphores that only observe.
-	Bursts   map[string]int64   `json:"bursts,omitempty"`   // The largest cost that the observing budgets would allow, by the name of the cost.
-	ShareBy  string             `json:"share_by,omitempty"` // The attribute on which `bursts` depends, if tenants have budgets of their own.
+	// The same as `budgets`, but without the semaphores that only observe.
+	Enforced map[string]balance `json:"enforced,omitempty"`
+	// The largest cost that the observing budgets would allow, by the name of the cost.
+	Bursts map[string]int64 `json:"bursts,omitempty"`
+	// The attribute on which `bursts` depends, if tenants have budgets of their own.
+	ShareBy string `json:"share_by,omitempty"`
 }
 
 // balance is what remains of a budget.

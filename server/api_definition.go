@@ -9,35 +9,62 @@ import (
 	"github.com/permitd/permitd/server/internal/params"
 )
 
-// definition is what operators can set. A field that is left out gets its default in a PUT, and is not changed by a PATCH.
+// definition is what operators can set. A field that is left out gets its default in a PUT, and is not changed by a
+// PATCH.
 type definition struct {
-	Limit       amount   `json:"limit" swaggertype:"integer" validate:"optional" minimum:"1" maximum:"1000000"` // The number of permits. It is required unless you set `slots` or `budgets`. A PATCH can also change it by an amount, such as `"+5"`.
-	TTL         lifetime `json:"ttl" swaggertype:"string" default:"30s"`                                        // How long a lease lasts without a renewal, if the request names no TTL. It goes from `1s` to `ttl_max`.
-	TTLMax      lifetime `json:"ttl_max" swaggertype:"string" default:"1h"`                                     // The longest TTL that a request may ask for, up to `7d`.
-	MaxWaiters  amount   `json:"max_waiters" swaggertype:"integer" default:"100000"`                            // When this many requests wait, further requests are refused at once.
-	MinHold     duration `json:"min_hold" swaggertype:"string" default:"0s"`                                    // The shortest time between two grants of the same permit, up to `24h`.
-	HoldMax     duration `json:"hold_max" swaggertype:"string" default:"0s"`                                    // A lease older than this is no longer renewed, so it ends when its TTL runs out. With `0s`, renewals never stop.
-	ExpiresIn   duration `json:"expires_in" swaggertype:"string" default:"0s"`                                  // The semaphore is deleted when nobody has used it for this long. With `0s`, a declared semaphore is never deleted.
-	ShareBy     string   `json:"share_by" example:"tenant"`                                                     // The attribute that names a request's tenant, or `user` for the name of the caller's token. A free permit goes to the tenant that holds the fewest.
-	ShareMax    int      `json:"share_max" minimum:"0" default:"0"`                                             // The most permits that one tenant may hold, or 0 for no cap.
-	Paused      bool     `json:"paused" default:"false"`                                                        // While this is true, nothing is granted. Leases and waiting requests stay.
-	ObserveOnly bool     `json:"observe_only,omitempty" default:"false"`                                        // While this is true, a request that the limit, a budget or a cap would hold back is granted, and marked with `over_limit`.
-	Policy      *binding `json:"policy,omitempty"`                                                              // The policy that decides on each request.
-	Shadow      *binding `json:"shadow,omitempty"`                                                              // A second policy whose answers are only compared and recorded, for testing.
-	Description string   `json:"description" maxLength:"1000"`                                                  // A note for people.
-	PauseReason string   `json:"pause_reason,omitempty" maxLength:"200"`                                        // Why you pause the semaphore. Send it together with `paused`. Answers have the reason in `pause`.
+	// The number of permits. It is required unless you set `slots` or `budgets`. A PATCH can also change it by an
+	// amount, such as `"+5"`.
+	Limit amount `json:"limit" swaggertype:"integer" validate:"optional" minimum:"1" maximum:"1000000"`
+	// How long a lease lasts without a renewal, if the request names no TTL. It goes from `1s` to `ttl_max`.
+	TTL lifetime `json:"ttl" swaggertype:"string" default:"30s"`
+	// The longest TTL that a request may ask for, up to `7d`.
+	TTLMax lifetime `json:"ttl_max" swaggertype:"string" default:"1h"`
+	// When this many requests wait, further requests are refused at once.
+	MaxWaiters amount `json:"max_waiters" swaggertype:"integer" default:"100000"`
+	// The shortest time between two grants of the same permit, up to `24h`.
+	MinHold duration `json:"min_hold" swaggertype:"string" default:"0s"`
+	// A lease older than this is no longer renewed, so it ends when its TTL runs out. With `0s`, renewals never stop.
+	HoldMax duration `json:"hold_max" swaggertype:"string" default:"0s"`
+	// The semaphore is deleted when nobody has used it for this long. With `0s`, a declared semaphore is never deleted.
+	ExpiresIn duration `json:"expires_in" swaggertype:"string" default:"0s"`
+	// The attribute that names a request's tenant, or `user` for the name of the caller's token. A free permit goes to
+	// the tenant that holds the fewest.
+	ShareBy string `json:"share_by" example:"tenant"`
+	// The most permits that one tenant may hold, or 0 for no cap.
+	ShareMax int `json:"share_max" minimum:"0" default:"0"`
+	// While this is true, nothing is granted. Leases and waiting requests stay.
+	Paused bool `json:"paused" default:"false"`
+	// While this is true, a request that the limit, a budget or a cap would hold back is granted, and marked with
+	// `over_limit`.
+	ObserveOnly bool `json:"observe_only,omitempty" default:"false"`
+	// The policy that decides on each request.
+	Policy *binding `json:"policy,omitempty"`
+	// A second policy whose answers are only compared and recorded, for testing.
+	Shadow *binding `json:"shadow,omitempty"`
+	// A note for people.
+	Description string `json:"description" maxLength:"1000"`
+	// Why you pause the semaphore. Send it together with `paused`. Answers have the reason in `pause`.
+	PauseReason string `json:"pause_reason,omitempty" maxLength:"200"`
 	limits
 	deprecatedDefinition
 } //	@Description	The settings of a semaphore or template. A setting that you leave out gets its default in a PUT, and is not changed by a PATCH.
 
 // binding ties a semaphore to a policy.
 type binding struct {
-	Name      string   `json:"name" validate:"required"`                                    // The policy's name.
-	Version   string   `json:"version,omitempty"`                                           // Pins the binding to a version: the SHA-256 of its module, or the first 8 digits. Default: the active version.
-	Config    string   `json:"config,omitempty" maxLength:"16384"`                          // A text that the policy reads.
-	OnFault   string   `json:"on_fault,omitempty" enums:"deny,allow_requested,unavailable"` // When the policy fails, the request gets 500 (`deny`), goes on without the policy (`allow_requested`), or gets 503 (`unavailable`). Default: `deny`.
-	Timeout   duration `json:"timeout,omitempty" swaggertype:"string" default:"50ms"`       // How long the policy may take for one request, from `20ms` to `500ms`.
-	Isolation string   `json:"isolation,omitempty" enums:"pooled,fresh"`                    // With `pooled`, one instance of the module serves many requests. With `fresh`, each request gets a new instance. Default: `pooled`.
+	// The policy's name.
+	Name string `json:"name" validate:"required"`
+	// Pins the binding to a version: the SHA-256 of its module, or the first 8 digits. Default: the active version.
+	Version string `json:"version,omitempty"`
+	// A text that the policy reads.
+	Config string `json:"config,omitempty" maxLength:"16384"`
+	// When the policy fails, the request gets 500 (`deny`), goes on without the policy (`allow_requested`), or gets 503
+	// (`unavailable`). Default: `deny`.
+	OnFault string `json:"on_fault,omitempty" enums:"deny,allow_requested,unavailable"`
+	// How long the policy may take for one request, from `20ms` to `500ms`.
+	Timeout duration `json:"timeout,omitempty" swaggertype:"string" default:"50ms"`
+	// With `pooled`, one instance of the module serves many requests. With `fresh`, each request gets a new instance.
+	// Default: `pooled`.
+	Isolation string `json:"isolation,omitempty" enums:"pooled,fresh"`
 	deprecatedBinding
 }
 
@@ -76,16 +103,24 @@ func (b *binding) engine() engine.Binding {
 	}
 }
 
-// limits are the budgets, share overrides and slots of a definition. A PATCH merges the objects, where null removes an entry, and
-// replaces the lists.
+// limits are the budgets, share overrides and slots of a definition. A PATCH merges the objects, where null removes an
+// entry, and replaces the lists.
 type limits struct {
-	Budgets        map[string]*budget `json:"budgets,omitempty"`                                       // The rates and quotas that every request pays, by name. There can be up to 8.
-	BackoffMax     *duration          `json:"backoff_max,omitempty" swaggertype:"string" example:"1m"` // The longest backoff that a release may ask for, up to `24h`. Default: `1m` with budgets, and otherwise `0s`, which ignores backoffs.
-	ShareOverrides map[string]*int    `json:"share_overrides,omitempty"`                               // Caps for up to 1,000 single tenants, which replace `share_max`.
-	Slots          []slotName         `json:"slots,omitempty" swaggertype:"array,string"`              // Up to 1,000 names for the permits. Leave `limit` out, because the limit is the number of names.
-	DisabledSlots  []slotName         `json:"disabled_slots,omitempty" swaggertype:"array,string"`     // Slots that are not granted, by name, or by number if they have no names. A PATCH can also add one with `"+3"` or remove one with `"-2"`.
+	// The rates and quotas that every request pays, by name. There can be up to 8.
+	Budgets map[string]*budget `json:"budgets,omitempty"`
+	// The longest backoff that a release may ask for, up to `24h`. Default: `1m` with budgets, and otherwise `0s`,
+	// which ignores backoffs.
+	BackoffMax *duration `json:"backoff_max,omitempty" swaggertype:"string" example:"1m"`
+	// Caps for up to 1,000 single tenants, which replace `share_max`.
+	ShareOverrides map[string]*int `json:"share_overrides,omitempty"`
+	// Up to 1,000 names for the permits. Leave `limit` out, because the limit is the number of names.
+	Slots []slotName `json:"slots,omitempty" swaggertype:"array,string"`
+	// Slots that are not granted, by name, or by number if they have no names. A PATCH can also add one with `"+3"` or
+	// remove one with `"-2"`.
+	DisabledSlots []slotName `json:"disabled_slots,omitempty" swaggertype:"array,string"`
 
-	ShareBudgets map[string]map[string]*budget `json:"share_budgets,omitempty"` // Budgets for up to 1,000 single tenants. The entry `"*"` applies to each tenant that is not listed.
+	// Budgets for up to 1,000 single tenants. The entry `"*"` applies to each tenant that is not listed.
+	ShareBudgets map[string]map[string]*budget `json:"share_budgets,omitempty"`
 
 	slotsChanged bool // a PATCH gave DisabledSlots as changes
 }
@@ -134,8 +169,8 @@ func (l *limits) engine() *rules.Limits {
 	return out
 }
 
-// removesShare reports whether an entry of share_budgets is null or has only nulls, so that the share has the budgets of * again.
-// Only {} exempts a share.
+// removesShare reports whether an entry of share_budgets is null or has only nulls, so that the share has the budgets
+// of * again. Only {} exempts a share.
 func removesShare(given map[string]*budget) bool {
 	exempt := given != nil && len(given) == 0
 	return !exempt && len(engineBudgets(given)) == 0
@@ -164,9 +199,10 @@ func (d *definition) convert() (engine.Definition, error) {
 	return want, nil
 }
 
-// NormalizeDefinition returns the JSON with which a server would answer a PUT of a definition: with all defaults, and with each value
-// in one spelling. Two definitions mean the same if their results are equal. It needs no server, so it does not check the policies that
-// the definition names. If the definition is invalid, the error is an *engine.Error that names the field.
+// NormalizeDefinition returns the JSON with which a server would answer a PUT of a definition: with all defaults, and
+// with each value in one spelling. Two definitions mean the same if their results are equal. It needs no server, so it
+// does not check the policies that the definition names. If the definition is invalid, the error is an *engine.Error
+// that names the field.
 func NormalizeDefinition(text []byte) ([]byte, error) {
 	var given definition
 	err := params.Unmarshal(text, &given)

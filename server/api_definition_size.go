@@ -13,9 +13,9 @@ import (
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
-// A definition's body has room for a million entries, which would take hundreds of MiB once they are decoded. So its lists and maps are
-// counted while they are read. The engine still checks the result, to which a PATCH brings the entries from before.
-// Other requests need no counting, because bodyMax and messageMax leave them too little room.
+// A definition's body has room for a million entries, which would take hundreds of MiB once they are decoded. So its
+// lists and maps are counted while they are read. The engine still checks the result, to which a PATCH brings the
+// entries from before. Other requests need no counting, because bodyMax and messageMax leave them too little room.
 
 var countEntries = json.WithUnmarshalers(json.JoinUnmarshalers(
 	countedMap(rules.BudgetsMax, "must be at most %d", func(b *budget) bool { return b == nil }),
@@ -30,8 +30,8 @@ func (d *definition) UnmarshalJSONFrom(in *jsontext.Decoder) error {
 	return json.UnmarshalDecode(in, (*fields)(d), countEntries)
 }
 
-// countedMap merges an object into a map, to which it may add up to most entries. It may have any number of removals. Those that remove
-// nothing only cause a warning, so no more than most of them are kept.
+// countedMap merges an object into a map, to which it may add up to most entries. It may have any number of removals.
+// Those that remove nothing only cause a warning, so no more than most of them are kept.
 func countedMap[V any](most int, refusal string, isRemoval func(V) bool) *json.Unmarshalers {
 	return json.UnmarshalFromFunc(func(in *jsontext.Decoder, entries *map[string]V) error {
 		if in.PeekKind() != '{' {

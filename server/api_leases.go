@@ -10,10 +10,16 @@ import (
 
 // releaseRequest gives a lease back.
 type releaseRequest struct {
-	Lease   string   `json:"lease" validate:"required"`                            // The lease string, which is the field `lease` of the grant.
-	Keep    int      `json:"keep,omitempty" minimum:"0" default:"0"`               // How many of the permits to keep.
-	Used    costs    `json:"used,omitempty" swaggertype:"object,integer"`          // What the work really cost, such as `{"tokens":9000}`, or in a form `used.tokens=9000`. The difference is refunded or becomes debt.
-	Backoff duration `json:"backoff,omitempty" swaggertype:"string" example:"20s"` // For how long the semaphore should grant nothing, for example because the service that you call is overloaded. Its `backoff_max` caps this.
+	// The lease string, which is the field `lease` of the grant.
+	Lease string `json:"lease" validate:"required"`
+	// How many of the permits to keep.
+	Keep int `json:"keep,omitempty" minimum:"0" default:"0"`
+	// What the work really cost, such as `{"tokens":9000}`, or in a form `used.tokens=9000`. The difference is refunded
+	// or becomes debt.
+	Used costs `json:"used,omitempty" swaggertype:"object,integer"`
+	// For how long the semaphore should grant nothing, for example because the service that you call is overloaded. Its
+	// `backoff_max` caps this.
+	Backoff duration `json:"backoff,omitempty" swaggertype:"string" example:"20s"`
 }
 
 func (q *releaseRequest) usage() rules.Usage {
@@ -22,38 +28,60 @@ func (q *releaseRequest) usage() rules.Usage {
 
 // renewRequest makes a lease live longer.
 type renewRequest struct {
-	Lease string    `json:"lease" validate:"required"`                       // The lease string, which is the field `lease` of the grant.
-	TTL   *duration `json:"ttl,omitempty" swaggertype:"string" example:"1m"` // A new TTL for the lease, counted from now. Default: the TTL that the lease has.
+	// The lease string, which is the field `lease` of the grant.
+	Lease string `json:"lease" validate:"required"`
+	// A new TTL for the lease, counted from now. Default: the TTL that the lease has.
+	TTL *duration `json:"ttl,omitempty" swaggertype:"string" example:"1m"`
 }
 
 // lease is a grant, as its holder sees it. A lease that lives until it is released has no times.
 type lease struct {
-	Lease        string         `json:"lease" example:"7q3m2k9d.k3v9…"` // The lease string. Keep it secret, because whoever has it can renew, release or take over the lease.
-	ID           string         `json:"id" example:"7q3m2k9d"`          // The public name of the lease, as lists and logs show it.
-	Permits      []leasePermits `json:"permits"`                        // One item for each semaphore. Find an item by its `semaphore`, not by its position.
-	Fence        int64          `json:"fence"`                          // A number that is larger than that of every earlier grant. With it, your database can refuse the writes of a former holder.
-	Holder       string         `json:"holder"`                         // The holder's name, as lists and logs show it.
-	TTLMS        int64          `json:"ttl_ms,omitempty"`               // The TTL in milliseconds. A lease that never expires has no `ttl_ms`, `validity_ms` or `renew_after_ms`.
-	ValidityMS   int64          `json:"validity_ms,omitempty"`          // For how many milliseconds you may work without renewing, counted from when the server sent the answer. It is a little shorter than the TTL.
-	RenewAfterMS int64          `json:"renew_after_ms,omitempty"`       // After how many milliseconds you should renew, which is a third of the TTL.
-	ClockMS      int64          `json:"clock_ms"`                       // The leader's clock when this was sent, in milliseconds. Client libraries compare it with the clock in a `pong`.
-	OverLimit    bool           `json:"over_limit,omitempty"`           // True if a semaphore that only observes would have held the request back.
+	// The lease string. Keep it secret, because whoever has it can renew, release or take over the lease.
+	Lease string `json:"lease" example:"7q3m2k9d.k3v9…"`
+	// The public name of the lease, as lists and logs show it.
+	ID string `json:"id" example:"7q3m2k9d"`
+	// One item for each semaphore. Find an item by its `semaphore`, not by its position.
+	Permits []leasePermits `json:"permits"`
+	// A number that is larger than that of every earlier grant. With it, your database can refuse the writes of a
+	// former holder.
+	Fence int64 `json:"fence"`
+	// The holder's name, as lists and logs show it.
+	Holder string `json:"holder"`
+	// The TTL in milliseconds. A lease that never expires has no `ttl_ms`, `validity_ms` or `renew_after_ms`.
+	TTLMS int64 `json:"ttl_ms,omitempty"`
+	// For how many milliseconds you may work without renewing, counted from when the server sent the answer. It is a
+	// little shorter than the TTL.
+	ValidityMS int64 `json:"validity_ms,omitempty"`
+	// After how many milliseconds you should renew, which is a third of the TTL.
+	RenewAfterMS int64 `json:"renew_after_ms,omitempty"`
+	// The leader's clock when this was sent, in milliseconds. Client libraries compare it with the clock in a `pong`.
+	ClockMS int64 `json:"clock_ms"`
+	// True if a semaphore that only observes would have held the request back.
+	OverLimit bool `json:"over_limit,omitempty"`
 	report
 	deprecatedLease
 }
 
 // leasePermits are the permits of one semaphore in a lease.
 type leasePermits struct {
-	Semaphore string `json:"semaphore"` // The semaphore's name.
-	Requested int    `json:"requested"` // How many permits the request asked for.
-	Weight    int    `json:"weight"`    // How many permits the lease holds. It differs from `requested` only if a policy changed it.
-	Slots     []int  `json:"slots"`     // The numbers of the permits, from 0.
+	// The semaphore's name.
+	Semaphore string `json:"semaphore"`
+	// How many permits the request asked for.
+	Requested int `json:"requested"`
+	// How many permits the lease holds. It differs from `requested` only if a policy changed it.
+	Weight int `json:"weight"`
+	// The numbers of the permits, from 0.
+	Slots []int `json:"slots"`
 
-	SlotNames []string         `json:"slot_names,omitempty"` // The names of those permits, in the same order, if the semaphore has named slots.
-	Cost      map[string]int64 `json:"cost,omitempty"`       // What was charged to each budget.
+	// The names of those permits, in the same order, if the semaphore has named slots.
+	SlotNames []string `json:"slot_names,omitempty"`
+	// What was charged to each budget.
+	Cost map[string]int64 `json:"cost,omitempty"`
 
-	PolicyFault  string `json:"policy_fault,omitempty" example:"timeout"` // How the semaphore's policy failed, if the permits were granted in spite of a failure.
-	PolicyReason string `json:"policy_reason,omitempty"`                  // The reason that the policy gave. Only lists of leases have it, and only for a token with the scope `operate`.
+	// How the semaphore's policy failed, if the permits were granted in spite of a failure.
+	PolicyFault string `json:"policy_fault,omitempty" example:"timeout"`
+	// The reason that the policy gave. Only lists of leases have it, and only for a token with the scope `operate`.
+	PolicyReason string `json:"policy_reason,omitempty"`
 }
 
 func leaseOf(l *engine.Lease) lease {
@@ -84,10 +112,14 @@ func permitsOf(list []engine.Permits) []leasePermits {
 
 // released is the result of a release.
 type released struct {
-	ID       string   `json:"id"`                          // The lease's id.
-	State    string   `json:"state" enums:"released,held"` // It is `held` if you kept some permits, and otherwise `released`.
-	Weight   int      `json:"weight"`                      // How many permits you still hold.
-	Warnings []string `json:"warnings,omitempty"`          // Sentences about the parts of `used` and `backoff` that were ignored.
+	// The lease's id.
+	ID string `json:"id"`
+	// It is `held` if you kept some permits, and otherwise `released`.
+	State string `json:"state" enums:"released,held"`
+	// How many permits you still hold.
+	Weight int `json:"weight"`
+	// Sentences about the parts of `used` and `backoff` that were ignored.
+	Warnings []string `json:"warnings,omitempty"`
 	deprecatedReleased
 }
 
@@ -100,46 +132,77 @@ func releasedOf(r engine.Released) released {
 
 // leaseInfo is a lease, as lists show it.
 type leaseInfo struct {
-	ID        string         `json:"id"`                            // The public name of the lease. It is not the lease string, so you cannot renew or release with it.
-	Permits   []leasePermits `json:"permits"`                       // One item for each semaphore.
-	Fence     int64          `json:"fence"`                         // The lease's fencing token, which is larger than that of every earlier grant.
-	Holder    string         `json:"holder"`                        // The holder's name, as lists and logs show it.
-	Principal string         `json:"principal"`                     // The user who asked, which is the name of the request's token.
-	Address   string         `json:"address"`                       // The network address from which the request came.
-	Via       string         `json:"via" enums:"http,hold,channel"` // Whether the request came over plain REST (`http`), a hold stream or the lease channel.
-	GrantedAt time.Time      `json:"granted_at"`                    // When the lease was granted.
-	AgeMS     int64          `json:"age_ms"`                        // The milliseconds since the grant.
-	EndsInMS  *int64         `json:"ends_in_ms,omitempty"`          // The milliseconds until the lease ends, unless it is renewed. It is left out if the lease never expires.
-	Cooling   bool           `json:"cooling,omitempty"`             // True if the lease was released, but the semaphore's `min_hold` is not over.
-	Kept      bool           `json:"kept,omitempty"`                // True if an open connection keeps the lease alive.
-	Revoked   bool           `json:"revoked,omitempty"`             // True if the holder was told to stop. The lease is no longer renewed.
-	Share     string         `json:"share,omitempty"`               // The tenant, if the semaphore has `share_by`.
-	OverLimit bool           `json:"over_limit,omitempty"`          // True if a semaphore that only observes would have held the request back.
+	// The public name of the lease. It is not the lease string, so you cannot renew or release with it.
+	ID string `json:"id"`
+	// One item for each semaphore.
+	Permits []leasePermits `json:"permits"`
+	// The lease's fencing token, which is larger than that of every earlier grant.
+	Fence int64 `json:"fence"`
+	// The holder's name, as lists and logs show it.
+	Holder string `json:"holder"`
+	// The user who asked, which is the name of the request's token.
+	Principal string `json:"principal"`
+	// The network address from which the request came.
+	Address string `json:"address"`
+	// Whether the request came over plain REST (`http`), a hold stream or the lease channel.
+	Via string `json:"via" enums:"http,hold,channel"`
+	// When the lease was granted.
+	GrantedAt time.Time `json:"granted_at"`
+	// The milliseconds since the grant.
+	AgeMS int64 `json:"age_ms"`
+	// The milliseconds until the lease ends, unless it is renewed. It is left out if the lease never expires.
+	EndsInMS *int64 `json:"ends_in_ms,omitempty"`
+	// True if the lease was released, but the semaphore's `min_hold` is not over.
+	Cooling bool `json:"cooling,omitempty"`
+	// True if an open connection keeps the lease alive.
+	Kept bool `json:"kept,omitempty"`
+	// True if the holder was told to stop. The lease is no longer renewed.
+	Revoked bool `json:"revoked,omitempty"`
+	// The tenant, if the semaphore has `share_by`.
+	Share string `json:"share,omitempty"`
+	// True if a semaphore that only observes would have held the request back.
+	OverLimit bool `json:"over_limit,omitempty"`
 	deprecatedLeaseInfo
 }
 
 // waiterInfo is a request in line, as lists show it.
 type waiterInfo struct {
-	ID        string           `json:"id"`                            // The request's id, which its lease will have too.
-	Ahead     int              `json:"ahead"`                         // How many requests are before this one in the list, which counts those of all tenants.
-	Permits   map[string]int   `json:"permits"`                       // How many permits the request asks for, for each semaphore.
-	Holder    string           `json:"holder"`                        // The holder's name, as lists and logs show it.
-	Principal string           `json:"principal"`                     // The user who asked, which is the name of the request's token.
-	Address   string           `json:"address"`                       // The network address from which the request came.
-	Via       string           `json:"via" enums:"http,hold,channel"` // Whether the request came over plain REST (`http`), a hold stream or the lease channel.
-	Priority  int              `json:"priority"`                      // The request's priority.
-	WaitedMS  int64            `json:"waited_ms"`                     // How long the request has waited, in milliseconds.
-	Away      bool             `json:"away,omitempty"`                // True if the client has left. Its place is kept for a while, in case it asks again.
-	Share     string           `json:"share,omitempty"`               // The tenant, if the semaphore has `share_by`.
-	Cost      map[string]int64 `json:"cost,omitempty"`                // What the request will take from each budget.
-	BlockedAt string           `json:"blocked_at,omitempty"`          // The semaphore that keeps the request waiting, if your token may read it.
+	// The request's id, which its lease will have too.
+	ID string `json:"id"`
+	// How many requests are before this one in the list, which counts those of all tenants.
+	Ahead int `json:"ahead"`
+	// How many permits the request asks for, for each semaphore.
+	Permits map[string]int `json:"permits"`
+	// The holder's name, as lists and logs show it.
+	Holder string `json:"holder"`
+	// The user who asked, which is the name of the request's token.
+	Principal string `json:"principal"`
+	// The network address from which the request came.
+	Address string `json:"address"`
+	// Whether the request came over plain REST (`http`), a hold stream or the lease channel.
+	Via string `json:"via" enums:"http,hold,channel"`
+	// The request's priority.
+	Priority int `json:"priority"`
+	// How long the request has waited, in milliseconds.
+	WaitedMS int64 `json:"waited_ms"`
+	// True if the client has left. Its place is kept for a while, in case it asks again.
+	Away bool `json:"away,omitempty"`
+	// The tenant, if the semaphore has `share_by`.
+	Share string `json:"share,omitempty"`
+	// What the request will take from each budget.
+	Cost map[string]int64 `json:"cost,omitempty"`
+	// The semaphore that keeps the request waiting, if your token may read it.
+	BlockedAt string `json:"blocked_at,omitempty"`
 	deprecatedWaiter
 }
 
-// estimate says how long a request may have to wait, if leases are held as long as lately. It is left out until some have ended.
+// estimate says how long a request may have to wait, if leases are held as long as lately. It is left out until some
+// have ended.
 type estimate struct {
-	ExpectedMS int64 `json:"expected_ms,omitempty"` // An estimate of the wait, in milliseconds. It is left out until the leader has seen some leases end.
-	MostMS     int64 `json:"most_ms,omitempty"`     // An estimate of the milliseconds within which nine in ten such waits end.
+	// An estimate of the wait, in milliseconds. It is left out until the leader has seen some leases end.
+	ExpectedMS int64 `json:"expected_ms,omitempty"`
+	// An estimate of the milliseconds within which nine in ten such waits end.
+	MostMS int64 `json:"most_ms,omitempty"`
 }
 
 func estimateOf(e engine.Estimate) estimate {
@@ -148,10 +211,15 @@ func estimateOf(e engine.Estimate) estimate {
 
 // obstacle says why a request waits. Behind others in line, it is what the first one waits for.
 type obstacle struct {
-	Cause    string `json:"cause,omitempty" enums:"permits,budget,backoff,share,reserved,paused,recovering,revoking,other_semaphore"` // Why the request waits, or why the first request ahead of it waits. The manual's page on the queue explains each cause.
-	Budget   string `json:"budget,omitempty"`                                                                                         // The budget that has too little left, or that is too small for the cost.
-	Share    string `json:"share,omitempty"`                                                                                          // The tenant that has reached its cap, or whose own budget has too little left.
-	ShareMax int    `json:"share_max,omitempty"`                                                                                      // The most permits that this tenant may hold.
+	// Why the request waits, or why the first request ahead of it waits. The manual's page on the queue explains each
+	// cause.
+	Cause string `json:"cause,omitempty" enums:"permits,budget,backoff,share,reserved,paused,recovering,revoking,other_semaphore"`
+	// The budget that has too little left, or that is too small for the cost.
+	Budget string `json:"budget,omitempty"`
+	// The tenant that has reached its cap, or whose own budget has too little left.
+	Share string `json:"share,omitempty"`
+	// The most permits that this tenant may hold.
+	ShareMax int `json:"share_max,omitempty"`
 }
 
 func obstacleOf(o rules.Obstacle) obstacle { return obstacle{o.Cause, o.Budget, o.Share, o.ShareMax} }

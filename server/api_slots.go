@@ -24,8 +24,8 @@ func (n *slotName) UnmarshalJSON(text []byte) error {
 // hasSign reports whether a name looks like a change. A form makes a space of +.
 func (n slotName) hasSign() bool { return len(n) > 1 && strings.Contains("+- ", string(n[0])) }
 
-// changeDisabledSlots reads the disabled_slots of a PATCH that are changes of the list before: +3 disables slot 3 as well, and -2
-// enables slot 2. A slot that has such a name wins.
+// changeDisabledSlots reads the disabled_slots of a PATCH that are changes of the list before: +3 disables slot 3 as
+// well, and -2 enables slot 2. A slot that has such a name wins.
 func (d *definition) changeDisabledSlots(before []string) error {
 	isChange := func(name slotName) bool { return name.hasSign() && !slices.Contains(d.Slots, name) }
 	if !slices.ContainsFunc(d.DisabledSlots, isChange) {
@@ -45,7 +45,8 @@ func (d *definition) changeDisabledSlots(before []string) error {
 		} else if !slices.Contains(disabled, slot) {
 			disabled = append(disabled, slot)
 		}
-		if len(disabled) > len(before)+rules.SlotNamesMax { // The engine refuses so many, even if all earlier slots are enabled.
+		// The engine refuses so many, even if all earlier slots are enabled.
+		if len(disabled) > len(before)+rules.SlotNamesMax {
 			break
 		}
 	}

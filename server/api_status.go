@@ -10,32 +10,54 @@ import (
 
 // semaphore is a semaphore with its definition and its status.
 type semaphore struct {
-	Name       string          `json:"name"`                                    // The semaphore's name.
-	Rev        int64           `json:"rev"`                                     // The revision of the definition, which is also the `ETag`. It grows with each change, and need not start at 1.
-	Declared   bool            `json:"declared"`                                // True if an operator has declared the semaphore, and false if a request has created it.
-	ChangedAt  time.Time       `json:"changed_at,omitzero" validate:"optional"` // When the definition was last changed.
-	ChangedBy  string          `json:"changed_by,omitempty"`                    // The user who last changed the definition.
+	// The semaphore's name.
+	Name string `json:"name"`
+	// The revision of the definition, which is also the `ETag`. It grows with each change, and need not start at 1.
+	Rev int64 `json:"rev"`
+	// True if an operator has declared the semaphore, and false if a request has created it.
+	Declared bool `json:"declared"`
+	// When the definition was last changed.
+	ChangedAt time.Time `json:"changed_at,omitzero" validate:"optional"`
+	// The user who last changed the definition.
+	ChangedBy  string          `json:"changed_by,omitempty"`
 	Definition definition      `json:"definition"`
 	Status     semaphoreStatus `json:"status"`
-	Warnings   []string        `json:"warnings,omitempty"` // After a PUT or PATCH, sentences about values that are valid but probably not what you meant.
+	// After a PUT or PATCH, sentences about values that are valid but probably not what you meant.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
-// semaphoreStatus is the present state of a semaphore: limit = in_use + cooling + disabled + available - over_committed.
+// semaphoreStatus is the present state of a semaphore: limit = in_use + cooling + disabled + available -
+// over_committed.
 type semaphoreStatus struct {
-	InUse         int   `json:"in_use"`                // Permits that are held.
-	Cooling       int   `json:"cooling"`               // Permits that were released, but stay unavailable until the semaphore's `min_hold` is over.
-	Available     int   `json:"available"`             // Permits that can be granted now.
-	OverCommitted int   `json:"over_committed"`        // Permits that are held beyond a limit that was lowered, or is only observed. If 8 are held and you lower the limit to 5, this is 3.
-	Leases        int   `json:"leases"`                // The number of leases.
-	Waiting       int   `json:"waiting"`               // The number of waiting requests.
-	OldestWaitMS  int64 `json:"oldest_wait_ms"`        // How long the oldest waiting request has waited, in milliseconds.
-	NextEndMS     int64 `json:"next_end_ms,omitempty"` // The milliseconds until the next lease ends, unless it is renewed.
-	GrantedTotal  int64 `json:"granted_total"`         // The number of grants since this leader was elected.
-	RestingMS     int64 `json:"resting_ms,omitempty"`  // For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work meanwhile.
-	Stalled       bool  `json:"stalled"`               // True if a holder is probably dead: somebody waits, but nothing was granted, renewed or released for a whole TTL.
+	// Permits that are held.
+	InUse int `json:"in_use"`
+	// Permits that were released, but stay unavailable until the semaphore's `min_hold` is over.
+	Cooling int `json:"cooling"`
+	// Permits that can be granted now.
+	Available int `json:"available"`
+	// Permits that are held beyond a limit that was lowered, or is only observed. If 8 are held and you lower the limit
+	// to 5, this is 3.
+	OverCommitted int `json:"over_committed"`
+	// The number of leases.
+	Leases int `json:"leases"`
+	// The number of waiting requests.
+	Waiting int `json:"waiting"`
+	// How long the oldest waiting request has waited, in milliseconds.
+	OldestWaitMS int64 `json:"oldest_wait_ms"`
+	// The milliseconds until the next lease ends, unless it is renewed.
+	NextEndMS int64 `json:"next_end_ms,omitempty"`
+	// The number of grants since this leader was elected.
+	GrantedTotal int64 `json:"granted_total"`
+	// For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work
+	// meanwhile.
+	RestingMS int64 `json:"resting_ms,omitempty"`
+	// True if a holder is probably dead: somebody waits, but nothing was granted, renewed or released for a whole TTL.
+	Stalled bool `json:"stalled"`
 
-	Pause     *pause `json:"pause,omitempty"`      // Who paused the semaphore, when and why. It is left out unless the semaphore is paused.
-	BlockedAt string `json:"blocked_at,omitempty"` // The semaphore that keeps the first waiter waiting, if your token may read it. Lists of semaphores leave this out.
+	// Who paused the semaphore, when and why. It is left out unless the semaphore is paused.
+	Pause *pause `json:"pause,omitempty"`
+	// The semaphore that keeps the first waiter waiting, if your token may read it. Lists of semaphores leave this out.
+	BlockedAt string `json:"blocked_at,omitempty"`
 	limitsStatus
 	deprecatedStatus
 } //	@Description	The present state of a semaphore. Its limit is always `in_use` + `available` + `cooling` + `disabled` - `over_committed`.
@@ -70,23 +92,38 @@ func pauseOf(d *engine.Definition) *pause {
 
 // limitsStatus is the state of a semaphore's budgets, shares and slots.
 type limitsStatus struct {
-	Template string `json:"template,omitempty"` // The pattern of the template that defines the semaphore.
-	// True if a holder is alive but seems to hang: somebody waits, and a lease has lasted over three times as long as is usual, and longer than
-	// the TTL. It is false until the leader has seen three leases end.
-	HeldLong   bool             `json:"held_long,omitempty"`
-	Disabled   int              `json:"disabled,omitempty"`    // Permits that are not available because their slots were taken out of service.
-	BackoffMS  int64            `json:"backoff_ms,omitempty"`  // For how many more milliseconds nothing is granted, because a holder asked for a backoff.
-	Blocked    *obstacle        `json:"blocked,omitempty"`     // Why the first waiter waits.
-	Throttled  string           `json:"throttled,omitempty"`   // The budget that the first waiter waits for, or that refused a request in the last minute.
-	ShortMS    int64            `json:"short_ms,omitempty"`    // About how many more milliseconds the first waiter must wait for the budget in `throttled`.
-	Emptied    bool             `json:"emptied,omitempty"`     // True if a loss of data or a restore has emptied a quota. A refill or the next calendar period ends that.
-	Balances   map[string]int64 `json:"balances,omitempty"`    // What is left of each budget. A negative number is debt.
-	ShareCount int              `json:"share_count,omitempty"` // The number of tenants that hold permits or wait.
-	Shares     []shareStatus    `json:"shares,omitempty"`      // Up to 100 tenants, those with the most waiters first, and then those with the most permits. Lists of semaphores leave this out.
-	Slots      []slotStatus     `json:"slots,omitempty"`       // The slots that are named or disabled. Lists of semaphores leave this out.
+	// The pattern of the template that defines the semaphore.
+	Template string `json:"template,omitempty"`
+	// True if a holder is alive but seems to hang: somebody waits, and a lease has lasted over three times as long as
+	// is usual, and longer than the TTL. It is false until the leader has seen three leases end.
+	HeldLong bool `json:"held_long,omitempty"`
+	// Permits that are not available because their slots were taken out of service.
+	Disabled int `json:"disabled,omitempty"`
+	// For how many more milliseconds nothing is granted, because a holder asked for a backoff.
+	BackoffMS int64 `json:"backoff_ms,omitempty"`
+	// Why the first waiter waits.
+	Blocked *obstacle `json:"blocked,omitempty"`
+	// The budget that the first waiter waits for, or that refused a request in the last minute.
+	Throttled string `json:"throttled,omitempty"`
+	// About how many more milliseconds the first waiter must wait for the budget in `throttled`.
+	ShortMS int64 `json:"short_ms,omitempty"`
+	// True if a loss of data or a restore has emptied a quota. A refill or the next calendar period ends that.
+	Emptied bool `json:"emptied,omitempty"`
+	// What is left of each budget. A negative number is debt.
+	Balances map[string]int64 `json:"balances,omitempty"`
+	// The number of tenants that hold permits or wait.
+	ShareCount int `json:"share_count,omitempty"`
+	// Up to 100 tenants, those with the most waiters first, and then those with the most permits. Lists of semaphores
+	// leave this out.
+	Shares []shareStatus `json:"shares,omitempty"`
+	// The slots that are named or disabled. Lists of semaphores leave this out.
+	Slots []slotStatus `json:"slots,omitempty"`
 
-	DisabledTaken int          `json:"disabled_taken,omitempty"` // The number of disabled slots that are still held or cooling.
-	Observed      *observation `json:"observed,omitempty"`       // What a semaphore with `observe_only` has seen. Lists leave this out, and a template counts for all its semaphores.
+	// The number of disabled slots that are still held or cooling.
+	DisabledTaken int `json:"disabled_taken,omitempty"`
+	// What a semaphore with `observe_only` has seen. Lists leave this out, and a template counts for all its
+	// semaphores.
+	Observed *observation `json:"observed,omitempty"`
 }
 
 // shareStatus is a share that holds permits, waits, or has spent of its own budgets.
@@ -149,19 +186,28 @@ func balancesOf(budgets []rules.BudgetStatus) map[string]int64 {
 
 // observation is what a semaphore or a template with observe_only has seen.
 type observation struct {
-	ForMS     int64            `json:"for_ms"`     // The milliseconds that the counts cover: since observing began, or since this leader was elected.
-	Requests  int64            `json:"requests"`   // How many requests were granted.
-	OverLimit int64            `json:"over_limit"` // How many of those requests would have been held back.
-	ByCause   map[string]int64 `json:"by_cause"`   // That number for each cause: `permits`, `budget`, `share` and `share_budget`.
-	Top       []nameCount      `json:"top"`        // The ten tenants, or semaphores of a template, that were over the limit most often.
+	// The milliseconds that the counts cover: since observing began, or since this leader was elected.
+	ForMS int64 `json:"for_ms"`
+	// How many requests were granted.
+	Requests int64 `json:"requests"`
+	// How many of those requests would have been held back.
+	OverLimit int64 `json:"over_limit"`
+	// That number for each cause: `permits`, `budget`, `share` and `share_budget`.
+	ByCause map[string]int64 `json:"by_cause"`
+	// The ten tenants, or semaphores of a template, that were over the limit most often.
+	Top []nameCount `json:"top"`
 
-	TopShares []nameCount `json:"top_shares,omitempty"` // For a template with `share_by`, the ten tenants that were over the limit most often, in all its semaphores together.
+	// For a template with `share_by`, the ten tenants that were over the limit most often, in all its semaphores
+	// together.
+	TopShares []nameCount `json:"top_shares,omitempty"`
 }
 
 // nameCount says how often a share or a name was over the limit. Once more than 64 have been, count may be too low.
 type nameCount struct {
-	Name  string `json:"name"`  // The name of the tenant or semaphore.
-	Count int64  `json:"count"` // How often it was over the limit. Once more than 64 names were over the limit, this may be too low.
+	// The name of the tenant or semaphore.
+	Name string `json:"name"`
+	// How often it was over the limit. Once more than 64 names were over the limit, this may be too low.
+	Count int64 `json:"count"`
 }
 
 func observationOf(o *rules.Observation) *observation {

@@ -41,7 +41,8 @@ func (d duration) within(field string, most time.Duration) error {
 	return nil
 }
 
-// lifetime is a duration that cannot be written as 0, which stands for the default and would be misunderstood as no time, or for ever.
+// lifetime is a duration that cannot be written as 0, which stands for the default and would be misunderstood as no
+// time, or for ever.
 type lifetime duration
 
 func (l *lifetime) UnmarshalJSON(text []byte) error {

@@ -10,8 +10,9 @@ import (
 
 // This file decodes a client's message, and calls the handler of its type.
 //
-// Which fields a message may have depends on its type. So {"type":"renew","ref":"7","lease":"…"} is decoded twice: first its head, which
-// is the type and the ref, and then all of it as a renewMessage. The three most frequent types skip the first step where they can.
+// Which fields a message may have depends on its type. So {"type":"renew","ref":"7","lease":"…"} is decoded twice:
+// first its head, which is the type and the ref, and then all of it as a renewMessage. The three most frequent types
+// skip the first step where they can.
 
 // handle serves a message. An invalid one is answered by an error and changes nothing else.
 func (c *channel) handle(text []byte) {
@@ -58,8 +59,8 @@ func (c *channel) dispatch(h *head, text []byte) error {
 	return badRequest("type", "unknown type %q; /channel.schema.json lists the messages", h.Type)
 }
 
-// tryDispatchAs serves a valid message of a frequent type without decoding its head first. It returns false and does nothing if the
-// message is invalid, or does not name that type near its start.
+// tryDispatchAs serves a valid message of a frequent type without decoding its head first. It returns false and does
+// nothing if the message is invalid, or does not name that type near its start.
 func tryDispatchAs[M any, P interface {
 	*M
 	header() *head

@@ -12,14 +12,15 @@ import (
 
 // This file lets clients and servers of different releases agree on what they may send.
 //
-// A server refuses fields that it does not know. So a client sends nested_in, for example, only if the welcome message lists that feature.
-// In the other direction, an older client would ignore "revoked" and work on, so only a client that announces it gets that message.
+// A server refuses fields that it does not know. So a client sends nested_in, for example, only if the welcome message
+// lists that feature. In the other direction, an older client would ignore "revoked" and work on, so only a client that
+// announces it gets that message.
 
 // features are what the welcome message announces.
 var features = []string{"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call"}
 
-// understandsRevoke reports whether a client has announced that it handles revokedMessage. It does so outside its messages, since older
-// servers refuse unknown fields.
+// understandsRevoke reports whether a client has announced that it handles revokedMessage. It does so outside its
+// messages, since older servers refuse unknown fields.
 func understandsRevoke(r *http.Request) bool {
 	for feature := range strings.SplitSeq(strings.Join(r.Header.Values("Permitd-Features"), ","), ",") {
 		if strings.EqualFold(strings.TrimSpace(feature), "revoke") {

@@ -20,13 +20,13 @@ import (
 
 // This file reads and writes the frames of the lease channel.
 //
-// An idle connection should take little memory, and a busy one few system calls. So connections borrow their buffers and their writer, and
-// a writer sends all that is queued at once. Say one commit grants 50 requests of a connection. The first grant wakes a writer, the others
-// join the queue meanwhile, and they reach the socket together. If the client reads too slowly, the server stops reading its requests at
-// queueFull, and closes the connection at queueMax.
+// An idle connection should take little memory, and a busy one few system calls. So connections borrow their buffers
+// and their writer, and a writer sends all that is queued at once. Say one commit grants 50 requests of a connection.
+// The first grant wakes a writer, the others join the queue meanwhile, and they reach the socket together. If the
+// client reads too slowly, the server stops reading its requests at queueFull, and closes the connection at queueMax.
 
-// linesProtocol is channelProtocol with several messages in a frame, one a line. The WebSocket libraries of Java and Python make a
-// system call for each frame.
+// linesProtocol is channelProtocol with several messages in a frame, one a line. The WebSocket libraries of Java and
+// Python make a system call for each frame.
 const linesProtocol = "permitd.lines"
 
 // frameFull is the size in bytes from which no further message joins a frame.
@@ -54,7 +54,8 @@ func (h batchHijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 // messageBuffer holds the text of one frame.
 type messageBuffer struct {
 	bytes.Buffer
-	// uncounted reads the first bytes, which do not count against the user's buffers. As a field, it needs no allocation.
+	// uncounted reads the first bytes, which do not count against the user's buffers. As a field, it needs no
+	// allocation.
 	uncounted io.LimitedReader
 }
 
@@ -82,7 +83,8 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Con
 	return nil, errClientLeft
 }
 
-// read serves messages until the connection ends. It calls NextReader itself, since a shallow stack saves memory for idle holders.
+// read serves messages until the connection ends. It calls NextReader itself, since a shallow stack saves memory for
+// idle holders.
 func (c *channel) read() {
 	c.conn.SetReadLimit(messageMax)
 	c.conn.SetPongHandler(func(string) error {
@@ -152,8 +154,8 @@ func (c *channel) readMessage(buf *messageBuffer, r io.Reader) error {
 	return err
 }
 
-// queuedEvent is an event on its way to the client. The writer turns it into a message, because that may call the engine, whose locks are
-// held while the event is queued.
+// queuedEvent is an event on its way to the client. The writer turns it into a message, because that may call the
+// engine, whose locks are held while the event is queued.
 type queuedEvent struct {
 	engine.Event
 	ref, leaseID string
@@ -192,8 +194,8 @@ func (c *channel) wakeWriterLocked() {
 	}
 }
 
-// idleWritersMax is how many writers wait for the next connection. A new goroutine would first have to grow its stack, which costs
-// more than a message.
+// idleWritersMax is how many writers wait for the next connection. A new goroutine would first have to grow its stack,
+// which costs more than a message.
 const idleWritersMax = 128
 
 // runWriter is the goroutine of a writer. It serves c, and then other connections until the server drains.
@@ -226,7 +228,8 @@ func (c *channel) flush() {
 			c.queue = nil
 			c.writing = false
 			c.writerProgress.Broadcast()
-			if !errors.Is(err, websocket.ErrCloseSent) { // With ErrCloseSent, the library has sent a close frame, and the reader is ending.
+			// With ErrCloseSent, the library has sent a close frame, and the reader is ending.
+			if !errors.Is(err, websocket.ErrCloseSent) {
 				_ = c.conn.Close() // This makes the reader fail.
 			}
 			return
@@ -234,7 +237,8 @@ func (c *channel) flush() {
 	}
 }
 
-// takePending removes and returns what must be written next. The close frame comes after all else. If there is nothing, the writer must end.
+// takePending removes and returns what must be written next. The close frame comes after all else. If there is nothing,
+// the writer must end.
 func (c *channel) takePending() (queue []any, ping bool, reason *closeReason) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -4,8 +4,9 @@ import "time"
 
 // This file finds connections that broke without a word, as when a laptop loses its network.
 //
-// Say the last pong came at 0 s. The pings at 10 s and 20 s get no answer, so after 25 s the server closes the connection with closeSilent.
-// The client needs the same evidence, but the code of a web page cannot see pings. So it gets the message "alive" when there is no other.
+// Say the last pong came at 0 s. The pings at 10 s and 20 s get no answer, so after 25 s the server closes the
+// connection with closeSilent. The client needs the same evidence, but the code of a web page cannot see pings. So it
+// gets the message "alive" when there is no other.
 
 const (
 	pingEvery = 10 * time.Second
@@ -15,8 +16,8 @@ const (
 	aliveAfter = 15 * time.Second
 )
 
-// tickChannels runs every second, so that connections need no timers of their own. It also closes those whose token was revoked, and
-// all of them if this replica finds no leader.
+// tickChannels runs every second, so that connections need no timers of their own. It also closes those whose token was
+// revoked, and all of them if this replica finds no leader.
 func (s *Server) tickChannels(now time.Time) {
 	cs := &s.channels
 	leaderless := s.engine.Leaderless()

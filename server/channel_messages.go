@@ -6,34 +6,47 @@ import (
 	"github.com/permitd/permitd/policies"
 )
 
-// This file has the messages of the lease channel, which hold streams use too. make openapi writes the channel's schema from the comments
-// and tags of their fields.
+// This file has the messages of the lease channel, which hold streams use too. make openapi writes the channel's schema
+// from the comments and tags of their fields.
 
-// Messages that clients send over the lease channel. Each has a type and a ref of up to 64 characters, which its answers repeat.
+// Messages that clients send over the lease channel. Each has a type and a ref of up to 64 characters, which its
+// answers repeat.
 type (
 	head struct {
-		Type string `json:"type" validate:"required"`               // The type of the message.
-		Ref  string `json:"ref" validate:"required" maxLength:"64"` // A text of your choice, which the answers to this message repeat.
+		// The type of the message.
+		Type string `json:"type" validate:"required"`
+		// A text of your choice, which the answers to this message repeat.
+		Ref string `json:"ref" validate:"required" maxLength:"64"`
 	}
 	acquireMessage struct {
 		head
-		Semaphore string `json:"semaphore,omitempty"`                 // The semaphore's name. Leave it out if `permits` names several semaphores.
-		NestedIn  string `json:"nested_in,omitempty" maxLength:"512"` // The ids of the leases that you keep while you wait, separated by commas, or `none`. They are used only to find deadlocks.
+		// The semaphore's name. Leave it out if `permits` names several semaphores.
+		Semaphore string `json:"semaphore,omitempty"`
+		// The ids of the leases that you keep while you wait, separated by commas, or `none`. They are used only to
+		// find deadlocks.
+		NestedIn string `json:"nested_in,omitempty" maxLength:"512"`
 		holdRequest
 		attempt
-		ExclusiveKey bool `json:"exclusive_key,omitempty"` // If true, other calls with this key and `exclusive_key` get `key_in_use` while this call is connected. It needs `key` and `call`.
+		// If true, other calls with this key and `exclusive_key` get `key_in_use` while this call is connected. It
+		// needs `key` and `call`.
+		ExclusiveKey bool `json:"exclusive_key,omitempty"`
 	}
 	attachMessage struct {
 		head
-		Semaphore string   `json:"semaphore,omitempty"`                               // The name of the lease's semaphore. You can leave it out.
-		Lease     string   `json:"lease" validate:"required"`                         // The lease string, which is the field `lease` of the grant.
-		Grace     duration `json:"grace,omitempty" swaggertype:"string" default:"0s"` // How long the lease is kept after the connection has closed, up to `10m`.
+		// The name of the lease's semaphore. You can leave it out.
+		Semaphore string `json:"semaphore,omitempty"`
+		// The lease string, which is the field `lease` of the grant.
+		Lease string `json:"lease" validate:"required"`
+		// How long the lease is kept after the connection has closed, up to `10m`.
+		Grace duration `json:"grace,omitempty" swaggertype:"string" default:"0s"`
 		attempt
 	}
 	releaseMessage struct {
 		head
 		releaseRequest
-		Call string `json:"call,omitempty" maxLength:"64"` // The id of your call with `exclusive_key`. If another call has taken the lease over, the release is refused with `lease_moved`.
+		// The id of your call with `exclusive_key`. If another call has taken the lease over, the release is refused
+		// with `lease_moved`.
+		Call string `json:"call,omitempty" maxLength:"64"`
 	}
 	renewMessage struct {
 		head
@@ -41,13 +54,17 @@ type (
 	}
 	cancelMessage struct {
 		head
-		Of   string `json:"of" validate:"required"`        // The `ref` of the `acquire` or `attach` to withdraw.
-		Call string `json:"call,omitempty" maxLength:"64"` // The id of a call. What that call has asked for over other connections is withdrawn too.
-		Key  string `json:"key,omitempty" maxLength:"128"` // The key of that call, unless it is the same as `call`.
+		// The `ref` of the `acquire` or `attach` to withdraw.
+		Of string `json:"of" validate:"required"`
+		// The id of a call. What that call has asked for over other connections is withdrawn too.
+		Call string `json:"call,omitempty" maxLength:"64"`
+		// The key of that call, unless it is the same as `call`.
+		Key string `json:"key,omitempty" maxLength:"128"`
 	}
 	watchMessage struct { // The type "unwatch" has the same fields.
 		head
-		Topic string `json:"topic" validate:"required" example:"semaphore:db"` // The topic: `semaphores`, `semaphore:NAME`, `nodes`, `policies` or `events`.
+		// The topic: `semaphores`, `semaphore:NAME`, `nodes`, `policies` or `events`.
+		Topic string `json:"topic" validate:"required" example:"semaphore:db"`
 	}
 )
 
@@ -57,26 +74,43 @@ type (
 		Type string `json:"type"` // The type of the message.
 	}
 	welcomeMessage struct {
-		Type      string   `json:"type"`      // The type of the message.
-		Version   string   `json:"version"`   // The server's release.
-		Principal string   `json:"principal"` // Your user, which is the name of your token.
-		Scopes    []string `json:"scopes"`    // What your token may do.
-		AliveMS   int64    `json:"alive_ms"`  // If the server is silent for more milliseconds than this, the connection is broken.
-		Features  []string `json:"features"`  // Which of `revoke`, `budgets`, `consume`, `calls`, `exclusive_key`, `nested_in` and `release_call` the server supports.
+		// The type of the message.
+		Type string `json:"type"`
+		// The server's release.
+		Version string `json:"version"`
+		// Your user, which is the name of your token.
+		Principal string `json:"principal"`
+		// What your token may do.
+		Scopes []string `json:"scopes"`
+		// If the server is silent for more milliseconds than this, the connection is broken.
+		AliveMS int64 `json:"alive_ms"`
+		// Which of `revoke`, `budgets`, `consume`, `calls`, `exclusive_key`, `nested_in` and `release_call` the server
+		// supports.
+		Features []string `json:"features"`
 		deprecatedWelcome
 	}
 	waitingMessage struct {
-		Type       string `json:"type"`                  // The type of the message.
-		Ref        string `json:"ref,omitempty"`         // The `ref` of the message that this one answers.
-		Ahead      int    `json:"ahead"`                 // How many requests are ahead of yours. With `share_by`, only those of your tenant count.
-		AheadTotal *int   `json:"ahead_total,omitempty"` // How many earlier requests of all tenants wait. It is missing while the leader runs a release before 0.8.
-		Place      string `json:"place,omitempty"`       // Send this value if you have to ask again, to get your position back even after a restart of the server.
-		Paused     bool   `json:"paused,omitempty"`      // True if nothing is granted until an operator resumes the semaphore.
-		RestingMS  int64  `json:"resting_ms,omitempty"`  // For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work meanwhile.
+		// The type of the message.
+		Type string `json:"type"`
+		// The `ref` of the message that this one answers.
+		Ref string `json:"ref,omitempty"`
+		// How many requests are ahead of yours. With `share_by`, only those of your tenant count.
+		Ahead int `json:"ahead"`
+		// How many earlier requests of all tenants wait. It is missing while the leader runs a release before 0.8.
+		AheadTotal *int `json:"ahead_total,omitempty"`
+		// Send this value if you have to ask again, to get your position back even after a restart of the server.
+		Place string `json:"place,omitempty"`
+		// True if nothing is granted until an operator resumes the semaphore.
+		Paused bool `json:"paused,omitempty"`
+		// For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases
+		// work meanwhile.
+		RestingMS int64 `json:"resting_ms,omitempty"`
 		estimate
 		obstacle
-		Detail     string `json:"detail,omitempty"`      // Why you wait, as a sentence for people.
-		RevokingMS int64  `json:"revoking_ms,omitempty"` // How many milliseconds the holders that you supersede may take to stop. Your wait is extended by that time.
+		// Why you wait, as a sentence for people.
+		Detail string `json:"detail,omitempty"`
+		// How many milliseconds the holders that you supersede may take to stop. Your wait is extended by that time.
+		RevokingMS int64 `json:"revoking_ms,omitempty"`
 	}
 	grantedMessage struct {
 		Type string `json:"type"`          // The type of the message.
@@ -94,18 +128,28 @@ type (
 		released
 	}
 	renewedMessage struct { // Its type is "expiring" if this was the last renewal, since hold_max is reached.
-		Type       string `json:"type"`          // The type of the message.
-		Ref        string `json:"ref,omitempty"` // The `ref` of your `renew`. The server's own renewals have none.
-		ID         string `json:"id"`            // The lease's id.
-		ValidityMS int64  `json:"validity_ms"`   // For how many more milliseconds you may work, counted from when the server sent the message.
-		ClockMS    int64  `json:"clock_ms"`      // The leader's clock when this was sent, in milliseconds. Client libraries compare it with the clock in a `pong`.
+		// The type of the message.
+		Type string `json:"type"`
+		// The `ref` of your `renew`. The server's own renewals have none.
+		Ref string `json:"ref,omitempty"`
+		// The lease's id.
+		ID string `json:"id"`
+		// For how many more milliseconds you may work, counted from when the server sent the message.
+		ValidityMS int64 `json:"validity_ms"`
+		// The leader's clock when this was sent, in milliseconds. Client libraries compare it with the clock in a
+		// `pong`.
+		ClockMS int64 `json:"clock_ms"`
 		deprecatedRenewed
 	}
 	lostMessage struct {
-		Type   string `json:"type"`                                                 // The type of the message.
-		ID     string `json:"id"`                                                   // The lease's id.
-		Reason string `json:"reason" enums:"expired,released,broken,moved,deleted"` // How the lease ended. With `moved`, another connection has taken it over.
-		Detail string `json:"detail,omitempty"`                                     // The reason that the operator gave, if there is one.
+		// The type of the message.
+		Type string `json:"type"`
+		// The lease's id.
+		ID string `json:"id"`
+		// How the lease ended. With `moved`, another connection has taken it over.
+		Reason string `json:"reason" enums:"expired,released,broken,moved,deleted"`
+		// The reason that the operator gave, if there is one.
+		Detail string `json:"detail,omitempty"`
 		deprecatedLost
 	}
 	cancelledMessage struct {
@@ -115,13 +159,18 @@ type (
 		deprecatedCancelled
 	}
 	pongMessage struct {
-		Type    string `json:"type"`               // The type of the message.
-		Ref     string `json:"ref"`                // The `ref` of the message that this one answers.
-		ClockMS int64  `json:"clock_ms,omitempty"` // The leader's clock, in milliseconds. It is left out while there is no leader.
+		// The type of the message.
+		Type string `json:"type"`
+		// The `ref` of the message that this one answers.
+		Ref string `json:"ref"`
+		// The leader's clock, in milliseconds. It is left out while there is no leader.
+		ClockMS int64 `json:"clock_ms,omitempty"`
 	}
 	drainingMessage struct {
-		Type             string `json:"type"`               // The type of the message.
-		ReconnectAfterMS int64  `json:"reconnect_after_ms"` // The server is shutting down. Connect again after this many milliseconds.
+		// The type of the message.
+		Type string `json:"type"`
+		// The server is shutting down. Connect again after this many milliseconds.
+		ReconnectAfterMS int64 `json:"reconnect_after_ms"`
 	}
 	unwatchedMessage struct {
 		Type  string `json:"type"`  // The type of the message.
@@ -132,11 +181,16 @@ type (
 
 // revokedMessage tells a holder to stop its work, and then to release. The lease is not renewed any more.
 type revokedMessage struct {
-	Type       string `json:"type"`             // The type of the message.
-	ID         string `json:"id"`               // The lease's id.
-	Detail     string `json:"detail,omitempty"` // The reason that the operator gave.
-	ValidityMS int64  `json:"validity_ms"`      // Within how many milliseconds you must stop, counted from when the server sent the message.
-	ClockMS    int64  `json:"clock_ms"`         // The leader's clock when this was sent, in milliseconds. Client libraries compare it with the clock in a `pong`.
+	// The type of the message.
+	Type string `json:"type"`
+	// The lease's id.
+	ID string `json:"id"`
+	// The reason that the operator gave.
+	Detail string `json:"detail,omitempty"`
+	// Within how many milliseconds you must stop, counted from when the server sent the message.
+	ValidityMS int64 `json:"validity_ms"`
+	// The leader's clock when this was sent, in milliseconds. Client libraries compare it with the clock in a `pong`.
+	ClockMS int64 `json:"clock_ms"`
 }
 
 // stateMessage has the state of a watched topic, and later its changes. The items are the same as over REST.
@@ -146,13 +200,20 @@ type stateMessage struct {
 	Topic string `json:"topic"` // The topic that you watch.
 	Full  bool   `json:"full"`  // True if the message has all items. Otherwise it has only those that changed.
 
-	Semaphores []semaphore       `json:"semaphores,omitempty"` // The semaphores, for the topics `semaphores` and `semaphore:NAME`.
-	Leases     []leaseInfo       `json:"leases,omitempty"`     // The leases, for the topic `semaphore:NAME`.
-	Waiters    []waiterInfo      `json:"waiters,omitempty"`    // The waiting requests, for the topic `semaphore:NAME`.
-	Policies   []policies.Policy `json:"policies,omitempty"`   // The policies, for the topic `policies`.
-	Nodes      *nodes            `json:"nodes,omitempty"`      // The leader and the nodes, for the topic `nodes`.
-	Events     []event           `json:"events,omitempty"`     // The events, for the topic `events`.
-	Gone       []string          `json:"gone,omitempty"`       // The names of semaphores and policies, and the ids of leases and waiters, that have left the topic.
+	// The semaphores, for the topics `semaphores` and `semaphore:NAME`.
+	Semaphores []semaphore `json:"semaphores,omitempty"`
+	// The leases, for the topic `semaphore:NAME`.
+	Leases []leaseInfo `json:"leases,omitempty"`
+	// The waiting requests, for the topic `semaphore:NAME`.
+	Waiters []waiterInfo `json:"waiters,omitempty"`
+	// The policies, for the topic `policies`.
+	Policies []policies.Policy `json:"policies,omitempty"`
+	// The leader and the nodes, for the topic `nodes`.
+	Nodes *nodes `json:"nodes,omitempty"`
+	// The events, for the topic `events`.
+	Events []event `json:"events,omitempty"`
+	// The names of semaphores and policies, and the ids of leases and waiters, that have left the topic.
+	Gone []string `json:"gone,omitempty"`
 	deprecatedState
 }
 
@@ -180,7 +241,8 @@ func renewedOf(kind, ref, id string, l *engine.Lease) renewedMessage {
 	return renewedMessage{Type: kind, Ref: ref, ID: id, ValidityMS: l.Validity.Milliseconds(), ClockMS: l.Clock.Milliseconds()}.withDeprecated()
 }
 
-// message returns the message about an event of the engine, for hold streams and the lease channel. id is that of the lease.
+// message returns the message about an event of the engine, for hold streams and the lease channel. id is that of the
+// lease.
 func (s *Server) message(e *engine.Event, ref, id string) any {
 	switch {
 	case e.Waiting != nil:

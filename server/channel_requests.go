@@ -13,8 +13,9 @@ import (
 
 // This file has the requests of a lease channel, and the messages that begin and end them.
 //
-// One connection carries many requests, and the engine's events about them can cross the client's messages. So each request has a state,
-// which says what an event still means to the client. "acquire" and "attach" begin in waiting, and "consume" begins in consuming.
+// One connection carries many requests, and the engine's events about them can cross the client's messages. So each
+// request has a state, which says what an event still means to the client. "acquire" and "attach" begin in waiting, and
+// "consume" begins in consuming.
 //
 //	State      Event                                          Next state  The client gets
 //	---------  ---------------------------------------------  ----------  -------------------------
@@ -33,8 +34,9 @@ import (
 //	any        the client cancels                             (ended)     "cancelled"
 //	           the connection ends                            (ended)     see releaseOnDisconnect
 //
-// A request has ended once forget has removed it. Say a client sends "cancel" just as its request is granted. If the grant comes first,
-// the client gets "granted" and then "cancelled". Otherwise it gets only "cancelled". Either way, the permit goes back.
+// A request has ended once forget has removed it. Say a client sends "cancel" just as its request is granted. If the
+// grant comes first, the client gets "granted" and then "cancelled". Otherwise it gets only "cancelled". Either way,
+// the permit goes back.
 
 // requestState is where a channelRequest is in its life. The table above has the transitions.
 type requestState int
@@ -46,7 +48,8 @@ const (
 	stateConsuming
 	// stateHeld means that the grant was queued for the client.
 	stateHeld
-	// stateReleasing means that the client has sent a release over this connection, whose answer will report the lease's end.
+	// stateReleasing means that the client has sent a release over this connection, whose answer will report the
+	// lease's end.
 	stateReleasing
 )
 
@@ -152,7 +155,8 @@ func (c *channel) register(r *channelRequest) error {
 	return nil
 }
 
-// handleEvent moves a request to its next state, and queues the event for the client. The engine calls it under its own locks.
+// handleEvent moves a request to its next state, and queues the event for the client. The engine calls it under its own
+// locks.
 func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -216,7 +220,8 @@ func (c *channel) release(m *releaseMessage) error {
 	})
 }
 
-// setLeaseState sets the state of the request that holds a lease, given the lease string. It ignores the leases of other connections.
+// setLeaseState sets the state of the request that holds a lease, given the lease string. It ignores the leases of
+// other connections.
 func (c *channel) setLeaseState(lease string, state requestState) {
 	id, _, _ := strings.Cut(lease, ".")
 	c.mu.Lock()
@@ -239,8 +244,8 @@ func (c *channel) renew(m *renewMessage) error {
 	})
 }
 
-// answerAfterCommit starts a change in the engine without making the reader wait for its commit. start must see to it that answer is
-// called exactly once, with the message for the client or with an error.
+// answerAfterCommit starts a change in the engine without making the reader wait for its commit. start must see to it
+// that answer is called exactly once, with the message for the client or with an error.
 func (c *channel) answerAfterCommit(ref string, start func(answer func(any, error))) error {
 	c.mu.Lock()
 	full := len(c.requests)+c.pendingCommits >= 2*requestsMax
@@ -265,15 +270,16 @@ func (c *channel) answerAfterCommit(ref string, start func(answer func(any, erro
 	return nil
 }
 
-// cancel ends a request, whether it waits or has a lease. After the answer the client holds nothing by it. If the message
-// names a call, the leader also ends what that call has asked for over other connections.
+// cancel ends a request, whether it waits or has a lease. After the answer the client holds nothing by it. If the
+// message names a call, the leader also ends what that call has asked for over other connections.
 func (c *channel) cancel(m *cancelMessage) error {
 	c.mu.Lock()
 	r := c.requests[m.Of]
 	c.mu.Unlock()
 	switch {
 	case r == nil: // The request has ended, or was made over another connection.
-	case m.Call != "" && !r.isAttach(): // Another caller may still work with the lease, so the leader decides in CancelCall below.
+	// Another caller may still work with the lease, so the leader decides in CancelCall below.
+	case m.Call != "" && !r.isAttach():
 		r.inEngine.Untold()
 	default:
 		r.inEngine.Withdraw()

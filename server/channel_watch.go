@@ -14,9 +14,10 @@ import (
 
 // This file lets a lease channel watch a topic, as the console does to stay up to date.
 //
-// A busy semaphore changes thousands of times a second, and watching must not slow it down. So a topic is polled, once for all who watch
-// it. Say ten consoles watch "semaphore:db". One poller reads db four times a second (channel_watch_topics.go). Each console first gets
-// all items that its token may see, and from then on only those that have changed or gone.
+// A busy semaphore changes thousands of times a second, and watching must not slow it down. So a topic is polled, once
+// for all who watch it. Say ten consoles watch "semaphore:db". One poller reads db four times a second
+// (channel_watch_topics.go). Each console first gets all items that its token may see, and from then on only those that
+// have changed or gone.
 
 const (
 	// watchesMax is how many topics a connection may watch.
@@ -131,7 +132,8 @@ func (ts *topics) leave(w *watch) {
 	delete(ts.open[w.topic], w)
 }
 
-// watchesOf returns the watches of a topic. If there are none, it removes the topic and returns nil, and the poller must end.
+// watchesOf returns the watches of a topic. If there are none, it removes the topic and returns nil, and the poller
+// must end.
 func (ts *topics) watchesOf(topic string) []*watch {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
@@ -164,8 +166,8 @@ func (s *Server) pollTopic(topic string) {
 	}
 }
 
-// updateWatches reads a topic once for all its watches. If there are more semaphores than the topic holds, those of others might crowd out
-// the ones that a token is for, so it reads these again for each set of patterns.
+// updateWatches reads a topic once for all its watches. If there are more semaphores than the topic holds, those of
+// others might crowd out the ones that a token is for, so it reads these again for each set of patterns.
 func (s *Server) updateWatches(topic string, watches []*watch) error {
 	all, truncated, err := s.readTopic(topic, nil)
 	if err != nil && !errors.Is(err, errNotFound) {

@@ -19,8 +19,9 @@ import (
 
 // This file reads the items of a topic, and says which differences count as a change.
 //
-// Time alone must cause no message. Say a lease is read twice, 250 ms apart. Its age_ms has grown and its ends_in_ms has shrunk, but nothing
-// has happened. So items are compared without such fields. A renewal does count, because it moves the moment at which the lease ends.
+// Time alone must cause no message. Say a lease is read twice, 250 ms apart. Its age_ms has grown and its ends_in_ms
+// has shrunk, but nothing has happened. So items are compared without such fields. A renewal does count, because it
+// moves the moment at which the lease ends.
 
 // topicItem is a part of a topic, such as one lease.
 type topicItem struct {
@@ -43,8 +44,8 @@ type queuedWaiter struct {
 	limits *limits
 }
 
-// readTopic reads a topic from the REST API, so that both always agree, on every replica. Of all semaphores it reads the first page of
-// those that match the patterns, or of all with nil, and truncated says that there are more.
+// readTopic reads a topic from the REST API, so that both always agree, on every replica. Of all semaphores it reads
+// the first page of those that match the patterns, or of all with nil, and truncated says that there are more.
 func (s *Server) readTopic(topic string, patterns []string) (items []*topicItem, truncated bool, err error) {
 	if topic != "semaphores" {
 		items, err = s.readOtherTopic(topic)

@@ -16,8 +16,8 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
-// A replica that does not lead passes requests on to the leader. Requests about leases go over one connection, which the engine uses
-// (replicaPath), and all others are forwarded as they came. Both are signed with the cluster's secret.
+// A replica that does not lead passes requests on to the leader. Requests about leases go over one connection, which
+// the engine uses (replicaPath), and all others are forwarded as they came. Both are signed with the cluster's secret.
 const (
 	replicaPath    = "/v1/replica"
 	replicaMessage = 64 << 20        // bytes; 100,000 clients may ask at once after a change of leader
@@ -83,7 +83,8 @@ func (p *proxies) to(announced string, s *Server) (*proxy, error) {
 	return p.last, nil
 }
 
-// checkPathKnown returns errLeaderLacksPath if the leader answers that it has no such route. This replica has, or it would not have asked.
+// checkPathKnown returns errLeaderLacksPath if the leader answers that it has no such route. This replica has, or it
+// would not have asked.
 func checkPathKnown(r *http.Response) error {
 	if r.StatusCode != http.StatusNotFound {
 		return nil
@@ -125,8 +126,8 @@ var (
 	errSignatureRefused = errors.New("the leader has just replaced the signing secret, or the token is just expiring; retry")
 )
 
-// forward passes a request on as it came, with a signature that says who asks. It gives up when changed is closed: a leader whose
-// machine has vanished never answers.
+// forward passes a request on as it came, with a signature that says who asks. It gives up when changed is closed: a
+// leader whose machine has vanished never answers.
 func (s *Server) forward(w http.ResponseWriter, r *http.Request, who *principal, leader engine.Leader, changed <-chan struct{}) error {
 	to, err := s.proxies.to(leader.Announce, s)
 	if err != nil {

@@ -25,8 +25,9 @@ import (
 	"github.com/permitd/permitd/server/internal/admission"
 )
 
-// This file connects a replica to the leader. The leader announces its address and its certificate on the nodes. Each other replica opens
-// one WebSocket to that address, over which its engine sends all requests about leases. cluster_forward.go passes on the other requests.
+// This file connects a replica to the leader. The leader announces its address and its certificate on the nodes. Each
+// other replica opens one WebSocket to that address, over which its engine sends all requests about leases.
+// cluster_forward.go passes on the other requests.
 
 // dialReplica connects to another replica. The connection fails soon after the machine at its other end has vanished.
 func (s *Server) dialReplica(ctx context.Context, network, address string) (net.Conn, error) {
@@ -76,8 +77,8 @@ func addressIn(text string) string {
 // linkName is the server name with which replicas ask for the certificate that is meant for them.
 const linkName = "replica.permitd.internal"
 
-// linkCertificate is the certificate for other replicas. It is made anew for each process, so that the one for clients can be replaced
-// at any time.
+// linkCertificate is the certificate for other replicas. It is made anew for each process, so that the one for clients
+// can be replaced at any time.
 type linkCertificate struct {
 	certificate tls.Certificate
 	fingerprint string
@@ -98,7 +99,8 @@ func fingerprintOf(der []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// config returns a configuration that shows this certificate to replicas, and that of own to everyone else. It only allows HTTP/1.1.
+// config returns a configuration that shows this certificate to replicas, and that of own to everyone else. It only
+// allows HTTP/1.1.
 func (c *linkCertificate) config(own *tls.Config) *tls.Config {
 	own = own.Clone()
 	own.NextProtos = []string{"http/1.1"}
@@ -175,7 +177,8 @@ func (s *Server) serveReplica(w http.ResponseWriter, r *http.Request, who *princ
 	if !leader.Self {
 		return s.noLeader()
 	}
-	// Since the request was authenticated, this reign may have begun with a new secret. A replica must not join without that secret.
+	// Since the request was authenticated, this reign may have begun with a new secret. A replica must not join without
+	// that secret.
 	if _, err := s.verifyForwarded(r); err != nil {
 		return err
 	}

@@ -31,18 +31,27 @@ import (
 // Requests
 
 type deprecatedAcquire struct {
-	Create *creation `json:"create,omitempty"` // Deprecated. Use `limit`, or declare the semaphore. It has the definition, or just the limit, with which to create the semaphore.
-	Ticket string    `json:"ticket,omitempty"` // Deprecated. Use `place`.
+	// Deprecated. Use `limit`, or declare the semaphore. It has the definition, or just the limit, with which to create
+	// the semaphore.
+	Create *creation `json:"create,omitempty"`
+	// Deprecated. Use `place`.
+	Ticket string `json:"ticket,omitempty"`
 }
 
 // creation defines a semaphore that a request creates.
 type creation struct {
-	Limit      amount   `json:"limit" swaggertype:"integer"`                 // The number of permits.
-	TTL        lifetime `json:"ttl,omitempty" swaggertype:"string"`          // How long a lease lasts without a renewal, if the request names no TTL.
-	TTLMax     lifetime `json:"ttl_max,omitempty" swaggertype:"string"`      // The longest TTL that a request may ask for.
-	MinHold    duration `json:"min_hold,omitempty" swaggertype:"string"`     // The shortest time between two grants of the same permit.
-	HoldMax    duration `json:"hold_max,omitempty" swaggertype:"string"`     // A lease older than this is no longer renewed.
-	MaxWaiters amount   `json:"max_waiters,omitempty" swaggertype:"integer"` // When this many requests wait, further requests are refused at once.
+	// The number of permits.
+	Limit amount `json:"limit" swaggertype:"integer"`
+	// How long a lease lasts without a renewal, if the request names no TTL.
+	TTL lifetime `json:"ttl,omitempty" swaggertype:"string"`
+	// The longest TTL that a request may ask for.
+	TTLMax lifetime `json:"ttl_max,omitempty" swaggertype:"string"`
+	// The shortest time between two grants of the same permit.
+	MinHold duration `json:"min_hold,omitempty" swaggertype:"string"`
+	// A lease older than this is no longer renewed.
+	HoldMax duration `json:"hold_max,omitempty" swaggertype:"string"`
+	// When this many requests wait, further requests are refused at once.
+	MaxWaiters amount `json:"max_waiters,omitempty" swaggertype:"integer"`
 }
 
 // UnmarshalJSONFrom also accepts the limit alone.
@@ -54,7 +63,8 @@ func (c *creation) UnmarshalJSONFrom(in *jsontext.Decoder) error {
 	return json.UnmarshalDecode(in, (*fields)(c))
 }
 
-// oldTicket matches a ticket that the old release issued. Its queue is gone, so the request starts at the end of the line.
+// oldTicket matches a ticket that the old release issued. Its queue is gone, so the request starts at the end of the
+// line.
 var oldTicket = regexp.MustCompile(`^[0z][0-9a-z]+$`)
 
 const oldTicketMin = 93 // characters
@@ -123,11 +133,13 @@ func (q *deprecatedAcquire) deprecatedErrors(onEvent func(engine.Event)) func(en
 }
 
 type deprecatedDefinition struct {
-	PriorityStep lifetime `json:"priority_step,omitempty" swaggertype:"string"` // Deprecated. It is the head start in the queue that one point of priority gives, if that is not 10 s.
+	// Deprecated. It is the head start in the queue that one point of priority gives, if that is not 10 s.
+	PriorityStep lifetime `json:"priority_step,omitempty" swaggertype:"string"`
 }
 
 type deprecatedBinding struct {
-	Mode string `json:"mode,omitempty" enums:"enforce,shadow"` // Deprecated. Put the binding into the definition's `policy` or `shadow` instead.
+	// Deprecated. Put the binding into the definition's `policy` or `shadow` instead.
+	Mode string `json:"mode,omitempty" enums:"enforce,shadow"`
 }
 
 // UnmarshalJSONFrom also accepts the name of the policy alone.
@@ -178,11 +190,16 @@ func (d *definition) applyDeprecated() error {
 
 // deprecatedPermits is empty for a lease of several semaphores.
 type deprecatedPermits struct {
-	Semaphore string            `json:"semaphore,omitempty"`             // Deprecated. Use `permits`.
-	Requested int               `json:"requested,omitempty"`             // Deprecated. Use `permits`.
-	Weight    int               `json:"weight,omitempty"`                // Deprecated. Use `permits`.
-	Slots     string            `json:"slots,omitempty" example:"0-3,7"` // Deprecated. Use `permits`.
-	Policy    *deprecatedPolicy `json:"policy,omitempty"`                // Deprecated. It names the policy that decided on the request.
+	// Deprecated. Use `permits`.
+	Semaphore string `json:"semaphore,omitempty"`
+	// Deprecated. Use `permits`.
+	Requested int `json:"requested,omitempty"`
+	// Deprecated. Use `permits`.
+	Weight int `json:"weight,omitempty"`
+	// Deprecated. Use `permits`.
+	Slots string `json:"slots,omitempty" example:"0-3,7"`
+	// Deprecated. It names the policy that decided on the request.
+	Policy *deprecatedPolicy `json:"policy,omitempty"`
 }
 
 type deprecatedPolicy struct {
@@ -211,8 +228,10 @@ func deprecatedPermitsOf(l *rules.Lease) (d deprecatedPermits) {
 
 type deprecatedLease struct {
 	deprecatedPermits
-	Replayed bool `json:"replayed" validate:"optional"` // Deprecated. It is true if the lease had been granted before this request.
-	Attached bool `json:"attached,omitempty"`           // Deprecated. It is true if a connection has taken the lease over.
+	// Deprecated. It is true if the lease had been granted before this request.
+	Replayed bool `json:"replayed" validate:"optional"`
+	// Deprecated. It is true if a connection has taken the lease over.
+	Attached bool `json:"attached,omitempty"`
 }
 
 func deprecatedLeaseOf(l *engine.Lease) deprecatedLease {
@@ -220,7 +239,8 @@ func deprecatedLeaseOf(l *engine.Lease) deprecatedLease {
 }
 
 type deprecatedReleased struct {
-	CoolingMS int64 `json:"cooling_ms" validate:"optional"` // Deprecated. It has the milliseconds that are left of the semaphore's `min_hold`.
+	// Deprecated. It has the milliseconds that are left of the semaphore's `min_hold`.
+	CoolingMS int64 `json:"cooling_ms" validate:"optional"`
 }
 
 type deprecatedLeaseInfo struct {
@@ -251,17 +271,25 @@ func (l leaseInfo) asBroken() leaseInfo {
 }
 
 type deprecatedProblem struct {
-	Type        string `json:"type,omitempty" swaggerignore:"true"` // over REST; in a message, the message's type hides it
-	Ticket      string `json:"ticket,omitempty"`                    // Deprecated. Use `place`.
-	PlaceKeptMS int64  `json:"place_kept_ms,omitempty"`             // Deprecated. It says for how many milliseconds a key keeps your place in the queue.
-	Requested   int    `json:"requested,omitempty"`                 // Deprecated. With `weight_exceeds_limit`, it is how many permits you asked for.
-	Weight      int    `json:"weight,omitempty"`                    // Deprecated. With `weight_exceeds_limit`, it is how many permits the request would take.
+	// over REST; in a message, the message's type hides it
+	Type string `json:"type,omitempty" swaggerignore:"true"`
+	// Deprecated. Use `place`.
+	Ticket string `json:"ticket,omitempty"`
+	// Deprecated. It says for how many milliseconds a key keeps your place in the queue.
+	PlaceKeptMS int64 `json:"place_kept_ms,omitempty"`
+	// Deprecated. With `weight_exceeds_limit`, it is how many permits you asked for.
+	Requested int `json:"requested,omitempty"`
+	// Deprecated. With `weight_exceeds_limit`, it is how many permits the request would take.
+	Weight int `json:"weight,omitempty"`
 
-	UsedBy   []string `json:"used_by,omitempty"` // Deprecated. With `policy_in_use`, it lists the semaphores that use the policy. Read the policy instead.
-	exceeded int      // the limit of weight_exceeds_limit
+	// Deprecated. With `policy_in_use`, it lists the semaphores that use the policy. Read the policy instead.
+	UsedBy []string `json:"used_by,omitempty"`
+	// the limit of weight_exceeds_limit
+	exceeded int
 }
 
-// withDeprecatedLimit adds the limit to weight_exceeds_limit. In a problem, that name belongs to the fields of no_permit.
+// withDeprecatedLimit adds the limit to weight_exceeds_limit. In a problem, that name belongs to the fields of
+// no_permit.
 func (p *problem) withDeprecatedLimit() any {
 	if p.Kind != rules.ErrWeight.Kind {
 		return p
@@ -317,8 +345,10 @@ func (p problem) withDeprecated(h http.Header) *problem {
 // The lease channel
 
 type deprecatedWelcome struct {
-	Replica string           `json:"replica,omitempty"` // Deprecated. It is an id that differs for each start of a server.
-	Limits  map[string]int64 `json:"limits,omitempty"`  // Deprecated. The manual has the limits of a connection.
+	// Deprecated. It is an id that differs for each start of a server.
+	Replica string `json:"replica,omitempty"`
+	// Deprecated. The manual has the limits of a connection.
+	Limits map[string]int64 `json:"limits,omitempty"`
 }
 
 var deprecatedLimits = map[string]int64{
@@ -330,8 +360,10 @@ func (s *Server) deprecatedWelcome() deprecatedWelcome {
 }
 
 type deprecatedRenewed struct {
-	Leases []deprecatedRenewal `json:"leases,omitempty"` // Deprecated. Use `id` and `validity_ms`.
-	Reason string              `json:"reason,omitempty"` // Deprecated. In the message `expiring`, it is always `hold_max`.
+	// Deprecated. Use `id` and `validity_ms`.
+	Leases []deprecatedRenewal `json:"leases,omitempty"`
+	// Deprecated. In the message `expiring`, it is always `hold_max`.
+	Reason string `json:"reason,omitempty"`
 }
 
 type deprecatedRenewal struct {
@@ -353,7 +385,8 @@ type deprecatedLost struct {
 }
 
 type deprecatedCancelled struct {
-	Was string `json:"was,omitempty" enums:"waiting,granted,unknown"` // Deprecated. Whatever the request's state was, it holds nothing now.
+	// Deprecated. Whatever the request's state was, it holds nothing now.
+	Was string `json:"was,omitempty" enums:"waiting,granted,unknown"`
 }
 
 // deprecatedCancelledOf describes a request, which may be nil. channel.mu is held.
@@ -384,11 +417,14 @@ func (c *channel) semaphoreOfOld(lease string) string {
 }
 
 type deprecatedState struct {
-	Seq   int64 `json:"seq,omitempty"`                      // Deprecated. It counts the messages of a watch.
-	Items []any `json:"items,omitzero" validate:"optional"` // Deprecated. Use the list for each kind of item. A client that offers `permitd.revoke` does not get this field.
+	// Deprecated. It counts the messages of a watch.
+	Seq int64 `json:"seq,omitempty"`
+	// Deprecated. Use the list for each kind of item. A client that offers `permitd.revoke` does not get this field.
+	Items []any `json:"items,omitzero" validate:"optional"`
 }
 
-// withDeprecated repeats the items in the old layout. That doubles the message, so clients that are known to be newer are spared.
+// withDeprecated repeats the items in the old layout. That doubles the message, so clients that are known to be newer
+// are spared.
 func (m stateMessage) withDeprecated(w *watch) stateMessage {
 	if w.channel.revocable {
 		return m
@@ -517,8 +553,10 @@ type deprecatedNode struct {
 	Index   int    `json:"index" validate:"optional"` // Deprecated. Use `name`.
 	Warning string `json:"warning,omitempty"`         // Deprecated. Use `reason`.
 
-	ClockOffsetMS int64     `json:"clock_offset_ms" validate:"optional"`      // Deprecated. It says how far the node's clock is from the median of all nodes. Leases do not depend on it.
-	GrantingAt    time.Time `json:"granting_at,omitzero" validate:"optional"` // Deprecated. Use `resting_ms`.
+	// Deprecated. It says how far the node's clock is from the median of all nodes. Leases do not depend on it.
+	ClockOffsetMS int64 `json:"clock_offset_ms" validate:"optional"`
+	// Deprecated. Use `resting_ms`.
+	GrantingAt time.Time `json:"granting_at,omitzero" validate:"optional"`
 }
 
 func (n nodes) withDeprecated() nodes {
@@ -557,7 +595,8 @@ func (s *Server) deprecatedHealth(status string) (d deprecatedHealth) {
 }
 
 type deprecatedRecover struct {
-	DryRun bool `json:"dry_run,omitempty"` // Deprecated. If true, the request is only checked, and the answer has the field `gives_up`.
+	// Deprecated. If true, the request is only checked, and the answer has the field `gives_up`.
+	DryRun bool `json:"dry_run,omitempty"`
 }
 
 // resolveIndexes replaces the indexes among the names of nodes.
@@ -619,7 +658,8 @@ func showSwagger(w http.ResponseWriter, _ *http.Request, _ *principal) error {
 // readmitNode answers as the old release did for a node that needed no help, which now is every node.
 //
 //	@Summary		Readmit a node
-//	@Description	Deprecated. It always answers `not_needed`, because the leader copies the data to an empty node by itself.
+//	@Description	Deprecated. It always answers `not_needed`, because the leader copies the data to an empty node by \
+//	@Description	itself.
 //	@ID				readmit-node
 //	@Tags			cluster
 //	@Deprecated

@@ -1,9 +1,11 @@
-// Package server is the HTTP server of permitd: REST, hold streams and the lease channel. Every replica serves all of them.
+// Package server is the HTTP server of permitd: REST, hold streams and the lease channel. Every replica serves all of
+// them.
 //
 // # The files
 //
-// Start with routes.go, which has the middleware and the table of endpoints. release_on_disconnect.go says what becomes of a permit when
-// its connection ends, and deprecated.go has what only the clients of release 0.1 need. The prefix of every other file is its role:
+// Start with routes.go, which has the middleware and the table of endpoints. release_on_disconnect.go says what becomes
+// of a permit when its connection ends, and deprecated.go has what only the clients of release 0.1 need. The prefix of
+// every other file is its role:
 //
 //	server   configuration, start, background work and shutdown
 //	rest     the handlers of one resource or operation
@@ -17,12 +19,15 @@
 // # A REST acquire
 //
 //  1. POST /v1/semaphores/db/acquire enters ServeHTTP, and gets a request id (routes.go, http_middleware.go).
-//  2. Its origin, its token and its user's load are checked (access_origin.go, access_token_check.go, access_overload.go).
-//  3. The handler (rest_acquire.go) decodes the parameters (http_request.go), and makes an engine.Acquire of them (api_acquire.go).
+//  2. Its origin, its token and its user's load are checked (access_origin.go, access_token_check.go,
+//     access_overload.go).
+//  3. The handler (rest_acquire.go) decodes the parameters (http_request.go), and makes an engine.Acquire of them
+//     (api_acquire.go).
 //  4. The engine asks the leader. If another replica leads, it uses the connection of cluster_link.go.
 //  5. The handler waits for the engine's answer. If the client leaves meanwhile, the handler cancels the request.
 //  6. A grant is answered with the lease (api_leases.go), and anything else with a problem (http_errors.go).
-//  7. The lease does not depend on the connection. The client renews and releases it (rest_release_renew.go), or it expires.
+//  7. The lease does not depend on the connection. The client renews and releases it (rest_release_renew.go), or it
+//     expires.
 //
 // # A WebSocket lease
 //
@@ -30,7 +35,8 @@
 //  2. The connection's reader (channel_frames.go) passes each message to the handler of its type (channel_dispatch.go).
 //  3. The handler of "acquire" asks the engine as above, but does not wait (channel_requests.go).
 //  4. The engine's events become the messages "waiting" and "granted" (channel_messages.go), which a writer sends.
-//  5. The engine renews the lease while the connection is open. Pings show whether the client is still there (channel_keepalive.go).
+//  5. The engine renews the lease while the connection is open. Pings show whether the client is still there
+//     (channel_keepalive.go).
 //  6. The client sends "release", or the connection ends (release_on_disconnect.go).
 //
 // # The OpenAPI document
@@ -39,10 +45,16 @@
 //
 //	@title						permitd
 //	@version					1
-//	@description				Parameters go in a JSON object, a form or the query string, but secrets do not belong in the query string. Unknown fields are refused. Durations have a unit, as in `25s`. A `maxLength` counts bytes of UTF-8.
-//	@description				Answers are JSON. Ignore fields that you do not know, because later releases add fields. An error has a `kind` that never changes (RFC 9457).
-//	@description				Names are 1 to 200 bytes of UTF-8, escaped in the path. If a name is `.` or `..`, or a proxy rewrites `%2F`, put `-` in the path and the name in the query parameter `name`.
-//	@description				If the server requires tokens, taking permits needs the scope `lease`, reading needs `read`, and managing needs `operate`. Renewing and releasing need no token. Lists show only what your token may read.
+//	@description				Parameters go in a JSON object, a form or the query string, but secrets do not belong \
+//	@description				in the query string. Unknown fields are refused. Durations have a unit, as in `25s`. A \
+//	@description				`maxLength` counts bytes of UTF-8.
+//	@description				Answers are JSON. Ignore fields that you do not know, because later releases add \
+//	@description				fields. An error has a `kind` that never changes (RFC 9457).
+//	@description				Names are 1 to 200 bytes of UTF-8, escaped in the path. If a name is `.` or `..`, or a \
+//	@description				proxy rewrites `%2F`, put `-` in the path and the name in the query parameter `name`.
+//	@description				If the server requires tokens, taking permits needs the scope `lease`, reading needs \
+//	@description				`read`, and managing needs `operate`. Renewing and releasing need no token. Lists show \
+//	@description				only what your token may read.
 //	@license.name				Apache 2.0
 //	@license.url				https://www.apache.org/licenses/LICENSE-2.0
 //	@BasePath					/

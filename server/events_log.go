@@ -20,28 +20,49 @@ const eventsMax = 1000
 
 // event is something that operators did, or may want to know. Acquiring and releasing are no events.
 type event struct {
-	ID        string    `json:"id"`                                                                                                                                                                                                                                                                                                                                            // The event's id. Pass it as `after` to get the events that follow.
-	At        time.Time `json:"at"`                                                                                                                                                                                                                                                                                                                                            // When it happened.
-	Type      string    `json:"type" enums:"semaphore_declared,semaphore_changed,semaphore_deleted,template_put,template_deleted,budgets_refilled,lease_revoked,waiter_revoked,lease_broken,leases_expired,policy_put,policy_deleted,nodes_recovered,grants_resumed,node_changed,leader_elected,tokens_changed,secret_rotated,budgets_emptied,upgrade_finished,data_outdated"` // What happened. Later releases may add types.
-	By        string    `json:"by,omitempty"`                                                                                                                                                                                                                                                                                                                                  // The user who did it.
-	Issuer    string    `json:"issuer,omitempty"`                                                                                                                                                                                                                                                                                                                              // Who made that user's signed token.
-	Address   string    `json:"address,omitempty"`                                                                                                                                                                                                                                                                                                                             // The address from which that user's request came.
-	Semaphore string    `json:"semaphore,omitempty"`                                                                                                                                                                                                                                                                                                                           // The semaphore that the event is about.
-	Template  string    `json:"template,omitempty"`                                                                                                                                                                                                                                                                                                                            // The pattern of the template that the event is about.
-	Rev       int64     `json:"rev,omitempty"`                                                                                                                                                                                                                                                                                                                                 // The revision of the semaphore, the template or the policy.
-	Lease     string    `json:"lease,omitempty"`                                                                                                                                                                                                                                                                                                                               // The id of the lease that the event is about.
-	Holder    string    `json:"holder,omitempty"`                                                                                                                                                                                                                                                                                                                              // The name of that lease's holder.
-	Count     int       `json:"count,omitempty"`                                                                                                                                                                                                                                                                                                                               // How many leases expired within one second, or were broken by deleting their semaphore.
-	Node      string    `json:"node,omitempty"`                                                                                                                                                                                                                                                                                                                                // The node that the event is about.
-	State     string    `json:"state,omitempty"`                                                                                                                                                                                                                                                                                                                               // That node's new state.
-	Policy    string    `json:"policy,omitempty"`                                                                                                                                                                                                                                                                                                                              // The policy that the event is about.
-	SHA256    string    `json:"sha256,omitempty"`                                                                                                                                                                                                                                                                                                                              // The SHA-256 of that policy's module.
-	Reason    string    `json:"reason,omitempty"`                                                                                                                                                                                                                                                                                                                              // The reason that the operator gave. For a change, it has the old and the new values.
+	// The event's id. Pass it as `after` to get the events that follow.
+	ID string `json:"id"`
+	// When it happened.
+	At time.Time `json:"at"`
+	// What happened. Later releases may add types.
+	Type string `json:"type" enums:"semaphore_declared,semaphore_changed,semaphore_deleted,template_put,template_deleted,budgets_refilled,lease_revoked,waiter_revoked,lease_broken,leases_expired,policy_put,policy_deleted,nodes_recovered,grants_resumed,node_changed,leader_elected,tokens_changed,secret_rotated,budgets_emptied,upgrade_finished,data_outdated"`
+	// The user who did it.
+	By string `json:"by,omitempty"`
+	// Who made that user's signed token.
+	Issuer string `json:"issuer,omitempty"`
+	// The address from which that user's request came.
+	Address string `json:"address,omitempty"`
+	// The semaphore that the event is about.
+	Semaphore string `json:"semaphore,omitempty"`
+	// The pattern of the template that the event is about.
+	Template string `json:"template,omitempty"`
+	// The revision of the semaphore, the template or the policy.
+	Rev int64 `json:"rev,omitempty"`
+	// The id of the lease that the event is about.
+	Lease string `json:"lease,omitempty"`
+	// The name of that lease's holder.
+	Holder string `json:"holder,omitempty"`
+	// How many leases expired within one second, or were broken by deleting their semaphore.
+	Count int `json:"count,omitempty"`
+	// The node that the event is about.
+	Node string `json:"node,omitempty"`
+	// That node's new state.
+	State string `json:"state,omitempty"`
+	// The policy that the event is about.
+	Policy string `json:"policy,omitempty"`
+	// The SHA-256 of that policy's module.
+	SHA256 string `json:"sha256,omitempty"`
+	// The reason that the operator gave. For a change, it has the old and the new values.
+	Reason string `json:"reason,omitempty"`
 
-	Definition string `json:"definition,omitempty"` // The settings that were declared or deleted, without those that have their default.
+	// The settings that were declared or deleted, without those that have their default.
+	Definition string `json:"definition,omitempty"`
 
-	Action         string `json:"action,omitempty" enums:"uploaded,uploaded_inactive,switched"` // What a `policy_put` did with the version in `sha256`. It `uploaded` and activated it, only stored it (`uploaded_inactive`), or `switched` to it from another stored version, as a rollback does.
-	PreviousSHA256 string `json:"previous_sha256,omitempty"`                                    // The version that was active before a `policy_put`. It is left out for a new policy and for an inactive upload.
+	// What a `policy_put` did with the version in `sha256`. It `uploaded` and activated it, only stored it
+	// (`uploaded_inactive`), or `switched` to it from another stored version, as a rollback does.
+	Action string `json:"action,omitempty" enums:"uploaded,uploaded_inactive,switched"`
+	// The version that was active before a `policy_put`. It is left out for a new policy and for an inactive upload.
+	PreviousSHA256 string `json:"previous_sha256,omitempty"`
 
 	Generation int64 `json:"generation,omitempty"` // Deprecated. Use `rev`.
 
@@ -159,7 +180,8 @@ func actsOn(l *rules.Lease, act, reason string) (acts []event) {
 	return acts
 }
 
-// issuerAttr names the issuer of a signed token in a line of the log. For other tokens it is empty, which slog leaves out.
+// issuerAttr names the issuer of a signed token in a line of the log. For other tokens it is empty, which slog leaves
+// out.
 func issuerAttr(who *principal) slog.Attr {
 	if who.Issuer == "" {
 		return slog.Attr{}

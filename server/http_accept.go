@@ -10,8 +10,8 @@ import (
 
 const notNamed = math.MaxInt
 
-// weightOf returns the weight that Accept gives a media type, which is that of the most specific range that covers it. position is
-// where the header names the type itself, or notNamed.
+// weightOf returns the weight that Accept gives a media type, which is that of the most specific range that covers it.
+// position is where the header names the type itself, or notNamed.
 func weightOf(r *http.Request, mediaType string) (weight float64, position int) {
 	hasFamily := false
 	for item := range strings.SplitSeq(strings.ToLower(strings.Join(r.Header["Accept"], ",")), ",") {
@@ -43,8 +43,8 @@ func qOf(parameters string) float64 {
 	return 1
 }
 
-// prefers reports whether a client names a media type and prefers it to JSON. Of equal weights, the type that it names first wins.
-// Nothing is refused with 406: a client that accepts neither gets JSON.
+// prefers reports whether a client names a media type and prefers it to JSON. Of equal weights, the type that it names
+// first wins. Nothing is refused with 406: a client that accepts neither gets JSON.
 func prefers(r *http.Request, mediaType string) bool {
 	weight, position := weightOf(r, mediaType)
 	if weight <= 0 || position == notNamed {

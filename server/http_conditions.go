@@ -12,17 +12,19 @@ import (
 
 // This file reads the headers of RFC 9110 by which a client says what it expects: If-Match, If-None-Match and Accept.
 
-// etag names a revision of a definition. The status that comes with it changes all the time, so a GET is never answered with 304.
+// etag names a revision of a definition. The status that comes with it changes all the time, so a GET is never answered
+// with 304.
 func etag(rev int64) string { return `"` + strconv.FormatInt(rev, 10) + `"` }
 
 // firstTag matches the start of a list of entity tags. Scripts leave out the quotes around a revision.
 var firstTag = regexp.MustCompile(`^(?:\*|(?:W/)?(?:("[^"]*")|([1-9]\d*)))[ \t]*(?:,[, \t]*|$)`)
 
-// codingSuffix matches a revision to which compressing proxies have added their content codings, as Apache does in "3-gzip".
+// codingSuffix matches a revision to which compressing proxies have added their content codings, as Apache does in
+// "3-gzip".
 var codingSuffix = regexp.MustCompile(`\b(\d+)(?:[-;]+(?:gzip|br|zstd|deflate))+\b`)
 
-// looseRevision reads a line of If-Match as release 0.3 did, with any quotes around a revision, and returns it as an entity tag.
-// Other lines stay as they are.
+// looseRevision reads a line of If-Match as release 0.3 did, with any quotes around a revision, and returns it as an
+// entity tag. Other lines stay as they are.
 func looseRevision(line string) string {
 	bare := strings.TrimPrefix(line, "W/")
 	if rev, err := strconv.ParseInt(strings.Trim(bare, `"`), 10, 64); err == nil && rev > 0 {
@@ -33,7 +35,8 @@ func looseRevision(line string) string {
 	return line
 }
 
-// tagsOf returns the quoted entity tags of a header, or "*". Weak ones count as strong, because proxies that compress weaken an ETag.
+// tagsOf returns the quoted entity tags of a header, or "*". Weak ones count as strong, because proxies that compress
+// weaken an ETag.
 func tagsOf(r *http.Request, header string) (tags []string, err error) {
 	lines := slices.Clone(r.Header.Values(header))
 	for i, line := range lines {
@@ -59,9 +62,9 @@ func tagsOf(r *http.Request, header string) (tags []string, err error) {
 	return tags, nil
 }
 
-// conditionOf turns If-Match and If-None-Match into the condition of a change. The engine checks the two usual forms itself, and
-// recognizes their repetitions. Others are checked here against the current revision, to which the change is then tied.
-// The error reveals that revision: check the caller's rights first.
+// conditionOf turns If-Match and If-None-Match into the condition of a change. The engine checks the two usual forms
+// itself, and recognizes their repetitions. Others are checked here against the current revision, to which the change
+// is then tied. The error reveals that revision: check the caller's rights first.
 func (s *Server) conditionOf(r *http.Request, name string, current func(name string) (int64, error)) (engine.Condition, error) {
 	match, err := tagsOf(r, "If-Match")
 	if err != nil {

@@ -18,23 +18,36 @@ import (
 	"github.com/permitd/permitd/server/internal/params"
 )
 
-// problem is an error as a client sees it (RFC 9457): a kind for programs, which never changes, and a detail for people, which
-// says what to do. The cause only goes to the log.
+// problem is an error as a client sees it (RFC 9457): a kind for programs, which never changes, and a detail for
+// people, which says what to do. The cause only goes to the log.
 type problem struct {
-	Title  string `json:"title"`            // The name of the HTTP status.
-	Status int    `json:"status"`           // The HTTP status.
-	Kind   string `json:"kind"`             // The kind of error. Programs should test this field, because a kind never changes.
-	Detail string `json:"detail,omitempty"` // What went wrong and what to do, for people.
-	Field  string `json:"field,omitempty"`  // The parameter that is wrong.
+	// The name of the HTTP status.
+	Title string `json:"title"`
+	// The HTTP status.
+	Status int `json:"status"`
+	// The kind of error. Programs should test this field, because a kind never changes.
+	Kind string `json:"kind"`
+	// What went wrong and what to do, for people.
+	Detail string `json:"detail,omitempty"`
+	// The parameter that is wrong.
+	Field string `json:"field,omitempty"`
 
-	Semaphore string `json:"semaphore,omitempty"`  // The semaphore that the error is about.
-	Yours     int    `json:"yours,omitempty"`      // With `limit_mismatch`, the limit that you sent.
-	Existing  int    `json:"existing,omitempty"`   // With `limit_mismatch`, the limit that the semaphore has.
-	Reason    string `json:"reason,omitempty"`     // With `lease_broken`, `lease_revoked` and `denied_by_policy`, the text of the operator or the policy.
-	Place     string `json:"place,omitempty"`      // Send this value as `place` with your next request, within ten minutes, to get your position in the queue back.
-	RequestID string `json:"request_id,omitempty"` // With `internal`, the id under which the server's log has the cause.
-	Value     string `json:"value,omitempty"`      // The same as `detail`, for clients of FleetLock.
-	Burst     int64  `json:"burst,omitempty"`      // With `cost_exceeds_burst`, the largest cost that the budget allows.
+	// The semaphore that the error is about.
+	Semaphore string `json:"semaphore,omitempty"`
+	// With `limit_mismatch`, the limit that you sent.
+	Yours int `json:"yours,omitempty"`
+	// With `limit_mismatch`, the limit that the semaphore has.
+	Existing int `json:"existing,omitempty"`
+	// With `lease_broken`, `lease_revoked` and `denied_by_policy`, the text of the operator or the policy.
+	Reason string `json:"reason,omitempty"`
+	// Send this value as `place` with your next request, within ten minutes, to get your position in the queue back.
+	Place string `json:"place,omitempty"`
+	// With `internal`, the id under which the server's log has the cause.
+	RequestID string `json:"request_id,omitempty"`
+	// The same as `detail`, for clients of FleetLock.
+	Value string `json:"value,omitempty"`
+	// With `cost_exceeds_burst`, the largest cost that the budget allows.
+	Burst int64 `json:"burst,omitempty"`
 
 	// These three belong to no_permit. The obstacle's budget is also set for cost_exceeds_burst.
 	report
@@ -144,8 +157,8 @@ var statuses = map[string]int{
 	"bad_ticket":          http.StatusUnprocessableEntity,
 }
 
-// waysOut says what to do about each kind whose texts do not say it themselves. It is appended, because released clients match the
-// beginning of some texts.
+// waysOut says what to do about each kind whose texts do not say it themselves. It is appended, because released
+// clients match the beginning of some texts.
 var waysOut = map[string]string{
 	kindUnauthenticated:      "an operator can issue a token with `permitd token new`",
 	"denied_by_policy":       "an operator can change the policy with `permitd policy bind`",
@@ -182,7 +195,8 @@ var waysOutOfWaiting = map[string]string{
 	rules.CauseRevoking:   "wait that long",
 }
 
-// waysOutOfInvalid is waysOut for a value that the engine refuses, by its field. Other such texts name the values that are allowed.
+// waysOutOfInvalid is waysOut for a value that the engine refuses, by its field. Other such texts name the values that
+// are allowed.
 var waysOutOfInvalid = map[string]string{
 	"ttl":    "`permitd edit --ttl-max` changes the longest ttl of a semaphore, and `permitd template edit` that of a template",
 	"budget": "`permitd get` lists a semaphore's budgets",
@@ -342,8 +356,8 @@ func noPermit(r *engine.Refusal) *problem {
 	return p
 }
 
-// retryAfter returns the seconds after which to try again, at random so that not all clients come back at once; 0 if waiting does not
-// help.
+// retryAfter returns the seconds after which to try again, at random so that not all clients come back at once; 0 if
+// waiting does not help.
 func (p *problem) retryAfter() int {
 	const least, most = time.Second, 30 * time.Second
 	const guessed = 5 * time.Second // the longest that the engine advises to wait for a release

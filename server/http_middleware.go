@@ -78,7 +78,8 @@ func setSecurityHeaders(next echo.HandlerFunc) echo.HandlerFunc {
 	}
 }
 
-// measureAndLog records a request in the metrics and the log. It needs the final status, so it comes before recoverPanics and answerErrors.
+// measureAndLog records a request in the metrics and the log. It needs the final status, so it comes before
+// recoverPanics and answerErrors.
 func (s *Server) measureAndLog(next echo.HandlerFunc) echo.HandlerFunc {
 	return func(c echo.Context) error {
 		start := time.Now()
@@ -123,7 +124,8 @@ func answerErrors(next echo.HandlerFunc) echo.HandlerFunc {
 	}
 }
 
-// handleError is Echo's error handler. It answers with a problem, except that Config.Web serves the unknown paths outside /v1/.
+// handleError is Echo's error handler. It answers with a problem, except that Config.Web serves the unknown paths
+// outside /v1/.
 func (s *Server) handleError(err error, c echo.Context) {
 	w, r := answerOf(c), c.Request()
 	if errors.Is(err, echo.ErrNotFound) && s.cfg.Web != nil && !strings.HasPrefix(r.URL.Path, "/v1/") {
@@ -152,8 +154,8 @@ func decodePath(next echo.HandlerFunc) echo.HandlerFunc {
 	}
 }
 
-// pathValue decodes a part of the path, unless Echo has. Echo leaves it escaped if the path contains escapes that were not necessary, and
-// team:db and team%3Adb would be two semaphores.
+// pathValue decodes a part of the path, unless Echo has. Echo leaves it escaped if the path contains escapes that were
+// not necessary, and team:db and team%3Adb would be two semaphores.
 func pathValue(r *http.Request, part string) (string, error) {
 	if r.URL.RawPath == "" {
 		return part, nil

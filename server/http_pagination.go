@@ -40,8 +40,8 @@ func page[T any](items []T, next string) list[T] {
 	return list[T]{Items: items, Next: &next}
 }
 
-// pager fills a page up to count items and pageBytesMax. Offer it only items that the caller may see: next is then one of their keys,
-// so it tells nothing of the others.
+// pager fills a page up to count items and pageBytesMax. Offer it only items that the caller may see: next is then one
+// of their keys, so it tells nothing of the others.
 type pager struct {
 	count int
 	items []json.RawMessage
@@ -108,8 +108,8 @@ func commonPrefix(patterns []string) (prefix string) {
 	return prefix
 }
 
-// briefOf is semaphoreOf without the lists and maps of a definition that comes from a template. They are the same for all its names,
-// and may be large.
+// briefOf is semaphoreOf without the lists and maps of a definition that comes from a template. They are the same for
+// all its names, and may be large.
 func briefOf(s *engine.Semaphore) semaphore {
 	brief := *s
 	if s.Template != "" {
@@ -120,8 +120,11 @@ func briefOf(s *engine.Semaphore) semaphore {
 
 // list is a page of items. Next is the parameter after for the next page; null on the last one.
 type list[T any] struct {
-	Items []T     `json:"items"`                        // The items on this page.
-	Next  *string `json:"next" extensions:"x-nullable"` // Pass this value as `after` to get the next page. It is null on the last page.
+	// The items on this page.
+	Items []T `json:"items"`
+	// Pass this value as `after` to get the next page. It is null on the last page.
+	Next *string `json:"next" extensions:"x-nullable"`
 
-	Warnings []string `json:"warnings,omitempty"` // Sentences about the parameters that were ignored because the list does not know them.
+	// Sentences about the parameters that were ignored because the list does not know them.
+	Warnings []string `json:"warnings,omitempty"`
 }

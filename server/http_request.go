@@ -12,14 +12,18 @@ import (
 
 // Limits of what a client may send.
 const (
-	bodyMax       = 64 << 10         // bytes of a body; definitions and modules of policies may have more
-	definitionMax = 12 << 20         // bytes: room for the largest valid definition, which a series of PATCHes can build
-	bodySilentMax = 20 * time.Second // between two pieces of a body
+	// bytes of a body; definitions and modules of policies may have more
+	bodyMax = 64 << 10
+	// bytes: room for the largest valid definition, which a series of PATCHes can build
+	definitionMax = 12 << 20
+	// between two pieces of a body
+	bodySilentMax = 20 * time.Second
 )
 
-// decode reads the parameters of a request into the struct that documents them. They come in the query and in the body, which may be
-// a JSON object or a form, whatever its content type says. A parameter that is unknown, given twice or of the wrong type is a
-// bad_request that names it. Only a GET ignores unknown parameters in the query, and its answer warns of them.
+// decode reads the parameters of a request into the struct that documents them. They come in the query and in the body,
+// which may be a JSON object or a form, whatever its content type says. A parameter that is unknown, given twice or of
+// the wrong type is a bad_request that names it. Only a GET ignores unknown parameters in the query, and its answer
+// warns of them.
 func decode(w http.ResponseWriter, r *http.Request, into any) error {
 	text, err := parameters(w, r, into)
 	if err != nil {
@@ -89,8 +93,8 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 
 func incompleteBody() error { return badRequest("", "incomplete request body; send the request again") }
 
-// makeRoom has a body of more than bodyMax wait for its turn, and then grows its buffer in one step. The turn lasts until the handler
-// returns, because decoding takes more memory than reading.
+// makeRoom has a body of more than bodyMax wait for its turn, and then grows its buffer in one step. The turn lasts
+// until the handler returns, because decoding takes more memory than reading.
 func (a *answer) makeRoom(r *http.Request, body *bytes.Buffer, rest io.Reader, most int64) (err error) {
 	size := r.ContentLength
 	if size < 0 {
@@ -130,7 +134,8 @@ func (r patientReader) Read(b []byte) (int, error) {
 	return r.Reader.Read(b)
 }
 
-// nameOf returns the name of the semaphore or policy in the path, or that in ?name= if the path has "-". "" if the path has no name.
+// nameOf returns the name of the semaphore or policy in the path, or that in ?name= if the path has "-". "" if the path
+// has no name.
 func nameOf(r *http.Request) string {
 	name := r.PathValue("name")
 	if name == "-" {

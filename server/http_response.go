@@ -146,7 +146,8 @@ func encode(v any) []byte {
 	return append(parse.PrintableJSON(text), '\n')
 }
 
-// sendJSON answers with a JSON object. If parameters of a GET were ignored, the object gets the member warnings, so v must not have it.
+// sendJSON answers with a JSON object. If parameters of a GET were ignored, the object gets the member warnings, so v
+// must not have it.
 func sendJSON(w http.ResponseWriter, status int, v any) error {
 	body := encode(v)
 	if a, ok := w.(*answer); ok && a.warnings != nil {

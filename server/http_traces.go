@@ -13,8 +13,8 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
-// traced has a span around each request, which otelhttp names after its Pattern. Not around health checks, nor around connections
-// that last: requests for permits over a lease channel have a span of their own.
+// traced has a span around each request, which otelhttp names after its Pattern. Not around health checks, nor around
+// connections that last: requests for permits over a lease channel have a span of their own.
 func (s *Server) traced(h http.Handler) http.Handler {
 	if s.cfg.Traces == nil {
 		return h
@@ -30,7 +30,8 @@ func (s *Server) traced(h http.Handler) http.Handler {
 		}))
 }
 
-// withSpan wraps onEvent to record a span, in which are the policy, the wait in line and the commit. A request that is cancelled has none.
+// withSpan wraps onEvent to record a span, in which are the policy, the wait in line and the commit. A request that is
+// cancelled has none.
 func (s *Server) withSpan(ctx context.Context, wants []engine.Want, onEvent func(engine.Event)) func(engine.Event) {
 	if s.cfg.Traces == nil {
 		return onEvent

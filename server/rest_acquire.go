@@ -8,12 +8,14 @@ import (
 	"github.com/permitd/permitd/server/internal/admission"
 )
 
-// acquire answers 200 if and only if the lease is held. A client that leaves while it waits also leaves the line, and a grant that
-// cannot be written is given back.
+// acquire answers 200 if and only if the lease is held. A client that leaves while it waits also leaves the line, and a
+// grant that cannot be written is given back.
 //
 //	@Summary		Acquire permits
-//	@Description	Waits in the queue and answers with a lease. If no permit is free in time, the answer is 423 `no_permit`. Renew the lease while you work, and then release it.
-//	@Description	`/v1/acquire` takes permits of several semaphores in one lease. They are granted together or not at all.
+//	@Description	Waits in the queue and answers with a lease. If no permit is free in time, the answer is 423 \
+//	@Description	`no_permit`. Renew the lease while you work, and then release it.
+//	@Description	`/v1/acquire` takes permits of several semaphores in one lease. They are granted together or not \
+//	@Description	at all.
 //	@Tags			leases
 //	@Param			name			path	string			true	"The semaphore's name."
 //	@Param			request			body	acquireRequest	false	"Which permits you want, and for how long."

@@ -11,7 +11,8 @@ import (
 // backup sends all that is stored, as of one commit.
 //
 //	@Summary		Download a backup
-//	@Description	Returns a consistent copy of the store for `permitd restore`. Keep it safe, because it contains the signing secret. It needs the scope `operate`.
+//	@Description	Returns a consistent copy of the store for `permitd restore`. Keep it safe, because it contains \
+//	@Description	the signing secret. It needs the scope `operate`.
 //	@ID				backup
 //	@Tags			cluster
 //	@Produce		octet-stream

@@ -12,17 +12,23 @@ import (
 const (
 	// balancesAtOnce is how many balances the leader reads in one step. It grants between the steps.
 	balancesAtOnce = 250
-	// balancesPause lies between the steps. It leaves most of the leader's time to other callers, also while all balances are ranked.
+	// balancesPause lies between the steps. It leaves most of the leader's time to other callers, also while all
+	// balances are ranked.
 	balancesPause = 2 * time.Millisecond
 )
 
 // shareBalance is what a tenant has left of its own budgets, or a semaphore of a template of its budgets.
 type shareBalance struct {
-	Semaphore string                `json:"semaphore,omitempty"` // In the list of a template, the semaphore's name. `share` is then empty.
-	Share     string                `json:"share"`               // The tenant's name. It is empty for the requests that name no tenant.
-	Hashed    bool                  `json:"hashed,omitempty"`    // True if the name is over 200 bytes or has control characters. `share` is then its SHA-256.
-	Left      float64               `json:"left"`                // The smallest fraction that is left of any of the budgets. It is 1 if all are full, and negative in debt.
-	Budgets   map[string]ownBalance `json:"budgets"`             // What is left of each budget, by its name.
+	// In the list of a template, the semaphore's name. `share` is then empty.
+	Semaphore string `json:"semaphore,omitempty"`
+	// The tenant's name. It is empty for the requests that name no tenant.
+	Share string `json:"share"`
+	// True if the name is over 200 bytes or has control characters. `share` is then its SHA-256.
+	Hashed bool `json:"hashed,omitempty"`
+	// The smallest fraction that is left of any of the budgets. It is 1 if all are full, and negative in debt.
+	Left float64 `json:"left"`
+	// What is left of each budget, by its name.
+	Budgets map[string]ownBalance `json:"budgets"`
 }
 
 // ownBalance is what remains of one budget of a tenant.
@@ -33,9 +39,12 @@ type ownBalance struct {
 
 // balanceList is a page of balances.
 type balanceList struct {
-	Items []shareBalance `json:"items"`                        // The items on this page.
-	Next  *string        `json:"next" extensions:"x-nullable"` // Pass this value as `after` to get the next page. It is null on the last page, and with `sort=left`.
-	Total int            `json:"total,omitempty"`              // With `sort=left`, how many balances were compared.
+	// The items on this page.
+	Items []shareBalance `json:"items"`
+	// Pass this value as `after` to get the next page. It is null on the last page, and with `sort=left`.
+	Next *string `json:"next" extensions:"x-nullable"`
+	// With `sort=left`, how many balances were compared.
+	Total int `json:"total,omitempty"`
 }
 
 // balanceQuery asks for a page of balances.
@@ -47,7 +56,8 @@ type balanceQuery struct {
 // listBalances lists what the tenants of a semaphore have left.
 //
 //	@Summary		List the balances of tenants
-//	@Description	Lists what each tenant has left of its own budgets, by name. A tenant is listed from its first request until its budgets are full again.
+//	@Description	Lists what each tenant has left of its own budgets, by name. A tenant is listed from its first \
+//	@Description	request until its budgets are full again.
 //	@ID				list-balances
 //	@Tags			semaphores
 //	@Param			name	path	string	true	"The semaphore's name."
@@ -82,7 +92,8 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *princ
 // listTemplateBalances lists what the semaphores of a template have left.
 //
 //	@Summary		List the balances of a template's semaphores
-//	@Description	Lists the template's semaphores whose budgets are not full, by name. It leaves out those that your token is not for.
+//	@Description	Lists the template's semaphores whose budgets are not full, by name. It leaves out those that your \
+//	@Description	token is not for.
 //	@ID				list-template-balances
 //	@Tags			semaphores
 //	@Param			pattern	path	string	true	"The template's pattern, in which `*` matches any text."
@@ -115,8 +126,8 @@ func (s *Server) listTemplateBalances(w http.ResponseWriter, r *http.Request, wh
 	})
 }
 
-// sendBalances answers with the page that q asks for. read returns the next balancesAtOnce entries, or fewer at the end. Entries without
-// budgets are skipped.
+// sendBalances answers with the page that q asks for. read returns the next balancesAtOnce entries, or fewer at the
+// end. Entries without budgets are skipped.
 func sendBalances(w http.ResponseWriter, q balanceQuery, read func(after string) ([]rules.ShareBalance, error)) error {
 	count, err := q.count()
 	byLeft := q.Sort == "left"

@@ -10,29 +10,46 @@ import (
 
 // historyColumns are the last 15 minutes of a semaphore, a column for each number.
 type historyColumns struct {
-	Semaphore    string      `json:"semaphore"`      // The semaphore's name.
-	At           []time.Time `json:"at"`             // The times of the samples, about 5 s apart. The other lists have one number for each of these times.
-	SpanMS       []int64     `json:"span_ms"`        // The milliseconds that each sample covers. Divide a count by this to get a rate. It is 0 until the first sample is taken.
-	Limit        []int32     `json:"limit"`          // The limit at each time.
-	InUse        []int32     `json:"in_use"`         // The permits that were held at each time.
-	Waiting      []int32     `json:"waiting"`        // The requests that waited at each time.
-	OldestWaitMS []int64     `json:"oldest_wait_ms"` // How long the oldest waiting request had waited at each time, in milliseconds.
-	Grants       []int32     `json:"grants"`         // The grants in the span before each time.
-	Refusals     []int32     `json:"refusals"`       // The requests whose wait ended without a permit in the span before each time.
-	WaitP50MS    []float64   `json:"wait_p50_ms"`    // The median wait of the grants in that span, in milliseconds.
-	WaitP99MS    []float64   `json:"wait_p99_ms"`    // The 99th percentile of those waits, in milliseconds.
+	// The semaphore's name.
+	Semaphore string `json:"semaphore"`
+	// The times of the samples, about 5 s apart. The other lists have one number for each of these times.
+	At []time.Time `json:"at"`
+	// The milliseconds that each sample covers. Divide a count by this to get a rate. It is 0 until the first sample is
+	// taken.
+	SpanMS []int64 `json:"span_ms"`
+	// The limit at each time.
+	Limit []int32 `json:"limit"`
+	// The permits that were held at each time.
+	InUse []int32 `json:"in_use"`
+	// The requests that waited at each time.
+	Waiting []int32 `json:"waiting"`
+	// How long the oldest waiting request had waited at each time, in milliseconds.
+	OldestWaitMS []int64 `json:"oldest_wait_ms"`
+	// The grants in the span before each time.
+	Grants []int32 `json:"grants"`
+	// The requests whose wait ended without a permit in the span before each time.
+	Refusals []int32 `json:"refusals"`
+	// The median wait of the grants in that span, in milliseconds.
+	WaitP50MS []float64 `json:"wait_p50_ms"`
+	// The 99th percentile of those waits, in milliseconds.
+	WaitP99MS []float64 `json:"wait_p99_ms"`
 
 	// Denials are the requests in the span before each time that a policy denied or failed on,
 	// or whose weight or cost could never be granted. They are not among the `refusals`.
 	Denials []int32 `json:"denials" validate:"optional"`
 
-	Cost        map[string][]float64          `json:"cost,omitempty"`          // What was spent of each budget in the span before each time. A lease counts when it ends.
-	ShareCost   map[string]map[string]float64 `json:"share_cost,omitempty"`    // What each of the 100 largest tenants has spent of each budget, during `share_cost_ms`.
-	ShareCostMS int64                         `json:"share_cost_ms,omitempty"` // The milliseconds that `share_cost` covers, which are the last 5 to 10 minutes.
-	UsualHoldMS int64                         `json:"usual_hold_ms,omitempty"` // The mean time for which recent leases were held, in milliseconds. It is left out until three leases have ended.
+	// What was spent of each budget in the span before each time. A lease counts when it ends.
+	Cost map[string][]float64 `json:"cost,omitempty"`
+	// What each of the 100 largest tenants has spent of each budget, during `share_cost_ms`.
+	ShareCost map[string]map[string]float64 `json:"share_cost,omitempty"`
+	// The milliseconds that `share_cost` covers, which are the last 5 to 10 minutes.
+	ShareCostMS int64 `json:"share_cost_ms,omitempty"`
+	// The mean time for which recent leases were held, in milliseconds. It is left out until three leases have ended.
+	UsualHoldMS int64 `json:"usual_hold_ms,omitempty"`
 }
 
-// recentUse is how a semaphore was used in the last 15 minutes, a number for every 30 s: for a chart as small as a word.
+// recentUse is how a semaphore was used in the last 15 minutes, a number for every 30 s: for a chart as small as a
+// word.
 type recentUse struct {
 	Semaphore string  `json:"semaphore"` // The semaphore's name.
 	Limit     []int32 `json:"limit"`     // The limit in each step of 30 s.
@@ -62,7 +79,8 @@ func useOf(semaphore string, samples []monitor.Sample) recentUse {
 // showHistory tells the last minutes of a semaphore, or in short those of all.
 //
 //	@Summary		Get the data for a chart of the last 15 minutes
-//	@Description	With `semaphore`, it returns that semaphore's numbers for every 5 s, and what each tenant spent. Without it, it lists fewer numbers for all semaphores, for every 30 s.
+//	@Description	With `semaphore`, it returns that semaphore's numbers for every 5 s, and what each tenant spent. \
+//	@Description	Without it, it lists fewer numbers for all semaphores, for every 30 s.
 //	@ID				history
 //	@Tags			cluster
 //	@Param			semaphore	query	string	false	"The semaphore's name."

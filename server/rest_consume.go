@@ -13,21 +13,26 @@ import (
 // consumeRequest asks for a grant that is released at once. All fields may be left out.
 type consumeRequest struct {
 	acquireRequest
-	Wait duration `json:"wait,omitempty" swaggertype:"string" default:"0s" example:"5s"` // How long to wait in the queue, up to `10m` over REST and `24h` on the lease channel.
+	// How long to wait in the queue, up to `10m` over REST and `24h` on the lease channel.
+	Wait duration `json:"wait,omitempty" swaggertype:"string" default:"0s" example:"5s"`
 }
 
 // consumed is the result of a consume.
 type consumed struct {
-	Cost      map[string]int64 `json:"cost,omitempty"`       // What was charged to each budget.
-	Repeated  bool             `json:"repeated,omitempty"`   // True if an earlier request with this key was charged, so that this one was not.
-	OverLimit bool             `json:"over_limit,omitempty"` // True if a semaphore that only observes would have held the request back.
+	// What was charged to each budget.
+	Cost map[string]int64 `json:"cost,omitempty"`
+	// True if an earlier request with this key was charged, so that this one was not.
+	Repeated bool `json:"repeated,omitempty"`
+	// True if a semaphore that only observes would have held the request back.
+	OverLimit bool `json:"over_limit,omitempty"`
 	report
 }
 
 type (
 	consumeMessage struct {
 		head
-		Semaphore string `json:"semaphore,omitempty"` // The semaphore's name. Leave it out if `permits` names several semaphores.
+		// The semaphore's name. Leave it out if `permits` names several semaphores.
+		Semaphore string `json:"semaphore,omitempty"`
 		consumeRequest
 		attempt
 	}
@@ -63,8 +68,10 @@ func rateLimited(p *problem) *problem {
 // consume is an acquire and its release in one step.
 //
 //	@Summary		Count a call against a rate limit
-//	@Description	Charges the semaphore's budgets, but gives no lease, so there is nothing to release. It takes the fields of `acquire`, but does not wait by default, and a refusal has the status 429.
-//	@Description	A retry with the same key within a minute is not charged again. `/v1/consume` charges several semaphores together.
+//	@Description	Charges the semaphore's budgets, but gives no lease, so there is nothing to release. It takes the \
+//	@Description	fields of `acquire`, but does not wait by default, and a refusal has the status 429.
+//	@Description	A retry with the same key within a minute is not charged again. `/v1/consume` charges several \
+//	@Description	semaphores together.
 //	@Tags			leases
 //	@Param			name			path	string			true	"The semaphore's name."
 //	@Param			request			body	consumeRequest	false	"What the call costs, and how long it may wait."

@@ -8,10 +8,12 @@ import (
 	"time"
 )
 
-// listEvents answers with the recorded events, the oldest first, and with Accept: text/event-stream also with those to come.
+// listEvents answers with the recorded events, the oldest first, and with Accept: text/event-stream also with those to
+// come.
 //
 //	@Summary		List who did what
-//	@Description	Lists the last 1,000 events, such as changed definitions and revoked leases. Grants and releases are no events. With `Accept: text/event-stream`, it streams the events as they happen.
+//	@Description	Lists the last 1,000 events, such as changed definitions and revoked leases. Grants and releases \
+//	@Description	are no events. With `Accept: text/event-stream`, it streams the events as they happen.
 //	@ID				events
 //	@Tags			cluster
 //	@Param			semaphore		query	string	false	"Lists only the events of this semaphore."

@@ -12,8 +12,8 @@ import (
 )
 
 // FleetLock is the protocol by which machines with Zincati (Fedora CoreOS) ask before they reboot:
-// https://coreos.github.io/zincati/development/fleetlock/protocol/. A group of machines is a semaphore, with one permit unless an
-// operator declares more.
+// https://coreos.github.io/zincati/development/fleetlock/protocol/. A group of machines is a semaphore, with one permit
+// unless an operator declares more.
 const (
 	fleetlockPath = "/fleetlock/v1/"
 	fleetlockFull = "failed_lock_semaphore_full"
@@ -68,7 +68,8 @@ func (s *Server) rebootLeases(id, semaphore string) (held []engine.LeaseInfo, er
 // preReboot lets a machine reboot. It keeps its permit until steadyState, however long that takes.
 //
 //	@Summary		Ask whether a machine may reboot
-//	@Description	Takes a permit of the semaphore `fleetlock/GROUP`, which has the limit 1 unless you declare it. The machine keeps the permit until it calls `steady-state`. Asking again takes no second permit.
+//	@Description	Takes a permit of the semaphore `fleetlock/GROUP`, which has the limit 1 unless you declare it. \
+//	@Description	The machine keeps the permit until it calls `steady-state`. Asking again takes no second permit.
 //	@ID				fleetlock-pre-reboot
 //	@Tags			fleetlock
 //	@Param			fleet-lock-protocol	header	string				true	"It must be `true`."

@@ -7,9 +7,13 @@ import (
 )
 
 type health struct {
-	Status    string `json:"status"`               // It is `ok`, `ready` or `leader`, depending on the route.
-	Version   string `json:"version,omitempty"`    // The server's release.
-	RestingMS int64  `json:"resting_ms,omitempty"` // For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work meanwhile.
+	// It is `ok`, `ready` or `leader`, depending on the route.
+	Status string `json:"status"`
+	// The server's release.
+	Version string `json:"version,omitempty"`
+	// For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work
+	// meanwhile.
+	RestingMS int64 `json:"resting_ms,omitempty"`
 	deprecatedHealth
 }
 
@@ -36,7 +40,8 @@ func (s *Server) healthy(w http.ResponseWriter, r *http.Request, status string) 
 // readyz says whether requests should be sent here: for a load balancer.
 //
 //	@Summary		Check that the server can take requests
-//	@Description	Use it in a load balancer. It answers 503 with the reason while the server shuts down, has no leader or reaches too few nodes.
+//	@Description	Use it in a load balancer. It answers 503 with the reason while the server shuts down, has no \
+//	@Description	leader or reaches too few nodes.
 //	@ID				readyz
 //	@Tags			health
 //	@Produce		json,plain
@@ -56,7 +61,8 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *principal) er
 // isLeader is for load balancers that send requests directly to the leader.
 //
 //	@Summary		Check that the server is the leader
-//	@Description	Answers 200 only on the leader. The other servers forward requests to the leader, so a load balancer saves a hop by choosing the leader.
+//	@Description	Answers 200 only on the leader. The other servers forward requests to the leader, so a load \
+//	@Description	balancer saves a hop by choosing the leader.
 //	@ID				leader
 //	@Tags			health
 //	@Produce		json,plain

@@ -11,11 +11,13 @@ import (
 	"github.com/permitd/permitd/server/internal/admission"
 )
 
-// This file has hold streams, which give release on disconnect to a client that has only HTTP, such as a script with curl.
+// This file has hold streams, which give release on disconnect to a client that has only HTTP, such as a script with
+// curl.
 //
-// The answer to its request does not end. A script reads "waiting 2", then "granted LEASE", and then a line for each renewal. When the
-// script dies, its connection closes, and release_on_disconnect.go frees the permit. The first line fixes the status at 200. So an error
-// before that line is answered as for an acquire, and a later one becomes the stream's last line.
+// The answer to its request does not end. A script reads "waiting 2", then "granted LEASE", and then a line for each
+// renewal. When the script dies, its connection closes, and release_on_disconnect.go frees the permit. The first line
+// fixes the status at 200. So an error before that line is answered as for an acquire, and a later one becomes the
+// stream's last line.
 
 const (
 	// streamWriteTimeout is how long the client of a stream or a lease channel has to read what is written to it.
@@ -24,14 +26,18 @@ const (
 	graceMax = 10 * time.Minute
 )
 
-// hold answers with a stream of lines, and the lease lives as long as the stream. It is a POST: proxies and browsers repeat a GET, and
-// would take a second lease.
+// hold answers with a stream of lines, and the lease lives as long as the stream. It is a POST: proxies and browsers
+// repeat a GET, and would take a second lease.
 //
 //	@Summary		Hold permits while the connection is open
-//	@Description	The server renews the lease for as long as the connection is open, and releases it when you close the connection. `/v1/hold` does that for several semaphores.
-//	@Description	The answer is a stream of the lease channel's messages, one on each line. In plain text, a line is a word and a value, such as `granted LEASE`. An empty line comes at least every 15 s.
-//	@Description	Put the fields into the URL, and send no body. Caddy and Traefik sometimes cut the answer to a request with a body, which releases the lease.
-//	@Description	The header `Permitd-Call` is ignored. If you retry through several servers, send no key, and close the streams that you do not use.
+//	@Description	The server renews the lease for as long as the connection is open, and releases it when you close \
+//	@Description	the connection. `/v1/hold` does that for several semaphores.
+//	@Description	The answer is a stream of the lease channel's messages, one on each line. In plain text, a line is \
+//	@Description	a word and a value, such as `granted LEASE`. An empty line comes at least every 15 s.
+//	@Description	Put the fields into the URL, and send no body. Caddy and Traefik sometimes cut the answer to a \
+//	@Description	request with a body, which releases the lease.
+//	@Description	The header `Permitd-Call` is ignored. If you retry through several servers, send no key, and close \
+//	@Description	the streams that you do not use.
 //	@Tags			leases
 //	@Param			name				path	string		true	"The semaphore's name."
 //	@Param			request				body	holdRequest	false	"The fields of `acquire`, and `grace`."
@@ -64,7 +70,8 @@ func (s *Server) hold(w http.ResponseWriter, r *http.Request, who *principal) er
 // errClientSilent is errClientLeft for a client that may still be there, and keeps its lease until the TTL ends.
 var errClientSilent = fmt.Errorf("%w, or does not answer", errClientLeft)
 
-// holdStream is the answer to one request for a hold. The engine only queues events, and the handler's goroutine writes them.
+// holdStream is the answer to one request for a hold. The engine only queues events, and the handler's goroutine writes
+// them.
 type holdStream struct {
 	server *Server
 	w      http.ResponseWriter
@@ -152,7 +159,8 @@ func (st *holdStream) probe() {
 	interim(st.w)()
 }
 
-// disconnectError returns errClientLeft if the connection was closed or reset, and errClientSilent if the client only does not answer any more.
+// disconnectError returns errClientLeft if the connection was closed or reset, and errClientSilent if the client only
+// does not answer any more.
 func (st *holdStream) disconnectError() error {
 	if admission.ConnOf(st.r).Silent() {
 		return errClientSilent
@@ -195,7 +203,8 @@ func (st *holdStream) writeEvents() (ended bool, err error) {
 	return false, nil
 }
 
-// endDraining tells the client that this server can no longer serve it. The lease lives for its TTL, and can be renewed or attached at another replica.
+// endDraining tells the client that this server can no longer serve it. The lease lives for its TTL, and can be renewed
+// or attached at another replica.
 func (st *holdStream) endDraining() error {
 	if !st.headerSent {
 		return newProblem(kindDraining, "the server is restarting; retry")

@@ -14,12 +14,18 @@ import (
 
 // leaseHistory is a page of the recent leases of a semaphore, the latest grant first.
 type leaseHistory struct {
-	Items         []historyEntry `json:"items"`                        // The leases on this page, the latest grant first.
-	Next          *string        `json:"next" extensions:"x-nullable"` // Pass this value as `after` to get the next page. It is null on the last page.
-	Now           time.Time      `json:"now"`                          // The leader's time when it answered.
-	CompleteSince time.Time      `json:"complete_since"`               // Leases that ended before this time may be missing.
-	Gaps          []historyGap   `json:"gaps"`                         // Leases that ended during these periods may be missing too, because a leader could not store them.
-	Stored        bool           `json:"stored"`                       // False if new entries are only in the leader's memory, so that a restart loses them.
+	// The leases on this page, the latest grant first.
+	Items []historyEntry `json:"items"`
+	// Pass this value as `after` to get the next page. It is null on the last page.
+	Next *string `json:"next" extensions:"x-nullable"`
+	// The leader's time when it answered.
+	Now time.Time `json:"now"`
+	// Leases that ended before this time may be missing.
+	CompleteSince time.Time `json:"complete_since"`
+	// Leases that ended during these periods may be missing too, because a leader could not store them.
+	Gaps []historyGap `json:"gaps"`
+	// False if new entries are only in the leader's memory, so that a restart loses them.
+	Stored bool `json:"stored"`
 }
 
 // historyGap is a time for which a leader failed to store the leases that ended.
@@ -30,22 +36,38 @@ type historyGap struct {
 
 // historyEntry is what a lease held of a semaphore, and when.
 type historyEntry struct {
-	ID        string           `json:"id"`                                                          // The lease's id.
-	Fence     int64            `json:"fence"`                                                       // The lease's fencing token.
-	Slots     []int            `json:"slots"`                                                       // The numbers of the permits that the lease held, from 0.
-	SlotNames []string         `json:"slot_names,omitempty"`                                        // The names of those permits, if the semaphore has named slots.
-	Holder    string           `json:"holder"`                                                      // The holder's name, as lists and logs show it.
-	Principal string           `json:"principal"`                                                   // The user who asked, which is the name of the request's token.
-	Address   string           `json:"address"`                                                     // The network address from which the request came.
-	Share     string           `json:"share,omitempty"`                                             // The tenant, if the semaphore has `share_by`.
-	Cost      map[string]int64 `json:"cost,omitempty"`                                              // What the lease cost of each budget, after the correction by its release.
-	WaitedMS  int64            `json:"waited_ms"`                                                   // How long the request waited for the grant, in milliseconds.
-	GrantedAt time.Time        `json:"granted_at"`                                                  // When the lease was granted.
-	EndedAt   *time.Time       `json:"ended_at,omitempty"`                                          // When the lease ended. It is left out while the lease is held.
-	HeldMS    int64            `json:"held_ms"`                                                     // How long the lease was held, or has been held so far, in milliseconds.
-	Outcome   string           `json:"outcome" enums:"held,released,expired,broken,deleted,shrunk"` // How the lease ended, or `held` if it has not. With `shrunk`, the holder gave these slots back and kept others.
-	Revoked   bool             `json:"revoked,omitempty"`                                           // True if the holder was told to stop.
-	Reason    string           `json:"reason,omitempty"`                                            // The reason that was given for revoking or breaking the lease.
+	// The lease's id.
+	ID string `json:"id"`
+	// The lease's fencing token.
+	Fence int64 `json:"fence"`
+	// The numbers of the permits that the lease held, from 0.
+	Slots []int `json:"slots"`
+	// The names of those permits, if the semaphore has named slots.
+	SlotNames []string `json:"slot_names,omitempty"`
+	// The holder's name, as lists and logs show it.
+	Holder string `json:"holder"`
+	// The user who asked, which is the name of the request's token.
+	Principal string `json:"principal"`
+	// The network address from which the request came.
+	Address string `json:"address"`
+	// The tenant, if the semaphore has `share_by`.
+	Share string `json:"share,omitempty"`
+	// What the lease cost of each budget, after the correction by its release.
+	Cost map[string]int64 `json:"cost,omitempty"`
+	// How long the request waited for the grant, in milliseconds.
+	WaitedMS int64 `json:"waited_ms"`
+	// When the lease was granted.
+	GrantedAt time.Time `json:"granted_at"`
+	// When the lease ended. It is left out while the lease is held.
+	EndedAt *time.Time `json:"ended_at,omitempty"`
+	// How long the lease was held, or has been held so far, in milliseconds.
+	HeldMS int64 `json:"held_ms"`
+	// How the lease ended, or `held` if it has not. With `shrunk`, the holder gave these slots back and kept others.
+	Outcome string `json:"outcome" enums:"held,released,expired,broken,deleted,shrunk"`
+	// True if the holder was told to stop.
+	Revoked bool `json:"revoked,omitempty"`
+	// The reason that was given for revoking or breaking the lease.
+	Reason string `json:"reason,omitempty"`
 }
 
 type historyQuery struct {

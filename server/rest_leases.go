@@ -89,7 +89,8 @@ func leaseInfoOf(l *engine.LeaseInfo, who *principal, now time.Time) leaseInfo {
 // breakLease ends a lease, and tells its holder why.
 //
 //	@Summary		Break a lease
-//	@Description	Frees the permits at once. If the holder still works, the limit is exceeded, so prefer to revoke the lease.
+//	@Description	Frees the permits at once. If the holder still works, the limit is exceeded, so prefer to revoke \
+//	@Description	the lease.
 //	@ID				break-lease
 //	@Tags			leases
 //	@Param			name	path	string	true	"The semaphore's name."
@@ -127,7 +128,9 @@ func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *princip
 // listWaiters lists the requests in line.
 //
 //	@Summary		List waiting requests
-//	@Description	Lists the semaphore's queue in the order of arrival, in which a priority counts as an earlier arrival. Without `share_by`, that is the order of service. With it, the tenants take turns, so the order holds only within each tenant.
+//	@Description	Lists the semaphore's queue in the order of arrival, in which a priority counts as an earlier \
+//	@Description	arrival. Without `share_by`, that is the order of service. With it, the tenants take turns, so the \
+//	@Description	order holds only within each tenant.
 //	@ID				list-waiters
 //	@Tags			semaphores
 //	@Param			name	path	string	true	"The semaphore's name."

@@ -12,22 +12,37 @@ import (
 
 // nodes says who leads, and how the nodes are.
 type nodes struct {
-	Leader    string `json:"leader,omitempty"`     // The address at which other servers reach the leader. It is left out while there is no leader.
-	Term      int64  `json:"term"`                 // The number of the leader's term, which grows with each election.
-	Quorum    int    `json:"quorum"`               // How many nodes must work.
-	RestingMS int64  `json:"resting_ms,omitempty"` // For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work meanwhile.
-	Warning   string `json:"warning,omitempty"`    // For a day after a recovery has found outdated data or none, it says what to do. The answer to a recovery also warns if ended tokens may work again.
-	Items     []node `json:"items"`                // The nodes that store the data.
+	// The address at which other servers reach the leader. It is left out while there is no leader.
+	Leader string `json:"leader,omitempty"`
+	// The number of the leader's term, which grows with each election.
+	Term int64 `json:"term"`
+	// How many nodes must work.
+	Quorum int `json:"quorum"`
+	// For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work
+	// meanwhile.
+	RestingMS int64 `json:"resting_ms,omitempty"`
+	// For a day after a recovery has found outdated data or none, it says what to do. The answer to a recovery also
+	// warns if ended tokens may work again.
+	Warning string `json:"warning,omitempty"`
+	// The nodes that store the data.
+	Items []node `json:"items"`
 }
 
 // node is a Redis server, or the local file.
 type node struct {
-	Name      string    `json:"name"`                              // The node's name.
-	State     string    `json:"state" enums:"up,loading,out,down"` // A node that is `loading` is being brought up to date. One that is `out` has lost its data or cannot be used, and one that is `down` does not answer.
-	Reason    string    `json:"reason,omitempty"`                  // Why the node is not up, or a warning about it.
-	Since     time.Time `json:"since"`                             // When the node entered this state.
-	Behind    int       `json:"behind"`                            // How many batches of changes the node has not acknowledged yet.
-	LatencyMS float64   `json:"latency_ms"`                        // How long the node's last answer took, in milliseconds.
+	// The node's name.
+	Name string `json:"name"`
+	// A node that is `loading` is being brought up to date. One that is `out` has lost its data or cannot be used, and
+	// one that is `down` does not answer.
+	State string `json:"state" enums:"up,loading,out,down"`
+	// Why the node is not up, or a warning about it.
+	Reason string `json:"reason,omitempty"`
+	// When the node entered this state.
+	Since time.Time `json:"since"`
+	// How many batches of changes the node has not acknowledged yet.
+	Behind int `json:"behind"`
+	// How long the node's last answer took, in milliseconds.
+	LatencyMS float64 `json:"latency_ms"`
 	deprecatedNode
 }
 
@@ -45,7 +60,8 @@ func (s *Server) nodes() nodes {
 	return result.withDeprecated()
 }
 
-// outdatedWarningLasts is how long the list of nodes warns of outdated data. The server cannot tell when all of it has been corrected.
+// outdatedWarningLasts is how long the list of nodes warns of outdated data. The server cannot tell when all of it has
+// been corrected.
 const outdatedWarningLasts = 24 * time.Hour
 
 // noteOutdated is engine.Config.Outdated. The event is stored like an operator's act, so that it outlasts this leader.
@@ -67,7 +83,8 @@ func (s *Server) outdatedWarning() string {
 // showNodes answers with what the leader sees, or without a leader with what this replica sees.
 //
 //	@Summary		Show the leader and the nodes
-//	@Description	The leader is the server that decides on all grants. The nodes, which are Redis servers or a local file, store the data.
+//	@Description	The leader is the server that decides on all grants. The nodes, which are Redis servers or a local \
+//	@Description	file, store the data.
 //	@ID				nodes
 //	@Tags			cluster
 //	@Produce		json
@@ -83,8 +100,10 @@ func (s *Server) showNodes(w http.ResponseWriter, r *http.Request, who *principa
 
 // recoverRequest names nodes that are given up.
 type recoverRequest struct {
-	Without []string `json:"without" validate:"required"` // The names of the nodes that are lost for good, as `/v1/nodes` lists them. Data that only they had is given up.
-	Reason  string   `json:"reason,omitempty"`            // Why you do this, in up to 200 bytes, for the list of events.
+	// The names of the nodes that are lost for good, as `/v1/nodes` lists them. Data that only they had is given up.
+	Without []string `json:"without" validate:"required"`
+	// Why you do this, in up to 200 bytes, for the list of events.
+	Reason string `json:"reason,omitempty"`
 	deprecatedRecover
 }
 
@@ -94,7 +113,8 @@ const recoverTimeMax = 20 * time.Second
 // recoverNodes goes on without nodes that are lost for good. It works on every replica, since there may be no leader.
 //
 //	@Summary		Go on without nodes that are lost for good
-//	@Description	Tells permitd to stop waiting for these nodes. That can lose data, so first read the manual's page on Redis failures.
+//	@Description	Tells permitd to stop waiting for these nodes. That can lose data, so first read the manual's page \
+//	@Description	on Redis failures.
 //	@ID				recover-nodes
 //	@Tags			cluster
 //	@Param			request	body	recoverRequest	true	"The nodes to give up."
@@ -169,7 +189,8 @@ type resumeRequest struct {
 // resumeGrants ends the pause that follows a loss of data. Without one it does nothing.
 //
 //	@Summary		End the pause after a loss of data
-//	@Description	Grants again without waiting for the lost leases to expire. If their holders still work, the limit can be exceeded.
+//	@Description	Grants again without waiting for the lost leases to expire. If their holders still work, the limit \
+//	@Description	can be exceeded.
 //	@ID				resume-grants
 //	@Tags			cluster
 //	@Param			request	body	resumeRequest	false	"Why you end the pause."

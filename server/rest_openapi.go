@@ -35,7 +35,8 @@ func (s *Server) showSchema(w http.ResponseWriter, _ *http.Request, _ *principal
 // showImportSchema answers with the schema of the file of definitions.
 //
 //	@Summary		Get the schema of a file of definitions
-//	@Description	Returns a JSON Schema of the file that `permitd import` reads, with which an editor can check that file.
+//	@Description	Returns a JSON Schema of the file that `permitd import` reads, with which an editor can check that \
+//	@Description	file.
 //	@ID				import-schema
 //	@Tags			about
 //	@Produce		json

@@ -16,13 +16,21 @@ const (
 
 // overview sums up all semaphores that the token is for, and has one page of them.
 type overview struct {
-	Total     int               `json:"total"`     // The number of semaphores that your token may read.
-	Waiting   int               `json:"waiting"`   // The number of requests that wait for them.
-	Found     int               `json:"found"`     // How many semaphores match the filters, on all pages together.
-	Items     []overviewItem    `json:"items"`     // The semaphores on this page.
-	Troubled  int               `json:"troubled"`  // How many semaphores are in trouble: stalled, paused with waiters, above their limit, held unusually long, throttled for long, or emptied.
-	Trouble   []semaphore       `json:"trouble"`   // The semaphores in trouble, the worst first. The filters do not apply to this list.
-	Templates []templateSummary `json:"templates"` // The totals of each template's semaphores.
+	// The number of semaphores that your token may read.
+	Total int `json:"total"`
+	// The number of requests that wait for them.
+	Waiting int `json:"waiting"`
+	// How many semaphores match the filters, on all pages together.
+	Found int `json:"found"`
+	// The semaphores on this page.
+	Items []overviewItem `json:"items"`
+	// How many semaphores are in trouble: stalled, paused with waiters, above their limit, held unusually long,
+	// throttled for long, or emptied.
+	Troubled int `json:"troubled"`
+	// The semaphores in trouble, the worst first. The filters do not apply to this list.
+	Trouble []semaphore `json:"trouble"`
+	// The totals of each template's semaphores.
+	Templates []templateSummary `json:"templates"`
 }
 
 type overviewItem struct {
@@ -63,8 +71,10 @@ func (q *overviewQuery) lists(v *engine.Semaphore, grouped bool) bool {
 // showOverview sorts, filters and searches semaphores.
 //
 //	@Summary		Search and sort semaphores, and find those in trouble
-//	@Description	Returns what a dashboard needs: totals, the semaphores that are in trouble, and one page of semaphores in `items`.
-//	@Description	A template may have thousands of semaphores. So `items` has them only if you pass `search`, `template` or `include_waiting`, and `templates` has their totals.
+//	@Description	Returns what a dashboard needs: totals, the semaphores that are in trouble, and one page of \
+//	@Description	semaphores in `items`.
+//	@Description	A template may have thousands of semaphores. So `items` has them only if you pass `search`, \
+//	@Description	`template` or `include_waiting`, and `templates` has their totals.
 //	@ID				overview
 //	@Tags			semaphores
 //	@Param			search			query	string	false	"Lists only names that contain this text, in upper or lower case."

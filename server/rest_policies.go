@@ -25,7 +25,8 @@ func (s *Server) needsPolicies(h handler) handler {
 // listPolicies lists all policies.
 //
 //	@Summary		List policies
-//	@Description	A policy is a WebAssembly module that allows or denies each request for a semaphore, and can change how many permits it takes.
+//	@Description	A policy is a WebAssembly module that allows or denies each request for a semaphore, and can \
+//	@Description	change how many permits it takes.
 //	@ID				list-policies
 //	@Tags			policies
 //	@Param			builtin	query	bool	false	"If true, the list also has the policies that come with permitd."
@@ -68,8 +69,10 @@ func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *princ
 // getPolicy answers with a policy.
 //
 //	@Summary		Read a policy
-//	@Description	Returns the policy's versions, the semaphores that use it, and counts of its decisions. With `Accept: application/wasm`, it returns the module itself.
-//	@Description	Reasons, log lines and the texts of faults may quote attributes, so only a token with the scope `operate` sees them.
+//	@Description	Returns the policy's versions, the semaphores that use it, and counts of its decisions. With \
+//	@Description	`Accept: application/wasm`, it returns the module itself.
+//	@Description	Reasons, log lines and the texts of faults may quote attributes, so only a token with the scope \
+//	@Description	`operate` sees them.
 //	@ID				get-policy
 //	@Tags			policies
 //	@Param			name	path	string	true	"The policy's name."
@@ -109,7 +112,8 @@ func (s *Server) change(r *http.Request, who *principal) (policies.Change, error
 // putPolicy uploads a module and uses it from now on, or goes back to a stored version.
 //
 //	@Summary		Upload a policy, or activate a stored version
-//	@Description	Uploads the module in the body and activates it, as in `curl -T policy.wasm`. The body `{"sha256":"HASH"}` activates a version that is already stored.
+//	@Description	Uploads the module in the body and activates it, as in `curl -T policy.wasm`. The body \
+//	@Description	`{"sha256":"HASH"}` activates a version that is already stored.
 //	@ID				put-policy
 //	@Tags			policies
 //	@Param			name			path	string	true	"The policy's name."

@@ -11,7 +11,8 @@ import (
 // listDecisions answers with a policy's decision log. Attributes can be secrets, so its route needs the scope operate.
 //
 //	@Summary		List a policy's latest decisions
-//	@Description	The newest comes first. The leader keeps each policy's last 1,000 decisions in memory, and also its last 100 faults and 100 differences. It needs the scope `operate`.
+//	@Description	The newest comes first. The leader keeps each policy's last 1,000 decisions in memory, and also \
+//	@Description	its last 100 faults and 100 differences. It needs the scope `operate`.
 //	@ID				list-decisions
 //	@Tags			policies
 //	@Param			name		path	string	true	"The policy's name."

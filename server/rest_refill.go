@@ -10,9 +10,12 @@ import (
 
 // refillRequest says which balances to fill. Without fields: all of the semaphore and of its shares.
 type refillRequest struct {
-	Budget string `json:"budget,omitempty"` // Fills only the budgets with this name. Default: all budgets.
-	Share  string `json:"share,omitempty"`  // Fills only the budgets of this tenant.
-	Common bool   `json:"common,omitempty"` // If true, no tenant's budget is filled. You cannot combine it with `share`.
+	// Fills only the budgets with this name. Default: all budgets.
+	Budget string `json:"budget,omitempty"`
+	// Fills only the budgets of this tenant.
+	Share string `json:"share,omitempty"`
+	// If true, no tenant's budget is filled. You cannot combine it with `share`.
+	Common bool `json:"common,omitempty"`
 }
 
 func (q refillRequest) String() string {
@@ -28,7 +31,8 @@ func (q refillRequest) String() string {
 // refillSemaphore fills budgets.
 //
 //	@Summary		Refill a semaphore's budgets
-//	@Description	Fills the budgets and cancels their debt. Without fields, it fills all budgets, including those of tenants.
+//	@Description	Fills the budgets and cancels their debt. Without fields, it fills all budgets, including those of \
+//	@Description	tenants.
 //	@ID				refill-semaphore
 //	@Tags			semaphores
 //	@Param			name	path	string			true	"The semaphore's name."

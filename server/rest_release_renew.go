@@ -5,7 +5,8 @@ import "net/http"
 // release gives a lease back, or all of its permits except keep. It needs no token, only the lease string.
 //
 //	@Summary		Release a lease
-//	@Description	Gives the permits back. It is safe to repeat, and needs no token. The answer is 410 if you had already lost the lease.
+//	@Description	Gives the permits back. It is safe to repeat, and needs no token. The answer is 410 if you had \
+//	@Description	already lost the lease.
 //	@Tags			leases
 //	@Param			name	path	string			true	"The semaphore's name."
 //	@Param			request	body	releaseRequest	true	"The lease string, and what you have to report about the work."
@@ -37,7 +38,9 @@ func (s *Server) release(w http.ResponseWriter, r *http.Request, _ *principal) e
 // renew makes a lease live longer.
 //
 //	@Summary		Renew a lease
-//	@Description	Starts the lease's TTL anew. It is safe to repeat, and needs no token. If the answer is 410, stop your work: the lease has ended, or an operator has revoked it. Stop at 404 too, since the server forgets a lease a minute after its end.
+//	@Description	Starts the lease's TTL anew. It is safe to repeat, and needs no token. If the answer is 410, stop \
+//	@Description	your work: the lease has ended, or an operator has revoked it. Stop at 404 too, since the server \
+//	@Description	forgets a lease a minute after its end.
 //	@Tags			leases
 //	@Param			name	path	string			true	"The semaphore's name."
 //	@Param			request	body	renewRequest	true	"The lease string, and optionally a new TTL."

@@ -12,9 +12,12 @@ import (
 // revokeLease tells the holder of a lease to stop, or removes a waiter.
 //
 //	@Summary		Revoke a lease, or remove a waiting request
-//	@Description	The holder is told to stop, and the lease is no longer renewed. The permits are free when the holder releases them or the TTL ends.
-//	@Description	A lease that never expires gets the semaphore's TTL. If it is attached to a WebSocket, it gets at least 10 minutes, because a holder whose connection has broken may work on for that long.
-//	@Description	A waiting request fails with `lease_revoked`. Your token must be valid for all semaphores that it asked for. The answer has the `fence` 0, because nothing was granted.
+//	@Description	The holder is told to stop, and the lease is no longer renewed. The permits are free when the \
+//	@Description	holder releases them or the TTL ends.
+//	@Description	A lease that never expires gets the semaphore's TTL. If it is attached to a WebSocket, it gets at \
+//	@Description	least 10 minutes, because a holder whose connection has broken may work on for that long.
+//	@Description	A waiting request fails with `lease_revoked`. Your token must be valid for all semaphores that it \
+//	@Description	asked for. The answer has the `fence` 0, because nothing was granted.
 //	@ID				revoke-lease
 //	@Tags			leases
 //	@Param			name	path	string	true	"The semaphore's name."

@@ -82,8 +82,8 @@ func sendSemaphore(w http.ResponseWriter, status int, found *engine.Semaphore, w
 	return sendJSON(w, status, answer)
 }
 
-// warningsOf returns what is doubtful in a change. given is the definition of the request, and before what it has replaced. A template
-// is passed as a semaphore that has its pattern as the name.
+// warningsOf returns what is doubtful in a change. given is the definition of the request, and before what it has
+// replaced. A template is passed as a semaphore that has its pattern as the name.
 func warningsOf(r *http.Request, template bool, given *definition, before, after *engine.Semaphore) (warnings []string) {
 	old, next := definitionOf(&before.Definition), definitionOf(&after.Definition)
 	for _, w := range lint.Definition(after.Name, template, next) {
@@ -127,7 +127,8 @@ func removedInVain[T any](what string, given, had map[string]*T) (warnings []str
 // putSemaphore declares a semaphore.
 //
 //	@Summary		Create a semaphore, or replace its definition
-//	@Description	Settings that you leave out get their defaults. Send JSON if you set budgets. If the semaphore's template is paused, the semaphore stays paused unless you send `"paused":false`.
+//	@Description	Settings that you leave out get their defaults. Send JSON if you set budgets. If the semaphore's \
+//	@Description	template is paused, the semaphore stays paused unless you send `"paused":false`.
 //	@ID				put-semaphore
 //	@Tags			semaphores
 //	@Param			name			path	string		true	"The semaphore's name."
@@ -233,8 +234,10 @@ const patchTries = 8
 // patchSemaphore changes the fields that are given, and leaves the others as they are.
 //
 //	@Summary		Change some settings of a semaphore
-//	@Description	Changes only the settings that you name. A list, such as `slots`, is replaced as a whole. An object is merged, so `{"budgets":{"tokens":null}}` removes one budget and keeps the others.
-//	@Description	A relative change such as `{"limit":"+5"}` is applied each time that you send it, so do not retry it blindly.
+//	@Description	Changes only the settings that you name. A list, such as `slots`, is replaced as a whole. An \
+//	@Description	object is merged, so `{"budgets":{"tokens":null}}` removes one budget and keeps the others.
+//	@Description	A relative change such as `{"limit":"+5"}` is applied each time that you send it, so do not retry \
+//	@Description	it blindly.
 //	@ID				patch-semaphore
 //	@Tags			semaphores
 //	@Param			name		path	string		true	"The semaphore's name."
@@ -297,8 +300,8 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 	return errRevMismatch
 }
 
-// patchBase returns the definition that a PATCH changes. The settings of a deleted trial are dropped unless the PATCH names observe_only,
-// or the name would be declared with them, and observe for ever.
+// patchBase returns the definition that a PATCH changes. The settings of a deleted trial are dropped unless the PATCH
+// names observe_only, or the name would be declared with them, and observe for ever.
 func patchBase(sem *engine.Semaphore, patch []byte) *engine.Definition {
 	old := &sem.Definition
 	if !sem.HasDeletedTrial() || params.Names(patch, "observe_only") {
@@ -327,8 +330,10 @@ func patched(before *engine.Definition, patch []byte) (definition, error) {
 // deleteSemaphore removes a semaphore, with break=true also one that has holders. Their leases end.
 //
 //	@Summary		Delete a semaphore
-//	@Description	Deletes the semaphore and refuses its waiting requests. That fails while it has holders, unless you pass `break`.
-//	@Description	If a template matches the name of a declared semaphore, the semaphore follows the template instead. It then keeps its holders and waiting requests, unless you pass `break`.
+//	@Description	Deletes the semaphore and refuses its waiting requests. That fails while it has holders, unless \
+//	@Description	you pass `break`.
+//	@Description	If a template matches the name of a declared semaphore, the semaphore follows the template \
+//	@Description	instead. It then keeps its holders and waiting requests, unless you pass `break`.
 //	@ID				delete-semaphore
 //	@Tags			semaphores
 //	@Param			name	path	string	true	"The semaphore's name."
@@ -371,7 +376,8 @@ func (s *Server) deleteSemaphore(w http.ResponseWriter, r *http.Request, who *pr
 	return nil
 }
 
-// brokenBy returns one event for each other semaphore that lost leases by a delete. It names the newest lease, and counts all.
+// brokenBy returns one event for each other semaphore that lost leases by a delete. It names the newest lease, and
+// counts all.
 func brokenBy(deleted event, broken []*rules.Lease) (acts []event) {
 	counts := map[string]int{}
 	for _, l := range broken {

@@ -16,16 +16,25 @@ import (
 
 // template defines every semaphore that matches its pattern and is not declared.
 type template struct {
-	Pattern    string     `json:"pattern" example:"deploy/*"` // The names that the template defines. `*` matches any text.
-	Rev        int64      `json:"rev"`                        // The revision of the definition, which is also the `ETag`. It grows with each change.
-	ChangedAt  time.Time  `json:"changed_at"`                 // When the definition was last changed.
-	ChangedBy  string     `json:"changed_by,omitempty"`       // The user who last changed the definition.
+	// The names that the template defines. `*` matches any text.
+	Pattern string `json:"pattern" example:"deploy/*"`
+	// The revision of the definition, which is also the `ETag`. It grows with each change.
+	Rev int64 `json:"rev"`
+	// When the definition was last changed.
+	ChangedAt time.Time `json:"changed_at"`
+	// The user who last changed the definition.
+	ChangedBy  string     `json:"changed_by,omitempty"`
 	Definition definition `json:"definition"`
-	Pause      *pause     `json:"pause,omitempty"`    // Who paused the template, when and why. It is left out unless the template is paused.
-	Emptied    bool       `json:"emptied,omitempty"`  // True if a loss of data or a restore has emptied the quotas of its semaphores. A refill of the template or the next calendar period ends that.
-	Warnings   []string   `json:"warnings,omitempty"` // After a PUT or PATCH, sentences about values that are valid but probably not what you meant.
+	// Who paused the template, when and why. It is left out unless the template is paused.
+	Pause *pause `json:"pause,omitempty"`
+	// True if a loss of data or a restore has emptied the quotas of its semaphores. A refill of the template or the
+	// next calendar period ends that.
+	Emptied bool `json:"emptied,omitempty"`
+	// After a PUT or PATCH, sentences about values that are valid but probably not what you meant.
+	Warnings []string `json:"warnings,omitempty"`
 
-	Observed *observation `json:"observed,omitempty"` // What a template with `observe_only` has seen, in all its semaphores together.
+	// What a template with `observe_only` has seen, in all its semaphores together.
+	Observed *observation `json:"observed,omitempty"`
 }
 
 func templateOf(t *rules.Template) template {
@@ -35,7 +44,8 @@ func templateOf(t *rules.Template) template {
 	}
 }
 
-// patternOf returns the pattern in the path, or that in ?name= if the path has "-". The token must be for all that it can match.
+// patternOf returns the pattern in the path, or that in ?name= if the path has "-". The token must be for all that it
+// can match.
 func patternOf(r *http.Request, who *principal) (string, error) {
 	r.SetPathValue("name", r.PathValue("pattern")) // for nameOf and decode
 	pattern := nameOf(r)
@@ -120,7 +130,8 @@ func (s *Server) getTemplate(w http.ResponseWriter, r *http.Request, who *princi
 // putTemplate creates or replaces a template.
 //
 //	@Summary		Create a template, or replace its definition
-//	@Description	The definition applies to all semaphores that match the pattern and are not declared, including those that exist already.
+//	@Description	The definition applies to all semaphores that match the pattern and are not declared, including \
+//	@Description	those that exist already.
 //	@ID				put-template
 //	@Tags			semaphores
 //	@Param			pattern			path	string		true	"The template's pattern, in which `*` matches any text."
@@ -202,7 +213,8 @@ func (s *Server) declaredTrials(pattern string) (names []string) {
 	}
 }
 
-// warnOfCallerLimits says that a template which is about to be created, and only observes, lifts the limits that callers pass.
+// warnOfCallerLimits says that a template which is about to be created, and only observes, lifts the limits that
+// callers pass.
 func (s *Server) warnOfCallerLimits(who *principal, pattern string) []string {
 	all, _ := s.engine.Templates(s.ctx) // A change must not fail for its warning.
 	if slices.ContainsFunc(all, func(t rules.Template) bool { return rules.Matches(t.Pattern, pattern) }) {
@@ -222,8 +234,8 @@ func (s *Server) warnOfCallerLimits(who *principal, pattern string) []string {
 	return []string{lint.CallerLimitsLifted(pattern, limits)}
 }
 
-// warnOfTakenNames says which limits, pauses and balances end because a new template takes names from others, which the token need not cover.
-// A token without the scope read learns only that something ends.
+// warnOfTakenNames says which limits, pauses and balances end because a new template takes names from others, which the
+// token need not cover. A token without the scope read learns only that something ends.
 func (s *Server) warnOfTakenNames(who *principal, pattern string, d *definition) (warnings []string) {
 	all, _ := s.engine.Templates(s.ctx) // the change is made: its answer must not fail for a warning
 	var paused []string

@@ -17,11 +17,16 @@ const (
 
 // tokenRequest asks for a signed token.
 type tokenRequest struct {
-	Name        string    `json:"name,omitempty" maxLength:"128"`                                // The user's name in lists and logs. Default: your own.
-	Semaphores  []string  `json:"semaphores,omitempty" example:"exports,ci/*"`                   // The names for which the token is valid. `*` matches any text. Default: those of your own token.
-	Scopes      []string  `json:"scopes,omitempty" enums:"lease,read,operate"`                   // What the token may do. Default: only `lease`.
-	PriorityMax *int      `json:"priority_max,omitempty" default:"0"`                            // The highest priority that the token may ask for.
-	TTL         *duration `json:"ttl,omitempty" swaggertype:"string" default:"10m" example:"1h"` // How long the token is valid, at most a day.
+	// The user's name in lists and logs. Default: your own.
+	Name string `json:"name,omitempty" maxLength:"128"`
+	// The names for which the token is valid. `*` matches any text. Default: those of your own token.
+	Semaphores []string `json:"semaphores,omitempty" example:"exports,ci/*"`
+	// What the token may do. Default: only `lease`.
+	Scopes []string `json:"scopes,omitempty" enums:"lease,read,operate"`
+	// The highest priority that the token may ask for.
+	PriorityMax *int `json:"priority_max,omitempty" default:"0"`
+	// How long the token is valid, at most a day.
+	TTL *duration `json:"ttl,omitempty" swaggertype:"string" default:"10m" example:"1h"`
 }
 
 type signedToken struct {
@@ -29,7 +34,8 @@ type signedToken struct {
 	ExpiresMS int64  `json:"expires_in_ms"` // For how many milliseconds the token is valid.
 }
 
-// makeToken makes a token that a web page or a job can use for a while. It is signed, not stored, and works at every replica.
+// makeToken makes a token that a web page or a job can use for a while. It is signed, not stored, and works at every
+// replica.
 //
 //	@Summary		Make a signed token
 //	@Description	Makes a short-lived token for a web page or a job.

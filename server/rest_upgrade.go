@@ -14,7 +14,8 @@ type upgradeStatus struct {
 	Newest int `json:"newest"` // The newest format that this server's release knows.
 }
 
-// Failed is closed when the server cannot use its store until an operator acts, as when the data is damaged. Ready returns the reason.
+// Failed is closed when the server cannot use its store until an operator acts, as when the data is damaged. Ready
+// returns the reason.
 func (s *Server) Failed() <-chan struct{} { return s.engine.Failed() }
 
 // showUpgrade answers on every replica, since the leader may run an older release.

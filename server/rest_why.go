@@ -11,7 +11,8 @@ import (
 // explainWaits says why requests wait.
 //
 //	@Summary		Explain why requests wait
-//	@Description	Like `permitd why`, it follows each wait to its cause, as far as your token may read. Each item has the explanation in `steps`, and commands that would help in `actions`.
+//	@Description	Like `permitd why`, it follows each wait to its cause, as far as your token may read. Each item \
+//	@Description	has the explanation in `steps`, and commands that would help in `actions`.
 //	@ID				why
 //	@Tags			semaphores
 //	@Param			q	query	string	false	"A request's id, a semaphore, a pattern such as `deploy/*`, a holder, or a part of a holder's name. Without it, the longest waits are explained."

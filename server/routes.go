@@ -9,8 +9,8 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// A request passes this file from top to bottom: the middleware for all requests, the router, the middleware of its endpoint, and the
-// handler that the table names. A middleware that returns an error ends the request there.
+// A request passes this file from top to bottom: the middleware for all requests, the router, the middleware of its
+// endpoint, and the handler that the table names. A middleware that returns an error ends the request there.
 
 // handler answers a request of a principal. An error that it returns is answered as a problem.
 type handler func(w http.ResponseWriter, r *http.Request, who *principal) error
@@ -50,7 +50,8 @@ func (s *Server) route(c echo.Context) error {
 	return c.Handler()(c)
 }
 
-// endpoint puts a handler behind the middleware that depends on the route. scope is what the request's token must allow.
+// endpoint puts a handler behind the middleware that depends on the route. scope is what the request's token must
+// allow.
 func (s *Server) endpoint(scope string, h handler) echo.HandlerFunc {
 	return chain(
 		decodePath,
@@ -62,8 +63,8 @@ func (s *Server) endpoint(scope string, h handler) echo.HandlerFunc {
 	})
 }
 
-// routes is the table of the API. Some handlers are wrapped: leader forwards the request to the leader, listing makes a user's lists
-// take turns, and ofAll needs a token for all semaphores.
+// routes is the table of the API. Some handlers are wrapped: leader forwards the request to the leader, listing makes a
+// user's lists take turns, and ofAll needs a token for all semaphores.
 func (s *Server) routes() {
 	handle := func(pattern, scope string, h handler) {
 		method, path, _ := strings.Cut(pattern, " ")

@@ -40,8 +40,9 @@ const (
 
 // Config is what a Server needs. Zero fields take the default that their comment names.
 type Config struct {
-	// Engine configures the engine, and its Nodes are required. New overwrites its Meter, Emptied and Outdated. New also overwrites Announce,
-	// AnnounceFunc and Dial if Advertise is set, Weigh if Policies is set, and Ended if LeaseLog is set.
+	// Engine configures the engine, and its Nodes are required. New overwrites its Meter, Emptied and Outdated. New
+	// also overwrites Announce, AnnounceFunc and Dial if Advertise is set, Weigh if Policies is set, and Ended if
+	// LeaseLog is set.
 	Engine engine.Config
 	// Policies runs the policies of semaphores. Shutdown closes it. Default: semaphores cannot have policies.
 	Policies *policies.Host
@@ -50,47 +51,54 @@ type Config struct {
 
 	// Advertise is the host:port at which other replicas reach this one. Leave it empty if there are no other replicas.
 	Advertise string
-	// AdvertiseFunc returns the address to use instead of Advertise, each time this replica becomes the leader. It is ignored if Advertise
-	// is empty. It must not block or call the Server.
+	// AdvertiseFunc returns the address to use instead of Advertise, each time this replica becomes the leader. It is
+	// ignored if Advertise is empty. It must not block or call the Server.
 	AdvertiseFunc func() string
-	// DialReplica connects to the address that another replica advertises, for example over a simulated network. Default: TCP.
+	// DialReplica connects to the address that another replica advertises, for example over a simulated network.
+	// Default: TCP.
 	DialReplica func(ctx context.Context, network, address string) (net.Conn, error)
 	// TLS makes Serve use HTTPS. Its GetCertificate may return a new certificate at any time. Default: plain HTTP.
 	TLS *tls.Config
 
 	// Tokens says who may do what. Default: everybody may do everything.
 	Tokens *Tokens
-	// LocalOnly refuses requests whose Host header is not localhost, a name under .localhost, a loopback address or one of AllowHosts. Set
-	// it on a loopback server without Tokens, so that web pages cannot reach the server by DNS rebinding.
+	// LocalOnly refuses requests whose Host header is not localhost, a name under .localhost, a loopback address or one
+	// of AllowHosts. Set it on a loopback server without Tokens, so that web pages cannot reach the server by DNS
+	// rebinding.
 	LocalOnly bool
-	// AllowHosts lists host names, without a port, that are served besides the local ones. Setting it implies LocalOnly. Default: any host
-	// name is served, unless LocalOnly is set.
+	// AllowHosts lists host names, without a port, that are served besides the local ones. Setting it implies
+	// LocalOnly. Default: any host name is served, unless LocalOnly is set.
 	AllowHosts []string
-	// AllowOrigins lists the origins of web pages that may use the API, as scheme://host[:port]. Default: only the server's own pages.
+	// AllowOrigins lists the origins of web pages that may use the API, as scheme://host[:port]. Default: only the
+	// server's own pages.
 	AllowOrigins []string
-	// TrustedProxies lists the proxies whose X-Forwarded-For header gives the client's address. Default: the header is ignored.
+	// TrustedProxies lists the proxies whose X-Forwarded-For header gives the client's address. Default: the header is
+	// ignored.
 	TrustedProxies []netip.Prefix
-	// MaxConnections limits the open connections. Users who have few connections may exceed it by an eighth in all. It is lowered to fit
-	// the process's limit of open files. Default: 20,000, or one for each 16 KiB of MemoryLimit if that is fewer.
+	// MaxConnections limits the open connections. Users who have few connections may exceed it by an eighth in all. It
+	// is lowered to fit the process's limit of open files. Default: 20,000, or one for each 16 KiB of MemoryLimit if
+	// that is fewer.
 	MaxConnections int
-	// MemoryLimit is how many bytes the process may use. The defaults of MaxConnections and Engine.MaxBytes are derived from it. The
-	// Server does not measure the process's memory: see SetLowMemory. Default: no limit.
+	// MemoryLimit is how many bytes the process may use. The defaults of MaxConnections and Engine.MaxBytes are derived
+	// from it. The Server does not measure the process's memory: see SetLowMemory. Default: no limit.
 	MemoryLimit int
-	// MaxRequests limits how many HTTP requests for permits one user may have in flight on this replica. Default: 10,000.
+	// MaxRequests limits how many HTTP requests for permits one user may have in flight on this replica. Default:
+	// 10,000.
 	MaxRequests int
 
-	// MetricsSemaphores is how many semaphores get metrics and charts of their own. The others are added up by template, or under the name
-	// _other. Default: 1,000.
+	// MetricsSemaphores is how many semaphores get metrics and charts of their own. The others are added up by
+	// template, or under the name _other. Default: 1,000.
 	MetricsSemaphores int
-	// Web serves the paths outside /v1/ that the API does not know, such as the console and the manual. Default: they answer 404.
+	// Web serves the paths outside /v1/ that the API does not know, such as the console and the manual. Default: they
+	// answer 404.
 	Web http.Handler
 	// Log gets the server's log, and the engine's unless Engine.Log is set. Its handler must not block, or grants
 	// stop meanwhile. Default: the log is discarded.
 	Log *slog.Logger
 	// LogRequests writes a line to Log for each HTTP request, except for health checks.
 	LogRequests bool
-	// LeaseLog gets a line for each lease that ends while this replica leads. Lines are dropped if it is too slow. If its handler can
-	// block, do not share that handler with Log. Default: leases are not logged.
+	// LeaseLog gets a line for each lease that ends while this replica leads. Lines are dropped if it is too slow. If
+	// its handler can block, do not share that handler with Log. Default: leases are not logged.
 	LeaseLog *slog.Logger
 	// Traces records OpenTelemetry spans of HTTP requests. Default: no tracing.
 	Traces trace.TracerProvider
@@ -148,8 +156,8 @@ type Server struct {
 	work sync.WaitGroup
 }
 
-// New starts the engine and returns a server for it, or an error if the configuration is invalid. Call Serve to accept connections,
-// Ready to wait until permits can be granted, and Shutdown to stop.
+// New starts the engine and returns a server for it, or an error if the configuration is invalid. Call Serve to accept
+// connections, Ready to wait until permits can be granted, and Shutdown to stop.
 func New(cfg Config) (*Server, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -257,7 +265,8 @@ func (s *Server) Leads() bool {
 	return leader.Self
 }
 
-// firstAcceptMax is how long connections wait in the backlog for the engine, which cannot check leases or places without a leader.
+// firstAcceptMax is how long connections wait in the backlog for the engine, which cannot check leases or places
+// without a leader.
 const firstAcceptMax = 500 * time.Millisecond
 
 // Serve accepts connections until Shutdown, and then returns nil. It closes the listener.

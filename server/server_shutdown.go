@@ -11,21 +11,26 @@ import (
 // This file sends clients to other replicas: when the server stops, and when it is cut off from its cluster.
 
 const (
-	reconnectMin       = 10 * time.Millisecond
-	reconnectPerClient = 250 * time.Microsecond // the hints spread over so much, so that not all clients come back at once
+	reconnectMin = 10 * time.Millisecond
+	// the hints spread over so much, so that not all clients come back at once
+	reconnectPerClient = 250 * time.Microsecond
 	reconnectMax       = 2500 * time.Millisecond
 
-	drainAnswerMax   = time.Second            // for the leader to answer a request that is not in line
-	drainLinger      = 100 * time.Millisecond // for the last bytes to reach a client
+	// for the leader to answer a request that is not in line
+	drainAnswerMax = time.Second
+	// for the last bytes to reach a client
+	drainLinger      = 100 * time.Millisecond
 	drainPoll        = 5 * time.Millisecond
 	leaseLogFlushMax = 500 * time.Millisecond
 	cutOffEvery      = 200 * time.Millisecond
-	shedEvery        = 2 * time.Second // if the nodes are down for all replicas, clients go from one to the next at this pace
+	// if the nodes are down for all replicas, clients go from one to the next at this pace
+	shedEvery = 2 * time.Second
 )
 
-// Shutdown stops the server and the engine. Clients that wait are told to ask again, and keep their place in line. Leases live on
-// for their TTL. Shutdown waits until all requests have ended, and closes the remaining connections when ctx ends. Meanwhile /readyz
-// answers 503 and /healthz 200. The handover that follows takes at most about 3 s, if the nodes do not answer.
+// Shutdown stops the server and the engine. Clients that wait are told to ask again, and keep their place in line.
+// Leases live on for their TTL. Shutdown waits until all requests have ended, and closes the remaining connections when
+// ctx ends. Meanwhile /readyz answers 503 and /healthz 200. The handover that follows takes at most about 3 s, if the
+// nodes do not answer.
 func (s *Server) Shutdown(ctx context.Context) error {
 	defer context.AfterFunc(ctx, s.stop)()
 	s.engine.Drain()
@@ -67,7 +72,8 @@ func (s *Server) drainChannels(ctx context.Context) {
 		c.closeLocked(closeRestart)
 		c.mu.Unlock()
 		if ctx.Err() == nil {
-			runtime.Gosched() // Otherwise thousands of goroutines become runnable at once, and every grant waits behind them.
+			// Otherwise thousands of goroutines become runnable at once, and every grant waits behind them.
+			runtime.Gosched()
 		}
 	}
 	done := make(chan struct{})
@@ -90,8 +96,8 @@ func newDraining(clients int) drainingMessage {
 	return drainingMessage{"draining", (reconnectMin + rand.N(spread)).Milliseconds()}
 }
 
-// lingerTime is how long a client has to read why its channel was closed. It is shorter during a shutdown, because a client
-// that waits for the server to hang up would delay the handover.
+// lingerTime is how long a client has to read why its channel was closed. It is shorter during a shutdown, because a
+// client that waits for the server to hang up would delay the handover.
 func (s *Server) lingerTime() time.Duration {
 	if s.isDraining() {
 		return drainLinger
@@ -99,8 +105,8 @@ func (s *Server) lingerTime() time.Duration {
 	return lingerTime
 }
 
-// drainRequests closes the listener when the requests from before Shutdown have ended, and the connections when all have. The error
-// is that of ctx.
+// drainRequests closes the listener when the requests from before Shutdown have ended, and the connections when all
+// have. The error is that of ctx.
 func (s *Server) drainRequests(ctx context.Context) error {
 	for s.busy.Load() > 0 && ctx.Err() == nil {
 		time.Sleep(drainPoll)

@@ -18,8 +18,8 @@ const (
 	// retryEvery is the pause between the attempts of a request that waits only for permitd to come back.
 	retryEvery = 100 * time.Millisecond
 
-	// halfCloseWait is how long a free permit is still awaited when the request's context has ended. To net/http, a caller that
-	// has closed only its sending side looks like one that has left.
+	// halfCloseWait is how long a free permit is still awaited when the request's context has ended. To net/http, a
+	// caller that has closed only its sending side looks like one that has left.
 	halfCloseWait = 250 * time.Millisecond
 )
 
@@ -29,7 +29,8 @@ func (l *Limiter) admit(t *ticket) (err error) {
 	case l.waiting <- struct{}{}:
 		defer func() { <-l.waiting }()
 	default:
-		if t.consumes && !l.queueing.Load() { // No budget holds the others back, and an outage must not look like a rate limit.
+		// No budget holds the others back, and an outage must not look like a rate limit.
+		if t.consumes && !l.queueing.Load() {
 			return fmt.Errorf("%w: as many requests as --max-waiting allows have no answer yet", client.ErrUnavailable)
 		}
 		return fmt.Errorf("%w: the proxy's --max-waiting (MaxWaiting in the middleware) is reached", client.ErrOverloaded)
@@ -85,8 +86,8 @@ func (l *Limiter) logFallback(t *ticket, cause error) {
 	}
 }
 
-// acquire waits in permitd's queue, but for permitd itself only as long as UnavailableAfter. It may fail and still leave a lease
-// in the ticket.
+// acquire waits in permitd's queue, but for permitd itself only as long as UnavailableAfter. It may fail and still
+// leave a lease in the ticket.
 func (l *Limiter) acquire(t *ticket) (err error) {
 	caller := t.request.Context()
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(caller)) // the lease's context derives from it, and outlives the caller
@@ -129,8 +130,9 @@ func (l *Limiter) acquire(t *ticket) (err error) {
 	return t.lease.Context().Err() // at the moment of the grant
 }
 
-// sendUntilAnswered outlasts an outage until ctx ends. The client gives up on the server when the request's Wait is over, which with
-// NoWait is at once. A request that can go on without permitd, or that has a Timeout of its own, is not sent again.
+// sendUntilAnswered outlasts an outage until ctx ends. The client gives up on the server when the request's Wait is
+// over, which with NoWait is at once. A request that can go on without permitd, or that has a Timeout of its own, is
+// not sent again.
 func (l *Limiter) sendUntilAnswered(ctx context.Context, t *ticket, request client.Request) error {
 	retries := l.cfg.LocalLimit == 0 && !l.cfg.DryRun && request.Timeout == 0
 	waitEnd := time.Now().Add(request.Wait)
@@ -179,7 +181,8 @@ func (l *Limiter) acquireLocal(ctx context.Context, deadline time.Time) error {
 	}
 }
 
-// probe ends the local limit when permitd is back. It goes on without requests, or the next ones would bypass a healthy permitd.
+// probe ends the local limit when permitd is back. It goes on without requests, or the next ones would bypass a healthy
+// permitd.
 func (l *Limiter) probe() {
 	defer l.probing.Store(false)
 	for !l.ready() {
@@ -193,7 +196,8 @@ func (l *Limiter) probe() {
 	}
 }
 
-// ready reports whether the outage is over. The 404 or the default page of a deleted route is no outage, and must not lift the limit.
+// ready reports whether the outage is over. The 404 or the default page of a deleted route is no outage, and must not
+// lift the limit.
 func (l *Limiter) ready() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), l.cfg.UnavailableAfter)
 	defer cancel()

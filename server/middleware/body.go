@@ -14,17 +14,22 @@ import (
 )
 
 const (
-	bufferMax   = 1 << 20               // bytes of a request body that are read ahead
-	socketsMax  = 8 << 20               // about what the sockets of a connection hold
-	bodyTimeout = time.Minute           // for a body that fits the buffer to arrive, and for the next bytes of any other
-	closeWait   = 10 * time.Millisecond // for net/http to see a close that came right behind a body
+	// bytes of a request body that are read ahead
+	bufferMax = 1 << 20
+	// about what the sockets of a connection hold
+	socketsMax = 8 << 20
+	// for a body that fits the buffer to arrive, and for the next bytes of any other
+	bodyTimeout = time.Minute
+	// for net/http to see a close that came right behind a body
+	closeWait = 10 * time.Millisecond
 )
 
-// ErrIncompleteBody is what a handler reads from a request body of which nothing arrives for a minute before the response has begun.
+// ErrIncompleteBody is what a handler reads from a request body of which nothing arrives for a minute before the
+// response has begun.
 var ErrIncompleteBody = errors.New("the request body did not arrive completely")
 
-// requestBody reads a body ahead of the handler, by up to bufferMax: net/http notices that a caller has left only once it has read the
-// whole body. What has arrived is available at once, so a streamed body still streams.
+// requestBody reads a body ahead of the handler, by up to bufferMax: net/http notices that a caller has left only once
+// it has read the whole body. What has arrived is available at once, so a streamed body still streams.
 type requestBody struct {
 	// source is the original request. net/http writes to its Trailer while the body is read.
 	source *http.Request
@@ -82,8 +87,8 @@ func (b *requestBody) expectsContinue() bool {
 	return b.filled != nil && strings.EqualFold(b.source.Header.Get("Expect"), "100-continue")
 }
 
-// await begins to read, and waits for a body that is known to fit, so that a slow upload holds no permit. Whether a caller is to
-// continue is left to the handler.
+// await begins to read, and waits for a body that is known to fit, so that a slow upload holds no permit. Whether a
+// caller is to continue is left to the handler.
 func (b *requestBody) await() error {
 	if b.filled == nil || b.expectsContinue() {
 		return nil
@@ -127,8 +132,9 @@ func (b *requestBody) fill(filled func()) {
 	}
 }
 
-// catchUp returns an error if the caller has left behind a body that fills the buffer. Its close shows only after the bytes that
-// the sockets still hold, so those are read first. They count in total until Close, and are not read if that could pass callsMax.
+// catchUp returns an error if the caller has left behind a body that fills the buffer. Its close shows only after the
+// bytes that the sockets still hold, so those are read first. They count in total until Close, and are not read if that
+// could pass callsMax.
 func (b *requestBody) catchUp(total *atomic.Int64) error {
 	b.mu.Lock()
 	full := b.buffer.Len() > bufferMax

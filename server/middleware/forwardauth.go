@@ -12,13 +12,15 @@ import (
 	"github.com/permitd/permitd/server/internal/ratelimit"
 )
 
-// ForwardAuth returns the handler that a gateway such as nginx, Caddy, Traefik or Envoy asks whether a request may pass. It answers 200
-// with the RateLimit headers, or refuses as Handler does. It cannot see a request end, so it consumes and holds no permit, and any
-// LocalLimit lets all requests pass while permitd is unavailable. Set Request.Wait to client.NoWait to refuse at once.
-// While grants pause after a loss of data, it answers 503 whatever LocalLimit is. The headers leave out budgets that only observe.
+// ForwardAuth returns the handler that a gateway such as nginx, Caddy, Traefik or Envoy asks whether a request may
+// pass. It answers 200 with the RateLimit headers, or refuses as Handler does. It cannot see a request end, so it
+// consumes and holds no permit, and any LocalLimit lets all requests pass while permitd is unavailable. Set
+// Request.Wait to client.NoWait to refuse at once. While grants pause after a loss of data, it answers 503 whatever
+// LocalLimit is. The headers leave out budgets that only observe.
 //
-// The handler believes X-Forwarded-Method, X-Forwarded-Uri and the last entry of X-Forwarded-For, so only the gateway may reach it.
-// A call that lacks one of them gets 400. The error names what in Config needs more of a request than a gateway tells.
+// The handler believes X-Forwarded-Method, X-Forwarded-Uri and the last entry of X-Forwarded-For, so only the gateway
+// may reach it. A call that lacks one of them gets 400. The error names what in Config needs more of a request than a
+// gateway tells.
 func (l *Limiter) ForwardAuth() (http.Handler, error) {
 	nameBy := l.cfg.NameBy
 	_, fixed := l.cfg.Request.Attributes[nameBy]
@@ -62,8 +64,8 @@ func (l *Limiter) answerGateway(w http.ResponseWriter, call *http.Request) {
 	}
 }
 
-// forwardedRequest returns the request that a gateway asks about. It has the call's headers and no body. The call's own method, path
-// and query are ignored, because some gateways copy them from the end user.
+// forwardedRequest returns the request that a gateway asks about. It has the call's headers and no body. The call's own
+// method, path and query are ignored, because some gateways copy them from the end user.
 func forwardedRequest(call *http.Request) (*http.Request, error) {
 	for _, name := range []string{"X-Forwarded-Method", "X-Forwarded-Uri"} {
 		if values := call.Header.Values(name); len(values) != 1 || values[0] == "" {

@@ -19,8 +19,10 @@ import (
 )
 
 const (
-	callMax  = 64 << 20  // bytes of a JSON request that is read whole
-	callsMax = 256 << 20 // of all such requests that wait, and of uploads that have waited, beyond the first bufferMax of each
+	// bytes of a JSON request that is read whole
+	callMax = 64 << 20
+	// of all such requests that wait, and of uploads that have waited, beyond the first bufferMax of each
+	callsMax = 256 << 20
 )
 
 // burstInDetail finds the burst in a refusal of release 0.3, which has no field for it.
@@ -165,8 +167,8 @@ func (l *Limiter) cutToBurst(cost map[string]int64, err error) (cut bool) {
 	return cut
 }
 
-// completeUsage adds to the amounts found in a response what is known without them. It returns the budgets that a successful
-// response, or one that delivered output, should have told of. t.report.Cost must have the estimates.
+// completeUsage adds to the amounts found in a response what is known without them. It returns the budgets that a
+// successful response, or one that delivered output, should have told of. t.report.Cost must have the estimates.
 func (l *Limiter) completeUsage(t *ticket, used map[string]int64, status int) (missing []string) {
 	failed := t.unsent() || (!t.cut && status >= http.StatusMultipleChoices)
 	for _, budget := range l.tokenBudgets {

@@ -6,10 +6,10 @@
 //
 // In Echo that is e.Use(echo.WrapMiddleware(limiter.Handler)).
 //
-// A request waits its turn and holds its permit until the handler returns. If the lease is lost or revoked, the request's context
-// ends with a *client.LostError as its cause, and the handler must stop. A response of 429, 503 or 529 with Retry-After or
-// Retry-After-Ms, or with a delay in the JSON error in its body, backs the semaphore off. So does a rate limit error with a delay in
-// the stream of a model.
+// A request waits its turn and holds its permit until the handler returns. If the lease is lost or revoked, the
+// request's context ends with a *client.LostError as its cause, and the handler must stop. A response of 429, 503 or
+// 529 with Retry-After or Retry-After-Ms, or with a delay in the JSON error in its body, backs the semaphore off. So
+// does a rate limit error with a delay in the stream of a model.
 package middleware
 
 import (
@@ -31,8 +31,8 @@ import (
 	"github.com/permitd/permitd/server/internal/usage"
 )
 
-// lateResponseWait bounds how long a release waits for the status of a handler that returned without one. Echo writes a handler's
-// error only when all middleware has returned.
+// lateResponseWait bounds how long a release waits for the status of a handler that returned without one. Echo writes a
+// handler's error only when all middleware has returned.
 const lateResponseWait = time.Second
 
 // Config says what each HTTP request acquires. Zero fields take the default that their comment names.
@@ -40,59 +40,66 @@ type Config struct {
 	Client    *client.Client // required
 	Semaphore string         // required
 
-	// Request is the template of each acquire. Its Key, Place and Waiting must be empty. The limiter adds the attributes method, path,
-	// client_address and, if it is known, content_length. It also adds client_network, which is the IPv4 address or the /64 of an IPv6
-	// address, unless Attributes or Headers have that name. Default of its Wait: one minute.
+	// Request is the template of each acquire. Its Key, Place and Waiting must be empty. The limiter adds the
+	// attributes method, path, client_address and, if it is known, content_length. It also adds client_network, which
+	// is the IPv4 address or the /64 of an IPv6 address, unless Attributes or Headers have that name. Default of its
+	// Wait: one minute.
 	Request client.Request
 
-	// Headers become attributes, named in lower case. A value is hashed if the name ends in auth, authorization, cookie, key,
-	// password, secret or token. SecretHeaders are always hashed. If a name ends in api-key, a request with two different values gets 400.
+	// Headers become attributes, named in lower case. A value is hashed if the name ends in auth, authorization,
+	// cookie, key, password, secret or token. SecretHeaders are always hashed. If a name ends in api-key, a request
+	// with two different values gets 400.
 	Headers, SecretHeaders []string
 
-	// Used maps the name of a budget to the place where a response reports the real cost. "header:X-Tokens" is a header.
-	// "json:usage.total_tokens" is a field of a JSON body, or of the last server-sent event or NDJSON line that has the field. "llm",
-	// "llm:input" and "llm:output" are the tokens in a reply of OpenAI, Anthropic, Gemini or Ollama. With these three, nothing is charged
-	// for error responses, for calls that only count tokens, or for GET, HEAD, OPTIONS and DELETE.
+	// Used maps the name of a budget to the place where a response reports the real cost. "header:X-Tokens" is a
+	// header. "json:usage.total_tokens" is a field of a JSON body, or of the last server-sent event or NDJSON line that
+	// has the field. "llm", "llm:input" and "llm:output" are the tokens in a reply of OpenAI, Anthropic, Gemini or
+	// Ollama. With these three, nothing is charged for error responses, for calls that only count tokens, or for GET,
+	// HEAD, OPTIONS and DELETE.
 	Used map[string]string
 
-	// MaxWaiting limits the requests that wait in this process, each of which buffers up to 1 MiB of its body. Default: 1,000.
+	// MaxWaiting limits the requests that wait in this process, each of which buffers up to 1 MiB of its body. Default:
+	// 1,000.
 	MaxWaiting int
-	// UnavailableAfter is how long a request keeps trying while permitd cannot be reached. With LocalLimit, the end of the
-	// request's Wait ends that too. Default: 5 s.
+	// UnavailableAfter is how long a request keeps trying while permitd cannot be reached. With LocalLimit, the end of
+	// the request's Wait ends that too. Default: 5 s.
 	UnavailableAfter time.Duration
-	// LocalLimit is how many requests this process serves at once without a permit while permitd is unavailable. Default: none, so they
-	// get 503.
+	// LocalLimit is how many requests this process serves at once without a permit while permitd is unavailable.
+	// Default: none, so they get 503.
 	LocalLimit int
 
-	// AbortGrace keeps the permit of an aborted request for this long after the handler has returned, because a backend may still be
-	// working on it. A request is aborted if it is cancelled before its response is complete, its upload stalls, its handler panics or
-	// hijacks the connection, or it is answered with 502 or 504. Default: the permit is released at once.
+	// AbortGrace keeps the permit of an aborted request for this long after the handler has returned, because a backend
+	// may still be working on it. A request is aborted if it is cancelled before its response is complete, its upload
+	// stalls, its handler panics or hijacks the connection, or it is answered with 502 or 504. Default: the permit is
+	// released at once.
 	AbortGrace time.Duration
 
 	// Log gets the failures of permitd, each kind at most once in 10 s. Default: slog.Default().
 	Log *slog.Logger
 
-	// Estimate maps the name of a budget to the way its cost is estimated from a JSON request of up to 64 MiB. "llm:input" counts one
-	// token for 4 bytes of text, "llm:output" takes the request's maximum of output tokens, and "llm" adds both. An estimate is at least 1
-	// and at most the budget's burst.
+	// Estimate maps the name of a budget to the way its cost is estimated from a JSON request of up to 64 MiB.
+	// "llm:input" counts one token for 4 bytes of text, "llm:output" takes the request's maximum of output tokens, and
+	// "llm" adds both. An estimate is at least 1 and at most the budget's burst.
 	Estimate map[string]string
 
-	// NoStreamUsage leaves requests for chat streams as they are. Otherwise a Used of "llm" adds stream_options.include_usage, and
-	// hides the resulting event from a caller that did not ask for it.
+	// NoStreamUsage leaves requests for chat streams as they are. Otherwise a Used of "llm" adds
+	// stream_options.include_usage, and hides the resulting event from a caller that did not ask for it.
 	NoStreamUsage bool
 
-	// NameBy chooses the semaphore for each request. It is the name of an attribute, or "model" or "deployment" for the model or the Azure
-	// deployment that the request calls. A request with the value VALUE takes the semaphore Semaphore/VALUE, and one without a value takes
-	// Semaphore/default. It cannot be combined with Request.Limit. Default: all requests take Semaphore.
+	// NameBy chooses the semaphore for each request. It is the name of an attribute, or "model" or "deployment" for the
+	// model or the Azure deployment that the request calls. A request with the value VALUE takes the semaphore
+	// Semaphore/VALUE, and one without a value takes Semaphore/default. It cannot be combined with Request.Limit.
+	// Default: all requests take Semaphore.
 	NameBy string
 
-	// RefuseWebSockets answers 426 to a request for a WebSocket, unless its route is in Pass. The tokens of model calls over a
-	// WebSocket cannot be counted, and callers such as Codex use HTTP after a 426.
+	// RefuseWebSockets answers 426 to a request for a WebSocket, unless its route is in Pass. The tokens of model calls
+	// over a WebSocket cannot be counted, and callers such as Codex use HTTP after a 426.
 	RefuseWebSockets bool
 
 	// Pass lists the routes that need no permit, as patterns of http.ServeMux without a host, such as "GET /healthz".
 	Pass []string
-	// DryRun tries for a permit without waiting, and calls the handler whether it got one or not. A lost lease cancels nothing.
+	// DryRun tries for a permit without waiting, and calls the handler whether it got one or not. A lost lease cancels
+	// nothing.
 	DryRun bool
 	// Observe, if set, is called once after each request. Calls may be concurrent.
 	Observe func(Report)
@@ -191,9 +198,10 @@ func New(cfg Config) (*Limiter, error) {
 	return l, nil
 }
 
-// Handler calls next while it holds a permit. It answers by itself with 429 if there is none in time, 403 if a policy denies the
-// request, 422 if the request can never fit, 400 if its body does not arrive or names two models, 413 if that is too large to
-// estimate, 404 if NameBy gives an unknown semaphore, 426 for a refused WebSocket, and 503 if permitd cannot be used.
+// Handler calls next while it holds a permit. It answers by itself with 429 if there is none in time, 403 if a policy
+// denies the request, 422 if the request can never fit, 400 if its body does not arrive or names two models, 413 if
+// that is too large to estimate, 404 if NameBy gives an unknown semaphore, 426 for a refused WebSocket, and 503 if
+// permitd cannot be used.
 func (l *Limiter) Handler(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		l.active.Add(1)
@@ -218,8 +226,8 @@ func (l *Limiter) Handler(next http.Handler) http.Handler {
 	})
 }
 
-// Wait returns when all requests, hijacked ones included, have ended and released their permits. Call it after the HTTP server's
-// Shutdown and before the client's Close.
+// Wait returns when all requests, hijacked ones included, have ended and released their permits. Call it after the HTTP
+// server's Shutdown and before the client's Close.
 func (l *Limiter) Wait() {
 	l.stopping.Store(true)
 	l.active.Wait()
@@ -259,7 +267,8 @@ func (l *Limiter) enter(t *ticket, w http.ResponseWriter) bool {
 	return true
 }
 
-// finish cleans up after a request. It frees the permit in the background: the end of the response is not sent until the handler returns.
+// finish cleans up after a request. It frees the permit in the background: the end of the response is not sent until
+// the handler returns.
 func (l *Limiter) finish(t *ticket, w *responseWriter, panicked bool) {
 	_ = t.body.Close()
 	if form := t.request.MultipartForm; form != nil && form != t.body.source.MultipartForm {
@@ -291,8 +300,8 @@ func (l *Limiter) finish(t *ticket, w *responseWriter, panicked bool) {
 	})
 }
 
-// settle reports the cost of a response, and gives cost and backoff to the lease. A request under the local limit, or one that a dry
-// run let through, has no lease.
+// settle reports the cost of a response, and gives cost and backoff to the lease. A request under the local limit, or
+// one that a dry run let through, has no lease.
 func (l *Limiter) settle(t *ticket, w *responseWriter, used map[string]int64) {
 	if served := t.body.source.Context().Done(); served != nil {
 		select {

@@ -43,7 +43,8 @@ func (all routes) match(r *http.Request) bool {
 	})
 }
 
-// ambiguous reports whether some server could read the path as another one, by decoding it again, or by its own idea of separators.
+// ambiguous reports whether some server could read the path as another one, by decoding it again, or by its own idea of
+// separators.
 func ambiguous(r *http.Request) bool {
 	path := r.URL.Path
 	return r.URL.RawPath != "" || r.Method == http.MethodConnect || strings.Contains(path, "..") || strings.ContainsAny(path, `%\;?#`) ||

@@ -34,8 +34,8 @@ type refusal struct {
 
 func (r *refusal) Error() string { return r.detail }
 
-// explain returns the refusal and the outcome for an error of admit. What is wrong with permitd or the configuration is logged, and
-// not told to callers.
+// explain returns the refusal and the outcome for an error of admit. What is wrong with permitd or the configuration is
+// logged, and not told to callers.
 func (l *Limiter) explain(t *ticket, err error) (refusal, Outcome) {
 	if own, ok := errors.AsType[*refusal](err); ok {
 		return *own, Invalid

@@ -27,20 +27,22 @@ const (
 // Report describes a request that has ended.
 type Report struct {
 	Outcome Outcome
-	// Wait is how long the request waited for its permit or its refusal. It is 0 if the request did not ask for a permit.
+	// Wait is how long the request waited for its permit or its refusal. It is 0 if the request did not ask for a
+	// permit.
 	Wait time.Duration
 	// Cost has, for each budget that Config names, the amount that the request used, or else its estimate.
 	Cost map[string]int64
-	// MissingUsage lists the budgets of Config.Used for which the response reported no amount, although it succeeded or delivered a
-	// model's output. For a WebSocket it also lists the budgets of model tokens, which cannot be counted there.
+	// MissingUsage lists the budgets of Config.Used for which the response reported no amount, although it succeeded or
+	// delivered a model's output. For a WebSocket it also lists the budgets of model tokens, which cannot be counted
+	// there.
 	MissingUsage []string
 }
 
 // Waiting returns how many requests count against MaxWaiting now.
 func (l *Limiter) Waiting() int { return len(l.waiting) }
 
-// Bypassing reports whether requests currently run without a permit because permitd was unavailable. That happens only with LocalLimit
-// or DryRun.
+// Bypassing reports whether requests currently run without a permit because permitd was unavailable. That happens only
+// with LocalLimit or DryRun.
 func (l *Limiter) Bypassing() bool { return l.down.Load() }
 
 // warn logs each message, which must be a constant, at most once in logEvery.

@@ -43,8 +43,9 @@ type headerAttribute struct {
 	secret bool
 }
 
-// apiKeys returns the different values of a header whose name ends in api-key, also those that a gateway has joined with commas. If the
-// service checked one key and the limiter counted another, each invented key would bring a fresh allowance.
+// apiKeys returns the different values of a header whose name ends in api-key, also those that a gateway has joined
+// with commas. If the service checked one key and the limiter counted another, each invented key would bring a fresh
+// allowance.
 func (h headerAttribute) apiKeys(r *http.Request) (keys []string) {
 	if !strings.HasSuffix(h.name, "api-key") {
 		return nil
@@ -133,7 +134,8 @@ func hash(value string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// sanitize makes any value a valid attribute. One that had to change ends in its hash, so that different values stay different.
+// sanitize makes any value a valid attribute. One that had to change ends in its hash, so that different values stay
+// different.
 func sanitize(value string) string { return sanitizeTo(value, valueMax) }
 
 // sanitizeTo is sanitize for at most length bytes, which must leave room for the hash.

@@ -110,7 +110,8 @@ func (w *responseWriter) CloseNotify() <-chan bool {
 	return closed
 }
 
-// cutShort reports whether the request ended before its work did. A caller that leaves after the last byte or event cuts nothing.
+// cutShort reports whether the request ended before its work did. A caller that leaves after the last byte or event
+// cuts nothing.
 func (w *responseWriter) cutShort(panicked bool) bool {
 	switch t := w.ticket; {
 	case t.exchange.Result != exchange.Unknown:
@@ -123,7 +124,8 @@ func (w *responseWriter) cutShort(panicked bool) bool {
 	}
 }
 
-// finish ends the response, and returns the amounts found in it, by budget. The ticket gets what else the body has told.
+// finish ends the response, and returns the amounts found in it, by budget. The ticket gets what else the body has
+// told.
 func (w *responseWriter) finish() map[string]int64 {
 	meter := w.meter
 	if meter == nil {

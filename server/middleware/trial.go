@@ -11,7 +11,8 @@ import (
 // burstsMax is the number of semaphores and tenants whose bursts are remembered. Beyond it, all are learned anew.
 const burstsMax = 10_000
 
-// enforcedBudgets returns the budgets of an answer that callers may be told of. Polite callers would obey one that only observes.
+// enforcedBudgets returns the budgets of an answer that callers may be told of. Polite callers would obey one that only
+// observes.
 func enforcedBudgets(all map[string]client.Balance, trial *client.Trial) map[string]client.Balance {
 	if trial != nil {
 		return trial.Enforced
@@ -19,9 +20,10 @@ func enforcedBudgets(all map[string]client.Balance, trial *client.Trial) map[str
 	return all
 }
 
-// trialBursts remembers the bursts of semaphores that only observe. Say the burst is 5,000, and a call is estimated at 8,192. An enforced
-// semaphore refuses that cost, and cutToBurst asks again with 5,000. One that observes grants it and counts it as over the limit, so
-// the estimate must be cut beforehand. The zero value is ready, and safe for concurrent use.
+// trialBursts remembers the bursts of semaphores that only observe. Say the burst is 5,000, and a call is estimated at
+// 8,192. An enforced semaphore refuses that cost, and cutToBurst asks again with 5,000. One that observes grants it and
+// counts it as over the limit, so the estimate must be cut beforehand. The zero value is ready, and safe for concurrent
+// use.
 type trialBursts struct {
 	mu sync.Mutex
 	// shareBy has the attribute that tells the tenants of each semaphore apart.

@@ -20,10 +20,14 @@ import (
 
 // How the memory limit is divided.
 const (
-	baseBytes       = 32 << 20 // what a server needs without clients, and its log of recent batches
-	statePercent    = 60       // of the rest, for waiters, leases and semaphores; the others are for the reserve, connections and garbage
-	clusterPercent  = 45       // the same with other replicas: a new leader loads and renews all leases beside its own copies
-	connectionBytes = 16 << 10 // an idle lease channel; with TLS or HTTP up to twice as much
+	// what a server needs without clients, and its log of recent batches
+	baseBytes = 32 << 20
+	// of the rest, for waiters, leases and semaphores; the others are for the reserve, connections and garbage
+	statePercent = 60
+	// the same with other replicas: a new leader loads and renews all leases beside its own copies
+	clusterPercent = 45
+	// an idle lease channel; with TLS or HTTP up to twice as much
+	connectionBytes = 16 << 10
 )
 
 // StateBytes returns how much of a memory limit, in bytes, the engine's state may take. 0 stands for no limit.
@@ -35,7 +39,8 @@ func StateBytes(memory int, clustered bool) int {
 	return max(memory-baseBytes, memory/2, 0) / 100 * percent
 }
 
-// MaxConnections returns the limit of connections: wanted, or if that is 0 what fits a memory limit in bytes. The limit of open files caps it.
+// MaxConnections returns the limit of connections: wanted, or if that is 0 what fits a memory limit in bytes. The limit
+// of open files caps it.
 func MaxConnections(wanted, memory int) int {
 	connections := connectionsUsual
 	if memory > 0 {

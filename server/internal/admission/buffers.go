@@ -12,14 +12,17 @@ import (
 
 // Sizes of buffers.
 const (
-	BufferUncounted = 4 << 10 // bytes: enough for any renewal or release
-	buffersDivisor  = 16      // of the memory limit for all buffers; and of that, the most that one counts, so that it fits the reserve
+	// bytes: enough for any renewal or release
+	BufferUncounted = 4 << 10
+	// of the memory limit for all buffers; and of that, the most that one counts, so that it fits the reserve
+	buffersDivisor = 16
 )
 
 // uploadWaitMax is how long an upload waits for those before it.
 const uploadWaitMax = time.Minute
 
-// Buffers counts by user the bytes of large messages that are half received or half sent: the client decides how long that takes.
+// Buffers counts by user the bytes of large messages that are half received or half sent: the client decides how long
+// that takes.
 type Buffers struct {
 	mu      sync.Mutex // guards quota and uploads
 	quota   rules.Quota
@@ -53,8 +56,9 @@ func (b *Buffers) Reserve(user string, bytes int) (release func(), _ error) {
 	}, nil
 }
 
-// AwaitUpload waits until there is room for a definition or module of so many bytes, of which Reserve counts only a part. One that is
-// larger than all the room goes alone. Call release once it has been handled. The error is a too_many_requests.
+// AwaitUpload waits until there is room for a definition or module of so many bytes, of which Reserve counts only a
+// part. One that is larger than all the room goes alone. Call release once it has been handled. The error is a
+// too_many_requests.
 func (b *Buffers) AwaitUpload(ctx context.Context, bytes int64) (release func(), _ error) {
 	b.mu.Lock()
 	uploads := b.uploads

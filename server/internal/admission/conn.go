@@ -22,9 +22,9 @@ const (
 	SpareMax         = 16  // connections beyond the limit and its reserve that are open at once
 )
 
-// Gate counts connections by user, those of lease channels included, which net/http no longer knows. Beyond the limit a new
-// connection is spare until a request shows whose it is. When there are too many of these, the oldest is closed, so that silent
-// connections cannot lock others out.
+// Gate counts connections by user, those of lease channels included, which net/http no longer knows. Beyond the limit a
+// new connection is spare until a request shows whose it is. When there are too many of these, the oldest is closed, so
+// that silent connections cannot lock others out.
 type Gate struct {
 	mu    sync.Mutex // guards what follows
 	quota rules.Quota
@@ -115,8 +115,8 @@ func (g *Gate) enter(inner net.Conn) *Conn {
 	return c
 }
 
-// Assign counts c for a user, and reports whether the quota admits that; with force it does. A proxy may use one connection for many
-// users in turn. c may be nil.
+// Assign counts c for a user, and reports whether the quota admits that; with force it does. A proxy may use one
+// connection for many users in turn. c may be nil.
 func (c *Conn) Assign(user string, force bool) bool {
 	if c == nil {
 		return true
@@ -190,10 +190,11 @@ const (
 	tcpClosed
 )
 
-// Gone reports whether the client of a waiting request has left. The request's context cannot be used: it ends when a client closes
-// only its sending half, and it does not end at all once a second request has come over the same connection (golang/go 20617). A client
-// that has left looks like one that has closed its sending half, until something is sent to it, which is what probe does. In HTTP/1.0,
-// which nginx uses by default, nothing can be sent before the answer, so a client that closes its sending half is taken to have left.
+// Gone reports whether the client of a waiting request has left. The request's context cannot be used: it ends when a
+// client closes only its sending half, and it does not end at all once a second request has come over the same
+// connection (golang/go 20617). A client that has left looks like one that has closed its sending half, until something
+// is sent to it, which is what probe does. In HTTP/1.0, which nginx uses by default, nothing can be sent before the
+// answer, so a client that closes its sending half is taken to have left.
 func Gone(r *http.Request, probe func()) bool {
 	c := ConnOf(r)
 	if c == nil {

@@ -35,7 +35,8 @@ func (c *Inflight) Leave(name string) {
 	}
 }
 
-// ListingsMax is how many lists are made for one user at a time. Each takes a turn of the leader's loop, and up to megabytes.
+// ListingsMax is how many lists are made for one user at a time. Each takes a turn of the leader's loop, and up to
+// megabytes.
 const ListingsMax = 2
 
 // Listings has a user's further requests for lists wait. The limit of connections bounds how many do.
@@ -49,7 +50,8 @@ type listingQueue struct {
 	requests int // running or waiting
 }
 
-// Wait takes a turn for a user, which lasts until the first call of end. It asks gone every second, and gives up if that returns true.
+// Wait takes a turn for a user, which lasts until the first call of end. It asks gone every second, and gives up if
+// that returns true.
 func (l *Listings) Wait(user string, Gone func() bool) (end func(), ok bool) {
 	q := l.count(user, 1)
 	for {

@@ -1,5 +1,5 @@
-// Package batch saves system calls below a WebSocket, whose library makes one for each frame that it writes, and keeps its read
-// buffer as long as the connection lives.
+// Package batch saves system calls below a WebSocket, whose library makes one for each frame that it writes, and keeps
+// its read buffer as long as the connection lives.
 package batch
 
 import (
@@ -14,8 +14,8 @@ type buffer [bufferSize]byte
 
 var buffers = sync.Pool{New: func() any { return new(buffer) }}
 
-// Conn joins writes and reads ahead. It borrows buffers only during a burst, so an idle connection stays small. One goroutine may
-// read while any number write.
+// Conn joins writes and reads ahead. It borrows buffers only during a burst, so an idle connection stays small. One
+// goroutine may read while any number write.
 type Conn struct {
 	net.Conn
 
@@ -58,14 +58,16 @@ func (c *Conn) Read(b []byte) (n int, err error) {
 	return n, c.readErr
 }
 
-// ExpectMore says whether writes may be held back. The first write after ExpectMore(false) sends them all, and reports their error.
+// ExpectMore says whether writes may be held back. The first write after ExpectMore(false) sends them all, and reports
+// their error.
 func (c *Conn) ExpectMore(more bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.more = more
 }
 
-// SetWriteDeadline skips a deadline that is set already, as it is for each further frame of a burst. It waits for a write under way.
+// SetWriteDeadline skips a deadline that is set already, as it is for each further frame of a burst. It waits for a
+// write under way.
 func (c *Conn) SetWriteDeadline(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -1,4 +1,5 @@
-// Package diff tells people how two definitions differ, for the audit log and for import. It reads their JSON, so it misses no field.
+// Package diff tells people how two definitions differ, for the audit log and for import. It reads their JSON, so it
+// misses no field.
 package diff
 
 import (
@@ -10,7 +11,8 @@ import (
 	"strings"
 )
 
-// longValue is the number of characters from which two values are shown without what they have in common, but for a margin.
+// longValue is the number of characters from which two values are shown without what they have in common, but for a
+// margin.
 const longValue, margin = 120, 20
 
 // Changes lists the fields that differ, by name: "limit 5 → 1", "policy.name none → gold", "paused".
@@ -26,7 +28,8 @@ func Settings(defaults, definition any) []string {
 	return compare(defaults, definition, func(_, is string) string { return is })
 }
 
-// Dropped lists the settings of before that are back at their defaults in after: "policy.name gold". A pause is no setting.
+// Dropped lists the settings of before that are back at their defaults in after: "policy.name gold". A pause is no
+// setting.
 func Dropped(defaults, before, after any) (list []string) {
 	usual := fields(defaults)
 	was, is := fields(before), fields(after)

@@ -81,8 +81,8 @@ func Start(cmd *exec.Cmd, spec Spec, stderr io.Writer) (*Job, error) {
 	return j, nil
 }
 
-// startSupervisor returns a connection to the new process. Its end is inherited under the number that it has here: ExtraFiles would
-// replace descriptor 3, which may be meant for the command.
+// startSupervisor returns a connection to the new process. Its end is inherited under the number that it has here:
+// ExtraFiles would replace descriptor 3, which may be meant for the command.
 func startSupervisor(cmd *exec.Cmd) (conn *os.File, err error) {
 	if cmd.Path, err = ownExecutable(); err != nil {
 		return nil, err
@@ -154,7 +154,8 @@ func (j *Job) Handle(e Event, ok bool) {
 	}
 }
 
-// SetDeadline has the supervisor kill the job in d, unless it is called again. That holds while this process is suspended.
+// SetDeadline has the supervisor kill the job in d, unless it is called again. That holds while this process is
+// suspended.
 func (j *Job) SetDeadline(d time.Duration) {
 	if at := time.Now().Add(d); at.Sub(j.deadline).Abs() > 10*time.Millisecond {
 		j.deadline = at
@@ -172,8 +173,8 @@ func (j *Job) Forward(s syscall.Signal) {
 	}
 }
 
-// Stop sends a signal to all processes. From then on the job lasts until the last of them has ended. With Spec.CommandFirst, Advance
-// sends it to the others once the command has ended, unless it is SIGKILL.
+// Stop sends a signal to all processes. From then on the job lasts until the last of them has ended. With
+// Spec.CommandFirst, Advance sends it to the others once the command has ended, unless it is SIGKILL.
 func (j *Job) Stop(s syscall.Signal) {
 	j.stopping = true
 	fromKeyboard := (s == syscall.SIGINT || s == syscall.SIGQUIT) && !j.tree.ownGroup && Foreground()
@@ -205,8 +206,9 @@ func (j *Job) KillWithin(d time.Duration) {
 // Overdue reports whether the time for SIGKILL has come.
 func (j *Job) Overdue() bool { return !j.killAt.IsZero() && !time.Now().Before(j.killAt) }
 
-// Advance sends the signals that are due, and reports whether the job is over. Processes that outlive a command which failed or was
-// stopped have the grace to end. What a successful one left in its process group has leftoverGrace, and gets no signal before.
+// Advance sends the signals that are due, and reports whether the job is over. Processes that outlive a command which
+// failed or was stopped have the grace to end. What a successful one left in its process group has leftoverGrace, and
+// gets no signal before.
 func (j *Job) Advance(grace, leftoverGrace time.Duration) (over bool) {
 	switch {
 	case j.status == nil:

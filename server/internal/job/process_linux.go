@@ -62,7 +62,8 @@ func listProcesses() (table []processInfo) {
 	return table
 }
 
-// Raise ends this process by a signal. Go's runtime would make a crash report of some, and the command has left its core dump.
+// Raise ends this process by a signal. Go's runtime would make a crash report of some, and the command has left its
+// core dump.
 func Raise(s syscall.Signal) {
 	_ = unix.Setrlimit(unix.RLIMIT_CORE, &unix.Rlimit{})
 	var byDefault [4]uint64 // a struct sigaction of zeros: SIG_DFL

@@ -40,8 +40,8 @@ func listProcesses() (table []processInfo) {
 	return table
 }
 
-// Raise ends this process by SIGHUP, SIGINT, SIGTERM or SIGKILL. For other signals it returns: Go's runtime would print a crash
-// report, or ignore them.
+// Raise ends this process by SIGHUP, SIGINT, SIGTERM or SIGKILL. For other signals it returns: Go's runtime would print
+// a crash report, or ignore them.
 func Raise(s syscall.Signal) {
 	if s != syscall.SIGHUP && s != syscall.SIGINT && s != syscall.SIGTERM && s != syscall.SIGKILL {
 		return

@@ -16,9 +16,9 @@ import (
 	"time"
 )
 
-// The supervisor is a second copy of this program, between permitd run and the command. It adopts the job's orphans, so that they
-// can be found, and it ends the job when run cannot: after kill -9, or while run is suspended. Over a socket it reads a Spec and then
-// deadlines, and writes Events.
+// The supervisor is a second copy of this program, between permitd run and the command. It adopts the job's orphans, so
+// that they can be found, and it ends the job when run cannot: after kill -9, or while run is suspended. Over a socket
+// it reads a Spec and then deadlines, and writes Events.
 //
 // Its name does not contain "permitd", so that whoever kills run by name leaves it to clean up.
 const supervisorName = "job-supervisor"
@@ -26,7 +26,8 @@ const supervisorName = "job-supervisor"
 // pollEvery is how often the supervisor looks for what is left of a job that it ends.
 const pollEvery = 100 * time.Millisecond
 
-// Dispatching here works in every program that calls Start. It also starts the command from the main thread, as Pdeathsig needs.
+// Dispatching here works in every program that calls Start. It also starts the command from the main thread, as
+// Pdeathsig needs.
 func init() {
 	if len(os.Args) == 2 && os.Args[0] == supervisorName {
 		if fd, err := strconv.Atoi(os.Args[1]); err == nil {
@@ -50,7 +51,8 @@ type Spec struct {
 	// TempFile is removed when run has died.
 	TempFile string
 
-	// CommandFirst gives a signal that stops the job to the command alone, and to the other processes once the command has ended.
+	// CommandFirst gives a signal that stops the job to the command alone, and to the other processes once the command
+	// has ended.
 	CommandFirst bool
 }
 
@@ -140,8 +142,8 @@ func stopCommand(tree *processTree, exited <-chan struct{}, killAt time.Time) {
 	}
 }
 
-// awaitFailure waits until run has died or has missed its deadline, and returns when the job must be killed. If all goes well it
-// does not return: run kills the supervisor.
+// awaitFailure waits until run has died or has missed its deadline, and returns when the job must be killed. If all
+// goes well it does not return: run kills the supervisor.
 func (spec Spec) awaitFailure(decoder *gob.Decoder) (killAt time.Time) {
 	deadlines := make(chan time.Duration)
 	go func() {
@@ -163,7 +165,8 @@ func (spec Spec) awaitFailure(decoder *gob.Decoder) (killAt time.Time) {
 	}
 }
 
-// start starts the command, and takes this process out of run's process group, which may be killed or suspended as a whole.
+// start starts the command, and takes this process out of run's process group, which may be killed or suspended as a
+// whole.
 func (spec Spec) start() (pid int, err error) {
 	adoptOrphans()
 	if spec.OwnGroup {

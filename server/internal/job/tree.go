@@ -19,10 +19,13 @@ type processInfo struct {
 
 // processTree finds and signals the processes of a job.
 type processTree struct {
-	supervisor int // 0: it has ended
+	// 0: it has ended
+	supervisor int
 	command    int
-	ownGroup   bool           // the command leads a process group
-	known      map[int]string // start times by pid, from the last look: only on Linux do orphans stay below the supervisor
+	// the command leads a process group
+	ownGroup bool
+	// start times by pid, from the last look: only on Linux do orphans stay below the supervisor
+	known map[int]string
 }
 
 // target is the command's process group if it has one, or else the command, as kill(2) takes them.
@@ -56,8 +59,8 @@ func (t *processTree) filter(table []processInfo) (members []processInfo) {
 	return members
 }
 
-// signal sends s once to each process, and returns those that it may not signal. A signal from the keyboard has reached this
-// process's group already.
+// signal sends s once to each process, and returns those that it may not signal. A signal from the keyboard has reached
+// this process's group already.
 func (t *processTree) signal(s syscall.Signal, fromKeyboard bool) (denied []processInfo) {
 	table := listProcesses()
 	switch {

@@ -91,8 +91,8 @@ type Monitor struct {
 	totals [2]shareTotals
 }
 
-// tally has the counters of one value of the label semaphore. They are not in a CounterVec, where deleting a label searches all
-// series under a lock that the leader needs.
+// tally has the counters of one value of the label semaphore. They are not in a CounterVec, where deleting a label
+// searches all series under a lock that the leader needs.
 type tally map[series]float64
 
 // series is a counter with the value of its other label.

@@ -8,9 +8,10 @@ import (
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
-// Only Config.Semaphores semaphores have a chart, and as many a metric label of their own. They are chosen anew with each sample:
-// first those in trouble, then by load, which is a decaying sum of requests, leases and waiters. Every new label is a new time
-// series in Prometheus, so a semaphore only takes the place of another if it has more than twice the load.
+// Only Config.Semaphores semaphores have a chart, and as many a metric label of their own. They are chosen anew with
+// each sample: first those in trouble, then by load, which is a decaying sum of requests, leases and waiters. Every new
+// label is a new time series in Prometheus, so a semaphore only takes the place of another if it has more than twice
+// the load.
 const (
 	loadDecay    = 0.98 // with each sample: half after three minutes
 	loadMin      = 0.1  // less is forgotten
@@ -33,8 +34,8 @@ func trackingScore(s *engine.Semaphore, load float64, tracked bool) float64 {
 	return Severity(s)*troubleScore + load
 }
 
-// Track samples the semaphores and hands out charts and labels. It takes the loads that its last call returned. The leader needs
-// mu for each grant, so that is not held during the scan.
+// Track samples the semaphores and hands out charts and labels. It takes the loads that its last call returned. The
+// leader needs mu for each grant, so that is not held during the scan.
 func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 	m.sampling.Lock()
 	defer m.sampling.Unlock()
@@ -164,7 +165,8 @@ func Severity(s *engine.Semaphore) float64 {
 	return 0
 }
 
-// overCommitted returns the permits in use beyond a limit that is enforced. Beyond one that is only observed, they are no trouble.
+// overCommitted returns the permits in use beyond a limit that is enforced. Beyond one that is only observed, they are
+// no trouble.
 func overCommitted(s *engine.Semaphore) int {
 	if s.Definition.ObserveOnly {
 		return 0
@@ -172,7 +174,8 @@ func overCommitted(s *engine.Semaphore) int {
 	return s.Status.OverCommitted
 }
 
-// throttledLong is how long a wait for a budget may be before it counts as trouble. The alert PermitdThrottled has the same.
+// throttledLong is how long a wait for a budget may be before it counts as trouble. The alert PermitdThrottled has the
+// same.
 const throttledLong = 15 * time.Minute
 
 // ShortFor returns how long the first waiter has yet to wait for a budget of the semaphore; 0 if it waits for none.

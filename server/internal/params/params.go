@@ -1,4 +1,5 @@
-// Package params decodes the parameters of a request, from its query and a JSON or form body, into the struct that documents them.
+// Package params decodes the parameters of a request, from its query and a JSON or form body, into the struct that
+// documents them.
 package params
 
 import (
@@ -102,7 +103,8 @@ func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 // ignoredMax bounds the warnings of one request.
 const ignoredMax = 5
 
-// Ignored returns a warning for each parameter that ObjectOf drops from the query of a GET. A misspelt filter would list everything.
+// Ignored returns a warning for each parameter that ObjectOf drops from the query of a GET. A misspelt filter would
+// list everything.
 func Ignored(r *http.Request, into any) (warnings []string) {
 	if r.Method != http.MethodGet || r.URL.RawQuery == "" {
 		return nil
@@ -249,7 +251,8 @@ func fieldsOf(into any) map[string]reflect.Kind {
 
 var strict = json.RejectUnknownMembers(true)
 
-// Unmarshal reads a JSON object strictly. The error names the field. A *semaphore.Error of a field's own decoder is returned as it is.
+// Unmarshal reads a JSON object strictly. The error names the field. A *semaphore.Error of a field's own decoder is
+// returned as it is.
 func Unmarshal(text []byte, into any) error {
 	text, excess := cutAtExcess(text)
 	err := json.Unmarshal(text, into, strict)

@@ -6,15 +6,17 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// A body of 12 MiB can take twenty times that to decode: the decoder remembers each name to find duplicates, errors quote values, and a
-// form grows when it becomes JSON. These limits prevent that, and are far above what the largest definition needs.
+// A body of 12 MiB can take twenty times that to decode: the decoder remembers each name to find duplicates, errors
+// quote values, and a form grows when it becomes JSON. These limits prevent that, and are far above what the largest
+// definition needs.
 const (
 	valueMax   = 1 << 20 // valueMax bounds the bytes of a name, a string or a number.
 	membersMax = 250_000 // membersMax bounds the members of all objects together.
 	escapesMax = 1 << 20 // escapesMax bounds the result of countEscapes.
 )
 
-// cutAtExcess returns the part of a JSON text that is within valueMax and membersMax. The error says why, if that is not all of it.
+// cutAtExcess returns the part of a JSON text that is within valueMax and membersMax. The error says why, if that is
+// not all of it.
 func cutAtExcess(text []byte) ([]byte, error) {
 	if len(text) <= valueMax {
 		return text, nil

@@ -88,7 +88,8 @@ func (p *Proxy) adminHandler() http.Handler {
 	return mux
 }
 
-// ready does not ask permitd: a failover, which callers just wait out, would take all proxies out of their balancer at once.
+// ready does not ask permitd: a failover, which callers just wait out, would take all proxies out of their balancer at
+// once.
 func (p *Proxy) ready(w http.ResponseWriter, _ *http.Request) {
 	if p.stopping.Load() {
 		http.Error(w, "the proxy is stopping", http.StatusServiceUnavailable)

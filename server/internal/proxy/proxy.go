@@ -1,5 +1,5 @@
-// Package proxy is the reverse proxy of permitd proxy: it passes the requests that a limiter admits to one upstream. In forward auth, it
-// only tells a gateway whether a request is admitted.
+// Package proxy is the reverse proxy of permitd proxy: it passes the requests that a limiter admits to one upstream. In
+// forward auth, it only tells a gateway whether a request is admitted.
 package proxy
 
 import (
@@ -30,7 +30,8 @@ type Config struct {
 	PreserveHost bool
 	// HeaderTimeout is how long the upstream may take to begin its response. Default: no limit.
 	HeaderTimeout time.Duration
-	// FinishTimeout is the same limit, counted from when the caller has left. Default: the request is cancelled at once.
+	// FinishTimeout is the same limit, counted from when the caller has left. Default: the request is cancelled at
+	// once.
 	FinishTimeout time.Duration
 	// IdleTimeout is how long a connection to the upstream may be idle. Default: no limit.
 	IdleTimeout time.Duration
@@ -64,8 +65,8 @@ func New(cfg Config) (_ *Proxy, err error) {
 	return p, nil
 }
 
-// Serve serves callers, and health and metrics on admin unless that is nil, until a signal or the end of ctx. Then it lets requests
-// finish until another signal. An error is a listener's. Call it once.
+// Serve serves callers, and health and metrics on admin unless that is nil, until a signal or the end of ctx. Then it
+// lets requests finish until another signal. An error is a listener's. Call it once.
 func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals <-chan os.Signal) (err error) {
 	cfg := p.cfg
 	transport := newTransport(cfg)

@@ -16,8 +16,9 @@ const (
 	attemptGap  = 5 * time.Millisecond // the pause grows by this much with each attempt
 )
 
-// unprocessed matches the errors of net/http which prove that the upstream has not processed a request: HTTP/2's GOAWAY and
-// REFUSED_STREAM (RFC 9113, section 8.7), and a connection that was retired before the request was written. They are not exported.
+// unprocessed matches the errors of net/http which prove that the upstream has not processed a request: HTTP/2's GOAWAY
+// and REFUSED_STREAM (RFC 9113, section 8.7), and a connection that was retired before the request was written. They
+// are not exported.
 var unprocessed = regexp.MustCompile(`^http2: Transport: cannot retry err \[[^\]]*(graceful shutdown GOAWAY|REFUSED_STREAM)` +
 	`|^net/http: cannot rewind body`)
 
@@ -26,7 +27,8 @@ type resender struct{ transport http.RoundTripper }
 
 // RoundTrip changes r, which is ReverseProxy's own copy of the request.
 func (s resender) RoundTrip(r *http.Request) (*http.Response, error) {
-	// net/http repeats a POST that may have been processed if it finds one of these names. It does not find them in lower case.
+	// net/http repeats a POST that may have been processed if it finds one of these names. It does not find them in
+	// lower case.
 	for _, name := range []string{"Idempotency-Key", "X-Idempotency-Key"} {
 		if values := r.Header[name]; values != nil {
 			delete(r.Header, name)

@@ -21,12 +21,12 @@ import (
 	"github.com/permitd/permitd/server/middleware"
 )
 
-// halfCloseLinger is how long a response may pass to a caller that seemed to have left before it began. It may have closed only its
-// sending side.
+// halfCloseLinger is how long a response may pass to a caller that seemed to have left before it began. It may have
+// closed only its sending side.
 const halfCloseLinger = time.Second
 
-// upstream passes requests on as they are, apart from Host, the X-Forwarded headers and offers of HTTP/2. It must run behind the
-// middleware.
+// upstream passes requests on as they are, apart from Host, the X-Forwarded headers and offers of HTTP/2. It must run
+// behind the middleware.
 type upstream struct {
 	cfg     Config
 	stopped context.Context       // ends all requests
@@ -86,8 +86,8 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.Result = result
 }
 
-// runOn returns when a request whose caller has left is to be cancelled. Most services work on whether or not anybody listens, and
-// only their response shows that they are done. A request whose body is incomplete fails by itself.
+// runOn returns when a request whose caller has left is to be cancelled. Most services work on whether or not anybody
+// listens, and only their response shows that they are done. A request whose body is incomplete fails by itself.
 func (u *upstream) runOn(ctx context.Context, begun <-chan struct{}) {
 	select {
 	case <-begun:

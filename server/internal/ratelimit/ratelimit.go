@@ -1,6 +1,7 @@
 // Package ratelimit writes the RateLimit-Policy and RateLimit headers of draft-ietf-httpapi-ratelimit-headers.
 //
-// Revision 12 renamed the parameters r and t to a and w. Both pairs are sent: a reader takes those that it does not know for comments.
+// Revision 12 renamed the parameters r and t to a and w. Both pairs are sent: a reader takes those that it does not
+// know for comments.
 package ratelimit
 
 import (

@@ -19,14 +19,16 @@ func (r *reader) offer(f *finding, a Action, allowed bool) {
 	}
 }
 
-// offerRemoval offers to take the next request of the chain out of the queue of a semaphore. The text ends with its holder.
+// offerRemoval offers to take the next request of the chain out of the queue of a semaphore. The text ends with its
+// holder.
 func (r *reader) offerRemoval(f *finding, text, name string) {
 	w := f.next
 	removal := Action{Kind: "revoke_waiter", Semaphore: name, ID: w.FirstID, Text: text + w.Holder.Name, Command: cmdline.Format("revoke", name, w.FirstID)}
 	r.offer(f, removal, !w.partlyHidden)
 }
 
-// offerRefill offers to fill one budget and no other: a share's own, or a common one. No command can name the share of requests without a tenant.
+// offerRefill offers to fill one budget and no other: a share's own, or a common one. No command can name the share of
+// requests without a tenant.
 func (r *reader) offerRefill(f *finding, budget, share string, own bool) {
 	refill := Action{Kind: "refill", Semaphore: f.Semaphore, Budget: budget, Share: share, Text: "To refill it early"}
 	verb := "refill"
@@ -78,7 +80,8 @@ func (r *reader) mayRevoke(l *engine.LeaseInfo) bool {
 	return l.TTL != engine.Never || r.asker.MayEnd(&l.Lease) == nil
 }
 
-// offerStops offers to stop holders that together free the permits which f's request lacks. If there are none, it says why.
+// offerStops offers to stop holders that together free the permits which f's request lacks. If there are none, it says
+// why.
 func (r *reader) offerStops(f *finding, leases []*engine.LeaseInfo, lacking int) {
 	r.explainRevoked(f, leases)
 	var candidates []*engine.LeaseInfo
@@ -123,7 +126,8 @@ func (r *reader) offerStops(f *finding, leases []*engine.LeaseInfo, lacking int)
 	}
 }
 
-// explainRevoked says when the oldest revoked lease ends. The leader cannot know whether the holder has heard of the revoke.
+// explainRevoked says when the oldest revoked lease ends. The leader cannot know whether the holder has heard of the
+// revoke.
 func (r *reader) explainRevoked(f *finding, leases []*engine.LeaseInfo) {
 	i := slices.IndexFunc(leases, func(l *engine.LeaseInfo) bool { return l.Revoked })
 	if i < 0 {
@@ -155,7 +159,8 @@ func (r *reader) explainUnconnected(f *finding, leases []*engine.LeaseInfo) {
 	}
 }
 
-// sayBreak names the command that ends a lease at once, if it would help and the asker may run it. It is no Action, since those are safe.
+// sayBreak names the command that ends a lease at once, if it would help and the asker may run it. It is no Action,
+// since those are safe.
 func (r *reader) sayBreak(f *finding, l *engine.LeaseInfo) {
 	switch {
 	case l.Age < f.sem.Definition.MinHold:
@@ -166,8 +171,9 @@ func (r *reader) sayBreak(f *finding, l *engine.LeaseInfo) {
 	}
 }
 
-// fewestOf returns the fewest leases that free the lacking permits; nil if all are too few. It takes the lease that frees most of what is
-// still lacking, and of equal ones the oldest. It passes over those whose permits another share could get first, and reports whether it did.
+// fewestOf returns the fewest leases that free the lacking permits; nil if all are too few. It takes the lease that
+// frees most of what is still lacking, and of equal ones the oldest. It passes over those whose permits another share
+// could get first, and reports whether it did.
 func (f *finding) fewestOf(leases []*engine.LeaseInfo, lacking int) (stops []*engine.LeaseInfo, passedOver bool) {
 	frees := map[*engine.LeaseInfo]int{}
 	freed := map[string]int{} // The keys are shares.
@@ -192,7 +198,8 @@ func (f *finding) fewestOf(leases []*engine.LeaseInfo, lacking int) (stops []*en
 	return stops, passedOver
 }
 
-// frees returns how many permits the end of a lease gives f's request. Disabled slots count only against the cap of a share.
+// frees returns how many permits the end of a lease gives f's request. Disabled slots count only against the cap of a
+// share.
 func (f *finding) frees(l *engine.LeaseInfo) int {
 	held := heldOf(l, f.Semaphore)
 	if f.ShareMax > 0 {

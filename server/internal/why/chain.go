@@ -61,7 +61,8 @@ func (r *reader) explain(id string) Explanation {
 	return e
 }
 
-// closeCycle is for steps of which the last leads back to the first. If a holder is among them, it says so and offers a way out.
+// closeCycle is for steps of which the last leads back to the first. If a holder is among them, it says so and offers a
+// way out.
 func (r *reader) closeCycle(cycle []*finding) bool {
 	for _, f := range slices.Backward(cycle) {
 		if f.outer != nil {
@@ -103,7 +104,8 @@ func (r *reader) examine(w *waiter) *finding {
 	f.Budget = o.Budget
 	f.Share = o.Share
 	f.ShareMax = o.ShareMax
-	// A share that has to wait for itself does not compete with the others, so it does not matter whose turn it is among them.
+	// A share that has to wait for itself does not compete with the others, so it does not matter whose turn it is
+	// among them.
 	heldByShare := o.Cause == semaphore.CauseShare || (o.Cause == semaphore.CauseBudget && w.OwnBudget)
 	shareWaits := w.Ahead == 0 && heldByShare
 	switch {
@@ -280,8 +282,8 @@ func heldOf(l *engine.LeaseInfo, name string) engine.Permits {
 	return l.Permits[slices.IndexFunc(l.Permits, func(p engine.Permits) bool { return p.Semaphore == name })]
 }
 
-// waitingHolder returns the oldest lease whose holder is waiting itself, if such holders leave f's request too few of capacity permits.
-// Otherwise it returns nil.
+// waitingHolder returns the oldest lease whose holder is waiting itself, if such holders leave f's request too few of
+// capacity permits. Otherwise it returns nil.
 func (r *reader) waitingHolder(f *finding, leases []*engine.LeaseInfo, capacity int) *engine.LeaseInfo {
 	var oldest *engine.LeaseInfo
 	for _, l := range slices.Backward(leases) {

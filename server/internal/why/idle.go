@@ -12,7 +12,8 @@ import (
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
-// describe tells of what a text names besides waiters: a limit that only observes, a holder, or a semaphore with an empty queue.
+// describe tells of what a text names besides waiters: a limit that only observes, a holder, or a semaphore with an
+// empty queue.
 func (r *reader) describe(text string, foundWaiters bool) []string {
 	sem := r.semaphore(text)
 	notes := []string{r.observed(text, sem)}
@@ -33,8 +34,8 @@ func (r *reader) describe(text string, foundWaiters bool) []string {
 	return slices.DeleteFunc(notes, func(note string) bool { return note == "" })
 }
 
-// useOfPattern counts the semaphores that match a pattern such as deploy/* and have holders, and those that have lately refused a request
-// for a budget. It returns "" if there are none, or if the text is no pattern.
+// useOfPattern counts the semaphores that match a pattern such as deploy/* and have holders, and those that have lately
+// refused a request for a budget. It returns "" if there are none, or if the text is no pattern.
 func (r *reader) useOfPattern(text string) string {
 	prefix, _, isPattern := strings.Cut(text, "*")
 	if !isPattern {
@@ -72,7 +73,8 @@ func (r *reader) noMatch(text string) string {
 	return note + "If it gave no holder name, ask by its semaphore."
 }
 
-// holds describes the oldest lease that a text names; "" if there is none. Often a request has been granted since it was seen waiting.
+// holds describes the oldest lease that a text names; "" if there is none. Often a request has been granted since it
+// was seen waiting.
 func (r *reader) holds(text string) string {
 	for l := range r.leases("") {
 		if l.ID != text && !strings.Contains(strings.ToLower(l.Holder.Name), strings.ToLower(text)) {
@@ -90,7 +92,8 @@ func (r *reader) holds(text string) string {
 	return ""
 }
 
-// forecast says what a request would meet at a semaphore for which nobody waits. Callers of a rate limit are refused, and never wait.
+// forecast says what a request would meet at a semaphore for which nobody waits. Callers of a rate limit are refused,
+// and never wait.
 func (r *reader) forecast(sem *engine.Semaphore) string {
 	f := &finding{sem: sem, Step: Step{Semaphore: sem.Name}}
 	d, st := &sem.Definition, &sem.Status
@@ -128,7 +131,8 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 	}
 	for _, b := range st.Detail.Budgets {
 		f.say("The budget %s %s.", b.Name, outlook(b))
-		throttles := b.Name == st.Throttled && b.Refill > 0 && !f.hasShareBudgets() // A share's budget may have the same name.
+		// A share's budget may have the same name.
+		throttles := b.Name == st.Throttled && b.Refill > 0 && !f.hasShareBudgets()
 		if isSpent(b) || throttles {
 			r.sayRefill(f, b.Name, "", false)
 		}
@@ -157,7 +161,8 @@ func (r *reader) sayRefill(f *finding, budget, share string, own bool) {
 	f.actions = nil
 }
 
-// sayShares names the shares that are at their cap, or have the least left of a budget that is spent or has just refused a request.
+// sayShares names the shares that are at their cap, or have the least left of a budget that is spent or has just
+// refused a request.
 func (r *reader) sayShares(f *finding) {
 	type shortage struct {
 		left                int64

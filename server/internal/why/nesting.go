@@ -7,15 +7,17 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
-// nesting knows which holders are waiting themselves. A request may name the leases that it is nested in, as permitd run does.
-// Of other requests, only the holder name can tell. Both are the caller's word, so they count only for the leases of its own user.
+// nesting knows which holders are waiting themselves. A request may name the leases that it is nested in, as permitd
+// run does. Of other requests, only the holder name can tell. Both are the caller's word, so they count only for the
+// leases of its own user.
 type nesting struct {
 	held map[holding]bool
 	// longest has the longest wait inside each lease and each holder name. The zero value means that there is none.
 	longest map[program]wait
 }
 
-// program is what a lease and a request have in common if the same program made them: the user, and a lease's id or a holder name.
+// program is what a lease and a request have in common if the same program made them: the user, and a lease's id or a
+// holder name.
 type program struct {
 	user        user
 	lease, name string
@@ -51,7 +53,8 @@ func newNesting(leases iter.Seq[*engine.LeaseInfo]) *nesting {
 	return n
 }
 
-// add takes in a waiter. One that waits for a semaphore which its name already holds is taken for another instance of the same job.
+// add takes in a waiter. One that waits for a semaphore which its name already holds is taken for another instance of
+// the same job.
 func (n *nesting) add(w *engine.WaiterInfo) {
 	if w.NestedIn != "" {
 		for id := range strings.SplitSeq(w.NestedIn, ",") {
@@ -68,8 +71,8 @@ func (n *nesting) addTo(p program, w *engine.WaiterInfo) {
 	}
 }
 
-// inside returns the id of a request that is nested in a lease; "" if there is none. A nested acquire begins after the outer grant:
-// a holder that was granted a lease while it waited does both side by side.
+// inside returns the id of a request that is nested in a lease; "" if there is none. A nested acquire begins after the
+// outer grant: a holder that was granted a lease while it waited does both side by side.
 func (n *nesting) inside(l *engine.LeaseInfo) string {
 	if w := n.longest[byLease(&l.Holder, l.ID)]; w.id != "" {
 		return w.id

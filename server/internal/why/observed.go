@@ -9,7 +9,8 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// observed says what the semaphore or template that a text names would have held back; "" unless it only observes. sem may be nil.
+// observed says what the semaphore or template that a text names would have held back; "" unless it only observes. sem
+// may be nil.
 func (r *reader) observed(text string, sem *engine.Semaphore) string {
 	switch {
 	case sem == nil:

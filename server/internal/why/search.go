@@ -126,7 +126,8 @@ func (r *reader) scan(visit func(*engine.WaiterInfo)) {
 	}
 }
 
-// scanQueue is scan for one semaphore. It stops at the end of the page that reaches most, and returns how many it has read.
+// scanQueue is scan for one semaphore. It stops at the end of the page that reaches most, and returns how many it has
+// read.
 func (r *reader) scanQueue(name string, most int, visit func(*engine.WaiterInfo)) (read int) {
 	var last engine.WaiterInfo
 	for {
@@ -163,7 +164,8 @@ func (r *reader) nestedIn(l *engine.LeaseInfo) string {
 // selection is the waiters that match in one way.
 type selection struct {
 	count int
-	// longest is indexed by the semaphore that keeps the waiters waiting. The key is "" for those that the token may not see.
+	// longest is indexed by the semaphore that keeps the waiters waiting. The key is "" for those that the token may
+	// not see.
 	longest map[string]wait
 }
 

@@ -1,8 +1,10 @@
-// Package why explains why a request waits. It finds the requests that somebody asks about (search.go), follows each from obstacle
-// to obstacle (chain.go), chooses commands that would help (advice.go), and puts the result into words (words.go). If nobody waits, it
-// says what a request would meet (idle.go). It also says what a limit that only observes would have held back (observed.go).
+// Package why explains why a request waits. It finds the requests that somebody asks about (search.go), follows each
+// from obstacle to obstacle (chain.go), chooses commands that would help (advice.go), and puts the result into words
+// (words.go). If nobody waits, it says what a request would meet (idle.go). It also says what a limit that only
+// observes would have held back (observed.go).
 //
-// It only reads listings, a short page at a time, so the leader goes on granting in between. An explanation is therefore no snapshot.
+// It only reads listings, a short page at a time, so the leader goes on granting in between. An explanation is
+// therefore no snapshot.
 package why
 
 import (
@@ -19,13 +21,20 @@ import (
 // The bounds of an answer, and of the work for it.
 const (
 	explanationsMax = 5
-	stepsMax        = 8       // of an explanation
-	holdersMax      = 3       // that a step names
-	stopsMax        = 10      // holders that a step offers to stop; if it takes more, it offers none
-	sharesMax       = 5       // that a forecast names
-	namesMax        = 5       // of a pattern that a note names
-	pageSize        = 250     // items that one step of the leader lists
-	searchMax       = 250_000 // waiters or leases that are searched; beyond it, only the first page of each further queue
+	// of an explanation
+	stepsMax = 8
+	// that a step names
+	holdersMax = 3
+	// holders that a step offers to stop; if it takes more, it offers none
+	stopsMax = 10
+	// that a forecast names
+	sharesMax = 5
+	// of a pattern that a note names
+	namesMax = 5
+	// items that one step of the leader lists
+	pageSize = 250
+	// waiters or leases that are searched; beyond it, only the first page of each further queue
+	searchMax = 250_000
 )
 
 // Source has the listings. *engine.Engine is one.
@@ -40,41 +49,68 @@ type Source interface {
 
 // Answer explains the longest wait that matches at each semaphore, for up to 5 semaphores.
 type Answer struct {
-	Matches int           `json:"matches"`        // How many waiting requests match.
-	Items   []Explanation `json:"items"`          // An explanation of the longest matching wait at each of up to 5 semaphores, the longest wait first.
-	Note    string        `json:"note,omitempty"` // A sentence about what was left out, or about what a request would meet now if none waits.
+	// How many waiting requests match.
+	Matches int `json:"matches"`
+	// An explanation of the longest matching wait at each of up to 5 semaphores, the longest wait first.
+	Items []Explanation `json:"items"`
+	// A sentence about what was left out, or about what a request would meet now if none waits.
+	Note string `json:"note,omitempty"`
 } //	@name	whyAnswer
 
 // Explanation says why one request waits.
 type Explanation struct {
-	Steps     []Step   `json:"steps"`               // The request, then the request that keeps it waiting, and so on, for up to 8 steps.
-	Cycle     bool     `json:"cycle,omitempty"`     // True if holders wait for each other. That is a deadlock if they keep their leases while they wait.
-	Truncated bool     `json:"truncated,omitempty"` // True if the chain goes on after the last step.
-	Actions   []Action `json:"actions"`             // What would help and your token may do, beginning at the end of the chain.
+	// The request, then the request that keeps it waiting, and so on, for up to 8 steps.
+	Steps []Step `json:"steps"`
+	// True if holders wait for each other. That is a deadlock if they keep their leases while they wait.
+	Cycle bool `json:"cycle,omitempty"`
+	// True if the chain goes on after the last step.
+	Truncated bool `json:"truncated,omitempty"`
+	// What would help and your token may do, beginning at the end of the chain.
+	Actions []Action `json:"actions"`
 } //	@name	whyExplanation
 
 // Step is a request that waits, and its obstacle.
 type Step struct {
-	Text     string         `json:"text"`           // The step as a sentence for people. Its wording may change.
-	ID       string         `json:"id"`             // The id of the waiting request.
-	FirstID  string         `json:"first_id"`       // The id of the request's first call. It stays the same, while `id` changes each time the client asks again.
-	Holder   string         `json:"holder"`         // The holder's name, as lists and logs show it.
-	WaitedMS int64          `json:"waited_ms"`      // How long the request has waited, in milliseconds.
-	Permits  map[string]int `json:"permits"`        // How many permits the request asks for, for each semaphore.
-	Away     bool           `json:"away,omitempty"` // True if the client has left. Its place is kept for a while, in case it asks again.
+	// The step as a sentence for people. Its wording may change.
+	Text string `json:"text"`
+	// The id of the waiting request.
+	ID string `json:"id"`
+	// The id of the request's first call. It stays the same, while `id` changes each time the client asks again.
+	FirstID string `json:"first_id"`
+	// The holder's name, as lists and logs show it.
+	Holder string `json:"holder"`
+	// How long the request has waited, in milliseconds.
+	WaitedMS int64 `json:"waited_ms"`
+	// How many permits the request asks for, for each semaphore.
+	Permits map[string]int `json:"permits"`
+	// True if the client has left. Its place is kept for a while, in case it asks again.
+	Away bool `json:"away,omitempty"`
 
-	Semaphore string   `json:"semaphore,omitempty"`                                                                            // The semaphore that keeps the request waiting. If your token may not read it, it is left out and the cause is `other_semaphore`.
-	Cause     string   `json:"cause" enums:"permits,budget,backoff,share,reserved,paused,recovering,revoking,other_semaphore"` // Why the request waits. The manual's page on the queue explains each cause.
-	Ahead     int      `json:"ahead"`                                                                                          // How many requests are ahead of it at that semaphore. With `share_by`, only those of its tenant count.
-	Next      string   `json:"next,omitempty"`                                                                                 // The id of the waiting request that this one depends on.
-	Budget    string   `json:"budget,omitempty"`                                                                               // The budget that has too little left, or is reserved.
-	Share     string   `json:"share,omitempty"`                                                                                // The tenant that has reached its cap, or whose own budget has too little left.
-	ShareMax  int      `json:"share_max,omitempty"`                                                                            // The most permits that this tenant may hold.
-	ForMS     int64    `json:"for_ms,omitempty"`                                                                               // How many milliseconds the wait for the budget, backoff, recovery or revoked holders is expected to take.
-	PausedBy  string   `json:"paused_by,omitempty"`                                                                            // The user who paused the semaphore.
-	Reason    string   `json:"reason,omitempty"`                                                                               // The reason that was given for the pause.
-	Holders   []Holder `json:"holders,omitempty"`                                                                              // The three oldest leases that are in the request's way.
-	UsualMS   int64    `json:"usual_ms,omitempty"`                                                                             // The mean time for which the semaphore was held lately, in milliseconds.
+	// The semaphore that keeps the request waiting. If your token may not read it, it is left out and the cause is
+	// `other_semaphore`.
+	Semaphore string `json:"semaphore,omitempty"`
+	// Why the request waits. The manual's page on the queue explains each cause.
+	Cause string `json:"cause" enums:"permits,budget,backoff,share,reserved,paused,recovering,revoking,other_semaphore"`
+	// How many requests are ahead of it at that semaphore. With `share_by`, only those of its tenant count.
+	Ahead int `json:"ahead"`
+	// The id of the waiting request that this one depends on.
+	Next string `json:"next,omitempty"`
+	// The budget that has too little left, or is reserved.
+	Budget string `json:"budget,omitempty"`
+	// The tenant that has reached its cap, or whose own budget has too little left.
+	Share string `json:"share,omitempty"`
+	// The most permits that this tenant may hold.
+	ShareMax int `json:"share_max,omitempty"`
+	// How many milliseconds the wait for the budget, backoff, recovery or revoked holders is expected to take.
+	ForMS int64 `json:"for_ms,omitempty"`
+	// The user who paused the semaphore.
+	PausedBy string `json:"paused_by,omitempty"`
+	// The reason that was given for the pause.
+	Reason string `json:"reason,omitempty"`
+	// The three oldest leases that are in the request's way.
+	Holders []Holder `json:"holders,omitempty"`
+	// The mean time for which the semaphore was held lately, in milliseconds.
+	UsualMS int64 `json:"usual_ms,omitempty"`
 } //	@name	whyStep
 
 // Holder is a lease that is in the way.
@@ -86,21 +122,30 @@ type Holder struct {
 	Revoked bool   `json:"revoked,omitempty"` // True if the holder was told to stop.
 } //	@name	whyHolder
 
-// Action is something that an operator can do about an obstacle. It is never to break a lease, which could exceed the limit.
+// Action is something that an operator can do about an obstacle. It is never to break a lease, which could exceed the
+// limit.
 type Action struct {
-	Kind      string `json:"kind" enums:"revoke_lease,revoke_waiter,resume,refill,enable_slots,resume_nodes"` // What to do.
-	Semaphore string `json:"semaphore,omitempty"`                                                             // The semaphore to do it to.
-	ID        string `json:"id,omitempty"`                                                                    // The id of the lease or the waiting request to revoke.
-	Budget    string `json:"budget,omitempty"`                                                                // The budget to refill.
-	Share     string `json:"share,omitempty"`                                                                 // The tenant whose budget to refill.
-	Common    bool   `json:"common,omitempty"`                                                                // True if the refill must leave the budgets of tenants alone.
-	Text      string `json:"text" example:"To remove big-job"`                                                // What the command achieves, for people.
-	Command   string `json:"command" example:"permitd revoke gpu 2f8h01sdd2ek0pq5"`                           // The command that does it, for a POSIX shell.
+	// What to do.
+	Kind string `json:"kind" enums:"revoke_lease,revoke_waiter,resume,refill,enable_slots,resume_nodes"`
+	// The semaphore to do it to.
+	Semaphore string `json:"semaphore,omitempty"`
+	// The id of the lease or the waiting request to revoke.
+	ID string `json:"id,omitempty"`
+	// The budget to refill.
+	Budget string `json:"budget,omitempty"`
+	// The tenant whose budget to refill.
+	Share string `json:"share,omitempty"`
+	// True if the refill must leave the budgets of tenants alone.
+	Common bool `json:"common,omitempty"`
+	// What the command achieves, for people.
+	Text string `json:"text" example:"To remove big-job"`
+	// The command that does it, for a POSIX shell.
+	Command string `json:"command" example:"permitd revoke gpu 2f8h01sdd2ek0pq5"`
 } //	@name	whyAction
 
-// Explain explains the requests that text names: by an id, a semaphore, a pattern, a holder, or else a part of a holder in any case. An empty
-// text names all. The answer tells nothing of semaphores that the asker does not see, and offers only what the asker may do. Errors are
-// those of the source.
+// Explain explains the requests that text names: by an id, a semaphore, a pattern, a holder, or else a part of a holder
+// in any case. An empty text names all. The answer tells nothing of semaphores that the asker does not see, and offers
+// only what the asker may do. Errors are those of the source.
 func Explain(ctx context.Context, source Source, asker *auth.Principal, text string) (Answer, error) {
 	r := &reader{ctx: ctx, source: source, asker: asker}
 	ids, matches := r.find(text)

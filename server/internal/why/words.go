@@ -161,8 +161,8 @@ func pauseSentence(name string, p semaphore.Pause) string {
 	return text + `: "` + p.Reason + `".`
 }
 
-// sayCycle ends a chain that has come back to the first of these steps. Unless a request names the lease that it is nested in,
-// the server cannot tell whether its program goes on working while it waits.
+// sayCycle ends a chain that has come back to the first of these steps. Unless a request names the lease that it is
+// nested in, the server cannot tell whether its program goes on working while it waits.
 func (f *finding) sayCycle(cycle []*finding) {
 	var names []string
 	leases := 0
