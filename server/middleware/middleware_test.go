@@ -28,7 +28,7 @@ func TestRetryAfterIsSecondsOrADate(t *testing.T) {
 		"Mon, 01 Jan 2024 10:00:30 GMT": 30 * time.Second, "Mon, 01 Jan 2024 09:00:00 GMT": 0,
 	} {
 		if got := retryAfter(http.Header{"Retry-After": {value}, "Date": {"Mon, 01 Jan 2024 10:00:00 GMT"}}); got != want {
-			t.Errorf("%q: %v", value, got)
+			t.Errorf("Retry-After %q: got %v, want %v", value, got, want)
 		}
 	}
 }
@@ -50,7 +50,7 @@ func TestAttributesAreValidAndHoldNoCredential(t *testing.T) {
 		"authorization": abc, "x-api-key": abc, "x-session": abc, "x-max-tokens": "9", "x-odd": strings.Repeat("ü", 90) + "~" + hash(odd),
 	}
 	if diff := cmp.Diff(want, l.attributes(r)); diff != "" {
-		t.Error(diff)
+		t.Errorf("attributes (-want +got):\n%s", diff)
 	}
 }
 
@@ -62,7 +62,7 @@ func TestAClientsNetworkIsItsIPv4AddressOrItsSlash64(t *testing.T) {
 	} {
 		r.RemoteAddr = peer
 		if got := new(Limiter).attributes(r)["client_network"]; got != want {
-			t.Errorf("%s: %q", peer, got)
+			t.Errorf("peer %s: got the client_network %q, want %q", peer, got, want)
 		}
 	}
 }
@@ -90,7 +90,7 @@ func TestClientNetworkGivesWayToTheUsersAttributes(t *testing.T) {
 		r := httptest.NewRequest("GET", "/", nil)
 		r.Header.Set("client_network", test.header)
 		if got := l.attributes(r)["client_network"]; got != test.want {
-			t.Errorf("%+v: %q", test, got)
+			t.Errorf("%+v: got the client_network %q, want %q", test, got, test.want)
 		}
 	}
 }
@@ -101,7 +101,7 @@ func TestAChunkedBodyHasTheConfiguredContentLength(t *testing.T) {
 		r := httptest.NewRequest("POST", "/", nil)
 		r.ContentLength = length
 		if got := l.attributes(r)["content_length"]; got != want {
-			t.Errorf("length %d: %q", length, got)
+			t.Errorf("length %d: got the content_length %q, want %q", length, got, want)
 		}
 	}
 }
@@ -137,7 +137,8 @@ func TestAnUploadMayBeSlowButMayStallOnlyOnceTheResponseHasBegun(t *testing.T) {
 			time.Sleep(4 * test.pause)
 			synctest.Wait()
 			if errors.Is(err, ErrIncompleteBody) != test.aborted || w.cutShort(false) != test.aborted || !test.aborted && string(text) != "xxx" {
-				t.Errorf("%s: %q, %v, aborted %v", name, text, err, w.cutShort(false))
+				t.Errorf("%s: got %q, %v, aborted %v, want aborted %v (ErrIncompleteBody if so, or else \"xxx\")",
+					name, text, err, w.cutShort(false), test.aborted)
 			}
 		})
 	}
@@ -168,7 +169,7 @@ func TestAnEstimateIsCutToTheBurstThatRelease03Names(t *testing.T) {
 	l, cost := &Limiter{cfg: Config{Estimate: map[string]string{"a": "llm", "b": "llm"}}}, map[string]int64{"a": 90, "b": 90}
 	err := &client.Problem{Kind: "cost_exceeds_burst", Budget: "a", Detail: "the budget a of s has the burst 50, and the request costs 90"}
 	if !l.cutToBurst(cost, err) || l.cutToBurst(cost, err) || cost["a"] != 50 || cost["b"] != 90 {
-		t.Error(cost)
+		t.Errorf("got the cost %v, want a:50 and b:90, with only the first call reporting a cut", cost)
 	}
 }
 
@@ -183,7 +184,8 @@ func TestReadingAWholeRequestIsBounded(t *testing.T) {
 		l.buffered.Store(before.others)
 		_, err := io.ReadAll(&callReader{ticket: ticket, total: &l.buffered, began: time.Now().Add(-before.age), read: before.read})
 		if no, _ := l.explain(ticket, err); no.status != status || l.buffered.Load()-ticket.buffered != before.others {
-			t.Error(status, no)
+			t.Errorf("got the refusal %+v and %d buffered bytes of others, want status %d and %d bytes",
+				no, l.buffered.Load()-ticket.buffered, status, before.others)
 		}
 	}
 }
@@ -242,16 +244,17 @@ func TestACallerThatLeftBehindALargeBodyIsNoticedBeforeTheHandlerRuns(t *testing
 			total.Store(test.others)
 			began := time.Now()
 			if err := body.catchUp(&total); (err != nil) != test.noticed || time.Since(began) > halfCloseWait+closeWait {
-				t.Errorf("%+v: %v after %v", test, err, time.Since(began))
+				t.Errorf("%+v: catchUp returned %v after %v, want an error exactly if noticed, within %v",
+					test, err, time.Since(began), halfCloseWait+closeWait)
 			}
 			if counted := total.Load() - test.others; (counted >= 2*bufferMax) != (test.others == 0) {
-				t.Errorf("%+v: %d bytes are counted", test, counted)
+				t.Errorf("%+v: %d bytes are counted, want at least %d exactly if others is 0", test, counted, 2*bufferMax)
 			}
 			if n, err := io.Copy(io.Discard, r.Body); int(n) != test.size || err != nil {
-				t.Errorf("%+v: %d bytes, %v", test, n, err)
+				t.Errorf("%+v: read %d bytes, %v, want %d and no error", test, n, err, test.size)
 			}
 			if _ = errors.Join(body.Close(), body.Close()); total.Load() != test.others {
-				t.Errorf("%+v: %d bytes stay counted", test, total.Load())
+				t.Errorf("%+v: %d bytes stay counted, want %d", test, total.Load(), test.others)
 			}
 		})
 	}
@@ -276,7 +279,8 @@ func TestNoPathMakesACallFree(t *testing.T) {
 			l, ticket := &Limiter{cfg: cfg}, &ticket{acquire: client.Request{Attributes: map[string]string{}}}
 			ticket.request, ticket.body = readAhead(t.Context(), httptest.NewRequest("POST", test.path, strings.NewReader(test.body)))
 			if err := errors.Join(l.parseCosts(), l.describeCall(ticket)); err != nil || ticket.free != test.free || (ticket.acquire.Cost["tokens"] == 0) != test.free {
-				t.Errorf("%+v: costs %v, %v", test, ticket.acquire.Cost, err)
+				t.Errorf("%+v: got free %v, cost %v, error %v, want free %v, tokens unless free, and no error",
+					test, ticket.free, ticket.acquire.Cost, err, test.free)
 			}
 		}
 	}

@@ -25,10 +25,10 @@ func TestRequestsPassASemaphoreThatOnlyObserves(t *testing.T) {
 		w := httptest.NewRecorder()
 		handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
 		if w.Code != http.StatusNoContent {
-			t.Errorf("request %d got %d: %s", i, w.Code, w.Body)
+			t.Errorf("request %d got %d, want 204: %s", i, w.Code, w.Body)
 		}
 	}
 	if s, err := c.Semaphore(t.Context(), "api"); err != nil || s.Status.Observed.OverLimit != 2 {
-		t.Errorf("%+v, %v", s.Status.Observed, err)
+		t.Errorf("observed %+v, %v, want 2 requests over the limit and no error", s.Status.Observed, err)
 	}
 }

@@ -29,7 +29,7 @@ func TestControlCharactersAreThoseThatTheServerRefuses(t *testing.T) {
 	t.Parallel()
 	for r := range rune(unicode.MaxRune + 1) {
 		if isControl(r) != semaphore.IsControl(r) {
-			t.Errorf("they disagree on %U", r)
+			t.Errorf("isControl(%U) is %v, want %v as in the engine", r, isControl(r), semaphore.IsControl(r))
 		}
 	}
 }

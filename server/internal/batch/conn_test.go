@@ -29,7 +29,7 @@ func burst(t *testing.T, c *Conn, sizes []int) {
 		want.Write(frame)
 		c.ExpectMore(i < len(sizes)-1)
 		if n, err := c.Write(frame); n != size || err != nil {
-			t.Fatal(n, err)
+			t.Fatalf("Write returned %d, %v, want %d and no error", n, err, size)
 		}
 	}
 	for piece := make([]byte, 512); got.Len() < want.Len(); {
@@ -47,7 +47,7 @@ func TestABurstTakesOneWriteAndTwoReads(t *testing.T) {
 	l := &loopback{}
 	burst(t, &Conn{Conn: l}, []int{900, 900, 900, 900, 900})
 	if l.writes != 1 || l.reads != 2 {
-		t.Error(l.writes, l.reads)
+		t.Errorf("got %d writes and %d reads, want 1 and 2", l.writes, l.reads)
 	}
 }
 
@@ -61,6 +61,6 @@ func TestBytesArriveInOrderWhateverTheirSizes(t *testing.T) {
 		burst(t, c, sizes)
 	}
 	if _, err := c.Read(make([]byte, 1)); err != io.EOF {
-		t.Error(err)
+		t.Errorf("a read after the last frame returned %v, want EOF", err)
 	}
 }

@@ -66,10 +66,11 @@ func TestForwardAuthAnswersWithTheRateLimitHeadersAndHoldsNoPermit(t *testing.T)
 		left := max(0, 1-i)
 		if !strings.HasPrefix(header.Get("RateLimit"), fmt.Sprintf(`"requests";a=%d;r=%[1]d;`, left)) ||
 			header.Get("RateLimit-Policy") != `"requests";q=2;w=86400` || (header.Get("Retry-After") != "") != (status == 429) {
-			t.Errorf("call %d: %v", i, header)
+			t.Errorf("call %d: got the headers %v, want %d of 2 daily requests left, and Retry-After only with 429",
+				i, header, left)
 		}
 		if inUse := r.status("api").InUse; inUse != 0 {
-			t.Errorf("%d permits are held", inUse)
+			t.Errorf("%d permits are held, want 0", inUse)
 		}
 	}
 	r.awaitMetrics(`requests_total{outcome="served"} 2`, `requests_total{outcome="no_permit"} 1`, `cost_total{budget="requests"} 2`, `wait_seconds_count 3`)
@@ -116,7 +117,7 @@ func TestACallThatDoesNotDescribeItsRequestIsRefusedEvenOnARouteThatPasses(t *te
 	}
 	for headers, says := range tests {
 		if _, body := r.answers(400, "GET /", headers); !strings.Contains(body, says) {
-			t.Errorf("%q: %s", headers, body)
+			t.Errorf("with the headers %q: got %s, want it to contain %q", headers, body, says)
 		}
 	}
 	r.awaitMetrics(fmt.Sprint(`requests_total{outcome="invalid"} `, len(tests)), `wait_seconds_count 0`)

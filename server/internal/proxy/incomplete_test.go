@@ -143,7 +143,8 @@ func TestADelayInTheTextOfAnErrorBacksOffAndOneInAModelsTextDoesNot(t *testing.T
 		if test.backsOff && backoff.Round(5*time.Minute) == 10*time.Minute {
 			r.expect(429, "POST", r.url+"/"+name, "")
 		} else if test.backsOff || backoff != 0 {
-			t.Errorf("%s: a backoff of %v", name, backoff)
+			t.Errorf("%s: got a backoff of %v, want about 10m if it backs off (%v), or else none",
+				name, backoff, test.backsOff)
 		}
 	}
 }

@@ -39,11 +39,11 @@ func TestAWebSocketToAModelIsCountedAndLoggedAsMissingUsage(t *testing.T) {
 		r.expect(400, "GET", r.url+"/v1/responses", "")
 		r.awaitMetrics(`requests_total{outcome="served"} 1`, `missing_usage_total{budget="tokens"} 0`)
 		if status := r.dial("/v1/responses"); status != 101 {
-			t.Fatal(status)
+			t.Fatalf("the WebSocket handshake got status %d, want 101", status)
 		}
 		r.awaitMetrics(`missing_usage_total{budget="tokens"} 1`)
 		if text := string(must(os.ReadFile(log.Name()))); !strings.Contains(text, "--refuse-websockets") {
-			t.Error(text)
+			t.Errorf("got the log %q, want it to name --refuse-websockets", text)
 		}
 	}
 }
@@ -52,7 +52,7 @@ func TestARefusedWebSocketGets426WithoutWaitingUnlessItsRoutePasses(t *testing.T
 	t.Parallel()
 	r := start(t, serve(t, acceptWebSocket), llm, func(c *Config) { c.RefuseWebSockets, c.Pass = true, []string{"GET /events"} })
 	if refused, passed := r.dial("/v1/responses"), r.dial("/events"); refused != 426 || passed != 101 {
-		t.Error(refused, passed)
+		t.Errorf("WebSockets got %d on a limited route and %d on a passed one, want 426 and 101", refused, passed)
 	}
 	r.awaitMetrics(`requests_total{outcome="invalid"} 1`, `wait_seconds_count 0`, `missing_usage_total{budget="tokens"} 0`)
 }

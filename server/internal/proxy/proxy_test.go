@@ -237,7 +237,8 @@ func TestEachModelBacksOffByItself(t *testing.T) {
 		r.expect(status, "POST", fmt.Sprintf("%s?status=%d&%s", r.url, status, header), body)
 		r.awaitFree(fmt.Sprint("svc/", status))
 		if h, text := r.expect(429, "POST", r.url, body); must(strconv.Atoi(h.Get("Retry-After"))) < 300 || !strings.Contains(h.Get("RateLimit"), "tokens") {
-			t.Error(status, h, text)
+			t.Errorf("after a %d: got %v and %s, want a Retry-After of at least 300, and tokens in RateLimit",
+				status, h, text)
 		}
 	}
 }
@@ -264,7 +265,7 @@ func TestADryRunAndAPassedRouteNeverWaitOrRefuse(t *testing.T) {
 	must(r.client.Acquire(t.Context(), "svc/default", client.Request{}))
 	for _, body := range []string{`{"model":"free","stream":true}`, `{"usage":{"prompt_tokens":7}}`, `{"model":"a","model":"b"}`, `no JSON`} {
 		if _, got := r.expect(200, "POST", r.url+"/chat/completions", body); got != body {
-			t.Errorf("%s became %s", body, got)
+			t.Errorf("the body %s became %s, want it unchanged", body, got)
 		}
 	}
 	r.expect(200, "GET", r.url+"/health", "")
@@ -283,7 +284,7 @@ func TestOnlyLocationsOfTheUpstreamLeadToTheProxy(t *testing.T) {
 		"http://app:81/base/a": "", "http://other/base/a": "", "/basement": "", "/base//other": "", "a": "", "?a": "", "mailto:a@app": "",
 	} {
 		if got := relocate(location, must(url.Parse("http://app/base/")), out); got != cmp.Or(want, location) {
-			t.Errorf("%s became %s", location, got)
+			t.Errorf("the location %s became %s, want %s", location, got, cmp.Or(want, location))
 		}
 	}
 }
@@ -293,7 +294,7 @@ func TestAHashedKeyNamesItsSemaphoreAndMayNotComeTwice(t *testing.T) {
 	r := start(t, serve(t, scripted), func(c *Config) { c.NameBy, c.Headers = "X-Api-Key", []string{"x-api-key"} })
 	for headers, want := range map[string]string{"X-Api-Key: abc\n": "200", "X-Api-Key: new\nX-Api-Key: abc\n": "400"} {
 		if got := (rawRequest{line: "GET /", headers: headers}).transcript(r.url); !strings.HasPrefix(got, want) {
-			t.Error(headers, got)
+			t.Errorf("with the headers %q: got %q, want status %s", headers, got, want)
 		}
 	}
 	r.expectSpent("svc/ba7816bf8f01cfea", 1)
@@ -316,7 +317,7 @@ func TestUsageIsAskedForHoweverThePathIsSpelt(t *testing.T) {
 	t.Parallel()
 	r := start(t, serve(t, scripted), llm)
 	if _, got := r.expect(200, "POST", r.url+"/v1/chat/completions/", `{"stream":true}`); !strings.Contains(got, "include_usage") {
-		t.Error(got)
+		t.Errorf("the upstream got %s, want include_usage in it", got)
 	}
 }
 
@@ -337,7 +338,7 @@ func TestNoCallerGetsAnHTTP2TunnelPastTheLimit(t *testing.T) {
 	for _, line := range []string{"GET /health", "GET /work"} {
 		got := rawRequest{line: line, headers: "Connection: Upgrade, HTTP2-Settings\nUpgrade: H2c\nHTTP2-Settings: AAMAAABk\n"}.transcript(r.url)
 		if !strings.HasPrefix(got, "200") || strings.Contains(got, "Upgrade") {
-			t.Error(got)
+			t.Errorf("%s: got %q, want status 200 and no Upgrade header", line, got)
 		}
 	}
 }

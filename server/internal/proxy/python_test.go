@@ -67,7 +67,7 @@ func TestGunicornAndUvicornStayWithinTheLimitWhileCallersTimeOut(t *testing.T) {
 			r.expect(200, "GET", r.url+"/health", "")
 			if server == "gunicorn" {
 				if h, _ := r.expect(308, "POST", r.url+"/report", ""); h.Get("Location") != r.url+"/report/" {
-					t.Error(h)
+					t.Errorf("got the Location %q, want %q", h.Get("Location"), r.url+"/report/")
 				}
 			}
 			var callers sync.WaitGroup
@@ -85,7 +85,7 @@ func TestGunicornAndUvicornStayWithinTheLimitWhileCallersTimeOut(t *testing.T) {
 				return done, done >= 6
 			})
 			if most > 2 {
-				t.Errorf("%d ran at once", most)
+				t.Errorf("%d requests ran at once, want at most 2", most)
 			}
 		})
 	}

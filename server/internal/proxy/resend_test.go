@@ -93,10 +93,10 @@ func TestAPostIsSentAgainOnlyIfTheUpstreamSaysThatItHasNotProcessedIt(t *testing
 			upstream, arrived := serveH2(t, 2, test.reject)
 			r := start(t, upstream, llm)
 			if _, got := r.expect(test.status, "POST", r.url, strings.Repeat("x", test.size)); test.status == 200 && got != fmt.Sprint(test.size, test.size) {
-				t.Errorf("the body has changed: %s", got)
+				t.Errorf("the upstream reported the body sizes %s, want %d for both", got, test.size)
 			}
 			if r.expectSpent("svc/default", test.cost); arrived.Load() != test.arrivals {
-				t.Errorf("the request arrived %d times", arrived.Load())
+				t.Errorf("the request arrived %d times, want %d", arrived.Load(), test.arrivals)
 			}
 		})
 	}
@@ -118,6 +118,6 @@ func TestAnIdempotencyKeyDoesNotMakeTheProxyRepeatAPost(t *testing.T) {
 	}), func(c *Config) { c.IdleTimeout = 0 })
 	r.expect(200, "GET", r.url, "") // net/http repeats only on a connection that was used before
 	if got := (rawRequest{line: "POST /", headers: "Idempotency-Key: k\nContent-Length: 0\n"}).transcript(r.url); !strings.HasPrefix(got, "502") || arrived.Load() != 1 {
-		t.Errorf("the request arrived %d times: %s", arrived.Load(), got)
+		t.Errorf("the request arrived %d times and got %q, want once and status 502", arrived.Load(), got)
 	}
 }

@@ -164,7 +164,7 @@ func TestIdleConnectionsToTheUpstreamAreClosed(t *testing.T) {
 		case <-time.After(time.Minute):
 		}
 		if took := time.Since(began); took != 30*time.Second {
-			t.Errorf("the connection stayed for %v", took)
+			t.Errorf("the connection stayed for %v, want 30s", took)
 		}
 	})
 }

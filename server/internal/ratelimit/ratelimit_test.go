@@ -17,7 +17,7 @@ func TestHeadersAreStructuredFieldsInWholeSeconds(t *testing.T) {
 	} {
 		h := http.Header{}
 		if SetHeaders(h, c.budgets); h.Get("RateLimit-Policy") != c.policy || h.Get("RateLimit") != c.limit {
-			t.Errorf("%v: %v", c.budgets, h)
+			t.Errorf("budgets %v: got %v, want RateLimit-Policy %q and RateLimit %q", c.budgets, h, c.policy, c.limit)
 		}
 	}
 }

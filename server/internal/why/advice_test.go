@@ -88,7 +88,7 @@ func TestNoMoreHoldersAreStoppedThanNeeded(t *testing.T) {
 			several++
 			s.check(nil, s.follow(e.Actions))
 			if s.obstacle(id) != "" {
-				t.Fatalf("crowd %d: in vain:\n%s", seed, textOf(answer))
+				t.Fatalf("crowd %d: the request still waits, want it granted after this advice:\n%s", seed, textOf(answer))
 			}
 		}
 	}
@@ -113,7 +113,8 @@ func TestTheFewestHoldersAreStoppedAndOfEqualOnesTheOldest(t *testing.T) {
 				stopped = append(stopped, a.ID)
 			}
 			if strings.Join(stopped, " ") != c.stopped {
-				t.Errorf("%+v, share_by %q: %v", c, shareBy, stopped)
+				t.Errorf("weights %s held, %s asked, share_by %q: the advice stops %v, want [%s]",
+					c.held, c.wanted, shareBy, stopped, c.stopped)
 			}
 		}
 	}
@@ -161,7 +162,7 @@ func TestAnEmptyAnswerSaysWhatElseToTry(t *testing.T) {
 	s.asker = operatorOf("db")
 	for text, want := range map[string]string{"": "permitd why NAME", "gpu": "your token may not see it"} {
 		if note := s.why(text).Note; !strings.Contains(note, want) {
-			t.Errorf("why %q: %s", text, note)
+			t.Errorf("why %q: got the note %q, want it to contain %q", text, note, want)
 		}
 	}
 }
@@ -177,7 +178,7 @@ func TestADeadlockIsHedgedOnlyIfANestingIsGuessedFromAName(t *testing.T) {
 		s.ask("left", "b", nestedIn(outer[0]))
 		got := textOf(s.why(s.ask("right", "a", nestedIn(outer[1]))))
 		if !strings.Contains(got, "is a deadlock") || strings.Contains(got, "If their") != (known < 2) {
-			t.Errorf("%d known: %s", known, got)
+			t.Errorf("%d known: got %q, want a deadlock, with \"If their\" only if fewer than 2 are known", known, got)
 		}
 	}
 }

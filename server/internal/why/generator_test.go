@@ -431,12 +431,13 @@ func TestWithoutWaitersWhySaysWhatATryWouldMeet(t *testing.T) {
 			_, granted := s.state.HeldLease(s.ask("try", name, tenant("t1"), func(a *engine.Acquire) { a.Wait = 0 }))
 			outcomes[granted]++
 			if granted != promised || !granted && strings.Count(note, ".") < 3 {
-				t.Fatalf("seed %d: granted is %v after %q", seed, granted, note)
+				t.Fatalf("seed %d: granted is %v after %q, want %v, and at least 3 sentences for a refusal",
+					seed, granted, note, promised)
 			}
 		}
 	}
 	if len(outcomes) != 2 {
-		t.Error(outcomes)
+		t.Errorf("got the outcomes %v, want both grants (true) and refusals (false)", outcomes)
 	}
 }
 

@@ -52,6 +52,6 @@ func TestWhatALimitWouldHaveHeldBackIsToldToThoseWhoMaySeeIt(t *testing.T) {
 	s.asker = operatorOf("sms/beta")
 	s.check(nil, s.state.DeleteTemplate(s.now, "sms/*", engine.Condition{}))
 	if got := s.why("sms/beta").Note; !strings.Contains(got, "Its template is deleted, so a new one must pass a limit.") {
-		t.Errorf("why sms/beta: %s", got)
+		t.Errorf("why sms/beta: got %q, want it to say that the template is deleted, and a limit is needed", got)
 	}
 }

@@ -211,11 +211,12 @@ func TestTheLastOfManyWaitersIsFoundInShortListings(t *testing.T) {
 	}
 	id := s.ask("needle", "db", func(a *engine.Acquire) { a.Priority = -1 })
 	if all := s.why("job"); all.Matches != 4*pageSize || len(all.Items) != 1 {
-		t.Errorf("%d matches, %d explanations", all.Matches, len(all.Items))
+		t.Errorf("got %d matches and %d explanations, want %d and 1", all.Matches, len(all.Items), 4*pageSize)
 	}
 	steps := s.why("NEED").Items[0].Steps
 	if steps[0].ID != id || steps[0].Ahead != 4*pageSize || len(steps[1].Holders) != holdersMax || s.largest != pageSize {
-		t.Errorf("%+v, with listings of up to %d", steps, s.largest)
+		t.Errorf("got the steps %+v and listings of up to %d, want %s behind %d, then %d holders, and listings of %d",
+			steps, s.largest, id, 4*pageSize, holdersMax, pageSize)
 	}
 }
 
@@ -228,7 +229,7 @@ func TestAWaiterThatIsAwayIsNotBlamedOnHolders(t *testing.T) {
 	s.release(holder)
 	const want = "my-job has waited 0ms for db. Its client is not connected, so it is passed over, and loses its place within 15s.\n"
 	if got := textOf(s.why(id)); got != want {
-		t.Error(got)
+		t.Errorf("got the explanation %q, want %q", got, want)
 	}
 }
 
@@ -241,7 +242,7 @@ func TestALeaseOfSeveralSemaphoresIsFoundAtTheCapOfItsShare(t *testing.T) {
 	s.edit("db", func(d *engine.Definition) { d.ShareBy, d.ShareMax = "tenant", 1 })
 	answer := s.why(s.ask("my-job", "db", tenant("acme")))
 	if step := answer.Items[0].Steps[0]; step.Cause != "share" || len(step.Holders) != 1 || step.Holders[0].ID != holder {
-		t.Error(textOf(answer))
+		t.Errorf("got %q, want the cause share, with %s as the only holder", textOf(answer), holder)
 	}
 }
 
@@ -252,7 +253,7 @@ func TestProgramsWithoutAHolderNameAreNotTakenForOneThatWaitsForItself(t *testin
 	s.put("db", engine.Definition{Limit: 1})
 	s.ask("anonymous@127.0.0.1", "db", unnamed)
 	if got := textOf(s.why(s.ask("anonymous@127.0.0.1", "db", unnamed))); strings.Contains(got, "deadlock") || !strings.Contains(got, "To stop") {
-		t.Error(got)
+		t.Errorf("got %q, want advice to stop the holder, and no deadlock", got)
 	}
 }
 
@@ -279,7 +280,8 @@ func TestOnlyTheUserOfALeaseCanSayThatItsHolderWaits(t *testing.T) {
 			}
 			got := textOf(s.why(s.ask("my-job", "gpu")))
 			if strings.Contains(got, "training is waiting itself") != c.believed || strings.Contains(got, "revoke db") != c.believed {
-				t.Errorf("%+v, by id %v: %s", c, byID, got)
+				t.Errorf("%+v, by id %v: got %q, want the holder's own wait and \"revoke db\" exactly if it is believed",
+					c, byID, got)
 			}
 		}
 	}
@@ -310,6 +312,6 @@ func TestAShellReadsEachArgumentOfACommandAsItWas(t *testing.T) {
 	args := []string{"", "-x", "a b", "it's", `"`, `\`, `\'`, "$HOME", "$(echo x)", "`echo x`", "a;b", "a&b", "a|b", "*", "~", "#", "!", "{a,b}", "é", "a\n"}
 	out, err := exec.Command("sh", "-c", `permitd() { printf '<%s>' "$@"; }; `+cmdline.Format("get", args...)).Output()
 	if want := "<get><--><" + strings.Join(args, "><") + ">"; err != nil || string(out) != want {
-		t.Errorf("%s, %v", out, err)
+		t.Errorf("the shell printed %q, %v, want %q and no error", out, err, want)
 	}
 }
