@@ -37,10 +37,13 @@ func (s *Server) checkSource(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	if !s.servesHost(r.Host) {
-		return newProblem(kindWrongHost, "this server does not serve the host name %s; --allow-host allows others", r.Host)
+		return newProblem(kindWrongHost, "this server does not serve the host name %s; --allow-host allows others",
+			r.Host)
 	}
-	if p := r.URL.EscapedPath(); (strings.Contains(p, "//") || strings.Contains(p, "/.")) && path.Clean(p) != strings.TrimSuffix(p, "/") {
-		return badRequest("name", "the path has an empty segment, or . or ..; for a semaphore named .. use - in the path and ?name=..")
+	p := r.URL.EscapedPath()
+	if (strings.Contains(p, "//") || strings.Contains(p, "/.")) && path.Clean(p) != strings.TrimSuffix(p, "/") {
+		return badRequest("name",
+			"the path has an empty segment, or . or ..; for a semaphore named .. use - in the path and ?name=..")
 	}
 	return s.applyCORS(w, r)
 }
@@ -73,7 +76,8 @@ const (
 	corsMethods = "GET, HEAD, POST, PUT, PATCH, DELETE"
 	corsHeaders = "Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, Last-Event-ID, " + callHeader
 	corsExposes = "ETag, Retry-After, RateLimit, RateLimit-Policy, Permitd-Place, X-Request-Id"
-	corsMaxAge  = "600" // seconds for which a browser need not ask again
+	// corsMaxAge is the number of seconds for which a browser may cache a preflight.
+	corsMaxAge = "600"
 )
 
 // applyCORS refuses requests of pages from other origins, and lets those that are allowed read the answer.
@@ -88,7 +92,8 @@ func (s *Server) applyCORS(w http.ResponseWriter, r *http.Request) error {
 		return nil
 	}
 	if origin == "" {
-		if r.Method == http.MethodGet || r.Method == http.MethodHead { // a link, for instance: the other page cannot read the answer
+		// This may be a link, for instance. The other page cannot read the answer.
+		if r.Method == http.MethodGet || r.Method == http.MethodHead {
 			return nil
 		}
 		origin = "null"
@@ -107,8 +112,10 @@ func (s *Server) applyCORS(w http.ResponseWriter, r *http.Request) error {
 	case err == nil && sameHost(normal, r.Host):
 		return nil
 	}
-	s.log.Warn("refused a request of a web page from another origin; --allow-origin allows it", "origin", origin, "host", r.Host)
-	return newProblem(kindOriginRefused, "pages of %s may not use this server; --allow-origin %s allows it", origin, origin)
+	s.log.Warn("refused a request of a web page from another origin; --allow-origin allows it",
+		"origin", origin, "host", r.Host)
+	return newProblem(kindOriginRefused, "pages of %s may not use this server; --allow-origin %s allows it",
+		origin, origin)
 }
 
 // preflight reports whether a browser asks what a page may send.
@@ -134,7 +141,8 @@ var defaultPorts = map[string]string{"http": ":80", "https": ":443"}
 // normalOrigin writes an origin as browsers do: https://App.example:443 is https://app.example.
 func normalOrigin(text string) (string, error) {
 	u, err := url.Parse(text)
-	if err != nil || defaultPorts[strings.ToLower(u.Scheme)] == "" || u.Host == "" || strings.Trim(u.Path, "/")+u.RawQuery+u.Fragment != "" || u.User != nil {
+	isWebURL := err == nil && defaultPorts[strings.ToLower(u.Scheme)] != "" && u.Host != ""
+	if !isWebURL || strings.Trim(u.Path, "/")+u.RawQuery+u.Fragment != "" || u.User != nil {
 		return "", fmt.Errorf("%q is not an origin such as https://app.example or http://localhost:3000", text)
 	}
 	if strings.Contains(u.Host, "*") {

@@ -48,7 +48,8 @@ func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *pr
 		w.Header().Set("Connection", "close")
 		return nil
 	}
-	return newProblem(kindTooManyConnections, "the server is at its limit of connections and takes no more of %q; close some, or try again later", who.Name)
+	return newProblem(kindTooManyConnections,
+		"the server is at its limit of connections and takes no more of %q; close some, or try again later", who.Name)
 }
 
 // SetLowMemory tells the server whether the process is near Config.MemoryLimit. While it is, the user who takes the
@@ -59,7 +60,8 @@ func (s *Server) SetLowMemory(low bool) {
 	if low {
 		quotas := s.quotas()
 		culprit = admission.Heaviest(quotas["memory"], quotas["connections"])
-		s.log.Warn("memory is low: the heaviest user gets no more connections, waiters or leases", "user", culprit, "limit_mib", min(int64(s.cfg.MemoryLimit), debug.SetMemoryLimit(-1))>>20)
+		s.log.Warn("memory is low: the heaviest user gets no more connections, waiters or leases",
+			"user", culprit, "limit_mib", min(int64(s.cfg.MemoryLimit), debug.SetMemoryLimit(-1))>>20)
 	} else {
 		s.log.Info("memory is no longer low")
 	}
@@ -81,7 +83,8 @@ func (s *Server) CloseIdleConnections() {
 	}
 	s.http.SetKeepAlivesEnabled(false)
 	s.http.SetKeepAlivesEnabled(true)
-	s.log.Warn("memory is nearly used up: closed idle connections", "user", user, "channels", closed, "one_from", address)
+	s.log.Warn("memory is nearly used up: closed idle connections",
+		"user", user, "channels", closed, "one_from", address)
 }
 
 // warnOfOverload logs each quota that is nine tenths used, and full nodes, once a minute. warned has the last times by
@@ -90,7 +93,8 @@ func (s *Server) warnOfOverload(warned map[string]time.Time, now time.Time) {
 	quotas := s.quotas()
 	if s.engine.Full() && now.Sub(warned["nodes"]) >= time.Minute {
 		warned["nodes"] = now
-		s.log.Warn("the nodes are at their maxmemory: the heaviest user gets no new leases", "user", quotas["memory"].Heaviest)
+		s.log.Warn("the nodes are at their maxmemory: the heaviest user gets no new leases",
+			"user", quotas["memory"].Heaviest)
 	}
 	for resource, q := range quotas {
 		if q.Limit > 0 && q.Used >= q.Limit-q.Limit/10 && now.Sub(warned[resource]) >= time.Minute {

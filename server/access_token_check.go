@@ -90,7 +90,8 @@ func tokenOf(r *http.Request) string {
 	if scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " "); strings.EqualFold(scheme, "Bearer") {
 		return strings.TrimSpace(token)
 	}
-	if strings.HasPrefix(r.URL.Path, fleetlockPath) { // its clients can only send what stands in the URL that they are given
+	// FleetLock clients can only send what is in the URL that they are given.
+	if strings.HasPrefix(r.URL.Path, fleetlockPath) {
 		_, password, _ := r.BasicAuth()
 		return password
 	}

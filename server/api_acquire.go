@@ -62,17 +62,28 @@ type holdRequest struct {
 }
 
 // buildAcquire makes the request for the engine, which checks whether the semaphores allow it.
-func (q *acquireRequest) buildAcquire(name string, who *principal, holder engine.Holder, most time.Duration) (engine.Acquire, error) {
+func (q *acquireRequest) buildAcquire(
+	name string, who *principal, holder engine.Holder, most time.Duration,
+) (engine.Acquire, error) {
 	a := engine.Acquire{
-		Key: q.Key, AllFree: q.Permits.allFree, Wait: waitUsual, Priority: min(q.Priority, who.PriorityMax), Limit: q.Limit,
-		Holder: holder, Cost: q.Cost, Attributes: q.Attributes, Supersede: q.Supersede, SupersedeHolders: q.SupersedeHolders,
+		Key:              q.Key,
+		AllFree:          q.Permits.allFree,
+		Wait:             waitUsual,
+		Priority:         min(q.Priority, who.PriorityMax),
+		Limit:            q.Limit,
+		Holder:           holder,
+		Cost:             q.Cost,
+		Attributes:       q.Attributes,
+		Supersede:        q.Supersede,
+		SupersedeHolders: q.SupersedeHolders,
 	}
 	a.Holder.Name = q.Holder
 	if q.Holder == "" {
 		a.Holder.Name = holder.Principal + "@" + holder.Address
 	}
 	switch {
-	case q.Priority < -auth.PriorityMax || q.Priority > auth.PriorityMax: // the token's limit lowers it, but refuses nothing
+	// A priority above the token's limit is lowered. Only one outside the general range is refused.
+	case q.Priority < -auth.PriorityMax || q.Priority > auth.PriorityMax:
 		return a, badRequest("priority", "priority must be from %d to %d", -auth.PriorityMax, auth.PriorityMax)
 	case name != "" && q.Permits.of != nil:
 		return a, badRequest("permits", "permits of several semaphores are for /v1/acquire, without a name")
@@ -117,7 +128,8 @@ func (q *holdRequest) buildHeldAcquire(name string, who *principal, holder engin
 	case err != nil:
 		return acquire, err
 	case acquire.TTL == engine.Never:
-		return acquire, badRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
+		return acquire, badRequest("ttl",
+			"ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
 	}
 	return acquire, q.Grace.within("grace", graceMax)
 }
@@ -137,7 +149,9 @@ func ttlOf(ttl *duration, who *principal) (time.Duration, error) {
 }
 
 // requestPermits hands a request for permits to the engine, for REST, hold streams and the lease channel.
-func (s *Server) requestPermits(ctx context.Context, a engine.Acquire, place string, keep bool, onEvent func(engine.Event)) *engine.Request {
+func (s *Server) requestPermits(
+	ctx context.Context, a engine.Acquire, place string, keep bool, onEvent func(engine.Event),
+) *engine.Request {
 	return s.engine.Ask(a, place, keep, s.withSpan(ctx, a.Wants, onEvent))
 }
 
@@ -170,7 +184,8 @@ func addCallHeader(r *http.Request, a *engine.Acquire) error {
 	n, err := strconv.ParseUint(number, 10, 32)
 	t := attempt{id, uint32(n)}
 	if err != nil || t.call().Validate() != nil {
-		return badRequest(callHeader, "%s must be a random id of up to 64 bytes, a space, and the number of the attempt from 1", callHeader)
+		return badRequest(callHeader,
+			"%s must be a random id of up to 64 bytes, a space, and the number of the attempt from 1", callHeader)
 	}
 	t.addTo(a)
 	return nil

@@ -38,7 +38,8 @@ type rate struct {
 }
 
 func (r *rate) UnmarshalJSON(text []byte) (err error) {
-	if r.amount, r.per, err = parse.Rate(params.Unquote(text)); err != nil && string(text) != "null" && string(text) != `""` {
+	r.amount, r.per, err = parse.Rate(params.Unquote(text))
+	if err != nil && string(text) != "null" && string(text) != `""` {
 		return params.ValueError(fmt.Sprintf(`AMOUNT/DURATION, such as "500/1m", not %.64s`, text))
 	}
 	return nil
@@ -60,7 +61,14 @@ func budgetsOf(defined map[string]rules.Budget) map[string]*budget {
 	}
 	out := map[string]*budget{}
 	for name, b := range defined {
-		out[name] = &budget{Burst: optional(b.Burst), Per: b.Window, Zone: b.Zone, Counts: b.Counts, DebtMax: optional(b.DebtMax), before: b}
+		out[name] = &budget{
+			Burst:   optional(b.Burst),
+			Per:     b.Window,
+			Zone:    b.Zone,
+			Counts:  b.Counts,
+			DebtMax: optional(b.DebtMax),
+			before:  b,
+		}
 		if b.Window == "" {
 			out[name].Rate = rate{b.Amount, b.Per}
 		} else {
@@ -99,7 +107,15 @@ func (b budget) engine() rules.Budget {
 		b.Per = ""
 		b.Zone = ""
 	}
-	out := rules.Budget{Amount: r.amount, Per: r.per, Burst: given(b.Burst), Window: b.Per, Zone: b.Zone, Counts: b.Counts, DebtMax: given(b.DebtMax)}
+	out := rules.Budget{
+		Amount:  r.amount,
+		Per:     r.per,
+		Burst:   given(b.Burst),
+		Window:  b.Per,
+		Zone:    b.Zone,
+		Counts:  b.Counts,
+		DebtMax: given(b.DebtMax),
+	}
 	if b.Quota != nil {
 		out.Amount = *b.Quota
 		out.Window = cmp.Or(b.Per, "missing")
@@ -155,5 +171,10 @@ func balancesByName(budgets []rules.BudgetStatus) map[string]balance {
 }
 
 func balanceOf(b rules.BudgetStatus) balance {
-	return balance{b.Balance, b.Budget.Amount, b.Budget.Period().Milliseconds(), (b.Refill + time.Millisecond - 1).Milliseconds()}
+	return balance{
+		Remaining: b.Balance,
+		Quota:     b.Budget.Amount,
+		WindowMS:  b.Budget.Period().Milliseconds(),
+		RefillMS:  (b.Refill + time.Millisecond - 1).Milliseconds(),
+	}
 }

@@ -80,10 +80,22 @@ func definitionOf(d *engine.Definition) definition {
 
 func (d *definition) engine() engine.Definition {
 	return engine.Definition{
-		Limit: int(d.Limit), TTL: time.Duration(d.TTL), TTLMax: time.Duration(d.TTLMax), MaxWaiters: int(d.MaxWaiters),
-		MinHold: time.Duration(d.MinHold), HoldMax: time.Duration(d.HoldMax), ExpiresIn: time.Duration(d.ExpiresIn), Paused: d.Paused,
-		ShareBy: d.ShareBy, ShareMax: d.ShareMax, Limits: d.limits.engine(), ObserveOnly: d.ObserveOnly,
-		Policy: d.Policy.engine(), Shadow: d.Shadow.engine(), Description: d.Description, PriorityStep: time.Duration(d.PriorityStep),
+		Limit:        int(d.Limit),
+		TTL:          time.Duration(d.TTL),
+		TTLMax:       time.Duration(d.TTLMax),
+		MaxWaiters:   int(d.MaxWaiters),
+		MinHold:      time.Duration(d.MinHold),
+		HoldMax:      time.Duration(d.HoldMax),
+		ExpiresIn:    time.Duration(d.ExpiresIn),
+		Paused:       d.Paused,
+		ShareBy:      d.ShareBy,
+		ShareMax:     d.ShareMax,
+		Limits:       d.limits.engine(),
+		ObserveOnly:  d.ObserveOnly,
+		Policy:       d.Policy.engine(),
+		Shadow:       d.Shadow.engine(),
+		Description:  d.Description,
+		PriorityStep: time.Duration(d.PriorityStep),
 	}
 }
 
@@ -99,7 +111,12 @@ func (b *binding) engine() engine.Binding {
 		return engine.Binding{}
 	}
 	return engine.Binding{
-		Name: b.Name, Version: b.Version, Config: b.Config, OnFault: b.OnFault, Timeout: time.Duration(b.Timeout), Isolation: b.Isolation,
+		Name:      b.Name,
+		Version:   b.Version,
+		Config:    b.Config,
+		OnFault:   b.OnFault,
+		Timeout:   time.Duration(b.Timeout),
+		Isolation: b.Isolation,
 	}
 }
 
@@ -122,7 +139,8 @@ type limits struct {
 	// Budgets for up to 1,000 single tenants. The entry `"*"` applies to each tenant that is not listed.
 	ShareBudgets map[string]map[string]*budget `json:"share_budgets,omitempty"`
 
-	slotsChanged bool // a PATCH gave DisabledSlots as changes
+	// slotsChanged says that a PATCH gave DisabledSlots as changes.
+	slotsChanged bool
 }
 
 // limitsOf makes a deep copy, since a PATCH is decoded into it.
@@ -163,7 +181,9 @@ func (l *limits) engine() *rules.Limits {
 			out.ShareOverrides[share] = *most
 		}
 	}
-	if out.BackoffMax == nil && len(out.Budgets)+len(out.ShareBudgets)+len(out.ShareOverrides)+len(out.Slots)+len(out.DisabledSlots) == 0 {
+	entries := len(out.Budgets) + len(out.ShareBudgets) + len(out.ShareOverrides) +
+		len(out.Slots) + len(out.DisabledSlots)
+	if out.BackoffMax == nil && entries == 0 {
 		return nil
 	}
 	return out

@@ -86,8 +86,15 @@ type leasePermits struct {
 
 func leaseOf(l *engine.Lease) lease {
 	result := lease{
-		Lease: l.Secret, ID: l.ID, Permits: permitsOf(l.Permits), Fence: l.Fence, Holder: l.Holder.Name, ClockMS: l.Clock.Milliseconds(),
-		OverLimit: l.OverLimit, report: reportOf(l.Report), deprecatedLease: deprecatedLeaseOf(l),
+		Lease:           l.Secret,
+		ID:              l.ID,
+		Permits:         permitsOf(l.Permits),
+		Fence:           l.Fence,
+		Holder:          l.Holder.Name,
+		ClockMS:         l.Clock.Milliseconds(),
+		OverLimit:       l.OverLimit,
+		report:          reportOf(l.Report),
+		deprecatedLease: deprecatedLeaseOf(l),
 	}
 	if l.TTL != engine.Never {
 		result.TTLMS = l.TTL.Milliseconds()
@@ -104,7 +111,14 @@ func permitsOf(list []engine.Permits) []leasePermits {
 		for slot := range p.Slots.All() {
 			slots = append(slots, slot)
 		}
-		result[i] = leasePermits{Semaphore: p.Semaphore, Requested: p.Requested, Weight: p.Weight, Slots: slots, SlotNames: p.SlotNames, Cost: p.Cost}
+		result[i] = leasePermits{
+			Semaphore: p.Semaphore,
+			Requested: p.Requested,
+			Weight:    p.Weight,
+			Slots:     slots,
+			SlotNames: p.SlotNames,
+			Cost:      p.Cost,
+		}
 		result[i].PolicyFault = p.Note.Fault
 	}
 	return result
@@ -125,9 +139,19 @@ type released struct {
 
 func releasedOf(r engine.Released) released {
 	if r.Weight > 0 {
-		return released{ID: r.ID, State: "held", Weight: r.Weight, deprecatedReleased: deprecatedReleased{r.Cooling.Milliseconds()}}
+		return released{
+			ID:                 r.ID,
+			State:              "held",
+			Weight:             r.Weight,
+			deprecatedReleased: deprecatedReleased{r.Cooling.Milliseconds()},
+		}
 	}
-	return released{ID: r.ID, State: "released", Warnings: reportOf(r.Report).Warnings, deprecatedReleased: deprecatedReleased{r.Cooling.Milliseconds()}}
+	return released{
+		ID:                 r.ID,
+		State:              "released",
+		Warnings:           reportOf(r.Report).Warnings,
+		deprecatedReleased: deprecatedReleased{r.Cooling.Milliseconds()},
+	}
 }
 
 // leaseInfo is a lease, as lists show it.
@@ -241,7 +265,9 @@ func explainObstacle(o rules.Obstacle) string {
 	case rules.CauseShare:
 		return fmt.Sprintf("the tenant %q of %s would exceed its cap of %d", o.Share, o.Semaphore, o.ShareMax)
 	case rules.CauseReserved:
-		return fmt.Sprintf("what is free of %s is reserved for an older request, which polls or needs other semaphores too", o.Semaphore)
+		return fmt.Sprintf(
+			"what is free of %s is reserved for an older request, which polls or needs other semaphores too",
+			o.Semaphore)
 	case rules.CauseRevoking:
 		return fmt.Sprintf("the superseded holders of %s are stopping, for at most %s", o.Semaphore, left)
 	case rules.CauseRecovering:

@@ -34,7 +34,9 @@ func (d *definition) changeDisabledSlots(before []string) error {
 	disabled := convertNames[slotName](before)
 	for _, change := range d.DisabledSlots {
 		if !isChange(change) {
-			return badRequest("disabled_slots", "disabled_slots must be either the whole list, or changes such as +3 and -2, but %.64q has no sign", change)
+			return badRequest("disabled_slots",
+				"disabled_slots must be either the whole list, or changes such as +3 and -2, but %.64q has no sign",
+				change)
 		}
 		slot := change[1:]
 		if !d.hasSlot(slot) && !slices.Contains(disabled, slot) {
@@ -67,7 +69,8 @@ func (d *definition) hasSlot(name slotName) bool {
 func enabledSlots(old, next *definition) (warnings []string) {
 	for _, slot := range old.DisabledSlots {
 		if next.hasSlot(slot) && !slices.Contains(next.DisabledSlots, slot) {
-			warnings = append(warnings, fmt.Sprintf("the slot %s is enabled again, since the new list of disabled slots lacks it; +%[1]s adds it to the list", slot))
+			warnings = append(warnings, fmt.Sprintf("the slot %s is enabled again, since the new list of disabled slots lacks it; +%[1]s adds it to the list",
+				slot))
 		}
 	}
 	return warnings

@@ -65,13 +65,27 @@ type semaphoreStatus struct {
 func semaphoreOf(s *engine.Semaphore) semaphore {
 	st := &s.Status
 	return semaphore{
-		Name: s.Name, Rev: s.Rev, Declared: s.Declared, ChangedAt: s.ChangedAt.UTC().Truncate(time.Millisecond), ChangedBy: s.ChangedBy,
+		Name:       s.Name,
+		Rev:        s.Rev,
+		Declared:   s.Declared,
+		ChangedAt:  s.ChangedAt.UTC().Truncate(time.Millisecond),
+		ChangedBy:  s.ChangedBy,
 		Definition: definitionOf(&s.Definition),
 		Status: semaphoreStatus{
-			InUse: st.InUse, Cooling: st.Cooling, Available: st.Available, OverCommitted: st.OverCommitted, Leases: st.Leases,
-			Waiting: st.Waiting, OldestWaitMS: st.OldestWait.Milliseconds(), NextEndMS: st.NextEnd.Milliseconds(),
-			GrantedTotal: st.GrantedTotal, RestingMS: st.Resting.Milliseconds(), Stalled: st.Stalled, limitsStatus: limitsStatusOf(s),
-			Pause: pauseOf(&s.Definition), deprecatedStatus: deprecatedStatus{st.NextEnd.Milliseconds(), st.Resting.Milliseconds()},
+			InUse:            st.InUse,
+			Cooling:          st.Cooling,
+			Available:        st.Available,
+			OverCommitted:    st.OverCommitted,
+			Leases:           st.Leases,
+			Waiting:          st.Waiting,
+			OldestWaitMS:     st.OldestWait.Milliseconds(),
+			NextEndMS:        st.NextEnd.Milliseconds(),
+			GrantedTotal:     st.GrantedTotal,
+			RestingMS:        st.Resting.Milliseconds(),
+			Stalled:          st.Stalled,
+			limitsStatus:     limitsStatusOf(s),
+			Pause:            pauseOf(&s.Definition),
+			deprecatedStatus: deprecatedStatus{st.NextEnd.Milliseconds(), st.Resting.Milliseconds()},
 		},
 	}
 }
@@ -146,7 +160,13 @@ type slotStatus struct {
 
 func limitsStatusOf(s *engine.Semaphore) limitsStatus {
 	st := &s.Status
-	out := limitsStatus{Template: s.Template, HeldLong: st.HeldLong, Disabled: st.Disabled, BackoffMS: st.Backoff.Milliseconds(), ShareCount: st.Shares}
+	out := limitsStatus{
+		Template:   s.Template,
+		HeldLong:   st.HeldLong,
+		Disabled:   st.Disabled,
+		BackoffMS:  st.Backoff.Milliseconds(),
+		ShareCount: st.Shares,
+	}
 	out.Throttled = st.Throttled
 	out.ShortMS = monitor.ShortFor(s).Milliseconds()
 	out.Emptied = st.Emptied
@@ -168,7 +188,13 @@ func limitsStatusOf(s *engine.Semaphore) limitsStatus {
 		if share.Budgets != nil {
 			own = balancesOf(share.Budgets.Budgets)
 		}
-		out.Shares = append(out.Shares, shareStatus{Name: share.Name, Permits: share.Permits, Waiting: share.Waiting, Max: share.Max, Balances: own})
+		out.Shares = append(out.Shares, shareStatus{
+			Name:     share.Name,
+			Permits:  share.Permits,
+			Waiting:  share.Waiting,
+			Max:      share.Max,
+			Balances: own,
+		})
 	}
 	for _, slot := range st.Detail.Slots {
 		out.Slots = append(out.Slots, slotStatus(slot))

@@ -18,7 +18,9 @@ import (
 func (c *channel) handle(text []byte) {
 	c.serving.Lock()
 	defer c.serving.Unlock()
-	if tryDispatchAs(c, text, "acquire", c.acquire) || tryDispatchAs(c, text, "release", c.release) || tryDispatchAs(c, text, "consume", c.consume) {
+	if tryDispatchAs(c, text, "acquire", c.acquire) ||
+		tryDispatchAs(c, text, "release", c.release) ||
+		tryDispatchAs(c, text, "consume", c.consume) {
 		return
 	}
 	var h head

@@ -59,7 +59,9 @@ type messageBuffer struct {
 	uncounted io.LimitedReader
 }
 
-var messageBuffers = sync.Pool{New: func() any { return &messageBuffer{Buffer: *bytes.NewBuffer(make([]byte, 0, 2*bytes.MinRead))} }}
+var messageBuffers = sync.Pool{New: func() any {
+	return &messageBuffer{Buffer: *bytes.NewBuffer(make([]byte, 0, 2*bytes.MinRead))}
+}}
 
 func (b *messageBuffer) free() {
 	b.Reset()
@@ -102,7 +104,15 @@ func (c *channel) read() {
 
 func (c *channel) sendWelcome() {
 	who := c.who.Load()
-	c.send(welcomeMessage{"welcome", c.server.cfg.Version, who.Name, who.Scopes, aliveAfter.Milliseconds(), features, c.server.deprecatedWelcome()})
+	c.send(welcomeMessage{
+		"welcome",
+		c.server.cfg.Version,
+		who.Name,
+		who.Scopes,
+		aliveAfter.Milliseconds(),
+		features,
+		c.server.deprecatedWelcome(),
+	})
 }
 
 // receive reads and serves a message. At the end of the connection it cleans up and returns false.

@@ -228,8 +228,16 @@ type errorMessage struct {
 
 func waitingOf(ref string, w *engine.Waiting) waitingMessage {
 	m := waitingMessage{
-		Type: "waiting", Ref: ref, Ahead: w.Ahead, AheadTotal: w.AheadTotal, Place: w.Place, Paused: w.Paused, RestingMS: w.Resting.Milliseconds(),
-		estimate: estimateOf(w.Estimate), obstacle: obstacleOf(w.Obstacle), Detail: explainObstacle(w.Obstacle),
+		Type:       "waiting",
+		Ref:        ref,
+		Ahead:      w.Ahead,
+		AheadTotal: w.AheadTotal,
+		Place:      w.Place,
+		Paused:     w.Paused,
+		RestingMS:  w.Resting.Milliseconds(),
+		estimate:   estimateOf(w.Estimate),
+		obstacle:   obstacleOf(w.Obstacle),
+		Detail:     explainObstacle(w.Obstacle),
 	}
 	if m.Cause == rules.CauseRevoking {
 		m.RevokingMS = w.Obstacle.For.Milliseconds()
@@ -238,7 +246,13 @@ func waitingOf(ref string, w *engine.Waiting) waitingMessage {
 }
 
 func renewedOf(kind, ref, id string, l *engine.Lease) renewedMessage {
-	return renewedMessage{Type: kind, Ref: ref, ID: id, ValidityMS: l.Validity.Milliseconds(), ClockMS: l.Clock.Milliseconds()}.withDeprecated()
+	return renewedMessage{
+		Type:       kind,
+		Ref:        ref,
+		ID:         id,
+		ValidityMS: l.Validity.Milliseconds(),
+		ClockMS:    l.Clock.Milliseconds(),
+	}.withDeprecated()
 }
 
 // message returns the message about an event of the engine, for hold streams and the lease channel. id is that of the
@@ -250,7 +264,13 @@ func (s *Server) message(e *engine.Event, ref, id string) any {
 	case e.Granted != nil:
 		return grantedMessage{"granted", ref, leaseOf(e.Granted)}
 	case e.Revoked != nil:
-		return revokedMessage{"revoked", id, e.Revoked.RevokeReason, e.Revoked.Validity.Milliseconds(), e.Revoked.Clock.Milliseconds()}
+		return revokedMessage{
+			Type:       "revoked",
+			ID:         id,
+			Detail:     e.Revoked.RevokeReason,
+			ValidityMS: e.Revoked.Validity.Milliseconds(),
+			ClockMS:    e.Revoked.Clock.Milliseconds(),
+		}
 	case e.Renewed != nil && e.Renewed.Final:
 		return renewedOf("expiring", "", id, e.Renewed)
 	case e.Renewed != nil:

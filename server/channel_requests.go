@@ -87,18 +87,26 @@ func (c *channel) acquire(m *acquireMessage) error {
 		return err
 	}
 	if m.ExclusiveKey && m.Call == "" {
-		return badRequest("exclusive_key", "exclusive_key needs call and attempt, which tell a retry from another caller")
+		return badRequest("exclusive_key",
+			"exclusive_key needs call and attempt, which tell a retry from another caller")
 	}
 	m.addTo(&acquire)
 	acquire.Revocable = c.revocable
 	acquire.ExclusiveKey = m.ExclusiveKey
 	acquire.NestedIn = m.NestedIn
-	r := &channelRequest{state: stateWaiting, ref: m.Ref, wants: acquire.Wants, semaphore: m.Semaphore, grace: time.Duration(m.Grace)}
+	r := &channelRequest{
+		state:     stateWaiting,
+		ref:       m.Ref,
+		wants:     acquire.Wants,
+		semaphore: m.Semaphore,
+		grace:     time.Duration(m.Grace),
+	}
 	if err := c.register(r); err != nil {
 		return err
 	}
 	const autoRenew = true
-	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, autoRenew, m.deprecatedErrors(func(e engine.Event) { c.handleEvent(r, e) }))
+	onEvent := func(e engine.Event) { c.handleEvent(r, e) }
+	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, autoRenew, m.deprecatedErrors(onEvent))
 	return nil
 }
 
@@ -118,7 +126,8 @@ func (c *channel) consume(m *consumeMessage) error {
 		return err
 	}
 	const autoRenew = false
-	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, autoRenew, func(e engine.Event) { c.handleEvent(r, e) })
+	onEvent := func(e engine.Event) { c.handleEvent(r, e) }
+	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, autoRenew, onEvent)
 	return nil
 }
 
@@ -131,7 +140,8 @@ func (c *channel) attach(m *attachMessage) error {
 	if err := c.register(r); err != nil {
 		return err
 	}
-	r.inEngine = c.server.engine.AttachCall(m.Semaphore, m.Lease, c.revocable, m.call(), func(e engine.Event) { c.handleEvent(r, e) })
+	onEvent := func(e engine.Event) { c.handleEvent(r, e) }
+	r.inEngine = c.server.engine.AttachCall(m.Semaphore, m.Lease, c.revocable, m.call(), onEvent)
 	return nil
 }
 
@@ -143,9 +153,11 @@ func (c *channel) register(r *channelRequest) error {
 	case c.closeReason != nil: // The client will retry elsewhere, and this late copy would take that request over.
 		return engine.ErrClosed
 	case c.requests[r.ref] != nil:
-		return badRequest("ref", "another request with the ref %q waits or has a lease; give each request its own ref", r.ref)
+		return badRequest("ref", "another request with the ref %q waits or has a lease; give each request its own ref",
+			r.ref)
 	case len(c.requests)+c.pendingCommits >= requestsMax:
-		return newProblem(kindTooManyRequests, "a connection may have %d requests and leases; release some, or open another connection", requestsMax)
+		return newProblem(kindTooManyRequests,
+			"a connection may have %d requests and leases; release some, or open another connection", requestsMax)
 	case c.requests == nil:
 		c.requests = map[string]*channelRequest{}
 		c.leases = map[string]*channelRequest{}
@@ -211,12 +223,13 @@ func (c *channel) release(m *releaseMessage) error {
 	}
 	c.setLeaseState(m.Lease, state)
 	return c.answerAfterCommit(m.Ref, func(answer func(any, error)) {
-		c.server.engine.ReleaseCallThen(c.semaphoreOfOld(m.Lease), m.Lease, m.Call, m.Keep, m.usage(), func(done engine.Released, err error) {
+		onReleased := func(done engine.Released, err error) {
 			if err != nil {
 				c.setLeaseState(m.Lease, stateHeld)
 			}
 			answer(releasedMessage{"released", m.Ref, releasedOf(done)}, err)
-		})
+		}
+		c.server.engine.ReleaseCallThen(c.semaphoreOfOld(m.Lease), m.Lease, m.Call, m.Keep, m.usage(), onReleased)
 	})
 }
 
@@ -254,7 +267,8 @@ func (c *channel) answerAfterCommit(ref string, start func(answer func(any, erro
 	}
 	c.mu.Unlock()
 	if full {
-		return newProblem(kindTooManyRequests, "too many releases and renewals are in flight; wait for their answers, then retry")
+		return newProblem(kindTooManyRequests,
+			"too many releases and renewals are in flight; wait for their answers, then retry")
 	}
 	c.server.channels.work.Add(1)
 	start(func(message any, err error) {

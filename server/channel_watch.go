@@ -79,7 +79,8 @@ func (c *channel) watch(m *watchMessage) error {
 	defer c.mu.Unlock()
 	replaced := c.watches[m.Topic]
 	if replaced == nil && len(c.watches) >= watchesMax {
-		return newProblem(kindTooManyRequests, "a connection may watch %d topics; unwatch some, or open another connection", watchesMax)
+		return newProblem(kindTooManyRequests,
+			"a connection may watch %d topics; unwatch some, or open another connection", watchesMax)
 	}
 	if c.watches == nil {
 		c.watches = map[string]*watch{}

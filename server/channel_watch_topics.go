@@ -64,11 +64,14 @@ func (s *Server) readTopic(topic string, patterns []string) (items []*topicItem,
 func (s *Server) readOtherTopic(topic string) ([]*topicItem, error) {
 	switch topic {
 	case "policies":
-		return readItems(s, fmt.Sprintf("/v1/policies?builtin=true&count=%d", topicItems), func(p policies.Policy, _ time.Time) *topicItem {
+		path := fmt.Sprintf("/v1/policies?builtin=true&count=%d", topicItems)
+		return readItems(s, path, func(p policies.Policy, _ time.Time) *topicItem {
 			return &topicItem{key: p.Name, value: p, stable: p}
 		})
 	case "events":
-		return readItems(s, "/v1/events", func(e event, _ time.Time) *topicItem { return &topicItem{key: e.ID, value: e, stable: e.ID} })
+		return readItems(s, "/v1/events", func(e event, _ time.Time) *topicItem {
+			return &topicItem{key: e.ID, value: e, stable: e.ID}
+		})
 	case "nodes":
 		var n nodes
 		err := s.get("/v1/nodes", &n)
@@ -89,7 +92,8 @@ func (s *Server) readOtherTopic(topic string) ([]*topicItem, error) {
 	if err != nil {
 		return nil, err
 	}
-	waiters, err := readItems(s, fmt.Sprintf("%s/waiters?count=%d", path, topicRequestsMax), func(w waiterInfo, _ time.Time) *topicItem {
+	waitersPath := fmt.Sprintf("%s/waiters?count=%d", path, topicRequestsMax)
+	waiters, err := readItems(s, waitersPath, func(w waiterInfo, _ time.Time) *topicItem {
 		stable := w
 		stable.WaitedMS = 0
 		stable.deprecatedWaiter = deprecatedWaiter{}

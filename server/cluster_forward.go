@@ -19,9 +19,12 @@ import (
 // A replica that does not lead passes requests on to the leader. Requests about leases go over one connection, which
 // the engine uses (replicaPath), and all others are forwarded as they came. Both are signed with the cluster's secret.
 const (
-	replicaPath    = "/v1/replica"
-	replicaMessage = 64 << 20        // bytes; 100,000 clients may ask at once after a change of leader
-	replicaSilence = 5 * time.Second // the engine asks for the clock every second
+	replicaPath = "/v1/replica"
+	// replicaMessage is the largest message between replicas, in bytes. After a change of leader, 100,000 clients may
+	// ask at once.
+	replicaMessage = 64 << 20
+	// replicaSilence is the timeout of a read or write between replicas. The engine asks for the clock every second.
+	replicaSilence = 5 * time.Second
 	replicaDial    = 3 * time.Second
 	forwardIdle    = 5 * time.Minute
 )
@@ -34,8 +37,10 @@ type proxy struct {
 }
 
 type proxies struct {
-	mu   sync.Mutex // guards last
-	last *proxy     // nil: none yet
+	// mu guards last.
+	mu sync.Mutex
+	// last is nil until a request is forwarded.
+	last *proxy
 }
 
 // to returns the proxy for a leader. Only requests under way still use the previous one.
@@ -52,7 +57,12 @@ func (p *proxies) to(announced string, s *Server) (*proxy, error) {
 	if p.last != nil {
 		p.last.transport.CloseIdleConnections()
 	}
-	transport := &http.Transport{TLSClientConfig: a.client(), MaxIdleConnsPerHost: 100, IdleConnTimeout: forwardIdle, DialContext: s.dialReplica}
+	transport := &http.Transport{
+		TLSClientConfig:     a.client(),
+		MaxIdleConnsPerHost: 100,
+		IdleConnTimeout:     forwardIdle,
+		DialContext:         s.dialReplica,
+	}
 	p.last = &proxy{announced, &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.SetURL(at)
@@ -123,12 +133,15 @@ func (s *Server) onLeader(h handler) handler {
 var (
 	errLeaderLacksPath  = errors.New("the leader still runs an older release, which lacks this path; upgrade it")
 	errLeaderChanged    = errors.New("the leader did not answer, and another replica is taking over; retry")
-	errSignatureRefused = errors.New("the leader has just replaced the signing secret, or the token is just expiring; retry")
+	errSignatureRefused = errors.New(
+		"the leader has just replaced the signing secret, or the token is just expiring; retry")
 )
 
 // forward passes a request on as it came, with a signature that says who asks. It gives up when changed is closed: a
 // leader whose machine has vanished never answers.
-func (s *Server) forward(w http.ResponseWriter, r *http.Request, who *principal, leader engine.Leader, changed <-chan struct{}) error {
+func (s *Server) forward(
+	w http.ResponseWriter, r *http.Request, who *principal, leader engine.Leader, changed <-chan struct{},
+) error {
 	to, err := s.proxies.to(leader.Announce, s)
 	if err != nil {
 		return newProblem(kindNoLeader, "%v", err)

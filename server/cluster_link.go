@@ -44,8 +44,9 @@ func (s *Server) dialReplica(ctx context.Context, network, address string) (net.
 
 // announcement is what a leader writes to the nodes, so that other replicas can reach it.
 type announcement struct {
-	URL         string
-	Fingerprint string // SHA-256 of the certificate for replicas, if it serves over TLS
+	URL string
+	// Fingerprint is the SHA-256 of the certificate for replicas, if the server uses TLS.
+	Fingerprint string
 }
 
 func (s *Server) announcement() string {
@@ -89,7 +90,11 @@ func newLinkCertificate() (*linkCertificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{linkName}, NotAfter: time.Now().AddDate(100, 0, 0)}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1),
+		DNSNames:     []string{linkName},
+		NotAfter:     time.Now().AddDate(100, 0, 0),
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
 	return &linkCertificate{tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, fingerprintOf(der)}, err
 }
@@ -104,7 +109,11 @@ func fingerprintOf(der []byte) string {
 func (c *linkCertificate) config(own *tls.Config) *tls.Config {
 	own = own.Clone()
 	own.NextProtos = []string{"http/1.1"}
-	links := &tls.Config{Certificates: []tls.Certificate{c.certificate}, NextProtos: own.NextProtos, MinVersion: tls.VersionTLS13}
+	links := &tls.Config{
+		Certificates: []tls.Certificate{c.certificate},
+		NextProtos:   own.NextProtos,
+		MinVersion:   tls.VersionTLS13,
+	}
 	own.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if hello.ServerName == linkName {
 			return links, nil

@@ -67,7 +67,8 @@ func (c *creation) UnmarshalJSONFrom(in *jsontext.Decoder) error {
 // line.
 var oldTicket = regexp.MustCompile(`^[0z][0-9a-z]+$`)
 
-const oldTicketMin = 93 // characters
+// oldTicketMin is the length of the shortest ticket, in characters.
+const oldTicketMin = 93
 
 // A ticket is a place in hex, because scripts cut it out of a header with [0-9a-z]*.
 const ticketPrefix = "t"
@@ -80,7 +81,8 @@ func ticketOf(place string) string {
 }
 
 func badTicket() *problem {
-	return newProblem("bad_ticket", "the ticket is not from a refusal of this request; leave it out to start at the end of the line")
+	return newProblem("bad_ticket",
+		"the ticket is not from a refusal of this request; leave it out to start at the end of the line")
 }
 
 // applyDeprecated turns create into the limit and definition of a, and ticket into q.Place.
@@ -92,7 +94,14 @@ func (q *acquireRequest) applyDeprecated(a *engine.Acquire) error {
 		if c.Limit == 0 {
 			return badRequest("create.limit", "create.limit is missing")
 		}
-		d := definition{Limit: c.Limit, TTL: c.TTL, TTLMax: c.TTLMax, MinHold: c.MinHold, HoldMax: c.HoldMax, MaxWaiters: c.MaxWaiters}
+		d := definition{
+			Limit:      c.Limit,
+			TTL:        c.TTL,
+			TTLMax:     c.TTLMax,
+			MinHold:    c.MinHold,
+			HoldMax:    c.HoldMax,
+			MaxWaiters: c.MaxWaiters,
+		}
 		a.Limit = int(c.Limit)
 		a.Create = new(d.engine())
 		if e, ok := errors.AsType[*engine.Error](a.Create.Validate()); ok {
@@ -124,7 +133,9 @@ func (q *deprecatedAcquire) deprecatedErrors(onEvent func(engine.Event)) func(en
 	return func(event engine.Event) {
 		switch e, ok := errors.AsType[*engine.Error](event.Failed); {
 		case ok && hasCreate && e.Kind == "limit_mismatch":
-			event.Failed = newProblem("definition_conflict", "%s was created with another definition (limit %d); leave create out, or declare it", e.Semaphore, e.Limit)
+			event.Failed = newProblem("definition_conflict",
+				"%s was created with another definition (limit %d); leave create out, or declare it",
+				e.Semaphore, e.Limit)
 		case ok && hasTicket && e.Field == "place":
 			event.Failed = badTicket()
 		}
@@ -167,8 +178,12 @@ func (d *definition) applyDeprecated() error {
 	mode := d.Policy.Mode
 	if old := d.Shadow; old != nil && (b.Name == "" || b.Name == old.Name) {
 		b = &binding{
-			Name: old.Name, Version: cmp.Or(b.Version, old.Version), Config: cmp.Or(b.Config, old.Config),
-			OnFault: cmp.Or(b.OnFault, old.OnFault), Timeout: cmp.Or(b.Timeout, old.Timeout), Isolation: cmp.Or(b.Isolation, old.Isolation),
+			Name:      old.Name,
+			Version:   cmp.Or(b.Version, old.Version),
+			Config:    cmp.Or(b.Config, old.Config),
+			OnFault:   cmp.Or(b.OnFault, old.OnFault),
+			Timeout:   cmp.Or(b.Timeout, old.Timeout),
+			Isolation: cmp.Or(b.Isolation, old.Isolation),
 		}
 		d.Shadow = nil
 	}
@@ -284,7 +299,7 @@ type deprecatedProblem struct {
 
 	// Deprecated. With `policy_in_use`, it lists the semaphores that use the policy. Read the policy instead.
 	UsedBy []string `json:"used_by,omitempty"`
-	// the limit of weight_exceeds_limit
+	// exceeded is the limit that weight_exceeds_limit reports.
 	exceeded int
 }
 
@@ -568,7 +583,8 @@ func (n nodes) withDeprecated() nodes {
 			item.Warning = item.Reason
 		}
 		if n.RestingMS > 0 {
-			item.GrantingAt = time.Now().UTC().Add(time.Duration(n.RestingMS) * time.Millisecond).Truncate(time.Millisecond)
+			resting := time.Duration(n.RestingMS) * time.Millisecond
+			item.GrantingAt = time.Now().UTC().Add(resting).Truncate(time.Millisecond)
 		}
 	}
 	return n
@@ -609,10 +625,11 @@ func (s *Server) resolveIndexes(names []string) {
 }
 
 func (n nodes) withDeprecatedRecovery(without []string) any {
+	lost := "what only " + strings.Join(without, " and ") + " knew; nothing is granted until the longest TTL has passed"
 	return struct {
 		nodes
 		GivesUp []string `json:"gives_up"`
-	}{n, []string{"what only " + strings.Join(without, " and ") + " knew; nothing is granted until the longest TTL has passed"}}
+	}{n, []string{lost}}
 }
 
 // Routes

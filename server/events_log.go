@@ -136,7 +136,8 @@ func (e *events) after(id string) ([]event, <-chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	from := 1 + slices.IndexFunc(e.kept, func(v event) bool { return v.ID == id })
-	if text, ours := strings.CutPrefix(id, e.prefix); ours && from == 0 { // it was dropped, but older ones of the other kind may be left
+	if text, ours := strings.CutPrefix(id, e.prefix); ours && from == 0 {
+		// The event was dropped, but older ones of the other kind may be left.
 		if number, err := strconv.ParseInt(text, 10, 64); err == nil {
 			for from < len(e.kept) && e.kept[from].number <= number {
 				from++
@@ -157,8 +158,17 @@ func (s *Server) acted(r *http.Request, who *principal, acts ...event) {
 		s.metrics.Acted(v.Type)
 		fields := []any{"act", v.Type, "by", v.By, issuerAttr(who), "address", v.Address}
 		for name, value := range map[string]string{
-			"semaphore": v.Semaphore, "lease": v.Lease, "holder": v.Holder, "node": v.Node, "policy": v.Policy, "sha256": v.SHA256, "reason": v.Reason,
-			"template": v.Template, "definition": v.Definition, "action": v.Action, "previous_sha256": v.PreviousSHA256,
+			"semaphore":       v.Semaphore,
+			"lease":           v.Lease,
+			"holder":          v.Holder,
+			"node":            v.Node,
+			"policy":          v.Policy,
+			"sha256":          v.SHA256,
+			"reason":          v.Reason,
+			"template":        v.Template,
+			"definition":      v.Definition,
+			"action":          v.Action,
+			"previous_sha256": v.PreviousSHA256,
 		} {
 			if value != "" {
 				fields = append(fields, name, value)
@@ -175,7 +185,13 @@ func (s *Server) acted(r *http.Request, who *principal, acts ...event) {
 // actsOn returns an event for each semaphore of a lease.
 func actsOn(l *rules.Lease, act, reason string) (acts []event) {
 	for _, p := range l.Permits {
-		acts = append(acts, event{Type: act, Semaphore: p.Semaphore, Lease: l.ID, Holder: l.Holder.Name, Reason: reason})
+		acts = append(acts, event{
+			Type:      act,
+			Semaphore: p.Semaphore,
+			Lease:     l.ID,
+			Holder:    l.Holder.Name,
+			Reason:    reason,
+		})
 	}
 	return acts
 }

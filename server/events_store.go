@@ -13,7 +13,8 @@ import (
 const (
 	actCountKey  = engine.ActsPrefix + "count"
 	actsPerBatch = 25
-	actTextMax   = 2000 // characters of a reason or a definition; the log has all
+	// actTextMax is how many characters of a reason or a definition are stored. The log has the whole text.
+	actTextMax = 2000
 )
 
 // storedAct is a part of the storage format.
@@ -66,7 +67,8 @@ func (s *Server) saveActs() {
 			count, _ := strconv.Atoi(read(actCountKey)) // none: 0
 			for _, v := range batch {
 				value, _ := json.Marshal(storedAct{count, v}) // of strings and numbers: it cannot fail
-				entries = append(entries, engine.Entry{Key: engine.ActsPrefix + strconv.Itoa(count%eventsMax), Value: string(value)})
+				key := engine.ActsPrefix + strconv.Itoa(count%eventsMax)
+				entries = append(entries, engine.Entry{Key: key, Value: string(value)})
 				count++
 			}
 			return append(entries, engine.Entry{Key: actCountKey, Value: strconv.Itoa(count)}), nil

@@ -65,7 +65,9 @@ func tagsOf(r *http.Request, header string) (tags []string, err error) {
 // conditionOf turns If-Match and If-None-Match into the condition of a change. The engine checks the two usual forms
 // itself, and recognizes their repetitions. Others are checked here against the current revision, to which the change
 // is then tied. The error reveals that revision: check the caller's rights first.
-func (s *Server) conditionOf(r *http.Request, name string, current func(name string) (int64, error)) (engine.Condition, error) {
+func (s *Server) conditionOf(
+	r *http.Request, name string, current func(name string) (int64, error),
+) (engine.Condition, error) {
 	match, err := tagsOf(r, "If-Match")
 	if err != nil {
 		return engine.Condition{}, err
@@ -95,10 +97,13 @@ func (s *Server) conditionOf(r *http.Request, name string, current func(name str
 	case match != nil && !exists:
 		return engine.Condition{}, newProblem(errRevMismatch.Kind, "%s does not exist, but If-Match requires it", name)
 	case match != nil && !matches(match):
-		return engine.Condition{}, newProblem(errRevMismatch.Kind, "%s has revision %d, which If-Match does not name; read it again", name, rev)
+		return engine.Condition{}, newProblem(errRevMismatch.Kind,
+			"%s has revision %d, which If-Match does not name; read it again", name, rev)
 	case matches(noneMatch):
-		return engine.Condition{}, newProblem(errRevMismatch.Kind, "%s has revision %d, which If-None-Match excludes", name, rev)
-	case !creates && noneMatch == nil && slices.Contains(match, "*"): // any revision will do, and the change fails if there is none
+		return engine.Condition{}, newProblem(errRevMismatch.Kind, "%s has revision %d, which If-None-Match excludes",
+			name, rev)
+	case !creates && noneMatch == nil && slices.Contains(match, "*"):
+		// Any revision will do, and the change fails if there is none.
 		return engine.Condition{}, nil
 	}
 	return engine.Condition{IfRev: rev, IfAbsent: !exists}, nil

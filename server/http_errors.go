@@ -223,7 +223,8 @@ func (s *Server) problemOf(err error) *problem {
 	if p, ok := errors.AsType[*problem](err); ok {
 		return p
 	}
-	if e, ok := errors.AsType[*engine.Error](err); ok && (e.Kind == "invalid" || (e.Kind != kindInternal && statuses[e.Kind] != 0)) {
+	e, ok := errors.AsType[*engine.Error](err)
+	if ok && (e.Kind == "invalid" || (e.Kind != kindInternal && statuses[e.Kind] != 0)) {
 		return problemOfEngine(e)
 	}
 	if e, ok := errors.AsType[*params.Error](err); ok {
@@ -236,7 +237,8 @@ func (s *Server) problemOf(err error) *problem {
 	}
 	switch {
 	case errors.Is(err, echo.ErrNotFound):
-		return newProblem(kindNotFound, "path not found; a / within a name is written %%2F, and /openapi.json lists the paths")
+		return newProblem(kindNotFound,
+			"path not found; a / within a name is written %%2F, and /openapi.json lists the paths")
 	case errors.Is(err, engine.ErrClosed):
 		return newProblem(kindDraining, "this server is shutting down; retry")
 	case errors.Is(err, engine.ErrNoLeader), errors.Is(err, engine.ErrNotLeader):
@@ -325,7 +327,8 @@ func noPermit(r *engine.Refusal) *problem {
 	case r.Returning:
 		p.Detail += "; whoever waited before the restart comes first, if they come back within seconds"
 	case r.Resting > 0:
-		p.Detail += fmt.Sprintf("; nothing is granted for another %s: after the nodes lost their data, earlier leases must end first",
+		p.Detail += fmt.Sprintf(
+			"; nothing is granted for another %s: after the nodes lost their data, earlier leases must end first",
 			max(time.Second, r.Resting.Round(time.Second)))
 	case r.InUse > r.Limit:
 		p.Detail += "; the limit was lowered, and nothing is granted until use fits"
@@ -338,7 +341,8 @@ func noPermit(r *engine.Refusal) *problem {
 	case r.Disabled > 0:
 		p.Detail += fmt.Sprintf("; %d of %d slots are disabled", r.Disabled, r.Limit)
 	}
-	const quotaWaitMax = 32 * 24 * time.Hour // A budget that takes longer than any quota is a fixed allowance.
+	// quotaWaitMax exceeds the period of any quota. A budget that takes longer is a fixed allowance.
+	const quotaWaitMax = 32 * 24 * time.Hour
 	switch cause := cmp.Or(r.Obstacle.Cause, rules.CausePermits); {
 	case cause == rules.CausePermits && r.Cooling > 0:
 		p.Detail += "; wait longer, or shorten it with `permitd edit --min-hold`"
@@ -360,11 +364,14 @@ func noPermit(r *engine.Refusal) *problem {
 // waiting does not help.
 func (p *problem) retryAfter() int {
 	const least, most = time.Second, 30 * time.Second
-	const guessed = 5 * time.Second // the longest that the engine advises to wait for a release
+	// guessed is the longest that the engine advises to wait for a release.
+	const guessed = 5 * time.Second
 	hint := 2 * time.Second
+	lacksPermits := p.Cause == rules.CausePermits || p.Cause == rules.CauseShare || p.Cause == rules.CauseReserved
+	waitsForMinHold := p.busy != nil && lacksPermits && p.RetryAfterMS > guessed.Milliseconds()
 	switch {
-	case p.Cause == rules.CauseBudget, p.Cause == rules.CauseBackoff, // the time is known, and earlier is useless
-		p.busy != nil && (p.Cause == rules.CausePermits || p.Cause == rules.CauseShare || p.Cause == rules.CauseReserved) && p.RetryAfterMS > guessed.Milliseconds(): // likewise with min_hold
+	case p.Cause == rules.CauseBudget, p.Cause == rules.CauseBackoff, waitsForMinHold:
+		// The time is known, and an earlier retry is useless.
 		return int(max(1, (p.RetryAfterMS+999)/1000))
 	case p.busy != nil:
 		hint = min(max(time.Duration(p.RetryAfterMS)*time.Millisecond, least), most)

@@ -62,7 +62,8 @@ var (
 // requestID returns the id that a client or a proxy gave a request, or a new one.
 func requestID(r *http.Request) string {
 	given := r.Header.Get("X-Request-Id")
-	if given != "" && len(given) <= 64 && !strings.ContainsFunc(given, func(c rune) bool { return c <= ' ' || c > '~' }) {
+	invisible := func(c rune) bool { return c <= ' ' || c > '~' }
+	if given != "" && len(given) <= 64 && !strings.ContainsFunc(given, invisible) {
 		return given
 	}
 	return requestPrefix + strconv.FormatUint(requestCount.Add(1), 36)
@@ -93,7 +94,8 @@ func (s *Server) recordRequest(a *answer, r *http.Request, took time.Duration) {
 	s.metrics.Request(r, a.status, took)
 	if s.cfg.LogRequests && !isHealthCheck(r) {
 		path := withoutLeaseSecret(r.URL.EscapedPath())
-		s.log.Info("request", "method", r.Method, "path", path, "status", a.status, "took", took, "by", a.who.Name, issuerAttr(a.who),
+		s.log.Info("request",
+			"method", r.Method, "path", path, "status", a.status, "took", took, "by", a.who.Name, issuerAttr(a.who),
 			"address", s.addressOf(r, a.who), "request_id", a.Header().Get("X-Request-Id"))
 	}
 }
@@ -133,7 +135,8 @@ func (s *Server) handleError(err error, c echo.Context) {
 		return
 	}
 	if errors.Is(err, echo.ErrMethodNotAllowed) {
-		err = newProblem(kindMethodNotAllowed, "method %s is not allowed here; use %s", r.Method, strings.TrimPrefix(w.Header().Get("Allow"), "OPTIONS, "))
+		allowed := strings.TrimPrefix(w.Header().Get("Allow"), "OPTIONS, ")
+		err = newProblem(kindMethodNotAllowed, "method %s is not allowed here; use %s", r.Method, allowed)
 	}
 	s.fail(w, r, err)
 }

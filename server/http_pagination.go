@@ -11,9 +11,10 @@ import (
 
 // Pages of lists.
 const (
-	pageUsual    = 100
-	pageMax      = 1000
-	pageBytesMax = 4 << 20 // a page ends with the item that reaches this size. Released clients read up to 16 MiB
+	pageUsual = 100
+	pageMax   = 1000
+	// pageBytesMax ends a page with the item that reaches this size. Released clients read up to 16 MiB.
+	pageBytesMax = 4 << 20
 )
 
 // pageQuery is a page of a list.
@@ -46,8 +47,9 @@ type pager struct {
 	count int
 	items []json.RawMessage
 	bytes int
-	last  string // the key of the last item
-	next  string
+	// last is the key of the last item.
+	last string
+	next string
 }
 
 // add adds an item with its key for after. It returns false instead if the page is full.
@@ -68,7 +70,9 @@ func (p *pager) send(w http.ResponseWriter) error {
 }
 
 // sendSemaphores answers with a page of the semaphores that the token is for, each as describe has it.
-func sendSemaphores[T any](s *Server, w http.ResponseWriter, who *principal, q pageQuery, prefix string, describe func(*engine.Semaphore) T) error {
+func sendSemaphores[T any](
+	s *Server, w http.ResponseWriter, who *principal, q pageQuery, prefix string, describe func(*engine.Semaphore) T,
+) error {
 	count, err := q.count()
 	if err != nil {
 		return err

@@ -12,11 +12,11 @@ import (
 
 // Limits of what a client may send.
 const (
-	// bytes of a body; definitions and modules of policies may have more
+	// bodyMax is the largest body, in bytes. Definitions and modules of policies may be larger.
 	bodyMax = 64 << 10
-	// bytes: room for the largest valid definition, which a series of PATCHes can build
+	// definitionMax has room for the bytes of the largest valid definition, which a series of PATCHes can build.
 	definitionMax = 12 << 20
-	// between two pieces of a body
+	// bodySilentMax is the longest pause between two pieces of a body.
 	bodySilentMax = 20 * time.Second
 )
 
@@ -62,7 +62,8 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 	}
 	rc := http.NewResponseController(w)
 	var body bytes.Buffer
-	body.Grow(int(min(max(r.ContentLength, 0), 4<<10)) + bytes.MinRead) // not as much as is announced, which may never come
+	// Do not allocate all that is announced, since it may never come.
+	body.Grow(int(min(max(r.ContentLength, 0), 4<<10)) + bytes.MinRead)
 	rest := io.LimitReader(patientReader{r.Body, rc}, most+1)
 	n, err := body.ReadFrom(io.LimitReader(rest, admission.BufferUncounted))
 	if err == nil && n == admission.BufferUncounted {

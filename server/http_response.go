@@ -18,7 +18,8 @@ import (
 // errClientLeft is returned when there is nobody to answer.
 var errClientLeft = errors.New("the client disconnected")
 
-const statusClientLeft = 499 // in metrics; nginx uses the same number
+// statusClientLeft is the status in metrics of a request whose client has left. nginx uses the same number.
+const statusClientLeft = 499
 
 // fail answers a request with a problem.
 func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
@@ -30,7 +31,8 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 	p := s.problemOf(err)
 	if p.Kind == kindInternal {
 		p.RequestID = w.Header().Get("X-Request-Id")
-		s.log.Error("request failed", "request_id", p.RequestID, "method", r.Method, "route", r.Pattern, "error", p.cause)
+		s.log.Error("request failed",
+			"request_id", p.RequestID, "method", r.Method, "route", r.Pattern, "error", p.cause)
 	}
 	if a.begun { // it is too late for another answer
 		return
@@ -53,7 +55,9 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 		if p.Place != "" {
 			h.Set("Permitd-Place", p.Place)
 		}
-		_ = send(w, p.Status, textType, []byte(parse.Printable(strings.Join(strings.Fields(p.Error()), " "))+"\n")) // a client that has left needs no answer
+		line := parse.Printable(strings.Join(strings.Fields(p.Error()), " "))
+		// A client that has left needs no answer.
+		_ = send(w, p.Status, textType, []byte(line+"\n"))
 		return
 	}
 	_ = send(w, p.Status, problemType, encode(p.withDeprecatedLimit()))
@@ -125,7 +129,8 @@ func send(w http.ResponseWriter, status int, contentType []string, body []byte) 
 		defer release()
 	}
 	if len(body) > largeAnswer {
-		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(largeAnswerTime)) // fails only without a connection
+		// This fails only without a connection.
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(largeAnswerTime))
 	}
 	h := w.Header()
 	h["Content-Type"] = contentType
@@ -151,7 +156,8 @@ func encode(v any) []byte {
 func sendJSON(w http.ResponseWriter, status int, v any) error {
 	body := encode(v)
 	if a, ok := w.(*answer); ok && a.warnings != nil {
-		body = fmt.Appendf(bytes.TrimSuffix(body, []byte("}\n")), `,"warnings":%s}`+"\n", bytes.TrimSpace(encode(a.warnings)))
+		warnings := bytes.TrimSpace(encode(a.warnings))
+		body = fmt.Appendf(bytes.TrimSuffix(body, []byte("}\n")), `,"warnings":%s}`+"\n", warnings)
 	}
 	return send(w, status, jsonType, body)
 }

@@ -24,7 +24,9 @@ func (s *Server) traced(h http.Handler) http.Handler {
 		trace.SpanFromContext(r.Context()).SetAttributes(attribute.String("url.path", withoutLeaseSecret(r.URL.Path)))
 		h.ServeHTTP(w, r)
 	})
-	return otelhttp.NewHandler(withoutSecret, "permitd", otelhttp.WithTracerProvider(s.cfg.Traces), otelhttp.WithPropagators(propagation.TraceContext{}),
+	return otelhttp.NewHandler(withoutSecret, "permitd",
+		otelhttp.WithTracerProvider(s.cfg.Traces),
+		otelhttp.WithPropagators(propagation.TraceContext{}),
 		otelhttp.WithFilter(func(r *http.Request) bool {
 			return !isHealthCheck(r) && r.URL.Path != replicaPath && r.URL.Path != channelPath
 		}))

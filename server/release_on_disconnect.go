@@ -17,7 +17,8 @@ import (
 //	The request had  The connection ended by  What becomes of its permit
 //	---------------  -----------------------  ------------------------------------------------------------------------
 //	a lease          clientClosed             It is released at once, or after the grace that the request asked for.
-//	a lease          clientSilent             It is no longer renewed, and is free when the TTL ends, whatever the grace.
+//	a lease          clientSilent             It is no longer renewed, and is free when the TTL ends, whatever the
+//	                                          grace.
 //	a lease          serverClosed             The same as with clientSilent.
 //	no grant yet     anything                 The request leaves the queue, and a grant on its way is taken back. With
 //	                                          a key, its place is kept for a while.

@@ -62,8 +62,10 @@ func (s *Server) acquire(w http.ResponseWriter, r *http.Request, who *principal)
 // wait takes the events of a request over REST.
 type wait struct {
 	wants []engine.Want
-	end   chan engine.Event // has the one event that ends the wait
-	place chan string       // has the newest place in line, for clients that a restart turns away
+	// end has the one event that ends the wait.
+	end chan engine.Event
+	// place has the newest place in the queue, for clients that a restart turns away.
+	place chan string
 }
 
 func newWait(wants []engine.Want) *wait {
@@ -111,7 +113,8 @@ func (s *Server) await(w http.ResponseWriter, r *http.Request, who *principal, t
 			return e.Granted, nil
 		case <-check.C:
 			check.Reset(clientCheckEvery)
-			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeMax)) // revoked holders may take longer than waitMax
+			// Revoked holders may take longer than waitMax.
+			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeMax))
 		case <-left:
 			left = nil
 		case <-tokens:
@@ -121,7 +124,8 @@ func (s *Server) await(w http.ResponseWriter, r *http.Request, who *principal, t
 			queued = t.place
 			drained = time.After(drainAnswerMax)
 		case place := <-queued:
-			p := newProblem(kindDraining, "the server is restarting; retry with this place to keep your position in the queue")
+			p := newProblem(kindDraining,
+				"the server is restarting; retry with this place to keep your position in the queue")
 			p.Place = place
 			return nil, p
 		case <-drained:

@@ -21,7 +21,8 @@ import (
 //	@Router			/v1/backup [get]
 func (s *Server) backup(w http.ResponseWriter, r *http.Request, who *principal) error {
 	if who.Expires > 0 {
-		return newProblem(kindForbidden, "a backup has the signing secret, which would outlast a signed token; use a token of the tokens file")
+		return newProblem(kindForbidden,
+			"a backup has the signing secret, which would outlast a signed token; use a token of the tokens file")
 	}
 	image, err := s.engine.Snapshot(s.ctx)
 	if err != nil {
@@ -31,7 +32,8 @@ func (s *Server) backup(w http.ResponseWriter, r *http.Request, who *principal) 
 	if err := quorum.WriteBackup(&file, image); err != nil {
 		return err
 	}
-	s.log.Info("operator", "act", "backup_taken", "by", who.Name, issuerAttr(who), "address", s.addressOf(r, who), "bytes", file.Len())
+	s.log.Info("operator", "act", "backup_taken",
+		"by", who.Name, issuerAttr(who), "address", s.addressOf(r, who), "bytes", file.Len())
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Length", strconv.Itoa(file.Len()))
 	_, _ = w.Write(file.Bytes()) // the client notices a short answer

@@ -85,7 +85,8 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *princ
 		return badRequest("share", "share names one tenant, so leave out prefix and after")
 	}
 	return sendBalances(w, q.balanceQuery, func(after string) ([]rules.ShareBalance, error) {
-		return s.engine.ShareBalances(s.ctx, name, rules.BalanceFilter{Share: q.Share, Prefix: q.Prefix, After: after}, balancesAtOnce)
+		filter := rules.BalanceFilter{Share: q.Share, Prefix: q.Prefix, After: after}
+		return s.engine.ShareBalances(s.ctx, name, filter, balancesAtOnce)
 	})
 }
 
@@ -178,7 +179,13 @@ func sendBalances(w http.ResponseWriter, q balanceQuery, read func(after string)
 }
 
 func shareBalanceOf(b rules.ShareBalance) shareBalance {
-	out := shareBalance{Semaphore: b.Semaphore, Share: b.Share, Hashed: b.Hashed, Left: b.Left(), Budgets: map[string]ownBalance{}}
+	out := shareBalance{
+		Semaphore: b.Semaphore,
+		Share:     b.Share,
+		Hashed:    b.Hashed,
+		Left:      b.Left(),
+		Budgets:   map[string]ownBalance{},
+	}
 	for _, status := range b.Budgets {
 		out.Budgets[status.Name] = ownBalance{balanceOf(status), status.Budget.Capacity()}
 	}

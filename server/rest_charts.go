@@ -100,7 +100,8 @@ func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *princi
 		return err
 	}
 	if q.Semaphore == "" {
-		return sendSemaphores(s, w, who, q.pageQuery, "", func(now *engine.Semaphore) recentUse { return useOf(now.Name, s.metrics.SamplesOf(now)) })
+		describe := func(now *engine.Semaphore) recentUse { return useOf(now.Name, s.metrics.SamplesOf(now)) }
+		return sendSemaphores(s, w, who, q.pageQuery, "", describe)
 	}
 	if err := who.MayUse(q.Semaphore); err != nil {
 		return err
@@ -111,7 +112,11 @@ func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *princi
 	}
 	samples := s.metrics.SamplesOf(&now)
 	totals, since := s.metrics.CostByShare(q.Semaphore)
-	h := historyColumns{Semaphore: q.Semaphore, Cost: map[string][]float64{}, UsualHoldMS: now.Status.UsualHold.Milliseconds()}
+	h := historyColumns{
+		Semaphore:   q.Semaphore,
+		Cost:        map[string][]float64{},
+		UsualHoldMS: now.Status.UsualHold.Milliseconds(),
+	}
 	if len(totals) > 0 {
 		h.ShareCost = totals
 		h.ShareCostMS = time.Since(since).Milliseconds()

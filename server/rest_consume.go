@@ -43,7 +43,9 @@ type (
 	}
 )
 
-func (q *consumeRequest) buildAcquire(name string, who *principal, holder engine.Holder, most time.Duration) (engine.Acquire, error) {
+func (q *consumeRequest) buildAcquire(
+	name string, who *principal, holder engine.Holder, most time.Duration,
+) (engine.Acquire, error) {
 	q.acquireRequest.Wait = &q.Wait
 	a, err := q.acquireRequest.buildAcquire(name, who, holder, most)
 	a.Consume = true

@@ -48,7 +48,9 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *princip
 	return s.streamEvents(w, r, who, q.After, hidden)
 }
 
-func (s *Server) streamEvents(w http.ResponseWriter, r *http.Request, who *principal, after string, hidden func(event) bool) error {
+func (s *Server) streamEvents(
+	w http.ResponseWriter, r *http.Request, who *principal, after string, hidden func(event) bool,
+) error {
 	rc := http.NewResponseController(w)
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("X-Accel-Buffering", "no")

@@ -34,7 +34,12 @@ func (s *Server) healthy(w http.ResponseWriter, r *http.Request, status string) 
 	if wantsText(r) {
 		return sendText(w, "%s", status)
 	}
-	return sendJSON(w, http.StatusOK, health{status, s.cfg.Version, s.engine.Resting().Milliseconds(), s.deprecatedHealth(status)})
+	return sendJSON(w, http.StatusOK, health{
+		Status:           status,
+		Version:          s.cfg.Version,
+		RestingMS:        s.engine.Resting().Milliseconds(),
+		deprecatedHealth: s.deprecatedHealth(status),
+	})
 }
 
 // readyz says whether requests should be sent here: for a load balancer.

@@ -57,7 +57,14 @@ func (s *Server) hold(w http.ResponseWriter, r *http.Request, who *principal) er
 		return err
 	}
 	acquire.Revocable = understandsRevoke(r)
-	st := &holdStream{server: s, w: w, r: r, rc: http.NewResponseController(w), plainText: wantsText(r), ready: make(chan struct{}, 1)}
+	st := &holdStream{
+		server:    s,
+		w:         w,
+		r:         r,
+		rc:        http.NewResponseController(w),
+		plainText: wantsText(r),
+		ready:     make(chan struct{}, 1),
+	}
 	request := s.requestPermits(r.Context(), acquire, q.Place, true, q.deprecatedErrors(st.handleEvent))
 	err = st.run(who, acquire.Wants)
 	releaseOnDisconnect(request, streamDisconnect(err), st.granted(), time.Duration(q.Grace))

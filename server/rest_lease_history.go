@@ -107,7 +107,13 @@ func (s *Server) showLeaseHistory(w http.ResponseWriter, r *http.Request, who *p
 	if err != nil {
 		return err
 	}
-	result := leaseHistory{Items: []historyEntry{}, Now: h.Now.UTC(), CompleteSince: h.CompleteSince.UTC(), Gaps: []historyGap{}, Stored: h.Stored}
+	result := leaseHistory{
+		Items:         []historyEntry{},
+		Now:           h.Now.UTC(),
+		CompleteSince: h.CompleteSince.UTC(),
+		Gaps:          []historyGap{},
+		Stored:        h.Stored,
+	}
 	for i := range h.Entries {
 		result.Items = append(result.Items, historyEntryOf(&h.Entries[i], h.Now))
 	}
@@ -136,7 +142,8 @@ func (q *historyQuery) filter(name string, now time.Time) (engine.HistoryFilter,
 	case q.Until != "" && until.Before(since):
 		err = badRequest("until", "until must not be before since")
 	}
-	return engine.HistoryFilter{Semaphore: name, Since: since, Until: until, Before: before, Count: count}, cmp.Or(atErr, sinceErr, untilErr, countErr, err)
+	filter := engine.HistoryFilter{Semaphore: name, Since: since, Until: until, Before: before, Count: count}
+	return filter, cmp.Or(atErr, sinceErr, untilErr, countErr, err)
 }
 
 // pastTime reads a time, or a duration before now. "" is the zero time.
@@ -147,14 +154,28 @@ func pastTime(field, text string, now time.Time) (time.Time, error) {
 	if ago, err := parse.Duration(text); err == nil && ago >= 0 {
 		return now.Add(-ago), nil
 	}
-	return time.Time{}, badRequest(field, "%s must be a time such as 2026-03-01T03:00:00Z (in a URL, + is %%2B), or a duration before now such as 2h", field)
+	return time.Time{}, badRequest(field,
+		"%s must be a time such as 2026-03-01T03:00:00Z (in a URL, + is %%2B), or a duration before now such as 2h",
+		field)
 }
 
 func historyEntryOf(e *engine.HistoryEntry, now time.Time) historyEntry {
 	result := historyEntry{
-		ID: e.ID, Fence: e.Fence, Slots: slices.AppendSeq([]int{}, e.Slots.All()), SlotNames: e.SlotNames, Holder: e.Holder, Principal: e.Principal,
-		Address: e.Address, Share: e.Share, Cost: e.Cost, WaitedMS: e.Waited.Milliseconds(), GrantedAt: e.Start.UTC(),
-		HeldMS: max(0, cmp.Or(e.End, now).Sub(e.Start).Milliseconds()), Outcome: e.Outcome, Revoked: e.Revoked, Reason: e.Reason,
+		ID:        e.ID,
+		Fence:     e.Fence,
+		Slots:     slices.AppendSeq([]int{}, e.Slots.All()),
+		SlotNames: e.SlotNames,
+		Holder:    e.Holder,
+		Principal: e.Principal,
+		Address:   e.Address,
+		Share:     e.Share,
+		Cost:      e.Cost,
+		WaitedMS:  e.Waited.Milliseconds(),
+		GrantedAt: e.Start.UTC(),
+		HeldMS:    max(0, cmp.Or(e.End, now).Sub(e.Start).Milliseconds()),
+		Outcome:   e.Outcome,
+		Revoked:   e.Revoked,
+		Reason:    e.Reason,
 	}
 	if !e.End.IsZero() {
 		result.EndedAt = new(e.End.UTC())

@@ -49,7 +49,13 @@ func (s *Server) listLeases(w http.ResponseWriter, r *http.Request, who *princip
 	if err != nil {
 		return badRequest("after", "after must be next of the previous page")
 	}
-	filter := engine.LeaseFilter{Semaphore: name, Holder: q.Holder, OlderThan: time.Duration(q.OlderThan), After: after, Count: count + 1}
+	filter := engine.LeaseFilter{
+		Semaphore: name,
+		Holder:    q.Holder,
+		OlderThan: time.Duration(q.OlderThan),
+		After:     after,
+		Count:     count + 1,
+	}
 	for p := (pager{count: count}); ; filter.Count = pageMax {
 		found, more, err := s.engine.Leases(s.ctx, filter)
 		if err != nil {
@@ -72,9 +78,19 @@ func (s *Server) listLeases(w http.ResponseWriter, r *http.Request, who *princip
 // leaseInfoOf returns what the token may see of a lease.
 func leaseInfoOf(l *engine.LeaseInfo, who *principal, now time.Time) leaseInfo {
 	result := leaseInfo{
-		ID: l.ID, Permits: permitsOf(l.Permits), Fence: l.Fence, Holder: l.Holder.Name, Principal: l.Holder.Principal, Address: l.Holder.Address,
-		Via: l.Holder.Via, GrantedAt: now.Add(-l.Age).UTC().Truncate(time.Millisecond), AgeMS: l.Age.Milliseconds(), Cooling: l.Cooling,
-		Kept: l.Kept && !l.Final && !l.Cooling, Revoked: l.Revoked, OverLimit: l.OverLimit,
+		ID:        l.ID,
+		Permits:   permitsOf(l.Permits),
+		Fence:     l.Fence,
+		Holder:    l.Holder.Name,
+		Principal: l.Holder.Principal,
+		Address:   l.Holder.Address,
+		Via:       l.Holder.Via,
+		GrantedAt: now.Add(-l.Age).UTC().Truncate(time.Millisecond),
+		AgeMS:     l.Age.Milliseconds(),
+		Cooling:   l.Cooling,
+		Kept:      l.Kept && !l.Final && !l.Cooling,
+		Revoked:   l.Revoked,
+		OverLimit: l.OverLimit,
 	}
 	for i, p := range l.Permits {
 		result.Share = cmp.Or(result.Share, p.Share)
@@ -162,9 +178,19 @@ func (s *Server) listWaiters(w http.ResponseWriter, r *http.Request, who *princi
 			permits[want.Semaphore] = want.Weight
 		}
 		items[i] = visibleWaiter(waiterInfo{
-			ID: waiter.ID, Ahead: i, Permits: permits, Holder: waiter.Holder.Name, Principal: waiter.Holder.Principal, Address: waiter.Holder.Address,
-			Via: waiter.Holder.Via, Priority: waiter.Priority, WaitedMS: waiter.Waited.Milliseconds(), Away: waiter.Away,
-			Share: waiter.Share, Cost: waiter.Cost, BlockedAt: waiter.BlockedAt,
+			ID:               waiter.ID,
+			Ahead:            i,
+			Permits:          permits,
+			Holder:           waiter.Holder.Name,
+			Principal:        waiter.Holder.Principal,
+			Address:          waiter.Holder.Address,
+			Via:              waiter.Holder.Via,
+			Priority:         waiter.Priority,
+			WaitedMS:         waiter.Waited.Milliseconds(),
+			Away:             waiter.Away,
+			Share:            waiter.Share,
+			Cost:             waiter.Cost,
+			BlockedAt:        waiter.BlockedAt,
 			deprecatedWaiter: deprecatedWaiterOf(&waiter),
 		}, limits, who)
 	}

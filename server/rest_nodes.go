@@ -49,12 +49,26 @@ type node struct {
 func (s *Server) nodes() nodes {
 	leader, _ := s.engine.Leader()
 	found := s.engine.Nodes()
-	result := nodes{Leader: addressIn(leader.Announce), Term: leader.Term, Quorum: len(found)/2 + 1, RestingMS: s.engine.Resting().Milliseconds(), Items: make([]node, len(found))}
+	result := nodes{
+		Leader:    addressIn(leader.Announce),
+		Term:      leader.Term,
+		Quorum:    len(found)/2 + 1,
+		RestingMS: s.engine.Resting().Milliseconds(),
+		Items:     make([]node, len(found)),
+	}
 	if leader.Self && result.Leader == "" {
 		result.Leader = "this server"
 	}
 	for i, n := range found {
-		result.Items[i] = node{n.Name, n.State, n.Reason, n.Since.UTC().Truncate(time.Millisecond), n.Behind, milliseconds(n.Latency), deprecatedNode{ClockOffsetMS: n.ClockOffset.Milliseconds()}}
+		result.Items[i] = node{
+			Name:           n.Name,
+			State:          n.State,
+			Reason:         n.Reason,
+			Since:          n.Since.UTC().Truncate(time.Millisecond),
+			Behind:         n.Behind,
+			LatencyMS:      milliseconds(n.Latency),
+			deprecatedNode: deprecatedNode{ClockOffsetMS: n.ClockOffset.Milliseconds()},
+		}
 	}
 	result.Warning = s.outdatedWarning()
 	return result.withDeprecated()

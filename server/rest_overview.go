@@ -10,8 +10,10 @@ import (
 )
 
 const (
-	troubleUsual = 20        // semaphores in trouble that an overview names
-	offsetMax    = 1_000_000 // of a page of the overview
+	// troubleUsual is how many semaphores in trouble an overview names by default.
+	troubleUsual = 20
+	// offsetMax is the largest offset of a page of the overview.
+	offsetMax = 1_000_000
 )
 
 // overview sums up all semaphores that the token is for, and has one page of them.
@@ -128,7 +130,8 @@ func (s *Server) sortScore(order string) (func(*engine.Semaphore) float64, error
 		value = use
 	case "waiting":
 		value = func(v *engine.Semaphore) float64 { return float64(v.Status.Waiting) }
-	case "oldest_wait": // where nobody waits, one that has granted permits lately or holds some ranks above the idle ones
+	case "oldest_wait":
+		// A semaphore without waiters ranks above the idle ones if it has granted permits lately, or has holders.
 		grants := s.metrics.RecentGrants()
 		value = func(v *engine.Semaphore) float64 {
 			if grants[v.Name] > 0 || v.Status.InUse > 0 {
@@ -140,7 +143,8 @@ func (s *Server) sortScore(order string) (func(*engine.Semaphore) float64, error
 		grants := s.metrics.RecentGrants()
 		value = func(v *engine.Semaphore) float64 { return float64(grants[v.Name]) }
 	default:
-		return nil, badRequest("sort", "sort must be name, use, waiting, oldest_wait or grants, with a - before it for descending order")
+		return nil, badRequest("sort",
+			"sort must be name, use, waiting, oldest_wait or grants, with a - before it for descending order")
 	}
 	if descending {
 		return value, nil
@@ -148,7 +152,9 @@ func (s *Server) sortScore(order string) (func(*engine.Semaphore) float64, error
 	return func(v *engine.Semaphore) float64 { return -value(v) }, nil
 }
 
-func (s *Server) readOverview(q *overviewQuery, who *principal, score func(*engine.Semaphore) float64) (*overview, error) {
+func (s *Server) readOverview(
+	q *overviewQuery, who *principal, score func(*engine.Semaphore) float64,
+) (*overview, error) {
 	s.scanning.Lock()
 	defer s.scanning.Unlock()
 	templates, err := s.visibleTemplates(who)

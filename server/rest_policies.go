@@ -18,7 +18,8 @@ func (s *Server) needsPolicies(h handler) handler {
 		return s.onLeader(h)
 	}
 	return func(http.ResponseWriter, *http.Request, *principal) error {
-		return newProblem(kindNotFound, "this server runs no policies; the program that embeds it must set Config.Policies")
+		return newProblem(kindNotFound,
+			"this server runs no policies; the program that embeds it must set Config.Policies")
 	}
 }
 
@@ -170,7 +171,14 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principa
 			return err
 		}
 		sum := fmt.Sprintf("%x", sha256.Sum256(body))
-		s.acted(r, who, event{Type: "policy_put", Action: "uploaded_inactive", Policy: put.Name, Rev: put.Rev, SHA256: sum, Reason: "inactive"})
+		s.acted(r, who, event{
+			Type:   "policy_put",
+			Action: "uploaded_inactive",
+			Policy: put.Name,
+			Rev:    put.Rev,
+			SHA256: sum,
+			Reason: "inactive",
+		})
 		return sendPolicy(w, http.StatusOK, &put, who)
 	}
 	put, created, err := s.cfg.Policies.Put(s.ctx, nameOf(r), body, c)
@@ -198,7 +206,9 @@ func (s *Server) checkPolicy(w http.ResponseWriter, name string, module []byte, 
 	return sendJSON(w, http.StatusOK, withDeprecatedReport(name, report))
 }
 
-func (s *Server) revertPolicy(w http.ResponseWriter, r *http.Request, who *principal, text []byte, c policies.Change) error {
+func (s *Server) revertPolicy(
+	w http.ResponseWriter, r *http.Request, who *principal, text []byte, c policies.Change,
+) error {
 	var q struct {
 		SHA256 string `json:"sha256"`
 	}
@@ -213,8 +223,17 @@ func (s *Server) revertPolicy(w http.ResponseWriter, r *http.Request, who *princ
 }
 
 // policyPut records that a version has become the active one, and answers with the policy.
-func (s *Server) policyPut(w http.ResponseWriter, r *http.Request, status int, action string, put *policies.Policy, who *principal) error {
-	v := event{Type: "policy_put", Action: action, Policy: put.Name, Rev: put.Rev, Generation: put.Rev, PreviousSHA256: put.PreviousSHA256}
+func (s *Server) policyPut(
+	w http.ResponseWriter, r *http.Request, status int, action string, put *policies.Policy, who *principal,
+) error {
+	v := event{
+		Type:           "policy_put",
+		Action:         action,
+		Policy:         put.Name,
+		Rev:            put.Rev,
+		Generation:     put.Rev,
+		PreviousSHA256: put.PreviousSHA256,
+	}
 	if len(put.Versions) > 0 {
 		v.SHA256 = put.Versions[0].SHA256
 	}

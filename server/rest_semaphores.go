@@ -84,7 +84,9 @@ func sendSemaphore(w http.ResponseWriter, status int, found *engine.Semaphore, w
 
 // warningsOf returns what is doubtful in a change. given is the definition of the request, and before what it has
 // replaced. A template is passed as a semaphore that has its pattern as the name.
-func warningsOf(r *http.Request, template bool, given *definition, before, after *engine.Semaphore) (warnings []string) {
+func warningsOf(
+	r *http.Request, template bool, given *definition, before, after *engine.Semaphore,
+) (warnings []string) {
 	old, next := definitionOf(&before.Definition), definitionOf(&after.Definition)
 	for _, w := range lint.Definition(after.Name, template, next) {
 		warnings = append(warnings, w.Text)
@@ -101,15 +103,19 @@ func warningsOf(r *http.Request, template bool, given *definition, before, after
 		warnings = append(warnings, lint.Enforced(after.Name))
 	}
 	if r.Method == http.MethodPut && before.Template != "" {
-		warnings = append(warnings, lint.Dropped(after.Name, definitionOf(new(engine.Definition{}.WithDefaults())), old, next)...)
+		defaults := definitionOf(new(engine.Definition{}.WithDefaults()))
+		warnings = append(warnings, lint.Dropped(after.Name, defaults, old, next)...)
 	}
 	if !given.slotsChanged && r.Header.Get("If-Match") == "" { // who names the revision has read the list
 		warnings = append(warnings, enabledSlots(&old, &next)...)
 	}
 	had := old.limits
-	warnings = slices.Concat(warnings, removedInVain("budget", given.Budgets, had.Budgets), removedInVain("share override", given.ShareOverrides, had.ShareOverrides))
+	warnings = slices.Concat(warnings,
+		removedInVain("budget", given.Budgets, had.Budgets),
+		removedInVain("share override", given.ShareOverrides, had.ShareOverrides))
 	for _, share := range slices.Sorted(maps.Keys(given.ShareBudgets)) {
-		warnings = append(warnings, removedInVain("budget of the tenant "+share+" named", given.ShareBudgets[share], had.ShareBudgets[share])...)
+		what := "budget of the tenant " + share + " named"
+		warnings = append(warnings, removedInVain(what, given.ShareBudgets[share], had.ShareBudgets[share])...)
 	}
 	return warnings
 }
@@ -157,7 +163,8 @@ func (s *Server) putSemaphore(w http.ResponseWriter, r *http.Request, who *princ
 	}
 	var warnings []string
 	if !params.Names(text, "paused") {
-		d.Paused = !before.Declared && before.Definition.Paused // the pause of a template, which the token may not even see
+		// Keep the pause of a template, which the token may not even see.
+		d.Paused = !before.Declared && before.Definition.Paused
 		if d.Paused {
 			warnings = append(warnings, lint.StaysPaused(name))
 		} else if before.Definition.Paused {
@@ -209,9 +216,11 @@ func (s *Server) checkDefinition(d *definition) (engine.Definition, error) {
 		if err := s.cfg.Policies.CheckBinding(s.ctx, b); err != nil {
 			return engine.Definition{}, invalidDefinition(err)
 		}
-		if plain := policies.ReadBuiltinConfig(b.Name, b.Config, nil).Plain; plain != b.Config && s.engine.Format() < engine.FormatLenientConfig {
+		plain := policies.ReadBuiltinConfig(b.Name, b.Config, nil).Plain
+		if plain != b.Config && s.engine.Format() < engine.FormatLenientConfig {
 			return engine.Definition{}, &engine.Error{Kind: rules.ErrUpgradeRequired.Kind, Detail: fmt.Sprintf(
-				"an older server could not read this configuration of %s; write it as %.300q, or upgrade all servers and run `permitd upgrade finish`", b.Name, plain)}
+				"an older server could not read this configuration of %s; write it as %.300q, or upgrade all servers and run `permitd upgrade finish`",
+				b.Name, plain)}
 		}
 	}
 	return want, nil
@@ -274,7 +283,12 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 			return err
 		case ok:
 			did := map[bool]string{true: "paused", false: "resumed"}[*only.Paused]
-			s.acted(r, who, event{Type: "semaphore_changed", Semaphore: name, Rev: after.Rev, Reason: withPauseReason(did, only.Reason)})
+			s.acted(r, who, event{
+				Type:      "semaphore_changed",
+				Semaphore: name,
+				Rev:       after.Rev,
+				Reason:    withPauseReason(did, only.Reason),
+			})
 			return sendSemaphore(w, http.StatusOK, &after)
 		}
 	}
@@ -294,7 +308,12 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 		if err != nil {
 			return err
 		}
-		s.acted(r, who, event{Type: "semaphore_changed", Semaphore: name, Rev: after.Rev, Reason: withPauseReason(changes(&before.Definition, &after.Definition), d.PauseReason)})
+		s.acted(r, who, event{
+			Type:      "semaphore_changed",
+			Semaphore: name,
+			Rev:       after.Rev,
+			Reason:    withPauseReason(changes(&before.Definition, &after.Definition), d.PauseReason),
+		})
 		return sendSemaphore(w, http.StatusOK, &after, warningsOf(r, false, &d, &before, &after)...)
 	}
 	return errRevMismatch
@@ -370,7 +389,12 @@ func (s *Server) deleteSemaphore(w http.ResponseWriter, r *http.Request, who *pr
 	if err != nil {
 		return err
 	}
-	deleted := event{Type: "semaphore_deleted", Semaphore: name, Reason: q.Reason, Definition: settings(&before.Definition)}
+	deleted := event{
+		Type:       "semaphore_deleted",
+		Semaphore:  name,
+		Reason:     q.Reason,
+		Definition: settings(&before.Definition),
+	}
 	s.acted(r, who, append(brokenBy(deleted, broken), deleted)...)
 	w.WriteHeader(http.StatusNoContent)
 	return nil

@@ -39,8 +39,14 @@ type template struct {
 
 func templateOf(t *rules.Template) template {
 	return template{
-		Pattern: t.Pattern, Rev: t.Rev, ChangedAt: t.ChangedAt.UTC().Truncate(time.Millisecond), ChangedBy: t.ChangedBy,
-		Definition: definitionOf(&t.Definition), Pause: pauseOf(&t.Definition), Emptied: t.Emptied, Observed: observationOf(t.Observed),
+		Pattern:    t.Pattern,
+		Rev:        t.Rev,
+		ChangedAt:  t.ChangedAt.UTC().Truncate(time.Millisecond),
+		ChangedBy:  t.ChangedBy,
+		Definition: definitionOf(&t.Definition),
+		Pause:      pauseOf(&t.Definition),
+		Emptied:    t.Emptied,
+		Observed:   observationOf(t.Observed),
 	}
 }
 
@@ -50,7 +56,9 @@ func patternOf(r *http.Request, who *principal) (string, error) {
 	r.SetPathValue("name", r.PathValue("pattern")) // for nameOf and decode
 	pattern := nameOf(r)
 	if !who.Sees(pattern) { // a * only matches a *
-		return "", newProblem(kindForbidden, "the token of %s is not for all semaphores that %s can match; use a narrower pattern, or a token that is for all of them", who.Name, pattern)
+		return "", newProblem(kindForbidden,
+			"the token of %s is not for all semaphores that %s can match; use a narrower pattern, or a token that is for all of them",
+			who.Name, pattern)
 	}
 	return pattern, nil
 }
@@ -158,7 +166,9 @@ func (s *Server) putTemplate(w http.ResponseWriter, r *http.Request, who *princi
 }
 
 // storeTemplate sets a template and answers with it.
-func (s *Server) storeTemplate(w http.ResponseWriter, r *http.Request, who *principal, pattern string, d *definition, c engine.Condition) error {
+func (s *Server) storeTemplate(
+	w http.ResponseWriter, r *http.Request, who *principal, pattern string, d *definition, c engine.Condition,
+) error {
 	want, err := s.checkDefinition(d)
 	if err != nil {
 		return err
@@ -190,14 +200,16 @@ func (s *Server) storeTemplate(w http.ResponseWriter, r *http.Request, who *prin
 		answer.Warnings = slices.Concat(answer.Warnings, s.warnOfTakenNames(who, pattern, &answer.Definition), lifted)
 	}
 	if before.Definition.ObserveOnly && !put.Definition.ObserveOnly {
-		answer.Warnings = append(answer.Warnings, lint.LeftObserving(pattern, s.declaredTrials(pattern), who.May(auth.ScopeRead) == nil)...)
+		mayRead := who.May(auth.ScopeRead) == nil
+		answer.Warnings = append(answer.Warnings, lint.LeftObserving(pattern, s.declaredTrials(pattern), mayRead)...)
 	}
 	return sendJSON(w, status, answer)
 }
 
 // declaredTrials returns the names of the declared semaphores that match a pattern and only observe.
 func (s *Server) declaredTrials(pattern string) (names []string) {
-	const pageSize = 250 // The leader goes on granting between pages.
+	// The leader goes on granting between pages.
+	const pageSize = 250
 	prefix, _, _ := strings.Cut(pattern, "*")
 	for after := ""; ; {
 		page, more, _ := s.engine.Semaphores(s.ctx, prefix, after, pageSize) // A change must not fail for its warning.

@@ -94,7 +94,8 @@ func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *principa
 func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *principal) error {
 	ctx, cancel := context.WithTimeout(s.ctx, recoverTimeMax)
 	defer cancel()
-	if leader, _ := s.engine.Leader(); !leader.Self && leader.ID != "" && !forwarded(r) && s.engine.Format() >= engine.FormatKeyring {
+	leader, _ := s.engine.Leader()
+	if !leader.Self && leader.ID != "" && !forwarded(r) && s.engine.Format() >= engine.FormatKeyring {
 		return s.forward(w, r, who, leader, ctx.Done()) // it includes an election, which must not cancel the request
 	}
 	if err := decode(w, r, &struct{}{}); err != nil {

@@ -50,7 +50,8 @@ func (s *Server) finishUpgrade(w http.ResponseWriter, r *http.Request, who *prin
 	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeMax)
 	defer cancel()
 	if leader, _ := s.engine.Leader(); !leader.Self && leader.ID != "" && !forwarded(r) {
-		return s.forward(w, r, who, leader, ctx.Done()) // the upgrade includes an election, which must not cancel the request
+		// The upgrade includes an election, which must not cancel the request.
+		return s.forward(w, r, who, leader, ctx.Done())
 	}
 	before := s.engine.Format()
 	if err := s.engine.FinishUpgrade(ctx); err != nil {
@@ -60,7 +61,8 @@ func (s *Server) finishUpgrade(w http.ResponseWriter, r *http.Request, who *prin
 		return err
 	}
 	if s.engine.Format() != before {
-		s.acted(r, who, event{Type: "upgrade_finished", Reason: fmt.Sprintf("storage format %d → %d", before, s.engine.Format())})
+		reason := fmt.Sprintf("storage format %d → %d", before, s.engine.Format())
+		s.acted(r, who, event{Type: "upgrade_finished", Reason: reason})
 	}
 	return s.showUpgrade(w, r, who)
 }

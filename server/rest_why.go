@@ -28,7 +28,8 @@ func (s *Server) explainWaits(w http.ResponseWriter, r *http.Request, who *princ
 		return err
 	}
 	if len(q.Text) > rules.NameMax || !auth.Plain(q.Text) {
-		return badRequest("q", "q must be a line of up to %d bytes: an id, a semaphore, a holder or a part of one", rules.NameMax)
+		return badRequest("q", "q must be a line of up to %d bytes: an id, a semaphore, a holder or a part of one",
+			rules.NameMax)
 	}
 	answer, err := why.Explain(s.ctx, s.engine, who, q.Text)
 	if err != nil {

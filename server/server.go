@@ -28,14 +28,18 @@ import (
 
 // Limits of connections and requests.
 const (
-	waitMax        = 10 * time.Minute // over REST
-	waitMaxHeld    = 24 * time.Hour   // over hold streams and the lease channel
+	// waitMax is the longest wait over REST.
+	waitMax = 10 * time.Minute
+	// waitMaxHeld is the longest wait over hold streams and the lease channel.
+	waitMaxHeld    = 24 * time.Hour
 	waitUsual      = 10 * time.Second
 	requestsUsual  = 10_000
 	headerBytesMax = 16 << 10
 	headerTimeMax  = 10 * time.Second
-	idleTimeMax    = 620 * time.Second     // Google's balancer reuses connections for 600 s
-	writeTimeMax   = waitMax + time.Minute // from the end of a request's header to the end of its answer
+	// idleTimeMax exceeds the 600 s for which Google's load balancer reuses connections.
+	idleTimeMax = 620 * time.Second
+	// writeTimeMax is the longest time from the end of a request's header to the end of its answer.
+	writeTimeMax = waitMax + time.Minute
 )
 
 // Config is what a Server needs. Zero fields take the default that their comment names.
@@ -198,7 +202,12 @@ func New(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s.ctx, s.stop = context.WithCancel(context.Background())
-	s.metrics.Attach(s.ctx, monitor.Sources{Engine: s.engine, Policies: cfg.Policies, Quotas: s.quotas, Channels: func() int { return len(s.channels.all()) }})
+	s.metrics.Attach(s.ctx, monitor.Sources{
+		Engine:   s.engine,
+		Policies: cfg.Policies,
+		Quotas:   s.quotas,
+		Channels: func() int { return len(s.channels.all()) },
+	})
 	s.work.Go(s.lead)
 	s.work.Go(s.tick)
 	s.work.Go(s.shedWhileCutOff)
@@ -225,7 +234,11 @@ func (s *Server) openEngine() error {
 	}
 	cfg.Outdated = s.noteOutdated
 	cfg.Emptied = func() { // stored like an operator's act, so that it outlasts this leader
-		s.events.add(event{Type: "budgets_emptied", Reason: "recent grants may be lost; permitd refill --all fills the quotas", act: true})
+		s.events.add(event{
+			Type:   "budgets_emptied",
+			Reason: "recent grants may be lost; permitd refill --all fills the quotas",
+			act:    true,
+		})
 	}
 	e, err := engine.Open(cfg)
 	if err != nil {

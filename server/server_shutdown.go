@@ -12,18 +12,18 @@ import (
 
 const (
 	reconnectMin = 10 * time.Millisecond
-	// the hints spread over so much, so that not all clients come back at once
+	// reconnectPerClient is how much each client widens the spread of the hints, so that not all come back at once.
 	reconnectPerClient = 250 * time.Microsecond
 	reconnectMax       = 2500 * time.Millisecond
 
-	// for the leader to answer a request that is not in line
+	// drainAnswerMax is how long the leader may take to answer a request that is not in a queue.
 	drainAnswerMax = time.Second
-	// for the last bytes to reach a client
+	// drainLinger gives the last bytes time to reach a client.
 	drainLinger      = 100 * time.Millisecond
 	drainPoll        = 5 * time.Millisecond
 	leaseLogFlushMax = 500 * time.Millisecond
 	cutOffEvery      = 200 * time.Millisecond
-	// if the nodes are down for all replicas, clients go from one to the next at this pace
+	// shedEvery is the pace at which clients go from one replica to the next, if the nodes are down for all.
 	shedEvery = 2 * time.Second
 )
 

@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	probeEvery = time.Second // while permitd is bypassed
+	// probeEvery is the time between two probes while permitd is bypassed.
+	probeEvery = time.Second
 
 	// retryEvery is the pause between the attempts of a request that waits only for permitd to come back.
 	retryEvery = 100 * time.Millisecond
@@ -33,7 +34,8 @@ func (l *Limiter) admit(t *ticket) (err error) {
 		if t.consumes && !l.queueing.Load() {
 			return fmt.Errorf("%w: as many requests as --max-waiting allows have no answer yet", client.ErrUnavailable)
 		}
-		return fmt.Errorf("%w: the proxy's --max-waiting (MaxWaiting in the middleware) is reached", client.ErrOverloaded)
+		return fmt.Errorf("%w: the proxy's --max-waiting (MaxWaiting in the middleware) is reached",
+			client.ErrOverloaded)
 	}
 	defer func() { l.buffered.Add(-t.buffered) }()
 	if err := t.body.await(); err != nil {
@@ -90,7 +92,8 @@ func (l *Limiter) logFallback(t *ticket, cause error) {
 // leave a lease in the ticket.
 func (l *Limiter) acquire(t *ticket) (err error) {
 	caller := t.request.Context()
-	ctx, cancel := context.WithCancelCause(context.WithoutCancel(caller)) // the lease's context derives from it, and outlives the caller
+	// The lease's context derives from ctx, and outlives the caller.
+	ctx, cancel := context.WithCancelCause(context.WithoutCancel(caller))
 	timeout := time.AfterFunc(l.cfg.UnavailableAfter, func() { cancel(client.ErrUnavailable) })
 	defer timeout.Stop()
 

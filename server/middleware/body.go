@@ -14,13 +14,14 @@ import (
 )
 
 const (
-	// bytes of a request body that are read ahead
+	// bufferMax is how many bytes of a request body are read ahead.
 	bufferMax = 1 << 20
-	// about what the sockets of a connection hold
+	// socketsMax is about how many bytes the sockets of a connection hold.
 	socketsMax = 8 << 20
-	// for a body that fits the buffer to arrive, and for the next bytes of any other
+	// bodyTimeout is how long a body that fits the buffer may take to arrive. For any other body, it is the longest
+	// wait for the next bytes.
 	bodyTimeout = time.Minute
-	// for net/http to see a close that came right behind a body
+	// closeWait gives net/http time to see a close that came right behind a body.
 	closeWait = 10 * time.Millisecond
 )
 

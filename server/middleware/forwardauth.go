@@ -24,7 +24,8 @@ import (
 func (l *Limiter) ForwardAuth() (http.Handler, error) {
 	nameBy := l.cfg.NameBy
 	_, fixed := l.cfg.Request.Attributes[nameBy]
-	namedByBody := slices.Contains([]string{"model", "deployment", "content_length"}, nameBy) && !fixed && !l.isHeader(nameBy)
+	bodyAttributes := []string{"model", "deployment", "content_length"}
+	namedByBody := slices.Contains(bodyAttributes, nameBy) && !fixed && !l.isHeader(nameBy)
 	switch {
 	case len(l.cfg.Used) > 0:
 		return nil, errors.New("forward auth cannot read a real cost, because it sees no response")
@@ -81,10 +82,15 @@ func forwardedRequest(call *http.Request) (*http.Request, error) {
 	last := strings.TrimSpace(hops[strings.LastIndexByte(hops, ',')+1:]) // The end user can write all earlier entries.
 	address, err := netip.ParseAddr(addressOf(last))
 	if err != nil {
-		return nil, errors.New("the call needs the header X-Forwarded-For, and the gateway must end it with the IP address of its client")
+		return nil, errors.New(
+			"the call needs the header X-Forwarded-For, and the gateway must end it with the IP address of its client")
 	}
 	return &http.Request{
-		Method: call.Header.Get("X-Forwarded-Method"), URL: target, Header: call.Header, RemoteAddr: address.Unmap().String(),
-		Body: http.NoBody, ContentLength: -1,
+		Method:        call.Header.Get("X-Forwarded-Method"),
+		URL:           target,
+		Header:        call.Header,
+		RemoteAddr:    address.Unmap().String(),
+		Body:          http.NoBody,
+		ContentLength: -1,
 	}, nil
 }

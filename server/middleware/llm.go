@@ -19,9 +19,10 @@ import (
 )
 
 const (
-	// bytes of a JSON request that is read whole
+	// callMax is the largest JSON request that is read whole, in bytes.
 	callMax = 64 << 20
-	// of all such requests that wait, and of uploads that have waited, beyond the first bufferMax of each
+	// callsMax limits the bytes of all such requests that wait, and of uploads that have waited. The first bufferMax
+	// bytes of each do not count.
 	callsMax = 256 << 20
 )
 
@@ -32,7 +33,8 @@ var burstInDetail = regexp.MustCompile(`has the burst (\d+),`)
 func (l *Limiter) parseCosts() (err error) {
 	for budget, part := range l.cfg.Estimate {
 		if budget == "" || !usage.Part(part).Valid() {
-			return fmt.Errorf("invalid estimate %q: write it like tokens=llm, tokens=llm:input or tokens=llm:output", budget+"="+part)
+			return fmt.Errorf("invalid estimate %q: write it like tokens=llm, tokens=llm:input or tokens=llm:output",
+				budget+"="+part)
 		}
 		if _, twice := l.cfg.Request.Cost[budget]; twice {
 			return fmt.Errorf("the cost of %s is given twice", budget)
@@ -67,7 +69,8 @@ func (l *Limiter) describeCall(t *ticket) (err error) {
 	}
 	askForUsage := l.askForUsage && usage.OmitsUsage(cleaned)
 	counts := len(l.tokenBudgets) > 0 && usage.OnlyCounts(r.URL.Path)
-	modelIsDeployment := l.cfg.NameBy == "deployment" && l.lacksDeployment(attributes) // as on Azure's routes without /deployments/
+	// On Azure's routes without /deployments/, the model names the deployment.
+	modelIsDeployment := l.cfg.NameBy == "deployment" && l.lacksDeployment(attributes)
 	if !askForUsage && !counts && len(l.cfg.Estimate) == 0 && l.cfg.NameBy != "model" && !modelIsDeployment {
 		return nil
 	}
@@ -127,7 +130,8 @@ type callReader struct {
 func (c *callReader) Read(p []byte) (int, error) {
 	switch {
 	case c.read >= callMax:
-		return 0, &refusal{http.StatusRequestEntityTooLarge, "too_large", fmt.Sprintf("the request has more than %d MiB of JSON", callMax>>20)}
+		detail := fmt.Sprintf("the request has more than %d MiB of JSON", callMax>>20)
+		return 0, &refusal{http.StatusRequestEntityTooLarge, "too_large", detail}
 	case c.read > bufferMax && c.total.Load() > callsMax:
 		return 0, client.ErrOverloaded
 	case time.Since(c.began) > bodyTimeout*time.Duration(1+c.read/bufferMax):
@@ -185,7 +189,8 @@ func (l *Limiter) completeUsage(t *ticket, used map[string]int64, status int) (m
 		if !t.cut || t.least.Output > 0 {
 			missing = append(missing, s.Budget)
 		}
-		stopped := t.modelFailed && l.cfg.Estimate[s.Budget] != "" // so the rest of its maximum of output was not written
+		// A model that failed did not write the rest of its maximum output.
+		stopped := t.modelFailed && l.cfg.Estimate[s.Budget] != ""
 		if least := s.Part.Of(t.least); s.Part != "" && (stopped || least > t.report.Cost[s.Budget]) {
 			used[s.Budget] = least
 		}

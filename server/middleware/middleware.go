@@ -37,8 +37,10 @@ const lateResponseWait = time.Second
 
 // Config says what each HTTP request acquires. Zero fields take the default that their comment names.
 type Config struct {
-	Client    *client.Client // required
-	Semaphore string         // required
+	// Client is required.
+	Client *client.Client
+	// Semaphore is required.
+	Semaphore string
 
 	// Request is the template of each acquire. Its Key, Place and Waiting must be empty. The limiter adds the
 	// attributes method, path, client_address and, if it is known, content_length. It also adds client_network, which
@@ -110,21 +112,29 @@ type Limiter struct {
 	cfg     Config
 	headers []headerAttribute
 	pass    routes
-	waiting chan struct{} // an element for each request that waits
-	local   chan struct{} // an element for each request under the local limit
-	active  sync.WaitGroup
+	// waiting has an element for each request that waits.
+	waiting chan struct{}
+	// local has an element for each request under the local limit.
+	local  chan struct{}
+	active sync.WaitGroup
 
-	used         []usage.Source
-	tokenBudgets []string // those that count a model's tokens
+	used []usage.Source
+	// tokenBudgets names the budgets that count a model's tokens.
+	tokenBudgets []string
 	askForUsage  bool
 	trialBursts  trialBursts
-	buffered     atomic.Int64 // bytes that count against callsMax
+	// buffered is the number of bytes that count against callsMax.
+	buffered atomic.Int64
 
-	down     atomic.Bool // permitd is bypassed
-	probing  atomic.Bool
-	queueing atomic.Bool // The latest news about a waiting request was its place in the queue, and not an outage.
-	stopping atomic.Bool // Wait was called
-	logs     sync.Map    // a *throttle for each message
+	// down says that permitd is bypassed.
+	down    atomic.Bool
+	probing atomic.Bool
+	// queueing says that the latest news about a waiting request was its place in the queue, and not an outage.
+	queueing atomic.Bool
+	// stopping says that Wait was called.
+	stopping atomic.Bool
+	// logs has a *throttle for each message.
+	logs sync.Map
 	// logging keeps a blocked log from holding up requests and releases.
 	logging stall.Log
 }
@@ -146,8 +156,10 @@ type ticket struct {
 	// hideUsage means that the caller did not ask for its stream's usage.
 	hideUsage bool
 
-	consumes bool                      // It pays and holds nothing, so it has no lease.
-	balances map[string]client.Balance // They are what its consume has left.
+	// consumes says that the request pays and holds nothing, so it has no lease.
+	consumes bool
+	// balances is what the request's consume has left.
+	balances map[string]client.Balance
 
 	lease *client.Lease
 	// local means that the request has a place under the local limit.
@@ -181,7 +193,11 @@ func New(cfg Config) (*Limiter, error) {
 	}
 	cfg.UnavailableAfter = cmp.Or(cfg.UnavailableAfter, 5*time.Second)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
-	l := &Limiter{cfg: cfg, waiting: make(chan struct{}, cmp.Or(cfg.MaxWaiting, 1000)), local: make(chan struct{}, cfg.LocalLimit)}
+	l := &Limiter{
+		cfg:     cfg,
+		waiting: make(chan struct{}, cmp.Or(cfg.MaxWaiting, 1000)),
+		local:   make(chan struct{}, cfg.LocalLimit),
+	}
 	var err error
 	if l.headers, err = parseHeaders(cfg.Headers, cfg.SecretHeaders); err != nil {
 		return nil, err
@@ -279,7 +295,8 @@ func (l *Limiter) finish(t *ticket, w *responseWriter, panicked bool) {
 		t.report.Outcome = Aborted
 	}
 	used := w.finish()
-	mayWorkOn := !t.unsent() && (t.cut || w.hijacked || w.status == http.StatusBadGateway || w.status == http.StatusGatewayTimeout)
+	gatewayFailed := w.status == http.StatusBadGateway || w.status == http.StatusGatewayTimeout
+	mayWorkOn := !t.unsent() && (t.cut || w.hijacked || gatewayFailed)
 	l.active.Go(func() {
 		if t.lease != nil || (!t.unsent() && t.report.Outcome != Passed) {
 			l.settle(t, w, used)
@@ -322,11 +339,14 @@ func (l *Limiter) settle(t *ticket, w *responseWriter, used map[string]int64) {
 	t.report.Cost = l.estimates(t)
 	t.report.MissingUsage = l.completeUsage(t, used, status)
 	if w.hijacked && len(l.tokenBudgets) > 0 {
-		t.report.MissingUsage = slices.Compact(slices.Sorted(slices.Values(slices.Concat(t.report.MissingUsage, l.tokenBudgets))))
-		l.warn(t, "a WebSocket has no usage, so its tokens were not charged; --refuse-websockets makes callers use HTTP",
+		missing := slices.Concat(t.report.MissingUsage, l.tokenBudgets)
+		t.report.MissingUsage = slices.Compact(slices.Sorted(slices.Values(missing)))
+		l.warn(t,
+			"a WebSocket has no usage, so its tokens were not charged; --refuse-websockets makes callers use HTTP",
 			"path", t.acquire.Attributes["path"], "budgets", t.report.MissingUsage)
 	} else if t.report.MissingUsage != nil {
-		l.warn(t, "a response has no usage, so its request pays the estimate", "path", t.acquire.Attributes["path"], "budgets", t.report.MissingUsage)
+		l.warn(t, "a response has no usage, so its request pays the estimate",
+			"path", t.acquire.Attributes["path"], "budgets", t.report.MissingUsage)
 	}
 	if t.lease != nil {
 		t.lease.Settle(used)
@@ -342,7 +362,8 @@ func (l *Limiter) estimates(t *ticket) map[string]int64 {
 		return cost
 	}
 	for _, permits := range t.lease.Permits {
-		for budget, amount := range permits.Cost { // a budget of another name may count one of ours, and is then settled too
+		// A budget of another name may count one of ours, and is then settled too.
+		for budget, amount := range permits.Cost {
 			if _, named := t.acquire.Cost[budget]; named || l.cfg.Used[budget] != "" {
 				cost[budget] = amount
 			}

@@ -26,7 +26,8 @@ func parseRoutes(patterns []string) (all routes, err error) {
 	}()
 	for _, pattern := range patterns {
 		if !routePattern.MatchString(pattern) {
-			return nil, fmt.Errorf("invalid route to pass %q: write one, like 'GET /health', /static/ or 'GET /jobs/{id}'", pattern)
+			return nil, fmt.Errorf(
+				"invalid route to pass %q: write one, like 'GET /health', /static/ or 'GET /jobs/{id}'", pattern)
 		}
 		mux := http.NewServeMux()
 		mux.Handle(pattern, matched{})
@@ -47,6 +48,7 @@ func (all routes) match(r *http.Request) bool {
 // separators.
 func ambiguous(r *http.Request) bool {
 	path := r.URL.Path
-	return r.URL.RawPath != "" || r.Method == http.MethodConnect || strings.Contains(path, "..") || strings.ContainsAny(path, `%\;?#`) ||
+	return r.URL.RawPath != "" || r.Method == http.MethodConnect ||
+		strings.Contains(path, "..") || strings.ContainsAny(path, `%\;?#`) ||
 		strings.ContainsFunc(path, func(c rune) bool { return c <= ' ' || c >= unicode.MaxASCII })
 }

@@ -64,7 +64,8 @@ func (l *Limiter) explain(t *ticket, err error) (refusal, Outcome) {
 		return refusal{http.StatusBadRequest, "bad_request", detail}, Invalid
 	case errors.Is(err, client.ErrUnknownSemaphore) && l.cfg.NameBy != "" && p.Semaphore == t.semaphore:
 		l.warn(t, "a request names a semaphore that is neither declared nor covered by a template")
-		return refusal{http.StatusNotFound, p.Kind, "no limit is defined for this " + l.cfg.NameBy + ": there is no semaphore " + t.semaphore}, Denied
+		detail := "no limit is defined for this " + l.cfg.NameBy + ": there is no semaphore " + t.semaphore
+		return refusal{http.StatusNotFound, p.Kind, detail}, Denied
 	case t.request.Context().Err() != nil:
 		return unavailable, Left
 	case l.cfg.DryRun:
@@ -93,5 +94,11 @@ func (r *refusal) send(w http.ResponseWriter, path string, cause error) {
 	}
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(r.status)
-	_ = json.NewEncoder(w).Encode(map[string]any{"title": http.StatusText(r.status), "status": r.status, "kind": r.kind, "detail": r.detail, "error": forSDKs})
+	_ = json.NewEncoder(w).Encode(map[string]any{
+		"title":  http.StatusText(r.status),
+		"status": r.status,
+		"kind":   r.kind,
+		"detail": r.detail,
+		"error":  forSDKs,
+	})
 }

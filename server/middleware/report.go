@@ -12,16 +12,25 @@ type Outcome string
 
 // Outcomes of requests that reached the handler, and of refusals. In a dry run, refused requests reach it too.
 const (
-	Served  Outcome = "served"  // with a permit, whatever the status of the response
-	Aborted Outcome = "aborted" // with a permit, but the response did not come or was cut short
-	Local   Outcome = "local"   // under the local limit
-	Passed  Outcome = "passed"  // it needed no permit
+	// Served means that the request had a permit, whatever the status of the response.
+	Served Outcome = "served"
+	// Aborted means that the request had a permit, but the response did not come or was cut short.
+	Aborted Outcome = "aborted"
+	// Local means that the request ran under the local limit.
+	Local Outcome = "local"
+	// Passed means that the request needed no permit.
+	Passed Outcome = "passed"
 
-	NoPermit    Outcome = "no_permit"   // none in time, or too many waiters
-	Denied      Outcome = "denied"      // by a policy, or NameBy gave an unknown semaphore
-	Invalid     Outcome = "invalid"     // it is malformed, can never fit, or is a refused WebSocket
-	Unavailable Outcome = "unavailable" // permitd cannot be used
-	Left        Outcome = "left"        // the caller left while it waited
+	// NoPermit means that no permit came in time, or that too many requests waited.
+	NoPermit Outcome = "no_permit"
+	// Denied means that a policy refused the request, or that NameBy gave an unknown semaphore.
+	Denied Outcome = "denied"
+	// Invalid means that the request is malformed, can never fit, or is a refused WebSocket.
+	Invalid Outcome = "invalid"
+	// Unavailable means that permitd cannot be used.
+	Unavailable Outcome = "unavailable"
+	// Left means that the caller left while it waited.
+	Left Outcome = "left"
 )
 
 // Report describes a request that has ended.

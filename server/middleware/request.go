@@ -21,11 +21,15 @@ import (
 )
 
 const (
-	headersMax = 32  // with valueMax, within the server's limits for attributes
-	valueMax   = 200 // bytes of an attribute, and of a semaphore's name
-	prefixMax  = 150 // bytes of a name that NameBy extends
+	// headersMax and valueMax keep a request within the server's limits for attributes.
+	headersMax = 32
+	// valueMax is the longest attribute or name of a semaphore, in bytes.
+	valueMax = 200
+	// prefixMax is the longest name that NameBy extends, in bytes.
+	prefixMax = 150
 
-	attributesMax = 64 // The server accepts no more.
+	// attributesMax is how many attributes the server accepts.
+	attributesMax = 64
 
 	// networkAttribute is not among builtinAttributes, because it gives way to a user's attribute of the same name.
 	networkAttribute = "client_network"
@@ -150,7 +154,8 @@ func sanitizeTo(value string, length int) string {
 
 // isControl is semaphore.IsControl, repeated so that programs which use the middleware do not depend on the engine.
 func isControl(r rune) bool {
-	return unicode.IsControl(r) || (r > unicode.MaxLatin1 && unicode.In(r, unicode.Bidi_Control, unicode.Zl, unicode.Zp))
+	return unicode.IsControl(r) ||
+		(r > unicode.MaxLatin1 && unicode.In(r, unicode.Bidi_Control, unicode.Zl, unicode.Zp))
 }
 
 // checkNameBy refuses a NameBy that would give all requests the same semaphore, or let callers create their own.
@@ -161,11 +166,13 @@ func (l *Limiter) checkNameBy() error {
 	switch {
 	case name == "":
 	case l.cfg.Request.Limit != 0:
-		return fmt.Errorf("naming semaphores by %s excludes a limit, or each new value would get a fresh one: declare them, or the template %s/*", name, l.cfg.Semaphore)
+		return fmt.Errorf("naming semaphores by %s excludes a limit, or each new value would get a fresh one: declare them, or the template %s/*",
+			name, l.cfg.Semaphore)
 	case len(l.cfg.Semaphore) > prefixMax:
 		return fmt.Errorf("to name semaphores by %s, the first name must have at most %d bytes", name, prefixMax)
 	case !fixed && !l.isHeader(name) && !slices.Contains(known, name):
-		return fmt.Errorf("cannot name semaphores by %q: use %s, or a header that is configured as an attribute", name, strings.Join(known, ", "))
+		return fmt.Errorf("cannot name semaphores by %q: use %s, or a header that is configured as an attribute",
+			name, strings.Join(known, ", "))
 	}
 	return nil
 }
@@ -182,7 +189,8 @@ func (l *Limiter) describe(t *ticket) error {
 		return err
 	}
 	if l.cfg.RefuseWebSockets && strings.Contains(strings.ToLower(t.request.Header.Get("Upgrade")), "websocket") {
-		return &refusal{http.StatusUpgradeRequired, "websocket_refused", "this service accepts no WebSockets: send the request over HTTP"}
+		detail := "this service accepts no WebSockets: send the request over HTTP"
+		return &refusal{http.StatusUpgradeRequired, "websocket_refused", detail}
 	}
 	if name := l.cfg.NameBy; name != "" {
 		if l.isHeader(name) && len(t.request.Header.Values(name)) > 1 {
@@ -192,7 +200,8 @@ func (l *Limiter) describe(t *ticket) error {
 	}
 	for _, h := range l.headers {
 		if len(h.apiKeys(t.request)) > 1 {
-			return &refusal{http.StatusBadRequest, "bad_request", "the header " + h.name + " has different values: send one key"}
+			detail := "the header " + h.name + " has different values: send one key"
+			return &refusal{http.StatusBadRequest, "bad_request", detail}
 		}
 	}
 	if len(l.cfg.Estimate) > 0 {

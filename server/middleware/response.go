@@ -17,9 +17,12 @@ import (
 )
 
 const (
-	backoffMax       = time.Hour // the server cuts it further, to the semaphore's backoff_max
-	statusOverloaded = 529       // Anthropic's
-	overloadBodyMax  = 16 << 10  // bytes that are searched for a retryDelay
+	// backoffMax is the longest backoff to ask for. The server cuts it further, to the semaphore's backoff_max.
+	backoffMax = time.Hour
+	// statusOverloaded is what Anthropic's API answers when it is overloaded.
+	statusOverloaded = 529
+	// overloadBodyMax is how many bytes are searched for a retryDelay.
+	overloadBodyMax = 16 << 10
 )
 
 // retryDelayField is that of a google.rpc.RetryInfo, which Gemini sends in place of Retry-After.
@@ -74,7 +77,8 @@ func (w *responseWriter) begin(status int) {
 	t := w.ticket
 	t.body.allowPauses()
 	w.meter = usage.NewMeter(w.ResponseWriter, w.Header(), w.outerEncoding, w.sources, t.hideUsage)
-	if t.request.ProtoMajor == 1 && !t.body.complete() { // or net/http would first wait for the rest of the body, and discard it
+	// Without this, net/http would first wait for the rest of the body, and discard it.
+	if t.request.ProtoMajor == 1 && !t.body.complete() {
 		w.Header().Set("Connection", "close")
 	}
 }

@@ -20,13 +20,15 @@ import (
 
 // How the memory limit is divided.
 const (
-	// what a server needs without clients, and its log of recent batches
+	// baseBytes is what a server needs without clients, including its log of recent batches.
 	baseBytes = 32 << 20
-	// of the rest, for waiters, leases and semaphores; the others are for the reserve, connections and garbage
+	// statePercent is the part of the rest that waiters, leases and semaphores may take. What remains is for the
+	// reserve, connections and garbage.
 	statePercent = 60
-	// the same with other replicas: a new leader loads and renews all leases beside its own copies
+	// clusterPercent replaces statePercent if there are other replicas, because a new leader loads and renews all
+	// leases beside its own copies.
 	clusterPercent = 45
-	// an idle lease channel; with TLS or HTTP up to twice as much
+	// connectionBytes is what an idle lease channel takes. With TLS or HTTP it is up to twice as much.
 	connectionBytes = 16 << 10
 )
 

@@ -12,9 +12,10 @@ import (
 
 // Sizes of buffers.
 const (
-	// bytes: enough for any renewal or release
+	// BufferUncounted is the size in bytes up to which a buffer is not counted. Any renewal or release fits.
 	BufferUncounted = 4 << 10
-	// of the memory limit for all buffers; and of that, the most that one counts, so that it fits the reserve
+	// buffersDivisor divides the memory limit to give the quota of all buffers. It divides that quota to give the most
+	// that one buffer counts, so that the buffer fits the reserve.
 	buffersDivisor = 16
 )
 
@@ -24,7 +25,8 @@ const uploadWaitMax = time.Minute
 // Buffers counts by user the bytes of large messages that are half received or half sent: the client decides how long
 // that takes.
 type Buffers struct {
-	mu      sync.Mutex // guards quota and uploads
+	// mu guards quota and uploads.
+	mu      sync.Mutex
 	quota   rules.Quota
 	uploads *semaphore.Weighted // uploads has as many bytes as the quota.
 }
@@ -46,7 +48,8 @@ func (b *Buffers) Reserve(user string, bytes int) (release func(), _ error) {
 	defer b.mu.Unlock()
 	bytes = min(bytes, b.quota.Limit/buffersDivisor)
 	if !b.quota.Admits(user, bytes) {
-		return nil, tooManyRequests("too many large requests and responses of %q are under way; finish them, or try again later", user)
+		return nil, tooManyRequests(
+			"too many large requests and responses of %q are under way; finish them, or try again later", user)
 	}
 	charge := b.quota.Charge(user, bytes)
 	return func() {

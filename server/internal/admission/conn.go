@@ -18,17 +18,21 @@ import (
 // Limits of connections.
 const (
 	connectionsUsual = 20_000
-	filesAside       = 100 // open files that the limit of connections leaves; its reserve may take half of them
-	SpareMax         = 16  // connections beyond the limit and its reserve that are open at once
+	// filesAside is how many open files the limit of connections leaves. Its reserve may take half of them.
+	filesAside = 100
+	// SpareMax is how many connections may be open beyond the limit and its reserve.
+	SpareMax = 16
 )
 
 // Gate counts connections by user, those of lease channels included, which net/http no longer knows. Beyond the limit a
 // new connection is spare until a request shows whose it is. When there are too many of these, the oldest is closed, so
 // that silent connections cannot lock others out.
 type Gate struct {
-	mu    sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu    sync.Mutex
 	quota rules.Quota
-	spare []*Conn // the oldest first
+	// spare has the oldest connection first.
+	spare []*Conn
 }
 
 // Conn is a connection of a client.
@@ -185,8 +189,9 @@ func ConnOf(r *http.Request) *Conn {
 type tcpState int
 
 const (
-	tcpOpen       tcpState = iota
-	tcpHalfClosed          // the client sends no more: it closed its sending half, or all
+	tcpOpen tcpState = iota
+	// tcpHalfClosed means that the client sends no more. It closed its sending half, or both halves.
+	tcpHalfClosed
 	tcpClosed
 )
 

@@ -14,7 +14,8 @@ const unheardMax = 25 * time.Second
 // LimitSilence ends a connection whose other end has vanished while something was being sent to it.
 func LimitSilence(c net.Conn) {
 	control(c, func(fd int) {
-		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(unheardMax.Milliseconds())) // if it fails, the system's limit applies
+		// If this fails, the system's limit applies.
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(unheardMax.Milliseconds()))
 	})
 }
 

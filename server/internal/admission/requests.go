@@ -7,7 +7,8 @@ import (
 
 // Inflight counts the requests for permits that are under way, by the name of who asks.
 type Inflight struct {
-	mu sync.Mutex // guards of
+	// mu guards the map below.
+	mu sync.Mutex
 	of map[string]int
 }
 
@@ -41,13 +42,15 @@ const ListingsMax = 2
 
 // Listings has a user's further requests for lists wait. The limit of connections bounds how many do.
 type Listings struct {
-	mu     sync.Mutex // guards byUser and the counts in it
+	// mu guards byUser and the counts in it.
+	mu     sync.Mutex
 	byUser map[string]*listingQueue
 }
 
 type listingQueue struct {
-	running  chan struct{}
-	requests int // running or waiting
+	running chan struct{}
+	// requests counts the listings that run or wait.
+	requests int
 }
 
 // Wait takes a turn for a user, which lasts until the first call of end. It asks gone every second, and gives up if

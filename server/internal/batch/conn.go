@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-const bufferSize = 16 << 10 // bytes: about 50 grants, and one TLS record
+// bufferSize is in bytes. It holds about 50 grants, and is one TLS record.
+const bufferSize = 16 << 10
 
 type buffer [bufferSize]byte
 

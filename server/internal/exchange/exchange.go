@@ -8,16 +8,21 @@ type Result int
 
 // The results. A handler other than the proxy leaves Unknown.
 const (
-	Unknown  Result = iota
-	Unsent          // the upstream got nothing of it
-	Failed          // the upstream may have worked on it, and did not respond
-	Complete        // the response has passed to its end
+	Unknown Result = iota
+	// Unsent means that the upstream got nothing of the request.
+	Unsent
+	// Failed means that the upstream may have worked on the request, and did not respond.
+	Failed
+	// Complete means that the whole response has passed.
+	Complete
 )
 
 // Exchange belongs to the goroutine of a request's handler.
 type Exchange struct {
-	Permit context.Context // ends when the permit is lost, but not when the caller leaves; nil: the request has none
-	Result Result          // set by the proxy
+	// Permit ends when the permit is lost, but not when the caller leaves. It is nil if the request has no permit.
+	Permit context.Context
+	// Result is set by the proxy.
+	Result Result
 }
 
 type key struct{}

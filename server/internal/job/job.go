@@ -33,8 +33,10 @@ type Job struct {
 	events chan Event
 	stderr io.Writer
 
-	commandFirst bool             // It is Spec.CommandFirst.
-	withheld     []syscall.Signal // The other processes get these signals once the command has ended.
+	// commandFirst is Spec.CommandFirst.
+	commandFirst bool
+	// withheld has the signals that the other processes get once the command has ended.
+	withheld []syscall.Signal
 
 	// deadline is the last deadline that was sent to the supervisor.
 	deadline time.Time
@@ -148,7 +150,8 @@ func (j *Job) Handle(e Event, ok bool) {
 		j.events = nil
 		j.tree.supervisor = 0
 		if j.status == nil {
-			fmt.Fprintln(j.stderr, "permitd: the job's supervisor was killed; processes outside the command's process group may still run")
+			fmt.Fprintln(j.stderr,
+				"permitd: the job's supervisor was killed; processes outside the command's process group may still run")
 			j.status = new(syscall.WaitStatus(syscall.SIGKILL))
 		}
 	}
@@ -266,7 +269,8 @@ func (j *Job) Killed() []string { return j.killed }
 func (j *Job) reportDenied(p processInfo, consequence string) {
 	if !j.reported[p.pid] {
 		j.reported[p.pid] = true
-		fmt.Fprintf(j.stderr, "permitd: not permitted to signal process %d (%s); %s\n", p.pid, parse.Printable(p.name), consequence)
+		fmt.Fprintf(j.stderr, "permitd: not permitted to signal process %d (%s); %s\n",
+			p.pid, parse.Printable(p.name), consequence)
 	}
 }
 

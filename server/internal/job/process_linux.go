@@ -49,9 +49,11 @@ func listProcesses() (table []processInfo) {
 		}
 		stat, _ := os.ReadFile("/proc/" + entry.Name() + "/stat") // it may have ended
 		from, to := bytes.IndexByte(stat, '('), bytes.LastIndexByte(stat, ')')
-		const state, parent, group, threads, started = 0, 1, 2, 17, 19 // after the name; see proc_pid_stat(5)
+		// These are the positions of the fields after the name. See proc_pid_stat(5).
+		const state, parent, group, threads, started = 0, 1, 2, 17, 19
 		fields := strings.Fields(string(stat[to+1:]))
-		if len(fields) <= started || (fields[state] == "Z" && fields[threads] == "1") { // threads can outlive the main one
+		// A zombie may still run, because other threads can outlive the main one.
+		if len(fields) <= started || (fields[state] == "Z" && fields[threads] == "1") {
 			continue
 		}
 		p := processInfo{pid: pid, name: string(stat[from+1 : to]), started: fields[started]}

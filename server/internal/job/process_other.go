@@ -24,14 +24,17 @@ func ownExecutable() (string, error) { return os.Executable() }
 
 // listProcesses returns all live processes, or nil if ps fails.
 func listProcesses() (table []processInfo) {
-	ps := exec.Command("/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat=", "-o", "lstart=", "-o", "ucomm=")
+	ps := exec.Command("/bin/ps", "-A",
+		"-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat=", "-o", "lstart=", "-o", "ucomm=")
 	ps.Env = []string{"LC_ALL=C"}
 	out, _ := ps.Output() // the supervisor's own wait may reap it first
 	for line := range strings.Lines(string(out)) {
 		var p processInfo
-		const state, started, name = 3, 4, 9 // a start time has five words
+		// These are the positions of the fields. A start time has five words.
+		const state, started, name = 3, 4, 9
 		fields := strings.Fields(line)
-		if _, err := fmt.Sscan(line, &p.pid, &p.parent, &p.group); err == nil && len(fields) > name && fields[state][0] != 'Z' && p.pid != ps.Process.Pid {
+		_, err := fmt.Sscan(line, &p.pid, &p.parent, &p.group)
+		if err == nil && len(fields) > name && fields[state][0] != 'Z' && p.pid != ps.Process.Pid {
 			p.started = strings.Join(fields[started:name], " ")
 			p.name = strings.Join(fields[name:], " ")
 			table = append(table, p)

@@ -58,13 +58,17 @@ type Spec struct {
 
 // Event is one thing that the supervisor reports. The first has PID or Error.
 type Event struct {
-	PID     int
-	Error   string
-	Signal  syscall.Signal // was sent to the supervisor, as by kill $PPID
-	Expired bool           // the deadline has passed, and the job is being killed
-	Exited  bool           // the command has ended with Status
-	Status  syscall.WaitStatus
-	Empty   bool // no child is left; the last event
+	PID   int
+	Error string
+	// Signal was sent to the supervisor, as by kill $PPID.
+	Signal syscall.Signal
+	// Expired says that the deadline has passed, and the job is being killed.
+	Expired bool
+	// Exited says that the command has ended with Status.
+	Exited bool
+	Status syscall.WaitStatus
+	// Empty says that no child is left. This is the last event.
+	Empty bool
 }
 
 // NotifyForwarded subscribes to the signals that are passed on to a job.

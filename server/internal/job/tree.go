@@ -14,17 +14,18 @@ import (
 type processInfo struct {
 	pid, parent, group int
 	name               string
-	started            string // tells it from a later process with the same pid
+	// started tells the process from a later one with the same pid.
+	started string
 }
 
 // processTree finds and signals the processes of a job.
 type processTree struct {
-	// 0: it has ended
+	// supervisor is the supervisor's pid, or 0 once it has ended.
 	supervisor int
 	command    int
-	// the command leads a process group
+	// ownGroup says that the command leads a process group.
 	ownGroup bool
-	// start times by pid, from the last look: only on Linux do orphans stay below the supervisor
+	// known has the start times from the last listing, by pid. Only on Linux do orphans stay below the supervisor.
 	known map[int]string
 }
 
@@ -65,7 +66,8 @@ func (t *processTree) signal(s syscall.Signal, fromKeyboard bool) (denied []proc
 	table := listProcesses()
 	switch {
 	case fromKeyboard:
-	case table == nil && os.Getpid() == 1: // a PID namespace without its own /proc; all of it ends with this process anyway
+	case table == nil && os.Getpid() == 1:
+		// This is a PID namespace without its own /proc. All of it ends with this process anyway.
 		_ = syscall.Kill(-1, s)
 	case table == nil, t.ownGroup: // a signal to a group also reaches a child that is being forked
 		_ = syscall.Kill(t.target(), s)

@@ -9,8 +9,10 @@ import (
 // history has the last minutes of semaphores, for charts.
 const (
 	SampleEvery = 5 * time.Second
-	SamplesMax  = 180 // 15 minutes
-	waitsMax    = 100 // measured waits of a semaphore in one sample
+	// SamplesMax is the length of a chart, which covers 15 minutes.
+	SamplesMax = 180
+	// waitsMax is how many waits of a semaphore one sample measures.
+	waitsMax = 100
 )
 
 // Sample is a semaphore at an instant, and what happened in the Span before.
@@ -40,7 +42,11 @@ func (m *Monitor) SamplesOf(now *engine.Semaphore) []Sample {
 
 func sampleOf(s *engine.Semaphore, at time.Time) Sample {
 	return Sample{
-		At: at, Limit: int32(s.Definition.Limit), InUse: int32(s.Status.InUse), Waiting: int32(s.Status.Waiting), OldestWait: s.Status.OldestWait,
+		At:         at,
+		Limit:      int32(s.Definition.Limit),
+		InUse:      int32(s.Status.InUse),
+		Waiting:    int32(s.Status.Waiting),
+		OldestWait: s.Status.OldestWait,
 	}
 }
 

@@ -10,15 +10,24 @@ import (
 )
 
 const (
-	totalsPeriod    = 5 * time.Minute // totals by share cover the present period and the one before
-	totalsShares    = 2000            // of one semaphore in a period; further ones count as _other
-	totalsSharesAll = 20_000          // likewise of all semaphores
+	// totalsPeriod is the period of the totals by share. They cover the present period and the one before.
+	totalsPeriod = 5 * time.Minute
+	// totalsShares is how many shares of one semaphore have totals in a period. Further ones count as _other.
+	totalsShares = 2000
+	// totalsSharesAll is the same limit for all semaphores together.
+	totalsSharesAll = 20_000
 )
 
 var (
-	costTotal      = desc("cost_total", "What work cost in each budget, counted when its lease ends. That is the real cost if the caller reported it, and otherwise the estimate.", "semaphore", "budget")
-	overCostTotal  = desc("cost_over_limit_total", "The part of permitd_cost_total that was not charged, because an observing semaphore would have held the request back.", "semaphore", "budget")
-	unchargedTotal = desc("cost_uncharged_total", "Reported cost that was not charged, because the budget had reached its largest debt (debt_max), or was a quota that had reset since the grant.", "semaphore", "budget")
+	costTotal = desc("cost_total",
+		"What work cost in each budget, counted when its lease ends. That is the real cost if the caller reported it, and otherwise the estimate.",
+		"semaphore", "budget")
+	overCostTotal = desc("cost_over_limit_total",
+		"The part of permitd_cost_total that was not charged, because an observing semaphore would have held the request back.",
+		"semaphore", "budget")
+	unchargedTotal = desc("cost_uncharged_total",
+		"Reported cost that was not charged, because the budget had reached its largest debt (debt_max), or was a quota that had reset since the grant.",
+		"semaphore", "budget")
 )
 
 // Costs are amounts by budget. There are many, and a map would take ten times the memory.
@@ -131,7 +140,8 @@ func (m *Monitor) CostByShare(semaphore string) (totals map[string]map[string]fl
 			parts[share] = max(parts[share], amount/max(1, all[budget]))
 		}
 	}
-	ranked := slices.SortedFunc(maps.Keys(totals), func(a, b string) int { return cmp.Or(cmp.Compare(parts[b], parts[a]), cmp.Compare(a, b)) })
+	largestFirst := func(a, b string) int { return cmp.Or(cmp.Compare(parts[b], parts[a]), cmp.Compare(a, b)) }
+	ranked := slices.SortedFunc(maps.Keys(totals), largestFirst)
 	for _, share := range ranked[min(len(ranked), rules.SharesListed):] {
 		delete(totals, share)
 	}

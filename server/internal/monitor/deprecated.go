@@ -14,13 +14,17 @@ var (
 	oldVoting      = desc("nodes_voting", "Deprecated: use permitd_nodes_in_quorum.")
 	oldQuorum      = desc("quorum_nodes", "Deprecated: more than half of permitd_nodes_configured.")
 	oldQueued      = desc("node_lane_queued_requests", "Deprecated: use permitd_node_batches_behind.", "node")
-	oldClockOffset = desc("node_clock_offset_seconds", "Deprecated: a node's clock minus the median. Leases do not depend on it.", "node")
-	oldLastGrant   = desc("semaphore_last_grant_timestamp_seconds", "Deprecated: use permitd_semaphore_stalled.", "semaphore")
-	oldEvaluate    = desc("policy_evaluate_seconds", "Deprecated: use permitd_policy_seconds.", "policy", "outcome")
-	oldBreaker     = desc("policy_breaker_open", "Deprecated: use the kind breaker_open of permitd_policy_failures_total.", "policy")
+	oldClockOffset = desc("node_clock_offset_seconds",
+		"Deprecated: a node's clock minus the median. Leases do not depend on it.", "node")
+	oldLastGrant = desc("semaphore_last_grant_timestamp_seconds",
+		"Deprecated: use permitd_semaphore_stalled.", "semaphore")
+	oldEvaluate = desc("policy_evaluate_seconds", "Deprecated: use permitd_policy_seconds.", "policy", "outcome")
+	oldBreaker  = desc("policy_breaker_open",
+		"Deprecated: use the kind breaker_open of permitd_policy_failures_total.", "policy")
 	oldInstances   = desc("policy_instances", "Deprecated: instances of a policy's modules.", "policy", "state")
 	oldGeneration  = desc("policy_generation", "Deprecated: use rev and state in /v1/policies.", "policy")
-	oldEvaluations = desc("policy_evaluations_total", "Deprecated: use permitd_policy_calls_total.", "policy", "outcome")
+	oldEvaluations = desc("policy_evaluations_total",
+		"Deprecated: use permitd_policy_calls_total.", "policy", "outcome")
 	oldFaults      = desc("policy_faults_total", "Deprecated: use permitd_policy_failures_total.", "policy", "kind")
 	oldDifferences = desc("policy_shadow_differences_total", "Deprecated: use differs in /v1/policies.", "policy")
 )

@@ -21,25 +21,66 @@ type semaphoreGauge struct {
 }
 
 var semaphoreGauges = []semaphoreGauge{
-	gaugeOf("limit", "The number of permits.", func(s *engine.Semaphore) float64 { return float64(s.Definition.Limit) }),
-	gaugeOf("in_use", "Permits that are held.", func(s *engine.Semaphore) float64 { return float64(s.Status.InUse) }),
-	gaugeOf("cooling", "Released permits that min_hold still keeps back.", func(s *engine.Semaphore) float64 { return float64(s.Status.Cooling) }),
-	gaugeOf("available", "Permits that are free.", func(s *engine.Semaphore) float64 { return float64(s.Status.Available) }),
-	gaugeOf("waiters", "Requests in the queue.", func(s *engine.Semaphore) float64 { return float64(s.Status.Waiting) }),
-	gaugeOf("leases", "Leases that are held.", func(s *engine.Semaphore) float64 { return float64(s.Status.Leases) }),
-	gaugeOf("over_committed", "Permits in use above a limit that was lowered. It is 0 while the semaphore only observes.", func(s *engine.Semaphore) float64 { return float64(overCommitted(s)) }),
-	gaugeOf("observing", "1 while the semaphore only observes, and holds nobody back.", func(s *engine.Semaphore) float64 { return oneIf(s.Definition.ObserveOnly) }),
-	gaugeOf("stalled", "1 if requests wait, and nothing was granted, renewed or released for longer than the longest TTL in use.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Stalled) }),
-	gaugeOf("held_long", "1 if requests wait, and a live holder has had its permit for over three times as long as is usual, and for longer than the TTL.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.HeldLong) }),
-	gaugeOf("throttled", "1 if a request waits for a budget, or a budget refused a request in the last minute.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Throttled != "") }),
-	gaugeOf("emptied", "1 while a quota of the semaphore is empty because data was lost.", func(s *engine.Semaphore) float64 { return oneIf(s.Status.Emptied) }),
-	gaugeOf("disabled", "Unused permits that cannot be granted, because their slots are disabled.", func(s *engine.Semaphore) float64 { return float64(s.Status.Disabled) }),
-	gaugeOf("shares", "Tenants that hold permits or wait.", func(s *engine.Semaphore) float64 { return float64(s.Status.Shares) }),
-	{desc("semaphores", "Semaphores that are added up under this label.", "semaphore"), func(*engine.Semaphore) float64 { return 1 }, false},
-	{desc("semaphore_backoff_seconds", "The time that is left of a backoff.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.Backoff.Seconds() }, true},
-	{desc("semaphore_throttled_wait_seconds", "The expected total wait for a budget, including the time that the oldest request has waited already.", "semaphore"), func(s *engine.Semaphore) float64 { return throttledWait(s).Seconds() }, true},
-	{desc("semaphore_starved_seconds", "How long ago the last of the present leases was granted. It is 0 unless requests wait for held permits. A high value means that the queue does not move.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.Starved.Seconds() }, true},
-	{desc("semaphore_oldest_wait_seconds", "How long the oldest request in the queue has waited.", "semaphore"), func(s *engine.Semaphore) float64 { return s.Status.OldestWait.Seconds() }, true},
+	gaugeOf("limit", "The number of permits.",
+		func(s *engine.Semaphore) float64 { return float64(s.Definition.Limit) }),
+	gaugeOf("in_use", "Permits that are held.",
+		func(s *engine.Semaphore) float64 { return float64(s.Status.InUse) }),
+	gaugeOf("cooling", "Released permits that min_hold still keeps back.",
+		func(s *engine.Semaphore) float64 { return float64(s.Status.Cooling) }),
+	gaugeOf("available", "Permits that are free.",
+		func(s *engine.Semaphore) float64 { return float64(s.Status.Available) }),
+	gaugeOf("waiters", "Requests in the queue.",
+		func(s *engine.Semaphore) float64 { return float64(s.Status.Waiting) }),
+	gaugeOf("leases", "Leases that are held.",
+		func(s *engine.Semaphore) float64 { return float64(s.Status.Leases) }),
+	gaugeOf("over_committed",
+		"Permits in use above a limit that was lowered. It is 0 while the semaphore only observes.",
+		func(s *engine.Semaphore) float64 { return float64(overCommitted(s)) }),
+	gaugeOf("observing", "1 while the semaphore only observes, and holds nobody back.",
+		func(s *engine.Semaphore) float64 { return oneIf(s.Definition.ObserveOnly) }),
+	gaugeOf("stalled",
+		"1 if requests wait, and nothing was granted, renewed or released for longer than the longest TTL in use.",
+		func(s *engine.Semaphore) float64 { return oneIf(s.Status.Stalled) }),
+	gaugeOf("held_long",
+		"1 if requests wait, and a live holder has had its permit for over three times as long as is usual, and for longer than the TTL.",
+		func(s *engine.Semaphore) float64 { return oneIf(s.Status.HeldLong) }),
+	gaugeOf("throttled", "1 if a request waits for a budget, or a budget refused a request in the last minute.",
+		func(s *engine.Semaphore) float64 { return oneIf(s.Status.Throttled != "") }),
+	gaugeOf("emptied", "1 while a quota of the semaphore is empty because data was lost.",
+		func(s *engine.Semaphore) float64 { return oneIf(s.Status.Emptied) }),
+	gaugeOf("disabled", "Unused permits that cannot be granted, because their slots are disabled.",
+		func(s *engine.Semaphore) float64 { return float64(s.Status.Disabled) }),
+	gaugeOf("shares", "Tenants that hold permits or wait.",
+		func(s *engine.Semaphore) float64 { return float64(s.Status.Shares) }),
+	{
+		desc:  desc("semaphores", "Semaphores that are added up under this label.", "semaphore"),
+		value: func(*engine.Semaphore) float64 { return 1 },
+	},
+	{
+		desc:    desc("semaphore_backoff_seconds", "The time that is left of a backoff.", "semaphore"),
+		value:   func(s *engine.Semaphore) float64 { return s.Status.Backoff.Seconds() },
+		largest: true,
+	},
+	{
+		desc: desc("semaphore_throttled_wait_seconds",
+			"The expected total wait for a budget, including the time that the oldest request has waited already.",
+			"semaphore"),
+		value:   func(s *engine.Semaphore) float64 { return throttledWait(s).Seconds() },
+		largest: true,
+	},
+	{
+		desc: desc("semaphore_starved_seconds",
+			"How long ago the last of the present leases was granted. It is 0 unless requests wait for held permits. A high value means that the queue does not move.",
+			"semaphore"),
+		value:   func(s *engine.Semaphore) float64 { return s.Status.Starved.Seconds() },
+		largest: true,
+	},
+	{
+		desc: desc("semaphore_oldest_wait_seconds",
+			"How long the oldest request in the queue has waited.", "semaphore"),
+		value:   func(s *engine.Semaphore) float64 { return s.Status.OldestWait.Seconds() },
+		largest: true,
+	},
 }
 
 func gaugeOf(name, help string, value func(*engine.Semaphore) float64) semaphoreGauge {
@@ -51,27 +92,33 @@ func desc(name, help string, labels ...string) *prometheus.Desc {
 }
 
 var (
-	leads          = desc("leader", "1 if this server is the leader.")
-	term           = desc("term", "A number that grows with each election.")
-	connected      = desc("leader_connected", "1 if this server is the leader or is connected to it.")
-	recovery       = desc("recovery_remaining_seconds", "The time that is left of the pause after a loss of data.")
-	nodesFull      = desc("nodes_full", "1 on the leader while it refuses new requests because Redis has reached its maxmemory.")
-	nodesAll       = desc("nodes_configured", "The number of nodes.")
-	nodesUp        = desc("nodes_in_quorum", "Nodes that work and are up to date.")
-	nodeState      = desc("node_state", "1 for the state that a node is in: up, loading, out or down.", "node", "state")
-	nodeBehind     = desc("node_batches_behind", "Writes that a node has not confirmed yet.", "node")
-	nodeLatency    = desc("node_write_seconds", "How long a node's most recent answer took.", "node")
-	nodeHostsDown  = desc("node_hosts_down", "How many of a node's Sentinels or listed cluster members do not answer.", "node")
+	leads     = desc("leader", "1 if this server is the leader.")
+	term      = desc("term", "A number that grows with each election.")
+	connected = desc("leader_connected", "1 if this server is the leader or is connected to it.")
+	recovery  = desc("recovery_remaining_seconds", "The time that is left of the pause after a loss of data.")
+	nodesFull = desc("nodes_full",
+		"1 on the leader while it refuses new requests because Redis has reached its maxmemory.")
+	nodesAll      = desc("nodes_configured", "The number of nodes.")
+	nodesUp       = desc("nodes_in_quorum", "Nodes that work and are up to date.")
+	nodeState     = desc("node_state", "1 for the state that a node is in: up, loading, out or down.", "node", "state")
+	nodeBehind    = desc("node_batches_behind", "Writes that a node has not confirmed yet.", "node")
+	nodeLatency   = desc("node_write_seconds", "How long a node's most recent answer took.", "node")
+	nodeHostsDown = desc("node_hosts_down",
+		"How many of a node's Sentinels or listed cluster members do not answer.", "node")
 	sockets        = desc("websocket_connections", "Open WebSockets, such as those of the client libraries.")
 	policyCalls    = desc("policy_calls_total", "Calls of each policy, by outcome.", "policy", "outcome")
 	policySeconds  = desc("policy_seconds", "The total time of the calls of each policy.", "policy")
-	policyFailures = desc("policy_failures_total", "Calls in which a policy gave no answer, by the kind of fault.", "policy", "kind")
-	calendarAhead  = desc("calendar_ahead_seconds", "How far the leader's calendar is ahead of the real time, because a clock was wrong. Quotas reset that much later.")
-	budgetBalance  = desc("budget_balance", "What a budget has left. A negative value is debt.", "semaphore", "budget")
-	budgetBurst    = desc("budget_burst", "The most that a budget can hold.", "semaphore", "budget")
-	budgetRate     = desc("budget_refill_per_second", "How much a budget gains each second.", "semaphore", "budget")
+	policyFailures = desc("policy_failures_total",
+		"Calls in which a policy gave no answer, by the kind of fault.", "policy", "kind")
+	calendarAhead = desc("calendar_ahead_seconds",
+		"How far the leader's calendar is ahead of the real time, because a clock was wrong. Quotas reset that much later.")
+	budgetBalance = desc("budget_balance", "What a budget has left. A negative value is debt.", "semaphore", "budget")
+	budgetBurst   = desc("budget_burst", "The most that a budget can hold.", "semaphore", "budget")
+	budgetRate    = desc("budget_refill_per_second", "How much a budget gains each second.", "semaphore", "budget")
 
-	templateEmptied = desc("template_emptied", "1 while a template's quotas are empty because data was lost, even if nobody is using its semaphores.", "semaphore")
+	templateEmptied = desc("template_emptied",
+		"1 while a template's quotas are empty because data was lost, even if nobody is using its semaphores.",
+		"semaphore")
 )
 
 // Describe sends nothing: what there is depends on the cluster.
@@ -202,9 +249,13 @@ func oneIf(yes bool) float64 {
 }
 
 var (
-	quotaLimit    = desc("quota_limit", "The amount of a resource at which the server begins to refuse callers. Memory and buffers are in estimated bytes.", "resource")
+	quotaLimit = desc("quota_limit",
+		"The amount of a resource at which the server begins to refuse callers. Memory and buffers are in estimated bytes.",
+		"resource")
 	quotaUsed     = desc("quota_used", "How much of a resource of the server all callers use together.", "resource")
-	quotaHeaviest = desc("quota_heaviest_user", "The largest amount of a resource that one user has. It appears once half of the limit is used.", "resource", "user")
+	quotaHeaviest = desc("quota_heaviest_user",
+		"The largest amount of a resource that one user has. It appears once half of the limit is used.",
+		"resource", "user")
 )
 
 // collectQuotas reports the quotas to a scrape.

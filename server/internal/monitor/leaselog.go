@@ -18,7 +18,8 @@ const LeaseLogMax = 10_000
 
 // LeaseLog writes a line for each lease that ends, from a goroutine of its own.
 type LeaseLog struct {
-	queue   chan engine.HistoryEntry // nil: it is off
+	// queue is nil if the log is off.
+	queue   chan engine.HistoryEntry
 	done    chan struct{}
 	dropped atomic.Int64
 }
@@ -63,16 +64,25 @@ func (l *LeaseLog) Close(ctx context.Context) {
 
 func (l *LeaseLog) collector() prometheus.Collector {
 	return prometheus.NewCounterFunc(prometheus.CounterOpts{
-		Name: "permitd_lease_log_dropped_total", Help: "Lines of --log-leases that were dropped because the log was too slow.",
+		Name: "permitd_lease_log_dropped_total",
+		Help: "Lines of --log-leases that were dropped because the log was too slow.",
 	}, func() float64 { return float64(l.dropped.Load()) })
 }
 
 func leaseAttrs(e *engine.HistoryEntry) []slog.Attr {
 	attrs := append(make([]slog.Attr, 0, 18),
-		slog.String("semaphore", e.Semaphore), slog.String("id", e.ID), slog.Int64("fence", e.Fence), slog.Int("permits", e.Slots.Len()),
-		slog.String("slots", e.Slots.String()), slog.String("holder", e.Holder), slog.String("principal", e.Principal),
-		slog.String("address", e.Address), slog.Time("granted_at", e.Start.UTC()), slog.Int64("waited_ms", e.Waited.Milliseconds()),
-		slog.Int64("held_ms", e.End.Sub(e.Start).Milliseconds()), slog.String("outcome", e.Outcome),
+		slog.String("semaphore", e.Semaphore),
+		slog.String("id", e.ID),
+		slog.Int64("fence", e.Fence),
+		slog.Int("permits", e.Slots.Len()),
+		slog.String("slots", e.Slots.String()),
+		slog.String("holder", e.Holder),
+		slog.String("principal", e.Principal),
+		slog.String("address", e.Address),
+		slog.Time("granted_at", e.Start.UTC()),
+		slog.Int64("waited_ms", e.Waited.Milliseconds()),
+		slog.Int64("held_ms", e.End.Sub(e.Start).Milliseconds()),
+		slog.String("outcome", e.Outcome),
 	)
 	if e.Revoked {
 		attrs = append(attrs, slog.Bool("revoked", true))
@@ -80,7 +90,8 @@ func leaseAttrs(e *engine.HistoryEntry) []slog.Attr {
 	if e.OverLimit {
 		attrs = append(attrs, slog.Bool("over_limit", true))
 	}
-	for _, optional := range [][2]string{{"reason", e.Reason}, {"slot_names", strings.Join(e.SlotNames, ",")}, {"share", e.Share}} {
+	optionals := [][2]string{{"reason", e.Reason}, {"slot_names", strings.Join(e.SlotNames, ",")}, {"share", e.Share}}
+	for _, optional := range optionals {
 		if optional[1] != "" {
 			attrs = append(attrs, slog.String(optional[0], optional[1]))
 		}

@@ -22,8 +22,10 @@ import (
 
 const (
 	metricNamesUsual = 1000
-	otherSemaphores  = "_other" // the label of those without one of their own
-	scrapesMax       = 2        // at once
+	// otherSemaphores is the label of the semaphores that have none of their own.
+	otherSemaphores = "_other"
+	// scrapesMax is how many scrapes may run at once.
+	scrapesMax = 2
 )
 
 // Buckets from half a millisecond to the longest wait over REST.
@@ -102,9 +104,13 @@ type series struct {
 }
 
 var (
-	acquiresTotal = desc("acquires_total", "Requests for permits, by outcome: granted, no_permit, cancelled, or another kind of error.", "semaphore", "outcome")
-	overTotal     = desc("over_limit_total", "Requests that an observing semaphore would have held back, by cause: permits, budget, share (the cap of a tenant) or share_budget (the budget of a tenant).", "semaphore", "cause")
-	lostTotal     = desc("leases_lost_total", "Leases that ended without a release, by reason.", "semaphore", "reason")
+	acquiresTotal = desc("acquires_total",
+		"Requests for permits, by outcome: granted, no_permit, cancelled, or another kind of error.",
+		"semaphore", "outcome")
+	overTotal = desc("over_limit_total",
+		"Requests that an observing semaphore would have held back, by cause: permits, budget, share (the cap of a tenant) or share_budget (the budget of a tenant).",
+		"semaphore", "cause")
+	lostTotal = desc("leases_lost_total", "Leases that ended without a release, by reason.", "semaphore", "reason")
 )
 
 type tallies map[string]tally
@@ -112,7 +118,8 @@ type tallies map[string]tally
 // of returns the tally of a label, and creates it if there is none.
 func (ts tallies) of(label string) tally {
 	if ts[label] == nil {
-		ts[label] = tally{{acquiresTotal, "granted"}: 0, {lostTotal, "expired"}: 0} // from 0, or a rate would miss the first
+		// The counters start at 0, or a rate would miss their first increase.
+		ts[label] = tally{{acquiresTotal, "granted"}: 0, {lostTotal, "expired"}: 0}
 	}
 	return ts[label]
 }
@@ -120,22 +127,37 @@ func (ts tallies) of(label string) tally {
 // New returns a Monitor. Until Attach is called, only its Meter may be used.
 func New(cfg Config) *Monitor {
 	cfg.Semaphores = max(0, cmp.Or(cfg.Semaphores, metricNamesUsual))
-	m := &Monitor{cfg: cfg, tallies: tallies{}, groups: tallies{}, active: map[string]activity{}, expired: map[string]int{}}
+	m := &Monitor{
+		cfg:     cfg,
+		tallies: tallies{},
+		groups:  tallies{},
+		active:  map[string]activity{},
+		expired: map[string]int{},
+	}
 	m.totals = [2]shareTotals{newShareTotals(time.Now()), newShareTotals(time.Now())}
-	m.releases = counters("releases_total", "Leases that ended, by reason: released, expired, broken or deleted.", "reason")
+	m.releases = counters("releases_total", "Leases that ended, by reason: released, expired, broken or deleted.",
+		"reason")
 	m.waits = histogram("acquire_wait_seconds", "A histogram of how long granted requests waited.")
 	m.holds = histogram("hold_seconds", "A histogram of how long leases were held.")
-	m.elected = counters("elections_total", "How often this server became the leader, by reason. The previous leader stepped down (handover), stopped answering (silence), or was cut off (unreachable). Or the nodes were new or had lost their data (cold_start).", "reason")
-	m.commits = histogram("batch_commit_seconds", "A histogram of how long it took to store a decision, such as a grant. It grows when disks or the network are slow.")
+	m.elected = counters("elections_total",
+		"How often this server became the leader, by reason. The previous leader stepped down (handover), stopped answering (silence), or was cut off (unreachable). Or the nodes were new or had lost their data (cold_start).",
+		"reason")
+	m.commits = histogram("batch_commit_seconds",
+		"A histogram of how long it took to store a decision, such as a grant. It grows when disks or the network are slow.")
 	m.requests = prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "permitd_http_request_duration_seconds", Help: "A histogram of HTTP requests, by method, route and code. It includes the wait for a permit.", Buckets: buckets,
+		Name:    "permitd_http_request_duration_seconds",
+		Help:    "A histogram of HTTP requests, by method, route and code. It includes the wait for a permit.",
+		Buckets: buckets,
 	}, []string{"method", "route", "code"})
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "permitd_build_info", Help: "Always 1, with the version as a label.", ConstLabels: prometheus.Labels{"version": cfg.Version, "goversion": runtime.Version()},
+		Name:        "permitd_build_info",
+		Help:        "Always 1, with the version as a label.",
+		ConstLabels: prometheus.Labels{"version": cfg.Version, "goversion": runtime.Version()},
 	})
 	build.Set(1)
 	m.groups.of(otherSemaphores)
-	for _, reason := range []string{"released", "expired", "broken", "deleted"} { // from 0, or a rate would miss the first
+	// The counters start at 0, or a rate would miss their first increase.
+	for _, reason := range []string{"released", "expired", "broken", "deleted"} {
 		m.releases.WithLabelValues(reason)
 	}
 	for _, reason := range []string{"cold_start", "handover", "silence", "unreachable"} {
@@ -145,10 +167,15 @@ func New(cfg Config) *Monitor {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(
 		m.releases, m.waits, m.holds, m.elected, m.commits, m.requests, build, (*stateCollector)(m), m.deprecated,
-		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), cfg.LeaseLog.collector(),
+		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+		cfg.LeaseLog.collector(),
 	)
 	registry.MustRegister(cfg.Collectors...)
-	m.handler = promhttp.HandlerFor(registry, promhttp.HandlerOpts{Registry: registry, MaxRequestsInFlight: scrapesMax, ErrorHandling: promhttp.ContinueOnError})
+	m.handler = promhttp.HandlerFor(registry, promhttp.HandlerOpts{
+		Registry:            registry,
+		MaxRequestsInFlight: scrapesMax,
+		ErrorHandling:       promhttp.ContinueOnError,
+	})
 	return m
 }
 
@@ -234,7 +261,8 @@ func (m meter) Observed(semaphore, cause string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	t := m.of(semaphore)
-	for _, known := range []string{rules.CausePermits, rules.CauseBudget, rules.CauseShare, rules.CauseShareBudget} { // from 0, or a rate would miss the first
+	// The counters start at 0, or a rate would miss their first increase.
+	for _, known := range []string{rules.CausePermits, rules.CauseBudget, rules.CauseShare, rules.CauseShareBudget} {
 		t[series{overTotal, known}] += oneIf(known == cause)
 	}
 }

@@ -11,12 +11,14 @@ type Ranking[T any] struct {
 	Size    int
 	Offered int
 	entries []Ranked[T]
-	full    bool // entries[size-1] is the one to beat
+	// full says that a new entry has to beat entries[Size-1].
+	full bool
 }
 
 // Ranked is an entry of a Ranking.
 type Ranked[T any] struct {
-	Name  string // breaks ties
+	// Name breaks ties.
+	Name  string
 	score float64
 	Item  T
 }

@@ -13,10 +13,14 @@ import (
 // label is a new time series in Prometheus, so a semaphore only takes the place of another if it has more than twice
 // the load.
 const (
-	loadDecay    = 0.98 // with each sample: half after three minutes
-	loadMin      = 0.1  // less is forgotten
-	loadOfOneUse = 2.5  // a little more than a grant and its lease: a single use displaces nobody
-	troubleScore = 1e12 // above any load
+	// loadDecay multiplies a load with each sample, which halves it in three minutes.
+	loadDecay = 0.98
+	// loadMin is the smallest load that is remembered.
+	loadMin = 0.1
+	// loadOfOneUse is a little more than a grant and its lease, so that a single use displaces nobody.
+	loadOfOneUse = 2.5
+	// troubleScore is above any load.
+	troubleScore = 1e12
 )
 
 // activity is what a semaphore did since the last sample.
@@ -76,7 +80,9 @@ func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 }
 
 // extendCharts adds a sample to the charts of the chosen semaphores, and drops the other charts.
-func (m *Monitor) extendCharts(charts map[string][]Sample, chosen []Ranked[Sample], active map[string]activity, span time.Duration) {
+func (m *Monitor) extendCharts(
+	charts map[string][]Sample, chosen []Ranked[Sample], active map[string]activity, span time.Duration,
+) {
 	next := make(map[string][]Sample, len(chosen))
 	for _, c := range chosen {
 		v := c.Item

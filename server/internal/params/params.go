@@ -77,7 +77,8 @@ func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 	}
 	o.addForm(query)
 	switch {
-	case isJSON && !jsontext.Value(body).IsValid(skimming): // the decoder says why; joined with the query, it might be complete
+	case isJSON && !jsontext.Value(body).IsValid(skimming):
+		// The decoder will say what is wrong. Joined with the query, the body might look complete.
 		return body, nil
 	case isJSON:
 		o.addMembers(body)
@@ -112,7 +113,8 @@ func Ignored(r *http.Request, into any) (warnings []string) {
 	fields := fieldsOf(into)
 	for _, name := range slices.Sorted(maps.Keys(r.URL.Query())) {
 		if fields[name] == 0 && (name != "name" || r.PathValue("name") != "-") && len(warnings) < ignoredMax {
-			warnings = append(warnings, fmt.Sprintf("the parameter %.64q is ignored (known: %s)", name, strings.Join(slices.Sorted(maps.Keys(fields)), ", ")))
+			known := strings.Join(slices.Sorted(maps.Keys(fields)), ", ")
+			warnings = append(warnings, fmt.Sprintf("the parameter %.64q is ignored (known: %s)", name, known))
 		}
 	}
 	return warnings

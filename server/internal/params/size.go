@@ -33,10 +33,12 @@ func cutAtExcess(text []byte) ([]byte, error) {
 			members++
 		}
 		if members > membersMax {
-			return text[:start], badRequest("", "the body may have up to %d entries; send the changes in several requests", membersMax)
+			return text[:start], badRequest("",
+				"the body may have up to %d entries; send the changes in several requests", membersMax)
 		}
 		if len(bytes.TrimSpace(token[1:])) > valueMax {
-			return text[:start], badRequest("", "the name or value at byte %d is too long: it has more than %d MiB", start, valueMax>>20)
+			return text[:start], badRequest("", "the name or value at byte %d is too long: it has more than %d MiB",
+				start, valueMax>>20)
 		}
 	}
 }

@@ -22,11 +22,19 @@ func newMetrics(cfg Config) *metrics {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{label})
 	}
 	m := &metrics{
-		requests: counter("permitd_proxy_requests_total", "Requests that have ended, by outcome. With --dry-run, a request that would have been refused counts as refused, although the proxy forwards it.", "outcome"),
-		cost:     counter("permitd_proxy_cost_total", "What requests cost in each budget, or their estimates if that is unknown. It also counts in a dry run and under --local-limit.", "budget"),
-		missing:  counter("permitd_proxy_missing_usage_total", "Requests whose real cost is unknown. Examples are a response without a token count, and a WebSocket to a model API.", "budget"),
+		requests: counter("permitd_proxy_requests_total",
+			"Requests that have ended, by outcome. With --dry-run, a request that would have been refused counts as refused, although the proxy forwards it.",
+			"outcome"),
+		cost: counter("permitd_proxy_cost_total",
+			"What requests cost in each budget, or their estimates if that is unknown. It also counts in a dry run and under --local-limit.",
+			"budget"),
+		missing: counter("permitd_proxy_missing_usage_total",
+			"Requests whose real cost is unknown. Examples are a response without a token count, and a WebSocket to a model API.",
+			"budget"),
 		waits: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "permitd_proxy_wait_seconds", Help: "A histogram of the time until a request got its permit or its refusal.", Buckets: prometheus.ExponentialBuckets(0.001, 4, 10),
+			Name:    "permitd_proxy_wait_seconds",
+			Help:    "A histogram of the time until a request got its permit or its refusal.",
+			Buckets: prometheus.ExponentialBuckets(0.001, 4, 10),
 		}),
 	}
 	for _, outcome := range []middleware.Outcome{ // a series that begins at 1 shows no increase
@@ -69,9 +77,13 @@ func (p *Proxy) adminHandler() http.Handler {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(
 		p.metrics.requests, p.metrics.cost, p.metrics.missing, p.metrics.waits,
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "permitd_proxy_waiting", Help: "Requests that wait now, and so count against --max-waiting."},
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "permitd_proxy_waiting",
+			Help: "Requests that wait now, and so count against --max-waiting.",
+		},
 			func() float64 { return float64(p.limiter.Waiting()) }),
-		flag("permitd_proxy_local_fallback", "1 while the proxy serves without permitd, because permitd is unavailable.", p.limiter.Bypassing),
+		flag("permitd_proxy_local_fallback",
+			"1 while the proxy serves without permitd, because permitd is unavailable.", p.limiter.Bypassing),
 		flag("permitd_proxy_dry_run", "1 with --dry-run.", func() bool { return p.cfg.DryRun }),
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 	)

@@ -43,9 +43,10 @@ type Config struct {
 
 // Proxy is a limiter in front of an upstream.
 type Proxy struct {
-	cfg      Config
-	limiter  *middleware.Limiter
-	gateways http.Handler // It is nil without ForwardAuth.
+	cfg     Config
+	limiter *middleware.Limiter
+	// gateways is nil without ForwardAuth.
+	gateways http.Handler
 	metrics  *metrics
 	stopping atomic.Bool
 }
@@ -79,12 +80,21 @@ func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals
 		handler = p.limiter.Handler(newUpstream(base, cfg, transport))
 	}
 	server := &http.Server{
-		Handler: handler, DisableGeneralOptionsHandler: cfg.ForwardAuth, ReadHeaderTimeout: time.Minute, IdleTimeout: 2 * time.Minute,
-		BaseContext: func(net.Listener) context.Context { return base }, ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelWarn),
+		Handler:                      handler,
+		DisableGeneralOptionsHandler: cfg.ForwardAuth,
+		ReadHeaderTimeout:            time.Minute,
+		IdleTimeout:                  2 * time.Minute,
+		BaseContext:                  func(net.Listener) context.Context { return base },
+		ErrorLog:                     slog.NewLogLogger(cfg.Log.Handler(), slog.LevelWarn),
 	}
 	failed := make(chan error, 2)
 	if admin != nil {
-		adminServer := &http.Server{Handler: p.adminHandler(), ReadTimeout: time.Minute, WriteTimeout: time.Minute, ErrorLog: server.ErrorLog}
+		adminServer := &http.Server{
+			Handler:      p.adminHandler(),
+			ReadTimeout:  time.Minute,
+			WriteTimeout: time.Minute,
+			ErrorLog:     server.ErrorLog,
+		}
 		defer func() { _ = adminServer.Close() }()
 		go func() { failed <- adminServer.Serve(admin) }()
 	}
@@ -138,7 +148,8 @@ func (l sendTimeoutListener) Accept() (net.Conn, error) {
 type callerConn struct {
 	net.Conn
 	timeout time.Duration
-	unread  []byte // what net/http had buffered when the connection was hijacked
+	// unread is what net/http had buffered when the connection was hijacked.
+	unread []byte
 }
 
 func (c *callerConn) Write(p []byte) (int, error) {

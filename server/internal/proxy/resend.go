@@ -11,16 +11,19 @@ import (
 )
 
 const (
-	keptMax     = 4 << 20 // bytes of a request body that are kept, so that it can be sent again
+	// keptMax is how many bytes of a request body are kept, so that it can be sent again.
+	keptMax     = 4 << 20
 	attemptsMax = 20
-	attemptGap  = 5 * time.Millisecond // the pause grows by this much with each attempt
+	// attemptGap is how much the pause grows with each attempt.
+	attemptGap = 5 * time.Millisecond
 )
 
 // unprocessed matches the errors of net/http which prove that the upstream has not processed a request: HTTP/2's GOAWAY
 // and REFUSED_STREAM (RFC 9113, section 8.7), and a connection that was retired before the request was written. They
 // are not exported.
-var unprocessed = regexp.MustCompile(`^http2: Transport: cannot retry err \[[^\]]*(graceful shutdown GOAWAY|REFUSED_STREAM)` +
-	`|^net/http: cannot rewind body`)
+var unprocessed = regexp.MustCompile(
+	`^http2: Transport: cannot retry err \[[^\]]*(graceful shutdown GOAWAY|REFUSED_STREAM)` +
+		`|^net/http: cannot rewind body`)
 
 // resender sends a request again if an HTTP/2 upstream says that it has not processed it.
 type resender struct{ transport http.RoundTripper }
@@ -35,7 +38,8 @@ func (s resender) RoundTrip(r *http.Request) (*http.Response, error) {
 			r.Header[strings.ToLower(name)] = values
 		}
 	}
-	if r.Body == nil || r.URL.Scheme != "https" { // net/http resends a request without a body, and uses HTTP/2 only over TLS
+	// net/http itself resends a request without a body, and uses HTTP/2 only over TLS.
+	if r.Body == nil || r.URL.Scheme != "https" {
 		return s.transport.RoundTrip(r)
 	}
 	body := &keptBody{source: r.Body}
@@ -43,7 +47,8 @@ func (s resender) RoundTrip(r *http.Request) (*http.Response, error) {
 		out := *r
 		out.Body = io.NopCloser(&keptReader{body: body}) // ReverseProxy closes the source
 		response, err := s.transport.RoundTrip(&out)
-		if err == nil || !unprocessed.MatchString(err.Error()) || attempt == attemptsMax || r.Context().Err() != nil || !body.whole() {
+		wasUnprocessed := err != nil && unprocessed.MatchString(err.Error())
+		if !wasUnprocessed || attempt == attemptsMax || r.Context().Err() != nil || !body.whole() {
 			return response, err
 		}
 		time.Sleep(time.Duration(attempt) * attemptGap)
@@ -52,7 +57,8 @@ func (s resender) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // keptBody remembers what was read of a request body, until that is more than keptMax.
 type keptBody struct {
-	mu     sync.Mutex // a transport may still read after its RoundTrip has returned
+	// mu is needed because a transport may still read after its RoundTrip has returned.
+	mu     sync.Mutex
 	source io.Reader
 	kept   []byte
 	read   int64

@@ -28,16 +28,22 @@ const halfCloseLinger = time.Second
 // upstream passes requests on as they are, apart from Host, the X-Forwarded headers and offers of HTTP/2. It must run
 // behind the middleware.
 type upstream struct {
-	cfg     Config
-	stopped context.Context       // ends all requests
-	reverse httputil.ReverseProxy // copied for each request
+	cfg Config
+	// stopped ends all requests.
+	stopped context.Context
+	// reverse is copied for each request.
+	reverse httputil.ReverseProxy
 }
 
 func newUpstream(stopped context.Context, cfg Config, transport http.RoundTripper) *upstream {
 	u := &upstream{cfg: cfg, stopped: stopped}
 	u.reverse = httputil.ReverseProxy{
-		Transport: resender{transport}, Rewrite: u.rewrite, BufferPool: &copyBuffers{}, ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelWarn),
-		FlushInterval: 10 * time.Millisecond, // for bodies of known length, so that a short one takes one write; streams are flushed at once
+		Transport:  resender{transport},
+		Rewrite:    u.rewrite,
+		BufferPool: &copyBuffers{},
+		ErrorLog:   slog.NewLogLogger(cfg.Log.Handler(), slog.LevelWarn),
+		// With this delay, a short body of known length takes one write. Streams are flushed at once.
+		FlushInterval: 10 * time.Millisecond,
 	}
 	return u
 }
@@ -58,7 +64,8 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		ctx = detached
 	}
 	var sent atomic.Bool
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { sent.Store(true) }})
+	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { sent.Store(true) }}
+	ctx = httptrace.WithClientTrace(ctx, trace)
 	if r.ContentLength < 0 && r.Trailer == nil {
 		r.Trailer = http.Header{} // for those that were not announced
 	}
@@ -97,7 +104,8 @@ func (u *upstream) runOn(ctx context.Context, begun <-chan struct{}) {
 	select {
 	case <-ctx.Done():
 	case <-time.After(u.cfg.FinishTimeout):
-		u.cfg.Log.Warn("cancelling a request whose caller has left; if the upstream works on, it exceeds the limit", "after", u.cfg.FinishTimeout)
+		u.cfg.Log.Warn("cancelling a request whose caller has left; if the upstream works on, it exceeds the limit",
+			"after", u.cfg.FinishTimeout)
 	case <-begun:
 		select {
 		case <-ctx.Done():
@@ -113,13 +121,15 @@ func (u *upstream) rewrite(r *httputil.ProxyRequest) {
 	if u.cfg.PreserveHost {
 		r.Out.Host = r.In.Host
 	}
-	if strings.Contains(strings.ToLower(r.Out.Header.Get("Upgrade")), "h2c") { // the tunnel would carry any number of requests
+	// An h2c tunnel would carry any number of requests.
+	if strings.Contains(strings.ToLower(r.Out.Header.Get("Upgrade")), "h2c") {
 		r.Out.Header.Del("Upgrade")
 		r.Out.Header.Del("Connection")
 	}
 	r.Out.Header["X-Forwarded-For"] = r.In.Header["X-Forwarded-For"]
 	r.SetXForwarded()
-	for _, name := range []string{"Forwarded", "X-Forwarded-Host", "X-Forwarded-Proto"} { // of a TLS terminator in front
+	// A TLS terminator in front of the proxy sets these headers.
+	for _, name := range []string{"Forwarded", "X-Forwarded-Host", "X-Forwarded-Proto"} {
 		if values := r.In.Header[name]; values != nil {
 			r.Out.Header[name] = values
 		}
@@ -139,9 +149,12 @@ func relocate(location string, upstream *url.URL, out *http.Request) string {
 	scheme, host := forwarded("X-Forwarded-Proto"), forwarded("X-Forwarded-Host")
 	path, below := strings.CutPrefix(target.EscapedPath(), strings.TrimSuffix(upstream.EscapedPath(), "/"))
 	switch {
-	case !below, path != "" && path[0] != '/', target.Host == "" && (target.Path == "" || strings.HasPrefix(path, "//")):
+	case !below,
+		path != "" && path[0] != '/',
+		target.Host == "" && (target.Path == "" || strings.HasPrefix(path, "//")):
 		return location
-	case address(target, upstream.Scheme) == address(upstream, ""), target.Scheme == scheme && strings.EqualFold(target.Host, upstream.Host):
+	case address(target, upstream.Scheme) == address(upstream, ""),
+		target.Scheme == scheme && strings.EqualFold(target.Host, upstream.Host):
 		target.Scheme, target.Host = scheme, host
 		if host == "" { // An HTTP/1.0 request may have no host.
 			target.Scheme = ""

@@ -22,7 +22,8 @@ type Balance = struct {
 	RefillMS  int64 `json:"refill_ms"`
 }
 
-const integerMax = 999_999_999_999_999 // of a structured field, RFC 9651
+// integerMax is the largest integer of a structured field (RFC 9651).
+const integerMax = 999_999_999_999_999
 
 // SetHeaders sets both headers, with one policy for each budget. Without budgets it does nothing.
 func SetHeaders[B ~Balance](h http.Header, budgets map[string]B) {

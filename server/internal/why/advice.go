@@ -23,7 +23,13 @@ func (r *reader) offer(f *finding, a Action, allowed bool) {
 // holder.
 func (r *reader) offerRemoval(f *finding, text, name string) {
 	w := f.next
-	removal := Action{Kind: "revoke_waiter", Semaphore: name, ID: w.FirstID, Text: text + w.Holder.Name, Command: cmdline.Format("revoke", name, w.FirstID)}
+	removal := Action{
+		Kind:      "revoke_waiter",
+		Semaphore: name,
+		ID:        w.FirstID,
+		Text:      text + w.Holder.Name,
+		Command:   cmdline.Format("revoke", name, w.FirstID),
+	}
 	r.offer(f, removal, !w.partlyHidden)
 }
 
@@ -54,7 +60,8 @@ func (r *reader) offerEnabling(f *finding) {
 	if f.sem.Template != "" {
 		text += ", and detach " + f.Semaphore + " from its template"
 	}
-	r.offer(f, Action{Kind: "enable_slots", Semaphore: f.Semaphore, Text: text, Command: cmdline.Format("edit --disabled-slots ''", f.Semaphore)}, true)
+	command := cmdline.Format("edit --disabled-slots ''", f.Semaphore)
+	r.offer(f, Action{Kind: "enable_slots", Semaphore: f.Semaphore, Text: text, Command: command}, true)
 }
 
 // offerStop offers to revoke a lease, and names what else its holder would lose.
@@ -72,7 +79,9 @@ func (r *reader) offerStop(f *finding, holder string, l *engine.LeaseInfo) {
 	if len(others) > 0 {
 		text += ", which also holds " + list(others)
 	}
-	r.offer(f, Action{Kind: "revoke_lease", Semaphore: f.Semaphore, ID: l.ID, Text: text, Command: cmdline.Format("revoke", f.Semaphore, l.ID)}, r.mayRevoke(l))
+	command := cmdline.Format("revoke", f.Semaphore, l.ID)
+	revoke := Action{Kind: "revoke_lease", Semaphore: f.Semaphore, ID: l.ID, Text: text, Command: command}
+	r.offer(f, revoke, r.mayRevoke(l))
 }
 
 // mayRevoke is the rule of the server: only a lease without a TTL needs a token for all its semaphores.
@@ -167,7 +176,8 @@ func (r *reader) sayBreak(f *finding, l *engine.LeaseInfo) {
 	case r.asker.May(auth.ScopeOperate) != nil, r.asker.MayEnd(&l.Lease) != nil:
 		r.withheld = true
 	default:
-		f.say("If that holder is gone, `%s` frees its permits at once. If it still works, a break exceeds the limit.", cmdline.Format("break", f.Semaphore, l.ID))
+		f.say("If that holder is gone, `%s` frees its permits at once. If it still works, a break exceeds the limit.",
+			cmdline.Format("break", f.Semaphore, l.ID))
 	}
 }
 
@@ -184,7 +194,10 @@ func (f *finding) fewestOf(leases []*engine.LeaseInfo, lacking int) (stops []*en
 		if len(leases) == 0 {
 			return nil, passedOver
 		}
-		best := slices.MaxFunc(leases, func(a, b *engine.LeaseInfo) int { return cmp.Compare(min(frees[a], lacking), min(frees[b], lacking)) })
+		byUsefulPermits := func(a, b *engine.LeaseInfo) int {
+			return cmp.Compare(min(frees[a], lacking), min(frees[b], lacking))
+		}
+		best := slices.MaxFunc(leases, byUsefulPermits)
 		leases = slices.DeleteFunc(leases, func(l *engine.LeaseInfo) bool { return l == best })
 		held := heldOf(best, f.Semaphore)
 		if f.overtakes(held.Share, freed[held.Share]+held.Weight) {

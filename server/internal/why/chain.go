@@ -82,15 +82,21 @@ func (r *reader) closeCycle(cycle []*finding) bool {
 func (r *reader) examine(w *waiter) *finding {
 	f := &finding{waiter: w, sem: r.semaphore(w.BlockedAt)}
 	f.Step = Step{
-		ID: w.ID, FirstID: w.FirstID, Holder: w.Holder.Name, WaitedMS: w.Waited.Milliseconds(), Permits: map[string]int{}, Away: w.Away,
-		Cause: "other_semaphore",
+		ID:       w.ID,
+		FirstID:  w.FirstID,
+		Holder:   w.Holder.Name,
+		WaitedMS: w.Waited.Milliseconds(),
+		Permits:  map[string]int{},
+		Away:     w.Away,
+		Cause:    "other_semaphore",
 	}
 	for _, want := range w.Wants {
 		f.Permits[want.Semaphore] = want.Weight
 	}
 	f.say("%s has waited %s for %s.", f.Holder, span(w.Waited), wanted(w.Wants))
 	if w.Away {
-		f.say("Its client is not connected, so it is passed over, and loses its place within %s.", span(semaphore.PlaceKept))
+		f.say("Its client is not connected, so it is passed over, and loses its place within %s.",
+			span(semaphore.PlaceKept))
 	}
 	if f.sem == nil {
 		f.say("It also needs a semaphore that your token may not read, and waits for that.")
@@ -125,7 +131,8 @@ func (r *reader) examine(w *waiter) *finding {
 		r.shortOfBudget(f)
 	case o.Cause == semaphore.CauseReserved:
 		r.reserved(f)
-	case f.sem.Status.Available < f.Permits[f.Semaphore] && !f.sem.Definition.ObserveOnly: // otherwise only its absence keeps it waiting
+		// If enough permits are available, only the client's absence keeps the request waiting.
+	case f.sem.Status.Available < f.Permits[f.Semaphore] && !f.sem.Definition.ObserveOnly:
 		r.shortOfPermits(f)
 	}
 	return f
@@ -144,7 +151,13 @@ func (r *reader) paused(f *finding) {
 	d := &f.sem.Definition
 	if d.Paused {
 		f.PausedBy, f.Reason = d.Pause.By, d.Pause.Reason
-		r.offer(f, Action{Kind: "resume", Semaphore: f.Semaphore, Text: "To resume " + f.Semaphore, Command: cmdline.Format("resume", f.Semaphore)}, true)
+		resume := Action{
+			Kind:      "resume",
+			Semaphore: f.Semaphore,
+			Text:      "To resume " + f.Semaphore,
+			Command:   cmdline.Format("resume", f.Semaphore),
+		}
+		r.offer(f, resume, true)
 	}
 	if d.EnabledSlots() == 0 {
 		r.offerEnabling(f)
@@ -154,11 +167,16 @@ func (r *reader) paused(f *finding) {
 func (r *reader) recovering(f *finding) {
 	f.ForMS = f.sem.Status.Resting.Milliseconds()
 	if f.sem.Status.Resting == 0 {
-		f.say("The leader has just changed. For a few seconds, %s waits for those who were in its queue to come back.", f.Semaphore)
+		f.say("The leader has just changed. For a few seconds, %s waits for those who were in its queue to come back.",
+			f.Semaphore)
 		return
 	}
 	f.sayResting()
-	resume := Action{Kind: "resume_nodes", Text: "If permitd ps lists every job that runs", Command: cmdline.Format("nodes resume")}
+	resume := Action{
+		Kind:    "resume_nodes",
+		Text:    "If permitd ps lists every job that runs",
+		Command: cmdline.Format("nodes resume"),
+	}
 	r.offer(f, resume, r.asker.MayUseAll(nil) == nil)
 }
 
@@ -239,7 +257,8 @@ func (r *reader) shortOfPermits(f *finding) {
 
 func (r *reader) atCap(f *finding) {
 	leases := r.inTheWay(f, func(l *engine.LeaseInfo) bool { return heldOf(l, f.Semaphore).Share == f.Share })
-	f.say("%s may have %s at a time, and this request would exceed that cap.", f.shareName(f.Share), count(f.ShareMax, "permit", "permits"))
+	f.say("%s may have %s at a time, and this request would exceed that cap.",
+		f.shareName(f.Share), count(f.ShareMax, "permit", "permits"))
 	if len(leases) > 0 {
 		f.say("Its permits are held by %s.", f.holders(len(leases)))
 	} else if d := f.sem.Definition.MinHold; d > 0 {
@@ -254,7 +273,8 @@ func (r *reader) atCap(f *finding) {
 }
 
 func (r *reader) superseding(f *finding) {
-	f.say("It supersedes earlier leases of its group, which are revoked, and end within %s.", span(f.waiter.Obstacle.For))
+	f.say("It supersedes earlier leases of its group, which are revoked, and end within %s.",
+		span(f.waiter.Obstacle.For))
 	r.inTheWay(f, func(l *engine.LeaseInfo) bool { return l.Revoked && userOf(&l.Holder) == userOf(&f.waiter.Holder) })
 }
 
@@ -271,7 +291,13 @@ func (r *reader) inTheWay(f *finding, matches func(*engine.LeaseInfo) bool) (fou
 		}
 	}
 	for _, l := range found[:min(len(found), holdersMax)] {
-		f.Holders = append(f.Holders, Holder{l.ID, l.Holder.Name, heldOf(l, f.Semaphore).Weight, l.Age.Milliseconds(), l.Revoked})
+		f.Holders = append(f.Holders, Holder{
+			ID:      l.ID,
+			Holder:  l.Holder.Name,
+			Permits: heldOf(l, f.Semaphore).Weight,
+			AgeMS:   l.Age.Milliseconds(),
+			Revoked: l.Revoked,
+		})
 	}
 	f.UsualMS = f.sem.Status.UsualHold.Milliseconds()
 	return found

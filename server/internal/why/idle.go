@@ -56,17 +56,20 @@ func (r *reader) useOfPattern(text string) string {
 		}
 	}
 	if held != nil {
-		sentences = append(sentences, fmt.Sprintf("%s held in %s.", count(permits, "permit is", "permits are"), namesOf(text, held)))
+		subject := count(permits, "permit is", "permits are")
+		sentences = append(sentences, fmt.Sprintf("%s held in %s.", subject, namesOf(text, held)))
 	}
 	if throttled != nil {
-		sentences = append(sentences, fmt.Sprintf("Within the last minute, a budget was short in %s.", namesOf(text, throttled)))
+		sentences = append(sentences,
+			fmt.Sprintf("Within the last minute, a budget was short in %s.", namesOf(text, throttled)))
 	}
 	return strings.Join(sentences, " ")
 }
 
 // noMatch depends on the token alone, so it does not reveal whether a hidden semaphore exists.
 func (r *reader) noMatch(text string) string {
-	note := fmt.Sprintf("No request that waits or holds permits matches %q. One that was refused, or has given up, is no longer listed. ", text)
+	note := fmt.Sprintf("No request that waits or holds permits matches %q. One that was refused, or has given up, is no longer listed. ",
+		text)
 	if !r.asker.Sees(text) {
 		return note + "If that is the name of a semaphore, your token may not see it. If it is a job that gave no holder name, ask by its semaphore."
 	}

@@ -54,7 +54,8 @@ func mostOften(top []semaphore.NameCount, owner string) string {
 
 // heldBack writes "In the last 3h it would have held back 312 of 9100 requests", why, and whose: top is from mostOften.
 func heldBack(o *semaphore.Observation, top string) string {
-	text := fmt.Sprintf("In the last %s it would have held back %d of %s", span(o.For), o.OverLimit, count(int(o.Requests), "request", "requests"))
+	text := fmt.Sprintf("In the last %s it would have held back %d of %s",
+		span(o.For), o.OverLimit, count(int(o.Requests), "request", "requests"))
 	var causes []string
 	for _, c := range [][2]string{
 		{semaphore.CausePermits, "the permits"},

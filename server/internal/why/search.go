@@ -21,10 +21,13 @@ type reader struct {
 	source Source
 	asker  *auth.Principal
 
-	err        error
-	incomplete bool     // searchMax was reached
-	withheld   bool     // an action was left out because the asker may not do it
-	nesting    *nesting // nil before the first scan
+	err error
+	// incomplete says that searchMax was reached.
+	incomplete bool
+	// withheld says that an action was left out because the asker may not do it.
+	withheld bool
+	// nesting is nil before the first scan.
+	nesting *nesting
 }
 
 // waiter is a request in line with only those Wants that the asker sees.
@@ -200,7 +203,8 @@ func (r *reader) find(text string) (ids []string, matches int) {
 	if exact.count == 0 {
 		exact = partial
 	}
-	waits := slices.SortedFunc(maps.Values(exact.longest), func(a, b wait) int { return cmp.Or(cmp.Compare(b.since, a.since), cmp.Compare(a.id, b.id)) })
+	longestFirst := func(a, b wait) int { return cmp.Or(cmp.Compare(b.since, a.since), cmp.Compare(a.id, b.id)) }
+	waits := slices.SortedFunc(maps.Values(exact.longest), longestFirst)
 	for _, w := range waits[:min(len(waits), explanationsMax)] {
 		ids = append(ids, w.id)
 	}

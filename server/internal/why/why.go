@@ -21,19 +21,19 @@ import (
 // The bounds of an answer, and of the work for it.
 const (
 	explanationsMax = 5
-	// of an explanation
+	// stepsMax is how many steps an explanation may have.
 	stepsMax = 8
-	// that a step names
+	// holdersMax is how many holders a step names.
 	holdersMax = 3
-	// holders that a step offers to stop; if it takes more, it offers none
+	// stopsMax is how many holders a step offers to stop. If more would have to stop, it offers none.
 	stopsMax = 10
-	// that a forecast names
+	// sharesMax is how many shares a forecast names.
 	sharesMax = 5
-	// of a pattern that a note names
+	// namesMax is how many semaphores of a pattern a note names.
 	namesMax = 5
-	// items that one step of the leader lists
+	// pageSize is how many items the leader lists in one step.
 	pageSize = 250
-	// waiters or leases that are searched; beyond it, only the first page of each further queue
+	// searchMax is how many waiters or leases are searched. Beyond it, only the first page of each queue is read.
 	searchMax = 250_000
 )
 
@@ -171,8 +171,10 @@ func Explain(ctx context.Context, source Source, asker *auth.Principal, text str
 
 // add adds an explanation that has steps, and keeps none that is told as a part of another.
 func (a *Answer) add(e Explanation) {
-	if len(e.Steps) > 0 && !slices.ContainsFunc(a.Items, func(other Explanation) bool { return other.has(e.Steps[0].ID) }) {
-		a.Items = append(slices.DeleteFunc(a.Items, func(other Explanation) bool { return e.has(other.Steps[0].ID) }), e)
+	includesNew := func(other Explanation) bool { return other.has(e.Steps[0].ID) }
+	partOfNew := func(other Explanation) bool { return e.has(other.Steps[0].ID) }
+	if len(e.Steps) > 0 && !slices.ContainsFunc(a.Items, includesNew) {
+		a.Items = append(slices.DeleteFunc(a.Items, partOfNew), e)
 	}
 }
 

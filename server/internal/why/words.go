@@ -121,7 +121,8 @@ func (f *finding) sayFull() {
 		f.say("The limit was lowered, and nothing is granted until the use fits.")
 	}
 	if st.Cooling > 0 {
-		f.say("%s released, but min_hold keeps each permit of %s taken for %s after its grant.", count(st.Cooling, "permit was", "permits were"), f.Semaphore, span(d.MinHold))
+		f.say("%s released, but min_hold keeps each permit of %s taken for %s after its grant.",
+			count(st.Cooling, "permit was", "permits were"), f.Semaphore, span(d.MinHold))
 	}
 	if disabled := d.Limit - d.EnabledSlots(); disabled > 0 {
 		f.say("%s disabled.", count(disabled, "slot is", "slots are"))
@@ -129,11 +130,13 @@ func (f *finding) sayFull() {
 }
 
 func (f *finding) sayBackoff() {
-	f.say("%s grants nothing for another %s, because a holder asked for a backoff when it released.", f.Semaphore, span(f.sem.Status.Backoff))
+	f.say("%s grants nothing for another %s, because a holder asked for a backoff when it released.",
+		f.Semaphore, span(f.sem.Status.Backoff))
 }
 
 func (f *finding) sayResting() {
-	f.say("Nothing is granted for another %s: the nodes lost data, and the leases that may be missing must end first.", span(f.sem.Status.Resting))
+	f.say("Nothing is granted for another %s: the nodes lost data, and the leases that may be missing must end first.",
+		span(f.sem.Status.Resting))
 }
 
 // sayPause says whether a semaphore is paused, and whether it has no enabled slot.
@@ -187,7 +190,8 @@ func (f *finding) sayCycle(cycle []*finding) {
 	case leases > 1:
 		f.say(crosswise, "jobs with the name "+names[0], verdict)
 	default:
-		f.say("So %s waits for permits that it holds itself. %s.", names[0], strings.Replace(verdict, "their", "its", 1))
+		f.say("So %s waits for permits that it holds itself. %s.",
+			names[0], strings.Replace(verdict, "their", "its", 1))
 	}
 }
 
