@@ -1,5 +1,5 @@
-// Package openapi has the documents of the API. They are made of the comments and types of package server: make openapi writes
-// them anew, and CI fails where they differ.
+// Package openapi has the documents of the API. They are made of the comments and types of package server: make openapi
+// writes them anew, and CI fails where they differ.
 package openapi
 
 import _ "embed"
@@ -15,7 +15,8 @@ var (
 	//go:embed channel.schema.json
 	Channel []byte
 
-	// Import is the file of permitd import in JSON Schema. It alone is not generated: tests of the command hold it to what import accepts.
+	// Import is the file of permitd import in JSON Schema. It alone is not generated: tests of the command hold it to
+	// what import accepts.
 	//
 	//go:embed import.schema.json
 	Import []byte

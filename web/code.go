@@ -11,7 +11,8 @@ import (
 	"github.com/yuin/goldmark/util"
 )
 
-// codeRenderer writes the manual's fenced blocks of code. A block that begins with "```go main.go" gets the caption main.go.
+// codeRenderer writes the manual's fenced blocks of code. A block that begins with "```go main.go" gets the caption
+// main.go.
 type codeRenderer struct{}
 
 // RegisterFuncs implements [renderer.NodeRenderer].
@@ -26,7 +27,8 @@ var (
 	testNote = regexp.MustCompile(`^(unchecked|varies|@.*)$`)
 )
 
-// markCommands sets the commands of a transcript apart from their output. The style sheet draws the prompt, so that nobody copies it.
+// markCommands sets the commands of a transcript apart from their output. The style sheet draws the prompt, so that
+// nobody copies it.
 func markCommands(markup string) string { return prompted.ReplaceAllString(markup, "$1<kbd>$2</kbd>") }
 
 func renderCode(w util.BufWriter, source []byte, n ast.Node, entering bool) (ast.WalkStatus, error) {

@@ -22,7 +22,8 @@ import (
 	"github.com/yuin/goldmark/util"
 )
 
-// contents lists the files in docs/ as the navigation shows them. People link to pages, so a released name that goes is added to moved.
+// contents lists the files in docs/ as the navigation shows them. People link to pages, so a released name that goes is
+// added to moved.
 var contents = []struct {
 	title string
 	names []string
@@ -51,7 +52,8 @@ var moved = map[string]string{
 	"readers-writer": "scripts#readers-and-one-writer", "interactive-first": "tenants#interactive-work-first", "upgrading-older": "upgrading",
 }
 
-// handleDocs adds the pages and the text that their search reads. They are rendered for the first reader, so that a server starts sooner.
+// handleDocs adds the pages and the text that their search reads. They are rendered for the first reader, so that a
+// server starts sooner.
 func handleDocs(mux *http.ServeMux) {
 	handle := func(path string, build func() http.Handler) {
 		handler := sync.OnceValue(build)

@@ -1,6 +1,6 @@
-// Package web is what people see in a browser: the console at /, and the documentation at /docs/. The console is the files in static/
-// as they are, without a build step, and the libraries in vendor/. The source of the documentation is the Markdown in docs/, whose
-// commands and programs are run by the tests.
+// Package web is what people see in a browser: the console at /, and the documentation at /docs/. The console is the
+// files in static/ as they are, without a build step, and the libraries in vendor/. The source of the documentation is
+// the Markdown in docs/, whose commands and programs are run by the tests.
 package web
 
 import (
@@ -23,8 +23,8 @@ import (
 //go:embed docs static vendor/*.mjs vendor/*.js vendor/*.css vendor/*.LICENSE
 var files embed.FS
 
-// What a page may load: nothing from another host. The console's import map is the only script that stands in a page. Swagger UI alone
-// needs inline styles, and images in its style sheet.
+// What a page may load: nothing from another host. The console's import map is the only script that stands in a page.
+// Swagger UI alone needs inline styles, and images in its style sheet.
 const (
 	pagePolicy     = "default-src 'none'; script-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
 	docsPolicy     = pagePolicy + "style-src 'self'; img-src 'self'"
@@ -35,8 +35,8 @@ const (
 
 var importMap = regexp.MustCompile(`(?s)<script type="importmap">(.*?)</script>`)
 
-// Handler serves the console at / and the documentation at /docs/. All links are relative, so it also works behind a proxy that serves
-// permitd below a path.
+// Handler serves the console at / and the documentation at /docs/. All links are relative, so it also works behind a
+// proxy that serves permitd below a path.
 func Handler() http.Handler {
 	mux := http.NewServeMux()
 	var modules strings.Builder // loaded at once, and not only when another one imports them
@@ -77,8 +77,8 @@ func read(name string) []byte {
 
 var refusesGzip = regexp.MustCompile(`(?i)gzip\s*;\s*q=0[.0]*\s*(,|$)`)
 
-// contentTypes replaces package mime, which takes the types from the system. The registry of Windows often has wrong ones, and browsers
-// then refuse the console's scripts.
+// contentTypes replaces package mime, which takes the types from the system. The registry of Windows often has wrong
+// ones, and browsers then refuse the console's scripts.
 var contentTypes = map[string]string{
 	".html": "text/html; charset=utf-8",
 	".css":  "text/css; charset=utf-8",
@@ -90,7 +90,8 @@ var contentTypes = map[string]string{
 	".svg":  "image/svg+xml",
 }
 
-// file serves a file, compressed for those who take that. Browsers keep it, and ask each time whether it is still the same.
+// file serves a file, compressed for those who take that. Browsers keep it, and ask each time whether it is still the
+// same.
 func file(name string, text []byte, policy string) http.Handler {
 	sum := sha256.Sum256(text)
 	etag := fmt.Sprintf(`W/"%x"`, sum[:8])

@@ -14,7 +14,8 @@ const baseline = released.Last
 // lossMax is the part of the release's speed that the checkout may lose.
 const lossMax = 0.1
 
-// keepsRate compares a figure of which more is better with the release's. A loss counts only if a rerun of the row confirms it.
+// keepsRate compares a figure of which more is better with the release's. A loss counts only if a rerun of the row
+// confirms it.
 func (b *bench) keepsRate(ours, old float64) {
 	b.report(ours/old, "x the release")
 	b.bars = append(b.bars, fmt.Sprint(">= ", 1-lossMax))
@@ -28,7 +29,8 @@ func (b *bench) keepsTime(ours, old float64) {
 	b.slower = b.slower || ours/old > 1+lossMax
 }
 
-// releasedResult ends what the row has started, and returns the first result of the same row in the release's own benchmark.
+// releasedResult ends what the row has started, and returns the first result of the same row in the release's own
+// benchmark.
 func (b *bench) releasedResult() (result float64) {
 	b.End()
 	for _, r := range released.All { // that benchmark needs its own baseline in the cache, since it runs outside the repository

@@ -33,7 +33,8 @@ func (b *bench) consumer(server *process) func(name string) {
 	}
 }
 
-// ratesByTurns measures two calls by turns, and returns how often each is made a second. nameOf chooses the name for a caller's next call.
+// ratesByTurns measures two calls by turns, and returns how often each is made a second. nameOf chooses the name for a
+// caller's next call.
 func (b *bench) ratesByTurns(ours, theirs func(name string), nameOf func(caller int) string) (ourRate, theirRate float64) {
 	var rates [2]float64
 	for turn := range 1 + turns {

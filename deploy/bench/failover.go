@@ -20,7 +20,8 @@ func (b *bench) policyFailover() {
 	b.atMost(3.5, b.failovers(replicas, syscall.SIGKILL).at(1).Seconds(), "s")
 }
 
-// failovers ends the leader three times, and returns for each the longest acquire and release through the other replica.
+// failovers ends the leader three times, and returns for each the longest acquire and release through the other
+// replica.
 func (b *bench) failovers(replicas [2]*process, signal syscall.Signal) (pauses times) {
 	for range 3 {
 		leader, other := replicas[0], replicas[1]

@@ -44,8 +44,8 @@ const (
 	renewalCycle = usualTTL / 3
 )
 
-// runHolders is a process that takes leases evenly over one renewalCycle, if the machine keeps up. Then it answers each line of its
-// input with the number of leases that it has lost.
+// runHolders is a process that takes leases evenly over one renewalCycle, if the machine keeps up. Then it answers each
+// line of its input with the number of leases that it has lost.
 func runHolders(args []string) {
 	flags := flag.NewFlagSet("holders", flag.ExitOnError)
 	url := flags.String("url", "", "the servers")

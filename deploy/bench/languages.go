@@ -37,7 +37,8 @@ func (b *bench) javaLone(nodes int) {
 	b.note = fmt.Sprintf("%v beside %v", ours.medians.at(0.5), theirs.medians.at(0.5))
 }
 
-// besideRedisson runs the same load through the Java client and through RPermitExpirableSemaphore, each in a JVM of its own.
+// besideRedisson runs the same load through the Java client and through RPermitExpirableSemaphore, each in a JVM of its
+// own.
 func (b *bench) besideRedisson(nodes int, load javaLoad) (ours, theirs sample) {
 	return b.besideRedis(nodes, b.javaDriver(load))
 }

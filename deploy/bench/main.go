@@ -1,11 +1,12 @@
-// Command bench measures the figures of web/docs/performance.md, and prints them as a Markdown table. Absolute numbers of a busy
-// machine say little, so most are ratios to something that does the same work in the same run:
+// Command bench measures the figures of web/docs/performance.md, and prints them as a Markdown table. Absolute numbers
+// of a busy machine say little, so most are ratios to something that does the same work in the same run:
 //
 //   - the release is the last one, built from the git history, with its own Go client
 //   - the control is a Go channel as a semaphore: fair, first come first served, in one process
 //
-// It needs Linux, and starts its own redis-servers and permitd processes on free ports of 127.0.0.1. It fails on a wrong result,
-// a missed bar, or a loss against the release that a rerun confirms. Ratios to other products have no bar, since they move with the machine.
+// It needs Linux, and starts its own redis-servers and permitd processes on free ports of 127.0.0.1. It fails on a
+// wrong result, a missed bar, or a loss against the release that a rerun confirms. Ratios to other products have no
+// bar, since they move with the machine.
 package main
 
 import (

@@ -37,7 +37,8 @@ func (b *bench) waiterMemory() {
 	b.memoryEach(p, func(c *client.Client) { b.check(enqueue(c, "bench", client.Request{Wait: time.Hour})) })
 }
 
-// enqueue returns when a request waits or is granted, which lasts until the client is closed. It does not retry a refusal.
+// enqueue returns when a request waits or is granted, which lasts until the client is closed. It does not retry a
+// refusal.
 func enqueue(c *client.Client, semaphore string, r client.Request) error {
 	queued := make(chan error, 2)
 	ctx, cancel := context.WithCancel(context.Background())

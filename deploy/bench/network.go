@@ -100,8 +100,9 @@ func (b *bench) listen() net.Listener {
 	return l
 }
 
-// delayed returns the address of a proxy to addr that adds a round-trip time. Its connections end with the server behind it.
-// It is a process of its own, because thousands of busy clients in this one would starve it, and so cut the servers off from the nodes.
+// delayed returns the address of a proxy to addr that adds a round-trip time. Its connections end with the server
+// behind it. It is a process of its own, because thousands of busy clients in this one would starve it, and so cut the
+// servers off from the nodes.
 func (b *bench) delayed(addr string, rtt time.Duration) (proxy string) {
 	child := b.startDriver(os.Args[0], "delay", addr, rtt.String())
 	_, err := fmt.Fscanln(child.out, &proxy)
@@ -123,7 +124,8 @@ func serveDelayed(addr, rtt string) {
 	endWithParent()
 }
 
-// relay returns the address of such a proxy in this process. It loses the data of a connection while drops, given its number and first bytes, says so.
+// relay returns the address of such a proxy in this process. It loses the data of a connection while drops, given its
+// number and first bytes, says so.
 func (b *bench) relay(addr string, rtt time.Duration, drops func(n int, first []byte) bool) string {
 	l := b.listen()
 	go func() {

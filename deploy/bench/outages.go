@@ -111,8 +111,9 @@ func (b *bench) frozen(victim int) experience {
 	return t.stop()
 }
 
-// frozenWaiter has waiters of staggered ages, so that the freeze meets every phase of their pings. It gives the longest times until a
-// permit that was released at the freeze is used again: by the waiter if it can fail over, or else by the next one.
+// frozenWaiter has waiters of staggered ages, so that the freeze meets every phase of their pings. It gives the longest
+// times until a permit that was released at the freeze is used again: by the waiter if it can fail over, or else by the
+// next one.
 func (b *bench) frozenWaiter() {
 	servers := b.threeServers(b.redis(fsync...))
 	leader := b.client(servers[0].url)
@@ -235,8 +236,8 @@ func (b *bench) largeFailovers() {
 	b.note = fmt.Sprintf("%.2f s beside %.2f s; %.2f s beside %.2f s", stopped, oldStopped, killed, oldKilled)
 }
 
-// calm counts the changes of leader and the reconnects that nothing called for. Each client waits, and so hears of its reconnects.
-// The clients share this process, which cannot keep 10,000 of them going beside busy loops.
+// calm counts the changes of leader and the reconnects that nothing called for. Each client waits, and so hears of its
+// reconnects. The clients share this process, which cannot keep 10,000 of them going beside busy loops.
 func (b *bench) calm(connections, busyLoops int) {
 	nodes := b.redis(fsync...)
 	for i, addr := range nodes {

@@ -42,8 +42,8 @@ type flood struct {
 	cleanup  sync.Mutex // guards bench.Cleanup
 }
 
-// overload floods a server that is sized for a cgroup of so many MiB. Meanwhile another user holds leases, and keeps connecting anew
-// for a pair.
+// overload floods a server that is sized for a cgroup of so many MiB. Meanwhile another user holds leases, and keeps
+// connecting anew for a pair.
 func (b *bench) overload(mebibytes int, steps ...func(*flood)) {
 	f := &flood{bench: b, server: b.secured(fmt.Sprint("GOMEMLIMIT=", mebibytes<<20/10*9), "bug", "other")}
 	for range 25 {
@@ -104,7 +104,8 @@ func (b *bench) secured(env string, users ...string) *process {
 	return b.launch(&process{program: os.Args[0], env: []string{env}, tls: sample.Client().Transport.(*http.Transport).TLSClientConfig}, "serve", args)
 }
 
-// peakMebibytes is the most that a process has had resident, less the files that it has mapped now: the kernel can drop those.
+// peakMebibytes is the most that a process has had resident, less the files that it has mapped now: the kernel can drop
+// those.
 func (b *bench) peakMebibytes(p *process) float64 {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Process.Pid))
 	b.check(err)

@@ -150,7 +150,8 @@ func (b *bench) lone() {
 	b.note = fmt.Sprintf("%v beside %v; CPU %s beside %s", now, before, ours.cpu(), old.cpu())
 }
 
-// besidePlain compares semaphores that define makes with the same ones on the release, and with plain ones on another server.
+// besidePlain compares semaphores that define makes with the same ones on the release, and with plain ones on another
+// server.
 func (b *bench) besidePlain(define func(*client.Client) client.Definition, request string) {
 	drive := func(server *process) *driver {
 		c := b.client(server.url)
@@ -187,8 +188,8 @@ func (b *bench) withBudgets() {
 	}, `{"Attributes":{"tenant":"acme"},"Cost":{"tokens":1000}}`)
 }
 
-// soak runs a server at full speed for five minutes, and a second one for three. The first one's fifth minute and the second one's
-// third are measured in turns, so a drift of the machine's speed hits both.
+// soak runs a server at full speed for five minutes, and a second one for three. The first one's fifth minute and the
+// second one's third are measured in turns, so a drift of the machine's speed hits both.
 func (b *bench) soak() {
 	const rounds = 12      // The memory is read in each round, since it rises and falls with each collection.
 	minute := 6 * b.length // That is a minute with the default -time.

@@ -12,7 +12,8 @@ import (
 	"github.com/permitd/permitd/deploy/testenv"
 )
 
-// peerRows run only when they are named: they download and build other products. They report ratios, and fail only on a wrong result.
+// peerRows run only when they are named: they download and build other products. They report ratios, and fail only on a
+// wrong result.
 var peerRows = []row{
 	{"redisson", "Java, 100 threads on 100 semaphores, fsync: three nodes beside Redisson on one", func(b *bench) { b.javaUncontended(3) }},
 	{"redisson-single", "the same on one node", func(b *bench) { b.javaUncontended(1) }},

@@ -30,8 +30,8 @@ var (
 	llmFlags  = []string{"--cost", "tokens=llm", "--used", "tokens=llm"}
 )
 
-// proxied starts a service and a permitd on three nodes, and returns the arguments of a proxy for them. The service answers with
-// ?size= bytes of an embedding, and then its usage.
+// proxied starts a service and a permitd on three nodes, and returns the arguments of a proxy for them. The service
+// answers with ?size= bytes of an embedding, and then its usage.
 func (b *bench) proxied(redisArgs ...string) (service string, c *client.Client, args []string) {
 	chunk := []byte(strings.Repeat("-0.012345678901,", 4096))
 	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -61,7 +61,8 @@ func (b *bench) chat(url string) io.ReadCloser {
 	return response.Body
 }
 
-// proxyLatency compares all that the proxy adds to a lone request, with json: and with llm, to what the release's adds with json:.
+// proxyLatency compares all that the proxy adds to a lone request, with json: and with llm, to what the release's adds
+// with json:.
 func (b *bench) proxyLatency(redisArgs ...string) {
 	service, _, args := b.proxied(redisArgs...)
 	program, err := baseline.Program()
@@ -87,7 +88,8 @@ func (b *bench) proxyLatency(redisArgs ...string) {
 	b.note = fmt.Sprintf("direct %v; added %v, with llm %v, by the release %v", took[0].at(0.5), added(2), added(3), added(1))
 }
 
-// forwardAuthBesideREST asks a proxy as a gateway would, and asks its server directly. Each caller has a name of its own.
+// forwardAuthBesideREST asks a proxy as a gateway would, and asks its server directly. Each caller has a name of its
+// own.
 func (b *bench) forwardAuthBesideREST() {
 	server := b.permitd(b.redis(fsync...)...)
 	b.rateLimited(server)

@@ -63,15 +63,15 @@ func (p *provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	p.mu.Unlock()
 }
 
-// utilization is how much of a bucket's refill was used. The burst at the start does not count. Nor does the time after the last
-// call, as far as a call of this size has to wait for its refill.
+// utilization is how much of a bucket's refill was used. The burst at the start does not count. Nor does the time after
+// the last call, as far as a call of this size has to wait for its refill.
 func (p *provider) utilization(k providerBucket, largest float64) float64 {
 	seconds := max(p.last.Sub(p.first).Seconds(), quotaLength.Seconds()-largest/k.perSecond)
 	return (k.used - k.burst) / (k.perSecond * seconds)
 }
 
-// quota runs two fleets, each against its own provider: one whose calls are so large that tokens run short, and one that runs out
-// of requests.
+// quota runs two fleets, each against its own provider: one whose calls are so large that tokens run short, and one
+// that runs out of requests.
 func (b *bench) quota() {
 	const largeCall, smallCall = 120_000, 2_000 // tokens at most
 	c := b.client(b.permitd(b.redis(fsync...)...).url)

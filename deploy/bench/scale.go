@@ -67,7 +67,8 @@ func (b *bench) tenfold(size int, prepare func(r *rules, size int) (operation fu
 	b.note = fmt.Sprint(took[0][rounds/2], " and ", took[1][rounds/2])
 }
 
-// releaseAmongSeveral keeps C held, with a waiter for C and one for A and C. Whoever releases A, B or both asks for them again.
+// releaseAmongSeveral keeps C held, with a waiter for C and one for A and C. Whoever releases A, B or both asks for
+// them again.
 func releaseAmongSeveral(r *rules, size int) func() {
 	r.acquire(semaphore.Acquire{}, "C")
 	r.Take()

@@ -35,7 +35,8 @@ func (r *rules) put(name string, d semaphore.Definition) {
 	r.check(err)
 }
 
-// grantAmongTenants has each tenant wait for its own semaphore, A and B. Their weights differ, so A and B are short in turn.
+// grantAmongTenants has each tenant wait for its own semaphore, A and B. Their weights differ, so A and B are short in
+// turn.
 func grantAmongTenants(r *rules, size int) func() {
 	r.put("A", semaphore.Definition{Limit: 10})
 	r.put("B", semaphore.Definition{Limit: 10})
@@ -166,7 +167,8 @@ func (b *bench) smallBurst() {
 	b.atLeast(95, 100*count/time.Since(began).Seconds()/rate, "%")
 }
 
-// templateSize takes a lease of one new name after the other. A small and a large template take turns, and the medians count.
+// templateSize takes a lease of one new name after the other. A small and a large template take turns, and the medians
+// count.
 func (b *bench) templateSize() {
 	const rounds, names = 51, 100
 	var took [2][]time.Duration

@@ -32,8 +32,8 @@ var trafficKinds = []struct {
 	{"rate-limited", client.Definition{Limit: 100, Limits: &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "200/1s", Burst: 2}}}}, 0},
 }
 
-// traffic is callers that note what they see of an outage. On each semaphore there are a Go client, one that uses REST, and a proxy,
-// which begin at the first server, and a Go client that begins at the last.
+// traffic is callers that note what they see of an outage. On each semaphore there are a Go client, one that uses REST,
+// and a proxy, which begin at the first server, and a Go client that begins at the last.
 type traffic struct {
 	b *bench
 	// client begins at the first server.
@@ -151,8 +151,8 @@ func getOK(url string) error {
 	return nil
 }
 
-// countStranded counts the permits that have been in use for far longer than their work takes. Call it while the fault lasts: a server
-// that comes back may clean up.
+// countStranded counts the permits that have been in use for far longer than their work takes. Call it while the fault
+// lasts: a server that comes back may clean up.
 func (t *traffic) countStranded() {
 	for _, kind := range trafficKinds {
 		for _, err := range t.client.Leases(context.Background(), client.LeaseFilter{Semaphore: kind.name, OlderThan: time.Second}) {
@@ -162,8 +162,8 @@ func (t *traffic) countStranded() {
 	}
 }
 
-// holdAndQueue takes a lease with release on disconnect, and queues two requests behind it. The function that it returns releases the
-// lease, and fails if that was lost, or the waiters are not served in order.
+// holdAndQueue takes a lease with release on disconnect, and queues two requests behind it. The function that it
+// returns releases the lease, and fails if that was lost, or the waiters are not served in order.
 func (t *traffic) holdAndQueue() (finish func() error) {
 	request := client.Request{Limit: 1, ReleaseOnDisconnect: true, Timeout: time.Minute}
 	holder, err := t.client.Acquire(context.Background(), "lock", request)

@@ -15,8 +15,8 @@ import (
 // manyItems is how many waiters or balances the leader has while it is asked about them.
 const manyItems = 100_000
 
-// whyBesideListing compares for how long the leader keeps a caller waiting while it searches 100,000 waiters for a holder, and while it
-// lists 1,000 of them.
+// whyBesideListing compares for how long the leader keeps a caller waiting while it searches 100,000 waiters for a
+// holder, and while it lists 1,000 of them.
 func (b *bench) whyBesideListing() {
 	p := b.withLongQueue()
 	c := b.client(p.url)
@@ -29,7 +29,8 @@ func (b *bench) whyBesideListing() {
 	}), "x")
 }
 
-// balancesBesideListing is the same for 100,000 balances of tenants. The command reads all pages, and the console has the server rank them.
+// balancesBesideListing is the same for 100,000 balances of tenants. The command reads all pages, and the console has
+// the server rank them.
 func (b *bench) balancesBesideListing() {
 	ctx := context.Background()
 	p := b.withLongQueue()
@@ -78,8 +79,8 @@ func (b *bench) withLongQueue() *process {
 	return p
 }
 
-// delayBesideLine divides the longest delay of a caller during some work by that during permitd line. The two take turns, and the
-// medians count.
+// delayBesideLine divides the longest delay of a caller during some work by that during permitd line. The two take
+// turns, and the medians count.
 func (b *bench) delayBesideLine(p *process, rounds int, work func()) float64 {
 	c, probe := b.client(p.url), b.client(p.url)
 	var took time.Duration

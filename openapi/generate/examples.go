@@ -8,8 +8,8 @@ import (
 	"github.com/getkin/kin-openapi/openapi3"
 )
 
-// examples has a request body for each schema. The explorer prefills them, and a test of package server sends them. A word in capitals
-// stands for a value that only the reader has.
+// examples has a request body for each schema. The explorer prefills them, and a test of package server sends them. A
+// word in capitals stands for a value that only the reader has.
 var examples = map[string]string{
 	"acquireRequest":        `{"limit":5,"ttl":"5m"}`,
 	"acquireSeveralRequest": `{"permits":{"demo-gpu":2,"demo-licence":1},"limit":5}`,

@@ -83,7 +83,8 @@ func splitDefinition(doc *openapi3.T) {
 	}
 }
 
-// describeDefaults moves the fields' defaults into their descriptions. A generated client would send them, also in a PATCH.
+// describeDefaults moves the fields' defaults into their descriptions. A generated client would send them, also in a
+// PATCH.
 func describeDefaults(s *openapi3.Schema) {
 	for name, ref := range s.Properties {
 		field := copyOf(ref.Value)

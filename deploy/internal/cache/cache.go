@@ -1,5 +1,5 @@
-// Package cache keeps what tests and benchmarks have built, for other packages and for later runs. It is in permitd-releases under
-// [os.UserCacheDir], which may be deleted between runs.
+// Package cache keeps what tests and benchmarks have built, for other packages and for later runs. It is in
+// permitd-releases under [os.UserCacheDir], which may be deleted between runs.
 package cache
 
 import (
@@ -12,10 +12,12 @@ import (
 	"syscall"
 )
 
-// Dir returns a directory of the cache, and calls fill to create its content if it is missing. The name must change with all that the
-// content depends on. Any number of goroutines and processes may ask at once: one does the work, and the others wait for it.
+// Dir returns a directory of the cache, and calls fill to create its content if it is missing. The name must change
+// with all that the content depends on. Any number of goroutines and processes may ask at once: one does the work, and
+// the others wait for it.
 //
-// The directory gets its name only after fill has succeeded, so a killed process leaves nothing that a later one would trust.
+// The directory gets its name only after fill has succeeded, so a killed process leaves nothing that a later one would
+// trust.
 func Dir(name string, fill func(dir string) error) (string, error) {
 	root, err := os.UserCacheDir()
 	if err != nil {
@@ -46,7 +48,8 @@ func Dir(name string, fill func(dir string) error) (string, error) {
 	return dir, os.Rename(partial, dir)
 }
 
-// Hash returns a part of a name for [Dir] that changes with the names and contents of these files, and of all files in these directories.
+// Hash returns a part of a name for [Dir] that changes with the names and contents of these files, and of all files in
+// these directories.
 func Hash(paths ...string) (string, error) {
 	sum := sha256.New()
 	add := func(path string, entry fs.DirEntry, err error) error {

@@ -1,6 +1,6 @@
-// Package judge checks that a limit held for the work itself, whatever the server counted. Each holder appends the line "SLOT FENCE" to
-// the semaphore's file again and again while it works. The order of the lines is their order in time, so no clock is needed: a holder
-// that writes after its successor in the same slot has worked beside it.
+// Package judge checks that a limit held for the work itself, whatever the server counted. Each holder appends the line
+// "SLOT FENCE" to the semaphore's file again and again while it works. The order of the lines is their order in time,
+// so no clock is needed: a holder that writes after its successor in the same slot has worked beside it.
 package judge
 
 import (
@@ -23,7 +23,8 @@ func Work(file string, slot int, fence int64) error {
 	return errors.Join(err, f.Close())
 }
 
-// Check returns how many holders worked. It fails if two used a slot at once, one used a slot beyond the limit, or the file is missing.
+// Check returns how many holders worked. It fails if two used a slot at once, one used a slot beyond the limit, or the
+// file is missing.
 func Check(file string, limit int) (holders int, err error) {
 	text, err := os.ReadFile(file)
 	if err != nil {

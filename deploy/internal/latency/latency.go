@@ -13,8 +13,8 @@ const (
 	chunksMax = 64
 )
 
-// Copy passes what it reads to write, each chunk after the time that delay returns when it is read. It returns, with from closed, when
-// either side has failed or ended.
+// Copy passes what it reads to write, each chunk after the time that delay returns when it is read. It returns, with
+// from closed, when either side has failed or ended.
 func Copy(write func([]byte) error, from io.ReadCloser, delay func() time.Duration) {
 	type chunk struct {
 		data []byte

@@ -1,5 +1,6 @@
 // Package released gives tests and benchmarks the source and the program of a release, taken from the history of the
-// repository that contains the working directory. Both are kept in the [cache], so any number of goroutines and processes may ask at once.
+// repository that contains the working directory. Both are kept in the [cache], so any number of goroutines and
+// processes may ask at once.
 package released
 
 import (
@@ -44,7 +45,8 @@ func (r Release) Since(first Release) bool { return slices.Index(All, r) >= slic
 // ErrNoHistory means that the repository lacks the release's commit, as a shallow clone does.
 var ErrNoHistory = errors.New("not in the git history: use a full clone, or run `git fetch --unshallow`")
 
-// Need leaves a test to `make test-all` and `make compat`, and skips it if the repository lacks a release, as [testenv.Need] does for a tool.
+// Need leaves a test to `make test-all` and `make compat`, and skips it if the repository lacks a release, as
+// [testenv.Need] does for a tool.
 func Need(t testing.TB) {
 	t.Helper()
 	testenv.Need(t, "git", "tar")
@@ -80,7 +82,8 @@ func (r Release) Source() (string, error) {
 	})
 }
 
-// Program returns the path of the release's permitd. The first call builds it, which may download modules and take minutes.
+// Program returns the path of the release's permitd. The first call builds it, which may download modules and take
+// minutes.
 func (r Release) Program() (string, error) {
 	dir, err := cache.Dir(string(r)+"/"+runtime.GOOS+"-"+runtime.GOARCH+"-"+runtime.Version(), func(dir string) error {
 		source, err := r.Source()

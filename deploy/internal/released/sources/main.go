@@ -1,5 +1,5 @@
-// Command sources prints the source directory of each release since 0.2, one a line. The tests have compiled the packages there, so
-// a script that reads them need not compile them again.
+// Command sources prints the source directory of each release since 0.2, one a line. The tests have compiled the
+// packages there, so a script that reads them need not compile them again.
 package main
 
 import (
