@@ -138,7 +138,7 @@ func (p *permitd) asksWith(c *http.Client, method, path, body string) string {
 	answer, err := c.Do(r)
 	if err != nil {
 		if p.t.Context().Err() == nil {
-			p.t.Error(err)
+			p.t.Errorf("sending %s %s: %v", method, path, err)
 		}
 		return ""
 	}
@@ -149,7 +149,7 @@ func (p *permitd) asksWith(c *http.Client, method, path, body string) string {
 	}
 	refused := answer.StatusCode > 299 && answer.StatusCode != http.StatusServiceUnavailable && method != http.MethodDelete
 	if err != nil || refused {
-		p.t.Errorf("%s %s: %s %s %v", method, path, answer.Status, text, err)
+		p.t.Errorf("%s %s: got %s %s and the error %v, want success", method, path, answer.Status, text, err)
 	}
 	return string(text)
 }
@@ -265,7 +265,7 @@ func (v *view) says(expression string) string {
 	v.t.Helper()
 	text, err := chromedp.Run(v.ctx, chromedp.Evaluate[string](expression))
 	if err != nil {
-		v.t.Fatalf("%s: %v", expression, err)
+		v.t.Fatalf("evaluating %s: %v", expression, err)
 	}
 	return text
 }
@@ -395,7 +395,7 @@ func (v *view) accessible(name string) {
 		r => r.violations.flatMap(v => v.nodes.map(n => v.id + ": " + n.target + " " + n.failureSummary)).join("\n"))`
 	v.does(chromedp.Evaluate[chromedp.Void]("if (!window.axe) {" + axe + "}"))
 	if found, err := chromedp.Run(v.ctx, chromedp.Evaluate[string](run, chromedp.EvalAwaitPromise)); err != nil || found != "" {
-		v.t.Errorf("%s: %v\n%s", name, err, found)
+		v.t.Errorf("%s: want no accessibility violations, got the error %v and these:\n%s", name, err, found)
 	}
 }
 

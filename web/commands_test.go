@@ -80,7 +80,7 @@ var buildOnce = sync.OnceValues(func() ([]byte, error) { return testenv.Command(
 func build(t *testing.T) string {
 	t.Helper()
 	if said, err := buildOnce(); err != nil {
-		t.Fatalf("%v\n%s", err, said)
+		t.Fatalf("the build failed: %v\n%s", err, said)
 	}
 	return programDir
 }
@@ -143,8 +143,9 @@ func (m portMap) Replace(text string) string {
 
 func TestOnlyWholePortsAreReplaced(t *testing.T) {
 	got := portMap{"6383": "20001"}.Replace("-p 6383 :6383,6383.log /tmp/tutorial.md1638392/001 /tmp/tutorial.md6383/001 16383")
-	if got != "-p 20001 :20001,20001.log /tmp/tutorial.md1638392/001 /tmp/tutorial.md6383/001 16383" {
-		t.Error(got)
+	want := "-p 20001 :20001,20001.log /tmp/tutorial.md1638392/001 /tmp/tutorial.md6383/001 16383"
+	if got != want {
+		t.Errorf("replacing the port 6383: got %q, want %q", got, want)
 	}
 }
 
@@ -379,7 +380,7 @@ func (r *reader) try(line int, command string) string {
 		}
 		var code string
 		if got, code = r.run(r.ports.Replace(command)); code != "0" {
-			r.t.Errorf("line %d: $ %s ended with %s\n%s", line, command, code, got)
+			r.t.Errorf("line %d: $ %s ended with %s, want 0\n%s", line, command, code, got)
 		}
 	}
 	return strings.TrimSpace(r.asDocumented(overwritten.ReplaceAllString(got, "")))

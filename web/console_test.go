@@ -445,7 +445,7 @@ func TestWhoMayOnlyLookSeesNoButtons(t *testing.T) {
 		v.does(chromedp.Evaluate[chromedp.Void](`location.hash = "` + page + `"`))
 		v.sees(text)
 		if found := v.says(buttons); found != "" {
-			t.Errorf("%s has the buttons %s", page, found)
+			t.Errorf("%s has the buttons %s, want none", page, found)
 		}
 	}
 	v.clicks("Try it")

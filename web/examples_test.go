@@ -96,7 +96,7 @@ func isSplit(word *syntax.Word) bool {
 func expectSafeToCopy(t *testing.T, where, script string) {
 	t.Helper()
 	for _, hazard := range hazardsOf(script) {
-		t.Errorf("%s: %s", where, hazard)
+		t.Errorf("%s is not safe to copy: %s", where, hazard)
 	}
 }
 
@@ -157,7 +157,7 @@ func TestTheExamplesOfTheHelpTextsAreSafeToCopy(t *testing.T) {
 		}
 	}
 	if examples < 30 {
-		t.Errorf("only %d examples were found", examples)
+		t.Errorf("only %d examples were found, want at least 30", examples)
 	}
 }
 

@@ -48,7 +48,7 @@ func (i *incident) enter(line string) string {
 	cmd.Env = i.env
 	output, err := cmd.CombinedOutput()
 	if err != nil {
-		i.t.Fatalf("%s: %v\n%s", line, err, output)
+		i.t.Fatalf("running %s: %v\n%s", line, err, output)
 	}
 	return string(output)
 }

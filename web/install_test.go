@@ -161,7 +161,7 @@ func (r *reader) script(text string) {
 	r.t.Helper()
 	for command := range strings.Lines(text) {
 		if said, code := r.run(command); code != "0" {
-			r.t.Fatalf("$ %s\n%s", command, said)
+			r.t.Fatalf("$ %s\nended with %s, want 0:\n%s", command, code, said)
 		}
 	}
 }

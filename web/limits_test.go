@@ -51,8 +51,9 @@ func TestAnOperatorSeesAndChangesBudgetsSlotsAndTemplates(t *testing.T) {
 	v.clicks("Save the settings")
 	v.sees("Nobody waits.", "of the budget tokens; that is forgotten")
 	v.clicks("Close")
-	if now := s.asks("GET", "semaphores/llm", ""); !strings.Contains(now, `"budgets":{"requests":{"rate":"9/1s","burst":3}},"share_overrides":{"acme":25}`) {
-		t.Error(now)
+	const want = `"budgets":{"requests":{"rate":"9/1s","burst":3}},"share_overrides":{"acme":25}`
+	if now := s.asks("GET", "semaphores/llm", ""); !strings.Contains(now, want) {
+		t.Errorf("the saved semaphore is %s, want it to contain %s", now, want)
 	}
 
 	v.does(chromedp.Navigate(s.url + "/#/semaphores/staging"))
@@ -91,8 +92,9 @@ func TestAnOperatorSeesWhoIsThrottledAndRefills(t *testing.T) {
 	v.clicks("Save the settings")
 	v.sees("5 each hour", "Each tenant: tokens 1,000,000/2400h. a:b: x 1,000/s. ops: none.", "Saved, with warnings")
 	v.clicks("Close")
-	if now := s.asks("GET", "semaphores/llm", ""); !strings.Contains(now, `"zone":"America/Los_Angeles","counts":"tokens"},"tokens":{"rate":"2000000/24h","debt_max":9000000}`) {
-		t.Error(now)
+	const want = `"zone":"America/Los_Angeles","counts":"tokens"},"tokens":{"rate":"2000000/24h","debt_max":9000000}`
+	if now := s.asks("GET", "semaphores/llm", ""); !strings.Contains(now, want) {
+		t.Errorf("the saved semaphore is %s, want it to contain %s", now, want)
 	}
 	s.asks("PUT", "templates/key%2F*", `{"budgets":{"requests":{"rate":"100/1s"}}}`)
 	v.clicks("Overview")

@@ -20,6 +20,6 @@ func TestThePytestFixturesStartAServerOrSayWhyNot(t *testing.T) {
 		"PYTHONDONTWRITEBYTECODE=1", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1")
 	cmd.WaitDelay = testenv.Patience // for children that keep the output open
 	if said, err := cmd.CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, said)
+		t.Errorf("running %v: %v\n%s", cmd, err, said)
 	}
 }

@@ -41,7 +41,7 @@ func TestEveryReleasedAddressOfTheManualEndsAtAPageAndItsSection(t *testing.T) {
 		_ = answer.Body.Close()
 		at := answer.Request.URL // after redirects
 		if err != nil || answer.StatusCode != http.StatusOK {
-			t.Errorf("%s leads to %s: %s %v", address, at, answer.Status, err)
+			t.Errorf("%s leads to %s: got %s and the error %v, want 200", address, at, answer.Status, err)
 		}
 		if id := at.Query().Get("section"); id != "" && !strings.Contains(string(html), ` id="`+id+`"`) {
 			t.Errorf("%s leads to %s, which has no such section", address, at)
@@ -65,7 +65,7 @@ func TestEveryPageIsListedAndEveryLinkLeadsSomewhere(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob("docs/*.md")
 	if err != nil || len(files) != len(manual()) {
-		t.Errorf("%d files, %d pages: %v", len(files), len(manual()), err)
+		t.Errorf("got %d files, %d pages and the error %v, want a page for each file", len(files), len(manual()), err)
 	}
 	for _, file := range documents() {
 		text, err := os.ReadFile(file)
@@ -154,7 +154,7 @@ func TestEveryPageIsFoundBelowAPath(t *testing.T) {
 		_ = answer.Body.Close()
 		at := answer.Request.URL // after redirects
 		if err != nil || answer.StatusCode != http.StatusOK || !strings.HasPrefix(at.Path, "/below/") {
-			t.Errorf("%s: %s %v", at, answer.Status, err)
+			t.Errorf("%s: got %s and the error %v, want 200 at a path under /below/", at, answer.Status, err)
 		}
 		for _, link := range regexp.MustCompile(` href="([^"#]+)`).FindAllStringSubmatch(string(html), -1) {
 			to, err := at.Parse(link[1])
@@ -180,7 +180,7 @@ func TestAFileIsCompressedOnlyForThoseWhoTakeIt(t *testing.T) {
 		r.Header.Set("Accept-Encoding", accepted)
 		file("a.js", nil, "").ServeHTTP(w, r)
 		if got := w.Header().Get("Content-Encoding"); got != want {
-			t.Errorf("%q: %q", accepted, got)
+			t.Errorf("Accept-Encoding %q: got the Content-Encoding %q, want %q", accepted, got, want)
 		}
 	}
 }

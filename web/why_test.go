@@ -74,8 +74,9 @@ func TestAnOperatorFindsAWaiterAndPressesTheButtonOfEachCommand(t *testing.T) {
 		v.clicksOn("dialog .main")
 	}
 	v.sees("chat-job does not wait. It has held llm")
-	if said := s.asks("GET", "why?q=llm", ""); !strings.Contains(said, "The tenant acme has its own budget tokens, which has 0 left") {
-		t.Error(said)
+	const want = "The tenant acme has its own budget tokens, which has 0 left"
+	if said := s.asks("GET", "why?q=llm", ""); !strings.Contains(said, want) {
+		t.Errorf("the explanation is %s, want it to contain %q", said, want)
 	}
 }
 

@@ -13,7 +13,7 @@ func TestOneCallerFillsTheCacheAndAFailureIsNotKept(t *testing.T) {
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
 	t.Setenv("HOME", t.TempDir())
 	if _, err := Dir("x", func(string) error { return os.ErrInvalid }); !errors.Is(err, os.ErrInvalid) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("got %v, want the error of fill, %v", err, os.ErrInvalid)
 	}
 	var fills atomic.Int32
 	var callers sync.WaitGroup
@@ -26,7 +26,7 @@ func TestOneCallerFillsTheCacheAndAFailureIsNotKept(t *testing.T) {
 	}
 	callers.Wait()
 	if fills.Load() != 1 {
-		t.Errorf("filled %d times", fills.Load())
+		t.Errorf("the directory was filled %d times, want once", fills.Load())
 	}
 }
 
@@ -41,11 +41,12 @@ func TestTheHashChangesOnlyWithTheFiles(t *testing.T) {
 		}
 		hash, err := Hash(dir)
 		if err != nil || (hash != before) != step.changes {
-			t.Errorf("%+v: %s after %s, %v", step, hash, before, err)
+			t.Errorf("%+v: got the hash %s after %s and the error %v, want no error and changed = %t",
+				step, hash, before, err, step.changes)
 		}
 		before = hash
 	}
 	if _, err := Hash(filepath.Join(dir, "absent")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("a missing file: %v", err)
+		t.Errorf("hashing a missing file: got %v, want %v", err, os.ErrNotExist)
 	}
 }

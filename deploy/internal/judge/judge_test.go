@@ -24,7 +24,8 @@ func TestTheJudgeFindsWorkBeyondTheLimit(t *testing.T) {
 			}
 		}
 		if holders, err := Check(file, 2); holders != test.holders || (err == nil) != (test.holders > 0) {
-			t.Errorf("%s: %d holders, %v", name, holders, err)
+			t.Errorf("%s: got %d holders and the error %v, want %d holders and failed = %t",
+				name, holders, err, test.holders, test.holders == 0)
 		}
 	}
 }

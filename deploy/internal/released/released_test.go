@@ -25,6 +25,6 @@ func TestAMissingCommitSaysHowToFetchIt(t *testing.T) {
 	testenv.Need(t, "git")
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
 	if _, err := Release("1111111111111111111111111111111111111111").Program(); !errors.Is(err, ErrNoHistory) {
-		t.Errorf("got %v", err)
+		t.Errorf("building an unknown commit: got %v, want %v", err, ErrNoHistory)
 	}
 }

@@ -84,7 +84,7 @@ func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
 		t.Error("nothing was ever granted")
 	}
 	for _, wrong := range w.history.check(semaphores) {
-		t.Error(wrong)
+		t.Errorf("the history breaks a guarantee: %v", wrong)
 	}
 }
 

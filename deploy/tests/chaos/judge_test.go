@@ -37,7 +37,7 @@ func (w *world) runJobs(ctx context.Context) {
 		cancel()
 		code := job.ProcessState.ExitCode()
 		if !slices.Contains([]int{0, 69, 75, 79}, code) { // done, no server, no permit, lost
-			w.t.Errorf("permitd run: %v\n%s", err, said)
+			w.t.Errorf("permitd run: got %v, want the exit code 0, 69, 75 or 79\n%s", err, said)
 			return
 		}
 		codes[code]++

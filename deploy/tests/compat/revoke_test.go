@@ -29,7 +29,8 @@ func refusesFinally(t *testing.T, url string, program ...string) {
 	}).text("items.0.id")
 	s.expect(200, "POST "+semaphores+"closed/leases/"+id+"/revoke", "reason=too large")
 	if err := cmd.Wait(); err == nil || ctx.Err() != nil || !strings.Contains(out.String(), "too large") {
-		t.Errorf("%q: %v\n%s", program, err, &out)
+		t.Errorf("%q ended with %v (timeout: %v), want it to fail in time with the reason \"too large\":\n%s",
+			program, err, ctx.Err(), &out)
 	}
 	s.expect(200, "GET "+semaphores+"closed", "").has(t, "status.waiting=0")
 }

@@ -92,7 +92,7 @@ func (term *terminal) run(command string) outcome {
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = patience
 	if err := cmd.Run(); cmd.ProcessState == nil || ctx.Err() != nil {
-		term.t.Fatalf("%s: %v\n%s%s", command, err, &stdout, &stderr)
+		term.t.Fatalf("%s did not start, or did not end in time: %v\n%s%s", command, err, &stdout, &stderr)
 	}
 	return outcome{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
 }

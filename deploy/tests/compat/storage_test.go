@@ -228,7 +228,7 @@ func verify(s *server, r released.Release, a answers) {
 	}
 	changed := func(d document) int64 { return must(time.Parse(time.RFC3339, d.text("changed_at"))).UnixMilli() }
 	if changed(got) != changed(a["definition"]) {
-		t.Errorf("changed_at is %v, was %v", got["changed_at"], a["definition"]["changed_at"])
+		t.Errorf("changed_at is %v, want %v as before", got["changed_at"], a["definition"]["changed_at"])
 	}
 	got.has(t, "status.in_use=3", "status.over_committed=1", "status.leases=1")
 	s.expect(404, "GET "+semaphores+"deleted", "")
@@ -253,7 +253,8 @@ func verify(s *server, r released.Release, a answers) {
 		s.expect(200, "POST "+semaphores+name+"/release", "lease="+lease.text("lease"))
 		next := s.expect(200, "POST "+semaphores+name+"/acquire", "")
 		if renewed.number("fence") < lease.number("fence") || next.number("fence") <= renewed.number("fence") {
-			t.Errorf("%s: fences %v, renewed %v, next %v", name, lease["fence"], renewed["fence"], next["fence"])
+			t.Errorf("%s: the fences are stored %v, renewed %v, next %v, want stored <= renewed < next",
+				name, lease["fence"], renewed["fence"], next["fence"])
 		}
 	}
 }

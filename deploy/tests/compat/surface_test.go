@@ -48,7 +48,7 @@ func (c *channel) exchange(message, answer string) document {
 		case d["type"] == answer && d["ref"] == flatten(message)["ref"]:
 			return d
 		case d["type"] == "error" || d["type"] == "refused":
-			c.t.Fatalf("%s: %s", message, text)
+			c.t.Fatalf("%s was answered with %s, want the type %s", message, text, answer)
 		}
 	}
 }
@@ -247,7 +247,7 @@ func TestEveryCommandAndFlagOfAReleaseIsAccepted(t *testing.T) {
 			}
 		}
 		if len(commands) < 10 {
-			t.Errorf("%s: found only the commands %q", r, commands)
+			t.Errorf("%s: found only the commands %q, want at least 10", r, commands)
 		}
 	})
 }

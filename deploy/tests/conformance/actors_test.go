@@ -211,7 +211,7 @@ func (k *ask) expect(is string) event {
 	k.actor.t.Helper()
 	e, ok := k.wait(is)
 	if !ok {
-		k.actor.t.Fatalf("%+v instead of %s", e, is)
+		k.actor.t.Fatalf("got the event %+v, want %q", e, is)
 	}
 	return e
 }
@@ -220,7 +220,7 @@ func (k *ask) failsAs(kind string) event {
 	k.actor.t.Helper()
 	e := k.expect("failed")
 	if e.Kind != kind {
-		k.actor.t.Errorf("%+v instead of %s", e, kind)
+		k.actor.t.Errorf("got %+v, want a failure of the kind %q", e, kind)
 	}
 	return e
 }
@@ -228,7 +228,7 @@ func (k *ask) failsAs(kind string) event {
 func (k *ask) isLostAs(reason string) {
 	k.actor.t.Helper()
 	if e := k.expect("lost"); e.Reason != reason {
-		k.actor.t.Errorf("%+v instead of %s", e, reason)
+		k.actor.t.Errorf("got %+v, want a loss with the reason %q", e, reason)
 	}
 }
 
@@ -306,7 +306,7 @@ func inGo(t *testing.T, env ...string) *actor {
 func (a *actor) read(text []byte) {
 	var e event
 	if err := json.Unmarshal(text, &e); err != nil {
-		a.t.Errorf("%s: %v", text, err)
+		a.t.Errorf("decoding the actor's event %s: %v", text, err)
 		return
 	}
 	a.tell(e)
@@ -376,7 +376,7 @@ func newTab(t *testing.T) *tab {
 		case *runtime.EventBindingCalled:
 			p.read([]byte(e.Payload))
 		case *runtime.EventExceptionThrown:
-			t.Errorf("the page: %+v", e.ExceptionDetails)
+			t.Errorf("the page threw an exception: %+v", e.ExceptionDetails)
 		}
 	})
 	if err == nil {

@@ -80,7 +80,7 @@ func TestAllWorkIsAccountedForWhenPathsFail(t *testing.T) {
 	s.await("llm", 0, 0)
 	judgeWork(t, file, limit, int(leases.Load()))
 	if charged := burst - must(s.Semaphore(t.Context(), "llm")).Status.Detail().Balances["tokens"]; charged != leases.Load() {
-		t.Errorf("%d leases cost %d", leases.Load(), charged)
+		t.Errorf("%d leases cost %d tokens, want one token each", leases.Load(), charged)
 	}
 }
 
@@ -93,14 +93,14 @@ func (a *actor) callImpatiently(from, file string) (worked bool) {
 	k := a.ask(order{Do: "acquire", Client: from, Semaphore: "llm", Request: r, Work: file})
 	if e, ok := k.wait("granted"); !ok {
 		if !e.Unavailable && e.Kind != "no_permit" {
-			a.t.Errorf("a call through %s: %+v", from, e)
+			a.t.Errorf("a call through %s: got %+v, want an unavailable server or no_permit", from, e)
 		}
 		return false
 	}
 	time.Sleep(rand.N(50 * time.Millisecond))
 	a.order(order{Do: "release", As: k.as})
 	if e, ok := k.wait("released"); !ok && e.Is != "unconfirmed" {
-		a.t.Errorf("a lease through %s: %+v", from, e)
+		a.t.Errorf("a lease through %s: got %+v, want released or unconfirmed", from, e)
 	}
 	return true
 }

@@ -22,12 +22,10 @@ func tokens(n int64) map[string]int64 { return map[string]int64{"tokens": n} }
 func payCosts(t *testing.T, a *actor) {
 	a.connect("anna", startWithBudget(t).url, "")
 	if e := a.acquire("anna", "llm", client.Request{Cost: tokens(60)}).expect("granted"); !slices.Equal(e.SlotNames, []string{"east"}) {
-		t.Errorf("%+v", e)
+		t.Errorf("the slot names are %q, want only east", e.SlotNames)
 	}
 	for kind, r := range map[string]client.Request{"no_permit": {Cost: tokens(41), Wait: client.NoWait}, "cost_exceeds_burst": {Cost: tokens(101)}} {
-		if e := a.acquire("anna", "llm", r).expect("failed"); e.Kind != kind {
-			t.Errorf("%+v instead of %s", e, kind)
-		}
+		a.acquire("anna", "llm", r).failsAs(kind)
 	}
 	a.acquire("anna", "llm", client.Request{Cost: map[string]int64{"tokens": 40, "tokns": 1}}).expect("granted")
 	if !strings.Contains(t.Name(), "a_tab") {
@@ -42,11 +40,11 @@ func settle(t *testing.T, a *actor) {
 	a.connect("ben", s.url, "")
 	first := a.acquire("anna", "llm", client.Request{Cost: tokens(100)})
 	if e := first.expect("granted"); e.Cost["tokens"] != 100 {
-		t.Errorf("%+v", e)
+		t.Errorf("the grant cost %v, want 100 tokens", e.Cost)
 	}
 	second := a.acquire("ben", "llm", client.Request{Cost: tokens(70)})
 	if e := second.expect("waiting"); e.Cause != "budget" || e.Budget != "tokens" {
-		t.Errorf("%+v", e)
+		t.Errorf("got %+v, want a wait with the cause budget, for the budget tokens", e)
 	}
 	a.order(order{Do: "settle", As: first.as, Used: tokens(30)})
 	l.dropAnswers.Store(true) // so the release is repeated, and must count once
@@ -68,18 +66,18 @@ func consume(t *testing.T, a *actor) {
 	thirty := order{Do: "consume", Client: "anna", Semaphore: "llm", Request: request{Cost: map[string]int64{"tokens": 30, "tokns": 1}}}
 	for _, left := range []int64{70, 40, 10} {
 		if e := a.ask(thirty).expect("consumed"); e.Cost["tokens"] != 30 || e.Budgets["tokens"].Remaining != left {
-			t.Errorf("%+v", e)
+			t.Errorf("got %+v, want a cost of 30 tokens and %d remaining", e, left)
 		}
 	}
 	if e := a.ask(thirty).failsAs("no_permit"); e.Budgets["tokens"].Remaining != 10 {
-		t.Errorf("%+v", e)
+		t.Errorf("got %+v, want a refusal with 10 tokens remaining", e)
 	}
 	s.await("llm", 0, 0)
 
 	k := a.ask(order{Do: "acquire", Client: "anna", Semaphore: "llm", Linger: true})
 	granted := k.expect("granted")
 	if granted.Budgets["tokens"].Remaining != 9 {
-		t.Errorf("%+v", granted)
+		t.Errorf("got %+v, want a grant with 9 tokens remaining", granted)
 	}
 	s.breaks("llm", granted, "")
 	k.expect("stopping")
@@ -108,7 +106,7 @@ func backOff(t *testing.T, a *actor) {
 	l.restore()
 	k.expect("released")
 	if e := a.acquire("anna", "llm", client.Request{}).expect("waiting"); e.Cause != "backoff" {
-		t.Errorf("%+v", e)
+		t.Errorf("got %+v, want a wait with the cause backoff", e)
 	}
 }
 
@@ -116,7 +114,7 @@ func backOff(t *testing.T, a *actor) {
 func omitCosts(t *testing.T, a *actor) {
 	a.connect("anna", fakeServer(t, func(m message) message {
 		if m["cost"] != nil || m["used"] != nil || m["backoff"] != nil {
-			t.Errorf("the client sent %v", m)
+			t.Errorf("the client sent %v, want none of the fields cost, used and backoff", m)
 		}
 		if m["type"] == "release" {
 			return message{"type": "released", "id": "a", "state": "released"}

@@ -297,16 +297,16 @@ func waitInLine(t *testing.T, a *actor) {
 	before := first.expect("granted")
 	second := a.acquire("ben", "gpu", client.Request{Wait: time.Hour})
 	if e := second.expect("waiting"); e.Ahead != 0 {
-		t.Errorf("%+v", e)
+		t.Errorf("the first waiter has %d ahead, want 0", e.Ahead)
 	}
 	third := a.acquire("ben", "gpu", client.Request{})
 	if e := third.expect("waiting"); e.Ahead != 1 {
-		t.Errorf("%+v", e)
+		t.Errorf("the second waiter has %d ahead, want 1", e.Ahead)
 	}
 	first.release()
 	after := second.expect("granted")
 	if after.Fence <= before.Fence || len(after.Slots) != 1 || after.Slots[0] != 0 {
-		t.Errorf("%+v after %+v", after, before)
+		t.Errorf("the next grant is %+v, want only slot 0 and a fence above %v", after, before.Fence)
 	}
 	second.release()
 	third.expect("granted")
@@ -334,7 +334,7 @@ func areToldWhy(t *testing.T, a *actor) {
 	k := a.acquire("anna", "gpu", client.Request{Limit: 1})
 	s.breaks("gpu", k.expect("granted"), "maintenance")
 	if e := k.expect("lost"); e.Reason != "broken" || e.Detail != "maintenance" {
-		t.Errorf("%+v", e)
+		t.Errorf("got %+v, want a loss with the reason broken and the detail \"maintenance\"", e)
 	}
 }
 
@@ -359,7 +359,7 @@ func noticeNoRestart(t *testing.T, a *actor) {
 	next.expect("granted")
 	s.breaks("gpu", leases[1], "enough") // who hears that has attached the lease
 	if e := held[1].expect("lost"); e.Reason != "broken" || e.Detail != "enough" {
-		t.Errorf("%+v", e)
+		t.Errorf("got %+v, want a loss with the reason broken and the detail \"enough\"", e)
 	}
 	held[2].release()
 }
@@ -385,9 +385,7 @@ func stopTrusting(t *testing.T, a *actor) {
 	k := a.acquire("anna", "gpu", client.Request{Limit: 1, TTL: 2 * time.Second})
 	k.expect("granted")
 	s.end(syscall.SIGKILL)
-	if e := k.expect("lost"); e.Reason != "expired" {
-		t.Errorf("%+v", e)
-	}
+	k.isLostAs("expired")
 	a.acquire("anna", "gpu", client.Request{}).expect("unreachable")
 	a.acquire("anna", "gpu", client.Request{Wait: 100 * time.Millisecond}).expect("failed")
 }
@@ -441,9 +439,7 @@ func ignoreLateRenewals(t *testing.T, a *actor) {
 	for range 2 {
 		k := a.acquire("anna", "gpu", client.Request{TTL: 2 * time.Second})
 		k.expect("granted")
-		if e := k.expect("lost"); e.Reason != "expired" {
-			t.Errorf("%+v", e)
-		}
+		k.isLostAs("expired")
 		ahead.Store(time.Hour.Milliseconds())
 	}
 }
@@ -453,11 +449,9 @@ func takeAllFree(t *testing.T, a *actor) {
 	a.connect("anna", s.url, "")
 	a.acquire("anna", "gpu", client.Request{Limit: 3}).expect("granted")
 	if e := a.acquire("anna", "gpu", client.Request{Permits: client.AllFree}).expect("granted"); len(e.Slots) != 2 {
-		t.Errorf("%+v", e)
+		t.Errorf("got the slots %v, want the 2 that were free", e.Slots)
 	}
-	if e := a.acquire("anna", "gpu", client.Request{Permits: client.AllFree}).expect("failed"); e.Kind != "no_permit" {
-		t.Errorf("%+v", e)
-	}
+	a.acquire("anna", "gpu", client.Request{Permits: client.AllFree}).failsAs("no_permit")
 }
 
 func needAToken(t *testing.T, a *actor) {
@@ -465,9 +459,7 @@ func needAToken(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:", "--tokens", tokens)
 	for name, wrong := range map[string]string{"nobody": "", "mallory": "wrong"} {
 		a.connect(name, s.url, wrong)
-		if e := a.acquire(name, "gpu", client.Request{Limit: 1}).expect("failed"); e.Kind != "unauthenticated" {
-			t.Errorf("%+v", e)
-		}
+		a.acquire(name, "gpu", client.Request{Limit: 1}).failsAs("unauthenticated")
 	}
 	a.connect("anna", s.url, token+"\n")
 	a.acquire("anna", "gpu", client.Request{Limit: 1}).expect("granted")
@@ -480,9 +472,7 @@ func sayWhyRefused(t *testing.T, a *actor) {
 	for kind, r := range map[string]client.Request{
 		"no_permit": {Wait: client.NoWait}, "limit_mismatch": {Limit: 2}, "bad_request": {Limit: 2_000_000},
 	} {
-		if e := a.acquire("anna", "gpu", r).expect("failed"); e.Kind != kind {
-			t.Errorf("%+v instead of %s", e, kind)
-		}
+		a.acquire("anna", "gpu", r).failsAs(kind)
 	}
 }
 
@@ -519,7 +509,7 @@ func nest(t *testing.T, a *actor) {
 	}
 	k.expect("released")
 	if status := must(s.Semaphore(t.Context(), "db")).Status; status.GrantedTotal != int64(*tasks) || status.InUse != 0 {
-		t.Errorf("%+v", status)
+		t.Errorf("got %d grants and %d permits in use, want %d and 0", status.GrantedTotal, status.InUse, *tasks)
 	}
 }
 
@@ -538,7 +528,7 @@ func leaveTheLine(t *testing.T, a *actor) {
 	for _, k := range all {
 		a.order(order{Do: "cancel", As: k.as})
 		if e := k.expect("failed"); strings.Contains(e.Detail, "closed") {
-			t.Errorf("%+v", e)
+			t.Errorf("got %+v, want a cancellation whose detail does not say \"closed\"", e)
 		}
 	}
 	// A waiter is away for a moment while the server cancels it. This grant comes after the cancels, on the same connection.
@@ -546,7 +536,7 @@ func leaveTheLine(t *testing.T, a *actor) {
 	testenv.Await(t, "nobody waits", func() ([]client.Waiter, bool) {
 		waiters, err := s.Waiters(t.Context(), "gpu")
 		if err != nil || len(waiters) > 0 && waiters[0].Away {
-			t.Fatalf("places are kept: %+v, %v", waiters, err)
+			t.Fatalf("got the waiters %+v and the error %v, want no place kept after a cancel", waiters, err)
 		}
 		return waiters, len(waiters) == 0
 	})

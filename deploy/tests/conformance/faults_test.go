@@ -83,7 +83,7 @@ func keepTheLimit(t *testing.T, a *actor) {
 		awaitWork(t, file)
 		a.order(order{Do: "release", As: older.as})
 		if e, ok := older.wait("released"); !ok && e.Is != "unconfirmed" { // browsers delay connections after failed ones
-			t.Fatalf("%+v", e)
+			t.Fatalf("got %+v, want released or unconfirmed", e)
 		}
 		waiter.expect("granted")
 		older, newer = newer, waiter
@@ -105,9 +105,7 @@ func stopWhenCutOff(t *testing.T, a *actor) {
 	l.cut()
 	next.expect("granted")
 	awaitWork(t, file)
-	if e := k.expect("lost"); e.Reason != "expired" {
-		t.Errorf("%+v", e)
-	}
+	k.isLostAs("expired")
 	next.release()
 	judgeWork(t, file, 1, 2)
 }
@@ -133,7 +131,7 @@ func keepRevokedLease(t *testing.T, a *actor) {
 	awaitWork(t, file)
 	a.order(order{Do: "release", As: k.as})
 	if e := k.expect("lost"); e.Reason != "revoked" || e.Detail != "new deployment" {
-		t.Errorf("%+v", e)
+		t.Errorf("got %+v, want a loss with the reason revoked and the detail \"new deployment\"", e)
 	}
 	next.expect("granted")
 	awaitWork(t, file)

@@ -106,9 +106,7 @@ func readEnvironment(t *testing.T, begin starter) {
 			continue // on the command line, each flag has its own variable
 		}
 		a.order(order{Do: "connect", Client: "ben", URL: s.url, CA: ca})
-		if e := a.acquire("ben", "gpu", client.Request{}).expect("failed"); e.Kind != "unauthenticated" {
-			t.Errorf("%+v", e)
-		}
+		a.acquire("ben", "gpu", client.Request{}).failsAs("unauthenticated")
 	}
 }
 

@@ -212,7 +212,7 @@ func surviveOneWayCut(t *testing.T, a *actor) {
 		k.expect("granted")
 		a.order(order{Do: "release", As: k.as})
 		if e, ok := k.wait("released"); !ok && e.Is != "unconfirmed" { // on a slow machine
-			t.Fatalf("%s: %+v", name, e)
+			t.Fatalf("%s: got %+v, want released or unconfirmed", name, e)
 		}
 		s.await("gpu", 0, 0)
 	}
@@ -224,6 +224,6 @@ func leaveNoPlace(t *testing.T, a *actor) {
 	a.connect("anna", s.url, "")
 	a.request("anna", "gpu", request{Wait: "100ms"}).expect("failed")
 	if waiters := must(s.Waiters(t.Context(), "gpu")); len(waiters) > 0 {
-		t.Errorf("%+v", waiters)
+		t.Errorf("got the waiters %+v, want none after the wait has ended", waiters)
 	}
 }

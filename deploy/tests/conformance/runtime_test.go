@@ -27,7 +27,7 @@ func succeeds(t *testing.T, dir string, env []string, name string, args ...strin
 	program.Cancel = func() error { return program.Process.Signal(syscall.SIGQUIT) } // Java and runtime.py print where they wait
 	said, err := program.CombinedOutput()
 	if err != nil {
-		t.Fatalf("%v\n%s", err, said)
+		t.Fatalf("running %v: %v\n%s", program, err, said)
 	}
 	return string(said)
 }
@@ -44,7 +44,7 @@ func TestClientsFitTheirRuntime(t *testing.T) {
 				env := []string{"SSL_CERT_FILE=" + ca, "NODE_EXTRA_CA_CERTS=" + ca, "URL=" + s.link(0).url, "TOKEN=" + token, "DEAD_URL=" + deadURL(t)}
 				env = append(env, fmt.Sprint("SERVER_PID=", s.process.Process.Pid), "PERMITD="+os.Args[0])
 				if said := succeeds(t, "", env, interpreter, script, name[1]); said != "" {
-					t.Error(said)
+					t.Errorf("want no output, but the script printed:\n%s", said)
 				}
 			})
 		}
@@ -81,8 +81,9 @@ func TestTheJavaScriptPackageHasTheClientAloneStrictTypesAndLoadsInJest(t *testi
 	for _, file := range must(os.ReadDir(filepath.Join(dir, "node_modules/permitd"))) {
 		files = append(files, file.Name())
 	}
-	if !slices.Equal(files, []string{"README.md", "package.json", "permitd.cjs", "permitd.d.ts", "permitd.js"}) {
-		t.Errorf("the package has %v", files)
+	wantFiles := []string{"README.md", "package.json", "permitd.cjs", "permitd.d.ts", "permitd.js"}
+	if !slices.Equal(files, wantFiles) {
+		t.Errorf("the package has %v, want %v", files, wantFiles)
 	}
 	tsc := must(filepath.Abs("../../clients/.venv/node_modules/typescript/bin/tsc"))
 	succeeds(t, dir, nil, node, tsc, "--strict", "--lib", "es2022,dom", "--target", "es2022", "--module", "nodenext", "--skipDefaultLibCheck", "use.ts")
@@ -90,7 +91,7 @@ func TestTheJavaScriptPackageHasTheClientAloneStrictTypesAndLoadsInJest(t *testi
 	must(s.Put(t.Context(), "gpu", client.Definition{Limit: 1, Limits: &client.Limits{Budgets: map[string]client.Budget{"tokens": {Rate: "100/1s"}}}}, 0))
 	env := []string{"PERMITD_URL=" + s.url, "PERMITD_CA=" + ca, "PERMITD_TOKEN=" + token, "TMPDIR=" + t.TempDir()}
 	if said := succeeds(t, dir, env, node, "use.js"); said != "0 0\n" {
-		t.Error(said)
+		t.Errorf("use.js printed %q, want %q", said, "0 0\n")
 	}
 	const jest = "../../clients/.venv/node_modules/.bin/jest"
 	testenv.Need(t, jest)

@@ -201,13 +201,14 @@ func (g gateway) testLimit(c caller) {
 	for range 2 {
 		header, text := c.want(http.StatusOK, request, key, "a body")
 		if text != request+" a body" || (header.Get("RateLimit") != "") != g.limitOnSuccess || header.Get("Retry-After") != "" {
-			c.t.Errorf("%v %s", header, text)
+			c.t.Errorf("got %q with the headers %v, want %q, no Retry-After, and RateLimit present = %t",
+				text, header, request+" a body", g.limitOnSuccess)
 		}
 	}
 	header, _ := c.want(http.StatusTooManyRequests, request, key, "a body")
 	if len(header.Get("Retry-After")) != len("43200") || !strings.Contains(header.Get("RateLimit"), ";r=0;") ||
 		!strings.Contains(header.Get("RateLimit-Policy"), ";q=2;w=86400") {
-		c.t.Error(header)
+		c.t.Errorf("got %v, want a Retry-After of five digits, RateLimit r=0 and RateLimit-Policy q=2;w=86400", header)
 	}
 	c.want(http.StatusOK, "GET /health", key, "")
 }

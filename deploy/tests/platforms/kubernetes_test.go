@@ -82,7 +82,7 @@ func TestKubernetesTakesTheManifests(t *testing.T) {
 			n.checkThatAllFitsTogether("redis")
 			n.checkThatNoneWasReplaced(before)
 			if needed := n.get("deployment/permitd", "{..envFrom}"); needed != "" {
-				t.Errorf("the pods need %s", needed)
+				t.Errorf("the pods need %s, want no envFrom", needed)
 			}
 		})
 		if release != released.V05 {

@@ -14,7 +14,7 @@ func testNotices(t *testing.T) {
 	testenv.Need(t, "sh", "go")
 	info, err := buildinfo.ReadFile(*program)
 	if err != nil || len(info.Deps) == 0 {
-		t.Fatal(info, err)
+		t.Fatalf("got the build info %v and the error %v, want a list of dependencies", info, err)
 	}
 	cmd := testenv.Command("sh", "../../notices.sh")
 	cmd.Stderr = t.Output()

@@ -54,7 +54,7 @@ func build(t *testing.T) string {
 	}
 	path := filepath.Join(t.TempDir(), "permitd.exe") // Windows needs the suffix, and the others do not mind
 	if said, err := testenv.Command("go", "build", "-ldflags=-s -w", "-o", path, "../../..").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, said)
+		t.Fatalf("building permitd: %v\n%s", err, said)
 	}
 	return path
 }
@@ -155,7 +155,7 @@ func testFailover(t *testing.T) {
 		leader, follower = follower, leader
 	}
 	if cluster.Leader != leader.url {
-		t.Fatalf("the leader is %q", cluster.Leader)
+		t.Fatalf("the leader is %q, want %q", cluster.Leader, leader.url)
 	}
 	leader.kill()
 	killed := time.Now()

@@ -30,7 +30,7 @@ func TestABackupOfEitherStoreIsRestoredOnTheOther(t *testing.T) {
 	}
 	info, err := os.Stat(file)
 	if must(t, err); info.Mode() != 0o600 {
-		t.Error(info.Mode())
+		t.Errorf("the backup has the mode %v, want -rw-------", info.Mode())
 	}
 	must(t, os.Truncate(file, info.Size()-1))
 	expect(t, 78, "damaged", "restore", file, "--data", dir)

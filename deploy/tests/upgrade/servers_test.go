@@ -218,7 +218,7 @@ func (s *server) holds(g client.Grant) {
 	s.t.Helper()
 	renewed, err := connect(s.t, s.url).Renew(s.t.Context(), g.Secret, 0)
 	if err != nil || renewed.Fence != g.Fence {
-		s.t.Fatalf("fence %d, was %d: %v", renewed.Fence, g.Fence, err)
+		s.t.Fatalf("renewing: got the fence %d and the error %v, want the fence %d", renewed.Fence, err, g.Fence)
 	}
 	s.refuses(g.Permits[0].Semaphore)
 }
@@ -247,7 +247,8 @@ func startLoad(t *testing.T, servers ...*server) (progress func()) {
 					n, before := holders.Add(1), fence.Swap(lease.Fence)
 					time.Sleep(10 * time.Millisecond)
 					if n != 1 || lease.Fence <= before || lease.Context().Err() != nil && t.Context().Err() == nil {
-						t.Errorf("%d holders, fence %d after %d, lost: %v", n, lease.Fence, before, context.Cause(lease.Context()))
+						t.Errorf("%d holders, fence %d after %d, lost: %v; want 1 holder, a higher fence and no loss",
+							n, lease.Fence, before, context.Cause(lease.Context()))
 					}
 					holders.Add(-1)
 					_ = lease.Release() // the client repeats it while the server is away

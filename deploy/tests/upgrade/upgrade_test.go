@@ -58,7 +58,7 @@ func rollAndRollBack(t *testing.T, previous string, format int) {
 	if format == 2 {
 		_, err := c.Revoke(t.Context(), "from-current", leases[1].ID, "test")
 		if p, ok := errors.AsType[*client.Problem](err); !ok || !strings.Contains(p.Detail, "permitd upgrade finish") {
-			t.Errorf("a feature of format 3: %v", err)
+			t.Errorf("a feature of format 3: got %v, want a refusal that names permitd upgrade finish", err)
 		}
 	}
 
@@ -314,7 +314,7 @@ func TestARestoreWaitsAndFencesGrow(t *testing.T) {
 		s.restart(current, store...)
 		next := grant(t, connect(t, s.url), "db").Fence
 		if next <= fence {
-			t.Errorf("fence %d after %d", next, fence)
+			t.Errorf("the next fence is %d, want more than %d", next, fence)
 		}
 		fence = next
 	}
