@@ -32,24 +32,46 @@ var contents = []struct {
 	{"Concepts", []string{"leases", "queue", "semaphores", "rates", "tenants", "policies", "guarantees"}},
 	{"Guides", []string{"scripts", "programs", "model-apis", "proxy", "limits-in-git", "policy-writing"}},
 	{"APIs and languages", []string{"api", "channel", "clients", "python", "javascript", "go", "java"}},
-	{"Operating", []string{"operating", "troubleshooting", "security", "redis", "redis-failures", "backups", "monitoring", "performance", "upgrading"}},
+	{"Operating", []string{
+		"operating", "troubleshooting", "security", "redis", "redis-failures",
+		"backups", "monitoring", "performance", "upgrading",
+	}},
 	{"Reference", []string{"commands", "definitions", "explorer", "glossary"}},
 }
 
 // moved has the pages of earlier releases, and the places that took them in.
 var moved = map[string]string{
-	"install": "./#installing", "api-admin": "api#administration", "api-retries": "api#idempotency-keys",
-	"writing-a-client": "channel#writing-a-client", "run": "commands#run", "hard-limits": "definitions#hard-limits",
-	"recipes": "limits#guides", "changing-limits": "limits-in-git#trying-a-limit-on-real-traffic",
-	"openai": "model-apis#staying-under-a-providers-rate-limits", "alerts": "monitoring#alerts", "history": "monitoring#history",
-	"configuration": "operating#configuring-the-server", "kubernetes": "operating#kubernetes",
-	"benchmarks": "performance#how-the-benchmarks-were-run", "overload": "performance#overload", "sizing": "performance#memory",
-	"policy-abi": "policy-writing#the-policy-abi", "policy-testing": "policy-writing#changing-a-policy-safely",
-	"api-keys": "programs#a-rate-limit-for-each-api-key", "editor-lock": "programs#an-editor-lock-in-a-web-page",
-	"one-leader": "programs#leader-election", "workers": "programs#celery-workers", "middleware": "proxy#go-middleware",
-	"redis-sentinel": "redis#sentinel-and-cluster-mode", "redis-maintenance": "redis-failures", "ci-locks": "scripts#a-deploy-lock-in-ci",
-	"cron": "scripts#a-cron-job-on-ten-machines", "gpus": "scripts#give-each-job-its-own-gpus",
-	"readers-writer": "scripts#readers-and-one-writer", "interactive-first": "tenants#interactive-work-first", "upgrading-older": "upgrading",
+	"install":           "./#installing",
+	"api-admin":         "api#administration",
+	"api-retries":       "api#idempotency-keys",
+	"writing-a-client":  "channel#writing-a-client",
+	"run":               "commands#run",
+	"hard-limits":       "definitions#hard-limits",
+	"recipes":           "limits#guides",
+	"changing-limits":   "limits-in-git#trying-a-limit-on-real-traffic",
+	"openai":            "model-apis#staying-under-a-providers-rate-limits",
+	"alerts":            "monitoring#alerts",
+	"history":           "monitoring#history",
+	"configuration":     "operating#configuring-the-server",
+	"kubernetes":        "operating#kubernetes",
+	"benchmarks":        "performance#how-the-benchmarks-were-run",
+	"overload":          "performance#overload",
+	"sizing":            "performance#memory",
+	"policy-abi":        "policy-writing#the-policy-abi",
+	"policy-testing":    "policy-writing#changing-a-policy-safely",
+	"api-keys":          "programs#a-rate-limit-for-each-api-key",
+	"editor-lock":       "programs#an-editor-lock-in-a-web-page",
+	"one-leader":        "programs#leader-election",
+	"workers":           "programs#celery-workers",
+	"middleware":        "proxy#go-middleware",
+	"redis-sentinel":    "redis#sentinel-and-cluster-mode",
+	"redis-maintenance": "redis-failures",
+	"ci-locks":          "scripts#a-deploy-lock-in-ci",
+	"cron":              "scripts#a-cron-job-on-ten-machines",
+	"gpus":              "scripts#give-each-job-its-own-gpus",
+	"readers-writer":    "scripts#readers-and-one-writer",
+	"interactive-first": "tenants#interactive-work-first",
+	"upgrading-older":   "upgrading",
 }
 
 // handleDocs adds the pages and the text that their search reads. They are rendered for the first reader, so that a
@@ -65,12 +87,14 @@ func handleDocs(mux *http.ServeMux) {
 			if name == "explorer" {
 				policy = explorerPolicy
 			}
-			handle(strings.Replace(pathOf(name+".md"), "./", "{$}", 1), func() http.Handler { return file(".html", manual()[name].html, policy) })
+			pattern := strings.Replace(pathOf(name+".md"), "./", "{$}", 1)
+			handle(pattern, func() http.Handler { return file(".html", manual()[name].html, policy) })
 		}
 	}
 	handle("search.json", func() http.Handler { return file(".json", searchText(), "") })
 	mux.Handle("GET /docs", redirect("docs/"))
-	for name, place := range moved { // a fragment would replace the heading that the old link names, so docs/search.js gets both and chooses
+	// A fragment would replace the heading that the old link names, so docs/search.js gets both and chooses.
+	for name, place := range moved {
 		mux.Handle("GET /docs/"+name, redirect(strings.Replace(place, "#", "?section=", 1)))
 	}
 }
@@ -85,12 +109,15 @@ func redirect(to string) http.HandlerFunc {
 
 // page is a page of the documentation. The exported fields are for the template.
 type page struct {
-	Path     string // below /docs/, and so a relative link from any other page
+	// Path is below /docs/, so it is also a relative link from any other page.
+	Path     string
 	Title    string
 	Sections []section
 	Body     template.HTML
-	Part     string  // the title of the part that has this page
-	Parts    []*part // all of them
+	// Part is the title of the part that has this page.
+	Part string
+	// Parts lists all parts of the manual.
+	Parts []*part
 
 	Previous, Next *page
 
@@ -141,7 +168,8 @@ type passage struct {
 	Page    string `json:"page"`
 	Heading string `json:"heading"`
 	Text    string `json:"text"`
-	Cited   string `json:"cited"` // the words with which other pages link to it
+	// Cited has the words with which other pages link here.
+	Cited string `json:"cited"`
 }
 
 var (
@@ -155,7 +183,8 @@ func searchText() []byte {
 	plain := func(markup string) string {
 		return strings.Join(strings.Fields(html.UnescapeString(tag.ReplaceAllString(markup, ""))), " ")
 	}
-	pages := slices.SortedFunc(maps.Values(manual()), func(a, b *page) int { return strings.Compare(a.Path, b.Path) }) // every server has the same ETag
+	// The pages are sorted, so that every server has the same ETag.
+	pages := slices.SortedFunc(maps.Values(manual()), func(a, b *page) int { return strings.Compare(a.Path, b.Path) })
 	cited := map[string]string{}
 	for _, p := range pages {
 		for _, a := range link.FindAllStringSubmatch(string(p.Body), -1) {
@@ -181,14 +210,21 @@ func searchText() []byte {
 }
 
 // forEverybody lets keys scroll code and tables that are too wide, and has no headers that say nothing.
-var forEverybody = strings.NewReplacer("<pre>", `<pre tabindex="0">`, "<table>", `<table tabindex="0">`, "<th></th>", "<td></td>")
+var forEverybody = strings.NewReplacer(
+	"<pre>", `<pre tabindex="0">`,
+	"<table>", `<table tabindex="0">`,
+	"<th></th>", "<td></td>",
+)
 
 var inlineMarkup = regexp.MustCompile("`" + `|\[(.*?)\][(\[].*?[)\]]`) // a backtick, or a link with its text
 
 func parse(name string) *page {
 	source := read("docs/" + name + ".md")
 	p := &page{Path: pathOf(name + ".md")}
-	markdown := goldmark.New(goldmark.WithExtensions(extension.Table), goldmark.WithParserOptions(parser.WithAutoHeadingID()))
+	markdown := goldmark.New(
+		goldmark.WithExtensions(extension.Table),
+		goldmark.WithParserOptions(parser.WithAutoHeadingID()),
+	)
 	markdown.Renderer().AddOptions(renderer.WithNodeRenderers(util.Prioritized(codeRenderer{}, 0)))
 	document := markdown.Parser().Parse(text.NewReader(source))
 	titleOf := func(n ast.Node) string { return inlineMarkup.ReplaceAllString(string(n.Lines().Value(source)), "$1") }

@@ -26,11 +26,14 @@ var files embed.FS
 // What a page may load: nothing from another host. The console's import map is the only script that stands in a page.
 // Swagger UI alone needs inline styles, and images in its style sheet.
 const (
-	pagePolicy     = "default-src 'none'; script-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+	pagePolicy = "default-src 'none'; script-src 'self'; connect-src 'self'; " +
+		"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
 	docsPolicy     = pagePolicy + "style-src 'self'; img-src 'self'"
 	explorerPolicy = pagePolicy + "style-src 'self' 'unsafe-inline'; img-src 'self' data:"
-	consolePolicy  = "default-src 'none'; script-src 'self' 'sha256-%s'; style-src 'self'; img-src 'self' data:; font-src 'self'; " +
-		"connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
+	consolePolicy  = "default-src 'none'; script-src 'self' 'sha256-%s'; style-src 'self'; " +
+		"img-src 'self' data:; font-src 'self'; " +
+		"connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " +
+		"require-trusted-types-for 'script'; trusted-types 'none'"
 )
 
 var importMap = regexp.MustCompile(`(?s)<script type="importmap">(.*?)</script>`)
@@ -40,7 +43,9 @@ var importMap = regexp.MustCompile(`(?s)<script type="importmap">(.*?)</script>`
 func Handler() http.Handler {
 	mux := http.NewServeMux()
 	var modules strings.Builder // loaded at once, and not only when another one imports them
-	for _, name := range list("static", "vendor", "docs/style.css", "docs/search.js", "docs/copy.js", "docs/highlight.js", "docs/explorer.js", "docs/pictures") {
+	assets := list("static", "vendor", "docs/style.css", "docs/search.js", "docs/copy.js",
+		"docs/highlight.js", "docs/explorer.js", "docs/pictures")
+	for _, name := range assets {
 		at := strings.TrimPrefix(name, "static/")
 		mux.Handle("GET /"+at, file(name, read(name), ""))
 		if strings.HasSuffix(name, ".mjs") || (strings.HasPrefix(name, "static/") && strings.HasSuffix(name, ".js")) {
@@ -49,7 +54,8 @@ func Handler() http.Handler {
 	}
 	index := bytes.Replace(read("static/index.html"), []byte("</head>"), []byte(modules.String()+"</head>"), 1)
 	sum := sha256.Sum256(importMap.FindSubmatch(index)[1])
-	mux.Handle("GET /{$}", file("index.html", index, fmt.Sprintf(consolePolicy, base64.StdEncoding.EncodeToString(sum[:]))))
+	policy := fmt.Sprintf(consolePolicy, base64.StdEncoding.EncodeToString(sum[:]))
+	mux.Handle("GET /{$}", file("index.html", index, policy))
 	handleDocs(mux)
 	return mux
 }
@@ -57,7 +63,8 @@ func Handler() http.Handler {
 // list returns the embedded files at and below some paths.
 func list(roots ...string) (names []string) {
 	for _, root := range roots {
-		_ = fs.WalkDir(files, root, func(name string, entry fs.DirEntry, err error) error { // what is embedded can be read
+		// Embedded files can always be read.
+		_ = fs.WalkDir(files, root, func(name string, entry fs.DirEntry, err error) error {
 			if err == nil && !entry.IsDir() {
 				names = append(names, name)
 			}
@@ -112,7 +119,8 @@ func file(name string, text []byte, policy string) http.Handler {
 		if policy != "" {
 			h.Set("Content-Security-Policy", policy)
 		}
-		if encodings := r.Header.Get("Accept-Encoding"); strings.Contains(encodings, "gzip") && !refusesGzip.MatchString(encodings) {
+		encodings := r.Header.Get("Accept-Encoding")
+		if strings.Contains(encodings, "gzip") && !refusesGzip.MatchString(encodings) {
 			h.Set("Content-Encoding", "gzip")
 			body = compressed()
 		}

@@ -33,13 +33,16 @@ func (b *bench) keepsTime(ours, old float64) {
 // benchmark.
 func (b *bench) releasedResult() (result float64) {
 	b.End()
-	for _, r := range released.All { // that benchmark needs its own baseline in the cache, since it runs outside the repository
+	// That benchmark needs its own baseline in the cache, since it runs outside the repository.
+	for _, r := range released.All {
 		_, err := r.Source()
 		b.check(err)
 	}
 	source, err := baseline.Source()
 	b.check(err)
-	out, err := exec.Command("go", "run", "-C", source, "-buildvcs=false", "./deploy/bench", "-time", b.length.String(), b.row).CombinedOutput()
+	cmd := exec.Command("go", "run", "-C", source, "-buildvcs=false",
+		"./deploy/bench", "-time", b.length.String(), b.row)
+	out, err := cmd.CombinedOutput()
 	_, line, _ := strings.Cut(string(out), "`"+b.row+"` | ")
 	_, results, _ := strings.Cut(line, " | ")
 	if n, _ := fmt.Sscan(results, &result); n == 0 { // its exit code also tells of its own bars

@@ -18,7 +18,8 @@ type crowd struct {
 
 // tally is what became of them.
 type tally struct {
-	rate  float64 // grants a second
+	// rate is in grants a second.
+	rate  float64
 	waits times
 }
 

@@ -13,7 +13,8 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-const ampleRate = 1_000_000 // a minute, for each caller
+// ampleRate is how many calls each caller may make in a minute.
+const ampleRate = 1_000_000
 
 // rateLimited returns a client of a server on which each name has a budget.
 func (b *bench) rateLimited(server *process) *client.Client {
@@ -35,7 +36,9 @@ func (b *bench) consumer(server *process) func(name string) {
 
 // ratesByTurns measures two calls by turns, and returns how often each is made a second. nameOf chooses the name for a
 // caller's next call.
-func (b *bench) ratesByTurns(ours, theirs func(name string), nameOf func(caller int) string) (ourRate, theirRate float64) {
+func (b *bench) ratesByTurns(
+	ours, theirs func(name string), nameOf func(caller int) string,
+) (ourRate, theirRate float64) {
 	var rates [2]float64
 	for turn := range 1 + turns {
 		for i, call := range []func(string){ours, theirs} {
@@ -83,10 +86,12 @@ func (b *bench) consumeManyNames() {
 }
 
 func (b *bench) consumeBesideRedisRate() {
-	node := redis.NewClient(&redis.Options{Addr: redistest.Start(b, fsync...).Addr, PoolSize: callers}) // so that all share an fsync
+	// Each caller has a connection, so that all share an fsync.
+	node := redis.NewClient(&redis.Options{Addr: redistest.Start(b, fsync...).Addr, PoolSize: callers})
 	b.Cleanup(func() { _ = node.Close() })
 	limiter := redis_rate.NewLimiter(node)
-	ours, theirs := b.ratesByTurns(b.consumer(b.permitd("redis://"+redistest.Start(b, fsync...).Addr)), func(name string) {
+	consume := b.consumer(b.permitd("redis://" + redistest.Start(b, fsync...).Addr))
+	ours, theirs := b.ratesByTurns(consume, func(name string) {
 		result, err := limiter.Allow(context.Background(), name, redis_rate.PerMinute(ampleRate))
 		b.check(err)
 		if result.Allowed != 1 {

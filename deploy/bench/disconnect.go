@@ -16,7 +16,8 @@ func (b *bench) disconnect() {
 	next := b.client(p.url)
 	var slowest time.Duration
 	for range 20 {
-		holder := exec.Command(os.Args[0], "run", "lock", "--limit=1", "--release-on-disconnect", "--url", p.url, "-c", "echo; sleep 60")
+		holder := exec.Command(os.Args[0], "run", "lock", "--limit=1", "--release-on-disconnect",
+			"--url", p.url, "-c", "echo; sleep 60")
 		out, err := holder.StdoutPipe()
 		b.check(err)
 		b.check(holder.Start())
@@ -27,7 +28,8 @@ func (b *bench) disconnect() {
 			b.check(holder.Process.Kill())
 			return at
 		})
-		lease, err := next.Acquire(context.Background(), "lock", client.Request{Waiting: func(client.Waiting) { kill() }})
+		request := client.Request{Waiting: func(client.Waiting) { kill() }}
+		lease, err := next.Acquire(context.Background(), "lock", request)
 		b.check(err)
 		slowest = max(slowest, time.Since(kill()))
 		b.check(lease.Release())

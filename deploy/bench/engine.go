@@ -13,7 +13,8 @@ import (
 
 const (
 	callers = 100
-	turns   = 10 // what is compared is measured by turns, so that both have the same neighbours
+	// turns is how often the sides of a comparison alternate, so that both meet the same load on the machine.
+	turns = 10
 )
 
 // redis starts three servers with these arguments.
@@ -46,7 +47,13 @@ func (b *bench) engine(nodes []engine.Node) *engine.Engine {
 // acquire waits for a permit.
 func (b *bench) acquire(e *engine.Engine, name string, limit int) *engine.Lease {
 	granted := make(chan *engine.Lease, 1)
-	e.Ask(engine.Acquire{Wants: []engine.Want{{Semaphore: name, Permits: 1}}, Limit: limit, Wait: time.Hour, TTL: time.Hour}, "", false, func(event engine.Event) {
+	request := engine.Acquire{
+		Wants: []engine.Want{{Semaphore: name, Permits: 1}},
+		Limit: limit,
+		Wait:  time.Hour,
+		TTL:   time.Hour,
+	}
+	e.Ask(request, "", false, func(event engine.Event) {
 		switch {
 		case event.Granted != nil:
 			granted <- event.Granted

@@ -56,7 +56,8 @@ func (b *bench) leads(p *process) bool {
 // bind declares a semaphore with a policy that is written in Go: a request weighs twice what it asks for.
 func (b *bench) bind(c *client.Client, semaphore string) {
 	path := filepath.Join(b.TempDir(), "gold.wasm")
-	build := exec.Command("go", "build", "-buildmode=c-shared", "-ldflags=-s -w", "-o", path, "github.com/permitd/permitd/policies/guests/go/gold")
+	build := exec.Command("go", "build", "-buildmode=c-shared", "-ldflags=-s -w", "-o", path,
+		"github.com/permitd/permitd/policies/guests/go/gold")
 	build.Env = append(os.Environ(), "GOOS=wasip1", "GOARCH=wasm", "CGO_ENABLED=0")
 	build.Stderr = os.Stderr
 	b.check(build.Run())
@@ -65,6 +66,7 @@ func (b *bench) bind(c *client.Client, semaphore string) {
 	defer func() { _ = module.Close() }()
 	_, err = c.PutPolicy(context.Background(), "gold", module)
 	b.check(err)
-	_, err = c.Put(context.Background(), semaphore, client.Definition{Limit: 2, Policy: &client.Binding{Name: "gold"}}, 0)
+	definition := client.Definition{Limit: 2, Policy: &client.Binding{Name: "gold"}}
+	_, err = c.Put(context.Background(), semaphore, definition, 0)
 	b.check(err)
 }

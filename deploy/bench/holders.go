@@ -71,7 +71,8 @@ func runHolders(args []string) {
 	began := time.Now()
 	each(*leases, max(1, *leases/200), func(i int) {
 		time.Sleep(renewalCycle*time.Duration(i)/time.Duration(*leases) - time.Since(began))
-		lease, err := clients[i%len(clients)].Acquire(context.Background(), fmt.Sprint("held", i%100), client.Request{Limit: 1000, TTL: *ttl})
+		request := client.Request{Limit: 1000, TTL: *ttl}
+		lease, err := clients[i%len(clients)].Acquire(context.Background(), fmt.Sprint("held", i%100), request)
 		if err != nil {
 			log.Fatal(err)
 		}
@@ -136,7 +137,8 @@ func (b *bench) withIdleLeases(p *process, leases int, measure func()) {
 }
 
 func (b *bench) idleRenewals() {
-	const batches = "permitd_batch_commit_seconds_count" // Each batch is one write on each node.
+	// batches is the metric that counts batches, each of which is one write on each node.
+	const batches = "permitd_batch_commit_seconds_count"
 	cost := func(p *process) (writes, cores float64) {
 		b.withIdleLeases(p, 10_000, func() {
 			batchesBefore := b.metric(p, batches, "")
@@ -172,7 +174,8 @@ func (b *bench) pairsBesideRenewals() {
 // reconnects ends or freezes the leader, to which all clients are connected unless holderFlags has -shuffle.
 // It returns the longest pause of one more client, which makes pairs.
 func (b *bench) reconnects(signal syscall.Signal, ttl time.Duration, holderFlags ...string) time.Duration {
-	const clients, processes = 10_000, 4 // One process may not have enough file descriptors.
+	// clients are spread over processes, since one process may not have enough file descriptors.
+	const clients, processes = 10_000, 4
 	servers := b.threeServers(b.redis(fsync...))
 	list := servers[0].url + "," + servers[1].url + "," + servers[2].url
 	var holders []*driver

@@ -51,7 +51,8 @@ func (b *bench) javaDriver(load javaLoad) func(url string) *driver {
 		b.mavenClassPath(b.inCheckout("deploy/clients/java"), "-Dpermitd.target="+target, "compile")
 	return func(url string) *driver {
 		d := b.startDriver("java", "-cp", classPath, filepath.Join(dir, "Driver.java"), url,
-			strconv.Itoa(load.callers), strconv.Itoa(load.semaphores), strconv.Itoa(load.permits), strconv.Itoa(load.holdMillis))
+			strconv.Itoa(load.callers), strconv.Itoa(load.semaphores),
+			strconv.Itoa(load.permits), strconv.Itoa(load.holdMillis))
 		b.turn(d, jvmWarmUp, &sample{})
 		return d
 	}

@@ -33,7 +33,9 @@ type row struct {
 
 var rows = slices.Concat([]row{
 	{"shared", "100 callers on one connection, fsync", func(b *bench) { b.besideRelease(false) }},
-	{"separate", "100 callers with a connection each, fsync", func(b *bench) { b.besideRelease(false, "-connections=100") }},
+	{"separate", "100 callers with a connection each, fsync", func(b *bench) {
+		b.besideRelease(false, "-connections=100")
+	}},
 	{"embedded", "100 callers on one connection, embedded store", func(b *bench) { b.besideRelease(true) }},
 	{"fsync", "100 callers on one connection, with fsync beside without", (*bench).fsyncCost},
 	{"lone", "a lone caller's pair, p50", (*bench).lone},
@@ -42,7 +44,11 @@ var rows = slices.Concat([]row{
 	{"consume", "100 callers, fsync: consume beside pairs with the same budget", (*bench).consumeBesidePairs},
 	{"busy", "100 callers, fsync: consume, each of a name of its own", (*bench).consumeBusyNames},
 	{"skewed", "the same, of 10,000 names of which 10 get half of the calls", (*bench).consumeManyNames},
-	{"gateway", "100 callers, fsync: permitd proxy --forward-auth beside consume over REST", (*bench).forwardAuthBesideREST},
+	{
+		"gateway",
+		"100 callers, fsync: permitd proxy --forward-auth beside consume over REST",
+		(*bench).forwardAuthBesideREST,
+	},
 	{"quota", "200 workers share a provider's quota, fsync", (*bench).quota},
 	{"few", "5 clients, 3 permits, 50 ms, lease channel", func(b *bench) {
 		b.crowd(crowd{clients: 5, permits: 3, hold: 50 * time.Millisecond}, 1)
@@ -55,7 +61,11 @@ var rows = slices.Concat([]row{
 	}},
 	{"waiters", "100,000 waiters, 200 permits, 50 ms, engine", (*bench).waiters},
 	{"handover", "release to next grant, lease channel, p50", (*bench).handover},
-	{"disconnect", "kill -9 of a holder with release on disconnect to the next grant, fsync, slowest of 20", (*bench).disconnect},
+	{
+		"disconnect",
+		"kill -9 of a holder with release on disconnect to the next grant, fsync, slowest of 20",
+		(*bench).disconnect,
+	},
 	{"rest", "acquire and release over REST, 50 connections, embedded store", (*bench).rest},
 	{"follower", "the same through a replica that does not lead, three nodes", (*bench).follower},
 	{"bound", "leader killed, to the next grant that a Go policy weighs", (*bench).policyFailover},
@@ -65,12 +75,18 @@ var rows = slices.Concat([]row{
 	{"policy", "a numeric policy, a call", (*bench).policy},
 	{"proxy", "latency that permitd proxy adds to a lone request, p50", func(b *bench) { b.proxyLatency() }},
 	{"proxysync", "the same, fsync", func(b *bench) { b.proxyLatency(fsync...) }},
-	{"stream", "memory of permitd proxy while a response of 1 GiB passes", func(b *bench) { b.proxyMemory(streamSize, jsonFlags) }},
+	{"stream", "memory of permitd proxy while a response of 1 GiB passes", func(b *bench) {
+		b.proxyMemory(streamSize, jsonFlags)
+	}},
 	{"proxyllm", "the same with llm, a reply of 100 MB", func(b *bench) { b.proxyMemory(replySize, llmFlags) }},
 }, outageRows, holderRows, networkRows, scaleRows, tenantRows)
 
 // soakRow comes after all others, since it takes about as long as they do together.
-var soakRow = row{"soak", "full speed, fsync: a server's fifth minute beside a younger one's third, in turns", (*bench).soak}
+var soakRow = row{
+	"soak",
+	"full speed, fsync: a server's fifth minute beside a younger one's third, in turns",
+	(*bench).soak,
+}
 
 func allRows() []row { return slices.Concat(rows, overloadRows, []row{soakRow}, peerRows) }
 
@@ -106,7 +122,8 @@ func main() {
 		}
 	}
 	if load, err := os.ReadFile("/proc/loadavg"); err == nil {
-		fmt.Printf("\n%d cores, %s, load %s\n", runtime.NumCPU(), runtime.Version(), strings.Join(strings.Fields(string(load))[:3], " "))
+		averages := strings.Join(strings.Fields(string(load))[:3], " ")
+		fmt.Printf("\n%d cores, %s, load %s\n", runtime.NumCPU(), runtime.Version(), averages)
 	}
 	if missed != nil {
 		fmt.Fprintln(os.Stderr, "bench: missed bars:", strings.Join(missed, " "))
@@ -151,7 +168,9 @@ func selectRows(names []string) (selected []row) {
 }
 
 func usage() {
-	fmt.Fprintln(os.Stderr, "usage: bench [-time 10s] [row…]\nquick stands for the rows above the floods, peers for those below soak. The default is: quick floods soak")
+	fmt.Fprintln(os.Stderr, "usage: bench [-time 10s] [row…]")
+	fmt.Fprintln(os.Stderr,
+		"quick stands for the rows above the floods, peers for those below soak. The default is: quick floods soak")
 	for _, r := range allRows() {
 		fmt.Fprintf(os.Stderr, "  %-16s %s\n", r.name, r.what)
 	}
@@ -165,8 +184,10 @@ type bench struct {
 	got    []string
 	bars   []string
 	missed bool
-	slower bool   // than the release, by more than lossMax
-	note   string // absolute numbers, for people
+	// slower says that the row lost more than lossMax against the release.
+	slower bool
+	// note gives the absolute numbers, for people to read.
+	note string
 }
 
 func (b *bench) atLeast(bar, got float64, unit string) { b.compare(">=", bar, got, unit, got >= bar) }

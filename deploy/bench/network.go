@@ -16,21 +16,37 @@ import (
 
 // networkRows are failovers with a round-trip time between the servers and the nodes.
 var networkRows = []row{
-	{"rtt40", "leader killed, 40 ms to the nodes, 100,000 released, 2 servers left", remoteFailover{rtt: 40, released: 100_000, left: 2, bar: 4}.measure},
-	{"rtt150", "the same, 150 ms, 20,000 released", remoteFailover{rtt: 150, released: 20_000, left: 2, bar: 7}.measure},
+	{
+		"rtt40",
+		"leader killed, 40 ms to the nodes, 100,000 released, 2 servers left",
+		remoteFailover{rtt: 40, released: 100_000, left: 2, bar: 4}.measure,
+	},
+	{
+		"rtt150",
+		"the same, 150 ms, 20,000 released",
+		remoteFailover{rtt: 150, released: 20_000, left: 2, bar: 7}.measure,
+	},
 	{"rtt150x1", "the same, 1 server left", remoteFailover{rtt: 150, released: 20_000, left: 1, bar: 7}.measure},
 	{"rtt150x4", "the same, 4 servers left", remoteFailover{rtt: 150, released: 20_000, left: 4, bar: 7}.measure},
-	{"held40", "leader killed, 40 ms to the nodes, 100,000 held, 2 servers left", remoteFailover{rtt: 40, held: 100_000, left: 2, bar: 7}.measure},
+	{
+		"held40",
+		"leader killed, 40 ms to the nodes, 100,000 held, 2 servers left",
+		remoteFailover{rtt: 40, held: 100_000, left: 2, bar: 7}.measure,
+	},
 	{"held150", "the same, 150 ms, 20,000 held", remoteFailover{rtt: 150, held: 20_000, left: 2, bar: 7}.measure},
 	{"unreachable", "no other server reaches the leader, to the first grant", (*bench).unreachableLeader},
 }
 
 // remoteFailover is the death of a busy leader whose nodes are far away.
 type remoteFailover struct {
-	rtt            int     // milliseconds
-	held, released int     // leases
-	left           int     // servers
-	bar            float64 // seconds
+	// rtt is the round-trip time to the nodes, in milliseconds.
+	rtt int
+	// held and released are the numbers of leases that are prepared before the servers start.
+	held, released int
+	// left is the number of servers that survive.
+	left int
+	// bar is the longest acceptable failover, in seconds.
+	bar float64
 }
 
 // measure reports the time from the kill until each of the other servers has granted a permit.
@@ -58,7 +74,8 @@ func (f remoteFailover) measure(b *bench) {
 	var load sync.WaitGroup
 	c := b.client(leader.url)
 	for range 200 {
-		load.Go(func() { _, _ = c.Grant(busy, "load", client.Request{Limit: 200}) }) // the last ones die with the leader
+		// The last requests die with the leader.
+		load.Go(func() { _, _ = c.Grant(busy, "load", client.Request{Limit: 200}) })
 		time.Sleep(5 * time.Millisecond)
 	}
 	killed := time.Now()
@@ -87,7 +104,8 @@ func (b *bench) grantThroughAll(servers []*process) {
 // unreachableLeader gives the first server an address at which nothing ever answers.
 func (b *bench) unreachableLeader() {
 	addrs := b.redis()
-	b.run("serve", "--advertise", b.listen().Addr().String(), "--redis", addrs[0], "--redis", addrs[1], "--redis", addrs[2])
+	deadEnd := b.listen().Addr().String()
+	b.run("serve", "--advertise", deadEnd, "--redis", addrs[0], "--redis", addrs[1], "--redis", addrs[2])
 	began := time.Now()
 	b.grantThroughAll([]*process{b.permitd(addrs...)})
 	b.atMost(15, time.Since(began).Seconds(), "s")

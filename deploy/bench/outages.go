@@ -20,7 +20,9 @@ import (
 
 // outageRows give the longest time for which a caller was not served, see traffic.
 var outageRows = []row{
-	{"rolling", "rolling restart of three servers, fsync: the longest pause of a caller", func(b *bench) { b.judge(0.15, b.rolling()) }},
+	{"rolling", "rolling restart of three servers, fsync: the longest pause of a caller", func(b *bench) {
+		b.judge(0.15, b.rolling())
+	}},
 	{"upgrade", "the same, from the release to the checkout and back", (*bench).rollingUpgrade},
 	{"killed", "the same, leader killed", func(b *bench) { b.judge(0.5, b.killed()) }},
 	{"frozen", "the same, leader frozen", func(b *bench) { b.judge(2.5, b.frozen(0)) }},
@@ -28,11 +30,19 @@ var outageRows = []row{
 	{"cutnodes", "the same, leader cut off from the nodes", func(b *bench) { b.judge(4, b.cutFromNodes(0)) }},
 	{"cutnodes2", "the same, follower cut off from the nodes", func(b *bench) { b.judge(4, b.cutFromNodes(1)) }},
 	{"cutleader", "the same, follower cut off from the leader", func(b *bench) { b.judge(4, b.cutFromLeader()) }},
-	{"frozenwaiter", "a follower freezes under a waiter of over 5 s: its permit idles, with a list of URLs; with one", (*bench).frozenWaiter},
-	{"restart", "the only server restarts, embedded store: the pause beyond its downtime", func(b *bench) { b.restart(0) }},
+	{
+		"frozenwaiter",
+		"a follower freezes under a waiter of over 5 s: its permit idles, with a list of URLs; with one",
+		(*bench).frozenWaiter,
+	},
+	{"restart", "the only server restarts, embedded store: the pause beyond its downtime", func(b *bench) {
+		b.restart(0)
+	}},
 	{"restart4", "the same, started 4 s later", func(b *bench) { b.restart(4 * time.Second) }},
 	{"leases", "leader of 100,000 leases stopped; killed, fsync: the pause", (*bench).largeFailovers},
-	{"calm", "nothing fails: 150 ms to the nodes, saturated CPU, 500 connections", func(b *bench) { b.calm(500, 4*runtime.NumCPU()) }},
+	{"calm", "nothing fails: 150 ms to the nodes, saturated CPU, 500 connections", func(b *bench) {
+		b.calm(500, 4*runtime.NumCPU())
+	}},
 	{"calm10k", "nothing fails: 150 ms to the nodes, 10,000 connections", func(b *bench) { b.calm(10_000, 0) }},
 }
 
@@ -98,7 +108,8 @@ func (b *bench) killed() experience {
 	return t.stop()
 }
 
-const outageTime = 5 * time.Second // longer than any bar
+// outageTime is how long a fault lasts, which is longer than any bar.
+const outageTime = 5 * time.Second
 
 func (b *bench) frozen(victim int) experience {
 	servers := victimFirst(b.threeServers(b.redis(fsync...)), victim)
@@ -161,7 +172,8 @@ func (b *bench) cutFromNodes(victim int) experience {
 			urls[i] = append(urls[i], fmt.Sprintf("redis://default:server%d@%s", i, addr))
 		}
 	}
-	t := b.startTraffic(victimFirst([]*process{b.permitd(urls[0]...), b.permitd(urls[1]...), b.permitd(urls[2]...)}, victim)...)
+	servers := []*process{b.permitd(urls[0]...), b.permitd(urls[1]...), b.permitd(urls[2]...)}
+	t := b.startTraffic(victimFirst(servers, victim)...)
 	cut.Store(true)
 	time.Sleep(outageTime)
 	t.countStranded()
@@ -172,8 +184,10 @@ func (b *bench) cutFromLeader() experience {
 	var cut atomic.Bool
 	nodes := b.redis(fsync...)
 	addr := testenv.Address(b)
-	advertised := b.relay(addr, 0, func(n int, _ []byte) bool { return cut.Load() && n != 0 }) // the other follower connects first
-	leader := b.launchAt(&process{program: os.Args[0]}, addr, "serve", []string{"--advertise", advertised, "--redis", strings.Join(nodes, ",")})
+	// Connection 0 is spared. It belongs to the other follower, which connects first.
+	advertised := b.relay(addr, 0, func(n int, _ []byte) bool { return cut.Load() && n != 0 })
+	flags := []string{"--advertise", advertised, "--redis", strings.Join(nodes, ",")}
+	leader := b.launchAt(&process{program: os.Args[0]}, addr, "serve", flags)
 	other := b.permitd(nodes...)
 	t := b.startTraffic(b.permitd(nodes...), leader, other)
 	cut.Store(true)

@@ -23,11 +23,21 @@ import (
 )
 
 var overloadRows = []row{
-	{"flood-waiters", "512 MiB, one user sends 40,000 waiters with 15 KB of attributes", func(b *bench) { b.overload(512, (*flood).waiters) }},
-	{"flood-leases", "512 MiB, 200,000 leases that the server renews", func(b *bench) { b.overload(512, (*flood).leases) }},
-	{"flood-sockets", "512 MiB, 15,000 WebSockets, then the waiters", func(b *bench) { b.overload(512, (*flood).sockets, (*flood).waiters) }},
-	{"flood-http", "512 MiB, the waiters, then 15,000 idle HTTP connections", func(b *bench) { b.overload(512, (*flood).waiters, (*flood).keepAlives) }},
-	{"flood-small", "128 MiB, the WebSockets, then the waiters", func(b *bench) { b.overload(128, (*flood).sockets, (*flood).waiters) }},
+	{"flood-waiters", "512 MiB, one user sends 40,000 waiters with 15 KB of attributes", func(b *bench) {
+		b.overload(512, (*flood).waiters)
+	}},
+	{"flood-leases", "512 MiB, 200,000 leases that the server renews", func(b *bench) {
+		b.overload(512, (*flood).leases)
+	}},
+	{"flood-sockets", "512 MiB, 15,000 WebSockets, then the waiters", func(b *bench) {
+		b.overload(512, (*flood).sockets, (*flood).waiters)
+	}},
+	{"flood-http", "512 MiB, the waiters, then 15,000 idle HTTP connections", func(b *bench) {
+		b.overload(512, (*flood).waiters, (*flood).keepAlives)
+	}},
+	{"flood-small", "128 MiB, the WebSockets, then the waiters", func(b *bench) {
+		b.overload(128, (*flood).sockets, (*flood).waiters)
+	}},
 	{"flood-pairs", "128 MiB, a minute of pairs at full speed", func(b *bench) { b.overload(128, (*flood).pairs) }},
 }
 
@@ -39,7 +49,8 @@ type flood struct {
 	server   *process
 	clients  []*client.Client
 	admitted atomic.Int64
-	cleanup  sync.Mutex // guards bench.Cleanup
+	// cleanup guards bench.Cleanup.
+	cleanup sync.Mutex
 }
 
 // overload floods a server that is sized for a cgroup of so many MiB. Meanwhile another user holds leases, and keeps
@@ -70,7 +81,8 @@ func (b *bench) overload(mebibytes int, steps ...func(*flood)) {
 		c, err := client.New(f.server.config("other"))
 		b.check(err)
 		took.add(func() {
-			if l, err := c.Acquire(context.Background(), "bench", client.Request{Wait: client.NoWait}); err != nil || l.Release() != nil {
+			l, err := c.Acquire(context.Background(), "bench", client.Request{Wait: client.NoWait})
+			if err != nil || l.Release() != nil {
 				failures++
 			}
 		})
@@ -93,7 +105,8 @@ func (b *bench) secured(env string, users ...string) *process {
 		"tls-key":  pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}),
 	}
 	for _, user := range users {
-		files["tokens"] = fmt.Appendf(files["tokens"], "- {name: %s, sha256: %x, scopes: [lease]}\n", user, sha256.Sum256([]byte(user)))
+		hash := sha256.Sum256([]byte(user))
+		files["tokens"] = fmt.Appendf(files["tokens"], "- {name: %s, sha256: %x, scopes: [lease]}\n", user, hash)
 	}
 	args := b.storeFlags(b.redis())
 	for flag, content := range files {
@@ -101,7 +114,8 @@ func (b *bench) secured(env string, users ...string) *process {
 		b.check(os.WriteFile(path, content, 0o600))
 		args = append(args, "--"+flag, path)
 	}
-	return b.launch(&process{program: os.Args[0], env: []string{env}, tls: sample.Client().Transport.(*http.Transport).TLSClientConfig}, "serve", args)
+	tlsConfig := sample.Client().Transport.(*http.Transport).TLSClientConfig
+	return b.launch(&process{program: os.Args[0], env: []string{env}, tls: tlsConfig}, "serve", args)
 }
 
 // peakMebibytes is the most that a process has had resident, less the files that it has mapped now: the kernel can drop
@@ -144,14 +158,16 @@ func (f *flood) waiters() {
 
 func (f *flood) leases() {
 	each(200_000, callers, func(i int) {
-		_, err := f.clients[i%len(f.clients)].Acquire(context.Background(), "held", client.Request{Limit: 1_000_000, Wait: client.NoWait})
+		request := client.Request{Limit: 1_000_000, Wait: client.NoWait}
+		_, err := f.clients[i%len(f.clients)].Acquire(context.Background(), "held", request)
 		f.count(err)
 	})
 }
 
 func (f *flood) pairs() {
 	rate(callers, time.Minute, func(int) {
-		l, err := f.clients[0].Acquire(context.Background(), "paired", client.Request{Limit: callers, Wait: client.NoWait})
+		request := client.Request{Limit: callers, Wait: client.NoWait}
+		l, err := f.clients[0].Acquire(context.Background(), "paired", request)
 		if err == nil {
 			f.count(l.Release())
 		}
@@ -161,7 +177,8 @@ func (f *flood) pairs() {
 func (f *flood) sockets() {
 	dialer := websocket.Dialer{TLSClientConfig: f.server.tls}
 	each(15_000, 10, func(int) {
-		ws, _, err := dialer.Dial("ws"+strings.TrimPrefix(f.server.url, "http")+"/v1/ws", http.Header{"Authorization": {"Bearer bug"}})
+		header := http.Header{"Authorization": {"Bearer bug"}}
+		ws, _, err := dialer.Dial("ws"+strings.TrimPrefix(f.server.url, "http")+"/v1/ws", header)
 		if err != nil {
 			return
 		}

@@ -21,10 +21,11 @@ var fsync = []string{"--appendonly", "yes", "--appendfsync", "always"}
 
 // driver is a process that acquires and releases when told to: see driver/main.go.
 type driver struct {
-	pid    int
-	in     io.Writer
-	out    *bufio.Reader
-	server *process // nil of a peer
+	pid int
+	in  io.Writer
+	out *bufio.Reader
+	// server is nil if the driver measures another product.
+	server *process
 }
 
 // sample is what a driver did.
@@ -78,7 +79,8 @@ func (b *bench) startDriver(program string, args ...string) *driver {
 // drive starts a driver with the Go client of the server's own version.
 func (b *bench) drive(server *process, args ...string) *driver {
 	program := filepath.Join(b.TempDir(), "driver")
-	b.command(server.source, "go", "build", "-buildvcs=false", "-o", program, b.inCheckout("deploy/bench/driver/main.go"))
+	source := b.inCheckout("deploy/bench/driver/main.go")
+	b.command(server.source, "go", "build", "-buildvcs=false", "-o", program, source)
 	d := b.startDriver(program, append(args, "-url", server.url)...)
 	d.server = server
 	return d
@@ -144,7 +146,10 @@ func (b *bench) fsyncCost() {
 
 // lone compares the time of a pair while nothing else goes on.
 func (b *bench) lone() {
-	ours, old := b.alternate(b.drive(b.permitd(b.redis()...), "-callers=1"), b.drive(b.released(b.redis()...), "-callers=1"))
+	ours, old := b.alternate(
+		b.drive(b.permitd(b.redis()...), "-callers=1"),
+		b.drive(b.released(b.redis()...), "-callers=1"),
+	)
 	now, before := ours.medians.at(0.5), old.medians.at(0.5)
 	b.keepsTime(now.Seconds(), before.Seconds())
 	b.note = fmt.Sprintf("%v beside %v; CPU %s beside %s", now, before, ours.cpu(), old.cpu())
@@ -164,7 +169,8 @@ func (b *bench) besidePlain(define func(*client.Client) client.Definition, reque
 	}
 	ours, plain := b.alternate(drive(b.permitd(b.redis(fsync...)...)), b.drive(b.permitd(b.redis(fsync...)...)))
 	b.report(ours.rate()/plain.rate(), "of plain")
-	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; CPU %s beside %s", ours.rate(), plain.rate(), ours.cpu(), plain.cpu())
+	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; CPU %s beside %s",
+		ours.rate(), plain.rate(), ours.cpu(), plain.cpu())
 	b.End() // both sides of the next comparison begin with new servers
 	ours, old := b.alternate(drive(b.permitd(b.redis(fsync...)...)), drive(b.released(b.redis(fsync...)...)))
 	b.keepsRate(ours.rate(), old.rate())
@@ -176,13 +182,17 @@ func (b *bench) withWeights() {
 	b.besidePlain(func(c *client.Client) client.Definition {
 		_, err := c.PutPolicy(context.Background(), "weights", bytes.NewReader(module))
 		b.check(err)
-		policy := &client.Binding{Name: "weights", Config: "attribute tier\ngold 1\nsilver 2\n* 4\n", Timeout: "500ms"} // the machine is busy
+		// The timeout is long because the machine is busy.
+		policy := &client.Binding{Name: "weights", Config: "attribute tier\ngold 1\nsilver 2\n* 4\n", Timeout: "500ms"}
 		return client.Definition{Limit: 2, Policy: policy}
 	}, `{"Attributes":{"tier":"silver"}}`)
 }
 
 func (b *bench) withBudgets() {
-	ample := &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "1000000/1m"}, "tokens": {Rate: "1000000000/1m"}}}
+	ample := &client.Limits{Budgets: map[string]client.Budget{
+		"requests": {Rate: "1000000/1m"},
+		"tokens":   {Rate: "1000000000/1m"},
+	}}
 	b.besidePlain(func(*client.Client) client.Definition {
 		return client.Definition{Limit: 2, ShareBy: "tenant", ShareMax: 1, Limits: ample}
 	}, `{"Attributes":{"tenant":"acme"},"Cost":{"tokens":1000}}`)
@@ -191,7 +201,8 @@ func (b *bench) withBudgets() {
 // soak runs a server at full speed for five minutes, and a second one for three. The first one's fifth minute and the
 // second one's third are measured in turns, so a drift of the machine's speed hits both.
 func (b *bench) soak() {
-	const rounds = 12      // The memory is read in each round, since it rises and falls with each collection.
+	// rounds is how often the memory is read, since it rises and falls with each collection.
+	const rounds = 12
 	minute := 6 * b.length // That is a minute with the default -time.
 	older := b.drive(b.permitd(b.redis(fsync...)...))
 	younger := b.drive(b.permitd(b.redis(fsync...)...))
@@ -210,5 +221,6 @@ func (b *bench) soak() {
 	}
 	b.atLeast(0.9, samples[0].rate()/samples[1].rate(), "x the rate")
 	b.atMost(1.1, megabytes[0]/megabytes[1], "x the memory")
-	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; %.0f beside %.0f MB", samples[0].rate(), samples[1].rate(), megabytes[0], megabytes[1])
+	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; %.0f beside %.0f MB",
+		samples[0].rate(), samples[1].rate(), megabytes[0], megabytes[1])
 }

@@ -15,20 +15,34 @@ import (
 // peerRows run only when they are named: they download and build other products. They report ratios, and fail only on a
 // wrong result.
 var peerRows = []row{
-	{"redisson", "Java, 100 threads on 100 semaphores, fsync: three nodes beside Redisson on one", func(b *bench) { b.javaUncontended(3) }},
+	{"redisson", "Java, 100 threads on 100 semaphores, fsync: three nodes beside Redisson on one", func(b *bench) {
+		b.javaUncontended(3)
+	}},
 	{"redisson-single", "the same on one node", func(b *bench) { b.javaUncontended(1) }},
 	{"redisson-embedded", "the same on the embedded store", func(b *bench) { b.javaUncontended(0) }},
 	{"sentinel", "the same on three nodes, beside Redisson with Sentinel and two replicas", (*bench).besideSentinel},
-	{"sentinelkilled", "a lone thread's longest pause when the leader or master is killed", (*bench).besideSentinelPause},
+	{
+		"sentinelkilled",
+		"a lone thread's longest pause when the leader or master is killed",
+		(*bench).besideSentinelPause,
+	},
 	{"redisson10", "three nodes, 100 threads share 10 permits for 5 ms each", func(b *bench) { b.javaContended(3) }},
 	{"redisson10-single", "the same on one node", func(b *bench) { b.javaContended(1) }},
 	{"redisson1", "three nodes, a lone thread's pair, p50", func(b *bench) { b.javaLone(3) }},
 	{"redisson1-single", "the same on one node", func(b *bench) { b.javaLone(1) }},
-	{"redispy", "Python asyncio, 100 tasks, fsync: three nodes beside redis-py's Lock on one", func(b *bench) { b.pythonUncontended(3) }},
+	{"redispy", "Python asyncio, 100 tasks, fsync: three nodes beside redis-py's Lock on one", func(b *bench) {
+		b.pythonUncontended(3)
+	}},
 	{"redispy-single", "the same on one node", func(b *bench) { b.pythonUncontended(1) }},
-	{"redisrate", "100 callers, one node with fsync: consume beside go-redis/redis_rate", (*bench).consumeBesideRedisRate},
+	{
+		"redisrate",
+		"100 callers, one node with fsync: consume beside go-redis/redis_rate",
+		(*bench).consumeBesideRedisRate,
+	},
 	{"etcd", "100 callers, fsync: three nodes beside etcd's mutex on three members", (*bench).besideEtcd},
-	{"etcdrolling", "rolling restart: the longest pause of a caller, beside etcd's uncontended mutex", func(b *bench) { b.besideEtcdPause(b.rolling(), syscall.SIGTERM) }},
+	{"etcdrolling", "rolling restart: the longest pause of a caller, beside etcd's uncontended mutex", func(b *bench) {
+		b.besideEtcdPause(b.rolling(), syscall.SIGTERM)
+	}},
 	{"etcdkilled", "the same, leader killed", func(b *bench) { b.besideEtcdPause(b.killed(), syscall.SIGKILL) }},
 	{"etcdfrozen", "the same, leader frozen", func(b *bench) { b.besideEtcdPause(b.frozen(0), syscall.SIGSTOP) }},
 }
@@ -56,8 +70,10 @@ func (b *bench) startEtcd() (program string, endpoints []string, processes []*pr
 	}
 	for i, member := range members {
 		name, peer, _ := strings.Cut(member, "=")
-		p := &process{Cmd: exec.Command(server, "--name", name, "--data-dir", filepath.Join(work, name), "--log-level", "fatal",
-			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", strings.Join(members, ","),
+		p := &process{Cmd: exec.Command(server,
+			"--name", name, "--data-dir", filepath.Join(work, name), "--log-level", "fatal",
+			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+			"--initial-cluster", strings.Join(members, ","),
 			"--listen-client-urls", endpoints[i], "--advertise-client-urls", endpoints[i])}
 		p.Stderr = os.Stderr
 		b.check(p.Start())

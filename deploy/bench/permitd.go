@@ -118,7 +118,8 @@ func (b *bench) resident(p *process) int {
 
 // cpu is the time that a process has run, in user and kernel mode.
 func (b *bench) cpu(pid int) time.Duration {
-	const tick = 10 * time.Millisecond // USER_HZ
+	// tick is the unit of the times in /proc, 1/USER_HZ.
+	const tick = 10 * time.Millisecond
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	b.check(err)
 	_, afterName, _ := strings.Cut(string(text), ") ")

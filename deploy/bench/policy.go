@@ -47,6 +47,7 @@ func double() []byte {
 	m.Memories = [][]byte{{0, 1}} // one page
 	m.Export("memory", 2, 0)
 	m.Export("permitd_abi_v1", 0, m.Func("", ""))
-	m.Export("evaluate", 0, m.Func(strings.Repeat(wasmtest.Int64, 4), wasmtest.Int64, []byte{0x20, 0, 0x20, 0, 0x7c})) // its first argument twice, added
+	// The function adds its first argument to itself.
+	m.Export("evaluate", 0, m.Func(strings.Repeat(wasmtest.Int64, 4), wasmtest.Int64, []byte{0x20, 0, 0x20, 0, 0x7c}))
 	return m.Bytes()
 }

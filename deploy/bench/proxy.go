@@ -85,7 +85,8 @@ func (b *bench) proxyLatency(redisArgs ...string) {
 	added := func(i int) time.Duration { return took[i].at(0.5) - took[0].at(0.5) }
 	b.atMost(1.1, float64(added(2))/float64(added(1)), "x the release")
 	b.atMost(1.1, float64(added(3))/float64(added(1)), "x with llm")
-	b.note = fmt.Sprintf("direct %v; added %v, with llm %v, by the release %v", took[0].at(0.5), added(2), added(3), added(1))
+	b.note = fmt.Sprintf("direct %v; added %v, with llm %v, by the release %v",
+		took[0].at(0.5), added(2), added(3), added(1))
 }
 
 // forwardAuthBesideREST asks a proxy as a gateway would, and asks its server directly. Each caller has a name of its
@@ -95,7 +96,8 @@ func (b *bench) forwardAuthBesideREST() {
 	b.rateLimited(server)
 	listen, admin := testenv.Address(b), testenv.Address(b) // Only the second address has /readyz.
 	proxy := &process{program: os.Args[0], url: "http://" + admin, args: []string{
-		"proxy", "api", "--forward-auth", "--header", "X-Api-Key", "--name-by", "x-api-key", "--listen", listen, "--admin-listen", admin, "--url", server.url,
+		"proxy", "api", "--forward-auth", "--header", "X-Api-Key", "--name-by", "x-api-key",
+		"--listen", listen, "--admin-listen", admin, "--url", server.url,
 	}}
 	b.Cleanup(func() { proxy.end(syscall.SIGKILL) })
 	b.start(proxy)
@@ -115,7 +117,10 @@ func (b *bench) forwardAuthBesideREST() {
 	}
 	asked, direct := b.ratesByTurns(func(name string) {
 		call(http.MethodGet, "http://"+listen, http.Header{
-			"X-Forwarded-Method": {"GET"}, "X-Forwarded-Uri": {"/orders"}, "X-Forwarded-For": {"192.0.2.1"}, "X-Api-Key": {name},
+			"X-Forwarded-Method": {"GET"},
+			"X-Forwarded-Uri":    {"/orders"},
+			"X-Forwarded-For":    {"192.0.2.1"},
+			"X-Api-Key":          {name},
 		})
 	}, func(name string) {
 		call(http.MethodPost, server.url+"/v1/semaphores/"+name+"/consume", http.Header{})

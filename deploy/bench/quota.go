@@ -37,7 +37,8 @@ func (k *providerBucket) take(elapsed time.Duration, amount float64) bool {
 type provider struct {
 	mu               sync.Mutex
 	requests, tokens providerBucket
-	first, last      time.Time // calls
+	// first and last are the times of the first and the latest call.
+	first, last      time.Time
 	running, refused int
 }
 
@@ -73,7 +74,8 @@ func (p *provider) utilization(k providerBucket, largest float64) float64 {
 // quota runs two fleets, each against its own provider: one whose calls are so large that tokens run short, and one
 // that runs out of requests.
 func (b *bench) quota() {
-	const largeCall, smallCall = 120_000, 2_000 // tokens at most
+	// largeCall and smallCall are the most tokens that a call of each fleet costs.
+	const largeCall, smallCall = 120_000, 2_000
 	c := b.client(b.permitd(b.redis(fsync...)...).url)
 	var large, small *provider
 	var both sync.WaitGroup
@@ -88,18 +90,26 @@ func (b *bench) quota() {
 
 // fleet has workers of five tenants call a provider. They overestimate each call by up to a quarter, and settle.
 func (b *bench) fleet(c *client.Client, name string, tokensMax int64) *provider {
-	p := &provider{requests: providerBucket{perSecond: 500.0 / 60, burst: 20}, tokens: providerBucket{perSecond: 2e6 / 60, burst: 2e6}}
+	p := &provider{
+		requests: providerBucket{perSecond: 500.0 / 60, burst: 20},
+		tokens:   providerBucket{perSecond: 2e6 / 60, burst: 2e6},
+	}
 	api := httptest.NewServer(p)
 	defer api.Close()
-	limits := &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "500/1m", Burst: 20}, "tokens": {Rate: "2000000/1m"}}}
-	_, err := c.Put(context.Background(), name, client.Definition{Limit: quotaAtOnce, ShareBy: "tenant", Limits: limits}, 0)
+	limits := &client.Limits{Budgets: map[string]client.Budget{
+		"requests": {Rate: "500/1m", Burst: 20},
+		"tokens":   {Rate: "2000000/1m"},
+	}}
+	definition := client.Definition{Limit: quotaAtOnce, ShareBy: "tenant", Limits: limits}
+	_, err := c.Put(context.Background(), name, definition, 0)
 	b.check(err)
 	ctx, cancel := context.WithTimeout(context.Background(), quotaLength)
 	defer cancel()
 	rate(quotaWorkers, quotaLength, func(worker int) {
 		estimate := 1 + rand.N(tokensMax)
 		lease, err := c.Acquire(ctx, name, client.Request{
-			Cost: map[string]int64{"tokens": estimate}, Attributes: map[string]string{"tenant": strconv.Itoa(worker % 5)},
+			Cost:       map[string]int64{"tokens": estimate},
+			Attributes: map[string]string{"tenant": strconv.Itoa(worker % 5)},
 		})
 		if err != nil && ctx.Err() != nil {
 			return

@@ -17,13 +17,27 @@ import (
 
 // scaleRows show that no step of the leader grows with the size of the state.
 var scaleRows = []row{
-	{"several", "a release with 1,000 requests for two semaphores, and with 10,000", func(b *bench) { b.tenfold(1000, releaseAmongSeveral) }},
-	{"list", "listing one semaphore's lease among 10,000 others, and among 100,000", func(b *bench) { b.tenfold(10_000, listOneLease) }},
-	{"edit", "editing a description with 10,000 waiters, and with 100,000", func(b *bench) { b.tenfold(10_000, editDescription) }},
-	{"supersede", "superseding among 500 holders, and among 5,000", func(b *bench) { b.tenfold(500, supersedeAmongHolders) }},
-	{"why", "longest delay of a caller while permitd why searches 100,000 waiters, beside a listing", (*bench).whyBesideListing},
+	{"several", "a release with 1,000 requests for two semaphores, and with 10,000", func(b *bench) {
+		b.tenfold(1000, releaseAmongSeveral)
+	}},
+	{"list", "listing one semaphore's lease among 10,000 others, and among 100,000", func(b *bench) {
+		b.tenfold(10_000, listOneLease)
+	}},
+	{"edit", "editing a description with 10,000 waiters, and with 100,000", func(b *bench) {
+		b.tenfold(10_000, editDescription)
+	}},
+	{"supersede", "superseding among 500 holders, and among 5,000", func(b *bench) {
+		b.tenfold(500, supersedeAmongHolders)
+	}},
+	{
+		"why",
+		"longest delay of a caller while permitd why searches 100,000 waiters, beside a listing",
+		(*bench).whyBesideListing,
+	},
 	{"lowest", "the same while the lowest of 100,000 balances are found", (*bench).balancesBesideListing},
-	{"stall-waiters", "longest stall of the leader with 100,000 waiters, engine in memory", func(b *bench) { b.stalls(1, 1) }},
+	{"stall-waiters", "longest stall of the leader with 100,000 waiters, engine in memory", func(b *bench) {
+		b.stalls(1, 1)
+	}},
 	{"stall-shares", "the same with 100,000 shares", func(b *bench) { b.stalls(1, 100_000) }},
 	{"stall-semaphores", "the same with 100,000 semaphores", func(b *bench) { b.stalls(100_000, 1) }},
 }
@@ -72,7 +86,8 @@ func (b *bench) tenfold(size int, prepare func(r *rules, size int) (operation fu
 func releaseAmongSeveral(r *rules, size int) func() {
 	r.acquire(semaphore.Acquire{}, "C")
 	r.Take()
-	for _, names := range slices.Concat([][]string{{"A"}, {"B"}, {"C"}, {"A", "C"}}, slices.Repeat([][]string{{"A", "B"}, {"A"}, {"B"}}, size)) {
+	recurring := slices.Repeat([][]string{{"A", "B"}, {"A"}, {"B"}}, size)
+	for _, names := range slices.Concat([][]string{{"A"}, {"B"}, {"C"}, {"A", "C"}}, recurring) {
 		r.acquire(semaphore.Acquire{}, names...)
 	}
 	var held []*semaphore.Lease
@@ -111,7 +126,8 @@ func editDescription(r *rules, size int) func() {
 	}
 	return func() {
 		r.calls++
-		_, _, err := r.Put(0, time.Time{}, "db", semaphore.Definition{Limit: 1, Description: strconv.Itoa(r.calls)}, semaphore.Condition{}, "")
+		edited := semaphore.Definition{Limit: 1, Description: strconv.Itoa(r.calls)}
+		_, _, err := r.Put(0, time.Time{}, "db", edited, semaphore.Condition{}, "")
 		r.check(err)
 		r.Take()
 	}
@@ -152,7 +168,9 @@ func (b *bench) stalls(semaphores, shares int) {
 			answered.Add(1)
 			done := sync.OnceFunc(answered.Done)
 			requests[i] = e.Ask(engine.Acquire{
-				Wants: []engine.Want{{Semaphore: strconv.Itoa(i % semaphores), Permits: 1}}, Wait: time.Hour, Holder: engine.Holder{Principal: strconv.Itoa(i % shares)},
+				Wants:  []engine.Want{{Semaphore: strconv.Itoa(i % semaphores), Permits: 1}},
+				Wait:   time.Hour,
+				Holder: engine.Holder{Principal: strconv.Itoa(i % shares)},
 			}, "", false, func(event engine.Event) {
 				if !errors.Is(event.Failed, engine.ErrClosed) { // that ends the waiters after the row
 					b.check(event.Failed)

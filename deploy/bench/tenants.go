@@ -17,17 +17,30 @@ import (
 )
 
 var tenantRows = []row{
-	{"tenants", "a grant with 1,000 tenants that name two common semaphores, and with 10,000", func(b *bench) { b.tenfold(1000, grantAmongTenants) }},
-	{"balances", "a grant with 10,000 share balances, and with 100,000", func(b *bench) { b.tenfold(10_000, grantAmongBalances) }},
-	{"names", "a page of ten names of a template among 10,000 that have a balance, and among 100,000", func(b *bench) { b.tenfold(10_000, listIdleNames) }},
-	{"balance-bytes", "live heap of the leader's rules and records for an idle balance, of 200,000", (*bench).balanceMemory},
+	{"tenants", "a grant with 1,000 tenants that name two common semaphores, and with 10,000", func(b *bench) {
+		b.tenfold(1000, grantAmongTenants)
+	}},
+	{"balances", "a grant with 10,000 share balances, and with 100,000", func(b *bench) {
+		b.tenfold(10_000, grantAmongBalances)
+	}},
+	{"names", "a page of ten names of a template among 10,000 that have a balance, and among 100,000", func(b *bench) {
+		b.tenfold(10_000, listIdleNames)
+	}},
+	{
+		"balance-bytes",
+		"live heap of the leader's rules and records for an idle balance, of 200,000",
+		(*bench).balanceMemory,
+	},
 	{"template", "a lease of a new name, whose template has 1,000 share budgets instead of one", (*bench).templateSize},
 	{"burst1", "use of a rate of 1000/1s with a burst of 1, engine in memory", (*bench).smallBurst},
 }
 
 var (
 	dailyBudget = map[string]semaphore.Budget{"tokens": {Amount: 1000, Per: 24 * time.Hour}}
-	dailyShares = semaphore.Definition{ShareBy: "tenant", Limits: &semaphore.Limits{ShareBudgets: map[string]map[string]semaphore.Budget{"*": dailyBudget}}}
+	dailyShares = semaphore.Definition{
+		ShareBy: "tenant",
+		Limits:  &semaphore.Limits{ShareBudgets: map[string]map[string]semaphore.Budget{"*": dailyBudget}},
+	}
 )
 
 func (r *rules) put(name string, d semaphore.Definition) {
@@ -42,7 +55,10 @@ func grantAmongTenants(r *rules, size int) func() {
 	r.put("B", semaphore.Definition{Limit: 10})
 	random := rand.New(rand.NewPCG(1, 1))
 	acquireFor := func(tenant string) {
-		r.acquire(semaphore.Acquire{Wants: []semaphore.Want{{Semaphore: "A", Permits: 1 + random.IntN(3)}, {Semaphore: "B", Permits: 1 + random.IntN(3)}}}, tenant)
+		r.acquire(semaphore.Acquire{Wants: []semaphore.Want{
+			{Semaphore: "A", Permits: 1 + random.IntN(3)},
+			{Semaphore: "B", Permits: 1 + random.IntN(3)},
+		}}, tenant)
 	}
 	for i := range size {
 		r.put(strconv.Itoa(i), semaphore.Definition{Limit: 1})
@@ -65,7 +81,11 @@ func grantAmongTenants(r *rules, size int) func() {
 
 // spend has a tenant consume some tokens, and returns the records that have changed.
 func (r *rules) spend(name string, tenant int) []semaphore.Change {
-	r.acquire(semaphore.Acquire{Consume: true, Cost: map[string]int64{"tokens": 10}, Attributes: map[string]string{"tenant": fmt.Sprint("tenant-", tenant)}}, name)
+	r.acquire(semaphore.Acquire{
+		Consume:    true,
+		Cost:       map[string]int64{"tokens": 10},
+		Attributes: map[string]string{"tenant": fmt.Sprint("tenant-", tenant)},
+	}, name)
 	changes, events := r.Take()
 	if events[0].Granted == nil {
 		r.check(errors.New("a tenant was not served"))
@@ -85,7 +105,8 @@ func grantAmongBalances(r *rules, size int) func() {
 func listIdleNames(r *rules, size int) func() {
 	const page = 10
 	quota := map[string]semaphore.Budget{"tokens": {Amount: 1000, Window: "month"}}
-	_, _, err := r.PutTemplate(0, time.Time{}, "sms/*", semaphore.Definition{Limits: &semaphore.Limits{Budgets: quota}}, semaphore.Condition{}, "")
+	template := semaphore.Definition{Limits: &semaphore.Limits{Budgets: quota}}
+	_, _, err := r.PutTemplate(0, time.Time{}, "sms/*", template, semaphore.Condition{}, "")
 	r.check(err)
 	name := func(i int) string { return fmt.Sprintf("sms/%06d", i) }
 	for i := range size {
@@ -131,7 +152,8 @@ func (b *bench) balanceMemory() {
 		runtime.KeepAlive(records)
 	}
 	measure("bytes a share", dailyShares, func(int) string { return "llm" })
-	measure("bytes a name", semaphore.Definition{Limits: &semaphore.Limits{Budgets: dailyBudget}}, func(i int) string { return fmt.Sprint("key/", i) })
+	dailyNames := semaphore.Definition{Limits: &semaphore.Limits{Budgets: dailyBudget}}
+	measure("bytes a name", dailyNames, func(i int) string { return fmt.Sprint("key/", i) })
 }
 
 func liveHeap() float64 {
@@ -150,13 +172,15 @@ func (b *bench) smallBurst() {
 	defer e.Close()
 	b.check(e.Ready(ctx))
 	budgets := map[string]semaphore.Budget{"requests": {Amount: rate, Per: time.Second, Burst: 1}}
-	_, _, err = e.PutTemplate(ctx, "*", engine.Definition{Limits: &semaphore.Limits{Budgets: budgets}}, engine.Condition{}, "")
+	template := engine.Definition{Limits: &semaphore.Limits{Budgets: budgets}}
+	_, _, err = e.PutTemplate(ctx, "*", template, engine.Condition{}, "")
 	b.check(err)
 	var granted atomic.Int64
 	began := time.Now()
 	done := make(chan struct{})
 	for range count {
-		e.Ask(engine.Acquire{Wants: []engine.Want{{Semaphore: "api", Permits: 1}}, Wait: time.Hour}, "", false, func(event engine.Event) {
+		request := engine.Acquire{Wants: []engine.Want{{Semaphore: "api", Permits: 1}}, Wait: time.Hour}
+		e.Ask(request, "", false, func(event engine.Event) {
 			b.check(event.Failed)
 			if event.Granted != nil && granted.Add(1) == count {
 				close(done)
@@ -180,7 +204,8 @@ func (b *bench) templateSize() {
 			for len(shares) < tenants {
 				shares[fmt.Sprint("named-", len(shares))] = dailyBudget
 			}
-			_, _, err := r.PutTemplate(0, time.Time{}, "m/*", semaphore.Definition{ShareBy: "tenant", Limits: &semaphore.Limits{ShareBudgets: shares}}, semaphore.Condition{}, "")
+			template := semaphore.Definition{ShareBy: "tenant", Limits: &semaphore.Limits{ShareBudgets: shares}}
+			_, _, err := r.PutTemplate(0, time.Time{}, "m/*", template, semaphore.Condition{}, "")
 			b.check(err)
 			r.acquire(semaphore.Acquire{}, "m/first") // stores the one definition that all names share
 			r.Take()

@@ -29,7 +29,10 @@ var trafficKinds = []struct {
 }{
 	{"uncontended", client.Definition{Limit: 100}, 20 * time.Millisecond},
 	{"contended", client.Definition{Limit: 2}, 0},
-	{"rate-limited", client.Definition{Limit: 100, Limits: &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "200/1s", Burst: 2}}}}, 0},
+	{"rate-limited", client.Definition{
+		Limit:  100,
+		Limits: &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "200/1s", Burst: 2}}},
+	}, 0},
 }
 
 // traffic is callers that note what they see of an outage. On each semaphore there are a Go client, one that uses REST,
@@ -54,9 +57,10 @@ type traffic struct {
 
 // flow is the requests of one caller for one semaphore.
 type flow struct {
-	mu      sync.Mutex
-	last    time.Time
-	longest time.Duration // between two requests that were served
+	mu   sync.Mutex
+	last time.Time
+	// longest is the longest time between two requests that were served.
+	longest time.Duration
 	errors  []error
 }
 
@@ -97,10 +101,13 @@ func (b *bench) startTraffic(servers ...*process) *traffic {
 			t.repeat(kind.rest, func() error { return getOK(proxies[i].url) }),
 		}
 		if len(servers) > 1 { // a call over REST fails while all servers are down
-			t.flows[kind.name] = append(t.flows[kind.name], t.repeat(kind.rest, func() error { return workWithGrant(overREST, kind.name) }))
+			restFlow := t.repeat(kind.rest, func() error { return workWithGrant(overREST, kind.name) })
+			t.flows[kind.name] = append(t.flows[kind.name], restFlow)
 		}
 	}
-	t.tries = t.repeat(workTime, func() error { return workWithPermit(t.client, "uncontended", client.Request{Wait: client.NoWait}) })
+	t.tries = t.repeat(workTime, func() error {
+		return workWithPermit(t.client, "uncontended", client.Request{Wait: client.NoWait})
+	})
 	var err error
 	t.held, err = b.client(list).Acquire(context.Background(), "held", client.Request{Limit: 1, TTL: heldTTL})
 	b.check(err)
@@ -155,7 +162,8 @@ func getOK(url string) error {
 // lasts: a server that comes back may clean up.
 func (t *traffic) countStranded() {
 	for _, kind := range trafficKinds {
-		for _, err := range t.client.Leases(context.Background(), client.LeaseFilter{Semaphore: kind.name, OlderThan: time.Second}) {
+		overdue := client.LeaseFilter{Semaphore: kind.name, OlderThan: time.Second}
+		for _, err := range t.client.Leases(context.Background(), overdue) {
 			t.b.check(err)
 			t.stranded++
 		}

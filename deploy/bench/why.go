@@ -39,7 +39,10 @@ func (b *bench) balancesBesideListing() {
 	_, err := c.Put(ctx, "plans", client.Definition{ShareBy: "tenant", Limits: &client.Limits{ShareBudgets: yearly}}, 0)
 	b.check(err)
 	each(manyItems, callers, func(i int) {
-		_, err := c.Consume(ctx, "plans", client.Request{Attributes: map[string]string{"tenant": fmt.Sprint(i)}, Cost: map[string]int64{"tokens": int64(i + 1)}})
+		_, err := c.Consume(ctx, "plans", client.Request{
+			Attributes: map[string]string{"tenant": fmt.Sprint(i)},
+			Cost:       map[string]int64{"tokens": int64(i + 1)},
+		})
 		b.check(err)
 	})
 	b.atMost(1, b.delayBesideLine(p, 11, func() {
@@ -74,7 +77,9 @@ func (b *bench) withLongQueue() *process {
 		return client.Request{Limit: 1, Wait: time.Hour, TTL: time.Hour, Holder: holder}
 	}
 	b.check(enqueue(clients[0], "bench", request("holder")))
-	each(manyItems-1, callers, func(i int) { b.check(enqueue(clients[i%len(clients)], "bench", request(fmt.Sprint("job-", i)))) })
+	each(manyItems-1, callers, func(i int) {
+		b.check(enqueue(clients[i%len(clients)], "bench", request(fmt.Sprint("job-", i))))
+	})
 	b.check(enqueue(clients[0], "bench", request("the-needle")))
 	return p
 }
@@ -100,7 +105,8 @@ func (b *bench) delayBesideLine(p *process, rounds int, work func()) float64 {
 	slices.Sort(delays[0])
 	slices.Sort(delays[1])
 	ours, line := delays[0][rounds/2], delays[1][rounds/2]
-	b.note += fmt.Sprintf("%v beside %v, for work of %v. ", ours.Round(time.Microsecond), line.Round(time.Microsecond), took.Round(time.Millisecond))
+	b.note += fmt.Sprintf("%v beside %v, for work of %v. ",
+		ours.Round(time.Microsecond), line.Round(time.Microsecond), took.Round(time.Millisecond))
 	return float64(ours) / float64(line)
 }
 

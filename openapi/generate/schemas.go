@@ -17,14 +17,20 @@ const schemaPrefix = "#/components/schemas/"
 
 func correctSchemas(doc *openapi3.T) {
 	schemas := doc.Components.Schemas
-	schemas["problem"].Value.WithProperty("type", &openapi3.Schema{Type: &openapi3.Types{"string"}, Description: "A URI reference that names the kind of error."})
+	schemas["problem"].Value.WithProperty("type", &openapi3.Schema{
+		Type:        &openapi3.Types{"string"},
+		Description: "A URI reference that names the kind of error.",
+	})
 	splitDefinition(doc)
 	for _, route := range []string{"acquire", "hold", "consume"} {
 		several := copyOf(schemas[route+"Request"].Value)
-		permits := openapi3.NewObjectSchema().WithAdditionalProperties(openapi3.NewIntegerSchema().WithMin(1).WithMax(10_000))
+		count := openapi3.NewIntegerSchema().WithMin(1).WithMax(10_000)
+		permits := openapi3.NewObjectSchema().WithAdditionalProperties(count)
 		permits.Description = "How many permits to take of each semaphore, by its name. You can name up to 16 semaphores."
-		schemas[route+"SeveralRequest"] = several.WithProperty("permits", permits).WithRequired([]string{"permits"}).NewRef()
-		doc.Paths.Find("/v1/" + route).Post.RequestBody.Value.WithJSONSchemaRef(openapi3.NewSchemaRef(schemaPrefix+route+"SeveralRequest", nil))
+		several = several.WithProperty("permits", permits).WithRequired([]string{"permits"})
+		schemas[route+"SeveralRequest"] = several.NewRef()
+		ref := openapi3.NewSchemaRef(schemaPrefix+route+"SeveralRequest", nil)
+		doc.Paths.Find("/v1/" + route).Post.RequestBody.Value.WithJSONSchemaRef(ref)
 	}
 	for name, schema := range schemas {
 		widenIntegers(schema)

@@ -41,7 +41,8 @@ func Check(file string, limit int) (holders int, err error) {
 			return 0, fmt.Errorf("%s:%d: %q is not a slot below %d and a fence", file, n, line, limit)
 		}
 		if fence < latest[slot] {
-			return 0, fmt.Errorf("%s:%d: two at once in slot %d: fence %d still works after %d has begun", file, n, slot, fence, latest[slot])
+			return 0, fmt.Errorf("%s:%d: two at once in slot %d: fence %d still works after %d has begun",
+				file, n, slot, fence, latest[slot])
 		}
 		latest[slot] = fence
 		seen[fence] = true
