@@ -70,7 +70,8 @@ func explainOlderRelease(err error, advice string) error {
 	return err
 }
 
-// saveBackup writes a file that only its owner can read, in one step. It replaces no other kind of file, such as the store itself.
+// saveBackup writes a file that only its owner can read, in one step. It replaces no other kind of file, such as the
+// store itself.
 func saveBackup(path string, backup []byte) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target

@@ -69,7 +69,8 @@ func newBalances() *cobra.Command {
 	return cmd
 }
 
-// readBalances returns the balances of a semaphore's tenants, or else those of the semaphores of a template with this pattern.
+// readBalances returns the balances of a semaphore's tenants, or else those of the semaphores of a template with this
+// pattern.
 func readBalances(ctx context.Context, c *client.Client, name, share string) (list []client.ShareBalance, ofTemplate bool, err error) {
 	list, err = collect(c.Balances(ctx, name, share))
 	p, refused := errors.AsType[*client.Problem](err)
@@ -79,7 +80,8 @@ func readBalances(ctx context.Context, c *client.Client, name, share string) (li
 		p.Kind = semaphore.ErrUpgradeRequired.Kind
 		p.Detail = "a release before 0.7 still runs on this server or on the leader: upgrade both" + orProxy(name)
 	case share != "" || !strings.Contains(name, "*"):
-	case p.Kind == semaphore.ErrUnknownSemaphore.Kind, p.Kind == "forbidden": // A token may be for only some of a template's names.
+	// A token may be for only some of a template's names.
+	case p.Kind == semaphore.ErrUnknownSemaphore.Kind, p.Kind == "forbidden":
 		names, templateErr := collect(c.TemplateBalances(ctx, name))
 		switch kindOf(templateErr) {
 		case semaphore.ErrUnknownTemplate.Kind: // The first error stands.
@@ -104,7 +106,8 @@ func balanceRows(list []client.ShareBalance) (rows [][]string) {
 			remaining[budget] = balance.Remaining
 			full[budget] = balance.Capacity
 		}
-		percent := math.Floor(100*b.Left + 1e-9) // Only a full budget shows 100%. The small term keeps 0.29 from showing as 28%.
+		// Only a full budget shows 100%. The small term keeps 0.29 from showing as 28%.
+		percent := math.Floor(100*b.Left + 1e-9)
 		rows = append(rows, []string{name, fmt.Sprintf("%.0f%%", percent), formatAmounts(remaining), formatAmounts(full)})
 	}
 	return rows

@@ -1,6 +1,6 @@
-// Package command is permitd's command line. Each command is in a file with its name: permitd ps in ps.go, permitd resume in
-// pause_resume.go. Large commands have further files, such as policy_bind.go and serve_log.go; policy test is in policy_cases.go. The other
-// files have what commands share.
+// Package command is permitd's command line. Each command is in a file with its name: permitd ps in ps.go, permitd
+// resume in pause_resume.go. Large commands have further files, such as policy_bind.go and serve_log.go; policy test is
+// in policy_cases.go. The other files have what commands share.
 package command
 
 import (
@@ -165,7 +165,8 @@ func twins(flags *pflag.FlagSet) {
 	})
 }
 
-// unknownVariable finds a variable that looks like permitd's and is not: a mistyped PERMITD_REDIS would have a server keep permits of its own.
+// unknownVariable finds a variable that looks like permitd's and is not: a mistyped PERMITD_REDIS would have a server
+// keep permits of its own.
 func unknownVariable(root *cobra.Command) error {
 	var known []string
 	for _, cmd := range append(root.Commands(), root) {

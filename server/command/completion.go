@@ -53,7 +53,8 @@ func completeFlags(cmd *cobra.Command) {
 	}
 }
 
-// completes has the shell ask the server for the arguments in a command's usage line, and for the values of completedFlags.
+// completes has the shell ask the server for the arguments in a command's usage line, and for the values of
+// completedFlags.
 func (r *remote) completes(cmd *cobra.Command) {
 	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, begun string) ([]string, cobra.ShellCompDirective) {
 		if words := strings.Fields(cmd.Use)[1:]; len(args) < len(words) {
@@ -102,7 +103,8 @@ func (r *remote) complete(cmd *cobra.Command, what string, args []string, begun 
 	return words, directive
 }
 
-// candidates asks the server for words of one kind. name is the semaphore, template or policy that the command is about.
+// candidates asks the server for words of one kind. name is the semaphore, template or policy that the command is
+// about.
 func candidates(ctx context.Context, c *client.Client, what, name, begun string) []string {
 	switch what {
 	case "NAME":

@@ -112,7 +112,8 @@ func (f definitionFields) object(field string) definitionFields {
 	return f[field].(definitionFields)
 }
 
-// setLimit reads the optional LIMIT behind the name, or --limit. If relative is set, +N adds to the limit as for resize.
+// setLimit reads the optional LIMIT behind the name, or --limit. If relative is set, +N adds to the limit as for
+// resize.
 func (f definitionFields) setLimit(cmd *cobra.Command, args []string, relative bool) (err error) {
 	given := slices.Clone(args[1:])
 	if flag := cmd.Flag("limit"); flag.Changed {

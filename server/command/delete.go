@@ -30,7 +30,8 @@ func newDelete() *cobra.Command {
 				err := c.Delete(ctx, args[0], breaking, reason)
 				if err == nil {
 					after, _ := c.Semaphore(ctx, args[0]) // there is one if a template has taken the name over
-					var heir any                          // A template takes over the balances only from a declared semaphore whose leases go on.
+					// A template takes over the balances only from a declared semaphore whose leases go on.
+					var heir any
 					if before.Declared && !breaking && after.Status.Template != "" {
 						heir = after.Definition
 					}

@@ -51,7 +51,8 @@ func (r *remote) patch(ctx context.Context, cmd *cobra.Command, c *client.Client
 	return r.printSemaphore(cmd)(s, err)
 }
 
-// applyPatch changes and returns a semaphore, or the template if name is a pattern. It warns if that detaches a name from its template.
+// applyPatch changes and returns a semaphore, or the template if name is a pattern. It warns if that detaches a name
+// from its template.
 func applyPatch(ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields map[string]any) (client.Semaphore, *client.Template, error) {
 	before, unread := c.Semaphore(ctx, name) // the token may lack the scope read
 	if strings.Contains(name, "*") && (isNotFound(unread) || before.Status.Template == name) {

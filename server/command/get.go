@@ -188,7 +188,8 @@ func (rows *details) addChanged(at time.Time, by string) {
 	}
 }
 
-// printDefinition prints the rows of a semaphore or a template. People see neither the limit of a pure rate, nor how much of it is free.
+// printDefinition prints the rows of a semaphore or a template. People see neither the limit of a pure rate, nor how
+// much of it is free.
 func (rows *details) printDefinition(out io.Writer, d *client.Definition) error {
 	if isTerminal(out) && isPureRate(d) {
 		*rows = slices.DeleteFunc(*rows, func(row [2]string) bool { return row[0] == "limit" || row[0] == "free" })
@@ -196,7 +197,8 @@ func (rows *details) printDefinition(out io.Writer, d *client.Definition) error 
 	return rows.print(out)
 }
 
-// isPureRate reports whether a definition has only budgets. It then has the largest limit without anybody asking for it.
+// isPureRate reports whether a definition has only budgets. It then has the largest limit without anybody asking for
+// it.
 func isPureRate(d *client.Definition) bool {
 	return d.Limit == semaphore.LimitMax && ratesForPeople(d) != ""
 }
@@ -249,7 +251,8 @@ func formatRates(d *client.Definition) string {
 	return strings.Join(pairs, ",")
 }
 
-// addBudgets adds a line for each budget, as its flag has it: label and prefix are "share_" and "TENANT:" for those of a share.
+// addBudgets adds a line for each budget, as its flag has it: label and prefix are "share_" and "TENANT:" for those of
+// a share.
 func (rows *details) addBudgets(label, prefix string, budgets map[string]client.Budget) {
 	for _, name := range slices.Sorted(maps.Keys(budgets)) {
 		b := budgets[name]

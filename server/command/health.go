@@ -53,8 +53,8 @@ func newHealth() *cobra.Command {
 
 const healthTimeMax = 5 * time.Second
 
-// healthHere asks a server of this machine. Its certificate is for another name than 127.0.0.1, so it is not checked; no secret
-// is sent.
+// healthHere asks a server of this machine. Its certificate is for another name than 127.0.0.1, so it is not checked;
+// no secret is sent.
 func healthHere(ctx context.Context, port string, check func(context.Context, *client.Client) error) error {
 	var err error
 	for _, scheme := range []string{"http", "https"} {

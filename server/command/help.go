@@ -30,7 +30,8 @@ var (
 func printHelp(cmd *cobra.Command, _ []string) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if f.Value.Type() == "bool" {
-			f.Value = struct{ pflag.Value }{f.Value} // This hides IsBoolFlag, for which pflag would write --help[=true|false].
+			// This hides IsBoolFlag, for which pflag would write --help[=true|false].
+			f.Value = struct{ pflag.Value }{f.Value}
 		}
 	})
 	about := strings.TrimSpace(cmp.Or(cmd.Long, cmd.Short))
@@ -43,7 +44,8 @@ func printHelp(cmd *cobra.Command, _ []string) {
 	}
 }
 
-// wrapHelpLine wraps a paragraph, a row of a table, or an example. An example is indented, and can still be pasted into a shell afterwards.
+// wrapHelpLine wraps a paragraph, a row of a table, or an example. An example is indented, and can still be pasted into
+// a shell afterwards.
 func wrapHelpLine(line string, width int) string {
 	const belowFlag = "          "
 	row := tableRow.FindStringSubmatch(line)
@@ -85,8 +87,8 @@ func terminalWidth(out io.Writer) int {
 	return width
 }
 
-// wrap breaks a text into lines of up to width columns, and joins them with lineBreak. Without a width it changes nothing.
-// Quotations stay whole, because people copy them.
+// wrap breaks a text into lines of up to width columns, and joins them with lineBreak. Without a width it changes
+// nothing. Quotations stay whole, because people copy them.
 func wrap(text string, width int, lineBreak string) string {
 	if width <= 0 {
 		return text

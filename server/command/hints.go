@@ -18,7 +18,8 @@ import (
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
-// errorText returns the text of a command's error, with the next step where the error does not name one. args is the whole command line.
+// errorText returns the text of a command's error, with the next step where the error does not name one. args is the
+// whole command line.
 func errorText(cmd *cobra.Command, args []string, err error) string {
 	text := redact(err.Error())
 	if strings.Contains(text, " arg(s), ") { // This is cobra's "accepts 2 arg(s), received 1".
@@ -28,7 +29,8 @@ func errorText(cmd *cobra.Command, args []string, err error) string {
 		}
 		return text
 	}
-	if strings.HasPrefix(text, "unknown command") && cmd.Flags().NArg() > 0 { // Cobra suggests none where a command takes no arguments.
+	// Cobra suggests none where a command takes no arguments.
+	if strings.HasPrefix(text, "unknown command") && cmd.Flags().NArg() > 0 {
 		return text + cmp.Or(didYouMean(cmd, cmd.Flags().Arg(0)), "; see "+cmd.CommandPath()+" --help")
 	}
 	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {

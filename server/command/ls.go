@@ -19,7 +19,8 @@ const semaphoreColumns = "SEMAPHORE LIMIT IN_USE FREE WAITING OLDEST_WAIT STATE"
 // emptiedState is the STATE of a semaphore or a template whose quota is empty after a loss of data.
 const emptiedState = "quota emptied by data loss"
 
-// semaphoreRow returns the cells of a semaphore. People see a dash for the limit of one that has only budgets; scripts get the number.
+// semaphoreRow returns the cells of a semaphore. People see a dash for the limit of one that has only budgets; scripts
+// get the number.
 func semaphoreRow(s *client.Semaphore, forPeople bool) []string {
 	state := "ok"
 	switch {
@@ -78,7 +79,8 @@ func ratesForPeople(d *client.Definition) string {
 	return strings.TrimPrefix(text, ", ")
 }
 
-// foldIdleNames replaces the rows of the idle names of each template, if there are several, by one row that counts them.
+// foldIdleNames replaces the rows of the idle names of each template, if there are several, by one row that counts
+// them.
 func foldIdleNames(list []client.Semaphore, rows [][]string) (folded [][]string) {
 	const stateColumn, leftColumn = 6, 8
 	isIdle := func(i int) bool {
@@ -110,7 +112,8 @@ func resting(ms int64) string {
 	return "nothing is granted for another " + parse.FormatAge(millis(ms)) + ": the nodes lost their data, and earlier leases must end first"
 }
 
-// listSemaphores reads what printSemaphores needs. For a table, it reads the budgets of a template once, not with each of its names.
+// listSemaphores reads what printSemaphores needs. For a table, it reads the budgets of a template once, not with each
+// of its names.
 func (r *remote) listSemaphores(ctx context.Context, c *client.Client, prefix string) ([]client.Semaphore, error) {
 	if r.json {
 		return collect(c.Semaphores(ctx, prefix))
@@ -128,7 +131,8 @@ func (r *remote) listSemaphores(ctx context.Context, c *client.Client, prefix st
 	return list, err
 }
 
-// printSemaphores prints a table or JSON. Unless the user has asked for these names, a terminal gets one row for a template's idle names.
+// printSemaphores prints a table or JSON. Unless the user has asked for these names, a terminal gets one row for a
+// template's idle names.
 func (r *remote) printSemaphores(out io.Writer, list []client.Semaphore, asked bool) error {
 	if r.json {
 		return printJSON(out, list)

@@ -136,7 +136,8 @@ func newPolicyLs() *cobra.Command {
 	return cmd
 }
 
-// boundNames names each semaphore and template that is bound to a policy once, and can mark those that have it as their shadow.
+// boundNames names each semaphore and template that is bound to a policy once, and can mark those that have it as their
+// shadow.
 func boundNames(p *client.Policy, markShadows bool) (names []string) {
 	for i, u := range p.UsedBy {
 		// The server lists a shadow right after the policy of the same semaphore.

@@ -85,7 +85,8 @@ func bindAndExplain(ctx context.Context, cmd *cobra.Command, c *client.Client, n
 	return rows.print(cmd.OutOrStdout())
 }
 
-// currentDefinition returns the definition of a semaphore or a template, or nil if it cannot be read. The change reports what is wrong.
+// currentDefinition returns the definition of a semaphore or a template, or nil if it cannot be read. The change
+// reports what is wrong.
 func currentDefinition(ctx context.Context, c *client.Client, name string) *client.Definition {
 	if s, err := c.Semaphore(ctx, name); err == nil {
 		return &s.Definition

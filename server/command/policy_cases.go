@@ -157,7 +157,8 @@ func readCaseFiles(cmd *cobra.Command, files []string) (all []testCase, _ error)
 			warn(cmd, "%s: skipping %d entries for which the server did not ask the module", file, len(cases)-len(kept))
 			cases = kept
 		}
-		// A shadow's answers are those of another version or configuration. They are only tested if the file has nothing else.
+		// A shadow's answers are those of another version or configuration. They are only tested if the file has
+		// nothing else.
 		isShadow := func(c testCase) bool { return c.Shadow }
 		if enforced := slices.DeleteFunc(slices.Clone(cases), isShadow); 0 < len(enforced) && len(enforced) < len(cases) {
 			warn(cmd, "%s: skipping %d answers of a shadow", file, len(cases)-len(enforced))
@@ -179,7 +180,8 @@ func readCaseFiles(cmd *cobra.Command, files []string) (all []testCase, _ error)
 	return all, nil
 }
 
-// logStart matches JSON whose first key is one of a logged decision or of a page of them. Written cases have none of these.
+// logStart matches JSON whose first key is one of a logged decision or of a page of them. Written cases have none of
+// these.
 var logStart = regexp.MustCompile(`^[\s\[]*\{\s*"(id|request|answer|items|next)"`)
 
 // readCases reads logged decisions, or else cases in YAML, which includes JSON.
@@ -207,7 +209,8 @@ func readCases(content []byte) ([]testCase, error) {
 	return cases, nil
 }
 
-// readLoggedCases reads any sequence of JSON values that are lists of decisions, pages of the API, or single decisions as jq prints them.
+// readLoggedCases reads any sequence of JSON values that are lists of decisions, pages of the API, or single decisions
+// as jq prints them.
 func readLoggedCases(text string) (cases []testCase, _ error) {
 	for values := json.NewDecoder(strings.NewReader(text)); ; {
 		var raw json.RawMessage
@@ -239,7 +242,8 @@ func readLoggedCases(text string) (cases []testCase, _ error) {
 	}
 }
 
-// writtenCase is a case in YAML. The fields of the request are named as the flags of policy eval, and have the same defaults.
+// writtenCase is a case in YAML. The fields of the request are named as the flags of policy eval, and have the same
+// defaults.
 type writtenCase struct {
 	Name       string            `yaml:"name"`
 	Semaphore  string            `yaml:"semaphore"`

@@ -78,8 +78,8 @@ func newPolicyPut() *cobra.Command {
 	return cmd
 }
 
-// printPut prints the report of a version, and says who does not use that version. A terminal is also told what runs now and what ran
-// before, and gets the report only if the version was just uploaded.
+// printPut prints the report of a version, and says who does not use that version. A terminal is also told what runs
+// now and what ran before, and gets the report only if the version was just uploaded.
 func (r *remote) printPut(cmd *cobra.Command, p *client.Policy, version string, uploaded bool) error {
 	active := version == p.Versions[0].SHA256
 	if !active {

@@ -32,7 +32,8 @@ func bindingIn(d *client.Definition, field string) *client.Binding {
 	return d.Policy
 }
 
-// bindingDetails returns the settings of a binding. They are indented, so a script that looks for the line of the policy finds only one.
+// bindingDetails returns the settings of a binding. They are indented, so a script that looks for the line of the
+// policy finds only one.
 func bindingDetails(ctx context.Context, c *client.Client, b *client.Binding) (rows details) {
 	rows.add("  version", describeVersion(ctx, c, b))
 	lines := strings.FieldsFunc(b.Config, func(r rune) bool { return r == '\n' || r == '\r' })
@@ -48,7 +49,8 @@ func bindingDetails(ctx context.Context, c *client.Client, b *client.Binding) (r
 	return rows
 }
 
-// describeVersion says which version a binding runs, and whether it is pinned. It names the active version only if the token may read it.
+// describeVersion says which version a binding runs, and whether it is pinned. It names the active version only if the
+// token may read it.
 func describeVersion(ctx context.Context, c *client.Client, b *client.Binding) string {
 	if b.Version == "" && policies.BuiltinModule(b.Name) != nil {
 		return "built in"
@@ -78,8 +80,8 @@ func (rows *details) addBinding(ctx context.Context, c *client.Client, label str
 	*rows = append(*rows, bindingDetails(ctx, c, b)...)
 }
 
-// bindingChanges describes the bindings after a change of one field, each with the binding that it replaced. The other field can change
-// too, since a shadow ends when it equals the policy. before is nil if the token could not read it.
+// bindingChanges describes the bindings after a change of one field, each with the binding that it replaced. The other
+// field can change too, since a shadow ends when it equals the policy. before is nil if the token could not read it.
 func bindingChanges(ctx context.Context, c *client.Client, changedField string, before, after *client.Definition) (rows details) {
 	for _, field := range []string{"policy", "shadow"} {
 		now := bindingIn(after, field)

@@ -34,8 +34,8 @@ type progress struct {
 	keyUsed bool
 }
 
-// showWait shows on a terminal what a command waits for, and for how long it has waited. Call stop before you print anything.
-// Warnings that arrive meanwhile are printed by stop, because they would land in the middle of that line.
+// showWait shows on a terminal what a command waits for, and for how long it has waited. Call stop before you print
+// anything. Warnings that arrive meanwhile are printed by stop, because they would land in the middle of that line.
 func showWait(cmd *cobra.Command, what string) (stop func()) {
 	p := &progress{what: what, to: cmd.ErrOrStderr(), began: time.Now()}
 	if !isTerminal(p.to) {
@@ -87,7 +87,8 @@ func (p *progress) waitedForKey() bool {
 	return p.keyUsed
 }
 
-// show tells how it goes: in place on a terminal; else when that has changed, every 30 s at most, or when the connection is lost or back.
+// show tells how it goes: in place on a terminal; else when that has changed, every 30 s at most, or when the
+// connection is lost or back.
 func (p *progress) show() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

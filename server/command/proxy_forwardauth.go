@@ -12,7 +12,8 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// notForForwardAuth has the flags of proxy that --forward-auth refuses. The limiter refuses the values of other flags that need a body.
+// notForForwardAuth has the flags of proxy that --forward-auth refuses. The limiter refuses the values of other flags
+// that need a body.
 var notForForwardAuth = []struct {
 	flags  []string
 	reason string
@@ -35,8 +36,8 @@ func (o *proxyOptions) parseForwardAuth(cmd *cobra.Command) error {
 	return nil
 }
 
-// warnOfNoLimit says when --forward-auth lets all requests pass. It is silent about a semaphore that it cannot read, as with a token
-// that has only the scope lease. The server then warns at the first request.
+// warnOfNoLimit says when --forward-auth lets all requests pass. It is silent about a semaphore that it cannot read, as
+// with a token that has only the scope lease. The server then warns at the first request.
 func (o *proxyOptions) warnOfNoLimit(cmd *cobra.Command) {
 	cfg := &o.cfg
 	if cfg.LocalLimit > 0 {

@@ -18,8 +18,8 @@ import (
 var errAddressList = errors.New(`invalid list of Redis addresses: begin each that has a password with redis:// or rediss://, ` +
 	`and in the password write a comma as %2C and " as %22`)
 
-// splitAddresses splits the values of a flag at commas. A StringSlice flag would do so, but quotes the value in its errors, and
-// turns the halves of a password into host names, which are logged and looked up.
+// splitAddresses splits the values of a flag at commas. A StringSlice flag would do so, but quotes the value in its
+// errors, and turns the halves of a password into host names, which are logged and looked up.
 func splitAddresses(values []string) (addrs []string, _ error) {
 	for _, value := range values {
 		if value == "" {
@@ -43,7 +43,8 @@ func splitAddresses(values []string) (addrs []string, _ error) {
 // bareLogin matches [user]:password@host, without a scheme.
 var bareLogin = regexp.MustCompile(`^[^/@]*:[^/]*@`)
 
-// redisNodes returns the nodes at the addresses of a flag, without connecting. Errors give an address's position, never its text.
+// redisNodes returns the nodes at the addresses of a flag, without connecting. Errors give an address's position, never
+// its text.
 func (s *serving) redisNodes(flag string, addrs []string, prefix string) (nodes []engine.Node, _ error) {
 	var wrong []error
 	for i, addr := range addrs {
@@ -87,8 +88,8 @@ func warnOfUnverified(nodes []engine.Node, log *slog.Logger) {
 	}
 }
 
-// reachableAt is the address that other replicas are told. A server that listens on all addresses takes the one from which it
-// connects to the nodes, which is known by the time it leads.
+// reachableAt is the address that other replicas are told. A server that listens on all addresses takes the one from
+// which it connects to the nodes, which is known by the time it leads.
 func (s *serving) reachableAt(at net.Addr, nodes []engine.Node) string {
 	tcp, ok := at.(*net.TCPAddr)
 	ip, err := netip.ParseAddr(s.advertise)

@@ -79,7 +79,8 @@ func newRefill() *cobra.Command {
 // refillAllTimeMax allows for one request for each of many thousand semaphores.
 const refillAllTimeMax = 10 * time.Minute
 
-// refillAll fills each template and each semaphore that has budgets and that the token is for. It stops at the first error.
+// refillAll fills each template and each semaphore that has budgets and that the token is for. It stops at the first
+// error.
 func (r *remote) refillAll(ctx context.Context, out io.Writer, c *client.Client) error {
 	hasBudgets := func(d client.Definition) bool { return len(d.Lists().Budgets)+len(d.Lists().ShareBudgets) > 0 }
 	done := map[string][]string{"templates": {}, "semaphores": {}}

@@ -252,7 +252,8 @@ type signalled syscall.Signal
 
 func (s signalled) Error() string { return syscall.Signal(s).String() }
 
-// endAs ends this process as a signal has ended another one, so that a shell's loop stops at ^C. Other errors are returned.
+// endAs ends this process as a signal has ended another one, so that a shell's loop stops at ^C. Other errors are
+// returned.
 func (r *running) endAs(err error) error {
 	if s, ok := errors.AsType[signalled](err); ok {
 		r.messages.flush()

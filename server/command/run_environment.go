@@ -26,7 +26,8 @@ const (
 	defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 )
 
-// findProgram looks for a program as a shell does: also in relative directories of PATH, and in the usual ones if PATH is not set.
+// findProgram looks for a program as a shell does: also in relative directories of PATH, and in the usual ones if PATH
+// is not set.
 func findProgram(name string) (string, error) {
 	program, err := exec.LookPath(name)
 	if _, set := os.LookupEnv("PATH"); !set && !strings.Contains(name, "/") {
@@ -45,8 +46,8 @@ func findProgram(name string) (string, error) {
 	return "", &exitError{exitCannotRun, err}
 }
 
-// environment tells the command what it holds. wants are the NAME[=PERMITS] of the command line; the variables of the second one
-// end in _2, and so on. Those of a permitd run around this one are dropped.
+// environment tells the command what it holds. wants are the NAME[=PERMITS] of the command line; the variables of the
+// second one end in _2, and so on. Those of a permitd run around this one are dropped.
 func environment(l *client.Lease, wants []string, report string) []string {
 	own := []string{"PERMITD_FENCE=" + strconv.FormatInt(l.Fence, 10), "PERMITD_HOLDER=" + l.Holder, "PERMITD_REPORT=" + report}
 	ids := strings.TrimSuffix(l.ID+","+os.Getenv("PERMITD_LEASE_IDS"), ",")
@@ -96,7 +97,8 @@ type usageReport struct {
 	backoff time.Duration
 }
 
-// readReport adds up the valid lines of a report. The error names the first invalid one. A missing file is an empty report.
+// readReport adds up the valid lines of a report. The error names the first invalid one. A missing file is an empty
+// report.
 func readReport(path string) (usageReport, error) {
 	report := usageReport{used: map[string]int64{}}
 	f, err := os.Open(path)

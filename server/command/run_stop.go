@@ -23,16 +23,23 @@ import (
 )
 
 const (
-	killBefore    = 300 * time.Millisecond                // the end of the validity: the command is gone by then
-	validityLook  = 100 * time.Millisecond                // timers stand still while the machine is suspended
-	watchdogLag   = 100 * time.Millisecond                // after the validity, the supervisor kills; the permits stay taken for 300 ms or more
-	keyedGraceMax = semaphore.TakeoverDelay - time.Second // for the job of a dead run, before another run with its key may start
-	termMarginMax = 9 * time.Minute                       // whatever its TTL, a lease is valid for at most 9.5 minutes at a time
-	sayTimeMax    = time.Second                           // for the server to say what is wrong with it
+	// the end of the validity: the command is gone by then
+	killBefore = 300 * time.Millisecond
+	// timers stand still while the machine is suspended
+	validityLook = 100 * time.Millisecond
+	// after the validity, the supervisor kills; the permits stay taken for 300 ms or more
+	watchdogLag = 100 * time.Millisecond
+	// for the job of a dead run, before another run with its key may start
+	keyedGraceMax = semaphore.TakeoverDelay - time.Second
+	// whatever its TTL, a lease is valid for at most 9.5 minutes at a time
+	termMarginMax = 9 * time.Minute
+	// for the server to say what is wrong with it
+	sayTimeMax = time.Second
 )
 
-// stopMargins returns how long before the end of its validity the job of a lease that is not renewed gets SIGTERM and SIGKILL. Both
-// shrink with a short TTL: just before a renewal, a healthy lease of 1 s is valid for only 370 ms less the time of a commit.
+// stopMargins returns how long before the end of its validity the job of a lease that is not renewed gets SIGTERM and
+// SIGKILL. Both shrink with a short TTL: just before a renewal, a healthy lease of 1 s is valid for only 370 ms less
+// the time of a commit.
 func (r *running) stopMargins(ttl time.Duration) (term, kill time.Duration) {
 	spare := max(0, ttl-time.Second)
 	kill = min(killBefore, spare/10)
@@ -59,8 +66,8 @@ func (r *running) warnOfShortGrace(cmd *cobra.Command, ttl time.Duration) {
 		parse.FormatDuration(ttl), parse.FormatAge(grace), advice)
 }
 
-// supervise passes signals on until the job is over. When the lease is lost, or its validity is about to end, the job is
-// stopped: by then nobody else has the permits.
+// supervise passes signals on until the job is over. When the lease is lost, or its validity is about to end, the job
+// is stopped: by then nobody else has the permits.
 func (r *running) supervise(c *client.Client, lease *client.Lease, j *job.Job, signals <-chan os.Signal, stderr io.Writer) (lost bool) {
 	ttl := ttlOf(lease)
 	termMargin, killMargin := r.stopMargins(ttl)

@@ -41,10 +41,14 @@ const (
 	listenDefault = "127.0.0.1:7707"
 	inMemory      = ":memory:" // of --data
 
-	startTimeMax = 3 * time.Second // for a quorum, before the start is announced without one; a first start on Redis takes one
-	stopTimeMax  = 2 * time.Second // for requests and channels to end
-	warnEvery    = time.Minute     // while there is no quorum, if the reason has changed
-	readyPause   = time.Second     // before it is seen again whether there is one
+	// for a quorum, before the start is announced without one; a first start on Redis takes one
+	startTimeMax = 3 * time.Second
+	// for requests and channels to end
+	stopTimeMax = 2 * time.Second
+	// while there is no quorum, if the reason has changed
+	warnEvery = time.Minute
+	// before it is seen again whether there is one
+	readyPause = time.Second
 )
 
 // serving is what the flags of serve say.
@@ -271,8 +275,8 @@ func (s *serving) serve(ctx context.Context, stdout *logQueue) (err error) {
 	return err
 }
 
-// attend has the server serve and tells people and systemd how it does, until ctx ends. The error is that of a server that ended by
-// itself.
+// attend has the server serve and tells people and systemd how it does, until ctx ends. The error is that of a server
+// that ended by itself.
 func (s *serving) attend(ctx context.Context, srv *server.Server, l net.Listener, stdout *logQueue, log *slog.Logger) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var work sync.WaitGroup
@@ -332,7 +336,8 @@ func (s *serving) attend(ctx context.Context, srv *server.Server, l net.Listener
 	}
 }
 
-// untilReady waits until ready returns no error, and logs why it does, once for each reason. It returns false when ctx ends before.
+// untilReady waits until ready returns no error, and logs why it does, once for each reason. It returns false when ctx
+// ends before.
 func untilReady(ctx context.Context, ready func(context.Context) error, log *slog.Logger) bool {
 	told := ""
 	for limit := startTimeMax; ; limit = warnEvery {
@@ -357,8 +362,8 @@ func untilReady(ctx context.Context, ready func(context.Context) error, log *slo
 // tellSystemd is for a unit of type notify; elsewhere it does nothing.
 func tellSystemd(state string) { _, _ = daemon.SdNotify(false, state) }
 
-// declareIt declares what the file of --declare says, whenever it was read and the server is ready. A server with other definitions is
-// better than none, so problems are only logged.
+// declareIt declares what the file of --declare says, whenever it was read and the server is ready. A server with other
+// definitions is better than none, so problems are only logged.
 func (s *serving) declareIt(
 	ctx context.Context, srv *server.Server, at net.Addr, memory *memlimit.Limit, log *slog.Logger,
 ) {

@@ -28,8 +28,8 @@ import (
 // lookEvery is how often it is seen whether files have changed.
 const lookEvery = 2 * time.Second
 
-// watchedFile is a file, or several that belong together, which is read again on SIGHUP and when it changes. What is compared is
-// the content: the times of files behind links, as Kubernetes mounts them, tell nothing.
+// watchedFile is a file, or several that belong together, which is read again on SIGHUP and when it changes. What is
+// compared is the content: the times of files behind links, as Kubernetes mounts them, tell nothing.
 type watchedFile struct {
 	flag  string
 	paths []string
@@ -186,7 +186,8 @@ func (f *watchedFile) read() (changed bool, err error) {
 	return true, f.take(texts)
 }
 
-// readNamed reads, for take, a module that the content names. A change of that file then counts as a change of the content.
+// readNamed reads, for take, a module that the content names. A change of that file then counts as a change of the
+// content.
 func (f *watchedFile) readNamed(path string) (text []byte, err error) {
 	text, err = textfile.ReadFile(path, policies.ModuleMax)
 	f.named[path] = text

@@ -18,7 +18,8 @@ func (s *serving) logger(w io.Writer) *slog.Logger {
 	return slog.New(slog.NewTextHandler(w, nil))
 }
 
-// withoutRoutine is a log that leaves out what a lone server says at every start: that it has elected itself, and is ready.
+// withoutRoutine is a log that leaves out what a lone server says at every start: that it has elected itself, and is
+// ready.
 type withoutRoutine struct{ slog.Handler }
 
 func (h withoutRoutine) Handle(ctx context.Context, r slog.Record) error {

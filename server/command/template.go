@@ -103,7 +103,8 @@ func newTemplateLs() *cobra.Command {
 	return cmd
 }
 
-// printTemplates prints a table. People also get the column RATE, and a dash for the limit of a template that has only budgets.
+// printTemplates prints a table. People also get the column RATE, and a dash for the limit of a template that has only
+// budgets.
 func printTemplates(out io.Writer, templates []client.Template) error {
 	hasRates := func(t client.Template) bool { return ratesForPeople(&t.Definition) != "" }
 	withRates := isTerminal(out) && slices.ContainsFunc(templates, hasRates)

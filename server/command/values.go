@@ -12,7 +12,8 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// useParsers makes the flags of a command and its subcommands read values as files and the API do. pflag itself takes 010 for 8.
+// useParsers makes the flags of a command and its subcommands read values as files and the API do. pflag itself takes
+// 010 for 8.
 func useParsers(cmd *cobra.Command) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		switch f.Value.Type() {
@@ -49,8 +50,8 @@ func (v parsedValue[T]) Set(text string) error {
 	return v.Value.Set(fmt.Sprint(value))
 }
 
-// checkText refuses arguments for a server that are not UTF-8: in JSON, different names would become the same. Names of files and a
-// command to run may be any bytes.
+// checkText refuses arguments for a server that are not UTF-8: in JSON, different names would become the same. Names of
+// files and a command to run may be any bytes.
 func checkText(cmd *cobra.Command, args []string) error {
 	if cmd.Flags().Lookup("url") == nil {
 		return nil

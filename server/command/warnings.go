@@ -34,7 +34,8 @@ func warnAll(cmd *cobra.Command, warnings []string) {
 	}
 }
 
-// warningHandler is a client's log that passes on the server's warnings and drops the rest: commands say themselves what they wait for.
+// warningHandler is a client's log that passes on the server's warnings and drops the rest: commands say themselves
+// what they wait for.
 type warningHandler struct {
 	slog.Handler
 	warn func(string)

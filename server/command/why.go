@@ -48,7 +48,8 @@ func newWhy() *cobra.Command {
 	return cmd
 }
 
-// explainLostQuorum adds to the server's error, which names the failed nodes, what that means for waiters and what to do.
+// explainLostQuorum adds to the server's error, which names the failed nodes, what that means for waiters and what to
+// do.
 func (r *remote) explainLostQuorum(err error) error {
 	server, _, _ := strings.Cut(r.url, ",")
 	return fmt.Errorf("%w\n"+

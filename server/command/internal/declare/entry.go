@@ -55,7 +55,8 @@ type definitionEntry struct {
 	// callerLimits is for lint.CallerLimitsLifted, and nil unless the entry needs that warning.
 	callerLimits map[string]int
 
-	// verdicts has what the server said of each definition that prefetch tried. It is nil unless prefetch has loaded the entry.
+	// verdicts has what the server said of each definition that prefetch tried. It is nil unless prefetch has loaded
+	// the entry.
 	verdicts map[client.Definition]error
 }
 
@@ -103,8 +104,8 @@ func (im *Importer) load(ctx context.Context, c *client.Client, e *definitionEnt
 	return nil
 }
 
-// read notes what the server has. A semaphore that follows a template counts as new, apart from its pause: what an import does must not
-// depend on whether someone has used the name lately.
+// read notes what the server has. A semaphore that follows a template counts as new, apart from its pause: what an
+// import does must not depend on whether someone has used the name lately.
 func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates []client.Template) error {
 	if e.section == sectionTemplates {
 		t, err := c.Template(ctx, e.name)
@@ -150,7 +151,8 @@ func callerLimits(ctx context.Context, c *client.Client, pattern string) map[str
 	searched := 0
 	for s, err := range c.BriefSemaphores(ctx, prefix) {
 		searched++
-		if err != nil || searched > lint.CallerLimitsSearched { // An import must not fail for the examples of a warning.
+		// An import must not fail for the examples of a warning.
+		if err != nil || searched > lint.CallerLimitsSearched {
 			break
 		}
 		if !s.Declared && s.Status.Template == "" && semaphore.Matches(pattern, s.Name) {
@@ -194,8 +196,8 @@ func (e *definitionEntry) keepLimit(lower bool) (wanted int) {
 	return wanted
 }
 
-// keepUnnamed keeps what operators set by hand and the file does not name: a pause, disabled slots that still exist, and without
-// prune the policies.
+// keepUnnamed keeps what operators set by hand and the file does not name: a pause, disabled slots that still exist,
+// and without prune the policies.
 func (e *definitionEntry) keepUnnamed(prune bool) {
 	before := e.before
 	d := &e.definition

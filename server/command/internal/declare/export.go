@@ -9,8 +9,8 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// Export reads what is declared on a server, with the module in use of each policy. With all it adds the semaphores that requests have
-// created without a template. warn hears of what it has to leave out.
+// Export reads what is declared on a server, with the module in use of each policy. With all it adds the semaphores
+// that requests have created without a template. warn hears of what it has to leave out.
 func Export(ctx context.Context, c *client.Client, all bool, warn func(string)) (*File, error) {
 	f := &File{Policies: map[string]module{}, Semaphores: map[string]client.Definition{}, Templates: map[string]client.Definition{}}
 	for s, err := range c.BriefSemaphores(ctx, "") {
@@ -41,8 +41,8 @@ func Export(ctx context.Context, c *client.Client, all bool, warn func(string)) 
 	return f, f.completeBindings(ctx, c, warn)
 }
 
-// completeBindings makes an export importable. It adds the pinned versions, and leaves out a shadow whose configuration a later upload
-// no longer accepts: uploads are only checked against bindings that decide.
+// completeBindings makes an export importable. It adds the pinned versions, and leaves out a shadow whose configuration
+// a later upload no longer accepts: uploads are only checked against bindings that decide.
 func (f *File) completeBindings(ctx context.Context, c *client.Client, warn func(string)) error {
 	checker := newBindingChecker(c, f)
 	for _, definitions := range []map[string]client.Definition{f.Semaphores, f.Templates} {

@@ -1,5 +1,5 @@
-// Package declare is permitd import, export and serve --declare: it reads a file of definitions, compares it with a server, and makes
-// the server agree with it. It talks to the server through the public API only.
+// Package declare is permitd import, export and serve --declare: it reads a file of definitions, compares it with a
+// server, and makes the server agree with it. It talks to the server through the public API only.
 package declare
 
 import (
@@ -24,8 +24,8 @@ type File struct {
 	memory func(bytes int) error
 }
 
-// Read reads the text of a file strictly. readFile returns a module that the file names, by its path as it is written there. The error
-// has all problems, with their lines.
+// Read reads the text of a file strictly. readFile returns a module that the file names, by its path as it is written
+// there. The error has all problems, with their lines.
 func Read(text []byte, readFile func(path string) ([]byte, error)) (*File, error) {
 	return ReadWithin(text, readFile, nil)
 }

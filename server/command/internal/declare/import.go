@@ -43,8 +43,9 @@ func (im *Importer) ServerWarns(text string) {
 // prunes reports whether the file is the whole truth about a name or a pattern.
 func (im *Importer) prunes(name string) bool { return im.Prune && strings.HasPrefix(name, im.Prefix) }
 
-// Import leaves alone what a file does not name, unless it prunes. A limit that may not be lowered is told once all else is done.
-// With any other problem that can be found beforehand, nothing is changed. The error is a *Problems, or one of the client.
+// Import leaves alone what a file does not name, unless it prunes. A limit that may not be lowered is told once all
+// else is done. With any other problem that can be found beforehand, nothing is changed. The error is a *Problems, or
+// one of the client.
 func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error {
 	ctx = callopt.WithRetry(ctx, (&backoff{warn: im.Warn}).retry)
 	im.warned = map[string]bool{}
@@ -147,9 +148,10 @@ const impossibleRev = math.MaxInt64
 
 // checkEntry reports whether the server would accept d for an entry.
 //
-// Only the server knows the token's rights, the stored policies and the storage format, and the API has no call that only validates a
-// definition. So checkEntry sends the real PUT with an If-Match that cannot hold. The server validates before it compares revisions: an
-// invalid definition gets its error, a valid one gets rev_mismatch, and neither is stored.
+// Only the server knows the token's rights, the stored policies and the storage format, and the API has no call that
+// only validates a definition. So checkEntry sends the real PUT with an If-Match that cannot hold. The server validates
+// before it compares revisions: an invalid definition gets its error, a valid one gets rev_mismatch, and neither is
+// stored.
 //
 // A dry run whose token may only read cannot send that PUT, so it makes the checks in this process.
 func (im *Importer) checkEntry(ctx context.Context, checker *bindingChecker, e *definitionEntry, d client.Definition, wrong *Problems) bool {
@@ -189,7 +191,8 @@ func (im *Importer) checkEntry(ctx context.Context, checker *bindingChecker, e *
 // putTries is how often an entry is merged with the server's while others change that.
 const putTries = 8
 
-// apply makes the changes that have been checked. Templates come last, so that they never apply to a semaphore that overrides them.
+// apply makes the changes that have been checked. Templates come last, so that they never apply to a semaphore that
+// overrides them.
 func (im *Importer) apply(ctx context.Context, c *client.Client, stored map[string]client.Policy, entries []*definitionEntry, templates []client.Template, wrong *Problems) {
 	for _, name := range slices.Sorted(maps.Keys(wrong.file.Policies)) {
 		if err := wrong.file.Policies[name].upload(ctx, c, name, stored[name], im.Tell); err != nil {

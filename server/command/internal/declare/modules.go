@@ -39,7 +39,8 @@ func newBindingChecker(c *client.Client, f *File) *bindingChecker {
 	return &bindingChecker{c, f.Policies, map[client.Binding]error{}}
 }
 
-// find returns the module of a binding. What the file lacks is read from the server, and a pinned version is added to the file's policy.
+// find returns the module of a binding. What the file lacks is read from the server, and a pinned version is added to
+// the file's policy.
 func (c *bindingChecker) find(ctx context.Context, b client.Binding) ([]byte, error) {
 	m, inFile := c.modules[b.Name]
 	if !inFile {
@@ -96,8 +97,8 @@ func isCurrent(p client.Policy, wasm []byte) bool {
 	return len(p.Versions) > 0 && p.Versions[0].SHA256 == versionOf(wasm)
 }
 
-// checkModules has the server check the modules that it lacks, and returns the policies that it has. A dry run whose token may not
-// upload checks them here.
+// checkModules has the server check the modules that it lacks, and returns the policies that it has. A dry run whose
+// token may not upload checks them here.
 func (im *Importer) checkModules(ctx context.Context, c *client.Client, f *File, wrong *Problems) (map[string]client.Policy, error) {
 	if len(f.Policies) == 0 {
 		return nil, nil
@@ -157,8 +158,8 @@ func checkModuleHere(ctx context.Context, wasm []byte) error {
 	return errors.Join(err, host.Close())
 }
 
-// upload sends the modules that a stored policy lacks. The version in use goes first, since that upload drops versions which nothing is
-// bound to yet.
+// upload sends the modules that a stored policy lacks. The version in use goes first, since that upload drops versions
+// which nothing is bound to yet.
 func (m module) upload(ctx context.Context, c *client.Client, name string, stored client.Policy, told func(string)) (err error) {
 	if !isCurrent(stored, m.Module) {
 		if stored, err = c.PutPolicy(ctx, name, bytes.NewReader(m.Module)); err != nil {

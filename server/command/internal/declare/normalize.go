@@ -33,7 +33,8 @@ func asProblem(err error) error {
 	return err
 }
 
-// canonical is normalize for comparisons, so that 60s and 1m are no change. An invalid definition stays as it is: the checks report it.
+// canonical is normalize for comparisons, so that 60s and 1m are no change. An invalid definition stays as it is: the
+// checks report it.
 func canonical(d client.Definition) client.Definition {
 	if normal, err := normalize(d); err == nil {
 		return normal

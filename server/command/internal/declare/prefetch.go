@@ -14,12 +14,14 @@ import (
 const (
 	// prefetchWorkers is how many entries are fetched at once. A server admits 16 large requests at once.
 	prefetchWorkers = 8
-	// prefetchSharesMax is the most share_budgets of an entry that is prefetched. Several larger ones could fill a small server's memory.
+	// prefetchSharesMax is the most share_budgets of an entry that is prefetched. Several larger ones could fill a
+	// small server's memory.
 	prefetchSharesMax = 100
 )
 
-// prefetch makes the round trips of check for several entries at once. It reports nothing, and gives up when the server fails or is busy.
-// check then asks for what is missing, one entry at a time, so its results and their order do not depend on prefetch.
+// prefetch makes the round trips of check for several entries at once. It reports nothing, and gives up when the server
+// fails or is busy. check then asks for what is missing, one entry at a time, so its results and their order do not
+// depend on prefetch.
 func (im *Importer) prefetch(ctx context.Context, c *client.Client, f *File, entries []*definitionEntry, templates []client.Template) {
 	ctx = callopt.WithRetry(ctx, nil)
 	workers, failed := errgroup.WithContext(ctx)

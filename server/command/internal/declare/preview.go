@@ -51,7 +51,8 @@ func (im *Importer) preview(ctx context.Context, c *client.Client, f *File, stor
 	}
 }
 
-// declaredTrials returns the sorted names of the declared semaphores that match a pattern, and only observe once the file is applied.
+// declaredTrials returns the sorted names of the declared semaphores that match a pattern, and only observe once the
+// file is applied.
 func (f *File) declaredTrials(ctx context.Context, c *client.Client, pattern string) []string {
 	prefix, _, _ := strings.Cut(pattern, "*")
 	declared := map[string]client.Definition{}

@@ -11,7 +11,8 @@ import (
 
 // Problems is the error that lists what is wrong with a file, each with its line.
 type Problems struct {
-	// Failure is the first problem that is not the file's fault: the token lacks a right, or the server is unavailable. It may be nil.
+	// Failure is the first problem that is not the file's fault: the token lacks a right, or the server is unavailable.
+	// It may be nil.
 	Failure error
 	// OnlyLimits tells that the file is valid, and that all problems are limits which were not allowed to go down.
 	OnlyLimits bool
@@ -53,7 +54,8 @@ func problemOf(err error) *client.Problem {
 	return &client.Problem{}
 }
 
-// isFailure reports whether an error comes from the token, the network or the server, so that it says nothing about the file.
+// isFailure reports whether an error comes from the token, the network or the server, so that it says nothing about the
+// file.
 func isFailure(err error) bool {
 	if _, ok := errors.AsType[invalidError](err); ok || err == nil {
 		return false
@@ -69,5 +71,6 @@ func isForbidden(err error) bool   { return problemOf(err).Status == http.Status
 func isNotFound(err error) bool    { return problemOf(err).Status == http.StatusNotFound }
 func isRevMismatch(err error) bool { return problemOf(err).Kind == "rev_mismatch" }
 
-// isUnknownName reports whether permitd has looked for a name in vain. Other answers with 404 may be the fault of a proxy.
+// isUnknownName reports whether permitd has looked for a name in vain. Other answers with 404 may be the fault of a
+// proxy.
 func isUnknownName(err error) bool { return strings.HasPrefix(problemOf(err).Kind, "unknown_") }
