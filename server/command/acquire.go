@@ -31,32 +31,38 @@ func newAcquire() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			limit := request.Wait + answerTimeMax
+			timeout := request.Wait + requestTimeout
 			if request.SupersedeHolders {
-				limit += time.Hour // revoked holders may take their TTL, and this is the default of ttl_max
+				// Revoked holders may take their TTL, and an hour is the default of ttl_max.
+				timeout += time.Hour
 			}
 			request.Wait = cmp.Or(request.Wait, client.NoWait)
 			if cmd.Flags().Changed("ttl") && request.TTL == 0 {
 				request.TTL = client.Forever
 			}
-			return r.callServer(cmd, limit, func(ctx context.Context, c *client.Client) error {
-				stop := showWait(cmd, wantedWithin(semaphore, &request))
-				g, err := grant(ctx, c, semaphore, request)
+			return r.callServer(cmd, timeout, func(ctx context.Context, c *client.Client) error {
+				stop := showWait(cmd, describeWait(semaphore, &request))
+				g, err := grantWithRetries(ctx, c, semaphore, request)
 				stop()
-				return r.printGrant(cmd)(g, err)
+				if err != nil {
+					return err
+				}
+				return r.printGrant(cmd, g)
 			})
 		},
 	}
-	requests(cmd.Flags(), &request, &attributes, 10*time.Second)
-	r.prints(cmd)
+	addRequestFlags(cmd.Flags(), &request, &attributes, 10*time.Second)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
-// grant asks for a lease, and goes on asking until the wait is over if the server cannot be reached or has no quorum.
-func grant(ctx context.Context, c *client.Client, semaphore string, r client.Request) (client.Grant, error) {
+// grantWithRetries asks for a lease, and goes on asking until the wait is over if the server cannot be reached or has
+// no quorum.
+func grantWithRetries(ctx context.Context, c *client.Client, semaphore string, r client.Request) (client.Grant, error) {
 	end := time.Now().Add(r.Wait)
 	privateKey := r.Key == ""
-	r.Key = cmp.Or(r.Key, rand.Text()) // or a lease whose answer was lost would be granted again
+	// Without a key, a lease whose answer was lost would be granted again.
+	r.Key = cmp.Or(r.Key, rand.Text())
 	for {
 		r.Wait = min(r.Wait, longPollMax)
 		g, err := c.Grant(ctx, semaphore, r)
@@ -64,12 +70,14 @@ func grant(ctx context.Context, c *client.Client, semaphore string, r client.Req
 		switch {
 		case err == nil, time.Until(end) <= 0:
 			return g, err
-		case errors.Is(err, client.ErrNoPermit) && r.Wait == longPollMax && r.Permits != client.AllFree: // the key keeps its place
+		case errors.Is(err, client.ErrNoPermit) && r.Wait == longPollMax && r.Permits != client.AllFree:
+			// Only this poll is over. The key keeps the place in the queue.
 			r.Wait = max(time.Until(end), time.Millisecond)
 			continue
 		case p != nil && p.Field == "place" && r.Place != "": // the server has forgotten everything
 			r.Place = ""
-		case privateKey && errors.Is(err, client.ErrSuperseded) && p.Field == "key": // by an earlier call of this loop, which came late
+		case privateKey && errors.Is(err, client.ErrSuperseded) && p.Field == "key":
+			// An earlier call of this loop arrived late, and replaced this one.
 		case !errors.Is(err, client.ErrUnavailable):
 			return g, err
 		case p != nil:
@@ -78,27 +86,24 @@ func grant(ctx context.Context, c *client.Client, semaphore string, r client.Req
 		select {
 		case <-ctx.Done():
 			return g, err
-		case <-time.After(min(askAgain, time.Until(end))):
+		case <-time.After(min(retryInterval, time.Until(end))):
 		}
 		r.Wait = max(time.Until(end), time.Millisecond)
 	}
 }
 
 const (
-	askAgain    = 500 * time.Millisecond
-	longPollMax = 10 * time.Minute // the longest wait of one request
+	// retryInterval is the time between two attempts to reach a server.
+	retryInterval = 500 * time.Millisecond
+	// longPollMax is the longest wait of one request.
+	longPollMax = 10 * time.Minute
 )
 
 // printGrant prints a lease: its secret alone, for scripts.
-func (r *remote) printGrant(cmd *cobra.Command) func(client.Grant, error) error {
-	return func(g client.Grant, err error) error {
-		switch {
-		case err != nil:
-			return err
-		case r.json:
-			return printJSON(cmd.OutOrStdout(), g)
-		}
-		fmt.Fprintln(cmd.OutOrStdout(), g.Secret)
-		return nil
+func (r *remote) printGrant(cmd *cobra.Command, g client.Grant) error {
+	if r.json {
+		return printJSON(cmd.OutOrStdout(), g)
 	}
+	fmt.Fprintln(cmd.OutOrStdout(), g.Secret)
+	return nil
 }

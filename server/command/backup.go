@@ -18,15 +18,17 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-const backupTimeMax = 10 * time.Minute
+const backupTimeout = 10 * time.Minute
 
 func newBackup() *cobra.Command {
 	r := &remote{}
 	cmd := &cobra.Command{
 		Use:   "backup FILE",
 		Short: "Save a consistent copy of a running cluster, for permitd restore",
-		Long: "Saves all that the cluster stores to FILE, or to standard output for -. An earlier backup is replaced only by a complete one.\n" +
-			"The file has the signing secret: keep it private. The token must be in the tokens file, with the scope operate on all semaphores.",
+		Long: "Saves all that the cluster stores to FILE, or to standard output for -. " +
+			"An earlier backup is replaced only by a complete one.\n" +
+			"The file has the signing secret: keep it private. " +
+			"The token must be in the tokens file, with the scope operate on all semaphores.",
 		Example: "  permitd backup permitd.backup",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -36,9 +38,10 @@ func newBackup() *cobra.Command {
 				return errors.New("name a FILE for the backup, or use - and redirect the output")
 			}
 			var backup []byte
-			err := r.callServer(cmd, backupTimeMax, func(ctx context.Context, c *client.Client) (err error) {
+			err := r.callServer(cmd, backupTimeout, func(ctx context.Context, c *client.Client) (err error) {
 				backup, err = c.Backup(ctx)
-				return explainOlderRelease(err, "upgrade both, or take Redis snapshots, or stop the server and copy permitd.db")
+				return explainOlderRelease(err,
+					"upgrade both, or take Redis snapshots, or stop the server and copy permitd.db")
 			})
 			if err != nil {
 				return err
@@ -49,7 +52,8 @@ func newBackup() *cobra.Command {
 			if path == "-" {
 				_, err = out.Write(backup)
 			} else if err = saveBackup(path, backup); err == nil {
-				fmt.Fprintf(out, "saved %s, %d bytes; it has the signing secret, so keep it private\n", path, len(backup))
+				fmt.Fprintf(out, "saved %s, %d bytes; it has the signing secret, so keep it private\n",
+					path, len(backup))
 			}
 			if err != nil {
 				return misconfigured("cannot save %s: %w", path, err)
@@ -57,7 +61,7 @@ func newBackup() *cobra.Command {
 			return nil
 		},
 	}
-	r.connects(cmd)
+	r.addConnectionFlags(cmd)
 	return cmd
 }
 

@@ -24,9 +24,12 @@ func newBalances() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "balances NAME [TENANT]",
 		Short: "List what tenants have left of their own budgets, the lowest first",
-		Long: "Lists the tenants that have spent of their own budgets, or only TENANT. LEFT is the smallest fraction that is left of any\n" +
-			"of a tenant's budgets, and the lowest comes first. BALANCE is what each budget holds now, and FULL what it can hold.\n\n" +
-			"If NAME is the pattern of a template, and no semaphore has that very name, it lists the template's semaphores instead.",
+		Long: "Lists the tenants that have spent of their own budgets, or only TENANT. " +
+			"LEFT is the smallest fraction that is left of any\n" +
+			"of a tenant's budgets, and the lowest comes first. " +
+			"BALANCE is what each budget holds now, and FULL what it can hold.\n\n" +
+			"If NAME is the pattern of a template, and no semaphore has that very name, " +
+			"it lists the template's semaphores instead.",
 		Example: "  permitd balances api\n  permitd balances api acme\n  permitd balances 'api/*'",
 		Args:    cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -34,7 +37,7 @@ func newBalances() *cobra.Command {
 			if len(args) > 1 && share == "" {
 				return errors.New("TENANT is empty; leave it out to list all")
 			}
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				list, ofTemplate, err := readBalances(ctx, c, args[0], share)
 				if err != nil {
 					return err
@@ -48,37 +51,46 @@ func newBalances() *cobra.Command {
 				case r.json:
 					return printJSON(cmd.OutOrStdout(), list)
 				case len(list) == 0 && ofTemplate:
-					say(cmd.ErrOrStderr(), "no semaphore of the template %s that you may read has spent of its common budgets", args[0])
+					printNotice(cmd.ErrOrStderr(),
+						"no semaphore of the template %s that you may read has spent of its common budgets",
+						args[0])
 					return nil
 				case len(list) == 0 && share != "":
-					say(cmd.ErrOrStderr(), "the tenant %q of %s has no budget of its own", share, args[0])
+					printNotice(cmd.ErrOrStderr(), "the tenant %q of %s has no budget of its own", share, args[0])
 					return nil
 				case len(list) == 0:
-					say(cmd.ErrOrStderr(), "no tenant of %s has spent of a budget of its own; permitd get shows the common budgets", args[0])
+					printNotice(cmd.ErrOrStderr(),
+						"no tenant of %s has spent of a budget of its own; permitd get shows the common budgets",
+						args[0])
 					return nil
 				case len(list) > balancesShown && !all && isTerminal(cmd.OutOrStdout()):
-					defer say(cmd.ErrOrStderr(), "these are the %d lowest of %d %s; --all lists the others too", balancesShown, len(list), items)
+					defer printNotice(cmd.ErrOrStderr(), "these are the %d lowest of %d %s; --all lists the others too",
+						balancesShown, len(list), items)
 					list = list[:balancesShown]
 				}
 				return printTable(cmd.OutOrStdout(), column+" LEFT BALANCE FULL", balanceRows(list))
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&all, "all", false, fmt.Sprintf("list all tenants on a terminal, and not only the %d lowest; a pipe always gets all", balancesShown))
-	r.prints(cmd)
+	cmd.Flags().BoolVar(&all, "all", false,
+		fmt.Sprintf("list all tenants on a terminal, and not only the %d lowest; "+
+			"a pipe always gets all", balancesShown))
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
 // readBalances returns the balances of a semaphore's tenants, or else those of the semaphores of a template with this
 // pattern.
-func readBalances(ctx context.Context, c *client.Client, name, share string) (list []client.ShareBalance, ofTemplate bool, err error) {
+func readBalances(
+	ctx context.Context, c *client.Client, name, share string,
+) (list []client.ShareBalance, ofTemplate bool, err error) {
 	list, err = collect(c.Balances(ctx, name, share))
 	p, refused := errors.AsType[*client.Problem](err)
 	switch {
 	case !refused:
 	case p.Kind == "not_found":
 		p.Kind = semaphore.ErrUpgradeRequired.Kind
-		p.Detail = "a release before 0.7 still runs on this server or on the leader: upgrade both" + orProxy(name)
+		p.Detail = "a release before 0.7 still runs on this server or on the leader: upgrade both" + proxyHint(name)
 	case share != "" || !strings.Contains(name, "*"):
 	// A token may be for only some of a template's names.
 	case p.Kind == semaphore.ErrUnknownSemaphore.Kind, p.Kind == "forbidden":
@@ -108,7 +120,12 @@ func balanceRows(list []client.ShareBalance) (rows [][]string) {
 		}
 		// Only a full budget shows 100%. The small term keeps 0.29 from showing as 28%.
 		percent := math.Floor(100*b.Left + 1e-9)
-		rows = append(rows, []string{name, fmt.Sprintf("%.0f%%", percent), formatAmounts(remaining), formatAmounts(full)})
+		rows = append(rows, []string{
+			name,
+			fmt.Sprintf("%.0f%%", percent),
+			formatAmounts(remaining),
+			formatAmounts(full),
+		})
 	}
 	return rows
 }

@@ -1,15 +1,9 @@
-// Package command is permitd's command line. Each command is in a file with its name: permitd ps in ps.go, permitd
-// resume in pause_resume.go. Large commands have further files, such as policy_bind.go and serve_log.go; policy test is
-// in policy_cases.go. The other files have what commands share.
 package command
 
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
-	"os"
-	"regexp"
 	"runtime"
 	"slices"
 	"strconv"
@@ -39,7 +33,8 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	root.SetHelpFunc(printHelp)
 	root.InitDefaultCompletionCmd()
 	for _, cmd := range root.Commands() {
-		if !cmd.Runnable() { // or cobra shows the help of a group for an unknown subcommand, too, and ends well
+		// Otherwise cobra would answer an unknown subcommand with the group's help, and exit with 0.
+		if !cmd.Runnable() {
 			cmd.Args = cobra.NoArgs
 			cmd.DisableFlagsInUseLine = true
 			cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
@@ -78,7 +73,8 @@ func newRoot() *cobra.Command {
 	root := newServe()
 	root.Use = "permitd"
 	root.Short = "Limit how many programs, on any number of machines, do something at the same time"
-	root.Long = root.Short + ".\n\nWithout a command it serves, as permitd serve does; permitd serve --help lists the server's flags."
+	root.Long = root.Short + ".\n\nWithout a command it serves, as permitd serve does; " +
+		"permitd serve --help lists the server's flags."
 	root.Example = "  permitd serve\n  permitd run exports --limit 5 -- ./export.sh\n  permitd create api --rate 10/s"
 	if runtime.GOOS == "windows" { // which has no permitd run
 		root.Example = "  permitd serve\n  permitd acquire exports --limit 5\n  permitd create api --rate 10/s"
@@ -87,118 +83,32 @@ func newRoot() *cobra.Command {
 	root.SilenceUsage = true
 	root.SilenceErrors = true
 	root.PersistentPreRunE = func(cmd *cobra.Command, args []string) error {
-		if err := errors.Join(readEnvironment(cmd.Flags()), checkText(cmd, args)); err != nil {
+		if err := errors.Join(readEnvironment(cmd.Flags()), checkUTF8(cmd, args)); err != nil {
 			return err
 		}
 		warnOfFlags(cmd)
 		warnOfRequest(cmd, args)
 		return nil
 	}
-	for _, g := range []struct {
-		title    string
-		commands []*cobra.Command
-	}{
-		{"Take permits:", []*cobra.Command{newRun(), newProxy(), newAcquire(), newRenew(), newRelease(), newConsume()}},
-		{"Inspect:", []*cobra.Command{newLs(), newGet(), newWatch(), newPs(), newLine(), newBalances(), newWhy(), newHistory(), newEvents()}},
-		{"Manage:", []*cobra.Command{newCreate(), newResize(), newEdit(), newPause(), newResume(), newRefill(), newDelete(), newRevoke(), newBreak(), newTemplate(), newExport(), newImport(), newPolicy()}},
-		{"Server and cluster:", []*cobra.Command{newServe(), newNodes(), newToken(), newHealth(), newUpgrade(), newMove(), newBackup(), newRestore()}},
-	} {
-		root.AddGroup(&cobra.Group{ID: g.title, Title: g.title})
-		for _, cmd := range g.commands {
-			cmd.GroupID = g.title
-			root.AddCommand(cmd)
-		}
-	}
+	addGroup(root, "Take permits:",
+		newRun(), newProxy(), newAcquire(), newRenew(), newRelease(), newConsume())
+	addGroup(root, "Inspect:",
+		newLs(), newGet(), newWatch(), newPs(), newLine(), newBalances(), newWhy(), newHistory(), newEvents())
+	addGroup(root, "Manage:",
+		newCreate(), newResize(), newEdit(), newPause(), newResume(), newRefill(), newDelete(), newRevoke(), newBreak(),
+		newTemplate(), newExport(), newImport(), newPolicy())
+	addGroup(root, "Server and cluster:",
+		newServe(), newNodes(), newToken(), newHealth(), newUpgrade(), newMove(), newBackup(), newRestore())
 	root.AddCommand(newVersion())
 	addDeprecated(root)
 	return root
 }
 
-// Exit codes, as in sysexits.h where that has one.
-const (
-	exitUsage         = 64 // the request is wrong
-	exitData          = 65 // a file's content is
-	exitUnavailable   = 69 // no server, or no quorum
-	exitInternal      = 70
-	exitNoPermit      = 75 // in time; trying again may help
-	exitForbidden     = 77 // unauthenticated, forbidden, or denied by a policy
-	exitConfiguration = 78 // trying again will not help
-	exitLost          = 79 // the lease has ended
-	exitCannotRun     = 126
-	exitNotFound      = 127
-)
-
-// exitError is an error that says how the process ends.
-type exitError struct {
-	code int
-	err  error // nil: there is nothing to say
-}
-
-func (e *exitError) Error() string {
-	if e.err == nil {
-		return ""
+// addGroup adds commands, which the help lists under a title.
+func addGroup(root *cobra.Command, title string, commands ...*cobra.Command) {
+	root.AddGroup(&cobra.Group{ID: title, Title: title})
+	for _, cmd := range commands {
+		cmd.GroupID = title
+		root.AddCommand(cmd)
 	}
-	return e.err.Error()
-}
-
-func (e *exitError) Unwrap() error { return e.err }
-
-// exitCode is that of an error. One without a code was found by cobra: a mistake in the command line.
-func exitCode(err error) int {
-	if e, ok := errors.AsType[*exitError](err); ok {
-		return e.code
-	}
-	return exitUsage
-}
-
-// misconfigured is an error that trying again will not cure.
-func misconfigured(format string, args ...any) error {
-	return &exitError{exitConfiguration, fmt.Errorf(format, args...)}
-}
-
-// twins gives all flags so far a twin in the environment: PERMITD_TLS_CERT for --tls-cert.
-func twins(flags *pflag.FlagSet) {
-	flags.VisitAll(func(f *pflag.Flag) {
-		name := "PERMITD_" + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_"))
-		f.Annotations = map[string][]string{"environment": {name}}
-		f.Usage += " ($" + name + ")"
-	})
-}
-
-// unknownVariable finds a variable that looks like permitd's and is not: a mistyped PERMITD_REDIS would have a server
-// keep permits of its own.
-func unknownVariable(root *cobra.Command) error {
-	var known []string
-	for _, cmd := range append(root.Commands(), root) {
-		cmd.Flags().VisitAll(func(f *pflag.Flag) { known = append(known, f.Annotations["environment"]...) })
-	}
-	for _, pair := range os.Environ() {
-		name, _, _ := strings.Cut(pair, "=")
-		if strings.HasPrefix(name, "PERMITD_") && !slices.Contains(known, name) && !ofKubernetes.MatchString(name) && !jobVariable.MatchString(pair) {
-			return misconfigured("unknown variable %s: unset it, or see --help for the name that you meant", name)
-		}
-	}
-	return nil
-}
-
-// jobVariable matches the NAME=value pairs that permitd run gives to its command.
-var jobVariable = regexp.MustCompile(`^PERMITD_(FENCE|HOLDER|LEASE_IDS|REPORT|(SEMAPHORE|SLOTS?|SLOT_NAMES?)(_\d+)?)=`)
-
-// ofKubernetes matches what a pod is told of a service that is called permitd, too.
-var ofKubernetes = regexp.MustCompile(`_(SERVICE_HOST|(SERVICE_)?PORT(_.*)?)$`)
-
-// readEnvironment sets the flags that were not given from their twins.
-func readEnvironment(flags *pflag.FlagSet) (err error) {
-	flags.VisitAll(func(f *pflag.Flag) {
-		twin := f.Annotations["environment"]
-		if twin == nil || f.Changed || err != nil {
-			return
-		}
-		if value := os.Getenv(twin[0]); value != "" {
-			if wrong := flags.Set(f.Name, value); wrong != nil {
-				err = fmt.Errorf("%s: %w", twin[0], wrong)
-			}
-		}
-	})
-	return err
 }

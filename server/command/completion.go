@@ -19,12 +19,20 @@ import (
 )
 
 const (
-	completeTimeMax = 300 * time.Millisecond
-	completionsMax  = 100
+	completionTimeout = 300 * time.Millisecond
+	completionsMax    = 100
 )
 
 // completedFlags says for each flag with completion what its value is, in the words of candidates.
-var completedFlags = map[string]string{"policy": "POLICY", "cost": "COST=", "budget": "BUDGET=", "quota": "BUDGET=", "disabled-slots": "SLOT", "semaphore": "NAME", "version": "VERSION"}
+var completedFlags = map[string]string{
+	"policy":         "POLICY",
+	"cost":           "COST=",
+	"budget":         "BUDGET=",
+	"quota":          "BUDGET=",
+	"disabled-slots": "SLOT",
+	"semaphore":      "NAME",
+	"version":        "VERSION",
+}
 
 // flagChoices has the values of the flags that take one of a few words.
 var flagChoices = map[string][]string{
@@ -53,30 +61,33 @@ func completeFlags(cmd *cobra.Command) {
 	}
 }
 
-// completes has the shell ask the server for the arguments in a command's usage line, and for the values of
+// addCompletion has the shell ask the server for the arguments in a command's usage line, and for the values of
 // completedFlags.
-func (r *remote) completes(cmd *cobra.Command) {
-	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, begun string) ([]string, cobra.ShellCompDirective) {
+func (r *remote) addCompletion(cmd *cobra.Command) {
+	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
 		if words := strings.Fields(cmd.Use)[1:]; len(args) < len(words) {
-			for _, what := range []string{"NAME", "PATTERN", "ID", "POLICY", "BUDGET"} {
-				if strings.HasPrefix(strings.TrimPrefix(words[len(args)], "["), what) {
-					return r.complete(cmd, what, args, begun)
+			for _, kind := range []string{"NAME", "PATTERN", "ID", "POLICY", "BUDGET"} {
+				if strings.HasPrefix(strings.TrimPrefix(words[len(args)], "["), kind) {
+					return r.complete(cmd, kind, args, typed)
 				}
 			}
 		}
 		return nil, cobra.ShellCompDirectiveDefault
 	}
-	for flag, what := range completedFlags {
-		_ = cmd.RegisterFlagCompletionFunc(flag, func(cmd *cobra.Command, args []string, begun string) ([]string, cobra.ShellCompDirective) {
-			return r.complete(cmd, what, args, begun)
-		}) // it fails if the command lacks the flag
+	for flag, kind := range completedFlags {
+		completeValue := func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
+			return r.complete(cmd, kind, args, typed)
+		}
+		_ = cmd.RegisterFlagCompletionFunc(flag, completeValue) // It fails if the command lacks the flag.
 	}
 }
 
 // complete returns the candidates that continue what was typed. Failures are silent: there is nowhere to tell them.
-func (r *remote) complete(cmd *cobra.Command, what string, args []string, begun string) (words []string, directive cobra.ShellCompDirective) {
+func (r *remote) complete(
+	cmd *cobra.Command, kind string, args []string, typed string,
+) (words []string, directive cobra.ShellCompDirective) {
 	directive = cobra.ShellCompDirectiveNoFileComp
-	if strings.HasSuffix(what, "=") {
+	if strings.HasSuffix(kind, "=") {
 		directive |= cobra.ShellCompDirectiveNoSpace
 	}
 	if readEnvironment(cmd.Flags()) != nil {
@@ -86,15 +97,15 @@ func (r *remote) complete(cmd *cobra.Command, what string, args []string, begun 
 	if len(args) > 0 {
 		name, _, _ = strings.Cut(args[0], "=")
 	}
-	if what == "VERSION" && len(args) > 0 { // The policy is the last argument.
+	if kind == "VERSION" && len(args) > 0 { // The policy is the last argument.
 		name = args[len(args)-1]
 	}
-	if what == "SLOT" || what == "COST=" { // these flags take lists
-		listed = begun[:strings.LastIndexByte(begun, ',')+1]
+	if kind == "SLOT" || kind == "COST=" { // these flags take lists
+		listed = typed[:strings.LastIndexByte(typed, ',')+1]
 	}
-	_ = r.callServer(cmd, completeTimeMax, func(ctx context.Context, c *client.Client) error {
-		for _, word := range candidates(ctx, c, what, name, begun) {
-			if strings.HasPrefix(listed+word, begun) {
+	_ = r.callServer(cmd, completionTimeout, func(ctx context.Context, c *client.Client) error {
+		for _, word := range candidates(ctx, c, kind, name, typed) {
+			if strings.HasPrefix(listed+word, typed) {
 				words = append(words, listed+word)
 			}
 		}
@@ -105,14 +116,14 @@ func (r *remote) complete(cmd *cobra.Command, what string, args []string, begun 
 
 // candidates asks the server for words of one kind. name is the semaphore, template or policy that the command is
 // about.
-func candidates(ctx context.Context, c *client.Client, what, name, begun string) []string {
-	switch what {
+func candidates(ctx context.Context, c *client.Client, kind, name, typed string) []string {
+	switch kind {
 	case "NAME":
-		return firstWords(c.BriefSemaphores(ctx, begun), begun, func(s client.Semaphore) string { return s.Name })
+		return firstWords(c.BriefSemaphores(ctx, typed), typed, func(s client.Semaphore) string { return s.Name })
 	case "PATTERN":
-		return firstWords(c.Templates(ctx), begun, func(t client.Template) string { return t.Pattern })
+		return firstWords(c.Templates(ctx), typed, func(t client.Template) string { return t.Pattern })
 	case "POLICY":
-		return firstWords(c.AllPolicies(ctx), begun, func(p client.Policy) string { return p.Name })
+		return firstWords(c.AllPolicies(ctx), typed, func(p client.Policy) string { return p.Name })
 	case "VERSION":
 		p, _ := c.Policy(ctx, name)
 		var versions []string
@@ -121,7 +132,8 @@ func candidates(ctx context.Context, c *client.Client, what, name, begun string)
 		}
 		return versions
 	case "ID": // shells show what follows a tab as a description
-		return firstWords(c.Leases(ctx, client.LeaseFilter{Semaphore: name}), begun, func(l client.LeaseInfo) string { return l.ID + "\t" + l.Holder })
+		leases := c.Leases(ctx, client.LeaseFilter{Semaphore: name})
+		return firstWords(leases, typed, func(l client.LeaseInfo) string { return l.ID + "\t" + l.Holder })
 	}
 	s, err := c.Semaphore(ctx, name)
 	if err != nil {
@@ -129,9 +141,10 @@ func candidates(ctx context.Context, c *client.Client, what, name, begun string)
 		s.Definition = t.Definition
 	}
 	limits := cmp.Or(s.Definition.Limits, &client.Limits{})
-	if what == "SLOT" {
+	if kind == "SLOT" {
 		slots := limits.Slots
-		for n := len(slots); n < min(s.Definition.Limit, completionsMax); n++ { // slots without names go by their numbers
+		// Slots without names go by their numbers.
+		for n := len(slots); n < min(s.Definition.Limit, completionsMax); n++ {
 			slots = append(slots, strconv.Itoa(n))
 		}
 		return slots
@@ -139,10 +152,10 @@ func candidates(ctx context.Context, c *client.Client, what, name, begun string)
 	names := map[string]bool{}
 	for _, budgets := range append(slices.Collect(maps.Values(limits.ShareBudgets)), limits.Budgets) {
 		for name, b := range budgets {
-			if what == "COST=" {
+			if kind == "COST=" {
 				name = cmp.Or(b.Counts, name)
 			}
-			if what != "BUDGET" {
+			if kind != "BUDGET" {
 				name += "="
 			}
 			names[name] = true
@@ -151,13 +164,13 @@ func candidates(ctx context.Context, c *client.Client, what, name, begun string)
 	return slices.Sorted(maps.Keys(names))
 }
 
-// firstWords returns the words of a listing that start with begun, up to completionsMax or the first error.
-func firstWords[T any](all iter.Seq2[T, error], begun string, wordOf func(T) string) (words []string) {
+// firstWords returns the words of a listing that start with typed, up to completionsMax or the first error.
+func firstWords[T any](all iter.Seq2[T, error], typed string, wordOf func(T) string) (words []string) {
 	for item, err := range all {
 		if err != nil || len(words) == completionsMax {
 			break
 		}
-		if word := wordOf(item); strings.HasPrefix(word, begun) {
+		if word := wordOf(item); strings.HasPrefix(word, typed) {
 			words = append(words, word)
 		}
 	}

@@ -32,9 +32,11 @@ func newConsume() *cobra.Command {
 			if cmd.Flags().Changed("ttl") {
 				warn(cmd, "--ttl is ignored: consume leaves no lease")
 			}
-			request.Key = cmp.Or(request.Key, rand.Text()) // or it would be charged twice if its answer is lost
-			return r.callServer(cmd, max(0, request.Wait)+answerTimeMax, func(ctx context.Context, c *client.Client) error {
-				stop := showWait(cmd, wantedWithin(semaphore, &request))
+			// Without a key, a call whose answer was lost would be charged twice.
+			request.Key = cmp.Or(request.Key, rand.Text())
+			timeout := max(0, request.Wait) + requestTimeout
+			return r.callServer(cmd, timeout, func(ctx context.Context, c *client.Client) error {
+				stop := showWait(cmd, describeWait(semaphore, &request))
 				consumed, err := c.Consume(ctx, semaphore, request)
 				stop()
 				if err == nil && r.json {
@@ -44,8 +46,8 @@ func newConsume() *cobra.Command {
 			})
 		},
 	}
-	requests(cmd.Flags(), &request, &attributes, 0)
+	addRequestFlags(cmd.Flags(), &request, &attributes, 0)
 	cmd.Flags().Lookup("ttl").Hidden = true
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }

@@ -23,26 +23,28 @@ func newCreate() *cobra.Command {
   permitd create staging --slots staging-a,staging-b`,
 		Args: cobra.RangeArgs(1, 2),
 	}
-	fields := definitionFlags(cmd)
+	fields := addDefinitionFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		d, err := fields.definition(cmd, args)
 		if err != nil {
 			return err
 		}
-		return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+		return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 			s, err := c.Put(ctx, args[0], d, client.IfAbsent)
 			if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "rev_mismatch" {
-				return misconfigured("%s exists already; change it with permitd resize, permitd edit or permitd import", args[0])
+				return misconfigured("%s exists already; change it with permitd resize, permitd edit or permitd import",
+					args[0])
 			}
-			if err == nil {
-				templates, _ := collect(c.Templates(ctx)) // the token may lack the scope read
-				if t := declare.TemplateFor(templates, args[0]); t != nil {
-					warn(cmd, "%s", lint.Detached(args[0], t.Pattern))
-				}
+			if err != nil {
+				return err
 			}
-			return r.printSemaphore(cmd)(s, err)
+			templates, _ := collect(c.Templates(ctx)) // the token may lack the scope read
+			if t := declare.TemplateFor(templates, args[0]); t != nil {
+				warn(cmd, "%s", lint.Detached(args[0], t.Pattern))
+			}
+			return r.printSemaphore(cmd, s)
 		})
 	}
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }

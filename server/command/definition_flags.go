@@ -18,8 +18,8 @@ import (
 // definitionFields are the fields of a definition that flags have set, as the body of a PATCH.
 type definitionFields map[string]any
 
-// definitionFlags adds a flag for each field of a definition. The result is filled when they are parsed.
-func definitionFlags(cmd *cobra.Command) definitionFields {
+// addDefinitionFlags adds a flag for each field of a definition. The result is filled when they are parsed.
+func addDefinitionFlags(cmd *cobra.Command) definitionFields {
 	fields := definitionFields{}
 	flags := cmd.Flags()
 	cmd.PostRun = fields.explainExpiry
@@ -42,28 +42,59 @@ func definitionFlags(cmd *cobra.Command) definitionFields {
 		}
 		return names, nil
 	}
-	flags.String("limit", "", "the `number` of permits; the same as the argument LIMIT")
-	add("ttl", "the `duration` that leases live without being renewed, if the request does not say (default 30s)", text)
-	add("ttl-max", "the longest `duration` that requests may ask for as their TTL (default 1h)", text)
-	add("min-hold", "a permit is not granted again earlier than this `duration` after its grant", text)
-	add("hold-max", "leases older than this `duration` are not renewed any more", text)
-	add("expires-in", "delete the semaphore once it has been unused for this `duration`", text)
-	add("max-waiters", "requests beyond this `number` are refused at once (default 100000)", number)
-	add("share-by", "the `attribute` that names the tenant, or user; the tenant with the fewest permits is served next", text)
-	add("share-max", "the `number` of permits that one tenant may have (default: no limit)", number)
-	funcFlag(flags, "share-override", "`TENANT=PERMITS` replaces --share-max for one tenant; may be repeated", fields.entry("share_overrides", number))
-	fields.budgetFlags(flags)
-	add("backoff-max", "the longest `duration` of a backoff (default: 1m with budgets, otherwise 0)", text)
-	add("slots", "`names` of the permits, with commas; their number is the limit", list)
-	add("disabled-slots", "`names` or numbers of the slots that are not granted, with commas; in an edit, +3 adds one and -2 enables one", list)
-	flags.BoolFunc("observe-only", "grant what the limit, a budget or a cap would hold back, and count it; --observe-only=false enforces", func(text string) (err error) {
-		fields["observe_only"], err = parse.Bool(text)
-		return err
-	})
-	add("policy", "the `name` of the policy that decides on requests", func(name string) (any, error) {
-		return map[string]any{"name": name, "version": nil}, nil
-	})
-	add("description", "`text` for people", text)
+	flags.String("limit", "",
+		"the `number` of permits; the same as the argument LIMIT")
+	add("ttl",
+		"the `duration` that leases live without being renewed, if the request does not say (default 30s)",
+		text)
+	add("ttl-max",
+		"the longest `duration` that requests may ask for as their TTL (default 1h)",
+		text)
+	add("min-hold",
+		"a permit is not granted again earlier than this `duration` after its grant",
+		text)
+	add("hold-max",
+		"leases older than this `duration` are not renewed any more",
+		text)
+	add("expires-in",
+		"delete the semaphore once it has been unused for this `duration`",
+		text)
+	add("max-waiters",
+		"requests beyond this `number` are refused at once (default 100000)",
+		number)
+	add("share-by",
+		"the `attribute` that names the tenant, or user; the tenant with the fewest permits is served next",
+		text)
+	add("share-max",
+		"the `number` of permits that one tenant may have (default: no limit)",
+		number)
+	funcFlag(flags, "share-override",
+		"`TENANT=PERMITS` replaces --share-max for one tenant; may be repeated",
+		fields.entrySetter("share_overrides", number))
+	fields.addBudgetFlags(flags)
+	add("backoff-max",
+		"the longest `duration` of a backoff (default: 1m with budgets, otherwise 0)",
+		text)
+	add("slots",
+		"`names` of the permits, with commas; their number is the limit",
+		list)
+	add("disabled-slots",
+		"`names` or numbers of the slots that are not granted, with commas; in an edit, +3 adds one and -2 enables one",
+		list)
+	flags.BoolFunc("observe-only",
+		"grant what the limit, a budget or a cap would hold back, and count it; --observe-only=false enforces",
+		func(text string) (err error) {
+			fields["observe_only"], err = parse.Bool(text)
+			return err
+		})
+	add("policy",
+		"the `name` of the policy that decides on requests",
+		func(name string) (any, error) {
+			return map[string]any{"name": name, "version": nil}, nil
+		})
+	add("description",
+		"`text` for people",
+		text)
 	return fields
 }
 
@@ -71,11 +102,13 @@ func definitionFlags(cmd *cobra.Command) definitionFields {
 func (f definitionFields) explainExpiry(cmd *cobra.Command, _ []string) {
 	text, _ := f["expires_in"].(string)
 	if d, err := parse.Duration(text); err == nil && d > 0 {
-		say(cmd.ErrOrStderr(), "--expires-in deletes a semaphore once it has been unused for %s; it does not make the limit temporary", text)
+		printNotice(cmd.ErrOrStderr(),
+			"--expires-in deletes a semaphore once it has been unused for %s; it does not make the limit temporary",
+			text)
 	}
 }
 
-// funcFlag is flags.Func with the test of checkText, which cannot see the values of such flags.
+// funcFlag is flags.Func with the test of checkUTF8, which cannot see the values of such flags.
 func funcFlag(flags *pflag.FlagSet, name, usage string, set func(string) error) {
 	flags.Func(name, usage, func(text string) error {
 		if !utf8.ValidString(text) {
@@ -85,8 +118,8 @@ func funcFlag(flags *pflag.FlagSet, name, usage string, set func(string) error) 
 	})
 }
 
-// entry returns the setter of a flag that adds KEY=VALUE to an object. An empty value removes the key.
-func (f definitionFields) entry(field string, read func(string) (any, error)) func(string) error {
+// entrySetter returns the setter of a flag that adds KEY=VALUE to an object. An empty value removes the key.
+func (f definitionFields) entrySetter(field string, read func(string) (any, error)) func(string) error {
 	return func(pair string) (err error) {
 		entries := f.object(field)
 		key, text, found := strings.Cut(pair, "=")
@@ -127,7 +160,7 @@ func (f definitionFields) setLimit(cmd *cobra.Command, args []string, relative b
 		f["limit"] = given[0]
 	default:
 		f["limit"], err = parse.Int(given[0])
-		if _, notBool := parse.Bool(given[0]); err != nil && notBool == nil && f["observe_only"] != nil {
+		if _, boolErr := parse.Bool(given[0]); err != nil && boolErr == nil && f["observe_only"] != nil {
 			return fmt.Errorf("write --observe-only=%s, with an equals sign", given[0])
 		}
 		if err != nil {
@@ -146,7 +179,8 @@ func (f definitionFields) definition(cmd *cobra.Command, args []string) (d clien
 		warn(cmd, "LIMIT 0 counts as left out; permitd pause stops all grants")
 	}
 	if f["limit"] == nil && f["slots"] == nil && f["budgets"] == nil && f["share_budgets"] == nil {
-		return d, errors.New("LIMIT is missing: give the number of permits, name them with --slots, or set a --budget or a --rate")
+		return d, errors.New(
+			"LIMIT is missing: give the number of permits, name them with --slots, or set a --budget or a --rate")
 	}
 	text, err := json.Marshal(f)
 	if err == nil {
@@ -155,28 +189,38 @@ func (f definitionFields) definition(cmd *cobra.Command, args []string) (d clien
 	return d, err
 }
 
-// budgetFlags adds the flags for budgets and share_budgets.
-func (f definitionFields) budgetFlags(flags *pflag.FlagSet) {
+// addBudgetFlags adds the flags for budgets and share_budgets.
+func (f definitionFields) addBudgetFlags(flags *pflag.FlagSet) {
 	add := func(name, usage string, set func(string) error) {
 		funcFlag(flags, name, usage+"; may be repeated", set)
 	}
-	funcFlag(flags, "rate", "allow requests at this `rate`, such as 10/s or 500/1m,burst=20; short for --budget requests=RATE", func(text string) error {
-		return f.entry("budgets", readBudget)("requests=" + text)
-	})
-	add("budget", "`NAME=RATE` is a token bucket: tokens=2M/1m[,burst=N][,debt_max=N][,counts=COST]", f.entry("budgets", readBudget))
-	add("quota", "`NAME=N/PERIOD` is full again each hour, day or month: daily=5M/day[,zone=ZONE][,debt_max=N][,counts=COST]", f.entry("budgets", readQuota))
-	add("share-budget", "`TENANT:NAME=RATE` is --budget for one tenant, or with * for each of the others", f.shareEntry(readBudget))
-	add("share-quota", "`TENANT:NAME=N/PERIOD` is the same for --quota", f.shareEntry(readQuota))
+	funcFlag(flags, "rate",
+		"allow requests at this `rate`, such as 10/s or 500/1m,burst=20; short for --budget requests=RATE",
+		func(text string) error {
+			return f.entrySetter("budgets", readBudget)("requests=" + text)
+		})
+	add("budget",
+		"`NAME=RATE` is a token bucket: tokens=2M/1m[,burst=N][,debt_max=N][,counts=COST]",
+		f.entrySetter("budgets", readBudget))
+	add("quota",
+		"`NAME=N/PERIOD` is full again each hour, day or month: daily=5M/day[,zone=ZONE][,debt_max=N][,counts=COST]",
+		f.entrySetter("budgets", readQuota))
+	add("share-budget",
+		"`TENANT:NAME=RATE` is --budget for one tenant, or with * for each of the others",
+		f.shareEntrySetter(readBudget))
+	add("share-quota",
+		"`TENANT:NAME=N/PERIOD` is the same for --quota",
+		f.shareEntrySetter(readQuota))
 }
 
-// shareEntry is entry for TENANT:NAME=VALUE.
-func (f definitionFields) shareEntry(read func(string) (any, error)) func(string) error {
+// shareEntrySetter is entrySetter for TENANT:NAME=VALUE.
+func (f definitionFields) shareEntrySetter(read func(string) (any, error)) func(string) error {
 	return func(text string) error {
 		at := strings.LastIndexByte(text, ':')
 		if at < 0 {
 			return errors.New("write TENANT:NAME=VALUE, such as '*:tokens=200k/1m'")
 		}
-		return f.object("share_budgets").entry(text[:at], read)(text[at+1:])
+		return f.object("share_budgets").entrySetter(text[:at], read)(text[at+1:])
 	}
 }
 
@@ -196,7 +240,8 @@ func readQuota(text string) (any, error) {
 	if err != nil || per == "" {
 		return nil, errors.New("write NAME=N/hour, /day or /month, such as daily=5M/day")
 	}
-	return withOptions(map[string]any{"quota": amount, "per": strings.TrimSpace(per)}, parts[1:], "zone", "debt_max", "counts")
+	quota := map[string]any{"quota": amount, "per": strings.TrimSpace(per)}
+	return withOptions(quota, parts[1:], "zone", "debt_max", "counts")
 }
 
 // withOptions adds FIELD=VALUE pairs to a budget. An empty value removes the field.
@@ -204,9 +249,11 @@ func withOptions(budget map[string]any, options []string, known ...string) (_ an
 	for _, option := range options {
 		name, value, found := strings.Cut(strings.TrimSpace(option), "=")
 		name = strings.ReplaceAll(name, "-", "_")
-		switch _, twice := budget[name]; {
+		_, twice := budget[name]
+		switch {
 		case !found || twice || !slices.Contains(known, name):
-			return nil, fmt.Errorf("cannot read %q: after a comma come %s=, each once", option, strings.Join(known, "=, "))
+			return nil, fmt.Errorf("cannot read %q: after a comma come %s=, each once",
+				option, strings.Join(known, "=, "))
 		case value == "":
 			budget[name] = nil
 		case name == "zone" || name == "counts":

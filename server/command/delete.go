@@ -22,10 +22,10 @@ func newDelete() *cobra.Command {
 		Example: "  permitd delete exports\n  permitd rm exports --break --yes",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := sure(cmd, yes, "Delete "+args[0]+"?"); err != nil {
+			if err := confirm(cmd, yes, "Delete "+args[0]+"?"); err != nil {
 				return err
 			}
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				before, _ := c.Semaphore(ctx, args[0]) // the token may lack the scope read
 				err := c.Delete(ctx, args[0], breaking, reason)
 				if err == nil {
@@ -48,6 +48,6 @@ func newDelete() *cobra.Command {
 	cmd.Flags().BoolVar(&breaking, "break", false, "also if it has holders: their leases end")
 	cmd.Flags().StringVar(&reason, "reason", "", "reason, shown to the holders and logged")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
-	r.connects(cmd)
+	r.addConnectionFlags(cmd)
 	return cmd
 }

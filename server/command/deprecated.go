@@ -15,14 +15,14 @@ import (
 	"github.com/permitd/permitd/server"
 )
 
-// deprecatedServing holds the old flags of serve. Zero values keep the server's defaults.
-type deprecatedServing struct {
+// deprecatedOptions holds the old flags of serve. Zero values keep the server's defaults.
+type deprecatedOptions struct {
 	maxRequests, maxConnections, metricsSemaphores int
 	nodeTimeout                                    time.Duration
 	wasmEngine                                     wasmEngine
 }
 
-func (d *deprecatedServing) addFlags(cmd *cobra.Command) {
+func (d *deprecatedOptions) addFlags(cmd *cobra.Command) {
 	addHidden(cmd, func(flags *pflag.FlagSet) {
 		flags.IntVar(&d.maxRequests, "max-requests", 0, "requests of one user at once")
 		flags.IntVar(&d.maxConnections, "max-connections", 0, "open connections")
@@ -32,7 +32,7 @@ func (d *deprecatedServing) addFlags(cmd *cobra.Command) {
 	})
 }
 
-func (d *deprecatedServing) apply(cfg *server.Config, log *slog.Logger) error {
+func (d *deprecatedOptions) apply(cfg *server.Config, log *slog.Logger) error {
 	if min(d.maxRequests, d.maxConnections, d.metricsSemaphores) < 0 {
 		return misconfigured("--max-requests, --max-connections and --metrics-semaphores must not be negative")
 	}
@@ -93,10 +93,14 @@ func addDeprecated(root *cobra.Command) {
 
 	eval := find("policy", "eval")
 	alias(find("policy", "put"), "sha256", "version")
-	addHidden(eval, func(flags *pflag.FlagSet) { flags.VarP(eval.Flag("permits").Value, "requested", "n", "use --permits") })
+	addHidden(eval, func(flags *pflag.FlagSet) {
+		flags.VarP(eval.Flag("permits").Value, "requested", "n", "use --permits")
+	})
 	addHidden(find("policy", "rm"), func(flags *pflag.FlagSet) { flags.Bool("json", false, "nothing is printed") })
 	for _, cmd := range []*cobra.Command{find("policy", "check"), eval} {
-		addHidden(cmd, func(flags *pflag.FlagSet) { flags.Var(&wasmEngine{}, "wasm-engine", "compiler or interpreter") })
+		addHidden(cmd, func(flags *pflag.FlagSet) {
+			flags.Var(&wasmEngine{}, "wasm-engine", "compiler or interpreter")
+		})
 	}
 
 	find("health").Args = func(cmd *cobra.Command, args []string) error {

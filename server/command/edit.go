@@ -2,9 +2,7 @@ package command
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net/http"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -13,12 +11,17 @@ import (
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
-// editCommand changes the fields that its flags name.
-func editCommand(use, what string, r *remote, patch func(context.Context, *cobra.Command, *client.Client, string, definitionFields) error) *cobra.Command {
+// editCommand returns a command that changes the fields that its flags name. what is "semaphore" or "template".
+func editCommand(
+	use, what string,
+	r *remote,
+	patch func(context.Context, *cobra.Command, *client.Client, string, definitionFields) error,
+) *cobra.Command {
 	cmd := &cobra.Command{Use: use, Short: "Change settings of a " + what, Args: cobra.RangeArgs(1, 2)}
-	cmd.Long = "Changes only the settings that you name. An empty value removes an optional setting, as in --budget tokens= or --hold-max ''.\n" +
+	cmd.Long = "Changes only the settings that you name. " +
+		"An empty value removes an optional setting, as in --budget tokens= or --hold-max ''.\n" +
 		"--limit and --observe-only cannot be empty."
-	fields := definitionFlags(cmd)
+	fields := addDefinitionFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if err := fields.setLimit(cmd, args, true); err != nil {
 			return err
@@ -26,9 +29,11 @@ func editCommand(use, what string, r *remote, patch func(context.Context, *cobra
 		if len(fields) == 0 {
 			return fmt.Errorf("nothing to change; %s --help lists the settings", cmd.CommandPath())
 		}
-		return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error { return patch(ctx, cmd, c, args[0], fields) })
+		return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
+			return patch(ctx, cmd, c, args[0], fields)
+		})
 	}
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -38,34 +43,42 @@ func newEdit() *cobra.Command {
 		func(ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields definitionFields) error {
 			return r.patch(ctx, cmd, c, name, fields)
 		})
-	cmd.Example = "  permitd edit staging --disabled-slots +staging-b\n  permitd edit api --observe-only=false\n  permitd edit llm --budget tokens=4000000/1m --share-override acme="
+	cmd.Example = "  permitd edit staging --disabled-slots +staging-b\n  permitd edit api --observe-only=false\n" +
+		"  permitd edit llm --budget tokens=4000000/1m --share-override acme="
 	return cmd
 }
 
 // patch changes and prints a semaphore, or the template if name is a pattern.
-func (r *remote) patch(ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields map[string]any) error {
+func (r *remote) patch(
+	ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields map[string]any,
+) error {
 	s, t, err := applyPatch(ctx, cmd, c, name, fields)
-	if t != nil {
-		return r.printTemplate(cmd)(*t, err)
+	if err != nil {
+		return err
 	}
-	return r.printSemaphore(cmd)(s, err)
+	if t != nil {
+		return r.printTemplate(cmd, *t)
+	}
+	return r.printSemaphore(cmd, s)
 }
 
 // applyPatch changes and returns a semaphore, or the template if name is a pattern. It warns if that detaches a name
 // from its template.
-func applyPatch(ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields map[string]any) (client.Semaphore, *client.Template, error) {
-	before, unread := c.Semaphore(ctx, name) // the token may lack the scope read
-	if strings.Contains(name, "*") && (isNotFound(unread) || before.Status.Template == name) {
+func applyPatch(
+	ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields map[string]any,
+) (client.Semaphore, *client.Template, error) {
+	before, readErr := c.Semaphore(ctx, name) // the token may lack the scope read
+	if strings.Contains(name, "*") && (isNotFound(readErr) || before.Status.Template == name) {
 		t, err := c.PatchTemplate(ctx, name, fields)
 		return client.Semaphore{}, &t, err
 	}
-	if strings.Contains(name, "*") && exitCode(failure(unread)) == exitForbidden {
+	if strings.Contains(name, "*") && exitCode(withExitCode(readErr)) == exitForbidden {
 		if t, err := c.PatchTemplate(ctx, name, fields); !isNotFound(err) {
 			return client.Semaphore{}, &t, err
 		}
 	}
-	if exitCode(failure(unread)) == exitUnavailable {
-		return client.Semaphore{}, nil, unread
+	if exitCode(withExitCode(readErr)) == exitUnavailable {
+		return client.Semaphore{}, nil, readErr
 	}
 	after, err := c.Patch(ctx, name, fields)
 	if err == nil && fields["shadow"] != nil && after.Definition.Shadow == nil {
@@ -76,26 +89,13 @@ func applyPatch(ctx context.Context, cmd *cobra.Command, c *client.Client, name 
 	}
 	if after.Declared && before.Status.Template != "" {
 		warn(cmd, "%s", lint.Detached(name, before.Status.Template))
-	} else if after.Declared && unread == nil && !before.Declared {
+	} else if after.Declared && readErr == nil && !before.Declared {
 		warn(cmd, "%s is declared now, so import --prune removes it unless the file has it", name)
 	}
 	return after, nil, err
 }
 
-// kindOf returns the kind of a server's refusal; "" for other errors.
-func kindOf(err error) string {
-	if p, ok := errors.AsType[*client.Problem](err); ok {
-		return p.Kind
-	}
-	return ""
-}
-
-func isNotFound(err error) bool {
-	p, ok := errors.AsType[*client.Problem](err)
-	return ok && p.Status == http.StatusNotFound
-}
-
-// patchCommand changes a field of a semaphore.
+// patchCommand returns a command that changes the fields of a semaphore that its arguments name.
 func patchCommand(use, short string, args int, fields func(args []string) map[string]any) *cobra.Command {
 	r := &remote{}
 	cmd := &cobra.Command{
@@ -103,11 +103,11 @@ func patchCommand(use, short string, args int, fields func(args []string) map[st
 		Short: short,
 		Args:  cobra.ExactArgs(args),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				return r.patch(ctx, cmd, c, args[0], fields(args))
 			})
 		},
 	}
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }

@@ -17,12 +17,14 @@ func newEvents() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "events [NAME]",
 		Short: "List operator actions and cluster events, oldest first",
-		Long: "Lists who did what, and what happened, the oldest first: the last 1,000 acts of operators, and the leader's last 1,000 other events.\n" +
-			"BY is the user who acted and FROM their address. ABOUT is the semaphore, template, policy or node, and HOLDER whose lease it was.",
+		Long: "Lists who did what, and what happened, the oldest first: " +
+			"the last 1,000 acts of operators, and the leader's last 1,000 other events.\n" +
+			"BY is the user who acted and FROM their address. " +
+			"ABOUT is the semaphore, template, policy or node, and HOLDER whose lease it was.",
 		Example: "  permitd events exports",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				events, err := c.Events(ctx, strings.Join(args, ""))
 				if err != nil {
 					return err
@@ -32,7 +34,8 @@ func newEvents() *cobra.Command {
 				}
 				rows := make([][]string, len(events))
 				for i, e := range events {
-					what := strings.TrimSpace(cmp.Or(e.Semaphore, e.Template, e.Policy, e.Node) + " " + cmp.Or(e.Lease, e.State))
+					subject := cmp.Or(e.Semaphore, e.Template, e.Policy, e.Node)
+					what := strings.TrimSpace(subject + " " + cmp.Or(e.Lease, e.State))
 					if e.Count > 0 {
 						what += fmt.Sprintf(" (%d)", e.Count)
 					}
@@ -45,13 +48,21 @@ func newEvents() *cobra.Command {
 					if e.Action != "" && isTerminal(cmd.OutOrStdout()) {
 						e.Reason = describeAction(&e)
 					}
-					rows[i] = []string{e.At.Local().Format(time.DateTime), e.By, e.Address, e.Type, what, e.Holder, hideImpliedLimit(cmd.OutOrStdout(), e.Reason)}
+					rows[i] = []string{
+						e.At.Local().Format(time.DateTime),
+						e.By,
+						e.Address,
+						e.Type,
+						what,
+						e.Holder,
+						hideImpliedLimit(cmd.OutOrStdout(), e.Reason),
+					}
 				}
 				return printTable(cmd.OutOrStdout(), "AT BY FROM EVENT ABOUT HOLDER REASON", rows)
 			})
 		},
 	}
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 

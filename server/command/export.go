@@ -21,8 +21,10 @@ func newExport() *cobra.Command {
 		Example: "  permitd export > semaphores.yaml",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return r.callServer(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
-				file, err := declare.Export(ctx, c, all, func(text string) { say(cmd.ErrOrStderr(), "%s", text) })
+			return r.callServer(cmd, uploadTimeout, func(ctx context.Context, c *client.Client) error {
+				file, err := declare.Export(ctx, c, all, func(text string) {
+					printNotice(cmd.ErrOrStderr(), "%s", text)
+				})
 				if err != nil {
 					return err
 				}
@@ -32,6 +34,6 @@ func newExport() *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "also semaphores that requests have created without a template")
-	r.connects(cmd)
+	r.addConnectionFlags(cmd)
 	return cmd
 }

@@ -20,16 +20,11 @@ import (
 )
 
 // printSemaphore prints a semaphore that a command has read or changed.
-func (r *remote) printSemaphore(cmd *cobra.Command) func(client.Semaphore, error) error {
-	return func(s client.Semaphore, err error) error {
-		switch {
-		case err != nil:
-			return err
-		case r.json:
-			return printJSON(cmd.OutOrStdout(), s)
-		}
-		return r.printSemaphores(cmd.OutOrStdout(), []client.Semaphore{s}, true)
+func (r *remote) printSemaphore(cmd *cobra.Command, s client.Semaphore) error {
+	if r.json {
+		return printJSON(cmd.OutOrStdout(), s)
 	}
+	return r.printSemaphores(cmd.OutOrStdout(), []client.Semaphore{s}, true)
 }
 
 func newGet() *cobra.Command {
@@ -40,10 +35,13 @@ func newGet() *cobra.Command {
 		Example: "  permitd get exports",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				s, err := c.Semaphore(ctx, args[0])
-				if err != nil || r.json {
-					return r.printSemaphore(cmd)(s, err)
+				if err != nil {
+					return err
+				}
+				if r.json {
+					return printJSON(cmd.OutOrStdout(), s)
 				}
 				rows := semaphoreDetails(&s)
 				rows.explainBindings(ctx, c, &s.Definition)
@@ -51,7 +49,7 @@ func newGet() *cobra.Command {
 			})
 		},
 	}
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -80,13 +78,13 @@ func semaphoreDetails(s *client.Semaphore) details {
 	rows.add("above_limit", strconv.Itoa(st.OverCommitted))
 	rows.add("oldest_wait", parse.FormatAge(millis(st.OldestWaitMS)))
 	rows.add("waits_for", waitsFor(st))
-	rows.add("throttled", throttling(st))
+	rows.add("throttled", describeThrottling(st))
 	rows.add("backoff", parse.FormatAge(millis(st.BackoffMS)))
 	if st.StatusDetail != nil {
 		rows.addUse(st, cmp.Or(s.Definition.Limits, &client.Limits{}))
 	}
 	if st.RestingMS > 0 {
-		rows.add("resting", resting(st.RestingMS))
+		rows.add("resting", describeRecoveryPause(st.RestingMS))
 	}
 	if st.Emptied {
 		rows.add("emptied", "yes: a quota is empty after a loss of data; permitd refill "+s.Name+" fills it")
@@ -95,7 +93,8 @@ func semaphoreDetails(s *client.Semaphore) details {
 		rows.add("stalled", "yes: somebody waits and nothing moves; permitd ps "+s.Name+" shows who holds the permits")
 	}
 	if st.HeldLong {
-		rows.add("held_long", "yes: somebody waits for a holder that takes unusually long; permitd ps "+s.Name+" shows it first")
+		rows.add("held_long",
+			"yes: somebody waits for a holder that takes unusually long; permitd ps "+s.Name+" shows it first")
 	}
 	rows.addChanged(s.ChangedAt, s.ChangedBy)
 	return rows
@@ -147,7 +146,8 @@ func (rows *details) addDefinition(d *client.Definition) {
 
 func (rows *details) addObserved(o *client.Observation) {
 	if o != nil {
-		rows.add("over_limit", fmt.Sprintf("%d of %d requests in the last %s", o.OverLimit, o.Requests, parse.FormatAge(millis(o.ForMS))))
+		rows.add("over_limit", fmt.Sprintf("%d of %d requests in the last %s",
+			o.OverLimit, o.Requests, parse.FormatAge(millis(o.ForMS))))
 	}
 }
 
@@ -183,7 +183,7 @@ func (rows *details) addUse(st *client.Status, limits *client.Limits) {
 }
 
 func (rows *details) addChanged(at time.Time, by string) {
-	if !at.IsZero() { // as by --limit of a request
+	if !at.IsZero() { // It is zero if a request created the semaphore.
 		rows.add("changed", strings.TrimSuffix(at.Local().Format(time.DateTime)+" by "+by, " by "))
 	}
 }
@@ -257,7 +257,8 @@ func (rows *details) addBudgets(label, prefix string, budgets map[string]client.
 	for _, name := range slices.Sorted(maps.Keys(budgets)) {
 		b := budgets[name]
 		kind, text := rateOf(b)
-		for _, option := range [][2]any{{"burst", b.Burst}, {"zone", b.Zone}, {"debt_max", b.DebtMax}, {"counts", b.Counts}} {
+		options := [][2]any{{"burst", b.Burst}, {"zone", b.Zone}, {"debt_max", b.DebtMax}, {"counts", b.Counts}}
+		for _, option := range options {
 			if option[1] != "" && option[1] != int64(0) {
 				text += fmt.Sprintf(",%s=%v", option[0], option[1])
 			}
@@ -281,8 +282,8 @@ func waitsFor(st *client.Status) string {
 	return strings.TrimSpace(b.Cause + " " + b.Budget + b.Share)
 }
 
-// throttling says which budget is short, and for how long if somebody waits.
-func throttling(st *client.Status) string {
+// describeThrottling says which budget is short, and for how long if somebody waits.
+func describeThrottling(st *client.Status) string {
 	if st.ShortMS >= 1000 {
 		return st.Throttled + " for " + parse.FormatAge(millis(st.ShortMS))
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"errors"
 	"net"
 	"os"
 	"time"
@@ -21,8 +20,10 @@ func newHealth() *cobra.Command {
 		Use:        "health",
 		SuggestFor: []string{"status"},
 		Short:      "Exit with 0 if the server is ready, else with 69 and the reason",
-		Long: "Exits with 0 if the server is ready, else with 69 and the reason. Without --url it asks the server on this machine,\n" +
-			"at the port of PERMITD_LISTEN, with TLS or without. During the pause after a loss of data it prints a line and exits with 0:\n" +
+		Long: "Exits with 0 if the server is ready, else with 69 and the reason. " +
+			"Without --url it asks the server on this machine,\n" +
+			"at the port of PERMITD_LISTEN, with TLS or without. " +
+			"During the pause after a loss of data it prints a line and exits with 0:\n" +
 			"renewals and releases work, and a restart would not help.",
 		Example: "  permitd health --url http://127.0.0.1:7707",
 		Args:    cobra.NoArgs,
@@ -33,38 +34,42 @@ func newHealth() *cobra.Command {
 				return err
 			}
 			if cmd.Flags().Changed("url") {
-				return r.callServer(cmd, healthTimeMax, check)
+				return r.callServer(cmd, healthTimeout, check)
 			}
 			_, port, err := net.SplitHostPort(cmp.Or(os.Getenv("PERMITD_LISTEN"), listenDefault))
 			if err != nil {
 				return misconfigured("PERMITD_LISTEN: %w", err)
 			}
-			ctx, cancel := context.WithTimeout(cmd.Context(), healthTimeMax)
+			ctx, cancel := context.WithTimeout(cmd.Context(), healthTimeout)
 			defer cancel()
-			if err := healthHere(ctx, port, check); err != nil {
+			if err := checkLocalHealth(ctx, port, check); err != nil {
 				return &exitError{exitUnavailable, err}
 			}
 			return nil
 		},
 	}
-	r.connects(cmd)
+	r.addConnectionFlags(cmd)
 	return cmd
 }
 
-const healthTimeMax = 5 * time.Second
+const healthTimeout = 5 * time.Second
 
-// healthHere asks a server of this machine. Its certificate is for another name than 127.0.0.1, so it is not checked;
-// no secret is sent.
-func healthHere(ctx context.Context, port string, check func(context.Context, *client.Client) error) error {
+// checkLocalHealth asks a server of this machine. Its certificate is for another name than 127.0.0.1, so it is not
+// checked; no secret is sent.
+func checkLocalHealth(ctx context.Context, port string, check func(context.Context, *client.Client) error) error {
 	var err error
 	for _, scheme := range []string{"http", "https"} {
-		c, wrong := client.New(client.Config{URL: scheme + "://127.0.0.1:" + port, TLS: &tls.Config{InsecureSkipVerify: true}})
-		if wrong != nil {
-			return wrong
+		c, configErr := client.New(client.Config{
+			URL: scheme + "://127.0.0.1:" + port,
+			TLS: &tls.Config{InsecureSkipVerify: true},
+		})
+		if configErr != nil {
+			return configErr
 		}
 		err = check(ctx, c)
 		c.Close()
-		if p, answered := errors.AsType[*client.Problem](err); !answered || p.Kind != "unexpected" { // as a server with TLS answers without
+		// A server with TLS gives an unexpected answer to plain HTTP.
+		if kindOf(err) != "unexpected" {
 			return err
 		}
 	}

@@ -23,16 +23,18 @@ func newHistory() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "history NAME",
 		Short: "List who held a semaphore, the oldest first",
-		Long: "Lists the recent leases of a semaphore, ended or still held, the oldest first. A time is 03:00 (the last time that the local\n" +
+		Long: "Lists the recent leases of a semaphore, ended or still held, the oldest first. " +
+			"A time is 03:00 (the last time that the local\n" +
 			"clock showed it), \"2026-03-01 03:00\", 2026-03-01T03:00:00Z, or a duration before now such as 2h.\n" +
-			"HELD is how long a lease lasted, WAITED its time in the queue, FROM the holder's address, and OUTCOME how it ended.",
+			"HELD is how long a lease lasted, WAITED its time in the queue, FROM the holder's address, " +
+			"and OUTCOME how it ended.",
 		Example: "  permitd history db --at 03:00\n  permitd history db --since 12h",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if t, ok := lastTimeOfDay(sinceText, until.Local()); ok && !until.IsZero() && until.Before(since) {
 				since = t // at 03:00, --since 02:00 --until 04:00 means yesterday
 			}
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				h, err := c.History(ctx, args[0], cmp.Or(at, since), cmp.Or(at, until))
 				if err != nil {
 					return err
@@ -43,10 +45,12 @@ func newHistory() *cobra.Command {
 				defer printCompleteness(cmd.ErrOrStderr(), &h)
 				if len(h.Items) == 0 {
 					fmt.Fprintf(cmd.ErrOrStderr(), "No lease of %s is on record%s%s%s.\n",
-						parse.Printable(args[0]), timeClause("at", at), timeClause("since", since), timeClause("until", until))
+						parse.Printable(args[0]),
+						timeClause("at", at), timeClause("since", since), timeClause("until", until))
 					return nil
 				}
-				return printWideTable(cmd.OutOrStdout(), "GRANTED HELD WAITED SLOTS HOLDER USER FROM OUTCOME", historyRows(h.Items), "TENANT", "COST")
+				return printWideTable(cmd.OutOrStdout(), "GRANTED HELD WAITED SLOTS HOLDER USER FROM OUTCOME",
+					historyRows(h.Items), "TENANT", "COST")
 			})
 		},
 	}
@@ -62,7 +66,7 @@ func newHistory() *cobra.Command {
 	cmd.Flags().Func("until", "only leases held at or before this `time`", timeFlag(&until, new(string)))
 	cmd.MarkFlagsMutuallyExclusive("at", "since")
 	cmd.MarkFlagsMutuallyExclusive("at", "until")
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -75,7 +79,14 @@ func parsePastTime(text string, now time.Time) (time.Time, error) {
 	if t, ok := lastTimeOfDay(text, now); ok {
 		return t, nil
 	}
-	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04Z07:00", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly} {
+	layouts := []string{
+		time.RFC3339,
+		"2006-01-02T15:04Z07:00",
+		"2006-01-02T15:04:05",
+		"2006-01-02T15:04",
+		time.DateOnly,
+	}
+	for _, layout := range layouts {
 		if t, err := time.ParseInLocation(layout, strings.Replace(text, " ", "T", 1), now.Location()); err == nil {
 			return t, nil
 		}
@@ -92,8 +103,10 @@ func lastTimeOfDay(text string, now time.Time) (time.Time, bool) {
 	if err != nil {
 		clock, err = time.Parse("15:04", text)
 	}
+	hour, minute, second := clock.Clock()
 	for day := now.Day(); err == nil; day-- {
-		if t := time.Date(now.Year(), now.Month(), day, clock.Hour(), clock.Minute(), clock.Second(), clock.Nanosecond(), now.Location()); !t.After(now) {
+		t := time.Date(now.Year(), now.Month(), day, hour, minute, second, clock.Nanosecond(), now.Location())
+		if !t.After(now) {
 			return t, true
 		}
 	}
@@ -118,8 +131,16 @@ func historyRows(entries []client.HistoryEntry) [][]string {
 			e.Outcome += ": " + e.Reason
 		}
 		rows[i] = []string{
-			e.GrantedAt.Local().Format(time.DateTime), shortAge(e.HeldMS), shortAge(e.WaitedMS), cmp.Or(strings.Join(e.SlotNames, ","), slots(e.Slots)),
-			e.Holder, e.Principal, e.Address, e.Outcome, e.Share, formatAmounts(e.Cost),
+			e.GrantedAt.Local().Format(time.DateTime),
+			shortAge(e.HeldMS),
+			shortAge(e.WaitedMS),
+			cmp.Or(strings.Join(e.SlotNames, ","), formatSlots(e.Slots)),
+			e.Holder,
+			e.Principal,
+			e.Address,
+			e.Outcome,
+			e.Share,
+			formatAmounts(e.Cost),
 		}
 	}
 	return rows
@@ -137,7 +158,8 @@ func printCompleteness(w io.Writer, h *client.History) {
 	const layout = time.DateTime + " MST"
 	fmt.Fprintf(w, "The history is complete since %s.\n", h.CompleteSince.Local().Format(layout))
 	for _, g := range h.Gaps {
-		fmt.Fprintf(w, "Except: leases that ended from %s to %s may be missing.\n", g.From.Local().Format(time.DateTime), g.To.Local().Format(layout))
+		fmt.Fprintf(w, "Except: leases that ended from %s to %s may be missing.\n",
+			g.From.Local().Format(time.DateTime), g.To.Local().Format(layout))
 	}
 	if !h.Stored {
 		fmt.Fprintln(w, "New entries will not survive a restart: a node is low on memory, or `permitd upgrade finish` has not been run.")

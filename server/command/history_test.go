@@ -62,7 +62,7 @@ func TestNoLineWaitsForABlockedLog(t *testing.T) {
 	t.Parallel()
 	out, in := io.Pipe()
 	defer func() { _ = in.Close() }()
-	s := &serving{logFormat: "json"}
+	s := &serveOptions{logFormat: "json"}
 	queue := &logQueue{to: in, direct: s.logger(in)}
 	log := s.logger(queue)
 	const logged = 3 * logQueueMax

@@ -33,7 +33,9 @@ Doing it again changes nothing. Problems are told with their lines: first all of
   permitd import ci.yaml --lower --prune --prefix ci/ --dry-run`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if cmd.Flags().Changed("prefix") && (!im.Prune || im.Prefix == "" || strings.Contains(im.Prefix, "*")) { // empty: as from an unset variable
+			// An unset variable gives an empty prefix.
+			validPrefix := im.Prefix != "" && !strings.Contains(im.Prefix, "*")
+			if cmd.Flags().Changed("prefix") && (!im.Prune || !validPrefix) {
 				return errors.New("--prefix needs --prune, and the beginning of names without a *, such as ci/")
 			}
 			if exitOnDrift && !im.DryRun {
@@ -44,43 +46,48 @@ Doing it again changes nothing. Problems are told with their lines: first all of
 				return err
 			}
 			differs := false
-			im.Tell = func(did string) {
+			im.Report = func(change string) {
 				differs = true
-				fmt.Fprintln(cmd.OutOrStdout(), parse.Printable(hideImpliedLimit(cmd.OutOrStdout(), did)))
+				fmt.Fprintln(cmd.OutOrStdout(), parse.Printable(hideImpliedLimit(cmd.OutOrStdout(), change)))
 			}
 			im.Warn = func(text string) { warn(cmd, "%s", text) }
-			r.log = slog.New(warningHandler{slog.DiscardHandler, im.ServerWarns})
-			return r.callServer(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
+			r.log = slog.New(warningHandler{slog.DiscardHandler, im.ForwardWarning})
+			return r.callServer(cmd, uploadTimeout, func(ctx context.Context, c *client.Client) error {
 				err := im.Import(ctx, c, file)
-				wrong, ok := errors.AsType[*declare.Problems](err)
-				drifted := (ok && wrong.OnlyLimits) || (err == nil && differs)
+				problems, ok := errors.AsType[*declare.Problems](err)
+				drifted := (ok && problems.OnlyLimits) || (err == nil && differs)
 				if exitOnDrift && drifted {
 					return &exitError{exitDrift, err}
 				}
 				if err == nil && im.DryRun && !differs {
 					fmt.Fprintln(cmd.ErrOrStderr(), "permitd: nothing would change")
 				}
-				return importFailure(err)
+				return withImportExitCode(err)
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&im.DryRun, "dry-run", false, "print each change with its old and new value, and change nothing; the scope read is enough")
-	cmd.Flags().BoolVar(&exitOnDrift, "exit-code", false, "with --dry-run, exit with 1 if the server differs from the file")
-	cmd.Flags().BoolVar(&im.Lower, "lower", false, "also lower limits")
-	cmd.Flags().BoolVar(&im.Prune, "prune", false, "remove the declared semaphores, templates and bindings that the file lacks")
-	cmd.Flags().StringVar(&im.Prefix, "prefix", "", "prune only names that begin with this")
-	r.connects(cmd)
+	cmd.Flags().BoolVar(&im.DryRun, "dry-run", false,
+		"print each change with its old and new value, and change nothing; the scope read is enough")
+	cmd.Flags().BoolVar(&exitOnDrift, "exit-code", false,
+		"with --dry-run, exit with 1 if the server differs from the file")
+	cmd.Flags().BoolVar(&im.Lower, "lower", false,
+		"also lower limits")
+	cmd.Flags().BoolVar(&im.Prune, "prune", false,
+		"remove the declared semaphores, templates and bindings that the file lacks")
+	cmd.Flags().StringVar(&im.Prefix, "prefix", "",
+		"prune only names that begin with this")
+	r.addConnectionFlags(cmd)
 	return cmd
 }
 
 // readDefinitions reads the file of an import, and the modules that it names.
 func readDefinitions(cmd *cobra.Command, path string, im *declare.Importer) (*declare.File, error) {
-	text, err := readAll(cmd, path, textfile.DocumentMax)
+	text, err := readInput(cmd, path, textfile.DocumentMax)
 	if err != nil {
 		return nil, err
 	}
 	file, err := declare.Read(text, func(module string) ([]byte, error) {
-		return textfile.ReadFile(beside(path, module), policies.ModuleMax)
+		return textfile.ReadFile(resolvePath(path, module), policies.ModuleMax)
 	})
 	if err == nil && im.Prune {
 		err = im.CheckNotEmpty(file)
@@ -94,21 +101,22 @@ func readDefinitions(cmd *cobra.Command, path string, im *declare.Importer) (*de
 	return file, nil
 }
 
-// beside resolves a path that is written in a file, from that file's directory.
-func beside(file, path string) string {
+// resolvePath resolves a path that is written in a file, from that file's directory.
+func resolvePath(file, path string) string {
 	if filepath.IsAbs(path) {
 		return path
 	}
 	return filepath.Join(filepath.Dir(file), path)
 }
 
-// importFailure gives an error of an import its exit code.
-func importFailure(err error) error {
-	switch wrong, ok := errors.AsType[*declare.Problems](err); {
+// withImportExitCode gives an error of an import its exit code.
+func withImportExitCode(err error) error {
+	problems, ok := errors.AsType[*declare.Problems](err)
+	switch {
 	case !ok:
-		return failure(err)
-	case wrong.Failure != nil:
-		return &exitError{exitCode(failure(wrong.Failure)), err}
+		return withExitCode(err)
+	case problems.Failure != nil:
+		return &exitError{exitCode(withExitCode(problems.Failure)), err}
 	}
 	return &exitError{exitData, err}
 }

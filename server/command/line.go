@@ -16,15 +16,17 @@ func newLine() *cobra.Command {
 		Use:     "line NAME",
 		Aliases: []string{"queue"},
 		Short:   "List the requests that wait, by arrival and priority",
-		Long: "Lists the queue of a semaphore. PLACE counts by arrival, and a priority counts as an earlier arrival. Without tenants, that is the\n" +
+		Long: "Lists the queue of a semaphore. " +
+			"PLACE counts by arrival, and a priority counts as an earlier arrival. Without tenants, that is the\n" +
 			"order of service. Tenants take turns, so a request can be served before earlier ones of other tenants.\n" +
 			"FROM is the caller's address. STATE is waits, or away while the caller is gone\n" +
-			"and keeps its place. WAITS_FOR is the semaphore that keeps a request waiting, which differs if it needs several.\n" +
+			"and keeps its place. WAITS_FOR is the semaphore that keeps a request waiting, " +
+			"which differs if it needs several.\n" +
 			"permitd why ID explains its wait, and permitd revoke NAME ID removes it.",
 		Example: "  permitd line gpu",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				waiters, err := c.Waiters(ctx, args[0])
 				if err != nil {
 					return err
@@ -39,14 +41,25 @@ func newLine() *cobra.Command {
 						state = "away"
 					}
 					rows[i] = []string{
-						strconv.Itoa(w.Ahead + 1), strconv.Itoa(w.Permits[args[0]]), w.Holder, w.Address, strconv.Itoa(w.Priority), parse.FormatAge(millis(w.WaitedMS)), state,
-						w.Share, formatAmounts(w.Cost), w.BlockedAt, w.ID,
+						strconv.Itoa(w.Ahead + 1),
+						strconv.Itoa(w.Permits[args[0]]),
+						w.Holder,
+						w.Address,
+						strconv.Itoa(w.Priority),
+						parse.FormatAge(millis(w.WaitedMS)),
+						state,
+						w.Share,
+						formatAmounts(w.Cost),
+						w.BlockedAt,
+						w.ID,
 					}
 				}
-				return printTable(cmd.OutOrStdout(), "PLACE PERMITS HOLDER FROM PRIORITY WAITED STATE TENANT COST WAITS_FOR ID", rows)
+				return printTable(cmd.OutOrStdout(),
+					"PLACE PERMITS HOLDER FROM PRIORITY WAITED STATE TENANT COST WAITS_FOR ID",
+					rows)
 			})
 		},
 	}
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }

@@ -37,7 +37,7 @@ func semaphoreRow(s *client.Semaphore, forPeople bool) []string {
 	case s.Status.BackoffMS > 0:
 		state = "backoff for " + parse.FormatAge(millis(s.Status.BackoffMS))
 	case s.Status.Throttled != "":
-		state = "throttled by " + throttling(&s.Status)
+		state = "throttled by " + describeThrottling(&s.Status)
 	case s.Status.Disabled > 0:
 		state = fmt.Sprintf("%d disabled", s.Status.Disabled)
 	}
@@ -95,7 +95,8 @@ func foldIdleNames(list []client.Semaphore, rows [][]string) (folded [][]string)
 	}
 	for i, row := range rows {
 		pattern := list[i].Status.Template
-		switch names := idle[pattern]; {
+		names := idle[pattern]
+		switch {
 		case !isIdle(i) || len(names) == 1:
 			folded = append(folded, row)
 		case i == names[0]:
@@ -107,9 +108,10 @@ func foldIdleNames(list []client.Semaphore, rows [][]string) (folded [][]string)
 	return folded
 }
 
-// resting says why nothing is granted for a while.
-func resting(ms int64) string {
-	return "nothing is granted for another " + parse.FormatAge(millis(ms)) + ": the nodes lost their data, and earlier leases must end first"
+// describeRecoveryPause says why nothing is granted for a while.
+func describeRecoveryPause(ms int64) string {
+	return "nothing is granted for another " + parse.FormatAge(millis(ms)) +
+		": the nodes lost their data, and earlier leases must end first"
 }
 
 // listSemaphores reads what printSemaphores needs. For a table, it reads the budgets of a template once, not with each
@@ -121,7 +123,8 @@ func (r *remote) listSemaphores(ctx context.Context, c *client.Client, prefix st
 	list, err := collect(c.BriefSemaphores(ctx, prefix))
 	templates := map[string]client.Template{}
 	for i, s := range list {
-		if pattern := s.Status.Template; pattern != "" && (len(s.Status.Detail().Balances) > 0 || s.Definition.ShareBy != "") {
+		mayHaveBudgets := len(s.Status.Detail().Balances) > 0 || s.Definition.ShareBy != ""
+		if pattern := s.Status.Template; pattern != "" && mayHaveBudgets {
 			if _, read := templates[pattern]; !read {
 				templates[pattern], _ = c.Template(ctx, pattern) // if the token may not read it, RATE stays empty
 			}
@@ -152,13 +155,16 @@ func newLs() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls [PREFIX]",
 		Short: "List semaphores",
-		Long: "Lists semaphores. LIMIT, IN_USE and FREE count permits, and WAITING counts requests, of which the first came OLDEST_WAIT ago.\n" +
-			"STATE is ok, or says what holds up grants. RATE has the budgets and LEFT what remains of them, if a listed semaphore has any.\n" +
-			"On a terminal, the idle names of a template are one row that counts them. Give a PREFIX to list them, which may be ''.",
+		Long: "Lists semaphores. LIMIT, IN_USE and FREE count permits, and WAITING counts requests, " +
+			"of which the first came OLDEST_WAIT ago.\n" +
+			"STATE is ok, or says what holds up grants. " +
+			"RATE has the budgets and LEFT what remains of them, if a listed semaphore has any.\n" +
+			"On a terminal, the idle names of a template are one row that counts them. " +
+			"Give a PREFIX to list them, which may be ''.",
 		Example: "  permitd ls\n  permitd ls ci/",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				list, err := r.listSemaphores(ctx, c, strings.Join(args, ""))
 				if err != nil {
 					return err
@@ -167,6 +173,6 @@ func newLs() *cobra.Command {
 			})
 		},
 	}
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }

@@ -155,7 +155,7 @@ func commandTables() map[string]string {
 // flagTables returns the flags of run, serve and proxy. Those that name the server have a table of their own.
 func flagTables() map[string]string {
 	client := &cobra.Command{Use: "every client"}
-	new(remote).connects(client)
+	new(remote).addConnectionFlags(client)
 	tables := map[string]string{"flags of every client": flagTable(client.Flags(), new(pflag.FlagSet))}
 	for _, cmd := range []*cobra.Command{newRun(), newServe(), newProxy()} {
 		tables["flags of "+cmd.Name()] = flagTable(cmd.Flags(), client.Flags())

@@ -17,7 +17,7 @@ import (
 )
 
 func newMove() *cobra.Command {
-	s := &serving{}
+	s := &storeOptions{}
 	var toRedis []string
 	var toPrefix string
 	var toData string
@@ -25,11 +25,15 @@ func newMove() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "move --to-redis NODES",
 		Short: "Move the data to other nodes while the servers are stopped",
-		Long: "Moves everything from the store that --data or --redis names to another one. The two lists may share nodes. Stop the\n" +
-			"servers, move, and start them on the new store; the old one never grants again. If it is interrupted, run it again.\n" +
-			"The new list may also name the same nodes in a new way, as after you have replaced their Sentinels or listed members.",
-		Example: "  permitd move --data ./permitd-data --to-redis r1,r2,r3\n  permitd move --redis r1,r2,r3 --to-redis r1,r2,r3,r4,r5 --dry-run",
-		Args:    cobra.NoArgs,
+		Long: "Moves everything from the store that --data or --redis names to another one. " +
+			"The two lists may share nodes. Stop the\n" +
+			"servers, move, and start them on the new store; the old one never grants again. " +
+			"If it is interrupted, run it again.\n" +
+			"The new list may also name the same nodes in a new way, " +
+			"as after you have replaced their Sentinels or listed members.",
+		Example: "  permitd move --data ./permitd-data --to-redis r1,r2,r3\n" +
+			"  permitd move --redis r1,r2,r3 --to-redis r1,r2,r3,r4,r5 --dry-run",
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			addrs, err := splitAddresses(toRedis)
 			switch {
@@ -43,7 +47,7 @@ func newMove() *cobra.Command {
 			below := filepath.Join(toData, dataDefault)
 			movesUp := len(s.redis) == 0 && sameStore(s.data, below) // The store below will never grant again.
 			if toData != "" && !movesUp {
-				if err := checkLevel("--to-data ", toData, below, warnerOf(cmd)); err != nil {
+				if err := checkSecondStore("--to-data ", toData, below, warnerOf(cmd)); err != nil {
 					return err
 				}
 			}
@@ -54,23 +58,26 @@ func newMove() *cobra.Command {
 			return err
 		},
 	}
-	s.worksOnStore(cmd)
+	s.addStoreFlags(cmd)
 	cmd.Flags().StringArrayVar(&toRedis, "to-redis", nil, "the new list of Redis `nodes`")
 	cmd.Flags().StringVar(&toPrefix, "to-redis-prefix", "", "the key prefix on them (default: --redis-prefix)")
 	cmd.Flags().StringVar(&toData, "to-data", "", "directory of a new embedded store, instead of --to-redis")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only check whether the move would be refused; the servers may still run")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false,
+		"only check whether the move would be refused; the servers may still run")
 	return cmd
 }
 
-// move returns the line that tells the operator what was done.
-func (s *serving) move(ctx context.Context, toRedis []string, toPrefix, toData string, dryRun bool) (done string, err error) {
+// move moves the data to another store. It returns the line that tells the operator what was done.
+func (s *storeOptions) move(
+	ctx context.Context, toRedis []string, toPrefix, toData string, dryRun bool,
+) (done string, err error) {
 	file, err := os.Stat(localnode.Path(s.data))
 	if len(s.redis) == 0 && err != nil {
 		return "", misconfigured("no store to move: %w; name it with --data or --redis", err)
 	}
 	cfg := quorum.MoveConfig{Durable: s.durable, Check: semaphore.CheckRecord, DryRun: dryRun}
 	if cfg.From, err = s.openStore("--redis", s.redis, s.prefix, s.data); err == nil {
-		defer closeStore(cfg.From)
+		defer func() { _ = closeStore(cfg.From) }() // Every write is on disk already.
 	} else if !dryRun || !errors.Is(err, localnode.ErrInUse) {
 		return "", err
 	}
@@ -78,13 +85,14 @@ func (s *serving) move(ctx context.Context, toRedis []string, toPrefix, toData s
 	switch {
 	case dryRun && toData != "" && errors.Is(err, os.ErrNotExist): // opening the store would create it
 		cfg.To = []engine.Node{quorum.NewMemory(toData)}
-	case cfg.From != nil && len(s.redis)+len(toRedis) == 0 && os.SameFile(file, target): // this takes an interrupted move back
+	case cfg.From != nil && len(s.redis)+len(toRedis) == 0 && os.SameFile(file, target):
+		// A move to the same store takes an interrupted move back.
 		cfg.To = cfg.From
 	default:
 		if cfg.To, err = s.openStore("--to-redis", toRedis, toPrefix, toData); err != nil {
 			return "", err
 		}
-		defer closeStore(cfg.To)
+		defer func() { _ = closeStore(cfg.To) }()
 		if toData != "" && target == nil {
 			if err := localnode.GiveToOwner(toData); err != nil {
 				return "", misconfigured("%w", err)
@@ -106,7 +114,7 @@ func (s *serving) move(ctx context.Context, toRedis []string, toPrefix, toData s
 		err = quorum.Move(ctx, cfg)
 	}
 	if err != nil {
-		return "", storeFailure(err)
+		return "", withStoreExitCode(err)
 	}
 	return done, nil
 }

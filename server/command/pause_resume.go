@@ -4,12 +4,13 @@ import "github.com/spf13/cobra"
 
 func newPause() *cobra.Command {
 	var reason string
-	cmd := patchCommand("pause NAME|PATTERN", "Pause grants; the queue and the leases stay", 1, func([]string) map[string]any {
+	fields := func([]string) map[string]any {
 		if reason == "" { // a server before 0.5 refuses the field
 			return map[string]any{"paused": true}
 		}
 		return map[string]any{"paused": true, "pause_reason": reason}
-	})
+	}
+	cmd := patchCommand("pause NAME|PATTERN", "Pause grants; the queue and the leases stay", 1, fields)
 	cmd.Example = "  permitd pause db --reason 'disk replacement, until 04:00'"
 	cmd.Flags().StringVar(&reason, "reason", "", "reason, shown by permitd why and permitd get, and logged")
 	return cmd

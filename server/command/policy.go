@@ -20,35 +20,21 @@ import (
 func newPolicy() *cobra.Command {
 	cmd := &cobra.Command{Use: "policy", Short: "WebAssembly policies, which decide how many permits a request weighs"}
 	cmd.AddCommand(
-		newPolicyNew(), newPolicyCheck(), newPolicyEval(), newPolicyTest(), newPolicyPut(), newPolicyLs(), newPolicyVersions(), newPolicyLog(),
-		newPolicyRm(),
+		newPolicyNew(), newPolicyCheck(), newPolicyEval(), newPolicyTest(),
+		newPolicyPut(), newPolicyLs(), newPolicyVersions(), newPolicyLog(), newPolicyRm(),
 		newPolicyBind("bind", "policy", "Make a semaphore or a template use a policy"),
 		newPolicyBind("shadow", "shadow", "Run a policy on real requests without enforcing its decisions"),
 	)
 	return cmd
 }
 
-// readAll reads a file of up to limit bytes; "-" is the standard input.
-func readAll(cmd *cobra.Command, file string, limit int64) (text []byte, err error) {
-	if file == "-" {
-		text, err = textfile.Read(cmd.InOrStdin(), "standard input", limit)
-	} else {
-		text, err = textfile.ReadFile(file, limit)
-	}
-	if errors.Is(err, textfile.ErrNotText) {
-		return nil, &exitError{exitData, err}
-	}
-	if err != nil {
-		return nil, &exitError{exitUsage, err}
-	}
-	return text, nil
-}
-
 // readModule reads a module. If that is too large, the command ends with exitIfTooLarge.
 func readModule(cmd *cobra.Command, file string, exitIfTooLarge int) ([]byte, error) {
-	module, err := readAll(cmd, file, policies.ModuleMax)
+	module, err := readInput(cmd, file, policies.ModuleMax)
 	if errors.Is(err, textfile.ErrTooLarge) {
-		return nil, &exitError{exitIfTooLarge, fmt.Errorf("%w; if it is a module, strip its symbols and debug information", err)}
+		return nil, &exitError{exitIfTooLarge, fmt.Errorf(
+			"%w; if it is a module, strip its symbols and debug information",
+			err)}
 	}
 	return module, err
 }
@@ -68,13 +54,19 @@ func tryModule(cmd *cobra.Command, file string, try func(*policies.Host, []byte)
 	defer func() { err = errors.Join(err, host.Close()) }()
 	err = try(host, module)
 	if r, ok := errors.AsType[*policies.Refusal](err); ok {
-		return &exitError{exitData, &client.Problem{Kind: "invalid_module", Stage: r.Stage, Got: r.Got, Want: r.Want, Hint: r.Hint}}
+		return &exitError{exitData, &client.Problem{
+			Kind:  "invalid_module",
+			Stage: r.Stage,
+			Got:   r.Got,
+			Want:  r.Want,
+			Hint:  r.Hint,
+		}}
 	}
 	return err
 }
 
-// configures adds the flags of a policy's configuration.
-func configures(flags *pflag.FlagSet, text, file *string) {
+// addConfigFlags adds the flags of a policy's configuration.
+func addConfigFlags(flags *pflag.FlagSet, text, file *string) {
 	flags.StringVar(text, "config", "", "configuration of the policy")
 	flags.StringVar(file, "config-file", "", "file with it")
 }
@@ -88,7 +80,8 @@ func readConfig(text, file string) (string, error) {
 	}
 	b, err := textfile.ReadFile(file, textfile.SmallMax) // The exact limit applies to the decoded text.
 	if errors.Is(err, textfile.ErrTooLarge) {
-		return "", fmt.Errorf("--config-file: %s is too large: a configuration can have %d KiB", file, semaphore.ConfigMax>>10)
+		return "", fmt.Errorf("--config-file: %s is too large: a configuration can have %d KiB",
+			file, semaphore.ConfigMax>>10)
 	}
 	if err == nil {
 		text, err = textfile.Decode(b)
@@ -105,12 +98,13 @@ func newPolicyLs() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls",
 		Short: "List policies",
-		Long: "Lists policies. VERSION begins the SHA-256 of the active module, and USED_BY has the semaphores and templates that are bound to it.\n" +
+		Long: "Lists policies. VERSION begins the SHA-256 of the active module, " +
+			"and USED_BY has the semaphores and templates that are bound to it.\n" +
 			"STATE is ready, loading, idle (not needed yet) or failed, and REASON says why it failed.",
 		Example: "  permitd policy ls --all",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				read := c.Policies
 				if all || (!r.json && isTerminal(cmd.OutOrStdout())) {
 					read = c.AllPolicies
@@ -125,14 +119,20 @@ func newPolicyLs() *cobra.Command {
 				rows := make([][]string, len(list))
 				for i, p := range list {
 					users := boundNames(&p, isTerminal(cmd.OutOrStdout()))
-					rows[i] = []string{p.Name, p.Versions[0].SHA256[:12], cmp.Or(p.State, "unused"), strings.Join(users, ","), p.Reason}
+					rows[i] = []string{
+						p.Name,
+						p.Versions[0].SHA256[:12],
+						cmp.Or(p.State, "unused"),
+						strings.Join(users, ","),
+						p.Reason,
+					}
 				}
 				return printTable(cmd.OutOrStdout(), "POLICY VERSION STATE USED_BY REASON", rows)
 			})
 		},
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "also the built-in policies, as on a terminal")
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -163,27 +163,30 @@ func newPolicyRm() *cobra.Command {
 		Example: "  permitd policy rm gold",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := sure(cmd, yes, "Delete the policy "+args[0]+"?"); err != nil {
+			if err := confirm(cmd, yes, "Delete the policy "+args[0]+"?"); err != nil {
 				return err
 			}
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error { return c.DeletePolicy(ctx, args[0]) })
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
+				return c.DeletePolicy(ctx, args[0])
+			})
 		},
 	}
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
-	r.connects(cmd)
+	r.addConnectionFlags(cmd)
 	return cmd
 }
 
 func newPolicyVersions() *cobra.Command {
 	r := &remote{}
 	cmd := &cobra.Command{
-		Use:     "versions POLICY",
-		Short:   "List the stored versions of a policy, and who uses each",
-		Long:    "Lists the stored versions of a policy. VERSION begins the module's SHA-256, BY is who uploaded it, and USED_BY has the bindings that run it.",
+		Use:   "versions POLICY",
+		Short: "List the stored versions of a policy, and who uses each",
+		Long: "Lists the stored versions of a policy. " +
+			"VERSION begins the module's SHA-256, BY is who uploaded it, and USED_BY has the bindings that run it.",
 		Example: "  permitd policy versions gold",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				p, err := c.Policy(ctx, args[0])
 				if err != nil {
 					return err
@@ -207,6 +210,6 @@ func newPolicyVersions() *cobra.Command {
 			})
 		},
 	}
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }

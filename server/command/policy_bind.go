@@ -38,11 +38,17 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 			}
 			patch := map[string]any{field: nil}
 			if !none {
-				patch[field] = map[string]string{ // all fields, or those of the binding before would stay
-					"name": args[1], "version": b.Version, "config": config, "on_fault": b.OnFault, "timeout": cmp.Or(b.Timeout, "0s"), "isolation": b.Isolation,
+				// The patch names all fields, or those of the previous binding would stay.
+				patch[field] = map[string]string{
+					"name":      args[1],
+					"version":   b.Version,
+					"config":    config,
+					"on_fault":  b.OnFault,
+					"timeout":   cmp.Or(b.Timeout, "0s"),
+					"isolation": b.Isolation,
 				}
 			}
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				before := currentDefinition(ctx, c, args[0])
 				var err error
 				if r.json || !isTerminal(cmd.OutOrStdout()) {
@@ -54,7 +60,8 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 					return err
 				}
 				if reset := resetFlags(cmd.Flags(), bindingIn(before, field), args[1]); len(reset) > 0 {
-					warn(cmd, "%s replaces the whole binding, so these are back at their defaults: %s", use, strings.Join(reset, ", "))
+					warn(cmd, "%s replaces the whole binding, so these are back at their defaults: %s",
+						use, strings.Join(reset, ", "))
 				}
 				return nil
 			})
@@ -63,16 +70,24 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 	flags := cmd.Flags()
 	flags.BoolVar(&none, "none", false, "unbind the policy")
 	flags.StringVar(&b.Version, "version", "", "SHA-256 of the module (default: the active version)")
-	flags.StringVar(&b.OnFault, "on-fault", "", "when the policy fails: deny, allow_requested or unavailable (default deny)")
+	flags.StringVar(&b.OnFault, "on-fault", "",
+		"when the policy fails: deny, allow_requested or unavailable (default deny)")
 	flags.StringVar(&b.Timeout, "timeout", "", "timeout of one evaluation, 20ms to 500ms (default 50ms)")
 	flags.StringVar(&b.Isolation, "isolation", "", "pooled, or fresh: a new instance for each request (default pooled)")
-	configures(flags, &b.Config, &file)
-	r.prints(cmd)
+	addConfigFlags(flags, &b.Config, &file)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
 // bindAndExplain applies the patch of a binding, and tells a person what runs now and what ran before.
-func bindAndExplain(ctx context.Context, cmd *cobra.Command, c *client.Client, name, field string, patch map[string]any, before *client.Definition) error {
+func bindAndExplain(
+	ctx context.Context,
+	cmd *cobra.Command,
+	c *client.Client,
+	name, field string,
+	patch map[string]any,
+	before *client.Definition,
+) error {
 	s, t, err := applyPatch(ctx, cmd, c, name, patch)
 	if err != nil {
 		return err

@@ -29,10 +29,13 @@ func newPolicyTest() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "test MODULE CASES...",
 		Short: "Check a module against test cases or logged decisions, without a server",
-		Long: "Check a module or a built-in policy against test cases, without a server. CASES is a YAML file, or the output of\n" +
-			"permitd policy log --json; - is the standard input. The exit code is 1 if the policy decides a case otherwise.",
-		Example: "  permitd policy test policy.wasm cases.yaml\n  permitd policy log gold --json | permitd policy test new.wasm -",
-		Args:    cobra.MinimumNArgs(2),
+		Long: "Check a module or a built-in policy against test cases, without a server. " +
+			"CASES is a YAML file, or the output of\n" +
+			"permitd policy log --json; - is the standard input. " +
+			"The exit code is 1 if the policy decides a case otherwise.",
+		Example: "  permitd policy test policy.wasm cases.yaml\n" +
+			"  permitd policy log gold --json | permitd policy test new.wasm -",
+		Args: cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			config, err := readConfig(config, configFile)
 			if err != nil {
@@ -62,16 +65,17 @@ func newPolicyTest() *cobra.Command {
 			})
 		},
 	}
-	configures(cmd.Flags(), &config, &configFile)
+	addConfigFlags(cmd.Flags(), &config, &configFile)
 	cmd.Flag("config").Usage += ", instead of that of each case"
 	return cmd
 }
 
 // testCase is a request, and a way to judge the answer to it.
 type testCase struct {
-	policies.Decision // its Answer counts if expect is nil
-	name              string
-	expect            *expectation
+	// Decision has the request. Its Answer is the expected one if expect is nil.
+	policies.Decision
+	name   string
+	expect *expectation
 }
 
 // judge returns what was expected, and whether the answer meets it.
@@ -80,7 +84,8 @@ func (c *testCase) judge(a *policies.Answer) (expected string, ok bool) {
 		return c.expect.String(), c.expect.matches(a, c.Request.Cost)
 	}
 	logged := c.Answer
-	if a.Refused == "" && c.Shadow { // the server also checked the semaphore's caps and budgets, which a replay does not know
+	// The server also checked the semaphore's caps and budgets, which a replay does not know.
+	if a.Refused == "" && c.Shadow {
 		logged.Refused = ""
 	}
 	return describeAnswer(&c.Answer), effect(&logged, c.Request.Cost) == effect(a, c.Request.Cost)
@@ -125,7 +130,12 @@ func printResults(cmd *cobra.Command, cases []testCase, answers []policies.Answe
 		if ok {
 			continue
 		}
-		rows = append(rows, []string{c.name, describeRequest(c.Request.Requested, c.Request.Attributes, c.Request.Cost), expected, describeAnswer(&answers[i])})
+		rows = append(rows, []string{
+			c.name,
+			describeRequest(c.Request.Requested, c.Request.Attributes, c.Request.Cost),
+			expected,
+			describeAnswer(&answers[i]),
+		})
 		for _, l := range answers[i].Logs {
 			logs = append(logs, fmt.Sprintf("%s logged: %s", c.name, l.Text))
 		}
@@ -147,7 +157,7 @@ func printResults(cmd *cobra.Command, cases []testCase, answers []policies.Answe
 // readCaseFiles returns at least one case, since a test of nothing must not pass.
 func readCaseFiles(cmd *cobra.Command, files []string) (all []testCase, _ error) {
 	for _, file := range files {
-		content, err := readAll(cmd, file, textfile.DocumentMax)
+		content, err := readInput(cmd, file, textfile.DocumentMax)
 		if err != nil {
 			return nil, err
 		}
@@ -160,7 +170,8 @@ func readCaseFiles(cmd *cobra.Command, files []string) (all []testCase, _ error)
 		// A shadow's answers are those of another version or configuration. They are only tested if the file has
 		// nothing else.
 		isShadow := func(c testCase) bool { return c.Shadow }
-		if enforced := slices.DeleteFunc(slices.Clone(cases), isShadow); 0 < len(enforced) && len(enforced) < len(cases) {
+		enforced := slices.DeleteFunc(slices.Clone(cases), isShadow)
+		if 0 < len(enforced) && len(enforced) < len(cases) {
 			warn(cmd, "%s: skipping %d answers of a shadow", file, len(cases)-len(enforced))
 			cases = enforced
 		}
@@ -212,7 +223,9 @@ func readCases(content []byte) ([]testCase, error) {
 // readLoggedCases reads any sequence of JSON values that are lists of decisions, pages of the API, or single decisions
 // as jq prints them.
 func readLoggedCases(text string) (cases []testCase, _ error) {
-	for values := json.NewDecoder(strings.NewReader(text)); ; {
+	values := json.NewDecoder(strings.NewReader(text))
+	valid := []string{policies.Allowed, policies.NoOpinion, policies.Denied, policies.Failed}
+	for {
 		var raw json.RawMessage
 		var value struct {
 			policies.Decision
@@ -228,13 +241,14 @@ func readLoggedCases(text string) (cases []testCase, _ error) {
 			err = json.Unmarshal(raw, &value)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("invalid output of policy log --json: %w", cmp.Or(parse.RefuseJSONComments(text), err))
+			return nil, fmt.Errorf("invalid output of policy log --json: %w",
+				cmp.Or(parse.RefuseJSONComments(text), err))
 		}
 		if value.Items == nil {
 			value.Items = []policies.Decision{value.Decision}
 		}
 		for _, d := range value.Items {
-			if !slices.Contains([]string{policies.Allowed, policies.NoOpinion, policies.Denied, policies.Failed}, d.Answer.Decision) {
+			if !slices.Contains(valid, d.Answer.Decision) {
 				return nil, fmt.Errorf("entry %d: answer.decision must be allow, none, deny or fault", len(cases)+1)
 			}
 			cases = append(cases, testCase{Decision: d, name: fmt.Sprint("#", cmp.Or(d.ID, int64(len(cases)+1)))})
@@ -270,8 +284,16 @@ func (w *writtenCase) testCase() (c testCase, err error) {
 	}
 	c.expect = &w.Expect
 	c.Request = policies.Question{
-		Semaphore: w.Semaphore, Client: w.User, Holder: w.Holder, Requested: permits, Limit: limit, Available: w.Available, Waiting: w.Waiting,
-		Attributes: w.Attributes, Cost: w.Cost, Config: w.Config,
+		Semaphore:  w.Semaphore,
+		Client:     w.User,
+		Holder:     w.Holder,
+		Requested:  permits,
+		Limit:      limit,
+		Available:  w.Available,
+		Waiting:    w.Waiting,
+		Attributes: w.Attributes,
+		Cost:       w.Cost,
+		Config:     w.Config,
 	}
 	if w.Time != "" {
 		if c.Request.Time, err = parseTime(w.Time); err != nil {
@@ -301,12 +323,16 @@ func parseTime(text string) (time.Time, error) {
 			return t, nil
 		}
 	}
-	return time.Time{}, &parse.Error{Value: text, Want: "a date and time with its zone, such as 2026-01-05T09:30:00Z or 2026-01-05T09:30+01:00"}
+	return time.Time{}, &parse.Error{
+		Value: text,
+		Want:  "a date and time with its zone, such as 2026-01-05T09:30:00Z or 2026-01-05T09:30+01:00",
+	}
 }
 
 // expectation is what a written case says of the answer. Fields that it leaves out may have any value, except Decision.
 type expectation struct {
-	Decision string           `yaml:"decision"` // a verdict, or none; allow
+	// Decision is a verdict, or "none". Default: "allow".
+	Decision string           `yaml:"decision"`
 	Weight   *int64           `yaml:"weight"`
 	Priority *int             `yaml:"priority"`
 	TTL      string           `yaml:"ttl"`
@@ -317,10 +343,12 @@ type expectation struct {
 }
 
 func (e *expectation) check() error {
+	valid := []string{"", policies.Allowed, policies.NoOpinion, policies.Denied, "refused", policies.Failed}
 	switch {
 	case e.Decision == "" && e.String() == policies.Allowed:
-		return errors.New("the case expects nothing: add a line such as expect: {weight: 2} or expect: {decision: deny}")
-	case !slices.Contains([]string{"", policies.Allowed, policies.NoOpinion, policies.Denied, "refused", policies.Failed}, e.Decision):
+		return errors.New(
+			"the case expects nothing: add a line such as expect: {weight: 2} or expect: {decision: deny}")
+	case !slices.Contains(valid, e.Decision):
 		return fmt.Errorf("decision must be allow, none, deny, refused or fault, not %q", e.Decision)
 	}
 	return nil

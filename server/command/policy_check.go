@@ -37,10 +37,12 @@ func (r *remote) printReport(out io.Writer, report client.Report) error {
 	if r.json {
 		return printJSON(out, report)
 	}
-	fmt.Fprintf(out, "sha256       %s\nsize         %d bytes\ncompile      %v\ninstantiate  %v\n", report.SHA256, report.Size,
+	fmt.Fprintf(out, "sha256       %s\nsize         %d bytes\ncompile      %v\ninstantiate  %v\n",
+		report.SHA256, report.Size,
 		millis(report.CompileMS), time.Duration(report.InstantiateUS)*time.Microsecond)
 	if report.EvaluateNS > 0 { // it has answered without a configuration
-		fmt.Fprintf(out, "memory       %d bytes an instance\nevaluate     %v\n", report.Memory, time.Duration(report.EvaluateNS))
+		fmt.Fprintf(out, "memory       %d bytes an instance\nevaluate     %v\n",
+			report.Memory, time.Duration(report.EvaluateNS))
 	}
 	for _, w := range report.Warnings {
 		fmt.Fprintln(out, "warning     ", parse.Printable(w))

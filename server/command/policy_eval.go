@@ -23,10 +23,13 @@ func newPolicyEval() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "eval FILE",
 		Short: "Evaluate a module or a built-in policy for one request, without a server",
-		Long: "Evaluates a module or a built-in policy for one request, without a server. The exit code is 0 whatever the answer is, even if\n" +
-			"the policy denies the request, crashes or rejects its configuration. For a check that fails, use permitd policy test.",
-		Example: "  permitd policy eval gold.wasm --attr tier=gold --limit 100 --available 20\n  permitd policy eval builtin:size --config 'bytes 1000' --attr bytes=2500",
-		Args:    cobra.ExactArgs(1),
+		Long: "Evaluates a module or a built-in policy for one request, without a server. " +
+			"The exit code is 0 whatever the answer is, even if\n" +
+			"the policy denies the request, crashes or rejects its configuration. " +
+			"For a check that fails, use permitd policy test.",
+		Example: "  permitd policy eval gold.wasm --attr tier=gold --limit 100 --available 20\n" +
+			"  permitd policy eval builtin:size --config 'bytes 1000' --attr bytes=2500",
+		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if q.Attributes, err = readAttributes(attributes); err != nil {
 				return err
@@ -55,17 +58,19 @@ func newPolicyEval() *cobra.Command {
 	flags.StringVar(&q.Semaphore, "semaphore", "", "name of the semaphore, for permitd.semaphore")
 	flags.StringVar(&q.Client, "user", "", "name of the user, for permitd.client")
 	flags.StringVar(&q.Holder, "holder", "", "name of the holder, for permitd.holder")
-	funcFlag(flags, "time", "`TIME` of the request, such as 2026-01-05T09:30:00Z (default: now)", func(text string) (err error) {
-		q.Time, err = parseTime(text)
-		return err
-	})
+	funcFlag(flags, "time",
+		"`TIME` of the request, such as 2026-01-05T09:30:00Z (default: now)",
+		func(text string) (err error) {
+			q.Time, err = parseTime(text)
+			return err
+		})
 	flags.IntVar(&q.Requested, "permits", 1, "permits requested")
 	flags.IntVar(&q.Limit, "limit", 100, "limit of the semaphore")
 	flags.IntVar(&available, "available", 0, "permits that are free (default: the limit)")
 	flags.IntVar(&q.Waiting, "waiting", 0, "how many wait")
 	flags.StringArrayVar(&attributes, "attr", nil, "KEY=VALUE of the client; may be repeated")
 	funcFlag(flags, "cost", "`BUDGET=AMOUNT` that the request says it costs; may be repeated", amountsFlag(&q.Cost))
-	configures(flags, &q.Config, &file)
+	addConfigFlags(flags, &q.Config, &file)
 	flags.BoolVar(&r.json, "json", false, "print JSON")
 	return cmd
 }

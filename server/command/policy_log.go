@@ -32,7 +32,7 @@ func newPolicyLog() *cobra.Command {
 			if last < 0 {
 				return errors.New("--last must be 1 or more")
 			}
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				decisions, err := collect(c.Decisions(ctx, args[0], filter))
 				if err != nil {
 					return err
@@ -62,11 +62,12 @@ func newPolicyLog() *cobra.Command {
 	flags := cmd.Flags()
 	flags.StringVar(&filter.Semaphore, "semaphore", "", "only decisions for this semaphore")
 	flags.BoolVar(&filter.Faults, "faults", false, "only calls in which the module failed")
-	flags.BoolVar(&filter.Differences, "differences", false, "only where it differs as a shadow, with the version and configuration that are bound now")
+	flags.BoolVar(&filter.Differences, "differences", false,
+		"only where it differs as a shadow, with the version and configuration that are bound now")
 	flags.StringVar(&filter.Version, "version", "", "only decisions of this version: the first digits of its SHA-256")
 	flags.IntVar(&last, "last", 0, "only so many entries (default: all)")
 	cmd.MarkFlagsMutuallyExclusive("faults", "differences")
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -77,14 +78,16 @@ func printComparisons(out io.Writer, comparisons []client.Comparison) {
 		for _, n := range c.Differs {
 			differed += n
 		}
-		fmt.Fprintf(out, "permitd: the shadow of %s differed on %d of %d requests since %s\n", parse.Printable(c.Semaphore), differed, c.Requests, c.Since.Format(time.RFC3339))
+		fmt.Fprintf(out, "permitd: the shadow of %s differed on %d of %d requests since %s\n",
+			parse.Printable(c.Semaphore), differed, c.Requests, c.Since.Format(time.RFC3339))
 	}
 }
 
 // printDecision prints a line for the request, and below it the answer in the words of policy eval.
 func printDecision(out io.Writer, d *client.Decision) {
 	q := &d.Request
-	fmt.Fprintln(out, parse.Printable(fmt.Sprintf("#%d %s %s lease=%s user=%s version=%.12s", d.ID, q.Time.Format(time.RFC3339), q.Semaphore, q.RequestID, q.Client, q.Version)))
+	fmt.Fprintln(out, parse.Printable(fmt.Sprintf("#%d %s %s lease=%s user=%s version=%.12s",
+		d.ID, q.Time.Format(time.RFC3339), q.Semaphore, q.RequestID, q.Client, q.Version)))
 	line := func(label, text string) {
 		if text != "" {
 			fmt.Fprintf(out, "  %-9s %s\n", label, parse.Printable(text))
@@ -94,7 +97,8 @@ func printDecision(out io.Writer, d *client.Decision) {
 	if q.Limit == semaphore.LimitMax && isTerminal(out) { // A pure rate has this limit.
 		free = ""
 	}
-	line("request", fmt.Sprintf("%s (%s%d waiting)", describeRequest(q.Requested, q.Attributes, q.Cost), free, q.Waiting))
+	request := describeRequest(q.Requested, q.Attributes, q.Cost)
+	line("request", fmt.Sprintf("%s (%s%d waiting)", request, free, q.Waiting))
 	label := "answer"
 	if d.Shadow {
 		label = "shadow"
@@ -112,8 +116,14 @@ func printDecision(out io.Writer, d *client.Decision) {
 // answerOf converts what describeAnswer needs.
 func answerOf(a *client.PolicyAnswer) *policies.Answer {
 	return &policies.Answer{
-		Decision: a.Decision, Weight: a.Weight, Reason: a.Reason, Priority: a.Priority, TTLMS: a.TTLMS, Cost: a.Cost, Fault: (*policies.Fault)(a.Fault),
-		Refused: a.Refused,
+		Decision: a.Decision,
+		Weight:   a.Weight,
+		Reason:   a.Reason,
+		Priority: a.Priority,
+		TTLMS:    a.TTLMS,
+		Cost:     a.Cost,
+		Fault:    (*policies.Fault)(a.Fault),
+		Refused:  a.Refused,
 	}
 }
 

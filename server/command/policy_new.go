@@ -26,7 +26,9 @@ func newPolicyNew() *cobra.Command {
 			if err := writeNewFiles(args[0], starter.Files); err != nil {
 				return err
 			}
-			_, err = fmt.Fprintf(cmd.OutOrStdout(), "Wrote a policy to %s. It needs %s. Build and try it there:\n  %s\n  permitd policy eval policy.wasm --attr tier=silver\n"+
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "Wrote a policy to %s. It needs %s. Build and try it there:\n"+
+				"  %s\n"+
+				"  permitd policy eval policy.wasm --attr tier=silver\n"+
 				"make test builds it and runs the cases in cases.yaml.\n",
 				args[0], starter.Needs, starter.Build)
 			return err

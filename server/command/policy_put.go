@@ -14,7 +14,7 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-const uploadTimeMax = 10 * time.Minute
+const uploadTimeout = 10 * time.Minute
 
 func newPolicyPut() *cobra.Command {
 	r := &remote{}
@@ -30,7 +30,7 @@ func newPolicyPut() *cobra.Command {
 			if (len(args) == 2) == (version != "") {
 				return errors.New("give a FILE, or --version for a stored one")
 			}
-			return r.callServer(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, uploadTimeout, func(ctx context.Context, c *client.Client) error {
 				if version != "" {
 					stop := showWait(cmd, "the server to activate "+args[0])
 					p, err := c.RevertPolicy(ctx, args[0], version)
@@ -60,21 +60,23 @@ func newPolicyPut() *cobra.Command {
 				p, err := put(ctx, args[0], bytes.NewReader(module))
 				stop()
 				if inactive && isNotFound(err) {
-					return &exitError{exitUsage, fmt.Errorf("there is no policy %s yet: leave out --inactive, since a new policy decides nothing until it is bound", args[0])}
+					return &exitError{exitUsage, fmt.Errorf("there is no policy %s yet: leave out --inactive, since a new policy decides nothing until it is bound",
+						args[0])}
 				}
 				if err != nil {
 					return err
 				}
-				return r.printPut(cmd, &p, hash(string(module)), true)
+				return r.printPut(cmd, &p, sha256Hex(string(module)), true)
 			})
 		},
 	}
 	cmd.Flags().BoolVar(&dry, "dry-run", false, "only check the module, on the server")
-	cmd.Flags().BoolVar(&inactive, "inactive", false, "store the module without activating it, for example to shadow it first")
+	cmd.Flags().BoolVar(&inactive, "inactive", false,
+		"store the module without activating it, for example to shadow it first")
 	cmd.Flags().StringVar(&version, "version", "", "SHA-256 of a stored version to activate, or its first 8 digits")
 	cmd.MarkFlagsMutuallyExclusive("dry-run", "version")
 	cmd.MarkFlagsMutuallyExclusive("inactive", "version")
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -83,14 +85,17 @@ func newPolicyPut() *cobra.Command {
 func (r *remote) printPut(cmd *cobra.Command, p *client.Policy, version string, uploaded bool) error {
 	active := version == p.Versions[0].SHA256
 	if !active {
-		fmt.Fprintf(cmd.ErrOrStderr(), "permitd: stored, but not active. Try it with: permitd policy shadow NAME %s --version %.12s\n", p.Name, version)
+		fmt.Fprintf(cmd.ErrOrStderr(),
+			"permitd: stored, but not active. Try it with: permitd policy shadow NAME %s --version %.12s\n",
+			p.Name, version)
 	}
 	var report client.Report
 	for _, v := range p.Versions {
 		if v.SHA256 == version {
 			report = v.Report
 		} else if users := usersOf(p, v.SHA256); active && len(users) > 0 {
-			warn(cmd, "still pinned to version %.12s: %s. Bind them without --version to follow uploads", v.SHA256, strings.Join(users, ", "))
+			warn(cmd, "still pinned to version %.12s: %s. Bind them without --version to follow uploads",
+				v.SHA256, strings.Join(users, ", "))
 		}
 	}
 	if r.json {

@@ -82,7 +82,9 @@ func (rows *details) addBinding(ctx context.Context, c *client.Client, label str
 
 // bindingChanges describes the bindings after a change of one field, each with the binding that it replaced. The other
 // field can change too, since a shadow ends when it equals the policy. before is nil if the token could not read it.
-func bindingChanges(ctx context.Context, c *client.Client, changedField string, before, after *client.Definition) (rows details) {
+func bindingChanges(
+	ctx context.Context, c *client.Client, changedField string, before, after *client.Definition,
+) (rows details) {
 	for _, field := range []string{"policy", "shadow"} {
 		now := bindingIn(after, field)
 		replaced := before != nil && !reflect.DeepEqual(bindingIn(before, field), now)

@@ -115,7 +115,7 @@ shadow was p
 func TestATokenThatCannotReadIsToldOnlyWhatItHasBound(t *testing.T) {
 	t.Parallel()
 	tokens := filepath.Join(t.TempDir(), "tokens.yaml")
-	if err := os.WriteFile(tokens, fmt.Appendf(nil, "- {name: ci, sha256: %s, scopes: [operate]}", hash("secret")), 0o600); err != nil {
+	if err := os.WriteFile(tokens, fmt.Appendf(nil, "- {name: ci, sha256: %s, scopes: [operate]}", sha256Hex("secret")), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	as := []string{"--token", "secret", "--url", serve(t, "--data", inMemory, "--tokens", tokens)}

@@ -22,13 +22,15 @@ type progress struct {
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// now is the latest answer, or nil if there was none yet.
-	now     *client.Waiting
-	heardAt time.Time
-	told    string
-	toldAt  time.Time
-	// toldErr says that there was no connection at toldAt.
-	toldErr bool
+	// latest is the last answer, or nil if there was none yet.
+	latest    *client.Waiting
+	updatedAt time.Time
+	// logged is the last text that was printed as a line of its own.
+	logged   string
+	loggedAt time.Time
+	// loggedErr says that there was no connection at loggedAt.
+	loggedErr bool
+	// visible says that the terminal shows a status line, which clear removes.
 	visible bool
 	// keyUsed says that another run used the key at some time.
 	keyUsed bool
@@ -64,19 +66,19 @@ func showWait(cmd *cobra.Command, what string) (stop func()) {
 	}
 }
 
-// wantedWithin writes "2 of gpu, up to 5m". A request that supersedes holders may outlast its wait.
-func wantedWithin(semaphore string, r *client.Request) string {
+// describeWait writes "2 of gpu, up to 5m". A request that supersedes holders may outlast its wait.
+func describeWait(semaphore string, r *client.Request) string {
 	if r.Wait <= 0 || r.SupersedeHolders {
-		return wanted(semaphore, r)
+		return describeWants(semaphore, r)
 	}
-	return wanted(semaphore, r) + ", up to " + parse.FormatDuration(r.Wait)
+	return describeWants(semaphore, r) + ", up to " + parse.FormatDuration(r.Wait)
 }
 
-func (p *progress) heard(w client.Waiting) {
+func (p *progress) update(w client.Waiting) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.now = &w
-	p.heardAt = time.Now()
+	p.latest = &w
+	p.updatedAt = time.Now()
 	p.keyUsed = p.keyUsed || kindOf(w.Err) == "key_in_use"
 }
 
@@ -87,54 +89,60 @@ func (p *progress) waitedForKey() bool {
 	return p.keyUsed
 }
 
-// show tells how it goes: in place on a terminal; else when that has changed, every 30 s at most, or when the
-// connection is lost or back.
-func (p *progress) show() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+// describe says what the request waits for, and why. The caller holds mu.
+func (p *progress) describe() string {
 	text := "waiting for " + p.what
 	switch {
-	case p.now == nil:
-	case kindOf(p.now.Err) == "key_in_use":
-		text += " · " + p.now.Err.Error()
-	case p.now.Err != nil && isTerminal(p.to):
+	case p.latest == nil:
+	case kindOf(p.latest.Err) == "key_in_use":
+		text += " · " + p.latest.Err.Error()
+	case p.latest.Err != nil && isTerminal(p.to):
 		// The terminal cuts off the end of the line.
-		text = connectionFailure(p.now.Err) + " · " + text
-	case p.now.Err != nil:
-		text += " · no answer yet: " + p.now.Err.Error()
+		text = connectionFailure(p.latest.Err) + " · " + text
+	case p.latest.Err != nil:
+		text += " · no answer yet: " + p.latest.Err.Error()
 	default:
 		where := " in line" // Scripts may look for these words in a log.
 		if isTerminal(p.to) {
 			where = " in the queue"
 		}
-		text += " · " + ordinal(p.now.Ahead+1) + where
-		rest := p.now.Resting - time.Since(p.heardAt)
+		text += " · " + ordinal(p.latest.Ahead+1) + where
+		rest := p.latest.Resting - time.Since(p.updatedAt)
 		switch {
-		case p.now.Paused:
+		case p.latest.Paused:
 			text += " · paused"
 		case rest > 0:
-			text += " · " + resting(rest.Milliseconds())
-		case p.now.Detail != "" && p.now.Cause != "permits": // being in line says that much
-			text += " · " + p.now.Detail
-		case p.now.Expected > 0:
-			text += fmt.Sprintf(" · about %s, rarely over %s", parse.FormatAge(p.now.Expected), parse.FormatAge(p.now.Most))
+			text += " · " + describeRecoveryPause(rest.Milliseconds())
+		case p.latest.Detail != "" && p.latest.Cause != "permits": // being in line says that much
+			text += " · " + p.latest.Detail
+		case p.latest.Expected > 0:
+			text += fmt.Sprintf(" · about %s, rarely over %s",
+				parse.FormatAge(p.latest.Expected), parse.FormatAge(p.latest.Most))
 		}
 	}
-	text = parse.Printable(text)
-	failed := p.now != nil && p.now.Err != nil
-	keyInUse := failed && kindOf(p.now.Err) == "key_in_use" // Its advice does not fit into one row.
+	return parse.Printable(text)
+}
+
+// show prints the state of the wait. A terminal gets a status line that is overwritten. A log gets a line when the
+// text has changed: at most every 30 s, but at once when the connection is lost or back.
+func (p *progress) show() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	text := p.describe()
+	failed := p.latest != nil && p.latest.Err != nil
+	keyInUse := failed && kindOf(p.latest.Err) == "key_in_use" // Its advice does not fit into one row.
 	waited := time.Since(p.began)
 	switch {
 	case isTerminal(p.to) && !keyInUse:
 		// Line wrap is off meanwhile: only the last row of a wrapped line would be overwritten.
 		fmt.Fprintf(p.to, "\r\x1b[K\x1b[?7l%s · %d:%02d\x1b[?7h", text, int(waited.Minutes()), int(waited.Seconds())%60)
 		p.visible = true
-	case p.visible, text != p.told && (failed != p.toldErr || time.Since(p.toldAt) >= 30*time.Second):
+	case p.visible, text != p.logged && (failed != p.loggedErr || time.Since(p.loggedAt) >= 30*time.Second):
 		p.clear()
 		fmt.Fprintln(p.to, "permitd:", text)
-		p.told = text
-		p.toldAt = time.Now()
-		p.toldErr = failed
+		p.logged = text
+		p.loggedAt = time.Now()
+		p.loggedErr = failed
 	}
 }
 

@@ -47,39 +47,76 @@ With --forward-auth it has no upstream, and tells nginx, Caddy, Traefik or Envoy
 		Args: cobra.MinimumNArgs(1),
 		RunE: o.run,
 	}
+	o.addFlags(cmd)
+	return cmd
+}
+
+func (o *proxyOptions) addFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	ofRequests := pflag.NewFlagSet("", pflag.ContinueOnError)
-	flags.StringVar(&o.upstream, "upstream", "", "URL of the service. If the URL has a path, that path is put before the path of each request")
-	flags.BoolVar(&o.cfg.ForwardAuth, "forward-auth", false, "have no upstream, and answer a gateway with 200 or 429. Requests pay the budgets and hold no permit. It changes the default of --wait to 0")
-	flags.StringVar(&o.listen, "listen", "127.0.0.1:8080", "address for callers")
-	requests(ofRequests, &o.cfg.Request, &o.attrs, time.Minute)
-	ofRequests.VisitAll(func(f *pflag.Flag) {
-		if f.Name != "cost" && f.Name != "key" && !strings.HasPrefix(f.Name, "supersede") { // with the last two, requests would replace each other
+	requestFlags := pflag.NewFlagSet("", pflag.ContinueOnError)
+	flags.StringVar(&o.upstream, "upstream", "",
+		"URL of the service. If the URL has a path, that path is put before the path of each request")
+	flags.BoolVar(&o.cfg.ForwardAuth, "forward-auth", false,
+		"have no upstream, and answer a gateway with 200 or 429. Requests pay the budgets and hold no permit. "+
+			"It changes the default of --wait to 0")
+	flags.StringVar(&o.listen, "listen", "127.0.0.1:8080",
+		"address for callers")
+	addRequestFlags(requestFlags, &o.cfg.Request, &o.attrs, time.Minute)
+	requestFlags.VisitAll(func(f *pflag.Flag) {
+		// The proxy has its own --cost. With --key or --supersede, its requests would replace each other.
+		if f.Name != "cost" && f.Name != "key" && !strings.HasPrefix(f.Name, "supersede") {
 			flags.AddFlag(f)
 		}
 	})
-	funcFlag(flags, "cost", "what a request costs, as `BUDGET=AMOUNT`, or BUDGET=llm[:input|:output] to estimate its tokens; may be repeated (default: 1 of each budget)", o.addCosts)
-	flags.StringArrayVar(&o.used, "used", nil, "where a response has its real cost: BUDGET=header:NAME, BUDGET=json:FIELD or BUDGET=llm[:input|:output]; may be repeated")
-	flags.BoolVar(&o.cfg.NoStreamUsage, "no-stream-usage", false, "with --used BUDGET=llm, do not add stream_options.include_usage to chat streams")
-	flags.BoolVar(&o.cfg.RefuseWebSockets, "refuse-websockets", false, "answer 426 to WebSockets, whose tokens cannot be counted; callers such as Codex then use HTTP")
-	flags.StringVar(&o.cfg.NameBy, "name-by", "", "use one semaphore for each value of this `attribute`, named NAME/VALUE. The attribute can be model, deployment, client_network or one set by --header")
-	flags.StringArrayVar(&o.cfg.Pass, "pass", nil, "`route` that takes no permit, such as 'GET /health'; may be repeated")
-	flags.BoolVar(&o.cfg.DryRun, "dry-run", false, "count what would be refused, and let every request through")
-	flags.StringVar(&o.adminListen, "admin-listen", "", "address for /healthz, /readyz and /metrics (default: none)")
-	flags.BoolVar(&o.cfg.PreserveHost, "preserve-host", false, "send the caller's Host header instead of the upstream's host name")
-	flags.BoolVar(&o.cfg.Request.ReleaseOnDisconnect, "release-on-disconnect", false, "if the connection to permitd breaks, free the permits at once and cancel the HTTP requests that hold them")
-	flags.StringSliceVar(&o.cfg.Headers, "header", nil, "request header that becomes an attribute; the usual credentials are hashed")
-	flags.StringSliceVar(&o.cfg.SecretHeaders, "secret-header", nil, "like --header, but always hashed")
-	flags.IntVar(&o.cfg.MaxWaiting, "max-waiting", 1000, "how many requests may wait in this proxy; each keeps up to 1 MiB of its body in memory, or more if the proxy has to read a call to a model API")
-	flags.IntVar(&o.cfg.LocalLimit, "local-limit", 0, "how many requests this proxy lets through at once while permitd is unavailable (default: none, so they get 503)")
-	flags.DurationVar(&o.cfg.UnavailableAfter, "unavailable-after", 5*time.Second, "how long requests wait for a permitd server that cannot be reached")
-	flags.DurationVar(&o.cfg.FinishTimeout, "finish-timeout", 5*time.Minute, "how long a request runs on with its permit after its caller has left; 0 cancels the request at once. Setting --abort-grace changes the default to 0")
-	flags.DurationVar(&o.cfg.AbortGrace, "abort-grace", 250*time.Millisecond, "how long a request keeps its permit after it was cancelled or cut off, so that the upstream can notice")
-	flags.DurationVar(&o.cfg.HeaderTimeout, "upstream-timeout", 0, "how long the upstream may take to begin its response (default: no limit)")
-	flags.DurationVar(&o.cfg.IdleTimeout, "upstream-idle-timeout", time.Second, "how long an unused connection to the upstream stays open. Keep this below the upstream's keep-alive timeout, or POSTs can get 502")
-	flags.DurationVar(&o.cfg.SendTimeout, "send-timeout", time.Minute, "how long a caller may stop reading its response before the proxy disconnects it")
-	o.connects(cmd)
-	return cmd
+	funcFlag(flags, "cost",
+		"what a request costs, as `BUDGET=AMOUNT`, or BUDGET=llm[:input|:output] to estimate its tokens; "+
+			"may be repeated (default: 1 of each budget)",
+		o.addCosts)
+	flags.StringArrayVar(&o.used, "used", nil,
+		"where a response has its real cost: BUDGET=header:NAME, BUDGET=json:FIELD or BUDGET=llm[:input|:output]; "+
+			"may be repeated")
+	flags.BoolVar(&o.cfg.NoStreamUsage, "no-stream-usage", false,
+		"with --used BUDGET=llm, do not add stream_options.include_usage to chat streams")
+	flags.BoolVar(&o.cfg.RefuseWebSockets, "refuse-websockets", false,
+		"answer 426 to WebSockets, whose tokens cannot be counted; callers such as Codex then use HTTP")
+	flags.StringVar(&o.cfg.NameBy, "name-by", "",
+		"use one semaphore for each value of this `attribute`, named NAME/VALUE. "+
+			"The attribute can be model, deployment, client_network or one set by --header")
+	flags.StringArrayVar(&o.cfg.Pass, "pass", nil,
+		"`route` that takes no permit, such as 'GET /health'; may be repeated")
+	flags.BoolVar(&o.cfg.DryRun, "dry-run", false,
+		"count what would be refused, and let every request through")
+	flags.StringVar(&o.adminListen, "admin-listen", "",
+		"address for /healthz, /readyz and /metrics (default: none)")
+	flags.BoolVar(&o.cfg.PreserveHost, "preserve-host", false,
+		"send the caller's Host header instead of the upstream's host name")
+	flags.BoolVar(&o.cfg.Request.ReleaseOnDisconnect, "release-on-disconnect", false,
+		"if the connection to permitd breaks, free the permits at once and cancel the HTTP requests that hold them")
+	flags.StringSliceVar(&o.cfg.Headers, "header", nil,
+		"request header that becomes an attribute; the usual credentials are hashed")
+	flags.StringSliceVar(&o.cfg.SecretHeaders, "secret-header", nil,
+		"like --header, but always hashed")
+	flags.IntVar(&o.cfg.MaxWaiting, "max-waiting", 1000,
+		"how many requests may wait in this proxy; "+
+			"each keeps up to 1 MiB of its body in memory, or more if the proxy has to read a call to a model API")
+	flags.IntVar(&o.cfg.LocalLimit, "local-limit", 0,
+		"how many requests this proxy lets through at once while permitd is unavailable "+
+			"(default: none, so they get 503)")
+	flags.DurationVar(&o.cfg.UnavailableAfter, "unavailable-after", 5*time.Second,
+		"how long requests wait for a permitd server that cannot be reached")
+	flags.DurationVar(&o.cfg.FinishTimeout, "finish-timeout", 5*time.Minute,
+		"how long a request runs on with its permit after its caller has left; 0 cancels the request at once. "+
+			"Setting --abort-grace changes the default to 0")
+	flags.DurationVar(&o.cfg.AbortGrace, "abort-grace", 250*time.Millisecond,
+		"how long a request keeps its permit after it was cancelled or cut off, so that the upstream can notice")
+	flags.DurationVar(&o.cfg.HeaderTimeout, "upstream-timeout", 0,
+		"how long the upstream may take to begin its response (default: no limit)")
+	flags.DurationVar(&o.cfg.IdleTimeout, "upstream-idle-timeout", time.Second,
+		"how long an unused connection to the upstream stays open. "+
+			"Keep this below the upstream's keep-alive timeout, or POSTs can get 502")
+	flags.DurationVar(&o.cfg.SendTimeout, "send-timeout", time.Minute,
+		"how long a caller may stop reading its response before the proxy disconnects it")
+	o.addConnectionFlags(cmd)
 }
 
 // addCosts reads the BUDGET=AMOUNT and BUDGET=llm pairs of --cost.
@@ -138,7 +175,8 @@ func (o *proxyOptions) parse(cmd *cobra.Command, names []string) (err error) {
 	case cfg.FinishTimeout < 0 || cfg.IdleTimeout <= 0:
 		return errors.New("--finish-timeout must not be negative, and --upstream-idle-timeout must be above 0")
 	case cfg.NameBy != "" && cfg.Request.Limit != 0:
-		return errors.New("--name-by excludes --limit, or callers could invent fresh limits: declare the semaphores, or a template")
+		return errors.New(
+			"--name-by excludes --limit, or callers could invent fresh limits: declare the semaphores, or a template")
 	}
 	cfg.Used = map[string]string{}
 	for _, pair := range o.used {
@@ -157,7 +195,8 @@ func (o *proxyOptions) parse(cmd *cobra.Command, names []string) (err error) {
 	}
 	host, _ := os.Hostname()
 	r.Holder = cmp.Or(r.Holder, host+" proxy")
-	sample := semaphore.Acquire{ // what the server would refuse for every request is refused now
+	// What the server would refuse for every request is refused now.
+	sample := semaphore.Acquire{
 		ID: "sample", Wants: []semaphore.Want{{Semaphore: cfg.Semaphore, Permits: max(1, r.Permits)}},
 		Limit: r.Limit, Wait: r.Wait, TTL: r.TTL, Priority: r.Priority, Holder: semaphore.Holder{Name: r.Holder},
 	}
@@ -174,7 +213,8 @@ func (o *proxyOptions) warnOfUnused(cmd *cobra.Command) {
 	if cfg.LocalLimit == 0 && cmd.Flags().Changed("local-limit") {
 		warn(cmd, "--local-limit 0 does not mean unlimited: requests get 503 while permitd is unavailable")
 	}
-	if cfg.NoStreamUsage && !slices.ContainsFunc(slices.Collect(maps.Values(cfg.Used)), func(s string) bool { return strings.HasPrefix(s, "llm") }) {
+	isLLM := func(source string) bool { return strings.HasPrefix(source, "llm") }
+	if cfg.NoStreamUsage && !slices.ContainsFunc(slices.Collect(maps.Values(cfg.Used)), isLLM) {
 		warn(cmd, "--no-stream-usage is ignored without --used BUDGET=llm")
 	}
 	if cfg.Upstream != nil && cfg.Upstream.Fragment != "" {
@@ -187,7 +227,8 @@ func (o *proxyOptions) warnOfUnused(cmd *cobra.Command) {
 	}
 	for _, pair := range o.used {
 		if strings.ContainsAny(pair, ", $[") {
-			warn(cmd, "--used %q is taken literally: give one budget to a flag, without spaces, and a field as names with dots", pair)
+			warn(cmd, "--used %q is taken literally: give one budget to a flag, without spaces, and a field as names with dots",
+				pair)
 		}
 	}
 }
@@ -202,7 +243,7 @@ func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
 	o.warnOfUnused(cmd)
 	o.log = slog.New(slog.NewTextHandler(stderr, nil))
 	o.cfg.Log = o.log
-	if o.cfg.Client, err = o.client(); err != nil {
+	if o.cfg.Client, err = o.newClient(); err != nil {
 		return err
 	}
 	defer o.cfg.Client.Close()
@@ -220,6 +261,26 @@ func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
 	if err != nil {
 		return misconfigured("--listen: %w", err)
 	}
+	var admin net.Listener
+	if o.adminListen != "" {
+		if admin, err = net.Listen("tcp", o.adminListen); err != nil {
+			_ = listener.Close()
+			return misconfigured("--admin-listen: %w", err)
+		}
+	}
+	// On a terminal, the warnings of the start come before the announcement.
+	stderr.flush()
+	stdout := &logQueue{to: cmd.OutOrStdout()}
+	defer stdout.flush()
+	fmt.Fprintln(stdout, o.announcement(listener, admin))
+	if err := p.Serve(cmd.Context(), listener, admin, signals); err != nil {
+		return &exitError{exitInternal, err}
+	}
+	return nil
+}
+
+// announcement says where the proxy listens, and what it does. admin may be nil.
+func (o *proxyOptions) announcement(listener, admin net.Listener) string {
 	work := "answering a gateway with the budgets"
 	if !o.cfg.ForwardAuth {
 		work = "passing requests to " + o.cfg.Upstream.Host + " with permits"
@@ -231,21 +292,8 @@ func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
 	if o.cfg.DryRun {
 		announcement += "; dry run: no limit is enforced"
 	}
-	var admin net.Listener
-	if o.adminListen != "" {
-		if admin, err = net.Listen("tcp", o.adminListen); err != nil {
-			_ = listener.Close()
-			return misconfigured("--admin-listen: %w", err)
-		}
+	if admin != nil {
 		announcement += fmt.Sprintf("; metrics at http://%s/metrics", admin.Addr())
 	}
-	// On a terminal, the warnings of the start come before the announcement.
-	stderr.flush()
-	stdout := &logQueue{to: cmd.OutOrStdout()}
-	defer stdout.flush()
-	fmt.Fprintln(stdout, announcement)
-	if err := p.Serve(cmd.Context(), listener, admin, signals); err != nil {
-		return &exitError{exitInternal, err}
-	}
-	return nil
+	return announcement
 }

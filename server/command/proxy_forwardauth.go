@@ -18,9 +18,15 @@ var notForForwardAuth = []struct {
 	flags  []string
 	reason string
 }{
-	{[]string{"upstream", "preserve-host", "upstream-timeout", "upstream-idle-timeout", "refuse-websockets"}, "the gateway passes requests on, so there is no upstream"},
+	{
+		[]string{"upstream", "preserve-host", "upstream-timeout", "upstream-idle-timeout", "refuse-websockets"},
+		"the gateway passes requests on, so there is no upstream",
+	},
 	{[]string{"used", "no-stream-usage"}, "the proxy sees neither the body nor the response"},
-	{[]string{"ttl", "release-on-disconnect", "abort-grace", "finish-timeout"}, "the proxy cannot see a request end, so it holds no permit"},
+	{
+		[]string{"ttl", "release-on-disconnect", "abort-grace", "finish-timeout"},
+		"the proxy cannot see a request end, so it holds no permit",
+	},
 }
 
 // parseForwardAuth refuses the flags that cannot work with --forward-auth, and sets its defaults.
@@ -56,7 +62,8 @@ func (o *proxyOptions) warnOfNoLimit(cmd *cobra.Command) {
 		case errors.Is(err, client.ErrUnknownSemaphore):
 			warn(cmd, "%s is not defined, so it has no budget: create it or a template with --rate", name)
 		case err == nil && len(limits.Budgets)+len(limits.ShareBudgets) == 0:
-			warn(cmd, "%s has no budget, and --forward-auth holds no permit, so it cannot limit the requests in progress: set a --rate", name)
+			warn(cmd, "%s has no budget, and --forward-auth holds no permit, so it cannot limit the requests in progress: set a --rate",
+				name)
 		}
 	}
 }

@@ -19,15 +19,17 @@ func newPs() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ps [NAME]",
 		Short: "List leases: who holds what, the oldest first",
-		Long: "Lists leases, the oldest first. ID is what revoke and break take, SLOTS says which permits are held, and FROM is the holder's address.\n" +
-			"ENDS_IN is the time left unless the lease is renewed. TENANT, COST and the policy's REASON follow where they apply.",
+		Long: "Lists leases, the oldest first. " +
+			"ID is what revoke and break take, SLOTS says which permits are held, and FROM is the holder's address.\n" +
+			"ENDS_IN is the time left unless the lease is renewed. " +
+			"TENANT, COST and the policy's REASON follow where they apply.",
 		Example: "  permitd ps gpu\n  permitd ps --older-than 1h",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				filter.Semaphore = args[0]
 			}
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				leases, err := collect(c.Leases(ctx, filter))
 				if err != nil {
 					return err
@@ -44,13 +46,14 @@ func newPs() *cobra.Command {
 						rows = append(rows, leaseRow(&l, &p))
 					}
 				}
-				return printWideTable(cmd.OutOrStdout(), "SEMAPHORE ID PERMITS SLOTS HOLDER FROM AGE ENDS_IN", rows, "TENANT", "COST", "REASON")
+				return printWideTable(cmd.OutOrStdout(), "SEMAPHORE ID PERMITS SLOTS HOLDER FROM AGE ENDS_IN",
+					rows, "TENANT", "COST", "REASON")
 			})
 		},
 	}
 	cmd.Flags().StringVar(&filter.Holder, "holder", "", "only those of this holder")
 	cmd.Flags().DurationVar(&filter.OlderThan, "older-than", 0, "only those held for longer")
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -69,17 +72,28 @@ func leaseRow(l *client.LeaseInfo, p *client.Permits) []string {
 		reason = "on_fault after " + p.PolicyFault
 	}
 	return []string{
-		p.Semaphore, l.ID, strconv.Itoa(p.Weight), cmp.Or(strings.Join(p.SlotNames, ","), slots(p.Slots)), l.Holder, l.Address, parse.FormatAge(millis(l.AgeMS)), ends,
-		l.Share, formatAmounts(p.Cost), reason,
+		p.Semaphore,
+		l.ID,
+		strconv.Itoa(p.Weight),
+		cmp.Or(strings.Join(p.SlotNames, ","), formatSlots(p.Slots)),
+		l.Holder,
+		l.Address,
+		parse.FormatAge(millis(l.AgeMS)),
+		ends,
+		l.Share,
+		formatAmounts(p.Cost),
+		reason,
 	}
 }
 
-// slots writes numbers of permits with runs shortened: 0-3,7.
-func slots(numbers []int) string {
+// formatSlots writes numbers of permits with runs shortened: 0-3,7.
+func formatSlots(numbers []int) string {
 	var parts []string
 	for i := 0; i < len(numbers); {
 		first := numbers[i]
-		for i++; i < len(numbers) && numbers[i] == numbers[i-1]+1; i++ {
+		i++
+		for i < len(numbers) && numbers[i] == numbers[i-1]+1 {
+			i++
 		}
 		if last := numbers[i-1]; last > first {
 			parts = append(parts, fmt.Sprintf("%d-%d", first, last))

@@ -15,8 +15,9 @@ import (
 	"github.com/permitd/permitd/engine/redisnode"
 )
 
-var errAddressList = errors.New(`invalid list of Redis addresses: begin each that has a password with redis:// or rediss://, ` +
-	`and in the password write a comma as %2C and " as %22`)
+var errAddressList = errors.New(
+	`invalid list of Redis addresses: begin each that has a password with redis:// or rediss://, ` +
+		`and in the password write a comma as %2C and " as %22`)
 
 // splitAddresses splits the values of a flag at commas. A StringSlice flag would do so, but quotes the value in its
 // errors, and turns the halves of a password into host names, which are logged and looked up.
@@ -45,32 +46,40 @@ var bareLogin = regexp.MustCompile(`^[^/@]*:[^/]*@`)
 
 // redisNodes returns the nodes at the addresses of a flag, without connecting. Errors give an address's position, never
 // its text.
-func (s *serving) redisNodes(flag string, addrs []string, prefix string) (nodes []engine.Node, _ error) {
-	var wrong []error
+func (s *storeOptions) redisNodes(flag string, addrs []string, prefix string) (nodes []engine.Node, _ error) {
+	var errs []error
 	for i, addr := range addrs {
-		node, err := redisnode.New(redisnode.Config{Addr: addr, Prefix: prefix, CA: s.redisCA, Cert: s.redisCert, Key: s.redisKey})
+		node, err := redisnode.New(redisnode.Config{
+			Addr:   addr,
+			Prefix: prefix,
+			CA:     s.redisCA,
+			Cert:   s.redisCert,
+			Key:    s.redisKey,
+		})
 		if err != nil {
-			wrong = append(wrong, fmt.Errorf("%s: node %d of %d: %w", flag, i+1, len(addrs), err))
+			errs = append(errs, fmt.Errorf("%s: node %d of %d: %w", flag, i+1, len(addrs), err))
 		}
 		nodes = append(nodes, node)
 	}
-	if len(wrong) > 0 {
-		return nil, &exitError{exitConfiguration, errors.Join(wrong...)}
+	if len(errs) > 0 {
+		return nil, &exitError{exitConfiguration, errors.Join(errs...)}
 	}
 	return nodes, nil
 }
 
 // checkFailover refuses a single node that can have two masters, unless the operator accepts that.
-func (s *serving) checkFailover(nodes []engine.Node, log *slog.Logger) error {
+func (s *serveOptions) checkFailover(nodes []engine.Node, log *slog.Logger) error {
 	failsOver := slices.ContainsFunc(nodes, func(node engine.Node) bool {
 		n, ok := node.(*redisnode.Node)
 		return ok && n.FailsOver()
 	})
-	switch alone := failsOver && len(nodes) == 1; {
+	alone := failsOver && len(nodes) == 1
+	switch {
 	case alone && !s.failoverRisk:
-		return misconfigured("--redis: with a single node behind Sentinel or in cluster mode, a partition that leaves two masters can " +
-			"double a limit. Use three nodes, or pass --accept-failover-risk")
-	case alone && !s.boundsPause:
+		return misconfigured(
+			"--redis: with a single node behind Sentinel or in cluster mode, a partition that leaves two masters can " +
+				"double a limit. Use three nodes, or pass --accept-failover-risk")
+	case alone && !s.pauseMaxGiven:
 		log.Warn("each failover of the only node pauses grants for the longest TTL in use, and empties budgets and quotas: see --recovery-pause-max")
 	}
 	if failsOver && s.durable {
@@ -83,14 +92,16 @@ func (s *serving) checkFailover(nodes []engine.Node, log *slog.Logger) error {
 func warnOfUnverified(nodes []engine.Node, log *slog.Logger) {
 	for _, node := range nodes {
 		if n, ok := node.(*redisnode.Node); ok && n.SkipsVerify() {
-			log.Warn("with skip_verify, anybody on the network path can pose as this node, and read its password and data", "node", n.Name())
+			log.Warn(
+				"with skip_verify, anybody on the network path can pose as this node, and read its password and data",
+				"node", n.Name())
 		}
 	}
 }
 
-// reachableAt is the address that other replicas are told. A server that listens on all addresses takes the one from
-// which it connects to the nodes, which is known by the time it leads.
-func (s *serving) reachableAt(at net.Addr, nodes []engine.Node) string {
+// advertisedAddress is the address that other replicas are told. A server that listens on all addresses takes the one
+// from which it connects to the nodes, which is known by the time it leads.
+func (s *serveOptions) advertisedAddress(at net.Addr, nodes []engine.Node) string {
 	tcp, ok := at.(*net.TCPAddr)
 	ip, err := netip.ParseAddr(s.advertise)
 	if len(s.redis) == 0 || !ok || (s.advertise != "" && err != nil) {

@@ -123,7 +123,7 @@ func TestRedisDryRunOfAMoveWorksBesideAnEmbeddedServerAndCreatesNothing(t *testi
 
 func TestRedisErrorsOfANewClusterDoNotBlameOldData(t *testing.T) {
 	t.Parallel()
-	s := &serving{redis: []string{redistest.Start(t, "--requirepass", "secret").Addr}}
+	s := &serveOptions{storeOptions: storeOptions{redis: []string{redistest.Start(t, "--requirepass", "secret").Addr}}}
 	nodes, err := s.redisNodes("--redis", s.redis, "")
 	if err != nil {
 		t.Fatal(err)

@@ -192,7 +192,7 @@ func TestTheLogSaysWhyAnElectionBeganAndThatGrantsArePaused(t *testing.T) {
 
 func TestTheAdvertisedAddressIsFoundAfterConnecting(t *testing.T) {
 	t.Parallel()
-	s, everywhere := &serving{redis: []string{redistest.Start(t).Addr}}, &net.TCPAddr{IP: net.IPv6unspecified, Port: 7707}
+	s, everywhere := &serveOptions{storeOptions: storeOptions{redis: []string{redistest.Start(t).Addr}}}, &net.TCPAddr{IP: net.IPv6unspecified, Port: 7707}
 	nodes, err := s.redisNodes("--redis", s.redis, "")
 	if err != nil {
 		t.Fatal(err)
@@ -203,8 +203,8 @@ func TestTheAdvertisedAddressIsFoundAfterConnecting(t *testing.T) {
 	}
 	_ = conn.Close()
 	for flag, want := range map[string]string{"": "127.0.0.1:7707", "10.0.0.5": "10.0.0.5:7707", "fd00::5": "[fd00::5]:7707", "me:1": "me:1"} {
-		if s.advertise = flag; s.reachableAt(everywhere, nodes) != want {
-			t.Errorf("--advertise %q: %s", flag, s.reachableAt(everywhere, nodes))
+		if s.advertise = flag; s.advertisedAddress(everywhere, nodes) != want {
+			t.Errorf("--advertise %q: %s", flag, s.advertisedAddress(everywhere, nodes))
 		}
 	}
 }

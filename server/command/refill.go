@@ -17,8 +17,12 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// refillCommand fills the budgets that its arguments and flags name.
-func refillCommand(use, of, example string, r *remote, refill func(context.Context, *cobra.Command, *client.Client, string, client.Refill) error) *cobra.Command {
+// refillCommand returns a command that fills the budgets that its arguments and flags name.
+func refillCommand(
+	use, of, example string,
+	r *remote,
+	refill func(context.Context, *cobra.Command, *client.Client, string, client.Refill) error,
+) *cobra.Command {
 	var which client.Refill
 	cmd := &cobra.Command{
 		Use:     use,
@@ -32,36 +36,49 @@ func refillCommand(use, of, example string, r *remote, refill func(context.Conte
 			if emptyBudget || emptyShare { // An unset variable gives an empty value.
 				return errors.New("BUDGET or --share is empty; leave it out to fill all")
 			}
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				err := refill(ctx, cmd, c, args[0], which)
-				if p, ok := errors.AsType[*client.Problem](err); ok && (p.Kind == "not_found" || p.Kind == "method_not_allowed") { // release 0.3 lacks the routes
+				// Release 0.3 lacks the routes.
+				p, ok := errors.AsType[*client.Problem](err)
+				if ok && (p.Kind == "not_found" || p.Kind == "method_not_allowed") {
 					p.Kind = semaphore.ErrUpgradeRequired.Kind
-					p.Detail = "an older release still runs on this server or on the leader: upgrade both" + orProxy(args[0])
+					p.Detail = "an older release still runs on this server or on the leader: upgrade both" +
+						proxyHint(args[0])
 				}
 				return err
 			})
 		},
 	}
-	cmd.Flags().StringVar(&which.Share, "share", "", "only this tenant's own budgets (default: the common ones, and those of all tenants)")
+	cmd.Flags().StringVar(&which.Share, "share", "",
+		"only this tenant's own budgets (default: the common ones, and those of all tenants)")
 	cmd.Flags().BoolVar(&which.Common, "common", false, "only the common budgets, and none of any tenant")
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
 func newRefill() *cobra.Command {
 	r := &remote{}
 	var all bool
-	cmd := refillCommand("refill NAME [BUDGET]", "a semaphore", "  permitd refill llm tokens\n  permitd refill --all", r,
+	const example = "  permitd refill llm tokens\n  permitd refill --all"
+	cmd := refillCommand("refill NAME [BUDGET]", "a semaphore", example, r,
 		func(ctx context.Context, cmd *cobra.Command, c *client.Client, name string, which client.Refill) error {
 			if _, err := c.Template(ctx, name); err == nil && strings.Contains(name, "*") {
-				return &exitError{exitUsage, fmt.Errorf("%s is a template: permitd template refill fills all its semaphores", name)}
+				return &exitError{exitUsage, fmt.Errorf(
+					"%s is a template: permitd template refill fills all its semaphores",
+					name)}
 			}
-			if before, err := c.Semaphore(ctx, name); err == nil && which.Share != "" && lacksShare(&before.Status, which.Share) {
+			before, err := c.Semaphore(ctx, name)
+			if err == nil && which.Share != "" && lacksShare(&before.Status, which.Share) {
 				warn(cmd, "the tenant %q has no balance on record; permitd get lists those that do", which.Share)
 			}
-			return r.printSemaphore(cmd)(c.Refill(ctx, name, which))
+			s, err := c.Refill(ctx, name, which)
+			if err != nil {
+				return err
+			}
+			return r.printSemaphore(cmd, s)
 		})
-	cmd.Flags().BoolVar(&all, "all", false, "instead of NAME: every budget of every semaphore and template, as after a loss of data")
+	cmd.Flags().BoolVar(&all, "all", false,
+		"instead of NAME: every budget of every semaphore and template, as after a loss of data")
 	refillOne := cmd.RunE
 	cmd.Args = cobra.MaximumNArgs(2)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -69,15 +86,17 @@ func newRefill() *cobra.Command {
 		case all == (len(args) > 0), all && (cmd.Flags().Changed("share") || cmd.Flags().Changed("common")):
 			return errors.New("name a semaphore, or pass --all without NAME, --share and --common")
 		case all:
-			return r.callServer(cmd, refillAllTimeMax, func(ctx context.Context, c *client.Client) error { return r.refillAll(ctx, cmd.OutOrStdout(), c) })
+			return r.callServer(cmd, refillAllTimeout, func(ctx context.Context, c *client.Client) error {
+				return r.refillAll(ctx, cmd.OutOrStdout(), c)
+			})
 		}
 		return refillOne(cmd, args)
 	}
 	return cmd
 }
 
-// refillAllTimeMax allows for one request for each of many thousand semaphores.
-const refillAllTimeMax = 10 * time.Minute
+// refillAllTimeout allows for one request for each of many thousand semaphores.
+const refillAllTimeout = 10 * time.Minute
 
 // refillAll fills each template and each semaphore that has budgets and that the token is for. It stops at the first
 // error.
@@ -95,7 +114,8 @@ func (r *remote) refillAll(ctx context.Context, out io.Writer, c *client.Client)
 	}
 	for s, err := range c.BriefSemaphores(ctx, "") {
 		// A brief semaphore lacks the budgets of its template, which the token may not cover.
-		if err == nil && !slices.Contains(done["templates"], s.Status.Template) && (hasBudgets(s.Definition) || s.Status.Emptied || len(s.Status.Detail().Balances) > 0) {
+		refillable := hasBudgets(s.Definition) || s.Status.Emptied || len(s.Status.Detail().Balances) > 0
+		if err == nil && refillable && !slices.Contains(done["templates"], s.Status.Template) {
 			_, err = c.Refill(ctx, s.Name, client.Refill{})
 			done["semaphores"] = append(done["semaphores"], s.Name)
 		}
@@ -118,5 +138,6 @@ func (r *remote) refillAll(ctx context.Context, out io.Writer, c *client.Client)
 // lacksShare reports whether a status lists all shares, and none with a name.
 func lacksShare(st *client.Status, name string) bool {
 	shares := cmp.Or(st.StatusDetail, &client.StatusDetail{}).Shares
-	return len(shares) < semaphore.SharesListed && !slices.ContainsFunc(shares, func(sh client.ShareStatus) bool { return sh.Name == name })
+	hasName := func(share client.ShareStatus) bool { return share.Name == name }
+	return len(shares) < semaphore.SharesListed && !slices.ContainsFunc(shares, hasName)
 }

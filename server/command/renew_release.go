@@ -14,10 +14,12 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// isLease refuses what cannot be a lease string: an id, or an unset variable.
-func isLease(_ *cobra.Command, args []string) error {
+// checkLeaseArg refuses what cannot be a lease string: an id, or an unset variable.
+func checkLeaseArg(_ *cobra.Command, args []string) error {
 	if len(args) == 1 && !strings.Contains(args[0], ".") {
-		return fmt.Errorf("%q is not a lease string, which permitd acquire prints; permitd break ends a lease by its id", args[0])
+		return fmt.Errorf(
+			"%q is not a lease string, which permitd acquire prints; permitd break ends a lease by its id",
+			args[0])
 	}
 	return nil
 }
@@ -29,15 +31,19 @@ func newRenew() *cobra.Command {
 		Use:     "renew LEASE",
 		Short:   "Extend a lease",
 		Example: "  permitd renew \"$lease\" --ttl 1h",
-		Args:    cobra.MatchAll(cobra.ExactArgs(1), isLease),
+		Args:    cobra.MatchAll(cobra.ExactArgs(1), checkLeaseArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
-				return r.printGrant(cmd)(c.Renew(ctx, args[0], ttl))
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
+				g, err := c.Renew(ctx, args[0], ttl)
+				if err != nil {
+					return err
+				}
+				return r.printGrant(cmd, g)
 			})
 		},
 	}
 	cmd.Flags().DurationVar(&ttl, "ttl", 0, "new TTL, counted from now (default: unchanged)")
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -49,12 +55,13 @@ func newRelease() *cobra.Command {
 		Short:   "Release a lease; safe to retry",
 		Long:    "Releases a lease. While no server is available, it retries for 5s. Running it again is safe.",
 		Example: "  permitd release \"$lease\"\n  permitd release \"$lease\" --used tokens=9000",
-		Args:    cobra.MatchAll(cobra.ExactArgs(1), isLease),
+		Args:    cobra.MatchAll(cobra.ExactArgs(1), checkLeaseArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				released, err := releaseWithRetries(ctx, c, args[0], options)
 				if 0 < released.Weight && released.Weight < options.Keep {
-					warn(cmd, "nothing was released: --keep %d is more than the %d permits of the lease", options.Keep, released.Weight)
+					warn(cmd, "nothing was released: --keep %d is more than the %d permits of the lease",
+						options.Keep, released.Weight)
 				}
 				if err == nil && r.json {
 					return printJSON(cmd.OutOrStdout(), released)
@@ -64,9 +71,12 @@ func newRelease() *cobra.Command {
 		},
 	}
 	cmd.Flags().IntVar(&options.Keep, "keep", 0, "permits to keep")
-	funcFlag(cmd.Flags(), "used", "`BUDGET=AMOUNT` that the work really cost; may be repeated", amountsFlag(&options.Used))
-	cmd.Flags().DurationVar(&options.Backoff, "backoff", 0, "the semaphore grants nothing for so long, at most its backoff_max")
-	r.prints(cmd)
+	funcFlag(cmd.Flags(), "used",
+		"`BUDGET=AMOUNT` that the work really cost; may be repeated",
+		amountsFlag(&options.Used))
+	cmd.Flags().DurationVar(&options.Backoff, "backoff", 0,
+		"the semaphore grants nothing for so long, at most its backoff_max")
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -74,7 +84,9 @@ func newRelease() *cobra.Command {
 const releaseRetryTime = 5 * time.Second
 
 // releaseWithRetries outlasts a restart of the server. Otherwise the permits would stay taken for the rest of the TTL.
-func releaseWithRetries(ctx context.Context, c *client.Client, lease string, options client.ReleaseOptions) (client.Released, error) {
+func releaseWithRetries(
+	ctx context.Context, c *client.Client, lease string, options client.ReleaseOptions,
+) (client.Released, error) {
 	end := time.Now().Add(releaseRetryTime)
 	for {
 		released, err := c.ReleaseWith(ctx, lease, options)
@@ -84,7 +96,7 @@ func releaseWithRetries(ctx context.Context, c *client.Client, lease string, opt
 		select {
 		case <-ctx.Done():
 			return released, err
-		case <-time.After(min(askAgain, time.Until(end))):
+		case <-time.After(min(retryInterval, time.Until(end))):
 		}
 	}
 }

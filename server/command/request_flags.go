@@ -13,18 +13,30 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// requests adds the flags that say what to ask for.
-func requests(flags *pflag.FlagSet, r *client.Request, attributes *[]string, wait time.Duration) {
-	flags.IntVar(&r.Limit, "limit", 0, "create the semaphore with this limit if it does not exist")
-	flags.DurationVar(&r.Wait, "wait", wait, "how long to wait in the queue; 0 gives up at once if no permit is free")
-	flags.DurationVar(&r.TTL, "ttl", 0, "how long the lease lasts without a renewal (default: the semaphore's, usually 30s)")
-	flags.StringVar(&r.Holder, "holder", "", "name under which lists and logs show the holder")
-	flags.IntVar(&r.Priority, "priority", 0, "from -100 to 100; each point is a head start of 10s in the queue")
-	flags.StringVar(&r.Key, "key", "", "idempotency key: a retry with it keeps the queue position or the lease")
-	flags.StringArrayVar(attributes, "attr", nil, "attribute such as tenant=acme, for tenants or a policy; may be repeated")
-	flags.StringVar(&r.Supersede, "supersede", "", "name of a group; this request replaces the older waiters of the group")
-	flags.BoolVar(&r.SupersedeHolders, "supersede-holders", false, "also tell the holders of the --supersede group to stop, and wait until they have stopped")
-	funcFlag(flags, "cost", "what the work is expected to take from a budget, as `BUDGET=AMOUNT`; may be repeated (default: 1 of each budget)", amountsFlag(&r.Cost))
+// addRequestFlags adds the flags that say what to ask for.
+func addRequestFlags(flags *pflag.FlagSet, r *client.Request, attributes *[]string, wait time.Duration) {
+	flags.IntVar(&r.Limit, "limit", 0,
+		"create the semaphore with this limit if it does not exist")
+	flags.DurationVar(&r.Wait, "wait", wait,
+		"how long to wait in the queue; 0 gives up at once if no permit is free")
+	flags.DurationVar(&r.TTL, "ttl", 0,
+		"how long the lease lasts without a renewal (default: the semaphore's, usually 30s)")
+	flags.StringVar(&r.Holder, "holder", "",
+		"name under which lists and logs show the holder")
+	flags.IntVar(&r.Priority, "priority", 0,
+		"from -100 to 100; each point is a head start of 10s in the queue")
+	flags.StringVar(&r.Key, "key", "",
+		"idempotency key: a retry with it keeps the queue position or the lease")
+	flags.StringArrayVar(attributes, "attr", nil,
+		"attribute such as tenant=acme, for tenants or a policy; may be repeated")
+	flags.StringVar(&r.Supersede, "supersede", "",
+		"name of a group; this request replaces the older waiters of the group")
+	flags.BoolVar(&r.SupersedeHolders, "supersede-holders", false,
+		"also tell the holders of the --supersede group to stop, and wait until they have stopped")
+	funcFlag(flags, "cost",
+		"what the work is expected to take from a budget, as `BUDGET=AMOUNT`; "+
+			"may be repeated (default: 1 of each budget)",
+		amountsFlag(&r.Cost))
 }
 
 // amountsFlag returns the setter of a flag that adds BUDGET=AMOUNT pairs, separated by commas, to a map.
@@ -38,7 +50,8 @@ func amountsFlag(amounts *map[string]int64) func(string) error {
 			name = strings.TrimSpace(name)
 			n, err := parse.Cost(text)
 			if err != nil || name == "" {
-				return errors.New("write BUDGET=AMOUNT with an integer of at least 0, such as tokens=12000 or tokens=12k")
+				return errors.New(
+					"write BUDGET=AMOUNT with an integer of at least 0, such as tokens=12000 or tokens=12k")
 			}
 			if _, twice := (*amounts)[name]; twice {
 				return fmt.Errorf("%s is given twice", name)
@@ -92,8 +105,8 @@ func readAttributes(pairs []string) (map[string]string, error) {
 	return attributes, nil
 }
 
-// wanted writes what a request is for: gpu, or 2 of gpu, 1 of licence.
-func wanted(semaphore string, r *client.Request) string {
+// describeWants writes what a request is for: gpu, or 2 of gpu, 1 of licence.
+func describeWants(semaphore string, r *client.Request) string {
 	if r.Permits == 1 && len(r.Also) == 0 {
 		return semaphore
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 func newResize() *cobra.Command {
-	cmd := patchCommand("resize NAME LIMIT", "Change the limit, to a number or by +N or -N", 2, func(args []string) map[string]any {
+	fields := func(args []string) map[string]any {
 		if args[1] == "none" {
 			return map[string]any{"limit": nil}
 		}
@@ -17,8 +17,10 @@ func newResize() *cobra.Command {
 			return map[string]any{"limit": n}
 		}
 		return map[string]any{"limit": args[1]}
-	})
-	cmd.Long = "Changes the limit. When it is lowered below what is in use, nobody loses a permit: nothing is granted until use fits.\n" +
+	}
+	cmd := patchCommand("resize NAME LIMIT", "Change the limit, to a number or by +N or -N", 2, fields)
+	cmd.Long = "Changes the limit. When it is lowered below what is in use, nobody loses a permit: " +
+		"nothing is granted until use fits.\n" +
 		"The limit counts permits that are held at the same time. To change a rate, use permitd edit --rate.\n" +
 		"If a semaphore has a rate or another budget, the LIMIT none leaves only that."
 	cmd.Example = "  permitd resize exports 8\n  permitd resize exports +2\n  permitd resize exports -2"

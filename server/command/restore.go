@@ -32,22 +32,30 @@ func readBackupFile(path string) (quorum.Image, error) {
 }
 
 func newRestore() *cobra.Command {
-	s := &serving{}
+	s := &storeOptions{}
 	var wait time.Duration
 	var yes bool
 	cmd := &cobra.Command{
 		Use:   "restore [BACKUP]",
 		Short: "Put a backup or a damaged store into service, without granting held permits again",
-		Long: "Replaces the store with BACKUP, a file of permitd backup or a copy of permitd.db; - reads a backup from standard input.\n" +
-			"Without BACKUP it uses what the store has: snapshots that you put on the Redis nodes, also at new addresses,\n" +
+		Long: "Replaces the store with BACKUP, a file of permitd backup or a copy of permitd.db; " +
+			"- reads a backup from standard input.\n" +
+			"Without BACKUP it uses what the store has: " +
+			"snapshots that you put on the Redis nodes, also at new addresses,\n" +
 			"or the readable part of damaged data. Stop all servers first.\n\n" +
-			"Leases may be missing from such data, so nothing is granted until the largest ttl_max has passed. Leases with ttl=0\n" +
+			"Leases may be missing from such data, so nothing is granted until the largest ttl_max has passed. " +
+			"Leases with ttl=0\n" +
 			"never expire: stop their holders yourself.",
 		Example: "  permitd restore permitd.backup --data /var/lib/permitd/permitd-data   # for the systemd unit\n" +
 			"  permitd restore permitd.backup --data /data/permitd-data              # in the image",
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			cfg := quorum.RestoreConfig{Salvage: len(args) == 0, Wait: engine.RestoreWait, Durable: s.durable, Check: semaphore.CheckRecord}
+			cfg := quorum.RestoreConfig{
+				Salvage: len(args) == 0,
+				Wait:    engine.RestoreWait,
+				Durable: s.durable,
+				Check:   semaphore.CheckRecord,
+			}
 			if wait < 0 || wait > semaphore.TTLMaxMax {
 				return fmt.Errorf("--wait must be 0s to %s", parse.FormatDuration(semaphore.TTLMaxMax))
 			}
@@ -58,35 +66,43 @@ func newRestore() *cobra.Command {
 			if cfg.Backup, err = s.readBackup(cmd.InOrStdin(), args, cmd.Flags().Changed("wait")); err != nil {
 				return misconfigured("%w", err)
 			}
-			if err := sure(cmd, yes || len(s.redis) == 0 || len(args) == 0, "Replace the data on the Redis nodes?"); err != nil {
+			overwritesRedis := len(s.redis) > 0 && len(args) > 0
+			if err := confirm(cmd, yes || !overwritesRedis, "Replace the data on the Redis nodes?"); err != nil {
 				return err
 			}
 			cfg.Adopt = func(former string, nodes int) error {
 				if cfg.Backup != nil {
-					fmt.Fprintf(cmd.OutOrStdout(), "the backup and a surviving node are from %s: no server may use the old list again\n", former)
+					fmt.Fprintf(cmd.OutOrStdout(),
+						"the backup and a surviving node are from %s: no server may use the old list again\n",
+						former)
 					return nil
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "the snapshots are from %s: no server may use the original again\n", former)
-				return sure(cmd, yes || nodes == len(s.redis), fmt.Sprintf("That cluster had %d nodes, and --redis names %d. Go on?", nodes, len(s.redis)))
+				fmt.Fprintf(cmd.OutOrStdout(), "the snapshots are from %s: no server may use the original again\n",
+					former)
+				question := fmt.Sprintf("That cluster had %d nodes, and --redis names %d. Go on?", nodes, len(s.redis))
+				return confirm(cmd, yes || nodes == len(s.redis), question)
 			}
 			return s.restore(cmd.Context(), cfg, cmd.OutOrStdout())
 		},
 	}
-	s.worksOnStore(cmd)
-	cmd.Flags().DurationVar(&wait, "wait", 0, "grant nothing for this long after the next start (default: the largest ttl_max)")
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask before BACKUP replaces the data on Redis, or when snapshots are from another number of nodes")
+	s.addStoreFlags(cmd)
+	cmd.Flags().DurationVar(&wait, "wait", 0,
+		"grant nothing for this long after the next start (default: the largest ttl_max)")
+	cmd.Flags().BoolVar(&yes, "yes", false,
+		"do not ask before BACKUP replaces the data on Redis, or when snapshots are from another number of nodes")
 	return cmd
 }
 
 // readBackup reads the file that was named, or else what is left of the embedded store; nil for Redis nodes.
-func (s *serving) readBackup(stdin io.Reader, args []string, mayBeMissing bool) (*quorum.Image, error) {
+func (s *storeOptions) readBackup(stdin io.Reader, args []string, mayBeMissing bool) (*quorum.Image, error) {
 	if len(args) > 0 && args[0] == "-" {
 		if isTerminal(stdin) {
 			return nil, errors.New("standard input is a terminal: redirect a backup into it, or name a file")
 		}
 		image, err := quorum.ReadBackup(stdin)
 		if err != nil {
-			err = fmt.Errorf("standard input: %w: pipe in a whole file of `permitd backup`, or name a copy of permitd.db by its path", err)
+			err = fmt.Errorf("standard input: %w: pipe in a whole file of `permitd backup`, or name a copy of permitd.db by its path",
+				err)
 		}
 		return &image, err
 	}
@@ -103,7 +119,8 @@ func (s *serving) readBackup(stdin io.Reader, args []string, mayBeMissing bool) 
 			if image.State == nil {
 				err = fmt.Errorf("%s is not a backup, or is damaged", args[0])
 			}
-			err = fmt.Errorf("%w: give a file of `permitd backup` or a sound copy of permitd.db; for an export, use `permitd import`", err)
+			err = fmt.Errorf("%w: give a file of `permitd backup` or a sound copy of permitd.db; for an export, use `permitd import`",
+				err)
 		}
 		return &image, err
 	}
@@ -111,7 +128,8 @@ func (s *serving) readBackup(stdin io.Reader, args []string, mayBeMissing bool) 
 		return nil, nil
 	}
 	image, err := localnode.ReadFile(localnode.Path(s.data))
-	switch missing := errors.Is(err, fs.ErrNotExist); {
+	missing := errors.Is(err, fs.ErrNotExist)
+	switch {
 	case missing && !mayBeMissing:
 		return nil, fmt.Errorf("%w: check --data, name a backup, or give --wait to start empty", err)
 	case missing, errors.Is(err, quorum.ErrDamaged):
@@ -120,7 +138,7 @@ func (s *serving) readBackup(stdin io.Reader, args []string, mayBeMissing bool) 
 	return &image, err
 }
 
-func (s *serving) restore(ctx context.Context, cfg quorum.RestoreConfig, out io.Writer) (err error) {
+func (s *storeOptions) restore(ctx context.Context, cfg quorum.RestoreConfig, out io.Writer) (err error) {
 	var done quorum.Restored
 	var kept string
 	if len(s.redis) == 0 {
@@ -137,7 +155,7 @@ func (s *serving) restore(ctx context.Context, cfg quorum.RestoreConfig, out io.
 	if _, declined := errors.AsType[*exitError](err); declined {
 		return err
 	} else if err != nil {
-		return storeFailure(err)
+		return withStoreExitCode(err)
 	}
 	fmt.Fprintf(out, "restored: nothing is granted for %s after the next start\n", parse.FormatDuration(done.Wait))
 	if len(s.redis) == 0 {
@@ -148,7 +166,8 @@ func (s *serving) restore(ctx context.Context, cfg quorum.RestoreConfig, out io.
 	}
 	fmt.Fprintln(out, "leases with ttl=0 outlast that: stop their holders unless `permitd ps` lists them")
 	fmt.Fprintln(out, "budgets and quotas start empty: `permitd refill --all` fills them")
-	fmt.Fprintln(out, "the signing secret is that of the restored data: if you have replaced it since, replace it again")
+	fmt.Fprintln(out,
+		"the signing secret is that of the restored data: if you have replaced it since, replace it again")
 	if done.Salvaged {
 		fmt.Fprintln(out, "there was no sound copy, so semaphores and policies may be missing or wrong: check them, or import an export")
 	}

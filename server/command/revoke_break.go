@@ -17,7 +17,8 @@ import (
 func newRevoke() *cobra.Command {
 	cmd := endCommand("revoke NAME ID", (*client.Client).Revoke)
 	cmd.Short = "Tell a holder to stop, or remove a waiter, by its id in permitd ps or permitd line"
-	cmd.Long = "Tells the holder of a lease to stop. The lease is not renewed any more; its permits are free when it is released or its TTL ends.\n" +
+	cmd.Long = "Tells the holder of a lease to stop. " +
+		"The lease is not renewed any more; its permits are free when it is released or its TTL ends.\n" +
 		"A holder without a connection, such as a script after permitd acquire, learns of it only when it renews.\n" +
 		"Given the id of a waiter, it removes that request from the queue, and its caller is refused with the reason."
 	cmd.Example = "  permitd revoke gpu 8hz381j6ah9eet7a --reason maintenance"
@@ -27,14 +28,17 @@ func newRevoke() *cobra.Command {
 func newBreak() *cobra.Command {
 	cmd := endCommand("break NAME ID", (*client.Client).Break)
 	cmd.Short = "End somebody's lease at once, even if the holder still works"
-	cmd.Long = "Ends somebody's lease. Its permits are free at once, and its holder is told; but one that does not listen goes on working.\n" +
+	cmd.Long = "Ends somebody's lease. Its permits are free at once, and its holder is told; " +
+		"but one that does not listen goes on working.\n" +
 		"permitd revoke keeps the permits taken until the holder has stopped."
 	cmd.Example = "  permitd break gpu 8hz381j6ah9eet7a --reason 'its machine is gone'"
 	return cmd
 }
 
-// endCommand ends a lease after asking.
-func endCommand(use string, end func(c *client.Client, ctx context.Context, semaphore, id, reason string) (client.LeaseInfo, error)) *cobra.Command {
+// endCommand returns a command that ends a lease after asking.
+func endCommand(
+	use string, end func(c *client.Client, ctx context.Context, semaphore, id, reason string) (client.LeaseInfo, error),
+) *cobra.Command {
 	r := &remote{}
 	var yes bool
 	var reason string
@@ -45,7 +49,7 @@ func endCommand(use string, end func(c *client.Client, ctx context.Context, sema
 		RunE: func(cmd *cobra.Command, args []string) error {
 			question := ""
 			if !yes {
-				err := r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) (err error) {
+				err := r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) (err error) {
 					if cmd.Name() == "revoke" {
 						question = waiterQuestion(ctx, c, args[0], args[1])
 					}
@@ -58,10 +62,10 @@ func endCommand(use string, end func(c *client.Client, ctx context.Context, sema
 					return err
 				}
 			}
-			if err := sure(cmd, yes, question); err != nil {
+			if err := confirm(cmd, yes, question); err != nil {
 				return err
 			}
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				l, err := end(c, ctx, args[0], args[1], reason)
 				if err == nil && r.json {
 					return printJSON(cmd.OutOrStdout(), l)
@@ -76,7 +80,7 @@ func endCommand(use string, end func(c *client.Client, ctx context.Context, sema
 	}
 	cmd.Flags().StringVar(&reason, "reason", "", "reason, shown to the holder or waiter and logged")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -109,8 +113,22 @@ func breakQuestion(ctx context.Context, c *client.Client, semaphore, id string) 
 			return "", err
 		}
 		if l.ID == id {
-			return fmt.Sprintf("End the lease of %s at %s, who has had %s for %s?", l.Holder, l.Address, semaphore, parse.FormatAge(millis(l.AgeMS))), nil
+			return fmt.Sprintf("End the lease of %s at %s, who has had %s for %s?",
+				l.Holder, l.Address, semaphore, parse.FormatAge(millis(l.AgeMS))), nil
 		}
 	}
 	return "", &exitError{exitUsage, fmt.Errorf("%s has no lease %s; permitd ps %[1]s lists them", semaphore, id)}
+}
+
+// waiterQuestion asks whether to remove the waiter with an id; "" if no such request waits for the semaphore.
+func waiterQuestion(ctx context.Context, c *client.Client, semaphore, id string) string {
+	answer, _ := c.Why(ctx, id) // an older server cannot tell, nor remove it
+	for _, e := range answer.Items {
+		w := e.Steps[0]
+		if (w.ID == id || w.FirstID == id) && w.Permits[semaphore] > 0 {
+			return fmt.Sprintf("Remove %s from the queue of %s, where it has waited for %s?",
+				parse.Printable(w.Holder), semaphore, parse.FormatAge(millis(w.WaitedMS)))
+		}
+	}
+	return ""
 }

@@ -23,17 +23,17 @@ import (
 	"github.com/permitd/permitd/server/internal/job"
 )
 
-// running is what the flags of run say.
-type running struct {
+// runOptions is what the flags of run say.
+type runOptions struct {
 	remote
 	request client.Request
 	attrs   []string
 	shell   string
-	// named counts the semaphores before -c. The arguments after them are parts of a command that lacks its quotes.
-	named     int
-	onLost    string
-	killMode  string
-	stopGrace time.Duration
+	// namesBeforeShell counts the arguments before -c. Any further ones are parts of a command that lacks its quotes.
+	namesBeforeShell int
+	onLost           string
+	killMode         string
+	stopGrace        time.Duration
 	// leftoverGrace is the time for what a successful command leaves in its process group.
 	leftoverGrace time.Duration
 	busyCode      int
@@ -43,7 +43,7 @@ type running struct {
 }
 
 func newRun() *cobra.Command {
-	r := &running{leftoverGrace: 2 * time.Second}
+	r := &runOptions{leftoverGrace: 2 * time.Second}
 	cmd := &cobra.Command{
 		Use:   "run NAME[=PERMITS]... [flags] -- COMMAND [ARG]...",
 		Short: "Run a command while holding permits",
@@ -76,22 +76,9 @@ The exit code is that of the command, or
   permitd run gpu=2 --limit 8 -c 'CUDA_VISIBLE_DEVICES=$PERMITD_SLOTS python train.py'
   permitd run backup --limit 1 --wait 0 -q -- backup /srv || echo "another one runs"`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			names := args
-			var command []string
-			if dash := cmd.ArgsLenAtDash(); dash >= 0 {
-				names, command = args[:dash], args[dash:]
-			}
-			if r.shell != "" {
-				if len(command) > 0 {
-					return errors.New("give a command after -- or with -c, not both")
-				}
-				if len(names) > r.named {
-					return fmt.Errorf("%s is not part of the command: quote all that follows -c, and name semaphores before it", names[r.named])
-				}
-				command = []string{"/bin/sh", "-c", r.shell}
-			}
-			if len(names) == 0 || len(command) == 0 {
-				return errors.New("say which semaphore and which command: permitd run NAME[=PERMITS] -- COMMAND")
+			names, command, err := r.splitArgs(args, cmd.ArgsLenAtDash())
+			if err != nil {
+				return err
 			}
 			if cmd.Flags().Changed("wait") && r.request.Wait == 0 {
 				r.request.Wait = client.NoWait
@@ -106,37 +93,71 @@ The exit code is that of the command, or
 			brokenPipe := make(chan os.Signal, 1)
 			signal.Notify(brokenPipe, syscall.SIGPIPE)
 			defer signal.Stop(brokenPipe)
-			return r.endAs(r.run(cmd, names, command))
+			return r.finish(r.run(cmd, names, command))
 		},
 	}
-	flags := cmd.Flags()
-	requests(flags, &r.request, &r.attrs, 24*time.Hour)
-	flags.Lookup("key").Usage = "name of this job, so that a restarted run takes over from one that has died"
-	flags.FuncP("shell", "c", "a `command` for /bin/sh, in place of the command after --", func(command string) error {
-		r.shell = command
-		r.named = flags.NArg()
-		return nil
-	})
-	flags.StringVar(&r.onLost, "on-lost", "term", "what to do when the lease is lost: term sends SIGTERM and later SIGKILL, kill sends only SIGKILL, and ignore lets the job run on")
-	flags.StringVar(&r.killMode, "kill-mode", "all", "who gets the signal that stops a job: all sends it to all processes at once, and mixed sends it to the command, and to the others once the command has exited")
-	flags.DurationVar(&r.stopGrace, "stop-grace", 10*time.Second, "time between SIGTERM and SIGKILL when a job is stopped; less if the lease ends sooner")
-	flags.DurationVar(&r.request.Timeout, "timeout", 0, "strict deadline for getting the permits, including the time to connect. It does not limit how long the command runs (default: if no server answers, run gives up 15s after --wait is over)")
-	flags.BoolVar(&r.request.ReleaseOnDisconnect, "release-on-disconnect", false, "free the permits as soon as the connection breaks, which also kills the job")
-	flags.IntVarP(&r.busyCode, "busy-code", "E", exitNoPermit, "exit code when no permit was free in time")
-	flags.BoolVarP(&r.quiet, "quiet", "q", false, "print no warnings, and do not show the place in the queue")
-	r.connects(cmd)
+	r.addFlags(cmd)
 	return cmd
 }
 
-// run is permitd run, from the permit to the end of the command.
-func (r *running) run(cmd *cobra.Command, names, command []string) error {
-	semaphore, err := readWants(names, &r.request)
-	if err != nil {
-		return err
+func (r *runOptions) addFlags(cmd *cobra.Command) {
+	flags := cmd.Flags()
+	addRequestFlags(flags, &r.request, &r.attrs, 24*time.Hour)
+	flags.Lookup("key").Usage = "name of this job, so that a restarted run takes over from one that has died"
+	flags.FuncP("shell", "c",
+		"a `command` for /bin/sh, in place of the command after --",
+		func(command string) error {
+			r.shell = command
+			r.namesBeforeShell = flags.NArg()
+			return nil
+		})
+	flags.StringVar(&r.onLost, "on-lost", "term",
+		"what to do when the lease is lost: "+
+			"term sends SIGTERM and later SIGKILL, kill sends only SIGKILL, and ignore lets the job run on")
+	flags.StringVar(&r.killMode, "kill-mode", "all",
+		"who gets the signal that stops a job: "+
+			"all sends it to all processes at once, and mixed sends it to the command, "+
+			"and to the others once the command has exited")
+	flags.DurationVar(&r.stopGrace, "stop-grace", 10*time.Second,
+		"time between SIGTERM and SIGKILL when a job is stopped; less if the lease ends sooner")
+	flags.DurationVar(&r.request.Timeout, "timeout", 0,
+		"strict deadline for getting the permits, including the time to connect. "+
+			"It does not limit how long the command runs "+
+			"(default: if no server answers, run gives up 15s after --wait is over)")
+	flags.BoolVar(&r.request.ReleaseOnDisconnect, "release-on-disconnect", false,
+		"free the permits as soon as the connection breaks, which also kills the job")
+	flags.IntVarP(&r.busyCode, "busy-code", "E", exitNoPermit,
+		"exit code when no permit was free in time")
+	flags.BoolVarP(&r.quiet, "quiet", "q", false,
+		"print no warnings, and do not show the place in the queue")
+	r.addConnectionFlags(cmd)
+}
+
+// splitArgs separates the semaphores from the command. dash is the number of arguments before --, or -1.
+func (r *runOptions) splitArgs(args []string, dash int) (names, command []string, _ error) {
+	names = args
+	if dash >= 0 {
+		names, command = args[:dash], args[dash:]
 	}
-	if r.request.Attributes, err = readAttributes(r.attrs); err != nil {
-		return err
+	if r.shell != "" {
+		if len(command) > 0 {
+			return nil, nil, errors.New("give a command after -- or with -c, not both")
+		}
+		if len(names) > r.namesBeforeShell {
+			return nil, nil, fmt.Errorf(
+				"%s is not part of the command: quote all that follows -c, and name semaphores before it",
+				names[r.namesBeforeShell])
+		}
+		command = []string{"/bin/sh", "-c", r.shell}
 	}
+	if len(names) == 0 || len(command) == 0 {
+		return nil, nil, errors.New("say which semaphore and which command: permitd run NAME[=PERMITS] -- COMMAND")
+	}
+	return names, command, nil
+}
+
+// validate checks the flags that only run has.
+func (r *runOptions) validate() error {
 	if r.onLost != "term" && r.onLost != "kill" && r.onLost != "ignore" {
 		return errors.New("--on-lost must be term, kill or ignore")
 	}
@@ -149,18 +170,34 @@ func (r *running) run(cmd *cobra.Command, names, command []string) error {
 	if r.request.Timeout < 0 {
 		return errors.New("--timeout must not be negative")
 	}
+	return nil
+}
+
+// run is permitd run, from the permit to the end of the command.
+func (r *runOptions) run(cmd *cobra.Command, names, command []string) error {
+	semaphore, err := readWants(names, &r.request)
+	if err != nil {
+		return err
+	}
+	if r.request.Attributes, err = readAttributes(r.attrs); err != nil {
+		return err
+	}
+	if err := r.validate(); err != nil {
+		return err
+	}
 	program, err := findProgram(command[0])
 	if err != nil {
 		return err
 	}
 	r.request.NestedIn = os.Getenv("PERMITD_LEASE_IDS")
-	if r.request.NestedIn == "" && r.request.Holder == "" { // or `permitd why` would take all jobs with the default name for one
+	// Without "none", `permitd why` would take all jobs with the default holder for one job.
+	if r.request.NestedIn == "" && r.request.Holder == "" {
 		r.request.NestedIn = "none"
 	}
 	r.request.Holder = cmp.Or(r.request.Holder, os.Getenv("PERMITD_HOLDER"), defaultHolder(command[0]))
 	r.request.ExclusiveKey = r.request.Key != ""
 	r.request.StopGrace = r.stopGrace
-	c, err := r.client()
+	c, err := r.newClient()
 	if err != nil {
 		return err
 	}
@@ -170,17 +207,17 @@ func (r *running) run(cmd *cobra.Command, names, command []string) error {
 	ctx, cancel := context.WithCancel(cmd.Context())
 	defer cancel()
 
-	lease, err := r.wait(ctx, c, semaphore, signals, cmd.ErrOrStderr())
+	lease, err := r.waitForPermits(ctx, c, semaphore, signals, cmd.ErrOrStderr())
 	if err != nil {
 		cancel()
-		c.Close() // leaves the line
+		c.Close() // This leaves the queue.
 		return err
 	}
 	r.warnOfShortGrace(cmd, ttlOf(lease))
 	result := r.execute(cmd, c, lease, names, job.Spec{Path: program, Args: command}, signals)
 	err = lease.Release()
 	if _, gone := errors.AsType[*client.LostError](err); err != nil && !gone {
-		say(cmd.ErrOrStderr(), "%v", err)
+		printNotice(cmd.ErrOrStderr(), "%v", err)
 	} else {
 		c.Close()
 	}
@@ -195,11 +232,13 @@ func defaultHolder(program string) string {
 }
 
 // execute runs the job to its end, notes its report in the lease, and returns how run ends.
-func (r *running) execute(cmd *cobra.Command, c *client.Client, lease *client.Lease, wants []string, spec job.Spec, signals chan os.Signal) error {
+func (r *runOptions) execute(
+	cmd *cobra.Command, c *client.Client, lease *client.Lease, wants []string, spec job.Spec, signals chan os.Signal,
+) error {
 	stderr := cmd.ErrOrStderr()
 	path, err := createReport()
 	if err != nil && len(r.request.Cost) > 0 { // most jobs report nothing, and must run on a read-only file system
-		say(stderr, "$PERMITD_REPORT is ignored: %v; set TMPDIR to a writable directory", err)
+		printNotice(stderr, "$PERMITD_REPORT is ignored: %v; set TMPDIR to a writable directory", err)
 	}
 	defer func() { _ = os.Remove(path) }()
 	// Warnings come before the output of the job.
@@ -207,7 +246,8 @@ func (r *running) execute(cmd *cobra.Command, c *client.Client, lease *client.Le
 	spec.TempFile = path
 	spec.OwnGroup = !job.Foreground()
 	spec.CommandFirst = r.killMode == "mixed"
-	if r.onLost == "term" && !r.request.ReleaseOnDisconnect { // or the permits are free when this process dies
+	// With --release-on-disconnect there is no grace, because the permits are free as soon as this process dies.
+	if r.onLost == "term" && !r.request.ReleaseOnDisconnect {
 		spec.Grace = r.stopGrace
 	}
 	if r.request.ExclusiveKey {
@@ -216,10 +256,11 @@ func (r *running) execute(cmd *cobra.Command, c *client.Client, lease *client.Le
 	if r.onLost != "ignore" {
 		spec.Deadline = max(1, lease.Validity())
 	}
-	if spec.OwnGroup { // or the job would go on without anyone to watch the lease
+	// If ^Z suspended only this process, the job would go on without anyone to watch the lease.
+	if spec.OwnGroup {
 		signal.Notify(signals, syscall.SIGTSTP, syscall.SIGCONT)
 	}
-	env := environment(lease, wants, cmp.Or(path, os.DevNull))
+	env := jobEnvironment(lease, wants, cmp.Or(path, os.DevNull))
 	process := &exec.Cmd{Env: env, Stdin: cmd.InOrStdin(), Stdout: cmd.OutOrStdout(), Stderr: r.messages.to}
 	j, err := job.Start(process, spec, stderr)
 	if err != nil {
@@ -228,34 +269,36 @@ func (r *running) execute(cmd *cobra.Command, c *client.Client, lease *client.Le
 	lost := r.supervise(c, lease, j, signals, stderr)
 	j.Close()
 	if killed := j.Killed(); len(killed) > 0 && !r.quiet {
-		say(stderr, "killed %s, still running %v after the command ended; allow more with --stop-grace", strings.Join(killed, ", "), r.leftoverGrace)
+		printNotice(stderr, "killed %s, still running %v after the command ended; allow more with --stop-grace",
+			strings.Join(killed, ", "), r.leftoverGrace)
 	}
 	report, err := readReport(path)
 	if err != nil {
-		say(stderr, "$PERMITD_REPORT: %v", err)
+		printNotice(stderr, "$PERMITD_REPORT: %v", err)
 	}
 	lease.Settle(report.used)
 	lease.Backoff(report.backoff)
-	switch status := j.Status(); {
+	status := j.Status()
+	switch {
 	case lost:
 		return &exitError{exitLost, nil}
 	case status.Signaled():
-		return signalled(status.Signal())
+		return signalError(status.Signal())
 	case status.ExitStatus() != 0:
 		return &exitError{status.ExitStatus(), nil}
 	}
 	return nil
 }
 
-// signalled is a signal that ends the command, or that came while there was none yet.
-type signalled syscall.Signal
+// signalError is a signal that ends the command, or that came while there was none yet.
+type signalError syscall.Signal
 
-func (s signalled) Error() string { return syscall.Signal(s).String() }
+func (s signalError) Error() string { return syscall.Signal(s).String() }
 
-// endAs ends this process as a signal has ended another one, so that a shell's loop stops at ^C. Other errors are
-// returned.
-func (r *running) endAs(err error) error {
-	if s, ok := errors.AsType[signalled](err); ok {
+// finish flushes the messages and returns err. If err is a signal, finish ends this process with the same signal, so
+// that a shell's loop stops at ^C.
+func (r *runOptions) finish(err error) error {
+	if s, ok := errors.AsType[signalError](err); ok {
 		r.messages.flush()
 		if os.Getpid() != 1 { // the kernel drops the signals that PID 1 sends itself
 			job.Raise(syscall.Signal(s))
@@ -267,10 +310,12 @@ func (r *running) endAs(err error) error {
 	return err
 }
 
-// wait waits for the permits. A signal ends that.
-func (r *running) wait(ctx context.Context, c *client.Client, semaphore string, signals <-chan os.Signal, stderr io.Writer) (*client.Lease, error) {
-	p := &progress{what: wanted(semaphore, &r.request), to: stderr, began: time.Now()}
-	r.request.Waiting = p.heard
+// waitForPermits waits for the permits. A signal ends that.
+func (r *runOptions) waitForPermits(
+	ctx context.Context, c *client.Client, semaphore string, signals <-chan os.Signal, stderr io.Writer,
+) (*client.Lease, error) {
+	p := &progress{what: describeWants(semaphore, &r.request), to: stderr, began: time.Now()}
+	r.request.Waiting = p.update
 	var lease *client.Lease
 	done := make(chan error, 1)
 	go func() {
@@ -284,9 +329,9 @@ func (r *running) wait(ctx context.Context, c *client.Client, semaphore string, 
 	for {
 		select {
 		case err := <-done:
-			return lease, r.refusal(err, p.waitedForKey())
+			return lease, r.acquireError(err, p.waitedForKey())
 		case s := <-signals:
-			return nil, signalled(s.(syscall.Signal))
+			return nil, signalError(s.(syscall.Signal))
 		case <-tick.C:
 			job.ReapAsInit()
 			if !r.quiet {
@@ -296,16 +341,17 @@ func (r *running) wait(ctx context.Context, c *client.Client, semaphore string, 
 	}
 }
 
-// refusal gives the error of the acquire its exit code.
-func (r *running) refusal(err error, waitedForKey bool) error {
-	switch kind := kindOf(err); {
+// acquireError gives the error of the acquire its exit code.
+func (r *runOptions) acquireError(err error, waitedForKey bool) error {
+	kind := kindOf(err)
+	switch {
 	case kind == "lease_released" && waitedForKey:
 		err = fmt.Errorf("the other run with the key %q has ended, so the command was not run again", r.request.Key)
 	case kind == "lease_released" && r.request.Key != "":
 		const advice = "The key %q was used within the last minute, so the command was not run: wait a minute, or pass another --key"
-		return failure(fmt.Errorf("%w. "+advice, err, r.request.Key))
+		return withExitCode(fmt.Errorf("%w. "+advice, err, r.request.Key))
 	case kind != "no_permit" && kind != "key_in_use":
-		return failure(err)
+		return withExitCode(err)
 	}
 	if r.quiet {
 		err = nil // the exit code says it

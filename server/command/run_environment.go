@@ -21,8 +21,10 @@ import (
 )
 
 const (
-	reportMax   = 1 << 20 // bytes of $PERMITD_REPORT
-	usedMax     = 1 << 53 // the largest amount of a budget
+	// reportMax is the most bytes that $PERMITD_REPORT may have.
+	reportMax = 1 << 20
+	// usedMax is the largest amount of a budget.
+	usedMax     = 1 << 53
 	defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 )
 
@@ -46,10 +48,14 @@ func findProgram(name string) (string, error) {
 	return "", &exitError{exitCannotRun, err}
 }
 
-// environment tells the command what it holds. wants are the NAME[=PERMITS] of the command line; the variables of the
-// second one end in _2, and so on. Those of a permitd run around this one are dropped.
-func environment(l *client.Lease, wants []string, report string) []string {
-	own := []string{"PERMITD_FENCE=" + strconv.FormatInt(l.Fence, 10), "PERMITD_HOLDER=" + l.Holder, "PERMITD_REPORT=" + report}
+// jobEnvironment tells the command what it holds. wants are the NAME[=PERMITS] of the command line; the variables of
+// the second one end in _2, and so on. Those of a permitd run around this one are dropped.
+func jobEnvironment(l *client.Lease, wants []string, report string) []string {
+	own := []string{
+		"PERMITD_FENCE=" + strconv.FormatInt(l.Fence, 10),
+		"PERMITD_HOLDER=" + l.Holder,
+		"PERMITD_REPORT=" + report,
+	}
 	ids := strings.TrimSuffix(l.ID+","+os.Getenv("PERMITD_LEASE_IDS"), ",")
 	own = append(own, "PERMITD_LEASE_IDS="+ids[:min(len(ids), semaphore.NestedInMax)])
 	for i := range wants {

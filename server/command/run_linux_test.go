@@ -369,7 +369,7 @@ func TestAHealthyLeaseNeverComesNearItsStopMargin(t *testing.T) {
 	const roundTrip = 80 * time.Millisecond
 	for _, onLost := range []string{"term", "kill"} {
 		for ttl := time.Second; ttl < time.Hour; ttl += ttl / 10 {
-			term, kill := (&running{onLost: onLost, stopGrace: time.Hour}).stopMargins(ttl)
+			term, kill := (&runOptions{onLost: onLost, stopGrace: time.Hour}).stopMargins(ttl)
 			if lowest := ttl - ttl/20 - 250*time.Millisecond - ttl/3 - 3*roundTrip; term >= lowest || kill > term {
 				t.Errorf("ttl %v: margins %v and %v, validity down to %v", ttl, term, kill, lowest)
 			}
@@ -403,7 +403,7 @@ func TestRunSaysWhyItWaits(t *testing.T) {
 	t.Parallel()
 	var out buffer
 	p := &progress{what: "llm", to: &out}
-	p.heard(client.Waiting{Cause: "budget", Detail: "tokens are short"})
+	p.update(client.Waiting{Cause: "budget", Detail: "tokens are short"})
 	if p.show(); out.String() != "permitd: waiting for llm · 1st in line · tokens are short\n" {
 		t.Error(&out)
 	}

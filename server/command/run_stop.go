@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"slices"
@@ -23,26 +24,29 @@ import (
 )
 
 const (
-	// the end of the validity: the command is gone by then
-	killBefore = 300 * time.Millisecond
-	// timers stand still while the machine is suspended
-	validityLook = 100 * time.Millisecond
-	// after the validity, the supervisor kills; the permits stay taken for 300 ms or more
+	// killMarginMax is the longest time by which SIGKILL precedes the end of the lease's validity.
+	killMarginMax = 300 * time.Millisecond
+	// validityPollInterval is the longest time between two checks of the validity. A single timer would not do, because
+	// timers stand still while the machine is suspended.
+	validityPollInterval = 100 * time.Millisecond
+	// watchdogLag is how much later the job's supervisor kills it if run has not. That is safe, because the permits
+	// stay taken for 300 ms or more after the validity.
 	watchdogLag = 100 * time.Millisecond
-	// for the job of a dead run, before another run with its key may start
+	// keyedGraceMax is how long the job of a dead run has to stop, before another run with its key may start.
 	keyedGraceMax = semaphore.TakeoverDelay - time.Second
-	// whatever its TTL, a lease is valid for at most 9.5 minutes at a time
+	// termMarginMax is the longest time by which SIGTERM precedes the end of the validity. Whatever its TTL, a lease is
+	// valid for at most 9.5 minutes at a time.
 	termMarginMax = 9 * time.Minute
-	// for the server to say what is wrong with it
-	sayTimeMax = time.Second
+	// diagnosisTimeout is how long the server may take to say why it is not ready.
+	diagnosisTimeout = time.Second
 )
 
 // stopMargins returns how long before the end of its validity the job of a lease that is not renewed gets SIGTERM and
 // SIGKILL. Both shrink with a short TTL: just before a renewal, a healthy lease of 1 s is valid for only 370 ms less
 // the time of a commit.
-func (r *running) stopMargins(ttl time.Duration) (term, kill time.Duration) {
+func (r *runOptions) stopMargins(ttl time.Duration) (term, kill time.Duration) {
 	spare := max(0, ttl-time.Second)
-	kill = min(killBefore, spare/10)
+	kill = min(killMarginMax, spare/10)
 	if r.onLost == "kill" {
 		return kill, kill
 	}
@@ -53,14 +57,16 @@ func (r *running) stopMargins(ttl time.Duration) (term, kill time.Duration) {
 func ttlOf(lease *client.Lease) time.Duration { return cmp.Or(millis(lease.TTLMS), time.Minute) }
 
 // warnOfShortGrace tells a person who has passed --stop-grace that a job may get less time when its lease is lost.
-func (r *running) warnOfShortGrace(cmd *cobra.Command, ttl time.Duration) {
+func (r *runOptions) warnOfShortGrace(cmd *cobra.Command, ttl time.Duration) {
 	grace := min(ttl/3, termMarginMax)
-	if r.stopGrace <= grace || r.onLost != "term" || !cmd.Flags().Changed("stop-grace") || !isTerminal(cmd.ErrOrStderr()) {
+	cutShort := r.stopGrace > grace && r.onLost == "term"
+	if !cutShort || !cmd.Flags().Changed("stop-grace") || !isTerminal(cmd.ErrOrStderr()) {
 		return
 	}
 	advice := "pass --ttl " + parse.FormatDuration(3*r.stopGrace)
 	if r.stopGrace > termMarginMax {
-		advice = "the most is " + parse.FormatDuration(termMarginMax) + ", with --ttl " + parse.FormatDuration(3*termMarginMax)
+		advice = fmt.Sprintf("the most is %s, with --ttl %s",
+			parse.FormatDuration(termMarginMax), parse.FormatDuration(3*termMarginMax))
 	}
 	warn(cmd, "the TTL of %s cuts --stop-grace short: if the lease is lost, SIGKILL may come %s after SIGTERM; %s",
 		parse.FormatDuration(ttl), parse.FormatAge(grace), advice)
@@ -68,35 +74,38 @@ func (r *running) warnOfShortGrace(cmd *cobra.Command, ttl time.Duration) {
 
 // supervise passes signals on until the job is over. When the lease is lost, or its validity is about to end, the job
 // is stopped: by then nobody else has the permits.
-func (r *running) supervise(c *client.Client, lease *client.Lease, j *job.Job, signals <-chan os.Signal, stderr io.Writer) (lost bool) {
+func (r *runOptions) supervise(
+	c *client.Client, lease *client.Lease, j *job.Job, signals <-chan os.Signal, stderr io.Writer,
+) (lost bool) {
 	ttl := ttlOf(lease)
 	termMargin, killMargin := r.stopMargins(ttl)
 	ended := lease.Context().Done()
-	lookEvery := min(validityLook, ttl/50)
-	look := time.NewTicker(lookEvery)
-	defer look.Stop()
-	var saying sync.WaitGroup
-	defer saying.Wait()
+	pollInterval := min(validityPollInterval, ttl/50)
+	poll := time.NewTicker(pollInterval)
+	defer poll.Stop()
+	var reporting sync.WaitGroup
+	defer reporting.Wait()
 	var termAt time.Time
 	lastLeft := lease.Validity()
-	for expired := false; ; {
+	expired := false
+	for {
 		left := lease.Validity()
-		suspended := lastLeft-left > 10*lookEvery
+		suspended := lastLeft-left > 10*pollInterval
 		lastLeft = left
-		why, _ := errors.AsType[*client.LostError](context.Cause(lease.Context()))
-		if why != nil && !slices.Contains([]string{"expired", "moved", "revoked", "disconnected"}, why.Reason) {
+		cause, _ := errors.AsType[*client.LostError](context.Cause(lease.Context()))
+		if cause != nil && !slices.Contains([]string{"expired", "moved", "revoked", "disconnected"}, cause.Reason) {
 			left = ttl/3 + killMargin // a person has freed the permits, so there is time to end well
 		}
-		if expired && why == nil {
-			why = &client.LostError{Reason: "expired", Detail: "permitd run was suspended"}
+		if expired && cause == nil {
+			cause = &client.LostError{Reason: "expired", Detail: "permitd run was suspended"}
 		}
-		if !lost && (why != nil || left <= termMargin) {
+		if !lost && (cause != nil || left <= termMargin) {
 			lost = true
 			if r.onLost == "term" && left > killMargin {
 				termAt = time.Now()
 			}
-			what := r.onLoss(j, left > killMargin)
-			saying.Go(func() { r.say(stderr, c, lease, why, suspended, what) })
+			action := r.handleLoss(j, left > killMargin)
+			reporting.Go(func() { r.reportLoss(stderr, c, lease, cause, suspended, action) })
 		}
 		if r.onLost != "ignore" {
 			j.SetDeadline(left - killMargin + watchdogLag)
@@ -104,11 +113,12 @@ func (r *running) supervise(c *client.Client, lease *client.Lease, j *job.Job, s
 				j.KillWithin(min(r.stopGrace, left-killMargin))
 			}
 		}
-		if len(signals) == 0 && j.Advance(r.stopGrace, r.leftoverGrace) { // a pending ^C may be why the command has ended
+		// Pending signals go first, because a ^C may be why the command has ended.
+		if len(signals) == 0 && j.Advance(r.stopGrace, r.leftoverGrace) {
 			if !termAt.IsZero() && j.Overdue() && !r.quiet {
 				took := time.Since(termAt)
-				saying.Wait()
-				say(stderr, "sent SIGKILL, because the job still ran %s after SIGTERM", parse.FormatAge(took))
+				reporting.Wait()
+				printNotice(stderr, "sent SIGKILL, because the job still ran %s after SIGTERM", parse.FormatAge(took))
 			}
 			return lost && r.onLost != "ignore"
 		}
@@ -120,14 +130,14 @@ func (r *running) supervise(c *client.Client, lease *client.Lease, j *job.Job, s
 			j.Forward(s.(syscall.Signal))
 		case <-ended:
 			ended = nil
-		case <-look.C:
+		case <-poll.C:
 			job.ReapAsInit()
 		}
 	}
 }
 
-// onLoss does what --on-lost says, and describes it.
-func (r *running) onLoss(j *job.Job, timeLeft bool) string {
+// handleLoss does what --on-lost says, and describes it.
+func (r *runOptions) handleLoss(j *job.Job, timeLeft bool) string {
 	switch {
 	case r.onLost == "ignore":
 		return "the command goes on without it"
@@ -140,35 +150,41 @@ func (r *running) onLoss(j *job.Job, timeLeft bool) string {
 	return "stopping the command"
 }
 
-// say tells the user that the lease is lost, and what that means.
-func (r *running) say(stderr io.Writer, c *client.Client, lease *client.Lease, why *client.LostError, suspended bool, what string) {
+// reportLoss tells the user that the lease is lost, and what that means.
+func (r *runOptions) reportLoss(
+	stderr io.Writer, c *client.Client, lease *client.Lease, cause *client.LostError, suspended bool, action string,
+) {
 	silence, err := lease.Silence()
 	left := lease.Validity()
 	switch {
 	case r.quiet:
-	case why != nil:
-		say(stderr, "%v; %s", why, what)
+	case cause != nil:
+		printNotice(stderr, "%v; %s", cause, action)
 	case suspended:
-		say(stderr, "the lease could not be renewed while permitd run was suspended; %s", what)
+		printNotice(stderr, "the lease could not be renewed while permitd run was suspended; %s", action)
 	default:
-		ctx, cancel := context.WithTimeout(callopt.WithStrict(context.Background()), sayTimeMax)
+		ctx, cancel := context.WithTimeout(callopt.WithStrict(context.Background()), diagnosisTimeout)
 		defer cancel()
-		switch unready := c.Ready(ctx); { // says more than a connection that was closed
+		// The server's own reason says more than a connection that was closed.
+		readyErr := c.Ready(ctx)
+		switch {
 		case ctx.Err() != nil:
 			err = errors.New("the server does not answer")
-		case unready != nil:
-			err = unready
+		case readyErr != nil:
+			err = readyErr
 		}
-		if err == nil { // its hold_max is over
-			say(stderr, "the lease could not be renewed and ends in %s; %s; if it reached hold_max, `permitd edit --hold-max` allows longer", parse.FormatAge(left), what)
+		if err == nil { // The server is well, so the lease has probably reached its hold_max.
+			printNotice(stderr, "the lease could not be renewed and ends in %s; %s; if it reached hold_max, `permitd edit --hold-max` allows longer",
+				parse.FormatAge(left), action)
 			return
 		}
-		say(stderr, "the lease was not renewed for %s (%v); %s", parse.FormatAge(silence), rootOf(err), what)
+		printNotice(stderr, "the lease was not renewed for %s (%v); %s",
+			parse.FormatAge(silence), rootCause(err), action)
 	}
 }
 
-// rootOf is what is at the bottom of an error: "connection refused", without the addresses.
-func rootOf(err error) error {
+// rootCause is what is at the bottom of an error: "connection refused", without the addresses.
+func rootCause(err error) error {
 	for errors.Unwrap(err) != nil {
 		err = errors.Unwrap(err)
 	}

@@ -342,7 +342,7 @@ func TestWhoWaitsIsToldWhenTheConnectionIsLostAndBack(t *testing.T) {
 	var out buffer
 	p := &progress{what: "job", to: &out, began: time.Now()}
 	for _, w := range []client.Waiting{{Ahead: 2}, {Ahead: 1}, {Err: syscall.ECONNREFUSED}, {Err: syscall.ECONNREFUSED}, {Ahead: 0}} {
-		p.heard(w)
+		p.update(w)
 		p.show()
 	}
 	want := "permitd: waiting for job · 3rd in line\npermitd: waiting for job · no answer yet: connection refused\npermitd: waiting for job · 1st in line\n"

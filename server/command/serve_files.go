@@ -3,7 +3,6 @@ package command
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -19,14 +18,13 @@ import (
 
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server"
-	"github.com/permitd/permitd/server/command/internal/declare"
 	"github.com/permitd/permitd/server/internal/memlimit"
 	"github.com/permitd/permitd/server/internal/monitor"
 	"github.com/permitd/permitd/server/internal/textfile"
 )
 
-// lookEvery is how often it is seen whether files have changed.
-const lookEvery = 2 * time.Second
+// filePollInterval is the time between two checks whether a file has changed.
+const filePollInterval = 2 * time.Second
 
 // watchedFile is a file, or several that belong together, which is read again on SIGHUP and when it changes. What is
 // compared is the content: the times of files behind links, as Kubernetes mounts them, tell nothing.
@@ -35,7 +33,8 @@ type watchedFile struct {
 	paths []string
 	// limit is the most bytes that each file may have.
 	limit int64
-	take  func(texts [][]byte) error
+	// apply puts new contents into use. It gets one text for each path.
+	apply func(texts [][]byte) error
 	// mayRead, if set, is asked before each reading.
 	mayRead func() error
 
@@ -43,8 +42,8 @@ type watchedFile struct {
 	hashes []uint64
 	// named has the files that the contents name, by path. The value is nil for a file that could not be read.
 	named map[string][]byte
-	// complaint is the error of the last reading, kept so that it is logged once.
-	complaint string
+	// lastError is the error of the last reading, kept so that it is logged once.
+	lastError string
 }
 
 var contentSeed = maphash.MakeSeed()
@@ -52,75 +51,71 @@ var contentSeed = maphash.MakeSeed()
 type watchedFiles []*watchedFile
 
 // readFiles reads the files that flags name into cfg.
-func (s *serving) readFiles(cfg *server.Config, memory *memlimit.Limit) (files watchedFiles, err error) {
+func (s *serveOptions) readFiles(cfg *server.Config, memory *memlimit.Limit) (files watchedFiles, err error) {
 	if s.declare != "" {
-		s.own = rand.Text()
-		s.declared = make(chan *declare.File, 1)
-		f := &watchedFile{flag: "--declare", paths: []string{s.declare}, limit: textfile.DocumentMax}
-		f.mayRead = func() error { return checkTextFits(s.declare, memory) }
-		f.take = func(texts [][]byte) error {
-			readModule := func(module string) ([]byte, error) { return f.readNamed(beside(s.declare, module)) }
-			d, err := readDeclared(texts[0], readModule, memory)
-			if err == nil && len(s.redis) == 0 { // With Redis, it is not yet known who will lead.
-				err = checkStateFits(d, memory)
-			}
-			if err != nil {
-				return err
-			}
-			select {
-			case <-s.declared:
-			default:
-			}
-			s.declared <- d
-			return nil
-		}
-		files = append(files, f)
+		files = append(files, s.declareFile(memory))
 	}
 	if s.tokens != "" {
-		files = append(files, &watchedFile{flag: "--tokens", paths: []string{s.tokens}, limit: server.TokensFileMax, take: func(texts [][]byte) (err error) {
-			if text := s.withOwn(texts[0]); cfg.Tokens == nil {
-				cfg.Tokens, err = server.ReadTokens(text)
-			} else {
-				err = cfg.Tokens.Replace(text)
-			}
-			if err != nil {
-				return err
-			}
-			for _, text := range tokenWarnings(texts[0]) {
-				cfg.Log.Warn("--tokens: " + text)
-			}
-			return nil
-		}})
+		files = append(files, s.tokensFile(cfg))
 	}
 	s.certificates = monitor.Certificates{}
 	if s.redisCert != "" {
 		s.certificates["redis-cert"] = s.redisCertificate
 	}
 	if s.tlsCert != "" {
-		var current atomic.Pointer[tls.Certificate]
-		s.certificates["tls-cert"] = func() *x509.Certificate { return current.Load().Leaf }
-		cfg.TLS = &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return current.Load(), nil }}
-		files = append(files, &watchedFile{flag: "--tls-cert", paths: []string{s.tlsCert, s.tlsKey}, limit: textfile.PEMMax, take: func(texts [][]byte) error {
-			certificate, err := tls.X509KeyPair(texts[0], texts[1])
-			if err == nil {
-				current.Store(&certificate)
-			}
-			return err
-		}})
+		files = append(files, s.certificateFiles(cfg))
 	}
 	for _, f := range files {
 		if _, err := f.read(); err != nil {
 			return nil, misconfigured("%s: %w", f.flag, err)
 		}
 	}
-	if advice := exposed(s.tlsKey); advice != "" { // the file of tokens has only their hashes
+	if advice := permissionWarning(s.tlsKey); advice != "" { // the file of tokens has only their hashes
 		cfg.Log.Warn(advice)
 	}
 	return files, nil
 }
 
+// tokensFile returns the file of --tokens for watching. Reading it sets or updates cfg.Tokens.
+func (s *serveOptions) tokensFile(cfg *server.Config) *watchedFile {
+	apply := func(texts [][]byte) (err error) {
+		text := s.withDeclareToken(texts[0])
+		if cfg.Tokens == nil {
+			cfg.Tokens, err = server.ReadTokens(text)
+		} else {
+			err = cfg.Tokens.Replace(text)
+		}
+		if err != nil {
+			return err
+		}
+		for _, text := range tokenWarnings(texts[0]) {
+			cfg.Log.Warn("--tokens: " + text)
+		}
+		return nil
+	}
+	return &watchedFile{flag: "--tokens", paths: []string{s.tokens}, limit: server.TokensFileMax, apply: apply}
+}
+
+// certificateFiles returns the files of --tls-cert and --tls-key for watching, and has cfg.TLS present the certificate
+// that was read last.
+func (s *serveOptions) certificateFiles(cfg *server.Config) *watchedFile {
+	var current atomic.Pointer[tls.Certificate]
+	s.certificates["tls-cert"] = func() *x509.Certificate { return current.Load().Leaf }
+	cfg.TLS = &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+		return current.Load(), nil
+	}}
+	apply := func(texts [][]byte) error {
+		certificate, err := tls.X509KeyPair(texts[0], texts[1])
+		if err == nil {
+			current.Store(&certificate)
+		}
+		return err
+	}
+	return &watchedFile{flag: "--tls-cert", paths: []string{s.tlsCert, s.tlsKey}, limit: textfile.PEMMax, apply: apply}
+}
+
 // redisCertificate returns what the next connection to Redis would present. If that is nil, the connection says why.
-func (s *serving) redisCertificate() *x509.Certificate {
+func (s *serveOptions) redisCertificate() *x509.Certificate {
 	// Reading a pipe could block.
 	if !isRegular(s.redisCert) || !isRegular(s.redisKey) {
 		return nil
@@ -136,24 +131,15 @@ func isRegular(path string) bool {
 	return err == nil && info.Mode().IsRegular()
 }
 
-// exposed says what to do about a secret file that everyone on this machine can read; "" if that is not so.
-func exposed(path string) string {
+// permissionWarning returns a warning if everyone on this machine can read a secret file, and otherwise "".
+func permissionWarning(path string) string {
 	if info, err := os.Stat(path); err != nil || info.Mode()&0o004 == 0 || runtime.GOOS == "windows" {
 		return ""
 	}
 	return fmt.Sprintf("everyone on this machine can read %s: chmod o-r %[1]s", path)
 }
 
-// withOwn adds this process's own token to those of a file. What is wrong with the file, its reader tells.
-func (s *serving) withOwn(text []byte) []byte {
-	if _, err := server.ReadTokens(text); s.own == "" || err != nil {
-		return text
-	}
-	decoded, _ := textfile.Decode(text) // ReadTokens has decoded it, too
-	return fmt.Appendf(nil, "%s\n---\n- {name: permitd --declare, sha256: %s, scopes: [read, operate]}\n", decoded, hash(s.own))
-}
-
-// read takes the files' content if it is another one than before.
+// read reads the files, and applies their contents if those have changed.
 func (f *watchedFile) read() (changed bool, err error) {
 	if f.mayRead != nil {
 		if err := f.mayRead(); err != nil {
@@ -174,19 +160,19 @@ func (f *watchedFile) read() (changed bool, err error) {
 	}
 	same := slices.Equal(hashes, f.hashes)
 	for path, before := range f.named {
-		text, _ := textfile.ReadFile(path, policies.ModuleMax) // take reports the error
+		text, _ := textfile.ReadFile(path, policies.ModuleMax) // apply reports the error
 		same = same && bytes.Equal(text, before)
 	}
 	if same {
 		return false, nil
 	}
-	// The texts are noted even if they are not taken, or the log would complain again and again.
+	// The hashes are noted even if apply fails, or the log would repeat the error again and again.
 	f.hashes = hashes
 	f.named = map[string][]byte{}
-	return true, f.take(texts)
+	return true, f.apply(texts)
 }
 
-// readNamed reads, for take, a module that the content names. A change of that file then counts as a change of the
+// readNamed reads, for apply, a module that the content names. A change of that file then counts as a change of the
 // content.
 func (f *watchedFile) readNamed(path string) (text []byte, err error) {
 	text, err = textfile.ReadFile(path, policies.ModuleMax)
@@ -194,24 +180,24 @@ func (f *watchedFile) readNamed(path string) (text []byte, err error) {
 	return text, err
 }
 
-// follow follows the files until ctx ends. Meanwhile SIGHUP does not end the process, even if there are none.
-func (files watchedFiles) follow(ctx context.Context, log *slog.Logger) {
+// watch watches all files until ctx ends. Meanwhile SIGHUP does not end the process, even if there are no files.
+func (files watchedFiles) watch(ctx context.Context, log *slog.Logger) {
 	ignored := make(chan os.Signal, 1)
 	signal.Notify(ignored, syscall.SIGHUP)
 	defer signal.Stop(ignored)
 	for _, f := range files {
 		// Nobody waits for this, because reading a pipe or a hung mount can block for ever.
-		go f.follow(ctx, log)
+		go f.watch(ctx, log)
 	}
 	<-ctx.Done()
 }
 
-// follow reads the file again on SIGHUP and when it changes, until ctx ends. What cannot be used changes nothing.
-func (f *watchedFile) follow(ctx context.Context, log *slog.Logger) {
+// watch reads the file again on SIGHUP and when it changes, until ctx ends. What cannot be used changes nothing.
+func (f *watchedFile) watch(ctx context.Context, log *slog.Logger) {
 	hangup := make(chan os.Signal, 1)
 	signal.Notify(hangup, syscall.SIGHUP)
 	defer signal.Stop(hangup)
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(filePollInterval)
 	defer tick.Stop()
 	for {
 		asked := false
@@ -224,16 +210,16 @@ func (f *watchedFile) follow(ctx context.Context, log *slog.Logger) {
 		case <-tick.C:
 		}
 		changed, err := f.read()
-		complaint := ""
+		errText := ""
 		if err != nil {
-			complaint = err.Error()
+			errText = err.Error()
 		}
 		switch {
-		case err != nil && (asked || complaint != f.complaint):
+		case err != nil && (asked || errText != f.lastError):
 			log.Error("cannot use "+f.flag+"; the previous version stays in use", "error", err)
 		case err == nil && changed:
 			log.Info("read " + f.flag + " again")
 		}
-		f.complaint = complaint
+		f.lastError = errText
 	}
 }

@@ -8,21 +8,21 @@ import (
 )
 
 // logger returns a log in the format of --log-format.
-func (s *serving) logger(w io.Writer) *slog.Logger {
+func (s *serveOptions) logger(w io.Writer) *slog.Logger {
 	if s.logFormat == "json" {
 		return slog.New(slog.NewJSONHandler(jsonPrinter{w}, &slog.HandlerOptions{ReplaceAttr: durationAsText}))
 	}
-	if s.greets(w) {
-		return slog.New(withoutRoutine{slog.NewTextHandler(w, nil)})
+	if s.isInteractive(w) {
+		return slog.New(quietStartHandler{slog.NewTextHandler(w, nil)})
 	}
 	return slog.New(slog.NewTextHandler(w, nil))
 }
 
-// withoutRoutine is a log that leaves out what a lone server says at every start: that it has elected itself, and is
+// quietStartHandler is a log that leaves out what a lone server says at every start: that it has elected itself, and is
 // ready.
-type withoutRoutine struct{ slog.Handler }
+type quietStartHandler struct{ slog.Handler }
 
-func (h withoutRoutine) Handle(ctx context.Context, r slog.Record) error {
+func (h quietStartHandler) Handle(ctx context.Context, r slog.Record) error {
 	if r.Level == slog.LevelInfo && (r.Message == "ready" || strings.HasPrefix(r.Message, "this replica ")) {
 		return nil
 	}

@@ -19,7 +19,9 @@ import (
 
 // migrateFormat1 returns the engine's Seed, which converts the data of release 0.1 if there is any. The engine calls it
 // only for nodes that never had a state, and stores the result atomically.
-func (s *serving) migrateFormat1(nodes []engine.Node, log *slog.Logger) func(context.Context) (map[string]string, error) {
+func (s *serveOptions) migrateFormat1(
+	nodes []engine.Node, log *slog.Logger,
+) func(context.Context) (map[string]string, error) {
 	return func(ctx context.Context) (map[string]string, error) {
 		state, err := s.readFormat1(ctx, nodes)
 		for isConnectionError(err) {
@@ -39,9 +41,11 @@ func (s *serving) migrateFormat1(nodes []engine.Node, log *slog.Logger) func(con
 		if state == nil {
 			return nil, nil
 		}
-		log.Info("migrating the data of release 0.1", "semaphores", state.Semaphores, "leases", state.Leases, "policies", state.Policies)
+		log.Info("migrating the data of release 0.1",
+			"semaphores", state.Semaphores, "leases", state.Leases, "policies", state.Policies)
 		if state.Pause > 0 {
-			log.Warn("grants are paused until unknown leases have expired", "for", state.Pause.Round(time.Second), "reason", state.PauseReason)
+			log.Warn("grants are paused until unknown leases have expired",
+				"for", state.Pause.Round(time.Second), "reason", state.PauseReason)
 		}
 		return state.Records, nil
 	}
@@ -52,12 +56,13 @@ var errFirstRead = errors.New("cannot read from the Redis node")
 
 func isConnectionError(err error) bool {
 	_, network := errors.AsType[*net.OpError](err)
-	return network || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, context.DeadlineExceeded) ||
-		redis.IsLoadingError(err) || redis.IsMaxClientsError(err)
+	closed := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	busy := redis.IsLoadingError(err) || redis.IsMaxClientsError(err)
+	return network || closed || busy || errors.Is(err, context.DeadlineExceeded)
 }
 
 // readFormat1 returns nil if there is no such data.
-func (s *serving) readFormat1(ctx context.Context, nodes []engine.Node) (*format1.State, error) {
+func (s *serveOptions) readFormat1(ctx context.Context, nodes []engine.Node) (*format1.State, error) {
 	if len(s.redis) == 0 && s.data != inMemory && format1.InDirectory(s.data) {
 		return format1.ReadDirectory(s.data)
 	}

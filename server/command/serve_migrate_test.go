@@ -14,7 +14,7 @@ import (
 func TestEmptyNodesRecoverWithoutALostOneUnlessThereIsDataToMigrate(t *testing.T) {
 	t.Parallel()
 	lost := redistest.Start(t)
-	s := &serving{redis: []string{lost.Addr, redistest.Start(t).Addr, redistest.Start(t).Addr}, oldServersStopped: true}
+	s := &serveOptions{storeOptions: storeOptions{redis: []string{lost.Addr, redistest.Start(t).Addr, redistest.Start(t).Addr}}, oldServersStopped: true}
 	lost.Kill()
 	nodes, err := s.redisNodes("--redis", s.redis, "")
 	if err != nil {

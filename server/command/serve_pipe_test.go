@@ -19,7 +19,7 @@ func TestADrainedPipeDoesNotReplaceWhatItHad(t *testing.T) {
 	_ = writer.Close()
 	var taken string
 	f := &watchedFile{paths: []string{fmt.Sprint("/dev/fd/", reader.Fd())}, limit: 100}
-	f.take = func(texts [][]byte) error {
+	f.apply = func(texts [][]byte) error {
 		taken = string(texts[0])
 		return nil
 	}
@@ -44,7 +44,7 @@ func TestAFileThatBlocksHoldsUpNeitherOtherFilesNorTheShutdown(t *testing.T) {
 	server := startWithOutput(t, output, "serve", "--listen", address, "--data", inMemory,
 		"--tokens", pipe, "--tls-cert", cert, "--tls-key", key)
 	admit := func(token string) {
-		_ = os.WriteFile(pipe, fmt.Appendf(nil, "- {name: ops, sha256: %s, scopes: [read]}", hash(token)), 0o600)
+		_ = os.WriteFile(pipe, fmt.Appendf(nil, "- {name: ops, sha256: %s, scopes: [read]}", sha256Hex(token)), 0o600)
 	}
 	go admit("first")
 	// Any answer shows that the server has read its files.

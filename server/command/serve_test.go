@@ -326,7 +326,7 @@ func TestWhyAServerIsNotReadyIsLoggedOncePerReason(t *testing.T) {
 			}
 			return nil
 		}
-		if !untilReady(t.Context(), ready, slog.New(slog.NewTextHandler(&log, nil))) || time.Since(began) < 10*time.Second {
+		if !waitUntilReady(t.Context(), ready, slog.New(slog.NewTextHandler(&log, nil))) || time.Since(began) < 10*time.Second {
 			t.Errorf("%d tries took %v", tries, time.Since(began))
 		}
 		if n := strings.Count(log.String(), "not ready"); n != 2 {

@@ -25,7 +25,10 @@ func startTraces(ctx context.Context) (*trace.TracerProvider, error) {
 	if err != nil {
 		return nil, misconfigured("OTEL_EXPORTER_OTLP_ENDPOINT: %w", err)
 	}
-	about, err := resource.New(ctx, resource.WithAttributes(semconv.ServiceName("permitd"), semconv.ServiceVersion(Version)), resource.WithHost(), resource.WithFromEnv())
+	about, err := resource.New(ctx,
+		resource.WithAttributes(semconv.ServiceName("permitd"), semconv.ServiceVersion(Version)),
+		resource.WithHost(),
+		resource.WithFromEnv())
 	if err != nil {
 		return nil, misconfigured("OTEL_RESOURCE_ATTRIBUTES: %w", err)
 	}
@@ -45,7 +48,8 @@ func stopTraces(traces *trace.TracerProvider, log *slog.Logger) {
 
 // tracesWanted reads the switches that OpenTelemetry specifies and its Go SDK leaves to the program.
 func tracesWanted() bool {
-	if otelSetting("SDK_DISABLED") == "true" || otelSetting("EXPORTER_OTLP_ENDPOINT")+otelSetting("EXPORTER_OTLP_TRACES_ENDPOINT") == "" {
+	hasEndpoint := otelSetting("EXPORTER_OTLP_ENDPOINT") != "" || otelSetting("EXPORTER_OTLP_TRACES_ENDPOINT") != ""
+	if otelSetting("SDK_DISABLED") == "true" || !hasEndpoint {
 		return false
 	}
 	exporters := cmp.Or(otelSetting("TRACES_EXPORTER"), "otlp")
@@ -57,12 +61,14 @@ func tracesWanted() bool {
 }
 
 func newExporter(ctx context.Context) (trace.SpanExporter, error) {
-	switch protocol := cmp.Or(otelSetting("EXPORTER_OTLP_TRACES_PROTOCOL"), otelSetting("EXPORTER_OTLP_PROTOCOL")); protocol {
+	protocol := cmp.Or(otelSetting("EXPORTER_OTLP_TRACES_PROTOCOL"), otelSetting("EXPORTER_OTLP_PROTOCOL"))
+	switch protocol {
 	case "grpc":
 		return otlptracegrpc.New(ctx)
 	case "", "http/protobuf", "http/json":
 	default: // no reason to stop serving
-		slog.Warn("traces are sent as http/protobuf: OTEL_EXPORTER_OTLP_PROTOCOL must be that, http/json or grpc", "value", protocol)
+		slog.Warn("traces are sent as http/protobuf: OTEL_EXPORTER_OTLP_PROTOCOL must be that, http/json or grpc",
+			"value", protocol)
 	}
 	return otlptracehttp.New(ctx)
 }

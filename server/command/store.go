@@ -13,8 +13,25 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// worksOnStore gives a command the flags and variables with which serve finds its store.
-func (s *serving) worksOnStore(cmd *cobra.Command) {
+// inMemory is the value of --data with which nothing is stored.
+const inMemory = ":memory:"
+
+// storeOptions holds the flags with which serve, move and restore find the store.
+type storeOptions struct {
+	data string
+	// dataGiven says that data is not the default.
+	dataGiven bool
+
+	redis               []string
+	prefix              string
+	redisCert, redisKey string
+	redisCA             string
+	durable             bool
+}
+
+// addStoreFlags gives move or restore those flags, and checks them before the command runs. serve has its own help
+// texts and checks.
+func (s *storeOptions) addStoreFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.SortFlags = false
 	flags.StringVar(&s.data, "data", dataDefault, "directory of the embedded store")
@@ -24,7 +41,7 @@ func (s *serving) worksOnStore(cmd *cobra.Command) {
 	flags.StringVar(&s.redisCert, "redis-cert", "", "as for permitd serve")
 	flags.StringVar(&s.redisKey, "redis-key", "", "as for permitd serve")
 	flags.BoolVar(&s.durable, "durable-nodes", false, "as for permitd serve")
-	twins(flags)
+	bindEnvironment(flags)
 	cmd.PreRunE = func(*cobra.Command, []string) (err error) {
 		if s.redis, err = splitAddresses(s.redis); err != nil {
 			return misconfigured("--redis: %w", err)
@@ -40,12 +57,8 @@ func (s *serving) worksOnStore(cmd *cobra.Command) {
 	}
 }
 
-func warnerOf(cmd *cobra.Command) func(string) {
-	return func(text string) { warn(cmd, "%s", text) }
-}
-
 // openStore returns the Redis nodes at addrs or, without any, the embedded store in dir. Pass the result to closeStore.
-func (s *serving) openStore(flag string, addrs []string, prefix, dir string) ([]engine.Node, error) {
+func (s *storeOptions) openStore(flag string, addrs []string, prefix, dir string) ([]engine.Node, error) {
 	if len(addrs) > 0 {
 		return s.redisNodes(flag, addrs, prefix)
 	}
@@ -60,14 +73,18 @@ func (s *serving) openStore(flag string, addrs []string, prefix, dir string) ([]
 	return []engine.Node{node}, nil
 }
 
-func closeStore(nodes []engine.Node) {
-	if file, ok := nodes[0].(io.Closer); ok {
-		_ = file.Close() // every write is on disk already
+// closeStore closes the nodes that can be closed, such as the embedded store.
+func closeStore(nodes []engine.Node) (err error) {
+	for _, n := range nodes {
+		if file, ok := n.(io.Closer); ok {
+			err = errors.Join(err, file.Close())
+		}
 	}
+	return err
 }
 
-// storeFailure gives the error of a move or a restore its exit code.
-func storeFailure(err error) error {
+// withStoreExitCode gives the error of a move or a restore its exit code.
+func withStoreExitCode(err error) error {
 	if errors.Is(err, quorum.ErrInterrupted) {
 		return &exitError{exitUnavailable, fmt.Errorf("%w\nrun the same command again when the nodes answer", err)}
 	}

@@ -26,23 +26,23 @@ func sameStore(a, b string) bool {
 	return os.SameFile(first, second)
 }
 
-// checkDataDirectory is checkLevel for --data. Unless that flag is given, it also looks at the working directory.
-func (s *serving) checkDataDirectory(warn func(string)) error {
+// checkDataDirectory is checkSecondStore for --data. Unless that flag is given, it also looks at the working directory.
+func (s *storeOptions) checkDataDirectory(warn func(string)) error {
 	if len(s.redis) > 0 || s.data == inMemory {
 		return nil
 	}
 	dir := cmp.Or(s.data, dataDefault)
 	if !s.dataGiven {
-		if err := checkLevel("PERMITD_DATA=", dir, ".", warn); err != nil {
+		if err := checkSecondStore("PERMITD_DATA=", dir, ".", warn); err != nil {
 			return err
 		}
 	}
-	return checkLevel("--data ", dir, filepath.Join(dir, dataDefault), warn)
+	return checkSecondStore("--data ", dir, filepath.Join(dir, dataDefault), warn)
 }
 
-// checkLevel refuses to create a store in dir if other has one, and warns if both have one. setting is what a user
-// writes before a path to choose it.
-func checkLevel(setting, dir, other string, warn func(string)) error {
+// checkSecondStore refuses to create a store in dir if other has one, and warns if both have one. setting is what a
+// user writes before a path to choose it.
+func checkSecondStore(setting, dir, other string, warn func(string)) error {
 	if !hasStore(other) || sameStore(dir, other) {
 		return nil
 	}

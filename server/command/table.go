@@ -135,7 +135,8 @@ func cutAmounts(text []rune, width int) string {
 	}
 	name, _, _ := strings.Cut(first, "=")
 	amount := first[len(name):]
-	switch room := width - utf8.RuneCountInString(amount); {
+	room := width - utf8.RuneCountInString(amount)
+	switch {
 	case room < 1:
 		return "…"
 	case room < utf8.RuneCountInString(name):

@@ -19,7 +19,11 @@ func newTemplate() *cobra.Command {
 	r := &remote{}
 	edit := editCommand("edit PATTERN [LIMIT]", "template", r,
 		func(ctx context.Context, cmd *cobra.Command, c *client.Client, pattern string, fields definitionFields) error {
-			return r.printTemplate(cmd)(c.PatchTemplate(ctx, pattern, fields))
+			t, err := c.PatchTemplate(ctx, pattern, fields)
+			if err != nil {
+				return err
+			}
+			return r.printTemplate(cmd, t)
 		})
 	edit.Example = "  permitd template edit 'deploy/*' --hold-max 1h"
 	cmd := &cobra.Command{Use: "template", Short: "Define all semaphores whose names match a pattern"}
@@ -27,17 +31,12 @@ func newTemplate() *cobra.Command {
 	return cmd
 }
 
-func (r *remote) printTemplate(cmd *cobra.Command) func(client.Template, error) error {
-	return func(t client.Template, err error) error {
-		switch {
-		case err != nil:
-			return err
-		case r.json:
-			return printJSON(cmd.OutOrStdout(), t)
-		}
-		rows := templateDetails(&t)
-		return rows.printDefinition(cmd.OutOrStdout(), &t.Definition)
+func (r *remote) printTemplate(cmd *cobra.Command, t client.Template) error {
+	if r.json {
+		return printJSON(cmd.OutOrStdout(), t)
 	}
+	rows := templateDetails(&t)
+	return rows.printDefinition(cmd.OutOrStdout(), &t.Definition)
 }
 
 func templateDetails(t *client.Template) details {
@@ -58,22 +57,29 @@ func newTemplatePut() *cobra.Command {
 		Example:    "  permitd template put 'deploy/*' 1 --hold-max 30m",
 		Args:       cobra.RangeArgs(1, 2),
 	}
-	fields := definitionFlags(cmd)
+	fields := addDefinitionFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		d, err := fields.definition(cmd, args)
 		if err != nil {
 			return err
 		}
-		return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+		return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 			before, _ := c.Template(ctx, args[0]) // it may be new
 			after, err := c.PutTemplate(ctx, args[0], d, 0)
-			if was := before.Definition; err == nil && (was.Paused || was.Shadow != nil || (was.Policy != nil && d.Policy == nil)) {
-				warn(cmd, "%s was replaced as a whole, and lost its pause or policies; permitd template edit keeps them", args[0])
+			if err != nil {
+				return err
 			}
-			return r.printTemplate(cmd)(after, err)
+			was := before.Definition
+			lostPolicy := was.Policy != nil && d.Policy == nil
+			if was.Paused || was.Shadow != nil || lostPolicy {
+				warn(cmd,
+					"%s was replaced as a whole, and lost its pause or policies; permitd template edit keeps them",
+					args[0])
+			}
+			return r.printTemplate(cmd, after)
 		})
 	}
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -82,12 +88,14 @@ func newTemplateLs() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls",
 		Short: "List templates",
-		Long: "Lists templates. Each semaphore whose name matches PATTERN gets LIMIT permits of its own. A terminal also shows its budgets, under RATE.\n" +
-			"STATE marks the templates that are paused or only observe, and those whose quotas a loss of data has emptied.",
+		Long: "Lists templates. Each semaphore whose name matches PATTERN gets LIMIT permits of its own. " +
+			"A terminal also shows its budgets, under RATE.\n" +
+			"STATE marks the templates that are paused or only observe, " +
+			"and those whose quotas a loss of data has emptied.",
 		Example: "  permitd template ls",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				templates, err := collect(c.Templates(ctx))
 				if err != nil {
 					return err
@@ -99,7 +107,7 @@ func newTemplateLs() *cobra.Command {
 			})
 		},
 	}
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -149,10 +157,13 @@ func newTemplateGet() *cobra.Command {
 		Example: "  permitd template get 'deploy/*'",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				t, err := c.Template(ctx, args[0])
-				if err != nil || r.json {
-					return r.printTemplate(cmd)(t, err)
+				if err != nil {
+					return err
+				}
+				if r.json {
+					return printJSON(cmd.OutOrStdout(), t)
 				}
 				rows := templateDetails(&t)
 				rows.explainBindings(ctx, c, &t.Definition)
@@ -160,7 +171,7 @@ func newTemplateGet() *cobra.Command {
 			})
 		},
 	}
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -174,10 +185,10 @@ func newTemplateDelete() *cobra.Command {
 		Example: "  permitd template rm 'deploy/*'",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := sure(cmd, yes, "Delete the template "+args[0]+"?"); err != nil {
+			if err := confirm(cmd, yes, "Delete the template "+args[0]+"?"); err != nil {
 				return err
 			}
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				before, _ := c.Template(ctx, args[0]) // the token may lack the scope read
 				err := c.DeleteTemplate(ctx, args[0])
 				if err == nil {
@@ -191,14 +202,19 @@ func newTemplateDelete() *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
-	r.connects(cmd)
+	r.addConnectionFlags(cmd)
 	return cmd
 }
 
 func newTemplateRefill() *cobra.Command {
 	r := &remote{}
-	return refillCommand("refill PATTERN [BUDGET]", "all semaphores of a template", "  permitd template refill 'llm/*' tokens", r,
+	const example = "  permitd template refill 'llm/*' tokens"
+	return refillCommand("refill PATTERN [BUDGET]", "all semaphores of a template", example, r,
 		func(ctx context.Context, cmd *cobra.Command, c *client.Client, pattern string, which client.Refill) error {
-			return r.printTemplate(cmd)(c.RefillTemplate(ctx, pattern, which))
+			t, err := c.RefillTemplate(ctx, pattern, which)
+			if err != nil {
+				return err
+			}
+			return r.printTemplate(cmd, t)
 		})
 }

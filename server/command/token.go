@@ -30,7 +30,7 @@ type tokenEntry struct {
 	Semaphores []string `yaml:"semaphores,flow,omitempty"`
 }
 
-func hash(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
+func sha256Hex(text string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(text))) }
 
 func newTokenNew() *cobra.Command {
 	r := &remote{}
@@ -42,8 +42,9 @@ func newTokenNew() *cobra.Command {
 		Short: "Make a token for the server's tokens file, or with --ttl a short-lived signed token",
 		Long: `With a USER, makes a token for the file that permitd serve --tokens reads: prints the entry, and the token to stderr. The file has
 only its hash. With --ttl, asks a server for a signed token that needs no entry and is good for that long, at most a day.`,
-		Example: "  permitd token new anna --scopes lease,read >> tokens.yaml\n  permitd token new --ttl 10m --semaphores 'ci/*'",
-		Args:    cobra.MaximumNArgs(1),
+		Example: "  permitd token new anna --scopes lease,read >> tokens.yaml\n" +
+			"  permitd token new --ttl 10m --semaphores 'ci/*'",
+		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if (len(args) == 1) == (ttl > 0) {
 				return errors.New("give a USER for an entry of the tokens file, or --ttl for a signed token")
@@ -52,7 +53,7 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 				return errors.New("--semaphores is empty: name some, or leave the flag out for a token for all")
 			}
 			if ttl > 0 {
-				return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+				return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 					t, err := c.NewToken(ctx, semaphores, scopes, ttl)
 					if err == nil {
 						fmt.Fprintln(cmd.OutOrStdout(), t.Token)
@@ -61,7 +62,7 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 				})
 			}
 			token := rand.Text()
-			entry, err := yaml.Marshal([]tokenEntry{{args[0], hash(token), scopes, semaphores}})
+			entry, err := yaml.Marshal([]tokenEntry{{args[0], sha256Hex(token), scopes, semaphores}})
 			if err != nil {
 				return err
 			}
@@ -76,10 +77,12 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 			return err
 		},
 	}
-	cmd.Flags().StringSliceVar(&scopes, "scopes", []string{"lease"}, "lease (take permits), read (view state), operate (change and break)")
-	cmd.Flags().StringSliceVar(&semaphores, "semaphores", nil, "semaphores it may access; * is a wildcard (default: all)")
+	cmd.Flags().StringSliceVar(&scopes, "scopes", []string{"lease"},
+		"lease (take permits), read (view state), operate (change and break)")
+	cmd.Flags().StringSliceVar(&semaphores, "semaphores", nil,
+		"semaphores it may access; * is a wildcard (default: all)")
 	cmd.Flags().DurationVar(&ttl, "ttl", 0, "create a signed token that expires after this time")
-	r.connects(cmd)
+	r.addConnectionFlags(cmd)
 	return cmd
 }
 
@@ -92,10 +95,10 @@ func newRotateSecret() *cobra.Command {
 		Example: "  permitd token rotate-secret",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := sure(cmd, yes, "End all signed tokens, and the jobs that connect with one?"); err != nil {
+			if err := confirm(cmd, yes, "End all signed tokens, and the jobs that connect with one?"); err != nil {
 				return err
 			}
-			return r.callServer(cmd, uploadTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, uploadTimeout, func(ctx context.Context, c *client.Client) error {
 				err := c.RotateSecret(ctx)
 				if err == nil {
 					fmt.Fprintln(cmd.OutOrStdout(), "replaced: all signed tokens have ended. Take a new backup, since a restore brings its secret back")
@@ -105,6 +108,6 @@ func newRotateSecret() *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
-	r.connects(cmd)
+	r.addConnectionFlags(cmd)
 	return cmd
 }

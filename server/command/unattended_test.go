@@ -154,7 +154,7 @@ func (c *installation) replace(name, text string) {
 func (c *installation) admit(tokens ...string) {
 	var file strings.Builder
 	for _, token := range tokens {
-		fmt.Fprintf(&file, "- {name: workers, sha256: %s, scopes: [lease, read, operate]}\n", hash(token))
+		fmt.Fprintf(&file, "- {name: workers, sha256: %s, scopes: [lease, read, operate]}\n", sha256Hex(token))
 	}
 	c.replace("tokens", file.String())
 }

@@ -2,9 +2,7 @@ package command
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net/http"
 
 	"github.com/spf13/cobra"
 
@@ -17,7 +15,9 @@ func newUpgrade() *cobra.Command {
 	cmd := &cobra.Command{Use: "upgrade", Short: "Show the storage format, or finish an upgrade"}
 	cmd.AddCommand(
 		newUpgradeStep("status", "Show the cluster's storage format", (*client.Client).UpgradeStatus),
-		newUpgradeStep("finish", "Switch to the newest storage format; older releases cannot use the cluster afterwards", finishUpgrade),
+		newUpgradeStep("finish",
+			"Switch to the newest storage format; older releases cannot use the cluster afterwards",
+			finishUpgrade),
 	)
 	return cmd
 }
@@ -30,31 +30,37 @@ func finishUpgrade(c *client.Client, ctx context.Context) (client.UpgradeStatus,
 	}
 	status, err := c.FinishUpgrade(ctx)
 	if err == nil && status.Newest < asked.Newest {
-		err = &client.Problem{Kind: semaphore.ErrUpgradeRequired.Kind, Detail: "an older release still runs on the leader: upgrade all servers first"}
+		err = &client.Problem{
+			Kind:   semaphore.ErrUpgradeRequired.Kind,
+			Detail: "an older release still runs on the leader: upgrade all servers first",
+		}
 	}
 	return status, err
 }
 
-func newUpgradeStep(name, short string, request func(*client.Client, context.Context) (client.UpgradeStatus, error)) *cobra.Command {
+func newUpgradeStep(
+	name, short string, request func(*client.Client, context.Context) (client.UpgradeStatus, error),
+) *cobra.Command {
 	r := &remote{}
 	cmd := &cobra.Command{
 		Use: name, Short: short, Example: "  permitd upgrade " + name, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				status, err := request(c, ctx)
-				if p, ok := errors.AsType[*client.Problem](err); ok && p.Status == http.StatusNotFound && p.Kind != "unexpected" {
-					p.Kind = semaphore.ErrUpgradeRequired.Kind
-					p.Detail = "an older release still runs on this server or on the leader: upgrade all servers first"
-				}
+				err = explainOlderRelease(err, "upgrade all servers first")
 				switch {
 				case err != nil:
 					return err
 				case r.json:
 					return printJSON(cmd.OutOrStdout(), status)
 				case status.Format < status.Newest:
-					fmt.Fprintf(cmd.OutOrStdout(), "storage format %d; once all servers are upgraded, `permitd upgrade finish` switches to %d\n", status.Format, status.Newest)
+					fmt.Fprintf(cmd.OutOrStdout(),
+						"storage format %d; once all servers are upgraded, `permitd upgrade finish` switches to %d\n",
+						status.Format, status.Newest)
 				case status.Newest < quorum.NewestFormat():
-					fmt.Fprintf(cmd.OutOrStdout(), "storage format %d, up to date for the older release that this server runs\n", status.Format)
+					fmt.Fprintf(cmd.OutOrStdout(),
+						"storage format %d, up to date for the older release that this server runs\n",
+						status.Format)
 				default:
 					fmt.Fprintf(cmd.OutOrStdout(), "storage format %d, up to date\n", status.Format)
 				}
@@ -62,6 +68,6 @@ func newUpgradeStep(name, short string, request func(*client.Client, context.Con
 			})
 		},
 	}
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }

@@ -50,9 +50,9 @@ func (v parsedValue[T]) Set(text string) error {
 	return v.Value.Set(fmt.Sprint(value))
 }
 
-// checkText refuses arguments for a server that are not UTF-8: in JSON, different names would become the same. Names of
+// checkUTF8 refuses arguments for a server that are not UTF-8: in JSON, different names would become the same. Names of
 // files and a command to run may be any bytes.
-func checkText(cmd *cobra.Command, args []string) error {
+func checkUTF8(cmd *cobra.Command, args []string) error {
 	if cmd.Flags().Lookup("url") == nil {
 		return nil
 	}

@@ -15,7 +15,8 @@ func newVersion() *cobra.Command {
 		Example: "  permitd version",
 		Args:    cobra.NoArgs,
 		Run: func(cmd *cobra.Command, _ []string) {
-			fmt.Fprintf(cmd.OutOrStdout(), "permitd %s %s %s/%s%s\n", Version, runtime.Version(), runtime.GOOS, runtime.GOARCH, revision())
+			fmt.Fprintf(cmd.OutOrStdout(), "permitd %s %s %s/%s%s\n",
+				Version, runtime.Version(), runtime.GOOS, runtime.GOARCH, revision())
 		},
 	}
 }

@@ -19,13 +19,18 @@ import (
 func warn(cmd *cobra.Command, format string, args ...any) {
 	out := cmd.ErrOrStderr()
 	label := "permitd: warning:"
-	if cmd.CommandPath() == "permitd token new" && cmd.Flags().NArg() > 0 && !isTerminal(out) { // that is the token's file; stdout is YAML
+	// The stderr of token new is the token's file, so the warning becomes a comment in the YAML on stdout.
+	if cmd.CommandPath() == "permitd token new" && cmd.Flags().NArg() > 0 && !isTerminal(out) {
 		out = cmd.OutOrStdout()
 		label = "# warning:"
 	}
 	if quiet, _ := cmd.Flags().GetBool("quiet"); !quiet {
 		printWrapped(out, label+" "+parse.Printable(fmt.Sprintf(format, args...)))
 	}
+}
+
+func warnerOf(cmd *cobra.Command) func(string) {
+	return func(text string) { warn(cmd, "%s", text) }
 }
 
 func warnAll(cmd *cobra.Command, warnings []string) {
@@ -68,7 +73,13 @@ var zeroIsDefault = []string{"limit", "ttl", "max-waiters", "permits"}
 
 // overriddenBy has the flags that have no effect beside another.
 var overriddenBy = map[string]string{
-	"token": "token-file", "version": "none", "on-fault": "none", "timeout": "none", "isolation": "none", "config": "none", "config-file": "none",
+	"token":       "token-file",
+	"version":     "none",
+	"on-fault":    "none",
+	"timeout":     "none",
+	"isolation":   "none",
+	"config":      "none",
+	"config-file": "none",
 }
 
 // warnOfFlags names the flags and variables that will have no effect, or another than they seem to.
@@ -85,6 +96,7 @@ func warnOfFlags(cmd *cobra.Command) {
 		last := v.given[len(v.given)-1]
 		other := flags.Lookup(overriddenBy[f.Name])
 		d, err := parse.Duration(last)
+		zeroIsForever := f.Name == "ttl" && cmd.Name() == "acquire"
 		switch {
 		case other != nil && other.Value.String() != other.DefValue:
 			warn(cmd, "--%s is ignored, because --%s is set", f.Name, other.Name)
@@ -92,7 +104,7 @@ func warnOfFlags(cmd *cobra.Command) {
 			warn(cmd, "--%s is empty", f.Name)
 		case d < 0 && v.Type() == "duration":
 			warn(cmd, "--%s is negative", f.Name)
-		case err == nil && d == 0 && slices.Contains(zeroIsDefault, f.Name) && (f.Name != "ttl" || cmd.Name() != "acquire"):
+		case err == nil && d == 0 && slices.Contains(zeroIsDefault, f.Name) && !zeroIsForever:
 			warn(cmd, "--%s 0 does not mean none or unlimited; leave it out for the default", f.Name)
 		}
 	})
@@ -105,7 +117,7 @@ func warnOfFlags(cmd *cobra.Command) {
 			warn(cmd, "--semaphores: %s", text)
 		}
 	}
-	if err := unknownVariable(cmd.Root()); err != nil && flags.Lookup("url") != nil {
+	if err := checkEnvironment(cmd.Root()); err != nil && flags.Lookup("url") != nil {
 		warn(cmd, "%v", err)
 	}
 }
@@ -114,14 +126,18 @@ func warnOfFlags(cmd *cobra.Command) {
 func warnOfRequest(cmd *cobra.Command, args []string) {
 	attributes, _ := cmd.Flags().GetStringArray("attr")
 	for i, pair := range attributes {
-		switch key, value, _ := strings.Cut(pair, "="); {
+		key, value, _ := strings.Cut(pair, "=")
+		hasSpaces := key != strings.TrimSpace(key) || value != strings.TrimSpace(value)
+		looksLikeList := strings.Contains(value, ",") && strings.Contains(value, "=")
+		switch {
 		case hasKey(attributes[:i], key):
 			warn(cmd, "--attr %s is given twice; only the last counts", key)
-		case key != strings.TrimSpace(key), value != strings.TrimSpace(value), strings.Contains(value, ",") && strings.Contains(value, "="):
+		case hasSpaces, looksLikeList:
 			warn(cmd, "--attr sets the one attribute %q to %q", key, value)
 		}
 	}
-	if slices.Contains([]string{"ls", "watch", "history", "events"}, cmd.Name()) && strings.Contains(strings.Join(args, ""), "*") {
+	takesNoPattern := slices.Contains([]string{"ls", "watch", "history", "events"}, cmd.Name())
+	if takesNoPattern && strings.Contains(strings.Join(args, ""), "*") {
 		warn(cmd, "the * in %s stands for itself; permitd ls lists names by their beginning", args[0])
 	}
 	if !strings.Contains(cmd.Use, "NAME[=PERMITS]") {
@@ -132,11 +148,12 @@ func warnOfRequest(cmd *cobra.Command, args []string) {
 	}
 	for i, arg := range args {
 		name, permits, _ := strings.Cut(arg, "=")
-		_, notNumber := strconv.Atoi(arg)
-		switch wait, _ := cmd.Flags().GetDuration("wait"); {
+		_, numberErr := strconv.Atoi(arg)
+		wait, _ := cmd.Flags().GetDuration("wait")
+		switch {
 		case hasKey(args[:i], name):
 			warn(cmd, "%s is named twice, and its permits do not add up; write %[1]s=2", name)
-		case i > 0 && notNumber == nil:
+		case i > 0 && numberErr == nil:
 			warn(cmd, "%s is taken for a semaphore's name; for so many permits write %s=%[1]s", arg, args[i-1])
 		case name != strings.TrimSpace(name), strings.ContainsAny(name, "*,"):
 			warn(cmd, "%q is the literal name of one semaphore", name)
@@ -165,7 +182,8 @@ func tokenWarnings(file []byte) (warnings []string) {
 			}
 		}
 		if e.PriorityMax == nil && lines.Has(at, "priority_max") {
-			warnings = append(warnings, fmt.Sprintf("line %d: priority_max is empty, which allows every priority", lines.Of(at, "priority_max")))
+			warnings = append(warnings, fmt.Sprintf("line %d: priority_max is empty, which allows every priority",
+				lines.Of(at, "priority_max")))
 		}
 	}
 	return warnings

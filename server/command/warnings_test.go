@@ -62,7 +62,7 @@ func TestUsualDefinitionsGetNoWarning(t *testing.T) {
 func TestWarningsAboutATokenStayOutOfItsFile(t *testing.T) {
 	t.Parallel()
 	r := permitd(t, "", "token", "new", "ci", "--semaphores", "a, b")
-	if !strings.HasPrefix(r.out, `# warning: --semaphores: the " " in " b"`) || !strings.Contains(r.out, hash(strings.TrimSpace(r.stderr))) {
+	if !strings.HasPrefix(r.out, `# warning: --semaphores: the " " in " b"`) || !strings.Contains(r.out, sha256Hex(strings.TrimSpace(r.stderr))) {
 		t.Errorf("%+v", r)
 	}
 	got := fmt.Sprint(tokenWarnings([]byte(r.out + "  priority_max:\n")))

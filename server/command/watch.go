@@ -19,7 +19,7 @@ func newWatch() *cobra.Command {
 		Example: "  permitd watch ci/ --every 5s",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			c, err := r.client()
+			c, err := r.newClient()
 			if err != nil {
 				return err
 			}
@@ -31,7 +31,7 @@ func newWatch() *cobra.Command {
 					return nil
 				}
 				if err != nil {
-					return failure(err)
+					return withExitCode(err)
 				}
 				var now strings.Builder
 				if err := r.printSemaphores(&now, list, len(args) > 0); err != nil {
@@ -58,6 +58,6 @@ func newWatch() *cobra.Command {
 		},
 	}
 	cmd.Flags().DurationVar(&every, "every", every, "polling interval")
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }

@@ -19,13 +19,15 @@ func newWhy() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "why [TEXT]",
 		Short: "Explain why a request waits, and what would help",
-		Long: "Explains why a request waits: who holds the permits, which budget is short, who paused the semaphore. It changes nothing.\n" +
+		Long: "Explains why a request waits: " +
+			"who holds the permits, which budget is short, who paused the semaphore. It changes nothing.\n" +
 			"TEXT is a holder or a part of one, an id, a semaphore, or a pattern such as 'deploy/*'.\n" +
-			"Without TEXT, the longest waits are explained. If nobody waits for the semaphore, it says what a request would meet now.",
+			"Without TEXT, the longest waits are explained. " +
+			"If nobody waits for the semaphore, it says what a request would meet now.",
 		Example: "  permitd why my-job\n  permitd why gpu\n  permitd why",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.callServer(cmd, answerTimeMax, func(ctx context.Context, c *client.Client) error {
+			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				stop := showWait(cmd, "the server")
 				answer, err := c.Why(ctx, strings.Join(args, ""))
 				stop()
@@ -44,7 +46,7 @@ func newWhy() *cobra.Command {
 			})
 		},
 	}
-	r.prints(cmd)
+	r.addOutputFlags(cmd)
 	return cmd
 }
 
@@ -83,16 +85,4 @@ func printWhy(out io.Writer, answer *client.WhyAnswer) error {
 	aligned := tabwriter.NewWriter(out, 0, 0, 3, ' ', 0)
 	_, err := fmt.Fprintln(aligned, strings.TrimSpace(text.String()))
 	return errors.Join(err, aligned.Flush())
-}
-
-// waiterQuestion asks whether to remove the waiter with an id; "" if no such request waits for the semaphore.
-func waiterQuestion(ctx context.Context, c *client.Client, semaphore, id string) string {
-	answer, _ := c.Why(ctx, id) // an older server cannot tell, nor remove it
-	for _, e := range answer.Items {
-		w := e.Steps[0]
-		if (w.ID == id || w.FirstID == id) && w.Permits[semaphore] > 0 {
-			return fmt.Sprintf("Remove %s from the queue of %s, where it has waited for %s?", parse.Printable(w.Holder), semaphore, parse.FormatAge(millis(w.WaitedMS)))
-		}
-	}
-	return ""
 }

@@ -17,7 +17,7 @@ import (
 
 const sectionSemaphores, sectionTemplates, sectionPolicies = "semaphores", "templates", "policies"
 
-func label(section, name string) string {
+func displayName(section, name string) string {
 	if section == sectionTemplates {
 		return "the template " + name
 	}
@@ -39,12 +39,12 @@ type definitionEntry struct {
 	rev int64
 	// before is the definition on the server before the import.
 	before client.Definition
-	// created says that a request created the semaphore, so the import changes it in any case.
-	created bool
-	// leaves is the template that has defined the semaphore so far.
-	leaves string
-	// resumes lists the paused templates from which a new template takes names.
-	resumes []string
+	// createdByRequest says that a request created the semaphore, so the import changes it in any case.
+	createdByRequest bool
+	// formerTemplate is the template that has defined the semaphore so far.
+	formerTemplate string
+	// pausedTemplates lists the paused templates from which a new template takes names.
+	pausedTemplates []string
 	// replaces is what applies to the entry's names so far: before, or the templates that it takes them from.
 	replaces []client.Definition
 	// definition is what the file says, together with what stays of before.
@@ -62,10 +62,20 @@ type definitionEntry struct {
 
 func (f *File) entries() (entries []*definitionEntry) {
 	for _, name := range slices.Sorted(maps.Keys(f.Semaphores)) {
-		entries = append(entries, &definitionEntry{section: sectionSemaphores, name: name, lines: f.lines, written: f.Semaphores[name]})
+		entries = append(entries, &definitionEntry{
+			section: sectionSemaphores,
+			name:    name,
+			lines:   f.lines,
+			written: f.Semaphores[name],
+		})
 	}
 	for _, pattern := range slices.Sorted(maps.Keys(f.Templates)) {
-		entries = append(entries, &definitionEntry{section: sectionTemplates, name: pattern, lines: f.lines, written: f.Templates[pattern]})
+		entries = append(entries, &definitionEntry{
+			section: sectionTemplates,
+			name:    pattern,
+			lines:   f.lines,
+			written: f.Templates[pattern],
+		})
 	}
 	blanks := map[[2]string][][]string{}
 	for _, path := range f.lines.Blanks() {
@@ -85,8 +95,8 @@ func (e *definitionEntry) line(field []string) int {
 	return e.lines.Of(append([]string{e.section, e.name}, field...)...)
 }
 
-// names reports whether the file has a field of the entry, even if it is null.
-func (e *definitionEntry) names(field ...string) bool {
+// hasField reports whether the file has a field of the entry, even if it is null.
+func (e *definitionEntry) hasField(field ...string) bool {
 	return e.lines.Has(append([]string{e.section, e.name}, field...)...)
 }
 
@@ -111,7 +121,7 @@ func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates 
 		t, err := c.Template(ctx, e.name)
 		e.rev = t.Rev
 		e.before = t.Definition
-		e.resumes = nil
+		e.pausedTemplates = nil
 		e.replaces = []client.Definition{t.Definition}
 		for _, old := range templates {
 			if e.rev > 0 || !lint.TakesNames(e.name, old.Pattern) {
@@ -119,7 +129,7 @@ func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates 
 			}
 			e.replaces = append(e.replaces, old.Definition)
 			if old.Definition.Paused {
-				e.resumes = append(e.resumes, old.Pattern)
+				e.pausedTemplates = append(e.pausedTemplates, old.Pattern)
 			}
 		}
 		if e.written.ObserveOnly && TemplateFor(templates, e.name) == nil {
@@ -135,9 +145,9 @@ func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates 
 	e.replaces = []client.Definition{s.Definition}
 	e.rev = s.Rev
 	e.before = s.Definition
-	e.created = !s.Declared
-	e.leaves = s.Status.Template
-	if e.leaves != "" {
+	e.createdByRequest = !s.Declared
+	e.formerTemplate = s.Status.Template
+	if e.formerTemplate != "" {
 		e.rev = 0
 		e.before = client.Definition{Paused: s.Definition.Paused}
 	}
@@ -165,14 +175,20 @@ func callerLimits(ctx context.Context, c *client.Client, pattern string) map[str
 // TemplateFor returns the template that defines a name unless it is declared, or nil.
 func TemplateFor(templates []client.Template, name string) (best *client.Template) {
 	for i := range templates {
-		if t := &templates[i]; semaphore.Matches(t.Pattern, name) && (best == nil || semaphore.ComparePatterns(t.Pattern, best.Pattern) < 0) {
+		t := &templates[i]
+		if !semaphore.Matches(t.Pattern, name) {
+			continue
+		}
+		if best == nil || semaphore.ComparePatterns(t.Pattern, best.Pattern) < 0 {
 			best = t
 		}
 	}
 	return best
 }
 
-func (e *definitionEntry) put(ctx context.Context, c *client.Client, d client.Definition, ifRev int64) (rev int64, err error) {
+func (e *definitionEntry) put(
+	ctx context.Context, c *client.Client, d client.Definition, ifRev int64,
+) (rev int64, err error) {
 	if e.section == sectionTemplates {
 		t, err := c.PutTemplate(ctx, e.name, d, ifRev)
 		return t.Rev, err
@@ -202,10 +218,10 @@ func (e *definitionEntry) keepUnnamed(prune bool) {
 	before := e.before
 	d := &e.definition
 	d.Paused = d.Paused || before.Paused
-	if !prune && !e.names("policy") {
+	if !prune && !e.hasField("policy") {
 		d.Policy = before.Policy
 	}
-	if !prune && !e.names("shadow") {
+	if !prune && !e.hasField("shadow") {
 		d.Shadow = before.Shadow
 	}
 	limits := copyLimits(*d)

@@ -12,7 +12,11 @@ import (
 // Export reads what is declared on a server, with the module in use of each policy. With all it adds the semaphores
 // that requests have created without a template. warn hears of what it has to leave out.
 func Export(ctx context.Context, c *client.Client, all bool, warn func(string)) (*File, error) {
-	f := &File{Policies: map[string]module{}, Semaphores: map[string]client.Definition{}, Templates: map[string]client.Definition{}}
+	f := &File{
+		Policies:   map[string]module{},
+		Semaphores: map[string]client.Definition{},
+		Templates:  map[string]client.Definition{},
+	}
 	for s, err := range c.BriefSemaphores(ctx, "") {
 		if err != nil {
 			return nil, err

@@ -38,7 +38,7 @@ func ReadWithin(text []byte, readFile func(string) ([]byte, error), checkMemory 
 	if f.lines, err = parse.YAMLWith(text, f, options); err != nil {
 		return nil, err
 	}
-	wrong := &Problems{file: f}
+	problems := &Problems{file: f}
 	for _, name := range slices.Sorted(maps.Keys(f.Policies)) {
 		if err := f.checkMemory(); err != nil {
 			return nil, err
@@ -49,17 +49,18 @@ func ReadWithin(text []byte, readFile func(string) ([]byte, error), checkMemory 
 			err = errors.New("a policy needs either file, the path of a .wasm file, or module")
 		case m.File == "":
 			continue
-		case !strings.HasSuffix(strings.ToLower(m.File), ".wasm"): // or a pull request could have any file sent to the server
+		case !strings.HasSuffix(strings.ToLower(m.File), ".wasm"):
+			// Otherwise a pull request could have any file sent to the server.
 			err = fmt.Errorf("file must be the path of a .wasm file, not %q", m.File)
 		default:
 			m.Module, err = readFile(m.File)
 			f.Policies[name] = m
 		}
 		if err != nil {
-			wrong.add(invalidError{err}, sectionPolicies, name, "file")
+			problems.add(invalidError{err}, sectionPolicies, name, "file")
 		}
 	}
-	return f, wrong.orNil()
+	return f, problems.orNil()
 }
 
 func (f *File) checkMemory() error {

@@ -25,16 +25,16 @@ type Importer struct {
 	Prefix string
 	DryRun bool
 
-	// Tell is called with a line for each thing that was done, or would be done.
-	Tell func(string)
-	Warn func(string)
+	// Report is called with a line for each thing that was done, or would be done.
+	Report func(string)
+	Warn   func(string)
 
 	// warned has the texts of this import's warnings, without their line numbers.
 	warned map[string]bool
 }
 
-// ServerWarns passes on a warning of the server, unless the import has given it already with its line.
-func (im *Importer) ServerWarns(text string) {
+// ForwardWarning passes on a warning of the server, unless the import has given it already with its line.
+func (im *Importer) ForwardWarning(text string) {
 	if !im.warned[text] {
 		im.Warn(text)
 	}
@@ -49,8 +49,8 @@ func (im *Importer) prunes(name string) bool { return im.Prune && strings.HasPre
 func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error {
 	ctx = callopt.WithRetry(ctx, (&backoff{warn: im.Warn}).retry)
 	im.warned = map[string]bool{}
-	wrong := &Problems{file: f}
-	stored, err := im.checkModules(ctx, c, f, wrong)
+	problems := &Problems{file: f}
+	stored, err := im.checkModules(ctx, c, f, problems)
 	if err != nil {
 		return err
 	}
@@ -61,18 +61,19 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 			return err
 		}
 	}
-	if err := im.check(ctx, c, entries, templates, wrong); err != nil {
+	if err := im.check(ctx, c, entries, templates, problems); err != nil {
 		return err
 	}
 	switch {
-	case wrong.all != nil:
+	case problems.all != nil:
 	case im.DryRun:
 		im.preview(ctx, c, f, stored, entries)
 	default:
-		im.apply(ctx, c, stored, entries, templates, wrong)
+		im.apply(ctx, c, stored, entries, templates, problems)
 	}
-	if wrong.all == nil && im.Prune {
-		removals, err := im.planRemovals(ctx, c, f, entries) // only now: uploads and changes take time
+	if problems.all == nil && im.Prune {
+		// Removals are planned only now, because a semaphore may have come into use during the changes.
+		removals, err := im.planRemovals(ctx, c, f, entries)
 		if err == nil {
 			err = im.remove(ctx, c, removals)
 		}
@@ -80,13 +81,14 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 			return err
 		}
 	}
-	wrong.OnlyLimits = wrong.all == nil
+	problems.OnlyLimits = problems.all == nil
 	for _, e := range entries {
 		if e.notLowered > 0 {
-			wrong.add(invalid("the limit stays %d; %s lowers it to %d", e.before.Limit, im.LowerFlag, e.notLowered), e.section, e.name, "limit")
+			err := invalid("the limit stays %d; %s lowers it to %d", e.before.Limit, im.LowerFlag, e.notLowered)
+			problems.add(err, e.section, e.name, "limit")
 		}
 	}
-	return wrong.orNil()
+	return problems.orNil()
 }
 
 // listTemplates returns the templates that the token covers, by pattern.
@@ -103,10 +105,12 @@ func listTemplates(ctx context.Context, c *client.Client) (all []client.Template
 }
 
 // check loads the entries, and notes their problems. It returns an error if the server cannot tell.
-func (im *Importer) check(ctx context.Context, c *client.Client, entries []*definitionEntry, templates []client.Template, wrong *Problems) error {
-	checker := newBindingChecker(c, wrong.file)
+func (im *Importer) check(
+	ctx context.Context, c *client.Client, entries []*definitionEntry, templates []client.Template, problems *Problems,
+) error {
+	checker := newBindingChecker(c, problems.file)
 	count := len(templates)
-	im.prefetch(ctx, c, wrong.file, entries, templates)
+	im.prefetch(ctx, c, problems.file, entries, templates)
 	for _, e := range entries {
 		var err error
 		if e.verdicts == nil {
@@ -116,18 +120,18 @@ func (im *Importer) check(ctx context.Context, c *client.Client, entries []*defi
 			return err
 		}
 		if err != nil {
-			wrong.add(err, e.section, e.name)
+			problems.add(err, e.section, e.name)
 			continue
 		}
-		if !im.checkEntry(ctx, checker, e, e.written, wrong) {
+		if !im.checkEntry(ctx, checker, e, e.written, problems) {
 			e.notLowered = 0
-			if wrong.Failure != nil { // All other entries would fail in the same way.
-				return wrong
+			if problems.Failure != nil { // All other entries would fail in the same way.
+				return problems
 			}
 			continue
 		}
 		if e.definition != e.written {
-			im.checkEntry(ctx, checker, e, e.definition, wrong)
+			im.checkEntry(ctx, checker, e, e.definition, problems)
 		}
 		for _, w := range e.warnings() {
 			im.warned[w.Text] = true
@@ -136,7 +140,8 @@ func (im *Importer) check(ctx context.Context, c *client.Client, entries []*defi
 		if e.section == sectionTemplates && e.rev == 0 {
 			count++
 			if count == semaphore.TemplatesMax+1 { // The server sees one at a time.
-				wrong.add(invalid("the server keeps at most %d templates", semaphore.TemplatesMax), e.section, e.name)
+				problems.add(invalid("the server keeps at most %d templates",
+					semaphore.TemplatesMax), e.section, e.name)
 			}
 		}
 	}
@@ -154,23 +159,25 @@ const impossibleRev = math.MaxInt64
 // stored.
 //
 // A dry run whose token may only read cannot send that PUT, so it makes the checks in this process.
-func (im *Importer) checkEntry(ctx context.Context, checker *bindingChecker, e *definitionEntry, d client.Definition, wrong *Problems) bool {
-	known := len(wrong.all)
+func (im *Importer) checkEntry(
+	ctx context.Context, checker *bindingChecker, e *definitionEntry, d client.Definition, problems *Problems,
+) bool {
+	known := len(problems.all)
 	checkHere := func(field string, b *client.Binding) {
 		if b == nil || *b == (client.Binding{}) {
 			return
 		}
 		if err := checker.check(ctx, *b); err != nil {
-			wrong.add(err, e.section, e.name, field)
+			problems.add(err, e.section, e.name, field)
 		}
 	}
-	if wrong.file.hasModule(d.Policy) { // the server may not have it yet
+	if problems.file.hasModule(d.Policy) { // the server may not have it yet
 		checkHere("policy", d.Policy)
 	}
-	if wrong.file.hasModule(d.Shadow) {
+	if problems.file.hasModule(d.Shadow) {
 		checkHere("shadow", d.Shadow)
 	}
-	d = wrong.file.withoutOwnModules(d)
+	d = problems.file.withoutOwnModules(d)
 	err, prefetched := e.verdicts[d]
 	if !prefetched {
 		_, err = e.put(ctx, checker.client, d, impossibleRev)
@@ -183,9 +190,9 @@ func (im *Importer) checkEntry(ctx context.Context, checker *bindingChecker, e *
 		}
 	}
 	if err != nil && !isRevMismatch(err) {
-		wrong.add(err, e.section, e.name)
+		problems.add(err, e.section, e.name)
 	}
-	return len(wrong.all) == known
+	return len(problems.all) == known
 }
 
 // putTries is how often an entry is merged with the server's while others change that.
@@ -193,37 +200,46 @@ const putTries = 8
 
 // apply makes the changes that have been checked. Templates come last, so that they never apply to a semaphore that
 // overrides them.
-func (im *Importer) apply(ctx context.Context, c *client.Client, stored map[string]client.Policy, entries []*definitionEntry, templates []client.Template, wrong *Problems) {
-	for _, name := range slices.Sorted(maps.Keys(wrong.file.Policies)) {
-		if err := wrong.file.Policies[name].upload(ctx, c, name, stored[name], im.Tell); err != nil {
-			wrong.add(err, sectionPolicies, name)
+func (im *Importer) apply(
+	ctx context.Context,
+	c *client.Client,
+	stored map[string]client.Policy,
+	entries []*definitionEntry,
+	templates []client.Template,
+	problems *Problems,
+) {
+	for _, name := range slices.Sorted(maps.Keys(problems.file.Policies)) {
+		if err := problems.file.Policies[name].upload(ctx, c, name, stored[name], im.Report); err != nil {
+			problems.add(err, sectionPolicies, name)
 			return
 		}
 	}
 	for _, e := range entries {
-		if e.rev > 0 && len(e.changes()) == 0 { // the server would log an act
+		// The server would log an event even for a PUT that changes nothing.
+		if e.rev > 0 && len(e.changes()) == 0 {
 			continue
 		}
 		if err := e.checkMemory(); err != nil {
-			wrong.add(err, e.section, e.name)
+			problems.add(err, e.section, e.name)
 			return
 		}
 		rev, err := e.put(ctx, c, e.definition, e.rev)
-		for try := 1; isRevMismatch(err) && try < putTries; try++ { // or a pause since the check would be lost
+		// Merging again keeps what others have set since the check, such as a pause.
+		for try := 1; isRevMismatch(err) && try < putTries; try++ {
 			if err = im.load(ctx, c, e, templates); err == nil {
 				rev, err = e.put(ctx, c, e.definition, e.rev)
 			}
 		}
 		switch {
 		case isProxyRateLimit(err):
-			wrong.add(err, e.section, e.name)
+			problems.add(err, e.section, e.name)
 			return
 		case err != nil:
-			wrong.add(err, e.section, e.name)
+			problems.add(err, e.section, e.name)
 		case e.rev == 0:
-			im.Tell("declared " + label(e.section, e.name))
+			im.Report("declared " + displayName(e.section, e.name))
 		case e.rev != rev:
-			im.Tell("changed " + label(e.section, e.name))
+			im.Report("changed " + displayName(e.section, e.name))
 		}
 	}
 }

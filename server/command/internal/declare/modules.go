@@ -19,9 +19,12 @@ import (
 
 // module is a policy in a file.
 type module struct {
-	Module []byte   `yaml:"module"`           // the version in use
-	File   string   `yaml:"file,omitempty"`   // the path from which Read takes Module
-	Pinned [][]byte `yaml:"pinned,omitempty"` // other versions that bindings name
+	// Module is the active version.
+	Module []byte `yaml:"module"`
+	// File is the path from which Read takes Module.
+	File string `yaml:"file,omitempty"`
+	// Pinned has the other versions that bindings name.
+	Pinned [][]byte `yaml:"pinned,omitempty"`
 }
 
 const versionDigitsMin = 8
@@ -75,7 +78,8 @@ func (c *bindingChecker) check(ctx context.Context, b client.Binding) error {
 	if err != nil {
 		return invalid("timeout %w", err)
 	}
-	if err = policies.CheckModuleBinding(wasm, engine.Binding{Config: b.Config, OnFault: b.OnFault, Timeout: timeout, Isolation: b.Isolation}); err != nil {
+	binding := engine.Binding{Config: b.Config, OnFault: b.OnFault, Timeout: timeout, Isolation: b.Isolation}
+	if err = policies.CheckModuleBinding(wasm, binding); err != nil {
 		err = invalidError{err}
 	}
 	c.checked[b] = err
@@ -99,7 +103,9 @@ func isCurrent(p client.Policy, wasm []byte) bool {
 
 // checkModules has the server check the modules that it lacks, and returns the policies that it has. A dry run whose
 // token may not upload checks them here.
-func (im *Importer) checkModules(ctx context.Context, c *client.Client, f *File, wrong *Problems) (map[string]client.Policy, error) {
+func (im *Importer) checkModules(
+	ctx context.Context, c *client.Client, f *File, problems *Problems,
+) (map[string]client.Policy, error) {
 	if len(f.Policies) == 0 {
 		return nil, nil
 	}
@@ -136,11 +142,15 @@ func (im *Importer) checkModules(ctx context.Context, c *client.Client, f *File,
 			}
 			size += len(wasm)
 			uploads++
-			if err == nil && (i > 0 || uploads > 1) && (count > policies.PoliciesMax || size > policies.ModulesMax) { // the server sees one at a time
-				err = invalid("the server keeps at most %d policies with %d MiB: delete some first", policies.PoliciesMax, policies.ModulesMax>>20)
+			// The server checks one module at a time, so it cannot tell whether all of them fit.
+			oneOfSeveral := i > 0 || uploads > 1
+			overLimit := count > policies.PoliciesMax || size > policies.ModulesMax
+			if err == nil && oneOfSeveral && overLimit {
+				err = invalid("the server keeps at most %d policies with %d MiB: delete some first",
+					policies.PoliciesMax, policies.ModulesMax>>20)
 			}
 			if err != nil {
-				wrong.add(err, sectionPolicies, name)
+				problems.add(err, sectionPolicies, name)
 			}
 		}
 	}
@@ -160,12 +170,14 @@ func checkModuleHere(ctx context.Context, wasm []byte) error {
 
 // upload sends the modules that a stored policy lacks. The version in use goes first, since that upload drops versions
 // which nothing is bound to yet.
-func (m module) upload(ctx context.Context, c *client.Client, name string, stored client.Policy, told func(string)) (err error) {
+func (m module) upload(
+	ctx context.Context, c *client.Client, name string, stored client.Policy, report func(string),
+) (err error) {
 	if !isCurrent(stored, m.Module) {
 		if stored, err = c.PutPolicy(ctx, name, bytes.NewReader(m.Module)); err != nil {
 			return err
 		}
-		told("uploaded the policy " + name)
+		report("uploaded the policy " + name)
 	}
 	for _, wasm := range m.Pinned {
 		if hasVersion(stored, wasm) {
@@ -174,7 +186,7 @@ func (m module) upload(ctx context.Context, c *client.Client, name string, store
 		if stored, err = c.AddPolicyVersion(ctx, name, bytes.NewReader(wasm)); err != nil {
 			return err
 		}
-		told(fmt.Sprintf("uploaded version %.12s of the policy %s", versionOf(wasm), name))
+		report(fmt.Sprintf("uploaded version %.12s of the policy %s", versionOf(wasm), name))
 	}
 	return nil
 }

@@ -28,7 +28,12 @@ func normalize(d client.Definition) (normal client.Definition, err error) {
 // asProblem turns an error of the rules into the server's answer.
 func asProblem(err error) error {
 	if e, ok := errors.AsType[*engine.Error](err); ok {
-		return &client.Problem{Status: http.StatusUnprocessableEntity, Kind: "invalid_definition", Field: e.Field, Detail: e.Detail}
+		return &client.Problem{
+			Status: http.StatusUnprocessableEntity,
+			Kind:   "invalid_definition",
+			Field:  e.Field,
+			Detail: e.Detail,
+		}
 	}
 	return err
 }

@@ -22,7 +22,9 @@ const (
 // prefetch makes the round trips of check for several entries at once. It reports nothing, and gives up when the server
 // fails or is busy. check then asks for what is missing, one entry at a time, so its results and their order do not
 // depend on prefetch.
-func (im *Importer) prefetch(ctx context.Context, c *client.Client, f *File, entries []*definitionEntry, templates []client.Template) {
+func (im *Importer) prefetch(
+	ctx context.Context, c *client.Client, f *File, entries []*definitionEntry, templates []client.Template,
+) {
 	ctx = callopt.WithRetry(ctx, nil)
 	workers, failed := errgroup.WithContext(ctx)
 	workers.SetLimit(prefetchWorkers)
@@ -34,12 +36,15 @@ func (im *Importer) prefetch(ctx context.Context, c *client.Client, f *File, ent
 	_ = workers.Wait() // If the error lasts, check gets it too.
 }
 
-func (im *Importer) prefetchEntry(ctx context.Context, c *client.Client, f *File, e *definitionEntry, templates []client.Template) error {
+func (im *Importer) prefetchEntry(
+	ctx context.Context, c *client.Client, f *File, e *definitionEntry, templates []client.Template,
+) error {
 	if err := im.load(ctx, c, e, templates); err != nil {
 		return err
 	}
 	e.verdicts = map[client.Definition]error{}
-	for _, d := range slices.Compact([]client.Definition{f.withoutOwnModules(e.written), f.withoutOwnModules(e.definition)}) {
+	definitions := []client.Definition{f.withoutOwnModules(e.written), f.withoutOwnModules(e.definition)}
+	for _, d := range slices.Compact(definitions) {
 		_, err := e.put(ctx, c, d, impossibleRev)
 		isInvalid := problemOf(err).Status == http.StatusUnprocessableEntity
 		isVerdict := isRevMismatch(err) || isInvalid || (isForbidden(err) && im.DryRun)

@@ -17,7 +17,9 @@ import (
 // What import says before it changes anything: the dry run, and its warnings.
 
 // preview tells what apply would do.
-func (im *Importer) preview(ctx context.Context, c *client.Client, f *File, stored map[string]client.Policy, entries []*definitionEntry) {
+func (im *Importer) preview(
+	ctx context.Context, c *client.Client, f *File, stored map[string]client.Policy, entries []*definitionEntry,
+) {
 	for _, name := range slices.Sorted(maps.Keys(f.Policies)) {
 		m := f.Policies[name]
 		p := stored[name]
@@ -26,34 +28,34 @@ func (im *Importer) preview(ctx context.Context, c *client.Client, f *File, stor
 			was = p.Versions[0].SHA256
 		}
 		if !isCurrent(p, m.Module) {
-			im.Tell(fmt.Sprintf("would upload the policy %s: version %.12s → %.12s", name, was, versionOf(m.Module)))
+			im.Report(fmt.Sprintf("would upload the policy %s: version %.12s → %.12s", name, was, versionOf(m.Module)))
 		}
 		for _, wasm := range m.Pinned {
 			if !hasVersion(p, wasm) {
-				im.Tell(fmt.Sprintf("would upload version %.12s of the policy %s", versionOf(wasm), name))
+				im.Report(fmt.Sprintf("would upload version %.12s of the policy %s", versionOf(wasm), name))
 			}
 		}
 	}
 	for _, e := range entries {
-		name := label(e.section, e.name)
+		name := displayName(e.section, e.name)
 		changes := e.changes()
 		if e.rev == 0 {
-			im.Tell(fmt.Sprintf("would declare %s: %s", name, settings(e.definition)))
+			im.Report(fmt.Sprintf("would declare %s: %s", name, settings(e.definition)))
 		} else if len(changes) > 0 {
-			im.Tell(fmt.Sprintf("would change %s: %s", name, strings.Join(changes, ", ")))
+			im.Report(fmt.Sprintf("would change %s: %s", name, strings.Join(changes, ", ")))
 		}
 		for _, old := range e.replaces {
 			im.warnAll(lint.Forgotten(e.name, old, e.definition, nil)) // in a real import the server warns
 		}
 		if e.section == sectionTemplates && e.before.ObserveOnly && !e.definition.ObserveOnly {
-			im.warnAll(lint.LeftObserving(e.name, f.declaredTrials(ctx, c, e.name), true))
+			im.warnAll(lint.LeftObserving(e.name, f.observingSemaphores(ctx, c, e.name), true))
 		}
 	}
 }
 
-// declaredTrials returns the sorted names of the declared semaphores that match a pattern, and only observe once the
-// file is applied.
-func (f *File) declaredTrials(ctx context.Context, c *client.Client, pattern string) []string {
+// observingSemaphores returns the sorted names of the declared semaphores that match a pattern, and only observe once
+// the file is applied.
+func (f *File) observingSemaphores(ctx context.Context, c *client.Client, pattern string) []string {
 	prefix, _, _ := strings.Cut(pattern, "*")
 	declared := map[string]client.Definition{}
 	for s, err := range c.BriefSemaphores(ctx, prefix) {
@@ -77,7 +79,7 @@ func (im *Importer) warnAll(warnings []string) {
 // changes lists what the import changes in an entry that exists.
 func (e *definitionEntry) changes() []string {
 	changes := diff.Changes(canonical(e.before), canonical(e.definition))
-	if e.created {
+	if e.createdByRequest {
 		changes = append(changes, "declared false → true")
 	}
 	return changes
@@ -88,8 +90,8 @@ func (e *definitionEntry) warnings() []lint.Warning {
 	d := e.written
 	all := lint.Definition(e.name, e.section == sectionTemplates, d)
 	add := func(text string, field ...string) { all = append(all, lint.Warning{Field: field, Text: text}) }
-	if e.leaves != "" {
-		add(lint.Detached(e.name, e.leaves))
+	if e.formerTemplate != "" {
+		add(lint.Detached(e.name, e.formerTemplate))
 		for _, text := range lint.Dropped(e.name, defaults(), e.replaces[0], canonical(e.definition)) {
 			add(text)
 		}
@@ -107,12 +109,12 @@ func (e *definitionEntry) warnings() []lint.Warning {
 	}
 	switch {
 	case d.Paused:
-	case e.before.Paused && e.leaves != "":
+	case e.before.Paused && e.formerTemplate != "":
 		add(lint.StaysPaused(e.name), "paused")
-	case e.before.Paused && e.names("paused"):
+	case e.before.Paused && e.hasField("paused"):
 		add("it stays paused: an import ends no pause, permitd resume does", "paused")
-	case len(e.resumes) > 0:
-		add(lint.NoLongerPaused(e.name, e.resumes))
+	case len(e.pausedTemplates) > 0:
+		add(lint.NoLongerPaused(e.name, e.pausedTemplates))
 	}
 	if d.Shadow != nil && d.Shadow.Name != "" && canonical(d).Shadow == nil {
 		add(lint.ShadowIgnored, "shadow")

@@ -64,7 +64,8 @@ func isFailure(err error) bool {
 		return true
 	}
 	status := problemOf(err).Status
-	return status < http.StatusBadRequest || status == http.StatusUnauthorized || status == http.StatusForbidden || status >= http.StatusBadGateway
+	tokenRefused := status == http.StatusUnauthorized || status == http.StatusForbidden
+	return status < http.StatusBadRequest || tokenRefused || status >= http.StatusBadGateway
 }
 
 func isForbidden(err error) bool   { return problemOf(err).Status == http.StatusForbidden }

@@ -16,8 +16,8 @@ type removal struct {
 	section, name string
 	definition    client.Definition
 	balances      map[string]int64
-	// skip says why it stays. It is "" if it is removed.
-	skip string
+	// skipReason says why it stays. It is "" if it is removed.
+	skipReason string
 	// next is the template that takes over, or nil if there is none.
 	next *client.Template
 }
@@ -28,9 +28,11 @@ func (im *Importer) CheckNotEmpty(f *File) error {
 	case slices.ContainsFunc(f.entries(), func(e *definitionEntry) bool { return im.prunes(e.name) }):
 		return nil
 	case im.Prefix != "":
-		return fmt.Errorf("the file has no semaphore or template under %q, so --prune would remove them all; use permitd delete for that", im.Prefix)
+		return fmt.Errorf("the file has no semaphore or template under %q, so --prune would remove them all; use permitd delete for that",
+			im.Prefix)
 	}
-	return errors.New("the file is empty of semaphores and templates, so --prune would remove them all; use permitd delete for that")
+	return errors.New(
+		"the file is empty of semaphores and templates, so --prune would remove them all; use permitd delete for that")
 }
 
 // reasonToKeep says why a semaphore, called subject, must not be pruned; "" if it may.
@@ -63,7 +65,9 @@ func templatesAfter(ctx context.Context, c *client.Client, entries []*definition
 }
 
 // planRemovals lists what to prune, the semaphores first. A template stays while one of its names is in use.
-func (im *Importer) planRemovals(ctx context.Context, c *client.Client, f *File, entries []*definitionEntry) ([]removal, error) {
+func (im *Importer) planRemovals(
+	ctx context.Context, c *client.Client, f *File, entries []*definitionEntry,
+) ([]removal, error) {
 	templates, err := templatesAfter(ctx, c, entries)
 	if err != nil {
 		return nil, err
@@ -71,13 +75,18 @@ func (im *Importer) planRemovals(ctx context.Context, c *client.Client, f *File,
 	var semaphores, patterns []removal
 	used := map[string]string{} // by pattern
 	for s, err := range c.BriefSemaphores(ctx, im.Prefix) {
-		switch _, named := f.Semaphores[s.Name]; {
+		_, named := f.Semaphores[s.Name]
+		switch {
 		case err != nil:
 			return nil, err
 		case named:
 		case s.Declared:
 			semaphores = append(semaphores, removal{
-				section: sectionSemaphores, name: s.Name, definition: s.Definition, balances: s.Status.Detail().Balances, skip: reasonToKeep(&s, "it"),
+				section:    sectionSemaphores,
+				name:       s.Name,
+				definition: s.Definition,
+				balances:   s.Status.Detail().Balances,
+				skipReason: reasonToKeep(&s, "it"),
 			})
 		default:
 			if t := TemplateFor(templates, s.Name); t != nil && used[t.Pattern] == "" {
@@ -92,7 +101,12 @@ func (im *Importer) planRemovals(ctx context.Context, c *client.Client, f *File,
 		}
 		_, named := f.Templates[t.Pattern]
 		if !named && im.prunes(t.Pattern) {
-			patterns = append(patterns, removal{section: sectionTemplates, name: t.Pattern, definition: t.Definition, skip: used[t.Pattern]})
+			patterns = append(patterns, removal{
+				section:    sectionTemplates,
+				name:       t.Pattern,
+				definition: t.Definition,
+				skipReason: used[t.Pattern],
+			})
 		}
 		if named || !im.prunes(t.Pattern) || used[t.Pattern] != "" {
 			remaining = append(remaining, t)
@@ -108,12 +122,12 @@ func (im *Importer) planRemovals(ctx context.Context, c *client.Client, f *File,
 // remove makes the removals, or in a dry run tells them.
 func (im *Importer) remove(ctx context.Context, c *client.Client, removals []removal) error {
 	for _, r := range removals {
-		name := label(r.section, r.name)
+		name := displayName(r.section, r.name)
 		next := ""
 		if r.next != nil {
 			next = fmt.Sprintf(" → the template %s (limit %d)", r.next.Pattern, canonical(r.next.Definition).Limit)
 		}
-		if r.skip == "" && !im.DryRun {
+		if r.skipReason == "" && !im.DryRun {
 			if err := r.delete(ctx, c); isUnknownName(err) { // somebody else was faster
 				continue
 			} else if err != nil {
@@ -121,19 +135,19 @@ func (im *Importer) remove(ctx context.Context, c *client.Client, removals []rem
 			}
 		}
 		switch {
-		case r.skip != "" && im.DryRun:
-			im.Tell(fmt.Sprintf("would skip %s: %s", name, r.skip))
-		case r.skip != "":
-			im.Tell(fmt.Sprintf("skipped %s: %s", name, r.skip))
+		case r.skipReason != "" && im.DryRun:
+			im.Report(fmt.Sprintf("would skip %s: %s", name, r.skipReason))
+		case r.skipReason != "":
+			im.Report(fmt.Sprintf("skipped %s: %s", name, r.skipReason))
 		case im.DryRun:
-			im.Tell(fmt.Sprintf("would remove %s: %s%s", name, settings(r.definition), next))
+			im.Report(fmt.Sprintf("would remove %s: %s%s", name, settings(r.definition), next))
 		default:
-			im.Tell("removed " + name + next)
+			im.Report("removed " + name + next)
 		}
-		if r.skip == "" && r.next == nil {
+		if r.skipReason == "" && r.next == nil {
 			im.Warn(fmt.Sprintf("once it is removed, a caller can create %s anew, with a limit of its own", r.name))
 		}
-		if r.skip == "" {
+		if r.skipReason == "" {
 			after := cmp.Or(r.next, &client.Template{}).Definition
 			im.warnAll(lint.Forgotten(r.name, r.definition, after, r.balances))
 			im.warnAll(lint.Lifted(r.name, r.definition, after))
@@ -142,19 +156,19 @@ func (im *Importer) remove(ctx context.Context, c *client.Client, removals []rem
 	return nil
 }
 
-// delete sets skip instead if a semaphore has come into use since the plan.
+// delete sets skipReason instead if a semaphore has come into use since the plan.
 func (r *removal) delete(ctx context.Context, c *client.Client) error {
 	if r.section == sectionTemplates {
 		return c.DeleteTemplate(ctx, r.name)
 	}
 	s, err := c.Semaphore(ctx, r.name)
-	r.skip = reasonToKeep(&s, "it")
-	if err != nil || r.skip != "" {
+	r.skipReason = reasonToKeep(&s, "it")
+	if err != nil || r.skipReason != "" {
 		return err
 	}
 	err = c.Delete(ctx, r.name, false, "import --prune")
 	if problemOf(err).Kind == "semaphore_in_use" {
-		r.skip = "it is held"
+		r.skipReason = "it is held"
 		err = nil
 	}
 	return err
