@@ -74,7 +74,8 @@ func grantWithRetries(ctx context.Context, c *client.Client, semaphore string, r
 			// Only this poll is over. The key keeps the place in the queue.
 			r.Wait = max(time.Until(end), time.Millisecond)
 			continue
-		case p != nil && p.Field == "place" && r.Place != "": // the server has forgotten everything
+		case p != nil && p.Field == "place" && r.Place != "":
+			// The server no longer knows the place, so the request queues anew.
 			r.Place = ""
 		case privateKey && errors.Is(err, client.ErrSuperseded) && p.Field == "key":
 			// An earlier call of this loop arrived late, and replaced this one.

@@ -90,7 +90,8 @@ func saveBackup(path string, backup []byte) error {
 	}
 	temp, err := os.CreateTemp(filepath.Dir(path), ".permitd-backup-")
 	if err != nil {
-		return cmp.Or(errors.Unwrap(err), err) // without the temporary name
+		// Unwrapping hides the temporary name.
+		return cmp.Or(errors.Unwrap(err), err)
 	}
 	defer func() { _ = os.Remove(temp.Name()) }()
 	_, err = temp.Write(backup)

@@ -73,8 +73,8 @@ func newBalances() *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&all, "all", false,
-		fmt.Sprintf("list all tenants on a terminal, and not only the %d lowest; "+
-			"a pipe always gets all", balancesShown))
+		fmt.Sprintf("list all tenants on a terminal, and not only the %d lowest; a pipe always gets all",
+			balancesShown))
 	r.addOutputFlags(cmd)
 	return cmd
 }

@@ -19,7 +19,8 @@ import (
 // Version is the release that this tree is, or is becoming. The build of a release sets it.
 var Version = "0.9.0"
 
-func init() { cobra.EnableCommandSorting = false } // the help has the most useful first
+// The help lists the most useful commands first.
+func init() { cobra.EnableCommandSorting = false }
 
 // Run runs permitd with these arguments and returns the exit code. A server stops when ctx ends.
 func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
@@ -76,7 +77,8 @@ func newRoot() *cobra.Command {
 	root.Long = root.Short + ".\n\nWithout a command it serves, as permitd serve does; " +
 		"permitd serve --help lists the server's flags."
 	root.Example = "  permitd serve\n  permitd run exports --limit 5 -- ./export.sh\n  permitd create api --rate 10/s"
-	if runtime.GOOS == "windows" { // which has no permitd run
+	// Windows has no permitd run.
+	if runtime.GOOS == "windows" {
 		root.Example = "  permitd serve\n  permitd acquire exports --limit 5\n  permitd create api --rate 10/s"
 	}
 	root.Flags().VisitAll(func(f *pflag.Flag) { f.Hidden = true })

@@ -100,7 +100,8 @@ func (r *remote) complete(
 	if kind == "VERSION" && len(args) > 0 { // The policy is the last argument.
 		name = args[len(args)-1]
 	}
-	if kind == "SLOT" || kind == "COST=" { // these flags take lists
+	// These flags take lists.
+	if kind == "SLOT" || kind == "COST=" {
 		listed = typed[:strings.LastIndexByte(typed, ',')+1]
 	}
 	_ = r.callServer(cmd, completionTimeout, func(ctx context.Context, c *client.Client) error {
@@ -131,7 +132,8 @@ func candidates(ctx context.Context, c *client.Client, kind, name, typed string)
 			versions = append(versions, fmt.Sprintf("%.12s", v.SHA256))
 		}
 		return versions
-	case "ID": // shells show what follows a tab as a description
+	case "ID":
+		// Shells show what follows a tab as a description.
 		leases := c.Leases(ctx, client.LeaseFilter{Semaphore: name})
 		return firstWords(leases, typed, func(l client.LeaseInfo) string { return l.ID + "\t" + l.Holder })
 	}

@@ -38,7 +38,8 @@ func newCreate() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			templates, _ := collect(c.Templates(ctx)) // the token may lack the scope read
+			// The token may lack the scope read.
+			templates, _ := collect(c.Templates(ctx))
 			if t := declare.TemplateFor(templates, args[0]); t != nil {
 				warn(cmd, "%s", lint.Detached(args[0], t.Pattern))
 			}

@@ -23,7 +23,7 @@ func addDefinitionFlags(cmd *cobra.Command) definitionFields {
 	fields := definitionFields{}
 	flags := cmd.Flags()
 	cmd.PostRun = fields.explainExpiry
-	add := func(name, usage string, read func(string) (any, error)) {
+	add := func(name string, read func(string) (any, error), usage string) {
 		funcFlag(flags, name, usage, func(text string) (err error) {
 			field := strings.ReplaceAll(name, "-", "_")
 			fields[field] = nil
@@ -44,57 +44,45 @@ func addDefinitionFlags(cmd *cobra.Command) definitionFields {
 	}
 	flags.String("limit", "",
 		"the `number` of permits; the same as the argument LIMIT")
-	add("ttl",
-		"the `duration` that leases live without being renewed, if the request does not say (default 30s)",
-		text)
-	add("ttl-max",
-		"the longest `duration` that requests may ask for as their TTL (default 1h)",
-		text)
-	add("min-hold",
-		"a permit is not granted again earlier than this `duration` after its grant",
-		text)
-	add("hold-max",
-		"leases older than this `duration` are not renewed any more",
-		text)
-	add("expires-in",
-		"delete the semaphore once it has been unused for this `duration`",
-		text)
-	add("max-waiters",
-		"requests beyond this `number` are refused at once (default 100000)",
-		number)
-	add("share-by",
-		"the `attribute` that names the tenant, or user; the tenant with the fewest permits is served next",
-		text)
-	add("share-max",
-		"the `number` of permits that one tenant may have (default: no limit)",
-		number)
+	add("ttl", text,
+		"the `duration` that leases live without being renewed, if the request does not say (default 30s)")
+	add("ttl-max", text,
+		"the longest `duration` that requests may ask for as their TTL (default 1h)")
+	add("min-hold", text,
+		"a permit is not granted again earlier than this `duration` after its grant")
+	add("hold-max", text,
+		"leases older than this `duration` are not renewed any more")
+	add("expires-in", text,
+		"delete the semaphore once it has been unused for this `duration`")
+	add("max-waiters", number,
+		"requests beyond this `number` are refused at once (default 100000)")
+	add("share-by", text,
+		"the `attribute` that names the tenant, or user; the tenant with the fewest permits is served next")
+	add("share-max", number,
+		"the `number` of permits that one tenant may have (default: no limit)")
 	funcFlag(flags, "share-override",
 		"`TENANT=PERMITS` replaces --share-max for one tenant; may be repeated",
 		fields.entrySetter("share_overrides", number))
 	fields.addBudgetFlags(flags)
-	add("backoff-max",
-		"the longest `duration` of a backoff (default: 1m with budgets, otherwise 0)",
-		text)
-	add("slots",
-		"`names` of the permits, with commas; their number is the limit",
-		list)
-	add("disabled-slots",
-		"`names` or numbers of the slots that are not granted, with commas; in an edit, +3 adds one and -2 enables one",
-		list)
+	add("backoff-max", text,
+		"the longest `duration` of a backoff (default: 1m with budgets, otherwise 0)")
+	add("slots", list,
+		"`names` of the permits, with commas; their number is the limit")
+	add("disabled-slots", list,
+		"`names` or numbers of the slots that are not granted, with commas; in an edit, +3 adds one and -2 enables one")
 	flags.BoolFunc("observe-only",
 		"grant what the limit, a budget or a cap would hold back, and count it; --observe-only=false enforces",
 		func(text string) (err error) {
 			fields["observe_only"], err = parse.Bool(text)
 			return err
 		})
-	add("policy",
-		"the `name` of the policy that decides on requests",
-		func(name string) (any, error) {
-			return map[string]any{"name": name, "version": nil}, nil
-		})
-	add("description",
-		"`text` for people",
-		text)
+	binding := func(name string) (any, error) {
+		return map[string]any{"name": name, "version": nil}, nil
+	}
+	add("policy", binding,
+		"the `name` of the policy that decides on requests")
+	add("description", text,
+		"`text` for people")
 	return fields
 }
 
@@ -191,7 +179,7 @@ func (f definitionFields) definition(cmd *cobra.Command, args []string) (d clien
 
 // addBudgetFlags adds the flags for budgets and share_budgets.
 func (f definitionFields) addBudgetFlags(flags *pflag.FlagSet) {
-	add := func(name, usage string, set func(string) error) {
+	add := func(name string, set func(string) error, usage string) {
 		funcFlag(flags, name, usage+"; may be repeated", set)
 	}
 	funcFlag(flags, "rate",
@@ -199,18 +187,14 @@ func (f definitionFields) addBudgetFlags(flags *pflag.FlagSet) {
 		func(text string) error {
 			return f.entrySetter("budgets", readBudget)("requests=" + text)
 		})
-	add("budget",
-		"`NAME=RATE` is a token bucket: tokens=2M/1m[,burst=N][,debt_max=N][,counts=COST]",
-		f.entrySetter("budgets", readBudget))
-	add("quota",
-		"`NAME=N/PERIOD` is full again each hour, day or month: daily=5M/day[,zone=ZONE][,debt_max=N][,counts=COST]",
-		f.entrySetter("budgets", readQuota))
-	add("share-budget",
-		"`TENANT:NAME=RATE` is --budget for one tenant, or with * for each of the others",
-		f.shareEntrySetter(readBudget))
-	add("share-quota",
-		"`TENANT:NAME=N/PERIOD` is the same for --quota",
-		f.shareEntrySetter(readQuota))
+	add("budget", f.entrySetter("budgets", readBudget),
+		"`NAME=RATE` is a token bucket: tokens=2M/1m[,burst=N][,debt_max=N][,counts=COST]")
+	add("quota", f.entrySetter("budgets", readQuota),
+		"`NAME=N/PERIOD` is full again each hour, day or month: daily=5M/day[,zone=ZONE][,debt_max=N][,counts=COST]")
+	add("share-budget", f.shareEntrySetter(readBudget),
+		"`TENANT:NAME=RATE` is --budget for one tenant, or with * for each of the others")
+	add("share-quota", f.shareEntrySetter(readQuota),
+		"`TENANT:NAME=N/PERIOD` is the same for --quota")
 }
 
 // shareEntrySetter is entrySetter for TENANT:NAME=VALUE.

@@ -26,10 +26,12 @@ func newDelete() *cobra.Command {
 				return err
 			}
 			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
-				before, _ := c.Semaphore(ctx, args[0]) // the token may lack the scope read
+				// The token may lack the scope read.
+				before, _ := c.Semaphore(ctx, args[0])
 				err := c.Delete(ctx, args[0], breaking, reason)
 				if err == nil {
-					after, _ := c.Semaphore(ctx, args[0]) // there is one if a template has taken the name over
+					// The semaphore still exists if a template has taken the name over.
+					after, _ := c.Semaphore(ctx, args[0])
 					// A template takes over the balances only from a declared semaphore whose leases go on.
 					var heir any
 					if before.Declared && !breaking && after.Status.Template != "" {

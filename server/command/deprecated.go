@@ -77,7 +77,8 @@ func addHidden(cmd *cobra.Command, define func(*pflag.FlagSet)) {
 // addDeprecated extends the finished tree of commands.
 func addDeprecated(root *cobra.Command) {
 	find := func(path ...string) *cobra.Command {
-		cmd, _, _ := root.Find(path) // all of them exist
+		// All these commands exist.
+		cmd, _, _ := root.Find(path)
 		return cmd
 	}
 	alias := func(cmd *cobra.Command, old, name string) {

@@ -1,4 +1,4 @@
-// Package command is permitd's command line. [Run] is where main.go arrives.
+// Package command is permitd's command line. [Run] is what main.go calls.
 //
 // # The way of one command
 //

@@ -67,7 +67,8 @@ func (r *remote) patch(
 func applyPatch(
 	ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields map[string]any,
 ) (client.Semaphore, *client.Template, error) {
-	before, readErr := c.Semaphore(ctx, name) // the token may lack the scope read
+	// The token may lack the scope read.
+	before, readErr := c.Semaphore(ctx, name)
 	if strings.Contains(name, "*") && (isNotFound(readErr) || before.Status.Template == name) {
 		t, err := c.PatchTemplate(ctx, name, fields)
 		return client.Semaphore{}, &t, err

@@ -127,7 +127,8 @@ func (rows *details) addDefinition(d *client.Definition) {
 		rows.addBudgets("share_", share+":", limits.ShareBudgets[share])
 	}
 	rows.add("backoff_max", d.BackoffMax)
-	if len(limits.Slots) > 0 { // add would drop the slot 0
+	// The method add would drop the slot "0".
+	if len(limits.Slots) > 0 {
 		*rows = append(*rows, [2]string{"slots", strings.Join(limits.Slots, ",")})
 	}
 	if len(limits.DisabledSlots) > 0 {
@@ -174,7 +175,8 @@ func (rows *details) addUse(st *client.Status, limits *client.Limits) {
 		}
 		rows.add("share", text)
 	}
-	known := max(st.ShareCount, len(st.Shares)) // the count leaves out idle shares, which may have a balance
+	// The count leaves out idle shares, which may have a balance.
+	known := max(st.ShareCount, len(st.Shares))
 	if len(st.Shares) >= semaphore.SharesListed && len(limits.ShareBudgets) > 0 {
 		rows.add("share", fmt.Sprintf("and at least %d more", known-sharesShown))
 	} else if known > sharesShown {

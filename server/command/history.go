@@ -32,7 +32,8 @@ func newHistory() *cobra.Command {
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if t, ok := lastTimeOfDay(sinceText, until.Local()); ok && !until.IsZero() && until.Before(since) {
-				since = t // at 03:00, --since 02:00 --until 04:00 means yesterday
+				// At 03:00, --since 02:00 --until 04:00 means yesterday.
+				since = t
 			}
 			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
 				h, err := c.History(ctx, args[0], cmp.Or(at, since), cmp.Or(at, until))

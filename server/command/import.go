@@ -50,7 +50,7 @@ Doing it again changes nothing. Problems are told with their lines: first all of
 				differs = true
 				fmt.Fprintln(cmd.OutOrStdout(), parse.Printable(hideImpliedLimit(cmd.OutOrStdout(), change)))
 			}
-			im.Warn = func(text string) { warn(cmd, "%s", text) }
+			im.Warn = warnerOf(cmd)
 			r.log = slog.New(warningHandler{slog.DiscardHandler, im.ForwardWarning})
 			return r.callServer(cmd, uploadTimeout, func(ctx context.Context, c *client.Client) error {
 				err := im.Import(ctx, c, file)

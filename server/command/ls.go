@@ -126,7 +126,8 @@ func (r *remote) listSemaphores(ctx context.Context, c *client.Client, prefix st
 		mayHaveBudgets := len(s.Status.Detail().Balances) > 0 || s.Definition.ShareBy != ""
 		if pattern := s.Status.Template; pattern != "" && mayHaveBudgets {
 			if _, read := templates[pattern]; !read {
-				templates[pattern], _ = c.Template(ctx, pattern) // if the token may not read it, RATE stays empty
+				// If the token may not read it, RATE stays empty.
+				templates[pattern], _ = c.Template(ctx, pattern)
 			}
 			list[i].Definition.Limits = templates[pattern].Definition.Limits
 		}

@@ -83,7 +83,8 @@ func (s *storeOptions) move(
 	}
 	target, err := os.Stat(localnode.Path(toData))
 	switch {
-	case dryRun && toData != "" && errors.Is(err, os.ErrNotExist): // opening the store would create it
+	case dryRun && toData != "" && errors.Is(err, os.ErrNotExist):
+		// Opening the store would create it.
 		cfg.To = []engine.Node{quorum.NewMemory(toData)}
 	case cfg.From != nil && len(s.redis)+len(toRedis) == 0 && os.SameFile(file, target):
 		// A move to the same store takes an interrupted move back.

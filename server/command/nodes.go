@@ -139,8 +139,8 @@ func newResumeGrants() *cobra.Command {
 		Example: "  permitd nodes resume --reason 'all workers were restarted'",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := confirm(cmd, yes,
-				"Grant again, although holders of lost leases may still be at work?"); err != nil {
+			const question = "Grant again, although holders of lost leases may still be at work?"
+			if err := confirm(cmd, yes, question); err != nil {
 				return err
 			}
 			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {

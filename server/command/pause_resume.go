@@ -5,7 +5,8 @@ import "github.com/spf13/cobra"
 func newPause() *cobra.Command {
 	var reason string
 	fields := func([]string) map[string]any {
-		if reason == "" { // a server before 0.5 refuses the field
+		// A server before 0.5 refuses the field.
+		if reason == "" {
 			return map[string]any{"paused": true}
 		}
 		return map[string]any{"paused": true, "pause_reason": reason}

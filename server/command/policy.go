@@ -32,9 +32,8 @@ func newPolicy() *cobra.Command {
 func readModule(cmd *cobra.Command, file string, exitIfTooLarge int) ([]byte, error) {
 	module, err := readInput(cmd, file, policies.ModuleMax)
 	if errors.Is(err, textfile.ErrTooLarge) {
-		return nil, &exitError{exitIfTooLarge, fmt.Errorf(
-			"%w; if it is a module, strip its symbols and debug information",
-			err)}
+		err = fmt.Errorf("%w; if it is a module, strip its symbols and debug information", err)
+		return nil, &exitError{exitIfTooLarge, err}
 	}
 	return module, err
 }
@@ -201,7 +200,8 @@ func newPolicyVersions() *cobra.Command {
 					if i == 0 {
 						state = "active"
 					}
-					if !v.At.IsZero() { // a built-in policy was never uploaded
+					// A built-in policy was never uploaded.
+					if !v.At.IsZero() {
 						at = v.At.Format(time.RFC3339)
 					}
 					rows[i] = []string{v.SHA256[:12], state, at, v.By, strings.Join(usersOf(&p, v.SHA256), ", ")}

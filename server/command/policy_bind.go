@@ -124,7 +124,8 @@ func resetFlags(flags *pflag.FlagSet, before *client.Binding, policy string) (re
 			reset = append(reset, fmt.Sprintf("--%s (was %s)", flag, was))
 		}
 	}
-	if before.Name == policy { // another policy is expected to have another version and configuration
+	// Another policy is expected to have another version and configuration.
+	if before.Name == policy {
 		add("version", fmt.Sprintf("%.12s", before.Version), "")
 		if !flags.Changed("config-file") {
 			add("config", fmt.Sprintf("%.40q", before.Config), `""`)

@@ -38,9 +38,9 @@ func (r *remote) printReport(out io.Writer, report client.Report) error {
 		return printJSON(out, report)
 	}
 	fmt.Fprintf(out, "sha256       %s\nsize         %d bytes\ncompile      %v\ninstantiate  %v\n",
-		report.SHA256, report.Size,
-		millis(report.CompileMS), time.Duration(report.InstantiateUS)*time.Microsecond)
-	if report.EvaluateNS > 0 { // it has answered without a configuration
+		report.SHA256, report.Size, millis(report.CompileMS), time.Duration(report.InstantiateUS)*time.Microsecond)
+	// The module was measured only if it answers without a configuration.
+	if report.EvaluateNS > 0 {
 		fmt.Fprintf(out, "memory       %d bytes an instance\nevaluate     %v\n",
 			report.Memory, time.Duration(report.EvaluateNS))
 	}

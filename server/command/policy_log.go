@@ -41,7 +41,8 @@ func newPolicyLog() *cobra.Command {
 				slices.Reverse(decisions)
 				if filter.Differences && filter.Version == "" {
 					for p, err := range c.AllPolicies(ctx) {
-						if err == nil && p.Name == args[0] { // a token without the scope read gets only the entries
+						// A token without the scope read gets only the entries.
+						if err == nil && p.Name == args[0] {
 							printComparisons(cmd.ErrOrStderr(), p.Comparisons)
 						}
 					}

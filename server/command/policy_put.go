@@ -133,7 +133,8 @@ func usersOf(p *client.Policy, version string) []string {
 		if u.Shadow {
 			notes = append(notes, "shadow")
 		}
-		if u.Version != "" && active { // for other versions it goes without saying
+		// An inactive version can only be pinned, so it needs no note.
+		if u.Version != "" && active {
 			notes = append(notes, "pinned")
 		}
 		users = append(users, strings.TrimSuffix(u.Semaphore+" ("+strings.Join(notes, ", ")+")", " ()"))

@@ -113,7 +113,8 @@ func (p *progress) describe() string {
 			text += " · paused"
 		case rest > 0:
 			text += " · " + describeRecoveryPause(rest.Milliseconds())
-		case p.latest.Detail != "" && p.latest.Cause != "permits": // being in line says that much
+		case p.latest.Detail != "" && p.latest.Cause != "permits":
+			// The cause "permits" would add nothing to the place in the queue.
 			text += " · " + p.latest.Detail
 		case p.latest.Expected > 0:
 			text += fmt.Sprintf(" · about %s, rarely over %s",
@@ -132,12 +133,13 @@ func (p *progress) show() {
 	failed := p.latest != nil && p.latest.Err != nil
 	keyInUse := failed && kindOf(p.latest.Err) == "key_in_use" // Its advice does not fit into one row.
 	waited := time.Since(p.began)
+	due := failed != p.loggedErr || time.Since(p.loggedAt) >= 30*time.Second
 	switch {
 	case isTerminal(p.to) && !keyInUse:
 		// Line wrap is off meanwhile: only the last row of a wrapped line would be overwritten.
 		fmt.Fprintf(p.to, "\r\x1b[K\x1b[?7l%s · %d:%02d\x1b[?7h", text, int(waited.Minutes()), int(waited.Seconds())%60)
 		p.visible = true
-	case p.visible, text != p.logged && (failed != p.loggedErr || time.Since(p.loggedAt) >= 30*time.Second):
+	case p.visible, text != p.logged && due:
 		p.clear()
 		fmt.Fprintln(p.to, "permitd:", text)
 		p.logged = text

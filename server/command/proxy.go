@@ -128,7 +128,8 @@ func (o *proxyOptions) addCosts(pairs string) error {
 		switch {
 		case o.cfg.Estimate[budget] != "":
 			return fmt.Errorf("%s is given twice", budget)
-		case strings.HasPrefix(strings.ToLower(amount), "ll"): // the limiter checks the spelling
+		case strings.HasPrefix(strings.ToLower(amount), "ll"):
+			// The limiter checks the spelling.
 			o.cfg.Estimate[budget] = amount
 		default:
 			if err := amountsFlag(&o.cfg.Request.Cost)(pair); err != nil {

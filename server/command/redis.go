@@ -129,7 +129,8 @@ var sentinelPassword = regexp.MustCompile(`(sentinel_password=)[^\s…]+`)
 func redact(text string) string {
 	text = sentinelPassword.ReplaceAllString(text, "$1***")
 	return urlLogin.ReplaceAllStringFunc(text, func(login string) string {
-		if login == "://user:password@" { // advice, too
+		// This is our own advice, too.
+		if login == "://user:password@" {
 			return login
 		}
 		return "://***@"

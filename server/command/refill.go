@@ -63,9 +63,8 @@ func newRefill() *cobra.Command {
 	cmd := refillCommand("refill NAME [BUDGET]", "a semaphore", example, r,
 		func(ctx context.Context, cmd *cobra.Command, c *client.Client, name string, which client.Refill) error {
 			if _, err := c.Template(ctx, name); err == nil && strings.Contains(name, "*") {
-				return &exitError{exitUsage, fmt.Errorf(
-					"%s is a template: permitd template refill fills all its semaphores",
-					name)}
+				err = fmt.Errorf("%s is a template: permitd template refill fills all its semaphores", name)
+				return &exitError{exitUsage, err}
 			}
 			before, err := c.Semaphore(ctx, name)
 			if err == nil && which.Share != "" && lacksShare(&before.Status, which.Share) {

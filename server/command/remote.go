@@ -34,7 +34,7 @@ type remote struct {
 
 // addConnectionFlags adds the flags that say which server to call, and as whom. Add the command's own flags first.
 func (r *remote) addConnectionFlags(cmd *cobra.Command) {
-	r.log = slog.New(warningHandler{slog.DiscardHandler, func(text string) { warn(cmd, "%s", text) }})
+	r.log = slog.New(warningHandler{slog.DiscardHandler, warnerOf(cmd)})
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	flags.StringVar(&r.url, "url", "http://"+listenDefault,
 		"URL of the server, or of several servers with commas between them")

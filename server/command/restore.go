@@ -23,7 +23,8 @@ func readBackupFile(path string) (quorum.Image, error) {
 	if err != nil {
 		return quorum.Image{}, err
 	}
-	defer func() { _ = file.Close() }() // it was only read
+	// It was only read.
+	defer func() { _ = file.Close() }()
 	image, err := quorum.ReadBackup(file)
 	if err != nil {
 		err = fmt.Errorf("%s: %w", path, err)
@@ -112,7 +113,8 @@ func (s *storeOptions) readBackup(stdin io.Reader, args []string, mayBeMissing b
 			return &image, err
 		}
 		image, err = localnode.ReadFile(args[0])
-		if errors.Is(err, localnode.ErrJournal) { // the backup is only a little older
+		// Without its journal, the copy is only a little older.
+		if errors.Is(err, localnode.ErrJournal) {
 			return &image, nil
 		}
 		if errors.Is(err, quorum.ErrDamaged) {
@@ -142,7 +144,8 @@ func (s *storeOptions) restore(ctx context.Context, cfg quorum.RestoreConfig, ou
 	var done quorum.Restored
 	var kept string
 	if len(s.redis) == 0 {
-		replaced, _ := localnode.ReadFile(localnode.Path(s.data)) // as far as it is readable
+		// The readable part of a damaged store is enough here.
+		replaced, _ := localnode.ReadFile(localnode.Path(s.data))
 		cfg.Longest = replaced.Record.Longest
 		kept, err = localnode.Replace(s.data, func(node *localnode.Node) (err error) {
 			cfg.Nodes = []engine.Node{node}

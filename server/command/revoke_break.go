@@ -107,7 +107,8 @@ func printRevoked(out io.Writer, l *client.LeaseInfo, semaphore, minHold string)
 
 // breakQuestion says whose lease it is that will end.
 func breakQuestion(ctx context.Context, c *client.Client, semaphore, id string) (string, error) {
-	id, _, _ = strings.Cut(id, ".") // it may be a whole lease string
+	// The id may be a whole lease string.
+	id, _, _ = strings.Cut(id, ".")
 	for l, err := range c.Leases(ctx, client.LeaseFilter{Semaphore: semaphore}) {
 		if err != nil {
 			return "", err
@@ -122,7 +123,8 @@ func breakQuestion(ctx context.Context, c *client.Client, semaphore, id string) 
 
 // waiterQuestion asks whether to remove the waiter with an id; "" if no such request waits for the semaphore.
 func waiterQuestion(ctx context.Context, c *client.Client, semaphore, id string) string {
-	answer, _ := c.Why(ctx, id) // an older server cannot tell, nor remove it
+	// An older server can neither find nor remove a waiter.
+	answer, _ := c.Why(ctx, id)
 	for _, e := range answer.Items {
 		w := e.Steps[0]
 		if (w.ID == id || w.FirstID == id) && w.Permits[semaphore] > 0 {

@@ -237,7 +237,8 @@ func (r *runOptions) execute(
 ) error {
 	stderr := cmd.ErrOrStderr()
 	path, err := createReport()
-	if err != nil && len(r.request.Cost) > 0 { // most jobs report nothing, and must run on a read-only file system
+	// Most jobs report nothing, and must run on a read-only file system.
+	if err != nil && len(r.request.Cost) > 0 {
 		printNotice(stderr, "$PERMITD_REPORT is ignored: %v; set TMPDIR to a writable directory", err)
 	}
 	defer func() { _ = os.Remove(path) }()
@@ -300,10 +301,12 @@ func (s signalError) Error() string { return syscall.Signal(s).String() }
 func (r *runOptions) finish(err error) error {
 	if s, ok := errors.AsType[signalError](err); ok {
 		r.messages.flush()
-		if os.Getpid() != 1 { // the kernel drops the signals that PID 1 sends itself
+		// The kernel drops the signals that PID 1 sends itself.
+		if os.Getpid() != 1 {
 			job.Raise(syscall.Signal(s))
 		}
-		return &exitError{128 + int(s), nil} // it did not end us
+		// The signal did not end this process.
+		return &exitError{128 + int(s), nil}
 	}
 	// No permit is held any more, so a slow reader may take its time.
 	r.messages.wait(nil)
@@ -354,7 +357,8 @@ func (r *runOptions) acquireError(err error, waitedForKey bool) error {
 		return withExitCode(err)
 	}
 	if r.quiet {
-		err = nil // the exit code says it
+		// The exit code says it.
+		err = nil
 	}
 	return &exitError{r.busyCode, err}
 }

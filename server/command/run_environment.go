@@ -59,7 +59,8 @@ func jobEnvironment(l *client.Lease, wants []string, report string) []string {
 	ids := strings.TrimSuffix(l.ID+","+os.Getenv("PERMITD_LEASE_IDS"), ",")
 	own = append(own, "PERMITD_LEASE_IDS="+ids[:min(len(ids), semaphore.NestedInMax)])
 	for i := range wants {
-		name, _ := readWants(wants[i:i+1], &client.Request{}) // they were checked before the acquire
+		// The wants were checked before the acquire.
+		name, _ := readWants(wants[i:i+1], &client.Request{})
 		suffix := "="
 		if i > 0 {
 			suffix = fmt.Sprintf("_%d=", i+1)
@@ -86,7 +87,8 @@ func jobEnvironment(l *client.Lease, wants []string, report string) []string {
 
 // createReport makes the empty file for $PERMITD_REPORT.
 func createReport() (path string, err error) {
-	dir, err := filepath.Abs(os.TempDir()) // the job may change its directory
+	// The job may change its directory.
+	dir, err := filepath.Abs(os.TempDir())
 	if err != nil {
 		return "", err
 	}

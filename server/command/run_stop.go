@@ -94,7 +94,8 @@ func (r *runOptions) supervise(
 		lastLeft = left
 		cause, _ := errors.AsType[*client.LostError](context.Cause(lease.Context()))
 		if cause != nil && !slices.Contains([]string{"expired", "moved", "revoked", "disconnected"}, cause.Reason) {
-			left = ttl/3 + killMargin // a person has freed the permits, so there is time to end well
+			// A person has freed the permits, so there is time to end well.
+			left = ttl/3 + killMargin
 		}
 		if expired && cause == nil {
 			cause = &client.LostError{Reason: "expired", Detail: "permitd run was suspended"}
@@ -145,7 +146,8 @@ func (r *runOptions) handleLoss(j *job.Job, timeLeft bool) string {
 		j.Stop(syscall.SIGTERM)
 	default:
 		j.Stop(syscall.SIGKILL)
-		j.KillWithin(0) // also what was forked meanwhile
+		// This also kills processes that were forked meanwhile.
+		j.KillWithin(0)
 	}
 	return "stopping the command"
 }

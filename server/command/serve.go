@@ -106,7 +106,7 @@ func (s *serveOptions) serve(ctx context.Context, stdout *logQueue) (err error) 
 	cfg.Advertise = cfg.AdvertiseFunc()
 	cfg.Engine.Seed = s.migrateFormat1(cfg.Engine.Nodes, log)
 
-	// 5. Create the server, and run it.
+	// 5. Create the server.
 	if cfg.Policies, err = policies.New(policies.Config{Engine: s.deprecated.wasmEngine.Engine, Log: log}); err != nil {
 		return &exitError{exitInternal, fmt.Errorf("policies: %w", err)}
 	}
@@ -115,6 +115,8 @@ func (s *serveOptions) serve(ctx context.Context, stdout *logQueue) (err error) 
 	if err != nil {
 		return misconfigured("%w", err)
 	}
+
+	// 6. Serve until a signal comes, and then shut down.
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	var work sync.WaitGroup
 	work.Go(func() { files.watch(ctx, log) })
@@ -180,7 +182,8 @@ func (s *serveOptions) serveUntilStopped(
 		err := srv.Ready(attempt)
 		select {
 		case <-srv.Failed():
-			<-ctx.Done() // the reason is printed once, on exit
+			// The reason is printed once, on exit.
+			<-ctx.Done()
 		default:
 		}
 		return err

@@ -32,7 +32,8 @@ func waitUntilReady(ctx context.Context, ready func(context.Context) error, log 
 	logged := ""
 	for limit := announceDelayMax; ; limit = notReadyLogInterval {
 		attempt, cancel := context.WithTimeout(ctx, limit)
-		err := ready(attempt) // fails at once where only a person can help
+		// This fails at once where only a person can help.
+		err := ready(attempt)
 		cancel()
 		if err == nil {
 			return true
@@ -92,7 +93,8 @@ func (s *serveOptions) announce(stdout io.Writer, at net.Addr) (tryIt string) {
 	} else {
 		fmt.Fprintf(stdout, "permitd %s on %s://%s, permits %s, %s\n", Version, scheme, at, store, access)
 	}
-	if runtime.GOOS == "windows" { // which has no permitd run
+	// Windows has no permitd run.
+	if runtime.GOOS == "windows" {
 		return "Try it: permitd acquire backup --limit 1" + flags
 	}
 	return "Try it: " + programName() + " run backup --limit 1" + flags + " -- sleep 10"

@@ -59,7 +59,7 @@ func (s *serveOptions) withDeclareToken(text []byte) []byte {
 		decoded, sha256Hex(s.declareToken))
 }
 
-// declareLoop declares what the file of --declare says, whenever it was read and the server is ready. A server with
+// declareLoop imports each new version of the file of --declare once the server is ready. A server with
 // other definitions is better than none, so problems are only logged.
 func (s *serveOptions) declareLoop(
 	ctx context.Context, srv *server.Server, at net.Addr, memory *memlimit.Limit, log *slog.Logger,
@@ -103,10 +103,12 @@ func (s *serveOptions) declareLoop(
 			continue
 		}
 		err := withImportExitCode(im.Import(ctx, c, d))
-		if e, ok := errors.AsType[*exitError](err); ok && e.code == exitUnavailable { // the leader has changed
+		// The import is repeated after a change of leader.
+		if e, ok := errors.AsType[*exitError](err); ok && e.code == exitUnavailable {
 			select {
 			case s.declared <- d:
-			default: // there is a newer one
+			default:
+				// A newer file waits already.
 			}
 			time.Sleep(time.Second)
 			continue

@@ -70,7 +70,8 @@ func (s *serveOptions) readFiles(cfg *server.Config, memory *memlimit.Limit) (fi
 			return nil, misconfigured("%s: %w", f.flag, err)
 		}
 	}
-	if advice := permissionWarning(s.tlsKey); advice != "" { // the file of tokens has only their hashes
+	// Only the key is secret: the file of tokens has only their hashes.
+	if advice := permissionWarning(s.tlsKey); advice != "" {
 		cfg.Log.Warn(advice)
 	}
 	return files, nil
@@ -160,7 +161,8 @@ func (f *watchedFile) read() (changed bool, err error) {
 	}
 	same := slices.Equal(hashes, f.hashes)
 	for path, before := range f.named {
-		text, _ := textfile.ReadFile(path, policies.ModuleMax) // apply reports the error
+		// apply reports the error.
+		text, _ := textfile.ReadFile(path, policies.ModuleMax)
 		same = same && bytes.Equal(text, before)
 	}
 	if same {

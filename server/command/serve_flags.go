@@ -30,10 +30,10 @@ type serveOptions struct {
 	origins, hosts    []string
 	proxies           []string
 
-	failoverRisk bool
-	pauseMax     time.Duration
-	// pauseMaxGiven says that pauseMax was given.
-	pauseMaxGiven     bool
+	failoverRisk  bool
+	pauseMax      time.Duration
+	pauseMaxGiven bool
+
 	maxSemaphores     int
 	declare           string
 	declareLower      bool
@@ -150,8 +150,8 @@ func (s *serveOptions) validate(given func(flag string) bool) error {
 	check(s.declare != "" || !s.declareLower, "--declare-lower needs --declare")
 	check(s.maxSemaphores > 0, "--max-semaphores must be at least 1")
 	for _, host := range s.hosts {
-		check(host != "" && !strings.ContainsAny(host, "/*: "), "--allow-host %q: give a plain name, without a port",
-			host)
+		check(host != "" && !strings.ContainsAny(host, "/*: "),
+			"--allow-host %q: give a plain name, without a port", host)
 	}
 	if len(errs) > 0 {
 		return &exitError{exitConfiguration, errors.Join(errs...)}

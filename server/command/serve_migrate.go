@@ -73,7 +73,8 @@ func (s *serveOptions) readFormat1(ctx context.Context, nodes []engine.Node) (*f
 	for _, node := range nodes {
 		if node, ok := node.(*redisnode.Node); ok {
 			c := node.NewClient()
-			defer func() { _ = c.Close() }() // it only reads
+			// It only reads.
+			defer func() { _ = c.Close() }()
 			has, err := format1.OnRedis(ctx, c, prefix)
 			if isConnectionError(err) {
 				unreachable = fmt.Errorf("%s: %w", node.Name(), err)
@@ -88,7 +89,8 @@ func (s *serveOptions) readFormat1(ctx context.Context, nodes []engine.Node) (*f
 	switch {
 	case unreachable != nil && (found || len(clients) <= len(nodes)/2):
 		return nil, unreachable
-	case !found: // all nodes have just voted, except those that `permitd nodes recover` gave up
+	case !found:
+		// All nodes have just voted, except those that `permitd nodes recover` gave up.
 		return nil, nil
 	case !s.oldServersStopped:
 		return nil, errors.New("its servers would grant the same permits as this one: stop all of them, then start with --old-servers-stopped")

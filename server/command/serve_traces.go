@@ -66,7 +66,8 @@ func newExporter(ctx context.Context) (trace.SpanExporter, error) {
 	case "grpc":
 		return otlptracegrpc.New(ctx)
 	case "", "http/protobuf", "http/json":
-	default: // no reason to stop serving
+	default:
+		// An unknown protocol is no reason to stop serving.
 		slog.Warn("traces are sent as http/protobuf: OTEL_EXPORTER_OTLP_PROTOCOL must be that, http/json or grpc",
 			"value", protocol)
 	}

@@ -62,7 +62,8 @@ func (s *storeOptions) openStore(flag string, addrs []string, prefix, dir string
 	if len(addrs) > 0 {
 		return s.redisNodes(flag, addrs, prefix)
 	}
-	dir, err := filepath.Abs(dir) // the old store records where it has moved
+	// The old store records where it has moved.
+	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, misconfigured("%w", err)
 	}

@@ -64,7 +64,8 @@ func newTemplatePut() *cobra.Command {
 			return err
 		}
 		return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
-			before, _ := c.Template(ctx, args[0]) // it may be new
+			// The template may be new.
+			before, _ := c.Template(ctx, args[0])
 			after, err := c.PutTemplate(ctx, args[0], d, 0)
 			if err != nil {
 				return err
@@ -189,7 +190,8 @@ func newTemplateDelete() *cobra.Command {
 				return err
 			}
 			return r.callServer(cmd, requestTimeout, func(ctx context.Context, c *client.Client) error {
-				before, _ := c.Template(ctx, args[0]) // the token may lack the scope read
+				// The token may lack the scope read.
+				before, _ := c.Template(ctx, args[0])
 				err := c.DeleteTemplate(ctx, args[0])
 				if err == nil {
 					rest, _ := collect(c.Templates(ctx))

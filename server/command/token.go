@@ -49,7 +49,8 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 			if (len(args) == 1) == (ttl > 0) {
 				return errors.New("give a USER for an entry of the tokens file, or --ttl for a signed token")
 			}
-			if cmd.Flags().Changed("semaphores") && len(semaphores) == 0 { // as with an unset variable
+			// An unset variable gives an empty list.
+			if cmd.Flags().Changed("semaphores") && len(semaphores) == 0 {
 				return errors.New("--semaphores is empty: name some, or leave the flag out for a token for all")
 			}
 			if ttl > 0 {
@@ -73,7 +74,8 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 			if isTerminal(cmd.ErrOrStderr()) {
 				fmt.Fprint(cmd.ErrOrStderr(), "The token, which is shown only now: ")
 			}
-			fmt.Fprintln(cmd.ErrOrStderr(), token) // alone in a file, for --token-file
+			// Redirected to a file, the token stands alone, as --token-file needs it.
+			fmt.Fprintln(cmd.ErrOrStderr(), token)
 			return err
 		},
 	}

@@ -25,7 +25,8 @@ func newUpgrade() *cobra.Command {
 // finishUpgrade notices a leader of an older release, which takes its own format for the newest.
 func finishUpgrade(c *client.Client, ctx context.Context) (client.UpgradeStatus, error) {
 	asked, err := c.UpgradeStatus(ctx)
-	if err != nil { // a token may have the scope operate alone
+	// A token may have the scope operate alone.
+	if err != nil {
 		asked.Newest = quorum.NewestFormat()
 	}
 	status, err := c.FinishUpgrade(ctx)

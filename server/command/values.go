@@ -24,7 +24,8 @@ func useParsers(cmd *cobra.Command) {
 		case "duration":
 			f.Value = parsedValue[time.Duration]{f.Value, parse.Duration}
 			if f.DefValue == "0s" {
-				f.DefValue = "0" // which the help leaves out
+				// The help leaves out this default.
+				f.DefValue = "0"
 			}
 		}
 		if _, list := f.Value.(pflag.SliceValue); !list && !strings.Contains(f.Usage, "may be repeated") {

@@ -173,7 +173,8 @@ func tokenWarnings(file []byte) (warnings []string) {
 		Semaphores  []string `yaml:"semaphores"`
 		PriorityMax *int     `yaml:"priority_max"`
 	}
-	lines, _ := parse.YAML(file, &entries) // it complains of the other fields
+	// The error is about the fields that entries lacks.
+	lines, _ := parse.YAML(file, &entries)
 	for i, e := range entries {
 		at := strconv.Itoa(i)
 		for _, pattern := range e.Semaphores {

@@ -138,7 +138,8 @@ func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates 
 		return err
 	}
 	s, err := c.Semaphore(ctx, e.name)
-	if t := TemplateFor(templates, e.name); err != nil && t != nil { // a server before 0.6 does not find an unused name
+	// A server before 0.6 does not find an unused name.
+	if t := TemplateFor(templates, e.name); err != nil && t != nil {
 		s.Status.Template = t.Pattern
 		s.Definition = t.Definition
 	}

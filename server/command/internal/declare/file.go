@@ -1,5 +1,13 @@
 // Package declare is permitd import, export and serve --declare: it reads a file of definitions, compares it with a
 // server, and makes the server agree with it. It talks to the server through the public API only.
+//
+// An import takes these steps:
+//
+//  1. [Read] parses the file, and loads the modules that it names (file.go).
+//  2. [Importer.Import] checks the modules (modules.go). It merges each semaphore and template with what the server
+//     has (entry.go), and has the server validate the result (import.go, prefetch.go).
+//  3. If nothing is invalid, it applies the changes. A dry run only lists them (preview.go).
+//  4. With Prune, it removes what the file lacks (prune.go).
 package declare
 
 import (

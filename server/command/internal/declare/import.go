@@ -94,7 +94,8 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 // listTemplates returns the templates that the token covers, by pattern.
 func listTemplates(ctx context.Context, c *client.Client) (all []client.Template, _ error) {
 	for t, err := range c.Templates(ctx) {
-		if isNotFound(err) && problemOf(err).Kind != "unexpected" { // an older server has none
+		// An older server has no templates.
+		if isNotFound(err) && problemOf(err).Kind != "unexpected" {
 			return nil, nil
 		} else if err != nil {
 			return nil, err
@@ -140,8 +141,8 @@ func (im *Importer) check(
 		if e.section == sectionTemplates && e.rev == 0 {
 			count++
 			if count == semaphore.TemplatesMax+1 { // The server sees one at a time.
-				problems.add(invalid("the server keeps at most %d templates",
-					semaphore.TemplatesMax), e.section, e.name)
+				err := invalid("the server keeps at most %d templates", semaphore.TemplatesMax)
+				problems.add(err, e.section, e.name)
 			}
 		}
 	}
@@ -171,7 +172,8 @@ func (im *Importer) checkEntry(
 			problems.add(err, e.section, e.name, field)
 		}
 	}
-	if problems.file.hasModule(d.Policy) { // the server may not have it yet
+	// The server may not have the module yet.
+	if problems.file.hasModule(d.Policy) {
 		checkHere("policy", d.Policy)
 	}
 	if problems.file.hasModule(d.Shadow) {

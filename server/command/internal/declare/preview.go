@@ -45,7 +45,8 @@ func (im *Importer) preview(
 			im.Report(fmt.Sprintf("would change %s: %s", name, strings.Join(changes, ", ")))
 		}
 		for _, old := range e.replaces {
-			im.warnAll(lint.Forgotten(e.name, old, e.definition, nil)) // in a real import the server warns
+			// In a real import the server warns.
+			im.warnAll(lint.Forgotten(e.name, old, e.definition, nil))
 		}
 		if e.section == sectionTemplates && e.before.ObserveOnly && !e.definition.ObserveOnly {
 			im.warnAll(lint.LeftObserving(e.name, f.observingSemaphores(ctx, c, e.name), true))

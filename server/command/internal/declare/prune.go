@@ -73,7 +73,8 @@ func (im *Importer) planRemovals(
 		return nil, err
 	}
 	var semaphores, patterns []removal
-	used := map[string]string{} // by pattern
+	// used has the reason to keep a template, by pattern.
+	used := map[string]string{}
 	for s, err := range c.BriefSemaphores(ctx, im.Prefix) {
 		_, named := f.Semaphores[s.Name]
 		switch {
@@ -128,7 +129,8 @@ func (im *Importer) remove(ctx context.Context, c *client.Client, removals []rem
 			next = fmt.Sprintf(" → the template %s (limit %d)", r.next.Pattern, canonical(r.next.Definition).Limit)
 		}
 		if r.skipReason == "" && !im.DryRun {
-			if err := r.delete(ctx, c); isUnknownName(err) { // somebody else was faster
+			// Somebody else may have removed it meanwhile.
+			if err := r.delete(ctx, c); isUnknownName(err) {
 				continue
 			} else if err != nil {
 				return fmt.Errorf("remove %s: %w", name, err)
