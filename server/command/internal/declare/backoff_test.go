@@ -28,7 +28,7 @@ func respond(status int, body string) (*http.Response, error) {
 func importThrough(t *testing.T, url string, proxy transportFunc) error {
 	c := must(client.New(client.Config{URL: url, HTTP: &http.Client{Transport: proxy}}))
 	defer c.Close()
-	im := Importer{Prune: true, Tell: func(string) {}, Warn: func(string) {}}
+	im := Importer{Prune: true, Report: func(string) {}, Warn: func(string) {}}
 	file := "semaphores: {a: {limit: 1}, b: {limit: 2}}\ntemplates: {c/*: {limit: 3}}"
 	return im.Import(t.Context(), c, must(Read([]byte(file), noFiles)))
 }

@@ -23,7 +23,7 @@ func noFiles(string) ([]byte, error) { return nil, fs.ErrNotExist }
 // importText imports a file, and returns the lines that the importer told.
 func importText(t *testing.T, c *client.Client, im Importer, text string) (told []string, err error) {
 	t.Helper()
-	im.LowerFlag, im.Tell, im.Warn = "--lower", func(line string) { told = append(told, line) }, func(line string) { t.Log(line) }
+	im.LowerFlag, im.Report, im.Warn = "--lower", func(line string) { told = append(told, line) }, func(line string) { t.Log(line) }
 	err = im.Import(t.Context(), c, must(Read([]byte(text), noFiles)))
 	return told, err
 }
@@ -118,7 +118,7 @@ func TestAnExportLeavesOutDefaultsAndCanBeImportedUnchanged(t *testing.T) {
 		t.Errorf("got %+v", f)
 	}
 	unexpected := func(line string) { t.Error(line) }
-	im := Importer{Prune: true, Tell: unexpected, Warn: unexpected}
+	im := Importer{Prune: true, Report: unexpected, Warn: unexpected}
 	if err := im.Import(t.Context(), c, f); err != nil {
 		t.Error(err)
 	}

@@ -48,7 +48,7 @@ func expectReportInOrder(t *testing.T, c *client.Client) {
 		warnings = append(warnings, fmt.Sprintf("line %d: s%02db: max_waiters is 0, which does not mean none: it gets its default", len(file), i))
 	}
 	note := func(line string) { got = append(got, line) }
-	im := Importer{Tell: note, Warn: note}
+	im := Importer{Report: note, Warn: note}
 	err := im.Import(t.Context(), c, must(Read([]byte(strings.Join(file, "\n")), noFiles)))
 	got = append(got, strings.Split(fmt.Sprint(err), "\n")...)
 	if diff := cmp.Diff(append(warnings, problems...), got); diff != "" {
