@@ -29,7 +29,7 @@ func TestCostsAreChargedSettledAndNamedInAWait(t *testing.T) {
 	c := withBudget(t)
 	l := acquire(t, c, "llm", client.Request{Cost: tokens(1000)})
 	if p := l.Permits[0]; p.Cost["tokens"] != 1000 || p.SlotNames[0] != "key-a" {
-		t.Error(p)
+		t.Errorf("got the permit %+v, want a cost of 1000 tokens and the slot key-a", p)
 	}
 	l.Settle(tokens(400))
 	if err := l.Release(); err != nil {
@@ -38,7 +38,7 @@ func TestCostsAreChargedSettledAndNamedInAWait(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	_, err := c.Acquire(ctx, "llm", client.Request{Cost: tokens(700), Waiting: func(w client.Waiting) { cancel(errors.New(w.Cause + " " + w.Budget)) }})
 	if err == nil || err.Error() != "budget tokens" {
-		t.Fatal(err)
+		t.Fatalf("the request waited for %v, want budget tokens", err)
 	}
 	l = acquire(t, c, "llm", client.Request{Cost: tokens(500), Wait: client.NoWait})
 	l.Backoff(time.Minute)
@@ -47,7 +47,7 @@ func TestCostsAreChargedSettledAndNamedInAWait(t *testing.T) {
 	}
 	_, err = c.Grant(t.Context(), "llm", client.Request{Wait: client.NoWait})
 	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Cause != "backoff" || p.Waiting != 0 {
-		t.Errorf("%#v", err)
+		t.Errorf("got %#v, want a problem with the cause backoff and no waiters", err)
 	}
 }
 
@@ -58,7 +58,7 @@ func TestAWrongSettlementStillFreesThePermit(t *testing.T) {
 		l := acquire(t, c, "llm", client.Request{Wait: client.NoWait})
 		l.Settle(used)
 		if err := l.Release(); !errors.Is(err, client.ErrInvalid) {
-			t.Error(err)
+			t.Errorf("Release after settling %v: got %v, want ErrInvalid", used, err)
 		}
 	}
 	acquire(t, c, "llm", client.Request{Wait: client.NoWait})
@@ -77,7 +77,7 @@ func TestASupersededHolderKeepsItsPermitUntilItHasStopped(t *testing.T) {
 	testenv.Receive(t, "the holder is told to stop", old.Context().Done())
 	await(t, c, "deploy", 1, 1)
 	if err := old.Release(); !errors.Is(err, client.ErrRevoked) {
-		t.Error(err)
+		t.Errorf("Release of the old lease: got %v, want ErrRevoked", err)
 	}
 	if err := testenv.Receive(t, "the newer request is granted", next); err != nil {
 		t.Error(err)

@@ -81,7 +81,7 @@ func TestCallsThatTimeOutAtAFrozenServerLeaveNoPermitCooling(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		calls.Wait()
 		if s := w.status("db"); s.Available != 5 {
-			w.t.Errorf("%+v", s)
+			w.t.Errorf("got the status %+v, want 5 permits available", s)
 		}
 	})
 }
@@ -225,7 +225,7 @@ func TestACallerWhoseWaitIsOverDoesNotCountAsWaiting(t *testing.T) {
 		anna := w.client("anna", "b", nil)
 		_, err := anna.Acquire(w.t.Context(), "db", client.Request{Wait: 100 * time.Millisecond})
 		if s := w.status("db"); !errors.Is(err, client.ErrNoPermit) || s.Waiting != 0 {
-			w.t.Errorf("%d wait after: %v", s.Waiting, err)
+			w.t.Errorf("got %v and %d waiters, want ErrNoPermit and none", err, s.Waiting)
 		}
 	})
 }
@@ -239,7 +239,7 @@ func TestATimeoutAndCloseTakeASecondMoreIfTheOnlyServerIsFrozen(t *testing.T) {
 		w.timesOut(anna, "db", client.Request{Limit: 1, Timeout: 2 * time.Second})
 		anna.Close()
 		if took := time.Since(began); took > 3*time.Second {
-			w.t.Error(took)
+			w.t.Errorf("the request and Close took %v, want at most 3s", took)
 		}
 	})
 }
@@ -267,7 +267,7 @@ func TestReleasingALongLeaseThatWasLostInAnOutageFreesItsPermit(t *testing.T) {
 		w.separate("anna", 10*time.Minute, "b")
 		<-l.Context().Done()
 		if err := l.Release(); !errors.Is(err, client.ErrLost) {
-			w.t.Error(err)
+			w.t.Errorf("Release: got %v, want ErrLost", err)
 		}
 		time.Sleep(time.Minute)
 		if s := w.status("db"); s.InUse > 0 {

@@ -142,7 +142,7 @@ func TestALeaseMayHavePermitsOfSeveralSemaphores(t *testing.T) {
 		got[p.Semaphore] = p.Weight
 	}
 	if got["gpu"] != 2 || got["licence"] != 1 {
-		t.Error(got)
+		t.Errorf("got the weights %v, want 2 of gpu and 1 of licence", got)
 	}
 }
 
@@ -155,16 +155,16 @@ func TestACancelledRequestLeavesTheLine(t *testing.T) {
 	places := make(chan client.Waiting, 10)
 	go func() {
 		if w := <-places; w.Ahead != 0 || w.Err != nil {
-			t.Error(w)
+			t.Errorf("got the place %+v, want nobody ahead and no error", w)
 		}
 		cancel(boring)
 	}()
 	if _, err := c.Acquire(ctx, "db", client.Request{Waiting: func(w client.Waiting) { places <- w }}); !errors.Is(err, boring) {
-		t.Error(err)
+		t.Errorf("cancelled Acquire: got %v, want the context's cause %q", err, boring)
 	}
 	_, err := c.Acquire(t.Context(), "db", client.Request{Wait: client.NoWait}) // follows the cancel on the same connection
 	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Waiting != 0 {
-		t.Error(err)
+		t.Errorf("Acquire after the cancellation: got %v, want a problem with no waiters", err)
 	}
 }
 
@@ -188,7 +188,7 @@ func TestCloseGivesEverythingBack(t *testing.T) {
 	}
 	s, err := other.Semaphore(t.Context(), "db")
 	if err != nil || s.Status.InUse != 0 {
-		t.Errorf("%+v %v", s.Status, err)
+		t.Errorf("after Close: got the status %+v, %v; want no permit in use", s.Status, err)
 	}
 	for _, l := range leases {
 		if l.Context().Err() == nil {
@@ -210,10 +210,11 @@ func TestALostLeaseSaysWhy(t *testing.T) {
 	testenv.Receive(t, "the lease is lost", l.Context().Done())
 	lost, ok := errors.AsType[*client.LostError](context.Cause(l.Context()))
 	if !ok || lost.Reason != "broken" || lost.Detail != "maintenance" {
-		t.Error(context.Cause(l.Context()))
+		t.Errorf("got the cause %v, want a LostError with the reason broken and the detail maintenance",
+			context.Cause(l.Context()))
 	}
 	if err := l.Release(); !errors.Is(err, lost) {
-		t.Error(err)
+		t.Errorf("Release: got %v, want %v", err, lost)
 	}
 }
 
@@ -229,7 +230,7 @@ func TestRefusalsHaveTheirKind(t *testing.T) {
 	} {
 		_, err := c.Acquire(t.Context(), "db", r)
 		if p, ok := errors.AsType[*client.Problem](err); !ok || p.Kind != kind {
-			t.Errorf("%s: %v", kind, err)
+			t.Errorf("got %v, want a problem of the kind %s", err, kind)
 		}
 	}
 	if _, err := c.Acquire(t.Context(), "unknown", client.Request{}); err == nil {
@@ -384,7 +385,7 @@ func TestWithoutAServerARequestFailsWhenItsWaitIsOver(t *testing.T) {
 		told := make(chan client.Waiting, 100)
 		_, err := c.Acquire(t.Context(), "db", client.Request{Wait: wait, Waiting: func(w client.Waiting) { told <- w }})
 		if _, isProblem := errors.AsType[*client.Problem](err); err == nil || isProblem {
-			t.Error(err)
+			t.Errorf("Acquire with a wait of %v: got %v, want an error that is not a Problem", wait, err)
 		}
 		if w := testenv.Receive(t, "Waiting is called", told); w.Err == nil {
 			t.Error("it was in line")
@@ -408,6 +409,6 @@ func TestListsHaveWhatWasAskedFor(t *testing.T) {
 		names = append(names, s.Name)
 	}
 	if !slices.Equal(names, []string{"a0", "a1", "a2"}) {
-		t.Error(names)
+		t.Errorf("got the semaphores %v, want [a0 a1 a2]", names)
 	}
 }

@@ -65,12 +65,12 @@ func TestAValidityCountsFromWhenTheMessageWasSent(t *testing.T) {
 	s.now += 3 * time.Second // the message was on its way for so long
 	s.granted(100*time.Second, 28*time.Second)
 	if got := l.Validity(); !near(got, 25*time.Second) {
-		t.Error(got)
+		t.Errorf("validity after the grant: got %v, want about 25s", got)
 	}
 	s.now += 10 * time.Second
 	s.hear(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":112000}`)
 	if got := l.Validity(); !near(got, 27*time.Second) {
-		t.Error(got)
+		t.Errorf("validity after the renewal: got %v, want about 27s", got)
 	}
 }
 
@@ -105,7 +105,7 @@ func TestTheClockOfANewLeaderMayBeBehind(t *testing.T) {
 	}
 	s.hear(`{"type":"pong","ref":"ping","clock_ms":1000000}`)
 	if err := testenv.Receive(t, "the request is answered", l.answer); err != nil || !near(l.Validity(), 28*time.Second) {
-		t.Error(err, l.Validity())
+		t.Errorf("after the pong: got %v and a validity of %v, want no error and about 28s", err, l.Validity())
 	}
 }
 
@@ -117,7 +117,7 @@ func TestTheClockOfAnotherClusterMayBeAhead(t *testing.T) {
 	l := s.acquire()
 	s.granted(1000*time.Second, 28*time.Second)
 	if got := l.Validity(); !near(got, 28*time.Second) {
-		t.Error(got)
+		t.Errorf("validity after the grant: got %v, want about 28s", got)
 	}
 }
 
@@ -128,12 +128,12 @@ func TestALeaseIsTrustedNoLongerThanItOutlivesItsConnection(t *testing.T) {
 	s.hear(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":3600000,"validity_ms":3400000,"clock_ms":100000}`)
 	const most = 570 * time.Second // of the ten minutes for which it outlives its connection
 	if got := l.Validity(); got > most {
-		t.Error(got)
+		t.Errorf("got a validity of %v, want at most %v", got, most)
 	}
 	s.now += 400 * time.Second
 	s.ping(time.Second, 500*time.Second)
 	if got := l.Validity(); got < most-5*time.Second || got > most {
-		t.Error(got)
+		t.Errorf("validity after a ping: got %v, want %v or up to 5s less", got, most)
 	}
 }
 
@@ -146,7 +146,7 @@ func TestRenewalsAloneKeepAShortLease(t *testing.T) {
 		s.now += 666 * time.Millisecond
 		s.hear(`{"type":"renewed","id":"a","validity_ms":1650,"clock_ms":%d}`, 100_000+666*(i+1))
 		if left := l.Validity(); left < 1600*time.Millisecond {
-			t.Fatal(i, left)
+			t.Fatalf("validity after renewal %d: got %v, want at least 1.6s", i+1, left)
 		}
 	}
 }
@@ -187,7 +187,7 @@ func TestASilentServerIsLeftQuicklyOnlyWhenThatHelps(t *testing.T) {
 			s.ch.checkConnection(s.now)
 		}
 		if s.now-began != test.want {
-			t.Errorf("%s: left after %v", name, s.now-began)
+			t.Errorf("%s: left the server after %v, want %v", name, s.now-began, test.want)
 		}
 	}
 }
@@ -229,7 +229,7 @@ func TestAReleaseAfterTheValidityReportsTheLoss(t *testing.T) {
 	s.ch.giveBack(l)
 	s.ch.checkDeadlines(l, s.now)
 	if err := l.Release(); !errors.Is(err, ErrLost) {
-		t.Error(err)
+		t.Errorf("Release: got %v, want ErrLost", err)
 	}
 }
 
@@ -253,7 +253,7 @@ func TestAGrantThatIsReadAfterItsEndIsNotHandedOut(t *testing.T) {
 	s.granted(100*time.Second, 28*time.Second)
 	s.hear(`{"type":"pong","ref":"ping","clock_ms":160000}`)
 	if err := testenv.Receive(t, "the request is answered", l.answer); !errors.Is(err, ErrLost) {
-		t.Error(err)
+		t.Errorf("got the answer %v, want ErrLost", err)
 	}
 }
 
@@ -262,16 +262,16 @@ func TestARevokedLeaseIsKeptUntilItsHolderReleasesIt(t *testing.T) {
 	l := s.hold()
 	s.hear(`{"type":"revoked","id":"a","detail":"deploy","validity_ms":28000,"clock_ms":100000}`)
 	if err := context.Cause(l.Context()); !errors.Is(err, ErrRevoked) || !near(l.Validity(), 28*time.Second) {
-		t.Error(err, l.Validity())
+		t.Errorf("got the cause %v and a validity of %v, want ErrRevoked and about 28s", err, l.Validity())
 	}
 	s.ch.resume(l, s.now)
 	if sent := s.sent(); !strings.Contains(sent, "attach") || strings.Contains(sent, "release") {
-		t.Error(sent)
+		t.Errorf("sent %s, want an attach and no release", sent)
 	}
 	s.ch.giveBack(l)
 	s.hear(`{"type":"released","ref":"-1"}`)
 	if sent, err := s.sent(), l.Release(); !strings.Contains(sent, "release") || !errors.Is(err, ErrRevoked) {
-		t.Error(sent, err)
+		t.Errorf("sent %s and got %v, want a release and ErrRevoked", sent, err)
 	}
 }
 
@@ -290,7 +290,7 @@ func TestOnlyAServerWithBudgetsHearsOfThem(t *testing.T) {
 		sent := s.sent()
 		for _, field := range []string{`"cost":{"tokens":5}`, `"used":{"tokens":0}`, `"backoff":"1s"`} {
 			if strings.Contains(sent, field) != budgets {
-				t.Error(budgets, field, sent)
+				t.Errorf("sent %s, want %s if and only if the server has budgets (%t)", sent, field, budgets)
 			}
 		}
 	}
@@ -303,7 +303,7 @@ func TestAReleaseTimesOutAndGoesOnInTheBackground(t *testing.T) {
 	s.now += answerTimeMax
 	s.ch.checkDeadlines(l, s.now)
 	if err := l.Release(); !errors.Is(err, ErrUnavailable) {
-		t.Error(err)
+		t.Errorf("Release: got %v, want ErrUnavailable", err)
 	}
 	s.hear(`{"type":"released","ref":"-1"}`)
 	if err := l.Release(); err != nil {
@@ -329,7 +329,7 @@ func TestATimeoutReportsOnlyARefusalThatStillHolds(t *testing.T) {
 		s.hear(`{"type":"refused","ref":"1","status":429,"kind":"too_many_requests"}`)
 		step(s)
 		if err := s.ch.timeOut(l); errors.Is(err, ErrUnavailable) != (since != "nothing") {
-			t.Errorf("after %s: %v", since, err)
+			t.Errorf("after %s: got %v, want ErrUnavailable: %t", since, err, since != "nothing")
 		}
 	}
 }

@@ -15,7 +15,7 @@ func TestTimePassesWithoutTheSystemsBootClock(t *testing.T) {
 		before := now()
 		time.Sleep(time.Minute)
 		if after := now(); before <= 0 || after-before != time.Minute {
-			t.Error(before, after)
+			t.Errorf("the clock went from %v to %v, want a positive start and one minute more", before, after)
 		}
 	})
 }

@@ -16,7 +16,7 @@ func TestChannelsAndHoldsOfRelease5a33b60Work(t *testing.T) {
 	dial := func() *client.Channel {
 		ch, err := c.Dial(ctx)
 		if err != nil || ch.Welcome().Principal != "anonymous" {
-			t.Fatal(ch, err)
+			t.Fatalf("Dial: got %v, %v; want a channel of the principal anonymous", ch, err)
 		}
 		t.Cleanup(func() { _ = ch.Close() })
 		return ch
@@ -35,37 +35,39 @@ func TestChannelsAndHoldsOfRelease5a33b60Work(t *testing.T) {
 		t.Fatalf("got the TTL %v, the fence %d and replayed %t, want 2m, a fence and false", h.TTL, h.Fence, h.Replayed)
 	}
 	if err := h.Renew(ctx, time.Hour); err != nil || h.Valid() < 3*time.Minute {
-		t.Error(h.Valid(), err)
+		t.Errorf("Renew: got a validity of %v, %v; want at least 3m", h.Valid(), err)
 	}
 	if _, err := ch.Acquire(waiting, "db", client.Ask{Wait: time.Hour}); !errors.Is(err, context.Canceled) {
-		t.Error(err)
+		t.Errorf("Acquire: got %v, want context.Canceled", err)
 	}
 	_, err = ch.Acquire(ctx, "db", client.Ask{Wait: 200 * time.Millisecond})
 	p, ok := errors.AsType[*client.Problem](err)
 	if !ok || p.Kind != client.NoPermit || p.Ticket == "" || p.RetryAfter == 0 {
-		t.Fatalf("%#v", err)
+		t.Fatalf("got %#v, want a no_permit problem with a Ticket and a RetryAfter", err)
 	}
 	if err := h.ReleaseAllBut(ctx, 1); err != nil {
 		t.Error(err)
 	}
 	next, err := ch.Acquire(ctx, "db", client.Ask{Ticket: p.Ticket})
 	if err != nil || next.Release(ctx) != nil || next.Reason() != "" || h.Reason() != "" {
-		t.Fatalf("%+v, %v", next, err)
+		t.Fatalf("Acquire with the ticket: got %+v, %v; want a hold that can be released, and neither hold lost",
+			next, err)
 	}
 
 	moved, err := other.Attach(ctx, "db", h.Capability, 0)
 	if err != nil || !moved.Replayed || moved.Weight != 1 {
-		t.Fatalf("%+v, %v", moved, err)
+		t.Fatalf("Attach: got %+v, %v; want a replayed hold of weight 1", moved, err)
 	}
 	testenv.Receive(t, "the first hold is lost", h.Lost())
 	if h.Reason() != "moved" {
-		t.Error(h.Reason())
+		t.Errorf("the first hold was lost for the reason %q, want moved", h.Reason())
 	}
 	_ = other.Close()
 	testenv.Receive(t, "the moved hold is lost", moved.Lost())
 	testenv.Receive(t, "the channel ends", other.Done())
 	if !errors.Is(other.Err(), client.ErrClosed) || ch.Err() != nil {
-		t.Error(other.Err(), ch.Err())
+		t.Errorf("got %v from the closed channel and %v from the open one, want ErrClosed and nil",
+			other.Err(), ch.Err())
 	}
 	await(t, c, "db", 0, 0)
 }

@@ -57,7 +57,7 @@ func TestEveryCallMovesOnToAHealthyServer(t *testing.T) {
 			list := mock(t, h) + "," + permitdtest.Start(t).URL
 			acquire(t, connect(t, list), "db", client.Request{Limit: 1, Wait: client.NoWait})
 			if s, err := connect(t, list).Patch(t.Context(), "db", map[string]any{"limit": "+1"}); err != nil || s.Definition.Limit != 2 {
-				t.Error(s, err)
+				t.Errorf("Patch: got %+v, %v; want the limit 2", s, err)
 			}
 		})
 	}
@@ -77,10 +77,10 @@ func TestALostAnswerDoesNothingTwice(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := connect(t, list).Patch(t.Context(), "db", map[string]any{"limit": "+1"}); !errors.Is(err, client.ErrUnavailable) {
-		t.Error(err)
+		t.Errorf("Patch: got %v, want ErrUnavailable", err)
 	}
 	if s, err := connect(t, list).Semaphore(t.Context(), "db"); err != nil || s.Definition.Limit != 3 || s.Status.InUse != 1 {
-		t.Error(s, err)
+		t.Errorf("got %+v, %v; want the limit 3 and 1 permit in use", s, err)
 	}
 }
 
@@ -127,7 +127,8 @@ func TestACallOverRESTLeavesItsServerOnlyForABetterOne(t *testing.T) {
 			}
 			g, err := c.Grant(t.Context(), "db", client.Request{Wait: time.Minute})
 			if err != nil || g.ID != test.grantedBy || time.Since(began) != test.took {
-				t.Error(name, g.ID, err, time.Since(began))
+				t.Errorf("%s: got the grant %q, %v after %v; want %q after %v",
+					name, g.ID, err, time.Since(began), test.grantedBy, test.took)
 			}
 		})
 	}
@@ -151,7 +152,7 @@ func TestAWaitOverRESTOutlastsARollingRestart(t *testing.T) {
 				t.Fatal(err)
 			}
 			if _, err := c.Grant(t.Context(), "db", client.Request{}); !errors.Is(err, want) {
-				t.Errorf("after waits of %v: %v", waits, err)
+				t.Errorf("after waits of %v: got %v, want %v", waits, err, want)
 			}
 		})
 	}
@@ -166,7 +167,7 @@ func TestALeaseMovesToTheNextServer(t *testing.T) {
 	_ = first.Close()
 	first.cut()
 	if _, err := c.Acquire(t.Context(), "db", client.Request{Wait: client.NoWait}); !errors.Is(err, client.ErrNoPermit) {
-		t.Error(err)
+		t.Errorf("Acquire after the first server was cut off: got %v, want ErrNoPermit", err)
 	}
 	if err := errors.Join(context.Cause(l.Context()), l.Release()); err != nil {
 		t.Error(err)
@@ -192,7 +193,7 @@ func TestErrorsThatRetryingCannotCureEndAWaitOfADay(t *testing.T) {
 		}
 		_, err = c.Acquire(t.Context(), "db", client.Request{})
 		if err == nil || !regexp.MustCompile(want).MatchString(err.Error()) || strings.Contains(err.Error(), "secret") {
-			t.Error(url, err)
+			t.Errorf("%s: got %v, want an error that matches %q and hides the secret", url, err, want)
 		}
 		c.Close()
 	}
@@ -204,7 +205,7 @@ func TestABadRequestFailsAlone(t *testing.T) {
 	l := acquire(t, c, "db", client.Request{Limit: 1, Holder: "not UTF-8: \xff"})
 	for _, r := range []client.Request{{Attributes: map[string]string{"a": strings.Repeat("x", 70_000)}}, {Priority: 1000}, {Permits: 2}, {Key: "\xff"}} {
 		if _, err := c.Acquire(t.Context(), "db", r); !errors.Is(err, client.ErrInvalid) {
-			t.Error(err)
+			t.Errorf("Acquire: got %v, want ErrInvalid", err)
 		}
 	}
 	if err := l.Release(); err != nil {
@@ -217,14 +218,14 @@ func TestInvalidUTF8IsRefusedAndNotReplaced(t *testing.T) {
 	c := permitdtest.Start(t).Client
 	for text, want := range map[string]error{"M\xfcller": client.ErrInvalid, "M\ufffdller": nil, `M\ufffdller`: nil, "\\\xff": client.ErrInvalid} {
 		if _, err := c.Put(t.Context(), "named", client.Definition{Limits: &client.Limits{Slots: []string{text}}}, 0); !errors.Is(err, want) {
-			t.Errorf("slot %q: %v", text, err)
+			t.Errorf("slot %q: got %v, want %v", text, err, want)
 		}
 		for _, r := range []client.Request{
 			{Attributes: map[string]string{"tenant": text}}, {Attributes: map[string]string{text: "a"}}, {Cost: map[string]int64{text: 1}},
 		} {
 			r.Limit = 100
 			if _, err := c.Acquire(t.Context(), "db", r); !errors.Is(err, want) {
-				t.Errorf("%q, %v: %v", r.Attributes, r.Cost, err)
+				t.Errorf("attributes %q, cost %v: got %v, want %v", r.Attributes, r.Cost, err, want)
 			}
 		}
 	}

@@ -154,7 +154,7 @@ func TestTheRefusalOfAProxyIsToldByItsStatus(t *testing.T) {
 		}
 		_, err = c.Acquire(t.Context(), "db", client.Request{Wait: client.NoWait})
 		if err == nil || !strings.Contains(err.Error(), "the proxy refused the connection with the status 403 Forbidden;") {
-			t.Errorf("%q: %v", status, err)
+			t.Errorf("%q: got %v, want an error that says the proxy refused with 403 Forbidden", status, err)
 		}
 		c.Close()
 	}
@@ -168,7 +168,7 @@ func TestATransportWithoutAProxyIgnoresThatOfTheEnvironment(t *testing.T) {
 		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
 		cmd.Env = append(os.Environ(), "BE_BEHIND_A_PROXY=1", "HTTP_PROXY=http://"+proxy, "NO_PROXY=", "no_proxy=")
 		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Errorf("%v\n%s", err, out)
+			t.Errorf("the test process behind HTTP_PROXY: got %v, want success:\n%s", err, out)
 		}
 		return
 	}

@@ -23,7 +23,7 @@ func TestSpellingsOfAURL(t *testing.T) {
 			got = append(got, e.url)
 		}
 		if strings.Join(got, " ") != want {
-			t.Errorf("%q: %v", text, got)
+			t.Errorf("%q: got the servers %v, want [%s]", text, got, want)
 		}
 	}
 }
@@ -41,7 +41,7 @@ func TestAnInvalidConfigIsRefusedWithoutShowingSecrets(t *testing.T) {
 		{URL: "a:1", Token: "secret\nsecret"},
 	} {
 		if _, err := New(cfg); err == nil || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%+v: %v", cfg, err)
+			t.Errorf("New(%+v): got %v, want an error that hides the secret", cfg, err)
 		}
 	}
 }
@@ -55,7 +55,7 @@ func TestTheEnvironmentCountsOnlyWithoutAURL(t *testing.T) {
 		}
 		e := c.servers.current.Load()
 		if header := e.header(c.servers.token.current()); e.url != url || header.Get("Authorization") != authorization {
-			t.Error(e.url, header)
+			t.Errorf("got %s with the headers %v, want %s with the Authorization %q", e.url, header, url, authorization)
 		}
 	}
 	t.Setenv("PERMITD_URL", "env:1")
@@ -71,6 +71,6 @@ func TestTheEnvironmentCountsOnlyWithoutAURL(t *testing.T) {
 	t.Setenv("PERMITD_CA", file)
 	check(Config{URL: "code:1"}, "http://code:1", "")
 	if _, err := New(Config{}); err == nil || !strings.Contains(err.Error(), "PERMITD_CA") {
-		t.Error(err)
+		t.Errorf("New: got %v, want an error that names PERMITD_CA", err)
 	}
 }

@@ -121,7 +121,7 @@ func (c *call) isHarmed() bool {
 
 func (s *simulation) checkLeases(name string) {
 	if waiting := s.status(name).Waiting; waiting > 0 {
-		s.t.Errorf("%d still wait for %s", waiting, name)
+		s.t.Errorf("%d requests still wait for %s, want none", waiting, name)
 	}
 	for l, err := range s.operator.Leases(s.t.Context(), client.LeaseFilter{Semaphore: name}) {
 		s.must(l, err)

@@ -34,14 +34,13 @@ func TestBalancesListsTheLowestFirstAndFindsOne(t *testing.T) {
 	shown := screenOf(t, "balances", "api", url)
 	if !strings.HasPrefix(shown, "TENANT LEFT BALANCE FULL\nc21 29% tokens=29 tokens=100\nc20 30% ") ||
 		!strings.HasSuffix(shown, "c2 48% tokens=48 tokens=100\npermitd: these are the 20 lowest of 22 tenants; --all lists the others too") {
-		t.Error(shown)
+		t.Errorf("balances on a terminal: got\n%s\nwant c21 (29%%), c20 (30%%) up to c2 (48%%), then a hint at --all",
+			shown)
 	}
 	if all, piped := screenOf(t, "balances", "api", "--all", url), ok(t, "balances", "api", url); !strings.Contains(all, "c0 50%") || strings.Count(piped, "\n") != 22 {
-		t.Error(all, piped)
+		t.Errorf("balances: got with --all\n%s\nand in a pipe\n%s\nwant c0 at 50%% and 22 rows", all, piped)
 	}
-	if one := ok(t, "balances", "api", "c1", url); one != "c1\t49%\ttokens=49\ttokens=100\n" {
-		t.Error(one)
-	}
+	expectEqual(t, "the balance of c1", ok(t, "balances", "api", "c1", url), "c1\t49%\ttokens=49\ttokens=100\n")
 	expectRun(t, 64, "TENANT is empty", "", "balances", "api", "", url)
 	expectRun(t, 64, "there is no semaphore", "", "balances", "ipa", url)
 }
@@ -83,19 +82,16 @@ func TestATerminalCountsIdleNamesAndShowsRatesWhilePipesListAll(t *testing.T) {
 		"template ls": "PATTERN LIMIT RATE DESCRIPTION\nkey/* - requests=2/24h\nlock/* 1",
 	} {
 		if got := screenOf(t, append(strings.Fields(command), url)...); got != want {
-			t.Errorf("%s:\n%s", command, got)
+			t.Errorf("%s: got\n%s\nwant\n%s", command, got, want)
 		}
 	}
-	if asked := screenOf(t, "ls", "key/", url); !strings.Contains(asked, "key/b - 0") {
-		t.Error(asked)
-	}
+	expectContains(t, "ls key/", screenOf(t, "ls", "key/", url), "key/b - 0")
 	if piped := ok(t, "ls", url); !strings.Contains(piped, "key/b\t1000000\t0\t1000000\t0\t0s\tok\trequests=2/24h\trequests=1\n") ||
 		!strings.HasSuffix(piped, "plans\t1000000\t0\t1000000\t0\t0s\tok\t\t\n") {
-		t.Error(piped)
+		t.Errorf("ls in a pipe: got %q, want key/b with the limit 1000000 and its budget, and last plans without a budget",
+			piped)
 	}
-	if piped := ok(t, "template", "ls", url); piped != "key/*\t1000000\t\nlock/*\t1\t\n" {
-		t.Errorf("%q", piped)
-	}
+	expectEqual(t, "template ls in a pipe", ok(t, "template", "ls", url), "key/*\t1000000\t\nlock/*\t1\t\n")
 }
 
 func TestARefillOfOverAYearIsNotToldAsAboutAYear(t *testing.T) {
@@ -149,7 +145,7 @@ func TestTheConsoleReadsBudgetsAsTheFlagsDo(t *testing.T) {
 	var bodies []json.RawMessage
 	text, err := node.Output()
 	if err != nil || json.Unmarshal(text, &bodies) != nil {
-		t.Fatal(err, string(text))
+		t.Fatalf("node: got %q, %v; want a JSON array of bodies", text, err)
 	}
 
 	url := serve(t, "--data", inMemory)
@@ -171,7 +167,8 @@ func TestTheConsoleReadsBudgetsAsTheFlagsDo(t *testing.T) {
 		}
 		_ = answer.Body.Close()
 		if flags, form := definitionOf(args[1]), definitionOf(fmt.Sprint("form", i)); flags != form || strings.Contains(in.text, "500/1m") && form == "" {
-			t.Errorf("--%s %q makes %s, and the console %s", in.flag, in.text, flags, form)
+			t.Errorf("--%s %q makes %q, and the console %q; want the same, valid for 500/1m",
+				in.flag, in.text, flags, form)
 		}
 	}
 }

@@ -59,9 +59,7 @@ func TestSemaphoresAndLeasesFromTheCommandLine(t *testing.T) {
 		if args[0] == "nodes" && args[1] == "recover" || args[0] == "token" { // flags follow the subcommand
 			r = permitd(t, "", append(args, "--url", url)...)
 		}
-		if r.code != step.code || !strings.Contains(r.out+r.stderr, step.says) {
-			t.Errorf("%s: %+v", step.args, r)
-		}
+		r.expectOutput(t, step.args, step.code, step.says)
 		if args[0] == "acquire" && r.code == 0 {
 			lease = strings.TrimSpace(r.out)
 		}
@@ -74,14 +72,12 @@ func move(t *testing.T, from string) string {
 	to := serve(t, "--data", inMemory)
 	file := ok(t, "export", "--url", from)
 	first := permitd(t, file, "import", "-", "--url", to)
-	if first.code != 0 {
-		t.Errorf("%+v", first)
-	}
+	first.expectCode(t, "import of the export", 0)
 	if r := permitd(t, file, "import", "-", "--url", to); r.out != "" || r.code != 0 {
 		t.Errorf("the second time changed something: %+v", r)
 	}
 	if _, again, _ := strings.Cut(ok(t, "export", "--url", to), "\n"); !strings.HasSuffix(file, again) {
-		t.Errorf("%s became %s", file, again)
+		t.Errorf("export after the import: got\n%s\nwant\n%s", again, file)
 	}
 	return first.out
 }
@@ -92,9 +88,7 @@ func TestWhatIsExportedCanBeImported(t *testing.T) {
 	ok(t, "create", "db", "3", "--min-hold", "1s", "--url", url)
 	ok(t, "create", "a b/c: ü", "1", "--ttl", "5m", "--url", url)
 	ok(t, "acquire", "used", "--limit", "1", "--url", url)
-	if told := move(t, url); told != "declared a b/c: ü\ndeclared db\n" {
-		t.Error(told)
-	}
+	expectEqual(t, "import of the export", move(t, url), "declared a b/c: ü\ndeclared db\n")
 }
 
 func TestPoliciesAreExportedWithTheirModules(t *testing.T) {
@@ -103,9 +97,7 @@ func TestPoliciesAreExportedWithTheirModules(t *testing.T) {
 	ok(t, "create", "db", "3", "--url", url)
 	ok(t, "policy", "put", "gold", "../../policies/guests/c/gold.wasm", "--url", url)
 	ok(t, "policy", "bind", "db", "gold", "--url", url)
-	if told := move(t, url); told != "uploaded the policy gold\ndeclared db\n" {
-		t.Error(told)
-	}
+	expectEqual(t, "import of the export", move(t, url), "uploaded the policy gold\ndeclared db\n")
 }
 
 func TestAnImportTellsAllProblemsWithTheirLines(t *testing.T) {
@@ -118,13 +110,11 @@ func TestAnImportTellsAllProblemsWithTheirLines(t *testing.T) {
 		{"semaphores:\n  a: {limit: 0}\n  b:\n    limit: 1\n    ttl: soon\n", "line 5: b: bad_request: ttl"},
 		{"semaphores: [", "line 1"},
 	} {
-		if r := permitd(t, test.file, "import", "-", "--url", url); r.code != exitData || !strings.Contains(r.stderr, test.says) {
-			t.Errorf("%q: %+v", test.file, r)
-		}
+		permitd(t, test.file, "import", "-", "--url", url).expectStderr(t, test.file, exitData, test.says)
 	}
 	r := permitd(t, "semaphores:\n  a: {limit: 1}\n  b: {limit: 0}\n  c: {limit: 1, ttl: 1ms}\n  db: {limit: 2}\npolicies:\n  p: {module: x}\n", "import", "-", "--url", url)
 	if r.code != exitData || strings.Count(r.stderr, "\n") != 4 || r.out != "" {
-		t.Errorf("%+v", r)
+		t.Errorf("import: got %+v, want exit code %d, 4 lines on stderr and no output", r, exitData)
 	}
 	if list := ok(t, "ls", "--url", url); list != "db\t3\t0\t3\t0\t0s\tok\n" {
 		t.Errorf("a file with errors has changed something: %q", list)
@@ -138,15 +128,12 @@ func TestAnImportKeepsPausesAndLargerLimits(t *testing.T) {
 	ok(t, "pause", "db", "--url", url)
 	const file = "semaphores:\n  db:\n    ttl: 1m\n    limit: 2\n  x: {limit: 1}\n"
 	r := permitd(t, file, "import", "-", "--url", url)
-	if r.code != exitData || r.out != "changed db\ndeclared x\n" || !strings.Contains(r.stderr, "line 4: db: the limit stays 3") {
-		t.Errorf("%+v", r)
-	}
+	r.expectStderr(t, "import", exitData, "line 4: db: the limit stays 3")
+	expectEqual(t, "import", r.out, "changed db\ndeclared x\n")
 	if r := permitd(t, file, "import", "-", "--lower", "--url", url); r.out != "changed db\n" || r.code != 0 {
-		t.Errorf("%+v", r)
+		t.Errorf("import --lower: got %+v, want exit code 0 and the output %q", r, "changed db\n")
 	}
-	if list := ok(t, "ls", "--url", url); list != "db\t2\t0\t2\t0\t0s\tpaused\nx\t1\t0\t1\t0\t0s\tok\n" {
-		t.Errorf("%q", list)
-	}
+	expectEqual(t, "ls", ok(t, "ls", "--url", url), "db\t2\t0\t2\t0\t0s\tpaused\nx\t1\t0\t1\t0\t0s\tok\n")
 }
 
 func TestPoliciesFromTheCommandLine(t *testing.T) {
@@ -182,9 +169,7 @@ func TestPoliciesFromTheCommandLine(t *testing.T) {
 		{"policy rm gold --yes --url URL", 0, ""},
 	} {
 		r := permitd(t, "", strings.Fields(strings.ReplaceAll(step.args, "URL", url))...)
-		if r.code != step.code || !strings.Contains(r.out+r.stderr, step.says) {
-			t.Errorf("%s: %+v", step.args, r)
-		}
+		r.expectOutput(t, step.args, step.code, step.says)
 	}
 }
 
@@ -194,15 +179,13 @@ func TestJSONIsThatOfTheAPI(t *testing.T) {
 	var got []struct{ Name string }
 	ok(t, "create", "db", "1", "--url", url)
 	if err := json.Unmarshal([]byte(ok(t, "ls", "--json", "--url", url)), &got); err != nil || len(got) != 1 || got[0].Name != "db" {
-		t.Error(got, err)
+		t.Errorf("ls --json: got %+v, %v; want only db", got, err)
 	}
 }
 
 func TestAnEmptyPolicyRemovesNone(t *testing.T) {
 	t.Parallel()
-	if r := permitd(t, "", "policy", "bind", "db", ""); r.code != exitUsage || !strings.Contains(r.stderr, "--none") {
-		t.Errorf("%+v", r)
-	}
+	permitd(t, "", "policy", "bind", "db", "").expectStderr(t, "binding an empty name", exitUsage, "--none")
 }
 
 func TestBreakAsksWhoseLeaseShallEnd(t *testing.T) {
@@ -221,7 +204,8 @@ func TestBreakAsksWhoseLeaseShallEnd(t *testing.T) {
 	var out buffer
 	code := Run(t.Context(), []string{"break", "db", id, "--url", url}, terminal, &out, &out)
 	if said := out.String(); code != 0 || !strings.HasPrefix(said, "End the lease of anna at 127.0.0.1, who has had db for ") {
-		t.Error(code, said)
+		t.Errorf("break: got exit code %d and %q, want 0 and a question about the lease of anna at 127.0.0.1",
+			code, said)
 	}
 }
 
@@ -240,7 +224,7 @@ func TestWatchPrintsWhatHasChanged(t *testing.T) {
 	})
 	stop()
 	if code := testenv.Receive(t, "watch ends", code); code != 0 {
-		t.Error(code, out)
+		t.Errorf("watch: got exit code %d, want 0:\n%s", code, out)
 	}
 }
 

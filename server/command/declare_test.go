@@ -37,7 +37,7 @@ func TestAnExportHasEveryPinnedVersion(t *testing.T) {
 	ok(t, "policy", "put", "p", "../../policies/guests/c/weights.wasm", "--url", url) // accepts none of these configurations
 	expectRun(t, 0, "left out the shadow of s0", "", "export", "--url", url)
 	if told := move(t, url); strings.Count(told, "uploaded version") != policies.VersionsKept+1 {
-		t.Error(told)
+		t.Errorf("import of the export: got %q, want %d uploaded versions", told, policies.VersionsKept+1)
 	}
 }
 

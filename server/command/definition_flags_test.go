@@ -27,9 +27,7 @@ func TestQuotasAndShareBudgetsNeedNoLimitAndSurviveAnExport(t *testing.T) {
 		}
 		expectRun(t, 0, "", file, "import", "-", "--url", url)
 	}
-	if got := exported(t, url); strings.TrimSpace(got) != strings.TrimSpace(file) {
-		t.Error(got)
-	}
+	expectEqual(t, "export", strings.TrimSpace(exported(t, url)), strings.TrimSpace(file))
 }
 
 func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
@@ -115,9 +113,7 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		id, _, _ := strings.Cut(lease, ".")
 		args := strings.Fields(strings.NewReplacer("LEASE", lease, "ID", id, "CONFIG", config).Replace(step.args))
 		r := permitd(t, "", append(args, "--url", url)...)
-		if r.code != step.code || !strings.Contains(r.out+r.stderr, step.says) {
-			t.Errorf("%s: %+v", step.args, r)
-		}
+		r.expectOutput(t, step.args, step.code, step.says)
 		if args[0] == "acquire" && r.code == 0 {
 			lease = strings.TrimSpace(r.out)
 		}

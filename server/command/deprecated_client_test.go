@@ -20,10 +20,10 @@ func TestPoliciesAreBoundAndTriedAsInRelease5a33b60(t *testing.T) {
 	}
 	defer c.Close()
 	if p, err := c.Policy(ctx, "gold"); err != nil || p.Rev != 1 {
-		t.Error(p, err)
+		t.Errorf("Policy: got %+v, %v; want revision 1", p, err)
 	}
 	if text, err := c.EvaluatePolicy(ctx, "gold", client.Evaluate{Requested: 3}); !strings.Contains(string(text), `"weight":6`) {
-		t.Errorf("%s, %v", text, err)
+		t.Errorf("EvaluatePolicy: got %s, %v; want the weight 6", text, err)
 	}
 	for _, step := range []struct {
 		binding        *client.Binding
@@ -36,7 +36,7 @@ func TestPoliciesAreBoundAndTriedAsInRelease5a33b60(t *testing.T) {
 	} {
 		s, err := c.Bind(ctx, "db", step.binding) //nolint:staticcheck // as above
 		if err != nil {
-			t.Fatalf("%+v: %v", step.binding, err)
+			t.Fatalf("Bind(%+v): got %v, want no error", step.binding, err)
 		}
 		d := s.Definition
 		if (d.Policy != nil) != step.policy || (d.Shadow != nil) != step.shadow {

@@ -43,9 +43,7 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 		expectRun(t, exitUsage, "", "", append(strings.Fields(args), "--url", url)...)
 	}
 	const all = "refilled the template key/*\nrefilled api\nrefilled later\nrefilled rated\nrefilled tenants\n"
-	if out := ok(t, "refill", "--all", "--url", url); out != all {
-		t.Error(out)
-	}
+	expectEqual(t, "refill --all", ok(t, "refill", "--all", "--url", url), all)
 	wantEmptied("")
 	okAll(t, url, "consume key/new --cost calls=7", "consume tenants --attr tenant=beta --cost calls=5", "consume rated --cost requests=10")
 	expectRun(t, 0, `"key/*"`, "", "refill", "--all", "--json", "--url", url)
@@ -91,7 +89,7 @@ func TestADryRunWarnsOfWhatNamesForgetWhenTheyLeaveTheirTemplate(t *testing.T) {
 		"templates: {other/*: {limit: 1}}":                                    0,
 	} {
 		if r := permitd(t, file, "import", "-", "--dry-run", "--url", url); r.code != 0 || strings.Count(r.stderr, "quota calls; that is forgotten") != want {
-			t.Errorf("%s: %+v", file, r)
+			t.Errorf("%s: got %+v, want exit code 0 and %d warnings that the quota calls is forgotten", file, r, want)
 		}
 	}
 }
@@ -103,6 +101,6 @@ func TestRestoreRefusesInputThatIsNoWholeBackup(t *testing.T) {
 		expectRun(t, exitConfiguration, "standard input", in, "restore", "-", "--data", dir)
 	}
 	if files, _ := filepath.Glob(filepath.Join(dir, "*")); len(files) > 0 {
-		t.Error(files)
+		t.Errorf("got the files %q, want an empty directory", files)
 	}
 }

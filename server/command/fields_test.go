@@ -128,7 +128,8 @@ func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
 		s, err := c.Semaphore(t.Context(), "all")
 		template, unread := c.Template(t.Context(), "all/*")
 		if diff := cmp.Diff([]client.Definition{want, want}, []client.Definition{s.Definition, template.Definition}); diff != "" || err != nil || unread != nil {
-			t.Fatalf("%s: %v %v %s", way, err, unread, diff)
+			t.Fatalf("%s: reading the semaphore: %v, the template: %v; definitions (-want +got):\n%s",
+				way, err, unread, diff)
 		}
 	}
 	c := connect(url)

@@ -75,7 +75,8 @@ func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 		r := permitd(t, "- {expect: {weight: 1}}", args...)
 		runtime.ReadMemStats(&after)
 		if allocated := after.TotalAlloc - before.TotalAlloc; r.code != c.code || !strings.Contains(r.stderr, c.says) || allocated > 100<<20 {
-			t.Errorf("%s allocated %d bytes: %+v", c.line, allocated, r)
+			t.Errorf("%s: got %+v with %d bytes allocated, want exit code %d and %q with at most 100 MiB",
+				c.line, r, allocated, c.code, c.says)
 		}
 	}
 	namesFile := regexp.MustCompile(`^(PEM |YAML )?file\b`)
@@ -97,7 +98,7 @@ func TestAModuleInAPipeIsReadUpToItsLimit(t *testing.T) {
 	t.Parallel()
 	for size, says := range map[int]string{policies.ModuleMax: "header: the module has 7878", policies.ModuleMax + 1: "standard input: too large"} {
 		if r := permitd(t, strings.Repeat("x", size), "policy", "check", "-"); r.code != exitData || !strings.Contains(r.stderr, says) {
-			t.Errorf("%d bytes: %+v", size, r)
+			t.Errorf("policy check of %d bytes: got %+v, want exit code %d and %q", size, r, exitData, says)
 		}
 	}
 }

@@ -44,11 +44,9 @@ func TestEveryCommandHasAnExampleWithFlagsThatExist(t *testing.T) {
 func TestTheTopHelpPageLeavesOutTheFlagsOfTheServerWhichStillWork(t *testing.T) {
 	t.Parallel()
 	if help := ok(t, "--help"); strings.Contains(help, "--redis") || !strings.Contains(help, "permitd serve --help") {
-		t.Error(help)
+		t.Errorf("--help: got\n%s\nwant a pointer to permitd serve --help, and no --redis", help)
 	}
-	if r := permitd(t, "", "--log-format", "xml"); r.code != exitConfiguration || !strings.Contains(r.stderr, "must be text or json") {
-		t.Errorf("%+v", r)
-	}
+	permitd(t, "", "--log-format", "xml").expectStderr(t, "--log-format xml", exitConfiguration, "must be text or json")
 }
 
 func TestWhatPeopleGuessWorks(t *testing.T) {
@@ -81,9 +79,7 @@ func TestWhatPeopleGuessWorks(t *testing.T) {
 		{"get db", 64, "there is no semaphore db"},
 	} {
 		r := permitd(t, "", append(strings.Fields(step.args), "--url", url)...)
-		if r.code != step.code || !strings.Contains(r.out+r.stderr, step.says) {
-			t.Errorf("%s: %+v", step.args, r)
-		}
+		r.expectOutput(t, step.args, step.code, step.says)
 	}
 }
 
@@ -92,8 +88,9 @@ func TestPeopleSeeNoLimitOfAMillionForARate(t *testing.T) {
 	s := client.Semaphore{Name: "api"}
 	s.Definition.Limit, s.Definition.Limits = semaphore.LimitMax, &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "10/1s"}}}
 	s.Status.StatusDetail = &client.StatusDetail{Balances: map[string]int64{"requests": 7}}
-	if got := semaphoreRow(&s, true); !slices.Equal(got, []string{"api", "-", "0", "-", "0", "0s", "ok", "requests=10/1s", "requests=7"}) {
-		t.Error(got)
+	want := []string{"api", "-", "0", "-", "0", "0s", "ok", "requests=10/1s", "requests=7"}
+	if got := semaphoreRow(&s, true); !slices.Equal(got, want) {
+		t.Errorf("got the row %q, want %q", got, want)
 	}
 }
 

@@ -38,7 +38,7 @@ func TestHistoryListsAllPagesTheOldestFirst(t *testing.T) {
 	}
 	rows := strings.Split(strings.TrimSpace(ok(t, "history", "db", "--since", "1h", "--url", url)), "\n")
 	if len(rows) != 1001 || !strings.Contains(rows[0], "\tjob-0\t") || !strings.Contains(rows[1000], "\tjob-1000\t") {
-		t.Errorf("%d rows, from %s to %s", len(rows), rows[0], rows[len(rows)-1])
+		t.Errorf("got %d rows from %q to %q, want 1001 from job-0 to job-1000", len(rows), rows[0], rows[len(rows)-1])
 	}
 }
 
@@ -52,9 +52,7 @@ func TestAnEmptyHistoryNamesTheTimesThatWereSearched(t *testing.T) {
 		"--since 23:00 --until 2020-03-01T04:00": " since 2020-02-29 23:00:00 " + zone + " until 2020-03-01 04:00:00 " + zone,
 	} {
 		r := permitd(t, "", append([]string{"history", "db", "--url", url}, strings.Fields(flags)...)...)
-		if r.code != 0 || !strings.Contains(r.stderr, "No lease of db is on record"+want+".\n") {
-			t.Errorf("%s: %+v", flags, r)
-		}
+		r.expectStderr(t, "history "+flags, 0, "No lease of db is on record"+want+".\n")
 	}
 }
 

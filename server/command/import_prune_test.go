@@ -95,7 +95,7 @@ func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 	}
 	warnings := imports(t, url, file, "uploaded the policy p\ndeclared gpu\nchanged llm\nchanged short\ndeclared the template jobs/*\n")
 	if warnings != "" {
-		t.Error(warnings)
+		t.Errorf("import: got the warnings %q, want none", warnings)
 	}
 	events := strings.Replace(ok(t, "events", "--url", url), "share_max 0 →", "share_max none →", 1)
 	for change := range strings.SplitSeq(strings.TrimPrefix(lines[2], "would change llm: "), ", ") {
@@ -103,9 +103,8 @@ func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 			t.Errorf("the audit log lacks %q: %s", change, events)
 		}
 	}
-	if said := imports(t, url, file, "", "--dry-run", "--prune"); said != "permitd: nothing would change\n" {
-		t.Error(said)
-	}
+	expectEqual(t, "import --dry-run --prune", imports(t, url, file, "", "--dry-run", "--prune"),
+		"permitd: nothing would change\n")
 	imports(t, url, ok(t, "export", "--url", url), "", "--dry-run", "--prune")
 	expectRun(t, exitData, "the limit stays 1000000", "semaphores: {llm: {limit: 1}}", "import", "-", "--dry-run", "--url", url)
 }
@@ -163,14 +162,12 @@ would skip the template ci/one/*: ci/one/1 is paused
 	after := ok(t, "export", "--all", "--url", url)
 	for text, count := range map[string]int{"ci/old": 0, "ci/busy/own": 0, "builtin:size": 2, "outside": 1, "ci/created": 1, "c*x": 1, "ci/held": 1} {
 		if strings.Count(after, text) != count {
-			t.Errorf("%s is not there %d times: %s", text, count, after)
+			t.Errorf("the export has %q %d times, want %d:\n%s", text, strings.Count(after, text), count, after)
 		}
 	}
 	expectRun(t, 0, "semaphore_deleted\tci/old\t\timport --prune (limit 3)", "", "events", "--url", url)
 	okAll(t, url, "edit ci/awaited --disabled-slots=")
-	if r := <-waiter; r.code != 0 {
-		t.Errorf("%+v", r)
-	}
+	(<-waiter).expectCode(t, "the waiter", 0)
 }
 
 func TestARestrictedTokenPrunesOnlyItsOwnNames(t *testing.T) {
@@ -242,7 +239,7 @@ func TestAnImportThatChangesNothingIsNoAct(t *testing.T) {
 	expectRun(t, 0, "declared llm", everyField, "import", "-", "--url", url)
 	front := intercept(t, url, func(r *http.Request) {
 		if r.Method != http.MethodGet && r.Header.Get("If-Match") != fmt.Sprintf(`"%d"`, int64(math.MaxInt64)) { // which only checks
-			t.Error(r.Method, r.URL)
+			t.Errorf("got %s %s, want only requests that read or check", r.Method, r.URL)
 		}
 	})
 	imports(t, front, everyField, "", "--prune")
@@ -254,7 +251,7 @@ func TestAChangeThatDeclaresANameSaysSo(t *testing.T) {
 	okAll(t, url, "acquire made --limit 1")
 	expectRun(t, 0, "made is declared now, so import --prune removes it", "", "pause", "made", "--url", url)
 	if r := permitd(t, "", "resume", "made", "--url", url); r.code != 0 || r.stderr != "" {
-		t.Errorf("%+v", r)
+		t.Errorf("resume: got %+v, want exit code 0 and nothing on stderr", r)
 	}
 }
 
@@ -277,7 +274,7 @@ func TestAnImportWarnsOfWhatItDoesToATemplatesPause(t *testing.T) {
 	} {
 		r := permitd(t, file, "import", "-", "--dry-run", "--url", url)
 		if r.code != 0 || !strings.Contains(r.stderr, says) || strings.Contains(r.stderr, "paused") != (says != "") {
-			t.Errorf("%s: %+v", file, r)
+			t.Errorf("%s: got %+v, want exit code 0 and %q (if that is empty, no warning about a pause)", file, r, says)
 		}
 	}
 }
@@ -311,6 +308,6 @@ func TestPruneTellsOfANewLimitAndOfALostBalance(t *testing.T) {
 	said := imports(t, url, "templates: {h/*: {limit: 1}}",
 		"declared the template h/*\nremoved full\nremoved h/big → the template h/* (limit 1)\nremoved spent\n", "--prune")
 	if !strings.Contains(said, "spent has used 3 of the quota calls") || strings.Count(said, "quota") != 1 {
-		t.Error(said)
+		t.Errorf("import --prune: got %q, want one warning about quotas: that spent has used 3 calls", said)
 	}
 }

@@ -23,9 +23,7 @@ func TestADefinitionThatEditsMadeLargeCanBeExportedAndImported(t *testing.T) {
 		}
 		ok(t, args...)
 	}
-	if told := move(t, url); told != "declared llm\n" {
-		t.Error(told)
-	}
+	expectEqual(t, "import of the export", move(t, url), "declared llm\n")
 }
 
 func TestAFileNamesAModuleBesideIt(t *testing.T) {
@@ -128,7 +126,7 @@ func TestABlankValueGetsAWarningAndNullDoesNot(t *testing.T) {
 	} {
 		r := permitd(t, "semaphores: {a: {limit: 5, share_by: t, "+fields+"}}", "import", "-", "--dry-run", "--url", url)
 		if r.code != 0 || !strings.Contains(r.stderr, says) || (r.stderr == "") != (says == "") {
-			t.Errorf("%s: %+v", fields, r)
+			t.Errorf("%s: got %+v, want exit code 0 and the warning %q (none if that is empty)", fields, r, says)
 		}
 	}
 }
@@ -151,12 +149,12 @@ func TestUsersTextStaysTextInEveryOutput(t *testing.T) {
 	for _, command := range []string{"import - --dry-run", "import -", "get db", "get db --json", "ls --json", "events", "events --json", "export", "get " + text} {
 		r := permitd(t, file, append(strings.SplitN(command, " ", 3), "--url", url)...)
 		if strings.ContainsAny(r.out+r.stderr, "\x1b\u009b\u202e\x7f\r") {
-			t.Errorf("%q: %q", command, r.out+r.stderr)
+			t.Errorf("%q: got %q, want no raw control characters", command, r.out+r.stderr)
 		}
 	}
 	var got struct{ Definition struct{ Description string } }
 	if err := json.Unmarshal([]byte(ok(t, "get", "db", "--json", "--url", url)), &got); err != nil || got.Definition.Description != text {
-		t.Errorf("%q, %v", got.Definition.Description, err)
+		t.Errorf("get --json: got the description %q, %v; want %q", got.Definition.Description, err, text)
 	}
 }
 
@@ -169,6 +167,6 @@ func TestACostMayEndInAMultiplierAndBreakTakesAWholeLeaseString(t *testing.T) {
 	expectRun(t, exitUsage, "pass --yes", "", "break", "llm", lease, "--url", url) // it has found the lease to ask about
 	expectRun(t, 0, "", "", "break", "llm", lease, "--yes", "--url", url)
 	if leases := ok(t, "ps", "llm", "--url", url); leases != "" {
-		t.Error(leases)
+		t.Errorf("after break: got the leases %q, want none", leases)
 	}
 }

@@ -38,7 +38,7 @@ func TestImportsGoOneWay(t *testing.T) {
 	for _, name := range append(parts, own+"engine/semaphore") {
 		for _, dep := range packages[name] {
 			if strings.HasPrefix(dep, own) && !slices.Contains(parts, dep) {
-				t.Errorf("%s depends on %s", name, dep)
+				t.Errorf("%s depends on %s, but must not", name, dep)
 			}
 		}
 	}
@@ -68,7 +68,7 @@ func TestImportsGoOneWay(t *testing.T) {
 				continue
 			}
 			if dep != own+name && slices.ContainsFunc(forbidden, func(f string) bool { return strings.HasPrefix(dep+"/", strings.TrimSuffix(f, "/")+"/") }) {
-				t.Errorf("%s depends on %s", name, dep)
+				t.Errorf("%s depends on %s, but must not", name, dep)
 			}
 		}
 	}
@@ -78,7 +78,7 @@ func TestTheRootHasOneGoFile(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob("../../*.go")
 	if err != nil || len(files) != 1 || filepath.Base(files[0]) != "main.go" {
-		t.Error(files, err)
+		t.Errorf("got the Go files %q, %v; want only main.go", files, err)
 	}
 }
 

@@ -16,7 +16,5 @@ func TestTheLineShowsSharesAndCosts(t *testing.T) {
 	}()
 	awaitOutput(t, "\twaits\tacme\ttokens=7\tllm\t", "line", "llm", "--url", url)
 	ok(t, "release", lease, "--url", url)
-	if r := <-done; r.code != 0 {
-		t.Errorf("%+v", r)
-	}
+	(<-done).expectCode(t, "the waiter", 0)
 }

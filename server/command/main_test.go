@@ -103,7 +103,7 @@ func serve(t *testing.T, args ...string) (url string) {
 	t.Cleanup(func() {
 		stop()
 		if code := testenv.Receive(t, "the server ends", code); code != 0 {
-			t.Errorf("the server ended with %d: %s", code, log)
+			t.Errorf("the server exited with %d, want 0: %s", code, log)
 		}
 	})
 	defer time.AfterFunc(testenv.Patience, func() { _ = out.CloseWithError(fmt.Errorf("timed out; the log has: %s", log)) }).Stop()
@@ -153,7 +153,7 @@ func ok(t *testing.T, args ...string) string {
 	t.Helper()
 	r := permitd(t, "", args...)
 	if r.code != 0 {
-		t.Fatalf("permitd %s: %+v", strings.Join(args, " "), r)
+		t.Fatalf("permitd %s: got %+v, want exit code 0", strings.Join(args, " "), r)
 	}
 	return r.out
 }

@@ -70,7 +70,7 @@ func TestEveryMetricOfAScrapeIsInTheManual(t *testing.T) {
 	_ = answer.Body.Close()
 	metrics := regexp.MustCompile(`(?m)^# HELP (permitd_\w+) (\w+)`).FindAllStringSubmatch(string(scrape), -1)
 	if err != nil || len(metrics) == 0 {
-		t.Fatalf("%v\n%s", err, scrape)
+		t.Fatalf("got the error %v and this scrape, want permitd's metrics:\n%s", err, scrape)
 	}
 	page := readFile(t, manualDir+"monitoring.md")
 	for _, m := range metrics {

@@ -118,15 +118,15 @@ func TestAHoldStreamThroughNginxIsHeardAtOnceAndEndsWithItsClient(t *testing.T) 
 	}
 	first, leave := hold()
 	if !first.Scan() || !strings.HasPrefix(first.Text(), "granted ") {
-		t.Fatalf("%q, %v", first.Text(), first.Err())
+		t.Fatalf("the first hold: got %q, %v; want granted", first.Text(), first.Err())
 	}
 	next, leaveToo := hold()
 	if !next.Scan() || next.Text() != "waiting 0" {
-		t.Fatalf("%q, %v", next.Text(), next.Err())
+		t.Fatalf("the second hold: got %q, %v; want waiting 0", next.Text(), next.Err())
 	}
 	leave()
 	if !next.Scan() || !strings.HasPrefix(next.Text(), "granted ") {
-		t.Fatalf("%q, %v", next.Text(), next.Err())
+		t.Fatalf("the second hold, after the first left: got %q, %v; want granted", next.Text(), next.Err())
 	}
 	leaveToo()
 	awaitFree(t, url, "db")
@@ -144,7 +144,7 @@ func TestNginxThatGivesUpLeavesNoSecondRequestBehind(t *testing.T) {
 		text, _ := io.ReadAll(response.Body) // nginx cuts a stream
 		_ = response.Body.Close()
 		if response.StatusCode == http.StatusOK && verb == "acquire" || strings.Contains(string(text), "granted") {
-			t.Errorf("%s: %s %s", verb, response.Status, text)
+			t.Errorf("%s: got %s %s, want no grant", verb, response.Status, text)
 		}
 		testenv.AwaitEqual(t, "nobody waits", "", func() string { return ok(t, "line", "db", "--url", url) })
 	}

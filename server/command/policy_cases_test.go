@@ -102,15 +102,17 @@ func TestAPolicyIsLoggedReplayedShadowedAndReplaced(t *testing.T) {
 		t.Errorf("the log does not name the lease: %s, %v", logged, err)
 	}
 	expectRun(t, 0, "1 of 1 cases passed", logged, "policy", "test", first, "-")
-	if r := permitd(t, logged, "policy", "test", second, "-"); r.code != 1 || r.out != "#1\tpermits=1 tier=silver\tallow 2: only gold pays face value\tallow 2 ttl 5s\n" {
-		t.Errorf("%+v", r)
-	}
+	changed := permitd(t, logged, "policy", "test", second, "-")
+	changed.expectCode(t, "policy test of the second module", 1)
+	expectEqual(t, "policy test of the second module", changed.out,
+		"#1\tpermits=1 tier=silver\tallow 2: only gold pays face value\tallow 2 ttl 5s\n")
 
 	version := strings.Fields(run("not active", "policy", "put", "p", second, "--inactive").out)[1][:12]
 	run("", "policy", "shadow", "db", "p", "--version", version, "--timeout", "500ms")
 	rows := strings.Split(run(old+"\tactive", "policy", "versions", "p").out, "\n")
 	if !strings.HasSuffix(rows[0], "\tdb (pinned)") || !strings.HasPrefix(rows[1], version+"\tinactive") || !strings.HasSuffix(rows[1], "\tdb (shadow)") {
-		t.Errorf("%q", rows)
+		t.Errorf("policy versions: got %q, want the version that db pins, then %s as its inactive shadow",
+			rows, version)
 	}
 	run("", "acquire", "db")
 	testenv.AwaitText(t, "shadow    allow 2 ttl 5s", func() string { return run("", "policy", "log", "p", "--differences").out })

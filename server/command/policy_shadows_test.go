@@ -27,7 +27,7 @@ func TestAnUnchangedPolicyPassesItsLogWhileAShadowIsBound(t *testing.T) {
 	}
 	for module, log := range map[string]string{starter: ok(t, "policy", "log", "p", "--json", url, server), guests + "c/size.wasm": ofShadow} {
 		if r := permitd(t, log, "policy", "test", module, "-"); r.code != 0 || !strings.Contains(r.out, "1 of 1 cases passed") {
-			t.Errorf("%s: %+v", module, r)
+			t.Errorf("policy test %s: got %+v, want exit code 0 and 1 of 1 cases passed", module, r)
 		}
 	}
 	const observed = `{"request":{"limit":1,"observe_only":true},"answer":{"decision":"allow","weight":2}}`

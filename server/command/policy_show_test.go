@@ -34,7 +34,7 @@ func onTerminal(t *testing.T, args ...string) string {
 	_ = terminal.Close()
 	text := strings.ReplaceAll(string(<-shown), "\r\n", "\n")
 	if code != 0 {
-		t.Fatalf("permitd %q exited with %d: %s", args, code, text)
+		t.Fatalf("permitd %q exited with %d, want 0: %s", args, code, text)
 	}
 	return text
 }
@@ -133,7 +133,7 @@ func TestPolicyLsNamesASemaphoreOnceAndTellsAShadowFromAnEnforcedPolicy(t *testi
 	const enforced, shadow = `policy: {name: "builtin:size", config: rows 1}`, `shadow: {name: "builtin:size", config: rows 2}`
 	file := fmt.Sprintf("semaphores: {a: {limit: 1, %s}, b: {limit: 1, %s}, c: {limit: 1, %[1]s, %[2]s}}", enforced, shadow)
 	if r := permitd(t, file, "import", "-", "--url", url); r.code != 0 {
-		t.Fatal(r.stderr)
+		t.Fatalf("import: got %+v, want exit code 0", r)
 	}
 	for want, got := range map[string]string{
 		"\ta,b,c\t":                             ok(t, "policy", "ls", "--all", "--url", url),

@@ -176,7 +176,8 @@ func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testin
 	_, proxy := newCountingService(t, 1).proxy(t, url, "--wait", "0", "--token", "permitd-only")
 	got, _ := io.ReadAll(proxyExpect(t, 200, proxy+"/a%2Fb//c?x=1;y", strings.NewReader(strings.Repeat("x", 3<<20))).Body)
 	if text := string(got); !strings.HasPrefix(text, "/a%2Fb//c?x=1;y 3145728 ") || !strings.Contains(text, "For:[127.0.0.1]") || strings.Contains(text, "permitd-only") {
-		t.Error(text)
+		t.Errorf("the upstream got %q, want the URL unchanged, 3 MiB, forwarded for 127.0.0.1, without permitd-only",
+			text)
 	}
 	awaitNoLeases(t, url)
 
@@ -184,7 +185,7 @@ func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testin
 	lines := bufio.NewScanner(proxyExpect(t, 200, proxy+"/duplex", io.MultiReader(strings.NewReader("0\n"), body)).Body)
 	for i := range 3 { // each line is sent only when the one before has come back
 		if !lines.Scan() || lines.Text() != fmt.Sprint(i) {
-			t.Fatal(lines.Text(), lines.Err())
+			t.Fatalf("got the echo %q, %v; want %d", lines.Text(), lines.Err(), i)
 		}
 		fmt.Fprintln(send, i+1)
 	}
@@ -225,7 +226,7 @@ func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
 	}
 	ok(t, "release", held, "--url", url)
 	if proxyExpect(t, 200, proxy, nil); service.total.Load() != 1 {
-		t.Error("requests at the upstream:", service.total.Load())
+		t.Errorf("the upstream got %d requests, want 1", service.total.Load())
 	}
 }
 
@@ -269,7 +270,8 @@ func TestAStoppingProxyLetsAWebSocketFinishUntilASecondSignal(t *testing.T) {
 			_ = ws.Close()
 		}
 		if status := ended(t, cmd); status != 0 || !free(t, url, "svc") {
-			t.Error(second, status)
+			t.Errorf("second SIGTERM %t: the proxy ended with %v, want exit status 0 and svc free",
+				second, cmd.ProcessState)
 		}
 		_ = ws.Close()
 	}
@@ -300,7 +302,7 @@ func TestProxyAndRunReportUsageAndBackOff(t *testing.T) {
 	url := serve(t, "--data", ":memory:")
 	const definition = "{limit: 1, backoff_max: 10m, budgets: {tokens: {rate: 1/1h, burst: 1000}}}"
 	if r := permitd(t, "semaphores: {svc: "+definition+", job: "+definition+"}", "import", "-", "--url", url); r.code != 0 {
-		t.Fatal(r)
+		t.Fatalf("import: got %+v, want exit code 0", r)
 	}
 	_, proxy := newCountingService(t, 1).proxy(t, url, "--cost", "tokens=800", "--used", "tokens=json:usage.total")
 	proxyExpect(t, 200, proxy+"/usage", nil)
@@ -315,7 +317,7 @@ func TestProxyAndRunReportUsageAndBackOff(t *testing.T) {
 	for _, name := range []string{"svc", "job"} {
 		_, err := c.Acquire(t.Context(), name, client.Request{Wait: client.NoWait, Cost: map[string]int64{"tokens": 0}})
 		if p, _ := errors.AsType[*client.Problem](err); p == nil || p.Cause != "backoff" {
-			t.Error(name, err)
+			t.Errorf("%s: got %v, want a problem with the cause backoff", name, err)
 		}
 	}
 }
@@ -338,7 +340,7 @@ func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 	cmd.Env = append(cmd.Env, "SSL_CERT_FILE="+fileWith(t, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: upstream.Certificate().Raw}))))
 	proxy = announced.FindStringSubmatch(started(t, cmd))[1]
 	if got, _ := io.ReadAll(proxyExpect(t, 200, proxy, strings.NewReader("hello")).Body); !strings.HasPrefix(string(got), "/ 5 ") {
-		t.Errorf("%s", got)
+		t.Errorf("the upstream got %q, want the path / and a body of 5 bytes", got)
 	}
 	_ = proxyExpect(t, 200, proxy+"/stream", nil).Body.Close()
 	ws, _, err := websocket.DefaultDialer.Dial("ws"+proxy[4:]+"/socket", nil)
@@ -358,7 +360,7 @@ func TestTheProxyAnswersFinalRefusalsItselfEvenWithALocalLimit(t *testing.T) {
 	t.Parallel()
 	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 2)
 	if r := permitd(t, `semaphores: {svc: {limit: 2, policy: {name: "builtin:size", config: content_length 1, timeout: 500ms}}}`, "import", "-", "--url", url); r.code != 0 {
-		t.Fatal(r)
+		t.Fatalf("import: got %+v, want exit code 0", r)
 	}
 	_, proxy := service.proxy(t, url, "--local-limit", "1", "--unavailable-after", "5m")
 	for _, test := range []struct {
@@ -407,9 +409,7 @@ func TestTheProxyRefusesWrongFlagsAtItsStart(t *testing.T) {
 		"--finish-timeout=-1s": "negative", "--upstream-idle-timeout=0": "above 0",
 	} {
 		r := permitd(t, "", "proxy", "svc", "--listen", "127.0.0.1:0", "--url", service.url, "--upstream", service.url, flag)
-		if r.code != exitUsage || !strings.Contains(r.stderr, says) {
-			t.Errorf("%s: %+v", flag, r)
-		}
+		r.expectStderr(t, flag, exitUsage, says)
 	}
 }
 
@@ -429,7 +429,7 @@ func TestTheProxyWarnsOnceOfWhatHasNoEffect(t *testing.T) {
 	ended(t, cmd)
 	for _, says := range []string{"--wait", "--local-limit", "--no-stream-usage", "--attr path", "literally", "--max-waiting", "tokn", "tokems"} {
 		if n := strings.Count(log.String(), says); n != 1 {
-			t.Errorf("%s: %d times in\n%s", says, n, log)
+			t.Errorf("the log has %q %d times, want once:\n%s", says, n, log)
 		}
 	}
 }
@@ -471,7 +471,8 @@ func TestByDefaultARequestOutlastsItsCallerAndARestartOfPermitd(t *testing.T) {
 	ended(t, server)
 	startServer(t, "--listen", listen, "--data", data)
 	if r := permitd(t, "", "acquire", "svc", "--wait", "1s", "--url", url); r.code != exitNoPermit || service.active.Load() != 1 {
-		t.Error(r, service.active.Load())
+		t.Errorf("acquire after the restart: got %+v with %d requests at the upstream, want exit code %d with 1",
+			r, service.active.Load(), exitNoPermit)
 	}
 }
 
@@ -487,9 +488,7 @@ func TestForwardAuthRefusesFlagsThatItCannotHonourWithTheReason(t *testing.T) {
 	} {
 		for _, flag := range flags {
 			r := permitd(t, "", "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", unused, flag)
-			if r.code != exitUsage || !strings.Contains(r.stderr, reason) {
-				t.Errorf("%s: %+v", flag, r)
-			}
+			r.expectStderr(t, flag, exitUsage, reason)
 		}
 	}
 }
@@ -515,7 +514,7 @@ func TestForwardAuthSaysAtItsStartWhenItLetsAllPass(t *testing.T) {
 		_ = cmd.Process.Signal(syscall.SIGTERM)
 		ended(t, cmd)
 		if text := log.String(); !strings.Contains(text, says) || strings.Contains(text, "warning") != (says != "") {
-			t.Errorf("%s: %s", args, text)
+			t.Errorf("%s: got the log %q, want the warning %q (none if that is empty)", args, text, says)
 		}
 	}
 }

@@ -48,7 +48,8 @@ func underLoad(t *testing.T, args ...string) (recovered func(nodes int)) {
 				n, before := holders.Add(1), fence.Swap(l.Fence)
 				time.Sleep(20 * time.Millisecond)
 				if (n != 1 || l.Fence <= before || l.Context().Err() != nil) && t.Context().Err() == nil {
-					t.Errorf("%d holders, fence %d after %d, lost: %v", n, l.Fence, before, context.Cause(l.Context()))
+					t.Errorf("got %d holders, fence %d after %d, lost: %v; want 1 holder, a higher fence and no loss",
+						n, l.Fence, before, context.Cause(l.Context()))
 				}
 				holders.Add(-1)
 				_ = l.Release() // the client repeats it
@@ -94,9 +95,8 @@ func TestRedisBehindSentinelFailsOverUnderLoadAloneAndAsOneOfThree(t *testing.T)
 	replica.Await("master_link_status:up", "INFO")
 	sentinels := redistest.StartSentinels(t, master, "sentinel failover-timeout main 5000", "sentinel down-after-milliseconds main 600000")
 	node, other := "redis+sentinel://"+redistest.Hosts(sentinels)+"/main", redistest.Start(t)
-	if r := permitd(t, "", "serve", "--listen", "127.0.0.1:0", "--redis", node); r.code != exitConfiguration || !strings.Contains(r.stderr, "--accept-failover-risk") {
-		t.Errorf("%+v", r)
-	}
+	permitd(t, "", "serve", "--listen", "127.0.0.1:0", "--redis", node).
+		expectStderr(t, "serve with Sentinel", exitConfiguration, "--accept-failover-risk")
 	alone := underLoad(t, "--redis", node, "--redis-prefix", "alone", "--accept-failover-risk", "--recovery-pause-max", "1s")
 	three := underLoad(t, "--redis", node+","+other.Addr+","+redistest.Start(t).Addr, "--durable-nodes")
 	alone(1)

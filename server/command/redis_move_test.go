@@ -50,9 +50,8 @@ func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 	old[1].Kill()
 
 	before := master.Do("HGET", "permitd:state", ".cluster")
-	if out := ok(t, "move", "--redis", list(old), "--to-redis", list(next), "--dry-run"); !strings.Contains(out, "ready to move") {
-		t.Error(out)
-	}
+	expectContains(t, "move --dry-run", ok(t, "move", "--redis", list(old), "--to-redis", list(next), "--dry-run"),
+		"ready to move")
 	if after := master.Do("HGET", "permitd:state", ".cluster"); after != before {
 		t.Errorf("a dry run changed %v to %v", before, after)
 	}
@@ -106,7 +105,8 @@ func TestRedisDryRunOfAMoveWorksBesideAnEmbeddedServerAndCreatesNothing(t *testi
 	dir, node := t.TempDir(), redistest.Start(t)
 	serve(t, "--data", dir)
 	if out := ok(t, "move", "--data", dir, "--to-redis", node.Addr, "--dry-run"); !strings.Contains(out, "the old one was not checked") || node.Do("DBSIZE") != int64(0) {
-		t.Error(out)
+		t.Errorf("move --dry-run: got %q and %v keys in Redis, want %q and none",
+			out, node.Do("DBSIZE"), "the old one was not checked")
 	}
 	url := serve(t, "--redis", node.Addr)
 	awaitExit(t, 0, "health", "--url", url)
@@ -129,6 +129,6 @@ func TestRedisErrorsOfANewClusterDoNotBlameOldData(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := s.migrateFormat1(nodes, slog.New(slog.DiscardHandler))(t.Context()); err == nil || strings.Contains(err.Error(), "release") {
-		t.Error(err)
+		t.Errorf("migration: got %v, want an error that does not mention a release", err)
 	}
 }

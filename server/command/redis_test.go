@@ -128,7 +128,7 @@ func TestRedisAtMaxmemoryRefusesOnlyNewLeasesAndHealsWhenTheyExpire(t *testing.T
 	c.awaitMetric(t, "permitd_nodes_full 1")
 	_, err = grant()
 	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Kind != "nodes_full" || p.Status != http.StatusTooManyRequests {
-		t.Errorf("a new lease: %v", err)
+		t.Errorf("a new lease: got %v, want nodes_full with the status 429", err)
 	}
 	ok(t, "release", leases[0], "--url", c.url)
 	leases = leases[1:]
@@ -161,20 +161,16 @@ func TestRedisThatLostItsDataPausesGrantsVisiblyUntilAnOperatorResumes(t *testin
 	c.nodes[0].Restart()
 	c.awaitMetric(t, "permitd_recovery_remaining_seconds 3")
 	expectRun(t, 0, "quota emptied by data loss", "", "ls", "api", "--url", c.url)
-	if r := permitd(t, "", "health", "--url", c.url); r.code != 0 || !strings.Contains(r.stderr, "permitd nodes resume") {
-		t.Errorf("%+v", r)
-	}
+	permitd(t, "", "health", "--url", c.url).expectStderr(t, "health", 0, "permitd nodes resume")
 	if r := permitd(t, "", "nodes", "resume", "--url", c.url); r.code == 0 {
 		t.Error("it did not ask")
 	}
 	_ = c.leader.Process.Kill() // the command waits for the next one
 	ok(t, "nodes", "resume", "--yes", "--reason", "workers are stopped", "--url", c.url)
 	ok(t, "run", "db", "--limit", "2", "--url", c.url, "--", "true")
-	if events := ok(t, "events", "--url", c.url); !strings.Contains(events, "workers are stopped") {
-		t.Error(events)
-	}
+	expectContains(t, "events", ok(t, "events", "--url", c.url), "workers are stopped")
 	if r := permitd(t, "", "health", "--url", c.url); r != (result{}) {
-		t.Errorf("%+v", r)
+		t.Errorf("health: got %+v, want exit code 0 and no output", r)
 	}
 }
 
@@ -204,7 +200,7 @@ func TestTheAdvertisedAddressIsFoundAfterConnecting(t *testing.T) {
 	_ = conn.Close()
 	for flag, want := range map[string]string{"": "127.0.0.1:7707", "10.0.0.5": "10.0.0.5:7707", "fd00::5": "[fd00::5]:7707", "me:1": "me:1"} {
 		if s.advertise = flag; s.advertisedAddress(everywhere, nodes) != want {
-			t.Errorf("--advertise %q: %s", flag, s.advertisedAddress(everywhere, nodes))
+			t.Errorf("--advertise %q: got %s, want %s", flag, s.advertisedAddress(everywhere, nodes), want)
 		}
 	}
 }

@@ -59,7 +59,7 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 		try := make(chan int, 1)
 		stderr := alsoKeyed(t, url, try, patience, "--", "false")
 		if code := <-try; code != exitNoPermit || !strings.Contains(stderr.String(), "key_in_use") {
-			t.Errorf("%s: %d %s", patience, code, stderr)
+			t.Errorf("%s: got exit code %d and %q, want %d and key_in_use", patience, code, stderr, exitNoPermit)
 		}
 	}
 	_ = input.Close()
@@ -68,12 +68,10 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 	}
 	for range others {
 		if code := <-codes; code != 3 {
-			t.Error("a waiting run ended with", code)
+			t.Errorf("a waiting run exited with %d, want 3", code)
 		}
 	}
-	if !strings.Contains(said[0].String(), "has ended, so the command was not run again") {
-		t.Error(said[0])
-	}
+	expectContains(t, "a waiting run", said[0].String(), "has ended, so the command was not run again")
 }
 
 func TestEvenATryTakesOverFromADeadRunWhoseJobIsKilledEarly(t *testing.T) {
@@ -113,6 +111,7 @@ func TestARetryWithTheKeyOfAFailedRunIsToldWhatToDo(t *testing.T) {
 	code, said := <-codes, stderr.String()
 	if code != exitLost || !strings.HasPrefix(said, "permitd: lease_released: the lease was released; acquire a new lease") ||
 		!strings.HasSuffix(said, `The key "v42" was used within the last minute, so the command was not run: wait a minute, or pass another --key`+"\n") {
-		t.Error(code, said)
+		t.Errorf("got exit code %d and %q, want %d, lease_released and the advice to wait or pass another --key",
+			code, said, exitLost)
 	}
 }

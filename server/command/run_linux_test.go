@@ -115,7 +115,8 @@ func TestAllDescendantsOfAStoppedJobGetTheSignalAndTheGrace(t *testing.T) {
 					t.Error("run has ended, but a worker or the lease has not")
 				}
 				if (how == "break" || how == "revoke") != (status.ExitStatus() == exitLost) {
-					t.Error(status)
+					t.Errorf("%s: run ended with %v, want exit status %d after break and revoke only",
+						how, j.ProcessState, exitLost)
 				}
 				j.await("orphan.finished")
 				j.await("grouped.finished")
@@ -166,7 +167,8 @@ func TestInMixedModeHelpersAreSignalledOnceTheCommandHasExited(t *testing.T) {
 				j.await("grouped.signalled")
 				j.await("orphan.signalled")
 				if status := ended(t, j.Cmd); (how == "break" || how == "revoke") != (status.ExitStatus() == exitLost) {
-					t.Error(status)
+					t.Errorf("%s: run ended with %v, want exit status %d after break and revoke only",
+						how, j.ProcessState, exitLost)
 				}
 			})
 		}
@@ -235,7 +237,7 @@ func TestAJobEndsWithItsLeaseWhileRunIsSuspended(t *testing.T) {
 	awaitGone(t, worker)
 	j.check(j.Process.Signal(syscall.SIGCONT))
 	if status := ended(t, j.Cmd); status.ExitStatus() != exitLost {
-		t.Error(status)
+		t.Errorf("run ended with %v, want exit status %d", j.ProcessState, exitLost)
 	}
 	if got := said.String(); !strings.Contains(got, "stopping the command") || strings.Contains(got, "hold_max") {
 		t.Errorf("got %q, want a reason other than hold_max", got)
@@ -254,7 +256,7 @@ func TestWhatASuccessfulCommandLeavesMayFinishUnderItsPermit(t *testing.T) {
 	}
 	j.write("finish", "")
 	if status := ended(t, j.Cmd); status != 0 {
-		t.Fatal(status)
+		t.Fatalf("run ended with %v, want exit status 0", j.ProcessState)
 	}
 	j.await("left.finished")
 }
@@ -266,7 +268,7 @@ func TestADaemonOfASuccessfulCommandLivesOn(t *testing.T) {
 		j := newTestJob(t, url, "-c", "setsid -f sh worker a; until [ -s a.pid ]; do sleep 0.05; done")
 		j.start(onTerminal)
 		if status := ended(t, j.Cmd); status != 0 || !free(t, url, t.Name()) {
-			t.Error(status)
+			t.Errorf("run ended with %v, want exit status 0 and the semaphore free", j.ProcessState)
 		}
 		j.write("a.signalled", "")
 		j.write("finish", "")
@@ -284,7 +286,7 @@ func TestRunAsPID1ReapsOrphansAndExitsWith128PlusTheSignal(t *testing.T) {
 		testenv.Missing(t, "root with CAP_SYS_ADMIN")
 	}
 	if status := ended(t, j.Cmd); status.ExitStatus() != 128+int(syscall.SIGUSR1) {
-		t.Error(status)
+		t.Errorf("run ended with %v, want exit status 128+SIGUSR1", j.ProcessState)
 	}
 	j.await("a.finished")
 }
@@ -311,7 +313,7 @@ func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.
 	}
 	j.check(input.Close())
 	if status := ended(t, j.Cmd); status.Signal() != syscall.SIGTERM {
-		t.Error(status)
+		t.Errorf("run ended with %v, want SIGTERM", j.ProcessState)
 	}
 }
 
@@ -334,7 +336,7 @@ func TestRunStartsWhatAShellStarts(t *testing.T) {
 		j.write("foreign", "\x7fELF\x00\x00")
 		j.Path, j.Args = "/bin/sh", append([]string{"sh", "-c", test.script, "sh"}, j.Args...)
 		if out, err := output(t, j.Cmd); err != nil || out != test.want {
-			t.Errorf("%s: %q %v", test.script, out, err)
+			t.Errorf("%s: got %q, %v; want %q", test.script, out, err, test.want)
 		}
 	}
 }
@@ -355,7 +357,7 @@ func TestVariablesFollowTheOrderOfTheCommandLine(t *testing.T) {
 	out, err := output(t, cmd)
 	want := "SEMAPHORE=gpu SEMAPHORE_2=db SEMAPHORE_3=memory SLOT=0 SLOTS=0,1 SLOTS_2=0 SLOTS_3=0,1,2 SLOT_2=0 SLOT_3=0 "
 	if got := strings.NewReplacer("PERMITD_", "", "\n", " ").Replace(out); got != want {
-		t.Errorf("%.300s %v", got, err)
+		t.Errorf("got the variables %.300q, %v; want %q", got, err, want)
 	}
 	for pair := range strings.Lines(out) {
 		if !jobVariable.MatchString(pair) {
@@ -386,7 +388,8 @@ func TestAReportAddsUpItsValidLines(t *testing.T) {
 		}
 		got, err := readReport(path)
 		if !cmp.Equal(got.used, map[string]int64{"tokens": 3005}) || got.backoff != 20*time.Second || strings.HasPrefix(fmt.Sprint(err), "line 2") != (bad != "") {
-			t.Errorf("%q: %v %v", bad, got, err)
+			t.Errorf("bad line %q: got %+v, %v; want 3005 tokens, a backoff of 20s, and an error in line 2 if it is bad",
+				bad, got, err)
 		}
 	}
 }
@@ -395,7 +398,8 @@ func TestAnUnknownKillModeIsRefused(t *testing.T) {
 	t.Parallel()
 	cmd := process(t, "run", "db", "--url", serve(t, "--data", inMemory), "--kill-mode", "process", "--", "true")
 	if out, _ := output(t, cmd); cmd.ProcessState.ExitCode() != exitUsage || !strings.Contains(out, "--kill-mode must be all or mixed") {
-		t.Error(cmd.ProcessState, out)
+		t.Errorf("got %v and %q, want exit status %d and that --kill-mode must be all or mixed",
+			cmd.ProcessState, out, exitUsage)
 	}
 }
 
@@ -404,7 +408,6 @@ func TestRunSaysWhyItWaits(t *testing.T) {
 	var out buffer
 	p := &progress{what: "llm", to: &out}
 	p.update(client.Waiting{Cause: "budget", Detail: "tokens are short"})
-	if p.show(); out.String() != "permitd: waiting for llm · 1st in line · tokens are short\n" {
-		t.Error(&out)
-	}
+	p.show()
+	expectEqual(t, "progress", out.String(), "permitd: waiting for llm · 1st in line · tokens are short\n")
 }

@@ -29,7 +29,7 @@ func ended(t *testing.T, cmd *exec.Cmd) syscall.WaitStatus {
 	t.Helper()
 	defer killIfLate(t, cmd, "end")()
 	if err := cmd.Wait(); err != nil && cmd.ProcessState == nil {
-		t.Fatal(err)
+		t.Fatalf("waiting for %q: %v", cmd.Args[1:], err)
 	}
 	return cmd.ProcessState.Sys().(syscall.WaitStatus)
 }
@@ -41,7 +41,7 @@ func terminate(t *testing.T, cmd *exec.Cmd) {
 		t.Fatal(err)
 	}
 	if ended(t, cmd) != 0 {
-		t.Fatal("after SIGTERM:", cmd.ProcessState)
+		t.Fatalf("after SIGTERM: got %v, want exit status 0", cmd.ProcessState)
 	}
 }
 
@@ -81,14 +81,12 @@ func TestRunHoldsAPermitWhileTheCommandRuns(t *testing.T) {
 	defer killIfLate(t, cmd, "end")()
 	out, err := cmd.Output()
 	if want := "gpu 0,1 0 anna\nsecond\nfirst\n"; string(out) != want {
-		t.Errorf("%q %v", out, err)
+		t.Errorf("the command printed %q (%v), want %q", out, err, want)
 	}
 	if code := cmd.ProcessState.ExitCode(); code != 7 {
-		t.Error("exit code", code)
+		t.Errorf("got exit code %d, want the command's 7", code)
 	}
-	if r := ok(t, "ls", "--url", url); r != "gpu\t4\t0\t4\t0\t0s\tok\n" {
-		t.Errorf("%q", r)
-	}
+	expectEqual(t, "ls after the run", ok(t, "ls", "--url", url), "gpu\t4\t0\t4\t0\t0s\tok\n")
 }
 
 func TestWhyFindsTheDeadlockOfNestedRuns(t *testing.T) {
@@ -101,12 +99,12 @@ func TestWhyFindsTheDeadlockOfNestedRuns(t *testing.T) {
 	}
 	said := awaitOutput(t, "has waited", "why", "anna", "--url", url)
 	if !strings.Contains(said, "anna waits for permits that it holds itself") {
-		t.Fatal(said)
+		t.Fatalf("why anna: got %q, want that anna waits for permits that it holds itself", said)
 	}
 	ok(t, append(offered(said)[0], "--url", url)...)
 	ended(t, outer)
 	if outer.ProcessState.ExitCode() != exitLost {
-		t.Error(outer.ProcessState)
+		t.Errorf("the outer run ended with %v, want exit status %d", outer.ProcessState, exitLost)
 	}
 }
 
@@ -120,7 +118,7 @@ func TestWhyTakesTwoRunsOfOneCommandForAQueue(t *testing.T) {
 	}
 	said := awaitOutput(t, "has waited", "why", "backup", "--url", url)
 	if strings.Contains(said, "deadlock") || !strings.Contains(said, "To stop that holder") {
-		t.Error(said)
+		t.Errorf("why backup: got %q, want advice on how to stop the holder, and no deadlock", said)
 	}
 }
 
@@ -157,7 +155,8 @@ func TestRunEndsWithACodeThatSaysWhy(t *testing.T) {
 		r := permitd(t, "", args...)
 		said := strings.TrimPrefix(r.stderr, "permitd: waiting for two\n") // on a slow machine
 		if r.code != test.code || !strings.Contains(said, test.says) || test.says == "" && said != "" {
-			t.Errorf("%s: %+v", test.args, r)
+			t.Errorf("%s: got %+v, want exit code %d and %q on stderr (nothing if that is empty)",
+				test.args, r, test.code, test.says)
 		}
 	}
 }
@@ -191,7 +190,7 @@ func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
 		t.Fatal(err)
 	}
 	if status := ended(t, cmd); status.ExitStatus() != 5 {
-		t.Error(status)
+		t.Errorf("run ended with %v, want exit status 5", cmd.ProcessState)
 	}
 }
 
@@ -208,10 +207,10 @@ func TestASignalWhileWaitingLeavesTheLineAtOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	if status := ended(t, cmd); status.Signal() != syscall.SIGINT {
-		t.Error(status)
+		t.Errorf("run ended with %v, want SIGINT", cmd.ProcessState)
 	}
 	if line := ok(t, "line", "job", "--url", url); strings.Contains(line, "waits") {
-		t.Error(line)
+		t.Errorf("got the queue %q, want no request that waits", line)
 	}
 }
 
@@ -261,7 +260,8 @@ func TestWhatTheCommandLeavesBehindIsKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	if status := ended(t, cmd); status != 0 || !strings.Contains(said.String(), "("+strconv.Itoa(left)+"), still running 2s after") {
-		t.Error(status, said.String())
+		t.Errorf("run ended with %v and %q, want exit status 0 and that process %d is still running after 2s",
+			cmd.ProcessState, said.String(), left)
 	}
 	awaitGone(t, left)
 }
@@ -290,7 +290,8 @@ func TestALostLeaseStopsTheCommand(t *testing.T) {
 			t.Fatal(err)
 		}
 		if status := ended(t, cmd); status.ExitStatus() != test.code {
-			t.Errorf("%s: %v %s", test.onLost, status.ExitStatus(), &stderr)
+			t.Errorf("%s: run ended with %v, want exit status %d: %s",
+				test.onLost, cmd.ProcessState, test.code, &stderr)
 		}
 	}
 }
@@ -307,14 +308,14 @@ func TestTheCommandIsStoppedBeforeThePermitCanBeGrantedAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if status := ended(t, first); status.ExitStatus() != exitLost {
-		t.Error(status)
+		t.Errorf("the first run ended with %v, want exit status %d", first.ProcessState, exitLost)
 	}
 	if err := server.Process.Signal(syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
 	// The pause gives a first command that still runs the time to write again.
 	if r := permitd(t, "", "run", "job", "--url", url, "-c", "echo second >>"+work+"; sleep 0.2"); r.code != 0 {
-		t.Fatal(r)
+		t.Fatalf("the second run: got %+v, want exit code 0", r)
 	}
 	if got := readFile(t, work); !strings.HasSuffix(got, "first\nsecond\n") {
 		t.Errorf("the commands worked in the order %q, want the second one last", got)
@@ -332,9 +333,8 @@ func TestRunSaysWhyItStopsTheCommand(t *testing.T) {
 		t.Fatal(err)
 	}
 	ended(t, cmd)
-	if said := stderr.String(); !strings.Contains(said, "the lease was not renewed for ") || !strings.Contains(said, "s (connection refused); stopping the command") {
-		t.Error(said)
-	}
+	expectContains(t, "run", stderr.String(),
+		"the lease was not renewed for ", "s (connection refused); stopping the command")
 }
 
 func TestWhoWaitsIsToldWhenTheConnectionIsLostAndBack(t *testing.T) {
@@ -346,9 +346,7 @@ func TestWhoWaitsIsToldWhenTheConnectionIsLostAndBack(t *testing.T) {
 		p.show()
 	}
 	want := "permitd: waiting for job · 3rd in line\npermitd: waiting for job · no answer yet: connection refused\npermitd: waiting for job · 1st in line\n"
-	if out.String() != want {
-		t.Errorf("%s", &out)
-	}
+	expectEqual(t, "progress", out.String(), want)
 }
 
 func TestRunSurvivesARestartOfTheServer(t *testing.T) {
@@ -373,7 +371,7 @@ func TestRunSurvivesARestartOfTheServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	if status := ended(t, cmd); status != 0 {
-		t.Error(status)
+		t.Errorf("run ended with %v, want exit status 0", cmd.ProcessState)
 	}
 	if !free(t, url, "job") {
 		t.Error("the permit was not given back")
@@ -397,10 +395,10 @@ func TestAcquireSurvivesARestartOfTheServer(t *testing.T) {
 	}
 	ok(t, "release", held, "--url", url)
 	if r := <-waits; r.code != 0 || r.stderr != "" {
-		t.Errorf("%+v", r)
+		t.Errorf("the waiter: got %+v, want exit code 0 and nothing on stderr", r)
 	}
 	if leases := ok(t, "ps", "job", "--url", url); strings.Count(leases, "\n") != 1 {
-		t.Errorf("%q", leases)
+		t.Errorf("got the leases %q, want one", leases)
 	}
 }
 
@@ -437,7 +435,7 @@ func TestControlCEndsACommandAndTheLoopAroundIt(t *testing.T) {
 		}
 	}
 	if status := ended(t, shell); status.Signal() != syscall.SIGINT || strings.Contains(seen.String(), "went on") || strings.Contains(seen.String(), "round 2") {
-		t.Errorf("%v: %q", status, seen.String())
+		t.Errorf("the shell ended with %v after %q, want SIGINT before it goes on", shell.ProcessState, seen.String())
 	}
 	if !free(t, url, "job") {
 		t.Error("the permit is not free")
@@ -460,7 +458,7 @@ func TestATerminalShowsWhatIsWaitedFor(t *testing.T) {
 	for !strings.Contains(seen.String(), "done\r\n") {
 		n, err := terminal.Read(buf)
 		if err != nil {
-			t.Fatalf("%v after %q", err, seen.String())
+			t.Fatalf("the terminal: got %v after %q, want the line done", err, seen.String())
 		}
 		seen.Write(buf[:n])
 		if strings.Contains(seen.String(), "waiting for 2 of gpu · 1st in the queue · 0:0") && secret != "" {
@@ -477,7 +475,7 @@ func TestTheDefaultHolderIsValidWhateverTheProgramIsCalled(t *testing.T) {
 	t.Parallel()
 	for _, program := range []string{"a\nb", "a\u2028b", "a\u200fb", "a\xffb", strings.Repeat("ü", semaphore.HolderMax)} {
 		if err := semaphore.ValidText("holder", defaultHolder(program), 1, semaphore.HolderMax); err != nil {
-			t.Errorf("%q: %v", program, err)
+			t.Errorf("the default holder of %q is invalid: %v", program, err)
 		}
 	}
 }

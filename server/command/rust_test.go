@@ -43,7 +43,7 @@ func (p rustProject) shell(script string) (string, error) {
 func (p rustProject) build(script string) {
 	p.t.Helper()
 	if out, err := p.shell(script); err != nil || strings.Contains(out, "warning: `p") || strings.Contains(out, " emitted") {
-		p.t.Fatalf("%s: %v\n%s", script, err, out)
+		p.t.Fatalf("%s: got the error %v and this output, want success without warnings:\n%s", script, err, out)
 	}
 }
 

@@ -57,7 +57,7 @@ func TestTheSchemaHasTheFieldsThatImportKnows(t *testing.T) {
 	} {
 		known := "(known: " + strings.Join(slices.Sorted(maps.Keys(of.Properties)), ", ") + ")"
 		if _, err := declare.Read([]byte(file), os.ReadFile); err == nil || !strings.Contains(err.Error(), known) {
-			t.Errorf("%v; the schema has %s", err, known)
+			t.Errorf("got %v, want an error that lists the schema's fields %s", err, known)
 		}
 	}
 }
@@ -99,7 +99,7 @@ func TestTheSchemaAndImportAgree(t *testing.T) {
 	for file, want := range valid {
 		r, err := permitd(t, file, "import", "-", "--dry-run", "--lower", "--url", url), validate(t, schema, file)
 		if (r.code == 0) != want || (err == nil) != want {
-			t.Errorf("%.200s: valid: %t\nimport: %s\nschema: %v", file, want, r.stderr, err)
+			t.Errorf("%.200s: want valid: %t, got from\nimport: %s\nschema: %v", file, want, r.stderr, err)
 		}
 	}
 }

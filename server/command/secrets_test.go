@@ -12,7 +12,7 @@ func TestNoPartOfAPasswordIsShown(t *testing.T) {
 	check := func(r result) {
 		t.Helper()
 		if r.code == 0 || r.stderr == "" || strings.Contains(r.out+r.stderr, "s3c") || strings.Contains(r.stderr, "4711") {
-			t.Errorf("%+v", r)
+			t.Errorf("got %+v, want a failure whose message shows neither s3c nor 4711", r)
 		}
 	}
 	for _, args := range [][]string{
@@ -28,9 +28,8 @@ func TestNoPartOfAPasswordIsShown(t *testing.T) {
 	for _, password := range []string{`s3c,s3c`, `s3c"s3c`, `4711,s3c,s3c`, `s3c@s3c,s3c:s3c`, `4711#s3c`, `s3c/s3c`, `s3c?s3c`, `s3c%s3c`, `s3c s3c`, "s3c\ns3c"} {
 		t.Setenv("PERMITD_REDIS", "redis://:"+password+"@127.0.0.1:0")
 		r := permitd(t, "", "serve", "--listen", "127.0.0.1:0")
-		if check(r); r.code != exitConfiguration || !strings.Contains(r.stderr, "%2C") {
-			t.Errorf("%q: %+v", password, r)
-		}
+		check(r)
+		r.expectStderr(t, "the password "+password, exitConfiguration, "%2C")
 	}
 }
 
@@ -43,7 +42,7 @@ func TestListsOfAddressesAreSplitAtCommas(t *testing.T) {
 		":secret@a,me:secret@b": {":secret@a", "me:secret@b"},
 	} {
 		if got, err := splitAddresses([]string{value}); err != nil || !slices.Equal(got, want) {
-			t.Errorf("%s: %q, %v", value, got, err)
+			t.Errorf("%s: got %q, %v; want %q", value, got, err, want)
 		}
 	}
 }

@@ -84,7 +84,8 @@ func TestAStartThatCannotWorkSaysWhatToDo(t *testing.T) {
 		}
 		r := permitd(t, "", args...)
 		if r.code != test.code || !strings.Contains(r.stderr, test.says) || strings.Contains(r.stderr, "secret") || r.out != "" {
-			t.Errorf("%s: %+v", test.args, r)
+			t.Errorf("%s: got %+v, want exit code %d, %q on stderr, no secret and no output",
+				test.args, r, test.code, test.says)
 		}
 	}
 }
@@ -96,17 +97,13 @@ func TestFlagsHaveTwinsInTheEnvironment(t *testing.T) {
 	ok(t, "health")
 	ok(t, "create", "db", "1")
 	t.Setenv("PERMITD_MAX_SEMAPHORES", "many")
-	if r := permitd(t, "", "serve"); r.code != 64 || !strings.Contains(r.stderr, "PERMITD_MAX_SEMAPHORES") {
-		t.Errorf("%+v", r)
-	}
+	permitd(t, "", "serve").expectStderr(t, "serve with a malformed variable", 64, "PERMITD_MAX_SEMAPHORES")
 	t.Setenv("PERMITD_MAX_SEMAPHORES", "")
 	t.Setenv("PERMITD_PORT_7707_TCP_ADDR", "10.0.0.1") // as Kubernetes sets it for a service called permitd
 	t.Setenv("PERMITD_REDDIS", "127.0.0.1:6379")
-	if r := permitd(t, "", "serve"); r.code != 78 || !strings.Contains(r.stderr, "unknown variable PERMITD_REDDIS") {
-		t.Errorf("%+v", r)
-	}
+	permitd(t, "", "serve").expectStderr(t, "serve with a misspelled variable", 78, "unknown variable PERMITD_REDDIS")
 	if r := permitd(t, "", "ls", "--url", "http://127.0.0.1:1"); r.code != 69 { // a flag wins
-		t.Errorf("%+v", r)
+		t.Errorf("ls with an unreachable --url: got %+v, want exit code 69", r)
 	}
 }
 
@@ -126,12 +123,8 @@ func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
 		t.Fatal(err)
 	}
 	awaitExit(t, 0, "ls", "--url", url, "--token", second)
-	if r := permitd(t, "", "ls", "--url", url, "--token", first); r.code != 77 {
-		t.Errorf("%+v", r)
-	}
-	if r := permitd(t, "", "ls", "--url", url); r.code != 77 || !strings.Contains(r.stderr, "PERMITD_TOKEN or --token-file") {
-		t.Errorf("%+v", r)
-	}
+	permitd(t, "", "ls", "--url", url, "--token", first).expectCode(t, "ls with the old token", 77)
+	permitd(t, "", "ls", "--url", url).expectStderr(t, "ls without a token", 77, "PERMITD_TOKEN or --token-file")
 
 	conn, _, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(url, "http")+"/v1/ws", http.Header{"Authorization": {"Bearer " + second}})
 	if err != nil {
@@ -145,11 +138,11 @@ func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
 		_, _, err = conn.ReadMessage()
 	}
 	if !websocket.IsCloseError(err, websocket.CloseServiceRestart) {
-		t.Error(err)
+		t.Errorf("the channel ended with %v, want the close code 1012 (service restart)", err)
 	}
 	_ = conn.Close()
 	if ended(t, cmd) != 0 {
-		t.Error(cmd.ProcessState)
+		t.Errorf("the server ended with %v, want exit status 0", cmd.ProcessState)
 	}
 }
 
@@ -238,7 +231,7 @@ func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
 	var grants atomic.Int32
 	release := func(l *client.Lease) {
 		if lost, ok := errors.AsType[*client.LostError](l.Release()); ok { // a slow machine may take long to confirm it
-			t.Error(lost)
+			t.Errorf("Release: got %v, want the lease not to be lost", lost)
 		}
 	}
 	compete := func(c *client.Client) {
@@ -246,7 +239,7 @@ func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
 			l, err := c.Acquire(ctx, "contended", client.Request{Limit: limit})
 			if err != nil {
 				if ctx.Err() == nil {
-					t.Error(err)
+					t.Errorf("Acquire: got %v, want a lease", err)
 				}
 				return
 			}
@@ -307,7 +300,7 @@ func TestSystemdIsToldWhenTheServerIsReady(t *testing.T) {
 	_ = socket.SetReadDeadline(time.Now().Add(testenv.Patience)) // the read fails if this does
 	text := make([]byte, 100)
 	if n, err := socket.Read(text); err != nil || string(text[:n]) != "READY=1" {
-		t.Errorf("%q %v", text[:n], err)
+		t.Errorf("got the notification %q, %v; want READY=1", text[:n], err)
 	}
 }
 
@@ -327,10 +320,11 @@ func TestWhyAServerIsNotReadyIsLoggedOncePerReason(t *testing.T) {
 			return nil
 		}
 		if !waitUntilReady(t.Context(), ready, slog.New(slog.NewTextHandler(&log, nil))) || time.Since(began) < 10*time.Second {
-			t.Errorf("%d tries took %v", tries, time.Since(began))
+			t.Errorf("waitUntilReady returned after %d tries and %v, want true after at least 10s",
+				tries, time.Since(began))
 		}
 		if n := strings.Count(log.String(), "not ready"); n != 2 {
-			t.Errorf("%d lines:\n%s", n, &log)
+			t.Errorf("the log says not ready %d times, want 2:\n%s", n, &log)
 		}
 	})
 }
@@ -355,12 +349,11 @@ func TestThreeRedisNodesServeWithoutOneOfThemAndSayWhyNotWithoutTwo(t *testing.T
 		return r, r.code == 69 && strings.Contains(r.stderr, servers[0].Addr) && strings.Contains(r.stderr, servers[1].Addr)
 	})
 	if r := permitd(t, "", "run", "db", "--wait", "0", "--url", url, "--", "true"); r.code != 69 || strings.Contains(r.stderr, password) {
-		t.Errorf("%+v", r)
+		t.Errorf("run: got %+v, want exit code 69 and no password", r)
 	}
 	servers[1].Restart() // it has lost its memory, so that two of three have
-	if told := ok(t, "nodes", "recover", "--without", servers[0].Addr, "--yes", "--url", url); !strings.Contains(told, servers[0].Addr+"\tdown\t") {
-		t.Error(told)
-	}
+	expectContains(t, "nodes recover", ok(t, "nodes", "recover", "--without", servers[0].Addr, "--yes", "--url", url),
+		servers[0].Addr+"\tdown\t")
 	ok(t, "nodes", "resume", "--yes", "--url", url)
 	ok(t, "run", "db", "--limit", "1", "--url", url, "--", "true")
 }

@@ -17,7 +17,7 @@ import (
 
 func TestTracesGoWhereOpenTelemetrysVariablesSay(t *testing.T) {
 	if traces, err := startTraces(t.Context()); traces != nil || err != nil {
-		t.Error("without a variable:", traces, err)
+		t.Errorf("without a variable: got %v, %v; want no traces and no error", traces, err)
 	}
 	asked := make(chan string, 1)
 	collector := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { asked <- r.URL.Path }))
@@ -33,7 +33,7 @@ func TestTracesGoWhereOpenTelemetrysVariablesSay(t *testing.T) {
 		t.Fatal(err)
 	}
 	if path := testenv.Receive(t, "the collector is asked", asked); path != "/v1/traces" {
-		t.Error(path)
+		t.Errorf("the collector got the path %q, want /v1/traces", path)
 	}
 }
 
@@ -65,7 +65,7 @@ func TestTracesObeyOpenTelemetrysSwitchesAndProtocol(t *testing.T) {
 				err = traces.Shutdown(t.Context())
 			}
 			if err != nil || got.String() != want {
-				t.Errorf("the collector got %q: %v", &got, err)
+				t.Errorf("the collector got %q, %v; want %q", &got, err, want)
 			}
 		})
 	}
@@ -87,7 +87,7 @@ func TestASilentCollectorHardlyDelaysTheExit(t *testing.T) {
 		began := time.Now()
 		stopTraces(traces, slog.New(slog.NewTextHandler(&log, nil)))
 		if took := time.Since(began); took > time.Second/2 || !strings.Contains(log.String(), "not sent") {
-			t.Errorf("after %v: %s", took, &log)
+			t.Errorf("stopTraces took %v and logged %q, want at most 500ms and %q", took, &log, "not sent")
 		}
 		time.Sleep(time.Minute) // until the export gives up
 	})

@@ -223,7 +223,7 @@ func (c *installation) uploadOverREST(ctx context.Context, weight int64) {
 			r = permitd(c.t, "", c.withServer("release", strings.TrimSpace(r.out))...)
 		}
 		if r.code != 0 {
-			c.t.Errorf("over REST: %+v", r)
+			c.t.Errorf("over REST: got %+v, want exit code 0", r)
 			return
 		}
 		c.grants[weight+2].Add(1)
@@ -257,7 +257,7 @@ func (c *installation) useNames(count int) {
 					err = lease.Release()
 				}
 				if err != nil {
-					c.t.Errorf("order/%d: %v", i, err)
+					c.t.Errorf("acquire and release of order/%d: got %v, want no error", i, err)
 					return
 				}
 			}

@@ -39,9 +39,7 @@ func TestDoubtfulInputKeepsItsMeaningAndGetsAWarning(t *testing.T) {
 		for i := range args {
 			args[i] = strings.ReplaceAll(args[i], "_", " ")
 		}
-		if r := permitd(t, "", append(args, "--url", url)...); r.code != 0 || !strings.Contains(r.stderr, "permitd: warning: "+c[1]) {
-			t.Errorf("%s: %+v", c[0], r)
-		}
+		permitd(t, "", append(args, "--url", url)...).expectStderr(t, c[0], 0, "permitd: warning: "+c[1])
 	}
 }
 
@@ -54,7 +52,7 @@ func TestUsualDefinitionsGetNoWarning(t *testing.T) {
 		"--budget gpt45=5/s --budget gpt54=5/s", "1 --share-by tenantId", "1 --share-by authorization", "1 --share-by x-api-key",
 	} {
 		if r := permitd(t, "", append([]string{"template", "put", string(rune('a'+i)) + "*", "--url", url}, strings.Fields(flags)...)...); r.code != 0 || r.stderr != "" {
-			t.Errorf("%s: %+v", flags, r)
+			t.Errorf("%s: got %+v, want exit code 0 and no warning", flags, r)
 		}
 	}
 }
@@ -63,12 +61,11 @@ func TestWarningsAboutATokenStayOutOfItsFile(t *testing.T) {
 	t.Parallel()
 	r := permitd(t, "", "token", "new", "ci", "--semaphores", "a, b")
 	if !strings.HasPrefix(r.out, `# warning: --semaphores: the " " in " b"`) || !strings.Contains(r.out, sha256Hex(strings.TrimSpace(r.stderr))) {
-		t.Errorf("%+v", r)
+		t.Errorf("token new: got %+v, want the hash under a comment that warns of the space, and only the token on stderr",
+			r)
 	}
 	got := fmt.Sprint(tokenWarnings([]byte(r.out + "  priority_max:\n")))
-	if !strings.Contains(got, `line 5: the " " in " b"`) || !strings.Contains(got, "line 6: priority_max is empty") {
-		t.Error(got)
-	}
+	expectContains(t, "warnings", got, `line 5: the " " in " b"`, "line 6: priority_max is empty")
 }
 
 func TestAMistakeGetsAHint(t *testing.T) {

@@ -23,9 +23,7 @@ func TestTheCommandThatWhyPrintsRemovesTheWaiter(t *testing.T) {
 	run("acquire licence --ttl 1h --holder render-7")
 	big := ask("gpu=3 licence --holder big-job -- true")
 	testenv.AwaitText(t, "\twaits\t\t\tlicence\t", func() string { return run("line gpu") })
-	if got := run("get gpu"); !strings.Contains(got, "waits_for    other_semaphore licence\n") {
-		t.Error(got)
-	}
+	expectContains(t, "get gpu", run("get gpu"), "waits_for    other_semaphore licence\n")
 	small := ask("gpu=2 --holder my-job -- true")
 	testenv.AwaitText(t, "my-job", func() string { return run("line gpu") })
 
@@ -36,18 +34,15 @@ big-job has waited \w+ for gpu=3 and licence. licence \(1 of 1\) is held by rend
   To remove big-job:     permitd (revoke gpu (\w+))
 $`).FindStringSubmatch(run("why my-job"))
 	if found == nil || !strings.Contains(run("line gpu"), "\t"+found[2]+"\n") {
-		t.Fatal(run("why my-job"), run("line gpu"))
+		t.Fatalf("why my-job: got\n%s\nwant the chain of causes, and a command that removes big-job by its ID in\n%s",
+			run("why my-job"), run("line gpu"))
 	}
 	run(found[1] + " --yes --reason stuck")
-	if r := <-big; r.code != exitLost || !strings.Contains(r.stderr, "removed the request from the queue: stuck") {
-		t.Errorf("%+v", r)
-	}
-	if r := <-small; r.code != 0 {
-		t.Errorf("%+v", r)
-	}
+	(<-big).expectStderr(t, "big-job", exitLost, "removed the request from the queue: stuck")
+	(<-small).expectCode(t, "my-job", 0)
 	run("pause gpu --reason drivers")
 	if got := run("get gpu") + run("why"); !strings.Contains(got, "pause_reason drivers\n") || !strings.HasSuffix(got, "\nNo request waits. If callers are refused, `permitd why NAME` says what a request for that semaphore would meet.\n") {
-		t.Error(got)
+		t.Errorf("get and why: got %q, want the pause_reason drivers, and last the hint that no request waits", got)
 	}
 }
 
@@ -80,15 +75,13 @@ func TestTheCommandsThatWhyPrintsOpenAClosedSemaphoreAndRefillATenant(t *testing
 	for _, want := range []int{2, 1} {
 		said := run("why db")
 		if len(offered(said)) != want {
-			t.Fatal(said)
+			t.Fatalf("why db offers %d commands, want %d:\n%s", len(offered(said)), want, said)
 		}
 		for _, args := range offered(said) {
 			ok(t, append(args, "--url", url)...)
 		}
 	}
-	if r := <-done; r.code != 0 {
-		t.Errorf("%+v", r)
-	}
+	(<-done).expectCode(t, "the waiter", 0)
 }
 
 func TestTheRefillThatWhyOffersLeavesTheTenantsQuotasAlone(t *testing.T) {
@@ -106,23 +99,18 @@ func TestTheRefillThatWhyOffersLeavesTheTenantsQuotasAlone(t *testing.T) {
 		return text, len(offered(text)) == 1
 	})
 	run(strings.Join(offered(advice)[0], " "))
-	if r := <-done; r.code != 0 {
-		t.Errorf("%+v", r)
-	}
+	(<-done).expectCode(t, "the waiter", 0)
 	run("template refill llm/* --common")
-	if said := run("why llm/a"); !strings.Contains(said, "The budget tokens has 150 left. The tenant acme has its own budget tokens, which has 0 left") {
-		t.Error(said)
-	}
+	expectContains(t, "why llm/a", run("why llm/a"),
+		"The budget tokens has 150 left. The tenant acme has its own budget tokens, which has 0 left")
 	for line, want := range map[string]string{
 		"refill llm/a --common --share acme": "must not be given with share",
 		"refill llm/a daily --common":        "llm/a has no common budget daily",
 		"refill --all --common":              "pass --all without",
 	} {
 		if r := permitd(t, "", append(strings.Fields(line), "--url", url)...); r.code == 0 || !strings.Contains(r.stderr, want) {
-			t.Errorf("%s: %+v", line, r)
+			t.Errorf("%s: got %+v, want a failure with %q", line, r, want)
 		}
 	}
-	if events := run("events"); !strings.Contains(events, "tokens of the common budgets") {
-		t.Error(events)
-	}
+	expectContains(t, "events", run("events"), "tokens of the common budgets")
 }

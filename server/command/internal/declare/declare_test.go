@@ -62,7 +62,8 @@ templates:
   ci/*: {limit: 1, share_max: 5}`)
 	problems, ok := errors.AsType[*Problems](err)
 	if !ok || problems.Failure != nil || problems.OnlyLimits || told != nil {
-		t.Fatalf("got %q and %v", told, err)
+		t.Fatalf("got the changes %q and %v, want no changes and Problems in the file, not only about limits",
+			told, err)
 	}
 	for _, want := range []string{"line 3: new: ", "line 4: old: ", "line 6: ci/*: "} {
 		if !strings.Contains(err.Error(), want) {
@@ -87,7 +88,7 @@ func TestAPauseStaysAndALimitGoesDownOnlyOnRequest(t *testing.T) {
 	const file = "semaphores: {db: {limit: 2, description: orders}}"
 	_, err := importText(t, c, Importer{}, file)
 	if problems, ok := errors.AsType[*Problems](err); !ok || !problems.OnlyLimits || err.Error() != "line 1: db: the limit stays 5; --lower lowers it to 2" {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want only the problem in line 1 that the limit stays 5 and --lower lowers it to 2", err)
 	}
 	expect(5)
 	expectImport(t, c, Importer{Lower: true}, file, "changed db")
@@ -113,11 +114,11 @@ func TestAnExportLeavesOutDefaultsAndCanBeImportedUnchanged(t *testing.T) {
 	t.Parallel()
 	c := permitdtest.Start(t).Client
 	expectImport(t, c, Importer{}, "semaphores: {db: {limit: 2}}\ntemplates: {gpu/*: {slots: [a, b]}}", "declared db", "declared the template gpu/*")
-	f := must(Export(t.Context(), c, false, func(line string) { t.Error(line) }))
+	f := must(Export(t.Context(), c, false, func(line string) { t.Errorf("got the message %q, want none", line) }))
 	if f.Semaphores["db"] != (client.Definition{Limit: 2}) || f.Templates["gpu/*"].Limit != 0 || len(f.Templates) != 1 {
-		t.Errorf("got %+v", f)
+		t.Errorf("exported %+v, want db with only its limit 2, and only the template gpu/*, without a limit", f)
 	}
-	unexpected := func(line string) { t.Error(line) }
+	unexpected := func(line string) { t.Errorf("got the message %q, want none", line) }
 	im := Importer{Prune: true, Report: unexpected, Warn: unexpected}
 	if err := im.Import(t.Context(), c, f); err != nil {
 		t.Error(err)
@@ -137,7 +138,7 @@ func TestTemplateForChoosesAsTheServerDoes(t *testing.T) {
 		}
 	}
 	if got := TemplateFor(templates, "x"); got != nil {
-		t.Errorf("x: got %s", got.Pattern)
+		t.Errorf("x: got the template %s, want none", got.Pattern)
 	}
 }
 
