@@ -43,7 +43,7 @@ class Listener(Protocol):
     def crashed(self, error: Exception) -> None: ...
     def needs(self, socket: Socket) -> bool: ...
     def time_left(self) -> float: ...
-    def least_patience(self, *, holders_only: bool) -> float: ...
+    def least_patience(self, time: float, *, holders_only: bool) -> float: ...
     def only_holds(self) -> bool: ...
 
 
@@ -182,12 +182,12 @@ class Connection:
         if now() < self._holders_dial_at and self._listener.only_holds():
             self._redial = asyncio.get_running_loop().call_later(REDIAL_MIN, self._dial)
             return
+        self._silence, self._pinged, self._dialed = 0, 0, now()
         self._dial_time = DIAL_TIME_MAX
         if self._failures < len(self._servers) - 1:
-            self._dial_time = max(PATIENCE_MIN, self._listener.least_patience(holders_only=False))
-        if self._listener.least_patience(holders_only=True) < max(self._dial_time, FAILOVER_TIME):
+            self._dial_time = max(PATIENCE_MIN, self._listener.least_patience(self._dialed, holders_only=False))
+        if self._listener.least_patience(self._dialed, holders_only=True) < max(self._dial_time, FAILOVER_TIME):
             self._hedge_at = now() + HEDGE_AFTER
-        self._silence, self._pinged, self._dialed = 0, 0, now()
         self._token = self._servers.token.current()
         self.socket = self._connect(self._turn)
 
