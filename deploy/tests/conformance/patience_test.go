@@ -47,11 +47,13 @@ func (p *peer) grantAll(ttl time.Duration, granted func()) {
 	})
 }
 
-// holdAtFirstServer has a client take a lease at a server that accepts only one connection. It returns the server's end of that.
+// holdAtFirstServer has a client take a lease at a server that then accepts no more connections.
+// Until then, a client that the machine has held up may reconnect. It returns the server's end of the connection.
 func holdAtFirstServer(t *testing.T, a *actor, name string, ttl time.Duration, otherServers string) (*ask, *peer) {
 	var used atomic.Pointer[peer]
+	var held atomic.Bool
 	first := scriptedServer(t, func(p *peer) {
-		if used.Load() != nil {
+		if held.Load() {
 			panic(http.ErrAbortHandler)
 		}
 		p.welcome()
@@ -60,6 +62,7 @@ func holdAtFirstServer(t *testing.T, a *actor, name string, ttl time.Duration, o
 	a.connect(name, first+","+otherServers, "")
 	lease := a.request(name, "gpu", request{TTL: anHour})
 	lease.expect("granted")
+	held.Store(true)
 	testenv.AwaitEqual(t, "the first server has granted", true, func() bool { return used.Load() != nil })
 	return lease, used.Load()
 }

@@ -5,6 +5,7 @@ package conformance
 
 import (
 	"crypto/rand"
+	"fmt"
 	"io"
 	"strings"
 	"sync"
@@ -71,16 +72,23 @@ func (s *standby) reachedWithin(limit time.Duration) (got string, ok bool) {
 	}
 }
 
+// releaseIfHeld fails only the attempt if the lease has expired, as it does when the client reads an answer too late.
+func releaseIfHeld(lease *ask) (got string, ok bool) {
+	lease.actor.order(order{Do: "release", As: lease.as})
+	e, ok := lease.wait("released")
+	return fmt.Sprintf("the release ended with %+v", e), ok
+}
+
 // The follower answers pings, but its renewal is over 2 s late.
 func stayThroughStall(t *testing.T, a *actor) (string, bool) {
 	const ttl = 10 * time.Second
 	last := newStandby(t)
 	lease, _ := holdAtFirstServer(t, a, rand.Text(), ttl, last.url)
 	got, left := last.reachedWithin(ttl/3 + 2250*time.Millisecond)
-	if !left {
-		lease.release()
+	if left {
+		return got, false
 	}
-	return got, !left
+	return releaseIfHeld(lease)
 }
 
 // The leader gets SIGTERM, and the next leader keeps the place for 4 s.
@@ -121,10 +129,10 @@ func holdPastFrozenServer(t *testing.T, a *actor) (string, bool) {
 	time.Sleep(ttl/3 + 900*time.Millisecond)
 	_ = first.ws.Close()
 	got, ok := last.reachedWithin(time.Until(stopsAt) - 200*time.Millisecond)
-	if ok {
-		lease.release()
+	if !ok {
+		return got, false
 	}
-	return got, ok
+	return releaseIfHeld(lease)
 }
 
 // One after another, the frozen servers would use up the lease.
@@ -134,8 +142,8 @@ func hurryPastFrozenServers(t *testing.T, a *actor) (string, bool) {
 	lease, first := holdAtFirstServer(t, a, rand.Text(), 4*time.Second, others)
 	_ = first.ws.Close()
 	got, ok := last.reachedWithin(2 * time.Second)
-	if ok {
-		lease.release()
+	if !ok {
+		return got, false
 	}
-	return got, ok
+	return releaseIfHeld(lease)
 }
