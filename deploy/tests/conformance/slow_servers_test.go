@@ -128,8 +128,11 @@ func holdPastFrozenServer(t *testing.T, a *actor) (string, bool) {
 	stopsAt := time.Now().Add(ttl*9/10 - stopGrace)
 	time.Sleep(ttl/3 + 900*time.Millisecond)
 	_ = first.ws.Close()
+	killedAt := time.Now()
 	got, ok := last.reachedWithin(time.Until(stopsAt) - 200*time.Millisecond)
-	if !ok {
+	// Without a stop grace, over 4 s are spare. Parallel dials would then only add to the load of a crowd.
+	tooEarly := stopGrace == 0 && time.Since(killedAt) < 2*time.Second
+	if !ok || tooEarly {
 		return got, false
 	}
 	return releaseIfHeld(lease)
