@@ -75,7 +75,7 @@ func TestTheWebSocketExamplesFailIfTheOtherSideCloses(t *testing.T) {
 		if err != nil {
 			return
 		}
-		defer ws.Close()
+		defer func() { _ = ws.Close() }()
 		_, _, _ = ws.ReadMessage()
 		_ = ws.WriteMessage(websocket.CloseMessage, websocket.FormatCloseMessage(websocket.CloseGoingAway, ""))
 		_, _, _ = ws.ReadMessage()
