@@ -55,6 +55,7 @@
 // That keeps this promise: if a replica has seen the lost state, and reaches a majority of the nodes during that
 // second, then no replica grants before the longest TTL in the newest state which it saw has passed. Who wins decides
 // only which state survives.
+//
 // # The other files
 //
 //   - quorum.go has Replica. node.go says what a node must do, and memory.go is the simplest such node.

@@ -133,7 +133,8 @@ type Replica struct {
 	confirmedTerm int64
 	// readingVote is the vote under which an election is reading the state, or zero.
 	readingVote Promise
-	// challengedTerm is the term in which this replica replaced an unreachable leader. It is 0 if it may do so.
+	// challengedTerm is the term in which this replica replaced an unreachable leader. It may not do so again until
+	// watchLeader has seen a stable leader with followers, and has reset this to 0.
 	challengedTerm int64
 	// jitter randomises the election timeout. It is drawn anew for each election.
 	jitter float64
@@ -277,7 +278,8 @@ func (r *Replica) updateLeader() {
 }
 
 // leaderOnNodes returns the leader that a quorum of the nodes names, and the cluster's secret, which is stored with it.
-// ok is false while they do not agree, as when one has just changed.
+// ok is false while they do not agree, as when one has just changed. If less than a quorum is up, ok is true and there
+// is no leader.
 func (r *Replica) leaderOnNodes() (leader Leader, secret string, ok bool) {
 	up := 0
 	names := map[string]int{}
@@ -390,8 +392,8 @@ func (r *Replica) explainNoLeader() (needsOperator bool, err error) {
 
 // Recover gives up nodes that are lost for good, by name, so that a cold start may do without them: what only they
 // remember is gone. The other replicas learn of it through the nodes, so it does not matter on which replica it is
-// called. It returns when there is a leader, or at the end of ctx with the reason why there is none. The nodes are
-// needed again four seconds later at most.
+// called. It returns when there is a leader, or at the end of ctx with the reason why there is none. Within four
+// seconds of its return, the nodes no longer count as given up.
 func (r *Replica) Recover(ctx context.Context, without []string) error {
 	setGivenUp := func(names []string) {
 		r.mu.Lock()

@@ -38,7 +38,7 @@ type Reign struct {
 	vote        Promise       // vote is what the nodes have given for the present term.
 	first       int64         // first is the number of the first batch of the present term.
 	progressAt  time.Time     // progressAt is when a batch was last committed, or a part of a reload arrived.
-	busyPollAt  time.Time     // busyPollAt is when a poll last went ahead of a waiting write.
+	busyPollAt  time.Time     // busyPollAt is when a link last delayed a write to poll; links take turns at that.
 	committed   int64         // committed is the number of the newest batch that a quorum has.
 	waiting     []waiter      // waiting is in the order of the batches.
 	leads       bool          // leads says that the first batch is committed.

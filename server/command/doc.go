@@ -5,11 +5,18 @@
 // This is what happens for "permitd get exports":
 //
 //  1. Run builds the tree of commands. newGet adds its flags, and with addOutputFlags those of all clients.
-//  2. Cobra parses the arguments. readEnvironment then sets the remaining flags from PERMITD_ variables.
+//  2. Cobra parses the arguments. readEnvironment then sets omitted flags that have a PERMITD_ variable, like --url.
 //  3. The command's RunE passes a function to remote.callServer, which gives it a client and a timeout.
 //  4. That function calls the server, and prints the answer as text or as JSON.
 //  5. If it fails, withExitCode wraps the error in an exitError.
 //  6. Run prints the error with the advice of errorText, and returns the exit code.
+//
+// # Adding a flag
+//
+//  1. Add a test. commands_test.go has a table of command lines, with their exit codes and output.
+//  2. Define the flag in the command's constructor, such as newPs, before the call of addOutputFlags.
+//  3. If the server must know the value, add it to the call in server/client and to the handler in server.
+//  4. If it is a flag of run, serve, proxy or all clients, run "make docs". The manual's tables list only those flags.
 //
 // # The files
 //

@@ -15,6 +15,7 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
+// newPolicyBind makes "policy bind" or "policy shadow". field is the JSON field of the definition that it sets.
 func newPolicyBind(use, field, short string) *cobra.Command {
 	r := &remote{}
 	var b client.Binding
@@ -59,9 +60,10 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 				if err != nil || none || before == nil {
 					return err
 				}
-				if reset := resetFlags(cmd.Flags(), bindingIn(before, field), args[1]); len(reset) > 0 {
+				dropped := droppedSettings(cmd.Flags(), bindingIn(before, field), args[1])
+				if len(dropped) > 0 {
 					warn(cmd, "%s replaces the whole binding, so these are back at their defaults: %s",
-						use, strings.Join(reset, ", "))
+						use, strings.Join(dropped, ", "))
 				}
 				return nil
 			})
@@ -100,8 +102,8 @@ func bindAndExplain(
 	return rows.print(cmd.OutOrStdout())
 }
 
-// currentDefinition returns the definition of a semaphore or a template, or nil if it cannot be read. The change
-// reports what is wrong.
+// currentDefinition returns the definition of a semaphore or a template, or nil if it cannot be read. It drops the
+// error, because the patch that follows reports what is wrong.
 func currentDefinition(ctx context.Context, c *client.Client, name string) *client.Definition {
 	if s, err := c.Semaphore(ctx, name); err == nil {
 		return &s.Definition
@@ -114,14 +116,14 @@ func currentDefinition(ctx context.Context, c *client.Client, name string) *clie
 	return nil
 }
 
-// resetFlags names the settings of a binding that a new one drops because their flags were left out.
-func resetFlags(flags *pflag.FlagSet, before *client.Binding, policy string) (reset []string) {
+// droppedSettings names the settings of a binding that a new one drops because their flags were left out.
+func droppedSettings(flags *pflag.FlagSet, before *client.Binding, policy string) (dropped []string) {
 	if before == nil {
 		return nil
 	}
 	add := func(flag, was, usual string) {
 		if was != "" && was != usual && !flags.Changed(flag) {
-			reset = append(reset, fmt.Sprintf("--%s (was %s)", flag, was))
+			dropped = append(dropped, fmt.Sprintf("--%s (was %s)", flag, was))
 		}
 	}
 	// Another policy is expected to have another version and configuration.
@@ -134,5 +136,5 @@ func resetFlags(flags *pflag.FlagSet, before *client.Binding, policy string) (re
 	add("on-fault", before.OnFault, policies.OnFaultDeny)
 	add("timeout", before.Timeout, "50ms")
 	add("isolation", before.Isolation, policies.IsolationPooled)
-	return reset
+	return dropped
 }

@@ -31,8 +31,9 @@ func splitAddresses(values []string) (addrs []string, _ error) {
 			return nil, errAddressList
 		}
 		for i, piece := range pieces {
-			mayBeCut := i > 0 && strings.Contains(piece, "@") && !strings.Contains(piece, "://")
-			if mayBeCut && (!bareLogin.MatchString(piece) || !bareLogin.MatchString(pieces[i-1])) {
+			// A comma in a password leaves a piece like "word@host". Two whole logins in a row are two addresses.
+			maybePasswordTail := i > 0 && strings.Contains(piece, "@") && !strings.Contains(piece, "://")
+			if maybePasswordTail && (!bareLogin.MatchString(piece) || !bareLogin.MatchString(pieces[i-1])) {
 				return nil, errAddressList
 			}
 			addrs = append(addrs, strings.TrimSpace(piece))
@@ -99,10 +100,11 @@ func warnOfUnverified(nodes []engine.Node, log *slog.Logger) {
 	}
 }
 
-// advertisedAddress is the address that other replicas are told. A server that listens on all addresses takes the one
-// from which it connects to the nodes, which is known by the time it leads.
-func (s *serveOptions) advertisedAddress(at net.Addr, nodes []engine.Node) string {
-	tcp, ok := at.(*net.TCPAddr)
+// advertisedAddress is the address that other replicas are told. That is --advertise, with the listener's port added
+// if it is only an IP. Without the flag it is the listener's address. A server that listens on all addresses takes the
+// IP from which it connects to the nodes, if possible not a loopback one. That IP is known by the time it leads.
+func (s *serveOptions) advertisedAddress(listener net.Addr, nodes []engine.Node) string {
+	tcp, ok := listener.(*net.TCPAddr)
 	ip, err := netip.ParseAddr(s.advertise)
 	if len(s.redis) == 0 || !ok || (s.advertise != "" && err != nil) {
 		return s.advertise

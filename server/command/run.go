@@ -34,7 +34,7 @@ type runOptions struct {
 	onLost           string
 	killMode         string
 	stopGrace        time.Duration
-	// leftoverGrace is the time for what a successful command leaves in its process group.
+	// leftoverGrace is how long the rest of the process group may run on after the command has succeeded.
 	leftoverGrace time.Duration
 	busyCode      int
 	quiet         bool
@@ -89,7 +89,8 @@ The exit code is that of the command, or
 			r.messages = &logQueue{to: cmd.ErrOrStderr()}
 			cmd.SetErr(r.messages)
 			defer cmd.SetErr(r.messages.to)
-			// A closed stderr must not end run while it holds permits. The job would inherit signal.Ignore.
+			// A closed stderr must not end run while it holds permits. SIGPIPE is caught and not ignored, because the
+			// job would inherit an ignored signal.
 			brokenPipe := make(chan os.Signal, 1)
 			signal.Notify(brokenPipe, syscall.SIGPIPE)
 			defer signal.Stop(brokenPipe)
@@ -216,6 +217,7 @@ func (r *runOptions) run(cmd *cobra.Command, names, command []string) error {
 	r.warnOfShortGrace(cmd, ttlOf(lease))
 	result := r.execute(cmd, c, lease, names, job.Spec{Path: program, Args: command}, signals)
 	err = lease.Release()
+	// Close is skipped after a failed release, because it would wait for a silent server again.
 	if _, gone := errors.AsType[*client.LostError](err); err != nil && !gone {
 		printNotice(cmd.ErrOrStderr(), "%v", err)
 	} else {
@@ -255,6 +257,7 @@ func (r *runOptions) execute(
 		spec.Grace = min(spec.Grace, keyedGraceMax)
 	}
 	if r.onLost != "ignore" {
+		// A Deadline of 0 would mean none.
 		spec.Deadline = max(1, lease.Validity())
 	}
 	// If ^Z suspended only this process, the job would go on without anyone to watch the lease.

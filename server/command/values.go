@@ -28,6 +28,7 @@ func useParsers(cmd *cobra.Command) {
 				f.DefValue = "0"
 			}
 		}
+		// warnOfFlags warns of a flag that is given two values, unless it is a list or its help has these words.
 		if _, list := f.Value.(pflag.SliceValue); !list && !strings.Contains(f.Usage, "may be repeated") {
 			f.Value = &singleValue{Value: f.Value}
 		}
@@ -54,6 +55,7 @@ func (v parsedValue[T]) Set(text string) error {
 // checkUTF8 refuses arguments for a server that are not UTF-8: in JSON, different names would become the same. Names of
 // files and a command to run may be any bytes.
 func checkUTF8(cmd *cobra.Command, args []string) error {
+	// Only commands that call a server have --url.
 	if cmd.Flags().Lookup("url") == nil {
 		return nil
 	}
@@ -65,6 +67,7 @@ func checkUTF8(cmd *cobra.Command, args []string) error {
 		texts = append(texts, args...)
 	}
 	cmd.Flags().Visit(func(f *pflag.Flag) {
+		// Secrets are not checked, because the error quotes the value.
 		maybeSecret := f.Name == "token" || f.Name == "url" || f.Name == "headers"
 		if !maybeSecret && f.Name != "ca" && !strings.HasSuffix(f.Name, "-file") {
 			texts = append(texts, f.Value.String())

@@ -23,8 +23,8 @@ type Plan struct {
 
 	// Lost says that this is a cold start, and not the first start: committed batches may be missing.
 	Lost bool
-	// Outdated says that a state is used although this replica saw a newer one, or its own although a newer was
-	// offered.
+	// Outdated says that a state newer than Base is known. Either this replica saw one, or it uses the state in its
+	// memory although another replica offered a newer one.
 	Outdated bool
 	// Longest is the longest TTL that a forgotten lease is known to have had.
 	Longest time.Duration
