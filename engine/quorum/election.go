@@ -354,6 +354,9 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 		}
 		read.before = base
 		r.history = read
+		// Otherwise a slow read is followed at once by an election for the nodes that did not vote. If one of them has a
+		// newer batch, the state is read again before anything is granted.
+		r.campaignedAt = time.Now()
 	}
 	if base == (Last{}) {
 		if err := r.seed(ctx, plan); err != nil {

@@ -227,3 +227,43 @@ func TestFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 		})
 	}
 }
+
+func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		const rtt, perPage = 10 * time.Millisecond, time.Second
+		c := newCluster(t, 3)
+		old := c.start("old")
+		defer old.Close()
+		reign := old.leads(t)
+		write(t, reign, ballast(10_000)...)
+		next := c.start("next", delayed(rtt, perPage))
+		defer next.Close()
+		time.Sleep(2 * time.Second)
+
+		// The last node has the newest batch, which was never committed, and it acts as if a rival had its vote.
+		for _, wire := range old.wires {
+			reign.Write(nil, nil)
+			synctest.Wait()
+			wire.Set(quorumtest.Silence)
+		}
+		killed := time.Now()
+		next.wires[2].Set(func(_ context.Context, op string, deliver func() error) error {
+			if op == "promise" {
+				return quorum.ErrRefused
+			}
+			return deliver()
+		})
+		time.Sleep(5 * time.Second)
+		next.wires[2].Set(distant(rtt/5, perPage))
+
+		reign = next.leads(t)
+		if took := time.Since(killed); took > 15*time.Second {
+			t.Errorf("the failover took %v, want at most 15s, which is enough to read the state once", took)
+		}
+
+		// The late node has joined, so the leader can do without another one.
+		time.Sleep(5 * time.Second)
+		next.wires[0].Set(quorumtest.Silence)
+		write(t, reign, ballast(1)...)
+	})
+}

@@ -125,7 +125,7 @@ type Replica struct {
 
 	// campaignTerm is the term of this replica's last election.
 	campaignTerm int64
-	// campaignedAt is when that election began.
+	// campaignedAt is when that election began, or when it had read the state from a node.
 	campaignedAt time.Time
 	// blockedAt is when a poll last showed too few nodes for an election.
 	blockedAt time.Time

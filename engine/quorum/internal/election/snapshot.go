@@ -54,7 +54,7 @@ type Snapshot struct {
 	ReignTerm int64
 	// CampaignTerm is the term of this replica's last election, or 0.
 	CampaignTerm int64
-	// SinceCampaign is how long ago that election began.
+	// SinceCampaign is how long ago that election began, or had read the state from a node.
 	SinceCampaign time.Duration
 	// FailedTerms counts the terms in which nodes have voted since Newest was written.
 	FailedTerms int
