@@ -219,6 +219,9 @@ type view struct {
 // browsersOwn are messages of the browser itself: a page has no icon, the API has refused something, or the server is gone.
 var browsersOwn = regexp.MustCompile(`favicon.ico|/v1/|WebSocket connection to|502 \(Bad Gateway\)|ERR_CONNECTION`)
 
+// retryDuringShutdown is what the library logs if it reconnects to a restarting server before that has closed its port.
+const retryDuringShutdown = "permitd: draining: this server is shutting down; retry; retrying"
+
 // opens opens an address in a new tab, with storage and a cache of its own.
 func opens(t testing.TB, address string) *view {
 	t.Helper()
@@ -240,7 +243,7 @@ func opens(t testing.TB, address string) *view {
 			if err != nil {
 				return
 			}
-			if !browsersOwn.MatchString(m.Text + " " + m.URL) {
+			if !browsersOwn.MatchString(m.Text+" "+m.URL) && m.Text != retryDuringShutdown {
 				t.Errorf("%s: the browser's console says %s %s", address, m, m.URL)
 			}
 		}

@@ -193,7 +193,8 @@ func flagTable(flags, except *pflag.FlagSet) string {
 
 // declaredMetric matches the name and the help of a metric in the source: the first two arguments of a function that declares metrics,
 // or the fields of Prometheus's options. The last group is the first label, if that is semaphore.
-var declaredMetric = regexp.MustCompile(`\b(desc\(|gaugeOf\(|counters?\(|histogram\(|flag\(|Name: )"(\w+)",\s+(?:Help: )?"([^"]+)"(, "semaphore")?`)
+var declaredMetric = regexp.MustCompile(`\b(desc\(|gaugeOf\(|counters?\(|histogram\(|flag\(|Name:)\s*"(\w+)",` +
+	`\s+(?:Help: +)?"([^"]+)"(,\s+"semaphore")?`)
 
 // metricTables reads the source, because a scrape lacks the metrics that have no sample yet.
 func metricTables(t *testing.T) map[string]string {
