@@ -43,10 +43,12 @@ func newServe() *cobra.Command {
 			if err := cmp.Or(checkEnvironment(cmd.Root()), s.validate(cmd.Flags().Changed)); err != nil {
 				return err
 			}
+			// This comes first, because queueLog starts a thread, whose stack would lower the limit under ulimit.
+			memory := memlimit.New()
 			s.stderr = queueLog(cmd, s.logger(cmd.ErrOrStderr()))
 			stdout := &logQueue{to: cmd.OutOrStdout()}
 			defer stdout.flush()
-			return s.serve(cmd.Context(), stdout)
+			return s.serve(cmd.Context(), stdout, memory)
 		},
 	}
 	s.addFlags(cmd)
@@ -54,13 +56,12 @@ func newServe() *cobra.Command {
 }
 
 // serve starts a server step by step, and runs it until ctx ends or a signal comes.
-func (s *serveOptions) serve(ctx context.Context, stdout *logQueue) (err error) {
+func (s *serveOptions) serve(ctx context.Context, stdout *logQueue, memory *memlimit.Limit) (err error) {
 	log := s.logger(s.stderr)
 	if os.Getenv("GOGC") == "" {
 		// This needs less memory than the usual 100: see the row "idle" of make bench.
 		debug.SetGCPercent(60)
 	}
-	memory := memlimit.New()
 
 	// 1. Read the flags, and the files that they name.
 	cfg, err := s.serverConfig(log, memory.Apply())
