@@ -49,6 +49,15 @@ func ballast(n int) (entries []quorum.Entry) {
 	return entries
 }
 
+// cutOffNodeByNode silences a leader's wires between its writes, so that each node has one batch more than the last.
+func (r *replica) cutOffNodeByNode(reign *quorum.Reign) {
+	for _, wire := range r.wires {
+		reign.Write(nil, nil)
+		synctest.Wait()
+		wire.Set(quorumtest.Silence)
+	}
+}
+
 func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 	const ms = time.Millisecond
 	for _, test := range []struct {
@@ -74,11 +83,7 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 					time.Sleep(rand.N(250 * ms))
 				}
 				time.Sleep(2 * time.Second)
-				for _, wire := range old.wires { // no two nodes have the same last batch, so one must be reloaded, too
-					reign.Write(nil, nil)
-					synctest.Wait()
-					wire.Set(quorumtest.Silence)
-				}
+				old.cutOffNodeByNode(reign) // So one node must be reloaded, too.
 				killed := time.Now()
 				select {
 				case next := <-reigns:
@@ -241,11 +246,7 @@ func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing
 		time.Sleep(2 * time.Second)
 
 		// The last node has the newest batch, which was never committed, and it acts as if a rival had its vote.
-		for _, wire := range old.wires {
-			reign.Write(nil, nil)
-			synctest.Wait()
-			wire.Set(quorumtest.Silence)
-		}
+		old.cutOffNodeByNode(reign)
 		killed := time.Now()
 		next.wires[2].Set(func(_ context.Context, op string, deliver func() error) error {
 			if op == "promise" {

@@ -19,9 +19,6 @@ import (
 func startDeclaring(t *testing.T, text string, flags ...string) (server *exec.Cmd, log *buffer, replace func(string)) {
 	t.Helper()
 	testenv.Long(t)
-	if testenv.Racing() {
-		t.Skip("the race detector needs more memory than the cap allows")
-	}
 	path := filepath.Join(t.TempDir(), "limits.yaml")
 	replace = func(text string) {
 		if err := os.WriteFile(path+".new", []byte(text), 0o600); err != nil {
@@ -34,8 +31,7 @@ func startDeclaring(t *testing.T, text string, flags ...string) (server *exec.Cm
 	replace(text)
 	server = process(t, append([]string{"serve", "--listen", "127.0.0.1:0", "--declare", path}, flags...)...)
 	server.Dir = t.TempDir()
-	server.Path = "/bin/sh"
-	server.Args = append([]string{"sh", "-c", `ulimit -d 262144 && ulimit -s 512 && exec "$@"`, "sh"}, server.Args...)
+	capMemory(t, server)
 	server.Env = append(server.Env, "GOMAXPROCS=2")
 	log = &buffer{}
 	server.Stdout = log

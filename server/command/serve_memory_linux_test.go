@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os/exec"
 	"strings"
 	"sync"
 	"testing"
@@ -11,12 +12,22 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// capMemory makes a server that has not started yet die if it maps more than 256 MiB.
+func capMemory(t *testing.T, server *exec.Cmd) {
+	t.Helper()
+	if testenv.Racing() {
+		t.Skip("the race detector needs more memory than the cap allows")
+	}
+	// With cgo, the threads' stacks count too.
+	server.Path = "/bin/sh"
+	server.Args = append([]string{"sh", "-c", `ulimit -d 262144 && ulimit -s 512 && exec "$@"`, "sh"}, server.Args...)
+}
+
 // startSmallServer runs a server that dies if it maps more than 256 MiB, and returns its URL.
 func startSmallServer(t *testing.T) string {
 	t.Helper()
 	server := process(t, "serve", "--listen", "127.0.0.1:0", "--data", t.TempDir())
-	server.Path = "/bin/sh"
-	server.Args = append([]string{"sh", "-c", `ulimit -d 262144 && ulimit -s 512 && exec "$@"`, "sh"}, server.Args...) // With cgo, stacks count too.
+	capMemory(t, server)
 	out, err := server.StdoutPipe()
 	if err == nil {
 		err = server.Start()
@@ -30,9 +41,6 @@ func startSmallServer(t *testing.T) string {
 
 func TestASmallServerSurvivesSeveralHugeBodiesAtOnce(t *testing.T) {
 	testenv.Long(t)
-	if testenv.Racing() {
-		t.Skip("the race detector needs more memory than the cap allows")
-	}
 	t.Parallel()
 	url := startSmallServer(t)
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}

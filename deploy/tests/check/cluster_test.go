@@ -132,7 +132,7 @@ func (c *cluster) testProxies(t *testing.T) {
 			url := "http://" + proxy + ":" + test.port
 			await(t, url+"/readyz")
 			if said := c.permitd(t, url, "run", "proxied", "--limit", "2", "--", "echo", "done"); said != "done" { // over a WebSocket
-				t.Error(said)
+				t.Errorf("the job printed %q, want done", said)
 			}
 		})
 	}

@@ -22,7 +22,7 @@ func TestKubernetesKnowsEveryField(t *testing.T) {
 	files, err := filepath.Glob("../../kubernetes/base/*.yaml")
 	files = slices.DeleteFunc(files, func(file string) bool { return filepath.Base(file) == "kustomization.yaml" })
 	if err != nil || len(files) == 0 {
-		t.Fatal(files, err)
+		t.Fatalf("got the files %v and the error %v, want at least one file", files, err)
 	}
 	for _, file := range files {
 		text, err := os.ReadFile(file)
