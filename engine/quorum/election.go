@@ -354,8 +354,8 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 		}
 		read.before = base
 		r.history = read
-		// Otherwise a slow read is followed at once by an election for the nodes that did not vote. If one of them has a
-		// newer batch, the state is read again before anything is granted.
+		// The pause before the next election counts from here. Otherwise a slow read would be followed at once by an
+		// election for the nodes that did not vote, and by a second read if one of them has a newer batch.
 		r.campaignedAt = time.Now()
 	}
 	if base == (Last{}) {
