@@ -34,6 +34,7 @@ tests:
       - {eval_time: 2h, alertname: PermitdQuotaAhead}
       - {eval_time: 2h, alertname: PermitdQuotaEmptied}
       - {eval_time: 2h, alertname: PermitdLeaderUnreachable}
+      - {eval_time: 2h, alertname: PermitdTwoLeaders}
       - {eval_time: 2h, alertname: PermitdLeaderReplaced}
       - {eval_time: 2h, alertname: PermitdRecovering}
       - {eval_time: 2h, alertname: PermitdNodesFull}
@@ -251,6 +252,28 @@ tests:
     promql_expr_test:
       - {expr: *firing, eval_time: 9m}
       - {expr: *firing, eval_time: 11m, exp_samples: [{labels: '{alertname="PermitdNoLeader"}', value: 1}]}
+
+  - name: two leaders fire after a minute, but not a handover, independent servers or a server that is scraped twice
+    interval: 10s
+    input_series:
+      - {series: 'permitd_leader{job="split",instance="a"}', values: 1x30}
+      - {series: 'permitd_leader{job="split",instance="b"}', values: 0x5 1x11 0x12}
+      - {series: 'permitd_leader{job="split",instance="c"}', values: 0x30}
+      - {series: 'permitd_leader{job="handover",instance="a"}', values: 1x11 stale}
+      - {series: 'permitd_leader{job="handover",instance="b"}', values: 0x5 1x24}
+      - {series: 'permitd_leader{job="permitd",instance="a"}', values: 1x30}
+      - {series: 'permitd_leader{job="staging",instance="b"}', values: 1x30}
+      - {series: 'permitd_leader{job="permitd",cluster="staging",instance="c"}', values: 1x30}
+      - {series: 'permitd_leader{job="permitd",namespace="staging",instance="d"}', values: 1x30}
+      - {series: 'permitd_leader{job="twice",instance="a",prometheus_replica="0"}', values: 1x30}
+      - {series: 'permitd_leader{job="twice",instance="a",prometheus_replica="1"}', values: 1x30}
+    promql_expr_test:
+      - {expr: &split 'ALERTS{alertname="PermitdTwoLeaders",alertstate="firing"}', eval_time: 110s}
+      - expr: *split
+        eval_time: 2m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="PermitdTwoLeaders",alertstate="firing",job="split",severity="ticket"}', value: 1}
+      - {expr: *split, eval_time: 3m}
 
   - name: denials fire only if they go on, and nobody else passes the policy
     interval: 1m

@@ -34,6 +34,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach the leader and answers 503"
           description: Its log says why. Check `--advertise` of the leader, and the network between the servers.
+      # The inner max counts a server once, even if several Prometheus replicas scrape it.
+      - alert: PermitdTwoLeaders
+        expr: sum by (job, cluster, namespace) (max by (job, cluster, namespace, instance) (permitd_leader)) > 1
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} servers lead at once, and may grant the same permits"
+          description: >-
+            They use different stores, for example an old and a new Redis primary. Stop those on the wrong one.
+            If they are meant to be independent, let them differ in the label job, cluster or namespace.
       - alert: PermitdLeaderReplaced
         expr: sum by (job, cluster, namespace) (increase(permitd_elections_total{reason="unreachable"}[15m])) > 0
         labels: {severity: ticket}
