@@ -236,6 +236,8 @@ func TestAllClientsBehaveAlike(t *testing.T) {
 		{"keep waiting when a stalled attempt arrives", timed, waitThroughStall},
 		{"supersede nobody with a stalled call that they gave up", timed, giveUpDuringStall},
 		{"do not count as waiting after their wait", timed, leaveNoPlace},
+		{"report a takeover that overtakes their release", library, reportTakeoverDuringRelease},
+		{"report no takeover that may be their own attempt", library, tellTakeoverFromOwnAttempt},
 		{"tell that a grant is over a limit that is only observed", library, readOverLimit},
 	}
 	for _, test := range scenarios {

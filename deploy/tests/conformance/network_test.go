@@ -203,8 +203,14 @@ func (l *link) awaitSent(t *testing.T, n int, messageTypes ...string) {
 	})
 }
 
-// awaitStalledCall waits until more than a ping is kept. A client's frames are masked, so only their size tells.
-func (l *link) awaitStalledCall(t *testing.T) {
+// A client's frames are masked, so only their size in bytes tells these messages from a ping.
+const (
+	acquireSizeMin = 120
+	releaseSizeMin = 70
+)
+
+// awaitStalled waits until more than so many bytes of one connection are kept.
+func (l *link) awaitStalled(t *testing.T, size int) {
 	t.Helper()
 	testenv.Await(t, "a call is stalled", func() (sizes []int, _ bool) {
 		l.mu.Lock()
@@ -212,7 +218,7 @@ func (l *link) awaitStalledCall(t *testing.T) {
 		for _, data := range l.stalled {
 			sizes = append(sizes, len(data))
 		}
-		return sizes, len(sizes) > 0 && slices.Max(sizes) > 120
+		return sizes, len(sizes) > 0 && slices.Max(sizes) > size
 	})
 }
 

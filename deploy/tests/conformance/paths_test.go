@@ -127,7 +127,7 @@ func (p *permitd) stall(a *actor, r request, work string) stalledCall {
 	second.down.Store(true)
 	a.connect(first.url, first.url+","+second.url, "")
 	k := a.ask(order{Do: "acquire", Client: first.url, Semaphore: "gpu", Request: r, Work: work})
-	first.awaitStalledCall(p.t)
+	first.awaitStalled(p.t, acquireSizeMin)
 	first.down.Store(true)
 	second.restore()
 	return stalledCall{k, first, second}

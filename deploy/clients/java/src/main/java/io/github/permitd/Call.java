@@ -24,6 +24,11 @@ final class Call {
     return attempts > 1;
   }
 
+  /** Returns whether a move of the lease may be due to a stalled attempt of this call, rather than to a second caller. */
+  boolean mayOvertakeItself(List<String> features) {
+    return wasRepeated() && (hasPrivateKey() || !isNamed(features));
+  }
+
   /** Counts an acquire, consume or attach, and returns its fields for a server with these features. */
   Map<String, Object> nextAttempt(List<String> features) {
     attempts++;

@@ -162,7 +162,8 @@ final class Grant {
         lost.complete(new LeaseLostException("revoked", message.text("detail")));
       }
       case "lost" -> {
-        if (!message.text("reason").equals("moved") || !isReleasing()) {
+        boolean ownMove = message.text("reason").equals("moved") && call.mayOvertakeItself(channel.features);
+        if (!ownMove || !isReleasing()) { // Otherwise the answer to the release decides.
           lose(message.text("reason"), message.text("detail"));
         }
       }

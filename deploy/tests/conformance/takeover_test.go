@@ -1,0 +1,103 @@
+package conformance
+
+// This file has the scenarios about a lease that moves while its release is on the way.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server/client"
+)
+
+// The late release also ends the lease of the second caller, so the first must not hear that all went well.
+func reportTakeoverDuringRelease(t *testing.T, a *actor) {
+	s := start(t, "--data", ":memory:")
+	l := s.link(0)
+	a.connect("anna", l.url, "")
+	first := a.request("anna", "gpu", request{Limit: 1, Key: "job-1"})
+	first.expect("granted")
+	l.stalls.Store(true)
+	a.order(order{Do: "release", As: first.as})
+	l.awaitStalled(t, releaseSizeMin)
+
+	second := must(s.Acquire(t.Context(), "gpu", client.Request{Limit: 1, Key: "job-1"}))
+	l.awaitSent(t, 1, "lost")
+	l.deliver()
+	first.isLostAs("moved")
+	testenv.Receive(t, "the second caller loses the lease", second.Context().Done())
+	cause := context.Cause(second.Context())
+	if lost, ok := errors.AsType[*client.LostError](cause); !ok || lost.Reason != "released" {
+		t.Errorf("the second caller got %v, want a loss with the reason released", cause)
+	}
+}
+
+// After a reconnect, the lease may also have moved to a stalled attempt of the client itself.
+func tellTakeoverFromOwnAttempt(t *testing.T, a *actor) {
+	for _, test := range []struct {
+		key      string
+		features []string
+		want     string
+	}{
+		{"job-1", []string{"calls"}, "lost moved"},
+		{"job-1", []string{}, "released"},
+		{"", []string{"calls"}, "released"},
+	} {
+		if test.want == "released" && strings.Contains(t.Name(), "JavaScript") {
+			continue // permitd.js still reports every move.
+		}
+		name := fmt.Sprintf("with the key %q and the features %v", test.key, test.features)
+		url, hangUp, attached := movingServer(t, test.features)
+		a.connect(name, url, "")
+		k := a.request(name, "gpu", request{Key: test.key})
+		k.expect("granted")
+		close(hangUp)
+		testenv.Receive(t, "the client attaches its lease", attached)
+		a.order(order{Do: "release", As: k.as})
+		e, _ := k.wait("released")
+		if got := strings.TrimSpace(e.Is + " " + e.Reason); got != test.want {
+			t.Errorf("%s, the release ended as %q, want %q", name, got, test.want)
+		}
+	}
+}
+
+// movingServer grants a lease, and ends that connection when hangUp is closed. Before it confirms a release, it says
+// that the lease has moved.
+func movingServer(t *testing.T, features []string) (url string, hangUp, attached chan struct{}) {
+	hangUp = make(chan struct{})
+	attached = make(chan struct{}, 100)
+	url = scriptedServer(t, func(p *peer) {
+		p.hasLeader = true
+		p.send(message{"type": "welcome", "features": features})
+		p.serve(func(m message) {
+			if slices.Contains([]any{"acquire", "attach"}, m["type"]) {
+				p.send(message{
+					"type": "granted", "ref": m["ref"], "lease": "a.b", "id": "a", "fence": 1, "holder": "anna",
+					"clock_ms": time.Now().UnixMilli(), "ttl_ms": 600_000, "validity_ms": 500_000,
+					"permits": []message{{"semaphore": "gpu", "requested": 1, "weight": 1, "slots": []int{0}}},
+				})
+			}
+			switch m["type"] {
+			case "acquire":
+				go func() {
+					select {
+					case <-hangUp:
+					case <-t.Context().Done():
+					}
+					_ = p.ws.Close()
+				}()
+			case "attach":
+				attached <- struct{}{}
+			case "release":
+				p.send(message{"type": "lost", "id": "a", "reason": "moved"})
+				p.send(message{"type": "released", "ref": m["ref"]})
+			}
+		})
+	})
+	return url, hangUp, attached
+}
