@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"maps"
 	"net/http"
 	"net/url"
 	"strings"
@@ -484,9 +485,10 @@ func answer[T any](ctx context.Context, c *Client, method, path string, header h
 	return t, err
 }
 
-// pages reads a list page by page.
-func pages[T any](ctx context.Context, c *Client, path string, query url.Values) iter.Seq2[T, error] {
+// pages reads a list page by page. Each range begins at the first page.
+func pages[T any](ctx context.Context, c *Client, path string, filters url.Values) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
+		query := maps.Clone(filters)
 		query.Set("count", "1000")
 		for {
 			var page struct {
