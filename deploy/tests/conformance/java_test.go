@@ -86,5 +86,6 @@ func TestTheJavaClientFitsItsRuntime(t *testing.T) {
 	java := must(filepath.EvalSymlinks(must(exec.LookPath("java"))))
 	succeeds(t, "", nil, filepath.Join(java, "../keytool"), "-importcert", "-noprompt", "-file", ca, "-keystore", store, "-storepass", "changeit")
 	env := []string{"URL=" + s.url, "TOKEN=" + token, "DEAD_URL=" + deadURL(t), fmt.Sprint("SERVER_PID=", s.process.Process.Pid)}
+	env = append(env, "OPERATE_TOKEN="+operateToken)
 	succeeds(t, "", env, java, append(options, "-Djavax.net.ssl.trustStore="+store, "-Djavax.net.ssl.trustStorePassword=changeit", "RuntimeCases")...)
 }

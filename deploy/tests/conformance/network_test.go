@@ -48,8 +48,12 @@ func tempFile(t *testing.T, content []byte) string {
 // token may do everything on a server with the tokensFile.
 const token = "token-of-the-conformance-suite"
 
+// operateToken has only the scope operate.
+const operateToken = "token-that-may-not-read"
+
 func tokensFile(t *testing.T) string {
-	return tempFile(t, fmt.Appendf(nil, "- {name: anna, sha256: %x, scopes: [lease, read, operate]}\n", sha256.Sum256([]byte(token))))
+	const lines = "- {name: anna, sha256: %x, scopes: [lease, read, operate]}\n- {name: olga, sha256: %x, scopes: [operate]}\n"
+	return tempFile(t, fmt.Appendf(nil, lines, sha256.Sum256([]byte(token)), sha256.Sum256([]byte(operateToken))))
 }
 
 // certificate is for the loopback addresses, and is followed by the one that signed it. Chromium trusts it by its pin.

@@ -48,6 +48,8 @@ final class RuntimeCases {
     LOG.setFilter(record -> !LOGGED.add(record.getMessage()));
     warmUp();
     limitsCanBeReadAndChanged();
+    trySetPermitsChangesNothingThatExists();
+    trySetPermitsWorksWithoutTheScopeRead();
     restCallsSendHeadersAndNameARedirect();
     everyOptionReachesTheServer();
     aTryDoesNotOvertake();
@@ -57,6 +59,7 @@ final class RuntimeCases {
     aTimeoutOnADerivedStageEndsTheWait();
     callbacksMayBlockAndThrow();
     aLossIsSignalledAndThrown();
+    aLeaseTimeEndsAForgottenLease();
     badInputFailsItsOwnCallOnly();
     anOutageIsLoggedOnceAndIsNoEmptyResult();
     anEmptyTrustStoreFailsAtOnce();
@@ -87,6 +90,26 @@ final class RuntimeCases {
     }
     assert s.availablePermits() == 1;
     refused("unauthenticated", Permitd.create(URL).semaphore("a")::availablePermits);
+  }
+
+  static void trySetPermitsChangesNothingThatExists() throws Exception {
+    List<Boolean> inTurn = List.of(1, 2, 3).stream().map(program -> connect(URL).semaphore("turns").trySetPermits(5)).toList();
+    assert inTurn.equals(List.of(true, false, false)) : "got " + inTurn + ", want true only for the first";
+
+    HttpRequest template = HttpRequest.newBuilder(URI.create(URL + "/v1/templates/api-*"))
+        .header("Authorization", "Bearer " + System.getenv("TOKEN")).header("Content-Type", "application/json")
+        .PUT(HttpRequest.BodyPublishers.ofString("{\"limit\":2,\"hold_max\":\"1m\"}")).build();
+    HttpResponse<String> answer = HttpClient.newHttpClient().send(template, HttpResponse.BodyHandlers.ofString());
+    assert answer.statusCode() == 201 : answer.body();
+    RemoteSemaphore s = PERMITS.semaphore("api-acme");
+    assert !s.trySetPermits(50) : "got true under a template, want false";
+    assert s.availablePermits() == 2 : "got " + s.availablePermits() + " permits, want the template's 2";
+  }
+
+  static void trySetPermitsWorksWithoutTheScopeRead() {
+    RemoteSemaphore s = Permitd.builder().url(URL).token(System.getenv("OPERATE_TOKEN")).build().semaphore("unread");
+    refused("forbidden", s::availablePermits);
+    assert s.trySetPermits(3) && !s.trySetPermits(4) : "want true for a new name, and then false";
   }
 
   static void restCallsSendHeadersAndNameARedirect() throws Exception {
@@ -228,6 +251,32 @@ final class RuntimeCases {
     assert next.get().onLost().get().reason().equals("released") && s.availablePermits() == 1;
     refused("closed", other.semaphore("losses")::acquire);
     refused("closed", other.semaphore("losses")::availablePermits);
+  }
+
+  static void aLeaseTimeEndsAForgottenLease() throws Exception {
+    RemoteSemaphore s = declare("lease-time", 1);
+    Request brief = ONE.ttl(Duration.ofHours(1)).leaseTime(Duration.ofMillis(200));
+    Lease first = s.acquire();
+    CompletableFuture<Lease> waiter = queued(s, brief);
+    Thread.sleep(300); // The time in the queue must not count.
+    long began = System.nanoTime();
+    first.close();
+    Lease forgotten = waiter.get();
+    assert forgotten.validity().toMillis() <= 200 : "got the validity " + forgotten.validity() + ", want at most the leaseTime";
+    try (Lease next = s.tryAcquire(ONE.leaseTime(Duration.ofSeconds(Long.MAX_VALUE)), LONG).orElseThrow()) {
+      long millis = TimeUnit.NANOSECONDS.toMillis(System.nanoTime() - began);
+      assert millis >= 199 : "the permit came back after " + millis + " ms, want 200 or more";
+      for (Action action : List.<Action>of(forgotten::check, forgotten::close)) {
+        String reason = thrown(LeaseLostException.class, action).reason();
+        assert reason.equals("expired") : "got " + reason + ", want expired";
+      }
+      assert forgotten.onLost().get().detail().contains("leaseTime") : forgotten.onLost().get();
+      next.check();
+    }
+    thrown(LeaseLostException.class, s.acquire(ONE.leaseTime(Duration.ofNanos(1)))::close);
+    thrown(IllegalArgumentException.class, () -> ONE.leaseTime(Duration.ZERO));
+    thrown(IllegalArgumentException.class, () -> ONE.leaseTime(Duration.ofMillis(-1)));
+    s.tryAcquire(LONG).orElseThrow().close();
   }
 
   static void badInputFailsItsOwnCallOnly() throws Exception {

@@ -29,6 +29,7 @@ final class Grant {
    *                 it is lost, or its waiter gives up or asks again    ENDED           finish
    * HELD            it is renewed, revoked or partly released           HELD            receive, shrink
    *                 the program releases it                             RELEASING       release
+   *                 its leaseTime is over                               RELEASING       tick
    *                 it expires or is lost                               ENDED           expire, lose
    * RELEASING       the release is answered, or the lease expires       ENDED           answered, expire
    * ENDED           the servers still need to hear of its release       RELEASING_LATE  releaseLate
@@ -38,6 +39,7 @@ final class Grant {
   private enum State { VERIFYING, HELD, RELEASING, RELEASING_LATE, ENDED }
 
   final String id;
+  final double leaseTimeEnd;
   final CompletableFuture<LeaseLostException> lost = new CompletableFuture<>();
   volatile double until;
   volatile Map<String, Long> used = Map.of();
@@ -67,11 +69,12 @@ final class Grant {
   // shrunk is incomplete while the server has yet to confirm keep.
   private CompletableFuture<Void> shrunk = CompletableFuture.completedFuture(null);
 
-  Grant(Channel channel, Message granted, String grace, Call call) {
+  Grant(Channel channel, Message granted, String grace, Call call, double leaseTime) {
     this.channel = channel;
     this.grace = grace;
     this.call = call;
     id = granted.text("id");
+    leaseTimeEnd = Clock.now() + leaseTime;
     secret = granted.text("lease");
     ttl = granted.number("ttl_ms") > 0 ? granted.number("ttl_ms") : Clock.NEVER;
     receive(granted);
@@ -109,6 +112,9 @@ final class Grant {
         return;
       }
       releasedAt = now;
+      if (now >= leaseTimeEnd) { // The program may be faster than the next tick.
+        reportLeaseTimeOver();
+      }
       if (state == State.ENDED) {
         releaseLate();
       } else {
@@ -214,12 +220,21 @@ final class Grant {
       expire();
       return;
     }
+    if (state == State.HELD && now >= leaseTimeEnd && !closing) {
+      reportLeaseTimeOver();
+      state = State.RELEASING;
+      send();
+    }
     if (now >= releasedAt + Channel.RELEASE_TIMEOUT_MS && !outcome.isDone()) {
       report(false);
     }
     if (now >= retryAt) {
       send();
     }
+  }
+
+  private void reportLeaseTimeOver() {
+    lost.complete(new LeaseLostException("expired", "its leaseTime is over; raise Request.leaseTime to hold for longer"));
   }
 
   private void expire() {

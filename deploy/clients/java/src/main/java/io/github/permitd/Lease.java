@@ -81,7 +81,8 @@ public final class Lease implements AutoCloseable {
 
   /** Returns how long the lease can be trusted without a renewal: zero once it is lost or released. */
   public Duration validity() {
-    return grant.isOver() ? Duration.ZERO : Duration.ofMillis((long) Math.max(0, grant.until - Clock.now()));
+    double end = Math.min(grant.until, grant.leaseTimeEnd);
+    return grant.isOver() ? Duration.ZERO : Duration.ofMillis((long) Math.max(0, end - Clock.now()));
   }
 
   /** Returns a future that completes when the lease is lost, and never after a clean release. Stop the work, then close the lease. */

@@ -116,7 +116,14 @@ public final class RemoteSemaphore {
     return Futures.join(availablePermitsAsync());
   }
 
-  /** Declares the semaphore with a limit of 1 to 1,000,000, or returns false if it exists. Needs the scope operate. */
+  /**
+   * Declares the semaphore with a limit of 1 to 1,000,000. If it exists, also through a template, this returns false and changes
+   * nothing. Needs the scope operate.
+   *
+   * <p>It reads first and then declares. So in a race, several programs of one user that name the same limit may all get true, and
+   * a template that is made between the two steps is overridden for this name. Without the scope read, the first step is left out,
+   * so both can happen without a race.
+   */
   public boolean trySetPermits(int limit) {
     return Futures.join(trySetPermitsAsync(limit));
   }
@@ -186,7 +193,15 @@ public final class RemoteSemaphore {
 
   /** {@link #trySetPermits(int)} without blocking. */
   public CompletableFuture<Boolean> trySetPermitsAsync(int limit) {
-    return rest.create(name, Request.positive("limit", limit)).thenApply(created -> true).exceptionallyCompose(error ->
+    Request.positive("limit", limit);
+    return rest.get(name).thenApply(found -> false).exceptionallyCompose(error -> {
+      boolean mayBeMissing = Futures.hasKind(error, "unknown_semaphore") || Futures.hasKind(error, "forbidden");
+      return mayBeMissing ? create(limit) : CompletableFuture.failedFuture(error);
+    });
+  }
+
+  private CompletableFuture<Boolean> create(int limit) {
+    return rest.create(name, limit).thenApply(created -> true).exceptionallyCompose(error ->
         Futures.hasKind(error, "rev_mismatch") ? CompletableFuture.completedFuture(false) : CompletableFuture.failedFuture(error));
   }
 

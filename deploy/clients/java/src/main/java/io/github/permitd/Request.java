@@ -5,6 +5,7 @@ import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 
 /** What to acquire. It is immutable: each method returns a changed copy, so a request can be shared and reused. */
@@ -61,6 +62,18 @@ public final class Request {
   /** Sets how long the lease outlives a dead holder: 1 s or more, by default the semaphore's. */
   public Request ttl(Duration ttl) {
     return with("ttl", Message.duration(ttl));
+  }
+
+  /**
+   * Ends the lease this long after its grant, as Redisson's leaseTime does. The lease is then lost with the reason expired, and the
+   * client gives it back, even if the work still runs. So call {@link Lease#settle} before that. If the holder dies, {@link #ttl}
+   * applies instead. It must be positive; by default the lease is renewed until it is closed.
+   */
+  public Request leaseTime(Duration leaseTime) {
+    if (leaseTime.isNegative() || leaseTime.isZero()) {
+      throw new IllegalArgumentException("a leaseTime must be positive, not " + leaseTime + "; to hold until close(), leave it out");
+    }
+    return with("leaseTime", leaseTime);
   }
 
   /** Adds permits of another semaphore to the lease. All are granted, or none. */
@@ -121,6 +134,10 @@ public final class Request {
     return Optional.ofNullable((Duration) fields.get("timeout"));
   }
 
+  double leaseTimeMillis() {
+    return fields.get("leaseTime") instanceof Duration time ? TimeUnit.NANOSECONDS.convert(time) / 1e6 : Clock.NEVER;
+  }
+
   /** The fields of one acquire, except for its wait and a random key. */
   Map<String, Object> message(String semaphore) {
     Map<String, Object> message = new HashMap<>(fields);
@@ -134,6 +151,7 @@ public final class Request {
       message.put("semaphore", semaphore);
     }
     message.remove("timeout");
+    message.remove("leaseTime");
     message.putIfAbsent("grace", Grant.GRACE);
     Message.checkSendable(message);
     return message;

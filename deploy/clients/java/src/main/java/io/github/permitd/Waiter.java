@@ -144,7 +144,7 @@ final class Waiter<R> {
   }
 
   private void granted(Message answer) {
-    Grant given = new Grant(channel, answer, (String) fields.get("grace"), call);
+    Grant given = new Grant(channel, answer, (String) fields.get("grace"), call, request.leaseTimeMillis());
     Lease lease = new Lease(given, answer, semaphore); // if this throws, the request can still be cancelled
     grant = given;
     Grant sameKey = channel.grants.put(grant.id, grant);
