@@ -8,9 +8,13 @@ if "gevent" in sys.argv[1] and "late" not in sys.argv[1]:
     monkey.patch_all()
 
 import asyncio
+import contextlib
+import contextvars
 import faulthandler
+import functools
 import gc
 import inspect
+import json
 import logging
 import os
 import pickle
@@ -18,7 +22,10 @@ import signal
 import subprocess
 import threading
 import time
+import urllib.request
 import uuid
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from unittest import TestCase, mock
 
 import permitd
@@ -40,6 +47,39 @@ def is_taken(semaphore):
     except permitd.Problem as problem:
         return problem.kind == "no_permit"
     return False
+
+
+def get(path):
+    request = urllib.request.Request(URL + path, headers={"Authorization": f"Bearer {TOKEN}"})
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as answer:
+        return answer.read().decode()
+
+
+def held_ids():
+    return {lease["id"] for lease in json.loads(get("/v1/leases"))["items"]}
+
+
+def await_held(*want):
+    deadline = time.monotonic() + 60
+    while (got := held_ids()) != set(want):
+        check.assertLess(time.monotonic(), deadline, f"the leases are {got}, want {want}")
+        time.sleep(0.02)
+
+
+def in_thread(function, *args):
+    with ThreadPoolExecutor() as pool:
+        return pool.submit(function, *args).result()
+
+
+def stream(manager):
+    with manager as lease:
+        yield lease.id
+
+
+def drop_in_a_cycle(generator):
+    cycle = [generator]
+    cycle.append(cycle)
+    return next(generator)
 
 
 async def test_a_loss_while_the_loop_was_blocked_is_raised():
@@ -122,6 +162,10 @@ def test_gevent_sees_no_event_loop_and_its_greenlets_take_turns():
     with permits.acquire("gpu"), check.assertRaises(gevent.Timeout), gevent.Timeout(0.1):
         permits.acquire("gpu")
     check.assertFalse(is_taken("gpu"))
+    with permits.acquire("gpu") as lease:
+        gevent.spawn(check.assertRaisesRegex, RuntimeError, "holding", lease.__enter__).get()
+    gpu = permits.holding("gpu")
+    check.assertEqual(len({job.get()[0] for job in [gevent.spawn(list, stream(gpu)) for _ in range(5)]}), 5)
     test_a_forked_child_has_its_own_connection_and_leaves_the_parent_alone()
 
 
@@ -268,6 +312,215 @@ def test_a_used_client_can_be_pickled_and_a_dropped_one_closes_after_its_leases(
     while (now := len(os.listdir("/dev/fd"))) > before:
         check.assertLess(time.monotonic(), deadline, f"{now} files are still open, not {before}")
         time.sleep(0.02)
+
+
+def test_the_collector_may_release_in_any_thread_of_the_library():
+    gc.disable()
+    drop_in_a_cycle(stream(permits.acquire("gpu", limit=1)))
+    permits.acquire("gpu", wait=60, on_waiting=lambda _: gc.collect()).release()
+
+    def with_own_client():
+        with permitd.Client(URL, token=TOKEN) as client:
+            yield from stream(client.acquire("gpu"))
+
+    drop_in_a_cycle(with_own_client())
+    permits.acquire("gpu", wait=60, on_waiting=lambda _: gc.collect()).release()
+
+    loop, collected = permitd._loop.background_loop(), threading.Event()
+    drop_in_a_cycle(stream(permits.acquire("gpu")))
+    loop.call_soon_threadsafe(collected.wait)  # The loop waits like this for the threads that log and resolve names.
+    permitd._loop._start_daemon(lambda: (gc.collect(), collected.set()))
+    check.assertTrue(collected.wait(60), "the finalizer waits for the loop")
+    await_held()
+
+
+def test_the_program_exits_although_a_generator_is_in_its_block():
+    drop_in_a_cycle(stream(permits.acquire("gpu", limit=1)))
+    gc.set_threshold(10**9)  # So it is only collected at the exit.
+
+
+async def test_another_loop_may_release():
+    lease = await async_permits.acquire("gpu", limit=1)
+    await asyncio.to_thread(asyncio.run, asyncio.wait_for(lease.release(), 60), debug=True)
+    check.assertEqual(held_ids(), set())
+
+
+async def test_the_manuals_download_holds_its_permit_until_it_is_aborted():
+    gc.disable()
+    os.environ.update(PERMITD_URL=URL, PERMITD_TOKEN=TOKEN)
+    page = Path("../../../web/docs/python.md").read_text()
+    exec(page.split("```python download.py")[1].split("```")[0], program := {})
+    streaming, held = asyncio.Event(), []
+
+    async def receive():
+        await streaming.wait()
+        return {"type": "http.disconnect"}
+
+    async def send(message):
+        if message.get("body") and not held:
+            held.append(len(held_ids()))
+            streaming.set()
+
+    await program["app"]({"type": "http", "method": "GET", "path": "/report", "query_string": b"", "headers": []}, receive, send)
+    check.assertEqual((held, held_ids()), ([1], set()))
+
+
+async def test_a_lease_is_for_one_block():
+    refused = functools.partial(check.assertRaisesRegex, RuntimeError, r"use holding\(\)")
+    with permits.acquire("gpu", limit=2) as lease:
+        with refused():
+            in_thread(lease.__enter__)
+        check.assertEqual(held_ids(), {lease.id})
+        with lease:  # Its own task may enter it again.
+            pass
+    with refused(), lease:
+        pass
+
+    acquiring = async_permits.acquire("gpu")
+    async with acquiring as lease:
+        for shared in (lease, acquiring):
+            with refused():
+                await asyncio.create_task(shared.__aenter__())
+        check.assertEqual(held_ids(), {lease.id})
+    for used in (lease, acquiring):
+        with refused():
+            await used.__aenter__()
+
+
+async def test_a_lost_lease_is_still_released_by_its_block():
+    lease, async_lease = permits.acquire("a", limit=1, supersede="main"), await async_permits.acquire("b", limit=1, supersede="main")
+    newer = [asyncio.create_task(async_permits.acquire(name, supersede="main", supersede_holders=True, wait=60)) for name in "ab"]
+    while not (lease.lost and async_lease.lost):
+        await asyncio.sleep(0.02)
+    with check.assertRaisesRegex(permitd.LostError, "revoked"), lease:
+        pass
+    with check.assertRaisesRegex(permitd.LostError, "revoked"):
+        await async_lease.__aenter__()
+    check.assertTrue(held_ids().isdisjoint({lease.id, async_lease.id}))
+    await asyncio.gather(*newer)
+
+
+def test_one_holding_serves_many_threads_and_generators():
+    two, both_inside, inside, most = permits.holding("two", limit=2), threading.Barrier(2), set(), []
+
+    def work(_):
+        with two as lease:
+            inside.add(lease.id)
+            both_inside.wait(60)
+            most.append(len(inside))
+            both_inside.wait(60)
+            inside.remove(lease.id)
+
+    with ThreadPoolExecutor(10) as pool:
+        list(pool.map(work, range(10)))
+    check.assertEqual(most, [2] * 10)
+
+    def stream_with_stack(manager):
+        with contextlib.ExitStack() as stack:
+            yield stack.enter_context(manager).id
+
+    gc.disable()
+    gpu = permits.holding("gpu", limit=5)
+    for generator in (stream, stream_with_stack):
+        first, second, third = generator(gpu), generator(gpu), generator(gpu)
+        with gpu as outer:
+            _, b, c, d = next(first), in_thread(next, second), drop_in_a_cycle(generator(gpu)), next(third)
+            first.close()
+            check.assertEqual(held_ids(), {outer.id, b, c, d})
+            second.close()
+            check.assertEqual(held_ids(), {outer.id, c, d})
+            gc.collect()
+            check.assertEqual(held_ids(), {outer.id, d})
+        check.assertEqual(held_ids(), {d})
+        in_thread(third.close)
+        check.assertEqual(held_ids(), set())
+
+    outer, _ = gpu.__enter__(), gpu.__enter__()  # A wrapper calls these methods itself.
+    check.assertRaisesRegex(RuntimeError, "which block", in_thread, lambda: gpu.__exit__(None, None, None))
+    gpu.__exit__(None, None, None)
+    check.assertEqual(held_ids(), {outer.id})
+    in_thread(lambda: gpu.__exit__(None, None, None))
+    check.assertEqual(held_ids(), set())
+
+
+async def test_one_holding_serves_many_tasks_and_generators():
+    two, inside = async_permits.holding("two", limit=2), set()
+
+    async def work():
+        async with two as lease:
+            inside.add(lease.id)
+            check.assertIn(lease.id, await asyncio.to_thread(held_ids))
+            check.assertLessEqual(len(inside), 2)
+            inside.remove(lease.id)
+
+    async def rows():
+        async with contextlib.AsyncExitStack() as stack:
+            yield (await stack.enter_async_context(two)).id
+
+    await asyncio.gather(*(work() for _ in range(10)))
+    first, second = rows(), rows()
+    _, kept = await anext(first), await anext(second)
+    await asyncio.ensure_future(first.aclose())
+    check.assertEqual(held_ids(), {kept})
+    await second.aclose()
+
+    with check.assertRaisesRegex(permitd.LostError, "moved"):
+        async with async_permits.holding("two", key="job"):
+            await asyncio.to_thread(permits.acquire, "two", key="job")
+            await asyncio.Event().wait()
+
+
+def test_a_block_that_waits_for_itself_is_logged_and_explained():
+    def explain(outer):
+        while not json.loads(get("/v1/semaphores/gpu"))["status"]["waiting"]:
+            time.sleep(0.02)
+        text = get("/v1/why")
+        outer.release()
+        return text
+
+    with ThreadPoolExecutor() as pool, check.assertLogs("permitd") as logs, contextlib.ExitStack() as stack:
+        outer = stack.enter_context(permits.acquire("gpu", limit=1))
+        for n in range(40):  # Their ids do not all fit into the request.
+            stack.enter_context(permits.acquire(f"other-{n}", limit=1))
+        why = pool.submit(explain, outer)
+        permitd.Client(URL, token=TOKEN).acquire("db", also={"gpu": 1}, limit=1, wait=60).release()
+        while not logs.output:
+            time.sleep(0.02)
+    check.assertIn("waits for permits that it holds itself. This is a deadlock", why.result())
+    check.assertEqual(len(logs.output), 1, logs.output)
+    check.assertIn("waits for gpu inside a block that holds it", logs.output[0])
+
+
+async def test_only_a_block_that_asks_for_its_own_semaphore_says_that_it_is_nested():
+    sent, send = [], permitd._connection.Connection.send
+
+    def spy(connection, message):
+        if message["type"] == "acquire":
+            sent.append(set(filter(None, message.get("nested_in", "").split(","))))
+        send(connection, message)
+
+    async def wait_in_vain():
+        with check.assertRaises(permitd.NoPermit):
+            await async_permits.acquire("gpu", wait=0.1)
+
+    def two_requests_on_one_thread():
+        generators = [stream(permits.holding("pool", limit=2)) for _ in range(2)]
+        for generator in generators:
+            contextvars.copy_context().run(next, generator)
+
+    with mock.patch.object(permitd._connection.Connection, "send", spy), mock.patch("permitd._channel.warn") as warn:
+        async with async_permits.acquire("db", limit=2) as db, async_permits.acquire("gpu", limit=1) as gpu:
+            await asyncio.create_task(wait_in_vain())
+            await asyncio.to_thread(two_requests_on_one_thread)
+            check.assertFalse(any(sent), sent)
+            async with async_permits.acquire("db"):
+                check.assertEqual(sent[-1], {db.id, gpu.id})
+            warn.assert_not_called()
+            await wait_in_vain()
+            check.assertEqual(sent[-1], {db.id, gpu.id})
+            warn.assert_called_once()
+        await (await async_permits.acquire("gpu")).release()
+        check.assertEqual(sent[-1], set())
 
 
 if inspect.iscoroutine(result := globals()[sys.argv[1]]()):

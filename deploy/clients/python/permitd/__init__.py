@@ -9,14 +9,17 @@ same with asyncio.
 """
 
 from ._client import AsyncClient, AsyncLease, Client, Lease
+from ._holding import AsyncHolding, Holding
 from ._request import Balance, Consumed, LostError, NoPermit, Permits, Problem, Request, Waiting
 
 __all__ = [
     "AsyncClient",
+    "AsyncHolding",
     "AsyncLease",
     "Balance",
     "Client",
     "Consumed",
+    "Holding",
     "Lease",
     "LostError",
     "NoPermit",

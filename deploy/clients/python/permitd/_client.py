@@ -1,20 +1,21 @@
 import asyncio
 import contextlib
 import functools
-import inspect
 import operator
 import os
 import ssl
 import sys
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping
+from collections.abc import Callable, Coroutine, Generator, Mapping
 from queue import SimpleQueue
 from types import TracebackType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, TypeVar
 
+from ._blocks import Block, note_nesting, reuse_error
 from ._channel import Channel, closed_error
 from ._clock import Duration, duration, seconds
-from ._loop import GeventResult, background_loop, uses_gevent
+from ._holding import AsyncHolding, Holding
+from ._loop import GeventResult, background_loop, may_wait, uses_gevent
 from ._request import Asked, Balance, Consumed, LostError, Permits, Request, ask, balances, checked
 from ._servers import Servers
 
@@ -25,7 +26,6 @@ else:
 
 AMOUNT_MAX = 2**53  # of a budget
 
-P = ParamSpec("P")
 T = TypeVar("T")
 Channels = dict[tuple[int, asyncio.AbstractEventLoop, Servers], Channel]  # by process id, event loop and servers
 
@@ -36,6 +36,7 @@ class _Held:
     def __init__(self, channel: Channel, asked: Asked) -> None:
         self._channel = channel
         self._asked = asked
+        self._block = Block(asked, channel.scope)
         grant = asked.grant
         self.id: str = grant["id"]
         self.permits = [
@@ -98,10 +99,17 @@ class AsyncLease(_Held):
     async def release(self) -> None:
         """Gives the permits back and waits until the server has confirmed it. Raises TimeoutError if that takes more than five seconds,
         and LostError if the lease was lost before: the work was not protected until its end."""
-        if not self._channel.inherited:
-            await self._channel.release(self._asked)
+        self._block.released = True
+        if self._channel.inherited:
+            return
+        release, loop = self._channel.release(self._asked), self._channel.loop
+        if loop.is_running() and loop is not asyncio.get_running_loop():
+            await asyncio.shield(asyncio.wrap_future(asyncio.run_coroutine_threadsafe(release, loop)))
+        else:
+            await release
 
     async def __aenter__(self) -> Self:
+        self._block.enter()
         task = asyncio.current_task()
         assert task is not None
         self._task = self._asked.task = task
@@ -139,6 +147,7 @@ class _Acquiring(Coroutine[Any, Any, AsyncLease]):
 
     def __init__(self, acquire: Coroutine[Any, Any, AsyncLease]) -> None:
         self._acquire = acquire
+        self._entered = False
 
     def __await__(self) -> Generator[Any, None, AsyncLease]:
         return self._acquire.__await__()
@@ -153,6 +162,9 @@ class _Acquiring(Coroutine[Any, Any, AsyncLease]):
         self._acquire.close()
 
     async def __aenter__(self) -> AsyncLease:
+        if self._entered:
+            raise reuse_error("this call of acquire was entered before")
+        self._entered = True
         self._lease = await self._acquire
         return await self._lease.__aenter__()
 
@@ -166,14 +178,6 @@ def _retire(channels: Channels) -> None:
         if not channel.inherited:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(channel.retire)
-
-
-def _check_decorated(function: Callable[..., object], is_async: bool) -> None:
-    """Refuses a function that would return before its work is done."""
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise TypeError("holding cannot decorate a generator: call acquire inside it")
-    if inspect.iscoroutinefunction(function) != is_async:
-        raise TypeError("use AsyncClient.holding for an async def, and Client.holding for a plain function")
 
 
 def _consumed(answer: dict[str, Any]) -> Consumed:
@@ -239,6 +243,7 @@ class AsyncClient(_BaseClient):
     async def _acquire(self, semaphore: str, request: Request, caller: asyncio.Task[Any] | None) -> AsyncLease:
         asked, channel = self._ask("acquire", semaphore, request), self._channel(asyncio.get_running_loop())
         asked.task = caller or asyncio.current_task()
+        note_nesting(asked, channel.scope)
         await channel.acquire(asked)
         try:
             return AsyncLease(channel, asked)
@@ -253,21 +258,10 @@ class AsyncClient(_BaseClient):
         await self._channel(asyncio.get_running_loop()).acquire(asked)
         return _consumed(asked.grant)
 
-    def holding(self, semaphore: str, **request: Unpack[Request]) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
-        """Decorates an async def, so that each call runs inside `async with acquire(…)`. Raises TypeError for other functions."""
-
-        def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-            _check_decorated(function, is_async=True)
-
-            @functools.wraps(function)
-            async def hold(*args: P.args, **kwargs: P.kwargs) -> T:
-                async with self.acquire(semaphore, **request):
-                    return await function(*args, **kwargs)
-
-            return hold
-
+    def holding(self, semaphore: str, **request: Unpack[Request]) -> AsyncHolding:
+        """Returns an object that acquires anew for each `async with` block, and for each call of an async def that it decorates."""
         self._ask("acquire", semaphore, request)  # so that a mistake shows at once
-        return decorate
+        return AsyncHolding(functools.partial(self.acquire, semaphore, **request))
 
     async def close(self) -> None:
         """Ends all waits, signals the loss of all leases, and releases them. Another task's block is cancelled and keeps its permits
@@ -295,11 +289,14 @@ class Lease(_Held):
 
     def release(self) -> None:
         """Gives the permits back and waits until the server has confirmed it. Raises TimeoutError if that takes more than five seconds,
-        and LostError if the lease was lost before: the work was not protected until its end."""
+        and LostError if the lease was lost before: the work was not protected until its end. A finalizer may call it. If
+        that runs in a thread of the library, the release goes on in the background, and raises nothing."""
+        self._block.released = True
         if not self._channel.inherited:
-            _wait(self._channel.release(self._asked))
+            _finish(self._channel.release(self._asked))
 
     def __enter__(self) -> Self:
+        self._block.enter()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -326,6 +323,16 @@ def _wait(work: Coroutine[Any, Any, None]) -> None:
         raise error
 
 
+def _finish(work: Coroutine[Any, Any, None]) -> None:
+    """Has the event loop do the work, and waits for it where that is possible. The collector runs finalizers in any thread."""
+    if may_wait():
+        _wait(work)
+    elif sys.is_finalizing():
+        work.close()
+    else:
+        asyncio.run_coroutine_threadsafe(work, background_loop())
+
+
 class Client(_BaseClient):
     """A client for any thread or greenlet. It keeps one connection for all leases of a process: a forked child gets its own."""
 
@@ -335,6 +342,7 @@ class Client(_BaseClient):
         Raises Problem (NoPermit when the wait is over), or ConnectionError if the server could not be reached until then.
         Temporary failures are tried again as long as the request may wait."""
         asked = self._ask("acquire", semaphore, request)
+        note_nesting(asked, self._channel(background_loop()).scope)
         return self._call(asked, lambda channel: Lease(channel, asked))
 
     def consume(self, semaphore: str, **request: Unpack[Request]) -> Consumed:
@@ -353,21 +361,10 @@ class Client(_BaseClient):
                     _wait(channel.release(asked))
             raise
 
-    def holding(self, semaphore: str, **request: Unpack[Request]) -> Callable[[Callable[P, T]], Callable[P, T]]:
-        """Decorates a function, so that each call runs inside `with acquire(…)`. Raises TypeError for a generator or an async def."""
-
-        def decorate(function: Callable[P, T]) -> Callable[P, T]:
-            _check_decorated(function, is_async=False)
-
-            @functools.wraps(function)
-            def hold(*args: P.args, **kwargs: P.kwargs) -> T:
-                with self.acquire(semaphore, **request):
-                    return function(*args, **kwargs)
-
-            return hold
-
+    def holding(self, semaphore: str, **request: Unpack[Request]) -> Holding:
+        """Returns an object that acquires anew for each `with` block, and for each call of a function that it decorates."""
         self._ask("acquire", semaphore, request)  # so that a mistake shows at once
-        return decorate
+        return Holding(functools.partial(self.acquire, semaphore, **request))
 
     def close(self) -> None:
         """Ends all waits, signals the loss of all leases, releases them and closes the connection. Stop the work first.
@@ -376,7 +373,7 @@ class Client(_BaseClient):
         self._channel(background_loop())  # so that a call that is just beginning finds a closed one
         for channel in list(self._channels.values()):
             if not channel.inherited:
-                _wait(channel.close())
+                _finish(channel.close())
 
     def __enter__(self) -> Self:
         return self

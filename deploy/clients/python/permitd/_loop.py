@@ -24,7 +24,19 @@ def _unpatched(module: str, name: str) -> Any:
     return getattr(importlib.import_module(module), name)
 
 
-def _start_daemon(run: Callable[[], None]) -> None:
+_this_thread = _unpatched("_thread", "_local")()
+
+
+def may_wait() -> bool:
+    """Whether the caller may wait for the loop. The loop waits for the library's threads, and stops when Python exits."""
+    return not (hasattr(_this_thread, "is_of_library") or sys.is_finalizing())
+
+
+def _start_daemon(work: Callable[[], None]) -> None:
+    def run() -> None:
+        _this_thread.is_of_library = True
+        work()
+
     if uses_gevent():
         _unpatched("_thread", "start_new_thread")(run, ())
     else:

@@ -1,0 +1,146 @@
+"""What holding returns: a decorator, and a context manager that acquires anew for each `with` block.
+
+Python does not tell __exit__ which block ends, and neither does the thread: generators interleave, change threads, and
+are closed by the collector. But `with` and ExitStack look __exit__ up just before they call __enter__, and keep what
+they found until the block ends. So each lookup makes a new __exit__ with a slot, and __enter__ puts its lease there.
+"""
+
+import functools
+import inspect
+import threading
+import weakref
+from collections.abc import Awaitable, Callable, Coroutine
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
+
+from ._blocks import current_owner
+
+if TYPE_CHECKING:
+    from ._client import AsyncLease, Lease
+
+P = ParamSpec("P")
+T = TypeVar("T")
+L = TypeVar("L")
+
+_latest = threading.local()  # Its attribute slot is a weak reference to the slot of this thread's last lookup.
+
+
+class _Slot:
+    lease: Any = None
+
+
+class _ExitWithSlot:
+    def __init__(self, method: Callable[..., Any]) -> None:
+        self._method = method
+
+    def __get__(self, holding: object, _class: type | None = None) -> Callable[..., Any]:
+        slot = _Slot()
+        _latest.slot = weakref.ref(slot)
+        method = functools.partial(self._method, slot=slot)
+        return method if holding is None else functools.partial(method, holding)
+
+
+def _with_slot(method: T) -> T:
+    return cast(T, _ExitWithSlot(cast(Callable[..., Any], method)))
+
+
+def _claim_slot() -> _Slot | None:
+    """Returns the slot of the block that begins, or None if the program calls __enter__ itself."""
+    ref: weakref.ref[_Slot] | None = vars(_latest).pop("slot", None)
+    return ref() if ref else None
+
+
+class _Leases(Generic[L]):
+    """Keeps the lease of each block. Calls of __enter__ and __exit__ without a slot are paired by thread or task."""
+
+    def __init__(self) -> None:
+        self._without_slot: list[tuple[object, L]] = []
+
+    def put(self, slot: _Slot | None, lease: L) -> L:
+        if slot:
+            slot.lease = lease
+        else:
+            self._without_slot.append((current_owner(), lease))
+        return lease
+
+    def take(self, slot: _Slot | None) -> L:
+        if slot and slot.lease:
+            lease, slot.lease = slot.lease, None
+            return cast(L, lease)
+        entries = self._without_slot.copy()
+        own = [entry for entry in entries if entry[0] is current_owner()]
+        if not own and len(entries) != 1:
+            raise RuntimeError("cannot tell which block of holding() ends: use `with`, or acquire() and release()")
+        entry = (own or entries)[-1]
+        self._without_slot.remove(entry)
+        return entry[1]
+
+
+def _check_decorated(function: Callable[..., object], is_async: bool) -> None:
+    """Refuses a function that would return before its work is done."""
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError("holding cannot decorate a generator: call acquire inside it")
+    if inspect.iscoroutinefunction(function) != is_async:
+        raise TypeError("use AsyncClient.holding for an async def, and Client.holding for a plain function")
+
+
+class Holding:
+    """Runs each `with` block, and each call of a function that it decorates, under a new lease. Any number of threads
+    may use it at once, also nested. It raises what Client.acquire and Lease.release raise."""
+
+    def __init__(self, acquire: Callable[[], "Lease"]) -> None:
+        self._acquire = acquire
+        self._leases: _Leases[Lease] = _Leases()
+
+    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+        """Decorates a function. Raises TypeError for a generator or an async def."""
+        _check_decorated(function, is_async=False)
+
+        @functools.wraps(function)
+        def hold(*args: P.args, **kwargs: P.kwargs) -> T:
+            with self._acquire():
+                return function(*args, **kwargs)
+
+        return hold
+
+    def __enter__(self) -> "Lease":
+        slot = _claim_slot()
+        return self._leases.put(slot, self._acquire().__enter__())
+
+    @_with_slot
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None,
+        *, slot: _Slot | None = None,
+    ) -> None:
+        self._leases.take(slot).__exit__(kind, error, trace)
+
+
+class AsyncHolding:
+    """Holding for `async with` and async def. Any number of tasks may use it at once, also nested."""
+
+    def __init__(self, acquire: Callable[[], Awaitable["AsyncLease"]]) -> None:
+        self._acquire = acquire
+        self._leases: _Leases[AsyncLease] = _Leases()
+
+    def __call__(self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+        """Decorates an async def. Raises TypeError for other functions."""
+        _check_decorated(function, is_async=True)
+
+        @functools.wraps(function)
+        async def hold(*args: P.args, **kwargs: P.kwargs) -> T:
+            async with await self._acquire():
+                return await function(*args, **kwargs)
+
+        return hold
+
+    async def __aenter__(self) -> "AsyncLease":
+        slot = _claim_slot()  # Other tasks run during the wait, and make their own lookups.
+        lease = await self._acquire()
+        return self._leases.put(slot, await lease.__aenter__())
+
+    @_with_slot
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None,
+        *, slot: _Slot | None = None,
+    ) -> None:
+        await self._leases.take(slot).__aexit__(kind, error, trace)
