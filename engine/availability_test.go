@@ -37,12 +37,14 @@ func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes, cfg := newNetwork(), memories(1), Config{Now: since()}
-		a := n.start(t, "a", nodes, cfg)
+		before := n.start(t, "before", nodes, cfg)
 		long := one("long", 0)
 		long.TTL = time.Hour
-		requestLease(a, long, false).granted(t)
-		nodes[0].(*quorum.Memory).Restart(quorum.Snapshot{})
-		time.Sleep(5 * time.Second)
+		requestLease(before, long, false).granted(t)
+		before.Close()
+		node := nodes[0].(*quorum.Memory)
+		node.Restart(node.Snapshot())
+		a := n.start(t, "a", nodes, cfg)
 		b := n.start(t, "b", nodes, cfg)
 		waiter := requestLease(b, one("db", time.Hour), false)
 		heavy := Acquire{Wants: []Want{{Semaphore: "pair", Permits: 2}}, Limit: 2, Wait: time.Hour}

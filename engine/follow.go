@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"slices"
 	"syscall"
 	"time"
 
@@ -82,7 +83,11 @@ func (e *Engine) followOne(ctx context.Context, leader Leader) (answered bool, _
 	}
 	defer context.AfterFunc(dialing, func() { _ = conn.Close() })() // Closing it ends Receive.
 	sender := newSender(conn)
-	sender.command(command{Ping: true, Version: &version{e.Format(), quorum.NewestFormat()}})
+	sender.command(command{
+		Ping:    true,
+		Version: &version{e.Format(), quorum.NewestFormat()},
+		Skips:   e.quorum.MergeSkips(nil),
+	})
 	e.clients.connect(sender, leader.Term)
 	sender.command(command{Ping: true, CaughtUp: e.id})
 	defer func() {
@@ -100,6 +105,21 @@ func (e *Engine) followOne(ctx context.Context, leader Leader) (answered bool, _
 		answered = true
 		e.clustered.Store(true)
 		e.clients.handleAnswers(answers)
+		e.exchangeSkips(answers, sender)
+	}
+}
+
+// exchangeSkips learns which pauses the leader knows to be skipped, and tells it if this replica knows more, such as
+// that grants were lost after all.
+func (e *Engine) exchangeSkips(answers []answer, leader *sender) {
+	for i := range answers {
+		heard := answers[i].Skips
+		if len(heard) == 0 {
+			continue
+		}
+		if known := e.quorum.MergeSkips(heard); !slices.Equal(known, heard) {
+			leader.command(command{Ping: true, Skips: known})
+		}
 	}
 }
 

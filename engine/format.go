@@ -135,6 +135,9 @@ func (l *leader) load() error {
 		l.cfg.Log.Warn("the nodes lost part of their data, and these records cannot be used", "error", err)
 	}
 	l.warnOfLoss()
+	if l.reign.SkippedPause() && l.cfg.SkippedPause != nil {
+		l.cfg.SkippedPause()
+	}
 	if l.values[quorum.KeyIncomplete] != "" {
 		l.state.EmptyBudgets()
 		l.cfg.Log.Warn("recent grants may be lost, so all budgets are emptied: rates refill by themselves, " +

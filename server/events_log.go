@@ -25,7 +25,7 @@ type event struct {
 	// When it happened.
 	At time.Time `json:"at"`
 	// What happened. Later releases may add types.
-	Type string `json:"type" enums:"semaphore_declared,semaphore_changed,semaphore_deleted,template_put,template_deleted,budgets_refilled,lease_revoked,waiter_revoked,lease_broken,leases_expired,policy_put,policy_deleted,nodes_recovered,grants_resumed,node_changed,leader_elected,tokens_changed,secret_rotated,budgets_emptied,upgrade_finished,data_outdated"`
+	Type string `json:"type" enums:"semaphore_declared,semaphore_changed,semaphore_deleted,template_put,template_deleted,budgets_refilled,lease_revoked,waiter_revoked,lease_broken,leases_expired,policy_put,policy_deleted,nodes_recovered,grants_resumed,node_changed,leader_elected,tokens_changed,secret_rotated,budgets_emptied,upgrade_finished,data_outdated,pause_skipped"`
 	// The user who did it.
 	By string `json:"by,omitempty"`
 	// Who made that user's signed token.

@@ -78,6 +78,12 @@ func (s *Server) nodes() nodes {
 // been corrected.
 const outdatedWarningLasts = 24 * time.Hour
 
+// noteSkippedPause is engine.Config.SkippedPause. The event is stored like an operator's act, so that it outlasts this
+// leader.
+func (s *Server) noteSkippedPause() {
+	s.events.add(event{Type: "pause_skipped", Reason: "the nodes lost data, but the leader had all of it", act: true})
+}
+
 // noteOutdated is engine.Config.Outdated. The event is stored like an operator's act, so that it outlasts this leader.
 func (s *Server) noteOutdated(warning string) {
 	s.events.add(event{Type: "data_outdated", Reason: warning, act: true})

@@ -44,9 +44,9 @@ const (
 
 // Config is what a Server needs. Zero fields take the default that their comment names.
 type Config struct {
-	// Engine configures the engine, and its Nodes are required. New overwrites its Meter, Emptied and Outdated. New
-	// also overwrites Announce, AnnounceFunc and Dial if Advertise is set, Weigh if Policies is set, and Ended if
-	// LeaseLog is set.
+	// Engine configures the engine, and its Nodes are required. New overwrites its Meter, Emptied, Outdated and
+	// SkippedPause. New also overwrites Announce, AnnounceFunc and Dial if Advertise is set, Weigh if Policies is set,
+	// and Ended if LeaseLog is set.
 	Engine engine.Config
 	// Policies runs the policies of semaphores. Shutdown closes it. Default: semaphores cannot have policies.
 	Policies *policies.Host
@@ -233,6 +233,7 @@ func (s *Server) openEngine() error {
 		cfg.Ended = s.leaseLog.Add
 	}
 	cfg.Outdated = s.noteOutdated
+	cfg.SkippedPause = s.noteSkippedPause
 	cfg.Emptied = func() { // stored like an operator's act, so that it outlasts this leader
 		s.events.add(event{
 			Type:   "budgets_emptied",

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/permitd/permitd/engine/internal/millis"
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
@@ -113,7 +112,7 @@ func (r *Replica) snapshot() election.Snapshot {
 		ID:             r.cfg.ID,
 		Nodes:          make([]election.Node, len(r.links)),
 		Own:            election.Batch(r.history.newest()),
-		OwnLongest:     millis.Parse(r.history.state[KeyLongest]),
+		OwnLongest:     r.history.longest(),
 		Newest:         election.Batch(r.newest),
 		Longest:        r.longest,
 		CampaignTerm:   r.campaignTerm,
@@ -126,6 +125,8 @@ func (r *Replica) snapshot() election.Snapshot {
 		Suspect:        r.suspect,
 		SinceSuspicion: time.Since(r.suspectedAt),
 		PauseMax:       r.cfg.RecoveryPauseMax,
+		// A node that is declared durable only seems to be out after a restart, until it votes.
+		Impatient: r.cfg.Hasty || r.cfg.Durable,
 	}
 	if r.reign != nil {
 		s.ReignTerm = r.reign.vote.Term
@@ -156,6 +157,7 @@ func (l *link) snapshot() election.Node {
 		LeaderSolo:     strings.HasPrefix(l.record.Leader, soloMark),
 		HasParts:       l.record.Parts > 0,
 		Loading:        l.loading,
+		OutFor:         time.Since(l.status.Since),
 		Silence:        silence,
 		SuspectSilence: min(silence, l.polledAt.Sub(l.r.suspectedAt)),
 		LeaderAge:      l.polledAt.Sub(l.leaderSince),
@@ -190,6 +192,7 @@ func (r *Replica) campaign(ctx context.Context, reason election.Reason) {
 	}
 	if plan.Cold && !r.cfg.Hasty && !before.Alone() { // rule: a cold start waits a second for reports
 		r.awaitReports(ctx, plan)
+		r.awaitPeers(ctx, p, plan)
 	}
 	if !r.confirmVotes(ctx, p, plan) { // rule: all voters still hold their vote
 		return
@@ -320,11 +323,14 @@ func (r *Replica) confirmVotes(ctx context.Context, p Promise, plan election.Pla
 // since. The lock is held.
 func (r *Replica) snapshotOfVoters(p Promise, plan election.Plan) election.Snapshot {
 	s := r.snapshot()
+	s.Tenure = r.tenure()
 	for i, l := range r.links {
 		n := &s.Nodes[i]
 		n.Ballot.Term = 0
 		if slices.Contains(plan.Voters, n.Name) {
+			named, _ := parseLeader(l.record.Leader)
 			n.Ballot.Term = p.Term
+			n.Ballot.Contradicts = r.history.contradicts(l.last, named.ID == r.cfg.ID)
 			n.Longest = max(l.record.Longest, l.confirmed.Longest)
 			n.Report = l.record.Report.merge(l.confirmed.Report).forElection()
 		}
@@ -335,8 +341,8 @@ func (r *Replica) snapshotOfVoters(p Promise, plan election.Plan) election.Snaps
 // takeOver is steps 4 and 5: it makes the planned state the history of this replica, and begins to write. The lock is
 // held, but not while a state is read or seeded.
 func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
-	r.readingVote = p
-	defer func() { r.readingVote = Promise{} }()
+	r.busyVote = p
+	defer func() { r.busyVote = Promise{} }()
 	r.longest = max(r.longest, plan.Longest)
 	r.sawState = r.sawState || plan.Lost
 	if r.reign != nil && (plan.Cold || plan.Source != "") {
@@ -366,8 +372,13 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 		baseAt = r.cfg.Now()
 	}
 	lost := r.assessLoss(plan)
+	tenure := r.history.tenure
 	if plan.Cold { // rule: all nodes are reloaded after a cold start, as none has this batch
 		r.history = newHistory(r.history.state, Last{Term: p.Term, Number: base.Number, Clock: base.Clock})
+	}
+	if plan.SkipsPause {
+		r.history.tenure = tenure
+		r.skips = election.MergeSkips(r.skips, []Skip{{Leader: r.cfg.ID, Since: tenure.since, Term: p.Term}})
 	}
 	r.history.loss = lost
 	r.becomeLeader(p, plan, base.Clock-baseAt)

@@ -21,11 +21,12 @@ const (
 	stableAfter = 10 * time.Second
 )
 
-// candidateHeartbeat shows the other replicas that this one is alive while it reads the state, which they would take
-// for silence. It writes an empty part of a reload: that changes the node's record and not its state.
+// candidateHeartbeat shows the other replicas that this one is alive while it reads the state or waits for peers,
+// which they would take for silence. It writes an empty part of a reload: that changes the node's record and not its
+// state.
 func (l *link) candidateHeartbeat(ctx context.Context, conn Conn) error {
 	l.r.mu.Lock()
-	p := l.r.readingVote
+	p := l.r.busyVote
 	due := p.Term != 0 && l.votedTerm == p.Term && time.Since(l.putAt) >= heartbeatEvery
 	l.r.mu.Unlock()
 	if due { // rule: a candidate that reads the state is not silent

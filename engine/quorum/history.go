@@ -1,6 +1,10 @@
 package quorum
 
-import "time"
+import (
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/millis"
+)
 
 // historyBytesMax bounds the batches that a leader keeps for nodes that lag or come back. A node that is further behind
 // is reloaded.
@@ -16,6 +20,7 @@ type history struct {
 
 	writtenAt time.Time // writtenAt is when the newest batch was added.
 	loss      loss      // loss is for the next reign. It is kept until a reign has begun to serve.
+	tenure    tenure    // tenure outlasts a cold start only if that skips the pause.
 }
 
 type batch struct {
@@ -36,6 +41,9 @@ func (h *history) newest() Last {
 	}
 	return h.batches[len(h.batches)-1].last
 }
+
+// longest returns the longest TTL in the state.
+func (h *history) longest() time.Duration { return millis.Parse(h.state[KeyLongest]) }
 
 // add applies a batch to the state, and drops the oldest batches beyond historyBytesMax.
 func (h *history) add(last Last, entries []Entry) {
@@ -75,6 +83,16 @@ func (h *history) after(last Last) (missing []batch, ok bool) {
 		return nil, false
 	}
 	return h.batches[i:], true
+}
+
+// contradicts reports that a node's last batch is known to be none of those that led to the state. isOwn says that the
+// node names this replica as the leader. Of a batch that is older than those kept, only its term and leader tell.
+func (h *history) contradicts(last Last, isOwn bool) bool {
+	if last.Number > h.before.Number {
+		_, inHistory := h.after(last)
+		return !inHistory
+	}
+	return last.Term >= h.tenure.since && !isOwn
 }
 
 // parts copies the state for a reload.

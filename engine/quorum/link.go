@@ -264,6 +264,10 @@ func (l *link) observe(record Record) {
 		r.highestTerm = record.Promised.Term
 		r.failedTerms++
 	}
+	// A replica that campaigns against this one may have won since, in a part of the past that the nodes will lose.
+	if record.Promised.Term > r.history.newest().Term && r.snapshot().HoldsNewest() { // rule: a rival candidate is a peer
+		r.notePeers(record.Promised.Replica)
+	}
 	if !r.snapshot().CanWin() { // rule: an offer gets its election timeout from when an election can be won
 		r.blockedAt = l.polledAt
 	}
@@ -297,8 +301,8 @@ func (l *link) logWarnings(record Record) {
 	firstPoll := l.record.Time.IsZero()
 	volatile := !record.Durable && !record.Alone && !record.FailsOver && !r.cfg.Durable
 	if firstPoll && len(r.links) == 1 && volatile {
-		r.cfg.Log.Warn("the only node may lose data in a restart, and then nothing is granted for the longest TTL in use: "+
-			"set appendonly yes and appendfsync always, or use three nodes", "node", l.node.Name())
+		r.cfg.Log.Warn("the only node may lose data in a restart or a failover. If a server stops at about that time, "+
+			"grants pause for the longest TTL in use: set appendonly yes and appendfsync always, or use three nodes", "node", l.node.Name())
 	}
 }
 

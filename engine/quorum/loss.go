@@ -100,6 +100,7 @@ type loss struct {
 	outdated       time.Time
 	lostAll        bool
 	secretMayBeOld bool
+	skippedPause   bool
 }
 
 // assessLoss returns what the planned state may lack, once that is the history. It adds to what an interrupted
@@ -108,6 +109,9 @@ func (r *Replica) assessLoss(plan election.Plan) loss {
 	found := r.history.loss
 	if plan.Outdated && found.outdated.IsZero() { // rule: a reign knows that its state is outdated
 		found.outdated = r.dateOf(plan)
+	}
+	if plan.Cold {
+		found.skippedPause = plan.SkipsPause
 	}
 	empty := len(r.history.state) == 0
 	// To restarted replicas, empty nodes look like a first start. But a node that was given up may have had data.
@@ -181,4 +185,5 @@ func (r *Replica) watchCommits(record Record) {
 			"leader", leader.Announce)
 	}
 	r.lastCommit = point
+	r.noteCommit(record.Promised, record.Longest)
 }

@@ -3,6 +3,7 @@ package quorum_test
 import (
 	"context"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -15,8 +16,19 @@ import (
 )
 
 // TestSimulationOfDataLoss wipes nodes and restarts replicas at any moment, and checks the promise in doc.go. It learns what a replica
-// has seen by listening on its connections.
-func TestSimulationOfDataLoss(t *testing.T) { eachSeed(t, simulateLoss) }
+// has seen by listening on its connections. It also knows every grant that was committed, and so whether a pause may be skipped.
+func TestSimulationOfDataLoss(t *testing.T) {
+	var paused, skipped int
+	eachSeed(t, func(t *testing.T, seed uint64) {
+		q := simulateLoss(t, seed)
+		paused += q.owed
+		skipped += q.skipped
+	})
+	t.Logf("%d cold starts owed a pause, and %d skipped it", paused, skipped)
+	if *seeds >= 10 && (skipped < *seeds/2 || paused < *seeds/2) {
+		t.Errorf("%d cold starts paused and %d skipped the pause, want at least %d of each", paused, skipped, *seeds/2)
+	}
+}
 
 // inquest knows the true order of the states, and what each replica has seen of them.
 type inquest struct {
@@ -28,6 +40,10 @@ type inquest struct {
 	allowed   time.Time // allowed is when grants may begin, unless data is lost again.
 	owed      int       // owed counts the cold starts that had to pause.
 	trace     []string
+
+	grants    map[string]*witness // grants has the leaders of the committed grants that no loss has been declared for, by key.
+	lastGrant int
+	skipped   int // skipped counts the cold starts that skipped the pause.
 }
 
 // witness is one run of a replica.
@@ -36,6 +52,8 @@ type witness struct {
 	cut   []bool    // cut says which nodes it does not reach.
 	since time.Time // since is when it began to reach a majority. It is zero if it does not.
 	seen  []sighting
+
+	listed map[string]time.Time // listed says when it last listed each of its followers.
 }
 
 // sighting is a state that was newer than all that the witness had seen before.
@@ -74,7 +92,12 @@ func (c tappedConn) Record(ctx context.Context) (quorum.Record, error) {
 	if err == nil && record.Remembers && (len(seen) == 0 || c.q.order[record.Last] > c.q.order[seen[len(seen)-1].last]) {
 		c.w.seen = append(seen, sighting{time.Now(), record.Last, record.Longest})
 	}
+	record.Alone = false
 	return record, err
+}
+
+func (c tappedConn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
+	return shared(c.Conn.Promise(ctx, p, cluster))
 }
 
 func (c tappedConn) Report(ctx context.Context, report quorum.Report, durable bool) error {
@@ -115,12 +138,15 @@ func (w *witness) owedPause(term int64, began time.Time) time.Duration {
 }
 
 // check is called as a reign begins.
-func (q *inquest) check(name string, reign *quorum.Reign) {
+func (q *inquest) check(leader *witness, name string, reign *quorum.Reign) {
 	pause, term := pauseOf(reign), reign.Term()
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.note("%s leads in term %d after %s, and pauses for %v", name, term, reign.Why(), pause)
-	if reign.Why() == "cold_start" {
+	if reign.SkippedPause() {
+		q.checkSkip(leader, reign)
+	} else if reign.Why() == "cold_start" {
+		maps.DeleteFunc(q.grants, func(key string, _ *witness) bool { return reign.State()[key] == "" })
 		began := time.Now().Add(-time.Second - 100*time.Millisecond) // The votes came a few round trips before the second.
 		var owed time.Duration
 		for _, w := range q.witnesses {
@@ -138,17 +164,69 @@ func (q *inquest) check(name string, reign *quorum.Reign) {
 	}
 }
 
+// checkSkip allows a skipped pause to hide only the grants of a stranger: a replica that the leader did not list within a minute, and
+// that did not reach the nodes in time.
+func (q *inquest) checkSkip(leader *witness, reign *quorum.Reign) {
+	q.skipped++
+	for key, by := range q.grants {
+		if reign.State()[key] != "" {
+			continue
+		}
+		known := by == leader || time.Since(leader.listed[by.name]) < time.Minute
+		inTime := !by.since.IsZero() && time.Since(by.since) > 1100*time.Millisecond
+		if known || inTime {
+			q.t.Errorf("%s skips the pause without %s of %s, which it knew: %t, and which was in time: %t",
+				leader.name, key, by.name, known, inTime)
+		}
+		q.note("the skip hides %s of %s", key, by.name)
+		delete(q.grants, key)
+	}
+}
+
+// listFollowers stores which other replicas reach the nodes. Those stand for the ones that are connected to the leader.
+func (q *inquest) listFollowers(leader *witness, reign *quorum.Reign) {
+	q.mu.Lock()
+	var names []string
+	for _, w := range q.witnesses {
+		if w != leader && !w.since.IsZero() {
+			names = append(names, w.name)
+		}
+	}
+	q.mu.Unlock()
+	reign.Write([]quorum.Entry{{Key: quorum.KeyFollowers, Value: strings.Join(names, " ")}}, func() {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		for _, name := range names {
+			leader.listed[name] = time.Now()
+		}
+	})
+}
+
+// grant writes a lease under a key of its own, and notes when that is committed.
+func (q *inquest) grant(leader *witness, reign *quorum.Reign, lasts time.Duration) {
+	q.mu.Lock()
+	q.lastGrant++
+	key := fmt.Sprint("grant/", q.lastGrant)
+	q.mu.Unlock()
+	reign.Write([]quorum.Entry{ttl(lasts), {Key: key, Value: "1"}}, func() {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.grants[key] = leader
+	})
+}
+
 // lead grants leases of changing lengths. As the engine does, it keeps the longest TTL during a pause, which it soon ends.
-func (q *inquest) lead(name string, reign *quorum.Reign, random *rand.Rand) {
-	q.check(name, reign)
+func (q *inquest) lead(w *witness, name string, reign *quorum.Reign, random *rand.Rand) {
+	q.check(w, name, reign)
 	for {
+		q.listFollowers(w, reign)
 		select {
 		case <-time.After(time.Duration(random.IntN(1500)) * time.Millisecond):
 		case <-reign.Done():
 			return
 		}
 		if pauseOf(reign) == 0 {
-			reign.Write([]quorum.Entry{ttl(time.Duration(1+random.IntN(100)) * time.Minute)}, nil)
+			q.grant(w, reign, time.Duration(1+random.IntN(100))*time.Minute)
 		} else if random.IntN(3) == 0 {
 			q.release(name + " resumes")
 			reign.EndRest()
@@ -181,7 +259,7 @@ func (q *inquest) connect(w *witness, reaches bool, nodes ...int) {
 
 // start starts a replica whose calls take up to 5 ms each way.
 func (q *inquest) start(c *cluster, name string, seed uint64) *witness {
-	w := &witness{cut: make([]bool, c.size), since: time.Now()}
+	w := &witness{cut: make([]bool, c.size), since: time.Now(), listed: map[string]time.Time{}}
 	w.replica = c.start(name, func(cfg *quorum.Config) {
 		for n, node := range cfg.Nodes {
 			wire := node.(*quorumtest.Wire)
@@ -199,7 +277,7 @@ func (q *inquest) start(c *cluster, name string, seed uint64) *witness {
 			wire.Node = tap{wire.Node, q, w}
 		}
 		random := rand.New(rand.NewPCG(seed, 1))
-		cfg.Lead = func(reign *quorum.Reign) { q.lead(name, reign, random) }
+		cfg.Lead = func(reign *quorum.Reign) { q.lead(w, name, reign, random) }
 	})
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -208,16 +286,17 @@ func (q *inquest) start(c *cluster, name string, seed uint64) *witness {
 	return w
 }
 
-func simulateLoss(t *testing.T, seed uint64) {
+func simulateLoss(t *testing.T, seed uint64) *inquest {
 	r := rand.New(rand.NewPCG(seed, 0))
-	c := newCluster(t, []int{3, 3, 5}[r.IntN(3)])
-	q := &inquest{t: t, order: map[quorum.Last]int{}}
+	c := newCluster(t, []int{1, 1, 3, 3, 5}[r.IntN(5)])
+	q := &inquest{t: t, order: map[quorum.Last]int{}, grants: map[string]*witness{}}
 	every := r.Perm(c.size)
 	running := make([]*witness, 2+r.IntN(2))
 	for i := range running {
 		running[i] = q.start(c, fmt.Sprint("r", i), r.Uint64())
 	}
 	old := make([]quorum.Snapshot, c.size)
+	restarts := r.IntN(2) == 0 // A replica that is gone forces a pause for a minute, so only half of the runs have any.
 	for step := range 60 {
 		time.Sleep(time.Duration(r.IntN(2)*r.IntN(3000)) * time.Millisecond) // Every other fault comes together with the last one.
 		i, n := r.IntN(len(running)), r.IntN(c.size)
@@ -229,6 +308,10 @@ func simulateLoss(t *testing.T, seed uint64) {
 		case 2, 3, 4:
 			q.connect(running[i], true, every...)
 		case 5, 6:
+			if !restarts {
+				time.Sleep(5 * time.Second)
+				continue
+			}
 			q.connect(running[i], false, every...)
 			running[i].Close()
 			running[i] = q.start(c, fmt.Sprintf("r%d-%d", i, step), r.Uint64())
@@ -250,7 +333,7 @@ func simulateLoss(t *testing.T, seed uint64) {
 	for _, w := range running {
 		q.connect(w, true, every...)
 	}
-	time.Sleep(10 * time.Second)
+	time.Sleep(15 * time.Second)
 	for _, w := range running {
 		if leader, _ := w.Leader(); leader.ID == "" {
 			t.Errorf("%s knows no leader after the faults: %v", w.name, w.Nodes())
@@ -262,5 +345,5 @@ func simulateLoss(t *testing.T, seed uint64) {
 	if t.Failed() {
 		t.Log(strings.Join(q.trace, "\n"))
 	}
-	t.Log(q.owed, "cold starts owed a pause")
+	return q
 }

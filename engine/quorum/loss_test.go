@@ -42,6 +42,15 @@ func (s *stage) expectPause(want time.Duration) *player {
 	s.Helper()
 	const settle = 6 * time.Second
 	time.Sleep(settle)
+	leader := s.onlyLeader()
+	if left := pauseOf(leader.last); left > want || left < want-settle {
+		s.Errorf("%s pauses for %v, want %v", leader.name, left, want)
+	}
+	return leader
+}
+
+func (s *stage) onlyLeader() *player {
+	s.Helper()
 	var leaders []*player
 	for _, p := range s.players {
 		if !p.dead && p.leads() {
@@ -49,10 +58,7 @@ func (s *stage) expectPause(want time.Duration) *player {
 		}
 	}
 	if len(leaders) != 1 {
-		s.Fatalf("%d replicas lead", len(leaders))
-	}
-	if left := pauseOf(leaders[0].last); left > want || left < want-settle {
-		s.Errorf("%s pauses for %v, want %v", leaders[0].name, left, want)
+		s.Fatalf("%d replicas lead, want 1", len(leaders))
 	}
 	return leaders[0]
 }

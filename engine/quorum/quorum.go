@@ -106,6 +106,13 @@ type Replica struct {
 	history       *history      // history is the state of this replica's last reign. It is kept when the reign ends.
 	givenUp       []string      // givenUp names the nodes that an operator has declared lost; see Recover.
 
+	// peers says when other replicas were last known to exist, on Config.Now. It leaves out the present followers.
+	peers map[string]time.Duration
+	// commits has the latest terms in which this replica saw a commit, in the order in which it saw them.
+	commits []election.Commit
+	// skips has the latest skipped pauses that this replica knows of. It is replaced, and not changed, once returned.
+	skips []Skip
+
 	// highestTerm is the largest term in which any node was seen to vote.
 	highestTerm int64
 	// newest is the newest batch that any node has shown.
@@ -131,8 +138,8 @@ type Replica struct {
 	blockedAt time.Time
 	// confirmedTerm is the last term in which this replica asked its voters to confirm their votes.
 	confirmedTerm int64
-	// readingVote is the vote under which an election is reading the state, or zero.
-	readingVote Promise
+	// busyVote is the vote under which an election reads the state or waits for peers, or zero.
+	busyVote Promise
 	// challengedTerm is the term in which this replica replaced an unreachable leader. It may not do so again until
 	// watchLeader has seen a stable leader with followers, and has reset this to 0.
 	challengedTerm int64
@@ -178,6 +185,7 @@ func open(cfg Config, run func(*Replica, context.Context)) (*Replica, error) {
 		leadReturned:  make(chan struct{}),
 		leaderChanged: make(chan struct{}),
 		history:       newHistory(map[string]string{}, Last{}),
+		peers:         map[string]time.Duration{},
 	}
 	r.reasonLoggedAt = map[election.Reason]time.Time{}
 	close(r.leadReturned)

@@ -151,6 +151,7 @@ func (t *Reign) write(batch []Entry, committed func()) {
 		return
 	}
 	last := Last{Term: t.vote.Term, Number: t.r.history.newest().Number + 1, Clock: t.Clock()}
+	t.r.noteFollowers(batch)
 	t.r.history.add(last, batch)
 	if committed != nil {
 		t.waiting = append(t.waiting, waiter{last.Number, committed})
@@ -182,6 +183,8 @@ func (t *Reign) advanceCommit() {
 		return
 	}
 	t.committed = number
+	t.r.history.tenure.committedAt = t.r.cfg.Now()
+	t.r.noteCommit(t.vote, t.r.history.longest())
 	t.progressAt = time.Now()
 	signal(t.wake)
 }
@@ -254,6 +257,9 @@ func (r *Replica) becomeLeader(p Promise, plan election.Plan, clockOffset time.D
 	for _, l := range r.links {
 		l.scrubAt = time.Now().Add(scrubAfter)
 	}
+	predecessor, _ := parseLeader(r.history.state[KeyLeader])
+	r.notePeers(predecessor.ID)
+	r.history.tenure.since = cmp.Or(r.history.tenure.since, p.Term)
 	var first []Entry
 	secret := r.history.state[KeySecret]
 	if plan.Lost {
@@ -316,6 +322,9 @@ func (t *Reign) startServing() {
 	}
 	pause := max(0, t.pausedUntil-t.Clock())
 	r.cfg.Log.Info("this replica leads", "term", t.vote.Term, "reason", t.why, "rests", pause)
+	if t.SkippedPause() {
+		r.cfg.Log.Info("the nodes lost data, but this replica had all of it, so no new pause is needed and budgets are kept")
+	}
 	if pause > 0 {
 		r.cfg.Log.Warn("grants are paused, because leases may have been forgotten: see permitd nodes",
 			"for", pause.Round(time.Second))

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/permitd/permitd/engine/internal/millis"
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
@@ -26,6 +25,16 @@ type Report struct {
 	Longest time.Duration
 	// Term is that of a state which a former or present leader offers from its memory, or 0.
 	Term int64
+	// Newest is the term of the newest batch that a replica has seen.
+	Newest int64
+
+	// WitnessTerm is the term of the newest vote of the node that a replica had seen when it reported.
+	WitnessTerm int64
+	// Witnesses has the sorted IDs of the replicas that had seen that vote, with spaces between.
+	Witnesses string
+	// RivalTerm is the newest term in which a witness saw another replica commit than the one that got the vote. A
+	// witness that believes it led last itself names WitnessTerm.
+	RivalTerm int64
 
 	GivenUp   string // GivenUp has the names that Replica.Recover was called with, one on each line.
 	GivenUpAt int64  // GivenUpAt is when that call was last known to wait, in Unix seconds on the node's clock.
@@ -37,7 +46,9 @@ type Reporter interface {
 	// Report raises each field of Record.Report to that of report. It needs no promise, and changes neither promise nor
 	// state. A node ignores it if it remembers, or would remember after a promise with this Cluster.Durable. GivenUp
 	// and GivenUpAt are replaced instead, unless GivenUp is empty. If a node drops those two, Recover acts on one
-	// replica only. A report lasts until the end of a reload.
+	// replica only. Witnesses and RivalTerm belong to their WitnessTerm: a larger one replaces them, and with an equal
+	// one the IDs are joined. If a node drops those three and Newest, a leader with followers always pauses. A report
+	// lasts until the end of a reload.
 	Report(ctx context.Context, report Report, durable bool) error
 }
 
@@ -46,6 +57,17 @@ func (r Report) merge(other Report) Report {
 	r.Seen = r.Seen || other.Seen
 	r.Longest = max(r.Longest, other.Longest)
 	r.Term = max(r.Term, other.Term)
+	r.Newest = max(r.Newest, other.Newest)
+	if other.WitnessTerm > r.WitnessTerm {
+		r.WitnessTerm = other.WitnessTerm
+		r.Witnesses = ""
+		r.RivalTerm = 0
+	}
+	if other.WitnessTerm == r.WitnessTerm {
+		ids := slices.Sorted(strings.FieldsSeq(r.Witnesses + " " + other.Witnesses))
+		r.Witnesses = strings.Join(slices.Compact(ids), " ")
+		r.RivalTerm = max(r.RivalTerm, other.RivalTerm)
+	}
 	if other.GivenUp != "" {
 		r.GivenUp = other.GivenUp
 		r.GivenUpAt = other.GivenUpAt
@@ -54,7 +76,10 @@ func (r Report) merge(other Report) Report {
 }
 
 func (r Report) forElection() election.Report {
-	return election.Report{Seen: r.Seen, Longest: r.Longest, Term: r.Term}
+	return election.Report{
+		Seen: r.Seen, Longest: r.Longest, Term: r.Term, Newest: r.Newest,
+		WitnessTerm: r.WitnessTerm, Witnesses: r.Witnesses, RivalTerm: r.RivalTerm,
+	}
 }
 
 // givenUp reports whether an operator is giving up the node, at this replica or at another. The lock is held.
@@ -94,7 +119,7 @@ func (r *Replica) observeState(record Record) {
 		r.longest = max(r.longest, record.Longest)
 	}
 	if heldNewest { // rule: a leader has seen its own batches, also those that no poll has shown
-		r.longest = max(r.longest, millis.Parse(r.history.state[KeyLongest]))
+		r.longest = max(r.longest, r.history.longest())
 	}
 }
 
@@ -102,13 +127,16 @@ func (r *Replica) observeState(record Record) {
 func (l *link) sendReport(ctx context.Context, conn Conn) error {
 	r := l.r
 	r.mu.Lock()
-	report := Report{Seen: r.sawState, Longest: r.longest}
+	record := l.record
+	report := Report{Seen: r.sawState, Longest: r.longest, Newest: r.newest.Term}
+	report.Seen = report.Seen || record.Report.Seen // This replica may have started after the loss.
+	report.WitnessTerm = record.Promised.Term
+	report.Witnesses = r.cfg.ID
+	report.RivalTerm = election.RivalTerm(r.cfg.ID, r.commits, election.Vote(record.Promised))
 	if r.snapshot().HoldsNewest() { // rule: a former leader offers its state
 		report.Term = r.history.newest().Term
 	}
-	record := l.record
 	if len(r.givenUp) > 0 { // rule: the other replicas learn which nodes are given up
-		report.Seen = report.Seen || record.Report.Seen // This replica may have started after the loss.
 		report.GivenUp = strings.Join(r.givenUp, "\n")
 		report.GivenUpAt = record.Time.Unix()
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -53,10 +54,12 @@ type conn struct {
 	client *redis.Client
 	redis  *redis.Conn
 
-	stop     func() // stop ends watchSentinels and watchHosts.
+	stop     func() // stop ends watchAddress, watchSentinels and watchHosts.
 	watching sync.WaitGroup
 	obsolete atomic.Pointer[error] // obsolete says why the server is no longer the node.
 	unheard  atomic.Value          // unheard is the string for quorum.Record.Unheard.
+	// mayMove says that the server has shown a sign of replication, so its address may move to another.
+	mayMove atomic.Bool
 
 	id         string // id is the server's run_id.
 	run        string // run is what server.run returned.
@@ -171,8 +174,11 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	c.full = redis.HasErrorPrefix(room.Err(), "OOM")
 	c.warning = s.warning(c.full)
 	c.lowMemory = s.lowMemory()
+	if s.hadReplicas() {
+		c.mayMove.Store(true)
+	}
 	record, _ := c.record(values)
-	return record, nil
+	return c.distrustIfOutdated(ctx, record)
 }
 
 func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
@@ -207,7 +213,8 @@ func (c *conn) Report(ctx context.Context, report quorum.Report, durable bool) e
 	if report.GivenUp != "" {
 		givenUp = fmt.Sprintf("%d %s", report.GivenUpAt, report.GivenUp)
 	}
-	c.begin(reportScript, c.run, c.keepsData(durable), report.Longest.Milliseconds(), report.Term, givenUp)
+	c.begin(reportScript, c.run, c.keepsData(durable), report.Longest.Milliseconds(), report.Term, givenUp,
+		report.Newest, report.WitnessTerm, report.RivalTerm, report.Witnesses)
 	_, err := c.call(ctx)
 	return err
 }
@@ -249,6 +256,13 @@ func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 		record.Report.GivenUp = names
 		record.Report.GivenUpAt = integer(at)
 	}
+	if words := strings.Fields(text(12)); len(words) >= 3 {
+		record.Report.Newest = integer(words[0])
+		record.Report.WitnessTerm = integer(words[1])
+		record.Report.RivalTerm = integer(words[2])
+		slices.Sort(words[3:])
+		record.Report.Witnesses = strings.Join(words[3:], " ")
+	}
 	return record, text(0)
 }
 
@@ -286,6 +300,9 @@ func (c *conn) Read(
 		answer, err := c.call(ctx)
 		if err != nil {
 			return nil, "", false, err
+		}
+		if c.addressMoved(ctx, confirmProbeMax) {
+			return nil, "", false, errAddressMoved
 		}
 		values, _ := answer.([]any)
 		return nil, "", values[0] == int64(1), c.stillMaster(ctx)

@@ -67,6 +67,7 @@ type Node struct {
 	roots         atomic.Pointer[x509.CertPool] // roots has the certificates of ca, from when it was last readable.
 	ids           atomic.Value                  // ids is a []string. See clusterIDs.
 	survey        atomic.Value                  // survey is the latest survey.
+	trail         trail
 }
 
 // New checks the configuration. It makes no connection yet. Errors never show a password.
@@ -148,6 +149,9 @@ func (n *Node) connect(ctx context.Context, addr string) (quorum.Conn, error) {
 	if err := c.prepare(ctx); err != nil {
 		_ = c.Close() // it is of no use anyway
 		return nil, d.explain(err)
+	}
+	if n.mode == standalone {
+		c.watching.Go(func() { c.watchAddress(open) })
 	}
 	if n.mode == sentinel {
 		c.watching.Go(func() { c.watchSentinels(open) })

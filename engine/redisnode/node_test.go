@@ -86,6 +86,34 @@ func filled(t testing.TB, n *redisnode.Node) (quorum.Conn, quorum.Promise, quoru
 	return conn, p, last
 }
 
+func TestANodeKeepsTheWitnessesOfTheNewestVote(t *testing.T) {
+	for name, n := range map[string]quorum.Node{
+		"Redis":  node(t, redisnode.Config{Addr: redistest.Start(t).Addr}),
+		"memory": quorum.NewMemory("memory"),
+	} {
+		conn, err := n.Connect(t.Context())
+		must(t, err)
+		t.Cleanup(func() { _ = conn.Close() })
+		report := func(newest, vote, rival int64, witnesses string) quorum.Report {
+			return quorum.Report{Seen: true, Newest: newest, WitnessTerm: vote, RivalTerm: rival, Witnesses: witnesses}
+		}
+		const large = 1 << 50
+		for _, step := range []struct{ sent, want quorum.Report }{
+			{report(9, 9, 9, "old"), report(9, 9, 9, "old")},
+			{report(8, 10, 3, "bb"), report(9, 10, 3, "bb")},
+			{report(8, 10, 4, "b"), report(9, 10, 4, "b bb")},
+			{report(8, 10, 0, "bb"), report(9, 10, 4, "b bb")},
+			{report(large, 9, 9, "late"), report(large, 10, 4, "b bb")},
+			{report(8, large, large, "a"), report(large, large, large, "a")},
+		} {
+			must(t, conn.(quorum.Reporter).Report(t.Context(), step.sent, false))
+			if record, err := conn.Record(t.Context()); err != nil || record.Report != step.want {
+				t.Errorf("%s after %+v: got %+v, %v; want %+v", name, step.sent, record.Report, err, step.want)
+			}
+		}
+	}
+}
+
 func TestANodeKeepsWhatWasGivenUpLastBesideAReportThatEarlierReleasesRead(t *testing.T) {
 	server := redistest.Start(t)
 	conn, _, _ := filled(t, node(t, redisnode.Config{Addr: server.Addr}))

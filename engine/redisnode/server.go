@@ -36,15 +36,21 @@ func (q serverQuery) answer(foundBy string, failed error) (server, error) {
 	if text == "" {
 		return server{}, explain(cmp.Or(q.info.Err(), failed))
 	}
-	s := server{foundBy: foundBy, info: map[string]string{}}
-	for line := range strings.Lines(text) {
-		key, value, _ := strings.Cut(strings.TrimSpace(line), ":")
-		s.info[key] = value
-	}
+	s := server{foundBy: foundBy, info: parseInfo(text)}
 	config := q.config.Val() // It is empty if the user may not run CONFIG GET.
 	s.durable = s.info["aof_enabled"] == "1" && !s.replicated() &&
 		config["appendfsync"] == "always" && config["no-appendfsync-on-rewrite"] == "no"
 	return s, s.unfit()
+}
+
+// parseInfo returns the fields of an answer to INFO.
+func parseInfo(text string) map[string]string {
+	info := map[string]string{}
+	for line := range strings.Lines(text) {
+		key, value, _ := strings.Cut(strings.TrimSpace(line), ":")
+		info[key] = value
+	}
+	return info
 }
 
 var errNoCluster = fmt.Errorf("%w: it does not run in cluster mode: write redis:// instead of redis+cluster://",
@@ -118,6 +124,10 @@ func (s server) hasReplicas() bool { return cmp.Or(s.info["connected_slaves"], "
 // replicated reports a sign of replication. The next process at this address may then have an older copy of the data,
 // whatever appendfsync or the operator says.
 func (s server) replicated() bool { return s.foundBy != standalone || s.followed() || s.hasReplicas() }
+
+// hadReplicas is like replicated, but also holds for a primary whose last replica was promoted. Redis keeps the backlog
+// for an hour after that.
+func (s server) hadReplicas() bool { return s.replicated() || s.info["repl_backlog_active"] == "1" }
 
 // followed reports whether the server was a replica of another since it was started.
 func (s server) followed() bool { return strings.Trim(s.info["master_replid2"], "0") != "" }

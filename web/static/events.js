@@ -28,6 +28,7 @@ const said = {
   budgets_refilled: e => html`refilled budgets${e.template && html` of the template <${Name} of=${e.template} />`}`,
   budgets_emptied: () => html`<${Tag} icon="warn">all budgets were emptied<//>`,
   data_outdated: () => html`<${Tag} icon="warn">data was lost<//>`,
+  pause_skipped: () => "grants went on without a pause",
   upgrade_finished: () => "finished the upgrade",
   leases_expired: e => html`<${Tag} icon="warn">${plural(e.count, "lease")} expired<//>`,
   policy_put: policyPut,

@@ -64,6 +64,9 @@ func ShouldCampaign(s Snapshot) Reason {
 	if cold && s.lastCampaignFailed() && s.countUp(s.showsBusyRival) > 0 { // rule: after one try, a replica leaves a busy rival alone
 		return Wait
 	}
+	if cold && s.awaitsLastLeader() { // rule: with one node, the last leader gets five seconds to find it
+		return Wait
+	}
 	mayRetry := s.SinceCampaign >= retryInterval
 	switch {
 	case cold && s.BetterOffer() > 0: // rule: a replica that offers a newer state goes first

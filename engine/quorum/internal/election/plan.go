@@ -21,7 +21,9 @@ type Plan struct {
 	// Base is the last batch of the state that is used. It is zero if there is no state.
 	Base Batch
 
-	// Lost says that this is a cold start, and not the first start: committed batches may be missing.
+	// SkipsPause says that this is a cold start without a loss, because the state in memory is complete.
+	SkipsPause bool
+	// Lost says that this is any other cold start but the first start: committed batches may be missing.
 	Lost bool
 	// Outdated says that a state newer than Base is known. Either this replica saw one, or it uses the state in its
 	// memory although another replica offered a newer one.
@@ -56,6 +58,11 @@ func PlanTakeover(s Snapshot) (plan Plan, ok bool) {
 		plan.Base = best.Ballot.Last
 	}
 
+	if cold && s.ownIsComplete(voters) { // rule: a cold start needs no pause if the others vouch for the state
+		plan.SkipsPause = true
+		return plan, true
+	}
+
 	reported := slices.ContainsFunc(voters, func(n Node) bool { return n.Report.Seen })
 	hadData := plan.Base != Batch{} || s.Newest != Batch{} || reported
 	if cold && hadData { // rule: no grants for a while after a cold start
@@ -63,12 +70,23 @@ func PlanTakeover(s Snapshot) (plan Plan, ok bool) {
 		newerOffered := slices.ContainsFunc(voters, func(n Node) bool { return n.Report.Term > plan.Base.Term })
 		plan.Outdated = plan.Base != Batch{} && (s.Newest.Compare(plan.Base) > 0 || (useOwn && newerOffered))
 		plan.Longest = s.longestTTL(voters, useOwn)
-		plan.Pause = plan.Longest
-		if s.PauseMax != nil {
-			plan.Pause = min(plan.Pause, *s.PauseMax)
-		}
+		plan.Pause = s.pauseFor(plan.Longest)
 	}
 	return plan, true
+}
+
+// PlanLatePause plans the pause that the skips owe. The leader keeps its state, so only the fields from Lost on are set.
+func PlanLatePause(s Snapshot, skips []Skip) Plan {
+	owed := min(Owed(skips), LongestMax)
+	return Plan{Lost: true, Longest: max(owed, s.OwnLongest), Pause: s.pauseFor(owed)}
+}
+
+// pauseFor returns how long grants pause for forgotten leases with this TTL.
+func (s Snapshot) pauseFor(ttl time.Duration) time.Duration {
+	if s.PauseMax != nil {
+		return min(ttl, *s.PauseMax)
+	}
+	return ttl
 }
 
 // voters returns the nodes that decide the election, once there are enough: a quorum that remembers, or else all nodes

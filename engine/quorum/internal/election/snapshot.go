@@ -4,6 +4,7 @@
 //   - ShouldCampaign says whether a replica starts an election now, and why. While a quorum remembers, a wrong answer
 //     costs only time. In a cold start it can cost committed batches, because the winner decides which state survives.
 //   - PlanTakeover says whether the votes suffice, whose state is used, and how long grants pause. Safety rests on it.
+//   - Charge says whether a pause was wrongly skipped, and PlanLatePause how the leader makes up for that.
 package election
 
 import (
@@ -34,6 +35,11 @@ type Report struct {
 	Seen    bool          // Seen says that the cluster has had a state.
 	Longest time.Duration // Longest is the longest TTL in the newest state that any of them has seen.
 	Term    int64         // Term is that of the newest state which one of them offers from its memory, or 0.
+	Newest  int64         // Newest is the term of the newest batch that any of them has seen.
+
+	WitnessTerm int64  // WitnessTerm is the term of the node's vote that the fields below are about.
+	Witnesses   string // Witnesses has the IDs of those that reported after they saw that vote, with spaces between.
+	RivalTerm   int64  // RivalTerm is the newest term in which they say that another than its candidate has led.
 }
 
 // Snapshot is what a replica knows of itself and of each node at one moment.
@@ -45,6 +51,8 @@ type Snapshot struct {
 	Own Batch
 	// OwnLongest is the longest TTL in that state.
 	OwnLongest time.Duration
+	// Tenure tells of the time in which this replica wrote that state. Only a candidate needs it.
+	Tenure Tenure
 	// Newest is the newest batch that any node has shown to this replica, even if it is lost by now.
 	Newest Batch
 	// Longest is the longest TTL that this replica has seen in the newest state.
@@ -62,6 +70,8 @@ type Snapshot struct {
 	Jitter float64
 	// JustUnblocked says that CanWin was false so recently that others may not have had their turn.
 	JustUnblocked bool
+	// Impatient says that this replica does not wait for others that are slow to find the only node.
+	Impatient bool
 
 	Leader         string        // Leader is the ID of the leader that the nodes name, if any.
 	MayChallenge   bool          // MayChallenge allows this replica to replace a leader that no replica reaches.
@@ -89,6 +99,7 @@ type Node struct {
 	LeaderSolo  bool          // LeaderSolo says that this leader has marked that no replica is connected to it.
 	HasParts    bool          // HasParts says that it has taken parts of a reload that is not finished.
 	Loading     bool          // Loading says that this replica is reloading it.
+	OutFor      time.Duration // OutFor is for how long this replica has seen it without its data, if it is out.
 
 	// Silence, SuspectSilence and LeaderAge end at the last poll. So a replica that was frozen does not take that for
 	// the leader's silence.
@@ -107,6 +118,9 @@ type Ballot struct {
 	Remembers bool  // Remembers says that the node had lost nothing when it voted, or was reloaded since.
 	Last      Batch // Last is its newest batch. It is zero if its state is damaged.
 	InHistory bool  // InHistory says that Last is one of the batches that led to Snapshot.Own.
+
+	// Contradicts says that Last is known to be none of those batches. Only a candidate needs it.
+	Contradicts bool
 }
 
 func (s Snapshot) quorum() int { return len(s.Nodes)/2 + 1 }

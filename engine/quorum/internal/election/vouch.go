@@ -1,0 +1,129 @@
+package election
+
+import (
+	"slices"
+	"strings"
+	"time"
+)
+
+// Say A leads, B follows, and their only Redis fails over to a replica that lacks the last batches. A still has those
+// in its memory. It would have to pause only if B had led meanwhile, and B can tell it that it has not. This file
+// decides whether the other replicas vouch for the candidate's state like that, so that a cold start is no loss.
+
+const (
+	// outageMax is for how long after its last commit a replica trusts that it knows the others. The longer the outage,
+	// the likelier it is that a new replica has come and gone.
+	outageMax = 2 * time.Minute
+	// ReconnectWait is how long replicas wait for each other after their only node has lost data. DNS tells them of
+	// its new address at different times.
+	ReconnectWait = 5 * time.Second
+)
+
+// Tenure is what a replica knows of the time in which it wrote Snapshot.Own. With the zero value, every cold start is a
+// loss.
+type Tenure struct {
+	// Since is the first term in which it wrote. It has neither read a state nor found a loss after that.
+	Since int64
+	// SinceCommit is how long ago it last committed a batch.
+	SinceCommit time.Duration
+	// ListsFollowers says that it has kept a list of its followers, which needs storage format 4.
+	ListsFollowers bool
+	// Peers has the IDs of the other replicas that it knew in the minute before that commit, or has seen since.
+	Peers []string
+}
+
+// ownIsComplete reports that no known replica has committed a batch which the state in memory lacks.
+func (s Snapshot) ownIsComplete(voters []Node) bool {
+	return s.ownIsUndisputed(voters) && s.allPeersReported()
+}
+
+// ownIsUndisputed reports that this replica led last, and that neither a node nor a report says otherwise.
+func (s Snapshot) ownIsUndisputed(voters []Node) bool {
+	switch {
+	case !s.HoldsNewest(): // rule: only the replica that led last skips the pause
+		return false
+	case s.Tenure.SinceCommit > outageMax: // rule: a long outage ends with a pause
+		return false
+	case len(voters) < len(s.Nodes): // rule: a recovery without some nodes pauses
+		return false
+	case !s.Tenure.ListsFollowers: // rule: a leader that lists no followers pauses
+		return false
+	}
+	return !slices.ContainsFunc(voters, s.disputesOwn)
+}
+
+// disputesOwn reports that the node has a sign of batches that the state in memory lacks.
+func (s Snapshot) disputesOwn(n Node) bool {
+	switch {
+	case n.Report.Term > s.Own.Term: // rule: an offer of a newer state causes a pause
+		return true
+	case n.Report.Newest > s.Own.Term: // rule: a replica that has seen a newer term causes a pause
+		return true
+	case n.Report.WitnessTerm == s.CampaignTerm && n.Report.RivalTerm >= s.Tenure.Since: // rule: a rival causes a pause
+		return true
+	case n.Ballot.Contradicts: // rule: a batch that contradicts the candidate's history causes a pause
+		return true
+	}
+	return false
+}
+
+// allPeersReported reports that each peer has reported on a quorum of the nodes, after it saw their votes. From then on
+// it cannot commit in an earlier term, so its report stays true.
+func (s Snapshot) allPeersReported() bool {
+	for _, peer := range s.Tenure.Peers {
+		hasReport := func(n Node) bool {
+			if n.Report.WitnessTerm != s.CampaignTerm { // rule: a report from before the vote vouches for nothing
+				return false
+			}
+			return slices.Contains(strings.Fields(n.Report.Witnesses), peer)
+		}
+		if s.count(hasReport) < s.quorum() { // rule: each peer vouches on a quorum of the nodes
+			return false
+		}
+	}
+	return true
+}
+
+// AwaitsPeers reports that the candidate should put off the confirmation of its votes, because its pause would be
+// skipped if some peers reported, and those may yet find the node.
+func (s Snapshot) AwaitsPeers() bool {
+	voters, _ := s.voters()
+	return s.othersMayBeLate() && s.ownIsUndisputed(voters) && !s.allPeersReported()
+}
+
+// awaitsLastLeader reports that this replica should leave a cold start to the last leader, which may yet find the node.
+func (s Snapshot) awaitsLastLeader() bool {
+	if !s.othersMayBeLate() || s.HoldsNewest() || s.Newest == (Batch{}) {
+		return false
+	}
+	n := s.Nodes[0]
+	leaderStopped := n.Last == s.Newest && !n.NamesLeader
+	return !leaderStopped
+}
+
+// othersMayBeLate reports that the only node has lost its data so recently that other replicas may not have found it.
+func (s Snapshot) othersMayBeLate() bool {
+	return len(s.Nodes) == 1 && !s.Alone() && !s.Impatient && s.Nodes[0].OutFor < ReconnectWait
+}
+
+// Commit says that a replica has seen batches committed in a term.
+type Commit struct {
+	Vote    Vote          // Vote names the term and its leader.
+	Longest time.Duration // Longest is the longest TTL in the last of those batches.
+}
+
+// RivalTerm returns Report.RivalTerm for the replica self, which has seen the commits in this order and then the vote.
+func RivalTerm(self string, commits []Commit, vote Vote) int64 {
+	var term int64
+	for i, c := range commits {
+		if c.Vote.Replica == vote.Replica {
+			continue
+		}
+		term = max(term, c.Vote.Term)
+		// Terms do not order two replicas that both led last. They may have used two primaries, or the same term.
+		if c.Vote.Replica == self && i == len(commits)-1 { // rule: a replica that believes it led last is a rival
+			return vote.Term
+		}
+	}
+	return term
+}

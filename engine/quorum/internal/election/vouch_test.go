@@ -1,0 +1,118 @@
+package election
+
+import (
+	"slices"
+	"testing"
+	"time"
+)
+
+// vouchedFor returns a cold start on three empty nodes whose pause is just skipped.
+func vouchedFor() Snapshot {
+	s := Snapshot{
+		ID: "self", CampaignTerm: term, Own: newer, Newest: newer, OwnLongest: time.Hour,
+		Tenure: Tenure{Since: older.Term, SinceCommit: 2 * time.Minute, ListsFollowers: true, Peers: []string{"p", "q"}},
+	}
+	for i, witnesses := range []string{"p q self", "p", "q"} {
+		report := Report{
+			Seen: true, Term: newer.Term, Newest: newer.Term,
+			WitnessTerm: term, Witnesses: witnesses, RivalTerm: older.Term - 1,
+		}
+		s.Nodes = append(s.Nodes, Node{Name: "abc"[i : i+1], Up: true, Report: report, Ballot: Ballot{Term: term}})
+	}
+	return s
+}
+
+func TestEachConditionIsNeededToSkipThePause(t *testing.T) {
+	if plan, _ := PlanTakeover(vouchedFor()); !plan.SkipsPause || plan.Lost || plan.Pause != 0 || plan.Base != newer {
+		t.Fatalf("got the plan %+v, want one that skips the pause with the state in memory", plan)
+	}
+	for name, change := range map[string]func(*Snapshot){
+		"it saw a newer batch":        func(s *Snapshot) { s.Newest.Number++ },
+		"its last commit is too old":  func(s *Snapshot) { s.Tenure.SinceCommit++ },
+		"it lists no followers":       func(s *Snapshot) { s.Tenure.ListsFollowers = false },
+		"a newer state is offered":    func(s *Snapshot) { s.Nodes[1].Report.Term++ },
+		"a replica saw a newer term":  func(s *Snapshot) { s.Nodes[1].Report.Newest++ },
+		"a rival led in its terms":    func(s *Snapshot) { s.Nodes[1].Report.RivalTerm++ },
+		"a batch contradicts it":      func(s *Snapshot) { s.Nodes[1].Ballot.Contradicts = true },
+		"a peer reached only one":     func(s *Snapshot) { s.Nodes[1].Report.Witnesses = "pp" },
+		"a report is before the vote": func(s *Snapshot) { s.Nodes[1].Report.WitnessTerm-- },
+		"a node is given up": func(s *Snapshot) {
+			s.Tenure.Peers = nil
+			s.Nodes[2] = Node{Name: "c", GivenUp: true}
+		},
+	} {
+		s := vouchedFor()
+		change(&s)
+		if plan, _ := PlanTakeover(s); plan.SkipsPause || !plan.Lost || plan.Pause != time.Hour {
+			t.Errorf("%s: got the plan %+v, want a loss and a pause of 1h", name, plan)
+		}
+	}
+}
+
+func commits(votes ...Vote) (list []Commit) {
+	for _, vote := range votes {
+		list = append(list, Commit{vote, time.Duration(vote.Term) * time.Minute})
+	}
+	return list
+}
+
+func TestAWitnessNamesTheNewestTermOfAnotherLeader(t *testing.T) {
+	for _, test := range []struct {
+		saw  []Commit
+		want int64
+	}{
+		{nil, 0},
+		{commits(Vote{5, "candidate"}), 0},
+		{commits(Vote{3, "self"}, Vote{4, "other"}, Vote{5, "candidate"}), 4},
+		{commits(Vote{7, "self"}, Vote{5, "candidate"}), 7},
+		{commits(Vote{5, "candidate"}, Vote{2, "self"}), term},
+	} {
+		if got := RivalTerm("self", test.saw, Vote{term, "candidate"}); got != test.want {
+			t.Errorf("after %v: got %d, want %d", test.saw, got, test.want)
+		}
+	}
+}
+
+func TestOnlyACommitThatASkipHidesIsOwedAPause(t *testing.T) {
+	for _, test := range []struct {
+		name string
+		saw  []Commit
+		want time.Duration
+	}{
+		{"a new replica", nil, 0},
+		{"a follower", commits(Vote{9, "before"}, Vote{10, "A"}, Vote{30, "A"}, Vote{31, "after"}), 0},
+		{"a follower that slept", commits(Vote{10, "A"}, Vote{31, "after"}), 0},
+		{"a stranger", commits(Vote{20, "X"}), 20 * time.Minute},
+		{"the first term, repeated", commits(Vote{10, "X"}), 10 * time.Minute},
+		{"the last term, repeated", commits(Vote{30, "X"}), 30 * time.Minute},
+		{"a term that ran ahead", commits(Vote{40, "X"}, Vote{30, "A"}), 40 * time.Minute},
+		{"no leases", []Commit{{Vote: Vote{20, "X"}}}, time.Millisecond},
+	} {
+		skips := []Skip{{Leader: "A", Since: 10, Term: 30}}
+		others := Charge(skips, test.saw)
+		if got := Owed(skips); got != test.want {
+			t.Errorf("%s: %v are owed, want %v", test.name, got, test.want)
+		}
+		later := []Skip{{Leader: "A", Since: 10, Term: 30}}
+		Charge(later, others)
+		if got := Owed(later); got != 0 {
+			t.Errorf("%s: %v are owed a second time, want nothing", test.name, got)
+		}
+	}
+}
+
+func TestReplicasAgreeOnTheNewestSkipsInAnyOrder(t *testing.T) {
+	var mine, theirs, want []Skip
+	for term := range int64(12) {
+		mine = append(mine, Skip{Leader: "A", Term: term, Owed: time.Hour})
+		theirs = append(theirs, Skip{Leader: "A", Term: 11 - term, Owed: time.Minute, Paid: time.Minute})
+		if term >= 4 {
+			want = append(want, Skip{Leader: "A", Term: term, Owed: time.Hour, Paid: time.Minute})
+		}
+	}
+	for _, got := range [][]Skip{MergeSkips(mine, theirs), MergeSkips(theirs, mine)} {
+		if !slices.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
+		}
+	}
+}

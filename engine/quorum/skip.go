@@ -1,0 +1,139 @@
+package quorum
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum/internal/election"
+)
+
+// This file keeps what a replica must know to skip the pause after a cold start, and makes up for a pause that was
+// wrongly skipped. doc.go has the steps, and package election the decisions.
+
+const (
+	// peerMemory is for how long before its last commit a leader must have known a replica to need its report.
+	peerMemory = time.Minute
+	// commitsMax is the number of terms whose commits a replica keeps in mind.
+	commitsMax = 32
+)
+
+// Skip is a cold start that needed no pause. Callers only pass it on, as JSON; see Replica.MergeSkips.
+type Skip = election.Skip
+
+// tenure is the time in which this replica has written a history. It ends when a state is read or a loss is found.
+type tenure struct {
+	since          int64         // since is its first term.
+	committedAt    time.Duration // committedAt is when a batch was last committed, on Config.Now.
+	listsFollowers bool          // listsFollowers says that the state machine has written KeyFollowers.
+}
+
+// notePeers notes that the replicas with these IDs exist, and forgets those that no longer count. The lock is held.
+func (r *Replica) notePeers(ids ...string) {
+	maps.DeleteFunc(r.peers, func(id string, _ time.Duration) bool { return !r.isRecentPeer(id) })
+	for _, id := range ids {
+		if id != "" {
+			r.peers[id] = r.cfg.Now()
+		}
+	}
+}
+
+// isRecentPeer reports that a replica was noted at most peerMemory before the last commit. The lock is held.
+func (r *Replica) isRecentPeer(id string) bool {
+	return r.peers[id] >= r.history.tenure.committedAt-peerMemory
+}
+
+// noteFollowers is called before a batch is added, which may take followers off the list. The lock is held.
+func (r *Replica) noteFollowers(batch []Entry) {
+	if slices.ContainsFunc(batch, func(e Entry) bool { return e.Key == KeyFollowers }) {
+		r.history.tenure.listsFollowers = true
+		r.notePeers(strings.Fields(r.history.state[KeyFollowers])...)
+	}
+}
+
+// tenure copies what this replica knows of its time as the leader, for package election. The lock is held.
+func (r *Replica) tenure() election.Tenure {
+	peers := strings.Fields(r.history.state[KeyFollowers])
+	for id := range r.peers {
+		if r.isRecentPeer(id) { // rule: a replica that was known a moment ago must vouch too
+			peers = append(peers, id)
+		}
+	}
+	t := r.history.tenure
+	return election.Tenure{
+		Since:          t.since,
+		SinceCommit:    r.cfg.Now() - t.committedAt,
+		ListsFollowers: t.listsFollowers,
+		Peers:          slices.DeleteFunc(peers, func(id string) bool { return id == r.cfg.ID }),
+	}
+}
+
+// noteCommit notes that a batch was committed under the vote, with this longest TTL in its state. The lock is held.
+func (r *Replica) noteCommit(vote Promise, longest time.Duration) {
+	commit := election.Commit{Vote: election.Vote(vote), Longest: longest}
+	if n := len(r.commits); n > 0 && r.commits[n-1].Vote == commit.Vote {
+		r.commits[n-1] = commit
+		return
+	}
+	r.commits = append(r.commits[max(0, len(r.commits)+1-commitsMax):], commit)
+}
+
+// awaitPeers waits for peers that are slow to find the node, if only their reports are missing. The candidate's
+// heartbeats keep the others from campaigning meanwhile.
+func (r *Replica) awaitPeers(ctx context.Context, p Promise, plan election.Plan) {
+	setBusy := func(vote Promise) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.busyVote = vote
+	}
+	setBusy(p)
+	defer setBusy(Promise{})
+	r.wait(ctx, election.ReconnectWait, func() bool { return !r.snapshotOfVoters(p, plan).AwaitsPeers() })
+}
+
+// SkippedPause reports that the reign began after the nodes had lost data, and that nothing was lost: this replica had
+// the whole state in its memory, and the others vouched for it.
+func (t *Reign) SkippedPause() bool { return t.loss.skippedPause }
+
+// MergeSkips takes in the skipped pauses that another replica knows of, and returns all that this replica knows of now,
+// which are 8 at most. The caller must not change the result.
+//
+// A state machine that writes KeyFollowers has the leader and each follower exchange these lists until they are equal.
+// If one of them saw a commit that a skip has hidden, the leader stores a pause and ends its reign.
+func (r *Replica) MergeSkips(heard []Skip) []Skip {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.skips = election.MergeSkips(r.skips, heard)
+	r.commits = election.Charge(r.skips, r.commits)
+	if t := r.reign; t != nil && t.leads && !t.resigned && election.Owed(r.skips) > 0 { // rule: a hidden loss causes a pause
+		t.pauseLate()
+	}
+	return r.skips
+}
+
+// MergeSkips is Replica.MergeSkips of the replica that leads.
+func (t *Reign) MergeSkips(heard []Skip) []Skip { return t.r.MergeSkips(heard) }
+
+// pauseLate stores a loss as a cold start does, in the last batch of the reign. The next reign then begins with the
+// pause and with empty budgets, whoever leads. The lock is held.
+func (t *Reign) pauseLate() {
+	r := t.r
+	r.cfg.Log.Warn("a server came back that saw grants which were lost, so permits may be held twice: " +
+		"stop the jobs that `permitd ps` does not list, and import your definitions again")
+	plan := election.PlanLatePause(r.snapshot(), r.skips)
+	paid := slices.Clone(r.skips)
+	for i := range paid {
+		paid[i].Paid = paid[i].Owed
+	}
+	entries := append(r.recordLoss(plan), Entry{KeyRests, formatMillis(r.pauseEnd(t.Clock(), plan))})
+	t.write(entries, func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.skips = election.MergeSkips(r.skips, paid)
+		t.end("it begins anew with a pause")
+		signal(r.wake)
+	})
+	t.resigned = true
+}
