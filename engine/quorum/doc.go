@@ -48,13 +48,38 @@
 //     replica may be dead.
 //  5. It takes the newest state that is left, on a voter or in its own memory. If it knows of a newer one,
 //     Reign.Outdated says so. If it knows a secret that was rotated later than the state's, that one signs (loss.go).
-//  6. Unless nothing shows that there ever was a state, its first batch pauses grants. The pause is the longest TTL in
-//     the reports, in the voters' states and in what the candidate saw itself, and seven days at most.
+//  6. Unless nothing shows that there ever was a state, or the pause can be skipped, its first batch pauses grants. The
+//     pause is the longest TTL in the reports, in the voters' states and in what the candidate saw itself, and seven
+//     days at most.
 //  7. It reloads all nodes. They then remember again, and have the pause in place of the reports.
 //
 // That keeps this promise: if a replica has seen the lost state, and reaches a majority of the nodes during that
 // second, then no replica grants before the longest TTL in the newest state which it saw has passed. Who wins decides
 // only which state survives.
+//
+// # Skipping the pause
+//
+// The last leader has every committed batch in its memory, unless another replica has led since. So it needs no pause
+// if the others vouch that none has (skip.go, and vouch.go in internal/election).
+//
+//  1. A leader knows its peers: the replicas in KeyFollowers, its predecessor, and those that campaign against it. A
+//     peer counts if it was known in the minute before the leader's last commit, or later.
+//  2. Each replica reports again when it sees that a node has voted. It signs that report as a witness of the vote,
+//     and names the newest term in which it saw another than the candidate lead.
+//  3. With one node, a replica that did not lead last waits five seconds before it campaigns. The candidate waits as
+//     long for peers whose reports are missing, before it has the votes confirmed.
+//  4. The candidate skips the pause if it led last, committed within two minutes, listed its followers, and has the
+//     votes of all nodes. No report may name a newer term or a rival, and no node may have a batch that contradicts its
+//     history. Each peer must be a witness on a quorum of the nodes.
+//  5. It goes on as after any cold start, but keeps the budgets. A pause that the state already has goes on.
+//
+// A replica that the candidate never knew can still have led, and report too late. Then its batches are lost:
+//
+//  6. The leader and its followers tell each other of the skips that they know (Replica.MergeSkips). A node that
+//     remembers takes no reports, so this goes over their own connections.
+//  7. A replica that saw another leader commit in the terms of a skip marks that skip as owing a pause.
+//  8. The leader that hears of it stores the pause, marks the skip as paid, and ends its reign. The next reign begins
+//     as after a loss.
 //
 // # The other files
 //

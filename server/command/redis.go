@@ -81,7 +81,8 @@ func (s *serveOptions) checkFailover(nodes []engine.Node, log *slog.Logger) erro
 			"--redis: with a single node behind Sentinel or in cluster mode, a partition that leaves two masters can " +
 				"double a limit. Use three nodes, or pass --accept-failover-risk")
 	case alone && !s.pauseMaxGiven:
-		log.Warn("each failover of the only node pauses grants for the longest TTL in use, and empties budgets and quotas: see --recovery-pause-max")
+		log.Warn("if a server stops at about the time of a failover of the only node, grants pause for the longest " +
+			"TTL in use, and budgets and quotas are emptied: see --recovery-pause-max")
 	}
 	if failsOver && s.durable {
 		log.Warn("--durable-nodes does not apply to nodes behind Sentinel or in cluster mode")

@@ -158,6 +158,9 @@ func TestRedisThatLostItsDataPausesGrantsVisiblyUntilAnOperatorResumes(t *testin
 	}
 	ok(t, "acquire", "db", "--limit", "2", "--ttl", "1h", "--url", c.url)
 	okAll(t, c.url, "create api --quota calls=1000/month")
+	c.nodes[0].Do("SAVE")
+	ok(t, "consume", "api", "--cost", "calls=600", "--url", c.url)
+	_ = c.leader.Process.Kill()
 	c.nodes[0].Restart()
 	c.awaitMetric(t, "permitd_recovery_remaining_seconds 3")
 	expectRun(t, 0, "quota emptied by data loss", "", "ls", "api", "--url", c.url)
@@ -165,7 +168,7 @@ func TestRedisThatLostItsDataPausesGrantsVisiblyUntilAnOperatorResumes(t *testin
 	if r := permitd(t, "", "nodes", "resume", "--url", c.url); r.code == 0 {
 		t.Error("it did not ask")
 	}
-	_ = c.leader.Process.Kill() // the command waits for the next one
+	c.nodes[0].Restart() // The command waits for the next election, after which the pause goes on.
 	ok(t, "nodes", "resume", "--yes", "--reason", "workers are stopped", "--url", c.url)
 	ok(t, "run", "db", "--limit", "2", "--url", c.url, "--", "true")
 	expectContains(t, "events", ok(t, "events", "--url", c.url), "workers are stopped")
@@ -174,15 +177,26 @@ func TestRedisThatLostItsDataPausesGrantsVisiblyUntilAnOperatorResumes(t *testin
 	}
 }
 
-func TestTheLogSaysWhyAnElectionBeganAndThatGrantsArePaused(t *testing.T) {
+func TestTheLogSaysWhyAnElectionBeganAndWhetherGrantsArePaused(t *testing.T) {
 	t.Parallel()
 	node, log := redistest.Start(t), &buffer{}
-	server := process(t, "--listen", "127.0.0.1:0", "--redis", node.Addr)
-	server.Stderr = log
-	url := urlIn(t, strings.NewReader(started(t, server)+"\n"))
+	start := func() (*exec.Cmd, string) {
+		server := process(t, "--listen", "127.0.0.1:0", "--redis", node.Addr)
+		server.Stderr = log
+		return server, urlIn(t, strings.NewReader(started(t, server)+"\n"))
+	}
+	server, url := start()
 	testenv.AwaitText(t, `reason="the nodes name no leader"`, log.String)
 	ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url)
 	node.Restart()
+	testenv.AwaitText(t, "no new pause is needed", log.String)
+	testenv.AwaitText(t, "pause_skipped", func() string { return permitd(t, "", "events", "--url", url).out })
+
+	node.Do("SAVE")
+	ok(t, "acquire", "lost", "--limit", "1", "--url", url)
+	_ = server.Process.Kill()
+	node.Restart()
+	start()
 	testenv.AwaitText(t, "grants are paused", log.String)
 }
 
