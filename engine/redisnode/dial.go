@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"strings"
 	"syscall"
 
 	"github.com/permitd/permitd/engine/internal/errno"
@@ -30,9 +31,11 @@ type Dialer interface {
 
 // dialer makes one connection, and remembers enough of it to explain why the server hung up.
 type dialer struct {
-	node          *Node
-	certRequested bool
-	rootsErr      error
+	node            *Node
+	failedHandshake bool
+	certRequested   bool
+	rootsErr        error
+	heard           []byte // heard has the first bytes that the server sent, up to heardMax.
 }
 
 func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
@@ -44,7 +47,7 @@ func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 		d.node.localIP.Store(local.AddrPort().Addr().Unmap())
 	}
 	if !d.node.tls {
-		return wire, nil
+		return overheard{wire, d}, nil
 	}
 	d.rootsErr = d.node.readRoots()
 	host, _, _ := net.SplitHostPort(addr)
@@ -61,10 +64,44 @@ func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	secure := tls.Client(wire, config)
 	if err := secure.HandshakeContext(ctx); err != nil {
+		d.failedHandshake = true
 		_ = wire.Close() // it is of no use anyway
 		return nil, err
 	}
-	return secure, nil
+	return overheard{secure, d}, nil
+}
+
+// heardMax is enough bytes for the first sentence of a refusal.
+const heardMax = 256
+
+// overheard is a connection whose first bytes its dialer keeps. Redis refuses a client by sending an error and hanging
+// up. go-redis takes that error for an old server's answer to HELLO, and reports only the hang-up.
+type overheard struct {
+	net.Conn
+	by *dialer
+}
+
+func (c overheard) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.by.heard = append(c.by.heard, p[:min(n, heardMax-len(c.by.heard))]...)
+	return n, err
+}
+
+// refusal is the first sentence of the error with which a server hung up. It is a redis.Error.
+type refusal string
+
+func (r refusal) Error() string { return string(r) }
+func (refusal) RedisError()     {}
+
+// refusal is empty unless one error is all that the server has sent.
+func (d *dialer) refusal() refusal {
+	line, more, _ := strings.Cut(string(d.heard), "\r\n")
+	text, isError := strings.CutPrefix(line, "-")
+	if !isError || more != "" {
+		return ""
+	}
+	sentence, _, _ := strings.Cut(text, ". ")
+	return refusal(sentence)
 }
 
 // verify accepts a certificate for the host that was dialled, or for any host in the node's address. Sentinels and
@@ -156,8 +193,13 @@ func (d *dialer) explain(err error) error {
 	switch {
 	case !alert && !errors.Is(err, io.EOF) && errno.Of(err) != syscall.ECONNRESET && errno.Of(err) != syscall.EPIPE:
 		return err
+	case d.refusal() != "":
+		return fmt.Errorf("it refused the connection: %w", explain(d.refusal()))
 	case !d.node.tls:
 		return errors.New("it closed the new connection; if it uses TLS, its address must begin with rediss://")
+	case !d.certRequested && d.failedHandshake && !alert:
+		// Redis cannot give its reason before the handshake.
+		return errors.New("it closed the new connection during the TLS handshake, as Redis does at its maxclients")
 	case !d.certRequested:
 		return err
 	case d.node.cert == "":

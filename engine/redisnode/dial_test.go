@@ -1,0 +1,98 @@
+package redisnode_test
+
+import (
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/redisnode"
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+func TestAFullRedisSaysSoWithEachKindOfAddress(t *testing.T) {
+	t.Parallel()
+	cert, key := selfSigned(t)
+	secure := testenv.Address(t)
+	_, port, _ := net.SplitHostPort(secure)
+	server := redistest.Start(t, "--tls-port", port, "--tls-auth-clients", "no",
+		"--tls-cert-file", cert, "--tls-key-file", key)
+	member := redistest.StartCluster(t, 1, 0)[0]
+	sentinel := redistest.StartSentinels(t, server)[0]
+	fullSentinel := redistest.StartSentinels(t, server, "maxclients 1")[0] // Its peers take that connection.
+	for _, s := range []*redistest.Server{server, member} {
+		must(t, admin(t, s).ConfigSet(t.Context(), "maxclients", "1").Err())
+	}
+	const full = "it refused the connection: ERR max number of clients"
+	for addr, says := range map[string]string{
+		server.Addr:                                       full,
+		"redis://:secret@" + server.Addr + "/1":           full,
+		"redis+cluster://" + member.Addr:                  full,
+		"redis+sentinel://" + sentinel.Addr + "/main":     "its master " + server.Addr + ": " + full,
+		"redis+sentinel://" + fullSentinel.Addr + "/main": fullSentinel.Addr + ": " + full,
+		"rediss://" + secure:                              "as Redis does at its maxclients",
+	} {
+		err := refuses(t, node(t, redisnode.Config{Addr: addr, CA: cert}), says)
+		if errors.Is(err, quorum.ErrInvalidNode) {
+			t.Errorf("%s: got %v, want an error that may pass by itself", addr, err)
+		}
+	}
+}
+
+// refusingServer sends a text to each client, and then hangs up. config may be nil.
+func refusingServer(t *testing.T, config *tls.Config, text string) (addr string) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	if config != nil {
+		l = tls.NewListener(l, config)
+	}
+	var serving sync.WaitGroup
+	serving.Go(func() {
+		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+			_, _ = io.WriteString(conn, text)
+			_ = conn.Close()
+		}
+	})
+	t.Cleanup(func() {
+		_ = l.Close()
+		serving.Wait()
+	})
+	return l.Addr().String()
+}
+
+// Protected mode spares clients on the same machine, so a stand-in plays it.
+func TestARefusalIsShownAndNotTakenForAProblemOfTLS(t *testing.T) {
+	t.Parallel()
+	cert, key := selfSigned(t)
+	pair, err := tls.LoadX509KeyPair(cert, key)
+	must(t, err)
+	withClientCertificate := &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert}
+	denied := "-DENIED Redis is running in protected mode. " + strings.Repeat("Here is more advice. ", 500) + "\r\n"
+	const refused = "it refused the connection: "
+	for _, test := range []struct {
+		scheme     string
+		config     *tls.Config
+		sent, want string
+	}{
+		{"redis://", nil, denied, refused + "DENIED Redis is running in protected mode"},
+		{"redis://:secret@", nil, denied, refused + "DENIED Redis is running in protected mode"},
+		{"rediss://", withClientCertificate, denied, refused + "DENIED Redis is running in protected mode"},
+		{"redis://", nil, "-ERR no upstream host\r\n", refused + "ERR no upstream host"},
+		{
+			"redis://:secret@", nil, "-ERR unknown command 'hello', with args beginning with: 'secret'\r\n",
+			refused + "ERR unknown command 'hello'",
+		},
+		{"redis://", nil, "", "it closed the new connection; if it uses TLS, its address must begin with rediss://"},
+	} {
+		addr := test.scheme + refusingServer(t, test.config, test.sent)
+		_, err := node(t, redisnode.Config{Addr: addr, CA: cert, Cert: cert, Key: key}).Connect(t.Context())
+		if err == nil || err.Error() != test.want {
+			t.Errorf("%s: got %v, want %s", addr, err, test.want)
+		}
+	}
+}
