@@ -33,7 +33,7 @@ func TestReleasedPythonAndJavaScriptClientsWork(t *testing.T) {
 
 func TestTheReleasedJavaClientWorks(t *testing.T) {
 	testenv.Need(t, "java", "javac", "mvn")
-	eachPairing(t, []released.Release{released.V03, released.V04}, func(t *testing.T, program, source, url string) {
+	eachPairing(t, []released.Release{released.V03, released.V04, released.V09}, func(t *testing.T, program, source, url string) {
 		java := []string{"java", "-ea", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", compileJava(t, program, source)}
 		run(t, 0, "env", append(java, "Program", url)...)
 		if program == "testdata/0.3" && source != must(filepath.Abs("../../..")) { // once for each released client
@@ -177,6 +177,11 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 			{"create sms 3 --rate 2/day", "sms", 0},
 			{"resize sms none", "sms", 0},
 			{"ls --headers Access-Secret:s3c", "sms", 0},
+		},
+		released.V09: {
+			{"create sms --rate 1/300d", "sms", 0},
+			{"consume sms", "", 0},
+			{"consume sms --wait 0", `too little left in its budget "requests"`, 75},
 		},
 	}
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
