@@ -15,13 +15,18 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// tlsPort returns an address, and the arguments with which Redis serves TLS there.
+func tlsPort(t *testing.T, cert, key string) (addr string, args []string) {
+	addr = testenv.Address(t)
+	_, port, _ := net.SplitHostPort(addr)
+	return addr, []string{"--tls-port", port, "--tls-auth-clients", "no", "--tls-cert-file", cert, "--tls-key-file", key}
+}
+
 func TestAFullRedisSaysSoWithEachKindOfAddress(t *testing.T) {
 	t.Parallel()
 	cert, key := selfSigned(t)
-	secure := testenv.Address(t)
-	_, port, _ := net.SplitHostPort(secure)
-	server := redistest.Start(t, "--tls-port", port, "--tls-auth-clients", "no",
-		"--tls-cert-file", cert, "--tls-key-file", key)
+	secure, tlsArgs := tlsPort(t, cert, key)
+	server := redistest.Start(t, tlsArgs...)
 	member := redistest.StartCluster(t, 1, 0)[0]
 	sentinel := redistest.StartSentinels(t, server)[0]
 	fullSentinel := redistest.StartSentinels(t, server, "maxclients 1")[0] // Its peers take that connection.
