@@ -30,11 +30,10 @@ type address struct {
 	tls     bool
 
 	skipVerify bool
+	loginPath  string // loginPath is the option login_file.
 
 	login, sentinelLogin login
 }
-
-type login struct{ user, password string }
 
 var (
 	schemes     = map[string]string{"redis": "redis", "rediss": "rediss", "valkey": "redis", "valkeys": "rediss"}
@@ -54,6 +53,7 @@ func parseAddress(text string) (address, error) {
 	}
 	mayBePassword := strings.Contains(query, "@")
 	skipVerify := false
+	loginPath := ""
 	var others []string
 	for option := range strings.SplitSeq(query, "&") {
 		switch name, value, _ := strings.Cut(option, "="); {
@@ -62,6 +62,12 @@ func parseAddress(text string) (address, error) {
 			if err != nil || !a.tls {
 				return a, errors.New("invalid Redis address: skip_verify must be true or false, and needs rediss://")
 			}
+		case name == "login_file":
+			path, err := url.PathUnescape(value)
+			if err != nil || path == "" || loginPath != "" {
+				return a, errors.New("invalid Redis address: login_file takes one path, in which % is written as %25")
+			}
+			loginPath = path
 		case slices.Contains(a.knownOptions(), name), mayBePassword, !optionNames.MatchString(name):
 			others = append(others, option)
 			// A password may go on after an &.
@@ -75,21 +81,22 @@ func parseAddress(text string) (address, error) {
 		a, err = parseLocation(base + "?" + strings.Join(others, "&"))
 	}
 	a.skipVerify = skipVerify
+	a.loginPath = loginPath
 	return a, err
 }
 
 func (a *address) knownOptions() []string {
 	switch {
 	case a.network == "unix":
-		return []string{"db"}
+		return []string{"db", "login_file"}
 	case a.mode == sentinel:
-		return []string{"sentinel_username", "sentinel_password", "skip_verify"}
+		return []string{"login_file", "sentinel_username", "sentinel_password", "skip_verify"}
 	}
-	return []string{"skip_verify"}
+	return []string{"login_file", "skip_verify"}
 }
 
-// parseLocation reads an address without skip_verify. It shows no part of the text in its error: in a malformed address
-// any part may be the password.
+// parseLocation reads an address without login_file and skip_verify. It shows no part of the text in its error: in a
+// malformed address any part may be the password.
 func parseLocation(text string) (a address, _ error) {
 	scheme, rest, ok := strings.Cut(text, "://")
 	if !ok {
@@ -131,7 +138,7 @@ func (a *address) addHost(text string) bool {
 	a.hosts = append(a.hosts, o.Addr)
 	a.db = o.DB
 	a.tls = o.TLSConfig != nil
-	a.login = login{o.Username, o.Password}
+	a.login = login{user: o.Username, password: o.Password}
 	return true
 }
 
@@ -158,7 +165,7 @@ func (a *address) parseGroup(scheme, text string) bool {
 	// A + in a password does not stand for a space.
 	values, err := url.ParseQuery(strings.ReplaceAll(query, "+", "%2B"))
 	a.group = group
-	a.sentinelLogin = login{values.Get("sentinel_username"), values.Get("sentinel_password")}
+	a.sentinelLogin = login{user: values.Get("sentinel_username"), password: values.Get("sentinel_password")}
 	for key, list := range values {
 		known := key == "sentinel_username" || key == "sentinel_password"
 		if !known || len(list) > 1 || a.sentinelLogin == (login{}) {

@@ -10,15 +10,21 @@ import (
 	"github.com/redis/go-redis/v9/maintnotifications"
 )
 
+// clientTimeout bounds each step of a client from NewClient.
+const clientTimeout = 30 * time.Second
+
 // NewClient returns a plain client with the node's address, credentials and certificates, for keys that are not part of
 // the state, such as those of an earlier storage format. Commands time out after 30 s and are not retried. The caller
 // closes it.
 func (n *Node) NewClient() *redis.Client {
 	o := options(n.hosts[0], n.login, n.db)
 	o.PoolSize = 2 // after as many failed dials, go-redis keeps dialling in the background
-	o.ReadTimeout = 30 * time.Second
-	o.WriteTimeout = 30 * time.Second
+	o.ReadTimeout = clientTimeout
+	o.WriteTimeout = clientTimeout
 	o.ContextTimeoutEnabled = true
+	if n.login.file != nil {
+		o.CredentialsProviderContext = n.findLogin
+	}
 	o.Dialer = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		addr, err := n.lookup(ctx)
 		if err != nil {
@@ -32,6 +38,23 @@ func (n *Node) NewClient() *redis.Client {
 		return wire, nil
 	}
 	return redis.NewClient(o)
+}
+
+// findLogin returns the login that the server accepts now. go-redis tries only one for each connection.
+func (n *Node) findLogin(ctx context.Context) (user, password string, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, clientTimeout)
+	defer cancel()
+	addr, err := n.lookup(ctx)
+	if err == nil {
+		err = n.login.try(addr, func(as login) error {
+			user, password = as.user, as.password
+			return n.queryOnce(ctx, addr, as, func(c *redis.Client) error { return c.HLen(ctx, n.state).Err() })
+		})
+	}
+	if err != nil {
+		return "", "", &net.OpError{Op: "log in", Net: n.network, Err: err}
+	}
+	return user, password, nil
 }
 
 // options are those of a client that retries nothing. It still needs a Dialer.

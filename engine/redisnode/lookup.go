@@ -165,8 +165,12 @@ func (n *Node) askSentinel(ctx context.Context, host string) answer {
 	return answer{master: net.JoinHostPort(master[0], master[1])}
 }
 
-// query calls do with a connection of its own.
+// query calls do with a connection of its own. If the host refuses the login of a file, do may be called again.
 func (n *Node) query(ctx context.Context, host string, as login, do func(*redis.Client) error) error {
+	return as.try(host, func(as login) error { return n.queryOnce(ctx, host, as, do) })
+}
+
+func (n *Node) queryOnce(ctx context.Context, host string, as login, do func(*redis.Client) error) error {
 	d := dialer{node: n}
 	wire, err := d.dial(ctx, host)
 	if err != nil {

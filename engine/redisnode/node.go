@@ -41,6 +41,10 @@ type Config struct {
 	//	redis+cluster://[[user]:password@]host[:port]+host+host[/hashtag]
 	//
 	// With TLS, the option skip_verify=true accepts any certificate, whatever CA says.
+	//
+	// Each form takes the option login_file=PATH in place of a password. The file has the password, or the user and
+	// below it the password, in at most 64 KiB. It must be readable in New, and is read again for each connection. If
+	// that fails or Redis refuses the login, the node tries the last one that Redis accepted, and its record warns.
 	Addr string
 	// Prefix begins all keys. It has 1 to 64 characters of A-Z a-z 0-9 . _ -. Default: "permitd".
 	Prefix string
@@ -75,6 +79,11 @@ func New(c Config) (*Node, error) {
 	address, err := parseAddress(c.Addr)
 	if err != nil {
 		return nil, err
+	}
+	if address.loginPath != "" {
+		if address.login.file, err = openLoginFile(address.loginPath, address.login); err != nil {
+			return nil, err
+		}
 	}
 	prefix := cmp.Or(c.Prefix, "permitd")
 	if len(prefix) > 64 || !prefixes.MatchString(prefix) {
@@ -126,7 +135,11 @@ func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c, err := n.connect(ctx, addr)
+	var c quorum.Conn
+	err = n.login.try(addr, func(as login) (err error) {
+		c, err = n.connect(ctx, addr, as)
+		return err
+	})
 	if err != nil && n.FailsOver() {
 		if errors.Is(err, quorum.ErrInvalidNode) {
 			return nil, fmt.Errorf("its master %s: %w", addr, err)
@@ -137,13 +150,13 @@ func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) {
 	return c, err
 }
 
-func (n *Node) connect(ctx context.Context, addr string) (quorum.Conn, error) {
+func (n *Node) connect(ctx context.Context, addr string, as login) (quorum.Conn, error) {
 	d := dialer{node: n}
 	wire, err := d.dial(ctx, addr)
 	if err != nil {
 		return nil, d.explain(err)
 	}
-	client := clientOn(wire, options(addr, n.login, n.db))
+	client := clientOn(wire, options(addr, as, n.db))
 	open, stop := context.WithCancel(context.Background())
 	c := &conn{node: n, addr: addr, wire: wire, client: client, redis: client.Conn(), stop: stop, scale: 1}
 	if err := c.prepare(ctx); err != nil {
@@ -162,6 +175,9 @@ func (n *Node) connect(ctx context.Context, addr string) (quorum.Conn, error) {
 	}
 	if n.FailsOver() {
 		c.watching.Go(func() { c.watchHosts(open) })
+	}
+	if n.login.file != nil {
+		return loginWarner{c}, nil
 	}
 	return c, nil
 }

@@ -65,9 +65,9 @@ func TestSkipVerifyFitsEachAddressWithTLSAndKeepsItsName(t *testing.T) {
 
 func TestAnUnknownOptionIsNamedUnlessItMayBePartOfAPassword(t *testing.T) {
 	for addr, want := range map[string]string{
-		"rediss://:secret@r?ssl_cert_reqs=none":          "unknown option ssl_cert_reqs (known: skip_verify)",
+		"rediss://:secret@r?ssl_cert_reqs=none":          "unknown option ssl_cert_reqs (known: login_file, skip_verify)",
 		"rediss://r?skip_verify=true&password=sec&sec":   "unknown option password",
-		"unix:///r.sock?db=1&protocol=3":                 "unknown option protocol (known: db)",
+		"unix:///r.sock?db=1&protocol=3":                 "unknown option protocol (known: db, login_file)",
 		"redis+sentinel://s/m?master_name=m":             "unknown option master_name",
 		"redis://r?skip_verify=true":                     "needs rediss://",
 		"rediss://r?skip_verify=secret":                  "must be true or false",

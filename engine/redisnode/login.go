@@ -1,0 +1,162 @@
+package redisnode
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"github.com/redis/go-redis/v9"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+
+	"github.com/permitd/permitd/engine/quorum"
+)
+
+const (
+	// loginFileMax is the size in bytes of the largest login file. The longest tokens have a few thousand.
+	loginFileMax = 64 << 10
+	// acceptedMax bounds the hosts whose logins are kept. Each failover may add one.
+	acceptedMax = 256
+	// loginWarningLasts outlasts the minute for which package quorum may hold back a node's warning from the log.
+	loginWarningLasts = 2 * time.Minute
+)
+
+// loginLines matches each line that is not blank, without the white space around it.
+var loginLines = regexp.MustCompile(`\S([^\r\n]*\S)?`)
+
+// login is a user and a password, or a file that has them.
+type login struct {
+	user, password string
+	file           *loginFile
+}
+
+// loginFile is the option login_file. Somebody rewrites the file while permitd runs, and a half-written file can look
+// valid. So only Redis can tell a good login, and those that it accepted are kept. It is safe for concurrent use.
+type loginFile struct {
+	path string
+	user string // user is the URL's, for a file that has only a password.
+
+	mu       sync.Mutex
+	latest   login            // latest is the login that any host accepted last, or else the one read at the start.
+	accepted map[string]login // accepted has the last login of each host, since they learn a new one at different times.
+	trouble  error            // trouble is why a connection last needed an earlier login.
+	troubled time.Time        // troubled is when that was.
+}
+
+// openLoginFile reads the file for the first time. inURL is the login of the node's URL.
+func openLoginFile(path string, inURL login) (*loginFile, error) {
+	if inURL.password != "" {
+		return nil, errors.New("the URL has both a password and a login_file: remove one of them")
+	}
+	f := &loginFile{path: path, user: inURL.user, accepted: map[string]login{}}
+	var err error
+	f.latest, err = f.read()
+	return f, err
+}
+
+// read returns the login that the file has now. Its error shows nothing of the content.
+func (f *loginFile) read() (login, error) {
+	// A pipe would block, or be empty the second time.
+	if info, err := os.Stat(f.path); err == nil && (!info.Mode().IsRegular() || info.Size() > loginFileMax) {
+		return login{}, fmt.Errorf("login_file %s: want a regular file of at most %d KiB", f.path, loginFileMax>>10)
+	}
+	content, err := os.ReadFile(f.path)
+	if err != nil {
+		// The error is not wrapped, because people would then be shown only the system error in it.
+		return login{}, errors.New("login_file: " + err.Error())
+	}
+	text, _, err := transform.String(unicode.BOMOverride(transform.Nop), string(content))
+	lines := loginLines.FindAllString(text, -1)
+	switch {
+	case err != nil || !utf8.ValidString(text) || strings.ContainsRune(text, 0):
+		return login{}, fmt.Errorf("login_file %s: invalid text: save the file as UTF-8", f.path)
+	case len(lines) == 1:
+		return login{user: f.user, password: lines[0]}, nil
+	case len(lines) == 2:
+		return login{user: lines[0], password: lines[1]}, nil
+	}
+	return login{}, fmt.Errorf("login_file %s has %d lines: want the password, or the user and below it the password",
+		f.path, len(lines))
+}
+
+// try calls connect with the login, and returns its error. For a file that is the present content. If the file cannot
+// be read or the host refuses that login, connect is called with the logins that were accepted last.
+func (l login) try(host string, connect func(login) error) error {
+	f := l.file
+	if f == nil {
+		return connect(l)
+	}
+	var refused error
+	present, trouble := f.read()
+	if trouble == nil {
+		err := connect(present)
+		if !blamesLogin(err) {
+			f.noteOutcome(host, present, err, nil)
+			return err
+		}
+		refused = err
+		trouble = fmt.Errorf("it refuses the login in %s", f.path)
+	}
+	for _, earlier := range f.earlierLogins(host, present) {
+		err := connect(earlier)
+		if !blamesLogin(err) {
+			f.noteOutcome(host, earlier, err, trouble)
+			return err
+		}
+	}
+	return cmp.Or(refused, trouble)
+}
+
+// blamesLogin reports whether another login might help. Half a file can name a user that lacks the rights.
+func blamesLogin(err error) bool {
+	return redis.IsAuthError(err) || redis.IsPermissionError(err) || errors.Is(err, quorum.ErrInvalidNode)
+}
+
+// earlierLogins returns the logins that are worth trying at a host, other than the one that it has just refused.
+func (f *loginFile) earlierLogins(host string, refused login) []login {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	logins := slices.Compact([]login{cmp.Or(f.accepted[host], f.latest), f.latest})
+	return slices.DeleteFunc(logins, func(l login) bool { return l == refused })
+}
+
+// noteOutcome keeps a login if err shows that the host accepted it. trouble is why the file's login was not used.
+func (f *loginFile) noteOutcome(host string, used login, err, trouble error) {
+	if _, moved := redis.IsMovedError(err); err != nil && !moved {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.accepted) >= acceptedMax {
+		clear(f.accepted)
+	}
+	f.accepted[host] = used
+	f.latest = used
+	if trouble != nil {
+		f.trouble = trouble
+		f.troubled = time.Now()
+	}
+}
+
+// loginWarner is a connection whose records also warn of trouble with the login file.
+type loginWarner struct{ *conn }
+
+func (c loginWarner) Record(ctx context.Context) (quorum.Record, error) {
+	record, err := c.conn.Record(ctx)
+	f := c.node.login.file
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if time.Since(f.troubled) < loginWarningLasts {
+		warning := fmt.Sprintf("%s; permitd fell back on the last login that Redis accepted (%v)", record.Warning, f.trouble)
+		record.Warning = strings.TrimPrefix(warning, "; ")
+	}
+	return record, err
+}

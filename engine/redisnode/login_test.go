@@ -1,0 +1,196 @@
+package redisnode_test
+
+import (
+	"crypto/rand"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/redisnode"
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+)
+
+// fallback is part of the warning of a node that did not use its login file.
+const fallback = "fell back on the last login that Redis accepted"
+
+func loginFile(t *testing.T, content string) (path string) {
+	t.Helper()
+	path = filepath.Join(t.TempDir(), "login")
+	rewrite(t, path, content)
+	return path
+}
+
+func rewrite(t *testing.T, path, content string) {
+	t.Helper()
+	must(t, os.WriteFile(path, []byte(content), 0o600))
+}
+
+// setPassword gives the user anna this password alone, and takes the keys away from the default user.
+func setPassword(password string, servers ...*redistest.Server) {
+	for _, s := range servers {
+		s.Do("ACL", "SETUSER", "anna", "reset", "on", ">"+password, "~*", "+@all")
+		s.Do("ACL", "SETUSER", "default", "resetkeys")
+	}
+}
+
+// warningOf makes a new connection, and returns the warning of its record.
+func warningOf(t *testing.T, n *redisnode.Node) string {
+	t.Helper()
+	record, err := connect(t, n).Record(t.Context())
+	must(t, err)
+	return record.Warning
+}
+
+func TestALoginFileIsReadAsUsersSaveIt(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	const password = `s3 c,"ré/t#%41@`
+	setPassword(password, server)
+	utf16 := "\xff\xfe"
+	for _, r := range "anna\r\n" + password + "\r\n" {
+		utf16 += string([]byte{byte(r), 0})
+	}
+	for content, userInURL := range map[string]string{
+		password:                             "anna@",
+		password + "\n":                      "anna@",
+		"\ufeff" + password + "\r\n":         "anna:@",
+		"\n" + password + " \n\n":            "anna@",
+		"anna\n" + password:                  "",
+		"\ufeffanna\r\n" + password + "\r\n": "other@",
+		"anna \r\n \r\n" + password + "\n":   "",
+		utf16:                                "",
+	} {
+		addr := "redis://" + userInURL + server.Addr + "?login_file=" + loginFile(t, content)
+		if warning := warningOf(t, node(t, redisnode.Config{Addr: addr})); warning != "" {
+			t.Errorf("%q: got the warning %q, want none", content, warning)
+		}
+	}
+	token := strings.Repeat(rand.Text(), 200)
+	withRequirepass := redistest.Start(t, "--requirepass", token)
+	path := filepath.Join(t.TempDir(), "permitd@1+ a&b")
+	rewrite(t, path, token+"\n")
+	connect(t, node(t, redisnode.Config{Addr: withRequirepass.Addr + "?login_file=" + strings.ReplaceAll(path, "&b", "%26b")}))
+}
+
+func TestAWrongLoginFileIsRefusedAtTheStartWithoutShowingIt(t *testing.T) {
+	t.Parallel()
+	good, pipe := loginFile(t, "s3cret"), filepath.Join(t.TempDir(), "pipe")
+	must(t, syscall.Mkfifo(pipe, 0o600))
+	const option = "redis://r?login_file="
+	for addr, want := range map[string]string{
+		"redis://:s3cret@r?login_file=" + good:                 "both a password and a login_file",
+		"unix://:s3cret@/r.sock?db=1&login_file=" + good:       "both a password and a login_file",
+		"redis+sentinel://u:s3cret@s/m?login_file=" + good:     "both a password and a login_file",
+		"redis://u:s3cret?login_file=s3cret@r":                 "escape special characters",
+		option:                                                 "takes one path",
+		option + "100%":                                        "takes one path",
+		option + good + "&login_file=" + good:                  "takes one path",
+		option + good + ".missing":                             "no such file",
+		option + pipe:                                          "want a regular file",
+		option + t.TempDir():                                   "want a regular file",
+		option + loginFile(t, strings.Repeat("s3cret", 1<<14)): "at most 64 KiB",
+		option + loginFile(t, " \r\n"):                         "has 0 lines",
+		option + loginFile(t, "anna\ns3cret\ns3cret\n"):        "has 3 lines",
+		option + loginFile(t, "s3cret\xe9"):                    "save the file as UTF-8",
+		option + loginFile(t, "s3cret\x00"):                    "save the file as UTF-8",
+	} {
+		_, err := redisnode.New(redisnode.Config{Addr: addr})
+		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "s3cret") {
+			t.Errorf("%s: got %v, want %q and no password", addr, err, want)
+		}
+	}
+}
+
+func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T) {
+	t.Parallel()
+	dir, err := os.MkdirTemp("", "") // A socket's path must be short.
+	must(t, err)
+	defer func() { _ = os.RemoveAll(dir) }()
+	cert, key := selfSigned(t)
+	secure, tlsArgs := tlsPort(t, cert, key)
+	server := redistest.Start(t, append(tlsArgs, "--unixsocket", dir+"/s")...)
+	members := redistest.StartCluster(t, 2, 0)
+	sentinel := redistest.StartSentinels(t, server)[0]
+	sentinel.Do("ACL", "SETUSER", "default", ">own")
+	for _, addr := range []string{
+		server.Addr + "?login_file=FILE",
+		"redis://" + server.Addr + "/1?login_file=FILE",
+		"rediss://" + secure + "?login_file=FILE&skip_verify=true",
+		"unix://" + dir + "/s?login_file=FILE&db=2",
+		"redis+sentinel://" + sentinel.Addr + "/main?sentinel_password=own&login_file=FILE",
+		"redis+cluster://" + members[0].Addr + "/a?login_file=FILE", // The other member has that slot.
+	} {
+		path := loginFile(t, "anna\ns3cret-first\n")
+		n := node(t, redisnode.Config{Addr: strings.Replace(addr, "FILE", path, 1)})
+		for _, password := range []string{"s3cret-first", "s3cret-second"} {
+			setPassword(password, server, members[0], members[1])
+			rewrite(t, path, "anna\n"+password+"\n")
+			if warning := warningOf(t, n); warning != "" {
+				t.Errorf("%s with %s: got the warning %q, want none", addr, password, warning)
+			}
+		}
+		// The half "an" is a password of the default user, which takes any, but may not use the keys.
+		for _, broken := range []struct{ content, says string }{
+			{"anna\ns3cret-sec", "it refuses the login in " + path},
+			{"", "has 0 lines"},
+			{"an", "it refuses the login in " + path},
+			{"missing", "no such file"},
+		} {
+			rewrite(t, path, broken.content)
+			if broken.content == "missing" {
+				must(t, os.Remove(path))
+			}
+			got := warningOf(t, n)
+			if !strings.Contains(got, fallback) || !strings.Contains(got, broken.says) || strings.Contains(got, "s3cret") {
+				t.Errorf("%s with %q: got the warning %q, want %q and no password", addr, broken.content, got, broken.says)
+			}
+			plain := n.NewClient()
+			if err := plain.HLen(t.Context(), "permitd:{a}:other").Err(); err != nil {
+				t.Errorf("%s with %q: the plain client got %v, want no error", addr, broken.content, err)
+			}
+			must(t, plain.Close())
+		}
+		setPassword("s3cret-third", server, members[0], members[1])
+		if _, err := n.Connect(t.Context()); err == nil || !strings.Contains(err.Error(), path) {
+			t.Errorf("%s without a file or a valid login: got %v, want an error that names the file", addr, err)
+		}
+		rewrite(t, path, "anna\ns3cret-wrong")
+		_, err := n.Connect(t.Context())
+		if !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(err.Error(), "wrong user or password") ||
+			strings.Contains(err.Error(), "s3cret") {
+			t.Errorf("%s without a valid login: got %v, want an ErrInvalidNode that says so and shows none", addr, err)
+		}
+	}
+}
+
+func TestASentinelAndItsMasterMayLearnANewPasswordAtDifferentTimes(t *testing.T) {
+	t.Parallel()
+	master := redistest.Start(t)
+	sentinel := redistest.StartSentinels(t, master)[0]
+	sentinelAdmin := admin(t, sentinel) // It stays logged in.
+	setSentinelPassword := func(password string) {
+		must(t, sentinelAdmin.Do(t.Context(), "ACL", "SETUSER", "anna", "reset", "on", ">"+password, "+@all").Err())
+	}
+	setPassword("first", master)
+	setSentinelPassword("first")
+	must(t, sentinelAdmin.Do(t.Context(), "ACL", "SETUSER", "default", ">own").Err())
+	path := loginFile(t, "first")
+	n := node(t, redisnode.Config{Addr: "redis+sentinel://anna@" + sentinel.Addr + "/main?login_file=" + path})
+	connect(t, n)
+	for password, setFirst := range map[string]func(string){
+		"sentinel-first": setSentinelPassword,
+		"master-first":   func(password string) { setPassword(password, master) },
+	} {
+		rewrite(t, path, password)
+		setFirst(password)
+		connect(t, n)
+		connect(t, n)
+		setPassword(password, master)
+		setSentinelPassword(password)
+		connect(t, n)
+	}
+}
