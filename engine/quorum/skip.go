@@ -107,8 +107,9 @@ func (r *Replica) MergeSkips(heard []Skip) []Skip {
 	defer r.mu.Unlock()
 	r.skips = election.MergeSkips(r.skips, heard)
 	r.commits = election.Charge(r.skips, r.commits)
-	if t := r.reign; t != nil && t.leads && !t.resigned && election.Owed(r.skips) > 0 { // rule: a hidden loss causes a pause
-		t.pauseLate()
+	serves := r.reign != nil && r.reign.leads && !r.reign.resigned
+	if serves && election.Owed(r.skips) > 0 { // rule: a hidden loss causes a pause
+		r.reign.pauseLate()
 	}
 	return r.skips
 }

@@ -151,6 +151,22 @@ func TestReplicasWaitFiveSecondsForEachOtherOnOneNode(t *testing.T) {
 	}
 }
 
+func TestAnEarlyFollowerLeavesTheLeaderItsTimeForALateOne(t *testing.T) {
+	play(t, func(s *stage) {
+		leader, _, failOver := s.pair()
+		late := s.serve("late")
+		leader.lists("follower", "late")
+		leader.cut(a)
+		late.cut(a)
+		failOver()
+		time.Sleep(4 * time.Second)
+		leader.mend(a)
+		time.Sleep(4 * time.Second)
+		late.mend(a)
+		s.expectSkip(leader.player)
+	})
+}
+
 func TestNobodyWaitsForALeaderThatHasStopped(t *testing.T) {
 	play(t, func(s *stage) {
 		leader := s.serve("leader")
@@ -421,6 +437,27 @@ func TestARepeatedTermDoesNotHideALoss(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A cold start drops the batches that the leader keeps, so it cannot look this one up among them.
+func TestAStrangersOldBatchOnANodeCausesThePause(t *testing.T) {
+	play(t, func(s *stage) {
+		leader := s.serve("leader")
+		leader.lists()
+		leader.cut(a)
+		for range 100 {
+			leader.write(quorum.Entry{"x", "new"}, ttl(time.Hour))
+		}
+		stranger := s.serve("stranger")
+		stranger.write(quorum.Entry{"x", "lost"})
+		stranger.dies()
+		bringBack := s.snapshot()
+		s.wipe(a)
+		leader.mend(a)
+		s.expectSkip(leader.player)
+		bringBack()
+		s.expectLoss(time.Hour)
+	})
 }
 
 // hiddenLoss has a replica that the leader never knew grant a lease of two hours. The leader then skips the pause.
