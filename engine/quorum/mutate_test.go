@@ -33,6 +33,7 @@ var planted = []struct{ name, file, right, wrong string }{
 	},
 	{"a reload acknowledges batches that it did not copy", "link.go", "l.damage = nil\n", "l.damage = nil\nlast = r.history.newest()\n"},
 	{"a write or reload acknowledges the newest batch", "link.go", "l.acknowledged = last.Number", "l.acknowledged = l.r.history.newest().Number"},
+	{"an outdated former leader trusts its secret", "loss.go", " && !plan.Outdated\n", "\n"},
 	{"a loss undoes a rotation", "reign.go", "secret = recoverSecret(r.secret, r.history.state)", ""},
 	{"a follower that left is forgotten at once", "skip.go", "r.notePeers(strings.Fields(r.history.state[KeyFollowers])...)", ""},
 	{"a follower that left is never forgotten", "skip.go", "r.peers[id] >= r.history.tenure.committedAt-peerMemory", "r.peers[id] > 0"},

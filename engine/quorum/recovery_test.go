@@ -241,6 +241,20 @@ func TestAnOfferShowsAFormerLeaderThatItsStateIsOutdated(t *testing.T) {
 	})
 }
 
+func TestOnlyTheReplicaThatLedLastRulesOutAnOldSecret(t *testing.T) {
+	play(t, func(s *stage) {
+		_, second := s.twoLeaders()
+		second.mend(a, b)
+		if !s.expectPause(time.Hour).last.SecretMayBeOld() {
+			s.Error("a former leader rules out an old secret, want it to doubt a state that it knows to be outdated")
+		}
+		s.wipe(all...)
+		if s.expectPause(time.Hour).last.SecretMayBeOld() {
+			s.Error("the last leader doubts its secret, want it to rule out an old one")
+		}
+	})
+}
+
 func TestAFollowerSaysFromWhenASnapshotIs(t *testing.T) {
 	play(t, func(s *stage) {
 		leader := s.live("leader")
