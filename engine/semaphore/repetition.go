@@ -59,8 +59,9 @@ func (s *State) findRepeated(a *Acquire) (*request, *Error) {
 	if r != nil && !a.repeats(r) {
 		return nil, &Error{
 			Kind: ErrKeyReused.Kind,
-			Detail: fmt.Sprintf("the key %q was used for a request with other parameters; choose a new key for each request",
-				a.Key),
+			Detail: fmt.Sprintf("the key %q was used for a request with other parameters; to continue that request, "+
+				"repeat its semaphores, permits, limit, ttl, priority, attributes and cost; "+
+				"for other work, choose a new key", a.Key),
 		}
 	}
 	return r, nil
