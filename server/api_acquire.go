@@ -79,7 +79,7 @@ func (q *acquireRequest) buildAcquire(
 	}
 	a.Holder.Name = q.Holder
 	if q.Holder == "" {
-		a.Holder.Name = holder.Principal + "@" + holder.Address
+		a.Holder.Name = holder.DefaultName()
 	}
 	switch {
 	// A priority above the token's limit is lowered. Only one outside the general range is refused.

@@ -80,3 +80,17 @@ func TestAnInvalidCallOnTheChannelNamesItsField(t *testing.T) {
 		}
 	}
 }
+
+func TestTheDefaultHolderFitsWhateverTheUserIsCalled(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	for user, want := range map[string]string{
+		strings.Repeat("a", 118):      strings.Repeat("a", 118),
+		strings.Repeat("b", 119):      strings.Repeat("b", 118),
+		strings.Repeat("c", 128):      strings.Repeat("c", 118),
+		"d" + strings.Repeat("ü", 63): "d" + strings.Repeat("ü", 58),
+	} {
+		granted := s.answers(200, "POST", "/v1/semaphores/wide/acquire", "limit=9", s.signed(ops, "name="+user))
+		contains(t, granted, `"holder":"`+want+`@127.0.0.1"`)
+	}
+}

@@ -1,6 +1,9 @@
 package semaphore
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 // Holder says, for people, who holds or waits.
 type Holder struct {
@@ -16,6 +19,14 @@ type Holder struct {
 	// Realm is who chose the name Principal, if that user must not act for others. Keys and groups of different realms
 	// are apart.
 	Realm string `json:"realm,omitempty"`
+}
+
+// DefaultName returns the Name of a caller who gives none: Principal@Address, in at most HolderMax bytes. A Principal
+// that does not fit is cut off, and its line separators become spaces.
+func (h *Holder) DefaultName() string {
+	user := strings.Join(strings.FieldsFunc(h.Principal, IsControl), " ")
+	address := "@" + h.Address[:min(len(h.Address), HolderMax/2)]
+	return strings.ToValidUTF8(user[:min(len(user), HolderMax-len(address))]+address, "")
 }
 
 // owner is whom keys and groups belong to.

@@ -42,7 +42,7 @@ func newNesting(leases iter.Seq[*engine.LeaseInfo]) *nesting {
 	for l := range leases {
 		h := &l.Holder
 		n.longest[byLease(h, l.ID)] = wait{}
-		if h.Name == h.Principal+"@"+h.Address { // all programs of a machine that give no name have this one
+		if h.Name == h.DefaultName() { // all programs of a machine that give no name have this one
 			continue
 		}
 		n.longest[byName(h)] = wait{}

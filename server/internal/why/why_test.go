@@ -248,12 +248,18 @@ func TestALeaseOfSeveralSemaphoresIsFoundAtTheCapOfItsShare(t *testing.T) {
 
 func TestProgramsWithoutAHolderNameAreNotTakenForOneThatWaitsForItself(t *testing.T) {
 	t.Parallel()
-	unnamed := func(a *engine.Acquire) { a.Holder.Principal, a.Holder.Address = "anonymous", "127.0.0.1" }
-	s := newScene(t)
-	s.put("db", engine.Definition{Limit: 1})
-	s.ask("anonymous@127.0.0.1", "db", unnamed)
-	if got := textOf(s.why(s.ask("anonymous@127.0.0.1", "db", unnamed))); strings.Contains(got, "deadlock") || !strings.Contains(got, "To stop") {
-		t.Errorf("got %q, want advice to stop the holder, and no deadlock", got)
+	for user, holder := range map[string]string{
+		"anonymous":              "anonymous@127.0.0.1",
+		strings.Repeat("u", 128): strings.Repeat("u", 118) + "@127.0.0.1",
+	} {
+		unnamed := func(a *engine.Acquire) { a.Holder.Principal, a.Holder.Address = user, "127.0.0.1" }
+		s := newScene(t)
+		s.put("db", engine.Definition{Limit: 1})
+		s.ask(holder, "db", unnamed)
+		got := textOf(s.why(s.ask(holder, "db", unnamed)))
+		if strings.Contains(got, "deadlock") || !strings.Contains(got, "To stop") {
+			t.Errorf("%s: got %q, want advice to stop the holder, and no deadlock", user, got)
+		}
 	}
 }
 
