@@ -94,3 +94,18 @@ func TestChangesDependOnTheRevisionTheyName(t *testing.T) {
 		}
 	}
 }
+
+func TestANameThatOnlyMatchesATemplateCountsAsAbsent(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	const ifAbsent = "If-None-Match: *"
+	s.answers(201, "PUT", "/v1/templates/-?name=t*", "limit=1&hold_max=1h")
+	s.answers(200, "POST", "/v1/semaphores/taken/acquire", "")
+	for _, target := range []string{"/v1/semaphores/taken", "/v1/semaphores/tidy"} {
+		if got := s.answers(201, "PUT", target, "limit=5", ifAbsent); strings.Contains(got, `"hold_max":"1h`) {
+			t.Errorf("%s: got %s, want nothing of the template's definition", target, got)
+		}
+		s.answers(201, "PUT", target, "limit=5", ifAbsent)
+		s.answers(412, "PUT", target, "limit=6", ifAbsent)
+	}
+}

@@ -3,6 +3,7 @@ package web
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -141,6 +143,46 @@ func TestTheManualsHoldScriptSendsNoBodyAndStopsItsWorkWithoutAPermit(t *testing
 			if err := cmd.Wait(); began != "working\n" || len(rest) > 0 || err == nil {
 				t.Errorf("the work said %q and %q, and the script ended with %v", began, rest, err)
 			}
+		})
+	}
+}
+
+func TestTheManualsHoldScriptStopsItsWorkAndFreesItsPermitAfterKill9(t *testing.T) {
+	t.Parallel()
+	testenv.Need(t, "bash", "curl")
+	for name, sign := range map[string]int{"the script": 1, "its process group": -1} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := serve(t)
+			const work = `sh -c 'trap "echo stopped; exit" TERM; echo working; for i in $(seq 600); do sleep 0.2; done'; :`
+			const waiting = `wait "$job"`
+			edit := strings.NewReplacer("http://127.0.0.1:7707", s.url, `echo "exporting"`, work, waiting, "echo waiting; "+waiting)
+			cmd := exec.Command("bash", "-c", edit.Replace(restExample(t, "bash hold.sh")))
+			cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+			log, err := os.Create(filepath.Join(t.TempDir(), "log"))
+			if err == nil {
+				cmd.Stdout = log
+				err = errors.Join(cmd.Start(), log.Close())
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			// Until then the script is a zombie, which kill -0 would take for alive.
+			defer func() {
+				_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
+				_ = cmd.Wait()
+			}()
+			said := func() string {
+				text, _ := os.ReadFile(log.Name())
+				return string(text)
+			}
+			testenv.AwaitText(t, "working", said)
+			testenv.AwaitText(t, "waiting", said)
+			if err := syscall.Kill(sign*cmd.Process.Pid, syscall.SIGKILL); err != nil {
+				t.Fatal(err)
+			}
+			testenv.AwaitText(t, "stopped", said)
+			testenv.AwaitText(t, `"items":[]`, func() string { return s.asks("GET", "leases", "") })
 		})
 	}
 }
