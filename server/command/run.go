@@ -38,6 +38,10 @@ type runOptions struct {
 	leftoverGrace time.Duration
 	busyCode      int
 	quiet         bool
+	reentrant     bool
+	keepDaemons   bool
+	// outer has the runs around this one, the innermost first.
+	outer []outerRun
 	// messages takes what run itself says, so that a stalled stderr holds up no renewal and no release.
 	messages *logQueue
 }
@@ -57,6 +61,9 @@ stop well, as Terraform does, pass --kill-mode mixed.
 --key lets a restarted run take over the place or the permits of one that has died. It does not mean "run once": a minute after the
 first run has ended, the key is free again. While the first is connected, a second run with its key waits, and exits as busy
 when the first ends or --wait is over. Jobs that should take turns need no key.
+
+If the command calls permitd run for the same semaphore, that run may wait for itself, unless it has --reentrant. If a build
+starts a daemon that other builds share, pass --keep-daemons.
 
 The command finds PERMITD_SEMAPHORE, PERMITD_SLOTS (the numbers of its permits: 4,5), PERMITD_SLOT (the first), PERMITD_SLOT_NAMES
 and PERMITD_SLOT_NAME in its environment; for the second semaphore they end in _2, and so on. It also finds PERMITD_FENCE,
@@ -127,6 +134,10 @@ func (r *runOptions) addFlags(cmd *cobra.Command) {
 			"(default: if no server answers, run gives up 15s after --wait is over)")
 	flags.BoolVar(&r.request.ReleaseOnDisconnect, "release-on-disconnect", false,
 		"free the permits as soon as the connection breaks, which also kills the job")
+	flags.BoolVar(&r.reentrant, "reentrant", false,
+		"if a run around this one holds the permits, share them instead of taking more")
+	flags.BoolVar(&r.keepDaemons, "keep-daemons", false,
+		"never stop or wait for a process that has started its own session, such as a compiler's daemon")
 	flags.IntVarP(&r.busyCode, "busy-code", "E", exitNoPermit,
 		"exit code when no permit was free in time")
 	flags.BoolVarP(&r.quiet, "quiet", "q", false,
@@ -171,6 +182,9 @@ func (r *runOptions) validate() error {
 	if r.request.Timeout < 0 {
 		return errors.New("--timeout must not be negative")
 	}
+	if r.reentrant && len(r.request.Cost) > 0 {
+		return errors.New("--reentrant does not go with --cost, because a run that shares permits pays nothing")
+	}
 	return nil
 }
 
@@ -190,12 +204,27 @@ func (r *runOptions) run(cmd *cobra.Command, names, command []string) error {
 	if err != nil {
 		return err
 	}
+	spec := job.Spec{Path: program, Args: command}
+	r.outer = readOuterRuns()
+	switch covering, overlaps := r.findOuterRun(names); {
+	case r.reentrant && covering != nil:
+		// The command becomes one more process of the outer run's job.
+		return &exitError{exitCannotRun, spec.Exec(jobEnvironment(*covering, names))}
+	case r.reentrant && overlaps:
+		return fmt.Errorf("--reentrant: a permitd run around this one holds only a part of %s, "+
+			"and waiting for the rest could deadlock; ask for all of it in the outer run", strings.Join(names, " "))
+	}
+	return r.acquireAndExecute(cmd, semaphore, names, spec)
+}
+
+// acquireAndExecute runs the job under a lease of its own.
+func (r *runOptions) acquireAndExecute(cmd *cobra.Command, semaphore string, names []string, spec job.Spec) error {
 	r.request.NestedIn = os.Getenv("PERMITD_LEASE_IDS")
 	// Without "none", `permitd why` would take all jobs with the default holder for one job.
 	if r.request.NestedIn == "" && r.request.Holder == "" {
 		r.request.NestedIn = "none"
 	}
-	r.request.Holder = cmp.Or(r.request.Holder, os.Getenv("PERMITD_HOLDER"), defaultHolder(command[0]))
+	r.request.Holder = cmp.Or(r.request.Holder, os.Getenv("PERMITD_HOLDER"), defaultHolder(spec.Args[0]))
 	r.request.ExclusiveKey = r.request.Key != ""
 	r.request.StopGrace = r.stopGrace
 	c, err := r.newClient()
@@ -208,14 +237,14 @@ func (r *runOptions) run(cmd *cobra.Command, names, command []string) error {
 	ctx, cancel := context.WithCancel(cmd.Context())
 	defer cancel()
 
-	lease, err := r.waitForPermits(ctx, c, semaphore, signals, cmd.ErrOrStderr())
+	lease, err := r.waitForPermits(ctx, c, semaphore, r.nestingNotice(names), signals, cmd.ErrOrStderr())
 	if err != nil {
 		cancel()
 		c.Close() // This leaves the queue.
 		return err
 	}
 	r.warnOfShortGrace(cmd, ttlOf(lease))
-	result := r.execute(cmd, c, lease, names, job.Spec{Path: program, Args: command}, signals)
+	result := r.execute(cmd, c, lease, names, spec, signals)
 	err = lease.Release()
 	// Close is skipped after a failed release, because it would wait for a silent server again.
 	if _, gone := errors.AsType[*client.LostError](err); err != nil && !gone {
@@ -249,6 +278,7 @@ func (r *runOptions) execute(
 	spec.TempFile = path
 	spec.OwnGroup = !job.Foreground()
 	spec.CommandFirst = r.killMode == "mixed"
+	spec.KeepDaemons = r.keepDaemons
 	// With --release-on-disconnect there is no grace, because the permits are free as soon as this process dies.
 	if r.onLost == "term" && !r.request.ReleaseOnDisconnect {
 		spec.Grace = r.stopGrace
@@ -264,7 +294,9 @@ func (r *runOptions) execute(
 	if spec.OwnGroup {
 		signal.Notify(signals, syscall.SIGTSTP, syscall.SIGCONT)
 	}
-	env := jobEnvironment(lease, wants, cmp.Or(path, os.DevNull))
+	self := r.describe(lease, cmp.Or(path, os.DevNull))
+	// Of two values of a variable, exec.Cmd passes on the last.
+	env := append(jobEnvironment(self, wants), encodeRuns(append([]outerRun{self}, r.outer...)))
 	process := &exec.Cmd{Env: env, Stdin: cmd.InOrStdin(), Stdout: cmd.OutOrStdout(), Stderr: r.messages.to}
 	j, err := job.Start(process, spec, stderr)
 	if err != nil {
@@ -316,9 +348,10 @@ func (r *runOptions) finish(err error) error {
 	return err
 }
 
-// waitForPermits waits for the permits. A signal ends that.
+// waitForPermits waits for the permits. A signal ends that. The notice, if any, is printed once the wait has lasted for
+// a second.
 func (r *runOptions) waitForPermits(
-	ctx context.Context, c *client.Client, semaphore string, signals <-chan os.Signal, stderr io.Writer,
+	ctx context.Context, c *client.Client, semaphore, notice string, signals <-chan os.Signal, stderr io.Writer,
 ) (*client.Lease, error) {
 	p := &progress{what: describeWants(semaphore, &r.request), to: stderr, began: time.Now()}
 	r.request.Waiting = p.update
@@ -340,9 +373,14 @@ func (r *runOptions) waitForPermits(
 			return nil, signalError(s.(syscall.Signal))
 		case <-tick.C:
 			job.ReapAsInit()
-			if !r.quiet {
-				p.show()
+			if r.quiet {
+				continue
 			}
+			if notice != "" {
+				printNotice(stderr, "%s", notice)
+				notice = ""
+			}
+			p.show()
 		}
 	}
 }

@@ -48,15 +48,18 @@ func findProgram(name string) (string, error) {
 	return "", &exitError{exitCannotRun, err}
 }
 
-// jobEnvironment tells the command what it holds. wants are the NAME[=PERMITS] of the command line; the variables of
-// the second one end in _2, and so on. Those of a permitd run around this one are dropped.
-func jobEnvironment(l *client.Lease, wants []string, report string) []string {
+// jobEnvironment tells the command what a run holds for it. wants are the NAME[=PERMITS] of the command line; the
+// variables of the second one end in _2, and so on. Those of a permitd run around this one are dropped.
+func jobEnvironment(run outerRun, wants []string) []string {
 	own := []string{
-		"PERMITD_FENCE=" + strconv.FormatInt(l.Fence, 10),
-		"PERMITD_HOLDER=" + l.Holder,
-		"PERMITD_REPORT=" + report,
+		"PERMITD_FENCE=" + strconv.FormatInt(run.Fence, 10),
+		"PERMITD_HOLDER=" + run.Holder,
+		"PERMITD_REPORT=" + run.Report,
 	}
-	ids := strings.TrimSuffix(l.ID+","+os.Getenv("PERMITD_LEASE_IDS"), ",")
+	// With --reentrant, the inherited list has this lease already.
+	others := strings.Split(os.Getenv("PERMITD_LEASE_IDS"), ",")
+	others = slices.DeleteFunc(others, func(id string) bool { return id == "" || id == run.ID })
+	ids := strings.Join(append([]string{run.ID}, others...), ",")
 	own = append(own, "PERMITD_LEASE_IDS="+ids[:min(len(ids), semaphore.NestedInMax)])
 	for i := range wants {
 		// The wants were checked before the acquire.
@@ -71,7 +74,7 @@ func jobEnvironment(l *client.Lease, wants []string, report string) []string {
 			}
 		}
 		own = append(own, "PERMITD_SEMAPHORE"+suffix+name)
-		for _, held := range l.Permits {
+		for _, held := range run.Permits {
 			if held.Semaphore == name {
 				slots := make([]string, len(held.Slots))
 				for i, slot := range held.Slots {

@@ -23,7 +23,8 @@ import (
 // stopSignals ask the whole job to end.
 var stopSignals = []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT}
 
-// Job is a command and all its descendants, as permitd run sees them. One goroutine uses it.
+// Job is a command and all its descendants, as permitd run sees them. Spec.KeepDaemons leaves some of them out. One
+// goroutine uses it.
 type Job struct {
 	tree       processTree
 	supervisor *exec.Cmd
@@ -78,7 +79,7 @@ func Start(cmd *exec.Cmd, spec Spec, stderr io.Writer) (*Job, error) {
 		}
 		return nil, errors.New(first.Error)
 	}
-	j.tree = processTree{supervisor: cmd.Process.Pid, command: first.PID, ownGroup: spec.OwnGroup}
+	j.tree = spec.tree(cmd.Process.Pid, first.PID, ownSession())
 	j.commandFirst = spec.CommandFirst
 	return j, nil
 }
@@ -220,6 +221,8 @@ func (j *Job) Advance(grace, leftoverGrace time.Duration) (over bool) {
 	case *j.status == 0 && !j.stopping:
 		return j.killLeftovers(leftoverGrace)
 	case j.events == nil && len(j.tree.members()) == 0:
+		return true
+	case j.tree.onlyDaemonsLeft():
 		return true
 	default:
 		if !j.stopping {

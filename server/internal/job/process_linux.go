@@ -38,7 +38,7 @@ func ownExecutable() (string, error) {
 
 // listProcesses returns all live processes, or nil if /proc is missing or belongs to another PID namespace.
 func listProcesses() (table []processInfo) {
-	if self, _ := os.Readlink("/proc/self"); self != strconv.Itoa(os.Getpid()) {
+	if !hasOwnProc() {
 		return nil
 	}
 	entries, _ := os.ReadDir("/proc")
@@ -47,21 +47,41 @@ func listProcesses() (table []processInfo) {
 		if err != nil {
 			continue
 		}
-		stat, _ := os.ReadFile("/proc/" + entry.Name() + "/stat") // it may have ended
-		from, to := bytes.IndexByte(stat, '('), bytes.LastIndexByte(stat, ')')
-		// These are the positions of the fields after the name. See proc_pid_stat(5).
-		const state, parent, group, threads, started = 0, 1, 2, 17, 19
-		fields := strings.Fields(string(stat[to+1:]))
-		// A zombie may still run, because other threads can outlive the main one.
-		if len(fields) <= started || (fields[state] == "Z" && fields[threads] == "1") {
-			continue
+		if p, ok := readStat(pid); ok {
+			table = append(table, p)
 		}
-		p := processInfo{pid: pid, name: string(stat[from+1 : to]), started: fields[started]}
-		p.parent, _ = strconv.Atoi(fields[parent])
-		p.group, _ = strconv.Atoi(fields[group])
-		table = append(table, p)
 	}
 	return table
+}
+
+// findProcess returns a live process, if listProcesses would have it.
+func findProcess(pid int) (_ processInfo, ok bool) {
+	if !hasOwnProc() {
+		return processInfo{}, false
+	}
+	return readStat(pid)
+}
+
+func hasOwnProc() bool {
+	self, _ := os.Readlink("/proc/self")
+	return self == strconv.Itoa(os.Getpid())
+}
+
+func readStat(pid int) (_ processInfo, alive bool) {
+	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat") // it may have ended
+	from, to := bytes.IndexByte(stat, '('), bytes.LastIndexByte(stat, ')')
+	// These are the positions of the fields after the name. See proc_pid_stat(5).
+	const state, parent, group, session, threads, started = 0, 1, 2, 3, 17, 19
+	fields := strings.Fields(string(stat[to+1:]))
+	// A zombie may still run, because other threads can outlive the main one.
+	if len(fields) <= started || (fields[state] == "Z" && fields[threads] == "1") {
+		return processInfo{}, false
+	}
+	p := processInfo{pid: pid, name: string(stat[from+1 : to]), started: fields[started]}
+	p.parent, _ = strconv.Atoi(fields[parent])
+	p.group, _ = strconv.Atoi(fields[group])
+	p.session, _ = strconv.Atoi(fields[session])
+	return p, true
 }
 
 // Raise ends this process by a signal. Go's runtime would make a crash report of some, and the command has left its

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // attributes cannot have the command killed when this process is: that takes Linux.
@@ -23,8 +25,19 @@ func adoptOrphans() {}
 func ownExecutable() (string, error) { return os.Executable() }
 
 // listProcesses returns all live processes, or nil if ps fails.
-func listProcesses() (table []processInfo) {
-	ps := exec.Command("/bin/ps", "-A",
+func listProcesses() []processInfo { return runPS("-A") }
+
+// findProcess returns a live process, unless ps fails.
+func findProcess(pid int) (_ processInfo, ok bool) {
+	if table := runPS(fmt.Sprintf("-p%d", pid)); len(table) == 1 {
+		return table[0], true
+	}
+	return processInfo{}, false
+}
+
+// runPS returns the live processes that an option of ps selects.
+func runPS(selection string) (table []processInfo) {
+	ps := exec.Command("/bin/ps", selection,
 		"-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat=", "-o", "lstart=", "-o", "ucomm=")
 	ps.Env = []string{"LC_ALL=C"}
 	out, _ := ps.Output() // the supervisor's own wait may reap it first
@@ -37,6 +50,9 @@ func listProcesses() (table []processInfo) {
 		if err == nil && len(fields) > name && fields[state][0] != 'Z' && p.pid != ps.Process.Pid {
 			p.started = strings.Join(fields[started:name], " ")
 			p.name = strings.Join(fields[name:], " ")
+			if p.session, err = unix.Getsid(p.pid); err != nil {
+				p.session = -1
+			}
 			table = append(table, p)
 		}
 	}

@@ -54,6 +54,17 @@ type Spec struct {
 	// CommandFirst gives a signal that stops the job to the command alone, and to the other processes once the command
 	// has ended.
 	CommandFirst bool
+	// KeepDaemons leaves out of the job each process that is in neither run's session nor one that the command itself
+	// has started.
+	KeepDaemons bool
+}
+
+// tree returns the processes of a job that was started in this session.
+func (spec Spec) tree(supervisor, command, session int) processTree {
+	return processTree{
+		supervisor: supervisor, command: command, ownGroup: spec.OwnGroup,
+		keepDaemons: spec.KeepDaemons, session: session,
+	}
 }
 
 // Event is one thing that the supervisor reports. The first has PID or Error.
@@ -90,6 +101,7 @@ func superviseJob(conn *os.File) {
 	}
 	signals := make(chan os.Signal, 16)
 	NotifyForwarded(signals)
+	session := ownSession() // start may leave it.
 	pid, err := spec.start()
 	if err != nil {
 		report(Event{Error: fmt.Sprintf("%s: %v", spec.Args[0], err)})
@@ -108,7 +120,7 @@ func superviseJob(conn *os.File) {
 		close(empty)
 	}()
 
-	tree := processTree{supervisor: os.Getpid(), command: pid, ownGroup: spec.OwnGroup}
+	tree := spec.tree(os.Getpid(), pid, session)
 	killAt := spec.awaitFailure(decoder)
 	report(Event{Expired: true})
 	_ = os.Remove(spec.TempFile)
@@ -118,13 +130,24 @@ func superviseJob(conn *os.File) {
 	if time.Now().Before(killAt) {
 		tree.signal(syscall.SIGTERM, false)
 	}
+	awaitEnd(&tree, exited, empty, killAt)
+}
+
+// awaitEnd waits until the job is over, and kills it from killAt on. exited is closed when the command has ended, and
+// empty when this process has no child left.
+func awaitEnd(tree *processTree, exited, empty <-chan struct{}, killAt time.Time) {
 	for empty != nil || len(tree.members()) > 0 {
+		if exited == nil && tree.onlyDaemonsLeft() {
+			return
+		}
 		pause := min(pollEvery, time.Until(killAt))
 		if pause <= 0 {
 			tree.signal(syscall.SIGKILL, false)
 			pause = pollEvery
 		}
 		select {
+		case <-exited:
+			exited = nil
 		case <-empty:
 			empty = nil
 		case <-time.After(pause):
@@ -181,9 +204,24 @@ func (spec Spec) start() (pid int, err error) {
 	attr := &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}, Sys: attributes(spec.OwnGroup)}
 	pid, err = syscall.ForkExec(spec.Path, spec.Args, attr)
 	if errors.Is(err, syscall.ENOEXEC) && isScript(spec.Path) {
-		return syscall.ForkExec("/bin/sh", append([]string{"sh", "--", spec.Path}, spec.Args[1:]...), attr)
+		return syscall.ForkExec("/bin/sh", spec.shellArgs(), attr)
 	}
 	return pid, err
+}
+
+// Exec replaces this process with the command of Path and Args, which gets no supervisor. It returns only if that
+// fails.
+func (spec Spec) Exec(env []string) error {
+	err := syscall.Exec(spec.Path, spec.Args, env)
+	if errors.Is(err, syscall.ENOEXEC) && isScript(spec.Path) {
+		err = syscall.Exec("/bin/sh", spec.shellArgs(), env)
+	}
+	return fmt.Errorf("%s: %w", spec.Args[0], err)
+}
+
+// shellArgs returns the arguments with which a shell runs the command as a script.
+func (spec Spec) shellArgs() []string {
+	return append([]string{"sh", "--", spec.Path}, spec.Args[1:]...)
 }
 
 // isScript tells a script without #! from a program for another machine, as shells do: its first line is text.
@@ -205,9 +243,9 @@ func reapChildren(command int, exited chan<- struct{}, report func(Event)) {
 		var status syscall.WaitStatus
 		switch pid, err := syscall.Wait4(-1, &status, 0, nil); {
 		case pid == command:
-			close(exited)
 			report(Event{Exited: true, Status: status})
-			command = 0 // the pid may be used again
+			close(exited) // This process may end now, so the report comes first.
+			command = 0   // the pid may be used again
 		case errors.Is(err, syscall.ECHILD):
 			report(Event{Empty: true})
 			return

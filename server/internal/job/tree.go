@@ -5,6 +5,7 @@ package job
 import (
 	"errors"
 	"os"
+	"slices"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -16,6 +17,8 @@ type processInfo struct {
 	name               string
 	// started tells the process from a later one with the same pid.
 	started string
+	// session is negative if the system does not say.
+	session int
 }
 
 // processTree finds and signals the processes of a job.
@@ -27,6 +30,10 @@ type processTree struct {
 	ownGroup bool
 	// known has the start times from the last listing, by pid. Only on Linux do orphans stay below the supervisor.
 	known map[int]string
+	// keepDaemons is Spec.KeepDaemons.
+	keepDaemons bool
+	// session is the session in which the command was started.
+	session int
 }
 
 // target is the command's process group if it has one, or else the command, as kill(2) takes them.
@@ -57,7 +64,32 @@ func (t *processTree) filter(table []processInfo) (members []processInfo) {
 		t.known[members[i].pid] = members[i].started
 		members = append(members, children[members[i].pid]...)
 	}
-	return members
+	return slices.DeleteFunc(members, t.isKeptDaemon)
+}
+
+// isKeptDaemon reports whether a descendant is no part of the job. A process whose session is unknown is part of it.
+func (t *processTree) isKeptDaemon(p processInfo) bool {
+	// A session has the number of the process that started it.
+	return t.keepDaemons && p.session >= 0 && p.session != t.session && p.session != t.command
+}
+
+// onlyDaemonsLeft reports whether a job that keeps its daemons is over, although its supervisor may still have
+// children. It is false if the processes cannot be listed.
+func (t *processTree) onlyDaemonsLeft() bool {
+	if !t.keepDaemons {
+		return false
+	}
+	// A listing misses the child of a process that forks and ends meanwhile. The next listing has that child.
+	for range 2 {
+		if table := listProcesses(); table == nil || len(t.filter(table)) > 0 {
+			return false
+		}
+	}
+	// Both listings can miss processes that do so again and again, but a signal to their group cannot.
+	if t.ownGroup {
+		_ = syscall.Kill(t.target(), syscall.SIGKILL)
+	}
+	return true
 }
 
 // signal sends s once to each process, and returns those that it may not signal. A signal from the keyboard has reached

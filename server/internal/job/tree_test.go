@@ -1,0 +1,29 @@
+//go:build unix
+
+package job
+
+import (
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+func TestOnlyAProcessThatIsKnownToBeInAnotherSessionIsKept(t *testing.T) {
+	t.Parallel()
+	tree := Spec{KeepDaemons: true}.tree(10, 11, 5)
+	var got []string
+	for _, p := range tree.filter([]processInfo{
+		{name: "command", pid: 11, parent: 10, session: 11, started: "1"},
+		{name: "its child", pid: 12, parent: 11, session: 11, started: "1"},
+		{name: "unknown", pid: 13, parent: 12, session: -1, started: "1"},
+		{name: "daemon", pid: 14, parent: 13, session: 14, started: "1"},
+		{name: "forked before setsid", pid: 15, parent: 14, session: 5, started: "1"},
+		{name: "forked after setsid", pid: 16, parent: 14, session: 14, started: "1"},
+		{name: "stranger", pid: 17, parent: 1, session: 5, started: "1"},
+	}) {
+		got = append(got, p.name)
+	}
+	if diff := cmp.Diff([]string{"command", "its child", "unknown", "forked before setsid"}, got); diff != "" {
+		t.Errorf("the job's processes (-want +got):\n%s", diff)
+	}
+}
