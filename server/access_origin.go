@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"net/url"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -80,6 +81,10 @@ const (
 	corsMaxAge = "600"
 )
 
+// holderPath matches the routes that the lease string authorises. They allow credentials, because sendBeacon always
+// sends cookies. On any other route, a page could then act on the user's session at a sign-in proxy.
+var holderPath = regexp.MustCompile(`^/v1(/semaphores/[^/]+)?/(release|renew)$`)
+
 // applyCORS refuses requests of pages from other origins, and lets those that are allowed read the answer.
 func (s *Server) applyCORS(w http.ResponseWriter, r *http.Request) error {
 	h := w.Header()
@@ -103,6 +108,9 @@ func (s *Server) applyCORS(w http.ResponseWriter, r *http.Request) error {
 	case err == nil && s.origins[normal]:
 		h.Set("Access-Control-Allow-Origin", origin)
 		h.Set("Access-Control-Expose-Headers", corsExposes)
+		if holderPath.MatchString(r.URL.EscapedPath()) {
+			h.Set("Access-Control-Allow-Credentials", "true")
+		}
 		if preflight(r) {
 			h.Set("Access-Control-Allow-Methods", corsMethods)
 			h.Set("Access-Control-Allow-Headers", corsHeaders)

@@ -81,3 +81,28 @@ func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 		}
 	}
 }
+
+func TestCredentialsAreAllowedOnlyWhereTheLeaseStringAuthorises(t *testing.T) {
+	t.Parallel()
+	s := serve(t, func(c *Config) { c.AllowOrigins = []string{"https://app.example"} })
+	for path, want := range map[string]string{
+		"/v1/release":                      "true",
+		"/v1/renew":                        "true",
+		db + "/release":                    "true",
+		"/v1/semaphores/pages%2F1/renew":   "true",
+		db + "/acquire":                    "",
+		"/v1/tokens":                       "",
+		"/v1/semaphores/release":           "",
+		"/v1/semaphores/db%2Frelease":      "",
+		"/v1/semaphores/db/leases/release": "",
+	} {
+		for origin, want := range map[string]string{"https://app.example": want, "https://other.example": ""} {
+			for _, method := range []string{"OPTIONS", "POST"} {
+				w := s.ask(method, path, "", "Origin: "+origin, "Access-Control-Request-Method: POST")
+				if got := w.Header().Get("Access-Control-Allow-Credentials"); got != want {
+					t.Errorf("%s %s from %s: got Access-Control-Allow-Credentials %q, want %q", method, path, origin, got, want)
+				}
+			}
+		}
+	}
+}

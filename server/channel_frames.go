@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 
@@ -41,6 +42,15 @@ var upgrader = websocket.Upgrader{
 	Subprotocols:     []string{linesProtocol, channelProtocol},
 	CheckOrigin:      func(*http.Request) bool { return true }, // The middleware checkOrigin has done that.
 	Error:            func(http.ResponseWriter, *http.Request, int, error) {},
+}
+
+// joinSubprotocols puts all offered subprotocols on one header line. RFC 6455 allows several lines, but package
+// websocket reads only the first.
+func joinSubprotocols(h http.Header) {
+	const name = "Sec-WebSocket-Protocol"
+	if lines := h.Values(name); len(lines) > 1 {
+		h.Set(name, strings.Join(lines, ", "))
+	}
 }
 
 // batchHijacker puts a batch.Conn between the WebSocket and the network.

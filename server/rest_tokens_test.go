@@ -49,3 +49,24 @@ func TestASignedTokenWorksForWhatItNames(t *testing.T) {
 	w := s.open("Sec-Websocket-Protocol: permitd.v1, permitd.token." + base64.RawURLEncoding.EncodeToString([]byte(lease)))
 	hasFields(t, w.expect("welcome"), message{"principal": "shop"})
 }
+
+func TestSubprotocolsMayComeOnSeveralHeaderLines(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	token := tokenProtocol + base64.RawURLEncoding.EncodeToString([]byte(strings.TrimPrefix(ops, "Authorization: Bearer ")))
+	for _, lines := range [][]string{
+		{"permitd.v1", token},
+		{token, "permitd.revoke", "permitd.v1"},
+		{"", "permitd.revoke, permitd.v1", token},
+	} {
+		var headers []string
+		for _, line := range lines {
+			headers = append(headers, "Sec-WebSocket-Protocol: "+line)
+		}
+		w := s.open(headers...)
+		hasFields(t, w.expect("welcome"), message{"principal": "ops"})
+		if got := w.Subprotocol(); got != channelProtocol {
+			t.Errorf("%q: got the subprotocol %q, want %q", lines, got, channelProtocol)
+		}
+	}
+}
