@@ -189,6 +189,12 @@ export class Permitd implements AsyncDisposable {
    */
   acquire(semaphore: string, request?: Request): Promise<Lease>
   /**
+   * Waits for permits as acquire does, calls work, releases when that has settled, and returns its result. An aborted signal ends the
+   * wait, or aborts lease.signal; the permits stay taken until the work has ended. An error of the work wins over one of the release.
+   */
+  holding<T>(semaphore: string, request: Request | undefined, work: (lease: Lease) => T): Promise<Awaited<T>>
+  holding<T>(semaphore: string, work: (lease: Lease) => T): Promise<Awaited<T>>
+  /**
    * Charges the budgets of a semaphore and holds nothing: a rate limit in one call. It fails as acquire does, but wait is 0 by default.
    * If the connection breaks, a call without key and wait may be charged twice. Needs servers of release 0.4.
    */

@@ -94,4 +94,5 @@ if (globalThis.process) {
   }
   const describe = error => `${error} ${error.cause ?? ""}`
   globalThis.page = {...actor({tell: event => tell(JSON.stringify(event)), append, describe}), validity: as => asked[as].lease.validity()}
+  globalThis.page.signal = as => asked[as].lease.signal
 }

@@ -268,6 +268,8 @@ var actors = map[string]struct {
 	"Python":              {library | native, program(python, "actor.py", "threads")},
 	"Python with asyncio": {library | native | cancels, program(python, "actor.py")},
 	"permitd run":         {native | cancels, underRun},
+
+	"JavaScript in a tab of Firefox": {library | cancels, inFirefox},
 }
 
 // Bun and Deno run the same client as Node, so they take all scenarios only on request.
@@ -352,6 +354,7 @@ func prepareBrowser() func() {
 	var endBrowser context.CancelFunc
 	browser, endBrowser = chromedp.NewContext(allocator)
 	return func() {
+		stopFirefox()
 		endBrowser()
 		end()
 		pages.Close()
@@ -368,6 +371,11 @@ func newTab(t *testing.T) *tab {
 	} else if err != nil {
 		t.Fatalf("make tools installs chromium: %v", err)
 	}
+	return newTabIn(t, browser)
+}
+
+func newTabIn(t *testing.T, browser context.Context) *tab {
+	t.Helper()
 	p := &tab{actor: newActor(t)}
 	p.ctx, p.close = chromedp.NewContext(browser)
 	t.Cleanup(p.close)

@@ -1,6 +1,7 @@
 // What only a client in Node can get wrong. runtime_test.go runs each case as a program of its own, which must exit by itself.
 import assert from "node:assert/strict"
 import {execFileSync} from "node:child_process"
+import {once} from "node:events"
 import {readFileSync} from "node:fs"
 import {setTimeout as sleep} from "node:timers/promises"
 import {isUnavailable, LostError, Permitd, Problem} from "../../../web/static/permitd.js"
@@ -83,6 +84,39 @@ const cases = {
     await new Promise((resolve, reject) => page.watch("semaphores", () => connections > 1 && resolve(), reject))
     clearTimeout(late)
     await page.close()
+  },
+
+  async testHoldingReturnsTheResultAndReleases() {
+    assert.deepEqual(await permits.holding("gpu", {limit: 1}, lease => lease.slots), [0])
+    assert.equal(await permits.holding("gpu", async () => "no options"), "no options")
+    await permits.holding("gpu", {wait: 0}, lease => lease.release())
+    await assert.rejects(permits.holding("gpu", {}), /a function that does the work/)
+    await assert.rejects(permits.holding("gpu", {wait: 0}, () => JSON.parse("{")), SyntaxError)
+    await permits.holding("gpu", {wait: 0}, () => assert.rejects(permits.holding("gpu", {wait: 0}, assert.fail), {kind: "no_permit"}))
+  },
+
+  async testAnAbortEndsTheWaitOfHoldingButLeavesThePermitToTheWork() {
+    const page = new AbortController()
+    const {signal} = page
+    const result = await permits.holding("gpu", {limit: 1, signal}, async lease => {
+      const waiter = permits.holding("gpu", {signal, onWaiting: () => page.abort("unmounted")}, assert.fail)
+      await assert.rejects(waiter, reason => reason === "unmounted")
+      assert.equal(lease.signal.reason, "unmounted")
+      await assert.rejects(permits.acquire("gpu", {wait: 200}), {kind: "no_permit"})
+      return "stopped"
+    })
+    assert.equal(result, "stopped")
+    await assert.rejects(permits.holding("gpu", {signal}, assert.fail), reason => reason === "unmounted")
+    await permits.holding("gpu", {wait: 0}, () => {})
+  },
+
+  async testHoldingReportsALossUnlessTheWorkFailed() {
+    const lose = async lease => {
+      await fetch(`${url}/v1/semaphores/gpu/leases/${lease.id}`, {method: "DELETE", headers: {authorization: `Bearer ${token}`}})
+      if (!lease.signal.aborted) await once(lease.signal, "abort")
+    }
+    await assert.rejects(permits.holding("gpu", {limit: 1}, lose), {name: "LostError", reason: "broken"})
+    await assert.rejects(permits.holding("gpu", lease => lose(lease).then(() => JSON.parse("{"))), SyntaxError)
   },
 
   async testAnOutageIsLoggedOnce() {

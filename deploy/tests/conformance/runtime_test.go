@@ -61,7 +61,8 @@ func TestTheJavaScriptPackageHasTheClientAloneStrictTypesAndLoadsInJest(t *testi
 		await using permits = new Permitd()
 		await using lease = await permits.acquire("gpu", {limit: 1, cost: {tokens: 1}, onWaiting: ({cause}) => console.log(cause)})
 		lease.settle({tokens: 2})
-		console.log(lease.slots[0], lease.slotNames.length)`,
+		const slot: number = await permits.holding("cpu", {limit: 1}, async ({slots}) => slots[0])
+		console.log(lease.slots[slot], lease.slotNames.length)`,
 		"use.test.cjs": `
 		const {Permitd, Problem} = require("permitd")
 		test("one at a time", async () => {
