@@ -38,7 +38,7 @@ import (
 //	```nginx            locations of a server on port 8000
 //	```messages         what a client sends (→) and is told (←) over the lease channel
 //	```go export.go     a file of this name, for the commands that follow
-//	```html lock.html   a page, which visit opens in a browser
+//	```html lock.html   a page, which <!-- test: visit lock.html --> opens in a browser
 //	```sh unchecked     is not run, since it needs what tests do not have
 //	<!-- test: SCRIPT -->  does what the text asks of the reader, such as waiting or pressing Ctrl-C
 //
@@ -64,9 +64,6 @@ func TestEveryCommandInTheDocumentationWorks(t *testing.T) {
 			t.Parallel()
 			r := newReader(t, bin)
 			r.followFile(file)
-			if pages, _ := filepath.Glob(r.dir + "/*.html"); len(pages) > 0 {
-				r.visit(filepath.Base(pages[0]))
-			}
 		})
 	}
 }
@@ -284,6 +281,8 @@ func (r *reader) follow(b block) {
 				r.t.Errorf("line %d: $ %s\n%s\nthe documentation has\n%s", b.line, command, got, want)
 			}
 		}
+	case b.language == "test" && strings.HasPrefix(b.text, " visit "):
+		r.visit(strings.Fields(b.text)[1])
 	case b.language == "messages":
 		r.talk(b)
 	case b.note != "":

@@ -30,7 +30,7 @@ var contents = []struct {
 }{
 	{"Start", []string{"index", "tutorial", "how-it-works", "console", "limits"}},
 	{"Concepts", []string{"leases", "queue", "semaphores", "rates", "tenants", "policies", "guarantees"}},
-	{"Guides", []string{"scripts", "programs", "model-apis", "proxy", "limits-in-git", "policy-writing"}},
+	{"Guides", []string{"scripts", "programs", "browser", "model-apis", "proxy", "limits-in-git", "policy-writing"}},
 	{"APIs and languages", []string{"api", "channel", "clients", "python", "javascript", "go", "java"}},
 	{"Operating", []string{
 		"operating", "troubleshooting", "security", "redis", "redis-failures",
@@ -60,7 +60,7 @@ var moved = map[string]string{
 	"policy-abi":        "policy-writing#the-policy-abi",
 	"policy-testing":    "policy-writing#changing-a-policy-safely",
 	"api-keys":          "programs#a-rate-limit-for-each-api-key",
-	"editor-lock":       "programs#an-editor-lock-in-a-web-page",
+	"editor-lock":       "browser#one-editor-at-a-time",
 	"one-leader":        "programs#leader-election",
 	"workers":           "programs#celery-workers",
 	"middleware":        "proxy#go-middleware",

@@ -9,10 +9,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"testing"
 
 	"github.com/chromedp/chromedp"
 
 	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server"
 )
 
 // visit opens an example page of the documentation in several tabs.
@@ -28,7 +30,7 @@ func (r *reader) visit(page string) {
 		files := httptest.NewUnstartedServer(http.FileServer(http.Dir(r.dir)))
 		files.Listener = l
 		files.Start()
-		r.t.Cleanup(files.Close)
+		defer files.Close()
 	}
 	testenv.Await(r.t, site+" answers", func() (any, bool) {
 		answer, err := testenv.HTTP.Get(site)
@@ -120,4 +122,97 @@ func (r *reader) editByName(site string) {
 	ben.close()
 	anna.sees("You may edit.")
 	anna.until("!" + locked)
+	anna.close()
+}
+
+// reactApp shows the hook's state. show mounts the component with the name of a lock, or unmounts it without one.
+const reactApp = `
+import {createElement, StrictMode} from "react"
+import {flushSync} from "react-dom"
+import {createRoot} from "react-dom/client"
+import {Permitd} from %q
+import {useLock} from "./use-lock.js"
+
+const permits = new Permitd(%q)
+function Editor({name}) {
+  const {lease, error} = useLock(permits, name)
+  window.lease = lease
+  return error ? error.kind : lease ? "editing " + lease.permits[0].semaphore : "waiting"
+}
+const root = createRoot(document.querySelector("main"))
+window.show = name => flushSync(() => {
+  root.render(createElement(StrictMode, null, name ? createElement(Editor, {name}) : "unmounted"))
+})
+`
+
+// serveReactApp bundles reactApp with the manual's hook and React's development build, in which StrictMode mounts twice.
+func serveReactApp(t *testing.T) (s *permitd, site string) {
+	t.Helper()
+	const modules = "../deploy/clients/.venv/node_modules"
+	testenv.Need(t, modules+"/.bin/bun")
+	dir := t.TempDir()
+	files := httptest.NewServer(http.FileServer(http.Dir(dir)))
+	t.Cleanup(files.Close)
+	s = serve(t, func(c *server.Config) { c.AllowOrigins = []string{files.URL} })
+	blocks := blocksOf(readPage(t, "docs/browser.md"))
+	for name, text := range map[string]string{
+		"use-lock.js": blocks[slices.IndexFunc(blocks, func(b block) bool { return b.note == "use-lock.js" })].text,
+		"app.js":      fmt.Sprintf(reactApp, abs(t, "static/permitd.js"), s.url),
+		// Without the first script, React advertises its tools in the console.
+		"index.html": `<!doctype html><main></main><script>__REACT_DEVTOOLS_GLOBAL_HOOK__ = {isDisabled: true}</script>
+			<script type="module" src="bundle.js"></script>`,
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	bundle := testenv.Command(abs(t, modules+"/.bin/bun"), "build", "app.js", "--outfile", "bundle.js")
+	bundle.Dir = dir
+	bundle.Env = append(os.Environ(), "NODE_PATH="+abs(t, modules), "NODE_ENV=development", "DO_NOT_TRACK=1")
+	if said, err := bundle.CombinedOutput(); err != nil {
+		t.Fatalf("bundling the app: %v\n%s", err, said)
+	}
+	return s, files.URL
+}
+
+func TestTheReactHookHoldsItsLockOnlyWhileMountedUnderStrictMode(t *testing.T) {
+	t.Parallel()
+	s, site := serveReactApp(t)
+	anna, ben := opens(t, site), opens(t, site)
+	show := func(v *view, script, want string) {
+		t.Helper()
+		v.until("window.show")
+		v.does(chromedp.Evaluate[chromedp.Void](script))
+		v.sees(want)
+	}
+	await := func(name, list string, want int) {
+		t.Helper()
+		testenv.AwaitEqual(t, "the number of "+list+" of "+name, want, func() int {
+			return strings.Count(s.asks("GET", "semaphores/"+name+"/"+list, ""), `"id":`)
+		})
+	}
+
+	show(anna, `show("a")`, "editing a")
+	show(anna, `for (let i = 0; i < 10; i++) { show(); show("a") }`, "editing a")
+	show(ben, `show("a")`, "waiting")
+	await("a", "waiters", 1)
+	show(ben, `show()`, "unmounted")
+	await("a", "waiters", 0)
+
+	show(ben, `show("a")`, "waiting")
+	show(anna, `show("b")`, "editing b")
+	ben.sees("editing a")
+
+	lost := ben.says("lease.id")
+	s.breaksAll("a")
+	ben.until(fmt.Sprintf("lease && lease.id !== %q", lost))
+
+	s.asks("POST", "semaphores/c/acquire", "limit=2&ttl=1h")
+	show(ben, `show("c")`, "limit_mismatch")
+	show(ben, `show("b")`, "waiting")
+	show(ben, `show()`, "unmounted")
+	show(anna, `show()`, "unmounted")
+	await("a", "leases", 0)
+	await("b", "leases", 0)
+	await("b", "waiters", 0)
 }
