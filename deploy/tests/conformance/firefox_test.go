@@ -88,14 +88,15 @@ var startFirefox = sync.OnceValues(func() (*firefox, error) {
 	for name, value := range firefoxPreferences {
 		preferences = fmt.Appendf(preferences, "user_pref(%q, %s);\n", name, must(json.Marshal(value)))
 	}
-	process := exec.Command("firefox-esr", "--headless", "--no-remote", "--profile", profile, "--remote-debugging-port=0")
+	// The shell ends all of Firefox's processes when its input ends, which also happens if the tests are killed.
+	const script = `firefox-esr --headless --no-remote --profile "$HOME" --remote-debugging-port=0 & read -r _; kill -KILL 0`
+	process := exec.Command("sh", "-c", script)
 	process.Env = append(os.Environ(), "HOME="+profile, "MOZ_REMOTE_SETTINGS_DEVTOOLS=1", "MOZ_CRASHREPORTER_DISABLE=1")
 	process.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	life := must(process.StdinPipe())
 	stopFirefox = func() {
-		if process.Process != nil {
-			_ = syscall.Kill(-process.Process.Pid, syscall.SIGKILL)
-			_ = process.Wait() // A killed process ends with an error.
-		}
+		_ = life.Close()
+		_ = process.Wait() // A killed process ends with an error.
 		_ = os.RemoveAll(profile)
 	}
 	if err := errors.Join(os.WriteFile(filepath.Join(profile, "user.js"), preferences, 0o600), process.Start()); err != nil {

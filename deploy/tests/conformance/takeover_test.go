@@ -48,9 +48,6 @@ func tellTakeoverFromOwnAttempt(t *testing.T, a *actor) {
 		{"job-1", []string{}, "released"},
 		{"", []string{"calls"}, "released"},
 	} {
-		if test.want == "released" && strings.Contains(t.Name(), "JavaScript") {
-			continue // permitd.js still reports every move.
-		}
 		name := fmt.Sprintf("with the key %q and the features %v", test.key, test.features)
 		url, hangUp, attached := movingServer(t, test.features)
 		a.connect(name, url, "")
