@@ -59,10 +59,10 @@ def held_ids():
     return {lease["id"] for lease in json.loads(get("/v1/leases"))["items"]}
 
 
-def await_held(*want):
+def await_equal(what, read, want):
     deadline = time.monotonic() + 60
-    while (got := held_ids()) != set(want):
-        check.assertLess(time.monotonic(), deadline, f"the leases are {got}, want {want}")
+    while (got := read()) != want:
+        check.assertLess(time.monotonic(), deadline, f"{what}: got {got}, want {want}")
         time.sleep(0.02)
 
 
@@ -331,7 +331,7 @@ def test_the_collector_may_release_in_any_thread_of_the_library():
     loop.call_soon_threadsafe(collected.wait)  # The loop waits like this for the threads that log and resolve names.
     permitd._loop._start_daemon(lambda: (gc.collect(), collected.set()))
     check.assertTrue(collected.wait(60), "the finalizer waits for the loop")
-    await_held()
+    await_equal("leases", held_ids, set())
 
 
 def test_the_program_exits_although_a_generator_is_in_its_block():
@@ -390,8 +390,7 @@ async def test_a_lease_is_for_one_block():
 async def test_a_lost_lease_is_still_released_by_its_block():
     lease, async_lease = permits.acquire("a", limit=1, supersede="main"), await async_permits.acquire("b", limit=1, supersede="main")
     newer = [asyncio.create_task(async_permits.acquire(name, supersede="main", supersede_holders=True, wait=60)) for name in "ab"]
-    while not (lease.lost and async_lease.lost):
-        await asyncio.sleep(0.02)
+    await asyncio.to_thread(await_equal, "both are revoked", lambda: bool(lease.lost and async_lease.lost), True)
     with check.assertRaisesRegex(permitd.LostError, "revoked"), lease:
         pass
     with check.assertRaisesRegex(permitd.LostError, "revoked"):
@@ -472,8 +471,7 @@ async def test_one_holding_serves_many_tasks_and_generators():
 
 def test_a_block_that_waits_for_itself_is_logged_and_explained():
     def explain(outer):
-        while not json.loads(get("/v1/semaphores/gpu"))["status"]["waiting"]:
-            time.sleep(0.02)
+        await_equal("waiters", lambda: json.loads(get("/v1/semaphores/gpu"))["status"]["waiting"], 1)
         text = get("/v1/why")
         outer.release()
         return text
@@ -484,10 +482,8 @@ def test_a_block_that_waits_for_itself_is_logged_and_explained():
             stack.enter_context(permits.acquire(f"other-{n}", limit=1))
         why = pool.submit(explain, outer)
         permitd.Client(URL, token=TOKEN).acquire("db", also={"gpu": 1}, limit=1, wait=60).release()
-        while not logs.output:
-            time.sleep(0.02)
+        await_equal("warnings", lambda: len(logs.output), 1)
     check.assertIn("waits for permits that it holds itself. This is a deadlock", why.result())
-    check.assertEqual(len(logs.output), 1, logs.output)
     check.assertIn("waits for gpu inside a block that holds it", logs.output[0])
 
 

@@ -7,6 +7,7 @@ from contextvars import ContextVar
 
 from ._request import Asked
 
+BLOCKS_MAX = 100  # Only the innermost blocks are remembered, since each acquire looks at all of them.
 NESTED_IN_MAX = 30  # So many ids fit into the 512 bytes of nested_in.
 
 # A task inherits these from the block that starts it, so each also has its owner. The owner alone would not do either,
@@ -43,7 +44,8 @@ class Block:
         owner = current_owner()
         if self._inside.setdefault("owner", owner) is not owner:
             raise reuse_error("another thread or task is using the lease")
-        _entered.set(tuple(map(weakref.ref, {self, *_own_blocks()})))
+        outer = [block for block in _own_blocks() if block is not self]
+        _entered.set(tuple(map(weakref.ref, [*outer, self][-BLOCKS_MAX:])))
 
 
 def _own_blocks() -> list[Block]:
