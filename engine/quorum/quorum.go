@@ -19,7 +19,8 @@ import (
 type Config struct {
 	// Nodes is required, and has an odd length.
 	Nodes []Node
-	// ID names the replica. Default: a random text.
+	// ID names the replica, in one word. If the state machine writes KeyFollowers, it must be new at each Open: a
+	// restarted replica cannot vouch for what it did before. Default: a random text.
 	ID string
 	// Announce says how others reach this replica. It is part of KeyLeader while this replica leads.
 	Announce string
@@ -108,7 +109,7 @@ type Replica struct {
 
 	// peers says when other replicas were last known to exist, on Config.Now. It leaves out the present followers.
 	peers map[string]time.Duration
-	// commits has the latest terms in which this replica saw a commit, in the order in which it saw them.
+	// commits has the latest terms in which this replica saw a commit, in the order in which it first saw them.
 	commits []election.Commit
 	// skips has the latest skipped pauses that this replica knows of. It is replaced, and not changed, once returned.
 	skips []Skip

@@ -73,9 +73,11 @@ func (r *Replica) tenure() election.Tenure {
 // noteCommit notes that a batch was committed under the vote, with this longest TTL in its state. The lock is held.
 func (r *Replica) noteCommit(vote Promise, longest time.Duration) {
 	commit := election.Commit{Vote: election.Vote(vote), Longest: longest}
-	if n := len(r.commits); n > 0 && r.commits[n-1].Vote == commit.Vote {
-		r.commits[n-1] = commit
-		return
+	for i, known := range slices.Backward(r.commits) {
+		if known.Vote == commit.Vote {
+			r.commits[i] = commit
+			return
+		}
 	}
 	r.commits = append(r.commits[max(0, len(r.commits)+1-commitsMax):], commit)
 }
@@ -90,7 +92,10 @@ func (r *Replica) awaitPeers(ctx context.Context, p Promise, plan election.Plan)
 	}
 	setBusy(p)
 	defer setBusy(Promise{})
-	r.wait(ctx, election.ReconnectWait, func() bool { return !r.snapshotOfVoters(p, plan).AwaitsPeers() })
+	r.wait(ctx, election.ReconnectWait, func() bool {
+		lostVote := r.count(func(l *link) bool { return l.votedTerm == p.Term }) == 0
+		return lostVote || !r.snapshotOfVoters(p, plan).AwaitsPeers()
+	})
 }
 
 // SkippedPause reports that the reign began after the nodes had lost data, and that nothing was lost: this replica had

@@ -167,6 +167,34 @@ func TestAnEarlyFollowerLeavesTheLeaderItsTimeForALateOne(t *testing.T) {
 	})
 }
 
+func TestANewReplicaWaitsForTheLeaderOfAnEmptyNodeThatHasAReport(t *testing.T) {
+	play(t, func(s *stage) {
+		leader, _, _ := s.pair()
+		leader.cut(a)
+		s.wipe(a)
+		s.reconnect()
+		s.serve("new")
+		leader.mend(a)
+		s.expectSkip(leader.player)
+	})
+}
+
+func TestACandidateStopsWaitingForPeersWhenItHasLostItsVote(t *testing.T) {
+	play(t, func(s *stage) {
+		leader, follower, failOver := s.pair()
+		follower.cut(a)
+		failOver()
+		time.Sleep(1500 * time.Millisecond)
+		failOver()
+		s.reconnect()
+		follower.mend(a)
+		time.Sleep(1200 * time.Millisecond)
+		if !leader.leads() {
+			s.Errorf("got no leader 1.8s after the second failover, want the last one: %+v", leader.Nodes())
+		}
+	})
+}
+
 func TestNobodyWaitsForALeaderThatHasStopped(t *testing.T) {
 	play(t, func(s *stage) {
 		leader := s.serve("leader")

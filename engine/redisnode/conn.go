@@ -58,8 +58,6 @@ type conn struct {
 	watching sync.WaitGroup
 	obsolete atomic.Pointer[error] // obsolete says why the server is no longer the node.
 	unheard  atomic.Value          // unheard is the string for quorum.Record.Unheard.
-	// mayMove says that the server has shown a sign of replication, so its address may move to another.
-	mayMove atomic.Bool
 
 	id         string // id is the server's run_id.
 	run        string // run is what server.run returned.
@@ -151,7 +149,7 @@ func (c *conn) begin(script *script, args ...any) {
 
 func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	if err := c.obsolete.Load(); err != nil {
-		return quorum.Record{}, *err
+		return quorum.Record{}, c.leave(ctx, *err)
 	}
 	defer c.closeAfter(ctx)()
 	pipe := c.redis.Pipeline()
@@ -175,7 +173,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	c.warning = s.warning(c.full)
 	c.lowMemory = s.lowMemory()
 	if s.hadReplicas() {
-		c.mayMove.Store(true)
+		c.node.mayMove.Store(true)
 	}
 	record, _ := c.record(values)
 	return c.distrustIfOutdated(ctx, record)
@@ -302,7 +300,7 @@ func (c *conn) Read(
 			return nil, "", false, err
 		}
 		if c.addressMoved(ctx, confirmProbeMax) {
-			return nil, "", false, errAddressMoved
+			return nil, "", false, c.leave(ctx, errAddressMoved)
 		}
 		values, _ := answer.([]any)
 		return nil, "", values[0] == int64(1), c.stillMaster(ctx)

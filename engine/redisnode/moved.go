@@ -40,7 +40,7 @@ func (c *conn) watchAddress(ctx context.Context) {
 // addressMoved reports that a new connection reaches another primary within the limit. An error or a replica proves
 // nothing: the server may be full, the password may have changed, or a balancer may also lead to the replicas.
 func (c *conn) addressMoved(ctx context.Context, limit time.Duration) bool {
-	if c.node.mode != standalone || !c.mayMove.Load() {
+	if c.node.mode != standalone || !c.node.mayMove.Load() {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -54,30 +54,43 @@ func (c *conn) addressMoved(ctx context.Context, limit time.Duration) bool {
 	return err == nil && info["role"] == "master" && info["run_id"] != c.id
 }
 
+// leave returns why the connection ends. If the address has moved, it first puts the old primary out. A replica that
+// learns of the move later then waits for the leader, instead of being elected there.
+func (c *conn) leave(ctx context.Context, why error) error {
+	if errors.Is(why, errAddressMoved) {
+		_ = c.putOut(ctx) // If this fails, distrustIfOutdated makes up for it.
+	}
+	return why
+}
+
+// putOut makes the server a node that lost data, for all replicas. Unlike HSET, HDEL also works at maxmemory.
+func (c *conn) putOut(ctx context.Context) error {
+	defer c.closeAfter(ctx)()
+	return explain(c.redis.HDel(ctx, c.node.state, ".fields").Err())
+}
+
 // trail remembers which servers have been the node.
 type trail struct {
 	mu   sync.Mutex
-	ids  []string    // ids has their run_ids, the present one last.
+	runs []string    // runs has what server.run returned for them, the present one last.
 	last quorum.Last // last is the newest batch of the present one.
 }
 
-// distrustIfOutdated turns a server into a node that lost data, for all replicas, if it has not been the node all the
-// time. Such a server has forgotten nothing, but lacks what was committed on the other one. It shows by having had the
-// address before, or by an older batch.
+// distrustIfOutdated puts a server out that has not been the node all the time. Such a server has forgotten nothing,
+// but lacks what was committed on the other one. It shows by having had the address before, or by an older batch.
 func (c *conn) distrustIfOutdated(ctx context.Context, record quorum.Record) (quorum.Record, error) {
 	t := &c.node.trail
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.ids) == 0 || t.ids[len(t.ids)-1] != c.id {
-		outdated := slices.Contains(t.ids, c.id) || record.Last.Compare(t.last) < 0
+	if len(t.runs) == 0 || t.runs[len(t.runs)-1] != c.run {
+		outdated := slices.Contains(t.runs, c.run) || record.Last.Compare(t.last) < 0
 		if outdated && record.Remembers {
-			// Unlike HSET, HDEL also works at maxmemory.
-			if err := c.redis.HDel(ctx, c.node.state, ".fields").Err(); err != nil {
-				return quorum.Record{}, explain(err)
+			if err := c.putOut(ctx); err != nil {
+				return quorum.Record{}, err
 			}
 			record.Remembers = false
 		}
-		t.ids = append(t.ids[max(0, len(t.ids)+1-trailMax):], c.id)
+		t.runs = append(t.runs[max(0, len(t.runs)+1-trailMax):], c.run)
 	}
 	t.last = record.Last
 	return record, nil

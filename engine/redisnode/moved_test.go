@@ -2,6 +2,7 @@ package redisnode_test
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"strings"
 	"sync/atomic"
@@ -31,7 +32,7 @@ func (h *hostName) node(t *testing.T, at *redistest.Server) *redisnode.Node {
 
 func replicated(t *testing.T) (primary, replica *redistest.Server) {
 	primary = redistest.Start(t, "--repl-diskless-sync-delay", "0")
-	replica = redistest.Start(t, "--replicaof", "127.0.0.1", primary.Port())
+	replica = redistest.Start(t, "--repl-diskless-sync-delay", "0", "--replicaof", "127.0.0.1", primary.Port())
 	replica.Await("master_link_status:up", "INFO")
 	return primary, replica
 }
@@ -63,7 +64,44 @@ func TestAConnectionEndsWhenItsAddressLeadsToAnotherPrimary(t *testing.T) {
 					return err, err != nil && strings.Contains(err.Error(), "another primary")
 				})
 			}
+			if record, err := connect(t, node(t, redisnode.Config{Addr: primary.Addr})).Record(t.Context()); err != nil || record.Remembers {
+				t.Errorf("a replica that still finds the old primary gets %+v, %v; want a node that is out", record, err)
+			}
 		})
+	}
+}
+
+func TestTheAddressIsStillProbedAfterTheOldPrimaryHasRestartedAlone(t *testing.T) {
+	t.Parallel()
+	primary, replica := replicated(t)
+	var name hostName
+	n := name.node(t, primary)
+	filled(t, n)
+	replica.Do("REPLICAOF", "NO", "ONE")
+	primary.Restart()
+	conn, p, _ := filled(t, n)
+	name.server.Store(replica)
+	testenv.AwaitText(t, "another primary", func() string { return fmt.Sprint(confirm(t, conn, p)) })
+}
+
+func TestAPrimaryThatWasAReplicaMeanwhileCountsOnceItIsReloaded(t *testing.T) {
+	t.Parallel()
+	first, second := replicated(t)
+	var name hostName
+	follower := name.node(t, first)
+	filled(t, node(t, redisnode.Config{Addr: first.Addr}))
+	for _, failover := range [][2]*redistest.Server{{first, second}, {second, first}} {
+		from, to := failover[0], failover[1]
+		_, err := connect(t, follower).Record(t.Context())
+		must(t, err)
+		to.Do("REPLICAOF", "NO", "ONE")
+		from.Do("REPLICAOF", "127.0.0.1", to.Port())
+		name.server.Store(to)
+		from.Await("master_link_status:up", "INFO")
+		filled(t, node(t, redisnode.Config{Addr: to.Addr}))
+	}
+	if record, err := connect(t, follower).Record(t.Context()); err != nil || !record.Remembers {
+		t.Errorf("Record = %+v, %v; want a node that remembers", record, err)
 	}
 }
 

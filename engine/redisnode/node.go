@@ -72,6 +72,7 @@ type Node struct {
 	ids           atomic.Value                  // ids is a []string. See clusterIDs.
 	survey        atomic.Value                  // survey is the latest survey.
 	trail         trail
+	mayMove       atomic.Bool // mayMove says that a server at the address has shown a sign of replication.
 }
 
 // New checks the configuration. It makes no connection yet. Errors never show a password.

@@ -69,8 +69,9 @@ func (skip Skip) hides(c Commit, later []Commit) bool {
 	case c.Vote.Term <= skip.Term: // rule: a skip hides the commits of another leader in its terms
 		return true
 	}
-	// A larger term is a successor's, unless it came first. Terms can go back when the nodes forget them.
-	return slices.ContainsFunc(later, func(l Commit) bool { return l.Vote == Vote{skip.Term, skip.Leader} })
+	// A larger term is a successor's, unless the terms went back after it, as they can when the nodes forget them.
+	wentBack := func(l Commit) bool { return skip.Term <= l.Vote.Term && l.Vote.Term <= c.Vote.Term }
+	return slices.ContainsFunc(later, wentBack)
 }
 
 // Owed returns the longest TTL that the skips still owe a pause for, or 0.

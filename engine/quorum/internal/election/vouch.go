@@ -93,12 +93,13 @@ func (s Snapshot) AwaitsPeers() bool {
 
 // awaitsLastLeader reports that this replica should leave a cold start to the last leader, which may yet find the node.
 func (s Snapshot) awaitsLastLeader() bool {
-	if !s.othersMayBeLate() || s.HoldsNewest() || s.Newest == (Batch{}) {
+	if !s.othersMayBeLate() || s.HoldsNewest() {
 		return false
 	}
 	n := s.Nodes[0]
-	leaderStopped := n.Last == s.Newest && !n.NamesLeader
-	return !leaderStopped
+	hadLeader := s.Newest != Batch{} || n.Report.Seen
+	leaderStopped := n.Last != Batch{} && n.Last == s.Newest && !n.NamesLeader
+	return hadLeader && !leaderStopped
 }
 
 // othersMayBeLate reports that the only node has lost its data so recently that other replicas may not have found it.

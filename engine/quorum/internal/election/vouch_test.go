@@ -86,6 +86,7 @@ func TestOnlyACommitThatASkipHidesIsOwedAPause(t *testing.T) {
 		{"the first term, repeated", commits(Vote{10, "X"}), 10 * time.Minute},
 		{"the last term, repeated", commits(Vote{30, "X"}), 30 * time.Minute},
 		{"a term that ran ahead", commits(Vote{40, "X"}, Vote{30, "A"}), 40 * time.Minute},
+		{"a term that ran ahead of a later one", commits(Vote{40, "X"}, Vote{35, "A"}), 40 * time.Minute},
 		{"no leases", []Commit{{Vote: Vote{20, "X"}}}, time.Millisecond},
 	} {
 		skips := []Skip{{Leader: "A", Since: 10, Term: 30}}
