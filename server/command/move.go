@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 
 	"github.com/spf13/cobra"
 
@@ -44,10 +43,12 @@ func newMove() *cobra.Command {
 			case toData != "" && toPrefix != "":
 				return errors.New("--to-redis-prefix needs --to-redis")
 			}
-			below := filepath.Join(toData, dataDefault)
-			movesUp := len(s.redis) == 0 && sameStore(s.data, below) // The store below will never grant again.
-			if toData != "" && !movesUp {
-				if err := checkSecondStore("--to-data ", toData, below, warnerOf(cmd)); err != nil {
+			check := storeCheck{warn: warnerOf(cmd)}
+			if len(s.redis) == 0 {
+				check.source, _ = os.Stat(localnode.Path(s.data)) // The move reports a missing store.
+			}
+			if toData != "" {
+				if err := check.bothLevels("--to-data ", toData); err != nil {
 					return err
 				}
 			}

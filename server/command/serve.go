@@ -68,7 +68,7 @@ func (s *serveOptions) serve(ctx context.Context, stdout *logQueue, memory *meml
 	if err != nil {
 		return err
 	}
-	if err := s.checkDataDirectory(func(text string) { log.Warn(text) }); err != nil {
+	if err := s.checkDataDirectory(storeCheck{warn: func(text string) { log.Warn(text) }}); err != nil {
 		return err
 	}
 	files, err := s.readFiles(&cfg, memory)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"path/filepath"
 
 	"github.com/spf13/cobra"
@@ -30,7 +31,7 @@ type storeOptions struct {
 }
 
 // addStoreFlags gives move or restore those flags, and checks them before the command runs. serve has its own help
-// texts and checks.
+// texts and checks. The command's argument, if it has one, is the file that it restores.
 func (s *storeOptions) addStoreFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.SortFlags = false
@@ -42,7 +43,7 @@ func (s *storeOptions) addStoreFlags(cmd *cobra.Command) {
 	flags.StringVar(&s.redisKey, "redis-key", "", "as for permitd serve")
 	flags.BoolVar(&s.durable, "durable-nodes", false, "as for permitd serve")
 	bindEnvironment(flags)
-	cmd.PreRunE = func(*cobra.Command, []string) (err error) {
+	cmd.PreRunE = func(_ *cobra.Command, args []string) (err error) {
 		if s.redis, err = splitAddresses(s.redis); err != nil {
 			return misconfigured("--redis: %w", err)
 		}
@@ -53,7 +54,11 @@ func (s *storeOptions) addStoreFlags(cmd *cobra.Command) {
 			return misconfigured("--data %s stores nothing", inMemory)
 		}
 		s.dataGiven = flags.Changed("data")
-		return s.checkDataDirectory(warnerOf(cmd))
+		check := storeCheck{warn: warnerOf(cmd)}
+		if len(args) > 0 {
+			check.source, _ = os.Stat(args[0]) // The command reports a missing file.
+		}
+		return s.checkDataDirectory(check)
 	}
 }
 

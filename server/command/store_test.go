@@ -56,6 +56,11 @@ func TestNoStoreIsCreatedOneLevelFromAnother(t *testing.T) {
 		{"move --data old --to-data v --dry-run", "v/permitd-data", "v", "--to-data "},
 		{"serve", ".", "permitd-data", "PERMITD_DATA="},
 		{"restore --wait 1s", ".", "permitd-data", "PERMITD_DATA="},
+		{"restore old/permitd.db", ".", "permitd-data", "PERMITD_DATA="},
+		{"serve --data v/permitd-data", "v", "v/permitd-data", "--data "},
+		{"serve --data ./permitd-data/", ".", "permitd-data", "--data "},
+		{"restore old/permitd.db --data v/permitd-data", "v", "v/permitd-data", "--data "},
+		{"move --data old --to-data v/permitd-data", "v", "v/permitd-data", "--to-data "},
 	} {
 		root, _ := filepath.EvalSymlinks(t.TempDir())
 		makeStores(t, root, c.store, "old")
@@ -81,7 +86,13 @@ func TestOtherStoresOpenAndASecondOneIsWarnedOf(t *testing.T) {
 		{"move --data v --to-data new", "v v/permitd-data", true},
 		{"serve", "permitd-data", false},
 		{"serve --data new", ". permitd-data", false},
-		{"serve --data v/permitd-data", "v", false},
+		{"serve --data v/permitd-data", "v v/permitd-data", false},
+		{"restore --data v/permitd-data", "v v/permitd-data", false},
+		{"serve --data v/other", "v", false},
+		{"restore permitd.db", ".", false},
+		{"restore ./permitd.db", ". permitd-data", false},
+		{"restore v/permitd.db --data v/permitd-data", "v", false},
+		{"restore v/permitd-data/permitd.db --data v", "v/permitd-data", false},
 		{"serve --data :memory:", ".", false},
 		{"move --data v/permitd-data --to-data v", "v/permitd-data", false},
 		{"move --data . --to-data permitd-data", ".", false},
