@@ -30,8 +30,9 @@ var (
 	}, "|"))
 	// unlikeName matches a comment that cannot be meant as a path.
 	unlikeName = regexp.MustCompile(`^..(?:[\s"']|$)`)
-	// liveValue matches a comment of which YAML would read a part as if it stood outside, as the c of `// "b", "c"`.
-	liveValue = regexp.MustCompile(`,\s*["{]`)
+	// liveValue matches a comment of which YAML would read a part as if it stood outside, as the c of `// b, c`.
+	// That is whatever follows a comma, except another comment.
+	liveValue = regexp.MustCompile(`,\s*(?:[^\s#/]|/[^/])`)
 )
 
 // RefuseJSONComments returns an error with the line of the first comment in a decoded text that is meant as JSON.

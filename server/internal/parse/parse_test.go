@@ -131,7 +131,11 @@ func TestAgesKeepTheFormThatScriptsRead(t *testing.T) {
 
 // In a tokens file, the comment would give a right to c.
 func TestACommentThatWouldTakeEffectIsRefusedInEveryFile(t *testing.T) {
-	for _, text := range []string{"[\"a\",\n// \"b\", \"c\"\n]", "[\"a\",\n/* \"b\",\n\"c\",\n*/]"} {
+	for _, comment := range []string{
+		`// "b", "c"`, "/* \"b\",\n\"c\",\n*/", `// no longer b, c`, `//b,c`, `// b, 'c'`, `// b, // and, c`,
+		"/* b,\nc,\nd */", `// b, /c`, "// b, c,\r\n\"d\"",
+	} {
+		text := "[\"a\",\n" + comment + "\n]"
 		var names []string
 		_, err := YAML([]byte(text), &names)
 		if want := "line 2: invalid JSON: remove the comments"; err == nil || !strings.HasPrefix(err.Error(), want) {
@@ -146,6 +150,8 @@ func TestJSONThatIsValidYAMLIsReadDespiteWhatLooksLikeAComment(t *testing.T) {
 		`["deploy/*", "*/eu", "//nas"]`:     `deploy/*|*/eu|//nas`,
 		`[deploy/*, x*/eu]`:                 `deploy/*|x*/eu`,
 		"[\n \"a\",\n // \"b\",\n \"c\"\n]": `a|// "b"|c`,
+		"[\"a\",\n// \"b\", // old\n]":      `a|// "b"|// old`,
+		"[\"a\",\n// \"b\", # old\n]":       `a|// "b"`,
 	} {
 		var names []string
 		_, err := YAML([]byte(text), &names)
