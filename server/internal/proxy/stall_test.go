@@ -7,11 +7,15 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server/internal/exchange"
 )
 
 // lossyConn loses all that is written to it once it is silent.
@@ -70,6 +74,57 @@ func TestASilentHTTP2ConnectionIsReplacedAndASlowAnswerIsNotCut(t *testing.T) {
 			t.Errorf("the connection was not replaced: %v", err)
 		}
 	})
+}
+
+// deafListener accepts connections that can fall silent.
+type deafListener struct {
+	net.Listener
+	accepted chan *lossyConn
+}
+
+func (l deafListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	lossy := &lossyConn{Conn: conn}
+	l.accepted <- lossy
+	return lossy, nil
+}
+
+func TestACallThatAPingCutsIsExplainedInTheLog(t *testing.T) {
+	for _, path := range []string{"/before-the-response", "/in-a-stream"} {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			var http2 http.Protocols
+			http2.SetUnencryptedHTTP2(true)
+			pipe, address := listenOnPipe(t)
+			listener := deafListener{pipe, make(chan *lossyConn, 1)}
+			busy := &http.Server{Protocols: &http2, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if path == "/in-a-stream" {
+					_ = http.NewResponseController(w).Flush()
+				}
+				time.Sleep(time.Second)
+				(<-listener.accepted).silent.Store(true)
+				<-r.Context().Done()
+			})}
+			go func() { _ = busy.Serve(listener) }()
+			defer func() { _ = busy.Close() }()
+
+			var log strings.Builder
+			cfg := Config{Upstream: must(url.Parse(address))}
+			cfg.Log = slog.New(slog.NewTextHandler(&log, nil))
+			transport := newTransport(cfg)
+			transport.Protocols = &http2
+			ctx := exchange.With(t.Context(), &exchange.Exchange{})
+			request := httptest.NewRequestWithContext(ctx, "POST", path, nil)
+			newUpstream(t.Context(), cfg, transport).ServeHTTP(httptest.NewRecorder(), request)
+			for _, want := range []string{"did not answer the proxy's HTTP/2 ping", "GODEBUG=http2client=0"} {
+				if !strings.Contains(log.String(), want) {
+					t.Errorf("%s: the log has %q, want %q in it", path, log.String(), want)
+				}
+			}
+		})
+	}
 }
 
 func TestTheMiddlewareFreesPermitsWhileItsLogBlocks(t *testing.T) {

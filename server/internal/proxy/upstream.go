@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log"
 	"log/slog"
 	"net"
 	"net/http"
@@ -41,7 +42,7 @@ func newUpstream(stopped context.Context, cfg Config, transport http.RoundTrippe
 		Transport:  resender{transport},
 		Rewrite:    u.rewrite,
 		BufferPool: &copyBuffers{},
-		ErrorLog:   slog.NewLogLogger(cfg.Log.Handler(), slog.LevelWarn),
+		ErrorLog:   log.New(streamLog{cfg.Log}, "", 0),
 		// With this delay, a short body of known length takes one write. Streams are flushed at once.
 		FlushInterval: 10 * time.Millisecond,
 	}
@@ -184,12 +185,31 @@ func (u *upstream) fail(w http.ResponseWriter, r *http.Request, err error) {
 		http.Error(w, middleware.ErrIncompleteBody.Error(), http.StatusBadRequest)
 		return
 	}
-	u.cfg.Log.Warn("the upstream request failed", "method", r.Method, "path", r.URL.Path, "error", err)
+	u.cfg.Log.Warn("the upstream request failed",
+		"method", r.Method, "path", r.URL.Path, "error", explainPing(err.Error()))
 	if os.IsTimeout(err) {
 		http.Error(w, "the upstream did not respond in time", http.StatusGatewayTimeout)
 	} else {
 		http.Error(w, "the upstream request failed", http.StatusBadGateway)
 	}
+}
+
+// explainPing adds the cause and the remedy to the text of an error that a ping of stall.HTTP2 has caused. net/http
+// does not export these errors.
+func explainPing(text string) string {
+	if !strings.Contains(text, "http2: client connection lost") && !strings.Contains(text, "too_many_pings") {
+		return text
+	}
+	return text + ": the upstream was silent, and did not answer the proxy's HTTP/2 ping or refused it. " +
+		"If the upstream is only busy, start the proxy with GODEBUG=http2client=0, so that it uses HTTP/1.1"
+}
+
+// streamLog takes the lines of ReverseProxy, which tell why a response was cut off after it had begun.
+type streamLog struct{ log *slog.Logger }
+
+func (l streamLog) Write(line []byte) (int, error) {
+	l.log.Warn(explainPing(strings.TrimSpace(string(line))))
+	return len(line), nil
 }
 
 // tunnelWriter keeps the bytes that a caller sent right behind its request to upgrade, which ReverseProxy would drop.
