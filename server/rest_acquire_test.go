@@ -127,14 +127,26 @@ type unwritable struct{ *httptest.ResponseRecorder }
 
 func (unwritable) Write([]byte) (int, error) { return 0, io.ErrClosedPipe }
 
+// missGrant acquires a permit of db for a client to which the answer cannot be written.
+func (s *replica) missGrant(query string) {
+	defer func() { _ = recover() }() // http.ErrAbortHandler: there is nobody to answer
+	request := httptest.NewRequest("POST", "http://localhost"+db+"/acquire?"+query, nil)
+	s.ServeHTTP(unwritable{httptest.NewRecorder()}, request)
+}
+
 func TestAClientThatMissedItsGrantMayAskAgain(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	func() {
-		defer func() { _ = recover() }() // http.ErrAbortHandler: there is nobody to answer
-		s.ServeHTTP(unwritable{httptest.NewRecorder()}, httptest.NewRequest("POST", "http://localhost"+db+"/acquire?limit=1&key=nightly", nil))
-	}()
+	s.missGrant("limit=1&key=nightly")
 	s.take("db", "limit=1&key=nightly")
+}
+
+func TestAGrantThatCannotBeWrittenIsGivenBack(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.missGrant("limit=1&ttl=1h")
+	contains(t, s.answers(200, "GET", "/metrics", ""), `permitd_acquires_total{outcome="granted",semaphore="db"} 1`)
+	s.awaitFree()
 }
 
 // Each of these leaves the count as it is.
