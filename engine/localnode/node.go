@@ -51,7 +51,7 @@ type Node struct {
 	file        *os.File // file is the file of db.
 	run         string   // run differs each time the file is opened.
 	closed      bool     // closed is set by Close.
-	abandoned   bool     // abandoned is set by abandon.
+	abandoned   bool     // abandoned says that Connect must open the file.
 	journal     *journal // journal is nil if db has everything.
 	journalFile *os.File // journalFile is nil until it is created.
 	journalErr  error    // journalErr says why it could not be created. Then every batch is a transaction.
@@ -79,10 +79,24 @@ type record struct {
 	CRC uint32 `json:"crc,omitempty"`
 }
 
+func (c Config) dir() string { return cmp.Or(c.Dir, "permitd-data") }
+
+// OpenEvenIfFull is Open for a server, which should outlast a full disk. If there is no room, it returns a node whose
+// Connect tries to open the file, and fails with a quorum.ErrUnwritable until that works. Until then, the node does not
+// keep other processes from opening the file.
+func OpenEvenIfFull(c Config) (*Node, error) {
+	n, err := Open(c)
+	if err != nil && isDiskFull(err) {
+		// The zero DB refuses all calls, as a closed one does.
+		return &Node{dir: c.dir(), db: &bolt.DB{}, abandoned: true}, nil
+	}
+	return n, err
+}
+
 // Open opens the file, or makes it. It fails at once if another process has it, and with a quorum.ErrDamaged, leaving
 // the file as it is, if its structure is damaged.
 func Open(c Config) (*Node, error) {
-	dir := cmp.Or(c.Dir, "permitd-data")
+	dir := c.dir()
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
@@ -205,14 +219,19 @@ func (n *Node) checkpoint() error {
 // Name is the path of the file.
 func (n *Node) Name() string { return filepath.Join(n.dir, fileName) }
 
-// Connect fails only if a failed write has closed the file, and it cannot be opened again. The errors are then those of
-// Open.
+// Connect fails only if a failed write has left the file closed, and it cannot be opened again. The errors are then
+// those of Open.
 func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.abandoned && !n.closed {
 		fresh, err := Open(Config{Dir: n.dir})
-		if err != nil {
+		switch {
+		case errors.Is(err, quorum.ErrUnwritable):
+			return nil, err
+		case err != nil && isDiskFull(err):
+			return nil, n.explain(err)
+		case err != nil:
 			return nil, fmt.Errorf("%w: the file cannot be opened again: %w", quorum.ErrUnwritable, err)
 		}
 		n.db = fresh.db
@@ -305,10 +324,14 @@ func (n *Node) reflush() error {
 	return err
 }
 
+// isDiskFull looks at the text of an error, because bbolt does not wrap all of its errors.
+func isDiskFull(err error) bool {
+	return errno.Mentioned(err, syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG)
+}
+
 // explain marks the errors of a disk that takes no writes, and says what to do about a full one.
 func (n *Node) explain(err error) error {
-	// bbolt does not wrap all of these errors.
-	if errno.Mentioned(err, syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG) {
+	if isDiskFull(err) {
 		return fmt.Errorf("%w: the disk with %s is full: free some space, and permitd resumes automatically (%w)",
 			quorum.ErrUnwritable, n.dir, err)
 	}

@@ -44,7 +44,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	cmd, err := root.ExecuteContextC(callopt.WithStrict(ctx))
 	if queue, ok := cmd.ErrOrStderr().(*logQueue); ok {
 		stderr = queue
-		defer queue.flush()
+		defer queue.finish()
 	}
 	if err == nil {
 		return 0

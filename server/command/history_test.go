@@ -61,7 +61,7 @@ func TestNoLineWaitsForABlockedLog(t *testing.T) {
 	out, in := io.Pipe()
 	defer func() { _ = in.Close() }()
 	s := &serveOptions{logFormat: "json"}
-	queue := &logQueue{to: in, direct: s.logger(in)}
+	queue := &logQueue{to: in, logger: s.logger}
 	log := s.logger(queue)
 	const logged = 3 * logQueueMax
 	for range logged {

@@ -24,17 +24,30 @@ const (
 	// logQueueMax and logQueueBytesMax limit the lines that wait. Further lines are dropped.
 	logQueueMax      = 10_000
 	logQueueBytesMax = 8 << 20
-	// logFlushMax is how long flush waits.
+	// logFlushMax is how long flush waits, and how long finish waits for each line.
 	logFlushMax = 500 * time.Millisecond
+	// logFinishMax is how long finish waits for all lines.
+	logFinishMax = 5 * time.Second
 )
 
 // logQueue is a writer of lines that drops them rather than block. It is safe for concurrent use.
 type logQueue struct {
 	to io.Writer
-	// direct is told of dropped lines. It must not write through the queue, and may be nil.
-	direct *slog.Logger
+	// logger formats the warnings of dropped lines. If it is nil, there are none.
+	logger func(io.Writer) *slog.Logger
 	// dropped counts the lines that found no room, or could not be written.
 	dropped atomic.Int64
+	// progress gets a value, if it has room, whenever a write has ended. Only finish needs it.
+	progress chan struct{}
+	// stopping is set when the server begins to shut down.
+	stopping atomic.Bool
+
+	// writing is held during each write to the log, and guards the next two fields.
+	writing sync.Mutex
+	// unwritten counts the lines that could not be written since the last warning of that.
+	unwritten int
+	// torn says that the log ends in the middle of a line, as when its disk filled up.
+	torn bool
 
 	// mu guards the fields below.
 	mu         sync.Mutex
@@ -45,10 +58,10 @@ type logQueue struct {
 	drained chan struct{}
 }
 
-// queueLog puts a queue before the stderr of a server or proxy, which Run flushes. If that is the process's stderr,
+// queueLog puts a queue before the stderr of a server or proxy, which Run finishes. If that is the process's stderr,
 // libraries log through the queue too, and from then on the process outlives the readers of its output.
-func queueLog(cmd *cobra.Command, direct *slog.Logger) *logQueue {
-	q := &logQueue{to: cmd.ErrOrStderr(), direct: direct}
+func queueLog(cmd *cobra.Command, logger func(io.Writer) *slog.Logger) *logQueue {
+	q := &logQueue{to: cmd.ErrOrStderr(), logger: logger, progress: make(chan struct{}, 1)}
 	cmd.SetErr(q)
 	if q.to == os.Stderr {
 		// Child processes would inherit signal.Ignore.
@@ -93,18 +106,69 @@ func (q *logQueue) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
+// leaseWriter writes the lease lines. They have a queue of their own in the server, and bypass this one so that they
+// cannot crowd other lines out. A server that stops does not wait long for its queue, so then they move to this one.
+type leaseWriter struct{ queue *logQueue }
+
+func (w leaseWriter) Write(line []byte) (int, error) {
+	if w.queue.stopping.Load() {
+		return w.queue.Write(line)
+	}
+	w.queue.writeLine(line)
+	return len(line), nil
+}
+
 // drain writes lines until none is left. It writes each by itself, so that a shared pipe does not tear them.
 func (q *logQueue) drain() {
 	for lines, dropped := q.take(); lines != nil; lines, dropped = q.take() {
 		for _, line := range lines {
-			if _, err := q.to.Write(line); err != nil {
-				q.dropped.Add(1)
-			}
+			q.writeLine(line)
 		}
-		if dropped > 0 && q.direct != nil {
-			q.direct.Warn("the log is too slow: lines were dropped", "count", dropped)
+		q.writing.Lock()
+		if !q.warn("the log is too slow: lines were dropped", dropped) {
+			q.unwritten += dropped
 		}
+		q.writing.Unlock()
 	}
+}
+
+// writeLine writes a line, after a warning if earlier lines could not be written. It blocks while the log does.
+func (q *logQueue) writeLine(line []byte) {
+	q.writing.Lock()
+	defer q.writing.Unlock()
+	if q.warn("the log could not be written: lines were lost", q.unwritten) {
+		q.unwritten = 0
+	}
+	if !q.send(line) {
+		q.unwritten++
+		q.dropped.Add(1)
+	}
+}
+
+// warn writes a warning of count lines, if there are any. It returns false if that failed. The caller holds writing.
+func (q *logQueue) warn(message string, count int) bool {
+	if count == 0 || q.logger == nil {
+		return true
+	}
+	var line bytes.Buffer
+	q.logger(&line).Warn(message, "count", count)
+	return q.send(line.Bytes())
+}
+
+// send ends a torn line, writes this one, and reports whether that worked. The caller holds writing.
+func (q *logQueue) send(line []byte) bool {
+	if q.torn {
+		line = append([]byte{'\n'}, line...)
+	}
+	n, err := q.to.Write(line)
+	if n > 0 {
+		q.torn = err != nil && line[n-1] != '\n'
+	}
+	select {
+	case q.progress <- struct{}{}:
+	default:
+	}
+	return err == nil
 }
 
 // take returns the lines that wait, and how many were dropped after them. If no line waits, its caller must end.
@@ -125,13 +189,36 @@ func (q *logQueue) flush() { q.wait(time.After(logFlushMax)) }
 
 // wait waits until all lines are written, or until the deadline, which may be nil.
 func (q *logQueue) wait(deadline <-chan time.Time) {
-	q.mu.Lock()
-	drained := q.drained
-	q.mu.Unlock()
-	if drained != nil {
+	select {
+	case <-q.whenDrained():
+	case <-deadline:
+	}
+}
+
+// finish is the last flush. It goes on while the reader takes lines, but at most for logFinishMax.
+func (q *logQueue) finish() {
+	drained := q.whenDrained()
+	deadline := time.After(logFinishMax)
+	for {
 		select {
+		case <-q.progress:
+			continue
 		case <-drained:
+		case <-time.After(logFlushMax):
 		case <-deadline:
 		}
+		return
 	}
+}
+
+// whenDrained returns a channel that is closed once all lines are written.
+func (q *logQueue) whenDrained() <-chan struct{} {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.drained != nil {
+		return q.drained
+	}
+	closed := make(chan struct{})
+	close(closed)
+	return closed
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"net"
@@ -239,10 +240,11 @@ func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
 	if err != nil {
 		return err
 	}
-	stderr := queueLog(cmd, slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil)))
+	textLogger := func(w io.Writer) *slog.Logger { return slog.New(slog.NewTextHandler(w, nil)) }
+	stderr := queueLog(cmd, textLogger)
 	o.cfg.DroppedLines = stderr.dropped.Load
 	o.warnOfUnused(cmd)
-	o.log = slog.New(slog.NewTextHandler(stderr, nil))
+	o.log = textLogger(stderr)
 	o.cfg.Log = o.log
 	if o.cfg.Client, err = o.newClient(); err != nil {
 		return err

@@ -45,7 +45,7 @@ func newServe() *cobra.Command {
 			}
 			// This comes first, because queueLog starts a thread, whose stack would lower the limit under ulimit.
 			memory := memlimit.New()
-			s.stderr = queueLog(cmd, s.logger(cmd.ErrOrStderr()))
+			s.stderr = queueLog(cmd, s.logger)
 			stdout := &logQueue{to: cmd.OutOrStdout()}
 			defer stdout.flush()
 			return s.serve(cmd.Context(), stdout, memory)
@@ -129,6 +129,7 @@ func (s *serveOptions) serve(ctx context.Context, stdout *logQueue, memory *meml
 	err = s.serveUntilStopped(ctx, srv, l, stdout, log)
 	stop() // From now on, a second signal ends the process at once.
 	work.Wait()
+	s.stderr.stopping.Store(true)
 	shutDown(srv, log)
 	return err
 }
@@ -158,7 +159,7 @@ func (s *serveOptions) openNodes() (nodes []engine.Node, err error) {
 		if s.data == inMemory {
 			return []engine.Node{quorum.NewMemory("memory")}, nil
 		}
-		node, err := localnode.Open(localnode.Config{Dir: s.data})
+		node, err := localnode.OpenEvenIfFull(localnode.Config{Dir: s.data})
 		if err != nil {
 			return nil, misconfigured("--data: %w", err)
 		}

@@ -176,8 +176,7 @@ func (s *serveOptions) serverConfig(log *slog.Logger, memoryLimit int) (cfg serv
 		cfg.Engine.RecoveryPauseMax = &s.pauseMax
 	}
 	if s.logLeases {
-		// Lease lines have a queue of their own, so they cannot crowd the others out.
-		cfg.LeaseLog = s.stderr.direct
+		cfg.LeaseLog = s.logger(leaseWriter{s.stderr})
 	}
 	if cfg.TrustedProxies, err = parseTrustedProxies(s.proxies); err != nil {
 		return cfg, err

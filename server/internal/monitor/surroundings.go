@@ -85,6 +85,7 @@ func (cs Certificates) Watch(ctx context.Context, log *slog.Logger) {
 // DroppedLines returns the metric of the lines that a server's log has lost.
 func DroppedLines(count func() int64) prometheus.Collector {
 	return prometheus.NewCounterFunc(prometheus.CounterOpts{
-		Name: "permitd_log_dropped_total", Help: "Lines that were dropped because the log was too slow or closed.",
+		Name: "permitd_log_dropped_total",
+		Help: "Lines that were dropped because the log was too slow, closed or full.",
 	}, func() float64 { return float64(count()) })
 }

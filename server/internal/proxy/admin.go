@@ -90,7 +90,7 @@ func (p *Proxy) adminHandler() http.Handler {
 	if p.cfg.DroppedLines != nil {
 		registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "permitd_proxy_log_dropped_total",
-			Help: "Lines that were dropped because the log was too slow or closed.",
+			Help: "Lines that were dropped because the log was too slow, closed or full.",
 		}, func() float64 { return float64(p.cfg.DroppedLines()) }))
 	}
 	mux := http.NewServeMux()
