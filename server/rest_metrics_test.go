@@ -36,6 +36,7 @@ tests:
           - {value: 1, labels: '{alertname="PermitdStalled", semaphore="leaked/*"}'}
           - {value: 1, labels: '{alertname="PermitdAboveLimit", semaphore="lowered/*"}'}
           - {value: 1, labels: '{alertname="PermitdLeasesLost", semaphore="lost/*"}'}
+          - {value: 1, labels: '{alertname="PermitdPaused", semaphore="paused/*"}'}
           - {value: 1, labels: '{alertname="PermitdThrottled", semaphore="short/*"}'}
     input_series:
 %s`, rulesFile, alertMinutes-1, inputSeries(scrapes))
@@ -56,6 +57,7 @@ func scrapeTroubledTemplates(t *testing.T) (scrapes []string) {
 	})
 	const daily = `{"budgets":{"requests":{"rate":"1/24h"}}}`
 	templates := map[string]string{"hung": "limit=1", "leaked": "limit=1", "lost": "limit=1", "lowered": "limit=2", "short": daily, "refusing": daily}
+	templates["paused"] = "limit=1"
 	for name, definition := range templates {
 		s.answers(201, "PUT", "/v1/templates/"+name+"%2F*", definition)
 	}
@@ -64,7 +66,10 @@ func scrapeTroubledTemplates(t *testing.T) (scrapes []string) {
 	s.answers(200, "POST", "/v1/semaphores/lowered%2Fx/acquire", "ttl=0&permits=2")
 	s.answers(200, "PATCH", "/v1/templates/lowered%2F*", "limit=1")
 	s.answers(200, "POST", "/v1/semaphores/refusing%2Fx/consume", "")
-	for _, name := range []string{"hung/x", "hung/x", "leaked/x", "short/x", "short/x"} {
+	s.answers(200, "PATCH", "/v1/semaphores/paused%2Fx", "paused=true")
+	// Nobody waits for this name, so its pause is not to blame for the queue of hung/x.
+	s.answers(200, "PATCH", "/v1/semaphores/hung%2Fretired", "paused=true")
+	for _, name := range []string{"hung/x", "hung/x", "leaked/x", "short/x", "short/x", "paused/x"} {
 		s.engine.Ask(engine.Acquire{Wants: []engine.Want{{Semaphore: name, Permits: 1}}, Wait: 2 * time.Hour}, "", true, func(engine.Event) {})
 	}
 	for minute := range alertMinutes {

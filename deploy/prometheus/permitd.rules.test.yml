@@ -45,6 +45,7 @@ tests:
       - {eval_time: 2h, alertname: PermitdNoSpareServer}
       - {eval_time: 2h, alertname: PermitdStalled}
       - {eval_time: 2h, alertname: PermitdStarving}
+      - {eval_time: 2h, alertname: PermitdPaused}
       - {eval_time: 2h, alertname: PermitdAboveLimit}
       - {eval_time: 2h, alertname: PermitdLeasesLost}
       - {eval_time: 2h, alertname: PermitdPolicyFails}
@@ -319,3 +320,49 @@ tests:
               description: New connections fail after that. Replace the files of the certificate and its key.
       - {eval_time: 20m, alertname: PermitdCertificateExpires, exp_alerts: *expires}
       - {eval_time: 22m, alertname: PermitdCertificateExpires}
+
+  - name: a pause fires after an hour, also if its jobs give up, but not if nobody waits or once it has ended
+    interval: 1m
+    input_series:
+      - {series: 'permitd_semaphore_paused{semaphore="forgotten"}', values: 1x64 0x5}
+      - {series: 'permitd_semaphore_paused_waiters{semaphore="forgotten"}', values: 2x64 0x5}
+      - {series: 'permitd_semaphore_paused{semaphore="hourly"}', values: 1x70}
+      - {series: 'permitd_semaphore_paused_waiters{semaphore="hourly"}', values: 1x4 0x54 1x4 0x5}
+      - {series: 'permitd_semaphore_paused{semaphore="unused"}', values: 1x70}
+      - {series: 'permitd_semaphore_paused_waiters{semaphore="unused"}', values: 0x70}
+      - {series: 'permitd_semaphore_paused{semaphore="brief"}', values: 1x50 0x19}
+      - {series: 'permitd_semaphore_paused_waiters{semaphore="brief"}', values: 9x50 0x19}
+    promql_expr_test:
+      - expr: &paused 'count by (semaphore) (ALERTS{alertname="PermitdPaused",alertstate="firing",severity="ticket"})'
+        eval_time: 59m
+      - expr: *paused
+        eval_time: 61m
+        exp_samples:
+          - {labels: '{semaphore="forgotten"}', value: 1}
+          - {labels: '{semaphore="hourly"}', value: 1}
+      - {expr: *paused, eval_time: 66m, exp_samples: [{labels: '{semaphore="hourly"}', value: 1}]}
+
+  - name: a loss or a failure before the first scrape of its series fires, but not the old counts of a new target
+    interval: 1m
+    input_series:
+      - {series: 'permitd_build_info{instance="known"}', values: 1x30}
+      - {series: 'permitd_leases_lost_total{instance="known",reason="expired",semaphore="new"}', values: _x20 1x10}
+      - {series: 'permitd_leases_lost_total{instance="known",reason="expired",semaphore="sound"}', values: _x20 0x10}
+      - {series: 'permitd_leases_lost_total{instance="known",reason="broken",semaphore="sound"}', values: _x20 1x10}
+      - {series: 'permitd_leases_lost_total{instance="known",reason="expired",semaphore="old"}', values: 3x30}
+      - {series: 'permitd_policy_failures_total{instance="known",policy="new",kind="trap"}', values: _x20 1x10}
+      - {series: 'permitd_build_info{instance="started"}', values: _x20 1x10}
+      - {series: 'process_start_time_seconds{instance="started"}', values: _x20 1170x10}
+      - {series: 'permitd_leases_lost_total{instance="started",reason="expired",semaphore="early"}', values: _x20 1x10}
+      - {series: 'permitd_build_info{instance="added"}', values: _x20 1x10}
+      - {series: 'process_start_time_seconds{instance="added"}', values: _x20 0x10}
+      - {series: 'permitd_leases_lost_total{instance="added",reason="expired",semaphore="past"}', values: _x20 7x10}
+      - {series: 'permitd_policy_failures_total{instance="added",policy="past",kind="trap"}', values: _x20 7x10}
+    promql_expr_test:
+      - expr: &early 'count by (alertname, semaphore, policy) (ALERTS{alertstate="firing"})'
+        eval_time: 22m
+        exp_samples:
+          - {labels: '{alertname="PermitdLeasesLost",semaphore="new"}', value: 1}
+          - {labels: '{alertname="PermitdLeasesLost",semaphore="early"}', value: 1}
+          - {labels: '{alertname="PermitdPolicyFails",policy="new"}', value: 1}
+      - {expr: *early, eval_time: 26m}

@@ -121,6 +121,18 @@ groups:
         annotations:
           summary: "{{ $labels.semaphore }} has granted nothing for an hour, and somebody waits"
           description: "Its holders live, but may hang: `permitd ps '{{ $labels.semaphore }}'`. `hold_max` ends such leases by itself."
+      # The last line bridges the gaps between jobs that give up waiting.
+      - alert: PermitdPaused
+        expr: >-
+          max by (job, cluster, namespace, semaphore) (permitd_semaphore_paused) > 0
+          and max by (job, cluster, namespace, semaphore) (max_over_time(permitd_semaphore_paused_waiters[1h])) > 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.semaphore }} has been paused for an hour, and requests have had to wait"
+          description: >-
+            `permitd get NAME` says who paused it and why, and `permitd resume NAME` ends the pause.
+            For a template or _other, `permitd ls | grep paused` finds the names.
       - alert: PermitdThrottled
         expr: max by (job, cluster, namespace, semaphore) (permitd_semaphore_throttled_wait_seconds) > 900
         for: 5m
@@ -153,14 +165,26 @@ groups:
         annotations:
           summary: "{{ $labels.semaphore }} has {{ $value }} permits in use above its limit"
           description: The limit was lowered. Nothing is granted until use fits.
+      # increase misses the first value of a series. So a new series counts whole, if its server was scraped before or
+      # has just started. Otherwise only the scrape is new, and the count may be old. The next rule does the same.
       - alert: PermitdLeasesLost
-        expr: sum by (job, cluster, namespace, semaphore) (increase(permitd_leases_lost_total{reason="expired"}[5m])) > 0
+        expr: >-
+          sum by (job, cluster, namespace, semaphore) (
+          permitd_leases_lost_total{reason="expired"} unless permitd_leases_lost_total offset 5m
+          and on (job, cluster, namespace, instance)
+          (permitd_build_info offset 5m or time() - process_start_time_seconds < 600)
+          or increase(permitd_leases_lost_total{reason="expired"}[5m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: "Holders of {{ $labels.semaphore }} went away without giving back their permits"
           description: They died, hung, or were cut off. If they still work, there may be more of them than the limit.
       - alert: PermitdPolicyFails
-        expr: sum by (job, cluster, namespace, policy, kind) (increase(permitd_policy_failures_total[5m])) > 0
+        expr: >-
+          sum by (job, cluster, namespace, policy, kind) (
+          permitd_policy_failures_total unless permitd_policy_failures_total offset 5m
+          and on (job, cluster, namespace, instance)
+          (permitd_build_info offset 5m or time() - process_start_time_seconds < 600)
+          or increase(permitd_policy_failures_total[5m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: "The policy {{ $labels.policy }} fails: {{ $labels.kind }}"
