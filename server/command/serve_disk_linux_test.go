@@ -48,7 +48,8 @@ func TestAServerThatStartsOnAFullDiskSaysSoAndGoesOnOnceThereIsRoom(t *testing.T
 		}, "health", "--url", url)
 		makeRoom()
 		awaitExit(t, 0, "health", "--url", url)
-		if r := permitd(t, "", "acquire", "db", "--limit", "1", "--ttl", "1h", "--wait", "0", "--url", url); r.code != want {
+		r := permitd(t, "", "acquire", "db", "--limit", "1", "--ttl", "1h", "--wait", "0", "--url", url)
+		if r.code != want {
 			t.Errorf("acquire: got %+v, want the exit code %d", r, want)
 		}
 		_ = server.Process.Kill()

@@ -99,14 +99,15 @@ func TestACallThatAPingCutsIsExplainedInTheLog(t *testing.T) {
 			http2.SetUnencryptedHTTP2(true)
 			pipe, address := listenOnPipe(t)
 			listener := deafListener{pipe, make(chan *lossyConn, 1)}
-			busy := &http.Server{Protocols: &http2, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			work := func(w http.ResponseWriter, r *http.Request) {
 				if path == "/in-a-stream" {
 					_ = http.NewResponseController(w).Flush()
 				}
 				time.Sleep(time.Second)
 				(<-listener.accepted).silent.Store(true)
 				<-r.Context().Done()
-			})}
+			}
+			busy := &http.Server{Protocols: &http2, Handler: http.HandlerFunc(work)}
 			go func() { _ = busy.Serve(listener) }()
 			defer func() { _ = busy.Close() }()
 
