@@ -90,17 +90,15 @@ func (r *runOptions) supervise(
 	expired := false
 	for {
 		left := lease.Validity()
-		suspended := lastLeft-left > 10*pollInterval
+		// The supervisor's deadline passes only if this process has missed it.
+		suspended := expired || lastLeft-left > 10*pollInterval
 		lastLeft = left
 		cause, _ := errors.AsType[*client.LostError](context.Cause(lease.Context()))
 		if cause != nil && !slices.Contains([]string{"expired", "moved", "revoked", "disconnected"}, cause.Reason) {
 			// A person has freed the permits, so there is time to end well.
 			left = ttl/3 + killMargin
 		}
-		if expired && cause == nil {
-			cause = &client.LostError{Reason: "expired", Detail: "permitd run was suspended"}
-		}
-		if !lost && (cause != nil || left <= termMargin) {
+		if !lost && (cause != nil || expired || left <= termMargin) {
 			lost = true
 			if r.onLost == "term" && left > killMargin {
 				termAt = time.Now()
@@ -160,8 +158,11 @@ func (r *runOptions) reportLoss(
 	left := lease.Validity()
 	switch {
 	case r.quiet:
-	case cause != nil:
+	case cause != nil && cause.Reason != "expired":
 		printNotice(stderr, "%v; %s", cause, action)
+	case lease.Expiring():
+		printNotice(stderr, "the lease could not be renewed and ends in %s; %s; "+
+			"it reached hold_max, and `permitd edit --hold-max` allows longer", parse.FormatAge(left), action)
 	case suspended:
 		printNotice(stderr, "the lease could not be renewed while permitd run was suspended; %s", action)
 	default:
@@ -174,11 +175,8 @@ func (r *runOptions) reportLoss(
 			err = errors.New("the server does not answer")
 		case readyErr != nil:
 			err = readyErr
-		}
-		if err == nil { // The server is well, so the lease has probably reached its hold_max.
-			printNotice(stderr, "the lease could not be renewed and ends in %s; %s; if it reached hold_max, `permitd edit --hold-max` allows longer",
-				parse.FormatAge(left), action)
-			return
+		case err == nil:
+			err = errors.New("the server was down or slow, and is ready again")
 		}
 		printNotice(stderr, "the lease was not renewed for %s (%v); %s",
 			parse.FormatAge(silence), rootCause(err), action)

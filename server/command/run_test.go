@@ -479,3 +479,30 @@ func TestTheDefaultHolderIsValidWhateverTheProgramIsCalled(t *testing.T) {
 		}
 	}
 }
+
+// The server stalls until the job is told to stop, so it is well again when run looks for the cause.
+func TestRunDoesNotBlameHoldMaxForAnOutage(t *testing.T) {
+	t.Parallel()
+	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", inMemory)
+	script := fmt.Sprintf("trap 'kill -CONT %d; exit' TERM; kill -STOP %[1]d; sleep 1000 & wait", server.Process.Pid)
+	cmd := process(t, "run", "job", "--limit", "1", "--ttl", "2s", "--url", url, "-c", script)
+	defer killIfLate(t, cmd, "end")()
+	out, _ := cmd.CombinedOutput()
+	if err := server.Process.Signal(syscall.SIGCONT); err != nil {
+		t.Fatal(err)
+	}
+	if got := string(out); !strings.Contains(got, "stopping the command") || strings.Contains(got, "hold_max") {
+		t.Errorf("got %q, want a reason other than hold_max", got)
+	}
+}
+
+func TestRunSaysThatALeaseHasReachedHoldMax(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	url := serve(t, "--data", inMemory)
+	ok(t, "create", "job", "1", "--hold-max", "1ms", "--ttl", "6s", "--url", url)
+	cmd := process(t, "run", "job", "--url", url, "--", "sleep", "1000")
+	defer killIfLate(t, cmd, "end")()
+	out, _ := cmd.CombinedOutput()
+	expectContains(t, "run", string(out), "stopping the command; it reached hold_max")
+}
