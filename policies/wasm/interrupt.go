@@ -138,11 +138,12 @@ func (r *reader) instruction() (op byte, which uint32) {
 		which = r.u32()
 	case prefixBulk:
 		which = r.u32()
-		r.operands(find(bulkInstructions, which), op)
+		r.operands(find(bulkInstructions, which), op, which)
 	case prefixVector:
-		r.operands(find(vectorInstructions, uint32(r.byte())), op)
+		r.refuseNewerVectors()
+		r.operands(find(vectorInstructions, uint32(r.byte())), op, 0)
 	default:
-		r.operands(find(instructions, uint32(op)), op)
+		r.operands(find(instructions, uint32(op)), op, 0)
 	}
 	return op, which
 }
@@ -242,7 +243,18 @@ func find(groups []group, op uint32) operands {
 	return unknown
 }
 
-func (r *reader) operands(of operands, op byte) {
+// refuseNewerVectors looks at the number after prefixVector, without reading it. The compiler would mistake the second
+// byte of a newer instruction for the start of a block, and report that instead.
+func (r *reader) refuseNewerVectors() {
+	ahead := *r
+	number := ahead.u32()
+	if f := instructionFeature(prefixVector, number); f != "" {
+		r.unexpected(fmt.Sprintf("instruction %#x %d", prefixVector, number), "one that permitd supports", f)
+	}
+}
+
+// operands reads the operands of the instruction op. which is its number after prefixBulk.
+func (r *reader) operands(of operands, op byte, which uint32) {
 	switch of {
 	case none:
 	case number:
@@ -280,13 +292,13 @@ func (r *reader) operands(of operands, op byte) {
 		r.u32()
 		r.take(1)
 	default:
-		r.malformed(fmt.Sprintf("instruction %#x", op), "one of WebAssembly 2.0; references are not supported")
+		r.unexpected(fmt.Sprintf("instruction %#x", op), "one that permitd supports", instructionFeature(op, which))
 	}
 }
 
 // zero reads the index of the only memory, which must be written in one byte.
 func (r *reader) zero() {
 	if b := r.byte(); b != 0 {
-		r.malformed(fmt.Sprintf("memory %d", b), "memory 0")
+		r.unexpected(fmt.Sprintf("memory %d", b), "memory 0", multipleMemories)
 	}
 }

@@ -214,7 +214,7 @@ func Parse(binary []byte) (*Module, error) {
 			continue
 		}
 		if place(id) <= last {
-			r.malformed(fmt.Sprintf("section %d", id), "each section once, and in order")
+			r.unexpected(fmt.Sprintf("section %d", id), "each section once, and in order", sectionFeatures[id])
 			break
 		}
 		last = place(id)
@@ -296,7 +296,7 @@ func (m *Module) parse(s section) *Refusal {
 func (m *Module) parseTypes(r *reader) {
 	for range r.count("types", typesMax) {
 		if form := r.byte(); form != 0x60 {
-			r.malformed(fmt.Sprintf("type %#x", form), "a function type, 0x60")
+			r.unexpected(fmt.Sprintf("type %#x", form), "a function type, 0x60", typeFeature(form))
 		}
 		m.types = append(m.types, FuncType{valueTypes(r), valueTypes(r)})
 		if !r.ok() {
@@ -315,7 +315,7 @@ func valueTypes(r *reader) string {
 
 func checkValueType(r *reader, t byte) {
 	if t < V128 || t > I32 {
-		r.malformed(fmt.Sprintf("value type %#x", t), "i32, i64, f32, f64 or v128; references are not supported")
+		r.unexpected(fmt.Sprintf("value type %#x", t), "i32, i64, f32, f64 or v128", typeFeature(t))
 	}
 }
 
@@ -347,7 +347,7 @@ func (m *Module) parseImports(r *reader) {
 		case Global:
 			r.take(2)
 		default:
-			r.malformed(fmt.Sprintf("an import of kind %d", i.Kind), "a function")
+			r.unexpected(fmt.Sprintf("an import of kind %d", i.Kind), "a function", importFeatures[i.Kind])
 		}
 		if !r.ok() {
 			return
@@ -360,7 +360,7 @@ func (m *Module) parseImports(r *reader) {
 func readSize(r *reader) uint32 {
 	flags := r.byte()
 	if flags > 1 {
-		r.malformed(fmt.Sprintf("limits with flags %#x", flags), "0 or 1: neither shared nor of 64 bits")
+		r.unexpected(fmt.Sprintf("limits with flags %#x", flags), "0 or 1", limitsFeature(flags))
 		return 0
 	}
 	size := r.u32()
@@ -371,9 +371,9 @@ func readSize(r *reader) uint32 {
 }
 
 func (m *Module) parseTable(r *reader) {
-	for range r.count("tables", 1) {
+	for range r.atMostOne("tables", referenceTypes) {
 		if t := r.byte(); t != 0x70 {
-			r.malformed(fmt.Sprintf("a table of %#x", t), "functions, 0x70")
+			r.unexpected(fmt.Sprintf("a table of %#x", t), "functions, 0x70", typeFeature(t))
 		}
 		if n := readSize(r); n > tableMax {
 			r.refuse(StageMemory, fmt.Sprintf("a table of %d elements", n), fmt.Sprintf("at most %d", tableMax), "")
@@ -382,7 +382,7 @@ func (m *Module) parseTable(r *reader) {
 }
 
 func (m *Module) parseMemory(r *reader) {
-	m.memories = r.count("memories", 1)
+	m.memories = r.atMostOne("memories", multipleMemories)
 	if m.memories == 0 {
 		return
 	}
@@ -444,10 +444,10 @@ func (m *Module) parseConstant(r *reader) {
 		}
 		r.take(16)
 	default:
-		r.malformed(fmt.Sprintf("instruction %#x", op), "a constant")
+		r.unexpected(fmt.Sprintf("instruction %#x", op), "a constant", instructionFeature(op, 0))
 	}
 	if end := r.byte(); end != opEnd {
-		r.malformed(fmt.Sprintf("instruction %#x", end), "the end of a constant")
+		r.unexpected(fmt.Sprintf("instruction %#x", end), "the end of a constant", constantFeature(end))
 	}
 }
 
@@ -459,7 +459,7 @@ func (m *Module) parseElements(r *reader) {
 		flags := r.u32()
 		if flags > 3 {
 			got := fmt.Sprintf("an element segment with flags %d", flags)
-			r.malformed(got, "indexes of functions; references are not supported")
+			r.unexpected(got, "indexes of functions", elementFeatures[flags])
 			return
 		}
 		if flags == 2 {

@@ -53,9 +53,20 @@ func (r *reader) refuse(stage, got, want, hint string) {
 	}
 }
 
-func (r *reader) malformed(got, want string) {
-	hint := "the file is damaged, or not the output of a WebAssembly linker"
-	r.refuse(StageSections, fmt.Sprintf("%s at byte %d", got, r.at), want, hint)
+func (r *reader) malformed(got, want string) { r.unexpected(got, want, "") }
+
+// unexpected refuses a module that uses a feature which is not supported. Without a feature, the module is malformed.
+func (r *reader) unexpected(got, want string, f feature) {
+	r.refuse(StageSections, fmt.Sprintf("%s at byte %d", got, r.at), want, f.hint())
+}
+
+// atMostOne reads how many tables or memories follow. Several would need the feature f.
+func (r *reader) atMostOne(what string, f feature) int {
+	ahead := *r
+	if n := ahead.u32(); n > 1 && int64(n) <= int64(ahead.left()) {
+		r.refuse(StageLimits, fmt.Sprintf("%d %s", n, what), "at most 1", f.hint())
+	}
+	return r.count(what, 1)
 }
 
 func (r *reader) byte() byte {

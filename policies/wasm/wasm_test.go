@@ -119,6 +119,54 @@ func TestWhatIsRefusedIsRefusedAtItsStage(t *testing.T) {
 	}
 }
 
+func TestAFeatureThatIsNotSupportedIsNamedAndNotCalledDamage(t *testing.T) {
+	t.Parallel()
+	function := func(code string) []byte {
+		m := &Builder{Memories: [][]byte{{0, 1}}, Tables: [][]byte{{0x70, 0, 1}}}
+		m.Func("", "", []byte(code))
+		return m.Bytes()
+	}
+	section := func(id byte, content string) []byte {
+		if id == sectionType {
+			return file(Section(id, []byte(content)))
+		}
+		return file(Section(sectionType, []byte{1, 0x60, 0, 0}), Section(id, []byte(content)))
+	}
+	for want, binaries := range map[string][][]byte{
+		"uses tail calls,": {function("\x12\x00"), function("\x41\x00\x13\x00\x00")},
+		"uses exception handling,": {
+			function("\x06\x40\x19\x0b"), function("\x1f\x40\x00\x0b"), section(13, "\x01\x00\x00"),
+			section(sectionImport, "\x01\x01a\x01b\x04\x00\x00"), section(sectionType, "\x01\x60\x01\x69\x00"),
+		},
+		"uses reference types,": {
+			function("\xd0\x70\x1a"), function("\xfc\x10\x00\x1a"), function("\x00\x1c\x01\x7f\x1a"),
+			section(sectionType, "\x01\x60\x01\x6f\x00"), section(sectionTable, "\x01\x6f\x00\x01"),
+			section(sectionTable, "\x02\x70\x00\x01\x70\x00\x01"), section(sectionElement, "\x01\x05\x70\x00"),
+		},
+		"uses typed function references,":     {function("\x00\x14\x00"), section(sectionGlobal, "\x01\x63\x00\x00\xd0\x00\x0b")},
+		"uses garbage collection,":            {function("\x41\x00\xfb\x1c\x1a"), section(sectionType, "\x01\x5f\x00")},
+		"uses threads and atomics,":           {function("\xfe\x03\x00"), section(sectionMemory, "\x01\x03\x01\x01")},
+		"uses 64-bit memory,":                 {section(sectionMemory, "\x01\x04\x01")},
+		"uses custom page sizes,":             {section(sectionMemory, "\x01\x08\x01\x00")},
+		"uses multiple memories,":             {section(sectionMemory, "\x02\x00\x01\x00\x01")},
+		"uses relaxed SIMD,":                  {function("\x00\xfd\x80\x02\x1a"), function("\x00\xfd\x93\x02\x1a")},
+		"uses half-precision floats,":         {function("\x00\xfd\xa0\x02\x1a"), function("\x00\xfc\x30\x01\x00\x1a")},
+		"uses wide arithmetic,":               {function("\x00\xfc\x13\x1a\x1a")},
+		"uses stack switching,":               {section(sectionType, "\x02\x60\x00\x00\x5d\x00")},
+		"uses extended constant expressions,": {section(sectionGlobal, "\x01\x7f\x00\x41\x01\x41\x02\x6a\x0b")},
+		"the file is damaged": {
+			function("\x27"), function("\xfc\x7f"), section(14, ""), section(sectionType, "\x01\x01"),
+			section(sectionMemory, "\x01\x40\x01"), section(sectionElement, "\x01\x08"),
+		},
+	} {
+		for _, binary := range binaries {
+			if r := refusalOf(binary); r == nil || !strings.Contains(r.Hint, want) {
+				t.Errorf("%x: got %v, want a hint with %q", binary, r, want)
+			}
+		}
+	}
+}
+
 func TestHugeCountsCostNoMemory(t *testing.T) {
 	// Not parallel: it measures what it allocates.
 	var before, after runtime.MemStats
@@ -305,6 +353,7 @@ func FuzzInterruptible(f *testing.F) {
 		refusal, _ := errors.AsType[*Refusal](err)
 		switch {
 		case refusal != nil && refusal.Stage == StageLimits:
+		case refusal != nil && strings.HasPrefix(refusal.Got, "instruction 0xfd "): // The compiler misreads newer vectors.
 		case refusal != nil && before == nil:
 			t.Errorf("the compiler takes %x, we do not: %v", code, refusal)
 		case refusal == nil:
