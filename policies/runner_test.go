@@ -178,11 +178,12 @@ func TestAnOverloadedPolicySaysSoInTime(t *testing.T) {
 
 func TestAPolicyThatCountsIsStableInFreshInstances(t *testing.T) {
 	t.Parallel()
-	h, _ := newHost(t, Config{})
-	if p := put(t, h, "p", counting()); fmt.Sprint(p.Versions[0].Warnings) != "["+WarningNondeterministic+"]" {
-		t.Errorf("got the warnings %v, want only %s", p.Versions[0].Warnings, WarningNondeterministic)
-	}
 	for isolation, want := range map[string]int{IsolationPooled: 10, IsolationFresh: 0} {
+		// A fresh call prepares an instance in the background. On the same host, that could join the pool at any time.
+		h, _ := newHost(t, Config{})
+		if p := put(t, h, "p", counting()); fmt.Sprint(p.Versions[0].Warnings) != "["+WarningNondeterministic+"]" {
+			t.Errorf("got the warnings %v, want only %s", p.Versions[0].Warnings, WarningNondeterministic)
+		}
 		denied := 0
 		for range 30 {
 			if a := ask(h, engine.Binding{Name: "p", Isolation: isolation}, 1); a.Decision == Denied {
