@@ -196,6 +196,22 @@ func TestABoundPolicyIsNotDeleted(t *testing.T) {
 	}
 }
 
+func TestAnUploadIsDatedAfterAllStoredVersions(t *testing.T) {
+	t.Parallel()
+	h, s := newHost(t, Config{})
+	first := put(t, h, "p", counting()).Versions[0].At
+	s.values[policyPrefix+"p"] = strings.Replace(s.values[policyPrefix+"p"], first.Format(time.RFC3339Nano), "2999-01-01T00:00:00Z", 1)
+	put(t, h, "p", moody())
+	p, err := h.AddVersion(t.Context(), "p", policyOf(func(*Builder) [][]byte { return [][]byte{Const64(7)} }), Change{})
+	var got []string
+	for _, v := range p.Versions {
+		got = append(got, v.At.Format("2006 05.000"))
+	}
+	if want := "[2999 00.001 2999 00.000 2999 00.002]"; fmt.Sprint(got) != want {
+		t.Errorf("the second, first and third upload: got the dates %v (error: %v), want %s", got, err, want)
+	}
+}
+
 func TestADamagedModuleIsReplacedByTheNextUpload(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{})

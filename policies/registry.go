@@ -74,10 +74,10 @@ func (r *record) find(version string) (string, error) {
 // with returns the versions after an upload: the new one, those that bindings name, and of the others the newest for
 // which there is room.
 func (r *record) with(v Version, uses []use, room int) []Version {
-	versions := []Version{v}
 	if r == nil {
-		return versions
+		return []Version{v}
 	}
+	versions := []Version{r.asNewest(v)}
 	for _, old := range r.Versions {
 		switch {
 		case old.SHA256 == v.SHA256: // It is only activated again.
@@ -91,6 +91,17 @@ func (r *record) with(v Version, uses []use, room int) []Version {
 		}
 	}
 	return versions
+}
+
+// asNewest dates an upload after all stored versions, even if an earlier leader's clock was ahead. Only these dates
+// tell a rollback from an upgrade.
+func (r *record) asNewest(v Version) Version {
+	for _, old := range r.Versions {
+		if !v.At.After(old.At) {
+			v.At = old.At.Add(time.Millisecond)
+		}
+	}
+	return v
 }
 
 func (r *record) has(sum string) bool {
@@ -216,7 +227,7 @@ func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Cha
 	}
 	version := Version{report, time.Now().UTC().Truncate(time.Millisecond), c.By}
 	c.IfRev = cmp.Or(c.IfRev, p.Rev) // another leader may delete the policy meanwhile
-	appendVersion := func(old *record) []Version { return append(old.Versions, version) }
+	appendVersion := func(old *record) []Version { return append(old.Versions, old.asNewest(version)) }
 	r, _, err := writeVersion(ctx, s, name, version, string(module), appendVersion, c)
 	if err != nil {
 		return Policy{}, err
