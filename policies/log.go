@@ -17,7 +17,7 @@ import (
 const (
 	// DecisionsKept is how many decisions of each policy are kept.
 	DecisionsKept = 1000
-	// NotableKept is how many faults of each policy are kept, and how many differences, however many decisions follow.
+	// NotableKept is how many faults, denials and differences of a policy are kept, however many decisions follow.
 	NotableKept = 100
 	// LogBytesMax limits the estimated memory of the log, for all policies together.
 	LogBytesMax = 32 << 20
@@ -70,6 +70,8 @@ type LogFilter struct {
 	Before int64
 	// Count is the most entries to return. Default: no limit.
 	Count int
+	// Denials selects the last calls in which the module denied the request, also as a shadow.
+	Denials bool
 }
 
 // Decisions returns entries of a policy's decision log, the newest first. If more is true, ask again with Before. The
@@ -78,6 +80,9 @@ type LogFilter struct {
 func (h *Host) Decisions(ctx context.Context, name string, f LogFilter) (found []Decision, more bool, _ error) {
 	if f.Faults && f.Differences {
 		return nil, false, invalid("faults", "ask for faults or for differences, not both")
+	}
+	if f.Denials && (f.Faults || f.Differences) {
+		return nil, false, invalid("denials", "ask for denials without faults or differences")
 	}
 	p, err := h.Get(ctx, name)
 	if err != nil {
@@ -240,8 +245,8 @@ type tally struct {
 
 // policyLog is what the log has of one policy.
 type policyLog struct {
-	decisions, faults, differences queue
-	tallies                        map[tallyKey]*tally
+	decisions, faults, denials, differences queue
+	tallies                                 map[tallyKey]*tally
 }
 
 // decisionLog keeps the latest decisions of all policies in memory. The zero value is ready, and safe for concurrent
@@ -286,6 +291,9 @@ func (l *decisionLog) add(b *engine.Binding, sum string, q *request, a, enforced
 	// it.
 	if a.Fault != nil && !a.Fault.Temporary() {
 		l.push(&p.faults, &e, NotableKept)
+	}
+	if a.Decision == Denied {
+		l.push(&p.denials, &e, NotableKept)
 	}
 	if kind != "" {
 		l.push(&p.differences, &e, NotableKept)
@@ -374,7 +382,7 @@ func (l *decisionLog) pop(q *queue) *entry {
 func (l *decisionLog) largest() *queue {
 	largest := &queue{}
 	for _, p := range l.policies {
-		for _, q := range [...]*queue{&p.decisions, &p.faults, &p.differences} {
+		for _, q := range [...]*queue{&p.decisions, &p.faults, &p.denials, &p.differences} {
 			if q.bytes > largest.bytes {
 				largest = q
 			}
@@ -388,7 +396,7 @@ func (l *decisionLog) drop(name string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if p := l.policies[name]; p != nil {
-		l.bytes -= p.decisions.bytes + p.faults.bytes + p.differences.bytes
+		l.bytes -= p.decisions.bytes + p.faults.bytes + p.denials.bytes + p.differences.bytes
 		delete(l.policies, name)
 	}
 }
@@ -399,9 +407,12 @@ func (l *decisionLog) read(name string, f LogFilter) (entries []entry) {
 	defer l.mu.Unlock()
 	p := cmp.Or(l.policies[name], &policyLog{})
 	q := &p.decisions
-	if f.Faults {
+	switch {
+	case f.Faults:
 		q = &p.faults
-	} else if f.Differences {
+	case f.Denials:
+		q = &p.denials
+	case f.Differences:
 		q = &p.differences
 	}
 	for e := q.first; e != nil; e = e.next {

@@ -100,6 +100,29 @@ func TestFaultsOutliveTheLastThousandDecisions(t *testing.T) {
 	}
 }
 
+func TestDenialsOutliveTheLastThousandDecisions(t *testing.T) {
+	t.Parallel()
+	h, _ := newHost(t, Config{})
+	put(t, h, "p", policyOf(func(*Builder) [][]byte { return [][]byte{Const64(3), Local(0), Sub64} })) // It denies 4.
+	if _, err := weigh(t, h, sem("p", ""), engine.Acquire{ID: "denied"}, 4); !errors.Is(err, ErrDenied) {
+		t.Fatalf("got %v, want %v", err, ErrDenied)
+	}
+	for range DecisionsKept {
+		if _, err := weigh(t, h, sem("p", ""), engine.Acquire{}, 1); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got := decisions(t, h, "p", LogFilter{Denials: true}); len(got) != 1 || got[0].Request.RequestID != "denied" {
+		t.Errorf("got the denials %+v, want only the request denied", got)
+	}
+	if _, _, err := h.Decisions(t.Context(), "p", LogFilter{Denials: true, Faults: true}); err == nil {
+		t.Error("denials and faults together: got no error, want invalid")
+	}
+	if err := h.Delete(t.Context(), "p", Change{}); err != nil || h.decisions.bytes != 0 {
+		t.Errorf("after the deletion: got a log of %d bytes, %v; want 0", h.decisions.bytes, err)
+	}
+}
+
 func TestTheLogStaysWithinItsMemoryAndSparesSmallPolicies(t *testing.T) {
 	// Not parallel: it measures the memory of the whole process.
 	heap := func() int64 {

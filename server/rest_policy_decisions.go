@@ -12,12 +12,13 @@ import (
 //
 //	@Summary		List a policy's latest decisions
 //	@Description	The newest comes first. The leader keeps each policy's last 1,000 decisions in memory, and also \
-//	@Description	its last 100 faults and 100 differences. It needs the scope `operate`.
+//	@Description	its last 100 faults, 100 denials and 100 differences. It needs the scope `operate`.
 //	@ID				list-decisions
 //	@Tags			policies
 //	@Param			name		path	string	true	"The policy's name."
 //	@Param			semaphore	query	string	false	"Lists only the decisions for this semaphore."
 //	@Param			faults		query	bool	false	"If true, lists the calls in which the policy failed."
+//	@Param			denials		query	bool	false	"If true, lists the calls in which the policy denied the request."
 //	@Param			differences	query	bool	false	"If true, lists the calls in which the policy differed as a shadow. Without `version`, only the versions and configurations that are bound now count."
 //	@Param			version		query	string	false	"Lists only the decisions of the version whose SHA-256 begins with these digits."
 //	@Param			count		query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
@@ -32,6 +33,7 @@ func (s *Server) listDecisions(w http.ResponseWriter, r *http.Request, who *prin
 		pageQuery
 		Semaphore   string `json:"semaphore"`
 		Faults      bool   `json:"faults"`
+		Denials     bool   `json:"denials"`
 		Differences bool   `json:"differences"`
 		Version     string `json:"version"`
 	}
@@ -50,7 +52,7 @@ func (s *Server) listDecisions(w http.ResponseWriter, r *http.Request, who *prin
 		return badRequest("after", "after must be next of the previous page")
 	}
 	found, more, err := s.cfg.Policies.Decisions(s.ctx, nameOf(r), policies.LogFilter{
-		Faults: q.Faults, Differences: q.Differences, Version: q.Version, Before: before, Count: count,
+		Faults: q.Faults, Denials: q.Denials, Differences: q.Differences, Version: q.Version, Before: before, Count: count,
 		Semaphore: func(name string) bool { return who.Sees(name) && (q.Semaphore == "" || name == q.Semaphore) },
 	})
 	if err != nil {
