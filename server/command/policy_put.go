@@ -38,6 +38,7 @@ func newPolicyPut() *cobra.Command {
 					if err != nil {
 						return err
 					}
+					warnIfNoDecisionChanges(cmd, &p)
 					return r.printPut(cmd, &p, p.Versions[0].SHA256, false)
 				}
 				module, err := readModule(cmd, args[1], exitUsage)
@@ -78,6 +79,35 @@ func newPolicyPut() *cobra.Command {
 	cmd.MarkFlagsMutuallyExclusive("inactive", "version")
 	r.addOutputFlags(cmd)
 	return cmd
+}
+
+// warnIfNoDecisionChanges takes the answer to an activation. If that had no effect on any request, it says what would.
+func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy) {
+	active := p.Versions[0].SHA256
+	pinned := ""
+	bound, followed := false, false
+	for _, u := range p.UsedBy {
+		bound = bound || !u.Shadow
+		switch {
+		case u.Shadow:
+		case u.Version == "":
+			followed = true
+		case !strings.HasPrefix(active, u.Version):
+			pinned = cmp.Or(pinned, u.Semaphore)
+		}
+	}
+	switch {
+	case followed && p.PreviousSHA256 != active:
+	case pinned != "":
+		warn(cmd, "this changes no decision, because activating never moves a pin. To move that of %s, "+
+			"run `permitd policy bind` with --version %.12s and the other settings that `permitd get` shows",
+			pinned, active)
+	case bound:
+		warn(cmd, "this changes no decision, because version %.12s decides already. "+
+			"`permitd policy versions %s` lists the others", active, p.Name)
+	default:
+		warn(cmd, "this changes no decision until you bind the policy: permitd policy bind NAME %s", p.Name)
+	}
 }
 
 // printPut prints the report of a version, and says who does not use that version. A terminal is also told what runs

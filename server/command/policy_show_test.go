@@ -83,8 +83,9 @@ policy was p
 shadow none
 shadow was p
 .*defaults: --on-fault \(was unavailable\)`)
-	expect(shown("policy", "put", "p", "--version", second), `^active SECOND\nactive was FIRST\nused_by db \(pinned\)\n$`)
-	expect(shown("policy", "put", "p", "--version", second), "^active SECOND\nactive was the same\n")
+	expect(shown("policy", "put", "p", "--version", second),
+		`^.* changes no decision.*\nactive SECOND\nactive was FIRST\nused_by db \(pinned\)\n$`)
+	expect(shown("policy", "put", "p", "--version", second), "\nactive SECOND\nactive was the same\n")
 	expect(piped("policy", "put", "p", "--version", first), "^sha256 FIRST.*\nsize .*\ncompile ")
 	piped("policy", "put", "p", guests+"c/weights.wasm")
 	piped("template", "put", "jobs*", "3")
@@ -110,6 +111,30 @@ shadow was p
 	}
 	expect(shown("events"), "(?s)p uploaded FIRST\n.*p uploaded SECOND, inactive\n.*p switched SECOND → FIRST\n")
 	expect(piped("events"), "(\tpolicy_put\tp\t\t\n.*){2}\tpolicy_put\tp\t\t\n")
+}
+
+func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	upload := func(file string) string {
+		return strings.Fields(ok(t, "policy", "put", "p", guests+file, "--url", url))[1][:12]
+	}
+	first, second := upload("c/starter.wasm"), upload("c/gold.wasm")
+	ok(t, "create", "db", "9", "--url", url)
+	for _, step := range []struct{ before, version, want string }{
+		{"shadow db p", first, "until you bind the policy: permitd policy bind NAME p"},
+		{"bind db p", second, ""},
+		{"bind db p", second, "because version " + second + " decides already. `permitd policy versions p`"},
+		{"bind db p --version " + second, first, "To move that of db, run `permitd policy bind` with --version " + first},
+		{"bind db p --version " + second, second, "because version " + second + " decides already"},
+	} {
+		ok(t, strings.Fields("policy "+step.before+" --url "+url)...)
+		got := permitd(t, "", "policy", "put", "p", "--version", step.version, "--url", url)
+		warned := strings.Contains(got.stderr, "changes no decision")
+		if got.code != 0 || warned != (step.want != "") || !strings.Contains(got.stderr, step.want) {
+			t.Errorf("after policy %s: got %+v, want exit code 0 and the warning %q", step.before, got, step.want)
+		}
+	}
 }
 
 func TestATokenThatCannotReadIsToldOnlyWhatItHasBound(t *testing.T) {
