@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/permitd/permitd/engine"
@@ -90,6 +91,12 @@ func semaphoreOf(s *engine.Semaphore) semaphore {
 	}
 }
 
+// withDenials adds what the engine does not know of a semaphore: whether it denies everybody.
+func (s *Server) withDenials(v semaphore) semaphore {
+	v.Status.DeniesEverybody = s.denials.DeniesEverybody(cmp.Or(v.Status.Template, v.Name))
+	return v
+}
+
 // pause says who paused a semaphore or a template, when and why.
 type pause struct {
 	By     string    `json:"by,omitempty"`     // The user who paused it.
@@ -123,6 +130,9 @@ type limitsStatus struct {
 	ShortMS int64 `json:"short_ms,omitempty"`
 	// True if a loss of data or a restore has emptied a quota. A refill or the next calendar period ends that.
 	Emptied bool `json:"emptied,omitempty"`
+	// True if all requests of the last ten minutes, at least three, were denied by a policy or too large. The names of
+	// a template are counted together. The answer to a change leaves this out.
+	DeniesEverybody bool `json:"denies_everybody,omitempty"`
 	// What is left of each budget. A negative number is debt.
 	Balances map[string]int64 `json:"balances,omitempty"`
 	// The number of tenants that hold permits or wait.

@@ -27,7 +27,7 @@ type overview struct {
 	// The semaphores on this page.
 	Items []overviewItem `json:"items"`
 	// How many semaphores are in trouble: stalled, paused with waiters, above their limit, held unusually long,
-	// throttled for long, or emptied.
+	// throttled for long, emptied, or denying everybody.
 	Troubled int `json:"troubled"`
 	// The semaphores in trouble, the worst first. The filters do not apply to this list.
 	Trouble []semaphore `json:"trouble"`
@@ -48,6 +48,9 @@ type templateSummary struct {
 	Waiting    int `json:"waiting"`             // The requests that wait, in all of these semaphores together.
 	Troubled   int `json:"troubled"`            // How many of these semaphores are in trouble.
 	Throttled  int `json:"throttled,omitempty"` // How many of these semaphores are held back by a budget.
+
+	// True if all requests of the last ten minutes for its names, at least three, were denied by a policy or too large.
+	DeniesEverybody bool `json:"denies_everybody,omitempty"`
 }
 
 type overviewQuery struct {
@@ -165,6 +168,7 @@ func (s *Server) readOverview(
 	groups := map[string]*templateSummary{}
 	for i, t := range templates {
 		o.Templates[i].template = t
+		o.Templates[i].DeniesEverybody = s.denials.DeniesEverybody(t.Pattern)
 		groups[t.Pattern] = &o.Templates[i]
 	}
 	found := monitor.Ranking[*engine.Semaphore]{Size: q.Offset + q.Count}
@@ -176,12 +180,13 @@ func (s *Server) readOverview(
 		}
 		o.Total++
 		o.Waiting += v.Status.Waiting
-		if level := monitor.Severity(v); level > 0 {
+		level := s.denials.Severity(v)
+		if level > 0 {
 			trouble.Offer(v.Name, level, v)
 		}
 		group := groups[v.Template]
 		if group != nil {
-			group.add(v)
+			group.add(v, level > 0)
 		}
 		if q.lists(v, group != nil) && strings.Contains(strings.ToLower(v.Name), search) {
 			found.Offer(v.Name, score(v), v)
@@ -189,11 +194,8 @@ func (s *Server) readOverview(
 	})
 	o.Found = found.Offered
 	o.Troubled = trouble.Offered
-	describe := semaphoreOf
+	describe := s.describer(q.Brief)
 	p := pager{count: q.Count}
-	if q.Brief {
-		describe = briefOf
-	}
 	for _, e := range found.Best()[min(q.Offset, o.Found):] {
 		item := overviewItem{describe(e.Item), useOf(e.Name, s.metrics.SamplesOf(e.Item))}
 		if !p.add(e.Name, item) {
@@ -207,14 +209,14 @@ func (s *Server) readOverview(
 	return o, err
 }
 
-func (t *templateSummary) add(s *engine.Semaphore) {
+func (t *templateSummary) add(s *engine.Semaphore, troubled bool) {
 	t.Semaphores++
 	if s.Status.Throttled != "" {
 		t.Throttled++
 	}
 	t.InUse += s.Status.InUse
 	t.Waiting += s.Status.Waiting
-	if monitor.Severity(s) > 0 {
+	if troubled {
 		t.Troubled++
 	}
 }

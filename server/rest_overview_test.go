@@ -153,3 +153,27 @@ func BenchmarkScan(b *testing.B) {
 		})
 	}
 }
+
+func TestWhatDeniesEverybodyIsInTroubleUntilItGrants(t *testing.T) {
+	t.Parallel()
+	s := servePolicies(t)
+	const definition = `{"limit":9,"policy":{"name":"builtin:size","config":"rows 1","timeout":"500ms"}}`
+	s.answers(201, "PUT", db, definition)
+	s.answers(201, "PUT", "/v1/templates/jobs*", definition)
+	for _, name := range []string{"db", "db", "db", "jobs1", "jobs2", "jobs3"} {
+		s.answers(403, "POST", "/v1/semaphores/"+name+"/acquire", "attr.rows=many")
+	}
+	troubled := func() string {
+		s.observe(&observer{leads: true}, time.Now())
+		var o overview
+		read(t, s.answers(200, "GET", "/v1/overview", ""), &o)
+		return fmt.Sprint(o.Troubled, len(o.Trouble), o.Items[0].Status.DeniesEverybody, o.Templates[0].DeniesEverybody)
+	}
+	const what = "troubled, listed, db denies, jobs* denies"
+	testenv.AwaitEqual(t, what, "1 1 true true", troubled)
+	for _, path := range []string{db, "/v1/semaphores", "/v1/semaphores?brief=true", "/v1/semaphores/jobs9"} {
+		testenv.AwaitText(t, `"denies_everybody":true`, func() string { return s.answers(200, "GET", path, "") })
+	}
+	s.take("db", "attr.rows=1")
+	testenv.AwaitEqual(t, what, "0 0 false true", troubled)
+}

@@ -41,10 +41,16 @@ func (s *Server) listSemaphores(w http.ResponseWriter, r *http.Request, who *pri
 	if err := decode(w, r, &q); err != nil {
 		return err
 	}
-	if q.Brief {
-		return sendSemaphores(s, w, who, q.pageQuery, q.Prefix, briefOf)
+	return sendSemaphores(s, w, who, q.pageQuery, q.Prefix, s.describer(q.Brief))
+}
+
+// describer returns the function that makes an item of a list of semaphores.
+func (s *Server) describer(brief bool) func(*engine.Semaphore) semaphore {
+	describe := semaphoreOf
+	if brief {
+		describe = briefOf
 	}
-	return sendSemaphores(s, w, who, q.pageQuery, q.Prefix, semaphoreOf)
+	return func(v *engine.Semaphore) semaphore { return s.withDenials(describe(v)) }
 }
 
 // getSemaphore reads a semaphore, also a name of a template that is not in use.
@@ -70,7 +76,7 @@ func (s *Server) getSemaphore(w http.ResponseWriter, r *http.Request, who *princ
 		return err
 	}
 	w.Header().Set("ETag", etag(found.Rev))
-	answer := semaphoreOf(&found)
+	answer := s.withDenials(semaphoreOf(&found))
 	answer.Status.BlockedAt = found.Status.Obstacle.Semaphore
 	return sendJSON(w, http.StatusOK, visibleSemaphore(answer, who))
 }

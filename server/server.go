@@ -128,6 +128,7 @@ type Server struct {
 	http     *http.Server
 	origins  map[string]bool
 	metrics  *monitor.Monitor
+	denials  monitor.Denials
 	events   *events
 	topics   topics
 	// linkTLS is nil if replicas talk plain HTTP.

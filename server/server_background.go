@@ -89,4 +89,5 @@ func (s *Server) observe(o *observer, now time.Time) {
 	}
 	o.sampled = now
 	o.loads = s.metrics.Track(o.loads)
+	s.denials.Sample(s.metrics)
 }

@@ -1,0 +1,79 @@
+package monitor
+
+import (
+	"cmp"
+	"sync/atomic"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/policies"
+)
+
+// The condition of the alert PermitdDeniesEverybody: so many denials in a window, and no request that got past them.
+const (
+	denialsWindow = 10 * time.Minute
+	denialsMin    = 3
+)
+
+// Denials finds the semaphores and templates that deny everybody, from the same counters as the alert. The zero value
+// is ready. Only one goroutine may call Sample, and the other methods are safe for concurrent use.
+type Denials struct {
+	// byLabel is replaced by each sample, and never changed.
+	byLabel atomic.Pointer[map[string]outcomes]
+}
+
+// outcomes has the counters of one label at the last sample, and when they rose.
+type outcomes struct {
+	denied, passed float64
+	// deniedAt has the times of the last denials, the newest first.
+	deniedAt [denialsMin]time.Time
+	passedAt time.Time
+}
+
+// Sample reads the counters of m. Call it every SampleEvery.
+func (d *Denials) Sample(m *Monitor) {
+	now := time.Now()
+	next := map[string]outcomes{}
+	for label, t := range m.counts() {
+		o := d.of(label)
+		denied := t.acquires(policies.ErrDenied.Kind, policies.ErrFailed.Kind, rules.ErrWeight.Kind, rules.ErrCost.Kind)
+		for range min(denialsMin, int(denied-o.denied)) {
+			copy(o.deniedAt[1:], o.deniedAt[:])
+			o.deniedAt[0] = now
+		}
+		passed := t.acquires("granted", "no_permit", "too_many_waiters")
+		if passed != o.passed {
+			o.passedAt = now
+		}
+		next[label] = outcomes{denied, passed, o.deniedAt, o.passedAt}
+	}
+	d.byLabel.Store(&next)
+}
+
+func (t tally) acquires(kinds ...string) (sum float64) {
+	for _, kind := range kinds {
+		sum += t[series{acquiresTotal, kind}]
+	}
+	return sum
+}
+
+func (d *Denials) of(label string) outcomes {
+	if all := d.byLabel.Load(); all != nil {
+		return (*all)[label]
+	}
+	return outcomes{}
+}
+
+// DeniesEverybody takes the pattern of a template, or the name of a semaphore that has none. It is false for a
+// semaphore without a metric label of its own.
+func (d *Denials) DeniesEverybody(label string) bool {
+	o := d.of(label)
+	return o.denied > 0 && time.Since(o.deniedAt[denialsMin-1]) < denialsWindow && time.Since(o.passedAt) >= denialsWindow
+}
+
+// Severity is the function Severity, but also above 0 for a semaphore that denies everybody. That ranks below all other
+// trouble, which the many names of one template would otherwise hide.
+func (d *Denials) Severity(s *engine.Semaphore) float64 {
+	return max(Severity(s), oneIf(d.DeniesEverybody(cmp.Or(s.Template, s.Name)))/2)
+}
