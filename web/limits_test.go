@@ -110,7 +110,7 @@ func TestThePageOfARateLeadsWithItsGrantsAndFindsTheLowestTenants(t *testing.T) 
 	}
 	v := opens(t, s.url+"/#/semaphores/api")
 	v.sees("Grants, last", "600/min", "the 10 that use the most of at least 30")
-	v.until(`/customer-29\s+0\s+0\s+3 of 100 tokens/.test(document.querySelector("[aria-label=Tenants] tbody tr").innerText)`)
+	v.until(`/customer-29\s+0 used\s+0\s+3 of 100 tokens/.test(document.querySelector("[aria-label=Tenants] tbody tr").innerText)`)
 	v.until(`[...document.querySelectorAll("main h2")].map(h => h.innerText).slice(0, 3).join() === "Last 15 minutes,Budgets,Tenants"`)
 	v.until(`!/Holders|Queue/.test(document.querySelector("main").innerText)`)
 	v.pictures("rate")
@@ -143,6 +143,26 @@ func TestAnOperatorSeesAQuotaThatALossOfDataHasEmptiedAndRefillsIt(t *testing.T)
 	v.sees("1,000 of 1,000 monthly left")
 	v.clicks("Events")
 	v.sees("all budgets were emptied")
+}
+
+func TestThrottledAndPausedHaveDifferentIcons(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.asks("PUT", "semaphores/db", `{"limit":1,"paused":true}`)
+	s.asks("PUT", "semaphores/sms", `{"budgets":{"requests":{"rate":"1/h"}}}`)
+	s.asks("POST", "semaphores/sms/consume", "")
+	s.waits("semaphores/sms/acquire", "wait=10m")
+	v := opens(t, s.url+"/#/?sort=Name")
+	v.reads("td .tag", "paused", "throttled")
+	v.reads("td.use", "0 of 1 used", "1 of 1 used")
+	v.until(`new Set([...document.querySelectorAll("td .tag path")].map(e => e.getAttribute("d"))).size === 2`)
+	v.pictures("icons")
+	v.does(size(1920))
+	v.screenshot("icons-1920.png")
+	v.clicks("sms")
+	v.reads(".figures div:last-child dd", "0 of 1 requests left")
+	v.reads("[aria-label=Budgets] td.at-2", "0 of 1 left")
+	v.screenshot("sms-1920.png")
 }
 
 func TestAnOperatorSeesWhatALimitWouldHoldBackAndEnforcesIt(t *testing.T) {
@@ -185,7 +205,7 @@ func TestTheBarOfARateFillsAsTheRateIsSpent(t *testing.T) {
 		s.asks("POST", "semaphores/"+name+"/consume", fmt.Sprint("cost.tokens=", cost))
 	}
 	v := opens(t, s.url+"/#/?sort=Name")
-	v.reads("td.use", "0 of 100", "25 of 100", "100 of 100")
+	v.reads("td.use", "0 of 100 used", "25 of 100 used", "100 of 100 used")
 	got := v.says(`[...document.querySelectorAll(".rate .held")].map(bar => bar.getBBox().width).join()`)
 	if want := "0,20,80"; got != want {
 		t.Errorf("the bars are filled for %s of 80 px, want %s", got, want)

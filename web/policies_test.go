@@ -16,10 +16,10 @@ func TestAnOperatorTriesAndBindsABuiltinPolicy(t *testing.T) {
 	v.clicksOn(`[aria-label="Try builtin:weights"]`)
 	v.clicks("Ask the policy")
 	v.sees("2 permits")
-	v.clicksOn(`[aria-label="Enforce builtin:weights"]`)
+	v.clicksOn(`[aria-label="Bind builtin:weights"]`)
 	v.types("timeout", "500ms") // the machine may be busy
-	v.clicks("Enforce the policy")
-	v.sees("enforced")
+	v.clicks("Bind the policy")
+	v.sees("decides, follows the active version")
 	v.pictures("builtin-policies")
 	if held := s.asks("POST", "semaphores/db/acquire", ""); !strings.Contains(held, `"weight":4`) {
 		t.Errorf("the policy does not decide: %s", held)
@@ -31,10 +31,10 @@ func TestTheConsoleBindsToATemplateAndWarnsOfADoubtfulLine(t *testing.T) {
 	s := serve(t)
 	s.asks("PUT", "templates/jobs*", `{"limit":9,"policy":{"name":"builtin:weights","config":"attribute tier\ngold: 2"}}`)
 	v := opens(t, s.url+"/#/policies")
-	v.clicksOn(`[aria-label="Enforce builtin:weights"]`)
+	v.clicksOn(`[aria-label="Bind builtin:weights"]`)
 	v.sees("jobs* (template)")
 	v.pictures("bind-template")
-	v.clicks("Enforce the policy")
+	v.clicks("Bind the policy")
 	v.sees("Saved, with warnings", "line 2 (gold: 2)")
 	v.pictures("bind-warning")
 }
@@ -72,13 +72,13 @@ func TestAnOperatorReadsTheLogTriesADecisionAndEditsBindings(t *testing.T) {
 	v.until(`document.querySelector("#trial [role=status]").innerText.includes("no tier for 2 permits")`)
 	v.pictures("decisions")
 
-	v.clicks("Enforce…")
+	v.clicks("Bind…")
 	holds("dialog [name=config]", "for db")
 	holds("[name=on_fault]", "allow_requested")
 	v.pictures("binding")
 	v.until(`(e => (e.value = "other", e.dispatchEvent(new Event("change"))))(document.querySelector("[name=target]"))`)
 	holds("dialog [name=config]", "")
-	v.clicks("Enforce the version")
+	v.clicks("Bind the version")
 	closed()
 	expectBinding("other", `"policy":{"name":"crash"}`)
 
@@ -119,11 +119,13 @@ func TestDenialsAreShownAndLeadToThePolicysDecisions(t *testing.T) {
 			v.says(`String(fetch("v1/semaphores/` + name + `/acquire?permits=2", {method: "POST"}))`)
 		}
 	}
-	v.sees("It has denied all 10 requests for denied.")
-	v.screenshot("denials-overview.png")
+	v.reads(".attention strong", "denied", "heavy", "plain")
+	v.reads("td .tag", "denies everybody", "denies everybody", "denies everybody")
+	v.sees("were denied by the policy builtin:weights, or as too large.", "were denied as too large.")
+	v.pictures("denials-overview")
 	for _, name := range []string{"denied", "heavy"} {
 		v.clicks(name)
-		v.sees("10 requests were denied by the policy, or as too large")
+		v.sees("Denies everybody.", "10 requests were denied by the policy, or as too large")
 		v.until(`document.querySelector(".values thead").textContent.includes("Denials")`)
 		if keepsArtifacts() {
 			v.pictures(name)
@@ -136,4 +138,21 @@ func TestDenialsAreShownAndLeadToThePolicysDecisions(t *testing.T) {
 	v.clicks("plain")
 	v.sees("10 requests were denied as too large")
 	v.reads(".denials a")
+}
+
+func TestATemplateAndANewVersionThatDenyEverybodyNeedAttention(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	versions := s.stores(1, -1)
+	s.binds("templates/jobs*", versions[1], "-")
+	s.binds("semaphores/db", "", "-")
+	s.decides(map[string]string{"db": "1"})
+	s.binds("semaphores/db", versions[1], "-")
+	for range 5 {
+		s.decides(map[string]string{"db": "denied_by_policy", "jobs1": "denied_by_policy"})
+	}
+	v := opens(t, s.url)
+	v.reads(".attention strong", "jobs*", "gold") // The last grant of db is not yet ten minutes old.
+	v.sees("It has denied all 10 requests for jobs*, db.")
+	v.reads("[aria-label=Templates] .tag", "denies everybody")
 }

@@ -38,7 +38,7 @@ func TestEachShadowHasItsOwnComparisonAndKeepsItsSettings(t *testing.T) {
 	v.until(`!document.querySelector(".comparison")`)
 }
 
-func TestAPolicysPageBeginsWithWhatIsInForceAndEachRowHasItsOwnCounts(t *testing.T) {
+func TestAPolicysPageBeginsWithItsCallsAndEachRowHasItsOwnCounts(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	var versions []string
@@ -61,13 +61,13 @@ func TestAPolicysPageBeginsWithWhatIsInForceAndEachRowHasItsOwnCounts(t *testing
 		t.Helper()
 		v.until(`[...document.querySelector("table").rows].some(row => /` + strings.Join(cells, `\s+`) + `\s*$/.test(row.innerText))`)
 	}
-	hasRow("enforced", versions[1][:8], "db", "7", ".*s", "0")
-	hasRow("shadow", versions[0][:8], "db", "7", ".*s", "7 trap")
+	hasRow("decides", versions[1][:8], "db", "7", "0", ".*s", "0")
+	hasRow("shadow", versions[0][:8], "db", "7", "0", ".*s", "7 trap")
 	v.pictures("policy-list")
 	v.clicks("batch")
-	hasRow("db", "enforced", versions[1][:8], "rows 10", "7", ".*s", "0")
-	hasRow(`jobs\*`, "enforced", versions[1][:8], "# large jobs · rows 500", "0", "–", "0")
-	v.until(`[...document.querySelectorAll("h2")].slice(0, 2).map(h => h.innerText).join() === "In force,Versions of batch"`)
+	hasRow("db", "decides", versions[1][:8], "rows 10", "7", "0", ".*s", "0")
+	hasRow(`jobs\*`, "decides", versions[1][:8], "# large jobs · rows 500", "0", "0", "–", "0")
+	v.until(`[...document.querySelectorAll("h2")].slice(0, 2).map(h => h.innerText).join() === "Calls,Versions of batch"`)
 	v.until(`document.querySelectorAll(".comparison tbody tr").length === 5`)
 	v.pictures("policy-page")
 	v.clicks("Show the last 7")

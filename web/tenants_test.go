@@ -20,20 +20,25 @@ func TestEachTenantHasOneRowWithItsPermitsWaitersAndBalance(t *testing.T) {
 	const names, figures = ".limits td.name", "[aria-label=Tenants] td:nth-child(-n+4)"
 	v.reads(names, "acme", "constructor", "ops")
 	v.reads(figures,
-		"acme", "2 of 2", "1", "495 of 500 tokens",
-		"constructor", "0 of 2", "0", "0 of 500 tokens",
-		"ops", "1 of 2", "0", "–")
+		"acme", "2 of 2 used", "1", "495 of 500 tokens left",
+		"constructor", "0 of 2 used", "0", "0 of 500 tokens left",
+		"ops", "1 of 2 used", "0", "–")
 	v.sees("Cost, last")
 	v.pictures("tenants")
+	v.does(size(1920))
+	if width := v.number(`document.querySelector("[aria-label=Tenants] td.name").offsetWidth`); width > 300 {
+		t.Errorf("a tenant's name begins %v px before its figures, want at most 300", width)
+	}
+	v.screenshot("tenants-1920.png")
 
 	// The status lists only 100 tenants. The lowest balances are beyond those, and the busy tenants have the highest.
 	for i := range 120 {
 		s.asks("POST", "semaphores/llm/consume", fmt.Sprintf("attr.tenant=t%03d&cost.tokens=%d", i, 100+i))
 	}
 	v.reads(names, "acme", "constructor", "t119", "t118", "t117", "t116", "t115", "t114", "t113", "t112", "t111", "ops")
-	v.sees("495 of 500 tokens")
+	v.sees("495 of 500 tokens left")
 	v.types("tenant", "t105")
-	v.reads(figures, "t105", "0 of 2", "0", "295 of 500 tokens")
+	v.reads(figures, "t105", "0 of 2 used", "0", "295 of 500 tokens left")
 	v.types("tenant", "op")
 	v.reads(names, "ops")
 	v.types("tenant", "nobody")
@@ -50,6 +55,6 @@ func TestATenantWithAHashedNameHasOneRow(t *testing.T) {
 	s.asks("POST", "semaphores/llm/acquire", "ttl=1h&cost.tokens=4&attr.tenant="+busy)
 	s.asks("POST", "semaphores/llm/consume", "cost.tokens=3&attr.tenant="+idle)
 	opens(t, s.url+"/#/semaphores/llm").reads("[aria-label=Tenants] td:nth-child(-n+4)",
-		busy, "1", "0", "496 of 500 tokens",
-		idle, "0", "0", "497 of 500 tokens")
+		busy, "1 used", "0", "496 of 500 tokens left",
+		idle, "0 used", "0", "497 of 500 tokens left")
 }

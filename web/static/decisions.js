@@ -41,7 +41,7 @@ const parsePairs = text => text.split(/[,\s]+/).filter(Boolean).map(pair => pair
 /** @param {string} name of a policy */
 export const toDecisions = name => link("policies", name, {view: "decisions"})
 
-const filters = {All: "", Faults: "&faults=true", Differences: "&differences=true"}
+const filters = {All: "", Denials: "&denials=true", Faults: "&faults=true", Differences: "&differences=true"}
 const entriesAtFirst = 5
 const entriesMax = 100
 

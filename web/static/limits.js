@@ -73,8 +73,8 @@ export function RateStrip({of}) {
 
 /** @type {Column[]} */
 const budgetColumns = [
-  {title: "Budget", class: "name at-1", cell: b => html`<${Name} of=${b.name} />${b.short && html`<${Tag} icon="paused">short<//>`}`},
-  {title: "Left", class: "right at-2", width: 190, cell: b => html`<b>${count(b.balance)}</b> of ${(b.burst < 1e6 ? count : compact)(b.burst)}`},
+  {title: "Budget", class: "name at-1", cell: b => html`<${Name} of=${b.name} />${b.short && html`<${Tag} icon="throttled">short<//>`}`},
+  {title: "Balance", class: "right at-2", width: 210, cell: b => html`<b>${count(b.balance)}</b> of ${(b.burst < 1e6 ? count : compact)(b.burst)} left`},
   {title: "Used", width: 104, cell: b => html`<${Bar} left=${b.balance / b.burst} />`},
   {title: "Refills", class: "right at-4", width: 140, cell: b => html`<span title=${b.per && (b.zone ?? "UTC")}>${refills(b)}</span>`},
 ]

@@ -25,10 +25,10 @@ const Rate = ({of}) => {
  */
 function Use({of}) {
   const {definition, status} = of
-  if (!isRateLimit(definition)) return html`<b>${count(status.in_use)}</b> of ${(definition.limit < limitMax ? count : compact)(definition.limit)}`
+  if (!isRateLimit(definition)) return html`<b>${count(status.in_use)}</b> of ${(definition.limit < limitMax ? count : compact)(definition.limit)} used`
   const budget = lowestBudget(of)
   if (!budget) return html`<b>${count(status.in_use)}</b>`
-  return html`<b>${compact(budget.burst - budget.balance)}</b> of ${compact(budget.burst)}`
+  return html`<b>${compact(budget.burst - budget.balance)}</b> of ${compact(budget.burst)} used`
 }
 
 // The server sorts: sort is its name for the order.
@@ -38,7 +38,7 @@ const columns = [
     cell: s => html`<a class="row" href=${toSemaphore(s.name)}><${Name} of=${s.name} /></a><${Marks} of=${s} />`,
   },
   {
-    title: "In use", class: "use at-2", width: 132, down: true, sort: "use",
+    title: "In use", class: "use at-2", width: 164, down: true, sort: "use",
     cell: s => html`<${Use} of=${s} />`,
   },
   {
@@ -67,9 +67,10 @@ const templateColumns = [
     title: "Pattern", class: "name at-1",
     cell: t => html`<a class="row" href=${link("", undefined, {template: t.pattern})}><${Name} of=${t.pattern} /></a>
       ${t.troubled > 0 && html`<${Tag} icon="warn">${plural(t.troubled, "needs", "need")} attention<//>`}
+      ${t.denies_everybody && html`<${Tag} icon="warn">denies everybody<//>`}
       ${t.definition.observe_only && html`<${Tag} icon="warn">observing<//>`}
       ${t.emptied && html`<${Tag} icon="warn">quota emptied<//>`}
-      ${t.throttled > 0 && html`<${Tag} icon="paused">${count(t.throttled)} throttled<//>`}`,
+      ${t.throttled > 0 && html`<${Tag} icon="throttled">${count(t.throttled)} throttled<//>`}`,
   },
   {
     title: "Semaphores", class: "right at-2", width: 132,
@@ -184,7 +185,7 @@ const heldLong = semaphores => semaphores.filter(s => s.status.held_long && !s.s
 }))
 
 const throttledLong = semaphores => semaphores.filter(s => s.status.short_ms).map(s => ({
-  name: s.name, tag: "throttled", icon: "paused",
+  name: s.name, tag: "throttled", icon: "throttled",
   text: `${plural(s.status.waiting, "waits", "wait")} for the budget ${s.status.throttled} to refill. ` +
     `The next grant is in about ${span(Math.max(1000, s.status.short_ms))}.`,
   to: toSemaphore(s.name), toText: "See the budgets", since: waitingSince(s),
@@ -232,15 +233,35 @@ function failingPolicies({policies = new Map()}) {
   })
 }
 
+/**
+ * A template stands for its semaphores, which a denied request does not even create.
+ * @param {any[]} semaphores
+ * @param {any[]} templates
+ */
+const denyingEverybody = (semaphores, templates) => [
+  ...semaphores.filter(s => s.status.denies_everybody && !s.status.template),
+  ...templates.filter(t => t.denies_everybody),
+].map(({name, pattern, definition: {policy}}) => ({
+  name: name ?? pattern, tag: "denies everybody",
+  text: `All requests of the last 10 minutes were denied ${policy ? `by the policy ${policy.name}, or ` : ""}as too large.`,
+  to: policy ? toDecisions(policy.name) : name ? toSemaphore(name) : link("", undefined, {template: pattern}),
+  toText: policy ? "See the policy" : "See the limits",
+}))
+
 /** denialsMin keeps a new policy from being reported for its first few requests. */
 const denialsMin = 10
 
-/** @param {{policies?: Map<string, any>}} topic */
-const denyingPolicies = ({policies = new Map()}) => [...policies.values()].flatMap(({name, results = []}) => results
+/**
+ * Finds a new version or configuration that denies everybody, without waiting until the last grant is ten minutes old.
+ * @param {{policies?: Map<string, any>}} topic
+ * @param {string[]} reported the semaphores and templates that denyingEverybody has found
+ */
+const denyingPolicies = ({policies = new Map()}, reported) => [...policies.values()].flatMap(({name, results = []}) => results
   .filter(({shadow, calls}) => !shadow && calls.deny >= denialsMin && calls.deny === sum(calls))
+  .filter(({semaphores}) => semaphores.some(semaphore => !reported.includes(semaphore)))
   .slice(0, 1)
   .map(({calls, semaphores}) => ({
-    name, tag: "denies all", text: `It has denied all ${count(calls.deny)} requests for ${semaphores.join(", ")}.`,
+    name, tag: "denies everybody", text: `It has denied all ${count(calls.deny)} requests for ${semaphores.join(", ")}.`,
     to: toDecisions(name), toText: "See the policy",
   })))
 
@@ -258,11 +279,13 @@ function lostLeases({events = new Map()}) {
 
 const attentionMax = 5
 
-function Attention({of: {items, trouble: semaphores, troubled}}) {
+function Attention({of: {items, trouble: semaphores, troubled, templates}}) {
   const [policies, events] = [useTopic("policies"), useTopic("events")]
+  const denying = denyingEverybody(semaphores, templates)
   const found = [...lostNodes(cluster.value), ...outdatedData(cluster.value), ...resting(items), ...stalled(semaphores),
     ...pausedWithLine(semaphores), ...overLimit(semaphores), ...emptied(semaphores), ...failingPolicies(policies),
-    ...denyingPolicies(policies), ...heldLong(semaphores), ...throttledLong(semaphores), ...lostLeases(events)]
+    ...denying, ...denyingPolicies(policies, denying.map(p => p.name)),
+    ...heldLong(semaphores), ...throttledLong(semaphores), ...lostLeases(events)]
   if (!found.length) return null
   const open = Boolean(route.value.query.attention)
   const shown = open ? found : found.slice(0, attentionMax)

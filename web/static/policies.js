@@ -4,6 +4,10 @@ import {useRef, useState} from "preact/hooks"
 import {Configuration, Decisions, pathOf, short, verdict} from "./decisions.js"
 import {api, at, may, useAnswer, useTopic} from "./live.js"
 import {Detaches} from "./operate.js"
+import {
+  askToActivate, askToEnforce, askToRollBack, change, Choice, decidesAlike, earlierVersions, isolations, isRollback,
+  NoChange, onFault, title, versionText,
+} from "./rollout.js"
 import {link, route, toSemaphore} from "./route.js"
 import {Table} from "./table.js"
 import {ask, bytes, clock, count, Empty, exact, faint, Field, html, Icon, micros, Name, Pairs, plural, sentence, Since, sum, Tag, Unknown} from "./ui.js"
@@ -11,7 +15,7 @@ import {ask, bytes, clock, count, Empty, exact, faint, Field, html, Icon, micros
 const shadowMark = html`<span class="shadow">shadow</span>`
 
 /**
- * Returns a row for each version and configuration that is bound, with its own counts. The enforced ones come first.
+ * Returns a row for each version and configuration that is bound, with its own counts. Shadows come last.
  * @param {any} policy
  * @returns {any[]} its results, or one row for the active version if it has none
  */
@@ -47,13 +51,17 @@ function RowConfiguration({row: {policy, semaphores, shadow}}) {
 
 /** @type {Column[]} */
 const bindingColumns = [
-  {title: "Mode", class: "at-2", width: 110, cell: r => r.shadow ? shadowMark : r.semaphores.length ? "enforced" : faint("not bound")},
+  {title: "Mode", class: "at-2", width: 110, cell: r => r.shadow ? shadowMark : r.semaphores.length ? "decides" : faint("not bound")},
   {title: "Version", class: "at-3", width: 100, cell: r => html`<span class="mono" title=${r.sha256}>${short(r.sha256)}</span>`},
 ]
 
 /** @type {Column[]} */
 const countColumns = [
   {title: "Calls", class: "right at-6", width: 100, cell: r => html`<span class="phone">calls: </span>${count(sum(r.calls))}`},
+  {
+    title: "Denials", class: "right at-7", width: 90,
+    cell: ({calls: {deny}}) => deny ? html`<span class="phone">denials: </span><b>${count(deny)}</b>` : faint(0),
+  },
   {title: "Time a call", class: "right", width: 110, cell: r => r.seconds ? micros(r.seconds / sum(r.calls) * 1e9) : faint("–")},
   {title: "Failures", class: "right at-5", width: 170, cell: r => html`<${Failures} row=${r} />`},
 ]
@@ -70,7 +78,7 @@ const listColumns = [
 ]
 
 /** @type {Column[]} */
-const inForceColumns = [
+const callColumns = [
   {title: "Semaphores", class: "name at-1", cell: boundTo},
   ...bindingColumns,
   {title: "Configuration", class: "policy at-4", cell: r => html`<${RowConfiguration} row=${r} />`},
@@ -107,16 +115,16 @@ function PolicyList({policies, semaphores}) {
 }
 
 /**
- * Shows one policy: first what is in force where, and then its versions.
+ * Shows one policy: first its calls where it is bound, and then its versions.
  * @param {{policy: any, policies: Map<string, any>, semaphores: Map<string, any>}} props
  */
 function PolicyPage({policy, policies, semaphores}) {
   const rows = rowsOf(policy)
-  const head = html`<h2>In force</h2><p>The counts start again after a restart or a failover.</p>`
+  const head = html`<h2>Calls</h2><p>The counts start again after a restart or a failover.</p>`
   return html`
     <div class="title"><h1><a href=${link("policies")}>Policies /</a> <${Name} of=${policy.name} /></h1></div>
     ${policy.state === "failed" && html`<p class="refused"><${Icon} of="bad" />The active version cannot be loaded: ${policy.reason}.</p>`}
-    ${policy.results ? html`<${Table} label="In force" items=${rows} id=${(/** @type {any} */ r) => r.key} columns=${inForceColumns} head=${head} />`
+    ${policy.results ? html`<${Table} label="Calls" items=${rows} id=${(/** @type {any} */ r) => r.key} columns=${callColumns} head=${head} />`
       : html`<p class="answer">It is not bound, so it decides nothing.</p>`}
     <div class="policy-page">
       <div>
@@ -141,7 +149,7 @@ function Builtins({policies, semaphores}) {
       ${may("operate") && html`<span class="actions">
         <button class="small" aria-label="Try ${p.name}" onClick=${() => showTrial(p.name)}>Try</button>
         <button class="small" aria-label="Shadow ${p.name}" onClick=${() => askToBind("shadow", p, "", semaphores)}>Shadow…</button>
-        <button class="small" aria-label="Enforce ${p.name}" onClick=${() => askToBind("policy", p, "", semaphores)}>Enforce…</button>
+        <button class="small" aria-label="Bind ${p.name}" onClick=${() => askToBind("policy", p, "", semaphores)}>Bind…</button>
       </span>`}</li>`)}</ul>
   </section>`
 }
@@ -153,21 +161,6 @@ function showTrial(name) {
   addEventListener("hashchange", scroll, {once: true})
   location.hash = link("policies", name)
 }
-
-const change = (user, definition) => api("PATCH", pathOf(user), definition)
-
-/** @param {{semaphore: string, template?: boolean}} user an item of used_by */
-const title = user => user.semaphore + (user.template ? " (template)" : "")
-
-/** @param {{name: string, label: string, value?: string, options: Record<string, string>}} props options are texts by value */
-const Choice = ({name, label, value, options}) => html`<label class="field"><span>${label}</span><select name=${name}>
-  ${Object.entries(options).map(([option, text]) => html`<option value=${option} defaultSelected=${option === value}>${text}</option>`)}</select></label>`
-
-/** @type {Record<string, string>} */
-const onFault = {"": "deny the request", allow_requested: "allow what it asked for", unavailable: "answer 503, to be retried"}
-
-/** @type {Record<string, string>} */
-const isolations = {"": "pooled instances", fresh: "a fresh instance each time"}
 
 // askToBind lets a version work on a semaphore or a template: as its shadow, which decides nothing, or as its policy. The dialog shows every
 // field that it writes, and fills them only from the chosen semaphore. With only, an item of used_by, it edits that binding.
@@ -181,21 +174,30 @@ async function askToBind(as, policy, sha256, semaphores, only) {
   const find = text => targets.find(t => title(t) === text)
   const used = policy.used_by.find(u => !u.shadow)
   const active = policy.versions[0].sha256
-  const pinned = only ? only.version : sha256 === active ? "" : sha256
-  const versions = {"": `active, now ${short(active)}`, [pinned || active]: `always ${short(pinned || active)}`}
+  const pinned = only ? only.version ?? "" : sha256 === active ? "" : sha256
+  const pins = only ? policy.versions.map(v => pinned && v.sha256.startsWith(pinned) ? pinned : v.sha256) : [pinned || active]
+  const versions = Object.fromEntries(["", ...pins].map(pin => [pin, versionText(pin)]))
   const Body = () => {
     const [chosen, choose] = useState(title(used && find(title(used)) || targets[0]))
     const {definition, follows} = find(chosen)
     const present = definition[as]
     const own = [present, definition.policy, definition.shadow].find(binding => binding?.name === policy.name)
     const {on_fault, timeout, isolation} = present ?? own ?? {}
+    const [edited, setEdited] = useState()
+    const config = (own ?? policy.builtin)?.config
+    const next = edited ?? {version: pinned, config, on_fault, timeout, isolation}
+    const pick = event => {
+      choose(event.target.value)
+      setEdited(undefined)
+    }
     return html`
       <p>${shadow ? "It is asked about each request and decides nothing. You see here what it would have decided differently."
         : "It decides what new requests weigh. Leases keep the weight they have."}</p>
       <label class="field"><span>Semaphore</span>
-        <select name="target" value=${chosen} onChange=${e => choose(e.target.value)}>
+        <select name="target" value=${chosen} onChange=${pick}>
           ${targets.map(title).map(text => html`<option value=${text}>${text}</option>`)}</select></label>
-      <div key=${chosen}><${Configuration} value=${(own ?? policy.builtin)?.config} />
+      <div key=${chosen} onInput=${e => setEdited(Object.fromEntries(new FormData(e.target.form)))}>
+        <${Configuration} value=${config} />
         <div class="fields">
           ${!policy.builtin && html`<${Choice} name="version" label="Version" value=${pinned} options=${versions} />`}
           <${Choice} name="on_fault" label=${shadow ? "If it fails, once enforced" : "If the policy fails"} value=${on_fault} options=${onFault} />
@@ -203,14 +205,16 @@ async function askToBind(as, policy, sha256, semaphores, only) {
           <${Choice} name="isolation" label="Isolation" value=${isolation} options=${isolations} />
         </div></div>
       ${present && !only && html`<p>This replaces the ${as} ${present.name} of ${chosen}.</p>`}
+      <div aria-live="polite">${decidesAlike(policy, definition.policy, next) && html`<${NoChange}>
+        The same version already decides on ${chosen}, with the same settings. Choose another version, or change a setting.<//>`}</div>
       <${Detaches} template=${follows} />`
   }
-  const enforce = pinned ? "Pin" : "Enforce"
+  const bind = pinned ? "Pin" : "Bind"
   const verb = only ? "Save the binding"
-    : shadow ? "Run the shadow" : `${enforce} the ${policy.builtin ? "policy" : "version"}`
+    : shadow ? "Run the shadow" : `${bind} the ${policy.builtin ? "policy" : "version"}`
   ask({
     title: only ? `${policy.name} on ${title(only)}`
-      : shadow ? `Run ${policy.name} ${short(sha256)} as a shadow` : `${enforce} ${policy.name} ${short(sha256)}`,
+      : shadow ? `Run ${policy.name} ${short(sha256)} as a shadow` : `${bind} ${policy.name} ${short(sha256)}`,
     verb: targets.length > 0 && verb,
     body: targets.length === 0 ? html`<p>There is no semaphore yet that could have a policy.</p>` : Body,
     run: ({target, version = "", timeout, ...fields}) => change(find(target), {[as]: {name: policy.name, version, timeout: timeout || null, ...fields}}),
@@ -233,34 +237,14 @@ function Bindings({policy, semaphores}) {
   const row = user => {
     const as = user.shadow ? "shadow" : "policy"
     return html`<li key=${title(user) + as}><${Name} of=${title(user)} />
-      <span>${user.shadow ? shadowMark : "enforced"}, ${user.version ? `stays on ${short(user.version)}` : "follows the active version"}</span>
+      <span>${user.shadow ? shadowMark : "decides"}, ${versionText(user.version)}</span>
       ${may("operate") && html`<span class="actions">
+        ${!user.shadow && earlierVersions(policy, user.version).length > 0 && html`
+          <button class="small" onClick=${() => askToRollBack(policy, user)}>Roll back…</button>`}
         <button class="small" onClick=${() => askToBind(as, policy, "", semaphores, user)}>Settings…</button>
         <button class="small" onClick=${() => askToUnbind(policy, user)}>Unbind…</button></span>`}</li>`
   }
   return html`<section><div class="head"><h2>Bindings of ${policy.name}</h2></div><ul class="bindings">${policy.used_by.map(row)}</ul></section>`
-}
-
-/** @type {(policy: any, version: {at: string}) => boolean} whether a version was uploaded before the active one */
-const isRollback = (policy, version) => new Date(version.at) < new Date(policy.versions[0].at)
-
-/**
- * Asks before it makes a stored version the active one.
- * @param {any} policy
- * @param {{sha256: string, at: string}} version
- */
-function askToActivate(policy, version) {
-  const {sha256} = version
-  const verb = isRollback(policy, version) ? "Roll back to" : "Activate"
-  const list = users => users.map(user => title(user) + (user.shadow ? " (shadow)" : "")).join(", ")
-  ask({
-    title: `${verb} ${policy.name} ${short(sha256)}?`, verb: `${verb} the version`,
-    body: html`<p>Bindings that name no version use it for new requests at once.</p><${Pairs} of=${{
-      "Switch to it": list(policy.used_by.filter(user => !user.version)) || "none",
-      "Keep their version": list(policy.used_by.filter(user => user.version)),
-    }} />`,
-    run: () => api("PUT", at("policies", policy.name), {sha256}),
-  })
 }
 
 const differences = {
@@ -277,28 +261,6 @@ const latest = [
   {title: "Was", class: "policy at-4", width: 180, cell: d => verdict(d.decided)},
   {title: "Would be", class: "policy at-5", width: 230, cell: d => html`<b title=${verdict(d.shadow)}>${verdict(d.shadow)}</b>`},
 ]
-
-/**
- * Asks before it makes a shadow the policy, with all its settings.
- * @param {{semaphore: string, template?: boolean, sha256: string}} comparison
- */
-async function askToEnforce(comparison) {
-  const {policy: present, shadow} = (await api("GET", pathOf(comparison))).definition
-  if (!shadow) return // somebody has just removed it
-  const {name, version = "", config = "", on_fault = "", timeout = null, isolation = ""} = shadow // a PATCH keeps what it does not name
-  ask({
-    title: `Enforce ${name} ${short(comparison.sha256)} on ${title(comparison)}?`, verb: "Enforce the version",
-    body: html`<p>The shadow ends and becomes the policy${present && `, in place of ${present.name}`}. Leases keep the weight they have.</p>
-      <${Pairs} of=${{
-        Version: version ? `stays on ${short(version)}` : "follows the active version",
-        Configuration: config && html`<span class="mono output">${config}</span>`,
-        "If it fails": onFault[on_fault] ?? onFault[""],
-        Timeout: timeout ?? "50ms",
-        Isolation: isolations[isolation] ?? isolations[""],
-      }} />`,
-    run: () => change(comparison, {policy: {name, version, config, on_fault, timeout, isolation}, shadow: null}),
-  })
-}
 
 /**
  * Shows what one shadow would have decided otherwise.
@@ -325,7 +287,7 @@ function Comparison({policy, of: comparison}) {
         <${Table} label="Latest differences" items=${shown} id=${d => d.at + d.holder} columns=${latest} /></div>
       ${shown.length < comparison.differences.length && html`<button class="link" onClick=${() => setShowsAll(true)}>
         Show the last ${comparison.differences.length}</button>`}`}
-    ${may("operate") && html`<p class="buttons"><button class="main" onClick=${() => askToEnforce(comparison)}>Enforce ${short(sha256)}…</button>
+    ${may("operate") && html`<p class="buttons"><button class="main" onClick=${() => askToEnforce(policy, comparison)}>Enforce ${short(sha256)}…</button>
       <button onClick=${() => askToUnbind(policy, {...comparison, shadow: true})}>Stop comparing…</button></p>`}
   </section>`
 }
@@ -335,11 +297,11 @@ function Versions({policy, semaphores}) {
     .filter(user => version.sha256.startsWith(user.version ?? policy.versions[0].sha256) && Boolean(user.shadow) === shadow)
   const uses = (/** @type {any} */ version) => [false, true].map(shadow => {
     const users = usersOf(version, shadow)
-    return users.length > 0 && html`, ${shadow ? shadowMark : "enforced"} on
+    return users.length > 0 && html`, ${shadow ? shadowMark : "decides"} on
       ${users.map(({semaphore: name, template}, i) => [i ? ", " : " ", template ? name : html`<a href=${toSemaphore(name)}>${name}</a>`])}`
   })
   return html`<section>
-    <div class="head"><h2>Versions of ${policy.name}</h2><p>Bindings that name no version use the active one.</p></div>
+    <div class="head"><h2>Versions of ${policy.name}</h2><p>A binding follows the active version, unless it is pinned.</p></div>
     <ul class="versions">${policy.versions.map((v, i) => html`<li key=${v.sha256}>
       <span class="mono" title=${v.sha256}>${short(v.sha256)}</span>
       <span>${i === 0 && html`<b>active</b>, `}<${Since} at=${new Date(v.at)} ago=" ago" />${v.by && ` by ${v.by}`}${uses(v)}</span>
@@ -348,7 +310,7 @@ function Versions({policy, semaphores}) {
           ${isRollback(policy, v) ? "Roll back…" : "Activate…"}</button>`}
         <button class="small" onClick=${() => askToBind("shadow", policy, v.sha256, semaphores)}>Shadow…</button>
         <button class="small" onClick=${() => askToBind("policy", policy, v.sha256, semaphores)}>
-          ${i > 0 ? "Pin…" : "Enforce…"}</button>
+          ${i > 0 ? "Pin…" : "Bind…"}</button>
       </span>`}</li>`)}</ul>
   </section>`
 }
@@ -357,7 +319,7 @@ const uploads = signal([]) // what became of them, the latest first
 
 // upload stores a module. A further version of a policy is stored inactive, so that an upload changes no decision.
 async function upload(file, name, before) {
-  const done = result => uploads.value = [{key: Date.now(), file: file.name, name, ...result}, ...uploads.value.filter(u => !u.busy)].slice(0, 3)
+  const done = result => uploads.value = [{key: Date.now(), file: file.name, name, ...result}, ...uploads.value.filter(u => !u.busy && !u.error)].slice(0, 3)
   done({busy: true})
   try {
     const policy = await api("PUT", at("policies", name) + (before ? "&inactive=true" : ""), file)
@@ -376,6 +338,10 @@ function Upload({into, policies, semaphores}) {
     const as = into || name.current.value || file?.name.replace(/\.wasm$/, "")
     if (file) upload(file, as, policies.get(as))
   }
+  const choose = ({target}) => {
+    take(target.files)
+    target.value = "" // Otherwise the browser ignores a file that was rebuilt and is chosen again.
+  }
   const drag = event => {
     event.preventDefault()
     setOver(event.type === "dragover")
@@ -385,7 +351,7 @@ function Upload({into, policies, semaphores}) {
     <div class="head"><h2>${into ? "Upload a version" : "Upload"}</h2><p>${into ? "It is stored as inactive" : "Uploading never binds"}</p></div>
     <div class="drop ${over ? "over-it" : ""}" onDragOver=${drag} onDragLeave=${drag} onDrop=${drag}>
       <p>Drop a .wasm file here, or</p>
-      <label>Choose a file<input type="file" accept=".wasm,application/wasm" onChange=${e => take(e.target.files)} /></label>
+      <label>Choose a file<input type="file" accept=".wasm,application/wasm" onChange=${choose} /></label>
       ${!into && html`<input ref=${name} aria-label="Name of the policy" placeholder="Name: that of the file" maxlength="200" />`}
     </div>
     <div role="status">${uploads.value.filter(u => !into || u.name === into)

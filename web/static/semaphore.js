@@ -16,11 +16,12 @@ import {clock, compact, count, Empty, faint, html, Icon, millis, Name, Pairs, pl
 const words = duration => span(millis(duration))
 
 export const Marks = ({of: {status, definition}}) => html`
+  ${status.denies_everybody && html`<${Tag} icon="warn">denies everybody<//>`}
   ${status.stalled && html`<${Tag} icon="warn">stalled<//>`}
   ${status.held_long && !status.stalled && html`<${Tag} icon="warn">held long<//>`}
-  ${status.backoff_ms > 0 && html`<${Tag} icon="paused">backoff<//>`}
+  ${status.backoff_ms > 0 && html`<${Tag} icon="throttled">backoff<//>`}
   ${status.emptied && html`<${Tag} icon="warn">quota emptied<//>`}
-  ${status.throttled && html`<${Tag} icon="paused">throttled<//>`}
+  ${status.throttled && html`<${Tag} icon="throttled">throttled<//>`}
   ${definition.observe_only && html`<${Tag} icon="warn">observing<//>`}
   ${status.over_committed > 0 && !definition.observe_only && html`<${Tag} icon="over" kind="warn">${count(status.over_committed)} over<//>`}
   ${definition.paused && html`<${Tag} icon="paused" kind=${status.waiting ? "warn" : ""}>paused<//>`}`
@@ -114,6 +115,7 @@ function Answer({of, leases}) {
   }
   if (d.paused && waiting) return html`<b class="warn"><${Icon} of="paused" /> Paused:${waiting}</b> Nobody gets a permit until grants are resumed.`
   if (d.paused) return html`<b>Paused.</b> Nobody waits. Nothing is granted until grants are resumed.`
+  if (st.denies_everybody) return html`<b class="warn">Denies everybody.</b>${waiting} All requests of the last 10 minutes were denied.`
   if (d.observe_only && !st.backoff_ms) {
     return html`<b>Only observing.</b> Its limits hold nobody back.${waiting}${st.template && " The counts are at its template."}`
   }
@@ -275,7 +277,7 @@ function Figures({of: history, semaphore}) {
     [`Refusals, last ${refusals.during}`]: refusals.value,
     [`Denials, last ${refusals.during}`]: denials,
     Rate: budgets?.requests ? refills(budgets.requests) : lowest ? `${lowest.name} ${refills(lowest)}` : limitOf(semaphore.definition),
-    Balance: lowest && `${compact(lowest.balance)} of ${compact(lowest.burst)} ${lowest.name}`,
+    Balance: lowest && `${compact(lowest.balance)} of ${compact(lowest.burst)} ${lowest.name} left`,
   }} />`
 }
 

@@ -84,14 +84,14 @@ function rowOf(tenant, {definition: d, status}) {
 const lines = texts => texts.length ? texts.map(text => html`<div>${text}</div>`) : faint("–")
 
 /** @type {(budget: {name: string, balance: number, capacity: number}) => string} */
-const remaining = ({name, balance, capacity}) => `${compact(balance)} of ${compact(capacity)} ${name}`
+const remaining = ({name, balance, capacity}) => `${compact(balance)} of ${compact(capacity)} ${name} left`
 
 /** @type {import("./limits.js").Column[]} */
 const permitColumns = [
   shareName,
   {
-    title: "Permits", class: "right at-2", width: 110,
-    cell: t => "permits" in t ? html`<b>${count(t.permits)}</b>${t.max > 0 && ` of ${count(t.max)}`}` : faint("–"),
+    title: "Permits", class: "right at-2", width: 130,
+    cell: t => "permits" in t ? html`<b>${count(t.permits)}</b>${t.max > 0 && ` of ${count(t.max)}`} used` : faint("–"),
   },
   {
     title: "Waiting", class: "right at-3", width: 90,
@@ -101,7 +101,7 @@ const permitColumns = [
 
 /** @type {import("./limits.js").Column[]} */
 const balanceColumns = [
-  {title: "Left", class: "right at-4", width: 200, cell: t => lines(t.budgets.map(remaining))},
+  {title: "Balance", class: "right at-4", width: 220, cell: t => lines(t.budgets.map(remaining))},
   {
     title: "Used", class: "at-5", width: 104,
     cell: t => t.budgets.length ? html`<${Bar} left=${t.left} />` : faint(""),
