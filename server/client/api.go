@@ -145,6 +145,10 @@ type Status struct {
 	// Observed is set with ObserveOnly, but not in lists. The names of a template are counted in Template.Observed.
 	Observed *Observation `json:"observed,omitempty"`
 
+	// DeniesEverybody says that all requests of the last ten minutes, at least three, were denied by a policy or too
+	// large. The names of a template are counted together.
+	DeniesEverybody bool `json:"denies_everybody,omitempty"`
+
 	NextExpiryMS int64 `json:"next_expiry_ms,omitempty"` // Deprecated: use NextEndMS.
 	GrantingInMS int64 `json:"granting_in_ms,omitempty"` // Deprecated: use RestingMS.
 

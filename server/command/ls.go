@@ -19,6 +19,9 @@ const semaphoreColumns = "SEMAPHORE LIMIT IN_USE FREE WAITING OLDEST_WAIT STATE"
 // emptiedState is the STATE of a semaphore or a template whose quota is empty after a loss of data.
 const emptiedState = "quota emptied by data loss"
 
+// denyingState is only shown on a terminal, since scripts may compare STATE with ok.
+const denyingState = "denies everybody"
+
 // semaphoreRow returns the cells of a semaphore. People see a dash for the limit of one that has only budgets; scripts
 // get the number.
 func semaphoreRow(s *client.Semaphore, forPeople bool) []string {
@@ -49,6 +52,9 @@ func semaphoreRow(s *client.Semaphore, forPeople bool) []string {
 	}
 	if s.Status.Emptied {
 		state += ", " + emptiedState
+	}
+	if forPeople && s.Status.DeniesEverybody {
+		state += ", " + denyingState
 	}
 	state = strings.TrimPrefix(state, "ok, ")
 	limit := strconv.Itoa(s.Definition.Limit)
@@ -85,7 +91,8 @@ func foldIdleNames(list []client.Semaphore, rows [][]string) (folded [][]string)
 	const stateColumn, leftColumn = 6, 8
 	isIdle := func(i int) bool {
 		st := &list[i].Status
-		return st.Template != "" && st.InUse+st.Cooling+st.Waiting == 0 && rows[i][stateColumn] == "ok"
+		state := rows[i][stateColumn] // If one name of a template denies everybody, all do.
+		return st.Template != "" && st.InUse+st.Cooling+st.Waiting == 0 && (state == "ok" || state == denyingState)
 	}
 	idle := map[string][]int{}
 	for i := range list {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/creack/pty"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
 )
@@ -135,6 +136,19 @@ func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
 			t.Errorf("after policy %s: got %+v, want exit code 0 and the warning %q", step.before, got, step.want)
 		}
 	}
+}
+
+func TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t) // The server samples every five seconds.
+	url := serve(t, "--data", inMemory)
+	ok(t, "create", "db", "9", "--url", url)
+	ok(t, "policy", "bind", "db", "builtin:size", "--config", "rows 1", "--timeout", "500ms", "--url", url)
+	for range 3 {
+		permitd(t, "", "acquire", "db", "--attr", "rows=many", "--url", url).expectCode(t, "acquire", 77)
+	}
+	testenv.AwaitText(t, "  denies everybody\n", func() string { return onTerminal(t, "ls", "--url", url) })
+	expectEqual(t, "piped ls", ok(t, "ls", "--url", url), "db\t9\t0\t9\t0\t0s\tok\n")
 }
 
 func TestATokenThatCannotReadIsToldOnlyWhatItHasBound(t *testing.T) {

@@ -37,9 +37,16 @@ func newWatch() *cobra.Command {
 				if err := r.printSemaphores(&now, list, len(args) > 0); err != nil {
 					return err
 				}
-				if out := cmd.OutOrStdout(); now.String() != before {
+				out := cmd.OutOrStdout()
+				redraws := isTerminal(out) && !r.json
+				for i := range list {
+					if redraws && list[i].Status.DeniesEverybody { // Only a terminal shows this state.
+						now.WriteString(list[i].Name)
+					}
+				}
+				if now.String() != before {
 					before = now.String()
-					if isTerminal(out) && !r.json {
+					if redraws {
 						fmt.Fprint(out, "\x1b[H\x1b[2J")
 						err = r.printSemaphores(out, list, len(args) > 0)
 					} else {
