@@ -75,9 +75,10 @@ mutate: ## take out each bookkeeping call of the rules and each rule of the prot
 	$(GO) test -count=1 -timeout 0 -tags mutate -run '^TestMutants$$' ./engine/semaphore ./engine/quorum
 
 chaos: tools ## kill, stop, cut off and empty real processes for CHAOSTIME=2m, and check what clients were told
-	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -time=$(CHAOSTIME)
-	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -time=$(CHAOSTIME) -rtt=40ms -leases=20000
-	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -time=$(CHAOSTIME) -mixed
+	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=Nobody -time=$(CHAOSTIME)
+	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=Nobody -time=$(CHAOSTIME) -rtt=40ms -leases=20000
+	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=Nobody -time=$(CHAOSTIME) -mixed
+	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=Nobody -time=$(CHAOSTIME) -one-redis
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/conformance -run=Restarted -clients=200 -time=$(CHAOSTIME)
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/conformance -run=AccountedFor -time=$(CHAOSTIME)
 	$(GO) test -count=1 -timeout 0 ./deploy/tests/conformance -run=Alike/frozen -outage=70s

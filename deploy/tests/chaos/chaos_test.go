@@ -2,7 +2,7 @@
 // other and from their clients, while those take permits and write down what they are told. Afterwards that must be a history that
 // semaphores can have.
 //
-//	go test ./deploy/tests/chaos -time 10m [-seed 1234] [-rtt 40ms] [-leases 20000] [-mixed]
+//	go test ./deploy/tests/chaos -time 10m [-seed 1234] [-rtt 40ms] [-leases 20000] [-mixed] [-one-redis]
 package chaos
 
 import (
@@ -25,6 +25,7 @@ var (
 	length = flag.Duration("time", 20*time.Second, "how long things go wrong")
 	seed   = flag.Uint64("seed", 0, "of the faults and of what clients do (default: random)")
 	mixed  = flag.Bool("mixed", false, "make the cluster with the last release, and start that again every other time")
+	single = flag.Bool("one-redis", false, "use one managed Redis, and let only that fail over, restart and change its password")
 )
 
 const (
@@ -61,8 +62,15 @@ func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
 	if *seed == 0 {
 		*seed = rand.Uint64N(1_000_000) + 1
 	}
-	t.Logf("again: go test ./deploy/tests/chaos -time %v -seed %d -rtt %v -leases %d -mixed=%v", *length, *seed, *rtt, *ballast, *mixed)
-	w := start(t)
+	t.Logf("again: go test ./deploy/tests/chaos -time %v -seed %d -rtt %v -leases %d -mixed=%v -one-redis=%v",
+		*length, *seed, *rtt, *ballast, *mixed, *single)
+	w := newWorld(t)
+	kinds := [][]fault{nodeFaults, replicaFaults, wayFaults, clientFaults}
+	if *single {
+		kinds = [][]fault{w.startOnManagedRedis(replicas).faults()}
+	} else {
+		w.startOnThreeNodes()
+	}
 	w.addBallast()
 	ctx, cancel := context.WithTimeout(t.Context(), *length)
 	defer cancel()
@@ -70,7 +78,7 @@ func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
 	for i := range workers {
 		work.Go(func() { w.work(ctx, dice(i), i) })
 	}
-	for i, faults := range [][]fault{nodeFaults, replicaFaults, wayFaults, clientFaults} {
+	for i, faults := range kinds {
 		work.Go(func() { w.suffer(ctx, dice(workers+i), faults) })
 	}
 	work.Go(func() { w.runJobs(ctx) })
@@ -93,8 +101,8 @@ func dice(stream int) *rand.Rand { return rand.New(rand.NewPCG(*seed, uint64(str
 
 var user = regexp.MustCompile(`replica\d`)
 
-// start starts all processes. Their logs are kept if the test fails.
-func start(t *testing.T) *world {
+// newWorld has no processes yet. Their logs are kept if the test fails.
+func newWorld(t *testing.T) *world {
 	dir, err := os.MkdirTemp("", "permitd-chaos-")
 	if err != nil {
 		t.Fatal(err)
@@ -106,13 +114,17 @@ func start(t *testing.T) *world {
 			t.Error(err)
 		}
 	})
-	w := &world{t: t, dir: dir, began: time.Now()}
+	return &world{t: t, dir: dir, began: time.Now()}
+}
+
+// startOnThreeNodes starts all processes.
+func (w *world) startOnThreeNodes() {
 	args := []string{"--appendonly", "yes", "--appendfsync", "always"}
 	for i := range replicas {
 		args = append(args, "--user", fmt.Sprintf("replica%d", i), "on", ">secret", "~*", "&*", "+@all")
 	}
 	for i := range nodes {
-		node := redistest.Start(t, args...)
+		node := redistest.Start(w.t, args...)
 		w.nodes = append(w.nodes, node)
 		from := map[string]*way{}
 		for n := range replicas {
@@ -123,8 +135,16 @@ func start(t *testing.T) *world {
 		w.entrances = append(w.entrances, w.entrance(func(first []byte) *way { return from[string(user.Find(first))] }))
 	}
 	for i := range replicas {
-		w.replicas = append(w.replicas, w.newReplica(i, w.entrances, dir))
+		var urls []string
+		for _, at := range w.entrances {
+			urls = append(urls, fmt.Sprintf("redis://replica%d:secret@%s", i, at))
+		}
+		w.replicas = append(w.replicas, w.newReplica(i, urls...))
 	}
+	w.startReplicas()
+}
+
+func (w *world) startReplicas() {
 	var addrs []string
 	for _, r := range w.replicas {
 		r.start()
@@ -133,7 +153,6 @@ func start(t *testing.T) *world {
 	w.fronts = strings.Join(addrs, ",")
 	w.roaming = w.newClient(w.fronts)
 	w.recovers()
-	return w
 }
 
 func (w *world) newClient(url string) *client.Client {

@@ -51,15 +51,11 @@ type replica struct {
 	life    io.Closer // its standard input
 }
 
-// newReplica makes a replica that reaches the nodes by these entrances. It writes its log into dir.
-func (w *world) newReplica(i int, entrances []string, dir string) *replica {
+// newReplica makes a replica whose nodes have these URLs.
+func (w *world) newReplica(i int, urls ...string) *replica {
 	addr := testenv.Address(w.t)
 	r := &replica{w: w, addr: addr, name: fmt.Sprintf("replica%d", i)}
-	r.log = filepath.Join(dir, r.name+".log")
-	var urls []string
-	for _, at := range entrances {
-		urls = append(urls, fmt.Sprintf("redis://%s:secret@%s", r.name, at))
-	}
+	r.log = filepath.Join(w.dir, r.name+".log")
 	advertise := addr // a way accepts connections even when the replica is dead, so the first has none
 	if i > 0 {
 		others := w.newWay("others-"+r.name, addr)

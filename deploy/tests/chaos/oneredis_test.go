@@ -1,0 +1,147 @@
+package chaos
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/server/client"
+)
+
+func TestTwoServersOnOneManagedRedisServeThroughFailoversAndNewPasswords(t *testing.T) {
+	w := newWorld(t)
+	m := w.startOnManagedRedis(2)
+	u := newUsers(w)
+	for i, fault := range m.faults() {
+		// What is granted and spent from now on is missing on the standby.
+		m.detach()
+		u.takeMore()
+		m.changePassword()
+		what, undo := fault(w, dice(i))
+		w.tell("%s", what)
+		time.Sleep(time.Second)
+		undo()
+		u.expectNothingLost(what)
+	}
+
+	for _, r := range w.replicas {
+		r.end(syscall.SIGTERM)
+		r.start()
+		m.settle()
+	}
+	u.expectNothingLost("a rolling restart")
+	u.releaseAll()
+	for _, r := range w.replicas {
+		log, err := os.ReadFile(r.log)
+		if err != nil || bytes.Contains(log, []byte(passwordPrefix)) {
+			t.Errorf("%s: got the error %v and this log, want no password in it:\n%s", r.name, err, log)
+		}
+	}
+}
+
+const (
+	dbLimit = 100
+	monthly = 1000
+)
+
+// users hold leases of the semaphore db, which has a policy, and spend the quota of api.
+type users struct {
+	w       *world
+	grants  []client.Grant  // grants are held over REST.
+	holders []*client.Lease // holders use the WebSocket.
+	spent   int64
+}
+
+var gold = map[string]string{"tier": "gold"}
+
+func newUsers(w *world) *users {
+	u, c, ctx := &users{w: w}, w.replicas[0].client, w.t.Context()
+	module, err := os.ReadFile("../../../policies/guests/c/gold.wasm")
+	u.must("reading the policy", err)
+	_, err = c.PutPolicy(ctx, "gold", bytes.NewReader(module))
+	u.must("uploading the policy", err)
+	_, err = c.Put(ctx, "db", client.Definition{Limit: dbLimit, Policy: &client.Binding{Name: "gold", Timeout: "500ms"}}, 0)
+	u.must("creating db", err)
+	// The month must not end during the test. In Tokyo it ends nine hours earlier.
+	zone := "UTC"
+	if now := time.Now().UTC(); now.Add(time.Hour).Month() != now.Month() {
+		zone = "Asia/Tokyo"
+	}
+	quota := map[string]client.Budget{"calls": {Quota: monthly, Per: "month", Zone: zone}}
+	_, err = c.Put(ctx, "api", client.Definition{Limits: &client.Limits{Budgets: quota}}, 0)
+	u.must("creating api", err)
+	return u
+}
+
+func (u *users) must(what string, err error) {
+	u.w.t.Helper()
+	if err != nil {
+		u.w.t.Fatalf("%s: got %v, want no error", what, err)
+	}
+}
+
+// takeMore takes a lease of each kind through each server, and spends some of the quota.
+func (u *users) takeMore() {
+	ctx := u.w.t.Context()
+	for _, r := range u.w.replicas {
+		grant, err := r.client.Grant(ctx, "db", client.Request{TTL: time.Hour, Attributes: gold})
+		u.must("a grant over REST", err)
+		u.grants = append(u.grants, grant)
+		holder, err := r.client.Acquire(ctx, "db", client.Request{Attributes: gold, Timeout: testenv.Patience})
+		u.must("a grant over the WebSocket", err)
+		u.holders = append(u.holders, holder)
+		u.spend(r, "before a fault")
+	}
+}
+
+// spend spends one call, and checks the balance.
+func (u *users) spend(r *replica, when string) {
+	request := client.Request{Cost: map[string]int64{"calls": 1}, Timeout: testenv.Patience}
+	consumed, err := r.client.Consume(u.w.t.Context(), "api", request)
+	u.must("spending "+when, err)
+	u.spent++
+	if got := consumed.Budgets["calls"].Remaining; got != monthly-u.spent {
+		u.w.t.Errorf("%s: %d of the quota remain, want %d", when, got, monthly-u.spent)
+	}
+}
+
+func (u *users) expectNothingLost(after string) {
+	t, ctx := u.w.t, u.w.t.Context()
+	when := fmt.Sprintf("after %q", after)
+	for _, holder := range u.holders {
+		if err := holder.Context().Err(); err != nil {
+			t.Fatalf("%s: a holder's context has ended with %v, want it to keep its lease", when, err)
+		}
+	}
+	for _, r := range u.w.replicas {
+		u.spend(r, when)
+		for _, grant := range u.grants {
+			_, err := r.client.Renew(ctx, grant.Secret, 0)
+			u.must("a renewal "+when, err)
+		}
+		// The policy doubles the weight of others than gold clients.
+		grant, err := r.client.Grant(ctx, "db", client.Request{})
+		u.must("a grant "+when, err)
+		db, err := r.client.Semaphore(ctx, "db")
+		u.must("reading db "+when, err)
+		if want := len(u.grants) + len(u.holders) + 2; db.Status.InUse != want {
+			t.Errorf("%s: %d permits are in use, want %d", when, db.Status.InUse, want)
+		}
+		_, err = r.client.Release(ctx, grant.Secret, 0)
+		u.must("a release "+when, err)
+	}
+}
+
+func (u *users) releaseAll() {
+	for _, holder := range u.holders {
+		u.must("a holder's release", holder.Release())
+	}
+	for _, grant := range u.grants {
+		_, err := u.w.roaming.Release(u.w.t.Context(), grant.Secret, 0)
+		u.must("a release over REST", err)
+	}
+}
