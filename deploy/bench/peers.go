@@ -26,6 +26,8 @@ var peerRows = []row{
 		"a lone thread's longest pause when the leader or master is killed",
 		(*bench).besideSentinelPause,
 	},
+	{"oneredis", "Java, 100 threads, one Redis with default settings, beside Redisson on the same", (*bench).onOneRedis},
+	{"oneredisfailover", "a lone thread's longest pause when that Redis fails over", (*bench).oneRedisFailover},
 	{"redisson10", "three nodes, 100 threads share 10 permits for 5 ms each", func(b *bench) { b.javaContended(3) }},
 	{"redisson10-single", "the same on one node", func(b *bench) { b.javaContended(1) }},
 	{"redisson1", "three nodes, a lone thread's pair, p50", func(b *bench) { b.javaLone(3) }},
