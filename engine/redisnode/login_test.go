@@ -73,7 +73,8 @@ func TestALoginFileIsReadAsUsersSaveIt(t *testing.T) {
 	withRequirepass := redistest.Start(t, "--requirepass", token)
 	path := filepath.Join(t.TempDir(), "permitd@1+ a&b")
 	rewrite(t, path, token+"\n")
-	connect(t, node(t, redisnode.Config{Addr: withRequirepass.Addr + "?login_file=" + strings.ReplaceAll(path, "&b", "%26b")}))
+	escaped := strings.ReplaceAll(path, "&b", "%26b")
+	connect(t, node(t, redisnode.Config{Addr: withRequirepass.Addr + "?login_file=" + escaped}))
 }
 
 func TestAWrongLoginFileIsRefusedAtTheStartWithoutShowingIt(t *testing.T) {

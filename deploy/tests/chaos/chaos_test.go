@@ -25,7 +25,7 @@ var (
 	length = flag.Duration("time", 20*time.Second, "how long things go wrong")
 	seed   = flag.Uint64("seed", 0, "of the faults and of what clients do (default: random)")
 	mixed  = flag.Bool("mixed", false, "make the cluster with the last release, and start that again every other time")
-	single = flag.Bool("one-redis", false, "use one managed Redis, and let only that fail over, restart and change its password")
+	single = flag.Bool("one-redis", false, "use one managed Redis, and let only that have faults")
 )
 
 const (
