@@ -59,10 +59,7 @@ func TestAConnectionEndsWhenItsAddressLeadsToAnotherPrimary(t *testing.T) {
 				"a confirmation": func() error { return confirm(t, conn, p) },
 				"a poll":         func() error { _, err := conn.Record(t.Context()); return err },
 			} {
-				testenv.Await(t, what+" fails for 'another primary'", func() (error, bool) {
-					err := call()
-					return err, err != nil && strings.Contains(err.Error(), "another primary")
-				})
+				testenv.AwaitText(t, "another primary", func() string { return what + ": " + fmt.Sprint(call()) })
 			}
 			if record, err := connect(t, node(t, redisnode.Config{Addr: primary.Addr})).Record(t.Context()); err != nil || record.Remembers {
 				t.Errorf("a replica that still finds the old primary gets %+v, %v; want a node that is out", record, err)
