@@ -268,6 +268,8 @@ var actors = map[string]struct {
 	"Python":              {library | native, program(python, "actor.py", "threads")},
 	"Python with asyncio": {library | native | cancels, program(python, "actor.py")},
 	"permitd run":         {native | cancels, underRun},
+
+	"JavaScript in a tab of Firefox": {library | cancels, inFirefox},
 }
 
 // Bun and Deno run the same client as Node, so they take all scenarios only on request.

@@ -85,9 +85,20 @@ func TestAHiddenTabKeepsItsDeadlines(t *testing.T) {
 	if took := time.Since(began); took > 45*time.Second {
 		t.Errorf("a wait of 2 s and eight redials took %v, want much less than the minute of a throttled timer", took)
 	}
+
+	// With several servers, the first waiter pings after a second of silence. The routine pings are 5 s apart.
+	own := s.link(0)
+	p.connect("ben", own.url+","+deadURL(t), "")
+	p.request("ben", "editor", request{}).expect("waiting")
+	testenv.Await(t, "the first waiter pings three times within 9 s", func() (int, bool) {
+		earlier := own.count("pong")
+		time.Sleep(9 * time.Second)
+		pings := own.count("pong") - earlier
+		return pings, pings >= 3
+	})
 }
 
-// Without the library's care, three tabs fail so often in 12 s that Firefox delays their next dial by about as long.
+// Firefox counts the failed dials of all tabs together. The test counts them too, because a time would depend on speed.
 func TestFirefoxTabsAreBackSoonAfterAnOutage(t *testing.T) {
 	t.Parallel()
 	s := start(t, "--data", ":memory:")

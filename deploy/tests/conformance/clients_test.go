@@ -399,6 +399,9 @@ func ignoreLateRenewals(t *testing.T, a *actor) {
 	var ahead atomic.Int64
 	clock := func() int64 { return 1000 + ahead.Load() + time.Since(began).Milliseconds() }
 	url := serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
+		if !websocket.IsWebSocketUpgrade(r) { // Firefox tries plain requests too.
+			return
+		}
 		upgrader := websocket.Upgrader{Subprotocols: []string{"permitd.v1"}, CheckOrigin: func(*http.Request) bool { return true }}
 		ws, err := upgrader.Upgrade(w, r, nil)
 		if err != nil {

@@ -21,8 +21,8 @@ import (
 	"github.com/permitd/permitd/deploy/testenv"
 )
 
-// firefoxPreferences keep Firefox off the network, and its tabs cheap. The delay after failed dials is on, as it is for
-// users.
+// firefoxPreferences keep Firefox off the network, and let the timers of its background tabs run on time. The delay
+// after failed dials is on, as it is for users.
 var firefoxPreferences = map[string]any{
 	"network.websocket.delay-failed-reconnects": true,
 
@@ -46,10 +46,12 @@ var firefoxPreferences = map[string]any{
 	"network.proxy.type":                         0,
 	"network.trr.mode":                           5,
 	"services.settings.server":                   "data:,#remote-settings-dummy/v1",
-	"dom.ipc.processPrelaunch.enabled":           false,
-	"dom.ipc.processPriorityManager.enabled":     false,
-	"dom.min_background_timeout_value":           4,
-	"dom.timeout.enable_budget_timer_throttling": false,
+
+	"dom.ipc.processPrelaunch.enabled":                           false,
+	"dom.ipc.processPriorityManager.enabled":                     false,
+	"dom.min_background_timeout_value":                           4,
+	"dom.min_background_timeout_value_without_budget_throttling": 4,
+	"dom.timeout.enable_budget_timer_throttling":                 false,
 }
 
 // firefox is the one Firefox of all tabs.

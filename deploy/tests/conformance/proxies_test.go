@@ -65,7 +65,8 @@ func loseRoute(t *testing.T, a *actor) (s *permitd, holder event, waiter *ask) {
 	var handshakes atomic.Int64
 	pass := s.reverseProxy()
 	front := serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get("Upgrade") != "" {
+		// Firefox makes most of its attempts with a plain request alone.
+		if (r.Header.Get("Upgrade") == "") == strings.Contains(t.Name(), "Firefox") {
 			handshakes.Add(1)
 		}
 		pass(w, r)
