@@ -334,6 +334,27 @@ def test_the_collector_may_release_in_any_thread_of_the_library():
     await_equal("leases", held_ids, set())
 
 
+def test_the_collector_may_release_in_a_thread_that_is_just_starting():
+    generators, logged = [stream(permits.acquire("gpu", limit=1))], threading.Event()
+    next(generators[0])
+    loop = permitd._loop.background_loop()
+
+    def drop_in_the_new_thread(*_):
+        if not loop.is_current() and threading.get_ident() != threading.main_thread().ident:
+            generators.clear()
+
+    def log():
+        permitd._log.warn("This starts a thread.")
+        logged.set()
+
+    gc.callbacks.append(drop_in_the_new_thread)
+    gc.set_threshold(1)
+    loop.call_soon_threadsafe(log)
+    check.assertTrue(logged.wait(60), "the loop and the finalizer wait for each other")
+    await_equal("leases", held_ids, set())
+    gc.callbacks.clear()
+
+
 def test_the_program_exits_although_a_generator_is_in_its_block():
     drop_in_a_cycle(stream(permits.acquire("gpu", limit=1)))
     gc.set_threshold(10**9)  # So it is only collected at the exit.

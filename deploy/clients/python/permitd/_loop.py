@@ -32,15 +32,18 @@ def may_wait() -> bool:
     return not (hasattr(_this_thread, "is_of_library") or sys.is_finalizing())
 
 
-def _start_daemon(work: Callable[[], None]) -> None:
+def _start_daemon(work: Callable[[], None], name: str = "") -> None:
+    """Starts a thread of the library. The loop must not pass a name: Thread.start waits for the new thread, in which a
+    finalizer may already be waiting for the loop."""
+
     def run() -> None:
         _this_thread.is_of_library = True
         work()
 
-    if uses_gevent():
-        _unpatched("_thread", "start_new_thread")(run, ())
+    if name and not uses_gevent():
+        threading.Thread(target=run, name=name, daemon=True).start()
     else:
-        threading.Thread(target=run, name="permitd", daemon=True).start()
+        _unpatched("_thread", "start_new_thread")(run, ())
 
 
 def _selector() -> selectors.BaseSelector:
@@ -98,7 +101,7 @@ def background_loop() -> BackgroundLoop:
     if pid not in _loops:
         loop = BackgroundLoop()
         if _loops.setdefault(pid, loop) is loop:
-            _start_daemon(loop.run_forever)
+            _start_daemon(loop.run_forever, name="permitd")
         else:
             loop.close()
     return _loops[pid]
