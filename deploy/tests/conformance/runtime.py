@@ -490,6 +490,33 @@ async def test_one_holding_serves_many_tasks_and_generators():
             await asyncio.Event().wait()
 
 
+def test_a_holding_that_is_entered_by_hand_ignores_the_exits_of_earlier_blocks():
+    db, gpu = permits.holding("db", limit=2), permits.holding("gpu", limit=1)
+    with contextlib.ExitStack() as outer:
+        kept = db.__enter__()
+        outer.push(db)
+        with contextlib.ExitStack() as inner:
+            db.__enter__()
+            inner.callback(db.__exit__, None, None, None)
+            gpu.__enter__()
+            inner.push(gpu)
+        check.assertEqual(held_ids(), {kept.id})
+    check.assertEqual(held_ids(), set())
+
+
+async def test_many_tasks_may_enter_one_holding_by_hand():
+    gpu = async_permits.holding("gpu", limit=5)
+
+    async def work(wrap):
+        for _ in range(3):  # So one task enters while the other is in its exit.
+            lease = await gpu.__aenter__()
+            await wrap(gpu.__aexit__(None, None, None))
+            check.assertEqual(lease.validity(), 0)
+
+    await asyncio.gather(work(lambda leave: leave), work(asyncio.shield), work(asyncio.shield))
+    check.assertEqual(held_ids(), set())
+
+
 def test_a_block_that_waits_for_itself_is_logged_and_explained():
     def explain(outer):
         await_equal("waiters", lambda: json.loads(get("/v1/semaphores/gpu"))["status"]["waiting"], 1)

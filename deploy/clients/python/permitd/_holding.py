@@ -26,28 +26,40 @@ _latest = threading.local()  # Its attribute slot is a weak reference to the slo
 
 
 class _Slot:
-    lease: Any = None
+    def __init__(self, looked_up_on: object) -> None:
+        self.looked_up_on = looked_up_on  # This is the holding, or None for its class.
+        self.has_exited = False
+        self.lease: Any = None
 
 
-class _ExitWithSlot:
+def _claim_slot(looked_up_on: object) -> _Slot | None:
+    """Returns the slot of the block that begins, or None if the program calls __enter__ itself. The last lookup then
+    belongs to an earlier block: its exit may still be running, or ExitStack.push may have kept it."""
+    ref: weakref.ref[_Slot] | None = vars(_latest).pop("slot", None)
+    slot = ref() if ref else None
+    return slot if slot and slot.looked_up_on is looked_up_on and not slot.has_exited else None
+
+
+class _WithSlot:
+    """Passes the slot of their block to the methods that enter and exit it."""
+
     def __init__(self, method: Callable[..., Any]) -> None:
         self._method = method
 
     def __get__(self, holding: object, _class: type | None = None) -> Callable[..., Any]:
-        slot = _Slot()
-        _latest.slot = weakref.ref(slot)
-        method = functools.partial(self._method, slot=slot)
+        def enter(target: object) -> Any:
+            return self._method(target, slot=_claim_slot(holding))
+
+        method: Callable[..., Any] = enter
+        if self._method.__name__ in ("__exit__", "__aexit__"):
+            slot = _Slot(holding)
+            _latest.slot = weakref.ref(slot)
+            method = functools.partial(self._method, slot=slot)
         return method if holding is None else functools.partial(method, holding)
 
 
 def _with_slot(method: T) -> T:
-    return cast(T, _ExitWithSlot(cast(Callable[..., Any], method)))
-
-
-def _claim_slot() -> _Slot | None:
-    """Returns the slot of the block that begins, or None if the program calls __enter__ itself."""
-    ref: weakref.ref[_Slot] | None = vars(_latest).pop("slot", None)
-    return ref() if ref else None
+    return cast(T, _WithSlot(cast(Callable[..., Any], method)))
 
 
 class _Leases(Generic[L]):
@@ -64,9 +76,11 @@ class _Leases(Generic[L]):
         return lease
 
     def take(self, slot: _Slot | None) -> L:
-        if slot and slot.lease:
+        if slot:
+            slot.has_exited = True
             lease, slot.lease = slot.lease, None
-            return cast(L, lease)
+            if lease:
+                return cast(L, lease)
         entries = self._without_slot.copy()
         own = [entry for entry in entries if entry[0] is current_owner()]
         if not own and len(entries) != 1:
@@ -103,8 +117,8 @@ class Holding:
 
         return hold
 
-    def __enter__(self) -> "Lease":
-        slot = _claim_slot()
+    @_with_slot
+    def __enter__(self, *, slot: _Slot | None = None) -> "Lease":
         return self._leases.put(slot, self._acquire().__enter__())
 
     @_with_slot
@@ -133,14 +147,15 @@ class AsyncHolding:
 
         return hold
 
-    async def __aenter__(self) -> "AsyncLease":
-        slot = _claim_slot()  # Other tasks run during the wait, and make their own lookups.
+    @_with_slot
+    async def __aenter__(self, *, slot: _Slot | None = None) -> "AsyncLease":
         lease = await self._acquire()
         return self._leases.put(slot, await lease.__aenter__())
 
     @_with_slot
-    async def __aexit__(
+    def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None,
         *, slot: _Slot | None = None,
-    ) -> None:
-        await self._leases.take(slot).__aexit__(kind, error, trace)
+    ) -> Coroutine[Any, Any, None]:
+        # The lease is chosen at the call, because asyncio.shield would run an async def in another task.
+        return self._leases.take(slot).__aexit__(kind, error, trace)
