@@ -21,7 +21,7 @@ def uses_gevent() -> bool:
 def _unpatched(module: str, name: str) -> Any:
     if monkey := sys.modules.get("gevent.monkey"):
         return monkey.get_original(module, name)
-    return getattr(importlib.import_module(module), name)
+    return getattr(sys.modules[module], name)  # A finalizer must not import: it may have interrupted another import.
 
 
 _this_thread = _unpatched("_thread", "_local")()
