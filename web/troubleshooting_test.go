@@ -23,6 +23,7 @@ var provokedInGo = []struct{ message, file, test, check string }{
 	{quorum.ErrMoved.Error(), "engine/quorum/format_test.go", "TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrMoved"},
 	{quorum.ErrNewerFormat.Error(), "engine/quorum/format_test.go", "TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrNewerFormat"},
 	{quorum.ErrDamaged.Error(), "engine/quorum/format_test.go", "TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrDamaged"},
+	{"denies everybody", "server/command/policy_show_test.go", "TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody", "denies everybody"},
 	{"policy_failed", "server/rest_policies_test.go", "TestAPolicyWeighsRequests", `"policy_failed"`},
 	{"policy_unavailable", "policies/weigh_test.go", "TestARequestIsWeighedByThePoliciesOfItsSemaphores", `"policy_unavailable "`},
 	{policies.FaultTrap, "policies/runner_test.go", "TestCrashesOfWhichSomeRunOutOfTimeDoNotFailSoundRequests", "FaultTrap"},
