@@ -18,6 +18,8 @@ var (
 	jsonStart = regexp.MustCompile(yamlPreamble + `[\s{\[]*["/]`)
 	// flowToken matches a comment, which it captures, or something in which slashes begin no comment.
 	flowToken = regexp.MustCompile(strings.Join([]string{
+		// The comment `//ci/old, prod` begins like a path. But no other path follows, and its line ends no list.
+		`(//[\w.-]+/[^\s",\]}]*[ \t]*,[ \t]*(?:[^\s#/\]}]|/[^/\]}])[^\]}\r\n]*)[\r\n]`,
 		// These are paths that make up a whole item, as in [//nas/a, //nas].
 		`//[\w.-]+(?:/[^\s",\]}]*\s*[,\]}]|\])`,
 		`(//[^\r\n]*|/\*(?s:.*?)(?:\*/|$)|\d+/\*[^*/\]}]*\*/)`,
@@ -52,8 +54,8 @@ func refuseComments(text string, harmful func(comment string) bool) error {
 		}
 		before := text[:end+span[0]]
 		end += span[1]
-		token := text[len(before):end]
-		isComment := span[2] >= 0
+		token := strings.TrimRight(text[len(before):end], "\r\n")
+		isComment := span[2] >= 0 || span[4] >= 0
 		if isComment && (isJSON || unlikeName.MatchString(token)) && harmful(token) {
 			line := 1 + strings.Count(before, "\n") + strings.Count(before, "\r") - strings.Count(before, "\r\n")
 			return fmt.Errorf("line %d: invalid JSON: remove the comments, such as %.*q", line, valueMax, token)

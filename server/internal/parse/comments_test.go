@@ -11,6 +11,9 @@ func TestNamesWithoutQuotesBeginNoComment(t *testing.T) {
 		`{"slots": [//nas/a, //10.0.0.1/b], "limit": 2}`,
 		"{\"slots\": [\n//nas/a,\n//nas/b\n]}",
 		`{"slots": [//nas]}`,
+		"{\"slots\": [//nas/a, b]\n}",
+		"{\"slots\": [\n//nas/a, //nas/b, # two shares\n\"c\"]}",
+		"{slots: [\n//nas/a, b,\nc]}",
 		"{share_by: tenant # see: // in the wiki\n}",
 		`{description: 5 a day // at most, limit: 1}`,
 	} {

@@ -134,6 +134,7 @@ func TestACommentThatWouldTakeEffectIsRefusedInEveryFile(t *testing.T) {
 	for _, comment := range []string{
 		`// "b", "c"`, "/* \"b\",\n\"c\",\n*/", `// no longer b, c`, `//b,c`, `// b, 'c'`, `// b, // and, c`,
 		"/* b,\nc,\nd */", `// b, /c`, "// b, c,\r\n\"d\"",
+		`//ci/old, c`, `//ci/*,"c"`, `//ci/old , //ci/older, c`, "//ci/old, c,\r\n\"d\"",
 	} {
 		text := "[\"a\",\n" + comment + "\n]"
 		var names []string
