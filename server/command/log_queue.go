@@ -41,6 +41,8 @@ type logQueue struct {
 	progress chan struct{}
 	// stopping is set when the server begins to shut down.
 	stopping atomic.Bool
+	// overdue is set when finish has time left only for a warning.
+	overdue atomic.Bool
 
 	// writing is held during each write to the log, and guards the next two fields.
 	writing sync.Mutex
@@ -121,7 +123,11 @@ func (w leaseWriter) Write(line []byte) (int, error) {
 // drain writes lines until none is left. It writes each by itself, so that a shared pipe does not tear them.
 func (q *logQueue) drain() {
 	for lines, dropped := q.take(); lines != nil; lines, dropped = q.take() {
-		for _, line := range lines {
+		for i, line := range lines {
+			if q.overdue.Load() {
+				dropped += len(lines) - i + q.discard()
+				break
+			}
 			q.writeLine(line)
 		}
 		q.writing.Lock()
@@ -184,6 +190,15 @@ func (q *logQueue) take() (lines [][]byte, dropped int) {
 	return lines, dropped
 }
 
+// discard drops the lines that wait, and returns their number plus that of the lines dropped after them.
+func (q *logQueue) discard() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	count := len(q.lines) + q.unreported
+	q.lines, q.size, q.unreported = nil, 0, 0
+	return count
+}
+
 // flush waits until all lines are written, but at most for logFlushMax.
 func (q *logQueue) flush() { q.wait(time.After(logFlushMax)) }
 
@@ -195,8 +210,10 @@ func (q *logQueue) wait(deadline <-chan time.Time) {
 	}
 }
 
-// finish is the last flush. It goes on while the reader takes lines, but at most for logFinishMax.
+// finish is the last flush. It goes on while the reader takes lines, but at most for logFinishMax. The last
+// logFlushMax of that time is kept for a warning of the lines that are left.
 func (q *logQueue) finish() {
+	defer time.AfterFunc(logFinishMax-logFlushMax, func() { q.overdue.Store(true) }).Stop()
 	drained := q.whenDrained()
 	deadline := time.After(logFinishMax)
 	for {

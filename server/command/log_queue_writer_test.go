@@ -17,6 +17,8 @@ import (
 	"github.com/permitd/permitd/deploy/testenv"
 )
 
+var timeField = regexp.MustCompile(`"time":"[^"]*",`)
+
 type writerFunc func([]byte) (int, error)
 
 func (f writerFunc) Write(line []byte) (int, error) { return f(line) }
@@ -49,7 +51,7 @@ func TestTheLastFlushGoesOnWhileTheReaderMakesProgress(t *testing.T) {
 	}{
 		"a fast reader":       {stallsAfter: 900},
 		"a steady reader":     {perLine: 4 * time.Millisecond, stallsAfter: 900, want: 3600 * time.Millisecond},
-		"a slow reader":       {perLine: 300 * time.Millisecond, stallsAfter: 900, want: 5 * time.Second},
+		"a slow reader":       {perLine: 400 * time.Millisecond, stallsAfter: 900, want: 5 * time.Second},
 		"a stalled reader":    {want: 500 * time.Millisecond},
 		"a reader that stops": {perLine: 100 * time.Millisecond, stallsAfter: 7, want: 1200 * time.Millisecond},
 	} {
@@ -74,6 +76,30 @@ func TestTheLastFlushGoesOnWhileTheReaderMakesProgress(t *testing.T) {
 			queue.wait(nil)
 		})
 	}
+}
+
+func TestTheLastFlushSaysHowManyLinesItGaveUp(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		var read buffer
+		queue := queueBefore(writerFunc(func(line []byte) (int, error) {
+			time.Sleep(200 * time.Millisecond)
+			return read.Write(line)
+		}))
+		for i := range 100 {
+			if i == 50 {
+				time.Sleep(time.Millisecond) // The other half arrives while the first is being written.
+			}
+			_, _ = io.WriteString(queue, "a line\n")
+		}
+		queue.finish()
+		want := strings.Repeat("a line\n", 23) +
+			`{"level":"WARN","msg":"the log is too slow: lines were dropped","count":77}` + "\n"
+		if diff := cmp.Diff(want, timeField.ReplaceAllString(read.String(), "")); diff != "" {
+			t.Errorf("the log (-want +got):\n%s", diff)
+		}
+		queue.wait(nil)
+	})
 }
 
 // Time itself is tested here, so a machine that stalls the reader gets further attempts.
@@ -132,7 +158,7 @@ func TestAfterAFullDiskAWholeLineSaysHowManyWereLost(t *testing.T) {
 			_, _ = fmt.Fprintln(w, "line", i)
 			queue.wait(nil)
 		}
-		got := regexp.MustCompile(`"time":"[^"]*",`).ReplaceAllString(disk.String(), "")
+		got := timeField.ReplaceAllString(disk.String(), "")
 		if diff := cmp.Diff(before+warning+"line 3\nline 4\n", got); diff != "" {
 			t.Errorf("the log (-want +got):\n%s", diff)
 		}
