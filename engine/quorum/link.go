@@ -302,7 +302,8 @@ func (l *link) logWarnings(record Record) {
 	volatile := !record.Durable && !record.Alone && !record.FailsOver && !r.cfg.Durable
 	if firstPoll && len(r.links) == 1 && volatile {
 		r.cfg.Log.Warn("the only node may lose data in a restart or a failover. If a server stops at about that time, "+
-			"grants pause for the longest TTL in use: set appendonly yes and appendfsync always, or use three nodes", "node", l.node.Name())
+			"grants pause for the longest TTL in use. To avoid that, use three nodes, "+
+			"or one that has no replica, appendonly yes and appendfsync always", "node", l.node.Name())
 	}
 }
 
@@ -560,7 +561,7 @@ func (l *link) describe() (state, reason string) {
 	case !l.record.Remembers && l.record.FailsOver:
 		return "out", "it failed over, was moved or restarted, and may lack the last changes"
 	case !l.record.Remembers:
-		return "out", "it was restarted, or somebody deleted something, and may lack the last changes"
+		return "out", "it was restarted or failed over, or somebody deleted something, and may lack the last changes"
 	case l.r.reign != nil && l.votedTerm == 0:
 		return "out", describeError(l.err)
 	}

@@ -263,6 +263,7 @@ func (r *Replica) becomeLeader(p Promise, plan election.Plan, clockOffset time.D
 	var first []Entry
 	secret := r.history.state[KeySecret]
 	if plan.Lost {
+		r.cfg.Log.Info("the nodes lost data, and grants may be missing", "reason", plan.Doubt)
 		first = r.recordLoss(plan)
 		secret = recoverSecret(r.secret, r.history.state)
 		r.lastCommit = commitPoint{} // This replica has not missed the loss.

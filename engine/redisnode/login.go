@@ -103,7 +103,7 @@ func (l login) try(host string, connect func(login) error) error {
 			return err
 		}
 		refused = err
-		trouble = fmt.Errorf("it refuses the login in %s", f.path)
+		trouble = fmt.Errorf("it refused the login in %s", f.path)
 	}
 	for _, earlier := range f.earlierLogins(host, present) {
 		err := connect(earlier)
@@ -155,7 +155,8 @@ func (c loginWarner) Record(ctx context.Context) (quorum.Record, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if time.Since(f.troubled) < loginWarningLasts {
-		warning := fmt.Sprintf("%s; permitd fell back on the last login that Redis accepted (%v)", record.Warning, f.trouble)
+		warning := fmt.Sprintf("%s; in the last two minutes, permitd fell back on the last login that Redis accepted (%v)",
+			record.Warning, f.trouble)
 		record.Warning = strings.TrimPrefix(warning, "; ")
 	}
 	return record, err

@@ -136,9 +136,9 @@ func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T)
 		}
 		// The half "an" is a password of the default user, which takes any, but may not use the keys.
 		for _, broken := range []struct{ content, says string }{
-			{"anna\ns3cret-sec", "it refuses the login in " + path},
+			{"anna\ns3cret-sec", "it refused the login in " + path},
 			{"", "has 0 lines"},
-			{"an", "it refuses the login in " + path},
+			{"an", "it refused the login in " + path},
 			{"missing", "no such file"},
 		} {
 			rewrite(t, path, broken.content)

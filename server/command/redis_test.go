@@ -198,6 +198,7 @@ func TestTheLogSaysWhyAnElectionBeganAndWhetherGrantsArePaused(t *testing.T) {
 	node.Restart()
 	start()
 	testenv.AwaitText(t, "grants are paused", log.String)
+	testenv.AwaitText(t, `reason="this server did not lead last"`, log.String)
 }
 
 func TestTheAdvertisedAddressIsFoundAfterConnecting(t *testing.T) {

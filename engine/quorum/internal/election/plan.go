@@ -25,6 +25,8 @@ type Plan struct {
 	SkipsPause bool
 	// Lost says that this is any other cold start but the first start: committed batches may be missing.
 	Lost bool
+	// Doubt says, for the log, why a cold start counts as a loss.
+	Doubt string
 	// Outdated says that a state newer than Base is known. Either this replica saw one, or it uses the state in its
 	// memory although another replica offered a newer one.
 	Outdated bool
@@ -58,7 +60,8 @@ func PlanTakeover(s Snapshot) (plan Plan, ok bool) {
 		plan.Base = best.Ballot.Last
 	}
 
-	if cold && s.ownIsComplete(voters) { // rule: a cold start needs no pause if the others vouch for the state
+	doubt := s.doubt(voters)
+	if cold && doubt == "" { // rule: a cold start needs no pause if the others vouch for the state
 		plan.SkipsPause = true
 		return plan, true
 	}
@@ -67,6 +70,7 @@ func PlanTakeover(s Snapshot) (plan Plan, ok bool) {
 	hadData := plan.Base != Batch{} || s.Newest != Batch{} || reported
 	if cold && hadData { // rule: no grants for a while after a cold start
 		plan.Lost = true
+		plan.Doubt = doubt
 		newerOffered := slices.ContainsFunc(voters, func(n Node) bool { return n.Report.Term > plan.Base.Term })
 		plan.Outdated = plan.Base != Batch{} && (s.Newest.Compare(plan.Base) > 0 || (useOwn && newerOffered))
 		plan.Longest = s.longestTTL(voters, useOwn)

@@ -1,6 +1,7 @@
 package election
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -32,28 +33,31 @@ type Tenure struct {
 	Peers []string
 }
 
-// ownIsComplete reports that no known replica has committed a batch which the state in memory lacks.
-func (s Snapshot) ownIsComplete(voters []Node) bool {
-	return s.ownIsUndisputed(voters) && s.allPeersReported()
+// doubt says, for the log, why a known replica may have committed a batch that the state in memory lacks. It returns ""
+// if none can have.
+func (s Snapshot) doubt(voters []Node) string {
+	return cmp.Or(s.dispute(voters), s.missingReport())
 }
 
-// ownIsUndisputed reports that this replica led last, and that neither a node nor a report says otherwise.
-func (s Snapshot) ownIsUndisputed(voters []Node) bool {
+// dispute is the doubt that no further report can remove.
+func (s Snapshot) dispute(voters []Node) string {
 	switch {
 	case !s.HoldsNewest(): // rule: only the replica that led last skips the pause
-		return false
-	case s.Tenure.SinceCommit > outageMax: // rule: a long outage ends with a pause
-		return false
-	case len(voters) < len(s.Nodes): // rule: a recovery without some nodes pauses
-		return false
+		return "this server did not lead last"
 	case !s.Tenure.ListsFollowers: // rule: a leader that lists no followers pauses
-		return false
+		return "this server has not listed its followers, as below storage format 4"
+	case s.Tenure.SinceCommit > outageMax: // rule: a long outage ends with a pause
+		return "this server has not written to the nodes for over two minutes"
+	case len(voters) < len(s.Nodes): // rule: a recovery without some nodes pauses
+		return "a node was given up"
+	case slices.ContainsFunc(voters, s.showsRival):
+		return "another server has led meanwhile"
 	}
-	return !slices.ContainsFunc(voters, s.disputesOwn)
+	return ""
 }
 
-// disputesOwn reports that the node has a sign of batches that the state in memory lacks.
-func (s Snapshot) disputesOwn(n Node) bool {
+// showsRival reports that the node has a sign of batches that the state in memory lacks.
+func (s Snapshot) showsRival(n Node) bool {
 	switch {
 	case n.Report.Term > s.Own.Term: // rule: an offer of a newer state causes a pause
 		return true
@@ -67,9 +71,9 @@ func (s Snapshot) disputesOwn(n Node) bool {
 	return false
 }
 
-// allPeersReported reports that each peer has reported on a quorum of the nodes, after it saw their votes. From then on
-// it cannot commit in an earlier term, so its report stays true.
-func (s Snapshot) allPeersReported() bool {
+// missingReport is the doubt that remains until each peer has reported on a quorum of the nodes, after it saw their
+// votes. From then on the peer cannot commit in an earlier term, so its report stays true.
+func (s Snapshot) missingReport() string {
 	for _, peer := range s.Tenure.Peers {
 		hasReport := func(n Node) bool {
 			if n.Report.WitnessTerm != s.CampaignTerm { // rule: a report from before the vote vouches for nothing
@@ -78,17 +82,17 @@ func (s Snapshot) allPeersReported() bool {
 			return slices.Contains(strings.Fields(n.Report.Witnesses), peer)
 		}
 		if s.count(hasReport) < s.quorum() { // rule: each peer vouches on a quorum of the nodes
-			return false
+			return "another server did not report: it has stopped, is cut off, or is older than release 0.10"
 		}
 	}
-	return true
+	return ""
 }
 
 // AwaitsPeers reports that the candidate should put off the confirmation of its votes, because its pause would be
 // skipped if some peers reported, and those may yet find the node.
 func (s Snapshot) AwaitsPeers() bool {
 	voters, _ := s.voters()
-	return s.othersMayBeLate() && s.ownIsUndisputed(voters) && !s.allPeersReported()
+	return s.othersMayBeLate() && s.dispute(voters) == "" && s.missingReport() != ""
 }
 
 // awaitsLastLeader reports that this replica should leave a cold start to the last leader, which may yet find the node.

@@ -43,8 +43,8 @@ func TestEachConditionIsNeededToSkipThePause(t *testing.T) {
 	} {
 		s := vouchedFor()
 		change(&s)
-		if plan, _ := PlanTakeover(s); plan.SkipsPause || !plan.Lost || plan.Pause != time.Hour {
-			t.Errorf("%s: got the plan %+v, want a loss and a pause of 1h", name, plan)
+		if plan, _ := PlanTakeover(s); plan.SkipsPause || !plan.Lost || plan.Pause != time.Hour || plan.Doubt == "" {
+			t.Errorf("%s: got the plan %+v, want a loss with its reason, and a pause of 1h", name, plan)
 		}
 	}
 }
