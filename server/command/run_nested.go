@@ -78,8 +78,8 @@ func (run outerRun) holds(wants []string) (some, all bool) {
 		name, _ := readWants(wants[i:i+1], &request) // The wants were checked before.
 		at := slices.IndexFunc(run.Permits, func(p client.Permits) bool { return p.Semaphore == name })
 		some = some || at >= 0
-		// A policy may have granted a weight that differs from what was requested.
-		all = all && at >= 0 && request.Permits <= max(run.Permits[at].Requested, run.Permits[at].Weight)
+		// No policy has weighed the inner request, so it is compared with the outer request and not with its weight.
+		all = all && at >= 0 && request.Permits <= run.Permits[at].Requested
 	}
 	return some, all
 }

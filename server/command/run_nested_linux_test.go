@@ -24,6 +24,7 @@ func TestAReentrantRunSharesOnlyWhatARunAroundItHolds(t *testing.T) {
 	t.Parallel()
 	url, otherURL := serve(t, "--data", inMemory), serve(t, "--data", inMemory)
 	const again = "$run --reentrant --wait 0 -q "
+	const weighed = `{ $P create NAME 2; $P policy bind NAME builtin:weights --config "$(printf 'attribute a\n* 2')"; } >log 2>&1; `
 	for i, test := range []struct{ name, script, want string }{
 		{"the same permits", `$run NAME=2 -- ` + again + `NAME=2 -c 'echo $PERMITD_SLOTS; exit 7'`, "0,1\n7"},
 		{"fewer permits", `$run NAME-b NAME=2 -- ` + again + `NAME -- printenv PERMITD_SEMAPHORE PERMITD_SLOTS PERMITD_SLOTS_2`, "NAME\n0,1\n1"},
@@ -37,6 +38,8 @@ func TestAReentrantRunSharesOnlyWhatARunAroundItHolds(t *testing.T) {
 		{"another semaphore", `$run NAME -- ` + again + `NAME-b -c '$P ps NAME-b | wc -l'`, "1\n0"},
 		{"no flag", `$run NAME=2 -- $run NAME --wait 0 -q -- true`, "75"},
 		{"more permits", `$run NAME -- ` + again + `NAME=2 -- true`, "ask for all of it in the outer run\n64"},
+		{"a request that a policy weighs", weighed + `$run NAME -- ` + again + `NAME -- printenv PERMITD_SLOTS`, "0,1\n0"},
+		{"more than was weighed", weighed + `$run NAME -- ` + again + `NAME=2 -- true`, "ask for all of it in the outer run\n64"},
 		{"a further semaphore", `$run NAME -- ` + again + `NAME NAME-b -- true`, "ask for all of it in the outer run\n64"},
 		{"parts in two runs", `$run NAME -- $run NAME-b -- ` + again + `NAME NAME-b -- true`, "ask for all of it in the outer run\n64"},
 		{"a part inside the whole", `$run NAME NAME-b -- $run NAME -- ` + again + `NAME NAME-b -- true`, "0"},
