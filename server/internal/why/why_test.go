@@ -255,10 +255,16 @@ func TestProgramsWithoutAHolderNameAreNotTakenForOneThatWaitsForItself(t *testin
 		unnamed := func(a *engine.Acquire) { a.Holder.Principal, a.Holder.Address = user, "127.0.0.1" }
 		s := newScene(t)
 		s.put("db", engine.Definition{Limit: 1})
+		s.put("gpu", engine.Definition{Limit: 1})
 		s.ask(holder, "db", unnamed)
-		got := textOf(s.why(s.ask(holder, "db", unnamed)))
-		if strings.Contains(got, "deadlock") || !strings.Contains(got, "To stop") {
-			t.Errorf("%s: got %q, want advice to stop the holder, and no deadlock", user, got)
+		s.ask("bob", "gpu")
+		s.ask("bob", "db")
+		// With a name of its own, the holder of db would be in a deadlock with bob at gpu.
+		for _, wanted := range []string{"gpu", "db"} {
+			got := textOf(s.why(s.ask(holder, wanted, unnamed)))
+			if strings.Contains(got, "deadlock") || !strings.Contains(got, "To stop") {
+				t.Errorf("%s at %s: got %q, want advice to stop the holder, and no deadlock", user, wanted, got)
+			}
 		}
 	}
 }
