@@ -42,6 +42,8 @@ type runOptions struct {
 	keepDaemons   bool
 	// outer has the runs around this one, the innermost first.
 	outer []outerRun
+	// nested says that one of them holds some of the wanted permits, and that the user has not been told yet.
+	nested bool
 	// messages takes what run itself says, so that a stalled stderr holds up no renewal and no release.
 	messages *logQueue
 }
@@ -206,7 +208,8 @@ func (r *runOptions) run(cmd *cobra.Command, names, command []string) error {
 	}
 	spec := job.Spec{Path: program, Args: command}
 	r.outer = readOuterRuns()
-	switch covering, overlaps := r.findOuterRun(names); {
+	covering, overlaps := r.findOuterRun(names)
+	switch {
 	case r.reentrant && covering != nil:
 		// The command becomes one more process of the outer run's job.
 		return &exitError{exitCannotRun, spec.Exec(jobEnvironment(*covering, names))}
@@ -214,6 +217,7 @@ func (r *runOptions) run(cmd *cobra.Command, names, command []string) error {
 		return fmt.Errorf("--reentrant: a permitd run around this one holds only a part of %s, "+
 			"and waiting for the rest could deadlock; ask for all of it in the outer run", strings.Join(names, " "))
 	}
+	r.nested = overlaps
 	return r.acquireAndExecute(cmd, semaphore, names, spec)
 }
 
@@ -237,7 +241,7 @@ func (r *runOptions) acquireAndExecute(cmd *cobra.Command, semaphore string, nam
 	ctx, cancel := context.WithCancel(cmd.Context())
 	defer cancel()
 
-	lease, err := r.waitForPermits(ctx, c, semaphore, r.nestingNotice(names), signals, cmd.ErrOrStderr())
+	lease, err := r.waitForPermits(ctx, c, semaphore, signals, cmd.ErrOrStderr())
 	if err != nil {
 		cancel()
 		c.Close() // This leaves the queue.
@@ -348,10 +352,9 @@ func (r *runOptions) finish(err error) error {
 	return err
 }
 
-// waitForPermits waits for the permits. A signal ends that. The notice, if any, is printed once the wait has lasted for
-// a second.
+// waitForPermits waits for the permits. A signal ends that.
 func (r *runOptions) waitForPermits(
-	ctx context.Context, c *client.Client, semaphore, notice string, signals <-chan os.Signal, stderr io.Writer,
+	ctx context.Context, c *client.Client, semaphore string, signals <-chan os.Signal, stderr io.Writer,
 ) (*client.Lease, error) {
 	p := &progress{what: describeWants(semaphore, &r.request), to: stderr, began: time.Now()}
 	r.request.Waiting = p.update
@@ -376,9 +379,10 @@ func (r *runOptions) waitForPermits(
 			if r.quiet {
 				continue
 			}
-			if notice != "" {
-				printNotice(stderr, "%s", notice)
-				notice = ""
+			if r.nested {
+				printNotice(stderr, "a permitd run around this one holds permits that this run asks for, "+
+					"so it may be waiting for itself; pass --reentrant to share them")
+				r.nested = false
 			}
 			p.show()
 		}

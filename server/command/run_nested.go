@@ -99,18 +99,3 @@ func (r *runOptions) findOuterRun(wants []string) (covering *outerRun, overlaps 
 	}
 	return nil, overlaps
 }
-
-// nestingNotice returns what a run says if it has to wait although a run around it holds some of the wanted permits,
-// or else "".
-func (r *runOptions) nestingNotice(wants []string) string {
-	const danger = ", so this run may be waiting for itself; "
-	switch covering, overlaps := r.findOuterRun(wants); {
-	case !overlaps:
-		return ""
-	case covering == nil:
-		return "a permitd run around this one holds some of these permits" + danger +
-			"ask for all of them there, and pass --reentrant here"
-	default:
-		return "the permitd run around this one holds these permits" + danger + "pass --reentrant to share them"
-	}
-}

@@ -93,16 +93,17 @@ func TestAJobWithTooManySlotsForTheVariableStillStarts(t *testing.T) {
 func TestANestedRunThatWaitsNamesTheFlag(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	for script, want := range map[string]string{
-		"exec $run a=2 -- $run a -- true": "the permitd run around this one holds these permits",
-		"exec $run b -- $run b=2 -- true": "a permitd run around this one holds some of these permits",
+	for name, script := range map[string]string{
+		"all permits":  "exec $run a=2 -- $run a -- true",
+		"some permits": "exec $run b -- $run b=2 -- true",
 	} {
-		t.Run(want, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			j := newScript(t, url, script+" 2>said")
 			j.start(false)
 			j.await("said")
-			expectContains(t, "the inner run", readFile(t, filepath.Join(j.Dir, "said")), want, "pass --reentrant")
+			said := readFile(t, filepath.Join(j.Dir, "said"))
+			expectContains(t, "the inner run", said, "run around this one holds permits", "pass --reentrant")
 		})
 	}
 }

@@ -220,9 +220,7 @@ func (j *Job) Advance(grace, leftoverGrace time.Duration) (over bool) {
 		return true
 	case *j.status == 0 && !j.stopping:
 		return j.killLeftovers(leftoverGrace)
-	case j.events == nil && len(j.tree.members()) == 0:
-		return true
-	case j.tree.onlyDaemonsLeft():
+	case j.events == nil && len(j.tree.members()) == 0, j.tree.onlyDaemonsLeft():
 		return true
 	default:
 		if !j.stopping {

@@ -36,18 +36,11 @@ func (o Owner) OwnsThisProcess() bool {
 	if o.Session != nil && *o.Session != ownSession() {
 		return false
 	}
-	pid := os.Getppid()
-	for range ancestorsMax {
-		p, ok := findProcess(pid)
-		if !ok || pid == o.PID {
-			return ok && p.started == o.Started
-		}
-		pid = p.parent
-		if pid == 0 {
-			break
-		}
+	p, ok := findProcess(os.Getppid())
+	for i := 0; ok && p.pid != o.PID && p.parent != 0 && i < ancestorsMax; i++ {
+		p, ok = findProcess(p.parent)
 	}
-	return false
+	return ok && p.pid == o.PID && p.started == o.Started
 }
 
 func ownSession() int {
