@@ -86,10 +86,8 @@ func (t *processTree) onlyDaemonsLeft() bool {
 		}
 	}
 	// Both listings can miss processes that do so again and again, but a signal to their group cannot.
-	if t.ownGroup {
-		_ = syscall.Kill(t.target(), syscall.SIGKILL)
-	}
-	return true
+	// If it is denied, the group has another user's process, which /proc hides under the mount option hidepid.
+	return !t.ownGroup || !errors.Is(syscall.Kill(t.target(), syscall.SIGKILL), syscall.EPERM)
 }
 
 // signal sends s once to each process, and returns those that it may not signal. A signal from the keyboard has reached
