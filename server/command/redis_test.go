@@ -219,3 +219,23 @@ func TestTheAdvertisedAddressIsFoundAfterConnecting(t *testing.T) {
 		}
 	}
 }
+
+func TestRunDoesNotTakeAForgottenLeaseForASuspension(t *testing.T) {
+	t.Parallel()
+	node := redistest.Start(t)
+	args := []string{"--listen", testenv.Address(t), "--redis", node.Addr}
+	server, url := startServer(t, args...)
+	node.Do("SAVE")
+	var stderr buffer
+	run := process(t, "run", "job", "--limit", "1", "--ttl", "10m", "--url", url, "-c", "echo granted; exec sleep 1000")
+	run.Stderr = &stderr
+	started(t, run)
+	_ = server.Process.Kill()
+	_ = server.Wait()
+	node.Restart()
+	startServer(t, args...)
+	ended(t, run)
+	if got := stderr.String(); !strings.Contains(got, "the server no longer has the lease") {
+		t.Errorf("got %q, want it to say that the server no longer has the lease", got)
+	}
+}

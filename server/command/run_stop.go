@@ -86,13 +86,14 @@ func (r *runOptions) supervise(
 	var reporting sync.WaitGroup
 	defer reporting.Wait()
 	var termAt time.Time
-	lastLeft := lease.Validity()
+	// Without its monotonic reading, the time also passes while the machine is suspended.
+	lastPoll := time.Now().Round(0)
 	expired := false
 	for {
 		left := lease.Validity()
 		// The supervisor's deadline passes only if this process has missed it.
-		suspended := expired || lastLeft-left > 10*pollInterval
-		lastLeft = left
+		suspended := expired || time.Since(lastPoll) > 10*pollInterval
+		lastPoll = time.Now().Round(0)
 		cause, _ := errors.AsType[*client.LostError](context.Cause(lease.Context()))
 		if cause != nil && !slices.Contains([]string{"expired", "moved", "revoked", "disconnected"}, cause.Reason) {
 			// A person has freed the permits, so there is time to end well.
@@ -165,6 +166,9 @@ func (r *runOptions) reportLoss(
 			"it reached hold_max, and `permitd edit --hold-max` allows longer", parse.FormatAge(left), action)
 	case suspended:
 		printNotice(stderr, "the lease could not be renewed while permitd run was suspended; %s", action)
+	case cause != nil && silence < ttlOf(lease)/2:
+		// The lease cannot have run out yet, so the server has forgotten it.
+		printNotice(stderr, "the server no longer has the lease, perhaps after a loss of data; %s", action)
 	default:
 		ctx, cancel := context.WithTimeout(callopt.WithStrict(context.Background()), diagnosisTimeout)
 		defer cancel()
