@@ -32,14 +32,7 @@ func newPolicyPut() *cobra.Command {
 			}
 			return r.callServer(cmd, uploadTimeout, func(ctx context.Context, c *client.Client) error {
 				if version != "" {
-					stop := showWait(cmd, "the server to activate "+args[0])
-					p, err := c.RevertPolicy(ctx, args[0], version)
-					stop()
-					if err != nil {
-						return err
-					}
-					warnIfNoDecisionChanges(cmd, &p)
-					return r.printPut(cmd, &p, p.Versions[0].SHA256, false)
+					return r.activateVersion(ctx, cmd, c, args[0], version)
 				}
 				module, err := readModule(cmd, args[1], exitUsage)
 				if err != nil {
@@ -81,9 +74,29 @@ func newPolicyPut() *cobra.Command {
 	return cmd
 }
 
-// warnIfNoDecisionChanges takes the answer to an activation. If that had no effect on any request, it says what would.
-func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy) {
-	active := p.Versions[0].SHA256
+// activateVersion first warns if the activation changes no decision. A token that cannot read is warned afterwards.
+func (r *remote) activateVersion(ctx context.Context, cmd *cobra.Command, c *client.Client, name, digits string) error {
+	before, readErr := c.Policy(ctx, name)
+	for _, v := range before.Versions {
+		if strings.HasPrefix(v.SHA256, digits) {
+			warnIfNoDecisionChanges(cmd, &before, before.Versions[0].SHA256, v.SHA256)
+		}
+	}
+	stop := showWait(cmd, "the server to activate "+name)
+	p, err := c.RevertPolicy(ctx, name, digits)
+	stop()
+	if err != nil {
+		return err
+	}
+	if readErr != nil {
+		warnIfNoDecisionChanges(cmd, &p, p.PreviousSHA256, p.Versions[0].SHA256)
+	}
+	return r.printPut(cmd, &p, p.Versions[0].SHA256, false)
+}
+
+// warnIfNoDecisionChanges says what would have an effect on requests, if going from one active version to the next has
+// none.
+func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy, previous, active string) {
 	pinned := ""
 	bound, followed := false, false
 	for _, u := range p.UsedBy {
@@ -97,7 +110,7 @@ func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy) {
 		}
 	}
 	switch {
-	case followed && p.PreviousSHA256 != active:
+	case followed && previous != active:
 	case pinned != "":
 		warn(cmd, "this changes no decision, because activating never moves a pin. To move that of %s, "+
 			"run `permitd policy bind` with --version %.12s and the other settings that `permitd get` shows",

@@ -138,6 +138,24 @@ func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
 	}
 }
 
+func TestAnActivationWarnsBeforeItRunsOrElseFromItsAnswer(t *testing.T) {
+	t.Parallel()
+	tokens := filepath.Join(t.TempDir(), "tokens.yaml")
+	if err := os.WriteFile(tokens, fmt.Appendf(nil, "- {name: blind, sha256: %s, scopes: [operate]}\n"+
+		"- {name: reader, sha256: %s, scopes: [read]}", sha256Hex("blind"), sha256Hex("reader")), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	put := []string{"policy", "put", "p", "--url", serve(t, "--data", inMemory, "--tokens", tokens)}
+	version := strings.Fields(ok(t, append(put, guests+"c/starter.wasm", "--token", "blind")...))[1]
+	// The reader's activation is refused, so its warning cannot have come from the answer.
+	for token, code := range map[string]int{"blind": 0, "reader": 77} {
+		got := permitd(t, "", append(put, "--version", version, "--token", token)...)
+		if got.code != code || strings.Count(got.stderr, "changes no decision") != 1 {
+			t.Errorf("as %s: got %+v, want exit code %d and one warning", token, got, code)
+		}
+	}
+}
+
 func TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t) // The server samples every five seconds.
