@@ -93,7 +93,7 @@ class _Leases(Generic[L]):
 def _check_decorated(function: Callable[..., object], is_async: bool) -> None:
     """Refuses a function that would return before its work is done."""
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise TypeError("holding cannot decorate a generator: call acquire inside it")
+        raise TypeError("holding cannot decorate a generator: put a with block around the code that reads it")
     if inspect.iscoroutinefunction(function) != is_async:
         raise TypeError("use AsyncClient.holding for an async def, and Client.holding for a plain function")
 
