@@ -236,7 +236,8 @@ func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 	record.Unheard, _ = c.unheard.Load().(string)
 	hosts, _ := c.node.survey.Load().(survey)
 	record.HostsDown = hosts.down
-	record.Warning = strings.Trim(c.warning+"; "+hosts.warning, "; ")
+	warnings := []string{c.warning, hosts.warning, c.node.login.file.warning()}
+	record.Warning = strings.Join(slices.DeleteFunc(warnings, func(w string) bool { return w == "" }), "; ")
 	term, replica, run := cutPromised(text(2))
 	record.Promised = quorum.Promise{Term: term, Replica: replica}
 	record.Original = run == c.run

@@ -2,7 +2,6 @@ package redisnode
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -146,18 +145,15 @@ func (f *loginFile) noteOutcome(host string, used login, err, trouble error) {
 	}
 }
 
-// loginWarner is a connection whose records also warn of trouble with the login file.
-type loginWarner struct{ *conn }
-
-func (c loginWarner) Record(ctx context.Context) (quorum.Record, error) {
-	record, err := c.conn.Record(ctx)
-	f := c.node.login.file
+// warning is empty unless a connection has lately needed an earlier login. f may be nil.
+func (f *loginFile) warning() string {
+	if f == nil {
+		return ""
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if time.Since(f.troubled) < loginWarningLasts {
-		warning := fmt.Sprintf("%s; in the last two minutes, permitd fell back on the last login that Redis accepted (%v)",
-			record.Warning, f.trouble)
-		record.Warning = strings.TrimPrefix(warning, "; ")
+	if time.Since(f.troubled) >= loginWarningLasts {
+		return ""
 	}
-	return record, err
+	return fmt.Sprintf("in the last two minutes, permitd fell back on the last login that Redis accepted (%v)", f.trouble)
 }

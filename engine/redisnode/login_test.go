@@ -168,6 +168,18 @@ func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T)
 	}
 }
 
+// The record of a vote replaces that of a poll, so the warning would otherwise vanish in each election.
+func TestAVoteAlsoWarnsOfTheLoginFile(t *testing.T) {
+	t.Parallel()
+	path := loginFile(t, "s3cret")
+	n := node(t, redisnode.Config{Addr: redistest.Start(t, "--requirepass", "s3cret").Addr + "?login_file=" + path})
+	must(t, os.Remove(path))
+	record, err := connect(t, n).Promise(t.Context(), quorum.Promise{Term: 1, Replica: "me"}, quorum.Cluster{Name: "a"})
+	if err != nil || !strings.Contains(record.Warning, fallback) {
+		t.Errorf("got the error %v and the warning %q, want only the warning %q", err, record.Warning, fallback)
+	}
+}
+
 func TestASentinelAndItsMasterMayLearnANewPasswordAtDifferentTimes(t *testing.T) {
 	t.Parallel()
 	master := redistest.Start(t)

@@ -177,8 +177,5 @@ func (n *Node) connect(ctx context.Context, addr string, as login) (quorum.Conn,
 	if n.FailsOver() {
 		c.watching.Go(func() { c.watchHosts(open) })
 	}
-	if n.login.file != nil {
-		return loginWarner{c}, nil
-	}
 	return c, nil
 }
