@@ -48,7 +48,7 @@ func (n *Node) findLogin(ctx context.Context) (user, password string, _ error) {
 	if err == nil {
 		err = n.login.try(addr, func(as login) error {
 			user, password = as.user, as.password
-			return n.queryOnce(ctx, addr, as, func(c *redis.Client) error { return c.HLen(ctx, n.state).Err() })
+			return explain(n.queryOnce(ctx, addr, as, func(c *redis.Client) error { return c.HLen(ctx, n.state).Err() }))
 		})
 	}
 	if err != nil {

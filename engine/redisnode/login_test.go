@@ -90,6 +90,8 @@ func TestAWrongLoginFileIsRefusedAtTheStartWithoutShowingIt(t *testing.T) {
 		option:                                                 "takes one path",
 		option + "100%":                                        "takes one path",
 		option + good + "&login_file=" + good:                  "takes one path",
+		option + good + "?sentinel_password=s3cret":            "takes one path",
+		option + good + " redis://:s3cret@other":               "takes one path",
 		option + good + ".missing":                             "no such file",
 		option + pipe:                                          "want a regular file",
 		option + t.TempDir():                                   "want a regular file",
@@ -177,6 +179,20 @@ func TestAVoteAlsoWarnsOfTheLoginFile(t *testing.T) {
 	record, err := connect(t, n).Promise(t.Context(), quorum.Promise{Term: 1, Replica: "me"}, quorum.Cluster{Name: "a"})
 	if err != nil || !strings.Contains(record.Warning, fallback) {
 		t.Errorf("got the error %v and the warning %q, want only the warning %q", err, record.Warning, fallback)
+	}
+}
+
+func TestAServerThatEchoesTheLoginFileDoesNotGetItIntoAnError(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t, "--rename-command", "HELLO", "", "--rename-command", "AUTH", "")
+	n := node(t, redisnode.Config{Addr: server.Addr + "?login_file=" + loginFile(t, "s3cret")})
+	plain := n.NewClient()
+	defer func() { _ = plain.Close() }()
+	_, connectErr := n.Connect(t.Context())
+	for call, err := range map[string]error{"Connect": connectErr, "NewClient": plain.Ping(t.Context()).Err()} {
+		if err == nil || !strings.Contains(err.Error(), "unknown command") || strings.Contains(err.Error(), "s3cret") {
+			t.Errorf("%s: got %v, want an unknown command and no password", call, err)
+		}
 	}
 }
 
