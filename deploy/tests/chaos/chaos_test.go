@@ -67,7 +67,7 @@ func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
 	w := newWorld(t)
 	kinds := [][]fault{nodeFaults, replicaFaults, wayFaults, clientFaults}
 	if *single {
-		kinds = [][]fault{w.startOnManagedRedis(replicas).faults()}
+		kinds = [][]fault{w.startOnManagedRedis(replicas).faults(3 * time.Second)}
 	} else {
 		w.startOnThreeNodes()
 	}

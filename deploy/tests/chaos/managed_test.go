@@ -157,11 +157,9 @@ func (m *managed) awaitGrants() {
 	m.w.tell("all replicas grant again after %v", time.Since(began).Round(time.Millisecond))
 }
 
-// lagMax is by how much some replicas may find the new primary later. Replicas wait 5 s for each other.
-const lagMax = 3 * time.Second
-
-// faults are what such a service does now and then. None of them may make grants pause.
-func (m *managed) faults() []fault {
+// faults are what such a service does now and then. None of them may make grants pause. In one of them, some replicas
+// find the new primary later by dnsLag. Replicas wait 5 s for each other, so the rest is the margin for a busy machine.
+func (m *managed) faults(dnsLag time.Duration) []fault {
 	// failOver ends a fault in which the old primary has been killed or paused.
 	failOver := func(lag time.Duration, first int) func() {
 		return func() {
@@ -183,8 +181,8 @@ func (m *managed) faults() []fault {
 		func(w *world, dice *mathrand.Rand) (string, func()) {
 			m.primary.Kill()
 			first := dice.IntN(len(w.replicas))
-			what := fmt.Sprintf("replica%d will find the new primary %v before the others; the old is down", first, lagMax)
-			return what, failOver(lagMax, first)
+			what := fmt.Sprintf("replica%d will find the new primary %v before the others; the old is down", first, dnsLag)
+			return what, failOver(dnsLag, first)
 		},
 		func(*world, *mathrand.Rand) (string, func()) {
 			m.promote(0, 0)

@@ -16,7 +16,8 @@ func TestTwoServersOnOneManagedRedisServeThroughFailoversAndNewPasswords(t *test
 	w := newWorld(t)
 	m := w.startOnManagedRedis(2)
 	u := newUsers(w)
-	for i, fault := range m.faults() {
+	// The lag is short, since a busy machine adds to it. `make chaos` has a longer one.
+	for i, fault := range m.faults(500 * time.Millisecond) {
 		// What is granted and spent from now on is missing on the standby.
 		m.detach()
 		u.takeMore()
@@ -58,6 +59,11 @@ type users struct {
 
 var gold = map[string]string{"tier": "gold"}
 
+// lasting is a request whose wait and TTL outlast a slow failover.
+func lasting(attributes map[string]string) client.Request {
+	return client.Request{TTL: time.Hour, Wait: testenv.Patience, Timeout: testenv.Patience, Attributes: attributes}
+}
+
 func newUsers(w *world) *users {
 	u, c, ctx := &users{w: w}, w.replicas[0].client, w.t.Context()
 	module, err := os.ReadFile("../../../policies/guests/c/gold.wasm")
@@ -88,10 +94,10 @@ func (u *users) must(what string, err error) {
 func (u *users) takeMore() {
 	ctx := u.w.t.Context()
 	for _, r := range u.w.replicas {
-		grant, err := r.client.Grant(ctx, "db", client.Request{TTL: time.Hour, Attributes: gold})
+		grant, err := r.client.Grant(ctx, "db", lasting(gold))
 		u.must("a grant over REST", err)
 		u.grants = append(u.grants, grant)
-		holder, err := r.client.Acquire(ctx, "db", client.Request{Attributes: gold, Timeout: testenv.Patience})
+		holder, err := r.client.Acquire(ctx, "db", lasting(gold))
 		u.must("a grant over the WebSocket", err)
 		u.holders = append(u.holders, holder)
 		u.spend(r, "before a fault")
@@ -124,7 +130,7 @@ func (u *users) expectNothingLost(after string) {
 			u.must("a renewal "+when, err)
 		}
 		// The policy doubles the weight of others than gold clients.
-		grant, err := r.client.Grant(ctx, "db", client.Request{})
+		grant, err := r.client.Grant(ctx, "db", lasting(nil))
 		u.must("a grant "+when, err)
 		db, err := r.client.Semaphore(ctx, "db")
 		u.must("reading db "+when, err)
