@@ -108,7 +108,7 @@ func (s *Server) applyCORS(w http.ResponseWriter, r *http.Request) error {
 	case err == nil && s.origins[normal]:
 		h.Set("Access-Control-Allow-Origin", origin)
 		h.Set("Access-Control-Expose-Headers", corsExposes)
-		if holderPath.MatchString(r.URL.EscapedPath()) {
+		if holderPath.MatchString(echo.GetPath(r)) { // The router reads the path in this way.
 			h.Set("Access-Control-Allow-Credentials", "true")
 		}
 		if preflight(r) {

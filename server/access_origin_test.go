@@ -94,6 +94,7 @@ func TestCredentialsAreAllowedOnlyWhereTheLeaseStringAuthorises(t *testing.T) {
 		"/v1/tokens":                       "",
 		"/v1/semaphores/release":           "",
 		"/v1/semaphores/db%2Frelease":      "",
+		"/v1/semaphores/db|%2Frelease":     "",
 		"/v1/semaphores/db/leases/release": "",
 	} {
 		for origin, want := range map[string]string{"https://app.example": want, "https://other.example": ""} {
