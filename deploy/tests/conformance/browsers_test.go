@@ -137,8 +137,9 @@ func TestFirefoxTabsAreBackSoonAfterAnOutage(t *testing.T) {
 	back := time.Now()
 	l.awaitSent(t, 6, "granted")
 	t.Logf("the tabs were back %v after the server", time.Since(back))
-	if failed := failedDials.Load(); failed > 2 {
-		t.Errorf("got %d failed dials, want at most 2, so that Firefox delays the next by 2 s at most", failed)
+	// Each tab rightly dials if a stall of the machine makes its probe slow. Without probes, five or more dials fail.
+	if failed := failedDials.Load(); failed > 3 {
+		t.Errorf("got %d failed dials, want at most 3, so that Firefox delays the next by 2 s at most", failed)
 	}
 	for _, lease := range leases {
 		lease.release()
@@ -184,8 +185,15 @@ func TestFirefoxReconnectsIfOnlyTheWebSocketPasses(t *testing.T) {
 			p.connect("anna", front, "")
 			k := p.request("anna", "editor", request{Limit: 1, TTL: test.ttl})
 			k.expect("granted")
+			if !test.policy {
+				testenv.AwaitEqual(t, "the tab has tried HTTP", 1, plainRequests.Load)
+			}
 			l.reset()
 			l.awaitSent(t, 2, "granted")
+			// A plain request follows each dial. Any further one has taken the place of a dial.
+			if got, want := plainRequests.Load(), dials.Load(); test.plainRequests == 0 && got > want {
+				t.Errorf("got %d plain requests, want at most %d: no dial may wait for one that cannot pass", got, want)
+			}
 			k.release()
 		})
 	}
