@@ -188,6 +188,7 @@ func TestFirefoxReconnectsIfOnlyTheWebSocketPasses(t *testing.T) {
 			if !test.policy {
 				testenv.AwaitEqual(t, "the tab has tried HTTP", 1, plainRequests.Load)
 			}
+			l.awaitSent(t, l.count("pong")+2, "pong") // The connection has outlived that request by seconds.
 			l.reset()
 			l.awaitSent(t, 2, "granted")
 			// A plain request follows each dial. Any further one has taken the place of a dial.

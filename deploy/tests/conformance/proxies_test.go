@@ -62,7 +62,7 @@ func loseRoute(t *testing.T, a *actor) (s *permitd, holder event, waiter *ask) {
 	s = start(t, "--data", t.TempDir())
 	a.connect("anna", s.url, "")
 	holder = a.request("anna", "gpu", request{Limit: 1, TTL: anHour}).expect("granted")
-	var handshakes atomic.Int64
+	var handshakes, answered atomic.Int64
 	pass := s.reverseProxy()
 	front := serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
 		// Firefox makes most of its attempts with a plain request alone.
@@ -70,10 +70,14 @@ func loseRoute(t *testing.T, a *actor) (s *permitd, holder event, waiter *ask) {
 			handshakes.Add(1)
 		}
 		pass(w, r)
+		answered.Add(1)
 	})
 	a.connect("ben", front, "")
 	waiter = a.request("ben", "gpu", request{Limit: 1})
 	waiter.expect("waiting")
+	if strings.Contains(t.Name(), "Firefox") {
+		testenv.AwaitEqual(t, "the plain request after connecting is answered", 1, answered.Load)
+	}
 	s.end(syscall.SIGKILL)
 	handshakes.Store(0)
 	testenv.Await(t, "the client has dialled twice more", func() (int64, bool) { return handshakes.Load(), handshakes.Load() >= 2 })
