@@ -218,11 +218,46 @@ func TestAnOperatorOfOneSemaphoreIsToldThatItsBindingIsPinned(t *testing.T) {
 	v.clicks("Use the token")
 	v.clicksOn(".comparison .main")
 	v.clicks("Enforce the version")
-	v.sees("now decides on db, but that binding is pinned to it")
+	v.sees("db was pinned to " + versions[1][:8] + ", and could not be made to follow it")
 	v.screenshot("narrow-token.png")
 	v.submits("Close")
 	s.decides(map[string]string{"db": "3", "hidden": "2"})
 	v.clicks("Roll back…")
 	v.submits("Roll back to the version")
 	s.decides(map[string]string{"db": "2", "hidden": "2"})
+}
+
+func TestADialogThatIsOutOfDateChangesNothing(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	versions := s.stores(2, 3, 4)
+	activates := func(i int) { s.asks("PUT", "policies/gold", fmt.Sprintf(`{"sha256":%q}`, versions[i])) }
+	activates(1)
+	s.binds("semaphores/db", "", "-")
+	v := opens(t, s.url+"/#/policies/gold")
+	isRefused := func(button, verb string, meanwhile func()) {
+		t.Helper()
+		v.clicksOn(button)
+		v.sees(verb)
+		meanwhile()
+		v.clicks(verb)
+		v.sees("meanwhile. Cancel, and start again.")
+		v.submits("Cancel")
+	}
+
+	// The activation of the earlier version would succeed, and the new pin would go on deciding.
+	isRefused(".bindings button", "Roll back to the version", func() { s.binds("semaphores/db", versions[1], "-") })
+	v.hasActive(versions[1], pinnedTo(versions[1]))
+
+	// The binding would follow another version than the one in the dialog's title.
+	s.binds("semaphores/db", "", versions[1])
+	v.hasActive(versions[1], follows, "shadow, pinned to "+versions[1][:8])
+	isRefused(".comparison .main", "Enforce the version", func() { activates(2) })
+	v.hasActive(versions[2], follows, "shadow, pinned to "+versions[1][:8])
+
+	// The shadow's new configuration would be lost.
+	isRefused(".comparison .main", "Enforce the version", func() {
+		s.asks("PATCH", "semaphores/db", `{"shadow":{"name":"gold","config":"another"}}`)
+	})
+	s.decides(map[string]string{"db": "4"})
 }

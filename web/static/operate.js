@@ -14,7 +14,7 @@ const path = (name, below) => at("semaphores", name, below)
  * @param {string} method
  * @param {object} body
  */
-function save({list = "semaphores", name, rev}, method, body) {
+export function save({list = "semaphores", name, rev}, method, body) {
   return api(method, at(list, name), body, rev ? {"If-Match": `"${rev}"`} : {"If-None-Match": "*"}).catch(error => {
     if (error.kind !== "rev_mismatch") throw error
     throw new Error(rev ? `Somebody has changed or deleted ${name} meanwhile. Cancel, and start again.`

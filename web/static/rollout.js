@@ -2,6 +2,7 @@
 // Each says beforehand whose requests it affects. None moves a pin that the operator did not choose.
 import {pathOf, short} from "./decisions.js"
 import {api, at} from "./live.js"
+import {save} from "./operate.js"
 import {ask, exact, html, Icon, Pairs} from "./ui.js"
 
 /** @typedef {{semaphore: string, template?: boolean, shadow?: boolean, version?: string}} User an item of used_by */
@@ -11,6 +12,10 @@ import {ask, exact, html, Icon, Pairs} from "./ui.js"
 
 /** @type {(user: User, definition: object) => Promise<any>} */
 export const change = (user, definition) => api("PATCH", pathOf(user), definition)
+
+/** @type {(user: User, rev: number, definition: object) => Promise<any>} fails unless user still has that revision */
+const changeAt = ({semaphore, template}, rev, definition) =>
+  save({list: template ? "templates" : "semaphores", name: semaphore, rev}, "PATCH", definition)
 
 /** @type {(user: User) => string} */
 export const title = user => user.semaphore + (user.template ? " (template)" : "")
@@ -34,7 +39,7 @@ export const isolations = {"": "pooled instances", fresh: "a fresh instance each
 /** @type {(policy: Policy, pin?: string | null) => Version | undefined} without a pin, the active version */
 const versionOf = (policy, pin) => policy.versions.find(v => v.sha256.startsWith(pin ?? ""))
 
-/** @type {(policy: Policy, pin?: string) => Version[]} those uploaded before a version, the last active one first */
+/** @type {(policy: Policy, pin?: string) => Version[]} those uploaded before a version, in the policy's order */
 export const earlierVersions = (policy, pin) =>
   policy.versions.filter(v => new Date(v.at) < new Date(versionOf(policy, pin)?.at ?? 0))
 
@@ -63,6 +68,20 @@ export const NoChange = ({children}) => html`<p class="warned"><${Icon} of="warn
 const activate = (policy, sha256) => api("PUT", at("policies", policy.name), {sha256})
 
 /**
+ * Opens a dialog that runs only if the active version and the bindings are still those that it describes.
+ * @param {Policy} policy
+ * @param {{title: string, verb: string, body: unknown, run: (form: Record<string, string>) => Promise<any>}} dialog
+ */
+function askAbout(policy, dialog) {
+  const state = (/** @type {Policy} */ p) => JSON.stringify([p.versions[0].sha256, p.used_by])
+  const run = async (/** @type {Record<string, string>} */ form) => {
+    if (state(await api("GET", at("policies", policy.name))) === state(policy)) return dialog.run(form)
+    throw new Error(`Somebody has changed ${policy.name} or its bindings meanwhile. Cancel, and start again.`)
+  }
+  ask({...dialog, run})
+}
+
+/**
  * Asks before it makes a stored version the active one.
  * @param {Policy} policy
  * @param {Version} version
@@ -74,7 +93,7 @@ export function askToActivate(policy, version) {
   const remedy = pinned.some(user => !user.shadow)
     ? "Activating never moves a pin. To move one, use “Roll back…” or “Settings…” of its binding."
     : "No semaphore has this policy yet. To let it decide, use “Bind…”, or enforce its shadow."
-  ask({
+  askAbout(policy, {
     title: `${verb} ${policy.name} ${short(sha256)}?`, verb: `${verb} the version`,
     body: html`
       ${activeDecides(policy) ? html`<p>Bindings that follow the active version use it for new requests at once.</p>`
@@ -109,12 +128,12 @@ function Reach({policy, user, endsShadow}) {
 export function askToRollBack(policy, user) {
   const uploaded = (/** @type {Version} */ v) => [v.sha256, `${short(v.sha256)}, uploaded ${exact(v.at)}`]
   const options = Object.fromEntries(earlierVersions(policy, user.version).map(uploaded))
-  ask({
+  askAbout(policy, {
     title: `Roll back ${policy.name} on ${title(user)}?`, verb: "Roll back to the version",
     body: html`<${Choice} name="version" label="Earlier version" options=${options} />
       ${user.version ? html`<p>Only this pin moves. The active version and all other bindings stay as they are.</p>`
         : html`<${Reach} policy=${policy} user=${user} />`}`,
-    run: (/** @type {Record<string, string>} */ {version, reach}) => {
+    run: ({version, reach}) => {
       if (user.version || reach === "pin") return change(user, {policy: {name: policy.name, version}})
       return activate(policy, version).catch(error => {
         if (error.status !== 403) throw error
@@ -130,14 +149,15 @@ export function askToRollBack(policy, user) {
  * @param {Policy} policy
  * @param {User} user
  * @param {string} sha256
+ * @param {number} rev the revision of user that has the pin
  */
-async function activateAndUnpin(policy, user, sha256) {
+async function activateAndUnpin(policy, user, sha256, rev) {
   try {
     await activate(policy, sha256)
-    return await change(user, {policy: {name: policy.name, version: ""}})
+    return await changeAt(user, rev, {policy: {name: policy.name, version: ""}})
   } catch (error) {
     const reason = /** @type {Error} */ (error).message
-    return {warnings: [`${short(sha256)} now decides on ${title(user)}, but that binding is pinned to it: ${reason}`]}
+    return {warnings: [`${title(user)} was pinned to ${short(sha256)}, and could not be made to follow it: ${reason}`]}
   }
 }
 
@@ -147,7 +167,7 @@ async function activateAndUnpin(policy, user, sha256) {
  * @param {User} comparison
  */
 export async function askToEnforce(policy, comparison) {
-  const {policy: present, shadow} = (await api("GET", pathOf(comparison))).definition
+  const {rev, definition: {policy: present, shadow}} = await api("GET", pathOf(comparison))
   const sha256 = shadow?.name === policy.name && versionOf(policy, shadow.version)?.sha256
   if (!sha256) return // Somebody has just removed or replaced the shadow.
   const {name, config = "", on_fault = "", timeout = null, isolation = ""} = shadow // A PATCH keeps what it does not name.
@@ -155,7 +175,7 @@ export async function askToEnforce(policy, comparison) {
   const version = staysPinned || sha256 !== policy.versions[0].sha256 ? sha256 : ""
   const activates = Boolean(version) && !staysPinned
   const replaced = present && `, in place of ${present.name === name ? "the present binding" : present.name}`
-  ask({
+  askAbout(policy, {
     title: `Enforce ${name} ${short(sha256)} on ${title(comparison)}?`, verb: "Enforce the version",
     body: html`<p>The shadow ends and becomes the policy${replaced}. Leases keep the weight they have.</p>
       <${Pairs} of=${{
@@ -168,10 +188,10 @@ export async function askToEnforce(policy, comparison) {
       ${activates && html`<${Reach} policy=${policy} user=${comparison} endsShadow />`}
       ${decidesAlike(policy, present, shadow) && html`<${NoChange}>
         The same version already decides here, with the same settings. Shadow another version or configuration first.<//>`}`,
-    run: async (/** @type {Record<string, string>} */ {reach}) => {
+    run: async ({reach}) => {
       const binding = {name, version, config, on_fault, timeout, isolation}
-      const saved = await change(comparison, {policy: binding, shadow: null})
-      return activates && reach !== "pin" ? activateAndUnpin(policy, comparison, sha256) : saved
+      const saved = await changeAt(comparison, rev, {policy: binding, shadow: null})
+      return activates && reach !== "pin" ? activateAndUnpin(policy, comparison, sha256, saved.rev) : saved
     },
   })
 }
