@@ -2,7 +2,6 @@
 package testenv
 
 import (
-	"net/http"
 	"os/exec"
 	"testing"
 
@@ -12,8 +11,8 @@ import (
 // Patience is how long a test waits for what should happen at once.
 const Patience = testenv.Patience
 
-// HTTP is like [http.DefaultClient], but gives up a request after [Patience].
-var HTTP = &http.Client{Timeout: Patience}
+// HTTP is a client that gives up a request after [Patience]: see [testenv.HTTP].
+var HTTP = testenv.HTTP
 
 // Need skips the test unless its size has all tools, and they are installed: see [testenv.Need].
 func Need(t testing.TB, tools ...string) {

@@ -13,6 +13,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -25,6 +26,9 @@ import (
 
 // Patience is how long a test waits for what should happen at once. Even a slow and busy machine needs far less.
 const Patience = time.Minute
+
+// HTTP is like [http.DefaultClient], but gives up a request after [Patience].
+var HTTP = &http.Client{Timeout: Patience}
 
 // commandMax is how long a [Command] may run. It allows for a plain `go test` with empty caches, and is below its
 // default timeout.
