@@ -38,9 +38,8 @@
 //  5. The engine renews the lease while the connection is open. Pings show whether the client is still there
 //     (channel_keepalive.go).
 //  6. The client sends "release", or the connection ends (release_on_disconnect.go).
-//
-// # The OpenAPI document
-//
+package server
+
 // The lines that begin with @ are the source of the OpenAPI document: make openapi writes it.
 //
 //	@title						permitd
@@ -61,4 +60,3 @@
 //	@securityDefinitions.apikey	Bearer
 //	@in							header
 //	@name						Authorization
-package server
