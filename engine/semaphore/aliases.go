@@ -15,7 +15,7 @@ type (
 	// Kind.
 	Error = apierror.Error
 
-	// Definition says what a semaphore is. Zero fields take their defaults.
+	// Definition says what a semaphore is. The comment of engine.Definition lists its fields and their defaults.
 	Definition = definition.Definition
 	// Pause says who paused a semaphore or a template, when and why.
 	Pause = definition.Pause
