@@ -5,6 +5,23 @@ import (
 	"time"
 )
 
+// This file has the messages between callers and the State. A request may wait for hours, and its caller may be on
+// another replica than the leader. So State.Acquire does not return the answer, which comes later as an Event.
+//
+// Say db has 4 permits, all in use, and a caller wants 2 of them:
+//
+//	the caller sends                            and gets
+//	------------------------------------------  ------------------------------------------------------
+//	Acquire{ID: "a", Wants: 2 of db, Wait: 1m}  Event{Waiting}, with its place in the queue
+//	nothing, and others release 2               Event{Granted}, with the Lease "a" and its Permits
+//	Ref{ID: "a"}, to State.Renew                the Lease, with a later End
+//	Ref{ID: "a"}, to State.Release              Released
+//
+// Had the minute passed first, the second event would be Refused, with a Refusal and its Obstacle.
+//
+// Replicas of different releases exchange these types as JSON, so the JSON names never change. "Format 4" on a field
+// means that it needs that storage format.
+
 // Holder says, for people, who holds or waits.
 type Holder struct {
 	// Name is free text from the client.
@@ -16,8 +33,8 @@ type Holder struct {
 	// Via is "http", "hold" or "channel".
 	Via string `json:"via,omitempty"`
 
-	// Realm is who chose the name Principal, if that user must not act for others. Keys and groups of different realms
-	// are apart.
+	// Realm is who chose the name Principal, if that user must not act for others. The same key or group in two realms
+	// names two different things.
 	Realm string `json:"realm,omitempty"`
 }
 
@@ -58,16 +75,16 @@ type PolicyNote struct {
 
 // Acquire asks for a lease.
 type Acquire struct {
-	// ID is of the lease that the request gets. The caller chooses it at random. Asking again with the same ID is the
-	// same request: it finds its place in the queue, its lease, or how that ended.
+	// ID becomes the ID of the lease. The caller chooses it at random. Asking again with the same ID is the same
+	// request: it finds its place in the queue, its lease, or how that ended.
 	ID string `json:"id"`
 	// Key is the client's own name for the request; "" if it gave none. Asking again with the same Key and
-	// Holder.Principal is the same request, too, under a new ID: the newer call takes over from the older, which hears
-	// ErrSuperseded. So it is until EndedKept after the lease was released or broken, or until the lease has expired.
+	// Holder.Principal is the same request, too, under a new ID: the newer call takes over from the older, which gets
+	// ErrSuperseded. The key is free again EndedKept after a release or a break, and at once after an expiry.
 	Key string `json:"key,omitempty"`
-	// Call needs a Key. An attempt that was overtaken or cancelled hears ErrSuperseded, and changes nothing.
+	// Call needs a Key. An attempt that was overtaken or cancelled gets ErrSuperseded, and changes nothing.
 	Call Call `json:"call,omitzero"`
-	// ExclusiveKey needs a Call. While a request with it waits or holds, other calls with it and the same Key hear
+	// ExclusiveKey needs a Call. While a request with it waits or holds, other calls with it and the same Key get
 	// ErrKeyInUse and do not take over. Once the holder is Disconnected, that ends after TakeoverDelay. A call with it
 	// that takes over the lease of another call gets a larger Fence. A leader of release 0.6 keeps the fence, and one
 	// of 0.5 ignores ExclusiveKey.
@@ -104,28 +121,29 @@ type Acquire struct {
 	// Revocable says that the client stops and releases when it learns that its lease is revoked.
 	Revocable bool `json:"revocable,omitempty"`
 
-	// NestedIn has the IDs of the leases that the caller keeps while it waits, separated by commas, or "none"; "": it
-	// does not say. It affects no decision, and only helps to find deadlocks.
+	// NestedIn has the IDs of the leases that the caller keeps while it waits, separated by commas, or "none". It is
+	// empty if that is unknown. It affects no decision, and only helps to find deadlocks.
 	NestedIn string `json:"nested_in,omitempty"`
 
-	// Consume releases the lease with its grant. Granted then has no end, and nothing is told of one. Repeated with its
-	// Key within EndedKept it is Replayed, and not charged. Format 4.
+	// Consume releases the lease as it is granted. The lease then has no end, and no Ended event follows. A repetition
+	// with the same Key within EndedKept is Replayed, and not charged. Format 4.
 	Consume bool `json:"consume,omitempty"`
 
 	// Supersede names a group, of which only the latest request counts: those of the same group, by the same principal
-	// and for the same semaphores, which came before and still wait, hear ErrSuperseded. With SupersedeHolders their
+	// and for the same semaphores, which came before and still wait, get ErrSuperseded. With SupersedeHolders their
 	// leases are revoked, or broken unless Revocable, if this one joins the queue, nothing is paused, and budgets and
 	// MinHold allow it within its Wait. It then waits until the revoked ones have ended, even beyond its Wait.
 	Supersede        string `json:"supersede,omitempty"`
 	SupersedeHolders bool   `json:"supersede_holders,omitempty"`
 
-	// Arrival is when the request joined the queue, on the leader's clock, as a Waiting event or a refusal told it; 0:
-	// now. It gives a request its place back that the leader does not know of, until PlaceValid after Told, when the
-	// client heard of it last, or after the beginning of the leader.
+	// Arrival gives a request its place in the queue back, as after a refusal or a failover. It is when the request
+	// first joined the queue, on the leader's clock: copy it from a Waiting or a Refusal. Default: now.
 	Arrival time.Duration `json:"arrival,omitempty"`
-	Told    time.Duration `json:"told,omitempty"`
-	// Weighed tells that the policy was asked: Weight, Cost, TTL and Priority are its word, and Policy is the version
-	// that said so.
+	// Told is when the client was last sent that Arrival, or Never if it has been waiting ever since. Arrival is ignored
+	// once both Told and the start of this leader are more than PlaceValid ago.
+	Told time.Duration `json:"told,omitempty"`
+	// Weighed says that the policy was asked, so Weight, Cost, TTL and Priority have its decision. Policy is the version
+	// that decided.
 	Weighed bool    `json:"weighed,omitempty"`
 	Policy  Version `json:"policy,omitzero"`
 }
@@ -196,10 +214,10 @@ type Lease struct {
 // Ref names a lease in a release or a renewal.
 type Ref struct {
 	ID string `json:"id"`
-	// Attach is the number of the attachment that the caller acts for; if the lease was attached elsewhere since,
-	// nothing changes and the answer is ErrMoved. 0: for whoever knows the lease string, whoever has attached it.
+	// Attach is the Lease.Attach that the caller knows. If the lease was attached elsewhere since, nothing changes and
+	// the answer is ErrMoved. With 0 it does not matter who has attached the lease.
 	Attach int `json:"attach,omitempty"`
-	// Semaphore is what the caller believes the lease is of; ErrUnknownLease if it has no permits of it. "": not said.
+	// Semaphore is optional. If the lease has no permits of it, the answer is ErrUnknownLease.
 	Semaphore string `json:"semaphore,omitempty"`
 	// Revocable is read only by Attach, and means the same as Acquire.Revocable.
 	Revocable bool `json:"revocable,omitempty"`

@@ -152,7 +152,7 @@ var planted = []struct {
 	},
 	{
 		"an attached lease is undone", "lease.go",
-		"r.heard = true", "r.heard = !MUTANT", suitesOfCalls,
+		"r.mayBeInUse = true", "r.mayBeInUse = !MUTANT", suitesOfCalls,
 	},
 	{
 		"an undone grant cools", "lease.go",
@@ -160,15 +160,15 @@ var planted = []struct {
 	},
 	{
 		"a grant that ended unseen keeps its key", "lease.go",
-		"unheard := r.cutOff", "unheard := !MUTANT && r.cutOff", suitesOfCalls,
+		"undelivered := r.cutOff", "undelivered := !MUTANT && r.cutOff", suitesOfCalls,
 	},
 	{
 		"the next leader forgets that a lease was heard of", "load.go",
-		"r.heard = record.Heard", "r.heard = !MUTANT && record.Heard", suitesOfCalls,
+		"r.mayBeInUse = record.MayBeInUse", "r.mayBeInUse = !MUTANT && record.MayBeInUse", suitesOfCalls,
 	},
 	{
 		"the next leader undoes a moved lease without a call", "load.go",
-		"r.heard = record.Attach > 1", "r.heard = !MUTANT && record.Attach > 1", suitesOfCalls,
+		"r.mayBeInUse = record.Attach > 1", "r.mayBeInUse = !MUTANT && record.Attach > 1", suitesOfCalls,
 	},
 	{
 		"a place is kept for a key that nobody knows", "request.go",

@@ -156,7 +156,7 @@ func (s *State) replayGrant(r *request, a *Acquire) {
 // takeOverLease moves the lease of r to the call a, and renews it.
 func (s *State) takeOverLease(r *request, a *Acquire) {
 	s.setCaller(r, a)
-	r.heard = r.heard || !a.Call.retries(r.call)
+	r.mayBeInUse = r.mayBeInUse || !a.Call.retries(r.call)
 	s.move(r, a.Keep)
 	if a.exclusive() && a.Call.ID != r.call.ID {
 		s.raiseFence(r)

@@ -27,8 +27,12 @@ const (
 
 // Tombstone is what is remembered of a request.
 type Tombstone struct {
-	Fingerprint uint32 // Fingerprint is a hash of the request's parameters.
-	Ending      uint8  // Ending is the caller's number for the way in which the request ended.
+	// Fingerprint is a hash of the request's parameters. It tells a retry from another request with the same key: after
+	// "job-7" asked for 2 permits, "job-7" for 3 has another fingerprint, and is refused. The tombstone of a client's
+	// call has no parameters, and keeps the number of its first valid attempt here.
+	Fingerprint uint32
+	// Ending is the caller's number for the way in which the request ended.
+	Ending uint8
 }
 
 // Set is the tombstones of a state. It is not safe for concurrent use.
