@@ -138,16 +138,16 @@ type call struct {
 	// now is in Unix milliseconds.
 	now int64
 	// keys are the sorted keys of all attributes. They are listed only when the module asks for them.
-	keys []string
-	said said
+	keys    []string
+	effects effects
 	// fault says why a host function ended the call.
 	fault *Fault
 
 	stdout, stderr stream
 }
 
-// said is what a module set during a call. After a fault only the log lines and what explains the fault count.
-type said struct {
+// effects is what a module set or logged during a call. After a fault, only logs, crash and outOfMemory are used.
+type effects struct {
 	reason   string
 	priority *int
 	ttl      time.Duration
@@ -181,7 +181,7 @@ func (c *call) begin(r *request, now time.Time) {
 	c.request = r
 	c.now = now.UnixMilli()
 	c.keys = nil
-	c.said = said{}
+	c.effects = effects{}
 	c.fault = nil
 }
 
@@ -190,11 +190,11 @@ func (c *call) answer(n int64) Answer {
 	a := Answer{
 		Decision: Allowed,
 		Weight:   n,
-		Reason:   c.said.reason,
-		Priority: c.said.priority,
-		TTLMS:    c.said.ttl.Milliseconds(),
-		Logs:     c.said.logs,
-		Cost:     c.said.cost,
+		Reason:   c.effects.reason,
+		Priority: c.effects.priority,
+		TTLMS:    c.effects.ttl.Milliseconds(),
+		Logs:     c.effects.logs,
+		Cost:     c.effects.cost,
 	}
 	switch n {
 	case answerNone:
@@ -290,11 +290,11 @@ func configGet(c *call, memory api.Memory, stack []uint64) {
 }
 
 func setReason(c *call, memory api.Memory, stack []uint64) {
-	c.said.reason = printable(c.memoryAt(memory, stack[0], stack[1]), reasonMax)
+	c.effects.reason = printable(c.memoryAt(memory, stack[0], stack[1]), reasonMax)
 }
 
 func setPriority(c *call, _ api.Memory, stack []uint64) {
-	c.said.priority = new(int(min(max(int32(uint32(stack[0])), -semaphore.PriorityMax), semaphore.PriorityMax)))
+	c.effects.priority = new(int(min(max(int32(uint32(stack[0])), -semaphore.PriorityMax), semaphore.PriorityMax)))
 }
 
 func setTTL(c *call, _ api.Memory, stack []uint64) {
@@ -302,7 +302,7 @@ func setTTL(c *call, _ api.Memory, stack []uint64) {
 	if ms != 0 {
 		ms = min(max(ms, semaphore.TTLMin.Milliseconds()), c.request.ttlMax.Milliseconds())
 	}
-	c.said.ttl = time.Duration(ms) * time.Millisecond
+	c.effects.ttl = time.Duration(ms) * time.Millisecond
 }
 
 func writeLog(c *call, memory api.Memory, stack []uint64) {

@@ -43,8 +43,8 @@ func BenchmarkEvaluateNumeric(b *testing.B) {
 	a := engine.Acquire{Wants: []engine.Want{{Semaphore: "db", Permits: 1}}}
 	b.ReportAllocs()
 	for b.Loop() {
-		if said, err := h.Weigh(a, semaphores); err != nil || said.Wants[0].Weight != 2 {
-			b.Fatalf("got %+v, %v; want the weight 2", said, err)
+		if weighed, err := h.Weigh(a, semaphores); err != nil || weighed.Wants[0].Weight != 2 {
+			b.Fatalf("got %+v, %v; want the weight 2", weighed, err)
 		}
 	}
 }
@@ -123,8 +123,8 @@ func BenchmarkWeighByTable(b *testing.B) {
 	a := engine.Acquire{Wants: []engine.Want{{Semaphore: "db", Permits: 1}}, Attributes: weights.Attributes}
 	b.ReportAllocs()
 	for b.Loop() {
-		if said, err := h.Weigh(a, semaphores); err != nil || said.Wants[0].Weight != 2 {
-			b.Fatalf("got %+v, %v; want the weight 2", said, err)
+		if weighed, err := h.Weigh(a, semaphores); err != nil || weighed.Wants[0].Weight != 2 {
+			b.Fatalf("got %+v, %v; want the weight 2", weighed, err)
 		}
 	}
 }

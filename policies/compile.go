@@ -280,20 +280,20 @@ func compileInChild(ctx context.Context, dir string, interruptible []byte) error
 	cmd.Env = []string{"GOTRACEBACK=none", "GORACE=atexit_sleep_ms=0"}
 	cmd.Stdin = bytes.NewReader(interruptible)
 	cmd.WaitDelay = time.Second
-	said, err := runTied(cmd)
+	output, err := runTied(cmd)
 	if err == nil {
 		return nil
 	}
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	line, _, _ := bytes.Cut(said, []byte("\n")) // the rest is a stack trace
+	line, _, _ := bytes.Cut(output, []byte("\n")) // the rest is a stack trace
 	late := limited.Err() != nil
 	return childFailure(cmd.ProcessState, compileWorkMax(len(interruptible)), late, err, printable(line, detailMax))
 }
 
 // childFailure says why a module was not compiled: because of the module, or because the machine is too busy.
-func childFailure(child *os.ProcessState, workMax time.Duration, late bool, err error, said string) error {
+func childFailure(child *os.ProcessState, workMax time.Duration, late bool, err error, message string) error {
 	if child == nil {
 		return fmt.Errorf("start the compiler process: %w", err)
 	}
@@ -309,12 +309,12 @@ func childFailure(child *os.ProcessState, workMax time.Duration, late bool, err 
 			"this machine is too busy: compiling the module got %v of processor time in %v. Retry when the load is lower",
 			worked.Round(time.Millisecond), compileTimeMax)
 	case code == childRefused:
-		return refuse(StageCompile, said, "a valid module", "check it with wasm-validate")
+		return refuse(StageCompile, message, "a valid module", "check it with wasm-validate")
 	case code != childBroken:
-		return refuse(StageCompile, "the compiler crashed: "+said,
+		return refuse(StageCompile, "the compiler crashed: "+message,
 			"a module that compiles in little memory", "smaller functions, less nesting")
 	}
-	return fmt.Errorf("the compiler process: %s", said)
+	return fmt.Errorf("the compiler process: %s", message)
 }
 
 // privateDir is a temporary directory that is removed with the process: by remove, or by the next process if this one

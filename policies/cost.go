@@ -22,11 +22,11 @@ func (q *request) costIn(budget string) int64 {
 }
 
 func setCost(c *call, memory api.Memory, stack []uint64) {
-	if c.said.cost == nil {
-		c.said.cost = map[string]int64{}
+	if c.effects.cost == nil {
+		c.effects.cost = map[string]int64{}
 	}
-	c.said.cost[c.budgetAt(memory, stack[0], stack[1])] = int64(stack[2])
-	if len(c.said.cost) > semaphore.BudgetsMax {
+	c.effects.cost[c.budgetAt(memory, stack[0], stack[1])] = int64(stack[2])
+	if len(c.effects.cost) > semaphore.BudgetsMax {
 		c.end(FaultBadCall, fmt.Sprintf("set_cost for more than %d budgets", semaphore.BudgetsMax))
 	}
 }

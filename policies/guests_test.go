@@ -27,8 +27,8 @@ var goGuests = sync.OnceValues(func() (map[string][]byte, error) {
 		name := filepath.Base(source)
 		build := testenv.Command("go", "build", "-buildmode=c-shared", "-ldflags=-s -w", "-o", filepath.Join(dir, name), "./"+source)
 		build.Env = append(os.Environ(), "GOOS=wasip1", "GOARCH=wasm", "CGO_ENABLED=0")
-		if said, err := build.CombinedOutput(); err != nil {
-			return nil, fmt.Errorf("%s: %w\n%s", source, err, said)
+		if output, err := build.CombinedOutput(); err != nil {
+			return nil, fmt.Errorf("%s: %w\n%s", source, err, output)
 		}
 		if guests[name], err = os.ReadFile(filepath.Join(dir, name)); err != nil {
 			return nil, err

@@ -60,9 +60,9 @@ func (p *program) instantiate(config string) (*instance, []LogLine, error) {
 		if i.module != nil {
 			i.close()
 		}
-		return nil, i.call.said.logs, err
+		return nil, i.call.effects.logs, err
 	}
-	return i, i.call.said.logs, nil
+	return i, i.call.effects.logs, nil
 }
 
 // instantiatePatiently tries again after a timeout: a machine that is busy for a moment says nothing about the module.
@@ -105,7 +105,7 @@ func (i *instance) start(p *program) (err error) {
 	return nil
 }
 
-// run evaluates a request. Afterwards call.said has what the module set. After a fault the instance must be closed.
+// run evaluates a request. Afterwards call.effects has what the module set. After a fault the instance must be closed.
 // late: the instance had been closed before, by the deadline of an earlier call which had just answered.
 func (i *instance) run(r *request, now time.Time, timeout time.Duration) (answer int64, fault *Fault, late bool) {
 	c := &i.call
@@ -134,7 +134,7 @@ func (i *instance) answer(r *request, timeout time.Duration) (a Answer, late boo
 	answer, fault, late := i.run(r, began, timeout)
 	took := time.Since(began)
 	if fault != nil {
-		a = Answer{Decision: Failed, Fault: fault, Logs: i.call.said.logs}
+		a = Answer{Decision: Failed, Fault: fault, Logs: i.call.effects.logs}
 	} else {
 		a = i.call.answer(answer)
 	}

@@ -17,9 +17,9 @@ import (
 // weigh asks the policies of a semaphore, and waits for its shadow.
 func weigh(t *testing.T, h *Host, s engine.Semaphore, a engine.Acquire, permits int) (engine.Acquire, error) {
 	a.Wants = []engine.Want{{Semaphore: s.Name, Permits: permits}}
-	said, err := h.Weigh(a, []engine.Semaphore{s})
+	weighed, err := h.Weigh(a, []engine.Semaphore{s})
 	awaitShadows(t, h)
-	return said, err
+	return weighed, err
 }
 
 func awaitShadows(t *testing.T, h *Host) {

@@ -32,22 +32,22 @@ var crashLine = regexp.MustCompile(`^(?:thread .*? )?((?:panic:|fatal error:|pan
 
 // log keeps a line if the call has room for one more. The text of a crash is kept in any case, because it comes last.
 func (c *call) log(level int32, text []byte) {
-	if len(c.said.logs) >= logLinesMax && level < levelError {
+	if len(c.effects.logs) >= logLinesMax && level < levelError {
 		return
 	}
 	line := printable(text, logLineMax)
-	if len(c.said.logs) < logLinesMax {
-		c.said.logs = append(c.said.logs, LogLine{level, line})
+	if len(c.effects.logs) < logLinesMax {
+		c.effects.logs = append(c.effects.logs, LogLine{level, line})
 	}
 	if level < levelError {
 		return
 	}
 	if match := crashLine.FindStringSubmatch(line); match != nil {
-		c.said.crash = match[1]
-	} else if strings.HasPrefix(c.said.crash, "panicked at ") && strings.HasSuffix(c.said.crash, ":") {
-		c.said.crash += " " + line // Rust prints the message below the location
-	} else if strings.HasPrefix(line, "runtime.stackalloc(") && c.said.outOfMemory {
-		c.said.crash = stackOverflow // Go grows a stack until the memory is gone, which only its trace tells
+		c.effects.crash = match[1]
+	} else if strings.HasPrefix(c.effects.crash, "panicked at ") && strings.HasSuffix(c.effects.crash, ":") {
+		c.effects.crash += " " + line // Rust prints the message below the location
+	} else if strings.HasPrefix(line, "runtime.stackalloc(") && c.effects.outOfMemory {
+		c.effects.crash = stackOverflow // Go grows a stack until the memory is gone, which only its trace tells
 	}
 }
 
@@ -143,7 +143,7 @@ func (m *linearMemory) Allocate(_, _ uint64) experimental.LinearMemory { return 
 // Reallocate grows the memory to size bytes, or returns nil if that is too much.
 func (m *linearMemory) Reallocate(size uint64) []byte {
 	if size > memoryMax {
-		m.call.said.outOfMemory = true
+		m.call.effects.outOfMemory = true
 		return nil
 	}
 	if room := cap(m.bytes); int(size) > room {
@@ -168,7 +168,7 @@ func (i *instance) faultOf(err error) *Fault {
 		c.fault = &Fault{FaultTimeout, "stopped in " + phaseNames[c.phase]}
 	}
 	// A module that is stopped while it prints a panic has crashed, which must not count as a timeout for the breaker.
-	if c.fault != nil && (c.fault.Kind != FaultTimeout || c.said.crash == "") {
+	if c.fault != nil && (c.fault.Kind != FaultTimeout || c.effects.crash == "") {
 		return c.fault
 	}
 	kind := FaultTrap
@@ -180,10 +180,10 @@ func (i *instance) faultOf(err error) *Fault {
 	}
 	if detail == "out of bounds memory access" && i.stackExhausted() {
 		detail = stackOverflow
-	} else if c.said.crash != "" {
-		detail = c.said.crash
+	} else if c.effects.crash != "" {
+		detail = c.effects.crash
 	}
-	if c.said.outOfMemory {
+	if c.effects.outOfMemory {
 		detail = fmt.Sprintf("out of memory (a policy has %d MiB): %s", memoryMax>>20, detail)
 	}
 	return &Fault{kind, printable([]byte(detail), detailMax)}

@@ -9,6 +9,14 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
+// This file compares a shadow with the policy that decides. An operator wants to know what a new policy would change
+// before it can refuse anybody. So a semaphore may have a second policy, its shadow, which is asked about the same
+// requests in the background. Its answers are only recorded.
+//
+// Say the policy of uploads gives a request the weight 3, and the shadow gives it 5. The request takes 3 permits, and
+// the decision log counts a difference of the kind OtherWeight. If uploads has only 4 permits, the server would have
+// refused the weight 5, so the kind is WouldDeny. A Comparison adds up these differences for the operator.
+
 // Comparison is what the shadow of one semaphore or template would have done otherwise, with its present version and
 // configuration. Only the leader's memory has it.
 type Comparison struct {
@@ -28,15 +36,16 @@ type Comparison struct {
 	Differences []Difference `json:"differences"`
 }
 
-// shadowed is a request that a shadow is asked about, at one of its semaphores.
+// shadowed is a request that a shadow is asked about, with one of its semaphores. It has what is needed to tell whether
+// the server would refuse an answer.
 type shadowed struct {
 	acquire   engine.Acquire
 	semaphore engine.Semaphore
 }
 
-// askShadow asks a shadow in the background, and records how its answer differs. When too many calls are under way, it
-// does nothing. It takes q over.
-func (h *Host) askShadow(b engine.Binding, q *request, decided Answer) {
+// askShadow asks the shadow b in the background, and records how its answer differs from the enforced one. When too
+// many calls are under way, it does nothing. The caller must not use q afterwards.
+func (h *Host) askShadow(b engine.Binding, q *request, enforced Answer) {
 	select {
 	case h.shadows <- struct{}{}:
 	default:
@@ -46,11 +55,11 @@ func (h *Host) askShadow(b engine.Binding, q *request, decided Answer) {
 		defer func() { <-h.shadows }()
 		a, sum := h.askPolicy(&b, q, true)
 		if s := q.shadowed; s != nil {
-			decided.Refused = s.refusal(s.semaphore.Definition.Policy, q, &decided)
+			enforced.Refused = s.refusal(s.semaphore.Definition.Policy, q, &enforced)
 			a.Refused = s.refusal(b, q, &a)
-			q.shadowed = nil // or the log would keep it alive
+			q.shadowed = nil // The decision log keeps q, and must not keep the semaphore too.
 		}
-		kind := h.decisions.add(&b, sum, q, &a, &decided)
+		kind := h.decisions.add(&b, sum, q, &a, &enforced)
 		h.mu.RLock()
 		p := h.policies[b.Name]
 		h.mu.RUnlock()
@@ -62,8 +71,8 @@ func (h *Host) askShadow(b engine.Binding, q *request, decided Answer) {
 	}
 }
 
-// refusal returns Answer.Refused for the answer of a binding. Unlike the function of that name it knows slots, caps and
-// budgets.
+// refusal returns why the server would refuse the request if the policy b gave the answer a, or "". Beyond the checks
+// of the function refusal, it looks at the semaphore's slots, caps and budgets.
 func (s shadowed) refusal(b engine.Binding, q *request, a *Answer) string {
 	if text := refusal(q, a); text != "" || a.refuses() {
 		return text
@@ -76,28 +85,29 @@ func (s shadowed) refusal(b engine.Binding, q *request, a *Answer) string {
 	return ""
 }
 
+// refuses reports whether the policy denied the request or failed, or the server refuses what it allowed.
 func (a *Answer) refuses() bool {
 	return a.Decision == Denied || a.Decision == Failed || a.Refused != ""
 }
 
 // difference returns the kind of difference between two answers to a request, or "" if they have the same effect.
-func difference(q *request, decided, shadow *Answer) string {
+func difference(q *request, enforced, shadow *Answer) string {
 	switch {
 	case shadow.Decision == Failed:
 		return WouldFail
-	case shadow.refuses() && decided.refuses():
+	case shadow.refuses() && enforced.refuses():
 		return ""
 	case shadow.refuses():
 		return WouldDeny
-	case decided.refuses():
+	case enforced.refuses():
 		return WouldAllow
-	case shadow.Weight != decided.Weight:
+	case shadow.Weight != enforced.Weight:
 		return OtherWeight
-	case *cmp.Or(shadow.Priority, &q.priority) != *cmp.Or(decided.Priority, &q.priority):
+	case *cmp.Or(shadow.Priority, &q.priority) != *cmp.Or(enforced.Priority, &q.priority):
 		return OtherPriority
-	case cmp.Or(shadow.TTLMS, q.ttl.Milliseconds()) != cmp.Or(decided.TTLMS, q.ttl.Milliseconds()):
+	case cmp.Or(shadow.TTLMS, q.ttl.Milliseconds()) != cmp.Or(enforced.TTLMS, q.ttl.Milliseconds()):
 		return OtherTTL
-	case !maps.Equal(q.changedCosts(shadow), q.changedCosts(decided)):
+	case !maps.Equal(q.changedCosts(shadow), q.changedCosts(enforced)):
 		return OtherCost
 	}
 	return ""
@@ -110,7 +120,7 @@ func (q *request) changedCosts(a *Answer) map[string]int64 {
 	return changed
 }
 
-// compare returns the Comparison of a shadow. The log's mu is held.
+// compare returns the Comparison of a shadow. The caller holds the decision log's mu.
 func (p *policyLog) compare(key tallyKey, since time.Time) Comparison {
 	t := cmp.Or(p.tallies[key], &tally{since: since})
 	c := Comparison{
@@ -130,7 +140,8 @@ func (p *policyLog) compare(key tallyKey, since time.Time) Comparison {
 	return c
 }
 
-// lastDifferences returns the last of the differences that match, the newest last. The log's mu is held.
+// lastDifferences returns up to differencesMax differences that match, the newest last. The caller holds the decision
+// log's mu.
 func (p *policyLog) lastDifferences(matches func(*entry) bool) []Difference {
 	found := []Difference{}
 	for e := p.differences.first; e != nil; e = e.next {

@@ -324,10 +324,10 @@ func (t *trial) trySample(i *instance, at int, r *request) *Fault {
 	t.took = append(t.took, a.EvaluateNS)
 	a.EvaluateNS = 0
 	a.Logs = nil
-	said := a.String()
+	answer := a.String()
 	if first, ok := t.answers[at]; !ok {
-		t.answers[at] = said
-	} else if first != said {
+		t.answers[at] = answer
+	} else if first != answer {
 		t.differ = true
 	}
 	if a.Fault != nil {

@@ -24,9 +24,9 @@ func (h *Host) Weigh(a engine.Acquire, semaphores []engine.Semaphore) (engine.Ac
 	for i := range semaphores {
 		ttlMax = min(ttlMax, cmp.Or(semaphores[i].Definition.TTLMax, ttlMax))
 	}
-	said := a
-	said.Weighed = true
-	said.Wants = slices.Clone(a.Wants)
+	weighed := a
+	weighed.Weighed = true
+	weighed.Wants = slices.Clone(a.Wants)
 	var priority *int
 	var ttl time.Duration
 	var cost map[string]int64
@@ -38,8 +38,8 @@ func (h *Host) Weigh(a engine.Acquire, semaphores []engine.Semaphore) (engine.Ac
 		if b := &s.Definition.Policy; b.Name != "" {
 			var sum string
 			answer, sum, err = h.decide(b, q)
-			if said.Policy.Name == "" {
-				said.Policy = engine.Version{Name: b.Name, SHA256: sum, Generation: h.generation(b.Name, sum)}
+			if weighed.Policy.Name == "" {
+				weighed.Policy = engine.Version{Name: b.Name, SHA256: sum, Generation: h.generation(b.Name, sum)}
 			}
 		}
 		if b := &s.Definition.Shadow; b.Name != "" {
@@ -50,12 +50,12 @@ func (h *Host) Weigh(a engine.Acquire, semaphores []engine.Semaphore) (engine.Ac
 		if err != nil {
 			return a, err
 		}
-		said.Wants[i].Note = semaphore.PolicyNote{Reason: answer.Reason}
+		weighed.Wants[i].Note = semaphore.PolicyNote{Reason: answer.Reason}
 		if answer.Fault != nil {
-			said.Wants[i].Note.Fault = answer.Fault.Kind
+			weighed.Wants[i].Note.Fault = answer.Fault.Kind
 		}
 		if answer.Decision == Allowed {
-			said.Wants[i].Weight = int(answer.Weight)
+			weighed.Wants[i].Weight = int(answer.Weight)
 		}
 		if p := answer.Priority; p != nil && (priority == nil || *p > *priority) {
 			priority = p
@@ -65,14 +65,14 @@ func (h *Host) Weigh(a engine.Acquire, semaphores []engine.Semaphore) (engine.Ac
 		}
 		cost = highestCosts(cost, answer.Cost)
 	}
-	said.Cost = overrideCosts(a.Cost, cost)
+	weighed.Cost = overrideCosts(a.Cost, cost)
 	if priority != nil {
-		said.Priority = *priority
+		weighed.Priority = *priority
 	}
 	if ttl > 0 {
-		said.TTL = ttl
+		weighed.TTL = ttl
 	}
-	return said, nil
+	return weighed, nil
 }
 
 // question describes a request to the policy of one of its semaphores.

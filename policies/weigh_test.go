@@ -67,17 +67,17 @@ func TestARequestIsWeighedByThePoliciesOfItsSemaphores(t *testing.T) {
 			semaphores = append(semaphores, sem(name, ""))
 			a.Wants = append(a.Wants, engine.Want{Semaphore: "db", Permits: 3})
 		}
-		said, err := h.Weigh(a, semaphores)
+		weighed, err := h.Weigh(a, semaphores)
 		var weights []int
-		for _, w := range said.Wants {
+		for _, w := range weighed.Wants {
 			weights = append(weights, w.Weight)
 		}
-		got := fmt.Sprint(weights, said.Priority, said.TTL, " ", said.Policy.Name)
+		got := fmt.Sprint(weights, weighed.Priority, weighed.TTL, " ", weighed.Policy.Name)
 		if e, ok := errors.AsType[*engine.Error](err); ok {
 			got = e.Kind + " " + e.Reason
-		} else if !said.Weighed || len(said.Policy.SHA256) != 64 || a.Wants[0].Weight != 0 {
+		} else if !weighed.Weighed || len(weighed.Policy.SHA256) != 64 || a.Wants[0].Weight != 0 {
 			t.Errorf("%v: got %+v from %+v; want it weighed, with a SHA-256, and the original without a weight",
-				c.policies, said, a)
+				c.policies, weighed, a)
 		}
 		if got != c.want {
 			t.Errorf("%v: %s, want %s; %v", c.policies, got, c.want, err)
@@ -97,9 +97,9 @@ func TestTheBindingSaysWhatAFaultMeans(t *testing.T) {
 	weigh := func(onFault string) error {
 		s := sem("p", "")
 		s.Definition.Policy.OnFault = onFault
-		said, err := h.Weigh(a, []engine.Semaphore{s})
-		if err == nil && (said.Wants[0].Weight != 0 || said.Wants[0].Note.Fault == "") {
-			t.Errorf("on_fault %q: got %+v, want no weight and a note of the fault", onFault, said)
+		weighed, err := h.Weigh(a, []engine.Semaphore{s})
+		if err == nil && (weighed.Wants[0].Weight != 0 || weighed.Wants[0].Note.Fault == "") {
+			t.Errorf("on_fault %q: got %+v, want no weight and a note of the fault", onFault, weighed)
 		}
 		return err
 	}
@@ -149,9 +149,9 @@ func TestAShadowIsComparedAndChangesNothing(t *testing.T) {
 		{"no", 1, ""},
 		{"", 4, ""},
 	} {
-		said, err := h.Weigh(engine.Acquire{Wants: []engine.Want{{Permits: c.permits}}}, []engine.Semaphore{sem(c.policy, "shadow")})
-		if (err != nil) != (c.policy == "no") || err == nil && said.Policy.Name != c.policy {
-			t.Errorf(`%+v: got %+v, %v; want the answer of the enforced policy, an error only from "no"`, c, said, err)
+		weighed, err := h.Weigh(engine.Acquire{Wants: []engine.Want{{Permits: c.permits}}}, []engine.Semaphore{sem(c.policy, "shadow")})
+		if (err != nil) != (c.policy == "no") || err == nil && weighed.Policy.Name != c.policy {
+			t.Errorf(`%+v: got %+v, %v; want the answer of the enforced policy, an error only from "no"`, c, weighed, err)
 		}
 		testenv.Await(t, fmt.Sprint("the shadow is counted for case ", i), func() (any, bool) {
 			m := h.Metrics()["shadow"]

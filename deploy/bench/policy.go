@@ -28,10 +28,10 @@ func (b *bench) policy() {
 	for began := time.Now(); time.Since(began) < b.length; {
 		took.add(func() {
 			for range calls {
-				said, err := host.Weigh(request, bound)
+				weighed, err := host.Weigh(request, bound)
 				b.check(err)
-				if said.Wants[0].Weight != 6 {
-					b.Fatalf("bench: the policy made %d of 3", said.Wants[0].Weight)
+				if weighed.Wants[0].Weight != 6 {
+					b.Fatalf("bench: the policy made %d of 3", weighed.Wants[0].Weight)
 				}
 			}
 		})
