@@ -131,7 +131,8 @@ type part struct {
 	Pages []*page
 }
 
-// manual has all pages by their names. It panics on files that no test has seen.
+// manual renders all pages on its first call, and returns them by name. It panics if a page is missing or cannot be
+// rendered. The pages are embedded, so the tests find that before a user can.
 var manual = sync.OnceValue(func() map[string]*page {
 	pages := map[string]*page{}
 	var parts []*part
@@ -209,8 +210,9 @@ func searchText() []byte {
 	return encoded
 }
 
-// forEverybody lets keys scroll code and tables that are too wide, and has no headers that say nothing.
-var forEverybody = strings.NewReplacer(
+// accessibility adapts a page to keyboards and screen readers. Code blocks and tables can take the focus, so that the
+// arrow keys scroll them. An empty header cell becomes a plain cell, so that it is not announced as a header.
+var accessibility = strings.NewReplacer(
 	"<pre>", `<pre tabindex="0">`,
 	"<table>", `<table tabindex="0">`,
 	"<th></th>", "<td></td>",
@@ -255,7 +257,7 @@ func parse(name string) *page {
 	if err := markdown.Renderer().Render(&body, source, document); err != nil {
 		panic(err)
 	}
-	p.Body = template.HTML(forEverybody.Replace(body.String()))
+	p.Body = template.HTML(accessibility.Replace(body.String()))
 	return p
 }
 
