@@ -64,6 +64,7 @@ async function showResults() {
  * @type {Record<string, string>}
  */
 const renamedHeadings = {
+	"#beside-other-products": "performance#how-the-benchmarks-were-run",
 	"#cancelling-from-another-connection": "channel#calls-and-attempts",
 	"#charging-a-budget-only-once": "rates#consume",
 	"#commands-and-libraries": "upgrading#from-release-05-or-older",
@@ -74,6 +75,7 @@ const renamedHeadings = {
 	"#servers": "upgrading#from-release-05-or-older",
 	"#shares": "tenants#a-queue-for-each-tenant",
 	"#the-api": "upgrading#from-release-05-or-older",
+	"#where-permitd-is-slower": "performance#how-the-benchmarks-were-run",
 }
 
 // A link from an older release may name a heading that has moved to another page, or is gone. If the link's whole page is gone, the server
