@@ -29,9 +29,9 @@ var contents = []struct {
 	names []string
 }{
 	{"Start", []string{"index", "tutorial", "how-it-works", "console", "limits"}},
+	{"APIs and languages", []string{"api", "channel", "clients", "python", "javascript", "go", "java"}},
 	{"Concepts", []string{"leases", "queue", "semaphores", "rates", "tenants", "policies", "guarantees"}},
 	{"Guides", []string{"scripts", "programs", "browser", "model-apis", "proxy", "limits-in-git", "policy-writing"}},
-	{"APIs and languages", []string{"api", "channel", "clients", "python", "javascript", "go", "java"}},
 	{"Operating", []string{
 		"operating", "troubleshooting", "security", "redis", "redis-failures",
 		"backups", "monitoring", "performance", "upgrading",
