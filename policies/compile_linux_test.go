@@ -18,8 +18,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/testenv"
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 

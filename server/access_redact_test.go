@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/openapi"
 	"github.com/permitd/permitd/policies"
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestAnAttemptOverRESTIsRefusedOnceALaterOneHasArrived(t *testing.T) {

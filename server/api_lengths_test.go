@@ -13,7 +13,7 @@ import (
 
 	"github.com/getkin/kin-openapi/openapi3"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/openapi"
 )
 

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // These are the rows of the table in release_on_disconnect.go, for lease channels and hold streams.

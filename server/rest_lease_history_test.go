@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 

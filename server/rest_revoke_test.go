@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 const revocable = "Sec-WebSocket-Protocol: permitd.v1, permitd.revoke"

@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // restExample returns the block of code that has this first line on the page about REST.

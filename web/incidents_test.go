@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // In these tests an operator who does not know what is wrong follows the advice of the console, or of the commands, until the work goes on.

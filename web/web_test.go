@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // releasedNames are the pages and files below /docs/ that people may have linked to.

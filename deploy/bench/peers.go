@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // peerRows run only when they are named: they download and build other products. They report ratios, and fail only on a

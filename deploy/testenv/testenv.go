@@ -1,4 +1,4 @@
-// Package testenv is engine/testenv under the import path that tests outside engine/ use. It is not for other modules.
+// Package testenv is engine/testenv under the import path of earlier releases. New tests import engine/testenv.
 package testenv
 
 import (

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // script plays the server against a channel without a connection. The clock stands still between the steps.

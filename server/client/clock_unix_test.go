@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestTimePassesWithoutTheSystemsBootClock(t *testing.T) {

@@ -19,9 +19,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/client"
 )

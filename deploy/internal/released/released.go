@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/deploy/internal/cache"
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // A Release is the full hash of a released commit.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/permitd/permitd/deploy/internal/cache"
 	"github.com/permitd/permitd/deploy/internal/released"
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // Each program in testdata uses a released client, and fails unless the server behaves as that release did.

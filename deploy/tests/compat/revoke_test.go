@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/deploy/internal/released"
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // refusesFinally starts a program that waits for the paused semaphore "closed", and revokes its request. The program must fail with the

@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/deploy/internal/judge"
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // runScript works in a grandchild of permitd run, until its stdin ends.

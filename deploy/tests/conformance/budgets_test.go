@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/deploy/internal/judge"
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/deploy/internal/cache"
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // oldGson is the version that Spring Boot 2.7 sets.

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestAllClientsSpareBusyServersAlike(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestAllClientsStayOrLeaveAlike(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestCaddyLimitsARateWithTheFileOfTheManual(t *testing.T) {

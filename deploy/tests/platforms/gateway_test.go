@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // gateway says how to run a gateway with its file in the manual, and how it differs from the others.

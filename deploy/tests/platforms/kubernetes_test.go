@@ -17,7 +17,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/deploy/internal/released"
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // testNotices compares the notices with the modules that the linker has recorded in the program.

@@ -7,7 +7,7 @@ import (
 	"regexp"
 	"testing"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // process runs until it is killed or its test ends.

@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 	"github.com/permitd/permitd/server/client"
 )

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/permitd/permitd/deploy/testenv"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // runWithMocks runs a shell script whose PATH has only the mocks, which are lines of shell, and some real programs.
