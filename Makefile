@@ -97,7 +97,7 @@ lint: ## install and run the linters and type checkers; LANGUAGES="go python" fo
 	@.ci/lint.sh $(LANGUAGES)
 
 docs: ## write the manual's tables of commands, flags and metrics anew, from their help texts
-	$(GO) test -count=1 ./server/command -run TablesOfTheManual -rewrite
+	$(GO) test -count=1 ./server/command/tests -run TablesOfTheManual -rewrite
 
 screenshots: ## take the manual's screenshots of the console anew, after a seeded scene of SCENETIME=2m (needs Chromium)
 	$(GO) test -count=1 -timeout 0 ./web -run SceneOfTheScreenshots -screenshots=$(SCENETIME)

@@ -30,7 +30,7 @@ export TESTENV_SIZE="$size" TESTENV_REPORT="$work/left-out"
 : >"$TESTENV_REPORT"
 
 # Packages start in this order. The longest come first, so that none of them is left to run alone at the end.
-packages="./deploy/tests/conformance ./server/command ./web ./policies ./server ./..."
+packages="./deploy/tests/conformance ./server/command/tests ./web ./policies ./server ./..."
 [ "$size" != compat ] || packages="./deploy/tests/compat ./deploy/tests/upgrade ./deploy/internal/released"
 
 # Go tests one package for each core, and this allows four tests in each. With more, a test that depends on a real clock can starve.
@@ -119,7 +119,7 @@ test_as_root() {
 	others=$(grep -v '^root' "$TESTENV_REPORT")
 	printf '%s' "$others" >"$TESTENV_REPORT"
 	echo "These tests need root, so they run through sudo: $tests"
-	go_test -count=1 -exec 'sudo -n env CI=true' -run "$tests" ./server/command
+	go_test -count=1 -exec 'sudo -n env CI=true' -run "$tests" ./server/command/tests
 }
 
 # print_left_out says what was left out. A line of the report has a need, a package's directory and a test.

@@ -14,7 +14,7 @@ for package in redis-server valkey-server; do
 done
 tests=$(mktemp -d)
 trap 'rm -r "$tests"' EXIT
-${GO:-go} test -vet=off -c -o "$tests" ./engine/redisnode ./server/command
+${GO:-go} test -vet=off -c -o "$tests" ./engine/redisnode ./server/command/internal/servecmd ./server/command/tests
 
 # test_on prints its output in one piece, since the two run side by side.
 test_on() (
@@ -23,7 +23,8 @@ test_on() (
 	{
 		redis-server --version
 		(cd engine/redisnode && "$tests/redisnode.test" -test.timeout 5m) &&
-			(cd server/command && "$tests/command.test" -test.timeout 5m -test.parallel 4 -test.run '^TestRedis')
+			(cd server/command/internal/servecmd && "$tests/servecmd.test" -test.timeout 5m -test.run '^TestRedis') &&
+			(cd server/command/tests && "$tests/tests.test" -test.timeout 5m -test.parallel 4 -test.run '^TestRedis')
 	} >"$tests/$1.log" 2>&1
 )
 status=0

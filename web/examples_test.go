@@ -142,9 +142,10 @@ func TestTheExamplesOfTheManualAndTheReadmesAreSafeToCopy(t *testing.T) {
 // The examples are read from the source, because package command imports this package.
 func TestTheExamplesOfTheHelpTextsAreSafeToCopy(t *testing.T) {
 	t.Parallel()
-	files, _ := filepath.Glob("../server/command/*.go") // The pattern is valid.
+	files, _ := filepath.Glob("../server/command/*.go") // The patterns are valid.
+	commands, _ := filepath.Glob("../server/command/internal/*/*.go")
 	examples := 0
-	for _, name := range files {
+	for _, name := range append(files, commands...) {
 		file, err := parser.ParseFile(token.NewFileSet(), name, nil, 0)
 		if err != nil {
 			t.Fatal(err)

@@ -12,18 +12,18 @@ import (
 
 // provokedInGo lists the messages that a transcript cannot provoke quickly. Each has the test that does, and a piece of that test's check.
 var provokedInGo = []struct{ message, file, test, check string }{
-	{"the lease was not renewed for", "server/command/run_test.go", "TestRunSaysWhyItStopsTheCommand", `"the lease was not renewed for "`},
+	{"the lease was not renewed for", "server/command/tests/run_test.go", "TestRunSaysWhyItStopsTheCommand", `"the lease was not renewed for "`},
 	{"no_leader", "server/channel_test.go", "TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached", "kindNoLeader"},
 	{"too_many_requests", "server/channel_test.go", "TestAConnectionHasOnlySoManyRequests", `"too_many_requests"`},
-	{"nodes_full", "server/command/redis_test.go", "TestRedisAtMaxmemoryRefusesOnlyNewLeasesAndHealsWhenTheyExpire", `"nodes_full"`},
-	{"not ready", "server/command/serve_test.go", "TestWhyAServerIsNotReadyIsLoggedOncePerReason", `"not ready"`},
+	{"nodes_full", "server/command/tests/redis_test.go", "TestRedisAtMaxmemoryRefusesOnlyNewLeasesAndHealsWhenTheyExpire", `"nodes_full"`},
+	{"not ready", "server/command/internal/servecmd/announce_test.go", "TestWhyAServerIsNotReadyIsLoggedOncePerReason", `"not ready"`},
 	{"can be spent again", "engine/format_test.go", "TestALossOfDataThatEmptiesNoBudgetWarnsThatSpendingIsForgotten", `"can be spent again"`},
 	{quorum.ErrUnwritable.Error(), "engine/localnode/full_test.go", "TestAFullDiskIsNamedAndDoesNoHarm", "quorum.ErrUnwritable"},
 	{quorum.ErrOtherCluster.Error(), "engine/quorum/quorum_test.go", "TestReadySaysWhyThereIsNoLeader", `"it belongs to a b z"`},
 	{quorum.ErrMoved.Error(), "engine/quorum/format_test.go", "TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrMoved"},
 	{quorum.ErrNewerFormat.Error(), "engine/quorum/format_test.go", "TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrNewerFormat"},
 	{quorum.ErrDamaged.Error(), "engine/quorum/format_test.go", "TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrDamaged"},
-	{"denies everybody", "server/command/policy_show_test.go", "TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody", "denies everybody"},
+	{"denies everybody", "server/command/tests/policy_show_test.go", "TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody", "denies everybody"},
 	{"policy_failed", "server/rest_policies_test.go", "TestAPolicyWeighsRequests", `"policy_failed"`},
 	{"policy_unavailable", "policies/weigh_test.go", "TestARequestIsWeighedByThePoliciesOfItsSemaphores", `"policy_unavailable "`},
 	{policies.FaultTrap, "policies/runner_test.go", "TestCrashesOfWhichSomeRunOutOfTimeDoNotFailSoundRequests", "FaultTrap"},

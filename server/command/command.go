@@ -12,6 +12,12 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/permitd/permitd/server/command/internal/admincmd"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/command/internal/policycmd"
+	"github.com/permitd/permitd/server/command/internal/proxycmd"
+	"github.com/permitd/permitd/server/command/internal/runcmd"
+	"github.com/permitd/permitd/server/command/internal/servecmd"
 	"github.com/permitd/permitd/server/internal/callopt"
 	"github.com/permitd/permitd/server/internal/parse"
 )
@@ -29,9 +35,9 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	root.SetIn(stdin)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
-	useParsers(root)
-	completeFlags(root)
-	root.SetHelpFunc(printHelp)
+	cli.UseParsers(root)
+	cli.CompleteFlags(root)
+	root.SetHelpFunc(cli.PrintHelp)
 	root.InitDefaultCompletionCmd()
 	for _, cmd := range root.Commands() {
 		// Otherwise cobra would answer an unknown subcommand with the group's help, and exit with 0.
@@ -42,19 +48,19 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		}
 	}
 	cmd, err := root.ExecuteContextC(callopt.WithStrict(ctx))
-	if queue, ok := cmd.ErrOrStderr().(*logQueue); ok {
+	if queue, ok := cmd.ErrOrStderr().(*cli.LogQueue); ok {
 		stderr = queue
-		defer queue.finish()
+		defer queue.Finish()
 	}
 	if err == nil {
 		return 0
 	}
-	if text := errorText(cmd, args, err); text != "" {
+	if text := cli.ErrorText(cmd, args, err); text != "" {
 		for line := range strings.SplitSeq(text, "\n") {
-			printWrapped(stderr, "permitd: "+parse.Printable(line))
+			cli.PrintWrapped(stderr, "permitd: "+parse.Printable(line))
 		}
 	}
-	return exitCode(err)
+	return cli.ExitCode(err)
 }
 
 // withNegativeLimit moves the -1 of "resize exports -1" behind --, or it would be taken for a flag.
@@ -71,7 +77,7 @@ func withNegativeLimit(args []string) []string {
 
 // newRoot is permitd without a subcommand, which serves.
 func newRoot() *cobra.Command {
-	root := newServe()
+	root := servecmd.New(Version)
 	root.Use = "permitd"
 	root.Short = "Limit how many programs, on any number of machines, do something at the same time"
 	root.Long = root.Short + ".\n\nWithout a command it serves, as permitd serve does; " +
@@ -85,22 +91,57 @@ func newRoot() *cobra.Command {
 	root.SilenceUsage = true
 	root.SilenceErrors = true
 	root.PersistentPreRunE = func(cmd *cobra.Command, args []string) error {
-		if err := errors.Join(readEnvironment(cmd.Flags()), checkUTF8(cmd, args)); err != nil {
+		if err := errors.Join(cli.ReadEnvironment(cmd.Flags()), cli.CheckUTF8(cmd, args)); err != nil {
 			return err
 		}
-		warnOfFlags(cmd)
-		warnOfRequest(cmd, args)
+		cli.WarnOfFlags(cmd)
+		cli.WarnOfRequest(cmd, args)
 		return nil
 	}
 	addGroup(root, "Take permits:",
-		newRun(), newProxy(), newAcquire(), newRenew(), newRelease(), newConsume())
+		runcmd.New(),
+		proxycmd.New(),
+		admincmd.NewAcquire(),
+		admincmd.NewRenew(),
+		admincmd.NewRelease(),
+		admincmd.NewConsume(),
+	)
 	addGroup(root, "Inspect:",
-		newLs(), newGet(), newWatch(), newPs(), newLine(), newBalances(), newWhy(), newHistory(), newEvents())
+		admincmd.NewLs(),
+		admincmd.NewGet(),
+		admincmd.NewWatch(),
+		admincmd.NewPs(),
+		admincmd.NewLine(),
+		admincmd.NewBalances(),
+		admincmd.NewWhy(),
+		admincmd.NewHistory(),
+		admincmd.NewEvents(),
+	)
 	addGroup(root, "Manage:",
-		newCreate(), newResize(), newEdit(), newPause(), newResume(), newRefill(), newDelete(), newRevoke(), newBreak(),
-		newTemplate(), newExport(), newImport(), newPolicy())
+		admincmd.NewCreate(),
+		admincmd.NewResize(),
+		admincmd.NewEdit(),
+		admincmd.NewPause(),
+		admincmd.NewResume(),
+		admincmd.NewRefill(),
+		admincmd.NewDelete(),
+		admincmd.NewRevoke(),
+		admincmd.NewBreak(),
+		admincmd.NewTemplate(),
+		admincmd.NewExport(),
+		admincmd.NewImport(),
+		policycmd.New(),
+	)
 	addGroup(root, "Server and cluster:",
-		newServe(), newNodes(), newToken(), newHealth(), newUpgrade(), newMove(), newBackup(), newRestore())
+		servecmd.New(Version),
+		admincmd.NewNodes(),
+		admincmd.NewToken(),
+		admincmd.NewHealth(),
+		admincmd.NewUpgrade(),
+		servecmd.NewMove(),
+		servecmd.NewBackup(),
+		servecmd.NewRestore(),
+	)
 	root.AddCommand(newVersion())
 	addDeprecated(root)
 	return root

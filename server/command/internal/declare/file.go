@@ -14,6 +14,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -105,4 +106,12 @@ func (f *File) withoutOwnModules(d client.Definition) client.Definition {
 		d.Shadow = nil
 	}
 	return d
+}
+
+// ResolvePath resolves a path that is written in a file, from that file's directory.
+func ResolvePath(file, path string) string {
+	if filepath.IsAbs(path) {
+		return path
+	}
+	return filepath.Join(filepath.Dir(file), path)
 }

@@ -1,0 +1,142 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+// balancesShown is how many tenants a terminal gets, so that the lowest do not scroll out of sight.
+const balancesShown = 20
+
+// NewBalances returns the command permitd balances.
+func NewBalances() *cobra.Command {
+	r := &cli.Remote{}
+	var all bool
+	cmd := &cobra.Command{
+		Use:   "balances NAME [TENANT]",
+		Short: "List what tenants have left of their own budgets, the lowest first",
+		Long: "Lists the tenants that have spent of their own budgets, or only TENANT. " +
+			"LEFT is the smallest fraction that is left of any\n" +
+			"of a tenant's budgets, and the lowest comes first. " +
+			"BALANCE is what each budget holds now, and FULL what it can hold.\n\n" +
+			"If NAME is the pattern of a template, and no semaphore has that very name, " +
+			"it lists the template's semaphores instead.",
+		Example: "  permitd balances api\n  permitd balances api acme\n  permitd balances 'api/*'",
+		Args:    cobra.RangeArgs(1, 2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			share := strings.Join(args[1:], "")
+			if len(args) > 1 && share == "" {
+				return errors.New("TENANT is empty; leave it out to list all")
+			}
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				list, ofTemplate, err := readBalances(ctx, c, args[0], share)
+				if err != nil {
+					return err
+				}
+				slices.SortStableFunc(list, func(a, b client.ShareBalance) int { return cmp.Compare(a.Left, b.Left) })
+				column, items := "TENANT", "tenants"
+				if ofTemplate {
+					column, items = "NAME", "semaphores"
+				}
+				switch {
+				case r.JSON:
+					return cli.PrintJSON(cmd.OutOrStdout(), list)
+				case len(list) == 0 && ofTemplate:
+					cli.PrintNotice(cmd.ErrOrStderr(),
+						"no semaphore of the template %s that you may read has spent of its common budgets",
+						args[0])
+					return nil
+				case len(list) == 0 && share != "":
+					cli.PrintNotice(cmd.ErrOrStderr(), "the tenant %q of %s has no budget of its own", share, args[0])
+					return nil
+				case len(list) == 0:
+					cli.PrintNotice(cmd.ErrOrStderr(),
+						"no tenant of %s has spent of a budget of its own; permitd get shows the common budgets",
+						args[0])
+					return nil
+				case len(list) > balancesShown && !all && cli.IsTerminal(cmd.OutOrStdout()):
+					defer cli.PrintNotice(cmd.ErrOrStderr(),
+						"these are the %d lowest of %d %s; --all lists the others too",
+						balancesShown, len(list), items)
+					list = list[:balancesShown]
+				}
+				return cli.PrintTable(cmd.OutOrStdout(), column+" LEFT BALANCE FULL", balanceRows(list))
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&all, "all", false,
+		fmt.Sprintf("list all tenants on a terminal, and not only the %d lowest; a pipe always gets all",
+			balancesShown))
+	r.AddOutputFlags(cmd)
+	return cmd
+}
+
+// readBalances returns the balances of a semaphore's tenants, or else those of the semaphores of a template with this
+// pattern.
+func readBalances(
+	ctx context.Context, c *client.Client, name, share string,
+) (list []client.ShareBalance, ofTemplate bool, err error) {
+	list, err = cli.Collect(c.Balances(ctx, name, share))
+	p, refused := errors.AsType[*client.Problem](err)
+	switch {
+	case !refused:
+	case p.Kind == "not_found":
+		p.Kind = semaphore.ErrUpgradeRequired.Kind
+		p.Detail = "a release before 0.7 still runs on this server or on the leader: upgrade both" + proxyHint(name)
+	case share != "" || !strings.Contains(name, "*"):
+	// A token may be for only some of a template's names.
+	case p.Kind == semaphore.ErrUnknownSemaphore.Kind, p.Kind == "forbidden":
+		names, templateErr := cli.Collect(c.TemplateBalances(ctx, name))
+		switch cli.KindOf(templateErr) {
+		case semaphore.ErrUnknownTemplate.Kind: // The first error stands.
+		case "not_found":
+			err = fmt.Errorf("a template's balances need release 0.8 on this server and on the leader: %w", err)
+		default:
+			return names, true, templateErr
+		}
+	}
+	return list, false, err
+}
+
+func balanceRows(list []client.ShareBalance) (rows [][]string) {
+	for _, b := range list {
+		name := cmp.Or(b.Semaphore, b.Share, `""`)
+		remaining := map[string]int64{}
+		full := map[string]int64{}
+		if b.Hashed {
+			name = "sha256:" + name
+		}
+		for budget, balance := range b.Budgets {
+			remaining[budget] = balance.Remaining
+			full[budget] = balance.Capacity
+		}
+		// Only a full budget shows 100%. The small term keeps 0.29 from showing as 28%.
+		percent := math.Floor(100*b.Left + 1e-9)
+		rows = append(rows, []string{
+			name,
+			fmt.Sprintf("%.0f%%", percent),
+			formatAmounts(remaining),
+			formatAmounts(full),
+		})
+	}
+	return rows
+}
+
+// proxyHint names the other reason for which a server may not know the path of a name, besides being an older release.
+func proxyHint(name string) string {
+	if !strings.Contains(name, "/") {
+		return ""
+	}
+	return "; or a proxy rewrites or refuses the %2F that stands for the / in this name"
+}

@@ -1,0 +1,55 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+// NewConsume returns the command permitd consume.
+func NewConsume() *cobra.Command {
+	r := &cli.Remote{}
+	var request client.Request
+	var attributes []string
+	cmd := &cobra.Command{
+		Use:   "consume NAME[=PERMITS]...",
+		Short: "Count one call against a rate limit; there is no lease to release",
+		Long:  "Charges budgets without taking a lease. It exits with 75 if one is short; --json prints what remains.",
+		Example: `  permitd consume mails && send-mail
+  permitd consume llm --cost tokens=12000 --wait 1m`,
+		Args: cobra.MinimumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			semaphore, err := cli.ReadWants(args, &request)
+			if err == nil {
+				request.Attributes, err = cli.ReadAttributes(attributes)
+			}
+			if err != nil {
+				return err
+			}
+			if cmd.Flags().Changed("ttl") {
+				cli.Warn(cmd, "--ttl is ignored: consume leaves no lease")
+			}
+			// Without a key, a call whose answer was lost would be charged twice.
+			request.Key = cmp.Or(request.Key, rand.Text())
+			timeout := max(0, request.Wait) + cli.RequestTimeout
+			return r.CallServer(cmd, timeout, func(ctx context.Context, c *client.Client) error {
+				stop := cli.ShowWait(cmd, describeWait(semaphore, &request))
+				consumed, err := c.Consume(ctx, semaphore, request)
+				stop()
+				if err == nil && r.JSON {
+					return cli.PrintJSON(cmd.OutOrStdout(), consumed)
+				}
+				return err
+			})
+		},
+	}
+	cli.AddRequestFlags(cmd.Flags(), &request, &attributes, 0)
+	cmd.Flags().Lookup("ttl").Hidden = true
+	r.AddOutputFlags(cmd)
+	return cmd
+}

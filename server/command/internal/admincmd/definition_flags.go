@@ -1,0 +1,242 @@
+package admincmd
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// definitionFields are the fields of a definition that flags have set, as the body of a PATCH.
+type definitionFields map[string]any
+
+// addDefinitionFlags adds a flag for each field of a definition. The result is filled when they are parsed.
+func addDefinitionFlags(cmd *cobra.Command) definitionFields {
+	fields := definitionFields{}
+	flags := cmd.Flags()
+	cmd.PostRun = fields.explainExpiry
+	add := func(name string, read func(string) (any, error), usage string) {
+		cli.FuncFlag(flags, name, usage, func(text string) (err error) {
+			field := strings.ReplaceAll(name, "-", "_")
+			fields[field] = nil
+			if text != "" {
+				fields[field], err = read(text)
+			}
+			return err
+		})
+	}
+	text := func(text string) (any, error) { return text, nil }
+	number := func(text string) (any, error) { return parse.Int64(text) }
+	list := func(text string) (any, error) {
+		names := strings.Split(text, ",")
+		for i := range names {
+			names[i] = strings.TrimSpace(names[i])
+		}
+		return names, nil
+	}
+	flags.String("limit", "",
+		"the `number` of permits; the same as the argument LIMIT")
+	add("ttl", text,
+		"the `duration` that leases live without being renewed, if the request does not say (default 30s)")
+	add("ttl-max", text,
+		"the longest `duration` that requests may ask for as their TTL (default 1h)")
+	add("min-hold", text,
+		"a permit is not granted again earlier than this `duration` after its grant")
+	add("hold-max", text,
+		"leases older than this `duration` are not renewed any more")
+	add("expires-in", text,
+		"delete the semaphore once it has been unused for this `duration`")
+	add("max-waiters", number,
+		"requests beyond this `number` are refused at once (default 100000)")
+	add("share-by", text,
+		"the `attribute` that names the tenant, or user; the tenant with the fewest permits is served next")
+	add("share-max", number,
+		"the `number` of permits that one tenant may have (default: no limit)")
+	cli.FuncFlag(flags, "share-override",
+		"`TENANT=PERMITS` replaces --share-max for one tenant; may be repeated",
+		fields.entrySetter("share_overrides", number))
+	fields.addBudgetFlags(flags)
+	add("backoff-max", text,
+		"the longest `duration` of a backoff (default: 1m with budgets, otherwise 0)")
+	add("slots", list,
+		"`names` of the permits, with commas; their number is the limit")
+	add("disabled-slots", list,
+		"`names` or numbers of the slots that are not granted, with commas; in an edit, +3 adds one and -2 enables one")
+	flags.BoolFunc("observe-only",
+		"grant what the limit, a budget or a cap would hold back, and count it; --observe-only=false enforces",
+		func(text string) (err error) {
+			fields["observe_only"], err = parse.Bool(text)
+			return err
+		})
+	binding := func(name string) (any, error) {
+		return map[string]any{"name": name, "version": nil}, nil
+	}
+	add("policy", binding,
+		"the `name` of the policy that decides on requests")
+	add("description", text,
+		"`text` for people")
+	return fields
+}
+
+// explainExpiry says what --expires-in has done, since its name suggests a temporary limit.
+func (f definitionFields) explainExpiry(cmd *cobra.Command, _ []string) {
+	text, _ := f["expires_in"].(string)
+	if d, err := parse.Duration(text); err == nil && d > 0 {
+		cli.PrintNotice(cmd.ErrOrStderr(),
+			"--expires-in deletes a semaphore once it has been unused for %s; it does not make the limit temporary",
+			text)
+	}
+}
+
+// entrySetter returns the setter of a flag that adds KEY=VALUE to an object. An empty value removes the key.
+func (f definitionFields) entrySetter(field string, read func(string) (any, error)) func(string) error {
+	return func(pair string) (err error) {
+		entries := f.object(field)
+		key, text, found := strings.Cut(pair, "=")
+		if !found {
+			return fmt.Errorf("write NAME=VALUE: put a name and an equals sign before %q", pair)
+		}
+		if _, twice := entries[key]; twice {
+			return errors.New("write NAME=VALUE, and each name once")
+		}
+		entries[key] = nil
+		if text != "" {
+			entries[key], err = read(text)
+		}
+		return err
+	}
+}
+
+// object returns the object in a field, and adds it if there is none.
+func (f definitionFields) object(field string) definitionFields {
+	if f[field] == nil {
+		f[field] = definitionFields{}
+	}
+	return f[field].(definitionFields)
+}
+
+// setLimit reads the optional LIMIT behind the name, or --limit. If relative is set, +N adds to the limit as for
+// resize.
+func (f definitionFields) setLimit(cmd *cobra.Command, args []string, relative bool) (err error) {
+	given := slices.Clone(args[1:])
+	if flag := cmd.Flag("limit"); flag.Changed {
+		given = append(given, flag.Value.String())
+	}
+	switch {
+	case len(given) == 0:
+	case len(given) > 1:
+		return errors.New("give LIMIT or --limit, not both")
+	case relative && strings.HasPrefix(given[0], "+"):
+		f["limit"] = given[0]
+	default:
+		f["limit"], err = parse.Int(given[0])
+		if _, boolErr := parse.Bool(given[0]); err != nil && boolErr == nil && f["observe_only"] != nil {
+			return fmt.Errorf("write --observe-only=%s, with an equals sign", given[0])
+		}
+		if err != nil {
+			return fmt.Errorf("LIMIT %w", err)
+		}
+	}
+	return nil
+}
+
+// definition returns the whole definition for the arguments NAME [LIMIT].
+func (f definitionFields) definition(cmd *cobra.Command, args []string) (d client.Definition, err error) {
+	if err := f.setLimit(cmd, args, false); err != nil {
+		return d, err
+	}
+	if f["limit"] == 0 && (f["slots"] != nil || f["budgets"] != nil || f["share_budgets"] != nil) {
+		cli.Warn(cmd, "LIMIT 0 counts as left out; permitd pause stops all grants")
+	}
+	if f["limit"] == nil && f["slots"] == nil && f["budgets"] == nil && f["share_budgets"] == nil {
+		return d, errors.New(
+			"LIMIT is missing: give the number of permits, name them with --slots, or set a --budget or a --rate")
+	}
+	text, err := json.Marshal(f)
+	if err == nil {
+		err = json.Unmarshal(text, &d)
+	}
+	return d, err
+}
+
+// addBudgetFlags adds the flags for budgets and share_budgets.
+func (f definitionFields) addBudgetFlags(flags *pflag.FlagSet) {
+	add := func(name string, set func(string) error, usage string) {
+		cli.FuncFlag(flags, name, usage+"; may be repeated", set)
+	}
+	cli.FuncFlag(flags, "rate",
+		"allow requests at this `rate`, such as 10/s or 500/1m,burst=20; short for --budget requests=RATE",
+		func(text string) error {
+			return f.entrySetter("budgets", readBudget)("requests=" + text)
+		})
+	add("budget", f.entrySetter("budgets", readBudget),
+		"`NAME=RATE` is a token bucket: tokens=2M/1m[,burst=N][,debt_max=N][,counts=COST]")
+	add("quota", f.entrySetter("budgets", readQuota),
+		"`NAME=N/PERIOD` is full again each hour, day or month: daily=5M/day[,zone=ZONE][,debt_max=N][,counts=COST]")
+	add("share-budget", f.shareEntrySetter(readBudget),
+		"`TENANT:NAME=RATE` is --budget for one tenant, or with * for each of the others")
+	add("share-quota", f.shareEntrySetter(readQuota),
+		"`TENANT:NAME=N/PERIOD` is the same for --quota")
+}
+
+// shareEntrySetter is entrySetter for TENANT:NAME=VALUE.
+func (f definitionFields) shareEntrySetter(read func(string) (any, error)) func(string) error {
+	return func(text string) error {
+		at := strings.LastIndexByte(text, ':')
+		if at < 0 {
+			return errors.New("write TENANT:NAME=VALUE, such as '*:tokens=200k/1m'")
+		}
+		return f.object("share_budgets").entrySetter(text[:at], read)(text[at+1:])
+	}
+}
+
+func readBudget(text string) (any, error) {
+	parts := strings.Split(text, ",")
+	amount, per, err := parse.Rate(parts[0])
+	if err != nil {
+		return nil, fmt.Errorf("the rate %w", err)
+	}
+	return withOptions(map[string]any{"rate": parse.FormatRate(amount, per)}, parts[1:], "burst", "debt_max", "counts")
+}
+
+func readQuota(text string) (any, error) {
+	parts := strings.Split(text, ",")
+	count, per, _ := strings.Cut(parts[0], "/")
+	amount, err := parse.Amount(count)
+	if err != nil || per == "" {
+		return nil, errors.New("write NAME=N/hour, /day or /month, such as daily=5M/day")
+	}
+	quota := map[string]any{"quota": amount, "per": strings.TrimSpace(per)}
+	return withOptions(quota, parts[1:], "zone", "debt_max", "counts")
+}
+
+// withOptions adds FIELD=VALUE pairs to a budget. An empty value removes the field.
+func withOptions(budget map[string]any, options []string, known ...string) (_ any, err error) {
+	for _, option := range options {
+		name, value, found := strings.Cut(strings.TrimSpace(option), "=")
+		name = strings.ReplaceAll(name, "-", "_")
+		_, twice := budget[name]
+		switch {
+		case !found || twice || !slices.Contains(known, name):
+			return nil, fmt.Errorf("cannot read %q: after a comma come %s=, each once",
+				option, strings.Join(known, "=, "))
+		case value == "":
+			budget[name] = nil
+		case name == "zone" || name == "counts":
+			budget[name] = value
+		default:
+			if budget[name], err = parse.Amount(value); err != nil {
+				return nil, fmt.Errorf("%s %w", name, err)
+			}
+		}
+	}
+	return budget, nil
+}

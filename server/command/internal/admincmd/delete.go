@@ -1,0 +1,63 @@
+package admincmd
+
+import (
+	"context"
+	"errors"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/lint"
+)
+
+// NewDelete returns the command permitd delete.
+func NewDelete() *cobra.Command {
+	r := &cli.Remote{}
+	var breaking bool
+	var yes bool
+	var reason string
+	cmd := &cobra.Command{
+		Use:     "delete NAME",
+		Aliases: []string{"rm"},
+		Short:   "Delete a semaphore",
+		Example: "  permitd delete exports\n  permitd rm exports --break --yes",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := cli.Confirm(cmd, yes, "Delete "+args[0]+"?"); err != nil {
+				return err
+			}
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				// The token may lack the scope read.
+				before, _ := c.Semaphore(ctx, args[0])
+				err := c.Delete(ctx, args[0], breaking, reason)
+				if err == nil {
+					// The semaphore still exists if a template has taken the name over.
+					after, _ := c.Semaphore(ctx, args[0])
+					// A template takes over the balances only from a declared semaphore whose leases go on.
+					var heir any
+					if before.Declared && !breaking && after.Status.Template != "" {
+						heir = after.Definition
+					}
+					warnAll(cmd, lint.Forgotten(args[0], before.Definition, heir, before.Status.Detail().Balances))
+					warnAll(cmd, lint.Lifted(args[0], before.Definition, after.Definition))
+				}
+				if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "semaphore_in_use" {
+					p.Detail = args[0] + " is in use; release its leases first, or end them with --break"
+				}
+				return err
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&breaking, "break", false, "also if it has holders: their leases end")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason, shown to the holders and logged")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	r.AddConnectionFlags(cmd)
+	return cmd
+}
+
+func warnAll(cmd *cobra.Command, warnings []string) {
+	for _, text := range warnings {
+		cli.Warn(cmd, "%s", text)
+	}
+}

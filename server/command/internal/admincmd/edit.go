@@ -1,0 +1,116 @@
+package admincmd
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/lint"
+)
+
+// editCommand returns a command that changes the fields that its flags name. what is "semaphore" or "template".
+func editCommand(
+	use, what string,
+	r *cli.Remote,
+	patch func(context.Context, *cobra.Command, *client.Client, string, definitionFields) error,
+) *cobra.Command {
+	cmd := &cobra.Command{Use: use, Short: "Change settings of a " + what, Args: cobra.RangeArgs(1, 2)}
+	cmd.Long = "Changes only the settings that you name. " +
+		"An empty value removes an optional setting, as in --budget tokens= or --hold-max ''.\n" +
+		"--limit and --observe-only cannot be empty."
+	fields := addDefinitionFlags(cmd)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if err := fields.setLimit(cmd, args, true); err != nil {
+			return err
+		}
+		if len(fields) == 0 {
+			return fmt.Errorf("nothing to change; %s --help lists the settings", cmd.CommandPath())
+		}
+		return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+			return patch(ctx, cmd, c, args[0], fields)
+		})
+	}
+	r.AddOutputFlags(cmd)
+	return cmd
+}
+
+// NewEdit returns the command permitd edit.
+func NewEdit() *cobra.Command {
+	r := &cli.Remote{}
+	cmd := editCommand("edit NAME [LIMIT]", "semaphore", r,
+		func(ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields definitionFields) error {
+			return PatchAndPrint(ctx, r, cmd, c, name, fields)
+		})
+	cmd.Example = "  permitd edit staging --disabled-slots +staging-b\n  permitd edit api --observe-only=false\n" +
+		"  permitd edit llm --budget tokens=4000000/1m --share-override acme="
+	return cmd
+}
+
+// PatchAndPrint changes and prints a semaphore, or the template if name is a pattern.
+func PatchAndPrint(
+	ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client.Client, name string, fields map[string]any,
+) error {
+	s, t, err := applyPatch(ctx, cmd, c, name, fields)
+	if err != nil {
+		return err
+	}
+	if t != nil {
+		return printTemplate(r, cmd, *t)
+	}
+	return printSemaphore(r, cmd, s)
+}
+
+// applyPatch changes and returns a semaphore, or the template if name is a pattern. It warns if that detaches a name
+// from its template.
+func applyPatch(
+	ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields map[string]any,
+) (client.Semaphore, *client.Template, error) {
+	// The token may lack the scope read.
+	before, readErr := c.Semaphore(ctx, name)
+	if strings.Contains(name, "*") && (cli.IsNotFound(readErr) || before.Status.Template == name) {
+		t, err := c.PatchTemplate(ctx, name, fields)
+		return client.Semaphore{}, &t, err
+	}
+	if strings.Contains(name, "*") && cli.ExitCode(cli.WithExitCode(readErr)) == cli.ExitForbidden {
+		if t, err := c.PatchTemplate(ctx, name, fields); !cli.IsNotFound(err) {
+			return client.Semaphore{}, &t, err
+		}
+	}
+	if cli.ExitCode(cli.WithExitCode(readErr)) == cli.ExitUnavailable {
+		return client.Semaphore{}, nil, readErr
+	}
+	after, err := c.Patch(ctx, name, fields)
+	if err == nil && fields["shadow"] != nil && after.Definition.Shadow == nil {
+		cli.Warn(cmd, lint.ShadowIgnored)
+	}
+	if after.Status.Template == name+"*" {
+		cli.Warn(cmd, "%s is one name; %[1]s* is the template", name)
+	}
+	if after.Declared && before.Status.Template != "" {
+		cli.Warn(cmd, "%s", lint.Detached(name, before.Status.Template))
+	} else if after.Declared && readErr == nil && !before.Declared {
+		cli.Warn(cmd, "%s is declared now, so import --prune removes it unless the file has it", name)
+	}
+	return after, nil, err
+}
+
+// patchCommand returns a command that changes the fields of a semaphore that its arguments name.
+func patchCommand(use, short string, args int, fields func(args []string) map[string]any) *cobra.Command {
+	r := &cli.Remote{}
+	cmd := &cobra.Command{
+		Use:   use,
+		Short: short,
+		Args:  cobra.ExactArgs(args),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				return PatchAndPrint(ctx, r, cmd, c, args[0], fields(args))
+			})
+		},
+	}
+	r.AddOutputFlags(cmd)
+	return cmd
+}

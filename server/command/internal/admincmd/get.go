@@ -1,0 +1,296 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// printSemaphore prints a semaphore that a command has read or changed.
+func printSemaphore(r *cli.Remote, cmd *cobra.Command, s client.Semaphore) error {
+	if r.JSON {
+		return cli.PrintJSON(cmd.OutOrStdout(), s)
+	}
+	return printSemaphores(r, cmd.OutOrStdout(), []client.Semaphore{s}, true)
+}
+
+// NewGet returns the command permitd get.
+func NewGet() *cobra.Command {
+	r := &cli.Remote{}
+	cmd := &cobra.Command{
+		Use:     "get NAME",
+		Short:   "Show a semaphore in full: its settings, its use, and what keeps its queue waiting",
+		Example: "  permitd get exports",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				s, err := c.Semaphore(ctx, args[0])
+				if err != nil {
+					return err
+				}
+				if r.JSON {
+					return cli.PrintJSON(cmd.OutOrStdout(), s)
+				}
+				rows := semaphoreDetails(&s)
+				rows.explainBindings(ctx, c, &s.Definition)
+				return rows.printDefinition(cmd.OutOrStdout(), &s.Definition)
+			})
+		},
+	}
+	r.AddOutputFlags(cmd)
+	return cmd
+}
+
+// sharesShown is how many shares permitd get prints; its JSON has up to 100.
+const sharesShown = 10
+
+// Details are the lines that describe a semaphore or a template: a name and a value each.
+type Details [][2]string
+
+// semaphoreDetails returns what there is to know about a semaphore, a line each.
+func semaphoreDetails(s *client.Semaphore) Details {
+	st := &s.Status
+	rows := Details{
+		{"name", s.Name},
+		{"limit", strconv.Itoa(s.Definition.Limit)},
+		{"in_use", strconv.Itoa(st.InUse)},
+		{"leases", strconv.Itoa(st.Leases)},
+		{"free", strconv.Itoa(st.Available)},
+		{"waiting", strconv.Itoa(st.Waiting)},
+	}
+	rows.addDefinition(&s.Definition)
+	rows.addPause(st.Pause)
+	rows.addObserved(st.Observed)
+	rows.Add("template", st.Template)
+	rows.Add("cooling", strconv.Itoa(st.Cooling))
+	rows.Add("above_limit", strconv.Itoa(st.OverCommitted))
+	rows.Add("oldest_wait", parse.FormatAge(cli.Millis(st.OldestWaitMS)))
+	rows.Add("waits_for", waitsFor(st))
+	rows.Add("throttled", describeThrottling(st))
+	rows.Add("backoff", parse.FormatAge(cli.Millis(st.BackoffMS)))
+	if st.StatusDetail != nil {
+		rows.addUse(st, cmp.Or(s.Definition.Limits, &client.Limits{}))
+	}
+	if st.RestingMS > 0 {
+		rows.Add("resting", cli.DescribeRecoveryPause(st.RestingMS))
+	}
+	if st.Emptied {
+		rows.Add("emptied", "yes: a quota is empty after a loss of data; permitd refill "+s.Name+" fills it")
+	}
+	if st.Stalled {
+		rows.Add("stalled", "yes: somebody waits and nothing moves; permitd ps "+s.Name+" shows who holds the permits")
+	}
+	if st.HeldLong {
+		rows.Add("held_long",
+			"yes: somebody waits for a holder that takes unusually long; permitd ps "+s.Name+" shows it first")
+	}
+	rows.addChanged(s.ChangedAt, s.ChangedBy)
+	return rows
+}
+
+// Add adds a line unless its value is empty or zero.
+func (rows *Details) Add(name, value string) {
+	if value != "" && value != "0s" && value != "0" {
+		*rows = append(*rows, [2]string{name, value})
+	}
+}
+
+func (rows *Details) addDefinition(d *client.Definition) {
+	rows.Add("ttl", d.TTL+", at most "+d.TTLMax)
+	rows.Add("min_hold", d.MinHold)
+	rows.Add("hold_max", d.HoldMax)
+	rows.Add("expires_in", d.ExpiresIn)
+	if d.MaxWaiters != (semaphore.Definition{}).WithDefaults().MaxWaiters {
+		rows.Add("max_waiters", strconv.Itoa(d.MaxWaiters))
+	}
+	if d.PriorityStep != semaphore.PriorityStep.String() {
+		rows.Add("priority_step", d.PriorityStep)
+	}
+	rows.Add("share_by", d.ShareBy)
+	rows.Add("share_max", strconv.Itoa(d.ShareMax))
+	limits := cmp.Or(d.Limits, &client.Limits{})
+	rows.Add("overrides", formatAmounts(limits.ShareOverrides))
+	rows.addBudgets("", "", limits.Budgets)
+	for _, share := range slices.Sorted(maps.Keys(limits.ShareBudgets)) {
+		rows.addBudgets("share_", share+":", limits.ShareBudgets[share])
+	}
+	rows.Add("backoff_max", d.BackoffMax)
+	// The method add would drop the slot "0".
+	if len(limits.Slots) > 0 {
+		*rows = append(*rows, [2]string{"slots", strings.Join(limits.Slots, ",")})
+	}
+	if len(limits.DisabledSlots) > 0 {
+		*rows = append(*rows, [2]string{"disabled", strings.Join(limits.DisabledSlots, ",")})
+	}
+	rows.Add("policy", cmp.Or(d.Policy, &client.Binding{}).Name)
+	rows.Add("shadow", cmp.Or(d.Shadow, &client.Binding{}).Name)
+	rows.Add("description", d.Description)
+	if d.ObserveOnly {
+		rows.Add("observing", "yes: the limit, budgets and caps hold nobody back")
+	}
+	if d.Paused {
+		rows.Add("paused", "yes: nothing is granted")
+	}
+}
+
+func (rows *Details) addObserved(o *client.Observation) {
+	if o != nil {
+		rows.Add("over_limit", fmt.Sprintf("%d of %d requests in the last %s",
+			o.OverLimit, o.Requests, parse.FormatAge(cli.Millis(o.ForMS))))
+	}
+}
+
+func (rows *Details) addPause(p client.Pause) {
+	if !p.At.IsZero() {
+		rows.Add("paused_at", strings.TrimSuffix(p.At.Local().Format(time.DateTime)+" by "+p.By, " by "))
+		rows.Add("pause_reason", p.Reason)
+	}
+}
+
+// addUse adds the disabled slots that are held, the balances of the budgets, and the shares.
+func (rows *Details) addUse(st *client.Status, limits *client.Limits) {
+	for _, slot := range st.Slots {
+		if slot.Disabled && slot.Taken {
+			rows.Add("still_held", "the disabled slot "+cmp.Or(slot.Name, strconv.Itoa(slot.Number)))
+		}
+	}
+	rows.Add("balance", formatAmounts(st.Balances))
+	for _, share := range st.Shares[:min(len(st.Shares), sharesShown)] {
+		held := strings.TrimSuffix(fmt.Sprintf("%d of %d", share.Permits, share.Max), " of 0")
+		text := fmt.Sprintf("%s: %s in use, %d waiting", cmp.Or(share.Name, `""`), held, share.Waiting)
+		if share.Balances != nil {
+			text += ", balance " + formatAmounts(*share.Balances)
+		}
+		rows.Add("share", text)
+	}
+	// The count leaves out idle shares, which may have a balance.
+	known := max(st.ShareCount, len(st.Shares))
+	if len(st.Shares) >= semaphore.SharesListed && len(limits.ShareBudgets) > 0 {
+		rows.Add("share", fmt.Sprintf("and at least %d more", known-sharesShown))
+	} else if known > sharesShown {
+		rows.Add("share", fmt.Sprintf("and %d more", known-sharesShown))
+	}
+}
+
+func (rows *Details) addChanged(at time.Time, by string) {
+	if !at.IsZero() { // It is zero if a request created the semaphore.
+		rows.Add("changed", strings.TrimSuffix(at.Local().Format(time.DateTime)+" by "+by, " by "))
+	}
+}
+
+// printDefinition prints the rows of a semaphore or a template. People see neither the limit of a pure rate, nor how
+// much of it is free.
+func (rows *Details) printDefinition(out io.Writer, d *client.Definition) error {
+	if cli.IsTerminal(out) && isPureRate(d) {
+		*rows = slices.DeleteFunc(*rows, func(row [2]string) bool { return row[0] == "limit" || row[0] == "free" })
+	}
+	return rows.Print(out)
+}
+
+// isPureRate reports whether a definition has only budgets. It then has the largest limit without anybody asking for
+// it.
+func isPureRate(d *client.Definition) bool {
+	return d.Limit == semaphore.LimitMax && ratesForPeople(d) != ""
+}
+
+// impliedLimit matches the limit of a pure rate in a list of settings, where budgets stand beside it, or of changes.
+var impliedLimit = regexp.MustCompile(fmt.Sprintf(`\b(limit (\d+ → )?)%d\b`, semaphore.LimitMax))
+
+// hideImpliedLimit writes "limit none" for that limit, if out is a terminal.
+func hideImpliedLimit(out io.Writer, text string) string {
+	if cli.IsTerminal(out) && (strings.Contains(text, "budgets.") || strings.Contains(text, "→")) {
+		return impliedLimit.ReplaceAllString(text, "${1}none")
+	}
+	return text
+}
+
+// Print writes the lines in two columns.
+func (rows *Details) Print(out io.Writer) error {
+	for _, row := range *rows {
+		if _, err := fmt.Fprintf(out, "%-12s %s\n", row[0], parse.Printable(row[1])); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// formatAmounts writes requests=1,tokens=12000.
+func formatAmounts[N int | int64](amounts map[string]N) string {
+	var pairs []string
+	for _, name := range slices.Sorted(maps.Keys(amounts)) {
+		pairs = append(pairs, fmt.Sprintf("%s=%d", name, amounts[name]))
+	}
+	return strings.Join(pairs, ",")
+}
+
+// rateOf returns whether b is a budget or a quota, and how much it allows in what time.
+func rateOf(b client.Budget) (kind, rate string) {
+	if b.Quota > 0 {
+		return "quota", fmt.Sprintf("%d/%s", b.Quota, b.Per)
+	}
+	return "budget", b.Rate
+}
+
+// formatRates writes the common budgets of a definition: daily=5000/day,requests=10/1s.
+func formatRates(d *client.Definition) string {
+	var pairs []string
+	budgets := cmp.Or(d.Limits, &client.Limits{}).Budgets
+	for _, name := range slices.Sorted(maps.Keys(budgets)) {
+		_, rate := rateOf(budgets[name])
+		pairs = append(pairs, name+"="+rate)
+	}
+	return strings.Join(pairs, ",")
+}
+
+// addBudgets adds a line for each budget, as its flag has it: label and prefix are "share_" and "TENANT:" for those of
+// a share.
+func (rows *Details) addBudgets(label, prefix string, budgets map[string]client.Budget) {
+	for _, name := range slices.Sorted(maps.Keys(budgets)) {
+		b := budgets[name]
+		kind, text := rateOf(b)
+		options := [][2]any{{"burst", b.Burst}, {"zone", b.Zone}, {"debt_max", b.DebtMax}, {"counts", b.Counts}}
+		for _, option := range options {
+			if option[1] != "" && option[1] != int64(0) {
+				text += fmt.Sprintf(",%s=%v", option[0], option[1])
+			}
+		}
+		rows.Add(label+kind, prefix+name+"="+text)
+	}
+	if prefix != "" && len(budgets) == 0 {
+		rows.Add("share_budget", prefix+" none")
+	}
+}
+
+// waitsFor names the cause of the first waiter's wait, and its budget or share.
+func waitsFor(st *client.Status) string {
+	b := st.Blocked
+	if b.Cause == "other_semaphore" && st.BlockedAt != "" {
+		return b.Cause + " " + st.BlockedAt
+	}
+	if b.Budget != "" && b.Share != "" {
+		return fmt.Sprintf("%s %s of the share %s", b.Cause, b.Budget, b.Share)
+	}
+	return strings.TrimSpace(b.Cause + " " + b.Budget + b.Share)
+}
+
+// describeThrottling says which budget is short, and for how long if somebody waits.
+func describeThrottling(st *client.Status) string {
+	if st.ShortMS >= 1000 {
+		return st.Throttled + " for " + parse.FormatAge(cli.Millis(st.ShortMS))
+	}
+	return st.Throttled
+}

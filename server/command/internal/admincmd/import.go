@@ -1,0 +1,102 @@
+package admincmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/command/internal/declare"
+	"github.com/permitd/permitd/server/internal/parse"
+	"github.com/permitd/permitd/server/internal/textfile"
+)
+
+// exitDrift is the exit code of import --dry-run --exit-code when the server differs from the file, as for git diff.
+const exitDrift = 1
+
+// NewImport returns the command permitd import.
+func NewImport() *cobra.Command {
+	r := &cli.Remote{}
+	im := &declare.Importer{LowerFlag: "permitd import --lower"}
+	var exitOnDrift bool
+	cmd := &cobra.Command{
+		Use:   "import FILE",
+		Short: "Declare the semaphores, templates and policies of a YAML file",
+		Long: `Declares the semaphores, templates and policies of a YAML file, as permitd export writes it, and without --prune leaves others alone.
+Doing it again changes nothing. Problems are told with their lines: first all of syntax and spelling, then all that the server finds.`,
+		Example: `  printf 'semaphores:\n  exports: {limit: 5}\n' | permitd import -
+  permitd import ci.yaml --lower --prune --prefix ci/ --dry-run`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			// An unset variable gives an empty prefix.
+			validPrefix := im.Prefix != "" && !strings.Contains(im.Prefix, "*")
+			if cmd.Flags().Changed("prefix") && (!im.Prune || !validPrefix) {
+				return errors.New("--prefix needs --prune, and the beginning of names without a *, such as ci/")
+			}
+			if exitOnDrift && !im.DryRun {
+				return errors.New("--exit-code needs --dry-run")
+			}
+			file, err := readDefinitions(cmd, args[0], im)
+			if err != nil {
+				return err
+			}
+			differs := false
+			im.Report = func(change string) {
+				differs = true
+				fmt.Fprintln(cmd.OutOrStdout(), parse.Printable(hideImpliedLimit(cmd.OutOrStdout(), change)))
+			}
+			im.Warn = cli.WarnerOf(cmd)
+			r.Log = cli.WarningLog(im.ForwardWarning)
+			return r.CallServer(cmd, cli.UploadTimeout, func(ctx context.Context, c *client.Client) error {
+				err := im.Import(ctx, c, file)
+				problems, ok := errors.AsType[*declare.Problems](err)
+				drifted := (ok && problems.OnlyLimits) || (err == nil && differs)
+				if exitOnDrift && drifted {
+					return cli.ExitWith(exitDrift, err)
+				}
+				if err == nil && im.DryRun && !differs {
+					fmt.Fprintln(cmd.ErrOrStderr(), "permitd: nothing would change")
+				}
+				return declare.WithExitCode(err)
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&im.DryRun, "dry-run", false,
+		"print each change with its old and new value, and change nothing; the scope read is enough")
+	cmd.Flags().BoolVar(&exitOnDrift, "exit-code", false,
+		"with --dry-run, exit with 1 if the server differs from the file")
+	cmd.Flags().BoolVar(&im.Lower, "lower", false,
+		"also lower limits")
+	cmd.Flags().BoolVar(&im.Prune, "prune", false,
+		"remove the declared semaphores, templates and bindings that the file lacks")
+	cmd.Flags().StringVar(&im.Prefix, "prefix", "",
+		"prune only names that begin with this")
+	r.AddConnectionFlags(cmd)
+	return cmd
+}
+
+// readDefinitions reads the file of an import, and the modules that it names.
+func readDefinitions(cmd *cobra.Command, path string, im *declare.Importer) (*declare.File, error) {
+	text, err := cli.ReadInput(cmd, path, textfile.DocumentMax)
+	if err != nil {
+		return nil, err
+	}
+	file, err := declare.Read(text, func(module string) ([]byte, error) {
+		return textfile.ReadFile(declare.ResolvePath(path, module), policies.ModuleMax)
+	})
+	if err == nil && im.Prune {
+		err = im.CheckNotEmpty(file)
+	}
+	if err != nil {
+		return nil, cli.ExitWith(cli.ExitData, err)
+	}
+	if file.Empty() {
+		fmt.Fprintln(cmd.ErrOrStderr(), "permitd: the file is empty: nothing to import")
+	}
+	return file, nil
+}

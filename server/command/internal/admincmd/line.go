@@ -1,0 +1,67 @@
+package admincmd
+
+import (
+	"context"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// NewLine returns the command permitd line.
+func NewLine() *cobra.Command {
+	r := &cli.Remote{}
+	cmd := &cobra.Command{
+		Use:     "line NAME",
+		Aliases: []string{"queue"},
+		Short:   "List the requests that wait, by arrival and priority",
+		Long: "Lists the queue of a semaphore. " +
+			"PLACE counts by arrival, and a priority counts as an earlier arrival. Without tenants, that is the\n" +
+			"order of service. Tenants take turns, so a request can be served before earlier ones of other tenants.\n" +
+			"FROM is the caller's address. STATE is waits, or away while the caller is gone\n" +
+			"and keeps its place. WAITS_FOR is the semaphore that keeps a request waiting, " +
+			"which differs if it needs several.\n" +
+			"permitd why ID explains its wait, and permitd revoke NAME ID removes it.",
+		Example: "  permitd line gpu",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				waiters, err := c.Waiters(ctx, args[0])
+				if err != nil {
+					return err
+				}
+				if r.JSON {
+					return cli.PrintJSON(cmd.OutOrStdout(), waiters)
+				}
+				rows := make([][]string, len(waiters))
+				for i, w := range waiters {
+					state := "waits"
+					if w.Away {
+						state = "away"
+					}
+					rows[i] = []string{
+						strconv.Itoa(w.Ahead + 1),
+						strconv.Itoa(w.Permits[args[0]]),
+						w.Holder,
+						w.Address,
+						strconv.Itoa(w.Priority),
+						parse.FormatAge(cli.Millis(w.WaitedMS)),
+						state,
+						w.Share,
+						formatAmounts(w.Cost),
+						w.BlockedAt,
+						w.ID,
+					}
+				}
+				return cli.PrintTable(cmd.OutOrStdout(),
+					"PLACE PERMITS HOLDER FROM PRIORITY WAITED STATE TENANT COST WAITS_FOR ID",
+					rows)
+			})
+		},
+	}
+	r.AddOutputFlags(cmd)
+	return cmd
+}

@@ -1,0 +1,174 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// nodesRetryInterval is how long permitd nodes waits before it asks a server without a quorum again.
+const nodesRetryInterval = time.Second
+
+// NewNodes returns the command permitd nodes.
+func NewNodes() *cobra.Command {
+	r := &cli.Remote{}
+	cmd := &cobra.Command{
+		Use:   "nodes",
+		Short: "Show the storage nodes and the leader",
+		Long: "Shows the storage nodes and the leader. " +
+			"STATE is up, loading (catching up), out (it lost its data or cannot be used) or down.\n" +
+			"FOR is the time in that state, BEHIND counts the writes that the node has not confirmed, " +
+			"and REASON says what is wrong.",
+		Example: "  permitd nodes",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				nodes, err := c.Nodes(ctx)
+				if err != nil {
+					return err
+				}
+				return printNodes(r, cmd, nodes)
+			})
+		},
+	}
+	r.AddOutputFlags(cmd)
+	cmd.AddCommand(newRecover(), newResumeGrants())
+	return cmd
+}
+
+func printNodes(r *cli.Remote, cmd *cobra.Command, n client.Nodes) error {
+	out := cmd.OutOrStdout()
+	if r.JSON {
+		return cli.PrintJSON(out, n)
+	}
+	up := 0
+	rows := [][]string{}
+	for _, node := range n.Items {
+		if node.State == "up" {
+			up++
+		}
+		rows = append(rows, []string{
+			node.Name,
+			node.State,
+			parse.FormatAge(time.Since(node.Since)),
+			strconv.Itoa(node.Behind),
+			fmt.Sprintf("%.2fms", node.LatencyMS),
+			strings.Join(strings.Fields(node.Reason), " "),
+		})
+	}
+	if err := cli.PrintTable(out, "NODE STATE FOR BEHIND LATENCY REASON", rows); err != nil {
+		return err
+	}
+	if n.Warning != "" {
+		fmt.Fprintln(cmd.ErrOrStderr(), "permitd:", n.Warning)
+	}
+	warnOfPause(cmd, n.RestingMS)
+	if !cli.IsTerminal(out) {
+		return nil
+	}
+	fmt.Fprintf(out, "%d of %d are up, %d are needed; leader: %s\n",
+		up, len(n.Items), n.Quorum, cmp.Or(n.Leader, "none (`permitd health` says why)"))
+	return nil
+}
+
+func newRecover() *cobra.Command {
+	r := &cli.Remote{}
+	var without []string
+	var reason string
+	var yes bool
+	cmd := &cobra.Command{
+		Use:   "recover --without NODE",
+		Short: "Go on without Redis nodes that are lost for good",
+		Long: "Recovers from the permanent loss of nodes, when too few others have the state. " +
+			"What the lost nodes alone knew is\n" +
+			"gone: nothing is granted until the longest TTL has passed. " +
+			"Nodes that can be started again need no recovery: start them.\n" +
+			"More than half of all nodes must answer: " +
+			"where too few are left, start empty ones at the old addresses first.",
+		Example: "  permitd nodes recover --without r2:6379,r3:6379",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if len(without) == 0 {
+				return errors.New("say which nodes are lost: --without NODE, as permitd nodes names them")
+			}
+			question := "Give up what " + strings.Join(without, " and ") + " alone knew, which may be all data?"
+			if err := cli.Confirm(cmd, yes, question); err != nil {
+				return err
+			}
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				nodes, err := c.Recover(ctx, without, reason)
+				if err != nil {
+					return err
+				}
+				return printNodes(r, cmd, nodes)
+			})
+		},
+	}
+	cmd.Flags().StringSliceVar(&without, "without", nil, "nodes that are lost, as permitd nodes names them")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason to log")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	r.AddOutputFlags(cmd)
+	return cmd
+}
+
+// warnOfPause prints a line if grants are paused after a loss of data.
+func warnOfPause(cmd *cobra.Command, restingMS int64) {
+	if restingMS > 0 {
+		fmt.Fprintf(cmd.ErrOrStderr(), "permitd: %s. If their holders have stopped, run: permitd nodes resume\n",
+			cli.DescribeRecoveryPause(restingMS))
+	}
+}
+
+func newResumeGrants() *cobra.Command {
+	r := &cli.Remote{}
+	var reason string
+	var yes bool
+	cmd := &cobra.Command{
+		Use:   "resume",
+		Short: "End the pause that follows a loss of data",
+		Long: "After the nodes lost data, nothing is granted until all leases that may be missing have expired. " +
+			"This ends the pause now.\n" +
+			"Make sure first that everyone who still works under a permit is listed by permitd ps, " +
+			"or limits will be exceeded.",
+		Example: "  permitd nodes resume --reason 'all workers were restarted'",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			const question = "Grant again, although holders of lost leases may still be at work?"
+			if err := cli.Confirm(cmd, yes, question); err != nil {
+				return err
+			}
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				// The retries outlast a change of leader.
+				for {
+					nodes, err := c.ResumeGrants(ctx, reason)
+					if err == nil {
+						return printNodes(r, cmd, nodes)
+					}
+					if p, ok := errors.AsType[*client.Problem](err); !ok || p.Status != http.StatusServiceUnavailable {
+						return err
+					}
+					select {
+					case <-time.After(nodesRetryInterval):
+					case <-ctx.Done():
+						return err
+					}
+				}
+			})
+		},
+	}
+	cmd.Flags().StringVar(&reason, "reason", "", "reason to log")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	r.AddOutputFlags(cmd)
+	return cmd
+}

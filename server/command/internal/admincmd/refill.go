@@ -1,0 +1,144 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// refillCommand returns a command that fills the budgets that its arguments and flags name.
+func refillCommand(
+	use, of, example string,
+	r *cli.Remote,
+	refill func(context.Context, *cobra.Command, *client.Client, string, client.Refill) error,
+) *cobra.Command {
+	var which client.Refill
+	cmd := &cobra.Command{
+		Use:     use,
+		Short:   "Fill one or all budgets of " + of + ", and cancel their debt",
+		Example: example,
+		Args:    cobra.RangeArgs(1, 2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			which.Budget = strings.Join(args[1:], "")
+			emptyBudget := len(args) > 1 && which.Budget == ""
+			emptyShare := cmd.Flags().Changed("share") && which.Share == ""
+			if emptyBudget || emptyShare { // An unset variable gives an empty value.
+				return errors.New("BUDGET or --share is empty; leave it out to fill all")
+			}
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				err := refill(ctx, cmd, c, args[0], which)
+				// Release 0.3 lacks the routes.
+				p, ok := errors.AsType[*client.Problem](err)
+				if ok && (p.Kind == "not_found" || p.Kind == "method_not_allowed") {
+					p.Kind = semaphore.ErrUpgradeRequired.Kind
+					p.Detail = "an older release still runs on this server or on the leader: upgrade both" +
+						proxyHint(args[0])
+				}
+				return err
+			})
+		},
+	}
+	cmd.Flags().StringVar(&which.Share, "share", "",
+		"only this tenant's own budgets (default: the common ones, and those of all tenants)")
+	cmd.Flags().BoolVar(&which.Common, "common", false, "only the common budgets, and none of any tenant")
+	r.AddOutputFlags(cmd)
+	return cmd
+}
+
+// NewRefill returns the command permitd refill.
+func NewRefill() *cobra.Command {
+	r := &cli.Remote{}
+	var all bool
+	const example = "  permitd refill llm tokens\n  permitd refill --all"
+	cmd := refillCommand("refill NAME [BUDGET]", "a semaphore", example, r,
+		func(ctx context.Context, cmd *cobra.Command, c *client.Client, name string, which client.Refill) error {
+			if _, err := c.Template(ctx, name); err == nil && strings.Contains(name, "*") {
+				err = fmt.Errorf("%s is a template: permitd template refill fills all its semaphores", name)
+				return cli.ExitWith(cli.ExitUsage, err)
+			}
+			before, err := c.Semaphore(ctx, name)
+			if err == nil && which.Share != "" && lacksShare(&before.Status, which.Share) {
+				cli.Warn(cmd, "the tenant %q has no balance on record; permitd get lists those that do", which.Share)
+			}
+			s, err := c.Refill(ctx, name, which)
+			if err != nil {
+				return err
+			}
+			return printSemaphore(r, cmd, s)
+		})
+	cmd.Flags().BoolVar(&all, "all", false,
+		"instead of NAME: every budget of every semaphore and template, as after a loss of data")
+	refillOne := cmd.RunE
+	cmd.Args = cobra.MaximumNArgs(2)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		switch {
+		case all == (len(args) > 0), all && (cmd.Flags().Changed("share") || cmd.Flags().Changed("common")):
+			return errors.New("name a semaphore, or pass --all without NAME, --share and --common")
+		case all:
+			return r.CallServer(cmd, refillAllTimeout, func(ctx context.Context, c *client.Client) error {
+				return refillAll(ctx, r, cmd.OutOrStdout(), c)
+			})
+		}
+		return refillOne(cmd, args)
+	}
+	return cmd
+}
+
+// refillAllTimeout allows for one request for each of many thousand semaphores.
+const refillAllTimeout = 10 * time.Minute
+
+// refillAll fills each template and each semaphore that has budgets and that the token is for. It stops at the first
+// error.
+func refillAll(ctx context.Context, r *cli.Remote, out io.Writer, c *client.Client) error {
+	hasBudgets := func(d client.Definition) bool { return len(d.Lists().Budgets)+len(d.Lists().ShareBudgets) > 0 }
+	done := map[string][]string{"templates": {}, "semaphores": {}}
+	for t, err := range c.Templates(ctx) {
+		if err == nil && hasBudgets(t.Definition) {
+			_, err = c.RefillTemplate(ctx, t.Pattern, client.Refill{})
+			done["templates"] = append(done["templates"], t.Pattern)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for s, err := range c.BriefSemaphores(ctx, "") {
+		// A brief semaphore lacks the budgets of its template, which the token may not cover.
+		refillable := hasBudgets(s.Definition) || s.Status.Emptied || len(s.Status.Detail().Balances) > 0
+		if err == nil && refillable && !slices.Contains(done["templates"], s.Status.Template) {
+			_, err = c.Refill(ctx, s.Name, client.Refill{})
+			done["semaphores"] = append(done["semaphores"], s.Name)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if r.JSON {
+		return cli.PrintJSON(out, done)
+	}
+	for _, pattern := range done["templates"] {
+		fmt.Fprintln(out, "refilled the template", parse.Printable(pattern))
+	}
+	for _, name := range done["semaphores"] {
+		fmt.Fprintln(out, "refilled", parse.Printable(name))
+	}
+	return nil
+}
+
+// lacksShare reports whether a status lists all shares, and none with a name.
+func lacksShare(st *client.Status, name string) bool {
+	shares := cmp.Or(st.StatusDetail, &client.StatusDetail{}).Shares
+	hasName := func(share client.ShareStatus) bool { return share.Name == name }
+	return len(shares) < semaphore.SharesListed && !slices.ContainsFunc(shares, hasName)
+}

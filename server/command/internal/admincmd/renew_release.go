@@ -1,0 +1,115 @@
+package admincmd
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+// checkLeaseArg refuses what cannot be a lease string: an id, or an unset variable.
+func checkLeaseArg(_ *cobra.Command, args []string) error {
+	if len(args) == 1 && !strings.Contains(args[0], ".") {
+		return fmt.Errorf(
+			"%q is not a lease string, which permitd acquire prints; permitd break ends a lease by its id",
+			args[0])
+	}
+	return nil
+}
+
+// NewRenew returns the command permitd renew.
+func NewRenew() *cobra.Command {
+	r := &cli.Remote{}
+	var ttl time.Duration
+	cmd := &cobra.Command{
+		Use:     "renew LEASE",
+		Short:   "Extend a lease",
+		Example: "  permitd renew \"$lease\" --ttl 1h",
+		Args:    cobra.MatchAll(cobra.ExactArgs(1), checkLeaseArg),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				g, err := c.Renew(ctx, args[0], ttl)
+				if err != nil {
+					return err
+				}
+				return printGrant(r, cmd, g)
+			})
+		},
+	}
+	cmd.Flags().DurationVar(&ttl, "ttl", 0, "new TTL, counted from now (default: unchanged)")
+	r.AddOutputFlags(cmd)
+	return cmd
+}
+
+// NewRelease returns the command permitd release.
+func NewRelease() *cobra.Command {
+	r := &cli.Remote{}
+	var options client.ReleaseOptions
+	cmd := &cobra.Command{
+		Use:     "release LEASE",
+		Short:   "Release a lease; safe to retry",
+		Long:    "Releases a lease. While no server is available, it retries for 5s. Running it again is safe.",
+		Example: "  permitd release \"$lease\"\n  permitd release \"$lease\" --used tokens=9000",
+		Args:    cobra.MatchAll(cobra.ExactArgs(1), checkLeaseArg),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				released, err := releaseWithRetries(ctx, c, args[0], options)
+				if 0 < released.Weight && released.Weight < options.Keep {
+					cli.Warn(cmd, "nothing was released: --keep %d is more than the %d permits of the lease",
+						options.Keep, released.Weight)
+				}
+				if err == nil && r.JSON {
+					return cli.PrintJSON(cmd.OutOrStdout(), released)
+				}
+				return err
+			})
+		},
+	}
+	cmd.Flags().IntVar(&options.Keep, "keep", 0, "permits to keep")
+	cli.FuncFlag(cmd.Flags(), "used",
+		"`BUDGET=AMOUNT` that the work really cost; may be repeated",
+		cli.AmountsFlag(&options.Used))
+	cmd.Flags().DurationVar(&options.Backoff, "backoff", 0,
+		"the semaphore grants nothing for so long, at most its backoff_max")
+	r.AddOutputFlags(cmd)
+	return cmd
+}
+
+// releaseRetryTime is how long permitd release retries, which is as long as the libraries wait for a release.
+const releaseRetryTime = 5 * time.Second
+
+// releaseWithRetries outlasts a restart of the server. Otherwise the permits would stay taken for the rest of the TTL.
+func releaseWithRetries(
+	ctx context.Context, c *client.Client, lease string, options client.ReleaseOptions,
+) (client.Released, error) {
+	end := time.Now().Add(releaseRetryTime)
+	for {
+		released, err := c.ReleaseWith(ctx, lease, options)
+		if err == nil || !releaseMayWorkLater(err) || time.Until(end) <= 0 {
+			return released, err
+		}
+		select {
+		case <-ctx.Done():
+			return released, err
+		case <-time.After(min(retryInterval, time.Until(end))):
+		}
+	}
+}
+
+// releaseMayWorkLater is also true for a proxy's 404, because whoever has a lease has reached permitd before.
+func releaseMayWorkLater(err error) bool {
+	if p, ok := errors.AsType[*client.Problem](err); ok {
+		missingRoute := p.Status == http.StatusNotFound && p.Kind == "unexpected"
+		return missingRoute || p.Status == http.StatusTooManyRequests || p.Status >= http.StatusInternalServerError
+	}
+	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
+	return client.IsUnavailable(err) && !untrusted && !errors.Is(err, http.ErrSchemeMismatch)
+}

@@ -1,0 +1,29 @@
+package admincmd
+
+import (
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// NewResize returns the command permitd resize.
+func NewResize() *cobra.Command {
+	fields := func(args []string) map[string]any {
+		if args[1] == "none" {
+			return map[string]any{"limit": nil}
+		}
+		if n, err := parse.Int(args[1]); err == nil && strings.IndexAny(strings.TrimSpace(args[1]), "+-") != 0 {
+			return map[string]any{"limit": n}
+		}
+		return map[string]any{"limit": args[1]}
+	}
+	cmd := patchCommand("resize NAME LIMIT", "Change the limit, to a number or by +N or -N", 2, fields)
+	cmd.Long = "Changes the limit. When it is lowered below what is in use, nobody loses a permit: " +
+		"nothing is granted until use fits.\n" +
+		"The limit counts permits that are held at the same time. To change a rate, use permitd edit --rate.\n" +
+		"If a semaphore has a rate or another budget, the LIMIT none leaves only that."
+	cmd.Example = "  permitd resize exports 8\n  permitd resize exports +2\n  permitd resize exports -2"
+	return cmd
+}

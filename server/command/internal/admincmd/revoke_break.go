@@ -1,0 +1,139 @@
+package admincmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/cmdline"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// NewRevoke returns the command permitd revoke.
+func NewRevoke() *cobra.Command {
+	cmd := endCommand("revoke NAME ID", (*client.Client).Revoke)
+	cmd.Short = "Tell a holder to stop, or remove a waiter, by its id in permitd ps or permitd line"
+	cmd.Long = "Tells the holder of a lease to stop. " +
+		"The lease is not renewed any more; its permits are free when it is released or its TTL ends.\n" +
+		"A holder without a connection, such as a script after permitd acquire, learns of it only when it renews.\n" +
+		"Given the id of a waiter, it removes that request from the queue, and its caller is refused with the reason."
+	cmd.Example = "  permitd revoke gpu 8hz381j6ah9eet7a --reason maintenance"
+	return cmd
+}
+
+// NewBreak returns the command permitd break.
+func NewBreak() *cobra.Command {
+	cmd := endCommand("break NAME ID", (*client.Client).Break)
+	cmd.Short = "End somebody's lease at once, even if the holder still works"
+	cmd.Long = "Ends somebody's lease. Its permits are free at once, and its holder is told; " +
+		"but one that does not listen goes on working.\n" +
+		"permitd revoke keeps the permits taken until the holder has stopped."
+	cmd.Example = "  permitd break gpu 8hz381j6ah9eet7a --reason 'its machine is gone'"
+	return cmd
+}
+
+// endCommand returns a command that ends a lease after asking.
+func endCommand(
+	use string, end func(c *client.Client, ctx context.Context, semaphore, id, reason string) (client.LeaseInfo, error),
+) *cobra.Command {
+	r := &cli.Remote{}
+	var yes bool
+	var reason string
+	cmd := &cobra.Command{
+		Use:        use,
+		SuggestFor: []string{"unlock", "force-unlock"},
+		Args:       cobra.ExactArgs(2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			question := ""
+			if !yes {
+				err := r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) (err error) {
+					if cmd.Name() == "revoke" {
+						question = waiterQuestion(ctx, c, args[0], args[1])
+					}
+					if question == "" {
+						question, err = breakQuestion(ctx, c, args[0], args[1])
+					}
+					return err
+				})
+				if err != nil {
+					return err
+				}
+			}
+			if err := cli.Confirm(cmd, yes, question); err != nil {
+				return err
+			}
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				l, err := end(c, ctx, args[0], args[1], reason)
+				if err == nil && r.JSON {
+					return cli.PrintJSON(cmd.OutOrStdout(), l)
+				}
+				if err == nil && cmd.Name() == "revoke" && cli.IsTerminal(cmd.OutOrStdout()) {
+					s, _ := c.Semaphore(ctx, args[0]) // The token may lack the scope read.
+					printRevoked(cmd.OutOrStdout(), &l, args[0], s.Definition.MinHold)
+				}
+				return err
+			})
+		},
+	}
+	cmd.Flags().StringVar(&reason, "reason", "", "reason, shown to the holder or waiter and logged")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	r.AddOutputFlags(cmd)
+	return cmd
+}
+
+// printRevoked says when the permits of a revoked lease are free at the latest, and how to have them sooner.
+func printRevoked(out io.Writer, l *client.LeaseInfo, semaphore, minHold string) {
+	holder := parse.Printable(l.Holder)
+	if l.EndsInMS == nil { // Every revoked lease has an end, so this was a waiter.
+		fmt.Fprintf(out, "Removed %s from the queue.\n", holder)
+		return
+	}
+	held, _ := parse.Duration(minHold) // It is 0 if there is no min_hold.
+	cooling := held - cli.Millis(l.AgeMS)
+	left := max(cli.Millis(*l.EndsInMS), cooling).Truncate(time.Second) + time.Second
+	fmt.Fprintf(out, "Revoked the lease of %s.\n", holder)
+	fmt.Fprintf(out, "Its permits are free in %s at the latest.\n", parse.FormatDuration(left))
+	if l.Via == "http" {
+		fmt.Fprintln(out, "A holder without a connection learns of the revoke only when it renews.")
+	}
+	if cooling <= 0 {
+		fmt.Fprintln(out, "A break frees the permits now, but exceeds the limit if the holder still works:")
+		fmt.Fprintln(out, " ", parse.Printable(cmdline.Format("break", semaphore, l.ID)))
+	}
+}
+
+// breakQuestion says whose lease it is that will end.
+func breakQuestion(ctx context.Context, c *client.Client, semaphore, id string) (string, error) {
+	// The id may be a whole lease string.
+	id, _, _ = strings.Cut(id, ".")
+	for l, err := range c.Leases(ctx, client.LeaseFilter{Semaphore: semaphore}) {
+		if err != nil {
+			return "", err
+		}
+		if l.ID == id {
+			return fmt.Sprintf("End the lease of %s at %s, who has had %s for %s?",
+				l.Holder, l.Address, semaphore, parse.FormatAge(cli.Millis(l.AgeMS))), nil
+		}
+	}
+	return "", cli.ExitWith(cli.ExitUsage, fmt.Errorf("%s has no lease %s; permitd ps %[1]s lists them", semaphore, id))
+}
+
+// waiterQuestion asks whether to remove the waiter with an id; "" if no such request waits for the semaphore.
+func waiterQuestion(ctx context.Context, c *client.Client, semaphore, id string) string {
+	// An older server can neither find nor remove a waiter.
+	answer, _ := c.Why(ctx, id)
+	for _, e := range answer.Items {
+		w := e.Steps[0]
+		if (w.ID == id || w.FirstID == id) && w.Permits[semaphore] > 0 {
+			return fmt.Sprintf("Remove %s from the queue of %s, where it has waited for %s?",
+				parse.Printable(w.Holder), semaphore, parse.FormatAge(cli.Millis(w.WaitedMS)))
+		}
+	}
+	return ""
+}

@@ -1,0 +1,116 @@
+package admincmd
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/permitd/permitd/server"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+// NewToken returns the command permitd token, with its subcommands.
+func NewToken() *cobra.Command {
+	cmd := &cobra.Command{Use: "token", Short: "Create access tokens, or end all signed ones"}
+	cmd.AddCommand(newTokenNew(), newRotateSecret())
+	return cmd
+}
+
+// tokenEntry is an entry of the file that serve --tokens reads.
+type tokenEntry struct {
+	Name       string   `yaml:"name"`
+	SHA256     string   `yaml:"sha256"`
+	Scopes     []string `yaml:"scopes,flow"`
+	Semaphores []string `yaml:"semaphores,flow,omitempty"`
+}
+
+func newTokenNew() *cobra.Command {
+	r := &cli.Remote{}
+	var ttl time.Duration
+	var scopes []string
+	var semaphores []string
+	cmd := &cobra.Command{
+		Use:   "new [USER]",
+		Short: "Make a token for the server's tokens file, or with --ttl a short-lived signed token",
+		Long: `With a USER, makes a token for the file that permitd serve --tokens reads: prints the entry, and the token to stderr. The file has
+only its hash. With --ttl, asks a server for a signed token that needs no entry and is good for that long, at most a day.`,
+		Example: "  permitd token new anna --scopes lease,read >> tokens.yaml\n" +
+			"  permitd token new --ttl 10m --semaphores 'ci/*'",
+		Args: cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if (len(args) == 1) == (ttl > 0) {
+				return errors.New("give a USER for an entry of the tokens file, or --ttl for a signed token")
+			}
+			// An unset variable gives an empty list.
+			if cmd.Flags().Changed("semaphores") && len(semaphores) == 0 {
+				return errors.New("--semaphores is empty: name some, or leave the flag out for a token for all")
+			}
+			if ttl > 0 {
+				return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+					t, err := c.NewToken(ctx, semaphores, scopes, ttl)
+					if err == nil {
+						fmt.Fprintln(cmd.OutOrStdout(), t.Token)
+					}
+					return err
+				})
+			}
+			token := rand.Text()
+			hash := fmt.Sprintf("%x", sha256.Sum256([]byte(token)))
+			entry, err := yaml.Marshal([]tokenEntry{{args[0], hash, scopes, semaphores}})
+			if err != nil {
+				return err
+			}
+			if _, err := server.ReadTokens(entry); err != nil {
+				return errors.New(strings.TrimPrefix(err.Error(), "line 1: token 1: "))
+			}
+			_, err = cmd.OutOrStdout().Write(entry)
+			if cli.IsTerminal(cmd.ErrOrStderr()) {
+				fmt.Fprint(cmd.ErrOrStderr(), "The token, which is shown only now: ")
+			}
+			// Redirected to a file, the token stands alone, as --token-file needs it.
+			fmt.Fprintln(cmd.ErrOrStderr(), token)
+			return err
+		},
+	}
+	cmd.Flags().StringSliceVar(&scopes, "scopes", []string{"lease"},
+		"lease (take permits), read (view state), operate (change and break)")
+	cmd.Flags().StringSliceVar(&semaphores, "semaphores", nil,
+		"semaphores it may access; * is a wildcard (default: all)")
+	cmd.Flags().DurationVar(&ttl, "ttl", 0, "create a signed token that expires after this time")
+	r.AddConnectionFlags(cmd)
+	return cmd
+}
+
+func newRotateSecret() *cobra.Command {
+	r := &cli.Remote{}
+	var yes bool
+	cmd := &cobra.Command{
+		Use:     "rotate-secret",
+		Short:   "Replace the signing secret after a leak: all signed tokens end, and lease strings stay valid",
+		Example: "  permitd token rotate-secret",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := cli.Confirm(cmd, yes, "End all signed tokens, and the jobs that connect with one?"); err != nil {
+				return err
+			}
+			return r.CallServer(cmd, cli.UploadTimeout, func(ctx context.Context, c *client.Client) error {
+				err := c.RotateSecret(ctx)
+				if err == nil {
+					fmt.Fprintln(cmd.OutOrStdout(), "replaced: all signed tokens have ended. Take a new backup, since a restore brings its secret back")
+				}
+				return cli.ExplainOlderRelease(err, "upgrade all servers, then run `permitd upgrade finish`")
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	r.AddConnectionFlags(cmd)
+	return cmd
+}

@@ -1,0 +1,76 @@
+package admincmd
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+// NewUpgrade returns the command permitd upgrade, with its subcommands.
+func NewUpgrade() *cobra.Command {
+	cmd := &cobra.Command{Use: "upgrade", Short: "Show the storage format, or finish an upgrade"}
+	cmd.AddCommand(
+		newUpgradeStep("status", "Show the cluster's storage format", (*client.Client).UpgradeStatus),
+		newUpgradeStep("finish",
+			"Switch to the newest storage format; older releases cannot use the cluster afterwards",
+			finishUpgrade),
+	)
+	return cmd
+}
+
+// finishUpgrade notices a leader of an older release, which takes its own format for the newest.
+func finishUpgrade(c *client.Client, ctx context.Context) (client.UpgradeStatus, error) {
+	asked, err := c.UpgradeStatus(ctx)
+	// A token may have the scope operate alone.
+	if err != nil {
+		asked.Newest = quorum.NewestFormat()
+	}
+	status, err := c.FinishUpgrade(ctx)
+	if err == nil && status.Newest < asked.Newest {
+		err = &client.Problem{
+			Kind:   semaphore.ErrUpgradeRequired.Kind,
+			Detail: "an older release still runs on the leader: upgrade all servers first",
+		}
+	}
+	return status, err
+}
+
+func newUpgradeStep(
+	name, short string, request func(*client.Client, context.Context) (client.UpgradeStatus, error),
+) *cobra.Command {
+	r := &cli.Remote{}
+	cmd := &cobra.Command{
+		Use: name, Short: short, Example: "  permitd upgrade " + name, Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				status, err := request(c, ctx)
+				err = cli.ExplainOlderRelease(err, "upgrade all servers first")
+				switch {
+				case err != nil:
+					return err
+				case r.JSON:
+					return cli.PrintJSON(cmd.OutOrStdout(), status)
+				case status.Format < status.Newest:
+					fmt.Fprintf(cmd.OutOrStdout(),
+						"storage format %d; once all servers are upgraded, `permitd upgrade finish` switches to %d\n",
+						status.Format, status.Newest)
+				case status.Newest < quorum.NewestFormat():
+					fmt.Fprintf(cmd.OutOrStdout(),
+						"storage format %d, up to date for the older release that this server runs\n",
+						status.Format)
+				default:
+					fmt.Fprintf(cmd.OutOrStdout(), "storage format %d, up to date\n", status.Format)
+				}
+				return nil
+			})
+		},
+	}
+	r.AddOutputFlags(cmd)
+	return cmd
+}

@@ -1,0 +1,180 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+const (
+	completionTimeout = 300 * time.Millisecond
+	completionsMax    = 100
+)
+
+// completedFlags says for each flag with completion what its value is, in the words of candidates.
+var completedFlags = map[string]string{
+	"policy":         "POLICY",
+	"cost":           "COST=",
+	"budget":         "BUDGET=",
+	"quota":          "BUDGET=",
+	"disabled-slots": "SLOT",
+	"semaphore":      "NAME",
+	"version":        "VERSION",
+}
+
+// flagChoices has the values of the flags that take one of a few words.
+var flagChoices = map[string][]string{
+	"isolation":  {"pooled", "fresh"},
+	"kill-mode":  {"all", "mixed"},
+	"lang":       {"go", "rust", "c", "assemblyscript"},
+	"log-format": {"text", "json"},
+	"on-fault":   {"deny", "allow_requested", "unavailable"},
+	"on-lost":    {"term", "kill", "ignore"},
+	"scopes":     {"lease", "read", "operate"},
+}
+
+// fileFlag matches the names of the flags whose value is a file or a directory.
+var fileFlag = regexp.MustCompile(`^(ca|data|declare|shell|tokens)$|-(ca|cert|data|file|key)$`)
+
+// CompleteFlags has the shell offer files only for the flags that take one, in a command and its subcommands.
+func CompleteFlags(cmd *cobra.Command) {
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if !fileFlag.MatchString(f.Name) {
+			choices := cobra.FixedCompletions(flagChoices[f.Name], cobra.ShellCompDirectiveNoFileComp)
+			_ = cmd.RegisterFlagCompletionFunc(f.Name, choices) // It fails for the flags that the server completes.
+		}
+	})
+	for _, sub := range cmd.Commands() {
+		CompleteFlags(sub)
+	}
+}
+
+// addCompletion has the shell ask the server for the arguments in a command's usage line, and for the values of
+// completedFlags.
+func (r *Remote) addCompletion(cmd *cobra.Command) {
+	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
+		if words := strings.Fields(cmd.Use)[1:]; len(args) < len(words) {
+			for _, kind := range []string{"NAME", "PATTERN", "ID", "POLICY", "BUDGET"} {
+				if strings.HasPrefix(strings.TrimPrefix(words[len(args)], "["), kind) {
+					return r.complete(cmd, kind, args, typed)
+				}
+			}
+		}
+		return nil, cobra.ShellCompDirectiveDefault
+	}
+	for flag, kind := range completedFlags {
+		completeValue := func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
+			return r.complete(cmd, kind, args, typed)
+		}
+		_ = cmd.RegisterFlagCompletionFunc(flag, completeValue) // It fails if the command lacks the flag.
+	}
+}
+
+// complete returns the candidates that continue what was typed. Failures are silent: there is nowhere to tell them.
+func (r *Remote) complete(
+	cmd *cobra.Command, kind string, args []string, typed string,
+) (words []string, directive cobra.ShellCompDirective) {
+	directive = cobra.ShellCompDirectiveNoFileComp
+	if strings.HasSuffix(kind, "=") {
+		directive |= cobra.ShellCompDirectiveNoSpace
+	}
+	if ReadEnvironment(cmd.Flags()) != nil {
+		return nil, directive
+	}
+	var name, listed string
+	if len(args) > 0 {
+		name, _, _ = strings.Cut(args[0], "=")
+	}
+	if kind == "VERSION" && len(args) > 0 { // The policy is the last argument.
+		name = args[len(args)-1]
+	}
+	// These flags take lists.
+	if kind == "SLOT" || kind == "COST=" {
+		listed = typed[:strings.LastIndexByte(typed, ',')+1]
+	}
+	_ = r.CallServer(cmd, completionTimeout, func(ctx context.Context, c *client.Client) error {
+		for _, word := range candidates(ctx, c, kind, name, typed) {
+			if strings.HasPrefix(listed+word, typed) {
+				words = append(words, listed+word)
+			}
+		}
+		return nil
+	})
+	return words, directive
+}
+
+// candidates asks the server for words of one kind. name is the semaphore, template or policy that the command is
+// about.
+func candidates(ctx context.Context, c *client.Client, kind, name, typed string) []string {
+	switch kind {
+	case "NAME":
+		return firstWords(c.BriefSemaphores(ctx, typed), typed, func(s client.Semaphore) string { return s.Name })
+	case "PATTERN":
+		return firstWords(c.Templates(ctx), typed, func(t client.Template) string { return t.Pattern })
+	case "POLICY":
+		return firstWords(c.AllPolicies(ctx), typed, func(p client.Policy) string { return p.Name })
+	case "VERSION":
+		p, _ := c.Policy(ctx, name)
+		var versions []string
+		for _, v := range p.Versions {
+			versions = append(versions, fmt.Sprintf("%.12s", v.SHA256))
+		}
+		return versions
+	case "ID":
+		// Shells show what follows a tab as a description.
+		leases := c.Leases(ctx, client.LeaseFilter{Semaphore: name})
+		return firstWords(leases, typed, func(l client.LeaseInfo) string { return l.ID + "\t" + l.Holder })
+	}
+	s, err := c.Semaphore(ctx, name)
+	if err != nil {
+		t, _ := c.Template(ctx, name)
+		s.Definition = t.Definition
+	}
+	limits := cmp.Or(s.Definition.Limits, &client.Limits{})
+	if kind == "SLOT" {
+		slots := limits.Slots
+		// Slots without names go by their numbers.
+		for n := len(slots); n < min(s.Definition.Limit, completionsMax); n++ {
+			slots = append(slots, strconv.Itoa(n))
+		}
+		return slots
+	}
+	names := map[string]bool{}
+	for _, budgets := range append(slices.Collect(maps.Values(limits.ShareBudgets)), limits.Budgets) {
+		for name, b := range budgets {
+			if kind == "COST=" {
+				name = cmp.Or(b.Counts, name)
+			}
+			if kind != "BUDGET" {
+				name += "="
+			}
+			names[name] = true
+		}
+	}
+	return slices.Sorted(maps.Keys(names))
+}
+
+// firstWords returns the words of a listing that start with typed, up to completionsMax or the first error.
+func firstWords[T any](all iter.Seq2[T, error], typed string, wordOf func(T) string) (words []string) {
+	for item, err := range all {
+		if err != nil || len(words) == completionsMax {
+			break
+		}
+		if word := wordOf(item); strings.HasPrefix(word, typed) {
+			words = append(words, word)
+		}
+	}
+	return words
+}

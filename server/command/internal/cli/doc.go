@@ -1,0 +1,15 @@
+// Package cli has what permitd's commands share. What only one package of commands needs belongs in that package.
+//
+//	exit.go, hints.go    exit codes, and the advice that follows an error
+//	environment.go       the PERMITD_ variables
+//	values.go            parsing the values of flags
+//	warnings.go          input that is valid, but probably a mistake
+//	remote.go            the connection to a server
+//	request_flags.go     the flags of a request for permits
+//	stdio.go, table.go   input, questions, JSON and tables
+//	progress.go          the status line during a wait
+//	log_queue.go         output that never blocks
+//	help.go              --help and wrapped text
+//	completion.go        completion in the shell
+//	deprecated.go        the hidden flags of release 0.1
+package cli

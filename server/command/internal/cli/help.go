@@ -1,0 +1,106 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"golang.org/x/term"
+)
+
+// textWidthMax is how many columns a text takes on a wide terminal, since longer lines are hard to read.
+const textWidthMax = 100
+
+var (
+	// proseBreak matches a line break within a paragraph that is not indented.
+	proseBreak = regexp.MustCompile(`([^\s:])\n(\S)`)
+	// tableRow matches an indented line with two columns, such as a flag and its meaning.
+	tableRow = regexp.MustCompile(`^( +\S.*?  +)(\S.*)`)
+	// unbreakable matches a word, or a quotation with the punctuation that follows it.
+	unbreakable = regexp.MustCompile("(`[^`]*`|'[^']*'|\"[^\"]*\"|\\S)\\S*")
+)
+
+// PrintHelp prints the help of a command. A pipe gets each flag on one line, for grep.
+func PrintHelp(cmd *cobra.Command, _ []string) {
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if f.Value.Type() == "bool" {
+			// This hides IsBoolFlag, for which pflag would write --help[=true|false].
+			f.Value = struct{ pflag.Value }{f.Value}
+		}
+	})
+	about := strings.TrimSpace(cmp.Or(cmd.Long, cmd.Short))
+	width := TextWidth(cmd.OutOrStdout())
+	if width > 0 {
+		about = proseBreak.ReplaceAllString(strings.ReplaceAll(about, "\t", "  "), "$1 $2")
+	}
+	for line := range strings.Lines(about + "\n\n" + cmd.UsageString()) {
+		fmt.Fprintln(cmd.OutOrStdout(), wrapHelpLine(strings.TrimSuffix(line, "\n"), width))
+	}
+}
+
+// wrapHelpLine wraps a paragraph, a row of a table, or an example. An example is indented, and can still be pasted into
+// a shell afterwards.
+func wrapHelpLine(line string, width int) string {
+	const belowFlag = "          "
+	row := tableRow.FindStringSubmatch(line)
+	switch {
+	case width == 0:
+		return line
+	case row != nil && len(row[1]) > width*2/5: // The second column would be too narrow.
+		return strings.TrimRight(row[1], " ") + "\n" + belowFlag + Wrap(row[2], width-len(belowFlag), "\n"+belowFlag)
+	case row != nil:
+		return row[1] + Wrap(row[2], width-len(row[1]), "\n"+strings.Repeat(" ", len(row[1])))
+	case len(line) <= width:
+		return line
+	case line[0] == ' ':
+		const continuation = " \\\n    "
+		return "  " + Wrap(line, width-len(continuation), continuation)
+	}
+	return Wrap(line, width, "\n")
+}
+
+// PrintWrapped prints an error or a warning. A terminal would break a long one in the middle of a word.
+func PrintWrapped(out io.Writer, line string) {
+	const indent = "  "
+	if width := TextWidth(out); len(line) > width {
+		line = Wrap(line, width-len(indent), "\n"+indent)
+	}
+	fmt.Fprintln(out, line)
+}
+
+// TextWidth returns how many columns a text may take, or 0 if out is no terminal or does not tell its size.
+func TextWidth(out io.Writer) int { return min(terminalWidth(out), textWidthMax) }
+
+// terminalWidth returns how many columns out has, or 0 if that is unknown.
+func terminalWidth(out io.Writer) int {
+	file, ok := unqueued(out).(*os.File)
+	if !ok {
+		return 0
+	}
+	width, _, _ := term.GetSize(int(file.Fd())) // It is 0 after an error.
+	return width
+}
+
+// Wrap breaks a text into lines of up to width columns, and joins them with lineBreak. Without a width it changes
+// nothing. Quotations stay whole, because people copy them.
+func Wrap(text string, width int, lineBreak string) string {
+	if width <= 0 {
+		return text
+	}
+	var lines []string
+	for _, word := range unbreakable.FindAllString(text, -1) {
+		last := len(lines) - 1
+		if last >= 0 && utf8.RuneCountInString(lines[last]+" "+word) <= width {
+			lines[last] += " " + word
+		} else {
+			lines = append(lines, word)
+		}
+	}
+	return strings.Join(lines, lineBreak)
+}

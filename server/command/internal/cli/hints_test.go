@@ -1,0 +1,42 @@
+package cli
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/spf13/cobra"
+)
+
+func TestOnlyTheDefaultAddressGetsTheHintToServe(t *testing.T) {
+	t.Parallel()
+	for address, want := range map[string]bool{ListenDefault: true, "127.0.0.1:7708": false} {
+		err := fmt.Errorf("cannot reach it: %w", &net.OpError{
+			Op:   "dial",
+			Addr: net.TCPAddrFromAddrPort(netip.MustParseAddrPort(address)),
+			Err:  os.NewSyscallError("connect", syscall.ECONNREFUSED),
+		})
+		for _, got := range []string{ErrorText(&cobra.Command{Use: "ls"}, nil, err), connectionFailure(err)} {
+			if strings.Contains(got, "`permitd serve`") != want {
+				t.Errorf("%s: got %q, want the hint: %v", address, got, want)
+			}
+		}
+	}
+}
+
+func TestOtherConnectionFailuresBeginWithTheirCause(t *testing.T) {
+	t.Parallel()
+	address := net.TCPAddrFromAddrPort(netip.MustParseAddrPort(ListenDefault))
+	for want, err := range map[string]*net.OpError{
+		"no such host: permitd.invalid": {Err: &net.DNSError{Err: "no such host", Name: "permitd.invalid"}},
+		"i/o timeout at 127.0.0.1:7707": {Err: os.ErrDeadlineExceeded, Addr: address},
+	} {
+		if got := connectionFailure(fmt.Errorf("cannot reach it: %w", err)); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

@@ -1,0 +1,122 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// AddRequestFlags adds the flags that say what to ask for.
+func AddRequestFlags(flags *pflag.FlagSet, r *client.Request, attributes *[]string, wait time.Duration) {
+	flags.IntVar(&r.Limit, "limit", 0,
+		"create the semaphore with this limit if it does not exist")
+	flags.DurationVar(&r.Wait, "wait", wait,
+		"how long to wait in the queue; 0 gives up at once if no permit is free")
+	flags.DurationVar(&r.TTL, "ttl", 0,
+		"how long the lease lasts without a renewal (default: the semaphore's, usually 30s)")
+	flags.StringVar(&r.Holder, "holder", "",
+		"name under which lists and logs show the holder")
+	flags.IntVar(&r.Priority, "priority", 0,
+		"from -100 to 100; each point is a head start of 10s in the queue")
+	flags.StringVar(&r.Key, "key", "",
+		"idempotency key: a retry with it keeps the queue position or the lease")
+	flags.StringArrayVar(attributes, "attr", nil,
+		"attribute such as tenant=acme, for tenants or a policy; may be repeated")
+	flags.StringVar(&r.Supersede, "supersede", "",
+		"name of a group; this request replaces the older waiters of the group")
+	flags.BoolVar(&r.SupersedeHolders, "supersede-holders", false,
+		"also tell the holders of the --supersede group to stop, and wait until they have stopped")
+	FuncFlag(flags, "cost",
+		"what the work is expected to take from a budget, as `BUDGET=AMOUNT`; "+
+			"may be repeated (default: 1 of each budget)",
+		AmountsFlag(&r.Cost))
+}
+
+// AmountsFlag returns the setter of a flag that adds BUDGET=AMOUNT pairs, separated by commas, to a map.
+func AmountsFlag(amounts *map[string]int64) func(string) error {
+	return func(pairs string) error {
+		if *amounts == nil {
+			*amounts = map[string]int64{}
+		}
+		for pair := range strings.SplitSeq(pairs, ",") {
+			name, text, _ := strings.Cut(pair, "=")
+			name = strings.TrimSpace(name)
+			n, err := parse.Cost(text)
+			if err != nil || name == "" {
+				return errors.New(
+					"write BUDGET=AMOUNT with an integer of at least 0, such as tokens=12000 or tokens=12k")
+			}
+			if _, twice := (*amounts)[name]; twice {
+				return fmt.Errorf("%s is given twice", name)
+			}
+			(*amounts)[name] = n
+		}
+		return nil
+	}
+}
+
+// ReadWants reads NAME[=PERMITS] into a request, and returns the first name.
+func ReadWants(args []string, r *client.Request) (semaphore string, err error) {
+	for i, arg := range args {
+		name, permits := arg, 1
+		if at := strings.LastIndexByte(arg, '='); at > 0 {
+			n, err := parse.Int(arg[at+1:])
+			switch {
+			case arg[at+1:] == "all_free":
+				n = client.AllFree
+			case err != nil || n < 1:
+				return "", fmt.Errorf("%s: expected a number of permits or all_free after =", arg)
+			}
+			name, permits = arg[:at], n
+		}
+		switch {
+		case i == 0:
+			semaphore = name
+			r.Permits = permits
+		case r.Also == nil:
+			r.Also = map[string]int{name: permits}
+		default:
+			r.Also[name] = permits
+		}
+	}
+	return semaphore, nil
+}
+
+// ReadAttributes reads KEY=VALUE pairs.
+func ReadAttributes(pairs []string) (map[string]string, error) {
+	if len(pairs) == 0 {
+		return nil, nil
+	}
+	attributes := map[string]string{}
+	for _, pair := range pairs {
+		key, value, found := strings.Cut(pair, "=")
+		if !found {
+			return nil, fmt.Errorf("--attr %s: write KEY=VALUE", pair)
+		}
+		attributes[key] = value
+	}
+	return attributes, nil
+}
+
+// DescribeWants writes what a request is for: gpu, or 2 of gpu, 1 of licence.
+func DescribeWants(semaphore string, r *client.Request) string {
+	if r.Permits == 1 && len(r.Also) == 0 {
+		return semaphore
+	}
+	if r.Permits == client.AllFree {
+		return "what is free of " + semaphore
+	}
+	all := []string{fmt.Sprintf("%d of %s", r.Permits, semaphore)}
+	for name, permits := range r.Also {
+		all = append(all, fmt.Sprintf("%d of %s", permits, name))
+	}
+	slices.Sort(all[1:])
+	return strings.Join(all, ", ")
+}

@@ -1,0 +1,93 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// UseParsers makes the flags of a command and its subcommands read values as files and the API do. pflag itself takes
+// 010 for 8.
+func UseParsers(cmd *cobra.Command) {
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		switch f.Value.Type() {
+		case "int", "int64":
+			f.Value = parsedValue[int64]{f.Value, parse.Int64}
+		case "bool":
+			f.Value = parsedValue[bool]{f.Value, parse.Bool}
+		case "duration":
+			f.Value = parsedValue[time.Duration]{f.Value, parse.Duration}
+			if f.DefValue == "0s" {
+				// The help leaves out this default.
+				f.DefValue = "0"
+			}
+		}
+		// WarnOfFlags warns of a flag that is given two values, unless it is a list or its help has these words.
+		if _, list := f.Value.(pflag.SliceValue); !list && !strings.Contains(f.Usage, "may be repeated") {
+			f.Value = &singleValue{Value: f.Value}
+		}
+	})
+	for _, sub := range cmd.Commands() {
+		UseParsers(sub)
+	}
+}
+
+// parsedValue hands a flag its value in the canonical form.
+type parsedValue[T any] struct {
+	pflag.Value
+	parse func(string) (T, error)
+}
+
+func (v parsedValue[T]) Set(text string) error {
+	value, err := v.parse(text)
+	if err != nil {
+		return err
+	}
+	return v.Value.Set(fmt.Sprint(value))
+}
+
+// CheckUTF8 refuses arguments for a server that are not UTF-8: in JSON, different names would become the same. Names of
+// files and a command to run may be any bytes.
+func CheckUTF8(cmd *cobra.Command, args []string) error {
+	// Only commands that call a server have --url.
+	if cmd.Flags().Lookup("url") == nil {
+		return nil
+	}
+	if dash := cmd.ArgsLenAtDash(); dash >= 0 && cmd.Name() == "run" {
+		args = args[:dash]
+	}
+	var texts []string
+	if !strings.Contains(cmd.Use, "FILE") {
+		texts = append(texts, args...)
+	}
+	cmd.Flags().Visit(func(f *pflag.Flag) {
+		// Secrets are not checked, because the error quotes the value.
+		maybeSecret := f.Name == "token" || f.Name == "url" || f.Name == "headers"
+		if !maybeSecret && f.Name != "ca" && !strings.HasSuffix(f.Name, "-file") {
+			texts = append(texts, f.Value.String())
+		}
+	})
+	for _, text := range texts {
+		if !utf8.ValidString(text) {
+			return fmt.Errorf("%q is not UTF-8: check the encoding of your terminal or script", text)
+		}
+	}
+	return nil
+}
+
+// FuncFlag is flags.Func with the test of CheckUTF8, which cannot see the values of such flags.
+func FuncFlag(flags *pflag.FlagSet, name, usage string, set func(string) error) {
+	flags.Func(name, usage, func(text string) error {
+		if !utf8.ValidString(text) {
+			return errors.New("not UTF-8: check the encoding of your terminal or script")
+		}
+		return set(text)
+	})
+}

@@ -1,0 +1,178 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/permitd/permitd/server/internal/lint"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// Warn tells of input that is accepted, but probably not what was meant.
+func Warn(cmd *cobra.Command, format string, args ...any) {
+	out := cmd.ErrOrStderr()
+	label := "permitd: warning:"
+	// The stderr of token new is the token's file, so the warning becomes a comment in the YAML on stdout.
+	if cmd.CommandPath() == "permitd token new" && cmd.Flags().NArg() > 0 && !IsTerminal(out) {
+		out = cmd.OutOrStdout()
+		label = "# warning:"
+	}
+	if quiet, _ := cmd.Flags().GetBool("quiet"); !quiet {
+		PrintWrapped(out, label+" "+parse.Printable(fmt.Sprintf(format, args...)))
+	}
+}
+
+// WarnerOf returns a function that calls [Warn] with a finished text.
+func WarnerOf(cmd *cobra.Command) func(string) {
+	return func(text string) { Warn(cmd, "%s", text) }
+}
+
+// WarningLog returns a log for a client that passes the server's warnings to warn and drops the rest: commands say
+// themselves what they wait for.
+func WarningLog(warn func(string)) *slog.Logger {
+	return slog.New(warningHandler{slog.DiscardHandler, warn})
+}
+
+type warningHandler struct {
+	slog.Handler
+	warn func(string)
+}
+
+func (warningHandler) Enabled(context.Context, slog.Level) bool { return true }
+
+func (h warningHandler) Handle(_ context.Context, r slog.Record) error {
+	for a := range r.Attrs {
+		if a.Key == "warning" {
+			h.warn(a.Value.String())
+		}
+	}
+	return nil
+}
+
+// singleValue is a flag of which only the last use counts. It remembers them all.
+type singleValue struct {
+	pflag.Value
+	given []string
+}
+
+func (v *singleValue) Set(text string) error {
+	v.given = append(v.given, text)
+	return v.Value.Set(text)
+}
+
+// zeroIsDefault has the flags that take 0 for "not given".
+var zeroIsDefault = []string{"limit", "ttl", "max-waiters", "permits"}
+
+// overriddenBy has the flags that have no effect beside another.
+var overriddenBy = map[string]string{
+	"token":       "token-file",
+	"version":     "none",
+	"on-fault":    "none",
+	"timeout":     "none",
+	"isolation":   "none",
+	"config":      "none",
+	"config-file": "none",
+}
+
+// WarnOfFlags names the flags and variables that will have no effect, or another than they seem to.
+func WarnOfFlags(cmd *cobra.Command) {
+	flags := cmd.Flags()
+	flags.Visit(func(f *pflag.Flag) {
+		v, single := f.Value.(*singleValue)
+		if !single {
+			return
+		}
+		if len(slices.Compact(slices.Clone(v.given))) > 1 {
+			Warn(cmd, "--%s is given %d times; only the last counts", f.Name, len(v.given))
+		}
+		last := v.given[len(v.given)-1]
+		other := flags.Lookup(overriddenBy[f.Name])
+		d, err := parse.Duration(last)
+		zeroIsForever := f.Name == "ttl" && cmd.Name() == "acquire"
+		switch {
+		case other != nil && other.Value.String() != other.DefValue:
+			Warn(cmd, "--%s is ignored, because --%s is set", f.Name, other.Name)
+		case last == "" && v.Type() == "string":
+			Warn(cmd, "--%s is empty", f.Name)
+		case d < 0 && v.Type() == "duration":
+			Warn(cmd, "--%s is negative", f.Name)
+		case err == nil && d == 0 && slices.Contains(zeroIsDefault, f.Name) && !zeroIsForever:
+			Warn(cmd, "--%s 0 does not mean none or unlimited; leave it out for the default", f.Name)
+		}
+	})
+	if code, _ := flags.GetInt("busy-code"); code != code&0xff {
+		Warn(cmd, "exit codes are 0 to 255: --busy-code %d is %d", code, code&0xff)
+	}
+	patterns, _ := flags.GetStringSlice("semaphores")
+	for _, pattern := range patterns {
+		if text := lint.Pattern(pattern); text != "" {
+			Warn(cmd, "--semaphores: %s", text)
+		}
+	}
+	if err := CheckEnvironment(cmd.Root()); err != nil && flags.Lookup("url") != nil {
+		Warn(cmd, "%v", err)
+	}
+}
+
+// WarnOfRequest does the same for the attributes and the NAME[=PERMITS] of a request.
+func WarnOfRequest(cmd *cobra.Command, args []string) {
+	attributes, _ := cmd.Flags().GetStringArray("attr")
+	for i, pair := range attributes {
+		key, value, _ := strings.Cut(pair, "=")
+		hasSpaces := key != strings.TrimSpace(key) || value != strings.TrimSpace(value)
+		looksLikeList := strings.Contains(value, ",") && strings.Contains(value, "=")
+		switch {
+		case HasKey(attributes[:i], key):
+			Warn(cmd, "--attr %s is given twice; only the last counts", key)
+		case hasSpaces, looksLikeList:
+			Warn(cmd, "--attr sets the one attribute %q to %q", key, value)
+		}
+	}
+	takesNoPattern := slices.Contains([]string{"ls", "watch", "history", "events"}, cmd.Name())
+	if takesNoPattern && strings.Contains(strings.Join(args, ""), "*") {
+		Warn(cmd, "the * in %s stands for itself; permitd ls lists names by their beginning", args[0])
+	}
+	if !strings.Contains(cmd.Use, "NAME[=PERMITS]") {
+		return
+	}
+	if dash := cmd.ArgsLenAtDash(); dash >= 0 {
+		args = args[:dash]
+	}
+	for i, arg := range args {
+		name, permits, _ := strings.Cut(arg, "=")
+		_, numberErr := strconv.Atoi(arg)
+		wait, _ := cmd.Flags().GetDuration("wait")
+		switch {
+		case HasKey(args[:i], name):
+			Warn(cmd, "%s is named twice, and its permits do not add up; write %[1]s=2", name)
+		case i > 0 && numberErr == nil:
+			Warn(cmd, "%s is taken for a semaphore's name; for so many permits write %s=%[1]s", arg, args[i-1])
+		case name != strings.TrimSpace(name), strings.ContainsAny(name, "*,"):
+			Warn(cmd, "%q is the literal name of one semaphore", name)
+		case permits == "all_free" && wait > 0 && cmd.Flags().Changed("wait"):
+			Warn(cmd, "--wait is ignored: all_free does not wait")
+		}
+	}
+}
+
+// HasKey reports whether a list of KEY or KEY=VALUE has the key.
+func HasKey(pairs []string, key string) bool {
+	return slices.ContainsFunc(pairs, func(pair string) bool { return strings.HasPrefix(pair+"=", key+"=") })
+}
+
+// PermissionWarning returns a warning if everyone on this machine can read a secret file, and otherwise "".
+func PermissionWarning(path string) string {
+	if info, err := os.Stat(path); err != nil || info.Mode()&0o004 == 0 || runtime.GOOS == "windows" {
+		return ""
+	}
+	return fmt.Sprintf("everyone on this machine can read %s: chmod o-r %[1]s", path)
+}

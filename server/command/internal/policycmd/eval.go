@@ -1,0 +1,112 @@
+package policycmd
+
+import (
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+func newPolicyEval() *cobra.Command {
+	r := &cli.Remote{}
+	var q policies.Question
+	var attributes []string
+	var available int
+	var file string
+	cmd := &cobra.Command{
+		Use:   "eval FILE",
+		Short: "Evaluate a module or a built-in policy for one request, without a server",
+		Long: "Evaluates a module or a built-in policy for one request, without a server. " +
+			"The exit code is 0 whatever the answer is, even if\n" +
+			"the policy denies the request, crashes or rejects its configuration. " +
+			"For a check that fails, use permitd policy test.",
+		Example: "  permitd policy eval gold.wasm --attr tier=gold --limit 100 --available 20\n" +
+			"  permitd policy eval builtin:size --config 'bytes 1000' --attr bytes=2500",
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			if q.Attributes, err = cli.ReadAttributes(attributes); err != nil {
+				return err
+			}
+			if q.Config, err = readConfig(q.Config, file); err != nil {
+				return err
+			}
+			config := policies.ReadBuiltinConfig(args[0], q.Config, nil)
+			q.Config = config.Plain
+			for _, text := range config.Warnings {
+				cli.Warn(cmd, "%s", text)
+			}
+			if cmd.Flags().Changed("available") {
+				q.Available = &available
+			}
+			return tryModule(cmd, args[0], func(host *policies.Host, module []byte) error {
+				answer, err := host.EvaluateModule(cmd.Context(), module, q)
+				if err != nil {
+					return err
+				}
+				return printAnswer(r, cmd.OutOrStdout(), &answer)
+			})
+		},
+	}
+	flags := cmd.Flags()
+	flags.StringVar(&q.Semaphore, "semaphore", "", "name of the semaphore, for permitd.semaphore")
+	flags.StringVar(&q.Client, "user", "", "name of the user, for permitd.client")
+	flags.StringVar(&q.Holder, "holder", "", "name of the holder, for permitd.holder")
+	cli.FuncFlag(flags, "time",
+		"`TIME` of the request, such as 2026-01-05T09:30:00Z (default: now)",
+		func(text string) (err error) {
+			q.Time, err = parseTime(text)
+			return err
+		})
+	flags.IntVar(&q.Requested, "permits", 1, "permits requested")
+	flags.IntVar(&q.Limit, "limit", 100, "limit of the semaphore")
+	flags.IntVar(&available, "available", 0, "permits that are free (default: the limit)")
+	flags.IntVar(&q.Waiting, "waiting", 0, "how many wait")
+	flags.StringArrayVar(&attributes, "attr", nil, "KEY=VALUE of the client; may be repeated")
+	cli.FuncFlag(flags, "cost", "`BUDGET=AMOUNT` that the request says it costs; may be repeated",
+		cli.AmountsFlag(&q.Cost))
+	addConfigFlags(flags, &q.Config, &file)
+	flags.BoolVar(&r.JSON, "json", false, "print JSON")
+	return cmd
+}
+
+func printAnswer(r *cli.Remote, out io.Writer, a *policies.Answer) error {
+	if r.JSON {
+		return cli.PrintJSON(out, a)
+	}
+	decision := a.Decision
+	if a.Weight > 0 {
+		decision += " " + strconv.FormatInt(a.Weight, 10)
+	}
+	fmt.Fprintln(out, decision)
+	if a.Reason != "" {
+		fmt.Fprintln(out, "reason   ", parse.Printable(a.Reason))
+	}
+	if a.Priority != nil {
+		fmt.Fprintln(out, "priority ", *a.Priority)
+	}
+	if a.TTLMS > 0 {
+		fmt.Fprintln(out, "ttl      ", cli.Millis(a.TTLMS))
+	}
+	for _, budget := range slices.Sorted(maps.Keys(a.Cost)) {
+		fmt.Fprintf(out, "cost      %s=%d\n", parse.Printable(budget), a.Cost[budget])
+	}
+	if a.Fault != nil {
+		fmt.Fprintln(out, "fault    ", a.Fault.Kind, parse.Printable(a.Fault.Detail))
+	}
+	if a.Refused != "" {
+		fmt.Fprintln(out, "refused  ", parse.Printable(a.Refused))
+	}
+	for _, l := range a.Logs {
+		fmt.Fprintln(out, "log      ", parse.Printable(l.Text))
+	}
+	fmt.Fprintln(out, "took     ", time.Duration(a.EvaluateNS))
+	return nil
+}

@@ -1,0 +1,159 @@
+package policycmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+func newPolicyLog() *cobra.Command {
+	r := &cli.Remote{}
+	var filter client.DecisionFilter
+	var last int
+	cmd := &cobra.Command{
+		Use:     "log POLICY",
+		Short:   "Show what a policy decided lately and why, the newest last",
+		Example: "  permitd policy log gold --faults\n  permitd policy log gold --json > cases.json",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if last < 0 {
+				return errors.New("--last must be 1 or more")
+			}
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				decisions, err := cli.Collect(c.Decisions(ctx, args[0], filter))
+				if err != nil {
+					return err
+				}
+				decisions = decisions[:min(len(decisions), cmp.Or(last, len(decisions)))]
+				slices.Reverse(decisions)
+				if filter.Differences && filter.Version == "" {
+					for p, err := range c.AllPolicies(ctx) {
+						// A token without the scope read gets only the entries.
+						if err == nil && p.Name == args[0] {
+							printComparisons(cmd.ErrOrStderr(), p.Comparisons)
+						}
+					}
+				}
+				if r.JSON {
+					return cli.PrintJSON(cmd.OutOrStdout(), decisions)
+				}
+				if len(decisions) == 0 {
+					fmt.Fprintln(cmd.ErrOrStderr(), "permitd: the log has no such entries")
+				}
+				for i := range decisions {
+					printDecision(cmd.OutOrStdout(), &decisions[i])
+				}
+				return nil
+			})
+		},
+	}
+	flags := cmd.Flags()
+	flags.StringVar(&filter.Semaphore, "semaphore", "", "only decisions for this semaphore")
+	flags.BoolVar(&filter.Faults, "faults", false, "only calls in which the module failed")
+	flags.BoolVar(&filter.Differences, "differences", false,
+		"only where it differs as a shadow, with the version and configuration that are bound now")
+	flags.StringVar(&filter.Version, "version", "", "only decisions of this version: the first digits of its SHA-256")
+	flags.IntVar(&last, "last", 0, "only so many entries (default: all)")
+	cmd.MarkFlagsMutuallyExclusive("faults", "differences")
+	r.AddOutputFlags(cmd)
+	return cmd
+}
+
+// printComparisons says how many requests each shadow has seen, since an empty log may also mean a failover.
+func printComparisons(out io.Writer, comparisons []client.Comparison) {
+	for _, c := range comparisons {
+		var differed uint64
+		for _, n := range c.Differs {
+			differed += n
+		}
+		fmt.Fprintf(out, "permitd: the shadow of %s differed on %d of %d requests since %s\n",
+			parse.Printable(c.Semaphore), differed, c.Requests, c.Since.Format(time.RFC3339))
+	}
+}
+
+// printDecision prints a line for the request, and below it the answer in the words of policy eval.
+func printDecision(out io.Writer, d *client.Decision) {
+	q := &d.Request
+	fmt.Fprintln(out, parse.Printable(fmt.Sprintf("#%d %s %s lease=%s user=%s version=%.12s",
+		d.ID, q.Time.Format(time.RFC3339), q.Semaphore, q.RequestID, q.Client, q.Version)))
+	line := func(label, text string) {
+		if text != "" {
+			fmt.Fprintf(out, "  %-9s %s\n", label, parse.Printable(text))
+		}
+	}
+	free := fmt.Sprintf("%d of %d free, ", q.Available, q.Limit)
+	if q.Limit == semaphore.LimitMax && cli.IsTerminal(out) { // A pure rate has this limit.
+		free = ""
+	}
+	request := describeRequest(q.Requested, q.Attributes, q.Cost)
+	line("request", fmt.Sprintf("%s (%s%d waiting)", request, free, q.Waiting))
+	label := "answer"
+	if d.Shadow {
+		label = "shadow"
+	}
+	line(label, fmt.Sprintf("%s (%v)", describeAnswer(answerOf(&d.Answer)), time.Duration(d.Answer.EvaluateNS)))
+	if d.Difference != "" && d.Enforced != nil {
+		line("enforced", describeAnswer(answerOf(d.Enforced)))
+	}
+	line("on_fault", d.OnFault)
+	for _, l := range d.Answer.Logs {
+		line("log", l.Text)
+	}
+}
+
+// answerOf converts what describeAnswer needs.
+func answerOf(a *client.PolicyAnswer) *policies.Answer {
+	return &policies.Answer{
+		Decision: a.Decision,
+		Weight:   a.Weight,
+		Reason:   a.Reason,
+		Priority: a.Priority,
+		TTLMS:    a.TTLMS,
+		Cost:     a.Cost,
+		Fault:    (*policies.Fault)(a.Fault),
+		Refused:  a.Refused,
+	}
+}
+
+// describeRequest writes what a client asked for in a line, such as "permits=2 tier=gold cost.tokens=500".
+func describeRequest(permits int, attributes map[string]string, cost map[string]int64) string {
+	words := []string{fmt.Sprint("permits=", max(1, permits))}
+	for _, key := range slices.Sorted(maps.Keys(attributes)) {
+		value := attributes[key]
+		if value == "" || strings.ContainsAny(value, ` "`) {
+			value = fmt.Sprintf("%q", value)
+		}
+		words = append(words, key+"="+value)
+	}
+	for _, budget := range slices.Sorted(maps.Keys(cost)) {
+		words = append(words, fmt.Sprintf("cost.%s=%d", budget, cost[budget]))
+	}
+	return strings.Join(words, " ")
+}
+
+// describeAnswer writes an answer in a line, such as "allow 6 ttl 5s: a large export".
+func describeAnswer(a *policies.Answer) string {
+	switch {
+	case a.Fault != nil:
+		return "fault " + a.Fault.Error()
+	case a.Decision == policies.Denied:
+		return strings.TrimSuffix("deny: "+a.Reason, ": ")
+	case a.Refused != "":
+		return a.String() + ", but refused with " + a.Refused
+	}
+	return a.String()
+}

@@ -1,0 +1,217 @@
+package policycmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/textfile"
+)
+
+// New returns the command permitd policy, with its subcommands.
+func New() *cobra.Command {
+	cmd := &cobra.Command{Use: "policy", Short: "WebAssembly policies, which decide how many permits a request weighs"}
+	cmd.AddCommand(
+		newPolicyNew(), newPolicyCheck(), newPolicyEval(), newPolicyTest(),
+		newPolicyPut(), newPolicyLs(), newPolicyVersions(), newPolicyLog(), newPolicyRm(),
+		newPolicyBind("bind", "policy", "Make a semaphore or a template use a policy"),
+		newPolicyBind("shadow", "shadow", "Run a policy on real requests without enforcing its decisions"),
+	)
+	return cmd
+}
+
+// readModule reads a module. If that is too large, the command ends with exitIfTooLarge.
+func readModule(cmd *cobra.Command, file string, exitIfTooLarge int) ([]byte, error) {
+	module, err := cli.ReadInput(cmd, file, policies.ModuleMax)
+	if errors.Is(err, textfile.ErrTooLarge) {
+		err = fmt.Errorf("%w; if it is a module, strip its symbols and debug information", err)
+		return nil, cli.ExitWith(exitIfTooLarge, err)
+	}
+	return module, err
+}
+
+// tryModule runs a module or a built-in policy in this process, without a server.
+func tryModule(cmd *cobra.Command, file string, try func(*policies.Host, []byte) error) (err error) {
+	module := policies.BuiltinModule(file)
+	if module == nil {
+		if module, err = readModule(cmd, file, cli.ExitData); err != nil {
+			return err
+		}
+	}
+	host, err := policies.New(policies.Config{Engine: wasmEngineOf(cmd)})
+	if err != nil {
+		return cli.ExitWith(cli.ExitInternal, err)
+	}
+	defer func() { err = errors.Join(err, host.Close()) }()
+	err = try(host, module)
+	if r, ok := errors.AsType[*policies.Refusal](err); ok {
+		return cli.ExitWith(cli.ExitData, &client.Problem{
+			Kind:  "invalid_module",
+			Stage: r.Stage,
+			Got:   r.Got,
+			Want:  r.Want,
+			Hint:  r.Hint,
+		})
+	}
+	return err
+}
+
+// addConfigFlags adds the flags of a policy's configuration.
+func addConfigFlags(flags *pflag.FlagSet, text, file *string) {
+	flags.StringVar(text, "config", "", "configuration of the policy")
+	flags.StringVar(file, "config-file", "", "file with it")
+}
+
+func readConfig(text, file string) (string, error) {
+	if file == "" {
+		return text, nil
+	}
+	if text != "" {
+		return "", errors.New("use --config or --config-file, not both")
+	}
+	b, err := textfile.ReadFile(file, textfile.SmallMax) // The exact limit applies to the decoded text.
+	if errors.Is(err, textfile.ErrTooLarge) {
+		return "", fmt.Errorf("--config-file: %s is too large: a configuration can have %d KiB",
+			file, semaphore.ConfigMax>>10)
+	}
+	if err == nil {
+		text, err = textfile.Decode(b)
+	}
+	if err != nil {
+		return "", fmt.Errorf("--config-file: %w", err)
+	}
+	return text, nil
+}
+
+func newPolicyLs() *cobra.Command {
+	r := &cli.Remote{}
+	var all bool
+	cmd := &cobra.Command{
+		Use:   "ls",
+		Short: "List policies",
+		Long: "Lists policies. VERSION begins the SHA-256 of the active module, " +
+			"and USED_BY has the semaphores and templates that are bound to it.\n" +
+			"STATE is ready, loading, idle (not needed yet) or failed, and REASON says why it failed.",
+		Example: "  permitd policy ls --all",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				read := c.Policies
+				if all || (!r.JSON && cli.IsTerminal(cmd.OutOrStdout())) {
+					read = c.AllPolicies
+				}
+				list, err := cli.Collect(read(ctx))
+				if err != nil {
+					return err
+				}
+				if r.JSON {
+					return cli.PrintJSON(cmd.OutOrStdout(), list)
+				}
+				rows := make([][]string, len(list))
+				for i, p := range list {
+					users := boundNames(&p, cli.IsTerminal(cmd.OutOrStdout()))
+					rows[i] = []string{
+						p.Name,
+						p.Versions[0].SHA256[:12],
+						cmp.Or(p.State, "unused"),
+						strings.Join(users, ","),
+						p.Reason,
+					}
+				}
+				return cli.PrintTable(cmd.OutOrStdout(), "POLICY VERSION STATE USED_BY REASON", rows)
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&all, "all", false, "also the built-in policies, as on a terminal")
+	r.AddOutputFlags(cmd)
+	return cmd
+}
+
+// boundNames names each semaphore and template that is bound to a policy once, and can mark those that have it as their
+// shadow.
+func boundNames(p *client.Policy, markShadows bool) (names []string) {
+	for i, u := range p.UsedBy {
+		// The server lists a shadow right after the policy of the same semaphore.
+		alsoEnforced := i > 0 && p.UsedBy[i-1].Semaphore == u.Semaphore && u.Shadow && !p.UsedBy[i-1].Shadow
+		mark := " (enforced and shadow)"
+		if !alsoEnforced {
+			names = append(names, u.Semaphore)
+			mark = " (shadow)"
+		}
+		if u.Shadow && markShadows {
+			names[len(names)-1] += mark
+		}
+	}
+	return names
+}
+
+func newPolicyRm() *cobra.Command {
+	r := &cli.Remote{}
+	var yes bool
+	cmd := &cobra.Command{
+		Use:     "rm POLICY",
+		Short:   "Delete a policy that no semaphore uses",
+		Example: "  permitd policy rm gold",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := cli.Confirm(cmd, yes, "Delete the policy "+args[0]+"?"); err != nil {
+				return err
+			}
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				return c.DeletePolicy(ctx, args[0])
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	r.AddConnectionFlags(cmd)
+	return cmd
+}
+
+func newPolicyVersions() *cobra.Command {
+	r := &cli.Remote{}
+	cmd := &cobra.Command{
+		Use:   "versions POLICY",
+		Short: "List the stored versions of a policy, and who uses each",
+		Long: "Lists the stored versions of a policy. " +
+			"VERSION begins the module's SHA-256, BY is who uploaded it, and USED_BY has the bindings that run it.",
+		Example: "  permitd policy versions gold",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				p, err := c.Policy(ctx, args[0])
+				if err != nil {
+					return err
+				}
+				if r.JSON {
+					return cli.PrintJSON(cmd.OutOrStdout(), p)
+				}
+				rows := make([][]string, len(p.Versions))
+				for i, v := range p.Versions {
+					state := "inactive"
+					at := ""
+					if i == 0 {
+						state = "active"
+					}
+					// A built-in policy was never uploaded.
+					if !v.At.IsZero() {
+						at = v.At.Format(time.RFC3339)
+					}
+					rows[i] = []string{v.SHA256[:12], state, at, v.By, strings.Join(usersOf(&p, v.SHA256), ", ")}
+				}
+				return cli.PrintTable(cmd.OutOrStdout(), "VERSION STATE UPLOADED BY USED_BY", rows)
+			})
+		},
+	}
+	r.AddOutputFlags(cmd)
+	return cmd
+}

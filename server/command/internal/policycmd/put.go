@@ -1,0 +1,189 @@
+package policycmd
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/admincmd"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+func newPolicyPut() *cobra.Command {
+	r := &cli.Remote{}
+	var dry bool
+	var inactive bool
+	var version string
+	cmd := &cobra.Command{
+		Use:     "put POLICY [FILE]",
+		Short:   "Upload and activate a module, or activate a stored version",
+		Example: "  permitd policy put gold gold.wasm",
+		Args:    cobra.RangeArgs(1, 2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if (len(args) == 2) == (version != "") {
+				return errors.New("give a FILE, or --version for a stored one")
+			}
+			return r.CallServer(cmd, cli.UploadTimeout, func(ctx context.Context, c *client.Client) error {
+				if version != "" {
+					return activateVersion(ctx, r, cmd, c, args[0], version)
+				}
+				module, err := readModule(cmd, args[1], cli.ExitUsage)
+				if err != nil {
+					return err
+				}
+				put, check := c.PutPolicy, c.CheckPolicy
+				if inactive {
+					put, check = c.AddPolicyVersion, c.CheckPolicyVersion
+				}
+				stop := cli.ShowWait(cmd, "the server to compile and check "+args[0])
+				if dry {
+					report, err := check(ctx, args[0], bytes.NewReader(module))
+					stop()
+					if err != nil {
+						return err
+					}
+					return printReport(r, cmd.OutOrStdout(), report)
+				}
+				p, err := put(ctx, args[0], bytes.NewReader(module))
+				stop()
+				if inactive && cli.IsNotFound(err) {
+					return cli.ExitWith(cli.ExitUsage, fmt.Errorf("there is no policy %s yet: "+
+						"leave out --inactive, since a new policy decides nothing until it is bound",
+						args[0]))
+				}
+				if err != nil {
+					return err
+				}
+				return printPut(r, cmd, &p, fmt.Sprintf("%x", sha256.Sum256(module)), true)
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&dry, "dry-run", false, "only check the module, on the server")
+	cmd.Flags().BoolVar(&inactive, "inactive", false,
+		"store the module without activating it, for example to shadow it first")
+	cmd.Flags().StringVar(&version, "version", "", "SHA-256 of a stored version to activate, or its first 8 digits")
+	cmd.MarkFlagsMutuallyExclusive("dry-run", "version")
+	cmd.MarkFlagsMutuallyExclusive("inactive", "version")
+	r.AddOutputFlags(cmd)
+	return cmd
+}
+
+// activateVersion first warns if the activation changes no decision. A token that cannot read is warned afterwards.
+func activateVersion(
+	ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client.Client, name, digits string,
+) error {
+	before, readErr := c.Policy(ctx, name)
+	for _, v := range before.Versions {
+		if strings.HasPrefix(v.SHA256, digits) {
+			warnIfNoDecisionChanges(cmd, &before, before.Versions[0].SHA256, v.SHA256)
+		}
+	}
+	stop := cli.ShowWait(cmd, "the server to activate "+name)
+	p, err := c.RevertPolicy(ctx, name, digits)
+	stop()
+	if err != nil {
+		return err
+	}
+	if readErr != nil {
+		warnIfNoDecisionChanges(cmd, &p, p.PreviousSHA256, p.Versions[0].SHA256)
+	}
+	return printPut(r, cmd, &p, p.Versions[0].SHA256, false)
+}
+
+// warnIfNoDecisionChanges says what would have an effect on requests, if going from one active version to the next has
+// none.
+func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy, previous, active string) {
+	pinned := ""
+	bound, followed := false, false
+	for _, u := range p.UsedBy {
+		bound = bound || !u.Shadow
+		switch {
+		case u.Shadow:
+		case u.Version == "":
+			followed = true
+		case !strings.HasPrefix(active, u.Version):
+			pinned = cmp.Or(pinned, u.Semaphore)
+		}
+	}
+	switch {
+	case followed && previous != active:
+	case pinned != "":
+		cli.Warn(cmd, "this changes no decision, because activating never moves a pin. To move that of %s, "+
+			"run `permitd policy bind` with --version %.12s and the other settings that `permitd get` shows",
+			pinned, active)
+	case bound:
+		cli.Warn(cmd, "this changes no decision, because version %.12s decides already. "+
+			"`permitd policy versions %s` lists the others", active, p.Name)
+	default:
+		cli.Warn(cmd, "this changes no decision until you bind the policy: permitd policy bind NAME %s", p.Name)
+	}
+}
+
+// printPut prints the report of a version, and says who does not use that version. A terminal is also told what runs
+// now and what ran before, and gets the report only if the version was just uploaded.
+func printPut(r *cli.Remote, cmd *cobra.Command, p *client.Policy, version string, uploaded bool) error {
+	active := version == p.Versions[0].SHA256
+	if !active {
+		fmt.Fprintf(cmd.ErrOrStderr(),
+			"permitd: stored, but not active. Try it with: permitd policy shadow NAME %s --version %.12s\n",
+			p.Name, version)
+	}
+	var report client.Report
+	for _, v := range p.Versions {
+		if v.SHA256 == version {
+			report = v.Report
+		} else if users := usersOf(p, v.SHA256); active && len(users) > 0 {
+			cli.Warn(cmd, "still pinned to version %.12s: %s. Bind them without --version to follow uploads",
+				v.SHA256, strings.Join(users, ", "))
+		}
+	}
+	if r.JSON {
+		return cli.PrintJSON(cmd.OutOrStdout(), p)
+	}
+	out := cmd.OutOrStdout()
+	if !cli.IsTerminal(out) {
+		return printReport(r, out, report)
+	}
+	if uploaded {
+		if err := printReport(r, out, report); err != nil {
+			return err
+		}
+	}
+	now := p.Versions[0].SHA256
+	rows := admincmd.Details{{"active", now[:12]}}
+	if p.PreviousSHA256 == now {
+		rows.Add("active was", "the same")
+	} else {
+		rows.Add("active was", fmt.Sprintf("%.12s", p.PreviousSHA256))
+	}
+	rows.Add("used_by", cmp.Or(strings.Join(usersOf(p, now), ", "), "nobody"))
+	return rows.Print(out)
+}
+
+// usersOf names the semaphores and templates that use a version.
+func usersOf(p *client.Policy, version string) []string {
+	users := []string{}
+	for _, u := range p.UsedBy {
+		active := version == p.Versions[0].SHA256
+		if !strings.HasPrefix(version, u.Version) || (u.Version == "" && !active) {
+			continue
+		}
+		var notes []string
+		if u.Shadow {
+			notes = append(notes, "shadow")
+		}
+		// An inactive version can only be pinned, so it needs no note.
+		if u.Version != "" && active {
+			notes = append(notes, "pinned")
+		}
+		users = append(users, strings.TrimSuffix(u.Semaphore+" ("+strings.Join(notes, ", ")+")", " ()"))
+	}
+	return users
+}

@@ -1,0 +1,71 @@
+package proxycmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+// notForForwardAuth has the flags of proxy that --forward-auth refuses. The limiter refuses the values of other flags
+// that need a body.
+var notForForwardAuth = []struct {
+	flags  []string
+	reason string
+}{
+	{
+		[]string{"upstream", "preserve-host", "upstream-timeout", "upstream-idle-timeout", "refuse-websockets"},
+		"the gateway passes requests on, so there is no upstream",
+	},
+	{[]string{"used", "no-stream-usage"}, "the proxy sees neither the body nor the response"},
+	{
+		[]string{"ttl", "release-on-disconnect", "abort-grace", "finish-timeout"},
+		"the proxy cannot see a request end, so it holds no permit",
+	},
+}
+
+// parseForwardAuth refuses the flags that cannot work with --forward-auth, and sets its defaults.
+func (o *proxyOptions) parseForwardAuth(cmd *cobra.Command) error {
+	for _, group := range notForForwardAuth {
+		if i := slices.IndexFunc(group.flags, cmd.Flags().Changed); i >= 0 {
+			return fmt.Errorf("--forward-auth excludes --%s: %s", group.flags[i], group.reason)
+		}
+	}
+	if !cmd.Flags().Changed("wait") {
+		o.cfg.Request.Wait = 0
+	}
+	return nil
+}
+
+// warnOfNoLimit says when --forward-auth lets all requests pass. It is silent about a semaphore that it cannot read, as
+// with a token that has only the scope lease. The server then warns at the first request.
+func (o *proxyOptions) warnOfNoLimit(cmd *cobra.Command) {
+	cfg := &o.cfg
+	if cfg.LocalLimit > 0 {
+		cli.Warn(cmd, "with --forward-auth, any --local-limit lets all requests pass while permitd is unavailable")
+	}
+	ctx, cancel := context.WithTimeout(cmd.Context(), cfg.UnavailableAfter)
+	defer cancel()
+	first := cfg.Semaphore
+	if cfg.NameBy != "" {
+		first += "/default" // It stands for all names of its template.
+	}
+	for _, name := range append([]string{first}, slices.Sorted(maps.Keys(cfg.Request.Also))...) {
+		s, err := cfg.Client.Semaphore(ctx, name)
+		limits := s.Definition.Lists()
+		switch {
+		case errors.Is(err, client.ErrUnknownSemaphore):
+			cli.Warn(cmd, "%s is not defined, so it has no budget: create it or a template with --rate", name)
+		case err == nil && len(limits.Budgets)+len(limits.ShareBudgets) == 0:
+			cli.Warn(cmd, "%s has no budget, and --forward-auth holds no permit, "+
+				"so it cannot limit the requests in progress: set a --rate",
+				name)
+		}
+	}
+}

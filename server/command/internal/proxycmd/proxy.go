@@ -1,0 +1,305 @@
+package proxycmd
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"net/url"
+	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/proxy"
+)
+
+// proxyOptions is what the flags of proxy say.
+type proxyOptions struct {
+	cli.Remote
+	cfg                           proxy.Config
+	listen, adminListen, upstream string
+	attrs, used                   []string
+}
+
+// New returns the command permitd proxy.
+func New() *cobra.Command {
+	o := &proxyOptions{}
+	o.cfg.Estimate = map[string]string{}
+	cmd := &cobra.Command{
+		Use:   "proxy NAME[=PERMITS]... (--upstream URL | --forward-auth)",
+		Short: "Limit the requests to an HTTP service",
+		Long: `Passes HTTP requests on to one upstream. Each waits for a permit and holds it until the last byte of its response.
+Any number of proxies share the limit. SIGTERM lets accepted requests finish; a second one cancels them.
+
+With --forward-auth it has no upstream, and tells nginx, Caddy, Traefik or Envoy whether a request is within a rate limit.`,
+		Example: `  permitd proxy reports --limit 4 --upstream http://127.0.0.1:8000
+  permitd proxy llm --upstream http://127.0.0.1:8000 --name-by model --cost tokens=llm --used tokens=llm --refuse-websockets
+  permitd proxy api --forward-auth --listen 127.0.0.1:8081 --header X-Api-Key --name-by x-api-key`,
+		Args: cobra.MinimumNArgs(1),
+		RunE: o.run,
+	}
+	o.addFlags(cmd)
+	return cmd
+}
+
+func (o *proxyOptions) addFlags(cmd *cobra.Command) {
+	flags := cmd.Flags()
+	requestFlags := pflag.NewFlagSet("", pflag.ContinueOnError)
+	flags.StringVar(&o.upstream, "upstream", "",
+		"URL of the service. If the URL has a path, that path is put before the path of each request")
+	flags.BoolVar(&o.cfg.ForwardAuth, "forward-auth", false,
+		"have no upstream, and answer a gateway with 200 or 429. Requests pay the budgets and hold no permit. "+
+			"It changes the default of --wait to 0")
+	flags.StringVar(&o.listen, "listen", "127.0.0.1:8080",
+		"address for callers")
+	cli.AddRequestFlags(requestFlags, &o.cfg.Request, &o.attrs, time.Minute)
+	requestFlags.VisitAll(func(f *pflag.Flag) {
+		// The proxy has its own --cost. With --key or --supersede, its requests would replace each other.
+		if f.Name != "cost" && f.Name != "key" && !strings.HasPrefix(f.Name, "supersede") {
+			flags.AddFlag(f)
+		}
+	})
+	cli.FuncFlag(flags, "cost",
+		"what a request costs, as `BUDGET=AMOUNT`, or BUDGET=llm[:input|:output] to estimate its tokens; "+
+			"may be repeated (default: 1 of each budget)",
+		o.addCosts)
+	flags.StringArrayVar(&o.used, "used", nil,
+		"where a response has its real cost: BUDGET=header:NAME, BUDGET=json:FIELD or BUDGET=llm[:input|:output]; "+
+			"may be repeated")
+	flags.BoolVar(&o.cfg.NoStreamUsage, "no-stream-usage", false,
+		"with --used BUDGET=llm, do not add stream_options.include_usage to chat streams")
+	flags.BoolVar(&o.cfg.RefuseWebSockets, "refuse-websockets", false,
+		"answer 426 to WebSockets, whose tokens cannot be counted; callers such as Codex then use HTTP")
+	flags.StringVar(&o.cfg.NameBy, "name-by", "",
+		"use one semaphore for each value of this `attribute`, named NAME/VALUE. "+
+			"The attribute can be model, deployment, client_network or one set by --header")
+	flags.StringArrayVar(&o.cfg.Pass, "pass", nil,
+		"`route` that takes no permit, such as 'GET /health'; may be repeated")
+	flags.BoolVar(&o.cfg.DryRun, "dry-run", false,
+		"count what would be refused, and let every request through")
+	flags.StringVar(&o.adminListen, "admin-listen", "",
+		"address for /healthz, /readyz and /metrics (default: none)")
+	flags.BoolVar(&o.cfg.PreserveHost, "preserve-host", false,
+		"send the caller's Host header instead of the upstream's host name")
+	flags.BoolVar(&o.cfg.Request.ReleaseOnDisconnect, "release-on-disconnect", false,
+		"if the connection to permitd breaks, free the permits at once and cancel the HTTP requests that hold them")
+	flags.StringSliceVar(&o.cfg.Headers, "header", nil,
+		"request header that becomes an attribute; the usual credentials are hashed")
+	flags.StringSliceVar(&o.cfg.SecretHeaders, "secret-header", nil,
+		"like --header, but always hashed")
+	flags.IntVar(&o.cfg.MaxWaiting, "max-waiting", 1000,
+		"how many requests may wait in this proxy; "+
+			"each keeps up to 1 MiB of its body in memory, or more if the proxy has to read a call to a model API")
+	flags.IntVar(&o.cfg.LocalLimit, "local-limit", 0,
+		"how many requests this proxy lets through at once while permitd is unavailable "+
+			"(default: none, so they get 503)")
+	flags.DurationVar(&o.cfg.UnavailableAfter, "unavailable-after", 5*time.Second,
+		"how long requests wait for a permitd server that cannot be reached")
+	flags.DurationVar(&o.cfg.FinishTimeout, "finish-timeout", 5*time.Minute,
+		"how long a request runs on with its permit after its caller has left; 0 cancels the request at once. "+
+			"Setting --abort-grace changes the default to 0")
+	flags.DurationVar(&o.cfg.AbortGrace, "abort-grace", 250*time.Millisecond,
+		"how long a request keeps its permit after it was cancelled or cut off, so that the upstream can notice")
+	flags.DurationVar(&o.cfg.HeaderTimeout, "upstream-timeout", 0,
+		"how long the upstream may take to begin its response (default: no limit)")
+	flags.DurationVar(&o.cfg.IdleTimeout, "upstream-idle-timeout", time.Second,
+		"how long an unused connection to the upstream stays open. "+
+			"Keep this below the upstream's keep-alive timeout, or POSTs can get 502")
+	flags.DurationVar(&o.cfg.SendTimeout, "send-timeout", time.Minute,
+		"how long a caller may stop reading its response before the proxy disconnects it")
+	o.AddConnectionFlags(cmd)
+}
+
+// addCosts reads the BUDGET=AMOUNT and BUDGET=llm pairs of --cost.
+func (o *proxyOptions) addCosts(pairs string) error {
+	for pair := range strings.SplitSeq(pairs, ",") {
+		budget, amount, _ := strings.Cut(pair, "=")
+		budget = strings.TrimSpace(budget)
+		amount = strings.TrimSpace(amount)
+		switch {
+		case o.cfg.Estimate[budget] != "":
+			return fmt.Errorf("%s is given twice", budget)
+		case strings.HasPrefix(strings.ToLower(amount), "ll"):
+			// The limiter checks the spelling.
+			o.cfg.Estimate[budget] = amount
+		default:
+			if err := cli.AmountsFlag(&o.cfg.Request.Cost)(pair); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// parseUpstream checks the upstream, and sets the defaults that depend on other flags.
+func (o *proxyOptions) parseUpstream(cmd *cobra.Command) error {
+	upstream, err := url.Parse(o.upstream)
+	switch {
+	case err != nil || (upstream.Scheme != "http" && upstream.Scheme != "https") || upstream.Hostname() == "":
+		return errors.New("--upstream must be an http or https URL, like http://127.0.0.1:8000")
+	case upstream.User != nil:
+		return errors.New("--upstream must not contain credentials: callers send their own")
+	case upstream.Host == o.listen, upstream.Host == o.adminListen:
+		return errors.New("--upstream is the proxy's own address: choose another --listen")
+	}
+	o.cfg.Upstream = upstream
+	if cmd.Flags().Changed("abort-grace") && !cmd.Flags().Changed("finish-timeout") {
+		o.cfg.FinishTimeout = 0
+	}
+	return nil
+}
+
+// parse checks the command line, and completes the proxy's configuration.
+func (o *proxyOptions) parse(cmd *cobra.Command, names []string) (err error) {
+	cfg := &o.cfg
+	if cfg.ForwardAuth {
+		err = o.parseForwardAuth(cmd)
+	} else {
+		err = o.parseUpstream(cmd)
+	}
+	switch {
+	case err != nil:
+		return err
+	case cfg.MaxWaiting <= 0 || cfg.UnavailableAfter <= 0 || cfg.SendTimeout <= 0:
+		return errors.New("--max-waiting, --unavailable-after and --send-timeout must be above 0")
+	case cfg.LocalLimit < 0 || cfg.AbortGrace < 0 || cfg.HeaderTimeout < 0:
+		return errors.New("--local-limit, --abort-grace and --upstream-timeout must not be negative")
+	case cfg.FinishTimeout < 0 || cfg.IdleTimeout <= 0:
+		return errors.New("--finish-timeout must not be negative, and --upstream-idle-timeout must be above 0")
+	case cfg.NameBy != "" && cfg.Request.Limit != 0:
+		return errors.New(
+			"--name-by excludes --limit, or callers could invent fresh limits: declare the semaphores, or a template")
+	}
+	cfg.Used = map[string]string{}
+	for _, pair := range o.used {
+		budget, source, _ := strings.Cut(pair, "=")
+		if _, twice := cfg.Used[budget]; twice {
+			return fmt.Errorf("--used names %s twice", budget)
+		}
+		cfg.Used[budget] = source
+	}
+	r := &cfg.Request
+	if cfg.Semaphore, err = cli.ReadWants(names, r); err != nil {
+		return err
+	}
+	if r.Attributes, err = cli.ReadAttributes(o.attrs); err != nil {
+		return err
+	}
+	host, _ := os.Hostname()
+	r.Holder = cmp.Or(r.Holder, host+" proxy")
+	// What the server would refuse for every request is refused now.
+	sample := semaphore.Acquire{
+		ID: "sample", Wants: []semaphore.Want{{Semaphore: cfg.Semaphore, Permits: max(1, r.Permits)}},
+		Limit: r.Limit, Wait: r.Wait, TTL: r.TTL, Priority: r.Priority, Holder: semaphore.Holder{Name: r.Holder},
+	}
+	r.Wait = cmp.Or(r.Wait, client.NoWait)
+	return sample.Validate()
+}
+
+// warnOfUnused names the flags that have no effect beside the others.
+func (o *proxyOptions) warnOfUnused(cmd *cobra.Command) {
+	cfg := &o.cfg
+	if cfg.DryRun && cmd.Flags().Changed("wait") && cfg.Request.Wait > 0 {
+		cli.Warn(cmd, "--wait is ignored: with --dry-run nothing waits")
+	}
+	if cfg.LocalLimit == 0 && cmd.Flags().Changed("local-limit") {
+		cli.Warn(cmd, "--local-limit 0 does not mean unlimited: requests get 503 while permitd is unavailable")
+	}
+	isLLM := func(source string) bool { return strings.HasPrefix(source, "llm") }
+	if cfg.NoStreamUsage && !slices.ContainsFunc(slices.Collect(maps.Values(cfg.Used)), isLLM) {
+		cli.Warn(cmd, "--no-stream-usage is ignored without --used BUDGET=llm")
+	}
+	if cfg.Upstream != nil && cfg.Upstream.Fragment != "" {
+		cli.Warn(cmd, "the #fragment of --upstream is ignored")
+	}
+	for _, name := range []string{"method", "path", "client_address"} {
+		if cli.HasKey(o.attrs, name) {
+			cli.Warn(cmd, "--attr %s is ignored: each request has its own", name)
+		}
+	}
+	for _, pair := range o.used {
+		if strings.ContainsAny(pair, ", $[") {
+			cli.Warn(cmd, "--used %q is taken literally: "+
+				"give one budget to a flag, without spaces, and a field as names with dots",
+				pair)
+		}
+	}
+}
+
+func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
+	err := o.parse(cmd, names)
+	if err != nil {
+		return err
+	}
+	textLogger := func(w io.Writer) *slog.Logger { return slog.New(slog.NewTextHandler(w, nil)) }
+	stderr := cli.QueueLog(cmd, textLogger)
+	o.cfg.DroppedLines = stderr.Dropped.Load
+	o.warnOfUnused(cmd)
+	o.Log = textLogger(stderr)
+	o.cfg.Log = o.Log
+	if o.cfg.Client, err = o.NewClient(); err != nil {
+		return err
+	}
+	defer o.cfg.Client.Close()
+	p, err := proxy.New(o.cfg)
+	if err != nil {
+		return err
+	}
+	if o.cfg.ForwardAuth {
+		o.warnOfNoLimit(cmd)
+	}
+	signals := make(chan os.Signal, 2)
+	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
+	defer signal.Stop(signals)
+	listener, err := net.Listen("tcp", o.listen)
+	if err != nil {
+		return cli.Misconfigured("--listen: %w", err)
+	}
+	var admin net.Listener
+	if o.adminListen != "" {
+		if admin, err = net.Listen("tcp", o.adminListen); err != nil {
+			_ = listener.Close()
+			return cli.Misconfigured("--admin-listen: %w", err)
+		}
+	}
+	// On a terminal, the warnings of the start come before the announcement.
+	stderr.Flush()
+	stdout := cli.NewLogQueue(cmd.OutOrStdout())
+	defer stdout.Flush()
+	fmt.Fprintln(stdout, o.announcement(listener, admin))
+	if err := p.Serve(cmd.Context(), listener, admin, signals); err != nil {
+		return cli.ExitWith(cli.ExitInternal, err)
+	}
+	return nil
+}
+
+// announcement says where the proxy listens, and what it does. admin may be nil.
+func (o *proxyOptions) announcement(listener, admin net.Listener) string {
+	work := "answering a gateway with the budgets"
+	if !o.cfg.ForwardAuth {
+		work = "passing requests to " + o.cfg.Upstream.Host + " with permits"
+	}
+	announcement := fmt.Sprintf("permitd proxy on http://%s, %s of %s", listener.Addr(), work, o.cfg.Semaphore)
+	if o.cfg.NameBy != "" {
+		announcement += "/{" + o.cfg.NameBy + "}"
+	}
+	if o.cfg.DryRun {
+		announcement += "; dry run: no limit is enforced"
+	}
+	if admin != nil {
+		announcement += fmt.Sprintf("; metrics at http://%s/metrics", admin.Addr())
+	}
+	return announcement
+}

@@ -1,0 +1,102 @@
+//go:build unix
+
+package runcmd
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/job"
+)
+
+// A job may call permitd run again, as when a wrapped build calls a wrapped test. If the inner run waits for permits
+// that the outer run holds, neither ends. So each run tells its job what it holds, and a run with --reentrant uses
+// those permits. The server knows nothing of this.
+
+const (
+	// runsVariable lists the runs around a job as JSON, the innermost first. Its name does not begin with PERMITD_,
+	// because the job may start a server of an earlier release, which would refuse it as unknown.
+	runsVariable = "_PERMITD_RUNS"
+	// runsMax bounds that list, in bytes. Linux starts no program that has a variable of 128 KiB.
+	runsMax = 120 << 10
+)
+
+// outerRun is a permitd run and what it holds, as its job sees them. The lease string is not part of it.
+type outerRun struct {
+	job.Owner
+	// Server is what hashURL made of the URL.
+	Server  string           `json:"server"`
+	ID      string           `json:"id"`
+	Holder  string           `json:"holder"`
+	Fence   int64            `json:"fence"`
+	Permits []client.Permits `json:"permits"`
+	// Report is the path of $PERMITD_REPORT.
+	Report string `json:"report"`
+}
+
+// hashURL lets runs compare their URLs, which may contain a password that the job should not get.
+func hashURL(url string) string {
+	return fmt.Sprintf("%.16x", sha256.Sum256([]byte(strings.TrimRight(url, "/"))))
+}
+
+// readOuterRuns returns the runs of whose jobs this process is a part, the innermost first. The variable alone proves
+// nothing, because a daemon keeps the environment of a job that is long over.
+func readOuterRuns() (runs []outerRun) {
+	if json.Unmarshal([]byte(os.Getenv(runsVariable)), &runs) != nil {
+		return nil
+	}
+	return slices.DeleteFunc(runs, func(run outerRun) bool { return !run.OwnsThisProcess() })
+}
+
+// describe returns this run as its job will see it.
+func (r *runOptions) describe(l *client.Lease, report string) outerRun {
+	return outerRun{
+		Owner: job.Self(r.keepDaemons), Server: hashURL(r.URL),
+		ID: l.ID, Holder: l.Holder, Fence: l.Fence, Permits: l.Permits, Report: report,
+	}
+}
+
+// encodeRuns returns runsVariable as NAME=value. If the runs have too many slots, it leaves out the innermost.
+func encodeRuns(runs []outerRun) string {
+	text, _ := json.Marshal(runs) // These types can always be encoded.
+	if len(text) > runsMax {
+		return encodeRuns(runs[1:])
+	}
+	return runsVariable + "=" + string(text)
+}
+
+// holds reports whether a run has permits of some of the wanted semaphores, and whether it has enough of all of them.
+func (run outerRun) holds(wants []string) (some, all bool) {
+	all = true
+	for i := range wants {
+		var request client.Request
+		name, _ := cli.ReadWants(wants[i:i+1], &request) // The wants were checked before.
+		at := slices.IndexFunc(run.Permits, func(p client.Permits) bool { return p.Semaphore == name })
+		some = some || at >= 0
+		// No policy has weighed the inner request, so it is compared with the outer request and not with its weight.
+		all = all && at >= 0 && request.Permits <= run.Permits[at].Requested
+	}
+	return some, all
+}
+
+// findOuterRun returns the innermost run around this one that holds all the wanted permits, or nil. overlaps says that
+// some run holds at least a part of them.
+func (r *runOptions) findOuterRun(wants []string) (covering *outerRun, overlaps bool) {
+	for _, run := range r.outer {
+		if run.Server != hashURL(r.URL) {
+			continue
+		}
+		some, all := run.holds(wants)
+		if all {
+			return &run, true
+		}
+		overlaps = overlaps || some
+	}
+	return nil, overlaps
+}

@@ -1,0 +1,411 @@
+//go:build unix
+
+package runcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/job"
+)
+
+// runOptions is what the flags of run say.
+type runOptions struct {
+	cli.Remote
+	request client.Request
+	attrs   []string
+	shell   string
+	// namesBeforeShell counts the arguments before -c. Any further ones are parts of a command that lacks its quotes.
+	namesBeforeShell int
+	onLost           string
+	killMode         string
+	stopGrace        time.Duration
+	// leftoverGrace is how long the rest of the process group may run on after the command has succeeded.
+	leftoverGrace time.Duration
+	busyCode      int
+	quiet         bool
+	reentrant     bool
+	keepDaemons   bool
+	// outer has the runs around this one, the innermost first.
+	outer []outerRun
+	// nested says that one of them holds some of the wanted permits, and that the user has not been told yet.
+	nested bool
+	// messages takes what run itself says, so that a stalled stderr holds up no renewal and no release.
+	messages *cli.LogQueue
+}
+
+// New returns the command permitd run.
+func New() *cobra.Command {
+	r := &runOptions{leftoverGrace: 2 * time.Second}
+	cmd := &cobra.Command{
+		Use:   "run NAME[=PERMITS]... [flags] -- COMMAND [ARG]...",
+		Short: "Run a command while holding permits",
+
+		DisableFlagsInUseLine: true,
+		Long: `Waits for permits, runs the command, and gives them back however it ends. If the lease is lost, or the server cannot be
+reached for so long that it may be, the command and all its descendants are stopped before anyone else can have the permits.
+Only permitd break frees the permits at once. Signals are passed on. If the command needs its helper processes in order to
+stop well, as Terraform does, pass --kill-mode mixed.
+
+--key lets a restarted run take over the place or the permits of one that has died. It does not mean "run once": a minute after the
+first run has ended, the key is free again. While the first is connected, a second run with its key waits, and exits as busy
+when the first ends or --wait is over. Jobs that should take turns need no key.
+
+If the command calls permitd run for the same semaphore, that run may wait for itself, unless it has --reentrant. If a build
+starts a daemon that other builds share, pass --keep-daemons.
+
+The command finds PERMITD_SEMAPHORE, PERMITD_SLOTS (the numbers of its permits: 4,5), PERMITD_SLOT (the first), PERMITD_SLOT_NAMES
+and PERMITD_SLOT_NAME in its environment; for the second semaphore they end in _2, and so on. It also finds PERMITD_FENCE,
+PERMITD_HOLDER, PERMITD_LEASE_IDS, and PERMITD_REPORT: a file to which it may append lines like "used tokens=9000" and "backoff 20s".
+
+The exit code is that of the command, or
+   64  wrong usage
+   69  the server cannot be reached
+   70  an error of the server
+   75  no permit in time (or what -E says)
+   77  a token is missing, or not for this; denied by a policy
+   78  the semaphore has another limit
+   79  the lease was lost while the command ran
+  126  the command cannot be run
+  127  the command was not found`,
+		Example: `  permitd run exports --limit 5 -- ./export.sh
+  permitd run gpu=2 --limit 8 -c 'CUDA_VISIBLE_DEVICES=$PERMITD_SLOTS python train.py'
+  permitd run backup --limit 1 --wait 0 -q -- backup /srv || echo "another one runs"`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			names, command, err := r.splitArgs(args, cmd.ArgsLenAtDash())
+			if err != nil {
+				return err
+			}
+			if cmd.Flags().Changed("wait") && r.request.Wait == 0 {
+				r.request.Wait = client.NoWait
+			}
+			if cmd.Flags().Changed("stop-grace") {
+				r.leftoverGrace = r.stopGrace
+			}
+			r.messages = cli.NewLogQueue(cmd.ErrOrStderr())
+			cmd.SetErr(r.messages)
+			defer cmd.SetErr(r.messages.To)
+			// A closed stderr must not end run while it holds permits. SIGPIPE is caught and not ignored, because the
+			// job would inherit an ignored signal.
+			brokenPipe := make(chan os.Signal, 1)
+			signal.Notify(brokenPipe, syscall.SIGPIPE)
+			defer signal.Stop(brokenPipe)
+			return r.finish(r.run(cmd, names, command))
+		},
+	}
+	r.addFlags(cmd)
+	return cmd
+}
+
+func (r *runOptions) addFlags(cmd *cobra.Command) {
+	flags := cmd.Flags()
+	cli.AddRequestFlags(flags, &r.request, &r.attrs, 24*time.Hour)
+	flags.Lookup("key").Usage = "name of this job, so that a restarted run takes over from one that has died"
+	flags.FuncP("shell", "c",
+		"a `command` for /bin/sh, in place of the command after --",
+		func(command string) error {
+			r.shell = command
+			r.namesBeforeShell = flags.NArg()
+			return nil
+		})
+	flags.StringVar(&r.onLost, "on-lost", "term",
+		"what to do when the lease is lost: "+
+			"term sends SIGTERM and later SIGKILL, kill sends only SIGKILL, and ignore lets the job run on")
+	flags.StringVar(&r.killMode, "kill-mode", "all",
+		"who gets the signal that stops a job: "+
+			"all sends it to all processes at once, and mixed sends it to the command, "+
+			"and to the others once the command has exited")
+	flags.DurationVar(&r.stopGrace, "stop-grace", 10*time.Second,
+		"time between SIGTERM and SIGKILL when a job is stopped; less if the lease ends sooner")
+	flags.DurationVar(&r.request.Timeout, "timeout", 0,
+		"strict deadline for getting the permits, including the time to connect. "+
+			"It does not limit how long the command runs "+
+			"(default: if no server answers, run gives up 15s after --wait is over)")
+	flags.BoolVar(&r.request.ReleaseOnDisconnect, "release-on-disconnect", false,
+		"free the permits as soon as the connection breaks, which also kills the job")
+	flags.BoolVar(&r.reentrant, "reentrant", false,
+		"if a run around this one holds the permits, share them instead of taking more")
+	flags.BoolVar(&r.keepDaemons, "keep-daemons", false,
+		"never stop or wait for a process that has started its own session, such as a compiler's daemon")
+	flags.IntVarP(&r.busyCode, "busy-code", "E", cli.ExitNoPermit,
+		"exit code when no permit was free in time")
+	flags.BoolVarP(&r.quiet, "quiet", "q", false,
+		"print no warnings, and do not show the place in the queue")
+	r.AddConnectionFlags(cmd)
+}
+
+// splitArgs separates the semaphores from the command. dash is the number of arguments before --, or -1.
+func (r *runOptions) splitArgs(args []string, dash int) (names, command []string, _ error) {
+	names = args
+	if dash >= 0 {
+		names, command = args[:dash], args[dash:]
+	}
+	if r.shell != "" {
+		if len(command) > 0 {
+			return nil, nil, errors.New("give a command after -- or with -c, not both")
+		}
+		if len(names) > r.namesBeforeShell {
+			return nil, nil, fmt.Errorf(
+				"%s is not part of the command: quote all that follows -c, and name semaphores before it",
+				names[r.namesBeforeShell])
+		}
+		command = []string{"/bin/sh", "-c", r.shell}
+	}
+	if len(names) == 0 || len(command) == 0 {
+		return nil, nil, errors.New("say which semaphore and which command: permitd run NAME[=PERMITS] -- COMMAND")
+	}
+	return names, command, nil
+}
+
+// validate checks the flags that only run has.
+func (r *runOptions) validate() error {
+	if r.onLost != "term" && r.onLost != "kill" && r.onLost != "ignore" {
+		return errors.New("--on-lost must be term, kill or ignore")
+	}
+	if r.killMode != "all" && r.killMode != "mixed" {
+		return errors.New("--kill-mode must be all or mixed")
+	}
+	if r.stopGrace < 0 {
+		return errors.New("--stop-grace must not be negative")
+	}
+	if r.request.Timeout < 0 {
+		return errors.New("--timeout must not be negative")
+	}
+	if r.reentrant && len(r.request.Cost) > 0 {
+		return errors.New("--reentrant does not go with --cost, because a run that shares permits pays nothing")
+	}
+	return nil
+}
+
+// run is permitd run, from the permit to the end of the command.
+func (r *runOptions) run(cmd *cobra.Command, names, command []string) error {
+	semaphore, err := cli.ReadWants(names, &r.request)
+	if err != nil {
+		return err
+	}
+	if r.request.Attributes, err = cli.ReadAttributes(r.attrs); err != nil {
+		return err
+	}
+	if err := r.validate(); err != nil {
+		return err
+	}
+	program, err := findProgram(command[0])
+	if err != nil {
+		return err
+	}
+	spec := job.Spec{Path: program, Args: command}
+	r.outer = readOuterRuns()
+	covering, overlaps := r.findOuterRun(names)
+	switch {
+	case r.reentrant && covering != nil:
+		// The command becomes one more process of the outer run's job.
+		return cli.ExitWith(cli.ExitCannotRun, spec.Exec(jobEnvironment(*covering, names)))
+	case r.reentrant && overlaps:
+		return fmt.Errorf("--reentrant: a permitd run around this one holds only a part of %s, "+
+			"and waiting for the rest could deadlock; ask for all of it in the outer run", strings.Join(names, " "))
+	}
+	r.nested = overlaps
+	return r.acquireAndExecute(cmd, semaphore, names, spec)
+}
+
+// acquireAndExecute runs the job under a lease of its own.
+func (r *runOptions) acquireAndExecute(cmd *cobra.Command, semaphore string, names []string, spec job.Spec) error {
+	r.request.NestedIn = os.Getenv("PERMITD_LEASE_IDS")
+	// Without "none", `permitd why` would take all jobs with the default holder for one job.
+	if r.request.NestedIn == "" && r.request.Holder == "" {
+		r.request.NestedIn = "none"
+	}
+	r.request.Holder = cmp.Or(r.request.Holder, os.Getenv("PERMITD_HOLDER"), defaultHolder(spec.Args[0]))
+	r.request.ExclusiveKey = r.request.Key != ""
+	r.request.StopGrace = r.stopGrace
+	c, err := r.NewClient()
+	if err != nil {
+		return err
+	}
+	signals := make(chan os.Signal, 16)
+	job.NotifyForwarded(signals)
+	defer signal.Stop(signals)
+	ctx, cancel := context.WithCancel(cmd.Context())
+	defer cancel()
+
+	lease, err := r.waitForPermits(ctx, c, semaphore, signals, cmd.ErrOrStderr())
+	if err != nil {
+		cancel()
+		c.Close() // This leaves the queue.
+		return err
+	}
+	r.warnOfShortGrace(cmd, ttlOf(lease))
+	result := r.execute(cmd, c, lease, names, spec, signals)
+	err = lease.Release()
+	// Close is skipped after a failed release, because it would wait for a silent server again.
+	if _, gone := errors.AsType[*client.LostError](err); err != nil && !gone {
+		cli.PrintNotice(cmd.ErrOrStderr(), "%v", err)
+	} else {
+		c.Close()
+	}
+	return result
+}
+
+// defaultHolder names this machine and a program in a way that the server accepts, whatever the file is called.
+func defaultHolder(program string) string {
+	host, _ := os.Hostname()
+	holder := strings.Join(strings.FieldsFunc(host+" "+filepath.Base(program), semaphore.IsControl), " ")
+	return strings.ToValidUTF8(holder[:min(len(holder), semaphore.HolderMax)], "")
+}
+
+// execute runs the job to its end, notes its report in the lease, and returns how run ends.
+func (r *runOptions) execute(
+	cmd *cobra.Command, c *client.Client, lease *client.Lease, wants []string, spec job.Spec, signals chan os.Signal,
+) error {
+	stderr := cmd.ErrOrStderr()
+	path, err := createReport()
+	// Most jobs report nothing, and must run on a read-only file system.
+	if err != nil && len(r.request.Cost) > 0 {
+		cli.PrintNotice(stderr, "$PERMITD_REPORT is ignored: %v; set TMPDIR to a writable directory", err)
+	}
+	defer func() { _ = os.Remove(path) }()
+	// Warnings come before the output of the job.
+	r.messages.Flush()
+	spec.TempFile = path
+	spec.OwnGroup = !job.Foreground()
+	spec.CommandFirst = r.killMode == "mixed"
+	spec.KeepDaemons = r.keepDaemons
+	// With --release-on-disconnect there is no grace, because the permits are free as soon as this process dies.
+	if r.onLost == "term" && !r.request.ReleaseOnDisconnect {
+		spec.Grace = r.stopGrace
+	}
+	if r.request.ExclusiveKey {
+		spec.Grace = min(spec.Grace, keyedGraceMax)
+	}
+	if r.onLost != "ignore" {
+		// A Deadline of 0 would mean none.
+		spec.Deadline = max(1, lease.Validity())
+	}
+	// If ^Z suspended only this process, the job would go on without anyone to watch the lease.
+	if spec.OwnGroup {
+		signal.Notify(signals, syscall.SIGTSTP, syscall.SIGCONT)
+	}
+	self := r.describe(lease, cmp.Or(path, os.DevNull))
+	// Of two values of a variable, exec.Cmd passes on the last.
+	env := append(jobEnvironment(self, wants), encodeRuns(append([]outerRun{self}, r.outer...)))
+	process := &exec.Cmd{Env: env, Stdin: cmd.InOrStdin(), Stdout: cmd.OutOrStdout(), Stderr: r.messages.To}
+	j, err := job.Start(process, spec, stderr)
+	if err != nil {
+		return cli.ExitWith(cli.ExitCannotRun, err)
+	}
+	lost := r.supervise(c, lease, j, signals, stderr)
+	j.Close()
+	if killed := j.Killed(); len(killed) > 0 && !r.quiet {
+		cli.PrintNotice(stderr, "killed %s, still running %v after the command ended; allow more with --stop-grace",
+			strings.Join(killed, ", "), r.leftoverGrace)
+	}
+	report, err := readReport(path)
+	if err != nil {
+		cli.PrintNotice(stderr, "$PERMITD_REPORT: %v", err)
+	}
+	lease.Settle(report.used)
+	lease.Backoff(report.backoff)
+	status := j.Status()
+	switch {
+	case lost:
+		return cli.ExitWith(cli.ExitLost, nil)
+	case status.Signaled():
+		return signalError(status.Signal())
+	case status.ExitStatus() != 0:
+		return cli.ExitWith(status.ExitStatus(), nil)
+	}
+	return nil
+}
+
+// signalError is a signal that ends the command, or that came while there was none yet.
+type signalError syscall.Signal
+
+func (s signalError) Error() string { return syscall.Signal(s).String() }
+
+// finish flushes the messages and returns err. If err is a signal, finish ends this process with the same signal, so
+// that a shell's loop stops at ^C.
+func (r *runOptions) finish(err error) error {
+	if s, ok := errors.AsType[signalError](err); ok {
+		r.messages.Flush()
+		// The kernel drops the signals that PID 1 sends itself.
+		if os.Getpid() != 1 {
+			job.Raise(syscall.Signal(s))
+		}
+		// The signal did not end this process.
+		return cli.ExitWith(128+int(s), nil)
+	}
+	// No permit is held any more, so a slow reader may take its time.
+	r.messages.Wait(nil)
+	return err
+}
+
+// waitForPermits waits for the permits. A signal ends that.
+func (r *runOptions) waitForPermits(
+	ctx context.Context, c *client.Client, semaphore string, signals <-chan os.Signal, stderr io.Writer,
+) (*client.Lease, error) {
+	p := cli.NewProgress(stderr, cli.DescribeWants(semaphore, &r.request))
+	r.request.Waiting = p.Update
+	var lease *client.Lease
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		lease, err = c.Acquire(ctx, semaphore, r.request)
+		done <- err
+	}()
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	defer p.Clear()
+	for {
+		select {
+		case err := <-done:
+			return lease, r.acquireError(err, p.WaitedForKey())
+		case s := <-signals:
+			return nil, signalError(s.(syscall.Signal))
+		case <-tick.C:
+			job.ReapAsInit()
+			if r.quiet {
+				continue
+			}
+			if r.nested {
+				cli.PrintNotice(stderr, "a permitd run around this one holds permits that this run asks for, "+
+					"so it may be waiting for itself; pass --reentrant to share them")
+				r.nested = false
+			}
+			p.Show()
+		}
+	}
+}
+
+// acquireError gives the error of the acquire its exit code.
+func (r *runOptions) acquireError(err error, waitedForKey bool) error {
+	kind := cli.KindOf(err)
+	switch {
+	case kind == "lease_released" && waitedForKey:
+		err = fmt.Errorf("the other run with the key %q has ended, so the command was not run again", r.request.Key)
+	case kind == "lease_released" && r.request.Key != "":
+		const advice = "The key %q was used within the last minute, so the command was not run: wait a minute, or pass another --key"
+		return cli.WithExitCode(fmt.Errorf("%w. "+advice, err, r.request.Key))
+	case kind != "no_permit" && kind != "key_in_use":
+		return cli.WithExitCode(err)
+	}
+	if r.quiet {
+		// The exit code says it.
+		err = nil
+	}
+	return cli.ExitWith(r.busyCode, err)
+}

@@ -1,0 +1,12 @@
+// Package servecmd is permitd serve, and the commands that copy its store: backup, restore and move.
+//
+//	serve.go              the steps of a start and a shutdown
+//	flags.go              its flags and their checks
+//	announce.go           waiting for a quorum, and telling people and systemd
+//	files.go              the files that are reloaded when they change
+//	declare.go            --declare
+//	log.go, traces.go     the log and OpenTelemetry
+//	store*.go, redis.go   the store, which serve, move and restore open
+//	migrate.go            the data of release 0.1
+//	deprecated.go         the flags of release 0.1
+package servecmd

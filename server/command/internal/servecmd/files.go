@@ -1,0 +1,219 @@
+package servecmd
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"hash/maphash"
+	"log/slog"
+	"os"
+	"os/signal"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/lint"
+	"github.com/permitd/permitd/server/internal/memlimit"
+	"github.com/permitd/permitd/server/internal/monitor"
+	"github.com/permitd/permitd/server/internal/textfile"
+)
+
+// filePollInterval is the time between two checks whether a file has changed.
+const filePollInterval = 2 * time.Second
+
+// watchedFile is a file, or several that belong together, which is read again on SIGHUP and when it changes. What is
+// compared is the content: the times of files behind links, as Kubernetes mounts them, tell nothing.
+type watchedFile struct {
+	flag  string
+	paths []string
+	// limit is the most bytes that each file may have.
+	limit int64
+	// apply puts new contents into use. It gets one text for each path.
+	apply func(texts [][]byte) error
+	// mayRead, if set, is asked before each reading.
+	mayRead func() error
+
+	// hashes are those of the contents as they were last read.
+	hashes []uint64
+	// named has the files that the contents name, by path. The value is nil for a file that could not be read.
+	named map[string][]byte
+	// lastError is the error of the last reading, kept so that it is logged once.
+	lastError string
+}
+
+var contentSeed = maphash.MakeSeed()
+
+type watchedFiles []*watchedFile
+
+// readFiles reads the files that flags name into cfg.
+func (s *serveOptions) readFiles(cfg *server.Config, memory *memlimit.Limit) (files watchedFiles, err error) {
+	if s.declare != "" {
+		files = append(files, s.declareFile(memory))
+	}
+	if s.tokens != "" {
+		files = append(files, s.tokensFile(cfg))
+	}
+	s.certificates = monitor.Certificates{}
+	if s.redisCert != "" {
+		s.certificates["redis-cert"] = s.redisCertificate
+	}
+	if s.tlsCert != "" {
+		files = append(files, s.certificateFiles(cfg))
+	}
+	for _, f := range files {
+		if _, err := f.read(); err != nil {
+			return nil, cli.Misconfigured("%s: %w", f.flag, err)
+		}
+	}
+	// Only the key is secret: the file of tokens has only their hashes.
+	if advice := cli.PermissionWarning(s.tlsKey); advice != "" {
+		cfg.Log.Warn(advice)
+	}
+	return files, nil
+}
+
+// tokensFile returns the file of --tokens for watching. Reading it sets or updates cfg.Tokens.
+func (s *serveOptions) tokensFile(cfg *server.Config) *watchedFile {
+	apply := func(texts [][]byte) (err error) {
+		text := s.withDeclareToken(texts[0])
+		if cfg.Tokens == nil {
+			cfg.Tokens, err = server.ReadTokens(text)
+		} else {
+			err = cfg.Tokens.Replace(text)
+		}
+		if err != nil {
+			return err
+		}
+		for _, text := range lint.Tokens(texts[0]) {
+			cfg.Log.Warn("--tokens: " + text)
+		}
+		return nil
+	}
+	return &watchedFile{flag: "--tokens", paths: []string{s.tokens}, limit: server.TokensFileMax, apply: apply}
+}
+
+// certificateFiles returns the files of --tls-cert and --tls-key for watching, and has cfg.TLS present the certificate
+// that was read last.
+func (s *serveOptions) certificateFiles(cfg *server.Config) *watchedFile {
+	var current atomic.Pointer[tls.Certificate]
+	s.certificates["tls-cert"] = func() *x509.Certificate { return current.Load().Leaf }
+	cfg.TLS = &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+		return current.Load(), nil
+	}}
+	apply := func(texts [][]byte) error {
+		certificate, err := tls.X509KeyPair(texts[0], texts[1])
+		if err == nil {
+			current.Store(&certificate)
+		}
+		return err
+	}
+	return &watchedFile{flag: "--tls-cert", paths: []string{s.tlsCert, s.tlsKey}, limit: textfile.PEMMax, apply: apply}
+}
+
+// redisCertificate returns what the next connection to Redis would present. If that is nil, the connection says why.
+func (s *serveOptions) redisCertificate() *x509.Certificate {
+	// Reading a pipe could block.
+	if !isRegular(s.redisCert) || !isRegular(s.redisKey) {
+		return nil
+	}
+	cert, _ := textfile.ReadFile(s.redisCert, textfile.PEMMax)
+	key, _ := textfile.ReadFile(s.redisKey, textfile.PEMMax)
+	pair, _ := tls.X509KeyPair(cert, key)
+	return pair.Leaf
+}
+
+func isRegular(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode().IsRegular()
+}
+
+// read reads the files, and applies their contents if those have changed.
+func (f *watchedFile) read() (changed bool, err error) {
+	if f.mayRead != nil {
+		if err := f.mayRead(); err != nil {
+			return false, err
+		}
+	}
+	texts := make([][]byte, len(f.paths))
+	hashes := make([]uint64, len(f.paths))
+	for i, path := range f.paths {
+		if texts[i], err = textfile.ReadFile(path, f.limit); err != nil {
+			return false, err
+		}
+		hashes[i] = maphash.Bytes(contentSeed, texts[i])
+	}
+	// A pipe that has been read to its end has no new content.
+	if f.named != nil && len(texts[0]) == 0 && !isRegular(f.paths[0]) {
+		return false, nil
+	}
+	same := slices.Equal(hashes, f.hashes)
+	for path, before := range f.named {
+		// apply reports the error.
+		text, _ := textfile.ReadFile(path, policies.ModuleMax)
+		same = same && bytes.Equal(text, before)
+	}
+	if same {
+		return false, nil
+	}
+	// The hashes are noted even if apply fails, or the log would repeat the error again and again.
+	f.hashes = hashes
+	f.named = map[string][]byte{}
+	return true, f.apply(texts)
+}
+
+// readNamed reads, for apply, a module that the content names. A change of that file then counts as a change of the
+// content.
+func (f *watchedFile) readNamed(path string) (text []byte, err error) {
+	text, err = textfile.ReadFile(path, policies.ModuleMax)
+	f.named[path] = text
+	return text, err
+}
+
+// watch watches all files until ctx ends. Meanwhile SIGHUP does not end the process, even if there are no files.
+func (files watchedFiles) watch(ctx context.Context, log *slog.Logger) {
+	ignored := make(chan os.Signal, 1)
+	signal.Notify(ignored, syscall.SIGHUP)
+	defer signal.Stop(ignored)
+	for _, f := range files {
+		// Nobody waits for this, because reading a pipe or a hung mount can block for ever.
+		go f.watch(ctx, log)
+	}
+	<-ctx.Done()
+}
+
+// watch reads the file again on SIGHUP and when it changes, until ctx ends. What cannot be used changes nothing.
+func (f *watchedFile) watch(ctx context.Context, log *slog.Logger) {
+	hangup := make(chan os.Signal, 1)
+	signal.Notify(hangup, syscall.SIGHUP)
+	defer signal.Stop(hangup)
+	tick := time.NewTicker(filePollInterval)
+	defer tick.Stop()
+	for {
+		asked := false
+		select {
+		case <-ctx.Done():
+			return
+		case <-hangup:
+			asked = true
+			f.hashes = nil
+		case <-tick.C:
+		}
+		changed, err := f.read()
+		errText := ""
+		if err != nil {
+			errText = err.Error()
+		}
+		switch {
+		case err != nil && (asked || errText != f.lastError):
+			log.Error("cannot use "+f.flag+"; the previous version stays in use", "error", err)
+		case err == nil && changed:
+			log.Info("read " + f.flag + " again")
+		}
+		f.lastError = errText
+	}
+}

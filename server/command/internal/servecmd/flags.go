@@ -1,0 +1,201 @@
+package servecmd
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/command/internal/declare"
+	"github.com/permitd/permitd/server/internal/monitor"
+	"github.com/permitd/permitd/web"
+)
+
+// serveOptions holds the flags of serve, and what the start derives from them.
+type serveOptions struct {
+	storeOptions
+
+	listen, advertise string
+	tokens            string
+	insecure          bool
+	tlsCert, tlsKey   string
+	origins, hosts    []string
+	proxies           []string
+
+	failoverRisk  bool
+	pauseMax      time.Duration
+	pauseMaxGiven bool
+
+	maxSemaphores     int
+	declare           string
+	declareLower      bool
+	logRequests       bool
+	logLeases         bool
+	logFormat         string
+	oldServersStopped bool
+	deprecated        deprecatedOptions
+
+	// version is the release that the server says it is.
+	version string
+	// declared holds the newest file of --declare that was read, and is not declared yet.
+	declared chan *declare.File
+	// declareToken is a token that this process gives itself to declare that file.
+	declareToken string
+	// stderr takes the log.
+	stderr *cli.LogQueue
+	// certificates has the certificates that flags name, so that their expiry can be watched.
+	certificates monitor.Certificates
+}
+
+func (s *serveOptions) addFlags(cmd *cobra.Command) {
+	flags := cmd.Flags()
+	flags.SortFlags = false
+	flags.StringVar(&s.listen, "listen", cli.ListenDefault,
+		"address to listen on; :7707 means all addresses of the machine")
+	flags.StringVar(&s.tokens, "tokens", "",
+		"YAML file that lists the tokens and their rights; callers then need a token")
+	flags.BoolVar(&s.insecure, "insecure", false,
+		"serve everyone who can reach the address, without tokens")
+	flags.StringVar(&s.tlsCert, "tls-cert", "",
+		"PEM file with the TLS certificate chain; the port then serves only HTTPS")
+	flags.StringVar(&s.tlsKey, "tls-key", "",
+		"PEM file with the private key of --tls-cert")
+	flags.StringSliceVar(&s.origins, "allow-origin", nil,
+		"websites whose pages may call the server (CORS), such as https://app.example; "+
+			"the server's own pages always may")
+	flags.StringSliceVar(&s.hosts, "allow-host", nil,
+		"host names under which the server may be called, besides localhost and loopback addresses "+
+			"(default: none, but a server with --tokens or --insecure accepts every name)")
+	flags.StringSliceVar(&s.proxies, "trusted-proxies", nil,
+		"addresses or CIDR ranges of your reverse proxies; the server believes their X-Forwarded-For header")
+
+	flags.StringVar(&s.data, "data", dataDefault,
+		"directory for the data; with "+inMemory+" the data is lost when the server stops")
+	flags.StringArrayVar(&s.redis, "redis", nil,
+		"an odd number of Redis `nodes` to use instead of --data, with commas between them. "+
+			"Each is host:port or a URL with redis://, rediss://, unix://, redis+sentinel:// or redis+cluster://")
+	flags.StringVar(&s.prefix, "redis-prefix", "permitd",
+		"prefix of the Redis keys")
+	flags.StringVar(&s.redisCA, "redis-ca", "",
+		"PEM file with the CA certificates that verify rediss:// nodes, in place of the system's")
+	flags.StringVar(&s.redisCert, "redis-cert", "",
+		"PEM file with the client certificate for rediss:// nodes")
+	flags.StringVar(&s.redisKey, "redis-key", "",
+		"PEM file with the private key of --redis-cert")
+	flags.BoolVar(&s.durable, "durable-nodes", false,
+		"tell the server that the Redis nodes run with appendfsync always; needed only if they block CONFIG GET")
+	flags.BoolVar(&s.failoverRisk, "accept-failover-risk", false,
+		"allow a single node behind Sentinel or in cluster mode, although a partition can then double a limit")
+	flags.DurationVar(&s.pauseMax, "recovery-pause-max", 0,
+		"longest pause of grants after Redis lost data; 0s means no pause. "+
+			"A shorter pause makes it more likely that a permit is granted twice. "+
+			"If you set this flag, budgets also keep their balances after the loss, instead of starting at zero "+
+			"(default: the longest TTL that a running server reports or a node still has)")
+	flags.StringVar(&s.advertise, "advertise", "",
+		"the host:port or IP address at which other servers reach this one "+
+			"(default: the IP from which it connects to Redis, with the port of --listen)")
+
+	flags.StringVar(&s.declare, "declare", "",
+		"YAML file of semaphores, templates and policies; the server imports it at the start and whenever it changes")
+	flags.BoolVar(&s.declareLower, "declare-lower", false,
+		"let --declare lower limits, too")
+	flags.IntVar(&s.maxSemaphores, "max-semaphores", 100_000,
+		"how many semaphores callers may create by asking for them")
+	flags.BoolVar(&s.logRequests, "log-requests", false,
+		"log each request, except health checks")
+	flags.BoolVar(&s.logLeases, "log-leases", false,
+		"log each lease when it ends")
+	flags.StringVar(&s.logFormat, "log-format", "text",
+		"format of the log: text or json")
+	flags.BoolVar(&s.oldServersStopped, "old-servers-stopped", false,
+		"confirm that no server of release 0.1 runs, so that its data on Redis can be migrated")
+	s.deprecated.addFlags(cmd)
+	cli.BindEnvironment(flags)
+}
+
+// validate reports all invalid flags at once. It also splits --redis, and notes which flags were given.
+func (s *serveOptions) validate(given func(flag string) bool) error {
+	var errs []error
+	check := func(ok bool, format string, args ...any) {
+		if !ok {
+			errs = append(errs, fmt.Errorf(format, args...))
+		}
+	}
+	var err error
+	if s.redis, err = splitAddresses(s.redis); err != nil {
+		return cli.Misconfigured("--redis: %w", err)
+	}
+	redis := len(s.redis) > 0
+	s.dataGiven = given("data")
+	check(!redis || !s.dataGiven, "use --data or --redis, not both")
+	check(redis || !given("redis-prefix"), "--redis-prefix needs --redis")
+	check(redis || s.redisCA == "", "--redis-ca needs --redis")
+	check(redis || s.redisCert == "", "--redis-cert needs --redis")
+	check((s.redisCert == "") == (s.redisKey == ""), "--redis-cert and --redis-key need each other")
+	check(redis || !s.durable, "--durable-nodes needs --redis")
+	s.pauseMaxGiven = given("recovery-pause-max")
+	check(redis || !s.pauseMaxGiven, "--recovery-pause-max needs --redis")
+	check(s.pauseMax >= 0, "--recovery-pause-max must be 0s or more")
+	check(redis || !s.failoverRisk, "--accept-failover-risk needs --redis")
+	check(redis || s.advertise == "", "--advertise needs --redis: servers find each other there")
+	check(!s.insecure || s.tokens == "", "use --tokens or --insecure, not both")
+	check((s.tlsCert == "") == (s.tlsKey == ""), "--tls-cert and --tls-key need each other")
+	check(s.logFormat == "text" || s.logFormat == "json", "--log-format must be text or json, not %q", s.logFormat)
+	check(s.declare != "" || !s.declareLower, "--declare-lower needs --declare")
+	check(s.maxSemaphores > 0, "--max-semaphores must be at least 1")
+	for _, host := range s.hosts {
+		check(host != "" && !strings.ContainsAny(host, "/*: "),
+			"--allow-host %q: give a plain name, without a port", host)
+	}
+	if len(errs) > 0 {
+		return cli.ExitWith(cli.ExitConfiguration, errors.Join(errs...))
+	}
+	return nil
+}
+
+// serverConfig returns the part of the configuration that needs neither files nor the store.
+func (s *serveOptions) serverConfig(log *slog.Logger, memoryLimit int) (cfg server.Config, err error) {
+	cfg = server.Config{
+		Version:      s.version,
+		Log:          log,
+		LocalOnly:    !s.insecure && s.tokens == "",
+		AllowHosts:   s.hosts,
+		AllowOrigins: s.origins,
+		Web:          web.Handler(),
+		LogRequests:  s.logRequests,
+		MemoryLimit:  memoryLimit,
+		Engine:       engine.Config{Durable: s.durable, MaxSemaphores: s.maxSemaphores},
+	}
+	if s.pauseMaxGiven {
+		cfg.Engine.RecoveryPauseMax = &s.pauseMax
+	}
+	if s.logLeases {
+		cfg.LeaseLog = s.logger(s.stderr.LeaseLines())
+	}
+	if cfg.TrustedProxies, err = parseTrustedProxies(s.proxies); err != nil {
+		return cfg, err
+	}
+	err = s.deprecated.apply(&cfg, log)
+	return cfg, err
+}
+
+// parseTrustedProxies reads addresses and CIDRs.
+func parseTrustedProxies(texts []string) (list []netip.Prefix, err error) {
+	for _, text := range texts {
+		prefix, err := netip.ParsePrefix(text)
+		if address, addressErr := netip.ParseAddr(text); addressErr == nil {
+			prefix = netip.PrefixFrom(address, address.BitLen())
+		} else if err != nil {
+			return nil, cli.Misconfigured("--trusted-proxies: %q is neither an address nor a CIDR", text)
+		}
+		list = append(list, prefix.Masked())
+	}
+	return list, nil
+}

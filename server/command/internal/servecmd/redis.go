@@ -1,0 +1,125 @@
+package servecmd
+
+import (
+	"encoding/csv"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/redisnode"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+var errAddressList = errors.New(
+	`invalid list of Redis addresses: begin each that has a password with redis:// or rediss://, ` +
+		`and in the password write a comma as %2C and " as %22`)
+
+// splitAddresses splits the values of a flag at commas. A StringSlice flag would do so, but quotes the value in its
+// errors, and turns the halves of a password into host names, which are logged and looked up.
+func splitAddresses(values []string) (addrs []string, _ error) {
+	for _, value := range values {
+		if value == "" {
+			continue
+		}
+		pieces, err := csv.NewReader(strings.NewReader(value)).Read()
+		if err != nil {
+			return nil, errAddressList
+		}
+		for i, piece := range pieces {
+			// A comma in a password leaves a piece like "word@host". Two whole logins in a row are two addresses.
+			maybePasswordTail := i > 0 && strings.Contains(piece, "@") && !strings.Contains(piece, "://")
+			if maybePasswordTail && (!bareLogin.MatchString(piece) || !bareLogin.MatchString(pieces[i-1])) {
+				return nil, errAddressList
+			}
+			addrs = append(addrs, strings.TrimSpace(piece))
+		}
+	}
+	return addrs, nil
+}
+
+// bareLogin matches [user]:password@host, without a scheme.
+var bareLogin = regexp.MustCompile(`^[^/@]*:[^/]*@`)
+
+// redisNodes returns the nodes at the addresses of a flag, without connecting. Errors give an address's position, never
+// its text.
+func (s *storeOptions) redisNodes(flag string, addrs []string, prefix string) (nodes []engine.Node, _ error) {
+	var errs []error
+	for i, addr := range addrs {
+		node, err := redisnode.New(redisnode.Config{
+			Addr:   addr,
+			Prefix: prefix,
+			CA:     s.redisCA,
+			Cert:   s.redisCert,
+			Key:    s.redisKey,
+		})
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%s: node %d of %d: %w", flag, i+1, len(addrs), err))
+		}
+		nodes = append(nodes, node)
+	}
+	if len(errs) > 0 {
+		return nil, cli.ExitWith(cli.ExitConfiguration, errors.Join(errs...))
+	}
+	return nodes, nil
+}
+
+// checkFailover refuses a single node that can have two masters, unless the operator accepts that.
+func (s *serveOptions) checkFailover(nodes []engine.Node, log *slog.Logger) error {
+	failsOver := slices.ContainsFunc(nodes, func(node engine.Node) bool {
+		n, ok := node.(*redisnode.Node)
+		return ok && n.FailsOver()
+	})
+	alone := failsOver && len(nodes) == 1
+	switch {
+	case alone && !s.failoverRisk:
+		return cli.Misconfigured(
+			"--redis: with a single node behind Sentinel or in cluster mode, a partition that leaves two masters can " +
+				"double a limit. Use three nodes, or pass --accept-failover-risk")
+	case alone && !s.pauseMaxGiven:
+		log.Warn("if a server stops at about the time of a failover of the only node, grants pause for the longest " +
+			"TTL in use, and budgets and quotas are emptied: see --recovery-pause-max")
+	}
+	if failsOver && s.durable {
+		log.Warn("--durable-nodes does not apply to nodes behind Sentinel or in cluster mode")
+	}
+	return nil
+}
+
+// warnOfUnverified names the nodes whose certificates are not checked.
+func warnOfUnverified(nodes []engine.Node, log *slog.Logger) {
+	for _, node := range nodes {
+		if n, ok := node.(*redisnode.Node); ok && n.SkipsVerify() {
+			log.Warn(
+				"with skip_verify, anybody on the network path can pose as this node, and read its password and data",
+				"node", n.Name())
+		}
+	}
+}
+
+// advertisedAddress is the address that other replicas are told. That is --advertise, with the listener's port added
+// if it is only an IP. Without the flag it is the listener's address. A server that listens on all addresses takes the
+// IP from which it connects to the nodes, if possible not a loopback one. That IP is known by the time it leads.
+func (s *serveOptions) advertisedAddress(listener net.Addr, nodes []engine.Node) string {
+	tcp, ok := listener.(*net.TCPAddr)
+	ip, err := netip.ParseAddr(s.advertise)
+	if len(s.redis) == 0 || !ok || (s.advertise != "" && err != nil) {
+		return s.advertise
+	}
+	if s.advertise == "" && tcp.IP.IsUnspecified() {
+		for _, node := range nodes {
+			if n, ok := node.(*redisnode.Node); ok && n.LocalIP().IsValid() && (!ip.IsValid() || ip.IsLoopback()) {
+				ip = n.LocalIP()
+			}
+		}
+	}
+	if !ip.IsValid() {
+		return tcp.String()
+	}
+	return netip.AddrPortFrom(ip, uint16(tcp.Port)).String()
+}

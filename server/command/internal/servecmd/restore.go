@@ -1,0 +1,183 @@
+package servecmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/localnode"
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+func readBackupFile(path string) (quorum.Image, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return quorum.Image{}, err
+	}
+	// It was only read.
+	defer func() { _ = file.Close() }()
+	image, err := quorum.ReadBackup(file)
+	if err != nil {
+		err = fmt.Errorf("%s: %w", path, err)
+	}
+	return image, err
+}
+
+// NewRestore returns the command permitd restore.
+func NewRestore() *cobra.Command {
+	s := &storeOptions{}
+	var wait time.Duration
+	var yes bool
+	cmd := &cobra.Command{
+		Use:   "restore [BACKUP]",
+		Short: "Put a backup or a damaged store into service, without granting held permits again",
+		Long: "Replaces the store with BACKUP, a file of permitd backup or a copy of permitd.db; " +
+			"- reads a backup from standard input.\n" +
+			"Without BACKUP it uses what the store has: " +
+			"snapshots that you put on the Redis nodes, also at new addresses,\n" +
+			"or the readable part of damaged data. Stop all servers first.\n\n" +
+			"Leases may be missing from such data, so nothing is granted until the largest ttl_max has passed. " +
+			"Leases with ttl=0\n" +
+			"never expire: stop their holders yourself.",
+		Example: "  permitd restore permitd.backup --data /var/lib/permitd/permitd-data   # for the systemd unit\n" +
+			"  permitd restore permitd.backup --data /data/permitd-data              # in the image",
+		Args: cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			cfg := quorum.RestoreConfig{
+				Salvage: len(args) == 0,
+				Wait:    engine.RestoreWait,
+				Durable: s.durable,
+				Check:   semaphore.CheckRecord,
+			}
+			if wait < 0 || wait > semaphore.TTLMaxMax {
+				return fmt.Errorf("--wait must be 0s to %s", parse.FormatDuration(semaphore.TTLMaxMax))
+			}
+			if cmd.Flags().Changed("wait") {
+				cfg.Wait = func(map[string]string) time.Duration { return wait }
+			}
+			var err error
+			if cfg.Backup, err = s.readBackup(cmd.InOrStdin(), args, cmd.Flags().Changed("wait")); err != nil {
+				return cli.Misconfigured("%w", err)
+			}
+			overwritesRedis := len(s.redis) > 0 && len(args) > 0
+			if err := cli.Confirm(cmd, yes || !overwritesRedis, "Replace the data on the Redis nodes?"); err != nil {
+				return err
+			}
+			cfg.Adopt = func(former string, nodes int) error {
+				if cfg.Backup != nil {
+					fmt.Fprintf(cmd.OutOrStdout(),
+						"the backup and a surviving node are from %s: no server may use the old list again\n",
+						former)
+					return nil
+				}
+				fmt.Fprintf(cmd.OutOrStdout(), "the snapshots are from %s: no server may use the original again\n",
+					former)
+				question := fmt.Sprintf("That cluster had %d nodes, and --redis names %d. Go on?", nodes, len(s.redis))
+				return cli.Confirm(cmd, yes || nodes == len(s.redis), question)
+			}
+			return s.restore(cmd.Context(), cfg, cmd.OutOrStdout())
+		},
+	}
+	s.addStoreFlags(cmd)
+	cmd.Flags().DurationVar(&wait, "wait", 0,
+		"grant nothing for this long after the next start (default: the largest ttl_max)")
+	cmd.Flags().BoolVar(&yes, "yes", false,
+		"do not ask before BACKUP replaces the data on Redis, or when snapshots are from another number of nodes")
+	return cmd
+}
+
+// readBackup reads the file that was named, or else what is left of the embedded store; nil for Redis nodes.
+func (s *storeOptions) readBackup(stdin io.Reader, args []string, mayBeMissing bool) (*quorum.Image, error) {
+	if len(args) > 0 && args[0] == "-" {
+		if cli.IsTerminal(stdin) {
+			return nil, errors.New("standard input is a terminal: redirect a backup into it, or name a file")
+		}
+		image, err := quorum.ReadBackup(stdin)
+		if err != nil {
+			err = fmt.Errorf("standard input: %w: pipe in a whole file of `permitd backup`, or name a copy of permitd.db by its path",
+				err)
+		}
+		return &image, err
+	}
+	if len(args) > 0 {
+		image, err := readBackupFile(args[0])
+		if !errors.Is(err, quorum.ErrNotBackup) {
+			return &image, err
+		}
+		image, err = localnode.ReadFile(args[0])
+		// Without its journal, the copy is only a little older.
+		if errors.Is(err, localnode.ErrJournal) {
+			return &image, nil
+		}
+		if errors.Is(err, quorum.ErrDamaged) {
+			if image.State == nil {
+				err = fmt.Errorf("%s is not a backup, or is damaged", args[0])
+			}
+			err = fmt.Errorf("%w: give a file of `permitd backup` or a sound copy of permitd.db; for an export, use `permitd import`",
+				err)
+		}
+		return &image, err
+	}
+	if len(s.redis) > 0 {
+		return nil, nil
+	}
+	image, err := localnode.ReadFile(localnode.Path(s.data))
+	missing := errors.Is(err, fs.ErrNotExist)
+	switch {
+	case missing && !mayBeMissing:
+		return nil, fmt.Errorf("%w: check --data, name a backup, or give --wait to start empty", err)
+	case missing, errors.Is(err, quorum.ErrDamaged):
+		return &image, nil
+	}
+	return &image, err
+}
+
+func (s *storeOptions) restore(ctx context.Context, cfg quorum.RestoreConfig, out io.Writer) (err error) {
+	var done quorum.Restored
+	var kept string
+	if len(s.redis) == 0 {
+		// The readable part of a damaged store is enough here.
+		replaced, _ := localnode.ReadFile(localnode.Path(s.data))
+		cfg.Longest = replaced.Record.Longest
+		kept, err = localnode.Replace(s.data, func(node *localnode.Node) (err error) {
+			cfg.Nodes = []engine.Node{node}
+			done, err = quorum.Restore(ctx, cfg)
+			return err
+		})
+	} else if cfg.Nodes, err = s.redisNodes("--redis", s.redis, s.prefix); err == nil {
+		done, err = quorum.Restore(ctx, cfg)
+	}
+	if declined := cli.HasExitCode(err); declined {
+		return err
+	} else if err != nil {
+		return withStoreExitCode(err)
+	}
+	fmt.Fprintf(out, "restored: nothing is granted for %s after the next start\n", parse.FormatDuration(done.Wait))
+	if len(s.redis) == 0 {
+		fmt.Fprintf(out, "the store is the directory %s: servers with --redis do not use it\n", s.data)
+	}
+	if done.Empty {
+		fmt.Fprintln(out, "there was no data, so the store is empty: name a backup, or import an export")
+	}
+	fmt.Fprintln(out, "leases with ttl=0 outlast that: stop their holders unless `permitd ps` lists them")
+	fmt.Fprintln(out, "budgets and quotas start empty: `permitd refill --all` fills them")
+	fmt.Fprintln(out,
+		"the signing secret is that of the restored data: if you have replaced it since, replace it again")
+	if done.Salvaged {
+		fmt.Fprintln(out, "there was no sound copy, so semaphores and policies may be missing or wrong: check them, or import an export")
+	}
+	if kept != "" {
+		fmt.Fprintln(out, "the previous file is kept as", kept)
+	}
+	return nil
+}

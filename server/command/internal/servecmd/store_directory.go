@@ -1,0 +1,83 @@
+package servecmd
+
+import (
+	"cmp"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/permitd/permitd/engine/localnode"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/cmdline"
+	"github.com/permitd/permitd/server/internal/format1"
+)
+
+// The systemd unit and the image keep their store in dataDefault, one level below /var/lib/permitd and /data. Someone
+// who confuses the two levels would get a second store, which grants the same permits again.
+const dataDefault = "./permitd-data"
+
+func hasStore(dir string) bool {
+	_, err := os.Stat(localnode.Path(dir))
+	return err == nil || format1.InDirectory(dir)
+}
+
+// isStoreFile reports whether file, which may be nil, is the store's file in dir.
+func isStoreFile(file fs.FileInfo, dir string) bool {
+	stored, _ := os.Stat(localnode.Path(dir)) // A missing file is not the same as any.
+	return os.SameFile(file, stored)
+}
+
+// storeCheck keeps a command from creating a store one level from another.
+type storeCheck struct {
+	// source is the file that the command moves or restores, or nil. It does not count as another store.
+	source fs.FileInfo
+	warn   func(string)
+}
+
+// checkDataDirectory checks --data. Unless that flag is given, it also looks at the working directory.
+func (s *storeOptions) checkDataDirectory(check storeCheck) error {
+	if len(s.redis) > 0 || s.data == inMemory {
+		return nil
+	}
+	dir := cmp.Or(s.data, dataDefault)
+	if !s.dataGiven {
+		if err := check.against("PERMITD_DATA=", dir, "."); err != nil {
+			return err
+		}
+	}
+	return check.bothLevels("--data ", dir)
+}
+
+// bothLevels checks dir against dataDefault below it. If dir is a dataDefault without a store, it also checks dir
+// against its parent.
+func (c storeCheck) bothLevels(setting, dir string) error {
+	absolute, err := filepath.Abs(dir)
+	if err == nil && filepath.Base(absolute) == filepath.Base(dataDefault) && !hasStore(dir) {
+		if err := c.against(setting, dir, filepath.Dir(absolute)); err != nil {
+			return err
+		}
+	}
+	return c.against(setting, dir, filepath.Join(dir, dataDefault))
+}
+
+// against refuses to create a store in dir if other has one, and warns if both have one. setting is what a user writes
+// before a path to choose it.
+func (c storeCheck) against(setting, dir, other string) error {
+	own, _ := os.Stat(localnode.Path(dir))
+	if !hasStore(other) || isStoreFile(own, other) || isStoreFile(c.source, other) {
+		return nil
+	}
+	if absolute, err := filepath.Abs(other); err == nil { // A service's log does not show its working directory.
+		other = absolute
+	}
+	setting += cmdline.Quote(other)
+	if !hasStore(dir) {
+		return cli.Misconfigured("%s has no store, but %s has one: use it with %s, "+
+			"or name another directory for a new store. If it is only a copy, pass its file to `permitd restore`",
+			dir, other, setting)
+	}
+	c.warn(fmt.Sprintf("there are two stores, and the one in %s is used. If you mean the other, choose it with %s. "+
+		"Move the files of the unused store away", dir, setting))
+	return nil
+}

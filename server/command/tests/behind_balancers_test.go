@@ -1,0 +1,80 @@
+//go:build unix
+
+package tests
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+func TestTheShippedBalancersReachTheOnlyRunningServerOnceEvenIfItIsNotReady(t *testing.T) {
+	t.Parallel()
+	testenv.Need(t, "nginx", "haproxy")
+	for _, test := range []struct {
+		name, file string
+		// checks replaces the timing of HAProxy's health checks.
+		checks string
+	}{
+		{"nginx", "nginx.conf", ""},
+		{"HAProxy before a check has failed", "haproxy.cfg", "no-check"},
+		{"HAProxy after all checks have failed", "haproxy.cfg", "check inter 50ms"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			var checks, posts atomic.Int32
+			running := strings.TrimPrefix(startMockProxy(t, func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == "/readyz" {
+					checks.Add(1)
+					w.WriteHeader(http.StatusServiceUnavailable)
+				}
+				if r.Method == http.MethodPost {
+					posts.Add(1)
+				}
+				if r.URL.Path == "/crash" {
+					panic(http.ErrAbortHandler)
+				}
+			}), "http://")
+			stopped := testenv.Address(t)
+			config := readFile(t, "../../../deploy/"+test.file)
+			config = strings.NewReplacer("10.0.0.1:7707", stopped, "check inter 1s", test.checks).Replace(config)
+			var url string
+			if test.file == "nginx.conf" {
+				url = startNginx(t, config, running)
+			} else {
+				url = startProxyProgram(t, "haproxy -f", config, running)
+			}
+			testenv.Await(t, "the balancer listens, and has made its checks", func() (string, bool) {
+				status, err := statusOnNewConnection(http.MethodGet, url)
+				checked := checks.Load() >= 3 || !strings.HasPrefix(test.checks, "check")
+				return fmt.Sprint(status, err, checks.Load()), err == nil && checked
+			})
+
+			for path, want := range map[string]int{"/": http.StatusOK, "/crash": http.StatusBadGateway} {
+				for range 2 {
+					got, err := statusOnNewConnection(http.MethodPost, url+path)
+					if arrived := posts.Swap(0); got != want || arrived != 1 {
+						t.Fatalf("%s: got %d (%v), sent %d times; want %d, sent once", path, got, err, arrived, want)
+					}
+				}
+			}
+		})
+	}
+}
+
+func statusOnNewConnection(method, url string) (int, error) {
+	request, err := http.NewRequest(method, url, nil)
+	if err != nil {
+		return 0, err
+	}
+	request.Close = true
+	response, err := testenv.HTTP.Do(request)
+	if err != nil {
+		return 0, err
+	}
+	return response.StatusCode, response.Body.Close()
+}

@@ -1,0 +1,154 @@
+package tests
+
+import (
+	"encoding/base64"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+func expectRun(t *testing.T, code int, says, in string, args ...string) {
+	t.Helper()
+	if r := permitd(t, in, args...); r.code != code || !strings.Contains(r.out+r.stderr, says) {
+		t.Errorf("%q: %+v; want %d and %q", args, r, code, says)
+	}
+}
+
+func exported(t *testing.T, url string) string {
+	t.Helper()
+	_, file, _ := strings.Cut(ok(t, "export", "--url", url), "\n")
+	return file
+}
+
+func TestAnExportHasEveryPinnedVersion(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for i := range policies.VersionsKept + 1 {
+		wasm, name := append(policies.BuiltinModule("builtin:size"), 0, 2, 1, byte('a'+i)), fmt.Sprint("s", i) // with a custom section
+		expectRun(t, 0, "", string(wasm), "policy", "put", "p", "-", "--url", url)
+		ok(t, "create", name, "5", "--url", url)
+		ok(t, "policy", "bind", name, "p", "--version", versionOf(wasm)[:8], "--config", "bytes 1", "--url", url)
+	}
+	ok(t, "policy", "shadow", "s0", "p", "--config", "bytes 2", "--url", url)
+	ok(t, "policy", "put", "p", "../../../policies/guests/c/weights.wasm", "--url", url) // accepts none of these configurations
+	expectRun(t, 0, "left out the shadow of s0", "", "export", "--url", url)
+	if told := move(t, url); strings.Count(told, "uploaded version") != policies.VersionsKept+1 {
+		t.Errorf("import of the export: got %q, want %d uploaded versions", told, policies.VersionsKept+1)
+	}
+}
+
+func TestARefusedImportChangesNothing(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	ok(t, "policy", "put", "used", "../../../policies/guests/c/gold.wasm", "--url", url)
+	expectRun(t, 0, "", "semaphores: {db: {limit: 1, policy: {name: used}}}", "import", "-", "--url", url)
+	before := exported(t, url)
+	size := "{module: !!binary " + base64.StdEncoding.EncodeToString(policies.BuiltinModule("builtin:size")) + "}"
+	for document, says := range map[string]string{
+		"semaphores: {z: {limit: 1, policy: {name: a, version: 01234567}}}": "line 4: z: neither the file nor the server has version 01234567",
+		"semaphores: {z: {limit: 1, policy: {name: a, config: bytes}}}":     "line 1: bytes; expected",
+		"semaphores: {z: {limit: 1, shadow: {name: a, on_fault: no}}}":      "on_fault",
+		"semaphores: {z: {limit: 1, policy: {name: none}}}":                 "there is no policy",
+		"semaphores: {z: {limit: 1.000}}":                                   "line 4: limit must be an integer",
+		"semaphores: {z: {limit: 1, share_max: 0.5}}":                       `not "0.5"`,
+		"semaphores: {z: {limit: 1, ttl: 30}}":                              "with its unit",
+		"templates: {z/*: {limit: 1, budgets: {b: {rate: 5}}}}":             "line 4: z/*",
+		"policies: {used: " + size + "}":                                    `configuration of the semaphore "db"`,
+		"policies: {'builtin:size': " + size + "}":                          "is built in",
+	} {
+		expectRun(t, cli.ExitData, says, "policies: {a: "+size+"}\nsemaphores: {a: {limit: 1}}\n---\n"+document, "import", "-", "--url", url)
+		if exported(t, url) != before {
+			t.Fatalf("%.80s changed something", document)
+		}
+	}
+}
+
+func TestTemplatesBudgetsAndSlotsAreDeclaredAndExported(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	ok(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
+	expectRun(t, 0, "declared the template deploy/*", `semaphores:
+  llm:
+    limit: 050
+    budgets: {tokens: {rate: 2e6/day, burst: 1_000}}
+    backoff_max: 5 min
+    share_by: tenant
+    share_overrides: {010: 25}
+    policy: {name: "builtin:size", config: bytes 4 tokens, timeout: 500ms}
+  no: {slots: [1e3, 010, null], disabled_slots: [010]}
+---
+templates:
+  deploy/*: {limit: 2, hold_max: PT30M, policy: {name: gold, timeout: 500ms}}
+`, "import", "-", "--url", url)
+	for _, want := range []string{"limit: 50", "rate: 2000000/24h", "burst: 1000", "backoff_max: 5m", `"010": 25`, `"no":`, `- "1e3"`, `- "null"`, "hold_max: 30m"} {
+		expectRun(t, 0, want, "", "export", "--url", url)
+	}
+	move(t, url)
+	expectRun(t, cli.ExitUsage, "policy_in_use", "", "policy", "rm", "gold", "--yes", "--url", url)
+	expectRun(t, 0, `"weight": 2`, "", "acquire", "deploy/web", "--json", "--url", url)
+	expectRun(t, 0, `"tokens": 3`, "", "acquire", "llm", "--attr", "bytes=9", "--json", "--url", url)
+
+	before := exported(t, url)
+	expectRun(t, cli.ExitData, "the limit stays 3", "semaphores: {no: {slots: [010]}}", "import", "-", "--url", url)
+	if after := exported(t, url); after != before {
+		t.Errorf("slots were removed or enabled:\n%s", after)
+	}
+	expectRun(t, 0, "changed no", "semaphores: {no: {slots: [1e3, 010, null], disabled_slots: []}}", "import", "-", "--url", url)
+}
+
+func TestFlagsReadValuesAsFilesDo(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	expectRun(t, 0, `"ttl_ms": 300000`, "", "acquire", "db=010", "--limit", "010", "--ttl", "5 min", "--json", "--url", url)
+	expectRun(t, cli.ExitUsage, "with its unit", "", "acquire", "db", "--wait", "30", "--url", url)
+	expectRun(t, cli.ExitUsage, `not "2.5"`, "", "create", "db", "2.5", "--url", url)
+	expectRun(t, cli.ExitUsage, "not UTF-8", "", "create", "x", "1", "--description", "caf\xe9", "--url", url)
+	expectRun(t, cli.ExitUsage, `a\x1b[2J`, "", "import", "a\x1b[2J", "--url", url)
+}
+
+func TestAnEmptyListOfSemaphoresMakesNoToken(t *testing.T) {
+	t.Parallel()
+	expectRun(t, cli.ExitUsage, "--semaphores is empty", "", "token", "new", "ci", "--semaphores", "")
+	expectRun(t, cli.ExitUsage, "scopes must be", "", "token", "new", "ci", "--scopes", "raed")
+	tokens := fileWith(t, "\n"+ok(t, "token", "new", "ci")+"  semaphores:\n")
+	expectRun(t, cli.ExitConfiguration, "line 2: token 1: semaphores must be", "", "serve", "--listen", "127.0.0.1:0", "--data", inMemory, "--tokens", tokens)
+}
+
+func fileWith(t *testing.T, text string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func TestFilesFromWindowsWork(t *testing.T) {
+	t.Parallel()
+	utf16File := func(text string) string {
+		return fileWith(t, "\xff\xfe"+strings.Join(strings.Split(strings.ReplaceAll(text, "\n", "\r\n"), ""), "\x00")+"\x00")
+	}
+	made := permitd(t, "", "token", "new", "010", "--scopes", "read")
+	url := serve(t, "--data", inMemory, "--tokens", utf16File(ok(t, "token", "new", "first")+"---\n"+made.out),
+		"--declare", utf16File("semaphores:\n  db: {limit: 1}\n"))
+	token := utf16File(made.stderr)
+	awaitOutput(t, "db\t", "ls", "--token-file", token, "--url", url)
+	ok(t, "ls", "--token", "\ufeff"+strings.TrimSpace(made.stderr)+"\r", "--url", url)
+	expectRun(t, cli.ExitForbidden, "a token is needed", "semaphores: {db: {limit: 1}}", "import", "-", "--url", url)
+	expectRun(t, cli.ExitForbidden, "the token of 010", "", "pause", "db", "--token-file", token, "--url", url)
+}
+
+func TestAStarterOverwritesNothing(t *testing.T) {
+	t.Parallel()
+	for _, language := range []string{"go", "rust", "c", "assemblyscript"} {
+		dir := t.TempDir()
+		expectRun(t, 0, "policy.wasm", "", "policy", "new", dir, "--lang", language)
+		expectRun(t, cli.ExitUsage, "already exists", "", "policy", "new", dir)
+	}
+	expectRun(t, cli.ExitUsage, "go, rust, c or assemblyscript", "", "policy", "new", t.TempDir(), "--lang", "zig")
+}

@@ -1,0 +1,108 @@
+package tests
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
+	t.Parallel()
+	before, dir := serve(t, "--data", inMemory), filepath.Join(t.TempDir(), "data")
+	okAll(t, before, "create api --quota monthly=1000/month --quota second=10/month", "create plain 1", "create rated --rate 10/h",
+		"create tenants --share-by tenant --share-quota *:calls=5/month", "template put key/* --quota calls=7/month", "template put job/* 1")
+	expectRun(t, 0, "permitd refill --all", ok(t, "backup", "-", "--url", before), "restore", "-", "--data", dir, "--wait", "0s")
+	url := serve(t, "--data", dir)
+	wantEmptied := func(want string) {
+		t.Helper()
+		var names []string
+		for line := range strings.Lines(ok(t, "ls", "--url", url) + ok(t, "template", "ls", "--url", url)) {
+			if strings.Contains(line, "quota emptied") {
+				names = append(names, strings.Fields(line)[0])
+			}
+		}
+		if got := strings.Join(names, " "); got != want {
+			t.Errorf("emptied: %q, want %q", got, want)
+		}
+	}
+	wantEmptied("api tenants key/*")
+	for _, metric := range []string{`permitd_semaphore_emptied{semaphore="api"} 1`, `permitd_template_emptied{semaphore="key/*"} 1`} {
+		(&redisCluster{url: url}).awaitMetric(t, metric)
+	}
+	expectRun(t, 0, "budgets_emptied", "", "events", "--url", url)
+	expectRun(t, 0, "permitd refill", "", "get", "api", "--url", url)
+	expectRun(t, 0, "warning: a loss of data has emptied the quotas of later until their next window; permitd refill later fills", "", "create", "later", "--quota", "calls=1/month", "--url", url)
+	expectRun(t, 0, "until their next window; permitd template refill 'key/*' fills", "", "template", "edit", "key/*", "--ttl", "1m", "--url", url)
+
+	okAll(t, url, "refill api monthly", "refill tenants --share acme")
+	wantEmptied("api later tenants key/*")
+	okAll(t, url, "refill api second", "consume api --cost second=10") // spent is not emptied
+	wantEmptied("later tenants key/*")
+
+	for _, args := range []string{"refill", "refill --all api", "refill --all --share acme"} {
+		expectRun(t, cli.ExitUsage, "", "", append(strings.Fields(args), "--url", url)...)
+	}
+	const all = "refilled the template key/*\nrefilled api\nrefilled later\nrefilled rated\nrefilled tenants\n"
+	expectEqual(t, "refill --all", ok(t, "refill", "--all", "--url", url), all)
+	wantEmptied("")
+	okAll(t, url, "consume key/new --cost calls=7", "consume tenants --attr tenant=beta --cost calls=5", "consume rated --cost requests=10")
+	expectRun(t, 0, `"key/*"`, "", "refill", "--all", "--json", "--url", url)
+}
+
+func TestAChangeThatForgetsWhatWasSpentWarns(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	const renamed = "semaphores: {renamed: {budgets: {requests: {quota: 10, per: month}}}}"
+	okAll(t, url, "create renamed --quota calls=10/month", "create deleted --rate 10/24h", "create unused --rate 10/24h", "create kind --rate 10/24h",
+		"create tenants --share-by tenant --share-quota *:calls=5/month", "template put key/* --quota calls=7/month",
+		"create key/own --quota calls=9/month", "consume renamed --cost calls=3", "consume deleted", "consume key/own")
+	for _, c := range [][2]string{
+		{"import - --dry-run", "renamed may have used some of the quota calls"},
+		{"import -", "renamed has used 3 of the quota calls; that is forgotten"},
+		{"delete deleted --yes", "deleted has used 1 of the budget requests"},
+		{"delete unused --yes", ""},
+		{"delete key/own --yes", ""}, // the template has a quota of that name
+		{"edit kind --quota requests=1000/month", "the budget requests of kind changes between a rate and a quota"},
+		{"edit tenants --share-quota acme:calls=6/month", ""},
+		{"edit tenants --share-quota beta:other=6/month", "a tenant of tenants may have used some of the quota calls"},
+		{"edit tenants --share-by team", "because share_by changes"},
+		{"template put key/a* 1", "key/a* may have used some of the quota calls"},
+		{"template put key/b* --quota calls=1/month", ""},
+		{"template rm key/b* --yes", ""},
+		{"template rm key/* --yes", "key/* may have used some of the quota calls"},
+	} {
+		r := permitd(t, renamed, append(strings.Fields(c[0]), "--url", url)...)
+		if r.code != 0 || !strings.Contains(r.stderr, c[1]) || c[1] == "" && strings.Contains(r.stderr, "forgotten") {
+			t.Errorf("%s: %+v, want %q", c[0], r, c[1])
+		}
+	}
+}
+
+func TestADryRunWarnsOfWhatNamesForgetWhenTheyLeaveTheirTemplate(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	okAll(t, url, "template put key/* --quota calls=7/month", "consume key/spent")
+	for file, want := range map[string]int{
+		"semaphores: {key/spent: {limit: 1}}":                                 1,
+		"templates: {key/s*: {limit: 1}}":                                     1,
+		"semaphores: {key/spent: {budgets: {calls: {quota: 9, per: month}}}}": 0,
+		"templates: {other/*: {limit: 1}}":                                    0,
+	} {
+		if r := permitd(t, file, "import", "-", "--dry-run", "--url", url); r.code != 0 || strings.Count(r.stderr, "quota calls; that is forgotten") != want {
+			t.Errorf("%s: got %+v, want exit code 0 and %d warnings that the quota calls is forgotten", file, r, want)
+		}
+	}
+}
+
+func TestRestoreRefusesInputThatIsNoWholeBackup(t *testing.T) {
+	t.Parallel()
+	backup, dir := ok(t, "backup", "-", "--url", serve(t, "--data", inMemory)), t.TempDir()
+	for _, in := range []string{"", "semaphores: {}", backup[:len(backup)-5]} {
+		expectRun(t, cli.ExitConfiguration, "standard input", in, "restore", "-", "--data", dir)
+	}
+	if files, _ := filepath.Glob(filepath.Join(dir, "*")); len(files) > 0 {
+		t.Errorf("got the files %q, want an empty directory", files)
+	}
+}

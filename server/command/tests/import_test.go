@@ -1,0 +1,176 @@
+package tests
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+func TestADefinitionThatEditsMadeLargeCanBeExportedAndImported(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	ok(t, "create", "llm", "5", "--share-by", "tenant", "--url", url)
+	for part := range 10 { // each is below the limit of an ordinary request
+		args := []string{"edit", "llm", "--url", url}
+		for i := range semaphore.ShareOverridesMax / 10 {
+			args = append(args, "--share-budget", fmt.Sprintf("%0200d:tokens=5M/1m", part*100+i))
+		}
+		ok(t, args...)
+	}
+	expectEqual(t, "import of the export", move(t, url), "declared llm\n")
+}
+
+func TestAFileNamesAModuleBesideIt(t *testing.T) {
+	t.Parallel()
+	dir, size := t.TempDir(), policies.BuiltinModule("builtin:size")
+	file := write(t, filepath.Join(dir, "permitd.yaml"), "policies:\n  p: {file: p.wasm}\nsemaphores:\n  db: {limit: 9, policy: {name: p, config: bytes 1}}\n")
+	imported := serve(t, "--data", inMemory)
+	expectRun(t, cli.ExitData, "line 2: p: open "+dir, "", "import", file, "--url", imported)
+	for entry, says := range map[string]string{"{file: permitd.yaml}": "a .wasm file", "{file: p.wasm, module: x}": "either file", "{}": "either file"} {
+		expectRun(t, cli.ExitData, says, "policies: {p: "+entry+"}", "import", "-", "--url", imported)
+	}
+	module := write(t, filepath.Join(dir, "p.wasm"), string(size))
+	expectRun(t, 0, "uploaded the policy p\ndeclared db", "", "import", file, "--url", imported)
+
+	declared := serve(t, "--data", inMemory, "--declare", file)
+	for _, wasm := range [][]byte{size, append(size, 0, 2, 1, 'a')} { // with a custom section
+		if err := os.WriteFile(module, wasm, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		awaitOutput(t, versionOf(wasm)[:8], "policy", "ls", "--url", declared)
+	}
+}
+
+func TestDeclareLowersALimitOnlyIfThatIsAllowed(t *testing.T) {
+	t.Parallel()
+	file := fileWith(t, "semaphores: {db: {limit: 10}}")
+	keeps, lowers := serve(t, "--data", inMemory, "--declare", file), serve(t, "--data", inMemory, "--declare", file, "--declare-lower")
+	lists := func(url, text string) {
+		awaitOutput(t, text, "ls", "--url", url)
+	}
+	lists(keeps, "db\t10")
+	lists(lowers, "db\t10")
+	write(t, file, "semaphores: {db: {limit: 5}, new: {limit: 1}}")
+	lists(lowers, "db\t5")
+	lists(keeps, "db\t10\t0\t10\t0\t0s\tok\nnew")
+	expectRun(t, cli.ExitConfiguration, "--declare-lower needs --declare", "", "serve", "--declare-lower")
+}
+
+// exitDrift is the exit code of import --dry-run --exit-code when the server differs from the file.
+const exitDrift = 1
+
+func TestADryRunNeedsOnlyTheScopeRead(t *testing.T) {
+	t.Parallel()
+	admin, reader := permitd(t, "", "token", "new", "admin", "--scopes", "read,operate"), permitd(t, "", "token", "new", "ci", "--scopes", "read")
+	url := serve(t, "--data", inMemory, "--tokens", fileWith(t, admin.out+reader.out))
+	const weights = "{file: ../../../policies/guests/c/weights.wasm}"
+	expectRun(t, 0, "", "policies: {stored: "+weights+"}\nsemaphores: {db: {limit: 5}, old: {limit: 1}}", "import", "-", "--url", url, "--token", admin.stderr)
+	broken := write(t, filepath.Join(t.TempDir(), "broken.wasm"), "\x00asm")
+	for _, c := range []struct {
+		file, flags string
+		code        int
+		says        string
+	}{
+		{"semaphores: {db: {limit: 5, ttl: 30 s}}", "--dry-run --exit-code", 0, "nothing would change"},
+		{"semaphores: {db: {limit: 6}}", "--dry-run", 0, "would change db: limit 5 → 6"},
+		{"semaphores: {db: {limit: 6}}", "--dry-run --exit-code", exitDrift, "would change db"},
+		{"semaphores: {db: {limit: 4}}", "--dry-run --exit-code", exitDrift, "the limit stays 5"},
+		{"semaphores: {db: {limit: 5}}", "--dry-run --exit-code --prune", exitDrift, "would remove old"},
+		{"semaphores:\n  db:\n    limit: 4\n    ttl: 1ms", "--dry-run --exit-code", cli.ExitData, "line 4: db: invalid_definition: ttl"},
+		{"templates: {\"a\\tb*\": {limit: 1}}", "--dry-run", cli.ExitData, "control character"},
+		{"semaphores: {db: {limit: 5, policy: {name: stored, config: attribute tier}}}", "--dry-run", 0, "policy.name none → stored"},
+		{"semaphores: {db: {limit: 5, policy: {name: missing}}}", "--dry-run", cli.ExitData, "missing"},
+		{"semaphores: {db: {limit: 5, policy: {name: 'builtin:size', config: bytes 1}}}", "--dry-run", 0, "builtin:size"},
+		{"semaphores: {db: {limit: 5, policy: {name: 'builtin:size', config: nonsense}}}", "--dry-run", cli.ExitData, "config"},
+		{"policies: {new: " + weights + "}", "--dry-run", 0, "would upload the policy new"},
+		{"policies: {new: {file: " + broken + "}}", "--dry-run", cli.ExitData, "line 1: new"},
+		{"policies: {new: " + weights + "}", "", cli.ExitForbidden, "the scope operate"},
+		{"semaphores: {db: {limit: 5}}", "", cli.ExitForbidden, "the scope operate"},
+		{"semaphores: {db: {limit: 5}}", "--exit-code", cli.ExitUsage, "needs --dry-run"},
+	} {
+		expectRun(t, c.code, c.says, c.file, append([]string{"import", "-", "--url", url, "--token", reader.stderr}, strings.Fields(c.flags)...)...)
+	}
+}
+
+func TestATeamsImportEndsNoPauseThatItsTokenCannotSee(t *testing.T) {
+	t.Parallel()
+	admin := permitd(t, "", "token", "new", "admin", "--scopes", "read,operate")
+	shop := permitd(t, "", "token", "new", "shop", "--scopes", "read,operate,lease", "--semaphores", "deploy/shop*")
+	url := serve(t, "--data", inMemory, "--tokens", fileWith(t, admin.out+shop.out))
+	expectRun(t, 0, "", "templates: {deploy/*: {limit: 1, paused: true}}", "import", "-", "--url", url, "--token", admin.stderr)
+	as := func(args ...string) []string { return append(args, "--url", url, "--token", shop.stderr) }
+	expectRun(t, 0, "line 1: deploy/shop: deploy/shop stays paused", "semaphores: {deploy/shop: {limit: 2}}", as("import", "-")...)
+	expectRun(t, 0, "", "semaphores: {deploy/shop: {limit: 3}}", as("import", "-")...)
+	expectRun(t, 0, "warning: deploy/shop2 stays paused", "", as("create", "deploy/shop2", "1")...)
+	for _, name := range []string{"deploy/shop", "deploy/shop2"} {
+		expectRun(t, cli.ExitNoPermit, "paused", "", as("acquire", name, "--wait", "0")...)
+	}
+	expectRun(t, 0, "are no longer paused", "templates: {deploy/shop/*: {limit: 2}}", as("import", "-")...)
+}
+
+func TestABlankValueGetsAWarningAndNullDoesNot(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for fields, says := range map[string]string{
+		"share_max: ":                   "share_max is blank",
+		"budgets: ":                     "budgets is blank",
+		`policy: {name: ""}`:            "policy.name is blank",
+		"share_budgets: {acme: }":       "share_budgets.acme is blank, so this tenant has no budgets of its own",
+		"share_max: null, budgets: {}":  "",
+		"share_budgets: {acme: {}}":     "",
+		"hold_max: ~, max_waiters: ~":   "",
+		`description: "", policy: null`: "",
+	} {
+		r := permitd(t, "semaphores: {a: {limit: 5, share_by: t, "+fields+"}}", "import", "-", "--dry-run", "--url", url)
+		if r.code != 0 || !strings.Contains(r.stderr, says) || (r.stderr == "") != (says == "") {
+			t.Errorf("%s: got %+v, want exit code 0 and the warning %q (none if that is empty)", fields, r, says)
+		}
+	}
+}
+
+func TestAnchorsAndTheEscapesOfJSONAreRead(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	imports(t, url, "x-defaults: &usual {limit: 2, ttl: 1m}\nsemaphores: {db: {<<: *usual, limit: 3}}", "declared db\n")
+	imports(t, url, `{"$schema": "s", "semaphores": {"ci\/a": {"limit": 1, "description": "\uD83D\ude00 \\/ \\ud83d\u00e9"}}}`, "declared ci/a\n")
+	expectRun(t, 0, `description  😀 \/ \ud83dé`, "", "get", "ci/a", "--url", url)
+	expectRun(t, 0, "ttl          1m", "", "get", "db", "--url", url)
+}
+
+func TestUsersTextStaysTextInEveryOutput(t *testing.T) {
+	t.Parallel()
+	const text = "a\x1b[2J\u009b2J\u202e\x7f\r\n"
+	url := serve(t, "--data", inMemory)
+	quoted, _ := json.Marshal(text)
+	file := `{"semaphores": {"db": {"limit": 1, "description": ` + strings.NewReplacer("\u009b", `\u009b`, "\x7f", `\u007f`).Replace(string(quoted)) + `}}}`
+	for _, command := range []string{"import - --dry-run", "import -", "get db", "get db --json", "ls --json", "events", "events --json", "export", "get " + text} {
+		r := permitd(t, file, append(strings.SplitN(command, " ", 3), "--url", url)...)
+		if strings.ContainsAny(r.out+r.stderr, "\x1b\u009b\u202e\x7f\r") {
+			t.Errorf("%q: got %q, want no raw control characters", command, r.out+r.stderr)
+		}
+	}
+	var got struct{ Definition struct{ Description string } }
+	if err := json.Unmarshal([]byte(ok(t, "get", "db", "--json", "--url", url)), &got); err != nil || got.Definition.Description != text {
+		t.Errorf("get --json: got the description %q, %v; want %q", got.Definition.Description, err, text)
+	}
+}
+
+func TestACostMayEndInAMultiplierAndBreakTakesAWholeLeaseString(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	okAll(t, url, "create llm --quota tokens=5k/month")
+	lease := strings.TrimSpace(ok(t, "acquire", "llm", "--cost", "tokens=1.5k", "--ttl", "1h", "--url", url))
+	expectRun(t, 0, "tokens=3500", "", "get", "llm", "--url", url)
+	expectRun(t, cli.ExitUsage, "pass --yes", "", "break", "llm", lease, "--url", url) // it has found the lease to ask about
+	expectRun(t, 0, "", "", "break", "llm", lease, "--yes", "--url", url)
+	if leases := ok(t, "ps", "llm", "--url", url); leases != "" {
+		t.Errorf("after break: got the leases %q, want none", leases)
+	}
+}

@@ -1,0 +1,139 @@
+package tests
+
+import (
+	"encoding/json"
+	"errors"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// The architecture: a request goes server -> policies -> engine -> nodes, and imports go the same way.
+func TestImportsGoOneWay(t *testing.T) {
+	t.Parallel()
+	const (
+		own             = "github.com/permitd/permitd/"
+		websocket, wasm = "github.com/gorilla/websocket", "github.com/tetratelabs/wazero"
+		redis, bolt     = "github.com/redis/go-redis", "go.etcd.io/bbolt"
+		metrics         = "github.com/prometheus/client_golang"
+		callopt         = "server/internal/callopt"
+		batch, textfile = "server/internal/batch", "server/internal/textfile"
+		stall           = "server/internal/stall"
+	)
+	packages := list(t)
+	for name, deps := range packages {
+		if strings.HasPrefix(name, own+"server/internal/") && (slices.Contains(deps, own+"server") || slices.Contains(deps, own+"server/command")) {
+			t.Errorf("%s depends on server or command", name)
+		}
+	}
+	// The rules import nothing of permitd but their parts, and these parts never see the state or a request.
+	parts := []string{"apierror", "budget", "codec", "definition", "observation", "quota", "slots", "storage", "tombstone"}
+	for i, name := range parts {
+		parts[i] = own + "engine/internal/" + name
+	}
+	for _, name := range append(parts, own+"engine/semaphore") {
+		for _, dep := range packages[name] {
+			if strings.HasPrefix(dep, own) && !slices.Contains(parts, dep) {
+				t.Errorf("%s depends on %s, but must not", name, dep)
+			}
+		}
+	}
+	for name, forbidden := range map[string][]string{
+		"engine/semaphore":  {websocket, wasm, redis, bolt, metrics},
+		"engine/quorum":     {own + "engine/semaphore", own + "engine/redisnode", own + "engine/localnode", own + "policies", own + "server", redis, bolt},
+		"engine/redisnode":  {own + "engine/semaphore", own + "engine/localnode", own + "policies", own + "server", bolt},
+		"engine/localnode":  {own + "engine/semaphore", own + "engine/redisnode", own + "policies", own + "server", redis},
+		"engine":            {own + "engine/redisnode", own + "engine/localnode", own + "policies", own + "server", websocket, wasm, redis, bolt, metrics},
+		batch:               {own},
+		callopt:             {own},
+		stall:               {own},
+		textfile:            {own},
+		"policies/wasm":     {own},
+		"policies":          {own + "engine/redisnode", own + "engine/localnode", own + "server", websocket, redis, bolt, metrics},
+		"server":            {own + "engine/redisnode", own + "engine/localnode", own + "server/client", own + "server/command", redis, bolt},
+		"server/middleware": {own + "engine", own + "policies", wasm, redis, bolt, metrics},
+		"server/client":     {own + "engine", own + "policies", own + "server", wasm, redis, bolt, metrics},
+	} {
+		deps, known := packages[own+name]
+		if !known {
+			t.Errorf("there is no package %s", name)
+		}
+		for _, dep := range deps {
+			shared := dep == own+batch || dep == own+stall || dep == own+textfile || dep == own+callopt
+			if name == "server/client" && shared {
+				continue
+			}
+			if dep != own+name && slices.ContainsFunc(forbidden, func(f string) bool { return strings.HasPrefix(dep+"/", strings.TrimSuffix(f, "/")+"/") }) {
+				t.Errorf("%s depends on %s, but must not", name, dep)
+			}
+		}
+	}
+}
+
+// Each part of the command line names the parts that it may depend on.
+func TestTheCommandsDoNotImportEachOther(t *testing.T) {
+	t.Parallel()
+	const internal = "github.com/permitd/permitd/server/command/internal/"
+	allowed := map[string][]string{
+		"cli":       {},
+		"declare":   {"cli"},
+		"runcmd":    {"cli"},
+		"proxycmd":  {"cli"},
+		"servecmd":  {"cli", "declare"},
+		"admincmd":  {"cli", "declare"},
+		"policycmd": {"cli", "declare", "admincmd"},
+	}
+	packages := list(t)
+	for name := range allowed {
+		if packages[internal+name] == nil {
+			t.Errorf("there is no package %s", name)
+		}
+	}
+	for path, deps := range packages {
+		name, isPart := strings.CutPrefix(path, internal)
+		if !isPart {
+			continue
+		}
+		for _, dep := range deps {
+			if other, isPart := strings.CutPrefix(dep, internal); isPart && !slices.Contains(allowed[name], other) {
+				t.Errorf("%s depends on %s, but may only depend on %q", name, other, allowed[name])
+			}
+		}
+	}
+}
+
+func TestTheRootHasOneGoFile(t *testing.T) {
+	t.Parallel()
+	files, err := filepath.Glob("../../../*.go")
+	if err != nil || len(files) != 1 || filepath.Base(files[0]) != "main.go" {
+		t.Errorf("got the Go files %q, %v; want only main.go", files, err)
+	}
+}
+
+// list returns what each package depends on, tests aside.
+func list(t *testing.T) map[string][]string {
+	t.Helper()
+	cmd := testenv.Command("go", "list", "-json=ImportPath,Deps", "./...")
+	cmd.Dir = "../../.."
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	packages := map[string][]string{}
+	for d := json.NewDecoder(strings.NewReader(string(out))); ; {
+		var p struct {
+			ImportPath string
+			Deps       []string
+		}
+		if err := d.Decode(&p); errors.Is(err, io.EOF) {
+			return packages
+		} else if err != nil {
+			t.Fatal(err)
+		}
+		packages[p.ImportPath] = p.Deps
+	}
+}

@@ -1,0 +1,45 @@
+package tests
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+)
+
+func TestARecoveryThroughAFollowerKeepsTheFormerLeadersLeases(t *testing.T) {
+	t.Parallel()
+	a, b, c := redistest.Start(t), redistest.Start(t), redistest.Start(t)
+	list := strings.Join([]string{a.Addr, b.Addr, c.Addr}, ",")
+	leader := serve(t, "--redis", list)
+	lease := strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", leader))
+	follower := serve(t, "--redis", list)
+	awaitExit(t, 0, "health", "--url", follower)
+	a.Kill()
+	b.Restart()
+	c.Restart()
+	for _, url := range []string{leader, follower} {
+		advises := func(r result) bool {
+			return r.code == 69 && strings.Contains(r.stderr, "`permitd nodes recover --without "+a.Addr+"`")
+		}
+		awaitResult(t, "health names the command that helps", advises, "health", "--url", url)
+	}
+	r := permitd(t, "", "nodes", "recover", "--without", a.Addr, "--yes", "--url", follower)
+	if r.code != 0 || !strings.Contains(r.stderr, "permitd nodes resume") {
+		t.Errorf("got the exit code %d and %q, want 0 and a warning of the pause", r.code, r.stderr)
+	}
+	awaitExit(t, 0, "renew", lease, "--url", follower)
+}
+
+func TestNodesPrintsTheServersWarningToStandardError(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		fmt.Fprint(w, `{"term":1,"quorum":1,"warning":"outdated data","items":[]}`)
+	}))
+	defer server.Close()
+	expectRun(t, 0, "", "permitd: outdated data\n", "nodes", "--url", server.URL)
+}

@@ -1,0 +1,121 @@
+package tests
+
+import (
+	"encoding/json"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+const guests = "../../../policies/guests/"
+
+func TestTheStartersPassTheirCases(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	ok(t, "policy", "new", dir)
+	for _, language := range []string{"c", "assemblyscript"} { // the manual's test runs that of Go, and rust_test.go that of Rust
+		expectRun(t, 0, "3 of 3 cases passed", "", "policy", "test", guests+language+"/starter.wasm", filepath.Join(dir, "cases.yaml"))
+	}
+}
+
+func TestACaseChecksWhatItNames(t *testing.T) {
+	t.Parallel()
+	const gold, size, hours = guests + "c/gold.wasm", "builtin:size", "builtin:hours"
+	for _, c := range []struct {
+		module, cases string
+		code          int
+		said          string
+	}{
+		{gold, `
+- {attributes: {tier: gold}, expect: {priority: 10}}
+- {permits: 2, expect: {weight: 4, ttl: 5s, cost: {tokens: 1}}}
+- {ttl_max: 2s, expect: {ttl: 2s}}
+- {available: 0, expect: {decision: deny, reason: less than a quarter is free}}
+- {permits: 6000, limit: 100000, expect: {decision: refused}}`, 0, "5 of 5 cases passed"},
+		{gold, `
+- {expect: {weight: 3}}
+- {expect: {priority: 1}}
+- {expect: {ttl: 1s}}
+- {expect: {reason: why}}
+- {expect: {cost: {tokens: 2}}}
+- {expect: {decision: none}}
+- {available: 0, expect: {priority: 0}}
+- {permits: 60, expect: {weight: 120}}`, 1, "8 of 8 cases failed"},
+		{size, `[{"config": "bytes 4 tokens", "attributes": {"bytes": 9}, "expect": {"decision": "none", "cost": {"tokens": 3}}}]`, 0, "passed"},
+		{size, "- {config: nonsense, expect: {weight: 1}}", 1, "line 1 logged: "},
+		{hours, `
+- {config: &c open Mon-Fri 08:00-18:00, time: 2026-01-05T09:00:00Z, expect: {decision: allow}}
+- {config: *c, time: "2026-01-05 09:00+02:00", expect: {decision: deny}}`, 0, "2 of 2"},
+		{hours, "- {time: 2026-01-05 09:00, expect: {weight: 1}}", cli.ExitData, "line 1: time must be a date and time with its zone"},
+		{gold, "- permits: 2", cli.ExitData, "line 1: the case expects nothing"},
+		{gold, "- {permits: 0, expect: {weight: 1}}", cli.ExitData, "1 or more"},
+		{gold, "- {expect: {wieght: 2}}", cli.ExitData, "unknown field wieght"},
+		{gold, "- {expect: {decision: denied}}", cli.ExitData, "decision must be"},
+		{gold, "- {name: mine, attributes: {permitd.client: me}, expect: {weight: 1}}", cli.ExitData, "mine: "},
+		{gold, "[]", cli.ExitData, "there are no cases"},
+		{gold, `[{"request": {}}]`, cli.ExitData, "entry 1: answer.decision"},
+		{gold, `{"request": {}, "answer": {"decision": "allow", "weight": 2, "ttl_ms": 5000}} {"request"`, cli.ExitData, "invalid output"},
+		{gold, `{"items": [{"answer": {"decision": "fault", "fault": {"kind": "overloaded"}}}], "next": null}
+{"answer": {"decision": "allow", "weight": 2, "ttl_ms": 5000}}`, 0, "1 of 1"},
+		{guests + "c/gold.c", "- expect: {weight: 1}", cli.ExitData, "header"},
+	} {
+		if r := permitd(t, c.cases, "policy", "test", c.module, "-"); r.code != c.code || !strings.Contains(r.out+r.stderr, c.said) {
+			t.Errorf("%s\nwant %d and %q: %+v", c.cases, c.code, c.said, r)
+		}
+	}
+}
+
+func TestEvalTakesATimeAndSaysWhatTheServerWouldRefuse(t *testing.T) {
+	t.Parallel()
+	expectRun(t, 0, "outside office hours", "", "policy", "eval", "builtin:hours", "--config", "open Mon 08:00-18:00", "--time", "2026-01-05T07:59:00Z")
+	for _, flag := range [][2]string{{"user", "client"}, {"semaphore", "semaphore"}, {"holder", "holder"}} {
+		expectRun(t, 0, "weight_exceeds_limit: the weight 101", "", "policy", "eval", "builtin:weights", "--config", "attribute permitd."+flag[1]+"\nx 101", "--"+flag[0], "x")
+	}
+}
+
+func TestAPolicyIsLoggedReplayedShadowedAndReplaced(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	run := func(want string, args ...string) result {
+		t.Helper()
+		r := permitd(t, "", append(args, "--url", url)...)
+		if r.code != 0 || !strings.Contains(r.out+r.stderr, want) {
+			t.Fatalf("%v, want %q: %+v", args, want, r)
+		}
+		return r
+	}
+	const first, second = guests + "c/starter.wasm", guests + "c/gold.wasm"
+	run("", "create", "db", "100")
+	expectRun(t, cli.ExitUsage, "leave out --inactive", "", "policy", "put", "p", first, "--inactive", "--url", url)
+	old := strings.Fields(run("sha256", "policy", "put", "p", first).out)[1][:12]
+	run("", "policy", "bind", "db", "p", "--timeout", "400ms", "--isolation", "fresh")
+	run("defaults: --isolation (was fresh)\n", "policy", "bind", "db", "p", "--config", "x", "--timeout", "500ms", "--version", old)
+	run("", "acquire", "db", "--attr", "tier=silver")
+	run("tier=silver (100 of 100 free, 0 waiting)\n  answer    allow 2: only gold pays face value", "policy", "log", "p")
+	run("only gold pays face value", "ps")
+
+	logged := run("", "policy", "log", "p", "--json").out
+	var entries []struct{ Request map[string]any }
+	if err := json.Unmarshal([]byte(logged), &entries); err != nil || !strings.Contains(run("", "ps").out, entries[0].Request["request_id"].(string)) {
+		t.Errorf("the log does not name the lease: %s, %v", logged, err)
+	}
+	expectRun(t, 0, "1 of 1 cases passed", logged, "policy", "test", first, "-")
+	changed := permitd(t, logged, "policy", "test", second, "-")
+	changed.expectCode(t, "policy test of the second module", 1)
+	expectEqual(t, "policy test of the second module", changed.out,
+		"#1\tpermits=1 tier=silver\tallow 2: only gold pays face value\tallow 2 ttl 5s\n")
+
+	version := strings.Fields(run("not active", "policy", "put", "p", second, "--inactive").out)[1][:12]
+	run("", "policy", "shadow", "db", "p", "--version", version, "--timeout", "500ms")
+	rows := strings.Split(run(old+"\tactive", "policy", "versions", "p").out, "\n")
+	if !strings.HasSuffix(rows[0], "\tdb (pinned)") || !strings.HasPrefix(rows[1], version+"\tinactive") || !strings.HasSuffix(rows[1], "\tdb (shadow)") {
+		t.Errorf("policy versions: got %q, want the version that db pins, then %s as its inactive shadow",
+			rows, version)
+	}
+	run("", "acquire", "db")
+	testenv.AwaitText(t, "shadow    allow 2 ttl 5s", func() string { return run("", "policy", "log", "p", "--differences").out })
+	run("still pinned to version "+old+": db.", "policy", "put", "p", "--version", version)
+}

@@ -1,0 +1,204 @@
+package tests
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/creack/pty"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command"
+)
+
+// onTerminal runs a command that must work with a terminal as its output, and returns what that shows.
+func onTerminal(t *testing.T, args ...string) string {
+	t.Helper()
+	screen, terminal, err := pty.Open()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = screen.Close() }()
+	shown := make(chan []byte)
+	go func() {
+		text, _ := io.ReadAll(screen) // Linux reports the end of a terminal as an error.
+		shown <- text
+	}()
+	code := command.Run(t.Context(), args, strings.NewReader(""), terminal, terminal)
+	_ = terminal.Close()
+	text := strings.ReplaceAll(string(<-shown), "\r\n", "\n")
+	if code != 0 {
+		t.Fatalf("permitd %q exited with %d, want 0: %s", args, code, text)
+	}
+	return text
+}
+
+func TestAnOperatorSeesWhichPolicyRunsAndWhatRanBefore(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	leader, url := startServer(t, "--data", dir)
+	first := versionOf(policies.BuiltinModule("builtin:size"))
+	second := versionOf(policies.BuiltinModule("builtin:weights"))
+	names := strings.NewReplacer(first[:12], "FIRST", second[:12], "SECOND")
+	piped := func(args ...string) string { return names.Replace(ok(t, append(args, "--url", url)...)) }
+	shown := func(args ...string) string { return names.Replace(onTerminal(t, append(args, "--url", url)...)) }
+	expect := func(got, pattern string) {
+		t.Helper()
+		if !regexp.MustCompile(pattern).MatchString(regexp.MustCompile(`\b  +`).ReplaceAllString(got, " ")) {
+			t.Errorf("want\n%s\ngot\n%s", pattern, got)
+		}
+	}
+
+	piped("create", "db", "9")
+	expect(shown("policy", "put", "p", guests+"c/size.wasm"), "(?s)^sha256.*\nactive FIRST\nused_by nobody\n$")
+	expect(shown("policy", "bind", "db", "p", "--config", "rows 1", "--on-fault", "unavailable"), `^policy p
+  version FIRST, follows the active version
+  config rows 1
+  on_fault unavailable
+policy was none
+$`)
+	expect(shown("policy", "put", "p", guests+"c/weights.wasm", "--inactive"), "\nactive FIRST\nused_by db\n$")
+	expect(piped("policy", "shadow", "db", "p", "--version", second, "--config", "attribute tier\r\n* 2\n"), "^db\t9\t0\t9\t0\t0s\tok\n$")
+	expect(piped("get", "db"), `
+policy p
+  version FIRST, follows the active version
+  config rows 1
+  on_fault unavailable
+shadow p
+  version SECOND, pinned; the active version is FIRST
+  config attribute tier
+  config \* 2
+  on_fault deny
+changed `)
+	expect(shown("policy", "bind", "db", "p", "--version", second, "--config", "attribute tier\r\n* 2\n"), `(?s)^policy p
+  version SECOND, pinned.*
+policy was p
+  version FIRST, follows.*
+shadow none
+shadow was p
+.*defaults: --on-fault \(was unavailable\)`)
+	expect(shown("policy", "put", "p", "--version", second),
+		`^.* changes no decision.*\nactive SECOND\nactive was FIRST\nused_by db \(pinned\)\n$`)
+	expect(shown("policy", "put", "p", "--version", second), "\nactive SECOND\nactive was the same\n")
+	expect(piped("policy", "put", "p", "--version", first), "^sha256 FIRST.*\nsize .*\ncompile ")
+	piped("policy", "put", "p", guests+"c/weights.wasm")
+	piped("template", "put", "jobs*", "3")
+	expect(shown("policy", "shadow", "jobs*", "builtin:size", "--config", strings.Repeat("#\n", 21)+"rows 1"),
+		`^shadow builtin:size\n  version built in\n(  config #\n){20}  config \(and 2 more.*\n  on_fault deny\nshadow was none\n$`)
+	expect(shown("policy", "bind", "jobs*", "--none"), "^policy none\npolicy was the same\nshadow builtin:size\n")
+
+	terminate(t, leader)
+	url = serve(t, "--data", dir)
+	var events []client.Event
+	if err := json.Unmarshal([]byte(ok(t, "events", "--json", "--url", url)), &events); err != nil {
+		t.Fatal(err)
+	}
+	var got [][3]string
+	for _, e := range events {
+		if e.Type == "policy_put" {
+			got = append(got, [3]string{e.Action, e.PreviousSHA256, e.SHA256})
+		}
+	}
+	want := [][3]string{{"uploaded", "", first}, {"uploaded_inactive", "", second}, {"switched", first, second}, {"switched", second, first}, {"uploaded", first, second}}
+	if !slices.Equal(got, want) {
+		t.Errorf("the next leader lists %q, want %q", got, want)
+	}
+	expect(shown("events"), "(?s)p uploaded FIRST\n.*p uploaded SECOND, inactive\n.*p switched SECOND → FIRST\n")
+	expect(piped("events"), "(\tpolicy_put\tp\t\t\n.*){2}\tpolicy_put\tp\t\t\n")
+}
+
+func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	upload := func(file string) string {
+		return strings.Fields(ok(t, "policy", "put", "p", guests+file, "--url", url))[1][:12]
+	}
+	first, second := upload("c/starter.wasm"), upload("c/gold.wasm")
+	ok(t, "create", "db", "9", "--url", url)
+	for _, step := range []struct{ before, version, want string }{
+		{"shadow db p", first, "until you bind the policy: permitd policy bind NAME p"},
+		{"bind db p", second, ""},
+		{"bind db p", second, "because version " + second + " decides already. `permitd policy versions p`"},
+		{"bind db p --version " + second, first, "To move that of db, run `permitd policy bind` with --version " + first},
+		{"bind db p --version " + second, second, "because version " + second + " decides already"},
+	} {
+		ok(t, strings.Fields("policy "+step.before+" --url "+url)...)
+		got := permitd(t, "", "policy", "put", "p", "--version", step.version, "--url", url)
+		warned := strings.Contains(got.stderr, "changes no decision")
+		if got.code != 0 || warned != (step.want != "") || !strings.Contains(got.stderr, step.want) {
+			t.Errorf("after policy %s: got %+v, want exit code 0 and the warning %q", step.before, got, step.want)
+		}
+	}
+}
+
+func TestAnActivationWarnsBeforeItRunsOrElseFromItsAnswer(t *testing.T) {
+	t.Parallel()
+	tokens := filepath.Join(t.TempDir(), "tokens.yaml")
+	if err := os.WriteFile(tokens, fmt.Appendf(nil, "- {name: blind, sha256: %s, scopes: [operate]}\n"+
+		"- {name: reader, sha256: %s, scopes: [read]}", sha256Hex("blind"), sha256Hex("reader")), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	put := []string{"policy", "put", "p", "--url", serve(t, "--data", inMemory, "--tokens", tokens)}
+	version := strings.Fields(ok(t, append(put, guests+"c/starter.wasm", "--token", "blind")...))[1]
+	// The reader's activation is refused, so its warning cannot have come from the answer.
+	for token, code := range map[string]int{"blind": 0, "reader": 77} {
+		got := permitd(t, "", append(put, "--version", version, "--token", token)...)
+		if got.code != code || strings.Count(got.stderr, "changes no decision") != 1 {
+			t.Errorf("as %s: got %+v, want exit code %d and one warning", token, got, code)
+		}
+	}
+}
+
+func TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t) // The server samples every five seconds.
+	url := serve(t, "--data", inMemory)
+	ok(t, "create", "db", "9", "--url", url)
+	ok(t, "policy", "bind", "db", "builtin:size", "--config", "rows 1", "--timeout", "500ms", "--url", url)
+	for range 3 {
+		permitd(t, "", "acquire", "db", "--attr", "rows=many", "--url", url).expectCode(t, "acquire", 77)
+	}
+	testenv.AwaitText(t, "  denies everybody\n", func() string { return onTerminal(t, "ls", "--url", url) })
+	expectEqual(t, "piped ls", ok(t, "ls", "--url", url), "db\t9\t0\t9\t0\t0s\tok\n")
+}
+
+func TestATokenThatCannotReadIsToldOnlyWhatItHasBound(t *testing.T) {
+	t.Parallel()
+	tokens := filepath.Join(t.TempDir(), "tokens.yaml")
+	if err := os.WriteFile(tokens, fmt.Appendf(nil, "- {name: ci, sha256: %s, scopes: [operate]}", sha256Hex("secret")), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	as := []string{"--token", "secret", "--url", serve(t, "--data", inMemory, "--tokens", tokens)}
+	ok(t, append(as, "create", "db", "1")...)
+	ok(t, append(as, "policy", "put", "p", guests+"c/starter.wasm")...)
+	want := "policy       p\n  version    follows the active version\n  on_fault   deny\n"
+	if got := onTerminal(t, append(as, "policy", "bind", "db", "p")...); got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+}
+
+func TestPolicyLsNamesASemaphoreOnceAndTellsAShadowFromAnEnforcedPolicy(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	const enforced, shadow = `policy: {name: "builtin:size", config: rows 1}`, `shadow: {name: "builtin:size", config: rows 2}`
+	file := fmt.Sprintf("semaphores: {a: {limit: 1, %s}, b: {limit: 1, %s}, c: {limit: 1, %[1]s, %[2]s}}", enforced, shadow)
+	if r := permitd(t, file, "import", "-", "--url", url); r.code != 0 {
+		t.Fatalf("import: got %+v, want exit code 0", r)
+	}
+	for want, got := range map[string]string{
+		"\ta,b,c\t":                             ok(t, "policy", "ls", "--all", "--url", url),
+		" a,b (shadow),c (enforced and shadow)": onTerminal(t, "policy", "ls", "--url", url),
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q in it", got, want)
+		}
+	}
+}

@@ -1,0 +1,28 @@
+//go:build unix
+
+package tests
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+func TestRunWithoutAServerShowsTheCauseFirst(t *testing.T) {
+	t.Parallel()
+	address := testenv.Address(t)
+	w := openWindow(t, "run", "exports", "--wait", "3s", "--url", "http://"+address, "--", "true")
+	got := testenv.AwaitText(t, "connection refused", w.text)
+	if want := "\x1b[?7lconnection refused by " + address + " · waiting for exports"; !strings.Contains(got, want) {
+		t.Errorf("got %q, want %q in it", got, want)
+	}
+}
+
+func TestARefusedConnectionIsNotCalledATimeout(t *testing.T) {
+	t.Parallel()
+	w := openWindow(t, "run", "exports", "--wait", "0", "--url", "http://"+testenv.Address(t), "--", "true")
+	if got := testenv.AwaitText(t, "dial tcp", w.text); strings.Contains(got, "in time") {
+		t.Errorf("got %q, want only the refused connection", got)
+	}
+}

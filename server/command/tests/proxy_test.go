@@ -1,0 +1,547 @@
+//go:build unix
+
+package tests
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os/exec"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/gorilla/websocket"
+	"github.com/labstack/echo/v4"
+
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/middleware"
+)
+
+// countingService is an upstream that counts its own requests.
+type countingService struct {
+	url                  string
+	limit                int64
+	active, total, above atomic.Int64
+}
+
+func newCountingService(t *testing.T, limit int64) *countingService {
+	s := &countingService{limit: limit}
+	server := httptest.NewServer(s)
+	t.Cleanup(server.Close)
+	s.url = server.URL
+	return s
+}
+
+func (s *countingService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if s.active.Add(1) > s.limit {
+		s.above.Add(1)
+	}
+	s.total.Add(1)
+	defer s.active.Add(-1)
+	control := http.NewResponseController(w)
+	switch r.URL.Path {
+	case "/stream":
+		_ = control.Flush()
+		fallthrough
+	case "/hang":
+		<-r.Context().Done()
+		time.Sleep(20 * time.Millisecond) // it takes a moment to notice
+	case "/crash":
+		panic(http.ErrAbortHandler)
+	case "/flood":
+		_, _ = io.Copy(w, rand.NewChaCha8([32]byte{}))
+	case "/duplex":
+		_ = control.EnableFullDuplex()
+		for lines := bufio.NewScanner(r.Body); lines.Scan(); _ = control.Flush() {
+			fmt.Fprintln(w, lines.Text())
+		}
+	case "/socket":
+		if ws, err := (&websocket.Upgrader{}).Upgrade(w, r, nil); err == nil {
+			for text := ""; ws.ReadJSON(&text) == nil && ws.WriteJSON(text) == nil; {
+			}
+			_ = ws.Close()
+		}
+	case "/busy":
+		w.Header().Set("Retry-After", "600")
+		w.WriteHeader(http.StatusTooManyRequests)
+	case "/usage":
+		fmt.Fprint(w, `{"usage":{"total":100}}`)
+	default:
+		n, _ := io.Copy(io.Discard, r.Body)
+		time.Sleep(10 * time.Millisecond)
+		fmt.Fprint(w, r.RequestURI, " ", n, " ", r.Header)
+	}
+}
+
+// proxy starts permitd proxy for the semaphore "svc".
+func (s *countingService) proxy(t *testing.T, url string, args ...string) (*exec.Cmd, string) {
+	cmd := process(t, append([]string{"proxy", "svc", "--limit", fmt.Sprint(s.limit), "--listen", "127.0.0.1:0", "--upstream", s.url, "--url", url}, args...)...)
+	return cmd, announced.FindStringSubmatch(started(t, cmd))[1]
+}
+
+func proxyCall(ctx context.Context, url string, body io.Reader) (*http.Response, error) {
+	r, _ := http.NewRequestWithContext(ctx, http.MethodPost, url, body)
+	return (&http.Transport{DisableKeepAlives: true, DisableCompression: true}).RoundTrip(r)
+}
+
+func proxyExpect(t *testing.T, status int, url string, body io.Reader) *http.Response {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*testenv.Patience) // also for reading the body
+	t.Cleanup(cancel)
+	r, err := proxyCall(ctx, url, body)
+	if err != nil || r.StatusCode != status {
+		t.Fatalf("%s: want %d, got %v %v", url, status, r, err)
+	}
+	t.Cleanup(func() { _ = r.Body.Close() })
+	return r
+}
+
+func awaitNoLeases(t *testing.T, url string) {
+	t.Helper()
+	awaitResult(t, "no lease is left", func(r result) bool { return r == result{} }, "ps", "--url", url)
+}
+
+func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
+	t.Parallel()
+	redis := redistest.Start(t).Addr
+	leader, first := startServer(t, "--listen", "127.0.0.1:0", "--redis", redis)
+	ok(t, "acquire", "warmup", "--limit", "1", "--wait", "5m", "--ttl", "5s", "--url", first)
+	_, second := startServer(t, "--listen", "127.0.0.1:0", "--redis", redis)
+	service := newCountingService(t, 6)
+	flags := []string{"--ttl", "8s", "--upstream-timeout", "500ms", "--abort-grace", "1s"}
+	doomed, a := service.proxy(t, first+","+second, flags...)
+	_, b := service.proxy(t, first+","+second, flags...)
+	proxyExpect(t, 200, a+"/stream", nil) // held until its proxy is killed
+
+	outcomes := []struct {
+		path   string
+		status int
+		seen   atomic.Int64
+	}{{path: "/", status: 200}, {path: "/stream", status: 200}, {path: "/hang", status: 504}, {path: "/crash", status: 502}}
+	ctx, stop := context.WithCancel(t.Context())
+	var callers sync.WaitGroup
+	for caller := range 16 {
+		callers.Go(func() {
+			for i := caller / 2; ctx.Err() == nil; i++ {
+				o := &outcomes[i%len(outcomes)]
+				r, err := proxyCall(ctx, []string{a, b}[caller%2]+o.path, nil)
+				if err != nil {
+					time.Sleep(100 * time.Millisecond)
+				} else if _ = r.Body.Close(); r.StatusCode == o.status {
+					o.seen.Add(1)
+				}
+			}
+		})
+	}
+	for _, victim := range []*exec.Cmd{leader, doomed, nil} {
+		for i := range outcomes {
+			outcomes[i].seen.Store(0)
+		}
+		for i := range outcomes {
+			testenv.Await(t, fmt.Sprint("outcome ", i, " has occurred 5 times"), func() (any, bool) {
+				n := outcomes[i].seen.Load()
+				return n, n >= 5
+			})
+		}
+		if victim != nil {
+			_ = victim.Process.Kill()
+		}
+	}
+	stop()
+	callers.Wait()
+	awaitNoLeases(t, second)
+	if service.above.Load() > 0 || service.active.Load() > 0 {
+		t.Errorf("%d of %d requests were above the limit, and %d still run", service.above.Load(), service.total.Load(), service.active.Load())
+	}
+}
+
+func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	_, proxy := newCountingService(t, 1).proxy(t, url, "--wait", "0", "--token", "permitd-only")
+	got, _ := io.ReadAll(proxyExpect(t, 200, proxy+"/a%2Fb//c?x=1;y", strings.NewReader(strings.Repeat("x", 3<<20))).Body)
+	if text := string(got); !strings.HasPrefix(text, "/a%2Fb//c?x=1;y 3145728 ") || !strings.Contains(text, "For:[127.0.0.1]") || strings.Contains(text, "permitd-only") {
+		t.Errorf("the upstream got %q, want the URL unchanged, 3 MiB, forwarded for 127.0.0.1, without permitd-only",
+			text)
+	}
+	awaitNoLeases(t, url)
+
+	body, send := io.Pipe()
+	lines := bufio.NewScanner(proxyExpect(t, 200, proxy+"/duplex", io.MultiReader(strings.NewReader("0\n"), body)).Body)
+	for i := range 3 { // each line is sent only when the one before has come back
+		if !lines.Scan() || lines.Text() != fmt.Sprint(i) {
+			t.Fatalf("got the echo %q, %v; want %d", lines.Text(), lines.Err(), i)
+		}
+		fmt.Fprintln(send, i+1)
+	}
+	if proxyExpect(t, 429, proxy, nil).Header.Get("Retry-After") == "" {
+		t.Error("no Retry-After")
+	}
+	_ = send.Close()
+	awaitNoLeases(t, url)
+}
+
+func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
+	t.Parallel()
+	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 1)
+	_, proxy := service.proxy(t, url, "--wait", "1h", "--max-waiting", "1")
+	held := strings.TrimSpace(ok(t, "acquire", "svc", "--limit", "1", "--ttl", "1h", "--url", url))
+	full := strings.Repeat("x", 1<<20)
+	for _, rest := range []string{
+		"\r\n", "Content-Length: 1048576\r\n\r\n" + full,
+		"Transfer-Encoding: chunked\r\n\r\n100000\r\n" + full + "\r\n0\r\n\r\n", "Transfer-Encoding: chunked\r\n\r\n5\r\nha",
+	} {
+		conn, err := net.Dial("tcp", strings.TrimPrefix(proxy, "http://"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		fmt.Fprint(conn, "POST / HTTP/1.1\r\nHost: svc\r\n", rest)
+		awaitOutput(t, "waits", "line", "svc", "--url", url)
+		refusal, err := io.ReadAll(proxyExpect(t, 429, proxy, nil).Body)
+		for _, want := range []string{`"kind":"no_permit"`, "too many requests, waiters or semaphores", "--max-waiting"} {
+			if !strings.Contains(string(refusal), want) {
+				t.Errorf("the refusal lacks %s: %s, %v", want, refusal, err)
+			}
+		}
+		_ = conn.Close()
+		testenv.Await(t, "it has left the queue", func() (string, bool) {
+			line := ok(t, "line", "svc", "--url", url)
+			return line, !strings.Contains(line, "waits")
+		})
+	}
+	ok(t, "release", held, "--url", url)
+	if proxyExpect(t, 200, proxy, nil); service.total.Load() != 1 {
+		t.Errorf("the upstream got %d requests, want 1", service.total.Load())
+	}
+}
+
+func TestALostLeaseOrAStalledCallerCancelsTheUpstreamRequest(t *testing.T) {
+	t.Parallel()
+	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 1)
+	_, proxy := service.proxy(t, url, "--send-timeout", "1s", "--ttl", "1h")
+	for _, how := range []string{"break", "revoke"} {
+		r := proxyExpect(t, 200, proxy+"/stream", nil)
+		ok(t, how, "svc", strings.Fields(ok(t, "ps", "svc", "--url", url))[1], "--yes", "--url", url)
+		if _, err := io.ReadAll(r.Body); err == nil || errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("%s: the response is not cut: %v", how, err)
+		}
+	}
+	proxyExpect(t, 200, proxy+"/flood", nil)
+	awaitNoLeases(t, url)
+	testenv.AwaitEqual(t, "the upstream is idle", 0, service.active.Load)
+}
+
+func TestAStoppingProxyLetsAWebSocketFinishUntilASecondSignal(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	for _, second := range []bool{false, true} {
+		cmd, proxy := newCountingService(t, 1).proxy(t, url, "--wait", "0")
+		ws, _, err := websocket.DefaultDialer.Dial("ws"+proxy[4:]+"/socket", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = ws.SetReadDeadline(time.Now().Add(testenv.Patience)) // a read fails if this does
+		_ = cmd.Process.Signal(syscall.SIGTERM)
+		testenv.Await(t, "it accepts no more", func() (*http.Response, bool) {
+			r, err := proxyCall(t.Context(), proxy, nil)
+			return r, err != nil
+		})
+		if text := ""; ws.WriteJSON("hello") != nil || ws.ReadJSON(&text) != nil || text != "hello" || free(t, url, "svc") {
+			t.Error("the WebSocket or its permit has ended")
+		}
+		if second {
+			_ = cmd.Process.Signal(syscall.SIGTERM)
+		} else {
+			_ = ws.Close()
+		}
+		if status := ended(t, cmd); status != 0 || !free(t, url, "svc") {
+			t.Errorf("second SIGTERM %t: the proxy ended with %v, want exit status 0 and svc free",
+				second, cmd.ProcessState)
+		}
+		_ = ws.Close()
+	}
+}
+
+func TestWithoutPermitdAProxyAnswers503OrUsesItsLocalLimit(t *testing.T) {
+	t.Parallel()
+	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", ":memory:")
+	service := newCountingService(t, 1)
+	_, strict := service.proxy(t, url, "--unavailable-after", "100ms", "--wait", "1h")
+	_, lenient := service.proxy(t, url, "--unavailable-after", "1s", "--wait", "0", "--local-limit", "1")
+	_, mistaken := service.proxy(t, url, "--limit", "0", "--local-limit", "1", "--unavailable-after", "1m")
+	proxyExpect(t, 503, mistaken, nil) // an unknown semaphore is no outage
+	_ = server.Process.Signal(syscall.SIGSTOP)
+	_, _ = syscall.Wait4(server.Process.Pid, nil, syscall.WUNTRACED, nil) // until it has stopped
+	proxyExpect(t, 503, strict, nil)
+	proxyExpect(t, 200, lenient+"/stream", nil)
+	proxyExpect(t, 429, lenient, nil)
+	_ = server.Process.Signal(syscall.SIGCONT)
+	testenv.Await(t, "permits come from permitd again", func() (string, bool) {
+		r, err := proxyCall(t.Context(), lenient, nil)
+		return fmt.Sprint(r, err), err == nil && r.StatusCode == 200
+	})
+}
+
+func TestProxyAndRunReportUsageAndBackOff(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	const definition = "{limit: 1, backoff_max: 10m, budgets: {tokens: {rate: 1/1h, burst: 1000}}}"
+	if r := permitd(t, "semaphores: {svc: "+definition+", job: "+definition+"}", "import", "-", "--url", url); r.code != 0 {
+		t.Fatalf("import: got %+v, want exit code 0", r)
+	}
+	_, proxy := newCountingService(t, 1).proxy(t, url, "--cost", "tokens=800", "--used", "tokens=json:usage.total")
+	proxyExpect(t, 200, proxy+"/usage", nil)
+	proxyExpect(t, 200, proxy+"/usage", nil) // fits only after the refund
+	proxyExpect(t, 429, proxy+"/busy", nil)
+	for _, line := range []string{"used tokens=100", "used tokens=100", "backoff 10m"} {
+		ok(t, "run", "job", "--cost", "tokens=800", "--wait", "0", "--url", url, "-c", "echo "+line+" >> $PERMITD_REPORT")
+	}
+	awaitNoLeases(t, url)
+	c, _ := client.New(client.Config{URL: url})
+	defer c.Close()
+	for _, name := range []string{"svc", "job"} {
+		_, err := c.Acquire(t.Context(), name, client.Request{Wait: client.NoWait, Cost: map[string]int64{"tokens": 0}})
+		if p, _ := errors.AsType[*client.Problem](err); p == nil || p.Cause != "backoff" {
+			t.Errorf("%s: got %v, want a problem with the cause backoff", name, err)
+		}
+	}
+}
+
+func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
+	t.Parallel()
+	if runtime.GOOS == "darwin" {
+		testenv.Missing(t, "Linux") // SSL_CERT_FILE has no effect
+	}
+	url, service := serve(t, "--data", ":memory:"), &countingService{limit: 1}
+	upstream := httptest.NewUnstartedServer(service)
+	upstream.TLS = &tls.Config{NextProtos: []string{"h2", "http/1.1"}}
+	upstream.StartTLS()
+	t.Cleanup(upstream.Close)
+	service.url = upstream.URL
+	untrusting, proxy := service.proxy(t, url)
+	proxyExpect(t, 502, proxy, nil)
+
+	cmd := process(t, untrusting.Args[1:]...)
+	cmd.Env = append(cmd.Env, "SSL_CERT_FILE="+fileWith(t, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: upstream.Certificate().Raw}))))
+	proxy = announced.FindStringSubmatch(started(t, cmd))[1]
+	if got, _ := io.ReadAll(proxyExpect(t, 200, proxy, strings.NewReader("hello")).Body); !strings.HasPrefix(string(got), "/ 5 ") {
+		t.Errorf("the upstream got %q, want the path / and a body of 5 bytes", got)
+	}
+	_ = proxyExpect(t, 200, proxy+"/stream", nil).Body.Close()
+	ws, _, err := websocket.DefaultDialer.Dial("ws"+proxy[4:]+"/socket", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = ws.SetReadDeadline(time.Now().Add(testenv.Patience)) // a read fails if this does
+	if text := ""; ws.WriteJSON("hello") != nil || ws.ReadJSON(&text) != nil || text != "hello" {
+		t.Error("the WebSocket does not echo")
+	}
+	_ = ws.Close()
+	awaitNoLeases(t, url)
+	testenv.AwaitEqual(t, "the upstream is idle", 0, service.active.Load)
+}
+
+func TestTheProxyAnswersFinalRefusalsItselfEvenWithALocalLimit(t *testing.T) {
+	t.Parallel()
+	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 2)
+	if r := permitd(t, `semaphores: {svc: {limit: 2, policy: {name: "builtin:size", config: content_length 1, timeout: 500ms}}}`, "import", "-", "--url", url); r.code != 0 {
+		t.Fatalf("import: got %+v, want exit code 0", r)
+	}
+	_, proxy := service.proxy(t, url, "--local-limit", "1", "--unavailable-after", "5m")
+	for _, test := range []struct {
+		bytes, status int
+		says          string
+	}{{2, 200, "/ 2 "}, {3, 422, "weight_exceeds_limit"}, {10_001, 403, "denied_by_policy"}} {
+		r := proxyExpect(t, test.status, proxy, strings.NewReader(strings.Repeat("x", test.bytes)))
+		if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), test.says) || r.Header.Get("Retry-After") != "" || service.total.Load() != 1 {
+			t.Errorf("%d bytes: %s %v; %d requests at the upstream", test.bytes, body, r.Header, service.total.Load())
+		}
+	}
+}
+
+func TestTheMiddlewareWorksInEcho(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	c, _ := client.New(client.Config{URL: url})
+	defer c.Close()
+	limiter, err := middleware.New(middleware.Config{Client: c, Semaphore: "svc", Request: client.Request{Limit: 1, Wait: client.NoWait}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	e := echo.New()
+	e.Use(echo.WrapMiddleware(limiter.Handler))
+	e.POST("/stream", echo.WrapHandler(&countingService{}))
+	e.POST("/error", func(echo.Context) error { return echo.ErrTeapot })
+	server := httptest.NewServer(e)
+	t.Cleanup(server.Close)
+	stream := proxyExpect(t, 200, server.URL+"/stream", nil)
+	proxyExpect(t, 429, server.URL+"/error", nil)
+	_ = stream.Body.Close()
+	awaitNoLeases(t, url)
+	proxyExpect(t, 418, server.URL+"/error", strings.NewReader("unread"))
+	awaitNoLeases(t, url)
+}
+
+func TestTheProxyRefusesWrongFlagsAtItsStart(t *testing.T) {
+	t.Parallel()
+	service := newCountingService(t, 1)
+	for flag, says := range map[string]string{
+		"--upstream=": "http or https URL", "--upstream=http://a:b@" + service.url[7:]: "credentials", "--listen=" + service.url[7:]: "own address",
+		"--used=tokens=usage": "json:usage.total_tokens", "--used=tokens=json:a..b": "invalid source", "--header=X-A: b": "name of a header",
+		"--header=Path": "built-in", "--local-limit=-1": "local-limit", "--max-waiting=0": "above 0", "--ttl=1ms": "ttl", "--key=k": "unknown flag",
+		"--cost=tokens=llm:in": "llm:input", "--cost=a=llm,a=1": "twice", "--cost=a=1,a=llm": "twice", "--used=tokens=LLM": "tokens=llm", "--name-by=modle": "use model",
+		"--pass=health": "GET /health", "--pass=get /health": "GET /health", "--pass=/a,/b": "write one", "--pass=/a/*": "/static/", "--pass=/{a": "wildcard", "--pass=": "route",
+		"--finish-timeout=-1s": "negative", "--upstream-idle-timeout=0": "above 0",
+	} {
+		r := permitd(t, "", "proxy", "svc", "--listen", "127.0.0.1:0", "--url", service.url, "--upstream", service.url, flag)
+		r.expectStderr(t, flag, cli.ExitUsage, says)
+	}
+}
+
+func TestTheProxyWarnsOnceOfWhatHasNoEffect(t *testing.T) {
+	t.Parallel()
+	url, log := serve(t, "--data", ":memory:"), &buffer{}
+	ok(t, "create", "svc", "9", "--budget", "tokens=1000/1s", "--url", url)
+	cmd := process(t, "proxy", "svc", "--listen=127.0.0.1:0", "--url", url, "--upstream", newCountingService(t, 9).url, "--dry-run", "--wait=1s",
+		"--local-limit=0", "--no-stream-usage", "--attr=path=/", "--used=a=json:a,b=json:b", "--max-waiting=5", "--max-waiting=6",
+		"--cost=tokn=llm", "--used=tokems=json:usage.total")
+	cmd.Stderr = log
+	proxy := announced.FindStringSubmatch(started(t, cmd))[1]
+	for range 3 {
+		_, _ = io.ReadAll(proxyExpect(t, 200, proxy+"/usage", nil).Body)
+	}
+	_ = cmd.Process.Signal(syscall.SIGTERM)
+	ended(t, cmd)
+	for _, says := range []string{"--wait", "--local-limit", "--no-stream-usage", "--attr path", "literally", "--max-waiting", "tokn", "tokems"} {
+		if n := strings.Count(log.String(), says); n != 1 {
+			t.Errorf("the log has %q %d times, want once:\n%s", says, n, log)
+		}
+	}
+}
+
+func TestAKilledProxyFreesItsPermitsWithReleaseOnDisconnect(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	cmd, proxy := newCountingService(t, 1).proxy(t, url, "--release-on-disconnect", "--ttl", "1h")
+	proxyExpect(t, 200, proxy+"/stream", nil)
+	_ = cmd.Process.Kill()
+	ok(t, "acquire", "svc", "--wait", "1m", "--url", url)
+}
+
+func TestWithAnAbortGraceACallerThatLeavesCancelsItsRequest(t *testing.T) {
+	t.Parallel()
+	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 1)
+	_, proxy := service.proxy(t, url, "--abort-grace", "1h")
+	ctx, leave := context.WithCancel(t.Context())
+	go func() { _, _ = proxyCall(ctx, proxy+"/hang", nil) }()
+	testenv.AwaitEqual(t, "it runs", 1, service.active.Load)
+	leave()
+	left := time.Now()
+	testenv.AwaitEqual(t, "it is cancelled", 0, service.active.Load)
+	if time.Since(left) >= 5*time.Minute || free(t, url, "svc") {
+		t.Error("the request ran on, or its permit was not kept")
+	}
+}
+
+func TestByDefaultARequestOutlastsItsCallerAndARestartOfPermitd(t *testing.T) {
+	t.Parallel()
+	data, listen, service := t.TempDir(), testenv.Address(t), newCountingService(t, 1)
+	server, url := startServer(t, "--listen", listen, "--data", data)
+	_, proxy := service.proxy(t, url, "--ttl", "5m")
+	ctx, leave := context.WithCancel(t.Context())
+	go func() { _, _ = proxyCall(ctx, proxy+"/hang", nil) }()
+	testenv.AwaitEqual(t, "it runs", 1, service.active.Load)
+	leave()
+	_ = server.Process.Signal(syscall.SIGTERM)
+	ended(t, server)
+	startServer(t, "--listen", listen, "--data", data)
+	if r := permitd(t, "", "acquire", "svc", "--wait", "1s", "--url", url); r.code != cli.ExitNoPermit || service.active.Load() != 1 {
+		t.Errorf("acquire after the restart: got %+v with %d requests at the upstream, want exit code %d with 1",
+			r, service.active.Load(), cli.ExitNoPermit)
+	}
+}
+
+func TestForwardAuthRefusesFlagsThatItCannotHonourWithTheReason(t *testing.T) {
+	t.Parallel()
+	unused := "http://" + testenv.Address(t)
+	for reason, flags := range map[string][]string{
+		"no upstream":      {"--upstream=" + unused, "--preserve-host", "--upstream-timeout=1s", "--upstream-idle-timeout=1s", "--refuse-websockets"},
+		"nor the response": {"--used=tokens=header:X-Tokens", "--no-stream-usage"},
+		"holds no permit":  {"--ttl=1m", "--release-on-disconnect", "--abort-grace=1s", "--finish-timeout=1s"},
+		"sees no body":     {"--cost=tokens=llm", "--name-by=model", "--name-by=deployment", "--name-by=content_length"},
+		"X-Forwarded-Host": {"--header=Host"},
+	} {
+		for _, flag := range flags {
+			r := permitd(t, "", "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", unused, flag)
+			r.expectStderr(t, flag, cli.ExitUsage, reason)
+		}
+	}
+}
+
+func TestForwardAuthSaysAtItsStartWhenItLetsAllPass(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	ok(t, "create", "lock", "1", "--url", url)
+	ok(t, "template", "put", "api/*", "--rate", "1/1h", "--url", url)
+	ok(t, "template", "put", "job/*", "1", "--url", url)
+	for args, says := range map[string]string{
+		"api --name-by client_network": "",
+		"api/a --local-limit 1":        "any --local-limit lets all requests pass",
+		"lock":                         "lock has no budget",
+		"api/a lock":                   "lock has no budget",
+		"job --name-by path":           "job/default has no budget",
+		"api":                          "api is not defined",
+	} {
+		log := &buffer{}
+		cmd := process(t, strings.Fields("proxy --forward-auth --listen 127.0.0.1:0 --unavailable-after 1m --url "+url+" "+args)...)
+		cmd.Stderr = log
+		started(t, cmd)
+		_ = cmd.Process.Signal(syscall.SIGTERM)
+		ended(t, cmd)
+		if text := log.String(); !strings.Contains(text, says) || strings.Contains(text, "warning") != (says != "") {
+			t.Errorf("%s: got the log %q, want the warning %q (none if that is empty)", args, text, says)
+		}
+	}
+}
+
+func TestForwardAuthAnswers503WhileGrantsPauseAfterALossOfData(t *testing.T) {
+	t.Parallel()
+	before := serve(t, "--data", inMemory)
+	okAll(t, before, "template put api/* --rate 100/1s")
+	dir := t.TempDir() + "/data"
+	expectRun(t, 0, "", ok(t, "backup", "-", "--url", before), "restore", "-", "--data", dir, "--wait", "1h")
+	url := serve(t, "--data", dir)
+	awaitExit(t, 0, "health", "--url", url)
+	for _, flag := range []string{"--wait=0", "--wait=50ms", "--local-limit=1"} {
+		proxy := process(t, "proxy", "api/a", "--forward-auth", "--unavailable-after", "1m", "--listen", "127.0.0.1:0", "--url", url, flag)
+		call, err := http.NewRequest(http.MethodGet, announced.FindStringSubmatch(started(t, proxy))[1], nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		call.Header = http.Header{"X-Forwarded-Method": {"GET"}, "X-Forwarded-Uri": {"/"}, "X-Forwarded-For": {"192.0.2.1"}}
+		got, err := testenv.HTTP.Do(call)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = got.Body.Close()
+		if got.StatusCode != http.StatusServiceUnavailable || got.Header.Get("RateLimit") != "" {
+			t.Errorf("%s: got %s with %v, want 503 without RateLimit", flag, got.Status, got.Header)
+		}
+	}
+}

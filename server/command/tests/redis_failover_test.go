@@ -1,0 +1,152 @@
+package tests
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+// underLoad starts two servers, a lease of an hour, and clients that compete for one permit with a quota. recovered waits until so many
+// nodes are up and more was granted, and checks the lease.
+func underLoad(t *testing.T, args ...string) (recovered func(nodes int)) {
+	urls := []string{serve(t, args...), serve(t, args...)}
+	allUp := func(nodes int) {
+		testenv.Await(t, "all nodes are up", func() (result, bool) {
+			time.Sleep(100 * time.Millisecond)
+			r := permitd(t, "", "nodes", "--url", urls[0])
+			return r, strings.Count(r.out, "\tup\t") == nodes
+		})
+	}
+	lease := strings.TrimSpace(ok(t, "acquire", "kept", "--limit", "1", "--ttl", "1h", "--wait", "1m", "--url", urls[0]))
+	ok(t, "create", "busy", "1", "--quota", "calls=1000000/month", "--url", urls[0])
+	var work sync.WaitGroup
+	var holders, fence, grants atomic.Int64
+	for i := range 4 {
+		c, err := client.New(client.Config{URL: urls[i%2], Log: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		work.Go(func() {
+			defer c.Close()
+			for t.Context().Err() == nil {
+				l, err := c.Acquire(t.Context(), "busy", client.Request{TTL: time.Minute})
+				if err != nil {
+					continue // a failover of the only node may outlast a request
+				}
+				n, before := holders.Add(1), fence.Swap(l.Fence)
+				time.Sleep(20 * time.Millisecond)
+				if (n != 1 || l.Fence <= before || l.Context().Err() != nil) && t.Context().Err() == nil {
+					t.Errorf("got %d holders, fence %d after %d, lost: %v; want 1 holder, a higher fence and no loss",
+						n, l.Fence, before, context.Cause(l.Context()))
+				}
+				holders.Add(-1)
+				_ = l.Release() // the client repeats it
+				grants.Add(1)
+			}
+		})
+	}
+	t.Cleanup(work.Wait)
+	return func(nodes int) {
+		t.Helper()
+		allUp(nodes)
+		goal := grants.Load() + 10
+		testenv.Await(t, fmt.Sprint("the grants reach ", goal), func() (any, bool) { return grants.Load(), grants.Load() >= goal })
+		ok(t, "renew", lease, "--url", urls[1])
+	}
+}
+
+// awaitTakeover waits until a leader has refilled the key on this very process.
+func awaitTakeover(s *redistest.Server, key string) {
+	_, rest, _ := strings.Cut(fmt.Sprint(s.Do("INFO", "server")), "run_id:")
+	s.Await(strings.Fields(rest)[0], "EVAL", "local v = redis.call('HMGET', KEYS[1], '.promised', '.fields') return v[2] ~= '0' and v[1] or ''", 1, key)
+}
+
+// promoteReplica has a Sentinel promote the replica of a dead master. Lowering down-after-milliseconds would not do on a slow machine,
+// since a Sentinel never promotes a replica that has lacked its master for over ten times that long.
+func promoteReplica(t *testing.T, sentinel, replica *redistest.Server) {
+	admin := redis.NewSentinelClient(&redis.Options{Addr: sentinel.Addr})
+	defer func() { _ = admin.Close() }()
+	// The Sentinel refuses while its news of the replica are old, and gives up a failover that takes too long.
+	testenv.Await(t, "the Sentinel has promoted the replica", func() (any, bool) {
+		if master := admin.GetMasterAddrByName(t.Context(), "main").Val(); slices.Contains(master, replica.Port()) {
+			return master, true
+		}
+		time.Sleep(100 * time.Millisecond)
+		return admin.Failover(t.Context(), "main").Err(), false
+	})
+}
+
+func TestRedisBehindSentinelFailsOverUnderLoadAloneAndAsOneOfThree(t *testing.T) {
+	t.Parallel()
+	master := redistest.Start(t, "--repl-diskless-sync-delay", "0")
+	replica := redistest.Start(t, "--replicaof", "127.0.0.1 "+master.Port())
+	replica.Await("master_link_status:up", "INFO")
+	sentinels := redistest.StartSentinels(t, master, "sentinel failover-timeout main 5000", "sentinel down-after-milliseconds main 600000")
+	node, other := "redis+sentinel://"+redistest.Hosts(sentinels)+"/main", redistest.Start(t)
+	permitd(t, "", "serve", "--listen", "127.0.0.1:0", "--redis", node).
+		expectStderr(t, "serve with Sentinel", cli.ExitConfiguration, "--accept-failover-risk")
+	alone := underLoad(t, "--redis", node, "--redis-prefix", "alone", "--accept-failover-risk", "--recovery-pause-max", "1s")
+	three := underLoad(t, "--redis", node+","+other.Addr+","+redistest.Start(t).Addr, "--durable-nodes")
+	alone(1)
+	three(3)
+	for _, s := range sentinels {
+		s.Await("slaves=1,sentinels=3", "INFO")
+	}
+	master.Kill()
+	three(2)
+	promoteReplica(t, sentinels[0], replica)
+	awaitTakeover(replica, "alone:state")
+	awaitTakeover(replica, "permitd:state")
+	alone(1)
+	other.Kill() // the promoted one counts
+	three(2)
+}
+
+func TestRedisInClusterModeIsReshardedAndFailsOverUnderLoad(t *testing.T) {
+	t.Parallel()
+	members := redistest.StartCluster(t, 3, 1)
+	node, from, to, replica := "redis+cluster://"+redistest.Hosts(members), members[2], members[1], members[3] // from has the tag a, to has c
+	replica.Do("CLUSTER", "REPLICATE", from.Do("CLUSTER", "MYID"))
+	alone := underLoad(t, "--redis", node+"/a", "--redis-prefix", "alone", "--accept-failover-risk", "--recovery-pause-max", "0s")
+	three := underLoad(t, "--redis", node+"/a,"+node+"/b,"+node+"/c")
+	servedBy := func(s *redistest.Server) {
+		awaitTakeover(s, "alone:{a}:state")
+		awaitTakeover(s, "permitd:{a}:state")
+		alone(1)
+		three(3)
+	}
+	servedBy(from)
+
+	replica.Await("master_link_status:up", "INFO")
+	for _, m := range members {
+		m.Await("slave", "CLUSTER", "NODES")
+	}
+	from.Kill()
+	three(2)
+	replica.Do("CLUSTER", "FAILOVER", "FORCE") // without waiting for cluster-node-timeout
+	replica.Await("role:master", "INFO")
+	servedBy(replica)
+
+	redistest.MoveSlot("a", replica, to, func() { three(2) })
+	servedBy(to)
+}
+
+func TestThreeDatabasesOfOneRedisAreWarnedOf(t *testing.T) {
+	t.Parallel()
+	addr := redistest.Start(t).Addr
+	url := serve(t, "--redis", addr+"/0,"+addr+"/1,"+addr+"/2")
+	awaitResult(t, "each names another", func(r result) bool { return strings.Count(r.out, "on the same server as "+addr) == 3 }, "nodes", "--url", url)
+}

@@ -1,0 +1,122 @@
+package tests
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+func refusedMove(t *testing.T, says string, args ...string) {
+	t.Helper()
+	if r := permitd(t, "", append([]string{"move"}, args...)...); r.code != cli.ExitConfiguration || !strings.Contains(r.stderr, says) {
+		t.Errorf("move %v: %+v, want %q", args, r, says)
+	}
+}
+
+func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
+	t.Parallel()
+	master := redistest.Start(t)
+	old, next := redistest.StartSentinels(t, master), redistest.StartSentinels(t, master)
+	list := func(sentinels []*redistest.Server) string {
+		node := "redis+sentinel://" + redistest.Hosts(sentinels) + "/main/"
+		return node + "0," + node + "1," + node + "2"
+	}
+	old[0].Kill()
+	var log buffer
+	addr := testenv.Address(t)
+	server := process(t, "--listen", addr, "--redis", list(old))
+	server.Stderr = &log
+	if err := server.Start(); err != nil {
+		t.Fatal(err)
+	}
+	testenv.AwaitText(t, "msg=ready", log.String)
+	c := &redisCluster{url: "http://" + addr}
+	lease := strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", c.url))
+	testenv.Await(t, "the first dead Sentinel shows", func() (string, bool) {
+		const warning = "cannot ask 1 of its 3 Sentinels ("
+		nodes := ok(t, "nodes", "--url", c.url)
+		return nodes, strings.Count(nodes, "\tup\t") == 3 && strings.Count(nodes, warning+old[0].Addr+": connection refused)") == 3
+	})
+	testenv.AwaitText(t, "cannot ask", log.String)
+	name, _, _ := strings.Cut(ok(t, "nodes", "--url", c.url), "\t")
+	c.awaitMetric(t, fmt.Sprintf("permitd_node_hosts_down{node=%q} 1", name))
+	old[1].Kill()
+
+	before := master.Do("HGET", "permitd:state", ".cluster")
+	expectContains(t, "move --dry-run", ok(t, "move", "--redis", list(old), "--to-redis", list(next), "--dry-run"),
+		"ready to move")
+	if after := master.Do("HGET", "permitd:state", ".cluster"); after != before {
+		t.Errorf("a dry run changed %v to %v", before, after)
+	}
+	ok(t, "move", "--redis", list(old), "--to-redis", list(next)) // the old server is left running
+	awaitExit(t, cli.ExitUnavailable, "health", "--url", c.url)
+	url := serve(t, "--redis", list(next))
+	awaitExit(t, 0, "health", "--url", url)
+	if r := permitd(t, "", "acquire", "db", "--wait", "0", "--url", url); r.code != cli.ExitNoPermit {
+		t.Errorf("while the permit is held: %+v", r)
+	}
+	ok(t, "release", lease, "--url", url)
+	ok(t, "run", "db", "--url", url, "--", "true")
+}
+
+func TestRedisCopiesAreNotTakenForTheOldNodesUnderNewNames(t *testing.T) {
+	t.Parallel()
+	original, other := redistest.Start(t), redistest.Start(t)
+	databases := func(s *redistest.Server, first int) string {
+		return fmt.Sprintf("%[1]s/%[2]d,%[1]s/%[3]d,%[1]s/%[4]d", s.Addr, first, first+1, first+2)
+	}
+	sentinel := redistest.StartSentinels(t, original)[0]
+	node := "redis+sentinel://" + sentinel.Addr + "/main/"
+	old := node + "0," + node + "1," + node + "2"
+	server, url := startServer(t, "--redis", old)
+	awaitThreeNodesUp(t, url)
+	_ = server.Process.Signal(syscall.SIGTERM)
+	ended(t, server)
+	sentinel.Kill()
+	for db := range 3 {
+		original.Do("EVAL", "redis.call('SELECT', ARGV[1]) return redis.call('COPY', KEYS[1], KEYS[1], 'DB', ARGV[1] + 3)", 1, "permitd:state", db)
+		original.Do("EVAL", "redis.call('SELECT', ARGV[1]) return redis.call('COPY', KEYS[1], 'copy:state')", 1, "permitd:state", db)
+	}
+	original.Do("SAVE")
+	if err := os.Link(filepath.Join(original.Dir, "dump.rdb"), filepath.Join(other.Dir, "dump.rdb")); err != nil {
+		t.Fatal(err)
+	}
+	other.Restart()
+	refusedMove(t, "was restarted, failed over or copied", "--redis", old, "--to-redis", databases(other, 0), "--durable-nodes")
+	refusedMove(t, "cannot be told from copies", "--redis", old, "--to-redis", databases(other, 0), "--dry-run")
+	refusedMove(t, "has another database", "--redis", old, "--to-redis", databases(original, 3))
+	refusedMove(t, "has another database", "--redis", old, "--to-redis", databases(original, 0), "--to-redis-prefix", "copy")
+	twice := fmt.Sprintf("%[1]s,localhost:%[2]s,%[1]s/9", original.Addr, original.Port())
+	if r := permitd(t, "", "move", "--redis", old, "--to-redis", twice); r.code == 0 || !strings.Contains(r.stderr, "2 of the old nodes must answer") {
+		t.Errorf("one node under two names: %+v", r)
+	}
+	ok(t, "move", "--redis", old, "--to-redis", databases(original, 0))
+}
+
+func TestRedisDryRunOfAMoveWorksBesideAnEmbeddedServerAndCreatesNothing(t *testing.T) {
+	t.Parallel()
+	dir, node := t.TempDir(), redistest.Start(t)
+	serve(t, "--data", dir)
+	if out := ok(t, "move", "--data", dir, "--to-redis", node.Addr, "--dry-run"); !strings.Contains(out, "the old one was not checked") || node.Do("DBSIZE") != int64(0) {
+		t.Errorf("move --dry-run: got %q and %v keys in Redis, want %q and none",
+			out, node.Do("DBSIZE"), "the old one was not checked")
+	}
+	url := serve(t, "--redis", node.Addr)
+	awaitExit(t, 0, "health", "--url", url)
+	ok(t, "create", "db", "1", "--url", url)
+	refusedMove(t, "choose an unused node", "--data", dir, "--to-redis", node.Addr, "--dry-run")
+	refusedMove(t, "is in use by", "--redis", node.Addr, "--to-data", dir, "--dry-run")
+	fresh := filepath.Join(dir, "new")
+	ok(t, "move", "--redis", node.Addr, "--to-data", fresh, "--dry-run")
+	if _, err := os.Stat(fresh); err == nil {
+		t.Error("a dry run created the new store")
+	}
+	ok(t, "run", "db", "--url", url, "--", "true")
+}

@@ -1,0 +1,222 @@
+package tests
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"os/exec"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+// make redis-matrix runs the tests that begin with TestRedis on each kind of Redis.
+
+// redisCluster is two servers on some nodes.
+type redisCluster struct {
+	nodes     []*redistest.Server
+	leader    *exec.Cmd
+	leaderLog buffer
+	url       string // of the other server
+}
+
+func startRedisCluster(t *testing.T, nodes int, redisArgs ...string) *redisCluster {
+	c, args := &redisCluster{}, []string{"--listen", "127.0.0.1:0"}
+	for i := range nodes {
+		c.nodes = append(c.nodes, redistest.Start(t, redisArgs...))
+		args = append(args, "--redis", c.nodes[i].Addr)
+	}
+	c.leader = process(t, args...)
+	c.leader.Stderr = &c.leaderLog
+	if err := c.leader.Start(); err != nil {
+		t.Fatal(err)
+	}
+	testenv.AwaitText(t, "msg=ready", c.leaderLog.String)
+	c.url = serve(t, args...)
+	c.awaitMetric(t, "permitd_leader_connected 1")
+	return c
+}
+
+func awaitThreeNodesUp(t *testing.T, url string) {
+	t.Helper()
+	testenv.Await(t, "three nodes are up", func() (string, bool) {
+		nodes := ok(t, "nodes", "--url", url)
+		return nodes, strings.Count(nodes, "\tup\t") == 3
+	})
+}
+
+func (c *redisCluster) awaitMetric(t *testing.T, prefix string) {
+	t.Helper()
+	testenv.AwaitText(t, "\n"+prefix, func() string {
+		time.Sleep(100 * time.Millisecond)
+		response, err := testenv.HTTP.Get(c.url + "/metrics")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = response.Body.Close() }()
+		text, _ := io.ReadAll(response.Body)
+		return string(text)
+	})
+}
+
+func TestRedisFailoverKeepsLeasesWithTheSettingsOfAManagedService(t *testing.T) {
+	t.Parallel()
+	c := startRedisCluster(t, 3, "--maxmemory-policy", "volatile-lru", "--rename-command", "CONFIG", "")
+	lease := strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", c.url))
+	awaitThreeNodesUp(t, c.url)
+	_ = c.leader.Process.Kill()
+	c.nodes[0].Kill()
+	c.awaitMetric(t, "permitd_leader 1")
+	if r := permitd(t, "", "acquire", "db", "--wait", "0", "--url", c.url); r.code != cli.ExitNoPermit {
+		t.Errorf("while the permit is held: %+v", r)
+	}
+	ok(t, "release", lease, "--url", c.url)
+	ok(t, "run", "db", "--url", c.url, "--", "true")
+}
+
+func TestRedisAtMaxmemoryRefusesOnlyNewLeasesAndHealsWhenTheyExpire(t *testing.T) {
+	t.Parallel()
+	c := startRedisCluster(t, 1)
+	admin := redis.NewClient(&redis.Options{Addr: c.nodes[0].Addr})
+	defer func() { _ = admin.Close() }()
+	used := func() int {
+		n, _ := strconv.Atoi(admin.InfoMap(t.Context(), "memory").Item("Memory", "used_memory"))
+		return n
+	}
+	api, err := client.New(client.Config{URL: c.url})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer api.Close()
+	leases := make([]string, 3660)
+	forAll := func(do func(i int) error) {
+		var work sync.WaitGroup
+		for first := range 20 {
+			work.Go(func() {
+				for i := first; i < len(leases); i += 20 {
+					if err := do(i); err != nil {
+						t.Error(err)
+						return
+					}
+				}
+			})
+		}
+		work.Wait()
+	}
+	grant := func() (string, error) {
+		g, err := api.Grant(t.Context(), "db", client.Request{Limit: 10_000, TTL: time.Hour, Holder: strings.Repeat("x", 100)})
+		return g.Secret, err
+	}
+	empty := used()
+	forAll(func(i int) (err error) {
+		leases[i], err = grant()
+		return err
+	})
+	if err := admin.ConfigSet(t.Context(), "maxmemory", strconv.Itoa(empty+(used()-empty)*2/3)).Err(); err != nil {
+		t.Fatal(err)
+	}
+	_ = c.leader.Process.Kill()
+	c.awaitMetric(t, "permitd_nodes_full 1")
+	_, err = grant()
+	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Kind != "nodes_full" || p.Status != http.StatusTooManyRequests {
+		t.Errorf("a new lease: got %v, want nodes_full with the status 429", err)
+	}
+	ok(t, "release", leases[0], "--url", c.url)
+	leases = leases[1:]
+	forAll(func(i int) error {
+		_, err := api.Renew(t.Context(), leases[i], 30*time.Minute)
+		return err
+	})
+	// Now the leases are to expire. On a slow machine, one may do so before its renewal is answered.
+	forAll(func(i int) error {
+		_, err := api.Renew(t.Context(), leases[i], time.Second)
+		if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "lease_expired" {
+			return nil
+		}
+		return err
+	})
+	testenv.Await(t, "new leases are granted", func() (any, bool) {
+		_, err := grant()
+		return err, err == nil
+	})
+}
+
+func TestRedisThatLostItsDataPausesGrantsVisiblyUntilAnOperatorResumes(t *testing.T) {
+	t.Parallel()
+	c := startRedisCluster(t, 1)
+	if log := c.leaderLog.String(); !strings.Contains(log, "appendfsync always") {
+		t.Errorf("no warning at the start:\n%s", log)
+	}
+	ok(t, "acquire", "db", "--limit", "2", "--ttl", "1h", "--url", c.url)
+	okAll(t, c.url, "create api --quota calls=1000/month")
+	c.nodes[0].Do("SAVE")
+	ok(t, "consume", "api", "--cost", "calls=600", "--url", c.url)
+	_ = c.leader.Process.Kill()
+	c.nodes[0].Restart()
+	c.awaitMetric(t, "permitd_recovery_remaining_seconds 3")
+	expectRun(t, 0, "quota emptied by data loss", "", "ls", "api", "--url", c.url)
+	permitd(t, "", "health", "--url", c.url).expectStderr(t, "health", 0, "permitd nodes resume")
+	if r := permitd(t, "", "nodes", "resume", "--url", c.url); r.code == 0 {
+		t.Error("it did not ask")
+	}
+	c.nodes[0].Restart() // The command waits for the next election, after which the pause goes on.
+	ok(t, "nodes", "resume", "--yes", "--reason", "workers are stopped", "--url", c.url)
+	ok(t, "run", "db", "--limit", "2", "--url", c.url, "--", "true")
+	expectContains(t, "events", ok(t, "events", "--url", c.url), "workers are stopped")
+	if r := permitd(t, "", "health", "--url", c.url); r != (result{}) {
+		t.Errorf("health: got %+v, want exit code 0 and no output", r)
+	}
+}
+
+func TestTheLogSaysWhyAnElectionBeganAndWhetherGrantsArePaused(t *testing.T) {
+	t.Parallel()
+	node, log := redistest.Start(t), &buffer{}
+	start := func() (*exec.Cmd, string) {
+		server := process(t, "--listen", "127.0.0.1:0", "--redis", node.Addr)
+		server.Stderr = log
+		return server, urlIn(t, strings.NewReader(started(t, server)+"\n"))
+	}
+	server, url := start()
+	testenv.AwaitText(t, `reason="the nodes name no leader"`, log.String)
+	ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url)
+	node.Restart()
+	testenv.AwaitText(t, "no new pause is needed", log.String)
+	testenv.AwaitText(t, "pause_skipped", func() string { return permitd(t, "", "events", "--url", url).out })
+
+	node.Do("SAVE")
+	ok(t, "acquire", "lost", "--limit", "1", "--url", url)
+	_ = server.Process.Kill()
+	node.Restart()
+	start()
+	testenv.AwaitText(t, "grants are paused", log.String)
+	testenv.AwaitText(t, `reason="this server did not lead last"`, log.String)
+}
+
+func TestRunDoesNotTakeAForgottenLeaseForASuspension(t *testing.T) {
+	t.Parallel()
+	node := redistest.Start(t)
+	args := []string{"--listen", testenv.Address(t), "--redis", node.Addr}
+	server, url := startServer(t, args...)
+	node.Do("SAVE")
+	var stderr buffer
+	run := process(t, "run", "job", "--limit", "1", "--ttl", "10m", "--url", url, "-c", "echo granted; exec sleep 1000")
+	run.Stderr = &stderr
+	started(t, run)
+	_ = server.Process.Kill()
+	_ = server.Wait()
+	node.Restart()
+	startServer(t, args...)
+	ended(t, run)
+	if got := stderr.String(); !strings.Contains(got, "the server no longer has the lease") {
+		t.Errorf("got %q, want it to say that the server no longer has the lease", got)
+	}
+}

@@ -1,0 +1,374 @@
+package tests
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/creack/pty"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+// slowWorker ends only when it got a signal and the test then lets it.
+const slowWorker = `trap 'echo > $1.signalled' TERM INT
+echo $$ > $1.pid
+until [ -e $1.signalled -a -e finish ] || [ ! -e worker ]; do sleep 0.1; done
+echo > $1.finished
+`
+
+// testJob is permitd run in a directory that has slowWorker as "worker".
+type testJob struct {
+	*exec.Cmd
+	t *testing.T
+}
+
+func newTestJob(t *testing.T, url string, args ...string) testJob {
+	j := testJob{process(t, append([]string{"run", t.Name(), "--limit", "1", "--url", url}, args...)...), t}
+	j.Dir, j.SysProcAttr = t.TempDir(), &syscall.SysProcAttr{Setsid: true}
+	j.write("worker", slowWorker)
+	return j
+}
+
+func (j testJob) check(err error) {
+	j.t.Helper()
+	if err != nil {
+		j.t.Fatal(err)
+	}
+}
+
+func (j testJob) write(name, text string) {
+	syscall.ForkLock.RLock() // a parallel test's fork would keep the file busy
+	defer syscall.ForkLock.RUnlock()
+	j.check(os.WriteFile(filepath.Join(j.Dir, name), []byte(text), 0o755))
+}
+
+// await waits for a file, and returns the number in it.
+func (j testJob) await(name string) int {
+	j.t.Helper()
+	var text []byte
+	testenv.Await(j.t, "the job has written "+name, func() ([]os.DirEntry, bool) {
+		text, _ = os.ReadFile(filepath.Join(j.Dir, name)) // it may not exist yet
+		files, _ := os.ReadDir(j.Dir)
+		return files, len(text) > 0
+	})
+	n, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+	return n
+}
+
+func (j testJob) start(onTerminal bool) (keyboard io.Writer) {
+	if !onTerminal {
+		j.check(j.Start())
+		return nil
+	}
+	terminal, err := pty.Start(j.Cmd)
+	j.check(err)
+	j.t.Cleanup(func() { _ = terminal.Close() })
+	return terminal
+}
+
+func TestAllDescendantsOfAStoppedJobGetTheSignalAndTheGrace(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	for _, how := range []string{"term", "interrupt", "kill9", "killgroup", "break", "revoke", "crash"} {
+		for _, onTerminal := range []bool{false, true} {
+			t.Run(fmt.Sprint(how, "-", onTerminal), func(t *testing.T) {
+				j := newTestJob(t, url, "--ttl", "10m", "--stop-grace", "3m", "-c",
+					"echo $$ > shell.pid; setsid -f sh worker orphan; timeout 200 sh worker grouped; exit 3")
+				keyboard := j.start(onTerminal)
+				workers := []int{j.await("orphan.pid"), j.await("grouped.pid")}
+				switch how {
+				case "term":
+					j.check(j.Process.Signal(syscall.SIGTERM))
+				case "interrupt":
+					if onTerminal {
+						fmt.Fprint(keyboard, "\x03")
+					} else {
+						j.check(j.Process.Signal(syscall.SIGINT))
+					}
+				case "kill9":
+					j.check(j.Process.Kill())
+				case "killgroup":
+					j.check(syscall.Kill(-j.Process.Pid, syscall.SIGKILL))
+				case "crash":
+					j.check(syscall.Kill(j.await("shell.pid"), syscall.SIGKILL))
+				default:
+					ok(t, how, t.Name(), strings.Fields(ok(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+				}
+				j.await("orphan.signalled")
+				j.await("grouped.signalled")
+				if how != "break" && free(t, url, t.Name()) {
+					t.Error("the permit is free while the workers run")
+				}
+				j.write("finish", "")
+				status := ended(t, j.Cmd)
+				if !strings.HasPrefix(how, "kill") && (alive(workers[0]) || alive(workers[1]) || !free(t, url, t.Name())) {
+					t.Error("run has ended, but a worker or the lease has not")
+				}
+				if (how == "break" || how == "revoke") != (status.ExitStatus() == cli.ExitLost) {
+					t.Errorf("%s: run ended with %v, want exit status %d after break and revoke only",
+						how, j.ProcessState, cli.ExitLost)
+				}
+				j.await("orphan.finished")
+				j.await("grouped.finished")
+			})
+		}
+	}
+}
+
+// provisioner stands in for Terraform. When it is stopped, it needs an answer from each of its helpers in order to save its state.
+const provisioner = `trap 'stopping=1' TERM INT
+sh helper grouped &
+setsid -f env --default-signal sh helper orphan
+until [ -e grouped.ready -a -e orphan.ready ]; do sleep 0.05; done
+echo $$ > provisioner.pid
+until [ "$stopping" ] || [ ! -e worker ]; do sleep 0.05; done
+echo > question
+until [ -e grouped.answer -a -e orphan.answer ] || [ ! -e worker ]; do sleep 0.05; done
+echo > state
+`
+
+// helper answers the provisioner unless it was signalled before. It ends upon a signal.
+const helper = `trap 'echo > $1.signalled; exit' TERM INT
+echo $$ > $1.ready
+while [ -e worker ]; do [ ! -e question ] || echo > $1.answer; sleep 0.05; done
+`
+
+func TestInMixedModeHelpersAreSignalledOnceTheCommandHasExited(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for _, how := range []string{"term", "kill9", "break", "revoke"} {
+		for _, onTerminal := range []bool{false, true} {
+			t.Run(fmt.Sprint(how, "-", onTerminal), func(t *testing.T) {
+				j := newTestJob(t, url, "--kill-mode", "mixed", "--ttl", "10m", "--stop-grace", "3m", "-c", "trap '' HUP; exec sh provisioner")
+				j.write("provisioner", provisioner)
+				j.write("helper", helper)
+				j.start(onTerminal)
+				j.await("provisioner.pid")
+				j.check(syscall.Kill(j.await("orphan.ready"), syscall.SIGSTOP))
+				switch how {
+				case "term":
+					j.check(j.Process.Signal(syscall.SIGTERM))
+				case "kill9":
+					j.check(j.Process.Kill())
+				default:
+					ok(t, how, t.Name(), strings.Fields(ok(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+				}
+				j.await("state")
+				j.await("grouped.signalled")
+				j.await("orphan.signalled")
+				if status := ended(t, j.Cmd); (how == "break" || how == "revoke") != (status.ExitStatus() == cli.ExitLost) {
+					t.Errorf("%s: run ended with %v, want exit status %d after break and revoke only",
+						how, j.ProcessState, cli.ExitLost)
+				}
+			})
+		}
+	}
+}
+
+func TestInMixedModeCtrlCReachesTheWholeGroup(t *testing.T) {
+	t.Parallel()
+	j := newTestJob(t, serve(t, "--data", inMemory), "--kill-mode", "mixed", "--stop-grace", "3m", "-c",
+		"trap : INT; setsid -f sh helper orphan; sh helper grouped; echo > question; until [ -e orphan.answer -o ! -e worker ]; do sleep 0.05; done")
+	j.write("helper", helper)
+	keyboard := j.start(true)
+	j.await("orphan.ready")
+	j.await("grouped.ready")
+	fmt.Fprint(keyboard, "\x03")
+	j.await("grouped.signalled")
+	j.await("orphan.answer")
+	j.await("orphan.signalled")
+	ended(t, j.Cmd)
+}
+
+func TestMixedModeMovesNoDeadline(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for _, how := range []string{"kill9", "revoke"} {
+		t.Run(how, func(t *testing.T) {
+			j := newTestJob(t, url, "--kill-mode", "mixed", "--ttl", "10m", "--stop-grace", "100ms", "-c", "setsid -f sh worker orphan; exec sh worker command")
+			j.start(false)
+			workers := []int{j.await("orphan.pid"), j.await("command.pid")}
+			if how == "kill9" {
+				j.check(j.Process.Kill())
+			} else {
+				ok(t, how, t.Name(), strings.Fields(ok(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+			}
+			awaitGone(t, workers[0])
+			awaitGone(t, workers[1])
+		})
+	}
+}
+
+func TestAWorkerThatDoesNotStopIsKilledBeforeTheNextHolderStarts(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	for s, grace := range map[syscall.Signal]string{syscall.SIGTERM: "100ms", syscall.SIGKILL: "1h"} {
+		t.Run(s.String(), func(t *testing.T) {
+			j := newTestJob(t, url, "--ttl", "4s", "--stop-grace", grace, "-c", "timeout 200 sh worker a; echo done")
+			j.start(false)
+			worker := j.await("a.pid")
+			j.check(j.Process.Signal(s))
+			ok(t, "acquire", t.Name(), "--wait", "1m", "--url", url)
+			if alive(worker) {
+				t.Error("the worker runs beside the next holder")
+			}
+		})
+	}
+}
+
+func TestAJobEndsWithItsLeaseWhileRunIsSuspended(t *testing.T) {
+	t.Parallel()
+	j := newTestJob(t, serve(t, "--data", ":memory:"), "--ttl", "3s", "-c", "sh worker a; echo done")
+	said := &buffer{}
+	j.Stderr = said
+	j.start(false)
+	worker := j.await("a.pid")
+	j.check(j.Process.Signal(syscall.SIGSTOP))
+	awaitGone(t, worker)
+	j.check(j.Process.Signal(syscall.SIGCONT))
+	if status := ended(t, j.Cmd); status.ExitStatus() != cli.ExitLost {
+		t.Errorf("run ended with %v, want exit status %d", j.ProcessState, cli.ExitLost)
+	}
+	if got := said.String(); !strings.Contains(got, "stopping the command") || strings.Contains(got, "hold_max") {
+		t.Errorf("got %q, want a reason other than hold_max", got)
+	}
+}
+
+func TestWhatASuccessfulCommandLeavesMayFinishUnderItsPermit(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	j := newTestJob(t, url, "--stop-grace", "3m", "-c", "echo $$ > shell.pid; echo > left.signalled; sh worker left &")
+	j.start(false)
+	shell := j.await("shell.pid")
+	awaitGone(t, shell)
+	if free(t, url, t.Name()) {
+		t.Error("the permit is free while the worker runs")
+	}
+	j.write("finish", "")
+	if status := ended(t, j.Cmd); status != 0 {
+		t.Fatalf("run ended with %v, want exit status 0", j.ProcessState)
+	}
+	j.await("left.finished")
+}
+
+func TestADaemonOfASuccessfulCommandLivesOn(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	for _, onTerminal := range []bool{false, true} {
+		j := newTestJob(t, url, "-c", "setsid -f sh worker a; until [ -s a.pid ]; do sleep 0.05; done")
+		j.start(onTerminal)
+		if status := ended(t, j.Cmd); status != 0 || !free(t, url, t.Name()) {
+			t.Errorf("run ended with %v, want exit status 0 and the semaphore free", j.ProcessState)
+		}
+		j.write("a.signalled", "")
+		j.write("finish", "")
+		j.await("a.finished")
+	}
+}
+
+func TestRunAsPID1ReapsOrphansAndExitsWith128PlusTheSignal(t *testing.T) {
+	t.Parallel()
+	j := newTestJob(t, serve(t, "--data", ":memory:"), "-c", `orphan=$(sleep 0.1 & echo $!); while kill -0 $orphan; do sleep 0.05; done
+		setsid -f sh worker a; until [ -s a.pid ]; do sleep 0.05; done; echo > finish; kill -USR1 $$`)
+	j.SysProcAttr.Cloneflags = syscall.CLONE_NEWPID
+	if err := j.Start(); err != nil {
+		t.Log(err)
+		testenv.Missing(t, "root with CAP_SYS_ADMIN")
+	}
+	if status := ended(t, j.Cmd); status.ExitStatus() != 128+int(syscall.SIGUSR1) {
+		t.Errorf("run ended with %v, want exit status 128+SIGUSR1", j.ProcessState)
+	}
+	j.await("a.finished")
+}
+
+func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.T) {
+	t.Parallel()
+	withoutKill := exec.Command("setpriv", "--bounding-set", "-kill")
+	testenv.Need(t, "setpriv")
+	if os.Getuid() != 0 {
+		testenv.Missing(t, "root")
+	}
+	url := serve(t, "--data", ":memory:")
+	j := newTestJob(t, url, "--stop-grace", "0", "-c", "setpriv --reuid 65534 sh -c 'echo $$; read line'; echo done")
+	j.Path, j.Args = withoutKill.Path, append(withoutKill.Args, j.Args...)
+	var stderr buffer
+	j.Stderr = &stderr
+	input, err := j.StdinPipe()
+	j.check(err)
+	pid := started(t, j.Cmd)
+	j.check(j.Process.Signal(syscall.SIGTERM))
+	testenv.AwaitText(t, "not permitted to signal process "+pid+" (sh)", stderr.String)
+	if free(t, url, t.Name()) {
+		t.Error("the permit is free")
+	}
+	j.check(input.Close())
+	if status := ended(t, j.Cmd); status.Signal() != syscall.SIGTERM {
+		t.Errorf("run ended with %v, want SIGTERM", j.ProcessState)
+	}
+}
+
+func TestRunStartsWhatAShellStarts(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	oddName := "a\t\xff" + strings.Repeat("ü", 120)
+	for _, test := range []struct{ script, want string }{
+		{`"$@" -- ./plain 'a b'`, "plain a b\n"},
+		{`PATH=. "$@" -- plain` + " \xff", "plain \xff\n"},
+		{`"$@" -- './` + oddName + `'`, "odd\n"},
+		{`unset PATH; "$@" -- echo found`, "found\n"},
+		{`"$@" -c 'cat <&3' 3<plain`, "echo plain $1\n"},
+		{`TMPDIR=/nonexistent "$@" -c 'echo $PERMITD_REPORT'`, "/dev/null\n"},
+		{`"$@" -- ./foreign; echo $?`, "permitd: ./foreign: exec format error\n126\n"},
+	} {
+		j := newTestJob(t, url)
+		j.write("plain", "echo plain $1\n")
+		j.write(oddName, "echo odd")
+		j.write("foreign", "\x7fELF\x00\x00")
+		j.Path, j.Args = "/bin/sh", append([]string{"sh", "-c", test.script, "sh"}, j.Args...)
+		if out, err := output(t, j.Cmd); err != nil || out != test.want {
+			t.Errorf("%s: got %q, %v; want %q", test.script, out, err, test.want)
+		}
+	}
+}
+
+// output is CombinedOutput with a deadline.
+func output(t *testing.T, cmd *exec.Cmd) (string, error) {
+	defer killIfLate(t, cmd, "end")()
+	cmd.WaitDelay = testenv.Patience // a child may keep the output open
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+func TestVariablesFollowTheOrderOfTheCommandLine(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	cmd := process(t, "run", "gpu=2", "db", "memory=3", "--limit", "4", "--url", url, "-c", "env | grep -E '^PERMITD_(SEM|SLOT)' | LC_ALL=C sort")
+	cmd.Env = append(cmd.Env, "PERMITD_SLOT_NAME=outer", "PERMITD_SLOTS_4=outer")
+	out, err := output(t, cmd)
+	want := "SEMAPHORE=gpu SEMAPHORE_2=db SEMAPHORE_3=memory SLOT=0 SLOTS=0,1 SLOTS_2=0 SLOTS_3=0,1,2 SLOT_2=0 SLOT_3=0 "
+	if got := strings.NewReplacer("PERMITD_", "", "\n", " ").Replace(out); got != want {
+		t.Errorf("got the variables %.300q, %v; want %q", got, err, want)
+	}
+	for pair := range strings.Lines(out) {
+		if !cli.JobVariable.MatchString(pair) {
+			t.Error("serve would refuse", pair)
+		}
+	}
+}
+
+func TestAnUnknownKillModeIsRefused(t *testing.T) {
+	t.Parallel()
+	cmd := process(t, "run", "db", "--url", serve(t, "--data", inMemory), "--kill-mode", "process", "--", "true")
+	if out, _ := output(t, cmd); cmd.ProcessState.ExitCode() != cli.ExitUsage || !strings.Contains(out, "--kill-mode must be all or mixed") {
+		t.Errorf("got %v and %q, want exit status %d and that --kill-mode must be all or mixed",
+			cmd.ProcessState, out, cli.ExitUsage)
+	}
+}

@@ -1,0 +1,181 @@
+package tests
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// newScript returns a shell in which $run is permitd run with a limit of 2, and $P is permitd.
+func newScript(t *testing.T, url, script string) testJob {
+	j := newTestJob(t, url)
+	// A job does not inherit BE_PERMITD, and without it the test binary would run all tests.
+	program := "env BE_PERMITD=1 " + j.Path
+	j.Env = append(j.Env, "P="+program, "run="+program+" run --limit 2", "PERMITD_URL="+url)
+	j.Path, j.Args = "/bin/sh", []string{"sh", "-c", script}
+	return j
+}
+
+func TestAReentrantRunSharesOnlyWhatARunAroundItHolds(t *testing.T) {
+	t.Parallel()
+	url, otherURL := serve(t, "--data", inMemory), serve(t, "--data", inMemory)
+	const again = "$run --reentrant --wait 0 -q "
+	const weighed = `{ $P create NAME 2; $P policy bind NAME builtin:weights --config "$(printf 'attribute a\n* 2')"; } >log 2>&1; `
+	for i, test := range []struct{ name, script, want string }{
+		{"the same permits", `$run NAME=2 -- ` + again + `NAME=2 -c 'echo $PERMITD_SLOTS; exit 7'`, "0,1\n7"},
+		{"fewer permits", `$run NAME-b NAME=2 -- ` + again + `NAME -- printenv PERMITD_SEMAPHORE PERMITD_SLOTS PERMITD_SLOTS_2`, "NAME\n0,1\n1"},
+		{"all that are free", `$run NAME=all_free --wait 0 -- ` + again + `NAME=2 -- ` + again + `NAME=all_free -- true`, "0"},
+		{"A in B in A", `$run NAME=2 -c 'sh show >a; $run NAME-b -- ` + again + `NAME -- sh show | cmp - a'`, "0"},
+		{"B in A in B in A", `$run NAME=2 -- $run NAME-b=2 -- ` + again + `NAME -- ` + again + `NAME-b -c 'echo $PERMITD_LEASE_IDS | tr , " " | wc -w'`, "2\n0"},
+		{"a script without #!", `$run NAME=2 -- ` + again + `NAME -- ./plain 'a b'`, "plain a b\n0"},
+		{"a foreign program", `$run NAME=2 -- ` + again + `NAME -- ./foreign`, "permitd: ./foreign: exec format error\n126"},
+		{"a slash after the URL", `$run NAME=2 -- ` + again + `NAME --url $PERMITD_URL/ -- true`, "0"},
+		{"another server", `$run NAME=2 -- ` + again + `NAME --url ` + otherURL + ` -c '$P ps --url ` + otherURL + ` | wc -l'`, "1\n0"},
+		{"another semaphore", `$run NAME -- ` + again + `NAME-b -c '$P ps NAME-b | wc -l'`, "1\n0"},
+		{"no flag", `$run NAME=2 -- $run NAME --wait 0 -q -- true`, "75"},
+		{"more permits", `$run NAME -- ` + again + `NAME=2 -- true`, "ask for all of it in the outer run\n64"},
+		{"a request that a policy weighs", weighed + `$run NAME -- ` + again + `NAME -- printenv PERMITD_SLOTS`, "0,1\n0"},
+		{"more than was weighed", weighed + `$run NAME -- ` + again + `NAME=2 -- true`, "ask for all of it in the outer run\n64"},
+		{"a further semaphore", `$run NAME -- ` + again + `NAME NAME-b -- true`, "ask for all of it in the outer run\n64"},
+		{"parts in two runs", `$run NAME -- $run NAME-b -- ` + again + `NAME NAME-b -- true`, "ask for all of it in the outer run\n64"},
+		{"a part inside the whole", `$run NAME NAME-b -- $run NAME -- ` + again + `NAME NAME-b -- true`, "0"},
+		{"a cost", again + `NAME --cost tokens=1 -- true`, "pays nothing\n64"},
+		{"a damaged variable", `_PERMITD_RUNS='[{' ` + again + `NAME -c '$P ps NAME | wc -l'`, "1\n0"},
+		{"a reused pid", `$run NAME=2 -c '_PERMITD_RUNS=$(echo "$_PERMITD_RUNS" | sed "s/started...\(.\)/&9/") ` + again + `NAME -- true'`, "75"},
+		{"a session in the job", `$run NAME=2 -- setsid -fw ` + again + `NAME -- true`, "0"},
+		{"a kept daemon", `$run NAME=2 --keep-daemons -- setsid -fw ` + again + `NAME -- true`, "75"},
+		{"a job that keeps daemons", `$run NAME=2 --keep-daemons -- timeout 200 ` + again + `NAME -- true`, "0"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			named := strings.NewReplacer("NAME", fmt.Sprint("s", i)).Replace
+			j := newScript(t, url, named(test.script)+"; printf $?")
+			j.write("show", "echo $PERMITD_FENCE $PERMITD_SLOTS $PERMITD_HOLDER $PERMITD_REPORT ${PERMITD_LEASE_IDS%%,*}")
+			j.write("plain", "echo plain $1")
+			j.write("foreign", "\x7fELF\x00\x00")
+			got, err := output(t, j.Cmd)
+			if want := named(test.want); err != nil || (got != want && !strings.HasSuffix(got, " "+want)) {
+				t.Errorf("got %q and %v, want the output and exit code %q", got, err, want)
+			}
+		})
+	}
+}
+
+func TestACopiedEnvironmentHasNoSecretAndSharesNoPermit(t *testing.T) {
+	t.Parallel()
+	url := strings.Replace(serve(t, "--data", inMemory), "//", "//anna:hunter2@", 1)
+	outer := process(t, "run", "db=2", "--limit", "2", "--url", url, "-c", `echo "$_PERMITD_RUNS"; exec sleep 1000`)
+	variable := started(t, outer)
+	var runs []struct{ ID string }
+	if err := json.Unmarshal([]byte(variable), &runs); err != nil || len(runs) != 1 {
+		t.Fatalf("got %s (%v), want one run", variable, err)
+	}
+	if strings.Contains(variable, "hunter2") || strings.Contains(variable, runs[0].ID+".") {
+		t.Errorf("got %s, want neither the password nor the lease string", variable)
+	}
+	j := newScript(t, url, "$run db --reentrant --wait 0 -q -- true; echo $?")
+	j.Env = append(j.Env, "_PERMITD_RUNS="+variable)
+	got, _ := output(t, j.Cmd)
+	expectEqual(t, "the exit code", got, "75\n")
+}
+
+func TestAJobWithTooManySlotsForTheVariableStillStarts(t *testing.T) {
+	t.Parallel()
+	j := newScript(t, serve(t, "--data", inMemory), `$run outer -- $P run --limit 10000 a=10000 b=10000 c=10000 -- $run --reentrant outer -c 'echo $PERMITD_SLOTS'`)
+	got, _ := output(t, j.Cmd)
+	expectEqual(t, "the slots of the outer run", got, "0\n")
+}
+
+func TestANestedRunThatWaitsNamesTheFlag(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for name, script := range map[string]string{
+		"all permits":  "exec $run a=2 -- $run a -- true",
+		"some permits": "exec $run b -- $run b=2 -- true",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			j := newScript(t, url, script+" 2>said")
+			j.start(false)
+			j.await("said")
+			said := readFile(t, filepath.Join(j.Dir, "said"))
+			expectContains(t, "the inner run", said, "run around this one holds permits", "pass --reentrant")
+		})
+	}
+}
+
+// sharedDaemon leaves a mark if it gets a signal, and answers a question.
+const sharedDaemon = `trap 'echo > daemon.signalled' TERM INT HUP
+echo $$ > daemon.pid
+until [ -e question ] || [ ! -e worker ]; do sleep 0.05; done
+echo > daemon.answer
+`
+
+func TestAKeptDaemonIsNeitherSignalledNorAwaitedButAllOthersAre(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for _, how := range []string{"crash", "term", "kill9", "revoke"} {
+		for _, onTerminal := range []bool{false, true} {
+			t.Run(fmt.Sprint(how, "-", onTerminal), func(t *testing.T) {
+				j := newTestJob(t, url, "--keep-daemons", "--ttl", "10m", "--stop-grace", "3m", "-c",
+					"trap '' HUP; echo $PPID > supervisor.pid; echo $$ > shell.pid; "+
+						"setsid -f sh daemon; timeout 200 sh worker grouped; exit 3")
+				j.write("daemon", sharedDaemon)
+				j.start(onTerminal)
+				j.await("daemon.pid")
+				worker := j.await("grouped.pid")
+				switch how {
+				case "crash":
+					j.check(syscall.Kill(j.await("shell.pid"), syscall.SIGKILL))
+				case "term":
+					j.check(j.Process.Signal(syscall.SIGTERM))
+				case "kill9":
+					j.check(j.Process.Kill())
+				default:
+					ok(t, how, t.Name(), strings.Fields(ok(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+				}
+				j.await("grouped.signalled")
+				if free(t, url, t.Name()) {
+					t.Error("the permit is free while the worker runs")
+				}
+				j.write("finish", "")
+				ended(t, j.Cmd)
+				if how != "kill9" && (alive(worker) || !free(t, url, t.Name())) {
+					t.Error("run has ended, but the worker or the lease has not")
+				}
+				j.await("grouped.finished")
+				awaitGone(t, j.await("supervisor.pid"))
+				j.write("question", "")
+				j.await("daemon.answer")
+				if _, err := os.Stat(filepath.Join(j.Dir, "daemon.signalled")); err == nil {
+					t.Error("the daemon got a signal")
+				}
+			})
+		}
+	}
+}
+
+// On a terminal the command leads no process group, so setsid(1) does not fork.
+func TestACommandThatStartsASessionIsNoDaemon(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
+		t.Run(s.String(), func(t *testing.T) {
+			j := newTestJob(t, url, "--keep-daemons", "--ttl", "10m", "--stop-grace", "3m", "--",
+				"setsid", "sh", "-c", "sh worker child & exec sh worker command")
+			j.start(true)
+			j.await("child.pid")
+			j.await("command.pid")
+			j.check(j.Process.Signal(s))
+			j.await("child.signalled")
+			j.await("command.signalled")
+			j.write("finish", "")
+			j.await("child.finished")
+			j.await("command.finished")
+		})
+	}
+}

@@ -1,0 +1,485 @@
+//go:build unix
+
+package tests
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/creack/pty"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+// ended tells how a process ended.
+func ended(t *testing.T, cmd *exec.Cmd) syscall.WaitStatus {
+	t.Helper()
+	defer killIfLate(t, cmd, "end")()
+	if err := cmd.Wait(); err != nil && cmd.ProcessState == nil {
+		t.Fatalf("waiting for %q: %v", cmd.Args[1:], err)
+	}
+	return cmd.ProcessState.Sys().(syscall.WaitStatus)
+}
+
+// terminate sends SIGTERM, upon which the process must exit with 0.
+func terminate(t *testing.T, cmd *exec.Cmd) {
+	t.Helper()
+	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	if ended(t, cmd) != 0 {
+		t.Fatalf("after SIGTERM: got %v, want exit status 0", cmd.ProcessState)
+	}
+}
+
+// started starts permitd run and waits until its command has written a line, which is returned.
+func started(t *testing.T, cmd *exec.Cmd) string {
+	t.Helper()
+	out, err := cmd.StdoutPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer killIfLate(t, cmd, "write a line")()
+	line, err := bufio.NewReader(out).ReadString('\n')
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.TrimSpace(line)
+}
+
+func free(t *testing.T, url, name string) bool {
+	return strings.Contains(ok(t, "ls", name, "--url", url), name+"\t1\t0\t1\t")
+}
+
+func awaitFree(t *testing.T, url, name string) {
+	t.Helper()
+	awaitOutput(t, name+"\t1\t0\t1\t", "ls", name, "--url", url)
+}
+
+func TestRunHoldsAPermitWhileTheCommandRuns(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	cmd := process(t, "run", "gpu=2", "--limit", "4", "--holder", "anna", "--url", url, "-c",
+		`echo $PERMITD_SEMAPHORE $PERMITD_SLOTS $PERMITD_SLOT $PERMITD_HOLDER; read line; cat; echo "$line"; exit 7`)
+	cmd.Stdin = strings.NewReader("first\nsecond\n")
+	defer killIfLate(t, cmd, "end")()
+	out, err := cmd.Output()
+	if want := "gpu 0,1 0 anna\nsecond\nfirst\n"; string(out) != want {
+		t.Errorf("the command printed %q (%v), want %q", out, err, want)
+	}
+	if code := cmd.ProcessState.ExitCode(); code != 7 {
+		t.Errorf("got exit code %d, want the command's 7", code)
+	}
+	expectEqual(t, "ls after the run", ok(t, "ls", "--url", url), "gpu\t4\t0\t4\t0\t0s\tok\n")
+}
+
+func TestWhyFindsTheDeadlockOfNestedRuns(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	run := "BE_PERMITD=1 '" + process(t).Path + "' run --limit 1 --url " + url
+	outer := process(t, "run", "gpu", "--limit", "1", "--holder", "anna", "--url", url, "-c", run+" db -- env "+run+" gpu -- true")
+	if err := outer.Start(); err != nil {
+		t.Fatal(err)
+	}
+	said := awaitOutput(t, "has waited", "why", "anna", "--url", url)
+	if !strings.Contains(said, "anna waits for permits that it holds itself") {
+		t.Fatalf("why anna: got %q, want that anna waits for permits that it holds itself", said)
+	}
+	ok(t, append(offered(said)[0], "--url", url)...)
+	ended(t, outer)
+	if outer.ProcessState.ExitCode() != cli.ExitLost {
+		t.Errorf("the outer run ended with %v, want exit status %d", outer.ProcessState, cli.ExitLost)
+	}
+}
+
+func TestWhyTakesTwoRunsOfOneCommandForAQueue(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for range 2 {
+		if err := process(t, "run", "backup", "--limit", "1", "--url", url, "--", "sleep", "100").Start(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	said := awaitOutput(t, "has waited", "why", "backup", "--url", url)
+	if strings.Contains(said, "deadlock") || !strings.Contains(said, "To stop that holder") {
+		t.Errorf("why backup: got %q, want advice on how to stop the holder, and no deadlock", said)
+	}
+}
+
+func TestRunEndsWithACodeThatSaysWhy(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	ok(t, "acquire", "one", "--limit", "1", "--ttl", "1h", "--url", url)
+	file := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, test := range []struct {
+		args string
+		code int
+		says string
+	}{
+		{"run one --wait 0 -- true", 75, "1 of 1 permits of one are in use"},
+		{"run one --wait 100ms -E 3 -- true", 3, "1 of 1 permits of one are in use"},
+		{"run one --wait 0 -E 0 -q -- true", 0, ""},
+		{"run one --limit 2 -- true", 78, "one has the limit 1, you said 2"},
+		{"run none -- true", 64, "none"},
+		{"run one=x -- true", 64, "expected a number of permits"},
+		{"run one", 64, "permitd run NAME"},
+		{"run one -c echo hi", 64, "hi is not part of the command"},
+		{"run one -- no-such-command", 127, "not found"},
+		{"run one -- " + file, 126, "permission denied"},
+		{"run one --wait 0 --url http://127.0.0.1:1 -- true", 69, "refused"},
+		{"run two --limit 1 -- false", 1, ""},
+	} {
+		args := strings.Fields(test.args)
+		if !strings.Contains(test.args, "--url") {
+			args = append(args[:2:2], append([]string{"--url", url}, args[2:]...)...)
+		}
+		r := permitd(t, "", args...)
+		said := strings.TrimPrefix(r.stderr, "permitd: waiting for two\n") // on a slow machine
+		if r.code != test.code || !strings.Contains(said, test.says) || test.says == "" && said != "" {
+			t.Errorf("%s: got %+v, want exit code %d and %q on stderr (nothing if that is empty)",
+				test.args, r, test.code, test.says)
+		}
+	}
+}
+
+func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT} {
+		// If SIGINT arrives while sh starts a command, sh waits for that command, which has missed the signal. So the commands are short.
+		cmd := process(t, "run", "job", "--limit", "1", "--url", url, "-c", "echo on; while :; do sleep 0.01; done")
+		started(t, cmd)
+		if err := cmd.Process.Signal(s); err != nil {
+			t.Fatal(err)
+		}
+		status := ended(t, cmd)
+		if s == syscall.SIGQUIT && runtime.GOOS != "linux" {
+			// Only on Linux can job.Raise end a Go program by this signal.
+			if want := 128 + int(s); status.ExitStatus() != want {
+				t.Errorf("%v: got the exit code %d, want %d", s, status.ExitStatus(), want)
+			}
+		} else if !status.Signaled() || status.Signal() != s {
+			t.Errorf("got the wait status %#x, want an end by %v", status, s)
+		}
+		if !free(t, url, "job") {
+			t.Errorf("the permit is not free after %v", s)
+		}
+	}
+	cmd := process(t, "run", "job", "--url", url, "-c", `trap 'echo got it; exit 5' USR1; echo on; while :; do sleep 0.01; done`)
+	started(t, cmd)
+	if err := cmd.Process.Signal(syscall.SIGUSR1); err != nil {
+		t.Fatal(err)
+	}
+	if status := ended(t, cmd); status.ExitStatus() != 5 {
+		t.Errorf("run ended with %v, want exit status 5", cmd.ProcessState)
+	}
+}
+
+func TestASignalWhileWaitingLeavesTheLineAtOnce(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	ok(t, "acquire", "job", "--limit", "1", "--ttl", "1h", "--url", url)
+	cmd := process(t, "run", "job", "--url", url, "--", "true")
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	awaitOutput(t, "waits", "line", "job", "--url", url)
+	if err := cmd.Process.Signal(syscall.SIGINT); err != nil {
+		t.Fatal(err)
+	}
+	if status := ended(t, cmd); status.Signal() != syscall.SIGINT {
+		t.Errorf("run ended with %v, want SIGINT", cmd.ProcessState)
+	}
+	if line := ok(t, "line", "job", "--url", url); strings.Contains(line, "waits") {
+		t.Errorf("got the queue %q, want no request that waits", line)
+	}
+}
+
+// alive reports whether a process exists and is no zombie. Where nothing tells zombies apart, one counts as alive until it is reaped.
+func alive(pid int) bool {
+	return !strings.Contains(procStatus(pid), ") Z ") && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH)
+}
+
+// procStatus has the name and the state of a process. It is empty except on Linux.
+func procStatus(pid int) string {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	return string(status)
+}
+
+func awaitGone(t *testing.T, pid int) {
+	t.Helper()
+	testenv.Await(t, fmt.Sprint("process ", pid, " is gone"), func() (string, bool) { return procStatus(pid), !alive(pid) })
+}
+
+func TestAKilledWrapperLeavesNoChildAndItsPermitIsFreeWithinTheTTL(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	cmd := process(t, "run", "job", "--limit", "1", "--ttl", "2s", "--url", url, "-c", "echo $$; exec sleep 1000")
+	child, err := strconv.Atoi(started(t, cmd))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !alive(child) {
+		t.Fatal("the command does not run")
+	}
+	if err := cmd.Process.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	ended(t, cmd)
+	awaitGone(t, child)
+	awaitFree(t, url, "job")
+}
+
+func TestWhatTheCommandLeavesBehindIsKilled(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	cmd := process(t, "run", "job", "--limit", "1", "--url", url, "-c", "sleep 1000 >/dev/null & echo $!")
+	var said strings.Builder
+	cmd.Stderr = &said
+	left, err := strconv.Atoi(started(t, cmd))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if status := ended(t, cmd); status != 0 || !strings.Contains(said.String(), "("+strconv.Itoa(left)+"), still running 2s after") {
+		t.Errorf("run ended with %v and %q, want exit status 0 and that process %d is still running after 2s",
+			cmd.ProcessState, said.String(), left)
+	}
+	awaitGone(t, left)
+}
+
+func TestALostLeaseStopsTheCommand(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	for _, test := range []struct {
+		onLost, command string
+		code            int
+	}{
+		{"term", "trap 'exit 5' TERM; echo on; while :; do sleep 0.01; done", 79},
+		{"kill", "trap '' TERM; echo on; while :; do sleep 0.01; done", 79},
+		{"ignore", "echo on; until [ -e $FILE ]; do sleep 0.01; done; exit 3", 3},
+	} {
+		cmd := process(t, "run", "job", "--limit", "1", "--url", url, "--on-lost", test.onLost, "-c", test.command)
+		file := filepath.Join(t.TempDir(), "go")
+		cmd.Env = append(cmd.Env, "FILE="+file)
+		var stderr buffer
+		cmd.Stderr = &stderr
+		started(t, cmd)
+		id := strings.Fields(ok(t, "ps", "job", "--url", url))[1]
+		ok(t, "break", "job", id, "--yes", "--reason", "maintenance", "--url", url)
+		testenv.AwaitText(t, "broken: maintenance", stderr.String)
+		if err := os.WriteFile(file, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if status := ended(t, cmd); status.ExitStatus() != test.code {
+			t.Errorf("%s: run ended with %v, want exit status %d: %s",
+				test.onLost, cmd.ProcessState, test.code, &stderr)
+		}
+	}
+}
+
+// The server stops answering, but its connections stay: the command must be gone before anyone else can have the permit.
+func TestTheCommandIsStoppedBeforeThePermitCanBeGrantedAgain(t *testing.T) {
+	t.Parallel()
+	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", t.TempDir())
+	work := filepath.Join(t.TempDir(), "work")
+	first := process(t, "run", "job", "--limit", "1", "--ttl", "4s", "--url", url,
+		"-c", "trap '' TERM; echo on; while :; do echo first >>"+work+"; sleep 0.01; done")
+	started(t, first)
+	if err := server.Process.Signal(syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	if status := ended(t, first); status.ExitStatus() != cli.ExitLost {
+		t.Errorf("the first run ended with %v, want exit status %d", first.ProcessState, cli.ExitLost)
+	}
+	if err := server.Process.Signal(syscall.SIGCONT); err != nil {
+		t.Fatal(err)
+	}
+	// The pause gives a first command that still runs the time to write again.
+	if r := permitd(t, "", "run", "job", "--url", url, "-c", "echo second >>"+work+"; sleep 0.2"); r.code != 0 {
+		t.Fatalf("the second run: got %+v, want exit code 0", r)
+	}
+	if got := readFile(t, work); !strings.HasSuffix(got, "first\nsecond\n") {
+		t.Errorf("the commands worked in the order %q, want the second one last", got)
+	}
+}
+
+func TestRunSaysWhyItStopsTheCommand(t *testing.T) {
+	t.Parallel()
+	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", t.TempDir())
+	cmd := process(t, "run", "job", "--limit", "1", "--ttl", "2s", "--url", url, "-c", "echo on; exec sleep 1000")
+	var stderr buffer
+	cmd.Stderr = &stderr
+	started(t, cmd)
+	if err := server.Process.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	ended(t, cmd)
+	expectContains(t, "run", stderr.String(),
+		"the lease was not renewed for ", "s (connection refused); stopping the command")
+}
+
+func TestRunSurvivesARestartOfTheServer(t *testing.T) {
+	t.Parallel()
+	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "go")
+	var cmd *exec.Cmd
+	url, listen := "", testenv.Address(t)
+	for range 2 {
+		var server *exec.Cmd
+		server, url = startServer(t, "--listen", listen, "--data", dir)
+		if cmd == nil {
+			cmd = process(t, "run", "job", "--limit", "1", "--url", url, "-c", "echo on; until [ -e "+file+" ]; do sleep 0.01; done")
+			started(t, cmd)
+			if err := server.Process.Kill(); err != nil { // without a goodbye
+				t.Fatal(err)
+			}
+			ended(t, server)
+		}
+	}
+	awaitResult(t, "the lease is attached", func(r result) bool { return strings.Contains(r.out, "job") }, "ps", "job", "--url", url)
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if status := ended(t, cmd); status != 0 {
+		t.Errorf("run ended with %v, want exit status 0", cmd.ProcessState)
+	}
+	if !free(t, url, "job") {
+		t.Error("the permit was not given back")
+	}
+}
+
+func TestAcquireSurvivesARestartOfTheServer(t *testing.T) {
+	t.Parallel()
+	dir, listen := t.TempDir(), testenv.Address(t)
+	server, url := startServer(t, "--listen", listen, "--data", dir)
+	held := strings.TrimSpace(ok(t, "acquire", "job", "--limit", "1", "--ttl", "1h", "--url", url))
+	waits := make(chan result)
+	go func() { waits <- permitd(t, "", "acquire", "job", "--wait", "10m", "--url", url) }()
+	for _, end := range []os.Signal{syscall.SIGTERM, syscall.SIGKILL} {
+		awaitResult(t, "it waits", func(r result) bool { return strings.Contains(r.out, "waits") }, "line", "job", "--url", url)
+		if err := server.Process.Signal(end); err != nil {
+			t.Fatal(err)
+		}
+		ended(t, server)
+		server, _ = startServer(t, "--listen", listen, "--data", dir)
+	}
+	ok(t, "release", held, "--url", url)
+	if r := <-waits; r.code != 0 || r.stderr != "" {
+		t.Errorf("the waiter: got %+v, want exit code 0 and nothing on stderr", r)
+	}
+	if leases := ok(t, "ps", "job", "--url", url); strings.Count(leases, "\n") != 1 {
+		t.Errorf("got the leases %q, want one", leases)
+	}
+}
+
+// ^C in a terminal reaches the command once, and ends a shell's loop around permitd run.
+func TestControlCEndsACommandAndTheLoopAroundIt(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	shell := exec.Command("bash", "-c", `for i in 1 2 3; do BE_PERMITD=1 "$0" run job --limit 1 --url "$1" -c 'echo round '$i'; exec sleep 1000'; done; echo the loop went on`, self, url)
+	terminal, err := pty.Start(shell)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = terminal.Close() }()
+	defer killIfLate(t, shell, "close its terminal")()
+	var seen strings.Builder
+	buf := make([]byte, 1000)
+	for {
+		n, err := terminal.Read(buf)
+		seen.Write(buf[:n])
+		if strings.HasSuffix(seen.String(), "round 1\r\n") {
+			if _, err := terminal.WriteString("\x03"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if errors.Is(err, io.EOF) || errors.Is(err, syscall.EIO) { // the last has closed the terminal
+			break
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if status := ended(t, shell); status.Signal() != syscall.SIGINT || strings.Contains(seen.String(), "went on") || strings.Contains(seen.String(), "round 2") {
+		t.Errorf("the shell ended with %v after %q, want SIGINT before it goes on", shell.ProcessState, seen.String())
+	}
+	if !free(t, url, "job") {
+		t.Error("the permit is not free")
+	}
+}
+
+func TestATerminalShowsWhatIsWaitedFor(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", ":memory:")
+	secret := strings.TrimSpace(ok(t, "acquire", "gpu=2", "--limit", "2", "--ttl", "1h", "--url", url))
+	cmd := process(t, "run", "gpu=2", "--url", url, "--", "echo", "done")
+	terminal, err := pty.Start(cmd)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = terminal.Close() }()
+	defer killIfLate(t, cmd, "run its command")()
+	var seen strings.Builder
+	buf := make([]byte, 1000)
+	for !strings.Contains(seen.String(), "done\r\n") {
+		n, err := terminal.Read(buf)
+		if err != nil {
+			t.Fatalf("the terminal: got %v after %q, want the line done", err, seen.String())
+		}
+		seen.Write(buf[:n])
+		if strings.Contains(seen.String(), "waiting for 2 of gpu · 1st in the queue · 0:0") && secret != "" {
+			ok(t, "release", secret, "--url", url)
+			secret = ""
+		}
+	}
+	if !strings.Contains(seen.String(), "\r\x1b[Kdone") {
+		t.Errorf("what was shown is still there: %q", seen.String())
+	}
+}
+
+// The server stalls until the job is told to stop, so it is well again when run looks for the cause.
+func TestRunDoesNotBlameHoldMaxForAnOutage(t *testing.T) {
+	t.Parallel()
+	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", inMemory)
+	script := fmt.Sprintf("trap 'kill -CONT %d; exit' TERM; kill -STOP %[1]d; sleep 1000 & wait", server.Process.Pid)
+	cmd := process(t, "run", "job", "--limit", "1", "--ttl", "2s", "--url", url, "-c", script)
+	defer killIfLate(t, cmd, "end")()
+	out, _ := cmd.CombinedOutput()
+	if err := server.Process.Signal(syscall.SIGCONT); err != nil {
+		t.Fatal(err)
+	}
+	if got := string(out); !strings.Contains(got, "stopping the command") || strings.Contains(got, "hold_max") {
+		t.Errorf("got %q, want a reason other than hold_max", got)
+	}
+}
+
+func TestRunSaysThatALeaseHasReachedHoldMax(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	url := serve(t, "--data", inMemory)
+	ok(t, "create", "job", "1", "--hold-max", "1ms", "--ttl", "6s", "--url", url)
+	cmd := process(t, "run", "job", "--url", url, "--", "sleep", "1000")
+	defer killIfLate(t, cmd, "end")()
+	out, _ := cmd.CombinedOutput()
+	expectContains(t, "run", string(out), "stopping the command; it reached hold_max")
+}

@@ -1,0 +1,105 @@
+package tests
+
+import (
+	"bytes"
+	"encoding/json"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/santhosh-tekuri/jsonschema/v6"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/permitd/permitd/openapi"
+	"github.com/permitd/permitd/server/command/internal/declare"
+)
+
+func compileImportSchema(t *testing.T) *jsonschema.Schema {
+	t.Helper()
+	document, err := jsonschema.UnmarshalJSON(bytes.NewReader(openapi.Import))
+	if err != nil {
+		t.Fatal(err)
+	}
+	compiler := jsonschema.NewCompiler()
+	if err := compiler.AddResource("import.json", document); err != nil {
+		t.Fatal(err)
+	}
+	return compiler.MustCompile("import.json")
+}
+
+// validate reads a file as an editor does, where the looks of a value decide its type.
+func validate(t *testing.T, schema *jsonschema.Schema, file string) error {
+	t.Helper()
+	var value any
+	if err := yaml.Unmarshal([]byte(strings.ReplaceAll(file, "{010:", "{'010':")), &value); err != nil { // keys are text in JSON
+		t.Fatal(err)
+	}
+	return schema.Validate(value)
+}
+
+func TestTheSchemaHasTheFieldsThatImportKnows(t *testing.T) {
+	t.Parallel()
+	type object struct{ Properties map[string]any }
+	var schema struct {
+		object
+		Defs map[string]object `json:"$defs"`
+	}
+	if err := json.Unmarshal(openapi.Import, &schema); err != nil {
+		t.Fatal(err)
+	}
+	for file, of := range map[string]object{
+		"x: 1": schema.object, "semaphores: {a: {x: 1}}": schema.Defs["definition"], "semaphores: {a: {policy: {x: 1}}}": schema.Defs["binding"],
+		"semaphores: {a: {budgets: {b: {x: 1}}}}": schema.Defs["budget"], "policies: {p: {x: 1}}": schema.Defs["module"],
+	} {
+		known := "(known: " + strings.Join(slices.Sorted(maps.Keys(of.Properties)), ", ") + ")"
+		if _, err := declare.Read([]byte(file), os.ReadFile); err == nil || !strings.Contains(err.Error(), known) {
+			t.Errorf("got %v, want an error that lists the schema's fields %s", err, known)
+		}
+	}
+}
+
+func TestTheSchemaAndImportAgree(t *testing.T) {
+	t.Parallel()
+	schema, url := compileImportSchema(t), serve(t, "--data", inMemory)
+	ok(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
+	expectRun(t, 0, "", everyField, "import", "-", "--url", url)
+	valid := map[string]bool{"": true, "semaphores:": true, everyField: true, ok(t, "export", "--url", url): true, "semaphore: {}": false, "policies: {p: {}}": false}
+	maps.Copy(valid, map[string]bool{
+		"x-usual: {limit: 1}": true, "policies: {gold: {file: ../../../policies/guests/c/gold.wasm}}": true, "policies: {p: {file: p.yaml}}": false,
+	})
+	pages, _ := filepath.Glob("../../../web/docs/*.md")
+	examples := 0
+	for _, page := range append(pages, "../../../README.md") {
+		text, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, block := range regexp.MustCompile("(?s)```yaml[^\n]*\n((?:#[^\n]*\n)*(?:semaphores|templates):.*?)```").FindAllSubmatch(text, -1) {
+			valid[string(block[1])], examples = true, examples+1
+		}
+	}
+	if examples < 4 {
+		t.Errorf("only %d files were found in the manual", examples)
+	}
+	for accepted, fields := range map[bool]string{
+		true: `limit: 010·limit: 2_000·limit: "2e3"·limit: 5.0·slots: [1, no]·limit: 1, ttl: 5 min·limit: 1, ttl: PT2S·limit: 1, ttl: ""·limit: 1, hold_max: 0·` +
+			`limit: 1, policy: null·limit: 1, policy: {name: gold}·limit: 1, description: 5·limit: 1, disabled_slots: ·budgets: {b: {quota: 1.5M, per: hour}}`,
+		false: `·limit: 2.5·limit: -1·limit: 1000001·limit: many·limit: 1k·limit: "1,000"·limt: 1·limit: 1, ttl: 30·limit: 1, ttl: "30"·limit: 1, ttl: 0·limit: 1, hold_max: 5·` +
+			`slots: a·limit: 1, policy: gold·limit: 1, policy: {config: x}·limit: 1, policy: {name: gold, on_fault: allow}·limit: 1, description: [a]·` +
+			`budgets: {b: 5/s}·budgets: {b: {rate: 5}}·budgets: {b: {quota: 1}}·budgets: {b: {quota: 1, per: week}}·limit: 1, share_by: t, share_overrides: {a: 0}`,
+	} {
+		for entry := range strings.SplitSeq(fields, "·") {
+			valid["semaphores: {a: {"+entry+"}}"] = accepted
+		}
+	}
+	for file, want := range valid {
+		r, err := permitd(t, file, "import", "-", "--dry-run", "--lower", "--url", url), validate(t, schema, file)
+		if (r.code == 0) != want || (err == nil) != want {
+			t.Errorf("%.200s: want valid: %t, got from\nimport: %s\nschema: %v", file, want, r.stderr, err)
+		}
+	}
+}

@@ -1,0 +1,49 @@
+//go:build unix
+
+package tests
+
+import (
+	"fmt"
+	"os"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+func TestAFileThatBlocksHoldsUpNeitherOtherFilesNorTheShutdown(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	dir := t.TempDir()
+	pipe := dir + "/tokens"
+	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	cert, key := newAuthority(t).issue(t, dir, time.Now().Add(24*time.Hour))
+	address := testenv.Address(t)
+	_, output := newPipe(t)
+	server := startWithOutput(t, output, "serve", "--listen", address, "--data", inMemory,
+		"--tokens", pipe, "--tls-cert", cert, "--tls-key", key)
+	admit := func(token string) {
+		_ = os.WriteFile(pipe, fmt.Appendf(nil, "- {name: ops, sha256: %s, scopes: [read]}", sha256Hex(token)), 0o600)
+	}
+	go admit("first")
+	// Any answer shows that the server has read its files.
+	testenv.AwaitText(t, "certificate", func() string { return textAt(testenv.HTTP, "https://"+address) })
+
+	renewed := newAuthority(t)
+	renewed.issue(t, dir, time.Now().Add(24*time.Hour))
+	ls := []string{"ls", "--url", "https://" + address, "--ca", write(t, dir+"/ca", renewed.pem), "--token-file"}
+	awaitExit(t, 0, append(ls, write(t, dir+"/token", "first"))...)
+	go admit("second")
+	awaitExit(t, 0, append(ls, write(t, dir+"/token", "second"))...)
+
+	// Once a writer can open the pipe, the server waits for its text.
+	silent := testenv.Await(t, "the server reads the pipe again", func() (*os.File, bool) {
+		file, err := os.OpenFile(pipe, os.O_WRONLY|syscall.O_NONBLOCK, 0)
+		return file, err == nil
+	})
+	defer func() { _ = silent.Close() }()
+	terminate(t, server)
+}

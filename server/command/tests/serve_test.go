@@ -1,0 +1,332 @@
+package tests
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"math/big"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/client"
+)
+
+func write(t *testing.T, path, text string) string {
+	t.Helper()
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func TestAStartThatCannotWorkSaysWhatToDo(t *testing.T) {
+	t.Parallel()
+	dir, used := t.TempDir(), t.TempDir()
+	url := serve(t, "--data", used)
+	cert, key := certificate(t, dir)
+	tokens := write(t, filepath.Join(dir, "tokens"), "- name: x\n")
+	if err := os.Chmod(key, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for _, test := range []struct {
+		args string
+		code int
+		says string
+	}{
+		{"--listen 0.0.0.0:0", 78, "Use --tokens FILE, or --insecure"},
+		{"--listen [::]:0", 78, "--insecure"},
+		{"--listen 127.0.0.1", 78, "--listen"},
+		{"--data :memory: --listen " + strings.TrimPrefix(url, "http://"), 78, "in use"},
+		{"--data " + used, 78, "--data"},
+		{"--data x --redis 127.0.0.1:1", 78, "not both"},
+		{"--redis-prefix x --durable-nodes --advertise x:1", 78, "--advertise needs --redis"},
+		{"--redis 127.0.0.1:1,127.0.0.1:2", 78, "odd"},
+		{"--redis http://u:secret@x", 78, "--redis"},
+		{"--tokens " + dir + "/none", 78, "no such file"},
+		{"--tokens " + tokens, 78, "token 1"},
+		{"--tls-cert " + cert + " --tls-key " + key + " --listen " + strings.TrimPrefix(url, "http://"), 78, "chmod o-r " + key},
+		{"--tokens " + tokens + " --insecure", 78, "not both"},
+		{"--tls-cert " + cert, 78, "need each other"},
+		{"--tls-cert " + cert + " --tls-key " + cert, 78, "--tls-cert"},
+		{"--allow-host x:1", 78, "--allow-host"},
+		{"--allow-origin x.example", 78, "x.example"},
+		{"--trusted-proxies proxy", 78, "neither an address nor a CIDR"},
+		{"--declare " + key, 78, "--declare"},
+		{"sevre", 64, "unknown command"},
+		{"serve now", 64, "unknown command"},
+		{"--lisen x", 64, "unknown flag"},
+	} {
+		args := strings.Fields(test.args)
+		if !strings.Contains(test.args, "--listen") && test.code == 78 {
+			args = append(args, "--listen", "127.0.0.1:0")
+		}
+		if !strings.Contains(test.args, "--data") && !strings.Contains(test.args, "--redis") && test.code == 78 {
+			args = append(args, "--data", inMemory)
+		}
+		r := permitd(t, "", args...)
+		if r.code != test.code || !strings.Contains(r.stderr, test.says) || strings.Contains(r.stderr, "secret") || r.out != "" {
+			t.Errorf("%s: got %+v, want exit code %d, %q on stderr, no secret and no output",
+				test.args, r, test.code, test.says)
+		}
+	}
+}
+
+func TestFlagsHaveTwinsInTheEnvironment(t *testing.T) {
+	// Not parallel: the environment is the process's.
+	t.Setenv("PERMITD_DATA", inMemory)
+	t.Setenv("PERMITD_URL", serve(t))
+	ok(t, "health")
+	ok(t, "create", "db", "1")
+	t.Setenv("PERMITD_MAX_SEMAPHORES", "many")
+	permitd(t, "", "serve").expectStderr(t, "serve with a malformed variable", 64, "PERMITD_MAX_SEMAPHORES")
+	t.Setenv("PERMITD_MAX_SEMAPHORES", "")
+	t.Setenv("PERMITD_PORT_7707_TCP_ADDR", "10.0.0.1") // as Kubernetes sets it for a service called permitd
+	t.Setenv("PERMITD_REDDIS", "127.0.0.1:6379")
+	permitd(t, "", "serve").expectStderr(t, "serve with a misspelled variable", 78, "unknown variable PERMITD_REDDIS")
+	if r := permitd(t, "", "ls", "--url", "http://127.0.0.1:1"); r.code != 69 { // a flag wins
+		t.Errorf("ls with an unreachable --url: got %+v, want exit code 69", r)
+	}
+}
+
+func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "tokens")
+	make := func(name string) (token string) {
+		r := permitd(t, "", "token", "new", name, "--scopes", "read,lease")
+		write(t, file, r.out)
+		return strings.TrimSpace(r.stderr)
+	}
+	first := make("first")
+	cmd, url := startServer(t, "--listen", "127.0.0.1:0", "--data", inMemory, "--tokens", file)
+	ok(t, "ls", "--url", url, "--token", first)
+	second := make("second")
+	if err := cmd.Process.Signal(syscall.SIGHUP); err != nil {
+		t.Fatal(err)
+	}
+	awaitExit(t, 0, "ls", "--url", url, "--token", second)
+	permitd(t, "", "ls", "--url", url, "--token", first).expectCode(t, "ls with the old token", 77)
+	permitd(t, "", "ls", "--url", url).expectStderr(t, "ls without a token", 77, "PERMITD_TOKEN or --token-file")
+
+	conn, _, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(url, "http")+"/v1/ws", http.Header{"Authorization": {"Bearer " + second}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close() }()
+	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	for err = conn.SetReadDeadline(time.Now().Add(testenv.Patience)); err == nil; {
+		_, _, err = conn.ReadMessage()
+	}
+	if !websocket.IsCloseError(err, websocket.CloseServiceRestart) {
+		t.Errorf("the channel ended with %v, want the close code 1012 (service restart)", err)
+	}
+	_ = conn.Close()
+	if ended(t, cmd) != 0 {
+		t.Errorf("the server ended with %v, want exit status 0", cmd.ProcessState)
+	}
+}
+
+// certificate writes a new certificate for localhost and its key.
+func certificate(t *testing.T, dir string) (cert, key string) {
+	t.Helper()
+	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(time.Now().UnixNano()), NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
+		IsCA: true, BasicConstraintsValid: true,
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, &private.PublicKey, private)
+	if err != nil {
+		t.Fatal(err)
+	}
+	pkcs8, err := x509.MarshalPKCS8PrivateKey(private)
+	if err != nil {
+		t.Fatal(err)
+	}
+	key = write(t, filepath.Join(dir, "key"), string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: pkcs8})))
+	return write(t, filepath.Join(dir, "cert"), string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))), key
+}
+
+func TestTLSServesRunAndHealthAndIsReadAgain(t *testing.T) {
+	dir := t.TempDir()
+	cert, key := certificate(t, dir)
+	url := serve(t, "--data", inMemory, "--tls-cert", cert, "--tls-key", key)
+	ok(t, "run", "job", "--limit", "1", "--url", url, "--ca", cert, "--", "true")
+	t.Setenv("PERMITD_LISTEN", strings.TrimPrefix(url, "https://"))
+	ok(t, "health") // as in a container, which has no --ca
+	certificate(t, dir)
+	awaitExit(t, 0, "ls", "--url", url, "--ca", cert)
+}
+
+func TestTLSMistakesSayWhatToDo(t *testing.T) {
+	t.Parallel()
+	cert, key := certificate(t, t.TempDir())
+	url := serve(t, "--data", inMemory, "--tls-cert", cert, "--tls-key", key)
+	for _, command := range [][]string{{"ls"}, {"run", "job", "-c", "true"}} {
+		expectRun(t, 64, "use an https:// URL", "", append(command, "--url", strings.TrimPrefix(url, "https://"))...)
+		expectRun(t, 69, "--ca or PERMITD_CA", "", append(command, "--url", url)...)
+	}
+}
+
+func TestWhatAFileDeclaresIsThereAfterTheStartAndAfterAChange(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	entry := permitd(t, "", "token", "new", "anna", "--scopes", "read")
+	words := strings.Fields(entry.stderr)
+	file := write(t, dir+"/declare", "semaphores:\n  db: {limit: 3}\n")
+	url := serve(t, "--data", inMemory, "--tokens", write(t, dir+"/tokens", entry.out), "--declare", file)
+	lists := func(lines string) {
+		t.Helper()
+		awaitResult(t, "it lists "+lines, func(r result) bool { return r.out == lines }, "ls", "--url", url, "--token", words[len(words)-1])
+	}
+	lists("db\t3\t0\t3\t0\t0s\tok\n")
+	write(t, file, "semaphores:\n  db: {limit: 4}\n  gpu: {limit") // half of it
+	write(t, file, "semaphores:\n  db: {limit: 4}\n  gpu: {limit: 1}\n")
+	lists("db\t4\t0\t4\t0\t0s\tok\ngpu\t1\t0\t1\t0\t0s\tok\n")
+}
+
+// Two replicas on three Redis nodes are restarted in turn, while some clients hold permits and others compete for them.
+func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
+	t.Parallel()
+	var nodes []string
+	for range 3 {
+		nodes = append(nodes, redistest.Start(t).Addr)
+	}
+	var urls [2]string
+	var stop [2]func()
+	listen := [2]string{testenv.Address(t), testenv.Address(t)}
+	begin := func(i int) {
+		cmd, url := startServer(t, "--listen", listen[i], "--redis", strings.Join(nodes, ","))
+		urls[i] = url
+		stop[i] = func() { terminate(t, cmd) }
+	}
+	begin(0)
+	begin(1)
+	const clients, limit = 40, 5
+	ctx, enough := context.WithCancel(t.Context())
+	defer enough()
+	var holders [limit]atomic.Int32 // by slot
+	var grants atomic.Int32
+	release := func(l *client.Lease) {
+		if lost, ok := errors.AsType[*client.LostError](l.Release()); ok { // a slow machine may take long to confirm it
+			t.Errorf("Release: got %v, want the lease not to be lost", lost)
+		}
+	}
+	compete := func(c *client.Client) {
+		for ctx.Err() == nil {
+			l, err := c.Acquire(ctx, "contended", client.Request{Limit: limit})
+			if err != nil {
+				if ctx.Err() == nil {
+					t.Errorf("Acquire: got %v, want a lease", err)
+				}
+				return
+			}
+			slot := &holders[l.Permits[0].Slots[0]]
+			if slot.Add(1) > 1 {
+				t.Error("a permit was held twice")
+			}
+			grants.Add(1)
+			time.Sleep(time.Millisecond)
+			slot.Add(-1)
+			release(l)
+		}
+	}
+	var leases []*client.Lease
+	var work sync.WaitGroup
+	for i := range clients {
+		c, err := client.New(client.Config{URL: urls[i%2]})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(c.Close)
+		l, err := c.Acquire(t.Context(), "held", client.Request{Limit: clients})
+		if err != nil {
+			t.Fatal(err)
+		}
+		leases = append(leases, l)
+		work.Go(func() { compete(c) })
+	}
+	for round := range 4 {
+		stop[round%2]()
+		begin(round % 2)
+		goal := grants.Load() + clients
+		testenv.Await(t, fmt.Sprint("the grants exceed ", goal), func() (any, bool) { return grants.Load(), grants.Load() > goal })
+	}
+	enough()
+	work.Wait()
+	for _, l := range leases {
+		release(l)
+	}
+	want := fmt.Sprintf("held\t%d\t0\t%[1]d\t0\t0s\tok\n", clients)
+	testenv.AwaitEqual(t, "all is given back", want, func() string { return ok(t, "ls", "held", "--url", urls[0]) })
+}
+
+func TestSystemdIsToldWhenTheServerIsReady(t *testing.T) {
+	// On macOS, a path in t.TempDir is too long for a socket.
+	dir, err := os.MkdirTemp("", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = os.RemoveAll(dir) }()
+	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: filepath.Join(dir, "notify"), Net: "unixgram"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = socket.Close() }()
+	t.Setenv("NOTIFY_SOCKET", socket.LocalAddr().String())
+	serve(t, "--data", inMemory)
+	_ = socket.SetReadDeadline(time.Now().Add(testenv.Patience)) // the read fails if this does
+	text := make([]byte, 100)
+	if n, err := socket.Read(text); err != nil || string(text[:n]) != "READY=1" {
+		t.Errorf("got the notification %q, %v; want READY=1", text[:n], err)
+	}
+}
+
+func TestThreeRedisNodesServeWithoutOneOfThemAndSayWhyNotWithoutTwo(t *testing.T) {
+	t.Parallel()
+	const password = "s3cret"
+	var servers []*redistest.Server
+	var urls []string
+	for range 3 {
+		s := redistest.Start(t, "--requirepass", password)
+		servers, urls = append(servers, s), append(urls, "redis://:"+password+"@"+s.Addr)
+	}
+	url := serve(t, "--redis", strings.Join(urls, ","))
+	// A node that is lost before all are filled leaves no quorum that has the state.
+	awaitResult(t, "all nodes are up", func(r result) bool { return strings.Count(r.out, "\tup\t") == 3 }, "nodes", "--url", url)
+	servers[0].Kill()
+	ok(t, "run", "db", "--limit", "1", "--url", url, "--", "true")
+	servers[1].Kill()
+	testenv.Await(t, "it says which nodes are missing", func() (result, bool) {
+		r := permitd(t, "", "health", "--url", url)
+		return r, r.code == 69 && strings.Contains(r.stderr, servers[0].Addr) && strings.Contains(r.stderr, servers[1].Addr)
+	})
+	if r := permitd(t, "", "run", "db", "--wait", "0", "--url", url, "--", "true"); r.code != 69 || strings.Contains(r.stderr, password) {
+		t.Errorf("run: got %+v, want exit code 69 and no password", r)
+	}
+	servers[1].Restart() // it has lost its memory, so that two of three have
+	expectContains(t, "nodes recover", ok(t, "nodes", "recover", "--without", servers[0].Addr, "--yes", "--url", url),
+		servers[0].Addr+"\tdown\t")
+	ok(t, "nodes", "resume", "--yes", "--url", url)
+	ok(t, "run", "db", "--limit", "1", "--url", url, "--", "true")
+}

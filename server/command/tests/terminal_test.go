@@ -1,0 +1,244 @@
+//go:build unix
+
+package tests
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"unicode/utf8"
+
+	"github.com/creack/pty"
+	"github.com/google/go-cmp/cmp"
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/command"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+// window is a terminal of 80 columns in which one command runs.
+type window struct {
+	t     *testing.T
+	shown buffer
+	done  chan struct{}
+}
+
+// openWindow starts a command, which is stopped with the test.
+func openWindow(t *testing.T, args ...string) *window {
+	t.Helper()
+	screen, terminal, err := pty.Open()
+	if err == nil {
+		err = pty.Setsize(terminal, &pty.Winsize{Rows: 24, Cols: 80})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := &window{t: t, done: make(chan struct{})}
+	ctx, stop := context.WithCancel(t.Context())
+	go func() {
+		command.Run(ctx, args, strings.NewReader(""), terminal, terminal)
+		_ = terminal.Close()
+	}()
+	go func() {
+		_, _ = io.Copy(&w.shown, screen) // Linux reports the end of a terminal as an error.
+		_ = screen.Close()
+		close(w.done)
+	}()
+	t.Cleanup(func() {
+		stop()
+		w.end()
+	})
+	return w
+}
+
+func (w *window) text() string { return strings.ReplaceAll(w.shown.String(), "\r\n", "\n") }
+
+// end waits for the command to end, and returns all that it has shown.
+func (w *window) end() string {
+	testenv.Receive(w.t, "the command ends", w.done)
+	return w.text()
+}
+
+// shows is says on a terminal.
+func (s shell) shows(command string, texts ...string) {
+	s.Helper()
+	got := onTerminal(s.T, append(strings.Fields(command), "--url", s.url)...)
+	for _, text := range texts {
+		if text, unwanted := strings.CutPrefix(text, "!"); strings.Contains(got, text) == unwanted {
+			s.Errorf("permitd %s: got %q, want it to contain %q: %v", command, got, text, !unwanted)
+		}
+	}
+}
+
+func TestEveryHelpPageFitsATerminalAndLosesNoWord(t *testing.T) {
+	t.Parallel()
+	unwanted := regexp.MustCompile(`true\|false|\b(one|this|any|each|all) shares?\b|\bin line\b|SHARE`)
+	words := func(text string) []string { return strings.Fields(strings.ReplaceAll(text, "\\\n", "")) }
+	var visit func(*cobra.Command)
+	visit = func(cmd *cobra.Command) {
+		args := append(strings.Fields(cmd.CommandPath())[1:], "--help")
+		shown := openWindow(t, args...).end()
+		for line := range strings.SplitSeq(shown, "\n") {
+			if utf8.RuneCountInString(line) > 80 || unwanted.MatchString(line) {
+				t.Errorf("%s: got %q, want up to 80 columns without %s", args, line, unwanted)
+			}
+		}
+		if diff := cmp.Diff(words(ok(t, args...)), words(shown)); diff != "" {
+			t.Errorf("%s (-pipe +terminal):\n%s", args, diff)
+		}
+		for _, sub := range cmd.Commands() {
+			if sub.IsAvailableCommand() {
+				visit(sub)
+			}
+		}
+	}
+	root := newRoot()
+	root.InitDefaultCompletionCmd()
+	visit(root)
+}
+
+func TestAMistakeIsAnsweredWithTheNextStep(t *testing.T) {
+	s := newShell(t)
+	for command, want := range map[string]string{
+		"run backup -c true":         "no semaphore backup\npermitd: pass --limit 1, or declare it first: permitd create backup 1\n",
+		"acquire a&b":                "permitd create 'a&b' 1\n",
+		"consume sms":                "permitd create --rate 10/s sms\n",
+		"run backup --limit 1 ls -l": "put -- before the command",
+		"run backup rsync --delete":  "put -- before the command",
+		"run a b --wiat 1s -- true":  "unknown flag: --wiat; did you mean --wait?\n",
+		"acquire backup -wait 1s":    "did you mean --wait?\n",
+		"break db":                   "permitd ps lists the ID",
+		"ls -x":                      "permitd ls --help lists the flags\n",
+	} {
+		s.ends(cli.ExitUsage, "", command, want)
+	}
+	expectRun(t, cli.ExitUsage, "did you mean revoke or break?", "", "unlock", "db")
+	expectRun(t, cli.ExitUsage, "did you mean put?", "", "template", "create", "db/*")
+	expectRun(t, cli.ExitUsage, "see permitd --help", "", "frobnicate")
+	s.says("template put deploy/* 1")
+	s.shows("ps deploy/", "not a prefix")
+	s.says("ps deploy/", "!prefix")
+}
+
+func TestErrorsAndWarningsFitATerminalAndRowsEndWithoutPadding(t *testing.T) {
+	s := newShell(t)
+	s.says("create db 1")
+	s.says("create sms --rate 2/h")
+	s.shows("ls", "ok\n", "! \n")
+	for _, command := range []string{"acquire db --ttl 2h", "resize sms 5"} {
+		shown := openWindow(t, append(strings.Fields(command), "--url", s.url)...).end()
+		got, _, _ := strings.Cut(shown, "SEMAPHORE")
+		if !regexp.MustCompile(`^permitd: .{1,71}\n(  .{1,78}\n)+$`).MatchString(got) {
+			t.Errorf("%s: got %q, want a message in several lines of up to 80 columns", command, got)
+		}
+	}
+}
+
+func TestATerminalNeverShowsTheLimitOfAPureRate(t *testing.T) {
+	s := newShell(t)
+	for _, command := range []string{
+		"create api --rate 2/h", "get api", "template put sms/* --share-by tenant --share-budget *:calls=2/h", "template get sms/*",
+		"template edit sms/* --ttl 1m", "template refill sms/*", "pause sms/*", "template ls", "get sms/a", "ls", "resize api 5", "events",
+		"import --dry-run " + fileWith(t, "semaphores: {api: &a {budgets: {requests: {rate: 2/h}}}, new: *a}"),
+	} {
+		s.shows(command, "2/1h", "!1000000")
+	}
+	lower := openWindow(t, "import", fileWith(t, "templates: {sms/*: {limit: 1}}"), "--dry-run", "--url", s.url)
+	if got, want := strings.ReplaceAll(lower.end(), "\n  ", " "), "the limit stays as it is"; !strings.Contains(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	s.says("get sms/a", "limit        1000000\n", "free         1000000\n")
+	s.says("template get sms/*", "limit        1000000\n")
+	s.says("events", "limit 1000000 → 5")
+	s.says("create large 1000000")
+	s.shows("get large", "limit        1000000\n")
+	s.shows("events large", "limit 1000000")
+}
+
+func TestRevokeTellsATerminalWhenThePermitIsFree(t *testing.T) {
+	s := newShell(t)
+	s.says("create deploy 1 --ttl 50h30m --ttl-max 60h")
+	id, _, _ := strings.Cut(ok(t, "acquire", "deploy", "--url", s.url), ".")
+	s.shows("revoke deploy --yes "+id, "free in 50h", "at the latest", "only when it renews", "exceeds the limit", "  permitd break deploy "+id+"\n")
+	s.says("revoke deploy --yes "+id, "!\n")
+
+	openWindow(t, "acquire", "deploy", "--holder", "next", "--wait", "5m", "--url", s.url)
+	waiter := strings.Fields(awaitOutput(t, "next", "line", "deploy", "--url", s.url))
+	s.shows("revoke deploy --yes "+waiter[len(waiter)-1], "Removed next from the queue.\n", "!break")
+
+	s.says("create spaced 1 --ttl 10m --min-hold 3h30m")
+	id, _, _ = strings.Cut(ok(t, "acquire", "spaced", "--url", s.url), ".")
+	s.shows("revoke spaced --yes "+id, "free in 3h", "!break")
+}
+
+func TestCommandsThatWaitSaySoAndEraseItAfterwards(t *testing.T) {
+	s := newShell(t)
+	s.says("create db 5")
+	s.says("pause db")
+	gate := make(chan struct{})
+	open := sync.OnceFunc(func() { close(gate) })
+	defer open()
+	slow := intercept(t, s.url, func(*http.Request) { <-gate })
+	module := fileWith(t, string(policies.BuiltinModule("builtin:size")))
+	acquire := openWindow(t, "acquire", "db=2", "--wait", "5m", "--url", s.url)
+	consume := openWindow(t, "consume", "db", "--wait", "5m", "--url", s.url)
+	put := openWindow(t, "policy", "put", "gold", module, "--url", slow)
+	testenv.AwaitText(t, "waiting for 2 of db, up to 5m · 0:", acquire.text)
+	testenv.AwaitText(t, "waiting for db, up to 5m · 0:", consume.text)
+	testenv.AwaitText(t, "waiting for the server to compile and check gold · 0:", put.text)
+	s.says("resume db")
+	open()
+	for w, want := range map[*window]string{acquire: `\w+\.\w+\n$`, consume: `permitd: warning: consume limits no rate.*\n$`, put: `\w`} {
+		if got := w.end(); !regexp.MustCompile(`\r\x1b\[K` + want).MatchString(got) {
+			t.Errorf("got %q, want an erased line and then %s", got, want)
+		}
+	}
+}
+
+func TestRunWarnsATerminalIfTheTTLCutsTheGraceShort(t *testing.T) {
+	s := newShell(t)
+	const run = "run job --limit 1 -c true "
+	s.shows(run+"--stop-grace 5m", "the TTL of 30s", "SIGKILL may come 10s after SIGTERM; pass --ttl 15m\n")
+	s.shows(run+"--stop-grace 20m --ttl 1h", "the most is 9m")
+	for _, flags := range []string{"--stop-grace 5m --ttl 15m", "--stop-grace 5m -q", "--stop-grace 5m --on-lost ignore", "--ttl 25s"} {
+		s.shows(run+flags, "!warning")
+	}
+	s.says(run+"--stop-grace 5m", "!warning")
+}
+
+func TestRunSaysSoIfAJobNeededSIGKILL(t *testing.T) {
+	s := newShell(t)
+	for name, c := range map[string]struct {
+		trap, grace string
+		killed      bool
+	}{"deaf": {"''", "100ms", true}, "obedient": {"-", "1m", false}} {
+		script := "trap " + c.trap + " TERM; echo began; exec sleep 600"
+		w := openWindow(t, "run", name, "--limit", "1", "--ttl", "10m", "--stop-grace", c.grace, "--url", s.url, "-c", script)
+		testenv.AwaitText(t, "began", w.text)
+		s.says("revoke --yes " + name + " " + strings.Fields(ok(t, "ps", name, "--url", s.url))[1])
+		if got := w.end(); strings.Contains(got, "sent SIGKILL, because the job still ran") != c.killed {
+			t.Errorf("%s: got %q, want it to tell of SIGKILL: %v", name, got, c.killed)
+		}
+	}
+}
+
+func TestALoneServerShowsATerminalWhatTheManualHas(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	w := openWindow(t, "serve", "--data", dir, "--listen", "127.0.0.1:0")
+	got := testenv.AwaitText(t, "sleep 10\n", w.text)
+	url := announced.FindStringSubmatch(got)[1]
+	got = strings.NewReplacer(" --url "+url, "", url, "http://"+cli.ListenDefault, dir, "./permitd-data").Replace(got)
+	got = regexp.MustCompile(`.* level=WARN .*\n`).ReplaceAllString(got, "") // A slow machine is told that it is not ready yet.
+	if !strings.Contains(readFile(t, manualDir+"tutorial.md"), "$ permitd serve\n"+got+"```") {
+		t.Errorf("got\n%swant what the tutorial shows", got)
+	}
+	w = openWindow(t, "serve", "--data", inMemory, "--listen", "127.0.0.1:0", "--log-format", "json")
+	testenv.AwaitText(t, `"msg":"this replica leads"`, w.text)
+}

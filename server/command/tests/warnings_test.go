@@ -1,0 +1,79 @@
+package tests
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/lint"
+)
+
+func TestDoubtfulInputKeepsItsMeaningAndGetsAWarning(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	okAll(t, url, "create db 5 --share-by tenant --budget tokens=5M/1m --share-budget *:tokens=1M/1m")
+	lease := strings.TrimSpace(ok(t, "acquire", "db=2", "--ttl", "1h", "--url", url))
+	for _, c := range [][2]string{ // _ is a space
+		{"create a 1 --ttl 1m --ttl 2m", "--ttl is given 2 times"},
+		{"create b 1 --max-waiters 0", "--max-waiters 0 does not mean none"},
+		{"create c 1 --share-by User", `share_by "User" is the name of an attribute`},
+		{"create d --slots a_b", `"a b" is one slot`},
+		{"edit db --share-override acme_=1", `the spaces around "acme "`},
+		{"edit db --share-override *=1", "* is the literal name of one tenant"},
+		{"edit db --budget token=", `there is no budget "token" to remove`},
+		{"edit db --share-budget *:token=", `there is no budget of the tenant * named "token" to remove`},
+		{"create e --budget tokens=5/s --quota d=9/day,counts=tokns", "tokens and tokns are two different costs"},
+		{"create f --budget tokens=5/s --quota d=9/day,counts=Tokens", "Tokens and tokens are two different costs"},
+		{"create g --budget tokens=5/s --quota d=9/day,counts=tokesn", "tokens and tokesn are two different costs"},
+		{"create h --budget tokens=5M/1m --quota cap=9M/day", "the quota cap is charged 1 for each request, whatever it costs in tokens"},
+		{"create i --quota tokens=5M/day --quota monthly=99M/month", "the quota monthly is charged 1"},
+		{"create j 1 --share-by X-Tenant", `share_by "X-Tenant" is case-sensitive`},
+		{"create k 1 --share-by apiKey", "share_by apiKey: the names of tenants appear"},
+		{"template put x/[0-9]* 1", `the "[" in "x/[0-9]*" stands for itself`},
+		{"template put x/ 1", "the template x/ matches only this name"},
+		{"policy bind db builtin:size --config bytes_1_KB", `builtin:size, line 1 (bytes 1 KB): there is no budget "KB"`},
+		{"policy bind db builtin:size --config bytes_4_tokens --timeout 0", "--timeout 0 does not mean none"},
+		{"acquire db --cost token=5000 --wait 30m", `cost "token" is ignored`},
+		{"release " + lease + " --keep 5", "nothing was released"},
+		{"ls d*", "the * in d* stands for itself"},
+	} {
+		args := strings.Fields(c[0])
+		for i := range args {
+			args[i] = strings.ReplaceAll(args[i], "_", " ")
+		}
+		permitd(t, "", append(args, "--url", url)...).expectStderr(t, c[0], 0, "permitd: warning: "+c[1])
+	}
+}
+
+func TestUsualDefinitionsGetNoWarning(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for i, flags := range []string{
+		"--budget requests=5/s --quota daily=9/day", "--budget tokens=5/s --quota daily=9/day,counts=tokens", "--budget tokens=5/s --quota daily=9/day,counts=daily",
+		"--budget tokens=5/s --quota requests=9/day", "--quota daily=9/day --quota monthly=99/month", "--budget rpm=5/1m --budget tpm=9/1m",
+		"--budget gpt45=5/s --budget gpt54=5/s", "1 --share-by tenantId", "1 --share-by authorization", "1 --share-by x-api-key",
+	} {
+		if r := permitd(t, "", append([]string{"template", "put", string(rune('a'+i)) + "*", "--url", url}, strings.Fields(flags)...)...); r.code != 0 || r.stderr != "" {
+			t.Errorf("%s: got %+v, want exit code 0 and no warning", flags, r)
+		}
+	}
+}
+
+func TestWarningsAboutATokenStayOutOfItsFile(t *testing.T) {
+	t.Parallel()
+	r := permitd(t, "", "token", "new", "ci", "--semaphores", "a, b")
+	if !strings.HasPrefix(r.out, `# warning: --semaphores: the " " in " b"`) || !strings.Contains(r.out, sha256Hex(strings.TrimSpace(r.stderr))) {
+		t.Errorf("token new: got %+v, want the hash under a comment that warns of the space, and only the token on stderr",
+			r)
+	}
+	got := fmt.Sprint(lint.Tokens([]byte(r.out + "  priority_max:\n")))
+	expectContains(t, "warnings", got, `line 5: the " " in " b"`, "line 6: priority_max is empty")
+}
+
+func TestAMistakeGetsAHint(t *testing.T) {
+	t.Parallel()
+	expectRun(t, cli.ExitUsage, "did you mean pause", "", "pasue", "db")
+	expectRun(t, cli.ExitUsage, "did you mean finish?", "", "upgrade", "finsh")
+	expectRun(t, cli.ExitData, "begins with * in quotes", "templates:\n  *: {limit: 1}", "import", "-")
+}
