@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
@@ -27,6 +28,7 @@ func exported(t *testing.T, url string) string {
 
 func TestAnExportHasEveryPinnedVersion(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
 	for i := range policies.VersionsKept + 1 {
 		wasm, name := append(policies.BuiltinModule("builtin:size"), 0, 2, 1, byte('a'+i)), fmt.Sprint("s", i) // with a custom section
@@ -130,6 +132,7 @@ func fileWith(t *testing.T, text string) string {
 
 func TestFilesFromWindowsWork(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	utf16File := func(text string) string {
 		return fileWith(t, "\xff\xfe"+strings.Join(strings.Split(strings.ReplaceAll(text, "\n", "\r\n"), ""), "\x00")+"\x00")
 	}

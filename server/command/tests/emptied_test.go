@@ -5,11 +5,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
 func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	before, dir := serve(t, "--data", inMemory), filepath.Join(t.TempDir(), "data")
 	okAll(t, before, "create api --quota monthly=1000/month --quota second=10/month", "create plain 1", "create rated --rate 10/h",
 		"create tenants --share-by tenant --share-quota *:calls=5/month", "template put key/* --quota calls=7/month", "template put job/* 1")
@@ -98,6 +100,7 @@ func TestADryRunWarnsOfWhatNamesForgetWhenTheyLeaveTheirTemplate(t *testing.T) {
 
 func TestRestoreRefusesInputThatIsNoWholeBackup(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	backup, dir := ok(t, "backup", "-", "--url", serve(t, "--data", inMemory)), t.TempDir()
 	for _, in := range []string{"", "semaphores: {}", backup[:len(backup)-5]} {
 		expectRun(t, cli.ExitConfiguration, "standard input", in, "restore", "-", "--data", dir)

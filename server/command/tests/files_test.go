@@ -12,12 +12,14 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
 // This test is not parallel, because it counts the allocations of the whole process.
 func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
+	testenv.Long(t)
 	dir := t.TempDir()
 	huge := filepath.Join(dir, "huge.wasm")
 	definitions := filepath.Join(dir, "permitd.yaml")

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
@@ -75,6 +76,7 @@ templates:
 
 func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	url, size := serve(t, "--data", inMemory), policies.BuiltinModule("builtin:size")
 	okAll(t, url, "create llm 5", "acquire short --limit 1 --ttl 1h")
 	file := everyField + "policies: {p: {module: !!binary " + base64.StdEncoding.EncodeToString(size) + "}}"
@@ -112,6 +114,7 @@ func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 
 func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
 	const bound = `{limit: 1, policy: {name: "builtin:size", config: b 1, timeout: 500ms}, shadow: {name: "builtin:size", config: b 2}}`
 	const file = "semaphores: {ci/kept: {limit: 1}, other: {limit: 1}}"

@@ -9,12 +9,14 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
 func TestADefinitionThatEditsMadeLargeCanBeExportedAndImported(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
 	ok(t, "create", "llm", "5", "--share-by", "tenant", "--url", url)
 	for part := range 10 { // each is below the limit of an ordinary request
@@ -29,6 +31,7 @@ func TestADefinitionThatEditsMadeLargeCanBeExportedAndImported(t *testing.T) {
 
 func TestAFileNamesAModuleBesideIt(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	dir, size := t.TempDir(), policies.BuiltinModule("builtin:size")
 	file := write(t, filepath.Join(dir, "permitd.yaml"), "policies:\n  p: {file: p.wasm}\nsemaphores:\n  db: {limit: 9, policy: {name: p, config: bytes 1}}\n")
 	imported := serve(t, "--data", inMemory)
@@ -50,6 +53,7 @@ func TestAFileNamesAModuleBesideIt(t *testing.T) {
 
 func TestDeclareLowersALimitOnlyIfThatIsAllowed(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	file := fileWith(t, "semaphores: {db: {limit: 10}}")
 	keeps, lowers := serve(t, "--data", inMemory, "--declare", file), serve(t, "--data", inMemory, "--declare", file, "--declare-lower")
 	lists := func(url, text string) {

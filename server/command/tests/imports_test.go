@@ -15,6 +15,7 @@ import (
 // The architecture: a request goes server -> policies -> engine -> nodes, and imports go the same way.
 func TestImportsGoOneWay(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	const (
 		own             = "github.com/permitd/permitd/"
 		websocket, wasm = "github.com/gorilla/websocket", "github.com/tetratelabs/wazero"
@@ -77,6 +78,7 @@ func TestImportsGoOneWay(t *testing.T) {
 // Each part of the command line names the parts that it may depend on.
 func TestTheCommandsDoNotImportEachOther(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	const internal = "github.com/permitd/permitd/server/command/internal/"
 	allowed := map[string][]string{
 		"cli":       {},

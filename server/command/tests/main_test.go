@@ -46,9 +46,10 @@ const inMemory = ":memory:"
 //go:linkname newRoot github.com/permitd/permitd/server/command.newRoot
 func newRoot() *cobra.Command
 
-// process is permitd as a process of its own. It is killed with the test.
+// process is permitd as a process of its own. It is killed with the test, which make test-short leaves out.
 func process(t *testing.T, args ...string) *exec.Cmd {
 	t.Helper()
+	testenv.Long(t)
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)

@@ -227,6 +227,7 @@ func TestSlotsAreDisabledAndEnabledOneByOne(t *testing.T) {
 }
 
 func TestEnforcingATemplateNamesTheSemaphoresThatStayUnlimited(t *testing.T) {
+	testenv.Long(t)
 	s := newShell(t)
 	s.says("template put api/*/v1 --rate 9/24h --observe-only")
 	s.says("edit api/acme/v1 --rate 1/24h")

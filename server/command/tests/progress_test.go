@@ -11,6 +11,7 @@ import (
 
 func TestRunWithoutAServerShowsTheCauseFirst(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	address := testenv.Address(t)
 	w := openWindow(t, "run", "exports", "--wait", "3s", "--url", "http://"+address, "--", "true")
 	got := testenv.AwaitText(t, "connection refused", w.text)

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
@@ -156,6 +157,7 @@ func TestErrorsNameAProxyThatDoesNotPassWebSocketsOn(t *testing.T) {
 }
 
 func TestReleaseAndAcquireOutlastARestartButRenewDoesNot(t *testing.T) {
+	testenv.Long(t)
 	server := serve(t, "--data", ":memory:")
 	restarting := func(statuses ...int) string {
 		var requests atomic.Int64

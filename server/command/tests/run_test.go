@@ -391,6 +391,7 @@ func TestAcquireSurvivesARestartOfTheServer(t *testing.T) {
 // ^C in a terminal reaches the command once, and ends a shell's loop around permitd run.
 func TestControlCEndsACommandAndTheLoopAroundIt(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	url := serve(t, "--data", ":memory:")
 	self, err := os.Executable()
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/openapi"
 	"github.com/permitd/permitd/server/command/internal/declare"
 )
@@ -64,6 +65,7 @@ func TestTheSchemaHasTheFieldsThatImportKnows(t *testing.T) {
 
 func TestTheSchemaAndImportAgree(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	schema, url := compileImportSchema(t), serve(t, "--data", inMemory)
 	ok(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
 	expectRun(t, 0, "", everyField, "import", "-", "--url", url)

@@ -38,6 +38,7 @@ func write(t *testing.T, path, text string) string {
 
 func TestAStartThatCannotWorkSaysWhatToDo(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	dir, used := t.TempDir(), t.TempDir()
 	url := serve(t, "--data", used)
 	cert, key := certificate(t, dir)
@@ -168,6 +169,7 @@ func certificate(t *testing.T, dir string) (cert, key string) {
 }
 
 func TestTLSServesRunAndHealthAndIsReadAgain(t *testing.T) {
+	testenv.Long(t)
 	dir := t.TempDir()
 	cert, key := certificate(t, dir)
 	url := serve(t, "--data", inMemory, "--tls-cert", cert, "--tls-key", key)
@@ -190,6 +192,7 @@ func TestTLSMistakesSayWhatToDo(t *testing.T) {
 
 func TestWhatAFileDeclaresIsThereAfterTheStartAndAfterAChange(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	dir := t.TempDir()
 	entry := permitd(t, "", "token", "new", "anna", "--scopes", "read")
 	words := strings.Fields(entry.stderr)

@@ -50,6 +50,7 @@ func runIn(t *testing.T, dir, command string) (output string, code int) {
 
 func TestNoStoreIsCreatedOneLevelFromAnother(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	for _, c := range []struct{ command, store, refused, advice string }{
 		{"serve --data v", "v/permitd-data", "v", "--data "},
 		{"restore --wait 1s --data v", "v/permitd-data", "v", "--data "},
@@ -77,6 +78,7 @@ func TestNoStoreIsCreatedOneLevelFromAnother(t *testing.T) {
 
 func TestOtherStoresOpenAndASecondOneIsWarnedOf(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	for _, c := range []struct {
 		command, stores string
 		warns           bool

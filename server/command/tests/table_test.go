@@ -6,9 +6,12 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf8"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestListsFitATerminalAndKeepNamesAndIDsWhole(t *testing.T) {
+	testenv.Long(t)
 	s := newShell(t)
 	fits := func(command string, wants ...string) {
 		t.Helper()

@@ -78,6 +78,7 @@ func (s shell) shows(command string, texts ...string) {
 
 func TestEveryHelpPageFitsATerminalAndLosesNoWord(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	unwanted := regexp.MustCompile(`true\|false|\b(one|this|any|each|all) shares?\b|\bin line\b|SHARE`)
 	words := func(text string) []string { return strings.Fields(strings.ReplaceAll(text, "\\\n", "")) }
 	var visit func(*cobra.Command)
@@ -141,6 +142,7 @@ func TestErrorsAndWarningsFitATerminalAndRowsEndWithoutPadding(t *testing.T) {
 }
 
 func TestATerminalNeverShowsTheLimitOfAPureRate(t *testing.T) {
+	testenv.Long(t)
 	s := newShell(t)
 	for _, command := range []string{
 		"create api --rate 2/h", "get api", "template put sms/* --share-by tenant --share-budget *:calls=2/h", "template get sms/*",
@@ -178,6 +180,7 @@ func TestRevokeTellsATerminalWhenThePermitIsFree(t *testing.T) {
 }
 
 func TestCommandsThatWaitSaySoAndEraseItAfterwards(t *testing.T) {
+	testenv.Long(t)
 	s := newShell(t)
 	s.says("create db 5")
 	s.says("pause db")
@@ -202,6 +205,7 @@ func TestCommandsThatWaitSaySoAndEraseItAfterwards(t *testing.T) {
 }
 
 func TestRunWarnsATerminalIfTheTTLCutsTheGraceShort(t *testing.T) {
+	testenv.Long(t)
 	s := newShell(t)
 	const run = "run job --limit 1 -c true "
 	s.shows(run+"--stop-grace 5m", "the TTL of 30s", "SIGKILL may come 10s after SIGTERM; pass --ttl 15m\n")
@@ -213,6 +217,7 @@ func TestRunWarnsATerminalIfTheTTLCutsTheGraceShort(t *testing.T) {
 }
 
 func TestRunSaysSoIfAJobNeededSIGKILL(t *testing.T) {
+	testenv.Long(t)
 	s := newShell(t)
 	for name, c := range map[string]struct {
 		trap, grace string
@@ -230,6 +235,7 @@ func TestRunSaysSoIfAJobNeededSIGKILL(t *testing.T) {
 
 func TestALoneServerShowsATerminalWhatTheManualHas(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	dir := t.TempDir()
 	w := openWindow(t, "serve", "--data", dir, "--listen", "127.0.0.1:0")
 	got := testenv.AwaitText(t, "sleep 10\n", w.text)

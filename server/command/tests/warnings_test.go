@@ -5,12 +5,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
 func TestDoubtfulInputKeepsItsMeaningAndGetsAWarning(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
 	okAll(t, url, "create db 5 --share-by tenant --budget tokens=5M/1m --share-budget *:tokens=1M/1m")
 	lease := strings.TrimSpace(ok(t, "acquire", "db=2", "--ttl", "1h", "--url", url))

@@ -35,6 +35,7 @@ func importThrough(t *testing.T, url string, proxy transportFunc) error {
 
 func TestEveryStepOfAnImportBacksOffAfterA429(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	s := permitdtest.Start(t)
 	must(s.Client.Put(t.Context(), "old", client.Definition{Limit: 1}, 0))
 	var requests atomic.Int64
