@@ -79,7 +79,7 @@ type trail struct {
 // distrustIfOutdated puts a server out that has not been the node all the time. Such a server has forgotten nothing,
 // but lacks what was committed on the other one. It shows by having had the address before, or by an older batch.
 func (c *conn) distrustIfOutdated(ctx context.Context, record quorum.Record) (quorum.Record, error) {
-	t := &c.node.trail
+	t := c.node.trail
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.runs) == 0 || t.runs[len(t.runs)-1] != c.run {

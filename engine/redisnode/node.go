@@ -71,7 +71,7 @@ type Node struct {
 	roots         atomic.Pointer[x509.CertPool] // roots has the certificates of ca, from when it was last readable.
 	ids           atomic.Value                  // ids is a []string. See clusterIDs.
 	survey        atomic.Value                  // survey is the latest survey.
-	trail         trail
+	trail         *trail
 	mayMove       atomic.Bool // mayMove says that a server at the address has shown a sign of replication.
 }
 
@@ -101,6 +101,7 @@ func New(c Config) (*Node, error) {
 		cert:    c.Cert,
 		key:     c.Key,
 		dialer:  c.Dialer,
+		trail:   new(trail),
 	}
 	if n.dialer == nil {
 		n.dialer = new(net.Dialer)
