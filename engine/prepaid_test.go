@@ -56,6 +56,7 @@ func TestABusyRateIsAnsweredWithoutTheNodesButNotForLong(t *testing.T) {
 // Callers consume busy rates through all replicas, over slow wires, while replicas are killed, frozen and cut off. With each answer,
 // a majority of the nodes must have stored all that was answered so far.
 func TestSimulationOfBusyRates(t *testing.T) {
+	testenv.Long(t)
 	var fromMemory atomic.Int64 // of all seeds, since the faults of one may leave no time for it
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		w := newWorld(t, seed)

@@ -24,7 +24,10 @@ var (
 // restarted with old memory and cut off, and replicas are killed, restarted, frozen and cut off.
 // At no moment may the leases that clients may believe in have a
 // slot in common, and after the faults everything is served again and nothing is left.
-func TestSimulation(t *testing.T) { eachSeed(t, simulate) }
+func TestSimulation(t *testing.T) {
+	testenv.Long(t)
+	eachSeed(t, simulate)
+}
 
 func eachSeed(t *testing.T, simulate func(t *testing.T, seed uint64)) {
 	seeds := make([]uint64, 0, *simSeeds)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestBuiltinPoliciesRunTheirExamplesAndCannotBeChanged(t *testing.T) {
@@ -79,6 +80,7 @@ func TestSizeDividesAndRoundsUp(t *testing.T) {
 
 func TestPoliciesReadAndSetCostsInAllLanguages(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	type costs = map[string]int64
 	for language, module := range languages(t, "estimate") {
 		h, s := newHost(t, Config{Engine: Interpreter})

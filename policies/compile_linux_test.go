@@ -37,6 +37,7 @@ func bomb() []byte {
 }
 
 func TestACompileBombIsRefusedAndHarmsNobody(t *testing.T) {
+	testenv.Long(t)
 	// Not parallel: it measures the memory of the whole process.
 	h, _ := newHost(t, Config{Engine: Compiler})
 	put(t, h, "p", moody())

@@ -62,6 +62,7 @@ func languages(t testing.TB, name string) map[string][]byte {
 
 func TestExamplesAnswerTheSameInAllLanguages(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	for _, example := range examples {
 		for language, module := range languages(t, example.name) {
 			t.Run(example.name+" in "+language, func(t *testing.T) {
@@ -201,6 +202,7 @@ const (
 
 func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	r := running(t, goGuest(t, "moody"))
 	healthy := &engine.Binding{Timeout: patient}
 	for n, want := range map[int64]string{

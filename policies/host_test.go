@@ -418,6 +418,7 @@ func TestABindingIsChecked(t *testing.T) {
 
 func TestAfterAnUploadEveryNewRequestSeesTheNewModule(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	h, _ := newHost(t, Config{})
 	put(t, h, "p", answers(1))
 	first := h.running("p", "")

@@ -108,6 +108,7 @@ func bulk(m *Builder, operation ...[]byte) []byte {
 }
 
 func TestCodeWithoutLoopsStopsAtItsDeadlineAndDoesNotHoldUpTheCollector(t *testing.T) {
+	testenv.Long(t)
 	// Not parallel: it measures pauses of the whole process.
 	h, _ := newHost(t, Config{Engine: Compiler})
 	nop := bytes.Repeat([]byte{0x01}, 100)
@@ -251,6 +252,7 @@ func TestAnEndlessLoopOpensTheBreakerAndLeavesNoGoroutine(t *testing.T) {
 }
 
 func TestEndlessLoopsAtTheStartAreRefused(t *testing.T) {
+	testenv.Long(t)
 	// Not parallel: it shortens the time for which each loop keeps a core busy.
 	usual := patience
 	defer func() { patience = usual }()

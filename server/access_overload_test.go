@@ -32,6 +32,7 @@ func withUsers(t *testing.T) func(*Config) {
 
 func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
 	s := serveOn(t, nodes, withUsers(t), func(c *Config) { c.MaxConnections = 32 })
 	lease := s.answers(200, "POST", db+"/acquire", "limit=9&ttl=1h", ci, "Accept: text/plain")

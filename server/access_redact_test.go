@@ -162,6 +162,7 @@ func (s *replica) readEverything(token string) map[string]string {
 
 func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	s := serve(t, withPolicies(t), func(c *Config) { c.Tokens, _ = ReadTokens([]byte(opsEntry)) })
 	markedScene(s)
 	const private = "private-log private-note private-panic private-reason"

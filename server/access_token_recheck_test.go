@@ -105,6 +105,7 @@ func (w *wire) refuses(message, kind string) {
 
 func TestRoutesMessagesAndStreamsEndWithTheirToken(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	var rows sync.WaitGroup // they mostly sleep, so all run at once
 	for name, end := range ends {
 		rows.Go(func() { t.Run(name+" on the leader", func(t *testing.T) { end.check(t, 1) }) })
@@ -220,6 +221,7 @@ func (c *staleConn) Record(ctx context.Context) (quorum.Record, error) {
 
 func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	var frozen atomic.Bool
 	var nodes, lagging []engine.Node
 	for _, name := range []string{"a", "b", "c"} {

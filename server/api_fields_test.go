@@ -19,6 +19,7 @@ import (
 	"github.com/gorilla/websocket"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -175,6 +176,7 @@ func (p *fieldProbe) check(t *testing.T, way, field string, send func(fieldSampl
 
 func TestEveryFieldOfARequestArrivesOverREST(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	p := newFieldProbe(t)
 	for role, s := range p.replicas {
 		for verb, request := range map[string]any{"acquire": acquireRequest{}, "hold": holdRequest{}, "consume": consumeRequest{}} {
@@ -190,6 +192,7 @@ func TestEveryFieldOfARequestArrivesOverREST(t *testing.T) {
 
 func TestEveryFieldOfARequestArrivesOverTheChannel(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	p := newFieldProbe(t)
 	for role, s := range p.replicas {
 		w := s.open()
@@ -218,6 +221,7 @@ func errorOf[T any](_ T, err error) error { return err }
 
 func TestEveryFieldOfARequestArrivesFromTheGoClient(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	p := newFieldProbe(t)
 	c := newGoClient(t, p.replicas["a follower"].url)
 	for _, method := range []struct {

@@ -62,6 +62,7 @@ func TestTimeAloneChangesNoWatchedSemaphore(t *testing.T) {
 
 func TestWatchingASemaphoreTellsWhoHoldsAndWhoWaits(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	leader, others := leading(t, replicas(t, 2))
 	for _, s := range []*replica{leader, others[0]} {
 		held := s.take("db", "limit=1&holder=anna")

@@ -57,6 +57,7 @@ func leading(t *testing.T, list []*replica) (leader *replica, others []*replica)
 
 func TestEveryReplicaAnswersEverything(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	leader, others := leading(t, replicas(t, 3))
 	a, b := others[0], others[1]
 	a.answers(201, "PUT", "/v1/semaphores/team%2Fdb", `{"limit":2}`)
@@ -83,6 +84,7 @@ func TestEveryReplicaAnswersEverything(t *testing.T) {
 
 func TestAClientNoticesNothingWhenTheLeaderStops(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	leader, others := leading(t, replicas(t, 3))
 	w := others[0].open()
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"3s"}`)
@@ -126,6 +128,7 @@ func TestARequestToALeaderThatHasVanishedEndsWithItsReign(t *testing.T) {
 
 func TestReplicasReachEachOtherOverTLS(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
@@ -155,6 +158,7 @@ func TestReplicasReachEachOtherOverTLS(t *testing.T) {
 
 func TestEventsAreStreamedFromTheLeader(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	_, others := leading(t, replicas(t, 2))
 	s := others[0]
 	s.answers(201, "PUT", db, "limit=1")
@@ -184,6 +188,7 @@ func TestEventsAreStreamedFromTheLeader(t *testing.T) {
 
 func TestAFollowerTellsAWaiterThatAnotherTenantHasPassedIt(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	leader, others := leading(t, replicas(t, 2))
 	leader.answers(201, "PUT", db, `{"limit":1,"share_by":"tenant","paused":true}`)
 	w := others[0].open()

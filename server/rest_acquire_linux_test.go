@@ -13,6 +13,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // The context of a request does not end with its connection once a second request has begun: golang/go 20617.
@@ -71,6 +73,7 @@ func TestAClientThatClosesItsSendingHalfGetsItsAnswer(t *testing.T) {
 
 func TestAClientThatClosesItsSendingHalfAtTheInstantOfTheGrantIsTold(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	s := serve(t)
 	held := s.take("db", "limit=1")
 	for range *rounds {

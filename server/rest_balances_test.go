@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // The budgets refill by less than one token during a test.
@@ -33,6 +35,7 @@ func (s *replica) balances(target string, headers ...string) (items []string) {
 
 func TestEveryBalanceIsListedByNameOrByWhatIsLeft(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	leader, others := leading(t, replicas(t, 2))
 	s, api := others[0], pathOfName("api/eu")
 	s.answers(201, "PUT", "/v1/templates/api%2F*", plans)

@@ -16,6 +16,7 @@ import (
 
 func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	log := &logLines{}
 	leader, others := leading(t, replicas(t, 2, func(c *Config) { c.LeaseLog = log.logger() }))
 	s := others[0]

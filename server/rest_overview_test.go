@@ -18,6 +18,7 @@ import (
 
 func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	testenv.VirtualTime(t, func(t *testing.T) {
 		s := serveInBubble(t)
 		for i := range 3000 {

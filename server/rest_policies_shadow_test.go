@@ -146,6 +146,7 @@ func (s *replica) shadowed(policy, name string) policies.Decision {
 
 func TestWhatAShadowPredictsIsWhatEnforcingDoes(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	const modules, cases = 20, 200
 	s, r := serve(t, withPolicies(t)), rand.New(rand.NewPCG(1, 2))
 	for i := range modules {
@@ -200,6 +201,7 @@ func TestAShadowPredictsThatAllFreeWouldBeRefused(t *testing.T) {
 
 func TestEachShadowHasItsOwnCountsWhichSayWhenTheyBegan(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	servers := replicas(t, 2, withPolicies(t))
 	s := servers[0]
 	const shadow = `{"limit":%d,"shadow":{"name":"builtin:size","config":"rows 1","timeout":"500ms"}}`

@@ -17,6 +17,7 @@ func (s *replica) revoke(id any) {
 
 func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	leader, others := leading(t, replicas(t, 2))
 	s := others[0]
 	w := s.open(revocable)

@@ -56,6 +56,7 @@ func TestManyClientsAreToldToComeBackAtDifferentTimes(t *testing.T) {
 
 func TestALeaderThatLostTheNodesSendsItsClientsAwayAtIntervals(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
 	var wires []engine.Node
 	for _, node := range nodes {

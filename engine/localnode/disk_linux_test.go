@@ -229,6 +229,7 @@ func survives(t *testing.T, writes, first int, fails func(call, flush int) bool)
 }
 
 func TestAFailureAndACrashAtAnyWriteOrFlushLoseNothing(t *testing.T) {
+	testenv.Long(t)
 	for name, test := range map[string]struct {
 		writes int
 		fails  func(call, flush int) bool // counted from 1; a write is flush 0

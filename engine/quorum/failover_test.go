@@ -59,6 +59,7 @@ func (r *replica) cutOffNodeByNode(reign *quorum.Reign) {
 }
 
 func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
+	testenv.Long(t)
 	const ms = time.Millisecond
 	for _, test := range []struct {
 		rtt, perPage  time.Duration

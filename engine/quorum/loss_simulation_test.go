@@ -13,11 +13,13 @@ import (
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // TestSimulationOfDataLoss wipes nodes and restarts replicas at any moment, and checks the promise in doc.go. It learns what a replica
 // has seen by listening on its connections. It also knows every grant that was committed, and so whether a pause may be skipped.
 func TestSimulationOfDataLoss(t *testing.T) {
+	testenv.Long(t)
 	var paused, skipped int
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		q := simulateLoss(t, seed)

@@ -25,7 +25,10 @@ var (
 )
 
 // TestSimulation plays random faults and checks what every leader does against a log of all that was committed.
-func TestSimulation(t *testing.T) { eachSeed(t, simulate) }
+func TestSimulation(t *testing.T) {
+	testenv.Long(t)
+	eachSeed(t, simulate)
+}
 
 func eachSeed(t *testing.T, simulate func(t *testing.T, seed uint64)) {
 	for n := range uint64(*seeds) {

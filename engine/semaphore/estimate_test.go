@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // estimateCase is a semaphore with 20 permits at which the tenant acme meets some others.
@@ -47,6 +49,7 @@ func estimateCases() map[string]estimateCase {
 // in ten of acme's waits must be within a factor of 2 of what they were told first, give or take a tenth of the longest hold.
 func TestTheExpectedWaitIsTheWaitThatFollows(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	for name, c := range estimateCases() {
 		for _, spread := range []time.Duration{0, c.acme.hold} {
 			t.Run(fmt.Sprint(name, ", begun within ", spread), func(t *testing.T) {

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // The simulations here judge outcomes: that everybody gets what is theirs. model_test.go checks that nobody gets more.
@@ -112,11 +114,15 @@ func (w *workload) checkRate(budgets map[string]Budget, clients ...client) {
 	}
 }
 
-func TestSimulationOfFairParts(t *testing.T) { eachSeed(t, fewSeeds(), simulateFairParts) }
+func TestSimulationOfFairParts(t *testing.T) {
+	testenv.Long(t)
+	eachSeed(t, fewSeeds(), simulateFairParts)
+}
 
 // In these rare runs, the floor of the tags rises while shares wait, and then a budget is short again at once.
 func TestSimulationOfSharesThatWaitWhileTheirPastUseIsForgotten(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	for _, seed := range []uint64{77, 102} {
 		simulateFairParts(t, newDice(seed))
 	}
@@ -344,6 +350,7 @@ func TestSimulationOfRepeatedRequests(t *testing.T) {
 
 // Tenants name their own semaphore and some common ones, so many that their subqueues form bundles. All have the same to do.
 func TestSimulationOfManyTenants(t *testing.T) {
+	testenv.Long(t)
 	eachSeed(t, fewSeeds(), func(t *testing.T, random dice) {
 		const tenants, jobs = 4 * bundleMin, 3
 		w := newWorkload(t)

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // TestSimulationOfEveryFeature draws operations at random. After each, the audit and the model check the state. Twice in a run,
@@ -17,6 +19,7 @@ import (
 //
 // To add a feature, add a line to operations, or draw it in drawDefinition or drawOrder. A new field also needs a line in edits.
 func TestSimulationOfEveryFeature(t *testing.T) {
+	testenv.Long(t)
 	eachSeed(t, *simSeeds, func(t *testing.T, random dice) {
 		g := newGenerator(t, random)
 		defer func() {

@@ -5,10 +5,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestIdleNamesWithoutBudgetsMakeRoomAndNothingIsForgotten(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	w := newScripted()
 	w.State = New(100_000)
 	backsOff := Definition{Limit: 1, Limits: &Limits{BackoffMax: new(time.Minute)}}

@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 var grantLine = regexp.MustCompile(`(\S+) < granted`)
@@ -36,6 +38,7 @@ func TestANewcomerWaitsForOneGrantToEachOtherShare(t *testing.T) {
 }
 
 func TestSharesGetEqualPartsOfABudgetWhateverTheyEstimate(t *testing.T) {
+	testenv.Long(t)
 	longIfRacing(t)
 	t.Parallel()
 	for _, c := range []struct{ workers, estimate int }{{3, 100_000}, {1, 100_000}, {3, 1000}} {
@@ -81,6 +84,7 @@ func TestARequestForTwoSemaphoresIsServedThoughOlderOnesWaitElsewhere(t *testing
 }
 
 func TestATemplateChangeHoldsAtOnceAndIsWrittenInSlices(t *testing.T) {
+	testenv.Long(t)
 	longIfRacing(t)
 	t.Parallel()
 	w := newScripted()

@@ -9,11 +9,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // A state that is saved and loaded at any point answers calls about leases as the original does, late and repeated ones included.
 func TestSimulationOfSavingAndLoading(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	for seed := range *simSeeds {
 		n := rand.New(rand.NewPCG(seed, 2)).IntN
 		original, loaded := newScripted(), newScripted()
@@ -63,6 +66,7 @@ func TestFingerprintsAreThoseOfFormat2(t *testing.T) {
 
 func TestOtherClientsDoNotEvictAReleasedKey(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	w := newScripted()
 	w.do(t, "a: acquire db limit=1 key=mine", "release a")
 	for i := range EndedMax + 1000 {

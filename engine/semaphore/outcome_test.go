@@ -6,11 +6,14 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // Workloads in which settings get in each other's way, with the outcome that is right.
 
 func TestSharesDivideWhateverIsShort(t *testing.T) {
+	testenv.Long(t)
 	longIfRacing(t)
 	t.Parallel()
 	type tenant struct{ cost, hold, begins, permits, tokens float64 } // seconds, and the per cent that it gets
@@ -139,6 +142,7 @@ func TestALargeRequestThatPollsIsServed(t *testing.T) {
 
 func TestAdviceIsRightWhereTimeAloneDecides(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	one, both := client{cost: 1}, client{semaphores: []string{"api", "slow"}, cost: 1}
 	limited := Definition{Limit: 9, Limits: &Limits{Budgets: rate(1, time.Second, 0)}}
 	for name, prepare := range map[string]func(w *workload) client{

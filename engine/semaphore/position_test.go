@@ -7,6 +7,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // visitor is a waiter as its caller knows it.
@@ -213,6 +215,7 @@ func TestALongQueueIsNotToldOfEachStepOfItsReturn(t *testing.T) {
 
 func TestEveryWaiterKnowsItsPlaceWithinATenth(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	const byTenant = "put game limit=5 share_by=tenant share_max=1"
 	game := [][]string{{"game"}}
 	for name, scene := range map[string]struct {

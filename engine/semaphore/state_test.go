@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // job takes permits, holds them for a while, and begins again times times.
@@ -104,6 +106,7 @@ func TestLightAndHeavyRequestsWaitForABoundedTime(t *testing.T) { // golang/go 5
 // Requests for several semaphores neither lock each other out nor starve, however many want one of them only.
 func TestSimulationOfRequestsForSeveralSemaphores(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	for seed := range seedsUpTo(30) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		limits := map[string]int{"a": 1 + random.IntN(3), "b": 1 + random.IntN(3), "c": 1 + random.IntN(3), "d": 1}
@@ -149,6 +152,7 @@ func TestCancellingAtTheInstantOfTheGrantLeavesNothing(t *testing.T) { // golang
 
 func TestTriesAreNotRefusedWhilePermitsAreFree(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	s := New(1)
 	for i := range 30_000 {
 		s.Acquire(time.Duration(i)*100*time.Microsecond, Acquire{ID: fmt.Sprint(i), Wants: []Want{{Semaphore: "db", Permits: 1}}, TTL: time.Second, Limit: 10_001})
@@ -161,6 +165,7 @@ func TestTriesAreNotRefusedWhilePermitsAreFree(t *testing.T) {
 
 func TestNamesUsedOnceLeaveNothing(t *testing.T) { // redisson 4100, 6302
 	t.Parallel()
+	testenv.Long(t)
 	s := New(100_000)
 	records := map[string]string{}
 	for i := range 20_000 {

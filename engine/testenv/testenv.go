@@ -65,7 +65,7 @@ func executable(name string) bool {
 	return err == nil
 }
 
-// Long skips the test under -short. It is for a test that needs only Go, but takes more than a few seconds.
+// Long skips the test under -short. It is for a test that needs only Go, but takes more than a second.
 func Long(t testing.TB) {
 	t.Helper()
 	if testing.Short() {

@@ -45,6 +45,7 @@ func leaderless(w http.ResponseWriter, r *http.Request) {
 
 func TestEveryCallMovesOnToAHealthyServer(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	for name, h := range map[string]http.HandlerFunc{
 		"down":        func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
 		"silent":      func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() },

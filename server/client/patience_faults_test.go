@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -94,6 +95,7 @@ func TestHoldersStayWithAHealthyFollowerWhileRenewalsAreLate(t *testing.T) {
 
 func TestHoldersWorkOnThroughSeveralFaults(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	const s = time.Second
 	library := func(ttl time.Duration) client.Request { return client.Request{TTL: ttl} }
 	run := func(ttl time.Duration) client.Request { return client.Request{TTL: ttl, StopGrace: ttl / 3} }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -48,6 +49,7 @@ func TestAClientWhoseServerWasKilledStaysWithABusyOne(t *testing.T) {
 
 func TestPatienceWithAFrozenServerCostsNoLease(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	for name, fault := range map[string]func(w *world){
 		"its server is killed": func(w *world) {
 			w.freeze("c", time.Minute)
@@ -127,6 +129,7 @@ func TestAfterAResetBesideFrozenServersAHolderIsBackWithinASecond(t *testing.T) 
 
 func TestAfterAShutdownHoldersComeBackGraduallyUnlessTheyRelease(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	inWorld(t, func(w *world) {
 		const holders = 400 // They spread over about 350 ms.
 		var leases []*client.Lease

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -43,6 +44,7 @@ const (
 // They exempt attempts that came over a minute late, leases that their holder may have heard of, and a consume that was granted.
 // A seed decides the calls and the faults, but not how goroutines are scheduled, so a failure may need -count to come again.
 func TestSimulation(t *testing.T) {
+	testenv.Long(t)
 	for seed := *simSeed; seed < *simSeed+*simSeeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()

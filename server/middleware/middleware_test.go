@@ -191,6 +191,7 @@ func TestReadingAWholeRequestIsBounded(t *testing.T) {
 }
 
 func TestTheLocalLimitEndsWhenPermitdIsBackEvenWithoutRequests(t *testing.T) {
+	testenv.Long(t)
 	var ready atomic.Bool
 	probed := make(chan struct{}, 1)
 	permitd := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -17,6 +17,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 var record = flag.Bool("record", false, "have the released programs write the fixtures that are missing")
@@ -37,6 +38,7 @@ type value struct {
 
 // This test also runs in a source archive, so it may use neither git nor a released program, except with -record.
 func TestStoredFixturesOpenWhole(t *testing.T) {
+	testenv.Long(t)
 	eachStore(t, releases, func(t *testing.T, r released.Release, kind string) {
 		path := fmt.Sprintf("testdata/%s-%s.json.gz", r, kind)
 		if _, err := os.Stat(path); err != nil && *record {

@@ -176,6 +176,7 @@ type scenario struct {
 
 func TestAllClientsBehaveAlike(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	scenarios := []scenario{
 		{"wait in line", 0, waitInLine},
 		{"hear their place among all tenants", library, hearPlaceAmongTenants},

@@ -76,6 +76,7 @@ func (s tokenServer) waiter() string {
 
 func TestAllClientsFollowTheirTokenFile(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	for _, name := range []string{"Go", "Java", "JavaScript in Node", "Python", "permitd run"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -211,6 +211,7 @@ func TestMovesKeepLeasesUnderLoad(t *testing.T) {
 
 func TestADamagedFileStopsTheServerUntilItIsRestored(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	dir, s := t.TempDir(), newServer(t)
 	s.restart(current, "--data", dir)
 	grant(t, connect(t, s.url), "database")

@@ -25,6 +25,7 @@ func screenOf(t *testing.T, args ...string) string {
 
 func TestBalancesListsTheLowestFirstAndFindsOne(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	url := "--url=" + serve(t, "--data", inMemory)
 	ok(t, "create", "api", "--share-by", "tenant", "--share-budget", "*:tokens=1/366d,burst=100", url)
 	expectRun(t, 0, "no tenant of api has spent", "", "balances", "api", url)

@@ -83,6 +83,7 @@ func TestWhatPeopleGuessWorks(t *testing.T) {
 
 func TestShellsCompleteLeasesPoliciesBudgetsAndSlots(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
 	ok(t, "create", "llm", "2", "--budget", "tokens=9/s", "--quota", "daily=99/day,counts=tokens", "--url", url)
 	ok(t, "create", "stage", "--slots", "blue,green", "--url", url)

@@ -23,6 +23,7 @@ func TestTheStartersPassTheirCases(t *testing.T) {
 
 func TestACaseChecksWhatItNames(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	const gold, size, hours = guests + "c/gold.wasm", "builtin:size", "builtin:hours"
 	for _, c := range []struct {
 		module, cases string

@@ -210,6 +210,7 @@ func TestAnOutageIs503OrLetsAllPassAndNeverLooksLikeALimit(t *testing.T) {
 
 func TestARequestThatWaitsForNoBudgetStillWaitsForTheServer(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	for name, test := range map[string]struct {
 		change   func(*Config)
 		failures int64 // So many connections fail before the server is back.
@@ -311,6 +312,7 @@ func TestARefusalDoesNotShowTheLimitOfAPureRate(t *testing.T) {
 
 func TestTheLocalLimitEndsWhenAnOutageTurnsIntoADeletedRoute(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	for name, deleted := range map[string]int64{"an error page": http.StatusNotFound, "the default site": http.StatusOK} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -125,6 +125,7 @@ func (r *rig) awaitMetrics(lines ...string) {
 }
 
 func TestARequestWhoseCallerLeftKeepsItsPermitUntilSomethingEndsIt(t *testing.T) {
+	testenv.Long(t)
 	for _, end := range []string{"response", "silent stream", "lost lease", "second signal"} {
 		t.Run(end, func(t *testing.T) {
 			t.Parallel()

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func init() { // the proxy clones this transport, and the upstreams of these tests sign their own certificates
@@ -72,6 +74,7 @@ func serveH2(t *testing.T, few int64, reject func(c h2Conn, stream uint32)) (url
 
 func TestAPostIsSentAgainOnlyIfTheUpstreamSaysThatItHasNotProcessedIt(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	retire := func(c h2Conn, _ uint32) { c.send(frameGoAway, 0, 0, words(0, 0)) }
 	reset := func(code uint32) func(h2Conn, uint32) {
 		return func(c h2Conn, stream uint32) { c.send(frameReset, 0, stream, words(code)) }

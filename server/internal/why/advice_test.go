@@ -13,6 +13,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
@@ -69,6 +70,7 @@ func fewerWouldDo(build func() *scene, id string, e Explanation) error {
 
 func TestNoMoreHoldersAreStoppedThanNeeded(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	eachWaiter(t, fewerWouldDo)
 	several := 0
 	for seed := range *seeds {

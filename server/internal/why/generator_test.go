@@ -16,6 +16,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
@@ -302,6 +303,7 @@ func eachWaiter(t *testing.T, test func(build func() *scene, id string, e Explan
 
 func TestTheCommandsOfAStepRemoveItsObstacleAndChangeNothingElse(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	kinds := map[string]int{}
 	eachWaiter(t, func(build func() *scene, id string, e Explanation) error {
 		if len(e.Actions) == 0 || !e.Cycle && strings.HasSuffix(e.Steps[0].Text, "is waiting itself.") { // then all commands are of further steps
@@ -397,6 +399,7 @@ func (s *scene) remedy(e Explanation) error {
 
 func TestFollowingTheExplanationsEndsTheWait(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t)
 	eachWaiter(t, func(build func() *scene, id string, _ Explanation) error {
 		if !strings.HasSuffix(id, "7") { // some waiters are enough
 			return nil
