@@ -1,9 +1,10 @@
-// Package command is permitd's command line. [Run] is what main.go calls, and command.go has the tree of commands.
+// Package command is permitd's command line. [Run] is what main.go calls.
 //
 // # The packages
 //
 // The commands themselves are in the packages under internal:
 //
+//	tree        the list of all commands, in the groups of the help
 //	servecmd    serve, and the commands that copy its store: backup, restore and move
 //	runcmd      run, which holds permits while a job runs
 //	proxycmd    proxy, which holds a permit for each request that it passes on
@@ -12,8 +13,9 @@
 //	declare     the work of import, export and serve --declare
 //	cli         what they all share: exit codes, flags, the connection to a server, and output
 //
-// Imports go one way: from this package to those of the commands, and from these to declare and cli. The packages of
-// the commands do not import each other, except that policycmd uses admincmd to change and print a semaphore.
+// Imports go one way: from this package to tree, on to the packages of the commands, and from these to declare and cli.
+// The packages of the commands do not import each other, except that policycmd uses admincmd to change and print a
+// semaphore.
 //
 // The folder tests has the tests that run whole command lines. A test of a single function is beside that function.
 //

@@ -88,6 +88,7 @@ func TestTheCommandsDoNotImportEachOther(t *testing.T) {
 		"servecmd":  {"cli", "declare"},
 		"admincmd":  {"cli", "declare"},
 		"policycmd": {"cli", "declare", "admincmd"},
+		"tree":      {"cli", "declare", "admincmd", "policycmd", "proxycmd", "runcmd", "servecmd"},
 	}
 	packages := list(t)
 	for name := range allowed {
