@@ -43,14 +43,14 @@ services:
 
   prometheus:
     profiles: [observe]
-    image: prom/prometheus:v3.5.0
+    image: prom/prometheus:v3.13.7 # 3.13 has long-term support
     ports: ["127.0.0.1:9090:9090"]
     volumes:
       - ./prometheus:/etc/prometheus:ro
       - prometheus:/prometheus
   grafana:
     profiles: [observe]
-    image: grafana/grafana:12.1.0
+    image: grafana/grafana:13.4.1
     ports: ["127.0.0.1:3000:3000"]
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"

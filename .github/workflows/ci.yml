@@ -19,7 +19,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0} # the compatibility tests build earlier releases
       - run: git config --global --add safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v2 # for the newest Redis and Valkey
+      - uses: mamba-org/setup-micromamba@v3 # for the newest Redis and Valkey
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none, generate-run-shell: false}
       - run: .ci/run
 
@@ -90,8 +90,8 @@ jobs:
       - run: gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --generate-notes
         env:
           GH_TOKEN: ${{ github.token }}
-      - uses: docker/setup-buildx-action@v3
-      - uses: docker/login-action@v3
+      - uses: docker/setup-buildx-action@v4
+      - uses: docker/login-action@v4
         with:
           username: permitd
           password: ${{ secrets.DOCKER_TOKEN }}
