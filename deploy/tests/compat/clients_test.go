@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"cmp"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -25,7 +26,7 @@ func TestReleasedGoClientsWork(t *testing.T) {
 func TestReleasedPythonAndJavaScriptClientsWork(t *testing.T) {
 	const tools = "../../clients/.venv/bin/" // see make tools
 	testenv.Need(t, tools+"python", tools+"node")
-	eachPairing(t, []released.Release{released.V02, released.V04}, func(t *testing.T, program, source, url string) {
+	eachPairing(t, []released.Release{released.V02, released.V04, released.V10}, func(t *testing.T, program, source, url string) {
 		run(t, 0, tools+"python", "-B", program+"/client_test.py", url, filepath.Join(source, "deploy/clients/python"))
 		run(t, 0, tools+"node", program+"/client.test.mjs", url, filepath.Join(source, "web/static/permitd.js"))
 	})
@@ -33,7 +34,7 @@ func TestReleasedPythonAndJavaScriptClientsWork(t *testing.T) {
 
 func TestTheReleasedJavaClientWorks(t *testing.T) {
 	testenv.Need(t, "java", "javac", "mvn")
-	eachPairing(t, []released.Release{released.V03, released.V04, released.V09}, func(t *testing.T, program, source, url string) {
+	eachPairing(t, []released.Release{released.V03, released.V04, released.V09, released.V10}, func(t *testing.T, program, source, url string) {
 		java := []string{"java", "-ea", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", compileJava(t, program, source)}
 		run(t, 0, "env", append(java, "Program", url)...)
 		if program == "testdata/0.3" && source != must(filepath.Abs("../../..")) { // once for each released client
@@ -183,6 +184,11 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 			{"consume sms", "", 0},
 			{"consume sms --wait 0", `too little left in its budget "requests"`, 75},
 		},
+		released.V10: {
+			{"run db --keep-daemons -- printenv PERMITD_SLOTS", "0", 0},
+			{"run db -- PERMITD run db --wait 0 -- true", "in use", 75},
+			{"run db -- PERMITD run db --wait 0 --reentrant -- echo shared", "shared", 0},
+		},
 	}
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		if scripts[r] == nil {
@@ -195,10 +201,11 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 		for _, program := range programs {
 			s := start(t, current, "--data=:memory:")
 			s.expect(201, "PUT "+semaphores+"db", "limit=1")
+			paths := map[string]string{"MODULE": filepath.Join(must(r.Source()), "policies/guests/c/gold.wasm"), "PERMITD": program}
 			for _, step := range scripts[r] {
 				args := []string{"PERMITD_URL=" + s.url, program}
 				for arg := range strings.FieldsSeq(step.line) {
-					args = append(args, strings.Replace(arg, "MODULE", filepath.Join(must(r.Source()), "policies/guests/c/gold.wasm"), 1))
+					args = append(args, cmp.Or(paths[arg], arg))
 				}
 				if out := run(t, step.code, "env", args...); !strings.Contains(out, step.prints) {
 					t.Errorf("%s %s: no %q in\n%s", program, step.line, step.prints, out)

@@ -152,6 +152,9 @@ func tour(s *server, r released.Release) answers {
 		rest(200, "GET /v1/templates/paid%2F*/balances", "")
 		rest(200, "GET /v1/overview?include_waiting=true", "")
 	}
+	if r.Since(released.V10) {
+		rest(200, "GET /v1/policies/gold/decisions?denials=true", "")
+	}
 
 	_, metrics := s.request("GET /metrics", "")
 	a["metrics"] = document{}
