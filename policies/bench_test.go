@@ -9,7 +9,8 @@ import (
 // BenchmarkEvaluate is what a request pays for its policy, which reads one attribute.
 func BenchmarkEvaluate(b *testing.B) {
 	q := &request{semaphore: "db", requested: 1, limit: 100, available: 50, attributes: map[string]string{"tier": "gold"}}
-	for language, module := range languages(b, "gold") {
+	for _, language := range languages {
+		module := guest(b, language, "gold")
 		h, _ := newHost(b, Config{})
 		put(b, h, "gold", module)
 		for _, isolation := range []string{IsolationPooled, IsolationFresh} {
@@ -51,7 +52,8 @@ func BenchmarkEvaluateNumeric(b *testing.B) {
 
 // BenchmarkInstantiate is a new instance.
 func BenchmarkInstantiate(b *testing.B) {
-	for language, module := range languages(b, "gold") {
+	for _, language := range languages {
+		module := guest(b, language, "gold")
 		h, _ := newHost(b, Config{})
 		put(b, h, "gold", module)
 		r := h.running("gold", "")

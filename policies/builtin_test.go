@@ -82,31 +82,33 @@ func TestPoliciesReadAndSetCostsInAllLanguages(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	type costs = map[string]int64
-	for language, module := range languages(t, "estimate") {
-		h, s := newHost(t, Config{Engine: Interpreter})
-		put(t, h, "double", module)
-		semaphores := []engine.Semaphore{
-			s.bind("a", engine.Binding{Name: "double", Timeout: patient}, engine.Binding{}),
-			s.bind("b", engine.Binding{Name: "builtin:size", Config: "bytes 1 tokens", Timeout: patient}, engine.Binding{}),
-		}
-		for _, c := range []struct {
-			bytes      string
-			cost, want costs
-		}{
-			{"0", nil, costs{"tokens": 2}},
-			{"9", costs{"tokens": 1 << 40, "calls": 3}, costs{"tokens": 1 << 41, "calls": 3}},
-			{"9", costs{"tokens": 4}, costs{"tokens": 9}},
-			{"9", costs{"tokens": 1 << 53}, nil},
-		} {
-			a := engine.Acquire{Wants: []engine.Want{{Permits: 1}, {Permits: 1}}, Cost: maps.Clone(c.cost), Attributes: map[string]string{"bytes": c.bytes}}
-			got, err := h.Weigh(a, semaphores)
-			if errors.Is(err, ErrFailed) != (c.want == nil) || c.want != nil && !maps.Equal(got.Cost, c.want) {
-				t.Errorf("%s, bytes=%s, cost %v: got %v, %v; want the cost %v (policy_failed if empty)",
-					language, c.bytes, c.cost, got.Cost, err, c.want)
+	for _, language := range languages {
+		t.Run(language, func(t *testing.T) {
+			h, s := newHost(t, Config{Engine: Interpreter})
+			put(t, h, "double", guest(t, language, "estimate"))
+			semaphores := []engine.Semaphore{
+				s.bind("a", engine.Binding{Name: "double", Timeout: patient}, engine.Binding{}),
+				s.bind("b", engine.Binding{Name: "builtin:size", Config: "bytes 1 tokens", Timeout: patient}, engine.Binding{}),
 			}
-			if !maps.Equal(a.Cost, c.cost) {
-				t.Errorf("%s: the caller's cost became %v, want it to stay %v", language, a.Cost, c.cost)
+			for _, c := range []struct {
+				bytes      string
+				cost, want costs
+			}{
+				{"0", nil, costs{"tokens": 2}},
+				{"9", costs{"tokens": 1 << 40, "calls": 3}, costs{"tokens": 1 << 41, "calls": 3}},
+				{"9", costs{"tokens": 4}, costs{"tokens": 9}},
+				{"9", costs{"tokens": 1 << 53}, nil},
+			} {
+				a := engine.Acquire{Wants: []engine.Want{{Permits: 1}, {Permits: 1}}, Cost: maps.Clone(c.cost), Attributes: map[string]string{"bytes": c.bytes}}
+				got, err := h.Weigh(a, semaphores)
+				if errors.Is(err, ErrFailed) != (c.want == nil) || c.want != nil && !maps.Equal(got.Cost, c.want) {
+					t.Errorf("%s, bytes=%s, cost %v: got %v, %v; want the cost %v (policy_failed if empty)",
+						language, c.bytes, c.cost, got.Cost, err, c.want)
+				}
+				if !maps.Equal(a.Cost, c.cost) {
+					t.Errorf("%s: the caller's cost became %v, want it to stay %v", language, a.Cost, c.cost)
+				}
 			}
-		}
+		})
 	}
 }

@@ -37,8 +37,10 @@ var goGuests = sync.OnceValues(func() (map[string][]byte, error) {
 	return guests, nil
 })
 
+// goGuest leaves the test to make test-all, since it needs Go's standard library compiled a second time, for wasip1.
 func goGuest(t testing.TB, name string) []byte {
 	t.Helper()
+	testenv.Extended(t)
 	guests, err := goGuests()
 	if err != nil {
 		t.Fatal(err)
@@ -46,32 +48,31 @@ func goGuest(t testing.TB, name string) []byte {
 	return guests[name]
 }
 
-// languages are an example in all languages it is written in.
-func languages(t testing.TB, name string) map[string][]byte {
+// languages are those in which each example is written.
+var languages = []string{"go", "c", "rust", "assemblyscript"}
+
+// guest returns the module of an example in one of the languages.
+func guest(t testing.TB, language, name string) []byte {
 	t.Helper()
-	all := map[string][]byte{"go": goGuest(t, name)}
-	for _, language := range []string{"c", "rust", "assemblyscript"} {
-		module, err := os.ReadFile(filepath.Join("guests", language, name+".wasm"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		all[language] = module
+	if language == "go" {
+		return goGuest(t, name)
 	}
-	return all
+	module, err := os.ReadFile(filepath.Join("guests", language, name+".wasm"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return module
 }
 
 func TestExamplesAnswerTheSameInAllLanguages(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	for _, example := range examples {
-		for language, module := range languages(t, example.name) {
+		for _, language := range languages {
 			t.Run(example.name+" in "+language, func(t *testing.T) {
 				t.Parallel()
-				if language == "go" && example.name != "gold" {
-					testenv.Long(t)
-				}
 				h, _ := newHost(t, Config{})
-				put(t, h, "p", module)
+				put(t, h, "p", guest(t, language, example.name))
 				for config, questions := range example.questions {
 					for _, c := range questions {
 						if a, _ := h.askPolicy(&engine.Binding{Name: "p", Config: config, Timeout: patient}, c.request(t), false); a.String() != c.want {
@@ -202,7 +203,6 @@ const (
 
 func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 	t.Parallel()
-	testenv.Long(t)
 	r := running(t, goGuest(t, "moody"))
 	healthy := &engine.Binding{Timeout: patient}
 	for n, want := range map[int64]string{
@@ -226,7 +226,6 @@ func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 		}
 	}
 	t.Run("output and the cause of a crash are kept", func(t *testing.T) {
-		testenv.Long(t)
 		for n, want := range map[int64]string{goPanic: "panic: on demand", goMemory: "out of memory (a policy has 16 MiB): fatal error: out of memory", goStack: "stack overflow"} {
 			slow := &engine.Binding{Timeout: 10 * patient} // Go needs seconds of processor time to overflow its stack
 			if a := r.evaluate(slow, &request{requested: n}); !strings.Contains(a.String(), want) || len(a.Logs) > logLinesMax {
@@ -252,7 +251,6 @@ func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 // An ordinary program has one data segment for each stretch without zeros: tens of thousands.
 func TestALargeGoPolicyIsTaken(t *testing.T) {
 	t.Parallel()
-	testenv.Long(t)
 	module := goGuest(t, "large")
 	h, _ := newHost(t, Config{})
 	p := put(t, h, "p", module)
@@ -264,7 +262,6 @@ func TestALargeGoPolicyIsTaken(t *testing.T) {
 
 func TestSwapsOfGoPoliciesUnderLoadLeaveNothingBehind(t *testing.T) {
 	// Not parallel: it measures the memory of the whole process.
-	testenv.Long(t)
 	swapUnderLoad(t, 4)
 }
 

@@ -19,7 +19,6 @@ import (
 // startDeclaring starts a server that dies if it maps more than 256 MiB. replace changes its file of --declare.
 func startDeclaring(t *testing.T, text string, flags ...string) (server *exec.Cmd, log *buffer, replace func(string)) {
 	t.Helper()
-	testenv.Long(t)
 	path := filepath.Join(t.TempDir(), "limits.yaml")
 	replace = func(text string) {
 		if err := os.WriteFile(path+".new", []byte(text), 0o600); err != nil {

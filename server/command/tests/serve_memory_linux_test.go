@@ -12,9 +12,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// capMemory makes a server that has not started yet die if it maps more than 256 MiB.
+// capMemory makes a server that has not started yet die if it maps more than 256 MiB. It leaves the test to
+// make test-all, since filling that memory takes seconds.
 func capMemory(t *testing.T, server *exec.Cmd) {
 	t.Helper()
+	testenv.Extended(t)
 	if testenv.Racing() {
 		t.Skip("the race detector needs more memory than the cap allows")
 	}
@@ -40,7 +42,6 @@ func startSmallServer(t *testing.T) string {
 }
 
 func TestASmallServerSurvivesSeveralHugeBodiesAtOnce(t *testing.T) {
-	testenv.Long(t)
 	t.Parallel()
 	url := startSmallServer(t)
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
