@@ -44,7 +44,6 @@ func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 		nodes := ok(t, "nodes", "--url", c.url)
 		return nodes, strings.Count(nodes, "\tup\t") == 3 && strings.Count(nodes, warning+old[0].Addr+": connection refused)") == 3
 	})
-	testenv.AwaitText(t, "cannot ask", log.String)
 	name, _, _ := strings.Cut(ok(t, "nodes", "--url", c.url), "\t")
 	c.awaitMetric(t, fmt.Sprintf("permitd_node_hosts_down{node=%q} 1", name))
 	old[1].Kill()
@@ -64,6 +63,21 @@ func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 	}
 	ok(t, "release", lease, "--url", url)
 	ok(t, "run", "db", "--url", url, "--", "true")
+}
+
+// This has a single node. Three nodes on one server are warned of first, and a node's next warning waits for a minute.
+func TestRedisSentinelThatIsDeadIsLogged(t *testing.T) {
+	t.Parallel()
+	sentinels := redistest.StartSentinels(t, redistest.Start(t))
+	sentinels[0].Kill()
+	var log buffer
+	node := "redis+sentinel://" + redistest.Hosts(sentinels) + "/main"
+	server := process(t, "--listen", "127.0.0.1:0", "--redis", node, "--accept-failover-risk")
+	server.Stderr = &log
+	if err := server.Start(); err != nil {
+		t.Fatal(err)
+	}
+	testenv.AwaitText(t, "cannot ask 1 of its 3 Sentinels", log.String)
 }
 
 func TestRedisCopiesAreNotTakenForTheOldNodesUnderNewNames(t *testing.T) {
