@@ -18,8 +18,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/redisnode"
@@ -45,7 +43,7 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 	var nodes []Node
 	for range 3 {
 		s := redistest.Start(t, "--busy-reply-threshold", "100", "--save", "3600 1000000", "--user", "permitd", "on", ">pw", "~permitd:*", "+@all")
-		redisDo(t, s, "ACL", "SETUSER", "permitd", "-hset")
+		s.Do("ACL", "SETUSER", "permitd", "-hset")
 		node, err := redisnode.New(redisnode.Config{Addr: "redis://permitd:pw@" + s.Addr})
 		if err != nil {
 			t.Fatal(err)
@@ -61,14 +59,14 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 		t.Errorf("Ready without a right = %v, want an error with `may not run HSET`", err)
 	}
 	for _, s := range servers {
-		redisDo(t, s, "ACL", "SETUSER", "permitd", "+hset")
+		s.Do("ACL", "SETUSER", "permitd", "+hset")
 	}
 	testenv.AwaitEqual(t, "the nodes were tried again", nil, func() error { return e.Ready(t.Context()) })
 	lease := requestLease(e, Acquire{Wants: []Want{{Semaphore: "long", Permits: 1}}, Limit: 1, TTL: time.Hour}, false).granted(t)
 	stop := startWorkers(t, e)
 
 	s := servers[0]
-	do := func(command ...any) func() { return func() { redisDo(t, s, command...) } }
+	do := func(command ...any) func() { return func() { s.Do(command...) } }
 	restarted := make(chan struct{})
 	snapshot := filepath.Join(s.Dir, "dump.rdb")
 	for _, fault := range []struct {
@@ -81,22 +79,22 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			redisDo(t, s, "BGSAVE")
+			s.Do("BGSAVE")
 		}, func() {
 			if err := os.Remove(snapshot); err != nil {
 				t.Fatal(err)
 			}
-			redisDo(t, s, "SAVE")
+			s.Do("SAVE")
 		}},
 		{"replica of", do("REPLICAOF", "127.0.0.1", "1"), do("REPLICAOF", "NO", "ONE")},
 		{"busy with a script", func() {
-			go func() { _ = redisClient(s).Eval(context.Background(), "while true do end", nil).Err() }() // until it is killed
+			go func() { _, _ = s.Try("EVAL", "while true do end", 0) }() // until it is killed
 		}, do("SCRIPT", "KILL")},
 		{"no answer", s.Pause, s.Resume},
 		{"connection refused", s.Kill, func() { s.Restart() }},
 		{"still loading", func() {
-			redisDo(t, s, "EVAL", "for i = 1, 1000 do redis.call('SET', i, string.rep('x', 100)) end return 1", 0)
-			redisDo(t, s, "SAVE")
+			s.Do("EVAL", "for i = 1, 1000 do redis.call('SET', i, string.rep('x', 100)) end return 1", 0)
+			s.Do("SAVE")
 			go func() {
 				defer close(restarted)
 				s.Restart("--key-load-delay", "1000", "--loading-process-events-interval-bytes", "1024")
@@ -108,31 +106,19 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 		fault.fix()
 		isNode(t, e, "up after "+fault.reason, func(n NodeStatus) bool { return n.State == "up" && n.Behind < 100 })
 	}
-	redisDo(t, s, "CONFIG", "SET", "maxmemory", "1") // the two others have room, so the workers go on
+	s.Do("CONFIG", "SET", "maxmemory", "1") // the two others have room, so the workers go on
 	isNode(t, e, "full", func(n NodeStatus) bool { return n.State == "up" && strings.Contains(n.Reason, "maxmemory is used up") })
 	for _, loss := range [][]any{{"FLUSHALL"}, {"HDEL", "permitd:state", "s/shared"}} {
-		redisDo(t, s, loss...)
+		s.Do(loss...)
 		isNode(t, e, fmt.Sprint("filled again after ", loss), func(n NodeStatus) bool {
-			return n.State == "up" && redisClient(s).HExists(t.Context(), "permitd:state", "s/shared").Val()
+			stored, _ := s.Try("HEXISTS", "permitd:state", "s/shared")
+			return n.State == "up" && stored == int64(1)
 		})
 	}
 	stop()
 	isFree(t, e, "shared")
 	if _, err := e.Renew(t.Context(), "long", lease.Secret, 0); err != nil {
 		t.Errorf("renewing the lease from before: got %v, want no error", err)
-	}
-}
-
-func redisClient(s *redistest.Server) *redis.Client {
-	return redis.NewClient(&redis.Options{Addr: s.Addr})
-}
-
-func redisDo(t *testing.T, s *redistest.Server, command ...any) {
-	t.Helper()
-	client := redisClient(s)
-	defer func() { _ = client.Close() }()
-	if err := client.Do(context.Background(), command...).Err(); err != nil {
-		t.Fatalf("%v: %v", command, err)
 	}
 }
 

@@ -86,10 +86,10 @@ func (r Report) forElection() election.Report {
 func (l *link) givenUp() bool {
 	reportsGivenUp := func(other *link) bool {
 		record := &other.record
-		if record.Time.Sub(time.Unix(record.Report.GivenUpAt, 0)).Abs() >= givenUpLasts { // rule: a node is given up only while the command waits
+		if !other.up || record.Remembers || record.Report.GivenUp == "" {
 			return false
 		}
-		if !other.up || record.Remembers {
+		if record.Time.Sub(time.Unix(record.Report.GivenUpAt, 0)).Abs() >= givenUpLasts { // rule: a node is given up only while the command waits
 			return false
 		}
 		names := strings.Split(record.Report.GivenUp, "\n")
