@@ -29,13 +29,13 @@ cluster: tools ## run what deploy/compose.yaml describes without Docker; PROFILE
 build: ## build ./permitd
 	CGO_ENABLED=0 $(GO) build -trimpath -o permitd .
 
-test: ## every test of the Go program; installs Redis. TESTFLAGS go to go test
+test: ## the tests of the Go program; installs Redis. TESTFLAGS go to go test
 	@.ci/test.sh core $(TESTFLAGS)
 
 test-short: ## the quick tests that need only Go, which is go test -short
 	@.ci/test.sh short $(TESTFLAGS)
 
-test-all: ## also the browser, other languages, the manual's transcripts, the deployment files and make compat; installs all that they need
+test-all: ## also the browser, other languages, policies in Go, servers with little memory, the manual's transcripts, the deployment files and make compat; installs all that they need
 	@.ci/test.sh all $(TESTFLAGS)
 
 compat: ## the tests that need a released program or the git history

@@ -73,8 +73,8 @@ func Long(t testing.TB) {
 	}
 }
 
-// Extended leaves the test to `make test-all`. [Need] calls it for every tool that `make test` does not install, so
-// only a test that looks for its tool by itself must call it.
+// Extended leaves the test to `make test-all`. [Need] calls it for every tool that `make test` does not install, so a
+// test calls it only if it looks for its tool by itself, compiles for another target, or shows behaviour at a size.
 func Extended(t testing.TB) {
 	t.Helper()
 	if testing.Short() || os.Getenv("TESTENV_SIZE") == "core" {
