@@ -76,6 +76,22 @@ func TestNoStoreIsCreatedOneLevelFromAnother(t *testing.T) {
 	}
 }
 
+func TestARelativePathToTheInnerDirectoryCreatesNoSecondStore(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	root, _ := filepath.EvalSymlinks(t.TempDir())
+	makeStores(t, root, ".")
+	if err := os.MkdirAll(filepath.Join(root, "permitd-data/logs"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for dir, data := range map[string]string{"permitd-data": ".", "permitd-data/logs": ".."} {
+		out, code := runIn(t, filepath.Join(root, dir), "serve --data "+data)
+		if want := "--data " + root + ","; code != cli.ExitConfiguration || !strings.Contains(out, want) {
+			t.Errorf("--data %s in %s: got the exit code %d and %q, want 78 and %q", data, dir, code, out, want)
+		}
+	}
+}
+
 func TestOtherStoresOpenAndASecondOneIsWarnedOf(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
