@@ -8,6 +8,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // newScript returns a shell in which $run is permitd run with a limit of 2, and $P is permitd.
@@ -24,6 +26,7 @@ func TestAReentrantRunSharesOnlyWhatARunAroundItHolds(t *testing.T) {
 	t.Parallel()
 	url, otherURL := serve(t, "--data", inMemory), serve(t, "--data", inMemory)
 	const again = "$run --reentrant --wait 0 -q "
+	const untilOn = "until [ -e on -o ! -e worker ]; do sleep 0.05; done"
 	const weighed = `{ $P create NAME 2; $P policy bind NAME builtin:weights --config "$(printf 'attribute a\n* 2')"; } >log 2>&1; `
 	for i, test := range []struct{ name, script, want string }{
 		{"the same permits", `$run NAME=2 -- ` + again + `NAME=2 -c 'echo $PERMITD_SLOTS; exit 7'`, "0,1\n7"},
@@ -48,6 +51,10 @@ func TestAReentrantRunSharesOnlyWhatARunAroundItHolds(t *testing.T) {
 		{"a reused pid", `$run NAME=2 -c '_PERMITD_RUNS=$(echo "$_PERMITD_RUNS" | sed "s/started...\(.\)/&9/") ` + again + `NAME -- true'`, "75"},
 		{"a session in the job", `$run NAME=2 -- setsid -fw ` + again + `NAME -- true`, "0"},
 		{"a kept daemon", `$run NAME=2 --keep-daemons -- setsid -fw ` + again + `NAME -- true`, "75"},
+		{"no temporary directory", `TMPDIR=/nonexistent $run NAME=2 -- ` + again + `NAME -- true`, "0"},
+		{"a sharer that is killed", `$run NAME=2 -q --stop-grace 0 -c '` + again + `NAME -c "echo >on; exec sleep 1000" & ` + untilOn + `'`, "0"},
+		{"a sharer's daemon", `$run NAME=2 -- ` + again + `NAME -- setsid -f sh -c 'exec >&- 2>&-; ` + untilOn + `'; echo >on`, "0"},
+		{"a sharer that becomes a kept daemon", `$run NAME=2 -q --keep-daemons -c '` + again + `NAME -- setsid sh daemon & ` + untilOn + `'; rm on`, "0"},
 		{"a job that keeps daemons", `$run NAME=2 --keep-daemons -- timeout 200 ` + again + `NAME -- true`, "0"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -56,6 +63,7 @@ func TestAReentrantRunSharesOnlyWhatARunAroundItHolds(t *testing.T) {
 			j := newScript(t, url, named(test.script)+"; printf $?")
 			j.write("show", "echo $PERMITD_FENCE $PERMITD_SLOTS $PERMITD_HOLDER $PERMITD_REPORT ${PERMITD_LEASE_IDS%%,*}")
 			j.write("plain", "echo plain $1")
+			j.write("daemon", "echo >on; while [ -e on ]; do sleep 0.05; done")
 			j.write("foreign", "\x7fELF\x00\x00")
 			got, err := output(t, j.Cmd)
 			if want := named(test.want); err != nil || (got != want && !strings.HasSuffix(got, " "+want)) {
@@ -93,18 +101,86 @@ func TestAJobWithTooManySlotsForTheVariableStillStarts(t *testing.T) {
 func TestANestedRunThatWaitsNamesTheFlag(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	for name, script := range map[string]string{
-		"all permits":  "exec $run a=2 -- $run a -- true",
-		"some permits": "exec $run b -- $run b=2 -- true",
+	for name, test := range map[string]struct{ script, cause string }{
+		"all permits":  {"exec $run a=2 -- $run a -- true", "pass --reentrant"},
+		"some permits": {"exec $run b -- $run b=2 -- true", "pass --reentrant"},
+		"a session":    {"exec $run c=2 --keep-daemons -- setsid -fw $run c --reentrant -- true", "has --keep-daemons"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			j := newScript(t, url, script+" 2>said")
+			j := newScript(t, url, test.script+" 2>said")
 			j.start(false)
 			j.await("said")
 			said := readFile(t, filepath.Join(j.Dir, "said"))
-			expectContains(t, "the inner run", said, "run around this one holds permits", "pass --reentrant")
+			expectContains(t, "the inner run", said, "run around this one holds permits", test.cause)
 		})
+	}
+}
+
+// launcher starts a worker through a reentrant run in the background, and ends once the worker has started.
+const launcher = `echo $$ > launcher.pid
+$1 $P run $PERMITD_SEMAPHORE --reentrant -- sh worker build &
+until [ -s build.pid ] || [ ! -e worker ]; do sleep 0.05; done
+`
+
+func TestARunWaitsForTheSharersThatItsCommandLeaves(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for how, want := range map[string]string{
+		"finish": "exit status 0", "term": "signal: terminated", "revoke": "exit status 79", "kill9": "signal: killed",
+	} {
+		for _, onTerminal := range []bool{false, true} {
+			t.Run(fmt.Sprint(how, "-", onTerminal), func(t *testing.T) {
+				// Without a terminal, run kills the command's process group, which timeout leaves.
+				prefix := map[bool]string{false: "timeout 200", true: "nohup"}[onTerminal]
+				j := newScript(t, url, fmt.Sprintf("TMPDIR=. exec $P run %s --limit 1 --keep-daemons "+
+					"--ttl 10m --stop-grace 3m -- sh launcher '%s' 2>said", t.Name(), prefix))
+				j.write("launcher", launcher)
+				j.start(onTerminal)
+				build := j.await("build.pid")
+				testenv.AwaitText(t, fmt.Sprintf("waiting for sh (%d), which shares its permits", build), func() string {
+					return readFile(t, filepath.Join(j.Dir, "said"))
+				})
+				switch how {
+				case "finish":
+					j.write("build.signalled", "by the test")
+				case "term":
+					j.check(j.Process.Signal(syscall.SIGTERM))
+				case "kill9":
+					j.check(j.Process.Kill())
+				default:
+					ok(t, how, t.Name(), strings.Fields(ok(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+				}
+				j.await("build.signalled")
+				if free(t, url, t.Name()) {
+					t.Error("the permit is free while the build runs")
+				}
+				j.write("finish", "")
+				j.await("build.finished")
+				ended(t, j.Cmd)
+				expectEqual(t, "the end of run", j.ProcessState.String(), want)
+				if left, _ := filepath.Glob(j.Dir + "/permitd-*"); len(left) > 0 {
+					t.Errorf("got the temporary files %q, want none", left)
+				}
+			})
+		}
+	}
+}
+
+func TestAReentrantRunThatComesTooLateTakesItsOwnPermit(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for name, script := range map[string]string{
+		"ended": `$run NAME -- sh -c 'echo $PERMITD_FENCE >outer; setsid -f sh late'; echo >go; cat done`,
+		// The second name keeps the roster as it is between its closing and the end of the supervisor.
+		"closed": `$run NAME -c 'ln $TMPDIR/permitd-roster-* kept'
+			$run NAME -c 'echo $PERMITD_FENCE >outer; cp kept $TMPDIR/permitd-roster-*; echo >go; sh late & cat done'`,
+	} {
+		j := newScript(t, url, "mkfifo done; export TMPDIR=$PWD; "+strings.ReplaceAll(script, "NAME", name))
+		j.write("late", `until [ -e go -o ! -e worker ]; do sleep 0.05; done
+			$run `+name+` --reentrant -c '[ $PERMITD_FENCE -gt $(cat outer) ] && echo own || echo shared' >done`)
+		got, _ := output(t, j.Cmd)
+		expectEqual(t, "the permit after the outer run has "+name, got, "own\n")
 	}
 }
 
@@ -177,5 +253,15 @@ func TestACommandThatStartsASessionIsNoDaemon(t *testing.T) {
 			j.await("child.finished")
 			j.await("command.finished")
 		})
+	}
+}
+
+func TestACommandThatStartsASessionSharesPermits(t *testing.T) {
+	t.Parallel()
+	j := newScript(t, serve(t, "--data", inMemory),
+		`$run db=2 --keep-daemons -- setsid sh -c '$run db --reentrant --wait 0 -q -- true; exit $?'; echo $? >code`)
+	j.start(true)
+	if code := j.await("code"); code != 0 {
+		t.Errorf("got the exit code %d, want 0", code)
 	}
 }

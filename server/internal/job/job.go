@@ -56,6 +56,10 @@ type Job struct {
 	exitedAt time.Time
 	// killed is what Killed reports.
 	killed []string
+
+	roster roster
+	// awaited is what Awaited reports, or nil.
+	awaited *processInfo
 }
 
 // Start starts a supervisor with the environment and streams of cmd, and waits until that has started the command.
@@ -67,7 +71,7 @@ func Start(cmd *exec.Cmd, spec Spec, stderr io.Writer) (*Job, error) {
 	}
 	j := &Job{
 		supervisor: cmd, conn: conn, encoder: gob.NewEncoder(conn), events: make(chan Event),
-		stderr: stderr, reported: map[int]bool{},
+		stderr: stderr, reported: map[int]bool{}, roster: lockRoster(spec.Roster),
 	}
 	_ = j.encoder.Encode(spec) // a failure closes events
 	go readJobEvents(conn, j.events)
@@ -79,6 +83,8 @@ func Start(cmd *exec.Cmd, spec Spec, stderr io.Writer) (*Job, error) {
 		}
 		return nil, errors.New(first.Error)
 	}
+	j.roster.add("command", first.PID)
+	j.roster.unlock()
 	j.tree = spec.tree(cmd.Process.Pid, first.PID, ownSession())
 	j.commandFirst = spec.CommandFirst
 	return j, nil
@@ -128,6 +134,7 @@ func (j *Job) Close() {
 	_ = j.supervisor.Process.Kill()
 	_ = j.supervisor.Wait()
 	_ = j.conn.Close()
+	j.roster.close()
 	if j.events != nil {
 		for range j.events {
 		}
@@ -171,6 +178,9 @@ func (j *Job) SetDeadline(d time.Duration) {
 func (j *Job) Forward(s syscall.Signal) {
 	switch {
 	case slices.Contains(stopSignals, s):
+		if j.awaited != nil && !j.stopping {
+			j.status = new(syscall.WaitStatus(s)) // The sharers' work is cut short, so the job is no success.
+		}
 		j.Stop(s)
 	case j.status == nil:
 		_ = syscall.Kill(j.tree.target(), s) // it may have ended
@@ -212,14 +222,18 @@ func (j *Job) Overdue() bool { return !j.killAt.IsZero() && !time.Now().Before(j
 
 // Advance sends the signals that are due, and reports whether the job is over. Processes that outlive a command which
 // failed or was stopped have the grace to end. What a successful one left in its process group has leftoverGrace, and
-// gets no signal before.
+// gets no signal before. Its sharers outside that group may take as long as they like.
 func (j *Job) Advance(grace, leftoverGrace time.Duration) (over bool) {
 	switch {
 	case j.status == nil:
 	case j.empty && adoptsOrphans:
 		return true
 	case *j.status == 0 && !j.stopping:
-		return j.killLeftovers(leftoverGrace)
+		if !j.killLeftovers(leftoverGrace) {
+			return false
+		}
+		j.tree.ownGroup = false // The group is gone, and its number may be used again while the sharers run.
+		return j.closeRoster()
 	case j.events == nil && len(j.tree.members()) == 0, j.tree.onlyDaemonsLeft():
 		return true
 	default:
@@ -257,7 +271,7 @@ func (j *Job) killLeftovers(grace time.Duration) (gone bool) {
 			continue
 		}
 		gone = false
-		if name := fmt.Sprintf("%s (%d)", p.name, p.pid); !slices.Contains(j.killed, name) {
+		if name := p.String(); !slices.Contains(j.killed, name) {
 			j.killed = append(j.killed, name)
 		}
 	}
@@ -275,7 +289,8 @@ func (j *Job) reportDenied(p processInfo, consequence string) {
 	}
 }
 
-// Status is how the command ended. Call it once Advance has reported the end.
+// Status is how the command ended, or the signal that stopped its sharers afterwards. Call it once Advance has reported
+// the end.
 func (j *Job) Status() syscall.WaitStatus { return *j.status }
 
 // ReapAsInit reaps the orphans that PID 1 inherits from outside the job, such as those of a container's health checks.

@@ -18,29 +18,71 @@ type Owner struct {
 	Started string `json:"started"`
 	// Session is set if the job keeps its daemons. It is the session in which the command was started.
 	Session *int `json:"session,omitempty"`
+	// Roster is Spec.Roster.
+	Roster string `json:"roster,omitempty"`
 }
 
-// Self returns this process as the owner of a job. keepDaemons is Spec.KeepDaemons.
-func Self(keepDaemons bool) Owner {
+// Owner returns this process as the owner of the job that it will start.
+func (spec Spec) Owner() Owner {
 	p, _ := findProcess(os.Getpid())
-	owner := Owner{PID: os.Getpid(), Started: p.started}
-	if keepDaemons {
+	owner := Owner{PID: os.Getpid(), Started: p.started, Roster: spec.Roster}
+	if spec.KeepDaemons {
 		owner.Session = new(ownSession())
 	}
 	return owner
 }
 
-// OwnsThisProcess reports whether this process is part of the owner's job. It is false if the system cannot tell.
-func (o Owner) OwnsThisProcess() bool {
-	// On Linux the supervisor adopts daemons, so the owner remains their ancestor.
-	if o.Session != nil && *o.Session != ownSession() {
+// Relation is what a process is to a job.
+type Relation int
+
+const (
+	// Stranger means that the process does not descend from the job, that the job is over, or that the system cannot
+	// tell.
+	Stranger Relation = iota
+	// Daemon means that the process descends from the job, but that Spec.KeepDaemons leaves it out.
+	Daemon
+	// Member means that the process is part of the job.
+	Member
+)
+
+// Relation returns what this process is to the owner's job.
+func (o Owner) Relation() Relation {
+	r := lockRoster(o.Roster)
+	defer r.close()
+	return o.relation(r.read())
+}
+
+// Share makes this process a sharer of the owner's job, which it remains after an exec. It reports false if this
+// process is no Member any more. One that cannot open the roster is not waited for.
+func (o Owner) Share() bool {
+	r := lockRoster(o.Roster)
+	defer r.close()
+	if o.relation(r.read()) != Member {
 		return false
 	}
-	p, ok := findProcess(os.Getppid())
-	for i := 0; ok && p.pid != o.PID && p.parent != 0 && i < ancestorsMax; i++ {
+	self, _ := findProcess(os.Getpid())
+	r.add(self.pid, self.started)
+	return true
+}
+
+func (o Owner) relation(entries rosterEntries) Relation {
+	owner, alive := findProcess(o.PID)
+	if !alive || owner.started != o.Started || entries.closed {
+		return Stranger
+	}
+	// On Linux the supervisor adopts orphans, so the owner remains their ancestor. Elsewhere the walk may end at a sharer.
+	p, ok := findProcess(os.Getpid())
+	endsWalk := func(p processInfo) bool { return p.pid == o.PID || entries.has(p) }
+	for i := 0; ok && !endsWalk(p) && p.parent != 0 && i < ancestorsMax; i++ {
 		p, ok = findProcess(p.parent)
 	}
-	return ok && p.pid == o.PID && p.started == o.Started
+	switch {
+	case !ok || !endsWalk(p):
+		return Stranger
+	case o.Session != nil && *o.Session != ownSession() && entries.command != ownSession():
+		return Daemon
+	}
+	return Member
 }
 
 func ownSession() int {

@@ -50,6 +50,8 @@ type Spec struct {
 	Deadline time.Duration
 	// TempFile is removed when run has died.
 	TempFile string
+	// Roster is the path of an empty file, in which the job's sharers will be listed. It is removed like TempFile.
+	Roster string
 
 	// CommandFirst gives a signal that stops the job to the command alone, and to the other processes once the command
 	// has ended.
@@ -124,6 +126,7 @@ func superviseJob(conn *os.File) {
 	killAt := spec.awaitFailure(decoder)
 	report(Event{Expired: true})
 	_ = os.Remove(spec.TempFile)
+	_ = os.Remove(spec.Roster)
 	if spec.CommandFirst && time.Now().Before(killAt) {
 		stopCommand(&tree, exited, killAt)
 	}

@@ -4,6 +4,7 @@ package job
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"slices"
 	"syscall"
@@ -20,6 +21,8 @@ type processInfo struct {
 	// session is negative if the system does not say.
 	session int
 }
+
+func (p processInfo) String() string { return fmt.Sprintf("%s (%d)", p.name, p.pid) }
 
 // processTree finds and signals the processes of a job.
 type processTree struct {

@@ -89,14 +89,14 @@ func jobEnvironment(run outerRun, wants []string) []string {
 	return append(slices.DeleteFunc(os.Environ(), cli.JobVariable.MatchString), own...)
 }
 
-// createReport makes the empty file for $PERMITD_REPORT.
-func createReport() (path string, err error) {
+// createTemp makes an empty file for the job, and returns its absolute path.
+func createTemp(prefix string) (path string, err error) {
 	// The job may change its directory.
 	dir, err := filepath.Abs(os.TempDir())
 	if err != nil {
 		return "", err
 	}
-	f, err := os.CreateTemp(dir, "permitd-report-")
+	f, err := os.CreateTemp(dir, prefix)
 	if err != nil {
 		return "", err
 	}

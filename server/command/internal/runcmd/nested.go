@@ -38,6 +38,9 @@ type outerRun struct {
 	Permits []client.Permits `json:"permits"`
 	// Report is the path of $PERMITD_REPORT.
 	Report string `json:"report"`
+
+	// relation is what this process is to the run's job.
+	relation job.Relation
 }
 
 // hashURL lets runs compare their URLs, which may contain a password that the job should not get.
@@ -45,19 +48,22 @@ func hashURL(url string) string {
 	return fmt.Sprintf("%.16x", sha256.Sum256([]byte(strings.TrimRight(url, "/"))))
 }
 
-// readOuterRuns returns the runs of whose jobs this process is a part, the innermost first. The variable alone proves
+// readOuterRuns returns the runs from whose jobs this process descends, the innermost first. The variable alone proves
 // nothing, because a daemon keeps the environment of a job that is long over.
 func readOuterRuns() (runs []outerRun) {
 	if json.Unmarshal([]byte(os.Getenv(runsVariable)), &runs) != nil {
 		return nil
 	}
-	return slices.DeleteFunc(runs, func(run outerRun) bool { return !run.OwnsThisProcess() })
+	for i := range runs {
+		runs[i].relation = runs[i].Relation()
+	}
+	return slices.DeleteFunc(runs, func(run outerRun) bool { return run.relation == job.Stranger })
 }
 
 // describe returns this run as its job will see it.
-func (r *runOptions) describe(l *client.Lease, report string) outerRun {
+func (r *runOptions) describe(l *client.Lease, owner job.Owner, report string) outerRun {
 	return outerRun{
-		Owner: job.Self(r.keepDaemons), Server: hashURL(r.URL),
+		Owner: owner, Server: hashURL(r.URL),
 		ID: l.ID, Holder: l.Holder, Fence: l.Fence, Permits: l.Permits, Report: report,
 	}
 }
@@ -85,18 +91,29 @@ func (run outerRun) holds(wants []string) (some, all bool) {
 	return some, all
 }
 
-// findOuterRun returns the innermost run around this one that holds all the wanted permits, or nil. overlaps says that
-// some run holds at least a part of them.
-func (r *runOptions) findOuterRun(wants []string) (covering *outerRun, overlaps bool) {
+// shareOuterRun returns the innermost run around this one whose permits it now shares, or nil if it needs its own. In
+// that case it sets r.nestingNotice.
+func (r *runOptions) shareOuterRun(wants []string) (*outerRun, error) {
+	const mayDeadlock = "a permitd run around this one holds permits that this run asks for, " +
+		"so it may be waiting for itself; "
+	holdsPart := false
 	for _, run := range r.outer {
-		if run.Server != hashURL(r.URL) {
-			continue
+		switch some, all := run.holds(wants); {
+		case !some || run.Server != hashURL(r.URL):
+		case run.relation == job.Daemon:
+			r.nestingNotice = mayDeadlock + "that run has --keep-daemons, " +
+				"so it shares nothing with a process that has started its own session"
+		case !r.reentrant:
+			r.nestingNotice = mayDeadlock + "pass --reentrant to share them"
+		case !all:
+			holdsPart = true
+		case run.Share():
+			return &run, nil
 		}
-		some, all := run.holds(wants)
-		if all {
-			return &run, true
-		}
-		overlaps = overlaps || some
 	}
-	return nil, overlaps
+	if holdsPart {
+		return nil, fmt.Errorf("--reentrant: a permitd run around this one holds only a part of %s, "+
+			"and waiting for the rest could deadlock; ask for all of it in the outer run", strings.Join(wants, " "))
+	}
+	return nil, nil
 }

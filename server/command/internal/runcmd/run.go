@@ -43,8 +43,8 @@ type runOptions struct {
 	keepDaemons   bool
 	// outer has the runs around this one, the innermost first.
 	outer []outerRun
-	// nested says that one of them holds some of the wanted permits, and that the user has not been told yet.
-	nested bool
+	// nestingNotice says that one of them holds some of the wanted permits. It is empty once the user has been told.
+	nestingNotice string
 	// messages takes what run itself says, so that a stalled stderr holds up no renewal and no release.
 	messages *cli.LogQueue
 }
@@ -210,16 +210,14 @@ func (r *runOptions) run(cmd *cobra.Command, names, command []string) error {
 	}
 	spec := job.Spec{Path: program, Args: command}
 	r.outer = readOuterRuns()
-	covering, overlaps := r.findOuterRun(names)
-	switch {
-	case r.reentrant && covering != nil:
-		// The command becomes one more process of the outer run's job.
-		return cli.ExitWith(cli.ExitCannotRun, spec.Exec(jobEnvironment(*covering, names)))
-	case r.reentrant && overlaps:
-		return fmt.Errorf("--reentrant: a permitd run around this one holds only a part of %s, "+
-			"and waiting for the rest could deadlock; ask for all of it in the outer run", strings.Join(names, " "))
+	shared, err := r.shareOuterRun(names)
+	if err != nil {
+		return err
 	}
-	r.nested = overlaps
+	if shared != nil {
+		// The command becomes one more process of the outer run's job.
+		return cli.ExitWith(cli.ExitCannotRun, spec.Exec(jobEnvironment(*shared, names)))
+	}
 	return r.acquireAndExecute(cmd, semaphore, names, spec)
 }
 
@@ -273,12 +271,14 @@ func (r *runOptions) execute(
 	cmd *cobra.Command, c *client.Client, lease *client.Lease, wants []string, spec job.Spec, signals chan os.Signal,
 ) error {
 	stderr := cmd.ErrOrStderr()
-	path, err := createReport()
+	path, err := createTemp("permitd-report-")
 	// Most jobs report nothing, and must run on a read-only file system.
 	if err != nil && len(r.request.Cost) > 0 {
 		cli.PrintNotice(stderr, "$PERMITD_REPORT is ignored: %v; set TMPDIR to a writable directory", err)
 	}
 	defer func() { _ = os.Remove(path) }()
+	spec.Roster, _ = createTemp("permitd-roster-") // Without it, the job only does not wait for its sharers.
+	defer func() { _ = os.Remove(spec.Roster) }()
 	// Warnings come before the output of the job.
 	r.messages.Flush()
 	spec.TempFile = path
@@ -300,7 +300,7 @@ func (r *runOptions) execute(
 	if spec.OwnGroup {
 		signal.Notify(signals, syscall.SIGTSTP, syscall.SIGCONT)
 	}
-	self := r.describe(lease, cmp.Or(path, os.DevNull))
+	self := r.describe(lease, spec.Owner(), cmp.Or(path, os.DevNull))
 	// Of two values of a variable, exec.Cmd passes on the last.
 	env := append(jobEnvironment(self, wants), encodeRuns(append([]outerRun{self}, r.outer...)))
 	process := &exec.Cmd{Env: env, Stdin: cmd.InOrStdin(), Stdout: cmd.OutOrStdout(), Stderr: r.messages.To}
@@ -381,10 +381,9 @@ func (r *runOptions) waitForPermits(
 			if r.quiet {
 				continue
 			}
-			if r.nested {
-				cli.PrintNotice(stderr, "a permitd run around this one holds permits that this run asks for, "+
-					"so it may be waiting for itself; pass --reentrant to share them")
-				r.nested = false
+			if r.nestingNotice != "" {
+				cli.PrintNotice(stderr, "%s", r.nestingNotice)
+				r.nestingNotice = ""
 			}
 			p.Show()
 		}

@@ -90,6 +90,7 @@ func (r *runOptions) supervise(
 	// Without its monotonic reading, the time also passes while the machine is suspended.
 	lastPoll := time.Now().Round(0)
 	expired := false
+	toldOfSharer := false
 	for {
 		left := lease.Validity()
 		// The supervisor's deadline passes only if this process has missed it.
@@ -123,6 +124,10 @@ func (r *runOptions) supervise(
 					parse.FormatAge(took))
 			}
 			return lost && r.onLost != "ignore"
+		}
+		if !toldOfSharer && !r.quiet && j.Awaited() != "" {
+			toldOfSharer = true
+			cli.PrintNotice(stderr, "the command has ended; waiting for %s, which shares its permits", j.Awaited())
 		}
 		select {
 		case e, ok := <-j.Events():
