@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
@@ -181,6 +182,43 @@ func TestReleaseAndAcquireOutlastARestartButRenewDoesNot(t *testing.T) {
 		expectAt(t, restarting(status), "release "+lease, 0, "")
 	}
 	expectAt(t, restarting(502, 404), "acquire db --limit 1 --wait 1m", 0, "")
+}
+
+func TestReleaseRetriesUntilItsTimeout(t *testing.T) {
+	t.Parallel()
+	server := serve(t, "--data", inMemory)
+	for _, test := range []struct {
+		flags          string
+		failures, code int
+		took           time.Duration
+	}{
+		{"", 16, 0, 8 * time.Second},
+		{"", 1000, cli.ExitUnavailable, 20 * time.Second},
+		{"--timeout 2s", 1000, cli.ExitUnavailable, 2 * time.Second},
+		{"--timeout 1m", 100, 0, 50 * time.Second},
+		{"--timeout 0", 0, cli.ExitUsage, 0},
+	} {
+		lease := ok(t, "acquire", "db", "--limit", "9", "--ttl", "1h", "--url", server)
+		var requests atomic.Int64
+		front := inFrontOf(t, server, func(w http.ResponseWriter, _ *http.Request) bool {
+			w.Header().Set("Connection", "close") // Virtual time stands still while a connection is open.
+			failed := requests.Add(1) <= int64(test.failures)
+			if failed {
+				w.WriteHeader(http.StatusBadGateway)
+			}
+			return failed
+		})
+		testenv.VirtualTime(t, func(t *testing.T) {
+			began := time.Now()
+			r := permitd(t, "", strings.Fields("release "+lease+" --url "+front+" "+test.flags)...)
+			if took := time.Since(began); r.code != test.code || took != test.took {
+				t.Errorf("%+v: got %+v after %v", test, r, took)
+			}
+			if test.code == cli.ExitUnavailable {
+				expectContains(t, "the error", r.stderr, "502", "may still be taken", "safe to repeat")
+			}
+		})
+	}
 }
 
 func TestCommandsSendTheHeadersOfTheEnvironment(t *testing.T) {

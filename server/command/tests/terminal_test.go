@@ -104,6 +104,13 @@ func TestEveryHelpPageFitsATerminalAndLosesNoWord(t *testing.T) {
 	visit(root)
 }
 
+func TestATerminalShowsThatAReleaseIsRetried(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	w := openWindow(t, "release", "a.b", "--url", testenv.Address(t), "--timeout", "5m")
+	testenv.AwaitText(t, "waiting for the server; retrying the release for up to 5m", w.text)
+}
+
 func TestAMistakeIsAnsweredWithTheNextStep(t *testing.T) {
 	s := newShell(t)
 	for command, want := range map[string]string{

@@ -44,13 +44,7 @@ func NewAcquire() *cobra.Command {
 				request.TTL = client.Forever
 			}
 			return r.CallServer(cmd, timeout, func(ctx context.Context, c *client.Client) error {
-				stop := cli.ShowWait(cmd, describeWait(semaphore, &request))
-				g, err := grantWithRetries(ctx, c, semaphore, request)
-				stop()
-				if err != nil {
-					return err
-				}
-				return printGrant(r, cmd, g)
+				return acquireAndPrint(ctx, r, cmd, c, semaphore, request)
 			})
 		},
 	}
@@ -59,13 +53,64 @@ func NewAcquire() *cobra.Command {
 	return cmd
 }
 
-// grantWithRetries asks for a lease, and goes on asking until the wait is over if the server cannot be reached or has
-// no quorum.
-func grantWithRetries(ctx context.Context, c *client.Client, semaphore string, r client.Request) (client.Grant, error) {
-	end := time.Now().Add(r.Wait)
-	privateKey := r.Key == ""
+// acquireAndPrint prints a lease. If a signal or a failed write prevents that, it gives the lease back, because nobody
+// else could.
+func acquireAndPrint(
+	ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client.Client, semaphore string, request client.Request,
+) error {
+	privateKey := request.Key == ""
 	// Without a key, a lease whose answer was lost would be granted again.
-	r.Key = cmp.Or(r.Key, rand.Text())
+	request.Key = cmp.Or(request.Key, rand.Text())
+	signals := holdSignals(ctx)
+	stop := cli.ShowWait(cmd, describeWait(semaphore, &request))
+	g, err := grantWithRetries(signals.ctx, c, semaphore, request, privateKey)
+	stop()
+	if err == nil {
+		err = signals.write(func() error { return printGrant(r, cmd, g) })
+	}
+	mayHaveLease := g.Secret != "" || signals.caught() != 0
+	// With the user's key, the lease may be that of an earlier call, and in use.
+	if err != nil && mayHaveLease && privateKey {
+		if err := giveBack(cmd.Context(), c, semaphore, request, g); err != nil {
+			cli.PrintNotice(cmd.ErrOrStderr(), "the permits may stay taken until the TTL ends: %v", err)
+		}
+	}
+	return signals.finish(err)
+}
+
+// giveBack releases and refunds the lease of a request, if it has one. g is empty if no answer has arrived.
+func giveBack(ctx context.Context, c *client.Client, semaphore string, r client.Request, g client.Grant) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, giveBackTimeout)
+	defer cancel()
+	if g.Secret == "" {
+		// REST cannot cancel a request, but a repetition gets the same lease.
+		r.Wait = client.NoWait
+		r.Supersede = ""
+		r.SupersedeHolders = false
+		g, err = c.Grant(ctx, semaphore, r)
+		switch {
+		case ctx.Err() != nil:
+			return errors.New("the server does not answer")
+		case err != nil:
+			return nil // The request has no lease, or the server is down.
+		}
+	}
+	unused := map[string]int64{}
+	for _, permits := range g.Permits {
+		for budget := range permits.Cost {
+			unused[budget] = 0
+		}
+	}
+	_, err = releaseWithRetries(ctx, c, g.Secret, client.ReleaseOptions{Used: unused})
+	return err
+}
+
+// grantWithRetries asks for a lease, and goes on asking until the wait is over if the server cannot be reached or has
+// no quorum. privateKey says that no other process has the request's key.
+func grantWithRetries(
+	ctx context.Context, c *client.Client, semaphore string, r client.Request, privateKey bool,
+) (client.Grant, error) {
+	end := time.Now().Add(r.Wait)
 	for {
 		r.Wait = min(r.Wait, longPollMax)
 		g, err := c.Grant(ctx, semaphore, r)
@@ -101,6 +146,8 @@ const (
 	retryInterval = 500 * time.Millisecond
 	// longPollMax is the longest wait of one request.
 	longPollMax = 10 * time.Minute
+	// giveBackTimeout is how long a signal may have to wait for giveBack.
+	giveBackTimeout = time.Second
 )
 
 // printGrant prints a lease: its secret alone, for scripts.
@@ -108,8 +155,8 @@ func printGrant(r *cli.Remote, cmd *cobra.Command, g client.Grant) error {
 	if r.JSON {
 		return cli.PrintJSON(cmd.OutOrStdout(), g)
 	}
-	fmt.Fprintln(cmd.OutOrStdout(), g.Secret)
-	return nil
+	_, err := fmt.Fprintln(cmd.OutOrStdout(), g.Secret)
+	return err
 }
 
 // describeWait writes "2 of gpu, up to 5m". A request that supersedes holders may outlast its wait.

@@ -3,4 +3,6 @@
 //
 //	definition_flags.go   the flags that define a semaphore or a template
 //	bindings.go           showing the policies of a semaphore or a template
+//
+// signals.go lets permitd acquire clean up before a signal ends it.
 package admincmd

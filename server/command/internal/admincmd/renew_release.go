@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // checkLeaseArg refuses what cannot be a lease string: an id, or an unset variable.
@@ -40,7 +42,8 @@ func NewRenew() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return printGrant(r, cmd, g)
+				_ = printGrant(r, cmd, g) // The lease is renewed, and the caller has its string already.
+				return nil
 			})
 		},
 	}
@@ -53,15 +56,24 @@ func NewRenew() *cobra.Command {
 func NewRelease() *cobra.Command {
 	r := &cli.Remote{}
 	var options client.ReleaseOptions
+	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:     "release LEASE",
 		Short:   "Release a lease; safe to retry",
-		Long:    "Releases a lease. While no server is available, it retries for 5s. Running it again is safe.",
+		Long:    "Releases a lease. While no server is available, it retries until --timeout. Running it again is safe.",
 		Example: "  permitd release \"$lease\"\n  permitd release \"$lease\" --used tokens=9000",
 		Args:    cobra.MatchAll(cobra.ExactArgs(1), checkLeaseArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+			if timeout <= 0 {
+				return errors.New("--timeout must be more than 0")
+			}
+			return r.CallServer(cmd, timeout, func(ctx context.Context, c *client.Client) error {
+				stop := cli.ShowWait(cmd, "the server; retrying the release for up to "+parse.FormatDuration(timeout))
 				released, err := releaseWithRetries(ctx, c, args[0], options)
+				stop()
+				if releaseMayWorkLater(err) {
+					return fmt.Errorf("%w\nthe permits may still be taken; it is safe to repeat the release", err)
+				}
 				if 0 < released.Weight && released.Weight < options.Keep {
 					cli.Warn(cmd, "nothing was released: --keep %d is more than the %d permits of the lease",
 						options.Keep, released.Weight)
@@ -79,27 +91,31 @@ func NewRelease() *cobra.Command {
 		cli.AmountsFlag(&options.Used))
 	cmd.Flags().DurationVar(&options.Backoff, "backoff", 0,
 		"the semaphore grants nothing for so long, at most its backoff_max")
+	cmd.Flags().DurationVar(&timeout, "timeout", 20*time.Second, "how long to try in all")
 	r.AddOutputFlags(cmd)
 	return cmd
 }
 
-// releaseRetryTime is how long permitd release retries, which is as long as the libraries wait for a release.
-const releaseRetryTime = 5 * time.Second
-
-// releaseWithRetries outlasts a restart of the server. Otherwise the permits would stay taken for the rest of the TTL.
+// releaseWithRetries tries until ctx ends, in order to outlast a restart of the server. Otherwise the permits would
+// stay taken for the rest of the TTL.
 func releaseWithRetries(
 	ctx context.Context, c *client.Client, lease string, options client.ReleaseOptions,
 ) (client.Released, error) {
-	end := time.Now().Add(releaseRetryTime)
+	var previous error
 	for {
 		released, err := c.ReleaseWith(ctx, lease, options)
-		if err == nil || !releaseMayWorkLater(err) || time.Until(end) <= 0 {
+		if !releaseMayWorkLater(err) {
 			return released, err
 		}
+		if ctx.Err() != nil {
+			// An attempt that was cut off says less than the one before it.
+			return released, cmp.Or(previous, err)
+		}
+		previous = err
 		select {
 		case <-ctx.Done():
 			return released, err
-		case <-time.After(min(retryInterval, time.Until(end))):
+		case <-time.After(retryInterval):
 		}
 	}
 }
