@@ -1,0 +1,187 @@
+package tests
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"net/http"
+	"os"
+	"regexp"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// withholdGrant starts a proxy that passes its first request on, closes granted at the answer, and keeps that answer.
+func withholdGrant(t *testing.T, server string) (url string, granted <-chan struct{}) {
+	var seen atomic.Bool
+	answered := make(chan struct{})
+	return inFrontOf(t, server, func(_ http.ResponseWriter, r *http.Request) bool {
+		if seen.Swap(true) {
+			return false
+		}
+		body, _ := io.ReadAll(r.Body)
+		request, _ := http.NewRequest(r.Method, server+r.RequestURI, bytes.NewReader(body)) // The URL is valid.
+		request.Header = r.Header
+		if response, err := testenv.HTTP.Do(request); err == nil {
+			_ = response.Body.Close()
+			close(answered)
+		}
+		<-r.Context().Done()
+		return true
+	}), answered
+}
+
+func TestAnInterruptedAcquireGivesBackWhatItHasNotPrinted(t *testing.T) {
+	t.Parallel()
+	server := serve(t, "--data", inMemory)
+	for name, test := range map[string]struct {
+		env, flags string
+		signals    []syscall.Signal
+		keeps      bool
+	}{
+		"interrupt": {signals: []syscall.Signal{syscall.SIGINT}},
+		"terminate": {flags: "--supersede main --json", signals: []syscall.Signal{syscall.SIGTERM}},
+		"hangup":    {signals: []syscall.Signal{syscall.SIGHUP}},
+		"ignored":   {env: "--ignore-signal=INT,HUP", signals: []syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM}},
+		"key":       {flags: "--key job-7", signals: []syscall.Signal{syscall.SIGTERM}, keeps: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			// Time itself is tested: on a busy machine, acquire may rightly say that its second was too short.
+			said := testenv.Await(t, "acquire ends in silence", func() (string, bool) {
+				permitd(t, "", "delete", name, "--break", "--yes", "--url", server)
+				ok(t, "create", name, "1", "--quota", "tokens=1000/month", "--url", server)
+				front, granted := withholdGrant(t, server)
+				j := newScript(t, front, "exec env --default-signal "+test.env+" $P acquire "+name+" --ttl 1h --cost tokens=800 "+test.flags)
+				var said buffer
+				j.Stdout, j.Stderr = &said, &said
+				j.start(false)
+				testenv.Receive(t, "the grant", granted)
+				for _, s := range test.signals {
+					j.check(j.Process.Signal(s))
+				}
+				if want := test.signals[len(test.signals)-1]; ended(t, j.Cmd).Signal() != want {
+					t.Errorf("acquire ended with %v, want the signal %v", j.ProcessState, want)
+				}
+				return said.String(), !strings.Contains(said.String(), "may stay taken")
+			})
+			expectEqual(t, "the output", said, "")
+			if kept := ok(t, "ps", name, "--url", server) != ""; kept != test.keeps {
+				t.Errorf("the lease is kept: got %v, want %v", kept, test.keeps)
+			}
+			if !test.keeps {
+				expectContains(t, "the refund", ok(t, "get", name, "--url", server), "tokens=1000\n")
+			}
+		})
+	}
+}
+
+func TestAcquireGivesBackALeaseThatItCannotPrint(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for name, want := range map[string]string{"full": "exit status 69", "closed": "exit status 141", "blocked": "signal: terminated"} {
+		t.Run(name, func(t *testing.T) {
+			cmd := process(t, "acquire", name, "--limit", "1", "--ttl", "1h", "--url", url)
+			reader, writer := newPipe(t)
+			var err error
+			switch name {
+			case "full":
+				writer, err = os.OpenFile("/dev/full", os.O_WRONLY, 0)
+			case "closed":
+				err = reader.Close()
+			case "blocked":
+				_, writer = stalledPipe(t)
+			}
+			cmd.Stdout = writer
+			if err := errors.Join(err, cmd.Start(), writer.Close()); err != nil {
+				t.Fatal(err)
+			}
+			if name == "blocked" {
+				awaitOutput(t, name, "ps", "--url", url)
+				_ = cmd.Process.Signal(syscall.SIGTERM)
+			}
+			ended(t, cmd)
+			expectEqual(t, "the end of acquire", cmd.ProcessState.String(), want)
+			awaitFree(t, url, name)
+		})
+	}
+}
+
+func TestASignalEndsAcquireWhileItsStderrIsStalled(t *testing.T) {
+	t.Parallel()
+	asked := make(chan struct{}, 2)
+	silent := inFrontOf(t, "", func(_ http.ResponseWriter, r *http.Request) bool {
+		_, _ = io.Copy(io.Discard, r.Body)
+		asked <- struct{}{}
+		<-r.Context().Done()
+		return true
+	})
+	cmd := process(t, "acquire", "db", "--url", silent)
+	_, cmd.Stderr = stalledPipe(t)
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	testenv.Receive(t, "the request", asked)
+	_ = cmd.Process.Signal(syscall.SIGTERM)
+	if ended(t, cmd).Signal() != syscall.SIGTERM {
+		t.Errorf("acquire ended with %v, want SIGTERM", cmd.ProcessState)
+	}
+}
+
+// ciSteps returns the scripts of the manual's CI steps that a cancel can hit.
+func ciSteps(t *testing.T) []string {
+	block := func(fence string) string {
+		_, section, _ := strings.Cut(readFile(t, "../../../web/docs/scripts.md"), "## A deploy lock in CI")
+		_, rest, _ := strings.Cut(section, "```"+fence)
+		_, rest, _ = strings.Cut(rest, "\n")
+		text, _, _ := strings.Cut(rest, "```")
+		return text
+	}
+	var workflow struct {
+		Jobs map[string]struct{ Steps []struct{ Run, If string } }
+	}
+	err := yaml.Unmarshal([]byte(block("yaml")), &workflow)
+	steps := []string{block("sh")}
+	for _, step := range workflow.Jobs["deploy"].Steps {
+		if step.Run != "" && step.If != "always()" {
+			steps = append(steps, step.Run)
+		}
+	}
+	if err != nil || len(steps) < 4 {
+		t.Fatalf("got the steps %q (%v), want at least 4", steps, err)
+	}
+	return steps
+}
+
+// GitHub's runner starts bash -e with a file, and sends SIGINT and later SIGTERM to that one process.
+func TestACancelledStepOfTheManualLeavesNoProcess(t *testing.T) {
+	t.Parallel()
+	testenv.Need(t, "bash")
+	for _, step := range ciSteps(t) {
+		url := serve(t, "--data", inMemory)
+		for _, name := range []string{"deploy/shop", "deploy/db"} {
+			ok(t, "create", name, "1", "--ttl-max", "2h", "--url", url)
+			ok(t, "acquire", name, "--ttl", "1h", "--url", url)
+		}
+		j := newScript(t, url, "PATH=$PWD:$PATH RUNNER_TEMP=$PWD CI_JOB_URL=job-80 exec bash -e step")
+		j.write("step", step)
+		j.write("permitd", "#!/bin/sh\nexec $P \"$@\"")
+		j.write("deploy.sh", "#!/bin/sh\necho >deploying; exec sleep 1000")
+		j.start(false)
+		if strings.Contains(step, "permitd") {
+			awaitOutput(t, "waits", "line", regexp.MustCompile(`deploy/\w+`).FindString(step), "--url", url)
+		} else {
+			j.await("deploying")
+		}
+		j.check(errors.Join(j.Process.Signal(syscall.SIGINT), j.Process.Signal(syscall.SIGTERM)))
+		ended(t, j.Cmd)
+		if syscall.Kill(-j.Process.Pid, syscall.SIGKILL) == nil {
+			t.Errorf("got a process that outlived the cancelled step %q, want none", step)
+		}
+	}
+}
