@@ -70,7 +70,7 @@ func (o Owner) relation(entries rosterEntries) Relation {
 	if !alive || owner.started != o.Started || entries.closed {
 		return Stranger
 	}
-	// On Linux the supervisor adopts orphans, so the owner remains their ancestor. Elsewhere the walk may end at a sharer.
+	// Only on Linux does the owner remain the ancestor of an orphan. Elsewhere the walk may end at a sharer.
 	p, ok := findProcess(os.Getpid())
 	endsWalk := func(p processInfo) bool { return p.pid == o.PID || entries.has(p) }
 	for i := 0; ok && !endsWalk(p) && p.parent != 0 && i < ancestorsMax; i++ {
