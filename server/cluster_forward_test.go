@@ -80,6 +80,9 @@ func TestEveryReplicaAnswersEverything(t *testing.T) {
 	contains(t, leader.answers(200, "GET", "/v1/events", ""), `"by":"anonymous","address":"127.0.0.1"`)
 	leader.answers(401, "GET", "/v1/semaphores", "", "Permitd-Forwarded: permitd1.e30.e30") // a forged signature
 	a.answers(403, "GET", replicaPath, "")
+	for _, s := range []*replica{leader, a} {
+		s.answers(403, "PUT", replicaPath+"?flag=--tokens", "")
+	}
 }
 
 func TestAClientNoticesNothingWhenTheLeaderStops(t *testing.T) {

@@ -177,10 +177,14 @@ func (s *Server) dial(ctx context.Context, announced string) (engine.Conn, error
 	return newLink(socket), nil
 }
 
+func errOnlyForReplicas() error {
+	return newProblem(kindForbidden, "this is for replicas of the cluster; clients use the paths in /openapi.json")
+}
+
 // serveReplica connects another replica to the engine.
 func (s *Server) serveReplica(w http.ResponseWriter, r *http.Request, who *principal) error {
 	if who.For != "GET "+replicaPath {
-		return newProblem(kindForbidden, "this is for replicas of the cluster; clients use the paths in /openapi.json")
+		return errOnlyForReplicas()
 	}
 	leader, _ := s.engine.Leader()
 	if !leader.Self {

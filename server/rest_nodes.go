@@ -24,6 +24,8 @@ type nodes struct {
 	// For a day after a recovery has found outdated data or none, it says what to do. The answer to a recovery also
 	// warns if ended tokens may work again.
 	Warning string `json:"warning,omitempty"`
+	// The files that servers watch and cannot use. The log of each server says why.
+	UnusableFiles []unusableFile `json:"unusable_files,omitempty"`
 	// The nodes that store the data.
 	Items []node `json:"items"`
 }
@@ -71,6 +73,7 @@ func (s *Server) nodes() nodes {
 		}
 	}
 	result.Warning = s.outdatedWarning()
+	result.UnusableFiles = s.unusableFiles()
 	return result.withDeprecated()
 }
 

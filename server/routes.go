@@ -86,6 +86,7 @@ func (s *Server) routes() {
 
 	handle("GET "+channelPath, auth.ScopeNone, s.openChannel)
 	handle("GET "+replicaPath, auth.ScopeNone, s.serveReplica)
+	handle("PUT "+replicaPath, auth.ScopeNone, s.noteUnusableFile)
 	for _, of := range []string{"/v1/semaphores/:name", "/v1"} {
 		handle("POST "+of+"/acquire", auth.ScopeLease, s.acquire)
 		handle("POST "+of+"/consume", auth.ScopeLease, s.consume)

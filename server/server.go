@@ -55,8 +55,8 @@ type Config struct {
 
 	// Advertise is the host:port at which other replicas reach this one. Leave it empty if there are no other replicas.
 	Advertise string
-	// AdvertiseFunc returns the address to use instead of Advertise, each time this replica becomes the leader. It is
-	// ignored if Advertise is empty. It must not block or call the Server.
+	// AdvertiseFunc returns the address to use instead of Advertise, each time this replica becomes the leader or
+	// reports one of WatchedFiles. It is ignored if Advertise is empty. It must not block or call the Server.
 	AdvertiseFunc func() string
 	// DialReplica connects to the address that another replica advertises, for example over a simulated network.
 	// Default: TCP.
@@ -108,6 +108,10 @@ type Config struct {
 	Traces trace.TracerProvider
 	// Collectors add to the metrics. New panics if one repeats the name of another metric. Default: none.
 	Collectors []prometheus.Collector
+	// WatchedFiles has a function for each file that the program reads again when it changes. The key is the file's
+	// flag without its dashes. While the function returns true, /metrics and /v1/nodes show the file as unusable. It
+	// must not block, and must be safe for concurrent use. Default: none.
+	WatchedFiles map[string]func() bool
 }
 
 // Server is one replica of a permitd cluster: an engine with its HTTP server. It is safe for concurrent use.
@@ -134,6 +138,8 @@ type Server struct {
 	// linkTLS is nil if replicas talk plain HTTP.
 	linkTLS *linkCertificate
 	proxies proxies
+	// fileReports is used while this replica leads.
+	fileReports fileReports
 
 	gate     admission.Gate
 	buffers  admission.Buffers
@@ -178,6 +184,7 @@ func New(cfg Config) (*Server, error) {
 		acts:   actStore{turn: make(chan struct{}, 1)},
 		opened: make(chan struct{}), led: make(chan struct{}), draining: make(chan struct{}),
 	}
+	s.fileReports.lastAt = map[unusableFile]time.Time{}
 	s.channels.needsWriter = make(chan *channel)
 	s.buffers.SetMemoryLimit(cfg.MemoryLimit)
 	s.gate.SetLimit(admission.MaxConnections(cfg.MaxConnections, cfg.MemoryLimit))
@@ -187,7 +194,8 @@ func New(cfg Config) (*Server, error) {
 		}
 	}
 	s.metrics = monitor.New(monitor.Config{
-		Version: cfg.Version, Semaphores: cfg.MetricsSemaphores, LeaseLog: &s.leaseLog, Collectors: cfg.Collectors,
+		Version: cfg.Version, Semaphores: cfg.MetricsSemaphores, LeaseLog: &s.leaseLog,
+		Collectors: append([]prometheus.Collector{monitor.Files(cfg.WatchedFiles)}, cfg.Collectors...),
 	})
 	s.setUpEcho()
 	s.http = &http.Server{
@@ -212,6 +220,7 @@ func New(cfg Config) (*Server, error) {
 	s.work.Go(s.lead)
 	s.work.Go(s.tick)
 	s.work.Go(s.shedWhileCutOff)
+	s.work.Go(s.reportFiles)
 	return s, nil
 }
 

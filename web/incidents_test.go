@@ -202,6 +202,14 @@ func TestTheOverviewShowsTheWarningOfARecovery(t *testing.T) {
 	v.sees("data was lost", "The data is from yesterday.")
 }
 
+func TestTheOverviewShowsTheFilesThatServersCannotUse(t *testing.T) {
+	t.Parallel()
+	const nodes = `{"quorum":1,"items":[{"name":"redis-1","state":"up"}],
+		"unusable_files":[{"flag":"--tokens"},{"server":"http://10.0.0.2:7707","flag":"--declare"}]}`
+	v := opens(t, replay(t, serve(t), map[string]string{"/v1/nodes": nodes}))
+	v.sees("This server", "--tokens unusable", "http://10.0.0.2:7707", "--declare unusable", "Its log says why.")
+}
+
 func TestThePageOfNodesShowsThePauseOfARecovery(t *testing.T) {
 	t.Parallel()
 	const nodes = `{"quorum":1,"resting_ms":3600000,"items":[{"name":"redis-1","state":"up","since":"2026-01-01T00:00:00Z","latency_ms":1}]}`

@@ -26,6 +26,7 @@ tests:
       - {series: 'permitd_elections_total{instance="a",reason="unreachable"}', values: 1x999}
       - {series: 'permitd_recovery_remaining_seconds{instance="a"}', values: 0x999}
       - {series: 'permitd_nodes_full{instance="a"}', values: 0x999}
+      - {series: 'permitd_file_unusable{instance="a",file="declare"}', values: 0x999}
       - {series: 'permitd_node_hosts_down{instance="a",node="s1+s2+s3/main"}', values: 0x710 1x20 0x99}
       - {series: 'permitd_calendar_ahead_seconds{instance="a"}', values: 0x718 2 0x99}
       - {series: 'permitd_semaphore_emptied{instance="a",semaphore="db"}', values: 0x999}
@@ -50,6 +51,7 @@ tests:
       - {eval_time: 2h, alertname: PermitdLeasesLost}
       - {eval_time: 2h, alertname: PermitdPolicyFails}
       - {eval_time: 2h, alertname: PermitdSlow}
+      - {eval_time: 2h, alertname: PermitdFileUnusable}
 
   - name: one node, one server, and it leads
     interval: 10s
@@ -254,27 +256,77 @@ tests:
       - {expr: *firing, eval_time: 9m}
       - {expr: *firing, eval_time: 11m, exp_samples: [{labels: '{alertname="PermitdNoLeader"}', value: 1}]}
 
-  - name: two leaders fire after a minute, but not a handover, independent servers or a server that is scraped twice
+  - name: two leaders fire after three minutes, but not a handover, independent servers or a server that is scraped twice
     interval: 10s
     input_series:
-      - {series: 'permitd_leader{job="split",instance="a"}', values: 1x30}
-      - {series: 'permitd_leader{job="split",instance="b"}', values: 0x5 1x11 0x12}
-      - {series: 'permitd_leader{job="split",instance="c"}', values: 0x30}
+      - {series: 'permitd_leader{job="split",instance="a"}', values: 1x42}
+      - {series: 'permitd_leader{job="split",instance="b"}', values: 0x5 1x23 0x12}
+      - {series: 'permitd_leader{job="split",instance="c"}', values: 0x42}
       - {series: 'permitd_leader{job="handover",instance="a"}', values: 1x11 stale}
-      - {series: 'permitd_leader{job="handover",instance="b"}', values: 0x5 1x24}
-      - {series: 'permitd_leader{job="permitd",instance="a"}', values: 1x30}
-      - {series: 'permitd_leader{job="staging",instance="b"}', values: 1x30}
-      - {series: 'permitd_leader{job="permitd",cluster="staging",instance="c"}', values: 1x30}
-      - {series: 'permitd_leader{job="permitd",namespace="staging",instance="d"}', values: 1x30}
-      - {series: 'permitd_leader{job="twice",instance="a",prometheus_replica="0"}', values: 1x30}
-      - {series: 'permitd_leader{job="twice",instance="a",prometheus_replica="1"}', values: 1x30}
+      - {series: 'permitd_leader{job="handover",instance="b"}', values: 0x5 1x36}
+      - {series: 'permitd_leader{job="permitd",instance="a"}', values: 1x42}
+      - {series: 'permitd_leader{job="staging",instance="b"}', values: 1x42}
+      - {series: 'permitd_leader{job="permitd",cluster="staging",instance="c"}', values: 1x42}
+      - {series: 'permitd_leader{job="permitd",namespace="staging",instance="d"}', values: 1x42}
+      - {series: 'permitd_leader{job="twice",instance="a",prometheus_replica="0"}', values: 1x42}
+      - {series: 'permitd_leader{job="twice",instance="a",prometheus_replica="1"}', values: 1x42}
     promql_expr_test:
-      - {expr: &split 'ALERTS{alertname="PermitdTwoLeaders",alertstate="firing"}', eval_time: 110s}
+      - {expr: &split 'ALERTS{alertname="PermitdTwoLeaders",alertstate="firing"}', eval_time: 230s}
       - expr: *split
-        eval_time: 2m
+        eval_time: 4m
         exp_samples:
           - {labels: 'ALERTS{alertname="PermitdTwoLeaders",alertstate="firing",job="split",severity="ticket"}', value: 1}
-      - {expr: *split, eval_time: 3m}
+      - {expr: *split, eval_time: 5m}
+
+  # Prometheus scrapes once a minute by default, and keeps the last sample of a removed pod for 126 s.
+  - name: a clean deploy of two servers fires nothing, while the last samples of the old pods linger
+    interval: 10s
+    input_series:
+      - {series: 'permitd_build_info{instance="old-leader"}', values: &old 1x72 stale}
+      - {series: 'permitd_build_info{instance="old-follower"}', values: *old}
+      - {series: 'permitd_build_info{instance="new-leader"}', values: &new _x60 1x440}
+      - {series: 'permitd_build_info{instance="new-follower"}', values: *new}
+      - {series: 'permitd_leader{instance="old-leader"}', values: *old}
+      - {series: 'permitd_leader{instance="old-follower"}', values: 0x72 stale}
+      - {series: 'permitd_leader{instance="new-leader"}', values: *new}
+      - {series: 'permitd_leader{instance="new-follower"}', values: _x60 0x440}
+      - {series: 'permitd_leader_connected{instance="old-follower"}', values: *old}
+      - {series: 'permitd_leader_connected{instance="new-follower"}', values: *new}
+      - {series: 'permitd_nodes_configured{instance="old-leader"}', values: 3x72 stale}
+      - {series: 'permitd_nodes_configured{instance="new-leader"}', values: _x60 3x440}
+      - {series: 'permitd_nodes_in_quorum{instance="old-leader"}', values: 3x72 stale}
+      - {series: 'permitd_nodes_in_quorum{instance="new-leader"}', values: _x60 2 3x439}
+      # The old leader's last scrape saw trouble that was over a moment later.
+      - {series: 'permitd_semaphore_over_committed{instance="old-leader",semaphore="db"}', values: &brief 0x59 1x12 stale}
+      - {series: 'permitd_node_hosts_down{instance="old-leader",node="s1+s2+s3/main"}', values: *brief}
+      - {series: 'permitd_file_unusable{instance="old-leader",file="declare"}', values: *brief}
+      - {series: 'permitd_semaphore_throttled_wait_seconds{instance="old-leader",semaphore="db"}', values: 0x59 901x12 stale}
+    promql_expr_test:
+      - {expr: &ever 'count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[2h]))', eval_time: 80m}
+
+  - name: a single server that was replaced is not missed an hour later
+    interval: 10s
+    input_series:
+      - {series: 'permitd_build_info{instance="old"}', values: *old}
+      - {series: 'permitd_build_info{instance="new"}', values: *new}
+    promql_expr_test:
+      - {expr: *ever, eval_time: 80m}
+
+  - name: an unusable file fires until it is mended, but not a certificate that is replaced before its key
+    interval: 1m
+    input_series:
+      - {series: 'permitd_file_unusable{instance="a",file="declare"}', values: 0x20}
+      - {series: 'permitd_file_unusable{instance="b",file="declare"}', values: 1x9 0x10}
+      - {series: 'permitd_file_unusable{instance="b",file="tls-cert"}', values: 0x3 1 1 0x14}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: PermitdFileUnusable
+        exp_alerts:
+          - exp_labels: {instance: b, file: declare, severity: ticket}
+            exp_annotations:
+              summary: b cannot use the file of --declare
+              description: Its log says why. Correct the file soon, because the server may not restart with it.
+      - {eval_time: 10m, alertname: PermitdFileUnusable}
 
   - name: denials fire only if they go on, and nobody else passes the policy
     interval: 1m

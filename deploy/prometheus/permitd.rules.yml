@@ -35,9 +35,10 @@ groups:
           summary: "{{ $labels.instance }} cannot reach the leader and answers 503"
           description: Its log says why. Check `--advertise` of the leader, and the network between the servers.
       # The inner max counts a server once, even if several Prometheus replicas scrape it.
+      # The last sample of a removed pod lingers for two scrapes. If those are over a minute apart, wait longer.
       - alert: PermitdTwoLeaders
         expr: sum by (job, cluster, namespace) (max by (job, cluster, namespace, instance) (permitd_leader)) > 1
-        for: 1m
+        for: 3m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} servers lead at once, and may grant the same permits"
@@ -90,11 +91,12 @@ groups:
           description: >-
             The node is lost at the next election once half of its Sentinels, or all of its listed members, are gone. `permitd nodes` names them.
             Start them again, or change the list with `permitd move`.
+      # A replaced pod counts twice for a while, so this waits as long as PermitdTwoLeaders.
       - alert: PermitdNoSpareServer
         expr: >-
           count by (job, cluster, namespace) (permitd_build_info) == 1
           and count by (job, cluster, namespace) (permitd_build_info offset 1h) > 1
-        for: 2m
+        for: 3m
         labels: {severity: ticket}
         annotations:
           summary: Only one permitd is left
@@ -216,6 +218,13 @@ groups:
           summary: >-
             The --{{ $labels.certificate }} of {{ $labels.instance }} is valid until {{ $value | humanizeTimestamp }}
           description: New connections fail after that. Replace the files of the certificate and its key.
+      - alert: PermitdFileUnusable
+        expr: permitd_file_unusable == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the file of --{{ $labels.file }}"
+          description: Its log says why. Correct the file soon, because the server may not restart with it.
       - alert: PermitdSlow
         expr: >-
           histogram_quantile(0.99,

@@ -344,6 +344,16 @@ type Nodes struct {
 	// Warning says what to do, for a day after a recovery has found outdated data or none. In the result of Recover,
 	// it also says if ended tokens may work again.
 	Warning string `json:"warning,omitempty"`
+	// UnusableFiles has the files that servers watch and cannot use. The log of each server says why.
+	UnusableFiles []UnusableFile `json:"unusable_files,omitempty"`
+}
+
+// UnusableFile is a file that has changed since its server started, so that the server cannot use it.
+type UnusableFile struct {
+	// Server is the server's address. It is empty with the embedded store.
+	Server string `json:"server,omitempty"`
+	// Flag names the file, as in "--declare". For a node's login_file it is "--redis".
+	Flag string `json:"flag"`
 }
 
 // Node is a Redis server, or the local file.

@@ -169,6 +169,12 @@ function outdatedData({nodes}) {
   return [{name: "All semaphores", tag: "data was lost", text: withCode(sentence(nodes.warning)), to: link("events"), toText: "See the events"}]
 }
 
+/** @param {{nodes?: {unusable_files?: {server?: string, flag: string}[]}}} cluster */
+const unusableFiles = ({nodes}) => (nodes?.unusable_files ?? []).map(({server = "This server", flag}) => ({
+  name: server, tag: `${flag} unusable`, text: "The server cannot use this file, and may not restart with it. Its log says why.",
+  to: "docs/operating#what-you-can-replace-without-a-restart", toText: "What to do",
+}))
+
 const resting = semaphores => semaphores.filter(s => s.status.resting_ms).slice(0, 1).map(s => ({
   name: "All semaphores", tag: "no grants", to: link("nodes"), toText: "See the nodes",
   text: `Nothing is granted until ${clock(s.told + s.status.resting_ms)}: the nodes lost their data, and earlier leases must end first.`,
@@ -285,7 +291,7 @@ function Attention({of: {items, trouble: semaphores, troubled, templates}}) {
   const found = [...lostNodes(cluster.value), ...outdatedData(cluster.value), ...resting(items), ...stalled(semaphores),
     ...pausedWithLine(semaphores), ...overLimit(semaphores), ...emptied(semaphores), ...failingPolicies(policies),
     ...denying, ...denyingPolicies(policies, denying.map(p => p.name)),
-    ...heldLong(semaphores), ...throttledLong(semaphores), ...lostLeases(events)]
+    ...heldLong(semaphores), ...throttledLong(semaphores), ...unusableFiles(cluster.value), ...lostLeases(events)]
   if (!found.length) return null
   const open = Boolean(route.value.query.attention)
   const shown = open ? found : found.slice(0, attentionMax)

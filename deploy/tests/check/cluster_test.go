@@ -163,8 +163,9 @@ func (c *cluster) testMetrics(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, name := range names.FindAllString(strings.Join(asked, " "), -1) {
-			// This cluster has neither a proxy nor a certificate. Their own tests check those metrics.
-			elsewhere := strings.HasPrefix(name, "permitd_proxy_") || strings.HasPrefix(name, "permitd_certificate_")
+			// This cluster has no proxy, certificate or watched file. Their own tests check those metrics.
+			elsewhere := strings.HasPrefix(name, "permitd_proxy_") || strings.HasPrefix(name, "permitd_certificate_") ||
+				name == "permitd_file_unusable"
 			if !slices.Contains(known.Data, name) && !elsewhere {
 				missing = append(missing, name)
 			}

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// This file measures what the program around a server provides: its certificates and its log.
+// This file measures what the program around a server provides: its certificates, its files and its log.
 
 const (
 	expiryNoticeMax  = 14 * 24 * time.Hour
@@ -22,6 +22,8 @@ var (
 		"When the certificate of --tls-cert or --redis-cert expires, in Unix time.", "certificate")
 	certificateExpiring = desc("certificate_expiring",
 		"1 once a certificate has less than a fifth of its life and less than 14 days left.", "certificate")
+	fileUnusable = desc("file_unusable",
+		"1 while the server cannot use a file that it watches, such as that of --declare or --tokens.", "file")
 )
 
 // Certificates is a prometheus.Collector of when certificates expire. Its keys are flags without their dashes. Each
@@ -79,6 +81,19 @@ func (cs Certificates) Watch(ctx context.Context, log *slog.Logger) {
 		case <-ctx.Done():
 		case <-time.After(expiryCheckEvery):
 		}
+	}
+}
+
+// Files is a prometheus.Collector of whether watched files are unusable. Its keys are flags without their dashes.
+type Files map[string]func() bool
+
+// Describe implements prometheus.Collector.
+func (Files) Describe(to chan<- *prometheus.Desc) { to <- fileUnusable }
+
+// Collect implements prometheus.Collector.
+func (fs Files) Collect(to chan<- prometheus.Metric) {
+	for flag, unusable := range fs {
+		to <- prometheus.MustNewConstMetric(fileUnusable, prometheus.GaugeValue, oneIf(unusable()), flag)
 	}
 }
 

@@ -73,6 +73,11 @@ func printNodes(r *cli.Remote, cmd *cobra.Command, n client.Nodes) error {
 	if n.Warning != "" {
 		fmt.Fprintln(cmd.ErrOrStderr(), "permitd:", n.Warning)
 	}
+	for _, file := range n.UnusableFiles {
+		fmt.Fprintf(cmd.ErrOrStderr(),
+			"permitd: %s cannot use the file of %s, and may not restart with it. Its log says why\n",
+			cmp.Or(file.Server, "the server"), file.Flag)
+	}
 	warnOfPause(cmd, n.RestingMS)
 	if !cli.IsTerminal(out) {
 		return nil

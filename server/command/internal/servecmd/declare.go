@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -61,7 +62,7 @@ func (s *serveOptions) withDeclareToken(text []byte) []byte {
 }
 
 // declareLoop imports each new version of the file of --declare once the server is ready. A server with
-// other definitions is better than none, so problems are only logged.
+// other definitions is better than none, so problems are only reported.
 func (s *serveOptions) declareLoop(
 	ctx context.Context, srv *server.Server, at net.Addr, memory *memlimit.Limit, log *slog.Logger,
 ) {
@@ -100,6 +101,7 @@ func (s *serveOptions) declareLoop(
 			return
 		}
 		if err := checkStateFits(d, memory); err != nil && srv.Leads() {
+			s.declaration.notImported.Store(true)
 			log.Error("--declare: " + err.Error())
 			continue
 		}
@@ -114,6 +116,10 @@ func (s *serveOptions) declareLoop(
 			time.Sleep(time.Second)
 			continue
 		}
+		// A limit that stays higher is no fault of the file, and the rest of it was imported.
+		problems, _ := errors.AsType[*declare.Problems](err)
+		onlyLimits := problems != nil && problems.OnlyLimits
+		s.declaration.notImported.Store(err != nil && !onlyLimits)
 		if err != nil && ctx.Err() == nil {
 			for line := range strings.SplitSeq(err.Error(), "\n") {
 				log.Error("--declare: " + line)

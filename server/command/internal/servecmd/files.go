@@ -2,6 +2,7 @@ package servecmd
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -10,10 +11,13 @@ import (
 	"os"
 	"os/signal"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/redisnode"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/command/internal/cli"
@@ -37,7 +41,15 @@ type watchedFile struct {
 	apply func(texts [][]byte) error
 	// mayRead, if set, is asked before each reading.
 	mayRead func() error
+	// effect says in the log what follows if the file cannot be used. Default: the previous version stays in use.
+	effect string
 
+	// invalid is true while the file cannot be read, or apply has refused its present content.
+	invalid atomic.Bool
+	// notImported is true if the last content that apply took has failed later, in declareLoop.
+	notImported atomic.Bool
+	// refused is true if apply has refused the contents that were last read.
+	refused bool
 	// hashes are those of the contents as they were last read.
 	hashes []uint64
 	// named has the files that the contents name, by path. The value is nil for a file that could not be read.
@@ -53,7 +65,8 @@ type watchedFiles []*watchedFile
 // readFiles reads the files that flags name into cfg.
 func (s *serveOptions) readFiles(cfg *server.Config, memory *memlimit.Limit) (files watchedFiles, err error) {
 	if s.declare != "" {
-		files = append(files, s.declareFile(memory))
+		s.declaration = s.declareFile(memory)
+		files = append(files, s.declaration)
 	}
 	if s.tokens != "" {
 		files = append(files, s.tokensFile(cfg))
@@ -115,6 +128,60 @@ func (s *serveOptions) certificateFiles(cfg *server.Config) *watchedFile {
 	return &watchedFile{flag: "--tls-cert", paths: []string{s.tlsCert, s.tlsKey}, limit: textfile.PEMMax, apply: apply}
 }
 
+// redisFiles returns the files that the nodes read for each connection. The nodes apply them, so they are watched only
+// to tell early of a mistake. Each is checked as at the start, by a node that never connects.
+func (s *serveOptions) redisFiles(nodes []engine.Node) watchedFiles {
+	var loginPaths []string
+	var logins []redisnode.Config
+	for i, node := range nodes {
+		if n, ok := node.(*redisnode.Node); ok && n.LoginFile() != "" {
+			loginPaths = append(loginPaths, n.LoginFile())
+			logins = append(logins, redisnode.Config{Addr: s.redis[i]})
+		}
+	}
+	check := func(configs ...redisnode.Config) func([][]byte) error {
+		return func([][]byte) error {
+			for _, c := range configs {
+				if _, err := redisnode.New(c); err != nil {
+					return err
+				}
+			}
+			return nil
+		}
+	}
+	const anyTLS = "rediss://localhost"
+	all := watchedFiles{
+		{flag: "--redis", paths: loginPaths, apply: check(logins...)},
+		{flag: "--redis-ca", paths: []string{s.redisCA}, apply: check(redisnode.Config{Addr: anyTLS, CA: s.redisCA})},
+		{
+			flag: "--redis-cert", paths: []string{s.redisCert, s.redisKey}, effect: "new connections to Redis fail",
+			apply: check(redisnode.Config{Addr: anyTLS, Cert: s.redisCert, Key: s.redisKey}),
+		},
+	}
+	var used watchedFiles
+	for _, f := range all {
+		f.limit = textfile.PEMMax
+		// Reading a pipe could block, or take its content from a node.
+		if len(f.paths) == 0 || slices.ContainsFunc(f.paths, func(path string) bool { return !isRegular(path) }) {
+			continue
+		}
+		// The nodes have started, so none of them needs a file that fails now.
+		if _, err := f.read(); err == nil {
+			used = append(used, f)
+		}
+	}
+	return used
+}
+
+// states returns server.Config.WatchedFiles.
+func (files watchedFiles) states() map[string]func() bool {
+	states := map[string]func() bool{}
+	for _, f := range files {
+		states[strings.TrimPrefix(f.flag, "--")] = func() bool { return f.invalid.Load() || f.notImported.Load() }
+	}
+	return states
+}
+
 // redisCertificate returns what the next connection to Redis would present. If that is nil, the connection says why.
 func (s *serveOptions) redisCertificate() *x509.Certificate {
 	// Reading a pipe could block.
@@ -134,6 +201,7 @@ func isRegular(path string) bool {
 
 // read reads the files, and applies their contents if those have changed.
 func (f *watchedFile) read() (changed bool, err error) {
+	defer func() { f.invalid.Store(err != nil || f.refused) }()
 	if f.mayRead != nil {
 		if err := f.mayRead(); err != nil {
 			return false, err
@@ -145,11 +213,11 @@ func (f *watchedFile) read() (changed bool, err error) {
 		if texts[i], err = textfile.ReadFile(path, f.limit); err != nil {
 			return false, err
 		}
+		// A pipe that has been read to its end has no new content.
+		if f.named != nil && len(texts[i]) == 0 && !isRegular(path) {
+			return false, nil
+		}
 		hashes[i] = maphash.Bytes(contentSeed, texts[i])
-	}
-	// A pipe that has been read to its end has no new content.
-	if f.named != nil && len(texts[0]) == 0 && !isRegular(f.paths[0]) {
-		return false, nil
 	}
 	same := slices.Equal(hashes, f.hashes)
 	for path, before := range f.named {
@@ -163,7 +231,9 @@ func (f *watchedFile) read() (changed bool, err error) {
 	// The hashes are noted even if apply fails, or the log would repeat the error again and again.
 	f.hashes = hashes
 	f.named = map[string][]byte{}
-	return true, f.apply(texts)
+	err = f.apply(texts)
+	f.refused = err != nil
+	return true, err
 }
 
 // readNamed reads, for apply, a module that the content names. A change of that file then counts as a change of the
@@ -210,7 +280,7 @@ func (f *watchedFile) watch(ctx context.Context, log *slog.Logger) {
 		}
 		switch {
 		case err != nil && (asked || errText != f.lastError):
-			log.Error("cannot use "+f.flag+"; the previous version stays in use", "error", err)
+			log.Error("cannot use "+f.flag+"; "+cmp.Or(f.effect, "the previous version stays in use"), "error", err)
 		case err == nil && changed:
 			log.Info("read " + f.flag + " again")
 		}

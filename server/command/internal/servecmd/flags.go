@@ -44,6 +44,8 @@ type serveOptions struct {
 
 	// version is the release that the server says it is.
 	version string
+	// declaration is the file of --declare.
+	declaration *watchedFile
 	// declared holds the newest file of --declare that was read, and is not declared yet.
 	declared chan *declare.File
 	// declareToken is a token that this process gives itself to declare that file.

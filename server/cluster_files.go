@@ -1,0 +1,108 @@
+package server
+
+import (
+	"cmp"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+)
+
+// This file tells the leader of the files that servers cannot use, because the leader answers /v1/nodes. A follower
+// repeats its report for as long as the file is unusable. The leader forgets a report that is not repeated, so the
+// notice ends when the file is mended or the follower stops, and a new leader soon has it too.
+
+const (
+	fileReportEvery = time.Second
+	fileReportLasts = 4 * fileReportEvery
+)
+
+// unusableFile is a file that has changed since its server started, so that the server cannot use it.
+type unusableFile struct {
+	// The server's address. It is left out with the embedded store.
+	Server string `json:"server,omitempty"`
+	// The flag that names the file, such as `--declare`. For a node's `login_file` it is `--redis`.
+	Flag string `json:"flag"`
+}
+
+// fileReports has what followers have reported to this server.
+type fileReports struct {
+	mu     sync.Mutex
+	lastAt map[unusableFile]time.Time
+}
+
+func (f *fileReports) add(file unusableFile) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	maps.DeleteFunc(f.lastAt, func(_ unusableFile, at time.Time) bool { return time.Since(at) > fileReportLasts })
+	f.lastAt[file] = time.Now()
+}
+
+func (f *fileReports) recent() (files []unusableFile) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for file, at := range f.lastAt {
+		if time.Since(at) <= fileReportLasts {
+			files = append(files, file)
+		}
+	}
+	return files
+}
+
+// unusableFiles returns the files of this server and those that were reported to it, sorted.
+func (s *Server) unusableFiles() []unusableFile {
+	files := append(s.ownUnusableFiles(), s.fileReports.recent()...)
+	slices.SortFunc(files, func(a, b unusableFile) int {
+		return cmp.Or(cmp.Compare(a.Server, b.Server), cmp.Compare(a.Flag, b.Flag))
+	})
+	return files
+}
+
+func (s *Server) ownUnusableFiles() (files []unusableFile) {
+	for name, unusable := range s.cfg.WatchedFiles {
+		if !unusable() {
+			continue
+		}
+		file := unusableFile{Flag: "--" + name}
+		if s.cfg.Advertise != "" {
+			file.Server = addressIn(s.announcement())
+		}
+		files = append(files, file)
+	}
+	return files
+}
+
+// reportFiles reports this server's unusable files to the leader, until the server stops.
+func (s *Server) reportFiles() {
+	for {
+		select {
+		case <-time.After(fileReportEvery):
+		case <-s.ctx.Done():
+			return
+		}
+		leader, changed := s.engine.Leader()
+		if leader.Self || leader.ID == "" {
+			continue
+		}
+		for _, file := range s.ownUnusableFiles() {
+			// The report is in the query, which the signature covers. If it is lost, the next one follows.
+			query := url.Values{"server": {file.Server}, "flag": {file.Flag}}
+			r, _ := http.NewRequestWithContext(s.ctx, http.MethodPut, replicaPath+"?"+query.Encode(), nil)
+			ignored := &answer{ResponseWriter: &responseBuffer{header: http.Header{}}}
+			_ = s.forward(ignored, r, &principal{Name: s.id}, leader, changed)
+		}
+	}
+}
+
+// noteUnusableFile takes a follower's report. No client can send one, since its route is never forwarded.
+func (s *Server) noteUnusableFile(w http.ResponseWriter, r *http.Request, _ *principal) error {
+	if !forwarded(r) {
+		return errOnlyForReplicas()
+	}
+	query := r.URL.Query()
+	s.fileReports.add(unusableFile{Server: query.Get("server"), Flag: query.Get("flag")})
+	w.WriteHeader(http.StatusNoContent)
+	return nil
+}

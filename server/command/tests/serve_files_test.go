@@ -1,0 +1,99 @@
+//go:build unix
+
+package tests
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// awaitUnusable waits until the gauge of each file has a value.
+func awaitUnusable(t *testing.T, scrape func() string, value int, files ...string) {
+	t.Helper()
+	for _, file := range files {
+		testenv.AwaitText(t, fmt.Sprintf("permitd_file_unusable{file=%q} %d\n", file, value), scrape)
+	}
+}
+
+// awaitNotices waits until permitd nodes works, and has these warnings alone.
+func awaitNotices(t *testing.T, want string, flags ...string) {
+	t.Helper()
+	done := func(r result) bool { return r.code == 0 && r.stderr == want }
+	awaitResult(t, fmt.Sprintf("permitd nodes warns %q", want), done, append([]string{"nodes"}, flags...)...)
+}
+
+// bearer sends a token with each request.
+type bearer struct {
+	token string
+	next  http.RoundTripper
+}
+
+func (b bearer) RoundTrip(r *http.Request) (*http.Response, error) {
+	r = r.Clone(r.Context())
+	r.Header.Set("Authorization", "Bearer "+b.token)
+	return b.next.RoundTrip(r)
+}
+
+func notice(server, flag string) string {
+	return "permitd: " + server + " cannot use the file of " + flag + ", and may not restart with it. Its log says why\n"
+}
+
+func TestEachBrokenFileOfAFollowerIsShownUntilItIsMended(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	login := newRotatingLogin(t)
+	ca := newAuthority(t)
+	caFile := fileWith(t, ca.pem)
+	expiry := time.Now().Add(24 * time.Hour)
+	cert, key := ca.issue(t, t.TempDir(), expiry)
+	redisCert, redisKey := ca.issue(t, t.TempDir(), expiry)
+	entry := permitd(t, "", "token", "new", "anna", "--scopes", "read")
+	words := strings.Fields(entry.stderr)
+	token := words[len(words)-1]
+
+	leader := serve(t, "--redis", "redis://permitd:s3cret-first@"+login.redis.Addr)
+	awaitExit(t, 0, "health", "--url", leader)
+	declared, tokens, redisCA := fileWith(t, "semaphores: {db: {limit: 1}}"), fileWith(t, entry.out), fileWith(t, ca.pem)
+	follower := serve(t, "--redis", login.url(0), "--declare", declared, "--tokens", tokens, "--tls-cert", cert, "--tls-key", key,
+		"--redis-ca", redisCA, "--redis-cert", redisCert, "--redis-key", redisKey)
+	https := trusting(t, ca)
+	https.Transport = bearer{token, https.Transport}
+	scrape := func() string { return textAt(https, follower+"/metrics") }
+	names := []string{"declare", "redis", "redis-ca", "redis-cert", "tls-cert", "tokens"}
+	awaitUnusable(t, scrape, 0, names...)
+
+	before := map[string]string{}
+	for _, path := range []string{declared, login.path, redisCA, redisKey, key, tokens} {
+		before[path] = readFile(t, path)
+		write(t, path, "not:\nwhat:\nit was: [")
+	}
+	var want strings.Builder
+	for _, name := range names {
+		want.WriteString(notice(follower, "--"+name))
+	}
+	awaitUnusable(t, scrape, 1, names...)
+	awaitNotices(t, want.String(), "--url", leader)
+	awaitNotices(t, want.String(), "--url", follower, "--ca", caFile, "--token", token)
+
+	for path, content := range before {
+		write(t, path, content)
+	}
+	awaitUnusable(t, scrape, 0, names...)
+	awaitNotices(t, "", "--url", leader)
+}
+
+func TestAFileThatCannotBeImportedIsUnusableButNotOneWithALowerLimit(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	file := fileWith(t, "semaphores: {db: {limit: 5, policy: {name: missing}}}")
+	url := serve(t, "--data", inMemory, "--declare", file)
+	awaitNotices(t, notice("the server", "--declare"), "--url", url)
+	ok(t, "create", "db", "10", "--url", url)
+	write(t, file, "semaphores: {db: {limit: 5}}")
+	awaitNotices(t, "", "--url", url)
+}
