@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/creack/pty"
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
@@ -127,7 +128,7 @@ func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
 		{"shadow db p", first, "until you bind the policy: permitd policy bind NAME p"},
 		{"bind db p", second, ""},
 		{"bind db p", second, "because version " + second + " decides already. `permitd policy versions p`"},
-		{"bind db p --version " + second, first, "To move that of db, run `permitd policy bind` with --version " + first},
+		{"bind db p --version " + second, first, "run `permitd policy bind db p --version " + first + " --keep-settings`"},
 		{"bind db p --version " + second, second, "because version " + second + " decides already"},
 	} {
 		ok(t, strings.Fields("policy "+step.before+" --url "+url)...)
@@ -137,6 +138,70 @@ func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
 			t.Errorf("after policy %s: got %+v, want exit code 0 and the warning %q", step.before, got, step.want)
 		}
 	}
+}
+
+func TestACanaryKeepsTheSettingsOfTheBoundPolicy(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	okAll(t, url, "policy put p "+guests+"c/size.wasm", "create db 9", "template put jobs* 9")
+	canary := strings.Fields(ok(t, "policy", "put", "p", guests+"c/starter.wasm", "--inactive", "--url", url))[1]
+	file := filepath.Join(t.TempDir(), "config")
+	if err := os.WriteFile(file, []byte("rows 7"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	binding := func(version, config, onFault string) *client.Binding {
+		return &client.Binding{
+			Name: "p", Version: version, Config: config, OnFault: onFault, Timeout: "400ms", Isolation: "fresh",
+		}
+	}
+	live := binding("", "rows 5", "unavailable")
+	pinned := binding(canary, "rows 5", "unavailable")
+	bare := &client.Binding{Name: "p", Version: canary}
+	steps := []struct {
+		line           string
+		code           int
+		stderr         string
+		policy, shadow *client.Binding
+	}{
+		{"bind --keep-settings", 64, "has no policy yet: leave out --keep-settings", nil, nil},
+		{"shadow --keep-settings", 64, "has no policy yet: leave out --keep-settings", nil, nil},
+		{"shadow", 64, "set the configuration with --config", nil, nil},
+		{"bind --config rows_5 --on-fault unavailable --timeout 400ms --isolation fresh", 0, "", live, nil},
+		{"shadow", 64, `without --keep-settings, the shadow lacks these settings of the bound policy: --config`, live, nil},
+		{"shadow --version CANARY", 0, `--config (was "rows 5"), --on-fault (was unavailable)`, live, bare},
+		{"shadow --version CANARY --keep-settings --config=", 0, "is empty", live, binding(canary, "", "unavailable")},
+		{"shadow --version CANARY --keep-settings", 0, "", live, pinned},
+		{"bind --version CANARY --keep-settings", 0, "", pinned, nil},
+		{"shadow --keep-settings", 0, "", pinned, live},
+		{"bind --keep-settings", 0, "", live, nil},
+		{"bind --keep-settings --config-file FILE --on-fault deny", 0, "", binding("", "rows 7", "deny"), nil},
+		{"bind --version CANARY", 0, "without --keep-settings, bind replaces the whole binding", bare, nil},
+	}
+	values := strings.NewReplacer("CANARY", canary, "FILE", file, "_", " ")
+	for name, get := range map[string]string{"db": "get db", "jobs*": "template get jobs*"} {
+		for _, step := range steps {
+			args := []string{"policy"}
+			for word := range strings.FieldsSeq(step.line) {
+				args = append(args, values.Replace(word))
+			}
+			got := permitd(t, "", append(args, name, "p", "--url", url)...)
+			if got.code != step.code || !strings.Contains(got.stderr, step.stderr) || step.stderr == "" && got.stderr != "" {
+				t.Errorf("%s of %s: got %+v, want exit code %d and the message %q", step.line, name, got, step.code, step.stderr)
+			}
+			var after struct{ Definition client.Definition }
+			if err := json.Unmarshal([]byte(ok(t, strings.Fields(get+" --json --url "+url)...)), &after); err != nil {
+				t.Fatal(err)
+			}
+			want := []*client.Binding{step.policy, step.shadow}
+			if diff := cmp.Diff(want, []*client.Binding{after.Definition.Policy, after.Definition.Shadow}); diff != "" {
+				t.Errorf("the policy and the shadow of %s after %s (-want +got):\n%s", name, step.line, diff)
+			}
+		}
+	}
+	expectAt(t, url, "policy put p "+guests+"c/starter.wasm --inactive", 0, "decides where it is pinned: jobs*, db")
+	expectAt(t, url, "policy put p "+guests+"c/gold.wasm --inactive", 0, " --keep-settings\n")
+	expectAt(t, url, "policy bind db --none --keep-settings", 64, "keep-settings")
+	expectAt(t, url, "policy shadow typo p --keep-settings", 64, "there is no semaphore typo")
 }
 
 func TestAnActivationWarnsBeforeItRunsOrElseFromItsAnswer(t *testing.T) {
@@ -183,6 +248,11 @@ func TestATokenThatCannotReadIsToldOnlyWhatItHasBound(t *testing.T) {
 	if got := onTerminal(t, append(as, "policy", "bind", "db", "p")...); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
+
+	// The server keeps the settings of the policy, but those of a shadow would have to be read.
+	ok(t, append(as, "policy", "bind", "db", "p", "--config", "mine")...)
+	expectContains(t, "bind", onTerminal(t, append(as, "policy", "bind", "db", "p", "--keep-settings")...), "mine")
+	permitd(t, "", append(as, "policy", "shadow", "db", "p", "--keep-settings")...).expectCode(t, "shadow", 77)
 }
 
 func TestPolicyLsNamesASemaphoreOnceAndTellsAShadowFromAnEnforcedPolicy(t *testing.T) {

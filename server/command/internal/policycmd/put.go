@@ -116,8 +116,7 @@ func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy, previous, act
 	case followed && previous != active:
 	case pinned != "":
 		cli.Warn(cmd, "this changes no decision, because activating never moves a pin. To move that of %s, "+
-			"run `permitd policy bind` with --version %.12s and the other settings that `permitd get` shows",
-			pinned, active)
+			"run `permitd policy bind %[1]s %s --version %.12s --keep-settings`", pinned, p.Name, active)
 	case bound:
 		cli.Warn(cmd, "this changes no decision, because version %.12s decides already. "+
 			"`permitd policy versions %s` lists the others", active, p.Name)
@@ -131,16 +130,15 @@ func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy, previous, act
 func printPut(r *cli.Remote, cmd *cobra.Command, p *client.Policy, version string, uploaded bool) error {
 	active := version == p.Versions[0].SHA256
 	if !active {
-		fmt.Fprintf(cmd.ErrOrStderr(),
-			"permitd: stored, but not active. Try it with: permitd policy shadow NAME %s --version %.12s\n",
-			p.Name, version)
+		fmt.Fprintln(cmd.ErrOrStderr(), "permitd:", describeInactive(p, version))
 	}
 	var report client.Report
 	for _, v := range p.Versions {
 		if v.SHA256 == version {
 			report = v.Report
 		} else if users := usersOf(p, v.SHA256); active && len(users) > 0 {
-			cli.Warn(cmd, "still pinned to version %.12s: %s. Bind them without --version to follow uploads",
+			cli.Warn(cmd, "still pinned to version %.12s: %s. "+
+				"Bind them with --keep-settings and without --version to follow uploads",
 				v.SHA256, strings.Join(users, ", "))
 		}
 	}
@@ -165,6 +163,26 @@ func printPut(r *cli.Remote, cmd *cobra.Command, p *client.Policy, version strin
 	}
 	rows.Add("used_by", cmp.Or(strings.Join(usersOf(p, now), ", "), "nobody"))
 	return rows.Print(out)
+}
+
+// describeInactive says where a version that is not active decides, or else how to try it.
+func describeInactive(p *client.Policy, version string) string {
+	var pinned []string
+	keep := ""
+	for _, u := range p.UsedBy {
+		if u.Shadow {
+			continue
+		}
+		keep = " --keep-settings"
+		if u.Version != "" && strings.HasPrefix(version, u.Version) {
+			pinned = append(pinned, u.Semaphore)
+		}
+	}
+	if len(pinned) > 0 {
+		return "stored, and decides where it is pinned: " + strings.Join(pinned, ", ")
+	}
+	return fmt.Sprintf("stored, but not active. Try it with: permitd policy shadow NAME %s --version %.12s%s",
+		p.Name, version, keep)
 }
 
 // usersOf names the semaphores and templates that use a version.
