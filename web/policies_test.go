@@ -19,7 +19,8 @@ func TestAnOperatorTriesAndBindsABuiltinPolicy(t *testing.T) {
 	v.clicksOn(`[aria-label="Bind builtin:weights"]`)
 	v.types("timeout", "500ms") // the machine may be busy
 	v.clicks("Bind the policy")
-	v.sees("decides, follows the active version")
+	v.reads(".bindings td.name", "db")
+	v.until(`!document.querySelector("dialog")`)
 	v.pictures("builtin-policies")
 	if held := s.asks("POST", "semaphores/db/acquire", ""); !strings.Contains(held, `"weight":4`) {
 		t.Errorf("the policy does not decide: %s", held)

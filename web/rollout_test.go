@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"io"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -74,16 +76,218 @@ func (p *permitd) decides(want map[string]string) {
 	}
 }
 
-// hasActive waits until the page of a policy shows a version as the active one, and these states of its bindings.
+// hasActive waits until the page of a policy shows a version as the active one, and these versions of its bindings.
 func (v *view) hasActive(version string, bindings ...string) {
 	v.t.Helper()
 	v.reads(".versions li:first-child .mono", version[:8])
-	v.reads(".bindings li > span:not(.actions)", bindings...)
+	v.reads(".bindings td.at-2", bindings...)
 }
 
-const follows = "decides, follows the active version"
+func pinnedTo(version string) string { return version[:8] + " pinned" }
 
-func pinnedTo(version string) string { return "decides, pinned to " + version[:8] }
+// clicksBeside clicks a button in the first row or item below a selector that begins with a text.
+func (v *view) clicksBeside(selector, text, button string) {
+	v.t.Helper()
+	v.reaches(fmt.Sprintf(`[...[...document.querySelectorAll(%q)].find(row => row.innerText.startsWith(%q))
+		.querySelectorAll("button")].find(button => button.innerText.startsWith(%q))`, selector+" :is(tr, li)", text, button))
+}
+
+// numbered returns a module, and its version, that tells by its weight which version and configuration decide. With the
+// configuration "tier c", number 2 gives the weight 203. It refuses a configuration of more than configMax bytes.
+func numbered(number, configMax int64) (module, version string) {
+	m := &wasmtest.Builder{Memories: [][]byte{{0, 1}}}
+	get := m.Import("permitd_v1", "config_get", wasmtest.Int32+wasmtest.Int32, wasmtest.Int32)
+	m.Export("memory", 2, 0)
+	m.Export("permitd_abi_v1", 0, m.Func("", ""))
+	greater := []byte{0x4b} // This is i32.gt_u.
+	m.Export("configure", 0, m.Func("", wasmtest.Int32,
+		wasmtest.Const32(0), wasmtest.Const32(64), wasmtest.Call(get), wasmtest.Const32(configMax), greater))
+	m.Export("evaluate", 0, m.Func(strings.Repeat(wasmtest.Int64, 4), wasmtest.Int64,
+		wasmtest.Const32(5), wasmtest.Load8, wasmtest.Extend, wasmtest.Const64(100*number-'a'+1), wasmtest.Add64))
+	return string(m.Bytes()), fmt.Sprintf("%x", sha256.Sum256(m.Bytes()))
+}
+
+// fleet is a server on which the policy gold has twenty bindings, each with its own configuration: the semaphores svc01
+// to svc17, and the templates svc18-* to svc20-*. Its versions are 1, 2 and 3, of which 2 is active. Only 3 accepts a
+// configuration with a burst.
+type fleet struct {
+	*permitd
+	// versions is keyed by number.
+	versions map[int]string
+}
+
+const fleetSemaphores, fleetBindings = 17, 20
+
+func serveFleet(t *testing.T) *fleet {
+	t.Helper()
+	f := &fleet{serve(t), map[int]string{}}
+	for i, configMax := range []int64{6, 6, 64} {
+		module, version := numbered(int64(i+1), configMax)
+		f.asks("PUT", fmt.Sprint("policies/gold?inactive=", i == 2), module)
+		f.versions[i+1] = version
+	}
+	for n := 1; n <= fleetBindings; n++ {
+		const definition = `{"limit":100000,"policy":{"name":"gold","config":"tier %c","timeout":"500ms"}}`
+		f.asks("PUT", fleetPath(n), fmt.Sprintf(definition, 'a'+n-1))
+	}
+	return f
+}
+
+func fleetPath(n int) string {
+	if n > fleetSemaphores {
+		return fmt.Sprintf("templates/svc%02d-*", n)
+	}
+	return fmt.Sprintf("semaphores/svc%02d", n)
+}
+
+// sets changes one setting of the policy of binding n.
+func (f *fleet) sets(n int, setting, value string) {
+	f.t.Helper()
+	f.asks("PATCH", fleetPath(n), fmt.Sprintf(`{"policy":{"name":"gold",%q:%q}}`, setting, value))
+}
+
+func (f *fleet) activates(number int) {
+	f.t.Helper()
+	f.asks("PUT", "policies/gold", fmt.Sprintf(`{"sha256":%q}`, f.versions[number]))
+}
+
+// runs asks every semaphore, and wants the version with a number to decide with the binding's own configuration. The
+// exceptions have the numbers of other versions, by binding.
+func (f *fleet) runs(number int, exceptions map[int]int) {
+	f.t.Helper()
+	want := map[string]string{}
+	for n := 1; n <= fleetBindings; n++ {
+		_, name, _ := strings.Cut(strings.Replace(fleetPath(n), "*", "eu", 1), "/")
+		want[name] = strconv.Itoa(100*cmp.Or(exceptions[n], number) + n)
+	}
+	f.decides(want)
+}
+
+func TestAVersionGoesToOneOfTwentyBindingsThenToAllAndIsTakenBack(t *testing.T) {
+	t.Parallel()
+	f := serveFleet(t)
+	v := opens(t, f.url+"/#/policies")
+	f.runs(2, nil)
+	v.reads("[aria-label=Policies] :is(td.at-3, td.calls)", "decides on 20 bindings", "20")
+	v.pictures("twenty-list")
+	v.clicks("gold")
+
+	// The new version is tried on svc07, and on a template whose shadow stays to the end.
+	for _, target := range []string{"svc07", "svc19-* (template)"} {
+		v.clicksBeside(".versions", f.versions[3][:8], "Shadow…")
+		v.until(fmt.Sprintf(`(e => (e.value = %q, e.dispatchEvent(new Event("change"))))(document.querySelector("[name=target]"))`, target))
+		v.until(`document.querySelector("dialog [name=config]").value !== "tier r"`)
+		v.submits("Run the shadow")
+	}
+	f.runs(2, nil)
+	v.reads(".comparison tbody b", "319 permits", "307 permits")
+	v.reads(".bindings tr:nth-child(-n+5) td.name",
+		"svc19-* (template)", "shadow svc19-* (template)", "svc07", "shadow svc07", "svc18-* (template)")
+	v.until(`[...document.querySelectorAll(".versions, .drop, .comparison .main")]
+		.every(e => e.getBoundingClientRect().bottom + scrollY < innerHeight)`)
+	v.pictures("twenty-shadows")
+
+	v.clicksBeside(".bindings", "shadow svc07", "Enforce…")
+	v.clicksOn("[value=pin]")
+	v.submits("Enforce the version")
+	f.runs(2, map[int]int{7: 3})
+	f.sets(20, "version", f.versions[3][:8])
+	f.sets(12, "version", f.versions[1])
+	v.reads(".bindings td.at-2 b", "pinned", "pinned", "pinned", "pinned")
+
+	v.clicksBeside(".versions", f.versions[3][:8], "Activate…")
+	v.submits("Activate the version")
+	f.runs(3, map[int]int{12: 1})
+
+	// Two followers get a configuration that only the new version accepts.
+	f.sets(3, "config", "tier c, burst 5")
+	f.sets(18, "config", "tier r, burst 5")
+	v.reads(".versions li:first-child .mono", f.versions[3][:8])
+	v.clicksBeside(".bindings", "svc01", "Roll back…")
+	v.clicks("Roll back for all…")
+	v.reads(".refusals bdi", "svc18-* (template)", "svc03")
+	v.reads("dialog footer button", "Close")
+	v.pictures("twenty-refused")
+	v.clicksBeside(".refusals", "svc03", "Roll back…")
+	v.rollsBackWith("tier c")
+	v.reads(".refusals bdi", "svc18-* (template)")
+	f.runs(3, map[int]int{3: 2, 12: 1})
+	v.clicksBeside(".refusals", "svc18", "Roll back…")
+	v.rollsBackWith("tier r")
+	v.sees("Also move the pins of svc20-* (template), svc07", "svc12 to "+f.versions[1][:8])
+	f.runs(3, map[int]int{3: 2, 18: 2, 12: 1})
+	v.pictures("twenty-roll-back")
+	v.submits("Roll back for all")
+	f.runs(2, map[int]int{12: 1})
+
+	// Only the operator's own pins are left, and the shadow still has the new version.
+	v.reads(".bindings tr:has(.at-2 b) :is(.name, .at-2)",
+		"shadow svc19-* (template)", pinnedTo(f.versions[3]), "svc20-* (template)", pinnedTo(f.versions[2]),
+		"svc07", pinnedTo(f.versions[2]), "svc12", pinnedTo(f.versions[1]))
+	v.types("binding", "SVC2")
+	v.reads(".bindings td.at-3", "tier t")
+}
+
+// rollsBackWith confirms the rollback of one binding with a configuration.
+func (v *view) rollsBackWith(config string) {
+	v.t.Helper()
+	v.until(fmt.Sprintf(`document.querySelector("dialog [name=config]").value = %q`, config))
+	v.clicksOn("dialog .main")
+}
+
+func TestARollbackForAllLeavesPinsIfAskedAndNamesThoseThatItCannotMove(t *testing.T) {
+	t.Parallel()
+	f := serveFleet(t)
+	f.activates(3)
+	for _, n := range []int{5, 7} {
+		f.sets(n, "version", f.versions[3])
+	}
+	f.sets(5, "config", "tier e, burst 5")
+	v := opens(t, f.url+"/#/policies/gold")
+	v.clicksBeside(".versions", f.versions[2][:8], "Roll back")
+	v.clicksOn("dialog .main")
+	v.sees("svc05 is still pinned to " + f.versions[3][:8])
+	v.submits("Close")
+	f.runs(2, map[int]int{5: 3})
+
+	v.clicksBeside(".versions", f.versions[1][:8], "Roll back")
+	v.clicksOn("[name=pins]")
+	v.submits("Roll back for all")
+	f.runs(1, map[int]int{5: 3, 7: 2})
+}
+
+func TestABindingGoesBackToTheLatestEarlierUploadWithItsConfiguration(t *testing.T) {
+	t.Parallel()
+	f := serveFleet(t)
+	f.activates(1) // The server now lists the versions in the order 1, 2, 3.
+	f.sets(7, "version", f.versions[3])
+	f.sets(7, "config", "tier z, burst 5")
+	v := opens(t, f.url+"/#/policies/gold")
+	v.clicksBeside(".bindings", "svc07", "Roll back…")
+	v.until(`document.querySelector("dialog form").version.value === "` + f.versions[2] + `"`)
+	v.until(`document.querySelector("dialog").innerText.match(/uploaded .+ by anonymous/g).length === 2`)
+	v.clicks("Roll back the binding")
+	v.sees("Nothing was changed. Enter a configuration that " + f.versions[2][:8] + " accepts")
+	v.pictures("roll-back-one")
+	v.rollsBackWith("tier g")
+	v.until(`!document.querySelector("dialog")`)
+	f.runs(1, map[int]int{7: 2})
+}
+
+func TestTheOnlyFollowerGoesBackWithItsConfigurationAndStillFollows(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	old, first := numbered(1, 6)
+	next, _ := numbered(2, 64)
+	s.asks("PUT", "policies/gold", old)
+	s.asks("PUT", "policies/gold", next)
+	s.asks("PUT", "semaphores/db", `{"limit":999,"policy":{"name":"gold","config":"tier b, burst 5","timeout":"500ms"}}`)
+	v := opens(t, s.url+"/#/policies/gold")
+	v.clicksBeside(".bindings", "db", "Roll back…")
+	v.rollsBackWith("tier a")
+	v.hasActive(first, first[:8])
+	s.decides(map[string]string{"db": "101"})
+}
 
 // This is the way that console.md describes.
 func TestAnOperatorRollsOutAVersionAndTakesItBack(t *testing.T) {
@@ -92,7 +296,7 @@ func TestAnOperatorRollsOutAVersionAndTakesItBack(t *testing.T) {
 	first := s.stores(2)[0]
 	s.binds("semaphores/db", "", "-")
 	v := opens(t, s.url+"/#/policies/gold")
-	v.hasActive(first, follows)
+	v.hasActive(first, first[:8])
 	v.until(`!document.body.innerText.includes("Roll back…")`)
 
 	file := filepath.Join(t.TempDir(), "policy.wasm")
@@ -117,17 +321,17 @@ func TestAnOperatorRollsOutAVersionAndTakesItBack(t *testing.T) {
 	v.clicks("Enforce " + second[:8] + "…")
 	v.sees("The version becomes the active one, and db follows it.")
 	v.submits("Enforce the version")
-	v.hasActive(second, follows)
+	v.hasActive(second, second[:8])
 	s.decides(map[string]string{"db": "denied_by_policy"})
-	v.reads("[aria-label=Calls] td.at-7", "1")
+	v.reads(".bindings td.at-4", "1")
 	v.clicks("Denials")
 	v.reads(".decisions b", "denied", "denied") // The shadow gave the earlier one.
 	v.pictures("denying-version")
 
 	v.clicksOn(".bindings button")
 	v.sees("Roll back gold on db?")
-	v.submits("Roll back to the version")
-	v.hasActive(first, follows)
+	v.submits("Roll back the binding")
+	v.hasActive(first, first[:8])
 	s.decides(map[string]string{"db": "2"})
 	v.until(`!/Roll back…|enforced|in force|stays on|always/i.test(
 		[...document.querySelectorAll("h2, table, .versions, .bindings")].map(e => e.innerText).join())`)
@@ -152,20 +356,18 @@ func TestAnOperatorChoosesBetweenAllFollowersAndAPin(t *testing.T) {
 	s.decides(map[string]string{"jobs1": "3", "db": "2", "old": "2"})
 
 	s.binds("templates/jobs*", "", "-")
-	v.reads(".bindings li:first-child > span:not(.actions)", follows)
+	v.hasActive(versions[0], versions[0][:8], pinnedTo(versions[1]), pinnedTo(versions[0]), versions[0][:8])
 	v.clicksOn(".comparison .main")
 	v.sees("Others follow the active version too: jobs* (template).")
 	v.clicksOn("[value=all]")
 	v.submits("Enforce the version")
-	v.hasActive(versions[1], follows, follows, pinnedTo(versions[0]))
+	v.hasActive(versions[1], pinnedTo(versions[0]), versions[1][:8], versions[1][:8])
 	s.decides(map[string]string{"jobs1": "3", "db": "3", "old": "2"})
 
-	v.clicksOn(".bindings li:nth-child(2) button")
-	v.sees("Roll back gold on db?")
-	v.pictures("roll-back-reach")
-	v.clicksOn("[value=pin]")
-	v.submits("Roll back to the version")
-	v.hasActive(versions[1], follows, pinnedTo(versions[0]), pinnedTo(versions[0]))
+	v.clicksBeside(".bindings", "db", "Roll back…")
+	v.sees("Roll back gold on db?", "Only db changes")
+	v.submits("Roll back the binding")
+	v.hasActive(versions[1], pinnedTo(versions[0]), pinnedTo(versions[0]), versions[1][:8])
 	s.decides(map[string]string{"jobs1": "3", "db": "2", "old": "2"})
 }
 
@@ -185,11 +387,10 @@ func TestAPinStaysAPinAndWhatChangesNothingSaysSo(t *testing.T) {
 	v.pictures("no-change")
 	v.submits("Activate the version")
 	v.hasActive(versions[1], pinnedTo(versions[1]))
-	v.until(`!document.querySelector(".versions").innerText.includes("Roll back…")`)
 
 	v.clicks("Roll back…")
-	v.sees("Only this pin moves.")
-	v.submits("Roll back to the version")
+	v.sees("Only db changes")
+	v.submits("Roll back the binding")
 	v.hasActive(versions[1], pinnedTo(versions[0]))
 	s.decides(map[string]string{"db": "2"})
 
@@ -223,8 +424,15 @@ func TestAnOperatorOfOneSemaphoreIsToldThatItsBindingIsPinned(t *testing.T) {
 	v.submits("Close")
 	s.decides(map[string]string{"db": "3", "hidden": "2"})
 	v.clicks("Roll back…")
-	v.submits("Roll back to the version")
+	v.submits("Roll back the binding")
 	s.decides(map[string]string{"db": "2", "hidden": "2"})
+
+	s.binds("semaphores/db", "", "-")
+	s.asks("PUT", "policies/gold", fmt.Sprintf(`{"sha256":%q}`, versions[1]))
+	v.clicks("Roll back to it…")
+	v.clicks("Roll back for all")
+	v.sees("To roll back one binding, use “Roll back…” in its row.")
+	s.decides(map[string]string{"db": "3", "hidden": "3"})
 }
 
 func TestADialogThatIsOutOfDateChangesNothing(t *testing.T) {
@@ -246,14 +454,19 @@ func TestADialogThatIsOutOfDateChangesNothing(t *testing.T) {
 	}
 
 	// The activation of the earlier version would succeed, and the new pin would go on deciding.
-	isRefused(".bindings button", "Roll back to the version", func() { s.binds("semaphores/db", versions[1], "-") })
+	isRefused(".versions li:last-child button", "Roll back for all", func() { s.binds("semaphores/db", versions[1], "-") })
 	v.hasActive(versions[1], pinnedTo(versions[1]))
+
+	// The dialog would overwrite the new configuration.
+	isRefused(".bindings td button", "Roll back the binding", func() {
+		s.asks("PATCH", "semaphores/db", `{"policy":{"name":"gold","config":"another"}}`)
+	})
 
 	// The binding would follow another version than the one in the dialog's title.
 	s.binds("semaphores/db", "", versions[1])
-	v.hasActive(versions[1], follows, "shadow, pinned to "+versions[1][:8])
+	v.hasActive(versions[1], versions[1][:8], pinnedTo(versions[1]))
 	isRefused(".comparison .main", "Enforce the version", func() { activates(2) })
-	v.hasActive(versions[2], follows, "shadow, pinned to "+versions[1][:8])
+	v.hasActive(versions[2], versions[2][:8], pinnedTo(versions[1]))
 
 	// The shadow's new configuration would be lost.
 	isRefused(".comparison .main", "Enforce the version", func() {

@@ -38,7 +38,7 @@ func TestEachShadowHasItsOwnComparisonAndKeepsItsSettings(t *testing.T) {
 	v.until(`!document.querySelector(".comparison")`)
 }
 
-func TestAPolicysPageBeginsWithItsCallsAndEachRowHasItsOwnCounts(t *testing.T) {
+func TestEachBindingHasItsOwnCountsAndTheListLeavesOutThoseOfShadows(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	var versions []string
@@ -59,21 +59,69 @@ func TestAPolicysPageBeginsWithItsCallsAndEachRowHasItsOwnCounts(t *testing.T) {
 	v := opens(t, s.url+"/#/policies")
 	hasRow := func(cells ...string) {
 		t.Helper()
-		v.until(`[...document.querySelector("table").rows].some(row => /` + strings.Join(cells, `\s+`) + `\s*$/.test(row.innerText))`)
+		v.until(`[...document.querySelectorAll("tr")].some(row => /` + strings.Join(cells, `\s+`) + `/.test(row.innerText))`)
 	}
-	hasRow("decides", versions[1][:8], "db", "7", "0", ".*s", "0")
-	hasRow("shadow", versions[0][:8], "db", "7", "0", ".*s", "7 trap")
+	hasRow("batch", versions[1][:8], "decides on 2 bindings, shadow on db", "shadow fails", "7", "0", "0", ".*s$")
 	v.pictures("policy-list")
 	v.clicks("batch")
-	hasRow("db", "decides", versions[1][:8], "rows 10", "7", "0", ".*s", "0")
-	hasRow(`jobs\*`, "decides", versions[1][:8], "# large jobs · rows 500", "0", "0", "–", "0")
-	v.until(`[...document.querySelectorAll("h2")].slice(0, 2).map(h => h.innerText).join() === "Calls,Versions of batch"`)
+	hasRow("^db", versions[1][:8], "rows 10", "7", "0", "0", ".*s")
+	hasRow("^shadow db", pinnedTo(versions[0]), "–", "7", "0", "7 trap", ".*s")
+	hasRow(`jobs\* \(template\)`, versions[1][:8], "# large jobs · rows 500", "0", "0", "0", "–")
 	v.until(`document.querySelectorAll(".comparison tbody tr").length === 5`)
 	v.pictures("policy-page")
 	v.clicks("Show the last 7")
 	v.until(`document.querySelectorAll(".comparison tbody tr").length === 7`)
+	s.asks("PUT", "semaphores/twin", `{"limit":99,"policy":{"name":"batch","config":"rows 10"}}`)
+	hasRow("^twin", versions[1][:8], "rows 10", "7", "for 2 bindings")
 	v.does(chromedp.Navigate(s.url + "/#/policies/gone"))
 	v.sees("There is no policy “gone”")
+}
+
+func TestWhatNeedsAttentionComesFirstAndAShadowsTableHidesNothing(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	const size = `{"name":"builtin:size","config":"%s 1","timeout":"500ms"}`
+	for _, name := range []string{"a", "b", "c", "d", "e"} {
+		s.asks("PUT", "semaphores/"+name, fmt.Sprintf(`{"limit":9,"policy":`+size+`}`, name))
+	}
+	for _, name := range []string{"b", "c", "d"} {
+		s.asks("PATCH", "semaphores/"+name, fmt.Sprintf(`{"shadow":`+size+`}`, name+name))
+	}
+	s.asks("POST", "semaphores/d/acquire", "holder=nightly-export@worker-eu-17&attr.dd=many")
+	v := opens(t, s.url+"/#/policies/builtin:size")
+	v.says(`String(fetch("v1/semaphores/e/acquire?attr.e=many", {method: "POST"}))`)
+	v.reads(".bindings td.name", "b", "shadow b", "c", "shadow c", "d", "shadow d", "e", "a")
+	v.reads(".comparison > .head p", "on d", "on b")
+	v.until(`document.querySelector(".comparison td.name bdi").offsetHeight < 30`)
+	v.until(`[...document.querySelectorAll(".comparison td")].every(cell => cell.scrollWidth <= cell.clientWidth)`)
+	v.pictures("denying-shadow")
+	v.clicks("Show the results of all 3 shadows")
+	v.reads(".comparison > .head p", "on d", "on b", "on c")
+}
+
+func TestAPolicysPageFitsEveryWindowWithLongNamesAndManyBindings(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	long := strings.Repeat("long", 20)
+	old, first := weighing(1)
+	next, _ := weighing(2)
+	s.asks("PUT", "policies/"+long, old)
+	s.asks("PUT", "policies/"+long, next)
+	policy := fmt.Sprintf(`"policy":{"name":%q,"config":%[1]q,"timeout":"500ms"}`, long)
+	for i := range 70 {
+		s.asks("PUT", fmt.Sprint("semaphores/svc", i), `{"limit":9,`+policy+`}`)
+	}
+	s.asks("PUT", "templates/"+long+"*", fmt.Sprintf(`{"limit":9,%s,"shadow":{"name":%q,"version":%q}}`, policy, long, first))
+	s.asks("POST", "semaphores/"+long+"1/acquire", "holder="+long)
+	v := opens(t, s.url+"/#/policies/"+long)
+	v.sees("1–60 of 72", "1 of 1 request", "for 71 bindings")
+	for _, width := range []int64{390, 660, 900, 1120, 1280} {
+		v.does(size(width))
+		v.screenshot(fmt.Sprint("long-names-", width, ".png"))
+		if got := v.number("document.documentElement.scrollWidth"); got > float64(width) {
+			t.Errorf("the page is %v px wide, want at most %d", got, width)
+		}
+	}
 }
 
 func TestAFailingPolicyIsReportedOnlyWhileItIsBoundAndAllWarningsOpen(t *testing.T) {

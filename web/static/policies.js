@@ -1,87 +1,39 @@
 // Policies: upload, try, shadow, enforce, roll back. Versions are named by the first letters of their SHA-256.
 import {signal} from "@preact/signals"
 import {useRef, useState} from "preact/hooks"
+import {Bindings, countColumns, countsOf, describeUse} from "./bindings.js"
 import {Configuration, Decisions, pathOf, short, verdict} from "./decisions.js"
-import {api, at, may, useAnswer, useTopic} from "./live.js"
+import {api, at, may, useTopic} from "./live.js"
 import {Detaches} from "./operate.js"
 import {
-  askToActivate, askToEnforce, askToRollBack, change, Choice, decidesAlike, earlierVersions, isolations, isRollback,
-  NoChange, onFault, title, versionText,
+  askToActivate, askToEnforce, askToRollBack, askToRollBackAll, change, Choice, decidesAlike, earlierVersions,
+  isolations, isRollback, newestFirst, NoChange, onFault, title, usersOf, versionText,
 } from "./rollout.js"
-import {link, route, toSemaphore} from "./route.js"
+import {link, route} from "./route.js"
 import {Table} from "./table.js"
 import {ask, bytes, clock, count, Empty, exact, faint, Field, html, Icon, micros, Name, Pairs, plural, sentence, Since, sum, Tag, Unknown} from "./ui.js"
 
-const shadowMark = html`<span class="shadow">shadow</span>`
-
 /**
- * Returns a row for each version and configuration that is bound, with its own counts. Shadows come last.
- * @param {any} policy
- * @returns {any[]} its results, or one row for the active version if it has none
+ * Returns a policy's row in the list. The calls of shadows are not added, since they affect no request.
+ * @param {import("./rollout.js").Policy & {state: string}} policy
  */
-function rowsOf(policy) {
-  const results = /** @type {any[]} */ (policy.results ?? [{sha256: policy.versions[0].sha256, semaphores: [], calls: {}}])
-  return results.toSorted((a, b) => Number(Boolean(a.shadow)) - Number(Boolean(b.shadow)))
-    .map((result, i) => ({...result, policy, key: `${i} ${policy.name}`}))
-}
+const rowOf = policy => ({
+  ...policy,
+  ...countsOf(policy.results?.filter(result => !result.shadow) ?? []),
+  unloadable: policy.state === "failed",
+  pins: policy.used_by.filter(user => user.version && !user.shadow).length,
+  shadowFails: policy.results?.some(result => result.shadow && result.calls.fault),
+})
 
-/** @param {{row: any}} props */
-function Failures({row: {policy, sha256, calls, failures = {failed: calls.fault}}}) {
-  if (policy.state === "failed" && sha256 === policy.versions[0].sha256) return html`<${Tag} icon="bad">cannot be loaded<//>`
-  if (!calls.fault) return faint(0)
-  return html`<${Tag} icon="bad">${Object.entries(failures).map(([kind, n]) => `${count(n)} ${kind}`).join(", ")}<//>`
-}
-
-/**
- * Shows the configuration that the bindings of a row share.
- * @param {{row: any}} props
- */
-function RowConfiguration({row: {policy, semaphores, shadow}}) {
-  const [config, setConfig] = useState("")
-  const user = policy.used_by.find((/** @type {any} */ u) => u.semaphore === semaphores[0] && u.shadow === shadow)
-  useAnswer(async (/** @type {() => boolean} */ wanted) => {
-    const {definition} = await api("GET", pathOf(user))
-    if (wanted()) setConfig(definition[shadow ? "shadow" : "policy"]?.config ?? "")
-  }, 5000, JSON.stringify(user))
-  const line = config.trim().split(/\s*\n\s*/).join(" · ")
-  return config ? html`<span class="mono" title=${config}><${Name} of=${line} /></span>` : faint("–")
-}
-
-/** @typedef {{title: string, class: string, width?: number, cell: (row: any) => unknown}} Column */
-
-/** @type {Column[]} */
-const bindingColumns = [
-  {title: "Mode", class: "at-2", width: 110, cell: r => r.shadow ? shadowMark : r.semaphores.length ? "decides" : faint("not bound")},
-  {title: "Version", class: "at-3", width: 100, cell: r => html`<span class="mono" title=${r.sha256}>${short(r.sha256)}</span>`},
-]
-
-/** @type {Column[]} */
-const countColumns = [
-  {title: "Calls", class: "right at-6", width: 100, cell: r => html`<span class="phone">calls: </span>${count(sum(r.calls))}`},
-  {
-    title: "Denials", class: "right at-7", width: 90,
-    cell: ({calls: {deny}}) => deny ? html`<span class="phone">denials: </span><b>${count(deny)}</b>` : faint(0),
-  },
-  {title: "Time a call", class: "right", width: 110, cell: r => r.seconds ? micros(r.seconds / sum(r.calls) * 1e9) : faint("–")},
-  {title: "Failures", class: "right at-5", width: 170, cell: r => html`<${Failures} row=${r} />`},
-]
-
-/** @param {any} row */
-const boundTo = ({semaphores}) => semaphores.length ? html`<${Name} of=${semaphores.join(", ")} />` : faint("–")
-
-/** @type {Column[]} */
+/** @type {import("./bindings.js").Column[]} */
 const listColumns = [
-  {title: "Name", class: "name at-1", cell: r => html`<a class="row" href=${link("policies", r.policy.name)}><${Name} of=${r.policy.name} /></a>`},
-  ...bindingColumns,
-  {title: "Semaphores", class: "policy at-4", cell: boundTo},
-  ...countColumns,
-]
-
-/** @type {Column[]} */
-const callColumns = [
-  {title: "Semaphores", class: "name at-1", cell: boundTo},
-  ...bindingColumns,
-  {title: "Configuration", class: "policy at-4", cell: r => html`<${RowConfiguration} row=${r} />`},
+  {title: "Name", class: "name at-1", width: 240, cell: r => html`<a class="row" href=${link("policies", r.name)}><${Name} of=${r.name} /></a>`},
+  {title: "Active version", class: "at-2", width: 120, cell: ({versions: [v]}) => html`<span class="mono" title=${v.sha256}>${short(v.sha256)}</span>`},
+  {
+    title: "Bindings", class: "use-of at-3",
+    cell: r => html`${r.used_by.length ? describeUse(r.used_by) : faint("not bound")}${r.pins > 0 && `, ${plural(r.pins, "pin")}`}
+      ${r.shadowFails && html`<${Tag} icon="warn">shadow fails<//>`}`,
+  },
   ...countColumns,
 ]
 
@@ -101,10 +53,10 @@ export function Policies() {
 /** @param {{policies: Map<string, any>, semaphores: Map<string, any>}} props */
 function PolicyList({policies, semaphores}) {
   const all = [...policies.values()]
-  const rows = all.filter(p => !p.builtin || p.used_by.length).flatMap(rowsOf)
+  const rows = all.filter(p => !p.builtin || p.used_by.length).map(rowOf)
   const head = html`<h1>Policies</h1><p>A policy decides how many permits a request weighs.</p>`
   return html`
-    ${rows.length ? html`<${Table} label="Policies" items=${rows} id=${(/** @type {any} */ r) => r.key} columns=${listColumns} head=${head} />`
+    ${rows.length ? html`<${Table} label="Policies" items=${rows} columns=${listColumns} head=${head} />`
       : html`<h1 class="alone">Policies</h1><${Empty} title="There is no policy yet">
         A policy decides how many permits a request weighs. Use a built-in one, or
         ${" "}<a href="docs/policy-writing">write one in Go, C, Rust or AssemblyScript</a>.<//>`}
@@ -115,27 +67,28 @@ function PolicyList({policies, semaphores}) {
 }
 
 /**
- * Shows one policy: first its calls where it is bound, and then its versions.
+ * Shows one policy: first what the operator acts on, then its bindings, and then its decisions.
  * @param {{policy: any, policies: Map<string, any>, semaphores: Map<string, any>}} props
  */
 function PolicyPage({policy, policies, semaphores}) {
-  const rows = rowsOf(policy)
-  const head = html`<h2>Calls</h2><p>The counts start again after a restart or a failover.</p>`
+  const bound = (policy.results ?? []).toSorted((a, b) => Number(Boolean(a.shadow)) - Number(Boolean(b.shadow)))
   return html`
     <div class="title"><h1><a href=${link("policies")}>Policies /</a> <${Name} of=${policy.name} /></h1></div>
     ${policy.state === "failed" && html`<p class="refused"><${Icon} of="bad" />The active version cannot be loaded: ${policy.reason}.</p>`}
-    ${policy.results ? html`<${Table} label="Calls" items=${rows} id=${(/** @type {any} */ r) => r.key} columns=${callColumns} head=${head} />`
-      : html`<p class="answer">It is not bound, so it decides nothing.</p>`}
+    ${!policy.used_by.length && html`<p class="answer">It is not bound, so it decides nothing.</p>`}
     <div class="policy-page">
       <div>
         ${policy.builtin ? html`<${Builtins} policies=${[policy]} semaphores=${semaphores} />`
           : html`<${Versions} policy=${policy} semaphores=${semaphores} />`}
-        ${policy.used_by.length > 0 && html`<${Bindings} policy=${policy} semaphores=${semaphores} />`}
-        ${policy.comparisons?.map((/** @type {any} */ c) => html`<${Comparison} key=${title(c)} policy=${policy} of=${c} />`)}
+        <${Comparisons} policy=${policy} />
       </div>
       <div>${may("operate") && !policy.builtin && html`<${Upload} into=${policy.name} policies=${policies} semaphores=${semaphores} />`}</div>
+    </div>
+    ${policy.used_by.length > 0 && html`<${Bindings} key=${policy.name} policy=${policy} semaphores=${semaphores}
+      actionsOf=${user => html`<${BindingActions} policy=${policy} user=${user} semaphores=${semaphores} />`} />`}
+    <div class="policy-page">
       ${may("operate") && html`<${Decisions} policy=${policy}
-        versions=${[...rows.map(r => r.sha256), policy.versions[0].sha256, policy.versions.at(-1).sha256]} />`}
+        versions=${[...bound.map(r => r.sha256), policy.versions[0].sha256, policy.versions.at(-1).sha256]} />`}
     </div>`
 }
 
@@ -232,19 +185,15 @@ const askToUnbind = (policy, user) => ask({
   run: () => change(user, {[user.shadow ? "shadow" : "policy"]: null}),
 })
 
-/** @param {{policy: any, semaphores: Map<string, any>}} props */
-function Bindings({policy, semaphores}) {
-  const row = user => {
-    const as = user.shadow ? "shadow" : "policy"
-    return html`<li key=${title(user) + as}><${Name} of=${title(user)} />
-      <span>${user.shadow ? shadowMark : "decides"}, ${versionText(user.version)}</span>
-      ${may("operate") && html`<span class="actions">
-        ${!user.shadow && earlierVersions(policy, user.version).length > 0 && html`
-          <button class="small" onClick=${() => askToRollBack(policy, user)}>Roll back…</button>`}
-        <button class="small" onClick=${() => askToBind(as, policy, "", semaphores, user)}>Settings…</button>
-        <button class="small" onClick=${() => askToUnbind(policy, user)}>Unbind…</button></span>`}</li>`
-  }
-  return html`<section><div class="head"><h2>Bindings of ${policy.name}</h2></div><ul class="bindings">${policy.used_by.map(row)}</ul></section>`
+/** @param {{policy: any, user: import("./rollout.js").User, semaphores: Map<string, any>}} props */
+function BindingActions({policy, user, semaphores}) {
+  const button = (/** @type {string} */ text, /** @type {() => unknown} */ act) =>
+    html`<button class="small quiet" onClick=${act}>${text}</button>`
+  return html`
+    ${user.shadow ? button("Enforce…", () => askToEnforce(policy, user))
+      : earlierVersions(policy, user.version).length > 0 && button("Roll back…", () => askToRollBack(policy, user))}
+    ${button("Settings…", () => askToBind(user.shadow ? "shadow" : "policy", policy, "", semaphores, user))}
+    ${button("Unbind…", () => askToUnbind(policy, user))}`
 }
 
 const differences = {
@@ -253,14 +202,30 @@ const differences = {
 }
 
 const differencesAtFirst = 5
+const comparisonsAtFirst = 2
 
-const latest = [
-  {title: "Latest", class: "at-2", width: 90, cell: d => html`<time title=${exact(d.at)}>${clock(d.at)}</time>`},
+const latestOfTemplate = [
+  {title: "Latest", class: "at-2", cell: d => html`<time title=${exact(d.at)}>${clock(d.at)}</time>`},
   {title: "Holder", class: "name at-1", cell: d => html`<${Name} of=${d.holder || "–"} />`},
-  {title: "Semaphore", class: "policy at-3", width: 150, cell: d => html`<${Name} of=${d.semaphore} />`},
-  {title: "Was", class: "policy at-4", width: 180, cell: d => verdict(d.decided)},
-  {title: "Would be", class: "policy at-5", width: 230, cell: d => html`<b title=${verdict(d.shadow)}>${verdict(d.shadow)}</b>`},
+  {title: "Semaphore", class: "at-3", cell: d => html`<${Name} of=${d.semaphore} />`},
+  {title: "Was", class: "verdict at-4", cell: d => html`<span class="phone">was: </span>${verdict(d.decided)}`},
+  {title: "Would be", class: "verdict at-7", cell: d => html`<span class="phone">would be: </span><b>${verdict(d.shadow)}</b>`},
 ]
+
+const latest = latestOfTemplate.filter(column => column.title !== "Semaphore")
+
+/**
+ * Shows the results of a policy's shadows, beginning with those that differ.
+ * @param {{policy: {comparisons?: any[]}}} props
+ */
+function Comparisons({policy}) {
+  const [showsAll, setShowsAll] = useState(false)
+  const all = (policy.comparisons ?? []).toSorted((a, b) => Math.sign(sum(b.differs)) - Math.sign(sum(a.differs)))
+  const shown = showsAll ? all : all.slice(0, comparisonsAtFirst)
+  return html`${shown.map(c => html`<${Comparison} key=${title(c)} policy=${policy} of=${c} />`)}
+    ${shown.length < all.length && html`<p class="hint"><button class="link" onClick=${() => setShowsAll(true)}>
+      Show the results of all ${count(all.length)} shadows</button></p>`}`
+}
 
 /**
  * Shows what one shadow would have decided otherwise.
@@ -279,35 +244,31 @@ function Comparison({policy, of: comparison}) {
       <dd><span class=${worse ? "worse" : ""} style=${{width: 100 * n / most + "%"}}></span></dd></div>`
   }
   return html`<section class="comparison">
-    <div class="head"><h2>${policy.name} ${short(sha256)} as a shadow</h2><p>on ${title(comparison)}</p></div>
-    <p class="answer">It would have decided <b>${count(total)} of ${plural(requests, "request")}</b> differently since ${exact(since)}.
-      ${!requests && " Each new request is compared."}</p>
+    <div class="head"><h2>${policy.name} ${short(sha256)} as a shadow</h2><p>on <${Name} of=${title(comparison)} /></p>
+      ${may("operate") && html`<span class="actions">
+        <button class="main" onClick=${() => askToEnforce(policy, comparison)}>Enforce ${short(sha256)}…</button>
+        <button onClick=${() => askToUnbind(policy, {...comparison, shadow: true})}>Stop comparing…</button></span>`}</div>
+    <p class="answer">It would have decided <b>${count(total)} of ${plural(requests, "request")}</b> differently
+      ${" "}<small>since ${exact(since)}.${!requests && " Each new request is compared."}</small></p>
     ${total > 0 && html`<dl class="bars">${Object.entries(differences).map(bar)}</dl>
       <div class="compact">
-        <${Table} label="Latest differences" items=${shown} id=${d => d.at + d.holder} columns=${latest} /></div>
+        <${Table} label="Latest differences" items=${shown} id=${d => d.at + d.holder} columns=${comparison.template ? latestOfTemplate : latest} /></div>
       ${shown.length < comparison.differences.length && html`<button class="link" onClick=${() => setShowsAll(true)}>
         Show the last ${comparison.differences.length}</button>`}`}
-    ${may("operate") && html`<p class="buttons"><button class="main" onClick=${() => askToEnforce(policy, comparison)}>Enforce ${short(sha256)}…</button>
-      <button onClick=${() => askToUnbind(policy, {...comparison, shadow: true})}>Stop comparing…</button></p>`}
   </section>`
 }
 
 function Versions({policy, semaphores}) {
-  const usersOf = (/** @type {any} */ version, /** @type {boolean} */ shadow) => /** @type {any[]} */ (policy.used_by)
-    .filter(user => version.sha256.startsWith(user.version ?? policy.versions[0].sha256) && Boolean(user.shadow) === shadow)
-  const uses = (/** @type {any} */ version) => [false, true].map(shadow => {
-    const users = usersOf(version, shadow)
-    return users.length > 0 && html`, ${shadow ? shadowMark : "decides"} on
-      ${users.map(({semaphore: name, template}, i) => [i ? ", " : " ", template ? name : html`<a href=${toSemaphore(name)}>${name}</a>`])}`
-  })
+  const [active, ...others] = policy.versions
+  const uses = (/** @type {any} */ version) => describeUse(usersOf(policy, version))
   return html`<section>
     <div class="head"><h2>Versions of ${policy.name}</h2><p>A binding follows the active version, unless it is pinned.</p></div>
-    <ul class="versions">${policy.versions.map((v, i) => html`<li key=${v.sha256}>
+    <ul class="versions">${[active, ...newestFirst(others)].map((v, i) => html`<li key=${v.sha256}>
       <span class="mono" title=${v.sha256}>${short(v.sha256)}</span>
-      <span>${i === 0 && html`<b>active</b>, `}<${Since} at=${new Date(v.at)} ago=" ago" />${v.by && ` by ${v.by}`}${uses(v)}</span>
+      <span>${i === 0 && html`<b>active</b>, `}<${Since} at=${new Date(v.at)} ago=" ago" />${v.by && ` by ${v.by}`}${uses(v).length > 0 && ", "}${uses(v)}</span>
       ${may("operate") && html`<span class="actions">
-        ${i > 0 && html`<button class="small" onClick=${() => askToActivate(policy, v)}>
-          ${isRollback(policy, v) ? "Roll back…" : "Activate…"}</button>`}
+        ${isRollback(policy, v) ? html`<button class="small" onClick=${() => askToRollBackAll(policy.name, v)}>Roll back to it…</button>`
+          : i > 0 && html`<button class="small" onClick=${() => askToActivate(policy, v)}>Activate…</button>`}
         <button class="small" onClick=${() => askToBind("shadow", policy, v.sha256, semaphores)}>Shadow…</button>
         <button class="small" onClick=${() => askToBind("policy", policy, v.sha256, semaphores)}>
           ${i > 0 ? "Pin…" : "Bind…"}</button>
@@ -375,7 +336,9 @@ function Uploaded({file, name, busy, policy, version: v, error, semaphores}) {
   }
   if (!v) return html`<article><h3><${Icon} of="done" />${file} is already a version of ${name}</h3></article>`
   const isActive = v.sha256 === policy.versions[0].sha256
-  return html`<article><h3><${Icon} of="done" />${name} ${short(v.sha256)} is stored${!isActive && ", but not active"}</h3>
+  const deciding = usersOf(policy, v).filter(user => !user.shadow)
+  const state = deciding.length ? html`, and ${describeUse(deciding)}` : !isActive && ", but not active"
+  return html`<article><h3><${Icon} of="done" /><span>${name} ${short(v.sha256)} is stored${state}</span></h3>
     <${Pairs} of=${{
       "SHA-256": html`<code title=${v.sha256}>${v.sha256.slice(0, 8)}…${v.sha256.slice(-4)}</code>`,
       Size: `${bytes(v.size)}, ABI v${v.abi}`,
@@ -383,6 +346,6 @@ function Uploaded({file, name, busy, policy, version: v, error, semaphores}) {
       Time: `${v.evaluate_ns ? micros(v.evaluate_ns) + " a call, " : ""}${micros(v.instantiate_us * 1000)} to start`,
     }} />
     ${v.warnings && html`<p class="warned"><${Icon} of="warn" />${v.warnings.map(w => warnings[w] ?? w).join(" ")}</p>`}
-    <p class="buttons"><button class="main" onClick=${() => askToBind("shadow", policy, v.sha256, semaphores)}>Shadow…</button>
+    <p class="buttons"><button class=${deciding.length ? "" : "main"} onClick=${() => askToBind("shadow", policy, v.sha256, semaphores)}>Shadow…</button>
       <button onClick=${() => showTrial(name)}>Try with values</button></p></article>`
 }

@@ -1,13 +1,21 @@
 // The dialogs that change which version of a policy decides: activate, enforce and roll back.
-// Each says beforehand whose requests it affects. None moves a pin that the operator did not choose.
-import {pathOf, short} from "./decisions.js"
+// Each says beforehand whose requests it affects. None moves a pin without naming it.
+import {Configuration, pathOf, short} from "./decisions.js"
 import {api, at} from "./live.js"
 import {save} from "./operate.js"
-import {ask, exact, html, Icon, Pairs} from "./ui.js"
+import {ask, exact, html, Icon, Name, Pairs} from "./ui.js"
 
 /** @typedef {{semaphore: string, template?: boolean, shadow?: boolean, version?: string}} User an item of used_by */
-/** @typedef {{sha256: string, at: string}} Version */
-/** @typedef {{name: string, versions: Version[], used_by: User[], builtin?: object}} Policy the active version first */
+/** @typedef {{sha256: string, at: string, by?: string}} Version */
+/** @typedef {Record<string, number>} Tally */
+/**
+ * @typedef {{sha256: string, semaphores: string[], shadow?: boolean, calls: Tally, failures?: Tally, seconds?: number}}
+ * Result the counts of a version with one configuration
+ */
+/**
+ * @typedef {{name: string, versions: Version[], used_by: User[], results?: Result[], builtin?: object}}
+ * Policy the active version first
+ */
 /** @typedef {Record<string, string | null | undefined>} Binding as a definition or a form has it */
 
 /** @type {(user: User, definition: object) => Promise<any>} */
@@ -21,7 +29,7 @@ const changeAt = ({semaphore, template}, rev, definition) =>
 export const title = user => user.semaphore + (user.template ? " (template)" : "")
 
 /** @type {(users: User[]) => string} */
-const list = users => users.map(user => title(user) + (user.shadow ? " (shadow)" : "")).join(", ")
+const list = users => users.map(user => (user.shadow ? "the shadow of " : "") + title(user)).join(", ")
 
 /** @type {(version?: string | null) => string} says which version a binding uses */
 export const versionText = version => version ? `pinned to ${short(version)}` : "follows the active version"
@@ -37,20 +45,31 @@ export const onFault = {"": "deny the request", allow_requested: "allow what it 
 export const isolations = {"": "pooled instances", fresh: "a fresh instance each time"}
 
 /** @type {(policy: Policy, pin?: string | null) => Version | undefined} without a pin, the active version */
-const versionOf = (policy, pin) => policy.versions.find(v => v.sha256.startsWith(pin ?? ""))
+export const versionOf = (policy, pin) => policy.versions.find(v => v.sha256.startsWith(pin ?? ""))
 
-/** @type {(policy: Policy, pin?: string) => Version[]} those uploaded before a version, in the policy's order */
+/** @type {(policy: Policy, version: Version) => User[]} the bindings that run a version, shadows included */
+export const usersOf = (policy, {sha256}) =>
+  policy.used_by.filter(user => versionOf(policy, user.version)?.sha256 === sha256)
+
+/** @type {(versions: Version[]) => Version[]} */
+export const newestFirst = versions => versions.toSorted((a, b) => Date.parse(b.at) - Date.parse(a.at))
+
+/** @type {(policy: Policy, pin?: string) => Version[]} those uploaded before a version, the newest first */
 export const earlierVersions = (policy, pin) =>
-  policy.versions.filter(v => new Date(v.at) < new Date(versionOf(policy, pin)?.at ?? 0))
+  newestFirst(policy.versions).filter(v => new Date(v.at) < new Date(versionOf(policy, pin)?.at ?? 0))
+
+/** @type {(version: Version) => string} */
+const describeUpload = version => `uploaded ${exact(version.at)}${version.by ? " by " + version.by : ""}`
 
 /** @type {(policy: Policy) => User[]} the bindings that an activation switches, shadows included */
 const followers = policy => policy.used_by.filter(user => !user.version)
 
-/** @type {(policy: Policy) => boolean} */
-const activeDecides = policy => followers(policy).some(user => !user.shadow)
+/** @type {(policy: Policy) => User[]} the bindings on which the active version decides, pinned or not */
+const decidedByActive = policy => usersOf(policy, policy.versions[0]).filter(user => !user.shadow)
 
-/** @type {(policy: Policy, version: Version) => boolean} whether activating a version lets an earlier one decide */
-export const isRollback = (policy, version) => activeDecides(policy) && earlierVersions(policy).includes(version)
+/** @type {(policy: Policy, version: Version) => boolean} whether version is earlier than an active one that decides */
+export const isRollback = (policy, version) =>
+  decidedByActive(policy).length > 0 && earlierVersions(policy).includes(version)
 
 /** @type {Record<string, string>} */
 const bindingDefaults = {config: "", on_fault: "deny", timeout: "50ms", isolation: "pooled"}
@@ -88,57 +107,164 @@ function askAbout(policy, dialog) {
  */
 export function askToActivate(policy, version) {
   const {sha256} = version
-  const verb = isRollback(policy, version) ? "Roll back to" : "Activate"
   const pinned = policy.used_by.filter(user => user.version)
   const remedy = pinned.some(user => !user.shadow)
     ? "Activating never moves a pin. To move one, use “Roll back…” or “Settings…” of its binding."
     : "No semaphore has this policy yet. To let it decide, use “Bind…”, or enforce its shadow."
   askAbout(policy, {
-    title: `${verb} ${policy.name} ${short(sha256)}?`, verb: `${verb} the version`,
+    title: `Activate ${policy.name} ${short(sha256)}?`, verb: "Activate the version",
     body: html`
-      ${activeDecides(policy) ? html`<p>Bindings that follow the active version use it for new requests at once.</p>`
+      ${followers(policy).some(user => !user.shadow)
+        ? html`<p>Bindings that follow the active version use it for new requests at once.</p>`
         : html`<${NoChange}>${remedy}<//>`}
       <${Pairs} of=${{"Switch to it": list(followers(policy)), "Stay pinned": list(pinned)}} />`,
     run: () => activate(policy, sha256),
   })
 }
 
+/** @param {{name: string, value: string, label: string, hint: string, chosen?: boolean}} props */
+const Radio = ({name, value, label, hint, chosen}) => html`<label class="field">
+  <input type="radio" name=${name} value=${value} defaultChecked=${chosen} required />
+  <span>${label}</span><small>${hint}</small></label>`
+
 /**
- * Reach says how one binding gets a version that is not active. If others would switch with it, the operator must
- * choose, and the form has the field reach: all or pin.
- * @param {{policy: Policy, user: User, endsShadow?: boolean}} props
+ * Reach says how an enforced shadow gets a version that is not active. If others would switch with it, the operator
+ * must choose, and the form has the field reach: all or pin.
+ * @param {{policy: Policy, user: User}} props
  */
-function Reach({policy, user, endsShadow}) {
-  const others = followers(policy).filter(other => title(other) !== title(user) || other.shadow && !endsShadow)
+function Reach({policy, user}) {
+  const others = followers(policy).filter(other => title(other) !== title(user))
   if (!others.length) return html`<p>The version becomes the active one, and ${title(user)} follows it.</p>`
-  const option = (/** @type {string} */ value, /** @type {string} */ label, /** @type {string} */ hint) => html`
-    <label class="field"><input type="radio" name="reach" value=${value} required />
-      <span>${label}</span><small>${hint}</small></label>`
   return html`<fieldset><legend>Others follow the active version too: ${list(others)}.</legend>
-    ${option("all", "Activate it for all", `${title(user)} and these others switch at once.`)}
-    ${option("pin", `Pin only ${title(user)}`, `The active version stays ${short(policy.versions[0].sha256)}.`)}
+    <${Radio} name="reach" value="all" label="Activate it for all"
+      hint="${title(user)} and these others switch at once." />
+    <${Radio} name="reach" value="pin" label="Pin only ${title(user)}"
+      hint="The active version stays ${short(policy.versions[0].sha256)}." />
   </fieldset>`
 }
 
 /**
- * Asks before it lets an earlier version decide for one binding.
+ * Asks before it gives one binding an earlier version and a configuration, in one step.
  * @param {Policy} policy
  * @param {User} user
+ * @param {{version: Version, resume: () => Promise<void>}} [forAll] a rollback for all that waits for this one
  */
-export function askToRollBack(policy, user) {
-  const uploaded = (/** @type {Version} */ v) => [v.sha256, `${short(v.sha256)}, uploaded ${exact(v.at)}`]
-  const options = Object.fromEntries(earlierVersions(policy, user.version).map(uploaded))
+export async function askToRollBack(policy, user, forAll) {
+  const {rev, definition} = await api("GET", pathOf(user))
+  const versions = forAll ? [forAll.version] : earlierVersions(policy, user.version)
+  const activates = !forAll && !user.version && followers(policy).length === 1
+  const deciding = decidedByActive(policy)
+  const offersAll = !forAll && deciding.length > 1 && deciding.includes(user)
+  const goToAll = (/** @type {any} */ event) =>
+    askToRollBackAll(policy.name, versions.find(v => v.sha256 === event.target.form.version.value) ?? versions[0])
+  const outcome = activates ? `The version becomes the active one, and ${title(user)} follows it.`
+    : forAll ? `${title(user)} switches at once. The rollback for all goes on afterwards.`
+    : `Only ${title(user)} changes, and is pinned to the version.`
   askAbout(policy, {
-    title: `Roll back ${policy.name} on ${title(user)}?`, verb: "Roll back to the version",
-    body: html`<${Choice} name="version" label="Earlier version" options=${options} />
-      ${user.version ? html`<p>Only this pin moves. The active version and all other bindings stay as they are.</p>`
-        : html`<${Reach} policy=${policy} user=${user} />`}`,
-    run: ({version, reach}) => {
-      if (user.version || reach === "pin") return change(user, {policy: {name: policy.name, version}})
-      return activate(policy, version).catch(error => {
-        if (error.status !== 403) throw error
-        throw new Error(`${error.message}. To roll back only ${title(user)}, pin it with “Settings…”.`)
+    title: `Roll back ${policy.name} on ${title(user)}?`, verb: "Roll back the binding",
+    body: html`<p>${outcome}${" "}
+        ${offersAll && html`<button type="button" class="link" onClick=${goToAll}>Roll back for all…</button>`}</p>
+      <fieldset><legend>Earlier version</legend>${versions.map((v, i) => html`<${Radio}
+        name="version" value=${v.sha256} label=${short(v.sha256)} hint=${describeUpload(v)} chosen=${i === 0} />`)}
+      </fieldset>
+      <${Configuration} value=${definition.policy?.config} />
+      <p class="hint">If it changed with the version, put the earlier one back. The page Events lists the changes.</p>`,
+    run: async ({version, config}) => {
+      const saved = await changeAt(user, rev, {policy: {name: policy.name, version, config}}).catch(error => {
+        if (error.field !== "config") throw error
+        throw new Error(`Nothing was changed. Enter a configuration that ${short(version)} accepts (${error.message}).`)
       })
+      if (forAll) return forAll.resume()
+      return activates ? activateAndUnpin(policy, user, version, saved.rev) : saved
+    },
+  })
+}
+
+/**
+ * Tries whether a version starts with a binding's configuration. If that cannot be found out, the answer is no, because
+ * the server checks each change anyway.
+ * @param {Policy} policy
+ * @param {Version} version
+ * @param {User} user
+ */
+async function refuses(policy, version, user) {
+  try {
+    const {definition} = await api("GET", pathOf(user))
+    const question = {version: version.sha256, config: definition.policy.config}
+    const answer = await api("POST", at("policies", policy.name, "/evaluate"), question)
+    return Boolean(answer.fault) && !answer.evaluate_ns // It failed before it saw the request.
+  } catch {
+    return false
+  }
+}
+
+/**
+ * Sets the pin of each binding, and returns a warning for each that it could not change.
+ * @param {Policy} policy
+ * @param {User[]} users
+ * @param {string} version is empty to follow the active version
+ */
+async function movePins(policy, users, version) {
+  const warnings = []
+  for (const user of users) {
+    try {
+      await change(user, {policy: {name: policy.name, version}})
+    } catch (error) {
+      warnings.push(`${title(user)} is still ${versionText(user.version)}: ${/** @type {Error} */ (error).message}`)
+    }
+  }
+  return warnings
+}
+
+/**
+ * Asks before it activates an earlier version, and moves the pins of the active version to it. It changes no
+ * configuration. So a binding whose configuration that version refuses is first rolled back alone, which pins it.
+ * @param {string} name of a policy
+ * @param {Version} version
+ * @param {User[]} [wentAhead] the followers that were rolled back alone, which follow again in the end
+ */
+export async function askToRollBackAll(name, version, wentAhead = []) {
+  const policy = /** @type {Policy} */ (await api("GET", at("policies", name)))
+  const [from, to] = [short(policy.versions[0].sha256), short(version.sha256)]
+  const deciding = decidedByActive(policy)
+  const refusals = await Promise.all(deciding.map(user => refuses(policy, version, user)))
+  const refused = deciding.filter((_, i) => refusals[i])
+  const pins = deciding.filter(user => user.version)
+  const unpins = usersOf(policy, version).filter(user => !user.shadow && wentAhead.map(title).includes(title(user)))
+  const stay = policy.used_by.filter(user => user.version && !pins.includes(user) && !unpins.includes(user))
+  const rollBackAlone = (/** @type {User} */ user) => askToRollBack(policy, user, {
+    version,
+    resume: () => askToRollBackAll(name, version, user.version ? wentAhead : [...wentAhead, user]),
+  })
+  const warning = html`<p class="warned"><${Icon} of="warn" />
+      <span><b>${to} refuses the configuration of these bindings.</b> Roll back each of them first.</span></p>
+    <ul class="refusals">${refused.map(user => html`<li key=${title(user)}><${Name} of=${title(user)} />
+      <button type="button" class="small" onClick=${() => rollBackAlone(user)}>Roll back…</button></li>`)}</ul>`
+  const dialogTitle = `Roll back ${name} to ${to} for all?`
+  if (refused.some(user => !user.version)) { // The server would refuse the activation.
+    ask({title: dialogTitle, body: warning})
+    return
+  }
+  askAbout(policy, {
+    title: dialogTitle, verb: "Roll back for all",
+    body: html`<p>${to}, ${describeUpload(version)}, becomes the active version. No configuration changes.</p>
+      <${Pairs} of=${{
+        "Switch to it": list(followers(policy)),
+        "Follow again": list(unpins),
+        "Stay pinned": stay.map(user => `${list([user])} to ${short(user.version ?? "")}`).join(", "),
+      }} />
+      ${pins.length > 0 && html`<label class="field"><input type="checkbox" name="pins" defaultChecked />
+        <span>Also move the pins of ${list(pins)}</span>
+        <small>Otherwise ${from} goes on deciding there.</small></label>`}
+      ${refused.length > 0 && warning}`,
+    run: async form => {
+      await activate(policy, version.sha256).catch(error => {
+        if (error.status !== 403) throw error
+        throw new Error(`${error.message}. To roll back one binding, use “Roll back…” in its row.`)
+      })
+      const unmoved = await movePins(policy, form.pins ? pins : [], version.sha256)
+      const warnings = [...unmoved, ...await movePins(policy, unpins, "")]
+      return warnings.length > 0 && {warnings}
     },
   })
 }
@@ -185,7 +311,7 @@ export async function askToEnforce(policy, comparison) {
         Timeout: timeout ?? "50ms",
         Isolation: isolations[isolation] ?? isolations[""],
       }} />
-      ${activates && html`<${Reach} policy=${policy} user=${comparison} endsShadow />`}
+      ${activates && html`<${Reach} policy=${policy} user=${comparison} />`}
       ${decidesAlike(policy, present, shadow) && html`<${NoChange}>
         The same version already decides here, with the same settings. Shadow another version or configuration first.<//>`}`,
     run: async ({reach}) => {
