@@ -15,6 +15,14 @@ func (e *Engine) Refill(ctx context.Context, name string, which semaphore.Refill
 	})
 }
 
+// TopUp adds an amount to one balance; see semaphore.State.TopUp. It is not safe to repeat: after an error that is no
+// *Error, the amount may have been added.
+func (e *Engine) TopUp(ctx context.Context, name string, t semaphore.TopUp) (semaphore.ToppedUp, error) {
+	return do(ctx, e, true, func(l *leader, now time.Duration) (semaphore.ToppedUp, error) {
+		return l.state.TopUp(now, name, t)
+	})
+}
+
 // RefillTemplate fills budgets of all semaphores of a template; see semaphore.State.RefillTemplate.
 func (e *Engine) RefillTemplate(
 	ctx context.Context, pattern string, which semaphore.Refill,

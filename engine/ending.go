@@ -8,9 +8,9 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Guard is asked about each lease that an operator is about to end, in the same step of the leader's loop. It must be
-// quick, and must not change the lease. That of a request in line has no Fence. If it returns an error, nothing changes
-// and the operator gets that error.
+// Guard is asked about each lease that an operator is about to end or promote, in the same step of the leader's loop.
+// It must be quick, and must not change the lease. That of a request in line has no Fence. If it returns an error,
+// nothing changes and the operator gets that error.
 type Guard func(*semaphore.Lease) error
 
 func unguarded(*semaphore.Lease) error { return nil }
@@ -70,4 +70,25 @@ func (e *Engine) RevokeIf(ctx context.Context, semaphoreName, id, reason string,
 		}
 		return l.state.Revoke(now, semaphoreName, id, reason)
 	})
+}
+
+// Promote puts a waiter first at all its semaphores, unless guard refuses; see semaphore.State.Promote. It returns the
+// request's lease, and whether that was granted at once.
+func (e *Engine) Promote(
+	ctx context.Context, semaphoreName, id string, guard Guard,
+) (lease semaphore.Lease, granted bool, err error) {
+	type promoted struct {
+		lease   semaphore.Lease
+		granted bool
+	}
+	p, err := do(ctx, e, true, func(l *leader, now time.Duration) (p promoted, err error) {
+		if lease := l.state.Find(now, semaphoreName, id); lease != nil {
+			if err := guard(lease); err != nil {
+				return p, err
+			}
+		}
+		p.lease, p.granted, err = l.state.Promote(now, semaphoreName, id)
+		return p, err
+	})
+	return p.lease, p.granted, err
 }

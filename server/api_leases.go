@@ -191,8 +191,10 @@ type leaseInfo struct {
 
 // waiterInfo is a request in line, as lists show it.
 type waiterInfo struct {
-	// The request's id, which its lease will have too.
+	// The request's id, which its lease will have too. It changes each time the client asks again.
 	ID string `json:"id"`
+	// The id of the request's first call, which names the request until the leader changes.
+	FirstID string `json:"first_id,omitempty"`
 	// How many requests are before this one in the list, which counts those of all tenants.
 	Ahead int `json:"ahead"`
 	// How many permits the request asks for, for each semaphore.
@@ -207,6 +209,8 @@ type waiterInfo struct {
 	Via string `json:"via" enums:"http,hold,channel"`
 	// The request's priority.
 	Priority int `json:"priority"`
+	// True if an operator has moved the request to the front.
+	Promoted bool `json:"promoted,omitempty"`
 	// How long the request has waited, in milliseconds.
 	WaitedMS int64 `json:"waited_ms"`
 	// True if the client has left. Its place is kept for a while, in case it asks again.

@@ -135,6 +135,8 @@ type limitsStatus struct {
 	DeniesEverybody bool `json:"denies_everybody,omitempty"`
 	// What is left of each budget. A negative number is debt.
 	Balances map[string]int64 `json:"balances,omitempty"`
+	// By how much each quota is raised until its period ends. Quotas without a top-up are left out.
+	TopUps map[string]int64 `json:"top_ups,omitempty"`
 	// The number of tenants that hold permits or wait.
 	ShareCount int `json:"share_count,omitempty"`
 	// Up to 100 tenants, those with the most waiters first, and then those with the most permits. Lists of semaphores
@@ -158,6 +160,7 @@ type shareStatus struct {
 	Max     int    `json:"max"`     // The most permits that the tenant may hold, or 0 if it has no cap.
 
 	Balances map[string]int64 `json:"balances,omitempty"` // What is left of each of the tenant's own budgets.
+	TopUps   map[string]int64 `json:"top_ups,omitempty"`  // By how much each of the tenant's own quotas is raised.
 }
 
 // slotStatus is a slot that is named or disabled.
@@ -193,18 +196,14 @@ func limitsStatusOf(s *engine.Semaphore) limitsStatus {
 		return out
 	}
 	out.Balances = balancesOf(st.Detail.Budgets)
+	out.TopUps = topUpsOf(st.Detail.Budgets)
 	for _, share := range st.Detail.Shares {
-		var own map[string]int64
+		status := shareStatus{Name: share.Name, Permits: share.Permits, Waiting: share.Waiting, Max: share.Max}
 		if share.Budgets != nil {
-			own = balancesOf(share.Budgets.Budgets)
+			status.Balances = balancesOf(share.Budgets.Budgets)
+			status.TopUps = topUpsOf(share.Budgets.Budgets)
 		}
-		out.Shares = append(out.Shares, shareStatus{
-			Name:     share.Name,
-			Permits:  share.Permits,
-			Waiting:  share.Waiting,
-			Max:      share.Max,
-			Balances: own,
-		})
+		out.Shares = append(out.Shares, status)
 	}
 	for _, slot := range st.Detail.Slots {
 		out.Slots = append(out.Slots, slotStatus(slot))
@@ -218,6 +217,16 @@ func balancesOf(budgets []rules.BudgetStatus) map[string]int64 {
 		balances[b.Name] = b.Balance
 	}
 	return balances
+}
+
+func topUpsOf(budgets []rules.BudgetStatus) map[string]int64 {
+	topUps := map[string]int64{}
+	for _, b := range budgets {
+		if b.TopUp > 0 {
+			topUps[b.Name] = b.TopUp
+		}
+	}
+	return topUps
 }
 
 // observation is what a semaphore or a template with observe_only has seen.

@@ -25,7 +25,7 @@ type event struct {
 	// When it happened.
 	At time.Time `json:"at"`
 	// What happened. Later releases may add types.
-	Type string `json:"type" enums:"semaphore_declared,semaphore_changed,semaphore_deleted,template_put,template_deleted,budgets_refilled,lease_revoked,waiter_revoked,lease_broken,leases_expired,policy_put,policy_deleted,nodes_recovered,grants_resumed,node_changed,leader_elected,tokens_changed,secret_rotated,budgets_emptied,upgrade_finished,data_outdated,pause_skipped"`
+	Type string `json:"type" enums:"semaphore_declared,semaphore_changed,semaphore_deleted,template_put,template_deleted,budgets_refilled,budget_topped_up,lease_revoked,waiter_revoked,waiter_promoted,lease_broken,leases_expired,policy_put,policy_deleted,nodes_recovered,grants_resumed,node_changed,leader_elected,tokens_changed,secret_rotated,budgets_emptied,upgrade_finished,data_outdated,pause_skipped"`
 	// The user who did it.
 	By string `json:"by,omitempty"`
 	// Who made that user's signed token.
@@ -52,7 +52,7 @@ type event struct {
 	Policy string `json:"policy,omitempty"`
 	// The SHA-256 of that policy's module.
 	SHA256 string `json:"sha256,omitempty"`
-	// The reason that the operator gave. For a change, it has the old and the new values.
+	// The reason that the operator gave. For a change, it has the old and the new values, and for a top-up the amount.
 	Reason string `json:"reason,omitempty"`
 
 	// The settings that were declared or deleted, without those that have their default.

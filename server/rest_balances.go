@@ -34,7 +34,12 @@ type shareBalance struct {
 // ownBalance is what remains of one budget of a tenant.
 type ownBalance struct {
 	balance
-	Capacity int64 `json:"capacity"` // How much the budget holds when it is full.
+	Capacity int64 `json:"capacity"`         // How much the budget holds when it is full, which includes `top_up`.
+	TopUp    int64 `json:"top_up,omitempty"` // By how much the quota is raised until its period ends.
+}
+
+func ownBalanceOf(b rules.BudgetStatus) ownBalance {
+	return ownBalance{balance: balanceOf(b), Capacity: b.Capacity(), TopUp: b.TopUp}
 }
 
 // balanceList is a page of balances.
@@ -93,8 +98,8 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *princ
 // listTemplateBalances lists what the semaphores of a template have left.
 //
 //	@Summary		List the balances of a template's semaphores
-//	@Description	Lists the template's semaphores whose budgets are not full, by name. It leaves out those that your \
-//	@Description	token is not for.
+//	@Description	Lists the template's semaphores whose budgets are topped up or not full, by name. It leaves out \
+//	@Description	those that your token is not for.
 //	@ID				list-template-balances
 //	@Tags			semaphores
 //	@Param			pattern	path	string	true	"The template's pattern, in which `*` matches any text."
@@ -187,7 +192,7 @@ func shareBalanceOf(b rules.ShareBalance) shareBalance {
 		Budgets:   map[string]ownBalance{},
 	}
 	for _, status := range b.Budgets {
-		out.Budgets[status.Name] = ownBalance{balanceOf(status), status.Budget.Capacity()}
+		out.Budgets[status.Name] = ownBalanceOf(status)
 	}
 	return out
 }

@@ -114,3 +114,39 @@ func TestATemplateListsOnlyTheBalancesThatATokenMayRead(t *testing.T) {
 	contains(t, s.answers(404, "GET", "/v1/templates/secret%2A/balances", "", ops), "unknown_template")
 	s.answers(403, "GET", "/v1/templates/secret%2A/balances", "", narrow)
 }
+
+func TestATopUpChecksItsRequestAndIsShownAndLogged(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) { // No period ends meanwhile.
+		s := serveInBubble(t)
+		const quota = `{"tokens":{"quota":200,"per":"day"}}`
+		s.answers(201, "PUT", db, `{"share_by":"tenant","budgets":`+quota+`,"share_budgets":{"*":`+quota+`}}`)
+		for _, bad := range []string{
+			"", "budget=tokens", "amount=5", "budget=tokens&amount=0", "budget=tokens&amount=", "budget=tokens&amount=1.5",
+			"budget=tokens&amount=5&share=", `{"budget":"tokens","amount":5,"share":""}`, "budget=other&amount=5",
+			"budget=tokens&amount=-9223372036854775808",
+		} {
+			s.answers(400, "POST", db+"/topup", bad)
+		}
+		s.answers(404, "POST", "/v1/semaphores/other/topup", "budget=tokens&amount=5")
+		lacks(t, s.answers(200, "GET", db, ""), "top_ups")
+
+		contains(t, s.answers(200, "POST", db+"/topup", "budget=tokens&amount=1k"),
+			`"added":1000,"remaining":1200,"quota":200`, `"capacity":1200,"top_up":1000`)
+		contains(t, s.answers(200, "POST", db+"/topup", "budget=tokens&amount=50&share=42"), `"added":50`, "had no balance")
+		contains(t, s.answers(200, "GET", db, ""), `"rev":1,`, `"balances":{"tokens":1200},"top_ups":{"tokens":1000}`,
+			`"balances":{"tokens":250},"top_ups":{"tokens":50}`)
+		contains(t, s.answers(200, "GET", db+"/balances", ""), `"share":"42","left":1`, `"capacity":250,"top_up":50`)
+		contains(t, s.answers(200, "GET", "/v1/events", ""), `"type":"budget_topped_up"`, `"tokens: +1000"`, `"tokens of the share \"42\": +50"`)
+		lacks(t, s.answers(200, "POST", db+"/consume", "attr.tenant=42"), "top_up") // The libraries' protocol is unchanged.
+	})
+}
+
+func TestATopUpNeedsOperateForItsSemaphore(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	s.answers(200, "PUT", db, `{"budgets":{"tokens":{"quota":200,"per":"day"}}}`, ops)
+	for token, status := range map[string]int{ci: 403, team: 403, ops: 200} {
+		s.answers(status, "POST", db+"/topup", "budget=tokens&amount=5", token)
+	}
+}

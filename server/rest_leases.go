@@ -146,7 +146,7 @@ func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *princip
 //	@Summary		List waiting requests
 //	@Description	Lists the semaphore's queue in the order of arrival, in which a priority counts as an earlier \
 //	@Description	arrival. Without `share_by`, that is the order of service. With it, the tenants take turns, so the \
-//	@Description	order holds only within each tenant.
+//	@Description	order holds only within each tenant. Promoted requests come first.
 //	@ID				list-waiters
 //	@Tags			semaphores
 //	@Param			name	path	string	true	"The semaphore's name."
@@ -179,6 +179,7 @@ func (s *Server) listWaiters(w http.ResponseWriter, r *http.Request, who *princi
 		}
 		items[i] = visibleWaiter(waiterInfo{
 			ID:               waiter.ID,
+			FirstID:          waiter.FirstID,
 			Ahead:            i,
 			Permits:          permits,
 			Holder:           waiter.Holder.Name,
@@ -186,6 +187,7 @@ func (s *Server) listWaiters(w http.ResponseWriter, r *http.Request, who *princi
 			Address:          waiter.Holder.Address,
 			Via:              waiter.Holder.Via,
 			Priority:         waiter.Priority,
+			Promoted:         waiter.Promoted,
 			WaitedMS:         waiter.Waited.Milliseconds(),
 			Away:             waiter.Away,
 			Share:            waiter.Share,

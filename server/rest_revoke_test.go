@@ -114,3 +114,44 @@ func TestRemovingAWaiterNeedsAllItsSemaphoresAndIsFinal(t *testing.T) {
 	contains(t, s.answers(200, "GET", db, "", ops), `"waiting":0`)
 	contains(t, s.answers(200, "GET", "/v1/events?semaphore=db", "", ops), `"type":"waiter_revoked","by":"ops"`, id, `"reason":"too large"`)
 }
+
+func TestPromotingNeedsOperateForAllSemaphoresAndIsLogged(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	_, id := waitsForTwo(t, s)
+	path := "/v1/semaphores/team%2Fgpu/waiters/" + id + "/promote"
+	s.answers(403, "POST", db+"/waiters/"+id+"/promote", "", ci)
+	s.answers(403, "POST", path, "", team)
+	s.answers(400, "POST", path, "reason=a%0Ab", ops)
+	s.answers(404, "POST", "/v1/semaphores/other/waiters/"+id+"/promote", "", ops)
+	s.answers(400, "POST", db+"/acquire", `{"promoted":true}`, ci)
+	lacks(t, s.answers(200, "GET", db+"/waiters", "", ops), "promoted")
+	lacks(t, s.answers(200, "GET", "/v1/why?q=big-job", "", team), "permitd promote", "permitd revoke")
+
+	contains(t, s.answers(200, "POST", path, "reason=hotfix", ops), `"holder":"big-job","granted":false`)
+	contains(t, s.answers(200, "GET", db+"/waiters", "", ops), `"first_id":"`+id, `"priority":0,"promoted":true`)
+	for _, name := range []string{"db", "team%2Fgpu"} {
+		contains(t, s.answers(200, "GET", "/v1/events?semaphore="+name, "", ops), `"type":"waiter_promoted","by":"ops"`, id, `"reason":"hotfix"`)
+	}
+}
+
+func TestAPromotionThroughAFollowerSurvivesAFailover(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	leader, others := leading(t, replicas(t, 2))
+	s := others[0]
+	lease := s.take("db", "limit=1&ttl=1h")
+	backlog, urgent := s.open(), s.open()
+	backlog.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h","priority":100}`)
+	backlog.expect("waiting")
+	urgent.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h","holder":"urgent"}`)
+	urgent.expect("waiting")
+	var waiters list[waiterInfo]
+	read(t, s.answers(200, "GET", db+"/waiters", ""), &waiters)
+	s.answers(200, "POST", db+"/waiters/"+waiters.Items[1].FirstID+"/promote", "")
+
+	failOver(t, leader, s)
+	s.awaitWaiting(2)
+	s.answers(200, "POST", "/v1/release", "lease="+lease)
+	s.awaitText(`"holder":"urgent"`, db+"/leases")
+}

@@ -33,7 +33,7 @@ var contents = []struct {
 	{"Concepts", []string{"leases", "queue", "semaphores", "rates", "tenants", "policies", "guarantees"}},
 	{"Guides", []string{"scripts", "programs", "browser", "model-apis", "proxy", "limits-in-git", "policy-writing"}},
 	{"Operating", []string{
-		"operating", "troubleshooting", "security", "redis", "redis-failures",
+		"operating", "troubleshooting", "stepping-in", "security", "redis", "redis-failures",
 		"backups", "monitoring", "performance", "upgrading",
 	}},
 	{"Reference", []string{"commands", "definitions", "explorer", "glossary"}},

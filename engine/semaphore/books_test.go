@@ -18,6 +18,9 @@ type account struct {
 	Budget
 	balance   bounds[float64]
 	windowEnd int64 // of a quota, in Unix seconds
+
+	raise bounds[float64] // by top-ups of a quota in its window
+	book  *book
 }
 
 // accountName is a budget of a tenant, or with the tenant "" one of the semaphore.
@@ -37,6 +40,8 @@ type book struct {
 	unsweptUntil time.Duration
 
 	mayHavePrepaid bool // under this leader
+
+	toppedUp float64 // is the sum of all top-ups of quotas so far
 }
 
 var (
@@ -48,13 +53,41 @@ func (a *account) capacity() float64 { return float64(cmp.Or(a.Burst, a.Amount))
 func (a *account) debtMax() float64  { return cmp.Or(float64(a.DebtMax), a.capacity()) }
 func (a *account) mayBeFull() bool   { return a.balance.most >= a.capacity()-roundingError }
 func (a *account) window() int64     { return map[string]int64{"hour": 3600, "day": 24 * 3600}[a.Window] }
-func (a *account) fill()             { a.balance = bounds[float64]{a.capacity(), a.capacity()} }
-func (a *account) forget()           { a.balance = bounds[float64]{math.Inf(-1), a.capacity()} }
+func (a *account) fill()             { a.balance = a.full() }
 
-// add changes both bounds, up to the capacity and down to the largest debt.
+// full returns up to where refills and refunds go. A quota keeps a higher balance that an ended top-up has left.
+func (a *account) full() bounds[float64] {
+	if a.Window == "" {
+		return bounds[float64]{a.capacity(), a.capacity()}
+	}
+	return bounds[float64]{max(a.capacity()+a.raise.least, a.balance.least), max(a.capacity()+a.raise.most, a.balance.most)}
+}
+
+func (a *account) forget() {
+	if a.Window != "" {
+		a.raise = bounds[float64]{0, a.book.toppedUp}
+	}
+	a.balance = bounds[float64]{math.Inf(-1), a.capacity() + a.raise.most}
+}
+
+// add changes both bounds, up to what is full and down to the largest debt.
 func (a *account) add(least, most float64) {
-	clamp := func(before, n float64) float64 { return max(min(before, -a.debtMax()), min(a.capacity(), before+n)) }
-	a.balance = bounds[float64]{clamp(a.balance.least, least), clamp(a.balance.most, most)}
+	clamp := func(before, n, full float64) float64 { return max(min(before, -a.debtMax()), min(full, before+n)) }
+	a.balance = bounds[float64]{clamp(a.balance.least, least, a.full().least), clamp(a.balance.most, most, a.full().most)}
+}
+
+// topUp enters a top-up, and reports whether the books allow the part of it that the state says it has added.
+func (a *account) topUp(amount, added int64) bool {
+	asked, n := float64(amount), float64(added)
+	if a.Window == "" {
+		a.add(asked, asked)
+		return 0 <= added && added <= amount
+	}
+	allowed := max(asked, -a.raise.most) <= n && n <= max(asked, -a.raise.least)
+	a.book.toppedUp += max(0, n)
+	a.raise = bounds[float64]{max(0, a.raise.least+n), a.raise.most + n}
+	a.balance = bounds[float64]{a.balance.least + n, a.balance.most + n}
+	return allowed
 }
 
 // openWindow moves a quota to the window around a date.
@@ -69,6 +102,9 @@ func (a *account) takeOver(old *account) {
 	if old.Window != "" && a.Window != "" {
 		more := float64(a.Amount - old.Amount)
 		a.balance = bounds[float64]{old.balance.least + more, old.balance.most + more}
+		if a.Window == old.Window && a.Zone == old.Zone {
+			a.raise = old.raise
+		}
 		return
 	}
 	a.balance = bounds[float64]{}
@@ -80,8 +116,12 @@ func (a *account) takeOver(old *account) {
 }
 
 // observe reports whether the books allow a balance that the state has shown in whole tokens, and narrows them down to it.
-func (a *account) observe(balance int64) bool {
-	shown := float64(balance)
+func (a *account) observe(status BudgetStatus) bool {
+	shown, raise := float64(status.Balance), float64(status.TopUp)
+	if raise < a.raise.least || raise > a.raise.most {
+		return false
+	}
+	a.raise = bounds[float64]{raise, raise}
 	if shown > a.balance.most+roundingError || shown+1 < a.balance.least-roundingError || a.Window != "" && shown < a.balance.least {
 		return false
 	}
@@ -96,13 +136,13 @@ func (b *book) define(d Definition, date int64) {
 	accounts := map[accountName]*account{}
 	open := func(tenant string, budgets map[string]Budget) {
 		for budget, defined := range budgets {
-			name, a := accountName{tenant, budget}, &account{Budget: defined}
+			name, a := accountName{tenant, budget}, &account{Budget: defined, book: b}
 			a.fill()
 			a.openWindow(date)
 			if old := b.accounts[name]; old != nil && (tenant == "" || d.ShareBy == b.ShareBy) {
 				a.takeOver(old)
 				if old.mayBeFull() && b.mayDrop(name) {
-					a.balance.most = a.capacity()
+					a.balance.most = max(a.balance.most, a.capacity())
 				}
 			}
 			accounts[name] = a
@@ -152,7 +192,8 @@ func (b *book) refill(from, to time.Duration, date int64) {
 		if a.Window == "" {
 			a.add(tokens(b.backoffUntil.most), tokens(b.backoffUntil.least))
 		} else if date >= a.windowEnd {
-			a.fill()
+			a.raise = bounds[float64]{}
+			a.balance = bounds[float64]{a.capacity(), a.capacity()}
 			a.openWindow(date)
 			if to <= b.unsweptUntil { // The name may get this quota only in the new window, and then carries its old balance over.
 				a.forget()

@@ -44,8 +44,17 @@ func (sem *semaphore) closed() bool { return sem.def.Paused || sem.def.EnabledSl
 
 // capped reports whether the cap of its share holds r back.
 func (sem *semaphore) capped(r *request) bool {
-	p := r.permits(sem)
-	return sem.shareRoom(p.Share) < p.Weight && !sem.observes(r)
+	return sem.roomUnderCap(r) < r.permits(sem).Weight && !sem.observes(r)
+}
+
+// roomUnderCap returns how many permits the cap of its share leaves for r.
+func (sem *semaphore) roomUnderCap(r *request) int {
+	share := r.permits(sem).Share
+	room := sem.shareRoom(share)
+	if older := sem.reservedFor(resource{kind: ofSharePermits, share: share}, r); older != nil {
+		room -= older.permits(sem).Weight
+	}
+	return room
 }
 
 // available returns how many permits can be granted.
@@ -59,7 +68,7 @@ func (sem *semaphore) room(r *request) int {
 	if older := sem.reservedFor(resource{kind: ofPermits}, r); older != nil {
 		room -= older.permits(sem).Weight
 	}
-	return min(room, sem.shareRoom(r.permits(sem).Share))
+	return min(room, sem.roomUnderCap(r))
 }
 
 // readyAt returns when budgets and backoff allow r, and the bucket that takes longest, if any.

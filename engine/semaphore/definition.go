@@ -138,6 +138,11 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 		}
 	}
 	s.reviseBudgets(sem, old.LimitsOrNone())
+	for _, p := range sem.promotions {
+		if p.r != nil && p.r.state == stateAway { // What it reserves, and whom that holds back, may have changed.
+			s.requeue(p.r, p)
+		}
+	}
 	if d.ObserveOnly != old.ObserveOnly {
 		s.updateShareCandidates(sem)
 	}

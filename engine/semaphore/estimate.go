@@ -66,6 +66,10 @@ func (s *State) estimate(sem *semaphore, r *request, ahead int) Estimate {
 	if sem.shares == nil {
 		return from.estimate(s.now, need, weight)
 	}
+	if r.promoted() && !sem.capped(r) { // It takes no turns with other shares, and only later promotions are ahead.
+		need = float64(countBefore(sem.queue.present, r.waiter.entry))*weight + float64(p.Weight)
+		return from.estimate(s.now, need, weight)
+	}
 	sh := sem.shares.of(p.Share)
 	fair := sem.shares.fairPermits(sh)
 	part := min(fair, float64(cmp.Or(sem.def.CapOf(p.Share), LimitMax)))

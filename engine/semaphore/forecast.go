@@ -213,7 +213,7 @@ func (of *supply) turnsBefore(other *subqueue, r *request, ahead float64) float6
 	ss := of.sem.shares
 	all := float64(other.Len())
 	mean := of.needOfFirst(other, all) / all
-	if ss == nil || mean <= 0 {
+	if ss == nil || mean <= 0 || r.promoted() {
 		return all
 	}
 	if b := of.bucket; of.isTokens() && ss.scarce[b.Name()] {
@@ -273,7 +273,7 @@ func (s *State) rivals(sem *semaphore, r *request, own *subqueue) (list []rival)
 
 func (s *State) newRival(sem *semaphore, l *subqueue, r *request, scale float64) rival {
 	o := rival{subqueue: l, requests: float64(l.Len()), scale: scale, first: s.now}
-	if sem.shares == nil {
+	if sem.shares == nil || r.promoted() {
 		o.requests = float64(countBefore(l.requestSet, r.waiter.entry))
 	}
 	head, _ := l.Min()

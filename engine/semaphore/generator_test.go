@@ -62,6 +62,8 @@ var operations = []struct {
 	{2, (*generator).delete},
 	{3, (*generator).pause},
 	{4, (*generator).refill},
+	{6, (*generator).topUp},
+	{6, (*generator).promote},
 	{4, (*generator).setClock},
 	{1, (*generator).idle},
 	{1, (*generator).rest},
@@ -390,6 +392,7 @@ func (g *generator) delete() {
 	if !g.succeeded(g.state.Delete(g.now, b.name, Condition{}, breaking), ErrUnknownSemaphore, ErrInUse) {
 		return
 	}
+	g.away = slices.DeleteFunc(g.away, func(r *order) bool { return r.promotedAt > 0 && r.wants(b.name) }) // The promotion may be gone.
 	returnsToTemplate := b.declared && !breaking && g.templateOf(b.name) != ""
 	if b.declared = false; !returnsToTemplate {
 		*b = book{name: b.name, Definition: Definition{Limit: limitOnUse}} // without MinHold, so nothing cools

@@ -91,6 +91,7 @@ func (s *State) endSuperseded(r *request) {
 
 // endWaiter ends a request that has no lease. It is remembered for EndedKept, or its repetition would queue again.
 func (s *State) endWaiter(r *request, how, reason string, err *Error) {
+	s.endPromotion(r)
 	if r.state != stateAway {
 		s.fail(r.caller, err)
 	}

@@ -44,7 +44,8 @@ type model struct {
 // order is a request that has no lease yet.
 type order struct {
 	Acquire
-	refusals int
+	refusals   int
+	promotedAt time.Duration // It is 0 unless an operator has promoted the request.
 }
 
 // holding is a lease.
@@ -66,7 +67,12 @@ func (r *order) tenant() string { return r.Holder.Principal }
 func (r *order) mayBePrepaid() bool { return r.Consume && r.Key == "" }
 
 // rank orders the queue.
-func (r *order) rank() time.Duration { return r.Arrival - time.Duration(r.Priority)*PriorityStep }
+func (r *order) rank() time.Duration {
+	if r.promotedAt > 0 {
+		return -time.Hour - r.promotedAt
+	}
+	return r.Arrival - time.Duration(r.Priority)*PriorityStep
+}
 
 func (r *order) wants(name string) bool {
 	return slices.ContainsFunc(r.Wants, func(w Want) bool { return w.Semaphore == name })
@@ -216,7 +222,15 @@ func (m *model) refused(r *order) {
 		return
 	}
 	m.away = append(m.away, r)
+	m.reserveIfPromoted(r)
 	if r.refusals++; r.refusals > 1 {
+		m.disorderUntil = max(m.disorderUntil, m.now+PlaceKept+1)
+	}
+}
+
+// reserveIfPromoted is for a request whose client has gone. If it is promoted, it holds others back while its place is kept.
+func (m *model) reserveIfPromoted(r *order) {
+	if r.promotedAt > 0 {
 		m.disorderUntil = max(m.disorderUntil, m.now+PlaceKept+1)
 	}
 }
@@ -419,14 +433,24 @@ func (m *model) checkPermits(b *book, r *order, p Permits) {
 }
 
 // checkNobodyIsOvertaken checks that no older waiter needs only semaphores that r was granted. One that supersedes holders is passed
-// over while they stop.
+// over while they stop. Between tenants, only a promoted waiter counts as older.
 func (m *model) checkNobodyIsOvertaken(r *order) {
 	for _, older := range m.waiting {
-		contained := !m.any(older, func(_ Want, b *book) bool { return !r.wants(b.name) || b.ShareBy != "" && older.tenant() != r.tenant() })
+		contained := !m.any(older, func(_ Want, b *book) bool {
+			otherTenant := b.ShareBy != "" && older.tenant() != r.tenant()
+			return !r.wants(b.name) || otherTenant && (older.promotedAt == 0 || !m.orderly() || m.mayWaitForOwnLimit(b, older))
+		})
 		if contained && older.rank() < r.rank() && !older.SupersedeHolders && older != m.arriving {
 			m.Fatalf("%v overtook %v, which needs nothing else", r, older)
 		}
 	}
+}
+
+// mayWaitForOwnLimit reports whether the cap or a budget of its tenant may hold a request back.
+func (m *model) mayWaitForOwnLimit(b *book, r *order) bool {
+	_, room := m.room(b, r.tenant())
+	_, unpaid := b.unpaid(r, m.now, true)
+	return unpaid || room < r.Wants[0].Permits
 }
 
 // checkNothingIdles checks that the oldest waiter does not fit, and that in each queue somebody who may be first does not.
@@ -491,7 +515,7 @@ func (m *model) checkStatus(b *book, sem Semaphore) {
 
 func (m *model) checkBalances(b *book, tenant string, shown []BudgetStatus) {
 	for _, status := range shown {
-		if a := b.accounts[accountName{tenant, status.Name}]; a == nil || !a.observe(status.Balance) {
+		if a := b.accounts[accountName{tenant, status.Name}]; a == nil || !a.observe(status) {
 			m.Fatalf("%s shows %+v for the tenant %q, but the books have %+v", b.name, status, tenant, a)
 		}
 	}

@@ -28,6 +28,7 @@ var bookkeeping = map[string][]string{
 	".": {
 		"markPending", "markAllPending", "updateReservations", "reviseReservations", "updateCandidate", "updateBundle", "updateShareCandidates",
 		"chooseShareOrder", "change", "changeUsage", "changeSemaphore", "Redefine",
+		"balanceChanged", "endPromotion", "keepPromotion", "expirePromotions", "reserveIfPromoted", "requeue",
 	},
 	"../internal/budget": {"markChanged", "OnChange", "keep", "queueRecord"},
 }
@@ -40,6 +41,31 @@ var planted = []struct {
 	{
 		"the backoff of an idle name is not loaded", "../internal/budget/ledger.go",
 		"b.backoffUntil = record.BackoffUntil", "if !MUTANT { b.backoffUntil = record.BackoffUntil }", suitesOfTheRules,
+	},
+	{
+		"a grant out of turn advances the virtual time", "share_tags.go",
+		"if !outOfTurn {", "if MUTANT || !outOfTurn {", suitesOfPromotions,
+	},
+	{
+		"a promoted request is told to wait for other shares' holders", "estimate.go",
+		"if r.promoted() &&", "if !MUTANT && r.promoted() &&", suitesOfPromotions,
+	},
+	{
+		"a promoted request is told to wait for other shares' costs", "forecast.go",
+		"sem.shares == nil || r.promoted() {", "sem.shares == nil || !MUTANT && r.promoted() {", suitesOfPromotions,
+	},
+	{
+		"a poller of another share keeps its reservation against a promoted request", "reservation.go",
+		"common && !r.promoted() {", "common && (MUTANT || !r.promoted()) {", suitesOfPromotions,
+	},
+	{
+		"an idle name is dropped with its promotions", "pause.go",
+		"|| len(sem.promotions) > 0", "|| !MUTANT && len(sem.promotions) > 0", suitesOfPromotions,
+	},
+	{
+		"a reservation ignores that a top-up pays for both", "reservation.go",
+		"if b.ReadyAt(need) == 0 {", "if !MUTANT && b.ReadyAt(need) == 0 {",
+		[]suite{{dir: ".", run: "TestScripts/topups"}},
 	},
 	{
 		"a cancelled try is still made", "../gather.go",
@@ -264,6 +290,8 @@ var suitesOfTheRules = []suite{
 }
 
 var suitesOfRights = []suite{{dir: "../../server", run: "TestNoRouteOrTopicShows|TestATokenMadeByAToken"}}
+
+var suitesOfPromotions = []suite{{dir: ".", run: "TestScripts/promotions"}, {dir: ".", run: "Promot"}}
 
 var suitesOfCalls = []suite{{dir: ".", run: "TestScripts/calls"}}
 

@@ -1,6 +1,7 @@
 package semaphore
 
 import (
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -84,6 +85,9 @@ func (g *generator) comeBack() {
 	r := g.away[0]
 	if g.away = g.away[1:]; r.Key != "" {
 		g.nextAttempt(r)
+	}
+	if r.promotedAt > 0 && (g.now >= r.promotedAt+PlaceValid || r.Supersede != "") {
+		return // The model does not know whether the promotion has lapsed, or was superseded meanwhile.
 	}
 	g.acquireOrder(r)
 }
@@ -202,6 +206,7 @@ func (g *generator) goAway() {
 	}
 	r := g.dequeue(pick(g.random, g.waiting...).ID)
 	g.note("%s goes away", r.ID)
+	g.reserveIfPromoted(r)
 	if g.away = append(g.away, r); g.random.oneIn(2) {
 		g.state.Away(g.now, r.ID)
 	} else {
@@ -363,6 +368,46 @@ func (g *generator) refill() {
 	}
 }
 
+// topUp adds to a balance, or takes a top-up back.
+func (g *generator) topUp() {
+	b := g.drawBook()
+	name := pick(g.random, accountName{"", "tokens"}, accountName{"", "second"}, accountName{pick(g.random, tenantNames...), "own"})
+	t := TopUp{Budget: name.budget, Share: name.tenant, Amount: pick[int64](g.random, 1, 8, 100, -5, -100)}
+	g.catchUp(b)
+	g.note("top up %s %+v", b.name, t)
+	result, err := g.state.TopUp(g.now, b.name, t)
+	a := b.accounts[name]
+	if !g.succeeded(err, ErrInvalid, ErrUnknownSemaphore, ErrTooMany) {
+		if errors.Is(err, ErrInvalid) && a != nil && (t.Amount > 0 || a.Window != "") {
+			g.Fatalf("got %v, want a top-up of %+v", err, a)
+		}
+		return
+	}
+	if !a.topUp(t.Amount, result.Added) || !a.observe(result.Status) {
+		g.Fatalf("the top-up gives %+v, but the books have %+v", result, a)
+	}
+}
+
+// promote puts a waiter first.
+func (g *generator) promote() {
+	g.pass(1)
+	if len(g.waiting) == 0 {
+		return
+	}
+	r := pick(g.random, g.waiting...)
+	for _, w := range r.Wants {
+		g.catchUp(g.books[w.Semaphore])
+	}
+	if g.dequeue(r.ID) == nil {
+		return
+	}
+	g.note("promote %s", r.ID)
+	r.promotedAt = g.now
+	g.enqueue(r)
+	_, _, err := g.state.Promote(g.now, r.Wants[0].Semaphore, r.ID)
+	g.succeeded(err)
+}
+
 // rewindCalendar brings the windows of all quotas back from the future. What a quota has then depends on the window in which it was
 // last used.
 func (g *generator) rewindCalendar() {
@@ -409,6 +454,7 @@ func (g *generator) loseData() {
 		for _, a := range b.accounts {
 			// A rate keeps the debt of its last use, even if refills have paid that off: the lost grants may have spent them.
 			a.balance = bounds[float64]{min(-a.debtMax(), a.balance.least), min(0, a.balance.most)}
+			a.raise = bounds[float64]{}
 		}
 	}
 }

@@ -96,4 +96,6 @@ func (s *State) inherited(sem *semaphore, t *Template) Definition {
 }
 
 // needed reports whether a semaphore has something that its template could not make again, balances aside.
-func (sem *semaphore) needed() bool { return sem.busy() || sem.ownPause != nil }
+func (sem *semaphore) needed() bool {
+	return sem.busy() || sem.ownPause != nil || len(sem.promotions) > 0
+}

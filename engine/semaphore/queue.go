@@ -16,8 +16,8 @@ import (
 
 // waiter is the part of a request that is needed only until its grant.
 type waiter struct {
-	// entry is its position, as newRequest sets it: at is its arrival less the head start of its priority, and sequence
-	// breaks ties.
+	// entry is its position, as setPromotion sets it: at is its arrival less the head start of its priority, unless it
+	// is promoted. sequence breaks ties.
 	entry
 	// subqueue is nil unless the request is in stateWaiting.
 	subqueue *subqueue
@@ -32,6 +32,10 @@ type waiter struct {
 	// reservations has what is reserved for the request now.
 	reservations []reservation
 
+	// promotion is nil unless an operator has put the request first.
+	promotion *promotion
+	// fingerprint is the hash of the parameters, which a promotion stores. It is 0 for a try without a key.
+	fingerprint uint64
 	// priority is Acquire.Priority.
 	priority int
 	// nestedIn is Acquire.NestedIn of the latest call.

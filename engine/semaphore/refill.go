@@ -10,7 +10,8 @@ import (
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
-// Balances are set from outside in two ways: a loss of data empties them, and an operator fills them.
+// Balances are set from outside in two ways: a loss of data empties them, and an operator fills them. topup.go
+// adds an amount instead.
 
 // EmptyBudgets is for a state that may lack recent grants: rates refill from zero, and quotas are empty until Refill or
 // their next window. So are those that are defined within an hour.
@@ -182,6 +183,11 @@ func (s *State) refill(sem *semaphore, f Refill) {
 	default:
 		s.shareBalance(sem, f.Share).Fill(f.Budget)
 	}
+	s.balanceChanged(sem)
+}
+
+// balanceChanged has the waiters looked at again, after an operator has changed a balance of a semaphore or its shares.
+func (s *State) balanceChanged(sem *semaphore) {
 	s.updateShareCandidates(sem)
 	sem.throttled = throttling{}
 	s.updateReservations(sem)

@@ -21,7 +21,7 @@ import (
 // priority counts as age. So the oldest request waits for no reservation, and there is no deadlock. Shares have an
 // exception, see reservedFor.
 
-// resource is a part of a semaphore that can be reserved: its permits, one of its budgets, or one budget of a share.
+// resource is a part of a semaphore that can be reserved: its permits or one of its budgets, or those of a share.
 type resource struct {
 	kind          resourceKind
 	budget, share string
@@ -33,6 +33,7 @@ const (
 	ofPermits resourceKind = iota
 	ofBudget
 	ofShareBudget
+	ofSharePermits
 )
 
 // reservation keeps a resource for a waiter. It has no amount: room and payableAt look up the waiter's weight or cost.
@@ -76,8 +77,9 @@ func (sem *semaphore) reservedFor(of resource, r *request) *request {
 		return nil
 	}
 	// Between shares, age does not decide. Whoever reserved a common resource was next in turn, so even older requests
-	// respect that.
-	if sem.shares != nil && of.kind != ofShareBudget {
+	// respect that, unless they are promoted.
+	common := of.kind == ofPermits || of.kind == ofBudget
+	if sem.shares != nil && common && !r.promoted() {
 		if first, _ := reservers.Min(); first.r != r {
 			return first.r
 		}
@@ -101,6 +103,9 @@ func (sem *semaphore) payableAt(
 		of.budget = b.Name()
 		if older := sem.reservedFor(of, r); older != nil && need > 0 {
 			need += b.Cost(older.waiter.cost)
+			if b.ReadyAt(need) == 0 { // After a top-up, a quota may hold both although they exceed its capacity.
+				continue
+			}
 			if need > burst && slices.Contains(older.waiter.reservations, reservation{sem, of, true}) {
 				return Never, b
 			}
@@ -176,9 +181,7 @@ func (s *State) pollerReservations(r *request) (reservations []reservation) {
 		return nil
 	}
 	p := r.permits(sem)
-	for b := range s.shareBalance(sem, p.Share).Buckets {
-		reservations = append(reservations, reservation{sem: sem, resource: resource{ofShareBudget, b.Name(), p.Share}})
-	}
+	reservations = s.shareBudgetReservations(sem, r)
 	if sem.firstCandidate() != r {
 		return reservations
 	}
@@ -188,6 +191,47 @@ func (s *State) pollerReservations(r *request) (reservations []reservation) {
 		if due <= s.now && (p.Weight > 1 || len(r.semaphores) > 1) {
 			reservations = append(reservations, reservation{sem: sem, resource: resource{kind: ofPermits}})
 		}
+	}
+	return reservations
+}
+
+// reserveIfPromoted has a request that is away reserve all that it needs, if it is promoted. Unlike another poller, it
+// does so from its first gap on, and also for one permit. Otherwise each permit that gets free in a gap would go to the
+// backlog. While its own share holds it back, it reserves only within that share.
+func (s *State) reserveIfPromoted(r *request) {
+	deferred := r.waiter.awaitsRevoked && r.group.revoked.Len() > 0
+	if !r.promoted() || deferred || slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
+		return
+	}
+	var reservations []reservation
+	if sem := r.semaphores[0]; sem.shares != nil {
+		reservations = s.shareBudgetReservations(sem, r)
+		own := resource{kind: ofSharePermits, share: r.permits(sem).Share}
+		reservations = append(reservations, reservation{sem: sem, resource: own})
+		if ready, _ := s.shareReadyAt(sem, r); ready > s.now || sem.capped(r) {
+			s.setReservations(r, reservations)
+			return
+		}
+	}
+	var due time.Duration
+	for _, sem := range r.semaphores {
+		ready, _ := sem.readyAt(r)
+		due = max(due, ready)
+	}
+	for _, sem := range r.semaphores {
+		reservations, _ = sem.appendCostReservations(reservations, s.now, due, false)
+		if due <= s.now {
+			reservations = append(reservations, reservation{sem: sem, resource: resource{kind: ofPermits}})
+		}
+	}
+	s.setReservations(r, reservations)
+}
+
+// shareBudgetReservations returns a reservation for each budget of the share of r.
+func (s *State) shareBudgetReservations(sem *semaphore, r *request) (reservations []reservation) {
+	share := r.permits(sem).Share
+	for b := range s.shareBalance(sem, share).Buckets {
+		reservations = append(reservations, reservation{sem: sem, resource: resource{ofShareBudget, b.Name(), share}})
 	}
 	return reservations
 }

@@ -26,7 +26,7 @@ func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseIn
 	if r := s.findWaiter(semaphore, id); r != nil {
 		return s.revokeWaiter(r, reason), nil
 	}
-	r, err := s.held(Ref{ID: id, Semaphore: semaphore})
+	r, err := s.held(Ref{ID: s.latestID(id), Semaphore: semaphore})
 	if err != nil {
 		return LeaseInfo{}, err
 	}

@@ -26,6 +26,7 @@ import (
 //	status db · leases · leases db older=5s fences · line db · why db
 //	template db/* limit=1 rate=5/1s · untemplate db/* · pause db/1 · resume db/1 · revoke a · format 2 · data lost
 //	a: consume db cost=5 · put db quota=9/day zone=UTC · refill db · refill db/* · clock 2026-03-08T08:00:00Z
+//	promote a · topup db budget=quota amount=5 tenant=acme
 func TestScripts(t *testing.T) {
 	t.Parallel()
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
@@ -172,6 +173,16 @@ func (w *scripted) run(t *testing.T, line string) {
 		err = w.DeleteTemplate(w.now, first, Condition{})
 	case "revoke":
 		_, err = w.Revoke(w.now, "", first, o["reason"])
+	case "promote":
+		_, _, err = w.Promote(w.now, o["of"], first)
+	case "topup":
+		var r ToppedUp
+		if r, err = w.TopUp(w.now, first, TopUp{o["budget"], o["tenant"], int64(o.int("amount"))}); err == nil {
+			w.print("added %d, %d of %d left", r.Added, r.Status.Balance, r.Status.Capacity())
+			for _, warning := range r.Warnings {
+				w.print("warning: %s", warning)
+			}
+		}
 	case "why":
 		sem, _ := w.Semaphore(w.now, first)
 		text, _ := json.Marshal(sem.Status.Obstacle)
@@ -236,7 +247,7 @@ func (w *scripted) run(t *testing.T, line string) {
 	case "line":
 		list, _ := w.Waiters(w.now, first, 100)
 		for _, l := range list {
-			w.print("%s for %v%s", l.ID, l.Waited, map[bool]string{true: ", away"}[l.Away])
+			w.print("%s for %v%s%s", l.ID, l.Waited, map[bool]string{true: ", away"}[l.Away], map[bool]string{true: ", promoted"}[l.Promoted])
 		}
 	default:
 		t.Fatalf("unknown command %q", line)
@@ -316,12 +327,12 @@ func (w *scripted) status(name string) error {
 	}
 	if d := s.Detail; d != nil {
 		for _, b := range d.Budgets {
-			w.print("%d %s", b.Balance, b.Name)
+			w.print("%d %s%s", b.Balance, b.Name, raised(b))
 		}
 		for _, sh := range d.Shares {
 			w.print("{Name:%s Permits:%d Waiting:%d Max:%d}", sh.Name, sh.Permits, sh.Waiting, sh.Max)
 			for _, b := range cmp.Or(sh.Budgets, &Report{}).Budgets {
-				w.print("  %d %s", b.Balance, b.Name)
+				w.print("  %d %s%s", b.Balance, b.Name, raised(b))
 			}
 		}
 		for _, slot := range d.Slots {
@@ -335,6 +346,13 @@ func (w *scripted) status(name string) error {
 		w.print("stalled")
 	}
 	return nil
+}
+
+func raised(b BudgetStatus) string {
+	if b.TopUp == 0 {
+		return ""
+	}
+	return fmt.Sprint(", raised by ", b.TopUp)
 }
 
 func rests(d time.Duration) string {

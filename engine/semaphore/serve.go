@@ -21,6 +21,8 @@ import (
 //	its budgets, other than by a grant, or its definition        updateReservations, then markPending
 //	the definition of its budgets, or one that closes it         reviseReservations
 //	the calendar or all budgets, or the end of Rest or Gather    markAllPending
+//	a balance, by an operator                                    balanceChanged
+//	a waiter's promotion                                         requeue
 //	a subqueue's waiters, or what its head waits for             updateCandidate
 //	a bundle's subqueues                                         updateBundle
 //	a share's permits, tag, own budgets or reservations of them  updateCandidate, with the share's subqueue
@@ -127,10 +129,10 @@ func (sem *semaphore) predecessor(r *request) *request {
 	}
 	e := sem.shares.candidateEntry(sh, r)
 	if !sem.shares.budgetShort {
-		return firstBefore(sem.queue.candidates, e)
+		return firstBefore(sem.queue.candidates, promotedFirst(e))
 	}
 	e.rank = sem.shares.startTag(sh)
-	return firstBefore(sem.shares.byTag, e)
+	return firstBefore(sem.shares.byTag, promotedFirst(e))
 }
 
 // findBlocker returns the index of a semaphore that cannot serve r now, or -1 if all can. r then waits there, and holds

@@ -189,6 +189,7 @@ func (s *State) refreshShare(sh *share, head *request) (e entry) {
 		e = ss.candidateEntry(sh, head)
 		sh.turn = turn{e.at, e.sequence}
 		ss.latest = turn{max(ss.latest.at, e.at), max(ss.latest.sequence, e.sequence)}
+		e = promotedFirst(e)
 		ready, _ := s.shareReadyAt(ss.sem, head)
 		if ready > s.now {
 			sh.payable.fire = func() { s.updateCandidate(&sh.subqueue) }
@@ -254,7 +255,7 @@ func (s *State) countShareGrant(sem *semaphore, r *request, p *Permits) {
 	sh := ss.open(p.Share)
 	r.tagged = ss.budgetShort
 	if r.tagged {
-		ss.advanceTag(sh, p)
+		ss.advanceTag(sh, p, r.promoted())
 	}
 	ss.latest = turn{s.now, ss.latest.sequence + 1}
 	sh.turn = ss.latest

@@ -1,6 +1,7 @@
 package semaphore
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -25,7 +26,7 @@ type ShareBalance struct {
 func (b ShareBalance) Left() float64 {
 	left := 1.0
 	for _, status := range b.Budgets {
-		left = min(left, float64(status.Balance)/float64(status.Budget.Capacity()))
+		left = min(left, float64(status.Balance)/float64(status.Capacity()))
 	}
 	return left
 }
@@ -75,9 +76,9 @@ func (s *State) ShareBalances(
 }
 
 // TemplateBalances returns at most count names that come after after, in byte order, and leaves idle names unloaded.
-// Only the template's names whose budgets are not full have Budgets. The others are listed so that the cost depends on
-// count alone, and the caller skips them. A declared name belongs to the template that it would follow otherwise. The
-// error is ErrUnknownTemplate.
+// Only the template's names whose budgets are topped up or not full have Budgets. The others are listed so that the
+// cost depends on count alone, and the caller skips them. A declared name belongs to the template that it would follow
+// otherwise. The error is ErrUnknownTemplate.
 func (s *State) TemplateBalances(now time.Duration, pattern, after string, count int) (list []ShareBalance, err error) {
 	s.Expire(now)
 	if _, err := s.Template(pattern); err != nil {
@@ -89,7 +90,8 @@ func (s *State) TemplateBalances(now time.Duration, pattern, after string, count
 		if t := s.templates.match(name); t != nil && t.Pattern == pattern {
 			entry.Budgets = s.statusOf(s.commonBalance(name))
 		}
-		if entry.Left() == 1 {
+		toppedUp := slices.ContainsFunc(entry.Budgets, func(b BudgetStatus) bool { return b.TopUp > 0 })
+		if entry.Left() == 1 && !toppedUp {
 			entry.Budgets = nil
 		}
 		list = append(list, entry)

@@ -99,6 +99,7 @@ func (ss *shares) reindexByTag(sh *share, head entry) {
 			sh.tag = ss.startTag(sh)
 		}
 		head.rank = sh.tag
+		head = promotedFirst(head)
 		ss.byTag.Set(head)
 		ss.asked.add(head.r, 1)
 	}
@@ -124,11 +125,14 @@ func (sh *share) service(weight int, charged map[string]int64) float64 {
 	return longest
 }
 
-// advanceTag counts a grant while a budget is short.
-func (ss *shares) advanceTag(sh *share, p *Permits) {
+// advanceTag counts a grant while a budget is short. A grant out of turn leaves the virtual time alone. Its share may
+// be far ahead of the others, and a new share would have to wait until they had caught up.
+func (ss *shares) advanceTag(sh *share, p *Permits, outOfTurn bool) {
 	start := ss.startTag(sh)
 	sh.tag = start + sh.service(p.Weight, p.Cost)
-	ss.virtual = max(ss.virtual, start)
+	if !outOfTurn {
+		ss.virtual = max(ss.virtual, start)
+	}
 	ss.highest = max(ss.highest, sh.tag)
 	ss.awaitedBudget = ""
 }

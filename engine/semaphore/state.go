@@ -27,7 +27,9 @@ type State struct {
 	restUntil time.Duration
 	// loaded is when this leader began.
 	loaded time.Duration
-	format int
+	// promotedAt is promotion.At of the latest promotion.
+	promotedAt time.Duration
+	format     int
 
 	// onSpending may be nil.
 	onSpending func(Spending)

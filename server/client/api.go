@@ -255,6 +255,22 @@ func (c *Client) Revoke(ctx context.Context, semaphore, id, reason string) (Leas
 	return answer[LeaseInfo](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
 }
 
+// Promotion is a request right after Promote.
+type Promotion struct {
+	ID     string `json:"id"`
+	Holder string `json:"holder"`
+	// Granted says that the request was granted at once. Otherwise Why tells what it still waits for.
+	Granted bool `json:"granted"`
+}
+
+// Promote has a waiter served next at all its semaphores, before all priorities, tenants and earlier promotions. Limits,
+// budgets, caps and pauses still apply. id is the waiter's ID or FirstID. If no such request waits, the error is a
+// *Problem of the kind unknown_lease. A server or a leader before 0.11 answers with the kind not_found.
+func (c *Client) Promote(ctx context.Context, semaphore, id, reason string) (Promotion, error) {
+	to := path("semaphores", semaphore, "/waiters/"+escapedID(id)+"/promote", nil)
+	return answer[Promotion](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
+}
+
 // escapedID returns the ID of a lease for a path. Of a whole lease string it drops the secret, which proxies would log.
 func escapedID(id string) string {
 	id, _, _ = strings.Cut(id, ".")
@@ -279,6 +295,11 @@ type Waiter struct {
 	Cost map[string]int64 `json:"cost,omitempty"`
 	// BlockedAt names the semaphore that keeps the request waiting, if the token is for that semaphore.
 	BlockedAt string `json:"blocked_at,omitempty"`
+	// FirstID names the request until the leader changes, while each poll gives it a new ID. A leader before 0.11
+	// leaves it empty.
+	FirstID string `json:"first_id,omitempty"`
+	// Promoted says that an operator has moved the request to the front.
+	Promoted bool `json:"promoted,omitempty"`
 }
 
 // Waiters returns the first 1,000 requests that wait for a semaphore, by arrival and priority. With tenants, that is

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"iter"
+	"net/http"
 	"net/url"
 	"strings"
 )
@@ -24,8 +25,36 @@ type ShareBalance struct {
 // OwnBalance is what remains of one budget of a tenant.
 type OwnBalance struct {
 	Balance
-	// Capacity is how much the budget holds when it is full.
+	// Capacity is how much the budget holds when it is full, which includes TopUp.
 	Capacity int64 `json:"capacity"`
+	// TopUp is by how much the quota is raised until its period ends.
+	TopUp int64 `json:"top_up,omitempty"`
+}
+
+// TopUp is an amount for one balance.
+type TopUp struct {
+	// Budget is the budget's name.
+	Budget string `json:"budget"`
+	// Share names the tenant whose own budget it is. Default: the common budget.
+	Share string `json:"share,omitempty"`
+	// Amount is 1 to 2^53. A negative amount takes back that much of a quota's top-ups in this period.
+	Amount int64 `json:"amount"`
+}
+
+// ToppedUp is a budget right after a top-up, before any waiter was served.
+type ToppedUp struct {
+	// Added is the part of the amount that was applied.
+	Added int64 `json:"added"`
+	OwnBalance
+	// Warnings say that only a part was applied, or that the name had no balance and may be misspelled.
+	Warnings []string `json:"warnings,omitempty"`
+}
+
+// TopUp raises a quota until its period ends, or adds to a rate up to its burst. It is not safe to repeat, so it is sent
+// only once. Unless the error is a *Problem with a Status below 500, the amount may have been added. A server or a
+// leader before 0.11 answers with the kind not_found.
+func (c *Client) TopUp(ctx context.Context, semaphore string, t TopUp) (ToppedUp, error) {
+	return answer[ToppedUp](ctx, c, http.MethodPost, path("semaphores", semaphore, "/topup", nil), nil, t)
 }
 
 // Balances yields the balances of the tenants of a semaphore, sorted by name. A tenant has a balance from its first

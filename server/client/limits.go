@@ -107,6 +107,8 @@ type Obstacle struct {
 type StatusDetail struct {
 	// Balances says what is left of each budget. A negative value is a debt.
 	Balances map[string]int64 `json:"balances,omitempty"`
+	// TopUps says by how much each quota is raised until its period ends. Quotas without a top-up are left out.
+	TopUps map[string]int64 `json:"top_ups,omitempty"`
 	// Shares has the 100 shares with the most waiters, then the most permits. Idle shares with a balance come last.
 	Shares []ShareStatus `json:"shares,omitempty"`
 	// Slots has the slots that are named or disabled.
@@ -124,6 +126,8 @@ type ShareStatus struct {
 
 	// Balances says what is left of the share's own budgets, or is nil. The pointer keeps the struct comparable.
 	Balances *map[string]int64 `json:"balances,omitempty"`
+	// TopUps says by how much the share's own quotas are raised, or is nil.
+	TopUps *map[string]int64 `json:"top_ups,omitempty"`
 }
 
 // SlotStatus is a slot that is named or disabled.

@@ -17,7 +17,7 @@ export const Opens = ({holder, onClick}) => html`<button class="row plain" aria-
  */
 function Explanation({waiter, name}) {
   const [answer, setAnswer] = useState(/** @type {any} */ (null))
-  const id = answer?.items?.[0]?.steps[0].first_id ?? waiter.id // each poll gives a waiter a new id
+  const id = answer?.items?.[0]?.steps[0].first_id ?? waiter.first_id ?? waiter.id // each poll gives a waiter a new id
   useAnswer(async () => setAnswer(await api("GET", `why?q=${id}`).catch(error => ({error: error.message}))), 2000, id)
   if (!answer) return html`<p>Asking the server…</p>`
   if (answer.error) return html`<p class="refused" role="alert"><${Icon} of="bad" />${answer.error}</p>`
@@ -28,7 +28,9 @@ function Explanation({waiter, name}) {
     <dl>${found.actions.map((/** @type {any} */ action) => html`<dt>${action.text}:</dt><dd><code>${action.command}</code>
       <button type="button" class="small" onClick=${() => confirmAction(action, () => showWaiter({...waiter, id}, name))}>${actions[action.kind].verb}…</button></dd>`)}</dl>
     ${answer.note && html`<p>${withCode(answer.note)}</p>`}
-    ${may("operate") && html`<button type="button" class="link bad" onClick=${() => removeWaiter({...waiter, id}, name)}>Remove this request from the queue…</button>`}
+    <p>The request's id is <span class="mono">${id}</span>.</p>
+    ${may("operate") && html`<p><button type="button" class="link" onClick=${() => promote({...waiter, id}, name)}>Move this request to the front…</button></p>
+      <button type="button" class="link bad" onClick=${() => removeWaiter({...waiter, id}, name)}>Remove this request from the queue…</button>`}
   </div>`
 }
 
@@ -84,6 +86,19 @@ export function FoundWaiters({q}) {
 
 /** @type {(waiter: any, name: string) => void} name is the semaphore in whose queue it was clicked */
 export const showWaiter = (waiter, name) => ask({title: `Why does ${waiter.holder} wait?`, body: html`<${Explanation} waiter=${waiter} name=${name} />`})
+
+/** @type {(waiter: any, name: string) => void} afterwards shows why the request still waits, or that it was granted */
+const promote = (waiter, name) => ask({
+  title: "Move this request to the front?",
+  body: html`<p><b><${Name} of=${waiter.holder} /></b> is served next, before all priorities and tenants.
+    ${" "}No holder is stopped, and limits, budgets and pauses still apply.</p>
+    <${Field} name="reason" label="Reason" hint="The events keep it." required maxlength="200" />`,
+  verb: "Move it to the front",
+  run: async (/** @type {{reason: string}} */ fields) => {
+    const {id} = await api("POST", at("semaphores", name, `/waiters/${waiter.id}/promote`), fields)
+    showWaiter({...waiter, id, first_id: undefined}, name)
+  },
+})
 
 /** @type {(waiter: any, name: string) => void} */
 const removeWaiter = (waiter, name) => ask({

@@ -1,6 +1,6 @@
 // The budgets and named slots on the page of a semaphore.
 import {may, permitsOf} from "./live.js"
-import {refill, toggleSlot} from "./operate.js"
+import {refill, toggleSlot, topUp} from "./operate.js"
 import {isRateLimit, refills} from "./rates.js"
 import {Table} from "./table.js"
 import {clock, compact, count, faint, html, Name, plural, span, Tag} from "./ui.js"
@@ -54,7 +54,8 @@ export function limitOf(definition) {
 
 /** @type {(semaphore: Semaphore) => any[]} the common budgets, each with its balance */
 const budgetsOf = ({definition: {budgets = {}}, status}) => Object.entries(budgets).map(([name, b]) => ({
-  ...b, name, burst: capacityOf(b), balance: status.balances?.[name] ?? 0,
+  ...b, name, balance: status.balances?.[name] ?? 0,
+  topUp: status.top_ups?.[name], burst: capacityOf(b) + (status.top_ups?.[name] ?? 0),
   short: status.blocked?.budget === name && !status.blocked.share,
 }))
 
@@ -71,12 +72,18 @@ export function RateStrip({of}) {
   return html`<div class="rate">${b && html`<${Bar} left=${b.balance / b.burst} />`}<span title=${text}>${text}</span></div>`
 }
 
+/** @type {(amount: number) => string} */
+export const toppedUp = amount => `topped up by ${compact(amount)}`
+
 /** @type {Column[]} */
 const budgetColumns = [
   {title: "Budget", class: "name at-1", cell: b => html`<${Name} of=${b.name} />${b.short && html`<${Tag} icon="throttled">short<//>`}`},
   {title: "Balance", class: "right at-2", width: 210, cell: b => html`<b>${count(b.balance)}</b> of ${(b.burst < 1e6 ? count : compact)(b.burst)} left`},
   {title: "Used", width: 104, cell: b => html`<${Bar} left=${b.balance / b.burst} />`},
-  {title: "Refills", class: "right at-4", width: 140, cell: b => html`<span title=${b.per && (b.zone ?? "UTC")}>${refills(b)}</span>`},
+  {
+    title: "Refills", class: "right at-4", width: 160,
+    cell: b => html`<span title=${b.per && (b.zone ?? "UTC")}>${refills(b)}</span>${b.topUp && html`<div>${toppedUp(b.topUp)}</div>`}`,
+  },
 ]
 
 /** @param {{of: Semaphore}} props */
@@ -86,7 +93,8 @@ export function Budgets({of}) {
     `${share === "*" ? "Each tenant" : share}: ${Object.entries(list).map(([name, b]) => `${name} ${refills(b)}`).join(", ") || "none"}.`)
   return html`<section class="compact ${of.definition.budgets ? "" : "headless"}">
     <${Table} label="Budgets" items=${budgetsOf(of)} columns=${budgetColumns} head=${html`<h2>Budgets</h2>`}>
-      ${may("operate") && html`<button class="small" onClick=${() => refill(of)}>Refill…</button>`}
+      ${may("operate") && html`<button class="small" onClick=${() => topUp(of)}>Top up…</button>
+        <button class="small" onClick=${() => refill(of)}>Refill…</button>`}
     <//>
     ${own && html`<p class="hint">${shares.slice(0, sharesShown).join(" ")}${shares.length > sharesShown && " …"}</p>`}
   </section>`

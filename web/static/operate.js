@@ -3,7 +3,7 @@ import {useState} from "preact/hooks"
 import {api, at, heldSince, now} from "./live.js"
 import {isRateLimit} from "./rates.js"
 import {link, toSemaphore} from "./route.js"
-import {integer, readBudgets, writeBudgets} from "./syntax.js"
+import {amount, integer, readBudgets, writeBudgets} from "./syntax.js"
 import {ask, count, Field, html, Name, plural, span, Until} from "./ui.js"
 
 const path = (name, below) => at("semaphores", name, below)
@@ -87,6 +87,22 @@ export const refill = ({name, definition}) => ask({
   verb: "Refill the budgets",
   run: fields => api("POST", path(name, "/refill"), fields),
 })
+
+/** @param {any} semaphore */
+export function topUp({name, definition: {budgets = {}, share_budgets: own}}) {
+  const names = new Set([budgets, ...Object.values(own ?? {})].flatMap(Object.keys))
+  const shareHint = Object.keys(budgets).length ? "Empty: the common budget" : undefined
+  ask({
+    title: `Top up a budget of ${name}?`,
+    body: html`<p>A quota is that much higher until its period ends. A rate holds no more than its burst.</p>
+      <label class="field"><span>Budget</span><select name="budget">${[...names].map(budget => html`<option>${budget}</option>`)}</select></label>
+      <${Field} name="amount" label="Amount" hint="Such as 50k. A negative number takes a quota's top-up back." required />
+      ${own && html`<${Field} name="share" label="Of the tenant" hint=${shareHint} required=${!shareHint} />`}`,
+    verb: "Add the amount",
+    run: (/** @type {Record<string, string>} */ {budget, share, amount: text}) => api("POST", path(name, "/topup"),
+      {budget, share: share || undefined, amount: text.startsWith("-") ? -amount(text.slice(1)) : amount(text)}),
+  })
+}
 
 export const breakLease = (lease, name, typedReason = "") => ask({
   title: "Break this lease?",

@@ -234,7 +234,8 @@ const lineColumns = (name, numbered) => [
   {
     title: "Waiter", class: "name at-1",
     cell: w => html`<${Opens} holder=${w.holder} onClick=${() => showWaiter(w, name)} />${badges(w)}
-      ${w.away && html` <span class="shadow" title="The client is gone; its place is kept">away</span>`}`,
+      ${w.away && html` <span class="shadow" title="The client is gone; its place is kept">away</span>`}
+      ${w.promoted && html` <span class="shadow" title="An operator has moved it to the front">promoted</span>`}`,
   },
   {title: "Permits", class: "right", width: 72, cell: w => count(w.permits[name])},
   {title: "Priority", class: "right", width: 84, cell: w => w.priority ? (w.priority > 0 ? "+" : "") + w.priority : faint(0)},

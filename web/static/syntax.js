@@ -22,7 +22,7 @@ export function integer(text, advice = "write an integer") {
 const exponents = {k: 3, K: 3, M: 6, G: 9, T: 12}
 
 /** @param {string} text an integer that may end in k, M, G or T */
-function amount(text) {
+export function amount(text) {
   const [, digits, unit] = text.trim().match(/^(\d+(?:\.\d+)?) ?([kKMGT])$/) ?? []
   return integer(unit ? `${digits}e${exponents[unit]}` : text, "write an integer such as 500 or 2M")
 }

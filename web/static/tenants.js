@@ -1,14 +1,14 @@
 // The tenants on the page of a semaphore. The server lists the busiest, the lowest balances and the largest costs
 // separately. This file joins the three lists, so that each tenant has one row.
 import {useEffect, useState} from "preact/hooks"
-import {Bar, capacityOf, shareName, sharesShown} from "./limits.js"
+import {Bar, capacityOf, shareName, sharesShown, toppedUp} from "./limits.js"
 import {api, at, useAnswer} from "./live.js"
 import {Table} from "./table.js"
 import {compact, count, faint, html, span, sum} from "./ui.js"
 
 /** @typedef {import("./limits.js").Semaphore} Semaphore */
 /** @typedef {Record<string, number>} Amounts by budget */
-/** @typedef {{name: string, permits?: number, waiting?: number, balances?: Amounts, cost?: Amounts}} Tenant */
+/** @typedef {{name: string, permits?: number, waiting?: number, balances?: Amounts, top_ups?: Amounts, cost?: Amounts}} Tenant */
 
 /** balancesMax is the most items that the API has on a page. */
 const balancesMax = 1000
@@ -56,6 +56,7 @@ function useLowestBalances({name, definition}, prefix, size, named) {
   const lowest = page.items.map((/** @type {any} */ {share, hashed, budgets}) => ({
     name: hashed ? byHash.get(share) ?? "sha256:" + share : share,
     balances: Object.fromEntries(Object.entries(budgets).map(([budget, b]) => [budget, b.remaining])),
+    top_ups: Object.fromEntries(Object.entries(budgets).map(([budget, b]) => [budget, b.top_up])),
   }))
   return {lowest, total: page.total ?? 0, error}
 }
@@ -72,7 +73,10 @@ function rankByCost(costs = {}) {
 function rowOf(tenant, {definition: d, status}) {
   const own = (/** @type {any} */ byName = {}) => Object.hasOwn(byName, tenant.name) ? byName[tenant.name] : undefined
   const budgets = Object.entries(own(d.share_budgets) ?? d.share_budgets?.["*"] ?? {})
-    .map(([name, budget]) => ({name, capacity: capacityOf(budget), balance: Number(tenant.balances?.[name])}))
+    .map(([name, budget]) => {
+      const topUp = tenant.top_ups?.[name] ?? 0
+      return {name, topUp, capacity: capacityOf(budget) + topUp, balance: Number(tenant.balances?.[name])}
+    })
     .filter(budget => !Number.isNaN(budget.balance))
   const left = Math.min(1, ...budgets.map(budget => budget.balance / budget.capacity))
   // A tenant that the status leaves out is idle only if the status had room for all busy ones.
@@ -83,8 +87,9 @@ function rowOf(tenant, {definition: d, status}) {
 /** @type {(texts: string[]) => unknown} */
 const lines = texts => texts.length ? texts.map(text => html`<div>${text}</div>`) : faint("–")
 
-/** @type {(budget: {name: string, balance: number, capacity: number}) => string} */
-const remaining = ({name, balance, capacity}) => `${compact(balance)} of ${compact(capacity)} ${name} left`
+/** @type {(budget: {name: string, balance: number, capacity: number, topUp: number}) => string[]} */
+const remaining = ({name, balance, capacity, topUp}) =>
+  [`${compact(balance)} of ${compact(capacity)} ${name} left`, ...topUp ? [toppedUp(topUp)] : []]
 
 /** @type {import("./limits.js").Column[]} */
 const permitColumns = [
@@ -101,7 +106,7 @@ const permitColumns = [
 
 /** @type {import("./limits.js").Column[]} */
 const balanceColumns = [
-  {title: "Balance", class: "right at-4", width: 220, cell: t => lines(t.budgets.map(remaining))},
+  {title: "Balance", class: "right at-4", width: 220, cell: t => lines(t.budgets.flatMap(remaining))},
   {
     title: "Used", class: "at-5", width: 104,
     cell: t => t.budgets.length ? html`<${Bar} left=${t.left} />` : faint(""),

@@ -226,6 +226,18 @@ func (b *Balance) Fill(name string) {
 	b.markChanged("")
 }
 
+// TopUp adds an amount to the bucket with a name, which must exist, and returns how much it has added. A rate holds no
+// more than its burst. A quota is that much higher until its window ends, up to AmountMax. Only a quota takes a
+// negative amount, which takes back at most its top-ups.
+func (b *Balance) TopUp(name string, amount int64) (added int64, after BudgetStatus) {
+	now := b.ledger.host.Now()
+	of := b.find(name)
+	*of = of.refilled(now)
+	added = of.topUp(amount)
+	b.markChanged("")
+	return added, Bucket{of}.Status(now)
+}
+
 // Record is the stored form of a Balance, to be embedded in a caller's record.
 type Record struct {
 	Buckets      []bucket      `json:"b,omitempty"`

@@ -24,7 +24,7 @@ func (b Bucket) Cost(cost map[string]int64) int64 {
 	return 1
 }
 
-// Capacity returns the most tokens that the bucket holds.
+// Capacity returns the most tokens that the bucket holds without a top-up. No request may cost more.
 func (b Bucket) Capacity() int64 { return b.of.rule.Capacity() }
 
 // Tokens returns what the bucket holds at a time. A debt is negative.
@@ -60,7 +60,7 @@ func (b Bucket) Lost(now time.Duration) bool {
 // Status describes the bucket for people.
 func (b Bucket) Status(now time.Duration) BudgetStatus {
 	present := b.of.refilled(now)
-	status := BudgetStatus{Name: present.Name, Budget: present.rule.Budget, Balance: present.Balance}
+	status := BudgetStatus{Name: present.Name, Budget: present.rule.Budget, Balance: present.Balance, TopUp: present.TopUp}
 	if present.Balance < b.Capacity() {
 		status.Refill = min(present.reaches(max(0, present.Balance)+1)-now, PeriodMax)
 	}
@@ -84,7 +84,17 @@ type bucket struct {
 	Until    int64         `json:"w,omitempty"` // Until is the date at which a quota's window ends.
 	Lost     bool          `json:"l,omitempty"` // Lost says that data was lost in that window.
 	Filled   bool          `json:"r,omitempty"` // Filled says that an operator has refilled it after that loss.
+	TopUp    int64         `json:"x,omitempty"` // TopUp raises a quota in that window. Release 0.10 erases it.
 	rule     *rule
+}
+
+// ceiling returns up to where tokens may be added. The balance of a quota can exceed its capacity and its top-up once a
+// new window or zone has ended the top-up.
+func (b *bucket) ceiling() int64 {
+	if b.rule.isQuota() {
+		return max(b.rule.Amount+b.TopUp, b.Balance)
+	}
+	return b.rule.Capacity()
 }
 
 // newBucket returns a bucket that is full, unless its balance may have been lost.
@@ -111,6 +121,7 @@ func (b bucket) redefined(now time.Duration, r *rule) bucket {
 	if old.isQuota() && r.isQuota() {
 		if old.Window != r.Window || old.Zone != r.Zone {
 			b.Until = next.Until
+			b.TopUp = 0
 		}
 		b.rule = r
 		b.Balance = max(-AmountMax, b.Balance+r.Amount-old.Amount)
@@ -130,6 +141,11 @@ func (b bucket) redefined(now time.Duration, r *rule) bucket {
 func (b *bucket) adopt(stored bucket, amount int64) {
 	if b.rule.isQuota() && amount > 0 {
 		stored.Balance = max(-AmountMax, stored.Balance+b.rule.Amount-amount)
+	} else {
+		stored.Balance = min(stored.Balance, b.rule.Capacity())
+	}
+	if stored.Until != b.Until { // The window is over, or the rule has another one or none.
+		stored.TopUp = 0
 	}
 	if stored.Fraction >= uint64(b.rule.Per) {
 		stored.Fraction = 0
@@ -148,6 +164,7 @@ func (b bucket) refilled(now time.Duration) bucket {
 			b.Balance = b.rule.Amount
 			b.Lost = false
 			b.Filled = false
+			b.TopUp = 0
 		}
 		return b
 	}
@@ -166,9 +183,9 @@ func (b bucket) refilled(now time.Duration) bucket {
 	return b
 }
 
-// add changes the balance, up to the capacity and down to the largest debt. It returns the debt that did not fit.
+// add changes the balance, up to the ceiling and down to the largest debt. It returns the debt that did not fit.
 func (b *bucket) add(tokens int64) (uncharged int64) {
-	floor, ceiling := min(b.Balance, -b.rule.debtMax()), b.rule.Capacity()
+	floor, ceiling := min(b.Balance, -b.rule.debtMax()), b.ceiling()
 	b.Balance += tokens
 	if b.Balance >= ceiling || b.Balance < floor {
 		uncharged = max(0, floor-b.Balance)
@@ -185,12 +202,13 @@ func (b *bucket) pause(until time.Duration) {
 	}
 }
 
-// empty takes what is left, and keeps a debt.
+// empty takes what is left, ends a top-up, and keeps a debt.
 func (b *bucket) empty(now time.Duration) {
 	if b.rule.isQuota() {
 		*b = b.refilled(now)
 		b.Lost = true
 		b.Filled = false
+		b.TopUp = 0
 	}
 	b.Balance = min(b.Balance, 0)
 	b.Fraction = 0
@@ -199,9 +217,23 @@ func (b *bucket) empty(now time.Duration) {
 
 func (b *bucket) fill(now time.Duration) {
 	*b = b.refilled(now)
-	b.Balance = b.rule.Capacity()
+	b.Balance = b.ceiling()
 	b.Fraction = 0
 	b.Filled = b.Lost
+}
+
+// topUp is Balance.TopUp for a bucket that is refilled.
+func (b *bucket) topUp(amount int64) (added int64) {
+	if !b.rule.isQuota() {
+		added = min(amount, b.ceiling()-b.Balance)
+		b.add(added)
+		return added
+	}
+	room := max(0, AmountMax-b.ceiling())
+	added = max(-b.TopUp, min(amount, room))
+	b.TopUp += added
+	b.Balance += added // All that was spent of a top-up becomes debt, even beyond DebtMax.
+	return added
 }
 
 // reaches returns when so many tokens will have come together, as if the bucket had no capacity; 0 if they have. For
@@ -256,6 +288,9 @@ func (b *bucket) windowEnd() time.Duration {
 // fullAt returns from when on a new bucket would be the same.
 func (b *bucket) fullAt() time.Duration {
 	if b.Lost { // a new one would be empty, also after a refill of this one
+		return b.windowEnd()
+	}
+	if b.ceiling() > b.rule.Capacity() { // A new one would lack the top-up.
 		return b.windowEnd()
 	}
 	return b.reaches(b.rule.Capacity())

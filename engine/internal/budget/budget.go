@@ -70,7 +70,12 @@ type BudgetStatus struct {
 	Balance int64
 	// Refill is the time until there is more to spend, at most 366 days. It is 0 if the budget is full.
 	Refill time.Duration
+	// TopUp is by how much a quota is raised until its window ends.
+	TopUp int64 `json:",omitempty"`
 }
+
+// Capacity is the most that the budget holds now, which includes TopUp.
+func (s BudgetStatus) Capacity() int64 { return s.Budget.Capacity() + s.TopUp }
 
 // Validate returns an *apierror.Error for the first budget that is out of its range. field is the name of the map in
 // that error.

@@ -299,3 +299,24 @@ func TestValidateNamesTheFieldThatIsWrong(t *testing.T) {
 		}
 	}
 }
+
+func TestANewLeaderEndsATopUpWhoseQuotaChangedBeforeTheSweepReachedIt(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		next           Budget
+		balance, topUp int64
+	}{
+		{Budget{Amount: 20, Window: "hour"}, 25, 5},
+		{Budget{Amount: 10, Window: "day"}, 15, 0},
+		{Budget{Amount: 10, Per: time.Hour}, 10, 0},
+	} {
+		h := newHost(t, Budget{Amount: 10, Window: "hour"})
+		h.Open("acme", h.rules).TopUp("tokens", 5)
+		h.define(c.next)
+		h.failover()
+		got := Bucket{h.Find("acme").find("tokens")}.Status(h.now)
+		if got.Balance != c.balance || got.TopUp != c.topUp {
+			t.Errorf("%+v: got %+v, want the balance %d and the top-up %d", c.next, got, c.balance, c.topUp)
+		}
+	}
+}

@@ -114,6 +114,7 @@ var explainedAt = map[string]string{
 	"why": "troubleshooting.md#my-job-waits", "history": "monitoring.md#history", "events": "monitoring.md#audit-log",
 	"create": "definitions.md", "edit": "definitions.md", "pause": "semaphores.md#pausing", "refill": "rates.md#budgets",
 	"revoke": "leases.md#revoke-and-break", "break": "leases.md#revoke-and-break", "template": "semaphores.md#templates",
+	"promote": "stepping-in.md#serving-one-request-next", "topup": "stepping-in.md#topping-up-a-budget",
 	"export": "limits-in-git.md", "import": "limits-in-git.md", "policy": "policies.md",
 	"policy new": "policy-writing.md", "policy check": "policy-writing.md", "policy eval": "policy-writing.md", "policy test": "policy-writing.md",
 	"policy put": "policy-writing.md#uploading-a-policy", "policy versions": "policy-writing.md#replacing-a-policy",

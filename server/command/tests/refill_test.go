@@ -4,10 +4,12 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"strings"
+	"sync/atomic"
 	"testing"
 )
 
-func TestRefillSaysWhenTheServerIsTooOld(t *testing.T) {
+func TestRefillTopUpAndPromoteSayWhenTheServerIsTooOld(t *testing.T) {
 	t.Parallel()
 	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/problem+json")
@@ -16,4 +18,59 @@ func TestRefillSaysWhenTheServerIsTooOld(t *testing.T) {
 	}))
 	defer old.Close()
 	expectRun(t, 64, "upgrade_required: an older release", "", "refill", "api", "--url", old.URL)
+	expectRun(t, 64, "upgrade_required: an older release", "", "topup", "api", "tokens", "5", "--url", old.URL)
+	expectRun(t, 64, "upgrade_required: an older release", "", "promote", "api", "id", "--url", old.URL)
+}
+
+func TestATopUpIsSentOnlyOnce(t *testing.T) {
+	t.Parallel()
+	var sent atomic.Int64
+	failing := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodPost {
+			return // Both servers are ready.
+		}
+		sent.Add(1)
+		w.Header().Set("Content-Type", "application/problem+json")
+		w.WriteHeader(http.StatusServiceUnavailable)
+		_, _ = io.WriteString(w, `{"status":503,"kind":"no_leader","detail":"the leader did not answer"}`)
+	})
+	first, second := httptest.NewServer(failing), httptest.NewServer(failing)
+	defer first.Close()
+	defer second.Close()
+	expectRun(t, 69, "may have been applied", "", "topup", "api", "tokens", "5", "--url", first.URL+","+second.URL)
+	if sent.Load() != 1 {
+		t.Errorf("the top-up was sent %d times, want once", sent.Load())
+	}
+}
+
+func TestTopUpChangesOneBalanceAndNoDefinition(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	ok(t, "template", "put", "api/*", "--quota", "tokens=200/month", "--rate", "5/300d", "--url", url)
+	ok(t, "create", "llm", "--share-by", "tenant", "--share-quota", "*:tokens=10/month", "--url", url)
+	before := exported(t, url)
+	for _, step := range []struct {
+		args string
+		code int
+		says string
+	}{
+		{"topup api/acme tokens", 64, "usage: permitd topup NAME BUDGET AMOUNT"},
+		{"topup api/acme tokens 0", 64, "at least 1"},
+		{"topup api/acme tokens 5 --share=", 64, "--share is empty"},
+		{"topup api/* tokens 5", 64, "is a pattern"},
+		{"topup api/acme requests 1 --undo", 64, "is a rate"},
+		{"topup api/acme tokens 1k", 0, "api/acme had no balance on record"},
+		{"topup api/acme tokens 400 --undo", 0, "Took back 400. The balance is 800 of 800. The quota of 200 is raised by 600"},
+		{"topup api/acme requests 1", 0, "added only 0 of 1"},
+		{"get api/acme", 0, "top_up       tokens=600\n"},
+		{"balances api/*", 0, "api/acme\t100%\trequests=5,tokens=800\trequests=5,tokens=800\ttokens=600\n"},
+		{"consume llm --attr tenant=acme --cost tokens=10", 0, ""},
+		{"why llm", 0, "`permitd topup --share acme llm tokens AMOUNT`"},
+		{"topup llm tokens 5 --share acme --json", 0, `"top_up": 5`},
+		{"get llm", 0, "balance tokens=5, top-up tokens=5\n"},
+		{"balances llm", 0, "acme\t33%\ttokens=5\ttokens=15\ttokens=5\n"},
+	} {
+		expectRun(t, step.code, step.says, "", append(strings.Fields(step.args), "--url", url)...)
+	}
+	expectEqual(t, "the export", exported(t, url), before)
 }

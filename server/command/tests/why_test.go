@@ -33,6 +33,8 @@ big-job has waited \w+ for gpu=3 and licence. licence \(1 of 1\) is held by rend
 
   To stop that holder:   permitd revoke licence \w+
   To remove big-job:     permitd (revoke gpu (\w+))
+
+To serve my-job next, run .permitd promote gpu \w+.\. To remove the request, run .permitd revoke gpu \w+.\.
 $`).FindStringSubmatch(run("why my-job"))
 	if found == nil || !strings.Contains(run("line gpu"), "\t"+found[2]+"\n") {
 		t.Fatalf("why my-job: got\n%s\nwant the chain of causes, and a command that removes big-job by its ID in\n%s",

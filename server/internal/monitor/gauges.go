@@ -240,7 +240,7 @@ func (sum *gaugeSums) add(s *engine.Semaphore) {
 	}
 	for _, b := range s.Status.Detail.Budgets {
 		sum.budgets[series{budgetBalance, b.Name}] += float64(b.Balance)
-		sum.budgets[series{budgetBurst, b.Name}] += float64(b.Budget.Capacity())
+		sum.budgets[series{budgetBurst, b.Name}] += float64(b.Capacity())
 		sum.budgets[series{budgetRate, b.Name}] += float64(b.Budget.Amount) / b.Budget.Period().Seconds()
 	}
 }

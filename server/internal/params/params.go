@@ -245,6 +245,9 @@ func fieldsOf(into any) map[string]reflect.Kind {
 	for _, f := range reflect.VisibleFields(t) {
 		if name, _, _ := strings.Cut(f.Tag.Get("json"), ","); name != "" && name != "-" {
 			fields[name] = f.Type.Kind()
+			if f.Type == reflect.TypeFor[*string]() { // Otherwise a value such as 42 would become a number.
+				fields[name] = reflect.String
+			}
 		}
 	}
 	knownFields.Store(t, fields)

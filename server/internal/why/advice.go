@@ -2,6 +2,7 @@ package why
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/permitd/permitd/engine"
@@ -34,21 +35,43 @@ func (r *reader) offerRemoval(f *finding, text, name string) {
 }
 
 // offerRefill offers to fill one budget and no other: a share's own, or a common one. No command can name the share of
-// requests without a tenant.
+// requests without a tenant. For a quota it also names topup, which is no Action because it lacks the amount.
 func (r *reader) offerRefill(f *finding, budget, share string, own bool) {
 	refill := Action{Kind: "refill", Semaphore: f.Semaphore, Budget: budget, Share: share, Text: "To refill it early"}
-	verb := "refill"
+	budgets := f.sem.Definition.LimitsOrNone().Budgets
+	verb, topUp := "refill", "topup"
 	switch {
 	case own && (share == "" || !auth.Plain(share)):
 		return
 	case own:
+		budgets = f.sem.Definition.BudgetsOf(share)
 		verb += " --share " + cmdline.Quote(share)
+		topUp += " --share " + cmdline.Quote(share)
 	case f.hasShareBudgets():
 		refill.Common = true
 		verb += " --common"
 	}
 	refill.Command = cmdline.Format(verb, f.Semaphore, budget)
 	r.offer(f, refill, true)
+	if budgets[budget].Window != "" && r.asker.May(auth.ScopeOperate) == nil {
+		f.say("To raise the quota until its period ends, run `%s`.", cmdline.Format(topUp, f.Semaphore, budget, "AMOUNT"))
+	}
+}
+
+// commandsFor returns sentences with the commands that promote or remove a waiter, if the asker may run them. They are
+// no Actions, because programs run all of those to help that waiter.
+func (r *reader) commandsFor(id string) (sentences []string) {
+	w := r.waiter(id)
+	if w == nil || w.partlyHidden || r.asker.May(auth.ScopeOperate) != nil {
+		return nil
+	}
+	name := w.Wants[0].Semaphore
+	if !w.Promoted || w.Behind != "" {
+		promote := cmdline.Format("promote", name, w.FirstID)
+		sentences = append(sentences, fmt.Sprintf("To serve %s next, run `%s`.", w.Holder.Name, promote))
+	}
+	remove := cmdline.Format("revoke", name, w.FirstID)
+	return append(sentences, fmt.Sprintf("To remove the request, run `%s`.", remove))
 }
 
 func (f *finding) hasShareBudgets() bool {

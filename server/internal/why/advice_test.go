@@ -220,3 +220,45 @@ func TestABreakIsNamedWhereARevokeMayFreeNothing(t *testing.T) {
 		}
 	}
 }
+
+func TestCommandsForOneWaiterAndTopUpsAreNamedButAreNoActions(t *testing.T) {
+	t.Parallel()
+	s := newScene(t)
+	s.put("api", engine.Definition{Limits: &semaphore.Limits{Budgets: map[string]semaphore.Budget{"tokens": {Amount: 100, Window: "day"}}}})
+	s.check(s.state.TopUp(s.now, "api", semaphore.TopUp{Budget: "tokens", Amount: 50}))
+	s.state.EmptyBudgets()
+	s.ask("runaway", "api", cost(10))
+	s.ask("other", "api", cost(10))
+	answer := s.why("runaway")
+	for _, want := range []string{"`permitd promote api id1`", "`permitd revoke api id1`", "`permitd topup api tokens AMOUNT`"} {
+		if !strings.Contains(textOf(answer), want) {
+			t.Errorf("got %q, want %s in it", textOf(answer), want)
+		}
+	}
+	if got := answer.Items[0].Actions; len(got) != 1 || got[0].Command != "permitd refill api tokens" {
+		t.Errorf("got the actions %+v, want only the refill", got)
+	}
+	if got := textOf(s.why("api")); strings.Contains(got, "permitd promote") {
+		t.Errorf("for two waiters: got %q, want no promote", got)
+	}
+	s.asker = &auth.Principal{Scopes: []string{auth.ScopeRead}}
+	if got := textOf(s.why("runaway")); strings.Contains(got, "`permitd") {
+		t.Errorf("to a reader: got %q, want no command", got)
+	}
+}
+
+func TestAReservationUnderATenantsCapIsExplained(t *testing.T) {
+	t.Parallel()
+	s := newScene(t)
+	s.put("db", engine.Definition{Limit: 1, ShareBy: "tenant", ShareMax: 1})
+	held := s.ask("holder", "db", tenant("acme"))
+	s.ask("backlog", "db", tenant("acme"))
+	urgent := s.ask("urgent", "db", tenant("acme"))
+	_, _, err := s.state.Promote(s.now, "db", urgent)
+	s.check(nil, err)
+	s.state.Away(s.now, urgent)
+	s.release(held)
+	if got := textOf(s.why("backlog")); !strings.Contains(got, "1 is reserved for urgent") {
+		t.Errorf("got %q, want it to name the reservation for urgent", got)
+	}
+}

@@ -94,6 +94,9 @@ func (r *reader) examine(w *waiter) *finding {
 		f.Permits[want.Semaphore] = want.Weight
 	}
 	f.say("%s has waited %s for %s.", f.Holder, span(w.Waited), wanted(w.Wants))
+	if w.Promoted {
+		f.say("An operator has promoted it.")
+	}
 	if w.Away {
 		f.say("Its client is not connected, so it is passed over, and loses its place within %s.",
 			span(semaphore.PlaceKept))
@@ -216,7 +219,7 @@ func (r *reader) reserved(f *finding) {
 	switch {
 	case f.Cause == semaphore.CauseBudget:
 		f.say("Some of it is reserved for %s.", f.next.Holder.Name)
-	case f.Cause == semaphore.CausePermits:
+	case f.Cause == semaphore.CausePermits, f.Cause == semaphore.CauseShare:
 		f.say("Of the permits that become free, %s reserved for %s.", count(weight, "is", "are"), f.next.Holder.Name)
 	case f.Budget != "":
 		f.say("The budget %s of %s is reserved for %s.", f.Budget, f.Semaphore, f.next.Holder.Name)
@@ -270,6 +273,9 @@ func (r *reader) atCap(f *finding) {
 		return
 	}
 	r.offerStops(f, leases, f.share(f.Share).Permits+f.Permits[f.Semaphore]-f.ShareMax)
+	if f.waiter.ReservedFor != "" {
+		r.reserved(f)
+	}
 }
 
 func (r *reader) superseding(f *finding) {

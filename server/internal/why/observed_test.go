@@ -44,7 +44,7 @@ func TestWhatALimitWouldHaveHeldBackIsToldToThoseWhoMaySeeIt(t *testing.T) {
 
 	s.edit("api", func(d *engine.Definition) { d.Paused = true })
 	s.ask("job", "api")
-	expect("api", ofAPI)
+	expect("api", ofAPI+" To serve job next, run `permitd promote api id11`. To remove the request, run `permitd revoke api id11`.")
 
 	s.asker = operatorOf("sms/new")
 	expect("sms/new", "sms/new only observes. "+ofUnused)

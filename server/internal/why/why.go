@@ -53,7 +53,8 @@ type Answer struct {
 	Matches int `json:"matches"`
 	// An explanation of the longest matching wait at each of up to 5 semaphores, the longest wait first.
 	Items []Explanation `json:"items"`
-	// A sentence about what was left out, or about what a request would meet now if none waits.
+	// Sentences about what was left out, about what a request would meet now if none waits, or about how to promote or
+	// remove the request if only one matches.
 	Note string `json:"note,omitempty"`
 } //	@name	whyAnswer
 
@@ -158,6 +159,9 @@ func Explain(ctx context.Context, source Source, asker *auth.Principal, text str
 		notes = append(notes, "The request has just left the queue.")
 	} else if matches > len(ids) {
 		notes = append(notes, fmt.Sprintf("Of %d waiting requests, only the longest waits are shown.", matches))
+	}
+	if matches == 1 {
+		notes = append(notes, r.commandsFor(ids[0])...)
 	}
 	if r.incomplete {
 		notes = append(notes, "There are too many requests to search them all: ask by an id.")

@@ -227,7 +227,8 @@ func TestAWaiterThatIsAwayIsNotBlamedOnHolders(t *testing.T) {
 	holder, id := s.ask("holder", "db"), s.ask("my-job", "db")
 	s.state.Away(s.now, id)
 	s.release(holder)
-	const want = "my-job has waited 0ms for db. Its client is not connected, so it is passed over, and loses its place within 15s.\n"
+	const want = "my-job has waited 0ms for db. Its client is not connected, so it is passed over, and loses its place within 15s.\n" +
+		"To serve my-job next, run `permitd promote db id2`. To remove the request, run `permitd revoke db id2`."
 	if got := textOf(s.why(id)); got != want {
 		t.Errorf("got the explanation %q, want %q", got, want)
 	}

@@ -29,7 +29,8 @@ func NewBalances() *cobra.Command {
 		Long: "Lists the tenants that have spent of their own budgets, or only TENANT. " +
 			"LEFT is the smallest fraction that is left of any\n" +
 			"of a tenant's budgets, and the lowest comes first. " +
-			"BALANCE is what each budget holds now, and FULL what it can hold.\n\n" +
+			"BALANCE is what each budget holds now, and FULL what it can hold.\n" +
+			"TOP_UP is the part of FULL that permitd topup has added for this period.\n\n" +
 			"If NAME is the pattern of a template, and no semaphore has that very name, " +
 			"it lists the template's semaphores instead.",
 		Example: "  permitd balances api\n  permitd balances api acme\n  permitd balances 'api/*'",
@@ -71,7 +72,7 @@ func NewBalances() *cobra.Command {
 						balancesShown, len(list), items)
 					list = list[:balancesShown]
 				}
-				return cli.PrintTable(cmd.OutOrStdout(), column+" LEFT BALANCE FULL", balanceRows(list))
+				return cli.PrintWideTable(cmd.OutOrStdout(), column+" LEFT BALANCE FULL", balanceRows(list), "TOP_UP")
 			})
 		},
 	}
@@ -114,12 +115,16 @@ func balanceRows(list []client.ShareBalance) (rows [][]string) {
 		name := cmp.Or(b.Semaphore, b.Share, `""`)
 		remaining := map[string]int64{}
 		full := map[string]int64{}
+		topUps := map[string]int64{}
 		if b.Hashed {
 			name = "sha256:" + name
 		}
 		for budget, balance := range b.Budgets {
 			remaining[budget] = balance.Remaining
 			full[budget] = balance.Capacity
+			if balance.TopUp > 0 {
+				topUps[budget] = balance.TopUp
+			}
 		}
 		// Only a full budget shows 100%. The small term keeps 0.29 from showing as 28%.
 		percent := math.Floor(100*b.Left + 1e-9)
@@ -128,6 +133,7 @@ func balanceRows(list []client.ShareBalance) (rows [][]string) {
 			fmt.Sprintf("%.0f%%", percent),
 			formatAmounts(remaining),
 			formatAmounts(full),
+			formatAmounts(topUps),
 		})
 	}
 	return rows

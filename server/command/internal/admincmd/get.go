@@ -168,12 +168,16 @@ func (rows *Details) addUse(st *client.Status, limits *client.Limits) {
 			rows.Add("still_held", "the disabled slot "+cmp.Or(slot.Name, strconv.Itoa(slot.Number)))
 		}
 	}
+	rows.Add("top_up", formatAmounts(st.TopUps))
 	rows.Add("balance", formatAmounts(st.Balances))
 	for _, share := range st.Shares[:min(len(st.Shares), sharesShown)] {
 		held := strings.TrimSuffix(fmt.Sprintf("%d of %d", share.Permits, share.Max), " of 0")
 		text := fmt.Sprintf("%s: %s in use, %d waiting", cmp.Or(share.Name, `""`), held, share.Waiting)
 		if share.Balances != nil {
 			text += ", balance " + formatAmounts(*share.Balances)
+		}
+		if share.TopUps != nil {
+			text += ", top-up " + formatAmounts(*share.TopUps)
 		}
 		rows.Add("share", text)
 	}

@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"strconv"
 
@@ -24,7 +25,8 @@ func NewLine() *cobra.Command {
 			"FROM is the caller's address. STATE is waits, or away while the caller is gone\n" +
 			"and keeps its place. WAITS_FOR is the semaphore that keeps a request waiting, " +
 			"which differs if it needs several.\n" +
-			"permitd why ID explains its wait, and permitd revoke NAME ID removes it.",
+			"permitd why ID explains its wait, permitd promote NAME ID moves it to the front,\n" +
+			"and permitd revoke NAME ID removes it. An ID works until the leader changes.",
 		Example: "  permitd line gpu",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -42,18 +44,22 @@ func NewLine() *cobra.Command {
 					if w.Away {
 						state = "away"
 					}
+					priority := strconv.Itoa(w.Priority)
+					if w.Promoted && cli.IsTerminal(cmd.OutOrStdout()) { // Scripts expect a number.
+						priority = "promoted"
+					}
 					rows[i] = []string{
 						strconv.Itoa(w.Ahead + 1),
 						strconv.Itoa(w.Permits[args[0]]),
 						w.Holder,
 						w.Address,
-						strconv.Itoa(w.Priority),
+						priority,
 						parse.FormatAge(cli.Millis(w.WaitedMS)),
 						state,
 						w.Share,
 						formatAmounts(w.Cost),
 						w.BlockedAt,
-						w.ID,
+						cmp.Or(w.FirstID, w.ID),
 					}
 				}
 				return cli.PrintTable(cmd.OutOrStdout(),

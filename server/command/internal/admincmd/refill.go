@@ -38,15 +38,7 @@ func refillCommand(
 				return errors.New("BUDGET or --share is empty; leave it out to fill all")
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-				err := refill(ctx, cmd, c, args[0], which)
-				// Release 0.3 lacks the routes.
-				p, ok := errors.AsType[*client.Problem](err)
-				if ok && (p.Kind == "not_found" || p.Kind == "method_not_allowed") {
-					p.Kind = semaphore.ErrUpgradeRequired.Kind
-					p.Detail = "an older release still runs on this server or on the leader: upgrade both" +
-						proxyHint(args[0])
-				}
-				return err
+				return explainMissingRoute(refill(ctx, cmd, c, args[0], which), args[0])
 			})
 		},
 	}
@@ -55,6 +47,16 @@ func refillCommand(
 	cmd.Flags().BoolVar(&which.Common, "common", false, "only the common budgets, and none of any tenant")
 	r.AddOutputFlags(cmd)
 	return cmd
+}
+
+// explainMissingRoute rewords the answer of a server or a leader whose release lacks a route for a name.
+func explainMissingRoute(err error, name string) error {
+	p, ok := errors.AsType[*client.Problem](err)
+	if ok && (p.Kind == "not_found" || p.Kind == "method_not_allowed") {
+		p.Kind = semaphore.ErrUpgradeRequired.Kind
+		p.Detail = "an older release still runs on this server or on the leader: upgrade both" + proxyHint(name)
+	}
+	return err
 }
 
 // NewRefill returns the command permitd refill.

@@ -25,7 +25,9 @@ func ErrorText(cmd *cobra.Command, args []string, err error) string {
 	text := redact(err.Error())
 	if strings.Contains(text, " arg(s), ") { // This is cobra's "accepts 2 arg(s), received 1".
 		text = "usage: " + strings.TrimSuffix(cmd.UseLine(), " [flags]")
-		if strings.HasSuffix(cmd.Use, " ID") {
+		if cmd.Name() == "promote" {
+			text += "\npermitd line lists the ID of each waiter"
+		} else if strings.HasSuffix(cmd.Use, " ID") {
 			text += "\npermitd ps lists the ID of each lease"
 		}
 		return text

@@ -1,0 +1,175 @@
+package semaphore
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+)
+
+// An operator can promote a waiter, which puts it before all priorities and shares. That changes only its position in
+// the queues. Its arrival stays, so its measured wait stays true.
+//
+// Queues are not stored, and clients know nothing of a promotion. So the record of the request's first semaphore keeps
+// it. Say job-7 is promoted, and the leader fails. The next leader loads a promotion without a request. When the same
+// owner asks with the key job-7 and the same parameters, that request takes the promotion up. Its grant deletes the
+// promotion in the same batch, so a promotion is good for one lease.
+
+// promotionsMax is how many promotions the record of a semaphore may have.
+const promotionsMax = 100
+
+// promotion is an operator's order to serve a request first. Its exported fields are stored.
+type promotion struct {
+	Owner string `json:"u,omitempty"`
+	// Key is the request's key, or else its ID, which becomes its key when it comes back with its place.
+	Key         string `json:"k"`
+	Fingerprint uint64 `json:"i"`
+	// At is when the operator acted. No two promotions have the same time, and the latest is first.
+	At time.Duration `json:"t"`
+	// Until is when the promotion lapses. It is 0 while the request is in a queue.
+	Until time.Duration `json:"e,omitempty"`
+
+	// sem is the semaphore whose record has the promotion.
+	sem *semaphore
+	// r is nil while the request is gone.
+	r *request
+}
+
+// Promote puts a waiter first at all its semaphores, for one grant. The request still has to fit. Promote returns the
+// request's lease, and whether that was granted at once. Errors are ErrUnknownLease, and ErrTooManyWaiters if the
+// semaphore has 100 other promotions.
+func (s *State) Promote(now time.Duration, semaphore, id string) (l Lease, granted bool, err error) {
+	s.Expire(now)
+	r := s.findWaiter(semaphore, id)
+	if r == nil {
+		return Lease{}, false, s.notWaiting(semaphore, id)
+	}
+	sem := r.semaphores[0]
+	if r.waiter.promotion == nil && len(sem.promotions) >= promotionsMax {
+		return Lease{}, false, &Error{
+			Kind: ErrTooManyWaiters.Kind, Semaphore: semaphore,
+			Detail: fmt.Sprintf("%d requests are promoted already; try again when some have been granted", promotionsMax),
+		}
+	}
+	s.endPromotion(r)
+	s.promotedAt = max(s.now, s.promotedAt+1)
+	p := &promotion{
+		Owner:       r.lease.Holder.owner(),
+		Key:         cmp.Or(r.key.name, r.id),
+		Fingerprint: r.waiter.fingerprint,
+		At:          s.promotedAt,
+		sem:         sem,
+		r:           r,
+	}
+	sem.promotions = append(sem.promotions, p)
+	s.changeSemaphore(sem)
+	s.requeue(r, p)
+
+	lease := r.lease
+	s.servePending()
+	if r.inQueue() && r.state != stateAway {
+		s.tellPosition(r)
+	}
+	return *lease, r.state >= stateHeld, nil
+}
+
+// notWaiting returns the error for an ID that names no waiter of a semaphore.
+func (s *State) notWaiting(semaphore, id string) *Error {
+	detail := fmt.Sprintf("no request %.64s waits for %s; `permitd line` lists those that do", id, semaphore)
+	if l, held := s.HeldLease(s.latestID(id)); held && l.isOf(semaphore) {
+		detail = fmt.Sprintf("the request %s no longer waits, because it was granted", id)
+	}
+	return &Error{Kind: ErrUnknownLease.Kind, Semaphore: semaphore, Detail: detail}
+}
+
+// requeue moves a waiter to the position that it has with a promotion, or with none for nil.
+func (s *State) requeue(r *request, p *promotion) {
+	away := r.state == stateAway
+	s.dequeue(r) // The sets find r by its position, so it leaves them before that changes.
+	r.setPromotion(p)
+	s.enqueue(r, away)
+	if away {
+		s.reserveIfPromoted(r)
+	}
+}
+
+// setPromotion sets the promotion, which may be nil, and with it the position of a request that is in no queue.
+func (r *request) setPromotion(p *promotion) {
+	w := r.waiter
+	w.promotion = p
+	if p != nil {
+		w.at = -Never/2 - p.At // This is before any arrival and head start, and behind front.
+		return
+	}
+	headStart := time.Duration(w.priority) * cmp.Or(r.semaphores[0].def.PriorityStep, PriorityStep)
+	w.at = r.arrival - headStart
+}
+
+func (r *request) promoted() bool { return r.waiter.promotion != nil }
+
+// promotedFirst returns the entry of a share's head among the candidates. That is e, unless the head is promoted.
+func promotedFirst(e entry) entry {
+	if e.r != nil && e.r.promoted() {
+		e = e.r.waiter.entry
+		e.rank = -math.MaxFloat64
+	}
+	return e
+}
+
+// resumePromotion lets a new request take up the promotion that it had before a failover, a reconnect or a timeout. It
+// returns that promotion, or nil.
+func (s *State) resumePromotion(r *request, a *Acquire) *promotion {
+	for _, sem := range r.semaphores {
+		for _, p := range sem.promotions {
+			sameKey := p.Key == cmp.Or(a.Key, a.ID) && p.Owner == a.Holder.owner()
+			if !sameKey || p.Fingerprint != a.fingerprint(p.Fingerprint&1 == 1) {
+				continue
+			}
+			if p.r != nil { // It had no key, and came back with its place before its first call was cancelled.
+				s.requeue(p.r, nil)
+			}
+			p.r = r
+			p.Until = 0
+			s.changeSemaphore(sem)
+			return p
+		}
+	}
+	return nil
+}
+
+// keepPromotion gives the request of a promotion, which is gone, PlaceValid to come back.
+func (s *State) keepPromotion(p *promotion) {
+	p.r = nil
+	p.Until = s.now + PlaceValid
+	s.changeSemaphore(p.sem)
+	s.setAlarm(&p.sem.alarm, p.Until)
+}
+
+// endPromotion ends the promotion of a request, if it has one. The request keeps its position until the caller drops
+// its waiter or promotes it anew.
+func (s *State) endPromotion(r *request) {
+	if r.promoted() {
+		s.dropPromotion(r.waiter.promotion)
+	}
+}
+
+func (s *State) dropPromotion(p *promotion) {
+	p.sem.promotions = slices.DeleteFunc(p.sem.promotions, func(other *promotion) bool { return other == p })
+	s.changeSemaphore(p.sem)
+}
+
+// expirePromotions drops the promotions whose requests have not come back in time.
+func (s *State) expirePromotions(sem *semaphore) {
+	for _, p := range slices.Clone(sem.promotions) {
+		switch {
+		case p.r != nil:
+		case p.Until == 0: // The request was in the queue of the last leader.
+			s.keepPromotion(p)
+		case p.Until <= s.now:
+			s.dropPromotion(p)
+		default:
+			s.setAlarm(&sem.alarm, p.Until)
+		}
+	}
+}

@@ -1,0 +1,49 @@
+package server
+
+import (
+	"cmp"
+	"net/http"
+)
+
+// promotion is a request right after it was promoted.
+type promotion struct {
+	ID      string `json:"id"`      // The request's id, which its lease has too if it was granted.
+	Holder  string `json:"holder"`  // The holder's name, as lists and logs show it.
+	Granted bool   `json:"granted"` // True if the request was granted at once. Otherwise `/v1/why` says what it waits for.
+}
+
+// promoteWaiter moves a waiter to the front.
+//
+//	@Summary		Move a waiting request to the front
+//	@Description	The request is next at all its semaphores, before all priorities, tenants and earlier promotions. \
+//	@Description	No holder is stopped, and limits, budgets, caps and pauses still apply. Your token must be valid \
+//	@Description	for all semaphores that the request asks for.
+//	@ID				promote-waiter
+//	@Tags			leases
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Param			id		path	string	true	"The `id` or `first_id` of the waiting request."
+//	@Param			reason	query	string	false	"A text of up to 200 bytes for the audit log."
+//	@Produce		json
+//	@Success		200	{object}	promotion
+//	@Failure		404	{object}	problem	"unknown_lease"
+//	@Failure		429	{object}	problem	"too_many_waiters, if 100 requests are promoted already"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/waiters/{id}/promote [post]
+func (s *Server) promoteWaiter(w http.ResponseWriter, r *http.Request, who *principal) error {
+	var q struct {
+		Reason string `json:"reason"`
+	}
+	name := nameOf(r)
+	if err := cmp.Or(who.MayUse(name), decode(w, r, &q)); err != nil {
+		return err
+	}
+	if err := checkReason(q.Reason); err != nil {
+		return err
+	}
+	lease, granted, err := s.engine.Promote(s.ctx, name, r.PathValue("id"), who.MayEnd)
+	if err != nil {
+		return err
+	}
+	s.acted(r, who, actsOn(&lease, "waiter_promoted", q.Reason)...)
+	return sendJSON(w, http.StatusOK, promotion{ID: lease.ID, Holder: lease.Holder.Name, Granted: granted})
+}
