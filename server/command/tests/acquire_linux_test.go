@@ -112,6 +112,15 @@ func TestAcquireGivesBackALeaseThatItCannotPrint(t *testing.T) {
 	}
 }
 
+func TestOnlyARenewWithJSONFailsIfItCannotPrint(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	lease := strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url))
+	j := newScript(t, url, `for flag in "" --json; do $P renew `+lease+` $flag >/dev/full 2>said; echo $?; done`)
+	codes, _ := output(t, j.Cmd)
+	expectEqual(t, "the exit codes without and with --json", codes, "0\n69\n")
+}
+
 func TestASignalEndsAcquireWhileItsStderrIsStalled(t *testing.T) {
 	t.Parallel()
 	asked := make(chan struct{}, 2)

@@ -42,7 +42,10 @@ func NewRenew() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				_ = printGrant(r, cmd, g) // The lease is renewed, and the caller has its string already.
+				if r.JSON {
+					return cli.PrintJSON(cmd.OutOrStdout(), g)
+				}
+				fmt.Fprintln(cmd.OutOrStdout(), g.Secret) // This may fail, since the caller has the string already.
 				return nil
 			})
 		},
