@@ -167,6 +167,21 @@ func TestARunWaitsForTheSharersThatItsCommandLeaves(t *testing.T) {
 	}
 }
 
+// Each sharer reads the whole roster, so a job with many short ones would get slower and slower.
+func TestTheRosterDropsSharersThatHaveEnded(t *testing.T) {
+	t.Parallel()
+	j := newScript(t, serve(t, "--data", inMemory), `TMPDIR=. $run db -c '
+		$run db --reentrant -c "echo \$\$ >first"
+		$run db --reentrant -c "echo \$\$ >second; cat permitd-roster-*"'`)
+	roster, _ := output(t, j.Cmd)
+	for sharer, want := range map[string]bool{"first": false, "second": true} {
+		pid := j.await(sharer)
+		if got := strings.Contains(roster, fmt.Sprintf(`"%d":`, pid)); got != want {
+			t.Errorf("the roster %q lists the %s sharer, %d: got %v, want %v", roster, sharer, pid, got, want)
+		}
+	}
+}
+
 func TestAReentrantRunThatComesTooLateTakesItsOwnPermit(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)

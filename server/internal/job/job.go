@@ -83,7 +83,7 @@ func Start(cmd *exec.Cmd, spec Spec, stderr io.Writer) (*Job, error) {
 		}
 		return nil, errors.New(first.Error)
 	}
-	j.roster.add("command", first.PID)
+	j.roster.write(rosterEntries{Command: first.PID})
 	j.roster.unlock()
 	j.tree = spec.tree(cmd.Process.Pid, first.PID, ownSession())
 	j.commandFirst = spec.CommandFirst

@@ -57,17 +57,19 @@ func (o Owner) Relation() Relation {
 func (o Owner) Share() bool {
 	r := lockRoster(o.Roster)
 	defer r.close()
-	if o.relation(r.read()) != Member {
+	entries := r.read()
+	if o.relation(entries) != Member {
 		return false
 	}
 	self, _ := findProcess(os.Getpid())
-	r.add(self.pid, self.started)
+	entries.add(self)
+	r.write(entries)
 	return true
 }
 
 func (o Owner) relation(entries rosterEntries) Relation {
 	owner, alive := findProcess(o.PID)
-	if !alive || owner.started != o.Started || entries.closed {
+	if !alive || owner.started != o.Started || entries.Closed {
 		return Stranger
 	}
 	// Only on Linux does the owner remain the ancestor of an orphan. Elsewhere the walk may end at a sharer.
@@ -79,7 +81,7 @@ func (o Owner) relation(entries rosterEntries) Relation {
 	switch {
 	case !ok || !endsWalk(p):
 		return Stranger
-	case o.Session != nil && *o.Session != ownSession() && entries.command != ownSession():
+	case o.Session != nil && *o.Session != ownSession() && entries.Command != ownSession():
 		return Daemon
 	}
 	return Member

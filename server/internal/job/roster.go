@@ -3,41 +3,36 @@
 package job
 
 import (
+	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
+	"maps"
 	"math"
 	"os"
-	"strconv"
-	"strings"
 
 	"golang.org/x/sys/unix"
 )
 
 // A sharer is a process of the job that was started through permitd run --reentrant, and so relies on the job's
-// permits. A job lasts until its sharers have ended. They announce themselves in a file, the roster:
-//
-//	command 4711
-//	4720 8812345
-//	closed
-//
-// Each sharer adds its pid and its start time. The owner adds "closed" when none is left. Both do that under a lock, so
-// a sharer is either waited for or learns that it is too late.
+// permits. A job lasts until its sharers have ended. They announce themselves in a file, the roster. Each sharer adds
+// itself, and the owner closes the roster when none is left. Both do that under a lock, so a sharer is either waited
+// for or learns that it is too late.
 
 // roster is the open file. If that could not be opened, as on a read-only file system, the roster stays empty.
 type roster struct{ file *os.File }
 
-// rosterEntries is what a roster says.
+// rosterEntries is what a roster says, as JSON.
 type rosterEntries struct {
-	command int
-	// sharers has the start times by pid.
-	sharers map[int]string
-	closed  bool
+	// Command is the command's pid.
+	Command int `json:"command"`
+	// Sharers has the start times by pid.
+	Sharers map[int]string `json:"sharers,omitempty"`
+	Closed  bool           `json:"closed,omitempty"`
 }
 
 // lockRoster opens a roster, and waits for its lock.
 func lockRoster(path string) roster {
-	file, _ := os.OpenFile(path, os.O_RDWR|os.O_APPEND, 0) // The methods of a nil file only return errors.
+	file, _ := os.OpenFile(path, os.O_RDWR, 0) // The methods of a nil file only return errors.
 	r := roster{file}
 	_ = r.flock(unix.LOCK_EX)
 	return r
@@ -55,27 +50,26 @@ func (r roster) unlock() { _ = r.flock(unix.LOCK_UN) }
 // close also unlocks.
 func (r roster) close() { _ = r.file.Close() }
 
-func (r roster) add(words ...any) { _, _ = fmt.Fprintln(r.file, words...) }
-
+// read ignores what is left of a longer, earlier version behind the first JSON value.
 func (r roster) read() rosterEntries {
-	entries := rosterEntries{sharers: map[int]string{}}
-	text, _ := io.ReadAll(io.NewSectionReader(r.file, 0, math.MaxInt64))
-	for line := range strings.SplitSeq(string(text), "\n") {
-		word, rest, _ := strings.Cut(line, " ")
-		switch pid, err := strconv.Atoi(word); {
-		case err == nil:
-			entries.sharers[pid] = rest
-		case word == "command":
-			entries.command, _ = strconv.Atoi(rest)
-		case word == "closed":
-			entries.closed = true
-		}
-	}
+	entries := rosterEntries{Sharers: map[int]string{}}
+	_ = json.NewDecoder(io.NewSectionReader(r.file, 0, math.MaxInt64)).Decode(&entries)
 	return entries
 }
 
+// write does not truncate the file, because a sharer that was killed just then would leave it empty.
+func (r roster) write(entries rosterEntries) {
+	_ = json.NewEncoder(io.NewOffsetWriter(r.file, 0)).Encode(entries)
+}
+
 // has reports whether p is a sharer.
-func (e rosterEntries) has(p processInfo) bool { return e.sharers[p.pid] == p.started }
+func (e rosterEntries) has(p processInfo) bool { return e.Sharers[p.pid] == p.started }
+
+// add makes p a sharer. It drops those that have ended, since a job may start millions one after another.
+func (e rosterEntries) add(p processInfo) {
+	maps.DeleteFunc(e.Sharers, func(pid int, _ string) bool { return errors.Is(unix.Kill(pid, 0), unix.ESRCH) })
+	e.Sharers[p.pid] = p.started
+}
 
 // closeRoster closes the roster unless a sharer still runs, and reports whether it has. It never blocks.
 func (j *Job) closeRoster() (closed bool) {
@@ -90,8 +84,8 @@ func (j *Job) closeRoster() (closed bool) {
 		return false
 	}
 	defer j.roster.unlock()
-	if entries := j.roster.read(); len(entries.sharers) > 0 {
-		j.tree.known = entries.sharers // Except on Linux, nothing else leads to an orphan.
+	if entries := j.roster.read(); len(entries.Sharers) > 0 {
+		j.tree.known = entries.Sharers // Except on Linux, nothing else leads to an orphan.
 		for _, p := range j.tree.members() {
 			if entries.has(p) {
 				j.awaited = &p
@@ -99,7 +93,7 @@ func (j *Job) closeRoster() (closed bool) {
 			}
 		}
 	}
-	j.roster.add("closed")
+	j.roster.write(rosterEntries{Closed: true})
 	return true
 }
 
