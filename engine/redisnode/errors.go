@@ -42,7 +42,14 @@ func explain(err error) error {
 		strings.HasPrefix(text, "ACL failure in script") {
 		word = "NOPERM"
 	}
+	if strings.HasPrefix(text, "CROSSSLOT") { // Some proxies put ERR first.
+		word = "CROSSSLOT"
+	}
 	switch word {
+	case "CROSSSLOT":
+		return fmt.Errorf("%w: it has several shards, so the keys need a hash tag: pass --redis-prefix '{permitd}', "+
+			"or --to-redis-prefix for the target of a move. Another prefix is an empty store, "+
+			"so bring existing data there with `permitd move` or `permitd restore` (%w)", quorum.ErrInvalidNode, err)
 	case "REFUSED":
 		return fmt.Errorf("%w: %s", quorum.ErrRefused, text)
 	case "FORGOT":

@@ -24,6 +24,7 @@ import (
 	"fmt"
 	"net"
 	"regexp"
+	"strings"
 	"sync/atomic"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -46,7 +47,9 @@ type Config struct {
 	// below it the password, in at most 64 KiB. It must be readable in New, and is read again for each connection. If
 	// that fails or Redis refuses the login, the node tries the last one that Redis accepted, and its record warns.
 	Addr string
-	// Prefix begins all keys. It has 1 to 64 characters of A-Z a-z 0-9 . _ -. Default: "permitd".
+	// Prefix begins all keys. It has 1 to 64 characters of A-Z a-z 0-9 . _ -. Some of them may be in braces, as in
+	// "{permitd}". That is a hash tag, which keeps the keys together if one address has several shards behind it. It is
+	// refused in cluster mode, where Addr has the tag. Default: "permitd".
 	Prefix string
 	// CA is a file of PEM certificates that may sign the server's, for rediss://. It is read for each connection.
 	// Default: the system's certificates.
@@ -59,7 +62,7 @@ type Config struct {
 }
 
 // prefixes does not bound the length, since compiling that would take half a millisecond at each start.
-var prefixes = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
+var prefixes = regexp.MustCompile(`^[\w.-]*(\{[\w.-]+\}[\w.-]*)?$`)
 
 // Node is a Redis server. It is safe for concurrent use.
 type Node struct {
@@ -88,7 +91,12 @@ func New(c Config) (*Node, error) {
 	}
 	prefix := cmp.Or(c.Prefix, "permitd")
 	if len(prefix) > 64 || !prefixes.MatchString(prefix) {
-		return nil, fmt.Errorf("invalid prefix %q: use 1 to 64 of A-Z a-z 0-9 . _ -", prefix)
+		return nil, fmt.Errorf("invalid prefix %q: use 1 to 64 of A-Z a-z 0-9 . _ -, "+
+			"with at most one hash tag such as {permitd}, which must be closed and not empty", prefix)
+	}
+	if address.mode == cluster && strings.Contains(prefix, "{") {
+		return nil, fmt.Errorf("invalid prefix %q: redis+cluster:// has its hash tag in the URL, "+
+			"so choose a prefix without braces", prefix)
 	}
 	if address.mode == cluster {
 		prefix += ":{" + address.group + "}"

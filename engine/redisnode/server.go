@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -61,7 +62,14 @@ func (s server) unfit() error {
 	version, _, _ := strings.Cut(s.info["redis_version"], ".") // Valkey has it, too: 7.2.4
 	major, _ := strconv.Atoi(version)
 	mode := cmp.Or(s.info["redis_mode"], s.info["server_mode"]) // the second is Valkey's
+	// run_id is not required, because master_replid also changes in a restart.
+	missing := slices.DeleteFunc([]string{"redis_version", "role", "loading"}, func(field string) bool {
+		return s.info[field] != ""
+	})
 	switch {
+	case len(missing) > 0 && mode != sentinel:
+		return fmt.Errorf("%w: its INFO lacks %s; such a server is not supported, permitd needs Redis or Valkey",
+			quorum.ErrInvalidNode, strings.Join(missing, " and "))
 	case major < 7:
 		return fmt.Errorf("%w: it is Redis %s, permitd needs 7.0 or newer, or Valkey",
 			quorum.ErrInvalidNode, s.info["redis_version"])

@@ -84,7 +84,7 @@ func (s *serveOptions) addFlags(cmd *cobra.Command) {
 		"an odd number of Redis `nodes` to use instead of --data, with commas between them. "+
 			"Each is host:port or a URL with redis://, rediss://, unix://, redis+sentinel:// or redis+cluster://")
 	flags.StringVar(&s.prefix, "redis-prefix", "permitd",
-		"prefix of the Redis keys")
+		"prefix of the Redis keys; a service with several shards needs a hash tag in it, such as {permitd}")
 	flags.StringVar(&s.redisCA, "redis-ca", "",
 		"PEM file with the CA certificates that verify rediss:// nodes, in place of the system's")
 	flags.StringVar(&s.redisCert, "redis-cert", "",

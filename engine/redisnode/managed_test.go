@@ -1,0 +1,136 @@
+package redisnode_test
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/redisnode"
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+)
+
+func TestAPrefixMayHaveOneHashTag(t *testing.T) {
+	for _, c := range []struct{ addr, prefix, want string }{
+		{"r", "", "0 permitd:state"},
+		{"r", "{permitd}", "0 {permitd}:state"},
+		{"r", "prod.{a-1}_b", "0 prod.{a-1}_b:state"},
+		{"redis+sentinel://s/m", "{a}", "0 {a}:state"},
+		{"redis+cluster://c/a", "p", "0 p:{a}:state"},
+		{"redis+cluster://c/a", "{p}", "redis+cluster:// has its hash tag in the URL"},
+		{"r", "{}", "invalid prefix"},
+		{"r", "a{}b", "invalid prefix"},
+		{"r", "{a", "invalid prefix"},
+		{"r", "a}", "invalid prefix"},
+		{"r", "}a{", "invalid prefix"},
+		{"r", "{{a}}", "invalid prefix"},
+		{"r", "{a}{b}", "invalid prefix"},
+		{"r", "{a*}", "invalid prefix"},
+		{"r", "{" + strings.Repeat("a", 63) + "}", "invalid prefix"},
+	} {
+		n, err := redisnode.New(redisnode.Config{Addr: c.addr, Prefix: c.prefix})
+		if err != nil && !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%q at %s: got the error %q, want %q", c.prefix, c.addr, err, c.want)
+		} else if err == nil && n.Location() != c.want {
+			t.Errorf("%q at %s: got %q, want %q", c.prefix, c.addr, n.Location(), c.want)
+		}
+	}
+}
+
+func TestShardsBehindOneAddressAskForAHashTag(t *testing.T) {
+	shards := redistest.StartCluster(t, 1, 0)[0]
+	for name, replacements := range map[string][]string{
+		"as Redis says it": {"redis_mode:cluster", "redis_mode:standalone"},
+		"after ERR":        {"redis_mode:cluster", "redis_mode:standalone", "-CROSSSLOT", "-ERR CROSSSLOT"},
+	} {
+		addr := disguise(t, shards, append(replacements, "server_mode:cluster", "server_mode:standalone")...)
+		_, err := node(t, redisnode.Config{Addr: addr}).Connect(t.Context())
+		for _, want := range []string{"--redis-prefix '{permitd}'", "permitd move", "permitd restore", "CROSSSLOT"} {
+			if !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(err.Error(), want) {
+				t.Errorf("%s: got %v, want an ErrInvalidNode with %q", name, err, want)
+			}
+		}
+		filled(t, node(t, redisnode.Config{Addr: addr, Prefix: "{permitd}"}))
+	}
+}
+
+func TestAServerWhoseInfoLacksAFieldIsToldWhich(t *testing.T) {
+	server := redistest.Start(t)
+	lacking := func(fields ...string) *redisnode.Node {
+		var replacements []string
+		for _, field := range fields {
+			replacements = append(replacements, "\n"+field+":", "\nother:")
+		}
+		return node(t, redisnode.Config{Addr: disguise(t, server, replacements...)})
+	}
+	for want, n := range map[string]*redisnode.Node{
+		"its INFO lacks role and loading": lacking("role", "run_id", "loading"),
+		"its INFO lacks loading":          lacking("loading"),
+		"its INFO lacks redis_version":    lacking("redis_version"),
+	} {
+		_, err := n.Connect(t.Context())
+		want += "; such a server is not supported"
+		if !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an ErrInvalidNode with %q", err, want)
+		}
+	}
+	// Release 0.10 accepts a server without these.
+	filled(t, lacking("run_id", "master_replid", "redis_mode", "maxmemory_policy", "aof_enabled", "connected_slaves"))
+}
+
+// disguise returns the address of a proxy to the server, which lasts as long as the test. The proxy replaces texts in
+// the server's answers, given in pairs of old and new. So it can pose as a service that has another INFO.
+func disguise(t *testing.T, s *redistest.Server, replacements ...string) (addr string) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	t.Cleanup(func() { _ = listener.Close() })
+	replacer := strings.NewReplacer(replacements...)
+	go func() {
+		for {
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			go relay(client, s.Addr, replacer)
+		}
+	}()
+	return listener.Addr().String()
+}
+
+// relay serves one client of disguise, until either side hangs up.
+func relay(client net.Conn, addr string, replacer *strings.Replacer) {
+	defer func() { _ = client.Close() }()
+	server, err := net.Dial("tcp", addr)
+	if err != nil {
+		return
+	}
+	go func() {
+		_, _ = io.Copy(server, client)
+		_ = server.Close()
+	}()
+	answers := bufio.NewReader(server)
+	for {
+		line, err := answers.ReadString('\n')
+		if err != nil {
+			return
+		}
+		answer := replacer.Replace(line)
+		// A bulk string begins with its length, which a replacement may change.
+		if size, err := strconv.Atoi(strings.TrimSpace(line[1:])); line[0] == '$' && err == nil && size >= 0 {
+			bulk := make([]byte, size+len("\r\n"))
+			if _, err := io.ReadFull(answers, bulk); err != nil {
+				return
+			}
+			text := replacer.Replace(string(bulk[:size]))
+			answer = fmt.Sprintf("$%d\r\n%s\r\n", len(text), text)
+		}
+		if _, err := io.WriteString(client, answer); err != nil {
+			return
+		}
+	}
+}
