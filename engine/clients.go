@@ -84,11 +84,17 @@ type sentCommand struct {
 func (c *sentCommand) forResend(now time.Duration) command {
 	repeated := c.command
 	if a := repeated.Acquire; a != nil {
-		repeated.Acquire = new(*a)
-		// A request that waits keeps at least 1 ns, because a wait of 0 would make it a try.
-		repeated.Acquire.Wait = max(min(a.Wait, 1), a.Wait-(now-c.firstSent))
+		repeated.Acquire = shortened(a, now-c.firstSent)
 	}
 	return repeated
+}
+
+// shortened returns a copy of an acquire that has waited for some time.
+func shortened(a *Acquire, waited time.Duration) *Acquire {
+	next := *a
+	// A request that waits keeps at least 1 ns, because a wait of 0 would make it a try.
+	next.Wait = max(min(a.Wait, 1), a.Wait-waited)
+	return &next
 }
 
 func (c *clients) open(now func() time.Duration, secret func() string) {

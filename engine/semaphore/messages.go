@@ -289,6 +289,10 @@ type Event struct {
 	// event may be told as soon as that batch is committed, and its lease has no Fence. With 0 the event waits for its
 	// own batch.
 	Prepaid int64
+	// Withheld says that the call repeats a lease which it cannot have during State.Rest, and that its Wait is not over.
+	// The State does not keep the call. After Waiting, make it again from time to time with what is left of its Wait, but
+	// at least 1 ns. After Refused, make it again with a new ID.
+	Withheld bool
 }
 
 // Ended tells of the end of a lease, or that it was attached elsewhere.

@@ -57,6 +57,7 @@ type holding struct {
 	heard  bool // a caller may be using it, so a cancel leaves it alone
 	undone bool // its call was cancelled, so its permits do not cool
 
+	confirmed bool // It was renewed or attached under this leader.
 	takenOver bool // Another call has asked for it, and is not answered yet.
 
 	cancelledCall string // The lease has outlasted the cancel of this call, because another caller may have it.
@@ -202,12 +203,17 @@ func (m *model) handle(e Event) {
 	}
 }
 
+// withholds reports whether a repetition must not get the lease.
+func (m *model) withholds(l *holding) bool { return m.now < m.restUntil && !l.confirmed }
+
 // grantedAgain checks the answer to a repetition. Only a takeover gets a new fence.
 func (m *model) grantedAgain(caller string, told *Lease) {
 	l := m.held[told.ID]
 	switch {
 	case l == nil || l.order.ID != caller:
 		m.Fatalf("%s is granted again to %s, but is not held, or by a later attempt", told.ID, caller)
+	case m.withholds(l):
+		m.Fatalf("%s is granted again to %s in a rest, although its holder has not shown up", told.ID, caller)
 	case l.takenOver && told.Fence <= m.fence, !l.takenOver && told.Fence != l.Fence:
 		m.Fatalf("%s had the fence %d and gets %d after %d; a takeover: %v", l.ID, l.Fence, told.Fence, m.fence, l.takenOver)
 	}

@@ -149,6 +149,46 @@ var planted = []struct {
 		[]suite{{dir: "../../server/internal/why", run: "NarrowToken"}},
 	},
 	{
+		"withheld: a repetition gets its lease in a rest", "repetition.go",
+		"&& !r.confirmed:", "&& !r.confirmed && !MUTANT:", suitesOfWithholding,
+	},
+	{
+		"withheld: a lease stays withheld after the rest", "repetition.go",
+		"stateHeld && s.resting() > 0", "stateHeld && (MUTANT || s.resting() > 0)", suitesOfWithholding,
+	},
+	{
+		"withheld: a renewal confirms nothing", "lease.go",
+		"true\n\ts.renew(r, ttl)", "!MUTANT\n\ts.renew(r, ttl)", suitesOfWithholding,
+	},
+	{
+		"withheld: an attach confirms nothing", "lease.go",
+		"true\n\ts.move(r, true)", "!MUTANT\n\ts.move(r, true)", suitesOfWithholding,
+	},
+	{
+		"withheld: a wait never ends", "repetition.go",
+		"a.Wait > time.Nanosecond}", "a.Wait > time.Nanosecond || MUTANT && a.Wait > 0}", suitesOfWithholding,
+	},
+	{
+		"withheld: a resent call waits for its own lease", "repetition.go",
+		"e.Withheld && a.ID != r.caller {", "e.Withheld && (MUTANT || a.ID != r.caller) {", suitesOfWithholding,
+	},
+	{
+		"withheld: a grant that nobody heard of stays", "repetition.go",
+		"s.Cancel(s.now, a.ID, true)", "if !MUTANT { s.Cancel(s.now, a.ID, true) }", suitesOfWithholding,
+	},
+	{
+		"withheld: a cancelled acquire is made again", "../withheld.go",
+		"if l.requests[r.request.ID] != r {", "if !MUTANT && l.requests[r.request.ID] != r {", suitesOfWithholding,
+	},
+	{
+		"withheld: each retry is told to the caller", "../withheld.go",
+		"r.withheld = true", "r.withheld = !MUTANT", suitesOfWithholding,
+	},
+	{
+		"withheld: a resent acquire is refused before its wait is over", "../request.go",
+		"case a.WaitLeft > 0:", "case !MUTANT && a.WaitLeft > 0:", suitesOfWithholding,
+	},
+	{
 		"an overtaken attempt is accepted", "call.go",
 		"return overtaken ||", "return !MUTANT && overtaken ||", suitesOfCalls,
 	},
@@ -280,6 +320,8 @@ type suite struct {
 	dir, run, skip string
 	timeout        time.Duration // for a mutant that loops for ever. Default: 3 minutes
 }
+
+var suitesOfWithholding = []suite{{dir: ".", run: "TestScripts/withheld"}, {dir: "..", run: "In(A|The)Pause"}}
 
 // suitesOfTheRules are in the order in which they are tried: the quickest first.
 var suitesOfTheRules = []suite{

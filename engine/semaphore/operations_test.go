@@ -103,6 +103,10 @@ func (g *generator) nextAttempt(r *order) {
 func (g *generator) repeat() {
 	var earlier Acquire
 	if l := g.drawLease(); l != nil && l.order.Key != "" && g.random.oneIn(2) {
+		if g.withholds(l) {
+			g.repeatInVain(l)
+			return
+		}
 		earlier = l.order.Acquire
 		g.nextAttempt(l.order)
 		g.note("repeat %s as %s", l.ID, l.order.ID)
@@ -124,10 +128,27 @@ func (g *generator) repeat() {
 	g.arriveLate(earlier)
 }
 
+// repeatInVain repeats a lease that is withheld, which must change nothing.
+func (g *generator) repeatInVain(l *holding) {
+	again := *l.order
+	if again.AllFree { // It would be refused, and the model knows only refusals of requests in the queue.
+		return
+	}
+	g.nextAttempt(&again)
+	again.Wait = WaitMax
+	g.note("repeat %s in vain as %s", l.ID, again.ID)
+	before, _ := g.state.HeldLease(l.ID)
+	g.state.Acquire(g.now, again.Acquire)
+	if after, held := g.state.HeldLease(l.ID); held && !cmp.Equal(before, after) {
+		g.Fatalf("a repetition in a rest changed the lease: %s", cmp.Diff(before, after))
+	}
+	g.hear()
+}
+
 // takeOver has an exclusive call take over a lease that does not keep its key from others.
 func (g *generator) takeOver() {
 	l := g.drawLease()
-	if l == nil || l.order.Key == "" || l.order.ExclusiveKey || l.Revoked {
+	if l == nil || l.order.Key == "" || l.order.ExclusiveKey || l.Revoked || g.withholds(l) {
 		return
 	}
 	l.order.ID = g.newID()
@@ -277,6 +298,7 @@ func (g *generator) alterLease() {
 	switch g.note("%s %s", verb, l.ID); verb {
 	case "renew":
 		_, err = g.state.Renew(g.now, ref, pick(g.random, 0, 3*time.Second))
+		l.confirmed = l.confirmed || err == nil
 	case "attach":
 		if l.cancelledCall != "" && l.cancelledCall == l.order.Call.ID {
 			return // A call that was cancelled makes no further attempt.
@@ -284,6 +306,7 @@ func (g *generator) alterLease() {
 		ref.Call = l.order.Call
 		_, err = g.state.Attach(g.now, ref)
 		l.heard = true
+		l.confirmed = l.confirmed || err == nil
 	case "revoke":
 		_, err = g.state.Revoke(g.now, "", l.ID, "")
 	case "break":
@@ -473,6 +496,9 @@ func (g *generator) failOver() {
 	g.state = nextLeader(g, g.state, g.now, g.records)
 	for _, b := range g.books {
 		b.failOver()
+	}
+	for _, l := range g.held {
+		l.confirmed = false
 	}
 	after, _, _ := g.state.Leases(g.now, "", "", 0, 0, 1000)
 	g.checkOlderThan(after)

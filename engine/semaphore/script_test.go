@@ -387,6 +387,8 @@ func overLimit(l *Lease) string { return map[bool]string{true: ", over the limit
 func (w *scripted) take(t *testing.T) {
 	for _, e := range takeAudited(t, w.State, w.records) {
 		switch {
+		case e.Withheld:
+			w.print("%s < withheld, ask again%s", e.ID, map[bool]string{true: " with a new ID"}[e.Refused != nil])
 		case e.Waiting != nil:
 			w.print("%s < %d ahead%s%s", e.ID, e.Waiting.Ahead, map[bool]string{true: ", paused"}[e.Waiting.Paused], rests(e.Waiting.Resting))
 		case e.Granted != nil && e.Granted.End == Never && e.Granted.TTL != Never:

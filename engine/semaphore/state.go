@@ -158,7 +158,8 @@ func (s *State) needsFormat(format int, feature string) error {
 func (s *State) Term(term int64) { s.fence = max(s.fence, term<<21-1) }
 
 // Rest has nothing granted before until, whatever is free. It is for a state that may lack leases after a loss of data,
-// and so must wait until those have expired. Renewals and releases work meanwhile.
+// and so must wait until those have expired. Renewals and releases work meanwhile. A repetition gets a held lease only
+// once that was renewed or attached.
 func (s *State) Rest(until time.Duration) {
 	s.restUntil = until
 	s.stopAlarm(&s.restOver)

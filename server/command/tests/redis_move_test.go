@@ -134,3 +134,46 @@ func TestRedisDryRunOfAMoveWorksBesideAnEmbeddedServerAndCreatesNothing(t *testi
 	}
 	ok(t, "run", "db", "--url", url, "--", "true")
 }
+
+func TestRedisDataMovesToAPrefixWithAHashTagAndIsBackedUpAndRestoredThere(t *testing.T) {
+	t.Parallel()
+	redis := redistest.Start(t)
+	const rights = "+evalsha +script|load +info +config|get +hget +hmget +hlen +hscan +hset +hdel +unlink +rename +time"
+	redis.Do("ACL", "SETUSER", "permitd", "on", ">pw", "~{permitd}:*")
+	for right := range strings.FieldsSeq(rights) {
+		redis.Do("ACL", "SETUSER", "permitd", right)
+	}
+	restricted := "redis://permitd:pw@" + redis.Addr
+	tagged := []string{"--redis", restricted, "--redis-prefix", "{permitd}"}
+	var lease string
+	serveUntil := func(store []string, work func(url string)) {
+		server, url := startServer(t, store...)
+		awaitExit(t, 0, "health", "--url", url)
+		work(url)
+		_ = server.Process.Signal(syscall.SIGTERM)
+		ended(t, server)
+	}
+	serveUntil([]string{"--redis", redis.Addr}, func(url string) {
+		lease = strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--key", "job", "--url", url))
+	})
+
+	refusedMove(t, "has its hash tag in the URL", append(tagged, "--to-redis", "redis+cluster://"+redis.Addr)...)
+	ok(t, "move", "--redis", redis.Addr, "--to-redis", restricted, "--to-redis-prefix", "{permitd}")
+	backup := filepath.Join(t.TempDir(), "backup")
+	serveUntil(tagged, func(url string) {
+		ok(t, "renew", lease, "--url", url)
+		ok(t, "backup", backup, "--url", url)
+	})
+
+	redis.Do("FLUSHALL")
+	ok(t, append([]string{"restore", backup, "--yes"}, tagged...)...)
+	serveUntil(tagged, func(url string) {
+		again := []string{"acquire", "db", "--limit", "1", "--ttl", "1h", "--key", "job", "--wait", "1ms", "--url", url}
+		permitd(t, "", again...).expectStderr(t, "a repeated acquire", cli.ExitNoPermit, "nothing is granted for another")
+		ok(t, "renew", lease, "--url", url)
+		expectContains(t, "a repeated acquire after a renewal", ok(t, again...), lease)
+	})
+	if keys := fmt.Sprint(redis.Do("KEYS", "*")); keys != "[{permitd}:state]" {
+		t.Errorf("got the keys %s, want only {permitd}:state", keys)
+	}
+}

@@ -1,0 +1,36 @@
+package engine
+
+import "time"
+
+// In the pause after a loss of data, the State withholds a lease from an acquire that repeats its key. Such an acquire
+// is in no queue, so the leader keeps it, and makes it again until it gets another answer.
+//
+// Say a snapshot has brought back the lease of "worker-1", with 30 s left. worker-1 acquires again, and may wait for an
+// hour. It hears that it waits. After 30 s the lease expires, so the next retry is a new request, which joins the queue.
+
+// withheldRetry is how often the leader makes those acquires again.
+const withheldRetry = 250 * time.Millisecond
+
+// withhold keeps an acquire for retryWithheld. It reports whether its caller already knows that it waits.
+func (l *leader) withhold(now time.Duration, r *pendingAcquire) (told bool) {
+	l.withheld = append(l.withheld, r)
+	l.retryAt = min(l.retryAt, now+withheldRetry)
+	told = r.withheld
+	r.withheld = true
+	return told
+}
+
+// retryWithheld makes the acquires again in the order of their arrival, so the latest one with a key still wins.
+func (l *leader) retryWithheld(now time.Duration) {
+	withheld := l.withheld
+	l.withheld = nil
+	l.retryAt = Never
+	for _, r := range withheld {
+		if l.requests[r.request.ID] != r { // It was cancelled or resent.
+			continue
+		}
+		r.request = shortened(r.request, now-r.received)
+		r.received = now
+		l.acquire(now, r)
+	}
+}

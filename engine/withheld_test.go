@@ -1,0 +1,175 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// worker asks for the only permit of db with a key and a TTL of 5 minutes.
+func worker(wait time.Duration) Acquire {
+	a := one("db", wait)
+	a.Key = "worker-1"
+	a.TTL = 5 * time.Minute
+	return a
+}
+
+// withOldLease runs a test in a pause of 20 minutes. A snapshot has brought back a lease of worker-1 that was released,
+// and has forgotten who got its permit next.
+func withOldLease(t *testing.T, test func(t *testing.T, w *world, leader, follower *replica, old Lease)) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		w, first, follower, _ := oneRedis(t)
+		old := requestLease(first.Engine, worker(0), false).granted(t)
+		snapshot := w.nodes[0].Snapshot()
+		if _, err := first.Release(t.Context(), "db", old.Secret, 0); err != nil {
+			t.Fatal(err)
+		}
+		hold(t, first, "db", 20*time.Minute)
+		w.kill(first)
+		w.nodes[0].Restart(snapshot)
+		time.Sleep(15 * time.Second)
+		test(t, w, follower, w.start("new"), old)
+	})
+}
+
+// outcome returns the first event that is no place in the queue, and how long it took.
+func (c client) outcome() (Event, time.Duration) {
+	began := time.Now()
+	for {
+		if e := <-c.events; e.Waiting == nil {
+			return e, time.Since(began)
+		}
+	}
+}
+
+// expectWaiting lets a minute pass, in which a request must hear of the pause and of nothing else.
+func (c client) expectWaiting(t *testing.T) {
+	t.Helper()
+	time.Sleep(time.Minute)
+	if len(c.events) == 0 || len(c.events) > 3 {
+		t.Fatalf("got %d events, want 1 to 3 places in the queue", len(c.events))
+	}
+	for len(c.events) > 0 {
+		if e := <-c.events; e.Waiting == nil || e.Waiting.Resting == 0 {
+			t.Fatalf("got %+v, want the request to wait for the pause", e)
+		}
+	}
+}
+
+func TestInAPauseARepeatedAcquireIsRefusedAfterItsWholeWait(t *testing.T) {
+	withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, _ Lease) {
+		for _, r := range []*replica{leader, follower} {
+			for _, wait := range []time.Duration{0, time.Millisecond, 30 * time.Second} {
+				e, took := requestLease(r.Engine, worker(wait), false).outcome()
+				if e.Refused == nil || e.Refused.Obstacle.Cause != semaphore.CauseRecovering {
+					t.Fatalf("%s, with a wait of %v: got %+v, want a refusal for the pause", r.name, wait, e)
+				}
+				if took < wait || took > wait+time.Second {
+					t.Errorf("%s refused after %v, want %v", r.name, took, wait)
+				}
+			}
+		}
+	})
+}
+
+func TestInAPauseARepeatedAcquireGetsTheLeaseOnceThatIsSafe(t *testing.T) {
+	for name, makeSafe := range map[string]func(leader *replica, old Lease) error{
+		"the pause ends": func(leader *replica, _ Lease) error {
+			_, err := leader.Resume(context.Background())
+			return err
+		},
+		"the holder renews": func(leader *replica, old Lease) error {
+			_, err := leader.Renew(context.Background(), "db", old.Secret, 0)
+			return err
+		},
+		"the holder attaches": func(leader *replica, old Lease) error {
+			leader.Attach("db", old.Secret, func(Event) {})
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, old Lease) {
+				again := requestLease(follower.Engine, worker(time.Hour), true)
+				again.expectWaiting(t)
+				if err := makeSafe(leader, old); err != nil {
+					t.Fatal(err)
+				}
+				e, took := again.outcome()
+				if e.Granted == nil || e.Granted.ID != old.ID || e.Granted.Validity < 4*time.Minute || took > time.Second {
+					t.Errorf("got %+v after %v, want the lease %s, renewed, within a second", e, took, old.ID)
+				}
+			})
+		})
+	}
+}
+
+func TestInAPauseARepeatedAcquireBecomesANewRequestWhenTheLeaseExpires(t *testing.T) {
+	withOldLease(t, func(t *testing.T, w *world, leader, follower *replica, old Lease) {
+		again := requestLease(follower.Engine, worker(time.Hour), false)
+		again.expectWaiting(t)
+		leader.Close() // The wait outlasts a change of leader too.
+		again.expectWaiting(t)
+		pause := follower.Resting()
+		e, took := again.outcome()
+		if e.Granted == nil || e.Granted.Replayed || e.Granted.Fence <= old.Fence || took < pause-time.Second {
+			t.Errorf("got %+v after %v, want a new lease after %v", e, took, pause)
+		}
+	})
+}
+
+func TestOfTwoAcquiresThatRepeatAKeyInAPauseTheLaterOneWins(t *testing.T) {
+	withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, _ Lease) {
+		earlier := requestLease(follower.Engine, worker(time.Hour), false)
+		earlier.expectWaiting(t)
+		later := requestLease(leader.Engine, worker(time.Hour), false)
+		if e, _ := earlier.outcome(); !errors.Is(e.Failed, semaphore.ErrSuperseded) {
+			t.Errorf("the earlier one got %+v, want superseded", e)
+		}
+		if e, _ := later.outcome(); e.Granted == nil {
+			t.Errorf("the later one got %+v, want a grant", e)
+		}
+	})
+}
+
+func TestAnAcquireThatIsGivenUpInAPauseTakesNothing(t *testing.T) {
+	withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, _ Lease) {
+		again := requestLease(follower.Engine, worker(time.Hour), false)
+		again.expectWaiting(t)
+		again.Withdraw()
+		time.Sleep(leader.Resting() + time.Second)
+		hold(t, follower, "db", time.Minute)
+	})
+}
+
+// The leader grants db just as it loses the node, and a successor grants the same permit. Then the node loses that, and
+// the first leader goes on with what it has in its memory.
+func TestAGrantThatWasNeverCommittedIsNotToldInThePause(t *testing.T) {
+	for name, ttl := range map[string]time.Duration{"with a TTL": time.Minute, "without one": Never} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				w, leader, successor, _ := oneRedis(t)
+				leader.setWires(quorumtest.Silence)
+				w.network.mute(leader.name, true)
+				request := one("db", time.Hour)
+				request.TTL = ttl
+				first := requestLease(leader.Engine, request, false)
+				time.Sleep(2 * time.Second)
+				hold(t, successor, "db", 10*time.Minute)
+				w.kill(successor)
+				w.heal(leader)
+				w.failOver()
+				pause := leader.Resting()
+				first.expectWaiting(t)
+				e, took := first.outcome()
+				if e.Granted == nil || e.Granted.Validity < 50*time.Second || time.Minute+took < pause-time.Second {
+					t.Errorf("got %+v after %v, want a whole lease after %v", e, time.Minute+took, pause)
+				}
+			})
+		})
+	}
+}
