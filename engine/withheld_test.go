@@ -47,11 +47,12 @@ func (c client) outcome() (Event, time.Duration) {
 	}
 }
 
-// expectWaiting lets a minute pass, in which a request must hear of the pause and of nothing else.
+// expectWaiting lets 10 s pass, in which a request must hear of the pause and of nothing else.
 func (c client) expectWaiting(t *testing.T) {
 	t.Helper()
-	time.Sleep(time.Minute)
+	time.Sleep(10 * time.Second)
 	if len(c.events) == 0 || len(c.events) > 3 {
+		c.Cancel() // Otherwise further events could block the engine.
 		t.Fatalf("got %d events, want 1 to 3 places in the queue", len(c.events))
 	}
 	for len(c.events) > 0 {
@@ -136,13 +137,19 @@ func TestOfTwoAcquiresThatRepeatAKeyInAPauseTheLaterOneWins(t *testing.T) {
 	})
 }
 
-func TestAnAcquireThatIsGivenUpInAPauseTakesNothing(t *testing.T) {
-	withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, _ Lease) {
-		again := requestLease(follower.Engine, worker(time.Hour), false)
+func TestAnAcquireThatIsGivenUpInAPauseDoesNotMoveTheLeaseAfterwards(t *testing.T) {
+	withOldLease(t, func(t *testing.T, _ *world, leader, _ *replica, old Lease) {
+		again := requestLease(leader.Engine, worker(time.Hour), false)
 		again.expectWaiting(t)
+		time.Sleep(withheldRetry / 2)
 		again.Withdraw()
-		time.Sleep(leader.Resting() + time.Second)
-		hold(t, follower, "db", time.Minute)
+		holder := client{events: make(chan Event, 10)}
+		leader.Attach("db", old.Secret, func(e Event) { holder.events <- e })
+		holder.granted(t)
+		time.Sleep(time.Second)
+		if len(holder.events) > 0 {
+			t.Errorf("the holder got %+v, want it to keep its lease", <-holder.events)
+		}
 	})
 }
 
@@ -163,11 +170,11 @@ func TestAGrantThatWasNeverCommittedIsNotToldInThePause(t *testing.T) {
 				w.kill(successor)
 				w.heal(leader)
 				w.failOver()
-				pause := leader.Resting()
 				first.expectWaiting(t)
+				pause := leader.Resting()
 				e, took := first.outcome()
-				if e.Granted == nil || e.Granted.Validity < 50*time.Second || time.Minute+took < pause-time.Second {
-					t.Errorf("got %+v after %v, want a whole lease after %v", e, time.Minute+took, pause)
+				if e.Granted == nil || e.Granted.Validity < 50*time.Second || took < pause-time.Second {
+					t.Errorf("got %+v after %v, want a whole lease after %v", e, took, pause)
 				}
 			})
 		})

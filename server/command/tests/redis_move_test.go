@@ -154,7 +154,7 @@ func TestRedisDataMovesToAPrefixWithAHashTagAndIsBackedUpAndRestoredThere(t *tes
 		ended(t, server)
 	}
 	serveUntil([]string{"--redis", redis.Addr}, func(url string) {
-		lease = strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--key", "job", "--url", url))
+		lease = strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url))
 	})
 
 	refusedMove(t, "has its hash tag in the URL", append(tagged, "--to-redis", "redis+cluster://"+redis.Addr)...)
@@ -168,10 +168,7 @@ func TestRedisDataMovesToAPrefixWithAHashTagAndIsBackedUpAndRestoredThere(t *tes
 	redis.Do("FLUSHALL")
 	ok(t, append([]string{"restore", backup, "--yes"}, tagged...)...)
 	serveUntil(tagged, func(url string) {
-		again := []string{"acquire", "db", "--limit", "1", "--ttl", "1h", "--key", "job", "--wait", "1ms", "--url", url}
-		permitd(t, "", again...).expectStderr(t, "a repeated acquire", cli.ExitNoPermit, "nothing is granted for another")
 		ok(t, "renew", lease, "--url", url)
-		expectContains(t, "a repeated acquire after a renewal", ok(t, again...), lease)
 	})
 	if keys := fmt.Sprint(redis.Do("KEYS", "*")); keys != "[{permitd}:state]" {
 		t.Errorf("got the keys %s, want only {permitd}:state", keys)

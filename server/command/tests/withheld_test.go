@@ -1,0 +1,45 @@
+package tests
+
+import (
+	"net/http"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+func TestAfterARestoreAKeyGetsItsLeaseOnlyOnceThatIsRenewedAndFleetLockGoesOn(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", t.TempDir())
+	fleetLock := func(action string) {
+		t.Helper()
+		body := strings.NewReader(`{"client_params":{"id":"machine","group":"default"}}`)
+		request, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, url+"/fleetlock/v1/"+action, body)
+		request.Header.Set("fleet-lock-protocol", "true")
+		response, err := testenv.HTTP.Do(request)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = response.Body.Close() }()
+		if response.StatusCode != http.StatusOK {
+			t.Errorf("%s: got %s, want 200", action, response.Status)
+		}
+	}
+	acquire := func() []string {
+		return []string{"acquire", "db", "--limit", "1", "--ttl", "1h", "--key", "job", "--wait", "1ms", "--url", url}
+	}
+	lease := strings.TrimSpace(ok(t, acquire()...))
+	fleetLock("pre-reboot")
+	backup, restored := filepath.Join(t.TempDir(), "backup"), t.TempDir()
+	ok(t, "backup", backup, "--url", url)
+	ok(t, "restore", backup, "--data", restored)
+
+	url = serve(t, "--data", restored)
+	permitd(t, "", acquire()...).expectStderr(t, "a repeated acquire", cli.ExitNoPermit, "nothing is granted for another")
+	ok(t, "renew", lease, "--url", url)
+	expectContains(t, "a repeated acquire after a renewal", ok(t, acquire()...), lease)
+	fleetLock("pre-reboot")
+	fleetLock("steady-state")
+}
