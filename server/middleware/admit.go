@@ -41,7 +41,7 @@ func (l *Limiter) admit(t *ticket) (err error) {
 	if err := t.body.await(); err != nil {
 		return err
 	}
-	if err := l.describe(t); err != nil {
+	if err := l.prepare(t); err != nil {
 		return err
 	}
 	began := time.Now()

@@ -51,8 +51,9 @@ func (l *Limiter) parseCosts() (err error) {
 	return err
 }
 
-// describeCall takes model, deployment and cost from a request to a model API, as far as they are needed.
-func (l *Limiter) describeCall(t *ticket) (err error) {
+// readCall takes model, deployment and cost from a request to a model API, as far as they are needed. It fails if the
+// body is too large, does not arrive, or names two models.
+func (l *Limiter) readCall(t *ticket) (err error) {
 	r := t.request
 	attributes := t.acquire.Attributes
 	if len(l.tokenBudgets) > 0 {

@@ -279,7 +279,7 @@ func TestNoPathMakesACallFree(t *testing.T) {
 		for _, cfg := range []Config{{Estimate: tokens}, {Used: tokens, Request: client.Request{Cost: map[string]int64{"tokens": 9}}}} {
 			l, ticket := &Limiter{cfg: cfg}, &ticket{acquire: client.Request{Attributes: map[string]string{}}}
 			ticket.request, ticket.body = readAhead(t.Context(), httptest.NewRequest("POST", test.path, strings.NewReader(test.body)))
-			if err := errors.Join(l.parseCosts(), l.describeCall(ticket)); err != nil || ticket.free != test.free || (ticket.acquire.Cost["tokens"] == 0) != test.free {
+			if err := errors.Join(l.parseCosts(), l.readCall(ticket)); err != nil || ticket.free != test.free || (ticket.acquire.Cost["tokens"] == 0) != test.free {
 				t.Errorf("%+v: got free %v, cost %v, error %v, want free %v, tokens unless free, and no error",
 					test, ticket.free, ticket.acquire.Cost, err, test.free)
 			}

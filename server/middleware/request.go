@@ -17,6 +17,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/usage"
 )
 
@@ -181,31 +182,60 @@ func (l *Limiter) isHeader(attribute string) bool {
 	return slices.ContainsFunc(l.headers, func(h headerAttribute) bool { return h.name == attribute })
 }
 
-// describe says what a request acquires.
-func (l *Limiter) describe(t *ticket) error {
-	t.acquire = l.cfg.Request
-	t.acquire.Attributes = l.attributes(t.request)
-	if err := l.describeCall(t); err != nil {
+// prepare fills in what a request acquires, or returns why the request is refused.
+func (l *Limiter) prepare(t *ticket) error {
+	t.acquire = l.describe(t.request)
+	if err := l.readCall(t); err != nil {
 		return err
 	}
-	if l.cfg.RefuseWebSockets && strings.Contains(strings.ToLower(t.request.Header.Get("Upgrade")), "websocket") {
-		detail := "this service accepts no WebSockets: send the request over HTTP"
-		return &refusal{http.StatusUpgradeRequired, "websocket_refused", detail}
+	if err := l.checkHeaders(t.request); err != nil {
+		return err
 	}
-	if name := l.cfg.NameBy; name != "" {
-		if l.isHeader(name) && len(t.request.Header.Values(name)) > 1 {
-			return &refusal{http.StatusBadRequest, "bad_request", "the request has the header " + name + " twice"}
-		}
-		t.semaphore += "/" + sanitizeTo(cmp.Or(t.acquire.Attributes[name], "default"), valueMax-len(t.semaphore)-1)
-	}
-	for _, h := range l.headers {
-		if len(h.apiKeys(t.request)) > 1 {
-			detail := "the header " + h.name + " has different values: send one key"
-			return &refusal{http.StatusBadRequest, "bad_request", detail}
-		}
+	t.semaphore = l.semaphoreFor(t.acquire.Attributes)
+	if err := l.checkAPIKeys(t.request); err != nil {
+		return err
 	}
 	if len(l.cfg.Estimate) > 0 {
 		l.trialBursts.cut(t, l.cfg.Estimate)
+	}
+	return nil
+}
+
+// describe returns the acquire for a request, without what only its body tells.
+func (l *Limiter) describe(r *http.Request) client.Request {
+	acquire := l.cfg.Request
+	acquire.Attributes = l.attributes(r)
+	return acquire
+}
+
+// semaphoreFor returns the name of the semaphore that a request with these attributes takes.
+func (l *Limiter) semaphoreFor(attributes map[string]string) string {
+	if l.cfg.NameBy == "" {
+		return l.cfg.Semaphore
+	}
+	prefix := l.cfg.Semaphore + "/"
+	return prefix + sanitizeTo(cmp.Or(attributes[l.cfg.NameBy], "default"), valueMax-len(prefix))
+}
+
+// checkHeaders refuses an unwanted WebSocket, and a request that names its semaphore twice.
+func (l *Limiter) checkHeaders(r *http.Request) error {
+	if l.cfg.RefuseWebSockets && strings.Contains(strings.ToLower(r.Header.Get("Upgrade")), "websocket") {
+		detail := "this service accepts no WebSockets: send the request over HTTP"
+		return &refusal{http.StatusUpgradeRequired, "websocket_refused", detail}
+	}
+	if name := l.cfg.NameBy; l.isHeader(name) && len(r.Header.Values(name)) > 1 {
+		return &refusal{http.StatusBadRequest, "bad_request", "the request has the header " + name + " twice"}
+	}
+	return nil
+}
+
+// checkAPIKeys refuses a request that has different API keys in one header.
+func (l *Limiter) checkAPIKeys(r *http.Request) error {
+	for _, h := range l.headers {
+		if len(h.apiKeys(r)) > 1 {
+			detail := "the header " + h.name + " has different values: send one key"
+			return &refusal{http.StatusBadRequest, "bad_request", detail}
+		}
 	}
 	return nil
 }
