@@ -29,11 +29,15 @@ var (
 	choicesFields = []string{".n", ".generationConfig.candidateCount", ".generation_config.candidate_count"}
 	tokenArrays   = []string{".input[]", ".input[][]", ".prompt[]", ".prompt[][]"}
 
-	// notText are the keys of images, files and markup. A value with a space is text all the same, as in Anthropic's
-	// documents.
+	// notText are the keys of media, files, opaque state and markup. Gemini accepts each of its keys in two spellings.
+	// A value with a space is text all the same, as in Anthropic's documents.
 	notText = []string{
 		"data", "images[]", "image_url", "url", "file_data", "result",
-		"encrypted_content", "signature", "thoughtSignature",
+		"bytesBase64Encoded", "bytes_base64_encoded", "encodedVideo", "encoded_video",
+		"imageBytes", "image_bytes", "videoBytes", "video_bytes",
+		"consentAudio", "consent_audio", "voiceSampleAudio", "voice_sample_audio",
+		"encrypted_content", "encrypted_edit_state", "encrypted_index", "encrypted_stdout", "signature",
+		"thoughtSignature", "thought_signature", "continuationToken", "continuation_token",
 		"role", "type", "model", "media_type", "mimeType", "mime_type", "encoding_format",
 	}
 
