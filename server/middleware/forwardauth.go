@@ -19,8 +19,8 @@ import (
 // LocalLimit is. The headers leave out budgets that only observe.
 //
 // The handler believes X-Forwarded-Method, X-Forwarded-Uri and the last entry of X-Forwarded-For, so only the gateway
-// may reach it. A call that lacks one of them gets 400. The error names what in Config needs more of a request than a
-// gateway tells.
+// may reach it. From that entry it steps back past Config.TrustedProxies. A call that lacks one of the headers gets
+// 400. The error names what in Config needs more of a request than a gateway tells.
 func (l *Limiter) ForwardAuth() (http.Handler, error) {
 	nameBy := l.cfg.NameBy
 	_, fixed := l.cfg.Request.Attributes[nameBy]

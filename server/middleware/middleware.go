@@ -19,6 +19,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/http"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -105,6 +106,11 @@ type Config struct {
 	DryRun bool
 	// Observe, if set, is called once after each request. Calls may be concurrent.
 	Observe func(Report)
+
+	// TrustedProxies lists the load balancers whose X-Forwarded-For header decides client_address and client_network.
+	// The client is the last address in the header that is not listed. List no callers, because they could then name
+	// any address. Default: the client is the request's RemoteAddr.
+	TrustedProxies []netip.Prefix
 }
 
 // Limiter makes HTTP requests wait for permits. It is safe for concurrent use.

@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
+	"net/url"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -63,6 +65,29 @@ func TestAClientsNetworkIsItsIPv4AddressOrItsSlash64(t *testing.T) {
 		r.RemoteAddr = peer
 		if got := new(Limiter).attributes(r)["client_network"]; got != want {
 			t.Errorf("peer %s: got the client_network %q, want %q", peer, got, want)
+		}
+	}
+}
+
+func TestOnlyTrustedProxiesNameTheClient(t *testing.T) {
+	balancers := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
+	for _, test := range []struct {
+		trusted               []netip.Prefix
+		peer, forwarded, want string
+	}{
+		{nil, "10.0.0.1:80", "192.0.2.7", "10.0.0.1 10.0.0.1"},
+		{nil, "[::ffff:10.0.0.1]:80", "192.0.2.7", "::ffff:10.0.0.1 10.0.0.1"},
+		{balancers, "10.0.0.1:80", "198.51.100.1, 192.0.2.7, 10.0.0.2", "192.0.2.7 192.0.2.7"},
+		{balancers, "10.0.0.1:80", "[2001:db8::7]:4711", "2001:db8::7 2001:db8::/64"},
+		{balancers, "10.0.0.1:80", "192.0.2.7, unknown", "10.0.0.1 10.0.0.1"},
+		{balancers, "10.0.0.1:80", "", "10.0.0.1 10.0.0.1"},
+		{balancers, "192.0.2.7:80", "198.51.100.1", "192.0.2.7 192.0.2.7"},
+	} {
+		r := &http.Request{RemoteAddr: test.peer, URL: &url.URL{}, Header: http.Header{"X-Forwarded-For": {test.forwarded}}}
+		a := (&Limiter{cfg: Config{TrustedProxies: test.trusted}}).attributes(r)
+		if got := a["client_address"] + " " + a["client_network"]; got != test.want {
+			t.Errorf("peer %s with X-Forwarded-For %q, trusting %v: got the address and network %q, want %q",
+				test.peer, test.forwarded, test.trusted, got, test.want)
 		}
 	}
 }

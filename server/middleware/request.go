@@ -18,6 +18,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/clientaddr"
 	"github.com/permitd/permitd/server/internal/usage"
 )
 
@@ -85,7 +86,7 @@ func parseHeaders(plain, secret []string) (headers []headerAttribute, err error)
 func (l *Limiter) attributes(r *http.Request) map[string]string {
 	a := map[string]string{}
 	maps.Copy(a, l.cfg.Request.Attributes)
-	address := addressOf(r.RemoteAddr)
+	address := l.clientAddress(r)
 	a["method"] = sanitize(r.Method)
 	a["path"] = sanitize(path.Clean("/" + r.URL.Path))
 	a["client_address"] = sanitize(address)
@@ -111,6 +112,15 @@ func (l *Limiter) attributes(r *http.Request) map[string]string {
 		a[networkAttribute] = sanitize(networkOf(address))
 	}
 	return a
+}
+
+// clientAddress returns the caller's address. Without trusted proxies it keeps its spelling, since it may name a
+// semaphore.
+func (l *Limiter) clientAddress(r *http.Request) string {
+	if len(l.cfg.TrustedProxies) == 0 {
+		return addressOf(r.RemoteAddr)
+	}
+	return clientaddr.Of(r, l.cfg.TrustedProxies)
 }
 
 // addressOf removes the port from a peer's address. One that an outer middleware or a gateway has set may have no port.

@@ -408,6 +408,7 @@ func TestTheProxyRefusesWrongFlagsAtItsStart(t *testing.T) {
 		"--cost=tokens=llm:in": "llm:input", "--cost=a=llm,a=1": "twice", "--cost=a=1,a=llm": "twice", "--used=tokens=LLM": "tokens=llm", "--name-by=modle": "use model",
 		"--pass=health": "GET /health", "--pass=get /health": "GET /health", "--pass=/a,/b": "write one", "--pass=/a/*": "/static/", "--pass=/{a": "wildcard", "--pass=": "route",
 		"--finish-timeout=-1s": "negative", "--upstream-idle-timeout=0": "above 0",
+		"--trusted-proxies=cdn": "neither an address nor a CIDR",
 	} {
 		r := permitd(t, "", "proxy", "svc", "--listen", "127.0.0.1:0", "--url", service.url, "--upstream", service.url, flag)
 		r.expectStderr(t, flag, cli.ExitUsage, says)
@@ -474,6 +475,43 @@ func TestByDefaultARequestOutlastsItsCallerAndARestartOfPermitd(t *testing.T) {
 	if r := permitd(t, "", "acquire", "svc", "--wait", "1s", "--url", url); r.code != cli.ExitNoPermit || service.active.Load() != 1 {
 		t.Errorf("acquire after the restart: got %+v with %d requests at the upstream, want exit code %d with 1",
 			r, service.active.Load(), cli.ExitNoPermit)
+	}
+}
+
+func TestBehindTrustedProxiesEachCallerHasOneAllowance(t *testing.T) {
+	t.Parallel()
+	url, upstream := serve(t, "--data", inMemory), newCountingService(t, 9).url
+	ok(t, "template", "put", "*", "--rate", "2/24h", "--url", url)
+	// The first caller invents the beginning of the header. The last request comes from a second caller.
+	chains := []string{"198.51.100.1, 192.0.2.7", "198.51.100.2, 192.0.2.7", "10.0.0.9, 192.0.2.7", "192.0.2.8"}
+	for args, want := range map[string]string{
+		"a --trusted-proxies 127.0.0.1,10.0.0.0/8 --upstream " + upstream: "[200 200 429 200]",
+		"b --trusted-proxies 10.0.0.0/8 --upstream " + upstream:           "[200 200 429 429]",
+		"c --upstream " + upstream:                                        "[200 200 429 429]",
+		"d --trusted-proxies 10.0.0.0/8 --forward-auth":                   "[200 200 429 200]",
+		"e --forward-auth": "[200 200 429 429]",
+	} {
+		const common = "proxy --name-by client_network --wait 0 --unavailable-after 1m --listen 127.0.0.1:0 --url "
+		cmd := process(t, strings.Fields(common+url+" "+args)...)
+		cmd.Env = append(cmd.Env, "PERMITD_TRUSTED_PROXIES=127.0.0.1,10.0.0.0/8") // It is only for serve.
+		proxy := announced.FindStringSubmatch(started(t, cmd))[1]
+		var statuses []int
+		for _, chain := range chains {
+			r, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, proxy, nil)
+			r.Header.Set("X-Forwarded-For", chain+", 10.0.0.1")
+			r.Header.Set("X-Forwarded-Method", "GET")
+			r.Header.Set("X-Forwarded-Uri", "/")
+			response, err := testenv.HTTP.Do(r)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, _ = io.Copy(io.Discard, response.Body)
+			_ = response.Body.Close()
+			statuses = append(statuses, response.StatusCode)
+		}
+		if got := fmt.Sprint(statuses); got != want {
+			t.Errorf("proxy %s: got the statuses %s, want %s", args, got, want)
+		}
 	}
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/clientaddr"
 	"github.com/permitd/permitd/server/internal/proxy"
 )
 
@@ -30,7 +31,7 @@ type proxyOptions struct {
 	cli.Remote
 	cfg                           proxy.Config
 	listen, adminListen, upstream string
-	attrs, used                   []string
+	attrs, used, trustedProxies   []string
 }
 
 // New returns the command permitd proxy.
@@ -99,6 +100,9 @@ func (o *proxyOptions) addFlags(cmd *cobra.Command) {
 		"request header that becomes an attribute; the usual credentials are hashed")
 	flags.StringSliceVar(&o.cfg.SecretHeaders, "secret-header", nil,
 		"like --header, but always hashed")
+	flags.StringSliceVar(&o.trustedProxies, "trusted-proxies", nil,
+		"addresses or CIDR ranges of your load balancers; "+
+			"their X-Forwarded-For header decides client_address and client_network")
 	flags.IntVar(&o.cfg.MaxWaiting, "max-waiting", 1000,
 		"how many requests may wait in this proxy; "+
 			"each keeps up to 1 MiB of its body in memory, or more if the proxy has to read a call to a model API")
@@ -181,6 +185,9 @@ func (o *proxyOptions) parse(cmd *cobra.Command, names []string) (err error) {
 	case cfg.NameBy != "" && cfg.Request.Limit != 0:
 		return errors.New(
 			"--name-by excludes --limit, or callers could invent fresh limits: declare the semaphores, or a template")
+	}
+	if cfg.TrustedProxies, err = clientaddr.ParseProxies(o.trustedProxies); err != nil {
+		return fmt.Errorf("--trusted-proxies: %w", err)
 	}
 	cfg.Used = map[string]string{}
 	for _, pair := range o.used {

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/netip"
 	"strings"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/command/internal/declare"
+	"github.com/permitd/permitd/server/internal/clientaddr"
 	"github.com/permitd/permitd/server/internal/monitor"
 	"github.com/permitd/permitd/web"
 )
@@ -181,23 +181,9 @@ func (s *serveOptions) serverConfig(log *slog.Logger, memoryLimit int) (cfg serv
 	if s.logLeases {
 		cfg.LeaseLog = s.logger(s.stderr.LeaseLines())
 	}
-	if cfg.TrustedProxies, err = parseTrustedProxies(s.proxies); err != nil {
-		return cfg, err
+	if cfg.TrustedProxies, err = clientaddr.ParseProxies(s.proxies); err != nil {
+		return cfg, cli.Misconfigured("--trusted-proxies: %w", err)
 	}
 	err = s.deprecated.apply(&cfg, log)
 	return cfg, err
-}
-
-// parseTrustedProxies reads addresses and CIDRs.
-func parseTrustedProxies(texts []string) (list []netip.Prefix, err error) {
-	for _, text := range texts {
-		prefix, err := netip.ParsePrefix(text)
-		if address, addressErr := netip.ParseAddr(text); addressErr == nil {
-			prefix = netip.PrefixFrom(address, address.BitLen())
-		} else if err != nil {
-			return nil, cli.Misconfigured("--trusted-proxies: %q is neither an address nor a CIDR", text)
-		}
-		list = append(list, prefix.Masked())
-	}
-	return list, nil
 }

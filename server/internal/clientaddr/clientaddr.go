@@ -1,0 +1,57 @@
+// Package clientaddr finds the address of a client behind trusted proxies. The server, the proxy and the middleware all
+// use it, so that one list of proxies means the same to each.
+package clientaddr
+
+import (
+	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// ParseProxies reads IP addresses and CIDR ranges. The error quotes the first text that is neither.
+func ParseProxies(texts []string) (proxies []netip.Prefix, err error) {
+	for _, text := range texts {
+		prefix, err := netip.ParsePrefix(text)
+		if address, addressErr := netip.ParseAddr(text); addressErr == nil {
+			prefix = netip.PrefixFrom(address, address.BitLen())
+		} else if err != nil {
+			return nil, fmt.Errorf("%q is neither an address nor a CIDR", text)
+		}
+		proxies = append(proxies, prefix.Masked())
+	}
+	return proxies, nil
+}
+
+// Of returns the address that a request came from, without the port. A client can write the beginning of
+// X-Forwarded-For itself. So this starts at RemoteAddr, and steps back through the header only while it is at a trusted
+// proxy and the next entry is an address. A RemoteAddr that is no IP address is returned as it is.
+func Of(r *http.Request, proxies []netip.Prefix) string {
+	address, ok := parseAddress(r.RemoteAddr)
+	if !ok {
+		return r.RemoteAddr
+	}
+	if len(proxies) == 0 {
+		return address.String()
+	}
+	hops := strings.Split(strings.Join(r.Header["X-Forwarded-For"], ","), ",")
+	for _, hop := range slices.Backward(hops) {
+		trusted := slices.ContainsFunc(proxies, func(p netip.Prefix) bool { return p.Contains(address) })
+		before, ok := parseAddress(strings.TrimSpace(hop))
+		if !trusted || !ok {
+			break
+		}
+		address = before
+	}
+	return address.String()
+}
+
+// parseAddress reads an address with or without a port.
+func parseAddress(text string) (netip.Addr, bool) {
+	if withPort, err := netip.ParseAddrPort(text); err == nil {
+		return withPort.Addr().Unmap(), true
+	}
+	address, err := netip.ParseAddr(strings.Trim(text, "[]"))
+	return address.Unmap(), err == nil
+}
