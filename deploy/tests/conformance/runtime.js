@@ -3,8 +3,9 @@ import assert from "node:assert/strict"
 import {execFileSync} from "node:child_process"
 import {once} from "node:events"
 import {readFileSync} from "node:fs"
+import {mock} from "node:test"
 import {setTimeout as sleep} from "node:timers/promises"
-import {isUnavailable, LostError, Permitd, Problem} from "../../../web/static/permitd.js"
+import {isUnavailable, Lease, LostError, Permitd, Problem} from "../../../web/static/permitd.js"
 
 const {URL: url, TOKEN: token, DEAD_URL, PERMITD, SERVER_PID} = process.env
 const permits = new Permitd(url, {token})
@@ -18,6 +19,12 @@ async function freezeServer() {
   for (const deadline = Date.now() + patience; !status().includes(") T "); await sleep(10)) { // until then it still answers
     assert.ok(Date.now() < deadline, `the server does not stop: ${status()}`)
   }
+}
+
+// inStore wraps an object, and all objects that are read from it, as a reactive store does.
+function inStore(value) {
+  if (typeof value !== "object" || value === null) return value
+  return new Proxy(value, {get: (target, key, receiver) => inStore(Reflect.get(target, key, receiver))})
 }
 
 const cases = {
@@ -65,6 +72,30 @@ const cases = {
     await freezeServer()
     await assert.rejects(permits.acquire("gpu", {timeout: 100, ttl: "1h"}), isUnavailable)
     process.kill(Number(SERVER_PID), "SIGKILL")
+  },
+
+  async testAGlobalDocumentDoesNotKeepTheProgramFromExiting() {
+    globalThis.document = {hidden: true} // as jsdom has it
+    await cases.testACancelThatCannotBeDeliveredLetsTheProgramExit()
+  },
+
+  async testLeasesAndClientsWorkBehindAProxy() {
+    const client = inStore(new class extends Permitd {}(url, {token}))
+    const plain = await client.acquire("gpu", {limit: 1})
+    const lease = inStore(inStore(plain))
+    const fields = "id permits slots slotNames cost budgets warnings fence holder overLimit signal".split(" ")
+    assert.deepEqual(Object.keys(JSON.parse(JSON.stringify(lease))), fields)
+    assert.deepEqual(Reflect.ownKeys({...lease, ...client}), fields)
+    assert.ok(Object.getOwnPropertyDescriptor(plain, "signal").get, "a store that wraps fields would wrap the signal")
+    assert.ok(lease.validity() > 0)
+    lease.settle({})
+    lease.backoff(0)
+    const release = mock.method(Lease.prototype, "release")
+    await lease[Symbol.asyncDispose]()
+    assert.deepEqual([release.mock.callCount(), lease.validity(), plain.signal.aborted], [1, 0, true])
+    await client.holding("gpu", {wait: 0}, () => assert.rejects(client.consume("gpu"), {kind: "no_permit"}))
+    await new Promise((resolve, reject) => client.watch("semaphores", resolve, reject))
+    await client.close()
   },
 
   async testATokenFunctionThatHangsDoesNotHangTheClient() {
