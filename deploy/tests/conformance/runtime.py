@@ -8,6 +8,7 @@ if "gevent" in sys.argv[1] and "late" not in sys.argv[1]:
     monkey.patch_all()
 
 import asyncio
+import atexit
 import contextlib
 import contextvars
 import faulthandler
@@ -18,12 +19,14 @@ import json
 import logging
 import os
 import pickle
+import re
 import signal
 import subprocess
 import threading
 import time
 import urllib.request
 import uuid
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest import TestCase, mock
@@ -301,6 +304,119 @@ async def test_a_decorated_function_holds_a_permit():
         check.assertRaises(TypeError, permits.holding("gpu"), returns_early)
 
 
+async def test_holding_looks_acquire_up_at_each_call():
+    gpu, async_gpu = permits.holding("gpu", wait=0), async_permits.holding("gpu", wait=0)  # The server would refuse.
+    work, async_work = gpu(lambda: "done"), async_gpu(asyncio.sleep)
+    with mock.patch.object(permits, "acquire") as acquire, gpu:
+        check.assertEqual(work(), "done")
+    check.assertEqual(acquire.call_args_list, [mock.call("gpu", wait=0)] * 2)
+    for fake in (mock.MagicMock(), mock.AsyncMock()):
+        with mock.patch.object(async_permits, "acquire", fake):
+            async with async_gpu:
+                await async_work(0)
+        check.assertEqual(fake.call_args_list, [mock.call("gpu", wait=0)] * 2)
+    with pickle.loads(pickle.dumps(permits.holding("gpu", limit=1))) as lease:
+        check.assertEqual(held_ids(), {lease.id})
+
+
+async def test_holding_works_with_a_subclass_that_wraps_acquire():
+    class Wrapping(permitd.Client):
+        @contextlib.contextmanager
+        def acquire(self, semaphore, **request):
+            with super().acquire(semaphore, **request) as lease:
+                yield lease
+
+    class AsyncWrapping(permitd.AsyncClient):
+        @contextlib.asynccontextmanager
+        async def acquire(self, semaphore, **request):
+            async with super().acquire(semaphore, **request) as lease:
+                yield lease
+
+    class Awaiting(permitd.AsyncClient):
+        async def acquire(self, semaphore, **request):
+            return await super().acquire(semaphore, **request)
+
+    async def count_leases():
+        return len(held_ids())
+
+    for kind in (AsyncWrapping, Awaiting):
+        gpu = kind(URL, token=TOKEN).holding("gpu", limit=1)
+        check.assertEqual(await gpu(count_leases)(), 1)
+        async with gpu as lease:
+            check.assertEqual(held_ids(), {lease.id})
+    with Wrapping(URL, token=TOKEN).holding("gpu") as lease:
+        check.assertEqual(held_ids(), {lease.id})
+    check.assertEqual(held_ids(), set())
+
+
+def test_a_holding_that_is_wrapped_by_contextmanager_serves_generators():
+    gpu = permits.holding("gpu", limit=2)
+
+    @contextlib.contextmanager
+    def wrapper():
+        with gpu as lease:
+            yield lease
+
+    first, second = stream(wrapper()), stream(wrapper())
+    _, kept = next(first), next(second)
+    first.close()
+    check.assertEqual(held_ids(), {kept})
+    second.close()
+
+
+async def test_a_dropped_lease_is_logged_once_for_each_line_and_stays_held():
+    def next_line():
+        return f"{__file__}:{sys._getframe(1).f_lineno + 1} "
+
+    def acquire_beside_a_variable():
+        variable = threading.Event()
+        return permits.acquire("kept", limit=1), weakref.ref(variable)
+
+    def release_in_finally(lease):
+        try:
+            yield
+        finally:
+            lease.release()
+
+    with check.assertLogs("permitd") as logs:
+        kept, variable = acquire_beside_a_variable()
+        check.assertIsNone(variable(), "the lease keeps its caller's frame")
+        permits.acquire("released", limit=1).release()
+        drop_in_a_cycle(release_in_finally(permits.acquire("released")))
+        gc.collect()
+        revoked = [permits.acquire("revoked", limit=1, supersede="main")]
+        newer = asyncio.create_task(async_permits.acquire("revoked", supersede="main", supersede_holders=True))
+        await asyncio.to_thread(await_equal, "the lease is revoked", lambda: bool(revoked[0].lost), True)
+        newer.cancel()
+        revoked.clear()
+
+        sites = [next_line()]
+        ids = {permits.acquire("gpu", limit=5).id for _ in range(2)}
+        sites.append(next_line())
+        ids.add(contextlib.ExitStack().enter_context(permits.holding("gpu")).id)
+        sites.append(next_line())
+        ids.add((await async_permits.acquire("gpu")).id)
+        gc.collect()
+        await asyncio.to_thread(await_equal, "three warnings", lambda: len(logs.output) >= 3, True)
+        await asyncio.sleep(0.5)  # A warning too many would come at the same tick.
+    check.assertCountEqual([line.split("acquired at ")[1].split("was garbage")[0] for line in logs.output], sites)
+    check.assertIn("keep a reference", logs.output[0])
+    check.assertLessEqual(ids | {kept.id}, held_ids())
+
+
+def test_a_lease_that_is_dropped_in_a_child_or_at_the_exit_is_not_logged():
+    logging.getLogger("permitd").addHandler(logging.StreamHandler())  # Any output fails the case.
+    leases = [permits.acquire("gpu", limit=2)]
+    atexit.register(time.sleep, 2)
+    atexit.register(leases.clear)
+    if os.fork() == 0:
+        leases.clear()
+        with permits.acquire("gpu"):
+            time.sleep(2)
+        os._exit(0)
+    check.assertEqual(os.wait()[1], 0)
+
+
 def test_a_used_client_can_be_pickled_and_a_dropped_one_closes_after_its_leases():
     permits.acquire("gpu", limit=1).release()
     before = len(os.listdir("/dev/fd"))
@@ -533,6 +649,20 @@ def test_a_block_that_waits_for_itself_is_logged_and_explained():
         await_equal("warnings", lambda: len(logs.output), 1)
     check.assertIn("waits for permits that it holds itself. This is a deadlock", why.result())
     check.assertIn("waits for gpu inside a block that holds it", logs.output[0])
+
+
+def test_a_block_does_not_wait_for_itself_on_another_server():
+    command = [os.environ["PERMITD"], "serve", "--data", ":memory:", "--listen", "127.0.0.1:0"]
+    pipe = subprocess.PIPE  # The tests' permitd ends with its stdin.
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, text=True) as server:
+        try:
+            other = permitd.Client(re.search(r"http://[\d.:]+", server.stdout.readline())[0])
+            taken = other.acquire("gpu", limit=1)
+            with permits.acquire("gpu", limit=1), mock.patch("permitd._channel.warn") as warn:
+                other.acquire("gpu", on_waiting=lambda _: threading.Thread(target=taken.release).start()).release()
+            warn.assert_not_called()
+        finally:
+            server.kill()
 
 
 async def test_only_a_block_that_asks_for_its_own_semaphore_says_that_it_is_nested():

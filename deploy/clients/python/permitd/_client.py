@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from ._blocks import Block, note_nesting, reuse_error
 from ._channel import Channel, closed_error
 from ._clock import Duration, duration, seconds
+from ._dropped import DropWatch, Site, calling_site
 from ._holding import AsyncHolding, Holding
 from ._loop import GeventResult, background_loop, may_wait, uses_gevent
 from ._request import Asked, Balance, Consumed, LostError, Permits, Request, ask, balances, checked
@@ -37,6 +38,7 @@ class _Held:
         self._channel = channel
         self._asked = asked
         self._block = Block(asked, channel.scope)
+        asked.drop_watch = DropWatch(self, asked.semaphore, asked.site)
         grant = asked.grant
         self.id: str = grant["id"]
         self.permits = [
@@ -184,6 +186,11 @@ def _consumed(answer: dict[str, Any]) -> Consumed:
     return Consumed(answer.get("cost") or {}, balances(answer), answer.get("repeated", False), answer.get("over_limit", False))
 
 
+def _call_acquire(client: "Client | AsyncClient", semaphore: str, request: Request) -> Any:
+    """Looks acquire up at each call, since a test may have patched it. A lambda would keep a holding from being pickled."""
+    return client.acquire(semaphore, **request)
+
+
 class _BaseClient:
     """What both kinds of clients have."""
 
@@ -238,11 +245,12 @@ class AsyncClient(_BaseClient):
             caller = asyncio.current_task()  # create_task and wait_for run the coroutine in another one
         except RuntimeError:
             caller = None
-        return _Acquiring(self._acquire(semaphore, request, caller))
+        return _Acquiring(self._acquire(semaphore, request, caller, calling_site()))
 
-    async def _acquire(self, semaphore: str, request: Request, caller: asyncio.Task[Any] | None) -> AsyncLease:
+    async def _acquire(self, semaphore: str, request: Request, caller: asyncio.Task[Any] | None, site: Site) -> AsyncLease:
         asked, channel = self._ask("acquire", semaphore, request), self._channel(asyncio.get_running_loop())
         asked.task = caller or asyncio.current_task()
+        asked.site = site
         note_nesting(asked, channel.scope)
         await channel.acquire(asked)
         try:
@@ -261,7 +269,7 @@ class AsyncClient(_BaseClient):
     def holding(self, semaphore: str, **request: Unpack[Request]) -> AsyncHolding:
         """Returns an object that acquires anew for each `async with` block, and for each call of an async def that it decorates."""
         self._ask("acquire", semaphore, request)  # so that a mistake shows at once
-        return AsyncHolding(functools.partial(self.acquire, semaphore, **request))
+        return AsyncHolding(functools.partial(_call_acquire, self, semaphore, request))
 
     async def close(self) -> None:
         """Ends all waits, signals the loss of all leases, and releases them. Another task's block is cancelled and keeps its permits
@@ -342,6 +350,7 @@ class Client(_BaseClient):
         Raises Problem (NoPermit when the wait is over), or ConnectionError if the server could not be reached until then.
         Temporary failures are tried again as long as the request may wait."""
         asked = self._ask("acquire", semaphore, request)
+        asked.site = calling_site()
         note_nesting(asked, self._channel(background_loop()).scope)
         return self._call(asked, lambda channel: Lease(channel, asked))
 
@@ -364,7 +373,7 @@ class Client(_BaseClient):
     def holding(self, semaphore: str, **request: Unpack[Request]) -> Holding:
         """Returns an object that acquires anew for each `with` block, and for each call of a function that it decorates."""
         self._ask("acquire", semaphore, request)  # so that a mistake shows at once
-        return Holding(functools.partial(self.acquire, semaphore, **request))
+        return Holding(functools.partial(_call_acquire, self, semaphore, request))
 
     def close(self) -> None:
         """Ends all waits, signals the loss of all leases, releases them and closes the connection. Stop the work first.

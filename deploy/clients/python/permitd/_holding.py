@@ -3,6 +3,8 @@
 Python does not tell __exit__ which block ends, and neither does the thread: generators interleave, change threads, and
 are closed by the collector. But `with` and ExitStack look __exit__ up just before they call __enter__, and keep what
 they found until the block ends. So each lookup makes a new __exit__ with a slot, and __enter__ puts its lease there.
+
+A subclass or a mock may replace acquire. So a lease here is whatever context manager acquire has returned.
 """
 
 import functools
@@ -10,6 +12,7 @@ import inspect
 import threading
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
 
@@ -68,12 +71,11 @@ class _Leases(Generic[L]):
     def __init__(self) -> None:
         self._without_slot: list[tuple[object, L]] = []
 
-    def put(self, slot: _Slot | None, lease: L) -> L:
+    def put(self, slot: _Slot | None, lease: L) -> None:
         if slot:
             slot.lease = lease
         else:
             self._without_slot.append((current_owner(), lease))
-        return lease
 
     def take(self, slot: _Slot | None) -> L:
         if slot:
@@ -119,14 +121,17 @@ class Holding:
 
     @_with_slot
     def __enter__(self, *, slot: _Slot | None = None) -> "Lease":
-        return self._leases.put(slot, self._acquire().__enter__())
+        lease = self._acquire()
+        entered = lease.__enter__()
+        self._leases.put(slot, lease)
+        return entered
 
     @_with_slot
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None,
         *, slot: _Slot | None = None,
     ) -> None:
-        self._leases.take(slot).__exit__(kind, error, trace)
+        return self._leases.take(slot).__exit__(kind, error, trace)
 
 
 class AsyncHolding:
@@ -136,21 +141,28 @@ class AsyncHolding:
         self._acquire = acquire
         self._leases: _Leases[AsyncLease] = _Leases()
 
+    async def _next_lease(self) -> "AsyncLease":
+        """Calls acquire, which a subclass may have made an @asynccontextmanager or an async def."""
+        result = self._acquire()
+        return cast("AsyncLease", result) if isinstance(result, AbstractAsyncContextManager) else await result
+
     def __call__(self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         """Decorates an async def. Raises TypeError for other functions."""
         _check_decorated(function, is_async=True)
 
         @functools.wraps(function)
         async def hold(*args: P.args, **kwargs: P.kwargs) -> T:
-            async with await self._acquire():
+            async with await self._next_lease():
                 return await function(*args, **kwargs)
 
         return hold
 
     @_with_slot
     async def __aenter__(self, *, slot: _Slot | None = None) -> "AsyncLease":
-        lease = await self._acquire()
-        return self._leases.put(slot, await lease.__aenter__())
+        lease = await self._next_lease()
+        entered = await lease.__aenter__()
+        self._leases.put(slot, lease)
+        return entered
 
     @_with_slot
     def __aexit__(
