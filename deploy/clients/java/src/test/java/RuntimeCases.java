@@ -102,8 +102,13 @@ final class RuntimeCases {
     HttpResponse<String> answer = HttpClient.newHttpClient().send(template, HttpResponse.BodyHandlers.ofString());
     assert answer.statusCode() == 201 : answer.body();
     RemoteSemaphore s = PERMITS.semaphore("api-acme");
-    assert !s.trySetPermits(50) : "got true under a template, want false";
+    assert !s.trySetPermits(2) && !PERMITS.semaphore("turns").trySetPermits(9); // Neither is worth a warning.
+    assert !s.trySetPermits(50) && !PERMITS.semaphore("api-beta").trySetPermits(50) : "got true under a template, want false";
     assert s.availablePermits() == 2 : "got " + s.availablePermits() + " permits, want the template's 2";
+    awaitLog(() -> LOGGED.toString().contains("trySetPermits(50) changed nothing, because the template api-* sets the limit 2"));
+    s.setPermits(50);
+    assert s.availablePermits() == 50 : "got " + s.availablePermits() + " permits after the warning's advice, want 50";
+    assert LOGGED.stream().filter(line -> line.contains("trySetPermits")).count() == 1 : "want one warning, got " + LOGGED;
   }
 
   static void trySetPermitsWorksWithoutTheScopeRead() {

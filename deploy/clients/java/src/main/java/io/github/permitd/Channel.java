@@ -2,12 +2,12 @@ package io.github.permitd;
 
 import com.google.gson.JsonElement;
 import java.util.HashMap;
-import java.util.HashSet;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ScheduledFuture;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
@@ -48,7 +48,7 @@ final class Channel {
   private final ScheduledThreadPoolExecutor loop = new ScheduledThreadPoolExecutor(1, Futures::daemon);
   private final Map<String, Pending> pending = new HashMap<>(); // by ref
   private final CompletableFuture<Void> closed = new CompletableFuture<>();
-  private final Set<String> warned = new HashSet<>();
+  private final Set<String> warned = ConcurrentHashMap.newKeySet();
   private ScheduledFuture<?> ticker; // null while idle
   private long lastRef;
   private boolean pinging;
@@ -169,13 +169,16 @@ final class Channel {
     }
   }
 
+  /** Logs a warning unless this client has logged it before. Any thread may call it. */
+  void warnOnce(String warning) {
+    if (warned.size() < MAX_WARNINGS && warned.add(warning)) {
+      Futures.warn(warning);
+    }
+  }
+
   void receive(Message message) {
     silence = 0;
-    for (String warning : message.list("warnings", JsonElement::getAsString)) {
-      if (warned.size() < MAX_WARNINGS && warned.add(warning)) {
-        Futures.warn(warning);
-      }
-    }
+    message.list("warnings", JsonElement::getAsString).forEach(this::warnOnce);
     Pending request = pending.get(message.text("ref"));
     if (request != null && ANSWERS.contains(message.type())) {
       answer(request, message);

@@ -118,7 +118,7 @@ public final class RemoteSemaphore {
 
   /**
    * Declares the semaphore with a limit of 1 to 1,000,000. If it exists, also through a template, this returns false and changes
-   * nothing. Needs the scope operate.
+   * nothing. It logs one warning if a template has another limit. Needs the scope operate.
    *
    * <p>It reads first and then declares. So in a race, several programs of one user that name the same limit may all get true, and
    * a template that is made between the two steps is overridden for this name. Without the scope read, the first step is left out,
@@ -194,10 +194,23 @@ public final class RemoteSemaphore {
   /** {@link #trySetPermits(int)} without blocking. */
   public CompletableFuture<Boolean> trySetPermitsAsync(int limit) {
     Request.positive("limit", limit);
-    return rest.get(name).thenApply(found -> false).exceptionallyCompose(error -> {
+    return rest.get(name).thenApply(found -> {
+      warnIfTemplateDiffers(found, limit);
+      return false;
+    }).exceptionallyCompose(error -> {
       boolean mayBeMissing = Futures.hasKind(error, "unknown_semaphore") || Futures.hasKind(error, "forbidden");
       return mayBeMissing ? create(limit) : CompletableFuture.failedFuture(error);
     });
+  }
+
+  /** The text leaves out the semaphore's name, so that a template with thousands of names causes one warning. */
+  private void warnIfTemplateDiffers(Message semaphore, int limit) {
+    String template = semaphore.object("status").text("template");
+    long actual = semaphore.object("definition").number("limit");
+    if (!template.isEmpty() && actual != limit) {
+      channel.warnOnce("trySetPermits(" + limit + ") changed nothing, because the template " + template
+          + " sets the limit " + actual + "; change the template, or call setPermits to override it for one name");
+    }
   }
 
   private CompletableFuture<Boolean> create(int limit) {
