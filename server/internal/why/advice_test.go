@@ -258,7 +258,7 @@ func TestAReservationUnderATenantsCapIsExplained(t *testing.T) {
 	s.check(nil, err)
 	s.state.Away(s.now, urgent)
 	s.release(held)
-	if got := textOf(s.why("backlog")); !strings.Contains(got, "1 is reserved for urgent") {
-		t.Errorf("got %q, want it to name the reservation for urgent", got)
+	if got := textOf(s.why("backlog")); !strings.Contains(got, "1 is reserved for urgent") || strings.Contains(got, "passed over") {
+		t.Errorf("got %q, want it to name the reservation for urgent, which is not passed over", got)
 	}
 }

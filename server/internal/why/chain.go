@@ -97,7 +97,9 @@ func (r *reader) examine(w *waiter) *finding {
 	if w.Promoted {
 		f.say("An operator has promoted it.")
 	}
-	if w.Away {
+	if w.Away && w.Promoted {
+		f.say("Its client is not connected, and its place is kept for at most %s.", span(semaphore.PlaceKept))
+	} else if w.Away {
 		f.say("Its client is not connected, so it is passed over, and loses its place within %s.",
 			span(semaphore.PlaceKept))
 	}
