@@ -7,9 +7,10 @@ import (
 
 // promotion is a request right after it was promoted.
 type promotion struct {
-	ID      string `json:"id"`      // The request's id, which its lease has too if it was granted.
-	Holder  string `json:"holder"`  // The holder's name, as lists and logs show it.
-	Granted bool   `json:"granted"` // True if the request was granted at once. Otherwise `/v1/why` says what it waits for.
+	ID     string `json:"id"`     // The request's id, which its lease has too if it was granted.
+	Holder string `json:"holder"` // The holder's name, as lists and logs show it.
+	// True if the request was granted at once. Otherwise `/v1/why` says what it waits for.
+	Granted bool `json:"granted"`
 }
 
 // promoteWaiter moves a waiter to the front.

@@ -60,7 +60,8 @@ func (b Bucket) Lost(now time.Duration) bool {
 // Status describes the bucket for people.
 func (b Bucket) Status(now time.Duration) BudgetStatus {
 	present := b.of.refilled(now)
-	status := BudgetStatus{Name: present.Name, Budget: present.rule.Budget, Balance: present.Balance, TopUp: present.TopUp}
+	status := BudgetStatus{Name: present.Name, Budget: present.rule.Budget, Balance: present.Balance}
+	status.TopUp = present.TopUp
 	if present.Balance < b.Capacity() {
 		status.Refill = min(present.reaches(max(0, present.Balance)+1)-now, PeriodMax)
 	}
