@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -175,16 +176,17 @@ func (c *clients) giveUpOnLeader() {
 
 // flush waits until the leader has answered the cancels and releases so far, for flushMax at most. If those were lost,
 // their permits would stay taken until their TTL. The ping is answered after all earlier commands.
-func (c *clients) flush() {
+func (c *clients) flush(ping command) (timedOut bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), flushMax)
 	defer cancel()
 	c.mu.Lock()
 	if c.term == 0 { // Nothing was ever sent.
 		cancel()
 	}
-	c.send(command{Ping: true}, func(*answer, error) { cancel() })
+	c.send(ping, func(*answer, error) { cancel() })
 	c.mu.Unlock()
 	<-ctx.Done()
+	return errors.Is(ctx.Err(), context.DeadlineExceeded)
 }
 
 // close ends everything, and every later request, with ErrClosed.

@@ -85,6 +85,56 @@ func TestARollingRestartAfterASkippedPauseCausesNone(t *testing.T) {
 	})
 }
 
+func TestOnlyAFollowerThatStoppedCleanlyIsNotMissedInAFailover(t *testing.T) {
+	for name, test := range map[string]struct {
+		before func(w *world, leader, follower *replica)
+		pause  time.Duration
+	}{
+		"it stops":   {func(*world, *replica, *replica) {}, 0},
+		"it crashes": {func(w *world, _, follower *replica) { w.freeze(follower) }, 20 * time.Minute},
+		"it stops while the node is away": {func(_ *world, leader, follower *replica) {
+			leader.setWires(quorumtest.Silence)
+			follower.setWires(quorumtest.Silence)
+		}, 20 * time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				w, leader, follower, _ := oneRedis(t)
+				test.before(w, leader, follower)
+				follower.Close()
+				w.heal(leader)
+				w.failOver()
+				expectPause(t, test.pause, leader)
+			})
+		})
+	}
+}
+
+func TestANewServerThatTookTheEmptyNodeForAFirstStartPausesWhenTheOthersComeBack(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		w, leader, follower, _ := oneRedis(t)
+		w.freeze(leader)
+		w.freeze(follower)
+		w.failOver()
+		fresh := w.start("fresh")
+		w.heal(leader)
+		time.Sleep(10 * time.Second)
+		if got := fresh.Resting().Round(time.Minute); got != 20*time.Minute {
+			t.Errorf("got a pause of %v, want 20m", got)
+		}
+		if event := <-requestLease(fresh.Engine, one("long", 0), false).events; event.Refused == nil {
+			t.Errorf("a second caller got %+v, want a refusal", event)
+		}
+
+		for _, r := range []*replica{fresh, leader} {
+			_, _ = r.Resume(t.Context()) // Only the leader can.
+		}
+		w.heal(follower)
+		time.Sleep(10 * time.Second)
+		hold(t, follower, "next", time.Minute)
+	})
+}
+
 func TestAServerThatTheLeaderNeverKnewCausesOnePauseWhenItComesBack(t *testing.T) {
 	for _, restarts := range []bool{false, true} {
 		t.Run(fmt.Sprint("the others restart meanwhile: ", restarts), func(t *testing.T) {

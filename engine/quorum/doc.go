@@ -32,14 +32,16 @@
 //
 // # A cold start
 //
-// If no quorum remembers, the election is a cold start. The cluster is new, or committed batches may be lost.
+// If no quorum remembers, the election is a cold start. The cluster is new, or committed batches may be lost. A Redis
+// that shows an older batch than it did before does not remember, whatever its run_id (redisnode/moved.go).
 //
 //  1. Each replica that has seen a state leaves a Report on every node that does not remember, as soon as it polls one
 //     (report.go). It does so whether or not it campaigns. The report has the longest TTL that the replica saw. A
 //     replica that led last, as far as it knows, also offers the state in its memory, by naming its term. A replica
 //     that has seen a successor keeps its state, but does not offer it.
 //  2. The replica that offers the newest state campaigns at once, and those that see its offer wait for an election
-//     timeout. Without an offer, any replica may win.
+//     timeout. Without an offer, any replica may win. But one that did not lead last first waits a minute on a node
+//     that is marked as Record.Left: its DNS is stale, and the cluster goes on at the new address.
 //  3. The candidate needs the votes of all nodes, except those that an operator has given up. The replica that got the
 //     operator's command adds those to its reports, so that step 2 holds for all replicas alike. They then wait five
 //     seconds for one that offers its state.
@@ -63,7 +65,9 @@
 // if the others vouch that none has (skip.go, and vouch.go in internal/election).
 //
 //  1. A leader knows its peers: the replicas in KeyFollowers, its predecessor, and those that campaign against it. A
-//     peer counts if it was known in the minute before the leader's last commit, or later.
+//     peer counts if it was known in the minute before the leader's last commit, or later. A follower that stops
+//     says Goodbye: it will not campaign, and has neither led nor seen another lead since this leader took over. It is
+//     no peer after the next commit.
 //  2. Each replica reports again when it sees that a node has voted. It signs that report as a witness of the vote,
 //     and names the newest term in which it saw another than the candidate lead.
 //  3. With one node, a replica that did not lead last waits five seconds before it campaigns. The candidate waits as
@@ -73,13 +77,19 @@
 //     history. Each peer must be a witness on a quorum of the nodes.
 //  5. It goes on as after any cold start, but keeps the budgets. A pause that the state already has goes on.
 //
-// A replica that the candidate never knew can still have led, and report too late. Then its batches are lost:
+// # A late pause
 //
-//  6. The leader and its followers tell each other of the skips that they know (Replica.MergeSkips). A node that
-//     remembers takes no reports, so this goes over their own connections.
-//  7. A replica that saw another leader commit in the terms of a skip marks that skip as owing a pause.
-//  8. The leader that hears of it stores the pause, marks the skip as paid, and ends its reign. The next reign begins
-//     as after a loss.
+// Batches can be lost without a pause if all who saw them report too late. The candidate then skips the pause because
+// it never knew their leader, or it is new itself and takes empty nodes for a first start.
+//
+//  1. The leader and its followers tell each other of the skips, losses and pauses that they know (Replica.MergeSkips).
+//     A node that remembers takes no reports, so this goes over their own connections.
+//  2. A replica that saw another leader commit in the terms of a skip marks that skip as owing a pause. A replica that
+//     sees a commit which cannot follow the last one that it saw adds a loss that owes a pause (loss.go).
+//  3. A pause pays for all earlier losses whose longest TTL it covers. That of a restore pays for all, since the
+//     operator has chosen its length.
+//  4. A leader that hears of an unpaid loss stores the pause, and ends its reign. The next reign begins as after a
+//     loss. The lost state does not come back.
 //
 // # The other files
 //

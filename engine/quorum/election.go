@@ -54,6 +54,7 @@ func (r *Replica) awaitReason(ctx context.Context) election.Reason {
 	due := func() bool {
 		s = r.snapshot()
 		reason = election.ShouldCampaign(s)
+		r.campaigning = reason != election.Wait
 		return reason != election.Wait
 	}
 	r.wait(ctx, time.Hour, due)
@@ -120,6 +121,7 @@ func (r *Replica) snapshot() election.Snapshot {
 		FailedTerms:    r.failedTerms,
 		Jitter:         r.jitter,
 		JustUnblocked:  time.Since(r.blockedAt) < r.offerWait(),
+		Retired:        r.retired,
 		Leader:         r.leader.ID,
 		MayChallenge:   r.mayChallenge(),
 		Suspect:        r.suspect,
@@ -148,6 +150,7 @@ func (l *link) snapshot() election.Node {
 		GivenUp:        l.givenUp(),
 		Unconfirmed:    l.record.Unheard != "",
 		Exclusive:      l.record.Alone,
+		Left:           l.record.Left,
 		Remembers:      l.record.Remembers,
 		Last:           election.Batch(l.record.Last),
 		Longest:        l.record.Longest,
@@ -232,7 +235,8 @@ func (r *Replica) nextTerm() int64 {
 		clocks = append(clocks, l.record.Time.Unix())
 	}
 	slices.Sort(clocks)
-	return max(r.highestTerm+1, r.campaignTerm+1, r.newest.Term+1, clocks[len(clocks)/2])
+	seen := election.LastTerm(max(r.highestTerm, r.campaignTerm, r.newest.Term), r.skips)
+	return max(seen+1, clocks[len(clocks)/2])
 }
 
 // collectVotes is step 2. A leader first asks the nodes that have dropped out of its term. It goes on writing to the

@@ -14,3 +14,10 @@ func (r *Replica) Elect(ctx context.Context, term int64) {
 	r.mu.Unlock()
 	r.campaign(ctx, "a test says so")
 }
+
+// PeersKept returns how many other replicas this one keeps in mind.
+func (r *Replica) PeersKept() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.peers)
+}

@@ -557,6 +557,8 @@ func (l *link) describe() (state, reason string) {
 	case l.r.snapshot().MayBeForeign(l.snapshot()):
 		return "out", "it is empty, so it may be the wrong store: waiting for " + l.record.Unheard +
 			" to answer; take a host that is gone out of the list"
+	case !l.record.Remembers && l.record.Left:
+		return "out", "it is the old primary: its address has moved, and DNS still gives this server the old one"
 	case !l.record.Remembers && l.record.Last == Last{}:
 		return "out", "it is empty"
 	case !l.record.Remembers && l.record.FailsOver:

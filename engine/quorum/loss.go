@@ -11,7 +11,7 @@ import (
 )
 
 // After a loss of data, the state that survives may be older than what a running replica has seen. This file saves the
-// one thing that even a follower has, which is the secret, and tells the operator about the rest.
+// one thing that even a follower has, which is the secret, and tells the operator and the leader about the rest.
 
 // keyFence has the last fence that the leader's state machine gave out.
 const keyFence = "fence"
@@ -101,6 +101,8 @@ type loss struct {
 	lostAll        bool
 	secretMayBeOld bool
 	skippedPause   bool
+	// pausesFor is the longest TTL among the lost leases that the reign's pause makes up for, or 0 if it begins none.
+	pausesFor time.Duration
 }
 
 // assessLoss returns what the planned state may lack, once that is the history. It adds to what an interrupted
@@ -112,6 +114,13 @@ func (r *Replica) assessLoss(plan election.Plan) loss {
 	}
 	if plan.Cold {
 		found.skippedPause = plan.SkipsPause
+	}
+	restored := r.history.state[KeyIncomplete] != "" && r.history.state[KeyLeader] == ""
+	switch {
+	case plan.Lost: // rule: a returning replica does not repeat the pause of a cold start
+		found.pausesFor = max(plan.Longest, time.Millisecond)
+	case restored: // rule: the pause of a restore is as long as the operator has chosen
+		found.pausesFor = election.LongestMax
 	}
 	empty := len(r.history.state) == 0
 	// To restarted replicas, empty nodes look like a first start. But a node that was given up may have had data.
@@ -152,6 +161,10 @@ type commitPoint struct {
 	term   int64
 	number int64 // number is that of a committed batch.
 	secret string
+
+	longest time.Duration // longest is the longest TTL in the state.
+	// lostFrom is the first term in which that state can be lost. No pause that was known by then makes up for it.
+	lostFrom int64
 }
 
 // follows reports whether c can have come from an earlier point without a loss. Batch numbers go on from term to term,
@@ -163,9 +176,8 @@ func (c commitPoint) follows(earlier commitPoint) bool {
 	return c.secret == earlier.secret || rotatedLater(c.secret, earlier.secret)
 }
 
-// watchCommits notes what is committed in the term of a record, and warns if the cluster has gone on without batches
-// that this replica saw committed. Its leader may have taken the nodes for new, and then nobody else knows. The lock is
-// held.
+// watchCommits notes what is committed in the term of a record. A leader knows its own commits better than a poll,
+// which can lag behind them. The lock is held.
 func (r *Replica) watchCommits(record Record) {
 	term := record.Last.Term
 	current := filter(r.links, func(l *link) bool {
@@ -175,15 +187,26 @@ func (r *Replica) watchCommits(record Record) {
 	if len(current) < r.quorum || record.Promised.Term != term || secret == "" {
 		return
 	}
-	point := commitPoint{term, record.Last.Number, secret}
+	point := commitPoint{term: term, number: record.Last.Number, secret: secret}
 	for _, l := range current {
 		point.number = min(point.number, l.record.Last.Number)
+		point.longest = max(point.longest, l.record.Longest)
 	}
-	if r.lastCommit != (commitPoint{}) && !point.follows(r.lastCommit) { // rule: a replica warns of a loss that it has missed
+	if record.Promised.Replica != r.cfg.ID { // rule: a follower looks for a loss on the nodes
+		r.checkForLoss(point, leader.Announce)
+	}
+	r.noteCommit(record.Promised, record.Longest)
+}
+
+// checkForLoss takes the next commit that this replica sees or makes. If the cluster has gone on without the last one,
+// a pause is owed. Its leader may have taken the nodes for new, and then nobody else knows. The lock is held.
+func (r *Replica) checkForLoss(point commitPoint, leader string) {
+	if r.lastCommit != (commitPoint{}) && !point.follows(r.lastCommit) { // rule: a replica reports a loss that it has missed
 		r.cfg.Log.Warn("data was lost, and the cluster went on without it. Unless grants were paused, permits may be held twice: "+
 			"stop the jobs that `permitd ps` does not list, and import your definitions again",
-			"leader", leader.Announce)
+			"leader", leader)
+		r.mergeSkips(election.MissedLoss(r.lastCommit.lostFrom, r.lastCommit.longest))
 	}
+	point.lostFrom = election.LastTerm(point.term, r.skips) + 1
 	r.lastCommit = point
-	r.noteCommit(record.Promised, record.Longest)
 }

@@ -16,17 +16,22 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// TestSimulationOfDataLoss wipes nodes and restarts replicas at any moment, and checks the promise in doc.go. It learns what a replica
-// has seen by listening on its connections. It also knows every grant that was committed, and so whether a pause may be skipped.
+// TestSimulationOfDataLoss wipes nodes at any moment, while replicas crash, stop, start and find the address late. It checks the promise in
+// doc.go, and learns what a replica has seen by listening on its connections. It also knows every grant that was committed, and so whether
+// a pause may be skipped or must come late.
 func TestSimulationOfDataLoss(t *testing.T) {
 	testenv.Long(t)
-	var paused, skipped int
+	var paused, skipped, goodbyes, stale, missed int
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		q := simulateLoss(t, seed)
 		paused += q.owed
 		skipped += q.skipped
+		goodbyes += q.goodbyes
+		stale += q.stale
+		missed += q.missed
 	})
 	t.Logf("%d cold starts owed a pause, and %d skipped it", paused, skipped)
+	t.Logf("%d followers said goodbye, %d replicas had a stale address, and %d grants were lost in a first start", goodbyes, stale, missed)
 	if *seeds >= 10 && (skipped < *seeds/2 || paused < *seeds/2) {
 		t.Errorf("%d cold starts paused and %d skipped the pause, want at least %d of each", paused, skipped, *seeds/2)
 	}
@@ -46,6 +51,10 @@ type inquest struct {
 	grants    map[string]*witness // grants has the leaders of the committed grants that no loss has been declared for, by key.
 	lastGrant int
 	skipped   int // skipped counts the cold starts that skipped the pause.
+
+	unpaid map[string]*witness // unpaid has the grants that a first start has lost, as grants has them, until a pause comes.
+
+	goodbyes, stale, missed int // These count what the test logs.
 }
 
 // witness is one run of a replica.
@@ -56,6 +65,11 @@ type witness struct {
 	seen  []sighting
 
 	listed map[string]time.Time // listed says when it last listed each of its followers.
+	reign  *quorum.Reign        // reign is its last one.
+	ledAt  time.Time            // ledAt is when that began.
+
+	oldPrimary *quorum.Memory // oldPrimary is where the address of its only node leads before staleUntil.
+	staleUntil time.Time
 }
 
 // sighting is a state that was newer than all that the witness had seen before.
@@ -82,8 +96,32 @@ type tappedConn struct {
 }
 
 func (t tap) Connect(ctx context.Context) (quorum.Conn, error) {
+	if time.Now().Before(t.w.staleUntil) {
+		conn, err := t.w.oldPrimary.Connect(ctx)
+		return staleConn{conn, t}, err
+	}
 	conn, err := t.Node.Connect(ctx)
 	return tappedConn{conn, t}, err
+}
+
+// staleConn leads to a primary that the other replicas have left.
+type staleConn struct {
+	quorum.Conn
+	tap
+}
+
+func (c staleConn) Record(ctx context.Context) (quorum.Record, error) {
+	if !time.Now().Before(c.w.staleUntil) {
+		return quorum.Record{}, errCut
+	}
+	record, err := c.Conn.Record(ctx)
+	record.Left = true
+	return shared(record, err)
+}
+
+func (c staleConn) Promise(_ context.Context, p quorum.Promise, _ quorum.Cluster) (quorum.Record, error) {
+	c.q.t.Errorf("%s campaigns on the old primary, want it to wait for the new address", p.Replica)
+	return quorum.Record{}, errCut
 }
 
 func (c tappedConn) Record(ctx context.Context) (quorum.Record, error) {
@@ -145,6 +183,9 @@ func (q *inquest) check(leader *witness, name string, reign *quorum.Reign) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.note("%s leads in term %d after %s, and pauses for %v", name, term, reign.Why(), pause)
+	leader.reign = reign
+	leader.ledAt = time.Now()
+	q.trackUnpaid(reign)
 	if reign.SkippedPause() {
 		q.checkSkip(leader, reign)
 	} else if reign.Why() == "cold_start" {
@@ -166,6 +207,18 @@ func (q *inquest) check(leader *witness, name string, reign *quorum.Reign) {
 	}
 }
 
+// trackUnpaid notes the grants that a reign has lost by taking the nodes for new, and those that it makes up for.
+func (q *inquest) trackUnpaid(reign *quorum.Reign) {
+	state := reign.State()
+	if state[quorum.KeyIncomplete] != "" {
+		clear(q.unpaid)
+	} else if reign.Why() == "cold_start" && !reign.SkippedPause() {
+		q.missed += len(q.grants)
+		maps.Copy(q.unpaid, q.grants)
+	}
+	maps.DeleteFunc(q.unpaid, func(key string, _ *witness) bool { return state[key] != "" })
+}
+
 // checkSkip allows a skipped pause to hide only the grants of a stranger: a replica that the leader did not list within a minute, and
 // that did not reach the nodes in time.
 func (q *inquest) checkSkip(leader *witness, reign *quorum.Reign) {
@@ -185,13 +238,21 @@ func (q *inquest) checkSkip(leader *witness, reign *quorum.Reign) {
 	}
 }
 
-// listFollowers stores which other replicas reach the nodes. Those stand for the ones that are connected to the leader.
+// listFollowers stores which other replicas reach the nodes. Those stand for the ones that are connected to the leader, and
+// exchange their skips with it. If one of them has seen an unpaid grant lost, the reign must commit nothing more.
 func (q *inquest) listFollowers(leader *witness, reign *quorum.Reign) {
 	q.mu.Lock()
 	var names []string
+	var informed []*witness
 	for _, w := range q.witnesses {
 		if w != leader && !w.since.IsZero() {
 			names = append(names, w.name)
+			if followed, _ := w.Leader(); followed.Announce == "http://"+leader.name {
+				w.MergeSkips(reign.MergeSkips(w.MergeSkips(nil)))
+				if !slices.Contains(w.cut, true) && time.Since(w.since) > time.Second && time.Since(leader.ledAt) > time.Second {
+					informed = append(informed, w)
+				}
+			}
 		}
 	}
 	q.mu.Unlock()
@@ -200,6 +261,11 @@ func (q *inquest) listFollowers(leader *witness, reign *quorum.Reign) {
 		defer q.mu.Unlock()
 		for _, name := range names {
 			leader.listed[name] = time.Now()
+		}
+		for key, by := range q.unpaid {
+			if by == leader || slices.Contains(informed, by) {
+				q.t.Errorf("a first start has lost %s of %s, which is back; %s goes on, want a pause", key, by.name, leader.name)
+			}
 		}
 	})
 }
@@ -220,6 +286,7 @@ func (q *inquest) grant(leader *witness, reign *quorum.Reign, lasts time.Duratio
 // lead grants leases of changing lengths. As the engine does, it keeps the longest TTL during a pause, which it soon ends.
 func (q *inquest) lead(w *witness, name string, reign *quorum.Reign, random *rand.Rand) {
 	q.check(w, name, reign)
+	reign.Write([]quorum.Entry{{Key: quorum.KeyIncomplete}}, nil)
 	for {
 		q.listFollowers(w, reign)
 		select {
@@ -255,13 +322,38 @@ func (q *inquest) connect(w *witness, reaches bool, nodes ...int) {
 	if reached := slices.DeleteFunc(slices.Clone(w.cut), func(cut bool) bool { return cut }); len(reached) <= len(w.cut)/2 {
 		w.since = time.Time{}
 	} else if w.since.IsZero() || !reaches {
-		w.since = time.Now()
+		w.since = time.Now().Add(max(0, time.Until(w.staleUntil)))
 	}
 }
 
-// start starts a replica whose calls take up to 5 ms each way.
-func (q *inquest) start(c *cluster, name string, seed uint64) *witness {
-	w := &witness{cut: make([]bool, c.size), since: time.Now(), listed: map[string]time.Time{}}
+// sayGoodbye has a follower tell its leader that it stops. It reports false if the replica is no follower.
+func (q *inquest) sayGoodbye(w *witness) bool {
+	goodbye := w.Retire()
+	if goodbye == nil {
+		return false
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.note("%s says %+v", w.name, *goodbye)
+	q.goodbyes++
+	for _, leader := range q.witnesses {
+		if leader.reign != nil { // A goodbye is resent to the next leader, so any may get it.
+			leader.reign.Dismiss(*goodbye)
+		}
+	}
+	return true
+}
+
+// start starts a replica whose calls take up to 5 ms each way. For the time stale, it finds a copy of the only node as it is now.
+func (q *inquest) start(c *cluster, name string, seed uint64, stale time.Duration) *witness {
+	w := &witness{cut: make([]bool, c.size), staleUntil: time.Now().Add(stale), listed: map[string]time.Time{}}
+	w.since = w.staleUntil
+	if stale > 0 {
+		q.stale++
+		w.oldPrimary = quorum.NewMemory("old")
+		w.oldPrimary.Restart(c.nodes[0].Snapshot())
+		w.oldPrimary.DeleteKey(quorum.KeySecret)
+	}
 	w.replica = c.start(name, func(cfg *quorum.Config) {
 		for n, node := range cfg.Nodes {
 			wire := node.(*quorumtest.Wire)
@@ -283,7 +375,7 @@ func (q *inquest) start(c *cluster, name string, seed uint64) *witness {
 	})
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.note("%s starts", name)
+	q.note("%s starts, with a stale address for %v", name, stale)
 	q.witnesses = append(q.witnesses, w)
 	return w
 }
@@ -291,14 +383,24 @@ func (q *inquest) start(c *cluster, name string, seed uint64) *witness {
 func simulateLoss(t *testing.T, seed uint64) *inquest {
 	r := rand.New(rand.NewPCG(seed, 0))
 	c := newCluster(t, []int{1, 1, 3, 3, 5}[r.IntN(5)])
-	q := &inquest{t: t, order: map[quorum.Last]int{}, grants: map[string]*witness{}}
+	q := &inquest{t: t, order: map[quorum.Last]int{}, grants: map[string]*witness{}, unpaid: map[string]*witness{}}
 	every := r.Perm(c.size)
 	running := make([]*witness, 2+r.IntN(2))
 	for i := range running {
-		running[i] = q.start(c, fmt.Sprint("r", i), r.Uint64())
+		running[i] = q.start(c, fmt.Sprint("r", i), r.Uint64(), 0)
 	}
 	old := make([]quorum.Snapshot, c.size)
-	restarts := r.IntN(2) == 0 // A replica that is gone forces a pause for a minute, so only half of the runs have any.
+	crashes := r.IntN(2) == 0 // A replica that has crashed forces a pause for a minute, so only half of the runs have any.
+	deploys := rand.New(rand.NewPCG(seed, 2))
+	replace := func(i, step int, seed uint64) {
+		q.connect(running[i], false, every...)
+		running[i].Close()
+		var stale time.Duration
+		if c.size == 1 && deploys.IntN(3) == 0 {
+			stale = time.Duration(1+deploys.IntN(9)) * time.Second
+		}
+		running[i] = q.start(c, fmt.Sprintf("r%d-%d", i, step), seed, stale)
+	}
 	for step := range 60 {
 		time.Sleep(time.Duration(r.IntN(2)*r.IntN(3000)) * time.Millisecond) // Every other fault comes together with the last one.
 		i, n := r.IntN(len(running)), r.IntN(c.size)
@@ -310,13 +412,14 @@ func simulateLoss(t *testing.T, seed uint64) *inquest {
 		case 2, 3, 4:
 			q.connect(running[i], true, every...)
 		case 5, 6:
-			if !restarts {
-				time.Sleep(5 * time.Second)
+			if crashes {
+				replace(i, step, r.Uint64())
 				continue
 			}
-			q.connect(running[i], false, every...)
-			running[i].Close()
-			running[i] = q.start(c, fmt.Sprintf("r%d-%d", i, step), r.Uint64())
+			if deploys.IntN(2) == 0 && q.sayGoodbye(running[i]) {
+				replace(i, step, deploys.Uint64())
+			}
+			time.Sleep(5 * time.Second)
 		case 7:
 			old[n] = c.nodes[n].Snapshot()
 		default:

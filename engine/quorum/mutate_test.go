@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -36,7 +37,7 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"an outdated former leader trusts its secret", "loss.go", " && !plan.Outdated\n", "\n"},
 	{"a loss undoes a rotation", "reign.go", "secret = recoverSecret(r.secret, r.history.state)", ""},
 	{"a follower that left is forgotten at once", "skip.go", "r.notePeers(strings.Fields(r.history.state[KeyFollowers])...)", ""},
-	{"a follower that left is never forgotten", "skip.go", "r.peers[id] >= r.history.tenure.committedAt-peerMemory", "r.peers[id] > 0"},
+	{"a follower that left is never forgotten", "skip.go", "r.peers[id].notedAt >= r.history.tenure.committedAt-peerMemory", "r.peers[id].notedAt > 0"},
 	{"the predecessor need not vouch", "reign.go", "r.notePeers(predecessor.ID)", "_ = predecessor"},
 	{"the candidate does not wait for late peers", "election.go", "r.awaitPeers(ctx, p, plan)", ""},
 	{"a candidate that waits for peers is silent", "skip.go", "setBusy(p)", ""},
@@ -44,11 +45,31 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"a skip ends the tenure", "election.go", "r.history.tenure = tenure", ""},
 	{"a foreign batch among those kept passes", "history.go", "return !inHistory", "return !inHistory && false"},
 	{"a foreign batch before those kept passes", "history.go", "last.Term >= h.tenure.since && !isOwn", "false"},
-	{"a leader does not note its commits", "reign.go", "t.r.noteCommit(t.vote, t.r.history.longest())", ""},
+	{"a leader does not note its commits", "reign.go", "t.r.noteCommit(t.vote, longest)", ""},
 	{"a follower does not note commits", "loss.go", "r.noteCommit(record.Promised, record.Longest)", ""},
 	{"a witness names no rival", "report.go", "report.RivalTerm = election", "_ = election"},
-	{"a late pause stays owed", "skip.go", "paid[i].Paid = paid[i].Owed", "_ = i"},
+	{"a late pause stays owed", "skip.go", "r.mergeSkips(paid)", "_ = paid"},
 	{"a fresh replica keeps to itself what is given up", "report.go", "report.Seen || record.Report.Seen", "report.Seen"},
+	{"a goodbye is ignored", "skip.go", " || r.peers[id].retired })", " })"},
+	{"a goodbye ends with the connection", "skip.go", "retired: r.peers[id].retired", "retired: false"},
+	{"a goodbye needs no commit", "skip.go", "t.write(nil, func() {", "func(_ []Entry, f func()) { go f() }(nil, func() {"},
+	{"a goodbye names no rival", "skip.go", "RivalTerm: rivalTerm", "RivalTerm: min(0, rivalTerm)"},
+	{"any node that is out causes the long wait", "internal/election/vouch.go", "n.Left && ", "!n.Remembers && "},
+	{"the wait on an old primary never ends", "internal/election/vouch.go", " && n.OutFor < staleAddressWait", ""},
+	{"an old primary delays any election", "internal/election/campaign.go", "cold && s.mayHaveStaleAddress()", "s.mayHaveStaleAddress()"},
+	{"a missed loss is only logged", "loss.go", "r.mergeSkips(election.MissedLoss(", "_ = (election.MissedLoss("},
+	{"a leader misses the loss of its last commit", "reign.go", "t.r.checkForLoss(", "func(commitPoint, string) {}("},
+	{"a poll makes a leader forget its last commit", "loss.go", "record.Promised.Replica != r.cfg.ID", "true"},
+	{"a short pause pays for a longer TTL", "loss.go", "max(plan.Longest, time.Millisecond)", "election.LongestMax"},
+	{"a pause pays for later losses", "internal/election/skip.go", "pause.Term >= merged[i].Term", "true"},
+	{"a pause pays for a loss in a smaller term", "loss.go", "election.LastTerm(point.term, r.skips)", "point.term"},
+	{"a term can be smaller than that of a pause", "election.go", "r.newest.Term), r.skips)", "r.newest.Term), nil)"},
+	{"a new leader serves though it owes a pause", "reign.go", "r.mergeSkips(paused...)", "r.skips = election.MergeSkips(r.skips, paused)"},
+	{"only a new server's batch is kept in mind", "../redisnode/moved.go", "\t}\n\tt.last = record.Last", "t.last = record.Last\n}"},
+	{"only a new server can be outdated", "../redisnode/moved.go", "|| record.Last.Compare", "|| changed && record.Last.Compare"},
+	{"the mark stays when the address moves back", "../redisnode/moved.go", `".fields", ".left"`, `".fields"`},
+	{"a vote hides an older batch", "../redisnode/conn.go", "\t}\n\treturn c.distrustIfOutdated(ctx, record, shown)", "}\n_ = shown\nreturn record, nil"},
+	{"an acknowledged batch is not kept in mind", "../redisnode/conn.go", "c.node.trail.setLastBatch(last)", ""},
 }
 
 // TestMutants takes each rule out of the source, or plants a bug, and sees a test fail.
@@ -56,7 +77,7 @@ func TestMutants(t *testing.T) {
 	shell, _ := filepath.Glob("*.go") // The patterns are valid.
 	decisions, _ := filepath.Glob("internal/election/*.go")
 	rules := 0
-	for _, file := range append(shell, decisions...) {
+	for _, file := range slices.Concat(shell, decisions, []string{"../redisnode/moved.go"}) {
 		source := read(t, file)
 		for _, at := range rule.FindAllStringSubmatchIndex(source, -1) {
 			rules++

@@ -92,6 +92,9 @@ type Record struct {
 	// Original says that the process which serves the node gave the promise itself, so this is no later copy. It is
 	// false if unknown.
 	Original bool
+	// Left says that a replica has left this server, and put it out, because the node's address led to another one.
+	// Whoever still gets here probably has a stale address. A reload ends that.
+	Left bool
 	// HostsDown counts the failing hosts among those that say where the node is, such as Sentinels.
 	HostsDown int
 	// Unheard lists, for people, the hosts that have yet to confirm that this server is the node.

@@ -107,11 +107,11 @@ type Replica struct {
 	history       *history      // history is the state of this replica's last reign. It is kept when the reign ends.
 	givenUp       []string      // givenUp names the nodes that an operator has declared lost; see Recover.
 
-	// peers says when other replicas were last known to exist, on Config.Now. It leaves out the present followers.
-	peers map[string]time.Duration
+	// peers has the other replicas that were lately known to exist, by ID. It may leave out the present followers.
+	peers map[string]peer
 	// commits has the latest terms in which this replica saw a commit, in the order in which it first saw them.
 	commits []election.Commit
-	// skips has the latest skipped pauses that this replica knows of. It is replaced, and not changed, once returned.
+	// skips has the latest losses and pauses that this replica knows of. It is replaced, and not changed, once returned.
 	skips []Skip
 
 	// highestTerm is the largest term in which any node was seen to vote.
@@ -131,6 +131,10 @@ type Replica struct {
 	// progressAt is when a node last showed a new batch.
 	progressAt time.Time
 
+	// campaigning says that this replica has found a reason to campaign, and has not finished that election.
+	campaigning bool
+	// retired says that it has promised not to campaign again; see Retire.
+	retired bool
 	// campaignTerm is the term of this replica's last election.
 	campaignTerm int64
 	// campaignedAt is when that election began, or when it had read the state from a node.
@@ -186,7 +190,7 @@ func open(cfg Config, run func(*Replica, context.Context)) (*Replica, error) {
 		leadReturned:  make(chan struct{}),
 		leaderChanged: make(chan struct{}),
 		history:       newHistory(map[string]string{}, Last{}),
-		peers:         map[string]time.Duration{},
+		peers:         map[string]peer{},
 	}
 	r.reasonLoggedAt = map[election.Reason]time.Time{}
 	close(r.leadReturned)

@@ -354,7 +354,7 @@ func TestTheNextLeaderRestsToo(t *testing.T) {
 			node.Restart(node.Snapshot())
 		}
 		for rests := 30 * time.Second; rests > 0; rests -= 10 * time.Second {
-			next := c.start(fmt.Sprint("with ", rests))
+			next := c.start(fmt.Sprint("with-", rests))
 			term := next.leads(t)
 			if left := term.RestsUntil() - term.Clock(); left > rests+5*time.Second || left < rests-time.Second {
 				t.Errorf("%v are left, want %v", left, rests)

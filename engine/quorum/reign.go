@@ -182,9 +182,14 @@ func (t *Reign) advanceCommit() {
 	if number <= t.committed {
 		return
 	}
+	if t.committed == 0 && t.loss.pausesFor > 0 { // rule: a replica has not missed a loss for which it pauses
+		t.r.lastCommit = commitPoint{}
+	}
 	t.committed = number
 	t.r.history.tenure.committedAt = t.r.cfg.Now()
-	t.r.noteCommit(t.vote, t.r.history.longest())
+	longest := t.r.history.longest()
+	t.r.checkForLoss(commitPoint{term: t.vote.Term, number: number, secret: t.r.secret, longest: longest}, t.announce)
+	t.r.noteCommit(t.vote, longest)
 	t.progressAt = time.Now()
 	signal(t.wake)
 }
@@ -266,7 +271,6 @@ func (r *Replica) becomeLeader(p Promise, plan election.Plan, clockOffset time.D
 		r.cfg.Log.Info("the nodes lost data, and grants may be missing", "reason", plan.Doubt)
 		first = r.recordLoss(plan)
 		secret = recoverSecret(r.secret, r.history.state)
-		r.lastCommit = commitPoint{} // This replica has not missed the loss.
 	}
 	t.pausedUntil = r.pauseEnd(t.Clock(), plan)
 	r.secret = cmp.Or(secret, r.secret, rand.Text())
@@ -331,6 +335,11 @@ func (t *Reign) startServing() {
 			"for", pause.Round(time.Second))
 	}
 	t.leads = true
+	var paused []Skip
+	if t.loss.pausesFor > 0 {
+		paused = append(paused, election.Paused(t.firstTerm, t.loss.pausesFor))
+	}
+	r.mergeSkips(paused...) // If a pause is still owed, this reign grants nothing.
 	r.sawState = true
 	r.history.loss = loss{}
 	r.updateLeader()

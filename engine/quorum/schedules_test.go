@@ -613,6 +613,7 @@ func TestAFormerLeaderDoesNotTakeAnothersBatchesForItsOwn(t *testing.T) {
 		fresh.dies()
 		time.Sleep(5 * time.Second)
 		old.mend(all...)
+		old.elect() // This reign only stores the pause for the batches that were lost.
 		old.elect()
 		if !old.leads() || old.last.State()["x"] != "new" {
 			s.Errorf("old leads: %v, with the state %v", old.leads(), old.last.State())

@@ -11,7 +11,7 @@ import (
 )
 
 // This file keeps what a replica must know to skip the pause after a cold start, and makes up for a pause that was
-// wrongly skipped. doc.go has the steps, and package election the decisions.
+// wrongly left out. doc.go has the steps, and package election the decisions.
 
 const (
 	// peerMemory is for how long before its last commit a leader must have known a replica to need its report.
@@ -30,19 +30,25 @@ type tenure struct {
 	listsFollowers bool          // listsFollowers says that the state machine has written KeyFollowers.
 }
 
+// peer is what a leader knows of another replica.
+type peer struct {
+	notedAt time.Duration // notedAt is when it was last known to exist, on Config.Now.
+	retired bool          // retired says that it need not vouch, because its Goodbye was accepted.
+}
+
 // notePeers notes that the replicas with these IDs exist, and forgets those that no longer count. The lock is held.
 func (r *Replica) notePeers(ids ...string) {
-	maps.DeleteFunc(r.peers, func(id string, _ time.Duration) bool { return !r.isRecentPeer(id) })
+	maps.DeleteFunc(r.peers, func(id string, _ peer) bool { return !r.isRecentPeer(id) })
 	for _, id := range ids {
 		if id != "" {
-			r.peers[id] = r.cfg.Now()
+			r.peers[id] = peer{notedAt: r.cfg.Now(), retired: r.peers[id].retired}
 		}
 	}
 }
 
 // isRecentPeer reports that a replica was noted at most peerMemory before the last commit. The lock is held.
 func (r *Replica) isRecentPeer(id string) bool {
-	return r.peers[id] >= r.history.tenure.committedAt-peerMemory
+	return r.peers[id].notedAt >= r.history.tenure.committedAt-peerMemory
 }
 
 // noteFollowers is called before a batch is added, which may take followers off the list. The lock is held.
@@ -66,8 +72,58 @@ func (r *Replica) tenure() election.Tenure {
 		Since:          t.since,
 		SinceCommit:    r.cfg.Now() - t.committedAt,
 		ListsFollowers: t.listsFollowers,
-		Peers:          slices.DeleteFunc(peers, func(id string) bool { return id == r.cfg.ID }),
+		Peers:          slices.DeleteFunc(peers, func(id string) bool { return id == r.cfg.ID || r.peers[id].retired }),
 	}
+}
+
+// Goodbye is what a follower that stops tells its leader, in place of the reports that it can no longer make. Callers
+// only pass it on, as JSON, from Replica.Retire to Reign.Dismiss.
+type Goodbye struct {
+	// ID names the follower.
+	ID string `json:"id"`
+	// Leader is the ID of the leader that it follows.
+	Leader string `json:"leader"`
+	// RivalTerm is the newest term in which it saw another replica lead, which may be itself.
+	RivalTerm int64 `json:"rival_term"`
+	// Newest is the term of the newest batch that it has seen.
+	Newest int64 `json:"newest"`
+}
+
+// Retire ends the campaigns of a follower that is about to Close, and returns its goodbye. It does nothing and returns
+// nil if this replica leads, campaigns, or knows no leader.
+func (r *Replica) Retire() *Goodbye {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.campaigning { // rule: a candidate says no goodbye
+		return nil
+	}
+	if r.reign != nil || r.leader.ID == "" { // rule: only a follower says goodbye
+		return nil
+	}
+	r.retired = true
+	rivalTerm := election.RivalTerm(r.cfg.ID, r.commits, election.Vote{Term: r.leader.Term, Replica: r.leader.ID})
+	return &Goodbye{ID: r.cfg.ID, Leader: r.leader.ID, RivalTerm: rivalTerm, Newest: r.newest.Term}
+}
+
+// Dismiss takes a follower's goodbye. From the next commit on, a cold start can skip its pause without that follower's
+// report. Dismiss does nothing if the follower has seen a sign of another leader since this one took over.
+func (t *Reign) Dismiss(goodbye Goodbye) {
+	r := t.r
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case goodbye.Leader != r.cfg.ID: // rule: a goodbye counts only for the leader that it names
+		return
+	case goodbye.RivalTerm >= r.history.tenure.since: // rule: a follower that saw a rival stays a peer
+		return
+	case goodbye.Newest > t.vote.Term: // rule: a follower that saw a newer term stays a peer
+		return
+	}
+	t.write(nil, func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.peers[goodbye.ID] = peer{notedAt: r.cfg.Now(), retired: true}
+	})
 }
 
 // noteCommit notes that a batch was committed under the vote, with this longest TTL in its state. The lock is held.
@@ -102,21 +158,26 @@ func (r *Replica) awaitPeers(ctx context.Context, p Promise, plan election.Plan)
 // the whole state in its memory, and the others vouched for it.
 func (t *Reign) SkippedPause() bool { return t.loss.skippedPause }
 
-// MergeSkips takes in the skipped pauses that another replica knows of, and returns all that this replica knows of now,
-// which are 8 at most. The caller must not change the result.
+// MergeSkips takes in the losses and pauses that another replica knows of, and returns all that this replica knows of
+// now, which are 8 at most. The caller must not change the result.
 //
 // A state machine that writes KeyFollowers has the leader and each follower exchange these lists until they are equal.
-// If one of them saw a commit that a skip has hidden, the leader stores a pause and ends its reign.
+// If one of them saw a commit that was lost without a pause, the leader stores a pause and ends its reign.
 func (r *Replica) MergeSkips(heard []Skip) []Skip {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.mergeSkips(heard...)
+	return r.skips
+}
+
+// mergeSkips is MergeSkips with the lock held.
+func (r *Replica) mergeSkips(heard ...Skip) {
 	r.skips = election.MergeSkips(r.skips, heard)
 	r.commits = election.Charge(r.skips, r.commits)
 	serves := r.reign != nil && r.reign.leads && !r.reign.resigned
 	if serves && election.Owed(r.skips) > 0 { // rule: a hidden loss causes a pause
 		r.reign.pauseLate()
 	}
-	return r.skips
 }
 
 // MergeSkips is Replica.MergeSkips of the replica that leads.
@@ -129,15 +190,12 @@ func (t *Reign) pauseLate() {
 	r.cfg.Log.Warn("a server came back that saw grants which were lost, so permits may be held twice: " +
 		"stop the jobs that `permitd ps` does not list, and import your definitions again")
 	plan := election.PlanLatePause(r.snapshot(), r.skips)
-	paid := slices.Clone(r.skips)
-	for i := range paid {
-		paid[i].Paid = paid[i].Owed
-	}
+	paid := election.Paused(election.LastTerm(t.vote.Term, r.skips), election.Owed(r.skips))
 	entries := append(r.recordLoss(plan), Entry{KeyRests, formatMillis(r.pauseEnd(t.Clock(), plan))})
 	t.write(entries, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.skips = election.MergeSkips(r.skips, paid)
+		r.mergeSkips(paid)
 		t.end("it begins anew with a pause")
 		signal(r.wake)
 	})

@@ -16,22 +16,29 @@ import (
 // These tests are about cold starts that need no pause, and about those that only seem to need none.
 
 // address is the one node of a replica. It leads to one of the stage's nodes, which other replicas may reach too.
-type address struct{ primary atomic.Pointer[quorum.Memory] }
+type address struct {
+	primary atomic.Pointer[quorum.Memory]
+	left    atomic.Pointer[quorum.Memory] // left is the node that is marked as left whenever it is out.
+}
 
 type sharedConn struct {
 	quorum.Conn
 	quorum.Reporter
+	isLeft func() bool
 }
 
 func (*address) Name() string { return "redis" }
 
 func (a *address) Connect(ctx context.Context) (quorum.Conn, error) {
-	conn, err := a.primary.Load().Connect(ctx)
-	return sharedConn{conn, conn.(quorum.Reporter)}, err
+	primary := a.primary.Load()
+	conn, err := primary.Connect(ctx)
+	return sharedConn{conn, conn.(quorum.Reporter), func() bool { return a.left.Load() == primary }}, err
 }
 
 func (c sharedConn) Record(ctx context.Context) (quorum.Record, error) {
-	return shared(c.Conn.Record(ctx))
+	record, err := c.Conn.Record(ctx)
+	record.Left = c.isLeft() && !record.Remembers
+	return shared(record, err)
 }
 
 func (c sharedConn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {

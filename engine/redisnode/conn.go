@@ -34,6 +34,7 @@ var (
 	writeScript   = embedded("write.lua")
 	putScript     = embedded("put.lua")
 	endScript     = embedded("end.lua")
+	leaveScript   = embedded("leave.lua")
 	roomScript    = embedded("room.lua")
 	rightsScript  = embedded("rights.lua")
 )
@@ -83,6 +84,7 @@ func (c *conn) prepare(ctx context.Context) error {
 	var loaded []*redis.StringCmd
 	scripts := []*script{
 		rightsScript, roomScript, promiseScript, reportScript, readScript, writeScript, putScript, endScript,
+		leaveScript,
 	}
 	for _, script := range scripts {
 		loaded = append(loaded, pipe.ScriptLoad(ctx, script.text))
@@ -151,6 +153,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	if err := c.obsolete.Load(); err != nil {
 		return quorum.Record{}, c.leave(ctx, *err)
 	}
+	shown := c.node.trail.lastBatch()
 	defer c.closeAfter(ctx)()
 	pipe := c.redis.Pipeline()
 	question := queueServerQuery(ctx, pipe)
@@ -176,10 +179,11 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 		c.node.mayMove.Store(true)
 	}
 	record, _ := c.record(values)
-	return c.distrustIfOutdated(ctx, record)
+	return c.distrustIfOutdated(ctx, record, shown)
 }
 
 func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
+	shown := c.node.trail.lastBatch()
 	c.declared = cluster.Durable
 	c.begin(promiseScript, c.run, c.keepsData(c.declared), p.Term, p.Replica, cluster.Name, cluster.Formerly)
 	answer, err := c.call(ctx)
@@ -195,7 +199,10 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 	case "other cluster":
 		return record, fmt.Errorf("%w: %s", quorum.ErrOtherCluster, record.Cluster)
 	}
-	return record, c.stillMaster(ctx)
+	if err := c.stillMaster(ctx); err != nil {
+		return record, err
+	}
+	return c.distrustIfOutdated(ctx, record, shown)
 }
 
 // keepsData says whether the node keeps its data in a restart. What the operator declares does not hold if a replica
@@ -241,6 +248,7 @@ func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 	term, replica, run := cutPromised(text(2))
 	record.Promised = quorum.Promise{Term: term, Replica: replica}
 	record.Original = run == c.run
+	record.Left = text(13) == c.id
 	if last := strings.Fields(text(4)); len(last) == 3 {
 		record.Last = quorum.Last{
 			Term:   integer(last[0]),
@@ -386,7 +394,15 @@ func (c *conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.La
 	}
 	c.args = append(c.args, ".last", lastOf(last))
 	c.add(entries)
+	return c.store(ctx, last)
+}
+
+// store is call for a script that makes last the node's newest batch.
+func (c *conn) store(ctx context.Context, last quorum.Last) error {
 	_, err := c.call(ctx)
+	if err == nil {
+		c.node.trail.setLastBatch(last)
+	}
 	return err
 }
 
@@ -408,6 +424,5 @@ func (c *conn) Put(ctx context.Context, p quorum.Promise, i int, entries []quoru
 
 func (c *conn) End(ctx context.Context, p quorum.Promise, parts int, last quorum.Last) error {
 	c.begin(endScript, c.proof(p), parts, lastOf(last))
-	_, err := c.call(ctx)
-	return err
+	return c.store(ctx, last)
 }

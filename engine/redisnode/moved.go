@@ -54,42 +54,56 @@ func (c *conn) addressMoved(ctx context.Context, limit time.Duration) bool {
 	return err == nil && info["role"] == "master" && info["run_id"] != c.id
 }
 
-// leave returns why the connection ends. If the address has moved, it first puts the old primary out. A replica that
-// learns of the move later then waits for the leader, instead of being elected there.
+// leave returns why the connection ends. If the address has moved, it first puts the old primary out and marks it. A
+// replica that learns of the move later then waits for the new address, instead of being elected there.
 func (c *conn) leave(ctx context.Context, why error) error {
-	if errors.Is(why, errAddressMoved) {
-		_ = c.putOut(ctx) // If this fails, distrustIfOutdated makes up for it.
+	if errors.Is(why, errAddressMoved) { // rule: a primary is marked when its address has moved
+		c.begin(leaveScript, c.id)
+		_, _ = c.call(ctx) // If this fails and the address moves back, distrustIfOutdated makes up for it.
 	}
 	return why
-}
-
-// putOut makes the server a node that lost data, for all replicas. Unlike HSET, HDEL also works at maxmemory.
-func (c *conn) putOut(ctx context.Context) error {
-	defer c.closeAfter(ctx)()
-	return explain(c.redis.HDel(ctx, c.node.state, ".fields").Err())
 }
 
 // trail remembers which servers have been the node.
 type trail struct {
 	mu   sync.Mutex
 	runs []string    // runs has what server.run returned for them, the present one last.
-	last quorum.Last // last is the newest batch of the present one.
+	last quorum.Last // last is the batch that the present one has last shown or acknowledged.
 }
 
-// distrustIfOutdated puts a server out that has not been the node all the time. Such a server has forgotten nothing,
-// but lacks what was committed on the other one. It shows by having had the address before, or by an older batch.
-func (c *conn) distrustIfOutdated(ctx context.Context, record quorum.Record) (quorum.Record, error) {
+func (t *trail) lastBatch() quorum.Last {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.last
+}
+
+func (t *trail) setLastBatch(last quorum.Last) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.last = last
+}
+
+// distrustIfOutdated puts a server out that seems to remember, but lacks what was committed on another one. It shows by
+// having had the address before, or by an older batch. That can happen with the same run_id too, if a proxy keeps that
+// through a failover. shown is trail.lastBatch from before the record was asked for, because another connection may
+// have seen a newer batch since.
+func (c *conn) distrustIfOutdated(ctx context.Context, record quorum.Record, shown quorum.Last) (quorum.Record, error) {
 	t := c.node.trail
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.runs) == 0 || t.runs[len(t.runs)-1] != c.run {
-		outdated := slices.Contains(t.runs, c.run) || record.Last.Compare(t.last) < 0
-		if outdated && record.Remembers {
-			if err := c.putOut(ctx); err != nil {
-				return quorum.Record{}, err
-			}
-			record.Remembers = false
+	changed := len(t.runs) == 0 || t.runs[len(t.runs)-1] != c.run
+	returned := changed && slices.Contains(t.runs, c.run)
+	outdated := returned || record.Last.Compare(shown) < 0
+	if outdated && (record.Remembers || record.Left) { // rule: an outdated server is put out
+		// The mark goes too, since the address has come back. Unlike HSET, HDEL also works at maxmemory.
+		defer c.closeAfter(ctx)()
+		if err := c.redis.HDel(ctx, c.node.state, ".fields", ".left").Err(); err != nil {
+			return quorum.Record{}, explain(err)
 		}
+		record.Remembers = false
+		record.Left = false
+	}
+	if changed {
 		t.runs = append(t.runs[max(0, len(t.runs)+1-trailMax):], c.run)
 	}
 	t.last = record.Last

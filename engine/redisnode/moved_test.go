@@ -60,8 +60,8 @@ func TestAConnectionEndsWhenItsAddressLeadsToAnotherPrimary(t *testing.T) {
 			} {
 				testenv.AwaitText(t, "another primary", func() string { return what + ": " + fmt.Sprint(call()) })
 			}
-			if record, err := connect(t, node(t, redisnode.Config{Addr: primary.Addr})).Record(t.Context()); err != nil || record.Remembers {
-				t.Errorf("a replica that still finds the old primary gets %+v, %v; want a node that is out", record, err)
+			if record, err := connect(t, node(t, redisnode.Config{Addr: primary.Addr})).Record(t.Context()); err != nil || record.Remembers || !record.Left {
+				t.Errorf("a replica that still finds the old primary gets %+v, %v; want a node that is out and left", record, err)
 			}
 		})
 	}
@@ -177,6 +177,91 @@ func TestAPrimaryToWhichTheAddressMovesCountsOnlyIfItMayBeCurrent(t *testing.T) 
 			if err != nil || record.Remembers != test.remembers || others.Remembers != test.remembers {
 				t.Errorf("it remembers: %t, and for other replicas: %t, %v; want %t",
 					record.Remembers, others.Remembers, err, test.remembers)
+			}
+			if others.Left {
+				t.Error("it is marked as left, want no mark on the primary that has the address")
+			}
+		})
+	}
+}
+
+func mustRecord(t *testing.T, conn quorum.Conn) quorum.Record {
+	t.Helper()
+	record, err := conn.Record(t.Context())
+	must(t, err)
+	return record
+}
+
+func TestTheMarkOfAPrimaryThatWasLeftEndsWhenItIsTheNodeAgain(t *testing.T) {
+	for how, comeBack := range map[string]func(t *testing.T, name *hostName, follower *redisnode.Node, old *redistest.Server){
+		"the address moves back": func(t *testing.T, name *hostName, follower *redisnode.Node, old *redistest.Server) {
+			mustRecord(t, connect(t, follower))
+			name.server.Store(old)
+			if record := mustRecord(t, connect(t, follower)); record.Left || record.Remembers {
+				t.Errorf("the replica that comes back gets %+v, want a node that is out, and not left", record)
+			}
+		},
+		"it is reloaded": func(t *testing.T, _ *hostName, _ *redisnode.Node, old *redistest.Server) {
+			filled(t, node(t, redisnode.Config{Addr: old.Addr}))
+		},
+	} {
+		t.Run(how, func(t *testing.T) {
+			t.Parallel()
+			old, promoted := replicated(t)
+			var name hostName
+			follower := name.node(t, old)
+			conn, p, _ := filled(t, follower)
+			promoted.Do("REPLICAOF", "NO", "ONE")
+			old.Do("CONFIG", "SET", "maxmemory", "1")
+			name.server.Store(promoted)
+			testenv.AwaitText(t, "another primary", func() string { return fmt.Sprint(confirm(t, conn, p)) })
+			other := connect(t, node(t, redisnode.Config{Addr: old.Addr}))
+			if record := mustRecord(t, other); !record.Left {
+				t.Errorf("got %+v from a full primary that was left, want the mark", record)
+			}
+			comeBack(t, &name, follower, old)
+			if record := mustRecord(t, other); record.Left {
+				t.Errorf("got %+v, want no mark", record)
+			}
+		})
+	}
+}
+
+// A proxy that keeps its run_id through a failover looks like a server whose data has gone back.
+func TestAServerThatShowsAnOlderBatchThanBeforeHasLostData(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	for _, test := range []struct{ knows, learns string }{
+		{"a poll", "a poll"},
+		{"a poll", "a vote"},
+		{"its own write", "a poll"},
+	} {
+		t.Run(fmt.Sprintf("a replica knows the batch from %s, and learns of the loss from %s", test.knows, test.learns), func(t *testing.T) {
+			server.Do("FLUSHALL")
+			leader, p, last := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
+			conn := leader
+			if test.knows == "a poll" {
+				conn = connect(t, node(t, redisnode.Config{Addr: server.Addr}))
+			}
+			mustRecord(t, conn)
+			server.Do("COPY", "permitd:state", "replica")
+			must(t, leader.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: 2}, nil))
+			if test.knows == "a poll" && !mustRecord(t, conn).Remembers {
+				t.Fatal("the node is out after a write, want it to remember")
+			}
+			server.Do("RENAME", "replica", "permitd:state")
+
+			var record quorum.Record
+			if test.learns == "a poll" {
+				record = mustRecord(t, conn)
+			} else {
+				var err error
+				record, err = conn.Promise(t.Context(), quorum.Promise{Term: p.Term + 1, Replica: "next"}, quorum.Cluster{Name: "a"})
+				must(t, err)
+			}
+			others := mustRecord(t, connect(t, node(t, redisnode.Config{Addr: server.Addr})))
+			if record.Remembers || others.Remembers || others.Left {
+				t.Errorf("it remembers: %t, and other replicas get %+v; want a node that is out, and not left", record.Remembers, others)
 			}
 		})
 	}

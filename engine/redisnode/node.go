@@ -8,6 +8,7 @@
 //	.fields    how many fields the hash has; 0: something was lost
 //	.durable   1 if every write was on disk before it was answered
 //	.cluster   the cluster that the node belongs to
+//	.left      run_id of the server, if a replica has left it because its address moved
 //
 // In cluster mode the keys are PREFIX:{TAG}:state and PREFIX:{TAG}:reload. After a failover or a moved slot another
 // process has them, so the run in .promised differs and the node counts as one that lost data.

@@ -57,10 +57,16 @@ const (
 
 // ShouldCampaign says why the replica should start an election now, or returns Wait.
 func ShouldCampaign(s Snapshot) Reason {
+	if s.Retired { // rule: a replica that has said goodbye does not campaign
+		return Wait
+	}
 	if !s.CanWin() {
 		return Wait
 	}
 	cold := s.Cold()
+	if cold && s.mayHaveStaleAddress() { // rule: a replica waits a minute on a primary that the others have left
+		return Wait
+	}
 	if cold && s.lastCampaignFailed() && s.countUp(s.showsBusyRival) > 0 { // rule: after one try, a replica leaves a busy rival alone
 		return Wait
 	}

@@ -2,6 +2,7 @@ package election
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"time"
 )
@@ -9,13 +10,16 @@ import (
 // A skipped pause can be wrong. Say A led in term 10. X, which A never knew, led in term 20 and granted a lease of an
 // hour. The nodes lost that, X was cut off, and A skipped the pause in term 30. When X comes back, it learns from A
 // that only A's batches count in the terms 10 to 30. X knows better, so a pause of an hour is owed.
+//
+// A new replica that takes empty nodes for a first start skips the pause too, without knowing it. Whoever saw the lost
+// state adds that loss to the same list. So does a leader that pauses, so that no loss is paid for twice.
 
-// skipsMax is how many skipped pauses a replica keeps in mind.
+// skipsMax is how many entries of that list a replica keeps in mind.
 const skipsMax = 8
 
 // Skip is a cold start without a pause. Replicas pass it on to each other, so that it outlasts its leader.
 type Skip struct {
-	// Leader is the ID of the replica whose state was used.
+	// Leader is the ID of the replica whose state was used. It is empty in the results of MissedLoss and Paused.
 	Leader string `json:"leader"`
 	// Since is that replica's Tenure.Since.
 	Since int64 `json:"since"`
@@ -25,6 +29,27 @@ type Skip struct {
 	Owed time.Duration `json:"owed,omitempty"`
 	// Paid is the TTL for which a leader has since committed a pause.
 	Paid time.Duration `json:"paid,omitempty"`
+}
+
+// afterAllTerms is the Since of a skip that hides no commit.
+const afterAllTerms = math.MaxInt64
+
+// MissedLoss says that commits with this longest TTL were lost, in this term or a later one.
+func MissedLoss(term int64, longest time.Duration) Skip {
+	return Skip{Since: afterAllTerms, Term: term, Owed: max(longest, time.Millisecond)}
+}
+
+// Paused says that a pause for this TTL was committed, after all losses up to this term.
+func Paused(term int64, longest time.Duration) Skip {
+	return Skip{Since: afterAllTerms, Term: term, Paid: longest}
+}
+
+// LastTerm returns the largest among the term and those of the skips.
+func LastTerm(term int64, skips []Skip) int64 {
+	for _, skip := range skips {
+		term = max(term, skip.Term)
+	}
+	return term
 }
 
 // MergeSkips returns the newest skips of both lists, in the order of their terms. It changes neither list.
@@ -39,7 +64,13 @@ func MergeSkips(known, heard []Skip) []Skip {
 		}
 		same := &merged[len(merged)-1]
 		same.Owed = max(same.Owed, skip.Owed)
-		same.Paid = max(same.Paid, skip.Paid)
+	}
+	for i := range merged {
+		for _, pause := range all {
+			if pause.Term >= merged[i].Term { // rule: a pause pays for all losses before it
+				merged[i].Paid = max(merged[i].Paid, pause.Paid)
+			}
+		}
 	}
 	return merged[max(0, len(merged)-skipsMax):]
 }

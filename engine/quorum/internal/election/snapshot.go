@@ -72,6 +72,8 @@ type Snapshot struct {
 	JustUnblocked bool
 	// Impatient says that this replica does not wait for others that are slow to find the only node.
 	Impatient bool
+	// Retired says that this replica is stopping, and has promised not to campaign again.
+	Retired bool
 
 	Leader         string        // Leader is the ID of the leader that the nodes name, if any.
 	MayChallenge   bool          // MayChallenge allows this replica to replace a leader that no replica reaches.
@@ -89,6 +91,7 @@ type Node struct {
 	GivenUp     bool   // GivenUp says that an operator has declared the node lost for good.
 	Unconfirmed bool   // Unconfirmed says that some of the hosts which lead to the node have not answered yet.
 	Exclusive   bool   // Exclusive says that no other replica can reach the node, as with a locked file.
+	Left        bool   // Left says that this is an old primary, which a replica has left because the address moved.
 
 	Remembers   bool          // Remembers says that the node has lost nothing since it took Last.
 	Last        Batch         // Last is its newest batch.

@@ -18,6 +18,8 @@ const (
 	// ReconnectWait is how long replicas wait for each other after their only node has lost data. DNS tells them of
 	// its new address at different times.
 	ReconnectWait = 5 * time.Second
+	// staleAddressWait is how long a replica waits for DNS on a primary that another replica has left.
+	staleAddressWait = time.Minute
 )
 
 // Tenure is what a replica knows of the time in which it wrote Snapshot.Own. With the zero value, every cold start is a
@@ -104,6 +106,15 @@ func (s Snapshot) awaitsLastLeader() bool {
 	hadLeader := s.Newest != Batch{} || n.Report.Seen
 	leaderStopped := n.Last != Batch{} && n.Last == s.Newest && !n.NamesLeader
 	return hadLeader && !leaderStopped
+}
+
+// mayHaveStaleAddress reports that the cluster has probably gone on elsewhere. If this replica were elected on an old
+// primary, its term would be the newest, and its state would replace the leader's once it follows the address.
+func (s Snapshot) mayHaveStaleAddress() bool {
+	if s.HoldsNewest() { // rule: the last leader does not wait on a primary that was left
+		return false
+	}
+	return s.countUp(func(n Node) bool { return n.Left && n.OutFor < staleAddressWait }) > 0
 }
 
 // othersMayBeLate reports that the only node has lost its data so recently that other replicas may not have found it.

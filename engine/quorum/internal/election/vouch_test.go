@@ -117,3 +117,18 @@ func TestReplicasAgreeOnTheNewestSkipsInAnyOrder(t *testing.T) {
 		}
 	}
 }
+
+func TestAPrimaryThatWasLeftDelaysOnlyAColdStart(t *testing.T) {
+	left, whole := Node{Up: true, Left: true}, Node{Up: true, Remembers: true}
+	for _, test := range []struct {
+		nodes []Node
+		want  Reason
+	}{
+		{[]Node{left, whole, whole}, NoLeader},
+		{[]Node{left, left, whole}, Wait},
+	} {
+		if got := ShouldCampaign(Snapshot{Nodes: test.nodes}); got != test.want {
+			t.Errorf("with the nodes %+v: got %q, want %q", test.nodes, got, test.want)
+		}
+	}
+}
