@@ -98,6 +98,16 @@ const cases = {
     await client.close()
   },
 
+  async testALeaseFollowsASignalThatReplacesItsOwn() {
+    const lease = await permits.acquire("gpu", {limit: 1})
+    const deadline = new AbortController()
+    lease.signal = AbortSignal.any([lease.signal, deadline.signal])
+    assert.ok(lease.validity() > 0)
+    deadline.abort()
+    assert.deepEqual([lease.signal.aborted, lease.validity()], [true, 0])
+    await Object.freeze(lease).release()
+  },
+
   async testATokenFunctionThatHangsDoesNotHangTheClient() {
     const answers = [new Promise(() => {}), token]
     await (await new Permitd(url, {token: () => answers.shift() ?? token}).acquire("gpu", {limit: 1})).release()
