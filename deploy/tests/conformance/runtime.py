@@ -17,6 +17,7 @@ import gc
 import inspect
 import json
 import logging
+import multiprocessing
 import os
 import pickle
 import re
@@ -415,6 +416,20 @@ def test_a_lease_that_is_dropped_in_a_child_or_at_the_exit_is_not_logged():
             time.sleep(2)
         os._exit(0)
     check.assertEqual(os.wait()[1], 0)
+
+
+def test_a_worker_that_a_daemon_thread_has_forked_logs_its_own_dropped_lease():
+    def work():
+        with check.assertLogs("permitd") as logs:
+            permits.acquire("gpu", limit=1)
+            await_equal("the warnings", lambda: len(logs.output), 1)
+
+    worker = multiprocessing.get_context("fork").Process(target=work)
+    starter = threading.Thread(target=worker.start, daemon=True)  # A pool replaces its workers in this way.
+    starter.start()
+    starter.join()
+    worker.join()
+    check.assertEqual(worker.exitcode, 0)
 
 
 def test_a_used_client_can_be_pickled_and_a_dropped_one_closes_after_its_leases():

@@ -33,6 +33,8 @@ def calling_site() -> Site:
 
 
 def _is_exiting() -> bool:
+    if threading.main_thread().is_alive():  # It is a daemon in a process that a daemon thread has forked.
+        return False
     return not any(not thread.daemon and thread.is_alive() for thread in threading.enumerate())
 
 
