@@ -417,7 +417,7 @@ func (h *Host) warm(run *runner, name string, uses []use) error {
 				StageInstantiate,
 				err.Error(),
 				fmt.Sprintf("a module that takes the configuration of the semaphore %q", u.Semaphore),
-				"upload it under another name and bind it with another configuration",
+				"store it as inactive, and first pin each such binding to it, with a configuration that it accepts",
 			)
 		}
 	}

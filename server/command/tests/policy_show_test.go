@@ -143,7 +143,8 @@ func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
 func TestACanaryKeepsTheSettingsOfTheBoundPolicy(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	okAll(t, url, "policy put p "+guests+"c/size.wasm", "create db 9", "template put jobs* 9")
+	okAll(t, url, "create db 9", "template put jobs* 9")
+	active := strings.Fields(ok(t, "policy", "put", "p", guests+"c/size.wasm", "--url", url))[1][:12]
 	canary := strings.Fields(ok(t, "policy", "put", "p", guests+"c/starter.wasm", "--inactive", "--url", url))[1]
 	file := filepath.Join(t.TempDir(), "config")
 	if err := os.WriteFile(file, []byte("rows 7"), 0o600); err != nil {
@@ -173,6 +174,8 @@ func TestACanaryKeepsTheSettingsOfTheBoundPolicy(t *testing.T) {
 		{"shadow --version CANARY --keep-settings", 0, "", live, pinned},
 		{"bind --version CANARY --keep-settings", 0, "", pinned, nil},
 		{"shadow --keep-settings", 0, "", pinned, live},
+		{"bind --keep-settings", 0, active + " decides now. To keep the pin, add --version " + canary[:12], live, nil},
+		{"bind --keep-settings --version " + active, 0, "", binding(active, "rows 5", "unavailable"), nil},
 		{"bind --keep-settings", 0, "", live, nil},
 		{"bind --keep-settings --config-file FILE --on-fault deny", 0, "", binding("", "rows 7", "deny"), nil},
 		{"bind --version CANARY", 0, "without --keep-settings, bind replaces the whole binding", bare, nil},
@@ -202,6 +205,23 @@ func TestACanaryKeepsTheSettingsOfTheBoundPolicy(t *testing.T) {
 	expectAt(t, url, "policy put p "+guests+"c/gold.wasm --inactive", 0, " --keep-settings\n")
 	expectAt(t, url, "policy bind db --none --keep-settings", 64, "keep-settings")
 	expectAt(t, url, "policy shadow typo p --keep-settings", 64, "there is no semaphore typo")
+}
+
+func TestARefusedActivationSaysWhatToDoAndNothingElse(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	old := strings.Fields(ok(t, "policy", "put", "p", guests+"c/size.wasm", "--url", url))[1][:12]
+	active := strings.Fields(ok(t, "policy", "put", "p", guests+"c/starter.wasm", "--url", url))[1]
+	okAll(t, url, "create db 9", "policy bind db p --config new")
+	expectAt(t, url, "policy put p --version "+old, 65, "nothing was changed, because version "+old+
+		` refuses the configuration of the semaphore "db" (bad_result: configure answered 1). `+
+		"First pin each such binding: permitd policy bind NAME p --version "+old+" --keep-settings --config CONFIG")
+	expectAt(t, url, "policy put p "+guests+"c/size.wasm", 65, "store it as inactive")
+
+	got := permitd(t, "", "policy", "put", "p", "--version", active[:4], "--url", url)
+	if !strings.Contains(got.stderr, "has no version") || strings.Contains(got.stderr, "decides already") {
+		t.Errorf("four digits of the active version: got %+v, want only the error that there is no such version", got)
+	}
 }
 
 func TestAnActivationWarnsBeforeItRunsOrElseFromItsAnswer(t *testing.T) {

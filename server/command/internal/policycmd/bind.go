@@ -100,6 +100,9 @@ func bind(
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Field == "config" && b.Config == "" && b.Name != "" {
 		p.Detail += "; set the configuration with --config"
 	}
+	if err == nil && keep && field == "policy" && bound != nil && bound.Name == b.Name && b.Version == "" {
+		warnIfUnpinningSwitches(ctx, cmd, c, *bound)
+	}
 	if err != nil || keep || b.Name == "" || before == nil {
 		return err
 	}
@@ -149,6 +152,15 @@ func warnOfMissingSettings(cmd *cobra.Command, bound client.Binding) {
 	if missing := droppedSettings(cmd.Flags(), &bound, bound.Name); len(missing) > 0 {
 		cli.Warn(cmd, "without --keep-settings, the shadow lacks these settings of the bound policy: %s",
 			strings.Join(missing, ", "))
+	}
+}
+
+// warnIfUnpinningSwitches says which version decides now, if a binding was pinned to another one than the active one.
+func warnIfUnpinningSwitches(ctx context.Context, cmd *cobra.Command, c *client.Client, was client.Binding) {
+	p, err := c.Policy(ctx, was.Name)
+	if err == nil && !strings.HasPrefix(p.Versions[0].SHA256, was.Version) {
+		cli.Warn(cmd, "the pin is removed, so the active version %.12s decides now. To keep the pin, add --version %.12s",
+			p.Versions[0].SHA256, was.Version)
 	}
 }
 

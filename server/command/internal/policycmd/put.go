@@ -16,6 +16,9 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// versionDigitsMin is the fewest digits of a SHA-256 that the server takes for a version.
+const versionDigitsMin = 8
+
 func newPolicyPut() *cobra.Command {
 	r := &cli.Remote{}
 	var dry bool
@@ -81,13 +84,20 @@ func activateVersion(
 ) error {
 	before, readErr := c.Policy(ctx, name)
 	for _, v := range before.Versions {
-		if strings.HasPrefix(v.SHA256, digits) {
+		if len(digits) >= versionDigitsMin && strings.HasPrefix(v.SHA256, digits) {
 			warnIfNoDecisionChanges(cmd, &before, before.Versions[0].SHA256, v.SHA256)
 		}
 	}
 	stop := cli.ShowWait(cmd, "the server to activate "+name)
 	p, err := c.RevertPolicy(ctx, name, digits)
 	stop()
+	if refusal, ok := errors.AsType[*client.Problem](err); ok {
+		if config, ok := strings.CutPrefix(refusal.Want, "a module that takes "); ok {
+			return cli.ExitWith(cli.ExitData, fmt.Errorf("nothing was changed, because version %.12s refuses %s (%s). "+
+				"First pin each such binding: permitd policy bind NAME %s --version %.12[1]s --keep-settings --config CONFIG",
+				digits, config, refusal.Got, name))
+		}
+	}
 	if err != nil {
 		return err
 	}
