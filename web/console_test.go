@@ -330,7 +330,7 @@ func TestAnOperatorPutsAPolicyToWorkStepByStep(t *testing.T) {
 	v.clicks("Pin…")
 	v.submits("Pin the version")
 	v.hasActive(first, pinnedTo(second))
-	v.reads("article h3", "gold "+second+" is stored, and decides on db", "gold "+first+" is stored")
+	v.reads("article h3", "gold "+second+" is stored, and decides on db")
 	v.clicks("Events")
 	v.sees("uploaded "+first, "uploaded "+second+" as inactive", "switched from "+first+" to "+second)
 	v.pictures("policy-events")

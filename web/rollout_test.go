@@ -214,7 +214,7 @@ func TestAVersionGoesToOneOfTwentyBindingsThenToAllAndIsTakenBack(t *testing.T) 
 	f.runs(3, map[int]int{3: 2, 12: 1})
 	v.clicksBeside(".refusals", "svc18", "Roll back…")
 	v.rollsBackWith("tier r")
-	v.sees("Also move the pins of svc20-* (template), svc07", "svc12 to "+f.versions[1][:8])
+	v.sees("Also move the pins of svc20-* (template), svc07", "miss the next activation", "svc12 to "+f.versions[1][:8])
 	f.runs(3, map[int]int{3: 2, 18: 2, 12: 1})
 	v.pictures("twenty-roll-back")
 	v.submits("Roll back for all")
@@ -246,7 +246,7 @@ func TestARollbackForAllLeavesPinsIfAskedAndNamesThoseThatItCannotMove(t *testin
 	v := opens(t, f.url+"/#/policies/gold")
 	v.clicksBeside(".versions", f.versions[2][:8], "Roll back")
 	v.clicksOn("dialog .main")
-	v.sees("svc05 is still pinned to " + f.versions[3][:8])
+	v.sees("The pin of svc05 was not changed to " + f.versions[2][:8])
 	v.submits("Close")
 	f.runs(2, map[int]int{5: 3})
 
@@ -256,16 +256,66 @@ func TestARollbackForAllLeavesPinsIfAskedAndNamesThoseThatItCannotMove(t *testin
 	f.runs(1, map[int]int{5: 3, 7: 2})
 }
 
+func TestARollbackForAllKeepsAPinThatSomebodyMovesDuringTheActivation(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	versions := s.stores(2, 3, 4)
+	s.asks("PUT", "policies/gold", fmt.Sprintf(`{"sha256":%q}`, versions[1]))
+	s.binds("semaphores/db", versions[1], "-")
+	s.binds("semaphores/mail", versions[1], "-")
+	v := opens(t, s.url+"/#/policies/gold")
+	v.clicks("Roll back to it…")
+	v.until(`(send => window.fetch = async (url, request) => {
+		if (request.method === "PUT") await new Promise(resolve => window.resume = resolve)
+		return send(url, request)
+	})(fetch)`)
+	v.clicks("Roll back for all")
+	v.until("window.resume")
+	s.binds("semaphores/db", versions[2], "-")
+	v.until("!resume()")
+	v.sees("The pin of db was not changed to " + versions[0][:8] + ": Somebody has changed it meanwhile.")
+	s.decides(map[string]string{"db": "4", "mail": "2"})
+}
+
+func TestAnActivationThatFollowersRefuseNamesThemAndChangesNothing(t *testing.T) {
+	t.Parallel()
+	f := serveFleet(t)
+	f.activates(3)
+	module, version := numbered(4, 6)
+	f.asks("PUT", "policies/gold?inactive=true", module)
+	for _, n := range []int{3, 7, 18} {
+		f.sets(n, "config", fmt.Sprintf("tier %c, burst 5", 'a'+n-1))
+	}
+	f.asks("PATCH", fleetPath(7), fmt.Sprintf(`{"shadow":{"name":"gold","version":%q,"config":"tier g"}}`, version))
+	v := opens(t, f.url+"/#/policies/gold")
+	refusal := "Nothing was changed, because " + version[:8] + " refuses the configuration of svc18-* (template), svc03"
+
+	v.clicksOn(".comparison .main")
+	v.clicksOn("[value=all]")
+	v.clicks("Enforce the version")
+	v.sees(refusal + ".")
+	v.pictures("enforce-refused")
+	v.submits("Cancel")
+	v.clicksBeside(".versions", version[:8], "Activate…")
+	v.clicks("Activate the version")
+	v.sees(refusal + ", svc07.")
+	f.runs(3, nil)
+}
+
 func TestABindingGoesBackToTheLatestEarlierUploadWithItsConfiguration(t *testing.T) {
 	t.Parallel()
 	f := serveFleet(t)
 	f.activates(1) // The server now lists the versions in the order 1, 2, 3.
 	f.sets(7, "version", f.versions[3])
 	f.sets(7, "config", "tier z, burst 5")
+	module, later := numbered(4, 6)
+	f.asks("PUT", "policies/gold?inactive=true", module)
 	v := opens(t, f.url+"/#/policies/gold")
 	v.clicksBeside(".bindings", "svc07", "Roll back…")
+	v.reads("dialog fieldset span", f.versions[2][:8], f.versions[1][:8]+", the active version", later[:8]+", a later upload")
+	v.sees(`Before its last change, it was "tier g".`)
 	v.until(`document.querySelector("dialog form").version.value === "` + f.versions[2] + `"`)
-	v.until(`document.querySelector("dialog").innerText.match(/uploaded .+ by anonymous/g).length === 2`)
+	v.until(`document.querySelector("dialog").innerText.match(/uploaded .+ by anonymous/g).length === 3`)
 	v.clicks("Roll back the binding")
 	v.sees("Nothing was changed. Enter a configuration that " + f.versions[2][:8] + " accepts")
 	v.pictures("roll-back-one")
@@ -324,6 +374,9 @@ func TestAnOperatorRollsOutAVersionAndTakesItBack(t *testing.T) {
 	v.hasActive(second, second[:8])
 	s.decides(map[string]string{"db": "denied_by_policy"})
 	v.reads(".bindings td.at-4", "1")
+	v.does(size(390))
+	v.reads(".bindings td.at-4", "denials: 1")
+	v.does(size(1280))
 	v.clicks("Denials")
 	v.reads(".decisions b", "denied", "denied") // The shadow gave the earlier one.
 	v.pictures("denying-version")
@@ -419,7 +472,7 @@ func TestAnOperatorOfOneSemaphoreIsToldThatItsBindingIsPinned(t *testing.T) {
 	v.clicks("Use the token")
 	v.clicksOn(".comparison .main")
 	v.clicks("Enforce the version")
-	v.sees("db was pinned to " + versions[1][:8] + ", and could not be made to follow it")
+	v.sees("db is now pinned to " + versions[1][:8] + ", but that version was not activated")
 	v.screenshot("narrow-token.png")
 	v.submits("Close")
 	s.decides(map[string]string{"db": "3", "hidden": "2"})

@@ -276,11 +276,11 @@ function Versions({policy, semaphores}) {
   </section>`
 }
 
-const uploads = signal([]) // what became of them, the latest first
+const lastUpload = signal() // what became of it
 
 // upload stores a module. A further version of a policy is stored inactive, so that an upload changes no decision.
 async function upload(file, name, before) {
-  const done = result => uploads.value = [{key: Date.now(), file: file.name, name, ...result}, ...uploads.value.filter(u => !u.busy && !u.error)].slice(0, 3)
+  const done = result => lastUpload.value = {file: file.name, name, ...result}
   done({busy: true})
   try {
     const policy = await api("PUT", at("policies", name) + (before ? "&inactive=true" : ""), file)
@@ -295,6 +295,7 @@ async function upload(file, name, before) {
 function Upload({into, policies, semaphores}) {
   const [over, setOver] = useState(false)
   const name = useRef()
+  const last = lastUpload.value
   const take = ([file]) => {
     const as = into || name.current.value || file?.name.replace(/\.wasm$/, "")
     if (file) upload(file, as, policies.get(as))
@@ -315,9 +316,8 @@ function Upload({into, policies, semaphores}) {
       <label>Choose a file<input type="file" accept=".wasm,application/wasm" onChange=${choose} /></label>
       ${!into && html`<input ref=${name} aria-label="Name of the policy" placeholder="Name: that of the file" maxlength="200" />`}
     </div>
-    <div role="status">${uploads.value.filter(u => !into || u.name === into)
-      .map(u => html`<${Uploaded} key=${u.key} ...${u} policy=${policies.get(u.name) ?? u.policy}
-        semaphores=${semaphores} />`)}</div>
+    <div role="status">${last && (!into || last.name === into) && html`<${Uploaded} ...${last}
+      policy=${policies.get(last.name) ?? last.policy} semaphores=${semaphores} />`}</div>
   </section>`
 }
 

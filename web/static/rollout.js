@@ -1,7 +1,7 @@
 // The dialogs that change which version of a policy decides: activate, enforce and roll back.
 // Each says beforehand whose requests it affects. None moves a pin without naming it.
 import {Configuration, pathOf, short} from "./decisions.js"
-import {api, at} from "./live.js"
+import {api, at, useTopic} from "./live.js"
 import {save} from "./operate.js"
 import {ask, exact, html, Icon, Name, Pairs} from "./ui.js"
 
@@ -64,6 +64,9 @@ const describeUpload = version => `uploaded ${exact(version.at)}${version.by ? "
 /** @type {(policy: Policy) => User[]} the bindings that an activation switches, shadows included */
 const followers = policy => policy.used_by.filter(user => !user.version)
 
+/** @type {(policy: Policy, user: User) => User[]} */
+const otherFollowers = (policy, user) => followers(policy).filter(other => title(other) !== title(user))
+
 /** @type {(policy: Policy) => User[]} the bindings on which the active version decides, pinned or not */
 const decidedByActive = policy => usersOf(policy, policy.versions[0]).filter(user => !user.shadow)
 
@@ -118,7 +121,10 @@ export function askToActivate(policy, version) {
         ? html`<p>Bindings that follow the active version use it for new requests at once.</p>`
         : html`<${NoChange}>${remedy}<//>`}
       <${Pairs} of=${{"Switch to it": list(followers(policy)), "Stay pinned": list(pinned)}} />`,
-    run: () => activate(policy, sha256),
+    run: () => activate(policy, sha256).catch(async error => {
+      if (error.kind === "invalid_module") await checkConfigurations(policy, sha256, followers(policy))
+      throw error
+    }),
   })
 }
 
@@ -133,7 +139,7 @@ const Radio = ({name, value, label, hint, chosen}) => html`<label class="field">
  * @param {{policy: Policy, user: User}} props
  */
 function Reach({policy, user}) {
-  const others = followers(policy).filter(other => title(other) !== title(user))
+  const others = otherFollowers(policy, user)
   if (!others.length) return html`<p>The version becomes the active one, and ${title(user)} follows it.</p>`
   return html`<fieldset><legend>Others follow the active version too: ${list(others)}.</legend>
     <${Radio} name="reach" value="all" label="Activate it for all"
@@ -144,6 +150,19 @@ function Reach({policy, user}) {
 }
 
 /**
+ * Says what a binding's configuration was before, as far as the events tell.
+ * @param {{user: User}} props
+ */
+function EarlierConfiguration({user}) {
+  const events = [...useTopic("events").events?.values() ?? []]
+  const last = events.findLast(e =>
+    e[user.template ? "template" : "semaphore"] === user.semaphore && /policy\.(config|name) /.test(e.reason))
+  const earlier = !last?.reason.includes("policy.name ") && last?.reason.match(/policy\.config (.+?) → /)?.[1]
+  return html`<p class="hint">If the configuration changed with the version, put the earlier one back.
+    ${earlier && html` Before its last change, it was <code>${earlier}</code>.`}</p>`
+}
+
+/**
  * Asks before it gives one binding an earlier version and a configuration, in one step.
  * @param {Policy} policy
  * @param {User} user
@@ -151,24 +170,28 @@ function Reach({policy, user}) {
  */
 export async function askToRollBack(policy, user, forAll) {
   const {rev, definition} = await api("GET", pathOf(user))
-  const versions = forAll ? [forAll.version] : earlierVersions(policy, user.version)
+  const earlier = forAll ? [forAll.version] : earlierVersions(policy, user.version)
+  const later = policy.versions.filter(v => !forAll && !earlier.includes(v) && v !== versionOf(policy, user.version))
+  const versions = [...earlier, ...later]
+  const label = (/** @type {Version} */ v) =>
+    short(v.sha256) + (v === policy.versions[0] ? ", the active version" : later.includes(v) ? ", a later upload" : "")
   const activates = !forAll && !user.version && followers(policy).length === 1
   const deciding = decidedByActive(policy)
   const offersAll = !forAll && deciding.length > 1 && deciding.includes(user)
   const goToAll = (/** @type {any} */ event) =>
     askToRollBackAll(policy.name, versions.find(v => v.sha256 === event.target.form.version.value) ?? versions[0])
   const outcome = activates ? `The version becomes the active one, and ${title(user)} follows it.`
-    : forAll ? `${title(user)} switches at once. The rollback for all goes on afterwards.`
+    : forAll ? `${title(user)} is pinned to the version at once. The rollback for all goes on afterwards.`
     : `Only ${title(user)} changes, and is pinned to the version.`
   askAbout(policy, {
     title: `Roll back ${policy.name} on ${title(user)}?`, verb: "Roll back the binding",
     body: html`<p>${outcome}${" "}
         ${offersAll && html`<button type="button" class="link" onClick=${goToAll}>Roll back for all…</button>`}</p>
-      <fieldset><legend>Earlier version</legend>${versions.map((v, i) => html`<${Radio}
-        name="version" value=${v.sha256} label=${short(v.sha256)} hint=${describeUpload(v)} chosen=${i === 0} />`)}
+      <fieldset><legend>Version</legend>${versions.map((v, i) => html`<${Radio}
+        name="version" value=${v.sha256} label=${label(v)} hint=${describeUpload(v)} chosen=${i === 0} />`)}
       </fieldset>
       <${Configuration} value=${definition.policy?.config} />
-      <p class="hint">If it changed with the version, put the earlier one back. The page Events lists the changes.</p>`,
+      <${EarlierConfiguration} user=${user} />`,
     run: async ({version, config}) => {
       const saved = await changeAt(user, rev, {policy: {name: policy.name, version, config}}).catch(error => {
         if (error.field !== "config") throw error
@@ -181,21 +204,28 @@ export async function askToRollBack(policy, user, forAll) {
 }
 
 /**
- * Tries whether a version starts with a binding's configuration. If that cannot be found out, the answer is no, because
- * the server checks each change anyway.
+ * Returns the bindings with whose configuration a version does not start. It leaves out those for which that cannot be
+ * found out, because the server checks each change anyway.
  * @param {Policy} policy
- * @param {Version} version
- * @param {User} user
+ * @param {string} version
+ * @param {User[]} users
  */
-async function refuses(policy, version, user) {
-  try {
-    const {definition} = await api("GET", pathOf(user))
-    const question = {version: version.sha256, config: definition.policy.config}
-    const answer = await api("POST", at("policies", policy.name, "/evaluate"), question)
-    return Boolean(answer.fault) && !answer.evaluate_ns // It failed before it saw the request.
-  } catch {
-    return false
+async function refusedBy(policy, version, users) {
+  const refuses = async (/** @type {User} */ user) => {
+    const {config} = (await api("GET", pathOf(user))).definition.policy
+    const answer = await api("POST", at("policies", policy.name, "/evaluate"), {version, config})
+    return answer.fault && !answer.evaluate_ns // It failed before it saw the request.
   }
+  const refusals = await Promise.all(users.map(user => !user.shadow && refuses(user).catch(() => false)))
+  return users.filter((_, i) => refusals[i])
+}
+
+/** @type {(policy: Policy, version: string, users: User[]) => Promise<void>} fails if version refuses any of users */
+async function checkConfigurations(policy, version, users) {
+  const refused = await refusedBy(policy, version, users)
+  if (!refused.length) return
+  throw new Error(`Nothing was changed, because ${short(version)} refuses the configuration of ${list(refused)}. ` +
+    "First use “Settings…” of each to pin it to this version, with a configuration that the version accepts.")
 }
 
 /**
@@ -208,9 +238,12 @@ async function movePins(policy, users, version) {
   const warnings = []
   for (const user of users) {
     try {
-      await change(user, {policy: {name: policy.name, version}})
+      const {rev, definition: {policy: now}} = await api("GET", pathOf(user))
+      if (now?.name !== policy.name || now.version !== user.version) throw new Error("Somebody has changed it meanwhile.")
+      await changeAt(user, rev, {policy: {name: policy.name, version}})
     } catch (error) {
-      warnings.push(`${title(user)} is still ${versionText(user.version)}: ${/** @type {Error} */ (error).message}`)
+      const wanted = version ? `changed to ${short(version)}` : "removed"
+      warnings.push(`The pin of ${title(user)} was not ${wanted}: ${/** @type {Error} */ (error).message}`)
     }
   }
   return warnings
@@ -227,8 +260,7 @@ export async function askToRollBackAll(name, version, wentAhead = []) {
   const policy = /** @type {Policy} */ (await api("GET", at("policies", name)))
   const [from, to] = [short(policy.versions[0].sha256), short(version.sha256)]
   const deciding = decidedByActive(policy)
-  const refusals = await Promise.all(deciding.map(user => refuses(policy, version, user)))
-  const refused = deciding.filter((_, i) => refusals[i])
+  const refused = await refusedBy(policy, version.sha256, deciding)
   const pins = deciding.filter(user => user.version)
   const unpins = usersOf(policy, version).filter(user => !user.shadow && wentAhead.map(title).includes(title(user)))
   const stay = policy.used_by.filter(user => user.version && !pins.includes(user) && !unpins.includes(user))
@@ -255,7 +287,8 @@ export async function askToRollBackAll(name, version, wentAhead = []) {
       }} />
       ${pins.length > 0 && html`<label class="field"><input type="checkbox" name="pins" defaultChecked />
         <span>Also move the pins of ${list(pins)}</span>
-        <small>Otherwise ${from} goes on deciding there.</small></label>`}
+        <small>Otherwise ${from} goes on deciding there.
+          ${" "}Pinned bindings also miss the next activation, until you unpin them with “Settings…”.</small></label>`}
       ${refused.length > 0 && warning}`,
     run: async form => {
       await activate(policy, version.sha256).catch(error => {
@@ -277,14 +310,12 @@ export async function askToRollBackAll(name, version, wentAhead = []) {
  * @param {string} sha256
  * @param {number} rev the revision of user that has the pin
  */
-async function activateAndUnpin(policy, user, sha256, rev) {
-  try {
-    await activate(policy, sha256)
-    return await changeAt(user, rev, {policy: {name: policy.name, version: ""}})
-  } catch (error) {
-    const reason = /** @type {Error} */ (error).message
-    return {warnings: [`${title(user)} was pinned to ${short(sha256)}, and could not be made to follow it: ${reason}`]}
-  }
+function activateAndUnpin(policy, user, sha256, rev) {
+  const warn = (/** @type {string} */ failure) => (/** @type {Error} */ error) =>
+    ({warnings: [`${title(user)} is now pinned to ${short(sha256)}, but ${failure}: ${error.message}`]})
+  const unpin = () => changeAt(user, rev, {policy: {name: policy.name, version: ""}})
+    .catch(warn("the pin was not removed after the activation"))
+  return activate(policy, sha256).then(unpin, warn("that version was not activated"))
 }
 
 /**
@@ -316,6 +347,7 @@ export async function askToEnforce(policy, comparison) {
         The same version already decides here, with the same settings. Shadow another version or configuration first.<//>`}`,
     run: async ({reach}) => {
       const binding = {name, version, config, on_fault, timeout, isolation}
+      if (reach === "all") await checkConfigurations(policy, sha256, otherFollowers(policy, comparison))
       const saved = await changeAt(comparison, rev, {policy: binding, shadow: null})
       return activates && reach !== "pin" ? activateAndUnpin(policy, comparison, sha256, saved.rev) : saved
     },
