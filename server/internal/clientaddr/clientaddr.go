@@ -10,16 +10,24 @@ import (
 	"strings"
 )
 
-// ParseProxies reads IP addresses and CIDR ranges. The error quotes the first text that is neither.
+// ParseProxies reads IP addresses and CIDR ranges, and ignores spaces around them. The error quotes the first text
+// that is neither.
 func ParseProxies(texts []string) (proxies []netip.Prefix, err error) {
 	for _, text := range texts {
+		text = strings.TrimSpace(text)
 		prefix, err := netip.ParsePrefix(text)
 		if address, addressErr := netip.ParseAddr(text); addressErr == nil {
 			prefix = netip.PrefixFrom(address, address.BitLen())
 		} else if err != nil {
 			return nil, fmt.Errorf("%q is neither an address nor a CIDR", text)
 		}
-		proxies = append(proxies, prefix.Masked())
+		prefix = prefix.Masked()
+		// Of reads a caller at ::ffff:10.0.0.1 as 10.0.0.1, so only the IPv4 form can match.
+		if prefix.Addr().Is4In6() {
+			const mappingBits = 96
+			prefix = netip.PrefixFrom(prefix.Addr().Unmap(), prefix.Bits()-mappingBits)
+		}
+		proxies = append(proxies, prefix)
 	}
 	return proxies, nil
 }
