@@ -175,7 +175,8 @@ func (c *clients) giveUpOnLeader() {
 }
 
 // flush waits until the leader has answered the cancels and releases so far, for flushMax at most. If those were lost,
-// their permits would stay taken until their TTL. The ping is answered after all earlier commands.
+// their permits would stay taken until their TTL. The ping is answered after all earlier commands, and may carry
+// a goodbye.
 func (c *clients) flush(ping command) (timedOut bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), flushMax)
 	defer cancel()

@@ -110,6 +110,26 @@ func TestOnlyAFollowerThatStoppedCleanlyIsNotMissedInAFailover(t *testing.T) {
 	}
 }
 
+func TestAFailoverRightAfterARollingDeployCausesNoPause(t *testing.T) {
+	for _, first := range []string{"leader", "follower"} {
+		t.Run("the "+first+" is replaced first", func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				w, early, late, _ := oneRedis(t)
+				if first == "follower" {
+					early, late = late, early
+				}
+				one := w.start("new-1")
+				early.Close()
+				other := w.start("new-2")
+				late.Close()
+				time.Sleep(2 * time.Second)
+				w.failOver()
+				expectPause(t, 0, one, other)
+			})
+		})
+	}
+}
+
 func TestANewServerThatTookTheEmptyNodeForAFirstStartPausesWhenTheOthersComeBack(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		w, leader, follower, _ := oneRedis(t)

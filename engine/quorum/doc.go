@@ -85,7 +85,8 @@
 //  1. The leader and its followers tell each other of the skips, losses and pauses that they know (Replica.MergeSkips).
 //     A node that remembers takes no reports, so this goes over their own connections.
 //  2. A replica that saw another leader commit in the terms of a skip marks that skip as owing a pause. A replica that
-//     sees a commit which cannot follow the last one that it saw adds a loss that owes a pause (loss.go).
+//     sees a commit which cannot follow the last one that it saw adds a loss that owes a pause (loss.go). It
+//     can tell only if the secret is new, or the batch numbers have not yet passed that of its last commit.
 //  3. A pause pays for all earlier losses whose longest TTL it covers. That of a restore pays for all, since the
 //     operator has chosen its length.
 //  4. A leader that hears of an unpaid loss stores the pause, and ends its reign. The next reign begins as after a

@@ -115,6 +115,7 @@ func (r *Replica) assessLoss(plan election.Plan) loss {
 	if plan.Cold {
 		found.skippedPause = plan.SkipsPause
 	}
+	// Restore marks the state as incomplete and leaves it without a leader. A cold start does only the former.
 	restored := r.history.state[KeyIncomplete] != "" && r.history.state[KeyLeader] == ""
 	switch {
 	case plan.Lost: // rule: a returning replica does not repeat the pause of a cold start

@@ -68,6 +68,7 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"only a new server's batch is kept in mind", "../redisnode/moved.go", "\t}\n\tt.last = record.Last", "t.last = record.Last\n}"},
 	{"only a new server can be outdated", "../redisnode/moved.go", "|| record.Last.Compare", "|| changed && record.Last.Compare"},
 	{"the mark stays when the address moves back", "../redisnode/moved.go", `".fields", ".left"`, `".fields"`},
+	{"a server without a run_id has the mark", "../redisnode/conn.go", `c.id != "" && `, ""},
 	{"a vote hides an older batch", "../redisnode/conn.go", "\t}\n\treturn c.distrustIfOutdated(ctx, record, shown)", "}\n_ = shown\nreturn record, nil"},
 	{"an acknowledged batch is not kept in mind", "../redisnode/conn.go", "c.node.trail.setLastBatch(last)", ""},
 }
@@ -144,7 +145,13 @@ func test(t *testing.T, packages, file, text string) (output string, err error) 
 			t.Fatal(err)
 		}
 	}
-	out, err := testenv.Command("go", "test", "-vet=off", "-failfast", "-timeout=1m", "-skip=Simulation",
-		"-overlay="+filepath.Join(dir, "overlay.json"), packages).CombinedOutput()
+	args := []string{"test", "-vet=off", "-failfast", "-skip=Simulation", "-overlay=" + filepath.Join(dir, "overlay.json")}
+	if strings.Contains(packages, "redisnode") {
+		// These tests have a real clock, and one may wait for testenv.Patience before it fails.
+		args = append(args, "-timeout=5m", "-run=Primary|OlderBatch|InfoLacks")
+	} else {
+		args = append(args, "-timeout=1m")
+	}
+	out, err := testenv.Command("go", append(args, packages)...).CombinedOutput()
 	return string(out), err
 }

@@ -20,7 +20,8 @@ const (
 	commitsMax = 32
 )
 
-// Skip is a cold start that needed no pause. Callers only pass it on, as JSON; see Replica.MergeSkips.
+// Skip is a cold start that needed no pause, a loss that was noticed late, or a pause. Callers only pass it on, as
+// JSON; see Replica.MergeSkips.
 type Skip = election.Skip
 
 // tenure is the time in which this replica has written a history. It ends when a state is read or a loss is found.

@@ -248,7 +248,7 @@ func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 	term, replica, run := cutPromised(text(2))
 	record.Promised = quorum.Promise{Term: term, Replica: replica}
 	record.Original = run == c.run
-	record.Left = text(13) == c.id
+	record.Left = c.id != "" && text(13) == c.id // Some services show no run_id.
 	if last := strings.Fields(text(4)); len(last) == 3 {
 		record.Last = quorum.Last{
 			Term:   integer(last[0]),

@@ -80,7 +80,11 @@ func TestAServerWhoseInfoLacksAFieldIsToldWhich(t *testing.T) {
 		}
 	}
 	// Release 0.10 accepts a server without these.
-	filled(t, lacking("run_id", "master_replid", "redis_mode", "maxmemory_policy", "aof_enabled", "connected_slaves"))
+	terse := lacking("run_id", "master_replid", "redis_mode", "maxmemory_policy", "aof_enabled", "connected_slaves")
+	conn, _, _ := filled(t, terse)
+	if mustRecord(t, conn).Left {
+		t.Error("a server without a run_id counts as an old primary, want no mark")
+	}
 }
 
 // disguise returns the address of a proxy to the server, which lasts as long as the test. The proxy replaces texts in

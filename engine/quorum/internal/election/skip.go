@@ -17,7 +17,8 @@ import (
 // skipsMax is how many entries of that list a replica keeps in mind.
 const skipsMax = 8
 
-// Skip is a cold start without a pause. Replicas pass it on to each other, so that it outlasts its leader.
+// Skip is an entry of that list: a cold start without a pause, a MissedLoss or a Paused. Replicas pass it on to each
+// other, so that it outlasts its leader.
 type Skip struct {
 	// Leader is the ID of the replica whose state was used. It is empty in the results of MissedLoss and Paused.
 	Leader string `json:"leader"`
