@@ -175,9 +175,11 @@ func (c *clients) giveUpOnLeader() {
 }
 
 // flush waits until the leader has answered the cancels and releases so far, for flushMax at most. If those were lost,
-// their permits would stay taken until their TTL. The ping is answered after all earlier commands, and may carry
-// a goodbye.
-func (c *clients) flush(ping command) (timedOut bool) {
+// their permits would stay taken until their TTL. The ping is answered after all earlier commands.
+func (c *clients) flush() (timedOut bool) { return c.awaitPing(command{Ping: true}, nil) }
+
+// awaitPing sends a ping, and waits for its answer. It gives up after flushMax, or when abort is closed.
+func (c *clients) awaitPing(ping command, abort <-chan struct{}) (timedOut bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), flushMax)
 	defer cancel()
 	c.mu.Lock()
@@ -186,7 +188,10 @@ func (c *clients) flush(ping command) (timedOut bool) {
 	}
 	c.send(ping, func(*answer, error) { cancel() })
 	c.mu.Unlock()
-	<-ctx.Done()
+	select {
+	case <-ctx.Done():
+	case <-abort:
+	}
 	return errors.Is(ctx.Err(), context.DeadlineExceeded)
 }
 

@@ -130,6 +130,27 @@ func TestAFailoverRightAfterARollingDeployCausesNoPause(t *testing.T) {
 	}
 }
 
+func TestAFollowerDoesNotWaitToSayGoodbyeToALeaderThatStopsToo(t *testing.T) {
+	const latency = 4 * time.Millisecond
+	for later := time.Millisecond; later < 3*latency; later += latency / 2 {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			w, leader, follower, _ := oneRedis(t)
+			leader.setWires(slowBy(latency))
+			go func() {
+				leader.Close()
+				w.network.cut(leader.name)
+			}()
+			time.Sleep(later)
+			began := time.Now()
+			follower.Close()
+			if took := time.Since(began); took > flushMax/2 {
+				t.Errorf("a follower that stops %v after the leader takes %v, want it to stop at once", later, took)
+			}
+			time.Sleep(time.Second)
+		})
+	}
+}
+
 func TestANewServerThatTookTheEmptyNodeForAFirstStartPausesWhenTheOthersComeBack(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		w, leader, follower, _ := oneRedis(t)
