@@ -23,7 +23,7 @@ const (
 type unusableFile struct {
 	// The server's address. It is left out with the embedded store.
 	Server string `json:"server,omitempty"`
-	// The flag that names the file, such as `--declare`. For a node's `login_file` it is `--redis`.
+	// The flag that names the file, such as `--declare`.
 	Flag string `json:"flag"`
 }
 

@@ -139,9 +139,6 @@ func (n *Node) FailsOver() bool { return n.mode != standalone }
 // the server.
 func (n *Node) SkipsVerify() bool { return n.skipVerify }
 
-// LoginFile returns the path in the option login_file of the node's address, or "".
-func (n *Node) LoginFile() string { return n.loginPath }
-
 // Connect connects to the server, and checks that it is fit for permitd and that the user has all rights. If not, the
 // error is a quorum.ErrInvalidNode.
 func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) {

@@ -373,7 +373,7 @@ type Nodes struct {
 type UnusableFile struct {
 	// Server is the server's address. It is empty with the embedded store.
 	Server string `json:"server,omitempty"`
-	// Flag names the file, as in "--declare". For a node's login_file it is "--redis".
+	// Flag names the file, as in "--declare".
 	Flag string `json:"flag"`
 }
 

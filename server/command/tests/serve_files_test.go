@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
@@ -46,29 +47,26 @@ func notice(server, flag string) string {
 func TestEachBrokenFileOfAFollowerIsShownUntilItIsMended(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	login := newRotatingLogin(t)
+	redis := "redis://" + redistest.Start(t).Addr
 	ca := newAuthority(t)
 	caFile := fileWith(t, ca.pem)
-	expiry := time.Now().Add(24 * time.Hour)
-	cert, key := ca.issue(t, t.TempDir(), expiry)
-	redisCert, redisKey := ca.issue(t, t.TempDir(), expiry)
+	cert, key := ca.issue(t, t.TempDir(), time.Now().Add(24*time.Hour))
 	entry := permitd(t, "", "token", "new", "anna", "--scopes", "read")
 	words := strings.Fields(entry.stderr)
 	token := words[len(words)-1]
 
-	leader := serve(t, "--redis", "redis://permitd:s3cret-first@"+login.redis.Addr)
+	leader := serve(t, "--redis", redis)
 	awaitExit(t, 0, "health", "--url", leader)
-	declared, tokens, redisCA := fileWith(t, "semaphores: {db: {limit: 1}}"), fileWith(t, entry.out), fileWith(t, ca.pem)
-	follower := serve(t, "--redis", login.url(0), "--declare", declared, "--tokens", tokens, "--tls-cert", cert, "--tls-key", key,
-		"--redis-ca", redisCA, "--redis-cert", redisCert, "--redis-key", redisKey)
+	declared, tokens := fileWith(t, "semaphores: {db: {limit: 1}}"), fileWith(t, entry.out)
+	follower := serve(t, "--redis", redis, "--declare", declared, "--tokens", tokens, "--tls-cert", cert, "--tls-key", key)
 	https := trusting(t, ca)
 	https.Transport = bearer{token, https.Transport}
 	scrape := func() string { return textAt(https, follower+"/metrics") }
-	names := []string{"declare", "redis", "redis-ca", "redis-cert", "tls-cert", "tokens"}
+	names := []string{"declare", "tls-cert", "tokens"}
 	awaitUnusable(t, scrape, 0, names...)
 
 	before := map[string]string{}
-	for _, path := range []string{declared, login.path, redisCA, redisKey, key, tokens} {
+	for _, path := range []string{declared, key, tokens} {
 		before[path] = readFile(t, path)
 		write(t, path, "not:\nwhat:\nit was: [")
 	}

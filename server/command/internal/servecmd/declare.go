@@ -101,7 +101,7 @@ func (s *serveOptions) declareLoop(
 			return
 		}
 		if err := checkStateFits(d, memory); err != nil && srv.Leads() {
-			s.declaration.notImported.Store(true)
+			s.importFailed.Store(true)
 			log.Error("--declare: " + err.Error())
 			continue
 		}
@@ -119,7 +119,7 @@ func (s *serveOptions) declareLoop(
 		// A limit that stays higher is no fault of the file, and the rest of it was imported.
 		problems, _ := errors.AsType[*declare.Problems](err)
 		onlyLimits := problems != nil && problems.OnlyLimits
-		s.declaration.notImported.Store(err != nil && !onlyLimits)
+		s.importFailed.Store(err != nil && !onlyLimits)
 		if err != nil && ctx.Err() == nil {
 			for line := range strings.SplitSeq(err.Error(), "\n") {
 				log.Error("--declare: " + line)

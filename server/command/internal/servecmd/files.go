@@ -2,7 +2,6 @@ package servecmd
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -16,8 +15,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/permitd/permitd/engine"
-	"github.com/permitd/permitd/engine/redisnode"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/command/internal/cli"
@@ -41,15 +38,11 @@ type watchedFile struct {
 	apply func(texts [][]byte) error
 	// mayRead, if set, is asked before each reading.
 	mayRead func() error
-	// effect says in the log what follows if the file cannot be used. Default: the previous version stays in use.
-	effect string
 
-	// invalid is true while the file cannot be read, or apply has refused its present content.
-	invalid atomic.Bool
-	// notImported is true if the last content that apply took has failed later, in declareLoop.
-	notImported atomic.Bool
-	// refused is true if apply has refused the contents that were last read.
-	refused bool
+	// unusable says that the last reading has failed.
+	unusable atomic.Bool
+	// applyError is what apply returned for the contents that were last read.
+	applyError error
 	// hashes are those of the contents as they were last read.
 	hashes []uint64
 	// named has the files that the contents name, by path. The value is nil for a file that could not be read.
@@ -65,8 +58,7 @@ type watchedFiles []*watchedFile
 // readFiles reads the files that flags name into cfg.
 func (s *serveOptions) readFiles(cfg *server.Config, memory *memlimit.Limit) (files watchedFiles, err error) {
 	if s.declare != "" {
-		s.declaration = s.declareFile(memory)
-		files = append(files, s.declaration)
+		files = append(files, s.declareFile(memory))
 	}
 	if s.tokens != "" {
 		files = append(files, s.tokensFile(cfg))
@@ -128,56 +120,14 @@ func (s *serveOptions) certificateFiles(cfg *server.Config) *watchedFile {
 	return &watchedFile{flag: "--tls-cert", paths: []string{s.tlsCert, s.tlsKey}, limit: textfile.PEMMax, apply: apply}
 }
 
-// redisFiles returns the files that the nodes read for each connection. The nodes apply them, so they are watched only
-// to tell early of a mistake. Each is checked as at the start, by a node that never connects.
-func (s *serveOptions) redisFiles(nodes []engine.Node) watchedFiles {
-	var loginPaths []string
-	var logins []redisnode.Config
-	for i, node := range nodes {
-		if n, ok := node.(*redisnode.Node); ok && n.LoginFile() != "" {
-			loginPaths = append(loginPaths, n.LoginFile())
-			logins = append(logins, redisnode.Config{Addr: s.redis[i]})
-		}
-	}
-	check := func(configs ...redisnode.Config) func([][]byte) error {
-		return func([][]byte) error {
-			for _, c := range configs {
-				if _, err := redisnode.New(c); err != nil {
-					return err
-				}
-			}
-			return nil
-		}
-	}
-	const anyTLS = "rediss://localhost"
-	all := watchedFiles{
-		{flag: "--redis", paths: loginPaths, apply: check(logins...)},
-		{flag: "--redis-ca", paths: []string{s.redisCA}, apply: check(redisnode.Config{Addr: anyTLS, CA: s.redisCA})},
-		{
-			flag: "--redis-cert", paths: []string{s.redisCert, s.redisKey}, effect: "new connections to Redis fail",
-			apply: check(redisnode.Config{Addr: anyTLS, Cert: s.redisCert, Key: s.redisKey}),
-		},
-	}
-	var used watchedFiles
-	for _, f := range all {
-		f.limit = textfile.PEMMax
-		// Reading a pipe could block, or take its content from a node.
-		if len(f.paths) == 0 || slices.ContainsFunc(f.paths, func(path string) bool { return !isRegular(path) }) {
-			continue
-		}
-		// The nodes have started, so none of them needs a file that fails now.
-		if _, err := f.read(); err == nil {
-			used = append(used, f)
-		}
-	}
-	return used
-}
-
-// states returns server.Config.WatchedFiles.
-func (files watchedFiles) states() map[string]func() bool {
+// fileStates returns server.Config.WatchedFiles.
+func (s *serveOptions) fileStates(files watchedFiles) map[string]func() bool {
 	states := map[string]func() bool{}
 	for _, f := range files {
-		states[strings.TrimPrefix(f.flag, "--")] = func() bool { return f.invalid.Load() || f.notImported.Load() }
+		states[strings.TrimPrefix(f.flag, "--")] = f.unusable.Load
+	}
+	if unusable := states["declare"]; unusable != nil {
+		states["declare"] = func() bool { return unusable() || s.importFailed.Load() }
 	}
 	return states
 }
@@ -199,9 +149,10 @@ func isRegular(path string) bool {
 	return err == nil && info.Mode().IsRegular()
 }
 
-// read reads the files, and applies their contents if those have changed.
+// read reads the files, and applies their contents if those have changed. Contents that apply has refused give the same
+// error again.
 func (f *watchedFile) read() (changed bool, err error) {
-	defer func() { f.invalid.Store(err != nil || f.refused) }()
+	defer func() { f.unusable.Store(err != nil) }()
 	if f.mayRead != nil {
 		if err := f.mayRead(); err != nil {
 			return false, err
@@ -215,7 +166,7 @@ func (f *watchedFile) read() (changed bool, err error) {
 		}
 		// A pipe that has been read to its end has no new content.
 		if f.named != nil && len(texts[i]) == 0 && !isRegular(path) {
-			return false, nil
+			return false, f.applyError
 		}
 		hashes[i] = maphash.Bytes(contentSeed, texts[i])
 	}
@@ -226,14 +177,13 @@ func (f *watchedFile) read() (changed bool, err error) {
 		same = same && bytes.Equal(text, before)
 	}
 	if same {
-		return false, nil
+		return false, f.applyError
 	}
-	// The hashes are noted even if apply fails, or the log would repeat the error again and again.
+	// The hashes are noted even if apply fails, or it would parse the same contents again and again.
 	f.hashes = hashes
 	f.named = map[string][]byte{}
-	err = f.apply(texts)
-	f.refused = err != nil
-	return true, err
+	f.applyError = f.apply(texts)
+	return true, f.applyError
 }
 
 // readNamed reads, for apply, a module that the content names. A change of that file then counts as a change of the
@@ -280,7 +230,7 @@ func (f *watchedFile) watch(ctx context.Context, log *slog.Logger) {
 		}
 		switch {
 		case err != nil && (asked || errText != f.lastError):
-			log.Error("cannot use "+f.flag+"; "+cmp.Or(f.effect, "the previous version stays in use"), "error", err)
+			log.Error("cannot use "+f.flag+"; the previous version stays in use", "error", err)
 		case err == nil && changed:
 			log.Info("read " + f.flag + " again")
 		}

@@ -58,7 +58,7 @@ func TestAFileIsUnusableUntilItIsMended(t *testing.T) {
 		_, err := strconv.Atoi(string(texts[0]))
 		return err
 	}
-	unusable := watchedFiles{f}.states()["tokens"]
+	unusable := new(serveOptions).fileStates(watchedFiles{f})["tokens"]
 	const missing = ""
 	for i, step := range []struct {
 		content string

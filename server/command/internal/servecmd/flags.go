@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -44,10 +45,10 @@ type serveOptions struct {
 
 	// version is the release that the server says it is.
 	version string
-	// declaration is the file of --declare.
-	declaration *watchedFile
 	// declared holds the newest file of --declare that was read, and is not declared yet.
 	declared chan *declare.File
+	// importFailed says that the last such file could not be imported.
+	importFailed atomic.Bool
 	// declareToken is a token that this process gives itself to declare that file.
 	declareToken string
 	// stderr takes the log.

@@ -105,8 +105,7 @@ func (s *serveOptions) serve(ctx context.Context, stdout *cli.LogQueue, memory *
 		return err
 	}
 	defer func() { err = errors.Join(err, closeStore(cfg.Engine.Nodes)) }()
-	files = append(files, s.redisFiles(cfg.Engine.Nodes)...)
-	cfg.WatchedFiles = files.states()
+	cfg.WatchedFiles = s.fileStates(files)
 	cfg.AdvertiseFunc = func() string { return s.advertisedAddress(l.Addr(), cfg.Engine.Nodes) }
 	cfg.Advertise = cfg.AdvertiseFunc()
 	cfg.Engine.Seed = s.migrateFormat1(cfg.Engine.Nodes, log)
