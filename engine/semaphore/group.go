@@ -138,6 +138,11 @@ func (s *State) supersedeIfDue(r *request) bool {
 	}
 	if due := max(s.restUntil, s.due(r)); due > s.now && s.findBlocker(r) >= 0 {
 		s.setAlarm(&r.awaitedAsHead().alarm, due)
+		for _, sem := range r.semaphores {
+			if !slices.Contains(sem.queue.sparing, r) {
+				sem.queue.sparing = append(sem.queue.sparing, r)
+			}
+		}
 		return false
 	}
 	s.stopSparing(r)
@@ -145,6 +150,20 @@ func (s *State) supersedeIfDue(r *request) bool {
 		s.wait(r, r.waiter.timeout.at-s.now)
 	}
 	return true
+}
+
+// wakeSparing has supersedeIfDue called again for the requests that need a semaphore, wherever they wait. They may be
+// due earlier, because a rival has left its queue or a budget has got more.
+func (s *State) wakeSparing(sem *semaphore) {
+	if len(sem.queue.sparing) == 0 {
+		return
+	}
+	sem.queue.sparing = slices.DeleteFunc(sem.queue.sparing, func(r *request) bool {
+		return r.state != stateWaiting || !r.waiter.sparesHolders
+	})
+	for _, r := range sem.queue.sparing {
+		s.markPending(r.awaitedAsHead())
+	}
 }
 
 // stopSparing supersedes the holders for a request that is in the queue.

@@ -27,7 +27,7 @@ import (
 var bookkeeping = map[string][]string{
 	".": {
 		"markPending", "markAllPending", "updateReservations", "reviseReservations", "updateCandidate", "updateBundle", "updateShareCandidates",
-		"chooseShareOrder", "change", "changeUsage", "changeSemaphore", "Redefine",
+		"wakeSparing", "chooseShareOrder", "change", "changeUsage", "changeSemaphore", "Redefine",
 		"balanceChanged", "endPromotion", "keepPromotion", "expirePromotions", "reserveIfPromoted", "requeue",
 	},
 	"../internal/budget": {"markChanged", "OnChange", "keep", "queueRecord"},

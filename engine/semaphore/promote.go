@@ -57,7 +57,7 @@ func (s *State) Promote(now time.Duration, semaphore, id string) (l Lease, grant
 	p := &promotion{
 		Owner:       r.lease.Holder.owner(),
 		Key:         cmp.Or(r.key.name, r.id),
-		Fingerprint: r.waiter.fingerprint,
+		Fingerprint: cmp.Or(r.fingerprint, r.waiter.keylessFingerprint),
 		At:          s.promotedAt,
 		sem:         sem,
 		r:           r,

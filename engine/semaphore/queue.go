@@ -34,8 +34,8 @@ type waiter struct {
 
 	// promotion is nil unless an operator has put the request first.
 	promotion *promotion
-	// fingerprint is the hash of the parameters, which a promotion stores. It is 0 for a try without a key.
-	fingerprint uint64
+	// keylessFingerprint stands in for request.fingerprint in the promotion of a request that has no key.
+	keylessFingerprint uint64
 	// priority is Acquire.Priority.
 	priority int
 	// nestedIn is Acquire.NestedIn of the latest call.
@@ -85,6 +85,8 @@ type queue struct {
 	reservations reservationTable
 	// reserver is the first candidate, if that one reserves at other semaphores.
 	reserver *request
+	// sparing has the requests that supersedeIfDue has put off. See wakeSparing.
+	sparing []*request
 
 	// recent has those of present that are not long waiters yet, by arrival. See failover.go.
 	recent requestSet
@@ -191,6 +193,9 @@ func (s *State) dequeue(r *request) {
 		s.used(sem)
 	}
 	r.state = stateNew
+	for _, sem := range r.semaphores {
+		s.wakeSparing(sem)
+	}
 }
 
 // requestSet has requests in the order of entry.before. To delete one, pass the same entry with which it was set.

@@ -43,6 +43,7 @@ func (s *State) markPending(sem *semaphore) {
 	if !sem.pending && sem.queue != emptyQueue {
 		sem.pending = true
 		s.pending = append(s.pending, sem)
+		s.wakeSparing(sem)
 	}
 }
 
