@@ -146,7 +146,7 @@ type trial struct {
 // balance is what remains of a budget.
 type balance struct {
 	Remaining int64 `json:"remaining"` // How much is left. A negative number is debt.
-	Quota     int64 `json:"quota"`     // How much the budget gives in each `window_ms`.
+	Quota     int64 `json:"quota"`     // How much the budget gives in each `window_ms`, with its present top-up.
 	WindowMS  int64 `json:"window_ms"` // The period of the rate or quota, in milliseconds. A month counts as 30 days.
 	RefillMS  int64 `json:"refill_ms"` // The milliseconds until there is more to spend. It is 0 if the budget is full.
 }
@@ -173,7 +173,7 @@ func balancesByName(budgets []rules.BudgetStatus) map[string]balance {
 func balanceOf(b rules.BudgetStatus) balance {
 	return balance{
 		Remaining: b.Balance,
-		Quota:     b.Budget.Amount,
+		Quota:     b.Budget.Amount + b.TopUp,
 		WindowMS:  b.Budget.Period().Milliseconds(),
 		RefillMS:  (b.Refill + time.Millisecond - 1).Milliseconds(),
 	}

@@ -132,13 +132,17 @@ func TestATopUpChecksItsRequestAndIsShownAndLogged(t *testing.T) {
 		lacks(t, s.answers(200, "GET", db, ""), "top_ups")
 
 		contains(t, s.answers(200, "POST", db+"/topup", "budget=tokens&amount=1k"),
-			`"added":1000,"remaining":1200,"quota":200`, `"capacity":1200,"top_up":1000`)
+			`"added":1000,"remaining":1200,"quota":1200`, `"capacity":1200,"top_up":1000`)
 		contains(t, s.answers(200, "POST", db+"/topup", "budget=tokens&amount=50&share=42"), `"added":50`, "had no balance")
 		contains(t, s.answers(200, "GET", db, ""), `"rev":1,`, `"balances":{"tokens":1200},"top_ups":{"tokens":1000}`,
 			`"balances":{"tokens":250},"top_ups":{"tokens":50}`)
 		contains(t, s.answers(200, "GET", db+"/balances", ""), `"share":"42","left":1`, `"capacity":250,"top_up":50`)
 		contains(t, s.answers(200, "GET", "/v1/events", ""), `"type":"budget_topped_up"`, `"tokens: +1000"`, `"tokens of the share \"42\": +50"`)
-		lacks(t, s.answers(200, "POST", db+"/consume", "attr.tenant=42"), "top_up") // The libraries' protocol is unchanged.
+
+		// The libraries' protocol has no new field, and they get what was used by subtracting. So do the RateLimit headers.
+		consumed := s.answers(200, "POST", db+"/consume", "attr.tenant=42")
+		lacks(t, consumed, "top_up")
+		contains(t, consumed, `"remaining":249,"quota":250`)
 	})
 }
 

@@ -118,21 +118,16 @@ func leaseInfoOf(l *engine.LeaseInfo, who *principal, now time.Time) leaseInfo {
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/leases/{id} [delete]
 func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *principal) error {
-	var q struct {
-		Reason string `json:"reason"`
-	}
 	name := nameOf(r)
-	if err := cmp.Or(who.MayUse(name), decode(w, r, &q)); err != nil {
+	reason, err := decodeReason(w, r)
+	if err := cmp.Or(who.MayUse(name), err); err != nil {
 		return err
 	}
-	if err := checkReason(q.Reason); err != nil {
-		return err
-	}
-	broken, err := s.engine.BreakIf(s.ctx, name, r.PathValue("id"), q.Reason, who.MayEnd)
+	broken, err := s.engine.BreakIf(s.ctx, name, r.PathValue("id"), reason, who.MayEnd)
 	if err != nil {
 		return err
 	}
-	acts := actsOn(&broken.Lease, "lease_broken", q.Reason)
+	acts := actsOn(&broken.Lease, "lease_broken", reason)
 	for i := range acts {
 		acts[i].Policy = broken.Policy.Name
 		acts[i].Generation = broken.Policy.Generation

@@ -31,20 +31,15 @@ type promotion struct {
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/waiters/{id}/promote [post]
 func (s *Server) promoteWaiter(w http.ResponseWriter, r *http.Request, who *principal) error {
-	var q struct {
-		Reason string `json:"reason"`
-	}
 	name := nameOf(r)
-	if err := cmp.Or(who.MayUse(name), decode(w, r, &q)); err != nil {
-		return err
-	}
-	if err := checkReason(q.Reason); err != nil {
+	reason, err := decodeReason(w, r)
+	if err := cmp.Or(who.MayUse(name), err); err != nil {
 		return err
 	}
 	lease, granted, err := s.engine.Promote(s.ctx, name, r.PathValue("id"), who.MayEnd)
 	if err != nil {
 		return err
 	}
-	s.acted(r, who, actsOn(&lease, "waiter_promoted", q.Reason)...)
+	s.acted(r, who, actsOn(&lease, "waiter_promoted", reason)...)
 	return sendJSON(w, http.StatusOK, promotion{ID: lease.ID, Holder: lease.Holder.Name, Granted: granted})
 }

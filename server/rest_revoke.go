@@ -31,17 +31,12 @@ import (
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/leases/{id}/revoke [post]
 func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *principal) error {
-	var q struct {
-		Reason string `json:"reason"`
-	}
 	name := nameOf(r)
-	if err := cmp.Or(who.MayUse(name), decode(w, r, &q)); err != nil {
+	reason, err := decodeReason(w, r)
+	if err := cmp.Or(who.MayUse(name), err); err != nil {
 		return err
 	}
-	if err := checkReason(q.Reason); err != nil {
-		return err
-	}
-	revoked, err := s.engine.RevokeIf(s.ctx, name, r.PathValue("id"), q.Reason, func(l *rules.Lease) error {
+	revoked, err := s.engine.RevokeIf(s.ctx, name, r.PathValue("id"), reason, func(l *rules.Lease) error {
 		if !waits(l) && l.TTL != engine.Never { // its permits stay taken as long as its holder may trust it
 			return nil
 		}
@@ -54,7 +49,7 @@ func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *princi
 	if waits(&revoked.Lease) {
 		act = "waiter_revoked"
 	}
-	s.acted(r, who, actsOn(&revoked.Lease, act, q.Reason)...)
+	s.acted(r, who, actsOn(&revoked.Lease, act, reason)...)
 	return sendJSON(w, http.StatusOK, leaseInfoOf(&revoked, who, time.Now()))
 }
 

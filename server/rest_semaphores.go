@@ -100,7 +100,9 @@ func warningsOf(
 	if after.Status.Emptied {
 		warnings = append(warnings, lint.Emptied(after.Name, template))
 	}
-	warnings = append(warnings, lint.Forgotten(after.Name, old, next, limitsStatusOf(before).Balances)...)
+	status := limitsStatusOf(before)
+	left := lint.WithoutTopUps(status.Balances, status.TopUps)
+	warnings = append(warnings, lint.Forgotten(after.Name, old, next, left)...)
 	warnings = append(warnings, lint.Lifted(after.Name, old, next)...)
 	if r.Method == http.MethodPatch {
 		warnings = append(warnings, lint.LimitAdded(after.Name, old, next)...)
@@ -422,6 +424,17 @@ func brokenBy(deleted event, broken []*rules.Lease) (acts []event) {
 		acts[i].Count = counts[acts[i].Semaphore]
 	}
 	return acts
+}
+
+// decodeReason returns the reason of a request that has no other parameter.
+func decodeReason(w http.ResponseWriter, r *http.Request) (string, error) {
+	var q struct {
+		Reason string `json:"reason"`
+	}
+	if err := decode(w, r, &q); err != nil {
+		return "", err
+	}
+	return q.Reason, checkReason(q.Reason)
 }
 
 // checkReason checks that the reason which an operator gives is one line.

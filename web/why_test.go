@@ -140,6 +140,12 @@ func TestAnOperatorPromotesAWaiterAndTopsUpQuotas(t *testing.T) {
 	v.clicks("Add the amount")
 	v.sees("took back only 7000 of 9000", "750,000 of 900,000 left")
 	v.clicks("Close")
+	v.clicks("Top up…")
+	v.types("amount", "1")
+	v.until(`(send => window.fetch = (url, request) => url.includes("/topup") ? Promise.reject() : send(url, request))(fetch)`)
+	v.clicks("Add the amount")
+	v.sees("may have applied it")
+	v.clicks("Cancel")
 	v.clicks("Events")
 	v.sees("moved hotfix to the front of the queue", "outage", `tokens of the tenant "acme": +50000`)
 }

@@ -48,7 +48,7 @@ type Budget struct {
 type Balance struct {
 	// Remaining is what is left to spend. A negative value is a debt.
 	Remaining int64 `json:"remaining"`
-	// Quota is what the budget gives in each WindowMS.
+	// Quota is what the budget gives in each WindowMS, with its present top-up.
 	Quota int64 `json:"quota"`
 	// WindowMS is the length of the budget's window. A month counts as 30 days.
 	WindowMS int64 `json:"window_ms"`

@@ -88,6 +88,12 @@ export const refill = ({name, definition}) => ask({
   run: fields => api("POST", path(name, "/refill"), fields),
 })
 
+/** @param {Error & {status?: number}} error of a top-up, which may have been applied unless the server has refused it */
+function warnOfRepetition(error) {
+  if (error.status && error.status < 500) throw error
+  throw new Error("The server did not confirm the top-up, but may have applied it. Check the balance before you repeat it.", {cause: error})
+}
+
 /** @param {any} semaphore */
 export function topUp({name, definition: {budgets = {}, share_budgets: own}}) {
   const names = new Set([budgets, ...Object.values(own ?? {})].flatMap(Object.keys))
@@ -100,7 +106,7 @@ export function topUp({name, definition: {budgets = {}, share_budgets: own}}) {
       ${own && html`<${Field} name="share" label="Of the tenant" hint=${shareHint} required=${!shareHint} />`}`,
     verb: "Add the amount",
     run: (/** @type {Record<string, string>} */ {budget, share, amount: text}) => api("POST", path(name, "/topup"),
-      {budget, share: share || undefined, amount: text.startsWith("-") ? -amount(text.slice(1)) : amount(text)}),
+      {budget, share: share || undefined, amount: text.startsWith("-") ? -amount(text.slice(1)) : amount(text)}).catch(warnOfRepetition),
   })
 }
 

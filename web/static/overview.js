@@ -28,7 +28,7 @@ function Use({of}) {
   if (!isRateLimit(definition)) return html`<b>${count(status.in_use)}</b> of ${(definition.limit < limitMax ? count : compact)(definition.limit)} used`
   const budget = lowestBudget(of)
   if (!budget) return html`<b>${count(status.in_use)}</b>`
-  return html`<b>${compact(budget.burst - budget.balance)}</b> of ${compact(budget.burst)} used`
+  return html`<b>${compact(Math.max(0, budget.burst - budget.balance))}</b> of ${compact(budget.burst)} used`
 }
 
 // The server sorts: sort is its name for the order.

@@ -288,10 +288,8 @@ func (b *bucket) windowEnd() time.Duration {
 
 // fullAt returns from when on a new bucket would be the same.
 func (b *bucket) fullAt() time.Duration {
-	if b.Lost { // a new one would be empty, also after a refill of this one
-		return b.windowEnd()
-	}
-	if b.ceiling() > b.rule.Capacity() { // A new one would lack the top-up.
+	// After a loss, a new one would be empty, even if this one was refilled. It would also lack a top-up.
+	if b.Lost || b.ceiling() > b.rule.Capacity() {
 		return b.windowEnd()
 	}
 	return b.reaches(b.rule.Capacity())

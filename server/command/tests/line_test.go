@@ -43,3 +43,16 @@ func TestTheIDInTheLineNamesAPollerToPromoteAndRevoke(t *testing.T) {
 	run("revoke", "db", id, "--yes")
 	expectRun(t, 64, "no request "+id+" waits for db", "", "promote", "db", id, "--url", url)
 }
+
+func TestTheIDInTheLineStillBreaksTheLeaseOfAPoller(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	poll := []string{"acquire", "db", "--key", "k", "--wait", "1ms", "--ttl", "1h", "--url", url}
+	lease := ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url)
+	permitd(t, "", poll...).expectCode(t, "a poll", 75)
+	row := strings.Fields(ok(t, "line", "db", "--url", url))
+	ok(t, "release", strings.TrimSpace(lease), "--url", url)
+	ok(t, poll...)
+	ok(t, "break", "db", row[len(row)-1], "--yes", "--url", url)
+	expectEqual(t, "the leases", ok(t, "ps", "db", "--url", url), "")
+}

@@ -63,14 +63,26 @@ func TestTopUpChangesOneBalanceAndNoDefinition(t *testing.T) {
 		{"topup api/acme tokens 400 --undo", 0, "Took back 400. The balance is 800 of 800. The quota of 200 is raised by 600"},
 		{"topup api/acme requests 1", 0, "added only 0 of 1"},
 		{"get api/acme", 0, "top_up       tokens=600\n"},
-		{"balances api/*", 0, "api/acme\t100%\trequests=5,tokens=800\trequests=5,tokens=800\ttokens=600\n"},
+		{"balances api/*", 0, "api/acme\t100%\trequests=5,tokens=800\trequests=5,tokens=800\n"},
 		{"consume llm --attr tenant=acme --cost tokens=10", 0, ""},
 		{"why llm", 0, "`permitd topup --share acme llm tokens AMOUNT`"},
 		{"topup llm tokens 5 --share acme --json", 0, `"top_up": 5`},
 		{"get llm", 0, "balance tokens=5, top-up tokens=5\n"},
-		{"balances llm", 0, "acme\t33%\ttokens=5\ttokens=15\ttokens=5\n"},
+		{"balances llm", 0, "acme\t33%\ttokens=5\ttokens=15\n"},
 	} {
 		expectRun(t, step.code, step.says, "", append(strings.Fields(step.args), "--url", url)...)
 	}
 	expectEqual(t, "the export", exported(t, url), before)
+}
+
+func TestWhatWasUsedOfARemovedQuotaCountsItsTopUp(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for name, removal := range map[string]string{"changed": "import -", "deleted": "delete deleted --yes"} {
+		ok(t, "create", name, "5", "--quota", "tokens=200/month", "--url", url)
+		ok(t, "topup", name, "tokens", "50", "--url", url)
+		ok(t, "consume", name, "--cost", "tokens=30", "--url", url)
+		expectRun(t, 0, name+" has used 30 of the quota tokens", "semaphores: {changed: {limit: 5}}",
+			append(strings.Fields(removal), "--url", url)...)
+	}
 }

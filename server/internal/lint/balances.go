@@ -22,7 +22,7 @@ func Emptied(name string, template bool) string {
 
 // Forgotten returns the warnings for a change of a semaphore or template that drops what was spent of its budgets.
 // before and after are as for Definition, and after is nil for a removal. balances are those of the common budgets
-// before; nil if they are unknown.
+// before, from WithoutTopUps; nil if they are unknown.
 func Forgotten(name string, before, after any, balances map[string]int64) (warnings []string) {
 	old, next := read(before), read(after)
 	compare := func(owner string, had, has budgets, balances map[string]int64, why string) {
@@ -55,6 +55,15 @@ func Forgotten(name string, before, after any, balances map[string]int64) (warni
 	}
 	slices.Sort(warnings)
 	return slices.Compact(warnings)
+}
+
+// WithoutTopUps returns what would be left of each budget if it had not been topped up.
+func WithoutTopUps(balances, topUps map[string]int64) map[string]int64 {
+	left := map[string]int64{}
+	for name, balance := range balances {
+		left[name] = balance - topUps[name]
+	}
+	return left
 }
 
 func (d *definition) budgetsOf(share string) budgets {

@@ -30,7 +30,7 @@ func NewBalances() *cobra.Command {
 			"LEFT is the smallest fraction that is left of any\n" +
 			"of a tenant's budgets, and the lowest comes first. " +
 			"BALANCE is what each budget holds now, and FULL what it can hold.\n" +
-			"TOP_UP is the part of FULL that permitd topup has added for this period.\n\n" +
+			"On a terminal, TOP_UP is the part of FULL that permitd topup has added for this period.\n\n" +
 			"If NAME is the pattern of a template, and no semaphore has that very name, " +
 			"it lists the template's semaphores instead.",
 		Example: "  permitd balances api\n  permitd balances api acme\n  permitd balances 'api/*'",
@@ -72,7 +72,8 @@ func NewBalances() *cobra.Command {
 						balancesShown, len(list), items)
 					list = list[:balancesShown]
 				}
-				return cli.PrintWideTable(cmd.OutOrStdout(), column+" LEFT BALANCE FULL", balanceRows(list), "TOP_UP")
+				rows := balanceRows(list, cli.IsTerminal(cmd.OutOrStdout()))
+				return cli.PrintWideTable(cmd.OutOrStdout(), column+" LEFT BALANCE FULL", rows, "TOP_UP")
 			})
 		},
 	}
@@ -110,7 +111,8 @@ func readBalances(
 	return list, false, err
 }
 
-func balanceRows(list []client.ShareBalance) (rows [][]string) {
+// balanceRows leaves TOP_UP empty for a pipe, because a script's read would take it for a part of the column before.
+func balanceRows(list []client.ShareBalance, terminal bool) (rows [][]string) {
 	for _, b := range list {
 		name := cmp.Or(b.Semaphore, b.Share, `""`)
 		remaining := map[string]int64{}
@@ -122,7 +124,7 @@ func balanceRows(list []client.ShareBalance) (rows [][]string) {
 		for budget, balance := range b.Budgets {
 			remaining[budget] = balance.Remaining
 			full[budget] = balance.Capacity
-			if balance.TopUp > 0 {
+			if terminal && balance.TopUp > 0 {
 				topUps[budget] = balance.TopUp
 			}
 		}

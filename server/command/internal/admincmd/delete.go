@@ -39,7 +39,8 @@ func NewDelete() *cobra.Command {
 					if before.Declared && !breaking && after.Status.Template != "" {
 						heir = after.Definition
 					}
-					warnAll(cmd, lint.Forgotten(args[0], before.Definition, heir, before.Status.Detail().Balances))
+					left := lint.WithoutTopUps(before.Status.Detail().Balances, before.Status.Detail().TopUps)
+					warnAll(cmd, lint.Forgotten(args[0], before.Definition, heir, left))
 					warnAll(cmd, lint.Lifted(args[0], before.Definition, after.Definition))
 				}
 				if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "semaphore_in_use" {

@@ -72,7 +72,7 @@ func printTopUp(out io.Writer, t *client.ToppedUp, undo bool) error {
 	}
 	text += fmt.Sprintf(" The balance is %d of %d.", t.Remaining, t.Capacity)
 	if t.TopUp > 0 {
-		text += fmt.Sprintf(" The quota of %d is raised by %d until its period ends.", t.Quota, t.TopUp)
+		text += fmt.Sprintf(" The quota of %d is raised by %d until its period ends.", t.Quota-t.TopUp, t.TopUp)
 	}
 	_, err := fmt.Fprintln(out, cli.Wrap(text, cli.TextWidth(out), "\n"))
 	return err

@@ -86,7 +86,7 @@ func (im *Importer) planRemovals(
 				section:    sectionSemaphores,
 				name:       s.Name,
 				definition: s.Definition,
-				balances:   s.Status.Detail().Balances,
+				balances:   lint.WithoutTopUps(s.Status.Detail().Balances, s.Status.Detail().TopUps),
 				skipReason: reasonToKeep(&s, "it"),
 			})
 		default:
