@@ -170,6 +170,34 @@ func TestATerminalNeverShowsTheLimitOfAPureRate(t *testing.T) {
 	s.shows("events large", "limit 1000000")
 }
 
+func TestRevokeStopsNoHolderIfItsWaiterIsGrantedDuringTheQuestion(t *testing.T) {
+	s := newShell(t)
+	lease := strings.TrimSpace(ok(t, "acquire", "deploy", "--limit", "1", "--ttl", "10m", "--url", s.url))
+	next := openWindow(t, "acquire", "deploy", "--holder", "next", "--wait", "5m", "--ttl", "10m", "--url", s.url)
+	waiter := strings.Fields(awaitOutput(t, "next", "line", "deploy", "--url", s.url))
+	keys, terminal, err := pty.Open()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _, _ = keys.Close(), terminal.Close() }()
+	var out buffer
+	code := make(chan int, 1)
+	revoke := []string{"revoke", "deploy", waiter[len(waiter)-1], "--url", s.url}
+	go func() { code <- command.Run(t.Context(), revoke, terminal, &out, &out) }()
+	testenv.AwaitText(t, "Remove next from the queue", out.String)
+
+	ok(t, "release", lease, "--url", s.url)
+	next.end()
+	if _, err := keys.WriteString("y\n"); err != nil {
+		t.Fatal(err)
+	}
+	const want = "nothing was done: the request no longer waits"
+	if got := testenv.Receive(t, "revoke ends", code); got != cli.ExitUsage || !strings.Contains(out.String(), want) {
+		t.Errorf("got the exit code %d and %q, want %d and %q", got, out.String(), cli.ExitUsage, want)
+	}
+	s.says("ps deploy --json", "next", "!revoked")
+}
+
 func TestRevokeTellsATerminalWhenThePermitIsFree(t *testing.T) {
 	s := newShell(t)
 	s.says("create deploy 1 --ttl 50h30m --ttl-max 60h")

@@ -2,6 +2,7 @@ package admincmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -51,12 +52,14 @@ func endCommand(
 		Args:       cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			question := ""
+			isWaiter := false
 			if !yes {
 				err := r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) (err error) {
 					if cmd.Name() == "revoke" {
 						question = waiterQuestion(ctx, c, args[0], args[1])
 					}
-					if question == "" {
+					isWaiter = question != ""
+					if !isWaiter {
 						question, err = breakQuestion(ctx, c, args[0], args[1])
 					}
 					return err
@@ -69,6 +72,11 @@ func endCommand(
 				return err
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				// The operator has agreed to remove a waiter, and not to stop the holder that it may be by now.
+				if isWaiter && waiterQuestion(ctx, c, args[0], args[1]) == "" {
+					return cli.ExitWith(cli.ExitUsage,
+						errors.New("nothing was done: the request no longer waits; permitd ps shows if it was granted"))
+				}
 				l, err := end(c, ctx, args[0], args[1], reason)
 				if err == nil && r.JSON {
 					return cli.PrintJSON(cmd.OutOrStdout(), l)
