@@ -57,12 +57,26 @@ func (s *State) TopUp(now time.Duration, name string, t TopUp) (ToppedUp, error)
 			report.warn("the tenant %.64q had no balance on record, so check that the name is spelled right", t.Share)
 		}
 	}
+	if t.Share == "" && sharesHaveBudget(&sem.def, t.Budget) {
+		report.warn("this is the common budget. The tenants of %s also have their own budget %s, "+
+			"and to top that up, name the tenant with share", name, t.Budget)
+	}
 	added, status := balance.TopUp(t.Budget, t.Amount)
 	if added != t.Amount {
 		report.warn("%s", t.shortfall(added, status))
 	}
 	s.balanceChanged(sem)
 	return ToppedUp{Added: added, Status: status, Warnings: report.Warnings}, nil
+}
+
+// sharesHaveBudget reports whether any share has a budget of its own with this name.
+func sharesHaveBudget(d *Definition, name string) bool {
+	for _, budgets := range d.LimitsOrNone().ShareBudgets {
+		if _, found := budgets[name]; found {
+			return true
+		}
+	}
+	return false
 }
 
 // check returns ErrInvalid unless t can be applied to a semaphore with this definition.
@@ -77,6 +91,8 @@ func (t TopUp) check(name string, d *Definition) error {
 		return invalid("budget", "must name the budget to top up")
 	case t.Amount == 0 || t.Amount > AmountMax || t.Amount < -AmountMax:
 		return invalid("amount", "must be 1 to 2^53, or negative to take a top-up back")
+	case t.Share == "*":
+		return invalid("share", "* stands for all tenants; a top-up is for one tenant")
 	case !found && t.Share != "":
 		return invalid("share", "the tenant %.64q of %s has no budget %.64s of its own", t.Share, name, t.Budget)
 	case !found && len(d.LimitsOrNone().ShareBudgets) > 0:

@@ -41,7 +41,7 @@ func TestTheIDInTheLineNamesAPollerToPromoteAndRevoke(t *testing.T) {
 		t.Errorf("line: got %q, want 11 columns with the priority 0 and the id %s", got, id)
 	}
 	run("revoke", "db", id, "--yes")
-	expectRun(t, 64, "no request "+id+" waits for db", "", "promote", "db", id, "--url", url)
+	expectRun(t, 64, "no request with the id "+id+" waits for db", "", "promote", "db", id, "--url", url)
 }
 
 func TestTheIDInTheLineStillBreaksTheLeaseOfAPoller(t *testing.T) {

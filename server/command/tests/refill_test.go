@@ -48,6 +48,7 @@ func TestTopUpChangesOneBalanceAndNoDefinition(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	ok(t, "template", "put", "api/*", "--quota", "tokens=200/month", "--rate", "5/300d", "--url", url)
 	ok(t, "create", "llm", "--share-by", "tenant", "--share-quota", "*:tokens=10/month", "--url", url)
+	ok(t, "create", "both", "--share-by", "tenant", "--share-quota", "*:tokens=10/month", "--quota", "tokens=90/month", "--url", url)
 	before := exported(t, url)
 	for _, step := range []struct {
 		args string
@@ -60,7 +61,7 @@ func TestTopUpChangesOneBalanceAndNoDefinition(t *testing.T) {
 		{"topup api/* tokens 5", 64, "is a pattern"},
 		{"topup api/acme requests 1 --undo", 64, "is a rate"},
 		{"topup api/acme tokens 1k", 0, "api/acme had no balance on record"},
-		{"topup api/acme tokens 400 --undo", 0, "Took back 400. The balance is 800 of 800. The quota of 200 is raised by 600"},
+		{"topup api/acme tokens 400 --undo", 0, "Took back 400 from tokens of api/acme. The balance is 800 of 800. The quota of 200 is raised by 600"},
 		{"topup api/acme requests 1", 0, "added only 0 of 1"},
 		{"get api/acme", 0, "top_up       tokens=600\n"},
 		{"balances api/*", 0, "api/acme\t100%\trequests=5,tokens=800\trequests=5,tokens=800\n"},
@@ -69,6 +70,9 @@ func TestTopUpChangesOneBalanceAndNoDefinition(t *testing.T) {
 		{"topup llm tokens 5 --share acme --json", 0, `"top_up": 5`},
 		{"get llm", 0, "balance tokens=5, top-up tokens=5\n"},
 		{"balances llm", 0, "acme\t33%\ttokens=5\ttokens=15\n"},
+		{"topup llm tokens 5 --share acme", 0, "Added 5 to tokens of the tenant acme."},
+		{"topup llm tokens 5 --share *", 64, "one tenant"},
+		{"topup both tokens 5", 0, "tenants of both also have their own budget tokens"},
 	} {
 		expectRun(t, step.code, step.says, "", append(strings.Fields(step.args), "--url", url)...)
 	}

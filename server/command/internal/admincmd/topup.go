@@ -47,7 +47,11 @@ func NewTopUp() *cobra.Command {
 				if r.JSON {
 					return cli.PrintJSON(cmd.OutOrStdout(), result)
 				}
-				return printTopUp(cmd.OutOrStdout(), &result, undo)
+				owner := args[0]
+				if share != "" {
+					owner = "the tenant " + share
+				}
+				return printTopUp(cmd.OutOrStdout(), &result, parse.Printable(args[1]+" of "+owner), undo)
 			})
 		},
 	}
@@ -65,10 +69,10 @@ func explainFailedTopUp(err error, name string) error {
 	return fmt.Errorf("%w\nthe top-up may have been applied, so check the balance before you repeat it", err)
 }
 
-func printTopUp(out io.Writer, t *client.ToppedUp, undo bool) error {
-	text := fmt.Sprintf("Added %d.", t.Added)
+func printTopUp(out io.Writer, t *client.ToppedUp, balance string, undo bool) error {
+	text := fmt.Sprintf("Added %d to %s.", t.Added, balance)
 	if undo {
-		text = fmt.Sprintf("Took back %d.", -t.Added)
+		text = fmt.Sprintf("Took back %d from %s.", -t.Added, balance)
 	}
 	text += fmt.Sprintf(" The balance is %d of %d.", t.Remaining, t.Capacity)
 	if t.TopUp > 0 {
