@@ -96,7 +96,8 @@
 //
 //   - quorum.go has Replica. node.go says what a node must do, and memory.go is the simplest such node.
 //   - failover.go and fastpath.go have the signals that delay an election or start it early.
-//   - checksum.go finds damaged states. format.go labels each node with its cluster and storage format.
+//   - checksum.go finds damaged states. label.go says which cluster a node belongs to, and format.go upgrades its
+//     storage format.
 //   - move.go, rename.go and restore.go change a cluster that is out of service, with the calls in offline.go.
 //   - backup.go writes and reads backup files.
 //

@@ -4,9 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"slices"
-	"strconv"
-	"strings"
 
 	"github.com/permitd/permitd/engine/internal/storage"
 )
@@ -30,96 +27,6 @@ var (
 	ErrMoved       = errors.New("the cluster has moved")
 	ErrDamaged     = errors.New("the stored data is damaged")
 )
-
-// label is a parsed Cluster.Name: "a b c; format 3; moved to d e f". Every release refuses a node whose cluster name it
-// does not expect, so changing the name locks out older releases and, during a move or restore, all servers.
-type label struct {
-	nodes  string // nodes is "" if the node is unused.
-	format int
-	status string // status is "" while the node is in service.
-}
-
-// Values and prefixes of label.status.
-const (
-	statusMoving    = "moving to "
-	statusMoved     = "moved to "
-	statusRestoring = "restoring"
-)
-
-func parseLabel(name string) label {
-	nodes, rest, versioned := strings.Cut(name, "; format ")
-	number, status, _ := strings.Cut(rest, "; ")
-	format, err := strconv.Atoi(number)
-	if !versioned || err != nil {
-		return label{nodes: name, format: oldestFormat}
-	}
-	return label{nodes, format, status}
-}
-
-func (l label) String() string {
-	switch {
-	case l.status != "":
-		return fmt.Sprintf("%s; format %d; %s", l.nodes, l.format, l.status)
-	case l.format > oldestFormat:
-		return fmt.Sprintf("%s; format %d", l.nodes, l.format)
-	}
-	return l.nodes
-}
-
-// check returns why a server with this list of nodes must not use a node that has the label, or nil.
-func (l label) check(nodes string) error {
-	switch {
-	case l.nodes == "":
-		return nil
-	case l.nodes != nodes:
-		return fmt.Errorf("%w: it belongs to %s (to change the list, use `permitd move`; for snapshots, `permitd restore`)",
-			ErrOtherCluster, l)
-	case l.format > newestFormat:
-		return fmt.Errorf("%w (storage format %d, this release reads up to %d): run the newer release",
-			ErrNewerFormat, l.format, newestFormat)
-	case strings.HasPrefix(l.status, statusMoved):
-		return fmt.Errorf("%w to %s: start permitd there, after `permitd move` has succeeded",
-			ErrMoved, strings.TrimPrefix(l.status, statusMoved))
-	case l.status != "":
-		return fmt.Errorf("%w: it is %s; if that command was interrupted, run it again", ErrInvalidNode, l.status)
-	}
-	return nil
-}
-
-func sortedNames(nodes []Node) (names []string) {
-	for _, node := range nodes {
-		names = append(names, node.Name())
-	}
-	slices.Sort(names)
-	return names
-}
-
-// singleNode is label.nodes for every cluster of one node.
-const singleNode = "a single node"
-
-// listLength counts the nodes in a label.nodes.
-func listLength(nodes string) int {
-	if nodes == singleNode {
-		return 1
-	}
-	return len(strings.Fields(nodes))
-}
-
-// listName validates a list of nodes and returns its label.nodes.
-func listName(nodes []Node) (string, error) {
-	names := sortedNames(nodes)
-	switch {
-	case len(names)%2 == 0:
-		return "", fmt.Errorf("%d nodes: an odd number is needed. Use 3 or 5: an even number survives no more failures than one node less",
-			len(names))
-	case len(slices.Compact(slices.Clone(names))) < len(names):
-		return "", fmt.Errorf("a node is listed twice: %s", strings.Join(names, " "))
-	case len(names) == 1:
-		// The label omits the address of a single node, so that the address may change.
-		return singleNode, nil
-	}
-	return strings.Join(names, " "), nil
-}
 
 // Format returns the cluster's storage format, at most 250 ms old; 0 until a node has shown it.
 func (r *Replica) Format() int {

@@ -34,37 +34,32 @@ var ErrNoState = errors.New("there is no data to move")
 //  2. The newest state of the old nodes is copied to the new ones.
 //  3. The old nodes are labelled "moved". Until then a move to another list, or to the old one, may replace this one.
 //  4. The new nodes get the label of their own list.
+//
+// The labels are the only record of how far a move has come. A second call reads them, and goes on from there.
 func Move(ctx context.Context, cfg MoveConfig) error {
-	from, errFrom := listName(cfg.From)
-	to, errTo := listName(cfg.To)
+	oldList, errFrom := listName(cfg.From)
+	newList, errTo := listName(cfg.To)
 	if err := errors.Join(errFrom, errTo); err != nil {
 		return err
 	}
-	m := &move{session: newSession(ctx, cfg.Durable), cfg: cfg, quorum: len(cfg.From)/2 + 1}
+	m := &move{
+		session:     newSession(ctx, cfg.Durable),
+		cfg:         cfg,
+		quorum:      len(cfg.From)/2 + 1,
+		oldList:     oldList,
+		newList:     newList,
+		destination: strings.TrimSpace(strings.Join(sortedNames(cfg.To), " ") + " " + cfg.Note),
+	}
 	defer m.close()
-	m.sources, m.connectErr = m.connect(cfg.From)
-	var err error
-	if m.targets, err = m.connect(cfg.To); err != nil {
-		return fmt.Errorf("all new nodes must answer: %w", err)
-	}
-	where := strings.TrimSpace(strings.Join(sortedNames(cfg.To), " ") + " " + cfg.Note)
-	m.moving = label{from, 0, statusMoving + where}
-	m.moved = label{from, 0, statusMoved + where}
-	m.final = label{nodes: to}
-	if len(m.sources) < m.quorum {
-		if err := m.findRenamed(); err != nil {
-			return err
-		}
-	}
-	format := formatOf(m.sources)
-	if err := (label{nodes: from, format: format}).check(from); err != nil {
+	if err := m.findNodes(); err != nil {
 		return err
 	}
-	m.moving.format = format
-	m.moved.format = format
-	m.final.format = format
-	if !slices.ContainsFunc(m.sources, m.handedOver) {
+	// An earlier call may have been interrupted after the copy.
+	if copied := slices.ContainsFunc(m.sources, m.hasHandedOver); !copied {
 		if err := m.checkNodes(); err != nil || cfg.DryRun {
+			return err
+		}
+		if err := m.lockOut(); err != nil {
 			return err
 		}
 		if err := m.copyState(); err != nil {
@@ -76,32 +71,81 @@ func Move(ctx context.Context, cfg MoveConfig) error {
 
 // CheckUnused returns why a move must not write to these nodes, none of which is an old one. It changes nothing. It is
 // the dry run for a store that cannot be read while its server runs.
-func CheckUnused(ctx context.Context, nodes []Node) (err error) {
+func CheckUnused(ctx context.Context, nodes []Node) error {
 	if _, err := listName(nodes); err != nil {
 		return err
 	}
 	m := &move{session: newSession(ctx, false)}
 	defer m.close()
-	if m.targets, err = m.connect(nodes); err != nil {
-		return fmt.Errorf("all new nodes must answer: %w", err)
+	if err := m.connectTargets(nodes); err != nil {
+		return err
 	}
 	return m.checkTargets()
 }
 
-// move is one run of Move. Its sources are the old nodes that answer, and its targets are the new nodes.
+// move is one run of Move.
 type move struct {
 	*session
-	cfg                  MoveConfig
-	quorum               int
-	sources, targets     []*member
-	renamed              []*member // renamed are the targets that are sources too; see findRenamed.
-	connectErr           error     // connectErr has the errors of the sources that do not answer.
-	moving, moved, final label     // moving, moved and final are the labels of steps 1, 3 and 4.
+	cfg    MoveConfig
+	quorum int // quorum is that of the old nodes.
+
+	// These are the parts of the labels. destination names the new nodes, and has cfg.Note.
+	oldList, newList string
+	destination      string
+	format           int
+
+	sources    []*member // sources are the old nodes that answer.
+	targets    []*member // targets are the new nodes.
+	renamed    []*member // renamed are the targets that findRenamed has added to the sources.
+	connectErr error     // connectErr has the errors of the old nodes that do not answer.
 }
 
-// handedOver says whether an old node shows that the copy is complete.
-func (m *move) handedOver(source *member) bool {
-	return source.label() == m.moved || (source.label() == m.final && m.final.nodes != m.moved.nodes)
+// oldLabel returns the label of the old list with a status.
+func (m *move) oldLabel(status labelStatus) label { return label{m.oldList, m.format, status} }
+
+// These are the labels of step 1, of step 1 on a renamed node, of step 3 and of step 4.
+func (m *move) movingLabel() label  { return m.oldLabel(statusMoving(m.destination)) }
+func (m *move) renamedLabel() label { return m.oldLabel(statusRenamed(m.destination)) }
+func (m *move) movedLabel() label   { return m.oldLabel(statusMoved(m.destination)) }
+func (m *move) finalLabel() label   { return label{m.newList, m.format, statusInService} }
+
+// isLockedOut reports whether a node has passed step 1 of this move, and no later step that changes its label.
+func (m *move) isLockedOut(node *member) bool {
+	return node.label() == m.movingLabel() || node.label() == m.renamedLabel()
+}
+
+// isMoved reports whether a node has passed step 3 of this move, but not step 4.
+func (m *move) isMoved(node *member) bool { return node.label() == m.movedLabel() }
+
+// servesNewList reports whether a node has the label that step 4 gives it.
+func (m *move) servesNewList(node *member) bool { return node.label() == m.finalLabel() }
+
+// hasHandedOver reports whether an old node shows that the copy is complete. If both lists have the same name, the
+// label of step 4 shows nothing, because the node had it before the move.
+func (m *move) hasHandedOver(source *member) bool {
+	return m.isMoved(source) || (m.servesNewList(source) && m.newList != m.oldList)
+}
+
+// findNodes connects to the old and the new nodes, and reads the storage format from the old ones.
+func (m *move) findNodes() error {
+	m.sources, m.connectErr = m.connect(m.cfg.From)
+	if err := m.connectTargets(m.cfg.To); err != nil {
+		return err
+	}
+	if len(m.sources) < m.quorum {
+		if err := m.findRenamed(); err != nil {
+			return err
+		}
+	}
+	m.format = formatOf(m.sources)
+	return m.oldLabel(statusInService).check(m.oldList) // This refuses the format of a newer release.
+}
+
+func (m *move) connectTargets(nodes []Node) (err error) {
+	if m.targets, err = m.connect(nodes); err != nil {
+		return fmt.Errorf("all new nodes must answer: %w", err)
+	}
+	return nil
 }
 
 // isAlsoSource says whether a new node is one of the old ones, under whichever address. Replica IDs are random, so an
@@ -116,10 +160,10 @@ func (m *move) isAlsoSource(target *member) bool {
 func (m *move) checkNodes() error {
 	for _, source := range m.sources {
 		l := source.label()
-		if strings.HasPrefix(l.status, statusMoving) {
-			l.status = ""
+		if l.status.isMoving() { // This move may replace one that was interrupted.
+			l.status = statusInService
 		}
-		if err := l.check(m.moving.nodes); err != nil {
+		if err := l.check(m.oldList); err != nil {
 			return fmt.Errorf("%s: %w", source.name, err)
 		}
 	}
@@ -133,10 +177,11 @@ func (m *move) checkNodes() error {
 	return m.checkQuorum(len(complete))
 }
 
+// checkTargets refuses a new node that another cluster uses. A node that a cluster has moved away from is free.
 func (m *move) checkTargets() error {
 	for _, target := range m.targets {
 		l := target.label()
-		inUse := l.nodes != "" && l != m.moving && !strings.HasPrefix(l.status, statusMoved)
+		inUse := l.nodes != "" && l != m.movingLabel() && !l.status.isMoved()
 		if inUse && !m.isAlsoSource(target) {
 			return fmt.Errorf("%s: %w (%s): choose an unused node or prefix", target.name, ErrOtherCluster, l)
 		}
@@ -152,21 +197,25 @@ func (m *move) checkQuorum(complete int) error {
 	return nil
 }
 
-// copyState is steps 1 and 2.
-func (m *move) copyState() error {
-	// The unused nodes are labelled first. If one of them refuses, the cluster still serves.
+// lockOut is step 1. The unused nodes are labelled first: if one of them refuses, the cluster still serves.
+func (m *move) lockOut() error {
 	unused := filter(m.targets, func(target *member) bool {
-		return !m.isAlsoSource(target) || (len(m.renamed) > 0 && !slices.ContainsFunc(m.sources, target.isSameNode))
+		// Where nodes were renamed, a target with the promise of an old node may be a mere copy of that node.
+		isCopy := len(m.renamed) > 0 && !slices.ContainsFunc(m.sources, target.isSameNode)
+		return !m.isAlsoSource(target) || isCopy
 	})
-	if err := m.relabel(unused, m.moving); err != nil {
+	if err := m.relabel(unused, m.movingLabel()); err != nil {
 		return err
 	}
 	if err := m.relabelInTerm(m.renamed, m.renamedLabel()); err != nil {
 		return err
 	}
-	if err := m.relabelInTerm(slices.Concat(m.sources, m.targets), m.moving); err != nil {
-		return err
-	}
+	// The nodes above have promised in this term, so they keep their labels.
+	return m.relabelInTerm(slices.Concat(m.sources, m.targets), m.movingLabel())
+}
+
+// copyState is step 2.
+func (m *move) copyState() error {
 	images, err := m.readImages(m.sources)
 	if err != nil {
 		return err
@@ -181,7 +230,8 @@ func (m *move) copyState() error {
 		return m.writeImage(m.targets, complete[0])
 	case len(intact) == 0:
 		err := fmt.Errorf("%w on all old nodes: run `permitd restore` there first", ErrDamaged)
-		return errors.Join(err, m.relabel(m.sources, label{nodes: m.moving.nodes, format: m.moving.format}))
+		// The move is taken back, because a restore refuses nodes that are moving.
+		return errors.Join(err, m.relabel(m.sources, m.oldLabel(statusInService)))
 	}
 	for _, image := range images { // As in a cold start, any node may have had the newest state.
 		intact[0].pause(longestTTL(image.Record))
@@ -191,25 +241,21 @@ func (m *move) copyState() error {
 
 // finish is steps 3 and 4.
 func (m *move) finish() error {
-	moving := filter(m.sources, func(source *member) bool {
-		return source.label() == m.moving || source.label() == m.renamedLabel()
-	})
-	if len(moving)+len(filter(m.sources, m.handedOver)) < m.quorum {
+	lockedOut := filter(m.sources, m.isLockedOut)
+	handedOver := filter(m.sources, m.hasHandedOver)
+	if len(lockedOut)+len(handedOver) < m.quorum {
 		return fmt.Errorf("%w: too few of the old nodes are part of this move", ErrOtherCluster)
 	}
-	waiting := filter(m.targets, func(target *member) bool {
-		l := target.label()
-		return l == m.moving || l == m.renamedLabel() || l == m.moved
-	})
-	inService := func(target *member) bool { return target.label() == m.final }
-	if len(waiting) == 0 && !slices.ContainsFunc(m.targets, inService) {
+	// A node of both lists passes step 3 as a source before it passes step 4 as a target.
+	waiting := filter(m.targets, func(target *member) bool { return m.isLockedOut(target) || m.isMoved(target) })
+	if len(waiting) == 0 && !slices.ContainsFunc(m.targets, m.servesNewList) {
 		return fmt.Errorf("%w already, and the new nodes do not have its data: check their prefix, or run `permitd restore` there", ErrMoved)
 	}
 	if m.cfg.DryRun {
 		return nil
 	}
-	if err := m.relabel(moving, m.moved); err != nil {
+	if err := m.relabel(lockedOut, m.movedLabel()); err != nil {
 		return err
 	}
-	return m.relabel(waiting, m.final)
+	return m.relabel(waiting, m.finalLabel())
 }

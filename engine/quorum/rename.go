@@ -9,15 +9,9 @@ import (
 // When Sentinels or the members of a Redis cluster are replaced, the old names of the nodes stop answering. A move can
 // then reach the same nodes under their new names. It must never take a copy for them: the old list would not be locked
 // out, and both would grant.
-
-// renamedMark ends the status of an old node that a move reached under a new name. The other new nodes have the same
-// label without it, and the copy that they get goes stale if the move is taken back.
-const renamedMark = ", under a new name"
-
-// renamedLabel returns the label of step 1 for an old node that was reached under a new name.
-func (m *move) renamedLabel() label {
-	return label{m.moving.nodes, m.moving.format, m.moving.status + renamedMark}
-}
+//
+// An old node that a move has reached under a new name is labelled with statusRenamed. That tells it from the other new
+// nodes, whose copy of the state goes stale if the move is taken back.
 
 // locationOf says where on its server a node is, if a server can have several.
 func locationOf(node Node) string {
@@ -35,7 +29,7 @@ func (m *member) isSameNode(other *member) bool {
 // findRenamed adds to the sources those targets that provably are old nodes. It fails unless that makes a quorum.
 func (m *move) findRenamed() error {
 	// Every store of one node has this label, so the label proves nothing.
-	if m.moving.nodes == singleNode {
+	if m.oldList == singleNode {
 		return fmt.Errorf("1 of the old nodes must answer (a single node that only has a new address needs no move): %w",
 			m.connectErr)
 	}
@@ -67,7 +61,7 @@ func (m *move) findRenamed() error {
 		return fmt.Errorf("%d of the old nodes must answer, and the new ones cannot be told from copies of them: %s. Make the old names "+
 			"answer, or stop all servers and run `permitd restore` with the new list, which pauses grants\n%s",
 			m.quorum, strings.Join(doubts, "; "), m.connectErr.Error())
-	case !slices.ContainsFunc(m.targets, func(target *member) bool { return target.label().nodes != m.final.nodes }):
+	case !slices.ContainsFunc(m.targets, func(target *member) bool { return target.label().nodes != m.newList }):
 		return fmt.Errorf("%d of the old nodes must answer, unless this move has succeeded before: the new nodes are in service (%w)",
 			m.quorum, m.connectErr)
 	}
@@ -77,8 +71,8 @@ func (m *move) findRenamed() error {
 // claimsOld reports whether a target's label is one that an old node can have, before this move or in the middle of it.
 func (m *move) claimsOld(target *member) bool {
 	l := target.label()
-	if l.nodes == m.moving.nodes {
-		return l.status == "" || l.status == m.moved.status || strings.HasSuffix(l.status, renamedMark)
+	if l.nodes == m.oldList {
+		return l.status == statusInService || l.status == statusMoved(m.destination) || l.status.isRenamed()
 	}
 	return m.finishing(target)
 }
@@ -86,9 +80,10 @@ func (m *move) claimsOld(target *member) bool {
 // finishing reports whether a target has its new label while another still waits for that. The old list is locked out
 // by then.
 func (m *move) finishing(target *member) bool {
-	return target.label().nodes == m.final.nodes && slices.ContainsFunc(m.targets, func(other *member) bool {
+	return target.label().nodes == m.newList && slices.ContainsFunc(m.targets, func(other *member) bool {
 		l := other.label()
-		return l.nodes == m.moving.nodes && (l.status == m.moving.status || l.status == m.moved.status)
+		inThisMove := l.status == statusMoving(m.destination) || l.status == statusMoved(m.destination)
+		return l.nodes == m.oldList && inThisMove
 	})
 }
 
@@ -99,13 +94,13 @@ func (m *move) whyUnproven(target *member, located bool) string {
 	switch {
 	case !located:
 		return "has another database, prefix or hash tag than the old nodes"
-	case l.status == m.moved.status || l.nodes != m.moving.nodes:
+	case l.status == statusMoved(m.destination) || l.nodes != m.oldList:
 		// The data was copied already, and only labels are left to change.
 		return ""
 	case !target.record.Original || !target.record.Remembers || target.record.Server == "":
 		return "was restarted, failed over or copied since it was last used"
-	case l.status == "" && slices.ContainsFunc(m.members, func(other *member) bool {
-		inService := other.label().nodes == l.nodes && other.label().status == ""
+	case l.status == statusInService && slices.ContainsFunc(m.members, func(other *member) bool {
+		inService := other.label().nodes == l.nodes && other.label().status == statusInService
 		return inService && other.record.Last.Term > target.record.Last.Term
 	}):
 		return "missed the last leader's writes, so it may have been replaced"

@@ -156,7 +156,7 @@ func (s *session) checkStopped(members []*member, list, former string) error {
 		}
 		l := m.label()
 		if l.status == statusRestoring {
-			l.status = ""
+			l.status = statusInService
 			if l.nodes == list {
 				l.nodes = former
 			}
