@@ -16,13 +16,23 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// moveOptions holds the flags of permitd move. Each of the two stores is either a list of Redis nodes or embedded.
+type moveOptions struct {
+	from storeOptions
+
+	toRedis  []string
+	toPrefix string
+	toData   string
+
+	dryRun bool
+}
+
+func (o *moveOptions) fromEmbedded() bool { return len(o.from.redis) == 0 }
+func (o *moveOptions) toEmbedded() bool   { return o.toData != "" }
+
 // NewMove returns the command permitd move.
 func NewMove() *cobra.Command {
-	s := &storeOptions{}
-	var toRedis []string
-	var toPrefix string
-	var toData string
-	var dryRun bool
+	o := &moveOptions{}
 	cmd := &cobra.Command{
 		Use:   "move --to-redis NODES",
 		Short: "Move the data to other nodes while the servers are stopped",
@@ -36,89 +46,115 @@ func NewMove() *cobra.Command {
 			"  permitd move --redis r1,r2,r3 --to-redis r1,r2,r3,r4,r5 --dry-run",
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			addrs, err := splitAddresses(toRedis)
-			switch {
-			case err != nil:
-				return cli.Misconfigured("--to-redis: %w", err)
-			case (len(addrs) == 0) == (toData == "") || toData == inMemory:
-				return errors.New("say where to move: either --to-redis NODES or --to-data DIRECTORY")
-			case toData != "" && toPrefix != "":
-				return errors.New("--to-redis-prefix needs --to-redis")
+			if err := o.checkDestination(cli.WarnerOf(cmd)); err != nil {
+				return err
 			}
-			check := storeCheck{warn: cli.WarnerOf(cmd)}
-			if len(s.redis) == 0 {
-				check.source, _ = os.Stat(localnode.Path(s.data)) // The move reports a missing store.
-			}
-			if toData != "" {
-				if err := check.bothLevels("--to-data ", toData); err != nil {
-					return err
-				}
-			}
-			done, err := s.move(cmd.Context(), addrs, cmp.Or(toPrefix, s.prefix), toData, dryRun)
+			done, err := o.move(cmd.Context())
 			if err == nil {
 				fmt.Fprintln(cmd.OutOrStdout(), done)
 			}
 			return err
 		},
 	}
-	s.addStoreFlags(cmd)
-	cmd.Flags().StringArrayVar(&toRedis, "to-redis", nil, "the new list of Redis `nodes`")
-	cmd.Flags().StringVar(&toPrefix, "to-redis-prefix", "", "the key prefix on them (default: --redis-prefix)")
-	cmd.Flags().StringVar(&toData, "to-data", "", "directory of a new embedded store, instead of --to-redis")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false,
+	o.from.addStoreFlags(cmd)
+	cmd.Flags().StringArrayVar(&o.toRedis, "to-redis", nil, "the new list of Redis `nodes`")
+	cmd.Flags().StringVar(&o.toPrefix, "to-redis-prefix", "", "the key prefix on them (default: --redis-prefix)")
+	cmd.Flags().StringVar(&o.toData, "to-data", "", "directory of a new embedded store, instead of --to-redis")
+	cmd.Flags().BoolVar(&o.dryRun, "dry-run", false,
 		"only check whether the move would be refused; the servers may still run")
 	return cmd
 }
 
-// move moves the data to another store. It returns the line that tells the operator what was done.
-func (s *storeOptions) move(
-	ctx context.Context, toRedis []string, toPrefix, toData string, dryRun bool,
-) (done string, err error) {
-	file, err := os.Stat(localnode.Path(s.data))
-	if len(s.redis) == 0 && err != nil {
+// checkDestination checks the flags that name the new store. It also splits toRedis, and gives toPrefix its default.
+func (o *moveOptions) checkDestination(warn func(string)) (err error) {
+	if o.toRedis, err = splitAddresses(o.toRedis); err != nil {
+		return cli.Misconfigured("--to-redis: %w", err)
+	}
+	toRedis := len(o.toRedis) > 0
+	bothOrNeither := toRedis == o.toEmbedded()
+	switch {
+	case bothOrNeither || o.toData == inMemory:
+		return errors.New("say where to move: either --to-redis NODES or --to-data DIRECTORY")
+	case toRedis:
+		o.toPrefix = cmp.Or(o.toPrefix, o.from.prefix)
+		return nil
+	case o.toPrefix != "":
+		return errors.New("--to-redis-prefix needs --to-redis")
+	}
+	check := storeCheck{warn: warn}
+	if o.fromEmbedded() {
+		check.source, _ = os.Stat(localnode.Path(o.from.data)) // The move reports a missing store.
+	}
+	return check.bothLevels("--to-data ", o.toData)
+}
+
+// move moves the data to the new store. It returns the line that tells the operator what was done.
+func (o *moveOptions) move(ctx context.Context) (done string, _ error) {
+	oldFile, err := os.Stat(localnode.Path(o.from.data))
+	if o.fromEmbedded() && err != nil {
 		return "", cli.Misconfigured("no store to move: %w; name it with --data or --redis", err)
 	}
-	cfg := quorum.MoveConfig{Durable: s.durable, Check: semaphore.CheckRecord, DryRun: dryRun}
-	if cfg.From, err = s.openStore("--redis", s.redis, s.prefix, s.data); err == nil {
-		defer func() { _ = closeStore(cfg.From) }() // Every write is on disk already.
-	} else if !dryRun || !errors.Is(err, localnode.ErrInUse) {
+	from, err := o.from.openStore("--redis", o.from.redis, o.from.prefix, o.from.data)
+	if o.dryRun && errors.Is(err, localnode.ErrInUse) {
+		return o.checkOnlyNewStore(ctx)
+	} else if err != nil {
 		return "", err
 	}
-	target, err := os.Stat(localnode.Path(toData))
-	switch {
-	case dryRun && toData != "" && errors.Is(err, os.ErrNotExist):
-		// Opening the store would create it.
-		cfg.To = []engine.Node{quorum.NewMemory(toData)}
-	case cfg.From != nil && len(s.redis)+len(toRedis) == 0 && os.SameFile(file, target):
-		// A move to the same store takes an interrupted move back.
-		cfg.To = cfg.From
-	default:
-		if cfg.To, err = s.openStore("--to-redis", toRedis, toPrefix, toData); err != nil {
+	defer func() { _ = closeStore(from) }() // Every write is on disk already.
+
+	// A move to the same embedded store takes an interrupted move back. The file cannot be opened twice.
+	to := from
+	if sameStore := o.fromEmbedded() && o.toEmbedded() && isStoreFile(oldFile, o.toData); !sameStore {
+		if to, err = o.openNewStore(); err != nil {
 			return "", err
 		}
-		defer func() { _ = closeStore(cfg.To) }()
-		if toData != "" && target == nil {
-			if err := localnode.GiveToOwner(toData); err != nil {
-				return "", cli.Misconfigured("%w", err)
-			}
-		}
+		defer func() { _ = closeStore(to) }()
 	}
-	if len(toRedis) > 0 {
-		cfg.Note = "(prefix " + toPrefix + ")"
+
+	cfg := quorum.MoveConfig{From: from, To: to, Durable: o.from.durable, Check: semaphore.CheckRecord, DryRun: o.dryRun}
+	if !o.toEmbedded() {
+		cfg.Note = "(prefix " + o.toPrefix + ")"
 	}
-	switch {
-	case cfg.From == nil:
-		done = "the new store is ready; the old one was not checked, because a server has it open. Nothing was changed"
-		err = quorum.CheckUnused(ctx, cfg.To)
-	case dryRun:
-		done = "ready to move: stop the servers, then run this without --dry-run. Nothing was changed"
-		err = quorum.Move(ctx, cfg)
-	default:
-		done = "moved: start the servers on the new store"
-		err = quorum.Move(ctx, cfg)
-	}
-	if err != nil {
+	if err := quorum.Move(ctx, cfg); err != nil {
 		return "", withStoreExitCode(err)
 	}
-	return done, nil
+	if o.dryRun {
+		return "ready to move: stop the servers, then run this without --dry-run. Nothing was changed", nil
+	}
+	return "moved: start the servers on the new store", nil
+}
+
+// checkOnlyNewStore is the dry run for an embedded store that a running server has locked.
+func (o *moveOptions) checkOnlyNewStore(ctx context.Context) (done string, _ error) {
+	to, err := o.openNewStore()
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = closeStore(to) }()
+	if err := quorum.CheckUnused(ctx, to); err != nil {
+		return "", withStoreExitCode(err)
+	}
+	return "the new store is ready; the old one was not checked, because a server has it open. Nothing was changed", nil
+}
+
+// openNewStore opens the new store. It creates an embedded store that is missing, except in a dry run, where an empty
+// node in memory stands in for it. Pass the result to closeStore.
+func (o *moveOptions) openNewStore() ([]engine.Node, error) {
+	if !o.toEmbedded() {
+		return o.from.redisNodes("--to-redis", o.toRedis, o.toPrefix)
+	}
+	_, err := os.Stat(localnode.Path(o.toData))
+	existed := err == nil
+	if o.dryRun && errors.Is(err, os.ErrNotExist) {
+		return []engine.Node{quorum.NewMemory(o.toData)}, nil
+	}
+	nodes, err := openEmbedded(o.toData)
+	if err != nil || existed {
+		return nodes, err
+	}
+	if err := localnode.GiveToOwner(o.toData); err != nil {
+		_ = closeStore(nodes) // Nothing was written.
+		return nil, cli.Misconfigured("%w", err)
+	}
+	return nodes, nil
 }

@@ -68,7 +68,12 @@ func (s *storeOptions) openStore(flag string, addrs []string, prefix, dir string
 	if len(addrs) > 0 {
 		return s.redisNodes(flag, addrs, prefix)
 	}
-	// The old store records where it has moved.
+	return openEmbedded(dir)
+}
+
+// openEmbedded opens the embedded store in dir, or creates it. Pass the result to closeStore.
+func openEmbedded(dir string) ([]engine.Node, error) {
+	// The path is absolute, because a move records it in the old store.
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, cli.Misconfigured("%w", err)
