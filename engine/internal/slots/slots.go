@@ -101,6 +101,20 @@ func (s Slots) Minus(t Slots) Slots {
 	return d
 }
 
+// intersect returns the slots that are in both s and t.
+func (s Slots) intersect(t Slots) Slots { return s.Minus(s.Minus(t)) }
+
+func (s Slots) has(n int) bool { return s.Overlaps(Slots{{n, n}}) }
+
+// slotSet makes a set of numbers.
+func slotSet(numbers []int) Slots {
+	spans := make(Slots, len(numbers))
+	for i, n := range numbers {
+		spans[i] = Span{n, n}
+	}
+	return spans.Union(nil)
+}
+
 // String writes the set as "0-3,7"; the empty set is "".
 func (s Slots) String() string {
 	if len(s) == 1 && s[0].First == s[0].Last {
@@ -178,6 +192,14 @@ type freeSlots struct{ spans btree.Map[int, int] }
 func everySlot() (f freeSlots) {
 	f.spans.Set(math.MaxInt, 0)
 	return f
+}
+
+func (f *freeSlots) has(n int) (found bool) {
+	f.spans.Ascend(n, func(_, first int) bool {
+		found = first <= n
+		return false
+	})
+	return found
 }
 
 // take removes the n lowest slots that are not below from, and returns them.
