@@ -1,5 +1,9 @@
 // Package lint warns of settings that are valid, but probably not what their author meant. The API and the command line
 // share it.
+//
+// Each check guesses at a common mistake, mostly from names. A guess can be wrong, so a warning never refuses anything
+// or changes its meaning. A check must also be silent on usual definitions, or people stop reading the warnings. Give a
+// new check examples of both kinds in server/command/tests/warnings_test.go.
 package lint
 
 import (
@@ -29,10 +33,13 @@ const ShadowIgnored = "the shadow is ignored: the same policy with the same conf
 
 type budgets map[string]budget
 
+// budget is a quota if it has Quota, and otherwise a rate. Counts is the cost that it is charged. Default: its own name.
 type budget struct {
 	Counts, Rate string
 	Quota, Burst int64
 }
+
+type binding struct{ Name, Config string }
 
 // definition has the fields that are checked.
 type definition struct {
@@ -44,69 +51,105 @@ type definition struct {
 	ShareBudgets   map[string]budgets `json:"share_budgets"`
 	Budgets        budgets
 	Slots          []string
-	Policy, Shadow struct{ Name, Config string }
+	Policy, Shadow binding
 }
 
 // read goes through the JSON of a valid definition, so it takes the server's type and the client's.
 func read(value any) (d definition) {
-	text, _ := json.Marshal(value) // of strings and numbers: neither can fail
+	text, _ := json.Marshal(value) // It has only strings and numbers, so neither call can fail.
 	_ = json.Unmarshal(text, &d)
 	return d
 }
 
-// Definition checks a semaphore or a template, in the server's type or the client's.
-func Definition(name string, template bool, value any) (all []Warning) {
-	d := read(value)
-	add := func(text string, field ...string) {
-		if text != "" {
-			all = append(all, Warning{field, text})
-		}
+// warnings collects the warnings about one definition.
+type warnings []Warning
+
+// add ignores an empty text, which is what a check returns if it finds nothing.
+func (w *warnings) add(text string, field ...string) {
+	if text != "" {
+		*w = append(*w, Warning{field, text})
 	}
+}
+
+// Definition checks a semaphore or a template, in the server's type or the client's.
+func Definition(name string, template bool, value any) []Warning {
+	d := read(value)
+	var w warnings
+	w.add(checkName(name, template))
+	d.checkShares(&w)
+	d.checkSlots(&w)
+	d.checkCosts(&w)
+	d.checkPolicies(&w)
+	return w
+}
+
+// checkName finds a semaphore that was meant as a template, and the reverse. It returns a warning, or "".
+func checkName(name string, template bool) string {
 	switch star := strings.Contains(name, "*"); {
 	case star && !template:
-		add(name +
-			" is the literal name of one semaphore; a template defines all names that match: permitd template put")
+		return name +
+			" is the literal name of one semaphore; a template defines all names that match: permitd template put"
 	case !star && template:
-		add("the template " + name + " matches only this name; * stands for any text")
+		return "the template " + name + " matches only this name; * stands for any text"
 	case template:
-		add(Pattern(name))
-	default:
-		add(spaces(name))
+		return Pattern(name)
 	}
-	add(shareBy(d.ShareBy), "share_by")
-	add(spaces(d.ShareBy), "share_by")
+	return checkSpaces(name)
+}
+
+// checkShares finds names of attributes and tenants that no request is likely to match.
+func (d *definition) checkShares(w *warnings) {
+	w.add(checkShareBy(d.ShareBy), "share_by")
+	w.add(checkSpaces(d.ShareBy), "share_by")
 	for _, share := range slices.Sorted(maps.Keys(d.ShareOverrides)) {
-		add(spaces(share), "share_overrides", share)
+		w.add(checkSpaces(share), "share_overrides", share)
+		// In share_budgets, * stands for all other tenants, so people expect that here too.
 		if strings.Contains(share, "*") {
-			add(share+" is the literal name of one tenant; share_max is the cap of all others",
+			w.add(share+" is the literal name of one tenant; share_max is the cap of all others",
 				"share_overrides", share)
 		}
 	}
 	for _, share := range slices.Sorted(maps.Keys(d.ShareBudgets)) {
-		add(spaces(share), "share_budgets", share)
+		w.add(checkSpaces(share), "share_budgets", share)
 	}
+}
+
+// checkSlots finds a list with the wrong separator, such as "gpu0 gpu1", which is read as one name.
+func (d *definition) checkSlots(w *warnings) {
 	if len(d.Slots) == 1 && strings.ContainsAny(d.Slots[0], " ;") {
-		add(fmt.Sprintf("%q is one slot; separate names with commas", d.Slots[0]), "slots")
+		w.add(fmt.Sprintf("%q is one slot; separate names with commas", d.Slots[0]), "slots")
 	}
+}
+
+// checkCosts finds budgets that count a cost which no caller sends. Such a budget is charged 1 for each request, so a
+// quota of a million tokens would allow a million requests.
+func (d *definition) checkCosts(w *warnings) {
 	costs := d.costs()
 	for i, cost := range costs {
-		if j := slices.IndexFunc(costs[i+1:], func(other string) bool { return similar(cost, other) }); j >= 0 {
-			add(fmt.Sprintf("%s and %s are two different costs; is one misspelt?", cost, costs[i+1+j]), "budgets")
+		later := costs[i+1:]
+		if j := slices.IndexFunc(later, func(other string) bool { return similar(cost, other) }); j >= 0 {
+			w.add(fmt.Sprintf("%s and %s are two different costs; is one misspelt?", cost, later[j]), "budgets")
 		}
 	}
 	for _, name := range costs {
 		if cost := d.costMeantBy(name, costs); cost != "" {
 			const text = "the quota %s is charged 1 for each request, whatever it costs in %s; set counts to %[2]s, or to %[1]s if you mean that"
-			add(fmt.Sprintf(text, name, cost), "budgets", name)
+			w.add(fmt.Sprintf(text, name, cost), "budgets", name)
 		}
 	}
+}
+
+// checkPolicies passes on the warnings of built-in policies, such as about a line that names no budget.
+func (d *definition) checkPolicies(w *warnings) {
+	costs := d.costs()
 	charged := func(cost string) bool { return slices.Contains(costs, cost) }
-	for i, b := range []struct{ Name, Config string }{d.Policy, d.Shadow} {
+	check := func(field string, b binding) {
 		for _, text := range policies.ReadBuiltinConfig(b.Name, b.Config, charged).Warnings {
-			add(b.Name+", "+text, []string{"policy", "shadow"}[i], "config")
+			w.add(b.Name+", "+text, field, "config")
 		}
 	}
-	return all
+	check("policy", d.Policy)
+	check("shadow", d.Shadow)
 }
 
 // isPureRate reports whether a definition has only budgets. It then has the largest limit without anybody asking for
@@ -126,11 +169,15 @@ func LimitAdded(name string, before, after any) []string {
 	return []string{fmt.Sprintf(text, name, next.Limit, cmdline.Format("resize", name, "none"))}
 }
 
-// credential matches attributes that seem to hold a secret.
+// credential matches attributes that seem to hold a secret, such as apiKey, access_token or key.
 var credential = regexp.MustCompile(`(?i)(api|access|secret)[-_]?key|(token|secret|password)$|^key$`)
 
-// shareBy returns a warning about the name in share_by, or "".
-func shareBy(name string) string {
+// checkShareBy returns a warning about the name in share_by, or "". It knows three mistakes:
+//
+//   - "User" or "users" was meant as "user", which alone stands for the authenticated user.
+//   - A name that begins with a capital, such as X-Tenant, was copied from a header. tenantId is fine.
+//   - The attribute holds a secret, which would become the name of a tenant.
+func checkShareBy(name string) string {
 	switch lower := strings.ToLower(name); {
 	case name != "user" && (lower == "user" || lower == "users"):
 		return fmt.Sprintf("share_by %q is the name of an attribute; for the authenticated user write user", name)
@@ -138,7 +185,7 @@ func shareBy(name string) string {
 		return fmt.Sprintf(
 			"share_by %q is case-sensitive, and requests without that attribute all count as one tenant; permitd proxy sends a header as %q",
 			name, lower)
-	case credential.MatchString(name) && !strings.HasPrefix(name, "x-"): // such a header is hashed by the proxy
+	case credential.MatchString(name) && !strings.HasPrefix(name, "x-"): // The proxy hashes a header like x-api-key.
 		return fmt.Sprintf(
 			"share_by %s: the names of tenants appear in permitd get, the history and errors, so callers should send a hash or an ID, not a secret",
 			name)
@@ -166,39 +213,74 @@ func (d *definition) costs() (costs []string) {
 	return slices.Compact(costs)
 }
 
-// Names of budgets that count requests, and of quotas that are named for their period. Callers send a cost for neither.
 var (
+	// ofRequests matches the names of budgets that count requests, such as calls or rpm.
 	ofRequests = regexp.MustCompile(`(?i)request|call|^rp[smhd]$`)
-	ofPeriod   = regexp.MustCompile(`(?i)hour|day|daily|month|quota`)
+	// ofPeriod matches the names of quotas that do not say what they count, such as daily.
+	ofPeriod = regexp.MustCompile(`(?i)hour|day|daily|month|quota`)
 )
 
 // costMeantBy returns the cost that a quota without counts was probably meant to count, or "".
+//
+// Say a definition has the rate tokens and the quota daily. Callers send a cost for tokens and none for daily, so daily
+// counts requests. Its author probably wanted tokens a day. The guess needs another cost that callers do send, which is
+// one whose name suggests neither requests nor a period. It also needs one of two signs:
+//
+//   - That cost has a rate, and a quota beside a rate usually caps the same thing.
+//   - The quota is named for its period, as is monthly beside the quota tokens.
 func (d *definition) costMeantBy(quota string, costs []string) string {
-	rates := map[string]bool{}
-	for name, b := range d.all {
-		if b.Counts == quota || (name == quota && (b.Quota == 0 || ofRequests.MatchString(name))) {
-			return ""
-		}
-		rates[name] = rates[name] || b.Quota == 0
+	if d.countsOnPurpose(quota) {
+		return ""
 	}
 	for _, cost := range costs {
-		plausible := rates[cost] || ofPeriod.MatchString(quota)
-		if plausible && !ofRequests.MatchString(cost) && !ofPeriod.MatchString(cost) {
+		sentByCallers := !ofRequests.MatchString(cost) && !ofPeriod.MatchString(cost)
+		if sentByCallers && (d.hasRate(cost) || ofPeriod.MatchString(quota)) {
 			return cost
 		}
 	}
 	return ""
 }
 
-// similar reports whether two names differ only in case, by one letter more, or by two neighbours that are swapped.
-func similar(a, b string) bool {
-	a, b = strings.ToLower(a), strings.ToLower(b)
-	for i := 1; i < len(a) && len(a) == len(b); i++ {
-		if unicode.IsLetter(rune(a[i])) && b == a[:i-1]+a[i:i+1]+a[i-1:i]+a[i+1:] {
+// countsOnPurpose reports whether one of the definition's costs is plainly meant: a budget names it in counts, it has a
+// rate, or its name says that it counts requests.
+func (d *definition) countsOnPurpose(cost string) bool {
+	for _, b := range d.all {
+		if b.Counts == cost {
 			return true
 		}
 	}
-	return a == b || lacksLetter(a, b) || lacksLetter(b, a)
+	return d.hasRate(cost) || ofRequests.MatchString(cost)
+}
+
+// hasRate reports whether the semaphore or a share has a rate of this name.
+func (d *definition) hasRate(name string) bool {
+	for other, b := range d.all {
+		if other == name && b.Quota == 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// similar reports whether one name looks like a typing error for the other, as Tokens, token and tokesn do for tokens.
+// A different letter or digit does not count, because rpm and tpm, or gpt45 and gpt54, are different on purpose.
+func similar(a, b string) bool {
+	a, b = strings.ToLower(a), strings.ToLower(b)
+	return a == b || swapsLetter(a, b) || lacksLetter(a, b) || lacksLetter(b, a)
+}
+
+// swapsLetter reports whether b is a with one letter moved before its left neighbour.
+func swapsLetter(a, b string) bool {
+	if len(a) != len(b) {
+		return false
+	}
+	for i := 1; i < len(a); i++ {
+		swapped := a[:i-1] + a[i:i+1] + a[i-1:i] + a[i+1:]
+		if unicode.IsLetter(rune(a[i])) && swapped == b {
+			return true
+		}
+	}
+	return false
 }
 
 // lacksLetter reports whether short is long without one of its letters.
@@ -211,7 +293,8 @@ func lacksLetter(short, long string) bool {
 	return false
 }
 
-// Pattern returns a warning about the pattern of a template or a token, or "".
+// Pattern returns a warning about the pattern of a template or a token, or "". It looks for the characters that a
+// regular expression, a shell pattern or a list of patterns would have.
 func Pattern(pattern string) string {
 	if i := strings.IndexAny(pattern, `?[{^\|, `); i >= 0 {
 		return fmt.Sprintf("the %q in %q stands for itself: this is one pattern, in which only * is special",
@@ -220,7 +303,8 @@ func Pattern(pattern string) string {
 	return ""
 }
 
-func spaces(name string) string {
+// checkSpaces returns a warning about spaces around a name, or "". They usually come from a list such as "a, b".
+func checkSpaces(name string) string {
 	if name != strings.TrimSpace(name) {
 		return fmt.Sprintf("the spaces around %q are part of the name", name)
 	}
