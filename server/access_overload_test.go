@@ -3,10 +3,12 @@ package server
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -21,6 +23,16 @@ import (
 	"github.com/permitd/permitd/server/internal/admission"
 )
 
+const (
+	// leaseBytes is roughly what the engine counts for a lease of these tests, with its texts.
+	leaseBytes = 1250
+	// idleChannelBytes is what the server counts for a lease channel when it looks for the heaviest user.
+	idleChannelBytes = 16 << 10
+)
+
+// leasesIn returns about how many leases fit a server with this memory limit.
+func leasesIn(memoryLimit int) int { return admission.StateBytes(memoryLimit, false) / leaseBytes }
+
 func withUsers(t *testing.T) func(*Config) {
 	t.Helper()
 	tokens, err := ReadTokens([]byte(opsEntry + ciEntry))
@@ -34,9 +46,10 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
-	s := serveOn(t, nodes, withUsers(t), func(c *Config) { c.MaxConnections = 32 })
+	const maxConnections = 32 // Other users may exceed it by an eighth, which is 4.
+	s := serveOn(t, nodes, withUsers(t), func(c *Config) { c.MaxConnections = maxConnections })
 	lease := s.answers(200, "POST", db+"/acquire", "limit=9&ttl=1h", ci, "Accept: text/plain")
-	for range 32 {
+	for range maxConnections {
 		s.open(ci).expect("welcome")
 	}
 	if code := s.open(ci).closed(); code != websocket.CloseTryAgainLater {
@@ -66,13 +79,15 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 		}
 	}
 	serveOn(t, nodes, withUsers(t)).answers(200, "POST", db+"/acquire", "", ops) // another replica gets in, too
-	contains(t, s.answers(200, "GET", "/metrics", "", ops), `permitd_quota_heaviest_user{resource="connections",user="ci"} 32`)
+	contains(t, s.answers(200, "GET", "/metrics", "", ops),
+		fmt.Sprint(`permitd_quota_heaviest_user{resource="connections",user="ci"} `, maxConnections))
 }
 
 func TestNearTheMemoryLimitOnlyTheHeaviestUserIsRefused(t *testing.T) {
 	t.Parallel()
-	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = 1 << 20 })
-	for range 300 {
+	const memoryLimit = 1 << 20
+	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = memoryLimit })
+	for range leasesIn(memoryLimit) * 6 / 5 { // The last ones are refused.
 		s.ask("POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
 	if p := problemIn(t, s.answers(429, "POST", db+"/acquire", "", ci)); p.Kind != kindTooManyRequests || !strings.Contains(p.Detail, `"ci" take 100%`) {
@@ -83,11 +98,13 @@ func TestNearTheMemoryLimitOnlyTheHeaviestUserIsRefused(t *testing.T) {
 
 func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 	t.Parallel()
-	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit, c.MaxConnections = 20<<20, 100 })
-	for range 600 {
+	// ci has more than the thirty-second of each limit that even the heaviest user keeps, and is far from both limits.
+	const memoryLimit, maxConnections = 20 << 20, 100
+	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit, c.MaxConnections = memoryLimit, maxConnections })
+	for range leasesIn(memoryLimit) / 8 {
 		s.answers(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
-	for range 32 { // last, because the server closes them after 25 s of silence
+	for range maxConnections / 3 { // These come last, because the server closes them after 25 s of silence.
 		s.open(ci).expect("welcome")
 	}
 	s.SetLowMemory(true)
@@ -100,7 +117,7 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 	warned, now := map[string]time.Time{}, time.Now()
 	s.warnOfOverload(warned, now)
 	if s.warnOfOverload(warned, now.Add(time.Second)); len(warned) != 2 || !warned["memory"].Equal(now) {
-		t.Errorf("got the warnings %v, want 2, and that of memory still at %v", warned, now)
+		t.Errorf("got the warnings %v, want those of connections and memory, and the latter still at %v", warned, now)
 	}
 	s.SetLowMemory(false)
 	s.open(ci).expect("welcome")
@@ -109,39 +126,51 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 
 func TestConnectionsThatFillTheMemoryDoNotCostAnotherUserItsLeases(t *testing.T) {
 	t.Parallel()
-	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = 10 << 20 })
-	for range 32 {
+	const (
+		memoryLimit = 10 << 20
+		channels    = 32
+		// The leases of ops take less memory than the channels of ci, so ci is the heaviest user.
+		leases = channels * idleChannelBytes / leaseBytes * 3 / 5
+	)
+	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = memoryLimit })
+	for range channels {
 		s.open(ci).expect("welcome")
 	}
-	for range 250 {
+	for range leases {
 		s.answers(200, "POST", db+"/acquire", "limit=999&ttl=1h", ops)
 	}
 	s.SetLowMemory(true)
 	s.answers(429, "POST", db+"/acquire", "", ci)
-	for range 100 {
+	for range leasesIn(memoryLimit) / 24 { // While memory is low, other users may add a sixteenth of the limit.
 		s.answers(200, "POST", db+"/acquire", "ttl=1h", ops)
 	}
 }
 
 func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	t.Parallel()
-	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = 16 * 16 * messageMax })
-	for range 100 {
+	const (
+		stuckMessages = 16
+		bufferBytes   = stuckMessages * messageMax // A half-sent message counts as the largest possible one.
+		memoryLimit   = 16 * bufferBytes           // The buffers get a sixteenth of the memory, which these messages fill.
+		leases        = 100                        // They make the list of leases too large to go uncounted.
+	)
+	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = memoryLimit })
+	for range leases {
 		s.answers(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
 	await := func(bytes int) {
 		t.Helper()
 		testenv.AwaitEqual(t, "the buffers' bytes are counted", bytes, func() int { return s.buffers.Status().Used })
 	}
-	padding := strings.Repeat(" ", 20_000)
+	padding := strings.Repeat(" ", 5*admission.BufferUncounted)
 	var stuck []*wire
-	for range 16 {
+	for range stuckMessages {
 		w := s.open(ops)
 		half, _ := w.NextWriter(websocket.TextMessage)
 		_, _ = half.Write([]byte(padding))
 		stuck = append(stuck, w)
 	}
-	await(16 * messageMax)
+	await(bufferBytes)
 	heavy, light := s.open(ops), s.open(ci)
 	heavy.send(`{"type":"acquire","ref":"1","semaphore":"db","ttl":"1h"}`)
 	held := heavy.expect("granted")["lease"].(string)
@@ -219,7 +248,8 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 			go func() { _ = get(t.Context(), "ops", stalled) }()
 		}
 		synctest.Wait()
-		for _, user := range []string{"bug", "bug", "bug", "bug", "bug", "ops"} {
+		users := append(slices.Repeat([]string{"bug"}, admission.ListingsMax+3), "ops")
+		for _, user := range users {
 			go func() { _ = get(t.Context(), user, nil) }()
 		}
 		if synctest.Wait(); started.Load() != admission.ListingsMax+1 {
@@ -231,8 +261,8 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 			t.Errorf("got %v, want %v", err, errClientLeft)
 		}
 		close(made)
-		if synctest.Wait(); started.Load() != 6 || s.listings.Users() > 0 {
-			t.Errorf("got %d lists and %d remembered users, want 6 and 0", started.Load(), s.listings.Users())
+		if synctest.Wait(); int(started.Load()) != len(users) || s.listings.Users() > 0 {
+			t.Errorf("got %d lists and %d remembered users, want %d and 0", started.Load(), s.listings.Users(), len(users))
 		}
 		close(read)
 	})

@@ -20,62 +20,84 @@ func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	testenv.VirtualTime(t, func(t *testing.T) {
+		const (
+			idle       = 3000 // cust/0000 to cust/2999
+			active     = 3    // zzz, db and once
+			ofTemplate = 2    // deploy-a and deploy-b, which only a search or a filter lists
+			listed     = idle + active
+			total      = listed + ofTemplate
+			stalled    = 1 + ofTemplate // zzz and the template's names, with one waiter each
+
+			labelled = 1000 // By default, so many semaphores have a label of their own in the metrics.
+
+			// db is granted once a second, for so many samples of its chart.
+			busySamples     = 9
+			grantsPerSample = int(monitor.SampleEvery / time.Second)
+		)
 		s := serveInBubble(t)
-		for i := range 3000 {
+		for i := range idle {
 			s.answers(201, "PUT", fmt.Sprintf("/v1/semaphores/cust%%2F%04d", i), "limit=1")
 		}
-		time.Sleep(2 * monitor.SampleEvery) // they have all labels and charts
+		time.Sleep(2 * monitor.SampleEvery) // The idle semaphores take all labels and charts.
 		s.answers(201, "PUT", "/v1/templates/deploy-*", "limit=1")
 		for _, name := range []string{"zzz", "deploy-a", "deploy-b"} {
 			s.take(name, "limit=1&ttl=0")
 			go s.ask("POST", "/v1/semaphores/"+name+"/acquire", "wait=10m")
 		}
-		for range 45 {
+		for range busySamples * grantsPerSample {
 			s.answers(200, "POST", "/v1/release", "lease="+s.take("db", "limit=5"))
 			time.Sleep(time.Second)
 		}
 		s.answers(200, "POST", "/v1/release", "lease="+s.take("once", "limit=1"))
 		time.Sleep(2 * monitor.SampleEvery)
 
-		for query, want := range map[string]string{
-			"sort=-oldest_wait&count=3":  "3003 zzz db cust/0000",
-			"sort=-grants&count=1":       "3003 db",
-			"sort=-waiting&count=1":      "3003 zzz",
-			"sort=use&offset=3002":       "3003 zzz",
-			"sort=-name&count=2":         "3003 zzz once",
-			"offset=1500&count=2":        "3003 cust/1500 cust/1501",
-			"offset=5000":                "3003",
-			"search=ZZ":                  "1 zzz",
-			"search=y-b":                 "1 deploy-b",
-			"template=deploy-*":          "2 deploy-a deploy-b",
-			"template=deploy-*&search=z": "0",
+		for _, c := range []struct {
+			query string
+			found int
+			names string
+		}{
+			{"sort=-oldest_wait&count=3", listed, "zzz db cust/0000"},
+			{"sort=-grants&count=1", listed, "db"},
+			{"sort=-waiting&count=1", listed, "zzz"},
+			{fmt.Sprint("sort=use&offset=", listed-1), listed, "zzz"},
+			{"sort=-name&count=2", listed, "zzz once"},
+			{"offset=1500&count=2", listed, "cust/1500 cust/1501"},
+			{fmt.Sprint("offset=", 2*listed), listed, ""},
+			{"search=ZZ", 1, "zzz"},
+			{"search=y-b", 1, "deploy-b"},
+			{"template=deploy-*", ofTemplate, "deploy-a deploy-b"},
+			{"template=deploy-*&search=z", 0, ""},
 		} {
 			var o overview
-			read(t, s.answers(200, "GET", "/v1/overview?"+query, ""), &o)
-			got := []string{fmt.Sprint(o.Found)}
+			read(t, s.answers(200, "GET", "/v1/overview?"+c.query, ""), &o)
+			var names []string
 			for _, item := range o.Items {
-				got = append(got, item.Name)
+				names = append(names, item.Name)
 			}
-			if strings.Join(got, " ") != want {
-				t.Errorf("%s: got %s, want [%s]", query, got, want)
+			if o.Found != c.found || strings.Join(names, " ") != c.names {
+				t.Errorf("%s: found %d and got %s, want %d and [%s]", c.query, o.Found, names, c.found, c.names)
 			}
-			if o.Total != 3005 || o.Waiting != 3 {
-				t.Errorf("%s: got %d in total and %d waiting, want 3005 and 3", query, o.Total, o.Waiting)
+			if o.Total != total || o.Waiting != stalled {
+				t.Errorf("%s: got %d in total and %d waiting, want %d and %d", c.query, o.Total, o.Waiting, total, stalled)
 			}
-			if len(o.Trouble) != 3 || o.Templates[0].Troubled != 2 {
-				t.Errorf("%s: got %d in trouble and the templates %+v, want 3, and 2 in the first template", query, len(o.Trouble), o.Templates)
+			if len(o.Trouble) != stalled || o.Templates[0].Troubled != ofTemplate {
+				t.Errorf("%s: got %d in trouble and the templates %+v, want %d, and %d in the first template",
+					c.query, len(o.Trouble), o.Templates, stalled, ofTemplate)
 			}
 		}
 		for _, query := range []string{"sort=size", "offset=-1", "count=1001"} {
 			s.answers(400, "GET", "/v1/overview?"+query, "")
 		}
 		var h historyColumns
-		if read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h); len(h.At) < 9 || slices.Max(h.Grants) < 5 {
-			t.Errorf("the chart of db has %d samples with the grants %v, want at least 9, and a peak of at least 5", len(h.At), h.Grants)
+		read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h)
+		if len(h.At) < busySamples || int(slices.Max(h.Grants)) < grantsPerSample {
+			t.Errorf("the chart of db has %d samples with the grants %v, want at least %d, and a peak of at least %d",
+				len(h.At), h.Grants, busySamples, grantsPerSample)
 		}
 		text := s.answers(200, "GET", "/metrics", "")
 		contains(t, text, `stalled{semaphore="zzz"} 1`, `stalled{semaphore="deploy-*"} 2`, `stalled{semaphore="_other"} 0`,
-			`{outcome="granted",semaphore="db"}`, `{outcome="granted",semaphore="deploy-*"} 2`, `permitd_semaphores{semaphore="_other"} 2003`)
+			`{outcome="granted",semaphore="db"}`, `{outcome="granted",semaphore="deploy-*"} 2`,
+			fmt.Sprint(`permitd_semaphores{semaphore="_other"} `, listed-labelled))
 		if strings.Contains(text, `"deploy-a"`) || strings.Contains(text, `"once"`) {
 			t.Error("a semaphore of a template, or one that was used once, has a label")
 		}

@@ -13,7 +13,8 @@ func TestIdleNamesWithoutBudgetsMakeRoomAndNothingIsForgotten(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	w := newScripted()
-	w.State = New(100_000)
+	const semaphoresMax = 10 * idleMax // This limit must not be what evicts.
+	w.State = New(semaphoresMax)
 	backsOff := Definition{Limit: 1, Limits: &Limits{BackoffMax: new(time.Minute)}}
 	if _, _, err := w.PutTemplate(w.now, time.Time{}, "calm/*", backsOff, Condition{}, ""); err != nil {
 		t.Fatal(err)
@@ -30,12 +31,14 @@ func TestIdleNamesWithoutBudgetsMakeRoomAndNothingIsForgotten(t *testing.T) {
 	before := fence()
 	w.do(t, "release first", "late: acquire calm/1", "release late backoff=50s", "after 1s")
 
-	for i := range 10_100 { // The audit of w.do would take minutes here.
+	// A hundred names too many evict the oldest ones. The audit of w.do would take minutes here.
+	for i := range idleMax + 100 {
 		id := fmt.Sprint(i)
 		w.Acquire(w.now, Acquire{ID: id, Consume: true, Wants: []Want{{Semaphore: "order/" + id, Permits: 1}}})
 	}
-	if got, want := w.semaphores.Len(), 10_004; got != want {
-		t.Fatalf("%d names are in memory, want %d: the idle ones, and four that must stay", got, want)
+	mustStay := []string{"order/declared", "order/held", "order/paused", "mail/1"}
+	if got, want := w.semaphores.Len(), idleMax+len(mustStay); got != want {
+		t.Fatalf("%d names are in memory, want %d: %d idle ones, and %v", got, want, idleMax, mustStay)
 	}
 	for _, name := range []string{"order/first", "calm/1", "api/1", "team/1"} {
 		if _, loaded := w.semaphores.Get(name); loaded {
@@ -46,12 +49,12 @@ func TestIdleNamesWithoutBudgetsMakeRoomAndNothingIsForgotten(t *testing.T) {
 	for _, step := range []struct{ call, want string }{
 		{"a: acquire order/held", "a < refused"},
 		{"b: acquire order/paused", "paused"},
-		{"c: acquire mail/1", "retry after 9m58s"},
-		{"d: consume api/1 cost=1", "1 quota left"},
+		{"c: acquire mail/1", "retry after 9m58s"},  // Two seconds of the min_hold have passed.
+		{"d: consume api/1 cost=1", "1 quota left"}, // Of 9, 7 were spent before.
 		{"e: consume team/1 tenant=acme cost=3", "e < refused"},
 		{"f: acquire order/declared all_free", "order/declared[0-1]"},
 		{"g: acquire order/first", "g < granted"},
-		{"h: acquire calm/1", "retry after 48s"},
+		{"h: acquire calm/1", "retry after 48s"}, // Two seconds of the backoff have passed.
 	} {
 		if got := w.do(t, step.call); !strings.Contains(got, step.want) {
 			t.Errorf("%s: got %q, want %q in it", step.call, got, step.want)
