@@ -1,5 +1,5 @@
-// Package policies runs WebAssembly modules that say what requests for permits weigh. Everybody who may operate permitd
-// may upload one, so every module is treated as hostile. RATIONALE.md explains the decisions.
+// Package policies runs the WebAssembly modules that decide how many permits a request takes, or deny it. Everybody who
+// may operate permitd may upload one, so every module is treated as hostile. RATIONALE.md explains the decisions.
 //
 // # Writing a policy
 //
@@ -59,4 +59,8 @@
 // A Host has policies, and a policy has versions. A runner runs one version, in several instances: each serves one call
 // at a time. A runner is closed after its version was replaced and its last call has ended. Each answer goes into the
 // decision log (log.go), which Host.Replay can run against another module.
+//
+// # Adding a function for policies
+//
+// Add it to abi.go, to the list above, and to the packages of guests/. Old modules must go on working.
 package policies

@@ -16,6 +16,9 @@
 //	cluster  how a replica reaches the leader
 //	events   the log of what operators did and what happened to the cluster
 //
+// The packages under internal are parts of the server, the commands and the Go libraries. They import neither this
+// package nor package command.
+//
 // # A REST acquire
 //
 //  1. POST /v1/semaphores/db/acquire enters ServeHTTP, and gets a request id (routes.go, http_middleware.go).
@@ -38,6 +41,37 @@
 //  5. The engine renews the lease while the connection is open. Pings show whether the client is still there
 //     (channel_keepalive.go).
 //  6. The client sends "release", or the connection ends (release_on_disconnect.go).
+//
+// # Adding an endpoint or an error
+//
+// An endpoint is a line in routes.go, and a handler with its comment for the API document. Then run "make openapi".
+//
+// An error has its kind in http_errors.go. Kinds are stable, since programs rely on them. The text says what to do.
+//
+// # Adding a field of a request
+//
+// Add a sample to api_fields_test.go, and run
+//
+//	go test ./server ./engine/semaphore -run 'EveryField|EveryMaxLength'
+//
+// That fails while the field does not reach the leader, exceeds its maxLength, or is lost from a stored lease. It also
+// fails if the Go client's Acquire sends the field to an older server.
+//
+//  1. In api_acquire.go, add the field to acquireRequest and buildAcquire. Then run "make openapi".
+//  2. In engine/semaphore, add it to Acquire, check it in validate.go, and count its memory in admission.go.
+//  3. Decide whether a retry must have the same value (fingerprint.go there) or replaces it (repetition.go).
+//     Fingerprints are stored, so hash the field only if it is set.
+//  4. If a lease keeps it, add it to Lease and newLease, write it in record.go and read it in load.go. Package storage
+//     in engine/internal says whether that needs a new storage format.
+//  5. Announce it as a feature, and add it to the four clients and to command/internal/cli/request_flags.go.
+//
+// # Announcing a feature
+//
+// A server refuses fields that it does not know, so a client sends a new one only if the message "welcome" announces
+// it. Add the feature's name to channel_features.go and to the comment in welcomeMessage, and run "make openapi". The
+// Go client reads the names in client/connection.go.
+//
+// REST has no "welcome". There a client uses a header, or asks again without the field, as it does for "cost".
 package server
 
 // The lines that begin with @ are the source of the OpenAPI document: make openapi writes it.

@@ -105,4 +105,8 @@
 //
 // Each rule of the protocol is a condition with a comment that begins with "rule:". TestMutants takes one after the
 // other out of the source, and sees a test fail.
+//
+// # Adding a kind of node
+//
+// Implement [Node], and pass it to nodetest.Run, which has the tests that every kind of node passes.
 package quorum

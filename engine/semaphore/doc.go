@@ -32,7 +32,7 @@
 //   - A new leader gathers while the other replicas send it their waiters again. Semaphores that had a queue grant
 //     nothing meanwhile (failover.go).
 //   - A sweep applies a changed template to the semaphores in memory, 250 at a time, so that grants go on in between
-//     (template.go).
+//     (template.go). A semaphore that is used before its turn is changed at once.
 //   - A date is a time of the wall clock, in Unix seconds. Only calendar quotas need one, to tell their window
 //     (State.SetTime). All other times at which something is due are on the leader's clock.
 //
@@ -49,5 +49,15 @@
 //
 // What the next leader needs is written by record.go and read by load.go; failover.go keeps the order of the waiters.
 // The parts that know no request are packages under engine/internal: definition, budget, slots, tombstone, observation
-// and quota.
+// and quota. aliases.go exports those of their types that the rules use.
+//
+// # Adding a rule
+//
+// Make the calls that the table in serve.go names, and write a script in testdata. Then have the generator in
+// generator_test.go draw the feature.
+//
+// After each operation of the scripts and simulations, an audit recomputes all queues and records. If that changes
+// anything, a call is missing. To replay a failure, run
+//
+//	go test ./engine/semaphore -run 'EveryFeature/seed=49$' -sim.seeds=50
 package semaphore

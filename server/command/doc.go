@@ -36,4 +36,11 @@
 //  2. Define the flag in the command's constructor, such as admincmd.NewPs, before the call of AddOutputFlags.
 //  3. If the server must know the value, add it to the call in server/client and to the handler in server.
 //  4. If it is a flag of run, serve, proxy or all clients, run "make docs". The manual's tables list only those flags.
+//
+// A flag of serve gets its environment variable by itself.
+//
+// # Adding a command
+//
+// Write its constructor in the package that the list above names, and add it to its group in package tree. Then run
+// "make docs", which copies the help text into the manual.
 package command

@@ -1,5 +1,10 @@
 // Package definition says what a semaphore is: its fields, their defaults and bounds, and the storage format that they
 // need.
+//
+// # Adding a field
+//
+// Add two samples to server/command/tests/fields_test.go, which then fails until each conversion knows the field. List
+// the field in the comment of engine.Definition too. Package storage says whether it needs a new storage format.
 package definition
 
 import (

@@ -1,4 +1,4 @@
-// Package storage has the table of storage formats.
+// Package storage says which storage format each feature needs, so that old and new servers can share a cluster.
 //
 // During an upgrade, a server of the older release may become the leader at any time. So a cluster keeps its format
 // until an operator finishes the upgrade, and uses only what every server of that format understands. Each constant
@@ -7,6 +7,18 @@
 //	if s.format < storage.FormatConsume {
 //		// Refuse, since the next leader might take the consume for an acquire.
 //	}
+//
+// # Adding a format
+//
+// During an upgrade, an older leader erases the fields that it does not know. You need a new format only if that does
+// harm.
+//
+//  1. Raise NewestFormat, and add a constant that is named after the feature. If the server needs the constant,
+//     engine/format.go exports it.
+//  2. Below that format, write the old records, and refuse the feature with upgrade_required. For a field of a
+//     definition, extend definition.FormatOf.
+//  3. Add the format to the table of releases in deploy/upgrade/README.md. Run "make compat", which opens the data of
+//     every release.
 package storage
 
 // This release reads and writes the formats from OldestFormat to NewestFormat. Data of format 1 is migrated.

@@ -1,5 +1,7 @@
 // Package monitor measures a server: Prometheus metrics, the samples behind the console's charts, and the lease log.
 // The engine reports events to its Meter, and states are read from its Sources.
+//
+// After you add a metric here, run "make docs", which copies its help text into the manual.
 package monitor
 
 import (
