@@ -1,5 +1,5 @@
-// Package openapi has the documents of the API. They are made of the comments and types of package server: make openapi
-// writes them anew, and CI fails where they differ.
+// Package openapi embeds the generated documents that describe permitd's API, so that a server can serve them. They are
+// made of the comments and types of package server: make openapi writes them anew, and CI fails where they differ.
 package openapi
 
 import _ "embed"

@@ -1,5 +1,5 @@
-// Command generate writes the documents of package openapi into a directory, from the Swagger 2.0 document that swag
-// made of the comments in package server:
+// Command generate writes the documents of package openapi, for make openapi. It takes the Swagger 2.0 document that
+// swag made of the comments in package server, and a directory:
 //
 //	go run ./openapi/generate swagger.json openapi
 package main

@@ -1,5 +1,6 @@
-// Package apierror has the error that package semaphore exports, so that the packages below it can return one, and the
-// check of texts that they share.
+// Package apierror defines the error with which the rules refuse a call: a stable kind for programs, and a text for
+// people. Package semaphore exports it, and it is here so that the packages below semaphore can return one. They also
+// share its check of texts.
 package apierror
 
 import (

@@ -1,5 +1,5 @@
-// Package bulk sizes the messages in which a whole state is copied. Each costs a round trip, so they should be large,
-// and each must be answered in time, so on a slow link they must stay small.
+// Package bulk chooses how much to send at once when a whole state is copied over the network. Each message costs a
+// round trip, so it should be large. Each must be answered in time, so on a slow link it must stay small.
 package bulk
 
 import "time"

@@ -1,5 +1,6 @@
-// Package codec encodes the records of the state. CBOR takes half the space and a third of the time that JSON takes,
-// which is what a new leader mostly needs. Equal values have equal records.
+// Package codec turns leases, definitions and other records into the CBOR that the nodes store, and back. CBOR takes
+// half the space and a third of the time that JSON takes, which is what a new leader mostly needs. Equal values have
+// equal records.
 package codec
 
 import (

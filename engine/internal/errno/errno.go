@@ -1,5 +1,5 @@
-// Package errno gives the errors of the operating system their Unix names. Go defines syscall.ECONNREFUSED and its like
-// on Windows too, but Windows never returns them.
+// Package errno lets code test for errors such as a refused connection in the same way on Unix and Windows. Go defines
+// syscall.ECONNREFUSED and its like on Windows too, but Windows never returns them.
 package errno
 
 import (

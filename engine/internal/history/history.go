@@ -1,5 +1,5 @@
-// Package history keeps leases that have ended, within a fixed size. It is plain data: the engine feeds it and stores
-// its records.
+// Package history keeps the latest leases that have ended, within a fixed size, so that operators can see who held a
+// semaphore. It is plain data: the engine feeds it and stores its records.
 //
 // Each semaphore has a series of chunks, one record each. Only the newest chunk grows, and only the oldest is dropped.
 // Chunks are decoded when somebody asks. Times in integers are Unix milliseconds.

@@ -1,5 +1,5 @@
-// Package observation counts the requests that a limit would have held back, and finds who made most of them, in
-// bounded memory.
+// Package observation keeps the results of a limit on trial (observe_only): how many requests it would have held back,
+// and who made most of them. Its memory is bounded.
 package observation
 
 import (

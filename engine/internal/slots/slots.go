@@ -1,4 +1,5 @@
-// Package slots has sets of slot numbers, and the Pool that decides which slots a lease gets.
+// Package slots decides which numbered or named permits a lease gets, such as GPU 0 and 1. Slots is a set of their
+// numbers, and Pool hands them out.
 package slots
 
 import (

@@ -1,5 +1,5 @@
-// Package batch saves system calls below a WebSocket, whose library makes one for each frame that it writes, and keeps
-// its read buffer as long as the connection lives.
+// Package batch joins the small writes of a WebSocket and reads ahead, to save system calls and memory. The WebSocket
+// library makes a system call for each frame that it writes, and keeps its read buffer as long as the connection lives.
 package batch
 
 import (

@@ -1,5 +1,5 @@
-// Package callopt has the options that the commands pass to the Go client's REST calls. They travel in the context, so
-// that they do not become part of the client's public API.
+// Package callopt lets the commands pass options to the Go client's REST calls without adding them to its public API.
+// The options travel in the context.
 package callopt
 
 import "context"

@@ -1,4 +1,5 @@
-// Package cmdline writes the permitd commands that advice, warnings and errors suggest.
+// Package cmdline writes the permitd commands that advice, warnings and errors suggest, quoted so that people can paste
+// them into a shell.
 package cmdline
 
 import (

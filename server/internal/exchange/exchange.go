@@ -1,4 +1,5 @@
-// Package exchange is what the middleware and the proxy behind it tell each other about a request.
+// Package exchange lets the middleware tell the proxy that a request's permit is lost, and the proxy tell the
+// middleware how far the request got.
 package exchange
 
 import "context"

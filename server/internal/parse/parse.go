@@ -1,5 +1,6 @@
-// Package parse reads values and files as people write them. Flags, files and the API share it, so a value means the
-// same everywhere. What is ambiguous is refused, and errors name the value, never a Go type.
+// Package parse reads numbers, durations, YAML and JSON as people write them in flags, files and the API. All three
+// share it, so a value means the same everywhere. What is ambiguous is refused, and errors name the value, never a Go
+// type.
 package parse
 
 import (

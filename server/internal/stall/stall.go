@@ -1,4 +1,5 @@
-// Package stall protects permits from a log or a connection that stops working without an error.
+// Package stall keeps a blocked logger or a silent HTTP/2 connection from holding up the Go libraries and the
+// proxy. Either can stop working without an error, while permits are held.
 package stall
 
 import (

@@ -1,5 +1,5 @@
-// Package election has the decisions of a leader election as pure functions, with no lock, clock or I/O. Package quorum
-// takes a Snapshot, asks, and acts. Its documentation numbers the steps.
+// Package election makes the decisions of a leader election, as pure functions that need no lock, clock or network.
+// Package quorum takes a Snapshot, asks, and acts. Its documentation numbers the steps.
 //
 //   - ShouldCampaign says whether a replica starts an election now, and why. While a quorum remembers, a wrong answer
 //     costs only time. In a cold start it can cost committed batches, because the winner decides which state survives.

@@ -1,4 +1,4 @@
-// Package permitd is for policies of permitd that are written in Go:
+// Package permitd lets a policy that is written in Go read a request and answer it. This is a whole policy:
 //
 //	//go:build wasip1
 //

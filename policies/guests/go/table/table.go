@@ -1,4 +1,5 @@
-// Package table reads a configuration that is a table: the name of an attribute, and a number for each of its values.
+// Package table reads the configuration of a policy in Go that looks up a number by an attribute of the request. It has
+// the name of the attribute, and a number for each of its values:
 //
 //	attribute tier
 //	gold 1

@@ -1,4 +1,5 @@
-// Package cli has what permitd's commands share. What only one package of commands needs belongs in that package.
+// Package cli has what permitd's commands share: exit codes, flags, the connection to a server, and output. What only
+// one package of commands needs belongs in that package.
 //
 //	exit.go, hints.go    exit codes, and the advice that follows an error
 //	environment.go       the PERMITD_ variables

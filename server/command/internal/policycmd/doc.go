@@ -1,3 +1,3 @@
-// Package policycmd is permitd policy. policy.go lists the subcommands, and the larger ones have a file with their
-// name. permitd policy test is in cases.go.
+// Package policycmd is permitd policy, whose subcommands upload, test, bind and inspect policies. policy.go lists the
+// subcommands, and the larger ones have a file with their name. permitd policy test is in cases.go.
 package policycmd

@@ -1,3 +1,3 @@
-// Package proxycmd is permitd proxy: its flags, its start and its shutdown. Package proxy in server/internal passes the
-// requests on.
+// Package proxycmd is permitd proxy, which holds a permit for each HTTP request that it passes on to a service. It has
+// the flags, the start and the shutdown. Package proxy in server/internal passes the requests on.
 package proxycmd
