@@ -3,7 +3,7 @@ package semaphore
 import (
 	"fmt"
 
-	"github.com/permitd/permitd/engine/internal/quota"
+	"github.com/permitd/permitd/engine/internal/overload"
 )
 
 // Estimates of live memory in bytes, over all layers of a server. engine/RATIONALE.md says why it is not measured.
@@ -139,12 +139,12 @@ func (s *State) admit(a *Acquire, size int) *Error {
 	if s.refusal != nil && a.Arrival == 0 {
 		used := max(q.Used()-s.tombstoneMemory.Used(), s.refusalSize)
 		usedByUser := q.UsedBy(user) - s.tombstoneMemory.UsedBy(user)
-		if !quota.FitsReserve(quota.WithReserve(s.refusalSize), used+size, usedByUser) {
+		if !overload.FitsReserve(overload.WithReserve(s.refusalSize), used+size, usedByUser) {
 			return s.refusal
 		}
 	}
 	q.Limit = min(q.Limit, s.memoryLimit())
-	if a.Told == Never && quota.Readmit(q, size) { // An earlier leader admitted it.
+	if a.Told == Never && overload.Readmit(q, size) { // An earlier leader admitted it.
 		return nil
 	}
 	for range sliceMax {
@@ -203,7 +203,7 @@ func (s *State) makeRoomForSemaphores(user string, n int, needed []*semaphore) *
 		if s.evict(needed) {
 			continue
 		}
-		if quota.FitsReserve(q.Ceiling(), q.Used()+s.idle.Used()+n, q.UsedBy(user)) {
+		if overload.FitsReserve(q.Ceiling(), q.Used()+s.idle.Used()+n, q.UsedBy(user)) {
 			break
 		}
 		return &Error{

@@ -5,7 +5,7 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 	"github.com/permitd/permitd/engine/internal/definition"
 	"github.com/permitd/permitd/engine/internal/observation"
-	"github.com/permitd/permitd/engine/internal/quota"
+	"github.com/permitd/permitd/engine/internal/overload"
 	"github.com/permitd/permitd/engine/internal/slots"
 )
 
@@ -45,11 +45,11 @@ type (
 
 	// Quota counts what each user has of a resource of the server. Near its limit, the heaviest users are refused
 	// first.
-	Quota = quota.Quota
+	Quota = overload.Quota
 	// Charge is an amount that counts against a Quota until it is released.
-	Charge = quota.Charge
+	Charge = overload.Charge
 	// QuotaStatus is a snapshot of a Quota, in its unit.
-	QuotaStatus = quota.QuotaStatus
+	QuotaStatus = overload.QuotaStatus
 )
 
 // ParseSlots reads what Slots.String writes. Spans that are out of order, touch or overlap are an error.

@@ -49,7 +49,7 @@
 //
 // What the next leader needs is written by record.go and read by load.go; failover.go keeps the order of the waiters.
 // The parts that know no request are packages under engine/internal: definition, budget, slots, tombstone, observation
-// and quota. aliases.go exports those of their types that the rules use.
+// and overload. aliases.go exports those of their types that the rules use.
 //
 // # Adding a rule
 //

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/permitd/permitd/engine/internal/quota"
+	"github.com/permitd/permitd/engine/internal/overload"
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
@@ -89,7 +89,7 @@ func (s *State) countCreated(sem *semaphore) {
 	if s.unloadable(sem) && !sem.needed() {
 		q = &s.idle
 	}
-	quota.Move(&sem.created, q)
+	overload.Move(&sem.created, q)
 }
 
 // evictableAt returns from when on an idle semaphore of a template may be dropped.

@@ -10,7 +10,7 @@ import (
 	"github.com/permitd/permitd/engine/internal/codec"
 	"github.com/permitd/permitd/engine/internal/definition"
 	"github.com/permitd/permitd/engine/internal/observation"
-	"github.com/permitd/permitd/engine/internal/quota"
+	"github.com/permitd/permitd/engine/internal/overload"
 	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/internal/tombstone"
 )
@@ -117,8 +117,8 @@ func New(maxCreated int) *State {
 		alarms:    newTree(earlier),
 	}
 	s.deletedRevs = map[string]int64{}
-	s.tombstoneMemory = quota.PartOf(&s.memory)
-	s.balances = quota.PartOf(&s.memory)
+	s.tombstoneMemory = overload.PartOf(&s.memory)
+	s.balances = overload.PartOf(&s.memory)
 	s.tombstones = tombstone.NewSet(&s.tombstoneMemory, s.changes.set)
 	s.definitions = definition.NewStore(s.changes.set)
 	s.templates.shared = map[string]*definition.Shared{}

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/permitd/permitd/engine/internal/quota"
+	"github.com/permitd/permitd/engine/internal/overload"
 )
 
 // Balance is the buckets of one owner, which are charged together, and their backoff. Each change marks the balance's
@@ -26,7 +26,7 @@ type Balance struct {
 
 	// Only a balance with a record of its own uses these fields.
 	key     string
-	memory  quota.Charge
+	memory  overload.Charge
 	expires time.Duration // expires is the earliest time to drop it, or 0 if the ledger does not keep it.
 	changed bool          // changed says that it is in Ledger.changed.
 	written bool          // written says that it has a record.

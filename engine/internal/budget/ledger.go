@@ -9,7 +9,7 @@ import (
 	"github.com/tidwall/btree"
 
 	"github.com/permitd/permitd/engine/internal/codec"
-	"github.com/permitd/permitd/engine/internal/quota"
+	"github.com/permitd/permitd/engine/internal/overload"
 )
 
 // The keys of the ledger's records.
@@ -36,7 +36,7 @@ type Host struct {
 	// Now never goes back.
 	Now func() time.Duration
 	// Memory is charged the estimated bytes of the balances.
-	Memory *quota.Quota
+	Memory *overload.Quota
 	// Store gets the records during Ledger.Flush. The value "" deletes one.
 	Store func(key, value string)
 	// Rules returns the present rules of a balance. A balance without budgets is dropped.

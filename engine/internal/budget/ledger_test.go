@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/engine/internal/quota"
+	"github.com/permitd/permitd/engine/internal/overload"
 )
 
 const day = 24 * time.Hour
@@ -20,7 +20,7 @@ type host struct {
 	t       *testing.T
 	now     time.Duration
 	rules   Rules
-	memory  quota.Quota
+	memory  overload.Quota
 	records map[string]string
 }
 
@@ -38,7 +38,7 @@ func (h *host) failover() {
 	if h.Ledger != nil {
 		h.Flush()
 	}
-	h.memory = quota.Quota{}
+	h.memory = overload.Quota{}
 	h.Ledger = NewLedger(Host{
 		Now: func() time.Duration { return h.now }, Memory: &h.memory, Rules: func(string) Rules { return h.rules },
 		Store: func(key, value string) {

@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/permitd/permitd/engine/internal/quota"
+	"github.com/permitd/permitd/engine/internal/overload"
 )
 
 const (
@@ -37,7 +37,7 @@ type Tombstone struct {
 
 // Set is the tombstones of a state. It is not safe for concurrent use.
 type Set struct {
-	memory *quota.Quota
+	memory *overload.Quota
 	store  func(key, value string)
 	index  index
 	blocks []block // blocks has the oldest first.
@@ -50,13 +50,13 @@ type Set struct {
 type block struct {
 	key, record string
 	until       time.Duration
-	generation  *generation    // generation is the part of the index that has the block's tombstones.
-	charges     []quota.Charge // charges has one charge for each user.
+	generation  *generation       // generation is the part of the index that has the block's tombstones.
+	charges     []overload.Charge // charges has one charge for each user.
 }
 
 // NewSet returns an empty set that charges memory for its tombstones, and passes changed records to store; "" deletes
 // one.
-func NewSet(memory *quota.Quota, store func(key, value string)) *Set {
+func NewSet(memory *overload.Quota, store func(key, value string)) *Set {
 	return &Set{memory: memory, store: store}
 }
 
@@ -109,7 +109,7 @@ func (ts *Set) Add(now time.Duration, user string, id, key uint64, t Tombstone) 
 }
 
 // charge counts a tombstone of a user until the block expires.
-func (b *block) charge(memory *quota.Quota, user string) {
+func (b *block) charge(memory *overload.Quota, user string) {
 	for i := range b.charges {
 		if c := &b.charges[i]; c.User() == user {
 			c.Resize(c.Amount() + Bytes)

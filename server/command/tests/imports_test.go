@@ -32,7 +32,7 @@ func TestImportsGoOneWay(t *testing.T) {
 		}
 	}
 	// The rules import nothing of permitd but their parts, and these parts never see the state or a request.
-	parts := []string{"apierror", "budget", "codec", "definition", "observation", "quota", "slots", "storage", "tombstone"}
+	parts := []string{"apierror", "budget", "codec", "definition", "observation", "overload", "slots", "storage", "tombstone"}
 	for i, name := range parts {
 		parts[i] = own + "engine/internal/" + name
 	}

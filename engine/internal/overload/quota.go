@@ -1,6 +1,7 @@
-// Package quota divides a limited resource of the server, such as its memory, among users. The quotas that users define
-// are budgets.
-package quota
+// Package overload decides whom a server refuses first when it runs short of memory, connections or semaphores. A Quota
+// counts what each user has of one such resource. It has nothing to do with the manual's calendar quotas, which are in
+// package budget.
+package overload
 
 import (
 	"cmp"
