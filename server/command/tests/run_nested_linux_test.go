@@ -102,14 +102,17 @@ func TestANestedRunThatWaitsNamesTheFlag(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	for name, test := range map[string]struct{ script, cause string }{
-		"all permits":  {"exec $run a=2 -- $run a -- true", "pass --reentrant"},
-		"some permits": {"exec $run b -- $run b=2 -- true", "pass --reentrant"},
-		"a session":    {"exec $run c=2 --keep-daemons -- setsid -fw $run c --reentrant -- true", "has --keep-daemons"},
+		"all permits":  {"exec $run a=2 -- sh inner a", "pass --reentrant"},
+		"some permits": {"exec $run b -- sh inner b=2", "pass --reentrant"},
+		"a session":    {"exec $run c=2 --keep-daemons -- setsid -fw sh inner c --reentrant", "has --keep-daemons"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			j := newScript(t, url, test.script+" 2>said")
+			j.write("inner", `echo $$ >inner.pid; exec $run "$@" -- true`)
 			j.start(false)
+			inner := j.await("inner.pid")
+			defer func() { _ = syscall.Kill(inner, syscall.SIGKILL) }() // A kept daemon would outlive the test.
 			j.await("said")
 			said := readFile(t, filepath.Join(j.Dir, "said"))
 			expectContains(t, "the inner run", said, "run around this one holds permits", test.cause)
