@@ -137,7 +137,7 @@ const recoverTimeMax = 20 * time.Second
 //
 //	@Summary		Go on without nodes that are lost for good
 //	@Description	Tells permitd to stop waiting for these nodes. That can lose data, so first read the manual's page \
-//	@Description	on Redis failures.
+//	@Description	on a loss of data.
 //	@ID				recover-nodes
 //	@Tags			cluster
 //	@Param			request	body	recoverRequest	true	"The nodes to give up."

@@ -37,7 +37,7 @@ func TestCodeIsColouredAndKeepsItsText(t *testing.T) {
 	t.Parallel()
 	docs := serve(t).url + "/docs/"
 	v := opens(t, docs)
-	for _, name := range []string{"java", "python", "proxy", "security"} {
+	for _, name := range []string{"java", "python", "forward-auth", "security"} {
 		v.does(chromedp.Navigate(docs + name))
 		for _, b := range blocksOf(readPage(t, "docs/"+name+".md")) {
 			if strings.Contains(b.note, ".") {

@@ -42,6 +42,8 @@ import (
 //	```sh unchecked     is not run, since it needs what tests do not have
 //	<!-- test: SCRIPT -->  does what the text asks of the reader, such as waiting or pressing Ctrl-C
 //
+// Those scripts can call the functions in shellFunctions.
+//
 // A command that serves goes on in the background, and replaces the permitd that the page had. The files in testdata/transcripts are
 // followed in the same way. They have the cases that are too rare for the manual.
 func TestEveryCommandInTheDocumentationWorks(t *testing.T) {
@@ -254,7 +256,23 @@ func (r *reader) logs() (text string) {
 
 func tail(text string) string { return text[max(0, len(text)-2000):] }
 
-func (r *reader) openShell() { _, r.in, r.out = r.start("bash") }
+// shellFunctions are what the hidden scripts of many pages need. await repeats a command until it succeeds, start_nodes starts
+// a Redis on each port, and await_nodes waits until so many nodes are up.
+const shellFunctions = `
+await() { for _ in $(seq 600); do eval "$1" && return; sleep 0.1; done; false; }
+await_nodes() { await "permitd nodes | cut -f2 | grep -cx up | grep -qx $1"; }
+start_nodes() {
+	for port; do
+		mkdir $port
+		redis-server --bind 127.0.0.1 --port $port --dir $port --appendonly yes --appendfsync always >/dev/null &
+	done
+	for port; do await "redis-cli -p $port ping" || return; done
+}`
+
+func (r *reader) openShell() {
+	_, r.in, r.out = r.start("bash")
+	r.run(shellFunctions)
+}
 
 // followFile does all that a page says.
 func (r *reader) followFile(file string) {
@@ -309,7 +327,7 @@ func (r *reader) follow(b block) {
 
 var serves = regexp.MustCompile(`^permitd( serve| --|$)`)
 
-var toolCall = regexp.MustCompile(`\b(curl|make|redis-server|redis-cli|java|javac|mvn|python|pytest|pip|node|npm)3?(?: |$)`)
+var toolCall = regexp.MustCompile(`\b(curl|make|start_nodes|redis-server|redis-cli|java|javac|mvn|python|pytest|pip|node|npm)3?(?: |$)`)
 
 // needToolsOf skips the rest of the page if the script calls a program that is not installed.
 func (r *reader) needToolsOf(script string) {
@@ -318,7 +336,7 @@ func (r *reader) needToolsOf(script string) {
 		switch tool := call[1]; tool {
 		case "python", "pytest", "pip", "node", "npm":
 			testenv.Need(r.t, "../deploy/clients/.venv/bin/"+tool)
-		case "redis-server":
+		case "redis-server", "start_nodes":
 			redistest.Start(r.t).Kill() // also checks the version
 		default:
 			testenv.Need(r.t, tool)

@@ -14,7 +14,7 @@ func TestTheDocumentationLooksLikeTheConsole(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	v := opens(t, s.url+"/docs/")
-	v.sees("Documentation", "Start", "Concepts", "Guides", "APIs and languages", "Operating", "Reference")
+	v.sees("Documentation", "Start", "Concepts", "Guides", "APIs and languages", "Deploying", "Maintenance", "When it fails", "Reference")
 	v.pictures("docs")
 	const commandAndOutput = `[document.querySelector("kbd"), document.querySelector("kbd").parentNode].map(e => getComputedStyle(e))`
 	v.until(`(([command, output]) => command.color !== output.color && command.fontWeight !== output.fontWeight)(` + commandAndOutput + `)`)
@@ -131,8 +131,8 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 		"lock":                   "limits#a-distributed-lock-or-mutex",
 		"timeout":                "clients#waiting-and-timeouts",
 		"logs":                   "monitoring#logs",
-		"stuck permit":           "troubleshooting#freeing-a-stuck-permit-force-unlock",
-		"force unlock":           "troubleshooting#freeing-a-stuck-permit-force-unlock",
+		"stuck permit":           "stepping-in#freeing-a-stuck-permit-force-unlock",
+		"force unlock":           "stepping-in#freeing-a-stuck-permit-force-unlock",
 		"brute force":            "programs#a-limit-on-failed-logins",
 		"health check":           "operating#health-checks",
 		"fencin":                 "leases#fencing-tokens", // half typed
@@ -177,6 +177,8 @@ func TestALinkToAHeadingThatMovedLeadsToItsNewPage(t *testing.T) {
 		"upgrading#from-release-04":        "/docs/upgrading#from-release-05-or-older",
 		"upgrading#the-api":                "/docs/upgrading#from-release-05-or-older",
 		"tenants#shares":                   "/docs/tenants#a-queue-for-each-tenant",
+		"run#exit-codes":                   "/docs/commands#exit-codes", // its page was gone, and is back without it
+		"overload#too-many-balances":       "/docs/alerts#too-many-balances",
 		"install":                          "/docs/#installing",
 	} {
 		v.does(chromedp.Evaluate[chromedp.Void](fmt.Sprintf("void location.assign(%q)", docs+old)))

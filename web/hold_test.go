@@ -22,10 +22,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// restExample returns the block of code that has this first line on the page about REST.
+// restExample returns the block of code that has this first line on the pages about REST and hold streams.
 func restExample(t *testing.T, header string) string {
 	t.Helper()
-	_, code, _ := strings.Cut(string(readPage(t, "docs/api.md")), "```"+header+"\n")
+	pages := string(readPage(t, "docs/api.md")) + string(readPage(t, "docs/hold-streams.md"))
+	_, code, _ := strings.Cut(pages, "```"+header+"\n")
 	code, _, _ = strings.Cut(code, "```")
 	return code
 }

@@ -60,29 +60,47 @@ async function showResults() {
 }
 
 /**
- * These headings of earlier releases have another name now, or were merged into another section.
+ * These headings of earlier releases have another name now, or were merged into another section. A heading that only
+ * moved to another page needs no entry, unless a second heading has its name. If several pages had the heading, the key
+ * begins with the page.
  * @type {Record<string, string>}
  */
 const renamedHeadings = {
+	"#a-deploy-lock-in-ci": "ci-locks#ci-pipelines",
+	"#a-waiting-room": "browser#a-waiting-room-for-visitors",
+	"#alerts": "alerts#alerts-and-overload",
+	"#an-editor-lock-in-a-web-page": "browser#one-editor-at-a-time",
 	"#beside-other-products": "performance#how-the-benchmarks-were-run",
-	"#cancelling-from-another-connection": "channel#calls-and-attempts",
+	"#calls-and-attempts": "retries#late-attempts",
+	"#cancelling-from-another-connection": "retries#late-attempts",
 	"#charging-a-budget-only-once": "rates#consume",
 	"#commands-and-libraries": "upgrading#from-release-05-or-older",
+	"#cron-jobs-ci-and-scripts": "scripts#cron-jobs-and-scripts",
+	"#error-messages": "messages#error-messages-and-warnings",
+	"#from-nginx-caddy-traefik-or-envoy": "forward-auth#forward-auth-at-a-gateway",
 	"#from-release-04": "upgrading#from-release-05-or-older",
 	"#from-release-05": "upgrading#from-release-05-or-older",
+	"#history": "history#history-and-audit-log",
 	"#if-you-forgot-old-names": "upgrading#from-release-05-or-older",
+	"#keeping-and-changing-limits": "limits-in-git#keeping-limits-in-git",
 	"#one-job-holds-one-waits": "tutorial#tutorial",
+	"#redis-failures-and-maintenance": "redis-failures#redis-failures",
+	"#run": "run#permitd-run",
 	"#servers": "upgrading#from-release-05-or-older",
 	"#shares": "tenants#a-queue-for-each-tenant",
 	"#the-api": "upgrading#from-release-05-or-older",
+	"#when-a-job-or-permitd-fails": "run#stopping-a-job",
 	"#where-permitd-is-slower": "performance#how-the-benchmarks-were-run",
+	"api#rare-cases": "api#a-name-does-not-survive-in-the-path",
 }
 
 // A link from an older release may name a heading that has moved to another page, or is gone. If the link's whole page is gone, the server
 // has redirected it, and named the section that took the page in. Of several headings with one name, the first that this page links to wins.
 async function followMovedHeading() {
 	if (document.getElementById(decodeURIComponent(location.hash.slice(1)))) return
-	if (location.hash in renamedHeadings) return location.replace(renamedHeadings[location.hash])
+	const page = location.pathname.split("/").at(-1)
+	const renamed = location.hash && (renamedHeadings[page + location.hash] ?? renamedHeadings[location.hash])
+	if (renamed) return location.replace(renamed)
 	const section = new URLSearchParams(location.search).get("section")
 	const moved = location.hash ? (await fetchPassages()).filter(passage => passage.id.endsWith(location.hash)) : []
 	const links = [...article.querySelectorAll("a")].map(link => link.getAttribute("href"))

@@ -71,7 +71,7 @@ function Answer({of: {items, quorum, resting_ms: restingMs}}) {
   }
   if (restingMs) {
     return html`<b class="warn">Nothing is granted until ${clock(Date.now() + restingMs)}.</b> The nodes lost data, and earlier leases must
-      ${" "}end first. <a href="docs/redis-failures#recovering-from-data-loss">What to do</a>`
+      ${" "}end first. <a href="docs/data-loss">What to do</a>`
   }
   if (items.length === 1) return html`<b>It works.</b> There is one node, so nothing is granted while it is away.`
   return html`<b>${up === items.length ? "All nodes work." : `${up} of ${items.length} nodes work.`}</b>

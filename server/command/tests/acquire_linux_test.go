@@ -145,8 +145,7 @@ func TestASignalEndsAcquireWhileItsStderrIsStalled(t *testing.T) {
 // ciSteps returns the scripts of the manual's CI steps that a cancel can hit.
 func ciSteps(t *testing.T) []string {
 	block := func(fence string) string {
-		_, section, _ := strings.Cut(readFile(t, "../../../web/docs/scripts.md"), "## A deploy lock in CI")
-		_, rest, _ := strings.Cut(section, "```"+fence)
+		_, rest, _ := strings.Cut(readFile(t, manualDir+"ci-locks.md"), "```"+fence)
 		_, rest, _ = strings.Cut(rest, "\n")
 		text, _, _ := strings.Cut(rest, "```")
 		return text

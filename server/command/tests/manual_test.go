@@ -37,7 +37,7 @@ func TestTheTablesOfTheManualAreThoseOfTheProgram(t *testing.T) {
 	tables := commandTables()
 	maps.Copy(tables, flagTables())
 	maps.Copy(tables, metricTables(t))
-	for _, page := range []string{"commands.md", "monitoring.md"} {
+	for _, page := range []string{"commands.md", "metrics.md"} {
 		old := readFile(t, manualDir+page)
 		fresh := markedTable.ReplaceAllStringFunc(old, func(found string) string {
 			name := markedTable.FindStringSubmatch(found)[1]
@@ -77,25 +77,25 @@ func TestEveryMetricOfAScrapeIsInTheManual(t *testing.T) {
 	if err != nil || len(metrics) == 0 {
 		t.Fatalf("got the error %v and this scrape, want permitd's metrics:\n%s", err, scrape)
 	}
-	page := readFile(t, manualDir+"monitoring.md")
+	page := readFile(t, manualDir+"metrics.md")
 	for _, m := range metrics {
 		if m[2] != "Deprecated" && !strings.Contains(page, "| `"+m[1]+"` |") {
-			t.Errorf("monitoring.md lacks %s", m[1])
+			t.Errorf("metrics.md lacks %s", m[1])
 		}
 	}
 }
 
 func TestEveryAlertIsInTheManual(t *testing.T) {
 	t.Parallel()
-	page := readFile(t, manualDir+"monitoring.md")
+	page := readFile(t, manualDir+"alerts.md")
 	alerts := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(readFile(t, "../../../deploy/prometheus/permitd.rules.yml"), -1)
 	for _, alert := range alerts {
 		if !strings.Contains(page, "| `"+alert[1]+"` |") {
-			t.Errorf("monitoring.md lacks %s", alert[1])
+			t.Errorf("alerts.md lacks %s", alert[1])
 		}
 	}
 	if rows := strings.Count(page, "| `Permitd"); rows == 0 || rows != len(alerts) {
-		t.Errorf("monitoring.md has %d alerts, and the rules have %d", rows, len(alerts))
+		t.Errorf("alerts.md has %d alerts, and the rules have %d", rows, len(alerts))
 	}
 }
 
@@ -110,17 +110,19 @@ func readFile(t *testing.T, name string) string {
 
 // explainedAt has the place in the manual to which the row of a command links. A subcommand without an entry links to that of its parent.
 var explainedAt = map[string]string{
-	"run": "#run", "proxy": "proxy.md", "acquire": "leases.md#renewing-a-lease-yourself", "consume": "rates.md#consume",
-	"why": "troubleshooting.md#my-job-waits", "history": "monitoring.md#history", "events": "monitoring.md#audit-log",
-	"create": "definitions.md", "edit": "definitions.md", "pause": "semaphores.md#pausing", "refill": "rates.md#budgets",
-	"revoke": "leases.md#revoke-and-break", "break": "leases.md#revoke-and-break", "template": "semaphores.md#templates",
+	"run": "run.md", "proxy": "proxy.md", "acquire": "leases.md#renewing-a-lease-yourself", "consume": "rates.md#consume",
+	"why": "troubleshooting.md#my-job-waits", "history": "history.md", "events": "history.md#audit-log",
+	"create": "definitions.md", "edit": "definitions.md", "template": "semaphores.md#templates",
+	"pause": "stepping-in.md#pausing-a-semaphore", "refill": "stepping-in.md#refilling-a-budget",
+	"revoke": "stepping-in.md#freeing-a-stuck-permit-force-unlock", "break": "stepping-in.md#freeing-a-stuck-permit-force-unlock",
 	"promote": "stepping-in.md#serving-one-request-next", "topup": "stepping-in.md#topping-up-a-budget",
 	"export": "limits-in-git.md", "import": "limits-in-git.md", "policy": "policies.md",
 	"policy new": "policy-writing.md", "policy check": "policy-writing.md", "policy eval": "policy-writing.md", "policy test": "policy-writing.md",
 	"policy put": "policy-writing.md#uploading-a-policy", "policy versions": "policy-writing.md#replacing-a-policy",
 	"policy log": "policy-writing.md#the-decision-log", "policy shadow": "policy-writing.md#trying-a-change-as-a-shadow",
 	"serve": "#flags-of-serve", "nodes": "redis-failures.md", "token": "security.md#tokens", "health": "troubleshooting.md#nothing-is-granted",
-	"upgrade": "upgrading.md", "move": "redis-failures.md#moving-to-other-nodes", "backup": "backups.md", "restore": "backups.md",
+	"nodes recover": "data-loss.md#when-a-node-does-not-come-back", "nodes resume": "data-loss.md#ending-the-pause",
+	"upgrade": "upgrading.md", "move": "moving.md", "backup": "backups.md", "restore": "backups.md",
 }
 
 // commandTables returns a table for each group of permitd --help. Commands without a group join the last.
