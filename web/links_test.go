@@ -1,0 +1,109 @@
+package web
+
+import (
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+)
+
+// releasedHeading is a link to a heading of release 0.10, and the link to the place that has its text today.
+type releasedHeading struct{ old, now string }
+
+func releasedHeadings(t *testing.T) (headings []releasedHeading) {
+	t.Helper()
+	for line := range strings.Lines(string(readPage(t, "testdata/headings-0.10.txt"))) {
+		if links := strings.Fields(line); links[0] != "#" {
+			headings = append(headings, releasedHeading{old: links[0], now: links[len(links)-1]})
+		}
+	}
+	return headings
+}
+
+// leadsStraightToText reports whether a link such as api#errors or ./ works without a redirect.
+func leadsStraightToText(link string) bool {
+	path, id, _ := strings.Cut(link, "#")
+	for _, p := range manual() {
+		if p.Path == path {
+			return id == "" || strings.Contains(string(p.Body), ` id="`+id+`"`)
+		}
+	}
+	return false
+}
+
+func TestEveryReleasedHeadingHasAPlaceAndNoStub(t *testing.T) {
+	t.Parallel()
+	for _, h := range releasedHeadings(t) {
+		if !leadsStraightToText(h.now) {
+			t.Errorf("%s is gone: write the new place of %s into testdata/headings-0.10.txt", h.now, h.old)
+		}
+		if h.old != h.now && leadsStraightToText(h.old) {
+			t.Errorf("%s exists, so a link to it stays there, want it to lead to %s", h.old, h.now)
+		}
+	}
+}
+
+// If this test fails, the heading needs an entry in docs/search.js.
+func TestTheBrowserFollowsEveryReleasedHeadingThatMoved(t *testing.T) {
+	t.Parallel()
+	docs := serve(t).url + "/docs/"
+	v := opens(t, docs)
+	for _, h := range releasedHeadings(t) {
+		if h.old != h.now {
+			v.does(chromedp.Evaluate[chromedp.Void](fmt.Sprintf("void location.assign(%q)", docs+h.old)))
+			v.until(fmt.Sprintf(`location.href === %q && document.querySelector(":target")`, docs+h.now))
+		}
+	}
+}
+
+var (
+	// linkToManual matches docs/api#errors as a server has it, and docs/api.md#errors as the repository has it. The groups
+	// are the URL of another site if the link begins with one, the page, the file's ending and the heading.
+	linkToManual = regexp.MustCompile(`(https://\S*)?\bdocs/([a-z][a-z-]*)(\.\w+|/)?(#[\w-]+)?`)
+	// foreignFolders have what tools have installed or built, and other people's code.
+	foreignFolders = []string{".git", ".venv", "node_modules", "target", "dist", "vendor", "__pycache__"}
+	// filesWithLinks are the endings of source, documents and deployment files. A Makefile or a Dockerfile has none.
+	filesWithLinks = strings.Split(" .go .js .ts .html .py .java .rs .c .sh .md .json .yml .yaml .toml .conf .cfg .service", " ")
+)
+
+// Old links work through redirects, but those of today's messages, console, clients and deployment files need none.
+func TestEveryLinkToTheManualInTheRepositoryLeadsStraightToItsText(t *testing.T) {
+	t.Parallel()
+	links := 0
+	err := filepath.WalkDir("..", func(file string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir() && slices.Contains(foreignFolders, entry.Name()):
+			return fs.SkipDir
+		case !entry.Type().IsRegular() || !slices.Contains(filesWithLinks, filepath.Ext(file)):
+			return nil
+		case entry.Name() == "docs_test.go": // It tries old links.
+			return nil
+		}
+		for line := range strings.Lines(string(readPage(t, file))) {
+			if !strings.Contains(line, "docs/") { // This is much faster than the pattern.
+				continue
+			}
+			for _, m := range linkToManual.FindAllStringSubmatch(line, -1) {
+				site, name, ending, heading := m[1], m[2], m[3], m[4]
+				if site != "" && !strings.Contains(site, "permitd") || ending != "" && ending != ".md" || name == "pictures" {
+					continue
+				}
+				links++
+				if !leadsStraightToText(pathOf(name + ".md" + heading)) {
+					t.Errorf("%s links to %s, want a page and a heading of today's manual", file, m[0])
+				}
+			}
+		}
+		return nil
+	})
+	if err != nil || links == 0 {
+		t.Errorf("got %d links and the error %v, want links and no error", links, err)
+	}
+}
