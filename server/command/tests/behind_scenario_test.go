@@ -141,6 +141,8 @@ func (s *proxyScenario) takePermits() {
 	s.find("", "renew $lease")
 	waiter := s.start("acquire ci/linux --wait 10m --ttl 1h --holder ben")
 	s.await("ben", "line ci/linux")
+	s.vars["id"] = s.find(`"id": "(\w+)"`, "line ci/linux --json")
+	s.find("Promoted ben", "promote ci/linux $id --reason urgent")
 	s.find("anna", "why ci/linux")
 	s.same(0, "release $lease")
 	s.awaitExitOf(waiter, 0)
@@ -160,6 +162,8 @@ func (s *proxyScenario) takePermits() {
 	s.same(0, "consume ci/rate --attr tenant=a/b")
 	s.find(`(?is)HTTP/1.1 429.*ratelimit: "calls";a=0`, `curl -d {"attributes":{"tenant":"a/b"}} $url/v1/semaphores/ci%2Frate/consume`)
 	s.find("a/b", "balances ci/rate a/b")
+	s.find("Added 1 ", "topup ci/rate calls 1 --share a/b")
+	s.same(0, "consume ci/rate --attr tenant=a/b")
 	s.same(0, "refill ci/rate")
 
 	s.vars["service"] = newCountingService(s.T, 1).url
@@ -274,6 +278,8 @@ func (s *proxyScenario) restartServer() {
 	s.awaitOutputOf(holder, "granted")
 	waiter := s.start("run ci/linux --holder ben -- true")
 	s.await("ben", "line ci/linux")
+	s.vars["id"] = s.find(`"id": "(\w+)"`, "line ci/linux --json")
+	s.find("Promoted ben", "promote ci/linux $id --reason urgent")
 	terminate(s.T, s.server)
 	if ended(s.T, s.start("health")) == 0 {
 		s.Error("health without a server: got the exit code 0, want a failure")
@@ -283,6 +289,8 @@ func (s *proxyScenario) restartServer() {
 		s.find("^$", "health")
 	}
 	s.await("ben", "line ci/linux")
+	s.vars["id"] = s.find(`"id": "(\w+)"`, "line ci/linux --json")
+	s.find("Promoted ben", "promote ci/linux $id --reason urgent")
 	s.await(`"kept": true`, "ps ci/linux --json")
 	write(s.T, s.vars["dir"]+"/done", "")
 	s.awaitExitOf(holder, 0)

@@ -64,8 +64,15 @@ func TestAFileIsUnusableUntilItIsMended(t *testing.T) {
 		content string
 		want    bool
 	}{
-		{"1", false}, {"typo", true}, {"typo", true}, {missing, true}, {"typo", true},
-		{"1", false}, {missing, true}, {"1", false}, {"2", false},
+		{"1", false},
+		{"typo", true},
+		{"typo", true},
+		{missing, true},
+		{"typo", true},
+		{"1", false},
+		{missing, true},
+		{"1", false},
+		{"2", false},
 	} {
 		err := os.WriteFile(path, []byte(step.content), 0o600)
 		if step.content == missing {
