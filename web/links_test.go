@@ -18,7 +18,7 @@ type releasedHeading struct{ old, now string }
 func releasedHeadings(t *testing.T) (headings []releasedHeading) {
 	t.Helper()
 	for line := range strings.Lines(string(readPage(t, "testdata/headings-0.10.txt"))) {
-		if links := strings.Fields(line); links[0] != "#" {
+		if links := strings.Fields(line); len(links) > 0 && links[0] != "#" {
 			headings = append(headings, releasedHeading{old: links[0], now: links[len(links)-1]})
 		}
 	}
@@ -68,7 +68,10 @@ var (
 	// foreignFolders have what tools have installed or built, and other people's code.
 	foreignFolders = []string{".git", ".venv", "node_modules", "target", "dist", "vendor", "__pycache__"}
 	// filesWithLinks are the endings of source, documents and deployment files. A Makefile or a Dockerfile has none.
-	filesWithLinks = strings.Split(" .go .js .ts .html .py .java .rs .c .sh .md .json .yml .yaml .toml .conf .cfg .service", " ")
+	filesWithLinks = []string{
+		"", ".go", ".js", ".ts", ".html", ".py", ".java", ".rs", ".c", ".sh", ".md", ".json", ".yml", ".yaml", ".toml",
+		".conf", ".cfg", ".service",
+	}
 )
 
 // Old links work through redirects, but those of today's messages, console, clients and deployment files need none.
@@ -92,7 +95,9 @@ func TestEveryLinkToTheManualInTheRepositoryLeadsStraightToItsText(t *testing.T)
 			}
 			for _, m := range linkToManual.FindAllStringSubmatch(line, -1) {
 				site, name, ending, heading := m[1], m[2], m[3], m[4]
-				if site != "" && !strings.Contains(site, "permitd") || ending != "" && ending != ".md" || name == "pictures" {
+				otherSite := site != "" && !strings.Contains(site, "permitd")
+				isAsset := (ending != "" && ending != ".md") || name == "pictures"
+				if otherSite || isAsset {
 					continue
 				}
 				links++
