@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -20,6 +21,7 @@ func TestNewReasonsForAnOutageAreLoggedButCannotFloodTheLog(t *testing.T) {
 			cfg.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
 		})
 		r.leads(t)
+		synctest.Wait() // Two nodes are enough to lead, but the first must be up too before its outage.
 		r.wires[0].Set(func(context.Context, string, func() error) error { return fmt.Errorf("odd at %v", time.Now()) })
 		time.Sleep(150 * time.Second)
 		r.wires[0].Set(func(context.Context, string, func() error) error { return errors.New("wrong password") })
