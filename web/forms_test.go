@@ -107,3 +107,18 @@ func TestBreakingInsteadOfRevokingKeepsTheReason(t *testing.T) {
 	v.submits("Break the lease")
 	expectParts(t, s.asks("GET", "events", ""), `"lease_broken"`, `"reason":"it hangs"`)
 }
+
+// The browser reports that a dialog has closed only with its next frame, which is late on a busy machine.
+func TestADialogThatIsOpenedAgainAtOnceStaysOpenAndStartsAnew(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.asks("POST", "semaphores/db/acquire", "limit=1&ttl=1h")
+	v := opens(t, s.url+"/#/semaphores/db")
+	v.clicks("Revoke…")
+	v.types("reason", "it hangs")
+	v.does(chromedp.Evaluate[chromedp.Void](`
+		document.querySelector("dialog").addEventListener("close", () => window.closeReported = true)
+		document.querySelector("dialog").close()
+		Array.from(document.querySelectorAll("button")).find(b => b.textContent.trim() === "Revoke…").click()`))
+	v.until(`window.closeReported && document.querySelector("dialog[open] [name=reason]").value === ""`)
+}

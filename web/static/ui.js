@@ -158,7 +158,8 @@ export function Dialog() {
     }
     setBusy(false)
   }
-  return html`<dialog key=${asked.title} ref=${ref} aria-labelledby="dialog-title" onClose=${() => { if (dialog.peek() === asked) dialog.value = null }}>
+  // Each question has its own element, so that the late close event of one cannot close the next.
+  return html`<dialog key=${asked} ref=${ref} aria-labelledby="dialog-title" onClose=${() => { if (dialog.peek() === asked) dialog.value = null }}>
     <form onSubmit=${run}>
       <h2 id="dialog-title">${asked.title}</h2>
       ${typeof asked.body === "function" ? html`<${asked.body} />` : asked.body}
