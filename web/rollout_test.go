@@ -527,3 +527,19 @@ func TestADialogThatIsOutOfDateChangesNothing(t *testing.T) {
 	})
 	s.decides(map[string]string{"db": "4"})
 }
+
+// A paused page stands for one whose updates are late.
+func TestBindingStartsFromThePresentSettingsThoughThePageIsBehind(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.stores(2, 3)
+	s.binds("semaphores/db", "", "-")
+	v := opens(t, s.url+"/#/policies/gold")
+	v.sees("decides on db")
+	v.presses("p")
+	v.sees("Paused at")
+	s.asks("PATCH", "semaphores/db", `{"policy":{"name":"gold","config":"another"}}`)
+	v.clicks("Pin…")
+	v.submits("Pin the version")
+	expectParts(t, s.asks("GET", "semaphores/db", ""), `"config":"another"`, `"version":"`)
+}

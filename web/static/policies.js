@@ -120,9 +120,11 @@ function showTrial(name) {
 async function askToBind(as, policy, sha256, semaphores, only) {
   const shadow = as === "shadow"
   const {items: templates} = await api("GET", "templates?count=1000").catch(() => ({items: []})) // binding says what is wrong
+  // The page may be behind, and the dialog would then write old settings back.
+  const readSemaphores = () => api("GET", "semaphores?count=1000").then(list => list.items, () => [...semaphores.values()])
   const targets = only ? [{...only, definition: (await api("GET", pathOf(only))).definition}] : [
     ...templates.map(({pattern, definition}) => ({semaphore: pattern, template: true, definition})),
-    ...[...semaphores.values()].map(({name, definition, status}) => ({semaphore: name, follows: status.template, definition})),
+    ...(await readSemaphores()).map(({name, definition, status}) => ({semaphore: name, follows: status.template, definition})),
   ]
   const find = text => targets.find(t => title(t) === text)
   const used = policy.used_by.find(u => !u.shadow)
