@@ -532,7 +532,7 @@ func TestADialogThatIsOutOfDateChangesNothing(t *testing.T) {
 func TestBindingStartsFromThePresentSettingsThoughThePageIsBehind(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.stores(2, 3)
+	versions := s.stores(2, 3)
 	s.binds("semaphores/db", "", "-")
 	v := opens(t, s.url+"/#/policies/gold")
 	v.sees("decides on db")
@@ -541,5 +541,17 @@ func TestBindingStartsFromThePresentSettingsThoughThePageIsBehind(t *testing.T) 
 	s.asks("PATCH", "semaphores/db", `{"policy":{"name":"gold","config":"another"}}`)
 	v.clicks("Pin…")
 	v.submits("Pin the version")
-	expectParts(t, s.asks("GET", "semaphores/db", ""), `"config":"another"`, `"version":"`)
+	pinned := fmt.Sprintf(`"version":%q`, versions[1])
+	expectParts(t, s.asks("GET", "semaphores/db", ""), `"config":"another"`, pinned)
+
+	// The page does not show that pin.
+	v.clicks("Settings…")
+	v.submits("Save the binding")
+	expectParts(t, s.asks("GET", "semaphores/db", ""), pinned)
+
+	// The page shows the first version as the active one, so that only a pin still binds it.
+	s.asks("PUT", "policies/gold", fmt.Sprintf(`{"sha256":%q}`, versions[1]))
+	v.clicksBeside(".versions", versions[0][:8], "Bind…")
+	v.submits("Pin the version")
+	s.decides(map[string]string{"db": "2"})
 }

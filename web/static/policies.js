@@ -117,10 +117,11 @@ function showTrial(name) {
 
 // askToBind lets a version work on a semaphore or a template: as its shadow, which decides nothing, or as its policy. The dialog shows every
 // field that it writes, and fills them only from the chosen semaphore. With only, an item of used_by, it edits that binding.
-async function askToBind(as, policy, sha256, semaphores, only) {
+// It reads everything anew, because a page that is behind would make it write old settings back.
+async function askToBind(as, shownPolicy, sha256, semaphores, only) {
   const shadow = as === "shadow"
+  const policy = await api("GET", at("policies", shownPolicy.name)).catch(() => shownPolicy)
   const {items: templates} = await api("GET", "templates?count=1000").catch(() => ({items: []})) // binding says what is wrong
-  // The page may be behind, and the dialog would then write old settings back.
   const readSemaphores = () => api("GET", "semaphores?count=1000").then(list => list.items, () => [...semaphores.values()])
   const targets = only ? [{...only, definition: (await api("GET", pathOf(only))).definition}] : [
     ...templates.map(({pattern, definition}) => ({semaphore: pattern, template: true, definition})),
@@ -129,7 +130,7 @@ async function askToBind(as, policy, sha256, semaphores, only) {
   const find = text => targets.find(t => title(t) === text)
   const used = policy.used_by.find(u => !u.shadow)
   const active = policy.versions[0].sha256
-  const pinned = only ? only.version ?? "" : sha256 === active ? "" : sha256
+  const pinned = only ? targets[0].definition[as]?.version ?? "" : sha256 === active ? "" : sha256
   const pins = only ? policy.versions.map(v => pinned && v.sha256.startsWith(pinned) ? pinned : v.sha256) : [pinned || active]
   const versions = Object.fromEntries(["", ...pins].map(pin => [pin, versionText(pin)]))
   const Body = () => {
