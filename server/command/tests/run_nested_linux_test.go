@@ -190,9 +190,11 @@ func TestAReentrantRunThatComesTooLateTakesItsOwnPermit(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	for name, script := range map[string]string{
 		"ended": `$run NAME -- sh -c 'echo $PERMITD_FENCE >outer; setsid -f sh late'; echo >go; cat done`,
-		// The second name keeps the roster as it is between its closing and the end of the supervisor.
+		// The second name keeps the roster as it is between its closing and the end of the supervisor. The copy takes no
+		// lock, so it waits until run has written the roster.
 		"closed": `$run NAME -c 'ln $TMPDIR/permitd-roster-* kept'
-			$run NAME -c 'echo $PERMITD_FENCE >outer; cp kept $TMPDIR/permitd-roster-*; echo >go; sh late & cat done'`,
+			$run NAME -c 'until [ -s $TMPDIR/permitd-roster-* ]; do sleep 0.05; done
+				echo $PERMITD_FENCE >outer; cp kept $TMPDIR/permitd-roster-*; echo >go; sh late & cat done'`,
 	} {
 		j := newScript(t, url, "mkfifo done; export TMPDIR=$PWD; "+strings.ReplaceAll(script, "NAME", name))
 		j.write("late", `until [ -e go -o ! -e worker ]; do sleep 0.05; done
