@@ -57,6 +57,7 @@ func withTenants(semaphores int) string {
 
 func TestASmallServerKeepsWhatItHasIfItsFileGrowsTooLarge(t *testing.T) {
 	t.Parallel()
+	testenv.Extended(t)
 	for name, text := range map[string]string{
 		"to declare": withTenants(45),
 		"to parse":   withTenants(200),
@@ -77,6 +78,7 @@ func TestASmallServerKeepsWhatItHasIfItsFileGrowsTooLarge(t *testing.T) {
 
 func TestASmallServerDoesNotStartWithAFileThatIsTooLarge(t *testing.T) {
 	t.Parallel()
+	testenv.Extended(t)
 	server, log, _ := startDeclaring(t, withTenants(45))
 	defer killIfLate(t, server, "end")()
 	_ = server.Wait()
@@ -88,6 +90,7 @@ func TestASmallServerDoesNotStartWithAFileThatIsTooLarge(t *testing.T) {
 
 func TestOnlyTheLeaderNeedsRoomForTheTenantsOfAFile(t *testing.T) {
 	t.Parallel()
+	testenv.Extended(t)
 	t.Run("leader", func(t *testing.T) {
 		_, log, _ := startDeclaring(t, withTenants(45), "--redis", redistest.Start(t).Addr)
 		testenv.AwaitText(t, "the file is too large: it has budgets for 45000 tenants", log.String)
@@ -102,6 +105,7 @@ func TestOnlyTheLeaderNeedsRoomForTheTenantsOfAFile(t *testing.T) {
 
 func TestASmallServerDeclaresALargeInlineModule(t *testing.T) {
 	t.Parallel()
+	testenv.Extended(t)
 	padding := wasmtest.Section(0, wasmtest.Text("padding"), make([]byte, 8_000_000))
 	module := base64.StdEncoding.EncodeToString(wasmtest.Cat(policies.BuiltinModule("builtin:size"), padding))
 	_, log, _ := startDeclaring(t, withTenants(3)+"policies:\n  p:\n    module: !!binary "+module)
