@@ -38,9 +38,13 @@ var goGuests = sync.OnceValues(func() (map[string][]byte, error) {
 })
 
 // goGuest leaves the test to make test-all, since it needs Go's standard library compiled a second time, for wasip1.
+// make race has it too, to swap large modules under load.
 func goGuest(t testing.TB, name string) []byte {
 	t.Helper()
-	testenv.Extended(t)
+	testenv.Long(t)
+	if !testenv.Racing() {
+		testenv.Extended(t)
+	}
 	guests, err := goGuests()
 	if err != nil {
 		t.Fatal(err)
