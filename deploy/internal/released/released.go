@@ -84,6 +84,15 @@ func (r Release) Source() (string, error) {
 	})
 }
 
+// BuildFlag returns the flag for each go command that compiles in the release's source, so that they share Go's cache.
+// It turns inlining off, which saves a third of the time, except for [Last], whose speed the benchmark measures.
+func (r Release) BuildFlag() string {
+	if r == Last {
+		return "-gcflags="
+	}
+	return "-gcflags=./...=-l"
+}
+
 // Program returns the path of the release's permitd. The first call builds it, which may download modules and take
 // minutes.
 func (r Release) Program() (string, error) {
@@ -92,7 +101,8 @@ func (r Release) Program() (string, error) {
 		if err != nil {
 			return err
 		}
-		_, err = run(source, "go", "build", "-buildvcs=false", "-ldflags=-w", "-o", filepath.Join(dir, "permitd"), ".")
+		program := filepath.Join(dir, "permitd")
+		_, err = run(source, "go", "build", r.BuildFlag(), "-buildvcs=false", "-ldflags=-w", "-o", program, ".")
 		return err
 	})
 	if err != nil {

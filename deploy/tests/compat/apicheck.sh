@@ -3,21 +3,18 @@
 set -eu
 accepted=deploy/tests/compat/oasdiff-accepted.txt
 module=github.com/permitd/permitd
-oasdiff="go run github.com/oasdiff/oasdiff@v1.39.0"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-# apidiff names each internal package that it ignores, so its messages are shown only if it fails.
-apidiff() {
-	go run golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f "$@" 2>"$work/said" || { cat "$work/said" >&2 && false; }
-}
+# The tools are installed, because go run would ask the module proxy at each call.
+GOBIN=$work go install -ldflags=-w golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f
+GOBIN=$work go install -ldflags=-w github.com/oasdiff/oasdiff@v1.39.0
 
 # With --compile, it only leaves the two tools in Go's build cache.
-if [ "${1:-}" = --compile ]; then
-	apidiff -w /dev/null errors
-	$oasdiff --version >/dev/null
-	exit
-fi
+[ "${1:-}" != --compile ] || exit 0
+
+# apidiff names each internal package that it ignores, so its messages are shown only if it fails.
+apidiff() { "$work/apidiff" "$@" 2>"$work/said" || { cat "$work/said" >&2 && false; }; }
 
 cd "$(dirname "$0")/../../.."
 apidiff -m -w "$work/new.api" "$module"
@@ -51,11 +48,16 @@ moved_suites() {
 without_width() { grep -v '^ *"format": "int64",$' "$1/openapi/openapi.json"; }
 without_width . >"$work/new.json"
 status=0
+go_flags=$(go env GOFLAGS)
 go run ./deploy/internal/released/sources >"$work/releases"
-while read -r release; do
-	(cd "$release" && apidiff -m -w "$work/old.api" "$module")
+while read -r build_flag release; do
+	(
+		cd "$release"
+		export GOFLAGS="$go_flags $build_flag"
+		apidiff -m -w "$work/old.api" "$module"
+		apidiff -w "$work/rules.api" "$module/engine/semaphore"
+	)
 	apidiff -m -incompatible "$work/old.api" "$work/new.api" >"$work/reported" # exits with 0 whatever it finds
-	(cd "$release" && apidiff -w "$work/rules.api" "$module/engine/semaphore")
 	moved_type_changes "$work/rules.api" >>"$work/reported"
 	moved_suites "$release" >"$work/suites"
 	without_moves <"$work/reported" | grep -vxFf "$work/suites" >"$work/changes" || true # grep fails if no line is left.
@@ -65,6 +67,6 @@ while read -r release; do
 		status=1
 	fi
 	without_width "$release" >"$work/old.json"
-	$oasdiff breaking --fail-on WARN --format singleline --err-ignore "$accepted" --warn-ignore "$accepted" "$work/old.json" "$work/new.json" || status=1
+	"$work/oasdiff" breaking --fail-on WARN --format singleline --err-ignore "$accepted" --warn-ignore "$accepted" "$work/old.json" "$work/new.json" || status=1
 done <"$work/releases"
 exit $status

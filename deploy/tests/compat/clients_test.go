@@ -18,7 +18,8 @@ func TestReleasedGoClientsWork(t *testing.T) {
 		source, program := must(r.Source()), must(filepath.Abs("testdata/"+r.String()+"/main.go"))
 		for _, server := range []string{must(r.Program()), current} { // the first shows that the program expects the right things
 			url, module := start(t, server, "--data=:memory:").url, filepath.Join(source, "policies/guests/c/gold.wasm")
-			compile(t, "go", "run", "-C", source, "-buildvcs=false", program, url, module) // unlike go build, it caches the program
+			// Unlike go build, go run caches the program.
+			compile(t, "go", "run", "-C", source, r.BuildFlag(), "-buildvcs=false", program, url, module)
 		}
 	})
 }

@@ -1,5 +1,5 @@
-// Command sources prints the source directory of each release since 0.2, one a line. The tests have compiled the
-// packages there, so a script that reads them need not compile them again.
+// Command sources prints the build flag and the source directory of each release since 0.2, one release a line. The
+// tests have compiled the packages there with that flag, so a script that reads them need not compile them again.
 package main
 
 import (
@@ -18,6 +18,6 @@ func main() {
 		if err != nil {
 			log.Fatal(err)
 		}
-		fmt.Println(dir)
+		fmt.Println(release.BuildFlag(), dir)
 	}
 }
