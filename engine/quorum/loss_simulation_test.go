@@ -125,19 +125,23 @@ func (c staleConn) Promise(_ context.Context, p quorum.Promise, _ quorum.Cluster
 }
 
 func (c tappedConn) Record(ctx context.Context) (quorum.Record, error) {
-	record, err := c.Conn.Record(ctx)
-	c.q.mu.Lock()
-	defer c.q.mu.Unlock()
-	seen := c.w.seen
-	if err == nil && record.Remembers && (len(seen) == 0 || c.q.order[record.Last] > c.q.order[seen[len(seen)-1].last]) {
-		c.w.seen = append(seen, sighting{time.Now(), record.Last, record.Longest})
-	}
-	record.Alone = false
-	return record, err
+	return c.see(c.Conn.Record(ctx))
 }
 
+// Promise counts as a sighting, because a vote shows a candidate the node's state as a poll does.
 func (c tappedConn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
-	return shared(c.Conn.Promise(ctx, p, cluster))
+	return c.see(c.Conn.Promise(ctx, p, cluster))
+}
+
+// see notes the state that a node shows to the witness, and passes the answer on.
+func (t tap) see(record quorum.Record, err error) (quorum.Record, error) {
+	t.q.mu.Lock()
+	defer t.q.mu.Unlock()
+	seen := t.w.seen
+	if err == nil && record.Remembers && (len(seen) == 0 || t.q.order[record.Last] > t.q.order[seen[len(seen)-1].last]) {
+		t.w.seen = append(seen, sighting{time.Now(), record.Last, record.Longest})
+	}
+	return shared(record, err)
 }
 
 func (c tappedConn) Report(ctx context.Context, report quorum.Report, durable bool) error {
