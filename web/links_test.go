@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"fmt"
 	"io/fs"
 	"path/filepath"
@@ -67,10 +68,11 @@ var (
 	linkToManual = regexp.MustCompile(`(https://\S*)?\bdocs/([a-z][a-z-]*)(\.\w+|/)?(#[\w-]+)?`)
 	// foreignFolders have what tools have installed or built, and other people's code.
 	foreignFolders = []string{".git", ".venv", "node_modules", "target", "dist", "vendor", "__pycache__"}
-	// filesWithLinks are the endings of source, documents and deployment files. A Makefile or a Dockerfile has none.
+	// filesWithLinks are the endings of source, documents and deployment files, and the names of those that have none.
+	// Another file without an ending may be the program that make run or make build has left.
 	filesWithLinks = []string{
-		"", ".go", ".js", ".ts", ".html", ".py", ".java", ".rs", ".c", ".sh", ".md", ".json", ".yml", ".yaml", ".toml",
-		".conf", ".cfg", ".service",
+		".go", ".js", ".ts", ".html", ".py", ".java", ".rs", ".c", ".sh", ".md", ".json", ".yml", ".yaml", ".toml",
+		".conf", ".cfg", ".service", "Makefile", "Dockerfile",
 	}
 )
 
@@ -84,7 +86,7 @@ func TestEveryLinkToTheManualInTheRepositoryLeadsStraightToItsText(t *testing.T)
 			return err
 		case entry.IsDir() && slices.Contains(foreignFolders, entry.Name()):
 			return fs.SkipDir
-		case !entry.Type().IsRegular() || !slices.Contains(filesWithLinks, filepath.Ext(file)):
+		case !entry.Type().IsRegular() || !slices.Contains(filesWithLinks, cmp.Or(filepath.Ext(file), entry.Name())):
 			return nil
 		case entry.Name() == "docs_test.go": // It tries old links.
 			return nil
