@@ -205,10 +205,11 @@ func (r *reader) start(command string) (*exec.Cmd, io.Writer, <-chan string) {
 		_ = cmd.Wait()
 		_ = out.Close()
 	})
+	output := bufio.NewReader(testenv.Screen(r.t, out))
 	lines := make(chan string)
 	go func() {
 		defer close(lines)
-		for output := bufio.NewReader(out); ; {
+		for {
 			line, err := output.ReadString('\n')
 			select {
 			case lines <- strings.ReplaceAll(line, "\r\n", "\n"):

@@ -28,9 +28,13 @@ func onTerminal(t *testing.T, args ...string) string {
 		t.Fatal(err)
 	}
 	defer func() { _ = screen.Close() }()
+	output := testenv.Screen(t, screen)
 	shown := make(chan []byte)
 	go func() {
-		text, _ := io.ReadAll(screen) // Linux reports the end of a terminal as an error.
+		text, err := io.ReadAll(output)
+		if err != nil {
+			t.Errorf("reading the terminal: %v", err)
+		}
 		shown <- text
 	}()
 	code := command.Run(t.Context(), args, strings.NewReader(""), terminal, terminal)

@@ -405,16 +405,16 @@ func TestControlCEndsACommandAndTheLoopAroundIt(t *testing.T) {
 	defer func() { _ = terminal.Close() }()
 	defer killIfLate(t, shell, "close its terminal")()
 	var seen strings.Builder
-	buf := make([]byte, 1000)
+	screen, buf := testenv.Screen(t, terminal), make([]byte, 1000)
 	for {
-		n, err := terminal.Read(buf)
+		n, err := screen.Read(buf)
 		seen.Write(buf[:n])
 		if strings.HasSuffix(seen.String(), "round 1\r\n") {
 			if _, err := terminal.WriteString("\x03"); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if errors.Is(err, io.EOF) || errors.Is(err, syscall.EIO) { // the last has closed the terminal
+		if errors.Is(err, io.EOF) { // the last has closed the terminal
 			break
 		}
 		if err != nil {
@@ -441,9 +441,9 @@ func TestATerminalShowsWhatIsWaitedFor(t *testing.T) {
 	defer func() { _ = terminal.Close() }()
 	defer killIfLate(t, cmd, "run its command")()
 	var seen strings.Builder
-	buf := make([]byte, 1000)
+	screen, buf := testenv.Screen(t, terminal), make([]byte, 1000)
 	for !strings.Contains(seen.String(), "done\r\n") {
-		n, err := terminal.Read(buf)
+		n, err := screen.Read(buf)
 		if err != nil {
 			t.Fatalf("the terminal: got %v after %q, want the line done", err, seen.String())
 		}

@@ -40,13 +40,16 @@ func openWindow(t *testing.T, args ...string) *window {
 		t.Fatal(err)
 	}
 	w := &window{t: t, done: make(chan struct{})}
+	output := testenv.Screen(t, screen)
 	ctx, stop := context.WithCancel(t.Context())
 	go func() {
 		command.Run(ctx, args, strings.NewReader(""), terminal, terminal)
 		_ = terminal.Close()
 	}()
 	go func() {
-		_, _ = io.Copy(&w.shown, screen) // Linux reports the end of a terminal as an error.
+		if _, err := io.Copy(&w.shown, output); err != nil {
+			t.Errorf("reading the terminal: %v", err)
+		}
 		_ = screen.Close()
 		close(w.done)
 	}()
