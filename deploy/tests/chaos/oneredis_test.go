@@ -2,6 +2,7 @@ package chaos
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"syscall"
@@ -104,9 +105,9 @@ func (u *users) takeMore() {
 	}
 }
 
-// spend spends one call, and checks the balance.
+// spend spends one call, and checks the balance. Without a key, a call that meets a new leader may be charged twice.
 func (u *users) spend(r *replica, when string) {
-	request := client.Request{Cost: map[string]int64{"calls": 1}, Timeout: testenv.Patience}
+	request := client.Request{Key: fmt.Sprint(u.spent), Cost: map[string]int64{"calls": 1}, Timeout: testenv.Patience}
 	consumed, err := r.client.Consume(u.w.t.Context(), "api", request)
 	u.must("spending "+when, err)
 	u.spent++
@@ -132,7 +133,12 @@ func (u *users) expectNothingLost(after string) {
 		// The policy doubles the weight of others than gold clients.
 		grant, err := r.client.Grant(ctx, "db", lasting(nil))
 		u.must("a grant "+when, err)
-		db, err := r.client.Semaphore(ctx, "db")
+		// A server can pass on grants before the nodes have told it who leads. Until then it answers a read with 503.
+		var db client.Semaphore
+		testenv.Await(t, r.name+" knows the leader "+when, func() (string, bool) {
+			db, err = r.client.Semaphore(ctx, "db")
+			return fmt.Sprint(err), !errors.Is(err, client.ErrUnavailable)
+		})
 		u.must("reading db "+when, err)
 		if want := len(u.grants) + len(u.holders) + 2; db.Status.InUse != want {
 			t.Errorf("%s: %d permits are in use, want %d", when, db.Status.InUse, want)
