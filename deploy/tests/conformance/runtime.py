@@ -282,6 +282,34 @@ async def test_closing_the_client_grants_nothing_to_a_loop_that_is_told_late():
     permits.acquire("gpu", wait=10).release()
 
 
+def test_closing_the_client_leaves_no_task_to_a_loop_that_is_ending():
+    async def close_in_another_thread(*_):
+        with ThreadPoolExecutor() as pool:
+            pool.submit(asyncio.run, async_permits.close()).result()
+
+    async def work():
+        await (await async_permits.acquire("gpu", limit=1)).release()
+        asyncio.get_running_loop().shutdown_default_executor = close_in_another_thread  # It is the last step of asyncio.run.
+
+    asyncio.run(work())
+    with check.assertRaisesRegex(RuntimeError, "client is closed"):
+        async_permits.holding("gpu")
+
+
+async def test_closing_the_client_from_another_loop_gives_up_on_a_silent_server():
+    lease = await async_permits.acquire("gpu", limit=1, ttl=600)
+    os.kill(SERVER, signal.SIGSTOP)
+    try:
+        await asyncio.to_thread(asyncio.run, async_permits.close())
+        deadline = time.monotonic() + 60
+        while (others := asyncio.all_tasks() - {asyncio.current_task()}) and time.monotonic() < deadline:
+            await asyncio.sleep(0.05)
+        check.assertEqual(others, set())
+        check.assertEqual(lease.lost.reason, "released")
+    finally:
+        os.kill(SERVER, signal.SIGCONT)
+
+
 def test_closing_the_client_ends_the_waits_of_a_stopped_loop():
     loop = asyncio.new_event_loop()
     waiter = loop.create_task(async_permits.acquire("gpu", wait=30, on_waiting=lambda _: loop.stop()))

@@ -282,7 +282,7 @@ class AsyncClient(_BaseClient):
         for (_, loop, _), channel in list(self._channels.items()):
             if channel is not own and not channel.inherited:
                 with contextlib.suppress(RuntimeError):  # the loop is closed; one that is only stopped acts when it runs again
-                    loop.call_soon_threadsafe(lambda other: asyncio.create_task(other.close()), channel)
+                    loop.call_soon_threadsafe(channel.close_without_waiting)
         await own.close()
 
     async def __aenter__(self) -> Self:
