@@ -137,7 +137,8 @@ func (u *users) expectNothingLost(after string) {
 		var db client.Semaphore
 		testenv.Await(t, r.name+" knows the leader "+when, func() (string, bool) {
 			db, err = r.client.Semaphore(ctx, "db")
-			return fmt.Sprint(err), !errors.Is(err, client.ErrUnavailable)
+			p, refused := errors.AsType[*client.Problem](err)
+			return fmt.Sprint(err), !refused || p.Kind != "no_leader" && p.Kind != "quorum_unavailable"
 		})
 		u.must("reading db "+when, err)
 		if want := len(u.grants) + len(u.holders) + 2; db.Status.InUse != want {
