@@ -297,15 +297,22 @@ def test_closing_the_client_leaves_no_task_to_a_loop_that_is_ending():
 
 
 async def test_closing_the_client_from_another_loop_gives_up_on_a_silent_server():
-    lease = await async_permits.acquire("gpu", limit=1, ttl=600)
-    os.kill(SERVER, signal.SIGSTOP)
+    async def work():
+        async with async_permits.acquire("gpu", limit=1, ttl=600):
+            os.kill(SERVER, signal.SIGSTOP)
+            try:
+                await asyncio.to_thread(asyncio.run, async_permits.close())
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(1)  # A clean-up delays the release.
+
     try:
-        await asyncio.to_thread(asyncio.run, async_permits.close())
+        with check.assertRaisesRegex(permitd.LostError, "closed"):
+            await work()
         deadline = time.monotonic() + 60
         while (others := asyncio.all_tasks() - {asyncio.current_task()}) and time.monotonic() < deadline:
             await asyncio.sleep(0.05)
         check.assertEqual(others, set())
-        check.assertEqual(lease.lost.reason, "released")
     finally:
         os.kill(SERVER, signal.SIGCONT)
 
