@@ -3,7 +3,6 @@ package tests
 import (
 	"encoding/json"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -11,40 +10,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/creack/pty"
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
-	"github.com/permitd/permitd/server/command"
 )
-
-// onTerminal runs a command that must work with a terminal as its output, and returns what that shows.
-func onTerminal(t *testing.T, args ...string) string {
-	t.Helper()
-	screen, terminal, err := pty.Open()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = screen.Close() }()
-	output := testenv.Screen(t, screen)
-	shown := make(chan []byte)
-	go func() {
-		text, err := io.ReadAll(output)
-		if err != nil {
-			t.Errorf("reading the terminal: %v", err)
-		}
-		shown <- text
-	}()
-	code := command.Run(t.Context(), args, strings.NewReader(""), terminal, terminal)
-	_ = terminal.Close()
-	text := strings.ReplaceAll(string(<-shown), "\r\n", "\n")
-	if code != 0 {
-		t.Fatalf("permitd %q exited with %d, want 0: %s", args, code, text)
-	}
-	return text
-}
 
 func TestAnOperatorSeesWhichPolicyRunsAndWhatRanBefore(t *testing.T) {
 	t.Parallel()

@@ -3,8 +3,6 @@
 package tests
 
 import (
-	"context"
-	"io"
 	"net/http"
 	"regexp"
 	"strings"
@@ -21,52 +19,6 @@ import (
 	"github.com/permitd/permitd/server/command"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
-
-// window is a terminal of 80 columns in which one command runs.
-type window struct {
-	t     *testing.T
-	shown buffer
-	done  chan struct{}
-}
-
-// openWindow starts a command, which is stopped with the test.
-func openWindow(t *testing.T, args ...string) *window {
-	t.Helper()
-	screen, terminal, err := pty.Open()
-	if err == nil {
-		err = pty.Setsize(terminal, &pty.Winsize{Rows: 24, Cols: 80})
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	w := &window{t: t, done: make(chan struct{})}
-	output := testenv.Screen(t, screen)
-	ctx, stop := context.WithCancel(t.Context())
-	go func() {
-		command.Run(ctx, args, strings.NewReader(""), terminal, terminal)
-		_ = terminal.Close()
-	}()
-	go func() {
-		if _, err := io.Copy(&w.shown, output); err != nil {
-			t.Errorf("reading the terminal: %v", err)
-		}
-		_ = screen.Close()
-		close(w.done)
-	}()
-	t.Cleanup(func() {
-		stop()
-		w.end()
-	})
-	return w
-}
-
-func (w *window) text() string { return strings.ReplaceAll(w.shown.String(), "\r\n", "\n") }
-
-// end waits for the command to end, and returns all that it has shown.
-func (w *window) end() string {
-	testenv.Receive(w.t, "the command ends", w.done)
-	return w.text()
-}
 
 // shows is says on a terminal.
 func (s shell) shows(command string, texts ...string) {

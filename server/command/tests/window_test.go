@@ -1,0 +1,77 @@
+package tests
+
+import (
+	"context"
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/creack/pty"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/command"
+)
+
+// window is a terminal in which one command runs.
+type window struct {
+	t     *testing.T
+	shown buffer
+	code  chan int
+	done  chan struct{}
+}
+
+// openWindow starts a command in 80 columns. It is stopped with the test.
+func openWindow(t *testing.T, args ...string) *window {
+	t.Helper()
+	return openWindowOfSize(t, pty.Winsize{Rows: 24, Cols: 80}, args...)
+}
+
+func openWindowOfSize(t *testing.T, size pty.Winsize, args ...string) *window {
+	t.Helper()
+	screen, terminal, err := pty.Open()
+	if err == nil {
+		err = pty.Setsize(terminal, &size)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := &window{t: t, code: make(chan int, 1), done: make(chan struct{})}
+	output := testenv.Screen(t, screen)
+	ctx, stop := context.WithCancel(t.Context())
+	go func() {
+		w.code <- command.Run(ctx, args, strings.NewReader(""), terminal, terminal)
+		_ = terminal.Close()
+	}()
+	go func() {
+		if _, err := io.Copy(&w.shown, output); err != nil {
+			t.Errorf("reading the terminal: %v", err)
+		}
+		_ = screen.Close()
+		close(w.done)
+	}()
+	t.Cleanup(func() {
+		stop()
+		w.end()
+	})
+	return w
+}
+
+func (w *window) text() string { return strings.ReplaceAll(w.shown.String(), "\r\n", "\n") }
+
+// end waits for the command to end, and returns all that it has shown.
+func (w *window) end() string {
+	testenv.Receive(w.t, "the command ends", w.done)
+	return w.text()
+}
+
+// onTerminal runs a command that must work with a terminal as its output, and returns what that shows. The terminal
+// has no size, so no line is wrapped.
+func onTerminal(t *testing.T, args ...string) string {
+	t.Helper()
+	w := openWindowOfSize(t, pty.Winsize{}, args...)
+	<-w.done
+	if code := <-w.code; code != 0 {
+		t.Fatalf("permitd %q exited with %d, want 0: %s", args, code, w.text())
+	}
+	return w.text()
+}
