@@ -95,14 +95,14 @@ func (h *history) contradicts(last Last, isOwn bool) bool {
 	return last.Term >= h.tenure.since && !isOwn
 }
 
-// parts copies the state for a reload.
-func (h *history) parts() [][]Entry {
+// parts copies the state for a reload. Only a part of a single entry has more than bytesMax.
+func (h *history) parts(bytesMax int) [][]Entry {
 	var parts [][]Entry
 	part := []Entry{h.checksum.entry(h.newest())}
 	bytes := len(part[0].Key) + len(part[0].Value)
 	for key, value := range h.state {
 		size := len(key) + len(value)
-		if len(part) == MergeMax || (len(part) > 0 && bytes+size > PartMax) {
+		if len(part) == MergeMax || (len(part) > 0 && bytes+size > bytesMax) {
 			parts = append(parts, part)
 			part = make([]Entry, 0, MergeMax)
 			bytes = 0
@@ -119,9 +119,9 @@ type merger struct {
 	index   map[string]int // index says where in entries each key is.
 }
 
-// merge takes as many of the batches as fit into one write, and keeps the last change of each key. The result is valid
-// until the next call.
-func (m *merger) merge(batches []batch) (last Last, entries []Entry) {
+// merge takes as many of the batches as fit into a write of bytesMax, one at least, and keeps the last change of each
+// key. The result is valid until the next call.
+func (m *merger) merge(batches []batch, bytesMax int) (last Last, entries []Entry) {
 	if m.index == nil {
 		m.index = map[string]int{}
 	}
@@ -131,7 +131,7 @@ func (m *merger) merge(batches []batch) (last Last, entries []Entry) {
 	var sum checksum
 	for i, b := range batches {
 		bytes += b.bytes
-		if i > 0 && (len(m.entries)+len(b.entries) >= MergeMax || bytes > PartMax) {
+		if i > 0 && (len(m.entries)+len(b.entries) >= MergeMax || bytes > bytesMax) {
 			break
 		}
 		for _, e := range b.entries {

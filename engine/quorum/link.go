@@ -184,6 +184,10 @@ func (l *link) markDisconnected(err error) {
 		l.r.cfg.Log.Warn("node is down", "node", l.node.Name(), "reason", err)
 		l.unwritable = err
 	}
+	if errors.Is(err, bulk.ErrDropped) && time.Since(l.warnedAt) >= warnEvery {
+		l.r.cfg.Log.Warn("node needs attention", "node", l.node.Name(), "reason", err)
+		l.warnedAt = time.Now()
+	}
 	l.updateStatus()
 	l.r.updateLeader()
 	if l.lockedOut() && l.r.count((*link).lockedOut) >= l.r.quorum {
@@ -458,9 +462,10 @@ func (l *link) replicate(ctx context.Context, conn Conn) error {
 		return nil
 	}
 	p := t.vote
+	partBytes, _ := l.record.writeBounds()
 	missing, ok := r.history.after(l.last)
 	if !ok || !l.remembers {
-		parts := r.history.parts()
+		parts := r.history.parts(partBytes)
 		last := r.history.newest()
 		l.loading = true
 		l.updateStatus()
@@ -471,7 +476,7 @@ func (l *link) replicate(ctx context.Context, conn Conn) error {
 		r.mu.Unlock()
 		return nil
 	}
-	last, entries := l.merger.merge(missing)
+	last, entries := l.merger.merge(missing, partBytes)
 	r.mu.Unlock()
 
 	err := l.timed(func() error { return conn.Write(ctx, p, l.last, last, entries) })
@@ -493,7 +498,8 @@ func (l *link) reload(ctx context.Context, conn Conn, t *Reign, p Promise, parts
 		parts = parts[n:]
 		r.mu.Lock()
 		if l.record.Bulk {
-			partsPerCall = bulk.Next(partsPerCall, l.status.Latency)
+			_, partsMax := l.record.writeBounds()
+			partsPerCall = min(bulk.Next(partsPerCall, l.status.Latency), partsMax)
 		}
 		t.progressAt = time.Now()
 		over := t.ended

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/permitd/permitd/engine/internal/bulk"
 )
 
 // Entry is one key of the state with its value. An empty value deletes the key.
@@ -85,6 +87,9 @@ type Record struct {
 	LowMemory bool
 	// Bulk allows pages after the first, and parts of a reload, of up to 16 times MergeMax and PartMax.
 	Bulk bool
+	// WriteBytesMax is 0 until the node has dropped a connection during a large write. Merged batches and the parts of a
+	// reload then stay within so many bytes. A single batch or entry may be larger.
+	WriteBytesMax int
 	// Server is the same for nodes that one process serves. It is empty if unknown.
 	Server string
 	// FailsOver says that another server may take the node's place, with an older copy.
@@ -101,6 +106,15 @@ type Record struct {
 	Unheard string
 	// Warning says, for people, what is wrong with the node although it works.
 	Warning string
+}
+
+// writeBounds returns how large a part of a reload or a merged batch may be, in bytes, and how many parts one call may
+// have.
+func (r Record) writeBounds() (partBytes, partsPerCall int) {
+	if r.WriteBytesMax == 0 {
+		return PartMax, bulk.ScaleMax
+	}
+	return min(r.WriteBytesMax, PartMax), max(1, r.WriteBytesMax/PartMax)
 }
 
 // Node is a passive store of the state: a Redis server, or a local file.

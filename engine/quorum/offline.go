@@ -8,12 +8,17 @@ import (
 	"slices"
 	"time"
 
+	"github.com/permitd/permitd/engine/internal/bulk"
 	"github.com/permitd/permitd/engine/internal/millis"
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
 // offlineCallTimeout bounds each call to a node during a move or a restore.
 const offlineCallTimeout = 5 * time.Second
+
+// dropsMax is how often a move or a restore connects again to copy one state. That halves the largest piece down to
+// bulk.BytesMin.
+const dropsMax = 7
 
 // ErrInterrupted matches the errors of Move and Restore that are failed calls to a node: trying again may help.
 var ErrInterrupted = errors.New("a call to a node failed")
@@ -46,6 +51,7 @@ type session struct {
 
 // member is a node that a session has reached.
 type member struct {
+	node     Node
 	name     string
 	location string // location is what locationOf returns.
 	conn     Conn
@@ -78,7 +84,7 @@ func (s *session) call(m *member, do func(context.Context) error) error {
 // connect returns the nodes that answer, and the errors of the others.
 func (s *session) connect(nodes []Node) (reached []*member, connectErr error) {
 	for _, node := range nodes {
-		m := &member{name: node.Name(), location: locationOf(node)}
+		m := &member{node: node, name: node.Name(), location: locationOf(node)}
 		err := s.call(m, func(ctx context.Context) (err error) {
 			if m.conn, err = node.Connect(ctx); err == nil {
 				s.members = append(s.members, m)
@@ -93,6 +99,30 @@ func (s *session) connect(nodes []Node) (reached []*member, connectErr error) {
 		}
 	}
 	return reached, connectErr
+}
+
+// retryIfDropped calls transfer, and calls it again on a new connection whenever the node drops one during a large
+// piece. The session's promise outlasts a connection.
+func (s *session) retryIfDropped(m *member, transfer func() error) error {
+	for drops := 0; ; drops++ {
+		err := transfer()
+		if !errors.Is(err, bulk.ErrDropped) || drops == dropsMax {
+			return err
+		}
+		err = s.call(m, func(ctx context.Context) error {
+			conn, err := m.node.Connect(ctx)
+			if err != nil {
+				return err
+			}
+			_ = m.conn.Close() // It is broken already.
+			m.conn = conn
+			m.record, err = conn.Record(ctx)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
 }
 
 // relabel takes the members' promises in a new term and changes their labels, in order. It fails on a label that
@@ -129,14 +159,20 @@ func (s *session) relabelInTerm(members []*member, to label) error {
 // readImages returns what the members store, the newest first. It also confirms that they all still hold their promise.
 func (s *session) readImages(members []*member) (images []Image, _ error) {
 	for _, m := range members {
-		ctx, cancel := context.WithTimeout(s.ctx, readStateTimeout)
-		justRead := func(read func() error) error { return read() }
-		state, err := readState(ctx, m.conn, s.promise, m.record.Remembers, justRead)
-		cancel()
+		err := s.retryIfDropped(m, func() error {
+			ctx, cancel := context.WithTimeout(s.ctx, readStateTimeout)
+			defer cancel()
+			justRead := func(read func() error) error { return read() }
+			state, err := readState(ctx, m.conn, s.promise, m.record.Remembers, justRead)
+			if err != nil {
+				return nodeError{m.name, err}
+			}
+			images = append(images, Image{m.record, state})
+			return nil
+		})
 		if err != nil {
-			return nil, nodeError{m.name, err}
+			return nil, err
 		}
-		images = append(images, Image{m.record, state})
 	}
 	slices.SortFunc(images, func(a, b Image) int {
 		if order := b.Record.Last.Compare(a.Record.Last); order != 0 {
@@ -186,20 +222,28 @@ func (s *session) writeImage(members []*member, image Image) error {
 	delete(image.State, KeyFollowers)
 	last := image.Record.Last
 	last.Term = s.promise.Term
-	parts := newHistory(image.State, last).parts()
+	h := newHistory(image.State, last)
 	for _, m := range members {
-		for i, part := range parts {
-			putPart := func(ctx context.Context) error { return m.conn.Put(ctx, s.promise, i, part) }
-			if err := s.call(m, putPart); err != nil {
-				return err
-			}
-		}
-		endReload := func(ctx context.Context) error { return m.conn.End(ctx, s.promise, len(parts), last) }
-		if err := s.call(m, endReload); err != nil {
+		if err := s.retryIfDropped(m, func() error { return s.reload(m, h) }); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// reload writes a whole state to a member. The parts that a dropped attempt has left there have entries of the same
+// state, so they stay, and the numbering goes on after them.
+func (s *session) reload(m *member, h *history) error {
+	partBytes, _ := m.record.writeBounds()
+	next := m.record.Parts
+	for _, part := range h.parts(partBytes) {
+		putPart := func(ctx context.Context) error { return m.conn.Put(ctx, s.promise, next, part) }
+		if err := s.call(m, putPart); err != nil {
+			return err
+		}
+		next++
+	}
+	return s.call(m, func(ctx context.Context) error { return m.conn.End(ctx, s.promise, next, h.newest()) })
 }
 
 // formatOf returns the newest format among the members' labels; 0 if they have none.

@@ -54,6 +54,7 @@ type conn struct {
 	wire   net.Conn
 	client *redis.Client
 	redis  *redis.Conn
+	limits *pieceLimits
 
 	stop     func() // stop ends watchAddress, watchSentinels and watchHosts.
 	watching sync.WaitGroup
@@ -112,6 +113,7 @@ func (c *conn) prepare(ctx context.Context) error {
 	}
 	_, _, before := cutPromised(promised.Val())
 	c.id = s.info["run_id"]
+	c.limits = c.node.limitsOf(c.id)
 	c.run = s.run(before)
 	c.durable = s.durable
 	c.replicated = s.replicated()
@@ -238,7 +240,7 @@ func (c *conn) record(values []any) (record quorum.Record, outcome string) {
 		Remembers: text(1) == "1", Cluster: text(3), Parts: int(integer(text(5))),
 		Leader: text(6), Longest: millis.Parse(text(7)),
 		Time: time.Unix(integer(text(8)), integer(text(9))*1000), Durable: c.durable, Full: c.full, Bulk: true,
-		LowMemory: c.lowMemory, Server: c.id, FailsOver: c.node.FailsOver(),
+		LowMemory: c.lowMemory, Server: c.id, FailsOver: c.node.FailsOver(), WriteBytesMax: c.limits.write.load(),
 	}
 	record.Unheard, _ = c.unheard.Load().(string)
 	hosts, _ := c.node.survey.Load().(survey)
@@ -315,7 +317,7 @@ func (c *conn) Read(
 		return nil, "", values[0] == int64(1), c.stillMaster(ctx)
 	}
 	read := c.scan
-	if cursor == "" || c.entrySize > smallEntryMax {
+	if cursor == "" || c.entrySize > smallEntryMax || c.limits.read.load() > 0 {
 		read = c.scanBounded
 	}
 	if cursor == "" {
@@ -325,7 +327,7 @@ func (c *conn) Read(
 	began := time.Now()
 	fields, next, remembers, err := read(ctx, p, cursor)
 	if err != nil {
-		return nil, "", false, err
+		return nil, "", false, c.limits.read.lowerIfDropped(err, c.pageBytes())
 	}
 	page = make([]quorum.Entry, 0, len(fields)/2)
 	size := 0
@@ -372,7 +374,11 @@ func (c *conn) scan(
 func (c *conn) scanBounded(
 	ctx context.Context, p quorum.Promise, cursor string,
 ) (fields []string, next string, remembers bool, err error) {
-	c.begin(readScript, c.proof(p), cursor, c.scale*quorum.MergeMax, c.scale*quorum.PartMax)
+	c.begin(readScript, c.proof(p), cursor, c.scale*quorum.MergeMax, c.pageBytes())
+	limited := c.limits.read.load() > 0
+	if limited {
+		c.args = append(c.args, smallValueMax)
+	}
 	answer, err := c.call(ctx)
 	if err != nil {
 		return nil, "", false, err
@@ -380,7 +386,11 @@ func (c *conn) scanBounded(
 	values, _ := answer.([]any)
 	next, _ = values[1].(string)
 	fields, err = redis.NewCmdResult(values[2], nil).StringSlice()
-	return fields, next, values[0] == int64(1), err
+	if err != nil || !limited {
+		return fields, next, values[0] == int64(1), err
+	}
+	remembers, err = c.fetchOmitted(ctx, p, fields)
+	return fields, next, remembers, err
 }
 
 func (c *conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.Last, entries []quorum.Entry) error {
@@ -394,7 +404,7 @@ func (c *conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.La
 	}
 	c.args = append(c.args, ".last", lastOf(last))
 	c.add(entries)
-	return c.store(ctx, last)
+	return c.explainWrite(c.store(ctx, last), entries)
 }
 
 // store is call for a script that makes last the node's newest batch.
@@ -419,7 +429,7 @@ func (c *conn) Put(ctx context.Context, p quorum.Promise, i int, entries []quoru
 	c.begin(putScript, c.proof(p), i)
 	c.add(entries)
 	_, err := c.call(ctx)
-	return err
+	return c.explainWrite(err, entries)
 }
 
 func (c *conn) End(ctx context.Context, p quorum.Promise, parts int, last quorum.Last) error {

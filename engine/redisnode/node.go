@@ -75,6 +75,7 @@ type Node struct {
 	roots         atomic.Pointer[x509.CertPool] // roots has the certificates of ca, from when it was last readable.
 	ids           atomic.Value                  // ids is a []string. See clusterIDs.
 	survey        atomic.Value                  // survey is the latest survey.
+	limits        atomic.Pointer[pieceLimits]
 	trail         *trail
 	mayMove       atomic.Bool // mayMove says that a server at the address has shown a sign of replication.
 }

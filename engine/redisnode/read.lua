@@ -1,5 +1,6 @@
 -- Answers whether the node remembers and, with a cursor, the next one and a page of the state.
--- ARGV: the promise, the cursor, how many entries and bytes a page has, about.
+-- ARGV: the promise, the cursor, how many entries and bytes a page has, about; optionally the size above which a
+-- value is answered as empty once the page is full.
 local promised, fields = unpack(redis.call('HMGET', KEYS[1], '.promised', '.fields'))
 if promised ~= ARGV[1] then
   return {err = 'REFUSED it has promised ' .. (promised or 'nobody')}
@@ -14,8 +15,9 @@ repeat
   local found
   cursor, found = unpack(redis.call('HSCAN', KEYS[1], cursor, 'COUNT', '10'))
   for i = 1, #found do
-    page[length + i] = found[i]
     bytes = bytes + #found[i]
+    local omitted = ARGV[5] and i % 2 == 0 and #found[i] > tonumber(ARGV[5]) and bytes > tonumber(ARGV[4])
+    page[length + i] = omitted and '' or found[i]
   end
   length = length + #found
 until cursor == '0' or length >= 2 * ARGV[3] or bytes >= tonumber(ARGV[4])

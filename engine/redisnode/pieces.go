@@ -1,0 +1,105 @@
+package redisnode
+
+// Redis drops a client whose request or reply exceeds maxmemory-clients or client-output-buffer-limit. It gives no
+// reason, and many services hide their settings. So a node takes a connection that broke during a large read or write
+// as a sign of such a limit. If a page of 8 MiB fails, later pages have at most 4 MiB, and then 2 MiB.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/permitd/permitd/engine/internal/bulk"
+	"github.com/permitd/permitd/engine/internal/errno"
+	"github.com/permitd/permitd/engine/quorum"
+)
+
+// pieceLimits has what the connections to one Redis process have learned.
+type pieceLimits struct {
+	server      string // server is the run_id of that process.
+	read, write pieceLimit
+}
+
+// limitsOf returns the limits for the process with this run_id. A new process starts without any, because the end of
+// the old one may be what broke the connection.
+func (n *Node) limitsOf(server string) *pieceLimits {
+	limits := n.limits.Load()
+	if limits == nil || limits.server != server {
+		limits = &pieceLimits{server: server}
+		n.limits.Store(limits)
+	}
+	return limits
+}
+
+// pieceLimit is the most bytes to read or to write at once. It is 0 while there is no limit.
+type pieceLimit struct{ bytes atomic.Int64 }
+
+func (l *pieceLimit) load() int { return int(l.bytes.Load()) }
+
+// lowerIfDropped takes the error of a piece of so many bytes. If Redis dropped the connection and the piece was large,
+// it lowers the limit and returns a bulk.ErrDropped. It returns any other error unchanged.
+func (l *pieceLimit) lowerIfDropped(err error, bytes int) error {
+	dropped := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
+		errno.Of(err) == syscall.ECONNRESET || errno.Of(err) == syscall.EPIPE
+	if !dropped || bytes < bulk.BytesMin {
+		return err
+	}
+	half := max(bytes/2, bulk.BytesMin)
+	if l.load() == 0 || half < l.load() {
+		l.bytes.Store(int64(half))
+	}
+	// The cause is not wrapped, because people would then be shown only the system error in it.
+	return fmt.Errorf("%w (%s); if this repeats, raise maxmemory-clients and client-output-buffer-limit in Redis",
+		bulk.ErrDropped, err.Error())
+}
+
+// explainWrite is lowerIfDropped for the result of writing these entries.
+func (c *conn) explainWrite(err error, entries []quorum.Entry) error {
+	if err == nil {
+		return nil
+	}
+	bytes := 0
+	for _, e := range entries {
+		bytes += len(e.Key) + len(e.Value)
+	}
+	return c.limits.write.lowerIfDropped(err, bytes)
+}
+
+// pageBytes returns about how large the next page may be.
+func (c *conn) pageBytes() int {
+	if limit := c.limits.read.load(); limit > 0 {
+		return min(limit, c.scale*quorum.PartMax)
+	}
+	return c.scale * quorum.PartMax
+}
+
+// smallValueMax is the size in bytes up to which a value still joins a page that has reached the limit. HSCAN finds ten
+// or more entries at a time, which can be megabytes too many. So read.lua omits the larger values.
+const smallValueMax = 2 << 10
+
+// fetchOmitted fills in the values that read.lua has omitted, with one request for each. As in scan, the promise is
+// checked last. That check also shows a key which was deleted meanwhile.
+func (c *conn) fetchOmitted(ctx context.Context, p quorum.Promise, fields []string) (remembers bool, err error) {
+	defer c.closeAfter(ctx)()
+	for i := 0; i+1 < len(fields); i += 2 {
+		if fields[i+1] != "" {
+			continue
+		}
+		fields[i+1], err = c.redis.HGet(ctx, c.node.state, fields[i]).Result()
+		if err != nil && !errors.Is(err, redis.Nil) {
+			return false, explain(err)
+		}
+	}
+	c.begin(readScript, c.proof(p), "")
+	answer, err := c.call(ctx)
+	if err != nil {
+		return false, err
+	}
+	values, _ := answer.([]any)
+	return values[0] == int64(1), nil
+}

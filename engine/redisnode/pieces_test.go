@@ -1,0 +1,227 @@
+package redisnode_test
+
+import (
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/redisnode"
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// clientLimits are settings with which Redis stores the entries of policyModules, but drops a connection that carries
+// too many of them at once. The tight ones have room for little more than one entry.
+var clientLimits = map[string][]string{
+	"client memory":       {"--maxmemory", "100mb", "--maxmemory-clients", "5%"},
+	"output buffer":       {"--client-output-buffer-limit", "normal 4mb 0 0"},
+	"tight client memory": {"--maxmemory-clients", "700kb"},
+	"tight output buffer": {"--client-output-buffer-limit", "normal 400kb 0 0"},
+}
+
+// policyModules returns as much as five policies of 3 MiB, in entries of the size that policies use.
+func policyModules() map[string]string {
+	state := map[string]string{}
+	for i := range 60 {
+		state[fmt.Sprint("module/", i)] = strings.Repeat(fmt.Sprintf("%4d", i), 64<<10)
+	}
+	return state
+}
+
+// newNodes returns nodes that know nothing of their servers yet, like those of a process that has just started.
+func newNodes(t *testing.T, servers ...*redistest.Server) (nodes []quorum.Node) {
+	for _, server := range servers {
+		nodes = append(nodes, node(t, redisnode.Config{Addr: server.Addr}))
+	}
+	return nodes
+}
+
+// replica is a quorum.Replica with its reigns and its log.
+type replica struct {
+	*quorum.Replica
+	reigns  chan *quorum.Reign
+	logPath string
+}
+
+func startReplica(t *testing.T, servers ...*redistest.Server) *replica {
+	t.Helper()
+	r := &replica{reigns: make(chan *quorum.Reign, 100), logPath: filepath.Join(t.TempDir(), "log")}
+	logFile, err := os.Create(r.logPath)
+	must(t, err)
+	t.Cleanup(func() { _ = logFile.Close() })
+	r.Replica, err = quorum.Open(quorum.Config{
+		Nodes: newNodes(t, servers...),
+		Hasty: true,
+		Log:   slog.New(slog.NewTextHandler(logFile, nil)),
+		Lead: func(reign *quorum.Reign) {
+			r.reigns <- reign
+			<-reign.Done()
+		},
+	})
+	must(t, err)
+	t.Cleanup(r.Close)
+	return r
+}
+
+func (r *replica) log() string {
+	text, _ := os.ReadFile(r.logPath) // A test that waits for a text shows the empty log.
+	return string(text)
+}
+
+// commit writes each entry in a batch of its own.
+func commit(t *testing.T, reign *quorum.Reign, state map[string]string) {
+	t.Helper()
+	for key, value := range state {
+		committed := make(chan struct{})
+		reign.Write([]quorum.Entry{{Key: key, Value: value}}, func() { close(committed) })
+		testenv.Receive(t, "the commit of "+key, committed)
+	}
+}
+
+// store leaves a state on an empty server.
+func store(t *testing.T, state map[string]string, server *redistest.Server) {
+	t.Helper()
+	r := startReplica(t, server)
+	commit(t, testenv.Receive(t, "the first reign", r.reigns), state)
+	r.Close()
+}
+
+func expectEntries(t *testing.T, got, want map[string]string) {
+	t.Helper()
+	for key, value := range want {
+		if got[key] != value {
+			t.Errorf("%s has %d bytes that begin with %.8q, want %d that begin with %.8q",
+				key, len(got[key]), got[key], len(value), value)
+		}
+	}
+}
+
+func TestAStateIsMovedElectedAndBackedUpDespiteRedisLimitsForAClient(t *testing.T) {
+	t.Parallel()
+	for name, limits := range clientLimits {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			from, to := redistest.Start(t, limits...), redistest.Start(t, limits...)
+			want := policyModules()
+			store(t, want, from)
+
+			must(t, quorum.Move(t.Context(), quorum.MoveConfig{From: newNodes(t, from), To: newNodes(t, to)}))
+			reign := testenv.Receive(t, "a reign on the new node", startReplica(t, to).reigns)
+
+			expectEntries(t, reign.State(), want)
+			expectEntries(t, reign.Snapshot().State, want)
+		})
+	}
+}
+
+func TestARestoreWritesSmallerPiecesAfterRedisDroppedOne(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t, "--maxmemory-clients", "300kb")
+	want := map[string]string{}
+	for i := range 200 {
+		want[fmt.Sprint("small/", i)] = strings.Repeat(fmt.Sprintf("%4d", i), 2<<10)
+	}
+	store(t, want, server)
+
+	_, err := quorum.Restore(t.Context(), quorum.RestoreConfig{
+		Nodes: newNodes(t, server),
+		Wait:  func(map[string]string) time.Duration { return 0 },
+		Check: func(_, _ string) error { return nil },
+	})
+
+	must(t, err)
+	expectEntries(t, testenv.Receive(t, "a reign", startReplica(t, server).reigns).State(), want)
+}
+
+func TestNodesAreReloadedAndScrubbedDespiteRedisLimitsForAClient(t *testing.T) {
+	t.Parallel()
+	limits := slices.Concat(clientLimits["client memory"], clientLimits["output buffer"])
+	damaged, emptied := redistest.Start(t, limits...), redistest.Start(t, limits...)
+	r := startReplica(t, damaged, emptied, redistest.Start(t))
+	reign := testenv.Receive(t, "the first reign", r.reigns)
+	// No scrub begins while a node is away.
+	emptied.Kill()
+	commit(t, reign, policyModules())
+	commit(t, reign, map[string]string{"probe": "intact"})
+	damaged.Do("HSET", "permitd:state", "probe", "damaged")
+
+	emptied.Restart()
+
+	for name, server := range map[string]*redistest.Server{"emptied": emptied, "damaged": damaged} {
+		testenv.AwaitEqual(t, "the probe on the "+name+" node", "intact", func() string {
+			probe, _ := server.Try("HGET", "permitd:state", "probe") // It is missing until the reload ends.
+			return fmt.Sprint(probe)
+		})
+	}
+}
+
+func TestBatchesThatRedisDropsTogetherAreWrittenApart(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t, "--maxmemory-clients", "300kb", "--appendonly", "yes", "--appendfsync", "always")
+	r := startReplica(t, server)
+	reign := testenv.Receive(t, "the first reign", r.reigns)
+	const batches = 200
+
+	for i := range batches {
+		reign.Write([]quorum.Entry{{Key: fmt.Sprint("small/", i), Value: strings.Repeat("x", 8<<10)}}, nil)
+	}
+
+	testenv.AwaitEqual(t, "whether the last batch is stored", int64(1), func() int64 {
+		return server.Do("HEXISTS", "permitd:state", fmt.Sprint("small/", batches-1)).(int64)
+	})
+}
+
+func TestRedisLimitsAreNamedWhenEvenOneEntryIsTooLarge(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	store(t, map[string]string{"module": strings.Repeat("x", 256<<10)}, server)
+	server.Do("CONFIG", "SET", "client-output-buffer-limit", "normal 100kb 0 0")
+	const advice = "raise maxmemory-clients and client-output-buffer-limit"
+
+	r := startReplica(t, server)
+	testenv.AwaitText(t, advice, r.log)
+	r.Close()
+	err := quorum.Move(t.Context(), quorum.MoveConfig{From: newNodes(t, server), To: newNodes(t, redistest.Start(t))})
+
+	if err == nil || !strings.Contains(err.Error(), advice) {
+		t.Errorf("the move returned %v, want an error with %q", err, advice)
+	}
+}
+
+func TestWritesAreLimitedOnlyFromADroppedLargeWriteUntilRedisRestarts(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	n := node(t, redisnode.Config{Addr: server.Addr})
+	dropWrite := func(valueBytes int) {
+		conn, p, _ := filled(t, n)
+		server.Do("CLIENT", "KILL", "TYPE", "normal")
+		err := conn.Put(t.Context(), p, 0, []quorum.Entry{{Value: strings.Repeat("x", valueBytes)}})
+		if err == nil {
+			t.Fatal("a write on a closed connection succeeded, want an error")
+		}
+	}
+	for _, step := range []struct {
+		name string
+		do   func()
+		want int
+	}{
+		{name: "a small write is dropped", do: func() { dropWrite(10 << 10) }, want: 0},
+		{name: "a large write is dropped", do: func() { dropWrite(1 << 20) }, want: 512 << 10},
+		{name: "a larger batch is dropped", do: func() { dropWrite(4 << 20) }, want: 512 << 10},
+		{name: "half is below the smallest size", do: func() { dropWrite(100 << 10) }, want: 64 << 10},
+		{name: "Redis restarts", do: func() { server.Restart() }, want: 0},
+	} {
+		step.do()
+
+		got := mustRecord(t, connect(t, n)).WriteBytesMax
+		if got != step.want {
+			t.Errorf("%s: WriteBytesMax is %d, want %d", step.name, got, step.want)
+		}
+	}
+}
