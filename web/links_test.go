@@ -13,12 +13,13 @@ import (
 	"github.com/chromedp/chromedp"
 )
 
-// releasedHeading is a link to a heading of release 0.10, and the link to the place that has its text today.
+// releasedHeading is a link to a heading of a release since 0.10, and the link to the place that has its text today.
 type releasedHeading struct{ old, now string }
 
 func releasedHeadings(t *testing.T) (headings []releasedHeading) {
 	t.Helper()
-	for line := range strings.Lines(string(readPage(t, "testdata/headings-0.10.txt"))) {
+	lists := slices.Concat(readPage(t, "testdata/headings-0.10.txt"), readPage(t, "testdata/headings-0.11.txt"))
+	for line := range strings.Lines(string(lists)) {
 		if links := strings.Fields(line); len(links) > 0 && links[0] != "#" {
 			headings = append(headings, releasedHeading{old: links[0], now: links[len(links)-1]})
 		}
@@ -41,7 +42,7 @@ func TestEveryReleasedHeadingHasAPlaceAndNoStub(t *testing.T) {
 	t.Parallel()
 	for _, h := range releasedHeadings(t) {
 		if !leadsStraightToText(h.now) {
-			t.Errorf("%s is gone: write the new place of %s into testdata/headings-0.10.txt", h.now, h.old)
+			t.Errorf("%s is gone: write the new place of %s into testdata/headings-*.txt", h.now, h.old)
 		}
 		if h.old != h.now && leadsStraightToText(h.old) {
 			t.Errorf("%s exists, so a link to it stays there, want it to lead to %s", h.old, h.now)

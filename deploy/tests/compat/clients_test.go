@@ -190,6 +190,14 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 			{"run db -- PERMITD run db --wait 0 -- true", "in use", 75},
 			{"run db -- PERMITD run db --wait 0 --reentrant -- echo shared", "shared", 0},
 		},
+		released.V11: {
+			{"create api --quota tokens=100/month", "api", 0},
+			{"topup api tokens 50", "150 of 150", 0},
+			{"topup api tokens 50 --undo", "100 of 100", 0},
+			{"policy put gold MODULE", "sha256", 0},
+			{"policy bind db gold", "db", 0},
+			{"policy shadow db gold --keep-settings", "db", 0},
+		},
 	}
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		if scripts[r] == nil {

@@ -109,6 +109,9 @@ func populate(s *server, r released.Release) answers {
 	if r.Since(released.V06) {
 		populateObserving(s, a)
 	}
+	if r.Since(released.V11) {
+		populateTopUps(s, a)
+	}
 	if r.Since(released.V04) {
 		populateQuotas(s, a)
 		s.expect(204, "POST /v1/secret/rotate", "") // the leases above keep their old secret
@@ -204,6 +207,20 @@ func verifyObserving(s *server, a answers) {
 	s.expect(200, "POST "+semaphores+"observed/acquire", "ttl=0&key=over").has(s.t, "id="+a["over limit"].text("id"), "over_limit=true")
 }
 
+// populateTopUps stores what release 0.11 added to a budget.
+func populateTopUps(s *server, a answers) {
+	const name = semaphores + "topped-up"
+	s.expect(201, "PUT "+name, `{"budgets":{"tokens":{"rate":"100/8760h"},"monthly":{"quota":1000,"per":"month"}}}`)
+	s.expect(200, "POST "+name+"/consume", "cost.tokens=70")
+	a["rate topped up"] = s.expect(200, "POST "+name+"/topup", "budget=tokens&amount=20")
+	a["quota topped up"] = s.expect(200, "POST "+name+"/topup", "budget=monthly&amount=500")
+}
+
+// verifyTopUps does not look at the quota, since its top-up ends with the month.
+func verifyTopUps(s *server) {
+	s.expect(200, "GET "+semaphores+"topped-up", "").has(s.t, "status.balances.tokens=50")
+}
+
 // verify checks that a server has all that populate stored, and that the holders can go on.
 func verify(s *server, r released.Release, a answers) {
 	t := s.t
@@ -218,6 +235,9 @@ func verify(s *server, r released.Release, a answers) {
 	}
 	if r.Since(released.V06) {
 		verifyObserving(s, a)
+	}
+	if r.Since(released.V11) {
+		verifyTopUps(s)
 	}
 	got := s.expect(200, "GET "+semaphores+oddName, "")
 	for path, want := range a["definition"] {

@@ -155,6 +155,11 @@ func tour(s *server, r released.Release) answers {
 	if r.Since(released.V10) {
 		rest(200, "GET /v1/policies/gold/decisions?denials=true", "")
 	}
+	if r.Since(released.V11) {
+		populateTopUps(s, a)
+		rest(200, "GET "+semaphores+"topped-up", "")
+		rest(404, "POST "+semaphores+"topped-up/waiters/0000000000000000/promote", "")
+	}
 
 	_, metrics := s.request("GET /metrics", "")
 	a["metrics"] = document{}
