@@ -16,7 +16,7 @@ core="redis-server:redis-server"
 languages="git:git cc:build-essential virtualenv:virtualenv javac:default-jdk-headless mvn:maven"
 case $purpose in
 core) programs=$core ;;
-all) programs="$core $languages nginx:nginx-light chromium:chromium firefox-esr:firefox-esr curl:curl haproxy:haproxy promtool:prometheus systemd-analyze:systemd" ;;
+all) programs="$core $languages nginx:nginx-light chromium:chromium firefox-esr:firefox-esr curl:curl ps:procps haproxy:haproxy promtool:prometheus systemd-analyze:systemd" ;;
 lint) programs="$languages shellcheck:shellcheck luacheck:lua-check cppcheck:cppcheck" ;;
 *) echo "usage: $0 [core|all|lint]" >&2; exit 2 ;;
 esac
@@ -38,7 +38,7 @@ name_programs() {
 		default-jdk-headless) formulae="$formulae openjdk" ;;
 		lua-check) formulae="$formulae luacheck" ;;
 		# These are part of the system, or have no formula.
-		build-essential | chromium* | firefox-esr | systemd) ;;
+		build-essential | procps | chromium* | firefox-esr | systemd) ;;
 		*) formulae="$formulae $deb" ;;
 		esac
 	done

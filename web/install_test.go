@@ -68,6 +68,7 @@ func TestTheProgramAndEachClientInstallAsTheManualSays(t *testing.T) {
 		r.env = append(r.env, "SRC="+root, "BIN="+releaseBin, "DIST="+dist, "GOWORK=off", "PYTHONPATH=", "PIP_COMPILE=false",
 			"JAVA_TOOL_OPTIONS=-XX:TieredStopAtLevel=1 -XX:+UseSerialGC", "npm_config_audit=false", "npm_config_update_notifier=false",
 			"PIP_CONSTRAINT="+pinned, "PIP_BUILD_CONSTRAINT="+pinned)
+		r.env = append(r.env, testenv.DownloadEnv()...)
 		r.openShell()
 		return r
 	}

@@ -7,6 +7,9 @@
 //
 // A test that lacks something although its size has it is skipped, and the last lines of the run say what was lacking.
 // If $CI is "true", the test fails instead.
+//
+// Importing the package isolates the tests from the terminal and the variables of the person who runs them: see
+// isolate.go.
 package testenv
 
 import (
@@ -35,7 +38,16 @@ var HTTP = &http.Client{Timeout: Patience}
 const commandMax = 8 * time.Minute
 
 // coreTools are the programs that the tests of `make test` may need.
-var coreTools = []string{"go", "sh", "redis-server", "setpriv"}
+var coreTools = []string{"go", "sh", "redis-server", "env", "setpriv", "setsid", "timeout"}
+
+// fullVersions has the tools of which BusyBox has a smaller version, with the package that has the full one, and with
+// arguments that only the full one accepts.
+var fullVersions = map[string]struct{ source, probe string }{
+	"env":     {source: "coreutils", probe: "--default-signal true"},
+	"setpriv": {source: "util-linux", probe: "--version"},
+	"setsid":  {source: "util-linux", probe: "-fw true"},
+	"timeout": {source: "coreutils", probe: "--foreground 60 true"},
+}
 
 // Need skips the test unless its size has all tools, and they are installed. A tool is a program on $PATH or in
 // /usr/sbin, or the path of a program. Like t.Skip, it must be called from the test's goroutine.
@@ -46,6 +58,12 @@ func Need(t testing.TB, tools ...string) {
 	for _, tool := range tools {
 		if !slices.Contains(coreTools, tool) {
 			Extended(t)
+		}
+		if full, ok := fullVersions[tool]; ok {
+			if Command(tool, strings.Fields(full.probe)...).Run() != nil {
+				missing = append(missing, tool+" of "+full.source)
+			}
+			continue
 		}
 		if executable(tool) || executable("/usr/sbin/"+tool) {
 			continue

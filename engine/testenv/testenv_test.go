@@ -79,6 +79,23 @@ func TestWhatIsLeftOutIsReportedAndFailsInCIUnlessItBelongsToALargerSize(t *test
 	}
 }
 
+func TestAToolThatLacksOptionsAsInBusyBoxIsMissing(t *testing.T) {
+	Need(t, "sh")
+	dir := t.TempDir()
+	err := os.WriteFile(filepath.Join(dir, "setsid"), []byte("#!/bin/sh\ncase $1 in -*) exit 1 ;; esac\n"), 0o700)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir)
+	t.Setenv("CI", "true")
+
+	r := record(t, func(t testing.TB) { Need(t, "setsid") })
+
+	if want := "needs setsid of util-linux,"; !strings.HasPrefix(r.message, want) {
+		t.Errorf("the test %s with %q, want %q", r.outcome, r.message, want)
+	}
+}
+
 func TestAnAddressStaysReservedWhileItsServerRestarts(t *testing.T) {
 	addr := Address(t)
 	port := int(netip.MustParseAddrPort(addr).Port())

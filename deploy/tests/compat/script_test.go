@@ -64,9 +64,8 @@ func newTerminal(t *testing.T, program string) *terminal {
 	dir := t.TempDir()
 	check(t, os.Symlink(program, filepath.Join(dir, "permitd")))
 	check(t, os.WriteFile(filepath.Join(dir, "gold.wasm"), []byte(guest(released.Last, "c/gold.wasm")), 0o600))
-	env := slices.DeleteFunc(os.Environ(), func(variable string) bool { return strings.HasPrefix(variable, "PERMITD_") })
 	url := start(t, program, "--data=:memory:").url
-	return &terminal{t, dir, append(env, "PERMITD_URL="+url, "PATH="+dir+":"+os.Getenv("PATH"))}
+	return &terminal{t, dir, append(os.Environ(), "PERMITD_URL="+url, "PATH="+dir+":"+os.Getenv("PATH"))}
 }
 
 // outcome is what a script can learn from a command.

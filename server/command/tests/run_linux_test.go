@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
@@ -33,8 +34,20 @@ type testJob struct {
 func newTestJob(t *testing.T, url string, args ...string) testJob {
 	j := testJob{process(t, append([]string{"run", t.Name(), "--limit", "1", "--url", url}, args...)...), t}
 	j.Dir, j.SysProcAttr = t.TempDir(), &syscall.SysProcAttr{Setsid: true}
+	j.needToolsOf(strings.Join(args, " "))
 	j.write("worker", slowWorker)
 	return j
+}
+
+// systemTool matches a call of a tool that BusyBox has only in part. Its env lacks only the long options.
+var systemTool = regexp.MustCompile(`(?:^|[\s'"(])(setpriv |setsid |timeout |env --)`)
+
+// needToolsOf declares the system tools that a script calls.
+func (j testJob) needToolsOf(script string) {
+	j.t.Helper()
+	for _, call := range systemTool.FindAllStringSubmatch(script, -1) {
+		testenv.Need(j.t, strings.Fields(call[1])[0])
+	}
 }
 
 func (j testJob) check(err error) {
@@ -45,6 +58,7 @@ func (j testJob) check(err error) {
 }
 
 func (j testJob) write(name, text string) {
+	j.needToolsOf(text)
 	syscall.ForkLock.RLock() // a parallel test's fork would keep the file busy
 	defer syscall.ForkLock.RUnlock()
 	j.check(os.WriteFile(filepath.Join(j.Dir, name), []byte(text), 0o755))

@@ -15,6 +15,7 @@ import (
 // newScript returns a shell in which $run is permitd run with a limit of 2, and $P is permitd.
 func newScript(t *testing.T, url, script string) testJob {
 	j := newTestJob(t, url)
+	j.needToolsOf(script)
 	// A job does not inherit BE_PERMITD, and without it the test binary would run all tests.
 	program := "env BE_PERMITD=1 " + j.Path
 	j.Env = append(j.Env, "P="+program, "run="+program+" run --limit 2", "PERMITD_URL="+url)

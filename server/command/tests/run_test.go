@@ -398,6 +398,9 @@ func TestControlCEndsACommandAndTheLoopAroundIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	shell := exec.Command("bash", "-c", `for i in 1 2 3; do BE_PERMITD=1 "$0" run job --limit 1 --url "$1" -c 'echo round '$i'; exec sleep 1000'; done; echo the loop went on`, self, url)
+	if shell.Err != nil {
+		testenv.Missing(t, "bash") // Need would leave the test to make test-all.
+	}
 	terminal, err := pty.Start(shell)
 	if err != nil {
 		t.Fatal(err)

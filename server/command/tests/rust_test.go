@@ -35,6 +35,7 @@ func (p rustProject) shell(script string) (string, error) {
 	}
 	cmd := testenv.Command("sh", "-c", script)
 	cmd.Dir, cmd.Env = p.dir, append(os.Environ(), "PATH="+tools+":"+os.Getenv("PATH"))
+	cmd.Env = append(cmd.Env, testenv.DownloadEnv()...)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

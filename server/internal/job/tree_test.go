@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	_ "github.com/permitd/permitd/engine/testenv" // It isolates the tests from the terminal.
 )
 
 func TestOnlyAProcessThatIsKnownToBeInAnotherSessionIsKept(t *testing.T) {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	_ "github.com/permitd/permitd/engine/testenv" // It isolates the tests from the terminal.
 )
 
 func TestAReportAddsUpItsValidLines(t *testing.T) {
