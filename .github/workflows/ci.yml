@@ -75,26 +75,35 @@ jobs:
       - run: docker exec permitd /permitd acquire exports --limit 1 --ttl 1h --url http://127.0.0.1:8000
       - run: docker cp permitd:/licenses/THIRD_PARTY_NOTICES.txt - | grep -a wazero
 
+  # CONTRIBUTING.md says what a maintainer must set up.
   release:
     if: startsWith(github.ref, 'refs/tags/v')
-    needs: [ci, race, govulncheck]
+    needs: [ci, race, govulncheck, platforms, image]
     runs-on: ubuntu-latest
     permissions:
       contents: write
+    env:
+      PRERELEASE: ${{ contains(github.ref_name, '-') }}
+      PUSH_IMAGE: ${{ secrets.DOCKER_TOKEN != '' }} # The condition of a step cannot read a secret.
     steps:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0}
       - uses: actions/setup-go@v6
         with: {go-version: "1.26", check-latest: true} # go.mod names 1.26.0, which lacks the security fixes since
       - run: make release
-      - run: gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --generate-notes
+      - run: gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --generate-notes --prerelease="$PRERELEASE"
         env:
           GH_TOKEN: ${{ github.token }}
-      - uses: docker/setup-buildx-action@v4
-      - uses: docker/login-action@v4
+      - if: env.PUSH_IMAGE == 'true'
+        uses: docker/setup-buildx-action@v4
+      - if: env.PUSH_IMAGE == 'true'
+        uses: docker/login-action@v4
         with:
           username: permitd
           password: ${{ secrets.DOCKER_TOKEN }}
-      - run: >-
-          docker buildx build --platform linux/amd64,linux/arm64 --build-arg VERSION="${GITHUB_REF_NAME#v}"
-          --tag "permitd/permitd:${GITHUB_REF_NAME#v}" --tag permitd/permitd:latest --push .
+      - if: env.PUSH_IMAGE == 'true'
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          tags=(--tag "permitd/permitd:$version")
+          [ "$PRERELEASE" = true ] || tags+=(--tag permitd/permitd:latest)
+          docker buildx build --platform linux/amd64,linux/arm64 --build-arg VERSION="$version" "${tags[@]}" --push .
