@@ -52,7 +52,7 @@
 // An upload goes through parsing (package wasm), the checks of imports and exports, a compiler in a child process, and
 // a trial with a dozen requests. Then the module is stored in the state of the engine, and new requests are weighed by
 // it. Only the leader runs policies. A new leader loads those that are bound: interpreted at once, and compiled as soon
-// as that is done.
+// as that is done. retention.go decides which versions an upload deletes.
 //
 // The built-in policies are modules of guests/c that are embedded in the program instead of stored.
 //

@@ -156,7 +156,7 @@ func TestNamesAndSizesAreBounded(t *testing.T) {
 		t.Errorf("9 MiB: got %v, want a refusal at the stage limits", err)
 	}
 	put(t, h, "p", answers(1))
-	for size, kept := range map[int]int{0: 2, ModulesMax / 2: 1, ModulesMax: 0} {
+	for size, kept := range map[int]int{0: 2, ModulesMax / 2: 2, ModulesMax: 0} {
 		put(t, h, "q", answers(1))
 		s.values[policyPrefix+"large"] = fmt.Sprintf(`{"versions":[{"sha256":"x","size":%d}]}`, size)
 		if p, _, err := tryPut(t, h, "q", answers(2), Change{}); len(p.Versions) != kept || kept == 0 && !errors.Is(err, ErrTooMany) {

@@ -108,6 +108,8 @@ type Policy struct {
 	// The version that was active before, only in the answer to an upload or an activation. It is left out for a new
 	// policy and for an inactive upload.
 	PreviousSHA256 string `json:"previous_sha256,omitempty"`
+	// Only in the answer to an upload: the versions, also of other policies, that it deleted for lack of room.
+	Warnings []string `json:"warnings,omitempty"`
 
 	// bound has the only variants that Differs and Differences count.
 	bound map[variant]bool

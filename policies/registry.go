@@ -71,37 +71,26 @@ func (r *record) find(version string) (string, error) {
 	return found, nil
 }
 
-// with returns the versions after an upload: the new one, those that bindings name, and of the others the newest for
-// which there is room.
-func (r *record) with(v Version, uses []use, room int) []Version {
-	if r == nil {
-		return []Version{v}
-	}
-	versions := []Version{r.asNewest(v)}
+// dated returns an upload with its date. A version that is stored already keeps its date and its user. A new one is
+// dated after all others, even if an earlier leader's clock was ahead. Only these dates tell a rollback from an upgrade.
+func (r *record) dated(v Version) Version {
 	for _, old := range r.Versions {
-		switch {
-		case old.SHA256 == v.SHA256: // It is only activated again.
-			versions[0].At = old.At
-			versions[0].By = old.By
-		case named(uses, old.SHA256):
-			versions = append(versions, old)
-		case len(versions) < VersionsKept && old.Size <= room:
-			room -= old.Size
-			versions = append(versions, old)
+		if old.SHA256 == v.SHA256 {
+			return Version{Report: v.Report, At: old.At, By: old.By}
 		}
-	}
-	return versions
-}
-
-// asNewest dates an upload after all stored versions, even if an earlier leader's clock was ahead. Only these dates
-// tell a rollback from an upgrade.
-func (r *record) asNewest(v Version) Version {
-	for _, old := range r.Versions {
 		if !v.At.After(old.At) {
 			v.At = old.At.Add(time.Millisecond)
 		}
 	}
 	return v
+}
+
+// revision returns 0 for a nil record.
+func (r *record) revision() int64 {
+	if r == nil {
+		return 0
+	}
+	return r.Rev
 }
 
 func (r *record) has(sum string) bool {
@@ -133,7 +122,7 @@ func (c Change) check(r *record) error {
 
 // Put stores a module as the newest version of a policy. When Put returns, that version weighs all new requests, except
 // where a binding names another. created reports whether the policy is new. Uploading the same module again changes
-// nothing.
+// nothing. Policy.Warnings names the versions, also of other policies, that were deleted for lack of room.
 //
 // The error is a *Refusal for an unusable module, semaphore.ErrInvalid for a bad name, semaphore.ErrRevMismatch,
 // ErrTooMany, ErrBusy, or an error of the engine.
@@ -152,37 +141,64 @@ func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_
 	h.changing.Lock()
 	defer h.changing.Unlock()
 	run := newRunner(report.SHA256, program, h.slots, h.background)
-	uses, room, err := h.admit(ctx, s, name, run, len(module))
-	if err != nil {
-		run.release()
-		return Policy{}, false, err
-	}
 	version := Version{report, time.Now().UTC().Truncate(time.Millisecond), c.By}
-	next := func(old *record) []Version { return old.with(version, uses, room) }
-	r, previous, err := writeVersion(ctx, s, name, version, string(module), next, c)
+	plan, err := h.admit(ctx, s, name, run, version)
 	if err != nil {
 		run.release()
 		return Policy{}, false, err
 	}
-	h.install(name, r, run, uses)
-	h.tidy(ctx, s)
-	p := h.describe(name, r, uses)
-	p.PreviousSHA256 = previous
+	records, err := writeVersion(ctx, s, name, report.SHA256, string(module), plan, c)
+	if err != nil {
+		run.release()
+		return Policy{}, false, err
+	}
+	h.install(name, records[name], run, plan.uses[name])
+	h.finishUpload(ctx, s, records, plan)
+	p := h.describe(name, records[name], plan.uses[name])
+	p.Warnings = plan.warnings
 	p.Versions = slices.Clone(p.Versions)
 	p.Versions[0].Warnings = report.Warnings // An earlier release may have stored the same module with fewer checks.
-	return p, previous == "", nil
+	if old := plan.before[name]; old != nil {
+		p.PreviousSHA256 = old.Versions[0].SHA256
+	}
+	return p, p.PreviousSHA256 == "", nil
 }
 
-// admit checks that a new version has room and accepts the configurations that are bound. room is that of roomFor.
-func (h *Host) admit(ctx context.Context, s Store, name string, run *runner, size int) (_ []use, room int, err error) {
+// admit checks that a version which is to become active has room, and accepts the configurations that are bound.
+func (h *Host) admit(ctx context.Context, s Store, name string, run *runner, v Version) (*uploadPlan, error) {
+	plan, err := readAndPlan(ctx, s, name, v, true)
+	if err != nil {
+		return nil, err
+	}
+	return plan, h.warm(run, name, plan.uses[name])
+}
+
+// readAndPlan is planUpload for the policies and bindings that the store has.
+func readAndPlan(ctx context.Context, s Store, name string, v Version, activate bool) (*uploadPlan, error) {
 	uses, err := readUses(ctx, s)
 	if err != nil {
-		return nil, 0, err
+		return nil, err
 	}
-	if room, err = roomFor(ctx, s, name, size, uses[name]); err != nil {
-		return nil, 0, err
+	records, err := readRecords(ctx, s)
+	if err != nil {
+		return nil, err
 	}
-	return uses[name], room, h.warm(run, name, uses[name])
+	return planUpload(records, uses, name, v, activate)
+}
+
+// finishUpload notes the records that an upload has written, and ends and removes the versions that it has deleted.
+func (h *Host) finishUpload(ctx context.Context, s Store, records map[string]*record, plan *uploadPlan) {
+	var ended []*runner
+	h.mu.Lock()
+	for name, r := range records {
+		ended = append(ended, h.set(name, r).end(r.has)...)
+	}
+	h.mu.Unlock()
+	release(ended)
+	for _, warning := range plan.warnings {
+		h.log.Warn("an upload deleted a version of a policy for lack of room", "detail", warning)
+	}
+	h.tidy(ctx, s)
 }
 
 // CheckPut is a dry run of Put, with the same errors.
@@ -197,7 +213,7 @@ func (h *Host) CheckPut(ctx context.Context, name string, module []byte) (Report
 	}
 	run := newRunner(report.SHA256, program, h.slots, h.background)
 	defer run.release()
-	_, _, err = h.admit(ctx, s, name, run, len(module))
+	_, err = h.admit(ctx, s, name, run, Version{Report: report})
 	return report, err
 }
 
@@ -218,25 +234,20 @@ func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Cha
 	if err != nil || slices.ContainsFunc(p.Versions, func(v Version) bool { return v.SHA256 == report.SHA256 }) {
 		return p, err
 	}
-	size := len(module)
-	for _, v := range p.Versions {
-		size += v.Size
-	}
-	if _, err := roomFor(ctx, s, name, size, nil); err != nil {
-		return Policy{}, err
-	}
 	version := Version{report, time.Now().UTC().Truncate(time.Millisecond), c.By}
-	c.IfRev = cmp.Or(c.IfRev, p.Rev) // another leader may delete the policy meanwhile
-	appendVersion := func(old *record) []Version { return append(old.Versions, old.asNewest(version)) }
-	r, _, err := writeVersion(ctx, s, name, version, string(module), appendVersion, c)
+	plan, err := readAndPlan(ctx, s, name, version, false)
 	if err != nil {
 		return Policy{}, err
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.set(name, r)
-	p.Rev = r.Rev
-	p.Versions = r.Versions
+	c.IfRev = cmp.Or(c.IfRev, p.Rev) // another leader may delete the policy meanwhile
+	records, err := writeVersion(ctx, s, name, report.SHA256, string(module), plan, c)
+	if err != nil {
+		return Policy{}, err
+	}
+	h.finishUpload(ctx, s, records, plan)
+	p.Rev = records[name].Rev
+	p.Versions = records[name].Versions
+	p.Warnings = plan.warnings
 	return p, nil
 }
 
@@ -250,8 +261,8 @@ func (h *Host) Check(ctx context.Context, module []byte) (Report, error) {
 	return report, err
 }
 
-// Revert goes back to an earlier version, named by at least the first 8 digits of its SHA-256. Errors: those of Put,
-// ErrUnknown, ErrUnknownVersion.
+// Revert activates a stored version, named by at least the first 8 digits of its SHA-256. That deletes no version,
+// unless the newest is activated, which counts as its upload. Errors: those of Put, ErrUnknown, ErrUnknownVersion.
 func (h *Host) Revert(ctx context.Context, name, version string, c Change) (Policy, error) {
 	module, err := h.Module(ctx, name, version)
 	if err != nil {
@@ -283,42 +294,17 @@ func (h *Host) Module(ctx context.Context, name, version string) ([]byte, error)
 	return readModule(ctx, s, name, sum)
 }
 
-// roomFor refuses a module for which there is no room, and returns how many bytes of earlier versions may be kept
-// beside it. They fill at most half of ModulesMax, so that there is room for other policies.
-func roomFor(ctx context.Context, s Store, name string, size int, uses []use) (int, error) {
-	records, err := readRecords(ctx, s)
-	if err != nil {
-		return 0, err
-	}
-	if records[name] == nil && builtins[name] != nil {
-		return 0, errBuiltin(name)
-	}
-	if records[name] == nil && len(records) >= PoliciesMax {
-		return 0, errorf(ErrTooMany, "there are %d policies, which is the maximum; delete one first", PoliciesMax)
-	}
-	for other, r := range records {
-		for _, v := range r.Versions {
-			if other != name || named(uses, v.SHA256) {
-				size += v.Size
-			}
-		}
-	}
-	if size > ModulesMax {
-		return 0, errorf(ErrTooMany,
-			"the modules of all policies would have %d MiB, and %d are possible: delete a policy, or strip modules of debug information and upload them again",
-			(size-1)>>20+1, ModulesMax>>20)
-	}
-	return ModulesMax/2 - size, nil
-}
+// errLeaderChanged means that another leader has changed the policies since this one read them.
+var errLeaderChanged = errors.New("the leader changed during the upload; retry")
 
-// writeVersion stores a module, and then the record that names it. previous is the version that was active before, or
-// "" for a new policy.
+// writeVersion stores a module whose SHA-256 is sum, and then all records of the plan in one change. It returns these
+// records, by name.
 func writeVersion(
-	ctx context.Context, s Store, name string, v Version, module string, next func(*record) []Version, c Change,
-) (r *record, previous string, err error) {
+	ctx context.Context, s Store, name, sum, module string, plan *uploadPlan, c Change,
+) (records map[string]*record, err error) {
 	var pieces []engine.Entry
 	for at := 0; at < len(module); at += pieceMax {
-		key := fmt.Sprintf("%s%s/%03d", modulePrefix, v.SHA256, len(pieces))
+		key := fmt.Sprintf("%s%s/%03d", modulePrefix, sum, len(pieces))
 		pieces = append(pieces, engine.Entry{Key: key, Value: module[at:min(at+pieceMax, len(module))]})
 	}
 	for _, piece := range pieces {
@@ -328,46 +314,63 @@ func writeVersion(
 			}
 			return []engine.Entry{piece}, nil
 		}); err != nil {
-			return nil, "", err
+			return nil, err
 		}
 	}
 	err = s.Change(ctx, func(read func(string) string) ([]engine.Entry, error) {
 		if slices.ContainsFunc(pieces, func(p engine.Entry) bool { return read(p.Key) == "" }) {
 			// Another leader may have removed the pieces, which no policy had yet.
-			return nil, errors.New("the leader changed during the upload; retry")
+			return nil, errLeaderChanged
 		}
 		old, err := decode(name, read(policyPrefix+name))
 		if err != nil {
 			return nil, err
 		}
-		r = old
-		previous = ""
-		if old != nil {
-			previous = old.Versions[0].SHA256
+		isRepeated := old != nil && old.Versions[0].SHA256 == sum && c.IfRev <= old.Rev
+		if isRepeated {
+			records = map[string]*record{name: old}
+			return nil, checkUnchanged(read, plan)
 		}
-		if previous == v.SHA256 && (c.IfRev == 0 || c.IfRev <= old.Rev) { // this is the same upload, repeated
-			return nil, nil
-		}
-		if err := c.check(old); err != nil {
+		if err := cmp.Or(c.check(old), checkUnchanged(read, plan)); err != nil {
 			return nil, err
 		}
-		r = &record{Versions: next(old)}
-		return replace(read, name, r)
+		records = map[string]*record{}
+		for name, versions := range plan.after {
+			records[name] = &record{Versions: versions}
+		}
+		return replace(read, records)
 	})
-	return r, previous, err
+	return records, err
 }
 
-// replace makes the entries that replace a record, with the next revision. nil deletes it.
-func replace(read func(string) string, name string, r *record) ([]engine.Entry, error) {
-	last, _ := strconv.ParseInt(read(revKey), 10, 64) // "": there was none
-	entries := []engine.Entry{{Key: revKey, Value: strconv.FormatInt(last+1, 10)}, {Key: policyPrefix + name}}
-	if r == nil {
-		return entries, nil
+// checkUnchanged returns errLeaderChanged if a policy that the plan changes is no longer as it was read.
+func checkUnchanged(read func(string) string, plan *uploadPlan) error {
+	for name := range plan.after {
+		now, err := decode(name, read(policyPrefix+name))
+		if err != nil || now.revision() != plan.before[name].revision() {
+			return errLeaderChanged
+		}
 	}
-	r.Rev = last + 1
-	value, err := json.Marshal(r)
-	entries[1].Value = string(value)
-	return entries, err
+	return nil
+}
+
+// replace makes the entries that replace some records, and gives those the next revision. A nil record is deleted.
+func replace(read func(string) string, records map[string]*record) ([]engine.Entry, error) {
+	last, _ := strconv.ParseInt(read(revKey), 10, 64) // "": there was none
+	entries := []engine.Entry{{Key: revKey, Value: strconv.FormatInt(last+1, 10)}}
+	for _, name := range slices.Sorted(maps.Keys(records)) {
+		entry := engine.Entry{Key: policyPrefix + name}
+		if r := records[name]; r != nil {
+			r.Rev = last + 1
+			value, err := json.Marshal(r)
+			if err != nil {
+				return nil, err
+			}
+			entry.Value = string(value)
+		}
+		entries = append(entries, entry)
+	}
+	return entries, nil
 }
 
 // decode returns nil where there is no record.
@@ -413,7 +416,7 @@ func (h *Host) Delete(ctx context.Context, name string, c Change) error {
 				return nil, err
 			}
 		}
-		return replace(read, name, nil)
+		return replace(read, map[string]*record{name: nil})
 	}); err != nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"net/http"
 	"time"
@@ -18,6 +19,9 @@ const (
 	definitionMax = 12 << 20
 	// bodySilentMax is the longest pause between two pieces of a body.
 	bodySilentMax = 20 * time.Second
+	// discardMax is how many bytes of a refused request's body are read and dropped, for at most discardTimeout.
+	discardMax     = 32 << 20
+	discardTimeout = 10 * time.Second
 )
 
 // decode reads the parameters of a request into the struct that documents them. They come in the query and in the body,
@@ -90,6 +94,22 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 		_ = rc.SetWriteDeadline(time.Now().Add(writeTimeMax)) // the upload may have used up the first one
 	}
 	return body.Bytes(), nil
+}
+
+// discardBody reads and drops the rest of a large body before its request is refused. Closing a connection with unread
+// data resets it, and a client that sends everything before it reads, such as Python's urllib, would miss the refusal.
+func discardBody(w http.ResponseWriter, r *http.Request) {
+	isSmall := 0 <= r.ContentLength && r.ContentLength <= bodyMax
+	waitsForAnswer := r.Header.Get("Expect") != ""
+	if isSmall || waitsForAnswer || r.ContentLength > discardMax {
+		return
+	}
+	rc := http.NewResponseController(w)
+	// The refusal is sent whether or not these calls work.
+	_ = rc.SetReadDeadline(time.Now().Add(discardTimeout))
+	if _, err := io.CopyN(io.Discard, r.Body, discardMax+1); errors.Is(err, io.EOF) {
+		_ = rc.SetReadDeadline(time.Time{})
+	}
 }
 
 func incompleteBody() error { return badRequest("", "incomplete request body; send the request again") }

@@ -37,6 +37,7 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 	if a.begun { // it is too late for another answer
 		return
 	}
+	discardBody(w, r)
 	if strings.HasPrefix(r.URL.Path, fleetlockPath) {
 		p.Value = cmp.Or(p.Detail, p.Title)
 	}

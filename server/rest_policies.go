@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/params"
@@ -137,6 +138,9 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principa
 	var q struct {
 		DryRun   bool `json:"dry_run"`
 		Inactive bool `json:"inactive"`
+	}
+	if strings.HasPrefix(r.Header.Get("Content-Type"), "multipart/") {
+		return badRequest("", "multipart forms are not supported; send the module itself as the body (curl -T FILE)")
 	}
 	query, err := params.ObjectOf(r, nil, &q) // the body may be a module
 	if err == nil {

@@ -1,6 +1,11 @@
 package server
 
 import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
 	"os"
 	"strings"
 	"testing"
@@ -72,4 +77,51 @@ func TestWhatIsNoPolicyIsRefusedWithItsReason(t *testing.T) {
 	}
 	s.answers(400, "DELETE", "/v1/policies/x?dry_run=true", "")
 	serve(t).answers(404, "GET", "/v1/policies", "")
+}
+
+func TestAModuleInAMultipartFormIsToldHowToUpload(t *testing.T) {
+	t.Parallel()
+	s := servePolicies(t)
+
+	text := s.answers(400, "PUT", "/v1/policies/x", "--b\r\n", "Content-Type: multipart/form-data; boundary=b")
+
+	contains(t, text, "curl -T")
+}
+
+func TestAClientThatReadsOnlyAfterSendingGetsItsRefusal(t *testing.T) {
+	t.Parallel()
+	s := servePolicies(t)
+	body := strings.Repeat("x", 16<<20)
+	sized := fmt.Sprintf("Content-Length: %d\r\n\r\n%s", len(body), body)
+	for name, c := range map[string]struct {
+		query, rest string
+		want        int
+	}{
+		"too large":        {rest: sized, want: 413},
+		"chunked":          {rest: fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(body), body), want: 413},
+		"a wrong query":    {query: "?dryrun=true", rest: sized, want: 400},
+		"waits to be told": {rest: "Content-Length: 9000000\r\nExpect: 100-continue\r\n\r\n", want: 413},
+	} {
+		t.Run(name, func(t *testing.T) {
+			conn, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+
+			_, err = io.WriteString(conn, "PUT /v1/policies/x"+c.query+" HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n"+c.rest)
+			if err != nil {
+				t.Fatalf("sending: %v", err)
+			}
+			answer, err := http.ReadResponse(bufio.NewReader(conn), nil)
+			if err != nil {
+				t.Fatalf("reading: %v", err)
+			}
+			defer answer.Body.Close()
+
+			if answer.StatusCode != c.want {
+				t.Errorf("got the status %d, want %d", answer.StatusCode, c.want)
+			}
+		})
+	}
 }

@@ -471,6 +471,8 @@ type Policy struct {
 	// PreviousSHA256 is the version that was active before PutPolicy or RevertPolicy. Other calls, and the first
 	// upload, leave it empty.
 	PreviousSHA256 string `json:"previous_sha256,omitempty"`
+	// Warnings names the versions, also of other policies, that an upload has deleted for lack of room.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // Policies yields the uploaded policies, sorted by name. The sequence ends after an error.

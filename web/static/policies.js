@@ -287,7 +287,7 @@ async function upload(file, name, before) {
   done({busy: true})
   try {
     const policy = await api("PUT", at("policies", name) + (before ? "&inactive=true" : ""), file)
-    done({policy, version: policy.versions.find(v => !before?.versions.some(old => old.sha256 === v.sha256))})
+    done({policy, deleted: policy.warnings, version: policy.versions.find(v => !before?.versions.some(old => old.sha256 === v.sha256))})
     if (route.value.page === "policies" && !route.value.name) location.hash = link("policies", name)
   } catch (error) {
     done({error})
@@ -330,7 +330,7 @@ const warnings = {
   needs_configuration: "It needs a configuration, so it was not tested.",
 }
 
-function Uploaded({file, name, busy, policy, version: v, error, semaphores}) {
+function Uploaded({file, name, busy, policy, version: v, deleted = [], error, semaphores}) {
   if (busy) return html`<article><h3>${file} is checked…</h3></article>`
   if (error) {
     return html`<article><h3><${Icon} of="bad" />${file} was refused</h3>
@@ -349,6 +349,7 @@ function Uploaded({file, name, busy, policy, version: v, error, semaphores}) {
       Time: `${v.evaluate_ns ? micros(v.evaluate_ns) + " a call, " : ""}${micros(v.instantiate_us * 1000)} to start`,
     }} />
     ${v.warnings && html`<p class="warned"><${Icon} of="warn" />${v.warnings.map(w => warnings[w] ?? w).join(" ")}</p>`}
+    ${deleted.map(text => html`<p class="warned"><${Icon} of="warn" />${sentence(text)}</p>`)}
     <p class="buttons"><button class=${deciding.length ? "" : "main"} onClick=${() => askToBind("shadow", policy, v.sha256, semaphores)}>Shadow…</button>
       <button onClick=${() => showTrial(name)}>Try with values</button></p></article>`
 }

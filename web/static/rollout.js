@@ -315,7 +315,11 @@ function activateAndUnpin(policy, user, sha256, rev) {
     ({warnings: [`${title(user)} is now pinned to ${short(sha256)}, but ${failure}: ${error.message}`]})
   const unpin = () => changeAt(user, rev, {policy: {name: policy.name, version: ""}})
     .catch(warn("the pin was not removed after the activation"))
-  return activate(policy, sha256).then(unpin, warn("that version was not activated"))
+  const finish = async (/** @type {{warnings?: string[]}} */ activated) => {
+    const warnings = [activated, await unpin()].flatMap(answer => answer?.warnings ?? [])
+    return warnings.length > 0 && {warnings}
+  }
+  return activate(policy, sha256).then(finish, warn("that version was not activated"))
 }
 
 /**

@@ -10,6 +10,7 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/policies/wasm/wasmtest"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
@@ -154,4 +155,35 @@ func TestAStarterOverwritesNothing(t *testing.T) {
 		expectRun(t, cli.ExitUsage, "already exists", "", "policy", "new", dir)
 	}
 	expectRun(t, cli.ExitUsage, "go, rust, c or assemblyscript", "", "policy", "new", t.TempDir(), "--lang", "zig")
+}
+
+func TestAnImportMakesRoomButKeepsWhatItPins(t *testing.T) {
+	t.Parallel()
+	testenv.Extended(t)
+	url := serve(t, "--data", inMemory)
+	large := func(letter string) []byte { // It has almost 8 MiB.
+		padding := strings.Repeat(letter, policies.ModuleMax-64<<10)
+		return wasmtest.Cat(policies.BuiltinModule("builtin:size"), wasmtest.Section(0, wasmtest.Text("notes"), []byte(padding)))
+	}
+	for _, upload := range []string{"a1", "a2", "b3", "b4", "c5", "c6", "d7", "d8"} {
+		expectRun(t, 0, "", string(large(upload[1:])), "policy", "put", upload[:1], "-", "--url", url)
+	}
+	dir := t.TempDir()
+	file := fmt.Sprintf("policies: {e: {file: e.wasm}, f: {file: e.wasm}}\n"+
+		"semaphores: {db: {limit: 1, policy: {name: a, version: %s, config: bytes 1}}}", versionOf(large("1")))
+	for name, content := range map[string][]byte{"e.wasm": large("9"), "limits.yaml": []byte(file)} {
+		if err := os.WriteFile(filepath.Join(dir, name), content, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	r := permitd(t, "", "import", filepath.Join(dir, "limits.yaml"), "--url", url)
+
+	if r.code != 0 {
+		t.Fatalf("got %+v, want the exit code 0", r)
+	}
+	if want := versionOf(large("3"))[:12] + ` of the policy "b" was deleted early`; !strings.Contains(r.stderr, want) {
+		t.Errorf("got the warnings %q, want %q", r.stderr, want)
+	}
+	expectRun(t, 0, versionOf(large("1"))[:12], "", "policy", "versions", "a", "--url", url)
 }

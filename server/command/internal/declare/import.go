@@ -3,9 +3,7 @@ package declare
 import (
 	"context"
 	"fmt"
-	"maps"
 	"math"
-	"slices"
 	"strings"
 
 	"github.com/permitd/permitd/engine/semaphore"
@@ -210,11 +208,9 @@ func (im *Importer) apply(
 	templates []client.Template,
 	problems *Problems,
 ) {
-	for _, name := range slices.Sorted(maps.Keys(problems.file.Policies)) {
-		if err := problems.file.Policies[name].upload(ctx, c, name, stored[name], im.Report); err != nil {
-			problems.add(err, sectionPolicies, name)
-			return
-		}
+	if name, err := im.uploadModules(ctx, c, problems.file, stored, entries); err != nil {
+		problems.add(err, sectionPolicies, name)
+		return
 	}
 	for _, e := range entries {
 		// The server would log an event even for a PUT that changes nothing.

@@ -116,9 +116,7 @@ func (im *Importer) checkModules(
 			return nil, err
 		}
 		stored[p.Name] = p
-		for _, v := range p.Versions {
-			size += v.Size
-		}
+		size += protectedSize(p)
 	}
 	count := len(stored)
 	uploads := 0
@@ -157,6 +155,21 @@ func (im *Importer) checkModules(
 	return stored, nil
 }
 
+// protectedSize returns the bytes of the versions that the server never deletes to make room for an upload: the active
+// one, newer ones and pinned ones.
+func protectedSize(p client.Policy) (size int) {
+	for _, v := range p.Versions {
+		protected := !v.At.Before(p.Versions[0].At)
+		for _, u := range p.UsedBy {
+			protected = protected || (u.Version != "" && strings.HasPrefix(v.SHA256, u.Version))
+		}
+		if protected {
+			size += v.Size
+		}
+	}
+	return size
+}
+
 func checkModuleHere(ctx context.Context, wasm []byte) error {
 	host, err := policies.New(policies.Config{})
 	if err != nil {
@@ -166,27 +179,4 @@ func checkModuleHere(ctx context.Context, wasm []byte) error {
 		err = invalidError{err}
 	}
 	return errors.Join(err, host.Close())
-}
-
-// upload sends the modules that a stored policy lacks. The version in use goes first, since that upload drops versions
-// which nothing is bound to yet.
-func (m module) upload(
-	ctx context.Context, c *client.Client, name string, stored client.Policy, report func(string),
-) (err error) {
-	if !isCurrent(stored, m.Module) {
-		if stored, err = c.PutPolicy(ctx, name, bytes.NewReader(m.Module)); err != nil {
-			return err
-		}
-		report("uploaded the policy " + name)
-	}
-	for _, wasm := range m.Pinned {
-		if hasVersion(stored, wasm) {
-			continue
-		}
-		if stored, err = c.AddPolicyVersion(ctx, name, bytes.NewReader(wasm)); err != nil {
-			return err
-		}
-		report(fmt.Sprintf("uploaded version %.12s of the policy %s", versionOf(wasm), name))
-	}
-	return nil
 }

@@ -142,6 +142,9 @@ func printPut(r *cli.Remote, cmd *cobra.Command, p *client.Policy, version strin
 	if !active {
 		fmt.Fprintln(cmd.ErrOrStderr(), "permitd:", describeInactive(p, version))
 	}
+	for _, warning := range p.Warnings {
+		cli.Warn(cmd, "%s", warning)
+	}
 	var report client.Report
 	for _, v := range p.Versions {
 		if v.SHA256 == version {
