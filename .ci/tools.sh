@@ -20,6 +20,7 @@ all) programs="$core $languages nginx:nginx-light chromium:chromium firefox-esr:
 lint) programs="$languages shellcheck:shellcheck luacheck:lua-check cppcheck:cppcheck" ;;
 *) echo "usage: $0 [core|all|lint]" >&2; exit 2 ;;
 esac
+if [ "$purpose" = all ] && [ "$(uname)" = Linux ]; then programs="$programs ip:iproute2"; fi
 # Debian also has a Chromium without windows, with which the console's tests are faster.
 if [ "$purpose" = all ] && grep -qs '^ID=debian' /etc/os-release; then programs="$programs chromium-headless-shell:chromium-headless-shell"; fi
 

@@ -95,14 +95,42 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Con
 	return nil, errClientLeft
 }
 
+// connBelow returns the connection that sees the errors of a WebSocket. It adds one if the request did not come through
+// Serve.
+func connBelow(socket *websocket.Conn, r *http.Request) *admission.Conn {
+	if tcp := admission.ConnOf(r); tcp != nil {
+		return tcp
+	}
+	batched := socket.NetConn().(*batch.Conn)
+	tcp := admission.Uncounted(batched.Conn)
+	batched.Conn = tcp
+	return tcp
+}
+
+// isProtocolError reports whether a read failed because a frame was invalid. Package websocket has no type for that.
+func isProtocolError(err error) bool {
+	_, closed := errors.AsType[*websocket.CloseError](err)
+	return !closed && strings.HasPrefix(err.Error(), "websocket: ")
+}
+
+// setUpReader sets the limit of messages, and the handlers of pings and pongs.
+func (c *channel) setUpReader() {
+	c.conn.SetReadLimit(messageMax)
+	c.conn.SetPongHandler(func(string) error {
+		c.noteReceived()
+		return nil
+	})
+	sendPong := c.conn.PingHandler()
+	c.conn.SetPingHandler(func(data string) error {
+		_ = sendPong(data) // The error would end the reader, while releases may follow. The writer gets it again.
+		return nil
+	})
+}
+
 // read serves messages until the connection ends. It calls NextReader itself, since a shallow stack saves memory for
 // idle holders.
 func (c *channel) read() {
-	c.conn.SetReadLimit(messageMax)
-	c.conn.SetPongHandler(func(string) error {
-		c.lastReceived.Store(time.Now().Unix())
-		return nil
-	})
+	c.setUpReader()
 	c.sendWelcome()
 	for {
 		_, r, err := c.conn.NextReader()
@@ -136,7 +164,7 @@ func (c *channel) receive(r io.Reader, err error) bool {
 		c.handleDisconnect(err)
 		return false
 	}
-	c.lastReceived.Store(time.Now().Unix())
+	c.noteReceived()
 	if c.conn.Subprotocol() != linesProtocol {
 		c.handleWithBackpressure(buf.Bytes())
 		return true
@@ -242,18 +270,27 @@ func (c *channel) flush() {
 			return
 		}
 		if err := c.writeAll(queue, ping, reason); err != nil {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			c.writeErr = err
-			c.queue = nil
-			c.writing = false
-			c.writerProgress.Broadcast()
-			// With ErrCloseSent, the library has sent a close frame, and the reader is ending.
-			if !errors.Is(err, websocket.ErrCloseSent) {
-				_ = c.conn.Close() // This makes the reader fail.
-			}
+			c.handleWriteError(err)
 			return
 		}
+	}
+}
+
+// handleWriteError ends the writer. It leaves the socket open, so that the reader serves the releases that have
+// arrived.
+func (c *channel) handleWriteError(err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.queue = nil
+	c.writing = false
+	c.writerProgress.Broadcast()
+	// With ErrCloseSent, the library has sent a close frame, and the reader is ending.
+	if c.closeReason != nil || errors.Is(err, websocket.ErrCloseSent) {
+		return
+	}
+	c.stopSendingLocked()
+	if !admission.LooksClosed(err) { // After a timeout, the input may never end.
+		_ = c.conn.SetReadDeadline(time.Now().Add(lingerTime))
 	}
 }
 
@@ -288,7 +325,7 @@ func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) error {
 	socket := c.conn.NetConn().(*batch.Conn)
 	buf := messageBuffers.Get().(*messageBuffer)
 	defer buf.free()
-	defer socket.ExpectMore(false)
+	defer func() { _ = socket.Flush() }() // Only a burst that has failed leaves something to send.
 	for i, m := range queue {
 		if e, ok := m.(queuedEvent); ok {
 			m = c.server.message(&e.Event, e.ref, e.leaseID)

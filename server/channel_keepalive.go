@@ -30,11 +30,18 @@ func (s *Server) tickChannels(now time.Time) {
 	}
 }
 
+// noteReceived ends the client's silence.
+func (c *channel) noteReceived() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.lastReceived = time.Now()
+}
+
 // tick closes a silent connection, and otherwise sends a ping or "alive" if one is due.
 func (c *channel) tick(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if now.Unix()-c.lastReceived.Load() > int64(silenceMax/time.Second) {
+	if now.Sub(c.lastReceived) > silenceMax {
 		c.closeLocked(closeSilent)
 	}
 	if c.closeReason != nil {

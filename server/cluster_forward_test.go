@@ -129,9 +129,9 @@ func TestARequestToALeaderThatHasVanishedEndsWithItsReign(t *testing.T) {
 	}
 }
 
-func TestReplicasReachEachOtherOverTLS(t *testing.T) {
-	t.Parallel()
-	testenv.Long(t)
+// selfSigned returns a certificate for permitd.example.
+func selfSigned(t *testing.T) tls.Certificate {
+	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
@@ -141,14 +141,21 @@ func TestReplicasReachEachOtherOverTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
+}
+
+func TestReplicasReachEachOtherOverTLS(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	own := selfSigned(t)
 	leader, others := leading(t, replicas(t, 2, func(c *Config) {
-		c.TLS = &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}
+		c.TLS = &tls.Config{Certificates: []tls.Certificate{own}}
 	}))
 	others[0].answers(201, "PUT", db, "limit=1")
 	others[0].take("db", "")
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(nil)
-	certificate, _ := x509.ParseCertificate(der)
+	certificate, _ := x509.ParseCertificate(own.Certificate[0])
 	roots.AddCert(certificate)
 	client := &http.Client{Timeout: testenv.Patience, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "permitd.example"}}}
 	defer client.CloseIdleConnections()

@@ -2,17 +2,21 @@ package server
 
 import (
 	"errors"
-	"net"
+	"io"
+	"net/http"
 	"time"
 
+	"github.com/gorilla/websocket"
+
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/admission"
 )
 
 // This file decides what becomes of a permit when its lease channel or its hold stream ends.
 //
 // A client that has gone should free its permit at once. But a client that is only cut off may still be working, and
-// giving its permit to somebody else would exceed the limit. So a lease ends early only if the connection was closed
-// from the client's side:
+// giving its permit to somebody else would exceed the limit. So a lease ends early only on proof that the
+// connection was closed or reset from the client's side:
 //
 //	The request had  The connection ended by  What becomes of its permit
 //	---------------  -----------------------  ------------------------------------------------------------------------
@@ -23,6 +27,9 @@ import (
 //	no grant yet     anything                 The request leaves the queue, and a grant on its way is taken back. With
 //	                                          a key, its place is kept for a while.
 //	an open attach   anything                 The lease is not released, and is free when its TTL ends.
+//
+// The proof is a WebSocket close frame, or an input that ends with EOF or a reset while no read or write has had
+// another error. conn_errors.go in package admission says why one error is not enough.
 //
 // A network fault can reset a connection too, which is what the grace is for. It never exceeds the TTL, and the client
 // libraries ask for one by default. So permitd.js does not rely on the disconnect, and sends "release" when its page is
@@ -45,7 +52,7 @@ type disconnect int
 const (
 	// clientClosed means that the connection was closed or reset by the client, or by a proxy on the way.
 	clientClosed disconnect = iota
-	// clientSilent means that the client stopped answering or reading.
+	// clientSilent means that the client stopped answering or reading, or that the connection failed in any other way.
 	clientSilent
 	// serverClosed means that the server had another reason to end the connection, such as a restart or a revoked
 	// token.
@@ -64,32 +71,55 @@ func releaseOnDisconnect(request *engine.Request, how disconnect, granted bool, 
 	}
 }
 
-// channelDisconnect says how a lease channel ended whose read or write failed with err. serverReason is nil unless the
-// server closed it.
-func channelDisconnect(serverReason *closeReason, err error) disconnect {
+// disconnect says how a lease channel ended whose read failed with err. serverReason is nil unless the server closed
+// it.
+func (c *channel) disconnect(serverReason *closeReason, err error) disconnect {
 	switch {
 	case serverReason != nil && *serverReason == closeSilent:
 		return clientSilent
 	case serverReason != nil:
 		return serverClosed
-	case isTimeout(err):
-		return clientSilent
+	case c.closedByClient(err):
+		return clientClosed
 	}
-	return clientClosed
+	return clientSilent
 }
 
-// streamDisconnect says how a hold stream ended, given the result of holdStream.run.
-func streamDisconnect(err error) disconnect {
+// closedByClient reports whether there is proof of a close, given the error of the read. It may close the socket.
+func (c *channel) closedByClient(err error) bool {
+	closeErr, ok := errors.AsType[*websocket.CloseError](err)
+	if ok && closeErr.Code != websocket.CloseAbnormalClosure { // That code stands for EOF, and never comes in a frame.
+		return true
+	}
+	// The writer may have got the cause, so it must end first.
+	_ = c.conn.Close()
+	c.awaitWriter()
+	return (ok || admission.LooksClosed(err)) && !c.tcp.Broken()
+}
+
+// disconnect says how a hold stream ended, given the result of run.
+func (st *holdStream) disconnect(err error) disconnect {
 	switch {
 	case errors.Is(err, errClientSilent):
 		return clientSilent
-	case errors.Is(err, errClientLeft):
+	case !errors.Is(err, errClientLeft):
+		return serverClosed
+	case st.closedByClient():
 		return clientClosed
 	}
-	return serverClosed
+	return clientSilent
 }
 
-func isTimeout(err error) bool {
-	e, ok := errors.AsType[net.Error](err)
-	return ok && e.Timeout()
+// closedByClient reports whether there is proof of a close, for a stream whose client seems to have left. It closes the
+// socket.
+func (st *holdStream) closedByClient() bool {
+	// net/http does not tell how its own read has ended. Hijack waits for that read, and lets us read to the end.
+	conn, _, err := st.rc.Hijack()
+	if err != nil {
+		return errors.Is(err, http.ErrNotSupported) // Another program serves us over HTTP/2, and we cannot know more.
+	}
+	defer func() { _ = conn.Close() }()
+	_ = conn.SetReadDeadline(time.Now().Add(lingerTime)) // If this fails, so does the read.
+	_, err = io.Copy(io.Discard, conn)
+	return (err == nil || admission.LooksClosed(err)) && !admission.ConnOf(st.r).Broken()
 }

@@ -1,8 +1,6 @@
 package server
 
 import (
-	"io"
-	"os"
 	"testing"
 	"time"
 
@@ -20,18 +18,15 @@ func TestAPermitIsFreeWhenTheTableOfDisconnectsSays(t *testing.T) {
 		grace     time.Duration
 		freeAfter time.Duration
 	}{
-		"a channel is closed":                  {channelDisconnect(nil, io.EOF), true, 0, 0},
-		"a channel with a grace is closed":     {channelDisconnect(nil, io.EOF), true, grace, grace},
-		"a channel answers no pings":           {channelDisconnect(&closeSilent, os.ErrDeadlineExceeded), true, grace, ttl},
-		"a write to a channel times out":       {channelDisconnect(nil, os.ErrDeadlineExceeded), true, 0, ttl},
-		"a client hangs up during a restart":   {channelDisconnect(&closeRestart, io.EOF), true, grace, ttl},
-		"a stream is closed":                   {streamDisconnect(errClientLeft), true, 0, 0},
-		"a stream with a grace is closed":      {streamDisconnect(errClientLeft), true, grace, grace},
-		"a stream falls silent":                {streamDisconnect(errClientSilent), true, grace, ttl},
-		"the server ends a stream":             {streamDisconnect(nil), true, 0, ttl},
-		"a grant crosses the client's close":   {clientClosed, false, grace, 0},
-		"a grant crosses the client's timeout": {clientSilent, false, grace, 0},
-		"a grant crosses the server's close":   {serverClosed, false, grace, 0},
+		"the client closes":                     {clientClosed, true, 0, 0},
+		"the client closes, with a grace":       {clientClosed, true, grace, grace},
+		"the client falls silent":               {clientSilent, true, 0, ttl},
+		"the client falls silent, with a grace": {clientSilent, true, grace, ttl},
+		"the server closes":                     {serverClosed, true, 0, ttl},
+		"the server closes, with a grace":       {serverClosed, true, grace, ttl},
+		"a grant crosses the client's close":    {clientClosed, false, grace, 0},
+		"a grant crosses the client's timeout":  {clientSilent, false, grace, 0},
+		"a grant crosses the server's close":    {serverClosed, false, grace, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {

@@ -36,6 +36,13 @@ func TestWhatHappensToALeaseDependsOnHowItsConnectionEnds(t *testing.T) {
 			}
 			return err
 		}, "0s", true},
+		"a frame that breaks the protocol": {func(w *wire) error {
+			_, err := w.NetConn().Write(unmaskedFrame)
+			if code := w.closed(); code != websocket.CloseProtocolError {
+				return fmt.Errorf("closed with %d", code)
+			}
+			return errors.Join(err, w.Close())
+		}, "0s", true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

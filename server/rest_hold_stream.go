@@ -67,7 +67,7 @@ func (s *Server) hold(w http.ResponseWriter, r *http.Request, who *principal) er
 	}
 	request := s.requestPermits(r.Context(), acquire, q.Place, true, q.deprecatedErrors(st.handleEvent))
 	err = st.run(who, acquire.Wants)
-	releaseOnDisconnect(request, streamDisconnect(err), st.granted(), time.Duration(q.Grace))
+	releaseOnDisconnect(request, st.disconnect(err), st.granted(), time.Duration(q.Grace))
 	if st.headerSent && !errors.Is(err, errClientLeft) {
 		return nil
 	}
@@ -152,7 +152,7 @@ func (st *holdStream) run(who *principal, wants []engine.Want) error {
 			return st.endUnauthorized(err)
 		}
 		if admission.Gone(st.r, st.probe) {
-			return st.disconnectError()
+			return errClientLeft
 		}
 	}
 }
@@ -164,15 +164,6 @@ func (st *holdStream) probe() {
 		return
 	}
 	interim(st.w)()
-}
-
-// disconnectError returns errClientLeft if the connection was closed or reset, and errClientSilent if the client only
-// does not answer any more.
-func (st *holdStream) disconnectError() error {
-	if admission.ConnOf(st.r).Silent() {
-		return errClientSilent
-	}
-	return errClientLeft
 }
 
 // writeEvents writes the queued events, and reports whether one of them has ended the stream.
@@ -255,11 +246,10 @@ func (st *holdStream) write(line string) error {
 	switch {
 	case err == nil:
 		return nil
-	case isTimeout(err):
-		return errClientSilent
+	case admission.LooksClosed(err):
+		return errClientLeft
 	}
-	// The kernel reports a timeout only once, and a read may have got it.
-	return st.disconnectError()
+	return errClientSilent
 }
 
 // textLine is like message, but for scripts: one word and its value.

@@ -9,8 +9,6 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync"
-	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -280,66 +278,6 @@ func TestAClientHearsSomethingEveryFifteenSeconds(t *testing.T) {
 	})
 }
 
-// vanishing is a listener for one client, which stops answering at the first write after gone is set.
-type vanishing struct {
-	net.Listener
-	gone atomic.Bool
-	// writeErr is the result of that write.
-	writeErr error
-}
-
-func (l *vanishing) Accept() (net.Conn, error) {
-	conn, err := l.Listener.Accept()
-	return vanishingConn{conn, l}, err
-}
-
-type vanishingConn struct {
-	net.Conn
-	of *vanishing
-}
-
-func (c vanishingConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	if c.of.gone.Load() {
-		return 0, syscall.ETIMEDOUT
-	}
-	return n, err
-}
-
-func (c vanishingConn) Write(b []byte) (int, error) {
-	if !c.of.gone.Load() {
-		return c.Conn.Write(b)
-	}
-	_ = c.Close()
-	// The pending read fails first.
-	time.Sleep(time.Millisecond)
-	return len(b), c.of.writeErr
-}
-
-// The kernel reports a timeout only once. If a read has got it, a write gets EPIPE, as it does after a reset.
-func TestASilentHoldStreamKeepsItsLeaseUntilTheTTLEnds(t *testing.T) {
-	t.Parallel()
-	for _, writeErr := range []error{nil, syscall.EPIPE} {
-		testenv.VirtualTime(t, func(t *testing.T) {
-			start := time.Now()
-			p := &pipes{make(chan net.Conn), make(chan struct{})}
-			l := &vanishing{Listener: p, writeErr: writeErr}
-			s := serveAt(t, l, p.dial, []engine.Node{quorum.NewMemory("memory")}, func(c *Config) {
-				c.Engine.Now = func() time.Duration { return time.Since(start) + time.Second }
-			})
-			s.holds("limit=1&ttl=2m").expect("granted")
-			time.Sleep(time.Second)
-			l.gone.Store(true)
-			for _, want := range []int{1, 0} {
-				time.Sleep(110 * time.Second)
-				if got := s.status("db").InUse; got != want {
-					t.Errorf("write error %v, after %v: got %d in use, want %d", writeErr, time.Since(start), got, want)
-				}
-			}
-		})
-	}
-}
-
 // The manual tells callers who send several attempts to leave the key out.
 func TestHoldStreamsWithoutAKeyAreRequestsOfTheirOwn(t *testing.T) {
 	t.Parallel()
@@ -352,4 +290,24 @@ func TestHoldStreamsWithoutAKeyAreRequestsOfTheirOwn(t *testing.T) {
 	s.awaitWaiting(0)
 	s.answers(423, "POST", db+"/acquire", "wait=0s")
 	s.answers(200, "POST", db+"/renew", "lease="+granted["lease"].(string))
+}
+
+func TestAfterDrainingALeaseIsRenewedAndReleasedOverREST(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	leader, others := leading(t, replicas(t, 2))
+	h := leader.holds("limit=1", "Accept: text/plain")
+	lease := strings.TrimPrefix(h.line(), "granted ")
+
+	if err := leader.Shutdown(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+
+	testenv.AwaitText(t, "draining ", h.line)
+	h.leave()
+	others[0].awaitOK("/leader")
+	others[0].answers(200, "POST", "/v1/renew", "lease="+lease)
+	others[0].answers(423, "POST", db+"/acquire", "wait=0s")
+	others[0].answers(200, "POST", "/v1/release", "lease="+lease)
+	others[0].awaitFree()
 }

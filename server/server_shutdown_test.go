@@ -3,6 +3,7 @@ package server
 import (
 	"bufio"
 	"context"
+	"errors"
 	"net"
 	"net/http"
 	"testing"
@@ -114,4 +115,9 @@ func TestAShutdownWaitsNoLongerThanItIsAllowed(t *testing.T) {
 			t.Errorf("it took %v and returned %v, want %v to %v", time.Since(began), err, allowed, 2*allowed)
 		}
 	})
+}
+
+func isTimeout(err error) bool {
+	e, ok := errors.AsType[net.Error](err)
+	return ok && e.Timeout()
 }

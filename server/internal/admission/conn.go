@@ -3,13 +3,11 @@ package admission
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"net"
 	"net/http"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
@@ -39,8 +37,8 @@ type Gate struct {
 type Conn struct {
 	net.Conn
 	gate *Gate
-	// silent is set if the connection ended because the client stopped answering.
-	silent atomic.Bool
+	// broken is set by an error that a close does not explain.
+	broken atomic.Bool
 
 	// What follows is guarded by gate.mu.
 
@@ -50,20 +48,6 @@ type Conn struct {
 	charge        rules.Charge
 	spare, closed bool
 }
-
-// wsaTimedOut is what Windows returns in place of ETIMEDOUT. No other system has an error with that number.
-const wsaTimedOut = syscall.Errno(10060)
-
-func (c *Conn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	if errors.Is(err, syscall.ETIMEDOUT) || errors.Is(err, wsaTimedOut) {
-		c.silent.Store(true)
-	}
-	return n, err
-}
-
-// Silent reports whether the connection ended because the client stopped answering. c may be nil.
-func (c *Conn) Silent() bool { return c != nil && c.silent.Load() }
 
 type gatedListener struct {
 	net.Listener

@@ -36,11 +36,22 @@ func (c *Conn) state(cancelled bool) tcpState {
 			state = tcpOpen
 		case info.State == stateCloseWait:
 			state = tcpHalfClosed
+		default:
+			c.recordPendingError(fd)
 		}
 	}) && !cancelled {
 		return tcpOpen // no TCP: a pipe, in tests
 	}
 	return state
+}
+
+// recordPendingError records an error that no read or write has got. Once a client has closed its sending half, a read
+// returns EOF even if the connection has timed out since.
+func (c *Conn) recordPendingError(fd int) {
+	pending, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ERROR)
+	if err == nil && pending != 0 {
+		c.recordError(syscall.Errno(pending))
+	}
 }
 
 // control calls do with the file descriptor of a TCP connection. It returns false if c is none.

@@ -93,11 +93,27 @@ func (c *Conn) Write(b []byte) (int, error) {
 	if c.more && len(c.pending)+2*len(b) < bufferSize { // the next one will probably fit
 		return len(b), nil
 	}
-	_, err := c.Conn.Write(c.pending)
-	buffers.Put(c.out)
-	c.out, c.pending = nil, nil
-	if err != nil {
+	if err := c.flushLocked(); err != nil {
 		return 0, err
 	}
 	return len(b), nil
+}
+
+// Flush sends the writes that were held back, and holds back no further ones. Call it when a burst is cut short, as it
+// is by a close frame that another goroutine writes.
+func (c *Conn) Flush() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.more = false
+	if c.out == nil {
+		return nil
+	}
+	return c.flushLocked()
+}
+
+func (c *Conn) flushLocked() error {
+	_, err := c.Conn.Write(c.pending)
+	buffers.Put(c.out)
+	c.out, c.pending = nil, nil
+	return err
 }

@@ -1,0 +1,183 @@
+package server
+
+import (
+	"cmp"
+	"net"
+	"os"
+	"os/exec"
+	"testing"
+
+	"github.com/gorilla/websocket"
+	"golang.org/x/sys/unix"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// inOwnNetwork reports whether the test runs in a network namespace of its own, which has only a loopback. If it does
+// not, inOwnNetwork runs the test again in one.
+func inOwnNetwork(t *testing.T) bool {
+	t.Helper()
+	const marker = "PERMITD_TEST_IN_OWN_NETWORK"
+	if os.Getenv(marker) != "" {
+		runIP(t, "link", "set", "lo", "up")
+		return true
+	}
+	testenv.Need(t, "unshare", "ip")
+	if testenv.Command("unshare", "-Urn", ipProgram(), "link", "set", "lo", "up").Run() != nil {
+		testenv.Missing(t, "user and network namespaces")
+	}
+	again := testenv.Command("unshare", "-Urn", os.Args[0], "-test.run", "^"+t.Name()+"$")
+	again.Env = append(os.Environ(), marker+"=1")
+	output, err := again.CombinedOutput()
+	if err != nil {
+		t.Errorf("in the namespace: %v\n%s", err, output)
+	}
+	return false
+}
+
+// ipProgram returns the path of ip, which only root has on its $PATH on some systems.
+func ipProgram() string {
+	path, _ := exec.LookPath("ip")
+	return cmp.Or(path, "/usr/sbin/ip")
+}
+
+func runIP(t *testing.T, args ...string) {
+	t.Helper()
+	output, err := testenv.Command(ipProgram(), args...).CombinedOutput()
+	if err != nil {
+		t.Fatalf("ip %v: %v\n%s", args, err, output)
+	}
+}
+
+// control calls do with the file descriptor of conn.
+func control(t *testing.T, conn *net.TCPConn, do func(fd int) error) {
+	t.Helper()
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var doErr error
+	err = raw.Control(func(fd uintptr) { doErr = do(int(fd)) })
+	if err != nil || doErr != nil {
+		t.Fatal(err, doErr)
+	}
+}
+
+// acceptRecorder passes on the connection that it accepts.
+type acceptRecorder struct {
+	net.Listener
+	accepted chan *net.TCPConn
+}
+
+func (l acceptRecorder) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err == nil {
+		l.accepted <- conn.(*net.TCPConn)
+	}
+	return conn, err
+}
+
+// Linux ends such a connection with EHOSTUNREACH in place of ETIMEDOUT.
+func TestAHolderThatBecomesUnreachableKeepsItsLease(t *testing.T) {
+	t.Parallel()
+	if !inOwnNetwork(t) {
+		return
+	}
+	lastHost := byte(8)
+	for name, test := range map[string]struct {
+		kind string
+		// halfClosed says that the client has closed its sending half, so that no read is left to get the error.
+		halfClosed bool
+	}{
+		"channel":            {kind: "channel"},
+		"stream":             {kind: "stream"},
+		"half-closed stream": {kind: "stream", halfClosed: true},
+	} {
+		for transport, overTLS := range transports {
+			lastHost++
+			host := net.IPv4(127, 0, 0, lastHost)
+			t.Run(name+"/"+transport, func(t *testing.T) {
+				t.Parallel()
+				l := acceptRecorder{Listener: listenOnLoopback(t), accepted: make(chan *net.TCPConn, 1)}
+				client := dialRecorder{Dialer: net.Dialer{LocalAddr: &net.TCPAddr{IP: host}}}
+				s := serveOver(t, overTLS, l, client.dial)
+				holderKinds[test.kind](s)
+				accepted := <-l.accepted
+				control(t, accepted, func(fd int) error { // The kernel gives up after 1.5 s, and not 25 s.
+					return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 1500)
+				})
+
+				control(t, client.last, func(fd int) error {
+					dropAll := unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}
+					return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &dropAll)
+				})
+				if test.halfClosed {
+					_ = client.last.CloseWrite()
+				}
+				_, _ = accepted.Write([]byte("in flight")) // This stands for a renewal or a pong.
+				runIP(t, "route", "add", "unreachable", host.String()+"/32", "table", "local")
+				testenv.AwaitEqual(t, "the server has ended the connection", 0, func() int {
+					return len(s.channels.all()) + int(s.busy.Load())
+				})
+
+				s.answers(423, "POST", db+"/acquire", "wait=0s")
+			})
+		}
+	}
+}
+
+// Linux keeps what a socket has received readable after a reset.
+func TestReleasesAreServedAlthoughTheirAnswersCannotBeWritten(t *testing.T) {
+	t.Parallel()
+	const leases = 300
+	for name, test := range map[string]struct {
+		grace string
+		// wantInUse is 1 if the one lease that is not released lives on.
+		wantInUse int
+	}{
+		"the other lease has a grace":  {grace: "10m", wantInUse: 1},
+		"the other lease has no grace": {grace: "0s", wantInUse: 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := serve(t)
+			w := s.open()
+			w.quick = true
+			const acquire = `{"type":"acquire","ref":"%d","semaphore":"db","limit":1000,"ttl":"10m","grace":"%s"}`
+			w.send(acquire, leases, test.grace)
+			w.expect("granted")
+			var held []any
+			for i := range leases {
+				w.send(acquire, i, "10m")
+				held = append(held, w.expect("granted")["lease"])
+			}
+			c := s.channels.all()[0]
+			c.serving.Lock() // The reader falls behind.
+
+			for i, lease := range held {
+				if i == leases/2 {
+					_ = w.WriteMessage(websocket.PingMessage, nil) // The pong cannot be written either.
+				}
+				w.send(`{"type":"release","ref":"r%d","lease":"%s"}`, i, lease)
+			}
+			testenv.AwaitEqual(t, "bytes that a reset would discard at the client", 0, func() (unsent int) {
+				control(t, w.NetConn().(*net.TCPConn), func(fd int) (err error) {
+					unsent, err = unix.IoctlGetInt(fd, unix.SIOCOUTQ)
+					return err
+				})
+				return unsent
+			})
+			_ = w.Close()
+			testenv.AwaitEqual(t, "a write has failed", true, func() bool {
+				c.send(plainMessage{Type: "alive"})
+				c.mu.Lock()
+				defer c.mu.Unlock()
+				return c.closeReason != nil
+			})
+			c.serving.Unlock()
+
+			testenv.AwaitEqual(t, "the channel has ended", 0, func() int { return len(s.channels.all()) })
+			testenv.AwaitEqual(t, "permits in use", test.wantInUse, func() int { return s.status("db").InUse })
+		})
+	}
+}
