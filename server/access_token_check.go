@@ -76,7 +76,8 @@ func forwarded(r *http.Request) bool { return r.Header.Get(forwardedHeader) != "
 // verifyForwarded returns who asked the replica that forwarded a request. Without its signature the request is refused.
 func (s *Server) verifyForwarded(r *http.Request) (*principal, error) {
 	who, err := s.auth.Verify(r.Header.Get(forwardedHeader), "forward")
-	if err == nil && who.For != r.Method+" "+r.RequestURI {
+	request := r.Method + " " + r.RequestURI
+	if err == nil && who.For != request && who.For != signable(request) { // Releases before 0.12 sign no hashes.
 		err = newProblem(kindUnauthenticated, "the signature does not match the request")
 	}
 	return who, err

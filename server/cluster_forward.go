@@ -3,6 +3,7 @@ package server
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"net/http/httputil"
 	"sync"
 	"time"
+	"unicode/utf8"
 
 	"go.opentelemetry.io/otel/propagation"
 
@@ -65,15 +67,19 @@ func (p *proxies) to(announced string, s *Server) (*proxy, error) {
 	}
 	p.last = &proxy{announced, &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
+			r.Out.URL.RawQuery = r.In.URL.RawQuery // ReverseProxy has dropped the parameters that it cannot parse.
 			r.SetURL(at)
 			who := r.In.Context().Value(asker{}).(*principal) // made by forward for this request
-			who.For = r.Out.Method + " " + r.Out.URL.RequestURI()
+			who.For = signable(r.Out.Method + " " + r.Out.URL.RequestURI())
 			signed, _ := s.auth.Sign(who, "forward") // without a secret the leader refuses it
 			r.Out.Header.Set(forwardedHeader, signed)
 		},
 		ModifyResponse: func(r *http.Response) error {
 			if r.StatusCode == http.StatusUnauthorized { // the client's token was accepted here
 				return errSignatureRefused
+			}
+			for _, name := range []string{"Cache-Control", "X-Content-Type-Options", "X-Request-Id"} {
+				r.Header.Del(name) // This replica has set its own.
 			}
 			return checkPathKnown(r)
 		},
@@ -91,6 +97,15 @@ func (p *proxies) to(announced string, s *Server) (*proxy, error) {
 		},
 	}, transport}
 	return p.last, nil
+}
+
+// signable returns what a signature holds of a request's method and URI. That is their hash if JSON would change them,
+// or if a copy would make the header too large for the leader.
+func signable(request string) string {
+	if utf8.ValidString(request) && len(request) <= headerBytesMax/2 {
+		return request
+	}
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(request)))
 }
 
 // checkPathKnown returns errLeaderLacksPath if the leader answers that it has no such route. This replica has, or it
@@ -167,9 +182,10 @@ func (s *Server) forward(
 	r = r.WithContext(as(ctx, &sender))
 	r.Header.Set("X-Request-Id", w.Header().Get("X-Request-Id"))
 	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(r.Header)) // nothing, without a span
-	for _, name := range []string{"Cache-Control", "X-Content-Type-Options", "X-Request-Id", "Vary"} {
-		w.Header().Del(name) // the leader's are added
-	}
+	// ReverseProxy would drop the headers that Connection names, which the leader obeys when it is asked directly.
+	r.Header.Del("Connection")
+	// After passing on the leader's 100 Continue, it would clear the headers that this replica has set, as for CORS.
+	r.Header.Del("Expect")
 	to.reverse.ServeHTTP(w, r)
 	return nil
 }

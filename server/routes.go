@@ -7,6 +7,7 @@ import (
 	"github.com/labstack/echo/v4"
 
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/urlpath"
 )
 
 // A request passes this file from top to bottom: the middleware for all requests, the router, the middleware of its
@@ -15,8 +16,10 @@ import (
 // handler answers a request of a principal. An error that it returns is answered as a problem.
 type handler func(w http.ResponseWriter, r *http.Request, who *principal) error
 
-// ServeHTTP serves one request.
+// ServeHTTP serves one request. Prefer [Server.Serve] to an HTTP server of your own, which hides why a connection has
+// ended. A hold stream whose client becomes unreachable may then lose its lease before the TTL ends.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	urlpath.KeepEscapes(r.URL)
 	dropLeaseSecret(r)
 	a := &answer{ResponseWriter: w, status: http.StatusOK, who: auth.Nobody}
 	c := s.echo.AcquireContext()

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/server/internal/exchange"
+	"github.com/permitd/permitd/server/internal/urlpath"
 	"github.com/permitd/permitd/server/middleware"
 )
 
@@ -118,6 +119,7 @@ func (u *upstream) runOn(ctx context.Context, begun <-chan struct{}) {
 func (u *upstream) rewrite(r *httputil.ProxyRequest) {
 	r.Out.URL.RawQuery = r.In.URL.RawQuery // with the parameters that Go cannot parse: nothing here reads them
 	r.Out.Trailer = r.In.Trailer           // filled when the body ends
+	urlpath.KeepEscapes(r.Out.URL)
 	r.SetURL(u.cfg.Upstream)
 	if u.cfg.PreserveHost {
 		r.Out.Host = r.In.Host
@@ -143,6 +145,7 @@ func relocate(location string, upstream *url.URL, out *http.Request) string {
 	if err != nil {
 		return location
 	}
+	urlpath.KeepEscapes(target)
 	forwarded := func(name string) string {
 		first, _, _ := strings.Cut(out.Header.Get(name), ",")
 		return strings.TrimSpace(first)
