@@ -44,7 +44,7 @@ func (s *Server) checkSource(w http.ResponseWriter, r *http.Request) error {
 	p := r.URL.EscapedPath()
 	if (strings.Contains(p, "//") || strings.Contains(p, "/.")) && path.Clean(p) != strings.TrimSuffix(p, "/") {
 		return badRequest("name",
-			"the path has an empty segment, or . or ..; for a semaphore named .. use - in the path and ?name=..")
+			"the path has an empty segment, as from an empty name or id, or . or ..; for a semaphore named .. use - in the path and ?name=..")
 	}
 	return s.applyCORS(w, r)
 }

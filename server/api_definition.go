@@ -47,6 +47,9 @@ type definition struct {
 	PauseReason string `json:"pause_reason,omitempty" maxLength:"200"`
 	limits
 	deprecatedDefinition
+
+	// pausedGiven says that a PATCH names paused.
+	pausedGiven bool
 } //	@Description	The settings of a semaphore or template. A setting that you leave out gets its default in a PUT, and is not changed by a PATCH.
 
 // binding ties a semaphore to a policy.

@@ -50,8 +50,8 @@ type lease struct {
 	// The TTL in milliseconds. A lease that never expires has no `ttl_ms`, `validity_ms` or `renew_after_ms`.
 	TTLMS int64 `json:"ttl_ms,omitempty"`
 	// For how many milliseconds you may work without renewing, counted from when the server sent the answer. It is a
-	// little shorter than the TTL.
-	ValidityMS int64 `json:"validity_ms,omitempty"`
+	// little shorter than the TTL. With 0, stop your work.
+	ValidityMS *int64 `json:"validity_ms,omitempty"`
 	// After how many milliseconds you should renew, which is a third of the TTL.
 	RenewAfterMS int64 `json:"renew_after_ms,omitempty"`
 	// The leader's clock when this was sent, in milliseconds. Client libraries compare it with the clock in a `pong`.
@@ -98,7 +98,7 @@ func leaseOf(l *engine.Lease) lease {
 	}
 	if l.TTL != engine.Never {
 		result.TTLMS = l.TTL.Milliseconds()
-		result.ValidityMS = l.Validity.Milliseconds()
+		result.ValidityMS = new(l.Validity.Milliseconds())
 		result.RenewAfterMS = l.RenewAfter.Milliseconds()
 	}
 	return result

@@ -38,7 +38,8 @@ type problem struct {
 	Yours int `json:"yours,omitempty"`
 	// With `limit_mismatch`, the limit that the semaphore has.
 	Existing int `json:"existing,omitempty"`
-	// With `lease_broken`, `lease_revoked` and `denied_by_policy`, the text of the operator or the policy.
+	// With `lease_broken`, `lease_revoked` and `denied_by_policy`, the text of the operator or the policy. With
+	// `lease_expired`, why a renewal could not have helped, if that is so.
 	Reason string `json:"reason,omitempty"`
 	// Send this value as `place` with your next request, within ten minutes, to get your position in the queue back.
 	Place string `json:"place,omitempty"`
@@ -259,6 +260,8 @@ func problemOfEngine(e *engine.Error) *problem {
 		p.Detail += "; " + wayOut
 	} else if e.Field == "attempt" {
 		p.Detail = e.Detail // a late attempt has no way out, and needs none: nobody waits for its answer
+	} else if kind == rules.ErrExpired.Kind && e.Reason != "" {
+		p.Detail = e.Detail + "; stop the work, and acquire a new lease" // A longer TTL is not the way out.
 	}
 	p.Field = e.Field
 	p.Semaphore = e.Semaphore

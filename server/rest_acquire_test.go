@@ -36,8 +36,8 @@ func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 	if got.TTLMS != 60_000 || got.RenewAfterMS != 20_000 {
 		t.Errorf("got ttl_ms %d and renew_after_ms %d, want 60000 and 20000", got.TTLMS, got.RenewAfterMS)
 	}
-	if got.ValidityMS < 50_000 || got.ValidityMS >= 60_000 {
-		t.Errorf("got validity_ms %d, want 50000 to 59999", got.ValidityMS)
+	if *got.ValidityMS < 50_000 || *got.ValidityMS >= 60_000 {
+		t.Errorf("got validity_ms %d, want 50000 to 59999", *got.ValidityMS)
 	}
 	if got.Fence < 1 {
 		t.Errorf("got the fence %d, want at least 1", got.Fence)
@@ -47,7 +47,7 @@ func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 	}
 	var renewed lease
 	read(t, s.answers(200, "POST", db+"/renew", "ttl=2m&lease="+got.Lease), &renewed)
-	if renewed.ID != got.ID || renewed.Fence != got.Fence || renewed.ValidityMS <= 60_000 {
+	if renewed.ID != got.ID || renewed.Fence != got.Fence || *renewed.ValidityMS <= 60_000 {
 		t.Errorf("got %+v, want the id %s, the fence %d and a validity of over 60000 ms", renewed, got.ID, got.Fence)
 	}
 	for _, step := range []struct{ body, want string }{

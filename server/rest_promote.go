@@ -2,7 +2,10 @@ package server
 
 import (
 	"cmp"
+	"errors"
 	"net/http"
+
+	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
 // promotion is a request right after it was promoted.
@@ -37,6 +40,11 @@ func (s *Server) promoteWaiter(w http.ResponseWriter, r *http.Request, who *prin
 		return err
 	}
 	lease, granted, err := s.engine.Promote(s.ctx, name, r.PathValue("id"), who.MayEnd)
+	if errors.Is(err, rules.ErrTooManyWaiters) {
+		p := s.problemOf(err)
+		p.Detail = err.Error() // It lacks the usual advice, since max_waiters does not limit promotions.
+		return p
+	}
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,12 @@
 package server
 
-import "net/http"
+import (
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+)
 
 // release gives a lease back, or all of its permits except keep. It needs no token, only the lease string.
 //
@@ -45,7 +51,7 @@ func (s *Server) release(w http.ResponseWriter, r *http.Request, _ *principal) e
 //	@Param			name	path	string			true	"The semaphore's name."
 //	@Param			request	body	renewRequest	true	"The lease string, and optionally a new TTL."
 //	@Produce		json,plain
-//	@Success		200	{object}	lease	"The lease was renewed. In plain text, the answer is only its `validity_ms`."
+//	@Success		200	{object}	lease	"The lease is held. Beyond `hold_max` it is not extended, and `warnings` says so. In plain text, the answer is only its `validity_ms`."
 //	@Failure		404	{object}	problem	"unknown_lease"
 //	@Failure		410	{object}	problem	"lease_expired, lease_released, lease_broken, lease_revoked"
 //	@Router			/v1/semaphores/{name}/renew [post]
@@ -69,5 +75,21 @@ func (s *Server) renew(w http.ResponseWriter, r *http.Request, who *principal) e
 	if wantsText(r) {
 		return sendText(w, "%d", renewed.Validity.Milliseconds())
 	}
-	return sendJSON(w, http.StatusOK, leaseOf(&renewed))
+	answer := leaseOf(&renewed)
+	answer.Warnings = append(answer.Warnings, renewalWarnings(&renewed, ttl)...)
+	return sendJSON(w, http.StatusOK, answer)
+}
+
+// renewalWarnings says why a renewal has not set the TTL that was asked for. ttl is 0 if the request named none.
+func renewalWarnings(l *engine.Lease, ttl time.Duration) []string {
+	switch {
+	case l.Final && l.End != engine.Never:
+		left := duration(max(0, l.End-l.Clock).Round(time.Second))
+		return []string{fmt.Sprintf("the lease was not extended, because it has reached hold_max; it ends in %s", left)}
+	case ttl == 0 || ttl == l.TTL:
+		return nil
+	case l.Final:
+		return []string{"the lease still never expires: it has reached hold_max, so a renewal does not change its TTL"}
+	}
+	return []string{"the TTL was not shortened, because a connection keeps the lease"}
 }

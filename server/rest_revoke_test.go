@@ -155,3 +155,24 @@ func TestAPromotionThroughAFollowerSurvivesAFailover(t *testing.T) {
 	s.answers(200, "POST", "/v1/release", "lease="+lease)
 	s.awaitText(`"holder":"urgent"`, db+"/leases")
 }
+
+func TestOnePromotionTooManyDoesNotAdviseMaxWaiters(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.take("db", "limit=1&ttl=1h")
+	w := s.open()
+	for i := range 101 {
+		w.send(`{"type":"acquire","ref":"%d","semaphore":"db","wait":"1h"}`, i)
+	}
+	s.awaitWaiting(101)
+	var waiters list[waiterInfo]
+	read(t, s.answers(200, "GET", db+"/waiters?count=101", ""), &waiters)
+	for _, waiter := range waiters.Items[:100] {
+		s.answers(200, "POST", db+"/waiters/"+waiter.ID+"/promote", "")
+	}
+
+	refusal := s.answers(429, "POST", db+"/waiters/"+waiters.Items[100].ID+"/promote", "")
+
+	contains(t, refusal, "too_many_waiters", "100 requests are promoted already")
+	lacks(t, refusal, "--max-waiters")
+}

@@ -106,6 +106,7 @@ func warningsOf(
 	warnings = append(warnings, lint.Lifted(after.Name, old, next)...)
 	if r.Method == http.MethodPatch {
 		warnings = append(warnings, lint.LimitAdded(after.Name, old, next)...)
+		warnings = append(warnings, lint.Edit(after.Name, old, next)...)
 	}
 	if r.Method == http.MethodPut && old.ObserveOnly && !next.ObserveOnly {
 		warnings = append(warnings, lint.Enforced(after.Name))
@@ -345,6 +346,7 @@ func patchBase(sem *engine.Semaphore, patch []byte) *engine.Definition {
 func patched(before *engine.Definition, patch []byte) (definition, error) {
 	d := definitionOf(before)
 	err := params.Unmarshal(patch, &d)
+	d.pausedGiven = params.Names(patch, "paused")
 	if slots := len(convertNames[string](d.Slots)); slots > 0 && int(d.Limit) == before.Limit {
 		d.Limit = amount(slots)
 	}

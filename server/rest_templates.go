@@ -23,7 +23,8 @@ type template struct {
 	// When the definition was last changed.
 	ChangedAt time.Time `json:"changed_at"`
 	// The user who last changed the definition.
-	ChangedBy  string     `json:"changed_by,omitempty"`
+	ChangedBy string `json:"changed_by,omitempty"`
+	// The settings of each semaphore that follows the template.
 	Definition definition `json:"definition"`
 	// Who paused the template, when and why. It is left out unless the template is paused.
 	Pause *pause `json:"pause,omitempty"`
@@ -199,30 +200,44 @@ func (s *Server) storeTemplate(
 	if created {
 		answer.Warnings = slices.Concat(answer.Warnings, s.warnOfTakenNames(who, pattern, &answer.Definition), lifted)
 	}
-	if before.Definition.ObserveOnly && !put.Definition.ObserveOnly {
-		mayRead := who.May(auth.ScopeRead) == nil
-		answer.Warnings = append(answer.Warnings, lint.LeftObserving(pattern, s.declaredTrials(pattern), mayRead)...)
-	}
+	missed := s.warnOfExceptions(r, who, pattern, d, &before.Definition, &put.Definition)
+	answer.Warnings = append(answer.Warnings, missed...)
 	return sendJSON(w, status, answer)
 }
 
-// declaredTrials returns the names of the declared semaphores that match a pattern and only observe.
-func (s *Server) declaredTrials(pattern string) (names []string) {
-	// The leader goes on granting between pages.
-	const pageSize = 250
-	prefix, _, _ := strings.Cut(pattern, "*")
-	for after := ""; ; {
-		page, more, _ := s.engine.Semaphores(s.ctx, prefix, after, pageSize) // A change must not fail for its warning.
-		for _, sem := range page {
-			if sem.Declared && sem.Definition.ObserveOnly && rules.Matches(pattern, sem.Name) {
-				names = append(names, sem.Name)
-			}
-			after = sem.Name
-		}
-		if !more {
-			return names
-		}
+// warnOfExceptions names what a change of a template has not reached. given is the definition of the request.
+func (s *Server) warnOfExceptions(
+	r *http.Request, who *principal, pattern string, given *definition, before, after *engine.Definition,
+) (warnings []string) {
+	setsPause := given.pausedGiven || before.Paused != after.Paused
+	endsTrial := before.ObserveOnly && !after.ObserveOnly
+	// A PUT is left out, since an import sends one for a file that lists the exceptions itself.
+	edits := r.Method == http.MethodPatch && !setsPause && changes(before, after) != ""
+	if !setsPause && !endsTrial && !edits {
+		return nil
 	}
+	found, err := s.exceptionsTo(pattern)
+	if err != nil { // The change is made, so its answer must not fail.
+		return []string{"the server could not check whether the change has reached all names of " + pattern}
+	}
+	if setsPause {
+		warnings = found.pauseWarnings(who, pattern, after.Paused)
+	}
+	found.semaphores = slices.DeleteFunc(found.semaphores, func(sem engine.Semaphore) bool { return !sem.Declared })
+	if endsTrial {
+		found = found.filter(func(d *engine.Definition) bool { return d.ObserveOnly })
+		var names []string
+		for _, sem := range found.semaphores {
+			names = append(names, sem.Name)
+		}
+		warnings = append(warnings, lint.LeftObserving(pattern, names, who.May(auth.ScopeRead) == nil)...)
+		found.semaphores = nil
+	}
+	if endsTrial || edits {
+		names := namesFor(who, slices.Concat(found.inner, found.overlapping), found.semaphores)
+		warnings = append(warnings, lint.EditMissed(pattern, names)...)
+	}
+	return warnings
 }
 
 // warnOfCallerLimits says that a template which is about to be created, and only observes, lifts the limits that
@@ -251,6 +266,7 @@ func (s *Server) warnOfCallerLimits(who *principal, pattern string) []string {
 func (s *Server) warnOfTakenNames(who *principal, pattern string, d *definition) (warnings []string) {
 	all, _ := s.engine.Templates(s.ctx) // the change is made: its answer must not fail for a warning
 	var paused []string
+	var wider *rules.Template // Of the templates that cover the whole pattern, this one defined its names.
 	for _, t := range all {
 		if !lint.TakesNames(pattern, t.Pattern) {
 			continue
@@ -260,6 +276,14 @@ func (s *Server) warnOfTakenNames(who *principal, pattern string, d *definition)
 		if t.Definition.Paused && !d.Paused {
 			paused = append(paused, t.Pattern)
 		}
+		if rules.Matches(t.Pattern, pattern) && (wider == nil || rules.ComparePatterns(t.Pattern, wider.Pattern) < 0) {
+			wider = &t
+		}
+	}
+	if wider != nil && who.Sees(wider.Pattern) {
+		defaults := definitionOf(new(engine.Definition{}.WithDefaults()))
+		before := definitionOf(&wider.Definition)
+		warnings = append(warnings, lint.DroppedFromWider(pattern, wider.Pattern, defaults, before, d)...)
 	}
 	if paused != nil {
 		warnings = append(warnings, lint.NoLongerPaused(pattern, paused))

@@ -128,6 +128,8 @@ func (s *Server) routes() {
 	handle("PUT "+template, auth.ScopeOperate, leader(s.putTemplate))
 	handle("PATCH "+template, auth.ScopeOperate, leader(s.patchTemplate))
 	handle("POST "+template+"/refill", auth.ScopeOperate, leader(s.refillTemplate))
+	handle("POST "+template+"/pause-all", auth.ScopeOperate, leader(s.pauseAll))
+	handle("POST "+template+"/resume-all", auth.ScopeOperate, leader(s.resumeAll))
 	handle("DELETE "+template, auth.ScopeOperate, leader(s.deleteTemplate))
 
 	handle("POST "+fleetlockPath+"pre-reboot", auth.ScopeLease, leader(s.preReboot))

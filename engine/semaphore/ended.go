@@ -37,8 +37,9 @@ func (r *request) wasConsumed() bool { return r.how == consumed || r.how == cons
 
 // retire remembers as much of a lease that has just ended as is needed.
 func (s *State) retire(r *request) {
-	// A tombstone says all that anybody will ask.
-	if s.format >= storage.FormatTombstones && r.how != broken && r.group == nil && !r.awaitsUsage {
+	// A tombstone says all that anybody will ask, but has no room for a reason.
+	hasReason := r.how == broken || (r.how == expired && r.reason != "")
+	if s.format >= storage.FormatTombstones && !hasReason && r.group == nil && !r.awaitsUsage {
 		s.forget(r)
 		return
 	}
@@ -100,10 +101,11 @@ func (r *request) gone() *Error {
 	case removed:
 		return removedError(r.reason)
 	case expired:
-		return &Error{
-			Kind:   ErrExpired.Kind,
-			Detail: "the lease was not renewed in time and has expired; its permits may be held by others",
+		detail := "the lease was not renewed in time and has expired"
+		if r.reason != "" {
+			detail = "the lease has expired, because " + r.reason
 		}
+		return &Error{Kind: ErrExpired.Kind, Reason: r.reason, Detail: detail + "; its permits may be held by others"}
 	case deleted:
 		return &Error{
 			Kind:   ErrBroken.Kind,

@@ -21,6 +21,7 @@ var examples = map[string]string{
 	"releaseRequest":        `{"lease":"LEASE"}`,
 	"definitionRequest":     `{"limit":10,"budgets":{"requests":{"rate":"100/1m"}}}`,
 	"refillRequest":         `{"budget":"requests"}`,
+	"pauseAllRequest":       `{"reason":"release freeze"}`,
 	"topUpRequest":          `{"budget":"requests","amount":50}`,
 	"question":              `{"config":"attribute tier\ngold 1\n* 4","attributes":{"tier":"silver"}}`,
 	"tokenRequest":          `{"name":"demo-page","semaphores":["demo"],"ttl":"10m"}`,

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -395,6 +396,44 @@ type Node struct {
 // Nodes reads the nodes as the leader sees them.
 func (c *Client) Nodes(ctx context.Context) (Nodes, error) {
 	return answer[Nodes](ctx, c, http.MethodGet, "/v1/nodes", nil, nil)
+}
+
+// ServerNodes is one server's answer to NodesOfEach.
+type ServerNodes struct {
+	// URL is the server's URL, without a password.
+	URL   string
+	Nodes Nodes
+}
+
+// NodesOfEach is Nodes for each server of Config.URL, so that you can check that they are one cluster. It asks all at
+// once, for at most 30 s. A server that fails is yielded with its URL and its error, and the sequence goes on.
+func (c *Client) NodesOfEach(ctx context.Context) iter.Seq2[ServerNodes, error] {
+	return func(yield func(ServerNodes, error) bool) {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		answers := make([]ServerNodes, c.servers.count)
+		errs := make([]error, c.servers.count)
+		var asking sync.WaitGroup
+		next := c.servers.current.Load()
+		for i := range answers {
+			e := next
+			next = e.next
+			asking.Go(func() {
+				text, err := c.roundTrip(ctx, e, http.MethodGet, "/v1/nodes", nil, nil)
+				if text != nil {
+					err = decode(text, &answers[i].Nodes)
+				}
+				answers[i].URL = e.url
+				errs[i] = err
+			})
+		}
+		asking.Wait()
+		for i := range answers {
+			if !yield(answers[i], errs[i]) {
+				return
+			}
+		}
+	}
 }
 
 // Recover gives up the nodes named in without, so that the cluster can start without them. Use it only if they will

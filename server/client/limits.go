@@ -205,3 +205,37 @@ func (c *Client) PatchTemplate(ctx context.Context, pattern string, fields map[s
 func (c *Client) DeleteTemplate(ctx context.Context, pattern string) error {
 	return c.do(ctx, http.MethodDelete, path("templates", pattern, "", nil), nil, nil, nil)
 }
+
+// PauseAllResult is a template after PauseAll or ResumeAll.
+type PauseAllResult struct {
+	Template
+	// Changed has what was paused or resumed. It is empty if the token lacks the scope read.
+	Changed []PauseChange `json:"changed"`
+	// Complete says that all names of the pattern are now paused, or all resumed. Otherwise Warnings or Failure is set.
+	Complete bool `json:"complete"`
+	// Warnings names the templates that were left alone, because they also match other names.
+	Warnings []string `json:"warnings,omitempty"`
+	// Failure is the error that stopped the server halfway.
+	Failure *Problem `json:"failure,omitempty"`
+}
+
+// PauseChange is a template or a semaphore that was paused or resumed.
+type PauseChange struct {
+	Template  string `json:"template,omitempty"`
+	Semaphore string `json:"semaphore,omitempty"`
+	// Ended is the pause that ResumeAll has ended.
+	Ended Pause `json:"ended,omitzero"`
+}
+
+// PauseAll pauses a template, the templates wholly within its pattern, and the matching semaphores that would still
+// grant. What is paused already keeps its reason. It is safe to repeat. A server or a leader before 0.12 answers with
+// a *Problem of the kind not_found.
+func (c *Client) PauseAll(ctx context.Context, pattern, reason string) (PauseAllResult, error) {
+	to := path("templates", pattern, "/pause-all", nil)
+	return answer[PauseAllResult](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
+}
+
+// ResumeAll is the reverse of PauseAll. It also ends the pauses that others have set.
+func (c *Client) ResumeAll(ctx context.Context, pattern string) (PauseAllResult, error) {
+	return answer[PauseAllResult](ctx, c, http.MethodPost, path("templates", pattern, "/resume-all", nil), nil, nil)
+}

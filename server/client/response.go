@@ -149,6 +149,8 @@ func refusalOf(response *http.Response, body []byte) *Problem {
 	} else if wasRedirected(response) && (p.Kind == "unexpected" || p.Kind == "unauthenticated") {
 		// A redirect to another host drops the token.
 		p.Detail += "; the request was redirected to " + withoutSecrets(response.Request.URL)
+	} else if p.Status == http.StatusRequestHeaderFieldsTooLarge {
+		p.Detail += "; the token or a header is too long"
 	} else if isHandshake && p.Kind == "unexpected" && p.Status < http.StatusBadGateway {
 		p.Detail += "; " + checkWebSockets
 	}

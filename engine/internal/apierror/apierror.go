@@ -29,6 +29,7 @@ type Error struct {
 	Requested int `json:"requested,omitempty"`
 	Weight    int `json:"weight,omitempty"`
 	// Reason is the operator's reason for lease_broken and lease_revoked, and the policy's for denied_by_policy.
+	// For lease_expired, it is set if a renewal could not have helped.
 	Reason string `json:"reason,omitempty"`
 	// Budget names the budget, for cost_exceeds_burst.
 	Budget string `json:"budget,omitempty"`

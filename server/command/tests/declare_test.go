@@ -117,9 +117,9 @@ func TestFlagsReadValuesAsFilesDo(t *testing.T) {
 func TestAnEmptyListOfSemaphoresMakesNoToken(t *testing.T) {
 	t.Parallel()
 	expectRun(t, cli.ExitUsage, "--semaphores is empty", "", "token", "new", "ci", "--semaphores", "")
-	expectRun(t, cli.ExitUsage, "scopes must be", "", "token", "new", "ci", "--scopes", "raed")
+	expectRun(t, cli.ExitUsage, "permitd: scopes must be", "", "token", "new", "ci", "--scopes", "raed")
 	tokens := fileWith(t, "\n"+ok(t, "token", "new", "ci")+"  semaphores:\n")
-	expectRun(t, cli.ExitConfiguration, "line 2: token 1: semaphores must be", "", "serve", "--listen", "127.0.0.1:0", "--data", inMemory, "--tokens", tokens)
+	expectRun(t, cli.ExitConfiguration, "line 5: token 1: semaphores must be", "", "serve", "--listen", "127.0.0.1:0", "--data", inMemory, "--tokens", tokens)
 }
 
 func fileWith(t *testing.T, text string) string {

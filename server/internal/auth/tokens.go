@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"sync"
 
 	"github.com/permitd/permitd/server/internal/parse"
@@ -115,7 +116,8 @@ func parseTokensFile(text []byte) (map[[sha256.Size]byte]*Principal, error) {
 			err = errors.New("this sha256 is given twice")
 		}
 		if err != nil {
-			errs = errors.Join(errs, fmt.Errorf("line %d: token %d: %w", lines.Of(strconv.Itoa(i)), i+1, err))
+			field, _, _ := strings.Cut(err.Error(), " ") // An error about one field begins with its name.
+			errs = errors.Join(errs, fmt.Errorf("line %d: token %d: %w", lines.Of(strconv.Itoa(i), field), i+1, err))
 		}
 		byHash[p.hash] = p
 	}

@@ -2,9 +2,11 @@ package lint
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/diff"
 )
 
@@ -24,6 +26,21 @@ func Dropped(name string, defaults, template, declared any) []string {
 	return []string{fmt.Sprintf(text, name, strings.Join(dropped, ", "))}
 }
 
+// DroppedFromWider is Dropped for a new template that takes names from a wider one.
+func DroppedFromWider(pattern, wider string, defaults, before, after any) []string {
+	dropped := diff.Dropped(defaults, before, after)
+	if dropped == nil {
+		return nil
+	}
+	const text = "the names that %s takes from %s lose these settings: %.1000s"
+	return []string{fmt.Sprintf(text, pattern, wider, strings.Join(dropped, ", "))}
+}
+
+// PauseDeleted is the warning for a paused semaphore or template that is deleted, and whose heir is not paused.
+func PauseDeleted(name, heir string) string {
+	return fmt.Sprintf("%s was paused, and now grants again under the template %s", name, heir)
+}
+
 // StaysPaused is the warning for a name that is declared while it is paused through its template.
 func StaysPaused(name string) string {
 	return fmt.Sprintf("%s stays paused, also when its template is resumed; end that with permitd resume %[1]s", name)
@@ -39,4 +56,50 @@ func NoLongerPaused(pattern string, paused []string) string {
 // TakesNames reports whether some name matches both patterns, and would follow the first.
 func TakesNames(pattern, from string) bool {
 	return semaphore.ComparePatterns(pattern, from) < 0 && semaphore.PatternsOverlap(pattern, from)
+}
+
+// Names are the semaphores and templates that a warning is about.
+type Names struct {
+	Shown []string
+	// Hidden says that there are others, which the user may not read.
+	Hidden bool
+}
+
+// String lists the first ten names, and counts the others. It returns "" if there are none.
+func (n Names) String() string {
+	const shownMax = 10
+	list := slices.Clone(n.Shown[:min(len(n.Shown), shownMax)])
+	if len(n.Shown) > shownMax {
+		list = append(list, fmt.Sprintf("and %d more", len(n.Shown)-shownMax))
+	}
+	if n.Hidden {
+		list = append(list, "some that your token may not read")
+	}
+	return strings.Join(list, ", ")
+}
+
+// PauseMissed returns the warnings for a pause or a resume of a template that has not reached all names of its pattern.
+// within has what --all would change, and overlapping the templates that it would leave alone.
+func PauseMissed(pattern string, paused bool, within, overlapping Names) (warnings []string) {
+	verb, state := "resume", "still paused"
+	if paused {
+		verb, state = "pause", "still granting"
+	}
+	if names := within.String(); names != "" {
+		warnings = append(warnings, fmt.Sprintf("%s under %s: %s; `%s` includes them",
+			state, pattern, names, cmdline.Format(verb+" --all", pattern)))
+	}
+	if names := overlapping.String(); names != "" {
+		const text = "%s under %s: %s; --all leaves a template alone that also matches other names, so %s it yourself"
+		warnings = append(warnings, fmt.Sprintf(text, state, pattern, names, verb))
+	}
+	return warnings
+}
+
+// EditMissed returns the warning for an edit of a template, if some names of its pattern have another definition.
+func EditMissed(pattern string, others Names) []string {
+	if others.String() == "" {
+		return nil
+	}
+	return []string{fmt.Sprintf("the change of %s does not reach what has a definition of its own: %s", pattern, others)}
 }

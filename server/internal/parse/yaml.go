@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
+	"sort"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -24,6 +25,8 @@ const (
 	entriesMax    = 5_000_000
 	mergeDepthMax = 16
 	errorsMax     = 100
+	// searchedBytesMax is the size up to which a file is parsed repeatedly to find the line of a syntax error.
+	searchedBytesMax = 256 << 10
 )
 
 // Lines tells where the values of a file stand.
@@ -45,6 +48,19 @@ func (l Lines) Of(path ...string) int {
 		}
 	}
 	return 1
+}
+
+// Extend returns path with the keys of a field such as share_budgets.acme.com.tokens, whose keys may contain dots. It
+// stops at the first key that the file lacks.
+func (l Lines) Extend(path []string, field string) []string {
+	parts := strings.Split(field, ".")
+	for n := len(parts); n > 0; n-- {
+		longer := append(slices.Clip(path), strings.Join(parts[:n], "."))
+		if l.Has(longer...) {
+			return l.Extend(longer, strings.Join(parts[n:], "."))
+		}
+	}
+	return path
 }
 
 // Has reports whether the file has a value, even if that is null.
@@ -161,7 +177,28 @@ func syntaxError(text string, err error) error {
 	case strings.Contains(text, "\u00a0"):
 		hint = "; replace the no-break spaces (U+00A0) with plain ones"
 	}
-	return fmt.Errorf("invalid YAML: %s%s", strings.TrimPrefix(err.Error(), "yaml: "), hint)
+	problem := strings.TrimPrefix(err.Error(), "yaml: ")
+	if m := misplacedError.FindStringSubmatch(problem); m != nil && len(text) <= searchedBytesMax {
+		problem = fmt.Sprintf("line %d: %s", firstFailingLine(text, err), m[1])
+	}
+	return fmt.Errorf("invalid YAML: %s%s", problem, hint)
+}
+
+// misplacedError matches the errors for which the parser names the line at which the surrounding map, list or value
+// begins. That can be far above the mistake.
+var misplacedError = regexp.MustCompile(`^(?:line \d+: )?((?:did not find expected|found a tab) .*)`)
+
+// firstFailingLine returns how many lines of a text it takes to get the error of the whole text.
+func firstFailingLine(text string, whole error) int {
+	lines := strings.SplitAfter(text, "\n")
+	return sort.Search(len(lines), func(count int) bool {
+		documents := yaml.NewDecoder(strings.NewReader(strings.Join(lines[:count], "")))
+		for {
+			if err := documents.Decode(&yaml.Node{}); err != nil {
+				return err.Error() == whole.Error()
+			}
+		}
+	})
 }
 
 func isNull(n *yaml.Node) bool { return n.ShortTag() == "!!null" }

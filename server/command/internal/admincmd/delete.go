@@ -42,6 +42,9 @@ func NewDelete() *cobra.Command {
 					left := lint.WithoutTopUps(before.Status.Detail().Balances, before.Status.Detail().TopUps)
 					warnAll(cmd, lint.Forgotten(args[0], before.Definition, heir, left))
 					warnAll(cmd, lint.Lifted(args[0], before.Definition, after.Definition))
+					if before.Definition.Paused && after.Status.Template != "" && !after.Definition.Paused {
+						cli.Warn(cmd, "%s", lint.PauseDeleted(args[0], after.Status.Template))
+					}
 				}
 				if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "semaphore_in_use" {
 					p.Detail = args[0] + " is in use; release its leases first, or end them with --break"

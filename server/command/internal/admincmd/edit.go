@@ -98,19 +98,9 @@ func applyPatch(
 	return after, nil, err
 }
 
-// patchCommand returns a command that changes the fields of a semaphore that its arguments name.
-func patchCommand(use, short string, args int, fields func(args []string) map[string]any) *cobra.Command {
-	r := &cli.Remote{}
-	cmd := &cobra.Command{
-		Use:   use,
-		Short: short,
-		Args:  cobra.ExactArgs(args),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-				return PatchAndPrint(ctx, r, cmd, c, args[0], fields(args))
-			})
-		},
-	}
-	r.AddOutputFlags(cmd)
-	return cmd
+// callPatch connects to the server, and calls PatchAndPrint.
+func callPatch(r *cli.Remote, cmd *cobra.Command, name string, fields map[string]any) error {
+	return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+		return PatchAndPrint(ctx, r, cmd, c, name, fields)
+	})
 }

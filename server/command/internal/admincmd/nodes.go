@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -20,6 +21,13 @@ import (
 // nodesRetryInterval is how long permitd nodes waits before it asks a server without a quorum again.
 const nodesRetryInterval = time.Second
 
+const (
+	// serverCheckTimeout is how long each of several servers may take to name its leader.
+	serverCheckTimeout = 2 * time.Second
+	// serverRecheckDelay is how long permitd nodes lets a failover finish before it asks the servers again.
+	serverRecheckDelay = 2 * time.Second
+)
+
 // NewNodes returns the command permitd nodes.
 func NewNodes() *cobra.Command {
 	r := &cli.Remote{}
@@ -29,7 +37,8 @@ func NewNodes() *cobra.Command {
 		Long: "Shows the storage nodes and the leader. " +
 			"STATE is up, loading (catching up), out (it lost its data or cannot be used) or down.\n" +
 			"FOR is the time in that state, BEHIND counts the writes that the node has not confirmed, " +
-			"and REASON says what is wrong.",
+			"and REASON says what is wrong.\n" +
+			"Given several URLs, it warns of a server that does not answer or has another leader.",
 		Example: "  permitd nodes",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -38,13 +47,60 @@ func NewNodes() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return printNodes(r, cmd, nodes)
+				err = printNodes(r, cmd, nodes)
+				if strings.Contains(r.URL, ",") {
+					warnOfServers(ctx, cmd, c)
+				}
+				return err
 			})
 		},
 	}
 	r.AddOutputFlags(cmd)
 	cmd.AddCommand(newRecover(), newResumeGrants())
 	return cmd
+}
+
+// warnOfServers warns of the servers that are down or disagree on the leader, if they still do when asked again.
+func warnOfServers(ctx context.Context, cmd *cobra.Command, c *client.Client) {
+	if len(checkServers(ctx, c)) == 0 {
+		return
+	}
+	select {
+	case <-time.After(serverRecheckDelay):
+		warnAll(cmd, checkServers(ctx, c))
+	case <-ctx.Done():
+	}
+}
+
+// checkServers asks each server for its leader, and returns the warnings.
+func checkServers(ctx context.Context, c *client.Client) (warnings []string) {
+	ctx, cancel := context.WithTimeout(ctx, serverCheckTimeout)
+	defer cancel()
+	var first client.ServerNodes // This is the first server that has a leader.
+	for server, err := range c.NodesOfEach(ctx) {
+		switch {
+		case errors.Is(err, context.DeadlineExceeded):
+			warnings = append(warnings, fmt.Sprintf("%s does not answer within %s", server.URL, serverCheckTimeout))
+		case err != nil:
+			warnings = append(warnings, fmt.Sprintf("%s could not be checked: %v", server.URL, err))
+		case server.Nodes.Leader == "":
+			warnings = append(warnings, server.URL+" has no leader; `permitd health` with only that URL says why")
+		case first.URL == "":
+			first = server
+		case !sameLeader(first.Nodes, server.Nodes):
+			const text = "%s and %s have different leaders, so both may grant the same permit; " +
+				"start all servers with the same --redis"
+			warnings = append(warnings, fmt.Sprintf(text, first.URL, server.URL))
+		}
+	}
+	return warnings
+}
+
+// sameLeader reports whether two answers come from one leader. Every server with the embedded store calls itself "this
+// server", so there the time at which its only node came up tells them apart.
+func sameLeader(a, b client.Nodes) bool {
+	sameNode := func(x, y client.Node) bool { return x.Since.Equal(y.Since) }
+	return a.Leader == b.Leader && (a.Leader != "this server" || slices.EqualFunc(a.Items, b.Items, sameNode))
 }
 
 func printNodes(r *cli.Remote, cmd *cobra.Command, n client.Nodes) error {

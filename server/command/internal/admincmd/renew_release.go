@@ -42,6 +42,7 @@ func NewRenew() *cobra.Command {
 				if err != nil {
 					return err
 				}
+				warnAll(cmd, g.Warnings)
 				if r.JSON {
 					return cli.PrintJSON(cmd.OutOrStdout(), g)
 				}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -19,7 +20,14 @@ func NewResize() *cobra.Command {
 		}
 		return map[string]any{"limit": args[1]}
 	}
-	cmd := patchCommand("resize NAME LIMIT", "Change the limit, to a number or by +N or -N", 2, fields)
+	r := &cli.Remote{}
+	cmd := &cobra.Command{
+		Use:   "resize NAME LIMIT",
+		Short: "Change the limit, to a number or by +N or -N",
+		Args:  cobra.ExactArgs(2),
+		RunE:  func(cmd *cobra.Command, args []string) error { return callPatch(r, cmd, args[0], fields(args)) },
+	}
+	r.AddOutputFlags(cmd)
 	cmd.Long = "Changes the limit. When it is lowered below what is in use, nobody loses a permit: " +
 		"nothing is granted until use fits.\n" +
 		"The limit counts permits that are held at the same time. To change a rate, use permitd edit --rate.\n" +

@@ -200,6 +200,9 @@ func newTemplateDelete() *cobra.Command {
 					next := cmp.Or(declare.TemplateFor(rest, args[0]), &client.Template{})
 					warnAll(cmd, lint.Forgotten(args[0], before.Definition, next.Definition, nil))
 					warnAll(cmd, lint.Lifted(args[0], before.Definition, next.Definition))
+					if before.Definition.Paused && next.Pattern != "" && !next.Definition.Paused {
+						cli.Warn(cmd, "%s", lint.PauseDeleted(args[0], next.Pattern))
+					}
 				}
 				return err
 			})

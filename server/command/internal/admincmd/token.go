@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -69,7 +70,8 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 				return err
 			}
 			if _, err := server.ReadTokens(entry); err != nil {
-				return errors.New(strings.TrimPrefix(err.Error(), "line 1: token 1: "))
+				_, problem, _ := strings.Cut(err.Error(), "token 1: ") // The user has written no file with lines.
+				return errors.New(cmp.Or(problem, err.Error()))
 			}
 			_, err = cmd.OutOrStdout().Write(entry)
 			if cli.IsTerminal(cmd.ErrOrStderr()) {

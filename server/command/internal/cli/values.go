@@ -82,6 +82,19 @@ func CheckUTF8(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
+// CheckNotEmpty refuses an empty argument where the usage line requires a name, a pattern or an id. The server would
+// only find fault with the request's path.
+func CheckNotEmpty(cmd *cobra.Command, args []string) error {
+	placeholders := strings.Fields(cmd.Use)[1:]
+	for i, arg := range args[:min(len(args), len(placeholders))] {
+		what, _, _ := strings.Cut(placeholders[i], "|")
+		if arg == "" && (what == "NAME" || what == "PATTERN" || what == "ID") {
+			return fmt.Errorf("%s is empty; if it comes from a variable or another command, check that", what)
+		}
+	}
+	return nil
+}
+
 // FuncFlag is flags.Func with the test of CheckUTF8, which cannot see the values of such flags.
 func FuncFlag(flags *pflag.FlagSet, name, usage string, set func(string) error) {
 	flags.Func(name, usage, func(text string) error {

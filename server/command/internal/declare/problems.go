@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strconv"
 	"strings"
 
 	"github.com/permitd/permitd/server/client"
@@ -26,7 +27,12 @@ func (p *Problems) Error() string { return errors.Join(p.all...).Error() }
 // add notes a problem of a semaphore, a template or a policy. The server may have named the field.
 func (p *Problems) add(err error, path ...string) {
 	if field := problemOf(err).Field; field != "" {
-		path = append(path, strings.Split(field, ".")...)
+		path = p.file.lines.Extend(path, field)
+		// A refusal of one entry of a map has the map as its field, and begins with the entry's key in quotes.
+		quoted, _ := strconv.QuotedPrefix(strings.TrimPrefix(problemOf(err).Detail, field+": "))
+		if key, err := strconv.Unquote(quoted); err == nil {
+			path = append(path, key)
+		}
 	}
 	if p.Failure == nil && isFailure(err) {
 		p.Failure = err

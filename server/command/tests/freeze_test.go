@@ -1,0 +1,197 @@
+package tests
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+// serveDeployments starts a server with two nested templates, a declared name, and a template beside them.
+func serveDeployments(t *testing.T) (url string) {
+	t.Helper()
+	url = serve(t, "--data", inMemory)
+	okAll(t, url, "template put deploy/* 9", "template put deploy/eu/* 9", "create deploy/db 9", "template put ci/* 9")
+	return url
+}
+
+// runLine runs a command whose arguments have no spaces.
+func runLine(t *testing.T, url, line string) result {
+	t.Helper()
+	return permitd(t, "", append(strings.Fields(line), "--url", url)...)
+}
+
+// grantingNames tries to acquire a name of each kind, and lists those that were granted.
+func grantingNames(t *testing.T, url string) string {
+	t.Helper()
+	var granted []string
+	for _, name := range []string{"ci/web", "deploy/db", "deploy/eu/web", "deploy/mail", "deploy/shop"} {
+		r := runLine(t, url, "acquire --wait 0 "+name)
+		if r.code == 0 {
+			granted = append(granted, name)
+		}
+	}
+	return strings.Join(granted, " ")
+}
+
+func TestAPauseOfATemplateNamesWhatItHasNotReached(t *testing.T) {
+	t.Parallel()
+	cases := []struct {
+		name    string
+		setUp   []string
+		command string
+		want    string
+	}{
+		{
+			name: "declared name and narrower template", command: "pause deploy/*",
+			want: "still granting under deploy/*: the template deploy/eu/*, deploy/db; `permitd pause --all 'deploy/*'`",
+		},
+		{
+			name: "name resumed for a hotfix", setUp: []string{"pause deploy/* --all", "resume deploy/shop"},
+			command: "pause deploy/*", want: "still granting under deploy/*: deploy/shop;",
+		},
+		{
+			name: "overlapping template", setUp: []string{"template put */production 1"},
+			command: "pause deploy/*", want: "still granting under deploy/*: the template */production;",
+		},
+		{
+			name: "resume", setUp: []string{"pause deploy/shop", "pause deploy/* --all"}, command: "resume deploy/*",
+			want: "still paused under deploy/*: the template deploy/eu/*, deploy/db, deploy/shop;",
+		},
+	}
+	for _, c := range cases {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			url := serveDeployments(t)
+			okAll(t, url, c.setUp...)
+
+			r := runLine(t, url, c.command)
+
+			r.expectStderr(t, c.command, 0, c.want)
+		})
+	}
+}
+
+func TestAPauseCountsWhatItHasNotReachedBeyondTenNames(t *testing.T) {
+	t.Parallel()
+	url := serveDeployments(t)
+	for i := range 12 {
+		okAll(t, url, fmt.Sprintf("create deploy/n%02d 1", i))
+	}
+
+	r := runLine(t, url, "pause deploy/*")
+
+	r.expectStderr(t, "pause", 0, "deploy/n07, and 4 more;")
+}
+
+func TestAFreezeLetsOneHotfixThroughAndLeavesNoTrace(t *testing.T) {
+	t.Parallel()
+	url := serveDeployments(t)
+	const everything = "ci/web deploy/db deploy/eu/web deploy/mail deploy/shop"
+	steps := []struct{ command, stderr, granting string }{
+		{"pause deploy/db --reason migration", "", "ci/web deploy/eu/web deploy/mail deploy/shop"},
+		{"pause deploy/* --all --reason freeze", "paused the template deploy/*\npaused the template deploy/eu/*\n" +
+			"to thaw, run: permitd resume --all 'deploy/*'\n", "ci/web"},
+		{"pause deploy/* --all --reason again", "to thaw, run: permitd resume --all 'deploy/*'\n", "ci/web"},
+		{"resume deploy/shop", "", "ci/web deploy/shop"},
+		{"pause deploy/* --all", "paused deploy/shop\nto thaw, run: permitd resume --all 'deploy/*'\n", "ci/web"},
+		{"resume deploy/* --all", "resumed the template deploy/*, which anonymous had paused: freeze\n" +
+			"resumed the template deploy/eu/*, which anonymous had paused: freeze\n" +
+			"resumed deploy/db, which anonymous had paused: migration\n" +
+			"resumed deploy/shop, which anonymous had paused: freeze\n", everything},
+		{"resume deploy/* --all", "", everything},
+	}
+	for _, step := range steps {
+		r := runLine(t, url, step.command)
+
+		r.expectCode(t, step.command, 0)
+		expectEqual(t, "stderr of "+step.command, strings.ReplaceAll(r.stderr, "permitd: ", ""), step.stderr)
+		expectEqual(t, "granting after "+step.command, grantingNames(t, url), step.granting)
+	}
+
+	okAll(t, url, "pause deploy/*")
+	expectEqual(t, "granting after a plain pause", grantingNames(t, url), "ci/web deploy/db deploy/eu/web")
+	okAll(t, url, "resume deploy/*")
+	expectEqual(t, "granting after a plain resume", grantingNames(t, url), everything)
+	expectContains(t, "the audit log", ok(t, "events", "deploy/shop", "--url", url), "reason for the pause: freeze")
+}
+
+func TestAFreezeFailsAndLeavesAnOverlappingTemplateAlone(t *testing.T) {
+	t.Parallel()
+	url := serveDeployments(t)
+	okAll(t, url, "template put */production 9", "acquire deploy/production")
+
+	r := runLine(t, url, "pause deploy/* --all")
+
+	r.expectStderr(t, "pause", cli.ExitConfiguration, "still granting under deploy/*: the template */production;")
+	expectEqual(t, "granting", grantingNames(t, url), "ci/web")
+	okAll(t, url, "acquire --wait 0 ci/production", "acquire --wait 0 deploy/production")
+}
+
+func TestAFreezeNeedsATemplate(t *testing.T) {
+	t.Parallel()
+	url := serveDeployments(t)
+
+	r := runLine(t, url, "pause deploy/d* --all")
+
+	r.expectStderr(t, "pause", cli.ExitUsage, "there is no template deploy/d*")
+	expectContains(t, "granting", grantingNames(t, url), "deploy/db")
+}
+
+func TestAFreezeShowsOnlyNamesThatTheTokenMayRead(t *testing.T) {
+	t.Parallel()
+	cases := []struct {
+		name, rights, command string
+		code                  int
+		hidden                string
+	}{
+		{"no scope read", "scopes: [operate]", "pause deploy/*", 0, "deploy/db"},
+		{"no scope read, with all", "scopes: [operate]", "pause deploy/* --all", cli.ExitConfiguration, "deploy/db"},
+		{
+			"other pattern", "scopes: [operate, read], semaphores: ['deploy/*']", "pause deploy/* --all",
+			cli.ExitConfiguration, "production",
+		},
+	}
+	for _, c := range cases {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			file := filepath.Join(t.TempDir(), "tokens.yaml")
+			tokens := fmt.Sprintf("- {name: admin, sha256: %s, scopes: [operate]}\n- {name: user, sha256: %s, %s}\n",
+				sha256Hex("admin"), sha256Hex("user"), c.rights)
+			err := os.WriteFile(file, []byte(tokens), 0o600)
+			if err != nil {
+				t.Fatal(err)
+			}
+			url := serve(t, "--data", inMemory, "--tokens", file)
+			for _, line := range []string{"template put deploy/* 1", "template put */production 1", "create deploy/db 1"} {
+				okAll(t, url, line+" --token admin")
+			}
+
+			r := runLine(t, url, c.command+" --json --token user")
+
+			r.expectStderr(t, c.command, c.code, "some that your token may not read")
+			if strings.Contains(r.out+r.stderr, c.hidden) {
+				t.Errorf("got %+v, want nothing about %s", r, c.hidden)
+			}
+		})
+	}
+}
+
+func TestAThawThatStopsHalfwayListsItsChangesAndFails(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"changed":[{"semaphore":"deploy/db","ended":{"by":"ann","reason":"migration"}}],`+
+			`"complete":false,"failure":{"status":503,"kind":"no_leader"}}`)
+	}))
+	t.Cleanup(server.Close)
+
+	r := runLine(t, server.URL, "resume deploy/* --all")
+
+	r.expectStderr(t, "resume", cli.ExitUnavailable, "stopped halfway")
+	expectContains(t, "stderr", r.stderr, "resumed deploy/db, which ann had paused: migration")
+}

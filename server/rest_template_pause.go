@@ -1,0 +1,292 @@
+package server
+
+import (
+	"cmp"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/lint"
+)
+
+// A change of the template deploy/* does not reach every name that begins with deploy/. The name deploy/db may be
+// declared, deploy/eu/web may follow deploy/eu/*, and deploy/shop may have been paused or resumed by name. This file
+// finds those exceptions, so that an answer can warn of them, and so that a freeze can include them.
+
+// exceptions has what defines names of a pattern in place of that pattern's template.
+type exceptions struct {
+	// inner has the templates that match only names of the pattern, as deploy/eu/* does.
+	inner []rules.Template
+	// overlapping has the templates that win for some names of the pattern and also match others, as */production does.
+	overlapping []rules.Template
+	// semaphores has those that are declared, or whose pause differs from that of their template.
+	semaphores []engine.Semaphore
+}
+
+// exceptionsTo returns the exceptions to a template. It reads all semaphores in memory that begin like the pattern.
+func (s *Server) exceptionsTo(pattern string) (exceptions, error) {
+	templates, err := s.engine.Templates(s.ctx)
+	if err != nil {
+		return exceptions{}, err
+	}
+	var found exceptions
+	templatePaused := map[string]bool{}
+	for _, t := range templates {
+		templatePaused[t.Pattern] = t.Definition.Paused
+		switch {
+		case !lint.TakesNames(t.Pattern, pattern):
+		case rules.Matches(pattern, t.Pattern): // Only a * matches a *.
+			found.inner = append(found.inner, t)
+		default:
+			found.overlapping = append(found.overlapping, t)
+		}
+	}
+	// The leader goes on granting between pages.
+	const pageSize = 250
+	prefix, _, _ := strings.Cut(pattern, "*")
+	for after := ""; ; {
+		page, more, err := s.engine.Semaphores(s.ctx, prefix, after, pageSize)
+		for _, sem := range page {
+			differs := sem.Declared || sem.Definition.Paused != templatePaused[sem.Template]
+			if differs && rules.Matches(pattern, sem.Name) {
+				found.semaphores = append(found.semaphores, sem)
+			}
+			after = sem.Name
+		}
+		if !more || err != nil {
+			return found, err
+		}
+	}
+}
+
+// filter returns the exceptions whose definitions keep accepts.
+func (e exceptions) filter(keep func(*engine.Definition) bool) exceptions {
+	dropTemplate := func(t rules.Template) bool { return !keep(&t.Definition) }
+	dropSemaphore := func(sem engine.Semaphore) bool { return !keep(&sem.Definition) }
+	return exceptions{
+		inner:       slices.DeleteFunc(slices.Clone(e.inner), dropTemplate),
+		overlapping: slices.DeleteFunc(slices.Clone(e.overlapping), dropTemplate),
+		semaphores:  slices.DeleteFunc(slices.Clone(e.semaphores), dropSemaphore),
+	}
+}
+
+// missedByPause returns the exceptions that a pause of the template leaves granting, or that a resume leaves paused.
+func (e exceptions) missedByPause(paused bool) exceptions {
+	return e.filter(func(d *engine.Definition) bool { return d.Paused != paused })
+}
+
+// namesFor returns the names of templates and semaphores for a warning. It hides those that who may not read.
+func namesFor(who *principal, templates []rules.Template, semaphores []engine.Semaphore) (names lint.Names) {
+	add := func(label, name string) {
+		if who.May(auth.ScopeRead) == nil && who.Sees(name) {
+			names.Shown = append(names.Shown, label+name)
+		} else {
+			names.Hidden = true
+		}
+	}
+	for _, t := range templates {
+		add("the template ", t.Pattern)
+	}
+	for _, sem := range semaphores {
+		add("", sem.Name)
+	}
+	return names
+}
+
+// pauseWarnings names the exceptions that a pause or a resume of the template has missed.
+func (e exceptions) pauseWarnings(who *principal, pattern string, paused bool) []string {
+	missed := e.missedByPause(paused)
+	within := namesFor(who, missed.inner, missed.semaphores)
+	return lint.PauseMissed(pattern, paused, within, namesFor(who, missed.overlapping, nil))
+}
+
+// pauseAllRequest gives the reason for a freeze.
+type pauseAllRequest struct {
+	// Why you pause, in up to 200 bytes. What is paused already keeps its reason. Default: the template's reason.
+	Reason string `json:"reason,omitempty"`
+}
+
+// pauseAllResult is a template after all names of its pattern were paused or resumed.
+type pauseAllResult struct {
+	template
+	// The templates and semaphores that were paused or resumed. It is empty if your token lacks the scope `read`.
+	Changed []pauseChange `json:"changed"`
+	// True if all names of the pattern are now paused, or all are resumed. Otherwise `warnings` or `failure` says why.
+	Complete bool `json:"complete"`
+	// The error that stopped the request halfway. It is safe to repeat the request.
+	Failure *problem `json:"failure,omitempty"`
+}
+
+// pauseChange is a template or a semaphore that was paused or resumed.
+type pauseChange struct {
+	Template  string `json:"template,omitempty"`  // The pattern, if it is a template.
+	Semaphore string `json:"semaphore,omitempty"` // The name, if it is a semaphore.
+	Ended     *pause `json:"ended,omitempty"`     // The pause that a resume has ended.
+}
+
+// pauseAll pauses a template and the exceptions to it.
+//
+//	@Summary		Pause all names of a pattern
+//	@Description	Pauses the template, the templates that lie wholly within its pattern, and the matching semaphores \
+//	@Description	that would still grant. A template that also matches other names is left alone, so check \
+//	@Description	`complete`. It is safe to repeat.
+//	@ID				pause-all
+//	@Tags			semaphores
+//	@Param			pattern	path	string			true	"The template's pattern, in which `*` matches any text."
+//	@Param			request	body	pauseAllRequest	false	"Why you pause."
+//	@Produce		json
+//	@Success		200	{object}	pauseAllResult
+//	@Failure		404	{object}	problem	"unknown_template"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern}/pause-all [post]
+func (s *Server) pauseAll(w http.ResponseWriter, r *http.Request, who *principal) error {
+	var q pauseAllRequest
+	pattern, forbidden := patternOf(r, who)
+	if err := cmp.Or(forbidden, decode(w, r, &q)); err != nil {
+		return err
+	}
+	if err := checkReason(q.Reason); err != nil {
+		return err
+	}
+	f := &freeze{server: s, request: r, who: who, pattern: pattern, paused: true, reason: q.Reason}
+	return f.serve(w)
+}
+
+// resumeAll resumes a template and the exceptions to it.
+//
+//	@Summary		Resume all names of a pattern
+//	@Description	Resumes the template, the templates that lie wholly within its pattern, and the matching \
+//	@Description	semaphores, whoever paused them. A template that also matches other names is left alone, so check \
+//	@Description	`complete`. It is safe to repeat.
+//	@ID				resume-all
+//	@Tags			semaphores
+//	@Param			pattern	path	string	true	"The template's pattern, in which `*` matches any text."
+//	@Produce		json
+//	@Success		200	{object}	pauseAllResult
+//	@Failure		404	{object}	problem	"unknown_template"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern}/resume-all [post]
+func (s *Server) resumeAll(w http.ResponseWriter, r *http.Request, who *principal) error {
+	pattern, forbidden := patternOf(r, who)
+	if err := cmp.Or(forbidden, decode(w, r, &struct{}{})); err != nil {
+		return err
+	}
+	f := &freeze{server: s, request: r, who: who, pattern: pattern, paused: false}
+	return f.serve(w)
+}
+
+// freeze is one request that pauses all names of a pattern, or resumes them.
+type freeze struct {
+	server  *Server
+	request *http.Request
+	who     *principal
+	pattern string
+	paused  bool
+	reason  string
+
+	result pauseAllResult
+}
+
+// serve makes the changes and answers. After a failure halfway the answer still lists them, since a repetition could
+// not report the reasons of the pauses that have ended.
+func (f *freeze) serve(w http.ResponseWriter) error {
+	f.result.Changed = []pauseChange{}
+	err := f.apply()
+	for try := 1; try < patchTries && errors.Is(err, errRevMismatch); try++ {
+		err = f.apply()
+	}
+	if err != nil && len(f.result.Changed) == 0 {
+		return err
+	}
+	if err != nil {
+		f.result.Failure = f.server.problemOf(err)
+	}
+	if f.who.May(auth.ScopeRead) != nil {
+		f.result.Changed = []pauseChange{}
+	}
+	return sendJSON(w, http.StatusOK, f.result)
+}
+
+// apply changes the templates first, and then the semaphores that still differ. So a name that follows a template gets
+// no pause of its own. It returns errRevMismatch if somebody else has changed one of them meanwhile.
+func (f *freeze) apply() error {
+	own, err := f.server.engine.Template(f.server.ctx, f.pattern)
+	if err != nil {
+		return err
+	}
+	if f.paused {
+		f.reason = cmp.Or(f.reason, own.Definition.Pause.Reason)
+	}
+	if own, err = f.changeTemplate(own); err != nil {
+		return err
+	}
+	f.result.template = templateOf(&own)
+
+	found, err := f.server.exceptionsTo(f.pattern)
+	if err != nil {
+		return err
+	}
+	for _, t := range found.inner {
+		if _, err := f.changeTemplate(t); err != nil {
+			return err
+		}
+	}
+
+	if found, err = f.server.exceptionsTo(f.pattern); err != nil {
+		return err
+	}
+	for _, sem := range found.missedByPause(f.paused).semaphores {
+		if err := f.changeSemaphore(sem); err != nil {
+			return err
+		}
+	}
+	f.result.Warnings = exceptions{overlapping: found.overlapping}.pauseWarnings(f.who, f.pattern, f.paused)
+	f.result.Complete = len(f.result.Warnings) == 0
+	return nil
+}
+
+// changeTemplate pauses or resumes a template unless that is done already, and returns it.
+func (f *freeze) changeTemplate(t rules.Template) (rules.Template, error) {
+	if t.Definition.Paused == f.paused {
+		return t, nil
+	}
+	s := f.server
+	unchanged := engine.Condition{IfRev: t.Rev}
+	put, _, err := s.engine.PutTemplate(s.ctx, t.Pattern, f.changed(t.Definition), unchanged, f.who.Name)
+	if err == nil {
+		f.record(event{Type: "template_put", Template: t.Pattern, Rev: put.Rev}, &t.Definition)
+	}
+	return put, err
+}
+
+// changeSemaphore pauses or resumes a semaphore. One that follows a template goes on following it.
+func (f *freeze) changeSemaphore(sem engine.Semaphore) error {
+	s := f.server
+	unchanged := engine.Condition{IfRev: sem.Rev}
+	put, followsTemplate, err := s.engine.SetPausedWith(s.ctx, sem.Name, f.paused, f.reason, unchanged, f.who.Name)
+	if err == nil && !followsTemplate {
+		put, _, err = s.engine.Put(s.ctx, sem.Name, f.changed(sem.Definition), unchanged, f.who.Name)
+	}
+	if err == nil {
+		f.record(event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: put.Rev}, &sem.Definition)
+	}
+	return err
+}
+
+func (f *freeze) changed(d engine.Definition) engine.Definition {
+	d.Paused = f.paused
+	d.Pause.Reason = f.reason
+	return d
+}
+
+// record adds a change to the audit log and to the result.
+func (f *freeze) record(did event, before *engine.Definition) {
+	did.Reason = withPauseReason(changes(before, new(f.changed(*before))), f.reason)
+	f.server.acted(f.request, f.who, did)
+	change := pauseChange{Template: did.Template, Semaphore: did.Semaphore, Ended: pauseOf(before)}
+	f.result.Changed = append(f.result.Changed, change)
+}
