@@ -15,8 +15,8 @@ func (e *Engine) Refill(ctx context.Context, name string, which semaphore.Refill
 	})
 }
 
-// TopUp adds an amount to one balance; see semaphore.State.TopUp. It is not safe to repeat: after an error that is no
-// *Error, the amount may have been added.
+// TopUp adds an amount to one balance; see semaphore.State.TopUp. After an error that is no *Error, the amount may
+// have been added. So it is safe to repeat only with a Key.
 func (e *Engine) TopUp(ctx context.Context, name string, t semaphore.TopUp) (semaphore.ToppedUp, error) {
 	return do(ctx, e, true, func(l *leader, now time.Duration) (semaphore.ToppedUp, error) {
 		return l.state.TopUp(now, name, t)

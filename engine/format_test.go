@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"strings"
@@ -102,6 +103,40 @@ func TestALossOfDataThatEmptiesNoBudgetWarnsThatSpendingIsForgotten(t *testing.T
 		open(t, cfg).Close()
 		if text := log.String(); strings.Count(text, "can be spent again") != 1 || strings.Contains(text, "emptied") {
 			t.Errorf("want `can be spent again` once and no `emptied`, got the log:\n%s", text)
+		}
+	})
+}
+
+func TestALeaderLogsTheZonesThatItLacks(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		quotaIn := func(zone string) Definition {
+			quotas := map[string]semaphore.Budget{"calls": {Amount: 1, Window: "day", Zone: zone}}
+			return Definition{Limits: &semaphore.Limits{Budgets: quotas}}
+		}
+		other := semaphore.New(1)
+		_, _, err1 := other.Put(0, time.Now(), "api", quotaIn("Asia/Tokyo"), Condition{}, "")
+		_, _, err2 := other.PutTemplate(0, time.Now(), "key/*", quotaIn("Asia/Seoul"), Condition{}, "")
+		_, _, err3 := other.Put(0, time.Now(), "fine", quotaIn("Europe/Paris"), Condition{}, "")
+		if err := errors.Join(err1, err2, err3); err != nil {
+			t.Fatal(err)
+		}
+		// These are the records of a leader whose host has two more zones.
+		records := map[string]string{}
+		changes, _ := other.Take()
+		for _, c := range changes {
+			records[c.Key] = strings.ReplaceAll(c.Value, "Asia/", "Mars/")
+		}
+		seed := func(context.Context) (map[string]string, error) { return records, nil }
+		var log strings.Builder
+
+		open(t, Config{Nodes: memories(1), Seed: seed, Log: slog.New(slog.NewTextHandler(&log, nil))}).Close()
+
+		for text, want := range map[string]int{
+			"lacks the time zone": 2, "zone=Mars/Tokyo semaphore=api": 1, "zone=Mars/Seoul semaphore=key/*": 1,
+		} {
+			if got := strings.Count(log.String(), text); got != want {
+				t.Errorf("got %q %d times, want %d, in the log:\n%s", text, got, want, &log)
+			}
 		}
 	})
 }

@@ -144,6 +144,8 @@ type limits struct {
 
 	// slotsChanged says that a PATCH gave DisabledSlots as changes.
 	slotsChanged bool
+	// relative says that a PATCH gave an amount as a change, such as "+5".
+	relative bool
 }
 
 // limitsOf makes a deep copy, since a PATCH is decoded into it.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/permitd/permitd/server/internal/params"
 	"github.com/permitd/permitd/server/internal/parse"
@@ -98,6 +99,16 @@ func (a *amount) UnmarshalJSON(text []byte) error {
 	}
 	*a = amount(n)
 	return nil
+}
+
+// hasRelativeAmount reports whether the body of a valid PATCH changes an amount by a difference, such as "+5".
+func hasRelativeAmount(patch []byte) bool {
+	var amounts struct {
+		Limit      jsontext.Value `json:"limit"`
+		MaxWaiters jsontext.Value `json:"max_waiters"`
+	}
+	_ = json.Unmarshal(patch, &amounts) // The caller refuses an invalid body.
+	return amounts.Limit.Kind() == '"' || amounts.MaxWaiters.Kind() == '"'
 }
 
 // costs are amounts by budget. An amount cannot be null, which is how JavaScript writes NaN: it would cost nothing.

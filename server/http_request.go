@@ -52,6 +52,15 @@ func parameters(w http.ResponseWriter, r *http.Request, into any) ([]byte, error
 	return params.ObjectOf(r, body, into)
 }
 
+// warnOfIgnoredKey returns a warning if the request has the header Idempotency-Key. It is for a change that is unsafe
+// to repeat, and takes no key.
+func warnOfIgnoredKey(r *http.Request, change string) []string {
+	if params.IdempotencyKey(r) == "" {
+		return nil
+	}
+	return []string{"the header Idempotency-Key is ignored: " + change + " is applied each time that you send it"}
+}
+
 // readBody reads the whole body: before its end, net/http does not notice that a client leaves.
 func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error) {
 	if r.ContentLength == 0 || r.Body == nil {

@@ -12,7 +12,7 @@ import (
 type refillRequest struct {
 	// Fills only the budgets with this name. Default: all budgets.
 	Budget string `json:"budget,omitempty"`
-	// Fills only the budgets of this tenant.
+	// Fills only the budgets of this tenant. It can also be the hash under which the tenant's balance is listed.
 	Share string `json:"share,omitempty"`
 	// If true, no tenant's budget is filled. You cannot combine it with `share`.
 	Common bool `json:"common,omitempty"`
@@ -53,7 +53,7 @@ func (s *Server) refillSemaphore(w http.ResponseWriter, r *http.Request, who *pr
 		return err
 	}
 	s.acted(r, who, event{Type: "budgets_refilled", Semaphore: name, Reason: q.String()})
-	return sendSemaphore(w, http.StatusOK, &filled)
+	return sendSemaphore(w, http.StatusOK, &filled, warnOfIgnoredKey(r, "a refill")...)
 }
 
 // refillTemplate fills the budgets of all semaphores of a template.
@@ -80,5 +80,7 @@ func (s *Server) refillTemplate(w http.ResponseWriter, r *http.Request, who *pri
 		return err
 	}
 	s.acted(r, who, event{Type: "budgets_refilled", Template: pattern, Reason: q.String()})
-	return sendJSON(w, http.StatusOK, templateOf(&filled))
+	answer := templateOf(&filled)
+	answer.Warnings = warnOfIgnoredKey(r, "a refill")
+	return sendJSON(w, http.StatusOK, answer)
 }

@@ -118,6 +118,9 @@ func warningsOf(
 	if !given.slotsChanged && r.Header.Get("If-Match") == "" { // who names the revision has read the list
 		warnings = append(warnings, enabledSlots(&old, &next)...)
 	}
+	if given.relative {
+		warnings = append(warnings, warnOfIgnoredKey(r, "a relative change")...)
+	}
 	had := old.limits
 	warnings = slices.Concat(warnings,
 		removedInVain("budget", given.Budgets, had.Budgets),
@@ -347,6 +350,7 @@ func patched(before *engine.Definition, patch []byte) (definition, error) {
 	d := definitionOf(before)
 	err := params.Unmarshal(patch, &d)
 	d.pausedGiven = params.Names(patch, "paused")
+	d.relative = hasRelativeAmount(patch)
 	if slots := len(convertNames[string](d.Slots)); slots > 0 && int(d.Limit) == before.Limit {
 		d.Limit = amount(slots)
 	}

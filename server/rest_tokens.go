@@ -108,6 +108,9 @@ func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *princ
 		return err
 	}
 	s.acted(r, who, event{Type: "secret_rotated"})
+	for _, warning := range warnOfIgnoredKey(r, "a rotation of the secret") {
+		s.log.Warn(warning, "by", who.Name) // The answer has no body.
+	}
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }

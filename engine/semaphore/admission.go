@@ -21,6 +21,7 @@ const (
 	// entryBytes is the size of an entry of a map or a list, without its text.
 	entryBytes     = 80
 	semaphoreBytes = 1400
+	topUpKeyBytes  = 250
 )
 
 // Footprint estimates the bytes of a server's memory that the request takes while it waits, or a connection keeps its

@@ -3,6 +3,7 @@ package semaphore
 import (
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -162,6 +163,28 @@ func (s *State) SetTime(now time.Duration, wall time.Time) {
 // CalendarAhead returns how far in the future the windows of quotas lie, because a clock was wrong. They stay there
 // until Refill.
 func (s *State) CalendarAhead(now time.Duration) time.Duration { return s.ledger.Ahead(now) }
+
+// UnknownZones returns the time zones of quotas that this server lacks, each with one semaphore or template that has
+// it. Another server has accepted them, and this one counts those quotas in UTC.
+func (s *State) UnknownZones() map[string]string {
+	owners := map[string]string{}
+	note := func(name string, d *Definition) {
+		for _, b := range d.AllBudgets {
+			owners[b.Zone] = name
+		}
+	}
+	s.semaphores.Scan(func(name string, sem *semaphore) bool {
+		if sem.template == "" {
+			note(name, &sem.def)
+		}
+		return true
+	})
+	for _, t := range s.templates.list {
+		note(t.Pattern, &t.Definition)
+	}
+	maps.DeleteFunc(owners, func(zone, _ string) bool { return budget.KnowsZone(zone) })
+	return owners
+}
 
 // rewindCalendar brings windows that lie in the future back to the present.
 func (s *State) rewindCalendar() {

@@ -42,6 +42,7 @@
 // semaphore by its name, and idle.go takes unused ones out of the memory.
 //
 // An operator can put a waiter before all others (promote.go), and add to a balance (topup.go) or fill it (refill.go).
+// topup_keys.go makes a top-up safe to repeat.
 //
 // queue.go has the waiters of a semaphore, and bundle.go makes step 6 cheap for many subqueues. messages.go has what
 // callers send and hear, and status.go what operators see. A grant makes a lease (lease.go), which is remembered for a

@@ -29,6 +29,7 @@ var bookkeeping = map[string][]string{
 		"markPending", "markAllPending", "updateReservations", "reviseReservations", "updateCandidate", "updateBundle", "updateShareCandidates",
 		"wakeSparing", "chooseShareOrder", "change", "changeUsage", "changeSemaphore", "Redefine",
 		"balanceChanged", "endPromotion", "keepPromotion", "expirePromotions", "reserveIfPromoted", "requeue",
+		"addTopUpKey", "trimTopUpKeys", "dropTopUpKey", "dropAllTopUpKeys",
 	},
 	"../internal/budget": {"markChanged", "OnChange", "keep", "queueRecord"},
 }
@@ -66,6 +67,11 @@ var planted = []struct {
 		"a reservation ignores that a top-up pays for both", "reservation.go",
 		"if b.ReadyAt(need) == 0 {", "if !MUTANT && b.ReadyAt(need) == 0 {",
 		[]suite{{dir: ".", run: "TestScripts/topups"}},
+	},
+	{
+		"the key of a top-up outlasts an emptying by release 0.11", "topup_keys.go",
+		"case key.Emptied != s.ledger.Emptied:", "case !MUTANT && key.Emptied != s.ledger.Emptied:",
+		[]suite{{dir: ".", run: "SimulationOfTopUpKeys"}},
 	},
 	{
 		"a cancelled try is still made", "../gather.go",

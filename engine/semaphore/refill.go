@@ -14,9 +14,10 @@ import (
 // adds an amount instead.
 
 // EmptyBudgets is for a state that may lack recent grants: rates refill from zero, and quotas are empty until Refill or
-// their next window. So are those that are defined within an hour.
+// their next window. So are those that are defined within an hour. The keys of top-ups are forgotten.
 func (s *State) EmptyBudgets() {
 	s.ledger.Empty(s.ownBalances)
+	s.dropAllTopUpKeys()
 	for _, t := range s.templates.list {
 		s.setTemplateLoss(t, s.recentLoss())
 	}
@@ -67,7 +68,7 @@ func (s *State) setTemplateLoss(t *Template, date int64) {
 type Refill struct {
 	// Budget limits the refill to the budgets with this name.
 	Budget string
-	// Share limits the refill to the budgets of this share.
+	// Share limits the refill to the budgets of this share. It takes the same forms as TopUp.Share.
 	Share string
 	// Common limits the refill to the common budgets, so that none of any share is filled. It must not be set with
 	// Share.
@@ -87,6 +88,8 @@ func (f Refill) check(name string, d *Definition) error {
 		found = found || f.covers(budget)
 	}
 	switch {
+	case len(f.Share) > shareNameMax:
+		return shareTooLong(f.Share)
 	case f.Common && f.Share != "":
 		return invalid("common", "must not be given with share: fill either the common budgets or those of a tenant")
 	case found:
@@ -161,7 +164,7 @@ func (s *State) RefillTemplate(now time.Duration, pattern string, f Refill) (Tem
 		if f.Common && ofShare {
 			continue
 		}
-		if s.TemplateOf(name) == pattern && (f.Share == "" || key == shareKey(name, f.Share)) {
+		if s.TemplateOf(name) == pattern && (f.Share == "" || key == s.listedShareKey(name, &t.Definition, f.Share)) {
 			b.Fill(f.Budget)
 		}
 	}
@@ -181,7 +184,7 @@ func (s *State) refill(sem *semaphore, f Refill) {
 			b.Fill(f.Budget)
 		}
 	default:
-		s.shareBalance(sem, f.Share).Fill(f.Budget)
+		s.listedShareBalance(sem, f.Share).Fill(f.Budget)
 	}
 	s.balanceChanged(sem)
 }

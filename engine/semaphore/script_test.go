@@ -26,7 +26,7 @@ import (
 //	status db · leases · leases db older=5s fences · line db · why db
 //	template db/* limit=1 rate=5/1s · untemplate db/* · pause db/1 · resume db/1 · revoke a · format 2 · data lost
 //	a: consume db cost=5 · put db quota=9/day zone=UTC · refill db · refill db/* · clock 2026-03-08T08:00:00Z
-//	promote a · topup db budget=quota amount=5 tenant=acme
+//	promote a · topup db budget=quota amount=5 tenant=acme key=k
 func TestScripts(t *testing.T) {
 	t.Parallel()
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
@@ -103,6 +103,9 @@ func (o options) limits() *Limits {
 	if amount, per, ok := strings.Cut(o["quota"], "/"); ok {
 		l.Budgets["quota"] = Budget{Amount: int64(options{"": amount}.int("")), Window: per, Zone: o["zone"], Counts: "tokens"}
 	}
+	if o["monthly"] != "" {
+		l.Budgets["monthly"] = Budget{Amount: int64(o.int("monthly")), Window: "month", Counts: "tokens"}
+	}
 	l.ShareBudgets = map[string]map[string]Budget{}
 	if o["share_quota"] != "" {
 		l.ShareBudgets["*"] = options{"quota": o["share_quota"]}.limits().Budgets
@@ -177,7 +180,8 @@ func (w *scripted) run(t *testing.T, line string) {
 		_, _, err = w.Promote(w.now, o["of"], first)
 	case "topup":
 		var r ToppedUp
-		if r, err = w.TopUp(w.now, first, TopUp{o["budget"], o["tenant"], int64(o.int("amount"))}); err == nil {
+		r, err = w.TopUp(w.now, first, TopUp{Budget: o["budget"], Share: o["tenant"], Amount: int64(o.int("amount")), Key: o["key"]})
+		if err == nil {
 			w.print("added %d, %d of %d left", r.Added, r.Status.Balance, r.Status.Capacity())
 			for _, warning := range r.Warnings {
 				w.print("warning: %s", warning)

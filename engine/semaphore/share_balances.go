@@ -1,6 +1,7 @@
 package semaphore
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -54,7 +55,7 @@ func (s *State) ShareBalances(
 		list = append(list, entry)
 	}
 	if f.Share != "" {
-		add(ShareBalance{Share: f.Share, Cursor: f.Share}, s.shareBalance(sem, f.Share))
+		add(ShareBalance{Share: f.Share, Cursor: f.Share}, s.listedShareBalance(sem, f.Share))
 		return list, nil
 	}
 	prefix := shareKey(name, "")
@@ -124,4 +125,39 @@ func (s *State) statusOf(balance *budget.Balance) (list []BudgetStatus) {
 		list = append(list, b.Status(s.now))
 	}
 	return list
+}
+
+// shareNameMax bounds the name of a share, in bytes. No attribute of a request is longer.
+const shareNameMax = 1024
+
+func shareTooLong(share string) error {
+	return invalid("share", "has %d bytes, but no request can name a tenant of over %d", len(share), shareNameMax)
+}
+
+// listedHash matches how lists show a share that is Hashed. The command line and the console add the prefix.
+var listedHash = regexp.MustCompile(`^(?:sha256:)?([0-9a-f]{64})$`)
+
+// shareHash returns the hash of a share whose name is not kept, given that name or what a list shows. For other names
+// it returns "".
+func shareHash(share string) string {
+	if match := listedHash.FindStringSubmatch(share); match != nil {
+		return match[1]
+	}
+	_, hash, _ := strings.Cut(shareKey("", share), shareSeparator+shareSeparator)
+	return hash
+}
+
+// listedShareKey is shareKey for a name that an operator may have copied from a list. A tenant's real name can look
+// like a hash too. So a hash stands for another name only while a list shows it.
+func (s *State) listedShareKey(semaphore string, d *Definition, share string) string {
+	hashed := semaphore + shareSeparator + shareSeparator + shareHash(share)
+	if _, named := d.LimitsOrNone().ShareBudgets[share]; !named && s.ledger.Find(hashed) != nil {
+		return hashed
+	}
+	return shareKey(semaphore, share)
+}
+
+// listedShareBalance is shareBalance for such a name.
+func (s *State) listedShareBalance(sem *semaphore, share string) *budget.Balance {
+	return s.ledger.Open(s.listedShareKey(sem.name, &sem.def, share), s.rules(sem.def.BudgetsOf(share), sem.lost))
 }

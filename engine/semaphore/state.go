@@ -83,6 +83,7 @@ type State struct {
 	// definitions has the definitions that templates share with their names.
 	definitions *definition.Store
 	ledger      *budget.Ledger
+	topUpKeys   topUpKeys
 
 	// deletedRevs has the revisions of deleted definitions, by revisionSlot.
 	deletedRevs map[string]int64
@@ -129,6 +130,8 @@ func New(maxCreated int) *State {
 		Rules:  s.rulesOfKey,
 	})
 	s.templates.observed = map[string]*observation.Counter{}
+	s.topUpKeys = topUpKeys{known: map[string]bool{}, memory: s.memory.Charge("", 0)}
+	s.topUpKeys.expiry.fire = s.trimTopUpKeys
 	s.restOver.fire = s.markAllPending
 	s.templates.sweep.fire = s.sweepTemplates
 	s.templates.evictable = newTree(evictedBefore)

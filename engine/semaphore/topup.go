@@ -1,26 +1,35 @@
 package semaphore
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/permitd/permitd/engine/internal/budget"
 )
 
 // TopUp is an amount for one balance.
 type TopUp struct {
 	// Budget is the budget's name.
 	Budget string
-	// Share names the share whose own budget it is. Default: the common budget.
+	// Share names the share whose own budget it is, in up to 1,024 bytes. While ShareBalances lists a share as Hashed,
+	// that hash names it too, with or without "sha256:" before it. Default: the common budget.
 	Share string
 	// Amount is 1 to AmountMax. A negative amount takes back that much of a quota's top-ups in its present window.
 	Amount int64
+	// Key is any text. Another top-up of the same semaphore in which all fields are the same adds nothing, within
+	// TopUpKeyKept and TopUpKeysMax. Default: each top-up is applied.
+	Key string
 }
 
 // ToppedUp is the result of a top-up.
 type ToppedUp struct {
 	// Added is the part of the amount that was applied.
 	Added int64
-	// Status is the budget before any waiter was served.
+	// Repeated reports that nothing was added, because a top-up with this Key was applied before.
+	Repeated bool
+	// Status is the budget before any waiter was served. It is zero for a repetition whose budget no longer exists.
 	Status BudgetStatus
 	// Warnings are texts for people.
 	Warnings []string
@@ -32,7 +41,10 @@ func (s *State) TopUp(now time.Duration, name string, t TopUp) (ToppedUp, error)
 	s.Expire(now)
 	defer s.servePending()
 	sem, inUse := s.findOrPreview(name)
+	hash := t.keyHash(name)
 	switch {
+	case s.topUpKeys.known[hash]:
+		return s.repeatedTopUp(sem, t), nil
 	case sem == nil && strings.Contains(name, "*"):
 		return ToppedUp{}, invalid("name", "%s is a pattern; a top-up is for one semaphore", name)
 	case sem == nil:
@@ -50,23 +62,73 @@ func (s *State) TopUp(now time.Duration, name string, t TopUp) (ToppedUp, error)
 	if !inUse {
 		report.warn("%s had no balance on record, so check that the name is spelled right", name)
 	}
-	balance := &sem.budgets
-	if t.Share != "" {
-		balance = s.shareBalance(sem, t.Share)
-		if s.ledger.Find(shareKey(name, t.Share)) == nil {
-			report.warn("the tenant %.64q had no balance on record, so check that the name is spelled right", t.Share)
-		}
+	if t.Share != "" && s.ledger.Find(s.listedShareKey(name, &sem.def, t.Share)) == nil {
+		report.warn("%s", unknownShareWarning(t.Share))
 	}
 	if t.Share == "" && sharesHaveBudget(&sem.def, t.Budget) {
 		report.warn("this is the common budget. The tenants of %s also have their own budget %s, "+
 			"and to top that up, name the tenant with share", name, t.Budget)
 	}
+	balance := s.balanceToTopUp(sem, t)
 	added, status := balance.TopUp(t.Budget, t.Amount)
 	if added != t.Amount {
 		report.warn("%s", t.shortfall(added, status))
 	}
+	if t.Amount > 0 && !sem.def.ObserveOnly {
+		report.warnOfSpentQuotas("quota", s.statusOf(balance), status, added)
+		if t.Share != "" {
+			report.warnOfSpentQuotas("common quota", s.statusOf(&sem.budgets), status, added)
+		}
+	}
+	if hash != "" {
+		s.addTopUpKey(hash)
+	}
 	s.balanceChanged(sem)
 	return ToppedUp{Added: added, Status: status, Warnings: report.Warnings}, nil
+}
+
+func (s *State) balanceToTopUp(sem *semaphore, t TopUp) *budget.Balance {
+	if t.Share == "" {
+		return &sem.budgets
+	}
+	return s.listedShareBalance(sem, t.Share)
+}
+
+// repeatedTopUp answers a top-up whose key is known, and changes nothing. sem is nil if it was deleted since.
+func (s *State) repeatedTopUp(sem *semaphore, t TopUp) ToppedUp {
+	const warning = "nothing was added, because this top-up was already applied with the same key"
+	if sem != nil {
+		for _, status := range s.statusOf(s.balanceToTopUp(sem, t)) {
+			if status.Name == t.Budget {
+				return ToppedUp{Repeated: true, Status: status, Warnings: []string{warning}}
+			}
+		}
+	}
+	return ToppedUp{Repeated: true, Warnings: []string{warning, "the budget " + t.Budget + " no longer exists"}}
+}
+
+func unknownShareWarning(share string) string {
+	if strings.HasPrefix(share, "sha256:") && listedHash.MatchString(share) {
+		return "no listed tenant has this hash, so " + share + " was taken as a tenant's real name"
+	}
+	return fmt.Sprintf("the tenant %.64q had no balance on record, so check that the name is spelled right", share)
+}
+
+// warnOfSpentQuotas warns of each quota that keeps callers from spending what was added to the budget raised. kind is
+// what the warning calls the quota.
+func (r *Report) warnOfSpentQuotas(kind string, budgets []BudgetStatus, raised BudgetStatus, added int64) {
+	for _, b := range budgets {
+		sameCost := cmp.Or(b.Budget.Counts, b.Name) == cmp.Or(raised.Budget.Counts, raised.Name)
+		lastsLonger := b.Budget.Period() > raised.Budget.Period()
+		switch {
+		case b.Budget.Window == "": // A rate refills by itself.
+		case b.Balance <= 0:
+			r.warn("the %s %s is spent, so requests still wait until it is topped up or its %s ends",
+				kind, b.Name, b.Budget.Window)
+		case sameCost && lastsLonger && b.Balance < added:
+			r.warn("the %s %s has only %d left, which is less than you added", kind, b.Name, b.Balance)
+		}
+	}
 }
 
 // sharesHaveBudget reports whether any share has a budget of its own with this name.
@@ -91,6 +153,8 @@ func (t TopUp) check(name string, d *Definition) error {
 		return invalid("budget", "must name the budget to top up")
 	case t.Amount == 0 || t.Amount > AmountMax || t.Amount < -AmountMax:
 		return invalid("amount", "must be 1 to 2^53, or negative to take a top-up back")
+	case len(t.Share) > shareNameMax:
+		return shareTooLong(t.Share)
 	case t.Share == "*":
 		return invalid("share", "* stands for all tenants; a top-up is for one tenant")
 	case !found && t.Share != "":

@@ -35,24 +35,34 @@ type OwnBalance struct {
 type TopUp struct {
 	// Budget is the budget's name.
 	Budget string `json:"budget"`
-	// Share names the tenant whose own budget it is. Default: the common budget.
+	// Share names the tenant whose own budget it is, also as ShareBalance.Share shows it. Default: the common budget.
 	Share string `json:"share,omitempty"`
 	// Amount is 1 to 2^53. A negative amount takes back that much of a quota's top-ups in this period.
 	Amount int64 `json:"amount"`
+	// Key is an idempotency key, such as the number of an invoice. For seven days, another top-up with the same Key,
+	// semaphore, Share, Budget and Amount adds nothing.
+	Key string `json:"key,omitempty"`
+	// Reason is a line of up to 200 bytes for the audit log.
+	Reason string `json:"reason,omitempty"`
 }
 
 // ToppedUp is a budget right after a top-up, before any waiter was served.
 type ToppedUp struct {
 	// Added is the part of the amount that was applied.
 	Added int64 `json:"added"`
+	// Repeated reports that nothing was added, because this top-up was already applied with the same Key. If the
+	// budget no longer exists, OwnBalance is zero.
+	Repeated bool `json:"repeated,omitempty"`
 	OwnBalance
-	// Warnings say that only a part was applied, or that the name had no balance and may be misspelled.
+	// Warnings say why less was added, that a quota is still spent, or that the name may be misspelled.
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// TopUp raises a quota until its period ends, or adds to a rate up to its burst. It is not safe to repeat, so it is sent
-// only once. Unless the error is a *Problem with a Status below 500, the amount may have been added. A server or a
-// leader before 0.11 answers with the kind not_found.
+// TopUp raises a quota until its period ends, or adds to a rate up to its burst. It is sent only once. Unless the error
+// is a *Problem with a Status below 500, the amount may have been added, so repeat the call only if it has a Key.
+//
+// A server or a leader before 0.11 answers with the kind not_found. A leader of 0.11 refuses a Key or a Reason with the
+// status 400, and names it in Problem.Field.
 func (c *Client) TopUp(ctx context.Context, semaphore string, t TopUp) (ToppedUp, error) {
 	return answer[ToppedUp](ctx, c, http.MethodPost, path("semaphores", semaphore, "/topup", nil), nil, t)
 }

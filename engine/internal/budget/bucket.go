@@ -120,7 +120,7 @@ func (b bucket) redefined(now time.Duration, r *rule) bucket {
 	old := b.rule
 	next := r.newBucket(now, Loss{})
 	if old.isQuota() && r.isQuota() {
-		if old.Window != r.Window || old.Zone != r.Zone {
+		if old.Window != r.Window || cmp.Or(old.Zone, "UTC") != cmp.Or(r.Zone, "UTC") {
 			b.Until = next.Until
 			b.TopUp = 0
 		}

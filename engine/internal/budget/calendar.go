@@ -111,6 +111,9 @@ func midnight(year int, month time.Month, day int, zone *time.Location) int64 {
 
 var zones sync.Map // by name, since time.LoadLocation reads a file each time
 
+// KnowsZone reports whether this server can load a time zone. A quota in any other zone counts in UTC.
+func KnowsZone(name string) bool { return zoneOf(name) != nil }
+
 // zoneOf returns the zone with an IANA name, UTC for "", and otherwise nil.
 func zoneOf(name string) *time.Location {
 	if zone, ok := zones.Load(name); ok {

@@ -35,8 +35,8 @@ type budgets map[string]budget
 
 // budget is a quota if it has Quota, and otherwise a rate. Counts is the cost that it is charged. Default: its own name.
 type budget struct {
-	Counts, Rate string
-	Quota, Burst int64
+	Counts, Rate, Zone string
+	Quota, Burst       int64
 }
 
 type binding struct{ Name, Config string }
@@ -79,6 +79,7 @@ func Definition(name string, template bool, value any) []Warning {
 	d.checkShares(&w)
 	d.checkSlots(&w)
 	d.checkCosts(&w)
+	d.checkZones(&w)
 	d.checkPolicies(&w)
 	return w
 }
@@ -136,6 +137,28 @@ func (d *definition) checkCosts(w *warnings) {
 			const text = "the quota %s is charged 1 for each request, whatever it costs in %s; set counts to %[2]s, or to %[1]s if you mean that"
 			w.add(fmt.Sprintf(text, name, cost), "budgets", name)
 		}
+	}
+}
+
+// standardZone matches the form of the names in the IANA database, of which each server has a copy built in. Go also
+// loads any other file of the host's zone directory, such as posix/Asia/Tokyo, and cannot be asked where it found one.
+var standardZone = regexp.MustCompile(`^((Africa|America|Antarctica|Arctic|Asia|Atlantic|Australia|Brazil|Canada|` +
+	`Chile|Etc|Europe|Indian|Mexico|Pacific|US)/([A-Z]\w*/)?)?[A-Z][\w+-]*$`)
+
+// checkZones finds time zones that another server may lack.
+func (d *definition) checkZones(w *warnings) {
+	check := func(all budgets, field ...string) {
+		for _, name := range slices.Sorted(maps.Keys(all)) {
+			if zone := all[name].Zone; zone != "" && !standardZone.MatchString(zone) {
+				const text = "the zone %.64q of the quota %s is no standard name such as Asia/Tokyo; " +
+					"a server that lacks its file counts the quota in UTC"
+				w.add(fmt.Sprintf(text, zone, name), slices.Concat(field, []string{name, "zone"})...)
+			}
+		}
+	}
+	check(d.Budgets, "budgets")
+	for _, share := range slices.Sorted(maps.Keys(d.ShareBudgets)) {
+		check(d.ShareBudgets[share], "share_budgets", share)
 	}
 }
 

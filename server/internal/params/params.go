@@ -50,11 +50,16 @@ var skimming = jsontext.AllowDuplicateNames(true)
 // Trim removes a byte order mark and the white space around a body.
 func Trim(body []byte) []byte { return bytes.TrimSpace(bytes.TrimPrefix(body, []byte("\ufeff"))) }
 
+// IdempotencyKey returns the header Idempotency-Key, without the quotes that the draft of the IETF puts around it.
+func IdempotencyKey(r *http.Request) string {
+	return strings.Trim(r.Header.Get("Idempotency-Key"), `"`)
+}
+
 // ObjectOf makes one JSON object of the query, the header Idempotency-Key and the body.
 func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 	body = Trim(body)
 	isJSON := len(body) > 0 && body[0] == '{'
-	key := strings.Trim(r.Header.Get("Idempotency-Key"), `"`) // in quotes according to the draft of the IETF
+	key := IdempotencyKey(r)
 	if isJSON && r.URL.RawQuery == "" && key == "" {
 		return body, nil
 	}

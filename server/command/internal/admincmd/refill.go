@@ -71,7 +71,8 @@ func NewRefill() *cobra.Command {
 				return cli.ExitWith(cli.ExitUsage, err)
 			}
 			before, err := c.Semaphore(ctx, name)
-			if err == nil && which.Share != "" && lacksShare(&before.Status, which.Share) {
+			if err == nil && which.Share != "" && lacksShare(&before.Status, which.Share) &&
+				!hasSpent(ctx, c, name, which.Share) {
 				cli.Warn(cmd, "the tenant %q has no balance on record; permitd get lists those that do", which.Share)
 			}
 			s, err := c.Refill(ctx, name, which)
@@ -143,4 +144,11 @@ func lacksShare(st *client.Status, name string) bool {
 	shares := cmp.Or(st.StatusDetail, &client.StatusDetail{}).Shares
 	hasName := func(share client.ShareStatus) bool { return share.Name == name }
 	return len(shares) < semaphore.SharesListed && !slices.ContainsFunc(shares, hasName)
+}
+
+// hasSpent reports whether a tenant's own budgets are not full. It also finds the tenants that are listed as hashes,
+// which a status leaves out.
+func hasSpent(ctx context.Context, c *client.Client, name, share string) bool {
+	balances, _ := cli.Collect(c.Balances(ctx, name, share)) // A refill must not fail for its warning.
+	return len(balances) > 0 && balances[0].Left < 1
 }

@@ -105,20 +105,26 @@ func NewRelease() *cobra.Command {
 func releaseWithRetries(
 	ctx context.Context, c *client.Client, lease string, options client.ReleaseOptions,
 ) (client.Released, error) {
+	release := func() (client.Released, error) { return c.ReleaseWith(ctx, lease, options) }
+	return retry(ctx, releaseMayWorkLater, release)
+}
+
+// retry repeats a call while mayWorkLater is true of its error, until ctx ends.
+func retry[T any](ctx context.Context, mayWorkLater func(error) bool, call func() (T, error)) (T, error) {
 	var previous error
 	for {
-		released, err := c.ReleaseWith(ctx, lease, options)
-		if !releaseMayWorkLater(err) {
-			return released, err
+		result, err := call()
+		if !mayWorkLater(err) {
+			return result, err
 		}
 		if ctx.Err() != nil {
 			// An attempt that was cut off says less than the one before it.
-			return released, cmp.Or(previous, err)
+			return result, cmp.Or(previous, err)
 		}
 		previous = err
 		select {
 		case <-ctx.Done():
-			return released, err
+			return result, err
 		case <-time.After(retryInterval):
 		}
 	}

@@ -6,67 +6,138 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
+// topUpAttemptTimeout is how long a top-up with a key waits for one answer before it is sent again.
+const topUpAttemptTimeout = 10 * time.Second
+
+var errNegativeTopUp = errors.New("AMOUNT cannot be negative; to take a top-up back, pass the amount with --undo")
+
 // NewTopUp returns the command permitd topup.
 func NewTopUp() *cobra.Command {
 	r := &cli.Remote{}
-	var share string
+	var t client.TopUp
 	var undo bool
 	cmd := &cobra.Command{
 		Use:   "topup NAME BUDGET AMOUNT",
 		Short: "Raise a quota until its period ends, or add to a rate up to its burst",
 		Long: "Adds an amount to one balance, and leaves the definition as it is.\n" +
 			"A quota is that much higher until its hour, day or month ends. A rate holds no more than its burst.\n" +
-			"The amount is added each time that you run the command.",
-		Example: "  permitd topup api/acme tokens 50k\n  permitd topup api tokens 50k --share acme",
+			"Without --key, the amount is added each time that you run the command.\n" +
+			"With --key, it is added once, and the command retries for up to 30 s while no server answers.",
+		Example: "  permitd topup api/acme tokens 50k\n  permitd topup api tokens 50k --share acme --key invoice-1041",
 		Args:    cobra.ExactArgs(3),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if strings.HasPrefix(args[2], "-") {
+				return errNegativeTopUp
+			}
 			amount, err := parse.Amount(args[2])
 			if err != nil {
 				return fmt.Errorf("AMOUNT: %w", err)
 			}
-			if cmd.Flags().Changed("share") && share == "" { // An unset variable gives an empty value.
+			if cmd.Flags().Changed("share") && t.Share == "" { // An unset variable gives an empty value.
 				return errors.New("--share is empty; leave it out for the common budget")
 			}
+			t.Budget = args[1]
+			t.Amount = amount
 			if undo {
-				amount = -amount
+				t.Amount = -amount
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-				result, err := c.TopUp(ctx, args[0], client.TopUp{Budget: args[1], Share: share, Amount: amount})
+				result, err := sendTopUp(ctx, cmd, c, args[0], t)
 				if err != nil {
-					return explainFailedTopUp(err, args[0])
+					return err
 				}
 				warnAll(cmd, result.Warnings)
 				if r.JSON {
 					return cli.PrintJSON(cmd.OutOrStdout(), result)
 				}
 				owner := args[0]
-				if share != "" {
-					owner = "the tenant " + share
+				if t.Share != "" {
+					owner = "the tenant " + t.Share
 				}
-				return printTopUp(cmd.OutOrStdout(), &result, parse.Printable(args[1]+" of "+owner), undo)
+				return printTopUp(cmd.OutOrStdout(), &result, parse.Printable(t.Budget+" of "+owner), undo)
 			})
 		},
 	}
-	cmd.Flags().StringVar(&share, "share", "", "the tenant whose own budget it is (default: the common budget)")
+	cmd.Flags().StringVar(&t.Share, "share", "", "the tenant whose own budget it is (default: the common budget)")
 	cmd.Flags().BoolVar(&undo, "undo", false, "take back that much of a quota's top-ups in this period")
+	cmd.Flags().StringVar(&t.Key, "key", "",
+		"idempotency key, such as an invoice's number: for seven days, the same top-up with this key adds nothing")
+	cmd.Flags().StringVar(&t.Reason, "reason", "", "why, for the audit log")
+	cmd.SetFlagErrorFunc(explainNegativeAmount)
 	r.AddOutputFlags(cmd)
 	return cmd
 }
 
-// explainFailedTopUp warns against a blind retry, unless the server has refused the top-up.
-func explainFailedTopUp(err error, name string) error {
-	if p, ok := errors.AsType[*client.Problem](err); ok && p.Status < http.StatusInternalServerError {
-		return explainMissingRoute(err, name)
+// explainNegativeAmount rewords the error for an amount such as -500, which the parser takes for a flag.
+func explainNegativeAmount(_ *cobra.Command, err error) error {
+	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {
+		if _, invalid := parse.Amount(unknown.GetSpecifiedShortnames()); invalid == nil {
+			return errNegativeTopUp
+		}
 	}
-	return fmt.Errorf("%w\nthe top-up may have been applied, so check the balance before you repeat it", err)
+	return err
+}
+
+// sendTopUp sends a top-up without a key once, and retries one with a key until ctx ends. If any attempt may have been
+// applied, the error says so.
+func sendTopUp(
+	ctx context.Context, cmd *cobra.Command, c *client.Client, name string, t client.TopUp,
+) (client.ToppedUp, error) {
+	if t.Key == "" {
+		result, err := c.TopUp(ctx, name, t)
+		if topUpUnanswered(err) {
+			return result, fmt.Errorf("%w\nthe top-up may have been applied, so check the balance before you repeat it", err)
+		}
+		return result, explainRefusedTopUp(err, name)
+	}
+	stop := cli.ShowWait(cmd, "the server; retrying the top-up for up to "+parse.FormatDuration(cli.RequestTimeout))
+	defer stop()
+	unanswered := false
+	result, err := retry(ctx, topUpMayWorkLater, func() (client.ToppedUp, error) {
+		ctx, cancel := context.WithTimeout(ctx, topUpAttemptTimeout)
+		defer cancel()
+		result, err := c.TopUp(ctx, name, t)
+		unanswered = unanswered || topUpUnanswered(err)
+		return result, err
+	})
+	err = explainRefusedTopUp(err, name)
+	if err != nil && unanswered {
+		return result, fmt.Errorf("%w\nthe top-up may have been applied, so repeat it only with the same --key", err)
+	}
+	return result, err
+}
+
+// topUpUnanswered reports whether a top-up has failed in any other way than by a refusal.
+func topUpUnanswered(err error) bool {
+	if p, ok := errors.AsType[*client.Problem](err); ok {
+		return p.Status >= http.StatusInternalServerError
+	}
+	return err != nil
+}
+
+// topUpMayWorkLater is false for a proxy's 404, which more likely means a wrong URL.
+func topUpMayWorkLater(err error) bool { return releaseMayWorkLater(err) && !cli.IsNotFound(err) }
+
+// explainRefusedTopUp rewords the answer of a release that lacks the route, or the fields key and reason.
+func explainRefusedTopUp(err error, name string) error {
+	p, ok := errors.AsType[*client.Problem](err)
+	if ok && strings.HasPrefix(p.Detail, "unknown field") {
+		p.Kind = semaphore.ErrUpgradeRequired.Kind
+		p.Detail = "the leader runs an older release, which lacks --" + p.Field + ": upgrade all servers"
+	}
+	return explainMissingRoute(err, name)
 }
 
 func printTopUp(out io.Writer, t *client.ToppedUp, balance string, undo bool) error {
@@ -74,7 +145,9 @@ func printTopUp(out io.Writer, t *client.ToppedUp, balance string, undo bool) er
 	if undo {
 		text = fmt.Sprintf("Took back %d from %s.", -t.Added, balance)
 	}
-	text += fmt.Sprintf(" The balance is %d of %d.", t.Remaining, t.Capacity)
+	if t.Capacity > 0 { // The budget of a repetition may no longer exist.
+		text += fmt.Sprintf(" The balance is %d of %d.", t.Remaining, t.Capacity)
+	}
 	if t.TopUp > 0 {
 		text += fmt.Sprintf(" The quota of %d is raised by %d until its period ends.", t.Quota-t.TopUp, t.TopUp)
 	}
