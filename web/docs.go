@@ -35,7 +35,7 @@ var contents = []struct {
 	{"Concepts", []string{"leases", "queue", "retries", "semaphores", "rates", "tenants", "policies", "guarantees"}},
 	{"Guides", []string{
 		"scripts", "ci-locks", "fleetlock", "programs", "browser", "model-apis", "proxy", "forward-auth",
-		"limits-in-git", "trying-a-limit", "policy-writing",
+		"adaptive-limit", "limits-in-git", "trying-a-limit", "policy-writing",
 	}},
 	{"Deploying", []string{"operating", "security", "redis", "monitoring"}},
 	{"Maintenance", []string{"backups", "upgrading", "performance", "moving", "redis-sentinel"}},

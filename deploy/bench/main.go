@@ -75,6 +75,7 @@ var rows = slices.Concat([]row{
 	{"policy", "a numeric policy, a call", (*bench).policy},
 	{"proxy", "latency that permitd proxy adds to a lone request, p50", func(b *bench) { b.proxyLatency() }},
 	{"proxysync", "the same, fsync", func(b *bench) { b.proxyLatency(fsync...) }},
+	{"adaptive", "two proxies with --overload-hold and a limit 4 times too high, worst phase", (*bench).overloadHold},
 	{"stream", "memory of permitd proxy while a response of 1 GiB passes", func(b *bench) {
 		b.proxyMemory(streamSize, jsonFlags)
 	}},

@@ -31,6 +31,8 @@ func (l *Limiter) ForwardAuth() (http.Handler, error) {
 		return nil, errors.New("forward auth cannot read a real cost, because it sees no response")
 	case len(l.cfg.Estimate) > 0:
 		return nil, errors.New("forward auth cannot estimate a cost, because it sees no body: give a fixed amount")
+	case l.cfg.OverloadHold > 0:
+		return nil, errors.New("forward auth cannot keep a permit after an overload, because it sees no response")
 	case namedByBody:
 		return nil, fmt.Errorf("forward auth cannot name semaphores by %s, because it sees no body", nameBy)
 	case l.isHeader("host"):

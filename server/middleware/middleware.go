@@ -111,6 +111,11 @@ type Config struct {
 	// The client is the last address in the header that is not listed. List no callers, because they could then name
 	// any address. Default: the client is the request's RemoteAddr.
 	TrustedProxies []netip.Prefix
+
+	// OverloadHold makes the limit adapt to the backend's capacity. A request that the handler answers with 429, 503 or
+	// 529 keeps its permit for a random time up to this long, after any AbortGrace, and asks for no backoff. A dry run
+	// keeps nothing. See also Limiter.EndOverloadHolds. Default: the permit is released at once.
+	OverloadHold time.Duration
 }
 
 // Limiter makes HTTP requests wait for permits. It is safe for concurrent use.
@@ -131,6 +136,12 @@ type Limiter struct {
 	trialBursts  trialBursts
 	// buffered is the number of bytes that count against callsMax.
 	buffered atomic.Int64
+
+	// holds ends when EndOverloadHolds calls endHolds.
+	holds    context.Context
+	endHolds context.CancelFunc
+	// kept is what KeptPermits returns.
+	kept atomic.Int64
 
 	// down says that permitd is bypassed.
 	down    atomic.Bool
@@ -192,6 +203,8 @@ func New(cfg Config) (*Limiter, error) {
 		return nil, errors.New("the request's Key, Place and Waiting must be empty: each HTTP request has its own")
 	case cfg.MaxWaiting < 0 || cfg.LocalLimit < 0 || cfg.UnavailableAfter < 0 || cfg.AbortGrace < 0:
 		return nil, errors.New("MaxWaiting, LocalLimit, UnavailableAfter and AbortGrace must not be negative")
+	case cfg.OverloadHold < 0:
+		return nil, errors.New("OverloadHold must not be negative")
 	}
 	cfg.Request.Wait = cmp.Or(cfg.Request.Wait, time.Minute)
 	if cfg.DryRun {
@@ -204,6 +217,7 @@ func New(cfg Config) (*Limiter, error) {
 		waiting: make(chan struct{}, cmp.Or(cfg.MaxWaiting, 1000)),
 		local:   make(chan struct{}, cfg.LocalLimit),
 	}
+	l.holds, l.endHolds = context.WithCancel(context.Background())
 	var err error
 	if l.headers, err = parseHeaders(cfg.Headers, cfg.SecretHeaders); err != nil {
 		return nil, err
@@ -249,9 +263,10 @@ func (l *Limiter) Handler(next http.Handler) http.Handler {
 }
 
 // Wait returns when all requests, hijacked ones included, have ended and released their permits. Call it after the HTTP
-// server's Shutdown and before the client's Close.
+// server's Shutdown and before the client's Close. It calls EndOverloadHolds.
 func (l *Limiter) Wait() {
 	l.stopping.Store(true)
+	l.EndOverloadHolds()
 	l.active.Wait()
 }
 
@@ -310,17 +325,32 @@ func (l *Limiter) finish(t *ticket, w *responseWriter, panicked bool) {
 		if l.cfg.Observe != nil {
 			l.cfg.Observe(t.report)
 		}
+		keeps := l.keepsPermit(t, w)
+		if keeps && t.lease != nil {
+			// The hold replaces the backoff that settle has asked for.
+			t.lease.Backoff(0)
+		}
 		if mayWorkOn && (t.local || t.lease != nil) {
 			time.Sleep(l.cfg.AbortGrace)
 		}
-		if t.local {
-			<-l.local
-		} else if t.lease != nil {
-			if err := t.lease.Release(); err != nil {
-				l.warn(t, "a lease did not end cleanly", "error", err)
-			}
+		if keeps {
+			// The hold has a goroutine of its own, which does not refer to the response.
+			l.active.Go(func() { l.keepThenRelease(t) })
+			return
 		}
+		l.release(t)
 	})
+}
+
+// release gives back a request's lease or its place under the local limit, if it has either.
+func (l *Limiter) release(t *ticket) {
+	if t.local {
+		<-l.local
+	} else if t.lease != nil {
+		if err := t.lease.Release(); err != nil {
+			l.warn(t, "a lease did not end cleanly", "error", err)
+		}
+	}
 }
 
 // settle reports the cost of a response, and gives cost and backoff to the lease. A request under the local limit, or

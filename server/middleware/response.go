@@ -73,7 +73,8 @@ func (w *responseWriter) begin(status int) {
 	if isOverload(status) {
 		w.backoff = retryAfter(w.Header())
 	}
-	close(w.begun)
+	// Once begun is closed, a hold may take the request and its body out of the ticket.
+	defer close(w.begun)
 	t := w.ticket
 	t.body.allowPauses()
 	w.meter = usage.NewMeter(w.ResponseWriter, w.Header(), w.outerEncoding, w.sources, t.hideUsage)

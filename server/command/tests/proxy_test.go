@@ -436,6 +436,48 @@ func TestTheProxyWarnsOnceOfWhatHasNoEffect(t *testing.T) {
 	}
 }
 
+func TestOverloadHoldWarnsAtTheStartOfABackoffThatItTurnsOff(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	okAll(t, url, "create plain 4", "create rated 4 --rate 10/1s", "create backs 4 --backoff-max 1m",
+		"create never 4 --rate 10/1s --backoff-max 0", "template put api/* 4 --rate 10/1s")
+	for name, test := range map[string]struct{ args, url, warning string }{
+		"no backoff":            {args: "plain", url: url},
+		"a budget":              {args: "rated", url: url, warning: "rated has a budget or backoff_max"},
+		"backoff_max":           {args: "backs", url: url, warning: "backs has a budget or backoff_max"},
+		"a backoff_max of zero": {args: "never", url: url},
+		"a second semaphore":    {args: "plain rated", url: url, warning: "rated has a budget"},
+		"a template":            {args: "api --name-by path", url: url, warning: "api/default has a budget"},
+		"a dry run":             {args: "rated --dry-run", url: url, warning: "--overload-hold is ignored"},
+		"an unknown semaphore":  {args: "unknown --limit 4", url: url},
+		"no server":             {args: "rated --unavailable-after 100ms", url: "http://" + testenv.Address(t)},
+	} {
+		log := &buffer{}
+		flags := "proxy --overload-hold 1m --listen 127.0.0.1:0 --upstream http://" + testenv.Address(t)
+		cmd := process(t, strings.Fields(flags+" --url "+test.url+" "+test.args)...)
+		cmd.Stderr = log
+
+		started(t, cmd)
+		_ = cmd.Process.Signal(syscall.SIGTERM)
+		ended(t, cmd)
+
+		if text := log.String(); !strings.Contains(text, test.warning) {
+			t.Errorf("%s: got the log %q, want the warning %q", name, text, test.warning)
+		} else if test.warning == "" && strings.Contains(text, "warning") {
+			t.Errorf("%s: got the log %q, want no warning", name, text)
+		}
+	}
+}
+
+func TestANegativeOverloadHoldIsRefused(t *testing.T) {
+	t.Parallel()
+	unused := "http://" + testenv.Address(t)
+
+	r := permitd(t, "", "proxy", "api", "--upstream", unused, "--url", unused, "--overload-hold=-1s")
+
+	r.expectStderr(t, "--overload-hold=-1s", cli.ExitUsage, "negative")
+}
+
 func TestAKilledProxyFreesItsPermitsWithReleaseOnDisconnect(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
@@ -521,7 +563,7 @@ func TestForwardAuthRefusesFlagsThatItCannotHonourWithTheReason(t *testing.T) {
 	for reason, flags := range map[string][]string{
 		"no upstream":      {"--upstream=" + unused, "--preserve-host", "--upstream-timeout=1s", "--upstream-idle-timeout=1s", "--refuse-websockets"},
 		"nor the response": {"--used=tokens=header:X-Tokens", "--no-stream-usage"},
-		"holds no permit":  {"--ttl=1m", "--release-on-disconnect", "--abort-grace=1s", "--finish-timeout=1s"},
+		"holds no permit":  {"--ttl=1m", "--release-on-disconnect", "--abort-grace=1s", "--finish-timeout=1s", "--overload-hold=1s"},
 		"sees no body":     {"--cost=tokens=llm", "--name-by=model", "--name-by=deployment", "--name-by=content_length"},
 		"X-Forwarded-Host": {"--header=Host"},
 	} {

@@ -82,6 +82,11 @@ func (p *Proxy) adminHandler() http.Handler {
 			Help: "Requests that wait now, and so count against --max-waiting.",
 		},
 			func() float64 { return float64(p.limiter.Waiting()) }),
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "permitd_proxy_kept_permits",
+			Help: "Permits that --overload-hold keeps now.",
+		},
+			func() float64 { return float64(p.limiter.KeptPermits()) }),
 		flag("permitd_proxy_local_fallback",
 			"1 while the proxy serves without permitd, because permitd is unavailable.", p.limiter.Bypassing),
 		flag("permitd_proxy_dry_run", "1 with --dry-run.", func() bool { return p.cfg.DryRun }),

@@ -105,6 +105,7 @@ func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals
 	case <-ctx.Done():
 	}
 	p.stopping.Store(true)
+	p.limiter.EndOverloadHolds()
 	cfg.Log.Info("stopping: accepted requests may finish; a second signal cancels them")
 	go func() {
 		select {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -25,7 +24,7 @@ var notForForwardAuth = []struct {
 	},
 	{[]string{"used", "no-stream-usage"}, "the proxy sees neither the body nor the response"},
 	{
-		[]string{"ttl", "release-on-disconnect", "abort-grace", "finish-timeout"},
+		[]string{"ttl", "release-on-disconnect", "abort-grace", "finish-timeout", "overload-hold"},
 		"the proxy cannot see a request end, so it holds no permit",
 	},
 }
@@ -52,11 +51,7 @@ func (o *proxyOptions) warnOfNoLimit(cmd *cobra.Command) {
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), cfg.UnavailableAfter)
 	defer cancel()
-	first := cfg.Semaphore
-	if cfg.NameBy != "" {
-		first += "/default" // It stands for all names of its template.
-	}
-	for _, name := range append([]string{first}, slices.Sorted(maps.Keys(cfg.Request.Also))...) {
+	for _, name := range o.semaphores() {
 		s, err := cfg.Client.Semaphore(ctx, name)
 		limits := s.Definition.Lists()
 		switch {

@@ -2,6 +2,7 @@ package proxycmd
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -25,6 +26,9 @@ import (
 	"github.com/permitd/permitd/server/internal/clientaddr"
 	"github.com/permitd/permitd/server/internal/proxy"
 )
+
+// definitionTimeout is how long the start waits for the definitions that --overload-hold warns of.
+const definitionTimeout = 5 * time.Second
 
 // proxyOptions is what the flags of proxy say.
 type proxyOptions struct {
@@ -116,6 +120,9 @@ func (o *proxyOptions) addFlags(cmd *cobra.Command) {
 			"Setting --abort-grace changes the default to 0")
 	flags.DurationVar(&o.cfg.AbortGrace, "abort-grace", 250*time.Millisecond,
 		"how long a request keeps its permit after it was cancelled or cut off, so that the upstream can notice")
+	flags.DurationVar(&o.cfg.OverloadHold, "overload-hold", 0,
+		"keep the permit of a request that finds the upstream overloaded for a random time up to this long "+
+			"(default: off)")
 	flags.DurationVar(&o.cfg.HeaderTimeout, "upstream-timeout", 0,
 		"how long the upstream may take to begin its response (default: no limit)")
 	flags.DurationVar(&o.cfg.IdleTimeout, "upstream-idle-timeout", time.Second,
@@ -178,8 +185,8 @@ func (o *proxyOptions) parse(cmd *cobra.Command, names []string) (err error) {
 		return err
 	case cfg.MaxWaiting <= 0 || cfg.UnavailableAfter <= 0 || cfg.SendTimeout <= 0:
 		return errors.New("--max-waiting, --unavailable-after and --send-timeout must be above 0")
-	case cfg.LocalLimit < 0 || cfg.AbortGrace < 0 || cfg.HeaderTimeout < 0:
-		return errors.New("--local-limit, --abort-grace and --upstream-timeout must not be negative")
+	case cfg.LocalLimit < 0 || cfg.AbortGrace < 0 || cfg.OverloadHold < 0 || cfg.HeaderTimeout < 0:
+		return errors.New("--local-limit, --abort-grace, --overload-hold and --upstream-timeout must not be negative")
 	case cfg.FinishTimeout < 0 || cfg.IdleTimeout <= 0:
 		return errors.New("--finish-timeout must not be negative, and --upstream-idle-timeout must be above 0")
 	case cfg.NameBy != "" && cfg.Request.Limit != 0:
@@ -221,6 +228,9 @@ func (o *proxyOptions) warnOfUnused(cmd *cobra.Command) {
 	if cfg.DryRun && cmd.Flags().Changed("wait") && cfg.Request.Wait > 0 {
 		cli.Warn(cmd, "--wait is ignored: with --dry-run nothing waits")
 	}
+	if cfg.DryRun && cfg.OverloadHold > 0 {
+		cli.Warn(cmd, "--overload-hold is ignored: with --dry-run no permit is kept")
+	}
 	if cfg.LocalLimit == 0 && cmd.Flags().Changed("local-limit") {
 		cli.Warn(cmd, "--local-limit 0 does not mean unlimited: requests get 503 while permitd is unavailable")
 	}
@@ -245,6 +255,37 @@ func (o *proxyOptions) warnOfUnused(cmd *cobra.Command) {
 	}
 }
 
+// semaphores returns the names that a request takes. With --name-by, NAME/default stands for all names of its template.
+func (o *proxyOptions) semaphores() []string {
+	first := o.cfg.Semaphore
+	if o.cfg.NameBy != "" {
+		first += "/default"
+	}
+	return append([]string{first}, slices.Sorted(maps.Keys(o.cfg.Request.Also))...)
+}
+
+// warnOfLostBackoff names the semaphores whose backoff --overload-hold turns off. It is silent about a semaphore that
+// it cannot read.
+func (o *proxyOptions) warnOfLostBackoff(cmd *cobra.Command) {
+	ctx, cancel := context.WithTimeout(cmd.Context(), min(o.cfg.UnavailableAfter, definitionTimeout))
+	defer cancel()
+	for _, name := range o.semaphores() {
+		s, err := o.cfg.Client.Semaphore(ctx, name)
+		if err == nil && allowsBackoff(s.Definition) {
+			cli.Warn(cmd, "%s has a budget or backoff_max, but --overload-hold turns its backoff off: "+
+				"the upstream's Retry-After no longer stops other callers", name)
+		}
+	}
+}
+
+// allowsBackoff reports whether a release can make a semaphore back off.
+func allowsBackoff(d client.Definition) bool {
+	if backoffMax, err := time.ParseDuration(d.BackoffMax); err == nil {
+		return backoffMax > 0
+	}
+	return len(d.Lists().Budgets)+len(d.Lists().ShareBudgets) > 0
+}
+
 func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
 	err := o.parse(cmd, names)
 	if err != nil {
@@ -266,6 +307,9 @@ func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
 	}
 	if o.cfg.ForwardAuth {
 		o.warnOfNoLimit(cmd)
+	}
+	if o.cfg.OverloadHold > 0 && !o.cfg.DryRun {
+		o.warnOfLostBackoff(cmd)
 	}
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)

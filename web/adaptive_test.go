@@ -1,0 +1,45 @@
+package web
+
+import (
+	"strings"
+	"testing"
+)
+
+// adaptiveCalls calls the recipe against a service that answers with the status in the path. After each call it takes
+// all permits that should become free.
+const adaptiveCalls = `python -u - <<'END'
+import http.server, os, random, threading, urllib.error
+import adaptive, permitd
+
+class Service(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response_only(int(self.path[1:]))
+        self.end_headers()
+
+service = http.server.HTTPServer(("127.0.0.1", 0), Service)
+threading.Thread(target=service.serve_forever, daemon=True).start()
+for status, hold, free in (200, 3600, 32), (500, 3600, 32), (503, 0.1, 32), (429, 3600, 31):
+    random.uniform = lambda low, high: hold
+    try:
+        adaptive.call(f"http://127.0.0.1:{service.server_port}/{status}")
+    except urllib.error.HTTPError as error:
+        print("error", error.code)
+    adaptive.permits.acquire("model", permits=free, wait=30).release()
+try:
+    adaptive.permits.acquire("model", permits=32, wait=0)
+except permitd.NoPermit:
+    print("one is kept")
+os._exit(0)
+END`
+
+func TestTheRecipeForALimitThatAdaptsKeepsOnlyThePermitOfARefusedCall(t *testing.T) {
+	t.Parallel()
+	r := newReader(t, build(t))
+	r.save("docs/adaptive-limit.md", "adaptive.py")
+
+	got := strings.TrimSpace(r.try(0, adaptiveCalls))
+
+	if want := "error 500\nerror 503\nerror 429\none is kept"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
