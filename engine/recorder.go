@@ -66,6 +66,7 @@ func (s *leaseSpan) entry(i int) HistoryEntry {
 	return HistoryEntry{
 		Semaphore: p.Semaphore,
 		ID:        l.ID,
+		FirstID:   l.FirstID,
 		Fence:     l.Fence,
 		Slots:     p.Slots,
 		SlotNames: p.SlotNames,

@@ -45,8 +45,8 @@
 // topup_keys.go makes a top-up safe to repeat.
 //
 // queue.go has the waiters of a semaphore, and bundle.go makes step 6 cheap for many subqueues. messages.go has what
-// callers send and hear, and status.go what operators see. A grant makes a lease (lease.go), which is remembered for a
-// while after its end (ended.go).
+// callers send and hear, and status.go what operators see. Waiters hear their position (position.go) and why they wait
+// (cause.go). A grant makes a lease (lease.go), which is remembered for a while after its end (ended.go).
 //
 // What the next leader needs is written by record.go and read by load.go; failover.go keeps the order of the waiters.
 // The parts that know no request are packages under engine/internal: definition, budget, slots, tombstone, observation

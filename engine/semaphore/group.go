@@ -147,7 +147,7 @@ func (s *State) supersedeIfDue(r *request) bool {
 	}
 	s.stopSparing(r)
 	if r.state == stateDeferred {
-		s.wait(r, r.waiter.timeout.at-s.now)
+		s.wait(r, r.waiter.deadline-s.now)
 	}
 	return true
 }
@@ -192,10 +192,12 @@ func (s *State) supersedeHolders(r *request) {
 	}
 }
 
-// resumeDeferred puts the newest request of a group into its subqueue once the revoked leases have ended.
+// resumeDeferred puts the newest request of a group into its subqueue once the revoked leases have ended. Its own wait
+// then counts again. If that is over, the request times out unless it is served at once.
 func (s *State) resumeDeferred(g *group) {
 	if r := g.newest; r != nil && r.state == stateDeferred && g.revoked.Len() == 0 {
 		s.dequeue(r)
 		s.enqueue(r, false)
+		s.setAlarm(&r.waiter.timeout, max(s.now, r.waiter.deadline))
 	}
 }

@@ -133,6 +133,7 @@ type Acquire struct {
 	// and for the same semaphores, which came before and still wait, get ErrSuperseded. With SupersedeHolders their
 	// leases are revoked, or broken unless Revocable, if this one joins the queue, nothing is paused, and budgets and
 	// MinHold allow it within its Wait. It then waits until the revoked ones have ended, even beyond its Wait.
+	// From then on, its Wait counts again.
 	Supersede        string `json:"supersede,omitempty"`
 	SupersedeHolders bool   `json:"supersede_holders,omitempty"`
 
@@ -209,6 +210,9 @@ type Lease struct {
 
 	// OverLimit says that a semaphore with ObserveOnly would have held the request back, and has charged it nothing.
 	OverLimit bool `json:"over_limit,omitempty"`
+	// FirstID is the WaiterDetail.FirstID that the request had in the queue, unless that equals ID. Only the leader
+	// that granted the lease knows it.
+	FirstID string `json:"-"`
 }
 
 // Ref names a lease in a release or a renewal.
@@ -276,7 +280,7 @@ type Event struct {
 	// ID is the Acquire.ID of the call that the event is for. It is empty with Ended and Revoked.
 	ID string
 	// Waiting says that the request is in the queue. It comes again when Ahead or AheadTotal has moved by a tenth, at
-	// most once a second.
+	// most once a second, and within a few seconds when the cause of the wait has changed.
 	Waiting *Waiting
 	Granted *Lease
 	Refused *Refusal

@@ -28,8 +28,9 @@ var bookkeeping = map[string][]string{
 	".": {
 		"markPending", "markAllPending", "updateReservations", "reviseReservations", "updateCandidate", "updateBundle", "updateShareCandidates",
 		"wakeSparing", "chooseShareOrder", "change", "changeUsage", "changeSemaphore", "Redefine",
-		"balanceChanged", "endPromotion", "keepPromotion", "expirePromotions", "reserveIfPromoted", "requeue",
+		"balanceChanged", "endPromotion", "keepPromotion", "expirePromotions", "reserveForPromoted", "requeue",
 		"addTopUpKey", "trimTopUpKeys", "dropTopUpKey", "dropAllTopUpKeys",
+		"startCauseChecks", "checkDueCauses",
 	},
 	"../internal/budget": {"markChanged", "OnChange", "keep", "queueRecord"},
 }
@@ -223,6 +224,18 @@ var planted = []struct {
 		"if s.isLate(", "if !MUTANT && s.isLate(", suitesOfCalls,
 	},
 	{
+		"an unfinished job keeps its key", "lease.go",
+		"r.unfinished = true", "r.unfinished = !MUTANT", suitesOfUnfinishedJobs,
+	},
+	{
+		"a late attempt of an unfinished job takes a permit", "lease.go",
+		"Attempt: AttemptMax + 1}", "Attempt: map[bool]uint32{false: AttemptMax + 1}[MUTANT]}", suitesOfUnfinishedJobs,
+	},
+	{
+		"a revoked job frees its key", "lease.go",
+		"if r.lease.Revoked || r.call.ID", "if !MUTANT && r.lease.Revoked || r.call.ID", suitesOfUnfinishedJobs,
+	},
+	{
 		"an attached lease is undone", "lease.go",
 		"r.mayBeInUse = true", "r.mayBeInUse = !MUTANT", suitesOfCalls,
 	},
@@ -342,6 +355,8 @@ var suitesOfRights = []suite{{dir: "../../server", run: "TestNoRouteOrTopicShows
 var suitesOfPromotions = []suite{{dir: ".", run: "TestScripts/promotions"}, {dir: ".", run: "Promot"}}
 
 var suitesOfCalls = []suite{{dir: ".", run: "TestScripts/calls"}}
+
+var suitesOfUnfinishedJobs = []suite{{dir: ".", run: "TestScripts/unfinished"}}
 
 var suitesOfTombstones = []suite{{dir: "../internal/tombstone"}}
 

@@ -261,6 +261,7 @@ func (g *generator) release() {
 			b.backoffUntil = bounds[time.Duration]{max(b.backoffUntil.least, until), max(b.backoffUntil.most, until)}
 		}
 	}
+	u.Unfinished = g.draws("unfinished jobs", 4)
 	g.note("release %s %+v", l.ID, u)
 	for range 1 + g.random.IntN(2) { // it counts once
 		_, err := g.state.ReleaseWith(g.now, Ref{ID: l.ID}, 0, u)
@@ -268,6 +269,9 @@ func (g *generator) release() {
 		if g.hear(); g.draws("failovers within a release", 40) {
 			g.failOver()
 		}
+	}
+	if u.Unfinished {
+		g.arriveLate(l.order.Acquire)
 	}
 }
 
@@ -502,7 +506,7 @@ func (g *generator) failOver() {
 	}
 	after, _, _ := g.state.Leases(g.now, "", "", 0, 0, 1000)
 	g.checkOlderThan(after)
-	if diff := cmp.Diff(before, after, cmpopts.IgnoreFields(Lease{}, "Report")); diff != "" && !g.has("long sweeps") {
+	if diff := cmp.Diff(before, after, cmpopts.IgnoreFields(Lease{}, "Report", "FirstID")); diff != "" && !g.has("long sweeps") {
 		g.Fatalf("the next leader has other leases: %s", diff)
 	}
 	returning := g.waiting

@@ -94,7 +94,8 @@ func (s *State) obstacle(sem *semaphore, r *request) Obstacle {
 			ready = own
 			short = b
 			o.Share = first.permits(sem).Share
-		} else if ready == Never {
+		}
+		if ready == Never {
 			return Obstacle{Cause: CauseReserved, Semaphore: sem.name}
 		}
 		o.Budget = short.Name()
@@ -141,6 +142,7 @@ func (s *State) tellPosition(r *request) {
 		Arrival:    r.arrival,
 	}
 	w.Obstacle, w.Estimate, _ = s.outlook(sem, r, p.ahead)
+	r.waiter.toldCause = causeOf(w.Obstacle)
 	s.tell(Event{ID: r.caller, Waiting: w})
 }
 

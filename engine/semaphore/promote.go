@@ -90,7 +90,7 @@ func (s *State) requeue(r *request, p *promotion) {
 	r.setPromotion(p)
 	s.enqueue(r, away)
 	if away {
-		s.reserveIfPromoted(r)
+		s.reserveForPromoted(r.semaphores[0])
 	}
 }
 

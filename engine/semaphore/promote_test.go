@@ -3,6 +3,7 @@ package semaphore
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -78,5 +79,107 @@ func TestPromotionsAreLimited(t *testing.T) {
 	const want = "w0 < granted"
 	if got := w.do(t, "promote w0", "release h"); !strings.Contains(got, want) {
 		t.Errorf("promoting one of them again: got\n%s\nwant %q", got, want)
+	}
+}
+
+// In each case the call p1 of a promoted poller times out after 1 s, and p2 is its next call. The backlog is b.
+func TestNobodyPassesAPromotedPollerWhoseWaitEndsBetweenTwoCalls(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		before  []string
+		request string
+		between []string
+	}{
+		"a rate, and one permit": {
+			before:  []string{"put db limit=1 rate=1/5s", "h: acquire db", "b: acquire db cost=0 wait=1h"},
+			request: "db", between: []string{"release h", "after 10s"},
+		},
+		"a rate whose burst pays for only one": {
+			before:  []string{"put db limit=9 rate=1/5s", "h: acquire db", "b: acquire db wait=1h"},
+			request: "db", between: []string{"after 10s"},
+		},
+		"a backoff": {
+			before:  []string{"put db limit=1 rate=99/1s", "h: acquire db", "b: acquire db wait=1h", "release h backoff=5s"},
+			request: "db", between: []string{"after 10s"},
+		},
+		"a quota whose day ends": {
+			before: []string{
+				"clock 2026-03-01T23:59:55Z", "put db limit=1 quota=5/day", "h: consume db cost=5", "b: acquire db wait=1h",
+			},
+			request: "db", between: []string{"after 10s"},
+		},
+		"a quota that is topped up": {
+			before:  []string{"put db limit=1 quota=5/day", "h: consume db cost=5", "b: acquire db wait=1h"},
+			request: "db", between: []string{"topup db budget=quota amount=5"},
+		},
+		"a quota that is refunded": {
+			before:  []string{"put db limit=1 quota=5/day", "h: acquire db cost=5", "b: acquire db wait=1h"},
+			request: "db", between: []string{"release h used=0"},
+		},
+		"its tenant's rate, against other tenants": {
+			before: []string{
+				"put db limit=1 share_by=tenant share_rate=1/5s", "h: acquire db tenant=acme", "b: acquire db tenant=beta wait=1h",
+			},
+			request: "db tenant=acme", between: []string{"after 10s", "release h"},
+		},
+		"its tenant's rate, against that tenant": {
+			before: []string{
+				"put db limit=9 share_by=tenant share_rate=1/5s", "h: acquire db tenant=acme", "b: acquire db tenant=acme wait=1h",
+			},
+			request: "db tenant=acme", between: []string{"after 10s"},
+		},
+		"its tenant's quota, which is refilled": {
+			before: []string{
+				"put db limit=1 share_by=tenant share_quota=1/day", "h: acquire db tenant=acme", "b: acquire db tenant=beta wait=1h",
+			},
+			request: "db tenant=acme", between: []string{"refill db tenant=acme", "release h"},
+		},
+		"its tenant's cap": {
+			before: []string{
+				"put db limit=1 share_by=tenant share_max=1", "h: acquire db tenant=acme", "b: acquire db tenant=beta wait=1h",
+			},
+			request: "db tenant=acme", between: []string{"release h"},
+		},
+		"the pause of its second semaphore": {
+			before:  []string{"put db limit=1", "put gpu limit=1 paused", "b: acquire gpu wait=1h"},
+			request: "db gpu", between: []string{"put gpu limit=1"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newScripted()
+			poll := "acquire " + test.request + " key=p wait=1s"
+			w.do(t, test.before...)
+			w.do(t, "p1: "+poll, "promote p1", "after 1s")
+
+			between := w.grants(t, test.between...)
+			next := w.grants(t, "p2: "+poll)
+
+			if len(between) > 0 {
+				t.Errorf("between the calls: got the grants %v, want none", between)
+			}
+			if want := []string{"p2"}; !slices.Equal(next, want) {
+				t.Errorf("at the next call: got the grants %v, want %v", next, want)
+			}
+		})
+	}
+}
+
+func TestAPromotedPollerReservesNoPermitWhileItsQuotaIsHoursAway(t *testing.T) {
+	t.Parallel()
+	for name, definition := range map[string]string{
+		"a common quota":     "put db limit=1 share_by=tenant quota=1/day",
+		"its tenant's quota": "put db limit=1 share_by=tenant share_quota=1/day",
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newScripted()
+			w.do(t, definition, "h: acquire db tenant=acme", "b: acquire db tenant=beta cost=0 wait=1h",
+				"p1: acquire db tenant=acme key=p wait=1s", "promote p1", "after 1s")
+
+			got := w.grants(t, "release h")
+
+			if want := []string{"b"}; !slices.Equal(got, want) {
+				t.Errorf("got the grants %v, want %v", got, want)
+			}
+		})
 	}
 }

@@ -26,6 +26,10 @@ type waiter struct {
 	waitsFor int
 	// told is the position that the caller heard last.
 	told position
+	// toldCause is the cause that the caller heard last.
+	toldCause cause
+	// deadline is the end of the latest call's own wait. The timeout of a deferred request may be later.
+	deadline time.Duration
 	// timeout ends the wait, or the time for which the place is kept.
 	timeout alarm
 
@@ -100,6 +104,7 @@ type queue struct {
 
 	demand demand
 	update positionUpdate
+	causes causeCheck
 }
 
 // emptyQueue is the queue of every semaphore without waiters, so that those need no memory for one. It is never
@@ -162,6 +167,7 @@ func (s *State) enqueue(r *request, away bool) {
 	for i, sem := range r.semaphores {
 		if sem.queue == emptyQueue {
 			sem.queue = newQueue()
+			s.startCauseChecks(sem)
 		}
 		s.countWaiter(sem, r)
 		sem.queue.setOf(r).Set(r.waiter.entry)
@@ -186,6 +192,7 @@ func (s *State) dequeue(r *request) {
 		s.uncountWaiter(sem, r)
 		sem.queue.setOf(r).Delete(r.waiter.entry)
 		if sem.queue.len() == 0 {
+			s.stopAlarm(&sem.queue.causes.alarm)
 			sem.queue = emptyQueue
 		} else {
 			s.schedulePositionUpdate(sem)

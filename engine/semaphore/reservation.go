@@ -181,7 +181,7 @@ func (s *State) pollerReservations(r *request) (reservations []reservation) {
 		return nil
 	}
 	p := r.permits(sem)
-	reservations = s.shareBudgetReservations(sem, r)
+	reservations = s.shareBudgetReservations(sem, r, false)
 	if sem.firstCandidate() != r {
 		return reservations
 	}
@@ -195,22 +195,37 @@ func (s *State) pollerReservations(r *request) (reservations []reservation) {
 	return reservations
 }
 
-// reserveIfPromoted has a request that is away reserve all that it needs, if it is promoted. Unlike another poller, it
-// does so from its first gap on, and also for one permit. Otherwise each permit that gets free in a gap would go to the
-// backlog. While its own share holds it back, it reserves only within that share.
-func (s *State) reserveIfPromoted(r *request) {
+// reserveForPromoted brings the reservations of the promoted requests that are away from a semaphore's queue up to date.
+func (s *State) reserveForPromoted(sem *semaphore) {
+	sem.queue.away.Scan(func(e entry) bool {
+		if !e.r.promoted() { // Promoted requests come first.
+			return false
+		}
+		s.setReservations(e.r, s.promotedReservations(e.r))
+		return true
+	})
+}
+
+// promotedReservations returns what is reserved for a promoted request that is away. Unlike another poller, it reserves
+// from its first gap on, also one permit, and its cost firmly. Otherwise whatever gets free in a gap would go to the
+// backlog.
+//
+// It reserves permits only if budgets and backoff let it be served while its place is kept: for a rate that refills in
+// 5 s, but not for a quota that is hours away. While its own share holds it back for longer, it reserves only within
+// that share.
+func (s *State) promotedReservations(r *request) (reservations []reservation) {
 	deferred := r.waiter.awaitsRevoked && r.group.revoked.Len() > 0
-	if !r.promoted() || deferred || slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
-		return
+	if deferred || slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
+		return nil
 	}
-	var reservations []reservation
+	const firm = true
+	keptUntil := r.waiter.timeout.at
 	if sem := r.semaphores[0]; sem.shares != nil {
-		reservations = s.shareBudgetReservations(sem, r)
+		reservations = s.shareBudgetReservations(sem, r, firm)
 		own := resource{kind: ofSharePermits, share: r.permits(sem).Share}
 		reservations = append(reservations, reservation{sem: sem, resource: own})
-		if ready, _ := s.shareReadyAt(sem, r); ready > s.now || sem.capped(r) {
-			s.setReservations(r, reservations)
-			return
+		if ready, _ := s.shareReadyAt(sem, r); ready > keptUntil || sem.capped(r) {
+			return reservations
 		}
 	}
 	var due time.Duration
@@ -219,19 +234,19 @@ func (s *State) reserveIfPromoted(r *request) {
 		due = max(due, ready)
 	}
 	for _, sem := range r.semaphores {
-		reservations, _ = sem.appendCostReservations(reservations, s.now, due, false)
-		if due <= s.now {
+		reservations, _ = sem.appendCostReservations(reservations, keptUntil, due, firm)
+		if due <= keptUntil {
 			reservations = append(reservations, reservation{sem: sem, resource: resource{kind: ofPermits}})
 		}
 	}
-	s.setReservations(r, reservations)
+	return reservations
 }
 
 // shareBudgetReservations returns a reservation for each budget of the share of r.
-func (s *State) shareBudgetReservations(sem *semaphore, r *request) (reservations []reservation) {
+func (s *State) shareBudgetReservations(sem *semaphore, r *request, firm bool) (reservations []reservation) {
 	share := r.permits(sem).Share
 	for b := range s.shareBalance(sem, share).Buckets {
-		reservations = append(reservations, reservation{sem: sem, resource: resource{ofShareBudget, b.Name(), share}})
+		reservations = append(reservations, reservation{sem, resource{ofShareBudget, b.Name(), share}, firm})
 	}
 	return reservations
 }

@@ -27,6 +27,7 @@ import (
 //	template db/* limit=1 rate=5/1s · untemplate db/* · pause db/1 · resume db/1 · revoke a · format 2 · data lost
 //	a: consume db cost=5 · put db quota=9/day zone=UTC · refill db · refill db/* · clock 2026-03-08T08:00:00Z
 //	promote a · topup db budget=quota amount=5 tenant=acme key=k
+//	release a unfinished used=5 backoff=1s
 func TestScripts(t *testing.T) {
 	t.Parallel()
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
@@ -208,7 +209,9 @@ func (w *scripted) run(t *testing.T, line string) {
 		w.acquire(id, words[1:], o)
 	case "release":
 		var r Released
-		if r, err = w.ReleaseWith(w.now, ref, o.int("keep"), Usage{o.tokens("used"), o.duration("backoff")}); err == nil {
+		_, unfinished := o["unfinished"]
+		usage := Usage{Used: o.tokens("used"), Backoff: o.duration("backoff"), Unfinished: unfinished}
+		if r, err = w.ReleaseWith(w.now, ref, o.int("keep"), usage); err == nil {
 			w.print("released, %d held%s", r.Weight, map[bool]string{true: ", again"}[r.Again])
 		}
 	case "renew":

@@ -73,7 +73,11 @@ func (s *State) servePending() {
 // serve grants the candidates of a semaphore in order, until this semaphore holds the first one back. A candidate that
 // another semaphore holds back moves there.
 func (s *State) serve(sem *semaphore) {
-	for sem.queue.candidates.Len() > 0 {
+	for {
+		s.reserveForPromoted(sem) // Whatever made the semaphore pending, and each grant, may change what they need.
+		if sem.queue.candidates.Len() == 0 {
+			return
+		}
 		s.chooseShareOrder(sem)
 		r := sem.firstCandidate()
 		changed := s.applyTemplates(r.semaphores...)

@@ -93,6 +93,8 @@ type State struct {
 	alarms   *btree.BTreeG[*alarm]
 	// pending has the semaphores at which a waiter may be served now. See markPending.
 	pending []*semaphore
+	// causesDue has the semaphores for checkDueCauses. It is empty outside Expire.
+	causesDue []*semaphore
 
 	// fence is the last fence that was given out.
 	fence int64
@@ -204,6 +206,7 @@ func (s *State) Expire(now time.Duration) {
 		s.servePending()
 		s.late = 0
 	}
+	s.checkDueCauses()
 	for len(s.ended) > 0 && (s.ended[0].endedAt+EndedKept <= s.now || len(s.ended) > EndedMax) {
 		r := s.ended[0]
 		s.ended[0] = nil

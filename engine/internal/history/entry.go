@@ -28,6 +28,9 @@ type Entry struct {
 	Revoked bool
 	Reason  string // Reason is the reason for a break or a revocation.
 
+	// FirstID is semaphore.Lease.FirstID. The history keeps it only in memory, so it is lost with the leader.
+	FirstID string
+
 	// The history does not store these two. Only the entries that the engine reports when a lease ends have them.
 
 	// OverLimit says that a semaphore that only observes would have held the lease's request back.

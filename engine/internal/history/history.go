@@ -56,6 +56,8 @@ type chunk struct {
 	since, last   int64 // since is the latest end before this chunk, and last the latest including it.
 	entries       []byte
 	stored, dirty bool
+	// firstIDs has Entry.FirstID by Entry.ID. It is not stored.
+	firstIDs map[string]string
 }
 
 func (s *series) key(c *chunk) string { return fmt.Sprintf("%s%d/%s", Prefix, c.number, s.name) }
@@ -119,6 +121,12 @@ func (l *Log) Add(e *Entry) {
 	c.entries = appendEntry(c.entries, e, &s.prev)
 	c.last = max(c.last, e.End.UnixMilli())
 	c.dirty = true
+	if e.FirstID != "" {
+		if c.firstIDs == nil {
+			c.firstIDs = map[string]string{}
+		}
+		c.firstIDs[e.ID] = e.FirstID
+	}
 	s.bytes += len(c.entries)
 	s.prev = *e
 	l.shrink(s, seriesBytesMax, 0)
@@ -257,6 +265,7 @@ func (l *Log) Find(name string, since, until time.Time, before int64) (found []E
 			if d.failed {
 				dropped = last
 			} else if e.Fence < before && !e.Start.After(until) && e.End.UnixMilli() >= since.UnixMilli() {
+				e.FirstID = c.firstIDs[e.ID]
 				found = append(found, e)
 			}
 		}

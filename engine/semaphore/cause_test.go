@@ -1,0 +1,102 @@
+package semaphore
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+)
+
+// causesHeard lets time pass, and returns the causes that each waiter is told meanwhile.
+func (w *scripted) causesHeard(t *testing.T, d time.Duration) map[string][]string {
+	t.Helper()
+	heard := map[string][]string{}
+	for end := w.now + d; w.now < end; {
+		w.now = min(end, max(w.now, w.Next()))
+		w.Expire(w.now)
+		for _, e := range takeAudited(t, w.State, w.records) {
+			if e.Waiting != nil {
+				heard[e.ID] = append(heard[e.ID], e.Waiting.Obstacle.Cause+" at "+e.Waiting.Obstacle.Semaphore)
+			}
+		}
+	}
+	return heard
+}
+
+func TestAWaiterHearsOnceThatTheCauseOfItsWaitHasChanged(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		before []string
+		change string
+		want   []string
+	}{
+		"a full semaphore is resumed": {
+			before: []string{"put db limit=1", "h: acquire db", "put db limit=1 paused", "w: acquire db wait=1h"},
+			change: "put db limit=1", want: []string{"permits at db"},
+		},
+		"a full semaphore is paused": {
+			before: []string{"put db limit=1", "h: acquire db", "w: acquire db wait=1h"},
+			change: "put db limit=1 paused", want: []string{"paused at db"},
+		},
+		"a holder asks for a backoff": {
+			before: []string{"put db limit=1 rate=99/1s", "h: acquire db", "w: acquire db wait=1h"},
+			change: "release h backoff=1m", want: []string{"backoff at db"},
+		},
+		"a budget refills for a waiter that is not first": {
+			before: []string{
+				"put db limit=1 rate=10/10s", "h: acquire db cost=10", "a: acquire db cost=0 wait=1h", "w: acquire db cost=6 wait=1h",
+			},
+			change: "after 5s", want: []string{"permits at db"},
+		},
+		"a tenant's cap is raised": {
+			before: []string{"put db limit=1 share_by=tenant share_max=1", "h: acquire db", "w: acquire db wait=1h"},
+			change: "put db limit=1 share_by=tenant", want: []string{"permits at db"},
+		},
+		"another of its semaphores is in the way": {
+			before: []string{"put db limit=1", "put gpu limit=1", "h: acquire db", "g: acquire gpu", "w: acquire db gpu wait=1h"},
+			change: "release h", want: []string{"permits at gpu"},
+		},
+		"a rate serves those ahead": {
+			before: []string{"put db limit=9 rate=1/2s", "h: consume db", "a: consume db wait=1h", "w: consume db wait=1h"},
+			change: "after 1s", want: []string{"budget at db"}, // This message is for its new position.
+		},
+		"a budget stays short": {
+			before: []string{"put db limit=1 rate=1/1h", "h: consume db", "w: acquire db wait=1h"},
+			change: "after 1s", want: nil,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newScripted()
+			w.do(t, test.before...)
+			w.do(t, test.change)
+
+			soon := w.causesHeard(t, 4*time.Second)["w"]
+			later := w.causesHeard(t, 15*time.Second)["w"]
+
+			if !slices.Equal(soon, test.want) {
+				t.Errorf("within 4 s: got %q, want %q", soon, test.want)
+			}
+			if len(later) > 0 {
+				t.Errorf("afterwards: got %q, want no message", later)
+			}
+		})
+	}
+}
+
+func TestAllWaitersOfALongQueueHearOfAPause(t *testing.T) {
+	t.Parallel()
+	const waiters = 2*sliceMax + 1
+	room := newWaitingRoom(t, "put db limit=1")
+	for range 1 + waiters {
+		room.join("", 0, "db")
+	}
+	room.do(t, "put db limit=1 paused")
+
+	heard := room.causesHeard(t, 4*time.Second)
+
+	for _, v := range room.visitors {
+		if got, want := fmt.Sprint(heard[v.ID]), "[paused at db]"; got != want {
+			t.Fatalf("waiter %s: got %s, want %s", v.ID, got, want)
+		}
+	}
+}
