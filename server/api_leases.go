@@ -158,6 +158,8 @@ func releasedOf(r engine.Released) released {
 type leaseInfo struct {
 	// The public name of the lease. It is not the lease string, so you cannot renew or release with it.
 	ID string `json:"id"`
+	// The id that the queue listed for the request, if it differs from `id`. It is known until the leader changes.
+	FirstID string `json:"first_id,omitempty"`
 	// One item for each semaphore.
 	Permits []leasePermits `json:"permits"`
 	// The lease's fencing token, which is larger than that of every earlier grant.

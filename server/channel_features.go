@@ -17,7 +17,9 @@ import (
 // announces it gets that message.
 
 // features are what the welcome message announces.
-var features = []string{"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call"}
+var features = []string{
+	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished",
+}
 
 // understandsRevoke reports whether a client has announced that it handles revokedMessage. It does so outside its
 // messages, since older servers refuse unknown fields.

@@ -47,6 +47,9 @@ type (
 		// The id of your call with `exclusive_key`. If another call has taken the lease over, the release is refused
 		// with `lease_moved`.
 		Call string `json:"call,omitempty" maxLength:"64"`
+		// True if the work was interrupted, so that another call with the same `key` should do it again. It is ignored
+		// if the lease is revoked, or if its `acquire` had no `call`.
+		Unfinished bool `json:"unfinished,omitempty"`
 	}
 	renewMessage struct {
 		head
@@ -84,8 +87,8 @@ type (
 		Scopes []string `json:"scopes"`
 		// If the server is silent for more milliseconds than this, the connection is broken.
 		AliveMS int64 `json:"alive_ms"`
-		// Which of `revoke`, `budgets`, `consume`, `calls`, `exclusive_key`, `nested_in` and `release_call` the server
-		// supports.
+		// Which of `revoke`, `budgets`, `consume`, `calls`, `exclusive_key`, `nested_in`, `release_call` and
+		// `unfinished` the server supports.
 		Features []string `json:"features"`
 		deprecatedWelcome
 	}

@@ -229,7 +229,9 @@ func (c *channel) release(m *releaseMessage) error {
 			}
 			answer(releasedMessage{"released", m.Ref, releasedOf(done)}, err)
 		}
-		c.server.engine.ReleaseCallThen(c.semaphoreOfOld(m.Lease), m.Lease, m.Call, m.Keep, m.usage(), onReleased)
+		usage := m.usage()
+		usage.Unfinished = m.Unfinished
+		c.server.engine.ReleaseCallThen(c.semaphoreOfOld(m.Lease), m.Lease, m.Call, m.Keep, usage, onReleased)
 	})
 }
 

@@ -38,6 +38,8 @@ type historyGap struct {
 type historyEntry struct {
 	// The lease's id.
 	ID string `json:"id"`
+	// The id that the queue listed for the request, if it differs from `id`. It is known until the leader changes.
+	FirstID string `json:"first_id,omitempty"`
 	// The lease's fencing token.
 	Fence int64 `json:"fence"`
 	// The numbers of the permits that the lease held, from 0.
@@ -162,6 +164,7 @@ func pastTime(field, text string, now time.Time) (time.Time, error) {
 func historyEntryOf(e *engine.HistoryEntry, now time.Time) historyEntry {
 	result := historyEntry{
 		ID:        e.ID,
+		FirstID:   e.FirstID,
 		Fence:     e.Fence,
 		Slots:     slices.AppendSeq([]int{}, e.Slots.All()),
 		SlotNames: e.SlotNames,

@@ -79,6 +79,7 @@ func (s *Server) listLeases(w http.ResponseWriter, r *http.Request, who *princip
 func leaseInfoOf(l *engine.LeaseInfo, who *principal, now time.Time) leaseInfo {
 	result := leaseInfo{
 		ID:        l.ID,
+		FirstID:   l.FirstID,
 		Permits:   permitsOf(l.Permits),
 		Fence:     l.Fence,
 		Holder:    l.Holder.Name,

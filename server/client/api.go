@@ -220,6 +220,9 @@ type LeaseInfo struct {
 	Share   string `json:"share,omitempty"`
 	// OverLimit says that a semaphore which only observes would have held the request back.
 	OverLimit bool `json:"over_limit,omitempty"`
+	// FirstID is the FirstID that the request had as a waiter. It is empty if that equals ID, after a change of leader,
+	// and from servers before 0.12.
+	FirstID string `json:"first_id,omitempty"`
 }
 
 // LeaseFilter says which leases to list. Empty fields match all.

@@ -49,6 +49,8 @@ type HistoryEntry struct {
 	Revoked bool   `json:"revoked,omitempty"`
 	// Reason says why the lease was broken or revoked.
 	Reason string `json:"reason,omitempty"`
+	// FirstID is the same as LeaseInfo.FirstID.
+	FirstID string `json:"first_id,omitempty"`
 }
 
 // History returns the leases that held a semaphore at any time from since to until, both included. A zero time is no

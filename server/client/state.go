@@ -162,7 +162,7 @@ func (ch *channel) releaseLate(l *Lease) {
 		return
 	}
 	_ = ch.add(&Lease{ // This fails only after close, when nothing can be sent any more.
-		Grant: l.Grant, call: l.call, usage: l.usage, cancel: l.cancel, done: make(chan struct{}),
+		Grant: l.Grant, call: l.call, usage: l.usage, ctx: l.ctx, cancel: l.cancel, done: make(chan struct{}),
 		request: Request{Wait: max(cleanupTime, l.ttl()), ExclusiveKey: l.request.ExclusiveKey},
 		state:   stateReleasingLate, renewalsEnded: true, until: never,
 	})

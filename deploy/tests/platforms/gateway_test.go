@@ -74,10 +74,30 @@ func TestNginxChargesEachRequestOnceWhateverElseTheSiteDoes(t *testing.T) {
 	}
 }
 
+func TestNginxTellsCallersApartBehindTwoLoadBalancers(t *testing.T) {
+	testenv.Need(t, "nginx")
+	needProgram(t)
+	permitd := serve(t, "--data", ":memory:")
+	permitd.want(0, "", "template", "put", "api/*", "--rate", "1/24h")
+	proxy := start(t, exec.Command(*program, "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", permitd.url,
+		"--name-by", "client_network", "--pass", "GET /health")).await(`proxy on http://([\d.:]+),`)
+	service := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer service.Close()
+	c := gateway{file: "api.conf", command: nginx}.start(t, proxy, service.Listener.Addr().String(), true)
+
+	for _, caller := range []string{"203.0.113.1", "203.0.113.2"} {
+		// The second balancer has added the address of the first.
+		header := "X-Forwarded-For: " + caller + ", 127.0.0.1\n"
+		c.want(http.StatusOK, "GET /", header, "")
+		c.want(http.StatusTooManyRequests, "GET /", header, "")
+	}
+}
+
 func nginx(t *testing.T, dir, file, address string, balanced bool) *exec.Cmd {
 	listen := "listen " + address + ";"
 	if balanced {
 		listen += balancerSetting(t, "set_real_ip_from 10.0.0.0/8;") + balancerSetting(t, "real_ip_header X-Forwarded-For;")
+		listen += balancerSetting(t, "real_ip_recursive on;")
 	}
 	config := "daemon off; master_process off; pid nginx.pid; error_log stderr; events {} http { access_log off;\n"
 	for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {

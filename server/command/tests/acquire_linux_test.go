@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"os"
 	"regexp"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -79,6 +80,72 @@ func TestAnInterruptedAcquireGivesBackWhatItHasNotPrinted(t *testing.T) {
 			}
 		})
 	}
+}
+
+// shortenFirstPoll starts a proxy that cuts the wait of its first request from 10 minutes to a millisecond.
+func shortenFirstPoll(t *testing.T, server string) (url string) {
+	var seen atomic.Bool
+	return inFrontOf(t, server, func(_ http.ResponseWriter, r *http.Request) bool {
+		if !seen.Swap(true) {
+			body, _ := io.ReadAll(r.Body)
+			body = regexp.MustCompile(`"wait":"[^"]*"`).ReplaceAll(body, []byte(`"wait":"1ms"`))
+			r.Body = io.NopCloser(bytes.NewReader(body))
+			r.ContentLength = int64(len(body))
+		}
+		return false
+	})
+}
+
+// acquiresCounted adds up permitd_acquires_total.
+func acquiresCounted(t *testing.T, url string) (sum int) {
+	response, err := testenv.HTTP.Get(url + "/metrics")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = response.Body.Close() }()
+	text, err := io.ReadAll(response.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, match := range regexp.MustCompile(`(?m)^permitd_acquires_total\S* (\d+)$`).FindAllSubmatch(text, -1) {
+		n, _ := strconv.Atoi(string(match[1])) // The pattern matches only digits.
+		sum += n
+	}
+	return sum
+}
+
+func TestAnAcquireThatIsInterruptedInItsSecondPollReservesNothingAndCountsOnce(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	// Time itself is tested: on a busy machine, acquire may rightly say that its second was too short.
+	var gpu string
+	var counted, tries int
+	testenv.Await(t, "acquire ends in silence", func() (string, bool) {
+		tries++
+		gpu = "gpu" + strconv.Itoa(tries)
+		ok(t, "acquire", gpu, "--limit", "2", "--ttl", "1h", "--url", url)
+		before := acquiresCounted(t, url)
+		cmd := process(t, "acquire", gpu+"=2", "--wait", "1h", "--url", shortenFirstPoll(t, url))
+		var said buffer
+		cmd.Stderr = &said
+		err := cmd.Start()
+		if err != nil {
+			t.Fatal(err)
+		}
+		testenv.AwaitEqual(t, "the polls that have ended", 1, func() int { return acquiresCounted(t, url) - before })
+		awaitOutput(t, "\twaits\t", "line", gpu, "--url", url)
+
+		_ = cmd.Process.Signal(syscall.SIGTERM)
+		ended(t, cmd)
+
+		counted = acquiresCounted(t, url) - before - 1
+		return said.String(), said.String() == ""
+	})
+	if counted != 1 {
+		t.Errorf("the metrics count the interrupted poll %d times, want once", counted)
+	}
+	expectEqual(t, "the queue", ok(t, "line", gpu, "--url", url), "")
+	permitd(t, "", "acquire", gpu, "--wait", "0", "--url", url).expectCode(t, "a try for the free permit", 0)
 }
 
 func TestAcquireGivesBackALeaseThatItCannotPrint(t *testing.T) {

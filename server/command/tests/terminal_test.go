@@ -153,6 +153,41 @@ func TestRevokeStopsNoHolderIfItsWaiterIsGrantedDuringTheQuestion(t *testing.T) 
 	s.says("ps deploy --json", "next", "!revoked")
 }
 
+func TestTheIDInTheLineNamesAPollersLeaseEverywhere(t *testing.T) {
+	s := newShell(t)
+	const poll = "acquire db --key k --holder poller --wait 1ms --ttl 1h"
+	blocker := strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", s.url))
+	s.ends(cli.ExitNoPermit, "", poll)
+	s.ends(cli.ExitNoPermit, "", poll)
+	row := strings.Fields(ok(t, "line", "db", "--url", s.url))
+	id := row[len(row)-1]
+	s.says("release " + blocker)
+	lease := strings.TrimSpace(ok(t, append(strings.Fields(poll), "--url", s.url)...))
+	ownID, _, _ := strings.Cut(lease, ".")
+	bothIDs := []string{`"id": "` + ownID, `"first_id": "` + id}
+	keys, terminal, err := pty.Open()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _, _ = keys.Close(), terminal.Close() }()
+	_, err = keys.WriteString("y\n")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	s.says("ps db --json", bothIDs...)
+	s.says("history db --json", bothIDs...)
+	s.says("why "+id, "poller does not wait. It has held db")
+
+	var out buffer
+	command.Run(t.Context(), []string{"revoke", "db", id, "--url", s.url}, terminal, &out, &out)
+	expectContains(t, "the question of revoke", out.String(), "End the lease of poller")
+	s.says("ps db", "(revoked)")
+
+	s.says("release " + lease)
+	s.says("history db --json", append(bothIDs, `!"outcome": "held"`)...)
+}
+
 func TestRevokeTellsATerminalWhenThePermitIsFree(t *testing.T) {
 	s := newShell(t)
 	s.says("create deploy 1 --ttl 50h30m --ttl-max 60h")

@@ -1,12 +1,20 @@
-// Package callopt lets the commands pass options to the Go client's REST calls without adding them to its public API.
+// Package callopt lets the commands pass options to the Go client's calls without adding them to its public API.
 // The options travel in the context.
 package callopt
 
-import "context"
+import (
+	"context"
+	"errors"
+)
+
+// ErrUnfinished is the cause with which to cancel the context of Acquire once the work has stopped without an end. The
+// release of a lease with an exclusive key then frees that key, if the server supports it.
+var ErrUnfinished = errors.New("the work was interrupted")
 
 type (
-	strictKey struct{}
-	retryKey  struct{}
+	strictKey  struct{}
+	retryKey   struct{}
+	privateKey struct{}
 )
 
 // WithStrict makes calls refuse a 204 in place of a result. The library accepts that for the sake of users' test stubs.
@@ -16,6 +24,15 @@ func WithStrict(ctx context.Context) context.Context {
 
 // IsStrict reports whether ctx comes from WithStrict.
 func IsStrict(ctx context.Context) bool { return ctx.Value(strictKey{}) != nil }
+
+// WithPrivateKey makes Grant send the request's key as the ID of its call. The server then knows that no other call
+// will ask for that key, and keeps no place in the queue after a refusal.
+func WithPrivateKey(ctx context.Context) context.Context {
+	return context.WithValue(ctx, privateKey{}, true)
+}
+
+// HasPrivateKey reports whether ctx comes from WithPrivateKey.
+func HasPrivateKey(ctx context.Context) bool { return ctx.Value(privateKey{}) != nil }
 
 // Retry gets the error of a call's attempt, counted from 1. To have the call repeated, it waits and returns true.
 type Retry func(ctx context.Context, err error, attempt int) bool

@@ -47,6 +47,8 @@ type Job struct {
 	empty bool
 	// stopping means that all processes were asked to end.
 	stopping bool
+	// terminated means that Forward was called with SIGTERM.
+	terminated bool
 	// killAt is zero while no kill is scheduled.
 	killAt time.Time
 	// reported has the processes that may not be signalled.
@@ -178,6 +180,7 @@ func (j *Job) SetDeadline(d time.Duration) {
 func (j *Job) Forward(s syscall.Signal) {
 	switch {
 	case slices.Contains(stopSignals, s):
+		j.terminated = j.terminated || s == syscall.SIGTERM
 		if j.awaited != nil && !j.stopping {
 			j.status = new(syscall.WaitStatus(s)) // The sharers' work is cut short, so the job is no success.
 		}
@@ -292,6 +295,10 @@ func (j *Job) reportDenied(p processInfo, consequence string) {
 // Status is how the command ended, or the signal that stopped its sharers afterwards. Call it once Advance has reported
 // the end.
 func (j *Job) Status() syscall.WaitStatus { return *j.status }
+
+// Unfinished reports whether a SIGTERM was passed on to the job, and its Status is not 0. Call it once Advance has
+// reported the end.
+func (j *Job) Unfinished() bool { return j.terminated && *j.status != 0 }
 
 // ReapAsInit reaps the orphans that PID 1 inherits from outside the job, such as those of a container's health checks.
 func ReapAsInit() {

@@ -80,7 +80,8 @@ func (r *reader) noMatch(text string) string {
 // was seen waiting.
 func (r *reader) holds(text string) string {
 	for l := range r.leases("") {
-		if l.ID != text && !strings.Contains(strings.ToLower(l.Holder.Name), strings.ToLower(text)) {
+		hasID := l.ID == text || l.FirstID == text
+		if !hasID && !strings.Contains(strings.ToLower(l.Holder.Name), strings.ToLower(text)) {
 			continue
 		}
 		var held []engine.Want

@@ -12,6 +12,7 @@ import (
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/callopt"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -83,11 +84,12 @@ func giveBack(ctx context.Context, c *client.Client, semaphore string, r client.
 	ctx, cancel := context.WithTimeout(ctx, giveBackTimeout)
 	defer cancel()
 	if g.Secret == "" {
-		// REST cannot cancel a request, but a repetition gets the same lease.
+		// REST cannot cancel a request, but a repetition gets the same lease. With a private key it is no poll, so it
+		// gives up the place in the queue.
 		r.Wait = client.NoWait
 		r.Supersede = ""
 		r.SupersedeHolders = false
-		g, err = c.Grant(ctx, semaphore, r)
+		g, err = c.Grant(callopt.WithPrivateKey(ctx), semaphore, r)
 		switch {
 		case ctx.Err() != nil:
 			return errors.New("the server does not answer")

@@ -124,7 +124,7 @@ func breakQuestion(ctx context.Context, c *client.Client, semaphore, id string) 
 		if err != nil {
 			return "", err
 		}
-		if l.ID == id {
+		if l.ID == id || (l.FirstID != "" && l.FirstID == id) {
 			return fmt.Sprintf("End the lease of %s at %s, who has had %s for %s?",
 				l.Holder, l.Address, semaphore, parse.FormatAge(cli.Millis(l.AgeMS))), nil
 		}

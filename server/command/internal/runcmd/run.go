@@ -21,6 +21,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/callopt"
 	"github.com/permitd/permitd/server/internal/job"
 )
 
@@ -64,7 +65,8 @@ stop well, as Terraform does, pass --kill-mode mixed.
 
 --key lets a restarted run take over the place or the permits of one that has died. It does not mean "run once": a minute after the
 first run has ended, the key is free again. While the first is connected, a second run with its key waits, and exits as busy
-when the first ends or --wait is over. Jobs that should take turns need no key.
+when the first ends or --wait is over. But if the first got SIGTERM and its command did not exit with 0, the second runs the
+command. Jobs that should take turns need no key.
 
 If the command calls permitd run for the same semaphore, that run may wait for itself, unless it has --reentrant. If a build
 starts a daemon that other builds share, pass --keep-daemons.
@@ -238,17 +240,23 @@ func (r *runOptions) acquireAndExecute(cmd *cobra.Command, semaphore string, nam
 	signals := make(chan os.Signal, 16)
 	job.NotifyForwarded(signals)
 	defer signal.Stop(signals)
-	ctx, cancel := context.WithCancel(cmd.Context())
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(cmd.Context())
+	defer cancel(nil)
 
 	lease, err := r.waitForPermits(ctx, c, semaphore, signals, cmd.ErrOrStderr())
+	if errors.Is(err, signalError(syscall.SIGTERM)) {
+		cancel(callopt.ErrUnfinished) // The grant may just have arrived.
+	}
 	if err != nil {
-		cancel()
+		cancel(nil)
 		c.Close() // This leaves the queue.
 		return err
 	}
 	r.warnOfShortGrace(cmd, ttlOf(lease))
-	result := r.execute(cmd, c, lease, names, spec, signals)
+	unfinished, result := r.execute(cmd, c, lease, names, spec, signals)
+	if unfinished {
+		cancel(callopt.ErrUnfinished)
+	}
 	err = lease.Release()
 	// Close is skipped after a failed release, because it would wait for a silent server again.
 	if _, gone := errors.AsType[*client.LostError](err); err != nil && !gone {
@@ -266,10 +274,11 @@ func defaultHolder(program string) string {
 	return strings.ToValidUTF8(holder[:min(len(holder), semaphore.HolderMax)], "")
 }
 
-// execute runs the job to its end, notes its report in the lease, and returns how run ends.
+// execute runs the job to its end, notes its report in the lease, and returns how run ends. unfinished says that
+// SIGTERM has cut the job short, so that another run with the same key should do it again.
 func (r *runOptions) execute(
 	cmd *cobra.Command, c *client.Client, lease *client.Lease, wants []string, spec job.Spec, signals chan os.Signal,
-) error {
+) (unfinished bool, _ error) {
 	stderr := cmd.ErrOrStderr()
 	path, err := createTemp("permitd-report-")
 	// Most jobs report nothing, and must run on a read-only file system.
@@ -306,7 +315,7 @@ func (r *runOptions) execute(
 	process := &exec.Cmd{Env: env, Stdin: cmd.InOrStdin(), Stdout: cmd.OutOrStdout(), Stderr: r.messages.To}
 	j, err := job.Start(process, spec, stderr)
 	if err != nil {
-		return cli.ExitWith(cli.ExitCannotRun, err)
+		return false, cli.ExitWith(cli.ExitCannotRun, err)
 	}
 	lost := r.supervise(c, lease, j, signals, stderr)
 	j.Close()
@@ -320,7 +329,11 @@ func (r *runOptions) execute(
 	}
 	lease.Settle(report.used)
 	lease.Backoff(report.backoff)
-	status := j.Status()
+	return j.Unfinished(), jobError(j.Status(), lost)
+}
+
+// jobError returns how run ends after a job with this status. It is nil for a success.
+func jobError(status syscall.WaitStatus, lost bool) error {
 	switch {
 	case lost:
 		return cli.ExitWith(cli.ExitLost, nil)
