@@ -195,7 +195,7 @@ func (s *State) pollerReservations(r *request) (reservations []reservation) {
 	return reservations
 }
 
-// reserveForPromoted brings the reservations of the promoted requests that are away from a semaphore's queue up to date.
+// reserveForPromoted updates the reservations of the promoted requests that are away from the queue of a semaphore.
 func (s *State) reserveForPromoted(sem *semaphore) {
 	sem.queue.away.Scan(func(e entry) bool {
 		if !e.r.promoted() { // Promoted requests come first.
