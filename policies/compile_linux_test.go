@@ -194,6 +194,7 @@ func TestAModuleCompilesUnderLowerLimitsAndWithoutTheProgramsFile(t *testing.T) 
 		put(t, h, "p", moody())
 		return
 	}
+	testenv.Need(t, "sh", "nice")
 	script := `cp "$0" "$1" && exec nice -n 11 "$1" -test.run "$2"`
 	if !raceDetector() {
 		script = "ulimit -v 3000000 && " + script

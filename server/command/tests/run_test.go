@@ -163,24 +163,30 @@ func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
 	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT} {
-		// If SIGINT arrives while sh starts a command, sh waits for that command, which has missed the signal. So the commands are short.
-		cmd := process(t, "run", "job", "--limit", "1", "--url", url, "-c", "echo on; while :; do sleep 0.01; done")
-		started(t, cmd)
-		if err := cmd.Process.Signal(s); err != nil {
-			t.Fatal(err)
-		}
-		status := ended(t, cmd)
-		if s == syscall.SIGQUIT && runtime.GOOS != "linux" {
-			// Only on Linux can job.Raise end a Go program by this signal.
-			if want := 128 + int(s); status.ExitStatus() != want {
-				t.Errorf("%v: got the exit code %d, want %d", s, status.ExitStatus(), want)
+		t.Run(s.String(), func(t *testing.T) {
+			testenv.Need(t, "sh")
+			if s == syscall.SIGQUIT && exec.Command("sh", "-c", "ulimit -c 0; kill -QUIT $$").Run() == nil {
+				testenv.Missing(t, "an sh that SIGQUIT ends, unlike BusyBox's")
 			}
-		} else if !status.Signaled() || status.Signal() != s {
-			t.Errorf("got the wait status %#x, want an end by %v", status, s)
-		}
-		if !free(t, url, "job") {
-			t.Errorf("the permit is not free after %v", s)
-		}
+			// If SIGINT arrives while sh starts a command, sh waits for that command, which has missed the signal. So the commands are short.
+			cmd := process(t, "run", "job", "--limit", "1", "--url", url, "-c", "echo on; while :; do sleep 0.01; done")
+			started(t, cmd)
+			if err := cmd.Process.Signal(s); err != nil {
+				t.Fatal(err)
+			}
+			status := ended(t, cmd)
+			if s == syscall.SIGQUIT && runtime.GOOS != "linux" {
+				// Only on Linux can job.Raise end a Go program by this signal.
+				if want := 128 + int(s); status.ExitStatus() != want {
+					t.Errorf("%v: got the exit code %d, want %d", s, status.ExitStatus(), want)
+				}
+			} else if !status.Signaled() || status.Signal() != s {
+				t.Errorf("got the wait status %#x, want an end by %v", status, s)
+			}
+			if !free(t, url, "job") {
+				t.Errorf("the permit is not free after %v", s)
+			}
+		})
 	}
 	cmd := process(t, "run", "job", "--url", url, "-c", `trap 'echo got it; exit 5' USR1; echo on; while :; do sleep 0.01; done`)
 	started(t, cmd)
