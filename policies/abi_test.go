@@ -150,7 +150,8 @@ func TestReasonAndLogAreBounded(t *testing.T) {
 	if len(a.Logs) != logLinesMax {
 		t.Errorf("got %d log lines, want %d", len(a.Logs), logLinesMax)
 	}
-	for level, line := range a.Logs {
+	for i, line := range a.Logs {
+		level := i + int(levelError) // Errors have displaced the first three lines.
 		if line.Level != int32(level) || len(line.Text) > logLineMax || !clean(line.Text) {
 			t.Errorf("got the log line %+v, want the level %d and at most %d printable bytes", line, level, logLineMax)
 		}

@@ -241,7 +241,8 @@ const childCommand = "compile-policy"
 const (
 	// childRefused means that the module is invalid.
 	childRefused = 3
-	childBroken  = 4
+	// childBroken means that the module is not at fault. For example, the disk is full.
+	childBroken = 4
 )
 
 // CompileChild compiles a module and ends the process, if the process was started for that; otherwise it does nothing.
@@ -262,6 +263,11 @@ func CompileChild() {
 	r := wazero.NewRuntimeWithConfig(ctx, runtimeConfig(Compiler, cache))
 	if _, err := r.CompileModule(ctx, module); err != nil {
 		fmt.Println(err)
+		_, cannotWrite := errors.AsType[*os.PathError](err)
+		_, cannotRename := errors.AsType[*os.LinkError](err)
+		if cannotWrite || cannotRename {
+			os.Exit(childBroken)
+		}
 		os.Exit(childRefused)
 	}
 	os.Exit(0)

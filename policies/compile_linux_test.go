@@ -129,6 +129,27 @@ func TestWithoutAPlaceForTemporaryFilesPoliciesRunInterpreted(t *testing.T) {
 	}
 }
 
+// A limit on the size of files stands in for a full disk. It needs a process of its own.
+func TestWithAFullTemporaryFolderAnUploadRunsInterpreted(t *testing.T) {
+	t.Parallel()
+	if os.Getenv("POLICIES_CONFINED") == "" {
+		cmd := testenv.Command("sh", "-c", `ulimit -f 0 && exec "$0" -test.run "$1"`, os.Args[0], t.Name())
+		cmd.Env = append(os.Environ(), "POLICIES_CONFINED=1")
+		out, err := cmd.CombinedOutput()
+		if want := "file too large"; err != nil || !strings.Contains(string(out), want) {
+			t.Errorf("got the error %v and the output\n%s\nwant a pass, and %q in the log", err, out, want)
+		}
+		return
+	}
+	h, _ := newHost(t, Config{Engine: Compiler, Log: slog.Default()})
+
+	put(t, h, "p", moody())
+
+	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 3 {
+		t.Errorf("got %v, want the weight 3", a)
+	}
+}
+
 // probeCommand makes the test program a process that may not make machine code, and prints which engine a host has there.
 const probeCommand = "probe-without-machine-code"
 

@@ -23,7 +23,7 @@ var goGuests = sync.OnceValues(func() (map[string][]byte, error) {
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
 	guests := map[string][]byte{}
-	for _, source := range []string{"guests/go/gold", "guests/go/weights", "guests/go/shares", "guests/go/hours", "guests/go/estimate", "guests/go/starter", "testdata/moody", "testdata/large"} {
+	for _, source := range []string{"guests/go/gold", "guests/go/weights", "guests/go/shares", "guests/go/hours", "guests/go/estimate", "guests/go/starter", "testdata/moody", "testdata/large", "testdata/hungry"} {
 		name := filepath.Base(source)
 		build := testenv.Command("go", "build", "-buildmode=c-shared", "-ldflags=-s -w", "-o", filepath.Join(dir, name), "./"+source)
 		build.Env = append(os.Environ(), "GOOS=wasip1", "GOARCH=wasm", "CGO_ENABLED=0")
@@ -250,6 +250,35 @@ func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 			t.Errorf("got %v, want the weight %d", a, 6+100*attributeValueMax)
 		}
 	})
+}
+
+func TestAGoPolicyKeepsItsInstanceUnlessItLeaks(t *testing.T) {
+	t.Parallel()
+	r := running(t, goGuest(t, "hungry"))
+	for name, c := range map[string]struct {
+		requested int64
+		replaced  bool
+	}{
+		"garbage": {requested: 1},
+		"a leak":  {requested: 2, replaced: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			instances := 0
+			for call := range 600 {
+				a := r.evaluate(&engine.Binding{Config: name, Timeout: patient}, &request{requested: c.requested})
+				if a.Fault != nil {
+					t.Fatalf("call %d: got %v, want an answer", call, a)
+				}
+				if a.Weight == 1 {
+					instances++
+				}
+			}
+
+			if (instances > 1) != c.replaced {
+				t.Errorf("got %d instances, want more than one: %t", instances, c.replaced)
+			}
+		})
+	}
 }
 
 // An ordinary program has one data segment for each stretch without zeros: tens of thousands.

@@ -11,13 +11,15 @@ import (
 	"github.com/tetratelabs/wazero/api"
 	"github.com/tetratelabs/wazero/experimental"
 	"github.com/tetratelabs/wazero/sys"
+
+	"github.com/permitd/permitd/policies/wasm"
 )
 
 // Limits of instances.
 const (
 	instanceUsesMax = 100_000
 	instanceAgeMax  = 10 * time.Minute
-	// instanceBytesMax is the size beyond which an instance is not used again.
+	// instanceBytesMax is the size from which an instance that has grown is suspected of a leak. See mayHaveLeaked.
 	instanceBytesMax = memoryMax / 2
 	// stackKept is the longest evaluation after which an instance keeps its stack.
 	stackKept = time.Millisecond
@@ -42,11 +44,13 @@ type instance struct {
 	bornSize uint32
 	// stackTop is the stack pointer at the start. See stackExhausted.
 	stackTop int32
+	// interpreted is set if the interpreter runs the instance.
+	interpreted bool
 }
 
 // instantiate makes an instance for a configuration. The error is a *Fault. It also returns what the module logged.
 func (p *program) instantiate(config string) (*instance, []LogLine, error) {
-	i := &instance{config: config, born: time.Now()}
+	i := &instance{config: config, born: time.Now(), interpreted: p.cache == nil}
 	config = ReadBuiltinConfig(p.builtin, config, nil).Plain
 	i.call = call{deadline: newDeadline(patience), request: &request{}, config: config}
 	i.call.stdout = stream{call: &i.call, level: levelInfo}
@@ -148,11 +152,24 @@ func (i *instance) answer(r *request, timeout time.Duration) (a Answer, late boo
 
 // spent reports whether an instance must not be used again.
 func (i *instance) spent(now time.Time) bool {
-	size := i.module.Memory().Size()
 	stopped := i.module.IsClosed() || i.call.over.Load()
 	tooOld := i.uses >= instanceUsesMax || now.Sub(i.born) >= instanceAgeMax
-	grewTooLarge := size > i.bornSize && size >= instanceBytesMax
-	return stopped || tooOld || grewTooLarge
+	// If the module declares its own maximum, wazero enforces that, and outOfMemory would never be set.
+	tooLarge := i.mayHaveLeaked() && (i.call.effects.outOfMemory || i.declaresMemoryMax())
+	return stopped || tooOld || tooLarge
+}
+
+// mayHaveLeaked reports whether earlier calls have left the instance with less than half of its memory. A module that
+// collects garbage can stay like that for ever, so the instance is kept. But if a call fails in it, that may not be
+// the fault of the request.
+func (i *instance) mayHaveLeaked() bool {
+	size := i.module.Memory().Size()
+	return size > i.bornSize && size >= instanceBytesMax
+}
+
+func (i *instance) declaresMemoryMax() bool {
+	pages, declared := i.module.Memory().Definition().Max()
+	return declared && pages <= wasm.PagesMax
 }
 
 // close frees the instance. There is nothing that could fail.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"unicode/utf16"
 
@@ -26,17 +27,22 @@ const (
 
 const stackOverflow = "stack overflow"
 
+// TooDeep is the Fault.Detail of a module that exceeds the call depth of wazero's interpreter. Compiled code may go
+// much deeper.
+const TooDeep = stackOverflow + ": more than 2000 nested calls, which is the limit of the interpreter"
+
 // crashLine matches the line with which the runtime of Go or Rust reports a crash. Go writes the first word apart from
 // the rest.
 var crashLine = regexp.MustCompile(`^(?:thread .*? )?((?:panic:|fatal error:|panicked at |memory allocation of ).*)`)
 
 // log keeps a line if the call has room for one more. The text of a crash is kept in any case, because it comes last.
 func (c *call) log(level int32, text []byte) {
-	if len(c.effects.logs) >= logLinesMax && level < levelError {
+	hasRoom := c.makeRoomForLine(level)
+	if !hasRoom && level < levelError {
 		return
 	}
 	line := printable(text, logLineMax)
-	if len(c.effects.logs) < logLinesMax {
+	if hasRoom {
 		c.effects.logs = append(c.effects.logs, LogLine{level, line})
 	}
 	if level < levelError {
@@ -49,6 +55,26 @@ func (c *call) log(level int32, text []byte) {
 	} else if strings.HasPrefix(line, "runtime.stackalloc(") && c.effects.outOfMemory {
 		c.effects.crash = stackOverflow // Go grows a stack until the memory is gone, which only its trace tells
 	}
+}
+
+// makeRoomForLine reports whether a line of some level can be logged. If the log is full, a warning or an error
+// displaces the last line of the lowest level, provided that level is below its own.
+func (c *call) makeRoomForLine(level int32) bool {
+	logs := c.effects.logs
+	if len(logs) < logLinesMax {
+		return true
+	}
+	lowest := 0
+	for i, line := range logs {
+		if line.Level <= logs[lowest].Level {
+			lowest = i
+		}
+	}
+	if level < levelWarn || logs[lowest].Level >= min(level, levelError) {
+		return false
+	}
+	c.effects.logs = slices.Delete(logs, lowest, lowest+1)
+	return true
 }
 
 // stream is the standard output or the standard error of an instance.
@@ -178,9 +204,12 @@ func (i *instance) faultOf(err error) *Fault {
 		kind = FaultExit
 		detail = fmt.Sprintf("exit code %d", exit.ExitCode())
 	}
-	if detail == "out of bounds memory access" && i.stackExhausted() {
+	switch {
+	case detail == stackOverflow && i.interpreted:
+		detail = TooDeep
+	case detail == "out of bounds memory access" && i.stackExhausted():
 		detail = stackOverflow
-	} else if c.effects.crash != "" {
+	case c.effects.crash != "":
 		detail = c.effects.crash
 	}
 	if c.effects.outOfMemory {

@@ -97,3 +97,41 @@ func TestARefusalNamesWasmBindgen(t *testing.T) {
 		}
 	}
 }
+
+func TestErrorsAndWarningsAreKeptBeforeOtherLines(t *testing.T) {
+	t.Parallel()
+	module := configured(1, func(m *Builder) []byte {
+		log := imported(m, hostModule, "log")
+		m.Data(0, "abcdefghijkl")
+		var code []byte
+		for at, level := range []int64{1, 0, 0, 0, 0, 0, 0, 0, 3, 0, 2} {
+			code = Cat(code, Const32(level), Const32(int64(at)), Const32(1), Call(log))
+		}
+		return Cat(code, Const32(1))
+	})
+
+	err := CheckModuleBinding(module, engine.Binding{})
+
+	if want := "a; b; c; d; e; f; i; k"; err == nil || !strings.HasSuffix(err.Error(), want) {
+		t.Errorf("got the error %v, want one that ends with %q", err, want)
+	}
+}
+
+func TestTheDepthOfTheManualWorksInterpretedAndAFaultBeyondItSaysWhy(t *testing.T) {
+	t.Parallel()
+	h, _ := newHost(t, Config{Engine: Interpreter})
+	put(t, h, "p", policyOf(func(m *Builder) [][]byte { // It is as many calls deep as askTrap is exceeded, and two more.
+		down := m.Func(Int64, "", Local(0), IfZero64, Return, End, Local(0), Const64(1), Sub64, Call(m.Next()))
+		return [][]byte{when(askTrap+1998, Const64(1998), Call(down)), when(askTrap+1999, Const64(1999), Call(down)), Const64(1)}
+	}))
+
+	within := ask(h, engine.Binding{Name: "p"}, askTrap+1998)
+	beyond := ask(h, engine.Binding{Name: "p"}, askTrap+1999)
+
+	if within.Weight != 1 {
+		t.Errorf("2,000 calls deep: got %v, want the weight 1", within)
+	}
+	if want := "more than 2000 nested calls"; !strings.Contains(beyond.String(), want) {
+		t.Errorf("2,001 calls deep: got %v, want a fault with %q", beyond, want)
+	}
+}

@@ -72,7 +72,8 @@ func (r *record) find(version string) (string, error) {
 }
 
 // dated returns an upload with its date. A version that is stored already keeps its date and its user. A new one is
-// dated after all others, even if an earlier leader's clock was ahead. Only these dates tell a rollback from an upgrade.
+// dated after all others, even if an earlier leader's clock was ahead. Only these dates tell a rollback from an
+// upgrade.
 func (r *record) dated(v Version) Version {
 	for _, old := range r.Versions {
 		if old.SHA256 == v.SHA256 {

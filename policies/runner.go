@@ -135,21 +135,24 @@ func (r *runner) enter(slots chan struct{}) bool {
 
 func leave(slots chan struct{}) { <-slots }
 
-// evaluate asks an instance. If the deadline of the previous call has just closed that instance, it asks another one.
+// evaluate asks an instance. It asks again in a new instance if earlier calls may have spoiled the answer: the deadline
+// of the previous one has just closed the instance, or they have leaked its memory.
 func (r *runner) evaluate(b *engine.Binding, q *request) Answer {
 	fresh := b.Isolation == IsolationFresh
 	for retried := false; ; retried = true {
-		i, logs, err := r.take(b.Config, fresh)
+		i, logs, err := r.take(b.Config, fresh || retried)
 		if err != nil {
 			fault, _ := errors.AsType[*Fault](err)
 			return Answer{Decision: Failed, Fault: fault, Logs: logs}
 		}
+		suspect := i.mayHaveLeaked()
 		a, late := i.answer(q, cmp.Or(b.Timeout, timeoutUsual))
+		spoiled := late || (suspect && (a.Fault != nil || i.call.effects.outOfMemory))
 		r.giveBack(i, a.Fault == nil && !fresh)
 		if fresh {
 			r.prepareNext(b.Config)
 		}
-		if !late || retried {
+		if !spoiled || retried {
 			return a
 		}
 	}

@@ -48,9 +48,12 @@ func TestSpentInstancesAreNotUsedAgain(t *testing.T) {
 	t.Parallel()
 	r := running(t, answers(1))
 	for name, spend := range map[string]func(i *instance){
-		"uses":   func(i *instance) { i.uses = instanceUsesMax },
-		"age":    func(i *instance) { i.born = i.born.Add(-instanceAgeMax) },
-		"memory": func(i *instance) { i.module.Memory().Grow(memoryMax / 2 >> 16) },
+		"uses": func(i *instance) { i.uses = instanceUsesMax },
+		"age":  func(i *instance) { i.born = i.born.Add(-instanceAgeMax) },
+		"memory": func(i *instance) {
+			i.module.Memory().Grow(memoryMax / 2 >> 16)
+			i.module.Memory().Grow(memoryMax / 2 >> 16)
+		},
 		"closed": func(i *instance) { i.close() },
 	} {
 		i := take(t, r, "")
@@ -65,6 +68,39 @@ func TestSpentInstancesAreNotUsedAgain(t *testing.T) {
 	i.close()
 	if next := take(t, r, ""); next == i {
 		t.Error("closed while idle: used again")
+	}
+}
+
+// leaking takes 3 MiB more in each call, and answers 1. If it gets no memory, it runs some code instead.
+func leaking(memory, withoutMemory []byte) []byte {
+	return policyOf(func(m *Builder) [][]byte {
+		m.Memories = [][]byte{memory}
+		return [][]byte{
+			when(askTrap, Const32(3<<20>>16), Grow, Extend, Const64(1), Add64, IfZero64, withoutMemory, End), Const64(1),
+		}
+	})
+}
+
+func TestNoRequestFailsBecauseEarlierOnesLeaked(t *testing.T) {
+	t.Parallel()
+	unlimited := []byte{0, 1}
+	limited := Cat([]byte{1, 1}, Uint(12<<20>>16))
+	deny := Cat(Const64(-1), Return)
+	for name, module := range map[string][]byte{
+		"it crashes without memory":     leaking(unlimited, Unreachable),
+		"it denies without memory":      leaking(unlimited, deny),
+		"it declares a smaller maximum": leaking(limited, deny),
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := running(t, module)
+			for call := range 20 {
+				a := r.evaluate(&engine.Binding{Timeout: patient}, &request{requested: askTrap})
+
+				if a.Weight != 1 {
+					t.Fatalf("call %d: got %v, want the weight 1", call, a)
+				}
+			}
+		})
 	}
 }
 

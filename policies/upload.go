@@ -95,14 +95,21 @@ func skipsConstructors(module []byte) bool {
 	return !initializes && m.LeavesToHost("__wasm_call_ctors")
 }
 
-// compile checks a module and makes a program of it.
+// compile checks a module and makes a program of it. If the compiler fails through no fault of the module, as with a
+// full disk, the program is interpreted.
 func (h *Host) compile(ctx context.Context, by Engine, sum string, module []byte) (*program, error) {
 	m, interruptible, err := inspect(module)
 	if err != nil {
 		return nil, err
 	}
 	if by == Compiler {
-		return h.compiler.compile(ctx, sum, m, interruptible)
+		p, err := h.compiler.compile(ctx, sum, m, interruptible)
+		_, refused := errors.AsType[*Refusal](err)
+		if err == nil || refused || errors.Is(err, ErrBusy) || ctx.Err() != nil {
+			return p, err
+		}
+		h.log.Warn("a policy runs interpreted, which is slower: the compiler does not work here",
+			"sha256", sum, "error", err)
 	}
 	p, err := newProgram(Interpreter, "", m, interruptible)
 	if err != nil {

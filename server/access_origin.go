@@ -122,8 +122,11 @@ func (s *Server) applyCORS(w http.ResponseWriter, r *http.Request) error {
 	}
 	s.log.Warn("refused a request of a web page from another origin; --allow-origin allows it",
 		"origin", origin, "host", r.Host)
-	return newProblem(kindOriginRefused, "pages of %s may not use this server; --allow-origin %s allows it",
-		origin, origin)
+	advice := "--allow-origin " + origin + " allows it"
+	if err != nil {
+		advice = "--allow-origin cannot allow that origin, so serve the page over HTTP"
+	}
+	return newProblem(kindOriginRefused, "pages of %s may not use this server; %s", origin, advice)
 }
 
 // preflight reports whether a browser asks what a page may send.
@@ -146,22 +149,27 @@ func readOrigins(list []string) (map[string]bool, error) {
 
 var defaultPorts = map[string]string{"http": ":80", "https": ":443"}
 
+// notOriginScheme matches the schemes that no page has: ftp, file, those of WebSockets, and misspellings of http and
+// https, which consist of the same letters. Any other scheme may be that of an app or a browser extension.
+var notOriginScheme = regexp.MustCompile(`^(ftps?|file|wss?|[htps]*)$`)
+
 // normalOrigin writes an origin as browsers do: https://App.example:443 is https://app.example.
 func normalOrigin(text string) (string, error) {
 	u, err := url.Parse(text)
-	isWebURL := err == nil && defaultPorts[strings.ToLower(u.Scheme)] != "" && u.Host != ""
-	if !isWebURL || strings.Trim(u.Path, "/")+u.RawQuery+u.Fragment != "" || u.User != nil {
-		return "", fmt.Errorf("%q is not an origin such as https://app.example or http://localhost:3000", text)
+	isURL := err == nil && u.Host != "" && (defaultPorts[u.Scheme] != "" || !notOriginScheme.MatchString(u.Scheme))
+	if !isURL || strings.Trim(u.Path, "/")+u.RawQuery+u.Fragment != "" || u.User != nil {
+		return "", fmt.Errorf(
+			"%q is not an origin such as https://app.example, http://localhost:3000 or tauri://localhost", text)
 	}
 	if strings.Contains(u.Host, "*") {
 		return "", fmt.Errorf("%q: wildcards are not supported; allow each origin by itself", text)
 	}
-	scheme := strings.ToLower(u.Scheme)
-	return scheme + "://" + strings.TrimSuffix(strings.ToLower(u.Host), defaultPorts[scheme]), nil
+	return u.Scheme + "://" + strings.TrimSuffix(strings.ToLower(u.Host), defaultPorts[u.Scheme]), nil
 }
 
 // sameHost reports whether a normalised origin is this server's own. Behind a proxy that ends TLS the scheme differs.
+// An app such as tauri://localhost is never the server, even if the server is localhost too.
 func sameHost(origin, host string) bool {
 	scheme, own, _ := strings.Cut(origin, "://")
-	return own == strings.TrimSuffix(strings.ToLower(host), defaultPorts[scheme])
+	return defaultPorts[scheme] != "" && own == strings.TrimSuffix(strings.ToLower(host), defaultPorts[scheme])
 }

@@ -44,7 +44,7 @@ func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 	t.Parallel()
 	logged := &logLines{}
 	s := serve(t, func(c *Config) {
-		c.AllowOrigins, c.LocalOnly, c.Log = []string{"https://App.example:443"}, false, logged.logger()
+		c.AllowOrigins, c.LocalOnly, c.Log = []string{"https://App.example:443", "tauri://localhost", "chrome-extension://abc/"}, false, logged.logger()
 	})
 	for _, test := range []struct {
 		origin, host   string
@@ -59,6 +59,11 @@ func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 		{"https://permitd.example:8443", "permitd.example", false, false},
 		{"http://app.example", "permitd.example", false, false},
 		{"https://evil.example", "permitd.example", false, false},
+		{"tauri://localhost", "permitd.example", true, true},
+		{"chrome-extension://abc", "permitd.example", true, true},
+		{"chrome-extension://abd", "permitd.example", false, false},
+		{"tauri://localhost:80", "permitd.example", false, false},
+		{"capacitor://localhost", "localhost", false, false}, // An app is never the server's own page.
 		{"null", "permitd.example", false, false},
 	} {
 		preflight := s.ask("OPTIONS", db+"/acquire", "", "Host: "+test.host, "Origin: "+test.origin, "Access-Control-Request-Method: POST")
@@ -75,7 +80,12 @@ func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 		}
 	}
 	contains(t, logged.String(), "--allow-origin", "https://evil.example")
-	for _, origin := range []string{"app.example", "https://*.example", "https://app.example/path", "ftp://app.example"} {
+	contains(t, s.answers(403, "POST", db+"/acquire", "", "Origin: null"), "cannot allow that origin")
+	for _, origin := range []string{
+		"app.example", "https://*.example", "https://app.example/path", "*", "null", "chrome-extension://*", "tauri://",
+		"ftp://app.example", "htp://app.example", "htttps://app.example", "ws://app.example", "WSS://app.example",
+		"file://app.example", "//app.example", "localhost:3000",
+	} {
 		if _, err := New(Config{AllowOrigins: []string{origin}}); err == nil || !strings.Contains(err.Error(), origin) {
 			t.Errorf("got the error %v, want one that names %q", err, origin)
 		}

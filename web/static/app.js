@@ -2,6 +2,7 @@
 import {render} from "preact"
 import {useRef} from "preact/hooks"
 import {effect} from "@preact/signals"
+import {plainText} from "./bidi.js"
 import {Events} from "./events.js"
 import {Leases} from "./leases.js"
 import {connection, live, nodesUp, now, paused, quorumLost, useCluster} from "./live.js"
@@ -30,7 +31,7 @@ function App() {
   const {error} = connection.value
   const showsNodes = path === "nodes"
   const isCurrent = quorumLost.value ? showsNodes : live.value
-  document.title = `${name ?? page?.title ?? "?"} · permitd`
+  document.title = plainText(`${name ?? page?.title ?? "?"} · permitd`)
   return html`
     <${Header} page=${page} />
     <main class=${isCurrent ? "" : "stale"}>

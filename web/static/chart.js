@@ -1,5 +1,6 @@
 // Charts of the last minutes, drawn by uPlot: steps, never curves; names and values at the end of their lines instead of a legend.
 import {useEffect, useRef} from "preact/hooks"
+import {plainText} from "./bidi.js"
 import {clock, count, html, shorten, theme} from "./ui.js"
 
 const timeSpace = 64 // px for one label of the time axis
@@ -86,7 +87,7 @@ function write(u, {lines, notes}, colour) {
   const shown = u.cursor.idx ?? lines[0].values.length - 1
   const right = left + width + px(8)
   const fitting = (name, value, max = name.length) => {
-    const text = `${shorten(name, max)} ${value}`
+    const text = plainText(`${shorten(name, max)} ${value}`)
     return max > 4 && right + ctx.measureText(text).width > ctx.canvas.width ? fitting(name, value, max - 1) : text
   }
   const labels = lines.map(({name, kind, values, show = count}) => ({kind, text: fitting(name, show(values[shown] ?? 0)), y: yOf(values.at(-1) ?? 0)}))

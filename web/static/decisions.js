@@ -1,5 +1,6 @@
 // What a policy has decided, and what it would decide: its log, and a form that asks it about any request.
 import {useEffect, useState} from "preact/hooks"
+import {escapeControls} from "./bidi.js"
 import {api, at, useAnswer} from "./live.js"
 import {limitMax} from "./rates.js"
 import {link, route} from "./route.js"
@@ -28,12 +29,13 @@ function explained(answer) {
   const {decision, reason, fault, refused, warnings = []} = answer
   const logs = /** @type {{text: string}[]} */ (answer.logs ?? []).map(line => line.text).filter(text => text !== fault?.detail)
   const notes = [decision !== "deny" && reason, fault?.detail, refused, ...logs, ...warnings].filter(Boolean)
-  return html`${fault ? html`<${Tag} icon="bad">${verdict(answer)}<//>` : html`<b>${verdict(answer)}</b>`}
-    ${notes.length > 0 && html`<p class="mono output">${notes.join("\n")}</p>`}`
+  const words = decision === "deny" && reason ? ["denied: ", reason] : verdict(answer) // The reason keeps its own direction.
+  return html`${fault ? html`<${Tag} icon="bad">${verdict(answer)}<//>` : html`<b>${words}</b>`}
+    ${notes.length > 0 && html`<p class="mono output">${notes.map((note, i) => [i > 0 && "\n", note])}</p>`}`
 }
 
 /** @param {Record<string, string | number>} [pairs] */
-const formatPairs = (pairs = {}) => Object.entries(pairs).map(pair => pair.join("=")).join(" ")
+const formatPairs = (pairs = {}) => escapeControls(Object.entries(pairs).map(pair => pair.join("=")).join(" "))
 
 /** @param {string} text such as "tier=gold rows=5" */
 const parsePairs = text => text.split(/[,\s]+/).filter(Boolean).map(pair => pair.split(/=(.*)/s, 2))
@@ -77,7 +79,11 @@ function Entry({entry: {id, request, answer, shadow, enforced, on_fault}, onTry}
       version ${short(version)}${shadow && " as a shadow"}${answer.evaluate_ns > 0 && `, ${micros(answer.evaluate_ns)}`}</p>
       <span class="actions"><button class="small" aria-label="Try decision ${id}" onClick=${() => onTry(request)}>Try</button></span></div>
     <${Pairs} of=${{
-      Request: `${plural(requested, "permit")} ${formatPairs(attributes)} (${limit < limitMax ? `${available} of ${limit} free, ` : ""}${waiting} waiting)`,
+      Request: [
+        plural(requested, "permit"),
+        Object.entries(attributes ?? {}).map(([key, value]) => [" ", key, "=", value]), // Each text is isolated by itself.
+        ` (${limit < limitMax ? `${available} of ${limit} free, ` : ""}${waiting} waiting)`,
+      ],
       Cost: formatPairs(cost),
       Answer: explained(answer),
       "On fault": on_fault,

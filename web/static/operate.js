@@ -101,7 +101,7 @@ export function topUp({name, definition: {budgets = {}, share_budgets: own}}) {
   ask({
     title: `Top up a budget of ${name}?`,
     body: html`<p>A quota is that much higher until its period ends. A rate holds no more than its burst.</p>
-      <label class="field"><span>Budget</span><select name="budget">${[...names].map(budget => html`<option>${budget}</option>`)}</select></label>
+      <label class="field"><span>Budget</span><select name="budget">${[...names].map(budget => html`<option value=${budget}>${budget}</option>`)}</select></label>
       <${Field} name="amount" label="Amount" hint="Such as 50k. A negative number takes a quota's top-up back." required />
       ${own && html`<${Field} name="share" label="Of the tenant" hint=${shareHint} required=${!shareHint} />`}`,
     verb: "Add the amount",

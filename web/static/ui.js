@@ -1,12 +1,12 @@
 // Words, marks and dialogs that all pages use.
 import {signal} from "@preact/signals"
-import {h} from "preact"
 import {useEffect, useRef, useState} from "preact/hooks"
 import htm from "htm"
+import {createElement} from "./bidi.js"
 import {copy} from "./clipboard.js"
 import {cluster, connection, now, quorumLost} from "./live.js"
 
-export const html = htm.bind(h)
+export const html = htm.bind(createElement)
 
 // span is a duration for people: 38 s, 4 min 12 s, 3 h 12 min.
 export function span(ms) {

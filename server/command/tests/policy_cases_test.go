@@ -2,11 +2,13 @@ package tests
 
 import (
 	"encoding/json"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/policies/wasm/wasmtest"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
@@ -119,4 +121,45 @@ func TestAPolicyIsLoggedReplayedShadowedAndReplaced(t *testing.T) {
 	run("", "acquire", "db")
 	testenv.AwaitText(t, "shadow    allow 2 ttl 5s", func() string { return run("", "policy", "log", "p", "--differences").out })
 	run("still pinned to version "+old+": db.", "policy", "put", "p", "--version", version)
+}
+
+// recursive writes a policy that calls a function once more for each permit, and returns its path.
+func recursive(t *testing.T) string {
+	t.Helper()
+	const i64 = wasmtest.Int64
+	m := &wasmtest.Builder{Memories: [][]byte{{0, 1}}}
+	permits := wasmtest.Local(0)
+	down := m.Func(i64, "", permits, wasmtest.IfZero64, wasmtest.Return, wasmtest.End,
+		permits, wasmtest.Const64(1), wasmtest.Sub64, wasmtest.Call(m.Next()))
+	m.Export("memory", 2, 0)
+	m.Export("permitd_abi_v1", 0, m.Func("", ""))
+	m.Export("evaluate", 0, m.Func(i64+i64+i64+i64, i64, permits, wasmtest.Call(down), wasmtest.Const64(1)))
+	path := filepath.Join(t.TempDir(), "recursive.wasm")
+	if err := os.WriteFile(path, m.Bytes(), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func TestACaseThatOnlyWorksCompiledPassesWithAWarning(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	cases := `
+- {name: shallow, permits: 1500, limit: 5000, timeout: 500ms, expect: {weight: 1}}
+- {name: deep, permits: 2500, limit: 5000, timeout: 500ms, expect: {weight: 1}}`
+
+	r := permitd(t, cases, "policy", "test", recursive(t), "-")
+
+	if r.code != 0 || r.out != "2 of 2 cases passed\n" {
+		t.Errorf("got %+v, want the exit code 0 and two passes", r)
+	}
+	if want := "warning: deep fails while"; !strings.Contains(r.stderr, want) {
+		t.Errorf("got the warnings %q, want %q", r.stderr, want)
+	}
+}
+
+func TestPolicyRollbackPointsToPut(t *testing.T) {
+	t.Parallel()
+	expectRun(t, cli.ExitUsage, "permitd policy put POLICY --version", "", "policy", "rollback", "gold")
+	expectRun(t, cli.ExitUsage, "permitd policy put POLICY --version", "", "policy", "rollback", "gold", "--version", "01234567")
 }

@@ -82,20 +82,15 @@ func parsePastTime(text string, now time.Time) (time.Time, error) {
 	if t, ok := lastTimeOfDay(text, now); ok {
 		return t, nil
 	}
-	layouts := []string{
-		time.RFC3339,
-		"2006-01-02T15:04Z07:00",
-		"2006-01-02T15:04:05",
-		"2006-01-02T15:04",
-		time.DateOnly,
-	}
-	for _, layout := range layouts {
-		if t, err := time.ParseInLocation(layout, strings.Replace(text, " ", "T", 1), now.Location()); err == nil {
-			return t, nil
-		}
+	t, err := parse.Time(text, now.Location())
+	if err == nil {
+		return t, nil
 	}
 	if ago, err := parse.Duration(strings.TrimSuffix(text, " ago")); err == nil && ago >= 0 {
 		return now.Add(-ago), nil
+	}
+	if cause, _ := errors.AsType[*parse.Error](err); cause.Want != parse.WantTime {
+		return time.Time{}, err
 	}
 	return time.Time{}, errors.New(`must be a time such as 03:00, "2026-03-01 03:00" or 2026-03-01T03:00:00Z, or a duration before now such as 2h`)
 }

@@ -32,6 +32,10 @@ func ErrorText(cmd *cobra.Command, args []string, err error) string {
 		}
 		return text
 	}
+	if cmd.CommandPath() == "permitd policy" && cmd.Flags().Arg(0) == "rollback" {
+		return "unknown command \"rollback\"; use permitd policy put POLICY --version SHA256" +
+			" with an earlier version from permitd policy versions POLICY"
+	}
 	// Cobra suggests none where a command takes no arguments.
 	if strings.HasPrefix(text, "unknown command") && cmd.Flags().NArg() > 0 {
 		return text + cmp.Or(didYouMean(cmd, cmd.Flags().Arg(0)), "; see "+cmd.CommandPath()+" --help")

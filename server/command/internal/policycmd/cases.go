@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -62,6 +61,7 @@ func newPolicyTest() *cobra.Command {
 				if err != nil {
 					return err
 				}
+				warnIfTooDeep(cmd, module, cases, decisions, answers)
 				return printResults(cmd, cases, answers)
 			})
 		},
@@ -69,6 +69,36 @@ func newPolicyTest() *cobra.Command {
 	addConfigFlags(cmd.Flags(), &config, &configFile)
 	cmd.Flag("config").Usage += ", instead of that of each case"
 	return cmd
+}
+
+// warnIfTooDeep warns if a request that got an answer would fail in the interpreter, which allows fewer nested calls.
+// It reports no other error, since the cases have been judged already.
+func warnIfTooDeep(
+	cmd *cobra.Command, module []byte, cases []testCase, decisions []policies.Decision, answers []policies.Answer,
+) {
+	var names []string
+	var answered []policies.Decision
+	for i, d := range decisions {
+		if answers[i].Fault == nil {
+			d.TimeoutMS = policies.TimeoutMax.Milliseconds() // The interpreter is slower.
+			answered = append(answered, d)
+			names = append(names, cases[i].name)
+		}
+	}
+	host, err := policies.New(policies.Config{Engine: policies.Interpreter})
+	if err != nil {
+		return
+	}
+	defer host.Close()
+	interpreted, err := host.Replay(cmd.Context(), module, answered)
+	const warning = "%s fails while a server interprets the policy, as it does just after a restart or a failover: %s"
+	if err != nil && strings.Contains(err.Error(), policies.TooDeep) {
+		cli.Warn(cmd, warning, "the module", policies.TooDeep)
+	}
+	isTooDeep := func(a policies.Answer) bool { return a.Fault != nil && a.Fault.Detail == policies.TooDeep }
+	if first := slices.IndexFunc(interpreted, isTooDeep); first >= 0 {
+		cli.Warn(cmd, warning, names[first], policies.TooDeep)
+	}
 }
 
 // testCase is a request, and a way to judge the answer to it.
@@ -298,7 +328,8 @@ func (w *writtenCase) testCase() (c testCase, err error) {
 		Config:     w.Config,
 	}
 	if w.Time != "" {
-		if c.Request.Time, err = parseTime(w.Time); err != nil {
+		// Without its zone, a case would mean another time on each machine.
+		if c.Request.Time, err = parse.Time(w.Time, nil); err != nil {
 			return c, fmt.Errorf("time %w", err)
 		}
 	}
@@ -316,19 +347,6 @@ func readMillis(field, text string, into *int64) error {
 	}
 	*into = d.Milliseconds()
 	return nil
-}
-
-// parseTime reads a time with its zone. Without the zone, a case would mean another time on each machine.
-func parseTime(text string) (time.Time, error) {
-	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04Z07:00"} {
-		if t, err := time.Parse(layout, strings.Replace(strings.ToUpper(text), " ", "T", 1)); err == nil {
-			return t, nil
-		}
-	}
-	return time.Time{}, &parse.Error{
-		Value: text,
-		Want:  "a date and time with its zone, such as 2026-01-05T09:30:00Z or 2026-01-05T09:30+01:00",
-	}
 }
 
 // expectation is what a written case says of the answer. Fields that it leaves out may have any value, except Decision.

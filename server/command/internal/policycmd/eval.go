@@ -62,7 +62,7 @@ func newPolicyEval() *cobra.Command {
 	cli.FuncFlag(flags, "time",
 		"`TIME` of the request, such as 2026-01-05T09:30:00Z (default: now)",
 		func(text string) (err error) {
-			q.Time, err = parseTime(text)
+			q.Time, err = parse.Time(text, nil)
 			return err
 		})
 	flags.IntVar(&q.Requested, "permits", 1, "permits requested")
