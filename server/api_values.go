@@ -107,7 +107,8 @@ func hasRelativeAmount(patch []byte) bool {
 		Limit      jsontext.Value `json:"limit"`
 		MaxWaiters jsontext.Value `json:"max_waiters"`
 	}
-	_ = json.Unmarshal(patch, &amounts) // The caller refuses an invalid body.
+	// The body was checked already, so the decoder need not remember each name to find duplicates.
+	_ = json.Unmarshal(patch, &amounts, jsontext.AllowDuplicateNames(true))
 	return amounts.Limit.Kind() == '"' || amounts.MaxWaiters.Kind() == '"'
 }
 

@@ -350,7 +350,7 @@ func patched(before *engine.Definition, patch []byte) (definition, error) {
 	d := definitionOf(before)
 	err := params.Unmarshal(patch, &d)
 	d.pausedGiven = params.Names(patch, "paused")
-	d.relative = hasRelativeAmount(patch)
+	d.relative = err == nil && hasRelativeAmount(patch)
 	if slots := len(convertNames[string](d.Slots)); slots > 0 && int(d.Limit) == before.Limit {
 		d.Limit = amount(slots)
 	}
