@@ -3,19 +3,12 @@
 package quorum_test
 
 import (
-	"encoding/json"
-	"os"
 	"path/filepath"
-	"regexp"
-	"slices"
-	"strings"
 	"testing"
+	"time"
 
-	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/engine/internal/mutation"
 )
-
-// rule is a line with a condition that a comment calls a rule of the protocol.
-var rule = regexp.MustCompile(`(?m)^(\s*)(if|case) (.+?)( \{|:) // rule: (.+)$`)
 
 // planted are bugs that are no missing rule: a piece of the source, and what replaces it.
 var planted = []struct{ name, file, right, wrong string }{
@@ -73,85 +66,35 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"an acknowledged batch is not kept in mind", "../redisnode/conn.go", "c.node.trail.setLastBatch(last)", ""},
 }
 
+// The simulations are left out, because each rule has a schedule of its own.
+var (
+	protocolTests = mutation.Suite{Dir: ".", Skip: "Simulation"}
+	nodeTests     = mutation.Suite{Dir: "./nodetest"}
+	decisionTests = mutation.Suite{Dir: "./internal/election"}
+	// These tests have a real clock, and one may wait for testenv.Patience before it fails.
+	redisTests = mutation.Suite{Dir: "../redisnode", Run: "Primary|OlderBatch|InfoLacks", Timeout: 5 * time.Minute}
+)
+
+// suitesByDir has the tests for the mutants in each directory. Those of the mutant's own package go first.
+var suitesByDir = map[string][]mutation.Suite{
+	".":                 {protocolTests, nodeTests},
+	"internal/election": {decisionTests, protocolTests},
+	"../redisnode":      {redisTests},
+}
+
 // TestMutants takes each rule out of the source, or plants a bug, and sees a test fail.
 func TestMutants(t *testing.T) {
-	shell, _ := filepath.Glob("*.go") // The patterns are valid.
-	decisions, _ := filepath.Glob("internal/election/*.go")
-	rules := 0
-	for _, file := range slices.Concat(shell, decisions, []string{"../redisnode/moved.go"}) {
-		source := read(t, file)
-		for _, at := range rule.FindAllStringSubmatchIndex(source, -1) {
-			rules++
-			part := func(i int) string { return source[at[2*i]:at[2*i+1]] }
-			mutant := source[:at[0]] + part(1) + part(2) + " false && (" + part(3) + ")" + part(4) + source[at[1]:]
-			t.Run(part(5), func(t *testing.T) { mustFail(t, file, mutant) })
+	mutants := mutation.NewSet(t)
+	for dir, suites := range suitesByDir {
+		rules := mutation.Rules(t, dir, suites)
+		if len(rules) == 0 {
+			t.Errorf("found no rule in %s, want some", dir)
 		}
-	}
-	if rules < 15 {
-		t.Errorf("only %d rules found in the source, want at least 15", rules)
+		mutants.Add(rules...)
 	}
 	for _, bug := range planted {
-		t.Run(bug.name, func(t *testing.T) {
-			source := read(t, bug.file)
-			if n := strings.Count(source, bug.right); n != 1 {
-				t.Fatalf("%s has %q %d times, want once", bug.file, bug.right, n)
-			}
-			mustFail(t, bug.file, strings.Replace(source, bug.right, bug.wrong, 1))
-		})
+		suites := suitesByDir[filepath.Dir(bug.file)]
+		mutants.Add(mutation.Mutant{Name: bug.name, File: bug.file, Old: bug.right, New: bug.wrong, Suites: suites})
 	}
-}
-
-func read(t *testing.T, file string) string {
-	t.Helper()
-	source, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(source)
-}
-
-// mustFail expects a test to fail with another text of a file. The quick tests of the file's own package go first.
-func mustFail(t *testing.T, file, mutant string) {
-	t.Helper()
-	for _, packages := range []string{"./" + filepath.Dir(file), "./..."} {
-		output, err := test(t, packages, file, mutant)
-		if err == nil {
-			continue
-		}
-		failed := regexp.MustCompile(`(?m)^--- FAIL: \w+`).FindAllString(output, -1)
-		if len(failed) == 0 {
-			t.Fatalf("%s: want a failing test, but go test failed without one:\n%s", file, output)
-		}
-		t.Log(strings.Join(failed, "\n"))
-		return
-	}
-	t.Fatalf("%s: no test notices this mutant", file)
-}
-
-// test runs the tests with another text of a file. The simulation is left out: each rule has a schedule of its own.
-func test(t *testing.T, packages, file, text string) (output string, err error) {
-	t.Helper()
-	path, err := filepath.Abs(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	dir := t.TempDir()
-	overlay, err := json.Marshal(map[string]any{"Replace": map[string]string{path: filepath.Join(dir, "mutant.go")}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for name, content := range map[string]string{"mutant.go": text, "overlay.json": string(overlay)} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	args := []string{"test", "-vet=off", "-failfast", "-skip=Simulation", "-overlay=" + filepath.Join(dir, "overlay.json")}
-	if strings.Contains(packages, "redisnode") {
-		// These tests have a real clock, and one may wait for testenv.Patience before it fails.
-		args = append(args, "-timeout=5m", "-run=Primary|OlderBatch|InfoLacks")
-	} else {
-		args = append(args, "-timeout=1m")
-	}
-	out, err := testenv.Command("go", append(args, packages)...).CombinedOutput()
-	return string(out), err
+	mutants.Run()
 }

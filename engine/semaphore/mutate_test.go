@@ -3,24 +3,10 @@
 package semaphore
 
 import (
-	"cmp"
-	"encoding/json"
-	"fmt"
-	"go/ast"
-	"go/parser"
-	"go/token"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"regexp"
-	"slices"
-	"strconv"
-	"strings"
-	"sync"
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/engine/internal/mutation"
 )
 
 // bookkeeping has the methods of the table in serve.go, and those with which a balance marks its record, by the directory of their package.
@@ -67,37 +53,37 @@ var planted = []struct {
 	{
 		"a reservation ignores that a top-up pays for both", "reservation.go",
 		"if b.ReadyAt(need) == 0 {", "if !MUTANT && b.ReadyAt(need) == 0 {",
-		[]suite{{dir: ".", run: "TestScripts/topups"}},
+		[]suite{{Dir: ".", Run: "TestScripts/topups"}},
 	},
 	{
 		"the key of a top-up outlasts an emptying by release 0.11", "topup_keys.go",
 		"case key.Emptied != s.ledger.Emptied:", "case !MUTANT && key.Emptied != s.ledger.Emptied:",
-		[]suite{{dir: ".", run: "SimulationOfTopUpKeys"}},
+		[]suite{{Dir: ".", Run: "SimulationOfTopUpKeys"}},
 	},
 	{
 		"a cancelled try is still made", "../gather.go",
 		"if l.requests[r.request.ID] == r {", "if MUTANT || l.requests[r.request.ID] == r {",
-		[]suite{{dir: "..", run: "Gather"}},
+		[]suite{{Dir: "..", Run: "Gather"}},
 	},
 	{
 		"a prepaid consume is told before its payment is committed", "../leader.go",
 		"e.Prepaid <= l.committed.Load() {", "(MUTANT || e.Prepaid <= l.committed.Load()) {",
-		[]suite{{dir: "..", run: "SimulationOfBusyRates"}},
+		[]suite{{Dir: "..", Run: "SimulationOfBusyRates"}},
 	},
 	{
 		"a renewal is answered before its commit", "../leader.go",
 		"l.afterCommit.add(from, a)", "if MUTANT { l.immediate.add(from, a) } else { l.afterCommit.add(from, a) }",
-		[]suite{{dir: "..", run: "ARenewalIsAnsweredOnlyAfter"}},
+		[]suite{{Dir: "..", Run: "ARenewalIsAnsweredOnlyAfter"}},
 	},
 	{
 		"a silent hold stream is released at once", "../../server/rest_hold_stream.go",
 		"if admission.ConnOf(st.r).Silent() {", "if !MUTANT && admission.ConnOf(st.r).Silent() {",
-		[]suite{{dir: "../../server", run: "ASilentHoldStream"}},
+		[]suite{{Dir: "../../server", Run: "ASilentHoldStream"}},
 	},
 	{
 		"a prepayment covers any cost", "../internal/budget/prepay.go",
 		"if stored.Balance > actual.Balance ||", "if !MUTANT && stored.Balance > actual.Balance ||",
-		[]suite{{dir: "..", run: "SimulationOfBusyRates"}},
+		[]suite{{Dir: "..", Run: "SimulationOfBusyRates"}},
 	},
 	{
 		"a prepayment never ends", "../internal/budget/prepay.go",
@@ -106,54 +92,54 @@ var planted = []struct {
 	{
 		"a prepayment outlasts other changes", "../internal/budget/balance.go",
 		"b.prepaid = nil", "if !MUTANT { b.prepaid = nil }",
-		[]suite{{dir: ".", run: "SimulationOfBusyRates"}},
+		[]suite{{Dir: ".", Run: "SimulationOfBusyRates"}},
 	},
 	{
 		"a consume without budgets skips the quorum", "budget.go",
 		"return len(p.Cost) == 0", "return !MUTANT && len(p.Cost) == 0",
-		[]suite{{dir: ".", run: "BusyRate"}},
+		[]suite{{Dir: ".", Run: "BusyRate"}},
 	},
 	{
 		"a consume is told as soon as the last of its balances is stored", "budget.go",
 		"= max(r.waiter.paidInBatch, batch)", "= max(r.waiter.paidInBatch, batch); if MUTANT { r.waiter.paidInBatch = batch }",
-		[]suite{{dir: ".", run: "OnlyAConsumeOfABusyRate"}},
+		[]suite{{Dir: ".", Run: "OnlyAConsumeOfABusyRate"}},
 	},
 	{
 		"a listing makes an idle name from a template that was deleted", "status.go",
 		"&& s.templates.match(name) != nil {", "&& (MUTANT || s.templates.match(name) != nil) {",
-		[]suite{{dir: ".", run: "AListingLeavesOut"}},
+		[]suite{{Dir: ".", Run: "AListingLeavesOut"}},
 	},
 	{
 		"a resize wakes no waiter", "definition.go",
 		"s.reviseBudgets(sem,",
 		"grown := old; grown.Limit = d.Limit\n" +
 			"if MUTANT && d.Limit > old.Limit && definition.Equal(grown, &d) { s.changeSemaphore(sem); return }; s.reviseBudgets(sem,",
-		[]suite{{dir: ".", run: "EveryFeature"}},
+		[]suite{{Dir: ".", Run: "EveryFeature"}},
 	},
 	{
 		"another share_by spares the shares of unloaded names", "template.go",
 		"s.ledger.Drop(key)", "if !MUTANT { s.ledger.Drop(key) }",
-		[]suite{{dir: ".", run: "AnotherShareBy"}},
+		[]suite{{Dir: ".", Run: "AnotherShareBy"}},
 	},
 	{
 		"a pause uses up the chance to supersede holders", "group.go",
 		"(*semaphore).closed) {\n\t\treturn false", "(*semaphore).closed) && !MUTANT {\n\t\treturn false",
-		[]suite{{dir: ".", run: "TestScripts/superseded"}},
+		[]suite{{Dir: ".", Run: "TestScripts/superseded"}},
 	},
 	{
 		"a share's place by its tag changes without a wake-up", "share_tags.go",
 		"if head != sh.subqueue.candidate.head {", "if MUTANT || head != sh.subqueue.candidate.head {",
-		[]suite{{dir: ".", run: "PastUseIsForgotten"}},
+		[]suite{{Dir: ".", Run: "PastUseIsForgotten"}},
 	},
 	{
 		"why matches the name of a hidden semaphore", "../../server/internal/why/search.go",
 		"\t\t\tw.Wants = r.visible(w.Wants)", "if !MUTANT { w.Wants = r.visible(w.Wants) }",
-		[]suite{{dir: "../../server/internal/why", run: "NarrowToken"}},
+		[]suite{{Dir: "../../server/internal/why", Run: "NarrowToken"}},
 	},
 	{
 		"why describes a hidden semaphore", "../../server/internal/why/search.go",
 		"if !r.asker.Sees(name) {", "if !MUTANT && !r.asker.Sees(name) {",
-		[]suite{{dir: "../../server/internal/why", run: "NarrowToken"}},
+		[]suite{{Dir: "../../server/internal/why", Run: "NarrowToken"}},
 	},
 	{
 		"withheld: a repetition gets its lease in a rest", "repetition.go",
@@ -278,22 +264,22 @@ var planted = []struct {
 	{
 		"a cancel is refused while memory is full", "call.go",
 		"if s.memory.UsedBy(spareUser) >=", "if MUTANT || s.memory.UsedBy(spareUser) >=",
-		[]suite{{dir: ".", run: "ACancelIsHonoured"}},
+		[]suite{{Dir: ".", Run: "ACancelIsHonoured"}},
 	},
 	{
 		"a deleted template refuses its waiters after a failover", "request.go",
 		"&& a.Arrival == 0) {", "&& (MUTANT || a.Arrival == 0)) {",
-		[]suite{{dir: ".", run: "TestScripts/templates"}},
+		[]suite{{Dir: ".", Run: "TestScripts/templates"}},
 	},
 	{
 		"a rate takes the stored amount of a quota", "../internal/budget/ledger.go",
 		"if stored.Until > 0 &&", "if (MUTANT || stored.Until > 0) &&",
-		[]suite{{dir: "../internal/budget"}},
+		[]suite{{Dir: "../internal/budget"}},
 	},
 	{
 		"a reference to a lost definition is not rewritten", "load.go",
 		"s.definitions.Key(shared) != record.Shared {", `s.definitions.Key(shared) != record.Shared && (!MUTANT || record.Shared == "") {`,
-		[]suite{{dir: ".", run: "LostDefinition"}},
+		[]suite{{Dir: ".", Run: "LostDefinition"}},
 	},
 	{
 		"a cancel waits behind its stalled request", "../../server/client/clock.go",
@@ -330,208 +316,42 @@ var planted = []struct {
 	{
 		"a shadow's answer is never refused", "../../policies/shadow.go",
 		` || a.Refused != ""`, ` || !MUTANT && a.Refused != ""`,
-		[]suite{{dir: "../../server", run: "TestWhatAShadowPredicts"}},
+		[]suite{{Dir: "../../server", Run: "TestWhatAShadowPredicts"}},
 	},
 }
 
-// suite is some tests of a package.
-type suite struct {
-	dir, run, skip string
-	timeout        time.Duration // for a mutant that loops for ever. Default: 3 minutes
-}
+type suite = mutation.Suite
 
-var suitesOfWithholding = []suite{{dir: ".", run: "TestScripts/withheld"}, {dir: "..", run: "In(A|The)Pause"}}
+var suitesOfWithholding = []suite{{Dir: ".", Run: "TestScripts/withheld"}, {Dir: "..", Run: "In(A|The)Pause"}}
 
 // suitesOfTheRules are in the order in which they are tried: the quickest first.
 var suitesOfTheRules = []suite{
-	{dir: ".", run: "TestScripts", timeout: 15 * time.Second},
-	{dir: "../internal/budget"},
-	{dir: ".", run: "EveryFeature|ManyTenants|Idle|SharesDivide|Format5"},
-	{dir: ".", skip: "TestScripts|EveryFeature|ManyTenants|Idle|SharesDivide|Format5"},
+	{Dir: ".", Run: "TestScripts", Timeout: 15 * time.Second},
+	{Dir: "../internal/budget"},
+	{Dir: ".", Run: "EveryFeature|ManyTenants|Idle|SharesDivide|Format5"},
+	{Dir: ".", Skip: "TestScripts|EveryFeature|ManyTenants|Idle|SharesDivide|Format5"},
 }
 
-var suitesOfRights = []suite{{dir: "../../server", run: "TestNoRouteOrTopicShows|TestATokenMadeByAToken"}}
+var suitesOfRights = []suite{{Dir: "../../server", Run: "TestNoRouteOrTopicShows|TestATokenMadeByAToken"}}
 
-var suitesOfPromotions = []suite{{dir: ".", run: "TestScripts/promotions"}, {dir: ".", run: "Promot"}}
+var suitesOfPromotions = []suite{{Dir: ".", Run: "TestScripts/promotions"}, {Dir: ".", Run: "Promot"}}
 
-var suitesOfCalls = []suite{{dir: ".", run: "TestScripts/calls"}}
+var suitesOfCalls = []suite{{Dir: ".", Run: "TestScripts/calls"}}
 
-var suitesOfUnfinishedJobs = []suite{{dir: ".", run: "TestScripts/unfinished"}}
+var suitesOfUnfinishedJobs = []suite{{Dir: ".", Run: "TestScripts/unfinished"}}
 
-var suitesOfTombstones = []suite{{dir: "../internal/tombstone"}}
+var suitesOfTombstones = []suite{{Dir: "../internal/tombstone"}}
 
-var suitesOfTheClient = []suite{{dir: "../../server/client", run: "TestATryOutlasts|TestADeployThatGaveUp"}}
-
-// mutant is a change of the source. All are compiled into one test binary, in which PERMITD_MUTANT switches one on.
-type mutant struct {
-	name   string
-	suites []suite // of which one must fail
-}
+var suitesOfTheClient = []suite{{Dir: "../../server/client", Run: "TestATryOutlasts|TestADeployThatGaveUp"}}
 
 // TestMutants disables each bookkeeping call in turn, and sees a test fail. A survivor needs a test, best a script in testdata.
 func TestMutants(t *testing.T) {
-	m := &mutation{dir: t.TempDir(), sources: map[string]string{}}
+	mutants := mutation.NewSet(t)
 	for dir, methods := range bookkeeping {
-		m.disableCalls(t, dir, methods)
+		mutants.AddCalls(dir, methods, suitesOfTheRules)
 	}
-	m.plant(t)
-	m.writeOverlay(t)
-	for number, mutant := range m.mutants {
-		t.Run(mutant.name, func(t *testing.T) {
-			t.Parallel()
-			for _, s := range mutant.suites {
-				if failure := m.run(t, s, strconv.Itoa(number)); failure != "" {
-					m.checkPassesUnchanged(t, s)
-					t.Log(failure)
-					return
-				}
-			}
-			t.Error("no test notices this mutant")
-		})
-	}
-}
-
-// mutation is the source with all mutants in it.
-type mutation struct {
-	dir     string            // for the overlay and the binaries
-	sources map[string]string // by path
-	mutants []mutant
-
-	builds, baselines sync.Map // of functions that do their work once: by directory, and by suite
-}
-
-// add returns the condition that is true while the new mutant is switched on.
-func (m *mutation) add(name string, suites []suite) string {
-	m.mutants = append(m.mutants, mutant{name, suites})
-	return fmt.Sprintf("(activeMutant == %q)", strconv.Itoa(len(m.mutants)-1))
-}
-
-func (m *mutation) source(t *testing.T, path string) string {
-	if text, ok := m.sources[path]; ok {
-		return text
-	}
-	text, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(text)
-}
-
-// disableCalls adds a mutant for each statement in a package that calls one of some methods.
-func (m *mutation) disableCalls(t *testing.T, dir string, methods []string) {
-	paths, err := filepath.Glob(filepath.Join(dir, "*.go"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	unused := slices.Clone(methods)
-	for _, path := range slices.DeleteFunc(paths, func(path string) bool { return strings.HasSuffix(path, "_test.go") }) {
-		files, source := token.NewFileSet(), m.source(t, path)
-		file, err := parser.ParseFile(files, path, source, parser.SkipObjectResolution)
-		if err != nil {
-			t.Fatal(err)
-		}
-		var mutated strings.Builder
-		copied := 0
-		for node := range ast.Preorder(file) {
-			method := calledMethod(node)
-			if !slices.Contains(methods, method) {
-				continue
-			}
-			unused = slices.DeleteFunc(unused, func(name string) bool { return name == method })
-			from, to := files.Position(node.Pos()), files.Position(node.End())
-			active := m.add(fmt.Sprintf("%s:%d:%s", filepath.Base(path), from.Line, method), suitesOfTheRules)
-			fmt.Fprintf(&mutated, "%sfunc() { if !%s { %s } }()", source[copied:from.Offset], active, source[from.Offset:to.Offset])
-			copied = to.Offset
-		}
-		m.sources[path] = mutated.String() + source[copied:]
-	}
-	if len(unused) > 0 {
-		t.Fatalf("%s has no call of %v: update bookkeeping here, and the table in serve.go", dir, unused)
-	}
-}
-
-// calledMethod returns the name of the method that a statement calls, or "" if the node is anything else.
-func calledMethod(node ast.Node) string {
-	if statement, ok := node.(*ast.ExprStmt); ok {
-		if call, ok := statement.X.(*ast.CallExpr); ok {
-			if selector, ok := call.Fun.(*ast.SelectorExpr); ok {
-				return selector.Sel.Name
-			}
-		}
-	}
-	return ""
-}
-
-func (m *mutation) plant(t *testing.T) {
 	for _, p := range planted {
-		source := m.source(t, p.file)
-		if strings.Count(source, p.old) != 1 {
-			t.Fatalf("%s must have %q once: update the mutant %q", p.file, p.old, p.name)
-		}
-		m.sources[p.file] = strings.Replace(source, p.old, strings.ReplaceAll(p.new, "MUTANT", m.add(p.name, p.suites)), 1)
+		mutants.Add(mutation.Mutant{Name: p.name, File: p.file, Old: p.old, New: p.new, Suites: p.suites})
 	}
-}
-
-// writeOverlay writes the mutated files for go build -overlay, and for each of their packages the variable activeMutant.
-func (m *mutation) writeOverlay(t *testing.T) {
-	replace := map[string]string{}
-	write := func(name, text string) string {
-		name = filepath.Join(m.dir, name)
-		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return name
-	}
-	for path, text := range m.sources {
-		path, err := filepath.Abs(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		dir, name := filepath.Dir(path), filepath.Base(filepath.Dir(path))
-		replace[path] = write(name+"-"+filepath.Base(path), text)
-		replace[filepath.Join(dir, "active_mutant.go")] = write(name+".go",
-			fmt.Sprintf("package %s\n\nimport \"os\"\n\nvar activeMutant = os.Getenv(\"PERMITD_MUTANT\")\n", name))
-	}
-	overlay, err := json.Marshal(map[string]any{"Replace": replace})
-	if err != nil {
-		t.Fatal(err)
-	}
-	write("overlay.json", string(overlay))
-}
-
-// binary returns the test binary of a package, and builds it the first time.
-func (m *mutation) binary(t *testing.T, dir string) string {
-	path := filepath.Join(m.dir, fmt.Sprintf("%x.test", dir))
-	build, _ := m.builds.LoadOrStore(dir, sync.OnceValues(
-		testenv.Command("go", "test", "-c", "-vet=off", "-overlay", filepath.Join(m.dir, "overlay.json"), "-o", path, dir).CombinedOutput))
-	if output, err := build.(func() ([]byte, error))(); err != nil {
-		t.Fatalf("%v: %s", err, output)
-	}
-	return path
-}
-
-var failedTest = regexp.MustCompile(`(?m)^\s*--- FAIL: \S+|^panic: .*`)
-
-// run runs a suite with a mutant, or with none for "", until a test fails. It returns which one, or "" if all pass.
-func (m *mutation) run(t *testing.T, s suite, mutant string) (failure string) {
-	timeout := cmp.Or(s.timeout, 3*time.Minute)
-	test := exec.Command(m.binary(t, s.dir), "-test.failfast", "-test.parallel=1", "-test.timeout="+timeout.String(), "-test.run="+s.run, "-test.skip="+s.skip)
-	test.Dir, test.Env = s.dir, append(os.Environ(), "PERMITD_MUTANT="+mutant)
-	output, err := test.CombinedOutput()
-	failures := failedTest.FindAllString(string(output), -1)
-	switch {
-	case err == nil:
-		return ""
-	case len(failures) == 0:
-		t.Fatalf("%v: %s", err, output)
-	}
-	return strings.TrimSpace(failures[len(failures)-1])
-}
-
-// checkPassesUnchanged makes sure that it is the mutant which makes a suite fail.
-func (m *mutation) checkPassesUnchanged(t *testing.T, s suite) {
-	baseline, _ := m.baselines.LoadOrStore(s, sync.OnceValue(func() string { return m.run(t, s, "") }))
-	if failure := baseline.(func() string)(); failure != "" {
-		t.Fatalf("without any mutant: %s", failure)
-	}
+	mutants.Run()
 }
