@@ -176,14 +176,12 @@ func (l *link) snapshot() election.Node {
 }
 
 // campaign is steps 2 to 6 of an election. It gives up when the election cannot be won.
+//
+// The model check cannot wait, so model_replica_test.go repeats the order of these steps. Change both together.
 func (r *Replica) campaign(ctx context.Context, reason election.Reason) {
 	defer r.abandonCampaign()
 	r.mu.Lock()
-	r.chooseFormat()
-	p := Promise{Term: r.nextTerm(), Replica: r.cfg.ID}
-	r.campaignTerm = p.Term
-	r.campaignedAt = time.Now()
-	r.jitter = rand.Float64()
+	p := r.beginCampaign()
 	leader := r.leader
 	before := r.snapshot()
 	r.mu.Unlock()
@@ -203,12 +201,8 @@ func (r *Replica) campaign(ctx context.Context, reason election.Reason) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	after := r.snapshotOfVoters(p, plan)
-	final, won := election.PlanTakeover(after)
-	if !won || final.Cold != plan.Cold {
-		return
-	}
-	if plan.Cold && after.BetterOffer() > before.BetterOffer() { // rule: a cold start gives way once to a newer state that is offered
+	final, won := r.finalPlan(p, plan, before.BetterOffer())
+	if !won {
 		return
 	}
 	if reason == election.LeaderUnreachable {
@@ -216,6 +210,15 @@ func (r *Replica) campaign(ctx context.Context, reason election.Reason) {
 		r.challengedTerm = p.Term
 	}
 	r.takeOver(ctx, p, final)
+}
+
+// beginCampaign chooses the term of a new election, and returns the vote to ask for. The lock is held.
+func (r *Replica) beginCampaign() Promise {
+	r.chooseFormat()
+	r.campaignTerm = r.nextTerm()
+	r.campaignedAt = time.Now()
+	r.jitter = rand.Float64()
+	return Promise{Term: r.campaignTerm, Replica: r.cfg.ID}
 }
 
 // logCampaign logs why this replica campaigns. A node that keeps failing causes an election every second, so a reason
@@ -299,27 +302,49 @@ func (r *Replica) awaitReports(ctx context.Context, plan election.Plan) {
 	r.wait(ctx, coldStartWait-roundTrip, func() bool { return false })
 }
 
-// confirmVotes is step 3: it asks all voters whether they still hold their vote. From now on no other node that is out
-// may join.
+// confirmVotes is step 3: it asks all voters whether they still hold their vote.
 func (r *Replica) confirmVotes(ctx context.Context, p Promise, plan election.Plan) (confirmed bool) {
-	r.mu.Lock()
-	r.confirmedTerm = p.Term
-	r.mu.Unlock()
-	voters := r.linksTo(plan.Voters...)
-	for _, l := range voters {
-		l.enqueue(l.confirmVote(p, plan.Cold))
-	}
+	r.requestConfirmations(p, plan)
 	timeout := election.StepTimeout
 	if plan.Cold { // Each voter answers twice.
 		timeout *= 2
 	}
 	r.wait(ctx, timeout, func() bool {
-		lost := slices.ContainsFunc(voters, func(l *link) bool { return l.votedTerm != p.Term })
-		pending := slices.ContainsFunc(voters, func(l *link) bool { return l.confirmedTerm != p.Term })
-		confirmed = !lost && !pending
+		var lost bool
+		confirmed, lost = r.checkConfirmations(p, plan)
 		return lost || confirmed
 	})
 	return confirmed
+}
+
+// requestConfirmations asks the voters to confirm their votes, and does not wait for the answers. From now on no other
+// node that is out may join.
+func (r *Replica) requestConfirmations(p Promise, plan election.Plan) {
+	r.mu.Lock()
+	r.confirmedTerm = p.Term
+	r.mu.Unlock()
+	for _, l := range r.linksTo(plan.Voters...) {
+		l.enqueue(l.confirmVote(p, plan.Cold))
+	}
+}
+
+// checkConfirmations reports whether all voters have confirmed their votes, or one vote is lost. The lock is held.
+func (r *Replica) checkConfirmations(p Promise, plan election.Plan) (confirmed, lost bool) {
+	voters := r.linksTo(plan.Voters...)
+	lost = slices.ContainsFunc(voters, func(l *link) bool { return l.votedTerm != p.Term })
+	pending := slices.ContainsFunc(voters, func(l *link) bool { return l.confirmedTerm != p.Term })
+	return !lost && !pending, lost
+}
+
+// finalPlan plans the takeover again, with what the voters of the plan showed as they confirmed their votes. knownOffer
+// is Snapshot.BetterOffer as the election began. The lock is held.
+func (r *Replica) finalPlan(p Promise, plan election.Plan, knownOffer int64) (final election.Plan, won bool) {
+	after := r.snapshotOfVoters(p, plan)
+	if plan.Cold && after.BetterOffer() > knownOffer { // rule: a cold start gives way once to a newer state that is offered
+		return election.Plan{}, false
+	}
+	final, won = election.PlanTakeover(after)
+	return final, won && final.Cold == plan.Cold
 }
 
 // snapshotOfVoters returns a snapshot in which exactly the voters of the plan have voted. They have confirmed their

@@ -92,6 +92,10 @@ type Replica struct {
 	stop       context.CancelFunc // stop ends the goroutine that holds elections.
 	goroutines sync.WaitGroup
 
+	// The model check replaces these two, since it can have neither goroutines nor chance.
+	spawn     func(func())  // spawn starts a goroutine of a reign.
+	newSecret func() string // newSecret returns the secret for a new cluster.
+
 	// reasonLoggedAt is when each reason to campaign was last logged. Only the goroutine that holds elections uses it.
 	reasonLoggedAt map[election.Reason]time.Time
 
@@ -191,7 +195,9 @@ func open(cfg Config, run func(*Replica, context.Context)) (*Replica, error) {
 		leaderChanged: make(chan struct{}),
 		history:       newHistory(map[string]string{}, Last{}),
 		peers:         map[string]peer{},
+		newSecret:     rand.Text,
 	}
+	r.spawn = r.goroutines.Go
 	r.reasonLoggedAt = map[election.Reason]time.Time{}
 	close(r.leadReturned)
 	for _, node := range cfg.Nodes {

@@ -2,7 +2,6 @@ package quorum
 
 import (
 	"cmp"
-	"crypto/rand"
 	"maps"
 	"slices"
 	"strconv"
@@ -200,12 +199,7 @@ func (t *Reign) notifyWaiters() {
 	var ready []waiter
 	for range t.wake {
 		t.r.mu.Lock()
-		n := 0
-		for n < len(t.waiting) && t.waiting[n].number <= t.committed {
-			n++
-		}
-		ready = append(ready[:0], t.waiting[:n]...)
-		t.waiting = slices.Delete(t.waiting, 0, n)
+		ready = t.takeCommitted(ready[:0])
 		ended := t.ended
 		t.r.mu.Unlock()
 		if ended {
@@ -217,6 +211,17 @@ func (t *Reign) notifyWaiters() {
 		// The callbacks may keep much memory alive.
 		clear(ready)
 	}
+}
+
+// takeCommitted moves the waiters whose batches are committed to the end of ready. The lock is held.
+func (t *Reign) takeCommitted(ready []waiter) []waiter {
+	n := 0
+	for n < len(t.waiting) && t.waiting[n].number <= t.committed {
+		n++
+	}
+	ready = append(ready, t.waiting[:n]...)
+	t.waiting = slices.Delete(t.waiting, 0, n)
+	return ready
 }
 
 // end ends the reign. The lock is held.
@@ -273,11 +278,11 @@ func (r *Replica) becomeLeader(p Promise, plan election.Plan, clockOffset time.D
 		secret = recoverSecret(r.secret, r.history.state)
 	}
 	t.pausedUntil = r.pauseEnd(t.Clock(), plan)
-	r.secret = cmp.Or(secret, r.secret, rand.Text())
+	r.secret = cmp.Or(secret, r.secret, r.newSecret())
 	first = append(first, Entry{KeyRests, formatMillis(t.pausedUntil)}, Entry{KeySecret, r.secret})
 	t.beginTerm(p, first, t.startServing)
 	t.state = maps.Clone(r.history.state)
-	r.goroutines.Go(t.notifyWaiters)
+	r.spawn(t.notifyWaiters)
 }
 
 // newReign returns a reign that has written nothing yet. The lock is held.
@@ -346,7 +351,7 @@ func (t *Reign) startServing() {
 	previousReturned := r.leadReturned
 	returned := make(chan struct{})
 	r.leadReturned = returned
-	r.goroutines.Go(func() {
+	r.spawn(func() {
 		<-previousReturned
 		defer close(returned)
 		r.cfg.Lead(t)
