@@ -34,7 +34,9 @@ func Run(t *testing.T, open func(t *testing.T) Subject) {
 	}{
 		{"a new node remembers nothing until a reload ends", newNode, true},
 		{"only a larger term is promised", promises, true},
+		{"a node that remembers refuses an old term too", promisesWithState, true},
 		{"a node belongs to one cluster", clusters, true},
+		{"a node that is out belongs to one cluster too", clustersWithoutState, true},
 		{"a batch is applied only after the one before it", batches, true},
 		{"an old promise allows nothing", oldPromise, true},
 		{"the state is read in pages", pages, true},
@@ -44,6 +46,7 @@ func Run(t *testing.T, open func(t *testing.T) Subject) {
 		{"a call that is cut off does all or nothing", cutOff, true},
 		{"a restart", restart, can.Restart != nil},
 		{"a restart of a node that is declared durable", declaredDurable, can.Restart != nil},
+		{"a restart of a node that is no longer declared durable", noLongerDurable, can.Restart != nil},
 		{"a restart with an old memory", revert, can.Revert != nil},
 		{"a deleted key", deletedKey, can.Delete != nil},
 		{"an emptied node", emptied, can.Empty != nil},
@@ -214,6 +217,29 @@ func (n *node) want(err, want error) {
 	}
 }
 
+// refusesAll checks that the promise allows no call. parts is how many parts of a reload have come, so that the promise
+// is the only reason to refuse.
+func (n *node) refusesAll(parts int) {
+	n.Helper()
+	read := func(check bool) error {
+		return n.call(func(ctx context.Context, c quorum.Conn) error {
+			_, _, _, err := c.Read(ctx, n.promise, "", check)
+			return err
+		})
+	}
+	for call, err := range map[string]error{
+		"a check": read(true),
+		"Read":    read(false),
+		"Write":   n.write("a=2"),
+		"End":     n.end(parts, n.last),
+		"Put":     n.put(parts, "a=2"),
+	} {
+		if !errors.Is(err, quorum.ErrRefused) {
+			n.Errorf("%s with %+v: got the error %v, want %v", call, n.promise, err, quorum.ErrRefused)
+		}
+	}
+}
+
 // has checks the whole state, and the last batch.
 func (n *node) has(want ...string) {
 	n.Helper()
@@ -289,6 +315,20 @@ func promises(n *node) {
 	}
 }
 
+func promisesWithState(n *node) {
+	n.fill("a=1")
+	_, err := n.requestPromise(n.promise.Term, "other")
+	n.want(err, quorum.ErrRefused)
+	n.must(n.write("b=1"))
+}
+
+func clustersWithoutState(n *node) {
+	n.next()
+	n.cluster.Name = "a b d"
+	_, err := n.requestPromise(100, "stranger")
+	n.want(err, quorum.ErrOtherCluster)
+}
+
 func clusters(n *node) {
 	n.fill("a=1")
 	ours := n.cluster
@@ -347,6 +387,7 @@ func oldPromise(n *node) {
 		n.Errorf("the next promise: %+v, %v; want a node that remembers batch %+v", r, err, n.last)
 	}
 	held := n.promise
+	n.must(n.put(0, "a=3"))
 	notHeld := []quorum.Promise{
 		old,
 		{Term: held.Term, Replica: old.Replica},
@@ -355,15 +396,7 @@ func oldPromise(n *node) {
 	}
 	for _, p := range notHeld {
 		n.promise = p
-		n.want(n.write("a=2"), quorum.ErrRefused)
-		n.want(n.put(0, "a=2"), quorum.ErrRefused)
-		n.want(n.end(0, n.last), quorum.ErrRefused)
-		for _, check := range []bool{true, false} {
-			n.want(n.call(func(ctx context.Context, c quorum.Conn) error {
-				_, _, _, err := c.Read(ctx, p, "", check)
-				return err
-			}), quorum.ErrRefused)
-		}
+		n.refusesAll(1)
 	}
 	n.promise = held
 	n.has("a=1")
@@ -478,6 +511,9 @@ func reload(n *node) {
 	n.must(n.end(2, quorum.Last{Term: n.promise.Term, Number: 50, Clock: time.Hour}))
 	n.has("a=2", "c=2", "d=2")
 	n.want(n.end(2, n.last), quorum.ErrRefused) // there is no reload now
+	n.last.Number = 5
+	n.want(n.write("a=9"), quorum.ErrRefused) // 5 is only how 50 begins
+	n.last.Number = 50
 	n.must(n.write("a=", "e=3"))
 	n.has("c=2", "d=2", "e=3")
 	n.is(true)
@@ -517,7 +553,7 @@ func restart(n *node) {
 	if err := n.write("a=2"); err == nil {
 		n.Error("a connection outlived the process")
 	}
-	n.want(n.write("a=2"), quorum.ErrRefused) // the promise did not, either
+	n.refusesAll(1) // the promise did not, either
 	durable := n.record().Durable
 	if r := n.next(); r.Remembers != durable || r.Last != n.last {
 		n.Errorf("it is durable: %t, and its record %+v; want batch %+v, and Remembers exactly if durable",
@@ -548,6 +584,24 @@ func declaredDurable(n *node) {
 	}
 	n.must(n.write("c=1"))
 	n.has("a=1", "b=1", "c=1")
+}
+
+func noLongerDurable(n *node) {
+	n.cluster.Durable = true
+	n.fill("a=1")
+	n.Restart()
+	n.hangUp()
+	n.cluster.Durable = false
+	durable := n.record().Durable
+	if got := n.record().Remembers; got != durable {
+		n.Errorf("its record says that it remembers: %t, want %t", got, durable)
+	}
+	isReporter := n.report(quorum.Report{Seen: true})
+	if got := n.record().Report.Seen; isReporter && got == durable {
+		n.Errorf("it has kept the report: %t, want %t", got, !durable)
+	}
+	n.next()
+	n.is(durable)
 }
 
 func revert(n *node) {
@@ -589,9 +643,8 @@ func emptied(n *node) {
 	n.fill("a=1")
 	n.must(n.put(0, "b=1"))
 	n.Empty()
-	for _, err := range []error{n.write("a=2"), n.put(1, "b=1"), n.end(1, n.last)} {
-		n.want(err, quorum.ErrRefused)
-	}
+	n.refusesAll(1)
+	n.refusesAll(0)
 	if r := n.record(); r.Remembers || r.Promised != (quorum.Promise{}) || r.Parts != 0 {
 		n.Errorf("its record is %+v; want a node that is out, without a promise or parts", r)
 	}

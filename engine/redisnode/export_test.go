@@ -1,0 +1,4 @@
+package redisnode
+
+// ReadScript returns the text of read.lua, as a node sends it.
+func ReadScript() string { return readScript.text }

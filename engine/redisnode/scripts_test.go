@@ -1,0 +1,141 @@
+package redisnode_test
+
+import (
+	"errors"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/redisnode"
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+)
+
+// These tests are for the conditions of the scripts that only Redis has. Package nodetest has the others.
+
+func TestAReloadDoesNotEndAfterSomebodyChangedItsKeys(t *testing.T) {
+	for name, command := range map[string][]any{
+		"an entry of the reload is deleted":     {"HDEL", "permitd:reload", "a"},
+		"an entry is added to the reload":       {"HSET", "permitd:reload", "b", "1"},
+		"the state is deleted with the promise": {"DEL", "permitd:state"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			server := redistest.Start(t)
+			conn, p, last := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
+			must(t, conn.Put(t.Context(), p, 0, []quorum.Entry{{Key: "a", Value: "1"}}))
+			must(t, admin(t, server).Do(t.Context(), command...).Err())
+
+			err := conn.End(t.Context(), p, 1, last)
+
+			if !errors.Is(err, quorum.ErrRefused) {
+				t.Errorf("got the error %v, want %v", err, quorum.ErrRefused)
+			}
+		})
+	}
+}
+
+func TestADeclarationOfDurabilityDoesNotCoverAnEarlierRestart(t *testing.T) {
+	for name, wantReport := range map[string]bool{"the vote comes first": false, "a report comes first": true} {
+		t.Run(name, func(t *testing.T) {
+			server := redistest.Start(t)
+			n := node(t, redisnode.Config{Addr: server.Addr})
+			filled(t, n)
+			server.Do("SAVE")
+			server.Restart()
+			conn := connect(t, n)
+
+			must(t, conn.(quorum.Reporter).Report(t.Context(), quorum.Report{Seen: wantReport}, true))
+			p := quorum.Promise{Term: 2, Replica: "me"}
+			record, err := conn.Promise(t.Context(), p, quorum.Cluster{Name: "a", Durable: true})
+
+			must(t, err)
+			if record.Remembers {
+				t.Error("got a node that remembers, want one that is out")
+			}
+			if record.Report.Seen != wantReport {
+				t.Errorf("the node has a report: %t, want %t", record.Report.Seen, wantReport)
+			}
+		})
+	}
+}
+
+// A server that was a replica for a while keeps its run_id, and has another server's data.
+func TestAPromiseFromAnotherRunOfTheSameProcessPutsTheNodeOut(t *testing.T) {
+	server := redistest.Start(t)
+	conn, _, _ := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
+	promised := admin(t, server).HGet(t.Context(), "permitd:state", ".promised").Val()
+	server.Do("HSET", "permitd:state", ".promised", strings.Replace(promised, ":", ":other", 1))
+
+	record := mustRecord(t, conn)
+
+	if record.Remembers {
+		t.Error("got a node that remembers, want one that is out")
+	}
+}
+
+func TestTheReadScriptOmitsOnlyLargeValuesFromAFullPage(t *testing.T) {
+	// A hash of short entries is scanned at once, in the order of its keys' arrival.
+	state := []string{".promised", "p", "early", "12345678", "a long key", "1234", "late", "12345", ".fields", "5"}
+	const entries, bytes, smallValue = 100, 30, 4
+	for name, test := range map[string]struct {
+		args []any
+		want []any
+	}{
+		"without a limit": {
+			args: []any{"p", "0", entries, bytes},
+			want: []any{".promised", "p", "early", "12345678", "a long key", "1234", "late", "12345", ".fields", "5"},
+		},
+		"with a limit": {
+			args: []any{"p", "0", entries, bytes, smallValue},
+			want: []any{".promised", "p", "early", "12345678", "a long key", "1234", "late", "", ".fields", "5"},
+		},
+		"with room for everything": {
+			args: []any{"p", "0", entries, 1000, smallValue},
+			want: []any{".promised", "p", "early", "12345678", "a long key", "1234", "late", "12345", ".fields", "5"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			client := admin(t, redistest.Start(t))
+			must(t, client.HSet(t.Context(), "state", state).Err())
+
+			answer, err := client.Eval(t.Context(), redisnode.ReadScript(), []string{"state"}, test.args...).Slice()
+
+			must(t, err)
+			if got := answer[2].([]any); !slices.Equal(got, test.want) {
+				t.Errorf("got the page %q, want %q", got, test.want)
+			}
+		})
+	}
+}
+
+func TestTheReadScriptEndsAPageSoonAfterItsBytes(t *testing.T) {
+	const entries, valueBytes, pageBytes = 200, 100, 2000
+	client := admin(t, redistest.Start(t))
+	state := map[string]string{".promised": "p"}
+	for i := range entries {
+		state[strconv.Itoa(i)] = strings.Repeat("x", valueBytes)
+	}
+	must(t, client.HSet(t.Context(), "state", state).Err())
+
+	answer, err := client.Eval(t.Context(), redisnode.ReadScript(), []string{"state"}, "p", "0", 1000, pageBytes).Slice()
+
+	must(t, err)
+	// The script scans about ten entries at a time, so a page has 20 to 35.
+	if got := len(answer[2].([]any)) / 2; got > entries/2 {
+		t.Errorf("got a page of %d entries, want about %d", got, pageBytes/valueBytes)
+	}
+}
+
+func TestTheReadScriptReadsNoPageToCheckANodeThatIsOut(t *testing.T) {
+	client := admin(t, redistest.Start(t))
+	must(t, client.HSet(t.Context(), "state", ".promised", "p").Err())
+
+	got, err := client.Eval(t.Context(), redisnode.ReadScript(), []string{"state"}, "p", "").Slice()
+
+	must(t, err)
+	if want := []any{int64(0)}; !reflect.DeepEqual(got, want) {
+		t.Errorf("got the answer %v, want %v", got, want)
+	}
+}
