@@ -76,9 +76,9 @@ var planted = []struct {
 		[]suite{{Dir: "..", Run: "ARenewalIsAnsweredOnlyAfter"}},
 	},
 	{
-		"a silent hold stream is released at once", "../../server/rest_hold_stream.go",
-		"if admission.ConnOf(st.r).Silent() {", "if !MUTANT && admission.ConnOf(st.r).Silent() {",
-		[]suite{{Dir: "../../server", Run: "ASilentHoldStream"}},
+		"a silent hold stream is released at once", "../../server/release_on_disconnect.go",
+		"case st.closedByClient():", "case MUTANT || st.closedByClient():",
+		[]suite{{Dir: "../../server", Run: "ALeaseEndsEarlyOnlyIf"}},
 	},
 	{
 		"a prepayment covers any cost", "../internal/budget/prepay.go",
