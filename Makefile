@@ -1,7 +1,7 @@
 # Every target is a line of `make help`.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build test test-short test-all compat cold-test cold-test-all race ci deploy-check redis-matrix platforms release tools sim mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
+.PHONY: help run cluster build test test-short test-all compat cold-test cold-test-all race ci deploy-check redis-matrix platforms release tools sim model-check mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
 
 GO          ?= go
 export GO
@@ -71,8 +71,12 @@ tools: ## install what make test-all needs, from redis-server to Node (uses apt-
 sim: ## run SEEDS=200 seeds of each simulation: the rules, the replication, the whole engine, and clients with their servers
 	$(GO) test -vet=off -count=1 -timeout 0 -run '^TestSimulation' ./engine/semaphore ./engine/quorum ./engine ./server/client -sim.seeds=$(SEEDS)
 
-mutate: ## take out each bookkeeping call of the rules and each rule of the protocol, and see a test fail (some minutes)
-	$(GO) test -count=1 -timeout 0 -tags mutate -run '^TestMutants$$' ./engine/semaphore ./engine/quorum
+model-check: ## try every order of the replication's steps within small bounds, and see that fail without a rule (some minutes, 4 GB)
+	$(GO) test -count=1 -timeout 0 -parallel 2 -tags modelcheck -v -run '^TestModel' ./engine/quorum
+
+mutate: ## put faults into the rules, the protocol and the nodes' scripts, and see a test fail for each; MUTANTS=read.lua for some
+	@.ci/tools.sh core
+	$(GO) test -count=1 -timeout 0 -p 1 -tags mutate -run '^TestMutants$$/($(MUTANTS))' ./engine/semaphore ./engine/quorum ./engine/redisnode
 
 chaos: tools ## kill, stop, cut off and empty real processes for CHAOSTIME=2m, and check what clients were told
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=Nobody -time=$(CHAOSTIME)

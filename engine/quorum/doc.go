@@ -104,7 +104,8 @@
 // # Tests
 //
 // Each rule of the protocol is a condition with a comment that begins with "rule:". TestMutants takes one after the
-// other out of the source, and sees a test fail.
+// other out of the source, and sees a test fail. TestModel tries every order of the steps above, within the bounds that
+// model_test.go gives. They run with make mutate and make model-check.
 //
 // # Adding a kind of node
 //

@@ -1,0 +1,181 @@
+//go:build modelcheck
+
+package quorum
+
+import (
+	"context"
+	"reflect"
+	"testing"
+
+	"github.com/permitd/permitd/engine/internal/millis"
+)
+
+// A step involves one replica and one node at most. Millions of worlds are made of far fewer states of replicas and of
+// nodes. So this file numbers those states, and runs the real code only once for each step and pair of states.
+
+type (
+	replicaID int32 // replicaID is an index of cache.replicaStates.
+	nodeID    int32 // nodeID is an index of cache.nodeStates.
+)
+
+// nodeState is a saved state of a Memory.
+type nodeState struct {
+	saved    checkpoint
+	snapshot Snapshot
+	record   Record
+	// showsLease is set if the node remembers, and has the lease or a pause that outlasts it.
+	showsLease bool
+}
+
+// input is all that the result of a step depends on.
+type input struct {
+	step    step
+	replica replicaID
+	node    nodeID    // node is for a step that calls one.
+	broken  bool      // broken is set if the connection to that node has ended.
+	peer    replicaID // peer is for hearSkips.
+}
+
+type output struct {
+	replica replicaID
+	node    nodeID
+	event   event
+}
+
+// nodeLoss is a node that is emptied, or that restarts from a snapshot.
+type nodeLoss struct {
+	node     nodeID
+	restarts bool
+	snapshot nodeID
+}
+
+type cache struct {
+	layout  layout
+	drivers []*driver
+	memory  *Memory // memory plays each node in turn.
+
+	replicaStates []*replicaState
+	replicaIDs    map[replicaHashes]replicaID
+	nodeStates    []nodeState
+	nodeIDs       map[uint64]nodeID
+	outputs       map[input]output
+	afterLoss     map[nodeLoss]nodeID
+}
+
+func newCache(t *testing.T, b bounds) *cache {
+	ignored := append([]string{"notes.queued"}, ignoredFields...)
+	l, err := newLayout(ignored, reflect.TypeFor[Replica](), reflect.TypeFor[Memory](), reflect.TypeFor[notes]())
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := &cache{
+		layout:     l,
+		memory:     NewMemory("any"),
+		replicaIDs: map[replicaHashes]replicaID{},
+		nodeIDs:    map[uint64]nodeID{},
+		outputs:    map[input]output{},
+		afterLoss:  map[nodeLoss]nodeID{},
+	}
+	for i := range b.replicas {
+		d, stop, err := newDriver(i, int(b.nodes), l)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(stop)
+		c.drivers = append(c.drivers, d)
+	}
+	return c
+}
+
+// run returns the result of a step of a replica.
+func (c *cache) run(in input) output {
+	out, known := c.outputs[in]
+	if known {
+		return out
+	}
+	d := c.drivers[in.step.replica]
+	d.restore(c.replicaStates[in.replica])
+	switch a := in.step.action; {
+	case a.callsNode():
+		out.event = c.callNode(d, in)
+		out.node = c.saveNode()
+	case a == hearSkips:
+		out.event = d.hear(c.replicaStates[in.peer].skips)
+	default:
+		d.do(in.step)
+	}
+	out.replica = c.saveReplica(d)
+	c.outputs[in] = out
+	return out
+}
+
+func (c *cache) callNode(d *driver, in input) event {
+	node := &c.nodeStates[in.node]
+	node.saved.restore()
+	// With one connection only, the node would tell the replica that there can be no other. Memory returns no errors.
+	other, _ := c.memory.Connect(context.Background())
+	defer func() { _ = other.Close() }()
+	conn, _ := c.memory.Connect(context.Background())
+	defer func() { _ = conn.Close() }()
+	if in.broken {
+		_ = conn.Close()
+	}
+	e := d.call(in.step, conn)
+	gotRecord := (in.step.action == poll || in.step.action == getVote) && d.isConnected(in.step.node)
+	if gotRecord && node.showsLease {
+		d.sawLease = true
+	}
+	return e
+}
+
+// lose returns the state of a node after a loss of data.
+func (c *cache) lose(loss nodeLoss) nodeID {
+	id, known := c.afterLoss[loss]
+	if known {
+		return id
+	}
+	c.nodeStates[loss.node].saved.restore()
+	if loss.restarts {
+		c.memory.Restart(c.nodeStates[loss.snapshot].snapshot)
+	} else {
+		c.memory.Forget()
+	}
+	id = c.saveNode()
+	c.afterLoss[loss] = id
+	return id
+}
+
+// saveReplica returns the ID of the driver's present state.
+func (c *cache) saveReplica(d *driver) replicaID {
+	d.clearLeftovers()
+	hashes := d.hashes()
+	hashes.rest = combine(hashes.rest, uint64(d.index))
+	id, known := c.replicaIDs[hashes]
+	if !known {
+		id = replicaID(len(c.replicaStates))
+		c.replicaIDs[hashes] = id
+		c.replicaStates = append(c.replicaStates, d.save(hashes))
+	}
+	return id
+}
+
+// saveNode returns the ID of the present state of c.memory.
+func (c *cache) saveNode() nodeID {
+	hash := c.layout.hash(c.memory)
+	id, known := c.nodeIDs[hash]
+	if known {
+		return id
+	}
+	conn, _ := c.memory.Connect(context.Background()) // Memory returns no errors.
+	record, _ := conn.Record(context.Background())
+	_ = conn.Close()
+	state := c.memory.State()
+	coversLease := state[keyLease] != "" || millis.Parse(state[KeyRests]) >= leaseTTL
+	id = nodeID(len(c.nodeStates))
+	c.nodeIDs[hash] = id
+	c.nodeStates = append(c.nodeStates, nodeState{
+		saved: c.layout.save(c.memory), snapshot: c.memory.Snapshot(), record: record,
+		showsLease: record.Remembers && coversLease,
+	})
+	return id
+}

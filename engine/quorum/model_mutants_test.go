@@ -1,0 +1,62 @@
+//go:build modelcheck
+
+package quorum
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/mutation"
+)
+
+// neededRules has rules of the protocol, by their comments in the source. Without each, its case must break a promise.
+// Most other rules decide who leads and how soon, or matter only beyond the bounds.
+var neededRules = map[string]string{
+	"a node that is out does not vote":                                     "three nodes and a cold start",
+	"a cold start needs all nodes":                                         "three nodes and a cold start",
+	"all voters still hold their vote":                                     "three nodes and two elections",
+	"no grants for a while after a cold start":                             "one node and a late pause",
+	"every replica reports to the nodes that lost data":                    "one node and a cold start",
+	"a cold start reads the reports at the end of its second":              "one node and a cold start",
+	"a leader has seen its own batches, also those that no poll has shown": "one node and a cold start",
+	"each peer vouches on a quorum of the nodes":                           "one node and a restart from a snapshot",
+	"a hidden loss causes a pause":                                         "one node and a late pause",
+	"a replica reports a loss that it has missed":                          "one node and a late pause",
+}
+
+// skipConfirmation stands in for the rule of that name, whose condition is in Replica.campaign.
+var skipConfirmation = mutation.Mutant{
+	Name: "all voters still hold their vote",
+	File: "election.go",
+	Old:  "return !lost && !pending, lost",
+	New:  "return MUTANT || !lost && !pending, lost",
+}
+
+// TestModelFailsWithoutARule shows that the search can fail. With -v it prints each history.
+func TestModelFailsWithoutARule(t *testing.T) {
+	rules := map[string]mutation.Mutant{}
+	for _, rule := range slices.Concat(mutation.Rules(t, ".", nil), mutation.Rules(t, "internal/election", nil)) {
+		rules[rule.Name] = rule
+	}
+	rules[skipConfirmation.Name] = skipConfirmation
+
+	mutants := mutation.NewSet(t)
+	for _, name := range slices.Sorted(maps.Keys(neededRules)) {
+		rule, ok := rules[name]
+		if !ok {
+			t.Fatalf("the source has no rule %q: update neededRules", name)
+		}
+		rule.Suites = []mutation.Suite{{
+			Dir:     ".",
+			Tags:    "modelcheck",
+			Run:     "^TestModel$/^" + strings.ReplaceAll(neededRules[name], " ", "_") + "$",
+			Timeout: 30 * time.Minute,
+			Failure: `broken promise: .*(\n +\d+\. .*)+`,
+		}}
+		mutants.Add(rule)
+	}
+	mutants.Run()
+}

@@ -1,0 +1,155 @@
+//go:build modelcheck
+
+package quorum
+
+// This file has the two promises. Any leader may grant a lease of an hour, once, at any moment. From its commit on,
+// every leader that lacks the lease tries in every state to grant its permit again. That must never be committed.
+
+const (
+	promiseToKeep  = "a committed batch survives while a quorum keeps its data"
+	promiseToPause = "after a loss of data, nobody grants before the forgotten leases have expired"
+)
+
+// duties is what the cluster owes the holder of the lease, by web/docs/guarantees.md. No replica can read it.
+type duties struct {
+	// leaseWritten is set once a leader has made the batch with the lease.
+	leaseWritten bool
+	// quorumLost is set once no quorum of the nodes has remembered. From then on a pause may take the lease's place.
+	quorumLost bool
+	// excused is set while the manual's exception holds: no server has reported the forgotten lease.
+	excused bool
+	// owesLatePause is set if the excuse ends when the replica that granted the lease comes back.
+	owesLatePause bool
+	// reported[candidate][other] has the nodes that the other replica, which knew of the lease, has polled during the
+	// second that the candidate waits for reports.
+	reported [replicasMax][replicasMax]nodeSet
+}
+
+// updateDuties is called after each step.
+func (m *model) updateDuties(w *world, s step, e event) {
+	d := &w.duties
+	r := m.replica(w, s.replica)
+	switch s.action {
+	case grant:
+		d.leaseWritten = true
+	case emptyNodes, restartNodes:
+		d.quorumLost = d.quorumLost || !m.isQuorum(m.remembering(w))
+	case poll:
+		for candidate := range m.replicas {
+			waits := candidate != s.replica && m.replica(w, candidate).stage == awaitingReports
+			if waits && r.sawLease && r.connected.has(s.node) {
+				d.reported[candidate][s.replica].add(s.node)
+			}
+		}
+	case campaign:
+		d.reported[s.replica] = [replicasMax]nodeSet{}
+	case takeOver:
+		if e != noEvent && e != failover && d.quorumLost {
+			m.judgeColdStart(w, s.replica, e)
+		}
+		d.reported[s.replica] = [replicasMax]nodeSet{}
+	case comeBack:
+		if r.grantedLease {
+			d.excused = false
+			d.owesLatePause = false
+		}
+	}
+}
+
+// judgeColdStart applies "When no server reports" of web/docs/data-loss.md.
+func (m *model) judgeColdStart(w *world, candidate uint8, e event) {
+	d := &w.duties
+	if m.isCommitted(w) && !d.excused && !m.mustKnowOfLease(w, candidate, e) {
+		d.excused = true
+		d.owesLatePause = true
+	}
+	// If the nodes kept older data, a replica that comes back need not notice the loss.
+	if e == coldStart {
+		d.owesLatePause = false
+	}
+}
+
+// mustKnowOfLease reports whether a candidate that has just made a cold start has no excuse for forgetting the lease.
+func (m *model) mustKnowOfLease(w *world, candidate uint8, e event) bool {
+	r := m.replica(w, candidate)
+	if r.sawLease || r.hasLease || r.pauses {
+		return true
+	}
+	for other := range m.replicas {
+		if m.isQuorum(w.duties.reported[candidate][other]) {
+			return true
+		}
+	}
+	// A leader may not skip the pause without the word of its follower, however late that is.
+	const a, b = 0, 1
+	return e == skippedPause && m.follower && candidate == a && m.replica(w, b).grantedLease
+}
+
+func (m *model) isCommitted(w *world) bool {
+	for i := range m.replicas {
+		if m.replica(w, i).grantedLease {
+			return true
+		}
+	}
+	return false
+}
+
+// respectsLease reports whether the reign of a replica leaves the permit to the holder of the lease.
+func respectsLease(w *world, r *replicaState) bool {
+	return r.hasLease || (w.duties.quorumLost && r.pauses)
+}
+
+// brokenPromise returns the promise that a world breaks and the leader that can grant the permit again, or "".
+func (m *model) brokenPromise(w *world) (promise string, leader uint8) {
+	if !m.isCommitted(w) || w.duties.excused {
+		return "", 0
+	}
+	for i := range m.replicas {
+		r := m.replica(w, i)
+		if !r.serves || respectsLease(w, r) || !m.canGrantAgain(*w, i) {
+			continue
+		}
+		if w.duties.quorumLost {
+			return promiseToPause, i
+		}
+		return promiseToKeep, i
+	}
+	return "", 0
+}
+
+// canGrantAgain lets a leader write a second lease to all nodes, in a copy of the world, and reports whether that is
+// committed.
+func (m *model) canGrantAgain(w world, leader uint8) bool {
+	m.move(&w, step{action: grantAgain, replica: leader})
+	for n := range m.nodes {
+		m.move(&w, step{action: write, replica: leader, node: n})
+	}
+	return m.replica(&w, leader).grantedAgain
+}
+
+// isSettled reports that no later world can break a promise, so the search need not go on. Either the loss is excused
+// for good, or no new reign will begin and the present ones cannot disagree about the lease.
+func (m *model) isSettled(w *world) bool {
+	excuseCanEnd := m.comebacks && w.duties.owesLatePause
+	if w.duties.excused && !excuseCanEnd {
+		return true
+	}
+	if !m.electionsAreOver(w) {
+		return false
+	}
+	reigns, unaware := 0, 0
+	for i := range m.replicas {
+		r := m.replica(w, i)
+		if r.reignTerm == 0 {
+			continue
+		}
+		reigns++
+		if !respectsLease(w, r) {
+			unaware++
+		}
+	}
+	if w.duties.leaseWritten {
+		return unaware == 0
+	}
+	return reigns < 2
+}

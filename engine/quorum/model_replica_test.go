@@ -1,0 +1,334 @@
+//go:build modelcheck
+
+package quorum
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum/internal/election"
+)
+
+// This file lets a real Replica take one step at a time, in place of its goroutines. It is the only part of the checker
+// that uses its private parts. It repeats when the real code would take a step, and never what that step does.
+
+const (
+	// keyLease is the entry of the one lease that the promises are about.
+	keyLease = "lease"
+	leaseTTL = time.Hour
+)
+
+// stage is what Replica.campaign waits for.
+type stage uint8
+
+const (
+	notCampaigning stage = iota
+	awaitingVotes
+	awaitingReports
+	awaitingConfirmations
+)
+
+// notes is the part of a replica's state that is not in Replica.
+type notes struct {
+	// These are the local variables of Replica.campaign.
+	stage      stage
+	vote       Promise
+	plan       election.Plan
+	knownOffer int64
+	// queued has what link.calls would have for each node.
+	queued [nodesMax]queuedCall
+
+	sawLease     bool // sawLease is set once it has granted the lease, or seen it or its pause on a node that remembers.
+	grantedLease bool // grantedLease is set once it has committed the lease.
+	grantedAgain bool // grantedAgain is set once it has committed a second lease.
+}
+
+type queuedCall struct {
+	action action // action is getVote or getConfirmation.
+	call   call   // call is nil if nothing is queued.
+}
+
+// replicaState is a saved state of a replica, with what the rest of the checker needs to know of it.
+type replicaState struct {
+	notes
+	saved  checkpoint
+	hashes replicaHashes
+
+	ready        []step  // ready has the steps that the real code is waiting to take.
+	connected    nodeSet // connected has the nodes to which it has a connection.
+	campaignTerm int64   // campaignTerm is that of its last election.
+	reignTerm    int64   // reignTerm is 0 unless it has a reign.
+	serves       bool    // serves is set if its reign takes requests.
+	hasLease     bool    // hasLease is set if the state of its reign has the lease.
+	pauses       bool    // pauses is set if its reign grants nothing until the lease has expired.
+	skips        []Skip
+}
+
+// replicaHashes identifies a state. Each link has a hash of its own, so that the nodes can be compared in any order.
+type replicaHashes struct {
+	links [nodesMax]uint64
+	rest  uint64
+}
+
+// driver runs a Replica.
+type driver struct {
+	notes
+	r      *Replica
+	index  uint8
+	layout layout
+}
+
+// silentNode never answers, which parks the goroutine of its link. The driver brings a connection for each step.
+type silentNode string
+
+func (n silentNode) Name() string { return string(n) }
+
+func (silentNode) Connect(ctx context.Context) (Conn, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+// newDriver opens a replica. The caller must call stop in the end.
+func newDriver(index uint8, nodes int, l layout) (d *driver, stop func(), err error) {
+	d = &driver{index: index, layout: l}
+	cfg := Config{ID: replicaName(index), Announce: "address", Lead: func(*Reign) {}, Now: d.now}
+	for n := range uint8(nodes) {
+		cfg.Nodes = append(cfg.Nodes, silentNode(nodeName(n)))
+	}
+	d.r, err = OpenByHand(cfg)
+	if err != nil {
+		return nil, nil, err
+	}
+	synctest.Wait()
+	d.r.spawn = func(func()) {}
+	d.r.newSecret = func() string { return fmt.Sprint(cfg.ID, d.vote.Term) }
+	opened := l.save(d.r)
+	return d, func() {
+		opened.restore()
+		d.r.Close()
+	}, nil
+}
+
+// now stands still, except that a reign begins a few nanoseconds late, by another amount for each replica. The protocol
+// relies on two leaders never making a batch in the same nanosecond.
+func (d *driver) now() time.Duration {
+	if d.r.reign == nil {
+		return 0
+	}
+	return 1 << (4 * d.index)
+}
+
+// do takes a step that calls no node.
+func (d *driver) do(s step) {
+	r := d.r
+	switch s.action {
+	case campaign:
+		r.campaignTerm = max(r.campaignTerm, int64(s.minTerm)-1)
+		d.vote = r.beginCampaign()
+		d.plan = election.Plan{}
+		d.knownOffer = r.snapshot().BetterOffer()
+		r.requestVotes(r.links, d.vote)
+		d.await(awaitingVotes, getVote)
+	case countVotes:
+		d.plan, _ = election.PlanTakeover(r.snapshot())
+		d.stage = awaitingReports
+		if !d.plan.Cold {
+			d.do(step{action: endWait})
+		}
+	case endWait:
+		r.requestConfirmations(d.vote, d.plan)
+		d.await(awaitingConfirmations, getConfirmation)
+	case stepDown:
+		r.reign.end("a timeout")
+	case grant:
+		r.reign.Write([]Entry{{Key: keyLease, Value: "held"}, {Key: KeyLongest, Value: formatMillis(leaseTTL)}}, func() {
+			d.sawLease = true
+			d.grantedLease = true
+		})
+	case grantAgain:
+		r.reign.Write([]Entry{{Key: "second lease", Value: "held"}}, func() { d.grantedAgain = true })
+	}
+}
+
+// await takes the calls that the real code has just queued for the links.
+func (d *driver) await(next stage, a action) {
+	d.stage = next
+	for n, l := range d.r.links {
+		if len(l.calls) > 0 {
+			d.queued[n] = queuedCall{action: a, call: <-l.calls}
+		}
+	}
+}
+
+// call takes a step that calls a node, as the goroutine of the link would.
+func (d *driver) call(s step, conn Conn) (e event) {
+	l := d.r.links[s.node]
+	run := func(c call) {
+		err := c(context.Background(), conn)
+		if err != nil {
+			l.markDisconnected(err)
+		}
+	}
+	switch s.action {
+	case poll:
+		run(l.poll)
+	case getVote, getConfirmation:
+		run(d.queued[s.node].call)
+		d.queued[s.node] = queuedCall{}
+	case takeOver:
+		e = d.takeOver(func() { run(<-l.calls) })
+	case write:
+		run(l.replicate)
+		if t := d.r.reign; t != nil {
+			for _, w := range t.takeCommitted(nil) {
+				w.committed()
+			}
+		}
+	}
+	return e
+}
+
+// takeOver ends an election. Replica.takeOver may wait for a link to read a state, which readState must then do.
+func (d *driver) takeOver(readState func()) event {
+	r := d.r
+	plan, _ := r.finalPlan(d.vote, d.plan, d.knownOffer)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.takeOver(context.Background(), d.vote, plan)
+	}()
+	if plan.Source != "" {
+		readState()
+	}
+	<-done
+	d.stage = notCampaigning
+	d.plan = election.Plan{}
+	d.knownOffer = 0
+	switch {
+	case r.snapshot().ReignTerm != d.vote.Term:
+		d.queued = [nodesMax]queuedCall{}
+		return noEvent
+	case plan.SkipsPause:
+		return skippedPause
+	case plan.Lost:
+		return coldStart
+	case plan.Cold:
+		return firstStart
+	}
+	return failover
+}
+
+// listFollowers writes KeyFollowers, as the state machine of a leader does.
+func (d *driver) listFollowers(ids string) {
+	d.r.reign.Write([]Entry{{Key: KeyFollowers, Value: ids}}, nil)
+}
+
+// hear gives the replica the skips of another one.
+func (d *driver) hear(skips []Skip) event {
+	served := d.serves()
+	d.r.MergeSkips(skips)
+	if served && !d.serves() {
+		return latePause
+	}
+	return noEvent
+}
+
+func (d *driver) serves() bool {
+	t := d.r.reign
+	return t != nil && t.leads && !t.resigned
+}
+
+// isConnected reports whether the link to a node is up.
+func (d *driver) isConnected(node uint8) bool { return d.r.snapshot().Nodes[node].Up }
+
+func (d *driver) restore(s *replicaState) {
+	s.saved.restore()
+	d.notes = s.notes
+}
+
+// clearLeftovers clears what a finished election has left in the links. The next election overwrites those fields
+// before it reads them, so they would only make equal states look different.
+func (d *driver) clearLeftovers() {
+	if d.stage != notCampaigning {
+		return
+	}
+	for _, l := range d.r.links {
+		l.confirmed = Record{}
+		l.confirmedTerm = 0
+		if l.votedTerm == 0 {
+			l.remembers = false
+			l.last = Last{}
+			l.acknowledged = 0
+		}
+	}
+}
+
+func (d *driver) hashes() (h replicaHashes) {
+	objects := []any{d.r}
+	for _, l := range d.r.links {
+		objects = append(objects, l)
+	}
+	rest := d.notes
+	rest.plan = election.Plan{Cold: d.plan.Cold}
+	rest.queued = [nodesMax]queuedCall{}
+	h.rest = combine(d.layout.hash(d.r, objects...), d.layout.hash(&rest))
+	for n, l := range d.r.links {
+		isVoter := slices.Contains(d.plan.Voters, nodeName(uint8(n)))
+		h.links[n] = combine(d.layout.hash(l, objects...), combine(hashOf(isVoter), hashOf(d.queued[n].action)))
+	}
+	return h
+}
+
+func (d *driver) save(hashes replicaHashes) *replicaState {
+	r := d.r
+	view := r.snapshot()
+	s := &replicaState{
+		notes: d.notes, saved: d.layout.save(r), hashes: hashes, ready: d.readySteps(view),
+		campaignTerm: view.CampaignTerm, reignTerm: view.ReignTerm, serves: d.serves(), skips: r.skips,
+	}
+	for n, node := range view.Nodes {
+		if node.Up {
+			s.connected.add(uint8(n))
+		}
+	}
+	if r.reign != nil {
+		s.hasLease = r.history.state[keyLease] != ""
+		s.pauses = r.reign.RestsUntil() >= leaseTTL
+	}
+	return s
+}
+
+// readySteps returns the steps that the goroutines of the replica are waiting to take.
+func (d *driver) readySteps(view election.Snapshot) (steps []step) {
+	add := func(a action, node int) { steps = append(steps, step{action: a, replica: d.index, node: uint8(node)}) }
+	for n, node := range view.Nodes {
+		if node.Up && d.queued[n].call != nil {
+			add(d.queued[n].action, n)
+		}
+		inTerm := view.ReignTerm != 0 && node.Ballot.Term == view.ReignTerm
+		if inTerm && (node.Ballot.Last != view.Own || !node.Ballot.Remembers) {
+			add(write, n)
+		}
+	}
+	switch d.stage {
+	case awaitingVotes:
+		if _, won := election.PlanTakeover(view); won {
+			add(countVotes, 0)
+		}
+	case awaitingReports:
+		add(endWait, 0)
+	case awaitingConfirmations:
+		confirmed, _ := d.r.checkConfirmations(d.vote, d.plan)
+		plan, won := d.r.finalPlan(d.vote, d.plan, d.knownOffer)
+		if confirmed && won {
+			source := slices.IndexFunc(view.Nodes, func(n election.Node) bool { return n.Name == plan.Source })
+			add(takeOver, max(source, 0))
+		}
+	}
+	return steps
+}

@@ -1,0 +1,164 @@
+//go:build modelcheck
+
+package quorum
+
+import (
+	"math"
+	"runtime/debug"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// The model check tries every order of the steps of real replicas and nodes. It is a bounded check, and no proof.
+// modelCases has the bounds: up to three nodes, three replicas, two elections after the first, two losses of data, and
+// one lease. Any replica may campaign at any moment, and one that takes no more steps has crashed or is cut off.
+//
+// The check leaves these things to the simulations and the other tests:
+//
+//   - Time. It stands still, so no lease, pause or peer expires. The clocks of the nodes agree.
+//   - Lost answers. A call that has changed a node is always answered, and a connection ends only by an error or a
+//     restart. A poll with its report is one step, and so is a whole reload.
+//   - DNS, and so a node whose address leads to two servers.
+//   - Damage to a stored state, and nodes that are declared durable.
+//   - Lua. The nodes are of the kind Memory, which nodetest holds to the same rules as Redis.
+//   - What operators do, such as giving up a node or rotating the secret, and the goodbyes of followers.
+//
+// It takes two states for the same if their hashes of 64 bits are equal, or if only the order of their nodes differs.
+// So where the name of a node breaks a tie between equal states, it may try only one outcome.
+//
+// Read its files in this order:
+//
+//   - model_promises_test.go has what must hold, and the exceptions of the manual.
+//   - model_world_test.go has the steps that can happen.
+//   - model_replica_test.go lets the real code take them.
+//   - model_search_test.go tries them all, and tells the history that breaks a promise.
+//   - model_cache_test.go and model_state_test.go save states and recognise them.
+//   - model_mutants_test.go takes rules out of the protocol, and sees the search fail.
+
+// bounds limits what can happen. Each case begins when A has been elected on empty nodes.
+type bounds struct {
+	nodes    uint8
+	replicas uint8
+	// follower lets B begin as a follower that A has listed. All other replicas are new, and unknown to A.
+	// No other leader lists its followers, so only A can skip a pause.
+	follower bool
+
+	// elections counts those after A's first, and electionsEach those of each replica.
+	elections     uint8
+	electionsEach uint8
+	// stepDowns lets a leader step down during an election of its own.
+	stepDowns bool
+	// polls counts those on open connections. Each new connection begins with a poll that does not count.
+	polls uint8
+	// pollsOnlyToReport allows those only while another replica waits for reports.
+	pollsOnlyToReport bool
+	// comebacks lets a replica connect to the leader after a loss that nobody has reported.
+	comebacks bool
+
+	// losses counts how often nodes lose data. Each loss hits any set of nodes at once.
+	losses uint8
+	// quorumKeepsData allows only losses after which a quorum still remembers.
+	quorumKeepsData bool
+	// restarts lets nodes restart from snapshots that they took at any moment. Otherwise they are only emptied.
+	restarts bool
+}
+
+const unlimited = math.MaxUint8
+
+var modelCases = []struct {
+	name    string
+	bounds  bounds
+	reaches []event // reaches shows that the bounds leave room for what the case is about.
+}{
+	{
+		name: "three nodes and two elections",
+		bounds: bounds{
+			nodes: 3, replicas: 2, follower: true, elections: 2, electionsEach: 1, losses: 1, quorumKeepsData: true,
+		},
+		reaches: []event{failover},
+	},
+	{
+		name: "three nodes and a cold start",
+		bounds: bounds{
+			nodes: 3, replicas: 2, follower: true, elections: 1, electionsEach: 1, polls: 3, pollsOnlyToReport: true,
+			losses: 1,
+		},
+		reaches: []event{failover, coldStart, skippedPause},
+	},
+	{
+		name: "one node and a cold start",
+		bounds: bounds{
+			nodes: 1, replicas: 2, follower: true, elections: 1, electionsEach: 1, stepDowns: true, polls: unlimited,
+			losses: 1,
+		},
+		reaches: []event{failover, coldStart, skippedPause},
+	},
+	{
+		name: "one node and a skipped pause",
+		bounds: bounds{
+			nodes: 1, replicas: 2, follower: true, elections: 2, electionsEach: 2, stepDowns: true, polls: unlimited,
+			losses: 1,
+		},
+		reaches: []event{failover, coldStart, skippedPause},
+	},
+	{
+		name: "one node and two losses",
+		bounds: bounds{
+			nodes: 1, replicas: 2, follower: true, elections: 2, electionsEach: 1, polls: 2, losses: 2,
+		},
+		reaches: []event{coldStart, skippedPause},
+	},
+	{
+		name: "one node and a late pause",
+		bounds: bounds{
+			nodes: 1, replicas: 2, elections: 2, electionsEach: 1, polls: unlimited, comebacks: true, losses: 1,
+		},
+		reaches: []event{firstStart, skippedPause, latePause},
+	},
+	{
+		name: "one node and a restart from a snapshot",
+		bounds: bounds{
+			nodes: 1, replicas: 2, follower: true, elections: 2, electionsEach: 1, polls: 2, losses: 1, restarts: true,
+		},
+		reaches: []event{restartFromSnapshot, coldStart, skippedPause},
+	},
+	{
+		name: "one node and three replicas",
+		bounds: bounds{
+			nodes: 1, replicas: 3, follower: true, elections: 2, electionsEach: 1, polls: 2, losses: 1,
+		},
+		reaches: []event{firstStart, coldStart, skippedPause},
+	},
+}
+
+func TestModel(t *testing.T) {
+	debug.SetGCPercent(100)
+	debug.SetMemoryLimit(3 << 30)
+	t.Cleanup(debug.FreeOSMemory)
+	for _, c := range modelCases {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			testenv.VirtualTime(t, func(t *testing.T) {
+				began := time.Now()
+				m := &model{bounds: c.bounds, cache: newCache(t, c.bounds), reached: map[event]bool{}}
+
+				worlds, err := m.search()
+				if err != nil {
+					t.Fatal(err)
+				}
+				for _, e := range c.reaches {
+					if !m.reached[e] {
+						t.Errorf("no history has %v, want one: widen the bounds", e)
+					}
+				}
+				if passed := time.Since(began); passed != 0 {
+					t.Errorf("%v passed during the search, want time to stand still: a step has waited", passed)
+				}
+				t.Logf("both promises hold in all %d states (%d states of replicas, %d steps of the real code)",
+					worlds, len(m.replicaStates), len(m.outputs))
+			})
+		})
+	}
+}

@@ -1,0 +1,402 @@
+//go:build modelcheck
+
+package quorum
+
+import "math/bits"
+
+// This file says what a state of the whole cluster is, which steps can follow it, and what they do.
+
+const (
+	nodesMax    = 3
+	replicasMax = 3
+)
+
+func replicaName(i uint8) string { return string(rune('A' + i)) }
+
+func nodeName(i uint8) string { return string(rune('1' + i)) }
+
+// nodeSet has one bit for each node.
+type nodeSet uint8
+
+func (s nodeSet) has(n uint8) bool { return s&(1<<n) != 0 }
+func (s nodeSet) size() uint8      { return uint8(bits.OnesCount8(uint8(s))) }
+func (s *nodeSet) add(n uint8)     { *s |= 1 << n }
+
+// action is a kind of step. describe, in model_search_test.go, puts each into words.
+type action uint8
+
+const (
+	// A replica calls a node.
+	poll action = iota + 1
+	getVote
+	getConfirmation
+	takeOver
+	write
+
+	// A replica acts by itself.
+	campaign
+	countVotes
+	endWait
+	stepDown
+	grant
+	grantAgain
+
+	// Two replicas talk. hearSkips is only a part of comeBack.
+	comeBack
+	hearSkips
+
+	// Something happens to the nodes.
+	takeSnapshots
+	emptyNodes
+	restartNodes
+)
+
+func (a action) callsNode() bool { return a <= write }
+
+type step struct {
+	action  action
+	replica uint8
+	node    uint8   // node is the one that is called.
+	leader  uint8   // leader is the replica that comeBack finds.
+	nodes   nodeSet // nodes are those that lose data.
+	minTerm int32   // minTerm is the least term for campaign.
+}
+
+// event is something that a step has brought about. Each case names the events that it must reach.
+type event uint8
+
+const (
+	noEvent event = iota
+	failover
+	firstStart
+	coldStart
+	skippedPause
+	latePause
+	restartFromSnapshot
+)
+
+func (e event) String() string {
+	return [...]string{
+		failover:            "a takeover without a loss",
+		firstStart:          "a first start",
+		coldStart:           "a cold start after a loss",
+		skippedPause:        "a cold start that skips the pause",
+		latePause:           "a late pause",
+		restartFromSnapshot: "a restart from a snapshot",
+	}[e]
+}
+
+// world is a state of the cluster.
+type world struct {
+	replicas [replicasMax]replicaID
+	nodes    [nodesMax]nodeID
+	// broken has each replica's connections that a restart has ended, until the replica notices.
+	broken [replicasMax]nodeSet
+
+	snapshots    [nodesMax]nodeID
+	hasSnapshots bool
+
+	// These count the steps that the bounds limit.
+	campaigns [replicasMax]uint8
+	losses    uint8
+	polls     uint8
+
+	// Nobody else can see that a replica has ended its wait or made a batch. So that step may as well come right before
+	// the replica's next one, and the search tries no other order. While hasTurn is set, only the replica turn moves.
+	hasTurn bool
+	turn    uint8
+
+	duties duties
+}
+
+// model is a case whose states are searched.
+type model struct {
+	bounds
+	*cache
+	reached map[event]bool
+}
+
+func (m *model) replica(w *world, i uint8) *replicaState { return m.replicaStates[w.replicas[i]] }
+
+func (m *model) node(w *world, n uint8) *nodeState { return &m.nodeStates[w.nodes[n]] }
+
+func (m *model) isQuorum(nodes nodeSet) bool { return nodes.size() > m.nodes/2 }
+
+// start returns the world in which A has been elected on empty nodes, and has listed its followers.
+func (m *model) start() (w world) {
+	const a, b = 0, 1
+	m.saveNode()
+	for i, d := range m.drivers {
+		w.replicas[i] = m.saveReplica(d)
+	}
+	do := func(replica uint8, actions ...action) {
+		for _, action := range actions {
+			m.move(&w, step{action: action, replica: replica})
+			for n := uint8(1); n < m.nodes && action.callsNode() && action != takeOver; n++ {
+				m.move(&w, step{action: action, replica: replica, node: n})
+			}
+		}
+	}
+	do(a, poll, campaign, getVote, countVotes, endWait, getConfirmation, takeOver, write)
+	m.drivers[a].restore(m.replica(&w, a))
+	if m.follower {
+		m.drivers[a].listFollowers(replicaName(b))
+	} else {
+		m.drivers[a].listFollowers("")
+	}
+	w.replicas[a] = m.saveReplica(m.drivers[a])
+	do(a, write, poll)
+	if m.follower {
+		do(b, poll)
+	}
+	clear(m.reached)
+	return w
+}
+
+// steps appends all steps that can follow.
+func (m *model) steps(steps []step, w *world) []step {
+	if w.hasTurn {
+		return m.replicaSteps(steps, w, w.turn)
+	}
+	for i := range m.replicas {
+		steps = m.replicaSteps(steps, w, i)
+		if m.comebacks && w.duties.owesLatePause && m.isInCharge(w, i) {
+			for other := range m.replicas {
+				if other != i {
+					steps = append(steps, step{action: comeBack, replica: other, leader: i})
+				}
+			}
+		}
+	}
+	if w.losses == m.losses {
+		return steps
+	}
+	if m.restarts && !w.hasSnapshots {
+		steps = append(steps, step{action: takeSnapshots})
+	}
+	for nodes := nodeSet(1); nodes < 1<<m.nodes; nodes++ {
+		if m.quorumKeepsData && !m.isQuorum(m.remembering(w)&^nodes) {
+			continue
+		}
+		steps = append(steps, step{action: emptyNodes, nodes: nodes})
+		if w.hasSnapshots {
+			steps = append(steps, step{action: restartNodes, nodes: nodes})
+		}
+	}
+	return steps
+}
+
+// replicaSteps appends the steps of one replica.
+func (m *model) replicaSteps(steps []step, w *world, i uint8) []step {
+	r := m.replica(w, i)
+	steps = append(steps, r.ready...)
+
+	// Once the elections are over, a poll has nobody to inform. But a leader may still connect, and get a late vote.
+	electing := !m.electionsAreOver(w)
+	mayConnect := electing || r.reignTerm != 0
+	mayPoll := electing && w.polls < m.polls && (!m.pollsOnlyToReport || m.awaitsReportsOf(w, i))
+	for n := range m.nodes {
+		if mayPoll || (mayConnect && !r.connected.has(n)) {
+			steps = append(steps, step{action: poll, replica: i, node: n})
+		}
+	}
+	if m.hasElectionsLeft(w) && w.campaigns[i] < m.electionsEach && m.isQuorum(r.connected) {
+		// The nodes' clock may have passed all earlier terms, or not. If not, a term can be used twice after a loss.
+		steps = append(steps,
+			step{action: campaign, replica: i, minTerm: int32(m.highestTerm(w) + 1)},
+			step{action: campaign, replica: i})
+	}
+	// Stepping down matters only to a leader that goes on to be elected again.
+	if m.stepDowns && r.reignTerm != 0 && r.stage != notCampaigning {
+		steps = append(steps, step{action: stepDown, replica: i})
+	}
+	if r.serves && !w.duties.leaseWritten {
+		steps = append(steps, step{action: grant, replica: i})
+	}
+	return steps
+}
+
+func (m *model) hasElectionsLeft(w *world) bool {
+	var held uint8
+	for _, campaigns := range w.campaigns {
+		held += campaigns
+	}
+	return held < m.elections
+}
+
+func (m *model) electionsAreOver(w *world) bool {
+	for i := range m.replicas {
+		if m.replica(w, i).stage != notCampaigning {
+			return false
+		}
+	}
+	return !m.hasElectionsLeft(w)
+}
+
+// awaitsReportsOf reports whether another replica is in the second of a cold start.
+func (m *model) awaitsReportsOf(w *world, reporter uint8) bool {
+	for i := range m.replicas {
+		if i != reporter && m.replica(w, i).stage == awaitingReports {
+			return true
+		}
+	}
+	return false
+}
+
+func (m *model) highestTerm(w *world) (term int64) {
+	for i := range m.replicas {
+		term = max(term, m.replica(w, i).campaignTerm)
+	}
+	return term
+}
+
+func (m *model) remembering(w *world) (nodes nodeSet) {
+	for n := range m.nodes {
+		if m.node(w, n).record.Remembers {
+			nodes.add(n)
+		}
+	}
+	return nodes
+}
+
+// isInCharge reports whether a replica serves, and all nodes show that to anybody who polls them.
+func (m *model) isInCharge(w *world, i uint8) bool {
+	r := m.replica(w, i)
+	vote := Promise{Term: r.reignTerm, Replica: replicaName(i)}
+	for n := range m.nodes {
+		record := &m.node(w, n).record
+		if !record.Remembers || record.Promised != vote || record.Last.Term != vote.Term {
+			return false
+		}
+	}
+	return r.serves
+}
+
+// apply takes a step.
+func (m *model) apply(w *world, s step) (e event) {
+	switch s.action {
+	case takeSnapshots:
+		w.snapshots = w.nodes
+		w.hasSnapshots = true
+	case emptyNodes, restartNodes:
+		e = m.loseData(w, s)
+	case comeBack:
+		e = m.comeBack(w, s)
+	case campaign:
+		w.campaigns[s.replica]++
+		e = m.move(w, s)
+	case poll:
+		connects := !m.replica(w, s.replica).connected.has(s.node) || w.broken[s.replica].has(s.node)
+		if !connects && m.polls != unlimited {
+			w.polls++
+		}
+		e = m.move(w, s)
+	default:
+		e = m.move(w, s)
+	}
+	w.hasTurn, w.turn = false, 0
+	if s.action == endWait || s.action == grant {
+		w.hasTurn, w.turn = true, s.replica
+	}
+	m.updateDuties(w, s, e)
+	if e != noEvent {
+		m.reached[e] = true
+	}
+	return e
+}
+
+// move lets the real code of a replica take a step.
+func (m *model) move(w *world, s step) event {
+	in := input{step: s, replica: w.replicas[s.replica]}
+	if s.action.callsNode() {
+		in.node = w.nodes[s.node]
+		in.broken = w.broken[s.replica].has(s.node)
+	}
+	out := m.run(in)
+	w.replicas[s.replica] = out.replica
+	if s.action.callsNode() {
+		w.nodes[s.node] = out.node
+	}
+	w.broken[s.replica] &= m.replica(w, s.replica).connected
+	return out.event
+}
+
+// loseData empties nodes while their connections go on, as FLUSHALL does, or restarts them from their snapshots.
+func (m *model) loseData(w *world, s step) (e event) {
+	for n := range m.nodes {
+		if !s.nodes.has(n) {
+			continue
+		}
+		if s.action == emptyNodes {
+			w.nodes[n] = m.lose(nodeLoss{node: w.nodes[n]})
+			continue
+		}
+		e = restartFromSnapshot
+		w.nodes[n] = m.lose(nodeLoss{node: w.nodes[n], restarts: true, snapshot: w.snapshots[n]})
+		for i := range m.replicas {
+			if m.replica(w, i).connected.has(n) {
+				w.broken[i].add(n)
+			}
+		}
+	}
+	w.losses++
+	if w.losses == m.losses {
+		// Nothing uses the snapshots any more, so they need not tell worlds apart.
+		w.snapshots = [nodesMax]nodeID{}
+		w.hasSnapshots = false
+	}
+	return e
+}
+
+// comeBack lets a replica find the leader on all nodes, and exchange skips with it.
+func (m *model) comeBack(w *world, s step) event {
+	for n := range m.nodes {
+		// The first poll may only find that the connection is broken.
+		for range 2 {
+			m.move(w, step{action: poll, replica: s.replica, node: n})
+		}
+	}
+	hear := func(listener, peer uint8) event {
+		heard := step{action: hearSkips, replica: listener}
+		out := m.run(input{step: heard, replica: w.replicas[listener], peer: w.replicas[peer]})
+		w.replicas[listener] = out.replica
+		return out.event
+	}
+	hear(s.replica, s.leader)
+	return hear(s.leader, s.replica)
+}
+
+// hash is the same for worlds that differ only in the order of their nodes.
+func (m *model) hash(w world) uint64 {
+	var nodes uint64
+	for n := range m.nodes {
+		var column struct {
+			links          [replicasMax]uint64
+			node, snapshot nodeID
+			broken         [replicasMax]bool
+			reported       [replicasMax][replicasMax]bool
+		}
+		column.node = w.nodes[n]
+		column.snapshot = w.snapshots[n]
+		for i := range m.replicas {
+			column.links[i] = m.replica(&w, i).hashes.links[n]
+			column.broken[i] = w.broken[i].has(n)
+			for reporter := range m.replicas {
+				column.reported[i][reporter] = w.duties.reported[i][reporter].has(n)
+			}
+		}
+		nodes += hashOf(column)
+	}
+	sum := nodes
+	for i := range m.replicas {
+		sum = combine(sum, m.replica(&w, i).hashes.rest)
+	}
+	// The fields that name nodes are in the sum by now. All others are hashed as they are.
+	var zero world
+	w.replicas = zero.replicas
+	w.nodes = zero.nodes
+	w.snapshots = zero.snapshots
+	w.broken = zero.broken
+	w.duties.reported = zero.duties.reported
+	return combine(sum, hashOf(w))
+}
