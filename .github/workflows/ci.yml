@@ -1,4 +1,4 @@
-# Runs .ci/run, make race, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
+# Runs .ci/run, make race, make model-check, make mutate, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
 name: CI
 on:
   push:
@@ -32,6 +32,25 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: make race
+
+  model-check:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with: {go-version: "1.26", check-latest: true}
+      - run: make model-check
+
+  mutate:
+    runs-on: ubuntu-latest
+    container:
+      image: golang:1.26-bookworm
+      options: --init
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+      - run: make mutate
 
   govulncheck:
     runs-on: ubuntu-latest
