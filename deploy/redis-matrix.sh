@@ -16,15 +16,18 @@ tests=$(mktemp -d)
 trap 'rm -r "$tests"' EXIT
 ${GO:-go} test -vet=off -c -o "$tests" ./engine/redisnode ./server/command/internal/servecmd ./server/command/tests
 
+# run_tests passes the flag by which engine/testenv recognizes go test, so that it isolates these tests too.
+run_tests() { "$@" -test.paniconexit0 -test.timeout 5m; }
+
 # test_on prints its output in one piece, since the two run side by side.
 test_on() (
 	PATH=$cache/$1/bin:$PATH
 	trap 'cat "$tests/$1.log"' EXIT
 	{
 		redis-server --version
-		(cd engine/redisnode && "$tests/redisnode.test" -test.timeout 5m) &&
-			(cd server/command/internal/servecmd && "$tests/servecmd.test" -test.timeout 5m -test.run '^TestRedis') &&
-			(cd server/command/tests && "$tests/tests.test" -test.timeout 5m -test.parallel 4 -test.run '^TestRedis')
+		(cd engine/redisnode && run_tests "$tests/redisnode.test") &&
+			(cd server/command/internal/servecmd && run_tests "$tests/servecmd.test" -test.run '^TestRedis') &&
+			(cd server/command/tests && run_tests "$tests/tests.test" -test.parallel 4 -test.run '^TestRedis')
 	} >"$tests/$1.log" 2>&1
 )
 status=0

@@ -32,6 +32,7 @@ func TestAGeneratedClientDeclaresAcquiresEditsIsRefusedAndReleases(t *testing.T)
 	} {
 		cmd := testenv.Command(args[0], args[1:]...)
 		cmd.Dir, cmd.Env = dir, append(os.Environ(), "JDK_JAVA_OPTIONS=-XX:TieredStopAtLevel=1 -XX:+UseSerialGC") // for short runs
+		cmd.Env = append(cmd.Env, testenv.DownloadEnv()...)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("running %v: %v\n%s", cmd, err, out)
 		}

@@ -49,8 +49,12 @@ func removeVariables() {
 }
 
 // DownloadEnv returns the proxy variables of the person who runs the tests, as NAME=VALUE. They are only for a process
-// that must reach a package registry. Requests to this machine bypass the proxy.
+// that must reach a package registry. Requests to this machine bypass the proxy. It returns nil if no such variable was
+// removed, as in a program that is not a test.
 func DownloadEnv() []string {
+	if len(proxySettings) == 0 {
+		return nil
+	}
 	bypass := "127.0.0.1,localhost"
 	for _, setting := range proxySettings {
 		name, hosts, _ := strings.Cut(setting, "=")

@@ -44,3 +44,14 @@ func TestOnlyDownloadsGetTheProxyAndItIsNotForThisMachine(t *testing.T) {
 		t.Errorf("downloads get %q, want %q", got, want)
 	}
 }
+
+func TestDownloadsKeepTheirVariablesIfNoneWasRemoved(t *testing.T) {
+	defer func(was []string) { proxySettings = was }(proxySettings)
+	proxySettings = nil
+
+	got := DownloadEnv()
+
+	if got != nil {
+		t.Errorf("downloads get %q, want nothing that replaces their own no_proxy", got)
+	}
+}

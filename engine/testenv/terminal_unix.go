@@ -21,8 +21,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// watchVariable makes the test binary the watcher of the process with that id.
-const watchVariable = "TESTENV_WATCH"
+// watcherName is the program name under which the test binary is the watcher. Its argument is the id of the process to
+// watch. A variable would not do, since any program that imports this package could inherit it and then kill processes.
+const watcherName = "testenv-watcher"
 
 // watcher keeps the watcher's input open until this process ends. The garbage collector would close it otherwise.
 var watcher *exec.Cmd
@@ -42,8 +43,7 @@ func leaveTerminal() error {
 	if err != nil {
 		return err
 	}
-	watcher = exec.Command(self)
-	watcher.Env = append(os.Environ(), fmt.Sprint(watchVariable, "=", os.Getpid()))
+	watcher = &exec.Cmd{Path: self, Args: []string{watcherName, strconv.Itoa(os.Getpid())}}
 	_, inputErr := watcher.StdinPipe()
 	ready, outputErr := watcher.StdoutPipe()
 	if err := errors.Join(inputErr, outputErr, watcher.Start()); err != nil {
@@ -58,9 +58,12 @@ func leaveTerminal() error {
 
 // watchIfAsked does the watcher's work and exits, if this process is the watcher.
 func watchIfAsked() {
-	test, err := strconv.Atoi(os.Getenv(watchVariable))
-	if err != nil {
+	if len(os.Args) != 2 || os.Args[0] != watcherName {
 		return
+	}
+	test, err := strconv.Atoi(os.Args[1])
+	if err != nil {
+		panic(err)
 	}
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGQUIT)

@@ -114,7 +114,7 @@ func (r Release) Program() (string, error) {
 
 func run(dir, program string, args ...string) (string, error) {
 	cmd := exec.Command(program, args...)
-	cmd.Dir = dir
+	cmd.Dir, cmd.Env = dir, append(os.Environ(), testenv.DownloadEnv()...)
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
