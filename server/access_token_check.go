@@ -77,7 +77,7 @@ func forwarded(r *http.Request) bool { return r.Header.Get(forwardedHeader) != "
 func (s *Server) verifyForwarded(r *http.Request) (*principal, error) {
 	who, err := s.auth.Verify(r.Header.Get(forwardedHeader), "forward")
 	request := r.Method + " " + r.RequestURI
-	if err == nil && who.For != request && who.For != signable(request) { // Releases before 0.12 sign no hashes.
+	if err == nil && who.For != request && who.For != requestHash(request) {
 		err = newProblem(kindUnauthenticated, "the signature does not match the request")
 	}
 	return who, err

@@ -16,6 +16,7 @@ import (
 	"go.opentelemetry.io/otel/propagation"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // A replica that does not lead passes requests on to the leader. Requests about leases go over one connection, which
@@ -70,9 +71,10 @@ func (p *proxies) to(announced string, s *Server) (*proxy, error) {
 			r.Out.URL.RawQuery = r.In.URL.RawQuery // ReverseProxy has dropped the parameters that it cannot parse.
 			r.SetURL(at)
 			who := r.In.Context().Value(asker{}).(*principal) // made by forward for this request
-			who.For = signable(r.Out.Method + " " + r.Out.URL.RequestURI())
-			signed, _ := s.auth.Sign(who, "forward") // without a secret the leader refuses it
-			r.Out.Header.Set(forwardedHeader, signed)
+			r.Out.Header.Set(forwardedHeader, s.signRequest(who, r.Out.Method+" "+r.Out.URL.RequestURI()))
+			if r.Out.Body != nil {
+				r.Out.Body = forwardedBody{ReadCloser: r.Out.Body}
+			}
 		},
 		ModifyResponse: func(r *http.Response) error {
 			if r.StatusCode == http.StatusUnauthorized { // the client's token was accepted here
@@ -86,6 +88,10 @@ func (p *proxies) to(announced string, s *Server) (*proxy, error) {
 		Transport: transport,
 		ErrorLog:  s.http.ErrorLog,
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
+			if errors.Is(err, errBodyBrokeOff) {
+				s.fail(w, r, incompleteBody())
+				return
+			}
 			if errors.Is(err, errLeaderLacksPath) {
 				s.fail(w, r, newProblem(kindNotFound, "%v", err))
 				return
@@ -99,13 +105,30 @@ func (p *proxies) to(announced string, s *Server) (*proxy, error) {
 	return p.last, nil
 }
 
-// signable returns what a signature holds of a request's method and URI. That is their hash if JSON would change them,
-// or if a copy would make the header too large for the leader.
-func signable(request string) string {
-	if utf8.ValidString(request) && len(request) <= headerBytesMax/2 {
-		return request
+// signRequest returns a signature of who that is valid only for request, which is a method and a URI. It signs their
+// hash only if their text cannot work, because a leader before 0.12 accepts no hash.
+func (s *Server) signRequest(who *principal, request string) string {
+	who.For = request
+	signed, _ := s.auth.Sign(who, "forward")            // Without a secret it is empty, and the leader refuses it.
+	if auth.Fits(signed) && utf8.ValidString(request) { // JSON would replace invalid UTF-8.
+		return signed
 	}
-	return fmt.Sprintf("%x", sha256.Sum256([]byte(request)))
+	who.For = requestHash(request)
+	signed, _ = s.auth.Sign(who, "forward")
+	return signed
+}
+
+func requestHash(request string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(request))) }
+
+// forwardedBody marks the errors of a client's body, so that they are not blamed on the leader.
+type forwardedBody struct{ io.ReadCloser }
+
+func (b forwardedBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return n, errBodyBrokeOff
+	}
+	return n, err
 }
 
 // checkPathKnown returns errLeaderLacksPath if the leader answers that it has no such route. This replica has, or it
@@ -146,6 +169,7 @@ func (s *Server) onLeader(h handler) handler {
 }
 
 var (
+	errBodyBrokeOff     = errors.New("the client's body broke off")
 	errLeaderLacksPath  = errors.New("the leader still runs an older release, which lacks this path; upgrade it")
 	errLeaderChanged    = errors.New("the leader did not answer, and another replica is taking over; retry")
 	errSignatureRefused = errors.New(

@@ -26,6 +26,8 @@ type oddRequest struct {
 	headers string
 	// body is sent with each request. Default: a definition for PUT and PATCH, and otherwise none.
 	body string
+	// halfClose closes the sending half of the connection after the body.
+	halfClose bool
 }
 
 // varying matches what differs between two clusters: dates, measured durations and the names of replicas.
@@ -40,9 +42,15 @@ func (s *replica) sendRaw(t *testing.T, method, path string, odd oddRequest) (he
 	}
 	defer func() { _ = conn.Close() }()
 	_ = conn.SetDeadline(time.Now().Add(testenv.Patience))
-	request := fmt.Sprintf("%s %s%s HTTP/1.1\nHost: localhost\nX-Request-Id: twin\nContent-Length: %d\n%s\n",
-		method, path, odd.query, len(odd.body), odd.headers)
+	if !strings.Contains(odd.headers, "Content-Length") {
+		odd.headers += fmt.Sprintf("Content-Length: %d\n", len(odd.body))
+	}
+	request := fmt.Sprintf("%s %s%s HTTP/1.1\nHost: localhost\nX-Request-Id: twin\n%s\n",
+		method, path, odd.query, odd.headers)
 	_, _ = io.WriteString(conn, strings.ReplaceAll(request, "\n", "\r\n")+odd.body) // The answer shows a failure.
+	if odd.halfClose {
+		_ = conn.(*net.TCPConn).CloseWrite()
+	}
 	for in := bufio.NewReader(conn); ; {
 		response, err := http.ReadResponse(in, &http.Request{Method: method})
 		if err != nil {
@@ -97,6 +105,8 @@ func TestAFollowerAnswersOddRequestsAsTheLeaderDoes(t *testing.T) {
 		"an empty query":                 {query: "?"},
 		"a repeated parameter":           {query: "?share=b&share=a&&#"},
 		"a long query":                   {query: "?share=" + strings.Repeat("a", headerBytesMax*3/4)},
+		"a query of 7 KB":                {query: "?share=" + strings.Repeat("a", 7000)},
+		"a query that JSON makes long":   {query: "?share=" + strings.Repeat("<", 1500)},
 		"a condition":                    {headers: "If-Match: \"99\"\nIf-None-Match: *\n"},
 		"Connection names a condition":   {headers: "Connection: If-Match, X-Request-Id\nIf-Match: \"99\"\n"},
 		"an upgrade":                     {headers: "Connection: Upgrade\nUpgrade: h2c\n"},
@@ -129,6 +139,25 @@ func TestAFollowerAnswersOddRequestsAsTheLeaderDoes(t *testing.T) {
 				if diff := gocmp.Diff([]string{wantHead, wantBody}, []string{gotHead, gotBody}); diff != "" {
 					t.Fatalf("%s %s (-leader +follower):\n%.2000s", method, path, diff)
 				}
+			}
+		})
+	}
+}
+
+func TestAFollowerRefusesABodyThatBreaksOffAsTheLeaderDoes(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	leader, followers := leading(t, replicas(t, 2))
+	for name, odd := range map[string]oddRequest{
+		"the body is too short": {headers: "Content-Length: 99\n", body: `{"limit"`, halfClose: true},
+		"a chunk is malformed":  {headers: "Transfer-Encoding: chunked\n", body: "1\r\n{\r\nzz\r\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, want := leader.sendRaw(t, http.MethodPut, db, odd)
+			head, got := followers[0].sendRaw(t, http.MethodPut, db, odd)
+
+			if !strings.HasPrefix(head, "400") || got != want {
+				t.Errorf("got %s with %s, want 400 with %s", head, got, want)
 			}
 		})
 	}

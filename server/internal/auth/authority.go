@@ -138,7 +138,7 @@ func (a *Authority) Issue(
 		return "", 0, err
 	}
 	token, err = a.Sign(&made, "token")
-	if len(token) > signedBytesMax {
+	if !Fits(token) {
 		return "", 0, &engine.Error{
 			Kind:   "invalid",
 			Field:  "semaphores",
@@ -175,6 +175,9 @@ func (a *Authority) Sign(who *Principal, purpose string) (string, error) {
 	return signedPrefix + encode(text) + "." + encode(signature), nil
 }
 
+// Fits reports whether a string that Sign has made is short enough for Verify.
+func Fits(signed string) bool { return len(signed) <= signedBytesMax }
+
 // Verify returns the principal in a string that Sign has made. The error is engine.ErrNoLeader while this replica
 // cannot tell.
 func (a *Authority) Verify(signed, purpose string) (*Principal, error) {
@@ -183,7 +186,7 @@ func (a *Authority) Verify(signed, purpose string) (*Principal, error) {
 	encodedText, encodedSignature, _ := strings.Cut(strings.TrimPrefix(signed, signedPrefix), ".")
 	text, textErr := base64.RawURLEncoding.DecodeString(encodedText)
 	signature, signatureErr := base64.RawURLEncoding.DecodeString(encodedSignature)
-	if len(signed) > signedBytesMax || textErr != nil || signatureErr != nil {
+	if !Fits(signed) || textErr != nil || signatureErr != nil {
 		return nil, unauthenticated("unknown token")
 	}
 	valid, err := a.Engine.Verify("server "+purpose, text, signature)
