@@ -119,7 +119,13 @@ func (st *holdStream) closedByClient() bool {
 		return errors.Is(err, http.ErrNotSupported) // Another program serves us over HTTP/2, and we cannot know more.
 	}
 	defer func() { _ = conn.Close() }()
-	_ = conn.SetReadDeadline(time.Now().Add(lingerTime)) // If this fails, so does the read.
+	_ = conn.SetDeadline(time.Now().Add(lingerTime)) // If this fails, so does the read.
 	_, err = io.Copy(io.Discard, conn)
-	return (err == nil || admission.LooksClosed(err)) && !admission.ConnOf(st.r).Broken()
+	tcp := admission.ConnOf(st.r)
+	if tcp == nil && err == nil {
+		// Another program serves us, so nothing has recorded the errors. After any of them, a write would fail.
+		_, err = io.WriteString(conn, "\n")
+		return err == nil
+	}
+	return (err == nil || admission.LooksClosed(err)) && !tcp.Broken()
 }

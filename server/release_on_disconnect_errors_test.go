@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"io"
 	"net"
+	"net/http"
 	"net/http/httptest"
 	"os"
 	"sync"
@@ -32,9 +33,7 @@ var holderKinds = map[string]func(*replica){
 var transports = map[string]bool{"TCP": false, "TLS": true}
 
 // serveOver is serveAt on a node in memory. With TLS, the test's clients do the handshake as part of their dial.
-func serveOver(
-	t *testing.T, overTLS bool, l net.Listener, dial func(context.Context, string, string) (net.Conn, error),
-) *replica {
+func serveOver(t *testing.T, overTLS bool, l net.Listener, dial dialFunc) *replica {
 	t.Helper()
 	start := time.Now()
 	s := serveAt(t, l, dial, []engine.Node{quorum.NewMemory("memory")}, func(c *Config) {
@@ -45,12 +44,34 @@ func serveOver(
 	})
 	if overTLS {
 		s.url = "http://" + l.Addr().String()
-		s.dialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-			conn, err := dial(ctx, network, address)
-			return tls.Client(conn, &tls.Config{InsecureSkipVerify: true}), err
-		}
+		s.dialContext = withTLS(dial)
 	}
 	return s
+}
+
+// serveEmbedded is like serveOver, but another http.Server accepts the connections and calls ServeHTTP.
+func serveEmbedded(t *testing.T, overTLS bool, l net.Listener, dial dialFunc) *replica {
+	t.Helper()
+	s := serve(t)
+	s.url = "http://" + l.Addr().String()
+	s.dialContext = dial
+	if overTLS {
+		l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{selfSigned(t)}, SessionTicketsDisabled: true})
+		s.dialContext = withTLS(dial)
+	}
+	front := &httptest.Server{Listener: l, Config: &http.Server{Handler: s.Server}}
+	front.Start()
+	t.Cleanup(front.Close)
+	return s
+}
+
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+func withTLS(dial dialFunc) dialFunc {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		return tls.Client(conn, &tls.Config{InsecureSkipVerify: true}), err
+	}
 }
 
 // socketFault is how a kernel reports the end of a connection to a read and a write that are both under way. All later
@@ -224,19 +245,17 @@ func TestThePermitOfAKilledHolderIsFreeAtOnce(t *testing.T) {
 func TestAClosedConnectionFreesItsPermitBehindAnotherHTTPServer(t *testing.T) {
 	t.Parallel()
 	for kind, hold := range holderKinds {
-		t.Run(kind, func(t *testing.T) {
-			t.Parallel()
-			var client dialRecorder
-			s := serve(t)
-			front := httptest.NewServer(s.Server)
-			t.Cleanup(front.Close)
-			s.url = front.URL
-			s.dialContext = client.dial
-			hold(s)
+		for transport, overTLS := range transports {
+			t.Run(kind+"/"+transport, func(t *testing.T) {
+				t.Parallel()
+				var client dialRecorder
+				s := serveEmbedded(t, overTLS, listenOnLoopback(t), client.dial)
+				hold(s)
 
-			_ = client.last.Close()
+				_ = client.last.Close()
 
-			s.awaitFree()
-		})
+				s.awaitFree()
+			})
+		}
 	}
 }

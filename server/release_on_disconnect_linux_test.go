@@ -88,10 +88,14 @@ func TestAHolderThatBecomesUnreachableKeepsItsLease(t *testing.T) {
 		kind string
 		// halfClosed says that the client has closed its sending half, so that no read is left to get the error.
 		halfClosed bool
+		// embedded says that the client talks to another http.Server, which calls ServeHTTP.
+		embedded bool
 	}{
 		"channel":            {kind: "channel"},
 		"stream":             {kind: "stream"},
 		"half-closed stream": {kind: "stream", halfClosed: true},
+		"embedded channel":   {kind: "channel", embedded: true},
+		"embedded stream":    {kind: "stream", embedded: true},
 	} {
 		for transport, overTLS := range transports {
 			lastHost++
@@ -100,7 +104,11 @@ func TestAHolderThatBecomesUnreachableKeepsItsLease(t *testing.T) {
 				t.Parallel()
 				l := acceptRecorder{Listener: listenOnLoopback(t), accepted: make(chan *net.TCPConn, 1)}
 				client := dialRecorder{Dialer: net.Dialer{LocalAddr: &net.TCPAddr{IP: host}}}
-				s := serveOver(t, overTLS, l, client.dial)
+				start := serveOver
+				if test.embedded {
+					start = serveEmbedded
+				}
+				s := start(t, overTLS, l, client.dial)
 				holderKinds[test.kind](s)
 				accepted := <-l.accepted
 				control(t, accepted, func(fd int) error { // The kernel gives up after 1.5 s, and not 25 s.

@@ -17,7 +17,8 @@ import (
 type handler func(w http.ResponseWriter, r *http.Request, who *principal) error
 
 // ServeHTTP serves one request. Prefer [Server.Serve] to an HTTP server of your own, which hides why a connection has
-// ended. A hold stream whose client becomes unreachable may then lose its lease before the TTL ends.
+// ended. A hold stream that is reset may then keep its lease until the TTL ends. Over HTTP/2, or through a
+// ResponseWriter that cannot be hijacked, every end of a hold stream counts as a close, even if the client still works.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	urlpath.KeepEscapes(r.URL)
 	dropLeaseSecret(r)
