@@ -87,8 +87,8 @@ type Record struct {
 	LowMemory bool
 	// Bulk allows pages after the first, and parts of a reload, of up to 16 times MergeMax and PartMax.
 	Bulk bool
-	// WriteBytesMax is 0 until the node has dropped a connection during a large write. Merged batches and the parts of
-	// a reload then stay within so many bytes. A single batch or entry may be larger.
+	// WriteBytesMax is 0 until the node has repeatedly dropped a connection during a large write. Merged batches and
+	// the parts of a reload then stay within so many bytes. A single batch or entry may be larger.
 	WriteBytesMax int
 	// Server is the same for nodes that one process serves. It is empty if unknown.
 	Server string

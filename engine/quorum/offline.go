@@ -16,9 +16,9 @@ import (
 // offlineCallTimeout bounds each call to a node during a move or a restore.
 const offlineCallTimeout = 5 * time.Second
 
-// dropsMax is how often a move or a restore connects again to copy one state. That halves the largest piece down to
-// bulk.BytesMin.
-const dropsMax = 7
+// dropsMax is how often a move or a restore connects again to copy one state. Each drop after the first halves the
+// pieces, from the largest down to bulk.BytesMin.
+const dropsMax = 8
 
 // ErrInterrupted matches the errors of Move and Restore that are failed calls to a node: trying again may help.
 var ErrInterrupted = errors.New("a call to a node failed")

@@ -305,16 +305,14 @@ func (c *conn) Read(
 	ctx context.Context, p quorum.Promise, cursor string, check bool,
 ) (page []quorum.Entry, next string, remembers bool, err error) {
 	if check {
-		c.begin(readScript, c.proof(p), "")
-		answer, err := c.call(ctx)
+		remembers, err := c.checkPromise(ctx, p)
 		if err != nil {
 			return nil, "", false, err
 		}
 		if c.addressMoved(ctx, confirmProbeMax) {
 			return nil, "", false, c.leave(ctx, errAddressMoved)
 		}
-		values, _ := answer.([]any)
-		return nil, "", values[0] == int64(1), c.stillMaster(ctx)
+		return nil, "", remembers, c.stillMaster(ctx)
 	}
 	read := c.scan
 	if cursor == "" || c.entrySize > smallEntryMax || c.limits.read.load() > 0 {
@@ -343,6 +341,17 @@ func (c *conn) Read(
 		next = ""
 	}
 	return page, next, remembers, nil
+}
+
+// checkPromise fails unless p is still the node's promise, and reports whether the node remembers.
+func (c *conn) checkPromise(ctx context.Context, p quorum.Promise) (remembers bool, err error) {
+	c.begin(readScript, c.proof(p), "")
+	answer, err := c.call(ctx)
+	if err != nil {
+		return false, err
+	}
+	values, _ := answer.([]any)
+	return values[0] == int64(1), nil
 }
 
 // smallEntryMax is the average size in bytes up to which a full page is not too large. A page is a random sample of the
@@ -386,7 +395,7 @@ func (c *conn) scanBounded(
 	values, _ := answer.([]any)
 	next, _ = values[1].(string)
 	fields, err = redis.NewCmdResult(values[2], nil).StringSlice()
-	if err != nil || !limited {
+	if err != nil || !limited || !slices.Contains(fields, "") {
 		return fields, next, values[0] == int64(1), err
 	}
 	remembers, err = c.fetchOmitted(ctx, p, fields)

@@ -1,16 +1,17 @@
 package redisnode
 
 // Redis drops a client whose request or reply exceeds maxmemory-clients or client-output-buffer-limit. It gives no
-// reason, and many services hide their settings. So a node takes a connection that broke during a large read or write
-// as a sign of such a limit. If a page of 8 MiB fails, later pages have at most 4 MiB, and then 2 MiB.
+// reason, and many services hide their settings. An ordinary break looks the same, but only a limit also breaks the
+// retry. So if a page of 8 MiB fails twice, later pages have at most 4 MiB, and after another failure 2 MiB.
 
 import (
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"sync/atomic"
+	"sync"
 	"syscall"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 
@@ -19,14 +20,17 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
+// repeatedDropWindow is how soon a drop must follow another one to count as a sign of a limit.
+const repeatedDropWindow = 10 * time.Minute
+
 // pieceLimits has what the connections to one Redis process have learned.
 type pieceLimits struct {
 	server      string // server is the run_id of that process.
 	read, write pieceLimit
 }
 
-// limitsOf returns the limits for the process with this run_id. A new process starts without any, because the end of
-// the old one may be what broke the connection.
+// limitsOf returns the limits for the process with this run_id. A new process starts without any, because it may have
+// other settings.
 func (n *Node) limitsOf(server string) *pieceLimits {
 	limits := n.limits.Load()
 	if limits == nil || limits.server != server {
@@ -36,23 +40,36 @@ func (n *Node) limitsOf(server string) *pieceLimits {
 	return limits
 }
 
-// pieceLimit is the most bytes to read or to write at once. It is 0 while there is no limit.
-type pieceLimit struct{ bytes atomic.Int64 }
+// pieceLimit limits the size of reads, or that of writes.
+type pieceLimit struct {
+	mu        sync.Mutex
+	bytes     int
+	droppedAt time.Time
+}
 
-func (l *pieceLimit) load() int { return int(l.bytes.Load()) }
+// load returns the most bytes that a piece may have, or 0 if there is no limit.
+func (l *pieceLimit) load() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.bytes
+}
 
 // lowerIfDropped takes the error of a piece of so many bytes. If Redis dropped the connection and the piece was large,
-// it lowers the limit and returns a bulk.ErrDropped. It returns any other error unchanged.
+// it returns a bulk.ErrDropped, and lowers the limit if that has just happened before. Other errors stay unchanged.
 func (l *pieceLimit) lowerIfDropped(err error, bytes int) error {
 	dropped := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
 		errno.Of(err) == syscall.ECONNRESET || errno.Of(err) == syscall.EPIPE
 	if !dropped || bytes < bulk.BytesMin {
 		return err
 	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	half := max(bytes/2, bulk.BytesMin)
-	if l.load() == 0 || half < l.load() {
-		l.bytes.Store(int64(half))
+	repeated := time.Since(l.droppedAt) < repeatedDropWindow
+	if repeated && (l.bytes == 0 || half < l.bytes) {
+		l.bytes = half
 	}
+	l.droppedAt = time.Now()
 	// The cause is not wrapped, because people would then be shown only the system error in it.
 	return fmt.Errorf("%w (%s); if this repeats, raise maxmemory-clients and client-output-buffer-limit in Redis",
 		bulk.ErrDropped, err.Error())
@@ -95,11 +112,5 @@ func (c *conn) fetchOmitted(ctx context.Context, p quorum.Promise, fields []stri
 			return false, explain(err)
 		}
 	}
-	c.begin(readScript, c.proof(p), "")
-	answer, err := c.call(ctx)
-	if err != nil {
-		return false, err
-	}
-	values, _ := answer.([]any)
-	return values[0] == int64(1), nil
+	return c.checkPromise(ctx, p)
 }

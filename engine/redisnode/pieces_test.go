@@ -194,7 +194,7 @@ func TestRedisLimitsAreNamedWhenEvenOneEntryIsTooLarge(t *testing.T) {
 	}
 }
 
-func TestWritesAreLimitedOnlyFromADroppedLargeWriteUntilRedisRestarts(t *testing.T) {
+func TestWritesAreLimitedOnlyFromARepeatedDropUntilRedisRestarts(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t)
 	n := node(t, redisnode.Config{Addr: server.Addr})
@@ -212,7 +212,8 @@ func TestWritesAreLimitedOnlyFromADroppedLargeWriteUntilRedisRestarts(t *testing
 		want int
 	}{
 		{name: "a small write is dropped", do: func() { dropWrite(10 << 10) }, want: 0},
-		{name: "a large write is dropped", do: func() { dropWrite(1 << 20) }, want: 512 << 10},
+		{name: "a large write is dropped once", do: func() { dropWrite(1 << 20) }, want: 0},
+		{name: "it is dropped again", do: func() { dropWrite(1 << 20) }, want: 512 << 10},
 		{name: "a larger batch is dropped", do: func() { dropWrite(4 << 20) }, want: 512 << 10},
 		{name: "half is below the smallest size", do: func() { dropWrite(100 << 10) }, want: 64 << 10},
 		{name: "Redis restarts", do: func() { server.Restart() }, want: 0},
@@ -223,5 +224,29 @@ func TestWritesAreLimitedOnlyFromADroppedLargeWriteUntilRedisRestarts(t *testing
 		if got != step.want {
 			t.Errorf("%s: WriteBytesMax is %d, want %d", step.name, got, step.want)
 		}
+	}
+}
+
+func TestAnOrdinaryBreakDuringAReadLeavesThePagesAsLargeAsBefore(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	n := node(t, redisnode.Config{Addr: server.Addr})
+	conn, p, last := filled(t, n)
+	var entries []quorum.Entry
+	for i := range 200 {
+		entries = append(entries, quorum.Entry{Key: fmt.Sprint("small/", i), Value: strings.Repeat("x", 2<<10)})
+	}
+	must(t, conn.Write(t.Context(), p, last, quorum.Last{Term: last.Term, Number: last.Number + 1}, entries))
+	server.Do("CLIENT", "KILL", "TYPE", "normal")
+	_, _, _, dropErr := conn.Read(t.Context(), p, "", false)
+	if dropErr == nil {
+		t.Fatal("a read on a closed connection succeeded, want an error")
+	}
+
+	page, _, _, err := connect(t, n).Read(t.Context(), p, "", false)
+
+	must(t, err)
+	if len(page) != len(entries) {
+		t.Errorf("the first page has %d entries, want all %d", len(page), len(entries))
 	}
 }

@@ -11,14 +11,14 @@ const (
 	// ScaleMax is how many times larger than the first a message may get.
 	ScaleMax = 16
 
-	// BytesMin is the smallest size to which messages are halved after an ErrDropped.
+	// BytesMin is the smallest size to which messages are halved after a repeated ErrDropped.
 	BytesMin = 64 << 10
 
 	// target is how long a message should take: a quarter of the time that a node has for an answer.
 	target = 500 * time.Millisecond
 )
 
-// ErrDropped means that a node closed the connection during a large message. The next connection uses smaller ones.
+// ErrDropped means that a node closed the connection during a large message. If that repeats, messages get smaller.
 var ErrDropped = errors.New("the connection broke during a large read or write")
 
 // Next returns the scale of the next message, 1 to ScaleMax, from that of the last one and the time that it took.
