@@ -6,7 +6,6 @@ package middleware
 
 import (
 	"math/rand/v2"
-	"net/http"
 	"time"
 
 	"github.com/permitd/permitd/server/internal/exchange"
@@ -33,7 +32,7 @@ func (l *Limiter) keepsPermit(t *ticket, w *responseWriter) bool {
 	}
 	// The proxy has written this response itself. Only its timeout says something about the upstream's load.
 	if t.unsent() || t.exchange.Result == exchange.Failed {
-		return w.status == http.StatusGatewayTimeout
+		return t.exchange.TimedOut
 	}
 	return isOverload(w.status)
 }

@@ -24,6 +24,8 @@ type Exchange struct {
 	Permit context.Context
 	// Result is set by the proxy.
 	Result Result
+	// TimedOut is set by the proxy if the upstream did not respond in time, even if the caller has left by then.
+	TimedOut bool
 }
 
 type key struct{}

@@ -37,29 +37,39 @@ type fleet struct {
 	began                   time.Time
 	permitdURL, upstreamURL string
 	operator                *client.Client
+	node                    engine.Node
+	stopLeader              func()
 }
 
 func startFleet(t *testing.T, svc client.Definition, upstream http.HandlerFunc) *fleet {
-	f := &fleet{T: t, began: time.Now()}
-	permitd := must(server.New(server.Config{
-		Engine: engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}, Now: f.now},
-	}))
-	var listener net.Listener
-	listener, f.permitdURL = listenOnPipe(t)
-	go func(l net.Listener) { _ = permitd.Serve(l) }(listener)
-	t.Cleanup(func() { _ = permitd.Shutdown(context.Background()) })
+	f := &fleet{T: t, began: time.Now(), node: quorum.NewMemory("memory")}
+	f.permitdURL, f.stopLeader = f.startServer()
 
 	service := &http.Server{Handler: upstream}
+	var listener net.Listener
 	listener, f.upstreamURL = listenOnPipe(t)
-	go func(l net.Listener) { _ = service.Serve(l) }(listener)
+	go func() { _ = service.Serve(listener) }()
 	t.Cleanup(func() { _ = service.Shutdown(context.Background()) })
 
-	if err := permitd.Ready(t.Context()); err != nil {
-		t.Fatal(err)
-	}
 	f.operator = f.newClient(f.permitdURL)
 	must(f.operator.Put(t.Context(), "svc", svc, 0))
 	return f
+}
+
+// startServer adds a server to the fleet's cluster, and waits until it is ready.
+func (f *fleet) startServer() (url string, stop func()) {
+	listener, url := listenOnPipe(f.T)
+	permitd := must(server.New(server.Config{
+		Engine:    engine.Config{Nodes: []engine.Node{f.node}, Now: f.now},
+		Advertise: listener.Addr().String(), DialReplica: dial,
+	}))
+	go func() { _ = permitd.Serve(listener) }()
+	stop = sync.OnceFunc(func() { _ = permitd.Shutdown(context.Background()) })
+	f.Cleanup(stop)
+	if err := permitd.Ready(f.Context()); err != nil {
+		f.Fatal(err)
+	}
+	return url, stop
 }
 
 func (f *fleet) now() time.Duration { return time.Hour + time.Since(f.began) }
@@ -119,8 +129,12 @@ func call(ctx context.Context, url string) (status int, header http.Header) {
 	return response.StatusCode, response.Header
 }
 
-// answerAsAsked is an upstream. /hang never answers, /close closes the connection, and /429 has that status.
+// answerAsAsked is an upstream. /hang never answers, /close closes the connection, and /429 has that status. With
+// ?slow, it first works for 5 s.
 func answerAsAsked(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Query().Has("slow") {
+		time.Sleep(5 * time.Second)
+	}
 	switch r.URL.Path {
 	case "/hang":
 		<-r.Context().Done()
@@ -161,11 +175,10 @@ func (p fleetProxy) expectKept(t *testing.T, want int) {
 func TestOnlyAnOverloadKeepsItsPermit(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
-		path        string
-		change      func(*Config)
-		leavesAfter time.Duration
-		status      int
-		kept        int
+		path   string
+		change func(*Config)
+		status int
+		kept   int
 	}{
 		"429":                 {path: "/429", status: 429, kept: 1},
 		"503":                 {path: "/503", status: 503, kept: 1},
@@ -176,7 +189,6 @@ func TestOnlyAnOverloadKeepsItsPermit(t *testing.T) {
 		"500":                 {path: "/500", status: 500},
 		"the upstream's 504":  {path: "/504", status: 504},
 		"the proxy's own 502": {path: "/close", status: 502},
-		"a caller leaves":     {path: "/hang", leavesAfter: time.Second},
 		"without the flag":    {path: "/429", change: func(c *Config) { c.OverloadHold = 0 }, status: 429},
 		"a dry run":           {path: "/429", change: func(c *Config) { c.DryRun = true }, status: 429},
 		"a passed route":      {path: "/429", change: func(c *Config) { c.Pass = []string{"/429"} }, status: 429},
@@ -185,13 +197,8 @@ func TestOnlyAnOverloadKeepsItsPermit(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 4}, answerAsAsked)
 				proxy := f.startProxy(test.change)
-				ctx, leave := context.WithCancel(t.Context())
-				defer leave()
-				if test.leavesAfter > 0 {
-					time.AfterFunc(test.leavesAfter, leave)
-				}
 
-				status, _ := call(ctx, proxy.url+test.path)
+				status, _ := call(t.Context(), proxy.url+test.path)
 
 				if status != test.status {
 					t.Errorf("got the status %d, want %d", status, test.status)
@@ -201,6 +208,54 @@ func TestOnlyAnOverloadKeepsItsPermit(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestTheUpstreamDecidesOnAHoldAlsoAfterTheCallerHasLeft(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		path          string
+		finishTimeout time.Duration
+		kept          int
+	}{
+		"the request is cancelled at once": {path: "/429?slow"},
+		"the request is cancelled later":   {path: "/hang", finishTimeout: 10 * time.Second},
+		"the upstream answers 200":         {path: "/200?slow", finishTimeout: time.Hour},
+		"the upstream answers 429":         {path: "/429?slow", finishTimeout: time.Hour, kept: 1},
+		"the upstream times out":           {path: "/hang", finishTimeout: time.Hour, kept: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				f := startFleet(t, client.Definition{Limit: 1}, answerAsAsked)
+				proxy := f.startProxy(func(c *Config) { c.FinishTimeout = test.finishTimeout })
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+
+				call(ctx, proxy.url+test.path)
+
+				f.expectInUseAfter(time.Minute, test.kept)
+				proxy.expectKept(t, test.kept)
+			})
+		})
+	}
+}
+
+func TestAHoldOutlastsAFailover(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		f := startFleet(t, client.Definition{Limit: 1}, answerAsAsked)
+		followerURL, _ := f.startServer()
+		f.permitdURL += "," + followerURL
+		f.operator = f.newClient(followerURL)
+		proxy := f.startProxy(nil)
+		call(t.Context(), proxy.url+"/429")
+
+		f.stopLeader()
+
+		f.expectInUseAfter(2*time.Minute, 1)
+		proxy.expectKept(t, 1)
+		proxy.signals <- os.Interrupt
+		f.expectInUseAfter(time.Second, 0)
+	})
 }
 
 func TestHoldsEndEvenlySpreadOverTheDuration(t *testing.T) {
@@ -263,6 +318,15 @@ func TestAHoldFollowsTheAbortGraceWhichNothingShortens(t *testing.T) {
 	}
 }
 
+// tokenBudget has 1,000 tokens, and gains none during a test.
+var tokenBudget = &client.Limits{Budgets: map[string]client.Budget{"tokens": {Rate: "1/24h", Burst: 1000}}}
+
+// estimate800Tokens makes a call pay 800 tokens, of which it uses the 100 that answerAsAsked reports.
+func estimate800Tokens(c *Config) {
+	c.Request.Cost = map[string]int64{"tokens": 800}
+	c.Used = map[string]string{"tokens": "header:X-Tokens"}
+}
+
 func TestAHoldReplacesTheBackoffAndDelaysTheRefund(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -276,11 +340,9 @@ func TestAHoldReplacesTheBackoffAndDelaysTheRefund(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
-				limits := &client.Limits{Budgets: map[string]client.Budget{"tokens": {Rate: "1/24h", Burst: 1000}}}
-				f := startFleet(t, client.Definition{Limit: 2, Limits: limits}, answerAsAsked)
+				f := startFleet(t, client.Definition{Limit: 2, Limits: tokenBudget}, answerAsAsked)
 				proxy := f.startProxy(func(c *Config) {
-					c.Request.Cost = map[string]int64{"tokens": 800}
-					c.Used = map[string]string{"tokens": "header:X-Tokens"}
+					estimate800Tokens(c)
 					test.change(c)
 				})
 
@@ -305,7 +367,7 @@ func TestAHoldReplacesTheBackoffAndDelaysTheRefund(t *testing.T) {
 	}
 }
 
-func TestAHoldEndsWithItsLease(t *testing.T) {
+func TestAHoldEndsWithItsLeaseAndTheRefundStillComes(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
 		holdMax string
@@ -318,8 +380,9 @@ func TestAHoldEndsWithItsLease(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
-				f := startFleet(t, client.Definition{Limit: 1, HoldMax: test.holdMax}, answerAsAsked)
-				proxy := f.startProxy(nil)
+				svc := client.Definition{Limit: 1, HoldMax: test.holdMax, Limits: tokenBudget}
+				f := startFleet(t, svc, answerAsAsked)
+				proxy := f.startProxy(estimate800Tokens)
 				call(t.Context(), proxy.url+"/429")
 				proxy.expectKept(t, 1)
 
@@ -331,6 +394,9 @@ func TestAHoldEndsWithItsLease(t *testing.T) {
 
 				f.expectInUseAfter(test.within, 0)
 				proxy.expectKept(t, 0)
+				if got := f.statusAfter(0).Balances["tokens"]; got != 900 {
+					t.Errorf("got %d tokens, want 900", got)
+				}
 			})
 		})
 	}

@@ -30,19 +30,26 @@ func dial(ctx context.Context, network, address string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, address)
 	}
 	near, far := net.Pipe()
-	l.(*pipeListener).accept <- far
-	return near, nil
+	select {
+	case l.(*pipeListener).accept <- far:
+		return near, nil
+	case <-l.(*pipeListener).closed:
+		return nil, net.ErrClosed
+	}
 }
 
 type pipeListener struct {
 	address net.Addr
 	accept  chan net.Conn
+	closed  chan struct{}
 	closing sync.Once
 }
 
 func listenOnPipe(t *testing.T) (_ net.Listener, url string) {
 	address := testenv.Address(t)
-	l := &pipeListener{address: must(net.ResolveTCPAddr("tcp", address)), accept: make(chan net.Conn)}
+	l := &pipeListener{
+		address: must(net.ResolveTCPAddr("tcp", address)), accept: make(chan net.Conn), closed: make(chan struct{}),
+	}
 	pipeListeners.Store(address, l)
 	t.Cleanup(func() { pipeListeners.Delete(address) })
 	return l, "http://" + address
@@ -51,14 +58,16 @@ func listenOnPipe(t *testing.T) (_ net.Listener, url string) {
 func (l *pipeListener) Addr() net.Addr { return l.address }
 
 func (l *pipeListener) Accept() (net.Conn, error) {
-	if conn, open := <-l.accept; open {
+	select {
+	case conn := <-l.accept:
 		return conn, nil
+	case <-l.closed:
+		return nil, net.ErrClosed
 	}
-	return nil, net.ErrClosed
 }
 
 func (l *pipeListener) Close() error {
-	l.closing.Do(func() { close(l.accept) })
+	l.closing.Do(func() { close(l.closed) })
 	return nil
 }
 

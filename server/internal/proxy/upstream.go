@@ -89,6 +89,7 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if sent.Load() && !unprocessed.MatchString(err.Error()) {
 			result = exchange.Failed
 		}
+		e.TimedOut = os.IsTimeout(err)
 		u.fail(w, r, err)
 	}
 	reverse.ServeHTTP(tunnelWriter{w}, r.WithContext(ctx)) // panics if the response is cut short
