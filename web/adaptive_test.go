@@ -6,9 +6,9 @@ import (
 )
 
 // adaptiveCalls calls the recipe against a service that answers with the status in the path. After each call it takes
-// all permits that should become free.
+// all permits that should become free. The last hold must not keep the program from ending.
 const adaptiveCalls = `python -u - <<'END'
-import http.server, os, random, threading, urllib.error
+import http.server, random, threading, urllib.error
 import adaptive, permitd
 
 class Service(http.server.BaseHTTPRequestHandler):
@@ -29,7 +29,6 @@ try:
     adaptive.permits.acquire("model", permits=32, wait=0)
 except permitd.NoPermit:
     print("one is kept")
-os._exit(0)
 END`
 
 func TestTheRecipeForALimitThatAdaptsKeepsOnlyThePermitOfARefusedCall(t *testing.T) {
