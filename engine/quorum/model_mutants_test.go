@@ -31,8 +31,8 @@ var neededRules = map[string]string{
 var skipConfirmation = mutation.Mutant{
 	Name: "all voters still hold their vote",
 	File: "election.go",
-	Old:  "return !lost && !pending, lost",
-	New:  "return MUTANT || !lost && !pending, lost",
+	Old:  "l.enqueue(l.confirmVote(p, plan.Cold))",
+	New:  "if MUTANT { l.confirmedTerm = p.Term } else { l.enqueue(l.confirmVote(p, plan.Cold)) }",
 }
 
 // TestModelFailsWithoutARule shows that the search can fail. With -v it prints each history.

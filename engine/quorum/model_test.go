@@ -71,6 +71,7 @@ var modelCases = []struct {
 	name    string
 	bounds  bounds
 	reaches []event // reaches shows that the bounds leave room for what the case is about.
+	alone   bool    // alone is for a case that needs most of the memory, so that no other runs beside it.
 }{
 	{
 		name: "three nodes and two elections",
@@ -78,6 +79,7 @@ var modelCases = []struct {
 			nodes: 3, replicas: 2, follower: true, elections: 2, electionsEach: 1, losses: 1, quorumKeepsData: true,
 		},
 		reaches: []event{failover},
+		alone:   true,
 	},
 	{
 		name: "three nodes and a cold start",
@@ -139,7 +141,9 @@ func TestModel(t *testing.T) {
 	t.Cleanup(debug.FreeOSMemory)
 	for _, c := range modelCases {
 		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
+			if !c.alone {
+				t.Parallel()
+			}
 			testenv.VirtualTime(t, func(t *testing.T) {
 				began := time.Now()
 				m := &model{bounds: c.bounds, cache: newCache(t, c.bounds), reached: map[event]bool{}}

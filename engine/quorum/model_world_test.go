@@ -129,15 +129,19 @@ func (m *model) start() (w world) {
 	for i, d := range m.drivers {
 		w.replicas[i] = m.saveReplica(d)
 	}
-	do := func(replica uint8, actions ...action) {
-		for _, action := range actions {
-			m.move(&w, step{action: action, replica: replica})
-			for n := uint8(1); n < m.nodes && action.callsNode() && action != takeOver; n++ {
-				m.move(&w, step{action: action, replica: replica, node: n})
-			}
+	pollAll := func(replica uint8) {
+		for n := range m.nodes {
+			m.move(&w, step{action: poll, replica: replica, node: n})
 		}
 	}
-	do(a, poll, campaign, getVote, countVotes, endWait, getConfirmation, takeOver, write)
+	runA := func() {
+		for len(m.replica(&w, a).ready) > 0 {
+			m.move(&w, m.replica(&w, a).ready[0])
+		}
+	}
+	pollAll(a)
+	m.move(&w, step{action: campaign, replica: a})
+	runA()
 	m.drivers[a].restore(m.replica(&w, a))
 	if m.follower {
 		m.drivers[a].listFollowers(replicaName(b))
@@ -145,9 +149,10 @@ func (m *model) start() (w world) {
 		m.drivers[a].listFollowers("")
 	}
 	w.replicas[a] = m.saveReplica(m.drivers[a])
-	do(a, write, poll)
+	runA()
+	pollAll(a)
 	if m.follower {
-		do(b, poll)
+		pollAll(b)
 	}
 	clear(m.reached)
 	return w
