@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
@@ -29,6 +30,74 @@ func TestARenewalIsAnsweredOnlyAfterItsCommit(t *testing.T) {
 		close(resume)
 		if err := testenv.Receive(t, "the renewal is answered", answered); err != nil {
 			t.Errorf("got %v, want a renewal", err)
+		}
+	})
+}
+
+// invoice is a top-up with a key, for the quota that declareQuota defines.
+var invoice = semaphore.TopUp{Budget: "tokens", Amount: 50, Key: "invoice-1"}
+
+func declareQuota(t *testing.T, e *Engine) {
+	t.Helper()
+	quotas := map[string]semaphore.Budget{"tokens": {Amount: 200, Window: "month"}}
+	_, _, err := e.Put(t.Context(), "api", Definition{Limits: &semaphore.Limits{Budgets: quotas}}, Condition{}, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A repetition writes nothing. But its answer stops the webhook, and a failover could still lose the first top-up.
+func TestARepeatedTopUpIsAnsweredOnlyAfterTheCommitOfTheFirst(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		wire, nodes := wired()
+		e := open(t, Config{Nodes: nodes})
+		declareQuota(t, e)
+		resume := make(chan struct{})
+		wire.Set(func(_ context.Context, _ string, deliver func() error) error {
+			<-resume
+			return deliver()
+		})
+		added := make(chan int64, 2)
+
+		for range 2 {
+			go func() {
+				result, err := e.TopUp(t.Context(), "api", invoice)
+				if err != nil {
+					t.Errorf("got %v, want a top-up", err)
+				}
+				added <- result.Added
+			}()
+			synctest.Wait() // So the repetition has a round of its own.
+		}
+
+		if len(added) > 0 {
+			t.Errorf("got %d answers before the node had the top-up, want none", len(added))
+		}
+		close(resume)
+		sum := testenv.Receive(t, "one top-up is answered", added) + testenv.Receive(t, "the other is answered", added)
+		if sum != invoice.Amount {
+			t.Errorf("the two top-ups added %d, want %d", sum, invoice.Amount)
+		}
+	})
+}
+
+// The leader's clock stands still while no server runs.
+func TestTheKeyOfATopUpOutlastsALongOutage(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		nodes := memories(1)
+		before := open(t, Config{Nodes: nodes})
+		declareQuota(t, before)
+		_, err := before.TopUp(t.Context(), "api", invoice)
+		if err != nil {
+			t.Fatal(err)
+		}
+		before.Close()
+		time.Sleep(semaphore.TopUpKeyKept + time.Hour)
+
+		got, err := open(t, Config{Nodes: nodes}).TopUp(t.Context(), "api", invoice)
+
+		if err != nil || !got.Repeated {
+			t.Errorf("got %+v and the error %v, want a repetition", got, err)
 		}
 	})
 }

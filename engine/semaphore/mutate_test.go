@@ -61,6 +61,12 @@ var planted = []struct {
 		[]suite{{Dir: ".", Run: "SimulationOfTopUpKeys"}},
 	},
 	{
+		"a repeated top-up is answered before the commit of the first", "../budgets.go",
+		"true, func(l *leader, now time.Duration) (semaphore.ToppedUp,",
+		"!MUTANT, func(l *leader, now time.Duration) (semaphore.ToppedUp,",
+		[]suite{{Dir: "..", Run: "ARepeatedTopUpIsAnsweredOnlyAfter"}},
+	},
+	{
 		"a cancelled try is still made", "../gather.go",
 		"if l.requests[r.request.ID] == r {", "if MUTANT || l.requests[r.request.ID] == r {",
 		[]suite{{Dir: "..", Run: "Gather"}},

@@ -137,20 +137,18 @@ func shareTooLong(share string) error {
 // listedHash matches how lists show a share that is Hashed. The command line and the console add the prefix.
 var listedHash = regexp.MustCompile(`^(?:sha256:)?([0-9a-f]{64})$`)
 
-// shareHash returns the hash of a share whose name is not kept, given that name or what a list shows. For other names
-// it returns "".
-func shareHash(share string) string {
+// hashedShareKey is shareKey, but takes a name that matches listedHash for the hash of another name.
+func hashedShareKey(semaphore, share string) string {
 	if match := listedHash.FindStringSubmatch(share); match != nil {
-		return match[1]
+		return semaphore + shareSeparator + shareSeparator + match[1]
 	}
-	_, hash, _ := strings.Cut(shareKey("", share), shareSeparator+shareSeparator)
-	return hash
+	return shareKey(semaphore, share)
 }
 
 // listedShareKey is shareKey for a name that an operator may have copied from a list. A tenant's real name can look
 // like a hash too. So a hash stands for another name only while a list shows it.
 func (s *State) listedShareKey(semaphore string, d *Definition, share string) string {
-	hashed := semaphore + shareSeparator + shareSeparator + shareHash(share)
+	hashed := hashedShareKey(semaphore, share)
 	if _, named := d.LimitsOrNone().ShareBudgets[share]; !named && s.ledger.Find(hashed) != nil {
 		return hashed
 	}

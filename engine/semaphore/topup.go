@@ -41,9 +41,8 @@ func (s *State) TopUp(now time.Duration, name string, t TopUp) (ToppedUp, error)
 	s.Expire(now)
 	defer s.servePending()
 	sem, inUse := s.findOrPreview(name)
-	hash := t.keyHash(name)
 	switch {
-	case s.topUpKeys.known[hash]:
+	case s.isRepetition(name, t):
 		return s.repeatedTopUp(sem, t), nil
 	case sem == nil && strings.Contains(name, "*"):
 		return ToppedUp{}, invalid("name", "%s is a pattern; a top-up is for one semaphore", name)
@@ -62,7 +61,8 @@ func (s *State) TopUp(now time.Duration, name string, t TopUp) (ToppedUp, error)
 	if !inUse {
 		report.warn("%s had no balance on record, so check that the name is spelled right", name)
 	}
-	if t.Share != "" && s.ledger.Find(s.listedShareKey(name, &sem.def, t.Share)) == nil {
+	balanceKey := s.listedShareKey(name, &sem.def, t.Share)
+	if t.Share != "" && s.ledger.Find(balanceKey) == nil {
 		report.warn("%s", unknownShareWarning(t.Share))
 	}
 	if t.Share == "" && sharesHaveBudget(&sem.def, t.Budget) {
@@ -80,8 +80,8 @@ func (s *State) TopUp(now time.Duration, name string, t TopUp) (ToppedUp, error)
 			report.warnOfSpentQuotas("common quota", s.statusOf(&sem.budgets), status, added)
 		}
 	}
-	if hash != "" {
-		s.addTopUpKey(hash)
+	if t.Key != "" {
+		s.addTopUpKey(t.keyHash(balanceKey))
 	}
 	s.balanceChanged(sem)
 	return ToppedUp{Added: added, Status: status, Warnings: report.Warnings}, nil

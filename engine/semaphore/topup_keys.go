@@ -45,15 +45,18 @@ type topUpKey struct {
 	hash string
 }
 
-// keyHash returns what identifies t among all top-ups: 128 bits of a hash, in hexadecimal. It returns "" if t has no
-// key. The hash is stored, so never change it.
-func (t TopUp) keyHash(semaphore string) string {
-	if t.Key == "" {
-		return ""
-	}
-	share := cmp.Or(shareHash(t.Share), t.Share) // A share's name and its listed hash are the same tenant.
-	sum := sha256.Sum256(fmt.Appendf(nil, "%x %x %x %d %x", semaphore, share, t.Budget, t.Amount, t.Key))
+// keyHash returns what identifies t among all top-ups: 128 bits of a hash, in hexadecimal. balance is the shareKey of
+// the tenant that t reaches, or of "" for the common budget. The hash is stored, so never change it.
+func (t TopUp) keyHash(balance string) string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%x %x %d %x", balance, t.Budget, t.Amount, t.Key))
 	return hex.EncodeToString(sum[:16])
+}
+
+// isRepetition reports whether the key of t is known. A share that looks like a hash can stand for two tenants, and the
+// first top-up may have reached either one. See listedShareKey.
+func (s *State) isRepetition(semaphore string, t TopUp) bool {
+	known := s.topUpKeys.known
+	return known[t.keyHash(shareKey(semaphore, t.Share))] || known[t.keyHash(hashedShareKey(semaphore, t.Share))]
 }
 
 // addTopUpKey remembers and stores a hash that is not known yet.

@@ -133,7 +133,7 @@ func TestAKeyIsStoredInTheBatchOfItsAmountUnderAHashThatNeverChanges(t *testing.
 	for _, c := range changes {
 		got = append(got, c.Key)
 	}
-	sum := sha256.Sum256([]byte("617069  71756f7461 5 696e766f696365"))
+	sum := sha256.Sum256([]byte("61706909 71756f7461 5 696e766f696365"))
 	if diff := cmp.Diff([]string{fmt.Sprintf("k/%x", sum[:16]), "u/api"}, got); diff != "" {
 		t.Errorf("the records of the batch (-want +got):\n%s", diff)
 	}
@@ -239,6 +239,48 @@ func TestAKeyBelongsToATenantUnderItsNameAndItsHash(t *testing.T) {
 
 	if !got.Repeated {
 		t.Errorf("got %+v, want a repetition", got)
+	}
+}
+
+// The tenant is listed from its first request until its day ends. Only meanwhile does the hash reach it.
+func TestAKeyBelongsToTheTenantThatItsTopUpHasReached(t *testing.T) {
+	t.Parallel()
+	long := strings.Repeat("x", 201)
+	listed := fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(long)))
+	spend := "a: consume api cost=6 tenant=" + long
+	const topUp = "topup api budget=quota amount=5 key=k tenant="
+	for name, c := range map[string]struct {
+		before       []string
+		share        string
+		wantRepeated bool
+	}{
+		"the name, after the hash has missed the tenant": {
+			before: []string{topUp + listed}, share: long, wantRepeated: false,
+		},
+		"the name, after the hash has reached the tenant": {
+			before: []string{spend, topUp + listed}, share: long, wantRepeated: true,
+		},
+		"the hash again, when the tenant is no longer listed": {
+			before: []string{spend, topUp + listed, "after 48h"}, share: listed, wantRepeated: true,
+		},
+		"the hash again, when the tenant has become listed": {
+			before: []string{topUp + listed, spend}, share: listed, wantRepeated: true,
+		},
+		"two real names that differ in the prefix": {
+			before: []string{topUp + listed}, share: strings.TrimPrefix(listed, "sha256:"), wantRepeated: false,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newScripted()
+			w.do(t, "put api share_by=tenant share_quota=10/day")
+			w.do(t, c.before...)
+
+			got := w.mustTopUp(t, "api", TopUp{Budget: "quota", Share: c.share, Amount: 5, Key: "k"})
+
+			if got.Repeated != c.wantRepeated {
+				t.Errorf("got %+v, want a repetition: %t", got, c.wantRepeated)
+			}
+		})
 	}
 }
 
