@@ -37,7 +37,9 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 	if a.begun { // it is too late for another answer
 		return
 	}
-	discardBody(w, r)
+	if a.allowsLargeBody {
+		discardBody(w, r)
+	}
 	if strings.HasPrefix(r.URL.Path, fleetlockPath) {
 		p.Value = cmp.Or(p.Detail, p.Title)
 	}
@@ -79,6 +81,9 @@ type answer struct {
 	buffers *admission.Buffers
 	// releaseUpload is nil unless the request has a large body; see makeRoom.
 	releaseUpload func()
+	// allowsLargeBody is set once a request with the scope operate is admitted. Only then is its body worth reading
+	// before a refusal: no other request may be large, and a stranger must not keep the server reading.
+	allowsLargeBody bool
 	// refusable says that the request changes nothing, so it may be refused when its answer is ready.
 	refusable bool
 	// onWrite is called before each write of the body. It may be nil.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"testing"
@@ -121,6 +122,43 @@ func TestAClientThatReadsOnlyAfterSendingGetsItsRefusal(t *testing.T) {
 
 			if answer.StatusCode != c.want {
 				t.Errorf("got the status %d, want %d", answer.StatusCode, c.want)
+			}
+		})
+	}
+}
+
+func TestOnlyAnOperatorsLargeBodyIsReadBeforeARefusal(t *testing.T) {
+	t.Parallel()
+	s := serve(t, withUsers(t), withPolicies(t))
+	const size = 13 << 20
+	for name, c := range map[string]struct {
+		method, path, token, origin string
+		status, read                int
+	}{
+		"an operator":              {method: "PUT", path: "/v1/policies/x", token: "ops-token", status: 413, read: size},
+		"no token":                 {method: "PUT", path: "/v1/policies/x", status: 401},
+		"a token for leases":       {method: "PUT", path: "/v1/policies/x", token: "ci-token", status: 403},
+		"a foreign page":           {method: "PUT", path: "/v1/policies/x", origin: "https://other.example", status: 403},
+		"a route without a token":  {method: "POST", path: "/v1/release", status: 413},
+		"a route for small bodies": {method: "POST", path: db + "/acquire", token: "ci-token", status: 413},
+		"an unknown path":          {method: "POST", path: "/v1/unknown", status: 404},
+	} {
+		t.Run(name, func(t *testing.T) {
+			body := strings.NewReader(strings.Repeat("x", size))
+			r := httptest.NewRequest(c.method, "http://localhost"+c.path, body)
+			r.Header.Set("Origin", c.origin)
+			if c.token != "" {
+				r.Header.Set("Authorization", "Bearer "+c.token)
+			}
+			w := httptest.NewRecorder()
+
+			s.ServeHTTP(w, r)
+
+			if w.Code != c.status {
+				t.Errorf("got the status %d, want %d", w.Code, c.status)
+			}
+			if read := size - body.Len(); read != c.read {
+				t.Errorf("the server read %d bytes, want %d", read, c.read)
 			}
 		})
 	}

@@ -63,6 +63,7 @@ func (s *Server) endpoint(scope string, h handler) echo.HandlerFunc {
 		s.admit(scope),
 	)(func(c echo.Context) error {
 		a := answerOf(c)
+		a.allowsLargeBody = scope == auth.ScopeOperate
 		return h(a, c.Request(), a.who)
 	})
 }
