@@ -90,7 +90,8 @@ func (p *uploadPlan) replaceActive(name string, v Version, others []Version) err
 	return nil
 }
 
-// newerFirst moves the versions that were uploaded after the active one, which is the first, right behind it.
+// newerFirst moves the versions that were uploaded after the active one, which is the first, right behind it. The
+// newest of them comes first.
 func newerFirst(versions []Version) []Version {
 	var newer, older []Version
 	for _, v := range versions[1:] {
@@ -100,6 +101,7 @@ func newerFirst(versions []Version) []Version {
 			older = append(older, v)
 		}
 	}
+	slices.SortFunc(newer, func(a, b Version) int { return b.At.Compare(a.At) })
 	return slices.Concat(versions[:1], newer, older)
 }
 

@@ -83,6 +83,15 @@ func TestAnUploadDeletesOnlyWhatItMust(t *testing.T) {
 		"an inactive upload is among the last five": {
 			steps: "a1 a2 a3 a4 a5 +a6 a7", want: "a7 a5 a6 a4 a3",
 		},
+		"of many inactive uploads, the last stay": {
+			steps: "a1 +a2 +a3 +a4 +a5 +a6 +a7 a7", want: "a7 a1 a6 a5 a4",
+		},
+		"what a rollback has kept can block an upload": {
+			steps: "a1:8 a2:8 b1:41 a1:8 c1:8", want: "a1 a2 b1", err: ErrTooMany,
+		},
+		"until that policy's next upload": {
+			steps: "a1:8 a2:8 b1:41 a1:8 a3:8 c1:8", want: "a3 b1 c1", warned: "a1",
+		},
 		"the replaced version takes no room from others": {
 			steps: "a1:8 a2:8 b1:40 c1:8 c2:8", want: "a2 a1 b1 c2", warned: "c1",
 		},
