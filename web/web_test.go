@@ -53,7 +53,7 @@ func TestEveryReleasedAddressOfTheManualEndsAtAPageAndItsSection(t *testing.T) {
 func documents() []string {
 	files, _ := filepath.Glob("docs/*.md") // The patterns are valid.
 	for _, dirs := range []string{"../", "../*/", "../*/*/", "../*/*/*/"} {
-		for _, name := range []string{"README.md", "RATIONALE.md"} {
+		for _, name := range []string{"README.md", "RATIONALE.md", "PROTOCOL.md"} {
 			found, _ := filepath.Glob(dirs + name)
 			files = append(files, found...)
 		}

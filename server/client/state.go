@@ -56,7 +56,7 @@ import (
 //     up does not keep a permit for a caller who has left.
 //
 // channel.go sends the messages, answers.go handles the server's, connection.go reconnects, and clock.go acts when time
-// passes. deploy/clients/README.md has the rules that the clients in all languages follow.
+// passes. deploy/clients/PROTOCOL.md has the rules that the clients in all languages follow.
 
 // leaseState is where a Lease is in its life. The table above has the transitions.
 type leaseState int

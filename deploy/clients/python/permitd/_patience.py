@@ -1,4 +1,4 @@
-"""How long a client waits for a slow server. deploy/clients/README.md explains the rule. All times are in seconds."""
+"""How long a client waits for a slow server. deploy/clients/PROTOCOL.md explains the rule. All times are in seconds."""
 
 import math
 

@@ -16,7 +16,7 @@ import java.util.function.Consumer;
 import java.util.stream.DoubleStream;
 
 /**
- * The lease channel, as deploy/clients/README.md describes it. One thread, the event loop, owns the state of this class,
+ * The lease channel, as deploy/clients/PROTOCOL.md describes it. One thread, the event loop, owns the state of this class,
  * Connection, Waiter and Grant. Other threads enter through submit, close and execute. The program's code never runs on the loop.
  */
 final class Channel {

@@ -1,6 +1,6 @@
 package io.github.permitd;
 
-/** Relates the leader's clock to ours, in milliseconds. "Lease validity" in deploy/clients/README.md has the formulas. */
+/** Relates the leader's clock to ours, in milliseconds. "Lease validity" in deploy/clients/PROTOCOL.md has the formulas. */
 final class Clock {
   static final double NEVER = Double.POSITIVE_INFINITY;
   private static final double MIN_JUMP = 50; // above the resolution of wall clocks
