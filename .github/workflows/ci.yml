@@ -97,7 +97,7 @@ jobs:
   # CONTRIBUTING.md says what a maintainer must set up.
   release:
     if: startsWith(github.ref, 'refs/tags/v')
-    needs: [ci, race, govulncheck, platforms, image]
+    needs: [ci, race, model-check, mutate, govulncheck, platforms, image]
     runs-on: ubuntu-latest
     permissions:
       contents: write
