@@ -113,6 +113,14 @@ var conditions = []condition{
 		"ignores the number":         "string.match(last, '^%d+') ~= string.match(ARGV[2], '^%d+')",
 		"takes batch 1 for batch 10": "string.sub(last, 1, #ARGV[2] - 1) ~= string.sub(ARGV[2], 1, -2)",
 	}},
+	{"write.lua", "more deletions", "i = 4, first - 1,", map[string]string{
+		"removed":          "i = 4, 3,",
+		"stops after 4000": "i = 4, math.min(4, first - 1),",
+	}},
+	{"write.lua", "more entries", "i = first, #ARGV,", map[string]string{
+		"removed":          "i = first, 0,",
+		"stops after 4000": "i = first, first,",
+	}},
 	{"write.lua", "new size", "after ~= before", map[string]string{
 		"removed":           "false",
 		"only if it grew":   "after > before",
@@ -125,6 +133,10 @@ var conditions = []condition{
 		"allows any first part":  "parts and parts ~= ARGV[2]",
 		"allows a gap":           "tonumber(parts or 0) > tonumber(ARGV[2])",
 		"allows an earlier part": "tonumber(parts or 0) < tonumber(ARGV[2])",
+	}},
+	{"put.lua", "more entries", "i = 3, #ARGV,", map[string]string{
+		"removed":          "i = 3, 0,",
+		"stops after 4000": "i = 3, math.min(3, #ARGV),",
 	}},
 
 	{"end.lua", "promise", "promised ~= ARGV[1]", promiseMutants},
