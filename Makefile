@@ -71,8 +71,8 @@ tools: ## install what make test-all needs, from redis-server to Node (uses apt-
 sim: ## run SEEDS=200 seeds of each simulation: the rules, the replication, the whole engine, and clients with their servers
 	$(GO) test -vet=off -count=1 -timeout 0 -run '^TestSimulation' ./engine/semaphore ./engine/quorum ./engine ./server/client -sim.seeds=$(SEEDS)
 
-model-check: ## try every order of the replication's steps within small bounds, and see that fail without a rule (some minutes, 4 GB)
-	$(GO) test -count=1 -timeout 0 -parallel 2 -tags modelcheck -v -run '^TestModel' ./engine/quorum
+model-check: ## try every order of the replication's steps within small bounds, and see that fail without a rule (some minutes, 4 GB); CASES=late_pause for some
+	$(GO) test -count=1 -timeout 0 -parallel 2 -tags modelcheck -v -run '^TestModel/($(CASES))' ./engine/quorum
 
 mutate: ## put faults into the rules, the protocol and the nodes' scripts, and see a test fail for each; MUTANTS=read.lua for some
 	@.ci/tools.sh core

@@ -13,7 +13,7 @@ import (
 )
 
 // This file lets a real Replica take one step at a time, in place of its goroutines. It is the only part of the checker
-// that uses its private parts. It repeats when the real code would take a step, and never what that step does.
+// that uses a Replica's private parts. It restates only when a step is due: the real code carries out each step.
 
 const (
 	// keyLease is the entry of the one lease that the promises are about.

@@ -23,6 +23,7 @@ import (
 //   - DNS, and so a node whose address leads to two servers.
 //   - Damage to a stored state, and nodes that are declared durable.
 //   - Lua. The nodes are of the kind Memory, which nodetest holds to the same rules as Redis.
+//   - The cold start of a replica that is alone on its nodes, which waits for no reports.
 //   - What operators do, such as giving up a node or rotating the secret, and the goodbyes of followers.
 //
 // It takes two states for the same if their hashes of 64 bits are equal, or if only the order of their nodes differs.
@@ -154,7 +155,7 @@ func TestModel(t *testing.T) {
 				}
 				for _, e := range c.reaches {
 					if !m.reached[e] {
-						t.Errorf("no history has %v, want one: widen the bounds", e)
+						t.Errorf("no history has %v after the lease is committed, want one: widen the bounds", e)
 					}
 				}
 				if passed := time.Since(began); passed != 0 {

@@ -62,7 +62,8 @@ type step struct {
 	minTerm int32   // minTerm is the least term for campaign.
 }
 
-// event is something that a step has brought about. Each case names the events that it must reach.
+// event is something that a step has brought about. Each case names the events that it must reach after the lease is
+// committed, since nothing is at stake before that.
 type event uint8
 
 const (
@@ -154,7 +155,6 @@ func (m *model) start() (w world) {
 	if m.follower {
 		pollAll(b)
 	}
-	clear(m.reached)
 	return w
 }
 
@@ -304,7 +304,7 @@ func (m *model) apply(w *world, s step) (e event) {
 		w.hasTurn, w.turn = true, s.replica
 	}
 	m.updateDuties(w, s, e)
-	if e != noEvent {
+	if e != noEvent && m.isCommitted(w) {
 		m.reached[e] = true
 	}
 	return e
