@@ -211,7 +211,7 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 		s.reject(e.r, unknownSemaphore(name))
 	}
 	for _, e := range sem.ends.Items() {
-		s.end(e.r, deleted)
+		s.end(e.r, EndDeleted)
 	}
 	for _, e := range sem.cool.Items() {
 		s.cooled(e.r, sem)

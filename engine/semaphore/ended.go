@@ -10,35 +10,35 @@ import (
 // A repetition can arrive after its lease has ended, and must not take a second permit. So an ended request is
 // remembered for EndedKept: in full if more than its ending may be asked for, and otherwise as a tombstone of 21 bytes.
 
-// How a lease ended, as Ended.Why and the records have it.
+// These are the causes of a lease's end, as Ended.Why and the records have it.
 const (
-	released = "released"
-	expired  = "expired"
-	broken   = "broken"
-	// deleted means that the lease's semaphore was deleted.
-	deleted = "deleted"
-	// moved means that the lease goes on at another connection.
-	moved = "moved"
-	// consumed means that the lease ended with its grant. It occurs only in records.
-	consumed = "consumed"
-	// superseded means that a newer request of the group came before the grant. It occurs only in records.
-	superseded = "superseded"
-	// removed means that the request was revoked before its grant. It occurs only in records, from format 5.
-	removed = "removed"
+	EndReleased = "released"
+	EndExpired  = "expired"
+	EndBroken   = "broken"
+	// EndDeleted means that the lease's semaphore was deleted.
+	EndDeleted = "deleted"
+	// EndMoved means that the lease goes on at another connection.
+	EndMoved = "moved"
+	// endConsumed means that the lease ended with its grant. It occurs only in records.
+	endConsumed = "consumed"
+	// endSuperseded means that a newer request of the group came before the grant. It occurs only in records.
+	endSuperseded = "superseded"
+	// endRemoved means that the request was revoked before its grant. It occurs only in records, from format 5.
+	endRemoved = "removed"
 
-	// consumedOver is consumed for a request over an observed limit. It occurs only in records, from format 6.
-	consumedOver = "consumed over the limit"
+	// endConsumedOverLimit is endConsumed for a request over an observed limit. It occurs only in records, from format 6.
+	endConsumedOverLimit = "consumed over the limit"
 )
 
 // endings numbers the ways to end for tombstones, which are stored: only append to it.
-var endings = []string{released, expired, broken, deleted, consumed, superseded, removed, consumedOver}
+var endings = []string{EndReleased, EndExpired, EndBroken, EndDeleted, endConsumed, endSuperseded, endRemoved, endConsumedOverLimit}
 
-func (r *request) wasConsumed() bool { return r.how == consumed || r.how == consumedOver }
+func (r *request) wasConsumed() bool { return r.how == endConsumed || r.how == endConsumedOverLimit }
 
 // retire remembers as much of a lease that has just ended as is needed.
 func (s *State) retire(r *request) {
 	// A tombstone says all that anybody will ask, but has no room for a reason.
-	hasReason := r.how == broken || (r.how == expired && r.reason != "")
+	hasReason := r.how == EndBroken || (r.how == EndExpired && r.reason != "")
 	if s.format >= storage.FormatTombstones && !hasReason && r.group == nil && !r.awaitsUsage {
 		s.forget(r)
 		return
@@ -60,7 +60,7 @@ func (s *State) trimEnded(r *request) {
 	}
 	if r.state == stateForgotten {
 		s.remove(r)
-	} else if r.how != broken && !r.awaitsUsage { // a repeated Break is answered as the first
+	} else if r.how != EndBroken && !r.awaitsUsage { // a repeated Break is answered as the first
 		r.lease = nil
 		r.semaphores = nil
 		r.cooling = nil
@@ -94,19 +94,19 @@ func (s *State) addTombstone(r *request) {
 // gone is the error for a lease that has ended.
 func (r *request) gone() *Error {
 	switch r.how {
-	case released, consumed, consumedOver:
+	case EndReleased, endConsumed, endConsumedOverLimit:
 		return &Error{Kind: ErrReleased.Kind, Detail: "the lease was released"}
-	case superseded:
+	case endSuperseded:
 		return supersededBy(r.reason)
-	case removed:
+	case endRemoved:
 		return removedError(r.reason)
-	case expired:
+	case EndExpired:
 		detail := "the lease was not renewed in time and has expired"
 		if r.reason != "" {
 			detail = "the lease has expired, because " + r.reason
 		}
 		return &Error{Kind: ErrExpired.Kind, Reason: r.reason, Detail: detail + "; its permits may be held by others"}
-	case deleted:
+	case EndDeleted:
 		return &Error{
 			Kind:   ErrBroken.Kind,
 			Reason: "the semaphore was deleted",

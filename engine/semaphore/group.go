@@ -86,7 +86,7 @@ func (s *State) supersede(r *request) bool {
 }
 
 func (s *State) endSuperseded(r *request) {
-	s.endWaiter(r, superseded, r.group.name, supersededBy(r.group.name))
+	s.endWaiter(r, endSuperseded, r.group.name, supersededBy(r.group.name))
 }
 
 // endWaiter ends a request that has no lease. It is remembered for EndedKept, or its repetition would queue again.
@@ -112,7 +112,7 @@ func (s *State) endWaiter(r *request, how, reason string, err *Error) {
 
 // storesEnd reports whether the format has the way in which r ended.
 func (s *State) storesEnd(r *request) bool {
-	return r.how != superseded || s.format >= storage.FormatSuperseded
+	return r.how != endSuperseded || s.format >= storage.FormatSuperseded
 }
 
 // outdated reports whether the group of r has a newer request.
@@ -187,7 +187,7 @@ func (s *State) supersedeHolders(r *request) {
 			s.revoke(e.r, r.group.tookOver())
 		} else {
 			e.r.reason = r.group.tookOver()
-			s.end(e.r, broken)
+			s.end(e.r, EndBroken)
 		}
 	}
 }

@@ -303,7 +303,7 @@ type Event struct {
 type Ended struct {
 	// Lease is the lease as it was. If it moved, the attachments up to Lease.Attach have lost it.
 	Lease *Lease
-	// Why is "released", "expired", "broken", "deleted" or "moved".
+	// Why is EndReleased, EndExpired, EndBroken, EndDeleted or EndMoved.
 	Why string
 	// Reason tells people why the lease was broken.
 	Reason string

@@ -185,7 +185,7 @@ func (m *model) handle(e Event) {
 	case e.Granted != nil:
 		m.note("  %s is granted", e.ID)
 		m.granted(m.dequeue(e.ID), *e.Granted)
-	case e.Ended != nil && e.Ended.Why != moved:
+	case e.Ended != nil && e.Ended.Why != EndMoved:
 		m.note("  %s is %s", e.Ended.Lease.ID, e.Ended.Why)
 		l := m.held[e.Ended.Lease.ID]
 		delete(m.held, l.ID)

@@ -38,12 +38,12 @@ func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseIn
 
 func (s *State) revokeWaiter(r *request, reason string) LeaseInfo {
 	l := *r.lease
-	how := removed
+	how := endRemoved
 	l.Revoked = true
 	l.RevokeReason = reason
 	l.Waited = s.now - r.arrival
 	if s.format < storage.FormatRemovedWaiters {
-		how = broken // A leader of an earlier format knows no other way to refuse a repetition with a reason.
+		how = EndBroken // A leader of an earlier format knows no other way to refuse a repetition with a reason.
 	}
 	s.endWaiter(r, how, reason, removedError(reason))
 	return LeaseInfo{Lease: l, EndsIn: Never}
