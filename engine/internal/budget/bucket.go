@@ -145,7 +145,9 @@ func (b *bucket) adopt(stored bucket, amount int64) {
 	} else {
 		stored.Balance = min(stored.Balance, b.rule.Capacity())
 	}
-	if stored.Until != b.Until { // The window is over, or the rule has another one or none.
+	// A quota whose window is over stays as it was stored, since refilled ends its top-up.
+	over := b.rule.isQuota() && stored.Until <= b.rule.ledger.calendar.date(b.At)
+	if stored.Until != b.Until && !over { // The rule has another window, or none.
 		stored.TopUp = 0
 	}
 	if stored.Fraction >= uint64(b.rule.Per) {
