@@ -1,22 +1,23 @@
 package semaphore
 
 import (
-	"cmp"
 	"time"
+
+	"github.com/tidwall/btree"
 )
 
 // This file tells waiters when the cause of their wait has changed, and decides no grant. Say the first waiter of a
 // full semaphore has heard "paused", and an operator resumes the semaphore. The waiter's position stays the same, so
 // position.go sends nothing.
 //
-// Nearly any change can alter a cause, and so can time alone. So nothing announces it. Instead each queue is checked
+// Nearly any change can alter a cause, and so can time alone. So nothing announces it. Instead all queues are checked
 // every two seconds, and only those waiters get a message whose cause differs from the one that they heard last.
 
 const (
-	// causeCheckInterval is the time from the end of one check of a queue to the start of the next.
+	// causeCheckInterval is the time from the end of one check to the start of the next.
 	causeCheckInterval = 2 * time.Second
-	// causeSlicePause bounds the work for a long queue to 25,000 waiters a second. It is longer than slicePause, because
-	// the checks never end.
+	// causeSlicePause bounds the work to 25,000 waiters a second. It is longer than slicePause, because the checks go on
+	// for as long as anybody waits.
 	causeSlicePause = 10 * time.Millisecond
 )
 
@@ -25,49 +26,69 @@ type cause struct{ name, semaphore, budget string }
 
 func causeOf(o Obstacle) cause { return cause{name: o.Cause, semaphore: o.Semaphore, budget: o.Budget} }
 
-// causeCheck is the recurring check of one queue. It takes sliceMax waiters at a time.
+// causeCheck is the recurring pass over all queues. It takes sliceMax waiters at a time.
 type causeCheck struct {
-	alarm alarm
-	// next is where the check goes on. It is zero between two checks.
-	next entry
+	// queued has the semaphores that have waiters, by name.
+	queued btree.Map[string, *semaphore]
+	// at is when the next slice is due. It is Never while nobody waits.
+	at time.Duration
+	// nextSemaphore and nextWaiter are where the pass goes on. nextSemaphore is "" between two passes.
+	nextSemaphore string
+	nextWaiter    entry
 }
 
-// startCauseChecks begins the checks of a new queue. Stop their alarm when the queue is empty.
+// startCauseChecks includes a new queue in the checks.
 func (s *State) startCauseChecks(sem *semaphore) {
-	check := &sem.queue.causes
-	check.alarm.fire = func() { s.causesDue = append(s.causesDue, sem) }
-	s.setAlarm(&check.alarm, s.now+causeCheckInterval)
+	s.causes.queued.Set(sem.name, sem)
+	s.causes.at = min(s.causes.at, s.now+causeCheckInterval)
 }
 
-// checkDueCauses runs the checks whose alarms have fired. Call it after all alarms that are due. Otherwise a queue
-// whose budget has just refilled would be found without a cause, in the instant before its next grant.
-func (s *State) checkDueCauses() {
-	for _, sem := range s.causesDue {
-		if sem.queue != emptyQueue {
-			s.checkCauses(sem)
-		}
+// stopCauseChecks takes an empty queue out of the checks.
+func (s *State) stopCauseChecks(sem *semaphore) {
+	s.causes.queued.Delete(sem.name)
+	if s.causes.queued.Len() == 0 {
+		s.causes = causeCheck{at: Never}
 	}
-	s.causesDue = nil
 }
 
-// checkCauses checks the next slice of a queue, and sets the alarm again.
-func (s *State) checkCauses(sem *semaphore) {
-	check := &sem.queue.causes
-	from := cmp.Or(check.next, front)
-	check.next = entry{}
-	pause := causeCheckInterval
+// checkDueCauses checks the next slice, if that is due. Call it after all alarms that are due. Otherwise a queue whose
+// budget has just refilled would be found without a cause, in the instant before its next grant.
+func (s *State) checkDueCauses() {
+	check := &s.causes
+	if check.at > s.now {
+		return
+	}
+	firstSemaphore, firstWaiter := check.nextSemaphore, check.nextWaiter
+	check.nextSemaphore, check.nextWaiter = "", entry{}
+	check.at = s.now + causeCheckInterval
 	left := sliceMax
-	sem.queue.present.Ascend(from, func(e entry) bool {
+	// take counts one more waiter for this slice. If the slice is full, it has the next one begin there.
+	take := func(sem *semaphore, e entry) bool {
 		if left == 0 {
-			check.next = e
-			pause = causeSlicePause
+			check.nextSemaphore, check.nextWaiter = sem.name, e
+			check.at = s.now + causeSlicePause
 			return false
 		}
 		left--
-		if e.r.blockedAt() == sem && causeOf(s.obstacle(sem, e.r)) != e.r.waiter.toldCause {
-			s.tellPosition(e.r)
-		}
 		return true
+	}
+	check.queued.Ascend(firstSemaphore, func(name string, sem *semaphore) bool {
+		if sem.queue.present.Len() == 0 { // All its waiters are away, but there may be any number of such queues.
+			return take(sem, front)
+		}
+		from := front
+		if name == firstSemaphore {
+			from = firstWaiter
+		}
+		sem.queue.present.Ascend(from, func(e entry) bool {
+			if !take(sem, e) {
+				return false
+			}
+			if e.r.blockedAt() == sem && causeOf(s.obstacle(sem, e.r)) != e.r.waiter.toldCause {
+				s.tellPosition(e.r)
+			}
+			return true
+		})
+		return check.nextSemaphore == ""
 	})
-	s.setAlarm(&check.alarm, s.now+pause)
 }

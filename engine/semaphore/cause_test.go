@@ -100,3 +100,47 @@ func TestAllWaitersOfALongQueueHearOfAPause(t *testing.T) {
 		}
 	}
 }
+
+func TestManyShortQueuesAreCheckedInSlices(t *testing.T) {
+	t.Parallel()
+	const queues = 2*sliceMax + 1
+	for name, gap := range map[string]time.Duration{"they began together": 0, "they began one by one": time.Microsecond} {
+		t.Run(name, func(t *testing.T) {
+			s := New(queues)
+			now := time.Hour
+			for i := range queues {
+				now += gap
+				wants := []Want{{Semaphore: fmt.Sprint("db", i), Permits: 1}}
+				s.Acquire(now, Acquire{ID: fmt.Sprint("holder", i), Wants: wants, Limit: 1})
+				s.Acquire(now, Acquire{ID: fmt.Sprint("waiter", i), Wants: wants, Wait: time.Hour})
+			}
+			s.Take()
+			s.Rest(now + time.Minute) // This changes the cause of every wait.
+
+			var toldPerWakeUp []int
+			for s.Next() < now+3*time.Second {
+				s.Expire(s.Next())
+				_, events := s.Take()
+				if len(events) > 0 {
+					toldPerWakeUp = append(toldPerWakeUp, len(events))
+				}
+			}
+
+			if want := []int{sliceMax, sliceMax, 1}; !slices.Equal(toldPerWakeUp, want) {
+				t.Errorf("waiters told at each wake-up: got %v, want %v", toldPerWakeUp, want)
+			}
+		})
+	}
+}
+
+func TestNoCausesAreCheckedWhileNobodyWaits(t *testing.T) {
+	t.Parallel()
+	w := newScripted()
+	w.do(t, "put db limit=1 ttl=1h", "h: acquire db", "w: acquire db wait=5s")
+
+	w.do(t, "after 2m")
+
+	if idle := w.Next() - w.now; idle <= causeCheckInterval {
+		t.Errorf("got the next wake-up in %v, want none before the lease ends", idle)
+	}
+}

@@ -16,7 +16,7 @@ var bookkeeping = map[string][]string{
 		"wakeSparing", "chooseShareOrder", "change", "changeUsage", "changeSemaphore", "Redefine",
 		"balanceChanged", "endPromotion", "keepPromotion", "expirePromotions", "reserveForPromoted", "requeue",
 		"addTopUpKey", "trimTopUpKeys", "dropTopUpKey", "dropAllTopUpKeys",
-		"startCauseChecks", "checkDueCauses",
+		"startCauseChecks", "stopCauseChecks", "checkDueCauses",
 	},
 	"../internal/budget": {"markChanged", "OnChange", "keep", "queueRecord"},
 }

@@ -104,7 +104,6 @@ type queue struct {
 
 	demand demand
 	update positionUpdate
-	causes causeCheck
 }
 
 // emptyQueue is the queue of every semaphore without waiters, so that those need no memory for one. It is never
@@ -192,7 +191,7 @@ func (s *State) dequeue(r *request) {
 		s.uncountWaiter(sem, r)
 		sem.queue.setOf(r).Delete(r.waiter.entry)
 		if sem.queue.len() == 0 {
-			s.stopAlarm(&sem.queue.causes.alarm)
+			s.stopCauseChecks(sem)
 			sem.queue = emptyQueue
 		} else {
 			s.schedulePositionUpdate(sem)

@@ -93,8 +93,7 @@ type State struct {
 	alarms   *btree.BTreeG[*alarm]
 	// pending has the semaphores at which a waiter may be served now. See markPending.
 	pending []*semaphore
-	// causesDue has the semaphores for checkDueCauses. It is empty outside Expire.
-	causesDue []*semaphore
+	causes  causeCheck
 
 	// fence is the last fence that was given out.
 	fence int64
@@ -118,6 +117,7 @@ func New(maxCreated int) *State {
 		subqueues: map[string]*subqueue{},
 		bundles:   map[string]*bundle{},
 		alarms:    newTree(earlier),
+		causes:    causeCheck{at: Never},
 	}
 	s.deletedRevs = map[string]int64{}
 	s.tombstoneMemory = overload.PartOf(&s.memory)
@@ -221,7 +221,7 @@ func (s *State) Expire(now time.Duration) {
 
 // Next returns when Expire has something to do; Never if nothing is to come.
 func (s *State) Next() time.Duration {
-	next := min(s.tombstones.Next(), s.nextLedgerWork())
+	next := min(s.tombstones.Next(), s.nextLedgerWork(), s.causes.at)
 	if a, ok := s.alarms.Min(); ok {
 		next = min(next, a.at)
 	}
