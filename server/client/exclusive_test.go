@@ -3,10 +3,12 @@ package client_test
 import (
 	"context"
 	"errors"
+	"strconv"
 	"testing"
 	"time"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/callopt"
 )
 
 func TestALiveHolderKeepsItsExclusiveKey(t *testing.T) {
@@ -99,4 +101,33 @@ func TestTheLateReleaseOfAFormerHolderLeavesItsSuccessorAlone(t *testing.T) {
 			})
 		})
 	}
+}
+
+// This is what permitd run does if it gets SIGTERM while it waits for its permits.
+func TestAnInterruptionThatCrossesTheGrantLeavesTheKeyFree(t *testing.T) {
+	t.Parallel()
+	request := client.Request{Limit: 1, TTL: time.Hour, Key: "k", ExclusiveKey: true, Wait: time.Minute}
+	inWorld(t, func(w *world) {
+		replacement := w.connected("anna", "b")
+		// Each round is interrupted later, from before the request reaches a server until after the grant has arrived.
+		granted := false
+		for delay := time.Duration(0); !granted; delay += latency / 2 {
+			name := "db-" + strconv.Itoa(int(delay))
+			request.Key = name
+			first := w.connected("anna", "a")
+			ctx, interrupt := context.WithCancelCause(w.t.Context())
+			time.AfterFunc(delay, func() { interrupt(callopt.ErrUnfinished) })
+			_, err := first.Acquire(ctx, name, request)
+			granted = err == nil
+			<-ctx.Done()
+			first.Close()
+
+			lease, err := replacement.Acquire(w.t.Context(), name, request)
+
+			if err != nil {
+				w.t.Fatalf("the replacement of a call that was interrupted after %v: got %v, want a lease", delay, err)
+			}
+			w.must(nil, lease.Release())
+		}
+	})
 }

@@ -194,6 +194,7 @@ func TestAllClientsBehaveAlike(t *testing.T) {
 		{"stop working before the next holder starts when cut off", timed, stopWhenCutOff},
 		{"keep a revoked lease until the work has stopped", timed, keepRevokedLease},
 		{"wait for the holder that they supersede", timed, awaitSuperseded},
+		{"send only their own wait again after they have superseded a holder", library | timed, resendOwnWait},
 		{"get the same lease when a grant was lost", library, recoverLostGrant},
 		{"discard a grant that is read after its end", library | timed, discardStaleGrant},
 		{"keep a short lease through a short outage", timed, surviveShortOutage},

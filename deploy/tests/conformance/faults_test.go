@@ -164,6 +164,34 @@ func awaitSuperseded(t *testing.T, a *actor) {
 	judgeWork(t, file, 1, 2)
 }
 
+// The second tab reconnects while the first may still take ten minutes to stop. Ben came earlier, and keeps his turn.
+func resendOwnWait(t *testing.T, a *actor) {
+	s := start(t, "--data", ":memory:")
+	l := s.link(0)
+	a.connect("tab1", s.url, "")
+	a.connect("ben", s.url, "")
+	a.connect("tab2", l.url, "")
+	edit := request{Limit: 1, TTL: "600000ms", Wait: "2000ms", Supersede: "edit", SupersedeHolders: true}
+	tab1 := a.ask(order{Do: "acquire", Client: "tab1", Semaphore: "doc", Request: edit, Work: workFile(t), Linger: true})
+	tab1.expect("granted")
+	ben := a.request("ben", "doc", request{TTL: edit.TTL})
+	ben.expect("waiting")
+	tab2 := a.request("tab2", "doc", edit)
+	tab1.expect("stopping")
+	tab2.expect("waiting")
+	l.cut()
+	tab2.expect("unreachable")
+	l.restore()
+	tab2.expect("waiting")
+
+	a.order(order{Do: "release", As: tab1.as})
+
+	tab1.expect("lost")
+	ben.expect("granted")
+	tab2.failsAs("no_permit")
+	ben.release()
+}
+
 func recoverLostGrant(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	l := s.link(0)

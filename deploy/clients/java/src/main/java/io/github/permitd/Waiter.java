@@ -93,7 +93,7 @@ final class Waiter<R> {
       return;
     }
     Map<String, Object> message = new HashMap<>(fields);
-    long wait = Math.min((long) Math.ceil(deadline - Clock.now()), request.waitOf(consumes).toMillis());
+    long wait = request.waitOf(consumes).toMillis() - (long) (Clock.now() - began); // without an extension by revoking_ms
     message.put("wait", Math.max(wait, request.waitOf(consumes).isZero() ? 0 : 1) + "ms");
     if (!channel.features.contains("budgets")) {
       message.remove("cost");
