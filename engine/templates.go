@@ -81,3 +81,14 @@ func (e *Engine) SetPausedWith(
 	})
 	return s, s.Name != "", err
 }
+
+// Exceptions is like Semaphores, but lists only those that are declared, or were paused or resumed by name.
+func (e *Engine) Exceptions(
+	ctx context.Context, prefix, after string, count int,
+) (list []Semaphore, more bool, err error) {
+	p, err := do(ctx, e, false, func(l *leader, now time.Duration) (p page[Semaphore], _ error) {
+		p.list, p.more = l.state.Exceptions(now, prefix, after, count)
+		return p, nil
+	})
+	return p.list, p.more, err
+}

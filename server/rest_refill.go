@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"net/http"
+	"slices"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/lint"
 )
 
 // refillRequest says which balances to fill. Without fields: all of the semaphore and of its shares.
@@ -81,6 +83,16 @@ func (s *Server) refillTemplate(w http.ResponseWriter, r *http.Request, who *pri
 	}
 	s.acted(r, who, event{Type: "budgets_refilled", Template: pattern, Reason: q.String()})
 	answer := templateOf(&filled)
-	answer.Warnings = warnOfIgnoredKey(r, "a refill")
+	answer.Warnings = append(warnOfIgnoredKey(r, "a refill"), s.warnOfUnfilled(who, pattern)...)
 	return sendJSON(w, http.StatusOK, answer)
+}
+
+// warnOfUnfilled names the templates and declared semaphores with budgets that the refill of a template has missed.
+func (s *Server) warnOfUnfilled(who *principal, pattern string) []string {
+	found, _ := s.exceptionsTo(pattern) // The refill is done, so its answer must not fail for a warning.
+	found = found.filter(func(d *rules.Definition) bool {
+		return len(d.LimitsOrNone().Budgets)+len(d.LimitsOrNone().ShareBudgets) > 0
+	})
+	names := namesFor(who, slices.Concat(found.inner, found.overlapping), found.declared())
+	return lint.Missed("refill", pattern, names)
 }

@@ -37,3 +37,18 @@ func TestALeaseThatNeverExpiresHasNoValidity(t *testing.T) {
 
 	lacks(t, renewed, "validity_ms", "warnings")
 }
+
+func TestARenewalWarnsThatItCannotShortenALeaseThatAConnectionKeeps(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	w := s.open()
+	w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"30m"}`)
+	lease := w.expect("granted")["lease"].(string)
+
+	shorter := s.answers(200, "POST", "/v1/renew", "ttl=1m&lease="+lease)
+	longer := s.answers(200, "POST", "/v1/renew", "ttl=1h&lease="+lease)
+
+	contains(t, shorter, `"ttl_ms":1800000`, "the TTL was not shortened, because a connection keeps the lease")
+	contains(t, longer, `"ttl_ms":3600000`)
+	lacks(t, longer, "warnings")
+}

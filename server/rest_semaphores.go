@@ -100,6 +100,11 @@ func warningsOf(
 	if after.Status.Emptied {
 		warnings = append(warnings, lint.Emptied(after.Name, template))
 	}
+	noLeaseExpires := after.Status.Leases > 0 && after.Status.NextEnd == 0
+	if holdMax := after.Definition.HoldMax; noLeaseExpires && holdMax > 0 && holdMax != before.Definition.HoldMax {
+		warnings = append(warnings,
+			"hold_max does not end the leases of "+after.Name+", because they never expire; permitd revoke does")
+	}
 	status := limitsStatusOf(before)
 	left := lint.WithoutTopUps(status.Balances, status.TopUps)
 	warnings = append(warnings, lint.Forgotten(after.Name, old, next, left)...)

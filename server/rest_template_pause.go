@@ -27,7 +27,7 @@ type exceptions struct {
 	semaphores []engine.Semaphore
 }
 
-// exceptionsTo returns the exceptions to a template. It reads all semaphores in memory that begin like the pattern.
+// exceptionsTo returns the exceptions to a template.
 func (s *Server) exceptionsTo(pattern string) (exceptions, error) {
 	templates, err := s.engine.Templates(s.ctx)
 	if err != nil {
@@ -49,7 +49,7 @@ func (s *Server) exceptionsTo(pattern string) (exceptions, error) {
 	const pageSize = 250
 	prefix, _, _ := strings.Cut(pattern, "*")
 	for after := ""; ; {
-		page, more, err := s.engine.Semaphores(s.ctx, prefix, after, pageSize)
+		page, more, err := s.engine.Exceptions(s.ctx, prefix, after, pageSize)
 		for _, sem := range page {
 			differs := sem.Declared || sem.Definition.Paused != templatePaused[sem.Template]
 			if differs && rules.Matches(pattern, sem.Name) {
@@ -72,6 +72,11 @@ func (e exceptions) filter(keep func(*engine.Definition) bool) exceptions {
 		overlapping: slices.DeleteFunc(slices.Clone(e.overlapping), dropTemplate),
 		semaphores:  slices.DeleteFunc(slices.Clone(e.semaphores), dropSemaphore),
 	}
+}
+
+// declared returns the semaphores that have a definition of their own, rather than only a pause.
+func (e exceptions) declared() []engine.Semaphore {
+	return slices.DeleteFunc(slices.Clone(e.semaphores), func(sem engine.Semaphore) bool { return !sem.Declared })
 }
 
 // missedByPause returns the exceptions that a pause of the template leaves granting, or that a resume leaves paused.
@@ -198,6 +203,9 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 	err := f.apply()
 	for try := 1; try < patchTries && errors.Is(err, errRevMismatch); try++ {
 		err = f.apply()
+	}
+	if errors.Is(err, errRevMismatch) {
+		err = errRevMismatch // The engine's error has a name, which the token may lack the right to read.
 	}
 	if err != nil && len(f.result.Changed) == 0 {
 		return err

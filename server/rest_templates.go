@@ -223,7 +223,7 @@ func (s *Server) warnOfExceptions(
 	if setsPause {
 		warnings = found.pauseWarnings(who, pattern, after.Paused)
 	}
-	found.semaphores = slices.DeleteFunc(found.semaphores, func(sem engine.Semaphore) bool { return !sem.Declared })
+	found.semaphores = found.declared()
 	if endsTrial {
 		found = found.filter(func(d *engine.Definition) bool { return d.ObserveOnly })
 		var names []string
@@ -235,7 +235,7 @@ func (s *Server) warnOfExceptions(
 	}
 	if endsTrial || edits {
 		names := namesFor(who, slices.Concat(found.inner, found.overlapping), found.semaphores)
-		warnings = append(warnings, lint.EditMissed(pattern, names)...)
+		warnings = append(warnings, lint.Missed("change", pattern, names)...)
 	}
 	return warnings
 }

@@ -64,6 +64,9 @@ func audit(s *State, records map[string]string) error {
 		}
 		return true
 	})
+	if err := auditExceptions(s, semaphores); err != nil {
+		return err
+	}
 	if s.Next() > s.now { // otherwise the leader calls Expire at once, and the audit after that call counts
 		if err := recomputeQueues(s, semaphores); err != nil {
 			return err

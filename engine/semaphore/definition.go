@@ -77,6 +77,7 @@ func (s *State) Put(
 		sem.template = ""
 		sem.orphaned = false
 		sem.ownPause = nil
+		s.indexException(sem)
 		sem.created.Release()
 		s.referTo(sem, nil)
 	}
@@ -195,6 +196,7 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 	hasState := func() bool { return sem.busy() || sem.budgets.FullAt() > s.now || s.firstShareBalance(name) != nil }
 	if sem.declared && !breaking && hasState() && s.templates.match(name) != nil {
 		sem.declared = false
+		s.indexException(sem)
 		sem.generation = -1
 		sem.created = s.created.Charge(sem.creator, 1)
 		s.applyTemplates(sem)

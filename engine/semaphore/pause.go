@@ -66,6 +66,7 @@ func (s *State) SetPausedWith(
 	if sem.def.Paused != paused || becomesOwnPause || pause != sem.def.Pause {
 		sem.rev++
 		sem.ownPause = &paused
+		s.indexException(sem)
 		sem.changedAt = at
 		sem.changedBy = by
 		sem.usedAt = s.now
@@ -90,6 +91,7 @@ func (s *State) inherited(sem *semaphore, t *Template) Definition {
 		d.Paused, d.Pause = *sem.ownPause, sem.def.Pause
 	default:
 		sem.ownPause = nil
+		s.indexException(sem)
 		s.changeSemaphore(sem)
 	}
 	return d

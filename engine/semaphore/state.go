@@ -58,6 +58,8 @@ type State struct {
 	refusalSize int
 
 	semaphores btree.Map[string, *semaphore]
+	// exceptions has those of the semaphores for which isException is true.
+	exceptions btree.Map[string, *semaphore]
 	// requests has each request by the ID of its lease, and by that of its latest call.
 	requests map[string]*request
 	// firstIDs has requests by request.firstID, so that an operator can name a waiter that polls.

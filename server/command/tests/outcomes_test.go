@@ -18,6 +18,12 @@ import (
 func TestAChangeWarnsOfWhatItMissesOrTakesAway(t *testing.T) {
 	t.Parallel()
 	const tenants = "create api 5 --share-by t --share-budget *:tokens=9/s --share-quota *:requests=99/day"
+	const module = "../../../policies/guests/c/gold.wasm"
+	code, err := os.ReadFile(module)
+	if err != nil {
+		t.Fatal(err)
+	}
+	version := sha256Hex(string(code))[:8]
 	cases := []struct {
 		name    string
 		setUp   []string
@@ -67,6 +73,43 @@ func TestAChangeWarnsOfWhatItMissesOrTakesAway(t *testing.T) {
 		{
 			name: "lower rate above its burst", setUp: []string{"create api --rate 500/1m,burst=5"},
 			command: "edit api --rate 10/1m",
+		},
+		{
+			name: "refill of a template with exceptions", command: "template refill t/*",
+			setUp: []string{
+				"template put t/* --rate 1/s", "template put t/eu/* --rate 1/s", "create t/db --rate 1/s",
+				"create t/lock 1", "pause t/own",
+			},
+			want: "the refill of t/* does not reach what has a definition of its own: the template t/eu/*, t/db\n",
+		},
+		{
+			name: "refill of everything", command: "refill --all",
+			setUp: []string{"template put t/* --rate 1/s", "create t/db --rate 1/s"},
+		},
+		{
+			name: "hold_max for a lease that never expires", setUp: []string{"create db 1", "acquire db --ttl 0"},
+			command: "edit db --hold-max 1h", want: "hold_max does not end the leases of db, because they never expire",
+		},
+		{
+			name: "hold_max for a lease that expires", setUp: []string{"create db 1", "acquire db --ttl 1h"},
+			command: "edit db --hold-max 1h",
+		},
+		{
+			name: "other policy with the old configuration", command: "template edit t/* --policy other",
+			setUp: []string{
+				"policy put gold " + module, "policy put other " + module,
+				"template put t/* 1", "policy bind t/* gold --config 7",
+			},
+			want: "t/* keeps the configuration that it had for gold",
+		},
+		{
+			name: "same policy without its pin", command: "edit db --policy gold",
+			setUp: []string{"policy put gold " + module, "create db 1", "policy bind db gold --version " + version},
+			want:  "db is no longer pinned to the version " + version + " of gold",
+		},
+		{
+			name: "first policy", setUp: []string{"policy put gold " + module, "create db 1"},
+			command: "edit db --policy gold",
 		},
 		{
 			name: "delete of a paused exception", setUp: []string{"template put t/* 1", "create t/db 1", "pause t/db"},

@@ -96,10 +96,12 @@ func PauseMissed(pattern string, paused bool, within, overlapping Names) (warnin
 	return warnings
 }
 
-// EditMissed returns the warning for an edit of a template, if some names of its pattern have another definition.
-func EditMissed(pattern string, others Names) []string {
+// Missed returns the warning for an action on a template, such as "refill", if some of its names have another
+// definition.
+func Missed(action, pattern string, others Names) []string {
 	if others.String() == "" {
 		return nil
 	}
-	return []string{fmt.Sprintf("the change of %s does not reach what has a definition of its own: %s", pattern, others)}
+	const text = "the %s of %s does not reach what has a definition of its own: %s"
+	return []string{fmt.Sprintf(text, action, pattern, others)}
 }

@@ -31,11 +31,39 @@ func editCommand(
 			return fmt.Errorf("nothing to change; %s --help lists the settings", cmd.CommandPath())
 		}
 		return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-			return patch(ctx, cmd, c, args[0], fields)
+			warnings := policyWarnings(ctx, c, args[0], fields)
+			if err := patch(ctx, cmd, c, args[0], fields); err != nil {
+				return err
+			}
+			warnAll(cmd, warnings)
+			return nil
 		})
 	}
 	r.AddOutputFlags(cmd)
 	return cmd
+}
+
+// policyWarnings returns what --policy is about to do to the binding of a semaphore or a template, besides naming the
+// policy. It returns nothing if the token may not read the binding.
+func policyWarnings(ctx context.Context, c *client.Client, name string, fields definitionFields) []string {
+	next, binds := fields["policy"].(map[string]any)
+	if !binds {
+		return nil
+	}
+	s, _ := c.Semaphore(ctx, name)
+	old := s.Definition.Policy
+	if t, err := c.Template(ctx, name); err == nil && !s.Declared {
+		old = t.Definition.Policy
+	}
+	switch {
+	case old == nil:
+	case old.Name == next["name"] && old.Version != "":
+		return []string{fmt.Sprintf("%s is no longer pinned to the version %.8s of %s", name, old.Version, old.Name)}
+	case old.Name != next["name"] && old.Config != "":
+		const text = "%s keeps the configuration that it had for %s; permitd policy bind replaces it"
+		return []string{fmt.Sprintf(text, name, old.Name)}
+	}
+	return nil
 }
 
 // NewEdit returns the command permitd edit.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"slices"
 	"strings"
 	"time"
@@ -90,6 +91,8 @@ func NewRefill() *cobra.Command {
 		case all == (len(args) > 0), all && (cmd.Flags().Changed("share") || cmd.Flags().Changed("common")):
 			return errors.New("name a semaphore, or pass --all without NAME, --share and --common")
 		case all:
+			// The refill of a template warns of the names that it misses, but refillAll fills those too.
+			r.Log = slog.New(slog.DiscardHandler)
 			return r.CallServer(cmd, refillAllTimeout, func(ctx context.Context, c *client.Client) error {
 				return refillAll(ctx, r, cmd.OutOrStdout(), c)
 			})

@@ -1,0 +1,42 @@
+package semaphore
+
+import (
+	"strings"
+	"time"
+)
+
+// A template may have 100,000 names, of which a few are declared or were paused or resumed by name. Each change of the
+// template warns of those few, so they have an index.
+
+// isException reports whether a change of a template may fail to reach a semaphore that matches its pattern.
+func (sem *semaphore) isException() bool { return sem.declared || sem.ownPause != nil }
+
+// indexException must be called after a change of declared or ownPause in a semaphore of the state.
+func (s *State) indexException(sem *semaphore) {
+	if sem.isException() {
+		s.exceptions.Set(sem.name, sem)
+	} else {
+		s.exceptions.Delete(sem.name)
+	}
+}
+
+// Exceptions is like Semaphores, but lists only those that are declared, or were paused or resumed by name. Its cost
+// does not depend on the number of other names. count must be at least 1.
+func (s *State) Exceptions(now time.Duration, prefix, after string, count int) (list []Semaphore, more bool) {
+	s.Expire(now)
+	var page []*semaphore
+	s.exceptions.Ascend(max(prefix, after), func(name string, sem *semaphore) bool {
+		if !strings.HasPrefix(name, prefix) {
+			return false
+		}
+		if name != after {
+			page = append(page, sem)
+		}
+		return len(page) <= count
+	})
+	for _, sem := range page[:min(count, len(page))] {
+		s.applyTemplates(sem) // It may change the index, so it cannot run during Ascend.
+		list = append(list, s.describe(sem))
+	}
+	return list, len(page) > count
+}

@@ -1,0 +1,58 @@
+package semaphore
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+)
+
+// auditExceptions returns an error if the index of exceptions lacks one of these semaphores, or has one too many.
+func auditExceptions(s *State, semaphores []*semaphore) error {
+	for _, sem := range semaphores {
+		_, indexed := s.exceptions.Get(sem.name)
+		if want := sem.declared || sem.ownPause != nil; indexed != want {
+			return fmt.Errorf("%s is in the index of exceptions: got %t, want %t", sem.name, indexed, want)
+		}
+	}
+	for _, sem := range s.exceptions.Values() {
+		if present, _ := s.semaphores.Get(sem.name); present != sem {
+			return fmt.Errorf("the index of exceptions has %s, which is gone", sem.name)
+		}
+	}
+	return nil
+}
+
+func TestExceptionsAreListedInPagesAfterAFailover(t *testing.T) {
+	t.Parallel()
+	w, at := newScripted(), time.UnixMilli(1000)
+	check := func(_ any, _ bool, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	w.SetFormat(6)
+	check(w.PutTemplate(w.now, at, "t/*", Definition{Limit: 1}, Condition{}, "ops"))
+	for _, name := range []string{"a", "t/a", "t/d", "z"} {
+		check(w.Put(w.now, at, name, Definition{Limit: 1}, Condition{}, "ops"))
+	}
+	check(w.SetPaused(w.now, at, "t/b", true, Condition{}, "ops"))
+	check(w.SetPaused(w.now, at, "t/c", true, Condition{}, "ops"))
+	check(w.SetPaused(w.now, at, "t/c", false, Condition{}, "ops"))
+	w.do(t, "new leader")
+
+	first, moreAfterFirst := w.Exceptions(w.now, "t/", "", 2)
+	second, moreAfterSecond := w.Exceptions(w.now, "t/", "t/b", 2)
+
+	var got []string
+	for _, sem := range slices.Concat(first, second) {
+		got = append(got, sem.Name)
+	}
+	if want := []string{"t/a", "t/b", "t/d"}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+	if !moreAfterFirst || moreAfterSecond {
+		t.Errorf("got more %t and %t, want true and false", moreAfterFirst, moreAfterSecond)
+	}
+}
