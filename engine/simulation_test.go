@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -15,10 +14,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-var (
-	simSeeds = flag.Int("sim.seeds", testenv.Seeds(30), "how many seeds of the simulation to run")
-	simSeed  = flag.Uint64("sim.seed", 0, "run this seed of the simulation alone")
-)
+var simSeeds = testenv.SeedFlags("./engine", 1, testenv.Seeds(30))
 
 // The simulation runs three replicas on three nodes in virtual time. Clients take permits over all replicas while nodes are emptied,
 // restarted with old memory and cut off, and replicas are killed, restarted, frozen and cut off.
@@ -30,22 +26,9 @@ func TestSimulation(t *testing.T) {
 }
 
 func eachSeed(t *testing.T, simulate func(t *testing.T, seed uint64)) {
-	seeds := make([]uint64, 0, *simSeeds)
-	for i := range *simSeeds {
-		seeds = append(seeds, uint64(i+1))
-	}
-	if *simSeed != 0 {
-		seeds = []uint64{*simSeed}
-	}
-	for _, seed := range seeds {
-		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) { simulate(t, seed) })
-			if t.Failed() {
-				t.Log("The seed does not fix the order of goroutines, so this may fail only in some runs:")
-				t.Logf("go test -count=100 -run TestSimulation ./engine -sim.seed=%d", seed)
-			}
-		})
-	}
+	simSeeds.Run(t, func(t *testing.T, seed uint64) {
+		testenv.VirtualTime(t, func(t *testing.T) { simulate(t, seed) })
+	})
 }
 
 const (

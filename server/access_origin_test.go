@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func TestHostsAreServedAsAllowed(t *testing.T) {
@@ -42,9 +44,9 @@ func TestHostsAreServedAsAllowed(t *testing.T) {
 
 func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 	t.Parallel()
-	logged := &logLines{}
+	logged := &testio.Buffer{}
 	s := serve(t, func(c *Config) {
-		c.AllowOrigins, c.LocalOnly, c.Log = []string{"https://App.example:443", "tauri://localhost", "chrome-extension://abc/"}, false, logged.logger()
+		c.AllowOrigins, c.LocalOnly, c.Log = []string{"https://App.example:443", "tauri://localhost", "chrome-extension://abc/"}, false, logged.Logger()
 	})
 	for _, test := range []struct {
 		origin, host   string

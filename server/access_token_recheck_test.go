@@ -24,6 +24,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // tokenEnd is a way in which the token of a user of db stops being enough.
@@ -283,7 +284,7 @@ func (w interruptedUpgrade) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 
 func TestAReplicaIsRefusedIfTheSecretIsReplacedDuringItsUpgrade(t *testing.T) {
 	t.Parallel()
-	var log logLines
+	var log testio.Buffer
 	s := serve(t, func(c *Config) {
 		c.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	})

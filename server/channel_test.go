@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -16,6 +14,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/auth"
 )
@@ -341,47 +340,21 @@ func TestAClientThatAnswersPingsStays(t *testing.T) {
 	})
 }
 
-// failing is a node that can be made to fail.
-type failing struct {
-	engine.Node
-	down atomic.Bool
-}
-
 var errDown = errors.New("the disk is full")
-
-func (f *failing) Connect(ctx context.Context) (quorum.Conn, error) {
-	if f.down.Load() {
-		return nil, errDown
-	}
-	conn, err := f.Node.Connect(ctx)
-	return &failingConn{conn, f}, err
-}
-
-type failingConn struct {
-	quorum.Conn
-	node *failing
-}
-
-func (c *failingConn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.Last, batch []quorum.Entry) error {
-	if c.node.down.Load() {
-		return errDown
-	}
-	return c.Conn.Write(ctx, p, prev, last, batch)
-}
 
 func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		start := time.Now()
-		node := &failing{Node: quorum.NewMemory("memory")}
-		l := &pipes{make(chan net.Conn), make(chan struct{})}
-		s := serveAt(t, l, l.dial, []engine.Node{node}, func(c *Config) {
+		node := quorumtest.NewWire(quorum.NewMemory("memory"))
+		l := listenOnPipe()
+		s := serveAt(t, l, l.Dial, []engine.Node{node}, func(c *Config) {
 			c.Engine.Now = func() time.Duration { return time.Since(start) + time.Second }
 		})
 		holder, idle := s.open(), s.open()
 		holder.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"10m"}`)
 		holder.expect("granted")
-		node.down.Store(true)
+		node.Set(quorumtest.FailWrites(errDown))
 		failed := time.Now()
 		var both sync.WaitGroup
 		for _, w := range []*wire{holder, idle} {
@@ -401,7 +374,7 @@ func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 			}
 		}
 		contains(t, s.answers(503, "POST", "/v1/nodes/recover", "without=memory"), errDown.Error())
-		node.down.Store(false)
+		node.Set(nil)
 		s.awaitOK("/readyz")
 		if st := s.status("db"); st.InUse != 1 {
 			t.Errorf("got %d permits in use, want 1", st.InUse)
@@ -415,11 +388,11 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 		start := time.Now()
 		now := func() time.Duration { return time.Since(start) + time.Second }
 		nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
-		l := &pipes{make(chan net.Conn), make(chan struct{})}
+		l := listenOnPipe()
 		// Without Advertise it never says that nobody reaches it, so it is not replaced.
-		leader := serveAt(t, l, l.dial, nodes, func(c *Config) { c.Engine.Now, c.Advertise, c.Engine.Announce = now, "", "http://127.0.0.1:1" })
+		leader := serveAt(t, l, l.Dial, nodes, func(c *Config) { c.Engine.Now, c.Advertise, c.Engine.Announce = now, "", "http://127.0.0.1:1" })
 		lease := leader.take("db", `{"limit":1,"ttl":"10m"}`)
-		l = &pipes{make(chan net.Conn), make(chan struct{})}
+		l = listenOnPipe()
 		s, err := New(Config{Engine: engine.Config{Nodes: nodes, Now: now}, Advertise: "127.0.0.1:2", LocalOnly: true})
 		if err != nil {
 			t.Fatal(err)
@@ -427,7 +400,7 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 		var served sync.WaitGroup
 		served.Go(func() { _ = s.Serve(l) })
 		time.Sleep(time.Second)
-		w := (&replica{s, t, "http://127.0.0.1:7707", l.dial}).open()
+		w := (&replica{s, t, "http://127.0.0.1:7707", l.Dial}).open()
 		w.send(`{"type":"release","ref":"1","lease":%q}`, lease)
 		hasFields(t, w.expect("refused"), message{"kind": kindNoLeader})
 		if err := s.Shutdown(t.Context()); err != nil {

@@ -3,14 +3,10 @@ package server
 import (
 	"bufio"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
 	"io"
-	"math/big"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -130,24 +126,15 @@ func TestARequestToALeaderThatHasVanishedEndsWithItsReign(t *testing.T) {
 }
 
 // selfSigned returns a certificate for permitd.example.
-func selfSigned(t *testing.T) tls.Certificate {
-	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{"permitd.example"}, NotAfter: time.Now().Add(time.Hour)}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
+func selfSigned() tls.Certificate {
+	template := &x509.Certificate{DNSNames: []string{"permitd.example"}, NotAfter: time.Now().Add(time.Hour)}
+	return testenv.NewCertificate(template, nil).TLS
 }
 
 func TestReplicasReachEachOtherOverTLS(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	own := selfSigned(t)
+	own := selfSigned()
 	leader, others := leading(t, replicas(t, 2, func(c *Config) {
 		c.TLS = &tls.Config{Certificates: []tls.Certificate{own}}
 	}))

@@ -2,7 +2,6 @@ package server
 
 import (
 	"io"
-	"net"
 	"net/http/httptest"
 	"strings"
 	"testing"
@@ -17,9 +16,9 @@ import (
 func TestOnlyALargeBodyWaitsForASlowUpload(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		l := &pipes{make(chan net.Conn), make(chan struct{})}
+		l := listenOnPipe()
 		small := func(c *Config) { c.MemoryLimit = 128 << 20 }
-		s := serveAt(t, l, l.dial, []engine.Node{quorum.NewMemory("memory")}, small)
+		s := serveAt(t, l, l.Dial, []engine.Node{quorum.NewMemory("memory")}, small)
 		s.answers(201, "PUT", "/v1/semaphores/db", "limit=1")
 		putChunked := func(body io.Reader) int {
 			r := httptest.NewRequest("PUT", "http://localhost/v1/semaphores/db", io.MultiReader(body))

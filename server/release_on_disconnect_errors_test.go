@@ -39,7 +39,7 @@ func serveOver(t *testing.T, overTLS bool, l net.Listener, dial dialFunc) *repli
 	s := serveAt(t, l, dial, []engine.Node{quorum.NewMemory("memory")}, func(c *Config) {
 		c.Engine.Now = func() time.Duration { return time.Since(start) + time.Second }
 		if overTLS {
-			c.TLS = &tls.Config{Certificates: []tls.Certificate{selfSigned(t)}, SessionTicketsDisabled: true}
+			c.TLS = &tls.Config{Certificates: []tls.Certificate{selfSigned()}, SessionTicketsDisabled: true}
 		}
 	})
 	if overTLS {
@@ -56,7 +56,7 @@ func serveEmbedded(t *testing.T, overTLS bool, l net.Listener, dial dialFunc) *r
 	s.url = "http://" + l.Addr().String()
 	s.dialContext = dial
 	if overTLS {
-		l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{selfSigned(t)}, SessionTicketsDisabled: true})
+		l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{selfSigned()}, SessionTicketsDisabled: true})
 		s.dialContext = withTLS(dial)
 	}
 	front := &httptest.Server{Listener: l, Config: &http.Server{Handler: s.Server}}
@@ -174,9 +174,9 @@ func TestALeaseEndsEarlyOnlyIfTheErrorsOfItsSocketProveAClose(t *testing.T) {
 			for transport, overTLS := range transports {
 				t.Run(name+"/"+kind+"/"+transport, func(t *testing.T) {
 					testenv.VirtualTime(t, func(t *testing.T) {
-						p := &pipes{accept: make(chan net.Conn), closed: make(chan struct{})}
+						p := listenOnPipe()
 						l := &faultyListener{Listener: p, fault: test.fault}
-						s := serveOver(t, overTLS, l, p.dial)
+						s := serveOver(t, overTLS, l, p.Dial)
 						hold(s)
 						granted := time.Now()
 						time.Sleep(time.Second)

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func TestConsumeIsARateLimitInOneCall(t *testing.T) {
@@ -66,8 +68,8 @@ func TestAConsumeOnTheChannelWaitsItsTurn(t *testing.T) {
 
 func TestWhatIsNotChargedIsToldAndCounted(t *testing.T) {
 	t.Parallel()
-	var log logLines
-	s := serve(t, func(c *Config) { c.Log = log.logger() })
+	var log testio.Buffer
+	s := serve(t, func(c *Config) { c.Log = log.Logger() })
 	s.answers(201, "PUT", db, `{"share_by":"tenant","budgets":{"tokens":{"rate":"1/24h","burst":1000}}}`)
 	var l lease
 	read(t, s.answers(200, "POST", db+"/acquire", "cost.token=5000&attr.tenant=acme"), &l)

@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // held is a hold stream as a test reads it.
@@ -210,48 +210,15 @@ func TestAClientThatLeavesBeforeItIsToldOfItsGrantHoldsNothing(t *testing.T) {
 	}
 }
 
-// pipes is a listener whose connections are made in memory, for synctest.
-type pipes struct {
-	accept chan net.Conn
-	closed chan struct{}
-}
-
-func (p *pipes) dial(ctx context.Context, _, _ string) (net.Conn, error) {
-	near, far := net.Pipe()
-	select {
-	case p.accept <- far:
-		return near, nil
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-}
-
-func (p *pipes) Accept() (net.Conn, error) {
-	select {
-	case c := <-p.accept:
-		return c, nil
-	case <-p.closed:
-		return nil, net.ErrClosed
-	}
-}
-
-func (p *pipes) Close() error {
-	select {
-	case <-p.closed:
-	default:
-		close(p.closed)
-	}
-	return nil
-}
-
-func (p *pipes) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 7707} }
+// listenOnPipe returns a listener for a server on virtual time.
+func listenOnPipe() *testio.PipeListener { return testio.NewPipeListener("127.0.0.1:7707") }
 
 // serveInBubble is serve with the time of a synctest bubble.
 func serveInBubble(t *testing.T, change ...func(*Config)) *replica {
 	t.Helper()
 	start := time.Now()
-	l := &pipes{make(chan net.Conn), make(chan struct{})}
-	return serveAt(t, l, l.dial, []engine.Node{quorum.NewMemory("memory")}, append(change, func(c *Config) {
+	l := listenOnPipe()
+	return serveAt(t, l, l.Dial, []engine.Node{quorum.NewMemory("memory")}, append(change, func(c *Config) {
 		c.Engine.Now = func() time.Duration { return time.Since(start) + time.Second }
 	})...)
 }

@@ -12,13 +12,14 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/monitor"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	log := &logLines{}
-	leader, others := leading(t, replicas(t, 2, func(c *Config) { c.LeaseLog = log.logger() }))
+	log := &testio.Buffer{}
+	leader, others := leading(t, replicas(t, 2, func(c *Config) { c.LeaseLog = log.Logger() }))
 	s := others[0]
 	const definition = `{"slots":["a","b","c"],"share_by":"tenant","budgets":{"tokens":{"rate":"1000/1s"}}}`
 	s.answers(201, "PUT", db, definition)
@@ -72,8 +73,8 @@ func TestLeaseHistoryRefusesBadTimesAndOtherPeoplesSemaphores(t *testing.T) {
 
 func TestTheLeaseLogHasTheMarkAndTheCostOfALeaseOverTheLimit(t *testing.T) {
 	t.Parallel()
-	log := &logLines{}
-	s := serve(t, func(c *Config) { c.LeaseLog = log.logger() })
+	log := &testio.Buffer{}
+	s := serve(t, func(c *Config) { c.LeaseLog = log.Logger() })
 	s.answers(201, "PUT", db, `{"budgets":{"tokens":{"rate":"10/24h"}},"observe_only":true}`)
 	s.answers(200, "POST", "/v1/release", "used.tokens=9&lease="+s.take("db", "cost.tokens=5"))
 	over := s.take("db", "permits=2&cost.tokens=5")

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func TestWhoWaitsIsListedInOrder(t *testing.T) {
@@ -48,8 +49,8 @@ func TestAWaiterIsListedWithTheWeightThatAPolicyGaveIt(t *testing.T) {
 
 func TestAWholeLeaseStringEndsItsLeaseAndIsNotLogged(t *testing.T) {
 	t.Parallel()
-	var log logLines
-	s := serve(t, func(c *Config) { c.Log, c.LogRequests = log.logger(), true })
+	var log testio.Buffer
+	s := serve(t, func(c *Config) { c.Log, c.LogRequests = log.Logger(), true })
 	broken, revoked := s.take("a%2Fb", "limit=2"), s.take("a%2Fb", "")
 	s.answers(200, "DELETE", pathOfName("a/b")+"/leases/"+broken, "")
 	s.answers(200, "POST", pathOfName("a/b")+"/leases/"+revoked+"/revoke", "")

@@ -2,7 +2,6 @@ package server
 
 import (
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -51,8 +50,8 @@ tests:
 
 // scrapeTroubledTemplates returns the metrics of each minute.
 func scrapeTroubledTemplates(t *testing.T) (scrapes []string) {
-	start, l := time.Now(), &pipes{make(chan net.Conn), make(chan struct{})}
-	s := serveAt(t, l, l.dial, []engine.Node{quorum.NewMemory("memory")}, func(c *Config) {
+	start, l := time.Now(), listenOnPipe()
+	s := serveAt(t, l, l.Dial, []engine.Node{quorum.NewMemory("memory")}, func(c *Config) {
 		c.Engine.Now, c.Engine.MaxSemaphores = func() time.Duration { return time.Since(start) + time.Second }, 40
 	})
 	const daily = `{"budgets":{"requests":{"rate":"1/24h"}}}`

@@ -12,6 +12,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // recoveryScene has servers on the nodes a, b and c, in virtual time.
@@ -20,7 +21,7 @@ type recoveryScene struct {
 	began     time.Time
 	nodes     []*quorum.Memory
 	wires     map[*replica][]*quorumtest.Wire
-	listeners sync.Map // listeners has the *pipes of each server that others can reach, by address.
+	listeners sync.Map // listeners has the *testio.PipeListener of each server that others can reach, by address.
 	lostA     bool
 
 	leader, follower *replica
@@ -44,7 +45,7 @@ func (s *recoveryScene) dial(ctx context.Context, network, address string) (net.
 	if !ok {
 		return nil, os.ErrDeadlineExceeded
 	}
-	return l.(*pipes).dial(ctx, network, address)
+	return l.(*testio.PipeListener).Dial(ctx, network, address)
 }
 
 // start starts a server, which need not become ready.
@@ -64,7 +65,7 @@ func (s *recoveryScene) start(address string) *replica {
 	if r.Server, err = New(cfg); err != nil {
 		s.t.Fatal(err)
 	}
-	l := &pipes{make(chan net.Conn), make(chan struct{})}
+	l := listenOnPipe()
 	s.listeners.Store(address, l)
 	go func() { _ = r.Serve(l) }()
 	s.t.Cleanup(func() {

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"net"
 	"regexp"
 	"strings"
 	"testing"
@@ -11,6 +10,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func TestOutdatedDataIsToldInTheLogAnEventAndForADayWithTheNodes(t *testing.T) {
@@ -18,13 +18,13 @@ func TestOutdatedDataIsToldInTheLogAnEventAndForADayWithTheNodes(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		began := time.Now()
 		node := quorum.NewMemory("memory")
-		var log logLines
+		var log testio.Buffer
 		start := func() (*replica, *quorumtest.Wire) {
 			wire := quorumtest.NewWire(node)
-			l := &pipes{make(chan net.Conn), make(chan struct{})}
-			return serveAt(t, l, l.dial, []engine.Node{wire}, func(c *Config) {
+			l := listenOnPipe()
+			return serveAt(t, l, l.Dial, []engine.Node{wire}, func(c *Config) {
 				c.Engine.Now = func() time.Duration { return time.Since(began) + time.Second }
-				c.Log = log.logger()
+				c.Log = log.Logger()
 			}), wire
 		}
 		first, firstWire := start()

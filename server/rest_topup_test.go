@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 const dailyTokens = `{"limit":5,"budgets":{"tokens":{"quota":200,"per":"day"}}}`
@@ -87,8 +88,8 @@ func TestADoubtfulKeyOrReasonOfATopUpIsNamed(t *testing.T) {
 func TestChangesThatAreUnsafeToRepeatWarnThatTheyIgnoreTheKey(t *testing.T) {
 	t.Parallel()
 	const template, warning = "/v1/templates/api%2F%2A", "the header Idempotency-Key is ignored"
-	var log logLines
-	s := serve(t, func(c *Config) { c.Log = log.logger() })
+	var log testio.Buffer
+	s := serve(t, func(c *Config) { c.Log = log.Logger() })
 	s.answers(201, "PUT", db, dailyTokens)
 	s.answers(201, "PUT", template, dailyTokens)
 	for name, c := range map[string]struct {

@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
@@ -13,12 +15,12 @@ func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var log logLines
+	var log testio.Buffer
 	s := serve(t, func(c *Config) {
 		c.Tokens = tokens
 		c.MaxRequests = 1
 		c.AllowOrigins = []string{"https://app.example"}
-		c.Log = log.logger()
+		c.Log = log.Logger()
 		c.LogRequests = true
 		c.Web = http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("a bug") })
 	})
@@ -62,9 +64,9 @@ func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
 
 func TestAnAbortedAnswerIsLoggedAndStillCutsTheConnection(t *testing.T) {
 	t.Parallel()
-	var log logLines
+	var log testio.Buffer
 	s := serve(t, func(c *Config) {
-		c.Log = log.logger()
+		c.Log = log.Logger()
 		c.LogRequests = true
 		c.Web = http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
 	})

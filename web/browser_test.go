@@ -16,7 +16,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -38,33 +37,7 @@ import (
 // patience is how long a test waits for what it expects. Nothing takes so long, but machines may be busy.
 const patience = time.Minute
 
-// node is one whose server can be taken away.
-type node struct {
-	*quorum.Memory
-	down atomic.Bool
-}
-
 var errDown = errors.New("connection refused")
-
-func (n *node) Connect(ctx context.Context) (quorum.Conn, error) {
-	if n.down.Load() {
-		return nil, errDown
-	}
-	c, err := n.Memory.Connect(ctx)
-	return conn{c, n}, err
-}
-
-type conn struct {
-	quorum.Conn
-	node *node
-}
-
-func (c conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.Last, batch []quorum.Entry) error {
-	if c.node.down.Load() {
-		return errDown
-	}
-	return c.Conn.Write(ctx, p, prev, last, batch)
-}
 
 // permitd is a server of a test.
 type permitd struct {

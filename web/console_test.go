@@ -28,6 +28,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server"
 )
@@ -215,9 +216,9 @@ func runs(t *testing.T, env []string, command string, args ...string) (stop func
 
 func TestAnOperatorSeesWhatIsWrongAndMendsIt(t *testing.T) {
 	t.Parallel()
-	lost := &node{Memory: quorum.NewMemory("redis-3")}
+	lost := quorumtest.NewWire(quorum.NewMemory("redis-3"))
 	s := serveOn(t, []engine.Node{quorum.NewMemory("redis-1"), quorum.NewMemory("redis-2"), lost})
-	lost.down.Store(true)
+	lost.Set(quorumtest.FailWrites(errDown))
 	s.asks("PUT", "semaphores/exports", `{"limit":3,"ttl":"1s","ttl_max":"1s"}`)
 	s.asks("POST", "semaphores/exports/acquire", "ttl=0&holder=hangs")
 	s.asks("POST", "semaphores/exports/acquire", "ttl=0&permits=2&holder=works")
@@ -228,7 +229,7 @@ func TestAnOperatorSeesWhatIsWrongAndMendsIt(t *testing.T) {
 	v.clicks("See the nodes")
 	v.sees("Quorum 2 of 3: one more loss stops all grants.", "down: does not answer", "this server")
 	v.pictures("nodes-down")
-	lost.down.Store(false)
+	lost.Set(nil)
 	v.sees("All nodes work.")
 
 	v.clicks("Overview")

@@ -9,6 +9,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
@@ -20,7 +21,7 @@ type incident struct {
 	t   *testing.T
 	env []string
 	// majority has two of the three nodes.
-	majority []*node
+	majority []*quorumtest.Wire
 }
 
 // resolve lets an operator deal with an incident in the browser, and with another on the command line.
@@ -31,7 +32,9 @@ func resolve(t *testing.T, inBrowser, onCommandLine func(*incident)) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			path := build(t) + ":" + os.Getenv("PATH")
-			i := &incident{t: t, majority: []*node{{Memory: quorum.NewMemory("redis-2")}, {Memory: quorum.NewMemory("redis-3")}}}
+			i := &incident{t: t, majority: []*quorumtest.Wire{
+				quorumtest.NewWire(quorum.NewMemory("redis-2")), quorumtest.NewWire(quorum.NewMemory("redis-3")),
+			}}
 			i.permitd = serveOn(t, []engine.Node{quorum.NewMemory("redis-1"), i.majority[0], i.majority[1]})
 			i.env = append(os.Environ(), "PATH="+path, "PERMITD_URL="+i.url)
 			i.asks("PUT", "templates/deploy%2F*", "limit=1&ttl_max=2h")
@@ -94,7 +97,11 @@ func (i *incident) openLongestWait() *view {
 
 func (i *incident) setMajorityDown(down bool) {
 	for _, n := range i.majority {
-		n.down.Store(down)
+		if down {
+			n.Set(quorumtest.FailWrites(errDown))
+		} else {
+			n.Set(nil)
+		}
 	}
 }
 

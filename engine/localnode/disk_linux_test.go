@@ -106,7 +106,7 @@ type disk struct {
 
 func (d *disk) note(t *testing.T, call diskCall, failed bool) {
 	path, err := os.Readlink(fmt.Sprint("/proc/self/fd/", call.args[0]))
-	must(t, err)
+	testenv.NoError(t, err)
 	if call.number != unix.SYS_PWRITE64 {
 		for p := range d.dirty {
 			if p.path == path {
@@ -127,12 +127,12 @@ func (d *disk) note(t *testing.T, call diskCall, failed bool) {
 
 func readAt(t *testing.T, path string, offset, size int64) []byte {
 	f, err := os.Open(path)
-	must(t, err)
+	testenv.NoError(t, err)
 	data := make([]byte, size)
 	if _, err := f.ReadAt(data, offset); !errors.Is(err, io.EOF) {
-		must(t, err)
+		testenv.NoError(t, err)
 	}
-	must(t, f.Close())
+	testenv.NoError(t, f.Close())
 	return data
 }
 
@@ -149,7 +149,7 @@ func (d *disk) copy(t *testing.T, from, to string, pages int64) {
 			copy(data[p.offset:], stored)
 		}
 	}
-	must(t, errors.Join(os.WriteFile(to, data, 0o600), os.Truncate(to, info.Size())))
+	testenv.NoError(t, errors.Join(os.WriteFile(to, data, 0o600), os.Truncate(to, info.Size())))
 }
 
 const usedPages = 16 // of either file, at most
@@ -183,10 +183,10 @@ func lead(t *testing.T, dir string, writes int, acknowledged chan<- int64) {
 // them, and at the end. It returns the number of calls.
 func survives(t *testing.T, writes, first int, fails func(call, flush int) bool) (calls int) {
 	dir, err := filepath.EvalSymlinks(t.TempDir())
-	must(t, err)
+	testenv.NoError(t, err)
 	n := open(t, dir)
 	_, _, err = filled(t.Context(), n)
-	must(t, errors.Join(err, n.Close()))
+	testenv.NoError(t, errors.Join(err, n.Close()))
 	d, crashed := disk{map[page][]byte{}, map[page]bool{}}, localnode.Path(t.TempDir())
 	acknowledged, flushes := make(chan int64, writes), 0
 	var newest int64

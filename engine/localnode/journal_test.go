@@ -13,6 +13,7 @@ import (
 	"github.com/permitd/permitd/engine/localnode"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/nodetest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 const format3 = "; format 3"
@@ -37,7 +38,7 @@ func (c journaledConn) Promise(ctx context.Context, p quorum.Promise, cluster qu
 // crash returns a directory with what a kill would leave of the node.
 func crash(t *testing.T, n *localnode.Node) string {
 	dir := t.TempDir()
-	must(t, os.CopyFS(dir, os.DirFS(filepath.Dir(n.Name()))))
+	testenv.NoError(t, os.CopyFS(dir, os.DirFS(filepath.Dir(n.Name()))))
 	return dir
 }
 
@@ -46,7 +47,7 @@ func TestNodesWithAJournalAreNodes(t *testing.T) {
 		s := &journaled{open(t, t.TempDir())}
 		return nodetest.Subject{Node: s, Restart: func() {
 			dir := crash(t, s.Node)
-			must(t, s.Close())
+			testenv.NoError(t, s.Close())
 			s.Node = open(t, dir)
 		}}
 	})
@@ -71,25 +72,25 @@ func recovers(t *testing.T, dir string, batches int) {
 	n, p := open(t, dir), quorum.Promise{Term: 2, Replica: "next"}
 	conn, _ := n.Connect(t.Context())
 	_, err := conn.Promise(t.Context(), p, clusterOfOne)
-	must(t, err)
+	testenv.NoError(t, err)
 	has(t, n, p, batches)
 }
 
 func TestATornJournalIsToldFromADamagedOne(t *testing.T) {
 	n := open(t, t.TempDir())
 	conn, p, err := filled(t.Context(), n)
-	must(t, err)
+	testenv.NoError(t, err)
 	fillTo(t, conn, p, 0, 250) // it has wrapped around, so old frames follow the new ones
 	before, err := os.ReadFile(n.Name() + "-journal")
-	must(t, err)
+	testenv.NoError(t, err)
 	fillTo(t, conn, p, 250, 251)
 	after, err := os.ReadFile(n.Name() + "-journal")
-	must(t, err)
+	testenv.NoError(t, err)
 	with := func(journal []byte) string {
 		dir := crash(t, n)
-		must(t, os.Remove(localnode.Path(dir)+"-journal"))
+		testenv.NoError(t, os.Remove(localnode.Path(dir)+"-journal"))
 		if journal != nil {
-			must(t, os.WriteFile(localnode.Path(dir)+"-journal", journal, 0o600))
+			testenv.NoError(t, os.WriteFile(localnode.Path(dir)+"-journal", journal, 0o600))
 		}
 		return dir
 	}
@@ -104,7 +105,7 @@ func TestATornJournalIsToldFromADamagedOne(t *testing.T) {
 		}
 	}
 
-	must(t, n.Close())
+	testenv.NoError(t, n.Close())
 	if _, err := os.Stat(n.Name() + "-journal"); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("a closed store should be one file: %v", err)
 	}
@@ -114,9 +115,9 @@ func TestATornJournalIsToldFromADamagedOne(t *testing.T) {
 func TestAJournalThatFailsLosesNothing(t *testing.T) {
 	n := open(t, t.TempDir())
 	conn, p, err := filled(t.Context(), n)
-	must(t, err)
+	testenv.NoError(t, err)
 	fillTo(t, conn, p, 0, 5)
-	must(t, n.JournalFile().Close())
+	testenv.NoError(t, n.JournalFile().Close())
 	fillTo(t, conn, p, 5, 10)
 	recovers(t, crash(t, n), 10)
 }
@@ -124,7 +125,7 @@ func TestAJournalThatFailsLosesNothing(t *testing.T) {
 func TestAJournalOfAnotherTimeIsNoticed(t *testing.T) {
 	n := open(t, t.TempDir())
 	conn, p, err := filled(t.Context(), n)
-	must(t, err)
+	testenv.NoError(t, err)
 	var copies []string
 	for _, batches := range [][2]int{{0, 5}, {5, 250}, {250, 500}} { // the journal fills up once in each
 		fillTo(t, conn, p, batches[0], batches[1])
@@ -133,7 +134,7 @@ func TestAJournalOfAnotherTimeIsNoticed(t *testing.T) {
 	for i, file := range copies {
 		for j, journal := range copies {
 			mixed := localnode.Path(t.TempDir())
-			must(t, errors.Join(os.Link(file, mixed), os.Link(journal+"-journal", mixed+"-journal")))
+			testenv.NoError(t, errors.Join(os.Link(file, mixed), os.Link(journal+"-journal", mixed+"-journal")))
 			if _, err := localnode.ReadFile(mixed); errors.Is(err, localnode.ErrJournal) != (i != j) {
 				t.Errorf("file %d with journal %d: %v, want ErrJournal exactly if the numbers differ", i, j, err)
 			}

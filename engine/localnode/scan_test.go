@@ -13,20 +13,14 @@ import (
 
 	"github.com/permitd/permitd/engine/localnode"
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
 )
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // writeRandomly grows and shrinks a state, and calls each with the file and the state after every batch.
 func writeRandomly(t *testing.T, batches, keys int, each func(file []byte, state map[string]string)) {
 	random, n, state := rand.New(rand.NewPCG(1, 2)), open(t, t.TempDir()), map[string]string{}
 	conn, p, err := filled(t.Context(), n)
-	must(t, err)
+	testenv.NoError(t, err)
 	for i := range batches {
 		var batch []quorum.Entry
 		from := random.IntN(keys)
@@ -39,11 +33,11 @@ func writeRandomly(t *testing.T, batches, keys int, each func(file []byte, state
 			}
 			batch = append(batch, e)
 		}
-		must(t, conn.Write(t.Context(), p, last(i), last(i+1), batch))
+		testenv.NoError(t, conn.Write(t.Context(), p, last(i), last(i+1), batch))
 		_, _, _, err := conn.Read(t.Context(), p, "", false) // empties the journal
-		must(t, err)
+		testenv.NoError(t, err)
 		file, err := os.ReadFile(n.Name())
-		must(t, err)
+		testenv.NoError(t, err)
 		each(file, state)
 	}
 }
@@ -51,7 +45,7 @@ func writeRandomly(t *testing.T, batches, keys int, each func(file []byte, state
 func TestASoundFileIsNeverTakenForDamaged(t *testing.T) {
 	path := localnode.Path(t.TempDir())
 	writeRandomly(t, 60, 1500, func(file []byte, state map[string]string) {
-		must(t, os.WriteFile(path, file, 0o600))
+		testenv.NoError(t, os.WriteFile(path, file, 0o600))
 		if image, err := localnode.ReadFile(path); err != nil || !maps.Equal(image.State, state) {
 			t.Fatalf("ReadFile returns %d entries and %v, want exactly the %d that were written",
 				len(image.State), err, len(state))
@@ -66,7 +60,7 @@ func TestDamageIsRefusedWithoutAPanicOrAWrite(t *testing.T) {
 	writeRandomly(t, batches, 40, func(written []byte, _ map[string]string) { file = written })
 	dir, random, page := t.TempDir(), rand.New(rand.NewPCG(3, 4)), os.Getpagesize()
 	refused := func(damaged []byte) bool {
-		must(t, os.WriteFile(localnode.Path(dir), damaged, 0o600))
+		testenv.NoError(t, os.WriteFile(localnode.Path(dir), damaged, 0o600))
 		n, err := localnode.Open(localnode.Config{Dir: dir})
 		if err != nil {
 			after, _ := os.ReadFile(localnode.Path(dir))
@@ -76,7 +70,7 @@ func TestDamageIsRefusedWithoutAPanicOrAWrite(t *testing.T) {
 			}
 			return true
 		}
-		defer func() { must(t, n.Close()) }()
+		defer func() { testenv.NoError(t, n.Close()) }()
 		conn, _ := n.Connect(t.Context())
 		if record, err := conn.Record(t.Context()); err != nil || !record.Remembers || record.Last != last(batches) {
 			t.Fatalf("Record = %+v, %v; want a node that remembers batch %v", record, err, last(batches))

@@ -32,8 +32,9 @@ func TestSimulationOfDataLoss(t *testing.T) {
 	})
 	t.Logf("%d cold starts owed a pause, and %d skipped it", paused, skipped)
 	t.Logf("%d followers said goodbye, %d replicas had a stale address, and %d grants were lost in a first start", goodbyes, stale, missed)
-	if *seeds >= 10 && (skipped < *seeds/2 || paused < *seeds/2) {
-		t.Errorf("%d cold starts paused and %d skipped the pause, want at least %d of each", paused, skipped, *seeds/2)
+	seeds := int(simSeeds.Count)
+	if seeds >= 10 && (skipped < seeds/2 || paused < seeds/2) {
+		t.Errorf("%d cold starts paused and %d skipped the pause, want at least %d of each", paused, skipped, seeds/2)
 	}
 }
 

@@ -3,7 +3,6 @@ package quorum_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -19,10 +18,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-var (
-	seeds     = flag.Int("sim.seeds", testenv.Seeds(50), "how many seeds each simulation runs")
-	firstSeed = flag.Uint64("sim.seed", 1, "the first of them")
-)
+var simSeeds = testenv.SeedFlags("./engine/quorum", 1, testenv.Seeds(50))
 
 // TestSimulation plays random faults and checks what every leader does against a log of all that was committed.
 func TestSimulation(t *testing.T) {
@@ -31,16 +27,9 @@ func TestSimulation(t *testing.T) {
 }
 
 func eachSeed(t *testing.T, simulate func(t *testing.T, seed uint64)) {
-	for n := range uint64(*seeds) {
-		seed := *firstSeed + n
-		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) { simulate(t, seed) })
-			if t.Failed() {
-				t.Log("The seed does not fix the order of goroutines, so this may fail only in some runs:")
-				t.Logf("go test -count=100 ./engine/quorum -run TestSimulation -sim.seeds=1 -sim.seed=%d", seed)
-			}
-		})
-	}
+	simSeeds.Run(t, func(t *testing.T, seed uint64) {
+		testenv.VirtualTime(t, func(t *testing.T) { simulate(t, seed) })
+	})
 }
 
 // ledger is what was committed. Each batch of the simulation appends an entry to a log in the state, of which the last entries are

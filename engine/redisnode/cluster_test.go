@@ -181,7 +181,7 @@ func TestAnEmptyStoreIsUsedOnlyOnceEveryListedMemberHasAnswered(t *testing.T) {
 		hosts.give("y", y)
 		n := node(t, redisnode.Config{Addr: "redis+cluster://x+y", Dialer: hosts})
 		r, err := quorum.Open(quorum.Config{Nodes: []quorum.Node{n}, Hasty: true, Lead: func(reign *quorum.Reign) { <-reign.Done() }})
-		must(t, err)
+		testenv.NoError(t, err)
 		t.Cleanup(r.Close)
 		return r
 	}

@@ -31,7 +31,7 @@ func TestAFullRedisSaysSoWithEachKindOfAddress(t *testing.T) {
 	sentinel := redistest.StartSentinels(t, server)[0]
 	fullSentinel := redistest.StartSentinels(t, server, "maxclients 1")[0] // Its peers take that connection.
 	for _, s := range []*redistest.Server{server, member} {
-		must(t, admin(t, s).ConfigSet(t.Context(), "maxclients", "1").Err())
+		testenv.NoError(t, admin(t, s).ConfigSet(t.Context(), "maxclients", "1").Err())
 	}
 	const full = "it refused the connection: ERR max number of clients"
 	for addr, says := range map[string]string{
@@ -52,7 +52,7 @@ func TestAFullRedisSaysSoWithEachKindOfAddress(t *testing.T) {
 // refusingServer sends a text to each client, and then hangs up. config may be nil.
 func refusingServer(t *testing.T, config *tls.Config, text string) (addr string) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	testenv.NoError(t, err)
 	if config != nil {
 		l = tls.NewListener(l, config)
 	}
@@ -75,7 +75,7 @@ func TestARefusalIsShownAndNotTakenForAProblemOfTLS(t *testing.T) {
 	t.Parallel()
 	cert, key := selfSigned(t)
 	pair, err := tls.LoadX509KeyPair(cert, key)
-	must(t, err)
+	testenv.NoError(t, err)
 	withClientCertificate := &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert}
 	denied := "-DENIED Redis is running in protected mode. " + strings.Repeat("Here is more advice. ", 500) + "\r\n"
 	const refused = "it refused the connection: "

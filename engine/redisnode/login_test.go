@@ -12,6 +12,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/redisnode"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // fallback is part of the warning of a node that did not use its login file.
@@ -26,7 +27,7 @@ func loginFile(t *testing.T, content string) (path string) {
 
 func rewrite(t *testing.T, path, content string) {
 	t.Helper()
-	must(t, os.WriteFile(path, []byte(content), 0o600))
+	testenv.NoError(t, os.WriteFile(path, []byte(content), 0o600))
 }
 
 // setPassword gives the user anna this password alone, and takes the keys away from the default user.
@@ -41,7 +42,7 @@ func setPassword(password string, servers ...*redistest.Server) {
 func warningOf(t *testing.T, n *redisnode.Node) string {
 	t.Helper()
 	record, err := connect(t, n).Record(t.Context())
-	must(t, err)
+	testenv.NoError(t, err)
 	return record.Warning
 }
 
@@ -80,7 +81,7 @@ func TestALoginFileIsReadAsUsersSaveIt(t *testing.T) {
 func TestAWrongLoginFileIsRefusedAtTheStartWithoutShowingIt(t *testing.T) {
 	t.Parallel()
 	good, pipe := loginFile(t, "s3cret"), filepath.Join(t.TempDir(), "pipe")
-	must(t, syscall.Mkfifo(pipe, 0o600))
+	testenv.NoError(t, syscall.Mkfifo(pipe, 0o600))
 	const option = "redis://r?login_file="
 	for addr, want := range map[string]string{
 		"redis://:s3cret@r?login_file=" + good:                 "both a password and a login_file",
@@ -111,7 +112,7 @@ func TestAWrongLoginFileIsRefusedAtTheStartWithoutShowingIt(t *testing.T) {
 func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T) {
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "") // A socket's path must be short.
-	must(t, err)
+	testenv.NoError(t, err)
 	defer func() { _ = os.RemoveAll(dir) }()
 	cert, key := selfSigned(t)
 	secure, tlsArgs := tlsPort(t, cert, key)
@@ -145,7 +146,7 @@ func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T)
 		} {
 			rewrite(t, path, broken.content)
 			if broken.content == "missing" {
-				must(t, os.Remove(path))
+				testenv.NoError(t, os.Remove(path))
 			}
 			got := warningOf(t, n)
 			if !strings.Contains(got, fallback) || !strings.Contains(got, broken.says) || strings.Contains(got, "s3cret") {
@@ -155,7 +156,7 @@ func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T)
 			if err := plain.HLen(t.Context(), "permitd:{a}:other").Err(); err != nil {
 				t.Errorf("%s with %q: the plain client got %v, want no error", addr, broken.content, err)
 			}
-			must(t, plain.Close())
+			testenv.NoError(t, plain.Close())
 		}
 		setPassword("s3cret-third", server, members[0], members[1])
 		if _, err := n.Connect(t.Context()); err == nil || !strings.Contains(err.Error(), path) {
@@ -175,7 +176,7 @@ func TestAVoteAlsoWarnsOfTheLoginFile(t *testing.T) {
 	t.Parallel()
 	path := loginFile(t, "s3cret")
 	n := node(t, redisnode.Config{Addr: redistest.Start(t, "--requirepass", "s3cret").Addr + "?login_file=" + path})
-	must(t, os.Remove(path))
+	testenv.NoError(t, os.Remove(path))
 	record, err := connect(t, n).Promise(t.Context(), quorum.Promise{Term: 1, Replica: "me"}, quorum.Cluster{Name: "a"})
 	if err != nil || !strings.Contains(record.Warning, fallback) {
 		t.Errorf("got the error %v and the warning %q, want only the warning %q", err, record.Warning, fallback)
@@ -202,11 +203,11 @@ func TestASentinelAndItsMasterMayLearnANewPasswordAtDifferentTimes(t *testing.T)
 	sentinel := redistest.StartSentinels(t, master)[0]
 	sentinelAdmin := admin(t, sentinel) // It stays logged in.
 	setSentinelPassword := func(password string) {
-		must(t, sentinelAdmin.Do(t.Context(), "ACL", "SETUSER", "anna", "reset", "on", ">"+password, "+@all").Err())
+		testenv.NoError(t, sentinelAdmin.Do(t.Context(), "ACL", "SETUSER", "anna", "reset", "on", ">"+password, "+@all").Err())
 	}
 	setPassword("first", master)
 	setSentinelPassword("first")
-	must(t, sentinelAdmin.Do(t.Context(), "ACL", "SETUSER", "default", ">own").Err())
+	testenv.NoError(t, sentinelAdmin.Do(t.Context(), "ACL", "SETUSER", "default", ">own").Err())
 	path := loginFile(t, "first")
 	n := node(t, redisnode.Config{Addr: "redis+sentinel://anna@" + sentinel.Addr + "/main?login_file=" + path})
 	connect(t, n)

@@ -17,7 +17,7 @@ import (
 func connect(t *testing.T, n *redisnode.Node) quorum.Conn {
 	t.Helper()
 	conn, err := n.Connect(t.Context())
-	must(t, err)
+	testenv.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	return conn
 }
@@ -42,7 +42,7 @@ func TestANodeInClusterModeIsANodeThatForgetsWhenItsSlotMoves(t *testing.T) {
 	declared := quorum.Cluster{Name: "a", Durable: true}
 	p.Term++
 	_, err := conn.Promise(t.Context(), p, declared)
-	must(t, err)
+	testenv.NoError(t, err)
 	redistest.MoveSlot("a", members[1], members[0], func() {
 		if _, err := n.Connect(t.Context()); err == nil || !strings.Contains(err.Error(), "being moved") || errors.Is(err, quorum.ErrInvalidNode) {
 			t.Errorf("during the move: %v, want an error with 'being moved' that is no ErrInvalidNode", err)
@@ -101,7 +101,7 @@ func TestAMasterThatMostSentinelsHaveReplacedDoesNotVote(t *testing.T) {
 func TestEachKindOfAddressWorksOrSaysWhatToWrite(t *testing.T) {
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "") // a socket's path must be short
-	must(t, err)
+	testenv.NoError(t, err)
 	defer func() { _ = os.RemoveAll(dir) }()
 	server := redistest.Start(t, "--requirepass", "secret", "--unixsocket", dir+"/s")
 	sentinels := redistest.StartSentinels(t, server)

@@ -13,6 +13,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/redisnode"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestAPrefixMayHaveOneHashTag(t *testing.T) {
@@ -91,7 +92,7 @@ func TestAServerWhoseInfoLacksAFieldIsToldWhich(t *testing.T) {
 // the server's answers, given in pairs of old and new. So it can pose as a service that has another INFO.
 func disguise(t *testing.T, s *redistest.Server, replacements ...string) (addr string) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	testenv.NoError(t, err)
 	t.Cleanup(func() { _ = listener.Close() })
 	replacer := strings.NewReplacer(replacements...)
 	go func() {

@@ -89,7 +89,7 @@ func TestAPrimaryThatWasAReplicaMeanwhileCountsOnceItIsReloaded(t *testing.T) {
 	for _, failover := range [][2]*redistest.Server{{first, second}, {second, first}} {
 		from, to := failover[0], failover[1]
 		_, err := connect(t, follower).Record(t.Context())
-		must(t, err)
+		testenv.NoError(t, err)
 		to.Do("REPLICAOF", "NO", "ONE")
 		from.Do("REPLICAOF", "127.0.0.1", to.Port())
 		name.server.Store(to)
@@ -125,7 +125,7 @@ func TestOnlyAnotherPrimaryEndsAConnection(t *testing.T) {
 			if record, err := conn.Record(t.Context()); err != nil || !record.Remembers {
 				t.Errorf("Record = %+v, %v; want a node that remembers", record, err)
 			}
-			must(t, confirm(t, conn, p))
+			testenv.NoError(t, confirm(t, conn, p))
 		})
 	}
 }
@@ -134,7 +134,7 @@ func TestAServerWithoutReplicasIsNotProbed(t *testing.T) {
 	t.Parallel()
 	var name hostName
 	conn, p, _ := filled(t, name.node(t, redistest.Start(t)))
-	must(t, confirm(t, conn, p))
+	testenv.NoError(t, confirm(t, conn, p))
 	if got := name.dials.Load(); got != 1 {
 		t.Errorf("got %d connections, want 1", got)
 	}
@@ -155,7 +155,7 @@ func TestAPrimaryToWhichTheAddressMovesCountsOnlyIfItMayBeCurrent(t *testing.T) 
 			t.Parallel()
 			load := func(server *redistest.Server, batch int64) {
 				conn, p, last := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
-				must(t, conn.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: batch}, nil))
+				testenv.NoError(t, conn.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: batch}, nil))
 			}
 			present, next := redistest.Start(t), redistest.Start(t, "--maxmemory", "1")
 			load(present, 5)
@@ -171,7 +171,7 @@ func TestAPrimaryToWhichTheAddressMovesCountsOnlyIfItMayBeCurrent(t *testing.T) 
 				name.server.Store(server)
 				var err error
 				record, err = connect(t, n).Record(t.Context())
-				must(t, err)
+				testenv.NoError(t, err)
 			}
 			others, err := connect(t, node(t, redisnode.Config{Addr: next.Addr})).Record(t.Context())
 			if err != nil || record.Remembers != test.remembers || others.Remembers != test.remembers {
@@ -188,7 +188,7 @@ func TestAPrimaryToWhichTheAddressMovesCountsOnlyIfItMayBeCurrent(t *testing.T) 
 func mustRecord(t *testing.T, conn quorum.Conn) quorum.Record {
 	t.Helper()
 	record, err := conn.Record(t.Context())
-	must(t, err)
+	testenv.NoError(t, err)
 	return record
 }
 
@@ -245,7 +245,7 @@ func TestAServerThatShowsAnOlderBatchThanBeforeHasLostData(t *testing.T) {
 			}
 			mustRecord(t, conn)
 			server.Do("COPY", "permitd:state", "replica")
-			must(t, leader.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: 2}, nil))
+			testenv.NoError(t, leader.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: 2}, nil))
 			if test.knows == "a poll" && !mustRecord(t, conn).Remembers {
 				t.Fatal("the node is out after a write, want it to remember")
 			}
@@ -257,7 +257,7 @@ func TestAServerThatShowsAnOlderBatchThanBeforeHasLostData(t *testing.T) {
 			} else {
 				var err error
 				record, err = conn.Promise(t.Context(), quorum.Promise{Term: p.Term + 1, Replica: "next"}, quorum.Cluster{Name: "a"})
-				must(t, err)
+				testenv.NoError(t, err)
 			}
 			others := mustRecord(t, connect(t, node(t, redisnode.Config{Addr: server.Addr})))
 			if record.Remembers || others.Remembers || others.Left {

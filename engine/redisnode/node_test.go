@@ -11,6 +11,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum/nodetest"
 	"github.com/permitd/permitd/engine/redisnode"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestRedisNodesAreNodes(t *testing.T) {
@@ -92,7 +93,7 @@ func TestANodeKeepsTheWitnessesOfTheNewestVote(t *testing.T) {
 		"memory": quorum.NewMemory("memory"),
 	} {
 		conn, err := n.Connect(t.Context())
-		must(t, err)
+		testenv.NoError(t, err)
 		t.Cleanup(func() { _ = conn.Close() })
 		report := func(newest, vote, rival int64, witnesses string) quorum.Report {
 			return quorum.Report{Seen: true, Newest: newest, WitnessTerm: vote, RivalTerm: rival, Witnesses: witnesses}
@@ -106,7 +107,7 @@ func TestANodeKeepsTheWitnessesOfTheNewestVote(t *testing.T) {
 			{report(large, 9, 9, "late"), report(large, 10, 4, "b bb")},
 			{report(8, large, large, "a"), report(large, large, large, "a")},
 		} {
-			must(t, conn.(quorum.Reporter).Report(t.Context(), step.sent, false))
+			testenv.NoError(t, conn.(quorum.Reporter).Report(t.Context(), step.sent, false))
 			if record, err := conn.Record(t.Context()); err != nil || record.Report != step.want {
 				t.Errorf("%s after %+v: got %+v, %v; want %+v", name, step.sent, record.Report, err, step.want)
 			}

@@ -53,7 +53,7 @@ func startReplica(t *testing.T, servers ...*redistest.Server) *replica {
 	t.Helper()
 	r := &replica{reigns: make(chan *quorum.Reign, 100), logPath: filepath.Join(t.TempDir(), "log")}
 	logFile, err := os.Create(r.logPath)
-	must(t, err)
+	testenv.NoError(t, err)
 	t.Cleanup(func() { _ = logFile.Close() })
 	r.Replica, err = quorum.Open(quorum.Config{
 		Nodes: newNodes(t, servers...),
@@ -64,7 +64,7 @@ func startReplica(t *testing.T, servers ...*redistest.Server) *replica {
 			<-reign.Done()
 		},
 	})
-	must(t, err)
+	testenv.NoError(t, err)
 	t.Cleanup(r.Close)
 	return r
 }
@@ -111,7 +111,7 @@ func TestAStateIsMovedElectedAndBackedUpDespiteRedisLimitsForAClient(t *testing.
 			want := policyModules()
 			store(t, want, from)
 
-			must(t, quorum.Move(t.Context(), quorum.MoveConfig{From: newNodes(t, from), To: newNodes(t, to)}))
+			testenv.NoError(t, quorum.Move(t.Context(), quorum.MoveConfig{From: newNodes(t, from), To: newNodes(t, to)}))
 			reign := testenv.Receive(t, "a reign on the new node", startReplica(t, to).reigns)
 
 			expectEntries(t, reign.State(), want)
@@ -135,7 +135,7 @@ func TestARestoreWritesSmallerPiecesAfterRedisDroppedOne(t *testing.T) {
 		Check: func(_, _ string) error { return nil },
 	})
 
-	must(t, err)
+	testenv.NoError(t, err)
 	expectEntries(t, testenv.Receive(t, "a reign", startReplica(t, server).reigns).State(), want)
 }
 
@@ -236,7 +236,7 @@ func TestAnOrdinaryBreakDuringAReadLeavesThePagesAsLargeAsBefore(t *testing.T) {
 	for i := range 200 {
 		entries = append(entries, quorum.Entry{Key: fmt.Sprint("small/", i), Value: strings.Repeat("x", 2<<10)})
 	}
-	must(t, conn.Write(t.Context(), p, last, quorum.Last{Term: last.Term, Number: last.Number + 1}, entries))
+	testenv.NoError(t, conn.Write(t.Context(), p, last, quorum.Last{Term: last.Term, Number: last.Number + 1}, entries))
 	server.Do("CLIENT", "KILL", "TYPE", "normal")
 	_, _, _, dropErr := conn.Read(t.Context(), p, "", false)
 	if dropErr == nil {
@@ -245,7 +245,7 @@ func TestAnOrdinaryBreakDuringAReadLeavesThePagesAsLargeAsBefore(t *testing.T) {
 
 	page, _, _, err := connect(t, n).Read(t.Context(), p, "", false)
 
-	must(t, err)
+	testenv.NoError(t, err)
 	if len(page) != len(entries) {
 		t.Errorf("the first page has %d entries, want all %d", len(page), len(entries))
 	}

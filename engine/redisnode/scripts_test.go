@@ -11,6 +11,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/redisnode"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // These tests are for the conditions of the scripts that only Redis has. Package nodetest has the others.
@@ -24,8 +25,8 @@ func TestAReloadDoesNotEndAfterSomebodyChangedItsKeys(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			server := redistest.Start(t)
 			conn, p, last := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
-			must(t, conn.Put(t.Context(), p, 0, []quorum.Entry{{Key: "a", Value: "1"}}))
-			must(t, admin(t, server).Do(t.Context(), command...).Err())
+			testenv.NoError(t, conn.Put(t.Context(), p, 0, []quorum.Entry{{Key: "a", Value: "1"}}))
+			testenv.NoError(t, admin(t, server).Do(t.Context(), command...).Err())
 
 			err := conn.End(t.Context(), p, 1, last)
 
@@ -46,11 +47,11 @@ func TestADeclarationOfDurabilityDoesNotCoverAnEarlierRestart(t *testing.T) {
 			server.Restart()
 			conn := connect(t, n)
 
-			must(t, conn.(quorum.Reporter).Report(t.Context(), quorum.Report{Seen: wantReport}, true))
+			testenv.NoError(t, conn.(quorum.Reporter).Report(t.Context(), quorum.Report{Seen: wantReport}, true))
 			p := quorum.Promise{Term: 2, Replica: "me"}
 			record, err := conn.Promise(t.Context(), p, quorum.Cluster{Name: "a", Durable: true})
 
-			must(t, err)
+			testenv.NoError(t, err)
 			if record.Remembers {
 				t.Error("got a node that remembers, want one that is out")
 			}
@@ -98,11 +99,11 @@ func TestTheReadScriptOmitsOnlyLargeValuesFromAFullPage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			client := admin(t, redistest.Start(t))
-			must(t, client.HSet(t.Context(), "state", state).Err())
+			testenv.NoError(t, client.HSet(t.Context(), "state", state).Err())
 
 			answer, err := client.Eval(t.Context(), redisnode.ReadScript(), []string{"state"}, test.args...).Slice()
 
-			must(t, err)
+			testenv.NoError(t, err)
 			if got := answer[2].([]any); !slices.Equal(got, test.want) {
 				t.Errorf("got the page %q, want %q", got, test.want)
 			}
@@ -117,11 +118,11 @@ func TestTheReadScriptEndsAPageSoonAfterItsBytes(t *testing.T) {
 	for i := range entries {
 		state[strconv.Itoa(i)] = strings.Repeat("x", valueBytes)
 	}
-	must(t, client.HSet(t.Context(), "state", state).Err())
+	testenv.NoError(t, client.HSet(t.Context(), "state", state).Err())
 
 	answer, err := client.Eval(t.Context(), redisnode.ReadScript(), []string{"state"}, "p", "0", 1000, pageBytes).Slice()
 
-	must(t, err)
+	testenv.NoError(t, err)
 	// The script scans about ten entries at a time, so a page has 20 to 35.
 	if got := len(answer[2].([]any)) / 2; got > entries/2 {
 		t.Errorf("got a page of %d entries, want about %d", got, pageBytes/valueBytes)
@@ -130,11 +131,11 @@ func TestTheReadScriptEndsAPageSoonAfterItsBytes(t *testing.T) {
 
 func TestTheReadScriptReadsNoPageToCheckANodeThatIsOut(t *testing.T) {
 	client := admin(t, redistest.Start(t))
-	must(t, client.HSet(t.Context(), "state", ".promised", "p").Err())
+	testenv.NoError(t, client.HSet(t.Context(), "state", ".promised", "p").Err())
 
 	got, err := client.Eval(t.Context(), redisnode.ReadScript(), []string{"state"}, "p", "").Slice()
 
-	must(t, err)
+	testenv.NoError(t, err)
 	if want := []any{int64(0)}; !reflect.DeepEqual(got, want) {
 		t.Errorf("got the answer %v, want %v", got, want)
 	}

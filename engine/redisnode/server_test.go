@@ -56,7 +56,7 @@ func TestSkipVerifyFitsEachAddressWithTLSAndKeepsItsName(t *testing.T) {
 		"rediss+sentinel://s/m?sentinel_password=a@b&skip_verify=true": "s:26379/m",
 	} {
 		n, err := redisnode.New(redisnode.Config{Addr: addr})
-		must(t, err)
+		testenv.NoError(t, err)
 		if n.Name() != want || !n.SkipsVerify() {
 			t.Errorf("%s: got %s and SkipsVerify %t, want %s and true", addr, n.Name(), n.SkipsVerify(), want)
 		}
@@ -246,13 +246,13 @@ func TestAReportOnAnOlderConnectionLeavesANodeThatRemembersAlone(t *testing.T) {
 	server := redistest.Start(t)
 	n := node(t, redisnode.Config{Addr: server.Addr})
 	follower, err := n.Connect(t.Context())
-	must(t, err)
+	testenv.NoError(t, err)
 	defer func() { _ = follower.Close() }()
 	host, port, _ := strings.Cut(server.Addr, ":")
 	backup := redistest.Start(t, "--replicaof", host+" "+port, "--repl-diskless-load", "swapdb")
 	awaitInfo(t, admin(t, backup), "master_link_status:up")
 	leader, _, _ := filled(t, n)
-	must(t, follower.(quorum.Reporter).Report(t.Context(), quorum.Report{Seen: true}, false))
+	testenv.NoError(t, follower.(quorum.Reporter).Report(t.Context(), quorum.Report{Seen: true}, false))
 	if record, err := leader.Record(t.Context()); err != nil || !record.Remembers {
 		t.Errorf("Record = %+v, %v; want a node that remembers", record, err)
 	}

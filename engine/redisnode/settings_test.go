@@ -2,15 +2,12 @@ package redisnode_test
 
 import (
 	"cmp"
-	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/pem"
 	"fmt"
 	"net"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -21,25 +18,18 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func TestAServerAtMaxmemorySaysSoAndTakesAllWrites(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t, "--maxmemory", "1")
 	conn, p, last := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
-	must(t, conn.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: 2}, []quorum.Entry{{Key: "a", Value: "1"}}))
+	testenv.NoError(t, conn.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: 2}, []quorum.Entry{{Key: "a", Value: "1"}}))
 	if page, _, _, err := conn.Read(t.Context(), p, "", false); err != nil || len(page) != 1 {
 		t.Errorf("Read = %v, %v; want one entry", page, err)
 	}
 	if record, err := conn.Record(t.Context()); err != nil || !record.Full || !strings.Contains(record.Warning, "raise it") {
 		t.Errorf("Record = %+v, %v; want Full, and a warning with 'raise it'", record, err)
 	}
-	must(t, admin(t, server).ConfigSet(t.Context(), "maxmemory", "0").Err())
+	testenv.NoError(t, admin(t, server).ConfigSet(t.Context(), "maxmemory", "0").Err())
 	if record, err := conn.Record(t.Context()); err != nil || record.Full || record.LowMemory || record.Warning != "" {
 		t.Errorf("with room: %+v, %v; want neither Full nor LowMemory nor a warning", record, err)
 	}
@@ -51,7 +41,7 @@ func TestACacheThatEvictsVolatileKeysKeepsTheStateAndIsNotFull(t *testing.T) {
 	conn, _, _ := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
 	cache := admin(t, server)
 	for i := range 200 {
-		must(t, cache.Set(t.Context(), fmt.Sprint(i), strings.Repeat("x", 50_000), time.Hour).Err())
+		testenv.NoError(t, cache.Set(t.Context(), fmt.Sprint(i), strings.Repeat("x", 50_000), time.Hour).Err())
 	}
 	if record, err := conn.Record(t.Context()); err != nil || record.Full || !record.LowMemory || !record.Remembers {
 		t.Errorf("Record = %+v, %v; want LowMemory and Remembers, but not Full", record, err)
@@ -65,13 +55,13 @@ func TestAPromotedReplicaIsNotTrustedThoughDeclaredDurable(t *testing.T) {
 			ctx, term := t.Context(), int64(10)
 			promise := func(server *redistest.Server) (quorum.Conn, quorum.Record) {
 				conn, err := node(t, redisnode.Config{Addr: server.Addr}).Connect(ctx)
-				must(t, err)
+				testenv.NoError(t, err)
 				t.Cleanup(func() { _ = conn.Close() })
 				_, err = conn.Record(ctx)
-				must(t, err)
+				testenv.NoError(t, err)
 				term++
 				record, err := conn.Promise(ctx, quorum.Promise{Term: term, Replica: "me"}, quorum.Cluster{Name: "a", Durable: true})
-				must(t, err)
+				testenv.NoError(t, err)
 				return conn, record
 			}
 			primary, replica := redistest.Start(t, "--repl-diskless-sync-delay", "0"), redistest.Start(t, "--appendonly", "yes")
@@ -86,10 +76,10 @@ func TestAPromotedReplicaIsNotTrustedThoughDeclaredDurable(t *testing.T) {
 				awaitInfo(t, client, "aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0")
 			}
 			host, port, _ := net.SplitHostPort(primary.Addr)
-			must(t, client.Do(ctx, "REPLICAOF", host, port).Err())
+			testenv.NoError(t, client.Do(ctx, "REPLICAOF", host, port).Err())
 			synced()
 			if promotion == "command" {
-				must(t, client.Do(ctx, "REPLICAOF", "NO", "ONE").Err())
+				testenv.NoError(t, client.Do(ctx, "REPLICAOF", "NO", "ONE").Err())
 			} else { // which leaves no sign in INFO
 				if _, err := conn.Record(ctx); err == nil {
 					t.Error("the node has a replica now, and its record goes on saying that it is durable")
@@ -110,8 +100,6 @@ func TestAPromotedReplicaIsNotTrustedThoughDeclaredDurable(t *testing.T) {
 
 // selfSigned writes a certificate and its key. It is for the names, or without any for 127.0.0.1.
 func selfSigned(t *testing.T, names ...string) (cert, key string) {
-	public, private, err := ed25519.GenerateKey(nil)
-	must(t, err)
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: rand.Text()}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
@@ -119,14 +107,8 @@ func selfSigned(t *testing.T, names ...string) (cert, key string) {
 	if names != nil {
 		template.DNSNames, template.IPAddresses = names, nil
 	}
-	signed, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
-	must(t, err)
-	secret, err := x509.MarshalPKCS8PrivateKey(private)
-	cert, key = filepath.Join(t.TempDir(), "cert.pem"), filepath.Join(t.TempDir(), "key.pem")
-	must(t, cmp.Or(err,
-		os.WriteFile(cert, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: signed}), 0o600),
-		os.WriteFile(key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600)))
-	return cert, key
+	signed := testenv.NewCertificate(template, nil)
+	return testenv.TempFile(t, signed.CertPEM), testenv.TempFile(t, signed.KeyPEM)
 }
 
 func TestRedisWithTLSGetsAClientCertificateOrTheErrorNamesTheFlag(t *testing.T) {
@@ -135,7 +117,7 @@ func TestRedisWithTLSGetsAClientCertificateOrTheErrorNamesTheFlag(t *testing.T) 
 	client := admin(t, redistest.Start(t))
 	addr := testenv.Address(t)
 	_, port, _ := net.SplitHostPort(addr)
-	must(t, client.Do(t.Context(), "CONFIG", "SET", "tls-cert-file", cert, "tls-key-file", key, "tls-ca-cert-file", cert, "tls-port", port).Err())
+	testenv.NoError(t, client.Do(t.Context(), "CONFIG", "SET", "tls-cert-file", cert, "tls-key-file", key, "tls-ca-cert-file", cert, "tls-port", port).Err())
 	for says, config := range map[string]redisnode.Config{
 		"rediss://":                    {Addr: addr},
 		"--redis-ca":                   {Addr: "rediss://" + addr},
@@ -151,9 +133,9 @@ func TestRedisWithTLSGetsAClientCertificateOrTheErrorNamesTheFlag(t *testing.T) 
 	}
 	ca, _ := selfSigned(t)
 	renewed := node(t, redisnode.Config{Addr: "rediss://" + addr, CA: ca, Cert: otherCert, Key: otherKey})
-	must(t, cmp.Or(os.Remove(ca), os.Link(cert, ca), os.Rename(cert, otherCert), os.Rename(key, otherKey)))
+	testenv.NoError(t, cmp.Or(os.Remove(ca), os.Link(cert, ca), os.Rename(cert, otherCert), os.Rename(key, otherKey)))
 	filled(t, renewed)
-	must(t, os.Remove(ca)) // its last version stays in use
+	testenv.NoError(t, os.Remove(ca)) // its last version stays in use
 	filled(t, renewed)
 }
 
@@ -162,7 +144,7 @@ func TestSkipVerifyAcceptsACertificateThatDoesNotNameTheHost(t *testing.T) {
 	client := admin(t, redistest.Start(t))
 	addr := testenv.Address(t)
 	_, port, _ := net.SplitHostPort(addr)
-	must(t, client.Do(t.Context(), "CONFIG", "SET", "tls-cert-file", cert, "tls-key-file", key, "tls-auth-clients", "no", "tls-port", port).Err())
+	testenv.NoError(t, client.Do(t.Context(), "CONFIG", "SET", "tls-cert-file", cert, "tls-key-file", key, "tls-auth-clients", "no", "tls-port", port).Err())
 	for _, query := range []string{"", "?skip_verify=false", "?skip_verify=0", "?skip_verify="} {
 		if _, err := node(t, redisnode.Config{Addr: "rediss://" + addr + query}).Connect(t.Context()); err == nil || !strings.Contains(err.Error(), "add ?skip_verify=true") {
 			t.Errorf("%q: got %v, want the certificate to be refused with advice", query, err)

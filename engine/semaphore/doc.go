@@ -60,5 +60,5 @@
 // After each operation of the scripts and simulations, an audit recomputes all queues and records. If that changes
 // anything, a call is missing. To replay a failure, run
 //
-//	go test ./engine/semaphore -run 'EveryFeature/seed=49$' -sim.seeds=50
+//	go test ./engine/semaphore -run EveryFeature -sim.seeds=1 -sim.seed=49
 package semaphore

@@ -258,7 +258,7 @@ func (w *workload) judgeAdvice(c client) error {
 // are short at once: who just misses the last permit waits for a whole MinHold.
 func TestSimulationOfAdvice(t *testing.T) {
 	misses := uint64(0)
-	eachSeed(t, *simSeeds, func(t *testing.T, random dice) {
+	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		d, clients := drawLimits(random)
 		if d.MinHold = pick(random, 0, 0, time.Minute); random.oneIn(3) {
 			drawSeveral(random, &d, clients)
@@ -278,7 +278,7 @@ func TestSimulationOfAdvice(t *testing.T) {
 		w.run(time.Duration(random.IntN(1000)) * time.Millisecond)
 		if err := w.judgeAdvice(pick(random, clients...)); err != nil {
 			t.Log(err)
-			if misses++; misses > *simSeeds/100 {
+			if misses++; misses > simSeeds.Count/100 {
 				t.Fail()
 			}
 		}
@@ -298,7 +298,7 @@ func verdict(e Event) string {
 
 // Builds of one branch supersede each other. Within a minute, any of them is repeated with its key at any time.
 func TestSimulationOfRepeatedRequests(t *testing.T) {
-	eachSeed(t, *simSeeds, func(t *testing.T, random dice) {
+	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		w := newWorkload(t)
 		w.state.SetFormat(pick(random, 3, 4, 5))
 		w.define("api", Definition{Limit: 1 + random.IntN(2), Limits: &Limits{Budgets: rate(1, time.Second, pick[int64](random, 2, 100))}})

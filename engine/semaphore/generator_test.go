@@ -20,7 +20,7 @@ import (
 // To add a feature, add a line to operations, or draw it in drawDefinition or drawOrder. A new field also needs a line in edits.
 func TestSimulationOfEveryFeature(t *testing.T) {
 	testenv.Long(t)
-	eachSeed(t, *simSeeds, func(t *testing.T, random dice) {
+	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		g := newGenerator(t, random)
 		defer func() {
 			if t.Failed() {

@@ -17,7 +17,8 @@ import (
 func TestSimulationOfSavingAndLoading(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	for seed := range *simSeeds {
+	for offset := range simSeeds.Count {
+		seed := simSeeds.First + offset
 		n := rand.New(rand.NewPCG(seed, 2)).IntN
 		original, loaded := newScripted(), newScripted()
 		calls := []string{fmt.Sprint("format ", 2+min(seed%5, 3)), "put db limit=3"}

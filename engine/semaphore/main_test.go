@@ -1,7 +1,6 @@
 package semaphore
 
 import (
-	"flag"
 	"os"
 	"runtime/debug"
 	"testing"
@@ -9,7 +8,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-var simSeeds = flag.Uint64("sim.seeds", uint64(testenv.Seeds(10)), "how many seeds of each simulation to run")
+var simSeeds = testenv.SeedFlags("./engine/semaphore", 0, testenv.Seeds(10))
 
 // longIfRacing leaves a test out of the short run under the race detector. It is for tests that compute much, on one goroutine.
 func longIfRacing(t *testing.T) {
@@ -20,7 +19,7 @@ func longIfRacing(t *testing.T) {
 }
 
 // seedsUpTo is for simulations to which further seeds add little.
-func seedsUpTo(most uint64) uint64 { return min(most, *simSeeds) }
+func seedsUpTo(most uint64) uint64 { return min(most, simSeeds.Count) }
 
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(400) // the tests have small heaps and much garbage

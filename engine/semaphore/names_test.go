@@ -11,7 +11,7 @@ import (
 
 // Two states get the same calls. One of them idles for hours and changes its leader between the calls, so its names leave the memory.
 func TestAnswersAboutATemplatesNamesDoNotDependOnIdleTimes(t *testing.T) {
-	eachSeed(t, *simSeeds, func(t *testing.T, random dice) {
+	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		busy, idle := newScripted(), newScripted()
 		var log []string
 		for i := range 40 {

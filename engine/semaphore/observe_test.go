@@ -13,7 +13,7 @@ import (
 // The twin is a second state with the same definition, but enforced. It must refuse exactly what the first one marks, and be charged
 // the same. Each lease is released before the next call, since the twin lacks those that are over the limit.
 func TestOverLimitMarksWhatAnEnforcedTwinRefuses(t *testing.T) {
-	eachSeed(t, *simSeeds, func(t *testing.T, random dice) {
+	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		definition := fmt.Sprint(pick(random, "put t/1", "template t/*"), " limit=3 ",
 			pick(random, "rate=5/1s", "rate=20/1m burst=7 debt_max=3", "quota=60/hour", "rate=9/2s requests=3/1s"), " ",
 			pick(random, "", "share_by=tenant share_max=2", "share_by=tenant share_rate=4/1s acme_rate=6/3s"))

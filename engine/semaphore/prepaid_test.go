@@ -51,7 +51,7 @@ func storedTokens(s *State, value string, of BudgetStatus) (int64, error) {
 
 // Busy rates are called in all ways, while leaders fail. The audit checks the records after each call.
 func TestSimulationOfBusyRates(t *testing.T) {
-	eachSeed(t, *simSeeds, func(t *testing.T, random dice) {
+	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		w, name := newWorkload(t), pick(random, "api", "api*")
 		define := func() {
 			drawRate := func() map[string]Budget {

@@ -63,7 +63,8 @@ func (m *tenants) serve() (granted []string) {
 
 func TestSimulationOfWhoHasTheFewestPermits(t *testing.T) {
 	t.Parallel()
-	for seed := range seedsUpTo(50) {
+	for offset := range seedsUpTo(50) {
+		seed := simSeeds.First + offset
 		random := rand.New(rand.NewPCG(seed, 0))
 		s, records, m := New(0), map[string]string{}, &tenants{held: map[string]*asking{}}
 		declare := func() {

@@ -107,7 +107,8 @@ func TestLightAndHeavyRequestsWaitForABoundedTime(t *testing.T) { // golang/go 5
 func TestSimulationOfRequestsForSeveralSemaphores(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	for seed := range seedsUpTo(30) {
+	for offset := range seedsUpTo(30) {
+		seed := simSeeds.First + offset
 		random := rand.New(rand.NewPCG(seed, 0))
 		limits := map[string]int{"a": 1 + random.IntN(3), "b": 1 + random.IntN(3), "c": 1 + random.IntN(3), "d": 1}
 		all := slices.Sorted(maps.Keys(limits))

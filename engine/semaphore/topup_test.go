@@ -37,7 +37,7 @@ func TestSimulationOfTopUpKeys(t *testing.T) {
 	}
 	const week = 7 * 24 * time.Hour
 	const budgets = " quota=100/day monthly=1000 share_by=tenant share_quota=10/day"
-	eachSeed(t, *simSeeds, func(t *testing.T, random dice) {
+	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		w := newScripted()
 		w.do(t, "put db"+budgets, "template api/*"+budgets)
 		applied := map[invoice]time.Duration{}

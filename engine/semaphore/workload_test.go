@@ -47,12 +47,13 @@ func newWorkload(t *testing.T) *workload {
 }
 
 // fewSeeds is for simulations of minutes at full load, which take ten times as long as others.
-func fewSeeds() uint64 { return 1 + *simSeeds/5 }
+func fewSeeds() uint64 { return 1 + simSeeds.Count/5 }
 
 // eachSeed runs a simulation. The name of a failed subtest has its seed.
 func eachSeed(t *testing.T, seeds uint64, simulate func(t *testing.T, random dice)) {
 	t.Parallel()
-	for seed := range seeds {
+	for offset := range seeds {
+		seed := simSeeds.First + offset
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { simulate(t, newDice(seed)) })
 	}
 }

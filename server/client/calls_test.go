@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func (w *world) declare(name string, d client.Definition) {
@@ -181,7 +182,7 @@ func TestALateAttemptOverRESTDoesNotSupersedeTheOneThatWaits(t *testing.T) {
 // repeating is a load balancer that may send a copy of a request after a delay, and gives that copy up after a patience, unless it is 0.
 func (w *world) repeating(choose func() (delay, patience time.Duration)) func(http.RoundTripper) http.RoundTripper {
 	return func(next http.RoundTripper) http.RoundTripper {
-		return roundTripper(func(r *http.Request) (*http.Response, error) {
+		return testio.RoundTripperFunc(func(r *http.Request) (*http.Response, error) {
 			if delay, patience := choose(); r.Method == http.MethodPost && patience > 0 {
 				ctx, cancel := context.WithTimeout(w.t.Context(), delay+patience)
 				second := r.Clone(ctx)

@@ -19,6 +19,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/client/permitdtest"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // mock returns the address of a server with this handler.
@@ -85,10 +86,6 @@ func TestALostAnswerDoesNothingTwice(t *testing.T) {
 	}
 }
 
-type roundTripper func(*http.Request) (*http.Response, error)
-
-func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
-
 func TestACallOverRESTLeavesItsServerOnlyForABetterOne(t *testing.T) {
 	type readiness struct {
 		after time.Duration
@@ -109,7 +106,7 @@ func TestACallOverRESTLeavesItsServerOnlyForABetterOne(t *testing.T) {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			began := time.Now()
 			answers := map[string]readiness{"a:1/readyz": test.a, "b:1/readyz": test.b, "a:1/v1/semaphores/db/acquire": {after: time.Minute}}
-			c, err := client.New(client.Config{URL: "a:1,b:1", HTTP: &http.Client{Transport: roundTripper(func(r *http.Request) (*http.Response, error) {
+			c, err := client.New(client.Config{URL: "a:1,b:1", HTTP: &http.Client{Transport: testio.RoundTripperFunc(func(r *http.Request) (*http.Response, error) {
 				answer, status := answers[r.Host+r.URL.Path], http.StatusOK
 				if r.URL.Path == "/readyz" && time.Since(began) == 0 {
 					answer = readiness{}
@@ -139,7 +136,7 @@ func TestAWaitOverRESTOutlastsARollingRestart(t *testing.T) {
 	for waits, want := range map[time.Duration]error{time.Second: nil, 0: client.ErrUnavailable} { // at once: all are stopping
 		testenv.VirtualTime(t, func(t *testing.T) {
 			calls := 0
-			c, err := client.New(client.Config{URL: "a:1,b:1", HTTP: &http.Client{Transport: roundTripper(func(r *http.Request) (*http.Response, error) {
+			c, err := client.New(client.Config{URL: "a:1,b:1", HTTP: &http.Client{Transport: testio.RoundTripperFunc(func(r *http.Request) (*http.Response, error) {
 				status := http.StatusOK
 				if r.Method == http.MethodPost {
 					time.Sleep(waits)

@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -20,10 +19,7 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-var (
-	simSeeds = flag.Uint64("sim.seeds", 4, "how many seeds of the simulation to run")
-	simSeed  = flag.Uint64("sim.seed", 1, "the first of them")
-)
+var simSeeds = testenv.SeedFlags("./server/client", 1, 4)
 
 const (
 	faultyTime  = time.Minute      // without a long outage
@@ -45,16 +41,10 @@ const (
 // A seed decides the calls and the faults, but not how goroutines are scheduled, so a failure may need -count to come again.
 func TestSimulation(t *testing.T) {
 	testenv.Long(t)
-	for seed := *simSeed; seed < *simSeed+*simSeeds; seed++ {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Parallel()
-			inWorldWithMemory(t, memoryBytes, func(w *world) { simulate(w, seed) })
-			if t.Failed() {
-				t.Log("The seed does not fix the order of goroutines, so this may fail only in some runs:")
-				t.Logf("go test -count=100 ./server/client -run TestSimulation -sim.seeds=1 -sim.seed=%d", seed)
-			}
-		})
-	}
+	simSeeds.Run(t, func(t *testing.T, seed uint64) {
+		t.Parallel()
+		inWorldWithMemory(t, memoryBytes, func(w *world) { simulate(w, seed) })
+	})
 }
 
 type simulation struct {

@@ -45,7 +45,7 @@ func TestStoredFixturesOpenWhole(t *testing.T) {
 			recordFixture(t, r, kind, path)
 		}
 		var f fixture
-		check(t, json.NewDecoder(must(gzip.NewReader(strings.NewReader(string(must(os.ReadFile(path))))))).Decode(&f))
+		testenv.NoError(t, json.NewDecoder(must(gzip.NewReader(strings.NewReader(string(must(os.ReadFile(path))))))).Decode(&f))
 		data := newStore(t, kind)
 		data.restore(t, f.Content)
 		s := start(t, current, data.flags(confirm, "--durable-nodes")...)
@@ -65,13 +65,13 @@ func recordFixture(t *testing.T, r released.Release, kind, path string) {
 	old.kill()
 	file := must(os.Create(path))
 	w := gzip.NewWriter(file)
-	check(t, errors.Join(json.NewEncoder(w).Encode(fixture{a, data.dump(t)}), w.Close(), file.Close()))
+	testenv.NoError(t, errors.Join(json.NewEncoder(w).Encode(fixture{a, data.dump(t)}), w.Close(), file.Close()))
 }
 
 func (s *store) dump(t *testing.T) map[string]value {
 	content, ctx := map[string]value{}, t.Context()
 	if s.dir != "" {
-		check(t, fs.WalkDir(os.DirFS(s.dir), ".", func(name string, entry fs.DirEntry, err error) error {
+		testenv.NoError(t, fs.WalkDir(os.DirFS(s.dir), ".", func(name string, entry fs.DirEntry, err error) error {
 			if err == nil && !entry.IsDir() {
 				content[name] = value{Bytes: must(os.ReadFile(filepath.Join(s.dir, name)))}
 			}
@@ -105,7 +105,7 @@ func (s *store) restore(t *testing.T, content map[string]value) {
 	for name, v := range content {
 		if s.dir != "" {
 			path := filepath.Join(s.dir, name)
-			check(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, v.Bytes, 0o600)))
+			testenv.NoError(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, v.Bytes, 0o600)))
 			continue
 		}
 		node, key, _ := strings.Cut(name, " ")
@@ -116,14 +116,14 @@ func (s *store) restore(t *testing.T, content map[string]value) {
 					nodes, _, _ := strings.Cut(string(text), ";")
 					text = append([]byte(strings.Join(slices.Sorted(slices.Values(s.addresses())), " ")), text[len(nodes):]...)
 				}
-				check(t, c.HSet(ctx, key, field, text).Err())
+				testenv.NoError(t, c.HSet(ctx, key, field, text).Err())
 			}
 		case v.Set != nil:
-			check(t, c.SAdd(ctx, key, v.Set).Err())
+			testenv.NoError(t, c.SAdd(ctx, key, v.Set).Err())
 		case v.Sorted != nil:
-			check(t, c.ZAdd(ctx, key, v.Sorted...).Err())
+			testenv.NoError(t, c.ZAdd(ctx, key, v.Sorted...).Err())
 		default:
-			check(t, c.Set(ctx, key, v.Bytes, 0).Err())
+			testenv.NoError(t, c.Set(ctx, key, v.Bytes, 0).Err())
 		}
 	}
 }

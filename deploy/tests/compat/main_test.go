@@ -60,13 +60,6 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // run runs a program to its end, checks the exit code and returns the output.
 func run(t *testing.T, code int, program string, args ...string) string {
 	t.Helper()
@@ -106,7 +99,7 @@ func launch(t *testing.T, program string, args ...string) *server {
 	log := must(os.Create(s.logFile))
 	cmd := exec.Command(program, append([]string{"--listen=" + addr}, args...)...)
 	cmd.Stdout, cmd.Stderr, cmd.Env = log, log, append(os.Environ(), "TMPDIR="+t.TempDir())
-	check(t, cmd.Start())
+	testenv.NoError(t, cmd.Start())
 	s.kill = sync.OnceFunc(func() { _, _, _ = cmd.Process.Kill(), cmd.Wait(), log.Close() })
 	t.Cleanup(func() {
 		if s.kill(); t.Failed() {
@@ -139,7 +132,7 @@ func (s *server) request(line, body string) (status int, answer string) {
 	s.t.Helper()
 	method, path, _ := strings.Cut(line, " ")
 	response, err := testenv.HTTP.Do(must(http.NewRequest(method, s.url+path, strings.NewReader(body))))
-	check(s.t, err)
+	testenv.NoError(s.t, err)
 	defer func() { _ = response.Body.Close() }()
 	return response.StatusCode, string(must(io.ReadAll(response.Body)))
 }

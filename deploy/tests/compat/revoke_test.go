@@ -22,7 +22,7 @@ func refusesFinally(t *testing.T, url string, program ...string) {
 	var out strings.Builder
 	cmd := exec.CommandContext(ctx, program[0], program[1:]...)
 	cmd.Stdout, cmd.Stderr = &out, &out
-	check(t, cmd.Start())
+	testenv.NoError(t, cmd.Start())
 	id := testenv.Await(t, program[0]+" waits", func() (document, bool) {
 		waiters := s.expect(200, "GET "+semaphores+"closed/waiters", "")
 		return waiters, waiters["items.0.id"] != nil

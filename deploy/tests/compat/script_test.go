@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // The script has a shell command on each line. Its first lines say how to accept a difference.
@@ -62,8 +63,8 @@ type terminal struct {
 
 func newTerminal(t *testing.T, program string) *terminal {
 	dir := t.TempDir()
-	check(t, os.Symlink(program, filepath.Join(dir, "permitd")))
-	check(t, os.WriteFile(filepath.Join(dir, "gold.wasm"), []byte(guest(released.Last, "c/gold.wasm")), 0o600))
+	testenv.NoError(t, os.Symlink(program, filepath.Join(dir, "permitd")))
+	testenv.NoError(t, os.WriteFile(filepath.Join(dir, "gold.wasm"), []byte(guest(released.Last, "c/gold.wasm")), 0o600))
 	url := start(t, program, "--data=:memory:").url
 	return &terminal{t, dir, append(os.Environ(), "PERMITD_URL="+url, "PATH="+dir+":"+os.Getenv("PATH"))}
 }

@@ -372,7 +372,7 @@ func TestFormat1IsMigratedFromNodesThatDisagree(t *testing.T) {
 	data := newStore(t, "redis")
 	old := start(t, must(released.V01.Program()), data.flags()...)
 	stale := old.expect(200, "POST "+semaphores+"stale/acquire", "create=1&ttl=0")
-	check(t, data.clients[1].FlushAll(t.Context()).Err())
+	testenv.NoError(t, data.clients[1].FlushAll(t.Context()).Err())
 	testenv.Await(t, "the emptied node is refilled in a new era", func() (document, bool) {
 		nodes := old.expect(200, "GET /v1/nodes", "")
 		return nodes, nodes.number("items.1.era") > nodes.number("items.0.era") && nodes.text("items.1.state") == "up"
@@ -401,7 +401,7 @@ func TestGrantsPauseIfMostNodesOfFormat1MayHaveLostLeases(t *testing.T) {
 	})
 	old.kill()
 	for _, client := range data.clients[:2] {
-		check(t, client.FlushAll(t.Context()).Err())
+		testenv.NoError(t, client.FlushAll(t.Context()).Err())
 	}
 	s := start(t, current, data.flags(confirm)...)
 	s.expect(423, "POST "+semaphores+"db/acquire", "wait=0").has(t, "in_use=1")

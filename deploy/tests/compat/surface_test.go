@@ -15,6 +15,7 @@ import (
 	"github.com/gorilla/websocket"
 
 	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command"
 )
 
@@ -25,7 +26,7 @@ type channel struct {
 
 func (s *server) dial() *channel {
 	conn, _, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(s.url, "http")+"/v1/ws", nil)
-	check(s.t, err)
+	testenv.NoError(s.t, err)
 	s.t.Cleanup(func() { _ = conn.Close() })
 	return &channel{t: s.t, conn: conn}
 }
@@ -34,9 +35,9 @@ func (s *server) dial() *channel {
 func (c *channel) exchange(message, answer string) document {
 	c.t.Helper()
 	if message != "" {
-		check(c.t, c.conn.WriteMessage(websocket.TextMessage, []byte(message)))
+		testenv.NoError(c.t, c.conn.WriteMessage(websocket.TextMessage, []byte(message)))
 	}
-	check(c.t, c.conn.SetReadDeadline(time.Now().Add(patience)))
+	testenv.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(patience)))
 	var last []byte
 	for {
 		_, text, err := c.conn.ReadMessage()

@@ -40,7 +40,7 @@ func TestAllWorkIsAccountedForWhenPathsFail(t *testing.T) {
 	needJava(t)
 	const limit, burst = 12, 10_000_000
 	declared := fmt.Appendf(nil, `semaphores: {llm: {limit: %d, ttl: 1h, budgets: {tokens: {rate: 1/24h, burst: %d}}}}`, limit, burst)
-	s, file := start(t, "--data", ":memory:", "--declare", tempFile(t, declared)), workFile(t)
+	s, file := start(t, "--data", ":memory:", "--declare", testenv.TempFile(t, declared)), workFile(t)
 	s.await("llm", 0, 0)
 	links := []*link{s.link(0), s.link(0)}
 	urls := []string{links[0].url, links[0].url + "," + links[1].url, links[1].url + "," + links[0].url}

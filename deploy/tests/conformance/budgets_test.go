@@ -12,7 +12,7 @@ import (
 // startWithBudget starts a server whose semaphore llm has 100 tokens, which do not refill while a test runs.
 func startWithBudget(t *testing.T) *permitd {
 	const file = `semaphores: {llm: {slots: [east, west], backoff_max: 10m, budgets: {tokens: {rate: 1/1h, burst: 100}}}}`
-	s := start(t, "--data", ":memory:", "--declare", tempFile(t, []byte(file)))
+	s := start(t, "--data", ":memory:", "--declare", testenv.TempFile(t, []byte(file)))
 	s.await("llm", 0, 0)
 	return s
 }
@@ -132,7 +132,7 @@ func omitCosts(t *testing.T, a *actor) {
 
 func readOverLimit(t *testing.T, a *actor) {
 	const file = `semaphores: {api: {limit: 2, observe_only: true}}`
-	s := start(t, "--data", ":memory:", "--declare", tempFile(t, []byte(file)))
+	s := start(t, "--data", ":memory:", "--declare", testenv.TempFile(t, []byte(file)))
 	s.await("api", 0, 0)
 	a.connect("anna", s.url, "")
 	// Java's Consumed is a record, and one more component would break the patterns that match it.

@@ -317,7 +317,7 @@ func waitInLine(t *testing.T, a *actor) {
 }
 
 func hearPlaceAmongTenants(t *testing.T, a *actor) {
-	s := start(t, "--data", ":memory:", "--declare", tempFile(t, []byte(`semaphores: {game: {limit: 1, share_by: tenant}}`)))
+	s := start(t, "--data", ":memory:", "--declare", testenv.TempFile(t, []byte(`semaphores: {game: {limit: 1, share_by: tenant}}`)))
 	s.await("game", 0, 0)
 	a.connect("anna", s.url, "")
 	a.acquire("anna", "game", client.Request{}).expect("granted")

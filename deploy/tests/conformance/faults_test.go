@@ -18,7 +18,7 @@ import (
 var workFiles sync.Map
 
 func workFile(t *testing.T) string {
-	file := tempFile(t, nil)
+	file := testenv.TempFile(t, "")
 	workFiles.Store(file, nil)
 	return file
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -97,7 +98,7 @@ func keepSecrets(t *testing.T, a *actor) {
 
 func readEnvironment(t *testing.T, begin starter) {
 	s, ca := startSecure(t)
-	for _, credential := range []string{"PERMITD_TOKEN=" + token + "\n", "PERMITD_TOKEN_FILE=" + tempFile(t, []byte(token+"\n"))} {
+	for _, credential := range []string{"PERMITD_TOKEN=" + token + "\n", "PERMITD_TOKEN_FILE=" + testenv.TempFile(t, []byte(token+"\n"))} {
 		a := begin(t, "PERMITD_URL="+deadURL(t)+","+s.url, "PERMITD_CA="+ca, credential)
 		a.connect("anna", "", "")
 		// It does not release: a client waits only 5 s for that, which a new JVM may need for one more TLS handshake.

@@ -28,7 +28,7 @@ func TestAJavaLeaseGivesBackSomeOfItsPermits(t *testing.T) {
 // holdFourGPUs takes all permits of the semaphore gpu and all of its 100 tokens, over a faulty link.
 func holdFourGPUs(t *testing.T, a *actor) (*permitd, *link, *ask) {
 	const file = `semaphores: {gpu: {slots: [a, b, c, d], budgets: {tokens: {rate: 1/1h, burst: 100}}}}`
-	s := start(t, "--data", ":memory:", "--declare", tempFile(t, []byte(file)))
+	s := start(t, "--data", ":memory:", "--declare", testenv.TempFile(t, []byte(file)))
 	s.await("gpu", 0, 0)
 	l := s.link(0)
 	a.connect("anna", l.url, "")

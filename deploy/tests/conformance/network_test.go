@@ -2,20 +2,14 @@ package conformance
 
 import (
 	"bytes"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/base64"
-	"encoding/pem"
 	"fmt"
 	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -37,14 +31,6 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func tempFile(t *testing.T, content []byte) string {
-	name := filepath.Join(t.TempDir(), "file")
-	if err := os.WriteFile(name, content, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return name
-}
-
 // token may do everything on a server with the tokensFile.
 const token = "token-of-the-conformance-suite"
 
@@ -53,7 +39,7 @@ const operateToken = "token-that-may-not-read"
 
 func tokensFile(t *testing.T) string {
 	const lines = "- {name: anna, sha256: %x, scopes: [lease, read, operate]}\n- {name: olga, sha256: %x, scopes: [operate]}\n"
-	return tempFile(t, fmt.Appendf(nil, lines, sha256.Sum256([]byte(token)), sha256.Sum256([]byte(operateToken))))
+	return testenv.TempFile(t, fmt.Appendf(nil, lines, sha256.Sum256([]byte(token)), sha256.Sum256([]byte(operateToken))))
 }
 
 // certificate is for the loopback addresses, and is followed by the one that signed it. Chromium trusts it by its pin.
@@ -62,25 +48,28 @@ var certificate = func() (c struct {
 	pin       string
 },
 ) {
-	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
-	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "permitd"}, DNSNames: []string{"localhost"}, IPAddresses: []net.IP{{127, 0, 0, 1}, {127, 0, 0, 2}},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
-	}
-	caKey := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
-	ca := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "test CA"}, SubjectKeyId: []byte{1}, NotBefore: template.NotBefore, NotAfter: template.NotAfter,
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
-	}
-	sign := func(of *x509.Certificate, key *ecdsa.PrivateKey) []byte {
-		return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: must(x509.CreateCertificate(rand.Reader, of, ca, key.Public(), caKey))})
-	}
-	c.cert = append(sign(template, key), sign(ca, caKey)...)
-	c.key = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(key))})
-	pin := sha256.Sum256(must(x509.MarshalPKIXPublicKey(key.Public())))
+	ca, leaf := newChain("test CA", 1, &x509.Certificate{
+		DNSNames: []string{"localhost"}, IPAddresses: []net.IP{{127, 0, 0, 1}, {127, 0, 0, 2}},
+	})
+	c.cert = slices.Concat(leaf.CertPEM, ca.CertPEM)
+	c.key = leaf.KeyPEM
+	pin := sha256.Sum256(leaf.TLS.Leaf.RawSubjectPublicKeyInfo)
 	c.pin = base64.StdEncoding.EncodeToString(pin[:])
 	return c
 }()
+
+// newChain returns a new CA, and a certificate that it has issued for the hosts of template. Both are valid for a day.
+func newChain(caName string, caKeyID byte, template *x509.Certificate) (ca, leaf *testenv.Certificate) {
+	template.Subject = pkix.Name{CommonName: "permitd"}
+	template.NotBefore = time.Now().Add(-time.Hour)
+	template.NotAfter = time.Now().Add(24 * time.Hour)
+	ca = testenv.NewCertificate(&x509.Certificate{
+		Subject: pkix.Name{CommonName: caName}, SubjectKeyId: []byte{caKeyID},
+		NotBefore: template.NotBefore, NotAfter: template.NotAfter,
+		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+	}, nil)
+	return ca, testenv.NewCertificate(template, ca)
+}
 
 func trusting(ca []byte) *tls.Config {
 	cfg := &tls.Config{RootCAs: x509.NewCertPool()}
@@ -90,9 +79,9 @@ func trusting(ca []byte) *tls.Config {
 
 // startSecure starts a server that needs TLS and the token.
 func startSecure(t *testing.T) (s *permitd, ca string) {
-	ca = tempFile(t, certificate.cert)
+	ca = testenv.TempFile(t, certificate.cert)
 	return startFor(t, serverProgram(t), client.Config{URL: "https://", Token: token, TLS: trusting(certificate.cert)},
-		"--data", t.TempDir(), "--tokens", tokensFile(t), "--tls-cert", ca, "--tls-key", tempFile(t, certificate.key)), ca
+		"--data", t.TempDir(), "--tokens", tokensFile(t), "--tls-cert", ca, "--tls-key", testenv.TempFile(t, certificate.key)), ca
 }
 
 // deadURL refuses connections.

@@ -1,13 +1,8 @@
 package conformance
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
 	"log"
 	"net"
 	"net/http"
@@ -19,8 +14,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -33,28 +28,15 @@ func TestTLSInAllClients(t *testing.T) {
 
 // newAuthority returns a new CA, and a certificate of it for 127.0.0.1 with its key, in PEM.
 func newAuthority() (ca, cert, key []byte) {
-	caKey := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
-	leafKey := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
-	root := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "next CA"}, SubjectKeyId: []byte{2},
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
-	}
-	leaf := &x509.Certificate{Subject: pkix.Name{CommonName: "permitd"}, IPAddresses: []net.IP{{127, 0, 0, 1}}}
-	sign := func(of *x509.Certificate, key *ecdsa.PrivateKey) []byte {
-		of.NotBefore = time.Now().Add(-time.Hour)
-		of.NotAfter = time.Now().Add(24 * time.Hour)
-		der := must(x509.CreateCertificate(rand.Reader, of, root, key.Public(), caKey))
-		return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
-	}
-	key = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(leafKey))})
-	return sign(root, caKey), sign(leaf, leafKey), key
+	root, leaf := newChain("next CA", 2, &x509.Certificate{IPAddresses: []net.IP{{127, 0, 0, 1}}})
+	return root.CertPEM, leaf.CertPEM, leaf.KeyPEM
 }
 
 // The operator's client follows the same file, which tests REST.
 func followCAFile(t *testing.T, begin starter) {
-	caFile := tempFile(t, certificate.cert)
-	certFile := tempFile(t, certificate.cert)
-	keyFile := tempFile(t, certificate.key)
+	caFile := testenv.TempFile(t, certificate.cert)
+	certFile := testenv.TempFile(t, certificate.cert)
+	keyFile := testenv.TempFile(t, certificate.key)
 	s := startFor(t, serverProgram(t), client.Config{URL: "https://", CAFile: caFile},
 		"--data", t.TempDir(), "--tls-cert", certFile, "--tls-key", keyFile)
 	a := begin(t, "PERMITD_URL="+s.url, "PERMITD_CA="+caFile)
@@ -126,7 +108,7 @@ func refuseDowngrade(t *testing.T, begin starter) {
 		front.Config.ErrorLog = log.New(t.Output(), "", 0)
 		front.StartTLS()
 		t.Cleanup(front.Close)
-		ca := tempFile(t, certificate.cert)
+		ca := testenv.TempFile(t, certificate.cert)
 		a.order(order{Do: "connect", Client: to, URL: front.URL, CA: ca, Token: token, Headers: accessHeaders})
 		a.request(to, "gpu", request{}).isRejected("redirected")
 	}

@@ -24,7 +24,7 @@ func inUTF16(order binary.AppendByteOrder, text string) (file []byte) {
 
 func replaceFile(t *testing.T, name string, content []byte) {
 	t.Helper()
-	if err := os.Rename(tempFile(t, content), name); err != nil {
+	if err := os.Rename(testenv.TempFile(t, content), name); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -36,7 +36,7 @@ type tokenServer struct {
 }
 
 func startWithToken(t *testing.T, first string) tokenServer {
-	entries := tempFile(t, tokenEntries(first))
+	entries := testenv.TempFile(t, tokenEntries(first))
 	return tokenServer{startFor(t, os.Args[0], client.Config{URL: "http://", Token: token}, "--data", ":memory:", "--tokens", entries), entries}
 }
 
@@ -87,7 +87,7 @@ func TestAllClientsFollowTheirTokenFile(t *testing.T) {
 
 // A holder and a waiter live through replacements of their token, each in another syntax.
 func followTokenFile(t *testing.T, begin starter) {
-	s, file := startWithToken(t, "first"), tempFile(t, []byte("\ufefffirst\r\n"))
+	s, file := startWithToken(t, "first"), testenv.TempFile(t, []byte("\ufefffirst\r\n"))
 	a := begin(t, "PERMITD_URL="+s.url, "PERMITD_TOKEN_FILE="+file)
 	a.connect("ci", "", "")
 	holder := a.request("ci", "gpu", request{Limit: 1, TTL: anHour})

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -25,7 +26,7 @@ func caddy(t *testing.T, dir, file, address string, balanced bool) *exec.Cmd {
 		file = strings.Replace(file, "uri /\n", "uri /\n"+balancerSetting(t, "header_up X-Forwarded-For {client_ip}")+"\n", 1)
 	}
 	file = "{\n" + strings.Join(options, "\n") + "\n}\n" + strings.Replace(file, ":8080 {", ":"+port+" {", 1)
-	cmd := exec.Command("caddy", "run", "--config", writeFile(t, dir, "Caddyfile", file))
+	cmd := exec.Command("caddy", "run", "--config", testenv.WriteFile(t, filepath.Join(dir, "Caddyfile"), file))
 	cmd.Env = []string{"HOME=" + dir} // Caddy saves its state there.
 	return cmd
 }
@@ -37,7 +38,7 @@ func TestTraefikLimitsARateWithTheFileOfTheManual(t *testing.T) {
 
 func traefik(t *testing.T, dir, file, address string, balanced bool) *exec.Cmd {
 	cmd := exec.Command("traefik", "--global.checkNewVersion=false", "--global.sendAnonymousUsage=false",
-		"--entryPoints.web.address="+address, "--providers.file.filename="+writeFile(t, dir, "api.yaml", file))
+		"--entryPoints.web.address="+address, "--providers.file.filename="+testenv.WriteFile(t, filepath.Join(dir, "api.yaml"), file))
 	if balanced {
 		cmd.Args = append(cmd.Args, balancerSetting(t, "--entryPoints.web.proxyProtocol.trustedIPs=10.0.0.0/8"))
 	}

@@ -57,8 +57,8 @@ func TestNginxChargesEachRequestOnceWhateverElseTheSiteDoes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inSite := func(t *testing.T, dir, file, address string, balanced bool) *exec.Cmd {
-				writeFile(t, dir, "index.html", page)
-				writeFile(t, dir, "health", "")
+				testenv.WriteFile(t, filepath.Join(dir, "index.html"), page)
+				testenv.WriteFile(t, filepath.Join(dir, "health"), "")
 				return nginx(t, dir, site.inherited+strings.Replace(file, pass, site.content, 1), address, balanced)
 			}
 			c := gateway{file: "api.conf", command: inSite}.start(t, proxy, service.Listener.Addr().String(), false)
@@ -108,7 +108,7 @@ func nginx(t *testing.T, dir, file, address string, balanced bool) *exec.Cmd {
 	if err != nil {
 		binary = "/usr/sbin/nginx" // Not everybody's PATH has it.
 	}
-	return exec.Command(binary, "-e", "stderr", "-p", dir, "-c", writeFile(t, dir, "nginx.conf", config))
+	return exec.Command(binary, "-e", "stderr", "-p", dir, "-c", testenv.WriteFile(t, filepath.Join(dir, "nginx.conf"), config))
 }
 
 // manual returns the page with the gateways' files.
@@ -126,14 +126,6 @@ func balancerSetting(t *testing.T, setting string) string {
 		t.Errorf("the manual lacks %s", setting)
 	}
 	return strings.Replace(setting, "10.0.0.0/8", "127.0.0.1/32", 1)
-}
-
-func writeFile(t *testing.T, dir, name, text string) (path string) {
-	path = filepath.Join(dir, name)
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return path
 }
 
 // caller sends requests to a gateway, exactly as they are written.

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestABackupOfEitherStoreIsRestoredOnTheOther(t *testing.T) {
@@ -29,10 +30,10 @@ func TestABackupOfEitherStoreIsRestoredOnTheOther(t *testing.T) {
 		s.refuses("api") // its quota is empty
 	}
 	info, err := os.Stat(file)
-	if must(t, err); info.Mode() != 0o600 {
+	if testenv.NoError(t, err); info.Mode() != 0o600 {
 		t.Errorf("the backup has the mode %v, want -rw-------", info.Mode())
 	}
-	must(t, os.Truncate(file, info.Size()-1))
+	testenv.NoError(t, os.Truncate(file, info.Size()-1))
 	expect(t, 78, "damaged", "restore", file, "--data", dir)
 }
 
@@ -68,7 +69,7 @@ func TestRedisSnapshotsAreRestoredAtNewAddresses(t *testing.T) {
 	for i, node := range lost {
 		node.Await(held.ID, "HKEYS", "permitd:state")
 		node.Do("SAVE")
-		must(t, os.Rename(filepath.Join(node.Dir, "dump.rdb"), filepath.Join(fresh[i].Dir, "dump.rdb")))
+		testenv.NoError(t, os.Rename(filepath.Join(node.Dir, "dump.rdb"), filepath.Join(fresh[i].Dir, "dump.rdb")))
 		fresh[i].Restart()
 	}
 	s.stop()

@@ -6,15 +6,16 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestDefinitionsDuringAnUpgradeStayWhatRelease03CanRun(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
 	old, err := released.V03.Program()
-	must(t, err)
+	testenv.NoError(t, err)
 	s, node, file := newServer(t), startRedis(t, 1)[0], filepath.Join(t.TempDir(), "limits.yaml")
-	must(t, os.WriteFile(file, []byte("semaphores: {db: {limit: 1, ttl: 60s}}\ntemplates: {jobs/*: {limit: 1}}"), 0o600))
+	testenv.NoError(t, os.WriteFile(file, []byte("semaphores: {db: {limit: 1, ttl: 60s}}\ntemplates: {jobs/*: {limit: 1}}"), 0o600))
 	s.restart(old, "--redis", node.Addr)
 	expect(t, 0, "", "create", "gone", "3", "--url", s.url)
 	expect(t, 0, "would remove gone: limit 3", "import", file, "--prune", "--dry-run", "--url", s.url)

@@ -56,15 +56,8 @@ func fromEachOlderFormat(t *testing.T, test func(t *testing.T, previous string, 
 func build(t *testing.T, release released.Release) string {
 	released.Need(t)
 	program, err := release.Program()
-	must(t, err)
+	testenv.NoError(t, err)
 	return program
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func process(ctx context.Context, program string, args ...string) *exec.Cmd {
@@ -139,12 +132,12 @@ func (s *server) stop() {
 func (s *server) launch(program string, store ...string) {
 	s.stop()
 	log, err := os.Create(s.log)
-	must(s.t, err)
+	testenv.NoError(s.t, err)
 	cmd := process(context.Background(), program, append([]string{"serve", "--listen", strings.TrimPrefix(s.url, "http://")}, store...)...)
 	cmd.Stderr = log
-	must(s.t, cmd.Start())
+	testenv.NoError(s.t, cmd.Start())
 	s.cmd = cmd
-	must(s.t, log.Close())
+	testenv.NoError(s.t, log.Close())
 }
 
 // restart replaces the process, and waits until the new one is ready.
@@ -191,7 +184,7 @@ func awaitOK(t *testing.T, path string, servers ...*server) {
 
 func connect(t *testing.T, url string) *client.Client {
 	c, err := client.New(client.Config{URL: url, Log: slog.New(slog.DiscardHandler)})
-	must(t, err)
+	testenv.NoError(t, err)
 	t.Cleanup(c.Close)
 	return c
 }
@@ -200,7 +193,7 @@ func connect(t *testing.T, url string) *client.Client {
 func grant(t *testing.T, c *client.Client, semaphore string) client.Grant {
 	t.Helper()
 	g, err := c.Grant(t.Context(), semaphore, client.Request{Limit: 1, TTL: time.Hour, Wait: time.Minute})
-	must(t, err)
+	testenv.NoError(t, err)
 	return g
 }
 
@@ -233,7 +226,7 @@ func startLoad(t *testing.T, servers ...*server) (progress func()) {
 		c := connect(t, s.url)
 		var err error
 		kept[i], err = c.Acquire(t.Context(), fmt.Sprint("kept", i), client.Request{Limit: 1, TTL: 2 * time.Minute, Wait: testenv.Patience})
-		must(t, err)
+		testenv.NoError(t, err)
 		for range 3 {
 			work.Go(func() {
 				for {
@@ -265,7 +258,7 @@ func startLoad(t *testing.T, servers ...*server) (progress func()) {
 			testenv.Await(t, fmt.Sprint(goal, " grants went through ", s.url), func() (int64, bool) {
 				return grants[i].Load(), grants[i].Load() >= goal
 			})
-			must(t, context.Cause(kept[i].Context()))
+			testenv.NoError(t, context.Cause(kept[i].Context()))
 			s.refuses(fmt.Sprint("kept", i))
 		}
 	}

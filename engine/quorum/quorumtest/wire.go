@@ -38,6 +38,17 @@ func Silence(ctx context.Context, _ string, _ func() error) error {
 	return ctx.Err()
 }
 
+// FailWrites returns the Fault of a node that answers each write, report and new connection with err. Open connections
+// can still make their other calls.
+func FailWrites(err error) Fault {
+	return func(_ context.Context, op string, deliver func() error) error {
+		if op == "connect" || op == "write" || op == "report" {
+			return err
+		}
+		return deliver()
+	}
+}
+
 func (w *Wire) do(ctx context.Context, op string, deliver func() error) error {
 	if f := w.fault.Load(); f != nil {
 		return (*f)(ctx, op, deliver)

@@ -16,6 +16,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // withholdGrant starts a proxy that passes its first request on, closes granted at the answer, and keeps that answer.
@@ -59,7 +60,7 @@ func TestAnInterruptedAcquireGivesBackWhatItHasNotPrinted(t *testing.T) {
 				ok(t, "create", name, "1", "--quota", "tokens=1000/month", "--url", server)
 				front, granted := withholdGrant(t, server)
 				j := newScript(t, front, "exec env --default-signal "+test.env+" $P acquire "+name+" --ttl 1h --cost tokens=800 "+test.flags)
-				var said buffer
+				var said testio.Buffer
 				j.Stdout, j.Stderr = &said, &said
 				j.start(false)
 				testenv.Receive(t, "the grant", granted)
@@ -126,7 +127,7 @@ func TestAnAcquireThatIsInterruptedInItsSecondPollReservesNothingAndCountsOnce(t
 		ok(t, "acquire", gpu, "--limit", "2", "--ttl", "1h", "--url", url)
 		before := acquiresCounted(t, url)
 		cmd := process(t, "acquire", gpu+"=2", "--wait", "1h", "--url", shortenFirstPoll(t, url))
-		var said buffer
+		var said testio.Buffer
 		cmd.Stderr = &said
 		err := cmd.Start()
 		if err != nil {

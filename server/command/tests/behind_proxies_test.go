@@ -89,7 +89,7 @@ func onLoopback(t *testing.T, config, listen, server string) string {
 func startProxyProgram(t *testing.T, command, config, server string) string {
 	listen := testenv.Address(t)
 	dir := t.TempDir()
-	file := write(t, filepath.Join(dir, "config"), onLoopback(t, config, listen, server))
+	file := testenv.WriteFile(t, filepath.Join(dir, "config"), onLoopback(t, config, listen, server))
 	cmd := exec.CommandContext(t.Context(), "sh", "-c", `PATH=$PATH:/usr/sbin; exec `+command+` "$0"`, file)
 	cmd.Dir = dir
 	cmd.Stderr = t.Output()

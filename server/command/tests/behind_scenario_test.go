@@ -21,6 +21,7 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // proxyScenario is one run of the scenario, with a server of its own. Commands are split at spaces, and then $NAME becomes vars[NAME].
@@ -43,7 +44,7 @@ func playBehind(t *testing.T, proxy frontProxy) *proxyScenario {
 	s := &proxyScenario{
 		T: t, proxy: proxy, commands: map[string]bool{},
 		vars:       map[string]string{"dir": dir, "token": strings.TrimSpace(token.stderr)},
-		serverArgs: []string{"--listen", address, "--data", dir + "/data", "--tokens", write(t, dir+"/tokens.yaml", token.out)},
+		serverArgs: []string{"--listen", address, "--data", dir + "/data", "--tokens", testenv.WriteFile(t, dir+"/tokens.yaml", token.out)},
 	}
 	s.startServer()
 	s.vars["url"] = proxy.start(t, address)
@@ -92,7 +93,7 @@ func (s *proxyScenario) manageDefinitions() {
 	s.same(0, "template refill api/*")
 	s.same(0, "template ls")
 	s.find("2/", "template get api/*")
-	write(s.T, s.vars["dir"]+"/limits.yaml", s.same(0, "export"))
+	testenv.WriteFile(s.T, s.vars["dir"]+"/limits.yaml", s.same(0, "export"))
 	s.same(0, "template rm api/* --yes")
 	s.same(0, "import $dir/limits.yaml")
 	s.same(0, "export")
@@ -123,7 +124,7 @@ func (s *proxyScenario) sendLargeRequests() {
 func (s *proxyScenario) usePolicies() {
 	const padding = 2 << 20 // A custom section makes the module as large as one written in Go.
 	module := slices.Concat([]byte(readFile(s.T, guests+"c/gold.wasm")), binary.AppendUvarint([]byte{0}, padding), make([]byte, padding))
-	write(s.T, filepath.Join(s.vars["dir"], "gold.wasm"), string(module))
+	testenv.WriteFile(s.T, filepath.Join(s.vars["dir"], "gold.wasm"), string(module))
 	s.find(versionOf(module), "policy put gold $dir/gold.wasm")
 	s.same(0, "create ci/weighed 100")
 	s.same(0, "policy shadow ci/weighed gold")
@@ -292,7 +293,7 @@ func (s *proxyScenario) restartServer() {
 	s.vars["id"] = s.find(`"id": "(\w+)"`, "line ci/linux --json")
 	s.find("Promoted ben", "promote ci/linux $id --reason urgent")
 	s.await(`"kept": true`, "ps ci/linux --json")
-	write(s.T, s.vars["dir"]+"/done", "")
+	testenv.WriteFile(s.T, s.vars["dir"]+"/done", "")
 	s.awaitExitOf(holder, 0)
 	s.awaitExitOf(waiter, 0)
 }
@@ -312,7 +313,7 @@ func (s *proxyScenario) command(command string) *exec.Cmd {
 		cmd = process(s.T, args...)
 		cmd.Env = append(cmd.Env, "PERMITD_URL="+s.vars["url"], "PERMITD_TOKEN="+s.vars["token"], "PERMITD_HEADERS="+signInHeader)
 	}
-	cmd.Stdout, cmd.Stderr = &buffer{}, &buffer{}
+	cmd.Stdout, cmd.Stderr = &testio.Buffer{}, &testio.Buffer{}
 	return cmd
 }
 

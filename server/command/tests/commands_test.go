@@ -11,6 +11,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // Each step is a command, and what its output has in it.
@@ -203,7 +204,7 @@ func TestBreakAsksWhoseLeaseShallEnd(t *testing.T) {
 	if _, err := keys.WriteString("y\n"); err != nil {
 		t.Fatal(err)
 	}
-	var out buffer
+	var out testio.Buffer
 	code := command.Run(t.Context(), []string{"break", "db", id, "--url", url}, terminal, &out, &out)
 	if said := out.String(); code != 0 || !strings.HasPrefix(said, "End the lease of anna at 127.0.0.1, who has had db for ") {
 		t.Errorf("break: got exit code %d and %q, want 0 and a question about the lease of anna at 127.0.0.1",
@@ -215,7 +216,7 @@ func TestWatchPrintsWhatHasChanged(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	ctx, stop := context.WithCancel(t.Context())
-	out, code := &buffer{}, make(chan int)
+	out, code := &testio.Buffer{}, make(chan int)
 	go func() { code <- command.Run(ctx, []string{"watch", "--every", "10ms", "--url", url}, nil, out, out) }()
 	ok(t, "create", "a", "1", "--url", url)
 	testenv.AwaitEqual(t, "the first is shown", "a\t1\t0\t1\t0\t0s\tok\n", out.String)

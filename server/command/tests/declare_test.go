@@ -118,24 +118,15 @@ func TestAnEmptyListOfSemaphoresMakesNoToken(t *testing.T) {
 	t.Parallel()
 	expectRun(t, cli.ExitUsage, "--semaphores is empty", "", "token", "new", "ci", "--semaphores", "")
 	expectRun(t, cli.ExitUsage, "permitd: scopes must be", "", "token", "new", "ci", "--scopes", "raed")
-	tokens := fileWith(t, "\n"+ok(t, "token", "new", "ci")+"  semaphores:\n")
+	tokens := testenv.TempFile(t, "\n"+ok(t, "token", "new", "ci")+"  semaphores:\n")
 	expectRun(t, cli.ExitConfiguration, "line 5: token 1: semaphores must be", "", "serve", "--listen", "127.0.0.1:0", "--data", inMemory, "--tokens", tokens)
-}
-
-func fileWith(t *testing.T, text string) string {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), "file")
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return path
 }
 
 func TestFilesFromWindowsWork(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	utf16File := func(text string) string {
-		return fileWith(t, "\xff\xfe"+strings.Join(strings.Split(strings.ReplaceAll(text, "\n", "\r\n"), ""), "\x00")+"\x00")
+		return testenv.TempFile(t, "\xff\xfe"+strings.Join(strings.Split(strings.ReplaceAll(text, "\n", "\r\n"), ""), "\x00")+"\x00")
 	}
 	made := permitd(t, "", "token", "new", "010", "--scopes", "read")
 	url := serve(t, "--data", inMemory, "--tokens", utf16File(ok(t, "token", "new", "first")+"---\n"+made.out),

@@ -3,6 +3,8 @@ package tests
 import (
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestQuotasAndShareBudgetsNeedNoLimitAndSurviveAnExport(t *testing.T) {
@@ -33,7 +35,7 @@ func TestQuotasAndShareBudgetsNeedNoLimitAndSurviveAnExport(t *testing.T) {
 func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	lease, config := "", fileWith(t, "open Mon-Sun 0:00-24:00\nutc +2")
+	lease, config := "", testenv.TempFile(t, "open Mon-Sun 0:00-24:00\nutc +2")
 	for _, step := range []struct {
 		args string
 		code int

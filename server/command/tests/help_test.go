@@ -90,7 +90,7 @@ func TestShellsCompleteLeasesPoliciesBudgetsAndSlots(t *testing.T) {
 	ok(t, "template", "put", "user/*", "--rate", "1/s", "--url", url)
 	id, _, _ := strings.Cut(ok(t, "acquire", "stage", "--holder", "job", "--url", url), ".")
 	module := policies.BuiltinModule("builtin:size")
-	ok(t, "policy", "put", "gold", fileWith(t, string(module)), "--url", url)
+	ok(t, "policy", "put", "gold", testenv.TempFile(t, string(module)), "--url", url)
 	version := versionOf(module)[:12] + "\n:4\n"
 	for typed, want := range map[string]string{
 		"revoke URL stage ":                      id + "\tjob\n:4\n",

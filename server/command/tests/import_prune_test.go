@@ -178,7 +178,7 @@ func TestARestrictedTokenPrunesOnlyItsOwnNames(t *testing.T) {
 	t.Parallel()
 	admin := permitd(t, "", "token", "new", "admin", "--scopes", "read,operate")
 	ci := permitd(t, "", "token", "new", "ci", "--scopes", "read,operate", "--semaphores", "ci/*")
-	url := serve(t, "--data", inMemory, "--tokens", fileWith(t, admin.out+ci.out))
+	url := serve(t, "--data", inMemory, "--tokens", testenv.TempFile(t, admin.out+ci.out))
 	const file = "semaphores: {ci/a: {limit: 1}, ci/b: {limit: 1}, db: {limit: 1}}\ntemplates: {'*': {limit: 1}}"
 	expectRun(t, 0, "", file, "import", "-", "--url", url, "--token", admin.stderr)
 	expectRun(t, cli.ExitForbidden, "not for the semaphore db", file, "import", "-", "--prune", "--url", url, "--token", ci.stderr)

@@ -33,13 +33,13 @@ func TestAFileNamesAModuleBesideIt(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	dir, size := t.TempDir(), policies.BuiltinModule("builtin:size")
-	file := write(t, filepath.Join(dir, "permitd.yaml"), "policies:\n  p: {file: p.wasm}\nsemaphores:\n  db: {limit: 9, policy: {name: p, config: bytes 1}}\n")
+	file := testenv.WriteFile(t, filepath.Join(dir, "permitd.yaml"), "policies:\n  p: {file: p.wasm}\nsemaphores:\n  db: {limit: 9, policy: {name: p, config: bytes 1}}\n")
 	imported := serve(t, "--data", inMemory)
 	expectRun(t, cli.ExitData, "line 2: p: open "+dir, "", "import", file, "--url", imported)
 	for entry, says := range map[string]string{"{file: permitd.yaml}": "a .wasm file", "{file: p.wasm, module: x}": "either file", "{}": "either file"} {
 		expectRun(t, cli.ExitData, says, "policies: {p: "+entry+"}", "import", "-", "--url", imported)
 	}
-	module := write(t, filepath.Join(dir, "p.wasm"), string(size))
+	module := testenv.WriteFile(t, filepath.Join(dir, "p.wasm"), string(size))
 	expectRun(t, 0, "uploaded the policy p\ndeclared db", "", "import", file, "--url", imported)
 
 	declared := serve(t, "--data", inMemory, "--declare", file)
@@ -54,14 +54,14 @@ func TestAFileNamesAModuleBesideIt(t *testing.T) {
 func TestDeclareLowersALimitOnlyIfThatIsAllowed(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	file := fileWith(t, "semaphores: {db: {limit: 10}}")
+	file := testenv.TempFile(t, "semaphores: {db: {limit: 10}}")
 	keeps, lowers := serve(t, "--data", inMemory, "--declare", file), serve(t, "--data", inMemory, "--declare", file, "--declare-lower")
 	lists := func(url, text string) {
 		awaitOutput(t, text, "ls", "--url", url)
 	}
 	lists(keeps, "db\t10")
 	lists(lowers, "db\t10")
-	write(t, file, "semaphores: {db: {limit: 5}, new: {limit: 1}}")
+	testenv.WriteFile(t, file, "semaphores: {db: {limit: 5}, new: {limit: 1}}")
 	lists(lowers, "db\t5")
 	lists(keeps, "db\t10\t0\t10\t0\t0s\tok\nnew")
 	expectRun(t, cli.ExitConfiguration, "--declare-lower needs --declare", "", "serve", "--declare-lower")
@@ -73,10 +73,10 @@ const exitDrift = 1
 func TestADryRunNeedsOnlyTheScopeRead(t *testing.T) {
 	t.Parallel()
 	admin, reader := permitd(t, "", "token", "new", "admin", "--scopes", "read,operate"), permitd(t, "", "token", "new", "ci", "--scopes", "read")
-	url := serve(t, "--data", inMemory, "--tokens", fileWith(t, admin.out+reader.out))
+	url := serve(t, "--data", inMemory, "--tokens", testenv.TempFile(t, admin.out+reader.out))
 	const weights = "{file: ../../../policies/guests/c/weights.wasm}"
 	expectRun(t, 0, "", "policies: {stored: "+weights+"}\nsemaphores: {db: {limit: 5}, old: {limit: 1}}", "import", "-", "--url", url, "--token", admin.stderr)
-	broken := write(t, filepath.Join(t.TempDir(), "broken.wasm"), "\x00asm")
+	broken := testenv.WriteFile(t, filepath.Join(t.TempDir(), "broken.wasm"), "\x00asm")
 	for _, c := range []struct {
 		file, flags string
 		code        int
@@ -107,7 +107,7 @@ func TestATeamsImportEndsNoPauseThatItsTokenCannotSee(t *testing.T) {
 	t.Parallel()
 	admin := permitd(t, "", "token", "new", "admin", "--scopes", "read,operate")
 	shop := permitd(t, "", "token", "new", "shop", "--scopes", "read,operate,lease", "--semaphores", "deploy/shop*")
-	url := serve(t, "--data", inMemory, "--tokens", fileWith(t, admin.out+shop.out))
+	url := serve(t, "--data", inMemory, "--tokens", testenv.TempFile(t, admin.out+shop.out))
 	expectRun(t, 0, "", "templates: {deploy/*: {limit: 1, paused: true}}", "import", "-", "--url", url, "--token", admin.stderr)
 	as := func(args ...string) []string { return append(args, "--url", url, "--token", shop.stderr) }
 	expectRun(t, 0, "line 1: deploy/shop: deploy/shop stays paused", "semaphores: {deploy/shop: {limit: 2}}", as("import", "-")...)

@@ -21,6 +21,7 @@ import (
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func newPipe(t *testing.T) (reader, writer *os.File) {
@@ -213,7 +214,7 @@ func TestAServerThatStopsWritesAllLeaseLinesToASteadyReader(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		var lines atomic.Int64
-		stderr := writerFunc(func(line []byte) (int, error) {
+		stderr := testio.WriterFunc(func(line []byte) (int, error) {
 			if strings.Contains(string(line), "msg=lease") {
 				<-ctx.Done()
 				time.Sleep(10 * time.Millisecond)
@@ -240,7 +241,3 @@ func TestAServerThatStopsWritesAllLeaseLinesToASteadyReader(t *testing.T) {
 		return int(lines.Load())
 	})
 }
-
-type writerFunc func([]byte) (int, error)
-
-func (f writerFunc) Write(line []byte) (int, error) { return f(line) }

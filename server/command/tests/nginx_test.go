@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // nginxConf is what a person would write to put nginx in front of permitd. /hasty gives up on an answer after a second, and may
@@ -62,8 +63,8 @@ func behindNginx(t *testing.T) (url string, through *http.Client) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	write(t, filepath.Join(dir, "nginx.conf"), fmt.Sprintf(nginxConf, strings.TrimPrefix(url, "http://")))
-	said := &buffer{}
+	testenv.WriteFile(t, filepath.Join(dir, "nginx.conf"), fmt.Sprintf(nginxConf, strings.TrimPrefix(url, "http://")))
+	said := &testio.Buffer{}
 	cmd := exec.Command(binary, "-p", dir, "-c", "nginx.conf", "-e", "stderr")
 	cmd.Dir, cmd.Stderr = dir, said
 	if err := cmd.Start(); err != nil {

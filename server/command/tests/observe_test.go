@@ -257,7 +257,7 @@ func TestEnforcingATemplateNamesTheSemaphoresThatStayUnlimited(t *testing.T) {
 func TestTheWarningsOfATrialNameNoSemaphoreToATokenThatMayNotRead(t *testing.T) {
 	t.Parallel()
 	entry := permitd(t, "", "token", "new", "blind", "--scopes", "lease,operate")
-	s := shell{t, serve(t, "--data", inMemory, "--tokens", fileWith(t, entry.out))}
+	s := shell{t, serve(t, "--data", inMemory, "--tokens", testenv.TempFile(t, entry.out))}
 	token := " --token " + entry.stderr
 	s.says("acquire job/secret --limit 1 --ttl 1h" + token)
 	s.says("template put job/* 5 --observe-only"+token, "no longer enforced", "!secret")

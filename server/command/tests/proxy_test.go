@@ -30,6 +30,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 	"github.com/permitd/permitd/server/middleware"
 )
 
@@ -338,7 +339,7 @@ func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 	proxyExpect(t, 502, proxy, nil)
 
 	cmd := process(t, untrusting.Args[1:]...)
-	cmd.Env = append(cmd.Env, "SSL_CERT_FILE="+fileWith(t, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: upstream.Certificate().Raw}))))
+	cmd.Env = append(cmd.Env, "SSL_CERT_FILE="+testenv.TempFile(t, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: upstream.Certificate().Raw}))))
 	proxy = announced.FindStringSubmatch(started(t, cmd))[1]
 	if got, _ := io.ReadAll(proxyExpect(t, 200, proxy, strings.NewReader("hello")).Body); !strings.HasPrefix(string(got), "/ 5 ") {
 		t.Errorf("the upstream got %q, want the path / and a body of 5 bytes", got)
@@ -417,7 +418,7 @@ func TestTheProxyRefusesWrongFlagsAtItsStart(t *testing.T) {
 
 func TestTheProxyWarnsOnceOfWhatHasNoEffect(t *testing.T) {
 	t.Parallel()
-	url, log := serve(t, "--data", ":memory:"), &buffer{}
+	url, log := serve(t, "--data", ":memory:"), &testio.Buffer{}
 	ok(t, "create", "svc", "9", "--budget", "tokens=1000/1s", "--url", url)
 	cmd := process(t, "proxy", "svc", "--listen=127.0.0.1:0", "--url", url, "--upstream", newCountingService(t, 9).url, "--dry-run", "--wait=1s",
 		"--local-limit=0", "--no-stream-usage", "--attr=path=/", "--used=a=json:a,b=json:b", "--max-waiting=5", "--max-waiting=6",
@@ -452,7 +453,7 @@ func TestOverloadHoldWarnsAtTheStartOfABackoffThatItTurnsOff(t *testing.T) {
 		"an unknown semaphore":  {args: "unknown --limit 4", url: url},
 		"no server":             {args: "rated --unavailable-after 100ms", url: "http://" + testenv.Address(t)},
 	} {
-		log := &buffer{}
+		log := &testio.Buffer{}
 		flags := "proxy --overload-hold 1m --listen 127.0.0.1:0 --upstream http://" + testenv.Address(t)
 		cmd := process(t, strings.Fields(flags+" --url "+test.url+" "+test.args)...)
 		cmd.Stderr = log
@@ -588,7 +589,7 @@ func TestForwardAuthSaysAtItsStartWhenItLetsAllPass(t *testing.T) {
 		"job --name-by path":           "job/default has no budget",
 		"api":                          "api is not defined",
 	} {
-		log := &buffer{}
+		log := &testio.Buffer{}
 		cmd := process(t, strings.Fields("proxy --forward-auth --listen 127.0.0.1:0 --unavailable-after 1m --url "+url+" "+args)...)
 		cmd.Stderr = log
 		started(t, cmd)

@@ -13,6 +13,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // rotatingLogin is a Redis whose user permitd has its password in a file.
@@ -51,7 +52,7 @@ func (l rotatingLogin) save(content string) {
 func TestRedisPasswordsThatLastASecondCostNoLease(t *testing.T) {
 	t.Parallel()
 	login := newRotatingLogin(t)
-	var log buffer
+	var log testio.Buffer
 	addr := testenv.Address(t)
 	url := "http://" + addr
 	server := process(t, "--listen", addr, "--redis", login.url(0))

@@ -11,6 +11,7 @@ import (
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func refusedMove(t *testing.T, says string, args ...string) {
@@ -29,7 +30,7 @@ func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 		return node + "0," + node + "1," + node + "2"
 	}
 	old[0].Kill()
-	var log buffer
+	var log testio.Buffer
 	addr := testenv.Address(t)
 	server := process(t, "--listen", addr, "--redis", list(old))
 	server.Stderr = &log
@@ -70,7 +71,7 @@ func TestRedisSentinelThatIsDeadIsLogged(t *testing.T) {
 	t.Parallel()
 	sentinels := redistest.StartSentinels(t, redistest.Start(t))
 	sentinels[0].Kill()
-	var log buffer
+	var log testio.Buffer
 	node := "redis+sentinel://" + redistest.Hosts(sentinels) + "/main"
 	server := process(t, "--listen", "127.0.0.1:0", "--redis", node, "--accept-failover-risk")
 	server.Stderr = &log

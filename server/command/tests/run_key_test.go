@@ -14,6 +14,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // keyed starts a run with the key v42 that works until its input is closed, and returns the first line of its job.
@@ -28,8 +29,8 @@ func keyed(t *testing.T, url, script string) (cmd *exec.Cmd, input io.Closer, li
 }
 
 // alsoKeyed runs the same request in this process, and sends its exit code.
-func alsoKeyed(t *testing.T, url string, codes chan<- int, args ...string) (stderr *buffer) {
-	stderr = &buffer{}
+func alsoKeyed(t *testing.T, url string, codes chan<- int, args ...string) (stderr *testio.Buffer) {
+	stderr = &testio.Buffer{}
 	args = append([]string{"run", "migrate", "--limit", "5", "--key", "v42", "--ttl", "1h", "--url", url}, args...)
 	go func() {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*testenv.Patience) // it may have to outlast a restart
@@ -46,7 +47,7 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 	first, input, _ := keyed(t, url, "echo $$; cat")
 	const others = 29
 	codes := make(chan int, others)
-	var said []*buffer
+	var said []*testio.Buffer
 	for range others {
 		said = append(said, alsoKeyed(t, url, codes, "-E", "3", "--", "false"))
 	}
@@ -83,7 +84,7 @@ func TestEvenATryTakesOverFromADeadRunWhoseJobIsKilledEarly(t *testing.T) {
 	job, fence, _ := strings.Cut(line, " ")
 	_ = first.Process.Signal(syscall.SIGKILL)
 	ended(t, first)
-	testenv.Await(t, "a try takes over", func() (*buffer, bool) { // the server may not have seen the connection end yet
+	testenv.Await(t, "a try takes over", func() (*testio.Buffer, bool) { // the server may not have seen the connection end yet
 		try := make(chan int, 1)
 		stderr := alsoKeyed(t, url, try, "--wait=0", "-c", `[ "$PERMITD_FENCE" -gt `+fence+` ]`)
 		code := <-try

@@ -16,6 +16,7 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // slowWorker ends only when it got a signal and the test then lets it.
@@ -241,7 +242,7 @@ func TestAWorkerThatDoesNotStopIsKilledBeforeTheNextHolderStarts(t *testing.T) {
 func TestAJobEndsWithItsLeaseWhileRunIsSuspended(t *testing.T) {
 	t.Parallel()
 	j := newTestJob(t, serve(t, "--data", ":memory:"), "--ttl", "3s", "-c", "sh worker a; echo done")
-	said := &buffer{}
+	said := &testio.Buffer{}
 	j.Stderr = said
 	j.start(false)
 	worker := j.await("a.pid")
@@ -313,7 +314,7 @@ func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.
 	url := serve(t, "--data", ":memory:")
 	j := newTestJob(t, url, "--stop-grace", "0", "-c", "setpriv --reuid 65534 sh -c 'echo $$; read line'; echo done")
 	j.Path, j.Args = withoutKill.Path, append(withoutKill.Args, j.Args...)
-	var stderr buffer
+	var stderr testio.Buffer
 	j.Stderr = &stderr
 	input, err := j.StdinPipe()
 	j.check(err)

@@ -20,6 +20,7 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // ended tells how a process ended.
@@ -284,7 +285,7 @@ func TestALostLeaseStopsTheCommand(t *testing.T) {
 		cmd := process(t, "run", "job", "--limit", "1", "--url", url, "--on-lost", test.onLost, "-c", test.command)
 		file := filepath.Join(t.TempDir(), "go")
 		cmd.Env = append(cmd.Env, "FILE="+file)
-		var stderr buffer
+		var stderr testio.Buffer
 		cmd.Stderr = &stderr
 		started(t, cmd)
 		id := strings.Fields(ok(t, "ps", "job", "--url", url))[1]
@@ -330,7 +331,7 @@ func TestRunSaysWhyItStopsTheCommand(t *testing.T) {
 	t.Parallel()
 	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", t.TempDir())
 	cmd := process(t, "run", "job", "--limit", "1", "--ttl", "2s", "--url", url, "-c", "echo on; exec sleep 1000")
-	var stderr buffer
+	var stderr testio.Buffer
 	cmd.Stderr = &stderr
 	started(t, cmd)
 	if err := server.Process.Kill(); err != nil {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func TestNoPartOfAPasswordIsShown(t *testing.T) {
@@ -35,7 +36,7 @@ func TestNoPartOfAPasswordIsShown(t *testing.T) {
 
 func TestAServerWarnsOfSkipVerifyWithoutThePassword(t *testing.T) {
 	t.Parallel()
-	var log buffer
+	var log testio.Buffer
 	server := process(t, "serve", "--listen", "127.0.0.1:0", "--redis", "rediss://:s3c@127.0.0.1:0?skip_verify=true")
 	server.Stderr = &log
 	if err := server.Start(); err != nil {

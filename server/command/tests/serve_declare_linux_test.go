@@ -14,10 +14,11 @@ import (
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/policies/wasm/wasmtest"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // startDeclaring starts a server that dies if it maps more than 256 MiB. replace changes its file of --declare.
-func startDeclaring(t *testing.T, text string, flags ...string) (server *exec.Cmd, log *buffer, replace func(string)) {
+func startDeclaring(t *testing.T, text string, flags ...string) (server *exec.Cmd, log *testio.Buffer, replace func(string)) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "limits.yaml")
 	replace = func(text string) {
@@ -33,7 +34,7 @@ func startDeclaring(t *testing.T, text string, flags ...string) (server *exec.Cm
 	server.Dir = t.TempDir()
 	capMemory(t, server)
 	server.Env = append(server.Env, "GOMAXPROCS=2")
-	log = &buffer{}
+	log = &testio.Buffer{}
 	server.Stdout = log
 	server.Stderr = log
 	if err := server.Start(); err != nil {

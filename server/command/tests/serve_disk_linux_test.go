@@ -9,15 +9,16 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // startOnFullDisk starts a server that may write to no file, which fails as a full disk does. makeRoom ends that.
-func startOnFullDisk(t *testing.T, args ...string) (server *exec.Cmd, output *buffer, makeRoom func()) {
+func startOnFullDisk(t *testing.T, args ...string) (server *exec.Cmd, output *testio.Buffer, makeRoom func()) {
 	t.Helper()
 	server = process(t, append([]string{"serve"}, args...)...)
 	server.Args = append([]string{"sh", "-c", `ulimit -S -f 0 && exec "$@"`, "sh", server.Path}, server.Args[1:]...)
 	server.Path = "/bin/sh"
-	output = &buffer{}
+	output = &testio.Buffer{}
 	server.Stdout = output
 	server.Stderr = output
 	if err := server.Start(); err != nil {

@@ -48,8 +48,8 @@ func TestEachBrokenFileOfAFollowerIsShownUntilItIsMended(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	redis := "redis://" + redistest.Start(t).Addr
-	ca := newAuthority(t)
-	caFile := fileWith(t, ca.pem)
+	ca := newAuthority()
+	caFile := testenv.TempFile(t, ca.pem)
 	cert, key := ca.issue(t, t.TempDir(), time.Now().Add(24*time.Hour))
 	entry := permitd(t, "", "token", "new", "anna", "--scopes", "read")
 	words := strings.Fields(entry.stderr)
@@ -57,7 +57,7 @@ func TestEachBrokenFileOfAFollowerIsShownUntilItIsMended(t *testing.T) {
 
 	leader := serve(t, "--redis", redis)
 	awaitExit(t, 0, "health", "--url", leader)
-	declared, tokens := fileWith(t, "semaphores: {db: {limit: 1}}"), fileWith(t, entry.out)
+	declared, tokens := testenv.TempFile(t, "semaphores: {db: {limit: 1}}"), testenv.TempFile(t, entry.out)
 	follower := serve(t, "--redis", redis, "--declare", declared, "--tokens", tokens, "--tls-cert", cert, "--tls-key", key)
 	https := trusting(t, ca)
 	https.Transport = bearer{token, https.Transport}
@@ -68,7 +68,7 @@ func TestEachBrokenFileOfAFollowerIsShownUntilItIsMended(t *testing.T) {
 	before := map[string]string{}
 	for _, path := range []string{declared, key, tokens} {
 		before[path] = readFile(t, path)
-		write(t, path, "not:\nwhat:\nit was: [")
+		testenv.WriteFile(t, path, "not:\nwhat:\nit was: [")
 	}
 	var want strings.Builder
 	for _, name := range names {
@@ -79,7 +79,7 @@ func TestEachBrokenFileOfAFollowerIsShownUntilItIsMended(t *testing.T) {
 	awaitNotices(t, want.String(), "--url", follower, "--ca", caFile, "--token", token)
 
 	for path, content := range before {
-		write(t, path, content)
+		testenv.WriteFile(t, path, content)
 	}
 	awaitUnusable(t, scrape, 0, names...)
 	awaitNotices(t, "", "--url", leader)
@@ -88,10 +88,10 @@ func TestEachBrokenFileOfAFollowerIsShownUntilItIsMended(t *testing.T) {
 func TestAFileThatCannotBeImportedIsUnusableButNotOneWithALowerLimit(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	file := fileWith(t, "semaphores: {db: {limit: 5, policy: {name: missing}}}")
+	file := testenv.TempFile(t, "semaphores: {db: {limit: 5, policy: {name: missing}}}")
 	url := serve(t, "--data", inMemory, "--declare", file)
 	awaitNotices(t, notice("the server", "--declare"), "--url", url)
 	ok(t, "create", "db", "10", "--url", url)
-	write(t, file, "semaphores: {db: {limit: 5}}")
+	testenv.WriteFile(t, file, "semaphores: {db: {limit: 5}}")
 	awaitNotices(t, "", "--url", url)
 }

@@ -20,7 +20,7 @@ func TestAFileThatBlocksHoldsUpNeitherOtherFilesNorTheShutdown(t *testing.T) {
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	cert, key := newAuthority(t).issue(t, dir, time.Now().Add(24*time.Hour))
+	cert, key := newAuthority().issue(t, dir, time.Now().Add(24*time.Hour))
 	address := testenv.Address(t)
 	_, output := newPipe(t)
 	server := startWithOutput(t, output, "serve", "--listen", address, "--data", inMemory,
@@ -32,12 +32,12 @@ func TestAFileThatBlocksHoldsUpNeitherOtherFilesNorTheShutdown(t *testing.T) {
 	// Any answer shows that the server has read its files.
 	testenv.AwaitText(t, "certificate", func() string { return textAt(testenv.HTTP, "https://"+address) })
 
-	renewed := newAuthority(t)
+	renewed := newAuthority()
 	renewed.issue(t, dir, time.Now().Add(24*time.Hour))
-	ls := []string{"ls", "--url", "https://" + address, "--ca", write(t, dir+"/ca", renewed.pem), "--token-file"}
-	awaitExit(t, 0, append(ls, write(t, dir+"/token", "first"))...)
+	ls := []string{"ls", "--url", "https://" + address, "--ca", testenv.WriteFile(t, dir+"/ca", renewed.pem), "--token-file"}
+	awaitExit(t, 0, append(ls, testenv.WriteFile(t, dir+"/token", "first"))...)
 	go admit("second")
-	awaitExit(t, 0, append(ls, write(t, dir+"/token", "second"))...)
+	awaitExit(t, 0, append(ls, testenv.WriteFile(t, dir+"/token", "second"))...)
 
 	// Once a writer can open the pipe, the server waits for its text.
 	silent := testenv.Await(t, "the server reads the pipe again", func() (*os.File, bool) {

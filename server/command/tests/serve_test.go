@@ -2,14 +2,9 @@ package tests
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
-	"math/big"
 	"net"
 	"net/http"
 	"os"
@@ -28,21 +23,13 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-func write(t *testing.T, path, text string) string {
-	t.Helper()
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
-
 func TestAStartThatCannotWorkSaysWhatToDo(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	dir, used := t.TempDir(), t.TempDir()
 	url := serve(t, "--data", used)
 	cert, key := certificate(t, dir)
-	tokens := write(t, filepath.Join(dir, "tokens"), "- name: x\n")
+	tokens := testenv.WriteFile(t, filepath.Join(dir, "tokens"), "- name: x\n")
 	if err := os.Chmod(key, 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -111,7 +98,7 @@ func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "tokens")
 	make := func(name string) (token string) {
 		r := permitd(t, "", "token", "new", name, "--scopes", "read,lease")
-		write(t, file, r.out)
+		testenv.WriteFile(t, file, r.out)
 		return strings.TrimSpace(r.stderr)
 	}
 	first := make("first")
@@ -148,24 +135,22 @@ func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
 // certificate writes a new certificate for localhost and its key.
 func certificate(t *testing.T, dir string) (cert, key string) {
 	t.Helper()
-	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(time.Now().UnixNano()), NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
+	return writeCertificate(t, dir, selfSigned())
+}
+
+// selfSigned returns a new certificate for 127.0.0.1 that is also a CA.
+func selfSigned() *testenv.Certificate {
+	return testenv.NewCertificate(&x509.Certificate{
+		NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
 		IsCA: true, BasicConstraintsValid: true,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, &private.PublicKey, private)
-	if err != nil {
-		t.Fatal(err)
-	}
-	pkcs8, err := x509.MarshalPKCS8PrivateKey(private)
-	if err != nil {
-		t.Fatal(err)
-	}
-	key = write(t, filepath.Join(dir, "key"), string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: pkcs8})))
-	return write(t, filepath.Join(dir, "cert"), string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))), key
+	}, nil)
+}
+
+// writeCertificate writes the files "key" and "cert" in dir, in that order.
+func writeCertificate(t *testing.T, dir string, c *testenv.Certificate) (cert, key string) {
+	t.Helper()
+	key = testenv.WriteFile(t, filepath.Join(dir, "key"), c.KeyPEM)
+	return testenv.WriteFile(t, filepath.Join(dir, "cert"), c.CertPEM), key
 }
 
 func TestTLSServesRunAndHealthAndIsReadAgain(t *testing.T) {
@@ -196,15 +181,15 @@ func TestWhatAFileDeclaresIsThereAfterTheStartAndAfterAChange(t *testing.T) {
 	dir := t.TempDir()
 	entry := permitd(t, "", "token", "new", "anna", "--scopes", "read")
 	words := strings.Fields(entry.stderr)
-	file := write(t, dir+"/declare", "semaphores:\n  db: {limit: 3}\n")
-	url := serve(t, "--data", inMemory, "--tokens", write(t, dir+"/tokens", entry.out), "--declare", file)
+	file := testenv.WriteFile(t, dir+"/declare", "semaphores:\n  db: {limit: 3}\n")
+	url := serve(t, "--data", inMemory, "--tokens", testenv.WriteFile(t, dir+"/tokens", entry.out), "--declare", file)
 	lists := func(lines string) {
 		t.Helper()
 		awaitResult(t, "it lists "+lines, func(r result) bool { return r.out == lines }, "ls", "--url", url, "--token", words[len(words)-1])
 	}
 	lists("db\t3\t0\t3\t0\t0s\tok\n")
-	write(t, file, "semaphores:\n  db: {limit: 4}\n  gpu: {limit") // half of it
-	write(t, file, "semaphores:\n  db: {limit: 4}\n  gpu: {limit: 1}\n")
+	testenv.WriteFile(t, file, "semaphores:\n  db: {limit: 4}\n  gpu: {limit") // half of it
+	testenv.WriteFile(t, file, "semaphores:\n  db: {limit: 4}\n  gpu: {limit: 1}\n")
 	lists("db\t4\t0\t4\t0\t0s\tok\ngpu\t1\t0\t1\t0\t0s\tok\n")
 }
 

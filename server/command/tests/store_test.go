@@ -9,6 +9,7 @@ import (
 	"github.com/permitd/permitd/engine/localnode"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func makeStores(t *testing.T, root string, dirs ...string) {
@@ -28,7 +29,7 @@ func runIn(t *testing.T, dir, command string) (output string, code int) {
 	cmd := process(t, strings.Fields(command)...)
 	cmd.Dir = dir
 	cmd.Env = append(cmd.Env, "PERMITD_LISTEN=127.0.0.1:0")
-	var out buffer
+	var out testio.Buffer
 	cmd.Stdout = &out
 	cmd.Stderr = &out
 	if err := cmd.Start(); err != nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/command"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // shows is says on a terminal.
@@ -109,11 +110,11 @@ func TestATerminalNeverShowsTheLimitOfAPureRate(t *testing.T) {
 	for _, command := range []string{
 		"create api --rate 2/h", "get api", "template put sms/* --share-by tenant --share-budget *:calls=2/h", "template get sms/*",
 		"template edit sms/* --ttl 1m", "template refill sms/*", "pause sms/*", "template ls", "get sms/a", "ls", "resize api 5", "events",
-		"import --dry-run " + fileWith(t, "semaphores: {api: &a {budgets: {requests: {rate: 2/h}}}, new: *a}"),
+		"import --dry-run " + testenv.TempFile(t, "semaphores: {api: &a {budgets: {requests: {rate: 2/h}}}, new: *a}"),
 	} {
 		s.shows(command, "2/1h", "!1000000")
 	}
-	lower := openWindow(t, "import", fileWith(t, "templates: {sms/*: {limit: 1}}"), "--dry-run", "--url", s.url)
+	lower := openWindow(t, "import", testenv.TempFile(t, "templates: {sms/*: {limit: 1}}"), "--dry-run", "--url", s.url)
 	if got, want := strings.ReplaceAll(lower.end(), "\n  ", " "), "the limit stays as it is"; !strings.Contains(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -135,7 +136,7 @@ func TestRevokeStopsNoHolderIfItsWaiterIsGrantedDuringTheQuestion(t *testing.T) 
 		t.Fatal(err)
 	}
 	defer func() { _, _ = keys.Close(), terminal.Close() }()
-	var out buffer
+	var out testio.Buffer
 	code := make(chan int, 1)
 	revoke := []string{"revoke", "deploy", waiter[len(waiter)-1], "--url", s.url}
 	go func() { code <- command.Run(t.Context(), revoke, terminal, &out, &out) }()
@@ -179,7 +180,7 @@ func TestTheIDInTheLineNamesAPollersLeaseEverywhere(t *testing.T) {
 	s.says("history db --json", bothIDs...)
 	s.says("why "+id, "poller does not wait. It has held db")
 
-	var out buffer
+	var out testio.Buffer
 	command.Run(t.Context(), []string{"revoke", "db", id, "--url", s.url}, terminal, &out, &out)
 	expectContains(t, "the question of revoke", out.String(), "End the lease of poller")
 	s.says("ps db", "(revoked)")
@@ -213,7 +214,7 @@ func TestCommandsThatWaitSaySoAndEraseItAfterwards(t *testing.T) {
 	open := sync.OnceFunc(func() { close(gate) })
 	defer open()
 	slow := intercept(t, s.url, func(*http.Request) { <-gate })
-	module := fileWith(t, string(policies.BuiltinModule("builtin:size")))
+	module := testenv.TempFile(t, string(policies.BuiltinModule("builtin:size")))
 	acquire := openWindow(t, "acquire", "db=2", "--wait", "5m", "--url", s.url)
 	consume := openWindow(t, "consume", "db", "--wait", "5m", "--url", s.url)
 	put := openWindow(t, "policy", "put", "gold", module, "--url", slow)

@@ -26,7 +26,7 @@ func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 	testenv.Extended(t)
 	t.Parallel()
 	c := newInstallation(t)
-	oldCA, newCA := newAuthority(t), newAuthority(t)
+	oldCA, newCA := newAuthority(), newAuthority()
 	oldCA.issue(t, c.dir, time.Now().Add(24*time.Hour))
 	c.replace("ca", oldCA.pem)
 	c.admit("old-token")
@@ -65,8 +65,8 @@ func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 
 	c.replace("ca", oldCA.pem+newCA.pem)
 	newCA.issue(t, c.dir, time.Now().Add(24*time.Hour))
-	c.awaitServers(0, "--ca", write(t, c.dir+"/new-ca", newCA.pem))
-	refused := permitd(t, "", append(c.withServer("ls"), "--ca", write(t, c.dir+"/old-ca", oldCA.pem))...)
+	c.awaitServers(0, "--ca", testenv.WriteFile(t, c.dir+"/new-ca", newCA.pem))
+	refused := permitd(t, "", append(c.withServer("ls"), "--ca", testenv.WriteFile(t, c.dir+"/old-ca", oldCA.pem))...)
 	if want := "check the server's certificate"; !strings.Contains(refused.stderr, want) {
 		t.Errorf("with only the old CA, ls said %q, want %q in it", refused.stderr, want)
 	}
@@ -74,11 +74,11 @@ func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 	c.awaitGrants("a new CA and certificate")
 
 	c.admit("old-token", "new-token")
-	c.awaitServers(0, "--token-file", write(t, c.dir+"/new-token", "new-token"))
+	c.awaitServers(0, "--token-file", testenv.WriteFile(t, c.dir+"/new-token", "new-token"))
 	c.replace("token", "new-token")
 	c.awaitGrants("a new token")
 	c.admit("new-token")
-	c.awaitServers(cli.ExitForbidden, "--token-file", write(t, c.dir+"/old-token", "old-token"))
+	c.awaitServers(cli.ExitForbidden, "--token-file", testenv.WriteFile(t, c.dir+"/old-token", "old-token"))
 	c.awaitGrants("the old token was removed")
 
 	for i, server := range c.servers {
@@ -146,7 +146,7 @@ func (c *installation) start(i int) {
 
 // replace changes a file in one step.
 func (c *installation) replace(name, text string) {
-	if err := os.Rename(write(c.t, c.dir+"/next", text), c.dir+"/"+name); err != nil {
+	if err := os.Rename(testenv.WriteFile(c.t, c.dir+"/next", text), c.dir+"/"+name); err != nil {
 		c.t.Fatal(err)
 	}
 }

@@ -10,12 +10,13 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // window is a terminal in which one command runs.
 type window struct {
 	t     *testing.T
-	shown buffer
+	shown testio.Buffer
 	code  chan int
 	done  chan struct{}
 }

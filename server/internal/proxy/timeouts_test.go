@@ -14,6 +14,7 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/testio"
 	"github.com/permitd/permitd/server/middleware"
 )
 
@@ -23,52 +24,21 @@ func init() { http.DefaultTransport.(*http.Transport).DialContext = dial } // th
 
 var pipeListeners sync.Map // by address
 
-// dial connects to the pipeListener with the address, or over TCP if there is none.
+// dial connects to the PipeListener with the address, or over TCP if there is none.
 func dial(ctx context.Context, network, address string) (net.Conn, error) {
 	l, ok := pipeListeners.Load(address)
 	if !ok {
 		return new(net.Dialer).DialContext(ctx, network, address)
 	}
-	near, far := net.Pipe()
-	select {
-	case l.(*pipeListener).accept <- far:
-		return near, nil
-	case <-l.(*pipeListener).closed:
-		return nil, net.ErrClosed
-	}
-}
-
-type pipeListener struct {
-	address net.Addr
-	accept  chan net.Conn
-	closed  chan struct{}
-	closing sync.Once
+	return l.(*testio.PipeListener).Dial(ctx, network, address)
 }
 
 func listenOnPipe(t *testing.T) (_ net.Listener, url string) {
 	address := testenv.Address(t)
-	l := &pipeListener{
-		address: must(net.ResolveTCPAddr("tcp", address)), accept: make(chan net.Conn), closed: make(chan struct{}),
-	}
+	l := testio.NewPipeListener(address)
 	pipeListeners.Store(address, l)
 	t.Cleanup(func() { pipeListeners.Delete(address) })
 	return l, "http://" + address
-}
-
-func (l *pipeListener) Addr() net.Addr { return l.address }
-
-func (l *pipeListener) Accept() (net.Conn, error) {
-	select {
-	case conn := <-l.accept:
-		return conn, nil
-	case <-l.closed:
-		return nil, net.ErrClosed
-	}
-}
-
-func (l *pipeListener) Close() error {
-	l.closing.Do(func() { close(l.closed) })
-	return nil
 }
 
 // startInBubble starts a proxy with a local limit of 1 and without a permitd. It returns its URL, once it uses that limit.

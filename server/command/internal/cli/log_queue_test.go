@@ -15,15 +15,12 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 var timeField = regexp.MustCompile(`"time":"[^"]*",`)
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
-
-type writerFunc func([]byte) (int, error)
-
-func (f writerFunc) Write(line []byte) (int, error) { return f(line) }
 
 // queueBefore returns the queue that a server with --log-format json puts before its stderr.
 func queueBefore(stderr io.Writer) *LogQueue {
@@ -59,7 +56,7 @@ func TestTheLastFlushGoesOnWhileTheReaderMakesProgress(t *testing.T) {
 	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			read := 0
-			queue := queueBefore(writerFunc(func(line []byte) (int, error) {
+			queue := queueBefore(testio.WriterFunc(func(line []byte) (int, error) {
 				if read == c.stallsAfter {
 					time.Sleep(time.Hour)
 				}
@@ -84,7 +81,7 @@ func TestTheLastFlushSaysHowManyLinesItGaveUp(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var read strings.Builder
-		queue := queueBefore(writerFunc(func(line []byte) (int, error) {
+		queue := queueBefore(testio.WriterFunc(func(line []byte) (int, error) {
 			time.Sleep(200 * time.Millisecond)
 			return read.Write(line)
 		}))
@@ -109,7 +106,7 @@ func TestAfterAFullDiskAWholeLineSaysHowManyWereLost(t *testing.T) {
 	const warning = `{"level":"WARN","msg":"the log could not be written: lines were lost","count":3}` + "\n"
 	for room, before := range map[int]string{0: "", 4: "line\n"} {
 		var disk strings.Builder
-		queue := queueBefore(writerFunc(func(line []byte) (int, error) {
+		queue := queueBefore(testio.WriterFunc(func(line []byte) (int, error) {
 			n, _ := disk.Write(line[:min(len(line), room-disk.Len())])
 			if n < len(line) {
 				return n, syscall.ENOSPC

@@ -12,11 +12,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/client/permitdtest"
+	"github.com/permitd/permitd/server/internal/testio"
 )
-
-type transportFunc func(*http.Request) (*http.Response, error)
-
-func (f transportFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
 func respond(status int, body string) (*http.Response, error) {
 	recorder := httptest.NewRecorder()
@@ -25,7 +22,7 @@ func respond(status int, body string) (*http.Response, error) {
 	return recorder.Result(), err
 }
 
-func importThrough(t *testing.T, url string, proxy transportFunc) error {
+func importThrough(t *testing.T, url string, proxy testio.RoundTripperFunc) error {
 	c := must(client.New(client.Config{URL: url, HTTP: &http.Client{Transport: proxy}}))
 	defer c.Close()
 	im := Importer{Prune: true, Report: func(string) {}, Warn: func(string) {}}

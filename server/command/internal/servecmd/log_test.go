@@ -10,6 +10,7 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func TestNoLineWaitsForABlockedLog(t *testing.T) {
@@ -26,7 +27,7 @@ func TestNoLineWaitsForABlockedLog(t *testing.T) {
 	for range logged {
 		log.Info("x", "took", time.Second)
 	}
-	lines := &buffer{}
+	lines := &testio.Buffer{}
 	go func() { _, _ = io.Copy(lines, out) }()
 	testenv.AwaitText(t, `were dropped","count":`, lines.String)
 	kept := logged - int(queue.Dropped.Load())

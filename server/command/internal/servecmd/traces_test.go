@@ -13,6 +13,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func TestTracesGoWhereOpenTelemetrysVariablesSay(t *testing.T) {
@@ -45,7 +46,7 @@ func TestTracesObeyOpenTelemetrysSwitchesAndProtocol(t *testing.T) {
 		"EXPORTER_OTLP_PROTOCOL=grpc EXPORTER_OTLP_TRACES_PROTOCOL=http/json": "application/json",
 	} {
 		t.Run(settings, func(t *testing.T) {
-			var got buffer
+			var got testio.Buffer
 			collector := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 				_, _ = got.Write([]byte(r.Header.Get("Content-Type")))
 			}))
@@ -83,7 +84,7 @@ func TestASilentCollectorHardlyDelaysTheExit(t *testing.T) {
 		traces := trace.NewTracerProvider(trace.WithBatcher(&silentCollector{}))
 		_, span := traces.Tracer("test").Start(t.Context(), "test")
 		span.End()
-		var log buffer
+		var log testio.Buffer
 		began := time.Now()
 		stopTraces(traces, slog.New(slog.NewTextHandler(&log, nil)))
 		if took := time.Since(began); took > time.Second/2 || !strings.Contains(log.String(), "not sent") {
